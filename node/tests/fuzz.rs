@@ -17,7 +17,7 @@ const MAX_INPUT_BYTES: usize = 256 * 1024;
 /// host.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(180);
 
-/// SplitMix64 (Steele, Lea, Flood 2014): every seed is as good as another.
+/// SplitMix64 (Steele, Lea, Flood 2014), which works equally well with every seed.
 struct Random(u64);
 
 impl Random {
@@ -33,12 +33,12 @@ impl Random {
         usize::try_from(self.next() % bound.max(1) as u64).unwrap()
     }
 
-    /// A range inside `length` octets, short ones more often.
+    /// A random range within `length` bytes. Short ones are more likely.
     fn span(&mut self, length: usize) -> std::ops::Range<usize> {
         let from = self.below(length + 1);
         let bits = self.below(12);
-        let most = self.below(1 << bits) + 1;
-        from..(from + most).min(length)
+        let size = self.below(1 << bits) + 1;
+        from..(from + size).min(length)
     }
 }
 
@@ -89,15 +89,16 @@ fn mutate(random: &mut Random, seeds: &[Vec<u8>]) -> Vec<u8> {
             3 => input.truncate(random.below(length + 1)),
             4 => {
                 let copy = input[random.span(length)].to_vec();
-                let (at, times) = (random.below(length + 1), 1 + random.below(8));
+                let at = random.below(length + 1);
+                let times = 1 + random.below(8);
                 let copies: Vec<u8> = copy.iter().copied().cycle().take(copy.len() * times).collect();
                 input.splice(at..at, copies);
             }
             5 => {
                 let other = &seeds[random.below(seeds.len())];
                 let part = other[random.span(other.len())].to_vec();
-                let over = random.span(length);
-                input.splice(over, part);
+                let replaced = random.span(length);
+                input.splice(replaced, part);
             }
             6 => {
                 let edge = EDGE_CASES[random.below(EDGE_CASES.len())];
@@ -111,12 +112,12 @@ fn mutate(random: &mut Random, seeds: &[Vec<u8>]) -> Vec<u8> {
             }
             8 => {
                 let at = random.below(length + 1);
-                let many = random.below(64);
-                let octet = random.next().to_le_bytes()[0];
-                input.splice(at..at, std::iter::repeat_n(octet, many));
+                let count = random.below(64);
+                let byte = random.next().to_le_bytes()[0];
+                input.splice(at..at, std::iter::repeat_n(byte, count));
             }
             _ => {
-                // Digits are what counters, lengths and OIDs are written in.
+                // Counters, lengths and OIDs are written in digits.
                 let digits: Vec<usize> =
                     input.iter().enumerate().filter(|(_, b)| b.is_ascii_digit()).map(|(at, _)| at).collect();
                 if !digits.is_empty() {
@@ -126,11 +127,12 @@ fn mutate(random: &mut Random, seeds: &[Vec<u8>]) -> Vec<u8> {
             }
         }
     }
+
     input.truncate(MAX_INPUT_BYTES);
     input
 }
 
-fn number(name: &str) -> Option<u64> {
+fn env_number(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{name} is a number")))
 }
 
@@ -138,6 +140,7 @@ fn number(name: &str) -> Option<u64> {
 /// sender stops the watchdog.
 fn start_watchdog(name: &'static str, round: Arc<AtomicU64>) -> mpsc::Sender<()> {
     let (alive, ended) = mpsc::channel();
+
     std::thread::spawn(move || {
         let mut seen = u64::MAX;
         while ended.recv_timeout(ROUND_TIMEOUT) == Err(mpsc::RecvTimeoutError::Timeout) {
@@ -152,36 +155,38 @@ fn start_watchdog(name: &'static str, round: Arc<AtomicU64>) -> mpsc::Sender<()>
     alive
 }
 
-/// The same run everywhere unless told otherwise; new ground is `make fuzz`'s. This one found that a spool whose numbers
-/// are nearly used up overflowed while it counted.
+/// A fixed seed, so that every run is the same unless `QUIRE_SEED` is set; `make fuzz` explores new inputs. This seed
+/// finds an overflow in a spool whose numbers are nearly used up.
 const SEED: u64 = 1_795_259_148_439_360_200;
 
 fn fuzz(name: &'static str) {
     let target: &FuzzTarget = TARGETS.iter().find(|target| target.name == name).unwrap();
-    let seed = number("QUIRE_SEED").unwrap_or(SEED);
-    let rounds = number("QUIRE_ROUNDS").unwrap_or(u64::from(target.rounds));
+    let seed = env_number("QUIRE_SEED").unwrap_or(SEED);
+    let rounds = env_number("QUIRE_ROUNDS").unwrap_or(u64::from(target.rounds));
     let seeds = (target.seeds)(quire_test_support::recordings().as_deref());
     eprintln!("{name}: {rounds} rounds over {} seeds, QUIRE_SEED={seed}", seeds.len());
+
     let round = Arc::new(AtomicU64::new(0));
-    let watched = start_watchdog(name, Arc::clone(&round));
+    let watchdog = start_watchdog(name, Arc::clone(&round));
     for input in &seeds {
         attempt(target, input, "a seed itself");
         round.fetch_add(1, Ordering::Relaxed);
     }
+
     let mut random = Random(seed);
     for n in 0..rounds {
         let input = mutate(&mut random, &seeds);
         attempt(target, &input, &format!("round {n} of QUIRE_SEED={seed}"));
         round.fetch_add(1, Ordering::Relaxed);
     }
-    drop(watched);
+    drop(watchdog);
 }
 
 fn attempt(target: &FuzzTarget, input: &[u8], what: &str) {
     if catch_unwind(AssertUnwindSafe(|| (target.run)(input))).is_err() {
         let head = &input[..input.len().min(4096)];
         panic!(
-            "{}: {what} panicked on {} octets: {:?}",
+            "{}: {what} panicked on {} bytes: {:?}",
             target.name,
             input.len(),
             head.escape_ascii().to_string()
@@ -199,7 +204,7 @@ macro_rules! targets {
         )*
 
         #[test]
-        fn every_target_is_run() {
+        fn every_fuzz_target_has_a_test() {
             let run = [$(stringify!($name)),*];
             let all: Vec<&str> = TARGETS.iter().map(|target| target.name).collect();
             assert_eq!(all, run);

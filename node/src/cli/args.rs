@@ -32,9 +32,9 @@ pub(crate) struct UsageError(pub(crate) String);
 #[derive(Debug, thiserror::Error)]
 #[error("interrupted: {done}")]
 pub(crate) struct Interrupted {
-    /// 128 and the signal's number, as of any program that a signal ends.
+    /// The exit status: 128 plus the signal's number, as for any program that a signal ends.
     pub(crate) status: u8,
-    /// How far it was.
+    /// How far the work had come.
     pub(crate) done: String,
 }
 
@@ -542,7 +542,7 @@ pub(crate) struct NodeArgs {
 
 impl NodeArgs {
     /// The options of the Windows service.
-    pub(super) fn of_service(config: PathBuf) -> NodeArgs {
+    pub(super) fn for_service(config: PathBuf) -> NodeArgs {
         NodeArgs { config: Some(config).filter(|file| file.exists()), setup: true, ..NodeArgs::default() }
     }
 }
@@ -572,6 +572,7 @@ pub(super) fn require_data_dir<D>(data_dir: Option<D>) -> Result<D, UsageError> 
 pub(crate) fn node_options(data_dir: Option<PathBuf>, node: NodeArgs) -> anyhow::Result<NodeOptions> {
     let data_dir = require_data_dir(data_dir)?;
     let file = node.config.as_deref().map(crate::config::ConfigFile::read).transpose()?.unwrap_or_default();
+
     Ok(NodeOptions {
         data_dir,
         name: node.name.or(file.name),
@@ -595,7 +596,7 @@ mod tests {
     use clap::CommandFactory as _;
 
     #[test]
-    fn the_command_line_is_sound() {
+    fn clap_definition_is_consistent() {
         quire_web::with_environment(Arguments::command()).debug_assert();
     }
 }

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 
 use quire_web::columns::DEVICES;
+use quire_web::list::percent_encode;
 use quire_web::sweep::why::AddressAnswer;
 use serde_json::{Map, Value};
 
@@ -25,10 +26,12 @@ pub(super) const EVENTS: &[Column] = &[
     ("NODE", "node"),
 ];
 
-/// Lists the devices. To people an empty list says where to look: every new cluster has one, and every wrong community.
+/// Lists the devices. An empty table gets a note on what to check, since a new cluster and a wrong community both
+/// cause one.
 pub(super) async fn list(node: &NodeClient, all: bool, format: OutputFormat) -> anyhow::Result<()> {
-    let what = if all { "devices?all=true" } else { "devices" };
-    node.list(what, output::columns(DEVICES, format), format).await?;
+    let path = if all { "devices?all=true" } else { "devices" };
+    node.list(path, output::columns(DEVICES, format), format).await?;
+
     if !all && format == OutputFormat::Table && node.status().await?.devices == 0 {
         output::print_note(
             "no device yet: `quire status` shows the search's progress, `quire doctor` what to check",
@@ -51,13 +54,14 @@ pub(super) async fn device(
             node.change(&format!("control/device/{}", percent_encode(&device)), &values).await
         }
         DeviceCommand::Show { device } => {
-            let shown: Value = node.get(&format!("api/v1/device/{}", percent_encode(&device))).await?;
-            output::object(format, &shown, &format_fields(&shown))?;
+            let details: Value = node.get(&format!("api/v1/device/{}", percent_encode(&device))).await?;
+            output::object(format, &details, &format_fields(&details))?;
             if format != OutputFormat::Table {
                 return Ok(());
             }
+
             for (heading, key, columns) in DETAIL_TABLES {
-                let rows = items(&shown[key]);
+                let rows = items(&details[key]);
                 if !rows.is_empty() {
                     output::line(&format!("\n{heading}"))?;
                     output::list(format, columns, rows)?;
@@ -74,12 +78,15 @@ pub(super) async fn read_and_wait(
     device: String,
     format: OutputFormat,
 ) -> anyhow::Result<()> {
-    let read: Value = node.post("control/read/wait", &ReadOptions { device }).await?;
+    let reading: Value = node.post("control/read/wait", &ReadOptions { device }).await?;
+
     if format != OutputFormat::Table {
-        return Ok(output::list(format, output::columns(DEVICES, format), &[read])?);
+        return Ok(output::list(format, output::columns(DEVICES, format), &[reading])?);
     }
-    output::line(&format_fields(&read))?;
-    let supplies = items(&read["supplies"]);
+
+    output::line(&format_fields(&reading))?;
+
+    let supplies = items(&reading["supplies"]);
     if !supplies.is_empty() {
         output::line("\nsupplies")?;
         output::list(format, SUPPLIES, supplies)?;
@@ -87,7 +94,7 @@ pub(super) async fn read_and_wait(
     Ok(())
 }
 
-/// What a list holds; nothing where there is none.
+/// Returns the items of a JSON array, or none for any other value.
 fn items(list: &Value) -> &[Value] {
     list.as_array().map_or(&[], Vec::as_slice)
 }
@@ -140,33 +147,36 @@ fn format_fields(device: &Value) -> String {
         "certificate",
         "web_problem",
     ];
-    let known = |key: &str| Some((key.to_owned(), cell(device, key))).filter(|(_, value)| !value.is_empty());
-    let counters = device.get("counters").and_then(Value::as_object).into_iter().flat_map(Map::keys);
-    let counters = counters.map(|name| {
+
+    let mut fields = Vec::new();
+    for key in LEADING_FIELDS {
+        let value = cell(device, key);
+        if !value.is_empty() {
+            fields.push((key, value));
+        }
+    }
+
+    let counter_names = device.get("counters").and_then(Value::as_object).into_iter().flat_map(Map::keys);
+    for name in counter_names {
         let source = device["sources"][format!("counters.{name}")].as_str().unwrap_or_default();
-        let (value, used) = (cell(&device["counters"], name), format_meter_usage(&device["meters"][name]));
-        (name.clone(), format!("{value:<10} {used:<28} {source}"))
-    });
-    let lines = LEADING_FIELDS.into_iter().filter_map(known).chain(counters);
-    lines.map(|(key, value)| format!("{key:<13}{}", value.trim_end())).collect::<Vec<_>>().join("\n")
+        let value = cell(&device["counters"], name);
+        let used = format_meter_usage(&device["meters"][name]);
+        fields.push((name.as_str(), format!("{value:<10} {used:<28} {source}")));
+    }
+
+    let lines = fields.iter().map(|(key, value)| format!("{key:<13}{}", value.trim_end()));
+    lines.collect::<Vec<_>>().join("\n")
 }
 
 /// Formats how much a counter has counted since the device was first seen, and how often it was reset.
 fn format_meter_usage(meter: &Value) -> String {
     let number = |key: &str| meter[key].as_u64();
     let Some(used) = number("used") else { return String::new() };
+
     match number("epoch").unwrap_or(1).saturating_sub(1) + number("wraps").unwrap_or(0) {
         0 => format!("{used} since first seen"),
         resets => format!("{used} since first seen, {}", output::pluralize(resets, "reset")),
     }
-}
-
-/// Percent-encodes a path segment or query value. Serial numbers may contain any character.
-pub(super) fn percent_encode(text: &str) -> String {
-    let plain = |octet: &u8| octet.is_ascii_alphanumeric() || b"-._:".contains(octet);
-    text.bytes()
-        .map(|octet| if plain(&octet) { char::from(octet).into() } else { format!("%{octet:02X}") })
-        .collect()
 }
 
 /// Parses `location=Room 7`. An empty value clears the field.
@@ -201,6 +211,7 @@ fn describe_answer(answer: &AddressAnswer) -> String {
     } else if answer.searched && answer.outcome != "printer" {
         lines.push(format!("To ask it now, run `quire sweep {}`.", answer.address));
     }
+
     Vec::from_iter(lines.iter().map(|line| output::strip_control_chars(line))).join("\n")
 }
 
@@ -211,21 +222,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_device_is_shown_line_by_line() {
+    fn device_fields_and_counters_are_printed_one_per_line() {
         let device = json!({"id": "a", "serial": "X 1", "counters": {"total": 7}, "sources": {"counters.total": "1.3.6"},
             "supplies": [{"name": "Black"}]});
         let shown = format_fields(&device);
         let lines: Vec<Vec<&str>> = shown.lines().map(|line| line.split_whitespace().collect()).collect();
         assert_eq!(lines, [vec!["id", "a"], vec!["serial", "X", "1"], vec!["total", "7", "1.3.6"]]);
+
         let device =
             json!({"counters": {"total": 7}, "meters": {"total": {"epoch": 2, "wraps": 0, "used": 130}}});
         assert_eq!(format_fields(&device), "total        7          130 since first seen, 1 reset");
         assert_eq!(format_fields(&json!({"counters": {"unit": "lines"}})), "unit         lines");
+
         assert_eq!(percent_encode("X 1/é"), "X%201%2F%C3%A9");
     }
 
     #[test]
-    fn values_are_pairs_and_may_be_empty() {
+    fn assignment_splits_at_the_first_equals_sign_and_may_be_empty() {
         assert_eq!(
             parse_assignment("location=Room 7 = left").unwrap(),
             ("location".to_owned(), "Room 7 = left".to_owned())

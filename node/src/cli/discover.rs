@@ -35,44 +35,53 @@ const PROGRESS_LINE_INTERVAL: Duration = Duration::from_secs(1);
 const DEFAULT_HTTP_PORTS: [u16; 3] = [80, 443, 8080];
 
 pub(super) async fn run(discover: DiscoverArgs, format: OutputFormat) -> anyhow::Result<()> {
-    let (explain, summary_path) = (discover.explain, discover.summary.clone());
+    let explain = discover.explain;
+    let summary_path = discover.summary.clone();
     let prints_lines = discover.progress;
     let is_nearby = discover.nearby;
     let mut options = options(discover)?;
     if is_nearby {
         add_nearby(&mut options).await?;
     }
+
     if explain {
         return print_explanation(&discovery::explain(&options), &options, format);
     }
-    // Made before the first packet: whether it can be is not to be found out after hours.
+
+    // The file is created before the first packet is sent, so that a wrong path fails now and not after hours.
     let create = |path: &Path| File::create(path).with_context(|| format!("write {}", path.display()));
     let summary_file = summary_path.as_deref().map(create).transpose()?;
+
     let asks_snmp_only = !options.without_snmp;
     let display = ProgressDisplay::new(&options, prints_lines);
-    let (tell, findings) = mpsc::channel(FINDINGS_CAPACITY);
+    let (findings_sender, findings) = mpsc::channel(FINDINGS_CAPACITY);
     let stop = CancellationToken::new();
     let interruption = tokio::spawn(stop_on_signal(stop.clone()));
-    let pass = tokio::spawn(discovery::run(options, tell, stop.clone()));
+    let pass = tokio::spawn(discovery::run(options, findings_sender, stop.clone()));
+
     let mut listing = ListingPrinter::new(format, output::columns(DEVICES, format))?;
-    let printed = print(findings, display, &mut listing).await;
+    let printed = print_findings(findings, display, &mut listing).await;
     let summary = pass.await.context("run the pass")?;
+
     if let Ok(summary) = &summary
         && summary.devices == 0
         && !stop.is_cancelled()
     {
-        output::print_note(&nothing_found(summary));
+        output::print_note(&explain_empty_result(summary));
         if asks_snmp_only && summary.responders < summary.addresses {
             output::print_note("--without-snmp also finds printers that have SNMP switched off");
         }
     }
-    let (printed, summary) = (printed.and_then(|()| listing.finish()), summary?);
-    // Whoever read the listing may have gone, or its disk be full: the summary is another file.
+
+    let printed = printed.and_then(|()| listing.finish());
+    let summary = summary?;
+    // The summary is a separate file, so it is written even if the listing's pipe is closed or its disk is full.
     if let Some(mut file) = summary_file {
         let text = serde_json::to_string(&summary).context("write the summary")?;
         writeln!(file, "{text}").context("write the summary")?;
     }
     printed?;
+
     if stop.is_cancelled() {
         let status = interruption.await.context("wait for a signal")??;
         return Err(Interrupted { status, done: format!("addresses asked: {}", summary.addresses) }.into());
@@ -87,27 +96,30 @@ async fn add_nearby(options: &mut DiscoverOptions) -> anyhow::Result<()> {
         output::print_note("nothing answered mDNS or WS-Discovery: a firewall here may drop the answers");
     }
 
-    // A printer that announces itself may have SNMP switched off. Named networks are not all asked by IPP for that.
+    // A printer that announces itself may have SNMP switched off, so `--nearby` alone implies `--without-snmp`. With
+    // other targets it does not, because all their addresses would be asked by IPP.
     let has_other_targets = !options.targets.is_empty() || options.hops.is_some();
     options.without_snmp |= !has_other_targets && (options.ipp || !options.http.is_empty());
     options.targets.extend(found.into_iter().map(|ip| quire_proto::address::ScanTarget::Host(ip, None)));
     Ok(())
 }
 
-/// Prints what a pass finds until it is over. The pass goes on to its end where devices cannot be printed.
-async fn print(
+/// Prints a pass's findings until it ends. After a print error the pass still runs to its end.
+async fn print_findings(
     mut findings: mpsc::Receiver<DiscoverEvent>,
     mut display: ProgressDisplay,
     listing: &mut ListingPrinter,
 ) -> io::Result<()> {
-    let (mut printed, bar) = (Ok(()), display.bar.clone());
+    let bar = display.bar.clone();
+    let mut printed = Ok(());
+
     while let Some(finding) = findings.recv().await {
         match finding {
             DiscoverEvent::Progress(progress) => display.show(&progress),
             DiscoverEvent::Remark(text) => bar.suspend(|| output::warn(&text)),
             DiscoverEvent::Segment(text) => bar.suspend(|| output::print_note(&text)),
             DiscoverEvent::Device(device) => {
-                // They come at the end.
+                // Devices arrive at the end of the pass, when the bar is no longer needed.
                 if !bar.is_finished() {
                     bar.finish_and_clear();
                 }
@@ -115,6 +127,7 @@ async fn print(
             }
         }
     }
+
     bar.finish_and_clear();
     printed
 }
@@ -125,6 +138,7 @@ async fn stop_on_signal(stop: CancellationToken) -> anyhow::Result<u8> {
         StopSignal::Interrupt => 130,
         StopSignal::Terminate => 143,
     };
+
     stop.cancel();
     Ok(status)
 }
@@ -133,11 +147,12 @@ async fn stop_on_signal(stop: CancellationToken) -> anyhow::Result<u8> {
 const NO_ANSWER_HINT: &str = "Check the community (--community) or the SNMPv3 user, that SNMP is on in the devices, its port (--port), \
                      and that UDP passes the firewalls between here and there";
 
-fn nothing_found(summary: &DiscoverSummary) -> String {
+fn explain_empty_result(summary: &DiscoverSummary) -> String {
     let asked = match summary.addresses {
         1 => "1 address was".to_owned(),
         many => format!("{many} addresses were"),
     };
+
     match summary.responders {
         0 if summary.addresses == 0 => "no printer: no address was asked".to_owned(),
         0 if summary.packets_sent == 0 && summary.packets_unsent > 0 => format!(
@@ -171,9 +186,12 @@ fn normalize_target(target: ScanTarget) -> Result<ScanTarget, UsageError> {
         ScanTarget::Range(first, last, _) => (IpAddr::V4(first).into(), IpAddr::V4(last).into()),
         ScanTarget::Host(host, _) => (host.into(), host.into()),
     };
-    if let (Err(why), Err(_)) = (has_hosts(first), has_hosts(last)) {
+    if let Err(why) = has_hosts(first)
+        && has_hosts(last).is_err()
+    {
         return Err(UsageError(why));
     }
+
     Ok(match target {
         ScanTarget::Prefix(net, port) => {
             if net != net.trunc() {
@@ -207,13 +225,16 @@ impl ProgressDisplay {
             true => ProgressBar::hidden(),
             false => ProgressBar::no_length().with_style(style),
         };
-        let (line_at, final_wait) = (prints_lines.then_some(PROGRESS_LINE_INTERVAL), options.final_wait());
+
+        let line_at = prints_lines.then_some(PROGRESS_LINE_INTERVAL);
+        let final_wait = options.final_wait();
         ProgressDisplay { bar, line_at, rate: options.rate, final_wait, ends_at: final_wait }
     }
 
     fn show(&mut self, progress: &DiscoverProgress) {
         self.bar.set_length(progress.length);
         self.bar.set_position(progress.position);
+
         let now = self.bar.elapsed();
         match progress.sending_time(self.rate) {
             // Only answers are awaited, so the time counts down.
@@ -221,6 +242,7 @@ impl ProgressDisplay {
             Some(sending) => self.ends_at = now + sending + self.final_wait,
             None => self.ends_at = now.saturating_add(self.bar.eta()),
         }
+
         let left = output::format_duration(self.ends_at.saturating_sub(now).as_secs().max(1));
         let text = format!("{progress}, about {left} left");
         if let Some(line_at) = self.line_at.as_mut().filter(|at| **at <= now) {
@@ -237,17 +259,49 @@ fn print_explanation(
     format: OutputFormat,
 ) -> anyhow::Result<()> {
     let value = serde_json::to_value(explanation).context("write the explanation")?;
-    let seconds = explanation.seconds_at_most.ceil();
-    let time = match options.rate {
-        0 => format!("{seconds} seconds at most, with no limit on the rate"),
-        rate => format!("{seconds} seconds at most, at {rate} packets a second"),
+    Ok(output::object(format, &value, &describe_estimate(explanation, options))?)
+}
+
+/// The text of `--explain`.
+fn describe_estimate(estimate: &DiscoverEstimate, options: &DiscoverOptions) -> String {
+    let exploration = estimate.explore.as_ref().map(|plan| format!("{plan}\n")).unwrap_or_default();
+    let local = match options.local {
+        true => "this machine's own printers: asked of CUPS, ipp-usb and the kernel here\n",
+        false => "",
     };
-    let first = explanation.explore.as_ref().map(|plan| format!("{plan}\n")).unwrap_or_default();
     let more = match options.hops {
         None | Some(0) => "",
         Some(_) => ", and those of networks that routers report",
     };
+
+    let per_address = format!(
+        "SNMP packets to a silent address: {}, or {} where its whole /24 is silent\n",
+        estimate.packets_per_silent_address, estimate.packets_per_address_of_silent_network
+    );
+    let tcp = describe_tcp_requests(estimate, options);
+
+    let first_pass = match options.rate {
+        0 => String::new(),
+        _ => {
+            format!("first pass, which finds most printers: {} seconds\n", estimate.first_pass_seconds.ceil())
+        }
+    };
+    let seconds = estimate.seconds_at_most.ceil();
+    let time = match options.rate {
+        0 => format!("{seconds} seconds at most, with no limit on the rate"),
+        rate => format!("{seconds} seconds at most, at {rate} packets a second"),
+    };
+
+    format!(
+        "{exploration}{local}{} addresses ({} excluded){more}\n{} to {} packets to find responders; reading a device takes a few more\n{per_address}{tcp}{first_pass}{time}\nnothing was sent",
+        estimate.addresses, estimate.excluded, estimate.packets_at_least, estimate.packets_at_most,
+    )
+}
+
+/// The lines of `--explain` that say which addresses are asked by HTTP and IPP, and on which ports.
+fn describe_tcp_requests(estimate: &DiscoverEstimate, options: &DiscoverOptions) -> String {
     let list = |ports: &[u16]| ports.iter().map(u16::to_string).collect::<Vec<_>>().join(", ");
+
     let pages = match options.http.as_slice() {
         [] => String::new(),
         ports => {
@@ -255,7 +309,7 @@ fn print_explanation(
         }
     };
     let ipp = if options.ipp { "IPP: the same devices, on TCP 631 and 443\n" } else { "" };
-    let silent = match explanation.without_snmp_ports.as_slice() {
+    let without_snmp = match estimate.without_snmp_ports.as_slice() {
         [] => String::new(),
         ports => {
             let protocols = match (options.ipp, options.http.is_empty()) {
@@ -266,29 +320,8 @@ fn print_explanation(
             format!("{protocols}: every address without SNMP, on TCP {}\n", list(ports))
         }
     };
-    let local = match options.local {
-        true => "this machine's own printers: asked of CUPS, ipp-usb and the kernel here\n",
-        false => "",
-    };
-    let first_pass = match options.rate {
-        0 => String::new(),
-        _ => format!(
-            "first pass, which finds most printers: {} seconds\n",
-            explanation.first_pass_seconds.ceil()
-        ),
-    };
-    let per_address = format!(
-        "SNMP packets to a silent address: {}, or {} where its whole /24 is silent\n",
-        explanation.packets_per_silent_address, explanation.packets_per_address_of_silent_network
-    );
-    let text = format!(
-        "{first}{local}{} addresses ({} excluded){more}\n{} to {} packets to find responders; reading a device takes a few more\n{per_address}{pages}{ipp}{silent}{first_pass}{time}\nnothing was sent",
-        explanation.addresses,
-        explanation.excluded,
-        explanation.packets_at_least,
-        explanation.packets_at_most,
-    );
-    Ok(output::object(format, &value, &text)?)
+
+    format!("{pages}{ipp}{without_snmp}")
 }
 
 fn options(discover: DiscoverArgs) -> anyhow::Result<DiscoverOptions> {
@@ -298,20 +331,22 @@ fn options(discover: DiscoverArgs) -> anyhow::Result<DiscoverOptions> {
         )
         .into());
     }
+
     let credentials = credentials(&discover.snmp)?;
     let http_named = !discover.http_port.is_empty() && !discover.no_read;
     let (targets, excluded) = super::targets::targets_and_exclusions(&discover)?;
-    let nobody = NON_HOST_PREFIXES.map(|(net, _)| net);
+    let non_hosts = NON_HOST_PREFIXES.map(|(net, _)| net);
+
     Ok(DiscoverOptions {
         targets: targets.into_iter().map(normalize_target).collect::<Result<_, _>>()?,
         port: discover.snmp.port,
         credentials,
-        exclude: excluded.into_iter().chain(nobody).collect(),
+        exclude: excluded.into_iter().chain(non_hosts).collect(),
         rate: discover.rate,
         timeout: discover.timeout,
         retries: discover.retries,
         thorough: discover.thorough,
-        // Who names a version wants no other on the wire.
+        // With `--v1` or `--v2c`, no packet of another SNMP version may be sent.
         find_engines: !discover.snmp.v1 && !discover.snmp.v2c,
         read: !discover.no_read,
         http: match (discover.no_http || discover.no_read, discover.http_port.is_empty()) {
@@ -327,26 +362,28 @@ fn options(discover: DiscoverArgs) -> anyhow::Result<DiscoverOptions> {
     })
 }
 
-/// In the order in which they are tried: v2c, then v1 for those that stay silent, then v3. A user alone stands for SNMPv3
-/// alone; a community or a version that is named beside it is asked by, too.
+/// Returns the credentials in the order in which they are tried: v2c, then v1 for addresses that stay silent, then v3.
+/// `--v3-user` alone means SNMPv3 only; a community or version that is named with it is tried, too.
 pub(super) fn credentials(snmp: &SnmpAccessArgs) -> anyhow::Result<Vec<Arc<Credential>>> {
-    let wrong = |error: crate::snmp::BadCredential| UsageError(error.to_string());
+    let usage_error = |error: crate::snmp::BadCredential| UsageError(error.to_string());
     let mut credentials = Vec::new();
     let communities: Vec<&str> = match snmp.community.as_slice() {
         [] if snmp.v3_user.is_some() && !snmp.v1 && !snmp.v2c => Vec::new(),
         [] => vec!["public"],
         named => named.iter().flat_map(SecretText::community_forms).collect(),
     };
+
     if !snmp.v1 {
         for community in &communities {
-            credentials.push(Arc::new(Credential::v2c(community).map_err(wrong)?));
+            credentials.push(Arc::new(Credential::v2c(community).map_err(usage_error)?));
         }
     }
     if !snmp.v2c {
         for community in &communities {
-            credentials.push(Arc::new(Credential::v1(community).map_err(wrong)?));
+            credentials.push(Arc::new(Credential::v1(community).map_err(usage_error)?));
         }
     }
+
     if let Some(user) = &snmp.v3_user {
         let auth = snmp.v3_auth.zip(snmp.v3_auth_pass.as_ref().map(SecretText::v3_password));
         let privacy = snmp.v3_priv.zip(snmp.v3_priv_pass.as_ref().map(SecretText::v3_password));
@@ -356,11 +393,13 @@ pub(super) fn credentials(snmp: &SnmpAccessArgs) -> anyhow::Result<Vec<Arc<Crede
                 UsageError("--v3-priv-extension is for --v3-priv aes192 and aes256 only".to_owned()).into()
             );
         }
+
         let extension = snmp.v3_priv_extension.unwrap_or_default();
         let context = snmp.v3_context.as_deref().unwrap_or_default();
         let v3 = UsmConfig { user, auth, privacy, extension, context };
-        credentials.push(Arc::new(Credential::v3(v3).map_err(wrong)?));
+        credentials.push(Arc::new(Credential::v3(v3).map_err(usage_error)?));
     }
+
     Ok(credentials)
 }
 
@@ -370,8 +409,8 @@ mod tests {
     use crate::cli::args::{Arguments, CliCommand};
     use clap::Parser as _;
 
-    fn typed(more: &str) -> DiscoverArgs {
-        let line = format!("quire discover 10.0.0.5 {more}");
+    fn parse_args(flags: &str) -> DiscoverArgs {
+        let line = format!("quire discover 10.0.0.5 {flags}");
         let CliCommand::Discover(discover) =
             Arguments::try_parse_from(line.split_whitespace()).unwrap().command
         else {
@@ -381,46 +420,52 @@ mod tests {
     }
 
     #[test]
-    fn a_user_alone_stands_for_snmpv3_alone() {
-        let asked = |more: &str| {
-            let credentials = credentials(&typed(more).snmp).unwrap();
+    fn v3_user_alone_disables_v1_and_v2c() {
+        let versions = |flags: &str| {
+            let credentials = credentials(&parse_args(flags).snmp).unwrap();
             credentials.iter().map(|credential| credential.version()).collect::<Vec<_>>()
         };
-        assert_eq!(asked(""), ["2c", "1"]);
-        assert_eq!(asked("--v3-user bob"), ["3"]);
+
+        assert_eq!(versions(""), ["2c", "1"]);
+        assert_eq!(versions("--v3-user bob"), ["3"]);
         assert_eq!(
-            asked("--v3-user bob --community public"),
+            versions("--v3-user bob --community public"),
             ["2c", "1", "3"],
             "named, though it is the default"
         );
-        assert_eq!(asked("--v3-user bob --v2c"), ["2c", "3"]);
-        assert_eq!(asked("--v1 --community a --community b"), ["1", "1"]);
+        assert_eq!(versions("--v3-user bob --v2c"), ["2c", "3"]);
+        assert_eq!(versions("--v1 --community a --community b"), ["1", "1"]);
     }
 
     #[test]
-    fn why_nothing_was_found_is_told_from_silence() {
+    fn empty_result_distinguishes_silence_no_route_and_invalid_answers() {
         let silent = DiscoverSummary { addresses: 1, packets_sent: 3, ..DiscoverSummary::default() };
-        assert!(nothing_found(&silent).contains("--community"));
+        assert!(explain_empty_result(&silent).contains("--community"));
+
         let unsent = DiscoverSummary { packets_sent: 0, packets_unsent: 3, ..silent };
-        assert!(nothing_found(&unsent).contains("no route"));
+        assert!(explain_empty_result(&unsent).contains("no route"));
+
         let odd = DiscoverSummary { packets_sent: 3, packets_unsent: 0, packets_odd: 2, ..unsent };
-        let said = nothing_found(&odd);
-        assert!(said.contains("not valid SNMP") && !said.contains("--community"), "{said}");
-        assert!(nothing_found(&DiscoverSummary { addresses: 2, ..odd }).contains("--community"));
+        let message = explain_empty_result(&odd);
+        assert!(message.contains("not valid SNMP") && !message.contains("--community"), "{message}");
+        assert!(explain_empty_result(&DiscoverSummary { addresses: 2, ..odd }).contains("--community"));
     }
 
     #[test]
-    fn what_is_no_device_is_not_counted() {
-        let count = |more: &str| {
-            let explained = discovery::explain(&options(typed(more)).unwrap());
+    fn non_host_addresses_are_excluded_or_refused() {
+        let count = |flags: &str| {
+            let explained = discovery::explain(&options(parse_args(flags)).unwrap());
             (explained.addresses, explained.excluded)
         };
+
         assert_eq!(count(""), (1, 0));
         assert_eq!(count("255.255.255.250-255"), (6, 1));
-        for nobody in ["0.0.0.0", "255.255.255.255", "224.0.0.0/28", "224.0.0.1-9", "ff02::1", "::"] {
-            let why = options(typed(&format!("10.0.1.0/24 {nobody}"))).err().unwrap().to_string();
+
+        for non_host in ["0.0.0.0", "255.255.255.255", "224.0.0.0/28", "224.0.0.1-9", "ff02::1", "::"] {
+            let why = options(parse_args(&format!("10.0.1.0/24 {non_host}"))).err().unwrap().to_string();
             assert!(why.contains("no host has it"), "{why}");
         }
+
         assert_eq!(count("10.0.0.6 --exclude ::ffff:10.0.0.6"), (1, 1));
     }
 }

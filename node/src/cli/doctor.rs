@@ -30,7 +30,7 @@ const FINDINGS: &[Column] = &[
     ("ADDRESSES", "addresses"),
 ];
 
-/// Prints what is found; an error where a human is needed.
+/// Prints the findings, problems first. Returns an error if there is a problem.
 pub(super) async fn run(data_dir: &Path, format: OutputFormat) -> anyhow::Result<()> {
     let mut found = match check_running(data_dir).await {
         Some(found) => found,
@@ -80,8 +80,9 @@ async fn check_running(data_dir: &Path) -> Option<Vec<Value>> {
 
 async fn check_stopped(data_dir: &Path) -> (DataDirInspection, Vec<DoctorFinding>) {
     let path = data_dir.to_owned();
-    let looked = tokio::task::spawn_blocking(move || DataDirInspection::open(&path)).await;
-    let inspection = looked.unwrap_or_else(|_| DataDirInspection::open(data_dir));
+    let opened = tokio::task::spawn_blocking(move || DataDirInspection::open(&path)).await;
+    let inspection = opened.unwrap_or_else(|_| DataDirInspection::open(data_dir));
+
     let found = check_stopped_node(data_dir, &inspection, console_address(data_dir)).await;
     (inspection, found)
 }
@@ -101,16 +102,19 @@ pub(super) async fn bundle(
         Some(file) => file,
         None => quire_web::bundle_download_name(&cluster_name(data_dir).await, crate::clock::now()).into(),
     };
-    let new = AtomicFile::new(file, force)?.for_user();
-    let listed = write_and_verify(data_dir, &new, BundleOptions { with_devices, upstream: false }).await?;
-    let bytes = new.persist()?;
-    for entry in &listed {
+
+    let output_file = AtomicFile::new(file, force)?.for_user();
+    let manifest =
+        write_and_verify(data_dir, &output_file, BundleOptions { with_devices, upstream: false }).await?;
+    let bytes = output_file.persist()?;
+
+    for entry in &manifest {
         output::print_note(&format!("{:>9} bytes  {:<20}  {}", entry.octets, entry.name, entry.what));
     }
     Ok(output::line(&format!("{}: {bytes} bytes", file.display()))?)
 }
 
-/// Empty if neither the node nor its data directory says it.
+/// The cluster's name, or an empty string if neither the node nor its data directory gives it.
 async fn cluster_name(data_dir: &Path) -> String {
     match NodeClient::running(data_dir).await {
         Some((_, status)) => status.cluster,
@@ -124,32 +128,35 @@ async fn cluster_name(data_dir: &Path) -> String {
 /// Writes the bundle, reads it back and returns the entries of its manifest.
 async fn write_and_verify(
     data_dir: &Path,
-    new: &AtomicFile<'_>,
-    wanted: BundleOptions,
+    output_file: &AtomicFile<'_>,
+    options: BundleOptions,
 ) -> anyhow::Result<Vec<ManifestEntry>> {
-    let path = new.temp_path();
+    let path = output_file.temp_path();
     match NodeClient::running(data_dir).await {
         Some((node, _)) => {
-            node.download("control/bundle", &wanted, new).await?;
+            node.download("control/bundle", &options, output_file).await?;
         }
         None => {
             output::warn("no node answers: the bundle has only what can be read from the data directory");
-            let written = bundle_from_data_dir(data_dir, wanted, new.create()?).await;
+            let written = bundle_from_data_dir(data_dir, options, output_file.create()?).await;
             written.with_context(|| format!("write {}", path.display()))?;
         }
     }
+
     as_caller(path, || bundle::verify(path)).with_context(|| format!("check {}", path.display()))
 }
 
-async fn bundle_from_data_dir(data_dir: &Path, wanted: BundleOptions, out: File) -> io::Result<()> {
+async fn bundle_from_data_dir(data_dir: &Path, options: BundleOptions, out: File) -> io::Result<()> {
     let (inspection, doctor) = check_stopped(data_dir).await;
     let node = inspection.name().map_or("", |(name, _)| name).to_owned();
+
     let members = inspection.view().and_then(|view| rows::members(&view).ok()).unwrap_or_default();
     let others = members.into_iter().filter(|member| member.name != node);
     let other_logs =
         others.map(|member| (member.name, Err("not asked: this node is stopped".to_owned()))).collect();
-    let known = BundleInput {
-        wanted,
+
+    let input = BundleInput {
+        wanted: options,
         node,
         other_logs,
         doctor,
@@ -159,8 +166,9 @@ async fn bundle_from_data_dir(data_dir: &Path, wanted: BundleOptions, out: File)
         metrics: None,
         log: telemetry::last_lines(),
     };
+
     let written = tokio::task::spawn_blocking(move || {
-        bundle::write(&known, &out)?;
+        bundle::write(&input, &out)?;
         out.sync_all()
     });
     written.await.map_err(io::Error::other)?

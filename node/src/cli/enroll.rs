@@ -39,7 +39,7 @@ pub(crate) struct EnrollArgs {
 }
 
 impl EnrollArgs {
-    /// As `--connect` and `--proxy`.
+    /// The arguments of `quire enroll --connect CONNECT [--proxy PROXY]`.
     pub(super) fn connecting(connect: String, proxy: Option<SecretText>) -> EnrollArgs {
         EnrollArgs { connect: Some(connect), upstream: None, code: None, pin: None, proxy, replace: false }
     }
@@ -80,7 +80,9 @@ pub(super) async fn enroll(node: &NodeClient, args: EnrollArgs) -> anyhow::Resul
     request.replace = args.replace;
     request.proxy = args.proxy.map(|proxy| proxy.expose().to_owned());
     request.shell_proxy = proxy::from_environment(&request.upstream);
+
     let answer: EnrollReply = node.post("control/enroll", &request).await?;
+
     output::line(&format!("enrolled as site {}", answer.site))?;
     if let Some(proxy) = answer.proxy {
         output::line(&format!(
@@ -108,5 +110,6 @@ pub(super) async fn proxy(node: &NodeClient, command: Option<ProxyCommand>) -> a
         ProxyCommand::Set { proxy, force } => ProxyOptions { proxy: Some(proxy.expose().to_owned()), force },
         ProxyCommand::Remove { force } => ProxyOptions { proxy: None, force },
     };
+
     node.change("control/proxy", &body).await
 }

@@ -11,7 +11,7 @@ use anyhow::{Context as _, anyhow, bail};
 use quire_platform::files;
 use quire_platform::owner::as_caller;
 
-/// The text of a file, or of standard input for `-`.
+/// Reads a text file, or standard input for `-`.
 pub(super) fn read_text(path: &Path, max_bytes: usize) -> anyhow::Result<String> {
     Ok(quire_web::input_file::read_text(path, max_bytes)?)
 }
@@ -19,8 +19,8 @@ pub(super) fn read_text(path: &Path, max_bytes: usize) -> anyhow::Result<String>
 /// Builds the error for a rejected file, which changed nothing. Several mistakes get one line each.
 pub(super) fn rejected_file_error(path: &Path, why: &anyhow::Error) -> anyhow::Error {
     let why = format!("{why:#}");
-    let apart = if why.contains('\n') { '\n' } else { ' ' };
-    anyhow!("{} changes nothing:{apart}{why}", path.display())
+    let separator = if why.contains('\n') { '\n' } else { ' ' };
+    anyhow!("{} changes nothing:{separator}{why}", path.display())
 }
 
 /// A file that is written under a temporary name. Dropped before [`AtomicFile::persist`], it is deleted.
@@ -32,18 +32,18 @@ pub(super) struct AtomicFile<'p> {
 }
 
 impl<'p> AtomicFile<'p> {
-    /// # Errors
-    /// When a file of that name is there and `force` is not given.
+    /// Fails if the file exists and `force` is false.
     pub(super) fn new(path: &'p Path, force: bool) -> anyhow::Result<AtomicFile<'p>> {
         if !force && as_caller(path, || fs::symlink_metadata(path)).is_ok() {
             bail!("{}", exists_message(path));
         }
+
         let mut unfinished = path.as_os_str().to_owned();
         unfinished.push(".unfinished");
         Ok(AtomicFile { path, temp_path: unfinished.into(), force, create: files::create_new_private })
     }
 
-    /// For a file without secrets: on Windows, its maker can then read it without elevation.
+    /// For a file without secrets: on Windows, the user who created it can then read it without elevation.
     pub(super) fn for_user(mut self) -> AtomicFile<'p> {
         self.create = files::create_new_for_user;
         self
@@ -55,10 +55,10 @@ impl<'p> AtomicFile<'p> {
     }
 
     pub(super) fn create(&self) -> anyhow::Result<File> {
-        // Its mode counts for a new file alone.
+        // Permissions are set only when a file is created, so a leftover one is removed first.
         drop(as_caller(self.path, || fs::remove_file(&self.temp_path)));
-        let made = as_caller(self.path, || (self.create)(&self.temp_path));
-        made.with_context(|| format!("write {}", self.temp_path.display()))
+        let created = as_caller(self.path, || (self.create)(&self.temp_path));
+        created.with_context(|| format!("write {}", self.temp_path.display()))
     }
 
     /// Renames the finished file to its final path and returns its size in bytes.
@@ -66,6 +66,7 @@ impl<'p> AtomicFile<'p> {
         let bytes = as_caller(self.path, || fs::metadata(&self.temp_path))
             .context("look at the finished file")?
             .len();
+
         let renamed = as_caller(self.path, || match self.force {
             true => files::rename(&self.temp_path, self.path),
             // Another process may have made the file meanwhile.
@@ -75,13 +76,14 @@ impl<'p> AtomicFile<'p> {
             io::ErrorKind::AlreadyExists => anyhow!(exists_message(self.path)),
             _ => anyhow!(error).context(format!("write {}", self.path.display())),
         })?;
+
         Ok(bytes)
     }
 }
 
 impl Drop for AtomicFile<'_> {
     fn drop(&mut self) {
-        // Not there once it has its name.
+        // This fails harmlessly after `persist`, which has renamed the file.
         drop(as_caller(self.path, || fs::remove_file(&self.temp_path)));
     }
 }
@@ -96,16 +98,17 @@ mod tests {
     use std::io::Write as _;
 
     #[test]
-    fn mistakes_stand_below_each_other() {
-        let said = |why: &str| rejected_file_error(Path::new("a"), &anyhow!("{why}")).to_string();
-        assert_eq!(said("line 2: no"), "a changes nothing: line 2: no");
-        assert_eq!(said("line 2: no\nline 4: no"), "a changes nothing:\nline 2: no\nline 4: no");
+    fn rejected_file_error_puts_several_mistakes_on_separate_lines() {
+        let message = |why: &str| rejected_file_error(Path::new("a"), &anyhow!("{why}")).to_string();
+        assert_eq!(message("line 2: no"), "a changes nothing: line 2: no");
+        assert_eq!(message("line 2: no\nline 4: no"), "a changes nothing:\nline 2: no\nline 4: no");
     }
 
     #[test]
-    fn no_more_is_read_than_a_file_may_have() {
+    fn read_text_refuses_a_file_over_the_size_limit() {
         let why = read_text(Path::new("/dev/zero"), 1_000).unwrap_err().to_string();
         assert!(why.contains("1000 bytes"), "{why}");
+
         let dir = tempfile::TempDir::new().unwrap();
         let path = dir.path().join("a");
         fs::write(&path, "à la\nmode").unwrap();
@@ -114,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_takes_the_place_of_another_when_told_so_and_leaves_nothing_unfinished() {
+    fn atomic_file_overwrites_only_with_force_and_leaves_no_temporary_file() {
         let dir = tempfile::TempDir::new().unwrap();
         let path = dir.path().join("a");
         let write = |force, text: &str| -> anyhow::Result<u64> {
@@ -122,16 +125,19 @@ mod tests {
             file.create()?.write_all(text.as_bytes())?;
             file.persist()
         };
+
         assert_eq!(write(false, "one").unwrap(), 3);
         assert!(write(false, "two").unwrap_err().to_string().contains("--force"));
         assert_eq!(write(true, "three").unwrap(), 5);
         assert_eq!(fs::read_to_string(&path).unwrap(), "three");
-        // Made by somebody while it was written.
+
+        // Another process creates the file while this one is being written.
         let other = dir.path().join("b");
         let late = AtomicFile::new(&other, false).unwrap();
         drop(late.create().unwrap());
         fs::write(&other, "theirs").unwrap();
         assert!(late.persist().is_err());
+
         let mut left: Vec<_> =
             fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
         left.sort();

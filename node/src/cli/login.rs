@@ -27,22 +27,24 @@ pub(crate) struct LoginLinkArgs {
     log_out_all: bool,
 }
 
-/// Prints a login link, or the set-up link if the node waits for that.
+/// Prints a login link, or the set-up link if the node is not set up yet.
 pub(super) async fn print_link(data_dir: &Path, args: LoginLinkArgs) -> anyhow::Result<()> {
     if let Some(link) = pending_setup_link(data_dir) {
         output::print_note("this node is not set up yet: the link opens its set-up page");
         return Ok(output::line(&link)?);
     }
+
     let answer = request_link(data_dir, args).await?;
     output::print_note(&format!("the link works once, within {} minutes", answer.minutes));
     Ok(output::line(&answer.link)?)
 }
 
-/// The set-up link if the node waits for that, else an operator's login link.
+/// Returns the set-up link if the node is not set up yet, else an operator's login link.
 pub(super) async fn console_link(data_dir: &Path) -> anyhow::Result<String> {
     if let Some(link) = pending_setup_link(data_dir) {
         return Ok(link);
     }
+
     let args = LoginLinkArgs { user: None, role: TokenRole::Operator, log_out_all: false };
     Ok(request_link(data_dir, args).await?.link)
 }
@@ -54,10 +56,11 @@ async fn request_link(data_dir: &Path, args: LoginLinkArgs) -> anyhow::Result<Lo
     NodeClient::new(data_dir)?.post("control/login-link", &body).await
 }
 
-/// The link of a node that runs and waits to be set up.
+/// The set-up link, if the node is running and waiting to be set up.
 pub(super) fn pending_setup_link(data_dir: &Path) -> Option<String> {
     let link = std::fs::read_to_string(data_dir.join(SETUP_LINK_FILE)).ok()?;
-    (is_data_dir_locked(data_dir) != Some(false)).then(|| link.trim().to_owned())
+    let may_be_running = is_data_dir_locked(data_dir) != Some(false);
+    may_be_running.then(|| link.trim().to_owned())
 }
 
 /// Tells the admin where to set a new node up.
@@ -70,6 +73,7 @@ pub(crate) fn print_setup_link(link: &str, console: SocketAddr) {
              it at localhost, or start the node with --console 0.0.0.0:{port}.\n"
         ));
     }
+
     // Without a standard output, the link is still in its file.
     drop(text.lines().try_for_each(output::line));
 }

@@ -39,26 +39,28 @@ pub(crate) use login::print_setup_link;
 
 use crate::cluster::LOCK;
 
-/// Runs the program; the only function of `main`.
+/// Runs the program and returns its exit status.
 pub fn main() -> ExitCode {
     let program = quire_web::packaging::with_command_groups(Arguments::command(), args::COMMAND_GROUPS);
     let matches = match quire_web::with_environment(program).try_get_matches() {
         Ok(matches) => matches,
         Err(error) => {
             let status = u8::try_from(error.exit_code()).unwrap_or(2);
-            // Nothing is left to tell when the terminal is gone.
+            // If the terminal is gone, the error cannot be reported anywhere.
             drop(error.print());
             return ExitCode::from(status);
         }
     };
-    secret::warn_of_clear_text(&matches);
-    let arguments = match arguments_of(&matches) {
+
+    secret::warn_about_clear_text(&matches);
+    let arguments = match parse_arguments(&matches) {
         Ok(arguments) => arguments,
         Err(error) => error.exit(),
     };
+
     match run(arguments) {
         Ok(()) => ExitCode::SUCCESS,
-        // `quire devices | head`: who reads has enough, and that is no failure of ours.
+        // As in `quire devices | head`: the reader has closed the pipe, which is not a failure.
         Err(error) if output::is_broken_pipe(&error) => ExitCode::SUCCESS,
         Err(error) => {
             output::print_error(&error);
@@ -67,10 +69,10 @@ pub fn main() -> ExitCode {
     }
 }
 
-fn arguments_of(matches: &clap::ArgMatches) -> Result<Arguments, clap::Error> {
+fn parse_arguments(matches: &clap::ArgMatches) -> Result<Arguments, clap::Error> {
     let mut arguments = Arguments::from_arg_matches(matches)?;
-    if let (CliCommand::Discover(discover), Some((_, matches))) =
-        (&mut arguments.command, matches.subcommand())
+    if let CliCommand::Discover(discover) = &mut arguments.command
+        && let Some((_, matches)) = matches.subcommand()
     {
         targets::rejoin_exclusions(discover, matches);
     }
@@ -86,8 +88,9 @@ fn exit_status(error: &anyhow::Error) -> u8 {
 }
 
 fn run(arguments: Arguments) -> anyhow::Result<()> {
-    // A second installation in one process (tests) keeps the first.
+    // If a provider is already installed, as in tests, it stays.
     drop(rustls::crypto::ring::default_provider().install_default());
+
     let Arguments { data_dir, format, log_format, command } = arguments;
     match command {
         CliCommand::Service { command } => service::run(command, log_format),
@@ -99,20 +102,25 @@ fn run(arguments: Arguments) -> anyhow::Result<()> {
         }
         command => {
             crate::telemetry::init(log_format, "warn");
+
             let data_dir = data_dir.or_else(|| default_data_dir(&command));
             let is_standalone =
                 matches!(command, CliCommand::Manual(_) | CliCommand::Discover(_) | CliCommand::Record(_));
-            if let Some(dir) = data_dir.as_ref().filter(|_| !is_standalone) {
+            if !is_standalone && let Some(dir) = &data_dir {
                 become_owner(dir, LOCK, false)?;
             }
+
             runtime()?.block_on(dispatch(data_dir, format, command))
         }
     }
 }
 
-/// What openraft warns of, such as a heartbeat that took long, the cluster deals with by itself; and a heartbeat that
-/// outlives its leadership by a moment calls that an error. So does a membership change, which the next leader repeats, and a
-/// peer's call that is still open when this node stops. A failure of Raft itself is logged by its core, and ends the node.
+/// The default log filter of `quire node`.
+///
+/// It hides openraft's warnings, such as a slow heartbeat, because the cluster recovers from those by itself. It also
+/// hides three harmless errors: a heartbeat that ends just after the leadership does, an interrupted membership change,
+/// which the next leader repeats, and a peer's call that is still open when this node stops. A failure of Raft itself is
+/// logged by its core, and ends the node.
 const NODE_LOG_FILTER: &str = "info,openraft=error,openraft::core::heartbeat=off,openraft::raft::api::management=off,openraft::raft::raft_inner=off";
 
 fn runtime() -> anyhow::Result<tokio::runtime::Runtime> {
@@ -123,7 +131,7 @@ fn default_data_dir(command: &CliCommand) -> Option<PathBuf> {
     match command {
         // Like `node`, these write the database themselves.
         CliCommand::Restore(_) | CliCommand::Recover { .. } => None,
-        // It needs no node, and compares with other profiles if it is given one.
+        // `script test` needs no node. It compares with a node's profiles only if `--data-dir` is given.
         CliCommand::Script { command: args::ScriptCommand::Test { .. } } => None,
         _ => quire_platform::process::service_data_dir(),
     }
@@ -156,6 +164,7 @@ async fn dispatch(
                 CliCommand::Restore(restore) => return recovery::restore(data_dir, *restore).await,
                 remote => remote,
             };
+
             remote::run(&data_dir, remote, format).await
         }
     }

@@ -13,9 +13,11 @@ use crate::snmp::SnmpOptions;
 
 pub(super) async fn run(args: RecordArgs) -> anyhow::Result<()> {
     let outcome = recorder::run(options(args)?).await?;
+
     let mut stdout = io::stdout().lock();
     stdout.write_all(outcome.text.as_bytes())?;
     stdout.flush()?;
+
     outcome.warnings.iter().for_each(|warning| output::warn(warning));
     output::print_note(&format!(
         "recorded {}, and removed {} that may be private. Look through it before you publish it",
@@ -28,10 +30,12 @@ pub(super) async fn run(args: RecordArgs) -> anyhow::Result<()> {
 fn options(args: RecordArgs) -> anyhow::Result<RecordOptions> {
     let (ip, port) = super::targets::one_device(&args.target)?;
     has_hosts(ip.into()).map_err(UsageError)?;
+
     let access = args.snmp;
     let credentials = discover::credentials(&access)?;
     let passwords = access.community.into_iter().chain(access.v3_auth_pass).chain(access.v3_priv_pass);
     let secrets = passwords.map(SecretText::into_inner).chain(access.v3_user.map(Into::into)).collect();
+
     Ok(RecordOptions {
         peer: SocketAddr::new(ip, port.unwrap_or(access.port)),
         credentials,

@@ -28,16 +28,18 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Runs a node. To recover, or at a new address, it starts again in this process, so that the supervisor sees no exit.
 pub(super) fn run_node(mut options: NodeOptions, log_format: LogFormat) -> anyhow::Result<()> {
     loop {
-        let mut again = options.for_restart();
+        let mut restart = options.for_restart();
         let runtime = super::runtime()?;
         match runtime.block_on(recover_and_run(options))? {
             AfterStop::Exit => return Ok(()),
-            next => again.recover = next == AfterStop::Recover,
+            next => restart.recover = next == AfterStop::Recover,
         }
-        execute_again(&again, log_format)?;
-        // The system cannot do that. Ending all tasks closes the database and the ports, too.
+
+        execute_again(&restart, log_format)?;
+        // This system cannot replace a process, so the node restarts in this one. Ending all tasks closes the database
+        // and the ports, too.
         runtime.shutdown_timeout(RECOVERY_TIMEOUT);
-        options = again;
+        options = restart;
     }
 }
 
@@ -55,15 +57,17 @@ fn execute_again(options: &NodeOptions, log_format: LogFormat) -> anyhow::Result
     let program = std::env::current_exe().context("find this program")?;
     let format = log_format.to_possible_value();
     let format = format.as_ref().map_or("text", |value| value.get_name());
-    let mut again = std::process::Command::new(program);
-    again.arg("--data-dir").arg(&options.data_dir).args(["--log-format", format, "node"]);
-    again.args(options.recover.then_some("--recover"));
-    again.args(options.login.then_some("--login"));
-    // What was said of the first start must not be said of this one.
+
+    let mut command = std::process::Command::new(program);
+    command.arg("--data-dir").arg(&options.data_dir).args(["--log-format", format, "node"]);
+    command.args(options.recover.then_some("--recover"));
+    command.args(options.login.then_some("--login"));
+    // The options of the first start must not apply to the restart.
     for option in ["INIT", "JOIN", "TOKEN"] {
-        again.env_remove(format!("QUIRE_{option}"));
+        command.env_remove(format!("QUIRE_{option}"));
     }
-    quire_platform::process::replace(&mut again).context("start this node again")
+
+    quire_platform::process::replace(&mut command).context("start this node again")
 }
 
 /// Makes the node on `data_dir` its cluster's only member, whether it runs or not.
@@ -72,8 +76,10 @@ pub(super) async fn recover(data_dir: &Path) -> anyhow::Result<()> {
         crate::net::dns::persist_in(data_dir);
         return print_recovered(&Cluster::recover(data_dir, false).await?);
     };
+
     node.post::<ChangesReply>("control/recover", &()).await?;
-    let timeout = tokio::time::Instant::now() + RECOVERY_TIMEOUT;
+
+    let deadline = tokio::time::Instant::now() + RECOVERY_TIMEOUT;
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         if let Some((_, status)) = NodeClient::running(data_dir).await
@@ -82,7 +88,7 @@ pub(super) async fn recover(data_dir: &Path) -> anyhow::Result<()> {
         {
             return print_recovered(&status.node);
         }
-        if tokio::time::Instant::now() > timeout {
+        if tokio::time::Instant::now() > deadline {
             bail!("the node was told to recover and has no quorum yet: look at its log");
         }
     }
@@ -95,7 +101,7 @@ fn print_recovered(name: &str) -> anyhow::Result<()> {
     ))?)
 }
 
-/// Lets the running node write a backup, and keeps it whole or not at all.
+/// Downloads a backup from the running node, and writes it to `file` atomically.
 pub(super) async fn backup(
     data_dir: &Path,
     file: &Path,
@@ -111,16 +117,19 @@ pub(super) async fn backup(
             "without --passphrase the file holds the cluster's key: protect it like a node's data directory",
         ),
     }
-    let new = AtomicFile::new(file, force)?;
+
+    let output_file = AtomicFile::new(file, force)?;
     let body = BackupOptions { passphrase: passphrase.map(|text| text.expose().to_owned().into()) };
-    NodeClient::new(data_dir)?.download("control/backup", &body, &new).await?;
-    let bytes = new.persist()?;
+    NodeClient::new(data_dir)?.download("control/backup", &body, &output_file).await?;
+    let bytes = output_file.persist()?;
+
     Ok(output::line(&format!("{}: {bytes} bytes", file.display()))?)
 }
 
-/// Makes a first node from a backup.
+/// Creates a cluster's first node from a backup.
 pub(super) async fn restore(data_dir: PathBuf, restore: RestoreArgs) -> anyhow::Result<()> {
     check_socket_path(&data_dir)?;
+
     let start = StartOptions {
         data_dir: data_dir.clone(),
         name: restore.name,
@@ -131,9 +140,11 @@ pub(super) async fn restore(data_dir: PathBuf, restore: RestoreArgs) -> anyhow::
         vote: None,
         is_unattended: false,
     };
+
     let forms = restore.passphrase.as_ref().map(SecretText::passphrase_forms).unwrap_or_default();
     let passphrases: Vec<&str> = forms.iter().map(|form| form.as_str()).collect();
     let name = Cluster::restore(start, &restore.file, &passphrases).await?;
+
     Ok(output::line(&format!(
         "restored cluster {name}: start it with `quire node --data-dir {}`, join the other nodes, and enrol it again",
         data_dir.display()
@@ -145,13 +156,15 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn an_empty_passphrase_makes_no_backup() {
+    async fn backup_with_an_empty_passphrase_is_refused() {
         let dir = tempfile::tempdir().unwrap();
-        let (empty, file) = (dir.path().join("empty"), dir.path().join("backup"));
+        let empty = dir.path().join("empty");
+        let file = dir.path().join("backup");
         std::fs::write(&empty, "\n").unwrap();
         let passphrase = crate::cli::secret::SecretParser::ONE_LINE
             .read(format!("@{}", empty.display()).as_ref())
             .unwrap();
+
         let why = backup(dir.path(), &file, Some(passphrase), false).await.unwrap_err().to_string();
         assert!(why.contains("passphrase is empty") && !file.exists(), "{why}");
     }

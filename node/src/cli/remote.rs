@@ -11,6 +11,7 @@ use quire_platform::ipc;
 use quire_web::api::ApiErrorBody;
 use quire_web::columns::READINGS;
 use quire_web::exposure::EXPOSURE;
+use quire_web::list::percent_encode;
 use reqwest::{Client, RequestBuilder, Response, StatusCode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -48,8 +49,7 @@ pub(super) async fn run(data_dir: &Path, command: CliCommand, format: OutputForm
         CliCommand::Device { command } => devices::device(&node, command, format).await,
         CliCommand::Events { device: None } => node.list("events", devices::EVENTS, format).await,
         CliCommand::Events { device: Some(id) } => {
-            node.list(&format!("events?device={}", devices::percent_encode(&id)), devices::EVENTS, format)
-                .await
+            node.list(&format!("events?device={}", percent_encode(&id)), devices::EVENTS, format).await
         }
         CliCommand::Exposure => node.list("exposure", columns(EXPOSURE, format), format).await,
         CliCommand::Review { settle: None } => node.list("review", devices::REVIEW, format).await,
@@ -70,8 +70,8 @@ pub(super) async fn run(data_dir: &Path, command: CliCommand, format: OutputForm
             node.list("readings", columns(READINGS, format), format).await
         }
         CliCommand::Readings { since: Some(since) } => {
-            let since = format!("readings?since={}", since.rfc3339());
-            node.list(&since, columns(READINGS, format), format).await
+            let path = format!("readings?since={}", since.rfc3339());
+            node.list(&path, columns(READINGS, format), format).await
         }
         CliCommand::Alerts => node.list("alerts", ALERTS, format).await,
         CliCommand::Audit => node.list("audit", AUDIT, format).await,
@@ -105,7 +105,7 @@ pub(super) async fn run(data_dir: &Path, command: CliCommand, format: OutputForm
         CliCommand::Read { device, wait: false } => {
             node.change("control/read", &ReadOptions { device }).await
         }
-        // `dispatch` keeps these for itself.
+        // These never get here: `cli::run` and `dispatch` handle them.
         CliCommand::Discover(_)
         | CliCommand::Record(_)
         | CliCommand::Node(_)
@@ -219,16 +219,17 @@ const ALERTS: &[Column] = &[
 const AUDIT: &[Column] = &[("AT", "at"), ("BY", "by"), ("WHAT", "what")];
 
 async fn explain(node: &NodeClient, address: std::net::IpAddr, format: OutputFormat) -> anyhow::Result<()> {
-    let why: ExplainedUnit = node.get(&format!("control/explain/{address}")).await?;
+    let explained: ExplainedUnit = node.get(&format!("control/explain/{address}")).await?;
     if format != OutputFormat::Table {
-        return Ok(output::object(format, &why, "")?);
+        return Ok(output::object(format, &explained, "")?);
     }
-    if let Some(prefix) = why.excluded {
+
+    if let Some(prefix) = explained.excluded {
         output::line(&format!("{address} is never asked: [discovery] exclude has {prefix}"))?;
     }
-    for (n, unit) in std::iter::once(&why).chain(&why.others).enumerate() {
-        let apart = if n > 0 { "\n" } else { "" };
-        output::line(&format!("{apart}{}\n", describe_owner(unit)))?;
+    for (n, unit) in std::iter::once(&explained).chain(&explained.others).enumerate() {
+        let separator = if n > 0 { "\n" } else { "" };
+        output::line(&format!("{separator}{}\n", describe_owner(unit)))?;
         output::list(format, CANDIDATES, &unit.candidates)?;
     }
     Ok(())
@@ -251,8 +252,14 @@ async fn decide_segment(node: &NodeClient, command: SegmentsCommand) -> anyhow::
         SegmentsCommand::Reset { prefix, zone } => ("reset", prefix, zone, false),
         SegmentsCommand::Explore => return node.change("control/explore", &()).await,
     };
-    let (decision, segment, zone) = (decision.to_owned(), prefix.to_string(), zone.unwrap_or_default());
-    node.change("control/segments", &SegmentDecisionRequest { decision, segment, zone, confirm_large }).await
+
+    let request = SegmentDecisionRequest {
+        decision: decision.to_owned(),
+        segment: prefix.to_string(),
+        zone: zone.unwrap_or_default(),
+        confirm_large,
+    };
+    node.change("control/segments", &request).await
 }
 
 /// Time limit for the start of the response to a simple query, even on a busy machine.
@@ -285,6 +292,7 @@ fn not_running_error(data_dir: &Path) -> anyhow::Error {
     if let Err(damaged) = refusal::check_damage(data_dir) {
         return anyhow!("no node runs on {shown}, and none can: {damaged}");
     }
+
     anyhow!(
         "no node runs on {shown}: start it with `quire node --data-dir {shown}`, or the service with {START_SERVICE}"
     )
@@ -318,8 +326,8 @@ fn url(path: &str) -> String {
     format!("http://node/{path}")
 }
 
-async fn json_of<T: DeserializeOwned>(answer: Response) -> anyhow::Result<T> {
-    answer.json().await.context("parse the node's answer")
+async fn parse_json<T: DeserializeOwned>(response: Response) -> anyhow::Result<T> {
+    response.json().await.context("parse the node's answer")
 }
 
 /// An HTTP client for the control socket of the node that runs on a data directory.
@@ -336,26 +344,26 @@ impl NodeClient {
     }
 
     /// A client for a node that waits to be set up.
-    pub(super) fn of_waiting_node(data_dir: &Path) -> anyhow::Result<NodeClient> {
+    pub(super) fn for_setup(data_dir: &Path) -> anyhow::Result<NodeClient> {
         NodeClient::on_socket(data_dir, SETUP_SOCKET)
     }
 
     fn on_socket(data_dir: &Path, name: &str) -> anyhow::Result<NodeClient> {
         let socket = data_dir.join(name);
         check_socket(data_dir, socket.try_exists())?;
+
         // The socket has no TLS, so the system's CAs are not loaded.
-        let client =
-            ipc::connect(Client::builder().tls_certs_only([]), &socket).map_err(|error| {
-                match error.kind() {
-                    io::ErrorKind::PermissionDenied => permission_error(data_dir),
-                    _ => not_running_error(data_dir),
-                }
-            })?;
-        let client = client.read_timeout(OPERATION_TIMEOUT).build().context("prepare to reach the node")?;
+        let builder = Client::builder().tls_certs_only([]);
+        let builder = ipc::connect(builder, &socket).map_err(|error| match error.kind() {
+            io::ErrorKind::PermissionDenied => permission_error(data_dir),
+            _ => not_running_error(data_dir),
+        })?;
+        let client = builder.read_timeout(OPERATION_TIMEOUT).build().context("prepare to reach the node")?;
+
         Ok(NodeClient { client, data_dir: data_dir.to_owned(), query_timeout: QUERY_TIMEOUT })
     }
 
-    /// The node that runs on `data_dir`, and its status, where one answers.
+    /// Returns a client and the status of the node that runs on `data_dir`, or `None` if no node answers.
     pub(super) async fn running(data_dir: &Path) -> Option<(NodeClient, StatusObject)> {
         let node = NodeClient::new(data_dir).ok()?;
         let status = node.status().await.ok()?;
@@ -374,6 +382,7 @@ impl NodeClient {
                 _ => cause = inner.source(),
             }
         }
+
         if error.is_timeout() {
             unresponsive_error(&self.data_dir)
         } else {
@@ -387,6 +396,7 @@ impl NodeClient {
         if let Some(why) = refusal::permanent_reason(&self.data_dir) {
             return anyhow!(why);
         }
+
         let body: Option<ApiErrorBody> = serde_json::from_str(text).ok();
         match body.as_ref().map_or(text, |body| &body.error).trim() {
             "" => anyhow!(
@@ -399,8 +409,10 @@ impl NodeClient {
 
     /// Sends a request and waits for the start of the response, whatever its status.
     async fn send_with_timeout(&self, request: RequestBuilder) -> anyhow::Result<Response> {
-        let answer = tokio::time::timeout(self.query_timeout, request.send()).await;
-        answer.map_err(|_| unresponsive_error(&self.data_dir))?.map_err(|error| self.transport_error(&error))
+        let response = tokio::time::timeout(self.query_timeout, request.send()).await;
+        response
+            .map_err(|_| unresponsive_error(&self.data_dir))?
+            .map_err(|error| self.transport_error(&error))
     }
 
     /// Sends a simple query. Returns a successful response with its body unread.
@@ -411,26 +423,29 @@ impl NodeClient {
     /// Like [`NodeClient::send_query`], for slow requests. Probes `/livez` first, to detect a hung process.
     async fn send_operation(&self, request: RequestBuilder) -> anyhow::Result<Response> {
         drop(self.send_with_timeout(self.client.get(url("livez"))).await?);
-        self.check_status(request.send().await.map_err(|error| self.transport_error(&error))?).await
+
+        let response = request.send().await.map_err(|error| self.transport_error(&error))?;
+        self.check_status(response).await
     }
 
-    async fn check_status(&self, answer: Response) -> anyhow::Result<Response> {
-        if answer.status().is_success() {
-            return Ok(answer);
+    async fn check_status(&self, response: Response) -> anyhow::Result<Response> {
+        if response.status().is_success() {
+            return Ok(response);
         }
-        let status = answer.status();
-        Err(self.response_error(status, &answer.text().await.context("read the node's answer")?))
+
+        let status = response.status();
+        let text = response.text().await.context("read the node's answer")?;
+        Err(self.response_error(status, &text))
     }
 
-    /// Reads text.
     pub(super) async fn get_text(&self, path: &str) -> anyhow::Result<String> {
-        let answer = self.send_query(self.client.get(url(path))).await?;
-        answer.text().await.context("read the node's answer")
+        let response = self.send_query(self.client.get(url(path))).await?;
+        response.text().await.context("read the node's answer")
     }
 
-    /// Reads JSON.
+    /// Gets and parses JSON.
     pub(super) async fn get<T: DeserializeOwned>(&self, path: &str) -> anyhow::Result<T> {
-        json_of(self.send_query(self.client.get(url(path))).await?).await
+        parse_json(self.send_query(self.client.get(url(path))).await?).await
     }
 
     pub(super) async fn status(&self) -> anyhow::Result<StatusObject> {
@@ -439,7 +454,7 @@ impl NodeClient {
 
     /// Gets a listing that may take the node long to produce.
     pub(super) async fn get_slow(&self, path: &str) -> anyhow::Result<Vec<Value>> {
-        json_of(self.send_operation(self.client.get(url(path))).await?).await
+        parse_json(self.send_operation(self.client.get(url(path))).await?).await
     }
 
     pub(super) async fn post<T: DeserializeOwned>(
@@ -447,58 +462,63 @@ impl NodeClient {
         path: &str,
         body: &impl Serialize,
     ) -> anyhow::Result<T> {
-        json_of(self.send_operation(self.client.post(url(path)).json(body)).await?).await
+        parse_json(self.send_operation(self.client.post(url(path)).json(body)).await?).await
     }
 
     /// Posts the text of a file.
     pub(super) async fn post_text<T: DeserializeOwned>(&self, path: &str, text: String) -> anyhow::Result<T> {
-        json_of(self.send_operation(self.client.post(url(path)).body(text)).await?).await
+        parse_json(self.send_operation(self.client.post(url(path)).body(text)).await?).await
     }
 
-    /// Posts `body` and writes the answer to a file as it comes.
+    /// Posts `body` and streams the response into a file.
     pub(super) async fn download(
         &self,
         path: &str,
         body: &impl Serialize,
-        new: &AtomicFile<'_>,
+        file: &AtomicFile<'_>,
     ) -> anyhow::Result<()> {
-        let mut answer = self.send_operation(self.client.post(url(path)).json(body)).await?;
-        let write = || format!("write {}", new.temp_path().display());
-        let mut out = new.create()?;
-        while let Some(piece) = answer.chunk().await.context("the node closed the connection: see its log")? {
-            out.write_all(&piece).with_context(write)?;
+        let mut response = self.send_operation(self.client.post(url(path)).json(body)).await?;
+
+        let write_context = || format!("write {}", file.temp_path().display());
+        let mut out = file.create()?;
+        while let Some(chunk) =
+            response.chunk().await.context("the node closed the connection: see its log")?
+        {
+            out.write_all(&chunk).with_context(write_context)?;
         }
-        out.sync_all().with_context(write)
+        out.sync_all().with_context(write_context)
     }
 
-    /// Prints a listing while it comes in.
+    /// Prints a listing of the HTTP API line by line as it arrives. `path` is relative to `api/v1/`.
     pub(super) async fn list(
         &self,
-        what: &str,
+        path: &str,
         columns: &'static [Column],
         format: OutputFormat,
     ) -> anyhow::Result<()> {
         let request =
-            self.client.get(url(&format!("api/v1/{what}"))).header("accept", "application/x-ndjson");
-        let mut answer = self.send_query(request).await?;
+            self.client.get(url(&format!("api/v1/{path}"))).header("accept", "application/x-ndjson");
+        let mut response = self.send_query(request).await?;
+
         let mut listing = output::ListingPrinter::new(format, columns)?;
         let mut pending = Vec::new();
-        while let Some(piece) =
-            answer.chunk().await.context("read the node's answer: the connection was closed")?
+        while let Some(chunk) =
+            response.chunk().await.context("read the node's answer: the connection was closed")?
         {
-            pending.extend_from_slice(&piece);
-            let Some(end) = pending.iter().rposition(|octet| *octet == b'\n') else { continue };
+            pending.extend_from_slice(&chunk);
+            let Some(end) = pending.iter().rposition(|byte| *byte == b'\n') else { continue };
             let rest = pending.split_off(end + 1);
-            for line in std::mem::replace(&mut pending, rest).split(|octet| *octet == b'\n') {
+            for line in std::mem::replace(&mut pending, rest).split(|byte| *byte == b'\n') {
                 if !line.is_empty() {
                     listing.line(line)?;
                 }
             }
         }
+
         Ok(listing.finish()?)
     }
 
-    /// Prints a listing that is small by nature, and the operator's alone.
+    /// Prints a short listing that only the control socket serves.
     pub(super) async fn list_control(
         &self,
         path: &str,
@@ -508,18 +528,20 @@ impl NodeClient {
         Ok(output::list(format, columns, &self.get::<Vec<Value>>(path).await?)?)
     }
 
-    /// Asks for a sweep; on a terminal it is followed to its end.
+    /// Requests a sweep. On a terminal, shows its progress until it ends.
     async fn sweep(&self, segment: Option<String>) -> anyhow::Result<()> {
         self.change("control/sweep", &SweepOptions { segment: segment.clone() }).await?;
         if !std::io::stderr().is_terminal() {
             return Ok(());
         }
+
         let style = ProgressStyle::with_template("{bar:40} {pos}/{len} addresses, {msg}");
         let bar = ProgressBar::no_length().with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()));
         let path = match &segment {
-            Some(segment) => format!("control/sweep?segment={}", devices::percent_encode(segment)),
+            Some(segment) => format!("control/sweep?segment={}", percent_encode(segment)),
             None => "control/sweep".to_owned(),
         };
+
         loop {
             let SweepReply { due, swept, unassigned } = self.get(&path).await?;
             if due.units == 0 {
@@ -531,19 +553,22 @@ impl NodeClient {
                 let swept = pluralize(swept as u64, "address range");
                 return Ok(output::line(&format!("swept {swept}{missing}"))?);
             }
+
             bar.set_length(due.addresses);
             bar.set_position(due.done);
             let left = due
                 .seconds_left
                 .map_or(String::new(), |left| format!(", about {} left", format_duration(left)));
             bar.set_message(format!("{}{left}", pluralize(due.units, "address range")));
+
             tokio::time::sleep(SWEEP_POLL_INTERVAL).await;
         }
     }
 
     /// Posts and prints what changed.
     pub(super) async fn change(&self, path: &str, body: &impl Serialize) -> anyhow::Result<()> {
-        Ok(output::line(&self.post::<ChangesReply>(path, body).await?.changes)?)
+        let reply: ChangesReply = self.post(path, body).await?;
+        Ok(output::line(&reply.changes)?)
     }
 
     async fn change_member(&self, name: &str, verb: &str) -> anyhow::Result<()> {
@@ -569,16 +594,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_directory_that_is_closed_to_this_user_is_not_called_one_without_a_node() {
+    fn socket_error_distinguishes_forbidden_stopped_damaged_and_starting() {
         let dir = tempfile::tempdir().unwrap();
-        let closed =
+        let forbidden =
             check_socket(dir.path(), Err(io::ErrorKind::PermissionDenied.into())).unwrap_err().to_string();
-        assert!(closed.contains("another user"), "{closed}");
+        assert!(forbidden.contains("another user"), "{forbidden}");
+
         let stopped = check_socket(dir.path(), Ok(false)).unwrap_err().to_string();
         assert!(stopped.starts_with("no node runs") && stopped.contains("start it"), "{stopped}");
+
         refusal::record_damage(dir.path(), "Corruption: 000007.sst");
         let damaged = check_socket(dir.path(), Ok(false)).unwrap_err().to_string();
         assert!(damaged.contains("000007.sst") && !damaged.contains("start it"), "{damaged}");
+
         let lock = std::fs::File::create(dir.path().join("lock")).unwrap();
         lock.lock().unwrap();
         let starting = check_socket(dir.path(), Ok(false)).unwrap_err().to_string();
@@ -586,28 +614,33 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_node_that_stands_still_is_not_waited_for() {
+    async fn hung_node_times_out_and_client_errors_give_advice() {
         drop(rustls::crypto::ring::default_provider().install_default());
         let dir = tempfile::tempdir().unwrap();
         let listener = std::os::unix::net::UnixListener::bind(dir.path().join(CONTROL_SOCKET)).unwrap();
         let node =
             NodeClient { query_timeout: Duration::from_millis(10), ..NodeClient::new(dir.path()).unwrap() };
+
         let listed = node.list("devices", DEVICES.table, OutputFormat::Json).await.map(|()| Value::Null);
-        for asked in [listed, node.get("api/v1/status").await, node.post("control/sweep", &json!({})).await] {
-            let why = asked.unwrap_err().to_string();
+        for result in [listed, node.get("api/v1/status").await, node.post("control/sweep", &json!({})).await]
+        {
+            let why = result.unwrap_err().to_string();
             assert!(why.contains("hangs") && why.contains("doctor"), "{why}");
         }
+
         let unknown = node.response_error(StatusCode::NOT_FOUND, "").to_string();
         assert!(unknown.contains("404") && unknown.contains("restart it"), "{unknown}");
+
         drop(listener);
         let why = node.get_slow("control/doctor").await.unwrap_err().to_string();
         assert!(why.starts_with("no node runs"), "{why}");
     }
 
     #[test]
-    fn counters_are_listed_with_what_they_count() {
+    fn counter_columns_include_the_unit() {
         let counters = Counters { total: Some(12_700), unit: Some("feet".into()), ..Counters::default() };
         let row = json!({"counters": counters});
+
         for columns in [DEVICES.table, DEVICES.csv, READINGS.table, READINGS.csv] {
             let cells = columns.iter().map(|(_, path)| output::cell(&row, path));
             let known: Vec<String> = cells.filter(|cell| !cell.is_empty()).collect();
@@ -616,13 +649,14 @@ mod tests {
     }
 
     #[test]
-    fn a_unit_that_nobody_got_yet_has_no_date() {
+    fn owner_description_has_a_date_only_for_a_granted_unit() {
         let mut unit = json!({"address": "10.1.0.7", "unit": "a:10.1.0.0/24", "node": null, "epoch": null, "candidates": []});
         let describe_owner = |unit: &Value| describe_owner(&serde_json::from_value(unit.clone()).unwrap());
         assert_eq!(
             describe_owner(&unit),
             "10.1.0.7 is in address range a:10.1.0.0/24, which no node has had yet"
         );
+
         unit["node"] = json!("n1");
         unit["epoch"] = json!(31);
         unit["granted_at"] = json!("2026-12-18T03:31:11.614Z");

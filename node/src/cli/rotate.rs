@@ -26,29 +26,33 @@ const ROTATION_TIMEOUT: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(super) async fn list(node: &NodeClient, format: OutputFormat) -> anyhow::Result<()> {
-    let now: CertificatesReply = node.get(CERTIFICATES_PATH).await?;
-    let summary =
-        format!("{}\n{}", summary_line(&now.cluster_key, "cluster key"), summary_line(&now.ca, "CA"));
-    output::object(format, &now, &summary)?;
+    let certificates: CertificatesReply = node.get(CERTIFICATES_PATH).await?;
+    let summary = format!(
+        "{}\n{}",
+        summary_line(&certificates.cluster_key, "cluster key"),
+        summary_line(&certificates.ca, "CA")
+    );
+
+    output::object(format, &certificates, &summary)?;
     if format == OutputFormat::Table {
         output::line("")?;
-        output::list(format, NODE_COLUMNS, &now.nodes)?;
+        output::list(format, NODE_COLUMNS, &certificates.nodes)?;
     }
     Ok(())
 }
 
-fn summary_line(of: &RotatedSecret, what: &str) -> String {
-    let name = of.sha256.clone().unwrap_or_else(|| of.generation.unwrap_or_default().to_string());
-    let since = of.since.map_or_else(|| "the cluster was created".to_owned(), |at| at.to_string());
-    let change = match of.changing.as_ref().and_then(|change| change.asked_at) {
+fn summary_line(secret: &RotatedSecret, what: &str) -> String {
+    let name = secret.sha256.clone().unwrap_or_else(|| secret.generation.unwrap_or_default().to_string());
+    let since = secret.since.map_or_else(|| "the cluster was created".to_owned(), |at| at.to_string());
+    let change = match secret.changing.as_ref().and_then(|change| change.asked_at) {
         None => String::new(),
-        Some(at) => format!("; a rotation was requested at {at}: {}", describe_pending(of)),
+        Some(at) => format!("; a rotation was requested at {at}: {}", describe_pending(secret)),
     };
     format!("{what:<13}{name}, since {since}{change}")
 }
 
-fn describe_pending(of: &RotatedSecret) -> String {
-    match of.changing.as_ref().filter(|change| !change.waits_for.is_empty()) {
+fn describe_pending(secret: &RotatedSecret) -> String {
+    match secret.changing.as_ref().filter(|change| !change.waits_for.is_empty()) {
         None => "is in progress".to_owned(),
         Some(change) => format!("waits for {}", change.waits_for.join(", ")),
     }
@@ -61,8 +65,11 @@ pub(super) async fn rotate(node: &NodeClient, command: RotateCommand) -> anyhow:
             .await
             .map(|all: CertificatesReply| if is_key { all.cluster_key } else { all.ca })
     };
-    let (before, what) = (fetch().await?, if is_key { "key" } else { "ca" }.to_owned());
+
+    let before = fetch().await?;
+    let what = if is_key { "key" } else { "ca" }.to_owned();
     node.post::<ChangesReply>("control/rotate", &RotateOptions { what }).await?;
+
     let deadline = tokio::time::Instant::now() + ROTATION_TIMEOUT;
     loop {
         let now = fetch().await?;
@@ -80,19 +87,19 @@ pub(super) async fn rotate(node: &NodeClient, command: RotateCommand) -> anyhow:
     }
 }
 
-/// A node that follows may not have heard yet of what was asked for through it.
+/// Whether the rotation is over. `since` must have changed, because a follower may not have applied the request yet.
 fn is_done(before: &RotatedSecret, now: &RotatedSecret) -> bool {
     now.changing.is_none() && now.since != before.since
 }
 
-fn success_message(part: &RotatedSecret) -> String {
-    match &part.sha256 {
+fn success_message(secret: &RotatedSecret) -> String {
+    match &secret.sha256 {
         Some(pin) => {
             format!("the CA is {pin}, and the old one is no longer trusted; unused join tokens are revoked")
         }
         None => format!(
             "cluster key {} is in force; make a new backup, because earlier ones hold the old key",
-            part.generation.unwrap_or_default()
+            secret.generation.unwrap_or_default()
         ),
     }
 }
@@ -105,16 +112,19 @@ mod tests {
     use crate::console::messages::PendingRotation;
 
     #[test]
-    fn a_line_says_what_is_in_force_and_what_is_waited_for() {
+    fn summary_shows_the_secret_in_force_and_the_progress_of_its_rotation() {
         let key = |generation, at_ms, changing| RotatedSecret {
             generation: Some(generation),
             sha256: None,
             since: Some(ApiTime(at_ms)),
             changing,
         };
-        let (before, asked) = (key(2, 1_000, None), key(2, 1_000, Some(PendingRotation::default())));
+        let before = key(2, 1_000, None);
+        let asked = key(2, 1_000, Some(PendingRotation::default()));
         assert_eq!(summary_line(&before, "cluster key"), "cluster key  2, since 1970-01-01T00:00:01.000Z");
-        let (asked_at, waits_for) = (Some(ApiTime(2_000)), vec!["n2".to_owned(), "n3".to_owned()]);
+
+        let asked_at = Some(ApiTime(2_000));
+        let waits_for = vec!["n2".to_owned(), "n3".to_owned()];
         let changing = Some(PendingRotation { asked_at, waits_for, ..PendingRotation::default() });
         let ca = RotatedSecret { sha256: Some("sha256:ab".into()), changing, ..RotatedSecret::default() };
         assert_eq!(
@@ -122,7 +132,8 @@ mod tests {
             "CA           sha256:ab, since the cluster was created; a rotation was requested at 1970-01-01T00:00:02.000Z: waits for n2, n3"
         );
         assert_eq!(describe_pending(&asked), "is in progress");
-        assert!(!is_done(&before, &before), "nothing was heard of it yet");
+
+        assert!(!is_done(&before, &before), "the node has not applied the request yet");
         assert!(!is_done(&before, &asked) && is_done(&before, &key(3, 3_000, None)));
     }
 }

@@ -52,10 +52,11 @@ pub(super) async fn run(
     format: OutputFormat,
 ) -> anyhow::Result<()> {
     let node = data_dir.map(NodeClient::new).transpose();
-    let running = || -> anyhow::Result<NodeClient> { Ok(super::args::require_data_dir(node?)?) };
+    let require_node = || -> anyhow::Result<NodeClient> { Ok(super::args::require_data_dir(node?)?) };
+
     match command {
         ScriptCommand::List => {
-            let mut rows = fetch_scripts(&running()?).await?;
+            let mut rows = fetch_scripts(&require_node()?).await?;
             if format != OutputFormat::Json {
                 rows.iter_mut().for_each(shorten_hash);
             }
@@ -64,18 +65,21 @@ pub(super) async fn run(
         ScriptCommand::Put { file, now } => {
             let source = read_text(&file, MAX_SOURCE_BYTES)?;
             Profile::parse(&source).with_context(|| format!("{} changes nothing", file.display()))?;
+
             let query = if now { "?now=true" } else { "" };
             let reply: ChangesReply =
-                running()?.post_text(&format!("control/scripts{query}"), source).await?;
+                require_node()?.post_text(&format!("control/scripts{query}"), source).await?;
             Ok(output::line(&reply.changes)?)
         }
-        ScriptCommand::Stop { name } => running()?.change(&format!("control/scripts/{name}/stop"), &()).await,
+        ScriptCommand::Stop { name } => {
+            require_node()?.change(&format!("control/scripts/{name}/stop"), &()).await
+        }
         ScriptCommand::Remove { name } => {
-            running()?.change(&format!("control/scripts/{name}/remove"), &()).await
+            require_node()?.change(&format!("control/scripts/{name}/remove"), &()).await
         }
         ScriptCommand::Test { file, recording, web } => {
             let active = match data_dir {
-                Some(_) => active_profiles(&running()?).await?,
+                Some(_) => active_profiles(&require_node()?).await?,
                 None => ProfileRegistry::shipped().to_vec(),
             };
             test(&file, &recording, web.as_deref(), active, format).await
@@ -84,11 +88,9 @@ pub(super) async fn run(
 }
 
 fn shorten_hash(row: &mut Value) {
-    if let Some(hash) =
-        row.get("sha256").and_then(Value::as_str).map(|hash| hash.chars().take(12).collect::<String>())
-    {
-        row["sha256"] = json!(hash);
-    }
+    let Some(hash) = row.get("sha256").and_then(Value::as_str) else { return };
+    let short: String = hash.chars().take(12).collect();
+    row["sha256"] = json!(short);
 }
 
 async fn fetch_scripts(node: &NodeClient) -> anyhow::Result<Vec<Value>> {
@@ -114,37 +116,48 @@ async fn test(
 ) -> anyhow::Result<()> {
     let source = read_text(file, MAX_SOURCE_BYTES)?;
     let profile = Profile::parse(&source).with_context(|| file.display().to_string())?;
-    let name = input_file::display_name(recording);
-    let bytes =
-        input_file::read_bytes(recording, MAX_RECORDING_BYTES).with_context(|| format!("read {name}"))?;
-    if web.is_none() && bytes.trim_ascii().is_empty() {
-        bail!("{name} is empty: `quire record` makes a recording");
-    }
-    let mut recorded = Recording::from_file(&bytes).map_err(|why| anyhow!("{name}: {why}"))?;
-    if let Some(folder) = web {
-        recorded = recorded.with_pages(input_file::as_caller(folder, || load_pages(folder))?);
-    }
+    let recorded = load_recording(recording, web)?;
+
     let profile = Arc::new(profile);
-    let with = sorted_by_priority(active.iter().filter(|other| other.name != profile.name), &profile);
+    let others = active.iter().filter(|other| other.name != profile.name);
+    let with_profile = sorted_by_priority(others, &profile);
     let before = run_timed(&recorded, active).await?.0;
-    let (after, milliseconds) = run_timed(&recorded, with).await?;
+    let (after, milliseconds) = run_timed(&recorded, with_profile).await?;
+
     let reading = after.reading.clone().ok_or_else(|| anyhow!("{} is not a printer", recording.display()))?;
-    let Some((_, ended, cost, log)) = after.runs.iter().find(|(name, ..)| *name == profile.name) else {
+    let Some((_, outcome, cost, log)) = after.runs.iter().find(|(name, ..)| *name == profile.name) else {
         bail!("`{}` does not match this device: check its `match` lines", profile.name);
     };
+
     let changes = diff_readings(before.reading.as_ref(), &reading);
     let mut cost = json!(cost);
     cost["milliseconds"] = json!(milliseconds);
     let report = json!({
         "script": profile.name, "version": profile.version, "sha256": HEXLOWER.encode(&profile.sha256),
-        "ok": ended.is_ok(), "error": ended.as_ref().err().map(ToString::to_string),
+        "ok": outcome.is_ok(), "error": outcome.as_ref().err().map(ToString::to_string),
         "reading": device_json(&DeviceListingInfo::default(), &reading), "changes": changes, "cost": cost, "log": log,
     });
     output::object(format, &report, &format_report(&report))?;
-    match ended {
+
+    match outcome {
         Ok(()) => Ok(()),
         Err(why) => Err(anyhow!("the profile failed: {why}; its changes to the reading are discarded")),
     }
+}
+
+/// Reads a recording, and adds the device's web pages from the folder `web`.
+fn load_recording(path: &Path, web: Option<&Path>) -> anyhow::Result<Recording> {
+    let name = input_file::display_name(path);
+    let bytes = input_file::read_bytes(path, MAX_RECORDING_BYTES).with_context(|| format!("read {name}"))?;
+    if web.is_none() && bytes.trim_ascii().is_empty() {
+        bail!("{name} is empty: `quire record` makes a recording");
+    }
+
+    let mut recording = Recording::from_file(&bytes).map_err(|why| anyhow!("{name}: {why}"))?;
+    if let Some(folder) = web {
+        recording = recording.with_pages(input_file::as_caller(folder, || load_pages(folder))?);
+    }
+    Ok(recording)
 }
 
 fn sorted_by_priority<'a>(
@@ -162,8 +175,11 @@ async fn run_timed(
     recording: &Recording,
     profiles: Vec<Arc<Profile>>,
 ) -> anyhow::Result<(DryRunReport, u64)> {
-    let (limits, stop, recording) = (ScriptLimits::default(), CancellationToken::new(), recording.clone());
+    let limits = ScriptLimits::default();
+    let stop = CancellationToken::new();
+    let recording = recording.clone();
     let token = stop.clone();
+
     let started = clock::monotonic_millis();
     let mut work = tokio::task::spawn_blocking(move || dry_run(&recording, &profiles, limits, &token));
     let timeout = Duration::from_secs(u64::from(limits.seconds));
@@ -174,10 +190,11 @@ async fn run_timed(
             work.await
         }
     };
+
     Ok((done.context("run the profile")?, clock::monotonic_millis().0 - started.0))
 }
 
-/// The files of a directory by the path that a device would serve them at.
+/// Reads the files below a folder, keyed by the URL path at which a device would serve them.
 fn load_pages(folder: &Path) -> anyhow::Result<BTreeMap<String, String>> {
     let mut pages = BTreeMap::new();
     let mut folders = vec![folder.to_owned()];
@@ -189,31 +206,34 @@ fn load_pages(folder: &Path) -> anyhow::Result<BTreeMap<String, String>> {
             if pages.len() + folders.len() > MAX_PAGES {
                 bail!("{} holds more than {MAX_PAGES} files", folder.display());
             }
+
+            let path = entry.path();
             if kind.is_dir() {
-                folders.push(entry.path());
+                folders.push(path);
             } else if kind.is_file() && entry.metadata().is_ok_and(|meta| meta.len() <= MAX_PAGE_BYTES) {
-                let bytes = std::fs::read(entry.path())
-                    .with_context(|| format!("read {}", entry.path().display()))?;
-                let path = entry.path();
-                let inside = path.strip_prefix(folder).unwrap_or(&path).to_string_lossy().into_owned();
-                // Images lie between the pages.
+                let bytes = std::fs::read(&path).with_context(|| format!("read {}", path.display()))?;
+                // The folder may also hold images, which are not valid text.
                 let text =
                     decode_text(&bytes).unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into_owned());
-                pages.insert(format!("/{inside}"), text);
+                let relative = path.strip_prefix(folder).unwrap_or(&path).to_string_lossy();
+                pages.insert(format!("/{relative}"), text);
             }
         }
     }
+
     Ok(pages)
 }
 
-/// Leaves of the device object that differ, by their path.
+/// Lists the fields of the device object that differ, each with its path and its two values.
 fn diff_readings(before: Option<&Reading>, after: &Reading) -> Vec<Value> {
     let leaves = |reading: &Reading| {
         let mut leaves = BTreeMap::new();
         flatten("", &device_json(&DeviceListingInfo::default(), reading), &mut leaves);
         leaves
     };
-    let (before, after) = (before.map(leaves).unwrap_or_default(), leaves(after));
+    let before = before.map(leaves).unwrap_or_default();
+    let after = leaves(after);
+
     let fields: BTreeSet<&String> = before.keys().chain(after.keys()).collect();
     fields
         .into_iter()
@@ -229,14 +249,16 @@ fn diff_readings(before: Option<&Reading>, after: &Reading) -> Vec<Value> {
 }
 
 fn flatten(path: &str, value: &Value, into: &mut BTreeMap<String, Value>) {
-    let step = |name: &str| if path.is_empty() { name.to_owned() } else { format!("{path}.{name}") };
+    let child_path = |name: &str| if path.is_empty() { name.to_owned() } else { format!("{path}.{name}") };
     match value {
-        Value::Object(entries) => entries.iter().for_each(|(key, value)| flatten(&step(key), value, into)),
-        // A supply is known by its index, which is also what its sources are named by.
+        Value::Object(entries) => {
+            entries.iter().for_each(|(key, value)| flatten(&child_path(key), value, into))
+        }
+        // Supplies are keyed by their index, as in the names of their sources.
         Value::Array(items) if path == "supplies" => {
             for item in items {
                 let index = item.get("index").map(ToString::to_string).unwrap_or_default();
-                flatten(&step(&index), item, into);
+                flatten(&child_path(&index), item, into);
             }
         }
         leaf => {
@@ -246,24 +268,27 @@ fn flatten(path: &str, value: &Value, into: &mut BTreeMap<String, Value>) {
 }
 
 fn format_report(report: &Value) -> String {
-    let word = |value: Option<&Value>| match value {
+    let show = |value: Option<&Value>| match value {
         None | Some(Value::Null) => "-".to_owned(),
         Some(Value::String(text)) => output::strip_control_chars(text),
         Some(other) => other.to_string(),
     };
     let list = |key: &str| report.get(key).and_then(Value::as_array).cloned().unwrap_or_default();
-    let mut lines = vec![format!("{} version {}", word(report.get("script")), word(report.get("version")))];
+
+    let mut lines = vec![format!("{} version {}", show(report.get("script")), show(report.get("version")))];
     lines.push("reading".to_owned());
     let mut leaves = BTreeMap::new();
     flatten("", &report["reading"], &mut leaves);
     leaves.retain(|field, _| !field.starts_with("sources."));
-    lines.extend(leaves.iter().map(|(field, value)| format!("  {field} = {}", word(Some(value)))));
+    lines.extend(leaves.iter().map(|(field, value)| format!("  {field} = {}", show(Some(value)))));
+
     lines.push("changes".to_owned());
     lines.extend(list("changes").iter().map(|change| {
-        let (field, before, after) = (change.get("field"), change.get("before"), change.get("after"));
-        format!("  {}: {} -> {}", word(field), word(before), word(after))
+        let field = show(change.get("field"));
+        format!("  {field}: {} -> {}", show(change.get("before")), show(change.get("after")))
     }));
-    lines.extend(list("log").iter().map(|line| format!("log: {}", word(Some(line)))));
+    lines.extend(list("log").iter().map(|line| format!("log: {}", show(Some(line)))));
+
     let cost = &report["cost"];
     lines.push(format!(
         "cost: {} operations, {} requests, {} bytes, {} ms",

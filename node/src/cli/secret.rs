@@ -17,22 +17,20 @@ use zeroize::Zeroizing;
 #[derive(Clone)]
 pub(crate) struct SecretText {
     text: Zeroizing<String>,
-    /// As release 0.1.0 read it: with a byte order mark, spaces and further lines.
+    /// The value as release 0.1.0 read it: with any byte order mark, spaces and further lines.
     verbatim: Zeroizing<String>,
 }
 
 impl SecretText {
-    /// The text itself.
     pub(crate) fn expose(&self) -> &str {
         &self.text
     }
 
-    /// The text itself, for whoever keeps it on.
     pub(crate) fn into_inner(self) -> Zeroizing<String> {
         self.text
     }
 
-    /// The secret with the spaces that its file has around it, if there are any.
+    /// The secret with the spaces that surround it in its file, or `None` if there are none.
     fn with_spaces(&self) -> Option<&str> {
         let mut lines = self.verbatim.trim_start_matches('\u{feff}').split(['\r', '\n']);
         lines.find(|line| line.trim() == *self.text && *line != *self.text)
@@ -58,11 +56,10 @@ impl SecretText {
         self.with_spaces().unwrap_or(&self.text)
     }
 
-    /// The passphrases that a backup may have been written with, the most likely first. Release 0.1.0 took the byte
-    /// order mark and the spaces of a file for a part of the passphrase.
+    /// The passphrases that a backup may have been written with, the most likely first. Release 0.1.0 treated a file's
+    /// byte order mark and spaces as part of the passphrase.
     pub(super) fn passphrase_forms(&self) -> Vec<Zeroizing<String>> {
         let text = self.expose();
-        let mut forms = vec![Zeroizing::new(text.to_owned())];
         let others = [
             self.verbatim.to_string(),
             format!("\u{feff}{text}"),
@@ -72,6 +69,8 @@ impl SecretText {
             text.nfc().collect(),
             text.nfd().collect(),
         ];
+
+        let mut forms = vec![Zeroizing::new(text.to_owned())];
         for form in others.map(Zeroizing::new) {
             if !forms.contains(&form) {
                 forms.push(form);
@@ -106,7 +105,8 @@ impl SecretParser {
     /// For `restore`: a backup of release 0.1.0 may have a passphrase of several lines.
     pub(crate) const ANY_LINES: SecretParser = SecretParser { allows_lines: true };
 
-    /// What was given, or what the file behind `@` holds. The error names neither: it may be the secret itself.
+    /// Returns the value itself, or the content of the file if the value is `@FILE`. Errors quote neither the value
+    /// nor the path, because either may be the secret.
     pub(super) fn read(&self, value: &OsStr) -> Result<SecretText, String> {
         let value = value.to_str().ok_or("the secret is not UTF-8")?;
         let Some(path) = value.strip_prefix('@') else {
@@ -114,12 +114,14 @@ impl SecretParser {
             let text = value.trim_start_matches('\u{feff}').trim_end_matches(['\n', '\r']);
             return Ok(SecretText { text: text.to_owned().into(), verbatim: value.to_owned().into() });
         };
+
         let bytes = read_bytes(Path::new(path), MAX_SECRET_BYTES).map_err(|error| {
             format!(
                 "the file named after `@` cannot be read: {error}. A secret that begins with `@` must be in a \
                  file itself"
             )
         })?;
+
         let verbatim = str::from_utf8(&bytes).map(|text| text.trim_end_matches(['\n', '\r']));
         let text = match (decode_secret(&bytes), verbatim) {
             (Ok(text), _) => text,
@@ -150,36 +152,39 @@ impl TypedValueParser for SecretParser {
 const SECRET_OPTIONS: [&str; 7] =
     ["community", "v3_auth_pass", "v3_priv_pass", "token", "code", "connect", "passphrase"];
 
-/// Warns of each secret that was typed in clear; `public` is no secret.
-pub(crate) fn warn_of_clear_text(matches: &ArgMatches) {
+/// Warns about each secret that was typed in clear on the command line. The community `public` is not a secret.
+pub(crate) fn warn_about_clear_text(matches: &ArgMatches) {
     let Some((_, matches)) = matches.subcommand() else { return };
+
     let innermost = matches.subcommand().map_or(matches, |(_, inner)| inner);
-    let mut proxies = innermost.try_get_raw("proxy").ok().flatten().into_iter().flatten();
-    if proxies
-        .any(|raw| raw.as_encoded_bytes().iter().position(|byte| *byte == b'@').is_some_and(|at| at > 0))
+    // An `@` at the start names a file; a later one ends the URL's credentials.
+    let has_credentials =
+        |url: &OsStr| url.as_encoded_bytes().iter().position(|byte| *byte == b'@').is_some_and(|at| at > 0);
+    if raw_values(innermost, "proxy").any(has_credentials)
         && innermost.value_source("proxy") == Some(ValueSource::CommandLine)
     {
         super::output::warn(
             "the proxy's password is visible in the process list: put its URL in a file, and give '@FILE'",
         );
     }
+
     for id in SECRET_OPTIONS {
-        let typed = matches.try_contains_id(id).unwrap_or(false)
+        let is_typed = matches.try_contains_id(id).unwrap_or(false)
             && matches.value_source(id) == Some(ValueSource::CommandLine);
-        let clear = matches
-            .try_get_raw(id)
-            .ok()
-            .flatten()
-            .into_iter()
-            .flatten()
-            .any(|raw| !raw.as_encoded_bytes().starts_with(b"@") && raw != "public");
-        if typed && clear {
+        let is_clear =
+            raw_values(matches, id).any(|raw| !raw.as_encoded_bytes().starts_with(b"@") && raw != "public");
+        if is_typed && is_clear {
             let option = id.replace('_', "-");
             super::output::warn(&format!(
                 "--{option} in clear is visible in the process list: use --{option}=@FILE or the environment"
             ));
         }
     }
+}
+
+/// The unparsed values of an option. Empty if the command has no such option.
+fn raw_values<'a>(matches: &'a ArgMatches, id: &str) -> impl Iterator<Item = &'a OsStr> {
+    matches.try_get_raw(id).ok().flatten().into_iter().flatten()
 }
 
 #[cfg(test)]
@@ -196,11 +201,11 @@ mod tests {
     }
 
     #[test]
-    fn a_secret_may_look_like_an_option_and_is_never_printed() {
+    fn secret_may_start_with_a_dash_or_come_from_a_file_and_errors_hide_it() {
         assert_eq!(community("-abc").as_deref(), Ok("-abc"));
-        let said = community("@home secret").unwrap_err();
-        assert!(said.contains("--community") && said.contains("must be in a file"), "{said}");
-        assert!(!said.contains("home"), "{said}");
+        let error = community("@home secret").unwrap_err();
+        assert!(error.contains("--community") && error.contains("must be in a file"), "{error}");
+        assert!(!error.contains("home"), "{error}");
 
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), "@home secret\n").unwrap();

@@ -82,6 +82,7 @@ pub(crate) struct InstallerProperties {
     proxy: Option<String>,
 }
 
+/// The trimmed value of an installer property, or `None` if it is empty.
 fn given(property: &Option<String>) -> Option<String> {
     property.as_deref().map(str::trim).filter(|text| !text.is_empty()).map(str::to_owned)
 }
@@ -104,8 +105,15 @@ impl InstallerProperties {
             (_, Some(_), None) => bail!("JOIN needs TOKEN, which `quire token create` prints on a member"),
             (_, None, Some(_)) => bail!("TOKEN needs JOIN, the address and port of a member"),
         };
-        let (name, zone, advertise) = (given(&self.name), given(&self.zone), given(&self.advertise));
-        Ok(SetupRequest { cluster, name, zone, advertise, witness: false, vote: None })
+
+        Ok(SetupRequest {
+            cluster,
+            name: given(&self.name),
+            zone: given(&self.zone),
+            advertise: given(&self.advertise),
+            witness: false,
+            vote: None,
+        })
     }
 }
 
@@ -113,16 +121,18 @@ pub(super) fn run(command: ServiceCommand, log_format: LogFormat) -> anyhow::Res
     let unsupported = || UsageError("`quire service` is for Windows; systemd runs `quire node`".to_owned());
     let service = quire_platform::process::service_manager().ok_or_else(unsupported)?;
     let paths = service.paths().context("find the service's directory")?;
+
     let start_log = || telemetry::init_for_service(log_format, NODE_LOG_FILTER, service);
     let log_error = |error: &anyhow::Error| tracing::error!("{error:#}");
+
     match command {
         ServiceCommand::Run => {
             start_log();
             let node = move || {
                 let options =
-                    node_options(Some(paths.data.clone()), NodeArgs::of_service(paths.config.clone()));
-                let ended = options.and_then(|options| recovery::run_node(options, log_format));
-                ended.inspect(|()| tracing::info!("stopped")).inspect_err(log_error).is_ok()
+                    node_options(Some(paths.data.clone()), NodeArgs::for_service(paths.config.clone()));
+                let result = options.and_then(|options| recovery::run_node(options, log_format));
+                result.inspect(|()| tracing::info!("stopped")).inspect_err(log_error).is_ok()
             };
             service
                 .run(Box::new(node))
@@ -139,8 +149,8 @@ pub(super) fn run(command: ServiceCommand, log_format: LogFormat) -> anyhow::Res
         }
         ServiceCommand::SetUp(properties) => {
             start_log();
-            let done = runtime()?.block_on(set_up(&paths.data, &properties));
-            done.context("the installer could not set this node up").inspect_err(log_error)
+            let result = runtime()?.block_on(set_up(&paths.data, &properties));
+            result.context("the installer could not set this node up").inspect_err(log_error)
         }
         ServiceCommand::Open { page } => {
             let show = |error: anyhow::Error| {
@@ -158,15 +168,16 @@ pub(super) fn run(command: ServiceCommand, log_format: LogFormat) -> anyhow::Res
     }
 }
 
-/// Fills an existing file with a page that leads to the console. A link on a browser's command line would be in the process
-/// list.
+/// Fills an existing file with a page that redirects to the console. The link is a secret, and on a browser's command
+/// line it would show in the process list.
 fn write_redirect(data_dir: &Path, page: &Path) -> anyhow::Result<()> {
-    let link =
-        runtime()?.block_on(login::console_link(data_dir))?.replace('&', "&amp;").replace('"', "&quot;");
+    let link = runtime()?.block_on(login::console_link(data_dir))?;
+    let link = link.replace('&', "&amp;").replace('"', "&quot;");
     let text = format!(
         "<!doctype html><title>Quire</title><meta http-equiv=\"refresh\" content=\"0;url={link}\">\
          <a href=\"{link}\">Open the Quire console</a>"
     );
+
     let mut file = std::fs::OpenOptions::new()
         .write(true)
         .open(page)
@@ -193,6 +204,7 @@ async fn set_up(data_dir: &Path, properties: &InstallerProperties) -> anyhow::Re
     if !was_member {
         setup::set_up(data_dir, &properties.setup_request()?).await?;
     }
+
     let Some(connect) = given(&properties.enroll) else { return Ok(()) };
     let status = match setup::await_quorum(data_dir).await {
         // An upgrade must not fail because other members are down.
@@ -205,6 +217,7 @@ async fn set_up(data_dir: &Path, properties: &InstallerProperties) -> anyhow::Re
     if status.upstream.state != "disabled" {
         return Ok(());
     }
+
     let args = EnrollArgs::connecting(connect, given_secret("PROXY", &properties.proxy)?);
     enroll::enroll(&NodeClient::new(data_dir)?, args).await.context("ENROLL")
 }
@@ -214,12 +227,18 @@ mod tests {
     use super::*;
 
     fn request(cluster: &str, join: &str, token: &str) -> anyhow::Result<SetupRequest> {
-        let [cluster, join, token, zone] = [cluster, join, token, ""].map(|text| Some(text.to_owned()));
-        InstallerProperties { cluster, join, token, zone, ..InstallerProperties::default() }.setup_request()
+        let properties = InstallerProperties {
+            cluster: Some(cluster.to_owned()),
+            join: Some(join.to_owned()),
+            token: Some(token.to_owned()),
+            zone: Some(String::new()),
+            ..InstallerProperties::default()
+        };
+        properties.setup_request()
     }
 
     #[test]
-    fn empty_properties_count_as_absent() {
+    fn empty_installer_properties_count_as_absent() {
         let new = request(" Acme ", "", "").unwrap();
         assert!(matches!(new.cluster, ClusterChoice::New(name) if name == "Acme") && new.zone.is_none());
         assert!(
@@ -228,16 +247,17 @@ mod tests {
     }
 
     #[test]
-    fn a_token_is_read_from_a_file_of_windows() {
+    fn join_token_is_read_from_a_utf16_file() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let utf16: Vec<u8> = "\u{feff}quire1.abc\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
         std::fs::write(&file, utf16).unwrap();
+
         let joined = request("", "n1:7440", &format!("@{}", file.path().display())).unwrap();
         assert!(matches!(joined.cluster, ClusterChoice::Existing(line) if *line.token == "quire1.abc"));
     }
 
     #[test]
-    fn contradicting_properties_are_named_without_the_token() {
+    fn conflicting_properties_give_an_error_that_hides_the_token() {
         for (cluster, join, token, named) in [
             ("a", "n1:7440", "secret", "only one"),
             ("", "n1:7440", "", "needs TOKEN"),
@@ -249,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn every_option_of_the_template_is_known() {
+    fn every_option_of_the_config_template_parses() {
         let options = CONFIG_TEMPLATE
             .lines()
             .filter(|line| line.contains(" = "))
@@ -259,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_console_for_other_machines_gets_a_firewall_rule() {
+    fn only_a_non_loopback_console_gets_a_firewall_rule() {
         let port = |config: &str| public_ports(&toml::from_str(config).unwrap()).console;
         assert_eq!(["", "console = '[::1]:81'", "console = '0.0.0.0:81'"].map(port), [None, None, Some(81)]);
     }

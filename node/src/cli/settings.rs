@@ -73,13 +73,13 @@ pub(super) async fn run(
         ),
         SettingsCommand::History => node.list_control("control/settings/history", HISTORY, format).await,
         SettingsCommand::Rollback { version } => {
-            let answer = node.post(&format!("control/settings/rollback/{version}"), &()).await?;
-            print_outcome(&answer, None, "no change")
+            let outcome = node.post(&format!("control/settings/rollback/{version}"), &()).await?;
+            print_outcome(&outcome, None, "no change")
         }
         SettingsCommand::Adopt => {
-            let answer = node.post("control/settings/adopt", &()).await?;
+            let outcome = node.post("control/settings/adopt", &()).await?;
             print_outcome(
-                &answer,
+                &outcome,
                 None,
                 "no change: no credential was withheld because of the Web Admin's settings",
             )
@@ -91,23 +91,26 @@ impl SettingsFileArgs {
     async fn send(&self, node: &NodeClient, path: &str) -> anyhow::Result<SettingsOutcome> {
         let text = read_text(&self.file, MAX_SETTINGS_BYTES)?;
         if self.merge || is_blank(&text) && !self.force {
-            // A node that still runs release 0.1.0 would ignore the options and replace the settings. It has no history.
+            // A node that still runs release 0.1.0 would ignore the options and replace the settings. That release has
+            // no history, so this request fails first.
             node.get::<IgnoredAny>("control/settings/history")
                 .await
                 .map_err(|why| rejected_file_error(&self.file, &why))?;
         }
+
         let path = format!("{path}?merge={}&force={}", self.merge, self.force);
         node.post_text(&path, text).await.map_err(|why| rejected_file_error(&self.file, &why))
     }
 }
 
 /// Prints the changes under `heading`, or `unchanged` if there are none. Warnings go to standard error.
-fn print_outcome(answer: &SettingsOutcome, heading: Option<&str>, unchanged: &str) -> anyhow::Result<()> {
-    let changes = answer.changes.iter().map(String::as_str);
-    match answer.changes.first() {
+fn print_outcome(outcome: &SettingsOutcome, heading: Option<&str>, unchanged: &str) -> anyhow::Result<()> {
+    let changes = outcome.changes.iter().map(String::as_str);
+    match outcome.changes.first() {
         Some(_) => heading.into_iter().chain(changes).try_for_each(output::line)?,
         None => output::line(unchanged)?,
     }
-    answer.warnings.iter().for_each(|warning| output::warn(warning));
+
+    outcome.warnings.iter().for_each(|warning| output::warn(warning));
     Ok(())
 }

@@ -1,5 +1,5 @@
-//! `quire init` and `quire join`, which set up a node that waits, as the service does after its installation; and
-//! `quire token create`, which prints the line for `quire join`.
+//! `quire init` and `quire join`, which set up a waiting node, such as the service after its installation; and `quire
+//! token create`, which prints the line for `quire join`.
 
 use std::io::{self, IsTerminal as _, Read as _};
 use std::path::Path;
@@ -101,6 +101,7 @@ fn read_token() -> anyhow::Result<Zeroizing<String>> {
     if !io::stdin().is_terminal() {
         io::stdin().take(MAX_TOKEN_BYTES).read_to_end(&mut bytes).context("read the token")?;
     }
+
     if bytes.trim_ascii().is_empty() {
         let missing = "the token is missing: paste the whole line that `quire token create` shows on a member, or give \
                        --token=@FILE";
@@ -112,7 +113,8 @@ fn read_token() -> anyhow::Result<Zeroizing<String>> {
 /// Sends the request to the waiting node, and waits until the node runs as a member.
 pub(super) async fn set_up(data_dir: &Path, request: &SetupRequest) -> anyhow::Result<()> {
     await_setup_page(data_dir).await?;
-    NodeClient::of_waiting_node(data_dir)?.post::<IgnoredAny>("setup", request).await?;
+    NodeClient::for_setup(data_dir)?.post::<IgnoredAny>("setup", request).await?;
+
     let StatusObject { node, cluster, .. } = await_quorum(data_dir).await?;
     let cluster = output::strip_control_chars(&cluster);
     Ok(output::line(&format!("{node} is a member of the cluster {cluster}"))?)
@@ -135,12 +137,15 @@ pub(super) async fn await_quorum(data_dir: &Path) -> anyhow::Result<StatusObject
     )
 }
 
-/// Waits until the node on `data_dir` waits to be set up. A node that is not going to is an error.
+/// Waits until the node on `data_dir` offers its set-up page. Fails if it is a member already, or does not start in
+/// time.
 async fn await_setup_page(data_dir: &Path) -> anyhow::Result<()> {
-    let (began, shown) = (Instant::now(), data_dir.display());
+    let began = Instant::now();
+    let shown = data_dir.display();
     if std::fs::read_dir(data_dir).is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied) {
         bail!("{shown} belongs to another user: run this {AS_ADMINISTRATOR}");
     }
+
     while super::login::pending_setup_link(data_dir).is_none() {
         if holds_node(data_dir) {
             bail!("the node on {shown} is a member of a cluster already: `quire status` shows which");
@@ -157,11 +162,12 @@ async fn await_setup_page(data_dir: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Prints a new join token. Scripts read the bare token from stdout, and the token never goes to stderr, which they log.
+/// Prints a new join token. Scripts read the bare token from stdout. It never goes to stderr, which scripts log.
 pub(super) async fn create_token(node: &NodeClient, ttl: Duration, only_line: bool) -> anyhow::Result<()> {
     let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
     let JoinTokenReply { token, member } = node.post("control/token", &JoinTokenOptions { ttl_ms }).await?;
     let line = JoinLine { member, token: token.into() };
+
     if only_line {
         return Ok(output::line(&line.text_with(SUDO))?);
     }
@@ -173,6 +179,7 @@ pub(super) async fn create_token(node: &NodeClient, ttl: Duration, only_line: bo
             line.text_for_windows()
         ))?);
     }
+
     output::print_note(&format!(
         "on the new machine, with the token in FILE: {SUDO}{} --token=@FILE",
         line.command()

@@ -6,6 +6,7 @@ use crate::console::objects::{StatusObject, SweepsObject, UpstreamObject};
 
 pub(super) async fn run(node: &NodeClient, format: OutputFormat) -> anyhow::Result<()> {
     let status = node.status().await?;
+
     output::object(format, &status, &summary(&status))?;
     if format == OutputFormat::Table {
         output::line("")?;
@@ -24,6 +25,7 @@ fn summary(status: &StatusObject) -> String {
         "a heartbeat every {} ms, a node counts as offline after {} ms at most; {disk}",
         timing.heartbeat_ms, timing.silence_ms,
     );
+
     let sweeps = match status.units {
         0 => "nothing is searched yet: `quire doctor` says why".to_owned(),
         _ => format_sweeps(&status.sweeps, *quorum),
@@ -31,7 +33,9 @@ fn summary(status: &StatusObject) -> String {
     let clocks: String =
         status.wrong_clocks.iter().flatten().map(|wrong| format!("\nclocks    {wrong}")).collect();
     let overdue = status.overdue.as_ref().map_or_else(String::new, |what| format!("\noverdue   {what}"));
-    let updates = status.update.as_ref().map_or_else(String::new, |it| format!("\nupdates   {}", it.summary));
+    let updates =
+        status.update.as_ref().map_or_else(String::new, |update| format!("\nupdates   {}", update.summary));
+
     format!(
         "cluster   {} ({}, {}, {unassigned} unassigned)\nnode      {node} ({role})\nleader    {} in term {term}\n\
          quorum    {quorum}\ntiming    {timing}{clocks}\nsweeps    {sweeps}{overdue}\nupstream  {}{updates}",
@@ -54,8 +58,11 @@ fn format_devices(status: &StatusObject) -> String {
 }
 
 fn format_sweeps(sweeps: &SweepsObject, quorum: bool) -> String {
+    if sweeps.units == 0 {
+        return "none due".to_owned();
+    }
+
     let left = match sweeps.seconds_left {
-        _ if sweeps.units == 0 => return "none due".to_owned(),
         Some(left) => format!("about {} left", format_duration(left)),
         None if !quorum => "paused: no quorum".to_owned(),
         None => "time left not known yet".to_owned(),
@@ -73,12 +80,14 @@ fn format_upstream(upstream: &UpstreamObject) -> String {
     if state == "disabled" {
         return "disabled: not enrolled at a Web Admin".to_owned();
     }
+
     let because = detail.as_ref().map_or_else(String::new, |why| format!(": {why}"));
     let set_by = if mode_by.is_some() { ", as a job of the Web Admin set it" } else { "" };
     let through = proxy.as_ref().map_or_else(String::new, |proxy| format!(", through {proxy}"));
-    let (holder, entries) =
-        (holder.as_deref().unwrap_or("-"), if *pending == 1 { "entry" } else { "entries" });
-    // The number of the last entry that was confirmed is no count, and says nothing to people.
+    let holder = holder.as_deref().unwrap_or("-");
+    let entries = if *pending == 1 { "entry" } else { "entries" };
+
+    // `acked` is left out: it is the number of the last confirmed entry, not a count, and means nothing to an operator.
     format!("{state}{because} ({mode} mode{set_by}), held by {holder}, {pending} {entries} pending{through}")
 }
 
@@ -87,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_link_says_why_it_is_refused_and_who_set_its_mode() {
+    fn upstream_line_shows_the_refusal_reason_and_who_set_the_mode() {
         let refused = UpstreamObject {
             state: "refused".into(),
             detail: Some("revoked".into()),
@@ -98,6 +107,7 @@ mod tests {
             pending: 1,
             ..UpstreamObject::default()
         };
+
         assert_eq!(
             format_upstream(&refused),
             "refused: revoked (normal mode, as a job of the Web Admin set it), held by n2, 1 entry pending"
@@ -108,29 +118,30 @@ mod tests {
     }
 
     #[test]
-    fn clocks_have_a_line_where_they_are_wrong() {
+    fn summary_has_a_clocks_line_only_if_a_clock_is_wrong() {
         assert!(!summary(&StatusObject::default()).contains("clocks"));
+
         let wrong_clocks = Some(vec!["the clock of n2 is 2 d behind".to_owned()]);
-        let said = summary(&StatusObject { wrong_clocks, ..StatusObject::default() });
-        assert!(said.contains("\nclocks    the clock of n2 is 2 d behind\nsweeps"), "{said}");
+        let text = summary(&StatusObject { wrong_clocks, ..StatusObject::default() });
+        assert!(text.contains("\nclocks    the clock of n2 is 2 d behind\nsweeps"), "{text}");
     }
 
     #[test]
-    fn where_nothing_is_searched_no_sweep_is_awaited() {
-        let said = |units| summary(&StatusObject { units, ..StatusObject::default() });
-        assert!(said(0).contains("\nsweeps    nothing is searched yet"));
-        assert!(said(1).contains("\nsweeps    none due\n"));
+    fn sweeps_line_distinguishes_no_ranges_from_none_due() {
+        let text = |units| summary(&StatusObject { units, ..StatusObject::default() });
+        assert!(text(0).contains("\nsweeps    nothing is searched yet"));
+        assert!(text(1).contains("\nsweeps    none due\n"));
     }
 
     #[test]
-    fn devices_that_left_the_reports_are_counted_apart() {
-        let said =
+    fn expired_devices_are_counted_separately() {
+        let text =
             |expired| format_devices(&StatusObject { devices: 32, expired, ..StatusObject::default() });
-        assert_eq!([said(0), said(8)], ["32 devices", "32 devices and 8 expired"]);
+        assert_eq!([text(0), text(8)], ["32 devices", "32 devices and 8 expired"]);
     }
 
     #[test]
-    fn sweeps_say_how_long_they_take() {
+    fn sweeps_line_shows_the_time_left_or_why_it_is_unknown() {
         let due = |seconds_left| SweepsObject { units: 1, addresses: 254, done: 7, seconds_left };
         let left = format_sweeps(&due(Some(13_450)), true);
         assert_eq!(left, "1 address range, 7 of 254 addresses done, about 3 h 44 min left");

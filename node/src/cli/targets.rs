@@ -26,6 +26,7 @@ pub(super) fn rejoin_exclusions(args: &mut DiscoverArgs, matches: &ArgMatches) {
     let indices = |id| matches.indices_of(id).into_iter().flatten();
     let mut targets: Vec<(usize, String)> =
         indices("targets").zip(std::mem::take(&mut args.targets)).collect();
+
     for (mut index, exclusion) in indices("exclude").zip(&mut args.exclude) {
         while let Some(at) = targets.iter().position(|(position, _)| *position == index + 1) {
             // A dash with nothing behind it is standard input.
@@ -40,6 +41,7 @@ pub(super) fn rejoin_exclusions(args: &mut DiscoverArgs, matches: &ArgMatches) {
             index += 1;
         }
     }
+
     args.targets = targets.into_iter().map(|(_, target)| target).collect();
 }
 
@@ -47,12 +49,15 @@ pub(super) fn rejoin_exclusions(args: &mut DiscoverArgs, matches: &ArgMatches) {
 pub(super) fn targets_and_exclusions(
     args: &DiscoverArgs,
 ) -> Result<(Vec<ScanTarget>, Vec<IpNet>), UsageError> {
-    let lists = group(&args.targets)?;
-    if lists.iter().chain(&args.exclude).filter(|list| matches!(list.as_str(), "-" | "@-")).count() > 1 {
+    let lists = join_split_arguments(&args.targets)?;
+    let stdin_uses =
+        lists.iter().chain(&args.exclude).filter(|list| matches!(list.as_str(), "-" | "@-")).count();
+    if stdin_uses > 1 {
         return Err(UsageError(
             "standard input can be read only once: put one of the lists in a file, as '@FILE'".into(),
         ));
     }
+
     let mut targets = Vec::new();
     for list in &lists {
         targets.extend(read_list::<ScanTarget>(list, Purpose::Target)?);
@@ -60,16 +65,18 @@ pub(super) fn targets_and_exclusions(
     if targets.is_empty() && args.hops.is_none() && !args.local && !args.nearby {
         return Err(UsageError("there is no target: name one, such as 10.1.0.0/24".to_owned()));
     }
+
     let mut excluded = Vec::new();
     for list in &args.exclude {
-        excluded
-            .extend(read_list::<Exclusion>(list, Purpose::Exclusion)?.into_iter().flat_map(|nets| nets.0));
+        let exclusions = read_list::<Exclusion>(list, Purpose::Exclusion)?;
+        excluded.extend(exclusions.into_iter().flat_map(|nets| nets.0));
     }
+
     args.after_exclude.iter().try_for_each(|word| check_after_exclude(word, &targets))?;
     Ok((targets, excluded))
 }
 
-/// The one device of `quire record`.
+/// Parses the target of `quire record`, which must be a single host.
 pub(super) fn one_device(text: &str) -> Result<(IpAddr, Option<u16>), UsageError> {
     match read_list::<ScanTarget>(text, Purpose::Target)?[..] {
         [ScanTarget::Host(address, port)] => Ok((address, port)),
@@ -92,23 +99,25 @@ fn check_after_exclude(word: &str, targets: &[ScanTarget]) -> Result<(), UsageEr
         ScanTarget::Range(first, last, _) => ipnet::Ipv4Subnets::new(first, last, 0).map(IpNet::V4).collect(),
         ScanTarget::Host(host, _) => vec![host.into()],
     };
+
     let typed = canonical_target(word).ok().and_then(|target| target.parse::<ScanTarget>().ok());
     let first = typed.and_then(|target| networks(&target).first().copied());
-    // It covers itself.
+    // C is among the targets and covers itself, so only a second match counts.
     let covering =
         targets.iter().flat_map(networks).filter(|net| first.is_some_and(|first| net.contains(&first)));
     if covering.count() > 1 {
         return Err(UsageError(format!("`{word}` follows --exclude, which takes one value: {fix}")));
     }
+
     output::warn(&format!("`{word}` follows --exclude, and is searched: {fix}"));
     Ok(())
 }
 
-/// Joins the arguments that the shell split. `@FILE` and `-` stay apart.
-fn group(arguments: &[String]) -> Result<Vec<String>, UsageError> {
+/// Joins the arguments that the shell split. `@FILE` and `-` are never joined.
+fn join_split_arguments(arguments: &[String]) -> Result<Vec<String>, UsageError> {
     let mut lists: Vec<String> = Vec::new();
     for (at, argument) in arguments.iter().enumerate() {
-        // Of `$(cat FILE)`: where the comment ends is lost.
+        // With an unquoted `$(cat FILE)`, the shell drops the line breaks, so the end of a comment is unknown.
         if !argument.contains([' ', '\n'])
             && !argument.contains("://")
             && (argument.contains('#') || argument.starts_with("//"))
@@ -117,6 +126,7 @@ fn group(arguments: &[String]) -> Result<Vec<String>, UsageError> {
                 "`{argument}` starts a comment: name a list with comments as '@FILE'"
             )));
         }
+
         let is_stdin = argument == "-" && arguments.get(at + 1).is_none_or(|next| next.starts_with('@'));
         match lists.last_mut() {
             Some(last)
@@ -153,6 +163,7 @@ fn read_list<T: std::str::FromStr<Err = BadTarget>>(
         Some(path) => read_text(path, MAX_LIST_BYTES).map_err(|error| UsageError(error.to_string()))?,
         None => argument.replace('\r', "\n"),
     };
+
     let option = if purpose == Purpose::Exclusion { "--exclude: " } else { "" };
     let error = |line: usize, why: String| match path {
         Some(path) => UsageError(format!("{option}{}, line {line}: {why}", display_name(path))),
@@ -184,6 +195,7 @@ fn read_list<T: std::str::FromStr<Err = BadTarget>>(
             parsed.push(word.parse().map_err(|bad: BadTarget| error(target.line, bad.to_string()))?);
         }
     }
+
     match path {
         Some(path) if parsed.is_empty() => {
             output::warn(&format!("{option}{} has no addresses", display_name(path)))
@@ -196,8 +208,8 @@ fn read_list<T: std::str::FromStr<Err = BadTarget>>(
     Ok(parsed)
 }
 
-/// The targets of a file with a list or a table, or the line and the reason of a mistake. Exclusions keep the rows that a
-/// search leaves out, and have no unusable ones.
+/// Parses a file with a list or a table. The error is the line and the reason of a mistake. For exclusions, the rows
+/// that a search would skip are kept, and an unusable row is an error.
 fn file_targets(path: &Path, text: &str, purpose: Purpose) -> Result<Vec<TypedTarget>, (usize, String)> {
     let is_host = |name: &str| resolve(name, None, purpose).is_ok();
     let list = parse_network_list(text, is_host).map_err(|bad| (bad.line, bad.cause.to_string()))?;
@@ -208,14 +220,14 @@ fn file_targets(path: &Path, text: &str, purpose: Purpose) -> Result<Vec<TypedTa
 
     let target = |network: ListedNetwork| TypedTarget { line: network.line, kind: network.kind };
     let mut targets = Vec::from_iter(list.networks.into_iter().map(target));
-    let is_unusable = targets.is_empty() || purpose == Purpose::Exclusion;
+    let rejects_unusable_rows = targets.is_empty() || purpose == Purpose::Exclusion;
 
     for SkippedRow { line, network, why } in list.skipped {
         match network {
             Some(network) if purpose == Purpose::Exclusion => {
                 targets.push(TypedTarget { line, kind: TargetKind::Addresses(network) });
             }
-            None if is_unusable => return Err((line, why)),
+            None if rejects_unusable_rows => return Err((line, why)),
             _ => output::warn(&format!("{file}, line {line} is left out: {why}")),
         }
     }
@@ -227,12 +239,14 @@ fn resolve(name: &str, port: Option<u16>, purpose: Purpose) -> Result<Vec<String
     let found = (name, 0).to_socket_addrs().map_err(|error| {
         format!("`{name}` is not a target: it is neither an address nor a known host name ({error}). Start comments with #")
     })?;
+
     let mut addresses: Vec<IpAddr> = found.map(|address| address.ip()).collect();
     addresses.sort_unstable();
     addresses.dedup();
     if purpose == Purpose::Target && addresses.iter().any(IpAddr::is_ipv4) {
         addresses.retain(IpAddr::is_ipv4);
     }
+
     let word =
         |address: IpAddr| port.map_or(address.to_string(), |port| SocketAddr::new(address, port).to_string());
     Ok(addresses.into_iter().map(word).collect())

@@ -23,8 +23,8 @@ mod unauthenticated;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Prints what the nodes say when `RUST_LOG` asks for it.
-fn logs() {
+/// Prints the nodes' logs if `RUST_LOG` is set.
+fn init_logging() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
         let filter = tracing_subscriber::EnvFilter::from_default_env();
@@ -32,14 +32,15 @@ fn logs() {
     });
 }
 
-/// An address of this process alone: a port of 127.0.0.1 that a stopped node will want again is anybody's meanwhile.
+/// A loopback address that only this process uses. On 127.0.0.1, another process could take a stopped node's port
+/// before the node restarts.
 fn own_host() -> [u8; 4] {
     let [.., high, low] = std::process::id().to_be_bytes();
     [127, 127, high, low.clamp(1, 254)]
 }
 
-fn start(dir: &Path, name: &str) -> StartOptions {
-    logs();
+fn start_options(dir: &Path, name: &str) -> StartOptions {
+    init_logging();
     StartOptions {
         data_dir: dir.join(name),
         name: Some(name.to_owned()),
@@ -56,26 +57,27 @@ fn restart_options(dir: &Path, name: &str) -> StartOptions {
     StartOptions { data_dir: dir.join(name), ..StartOptions::default() }
 }
 
-/// A cluster of one node. Its files are in `dir`, below its name.
+/// Creates a cluster of one node. Its data directory is `dir/name`.
 pub(crate) async fn init(dir: &TempDir, name: &str) -> Cluster {
     init_tuned(dir, name, RaftTuning::default()).await
 }
 
 async fn init_tuned(dir: &TempDir, name: &str, tuning: RaftTuning) -> Cluster {
     Cluster::from_running(
-        super::lifecycle::start::init(start(dir.path(), name), "site", tuning).await.unwrap(),
+        super::lifecycle::start::init(start_options(dir.path(), name), "site", tuning).await.unwrap(),
     )
 }
 
 async fn join_tuned(dir: &TempDir, name: &str, through: &Cluster, tuning: RaftTuning) -> Cluster {
     let token = through.create_token(Duration::from_secs(60), "test").await.unwrap();
     let joined =
-        super::lifecycle::start::join(start(dir.path(), name), &through.me().address, &token, tuning).await;
+        super::lifecycle::start::join(start_options(dir.path(), name), &through.me().address, &token, tuning)
+            .await;
     Cluster::from_running(joined.unwrap())
 }
 
-/// A command that every version of `state::apply` accepts and that leaves a trace.
-fn mode(text: &str) -> command::Kind {
+/// A command that every version of `state::apply` accepts, and whose effect is visible in the tables.
+fn set_mode(text: &str) -> command::Kind {
     command::Kind::SetUpstreamMode(SetUpstreamMode { mode: text.to_owned(), by: "test".into() })
 }
 
@@ -101,25 +103,25 @@ async fn wait_for_status(
         .clone()
 }
 
-/// Polls until `look` says so; only a hang can make it fail.
-async fn wait(what: &str, mut look: impl FnMut() -> bool) {
-    let waited = async {
-        while !look() {
+/// Polls until `condition` holds. Only a hang can make it fail.
+async fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
+    let poll = async {
+        while !condition() {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    let waited = tokio::time::timeout(Duration::from_secs(60), waited).await;
+    let waited = tokio::time::timeout(Duration::from_secs(60), poll).await;
     waited.unwrap_or_else(|_| panic!("waited for: {what}"));
 }
 
 /// Waits until every node has each member's certificate and key generation, so that no update of them is
 /// pending.
 async fn wait_members_synced(nodes: &[&Cluster]) {
-    let known = |node: &&Cluster| {
+    let is_synced = |node: &&Cluster| {
         let members = members(node);
         members.iter().all(|member| !member.certificate_der.is_empty() && member.key_generation > 0)
     };
-    wait("all to say what they show", || nodes.iter().all(known)).await;
+    wait_until("all members' certificates and key generations", || nodes.iter().all(is_synced)).await;
 }
 
 /// All rows of all tables.
@@ -131,81 +133,93 @@ fn rows(cluster: &Cluster) -> Vec<(Table, Bytes, Bytes)> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_first_node_commits_and_comes_back() {
+async fn single_node_keeps_its_state_and_leads_after_a_restart() {
     let dir = TempDir::new().unwrap();
     let cluster = init(&dir, "n1").await;
     assert_eq!((cluster.me().id, cluster.me().cluster_name.as_str()), (NodeId(1), "site"));
-    let outcome = cluster.propose(mode("service"), TIMEOUT).await.unwrap();
+
+    let outcome = cluster.propose(set_mode("service"), TIMEOUT).await.unwrap();
     assert!(outcome.index > 0);
     assert_eq!(meta(&cluster).upstream_mode, "service");
     assert_eq!(members(&cluster).len(), 1);
+
     wait_members_synced(&[&cluster]).await;
-    let (before, id) = (rows(&cluster), cluster.me().cluster_id.clone());
+    let before = rows(&cluster);
+    let id = cluster.me().cluster_id.clone();
     cluster.shutdown().await;
 
     let cluster = Cluster::open(restart_options(dir.path(), "n1")).await.unwrap();
     assert_eq!(cluster.me().cluster_id, id);
     assert_eq!(rows(&cluster), before);
+
     wait_for_status(&cluster, "lead again", |now| now.role == RaftRole::Leader && now.quorum).await;
-    cluster.propose(mode("normal"), TIMEOUT).await.unwrap();
+    cluster.propose(set_mode("normal"), TIMEOUT).await.unwrap();
     assert_eq!(meta(&cluster).upstream_mode, "normal");
     cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_directory_that_holds_a_node_is_not_taken_twice() {
+async fn init_refuses_a_used_directory_and_open_an_empty_one() {
     let dir = TempDir::new().unwrap();
     let cluster = init(&dir, "n1").await;
-    let running = Cluster::init(start(dir.path(), "n1"), "other").await;
+    let running = Cluster::init(start_options(dir.path(), "n1"), "other").await;
     assert!(matches!(running, Err(OpenError::InUse(..))), "{running:?}");
+
     cluster.shutdown().await;
-    let stopped = Cluster::init(start(dir.path(), "n1"), "other").await;
+    let stopped = Cluster::init(start_options(dir.path(), "n1"), "other").await;
     assert!(matches!(stopped, Err(OpenError::Occupied(..))), "{stopped:?}");
+
     let empty = Cluster::open(restart_options(dir.path(), "n2")).await;
     assert!(matches!(empty, Err(OpenError::Empty(..))), "{empty:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn damaged_and_foreign_files_are_named() {
+async fn open_names_a_damaged_or_foreign_file() {
     let dir = TempDir::new().unwrap();
     init(&dir, "n1").await.shutdown().await;
     init(&dir, "n2").await.shutdown().await;
-    let place = |node: &str, file: &str| dir.path().join(node).join(file);
+    let path_of = |node: &str, file: &str| dir.path().join(node).join(file);
+
     for file in ["node.json", "node.key", "node.crt", "ca.crt", "cluster.key", "upstream.key"] {
-        let whole = std::fs::read(place("n1", file)).unwrap();
-        for broken in [whole[..whole.len() / 2].to_vec(), std::fs::read(place("n2", file)).unwrap()] {
-            if file == "node.json" && broken.len() >= whole.len() - 8 {
-                continue; // Another node's card is whole in itself; its files are not.
+        let intact = std::fs::read(path_of("n1", file)).unwrap();
+        for broken in [intact[..intact.len() / 2].to_vec(), std::fs::read(path_of("n2", file)).unwrap()] {
+            if file == "node.json" && broken.len() >= intact.len() - 8 {
+                continue; // Another node's `node.json` is valid in itself; only the files that it lists do not match.
             }
-            std::fs::write(place("n1", file), broken).unwrap();
+
+            std::fs::write(path_of("n1", file), broken).unwrap();
             let opened = Cluster::open(restart_options(dir.path(), "n1")).await;
             let Err(OpenError::Damaged { file: named, .. }) = &opened else { panic!("{file}: {opened:?}") };
-            assert_eq!(*named, place("n1", file));
+            assert_eq!(*named, path_of("n1", file));
         }
-        std::fs::write(place("n1", file), whole).unwrap();
+        std::fs::write(path_of("n1", file), intact).unwrap();
     }
-    std::fs::rename(place("n1", "db"), place("n1", "aside")).unwrap();
+
+    std::fs::rename(path_of("n1", "db"), path_of("n1", "aside")).unwrap();
     let wiped = Cluster::open(restart_options(dir.path(), "n1")).await;
     assert!(
-        matches!(&wiped, Err(OpenError::Damaged { file, .. }) if *file == place("n1", "db")),
+        matches!(&wiped, Err(OpenError::Damaged { file, .. }) if *file == path_of("n1", "db")),
         "{wiped:?}"
     );
-    std::fs::rename(place("n2", "db"), place("n1", "db")).unwrap();
+
+    std::fs::rename(path_of("n2", "db"), path_of("n1", "db")).unwrap();
     let foreign = Cluster::open(restart_options(dir.path(), "n1")).await;
     assert!(matches!(foreign, Err(OpenError::Foreign(..))), "{foreign:?}");
-    std::fs::remove_dir_all(place("n1", "db")).unwrap();
-    std::fs::rename(place("n1", "aside"), place("n1", "db")).unwrap();
+
+    std::fs::remove_dir_all(path_of("n1", "db")).unwrap();
+    std::fs::rename(path_of("n1", "aside"), path_of("n1", "db")).unwrap();
     Cluster::open(restart_options(dir.path(), "n1")).await.unwrap().shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_torn_tail_is_dropped_and_a_torn_table_is_named() {
+async fn open_survives_a_truncated_wal_but_reports_a_missing_manifest() {
     let dir = TempDir::new().unwrap();
     let cluster = init(&dir, "n1").await;
     for n in 0..50 {
-        cluster.propose(mode(if n % 2 == 0 { "service" } else { "normal" }), TIMEOUT).await.unwrap();
+        cluster.propose(set_mode(if n % 2 == 0 { "service" } else { "normal" }), TIMEOUT).await.unwrap();
     }
     cluster.shutdown().await;
+
     let db = dir.path().join("n1/db");
     let mut logs: Vec<_> = std::fs::read_dir(&db).unwrap().map(|entry| entry.unwrap().path()).collect();
     logs.retain(|path| path.extension().is_some_and(|kind| kind == "log"));
@@ -214,8 +228,9 @@ async fn a_torn_tail_is_dropped_and_a_torn_table_is_named() {
     let last = logs.last().expect("a write-ahead log");
     let file = std::fs::OpenOptions::new().write(true).open(last).unwrap();
     file.set_len(last.metadata().unwrap().len() - 7).unwrap();
+
     let cluster = Cluster::open(restart_options(dir.path(), "n1")).await.unwrap();
-    cluster.propose(mode("service"), TIMEOUT).await.unwrap();
+    cluster.propose(set_mode("service"), TIMEOUT).await.unwrap();
     cluster.shutdown().await;
 
     std::fs::write(db.join("CURRENT"), b"MANIFEST-999999\n").unwrap();
@@ -224,11 +239,13 @@ async fn a_torn_tail_is_dropped_and_a_torn_table_is_named() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_damaged_block_is_met_once_and_then_named_at_every_start() {
+async fn damaged_block_stops_the_node_and_later_starts_name_its_file() {
     const ROW: &[u8] = b"what stands in the damaged block";
     let dir = TempDir::new().unwrap();
     init(&dir, "n1").await.shutdown().await;
-    let (node, db) = (dir.path().join("n1"), dir.path().join("n1/db"));
+    let node = dir.path().join("n1");
+    let db = dir.path().join("n1/db");
+
     {
         let store = super::storage::db::NodeDb::open(&db).unwrap();
         let family = store.family(super::storage::db::STATE[store.active_family().unwrap()]).unwrap();
@@ -236,17 +253,21 @@ async fn a_damaged_block_is_met_once_and_then_named_at_every_start() {
             store.db().put_cf(family, super::storage::db::state_key(table, b"t"), row).unwrap();
         };
         store.db().flush_cf(family).unwrap();
-        // The first fills a block, where walks through the tables before it end; only a look at the second meets its own.
+        // The first row fills a block, at which scans of the earlier tables stop. So only a lookup of the second row
+        // reads the second row's block.
         put(Table::Tokens, &[0; 16 << 10]);
         put(Table::ApiTokens, ROW);
         store.db().flush_cf(family).unwrap();
     }
+
     let files = std::fs::read_dir(&db).unwrap().map(|entry| entry.unwrap().path());
     let mut tables = files.filter(|path| path.extension().is_some_and(|kind| kind == "sst"));
-    let place = |path: &Path| std::fs::read(path).unwrap().windows(ROW.len()).position(|seen| seen == ROW);
-    let (file, at) = tables.find_map(|path| place(&path).map(|at| (path, at))).expect("a file with the row");
-    let whole = std::fs::read(&file).unwrap();
-    let mut broken = whole.clone();
+    let find_row = |path: &Path| std::fs::read(path).unwrap().windows(ROW.len()).position(|seen| seen == ROW);
+    let (file, at) =
+        tables.find_map(|path| find_row(&path).map(|at| (path, at))).expect("a file with the row");
+
+    let intact = std::fs::read(&file).unwrap();
+    let mut broken = intact.clone();
     broken[at] ^= 1;
     std::fs::write(&file, broken).unwrap();
 
@@ -260,19 +281,23 @@ async fn a_damaged_block_is_met_once_and_then_named_at_every_start() {
     let OpenError::Damaged { file: named, reason } = &refused else { panic!("{refused:?}") };
     assert!(*named == db && reason.contains(file.to_str().unwrap()), "{refused}");
     assert_eq!(DataDirInspection::open(&node).damage, [refused.to_string()]);
-    std::fs::write(&file, whole).unwrap();
+
+    std::fs::write(&file, intact).unwrap();
     std::fs::remove_file(node.join("damaged")).unwrap();
     Cluster::open(restart_options(dir.path(), "n1")).await.unwrap().shutdown().await;
 }
 
 #[tokio::test]
-async fn an_address_nobody_could_dial_is_refused() {
+async fn init_refuses_an_undialable_address_or_an_invalid_name() {
     let dir = TempDir::new().unwrap();
-    let any = StartOptions { listen: Some(SocketAddr::from(([0, 0, 0, 0], 0))), ..start(dir.path(), "n1") };
+    let any =
+        StartOptions { listen: Some(SocketAddr::from(([0, 0, 0, 0], 0))), ..start_options(dir.path(), "n1") };
     let error = Cluster::init(any, "site").await.unwrap_err();
     assert!(error.to_string().contains("--advertise"), "{error}");
-    let bad = StartOptions { advertise: Some("nowhere".into()), ..start(dir.path(), "n2") };
+
+    let bad = StartOptions { advertise: Some("nowhere".into()), ..start_options(dir.path(), "n2") };
     assert!(matches!(Cluster::init(bad, "site").await, Err(OpenError::Address(_))));
-    let bad = StartOptions { name: Some("a b".into()), ..start(dir.path(), "n3") };
+
+    let bad = StartOptions { name: Some("a b".into()), ..start_options(dir.path(), "n3") };
     assert!(matches!(Cluster::init(bad, "site").await, Err(OpenError::Address(_))));
 }

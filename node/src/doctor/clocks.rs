@@ -8,14 +8,15 @@ use quire_web::format_clock_offset;
 use super::DoctorFinding;
 use super::cluster::member_name;
 
-/// What the leader said last of clocks that are wrong; nothing where all agree.
+/// Describes each wrong clock that the leader last recorded. Empty if all clocks agree.
 pub(crate) fn wrong_clocks(meta: &Meta, members: &[Member]) -> Vec<String> {
     let wrong = meta.heard.iter().filter(|heard| heard.clock_off_ms != 0);
-    let members = wrong.map(|heard| {
-        let (name, off) = (member_name(members, heard.node), format_clock_offset(heard.clock_off_ms));
-        format!("the clock of {name} is {off} by those of others")
+    let of_members = wrong.map(|heard| {
+        let name = member_name(members, heard.node);
+        let offset = format_clock_offset(heard.clock_off_ms);
+        format!("the clock of {name} is {offset} by those of others")
     });
-    members.chain(describe_web_admin_skew(meta).map(String::from)).collect()
+    of_members.chain(describe_web_admin_skew(meta).map(String::from)).collect()
 }
 
 fn describe_web_admin_skew(meta: &Meta) -> Option<SiteMessage> {
@@ -39,13 +40,15 @@ mod tests {
     const HOUR: i64 = 3_600_000;
 
     #[test]
-    fn wrong_clocks_are_named_and_right_ones_are_not() {
+    fn only_wrong_clocks_are_reported() {
         let members = [1, 2].map(|id| Member { id, name: format!("n{id}"), ..Member::default() });
         let heard = |node, clock_off_ms| Heard { node, clock_off_ms, ..Heard::default() };
         let mut meta = Meta { heard: vec![heard(1, 0), heard(2, -49 * HOUR)], ..Meta::default() };
-        let said = wrong_clocks(&meta, &members);
-        assert!(said.len() == 1 && said[0].starts_with("the clock of n2 is 2 d 1 h behind"), "{said:?}");
+
+        let lines = wrong_clocks(&meta, &members);
+        assert!(lines.len() == 1 && lines[0].starts_with("the clock of n2 is 2 d 1 h behind"), "{lines:?}");
         assert!(check_web_admin(&meta).is_none());
+
         meta.link = Some(Link { clock_off_ms: 3 * HOUR, ..Link::default() });
         assert!(wrong_clocks(&meta, &members)[1].starts_with("the Web Admin's clock is 3 h ahead"));
         assert_eq!(check_web_admin(&meta).unwrap().state, FindingState::Problem);

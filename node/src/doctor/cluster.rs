@@ -31,30 +31,31 @@ pub(super) async fn probe_members(cluster: &Cluster) -> Vec<MemberProbeResult> {
     cluster.probe_members(members).await
 }
 
-fn answers(looked: &[MemberProbeResult]) -> impl Iterator<Item = &MemberProbe> {
-    looked.iter().filter_map(|(_, look)| look.as_ref().ok())
+fn successful_probes(probes: &[MemberProbeResult]) -> impl Iterator<Item = &MemberProbe> {
+    probes.iter().filter_map(|(_, probe)| probe.as_ref().ok())
 }
 
-/// Whether one of the clocks is so wrong that by it certificates have ended.
-pub(super) fn are_clocks_apart(looked: &[MemberProbeResult]) -> bool {
-    answers(looked).any(|look| look.quorum.is_none())
+/// Whether two clocks differ so much that, by one of them, certificates have expired.
+pub(super) fn are_clocks_apart(probes: &[MemberProbeResult]) -> bool {
+    successful_probes(probes).any(|probe| probe.quorum.is_none())
 }
 
 /// Turns the results of the probes into findings. `me` is this node's id.
-pub(super) fn check_members(looked: &[MemberProbeResult], me: u64) -> Vec<DoctorFinding> {
-    let found = looked.iter().flat_map(|looked| check_probe(looked, looked.0.id == me));
-    let members: Vec<&Member> = looked.iter().map(|(member, _)| member).collect();
+pub(super) fn check_members(probes: &[MemberProbeResult], me: u64) -> Vec<DoctorFinding> {
+    let found = probes.iter().flat_map(|result| check_probe(result, result.0.id == me));
+    let members: Vec<&Member> = probes.iter().map(|(member, _)| member).collect();
     found.chain(check_versions(&members)).collect()
 }
 
 /// Evaluates the probe of one member at its advertised address.
-fn check_probe((member, look): &MemberProbeResult, me: bool) -> Vec<DoctorFinding> {
+fn check_probe(result: &MemberProbeResult, is_me: bool) -> Vec<DoctorFinding> {
     const CHECK: &str = "reach";
+    let (member, probe) = result;
     let at = &member.address;
-    let look = match look {
-        Ok(look) => look,
-        // Routers need not lead a host back to itself by its outer address.
-        Err(error) if me => {
+    let probe = match probe {
+        Ok(probe) => probe,
+        // A router need not forward a host's packets to its own outer address back to it.
+        Err(error) if is_me => {
             let what = message::own_address_unreachable(at, error);
             let fix = "nothing, where the others reach it there (run doctor on one of them); else restart it with --advertise";
             return vec![DoctorFinding::note(CHECK, what, fix).about(&member.name)];
@@ -64,10 +65,12 @@ fn check_probe((member, look): &MemberProbeResult, me: bool) -> Vec<DoctorFindin
             return vec![DoctorFinding::problem(CHECK, what, fix).about(&member.name)];
         }
     };
-    let what = format!("{at} answers in {} ms", look.took.as_millis());
+
+    let what = format!("{at} answers in {} ms", probe.took.as_millis());
     let mut found = vec![DoctorFinding::ok(CHECK, what).about(&member.name)];
-    if look.version != member.version {
-        let what = message::version_changed(&look.version, &member.version);
+
+    if probe.version != member.version {
+        let what = message::version_changed(&probe.version, &member.version);
         found.push(
             DoctorFinding::note(
                 "version",
@@ -77,11 +80,13 @@ fn check_probe((member, look): &MemberProbeResult, me: bool) -> Vec<DoctorFindin
             .about(&member.name),
         );
     }
-    // The answer took so long that the clock cannot be told more closely.
-    let (ahead, doubt) = (look.ahead_ms, u64::try_from(look.took.as_millis()).unwrap_or(u64::MAX));
-    if !me && ahead.unsigned_abs() > SKEW_TOLERANCE_MS.saturating_add(doubt) {
-        let shut = if look.quorum.is_none() { ", and by one of both certificates have ended" } else { "" };
-        let what = message::node_clock_off(quire_web::format_clock_offset(ahead)).followed_by(shut);
+
+    // The measured offset is uncertain by the time that the probe took.
+    let uncertainty_ms = u64::try_from(probe.took.as_millis()).unwrap_or(u64::MAX);
+    if !is_me && probe.ahead_ms.unsigned_abs() > SKEW_TOLERANCE_MS.saturating_add(uncertainty_ms) {
+        let expiry = if probe.quorum.is_none() { ", and by one of both certificates have ended" } else { "" };
+        let what =
+            message::node_clock_off(quire_web::format_clock_offset(probe.ahead_ms)).followed_by(expiry);
         let fix = format!("let NTP keep both clocks ({})", advice::TIME_SERVICE);
         found.push(DoctorFinding::problem("clock", what, fix).about(&member.name));
     }
@@ -114,12 +119,13 @@ fn explain_unreachable(at: &str, error: &io::Error) -> (SiteMessage, String) {
 }
 
 fn check_versions(members: &[&Member]) -> Vec<DoctorFinding> {
-    let known: BTreeSet<&str> = members.iter().map(|member| member.release()).collect();
-    let each = |version: &str| {
+    let versions: BTreeSet<&str> = members.iter().map(|member| member.release()).collect();
+    let describe = |version: &str| {
         let names = members.iter().filter(|member| member.release() == version);
         format!("{version} ({})", names.map(|member| member.name.as_str()).collect::<Vec<_>>().join(", "))
     };
-    let listed: Vec<String> = known.iter().map(|version| each(version)).collect();
+    let listed: Vec<String> = versions.iter().map(|version| describe(version)).collect();
+
     match listed.as_slice() {
         [] => Vec::new(),
         [one] => vec![DoctorFinding::ok("version", one.clone())],
@@ -133,34 +139,36 @@ fn check_versions(members: &[&Member]) -> Vec<DoctorFinding> {
     }
 }
 
-/// Checks this node's tables and Raft status. Without a quorum, the probes in `looked` determine the advice.
-pub(super) fn check_status(cluster: &Cluster, looked: &[MemberProbeResult]) -> Vec<DoctorFinding> {
-    let standing = cluster.watch_status().borrow().clone();
-    check_tables(cluster, &standing, looked).unwrap_or_else(|fault| vec![unreadable_tables(&fault)])
+/// Checks this node's tables and Raft status. Without a quorum, `probes` determine the advice.
+pub(super) fn check_status(cluster: &Cluster, probes: &[MemberProbeResult]) -> Vec<DoctorFinding> {
+    let status = cluster.watch_status().borrow().clone();
+    check_tables(cluster, &status, probes).unwrap_or_else(|error| vec![unreadable_tables(&error)])
 }
 
 /// The finding for tables that cannot be read.
-pub(super) fn unreadable_tables(fault: &TableError) -> DoctorFinding {
+pub(super) fn unreadable_tables(error: &TableError) -> DoctorFinding {
     let fix = "remove this node from the cluster, and join anew with an empty directory";
-    DoctorFinding::problem("database", message::database_unreadable(fault), fix)
+    DoctorFinding::problem("database", message::database_unreadable(error), fix)
 }
 
 fn check_tables(
     cluster: &Cluster,
-    standing: &RaftStatus,
-    looked: &[MemberProbeResult],
+    status: &RaftStatus,
+    probes: &[MemberProbeResult],
 ) -> Result<Vec<DoctorFinding>, TableError> {
     let view = cluster.view();
-    let (meta, members) = (rows::meta(&view)?, rows::members(&view)?);
+    let meta = rows::meta(&view)?;
+    let members = rows::members(&view)?;
     let me = cluster.me().id.0;
+
     let mut found = vec![DoctorFinding::ok("database", "open, held by this node")];
-    found.push(check_quorum(standing, &members, || {
-        quorum_advice((me, cluster.me().address.as_str()), &members, looked)
+    found.push(check_quorum(status, &members, || {
+        quorum_advice(me, cluster.me().address.as_str(), &members, probes)
     }));
     found.push(check_timing(cluster.timing().heartbeat.beat_ms(), cluster.timing().own_measurements()));
-    if standing.quorum {
+    if status.quorum {
         found.extend(check_liveness(&members, &meta.heard, me));
-        found.extend(check_fault_tolerance(standing, &members));
+        found.extend(check_fault_tolerance(status, &members));
         let settings = cluster.settings().ok().flatten().unwrap_or_default();
         found.extend(segments::check(&view, &members, &settings.discovery)?);
         found.extend(check_upstream(&meta));
@@ -175,24 +183,20 @@ pub(super) fn member_name(members: &[Member], id: u64) -> String {
     member.map_or_else(|| format!("node {id}"), |member| member.name.clone())
 }
 
-fn check_quorum(
-    standing: &RaftStatus,
-    members: &[Member],
-    way_back: impl FnOnce() -> String,
-) -> DoctorFinding {
+fn check_quorum(status: &RaftStatus, members: &[Member], fix: impl FnOnce() -> String) -> DoctorFinding {
     const CHECK: &str = "quorum";
-    if let Some(why) = &standing.failed {
+    if let Some(why) = &status.failed {
         return DoctorFinding::problem(CHECK, message::node_stopped(why), "restart the node; read its log");
     }
-    let voters: Vec<String> = standing.voters.iter().map(|id| member_name(members, id.0)).collect();
-    match standing.leader.filter(|_| standing.quorum) {
+
+    let voters: Vec<String> = status.voters.iter().map(|id| member_name(members, id.0)).collect();
+    match status.leader.filter(|_| status.quorum) {
         Some(leader) => {
-            let role =
-                if standing.role == RaftRole::Leader { "this node leads" } else { "this node follows" };
+            let role = if status.role == RaftRole::Leader { "this node leads" } else { "this node follows" };
             let what = format!(
                 "{} leads in term {} ({role}); {} {}",
                 member_name(members, leader.0),
-                standing.term,
+                status.term,
                 voters.join(", "),
                 if voters.len() == 1 { "votes" } else { "vote" }
             );
@@ -200,29 +204,29 @@ fn check_quorum(
         }
         None if members.is_empty() => {
             let what = message::node_never_reached();
-            DoctorFinding::problem(CHECK, what, way_back())
+            DoctorFinding::problem(CHECK, what, fix())
         }
         None => {
             let voters = voters.join(", ");
             let what = message::no_quorum(voters);
-            DoctorFinding::problem(CHECK, what, way_back())
+            DoctorFinding::problem(CHECK, what, fix())
         }
     }
 }
 
 /// Advises how node `me`, which advertises `address`, can regain its quorum. Suggests `quire recover` only if
 /// nothing points to another cause.
-fn quorum_advice((me, address): (u64, &str), members: &[Member], looked: &[MemberProbeResult]) -> String {
+fn quorum_advice(me: u64, address: &str, members: &[Member], probes: &[MemberProbeResult]) -> String {
     if members.is_empty() {
         return format!(
             "let the others reach it at {address}, or restart it with the right --advertise; if nothing helps, `quire remove` \
              it there, and let it join anew with an empty directory"
         );
     }
-    if are_clocks_apart(looked) {
+    if are_clocks_apart(probes) {
         return "set the clocks, as `clock` says: nothing is lost".to_owned();
     }
-    if answers(looked).any(|look| look.quorum == Some(true)) {
+    if successful_probes(probes).any(|probe| probe.quorum == Some(true)) {
         return format!("nothing is lost, others have a quorum: let them reach this node at {address}");
     }
     if let Some(own) = members.iter().find(|member| member.id == me && member.address != address) {
@@ -232,6 +236,7 @@ fn quorum_advice((me, address): (u64, &str), members: &[Member], looked: &[Membe
             own.address
         );
     }
+
     "bring back nodes until most voters run and reach each other; if they are lost for good: `quire recover --help`"
         .to_owned()
 }
@@ -245,18 +250,21 @@ fn check_timing(beat_ms: u64, own: NodeLatency) -> DoctorFinding {
     };
     let silence = max_silence_ms(beat_ms);
     let what = message::heartbeat_timing(beat_ms, silence, disk);
-    let alone = beat_of(own.fsync_us, RttPercentiles::default());
-    if own.fsync_us > 0 && alone > DEFAULT_BEAT_MS {
+
+    // The heartbeat that this node's disk alone would impose.
+    let disk_beat_ms = beat_of(own.fsync_us, RttPercentiles::default());
+    if own.fsync_us > 0 && disk_beat_ms > DEFAULT_BEAT_MS {
         let fix = format!(
             "put the data directory on a disk that syncs within 160 ms, or what else writes there elsewhere: this one alone \
              makes the cluster wait up to {} ms",
-            max_silence_ms(alone)
+            max_silence_ms(disk_beat_ms)
         );
-        return match alone {
+        return match disk_beat_ms {
             MAX_VOTE_BEAT_MS => DoctorFinding::problem(CHECK, what, fix),
             _ => DoctorFinding::note(CHECK, what, fix),
         };
     }
+
     if beat_ms > DEFAULT_BEAT_MS {
         let fix = "see `quire members` for the member whose disk (FSYNC MS) or way (RTT MS) is slow";
         return DoctorFinding::note(CHECK, what, fix);
@@ -295,17 +303,20 @@ fn check_liveness(members: &[Member], heard: &[Heard], me: u64) -> Vec<DoctorFin
             Some(_) => {}
         }
     }
+
     let draining = members.iter().filter(|member| member.draining);
     found.extend(draining.map(|member| {
         let fix = format!("`quire resume {}` gives it work again", member.name);
         DoctorFinding::note("members", message::node_drained(), fix).about(&member.name)
     }));
-    let troubled = members.iter().filter(|member| !member.trouble.is_empty());
-    found.extend(troubled.map(|member| {
+
+    let low_on_space = members.iter().filter(|member| !member.trouble.is_empty());
+    found.extend(low_on_space.map(|member| {
         let what = message::node_disk_full(&member.trouble);
         DoctorFinding::problem("members", what, "make room there by hand; `doctor` there says how much")
             .about(&member.name)
     }));
+
     if found.is_empty() {
         found.push(DoctorFinding::ok(
             "members",
@@ -315,15 +326,16 @@ fn check_liveness(members: &[Member], heard: &[Heard], me: u64) -> Vec<DoctorFin
     found
 }
 
-/// How many nodes may fail.
-fn check_fault_tolerance(standing: &RaftStatus, members: &[Member]) -> Vec<DoctorFinding> {
+/// Checks whether the cluster survives the loss of a node or a zone.
+fn check_fault_tolerance(status: &RaftStatus, members: &[Member]) -> Vec<DoctorFinding> {
     const CHECK: &str = "size";
     let zones: BTreeSet<&str> = members
         .iter()
-        .filter(|member| standing.voters.iter().any(|voter| voter.0 == member.id))
+        .filter(|member| status.voters.iter().any(|voter| voter.0 == member.id))
         .map(|member| member.zone.as_str())
         .collect();
-    match (standing.voters.len(), members.len()) {
+
+    match (status.voters.len(), members.len()) {
         (voters @ (1 | 2), all) => {
             let vote = if voters == 1 { "votes" } else { "vote" };
             let what = match all {
@@ -350,6 +362,7 @@ fn check_upstream(meta: &Meta) -> Vec<DoctorFinding> {
     let Some(enroll) = &meta.upstream else {
         return vec![DoctorFinding::ok(CHECK, "not enrolled at a Web Admin")];
     };
+
     let link = meta.link.clone().unwrap_or_default();
     let pending = pluralize(rows::outbox_pending(meta), "reading waits", "readings wait");
     vec![check_link(&enroll.url, &link, &pending, &data_encoding::HEXLOWER.encode(&enroll.pin_sha256))]
@@ -358,9 +371,10 @@ fn check_upstream(meta: &Meta) -> Vec<DoctorFinding> {
 fn check_link(url: &str, link: &Link, pending: &str, pin: &str) -> DoctorFinding {
     const CHECK: &str = "upstream";
     let because = if link.detail.is_empty() { String::new() } else { format!(": {}", link.detail) };
-    let foreign = ["UnknownIssuer", "BadSignature", "invalid peer certificate"];
+    let foreign_ca_errors = ["UnknownIssuer", "BadSignature", "invalid peer certificate"];
+
     match link.state.as_str() {
-        // What people did in between is in no reading.
+        // No reading restores what operators changed after the backup.
         "connected" if !link.detail.is_empty() => DoctorFinding::note(
             CHECK,
             message::site_restored(url, &link.detail),
@@ -368,42 +382,17 @@ fn check_link(url: &str, link: &Link, pending: &str, pin: &str) -> DoctorFinding
              them again",
         ),
         "connected" => DoctorFinding::ok(CHECK, format!("{url} ({} mode), {pending}", link.mode)),
-        // Between two check-ins it counts as connected, and a failed attempt says why it failed.
+        // Between two check-ins the link counts as connected, and a failed attempt has a detail. So this is the first
+        // attempt.
         "connecting" if link.detail.is_empty() => {
             DoctorFinding::ok(CHECK, format!("{url} is being reached for the first time, {pending}"))
         }
-        "refused" => {
-            let fix = match link.detail.as_str() {
-                // What it had confirmed, it lacks: it goes on only with a site that is new to it.
-                detail if detail.contains("but confirmed them") => {
-                    "the Web Admin was restored from an older copy: upgrade it, and this site resumes. Or there `quire-admin site \
-                     code NAME`, then here `quire enroll` with the new connection string"
-                }
-                detail if detail.starts_with("unknown:") => {
-                    "nothing needs to be done here: an admin of the Web Admin accepts the site on its page Recovery. Readings \
-                     are kept meanwhile"
-                }
-                detail if detail.starts_with("expired:") => {
-                    "check this machine's date. If it is right: at the Web Admin `quire-admin site code NAME`, then here `quire \
-                     enroll` with the new connection string. Readings are kept meanwhile"
-                }
-                detail if ["epoch:", "replaced:"].iter().any(|word| detail.starts_with(word)) => {
-                    "this cluster was copied, recovered or restored on another machine, and the Web Admin takes that one: stop \
-                     one of the two. A single node resumes by itself once its copy is off. Otherwise, if these nodes are to stay: \
-                     stop them, too, `quire recover` on one, start it, and let the others join it anew"
-                }
-                // A new enrolment clears the Web Admin's record of removed nodes.
-                detail if detail.starts_with("removed:") => {
-                    "this cluster was put back to a day before its leader was removed: there `quire-admin site code NAME`, \
-                     then here `quire enroll` with the new connection string"
-                }
-                _ => {
-                    "if the site was revoked there: `quire-admin site code NAME`, then `quire enroll` with the new connection string"
-                }
-            };
-            DoctorFinding::problem(CHECK, format!("{url} refuses this cluster{because}"), fix)
-        }
-        // It is of the right CA.
+        "refused" => DoctorFinding::problem(
+            CHECK,
+            format!("{url} refuses this cluster{because}"),
+            refusal_fix(&link.detail),
+        ),
+        // The certificate is from the right CA, so this is not a foreign one.
         _ if link.detail.contains("certificate expired") => DoctorFinding::problem(
             "clock",
             message::web_admin_certificate_expired(url, &link.detail),
@@ -423,7 +412,7 @@ fn check_link(url: &str, link: &Link, pending: &str, pin: &str) -> DoctorFinding
                 "let every node use the proxy, or name another with `quire proxy set`. Readings are kept meanwhile",
             )
         }
-        _ if foreign.iter().any(|sign| link.detail.contains(sign)) => DoctorFinding::problem(
+        _ if foreign_ca_errors.iter().any(|error| link.detail.contains(error)) => DoctorFinding::problem(
             CHECK,
             format!(
                 "{url} shows a certificate of another CA than the one that was pinned (sha256:{pin}){because}"
@@ -439,9 +428,42 @@ fn check_link(url: &str, link: &Link, pending: &str, pin: &str) -> DoctorFinding
     }
 }
 
+/// What to do when the Web Admin refuses the cluster for the reason in `detail`.
+fn refusal_fix(detail: &str) -> &'static str {
+    match detail {
+        // The Web Admin has lost data that it had acknowledged, and continues only with a newly enrolled site.
+        detail if detail.contains("but confirmed them") => {
+            "the Web Admin was restored from an older copy: upgrade it, and this site resumes. Or there `quire-admin site \
+             code NAME`, then here `quire enroll` with the new connection string"
+        }
+        detail if detail.starts_with("unknown:") => {
+            "nothing needs to be done here: an admin of the Web Admin accepts the site on its page Recovery. Readings \
+             are kept meanwhile"
+        }
+        detail if detail.starts_with("expired:") => {
+            "check this machine's date. If it is right: at the Web Admin `quire-admin site code NAME`, then here `quire \
+             enroll` with the new connection string. Readings are kept meanwhile"
+        }
+        detail if ["epoch:", "replaced:"].iter().any(|word| detail.starts_with(word)) => {
+            "this cluster was copied, recovered or restored on another machine, and the Web Admin takes that one: stop \
+             one of the two. A single node resumes by itself once its copy is off. Otherwise, if these nodes are to stay: \
+             stop them, too, `quire recover` on one, start it, and let the others join it anew"
+        }
+        // A new enrolment clears the Web Admin's record of removed nodes.
+        detail if detail.starts_with("removed:") => {
+            "this cluster was put back to a day before its leader was removed: there `quire-admin site code NAME`, \
+             then here `quire enroll` with the new connection string"
+        }
+        _ => {
+            "if the site was revoked there: `quire-admin site code NAME`, then `quire enroll` with the new connection string"
+        }
+    }
+}
+
 fn check_spool(waiting: u64, dropped: u64) -> DoctorFinding {
     const CHECK: &str = "spool";
     let what = pluralize(waiting, "observation waits to be committed", "observations wait to be committed");
+
     if dropped > 0 {
         let what = message::spool_overflowed(what, dropped);
         return DoctorFinding::problem(
@@ -484,14 +506,16 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_that_holds_up_fail_over_is_named() {
+    fn slow_disk_that_delays_failover_is_reported() {
         let disk = |fsync_us| NodeLatency { fsync_us, rtt_us: 0 };
         let state = |beat, fsync| check_timing(beat, disk(fsync)).state;
+
         assert_eq!((state(50, 3_000), state(100, 0)), (FindingState::Ok, FindingState::Ok));
         assert_eq!(
             (state(250, 200_000), state(1_000, 2_000_000)),
             (FindingState::Note, FindingState::Problem)
         );
+
         assert!(
             check_timing(250, disk(200_000)).fix.contains("2000 ms"),
             "{:?}",
@@ -501,105 +525,125 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_is_not_reached_gets_the_fix_that_fits() {
+    fn unreachable_member_gets_a_fix_that_matches_the_error() {
         let far = member(2, "hq");
-        let look =
+        let check =
             |kind, text: &str| check_probe(&(far.clone(), Err(io::Error::new(kind, text.to_owned()))), false);
         let fix = |kind, text: &str| {
-            let found = look(kind, text);
+            let found = check(kind, text);
             assert_eq!((worst(&found), found[0].about.as_str()), (FindingState::Problem, "n2"));
             found[0].fix.clone()
         };
+
         assert!(fix(io::ErrorKind::ConnectionRefused, "refused").contains("start the node"));
         assert!(fix(io::ErrorKind::TimedOut, "no answer").contains("firewall"));
         assert!(
             fix(io::ErrorKind::Other, "invalid peer certificate: UnknownIssuer").contains("another cluster")
         );
         assert!(fix(io::ErrorKind::Other, "node 2 has another incarnation").contains("quire remove"));
-        let ended = "received fatal alert: CertificateExpired";
-        assert!(fix(io::ErrorKind::InvalidData, ended).contains("renews its own"));
+        let expired = "received fatal alert: CertificateExpired";
+        assert!(fix(io::ErrorKind::InvalidData, expired).contains("renews its own"));
+
         let me = check_probe(&(far.clone(), Err(io::ErrorKind::TimedOut.into())), true);
         assert_eq!(worst(&me), FindingState::Note, "routers need not lead back");
     }
 
     #[test]
-    fn clocks_are_compared_no_closer_than_the_answer_allows() {
-        let look = |took, ahead_ms| {
+    fn clock_skew_tolerance_grows_with_the_probe_time() {
+        let state_for = |took, ahead_ms| {
             let took = Duration::from_millis(took);
-            worst(&check_probe(&looked(2, MemberProbe { took, ahead_ms, ..seen(Some(true)) }), false))
+            worst(&check_probe(
+                &probe_result(2, MemberProbe { took, ahead_ms, ..probe_with_quorum(Some(true)) }),
+                false,
+            ))
         };
-        assert_eq!(look(5, 500), FindingState::Ok);
-        assert_eq!((look(5, 12_000), look(5, -12_000)), (FindingState::Problem, FindingState::Problem));
-        assert_eq!(look(4_000, 12_000), FindingState::Ok);
+
+        assert_eq!(state_for(5, 500), FindingState::Ok);
+        assert_eq!(
+            (state_for(5, 12_000), state_for(5, -12_000)),
+            (FindingState::Problem, FindingState::Problem)
+        );
+        assert_eq!(state_for(4_000, 12_000), FindingState::Ok);
     }
 
-    fn seen(quorum: Option<bool>) -> MemberProbe {
+    fn probe_with_quorum(quorum: Option<bool>) -> MemberProbe {
         MemberProbe { took: Duration::ZERO, ahead_ms: 0, version: "1".into(), quorum }
     }
 
-    fn looked(id: u64, look: MemberProbe) -> MemberProbeResult {
-        (member(id, "hq"), Ok(look))
+    fn probe_result(id: u64, probe: MemberProbe) -> MemberProbeResult {
+        (member(id, "hq"), Ok(probe))
     }
 
     #[test]
-    fn a_clock_by_which_certificates_have_ended_is_named() {
-        let wrong = looked(2, MemberProbe { ahead_ms: -200 * 86_400_000, ..seen(None) });
+    fn clock_so_wrong_that_certificates_expire_is_a_problem() {
+        let wrong = probe_result(2, MemberProbe { ahead_ms: -200 * 86_400_000, ..probe_with_quorum(None) });
         let found = check_probe(&wrong, false);
         assert_eq!((found[1].check, found[1].state), ("clock", FindingState::Problem));
         assert!(found[1].what.contains("200 d behind by the time of this node, and by one"), "{found:?}");
-        assert!(are_clocks_apart(&[wrong]) && !are_clocks_apart(&[looked(2, seen(Some(false)))]));
+        assert!(
+            are_clocks_apart(&[wrong])
+                && !are_clocks_apart(&[probe_result(2, probe_with_quorum(Some(false)))])
+        );
     }
 
     #[test]
-    fn recovery_is_the_last_resort() {
+    fn quorum_advice_suggests_recover_only_as_a_last_resort() {
         let members = [member(1, "a"), member(2, "a"), member(3, "a")];
-        let at = |address, members: &[Member], looks: [Option<bool>; 2]| {
-            let [one, two] = looks.map(seen);
-            quorum_advice((3, address), members, &[looked(1, one), looked(2, two)])
+        let advice = |address, members: &[Member], quorums: [Option<bool>; 2]| {
+            let [one, two] = quorums.map(probe_with_quorum);
+            quorum_advice(3, address, members, &[probe_result(1, one), probe_result(2, two)])
         };
-        let (same, lost) = ("10.0.0.1:7440", [Some(false); 2]);
-        assert!(at(same, &members, lost).contains("recover"));
+        let same = "10.0.0.1:7440";
+        let lost = [Some(false); 2];
+
+        assert!(advice(same, &members, lost).contains("recover"));
         for (fix, word) in [
-            (at(same, &[], lost), "--advertise"),
-            (at(same, &members, [None, Some(true)]), "clocks"),
-            (at(same, &members, [Some(true), Some(false)]), "others have a quorum"),
-            (at("10.9.0.1:7440", &members, lost), "old address"),
+            (advice(same, &[], lost), "--advertise"),
+            (advice(same, &members, [None, Some(true)]), "clocks"),
+            (advice(same, &members, [Some(true), Some(false)]), "others have a quorum"),
+            (advice("10.9.0.1:7440", &members, lost), "old address"),
         ] {
             assert!(fix.contains(word) && !fix.contains("recover"), "{fix}");
         }
     }
 
     #[test]
-    fn versions_that_differ_are_named_with_their_nodes() {
+    fn differing_versions_are_listed_with_their_nodes() {
         let mut members = [member(1, "a"), member(2, "a"), member(3, "b")];
         assert_eq!(check_versions(&members.each_ref())[0].state, FindingState::Ok);
+
         members[1].version = "2".into();
         assert_eq!(check_versions(&members.each_ref())[0].what, "1 (n1, n3); 2 (n2)");
-        for (member, knows) in members.iter_mut().zip([8, 9, 9]) {
-            (member.version, member.cluster_version) = ("0.1.0".into(), knows);
+
+        for (member, cluster_version) in members.iter_mut().zip([8, 9, 9]) {
+            member.version = "0.1.0".into();
+            member.cluster_version = cluster_version;
         }
         assert_eq!(check_versions(&members.each_ref())[0].what, "0.1.0 (n1); 0.2.0 (n2, n3)");
     }
 
     #[test]
-    fn quorum_members_and_size_are_judged() {
+    fn lost_quorum_single_zone_and_unhealthy_members_are_reported() {
         let members = [member(1, "a"), member(2, "a"), member(3, "a")];
         let voters: BTreeSet<NodeId> = [1, 2, 3].map(NodeId).into();
         let good = RaftStatus { leader: Some(NodeId(2)), quorum: true, voters, ..RaftStatus::default() };
-        let judge = |standing: &RaftStatus, members: &[Member]| {
-            check_quorum(standing, members, || "do something".to_owned())
+        let check = |status: &RaftStatus, members: &[Member]| {
+            check_quorum(status, members, || "do something".to_owned())
         };
-        assert!(judge(&good, &members).what.starts_with("n2 leads"));
+
+        assert!(check(&good, &members).what.starts_with("n2 leads"));
         let lost = RaftStatus { quorum: false, ..good.clone() };
-        assert_eq!(judge(&lost, &members).fix, "do something");
-        assert!(judge(&lost, &[]).what.contains("since it joined"), "it knows nobody who could vote");
+        assert_eq!(check(&lost, &members).fix, "do something");
+        assert!(check(&lost, &[]).what.contains("since it joined"), "it knows nobody who could vote");
         let stopped = RaftStatus { failed: Some("disk".into()), ..good.clone() };
-        assert_eq!(judge(&stopped, &members).state, FindingState::Problem);
+        assert_eq!(check(&stopped, &members).state, FindingState::Problem);
+
         assert_eq!(check_fault_tolerance(&good, &members)[0].state, FindingState::Note, "one zone");
         assert_eq!(
             check_fault_tolerance(&good, &[member(1, "a"), member(2, "b"), member(3, "c")])[0].state,
             FindingState::Ok
         );
+
         let heard = |node, lag| Heard { node, lag, ..Heard::default() };
         assert_eq!(worst(&check_liveness(&members, &[heard(2, 0), heard(3, 9)], 1)), FindingState::Ok);
         assert_eq!(check_liveness(&members, &[heard(2, 0)], 1)[0].about, "n3");
@@ -607,38 +651,43 @@ mod tests {
             check_liveness(&members, &[heard(2, 0), heard(3, MAX_LAG_ENTRIES + 1)], 1)[0].check,
             "lag"
         );
+
         let full = [Member { trouble: "the disk is nearly full".into(), ..member(1, "a") }];
         let found = check_liveness(&full, &[], 1);
         assert!(found[0].about == "n1" && found[0].fix.contains("by hand"), "{found:?}");
     }
 
     #[test]
-    fn the_link_says_what_is_wrong_with_it() {
-        let judge = |state: &str, mode: &str, detail: &str| {
+    fn upstream_link_and_spool_states_get_matching_findings() {
+        let check = |state: &str, mode: &str, detail: &str| {
             let link =
                 Link { state: state.into(), mode: mode.into(), detail: detail.into(), ..Link::default() };
             check_link("https://admin:443", &link, "3 readings wait", "abcd")
         };
-        assert_eq!(judge("connected", "service", "").state, FindingState::Ok);
-        let put_back = judge("connected", "service", "put back to an earlier day");
+
+        assert_eq!(check("connected", "service", "").state, FindingState::Ok);
+        let restored = check("connected", "service", "put back to an earlier day");
         assert!(
-            put_back.state == FindingState::Note && put_back.what.contains("earlier day"),
-            "{put_back:?}"
+            restored.state == FindingState::Note && restored.what.contains("earlier day"),
+            "{restored:?}"
         );
-        assert_eq!(judge("connecting", "normal", "").state, FindingState::Ok, "nobody knows yet");
-        assert_eq!(judge("refused", "normal", "").state, FindingState::Problem);
-        assert!(judge("refused", "service", "revoked: …").fix.contains("site code"));
+        assert_eq!(check("connecting", "normal", "").state, FindingState::Ok, "nobody knows yet");
+
+        assert_eq!(check("refused", "normal", "").state, FindingState::Problem);
+        assert!(check("refused", "service", "revoked: …").fix.contains("site code"));
         for copied in ["epoch: lower than 9, …", "replaced: another stream …"] {
-            assert!(judge("refused", "service", copied).fix.contains("quire recover"));
+            assert!(check("refused", "service", copied).fix.contains("quire recover"));
         }
+
         let older =
             quire_coordinator::upstream::window::WindowError::Behind { through: 7, acked: 9 }.to_string();
-        for anew in [older.as_str(), "removed: the node was removed …"] {
-            let fix = judge("refused", "service", anew).fix;
+        for needs_enrolment in [older.as_str(), "removed: the node was removed …"] {
+            let fix = check("refused", "service", needs_enrolment).fix;
             let steps = ["site code", "quire enroll"].map(|step| fix.find(step));
             assert!(steps.iter().all(Option::is_some) && steps.is_sorted(), "{fix}");
         }
-        let foreign = judge(
+
+        let foreign = check(
             "connecting",
             "service",
             "reach https://admin:443: invalid peer certificate: UnknownIssuer",
@@ -647,9 +696,11 @@ mod tests {
             foreign.what.contains("sha256:abcd") && foreign.state == FindingState::Problem,
             "{foreign:?}"
         );
-        let ended = judge("connecting", "service", "invalid peer certificate: certificate expired: …");
-        assert!(ended.check == "clock" && !ended.what.contains("another CA"), "{ended:?}");
-        assert!(judge("connecting", "service", "does not answer").what.contains("3 readings wait"));
+
+        let expired = check("connecting", "service", "invalid peer certificate: certificate expired: …");
+        assert!(expired.check == "clock" && !expired.what.contains("another CA"), "{expired:?}");
+        assert!(check("connecting", "service", "does not answer").what.contains("3 readings wait"));
+
         assert_eq!(
             (check_spool(0, 0).state, check_spool(0, 1).state),
             (FindingState::Ok, FindingState::Problem)

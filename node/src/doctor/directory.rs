@@ -18,17 +18,22 @@ pub(super) fn check(dir: &Path) -> Vec<DoctorFinding> {
     if let Err(error) = fs::metadata(dir) {
         return vec![unreadable("data-directory", dir, &error)];
     }
+
     let mut found = vec![check_access(dir)];
     found.extend(check_secret_files(dir));
     found.push(check_space(dir));
-    found.push(DoctorFinding::of("file-system", checks::file_system(dir), message::file_system_unsuitable));
+    found.push(DoctorFinding::from_diagnosis(
+        "file-system",
+        checks::file_system(dir),
+        message::file_system_unsuitable,
+    ));
     found
 }
 
 fn check_access(dir: &Path) -> DoctorFinding {
     const CHECK: &str = "data-directory";
     match checks::data_directory(dir) {
-        Ok(diagnosis) => DoctorFinding::of(CHECK, diagnosis, message::data_directory_access),
+        Ok(diagnosis) => DoctorFinding::from_diagnosis(CHECK, diagnosis, message::data_directory_access),
         Err(error) => unreadable(CHECK, dir, &error),
     }
 }
@@ -50,14 +55,13 @@ fn check_secret_files(dir: &Path) -> Vec<DoctorFinding> {
     for name in SECRET_FILES {
         let path = dir.join(name);
         match checks::secret_file(&path) {
-            Ok(problem) => {
-                found.extend(problem.map(|problem| {
-                    DoctorFinding::of(CHECK, problem, message::secret_file_access).about(name)
-                }))
-            }
+            Ok(problem) => found.extend(problem.map(|problem| {
+                DoctorFinding::from_diagnosis(CHECK, problem, message::secret_file_access).about(name)
+            })),
             Err(error) => found.push(unreadable(CHECK, &path, &error).about(name)),
         }
     }
+
     if found.is_empty() {
         found.push(DoctorFinding::ok(CHECK, "readable to the node's user alone"));
     }
@@ -67,7 +71,8 @@ fn check_secret_files(dir: &Path) -> Vec<DoctorFinding> {
 fn check_space(dir: &Path) -> DoctorFinding {
     match files::disk_stats(dir) {
         Ok(disk) => evaluate_space(
-            (disk.free, resume_threshold(disk.size)),
+            disk.free,
+            resume_threshold(disk.size),
             disk.free_inodes,
             dir_bytes(&dir.join("db")),
         ),
@@ -77,12 +82,13 @@ fn check_space(dir: &Path) -> DoctorFinding {
 
 /// Evaluates `free` bytes: a node stops collecting below half of `enough` and resumes at all of it. `inodes`
 /// are the free ones, if the file system counts them. `database` is the database's size in bytes.
-fn evaluate_space((free, enough): (u64, u64), inodes: Option<u64>, database: u64) -> DoctorFinding {
+fn evaluate_space(free: u64, enough: u64, inodes: Option<u64>, database: u64) -> DoctorFinding {
     const CHECK: &str = "space";
-    let mega = |bytes: u64| bytes >> 20;
-    let what = message::disk_space(mega(free), mega(database));
+    let mib = |bytes: u64| bytes >> 20;
+    let what = message::disk_space(mib(free), mib(database));
+
     if free < enough / 2 {
-        let fix = format!("free at least {} MiB, or move the data directory to a larger disk", mega(enough));
+        let fix = format!("free at least {} MiB, or move the data directory to a larger disk", mib(enough));
         return DoctorFinding::problem(CHECK, what, fix);
     }
     if let Some(inodes) = inodes.filter(|inodes| *inodes < MIN_FREE_INODES) {
@@ -94,7 +100,7 @@ fn evaluate_space((free, enough): (u64, u64), inodes: Option<u64>, database: u64
     }
     if free < enough {
         let fix =
-            format!("free at least {} MiB: with less, a node that stepped back stays away", mega(enough));
+            format!("free at least {} MiB: with less, a node that stepped back stays away", mib(enough));
         return DoctorFinding::note(CHECK, what, fix);
     }
     if free < database {
@@ -119,36 +125,41 @@ mod tests {
     use crate::doctor::FindingState;
 
     #[test]
-    fn little_space_is_a_problem_and_less_than_the_database_a_note() {
-        let judge = |free: u64, inodes, database: u64| {
-            evaluate_space((free << 20, 1_000 << 20), inodes, database << 20)
+    fn little_space_is_a_problem_and_less_than_the_database_size_is_a_note() {
+        let evaluate = |free: u64, inodes, database: u64| {
+            evaluate_space(free << 20, 1_000 << 20, inodes, database << 20)
         };
-        let state = |free, inodes, database| judge(free, inodes, database).state;
+        let state = |free, inodes, database| evaluate(free, inodes, database).state;
+
         assert_eq!((state(499, None, 1), state(500, None, 1)), (FindingState::Problem, FindingState::Note));
         assert_eq!(state(9_000, Some(3), 1), FindingState::Problem);
         assert_eq!(state(2_000, Some(9_999), 2_100), FindingState::Note);
-        assert!(judge(600, None, 1).fix.contains("1000 MiB: with less, a node"));
+        assert!(evaluate(600, None, 1).fix.contains("1000 MiB: with less, a node"));
         assert_eq!(state(9_000, None, 700), FindingState::Ok);
-        assert!(judge(1, None, 0).fix.contains("1000 MiB, or"));
+        assert!(evaluate(1, None, 0).fix.contains("1000 MiB, or"));
     }
 
     #[test]
-    fn what_others_may_read_is_named_with_the_command_that_closes_it() {
+    fn loose_permissions_and_missing_secret_files_are_reported() {
         let dir = tempfile::TempDir::new().unwrap();
         let set = |path: &Path, mode| fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
+
         set(dir.path(), 0o755);
         assert!(check_access(dir.path()).fix.contains("chmod 700"));
         set(dir.path(), 0o700);
         assert_eq!(check_access(dir.path()).state, FindingState::Ok);
+
         assert_eq!(check_secret_files(dir.path()).len(), 3, "all are missing");
         for name in SECRET_FILES {
             fs::write(dir.path().join(name), "x").unwrap();
             set(&dir.path().join(name), 0o600);
         }
         assert_eq!(check_secret_files(dir.path())[0].state, FindingState::Ok);
+
         set(&dir.path().join(SECRET_FILES[1]), 0o640);
         let found = check_secret_files(dir.path());
         assert_eq!((found.len(), found[0].about.as_str()), (1, SECRET_FILES[1]));
+
         assert_eq!(check_access(Path::new("/nonexistent")).state, FindingState::Problem);
     }
 }

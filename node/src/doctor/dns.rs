@@ -22,6 +22,7 @@ pub(super) async fn check(cluster: &Cluster) -> Vec<DoctorFinding> {
         (name, state)
     });
     let states = futures::future::join_all(lookups).await;
+
     let mut found: Vec<DoctorFinding> =
         states.iter().filter_map(|(name, state)| check_failure(name, state)).collect();
     found.extend(check_speed(&states));
@@ -39,6 +40,7 @@ fn check_failure(name: &str, state: &NameState) -> Option<DoctorFinding> {
         true => "This node has no address for it".to_owned(),
         false => format!("This node uses the last known address, {}", cached.join(", ")),
     };
+
     let fix = format!("check the name, and the name servers in {NAME_SERVERS}");
     Some(DoctorFinding::problem(CHECK, message::dns_failed(error, effect), fix).about(name))
 }
@@ -51,6 +53,7 @@ fn check_speed(states: &[(String, NameState)]) -> Option<DoctorFinding> {
     let slow = states.iter().map(|(name, state)| (name.as_str(), duration(state)));
     let (names, times): (Vec<_>, Vec<_>) = slow.filter(|(_, took)| *took >= SLOW_LOOKUP).unzip();
     let seconds = times.into_iter().max()?.as_secs_f64();
+
     Some(DoctorFinding::problem(
         CHECK,
         message::dns_slow(names.join(", "), format!("{seconds:.1}")),

@@ -22,28 +22,29 @@ pub(super) fn check(cluster: &Cluster, leaves_site: bool) -> Vec<DoctorFinding> 
         return vec![DoctorFinding::ok(CHECK, format!("learned from: {}", sources.join(", ")))];
     }
 
-    let finding = |(node, problem): (quire_proto::id::NodeId, String)| {
-        let source = problem.split(':').next().unwrap_or_default();
-        let what = if leaves_site { format!("{source}: this source does not work") } else { problem.clone() };
-        let finding = match source {
-            // A gateway without SNMP is common, and the other routers are still read.
-            "routers" => DoctorFinding::note(
-                CHECK,
-                what,
-                "let it answer one of the credentials, or exclude its address",
-            ),
-            "traps" => DoctorFinding::problem(
-                CHECK,
-                what,
-                "stop the program that has the port, or set [discovery] trap_port",
-            ),
-            _ => DoctorFinding::problem(
-                CHECK,
-                what,
-                "stop the program that has the port, or turn this source off",
-            ),
-        };
-        finding.about(member_name(&members, node.0))
-    };
-    problems.into_iter().map(finding).collect()
+    let findings = problems
+        .into_iter()
+        .map(|(node, problem)| source_finding(&problem, leaves_site).about(member_name(&members, node.0)));
+    findings.collect()
+}
+
+/// The finding for a problem of the form `source: details`.
+fn source_finding(problem: &str, leaves_site: bool) -> DoctorFinding {
+    let source = problem.split(':').next().unwrap_or_default();
+    let what = if leaves_site { format!("{source}: this source does not work") } else { problem.to_owned() };
+
+    match source {
+        // A gateway without SNMP is common, and the other routers are still read.
+        "routers" => {
+            DoctorFinding::note(CHECK, what, "let it answer one of the credentials, or exclude its address")
+        }
+        "traps" => DoctorFinding::problem(
+            CHECK,
+            what,
+            "stop the program that has the port, or set [discovery] trap_port",
+        ),
+        _ => {
+            DoctorFinding::problem(CHECK, what, "stop the program that has the port, or turn this source off")
+        }
+    }
 }

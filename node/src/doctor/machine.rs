@@ -21,7 +21,7 @@ use crate::{clock, telemetry};
 const MIN_OPEN_FILES: u64 = 1_024;
 /// What a small datagram costs in a socket's buffer, as the kernel counts it (its `truesize`).
 const DATAGRAM_TRUESIZE: u64 = 2_304;
-/// A busy machine was seen to leave a process waiting so long, milliseconds.
+/// The longest time for which a busy machine was seen not to schedule a process.
 const STALL_MS: u64 = 250;
 /// How long a logged error counts as a problem.
 const RECENT_ERROR_MS: u64 = 3_600_000;
@@ -31,28 +31,35 @@ const MIN_PLAUSIBLE_TIME: Millis = Millis(1_767_225_600_000);
 /// Runs the quick checks. `rate` is the packet rate of the settings, if there are any.
 pub(super) fn check(rate: Option<u32>, local: bool) -> Vec<DoctorFinding> {
     let mut found = vec![
-        DoctorFinding::of("open-files", checks::open_files(MIN_OPEN_FILES), message::open_files_low),
+        DoctorFinding::from_diagnosis(
+            "open-files",
+            checks::open_files(MIN_OPEN_FILES),
+            message::open_files_low,
+        ),
         check_udp_buffer(rate.unwrap_or(500)),
         check_clock(clock::now()),
-        DoctorFinding::of("user", checks::user(), message::privileged_user),
+        DoctorFinding::from_diagnosis("user", checks::user(), message::privileged_user),
     ];
     found.extend(check_links());
-    let unavailable: fn(String) -> SiteMessage = match checks::PRINT_SYSTEM {
-        "cups" => message::cups_unavailable,
-        _ => message::spooler_unavailable,
-    };
-    let print_system = || checks::print_system(&LocalSources::default().cups);
-    found.extend(local.then(|| DoctorFinding::of(checks::PRINT_SYSTEM, print_system(), unavailable)));
+
+    if local {
+        let unavailable: fn(String) -> SiteMessage = match checks::PRINT_SYSTEM {
+            "cups" => message::cups_unavailable,
+            _ => message::spooler_unavailable,
+        };
+        let diagnosis = checks::print_system(&LocalSources::default().cups);
+        found.push(DoctorFinding::from_diagnosis(checks::PRINT_SYSTEM, diagnosis, unavailable));
+    }
     found
 }
 
 /// Compares the receive buffer that a socket really gets with what the rate needs.
 fn check_udp_buffer(rate: u32) -> DoctorFinding {
     let wanted = crate::snmp::SnmpOptions::default().receive_buffer;
-    let given = UdpSocket::bind("127.0.0.1:0")
+    let granted = UdpSocket::bind("127.0.0.1:0")
         .and_then(|socket| udp::granted_receive_buffer(&SockRef::from(&socket), wanted));
-    match given {
-        Ok(given) => evaluate_udp_buffer(rate, given as u64, wanted as u64),
+    match granted {
+        Ok(granted) => evaluate_udp_buffer(rate, granted as u64, wanted as u64),
         Err(error) => DoctorFinding::problem(
             "udp-buffer",
             message::no_udp_socket(error),
@@ -61,20 +68,21 @@ fn check_udp_buffer(rate: u32) -> DoctorFinding {
     }
 }
 
-/// `given` as the kernel counts it: twice what was asked for.
-fn evaluate_udp_buffer(rate: u32, given: u64, wanted: u64) -> DoctorFinding {
+/// `granted` is the size as the kernel counts it, which is twice the requested size.
+fn evaluate_udp_buffer(rate: u32, granted: u64, wanted: u64) -> DoctorFinding {
     const CHECK: &str = "udp-buffer";
     let needed = match rate {
         0 => 2 * wanted,
         rate => u64::from(rate) * STALL_MS / 1_000 * DATAGRAM_TRUESIZE,
     };
     let needed = needed.min(2 * wanted);
-    let kilo = |bytes: u64| bytes >> 10;
-    if given < needed {
-        let what = message::udp_buffer_small(kilo(given), kilo(needed));
+
+    let kib = |bytes: u64| bytes >> 10;
+    if granted < needed {
+        let what = message::udp_buffer_small(kib(granted), kib(needed));
         return DoctorFinding::problem(CHECK, what, advice::raise_socket_buffers(wanted));
     }
-    DoctorFinding::ok(CHECK, format!("{} KiB, and the rate needs {} KiB", kilo(given), kilo(needed)))
+    DoctorFinding::ok(CHECK, format!("{} KiB, and the rate needs {} KiB", kib(granted), kib(needed)))
 }
 
 fn check_clock(now: Millis) -> DoctorFinding {
@@ -95,6 +103,7 @@ fn check_links() -> Vec<DoctorFinding> {
         let what = message::links_unknown();
         return vec![DoctorFinding::problem(CHECK, what, advice::ALLOW_LISTING_LINKS)];
     }
+
     let own = routes::own_view();
     let listed = |items: &mut dyn Iterator<Item = String>| items.take(8).collect::<Vec<_>>().join(", ");
     let attached = listed(&mut own.attached.iter().map(ToString::to_string));
@@ -102,9 +111,10 @@ fn check_links() -> Vec<DoctorFinding> {
         let fix = "nothing, where networks are reached otherwise; else look at the machine's network";
         return vec![DoctorFinding::note(CHECK, message::no_local_network(), fix)];
     }
+
     let gateways = own.routes.iter().filter(|(to, _)| to.prefix_len() == 0);
     let gateways = listed(&mut gateways.map(|(_, next)| next.to_string()));
-    let way = match gateways.as_str() {
+    let default_route = match gateways.as_str() {
         "" => DoctorFinding::note(
             "routes",
             message::no_default_route(),
@@ -115,10 +125,10 @@ fn check_links() -> Vec<DoctorFinding> {
             DoctorFinding::ok("routes", format!("{routes}, default by {gateways}"))
         }
     };
-    vec![DoctorFinding::ok(CHECK, attached), way]
+    vec![DoctorFinding::ok(CHECK, attached), default_route]
 }
 
-/// Whether pages that need JavaScript can be shown here.
+/// Checks that pages that need JavaScript can be rendered here.
 pub(super) async fn check_chromium(browser: &Browser, settings: Option<&Settings>) -> Vec<DoctorFinding> {
     if settings.is_some_and(|settings| !settings.http.chromium) {
         return vec![DoctorFinding::ok("chromium", "switched off ([http] chromium = false)")];
@@ -130,7 +140,9 @@ fn evaluate_chromium(started: Result<String, BrowserError>) -> DoctorFinding {
     const CHECK: &str = "chromium";
     match started {
         Ok(version) => DoctorFinding::ok(CHECK, format!("{version} starts in its sandbox")),
-        Err(BrowserError::Missing) => DoctorFinding::of(CHECK, checks::missing_browser(), SiteMessage::from),
+        Err(BrowserError::Missing) => {
+            DoctorFinding::from_diagnosis(CHECK, checks::missing_browser(), SiteMessage::from)
+        }
         Err(why) => DoctorFinding::problem(CHECK, why.to_string(), checks::browser_fix()),
     }
 }
@@ -147,19 +159,22 @@ pub(super) fn check_console(address: SocketAddr) -> Vec<DoctorFinding> {
 
 /// Checks for ERROR lines, which need an operator's attention.
 pub(super) fn check_log() -> Vec<DoctorFinding> {
-    vec![evaluate_log(telemetry::errors(), clock::now())]
+    let (count, last) = telemetry::errors();
+    vec![evaluate_log(count, last, clock::now())]
 }
 
 /// A log line begins with its time. An old error is only a note: if its cause persists, other checks find it.
-fn evaluate_log((count, last): (u64, Option<String>), now: Millis) -> DoctorFinding {
+fn evaluate_log(count: u64, last: Option<String>, now: Millis) -> DoctorFinding {
     const CHECK: &str = "log";
     if count == 0 {
         return DoctorFinding::ok(CHECK, "no error since the start");
     }
+
     let errors = pluralize(count, "error", "errors");
     let last = last.unwrap_or_default();
     let at = last.split_whitespace().next().and_then(|at| at.parse::<Millis>().ok());
     let what = message::errors_logged(errors, last);
+
     if at.is_some_and(|at| at.has_lasted(RECENT_ERROR_MS, now)) {
         return DoctorFinding::note(CHECK, what, "nothing, if it is over: the last hour had none");
     }
@@ -172,9 +187,11 @@ mod tests {
     use crate::doctor::FindingState;
 
     #[test]
-    fn the_rate_says_what_a_socket_needs() {
+    fn udp_buffer_too_small_for_the_rate_is_a_problem() {
         // Debian's net.core.rmem_max, doubled as the kernel does.
-        let (debian, wanted) = (2 * 212_992, 8 << 20);
+        let debian = 2 * 212_992;
+        let wanted = 8 << 20;
+
         assert_eq!(evaluate_udp_buffer(500, debian, wanted).state, FindingState::Ok);
         let fast = evaluate_udp_buffer(5_000, debian, wanted);
         assert!(
@@ -187,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_browser_that_does_not_start_is_a_problem() {
+    fn broken_browser_is_a_problem_and_a_missing_one_a_note() {
         let broken = BrowserError::Broken("No usable sandbox!".to_owned());
         assert_eq!(evaluate_chromium(Err(broken)).state, FindingState::Problem);
         assert_eq!(evaluate_chromium(Err(BrowserError::Missing)).state, FindingState::Note);
@@ -195,20 +212,22 @@ mod tests {
     }
 
     #[test]
-    fn an_error_asks_for_a_human_for_an_hour() {
+    fn logged_error_is_a_problem_for_an_hour_and_then_a_note() {
         let at = |now: &str| {
             let last = "2026-12-22T10:00:00.123456Z ERROR quire_node: 20 MB are left".to_owned();
-            evaluate_log((1, Some(last)), now.parse().unwrap())
+            evaluate_log(1, Some(last), now.parse().unwrap())
         };
+
         assert_eq!(at("2026-12-22T10:59:00Z").state, FindingState::Problem);
         let old = at("2026-12-22T11:01:00Z");
         assert!(old.state == FindingState::Note && old.what.contains("20 MB are left"), "{old:?}");
-        assert_eq!(evaluate_log((0, None), Millis(0)).state, FindingState::Ok);
-        assert_eq!(evaluate_log((2, None), Millis(0)).state, FindingState::Problem, "who knows when");
+
+        assert_eq!(evaluate_log(0, None, Millis(0)).state, FindingState::Ok);
+        assert_eq!(evaluate_log(2, None, Millis(0)).state, FindingState::Problem, "the time is unknown");
     }
 
     #[test]
-    fn clocks_links_and_services_are_looked_at() {
+    fn clock_link_and_console_checks_give_the_expected_states() {
         assert_eq!(check_clock(Millis(0)).state, FindingState::Problem);
         assert_eq!(check_clock(clock::now()).state, FindingState::Ok);
         assert!(!check_links().is_empty());

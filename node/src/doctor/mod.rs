@@ -45,24 +45,22 @@ pub(crate) use sweeps::check_sweeps;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum FindingState {
-    /// A human has to do something.
+    /// The operator has to act.
     Problem,
     /// Worth knowing; nothing has to be done.
     Note,
-    /// As it should be.
     Ok,
 }
 
 /// The result of one check.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct DoctorFinding {
-    /// A word for it that stays the same.
+    /// The check's stable name.
     pub(crate) check: &'static str,
-    /// The node, file or segment, where there are several.
+    /// The node, file or network that was checked, if there are several.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub(crate) about: String,
     pub(crate) state: FindingState,
-    /// What was found.
     pub(crate) what: String,
     /// The code of `what`. Every problem or note that the site report can contain has one.
     #[serde(skip)]
@@ -94,7 +92,11 @@ impl DoctorFinding {
         }
     }
 
-    fn of(check: &'static str, diagnosis: Diagnosis, message: fn(String) -> SiteMessage) -> DoctorFinding {
+    fn from_diagnosis(
+        check: &'static str,
+        diagnosis: Diagnosis,
+        message: fn(String) -> SiteMessage,
+    ) -> DoctorFinding {
         match diagnosis {
             Diagnosis::Ok(what) => DoctorFinding::ok(check, what),
             Diagnosis::Note(what, fix) => DoctorFinding::note(check, message(what), fix),
@@ -123,13 +125,10 @@ impl DoctorFinding {
 /// What the checks of a running node inspect. They run in its process, so they see its permissions and
 /// limits.
 pub(crate) struct CheckContext {
-    /// Its part of the cluster.
     pub(crate) cluster: Cluster,
-    /// Its browser.
     pub(crate) browser: Browser,
-    /// Its data directory.
     pub(crate) data_dir: PathBuf,
-    /// Where its console listens.
+    /// The address on which the console listens.
     pub(crate) console: SocketAddr,
 }
 
@@ -140,7 +139,7 @@ impl CheckContext {
         self.run(false, false).await
     }
 
-    /// The checks for a support bundle. One that `leaves_site` shows nothing of hidden addresses.
+    /// The checks for a support bundle. If it `leaves_site`, they show nothing about hidden addresses.
     pub(crate) async fn run_checks_for_bundle(&self, leaves_site: bool) -> Vec<DoctorFinding> {
         self.run(false, leaves_site).await
     }
@@ -156,60 +155,66 @@ impl CheckContext {
 
     async fn run(&self, for_report: bool, leaves_site: bool) -> Vec<DoctorFinding> {
         let settings = self.cluster.settings();
-        let known = settings.as_ref().ok().cloned().flatten();
-        let (survey, looked, names, chromium) = tokio::join!(
+        let valid_settings = settings.as_ref().ok().cloned().flatten();
+        let (survey, probes, dns_findings, chromium) = tokio::join!(
             network::NetworkSurvey::run(&self.cluster, !for_report),
             cluster::probe_members(&self.cluster),
             dns::check(&self.cluster),
             OptionFuture::from(
-                (!for_report).then(|| machine::check_chromium(&self.browser, known.as_deref()))
+                (!for_report).then(|| machine::check_chromium(&self.browser, valid_settings.as_deref()))
             )
         );
+
         let me = self.cluster.me().id.0;
-        let mut found = cluster::check_members(&looked, me);
-        for (member, _) in
-            looked.iter().filter(|(member, probe)| probe.is_err() && survey.is_link_optional(me, member.id))
-        {
+        let mut found = cluster::check_members(&probes, me);
+        let unreachable = probes.iter().filter(|(_, probe)| probe.is_err());
+        for (member, _) in unreachable.filter(|(member, _)| survey.is_link_optional(me, member.id)) {
             for finding in found.iter_mut().filter(|finding| finding.about == member.name) {
                 finding.state = FindingState::Note;
                 "nothing: these two nodes need no direct link".clone_into(&mut finding.fix);
             }
         }
+
         found.extend(survey.findings());
         found.extend(readings::check(&self.cluster));
-        found.extend(names);
+        found.extend(dns_findings);
         found.extend(chromium.into_iter().flatten());
-        found.extend(cluster::check_status(&self.cluster, &looked));
-        // Without members it has nothing of the cluster yet, neither a CA nor settings.
-        if !looked.is_empty() {
-            found.extend(certificate::check(&self.cluster, !cluster::are_clocks_apart(&looked)));
+        found.extend(cluster::check_status(&self.cluster, &probes));
+        // A node that knows no members has no cluster data yet: neither a CA nor settings.
+        if !probes.is_empty() {
+            found.extend(certificate::check(&self.cluster, !cluster::are_clocks_apart(&probes)));
             found.extend(settings::check(&self.cluster, &settings));
         }
         found.extend(machine::check_console(self.console));
         found.extend(machine::check_log());
-        let (cluster, place, rate, local) = (
-            self.cluster.clone(),
-            self.data_dir.clone(),
-            known.as_ref().map(|settings| settings.discovery.rate),
-            known.as_ref().is_none_or(|settings| settings.discovery.local),
-        );
-        let rest = tokio::task::spawn_blocking(move || {
-            let mut found = directory::check(&place);
+
+        let cluster = self.cluster.clone();
+        let data_dir = self.data_dir.clone();
+        let rate = valid_settings.as_ref().map(|settings| settings.discovery.rate);
+        let local = valid_settings.as_ref().is_none_or(|settings| settings.discovery.local);
+        let blocking_checks = tokio::task::spawn_blocking(move || {
+            let mut found = directory::check(&data_dir);
             found.extend(machine::check(rate, local));
-            // Without quorum nobody hears who is silent, and nobody is told.
+
+            // Without a quorum, silent devices are not recorded and no notifications are sent.
             if cluster.watch_status().borrow().quorum {
                 let view = cluster.view();
                 found.extend(silent_devices::check(&view));
                 found.extend(hints::check(&cluster, for_report || leaves_site));
                 if !for_report {
-                    found.extend(check_sweeps(&view, &known.unwrap_or_default().discovery, leaves_site));
+                    found.extend(check_sweeps(
+                        &view,
+                        &valid_settings.unwrap_or_default().discovery,
+                        leaves_site,
+                    ));
                 }
                 found.extend(web_problems::check(&view, for_report));
                 found.extend(notifications::check(&view, &AlertTargets::in_force(&cluster), clock::now()));
             }
             found
         });
-        found.extend(rest.await.unwrap_or_default());
+        found.extend(blocking_checks.await.unwrap_or_default());
+
         worst_first(found)
     }
 }

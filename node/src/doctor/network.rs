@@ -1,4 +1,4 @@
-//! Checks of the links between nodes, of each node's way to the Web Admin, and of single points of failure.
+//! Checks of the links between nodes, of each node's connection to the Web Admin, and of single points of failure.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,36 +17,40 @@ use super::{DoctorFinding, pluralize};
 use crate::clock;
 use crate::cluster::Cluster;
 
-/// The results of the members' tests, and the cluster at their start.
+const REDUNDANCY_CHECK: &str = "redundancy";
+
+/// The results of the members' network tests, and the cluster's state when they started.
 #[derive(Default)]
 pub(super) struct NetworkSurvey {
     members: Vec<Member>,
     meta: Meta,
     voters: BTreeSet<NodeId>,
     replies: BTreeMap<u64, TestNetworkReply>,
-    /// Whether all members were asked, and tested the way to the Web Admin too.
-    is_whole: bool,
+    /// Whether all reachable members were asked, and also tested their connection to the Web Admin.
+    is_full: bool,
 }
 
 impl NetworkSurvey {
-    /// Runs the tests on this node and, if `is_whole`, on all that it reaches.
-    pub(super) async fn run(cluster: &Cluster, is_whole: bool) -> NetworkSurvey {
+    /// Runs the tests on this node and, if `is_full`, on all nodes that it reaches.
+    pub(super) async fn run(cluster: &Cluster, is_full: bool) -> NetworkSurvey {
         let members = rows::members(&cluster.view()).unwrap_or_default();
         let meta = rows::meta(&cluster.view()).unwrap_or_default();
         let voters = cluster.watch_status().borrow().voters.clone();
+
         let paths = cluster.health().own_report(clock::monotonic_millis());
-        let peers = if is_whole { [paths.reachable, paths.relayed].concat() } else { Vec::new() };
+        let peers = if is_full { [paths.reachable, paths.relayed].concat() } else { Vec::new() };
         let tests = peers.into_iter().chain([cluster.me().id.0]).map(|node| async move {
-            let tests = TestNetworkRequest { envelope: None, web_admin: is_whole, members: true };
-            Some((node, cluster.test_network(NodeId(node), tests).await.ok()?))
+            let request = TestNetworkRequest { envelope: None, web_admin: is_full, members: true };
+            Some((node, cluster.test_network(NodeId(node), request).await.ok()?))
         });
         let replies = futures::future::join_all(tests).await.into_iter().flatten().collect();
-        NetworkSurvey { members, meta, voters, replies, is_whole }
+
+        NetworkSurvey { members, meta, voters, replies, is_full }
     }
 
     pub(super) fn findings(&self) -> Vec<DoctorFinding> {
         let mut found = self.check_links();
-        if self.is_whole {
+        if self.is_full {
             found.extend(self.check_web_admin());
             found.extend(self.check_weak_points());
         }
@@ -56,16 +60,13 @@ impl NetworkSurvey {
     /// Whether two running nodes can do without a direct link, as two branch offices can.
     pub(super) fn is_link_optional(&self, one: u64, other: u64) -> bool {
         let ends = [one, other];
-        ends.iter().all(|node| self.is_alive(*node) && *node != self.meta.claim_node)
-            && ends.iter().any(|node| !self.voters.contains(&NodeId(*node)))
-            && self
-                .members
-                .iter()
-                .filter(|it| ends.contains(&it.id))
-                .map(|it| &it.zone)
-                .collect::<BTreeSet<_>>()
-                .len()
-                == 2
+        let are_live_followers =
+            ends.iter().all(|node| self.is_alive(*node) && *node != self.meta.claim_node);
+        let has_non_voter = ends.iter().any(|node| !self.voters.contains(&NodeId(*node)));
+        let members = self.members.iter().filter(|member| ends.contains(&member.id));
+        let zones: BTreeSet<_> = members.map(|member| &member.zone).collect();
+
+        are_live_followers && has_non_voter && zones.len() == 2
     }
 
     fn is_alive(&self, node: u64) -> bool {
@@ -76,6 +77,7 @@ impl NetworkSurvey {
         member_name(&self.members, node)
     }
 
+    /// Each tested link: from which node, to which node, and the result.
     fn verdicts(&self) -> impl Iterator<Item = (u64, u64, Verdict)> {
         self.replies
             .iter()
@@ -84,7 +86,10 @@ impl NetworkSurvey {
 
     fn check_links(&self) -> Vec<DoctorFinding> {
         const CHECK: &str = "paths";
-        let (mut found, mut lossy, mut working) = (Vec::new(), BTreeMap::<_, BTreeSet<_>>::new(), 0);
+        let mut found = Vec::new();
+        // For each link that loses large packets, the directions in which it is known to.
+        let mut lossy: BTreeMap<(u64, u64), BTreeSet<(u64, u64)>> = BTreeMap::new();
+        let mut working = 0;
         for (from, to, verdict) in self.verdicts() {
             let link = (from.min(to), from.max(to));
             match verdict {
@@ -100,6 +105,7 @@ impl NetworkSurvey {
                 Verdict::NoConnection => {}
             }
         }
+
         for ((one, other), directions) in lossy {
             let direction = match directions.first().filter(|_| directions.len() == 1) {
                 Some((from, to)) => {
@@ -110,6 +116,7 @@ impl NetworkSurvey {
             let fix = "let ICMP \"fragmentation needed\" pass, clamp the TCP MSS on the tunnel, or lower the MTU of both nodes";
             found.push(DoctorFinding::problem(CHECK, message::large_packets_lost(direction), fix));
         }
+
         if found.is_empty() && working > 0 {
             let what = pluralize(working, "connection carries", "connections carry")
                 + " large packets in both directions";
@@ -125,6 +132,7 @@ impl NetworkSurvey {
             let error = &self.replies.get(&member.id)?.web_admin_error;
             let what = format!("it does not reach the Web Admin: {error}");
             let fix = format!("let it connect to {}; only a node that can is able to upload", enroll.url);
+
             let finding = if error.is_empty() {
                 DoctorFinding::ok(CHECK, "it reaches the Web Admin")
             } else if member.id == self.meta.claim_node {
@@ -139,9 +147,10 @@ impl NetworkSurvey {
         self.members.iter().filter_map(check).collect()
     }
 
-    /// What could not be tested counts as working.
+    /// The graph of nodes and working links. A link that could not be tested counts as working.
     fn graph(&self) -> SiteGraph {
         let nodes: BTreeSet<NodeId> = self.meta.heard.iter().map(|heard| NodeId(heard.node)).collect();
+
         let mut links: BTreeSet<_> = self
             .voters
             .iter()
@@ -151,20 +160,22 @@ impl NetworkSurvey {
         for (from, to, _) in self.verdicts().filter(|(.., verdict)| *verdict == Verdict::NoConnection) {
             links.remove(&VoterLinks::key(NodeId(from), NodeId(to)));
         }
+
         let may_upload = |member: &&Member| {
             (member.vote() != VotePreference::Never || member.id == self.meta.claim_node)
                 && self.replies.get(&member.id).is_none_or(|reply| reply.web_admin_error.is_empty())
         };
         let uploaders = self.members.iter().filter(may_upload).map(|member| NodeId(member.id)).collect();
+
         SiteGraph { nodes, voters: self.voters.clone(), links, uploaders }
     }
 
     fn check_weak_points(&self) -> Vec<DoctorFinding> {
-        const CHECK: &str = "redundancy";
-        // `size` says it of a single node.
+        // The check `size` covers a single node.
         if self.members.len() < 2 {
             return Vec::new();
         }
+
         let describe = |point: WeakPoint| {
             let (lost, fix) = match point {
                 WeakPoint::Node(node) => {
@@ -180,28 +191,38 @@ impl NetworkSurvey {
                     "let a second node that may vote reach the Web Admin",
                 ),
             };
-            Some(DoctorFinding::note(CHECK, format!("the loss of {lost} would stop the site"), fix))
+            Some(DoctorFinding::note(
+                REDUNDANCY_CHECK,
+                format!("the loss of {lost} would stop the site"),
+                fix,
+            ))
         };
         let mut found: Vec<_> = self.graph().weak_points().into_iter().filter_map(describe).collect();
+        found.extend(self.check_zone_majority());
+        found
+    }
+
+    /// Reports that no zone has a majority of the votes, although one has the three nodes that it would take.
+    fn check_zone_majority(&self) -> Option<DoctorFinding> {
+        // The number of nodes and of voters in each zone.
         let mut zones: BTreeMap<&str, (usize, usize)> = BTreeMap::new();
         for member in &self.members {
             let (nodes, votes) = zones.entry(&member.zone).or_default();
             *nodes += 1;
             *votes += usize::from(self.voters.contains(&NodeId(member.id)));
         }
-        if let Some((zone, (3.., votes))) = zones.iter().max_by_key(|(_, counts)| **counts)
-            && zones.values().all(|(_, votes)| votes * 2 <= self.voters.len())
-        {
-            let what = format!(
-                "the loss of the WAN between the zones would stop the site: {zone} has {votes} of {} votes",
-                self.voters.len()
-            );
-            found.push(DoctorFinding::note(
-                CHECK,
-                what,
-                "to keep one zone uploading alone, give three of its nodes `--vote prefer`",
-            ));
+
+        let (zone, (nodes, votes)) = zones.iter().max_by_key(|(_, counts)| **counts)?;
+        let has_majority_zone = zones.values().any(|(_, votes)| votes * 2 > self.voters.len());
+        if *nodes < 3 || has_majority_zone {
+            return None;
         }
-        found
+
+        let what = format!(
+            "the loss of the WAN between the zones would stop the site: {zone} has {votes} of {} votes",
+            self.voters.len()
+        );
+        let fix = "to keep one zone uploading alone, give three of its nodes `--vote prefer`";
+        Some(DoctorFinding::note(REDUNDANCY_CHECK, what, fix))
     }
 }

@@ -20,27 +20,29 @@ const OVERDUE_MS: u64 = 180_000;
 struct TargetBacklog {
     alerts: u64,
     since: Millis,
-    /// Empty where nobody knows.
+    /// The error of the last failed delivery. Empty if none is recorded.
     why: String,
 }
 
 /// Checks all alerts against the targets of the current settings.
 pub(super) fn check(tables: &impl TableRead, targets: &AlertTargets, now: Millis) -> Vec<DoctorFinding> {
-    let late = Millis(now.0.saturating_sub(OVERDUE_MS));
-    match (backlogs(tables, targets, late), backlogs(tables, targets, now)) {
-        (Err(fault), _) | (_, Err(fault)) => vec![unreadable_tables(&fault)],
-        (Ok(late), Ok(all)) if late.is_empty() => vec![DoctorFinding::ok(CHECK, describe_waiting(&all))],
-        (Ok(late), Ok(_)) => late
+    let overdue_by = Millis(now.0.saturating_sub(OVERDUE_MS));
+    match (backlogs(tables, targets, overdue_by), backlogs(tables, targets, now)) {
+        (Err(error), _) | (_, Err(error)) => vec![unreadable_tables(&error)],
+        (Ok(overdue), Ok(all)) if overdue.is_empty() => {
+            vec![DoctorFinding::ok(CHECK, describe_waiting(&all))]
+        }
+        (Ok(overdue), Ok(_)) => overdue
             .iter()
-            .map(|(target, debt)| overdue_finding(target, debt, targets.undeliverable_reason(target)))
+            .map(|(target, backlog)| overdue_finding(target, backlog, targets.undeliverable_reason(target)))
             .collect(),
     }
 }
 
 /// Describes the notifications that are due but not overdue.
-fn describe_waiting(debts: &BTreeMap<String, TargetBacklog>) -> String {
-    let all: u64 = debts.values().map(|debt| debt.alerts).sum();
-    match debts.values().map(|debt| debt.since).min() {
+fn describe_waiting(by_target: &BTreeMap<String, TargetBacklog>) -> String {
+    let all: u64 = by_target.values().map(|backlog| backlog.alerts).sum();
+    match by_target.values().map(|backlog| backlog.since).min() {
         None => "none is overdue".to_owned(),
         Some(since) => format!("none is overdue; waiting: {all}, the first since {}", since.rfc3339()),
     }
@@ -52,34 +54,37 @@ fn backlogs(
     targets: &AlertTargets,
     by: Millis,
 ) -> Result<BTreeMap<String, TargetBacklog>, TableError> {
-    let mut debts = BTreeMap::<String, TargetBacklog>::new();
+    let mut by_target = BTreeMap::<String, TargetBacklog>::new();
     tables.each(Table::Alerts, &[], |_, row: AlertRow| {
-        // Of alerts that come and go all the time, the next is due later.
+        // The next notification of a flapping alert is due later.
         let due = |(_, from): &(&str, Millis)| *from <= by;
         for (target, from) in targets.pending(&row).filter(due) {
             let fresh = || TargetBacklog { alerts: 0, since: from, why: String::new() };
-            let debt = debts.entry(target.to_owned()).or_insert_with(fresh);
-            (debt.alerts, debt.since) = (debt.alerts + 1, debt.since.min(from));
+            let backlog = by_target.entry(target.to_owned()).or_insert_with(fresh);
+            backlog.alerts += 1;
+            backlog.since = backlog.since.min(from);
+
             let failed = row.deliveries.iter().find(|last| last.target == target && last.serial == 0);
             if let Some(last) = failed.filter(|last| !last.failed.is_empty()) {
-                debt.why.clone_from(&last.failed);
+                backlog.why.clone_from(&last.failed);
             }
         }
         true
     })?;
-    Ok(debts)
+    Ok(by_target)
 }
 
-fn overdue_finding(target: &str, debt: &TargetBacklog, obstacle: Option<&str>) -> DoctorFinding {
-    let why = obstacle.unwrap_or(&debt.why);
-    let since = debt.since.rfc3339();
-    let alerts = pluralize(debt.alerts, "alert", "alerts");
+fn overdue_finding(target: &str, backlog: &TargetBacklog, undeliverable: Option<&str>) -> DoctorFinding {
+    let why = undeliverable.unwrap_or(&backlog.why);
+    let since = backlog.since.rfc3339();
+    let alerts = pluralize(backlog.alerts, "alert", "alerts");
     let what = match why {
         "" => message::notifications_overdue(alerts, since),
         why => message::notifications_failed(alerts, since, why),
     };
+
     let fix = match target.starts_with("mailto:") {
-        true if obstacle.is_some() => {
+        true if undeliverable.is_some() => {
             "nobody gets mail until [mail] names a relay and a sender: add it to the settings, or take the mailbox out \
              of `notify`"
         }
@@ -104,7 +109,7 @@ mod tests {
     use crate::doctor::FindingState;
 
     #[test]
-    fn alerts_that_reach_nobody_are_a_problem_as_long_as_somebody_is_to_be_told() {
+    fn overdue_notifications_are_a_problem_only_for_targets_in_the_settings() {
         let relay = "[mail]\nrelay = \"smtps://mail.example.org\"\nfrom = \"quire@example.org\"";
         let rule = |notify: &str, mail: &str| {
             let text = format!(
@@ -112,6 +117,7 @@ mod tests {
             );
             AlertTargets::from_settings(&Settings::parse(&text).unwrap())
         };
+
         let failed = AlertDelivery {
             target: "mailto:it@example.org".into(),
             failed: "refused".into(),
@@ -129,6 +135,7 @@ mod tests {
             };
             tables.change(|tables| tables.put(Table::Alerts, key.as_bytes(), &row));
         }
+
         let at = |notify: &str, ms| check(&tables, &rule(notify, relay), Millis(ms));
         let late = at("mailto:it@example.org", 1_000 + OVERDUE_MS);
         assert_eq!(
@@ -137,13 +144,19 @@ mod tests {
         );
         assert!(late[0].what.starts_with("2 alerts") && late[0].what.ends_with(": refused"), "{late:?}");
         assert!(late[0].fix.ends_with("tries again for a day"), "{late:?}");
-        let nowhere = check(&tables, &rule("mailto:it@example.org", ""), Millis(1_000 + OVERDUE_MS));
-        assert!(nowhere[0].what.ends_with(": the settings have no [mail]"), "{nowhere:?}");
-        assert!(nowhere[0].fix.contains("add it") && !nowhere[0].fix.contains("again"), "{nowhere:?}");
+
+        let no_relay = check(&tables, &rule("mailto:it@example.org", ""), Millis(1_000 + OVERDUE_MS));
+        assert!(no_relay[0].what.ends_with(": the settings have no [mail]"), "{no_relay:?}");
+        assert!(no_relay[0].fix.contains("add it") && !no_relay[0].fix.contains("again"), "{no_relay:?}");
+
         let fresh = at("mailto:it@example.org", 2_000);
         assert_eq!(fresh[0].state, FindingState::Ok, "it was raised just now");
         assert!(fresh[0].what.contains("waiting: 2, the first since 1970-01-01T00:00:01"), "{fresh:?}");
-        let nobody = at("upstream", 1_000 + OVERDUE_MS);
-        assert_eq!((nobody[0].state, nobody[0].what.as_str()), (FindingState::Ok, "none is overdue"));
+
+        let other_target = at("upstream", 1_000 + OVERDUE_MS);
+        assert_eq!(
+            (other_target[0].state, other_target[0].what.as_str()),
+            (FindingState::Ok, "none is overdue")
+        );
     }
 }

@@ -36,63 +36,74 @@ fn check_assignment(
 ) -> Vec<DoctorFinding> {
     let segments: BTreeSet<(&str, &str)> =
         units.iter().map(|unit| (unit.segment.as_str(), unit.zone.as_str())).collect();
-    let beyond = reached(reaches, members, |reach| reach.reachable);
-    let reached = reached(reaches, members, |reach| reach.reachable || !reach.links.is_empty());
-    let unreached = segments.iter().filter(|segment| reached.get(*segment) == Some(&false));
+    let wholly_reached = reached(reaches, members, |reach| reach.reachable);
+    let reached_at_all = reached(reaches, members, |reach| reach.reachable || !reach.links.is_empty());
+
+    let unreached = segments.iter().filter(|segment| reached_at_all.get(*segment) == Some(&false));
     let mut found: Vec<DoctorFinding> =
         unreached.map(|(segment, zone)| unreachable(segment, zone, discovery)).collect();
-    let in_part = |segment: &&(&str, &str)| beyond.get(*segment) != reached.get(*segment);
-    found.extend(segments.iter().filter(in_part).map(|(segment, _)| {
+
+    let is_partly_reached =
+        |segment: &&(&str, &str)| wholly_reached.get(*segment) != reached_at_all.get(*segment);
+    found.extend(segments.iter().filter(is_partly_reached).map(|(segment, _)| {
         let what = message::network_partly_reachable();
         let fix =
             "give a node a route there, or name only what it reaches; `quire reachability` lists the links";
         DoctorFinding::note(CHECK, what, fix).about(*segment)
     }));
-    let idle: Vec<&UnitRow> = units.iter().filter(|unit| unit.node == 0).collect();
-    for zone in idle.iter().map(|unit| unit.zone.as_str()).collect::<BTreeSet<_>>() {
-        let count = idle.iter().filter(|unit| unit.zone == zone).count();
-        let fix = match members
-            .iter()
-            .any(|member| (zone == ANY_ZONE || member.zone == zone) && !member.witness)
-        {
-            true => {
-                "see `quire plan --explain ADDRESS`: a node that is alive, not drained and not forbidden must reach them"
-            }
-            false => "no node stands in this zone: start one with --zone, or correct the settings",
-        };
-        let what = if count == 1 { message::range_unassigned() } else { message::ranges_unassigned(count) };
-        found.push(DoctorFinding::problem("units", what, fix).about(zone));
-    }
+    found.extend(check_unassigned(units, members));
+
     if found.is_empty() {
-        let (segments, units) = (segments.len() as u64, units.len() as u64);
-        found.push(DoctorFinding::ok(
-            CHECK,
-            match units {
-                0 => "none is searched yet".to_owned(),
-                _ => format!(
-                    "{}, {}, each with a node",
-                    pluralize(segments, "network", "networks"),
-                    pluralize(units, "address range", "address ranges")
-                ),
-            },
-        ));
+        let what = match units.len() {
+            0 => "none is searched yet".to_owned(),
+            count => format!(
+                "{}, {}, each with a node",
+                pluralize(segments.len() as u64, "network", "networks"),
+                pluralize(count as u64, "address range", "address ranges")
+            ),
+        };
+        found.push(DoctorFinding::ok(CHECK, what));
     }
     found
 }
 
-/// Whether any node reaches a segment, by segment and zone: the same prefix in another zone is another network. What no node
-/// has looked at is not in it.
+/// One problem for each zone that has units without a node.
+fn check_unassigned(units: &[UnitRow], members: &[Member]) -> Vec<DoctorFinding> {
+    let unassigned: Vec<&UnitRow> = units.iter().filter(|unit| unit.node == 0).collect();
+    let zones: BTreeSet<&str> = unassigned.iter().map(|unit| unit.zone.as_str()).collect();
+
+    let mut found = Vec::new();
+    for zone in zones {
+        let count = unassigned.iter().filter(|unit| unit.zone == zone).count();
+        let what = if count == 1 { message::range_unassigned() } else { message::ranges_unassigned(count) };
+
+        let has_collector =
+            members.iter().any(|member| (zone == ANY_ZONE || member.zone == zone) && !member.witness);
+        let fix = if has_collector {
+            "see `quire plan --explain ADDRESS`: a node that is alive, not drained and not forbidden must reach them"
+        } else {
+            "no node stands in this zone: start one with --zone, or correct the settings"
+        };
+        found.push(DoctorFinding::problem("units", what, fix).about(zone));
+    }
+    found
+}
+
+/// Whether any node reaches a segment, by segment and zone: the same prefix in another zone is another network. A segment
+/// that no node has measured has no entry.
 fn reached<'r>(
     reaches: &'r [ReachRow],
     members: &'r [Member],
-    does: impl Fn(&Reach) -> bool,
+    is_reached: impl Fn(&Reach) -> bool,
 ) -> BTreeMap<(&'r str, &'r str), bool> {
     let zones: BTreeMap<u64, &str> = members.iter().map(|member| (member.id, member.zone.as_str())).collect();
+
     let mut reached = BTreeMap::new();
     for row in reaches {
-        let (Some(reach), Some(zone)) = (&row.reach, zones.get(&row.node)) else { continue };
+        let Some(reach) = &row.reach else { continue };
+        let Some(zone) = zones.get(&row.node) else { continue };
         for zone in [*zone, ANY_ZONE] {
-            *reached.entry((reach.segment.as_str(), zone)).or_insert(false) |= does(reach);
+            *reached.entry((reach.segment.as_str(), zone)).or_insert(false) |= is_reached(reach);
         }
     }
     reached
@@ -114,11 +125,12 @@ fn unreachable(segment: &str, zone: &str, discovery: &DiscoverySettings) -> Doct
 
 /// Reports discovered segments that are not searched yet because of `accept = "ask"`.
 fn check_undecided(segments: &[SegmentRow], discovery: &DiscoverySettings) -> Option<DoctorFinding> {
-    let judged = segments::evaluate(segments, discovery, &ReachMap::new(), &NodeZones::new());
-    let waits = |(row, judged): &&(&SegmentRow, segments::EvaluatedSegment)| {
-        row.decision.is_empty() && judged.verdict == SegmentVerdict::Asks
+    let evaluated = segments::evaluate(segments, discovery, &ReachMap::new(), &NodeZones::new());
+    let is_undecided = |(row, evaluated): &&(&SegmentRow, segments::EvaluatedSegment)| {
+        row.decision.is_empty() && evaluated.verdict == SegmentVerdict::Asks
     };
-    let count = judged.iter().filter(waits).count() as u64;
+    let count = evaluated.iter().filter(is_undecided).count() as u64;
+
     let what = if count == 1 { message::network_undecided() } else { message::networks_undecided(count) };
     let fix = "`quire segments` lists what was found: accept or refuse it, or change `accept` in [discovery]";
     (count > 0).then(|| DoctorFinding::note(CHECK, what, fix))
@@ -141,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn work_that_nobody_can_do_is_named() {
+    fn unreachable_networks_and_unassigned_units_are_reported() {
         let unit = |segment: &str, zone: &str, node| UnitRow {
             segment: segment.into(),
             zone: zone.into(),
@@ -152,18 +164,18 @@ mod tests {
             node,
             reach: Some(Reach { segment: segment.into(), reachable, ..Reach::default() }),
         };
-        let (members, named) = (
-            [member(1, "a"), member(2, "b")],
-            discovery("segments = [{ prefix = \"10.1.0.0/24\", zone = \"a\" }]"),
-        );
-        let work =
+        let members = [member(1, "a"), member(2, "b")];
+        let named = discovery("segments = [{ prefix = \"10.1.0.0/24\", zone = \"a\" }]");
+        let findings =
             |units: &[UnitRow], reaches: &[ReachRow]| check_assignment(units, reaches, &members, &named);
-        let good = work(&[unit("10.1.0.0/24", "a", 1)], &[reach(1, "10.1.0.0/24", true)]);
+
+        let good = findings(&[unit("10.1.0.0/24", "a", 1)], &[reach(1, "10.1.0.0/24", true)]);
         assert_eq!(
             (good[0].state, good[0].what.as_str()),
             (FindingState::Ok, "1 network, 1 address range, each with a node")
         );
-        let bad = work(
+
+        let bad = findings(
             &[unit("10.1.0.0/24", "a", 1), unit("10.2.0.0/24", "a", 1), unit("10.3.0.0/24", "c", 0)],
             &[reach(1, "10.1.0.0/24", false), reach(2, "10.1.0.0/24", true), reach(1, "10.2.0.0/24", false)],
         );
@@ -171,14 +183,15 @@ mod tests {
         assert!(bad[1].fix.contains("`quire segments refuse 10.2.0.0/24 --zone a`"), "{bad:?}");
         assert!(bad[2].about == "c" && bad[2].fix.contains("no node stands in this zone"), "{bad:?}");
         assert_eq!(bad[2].what, "1 address range has no node");
+
         let inside =
             Reach { segment: "10.1.0.0/24".into(), links: vec!["10.1.0.0/25".into()], ..Reach::default() };
-        let part = work(&[unit("10.1.0.0/24", "a", 1)], &[ReachRow { node: 1, reach: Some(inside) }]);
+        let part = findings(&[unit("10.1.0.0/24", "a", 1)], &[ReachRow { node: 1, reach: Some(inside) }]);
         assert_eq!((part.len(), part[0].state), (1, FindingState::Note), "{part:?}");
     }
 
     #[test]
-    fn what_waits_for_the_operator_is_told() {
+    fn undecided_network_is_a_note_only_with_accept_ask() {
         let row = |prefix: &str, decision: &str| SegmentRow {
             prefix: prefix.into(),
             decision: decision.into(),
@@ -186,10 +199,11 @@ mod tests {
             ..SegmentRow::default()
         };
         let rows = [row("10.1.0.0/24", ""), row("10.2.0.0/24", segments::REFUSED)];
-        let told = check_undecided(&rows, &discovery("hops = 1\naccept = \"ask\"")).unwrap();
+
+        let finding = check_undecided(&rows, &discovery("hops = 1\naccept = \"ask\"")).unwrap();
         assert!(
-            told.state == FindingState::Note && told.what.starts_with("1 network that was found is"),
-            "{told:?}"
+            finding.state == FindingState::Note && finding.what.starts_with("1 network that was found is"),
+            "{finding:?}"
         );
         assert_eq!(check_undecided(&rows, &discovery("hops = 1")), None);
     }

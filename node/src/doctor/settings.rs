@@ -1,6 +1,6 @@
 //! Checks for settings that are valid but probably unintended. No finding quotes a secret.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use ipnet::IpNet;
@@ -33,19 +33,14 @@ pub(super) fn check(
         Ok(Some(settings)) => {
             let view = cluster.view();
             let mut found = lint(settings, &ClusterNames::of(&rows::members(&view).unwrap_or_default()));
-            let notes = segments::warnings(&rows::segments(&view).unwrap_or_default(), &settings.discovery);
-            found.extend(
-                notes
-                    .into_iter()
-                    .map(|note| DoctorFinding::note(CHECK, note.what, note.fix).about(note.about)),
-            );
-            found.extend(withheld_credentials(&view, settings).unwrap_or_default().into_iter().map(|what| {
-                DoctorFinding::note(
-                    CHECK,
-                    what,
-                    "`quire settings adopt`, if you agree with the Web Admin's choice",
-                )
-            }));
+
+            for note in segments::warnings(&rows::segments(&view).unwrap_or_default(), &settings.discovery) {
+                found.push(DoctorFinding::note(CHECK, note.what, note.fix).about(note.about));
+            }
+            for what in withheld_credentials(&view, settings).unwrap_or_default() {
+                let fix = "`quire settings adopt`, if you agree with the Web Admin's choice";
+                found.push(DoctorFinding::note(CHECK, what, fix));
+            }
             found
         }
     }
@@ -53,27 +48,41 @@ pub(super) fn check(
 
 /// The zones and nodes that the settings may refer to.
 struct ClusterNames {
-    /// Where a node collects.
+    /// The zones that have a node that collects.
     zones: BTreeSet<String>,
     nodes: BTreeSet<String>,
 }
 
 impl ClusterNames {
     fn of(members: &[Member]) -> ClusterNames {
-        let collect = members.iter().filter(|member| !member.witness);
+        let collectors = members.iter().filter(|member| !member.witness);
         ClusterNames {
-            zones: collect.map(|member| member.zone.clone()).collect(),
+            zones: collectors.map(|member| member.zone.clone()).collect(),
             nodes: members.iter().map(|member| member.name.clone()).collect(),
         }
     }
 }
 
 fn lint(settings: &Settings, site: &ClusterNames) -> Vec<DoctorFinding> {
+    let mut found = lint_discovery(settings, site);
+    found.extend(lint_credentials(settings));
+    found.extend(lint_placements(settings, site));
+
+    if found.is_empty() {
+        let segments = pluralize(settings.discovery.entries().count() as u64, "network", "networks");
+        let credentials = pluralize(settings.snmp.len() as u64, "SNMP credential", "SNMP credentials");
+        found.push(DoctorFinding::ok(CHECK, format!("{segments}, {credentials}")));
+    }
+    found
+}
+
+fn lint_discovery(settings: &Settings, site: &ClusterNames) -> Vec<DoctorFinding> {
     let mut found = Vec::new();
     let discovery = &settings.discovery;
     if discovery.segments.is_empty() && discovery.hops.is_none() {
         found.push(DoctorFinding::note(CHECK, message::no_networks(), "name [discovery] segments"));
     }
+
     let excluded = |part: &Segment| discovery.exclude.iter().any(|exclude| exclude.contains(&part.prefix));
     for parts in discovery.entries() {
         let Some(segment) = parts.first() else { continue };
@@ -89,21 +98,29 @@ fn lint(settings: &Settings, site: &ClusterNames) -> Vec<DoctorFinding> {
             found.push(DoctorFinding::problem(CHECK, what, fix).about(segment.name()));
         }
     }
+
     for segment in discovery.shadowed_entries().into_iter().filter_map(<[Segment]>::first) {
         let what = message::network_shadowed();
         let fix = "if it is another network, add its zone; otherwise remove it from [discovery] segments";
         found.push(DoctorFinding::problem(CHECK, what, fix).about(segment.name()));
     }
+
     if discovery.rate == 0 {
         let fix = "write a number, unless the networks are known to bear it";
         found.push(DoctorFinding::note(CHECK, message::rate_unlimited(), fix));
     }
+    found
+}
+
+fn lint_credentials(settings: &Settings) -> Vec<DoctorFinding> {
+    let mut found = Vec::new();
     for (n, credential) in settings.snmp.iter().enumerate() {
         found.extend(describe_weak_usm(credential).map(|why| {
             let fix = "use sha256 and aes where the devices know them";
             DoctorFinding::note(CHECK, why, fix).about(format!("snmp[{}]", n + 1))
         }));
     }
+
     for (n, login) in settings.http_logins.iter().enumerate() {
         if !is_searched(settings, &login.segment) {
             let what = message::web_login_unused(login.segment);
@@ -113,32 +130,38 @@ fn lint(settings: &Settings, site: &ClusterNames) -> Vec<DoctorFinding> {
             );
         }
     }
-    let units = if settings.placements.is_empty() { BTreeMap::new() } else { planner::units(settings) };
-    for (n, place) in settings.placements.iter().enumerate() {
-        let around = units.values().any(|unit| unit.prefix.contains(&place.segment));
-        if around && !units.values().any(|unit| place.segment.contains(&unit.prefix)) {
-            let what = message::placement_too_small(place.segment);
+    found
+}
+
+fn lint_placements(settings: &Settings, site: &ClusterNames) -> Vec<DoctorFinding> {
+    if settings.placements.is_empty() {
+        return Vec::new();
+    }
+
+    let units = planner::units(settings);
+    let mut found = Vec::new();
+    for (n, placement) in settings.placements.iter().enumerate() {
+        let is_inside_a_unit = units.values().any(|unit| unit.prefix.contains(&placement.segment));
+        let covers_a_unit = units.values().any(|unit| placement.segment.contains(&unit.prefix));
+        if is_inside_a_unit && !covers_a_unit {
+            let what = message::placement_too_small(placement.segment);
             let fix = "name it in [discovery] segments, too: then it is an address range";
             found.push(DoctorFinding::note(CHECK, what, fix).about(format!("placement[{}]", n + 1)));
         }
-        for name in place.pin.iter().chain(&place.forbid).filter(|name| !site.nodes.contains(*name)) {
+
+        for name in placement.pin.iter().chain(&placement.forbid).filter(|name| !site.nodes.contains(*name)) {
             let what = message::placement_node_unknown(name);
             let fix = "correct the name; `quire members` lists them";
             found.push(DoctorFinding::note(CHECK, what, fix).about(format!("placement[{}]", n + 1)));
         }
     }
-    if found.is_empty() {
-        let segments = pluralize(discovery.entries().count() as u64, "network", "networks");
-        let credentials = pluralize(settings.snmp.len() as u64, "SNMP credential", "SNMP credentials");
-        found.push(DoctorFinding::ok(CHECK, format!("{segments}, {credentials}")));
-    }
     found
 }
 
 fn is_searched(settings: &Settings, prefix: &IpNet) -> bool {
-    let touches = |other: &IpNet| other.contains(prefix) || prefix.contains(other);
+    let overlaps = |other: &IpNet| other.contains(prefix) || prefix.contains(other);
     settings.discovery.hops.is_some()
-        || settings.discovery.segments.iter().any(|segment| touches(&segment.prefix))
+        || settings.discovery.segments.iter().any(|segment| overlaps(&segment.prefix))
 }
 
 fn describe_weak_usm(credential: &SnmpCredential) -> Option<SiteMessage> {
@@ -159,6 +182,7 @@ fn describe_weak_usm(credential: &SnmpCredential) -> Option<SiteMessage> {
         Some(PrivProtocol::Des) => Some("des"),
         Some(PrivProtocol::Aes128 | PrivProtocol::Aes192 | PrivProtocol::Aes256) => None,
     };
+
     let words: Vec<&str> = auth.into_iter().chain(privacy).collect();
     (!words.is_empty()).then(|| message::snmp_user_weak(words.join(" and ")))
 }
@@ -168,18 +192,19 @@ mod tests {
     use super::*;
     use crate::doctor::FindingState;
 
-    fn found(text: &str) -> Vec<DoctorFinding> {
+    fn findings(text: &str) -> Vec<DoctorFinding> {
         let member = Member { name: "n1".into(), zone: "hq".into(), ..Member::default() };
         lint(&Settings::parse(text).unwrap(), &ClusterNames::of(&[member]))
     }
 
     #[test]
-    fn settings_that_are_hardly_meant_are_told_and_no_secret_is() {
-        let good = found(
+    fn suspicious_settings_are_reported_without_their_secrets() {
+        let good = findings(
             "[discovery]\nsegments = [\"10.1.0.0/16\"]\n[[http_login]]\nsegment = \"10.1.2.0/24\"\nuser = \"u\"\npassword = \"hidden-1\"\n",
         );
         assert_eq!((good.len(), good[0].state), (1, FindingState::Ok), "{good:?}");
-        let bad = found(
+
+        let bad = findings(
             "[discovery]\nsegments = [\"10.1.0.0/24\", { prefix = \"10.2.0.0/24\", zone = \"gone\" }]\nexclude = [\"10.1.0.0/16\"]\nrate = 0\n\
              [[snmp]]\nversion = \"3\"\nuser = \"u\"\nauth = \"md5\"\nauth_pass = \"hidden-22\"\npriv = \"des\"\npriv_pass = \"hidden-33\"\npermission = \"p\"\n\
              [[http_login]]\nsegment = \"10.9.0.0/24\"\nuser = \"u\"\npassword = \"hidden-1\"\n\
@@ -190,19 +215,24 @@ mod tests {
         assert_eq!(bad.iter().filter(|finding| finding.state == FindingState::Problem).count(), 1, "{bad:?}");
         assert!(bad[3].what.contains("md5 and des"));
         assert!(!format!("{bad:?}").contains("hidden"));
-        assert_eq!(found("")[0].state, FindingState::Note);
+
+        assert_eq!(findings("")[0].state, FindingState::Note);
+
         let placed = |more: &str| {
             let place = "[[placement]]\nsegment = \"10.1.2.128/25\"\npin = \"n1\"\n";
-            found(&format!("[discovery]\nsegments = [\"10.1.0.0/16\"{more}]\n{place}")).remove(0)
+            findings(&format!("[discovery]\nsegments = [\"10.1.0.0/16\"{more}]\n{place}")).remove(0)
         };
         assert!(placed("").what.contains("only a part of an address range"), "{:?}", placed(""));
         assert_eq!(placed(", \"10.1.2.128/25\"").state, FindingState::Ok);
+
         let range = "[discovery]\nsegments = [{ prefix = \"10.1.0.5-90\", zone = \"gone\" }]\nexclude = ";
-        let in_part = found(&format!("{range}[\"10.1.0.32/27\"]"));
+        let in_part = findings(&format!("{range}[\"10.1.0.32/27\"]"));
         assert_eq!((in_part.len(), in_part[0].about.as_str()), (1, "10.1.0.5-10.1.0.90"), "{in_part:?}");
-        assert_eq!(found(&format!("{range}[\"10.1.0.0/24\"]")).len(), 2, "and all of it is excluded");
-        let taken = "[discovery]\nsegments = [\"10.1.0.0/24\", { prefix = \"10.1.0.0/24\", zone = \"hq\" }]";
-        let taken = found(taken);
-        assert_eq!((taken.len(), taken[0].state), (1, FindingState::Problem), "{taken:?}");
+        assert_eq!(findings(&format!("{range}[\"10.1.0.0/24\"]")).len(), 2, "and all of it is excluded");
+
+        let shadowed =
+            "[discovery]\nsegments = [\"10.1.0.0/24\", { prefix = \"10.1.0.0/24\", zone = \"hq\" }]";
+        let shadowed = findings(shadowed);
+        assert_eq!((shadowed.len(), shadowed[0].state), (1, FindingState::Problem), "{shadowed:?}");
     }
 }

@@ -7,13 +7,14 @@ use quire_coordinator::store::rows;
 use quire_platform::advice::{LIST_PORTS, START_SERVICE};
 use quire_proto::id::Millis;
 
+use super::certificate::CheckedCertificate;
 use super::{DoctorFinding, certificate, directory, machine, pluralize, worst_first};
 use crate::clock;
 use crate::cluster::admission::refusal;
 use crate::cluster::{DataDirInspection, last_claim_renewal};
 use crate::device::web::browser::Browser;
 
-/// Checks the node on `dir`, of which `inspection` was made. `console` is its console's last address.
+/// Checks the node on `dir`, given its `inspection`. `console` is the last address of its console.
 pub(crate) async fn check_stopped_node(
     dir: &Path,
     inspection: &DataDirInspection,
@@ -23,26 +24,31 @@ pub(crate) async fn check_stopped_node(
     if !dir.is_dir() {
         return found;
     }
-    // The cause first.
+
+    // The database comes first, because its damage may be why no process runs.
     found.extend(check_database(dir, inspection));
     found.push(check_process(dir, inspection));
-    let known: Vec<_> = inspection.certificates().into_iter().map(certificate::with_fix).collect();
-    if !known.is_empty() {
-        found.extend(certificate::check_validity(&known, clock::now()));
+    let files = inspection.certificates().into_iter();
+    let certificates: Vec<_> = files.map(|(name, der)| CheckedCertificate::from_file(name, der)).collect();
+    if !certificates.is_empty() {
+        found.extend(certificate::check_validity(&certificates, clock::now()));
     }
+
     if inspection.locked != Some(true) {
         let listen = inspection.listen().and_then(|text| text.parse().ok());
         found.extend(listen.map(|address| check_port("listen", address)));
         found.extend(console.map(|address| check_port("console", address)));
     }
     found.extend(machine::check(None, true));
-    // Its profile must not be made in the data directory.
-    let place = std::env::temp_dir().join(format!("quire-doctor-{}", std::process::id()));
-    let browser = Browser::new(&place);
+
+    // The browser's profile must not be created in the data directory.
+    let profile_dir = std::env::temp_dir().join(format!("quire-doctor-{}", std::process::id()));
+    let browser = Browser::new(&profile_dir);
     found.extend(machine::check_chromium(&browser, None).await);
     browser.close().await;
-    // Not there where no browser was started.
-    drop(std::fs::remove_dir_all(&place));
+    // The directory does not exist if no browser was started.
+    drop(std::fs::remove_dir_all(&profile_dir));
+
     worst_first(found)
 }
 
@@ -50,11 +56,14 @@ fn check_process(dir: &Path, inspection: &DataDirInspection) -> DoctorFinding {
     const CHECK: &str = "node";
     let name = inspection.name().map_or("", |(name, _)| name).to_owned();
     let shown = dir.display();
-    let refused = refusal::explain(dir).filter(|_| inspection.locked != Some(true));
-    if let Some((what, fix)) = refused {
+
+    if let Some((what, fix)) = refusal::explain(dir)
+        && inspection.locked != Some(true)
+    {
         return DoctorFinding::problem(CHECK, format!("no node runs on {shown}, {what}"), fix).about(name);
     }
-    let found = match inspection.locked {
+
+    let finding = match inspection.locked {
         Some(true) => DoctorFinding::problem(
             CHECK,
             "a process runs on the data directory and does not answer",
@@ -73,7 +82,7 @@ fn check_process(dir: &Path, inspection: &DataDirInspection) -> DoctorFinding {
         ),
         None => DoctorFinding::problem(CHECK, format!("no node answers on {shown}"), "see whether it runs"),
     };
-    found.about(name)
+    finding.about(name)
 }
 
 fn check_database(dir: &Path, inspection: &DataDirInspection) -> Vec<DoctorFinding> {
@@ -89,6 +98,7 @@ fn check_database(dir: &Path, inspection: &DataDirInspection) -> Vec<DoctorFindi
             )
         })
         .collect();
+
     let Some(view) = inspection.view() else {
         if found.is_empty() {
             let what = "a process holds it, so it was not opened";
@@ -96,6 +106,7 @@ fn check_database(dir: &Path, inspection: &DataDirInspection) -> Vec<DoctorFindi
         }
         return found;
     };
+
     match rows::meta(&view) {
         Ok(meta) => {
             let starts = inspection.start_count().unwrap_or(0);
@@ -104,9 +115,9 @@ fn check_database(dir: &Path, inspection: &DataDirInspection) -> Vec<DoctorFindi
             let what = format!("{} opens: {devices}, started {starts}", dir.join("db").display());
             found.push(DoctorFinding::ok(CHECK, what));
         }
-        Err(fault) => {
+        Err(error) => {
             let fix = "remove this node from the cluster, and join anew with an empty directory";
-            found.push(DoctorFinding::problem(CHECK, fault.to_string(), fix));
+            found.push(DoctorFinding::problem(CHECK, error.to_string(), fix));
         }
     }
     found.extend(last_claim_renewal(&view).map(|at| check_last_heard(at, clock::now())));
@@ -127,14 +138,14 @@ fn check_last_heard(at: Millis, now: Millis) -> DoctorFinding {
     DoctorFinding::ok(CHECK, what)
 }
 
-/// Whether the node could listen there now.
-fn check_port(what: &'static str, address: std::net::SocketAddr) -> DoctorFinding {
+/// Checks that the node could listen on `address` now. `option` is the flag that sets it.
+fn check_port(option: &'static str, address: std::net::SocketAddr) -> DoctorFinding {
     match TcpListener::bind(address) {
-        Ok(_) => DoctorFinding::ok("ports", format!("{what} {address} is free")),
+        Ok(_) => DoctorFinding::ok("ports", format!("{option} {address} is free")),
         Err(error) => DoctorFinding::problem(
             "ports",
-            format!("{what} {address}: {error}"),
-            format!("end what listens there ({LIST_PORTS}), or start the node with another --{what}"),
+            format!("{option} {address}: {error}"),
+            format!("end what listens there ({LIST_PORTS}), or start the node with another --{option}"),
         ),
     }
 }
@@ -148,22 +159,22 @@ mod tests {
 
     /// Names, sizes and times of all files.
     fn footprint(dir: &Path) -> Vec<(std::path::PathBuf, u64, std::time::SystemTime)> {
-        let mut seen = Vec::new();
-        let mut open = vec![dir.to_owned()];
-        while let Some(dir) = open.pop() {
+        let mut files = Vec::new();
+        let mut pending = vec![dir.to_owned()];
+        while let Some(dir) = pending.pop() {
             for entry in std::fs::read_dir(dir).unwrap().flatten() {
                 let meta = entry.metadata().unwrap();
                 if meta.is_dir() {
-                    open.push(entry.path());
+                    pending.push(entry.path());
                 }
-                seen.push((entry.path(), meta.len(), meta.modified().unwrap()));
+                files.push((entry.path(), meta.len(), meta.modified().unwrap()));
             }
         }
-        seen.sort();
-        seen
+        files.sort();
+        files
     }
 
-    fn check<'a>(found: &'a [DoctorFinding], check: &str) -> &'a DoctorFinding {
+    fn finding_of<'a>(found: &'a [DoctorFinding], check: &str) -> &'a DoctorFinding {
         found
             .iter()
             .find(|finding| finding.check == check)
@@ -171,7 +182,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_stopped_node_is_looked_at_and_left_as_it_is() {
+    async fn checking_a_stopped_node_leaves_its_directory_unchanged() {
         let dir = tempfile::TempDir::new().unwrap();
         let path = dir.path().join("n1");
         let cluster = init(&dir, "n1").await;
@@ -183,24 +194,27 @@ mod tests {
         let before = footprint(&path);
         let inspection = DataDirInspection::open(&path);
         let found = check_stopped_node(&path, &inspection, None).await;
-        assert_eq!(check(&found, "node").what, format!("no node runs on {}", path.display()));
-        for well in ["database", "data-directory", "secret-files", "certificates", "ports"] {
-            assert_eq!(check(&found, well).state, FindingState::Ok, "{found:?}");
+        assert_eq!(finding_of(&found, "node").what, format!("no node runs on {}", path.display()));
+        for check in ["database", "data-directory", "secret-files", "certificates", "ports"] {
+            assert_eq!(finding_of(&found, check).state, FindingState::Ok, "{found:?}");
         }
-        assert_eq!(footprint(&path), before, "looking changed the directory");
+        assert_eq!(footprint(&path), before, "the checks changed the directory");
+
         refusal::record(&path, "it was removed from the cluster. Let this machine join anew");
         let refused = check_process(&path, &inspection);
         assert!(
             refused.what.contains("removed") && refused.fix == "Let this machine join anew",
             "{refused:?}"
         );
+
         drop(inspection);
-        let again = Cluster::open(StartOptions { data_dir: path, ..StartOptions::default() }).await.unwrap();
-        again.shutdown().await;
+        let reopened =
+            Cluster::open(StartOptions { data_dir: path, ..StartOptions::default() }).await.unwrap();
+        reopened.shutdown().await;
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn damage_is_named_by_its_file() {
+    async fn damaged_files_and_a_missing_directory_are_reported() {
         let dir = tempfile::TempDir::new().unwrap();
         let path = dir.path().join("n1");
         init(&dir, "n1").await.shutdown().await;
@@ -209,24 +223,27 @@ mod tests {
         bytes[9] ^= 1;
         std::fs::write(&key, bytes).unwrap();
         std::fs::remove_file(path.join("db").join("CURRENT")).unwrap();
+
         let found = check_stopped_node(&path, &DataDirInspection::open(&path), None).await;
         let damage: Vec<&DoctorFinding> =
             found.iter().filter(|finding| finding.check == "database").collect();
         assert!(damage.iter().any(|finding| finding.what.contains("node.key")), "{damage:?}");
         assert!(damage.iter().any(|finding| finding.what.contains("missing or was wiped")), "{damage:?}");
-        let place = |check: &str| found.iter().position(|finding| finding.check == check);
-        assert!(place("database") < place("node"), "{found:?}");
-        assert!(!check(&found, "node").fix.contains("start"), "{found:?}");
+        let position = |check: &str| found.iter().position(|finding| finding.check == check);
+        assert!(position("database") < position("node"), "{found:?}");
+        assert!(!finding_of(&found, "node").fix.contains("start"), "{found:?}");
+
         let nowhere = dir.path().join("nowhere");
         let found = check_stopped_node(&nowhere, &DataDirInspection::open(&nowhere), None).await;
-        assert_eq!((check(&found, "data-directory").state, found.len()), (FindingState::Problem, 1));
+        assert_eq!((finding_of(&found, "data-directory").state, found.len()), (FindingState::Problem, 1));
         assert!(!nowhere.exists());
     }
 
     #[test]
-    fn a_clock_behind_the_clusters_word_is_wrong() {
+    fn clock_behind_the_last_commit_and_a_taken_port_are_problems() {
         assert_eq!(check_last_heard(Millis(200_000), Millis(100_000)).state, FindingState::Problem);
         assert_eq!(check_last_heard(Millis(200_000), Millis(190_000)).state, FindingState::Ok);
+
         let taken = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = taken.local_addr().unwrap();
         assert_eq!(check_port("listen", address).state, FindingState::Problem);

@@ -23,35 +23,41 @@ pub(crate) fn check_sweeps(
     discovery: &DiscoverySettings,
     leaves_site: bool,
 ) -> Vec<DoctorFinding> {
-    let found = || -> Result<_, TableError> {
+    let read = || -> Result<_, TableError> {
         let hide = if leaves_site { rows::meta(tables)?.hide } else { Vec::new() };
         let hide: Vec<IpNet> = hide.iter().filter_map(|prefix| prefix.parse().ok()).collect();
         Ok(evaluate(&rows::units(tables)?, discovery, &hide))
     };
-    found().unwrap_or_else(|fault| vec![unreadable_tables(&fault)])
+    read().unwrap_or_else(|error| vec![unreadable_tables(&error)])
 }
 
 fn evaluate(units: &[UnitRow], discovery: &DiscoverySettings, hide: &[IpNet]) -> Vec<DoctorFinding> {
-    // Without any answer, the check of the devices says so. Networks that nodes found are often empty.
+    // If nothing answered at all, the check `devices` reports it. Silence is reported only for networks in the
+    // settings, because those that nodes found are often empty.
     let has_answers = units.iter().any(|unit| unit.devices > 0 || unit.last_sweep_has_failures);
     let is_named = |unit: &UnitRow| {
         unit.segment
             .parse()
-            .is_ok_and(|prefix: IpNet| discovery.segments.iter().any(|it| it.prefix == prefix))
+            .is_ok_and(|prefix: IpNet| discovery.segments.iter().any(|segment| segment.prefix == prefix))
     };
+
     let mut found = Vec::new();
-    for network in networks::searched(units, discovery, hide).iter().filter(|it| !it.is_inside(hide)) {
+    for network in
+        networks::searched(units, discovery, hide).iter().filter(|network| !network.is_inside(hide))
+    {
         let outcomes = network.outcomes(&discovery.exclude, AddressScope::Without(hide));
-        let matters = |it: &&ReportedOutcome| {
-            !it.fix.is_empty() && (it.outcome != "silent" || has_answers && is_named(network.units[0]))
+        let reports_silence = || has_answers && is_named(network.units[0]);
+        let matters = |outcome: &&ReportedOutcome| {
+            !outcome.fix.is_empty() && (outcome.outcome != "silent" || reports_silence())
         };
         found.extend(outcomes.iter().filter(matters).map(|outcome| finding(outcome).about(network.label())));
     }
+
     found.sort_by_key(|finding| finding.state);
-    let more = found.len().saturating_sub(MAX_FINDINGS) as u64;
+    let omitted = found.len().saturating_sub(MAX_FINDINGS) as u64;
     found.truncate(MAX_FINDINGS);
-    if more > 0 {
-        let what = message::findings_omitted(pluralize(more, "more finding is", "more findings are"));
+    if omitted > 0 {
+        let what = message::findings_omitted(pluralize(omitted, "more finding is", "more findings are"));
         found.push(DoctorFinding::note(CHECK, what, "`quire networks` lists all"));
     } else if found.is_empty() && units.iter().any(|unit| unit.last_sweep.is_some()) {
         found.push(DoctorFinding::ok(CHECK, "no login was rejected, and no read was incomplete"));
@@ -60,8 +66,10 @@ fn evaluate(units: &[UnitRow], discovery: &DiscoverySettings, hide: &[IpNet]) ->
 }
 
 fn finding(outcome: &ReportedOutcome) -> DoctorFinding {
-    let (count, fix) = (outcome.count, &outcome.fix);
+    let count = outcome.count;
+    let fix = &outcome.fix;
     let devices = pluralize(count, "device", "devices");
+
     let finding = match outcome.outcome.as_str() {
         "rejected" => DoctorFinding::problem(CHECK, message::login_rejected(devices, &outcome.reason), fix),
         "needs-credentials" => DoctorFinding::note(CHECK, message::credentials_needed(devices), fix),
@@ -71,6 +79,7 @@ fn finding(outcome: &ReportedOutcome) -> DoctorFinding {
             return DoctorFinding::note(CHECK, what, fix);
         }
     };
+
     DoctorFinding { addresses: networks::describe_addresses(outcome), ..finding }
 }
 
@@ -84,8 +93,10 @@ mod tests {
     use crate::doctor::FindingState;
 
     fn unit(third: u8, outcome: AddressOutcome, reason: &str) -> UnitRow {
-        let (prefix, mut outcomes) = (format!("10.0.{third}.0/24"), UnitOutcomes::default());
+        let prefix = format!("10.0.{third}.0/24");
+        let mut outcomes = UnitOutcomes::default();
         outcomes.set([10, 0, third, 5].into(), outcome, reason);
+
         UnitRow {
             zone: quire_proto::id::ANY_ZONE.into(),
             last_sweep: Some(outcomes.encode(prefix.parse().unwrap())),
@@ -97,19 +108,21 @@ mod tests {
     }
 
     #[test]
-    fn a_rejected_login_is_a_problem_and_a_silent_network_of_the_settings_a_note() {
+    fn rejected_login_is_a_problem_and_a_silent_configured_network_a_note() {
         let discovery = Settings::parse("[discovery]\nsegments = [\"10.0.1.0/24\"]").unwrap().discovery;
         let silent = |third| unit(third, AddressOutcome::Silent, "");
         let units = [silent(1), silent(2), unit(3, AddressOutcome::Rejected, "user meter: unknown user")];
+
         let found = evaluate(&units, &discovery, &[]);
         let shown: Vec<_> =
             found.iter().map(|it| (it.state, &*it.about, &*it.what, &*it.addresses)).collect();
         let rejected = "1 device rejected the login of user meter: unknown user";
-        let wanted = [
+        let expected = [
             (FindingState::Problem, "10.0.3.0/24", rejected, "10.0.3.5"),
             (FindingState::Note, "10.0.1.0/24", "no answer from 1 address", ""),
         ];
-        assert_eq!(shown, wanted);
+        assert_eq!(shown, expected);
+
         let hidden = evaluate(&units, &discovery, &["10.0.3.5/32".parse().unwrap()]);
         assert!(hidden.iter().all(|it| it.state != FindingState::Problem), "{hidden:?}");
     }

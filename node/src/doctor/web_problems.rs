@@ -18,32 +18,48 @@ const CHECK: &str = "web-pages";
 /// Devices that a finding names; the rest are counted.
 const MAX_NAMED_DEVICES: usize = 5;
 
+/// The devices that have one problem.
+#[derive(Default)]
+struct AffectedDevices {
+    count: u64,
+    /// The ids of the first ones.
+    named: Vec<String>,
+}
+
+impl AffectedDevices {
+    fn finding(&self, problem: String) -> DoctorFinding {
+        let more = if self.count > self.named.len() as u64 { " and others" } else { "" };
+        let devices = pluralize(self.count, "device", "devices");
+        DoctorFinding::note(
+            CHECK,
+            message::web_pages_unreadable(devices, self.named.join(", ") + more),
+            problem,
+        )
+    }
+}
+
 /// Scans all devices.
 pub(super) fn check(tables: &impl TableRead, skip_hidden: bool) -> Vec<DoctorFinding> {
     let meta = rows::meta(tables).unwrap_or_default();
     let is_skipped =
         |device: &DeviceRow| skip_hidden && rows::is_hidden_address(&meta, rows::last_address(device));
-    let mut problems: BTreeMap<String, (u64, Vec<String>)> = BTreeMap::new();
+
+    let mut problems: BTreeMap<String, AffectedDevices> = BTreeMap::new();
     let scanned = tables.each(Table::Devices, &[], |_, device: DeviceRow| {
         if !device.web_problem.is_empty() && device.expired_at_ms == 0 && !is_skipped(&device) {
-            let (count, named) = problems.entry(device.web_problem).or_default();
-            *count += 1;
-            if named.len() < MAX_NAMED_DEVICES {
-                named.push(device.id);
+            let affected = problems.entry(device.web_problem).or_default();
+            affected.count += 1;
+            if affected.named.len() < MAX_NAMED_DEVICES {
+                affected.named.push(device.id);
             }
         }
         true
     });
-    if let Err(fault) = scanned {
-        return vec![unreadable_tables(&fault)];
+    if let Err(error) = scanned {
+        return vec![unreadable_tables(&error)];
     }
-    let finding = |(problem, (count, named)): (String, (u64, Vec<String>))| {
-        let more = if count > named.len() as u64 { " and others" } else { "" };
-        let what =
-            message::web_pages_unreadable(pluralize(count, "device", "devices"), named.join(", ") + more);
-        DoctorFinding::note(CHECK, what, problem)
-    };
-    problems.into_iter().map(finding).collect()
+
+    problems.into_iter().map(|(problem, affected)| affected.finding(problem)).collect()
 }
 
 #[cfg(test)]
@@ -53,16 +69,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_problem_is_one_finding() {
+    fn devices_with_the_same_web_problem_give_one_finding() {
         let mut tables = MemoryTables::default();
         tables.change(|tables| {
             let old = (0..7).map(|_| ("Switch TLS 1.2 on.", 0));
             for (n, (problem, expired_at_ms)) in old.chain([("", 0), ("Gone.", 5)]).enumerate() {
-                let (id, web_problem) = (format!("d{n}"), problem.to_owned());
-                let row = DeviceRow { id, web_problem, expired_at_ms, ..DeviceRow::default() };
+                let row = DeviceRow {
+                    id: format!("d{n}"),
+                    web_problem: problem.to_owned(),
+                    expired_at_ms,
+                    ..DeviceRow::default()
+                };
                 tables.put(Table::Devices, row.id.as_bytes(), &row);
             }
         });
+
         let found = check(&tables, false);
         assert_eq!((found.len(), found[0].fix.as_str()), (1, "Switch TLS 1.2 on."));
         assert!(found[0].what.contains("7 devices") && found[0].what.contains("d4 and others"), "{found:?}");

@@ -120,35 +120,45 @@ pub(crate) struct SnmpAccessArgs {
     #[arg(long, requires = "v3_user", value_name = "NAME")]
     pub(crate) v3_context: Option<String>,
     /// SNMPv3 authentication protocol
-    #[arg(long, requires_all = ["v3_auth_pass", "v3_user"], value_parser = NameParser(AuthProtocol::ALL, AuthProtocol::word, parse_auth_protocol), value_name = "PROTOCOL")]
+    #[arg(long, requires_all = ["v3_auth_pass", "v3_user"], value_parser = NameParser::new(AuthProtocol::ALL, AuthProtocol::word, parse_auth_protocol), value_name = "PROTOCOL")]
     pub(crate) v3_auth: Option<AuthProtocol>,
     /// SNMPv3 authentication password, or @FILE
     #[arg(long, requires = "v3_auth", value_name = "PASSWORD", allow_hyphen_values = true)]
     pub(crate) v3_auth_pass: Option<SecretText>,
     /// SNMPv3 privacy protocol
-    #[arg(long, requires_all = ["v3_priv_pass", "v3_auth"], value_parser = NameParser(PrivProtocol::ALL, PrivProtocol::word, parse_priv_protocol), value_name = "PROTOCOL")]
+    #[arg(long, requires_all = ["v3_priv_pass", "v3_auth"], value_parser = NameParser::new(PrivProtocol::ALL, PrivProtocol::word, parse_priv_protocol), value_name = "PROTOCOL")]
     pub(crate) v3_priv: Option<PrivProtocol>,
     /// SNMPv3 privacy password, or @FILE
     #[arg(long, requires = "v3_priv", value_name = "PASSWORD", allow_hyphen_values = true)]
     pub(crate) v3_priv_pass: Option<SecretText>,
     /// The device's key extension for aes192 and aes256 [default: blumenthal]
-    #[arg(long, requires = "v3_priv", value_parser = NameParser(KeyExtension::ALL, KeyExtension::word, parse_key_extension), value_name = "EXTENSION")]
+    #[arg(long, requires = "v3_priv", value_parser = NameParser::new(KeyExtension::ALL, KeyExtension::word, parse_key_extension), value_name = "EXTENSION")]
     pub(crate) v3_priv_extension: Option<KeyExtension>,
 }
 
 /// The values of an option, their canonical names for `--help`, and the parser for all their spellings.
 #[derive(Clone)]
-struct NameParser<T: 'static>(&'static [T], fn(T) -> &'static str, fn(&str) -> Result<T, String>);
+struct NameParser<T: 'static> {
+    values: &'static [T],
+    name: fn(T) -> &'static str,
+    parse: fn(&str) -> Result<T, String>,
+}
+
+impl<T> NameParser<T> {
+    fn new(values: &'static [T], name: fn(T) -> &'static str, parse: fn(&str) -> Result<T, String>) -> Self {
+        NameParser { values, name, parse }
+    }
+}
 
 impl<T: Copy + Send + Sync> TypedValueParser for NameParser<T> {
     type Value = T;
 
     fn parse_ref(&self, command: &Command, option: Option<&Arg>, value: &OsStr) -> Result<T, clap::Error> {
-        self.2.parse_ref(command, option, value)
+        self.parse.parse_ref(command, option, value)
     }
 
     fn possible_values(&self) -> Option<Box<dyn Iterator<Item = PossibleValue> + '_>> {
-        Some(Box::new(self.0.iter().map(|value| PossibleValue::new((self.1)(*value)))))
+        Some(Box::new(self.values.iter().map(|value| PossibleValue::new((self.name)(*value)))))
     }
 }
 
@@ -168,7 +178,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ports_that_print_are_no_ports_of_pages() {
+    fn web_port_refuses_printing_ports_and_invalid_numbers() {
         assert_eq!((parse_web_port("80"), parse_web_port("9103")), (Ok(80), Ok(9103)));
         for port in ["515", "9100", "9101", "9102", "0", "65536", "http"] {
             assert!(parse_web_port(port).is_err(), "{port}");

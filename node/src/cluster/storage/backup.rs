@@ -49,10 +49,10 @@ const MAGIC: &[u8] = b"quire backup 1\n";
 const MAX_PART_BYTES: usize = 8 << 20;
 /// zstd's default: rows shrink to a quarter at some 200 MB/s.
 const ZSTD_LEVEL: i32 = 3;
-/// OWASP's figure for PBKDF2-HMAC-SHA256 (2023): half a second a try.
+/// OWASP's figure for PBKDF2-HMAC-SHA256 (2023). One attempt takes half a second.
 const PBKDF2_ROUNDS: NonZeroU32 = NonZeroU32::new(600_000).unwrap();
 
-const WHAT: &str = "restore the backup";
+const ERROR_CONTEXT: &str = "restore the backup";
 
 fn invalid_data(reason: impl Into<String>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, reason.into())
@@ -74,16 +74,18 @@ fn seal_purpose(cluster_id: &[u8]) -> Vec<u8> {
     [b"quire backup ".as_slice(), cluster_id].concat()
 }
 
-fn head(view: &DbView, keys: &ClusterKeys, passphrase: Option<&str>) -> io::Result<BackupHead> {
+fn build_head(view: &DbView, keys: &ClusterKeys, passphrase: Option<&str>) -> io::Result<BackupHead> {
     let meta = rows::meta(view).map_err(io::Error::other)?;
-    let in_force = rotation::current_generation(&rotation::row(view).map_err(io::Error::other)?);
-    if keys.key(in_force).is_none() {
+    let generation = rotation::current_generation(&rotation::row(view).map_err(io::Error::other)?);
+    if keys.key(generation).is_none() {
         return Err(invalid_data(
             "this node has not got the cluster key yet: back up on another one, or wait",
         ));
     }
+
     let applied = wire::decode_log_id("the applied mark", view.meta(key::APPLIED)?)?;
     let applied = applied.ok_or_else(|| invalid_data("this node has nothing to back up yet"))?;
+
     let mut head = BackupHead {
         cluster_name: meta.cluster_name,
         numbered: applied.index.max(meta.outbox_next),
@@ -92,6 +94,7 @@ fn head(view: &DbView, keys: &ClusterKeys, passphrase: Option<&str>) -> io::Resu
         version: env!("CARGO_PKG_VERSION").to_owned(),
         ..BackupHead::default()
     };
+
     match passphrase {
         None => head.cluster_key = Bytes::copy_from_slice(&keys.to_bytes()),
         Some(passphrase) => {
@@ -106,6 +109,7 @@ fn head(view: &DbView, keys: &ClusterKeys, passphrase: Option<&str>) -> io::Resu
             head.salt = Bytes::copy_from_slice(salt.as_slice());
         }
     }
+
     head.cluster_id = meta.cluster_id;
     Ok(head)
 }
@@ -117,17 +121,20 @@ pub(crate) fn write(
     passphrase: Option<&str>,
     mut out: impl Write,
 ) -> io::Result<()> {
-    let head = head(&view, keys, passphrase)?;
+    let head = build_head(&view, keys, passphrase)?;
+
     out.write_all(MAGIC)?;
     let mut out = zstd::Encoder::new(out, ZSTD_LEVEL)?;
     out.include_checksum(true)?;
+
     let mut put = |part| out.write_all(&BackupPart { part: Some(part) }.encode_length_delimited_to_vec());
     put(Part::Head(head))?;
-    let mut reading = SnapshotReader::new(view);
-    while let Some(rows) = reading.next()? {
+    let mut reader = SnapshotReader::new(view);
+    while let Some(rows) = reader.next()? {
         put(Part::Rows(rows))?;
     }
-    put(Part::End(reading.end()))?;
+    put(Part::End(reader.end()))?;
+
     out.finish()?.flush()
 }
 
@@ -144,6 +151,7 @@ impl BackupReader {
         if file.read_exact(&mut magic).is_err() || magic != MAGIC {
             return Err(invalid_data("it is not a backup that this version of quire wrote"));
         }
+
         let mut parts = BufReader::new(zstd::Decoder::with_buffer(file)?);
         match read_part(&mut parts)? {
             Some(Part::Head(head)) => Ok(BackupReader { head, parts }),
@@ -151,13 +159,14 @@ impl BackupReader {
         }
     }
 
-    /// The cluster key, opened with the first of the passphrases that fits.
+    /// Returns the cluster key, decrypted with the first passphrase that works.
     fn keys(&self, passphrases: &[&str]) -> io::Result<ClusterKeys> {
         let head = &self.head;
         let open = |passphrase: &&str| {
             let key = derive_key(passphrase, &head.salt).ok()?;
             key.open(&head.cluster_key_sealed, &seal_purpose(&head.cluster_id)).ok()
         };
+
         let bytes = match (passphrases, head.cluster_key_sealed.is_empty()) {
             (_, true) => zeroize::Zeroizing::new(head.cluster_key.to_vec()),
             ([], false) => return Err(invalid_data("it is protected: give --passphrase=@FILE")),
@@ -180,32 +189,35 @@ impl BackupReader {
                 None => return Err(invalid_data("it is truncated: it was not written completely")),
             }
         };
+
         let id = LogId { leader_id: LeaderId { term: self.head.term + 1, node_id: me.id.0 }, index: base };
-        let mark = wire::log_id(&id).encode_to_vec();
+        let encoded_id = wire::log_id(&id).encode_to_vec();
         let membership = StoredMembership::new(Some(id), single_voter_membership(me)?);
         let vote = Vote { leader_id: id.leader_id, committed: false };
+
         let family = store.family(META)?;
         let mut batch = WriteBatch::default();
         batch.put_cf(family, key::ACTIVE, [staged.family_number()]);
-        batch.put_cf(family, key::APPLIED, &mark);
-        batch.put_cf(family, key::PURGED, &mark);
+        batch.put_cf(family, key::APPLIED, &encoded_id);
+        batch.put_cf(family, key::PURGED, &encoded_id);
         batch.put_cf(family, key::MEMBERSHIP, wire::stored_membership(&membership).encode_to_vec());
         batch.put_cf(family, key::VOTE, wire::vote(&vote).encode_to_vec());
         Ok(store.write_synced(batch)?)
     }
 }
 
-/// The next part; `None` at the end of the file.
-fn read_part(from: &mut impl BufRead) -> io::Result<Option<Part>> {
-    let (mut length, mut shift) = (0_usize, 0);
+/// Reads the next part, which follows its length as a varint. Returns `None` at the end of the file.
+fn read_part(input: &mut impl BufRead) -> io::Result<Option<Part>> {
+    let mut length = 0_usize;
+    let mut shift = 0;
     loop {
-        let mut octet = [0];
-        match from.read(&mut octet)? {
+        let mut byte = [0];
+        match input.read(&mut byte)? {
             0 if shift == 0 => return Ok(None),
             0 => return Err(invalid_data("it ends within a part")),
-            _ => length |= usize::from(octet[0] & 0x7f) << shift,
+            _ => length |= usize::from(byte[0] & 0x7f) << shift,
         }
-        if octet[0] < 0x80 {
+        if byte[0] < 0x80 {
             break;
         }
         shift += 7;
@@ -216,13 +228,15 @@ fn read_part(from: &mut impl BufRead) -> io::Result<Option<Part>> {
     if length > MAX_PART_BYTES {
         return Err(invalid_data(format!("a part of {length} octets")));
     }
+
     let mut bytes = vec![0; length];
-    from.read_exact(&mut bytes)?;
+    input.read_exact(&mut bytes)?;
     Ok(wire::decode::<BackupPart>("a part of it", &bytes)?.part)
 }
 
-/// Makes `start.data_dir` the first node of the cluster in `file`: only member, everything numbered on far above
-/// what the backup knows, so that the Web Admin takes it for the newer one. Answers the cluster's name.
+/// Restores the backup in `file` into `start.data_dir`, as the only member of its cluster. Returns the cluster's name.
+///
+/// All numbering continues far above the backup's, so that the Web Admin treats the restored cluster as the newer one.
 pub(crate) async fn restore(
     start: StartOptions,
     file: &Path,
@@ -233,60 +247,74 @@ pub(crate) async fn restore(
     let labels = name_and_zone(&start)?;
     let backup = BackupReader::open(file).map_err(unusable)?;
     let keys = backup.keys(passphrases).map_err(unusable)?;
+
     let directory = DataDir::lock(&start.data_dir, true)?;
     directory.prepare_for_new_node()?;
-    let place = NodeAddresses::bind(start.listen, start.advertise).await?;
-    let newborn = NewNodeIdentity::new(labels, start.witness, start.vote)?;
+    let addresses = NodeAddresses::bind(start.listen, start.advertise).await?;
+    let new_node = NewNodeIdentity::new(labels, start.witness, start.vote)?;
+
     let base = recover::next_base(backup.head.numbered);
-    let (cluster_id, name) = (backup.head.cluster_id.clone(), backup.head.cluster_name.clone());
-    let card = newborn.metadata(base, (&cluster_id, &name), &place);
-    let store = open_database(&directory.db(), &card, true).await?;
-    let request = newborn.csr(&newborn.node_key)?;
-    let keep = Member {
-        id: base,
-        name: newborn.name.clone(),
-        zone: newborn.zone.clone(),
-        address: place.advertise.clone(),
-        version: env!("CARGO_PKG_VERSION").to_owned(),
-        cluster_version: quire_proto::CLUSTER_VERSION,
-        witness: newborn.witness,
-        incarnation: newborn.incarnation.clone(),
-        upstream_csr_der: newborn.csr(&newborn.upstream_key)?.into(),
-        ..Member::default()
-    };
-    let mut parts = NodeIdentity {
-        metadata: card,
+    let cluster_id = backup.head.cluster_id.clone();
+    let cluster_name = backup.head.cluster_name.clone();
+    let metadata = new_node.metadata(base, (&cluster_id, &cluster_name), &addresses);
+    let store = open_database(&directory.db(), &metadata, true).await?;
+
+    let csr = new_node.csr(&new_node.node_key)?;
+    let member = member_row(base, &new_node, &addresses)?;
+    let mut identity = NodeIdentity {
+        metadata,
         keys,
-        node_key: newborn.node_key,
-        upstream_key: newborn.upstream_key,
+        node_key: new_node.node_key,
+        upstream_key: new_node.upstream_key,
         certificate: Vec::new(),
         trust_roots: TrustRoots::default(),
     };
-    let me = parts.local_node(place.listen)?;
-    let (filled, who) = (store.clone(), me.clone());
-    run_blocking(move || backup.load_into(&filled, &who, base)).await.map_err(unusable)?;
-    let (authorities, authority) = load_cas(&store, &parts.keys).map_err(unusable)?;
-    parts.certificate = authority
+    let me = identity.local_node(addresses.listen)?;
+
+    let task_store = store.clone();
+    let task_node = me.clone();
+    run_blocking(move || backup.load_into(&task_store, &task_node, base)).await.map_err(unusable)?;
+
+    let (trust_roots, signing_ca) = load_cas(&store, &identity.keys).map_err(unusable)?;
+    identity.certificate = signing_ca
         .sign(
-            &request,
+            &csr,
             &certificate_names(&cluster_id, base),
             certificate_expiry(&Meta::default(), tuning.certificate_life),
         )
         .map_err(OpenError::during("sign the node's certificate"))?;
-    parts.trust_roots = authorities;
-    let command = Recover { base, keep: Some(keep), by: "operator".into() };
-    let command = command::Kind::Recover(command);
-    commit_alone(&me, &parts.trust_roots, &store, command, None, tuning).await?;
-    parts.save(&directory)?;
-    Ok(name)
+    identity.trust_roots = trust_roots;
+
+    let command = command::Kind::Recover(Recover { base, keep: Some(member), by: "operator".into() });
+    commit_alone(&me, &identity.trust_roots, &store, command, None, tuning).await?;
+    identity.save(&directory)?;
+    Ok(cluster_name)
+}
+
+/// The restored node's row in the table of members.
+fn member_row(id: u64, node: &NewNodeIdentity, addresses: &NodeAddresses) -> Result<Member, OpenError> {
+    Ok(Member {
+        id,
+        name: node.name.clone(),
+        zone: node.zone.clone(),
+        address: addresses.advertise.clone(),
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        cluster_version: quire_proto::CLUSTER_VERSION,
+        witness: node.witness,
+        incarnation: node.incarnation.clone(),
+        upstream_csr_der: node.csr(&node.upstream_key)?.into(),
+        ..Member::default()
+    })
 }
 
 /// The cluster's trust roots and its signing CA, from the tables.
 fn load_cas(store: &NodeDb, keys: &ClusterKeys) -> io::Result<(TrustRoots, ClusterCa)> {
     let view = store.view()?;
-    let (meta, row) =
-        (rows::meta(&view).map_err(io::Error::other)?, rotation::row(&view).map_err(io::Error::other)?);
-    let known = TrustRoots::from_tables(&meta, &row).ok_or_else(|| invalid_data("it holds no CA"))?;
-    let signs = crate::cluster::pki::renewal::signing_ca(keys, &meta, &row);
-    Ok((known, signs.map_err(|why| invalid_data(format!("{WHAT}: {why:#}")))?))
+    let meta = rows::meta(&view).map_err(io::Error::other)?;
+    let row = rotation::row(&view).map_err(io::Error::other)?;
+
+    let trust_roots = TrustRoots::from_tables(&meta, &row).ok_or_else(|| invalid_data("it holds no CA"))?;
+    let signing_ca = crate::cluster::pki::renewal::signing_ca(keys, &meta, &row)
+        .map_err(|why| invalid_data(format!("{ERROR_CONTEXT}: {why:#}")))?;
+    Ok((trust_roots, signing_ca))
 }

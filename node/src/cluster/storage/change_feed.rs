@@ -37,9 +37,10 @@ pub type ChangedRow = (Table, Bytes);
 /// The changes since a subscriber's last call of `take`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ChangeSet {
-    /// More than is known: look at everything. `rows` is then empty.
+    /// The changes are not known, so the subscriber must rescan everything. `rows` is then empty.
     pub everything: bool,
-    /// Rows of the tables that are followed, in the order of their changes, each once. Other tables may have changed too.
+    /// The changed rows of the tracked tables, each once, in the order of their changes. Other tables may have changed
+    /// too.
     pub rows: Vec<ChangedRow>,
 }
 
@@ -51,52 +52,57 @@ pub struct ChangeFeed {
     published: watch::Sender<u64>,
     /// Counts the batches that changed the `Reach` table.
     reach_version: Arc<AtomicU64>,
-    /// Why there will be no more changes.
+    /// The error that stopped the node. No more changes follow it.
     fatal_error: Arc<OnceLock<String>>,
 }
 
+/// The buffer of changed keys. Each key has a position, counted from the creation of the feed.
 struct Ring {
-    /// Number of the first key that is kept.
+    /// The position of the first key in `rows`.
     first: u64,
-    kept: VecDeque<ChangedRow>,
+    rows: VecDeque<ChangedRow>,
     capacity: usize,
-    /// The number of the key that each follower takes next; of those who have not looked yet there is none.
-    next: BTreeMap<u64, u64>,
-    /// How many followers there have been.
-    followers: u64,
+    /// The position that each subscriber takes next, by subscriber id. A subscriber has none before its first `take`.
+    cursors: BTreeMap<u64, u64>,
+    /// The id of the newest subscriber.
+    last_subscriber_id: u64,
 }
 
 impl Ring {
     fn end(&self) -> u64 {
-        self.first + self.kept.len() as u64
+        self.first + self.rows.len() as u64
     }
 
-    /// Lets go of what all followers have seen, and of the oldest beyond the bound.
+    /// Drops the keys that all subscribers have taken, and the oldest ones beyond the capacity.
     fn trim(&mut self) {
-        let wanted = self.next.values().min().map_or(self.end(), |next| self.first.max(*next));
-        let seen = (wanted - self.first) as usize;
-        let gone = seen.max(self.kept.len().saturating_sub(self.capacity));
-        self.kept.drain(..gone);
-        self.first += gone as u64;
+        let first_needed = self.cursors.values().min().map_or(self.end(), |cursor| self.first.max(*cursor));
+        let taken = (first_needed - self.first) as usize;
+        let dropped = taken.max(self.rows.len().saturating_sub(self.capacity));
+
+        self.rows.drain(..dropped);
+        self.first += dropped as u64;
     }
 }
 
 impl ChangeFeed {
-    /// Nobody follows yet.
     #[allow(clippy::new_without_default, reason = "a feed belongs to one state machine")]
     pub fn new() -> Self {
         ChangeFeed::with_capacity(MAX_BUFFERED_KEYS)
     }
 
-    fn with_capacity(most: usize) -> Self {
-        let ring =
-            Ring { first: 0, kept: VecDeque::new(), capacity: most, next: BTreeMap::new(), followers: 0 };
-        let (told, ways, ended) = (watch::Sender::new(0), Arc::default(), Arc::default());
+    fn with_capacity(capacity: usize) -> Self {
+        let ring = Ring {
+            first: 0,
+            rows: VecDeque::new(),
+            capacity,
+            cursors: BTreeMap::new(),
+            last_subscriber_id: 0,
+        };
         ChangeFeed {
             ring: Arc::new(Mutex::new(ring)),
-            published: told,
-            reach_version: ways,
-            fatal_error: ended,
+            published: watch::Sender::new(0),
+            reach_version: Arc::default(),
+            fatal_error: Arc::default(),
         }
     }
 
@@ -121,10 +127,10 @@ impl ChangeFeed {
     }
 
     /// Publishes the keys of a batch that is visible to readers by now.
-    pub fn publish(&self, touched: Vec<ChangedRow>) {
+    pub fn publish(&self, changed: Vec<ChangedRow>) {
         {
             let mut ring = self.ring();
-            ring.kept.extend(touched);
+            ring.rows.extend(changed);
             ring.trim();
         }
         self.published.send_modify(|count| *count += 1);
@@ -134,9 +140,9 @@ impl ChangeFeed {
     pub fn publish_reset(&self) {
         {
             let mut ring = self.ring();
-            // A jump that no follower has seen.
+            // Skipping a position leaves every cursor behind `first`, even one that was up to date.
             ring.first = ring.end() + 1;
-            ring.kept.clear();
+            ring.rows.clear();
         }
         self.bump_reach_version();
         self.published.send_modify(|count| *count += 1);
@@ -155,30 +161,29 @@ impl ChangeFeed {
 
     /// A new subscriber that has seen nothing yet.
     pub fn subscribe(&self) -> ChangeSubscriber {
-        let told = self.published.subscribe();
+        let published = self.published.subscribe();
         let mut ring = self.ring();
-        ring.followers += 1;
-        ChangeSubscriber { feed: self.clone(), told, number: ring.followers }
+        ring.last_subscriber_id += 1;
+        ChangeSubscriber { feed: self.clone(), published, id: ring.last_subscriber_id }
     }
 }
 
 /// One subscriber. Its first `take` asks for a full scan.
 pub struct ChangeSubscriber {
     feed: ChangeFeed,
-    told: watch::Receiver<u64>,
-    /// Among all followers.
-    number: u64,
+    published: watch::Receiver<u64>,
+    id: u64,
 }
 
 impl std::fmt::Debug for ChangeSubscriber {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Changes({})", self.number)
+        write!(f, "Changes({})", self.id)
     }
 }
 
 impl Drop for ChangeSubscriber {
     fn drop(&mut self) {
-        self.feed.ring().next.remove(&self.number);
+        self.feed.ring().cursors.remove(&self.id);
     }
 }
 
@@ -186,9 +191,9 @@ impl ChangeSubscriber {
     /// Waits until an entry was applied since the last [`ChangeSubscriber::take`], and returns at once if one
     /// was. Cancel safe.
     pub async fn changed(&self) {
-        let mut told = self.told.clone();
-        // The sender lives in this very struct.
-        let _ = told.changed().await;
+        let mut published = self.published.clone();
+        // This cannot fail, because `self.feed` holds the sender.
+        let _ = published.changed().await;
     }
 
     /// A number that changes whenever the `Reach` table may have changed. Its keys are not published.
@@ -198,17 +203,19 @@ impl ChangeSubscriber {
 
     /// What changed since the last call. Take a view afterwards, not before.
     pub fn take(&mut self) -> ChangeSet {
-        self.told.mark_unchanged();
+        self.published.mark_unchanged();
         let mut ring = self.feed.ring();
         let end = ring.end();
-        let next = ring.next.insert(self.number, end);
-        let Some(skip) = next.and_then(|next| next.checked_sub(ring.first)) else {
+        let cursor = ring.cursors.insert(self.id, end);
+        let Some(skip) = cursor.and_then(|cursor| cursor.checked_sub(ring.first)) else {
             return ChangeSet { everything: true, rows: Vec::new() };
         };
+
         let skip = usize::try_from(skip).unwrap_or(usize::MAX);
-        let mut once = std::collections::HashSet::new();
-        let rows = ring.kept.iter().skip(skip).filter(|touched| once.insert((*touched).clone()));
+        let mut seen = std::collections::HashSet::new();
+        let rows = ring.rows.iter().skip(skip).filter(|row| seen.insert((*row).clone()));
         let rows = rows.cloned().collect();
+
         ring.trim();
         ChangeSet { everything: false, rows }
     }
@@ -223,67 +230,78 @@ mod tests {
     }
 
     #[test]
-    fn a_follower_sees_each_change_once_and_in_order() {
+    fn subscriber_sees_each_change_once_and_in_order() {
         let feed = ChangeFeed::with_capacity(100);
         feed.publish(keys(0..3));
         let mut changes = feed.subscribe();
-        assert!(changes.take().everything, "who comes new has seen nothing");
+        assert!(changes.take().everything, "a new subscriber must rescan");
         assert_eq!(changes.take(), ChangeSet::default());
+
         feed.publish(keys(3..5));
         feed.publish(keys(4..6));
         let mut other = feed.subscribe();
         assert!(other.take().everything);
         assert_eq!(changes.take(), ChangeSet { everything: false, rows: keys(3..6) });
         assert_eq!(changes.take(), ChangeSet::default());
-        assert!(feed.ring().kept.is_empty(), "nobody wants them any more");
+        assert!(feed.ring().rows.is_empty(), "all subscribers have taken the keys");
+
         feed.publish(keys(6..8));
         assert_eq!(changes.take().rows, keys(6..8));
-        assert_eq!(feed.ring().kept.len(), 2, "for the other one");
+        assert_eq!(feed.ring().rows.len(), 2, "kept for the other subscriber");
+
         drop(other);
         feed.publish(keys(8..9));
-        assert_eq!(feed.ring().kept.len(), 1);
+        assert_eq!(feed.ring().rows.len(), 1);
         assert_eq!(changes.take().rows, keys(8..9));
     }
 
     #[test]
-    fn who_falls_behind_looks_at_everything_and_then_goes_on() {
+    fn lagging_subscriber_rescans_once_and_then_gets_rows_again() {
         let feed = ChangeFeed::with_capacity(4);
-        let (mut slow, mut fast) = (feed.subscribe(), feed.subscribe());
+        let mut slow = feed.subscribe();
+        let mut fast = feed.subscribe();
         let _ = (slow.take(), fast.take());
+
         for n in 0..3 {
             feed.publish(keys(n * 3..n * 3 + 3));
             assert_eq!(fast.take().rows, keys(n * 3..n * 3 + 3));
         }
         assert_eq!(slow.take(), ChangeSet { everything: true, rows: Vec::new() });
+
         feed.publish(keys(9..10));
         assert_eq!(slow.take().rows, keys(9..10));
-        assert!(feed.ring().kept.len() <= 4);
+        assert!(feed.ring().rows.len() <= 4);
     }
 
     #[test]
-    fn a_snapshot_is_everything_even_for_who_was_up_to_date() {
+    fn reset_makes_even_an_up_to_date_subscriber_rescan() {
         let feed = ChangeFeed::with_capacity(4);
         let mut changes = feed.subscribe();
         let _ = changes.take();
+
         feed.publish_reset();
         assert!(changes.take().everything);
+
         feed.publish(keys(0..2));
         assert_eq!(changes.take().rows, keys(0..2));
     }
 
     #[tokio::test]
-    async fn waiting_loses_nothing() {
+    async fn changed_stays_ready_until_take_and_then_waits_for_a_publish() {
         let feed = ChangeFeed::with_capacity(4);
         let mut changes = feed.subscribe();
         let _ = changes.take();
+
         feed.publish(Vec::new());
         changes.changed().await;
-        // Dropped and asked again before anything was taken.
+        // A second call returns too, because nothing has been taken yet.
         changes.changed().await;
+
         let _ = changes.take();
         let waiting = changes.changed();
         tokio::pin!(waiting);
         assert!(futures::poll!(waiting.as_mut()).is_pending());
+
         feed.publish(keys(0..1));
         waiting.await;
     }

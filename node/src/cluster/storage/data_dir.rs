@@ -26,7 +26,7 @@ pub(crate) const CLUSTER_KEY: &str = "cluster.key";
 pub(crate) const UPSTREAM_KEY: &str = "upstream.key";
 pub(crate) const LOCK: &str = "lock";
 pub(crate) const DB: &str = "db";
-/// Present from the first write of `--init` or `--join` until `node.json` stands.
+/// A marker file that exists from the first write of `--init` or `--join` until `node.json` is written.
 const UNFINISHED: &str = "unfinished";
 const FORMAT: u32 = 1;
 
@@ -68,7 +68,7 @@ pub(crate) struct NodeMetadata {
     pub(crate) zone: String,
     pub(crate) listen: String,
     pub(crate) advertise: String,
-    /// Nobody said what others dial: it is looked up at each start.
+    /// No advertise address was configured, so the node detects it at each start.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) detected: bool,
     pub(crate) witness: bool,
@@ -81,6 +81,7 @@ pub(crate) struct NodeMetadata {
     pub(crate) files: BTreeMap<String, String>,
 }
 
+/// The file `node.json`: the metadata and its checksum.
 #[derive(Serialize, Deserialize)]
 struct Stored {
     node: NodeMetadata,
@@ -101,11 +102,12 @@ fn sha256(bytes: &[u8]) -> String {
 /// umask, and the control socket exists for a moment before it is restricted. A directory with unrelated
 /// content is left alone.
 fn restrict_permissions(path: &Path) {
-    let ours =
+    let is_ours =
         path.join(NODE_JSON).exists() || fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_none());
-    if !ours {
+    if !is_ours {
         return;
     }
+
     match files::restrict_dir(path) {
         Ok(false) => {}
         Ok(true) => tracing::info!(path = %path.display(), "closed the data directory to other users"),
@@ -115,7 +117,7 @@ fn restrict_permissions(path: &Path) {
     }
 }
 
-/// Whether a directory holds a node, or what is left of one. An unfinished first start does not count.
+/// Whether a directory holds a node or the remains of one. An unfinished first start does not count.
 pub(crate) fn holds_node(path: &Path) -> bool {
     path.join(NODE_JSON).exists() || (path.join(DB).exists() && !path.join(UNFINISHED).exists())
 }
@@ -129,6 +131,7 @@ impl DataDir {
         } else if !path.is_dir() {
             return Err(OpenError::Empty(path.to_owned()));
         }
+
         restrict_permissions(path);
         let lock = files::open_private(&path.join(LOCK)).map_err(failed)?;
         match lock.try_lock() {
@@ -151,14 +154,16 @@ impl DataDir {
         if self.path.join(NODE_JSON).exists() {
             return Err(OpenError::Occupied(self.path.clone()));
         }
-        let (marker, db) = (self.path.join(UNFINISHED), self.db());
+        let marker = self.path.join(UNFINISHED);
+        let db = self.db();
         if db.exists() && !marker.exists() {
-            // Somebody's log without somebody's name: never ours to delete.
+            // A database without `node.json` is some node's Raft log, and must never be deleted here.
             return Err(OpenError::Damaged {
                 file: self.path.join(NODE_JSON),
                 reason: "it is missing beside a database; restore it, or use an empty directory".into(),
             });
         }
+
         let failed = |reason| OpenError::Directory(self.path.clone(), reason);
         if db.exists() {
             fs::remove_dir_all(&db).map_err(failed)?;
@@ -172,21 +177,23 @@ impl DataDir {
     /// `node.json` lists.
     pub(crate) fn write_atomically(
         &self,
-        card: &mut NodeMetadata,
+        metadata: &mut NodeMetadata,
         files: &[(&str, &[u8])],
     ) -> io::Result<()> {
-        // The caller's card says what is on the disk, so it changes when that has.
-        let mut next = card.clone();
+        // The caller's metadata must match the disk, so it is updated only after `node.json` is written.
+        let mut next = metadata.clone();
         for (name, bytes) in files {
             write_temp(&self.path, name, bytes)?;
             next.files.insert((*name).to_owned(), sha256(bytes));
         }
         files::sync_dir(&self.path)?;
+
         next.format = FORMAT;
         let text = serde_json::to_string(&next)?;
         let stored = Stored { node: next.clone(), sha256: sha256(text.as_bytes()) };
         write_file_atomically(&self.path, NODE_JSON, &serde_json::to_vec_pretty(&stored)?)?;
-        *card = next;
+        *metadata = next;
+
         for (name, _) in files {
             rename_into_place(&self.path, name)?;
         }
@@ -203,8 +210,12 @@ impl DataDir {
 
     /// Reads and verifies a file listed in `node.json`. Renames it if a crash left it under its temporary
     /// name.
-    pub(crate) fn read_file(&self, card: &NodeMetadata, name: &str) -> Result<Zeroizing<Vec<u8>>, OpenError> {
-        let bytes = read_file(&self.path, card, name)?;
+    pub(crate) fn read_file(
+        &self,
+        metadata: &NodeMetadata,
+        name: &str,
+    ) -> Result<Zeroizing<Vec<u8>>, OpenError> {
+        let bytes = read_file(&self.path, metadata, name)?;
         if fs::read(self.path.join(name)).ok().as_deref() != Some(bytes.as_slice()) {
             let failed = |reason| OpenError::Directory(self.path.clone(), reason);
             rename_into_place(&self.path, name).map_err(failed)?;
@@ -246,19 +257,21 @@ pub(crate) fn read_metadata(path: &Path) -> Result<NodeMetadata, OpenError> {
         }
         Err(reason) => return Err(damaged(reason.to_string())),
     };
-    // First, because a later format may have other fields.
-    let format = serde_json::from_slice::<serde_json::Value>(&text)
-        .ok()
-        .and_then(|json| json["node"]["format"].as_u64());
-    if let Some(format) = format.filter(|format| *format > u64::from(FORMAT)) {
+
+    // The format is checked first, because a later format may have other fields.
+    let json = serde_json::from_slice::<serde_json::Value>(&text).ok();
+    if let Some(format) = json.and_then(|json| json["node"]["format"].as_u64())
+        && format > u64::from(FORMAT)
+    {
         return Err(OpenError::Version(format!(
             "{} has format {format}, of a later release: keep the directory as it is, and install that release here",
             file.display()
         )));
     }
+
     let stored: Stored = serde_json::from_slice(&text).map_err(|reason| damaged(reason.to_string()))?;
-    let again = serde_json::to_string(&stored.node).map_err(|reason| damaged(reason.to_string()))?;
-    if sha256(again.as_bytes()) != stored.sha256 {
+    let serialized = serde_json::to_string(&stored.node).map_err(|reason| damaged(reason.to_string()))?;
+    if sha256(serialized.as_bytes()) != stored.sha256 {
         return Err(damaged("its check does not match; restore the file, don't edit it".into()));
     }
     Ok(stored.node)
@@ -267,18 +280,20 @@ pub(crate) fn read_metadata(path: &Path) -> Result<NodeMetadata, OpenError> {
 /// Reads and verifies a file listed in `node.json`.
 pub(crate) fn read_file(
     path: &Path,
-    card: &NodeMetadata,
+    metadata: &NodeMetadata,
     name: &str,
 ) -> Result<Zeroizing<Vec<u8>>, OpenError> {
     let damaged = |reason: String| OpenError::Damaged { file: path.join(name), reason };
-    let expected = card.files.get(name);
-    let named = |bytes: &Zeroizing<Vec<u8>>| expected == Some(&sha256(bytes));
-    if let Some(bytes) = fs::read(temp_path(path, name)).ok().map(Zeroizing::new).filter(named) {
+    let expected = metadata.files.get(name);
+    let has_listed_hash = |bytes: &Zeroizing<Vec<u8>>| expected == Some(&sha256(bytes));
+
+    if let Some(bytes) = fs::read(temp_path(path, name)).ok().map(Zeroizing::new).filter(has_listed_hash) {
         return Ok(bytes);
     }
+
     let bytes = Zeroizing::new(fs::read(path.join(name)).map_err(|why| damaged(why.to_string()))?);
     match expected {
-        Some(_) if named(&bytes) => Ok(bytes),
+        Some(_) if has_listed_hash(&bytes) => Ok(bytes),
         Some(_) => Err(damaged("its SHA-256 is not the one that node.json names".into())),
         None => Err(damaged("node.json does not name it".into())),
     }
@@ -296,10 +311,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_crash_between_files_leaves_the_old_ones_or_the_new_ones() {
+    fn crash_during_a_write_leaves_all_old_or_all_new_files() {
         let dir = tempfile::TempDir::new().unwrap();
         let directory = DataDir::lock(dir.path(), true).unwrap();
-        let mut card = NodeMetadata {
+        let mut metadata = NodeMetadata {
             format: 0,
             id: 1,
             name: "n1".into(),
@@ -314,50 +329,66 @@ mod tests {
             incarnation: String::new(),
             files: BTreeMap::new(),
         };
-        let place = |name: &str| dir.path().join(name);
-        let both = |directory: &DataDir| {
-            let card = directory.read_metadata().unwrap();
-            [NODE_KEY, NODE_CERTIFICATE].map(|name| directory.read_file(&card, name).unwrap().to_vec())
+
+        let path_of = |name: &str| dir.path().join(name);
+        let read_both = |directory: &DataDir| {
+            let metadata = directory.read_metadata().unwrap();
+            [NODE_KEY, NODE_CERTIFICATE].map(|name| directory.read_file(&metadata, name).unwrap().to_vec())
         };
-        directory.write_atomically(&mut card, &[(NODE_KEY, b"old"), (NODE_CERTIFICATE, b"of old")]).unwrap();
-        let before = fs::read(place(NODE_JSON)).unwrap();
-        directory.write_atomically(&mut card, &[(NODE_KEY, b"new"), (NODE_CERTIFICATE, b"of new")]).unwrap();
-        assert_eq!(both(&directory), [b"new".to_vec(), b"of new".to_vec()]);
-        // The card was not written yet: what lies beside is nobody's.
-        let after = fs::read(place(NODE_JSON)).unwrap();
+
+        directory
+            .write_atomically(&mut metadata, &[(NODE_KEY, b"old"), (NODE_CERTIFICATE, b"of old")])
+            .unwrap();
+        let before = fs::read(path_of(NODE_JSON)).unwrap();
+        directory
+            .write_atomically(&mut metadata, &[(NODE_KEY, b"new"), (NODE_CERTIFICATE, b"of new")])
+            .unwrap();
+        assert_eq!(read_both(&directory), [b"new".to_vec(), b"of new".to_vec()]);
+
+        // A crash before `node.json` was written: the temporary files are ignored.
+        let after = fs::read(path_of(NODE_JSON)).unwrap();
         for (name, old) in [(NODE_KEY, "old"), (NODE_CERTIFICATE, "of old")] {
-            fs::rename(place(name), temp_path(dir.path(), name)).unwrap();
-            fs::write(place(name), old).unwrap();
+            fs::rename(path_of(name), temp_path(dir.path(), name)).unwrap();
+            fs::write(path_of(name), old).unwrap();
         }
-        fs::write(place(NODE_JSON), before).unwrap();
-        assert_eq!(both(&directory), [b"old".to_vec(), b"of old".to_vec()]);
-        // It was, and one of the files is in its place already.
-        fs::write(place(NODE_JSON), after).unwrap();
+        fs::write(path_of(NODE_JSON), before).unwrap();
+        assert_eq!(read_both(&directory), [b"old".to_vec(), b"of old".to_vec()]);
+
+        // A crash after `node.json` was written and one of the files was renamed.
+        fs::write(path_of(NODE_JSON), after).unwrap();
         rename_into_place(dir.path(), NODE_KEY).unwrap();
-        assert_eq!(both(&directory), [b"new".to_vec(), b"of new".to_vec()]);
-        assert_eq!(fs::read(place(NODE_CERTIFICATE)).unwrap(), b"of new", "a start finishes what was begun");
+        assert_eq!(read_both(&directory), [b"new".to_vec(), b"of new".to_vec()]);
+        assert_eq!(
+            fs::read(path_of(NODE_CERTIFICATE)).unwrap(),
+            b"of new",
+            "a start finishes what was begun"
+        );
         assert!(!temp_path(dir.path(), NODE_CERTIFICATE).exists());
     }
 
     #[test]
-    fn a_loose_directory_is_closed_at_the_start() {
+    fn lock_restricts_permissions_unless_the_directory_is_shared() {
         let dir = tempfile::TempDir::new().unwrap();
         let mode = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o7777;
-        let made = |name: &str, mode: u32| {
+        let create_dir = |name: &str, mode: u32| {
             let path = dir.path().join(name);
             fs::create_dir(&path).unwrap();
             fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
             path
         };
-        let empty = made("empty", 0o755);
+
+        let empty = create_dir("empty", 0o755);
         drop(DataDir::lock(&empty, true).unwrap());
         assert_eq!(mode(&empty), 0o700);
-        let node = made("node", 0o750);
+
+        let node = create_dir("node", 0o750);
         fs::write(node.join(NODE_JSON), "{}").unwrap();
         drop(DataDir::lock(&node, false).unwrap());
         assert_eq!(mode(&node), 0o700);
-        // Not ours alone.
-        let (others, shared) = (made("others", 0o755), made("shared", 0o1777));
+
+        // Directories that are not the node's alone keep their permissions.
+        let others = create_dir("others", 0o755);
+        let shared = create_dir("shared", 0o1777);
         fs::write(others.join("file"), "x").unwrap();
         drop((DataDir::lock(&others, true).unwrap(), DataDir::lock(&shared, true).unwrap()));
         assert_eq!((mode(&others), mode(&shared)), (0o755, 0o1777));

@@ -23,13 +23,14 @@ use rocksdb::{
 
 use super::merge_operator;
 
-/// Vote, purge mark, applied mark, membership, the active state family, the spool's marks, who we are.
+/// The node's own metadata: vote, last purged and last applied log id, membership, the active state family, the
+/// spool's marks and the database's owner.
 pub(crate) const META: &str = "meta";
-/// Log index, 8 octets big-endian: an encoded `cluster::Entry`.
+/// The Raft log. Key: the log index, 8 bytes big-endian. Value: an encoded `cluster::Entry`.
 pub(crate) const LOG: &str = "log";
-/// Table number in one octet, then the table's key.
+/// The state tables. Key: the table's number in one byte, then the row's key.
 pub(crate) const STATE: [&str; 2] = ["state-a", "state-b"];
-/// Observation number, 8 octets big-endian: an encoded `store::Observation`.
+/// The spool. Key: the observation's number, 8 bytes big-endian. Value: an encoded `store::Observation`.
 pub(crate) const SPOOL: &str = "spool";
 
 /// Keys in [`META`].
@@ -41,14 +42,14 @@ pub(crate) mod key {
     pub(crate) const ACTIVE: &[u8] = b"active";
     pub(crate) const SPOOL_RESERVED: &[u8] = b"spool-reserved";
     pub(crate) const BOOT: &[u8] = b"boot";
-    /// Then 8 octets of a node's id.
+    /// A prefix, followed by the 8 bytes of a node's id.
     pub(crate) const SEEN: &[u8] = b"seen/";
     pub(crate) const OWNER: &[u8] = b"owner";
-    /// There while a recovery is half done.
+    /// Present while a recovery is half done.
     pub(crate) const RECOVERING: &[u8] = b"recovering";
-    /// The heartbeat in force, milliseconds.
+    /// The current heartbeat interval, in milliseconds.
     pub(crate) const BEAT: &[u8] = b"beat";
-    /// The member that let this node in: an encoded `cluster::RaftNode`.
+    /// The member that admitted this node: an encoded `cluster::RaftNode`.
     pub(crate) const HOST: &[u8] = b"host";
 }
 
@@ -86,41 +87,48 @@ const DICTIONARY_BYTES: i32 = 16 << 10;
 const DICTIONARY_TRAINING_BYTES: i32 = 100 * DICTIONARY_BYTES;
 /// Target size of a state family's files.
 const STATE_FILE_BYTES: u64 = 16 << 20;
-/// Of a file, held in memory until its dictionary is there. Held whole, files left some 14 MB of holes in the heap behind, and
-/// drove all else out of the cache, which is charged with them.
+/// Limits how much of a file is buffered until its dictionary is trained. Buffering whole files left some 14 MB of
+/// holes in the heap, and evicted everything else from the block cache, which is charged for the buffers.
 const DICTIONARY_BUFFER: &str = "{max_dict_buffer_bytes=4194304}";
 /// Block cache of all families. Reads cycle through the whole fleet, so any cache smaller than the fleet
 /// rarely hits: 64 MB was no faster at 100,000 devices. Indexes and filters stay outside it, at about 2 bytes
 /// a row, or 20 MB for the rows of a million devices. Inside they would evict each other, and a filter is
 /// read whole.
 const BLOCK_CACHE_BYTES: usize = 8 << 20;
-/// Bounds the replay at a start, and the disk that it takes.
+/// Limit for the write-ahead log. It bounds both the replay at a start and the log's disk space.
 const MAX_WAL_BYTES: u64 = 96 << 20;
 
 fn family_options(name: &'static str, cache: &Cache) -> Options {
     let mut blocks = BlockBasedOptions::default();
     blocks.set_block_cache(cache);
+
     let mut options = Options::default();
     options.set_write_buffer_size(MEMTABLE_BYTES);
     options.set_compression_type(DBCompressionType::Lz4);
+
     if STATE.contains(&name) {
-        // Rows of one table are alike: larger blocks and a slower compression where most of the rows are. Most keys that
-        // are looked for are new or known, and filters tell which without a read.
+        // The rows of one table are similar, so blocks are larger, and the bottom level, which holds most rows, gets a
+        // slower compression. Bloom filters tell without a read whether a key is new.
         blocks.set_block_size(8 << 10);
         blocks.set_bloom_filter(10.0, false);
+
         options.set_bottommost_compression_type(DBCompressionType::Zstd);
-        // Windows and strategy are zstd's own.
+        // The window size and the strategy are zstd's defaults.
         options.set_bottommost_compression_options(-14, 1, 0, DICTIONARY_BYTES, true);
         options.set_bottommost_zstd_max_train_bytes(DICTIONARY_TRAINING_BYTES, true);
         options.set_target_file_size_base(STATE_FILE_BYTES);
-        // Readings touch rows all over the tables, so each compaction of new files writes most of the next level anew:
-        // with 12 files instead of 4 that is a third as often. At 20, writes are slowed.
+
+        // Readings touch rows all over the tables, so each compaction of new files rewrites most of the next level.
+        // With 12 files instead of 4, that happens a third as often. At 20 files, RocksDB slows writes down.
         options.set_level_zero_file_num_compaction_trigger(L0_COMPACTION_TRIGGER);
-        // Of a new device nearly all keys are new, and of a known one most are not in the newest memtable.
+
+        // Most lookups miss the memtable: nearly all keys of a new device are new, and most keys of a known one are
+        // not in the newest memtable.
         options.set_memtable_whole_key_filtering(true);
         options.set_memtable_prefix_bloom_ratio(MEMTABLE_BLOOM_RATIO);
         merge_operator::install(&mut options);
     }
+
     options.set_block_based_table_factory(&blocks);
     options
 }
@@ -139,14 +147,18 @@ impl NodeDb {
         options.create_missing_column_families(true);
         options.set_paranoid_checks(true);
         options.set_max_open_files(256);
-        // RocksDB's own log: each sync of the write-ahead log is a line below warnings, 130 MB a day.
+
+        // Below the warning level, RocksDB logs a line for each sync of the write-ahead log: 130 MB a day.
         options.set_log_level(LogLevel::Warn);
         options.set_max_log_file_size(8 << 20);
         options.set_keep_log_file_num(4);
+
         options.set_max_total_wal_size(MAX_WAL_BYTES);
         options.set_db_write_buffer_size(TOTAL_MEMTABLE_BYTES);
-        // A background file reaches the disk as it is written, so that a sync of the log finds little to wait for.
+        // Files written in the background are synced as they grow, so that a sync of the write-ahead log has little to
+        // wait for.
         options.set_bytes_per_sync(1 << 20);
+
         let cache = Cache::new_lru_cache(BLOCK_CACHE_BYTES);
         let families = [META, LOG, STATE[0], STATE[1], SPOOL]
             .map(|name| ColumnFamilyDescriptor::new(name, family_options(name, &cache)));
@@ -155,16 +167,18 @@ impl NodeDb {
         Ok(NodeDb { db: Arc::new(db) })
     }
 
-    /// Opens the database of a node that does not run, for reading alone: nothing is locked, made or written.
+    /// Opens a stopped node's database read-only. Nothing is locked, created or written.
     pub(crate) fn open_read_only(path: &Path) -> Result<Self, NodeDbError> {
         let mut options = Options::default();
         options.set_paranoid_checks(true);
         options.set_max_open_files(256);
+
         let families = [META, LOG, STATE[0], STATE[1], SPOOL].map(|name| {
             let mut options = Options::default();
             merge_operator::install(&mut options);
             ColumnFamilyDescriptor::new(name, options)
         });
+
         let db = DB::open_cf_descriptors_read_only(&options, path, families, false)
             .map_err(|reason| NodeDbError::new("open the database to read it", reason))?;
         Ok(NodeDb { db: Arc::new(db) })
@@ -184,8 +198,8 @@ impl NodeDb {
         self.db.get_cf(family, key).map_err(|reason| NodeDbError::new("read the meta family", reason))
     }
 
-    /// Has compactions hold no more than [`DICTIONARY_BUFFER`]. The binding has no setter for that, and this writes two small
-    /// files: a start need not wait for it.
+    /// Applies [`DICTIONARY_BUFFER`] to compactions. The binding has no setter for this option, and setting it on the
+    /// open database writes two small files, so a start need not wait for it.
     pub(crate) fn limit_dictionary_buffers(&self) -> Result<(), NodeDbError> {
         for name in STATE {
             let options = [("bottommost_compression_opts", DICTIONARY_BUFFER)];
@@ -198,12 +212,13 @@ impl NodeDb {
 
     /// Increments the directory's start count and syncs it, before any peer learns the new value.
     pub(crate) fn increment_start_count(&self) -> Result<u64, NodeDbError> {
-        let before = self.meta(key::BOOT)?.and_then(|bytes| bytes.try_into().ok());
-        let now = before.map_or(0, u64::from_be_bytes) + 1;
+        let previous = self.meta(key::BOOT)?.and_then(|bytes| bytes.try_into().ok());
+        let count = previous.map_or(0, u64::from_be_bytes) + 1;
+
         let mut batch = WriteBatch::default();
-        batch.put_cf(self.family(META)?, key::BOOT, now.to_be_bytes());
+        batch.put_cf(self.family(META)?, key::BOOT, count.to_be_bytes());
         self.write_synced(batch)?;
-        Ok(now)
+        Ok(count)
     }
 
     /// Writes without waiting for the disk; ordered before every later synced write.
@@ -227,20 +242,23 @@ impl NodeDb {
     pub(crate) fn table_sizes(&self) -> Result<(u64, u64), NodeDbError> {
         let family = STATE[self.active_family()?];
         let files = self.db.live_files().map_err(|reason| NodeDbError::new("measure the tables", reason))?;
-        let (mut tables, mut readings) = (0, 0);
+
+        let mut tables = 0;
+        let mut readings = 0;
         for file in files.into_iter().filter(|file| file.column_family_name == family) {
             let size = file.size as u64;
             tables += size;
-            let ends = [file.start_key, file.end_key].into_iter().flatten();
-            if ends.filter(|key| key.starts_with(&[Table::Readings as u8])).count() == 2 {
+            let boundary_keys = [file.start_key, file.end_key].into_iter().flatten();
+            if boundary_keys.filter(|key| key.starts_with(&[Table::Readings as u8])).count() == 2 {
                 readings += size;
             }
         }
+
         Ok((tables, readings))
     }
 
-    /// Takes the removed rows of a table off the disk now, not when enough of them have gathered. Writes files anew before
-    /// it deletes the old ones, for minutes on a slow disk.
+    /// Frees the disk space of a table's deleted rows now, without waiting for RocksDB's own compaction. It writes the
+    /// new files before it deletes the old ones, which takes minutes on a slow disk.
     pub(crate) fn compact(&self, table: Table) -> Result<(), NodeDbError> {
         let family = self.family(STATE[self.active_family()?])?;
         self.db.compact_range_cf(family, Some([table as u8]), Some([table as u8 + 1]));
@@ -256,19 +274,19 @@ impl NodeDb {
 
     /// The active state family: 0 or 1.
     pub(crate) fn active_family(&self) -> Result<usize, NodeDbError> {
-        Ok(active_of(self.meta(key::ACTIVE)?.as_deref()))
+        Ok(parse_active_family(self.meta(key::ACTIVE)?.as_deref()))
     }
 
-    /// One consistent moment of everything.
+    /// Takes a consistent snapshot of tables and metadata.
     pub(crate) fn view(&self) -> Result<DbView, NodeDbError> {
         let cell = OwnedSnapshot::new(self.db.clone(), |db| db.snapshot());
-        let marked = cell.with_dependent(|db, snapshot| {
+        let stored = cell.with_dependent(|db, snapshot| {
             let family = family(db, META)?;
             snapshot
                 .get_cf(family, key::ACTIVE)
                 .map_err(|reason| NodeDbError::new("read the meta family", reason))
         })?;
-        Ok(DbView { active: active_of(marked.as_deref()), snapshot: Arc::new(cell) })
+        Ok(DbView { active: parse_active_family(stored.as_deref()), snapshot: Arc::new(cell) })
     }
 
     /// How many handles and views are alive, this one included.
@@ -277,8 +295,8 @@ impl NodeDb {
     }
 }
 
-fn active_of(marked: Option<&[u8]>) -> usize {
-    usize::from(marked.and_then(|bytes| bytes.first().copied()) == Some(1))
+fn parse_active_family(stored: Option<&[u8]>) -> usize {
+    usize::from(stored.and_then(|bytes| bytes.first().copied()) == Some(1))
 }
 
 fn family<'a>(db: &'a DB, name: &'static str) -> Result<&'a ColumnFamily, NodeDbError> {
@@ -308,7 +326,7 @@ impl std::fmt::Debug for DbView {
 }
 
 impl DbView {
-    /// A mark of this moment.
+    /// Reads a key of [`META`] as of this view.
     pub(crate) fn meta(&self, key: &[u8]) -> Result<Option<Vec<u8>>, NodeDbError> {
         self.snapshot.with_dependent(|db, snapshot| {
             let family = family(db, META)?;
@@ -317,19 +335,19 @@ impl DbView {
     }
 
     /// State rows in their stored form, in key order from `from` inclusive, for snapshots. Stops after
-    /// `limit` rows or `bytes` bytes.
+    /// `limit` rows or `max_bytes` bytes.
     pub(crate) fn raw_rows(
         &self,
         from: &[u8],
         limit: usize,
-        bytes: usize,
+        max_bytes: usize,
     ) -> Result<Vec<RawRow>, NodeDbError> {
         self.snapshot.with_dependent(|db, snapshot| {
             let family = family(db, STATE[self.active])?;
             let mut options = ReadOptions::default();
-            // All is read once: it must not drive out what is read again and again.
+            // These rows are read only once, so they must not evict frequently read ones from the cache.
             options.fill_cache(false);
-            page(&SnapshotSource(snapshot), family, from, options, (limit, bytes))
+            read_page(&SnapshotSource(snapshot), family, from, options, limit, max_bytes)
         })
     }
 }
@@ -342,7 +360,7 @@ impl TableRead for DbView {
 
     fn between(&self, table: Table, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<RawRow>, TableError> {
         self.snapshot.with_dependent(|db, snapshot| {
-            between(&SnapshotSource(snapshot), db, self.active, table, (from, to), limit)
+            between(&SnapshotSource(snapshot), db, self.active, table, from, to, limit)
         })
     }
 }
@@ -356,10 +374,10 @@ pub(crate) struct LiveTables<'a> {
 impl LiveTables<'_> {
     /// Whether no table has a row.
     pub(crate) fn is_empty(&self) -> Result<bool, NodeDbError> {
-        let mut walk = self.store.db().raw_iterator_cf(self.store.family(STATE[self.active])?);
-        walk.seek_to_first();
-        walk.status().map_err(|reason| NodeDbError::new("read the tables", reason))?;
-        Ok(!walk.valid())
+        let mut iterator = self.store.db().raw_iterator_cf(self.store.family(STATE[self.active])?);
+        iterator.seek_to_first();
+        iterator.status().map_err(|reason| NodeDbError::new("read the tables", reason))?;
+        Ok(!iterator.valid())
     }
 }
 
@@ -369,22 +387,24 @@ impl TableRead for LiveTables<'_> {
     }
 
     fn between(&self, table: Table, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<RawRow>, TableError> {
-        between(self.store.db(), self.store.db(), self.active, table, (from, to), limit)
+        between(self.store.db(), self.store.db(), self.active, table, from, to, limit)
     }
 
     fn get_many(&self, keys: &[RowKey]) -> Result<Vec<Option<Bytes>>, TableError> {
         let Some((table, _)) = keys.first() else { return Ok(Vec::new()) };
         let db = self.store.db();
         let family = family(db, STATE[self.active]).map_err(table_error(*table))?;
-        // Tables stand in the order of their numbers, so these are in order, too.
+
+        // The stored keys are sorted, like `keys`, because tables sort by their numbers.
         let stored = keys.iter().map(|(table, key)| state_key(*table, key));
         let found = db.batched_multi_get_cf(family, stored, true);
-        let row = |((table, _), found): (&RowKey, Result<Option<DBPinnableSlice<'_>>, rocksdb::Error>)| {
+
+        let to_row = |((table, _), found): (&RowKey, Result<Option<DBPinnableSlice<'_>>, rocksdb::Error>)| {
             let found =
                 found.map_err(|reason| TableError::Store { table: *table, reason: reason.to_string() })?;
             Ok(found.map(|slice| Bytes::copy_from_slice(&slice)))
         };
-        keys.iter().zip(found).map(row).collect()
+        keys.iter().zip(found).map(to_row).collect()
     }
 }
 
@@ -396,11 +416,11 @@ pub(crate) fn state_key(table: Table, key: &[u8]) -> Vec<u8> {
     stored
 }
 
-/// What the database and its snapshots can both do.
+/// The read operations that the database and its snapshots have in common.
 trait ReadSource {
     fn fetch(&self, family: &ColumnFamily, key: &[u8])
     -> Result<Option<DBPinnableSlice<'_>>, rocksdb::Error>;
-    fn walk(&self, family: &ColumnFamily, options: ReadOptions) -> DBRawIterator<'_>;
+    fn iterator(&self, family: &ColumnFamily, options: ReadOptions) -> DBRawIterator<'_>;
 }
 
 impl ReadSource for DB {
@@ -412,7 +432,7 @@ impl ReadSource for DB {
         self.get_pinned_cf(family, key)
     }
 
-    fn walk(&self, family: &ColumnFamily, options: ReadOptions) -> DBRawIterator<'_> {
+    fn iterator(&self, family: &ColumnFamily, options: ReadOptions) -> DBRawIterator<'_> {
         self.raw_iterator_cf_opt(family, options)
     }
 }
@@ -428,7 +448,7 @@ impl ReadSource for SnapshotSource<'_, '_> {
         self.0.get_pinned_cf(family, key)
     }
 
-    fn walk(&self, family: &ColumnFamily, options: ReadOptions) -> DBRawIterator<'_> {
+    fn iterator(&self, family: &ColumnFamily, options: ReadOptions) -> DBRawIterator<'_> {
         self.0.raw_iterator_cf_opt(family, options)
     }
 }
@@ -456,37 +476,47 @@ fn between(
     db: &DB,
     active: usize,
     table: Table,
-    (from, to): (&[u8], &[u8]),
+    from: &[u8],
+    to: &[u8],
     limit: usize,
 ) -> Result<Vec<RawRow>, TableError> {
     let family = family(db, STATE[active]).map_err(table_error(table))?;
     let mut options = ReadOptions::default();
     let end = if to.is_empty() { vec![table as u8 + 1] } else { state_key(table, to) };
     options.set_iterate_upper_bound(end);
-    let (from, most) = (state_key(table, from), (limit, usize::MAX));
-    let mut rows = page(source, family, &from, options, most).map_err(table_error(table))?;
+
+    let start = state_key(table, from);
+    let mut rows =
+        read_page(source, family, &start, options, limit, usize::MAX).map_err(table_error(table))?;
+
+    // The caller gets the keys without the table's number.
     for (key, _) in &mut rows {
         let _ = key.split_to(1);
     }
     Ok(rows)
 }
 
-fn page(
+/// Reads rows in key order, starting at `from`, until it has `limit` rows or `max_bytes` bytes.
+fn read_page(
     source: &impl ReadSource,
     family: &ColumnFamily,
     from: &[u8],
     options: ReadOptions,
-    (limit, bytes): (usize, usize),
+    limit: usize,
+    max_bytes: usize,
 ) -> Result<Vec<RawRow>, NodeDbError> {
-    let mut walk = source.walk(family, options);
-    walk.seek(from);
-    let (mut rows, mut gathered) = (Vec::new(), 0);
-    while rows.len() < limit && gathered < bytes {
-        let Some((key, value)) = walk.item() else { break };
-        gathered += key.len() + value.len();
+    let mut iterator = source.iterator(family, options);
+    iterator.seek(from);
+
+    let mut rows = Vec::new();
+    let mut bytes = 0;
+    while rows.len() < limit && bytes < max_bytes {
+        let Some((key, value)) = iterator.item() else { break };
+        bytes += key.len() + value.len();
         rows.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
-        walk.next();
+        iterator.next();
     }
-    walk.status().map_err(|reason| NodeDbError::new("walk the state", reason))?;
+
+    iterator.status().map_err(|reason| NodeDbError::new("walk the state", reason))?;
     Ok(rows)
 }

@@ -54,10 +54,9 @@ const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(600);
 /// Whether the node has enough disk space to work.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum DiskSpace {
-    /// Enough to work.
     #[default]
     Enough,
-    /// Too little: nothing new is begun here.
+    /// Too little: the node starts no new work.
     Short,
 }
 
@@ -98,12 +97,13 @@ pub(crate) fn resume_threshold(size: u64) -> u64 {
 #[derive(Clone)]
 pub(crate) struct SnapshotSpaceCheck {
     dir: PathBuf,
-    reminded: Arc<Mutex<Option<Instant>>>,
+    /// When a refusal was last logged.
+    logged_at: Arc<Mutex<Option<Instant>>>,
 }
 
 impl SnapshotSpaceCheck {
     pub(crate) fn of(dir: &Path) -> SnapshotSpaceCheck {
-        SnapshotSpaceCheck { dir: dir.to_owned(), reminded: Arc::default() }
+        SnapshotSpaceCheck { dir: dir.to_owned(), logged_at: Arc::default() }
     }
 
     /// Checks that `bytes` more of a snapshot fit. Blocks on the disk.
@@ -114,22 +114,25 @@ impl SnapshotSpaceCheck {
     pub(crate) fn check(&self, bytes: u64) -> io::Result<()> {
         let needed = bytes.saturating_add(RESERVE_BYTES);
         // If the free space is unknown, `monitor` logs that.
-        let Some(room) = DiskUsage::of(&self.dir).ok().filter(|room| room.free < needed) else {
+        let Some(usage) = DiskUsage::of(&self.dir).ok().filter(|usage| usage.free < needed) else {
             return Ok(());
         };
+
         let why = format!(
             "no room for a snapshot: {} MB are free on the disk of {}, and this node stays behind the others until {} MB are; \
              make room there",
-            room.free >> 20,
+            usage.free >> 20,
             self.dir.display(),
             needed.div_ceil(1 << 20)
         );
-        let (mut reminded, now) =
-            (self.reminded.lock().unwrap_or_else(PoisonError::into_inner), clock::monotonic());
-        if reminded.is_none_or(|at| now.saturating_duration_since(at) >= REFUSAL_LOG_INTERVAL) {
-            *reminded = Some(now);
+
+        let mut logged_at = self.logged_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let now = clock::monotonic();
+        if logged_at.is_none_or(|at| now.saturating_duration_since(at) >= REFUSAL_LOG_INTERVAL) {
+            *logged_at = Some(now);
             tracing::error!("{why}");
         }
+
         Err(io::Error::new(io::ErrorKind::StorageFull, why))
     }
 }
@@ -137,70 +140,73 @@ impl SnapshotSpaceCheck {
 /// The facts from which a node that is low on space chooses a remedy.
 #[derive(Clone, Copy, Debug)]
 struct DiskShortage {
-    /// It decides for all.
-    leads: bool,
-    /// Another member could collect: it lives, has room and is no witness.
-    others: bool,
-    /// Octets.
-    free: u64,
-    /// With so many octets it works again.
-    enough: u64,
-    /// With fewer octets a compaction might fill the disk.
-    compaction: u64,
-    /// Readings that can go.
-    old: u64,
-    /// Octets that each of them takes here.
-    each: u64,
-    /// Readings that went so far.
+    /// This node is the leader, which decides for all nodes.
+    is_leader: bool,
+    /// Another member is alive, has disk space and is not a witness.
+    others_can_collect: bool,
+    free_bytes: u64,
+    /// The free bytes at which this node resumes work.
+    resume_bytes: u64,
+    /// With fewer free bytes, a compaction might fill the disk.
+    compaction_bytes: u64,
+    /// How many old readings may be deleted.
+    droppable_readings: u64,
+    /// The average size of a reading on this disk.
+    bytes_per_reading: u64,
+    /// How many readings the cluster has deleted for space so far.
     given_up: u64,
 }
 
 /// The options when no node can collect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ShortageRemedy {
-    /// Old readings go.
-    History,
-    /// They would not help.
-    ByHand,
+    DeleteOldReadings,
+    /// Deleting readings would not help, so the operator must free space.
+    AskOperator,
 }
 
 impl DiskShortage {
-    fn of(dir: &Path, store: &NodeDb, me: u64, leads: bool) -> io::Result<DiskShortage> {
-        let (room, (tables, readings), view) = (DiskUsage::of(dir)?, store.table_sizes()?, store.view()?);
+    fn measure(dir: &Path, store: &NodeDb, me: u64, is_leader: bool) -> io::Result<DiskShortage> {
+        let usage = DiskUsage::of(dir)?;
+        let (table_bytes, reading_bytes) = store.table_sizes()?;
+        let view = store.view()?;
         let meta = rows::meta(&view).map_err(io::Error::other)?;
         let members = rows::members(&view).map_err(io::Error::other)?;
-        let could_collect = |other: &Member| {
-            let lives = other.id != me && rows::node_liveness(&meta, other.id).is_some();
-            lives && !other.witness && other.trouble.is_empty()
+
+        let can_collect = |other: &Member| {
+            let is_live_peer = other.id != me && rows::node_liveness(&meta, other.id).is_some();
+            is_live_peer && !other.witness && other.trouble.is_empty()
         };
         Ok(DiskShortage {
-            leads,
-            others: members.iter().any(could_collect),
-            free: room.free,
-            enough: resume_threshold(room.size),
-            compaction: tables.min(MAX_COMPACTION_BYTES) + MIN_LOW_THRESHOLD_BYTES,
-            old: history::droppable_count(&meta),
-            each: readings / (meta.detailed_readings + meta.daily_readings).max(1),
+            is_leader,
+            others_can_collect: members.iter().any(can_collect),
+            free_bytes: usage.free,
+            resume_bytes: resume_threshold(usage.size),
+            compaction_bytes: table_bytes.min(MAX_COMPACTION_BYTES) + MIN_LOW_THRESHOLD_BYTES,
+            droppable_readings: history::droppable_count(&meta),
+            bytes_per_reading: reading_bytes / (meta.detailed_readings + meta.daily_readings).max(1),
             given_up: meta.given_up,
         })
     }
 
     /// How many readings would have to be deleted.
     fn readings_to_delete(&self) -> u64 {
-        self.enough.saturating_sub(self.free).div_ceil(self.each.max(1))
+        self.resume_bytes.saturating_sub(self.free_bytes).div_ceil(self.bytes_per_reading.max(1))
     }
 
-    /// `None` where another node can collect or decides, or there is room again.
+    /// `None` if this node is not the leader, another node can collect, or there is enough space again.
     fn remedy(&self) -> Option<ShortageRemedy> {
-        if !self.leads || self.others || self.free >= self.enough {
+        if !self.is_leader || self.others_can_collect || self.free_bytes >= self.resume_bytes {
             return None;
         }
-        let helps = self.readings_to_delete() <= self.old && self.free >= self.compaction;
-        Some(if helps { ShortageRemedy::History } else { ShortageRemedy::ByHand })
+
+        let deleting_helps =
+            self.readings_to_delete() <= self.droppable_readings && self.free_bytes >= self.compaction_bytes;
+        Some(if deleting_helps { ShortageRemedy::DeleteOldReadings } else { ShortageRemedy::AskOperator })
     }
 }
 
-/// The remedy that every poll has found, and since when, until it is carried out.
+/// Delays a remedy until every poll for [`LAST_RESORT_DELAY`] has chosen the same one.
 #[derive(Debug, Default)]
 struct RemedyTimer {
     remedy: Option<ShortageRemedy>,
@@ -208,30 +214,30 @@ struct RemedyTimer {
 }
 
 impl RemedyTimer {
-    /// The remedy, once, when there was no other for long.
+    /// Records a poll's remedy. Returns it once, when it has been the same for [`LAST_RESORT_DELAY`].
     fn due(&mut self, remedy: Option<ShortageRemedy>, now: Instant) -> Option<ShortageRemedy> {
         if remedy != self.remedy {
             *self = RemedyTimer { remedy, since: Some(now) };
         }
-        self.since.take_if(|since| now.saturating_duration_since(*since) >= LAST_RESORT_DELAY).and(remedy)
+
+        let expired = self.since.take_if(|since| now.saturating_duration_since(*since) >= LAST_RESORT_DELAY);
+        if expired.is_some() { remedy } else { None }
     }
 }
 
-/// Refuses a data directory on whose disk no start can work, not even with the room of the reserve.
+/// Fails if the disk is too full for a start, even with the reserve deleted.
 pub(crate) fn check_start(dir: &Path) -> Result<(), OpenError> {
-    // Where it is not known, the start shows it.
+    // If the free space is unknown, the start itself will show whether it is enough.
     let Ok(disk) = files::disk_stats(dir) else { return Ok(()) };
-    let reserve = fs::metadata(dir.join(RESERVE_FILE)).map_or(0, |kept| kept.len());
+    let reserve = fs::metadata(dir.join(RESERVE_FILE)).map_or(0, |file| file.len());
     if disk.writable + reserve >= MIN_START_BYTES {
         return Ok(());
     }
+
     Err(OpenError::Full(dir.to_owned(), disk.free >> 20, resume_threshold(disk.size) >> 20))
 }
 
-/// Deletes the reserve, so that a node can start on a disk that was full.
-///
-/// # Errors
-/// When that would free too little space.
+/// Deletes the reserve, so that a node can start on a disk that was full. Fails if that would free too little space.
 pub(crate) fn release_reserve_for_start(dir: &Path) -> Result<(), OpenError> {
     check_start(dir)?;
     delete_reserve(dir);
@@ -239,45 +245,50 @@ pub(crate) fn release_reserve_for_start(dir: &Path) -> Result<(), OpenError> {
 }
 
 fn delete_reserve(dir: &Path) {
-    // Where there is none, there is nothing to let go of.
+    // A missing file is fine: there is nothing to free.
     let _ = fs::remove_file(dir.join(RESERVE_FILE));
 }
 
 /// Creates the reserve file unless it exists.
 fn create_reserve(dir: &Path) -> io::Result<()> {
     let path = dir.join(RESERVE_FILE);
-    if fs::metadata(&path).is_ok_and(|known| known.len() == RESERVE_BYTES) {
+    if fs::metadata(&path).is_ok_and(|file| file.len() == RESERVE_BYTES) {
         return Ok(());
     }
-    // Blocks without a write: no fsync waits for them.
+
+    // The blocks are allocated without being written, so no fsync waits for them.
     files::allocate(&files::create_private(&path)?, RESERVE_BYTES).inspect_err(|_| delete_reserve(dir))
 }
 
-/// Monitors the disk of `dir` until dropped. Publishes the state through `tell`, and to the leader through
+/// Monitors the disk of `dir` until dropped. Publishes the state through `sender`, and to the leader through
 /// this node's member row.
-pub(crate) async fn monitor(dir: PathBuf, proposer: Proposer, tell: watch::Sender<DiskSpace>) {
-    let mut look = tokio::time::interval(POLL_INTERVAL);
-    look.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+pub(crate) async fn monitor(dir: PathBuf, proposer: Proposer, sender: watch::Sender<DiskSpace>) {
+    let mut poll = tokio::time::interval(POLL_INTERVAL);
+    poll.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+
     loop {
-        look.tick().await;
-        let (path, before) = (dir.clone(), *tell.borrow());
-        let looked = run_blocking(move || check_and_update_reserve(&path, before)).await;
-        let (space, room) = match looked {
-            Ok(looked) => looked,
+        poll.tick().await;
+
+        let path = dir.clone();
+        let before = *sender.borrow();
+        let (space, usage) = match run_blocking(move || check_and_update_reserve(&path, before)).await {
+            Ok(checked) => checked,
             Err(error) => {
                 tracing::warn!(%error, "the room on the disk is not known");
                 continue;
             }
         };
-        let trouble = match space {
+
+        if space != before {
+            log_transition(&dir, space, usage);
+            sender.send_replace(space);
+        }
+
+        let problem = match space {
             DiskSpace::Enough => String::new(),
             DiskSpace::Short => "the disk is nearly full".to_owned(),
         };
-        if space != before {
-            log_transition(&dir, space, room);
-            tell.send_replace(space);
-        }
-        report_trouble(&proposer, trouble).await;
+        report_problem(&proposer, problem).await;
     }
 }
 
@@ -286,48 +297,60 @@ pub(crate) async fn run_last_resort(
     dir: PathBuf,
     proposer: Proposer,
     space: watch::Receiver<DiskSpace>,
-    standing: watch::Receiver<RaftStatus>,
+    status: watch::Receiver<RaftStatus>,
 ) {
-    let mut look = tokio::time::interval(POLL_INTERVAL);
-    look.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    // How many readings had gone when this disk was last rid of them; not known after a start, so that is done once more.
-    let (mut resort, mut gone) = (RemedyTimer::default(), 0);
+    let mut poll = tokio::time::interval(POLL_INTERVAL);
+    poll.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut timer = RemedyTimer::default();
+    // The count of deleted readings at this node's last compaction. It is unknown after a start, which costs one more
+    // compaction.
+    let mut compacted_through = 0;
+
     loop {
-        look.tick().await;
+        poll.tick().await;
         if *space.borrow() == DiskSpace::Enough {
-            resort = RemedyTimer::default();
+            timer = RemedyTimer::default();
             continue;
         }
-        let leads = matches!(*standing.borrow(), RaftStatus { role: RaftRole::Leader, quorum: true, .. });
-        let (path, store, me) = (dir.clone(), proposer.store.clone(), proposer.me);
+
+        let is_leader = matches!(*status.borrow(), RaftStatus { role: RaftRole::Leader, quorum: true, .. });
+        let path = dir.clone();
+        let store = proposer.store.clone();
+        let me = proposer.me;
         // If the free space is unknown, `monitor` logs that.
-        let Ok(short) = run_blocking(move || DiskShortage::of(&path, &store, me, leads)).await else {
+        let Ok(shortage) = run_blocking(move || DiskShortage::measure(&path, &store, me, is_leader)).await
+        else {
             continue;
         };
-        if short.given_up != gone && short.free >= short.compaction {
+
+        // Deleted readings take disk space until they are compacted away.
+        if shortage.given_up != compacted_through && shortage.free_bytes >= shortage.compaction_bytes {
             let store = proposer.store.clone();
             if let Err(error) = run_blocking(move || Ok(store.compact(Table::Readings)?)).await {
                 tracing::warn!(%error, "what the history gave up is still on the disk");
             }
-            (resort, gone) = (RemedyTimer::default(), short.given_up);
+            timer = RemedyTimer::default();
+            compacted_through = shortage.given_up;
             continue;
         }
-        let (needed, wanted) = (short.enough >> 20, short.readings_to_delete());
-        match resort.due(short.remedy(), clock::monotonic()) {
+
+        let needed_mb = shortage.resume_bytes >> 20;
+        let count = shortage.readings_to_delete();
+        match timer.due(shortage.remedy(), clock::monotonic()) {
             None => {}
-            Some(ShortageRemedy::ByHand) => tracing::error!(
-                "no node has room to collect, and old readings cannot make enough: make room by hand, until {needed} MB \
+            Some(ShortageRemedy::AskOperator) => tracing::error!(
+                "no node has room to collect, and old readings cannot make enough: make room by hand, until {needed_mb} MB \
                  are free on the disk of {}",
                 dir.display()
             ),
-            Some(ShortageRemedy::History) => {
+            Some(ShortageRemedy::DeleteOldReadings) => {
                 tracing::warn!(
-                    "no node has room to collect: {wanted} old readings go, so that {needed} MB are free here"
+                    "no node has room to collect: {count} old readings go, so that {needed_mb} MB are free here"
                 );
-                if let Err(error) = delete_old_readings(&proposer, &space, short.given_up + wanted).await {
+                if let Err(error) = delete_old_readings(&proposer, &space, shortage.given_up + count).await {
                     tracing::warn!(%error, "not all of them went");
                 }
-                resort = RemedyTimer::default();
+                timer = RemedyTimer::default();
             }
         }
     }
@@ -344,6 +367,7 @@ async fn delete_old_readings(
         let meta = proposer.store.view().ok().and_then(|view| rows::meta(&view).ok());
         meta.map_or(u64::MAX, |meta| meta.given_up)
     };
+
     while *space.borrow() == DiskSpace::Short && given_up() < through {
         let done = proposer.propose_as_leader(command::Kind::MakeRoom(MakeRoom {}), COMMIT_TIMEOUT).await?;
         if done.result != Some(outcome::Result::Done(true)) {
@@ -355,24 +379,29 @@ async fn delete_old_readings(
 
 /// Determines the state, and creates or deletes the reserve accordingly.
 fn check_and_update_reserve(dir: &Path, before: DiskSpace) -> io::Result<(DiskSpace, DiskUsage)> {
-    let room = DiskUsage::of(dir)?;
-    let space = room.next_state(before);
+    let usage = DiskUsage::of(dir)?;
+    let space = usage.next_state(before);
+
     match space {
         DiskSpace::Short => delete_reserve(dir),
-        // Not so much that the reserve itself would make it short.
-        DiskSpace::Enough if room.free >= resume_threshold(room.size) + RESERVE_BYTES => {
+        // The reserve is created only if it would not itself make the space short.
+        DiskSpace::Enough if usage.free >= resume_threshold(usage.size) + RESERVE_BYTES => {
             if let Err(error) = create_reserve(dir) {
-                // The room is what counts; the next look tries again.
+                // The state does not depend on the reserve. The next poll tries again.
                 tracing::debug!(%error, dir = %dir.display(), "no reserve on the disk");
             }
         }
         DiskSpace::Enough => {}
     }
-    Ok((space, room))
+
+    Ok((space, usage))
 }
 
-fn log_transition(dir: &Path, space: DiskSpace, room: DiskUsage) {
-    let (dir, free, needed) = (dir.display(), room.free >> 20, resume_threshold(room.size) >> 20);
+fn log_transition(dir: &Path, space: DiskSpace, usage: DiskUsage) {
+    let dir = dir.display();
+    let free = usage.free >> 20;
+    let needed = resume_threshold(usage.size) >> 20;
+
     match space {
         DiskSpace::Short => tracing::error!(
             "{free} MB are left on the disk of {dir}: this node collects nothing and leads only where no other can, \
@@ -384,15 +413,16 @@ fn log_transition(dir: &Path, space: DiskSpace, room: DiskUsage) {
     }
 }
 
-/// Commits `trouble` to this node's member row if the row differs.
-async fn report_trouble(proposer: &Proposer, trouble: String) {
+/// Commits `problem` to this node's member row if the row differs. An empty string clears it.
+async fn report_problem(proposer: &Proposer, problem: String) {
     let row = proposer
         .store
         .view()
         .ok()
         .and_then(|view| rows::member(&view, quire_proto::id::NodeId(proposer.me)).ok());
-    let Some(row) = row.flatten().filter(|row| row.trouble != trouble) else { return };
-    let update = UpdateMember { id: row.id, trouble: Some(trouble), ..UpdateMember::default() };
+    let Some(row) = row.flatten().filter(|row| row.trouble != problem) else { return };
+
+    let update = UpdateMember { id: row.id, trouble: Some(problem), ..UpdateMember::default() };
     if let Err(error) = proposer.propose(command::Kind::UpdateMember(update), COMMIT_TIMEOUT).await {
         tracing::debug!(%error, "the cluster does not know of this node's room yet; said again");
     }
@@ -408,41 +438,54 @@ mod tests {
     const MIB: u64 = 1 << 20;
 
     #[test]
-    fn room_runs_out_and_comes_back_with_a_distance_between() {
-        let room = |free| DiskUsage { free, size: 20_000 * MIB };
-        assert_eq!(room(0).low_threshold(), 512 * MIB);
-        assert_eq!(room(511 * MIB).next_state(DiskSpace::Enough), DiskSpace::Short);
-        assert_eq!(room(600 * MIB).next_state(DiskSpace::Short), DiskSpace::Short);
-        assert_eq!(room(600 * MIB).next_state(DiskSpace::Enough), DiskSpace::Enough);
-        assert_eq!(room(1024 * MIB).next_state(DiskSpace::Short), DiskSpace::Enough);
+    fn disk_state_changes_with_hysteresis() {
+        let usage = |free| DiskUsage { free, size: 20_000 * MIB };
+        assert_eq!(usage(0).low_threshold(), 512 * MIB);
+        assert_eq!(usage(511 * MIB).next_state(DiskSpace::Enough), DiskSpace::Short);
+        assert_eq!(usage(600 * MIB).next_state(DiskSpace::Short), DiskSpace::Short);
+        assert_eq!(usage(600 * MIB).next_state(DiskSpace::Enough), DiskSpace::Enough);
+        assert_eq!(usage(1024 * MIB).next_state(DiskSpace::Short), DiskSpace::Enough);
         assert_eq!(DiskUsage { free: 0, size: 100 * MIB }.low_threshold(), 48 * MIB, "a small disk");
     }
 
     #[test]
-    fn old_readings_go_only_where_nobody_else_collects_and_where_it_helps() {
-        let last = DiskShortage {
-            leads: true,
-            others: false,
-            free: 600 * MIB,
-            enough: 1_024 * MIB,
-            compaction: 448 * MIB,
-            old: 1_000_000,
-            each: 500,
+    fn old_readings_are_deleted_only_if_no_other_node_collects_and_it_helps() {
+        let base = DiskShortage {
+            is_leader: true,
+            others_can_collect: false,
+            free_bytes: 600 * MIB,
+            resume_bytes: 1_024 * MIB,
+            compaction_bytes: 448 * MIB,
+            droppable_readings: 1_000_000,
+            bytes_per_reading: 500,
             given_up: 0,
         };
-        assert_eq!(last.readings_to_delete(), 889_193);
+        assert_eq!(base.readings_to_delete(), 889_193);
+
         let cases = [
-            ("nothing else helps", last, Some(ShortageRemedy::History)),
-            ("another node decides", DiskShortage { leads: false, ..last }, None),
-            ("another node could collect", DiskShortage { others: true, ..last }, None),
-            ("there is room again", DiskShortage { free: last.enough, ..last }, None),
-            ("too few can go", DiskShortage { old: 889_192, ..last }, Some(ShortageRemedy::ByHand)),
-            ("none can go", DiskShortage { old: 0, ..last }, Some(ShortageRemedy::ByHand)),
-            ("they take nothing", DiskShortage { each: 0, ..last }, Some(ShortageRemedy::ByHand)),
+            ("nothing else helps", base, Some(ShortageRemedy::DeleteOldReadings)),
+            ("another node decides", DiskShortage { is_leader: false, ..base }, None),
+            ("another node could collect", DiskShortage { others_can_collect: true, ..base }, None),
+            ("there is room again", DiskShortage { free_bytes: base.resume_bytes, ..base }, None),
+            (
+                "too few can go",
+                DiskShortage { droppable_readings: 889_192, ..base },
+                Some(ShortageRemedy::AskOperator),
+            ),
+            (
+                "none can go",
+                DiskShortage { droppable_readings: 0, ..base },
+                Some(ShortageRemedy::AskOperator),
+            ),
+            (
+                "they take nothing",
+                DiskShortage { bytes_per_reading: 0, ..base },
+                Some(ShortageRemedy::AskOperator),
+            ),
             (
                 "no room to compact",
-                DiskShortage { compaction: 601 * MIB, ..last },
-                Some(ShortageRemedy::ByHand),
+                DiskShortage { compaction_bytes: 601 * MIB, ..base },
+                Some(ShortageRemedy::AskOperator),
             ),
         ];
         for (what, shortage, remedy) in cases {
@@ -451,29 +494,32 @@ mod tests {
     }
 
     #[test]
-    fn a_last_resort_waits_until_nothing_else_helped_for_ten_minutes() {
-        let (mut resort, start) = (RemedyTimer::default(), clock::monotonic());
-        let (history, by_hand) = (Some(ShortageRemedy::History), Some(ShortageRemedy::ByHand));
-        let looks = [
-            (0, history, None),
-            (9, history, None),
-            // For a moment another could collect.
+    fn remedy_is_due_once_after_ten_unchanged_minutes() {
+        let mut timer = RemedyTimer::default();
+        let start = clock::monotonic();
+        let delete = Some(ShortageRemedy::DeleteOldReadings);
+        let ask = Some(ShortageRemedy::AskOperator);
+        let polls = [
+            (0, delete, None),
+            (9, delete, None),
+            // For a moment, another node could collect.
             (10, None, None),
-            (11, history, None),
-            (20, history, None),
-            (21, history, history),
-            (40, history, None),
-            (41, by_hand, None),
-            (51, by_hand, by_hand),
-            (90, by_hand, None),
+            (11, delete, None),
+            (20, delete, None),
+            (21, delete, delete),
+            (40, delete, None),
+            (41, ask, None),
+            (51, ask, ask),
+            (90, ask, None),
         ];
-        for (minute, found, due) in looks {
-            assert_eq!(resort.due(found, start + Duration::from_secs(60 * minute)), due, "minute {minute}");
+
+        for (minute, found, due) in polls {
+            assert_eq!(timer.due(found, start + Duration::from_secs(60 * minute)), due, "minute {minute}");
         }
     }
 
     #[test]
-    fn removed_rows_leave_the_disk_with_a_compaction() {
+    fn compaction_frees_the_space_of_deleted_rows() {
         let dir = tempfile::tempdir().unwrap();
         let store = NodeDb::open(dir.path()).unwrap();
         let family = store.family(STATE[0]).unwrap();
@@ -484,20 +530,24 @@ mod tests {
             store.compact(Table::Readings).unwrap();
             store.table_sizes().unwrap()
         };
+
         let full = size_after(&|batch, key| batch.put_cf(family, &key, &key));
         let left = size_after(&|batch, key| batch.delete_cf(family, key));
-        assert!(full.0 > 10_000 && left.0 < full.0 / 10, "{full:?} octets became {left:?}");
+
+        assert!(full.0 > 10_000 && left.0 < full.0 / 10, "{full:?} bytes became {left:?}");
         assert_eq!(full.0, full.1, "all of them are readings");
     }
 
     #[test]
-    fn the_reserve_is_there_and_goes() {
+    fn reserve_is_created_repaired_and_deleted() {
         let dir = tempfile::tempdir().unwrap();
         create_reserve(dir.path()).unwrap();
         assert_eq!(fs::metadata(dir.path().join(RESERVE_FILE)).unwrap().len(), RESERVE_BYTES);
+
         fs::write(dir.path().join(RESERVE_FILE), b"cut short").unwrap();
         create_reserve(dir.path()).unwrap();
         assert_eq!(fs::metadata(dir.path().join(RESERVE_FILE)).unwrap().len(), RESERVE_BYTES);
+
         delete_reserve(dir.path());
         delete_reserve(dir.path());
         assert!(!dir.path().join(RESERVE_FILE).exists());

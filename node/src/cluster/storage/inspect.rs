@@ -19,16 +19,16 @@ use crate::cluster::lifecycle::start::db_owner_tag;
 use crate::cluster::pki::cluster_key::ClusterKeys;
 use crate::cluster::pki::trust_roots::TrustRoots;
 
-/// Files that whoever reads them can be this node, or read its cluster's secrets.
+/// The files with which anyone could impersonate this node or read its cluster's secrets.
 pub(crate) const SECRET_FILES: [&str; 3] = [NODE_KEY, CLUSTER_KEY, UPSTREAM_KEY];
 
 /// The contents and condition of a data directory.
 pub(crate) struct DataDirInspection {
     path: PathBuf,
     metadata: Option<NodeMetadata>,
-    /// What is wrong with its files, in the words of a start.
+    /// The problems with its files, worded as a start would report them.
     pub(crate) damage: Vec<String>,
-    /// Whether a process holds its lock; `None` where the kernel does not tell.
+    /// Whether a process holds its lock. `None` if the kernel does not say.
     pub(crate) locked: Option<bool>,
     store: Option<NodeDb>,
 }
@@ -37,68 +37,73 @@ impl DataDirInspection {
     /// Inspects `path`, and opens the database unless a process holds the lock. Blocks.
     pub(crate) fn open(path: &Path) -> DataDirInspection {
         let mut damage = Vec::new();
-        let card = data_dir::read_metadata(path).map_err(|error| damage.push(error.to_string())).ok();
-        if let Some(card) = &card {
+        let metadata = data_dir::read_metadata(path).map_err(|error| damage.push(error.to_string())).ok();
+        if let Some(metadata) = &metadata {
             let files = [NODE_KEY, NODE_CERTIFICATE, CA_CERTIFICATE, CLUSTER_KEY, UPSTREAM_KEY];
-            let wrong = files.iter().filter_map(|name| data_dir::read_file(path, card, name).err());
-            damage.extend(wrong.map(|error| error.to_string()));
+            let errors = files.iter().filter_map(|name| data_dir::read_file(path, metadata, name).err());
+            damage.extend(errors.map(|error| error.to_string()));
         }
         damage.extend(refusal::check_damage(path).err().map(|error| error.to_string()));
-        let held = is_data_dir_locked(path);
-        if held != Some(true) {
+
+        let locked = is_data_dir_locked(path);
+        if locked != Some(true) {
             damage.extend(disk_space::check_start(path).err().map(|error| error.to_string()));
         }
-        let mut found =
-            DataDirInspection { path: path.to_owned(), metadata: card, damage, locked: held, store: None };
-        if held != Some(true) && path.join(NODE_JSON).exists() {
-            match found.database() {
-                Ok(store) => found.store = Some(store),
-                Err(why) => found.damage.push(why),
+
+        let mut inspection =
+            DataDirInspection { path: path.to_owned(), metadata, damage, locked, store: None };
+        if locked != Some(true) && path.join(NODE_JSON).exists() {
+            match inspection.open_database() {
+                Ok(store) => inspection.store = Some(store),
+                Err(why) => inspection.damage.push(why),
             }
         }
-        found
+        inspection
     }
 
-    fn database(&self) -> Result<NodeDb, String> {
+    fn open_database(&self) -> Result<NodeDb, String> {
         let db = self.path.join(DB);
-        let said = |reason: String| OpenError::unreadable_database(db.clone(), reason).to_string();
+        let unreadable = |reason: String| OpenError::unreadable_database(db.clone(), reason).to_string();
         if !db.join("CURRENT").exists() {
-            return Err(said("the database is missing or was wiped".to_owned()));
+            return Err(unreadable("the database is missing or was wiped".to_owned()));
         }
-        let store = NodeDb::open_read_only(&db).map_err(|error| said(error.to_string()))?;
-        let found = store.meta(key::OWNER).map_err(|error| said(error.to_string()))?.unwrap_or_default();
+
+        let store = NodeDb::open_read_only(&db).map_err(|error| unreadable(error.to_string()))?;
+        let owner =
+            store.meta(key::OWNER).map_err(|error| unreadable(error.to_string()))?.unwrap_or_default();
         match &self.metadata {
-            Some(card) if db_owner_tag(card).as_bytes() != found => {
-                Err(OpenError::Foreign(db, String::from_utf8_lossy(&found).into_owned()).to_string())
+            Some(metadata) if db_owner_tag(metadata).as_bytes() != owner => {
+                Err(OpenError::Foreign(db, String::from_utf8_lossy(&owner).into_owned()).to_string())
             }
             _ => Ok(store),
         }
     }
 
-    /// The node's name and zone, where its card can be read.
+    /// The node's name and zone, if `node.json` is readable.
     pub(crate) fn name(&self) -> Option<(&str, &str)> {
-        self.metadata.as_ref().map(|card| (card.name.as_str(), card.zone.as_str()))
+        self.metadata.as_ref().map(|metadata| (metadata.name.as_str(), metadata.zone.as_str()))
     }
 
-    /// Where it listens for other nodes.
+    /// The address on which the node listens for other nodes.
     pub(crate) fn listen(&self) -> Option<&str> {
-        self.metadata.as_ref().map(|card| card.listen.as_str())
+        self.metadata.as_ref().map(|metadata| metadata.listen.as_str())
     }
 
-    /// Its certificate and those of the CAs, as far as they are whole.
+    /// The node's certificate and the CAs' certificates, each with its file's name. Damaged files are left out.
     pub(crate) fn certificates(&self) -> Vec<(&'static str, Vec<u8>)> {
-        let Some(card) = &self.metadata else { return Vec::new() };
-        let read =
-            |name: &'static str| Some((name, data_dir::read_file(&self.path, card, name).ok()?.to_vec()));
-        let authorities =
-            read(CA_CERTIFICATE).and_then(|(name, bytes)| Some((name, TrustRoots::parse(&bytes)?)));
-        let roots = authorities.iter().flat_map(|(name, all)| {
-            all.roots().into_iter().map(|root| (*name, root.to_vec())).collect::<Vec<_>>()
-        });
-        read(NODE_CERTIFICATE).into_iter().chain(roots).collect()
+        let Some(metadata) = &self.metadata else { return Vec::new() };
+        let read = |name: &str| data_dir::read_file(&self.path, metadata, name).ok();
+        let trust_roots = read(CA_CERTIFICATE).and_then(|bytes| TrustRoots::parse(&bytes));
+
+        let mut certificates = Vec::new();
+        certificates.extend(read(NODE_CERTIFICATE).map(|bytes| (NODE_CERTIFICATE, bytes.to_vec())));
+        if let Some(trust_roots) = trust_roots {
+            certificates.extend(trust_roots.roots().into_iter().map(|root| (CA_CERTIFICATE, root.to_vec())));
+        }
+        certificates
     }
 
-    /// The cluster's key, to open the settings: so that their secrets can be kept out of what is shown.
+    /// The cluster key. It decrypts the settings, so that their secrets can be removed from the output.
     pub(crate) fn keys(&self) -> Option<ClusterKeys> {
         ClusterKeys::from_bytes(&data_dir::read_file(&self.path, self.metadata.as_ref()?, CLUSTER_KEY).ok()?)
     }

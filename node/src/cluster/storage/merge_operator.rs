@@ -20,87 +20,105 @@ const MAX_CHANGE_BYTES: usize = 32;
 const FULL_ROW_ONE_IN: u8 = 16;
 
 /// The patch that turns `old` into `new`. `None` if the whole row should be written instead.
-pub(crate) fn diff(old: &[u8], new: &[u8]) -> Option<Vec<u8>> {
+pub(crate) fn diff(mut old: &[u8], mut new: &[u8]) -> Option<Vec<u8>> {
+    let max_patch_bytes = new.len() / 3;
     let mut patch = Vec::with_capacity(256);
     encode_length_delimiter(old.len(), &mut patch).ok()?;
-    let (mut old, mut new, most) = (old, new, new.len() / 3);
+
     loop {
-        let same = common_prefix_len(old, new);
-        (old, new) = (&old[same..], &new[same..]);
+        let keep = common_prefix_len(old, new);
+        old = &old[keep..];
+        new = &new[keep..];
         if old.is_empty() && new.is_empty() {
             break;
         }
-        let (gone, come) = find_resync(old, new)?;
-        for length in [same, gone, come] {
+
+        let (delete, insert) = find_resync(old, new)?;
+        for length in [keep, delete, insert] {
             encode_length_delimiter(length, &mut patch).ok()?;
         }
-        patch.extend_from_slice(&new[..come]);
-        (old, new) = (&old[gone..], &new[come..]);
-        if patch.len() > most {
+        patch.extend_from_slice(&new[..insert]);
+        if patch.len() > max_patch_bytes {
             return None;
         }
+
+        old = &old[delete..];
+        new = &new[insert..];
     }
-    let sum = patch.iter().fold(0_u8, |sum, octet| sum.wrapping_add(*octet));
+
+    // The sum of the patch's bytes serves as a pseudo-random number.
+    let sum = patch.iter().fold(0_u8, |sum, byte| sum.wrapping_add(*byte));
     (!sum.is_multiple_of(FULL_ROW_ONE_IN)).then_some(patch)
 }
 
-/// The length of the common prefix.
 fn common_prefix_len(one: &[u8], other: &[u8]) -> usize {
-    // Most of a row is: a few words at a time.
-    const STEP: usize = 32;
-    let steps = one.chunks_exact(STEP).zip(other.chunks_exact(STEP));
-    let whole = STEP * steps.take_while(|(one, other)| one == other).count();
-    let rest = one[whole..].iter().zip(&other[whole..]);
-    whole + rest.take_while(|(one, other)| one == other).count()
+    // Most of a row is unchanged, so whole chunks are compared first.
+    const CHUNK_BYTES: usize = 32;
+    let chunks = one.chunks_exact(CHUNK_BYTES).zip(other.chunks_exact(CHUNK_BYTES));
+    let matched = CHUNK_BYTES * chunks.take_while(|(one, other)| one == other).count();
+
+    let rest = one[matched..].iter().zip(&other[matched..]);
+    matched + rest.take_while(|(one, other)| one == other).count()
 }
 
 /// The fewest bytes to delete and insert until both rows match again, preferring equal counts.
 fn find_resync(old: &[u8], new: &[u8]) -> Option<(usize, usize)> {
-    let meets = |gone: usize, come: usize| match (old.get(gone..), new.get(come..)) {
-        (Some(old), Some(new)) => {
-            match (old.first_chunk::<RESYNC_BYTES>(), new.first_chunk::<RESYNC_BYTES>()) {
-                (Some(one), Some(other)) => one == other,
-                _ => old == new,
-            }
+    let matches_after = |delete: usize, insert: usize| {
+        let Some(old) = old.get(delete..) else { return false };
+        let Some(new) = new.get(insert..) else { return false };
+        match (old.first_chunk::<RESYNC_BYTES>(), new.first_chunk::<RESYNC_BYTES>()) {
+            (Some(one), Some(other)) => one == other,
+            _ => old == new,
         }
-        _ => false,
     };
-    let around = |most: usize| (0..=most).rev().flat_map(move |fewer| [(most, fewer), (fewer, most)]);
-    (1..=MAX_CHANGE_BYTES).flat_map(around).find(|(gone, come)| meets(*gone, *come))
+
+    // All pairs of counts whose larger one is `max`, the most equal first.
+    let pairs = |max: usize| (0..=max).rev().flat_map(move |fewer| [(max, fewer), (fewer, max)]);
+    (1..=MAX_CHANGE_BYTES).flat_map(pairs).find(|(delete, insert)| matches_after(*delete, *insert))
 }
 
-/// The row after a patch; `None` where it is not of this row.
+/// Applies a patch to a row. `None` if the patch does not fit this row.
 fn apply(old: &[u8], mut patch: &[u8]) -> Option<Vec<u8>> {
-    if length(&mut patch)? != old.len() {
+    if read_length(&mut patch)? != old.len() {
         return None;
     }
-    let (mut row, mut left) = (Vec::with_capacity(old.len() + patch.len()), old);
+
+    let mut row = Vec::with_capacity(old.len() + patch.len());
+    let mut old_rest = old;
     while !patch.is_empty() {
-        let [same, gone, come] = [length(&mut patch)?, length(&mut patch)?, length(&mut patch)?];
-        let (stays, behind) = left.split_at_checked(same)?;
-        let (comes, next) = patch.split_at_checked(come)?;
-        row.extend_from_slice(stays);
-        row.extend_from_slice(comes);
-        (left, patch) = (behind.get(gone..)?, next);
+        let keep = read_length(&mut patch)?;
+        let delete = read_length(&mut patch)?;
+        let insert = read_length(&mut patch)?;
+
+        let (kept, after_kept) = old_rest.split_at_checked(keep)?;
+        let (inserted, patch_rest) = patch.split_at_checked(insert)?;
+        row.extend_from_slice(kept);
+        row.extend_from_slice(inserted);
+
+        old_rest = after_kept.get(delete..)?;
+        patch = patch_rest;
     }
-    row.extend_from_slice(left);
+
+    row.extend_from_slice(old_rest);
     Some(row)
 }
 
-fn length(patch: &mut &[u8]) -> Option<usize> {
+fn read_length(patch: &mut &[u8]) -> Option<usize> {
     decode_length_delimiter(patch).ok()
 }
 
 /// Registers the merge operator for a column family.
 pub(crate) fn install(options: &mut Options) {
-    fn whole(_: &[u8], row: Option<&[u8]>, patches: &MergeOperands) -> Option<Vec<u8>> {
+    fn full_merge(_: &[u8], row: Option<&[u8]>, patches: &MergeOperands) -> Option<Vec<u8>> {
         patches.iter().try_fold(row?.to_vec(), |row, patch| apply(&row, patch))
     }
-    // A patch makes sense on its row alone.
-    fn none(_: &[u8], _: Option<&[u8]>, _: &MergeOperands) -> Option<Vec<u8>> {
+
+    // Patches cannot be combined without their row.
+    fn partial_merge(_: &[u8], _: Option<&[u8]>, _: &MergeOperands) -> Option<Vec<u8>> {
         None
     }
-    options.set_merge_operator("patch", whole, none);
+
+    options.set_merge_operator("patch", full_merge, partial_merge);
 }
 
 #[cfg(test)]
@@ -109,45 +127,51 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn a_few_numbers_are_a_short_patch() {
+    fn few_changed_bytes_give_a_short_patch() {
         let old: Vec<u8> = (0..200_u32).flat_map(|n| (n * n).to_be_bytes()).collect();
-        // One of several sums may be written whole.
+
+        // Several changes are tried, because `diff` has some rows written whole.
         let patches = (1..9_u8).filter_map(|n| {
             let mut new = old.clone();
-            (new[100], new[500]) = (n, n);
+            new[100] = n;
+            new[500] = n;
             new.insert(300, n);
+
             let patch = diff(&old, &new)?;
             assert_eq!(apply(&old, &patch).unwrap(), new);
             Some(patch.len())
         });
         let lengths: Vec<usize> = patches.collect();
+
         assert!(lengths.len() > 4 && lengths.iter().all(|length| *length < 30), "{lengths:?}");
     }
 
     #[test]
-    fn a_patch_of_another_row_is_none() {
-        let (old, new) = ([7; 100], [[7; 50], [8; 50]].concat());
+    fn misfitting_patch_and_oversized_change_give_none() {
+        let old = [7; 100];
+        let new = [[7; 50], [8; 50]].concat();
         let short = [7; 99];
+
         assert!(apply(&short, &[100]).is_none());
-        assert!(apply(&old, &[100, 101, 0, 0]).is_none(), "more stays than there is");
-        assert!(apply(&old, &[100, 0, 0, 1]).is_none(), "it is cut off");
-        assert!(diff(&old, &new).is_none(), "half of it is another one");
+        assert!(apply(&old, &[100, 101, 0, 0]).is_none(), "it keeps more bytes than the row has");
+        assert!(apply(&old, &[100, 0, 0, 1]).is_none(), "the patch is truncated");
+        assert!(diff(&old, &new).is_none(), "half of the row has changed");
         assert_eq!(apply(&old, &[100]).unwrap(), old);
     }
 
     proptest! {
-        /// Whatever changed, in whichever places: the row is the new one again.
         #[test]
-        fn a_patched_row_is_the_new_one(
+        fn applying_a_diff_gives_the_new_row(
             old in proptest::collection::vec(0_u8..4, 0..300),
             changes in proptest::collection::vec((any::<usize>(), 0_usize..6, proptest::collection::vec(any::<u8>(), 0..6)), 0..12),
         ) {
             let mut new = old.clone();
-            for (at, gone, come) in changes {
+            for (at, delete, inserted) in changes {
                 let from = at % (new.len() + 1);
-                let to = (from + gone).min(new.len());
-                new.splice(from..to, come);
+                let to = (from + delete).min(new.len());
+                new.splice(from..to, inserted);
             }
+
             if let Some(patch) = diff(&old, &new) {
                 prop_assert_eq!(apply(&old, &patch), Some(new));
             }

@@ -1,4 +1,4 @@
-//! Tells a database that a newer RocksDB wrote from a damaged one. RocksDB calls both "Corruption".
+//! Distinguishes a database that a newer RocksDB wrote from a damaged one. RocksDB calls both "Corruption".
 
 /// Parts of RocksDB's errors for a table format, checksum, compression or manifest record that it does not
 /// know, and for column families of a later release. Manifest records have their own checksum, so an unknown

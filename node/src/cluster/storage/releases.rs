@@ -31,17 +31,18 @@ impl ReleaseCache {
         }
     }
 
-    /// The bytes of a file that are here.
+    /// How many bytes of a file are downloaded.
     pub(crate) fn stored_bytes(&self, file: &UpdateFile) -> u64 {
         self.path(&file.sha256).and_then(fs::metadata).map_or(0, |metadata| metadata.len())
     }
 
-    /// Up to `length` bytes from `offset`; none if they are not here.
+    /// Reads up to `length` bytes from `offset`. Returns none if they are not downloaded.
     pub(crate) fn read(&self, sha256: &str, offset: u64, length: u32) -> io::Result<Vec<u8>> {
         let mut file = match File::open(self.path(sha256)?) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
             opened => opened?,
         };
+
         file.seek(SeekFrom::Start(offset))?;
         let mut data = Vec::new();
         file.take(length.min(MAX_RELEASE_PART_BYTES).into()).read_to_end(&mut data)?;
@@ -61,6 +62,7 @@ impl ReleaseCache {
             );
             return Err(io::Error::new(io::ErrorKind::StorageFull, why));
         }
+
         let mut stored = File::options().create(true).append(true).open(self.path(&file.sha256)?)?;
         stored.write_all(data)?;
         stored.sync_data()

@@ -34,8 +34,8 @@ impl From<NodeDbError> for SpoolError {
     }
 }
 
-/// The node's spool; clones share it. Its calls take microseconds, but for one synced write in
-/// every million appends.
+/// The node's spool; clones share it. Its calls take microseconds, except for one synced write in every million
+/// appends.
 #[derive(Clone)]
 pub struct Spool {
     store: NodeDb,
@@ -49,36 +49,40 @@ impl std::fmt::Debug for Spool {
 }
 
 struct State {
-    /// The next number to give.
+    /// The next sequence number to assign.
     next: u64,
     /// Numbers below this are reserved on disk.
     reserved: u64,
-    /// The oldest kept; everything from here to `next` may be there.
+    /// No stored observation has a lower number. There may be gaps between this and `next`.
     first: u64,
-    kept: u64,
+    /// How many observations are stored.
+    len: u64,
     dropped: u64,
     limit: u64,
 }
 
 impl Spool {
-    /// Opens the spool of `node`; numbering goes on above everything used or committed before.
+    /// Opens the spool of `node`. Numbering continues above every number that was used or committed before.
     pub(crate) fn open(store: &NodeDb, node: NodeId, limit: u64) -> Result<Self, SpoolError> {
-        let number = |bytes: &[u8]| bytes.try_into().map(u64::from_be_bytes).unwrap_or(0);
-        let reserved = store.meta(key::SPOOL_RESERVED)?.map_or(0, |bytes| number(&bytes));
+        let parse_number = |bytes: &[u8]| bytes.try_into().map(u64::from_be_bytes).unwrap_or(0);
+        let reserved = store.meta(key::SPOOL_RESERVED)?.map_or(0, |bytes| parse_number(&bytes));
         let committed = rows::recorded_through(&store.view()?, node);
-        let committed = committed.map_err(|fault| SpoolError(fault.to_string()))?;
-        let mut walk = store.db().raw_iterator_cf(store.family(SPOOL)?);
-        let (mut first, mut kept) = (None, 0);
-        walk.seek_to_first();
-        while let Some(bytes) = walk.key() {
-            first = first.or_else(|| Some(number(bytes)));
-            kept += 1;
-            walk.next();
+        let committed = committed.map_err(|error| SpoolError(error.to_string()))?;
+
+        let mut iterator = store.db().raw_iterator_cf(store.family(SPOOL)?);
+        let mut first = None;
+        let mut len = 0;
+        iterator.seek_to_first();
+        while let Some(bytes) = iterator.key() {
+            first = first.or_else(|| Some(parse_number(bytes)));
+            len += 1;
+            iterator.next();
         }
-        walk.status().map_err(|reason| NodeDbError::new("walk the spool", reason))?;
-        // A mark of the last number there is leaves none: `append_all` then says so.
+        iterator.status().map_err(|reason| NodeDbError::new("walk the spool", reason))?;
+
+        // If the committed number is `u64::MAX`, no number is left, and `append_all` reports that.
         let next = reserved.max(committed.saturating_add(1)).max(1);
-        let state = State { next, reserved: 0, first: first.unwrap_or(next), kept, dropped: 0, limit };
+        let state = State { next, reserved: 0, first: first.unwrap_or(next), len, dropped: 0, limit };
         Ok(Spool { store: store.clone(), state: Arc::new(Mutex::new(state)) })
     }
 
@@ -86,22 +90,18 @@ impl Spool {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Keeps an observation and returns its number, which it also carries from now on.
-    ///
-    /// # Errors
-    /// When the disk fails.
+    /// Stores an observation under the next sequence number, and returns that number.
     pub fn append(&self, observation: Observation) -> Result<u64, SpoolError> {
         self.append_all(vec![observation])
     }
 
-    /// Keeps observations in one write; returns the number of the last, 0 for none.
-    ///
-    /// # Errors
-    /// When the disk fails; then none is kept.
+    /// Stores observations in one write, so that a failure stores none. Returns the number of the last one, or 0 if
+    /// there are none.
     pub fn append_all(&self, observations: Vec<Observation>) -> Result<u64, SpoolError> {
         let Some(count) = u64::try_from(observations.len()).ok().filter(|count| *count > 0) else {
             return Ok(0);
         };
+
         let mut state = self.state();
         let next =
             state.next.checked_add(count).ok_or_else(|| SpoolError("all numbers are used up".to_owned()))?;
@@ -112,6 +112,7 @@ impl Spool {
             self.store.write_synced(batch)?;
             state.reserved = reserved;
         }
+
         let mut batch = WriteBatch::default();
         let family = self.store.family(SPOOL)?;
         let first = state.next;
@@ -120,41 +121,41 @@ impl Spool {
             batch.put_cf(family, seq.to_be_bytes(), observation.encode_to_vec());
         }
         self.store.write(batch)?;
+
         state.next = next;
-        if state.kept == 0 {
+        if state.len == 0 {
             state.first = first;
         }
-        state.kept += count;
+        state.len += count;
         self.drop_oldest(&mut state)?;
         Ok(state.next - 1)
     }
 
     fn drop_oldest(&self, state: &mut State) -> Result<(), SpoolError> {
-        let excess = state.kept.saturating_sub(state.limit);
+        let excess = state.len.saturating_sub(state.limit);
         if excess == 0 {
             return Ok(());
         }
+
         let family = self.store.family(SPOOL)?;
         let mut batch = WriteBatch::default();
-        let mut walk = self.store.db().raw_iterator_cf(family);
-        walk.seek(state.first.to_be_bytes());
+        let mut iterator = self.store.db().raw_iterator_cf(family);
+        iterator.seek(state.first.to_be_bytes());
         for _ in 0..excess {
-            let Some(bytes) = walk.key() else { break };
+            let Some(bytes) = iterator.key() else { break };
             batch.delete_cf(family, bytes);
             let number = bytes.try_into().map_or(state.first, u64::from_be_bytes);
             state.first = number.saturating_add(1);
-            walk.next();
+            iterator.next();
         }
+
         self.store.write(batch)?;
-        state.kept -= excess;
+        state.len -= excess;
         state.dropped += excess;
         Ok(())
     }
 
-    /// The oldest observations, encoded, at most `limit`.
-    ///
-    /// # Errors
-    /// When the disk fails.
+    /// Returns up to `limit` of the oldest observations, encoded.
     pub fn peek(&self, limit: usize) -> Result<Vec<Bytes>, SpoolError> {
         let (first, next) = {
             let state = self.state();
@@ -163,64 +164,67 @@ impl Spool {
         if first == next {
             return Ok(Vec::new());
         }
-        let mut walk = self.store.db().raw_iterator_cf(self.store.family(SPOOL)?);
-        // Starting at the first kept one spares a walk over what was trimmed.
-        walk.seek(first.to_be_bytes());
+
+        let mut iterator = self.store.db().raw_iterator_cf(self.store.family(SPOOL)?);
+        // Seeking to `first` avoids iterating over the tombstones of trimmed observations.
+        iterator.seek(first.to_be_bytes());
+
         let mut page = Vec::new();
         while page.len() < limit {
-            let Some(bytes) = walk.value() else { break };
+            let Some(bytes) = iterator.value() else { break };
             page.push(Bytes::copy_from_slice(bytes));
-            walk.next();
+            iterator.next();
         }
-        walk.status().map_err(|reason| NodeDbError::new("walk the spool", reason))?;
+
+        iterator.status().map_err(|reason| NodeDbError::new("walk the spool", reason))?;
         Ok(page)
     }
 
-    /// Forgets everything up to and with this number.
-    ///
-    /// # Errors
-    /// When the disk fails.
+    /// Deletes all observations up to and including this number.
     pub fn trim(&self, through: u64) -> Result<(), SpoolError> {
         let mut state = self.state();
         let through = through.min(state.next.saturating_sub(1));
-        if state.kept == 0 || through < state.first {
+        if state.len == 0 || through < state.first {
             return Ok(());
         }
+
         let family = self.store.family(SPOOL)?;
-        let mut walk = self.store.db().raw_iterator_cf(family);
-        walk.seek(state.first.to_be_bytes());
-        let (mut gone, mut batch) = (0, WriteBatch::default());
-        // One by one: this comes several times a second, and RocksDB sorts a memtable's deleted ranges anew for each reader,
-        // in memory that grows with their square where they overlap: 900 MB after half an hour of 60 devices.
-        while let Some(bytes) = walk.key().filter(|bytes| **bytes <= through.to_be_bytes()[..]) {
+        let mut iterator = self.store.db().raw_iterator_cf(family);
+        iterator.seek(state.first.to_be_bytes());
+        let mut batch = WriteBatch::default();
+        let mut deleted = 0_u64;
+        // Keys are deleted one by one, not as a range. Trims happen several times a second, and RocksDB sorts a memtable's
+        // deleted ranges again for each reader. Where they overlap, that takes quadratic memory: 900 MB after half an hour
+        // with 60 devices.
+        while let Some(bytes) = iterator.key().filter(|bytes| **bytes <= through.to_be_bytes()[..]) {
             batch.delete_cf(family, bytes);
-            gone += 1;
-            walk.next();
+            deleted += 1;
+            iterator.next();
         }
+
         self.store.write(batch)?;
         state.first = through.saturating_add(1);
-        state.kept -= gone.min(state.kept);
+        state.len -= deleted.min(state.len);
         Ok(())
     }
 
-    /// A number that changes whenever the oldest observations leave; `None` while nothing waits.
+    /// A number that changes whenever the oldest observations are trimmed. `None` while the spool is empty.
     pub(crate) fn head(&self) -> Option<u64> {
         let state = self.state();
         // Dropping the oldest at the limit is no progress.
-        (state.kept > 0).then(|| state.first.saturating_sub(state.dropped))
+        (state.len > 0).then(|| state.first.saturating_sub(state.dropped))
     }
 
-    /// How many wait.
+    /// How many observations are stored.
     pub fn len(&self) -> u64 {
-        self.state().kept
+        self.state().len
     }
 
-    /// True when nothing waits.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// How many were given up at the bound since this start.
+    /// How many observations were dropped at the limit since this start.
     pub fn dropped(&self) -> u64 {
         self.state().dropped
     }
@@ -236,34 +240,39 @@ mod tests {
     }
 
     #[test]
-    fn what_is_trimmed_is_gone_and_leaves_no_deleted_range() {
+    fn trim_leaves_no_range_deletions_and_numbers_survive_a_restart() {
         let dir = tempfile::tempdir().unwrap();
         let store = NodeDb::open(dir.path()).unwrap();
         let spool = Spool::open(&store, NodeId(1), MAX_SPOOLED_OBSERVATIONS).unwrap();
+
         for round in 0..20 {
             let last = spool.append_all(vec![Observation::default(); 3]).unwrap();
             spool.trim(last - 1).unwrap();
             assert_eq!((numbers(&spool), spool.len()), (vec![last], 1), "round {round}");
         }
+
         let family = store.family(SPOOL).unwrap();
         store.db().flush_cf(family).unwrap();
-        let told =
+        let properties =
             store.db().property_value_cf(family, "rocksdb.aggregated-table-properties").unwrap().unwrap();
-        assert!(told.contains("# range deletions=0;"), "readers pay for each: {told}");
+        assert!(properties.contains("# range deletions=0;"), "readers pay for each: {properties}");
+
         drop(spool);
-        let again = Spool::open(&store, NodeId(1), MAX_SPOOLED_OBSERVATIONS).unwrap();
-        assert_eq!(numbers(&again), [60], "the rest survives a restart");
-        let next = again.append(Observation::default()).unwrap();
+        let reopened = Spool::open(&store, NodeId(1), MAX_SPOOLED_OBSERVATIONS).unwrap();
+        assert_eq!(numbers(&reopened), [60], "the rest survives a restart");
+        let next = reopened.append(Observation::default()).unwrap();
         assert!(next > 60, "no number is given twice");
-        again.trim(u64::MAX).unwrap();
-        assert!(again.is_empty() && numbers(&again).is_empty());
-        assert!(again.append(Observation::default()).unwrap() > next);
+
+        reopened.trim(u64::MAX).unwrap();
+        assert!(reopened.is_empty() && numbers(&reopened).is_empty());
+        assert!(reopened.append(Observation::default()).unwrap() > next);
     }
 
     #[test]
-    fn a_full_spool_gives_up_the_oldest() {
+    fn full_spool_drops_the_oldest() {
         let dir = tempfile::tempdir().unwrap();
         let spool = Spool::open(&NodeDb::open(dir.path()).unwrap(), NodeId(1), 3).unwrap();
+
         let last = spool.append_all(vec![Observation::default(); 5]).unwrap();
         assert_eq!(numbers(&spool), [last - 2, last - 1, last]);
         assert_eq!((spool.len(), spool.dropped()), (3, 2));

@@ -6,35 +6,41 @@ use quire_proto::cluster::{AppendRequest, LogId, RaftVote};
 use quire_proto::id::Millis;
 use quire_proto::store::{Claim, UpdateMember};
 
-use super::members::{caught_up, elsewhere, join, member, raft_client_for, three};
+use super::members::{join, member, moved_options, raft_client_for, start_three, wait_applied};
 use super::rotation::{envelope, forged_identity, stolen_ca};
 use super::*;
 use crate::tls::{Connector, TlsIdentity, TlsKeyPair};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nobody_goes_on_alone_before_the_others_are_lost() {
+async fn recover_is_refused_while_other_members_run_and_then_undrains_the_node() {
     let dir = TempDir::new().unwrap();
-    let [one, two, three] = three(&dir).await;
+    let [one, two, three] = start_three(&dir).await;
     let drain = UpdateMember { id: three.me().id.0, draining: Some(true), ..UpdateMember::default() };
     let index = one.propose(command::Kind::UpdateMember(drain), TIMEOUT).await.unwrap().index;
-    caught_up(&three, index).await;
+    wait_applied(&three, index).await;
     assert!(member(&three, &three).draining);
+
     three.shutdown().await;
     wait_for_status(&one, "keep its quorum", |now| now.quorum).await;
+
     let data_dir = dir.path().join("n3");
-    let refused = async || {
+    let recover_error = async || {
         let recovered =
             crate::cluster::lifecycle::recover::recover(&data_dir, &RaftTuning::default(), false).await;
         recovered.unwrap_err().to_string()
     };
-    let why = refused().await;
+
+    let why = recover_error().await;
     assert!(why.contains("there is a quorum without this node"), "{why}");
+
     one.shutdown().await;
     wait_for_status(&two, "miss its quorum", |now| !now.quorum).await;
-    let why = refused().await;
+    let why = recover_error().await;
     assert!(why.contains("others wait for it (n2): start it"), "{why}");
+
     let three = Cluster::open(restart_options(dir.path(), "n3")).await.unwrap();
-    three.propose(mode("normal"), TIMEOUT).await.unwrap();
+    three.propose(set_mode("normal"), TIMEOUT).await.unwrap();
+
     three.shutdown().await;
     two.shutdown().await;
     crate::cluster::lifecycle::recover::recover(&data_dir, &RaftTuning::default(), false).await.unwrap();
@@ -45,13 +51,14 @@ async fn nobody_goes_on_alone_before_the_others_are_lost() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_node_that_said_a_wrong_address_is_found_once_it_says_another() {
+async fn new_node_with_a_wrong_address_catches_up_after_restarting_at_another() {
     let dir = TempDir::new().unwrap();
     let one = init(&dir, "n1").await;
     let token = one.create_token(Duration::from_secs(60), "test").await.unwrap();
-    let wrong = StartOptions { advertise: Some("127.0.0.1:1".to_owned()), ..start(dir.path(), "n2") };
+    let wrong = StartOptions { advertise: Some("127.0.0.1:1".to_owned()), ..start_options(dir.path(), "n2") };
     let two = Cluster::join(wrong, &one.me().address, &token).await.unwrap();
     one.add_learner(&member(&one, &two)).await.unwrap();
+
     let why = two.check_quorum_lost().await.unwrap_err().to_string();
     assert!(why.contains("no cluster data yet"), "{why}");
     two.shutdown().await;
@@ -62,16 +69,17 @@ async fn a_new_node_that_said_a_wrong_address_is_found_once_it_says_another() {
         .to_string();
     assert!(why.contains("no cluster data yet"), "{why}");
 
-    let two = Cluster::open(elsewhere(&dir, "n2")).await.unwrap();
-    let index = one.propose(mode("service"), TIMEOUT).await.unwrap().index;
-    caught_up(&two, index).await;
-    wait("the others to know where it is", || member(&one, &two).address == two.me().address).await;
+    let two = Cluster::open(moved_options(&dir, "n2")).await.unwrap();
+    let index = one.propose(set_mode("service"), TIMEOUT).await.unwrap().index;
+    wait_applied(&two, index).await;
+    wait_until("the others to know where it is", || member(&one, &two).address == two.me().address).await;
+
     for node in [one, two] {
         node.shutdown().await;
     }
 }
 
-fn copy(node: &Path, to: &Path) {
+fn copy_data_dir(node: &Path, to: &Path) {
     for part in ["", "db"] {
         std::fs::create_dir_all(to.join(part)).unwrap();
         let files = std::fs::read_dir(node.join(part)).unwrap().map(|entry| entry.unwrap().path());
@@ -81,18 +89,21 @@ fn copy(node: &Path, to: &Path) {
     }
 }
 
-/// Whoever believed it would throw away the newest state that there is.
+/// A member that believed it was removed would throw away the newest state that exists.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_first_node_that_was_put_back_tells_nobody_that_he_was_removed() {
+async fn rolled_back_first_node_does_not_tell_a_later_member_it_was_removed() {
     let dir = TempDir::new().unwrap();
-    let (first, old, second) = (dir.path().join("n1"), dir.path().join("old"), dir.path().join("n2"));
+    let first = dir.path().join("n1");
+    let old = dir.path().join("old");
+    let second = dir.path().join("n2");
     init(&dir, "n1").await.shutdown().await;
-    copy(&first, &old);
+    copy_data_dir(&first, &old);
+
     let one = Cluster::open(restart_options(dir.path(), "n1")).await.unwrap();
     let two = join(&dir, "n2", &one).await;
     one.add_learner(&member(&one, &two)).await.unwrap();
-    let index = one.propose(mode("service"), TIMEOUT).await.unwrap().index;
-    caught_up(&two, index).await;
+    let index = one.propose(set_mode("service"), TIMEOUT).await.unwrap().index;
+    wait_applied(&two, index).await;
     let admitted = two.me().id.0;
     two.shutdown().await;
     one.shutdown().await;
@@ -100,57 +111,63 @@ async fn a_first_node_that_was_put_back_tells_nobody_that_he_was_removed() {
     std::fs::remove_dir_all(&first).unwrap();
     std::fs::rename(&old, &first).unwrap();
     let one = Cluster::open(restart_options(dir.path(), "n1")).await.unwrap();
-    while one.propose(mode("service"), TIMEOUT).await.unwrap().index <= admitted {}
+    while one.propose(set_mode("service"), TIMEOUT).await.unwrap().index <= admitted {}
+
     crate::cluster::lifecycle::recover::recover(&second, &RaftTuning::default(), false).await.unwrap();
     one.shutdown().await;
 }
 
-/// Raft would take what comes for what is here, through the last entry that was applied.
+/// Raft by itself would assume that the leader's log equals this node's, up to the last applied entry.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_with_another_history_ends_the_node_unless_it_was_deposed() {
+async fn leader_with_a_divergent_history_fences_the_node_unless_its_term_is_stale() {
     let dir = TempDir::new().unwrap();
     let one = init(&dir, "n1").await;
     let two = join(&dir, "n2", &one).await;
     let node = two.me().id.0;
-    let register =
+    let incarnations =
         crate::cluster::admission::incarnations::IncarnationTable::new(one.proposer().store.clone());
-    wait("n2 to be in touch", || register.was_ever_admitted(node).unwrap()).await;
-    let holder = forged_identity(&stolen_ca(&one), &one, node);
-    let sends = async |term| {
+    wait_until("n2 to be in touch", || incarnations.was_ever_admitted(node).unwrap()).await;
+
+    let identity = forged_identity(&stolen_ca(&one), &one, node);
+    let append_in_term = async |term| {
         let request = AppendRequest {
             envelope: Some(envelope(node, &one)),
             vote: Some(RaftVote { term, node, committed: true }),
-            // Behind all that is here, and of an earlier leader.
+            // Beyond the end of this node's log, but from an earlier leader.
             previous: Some(LogId { index: 1_000_000, ..LogId::default() }),
             ..AppendRequest::default()
         };
-        raft_client_for(&one, holder.clone()).append(request).await
+        raft_client_for(&one, identity.clone()).append(request).await
     };
-    assert_eq!(sends(0).await.unwrap().into_inner().result(), Kind::HigherVote);
-    let refused = sends(99).await.unwrap_err();
+
+    assert_eq!(append_in_term(0).await.unwrap().into_inner().result(), Kind::HigherVote);
+
+    let refused = append_in_term(99).await.unwrap_err();
     assert_eq!(refused.code(), tonic::Code::Unavailable, "{refused}");
     let why = tokio::time::timeout(TIMEOUT, one.wait_fenced()).await.unwrap();
     assert!(why.contains("put back to an earlier day"), "{why}");
+
     for node in [one, two] {
         node.shutdown().await;
     }
 }
 
-/// A leadership's claim and so many more entries; answers where the last one is.
-async fn lead(one: &Cluster, entries: usize) -> u64 {
+/// Commits a leader's claim and `entries` more entries. Returns the index of the last one.
+async fn claim_and_commit(one: &Cluster, entries: usize) -> u64 {
     let claim = command::Kind::Claim(Claim { node: 1, ..Claim::default() });
     let mut last = one.propose(claim, TIMEOUT).await.unwrap().index;
     for _ in 0..entries {
-        last = one.propose(mode("service"), TIMEOUT).await.unwrap().index;
+        last = one.propose(set_mode("service"), TIMEOUT).await.unwrap().index;
     }
     last
 }
 
-/// The log is too short by then for entries to tell.
+/// By the time the node returns, the leader's log is purged, so entries cannot reveal the divergence.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_returning_node_accepts_a_snapshot_of_its_history_and_stops_at_a_divergent_one() {
+async fn returning_node_accepts_a_snapshot_of_its_history_and_stops_at_a_divergent_one() {
     let dir = TempDir::new().unwrap();
-    let (first, old) = (dir.path().join("n1"), dir.path().join("old"));
+    let first = dir.path().join("n1");
+    let old = dir.path().join("old");
     let tuning = RaftTuning { snapshot_entries: 20, keep_entries: 0, ..RaftTuning::default() };
     let open = async || {
         Cluster::from_running(
@@ -159,27 +176,30 @@ async fn a_returning_node_accepts_a_snapshot_of_its_history_and_stops_at_a_diver
                 .unwrap(),
         )
     };
+
     let one = init_tuned(&dir, "n1", tuning.clone()).await;
     let two = join(&dir, "n2", &one).await;
     one.add_learner(&member(&one, &two)).await.unwrap();
-    caught_up(&two, lead(&one, 1).await).await;
+    wait_applied(&two, claim_and_commit(&one, 1).await).await;
     two.shutdown().await;
-    let last = lead(&one, 150).await;
+    let last = claim_and_commit(&one, 150).await;
     let two = Cluster::open(restart_options(dir.path(), "n2")).await.unwrap();
-    caught_up(&two, last).await;
+    wait_applied(&two, last).await;
 
     one.shutdown().await;
-    copy(&first, &old);
+    copy_data_dir(&first, &old);
     let one = open().await;
-    caught_up(&two, lead(&one, 20).await).await;
+    wait_applied(&two, claim_and_commit(&one, 20).await).await;
     two.shutdown().await;
     one.shutdown().await;
+
     std::fs::remove_dir_all(&first).unwrap();
     std::fs::rename(&old, &first).unwrap();
-    // The other one remembers how often this directory was started.
+    // An extra start, because n2 remembers how often this directory was started.
     open().await.shutdown().await;
     let one = open().await;
-    lead(&one, 200).await;
+    claim_and_commit(&one, 200).await;
+
     let why = match Cluster::open(restart_options(dir.path(), "n2")).await {
         Ok(two) => {
             let why = tokio::time::timeout(TIMEOUT, two.wait_fenced()).await.unwrap();
@@ -193,45 +213,50 @@ async fn a_returning_node_accepts_a_snapshot_of_its_history_and_stops_at_a_diver
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_is_looked_for_where_it_said_last_that_it_is() {
+async fn probe_uses_the_address_that_the_member_last_reported() {
     let dir = TempDir::new().unwrap();
     let one = init(&dir, "n1").await;
     let before = UpdateMember { id: 1, address: Some("127.0.0.1:1".to_owned()), ..UpdateMember::default() };
     one.propose(command::Kind::UpdateMember(before), TIMEOUT).await.unwrap();
-    let look = async || one.probe_members(members(&one)).await.remove(0).1;
-    look().await.unwrap_err();
+
+    let probe = async || one.probe_members(members(&one)).await.remove(0).1;
+    probe().await.unwrap_err();
+
     one.proposer().net.note_address(1, &one.me().address, true);
-    look().await.unwrap();
+    probe().await.unwrap();
+
     one.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn whose_certificate_has_ended_hears_that_and_no_other_reason() {
+async fn probe_with_an_expired_certificate_reports_the_expiry() {
     let dir = TempDir::new().unwrap();
     let one = init(&dir, "n1").await;
     wait_for_status(&one, "lead", |now| now.quorum).await;
-    let looked = one.probe_members(members(&one)).await.remove(0).1.unwrap();
-    assert_eq!(looked.quorum, Some(true));
+    let reply = one.probe_members(members(&one)).await.remove(0).1.unwrap();
+    assert_eq!(reply.quorum, Some(true));
 
-    let (authority, key) = (stolen_ca(&one), TlsKeyPair::generate().unwrap());
+    let authority = stolen_ca(&one);
+    let key = TlsKeyPair::generate().unwrap();
     let names = crate::cluster::lifecycle::join::certificate_names(&one.me().cluster_id, 1);
     let leaf = authority.sign(&key.signing_request("x").unwrap(), &names, Millis(86_400_000)).unwrap();
     let identity = TlsIdentity::new(&[&leaf, authority.certificate()], &key).unwrap();
     let connector = Connector::new(Some(identity), one.inner.node_keys.trust());
-    let of_store =
+
+    let snapshots =
         (one.proposer().store.clone(), crate::cluster::raft::snapshot::OutgoingSnapshot::default());
-    let (id, introduction) =
-        (one.me().cluster_id.clone(), crate::cluster::rpc::client::Introduction::default());
     let net = crate::cluster::rpc::client::RpcClient::new(
         1,
-        id,
+        one.me().cluster_id.clone(),
         connector,
-        of_store,
-        introduction,
+        snapshots,
+        crate::cluster::rpc::client::Introduction::default(),
         one.timing().clone(),
     );
+
     let why = net.probe_members(members(&one)).await.remove(0).1.unwrap_err().to_string();
     assert!(why.contains("CertificateExpired"), "{why}");
+
     drop(net);
     one.shutdown().await;
 }

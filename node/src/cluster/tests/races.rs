@@ -23,11 +23,12 @@ use crate::cluster::raft::{
 /// How long a test watches for entries that must not be applied.
 const APPLY_WAIT: Duration = Duration::from_millis(300);
 
-/// A learner sends nothing.
+/// The tests' node is a learner, which sends nothing.
 struct NoNetwork;
 
 impl RaftNetworkFactory<C> for NoNetwork {
     type Network = Self;
+
     async fn new_client(&mut self, _: u64, _: &RaftPeer) -> Self {
         NoNetwork
     }
@@ -35,6 +36,7 @@ impl RaftNetworkFactory<C> for NoNetwork {
 
 impl RaftNetworkV2<C> for NoNetwork {
     type SnapshotData = SnapshotPayload;
+
     async fn append_entries(
         &mut self,
         _: AppendEntriesRequest<C>,
@@ -42,9 +44,11 @@ impl RaftNetworkV2<C> for NoNetwork {
     ) -> Result<AppendResult<C>, RPCError<C>> {
         unreachable!()
     }
+
     async fn vote(&mut self, _: VoteRequest<C>, _: RPCOption) -> Result<VoteResponse<C>, RPCError<C>> {
         unreachable!()
     }
+
     async fn full_snapshot(
         &mut self,
         _: Vote,
@@ -57,32 +61,42 @@ impl RaftNetworkV2<C> for NoNetwork {
 }
 
 /// A log whose appends count as flushed only when the test says so.
-struct SlowLog(LogStore, Arc<Mutex<Option<IOFlushed<C>>>>);
+struct SlowLog {
+    inner: LogStore,
+    /// The callback of the last append, which the test completes.
+    flush: Arc<Mutex<Option<IOFlushed<C>>>>,
+}
 
 impl RaftLogStorage<C> for SlowLog {
     type LogReader = LogReader;
+
     async fn get_log_state(&mut self) -> io::Result<LogState<C>> {
-        self.0.get_log_state().await
+        self.inner.get_log_state().await
     }
+
     async fn get_log_reader(&mut self) -> LogReader {
-        self.0.get_log_reader().await
+        self.inner.get_log_reader().await
     }
+
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
-        self.0.save_vote(vote).await
+        self.inner.save_vote(vote).await
     }
+
     async fn append<I: IntoIterator<Item = Entry, IntoIter: Send> + Send>(
         &mut self,
         entries: I,
         flushed: IOFlushed<C>,
     ) -> io::Result<()> {
-        *self.1.lock().unwrap() = Some(flushed);
-        self.0.append(entries, IOFlushed::noop()).await
+        *self.flush.lock().unwrap() = Some(flushed);
+        self.inner.append(entries, IOFlushed::noop()).await
     }
+
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
-        self.0.truncate_after(last).await
+        self.inner.truncate_after(last).await
     }
+
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
-        self.0.purge(upto).await
+        self.inner.purge(upto).await
     }
 }
 
@@ -90,14 +104,14 @@ fn id(term: u64, index: u64) -> LogId {
     LogId { leader_id: LeaderId { term, node_id: 1 }, index }
 }
 
-/// The leader of term 1 sends its entries up to `last`.
+/// An append request from the leader of term 1, with its entries up to `last`.
 fn request(last: u64, leader_commit: Option<LogId>) -> AppendEntriesRequest<C> {
     let entries =
         (0..=last).map(|index| Entry { log_id: id(1, index), payload: EntryPayload::Blank }).collect();
     AppendEntriesRequest { vote: Vote::new_committed(1, 1), prev_log_id: None, entries, leader_commit }
 }
 
-/// What Raft has accepted for its state machine, once it has handled everything that was sent to it.
+/// The last log id that Raft has accepted for its state machine, once it has handled all pending messages.
 async fn accepted(raft: &Raft) -> Option<LogId> {
     for _ in 0..20 {
         crate::cluster::raft::with_raft_state(raft, |_| ()).await.unwrap();
@@ -114,7 +128,7 @@ async fn stop(raft: Raft, stores: Builder) {
 
 /// A former leader of a release up to 0.3.0 can pair its old vote with a later leader's commit.
 #[tokio::test]
-async fn a_later_leaders_commit_does_not_commit_an_earlier_leaders_entries() {
+async fn later_leaders_commit_does_not_commit_an_earlier_leaders_entries() {
     let stores = Builder::default();
     let (_dir, log, machine) = stores.build().await.unwrap();
     let raft = Raft::new(2, Arc::default(), NoNetwork, log, machine).await.unwrap();
@@ -134,10 +148,11 @@ async fn entries_below_a_snapshot_that_waits_for_the_disk_are_not_applied() {
     leader.apply(futures::stream::iter(entries.into_iter().map(|entry| Ok((entry, None))))).await.unwrap();
     let snapshot = leader.get_snapshot_builder().await.build_snapshot().await.unwrap();
 
-    let flush = Arc::default();
+    let flush: Arc<Mutex<Option<IOFlushed<C>>>> = Arc::default();
     let (_dir, log, machine) = stores.build().await.unwrap();
-    let slow_log = SlowLog(log, Arc::clone(&flush));
+    let slow_log = SlowLog { inner: log, flush: Arc::clone(&flush) };
     let raft = Raft::new(2, Arc::default(), NoNetwork, slow_log, machine).await.unwrap();
+
     // The leader cancels its request, which Raft still works on.
     tokio::select! {
         biased;

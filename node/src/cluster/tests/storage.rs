@@ -22,7 +22,7 @@ use quire_proto::store::{
 use rocksdb::WriteBatch;
 use tempfile::TempDir;
 
-use super::wait;
+use super::wait_until;
 use crate::cluster::raft::compaction::LogSize;
 use crate::cluster::raft::log_writer::{LogWriter, LogWriterJoiner};
 use crate::cluster::raft::snapshot::OutgoingSnapshot;
@@ -32,7 +32,7 @@ use crate::cluster::raft::{Entry, LeaderId, LogId, LogStore, Proposal, TypeConfi
 use crate::cluster::storage::change_feed::ChangeFeed;
 use crate::cluster::storage::db::{LOG, LiveTables, NodeDb, STATE, state_key};
 
-/// Remembers every store's threads, so that none outlives the test.
+/// Builds stores, and remembers their log writer threads so that none outlives the test.
 #[derive(Clone, Default)]
 pub(super) struct Builder(pub(super) Arc<Mutex<Vec<LogWriterJoiner>>>);
 
@@ -44,6 +44,7 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine, TempDir> for Builder {
             LogWriter::start(&store, crate::cluster::raft::timing::RaftTiming::open(&store).unwrap())
                 .unwrap();
         self.0.lock().unwrap().push(writer.joiner());
+
         let machine =
             StateMachine::open(store.clone(), ChangeFeed::new(), OutgoingSnapshot::default(), 0).unwrap();
         Ok((dir, LogStore::new(store, writer, LogSize::new(u64::MAX)), machine))
@@ -51,17 +52,18 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine, TempDir> for Builder {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn openrafts_own_suite_passes() {
+async fn openraft_storage_suite_passes() {
     let builder = Builder::default();
     Suite::<TypeConfig, LogStore, StateMachine, Builder, TempDir>::test_all(builder.clone()).await.unwrap();
+
     let joiners = std::mem::take(&mut *builder.0.lock().unwrap());
     assert!(joiners.len() > 10);
     tokio::task::spawn_blocking(|| joiners.into_iter().for_each(LogWriterJoiner::join)).await.unwrap();
 }
 
-/// What a later piece would hold is changed after the first one was read.
+/// An entry of a later chunk is deleted after the first chunk was read.
 #[tokio::test]
-async fn what_waits_to_be_applied_is_read_piece_by_piece_and_a_hole_is_seen() {
+async fn entries_stream_reads_in_chunks_and_reports_a_hole() {
     let dir = TempDir::new().unwrap();
     let store = NodeDb::open(dir.path()).unwrap();
     let family = store.family(LOG).unwrap();
@@ -70,24 +72,28 @@ async fn what_waits_to_be_applied_is_read_piece_by_piece_and_a_hole_is_seen() {
         let stored = wire::entry(&Entry { log_id: id(index), payload }).encode_to_vec();
         store.db().put_cf(family, index_key(index), stored).unwrap();
     }
+
     let writer =
         LogWriter::start(&store, crate::cluster::raft::timing::RaftTiming::open(&store).unwrap()).unwrap();
     let joiner = writer.joiner();
     let mut reader = LogStore::new(store.clone(), writer, LogSize::new(u64::MAX)).get_log_reader().await;
+
     let mut entries = Box::pin(reader.entries_stream(1..5).await);
     assert_eq!(entries.next().await.unwrap().unwrap().log_id, id(1));
     store.db().delete_cf(family, index_key(3)).unwrap();
     assert_eq!(entries.next().await.unwrap().unwrap().log_id, id(2));
     assert!(entries.next().await.unwrap().unwrap_err().to_string().contains("a hole before"));
+
     tokio::task::spawn_blocking(|| joiner.join()).await.unwrap();
 }
 
-/// In memtables and in files, overwritten, removed one by one and as a range, in either family.
+/// Covers rows in memtables and in files, overwritten, deleted singly and by range, in both state families.
 #[test]
-fn many_rows_at_once_are_what_they_are_one_by_one() {
+fn get_many_returns_the_same_rows_as_get() {
     let dir = TempDir::new().unwrap();
     let store = NodeDb::open(dir.path()).unwrap();
     let number = |n: u32| n.to_be_bytes();
+
     for (active, family) in STATE.into_iter().enumerate() {
         let family = store.family(family).unwrap();
         for round in 0..4_u32 {
@@ -100,15 +106,17 @@ fn many_rows_at_once_are_what_they_are_one_by_one() {
             (round..4_000)
                 .step_by(7)
                 .for_each(|n| batch.delete_cf(family, state_key(Table::Faces, &number(n))));
-            let (from, to) = (900 * round, 900 * round + 200);
-            let [from, to] = [from, to].map(|n| state_key(Table::Devices, &number(n)));
+            let from = state_key(Table::Devices, &number(900 * round));
+            let to = state_key(Table::Devices, &number(900 * round + 200));
             batch.delete_range_cf(family, from, to);
+
             store.write(batch).unwrap();
             if round < 3 {
                 store.db().flush_cf(family).unwrap();
             }
         }
     }
+
     let keys: Vec<RowKey> = [Table::Devices, Table::Faces]
         .into_iter()
         .flat_map(|table| (0..4_100).map(move |n| (table, Bytes::copy_from_slice(&number(n)))))
@@ -121,14 +129,16 @@ fn many_rows_at_once_are_what_they_are_one_by_one() {
     }
 }
 
-/// Else a compaction holds whole files in memory. Whatever else is said of compression stays.
+/// Without the limit, a compaction holds whole files in memory. The other compression options must stay.
 #[test]
-fn a_part_of_a_file_makes_its_dictionary() {
+fn dictionary_buffer_limit_reaches_both_state_families() {
     let dir = TempDir::new().unwrap();
     NodeDb::open(dir.path()).unwrap().limit_dictionary_buffers().unwrap();
+
     let files = std::fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().path());
     let is_options = |path: &std::path::PathBuf| path.to_string_lossy().contains("/OPTIONS-");
     let options = std::fs::read_to_string(files.filter(is_options).max().unwrap()).unwrap();
+
     let wanted = ["bottommost_compression_opts=", "max_dict_buffer_bytes=4194304;", "max_dict_bytes=16384;"];
     let bounded = options.lines().filter(|line| wanted.iter().all(|part| line.contains(part)));
     assert_eq!(bounded.count(), STATE.len(), "{options}");
@@ -143,71 +153,74 @@ fn entry(index: u64, kind: Kind) -> Entry {
     Entry { log_id: id(index), payload: EntryPayload::Normal(Proposal(command.encode_to_vec().into())) }
 }
 
-/// A cluster whose first member knows this version.
-fn founded(cluster_version: u32) -> Kind {
+/// The command that creates a cluster whose first member knows this version.
+fn bootstrap(cluster_version: u32) -> Kind {
     let member = Member { id: 1, name: "n".into(), cluster_version, ..Member::default() };
     let cluster_id = Bytes::from_static(b"sixteen octets!!");
     Kind::Bootstrap(Bootstrap { cluster_id, first: Some(member), ..Bootstrap::default() })
 }
 
-/// Raft may only notice that nobody applies any more.
+fn open_state_machine(store: &NodeDb) -> StateMachine {
+    StateMachine::open(store.clone(), ChangeFeed::new(), OutgoingSnapshot::default(), MIN_CLUSTER_VERSION)
+        .unwrap()
+}
+
+/// Raft by itself may notice only that entries are no longer applied.
 #[tokio::test]
-async fn the_tables_say_themselves_what_they_end_with() {
+async fn state_machine_records_its_fatal_error_in_the_change_feed() {
     let dir = TempDir::new().unwrap();
-    let (store, feed) = (NodeDb::open(dir.path()).unwrap(), ChangeFeed::new());
+    let store = NodeDb::open(dir.path()).unwrap();
+    let feed = ChangeFeed::new();
     let mut machine =
         StateMachine::open(store, feed.clone(), OutgoingSnapshot::default(), MIN_CLUSTER_VERSION).unwrap();
-    machine.apply(futures::stream::iter([Ok((entry(1, founded(MIN_CLUSTER_VERSION)), None))])).await.unwrap();
+    machine
+        .apply(futures::stream::iter([Ok((entry(1, bootstrap(MIN_CLUSTER_VERSION)), None))]))
+        .await
+        .unwrap();
     assert_eq!(feed.fatal_error(), None);
-    let knows =
+
+    let update =
         UpdateMember { id: 1, cluster_version: Some(MIN_CLUSTER_VERSION + 1), ..UpdateMember::default() };
-    let entries = [Kind::UpdateMember(knows), Kind::Upgrade(Upgrade { version: MIN_CLUSTER_VERSION + 1 })];
+    let entries = [Kind::UpdateMember(update), Kind::Upgrade(Upgrade { version: MIN_CLUSTER_VERSION + 1 })];
     let entries = entries.into_iter().zip(2..).map(|(kind, index)| Ok((entry(index, kind), None)));
     let error = machine.apply(futures::stream::iter(entries.collect::<Vec<_>>())).await.unwrap_err();
+
     assert!(error.to_string().contains("install a later release"), "{error}");
     assert_eq!(feed.fatal_error(), Some(error.to_string().as_str()));
 }
 
-/// Each entry changes what the one before it wrote, and a batch holds but a few of them.
+/// Each entry changes the row that the previous one wrote, and a write batch holds only a few entries.
 #[tokio::test]
-async fn entries_see_what_is_still_being_written() {
+async fn applied_entries_see_rows_that_are_still_being_written() {
     const PAYLOAD_BYTES: usize = 400 << 10;
     let dir = TempDir::new().unwrap();
     let store = NodeDb::open(dir.path()).unwrap();
-    let mut machine = StateMachine::open(
-        store.clone(),
-        ChangeFeed::new(),
-        OutgoingSnapshot::default(),
-        MIN_CLUSTER_VERSION,
-    )
-    .unwrap();
+    let mut machine = open_state_machine(&store);
+
     let change = |n: u64| {
         let trouble = format!("{n}{}", "x".repeat(PAYLOAD_BYTES));
         Kind::UpdateMember(UpdateMember { id: 1, trouble: Some(trouble), ..UpdateMember::default() })
     };
-    let kinds = std::iter::once(founded(MIN_CLUSTER_VERSION)).chain((2..=20).map(change));
+    let kinds = std::iter::once(bootstrap(MIN_CLUSTER_VERSION)).chain((2..=20).map(change));
     let entries = kinds.zip(1..).map(|(kind, index)| Ok((entry(index, kind), None)));
     machine.apply(futures::stream::iter(entries.collect::<Vec<_>>())).await.unwrap();
     assert_eq!(machine.applied_state().await.unwrap().0, Some(id(20)));
-    let again = StateMachine::open(
-        store.clone(),
-        ChangeFeed::new(),
-        OutgoingSnapshot::default(),
-        MIN_CLUSTER_VERSION,
-    );
-    assert_eq!(again.unwrap().applied_state().await.unwrap().0, Some(id(20)));
+
+    let mut reopened = open_state_machine(&store);
+    assert_eq!(reopened.applied_state().await.unwrap().0, Some(id(20)));
     let member: Member = store.view().unwrap().row(Table::Members, &1_u64.to_be_bytes()).unwrap().unwrap();
     assert!(member.trouble.starts_with("20x") && member.trouble.len() == PAYLOAD_BYTES + 2);
 }
 
 const HOUR: u64 = 3_600_000;
 
-/// An hour's reading of one of several devices.
-fn read(hour: u64, device: u64) -> Bytes {
+/// The encoded observation of one device's reading in the given hour.
+fn observation(hour: u64, device: u64) -> Bytes {
     let mut reading = Reading::default();
     reading.facts.serial = Some(format!("CNB100{device}"));
     reading.facts.sys_descr = Some("a printer ".repeat(40));
     reading.counters.total = Some(1_000 * device + hour * hour * hour);
+
     let observation = Observation {
         seq: 4 * hour + device,
         unit: "hq:10.0.0.0/24".into(),
@@ -219,63 +232,67 @@ fn read(hour: u64, device: u64) -> Bytes {
     observation.encode_to_vec().into()
 }
 
-/// However they are written, rows read as those of tables in memory to which the same happened: changed again in the same batch
-/// and in one over it, removed and there again, after a restart and in the place of an older snapshot.
+/// The command at `index` of a history of readings, in which devices are merged and the merges undone.
+fn history_command(tables: &MemoryTables, index: u64) -> Bytes {
+    let devices: Vec<DeviceRow> = tables.all(Table::Devices, &[]).unwrap();
+    let decide = |what| Kind::DecideIdentity(DecideIdentity { what: Some(what), ..Default::default() });
+    let kind = match (index % 100, &devices[..]) {
+        _ if index == 1 => bootstrap(MIN_CLUSTER_VERSION),
+        (20 | 60, [one, other, ..]) => {
+            decide(Decide::Merge(Merge { into: one.id.clone(), from: other.id.clone() }))
+        }
+        (22, _) => decide(Decide::Undo(index - 2)),
+        (70, _) => decide(Decide::Undo(index - 10)),
+        _ => {
+            let observations = (0..4).map(|device| observation(index, device)).collect();
+            Kind::Record(Record { node: 1, observations })
+        }
+    };
+
+    let command = Command { at_ms: index * HOUR, kind: Some(kind), ..Command::default() };
+    Bytes::from(command.encode_to_vec())
+}
+
+/// The rows are changed again in the same batch and in the next one, deleted and created again, and read after a restart
+/// and after a snapshot has replaced an older one.
 #[tokio::test]
-async fn rows_of_which_only_changes_are_written_read_whole() {
+async fn rows_stored_as_patches_equal_those_of_in_memory_tables() {
     let dir = TempDir::new().unwrap();
     let mut tables = MemoryTables::default();
     for round in 0..4 {
-        // Two batches: one is worked out while the other is written.
+        // Enough for two batches: one is computed while the other is written.
         let mut entries = Vec::new();
         for index in 100 * round + 1..=100 * round + 100 {
-            let devices: Vec<DeviceRow> = tables.all(Table::Devices, &[]).unwrap();
-            let decide =
-                |what| Kind::DecideIdentity(DecideIdentity { what: Some(what), ..Default::default() });
-            let kind = match (index % 100, &devices[..]) {
-                _ if index == 1 => founded(MIN_CLUSTER_VERSION),
-                (20 | 60, [one, other, ..]) => {
-                    decide(Decide::Merge(Merge { into: one.id.clone(), from: other.id.clone() }))
-                }
-                (22, _) => decide(Decide::Undo(index - 2)),
-                (70, _) => decide(Decide::Undo(index - 10)),
-                _ => {
-                    let observations = (0..4).map(|device| read(index, device)).collect();
-                    Kind::Record(Record { node: 1, observations })
-                }
-            };
-            let command = Command { at_ms: index * HOUR, kind: Some(kind), ..Command::default() };
-            let command = Bytes::from(command.encode_to_vec());
+            let command = history_command(&tables, index);
             tables.change(|tables| state::apply_encoded(tables, index, command.clone())).unwrap();
             let payload = EntryPayload::Normal(Proposal(command));
             entries.push(Ok((Entry { log_id: id(index), payload }, None)));
         }
+
         let store = NodeDb::open(dir.path()).unwrap();
-        let mut machine = StateMachine::open(
-            store.clone(),
-            ChangeFeed::new(),
-            OutgoingSnapshot::default(),
-            MIN_CLUSTER_VERSION,
-        )
-        .unwrap();
+        let mut machine = open_state_machine(&store);
         machine.apply(futures::stream::iter(entries)).await.unwrap();
         if round % 2 == 1 {
             store.compact(Table::Devices).unwrap();
         }
+
         for table in Table::ALL {
             let rows = store.view().unwrap().range(table, &[], 10_000).unwrap();
             assert_eq!(rows, tables.range(table, &[], 10_000).unwrap(), "{table:?} in round {round}");
         }
+
         if round % 2 == 0 {
             let snapshot = machine.get_snapshot_builder().await.build_snapshot().await.unwrap();
             machine.install_snapshot(&snapshot.meta, snapshot.snapshot).await.unwrap();
             let former = store.family(STATE[1 - store.active_family().unwrap()]).unwrap();
             let mut left = store.db().raw_iterator_cf(former);
             left.seek_to_first();
-            assert_eq!(left.key(), None, "nobody needs what was in force until now");
+            assert_eq!(left.key(), None, "the formerly active family is emptied");
         }
+
         drop(machine);
-        wait("the last handle but this one", || store.handle_count() == 1).await;
+        wait_until("the last handle but this one", || store.handle_count() == 1).await;
     }
+
     assert_eq!(tables.range(Table::Devices, &[], 9).unwrap().len(), 4);
 }

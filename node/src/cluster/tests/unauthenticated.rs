@@ -7,7 +7,7 @@ use quire_proto::cluster::{ClockRequest, JoinRequest, LookRequest};
 use tokio::net::{TcpListener, TcpStream};
 use tonic::transport::Channel;
 
-use super::members::{caught_up, join, member};
+use super::members::{join, member, wait_applied};
 use super::rotation::{envelope, forged_identity, stolen_ca};
 use super::*;
 use crate::cluster::admission::AdmissionState;
@@ -25,7 +25,7 @@ async fn connect(to: &Cluster, identity: Option<Arc<TlsIdentity>>) -> Channel {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn strangers_keep_few_connections_and_nobody_out() {
+async fn unauthenticated_connections_are_limited_and_block_neither_members_nor_joins() {
     let dir = TempDir::new().unwrap();
     let one = init_tuned(&dir, "n1", RaftTuning { max_unauthenticated: 4, ..RaftTuning::default() }).await;
     let member = connect(&one, forged_identity(&stolen_ca(&one), &one, 1)).await;
@@ -34,54 +34,62 @@ async fn strangers_keep_few_connections_and_nobody_out() {
         RaftClient::new(member.clone()).look(request).await
     };
     look().await.unwrap();
+
     let stranger = connect(&one, None).await;
-    let ask = async || DoorClient::new(stranger.clone()).clock(ClockRequest {}).await;
-    ask().await.unwrap();
+    let ask_clock = async || DoorClient::new(stranger.clone()).clock(ClockRequest {}).await;
+    ask_clock().await.unwrap();
 
     let mut silent = Vec::new();
     for _ in 0..8 {
         silent.push(TcpStream::connect(&one.me().address).await.unwrap());
     }
-    let cut_off = async { while ask().await.is_ok() {} };
-    tokio::time::timeout(Duration::from_secs(60), cut_off).await.expect("it still has a place");
+    let cut_off = async { while ask_clock().await.is_ok() {} };
+    tokio::time::timeout(Duration::from_secs(60), cut_off).await.expect("the stranger is still connected");
+
     look().await.unwrap();
     let two = join(&dir, "n2", &one).await;
+
     for node in [one, two] {
         node.shutdown().await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_join_whose_connection_is_lost_is_asked_for_again() {
+async fn join_is_retried_after_its_connection_is_lost() {
     let dir = TempDir::new().unwrap();
     let one = init(&dir, "n1").await;
     let token = one.create_token(Duration::from_secs(60), "test").await.unwrap();
-    let busy = TcpListener::bind(SocketAddr::from((own_host(), 0))).await.unwrap();
-    let (address, node) = (busy.local_addr().unwrap().to_string(), one.me().address.clone());
+
+    let relay = TcpListener::bind(SocketAddr::from((own_host(), 0))).await.unwrap();
+    let address = relay.local_addr().unwrap().to_string();
+    let node_address = one.me().address.clone();
     tokio::spawn(async move {
-        let first = busy.accept().await;
-        // As a member that restarts: the connection breaks, and the next ones are refused.
-        let own = busy.local_addr().unwrap();
-        drop((busy, first));
+        // Like a member that restarts: the first connection breaks, and the next ones are refused for a while.
+        let first = relay.accept().await;
+        let relay_address = relay.local_addr().unwrap();
+        drop((relay, first));
         tokio::time::sleep(Duration::from_millis(1_500)).await;
-        let busy = TcpListener::bind(own).await.unwrap();
-        let (mut caller, _) = busy.accept().await.unwrap();
-        let mut node = TcpStream::connect(node).await.unwrap();
+
+        let relay = TcpListener::bind(relay_address).await.unwrap();
+        let (mut caller, _) = relay.accept().await.unwrap();
+        let mut node = TcpStream::connect(node_address).await.unwrap();
         tokio::io::copy_bidirectional(&mut caller, &mut node).await
     });
-    let two = Cluster::join(start(dir.path(), "n2"), &address, &token).await.unwrap();
+
+    let two = Cluster::join(start_options(dir.path(), "n2"), &address, &token).await.unwrap();
     for node in [one, two] {
         node.shutdown().await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_that_lags_does_not_refuse_a_join_whose_reply_was_lost() {
+async fn lagging_member_does_not_refuse_a_repeated_join() {
     let dir = TempDir::new().unwrap();
     let one = init(&dir, "n1").await;
     let two = join(&dir, "n2", &one).await;
     one.add_learner(&member(&one, &two)).await.unwrap();
-    caught_up(&two, two.me().id.0).await;
+    wait_applied(&two, two.me().id.0).await;
+
     let token = JoinToken::parse(&one.create_token(Duration::from_secs(60), "test").await.unwrap()).unwrap();
     let request = JoinRequest {
         token_id: token.id.clone(),
@@ -95,19 +103,25 @@ async fn a_member_that_lags_does_not_refuse_a_join_whose_reply_was_lost() {
         cluster_version: quire_proto::CLUSTER_VERSION,
         ..JoinRequest::default()
     };
+
     // The second node takes no more entries, but still forwards joins.
     let admission = &two.inner.startup.admission;
     admission.send_replace(AdmissionState::Shut(String::new()));
     let proposer = Proposer { admission: None, ..two.inner.proposer.clone() };
-    let door = JoinService::new(proposer, two.keys(), RaftTuning::default().certificate_life);
-    let ask = async || door.join(tonic::Request::new(request.clone())).await.map(|it| it.into_inner().node);
-    let admitted = ask().await.unwrap();
-    let again = ask().await.unwrap_err();
+    let join_service = JoinService::new(proposer, two.keys(), RaftTuning::default().certificate_life);
+    let send_join = async || {
+        join_service.join(tonic::Request::new(request.clone())).await.map(|reply| reply.into_inner().node)
+    };
+
+    let admitted = send_join().await.unwrap();
+    let again = send_join().await.unwrap_err();
     assert_eq!(again.code(), tonic::Code::Unavailable, "{again}");
+
     admission.send_replace(AdmissionState::Open);
-    caught_up(&two, one.propose(mode("service"), TIMEOUT).await.unwrap().index).await;
-    assert_eq!(ask().await.unwrap(), admitted);
-    drop(door);
+    wait_applied(&two, one.propose(set_mode("service"), TIMEOUT).await.unwrap().index).await;
+    assert_eq!(send_join().await.unwrap(), admitted);
+
+    drop(join_service);
     for node in [one, two] {
         node.shutdown().await;
     }
