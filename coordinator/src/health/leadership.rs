@@ -1,7 +1,7 @@
 //! When a leader resigns or hands over, and to which node.
 //!
-//! Invariant: a leader that reaches the Web Admin never hands over to a node that is known not to, whatever else is wrong with
-//! it. So two reasons cannot pass the leadership back and forth.
+//! Invariant: a leader that reaches the Web Admin never hands over to a node that is known not to, whatever else is
+//! wrong with the leader. So two different reasons cannot pass the leadership back and forth.
 //!
 //! Invariant: hand-overs for network faults are spaced ever further apart, whichever nodes make them.
 
@@ -20,27 +20,29 @@ use crate::store::rows::{self, CLOCK_TOLERANCE_MS};
 
 /// A leader resigns after this many heartbeats without a claim.
 const RESIGN_AFTER_BEATS: u64 = 40;
-/// The same if it does not hear a majority besides itself.
+/// The same limit for a leader that does not hear from a majority, not counting itself.
 const RESIGN_UNHEARD_AFTER_BEATS: u64 = 80;
-/// It then stays silent for several election timeouts, unless another node leads sooner.
+/// After resigning, a node stays silent for several election timeouts, unless another node leads sooner.
 const SILENT_BEATS: u64 = 60;
 
-/// How long uploads must be stuck before the way to the Web Admin is tested.
+/// How long uploads must be stuck before the route to the Web Admin is tested.
 const UPLOAD_STUCK_MS: u64 = 2_000;
-/// The pause after a test that moved nothing. It doubles up to the maximum, and starts over after as long without a reason.
+/// The pause after a route test that led to no hand-over. It doubles up to the maximum, and is reset when no test was
+/// needed for that long.
 const MIN_RETRY_MS: u64 = 1_000;
 const MAX_RETRY_MS: u64 = 30_000;
 
-/// The pause after a move for a network fault. Each recent one doubles it.
+/// The pause after a hand-over for a network fault. Each recent hand-over doubles it.
 const HANDOVER_PAUSE_MS: u64 = 30_000;
-/// The longest such pause.
+/// The longest pause between two hand-overs for network faults.
 pub const MAX_HANDOVER_PAUSE_MS: u64 = 240_000;
 
-/// Time for a successor to get its vote and take over.
+/// The time that a successor has to become a voter and take over.
 const SUCCESSION_TIMEOUT_MS: u64 = 10_000;
 
-/// The only voter leads this long before it returns the vote to a preferred node, which may have given it up in order to stop.
-const STAND_IN_MS: u64 = 8_000;
+/// How long a sole voter leads before it hands over to a preferred node. That node may have just given up its vote in
+/// order to stop.
+const MIN_INTERIM_LEAD_MS: u64 = 8_000;
 
 const TRANSFER_REASON_TTL_MS: u64 = 5_000;
 const MAX_REASON_CHARS: usize = 200;
@@ -50,20 +52,20 @@ const MAX_REASON_CHARS: usize = 200;
 pub enum HandoverReason {
     /// Uploads are stuck.
     NoWebAdmin,
-    /// It is draining, short of disk space, or may not vote; or it cannot apply the settings.
+    /// The leader is draining, is short of disk space, may not vote, or cannot apply the settings.
     Unfit,
-    /// It has no certificate for the Web Admin.
+    /// The leader has no certificate for the Web Admin.
     NoCertificate,
-    /// Its clock is far from the majority's.
+    /// The leader's clock is far from the majority's.
     WrongClock,
     /// Another node has working paths to more members.
     Unreachable,
-    /// It is the only voter, and another node has `--vote prefer`.
+    /// The leader is the only voter, and another node has `--vote prefer`.
     NotPreferred,
 }
 
 impl HandoverReason {
-    /// The reason for people, said of the former leader.
+    /// The reason as shown to users. "It" is the former leader.
     pub fn in_words(self) -> &'static str {
         match self {
             HandoverReason::NoWebAdmin => "it could not reach the Web Admin",
@@ -76,7 +78,7 @@ impl HandoverReason {
     }
 }
 
-/// The result of a node's test of its way to the Web Admin.
+/// The result of a node's test of its route to the Web Admin.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RouteVerdict {
     /// The Web Admin answered.
@@ -87,29 +89,44 @@ pub enum RouteVerdict {
     Fails,
 }
 
-/// A hand-over that awaits the tests of the way to the Web Admin.
+/// A hand-over that waits for the tests of the routes to the Web Admin.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HandoverPlan {
-    /// Why.
     pub reason: HandoverReason,
     /// The possible successors, best first.
     pub candidates: Vec<NodeId>,
 }
 
 impl HandoverPlan {
-    /// The successor, given the leader's own verdict and those of the candidates. `None`: the leadership stays.
+    /// Picks the successor from the leader's own verdict and those of the candidates. `None` keeps the current leader.
     pub fn choose(&self, own: RouteVerdict, others: &BTreeMap<NodeId, RouteVerdict>) -> Option<NodeId> {
-        let first = |verdict| self.candidates.iter().copied().find(|node| others.get(node) == Some(&verdict));
-        let has_nothing_to_lose = own == RouteVerdict::Fails;
-        match self.reason {
-            HandoverReason::NoWebAdmin => first(RouteVerdict::Works).filter(|_| has_nothing_to_lose),
-            _ => first(RouteVerdict::Works)
-                .or_else(|| first(RouteVerdict::Unknown))
-                .or_else(|| self.candidates.first().copied().filter(|_| has_nothing_to_lose)),
+        let first_with =
+            |verdict| self.candidates.iter().copied().find(|node| others.get(node) == Some(&verdict));
+        let own_route_fails = own == RouteVerdict::Fails;
+
+        if self.reason == HandoverReason::NoWebAdmin {
+            return if own_route_fails { first_with(RouteVerdict::Works) } else { None };
         }
+
+        // Only a leader whose own route fails may hand over to a node whose route fails too.
+        let last_resort = if own_route_fails { self.candidates.first().copied() } else { None };
+        first_with(RouteVerdict::Works).or_else(|| first_with(RouteVerdict::Unknown)).or(last_resort)
     }
 }
 
+/// The sort key of a possible successor; the lowest is best. The fields are in order of importance.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct SuccessorRank {
+    has_defect: bool,
+    is_held_down: bool,
+    is_learner: bool,
+    missing_paths: usize,
+    is_not_preferred: bool,
+    lag: u64,
+    node: NodeId,
+}
+
+/// Exponential backoff between hand-over attempts.
 #[derive(Clone, Copy, Debug, Default)]
 struct RetryTimer {
     next: Millis,
@@ -119,8 +136,9 @@ struct RetryTimer {
 impl RetryTimer {
     fn start_if_due(&mut self, now: Millis) -> bool {
         let Some(late_ms) = now.0.checked_sub(self.next.0) else { return false };
-        self.pause_ms =
-            if late_ms > MAX_RETRY_MS { 0 } else { 2 * self.pause_ms }.clamp(MIN_RETRY_MS, MAX_RETRY_MS);
+
+        let pause_ms = if late_ms > MAX_RETRY_MS { 0 } else { 2 * self.pause_ms };
+        self.pause_ms = pause_ms.clamp(MIN_RETRY_MS, MAX_RETRY_MS);
         self.next = Millis(now.0 + self.pause_ms);
         true
     }
@@ -136,12 +154,12 @@ pub(super) struct LeadershipWatch {
     with_claim: Stopwatch,
     upload_retry: RetryTimer,
     other_retry: RetryTimer,
-    /// The chosen successor, and when the attempt ends.
+    /// The chosen successor, and the deadline of the attempt.
     successor: Option<(NodeId, Millis)>,
-    /// When this node handed over for a network fault.
+    /// The times at which this node handed over for a network fault.
     handovers: Vec<Millis>,
-    /// The reason of the latest hand-over by or to this node, and its time.
-    told_reason: Option<(String, Millis)>,
+    /// The reason and the time of the latest leadership transfer by or to this node.
+    last_transfer: Option<(String, Millis)>,
 }
 
 impl LeadershipWatch {
@@ -159,17 +177,23 @@ impl LeadershipWatch {
 }
 
 impl HealthView {
-    /// Whether a node can open the link. A leader without a certificate cannot ask for one either.
+    /// Whether a node can open the upstream link. A leader without a certificate cannot request one either.
     pub fn has_certificate(&self, node: NodeId) -> bool {
         self.meta.upstream.is_none()
-            || self.members.iter().any(|it| it.id == node.0 && !it.upstream_certificate_der.is_empty())
+            || self
+                .members
+                .iter()
+                .any(|member| member.id == node.0 && !member.upstream_certificate_der.is_empty())
     }
 
-    /// Between two check-ins, entries wait by design. A refusal would meet any other leader too.
+    /// Whether uploads wait for something that another leader might fix. In normal mode, entries wait for the next
+    /// check-in by design, and a Web Admin that refuses the link would refuse any leader.
     fn is_upload_waiting(&self) -> bool {
-        let Some(link) = self.meta.link.as_ref().filter(|_| self.meta.upstream.is_some()) else {
+        if self.meta.upstream.is_none() {
             return false;
-        };
+        }
+        let Some(link) = &self.meta.link else { return false };
+
         link.state == "connecting"
             || (link.state == "connected" && link.mode != "normal" && rows::outbox_pending(&self.meta) > 0)
     }
@@ -178,16 +202,20 @@ impl HealthView {
 impl NodeHealth {
     /// Resigns if this node leads and cannot commit, and returns whether it just did. Call it with every tick.
     ///
-    /// The voters that it does not hear may be down, or only cut off from it. So it waits longer, and then resigns too: if
-    /// the others cannot elect a leader, it continues in its term.
+    /// A leader that does not hear from a majority waits longer, because the silent voters may be down, or only cut
+    /// off from it. Then it resigns too: if the others cannot elect a leader, it continues in its term.
     pub fn resign_if_stuck(&mut self, view: &HealthView, now: Millis) -> bool {
         let watch = &mut self.leadership;
         if view.leader.is_some_and(|leader| leader != view.me) {
-            (watch.silent_until, watch.successor) = (Millis(0), None);
-            (watch.upload_retry, watch.other_retry) = Default::default();
+            watch.silent_until = Millis(0);
+            watch.successor = None;
+            watch.upload_retry = RetryTimer::default();
+            watch.other_retry = RetryTimer::default();
         }
+
         let is_stuck = view.leader == Some(view.me) && !view.has_claim;
         let stuck_ms = watch.without_claim.track(is_stuck.then_some(view.term), now);
+
         let heard_voters = view.voters.iter().filter(|voter| view.lags.contains_key(voter)).count();
         let hears_majority = heard_voters * 2 > view.voters.len();
         let limit_beats = if hears_majority { RESIGN_AFTER_BEATS } else { RESIGN_UNHEARD_AFTER_BEATS };
@@ -207,32 +235,42 @@ impl NodeHealth {
         now < self.leadership.silent_until
     }
 
-    /// The hand-over to try now, if any. Call it with every tick while none is being tried.
+    /// The hand-over to try now, if any. Call it with every tick while no hand-over is in progress.
     pub fn handover_due(&mut self, view: &HealthView, now: Millis) -> Option<HandoverPlan> {
         let missing_paths = if view.has_claim { self.missing_paths(view, view.me, now).len() } else { 0 };
         let watch = &mut self.leadership;
-        let waiting = (view.has_claim && view.is_upload_waiting()).then_some(view.meta.outbox_acked);
-        let is_upload_stuck = watch.upload_stuck.track(waiting, now) >= UPLOAD_STUCK_MS;
+        let awaited_ack = (view.has_claim && view.is_upload_waiting()).then_some(view.meta.outbox_acked);
+        let is_upload_stuck = watch.upload_stuck.track(awaited_ack, now) >= UPLOAD_STUCK_MS;
         let is_unreachable = watch.unreachable.run_while(missing_paths > 0, now) >= NO_PATH_AFTER_MS;
         let led_ms = watch.with_claim.run_while(view.has_claim, now);
+
         if !view.has_claim || watch.successor(now).is_some() {
             return None;
         }
         let own = view.members.iter().find(|member| member.id == view.me.0)?;
-        let is_stand_in =
-            view.voters.len() == 1 && own.vote() != VotePreference::Prefer && led_ms >= STAND_IN_MS;
-        let may_move = !self.is_handover_paused(now);
-        let wish = is_unreachable
-            .then_some(HandoverReason::Unreachable)
-            .or(is_stand_in.then_some(HandoverReason::NotPreferred));
-        let reason = self.defect(view, own, now).or(wish.filter(|_| may_move));
-        if let Some(plan) = reason.and_then(|reason| self.plan_handover(view, reason, now))
+
+        // A defect of the leader counts even while hand-overs are paused.
+        let is_paused = self.is_handover_paused(now);
+        let is_interim_leader =
+            view.voters.len() == 1 && own.vote() != VotePreference::Prefer && led_ms >= MIN_INTERIM_LEAD_MS;
+        let reason = match self.defect(view, own, now) {
+            Some(defect) => Some(defect),
+            None if is_paused => None,
+            None if is_unreachable => Some(HandoverReason::Unreachable),
+            None if is_interim_leader => Some(HandoverReason::NotPreferred),
+            None => None,
+        };
+        if let Some(reason) = reason
+            && let Some(plan) = self.plan_handover(view, reason, now)
             && self.leadership.other_retry.start_if_due(now)
         {
             return Some(plan);
         }
-        let plan = (is_upload_stuck && may_move)
-            .then(|| self.plan_handover(view, HandoverReason::NoWebAdmin, now))??;
+
+        if !is_upload_stuck || is_paused {
+            return None;
+        }
+        let plan = self.plan_handover(view, HandoverReason::NoWebAdmin, now)?;
         self.leadership.upload_retry.start_if_due(now).then_some(plan)
     }
 
@@ -244,39 +282,68 @@ impl NodeHealth {
         now: Millis,
     ) -> Option<HandoverPlan> {
         let lost = self.missing_paths(view, view.me, now);
-        // A follower may not have probed them at all.
-        let reaches_all_lost = |node: NodeId, report: &HealthReport| {
+        let mut ranked: Vec<SuccessorRank> = view
+            .members
+            .iter()
+            .filter_map(|member| self.rank_successor(view, member, reason, &lost, now))
+            .collect();
+        ranked.sort_unstable();
+
+        let candidates: Vec<NodeId> = ranked.into_iter().map(|rank| rank.node).collect();
+        (!candidates.is_empty()).then_some(HandoverPlan { reason, candidates })
+    }
+
+    /// Ranks `member` as a successor; `None` if it would be no better than the leader. `lost` lists the members that
+    /// lack a path to or from the leader.
+    fn rank_successor(
+        &self,
+        view: &HealthView,
+        member: &Member,
+        reason: HandoverReason,
+        lost: &[NodeId],
+        now: Millis,
+    ) -> Option<SuccessorRank> {
+        let node = NodeId(member.id);
+        let lag = *view.lags.get(&node)?;
+        // A node that has not caught up would refuse, and each election would restart its snapshot.
+        if lag > MAX_CAUGHT_UP_LAG {
+            return None;
+        }
+
+        let defect = self.defect(view, member, now);
+        let missing_paths = self.missing_paths(view, node, now).len();
+        // It is not enough that the node reports no failure: a follower may not have probed those members at all.
+        let reaches_all_lost = |report: &HealthReport| {
             lost.iter()
                 .all(|to| *to == node || report.reachable.contains(&to.0) || report.relayed.contains(&to.0))
         };
-        let rank = |member: &Member| {
-            let node = NodeId(member.id);
-            // One that has not caught up would refuse, and each election would restart its snapshot.
-            let lag = view.lags.get(&node).filter(|lag| **lag <= MAX_CAUGHT_UP_LAG)?;
-            let (defect, missing_paths) =
-                (self.defect(view, member, now), self.missing_paths(view, node, now).len());
-            let is_better = match reason {
-                HandoverReason::NoWebAdmin => member.vote() != VotePreference::Never,
-                HandoverReason::Unfit => defect != Some(HandoverReason::Unfit),
-                HandoverReason::NoCertificate => matches!(defect, None | Some(HandoverReason::WrongClock)),
-                HandoverReason::WrongClock => defect.is_none(),
-                HandoverReason::Unreachable => {
-                    defect.is_none()
-                        && self.reports.fresh(node, now).is_some_and(|report| reaches_all_lost(node, report))
-                        && missing_paths < lost.len()
-                }
-                HandoverReason::NotPreferred => {
-                    defect.is_none() && missing_paths == 0 && member.vote() == VotePreference::Prefer
-                }
-            };
-            let is_learner = !view.voters.contains(&node);
-            let key = (defect.is_some(), self.is_held_down(node, now), is_learner, missing_paths);
-            is_better.then_some((key, member.vote() != VotePreference::Prefer, *lag, node))
+        let is_better = match reason {
+            HandoverReason::NoWebAdmin => member.vote() != VotePreference::Never,
+            HandoverReason::Unfit => defect != Some(HandoverReason::Unfit),
+            HandoverReason::NoCertificate => matches!(defect, None | Some(HandoverReason::WrongClock)),
+            HandoverReason::WrongClock => defect.is_none(),
+            HandoverReason::Unreachable => {
+                defect.is_none()
+                    && self.reports.fresh(node, now).is_some_and(reaches_all_lost)
+                    && missing_paths < lost.len()
+            }
+            HandoverReason::NotPreferred => {
+                defect.is_none() && missing_paths == 0 && member.vote() == VotePreference::Prefer
+            }
         };
-        let mut ranked: Vec<_> = view.members.iter().filter_map(rank).collect();
-        ranked.sort_unstable();
-        let candidates: Vec<NodeId> = ranked.into_iter().map(|(.., node)| node).collect();
-        (!candidates.is_empty()).then_some(HandoverPlan { reason, candidates })
+        if !is_better {
+            return None;
+        }
+
+        Some(SuccessorRank {
+            has_defect: defect.is_some(),
+            is_held_down: self.is_held_down(node, now),
+            is_learner: !view.voters.contains(&node),
+            missing_paths,
+            is_not_preferred: member.vote() != VotePreference::Prefer,
+            lag,
+            node,
+        })
     }
 
     /// Records the chosen successor. The voter selection gives it a vote if it has none.
@@ -284,6 +351,7 @@ impl NodeHealth {
         let timeout_ms = SUCCESSION_TIMEOUT_MS + 4 * self.commit_delay_ms;
         let watch = &mut self.leadership;
         watch.successor = Some((successor, Millis(now.0 + timeout_ms)));
+
         if matches!(reason, HandoverReason::NoWebAdmin | HandoverReason::Unreachable) {
             watch.handovers.retain(|at| now.0.saturating_sub(at.0) < FORGET_AFTER_MS);
             watch.handovers.push(now);
@@ -293,15 +361,16 @@ impl NodeHealth {
     /// Records why the leadership is being transferred, by or to this node.
     pub fn handle_transfer(&mut self, reason: &str, now: Millis) {
         let reason = if reason.is_empty() { "it was asked to" } else { reason };
-        self.leadership.told_reason = Some((reason.chars().take(MAX_REASON_CHARS).collect(), now));
+        self.leadership.last_transfer = Some((reason.chars().take(MAX_REASON_CHARS).collect(), now));
     }
 
-    /// The reason of a transfer that is recent enough to explain a change of the leader; else empty.
+    /// The reason of a transfer that is recent enough to explain a leader change; otherwise empty.
     pub fn transfer_reason(&self, now: Millis) -> String {
         let valid_ms = TRANSFER_REASON_TTL_MS + 4 * self.commit_delay_ms;
-        let recent =
-            self.leadership.told_reason.as_ref().filter(|(_, at)| now.0.saturating_sub(at.0) < valid_ms);
-        recent.map(|(reason, _)| reason.clone()).unwrap_or_default()
+        match &self.leadership.last_transfer {
+            Some((reason, at)) if now.0.saturating_sub(at.0) < valid_ms => reason.clone(),
+            _ => String::new(),
+        }
     }
 
     /// The successor of the hand-over in progress.
@@ -309,17 +378,21 @@ impl NodeHealth {
         self.leadership.successor(now)
     }
 
-    /// What is wrong with a member as the leader, apart from the network.
+    /// Why a member would make a poor leader, apart from network faults.
     fn defect(&self, view: &HealthView, member: &Member, now: Millis) -> Option<HandoverReason> {
         let node = NodeId(member.id);
         let clock_off_ms = rows::node_liveness(&view.meta, member.id).map_or(0, |heard| heard.clock_off_ms);
-        if !is_fit_to_lead(member) || self.reports.fresh(node, now).is_some_and(|it| it.has_unusable_settings)
-        {
+        let has_unusable_settings =
+            self.reports.fresh(node, now).is_some_and(|report| report.has_unusable_settings);
+
+        if !is_fit_to_lead(member) || has_unusable_settings {
             Some(HandoverReason::Unfit)
         } else if !view.has_certificate(node) {
             Some(HandoverReason::NoCertificate)
+        } else if clock_off_ms.unsigned_abs() > CLOCK_TOLERANCE_MS {
+            Some(HandoverReason::WrongClock)
         } else {
-            (clock_off_ms.unsigned_abs() > CLOCK_TOLERANCE_MS).then_some(HandoverReason::WrongClock)
+            None
         }
     }
 
@@ -331,14 +404,16 @@ impl NodeHealth {
         view.live_nodes().filter(is_missing).collect()
     }
 
+    /// Whether any member has handed over for a network fault too recently to allow another hand-over.
     fn is_handover_paused(&self, now: Millis) -> bool {
         let ages = self.reports.0.values().flat_map(|known| {
-            let since_ms = now.0.saturating_sub(known.at.0);
+            let since_ms = now.0.saturating_sub(known.received_at.0);
             known.report.handover_ages_ms.iter().map(move |age| age.saturating_add(since_ms))
         });
         let recent: Vec<u64> = ages.filter(|age| *age < FORGET_AFTER_MS).collect();
-        let pause_ms =
-            (HANDOVER_PAUSE_MS << recent.len().saturating_sub(1).min(8)).min(MAX_HANDOVER_PAUSE_MS);
+
+        let doublings = recent.len().saturating_sub(1).min(8);
+        let pause_ms = (HANDOVER_PAUSE_MS << doublings).min(MAX_HANDOVER_PAUSE_MS);
         recent.iter().any(|age| *age < pause_ms)
     }
 }

@@ -13,13 +13,16 @@ use crate::store::rows;
 const ANSWERING_REPORT_TTL_MS: u64 = 60_000;
 
 impl NodeHealth {
-    /// The links of each of `members`, by positions in that list. A member without a recent report has none.
+    /// The links of each of `members`, with peers given by their position in that list. A member without a recent
+    /// report has no links.
     pub fn links(&self, members: &[Member], meta: &Meta, now: Millis) -> Vec<ReportedLinks> {
         let gets_only_heartbeats =
             |id| rows::node_liveness(meta, id).is_some_and(|heard| heard.stall() == Stall::NoPath);
+
         let links_of = |member: &Member| {
             let mut links = ReportedLinks::default();
             let Some(report) = self.recent_report(NodeId(member.id), now) else { return links };
+
             for (position, peer) in (0..).zip(members) {
                 let list = match peer.id {
                     id if report.reachable.contains(&id) => &mut links.direct,
@@ -32,15 +35,17 @@ impl NodeHealth {
             }
             links
         };
+
         members.iter().map(links_of).collect()
     }
 
     fn recent_report(&self, node: NodeId, now: Millis) -> Option<&HealthReport> {
         let known = self.reports.0.get(&node)?;
-        if self.paths.works(node) {
-            (now.0.saturating_sub(known.confirmed_at.0) < ANSWERING_REPORT_TTL_MS).then_some(&known.report)
-        } else {
-            self.reports.fresh(node, now)
+        if !self.paths.works(node) {
+            return self.reports.fresh(node, now);
         }
+
+        let age_ms = now.0.saturating_sub(known.confirmed_at.0);
+        (age_ms < ANSWERING_REPORT_TTL_MS).then_some(&known.report)
     }
 }

@@ -1,10 +1,10 @@
-//! The leader's judgement of members that answer heartbeats: which are stalled, and which pairs cannot vote together.
+//! The leader's checks on members that answer heartbeats: which are stalled, and which pairs must not both be voters.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use quire_proto::id::{Millis, NodeId};
 use quire_proto::store::heard::Stall;
-use quire_proto::store::{Member, Meta};
+use quire_proto::store::{Heard, Member, Meta};
 
 use super::damping::{HoldDown, Stopwatch};
 use super::steady::SUSPECT_AFTER_MS;
@@ -12,7 +12,7 @@ use super::{HealthView, NodeHealth, Reports};
 use crate::raft::membership::{MembershipView, REPLACE_AFTER_MS, VoterLinks};
 use crate::store::rows;
 
-/// Time after a failed probe in which another probe, or a relay, can succeed.
+/// How long a path must be missing before it counts. Meanwhile another probe, or a relay, can succeed.
 pub(super) const NO_PATH_AFTER_MS: u64 = 5_000;
 /// How late the log or the results may be on a path that works. That allows for three commit timeouts.
 const LATE_AFTER_MS: u64 = 15_000;
@@ -20,11 +20,12 @@ const LATE_AFTER_MS: u64 = 15_000;
 const PULL_AFTER_MS: u64 = 7_000;
 /// A node gets no units for this long after a stall.
 const STALL_HOLD_MS: u64 = 20_000;
-/// How long a link between voters must fail before one of them is replaced, and then work again.
+/// How long a link between voters must fail before one of them is replaced.
 const CUT_AFTER_MS: u64 = 30_000;
+/// How long such a link must work again before it no longer counts as cut.
 const CUT_HOLD_MS: u64 = 30_000;
 
-/// A stall in words; empty for none.
+/// Describes a stall for users; empty for `Stall::None`.
 pub fn describe_stall(stall: Stall) -> &'static str {
     match stall {
         Stall::None => "",
@@ -35,7 +36,8 @@ pub fn describe_stall(stall: Stall) -> &'static str {
     }
 }
 
-/// Why a member does no work, by its own word or the leader's; empty if it works.
+/// Why a member does no work: the problem that it reports itself, or else the stall that the leader sees. Empty if it
+/// works.
 pub fn trouble_of<'m>(member: &'m Member, meta: &Meta) -> &'m str {
     match rows::node_liveness(meta, member.id) {
         Some(heard) if member.trouble.is_empty() => describe_stall(heard.stall()),
@@ -46,27 +48,73 @@ pub fn trouble_of<'m>(member: &'m Member, meta: &Meta) -> &'m str {
 #[derive(Clone, Debug, Default)]
 struct MemberProgress {
     no_path: Stopwatch,
-    /// A committed index that the member lacks, and for how long.
+    /// A committed index that the member has yet to acknowledge.
     awaited_index: u64,
+    /// How long the member has lacked `awaited_index`.
     log_late: Stopwatch,
-    /// Time in which it was alive under this claim. Results that waited before then are not its fault.
+    /// How long the member has been alive under this claim. It is not to blame for results that waited before that.
     observed: Stopwatch,
     stall: Stall,
     stalled: Stopwatch,
     hold: HoldDown,
 }
 
+impl MemberProgress {
+    /// Advances the member's timers, and decides whether it is stalled. `committed` is the highest acknowledged index.
+    fn update(&mut self, heard: &Heard, committed: u64, view: &HealthView, reports: &Reports, now: Millis) {
+        let node = NodeId(heard.node);
+        let report = reports.fresh(node, now);
+        // Without a claim the fault may be the leader's own.
+        let is_judged = view.has_claim && node != view.me;
+
+        if heard.acked >= self.awaited_index {
+            self.awaited_index = committed;
+        }
+        let lacks_entries = is_judged && heard.acked < self.awaited_index;
+        let log_late_ms = self.log_late.track(lacks_entries.then_some(self.awaited_index), now);
+
+        let observed_ms = self.observed.run_while(is_judged, now);
+        let results_waiting_ms = report.map_or(0, |report| report.results_waiting_ms).min(observed_ms);
+        let no_path_ms = self.no_path.run_while(is_judged && reports.lacks_path(view.me, node, now), now);
+
+        let late_after_ms = LATE_AFTER_MS + 3 * view.commit_delay_ms;
+        self.stall = if report.is_some_and(|report| report.has_unusable_settings) {
+            Stall::Settings
+        } else if no_path_ms >= NO_PATH_AFTER_MS {
+            Stall::NoPath
+        } else if results_waiting_ms >= late_after_ms {
+            Stall::Results
+        } else if log_late_ms >= late_after_ms {
+            Stall::Log
+        } else {
+            Stall::None
+        };
+
+        if self.stall != Stall::None {
+            self.hold.trip(STALL_HOLD_MS, now);
+        }
+        self.stalled.run_while(self.hold.is_active(now), now);
+    }
+}
+
+#[derive(Clone, Debug, Default)]
+struct LinkFault {
+    failing: Stopwatch,
+    /// Active while the link counts as cut.
+    hold: HoldDown,
+}
+
 #[derive(Clone, Debug, Default)]
 pub(super) struct MemberWatch {
     members: BTreeMap<NodeId, MemberProgress>,
-    /// Links that fail or failed lately, by their two ends.
-    cuts: BTreeMap<(NodeId, NodeId), (Stopwatch, HoldDown)>,
+    /// The links that fail now or failed recently, keyed by their two ends.
+    link_faults: BTreeMap<(NodeId, NodeId), LinkFault>,
 }
 
 impl MemberWatch {
     /// Whether a member is stalled or late, or was stalled a moment ago.
     pub(super) fn has_suspect(&self, now: Millis) -> bool {
-        // The log's progress comes with renewals, which are a second apart.
+        // The members' log progress arrives with claim renewals, which are a second apart.
         let is_late = |member: &MemberProgress| member.log_late.elapsed_ms() >= 2 * SUSPECT_AFTER_MS;
         self.members.values().any(|member| member.hold.is_active(now) || is_late(member))
     }
@@ -74,56 +122,48 @@ impl MemberWatch {
     pub(super) fn tick(&mut self, view: &HealthView, reports: &Reports, now: Millis) {
         if view.leader != Some(view.me) {
             self.members.clear();
-            self.cuts.values_mut().for_each(|(failing, _)| *failing = Stopwatch::default());
+            for fault in self.link_faults.values_mut() {
+                fault.failing = Stopwatch::default();
+            }
             return;
         }
+
         let live: BTreeSet<NodeId> = view.live_nodes().collect();
         self.members.retain(|node, _| live.contains(node));
+
         let committed = view.meta.heard.iter().map(|heard| heard.acked).max().unwrap_or(0);
-        let late_after_ms = LATE_AFTER_MS + 3 * view.commit_delay_ms;
         for heard in &view.meta.heard {
-            let node = NodeId(heard.node);
-            let (member, report) = (self.members.entry(node).or_default(), reports.fresh(node, now));
-            // Without a claim the fault may be the leader's own.
-            let counts = view.has_claim && node != view.me;
-            if heard.acked >= member.awaited_index {
-                member.awaited_index = committed;
-            }
-            let awaited = Some(member.awaited_index).filter(|index| counts && heard.acked < *index);
-            let waiting_ms =
-                report.map_or(0, |it| it.results_waiting_ms).min(member.observed.run_while(counts, now));
-            let no_path_ms = member.no_path.run_while(counts && reports.lacks_path(view.me, node, now), now);
-            let stalls = [
-                (Stall::Settings, report.is_some_and(|it| it.has_unusable_settings)),
-                (Stall::NoPath, no_path_ms >= NO_PATH_AFTER_MS),
-                (Stall::Results, waiting_ms >= late_after_ms),
-                (Stall::Log, member.log_late.track(awaited, now) >= late_after_ms),
-            ];
-            member.stall = stalls.iter().find(|(_, holds)| *holds).map_or(Stall::None, |(stall, _)| *stall);
-            if member.stall != Stall::None {
-                member.hold.trip(STALL_HOLD_MS, now);
-            }
-            member.stalled.run_while(member.hold.is_active(now), now);
+            let member = self.members.entry(NodeId(heard.node)).or_default();
+            member.update(heard, committed, view, reports, now);
         }
-        let failing = failing_links(&live, reports, now);
-        for link in &failing {
-            self.cuts.entry(*link).or_default();
+
+        self.update_link_faults(&failing_links(&live, reports, now), now);
+    }
+
+    fn update_link_faults(&mut self, failing: &BTreeSet<(NodeId, NodeId)>, now: Millis) {
+        for link in failing {
+            self.link_faults.entry(*link).or_default();
         }
-        self.cuts.retain(|link, (watch, hold)| {
-            if watch.run_while(failing.contains(link), now) >= CUT_AFTER_MS {
-                hold.trip(CUT_HOLD_MS, now);
+
+        self.link_faults.retain(|link, fault| {
+            let is_failing = failing.contains(link);
+            if fault.failing.run_while(is_failing, now) >= CUT_AFTER_MS {
+                fault.hold.trip(CUT_HOLD_MS, now);
             }
-            failing.contains(link) || !hold.is_forgotten(now)
+            is_failing || !fault.hold.is_forgotten(now)
         });
     }
 }
 
+/// The links between live members on which either end reports that its direct probe failed.
 fn failing_links(live: &BTreeSet<NodeId>, reports: &Reports, now: Millis) -> BTreeSet<(NodeId, NodeId)> {
-    let of_node = |&node: &NodeId| {
-        let peers = reports.fresh(node, now).into_iter().flat_map(|it| &it.unreachable).copied().map(NodeId);
-        peers.filter(|peer| live.contains(peer)).map(move |peer| VoterLinks::key(node, peer))
-    };
-    live.iter().flat_map(of_node).collect()
+    let mut failing = BTreeSet::new();
+    for &node in live {
+        let Some(report) = reports.fresh(node, now) else { continue };
+        let peers = report.unreachable.iter().copied().map(NodeId).filter(|peer| live.contains(peer));
+        failing.extend(peers.map(|peer| VoterLinks::key(node, peer)));
+    }
+    failing
 }
 
 impl NodeHealth {
@@ -132,42 +172,51 @@ impl NodeHealth {
         self.members.members.get(&node).map_or(Stall::None, |member| member.stall)
     }
 
-    /// Whether a member is stalled, or was so lately that it should get no work yet.
+    /// Whether a member is stalled, or was stalled so recently that it should get no work yet.
     pub fn is_held_down(&self, node: NodeId, now: Millis) -> bool {
         self.members.members.get(&node).is_some_and(|member| member.hold.is_active(now))
     }
 
-    /// Whether heartbeats arrive but renewals of the claim do not, so that what the tables say of the present is out of date.
+    /// Whether heartbeats arrive but claim renewals do not, so that this node's tables are out of date.
     pub fn is_claim_stale(&self) -> bool {
         self.claim_unchanged.elapsed_ms() >= PULL_AFTER_MS + 3 * self.commit_delay_ms
     }
 
-    /// What is stuck on this node, which the leader may be unable to tell it.
+    /// What is stuck on this node, by its own observation. The leader may be unable to tell it.
     pub fn own_stall(&self) -> Option<&'static str> {
         if self.is_claim_stale() {
             Some("heartbeats arrive, but this node gets no new data of the cluster")
+        } else if self.results_waiting.elapsed_ms() >= LATE_AFTER_MS + 3 * self.commit_delay_ms {
+            Some("this node's readings do not reach the leader")
         } else {
-            (self.results_waiting.elapsed_ms() >= LATE_AFTER_MS + 3 * self.commit_delay_ms)
-                .then_some("this node's readings do not reach the leader")
+            None
         }
     }
 
     /// The members whose results the leader should fetch.
     pub fn nodes_to_pull(&self, view: &HealthView, now: Millis) -> Vec<NodeId> {
+        if !view.has_claim {
+            return Vec::new();
+        }
+
         let pull_after_ms = PULL_AFTER_MS + view.commit_delay_ms;
-        let needs_help = |node: &NodeId| {
-            let waiting_ms = self.reports.fresh(*node, now).map_or(0, |it| it.results_waiting_ms);
-            waiting_ms >= if self.reports.lacks_path(*node, view.me, now) { 1 } else { pull_after_ms }
+        let needs_pull = |node: &NodeId| {
+            let waiting_ms = self.reports.fresh(*node, now).map_or(0, |report| report.results_waiting_ms);
+            let cannot_send = self.reports.lacks_path(*node, view.me, now);
+            if cannot_send { waiting_ms > 0 } else { waiting_ms >= pull_after_ms }
         };
-        view.live_nodes().filter(|node| view.has_claim && *node != view.me).filter(needs_help).collect()
+        view.live_nodes().filter(|node| *node != view.me).filter(needs_pull).collect()
     }
 
     /// Adds what the probes show to the inputs of the voter selection.
     pub fn amend_membership(&self, view: &mut MembershipView, now: Millis) {
         view.next_leader = Some(self.leadership.successor(now).unwrap_or(view.leader));
+
         for member in &mut view.members {
             let progress = self.members.members.get(&member.id);
-            member.impaired |= progress.is_some_and(|it| it.stalled.elapsed_ms() >= REPLACE_AFTER_MS);
+            member.impaired |=
+                progress.is_some_and(|progress| progress.stalled.elapsed_ms() >= REPLACE_AFTER_MS);
+
             match self.reports.fresh(member.id, now) {
                 Some(report) => {
                     let links = report.reachable.iter().map(|peer| VoterLinks::key(member.id, NodeId(*peer)));
@@ -179,14 +228,12 @@ impl NodeHealth {
             }
             view.links.probing.insert(member.id);
         }
+
         let live = view.members.iter().filter(|member| member.alive).map(|member| member.id).collect();
         view.links.working = &view.links.working - &failing_links(&live, &self.reports, now);
-        view.links.cut = self
-            .members
-            .cuts
-            .iter()
-            .filter(|(_, (_, hold))| hold.is_active(now))
-            .map(|(link, _)| *link)
-            .collect();
+
+        let faults = &self.members.link_faults;
+        view.links.cut =
+            faults.iter().filter(|(_, fault)| fault.hold.is_active(now)).map(|(link, _)| *link).collect();
     }
 }

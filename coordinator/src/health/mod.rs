@@ -3,13 +3,13 @@
 //! Invariant: if a majority can talk, some node can read a printer, and some voter can reach the Web Admin, that printer's
 //! readings arrive. Otherwise an alert says what is stuck.
 //!
-//! Nodes probe each other with full packets, and each probe carries both nodes' reports. [`NodeHealth`] holds what one node
-//! learns from them. The remedies, mildest first:
+//! Nodes probe each other with full-size packets, and each probe carries both nodes' reports. [`NodeHealth`] holds
+//! what one node learns from them. The remedies, mildest first:
 //!
 //! - `paths` relays a connection through a third member.
 //! - `members` makes the leader fetch a node's results, move its units, and choose other voters.
 //! - `leadership` hands over to a better node, or resigns.
-//! - `overdue` words the alert.
+//! - `overdue` writes the text of the alert.
 //!
 //! `damping` has the timers that keep these moves from repeating. `rate` gives the packet rate to nodes with work, and
 //! `weak_points` finds the single failures that would stop the site. `links` lists the probe results for the consoles.
@@ -40,7 +40,8 @@ pub use outage::NO_LEADER_ALERT_AFTER_MS;
 pub use paths::{PathChange, PeerPaths, ProbeRoute, probe_timeout_ms};
 pub use steady::HeartbeatContent;
 
-/// A report counts for two of the leader's probes and a timeout, and for as long as the cluster stays steady.
+/// How long a report stays valid: two of the leader's probe intervals and a timeout. While the cluster is steady,
+/// reports do not expire.
 const REPORT_TTL_MS: u64 = 7_000;
 
 /// A missing cluster key makes the settings unusable for a moment, until it is fetched.
@@ -49,19 +50,16 @@ const SETTINGS_GRACE_MS: u64 = 5_000;
 /// The cluster as one node sees it now.
 #[derive(Clone, Debug, Default)]
 pub struct HealthView {
-    /// This node.
     pub me: NodeId,
     /// The leader, if there is a quorum.
     pub leader: Option<NodeId>,
-    /// Raft's term.
+    /// The Raft term.
     pub term: u64,
     /// Whether this node holds the claim.
     pub has_claim: bool,
-    /// Raft's voters.
+    /// The Raft voters.
     pub voters: BTreeSet<NodeId>,
-    /// The members table.
     pub members: Vec<Member>,
-    /// The meta row.
     pub meta: Meta,
     /// On the leader: the peers that answered a heartbeat just now, and how many entries each lacks.
     pub lags: BTreeMap<NodeId, u64>,
@@ -69,9 +67,9 @@ pub struct HealthView {
     pub beat_ms: u64,
     /// The time that slow disks add to a commit.
     pub commit_delay_ms: u64,
-    /// The number of the oldest observation in this node's spool.
+    /// The sequence number of the oldest observation in this node's spool.
     pub spool_head: Option<u64>,
-    /// Whether this node fails to read the settings in force.
+    /// Whether this node cannot apply the current settings.
     pub has_unusable_settings: bool,
 }
 
@@ -81,15 +79,15 @@ impl HealthView {
     }
 }
 
-/// The latest report of each member, this node included, and when it came.
+/// The latest report of each member, this node included.
 #[derive(Clone, Debug, Default)]
 struct Reports(BTreeMap<NodeId, KnownReport>);
 
 #[derive(Clone, Debug)]
 struct KnownReport {
     report: HealthReport,
-    at: Millis,
-    /// When it was last known to hold.
+    received_at: Millis,
+    /// When the report was last known to be accurate.
     confirmed_at: Millis,
 }
 
@@ -100,13 +98,22 @@ impl Reports {
 
     fn fresh(&self, node: NodeId, now: Millis) -> Option<&HealthReport> {
         let known = self.0.get(&node)?;
-        (now.0.saturating_sub(known.confirmed_at.0) < REPORT_TTL_MS).then_some(&known.report)
+        let age_ms = now.0.saturating_sub(known.confirmed_at.0);
+        (age_ms < REPORT_TTL_MS).then_some(&known.report)
     }
 
-    /// Whether `from` says that it reaches `to` neither directly nor through a relay.
+    /// Whether `from` reports that it reaches `to` neither directly nor through a relay.
     fn lacks_path(&self, from: NodeId, to: NodeId, now: Millis) -> bool {
-        self.fresh(from, now).is_some_and(|it| it.unreachable.contains(&to.0) && !it.relayed.contains(&to.0))
+        self.fresh(from, now)
+            .is_some_and(|report| report.unreachable.contains(&to.0) && !report.relayed.contains(&to.0))
     }
+}
+
+/// What a node saw at its first tick.
+#[derive(Clone, Copy, Debug)]
+struct FirstTick {
+    at: Millis,
+    claim_renewed_at_ms: u64,
 }
 
 /// One node's knowledge of its own and its peers' results.
@@ -124,16 +131,15 @@ pub struct NodeHealth {
     has_leader: bool,
     has_seen_renewal: bool,
     is_standing_in: bool,
-    /// The time of the first tick, and the claim's renewal then.
-    start: Option<(Millis, u64)>,
+    first_tick: Option<FirstTick>,
     commit_delay_ms: u64,
     /// The members that have announced their stop, and are not back.
     stopped: BTreeSet<NodeId>,
-    /// Why sources of hints do not work on this node, by the task that runs them.
+    /// Why hint sources fail on this node, keyed by the task that runs the source.
     hint_problems: BTreeMap<&'static str, String>,
     settings_unusable: Stopwatch,
     rate_demand: u32,
-    /// The demand has changed so much that the leader should learn of it at once.
+    /// The rate demand has changed so much that the leader should get a report at once.
     is_report_urgent: bool,
 }
 
@@ -165,17 +171,21 @@ impl NodeHealth {
     }
 
     fn follow_claim(&mut self, view: &HealthView, now: Millis) {
-        let renewed_ms = view.meta.claim_renewed_at_ms;
-        let (_, first_renewed_ms) = *self.start.get_or_insert((now, renewed_ms));
-        self.has_seen_renewal |= renewed_ms != first_renewed_ms;
+        let renewed_at_ms = view.meta.claim_renewed_at_ms;
+        let first_tick =
+            *self.first_tick.get_or_insert(FirstTick { at: now, claim_renewed_at_ms: renewed_at_ms });
+        self.has_seen_renewal |= renewed_at_ms != first_tick.claim_renewed_at_ms;
         self.has_leader = view.leader.is_some();
 
-        let renewal = Some(renewed_ms).filter(|_| !self.is_steady());
+        // Both timers restart with each renewal, and stay at zero while the cluster is steady.
+        let renewal = if self.is_steady() { None } else { Some(renewed_at_ms) };
+        let renewal_under_leader = if self.has_leader { renewal } else { None };
         self.without_leader.track(renewal, now);
-        self.claim_unchanged.track(renewal.filter(|_| self.has_leader), now);
+        self.claim_unchanged.track(renewal_under_leader, now);
     }
 
-    /// A node whose report would change ends the steady state first, so the reports of the nodes that work still hold.
+    /// Keeps the reports of reachable nodes fresh in the steady state. They are still accurate, because a node ends
+    /// the steady state before its report changes.
     fn confirm_reports(&mut self, view: &HealthView, now: Millis) {
         for node in view.live_nodes().filter(|node| self.paths.works(*node)) {
             if let Some(known) = self.reports.0.get_mut(&node) {
@@ -184,13 +194,14 @@ impl NodeHealth {
         }
     }
 
-    /// Records the result of a probe, after its report.
+    /// Records the result of a probe. Call it after `handle_report` for the report in the reply.
     pub fn handle_probe(&mut self, route: ProbeRoute, is_answered: bool, now: Millis) -> PathChange {
         let known = self.reports.0.get(&route.peer);
         let uptime = known.filter(|known| known.report.uptime_ms > 0).map(|known| {
-            let started = Millis(known.at.0.saturating_sub(known.report.uptime_ms));
-            started..=known.at
+            let started_at = Millis(known.received_at.0.saturating_sub(known.report.uptime_ms));
+            started_at..=known.received_at
         });
+
         self.paths.handle_probe(route, is_answered, uptime, now)
     }
 
@@ -205,16 +216,18 @@ impl NodeHealth {
 
     /// Stores the report that came with a probe or its reply.
     pub fn handle_report(&mut self, from: NodeId, report: HealthReport, now: Millis) {
-        self.reports.0.insert(from, KnownReport { report, at: now, confirmed_at: now });
+        self.reports.0.insert(from, KnownReport { report, received_at: now, confirmed_at: now });
     }
 
     /// Sets this node's demand, from [`rate::DemandMeter`].
     pub fn set_rate_demand(&mut self, demand: u32) {
-        self.is_report_urgent |= (demand == rate::WHOLE_RATE) != (self.rate_demand == rate::WHOLE_RATE);
+        let wants_whole_rate = demand == rate::WHOLE_RATE;
+        let wanted_whole_rate = self.rate_demand == rate::WHOLE_RATE;
+        self.is_report_urgent |= wants_whole_rate != wanted_whole_rate;
         self.rate_demand = demand;
     }
 
-    /// Sets or clears the reason why a source of hints does not work on this node. Returns whether that is a change.
+    /// Sets or clears the reason why a hint source fails on this node. Returns whether that is a change.
     pub fn set_hint_problem(&mut self, source: &'static str, problem: Option<String>) -> bool {
         let before = match &problem {
             Some(problem) => self.hint_problems.insert(source, problem.clone()),
@@ -223,23 +236,22 @@ impl NodeHealth {
         before != problem
     }
 
-    /// The problems with hints that the members have reported last.
+    /// The failures of hint sources in each member's latest report.
     pub fn hint_problems(&self) -> Vec<(NodeId, String)> {
-        let problems = self
-            .reports
-            .0
-            .iter()
-            .flat_map(|(node, known)| known.report.hint_problems.iter().map(|it| (*node, it.clone())));
-        problems.collect()
+        let mut problems = Vec::new();
+        for (node, known) in &self.reports.0 {
+            problems.extend(known.report.hint_problems.iter().map(|problem| (*node, problem.clone())));
+        }
+        problems
     }
 
-    /// What this node tells its peers.
+    /// The report that this node sends to its peers.
     pub fn own_report(&self, now: Millis) -> HealthReport {
         HealthReport {
             results_waiting_ms: self.results_waiting.elapsed_ms(),
             has_unusable_settings: self.settings_unusable.elapsed_ms() >= SETTINGS_GRACE_MS,
             rate_demand: self.rate_demand,
-            uptime_ms: self.start.map_or(0, |(at, _)| now.0.saturating_sub(at.0)),
+            uptime_ms: self.first_tick.map_or(0, |first| now.0.saturating_sub(first.at.0)),
             is_standing_in: self.is_standing_in,
             hint_problems: self.hint_problems.values().cloned().collect(),
             handover_ages_ms: self.leadership.handover_ages_ms(now),

@@ -8,13 +8,14 @@ use crate::planner::Survivors;
 /// A node alerts the site after this time without a working leader.
 pub const NO_LEADER_ALERT_AFTER_MS: u64 = 300_000;
 
-/// No node stands in sooner, however short the read interval. An election must have had its time.
+/// The minimum time without a leader before a node stands in, however short the read interval. It leaves time for an
+/// election.
 const MIN_STAND_IN_AFTER_MS: u64 = 10_000;
 /// A peer with an older report counts as lost. That allows for one failed probe.
 const SURVIVOR_TTL_MS: u64 = 10_000;
 
 impl NodeHealth {
-    /// The time since a leader last showed that it works, or since this process started.
+    /// The time since the last sign of a working leader, or since this process started.
     pub fn without_leader_ms(&self) -> u64 {
         self.without_leader.elapsed_ms()
     }
@@ -24,7 +25,8 @@ impl NodeHealth {
         self.has_seen_renewal && self.has_leader && !self.is_claim_stale()
     }
 
-    /// Decides whether node `me` stands in now, and returns with whom. It does after one read interval without a quorum.
+    /// Decides whether node `me` stands in now, which it does after one read interval without a quorum. If so, returns
+    /// the nodes that it still hears from.
     pub fn stand_in(&mut self, me: NodeId, read_every_ms: u64, now: Millis) -> Option<Survivors> {
         self.is_standing_in =
             !self.has_leader && self.without_leader_ms() >= read_every_ms.max(MIN_STAND_IN_AFTER_MS);
@@ -34,7 +36,7 @@ impl NodeHealth {
 
         let mut survivors = Survivors { alive: [me].into(), standing_in: [me].into() };
         for (node, known) in &self.reports.0 {
-            if now.0.saturating_sub(known.at.0) >= SURVIVOR_TTL_MS {
+            if now.0.saturating_sub(known.received_at.0) >= SURVIVOR_TTL_MS {
                 continue;
             }
             survivors.alive.insert(*node);

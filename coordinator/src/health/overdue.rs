@@ -1,7 +1,8 @@
-//! The leader's watch over the work of the whole site, which it publishes with its claim.
+//! The leader's check that the whole site's work gets done. The leader publishes the result with its claim.
 //!
-//! A device is overdue if neither a reading nor a miss has come for two read intervals in which its unit had an owner,
-//! whatever the cause. Units without an owner and stalled owners are named at once, because a read interval may be a day.
+//! A device is overdue if, for whatever cause, neither a reading nor a miss has arrived for two read intervals in
+//! which its unit had an owner. Units without an owner and stalled owners are reported at once, because a read
+//! interval may be a day.
 
 use std::collections::BTreeSet;
 
@@ -23,39 +24,46 @@ use crate::version::{VERSION_11, VERSION_12};
 /// Devices examined in one step: 100,000 in thirteen minutes.
 const SCAN_BATCH: usize = 256;
 const SCAN_INTERVAL_MS: u64 = 2_000;
-/// Time for a read itself and for a fail-over.
+/// Extra time for the read itself and for a fail-over.
 const READ_GRACE_MS: u64 = 30_000;
 const UPLOAD_GRACE_MS: u64 = 120_000;
-/// Every renewal of the claim carries the text.
+/// Keeps the alert text short, because every claim renewal carries it.
 const MAX_NAMED_NODES: usize = 3;
 
-/// The state of the watch during one leadership.
+/// The nodes that determine how the packet rate is divided.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct RateUsers {
+    /// The nodes that want the whole rate.
+    saturated: BTreeSet<u64>,
+    /// The nodes that own units.
+    owners: BTreeSet<u64>,
+}
+
+/// Finds overdue work. Its state lasts for one leadership.
 #[derive(Clone, Debug, Default)]
 pub struct WorkWatch {
-    /// The plan that the next two fields are of.
+    /// The plan from which `owners` and `unowned_units` were computed.
     plan_epoch: Option<u64>,
     owners: BTreeSet<u64>,
     unowned_units: u64,
-    /// The nodes that wanted the whole rate, and those with units, at the last call of `has_demand_changed`.
-    demand: [BTreeSet<u64>; 2],
-    /// The read interval and hours, and when this leader saw them change.
+    /// As of the last call of `has_demand_changed`.
+    rate_users: RateUsers,
+    /// The read interval and the working hours.
     schedule: Option<(u64, WorkingHours)>,
-    rescheduled: Option<Millis>,
+    /// When this leader last saw `schedule` change.
+    rescheduled_at: Option<Millis>,
     upload_waiting: Stopwatch,
-    /// The link connects, and yet nothing is acknowledged.
+    /// The upstream link connects, but the Web Admin acknowledges nothing.
     is_upload_ignored: bool,
     next_scan: Millis,
     cursor: Vec<u8>,
     overdue_so_far: u64,
-    /// The result of the last whole scan.
+    /// The result of the last complete scan.
     overdue_devices: Option<u64>,
 }
 
 impl WorkWatch {
-    /// Follows the plan and scans some devices. Call it several times a second under the claim.
-    ///
-    /// # Errors
-    /// When the store fails or a row is damaged.
+    /// Follows the plan and scans a batch of devices. Call it several times a second while this node holds the claim.
     pub fn scan(
         &mut self,
         tables: &impl TableRead,
@@ -66,12 +74,13 @@ impl WorkWatch {
         if self.plan_epoch.replace(meta.plan_epoch) != Some(meta.plan_epoch) {
             self.follow_plan(tables, settings)?;
         }
-        let waiting =
-            (meta.upstream.is_some() && rows::outbox_pending(&meta) > 0).then_some(meta.outbox_acked);
-        let is_late = self.upload_waiting.track(waiting, now)
-            > settings.upstream.check_in_ms.saturating_add(UPLOAD_GRACE_MS);
+
+        let has_pending_uploads = meta.upstream.is_some() && rows::outbox_pending(&meta) > 0;
+        let waiting_ms = self.upload_waiting.track(has_pending_uploads.then_some(meta.outbox_acked), now);
+        let is_late = waiting_ms > settings.upstream.check_in_ms.saturating_add(UPLOAD_GRACE_MS);
         // After an outage, the first acknowledgement follows the connection within moments.
         self.is_upload_ignored = is_late && (self.is_upload_ignored || is_linked(&meta));
+
         if now >= self.next_scan {
             self.next_scan = Millis(now.0 + SCAN_INTERVAL_MS);
             self.scan_devices(tables, &meta, settings, now)?;
@@ -79,23 +88,28 @@ impl WorkWatch {
         Ok(())
     }
 
-    /// An empty unit that only a router has named may be a network without printers that no node is meant to reach. It counts
-    /// only if no unit has an owner.
+    /// Collects the owners of units, and counts the units without one.
+    ///
+    /// An empty unit that only a router has reported may be a network without printers that no node is meant to reach.
+    /// It counts only if no unit at all has an owner.
     fn follow_plan(&mut self, tables: &impl TableRead, settings: &Settings) -> Result<(), TableError> {
         let configured: BTreeSet<String> =
-            settings.discovery.segments.iter().map(|it| it.prefix.to_string()).collect();
-        let (mut unowned, mut wanted) = (0, 0);
+            settings.discovery.segments.iter().map(|segment| segment.prefix.to_string()).collect();
+
+        let mut unowned = 0;
+        let mut unowned_and_wanted = 0;
         self.owners.clear();
         tables.each(Table::Units, &[], |_, unit: UnitRow| {
             if unit.node == NodeId::UNASSIGNED.0 {
                 unowned += 1;
-                wanted += u64::from(unit.devices > 0 || configured.contains(&unit.segment));
+                unowned_and_wanted += u64::from(unit.devices > 0 || configured.contains(&unit.segment));
             } else {
                 self.owners.insert(unit.node);
             }
             true
         })?;
-        self.unowned_units = if self.owners.is_empty() { unowned } else { wanted };
+
+        self.unowned_units = if self.owners.is_empty() { unowned } else { unowned_and_wanted };
         Ok(())
     }
 
@@ -108,18 +122,20 @@ impl WorkWatch {
     ) -> Result<(), TableError> {
         let schedule = (settings.metering.every_ms, settings.metering.hours.clone());
         if self.schedule.replace(schedule.clone()).is_some_and(|before| before != schedule) {
-            self.rescheduled = Some(now);
+            self.rescheduled_at = Some(now);
         }
-        // By a shorter interval, all readings are old at first.
-        let watched_ms = self.rescheduled.map_or(u64::MAX, |at| now.0.saturating_sub(at.0));
+
+        // After a change to a shorter interval all readings look old, so only the time since the change counts.
+        let watched_ms = self.rescheduled_at.map_or(u64::MAX, |at| now.0.saturating_sub(at.0));
         let limit_ms = settings.metering.every_ms.saturating_mul(2).saturating_add(READ_GRACE_MS);
-        let today = Millis(meta.claim_renewed_at_ms);
+        let wall_now = Millis(meta.claim_renewed_at_ms);
+
         let page = tables.range(Table::Devices, &self.cursor, SCAN_BATCH)?;
-        self.cursor = page
-            .last()
-            .filter(|_| page.len() == SCAN_BATCH)
-            .map(|(key, _)| key_after(key))
-            .unwrap_or_default();
+        self.cursor = match page.last() {
+            Some((key, _)) if page.len() == SCAN_BATCH => key_after(key),
+            _ => Vec::new(),
+        };
+
         for (_, stored) in page {
             let device = DeviceRow::decode(stored)
                 .map_err(|reason| TableError::Damaged { table: Table::Devices, reason })?;
@@ -128,22 +144,28 @@ impl WorkWatch {
                 device.misses == 0 && device.expired_at_ms == 0 && rows::status_override(&device).is_none();
             if is_expected
                 && unread_ms > limit_ms
-                && settings.metering.hours.working_ms(unread_ms, today) > limit_ms
+                && settings.metering.hours.working_ms(unread_ms, wall_now) > limit_ms
                 && tables.get(Table::Units, device.unit.as_bytes())?.is_some()
             {
                 self.overdue_so_far += 1;
             }
         }
+
         if self.cursor.is_empty() {
             self.overdue_devices = Some(std::mem::take(&mut self.overdue_so_far));
         }
         Ok(())
     }
 
-    /// Whether other nodes own units or want the whole rate than at the last call. The claim should then be renewed early.
+    /// Whether the set of nodes that own units, or that want the whole rate, has changed since the last call. The
+    /// leader should then renew its claim early.
     pub fn has_demand_changed(&mut self, health: &NodeHealth) -> bool {
         let saturated = health.saturated_nodes().iter().map(|node| node.0).collect();
-        std::mem::replace(&mut self.demand, [saturated, self.owners.clone()]) != self.demand
+        let current = RateUsers { saturated, owners: self.owners.clone() };
+
+        let has_changed = current != self.rate_users;
+        self.rate_users = current;
+        has_changed
     }
 
     /// Adds stalls, rate weights and overdue readings to a claim, if all members know these fields.
@@ -158,39 +180,57 @@ impl WorkWatch {
         if meta.cluster_version < VERSION_11 {
             return;
         }
+
         health.amend_heard(&mut claim.heard, members, &self.owners, now);
         if meta.cluster_version >= VERSION_12 {
             let is_unheard = |node: &u64| claim.heard.iter().all(|heard| heard.node != *node);
             claim.stopped = health.stopped.iter().map(|node| node.0).filter(is_unheard).collect();
         }
+
+        // Until its first scan, a new leader repeats what is already published.
         if self.plan_epoch.is_none() {
-            return claim.overdue.clone_from(&meta.overdue);
+            claim.overdue.clone_from(&meta.overdue);
+            return;
         }
+
         let devices = self.overdue_devices.unwrap_or_else(|| published_devices(meta));
+        let problems = self.describe_problems(devices, health, members);
+        claim.overdue = (!problems.is_empty()).then(|| Overdue { devices, what: problems.join("; ") });
+    }
+
+    /// The parts of the alert text.
+    fn describe_problems(
+        &self,
+        overdue_devices: u64,
+        health: &NodeHealth,
+        members: &[Member],
+    ) -> Vec<String> {
         let counted = |count: u64, one: &str, many: &str| {
             (count > 0).then(|| format!("{count} {}", if count == 1 { one } else { many }))
         };
-        let stalled = members.iter().filter_map(|member| match health.stall_of(NodeId(member.id)) {
+        let stalled_owners = members.iter().filter_map(|member| match health.stall_of(NodeId(member.id)) {
             Stall::None => None,
             // Other nodes do its work.
             _ if !self.owners.contains(&member.id) => None,
             stall => Some(format!("{} is stalled ({})", member.name, describe_stall(stall))),
         });
-        let parts: Vec<String> =
-            counted(devices, "printer was not read in time", "printers were not read in time")
-                .into_iter()
-                .chain(counted(
-                    self.unowned_units,
-                    "address range has no node",
-                    "address ranges have no node",
-                ))
-                .chain(stalled.take(MAX_NAMED_NODES))
-                .chain(
-                    self.is_upload_ignored
-                        .then(|| "the Web Admin accepts the link, but stores nothing".to_owned()),
-                )
-                .collect();
-        claim.overdue = (!parts.is_empty()).then(|| Overdue { devices, what: parts.join("; ") });
+
+        let mut problems: Vec<String> = Vec::new();
+        problems.extend(counted(
+            overdue_devices,
+            "printer was not read in time",
+            "printers were not read in time",
+        ));
+        problems.extend(counted(
+            self.unowned_units,
+            "address range has no node",
+            "address ranges have no node",
+        ));
+        problems.extend(stalled_owners.take(MAX_NAMED_NODES));
+        if self.is_upload_ignored {
+            problems.push("the Web Admin accepts the link, but stores nothing".to_owned());
+        }
+        problems
     }
 }
 

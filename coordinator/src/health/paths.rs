@@ -13,19 +13,21 @@ use quire_proto::store::member::VotePreference;
 use super::damping::HoldDown;
 use super::{HealthView, Reports};
 
-/// Between two probes to or from the leader.
+/// The probe interval on paths to or from the leader.
 const LEADER_INTERVAL_MS: u64 = 2_000;
-/// Other pairs are probed less often, so that a node sends about one such probe a second.
+/// Other paths are probed less often, so that a node sends about one such probe a second.
 const MIN_PEER_INTERVAL_MS: u64 = 4_000;
 const RETRY_INTERVAL_MS: u64 = 1_000;
 const RELAY_HOLD_MS: u64 = 30_000;
 
-/// In a steady cluster: between two voters, and between the leader and a learner.
+/// The probe interval between two voters in a steady cluster.
 const STEADY_VOTER_INTERVAL_MS: u64 = 30_000;
+/// The probe interval between the leader and a learner in a steady cluster.
 const STEADY_LEARNER_INTERVAL_MS: u64 = 120_000;
-/// Of its other paths, a node then probes one in this time.
+/// In a steady cluster, a node probes one of its other paths in this time.
 const STEADY_PEER_INTERVAL_MS: u64 = 300_000;
-/// A direct path that has failed costs little to probe: to or from the leader, and otherwise.
+/// A failed direct path costs little to probe, so even a steady cluster retries it this often. The first interval is
+/// for paths to or from the leader, the second for all others.
 const STEADY_LEADER_RETRY_MS: u64 = 15_000;
 const STEADY_PEER_RETRY_MS: u64 = 30_000;
 
@@ -35,7 +37,7 @@ const MAX_PROBED_PEERS: usize = 24;
 /// A path to probe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProbeRoute {
-    /// The member at its end.
+    /// The member to reach.
     pub peer: NodeId,
     /// The relay; `None` for the direct path.
     pub via: Option<NodeId>,
@@ -44,63 +46,68 @@ pub struct ProbeRoute {
 /// What a probe's result means for the connections to its peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PathChange {
-    /// They stay.
+    /// The connections stay as they are.
     None,
     /// The probe's own connection has failed.
     Failed,
     /// The peer answers again. Idle connections may have died unnoticed meanwhile.
     Recovered,
-    /// They must take another path.
+    /// The connections must take another path.
     Rerouted,
 }
 
 /// Timeout of a probe, which may have to connect first.
 pub fn probe_timeout_ms(route: ProbeRoute, beat_ms: u64) -> u64 {
-    (2_000 + 8 * beat_ms) * if route.via.is_some() { 2 } else { 1 }
+    let hops = if route.via.is_some() { 2 } else { 1 };
+    (2_000 + 8 * beat_ms) * hops
 }
 
-/// The members that this node probes: all if it leads, else the voters and the likeliest next ones.
+/// The members that this node probes: all if it leads, otherwise the voters and the members likeliest to become
+/// voters.
 fn probe_targets(view: &HealthView) -> Vec<NodeId> {
     let mut others: Vec<_> = view.members.iter().filter(|member| member.id != view.me.0).collect();
     if view.leader != Some(view.me) {
-        others.sort_by_key(|it| (!view.voters.contains(&NodeId(it.id)), it.vote() != VotePreference::Prefer));
+        others.sort_by_key(|member| {
+            (!view.voters.contains(&NodeId(member.id)), member.vote() != VotePreference::Prefer)
+        });
         others.truncate(MAX_PROBED_PEERS);
     }
+
     others.iter().map(|member| NodeId(member.id)).collect()
 }
 
 /// The time between two probes of a path in a steady cluster.
-fn steady_interval_ms(view: &HealthView, peer: NodeId, targets: u64) -> u64 {
+fn steady_interval_ms(view: &HealthView, peer: NodeId, target_count: u64) -> u64 {
     let ends = [view.me, peer];
     if ends.iter().all(|node| view.voters.contains(node)) {
         STEADY_VOTER_INTERVAL_MS
     } else if view.leader.is_some_and(|leader| ends.contains(&leader)) {
         STEADY_LEARNER_INTERVAL_MS
     } else {
-        STEADY_PEER_INTERVAL_MS * targets
+        STEADY_PEER_INTERVAL_MS * target_count
     }
 }
 
 #[derive(Clone, Copy, Debug, Default)]
 struct ProbeTimer {
     is_running: bool,
-    started: Millis,
-    ended: Option<Millis>,
+    started_at: Millis,
+    ended_at: Option<Millis>,
 }
 
 impl ProbeTimer {
     fn start_if_due(&mut self, interval_ms: u64, now: Millis) -> bool {
-        let is_due = !self.is_running && self.ended.is_none_or(|at| now.0 >= at.0 + interval_ms);
+        let is_due = !self.is_running && self.ended_at.is_none_or(|at| now.0 >= at.0 + interval_ms);
         if is_due {
             self.is_running = true;
-            self.started = now;
+            self.started_at = now;
         }
         is_due
     }
 
     fn end(&mut self, now: Millis) {
         self.is_running = false;
-        self.ended = Some(now);
+        self.ended_at = Some(now);
     }
 }
 
@@ -112,13 +119,32 @@ struct Path {
     failed_at: Millis,
     /// The relay in use.
     relay: Option<NodeId>,
+    /// Counts failed relay probes, and so selects the next relay to try.
     relay_failures: usize,
     hold: HoldDown,
     direct_timer: ProbeTimer,
     relay_timer: ProbeTimer,
 }
 
-/// The paths of one node.
+impl Path {
+    /// The relay to probe: the one in use or, if the direct path has failed, the next of `neighbours` that does not
+    /// report `peer` as unreachable.
+    fn relay_to_probe(&self, peer: NodeId, neighbours: &[NodeId], reports: &Reports) -> Option<NodeId> {
+        let has_failed = self.works_directly == Some(false);
+        if self.relay.is_some() || !has_failed {
+            return self.relay;
+        }
+
+        let may_reach_peer = |relay: &NodeId| {
+            reports.latest(*relay).is_some_and(|report| !report.unreachable.contains(&peer.0))
+        };
+        let relays: Vec<NodeId> = neighbours.iter().copied().filter(may_reach_peer).collect();
+        let turn = self.relay_failures.checked_rem(relays.len())?;
+        Some(relays[turn])
+    }
+}
+
+/// One node's paths to its peers.
 #[derive(Clone, Debug, Default)]
 pub struct PeerPaths(BTreeMap<NodeId, Path>);
 
@@ -128,7 +154,7 @@ impl PeerPaths {
         self.0.get(&peer)?.relay
     }
 
-    /// Records the result of a probe. `peer_uptime` is the time in which the peer's process is known to have run.
+    /// Records the result of a probe. `peer_uptime` is the period in which the peer's process is known to have run.
     pub(super) fn handle_probe(
         &mut self,
         route: ProbeRoute,
@@ -140,17 +166,17 @@ impl PeerPaths {
         let relay_before = path.relay;
         let was_lost = path.works_directly == Some(false) && path.relay.is_none();
 
-        // Only a fault of the link starts a hold-down, and not a peer that was down itself.
+        // Only a link fault starts a hold-down. A peer that was down itself does not.
         let is_link_fault = if route.via.is_some() {
             path.relay_timer.end(now);
-            path.relay = route.via.filter(|_| is_answered);
+            path.relay = if is_answered { route.via } else { None };
             path.relay_failures += usize::from(!is_answered);
             was_lost && is_answered && peer_uptime.is_some_and(|uptime| uptime.contains(&path.failed_at))
         } else {
             path.direct_timer.end(now);
             path.works_directly = Some(is_answered);
             if !is_answered {
-                path.failed_at = path.direct_timer.started;
+                path.failed_at = path.direct_timer.started_at;
             }
             !is_answered && path.relay.is_some()
         };
@@ -161,11 +187,14 @@ impl PeerPaths {
             path.relay = None;
         }
 
-        match (path.relay != relay_before, is_answered, was_lost) {
-            (true, ..) => PathChange::Rerouted,
-            (false, false, _) => PathChange::Failed,
-            (false, true, true) => PathChange::Recovered,
-            (false, true, false) => PathChange::None,
+        if path.relay != relay_before {
+            PathChange::Rerouted
+        } else if !is_answered {
+            PathChange::Failed
+        } else if was_lost {
+            PathChange::Recovered
+        } else {
+            PathChange::None
         }
     }
 
@@ -174,15 +203,15 @@ impl PeerPaths {
         self.works_directly(peer) || self.relay_to(peer).is_some()
     }
 
-    /// Whether a path has no result yet, or is about to leave its relay.
+    /// Whether any path has no probe result yet, or is about to leave its relay.
     pub(super) fn is_changing(&self) -> bool {
         self.0.values().any(|path| path.works_directly.is_none_or(|works| works && path.relay.is_some()))
     }
 
     pub(super) fn probe_soon(&mut self, peer: NodeId) {
         if let Some(path) = self.0.get_mut(&peer) {
-            path.direct_timer.ended = None;
-            path.relay_timer.ended = None;
+            path.direct_timer.ended_at = None;
+            path.relay_timer.ended_at = None;
         }
     }
 
@@ -190,6 +219,7 @@ impl PeerPaths {
         self.0.get(&peer).is_some_and(|path| path.works_directly == Some(true))
     }
 
+    /// Starts the probes that are due, and returns them. Forgets the paths to members that are no longer probed.
     pub(super) fn due_probes(
         &mut self,
         view: &HealthView,
@@ -198,33 +228,35 @@ impl PeerPaths {
         now: Millis,
     ) -> Vec<ProbeRoute> {
         let targets = probe_targets(view);
-        let mut before = std::mem::take(&mut self.0);
-        self.0 = targets.iter().map(|peer| (*peer, before.remove(peer).unwrap_or_default())).collect();
+        let mut old_paths = std::mem::take(&mut self.0);
+        self.0 = targets.iter().map(|peer| (*peer, old_paths.remove(peer).unwrap_or_default())).collect();
+
+        let target_count = targets.len() as u64;
         let neighbours: Vec<NodeId> =
             targets.iter().copied().filter(|peer| self.works_directly(*peer)).collect();
+
         let mut due = Vec::new();
         for (&peer, path) in &mut self.0 {
             let has_failed = path.works_directly == Some(false);
-            let is_leaders = view.leader.is_none_or(|leader| leader == peer || leader == view.me);
-            let interval_ms = match is_leaders {
-                _ if is_steady => steady_interval_ms(view, peer, targets.len() as u64),
-                true if has_failed && path.relay.is_none() => RETRY_INTERVAL_MS,
-                true => LEADER_INTERVAL_MS,
-                false => MIN_PEER_INTERVAL_MS.max(targets.len() as u64 * 1_000),
+            // Without a leader, every path is probed as often as the leader's.
+            let is_leader_path = view.leader.is_none_or(|leader| leader == peer || leader == view.me);
+            let interval_ms = if is_steady {
+                steady_interval_ms(view, peer, target_count)
+            } else if !is_leader_path {
+                MIN_PEER_INTERVAL_MS.max(target_count * 1_000)
+            } else if has_failed && path.relay.is_none() {
+                RETRY_INTERVAL_MS
+            } else {
+                LEADER_INTERVAL_MS
             };
-            let retry_ms = if is_leaders { STEADY_LEADER_RETRY_MS } else { STEADY_PEER_RETRY_MS };
-            let direct_ms = if has_failed { interval_ms.min(retry_ms) } else { interval_ms };
-            if path.direct_timer.start_if_due(direct_ms, now) {
+
+            let retry_ms = if is_leader_path { STEADY_LEADER_RETRY_MS } else { STEADY_PEER_RETRY_MS };
+            let direct_interval_ms = if has_failed { interval_ms.min(retry_ms) } else { interval_ms };
+            if path.direct_timer.start_if_due(direct_interval_ms, now) {
                 due.push(ProbeRoute { peer, via: None });
             }
-            let next_relay = || {
-                let may_reach = |relay: &&NodeId| {
-                    reports.latest(**relay).is_some_and(|it| !it.unreachable.contains(&peer.0))
-                };
-                let relays: Vec<&NodeId> = neighbours.iter().filter(may_reach).collect();
-                Some(*relays[path.relay_failures.checked_rem(relays.len())?])
-            };
-            let via = path.relay.or_else(|| has_failed.then(next_relay).flatten());
+
+            let via = path.relay_to_probe(peer, &neighbours, reports);
             if via.is_some() && path.relay_timer.start_if_due(interval_ms, now) {
                 due.push(ProbeRoute { peer, via });
             }
@@ -232,6 +264,7 @@ impl PeerPaths {
         due
     }
 
+    /// A report in which only the probe results are filled in.
     pub(super) fn report(&self) -> HealthReport {
         let peers = |wanted: fn(&Path) -> bool| {
             self.0.iter().filter(|(_, path)| wanted(path)).map(|(id, _)| id.0).collect()

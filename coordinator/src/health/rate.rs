@@ -14,69 +14,89 @@ use super::NodeHealth;
 /// The demand of a node that would use all of the rate. Demands are in thousandths.
 pub const WHOLE_RATE: u32 = 1_000;
 
-/// The least share, with which an idle node can begin and so show its demand. Idle nodes together have at most the second.
+/// The minimum share, which lets an idle node start sending and so show its demand.
 const IDLE_SHARE: f64 = 0.02;
+/// The most that all idle nodes get together.
 const ALL_IDLE_SHARES: f64 = 0.05;
-/// A node that may not learn its weight falls back to its reserve, which must fit into this.
+/// The demand assumed for a node that is stalled or has no fresh report. It may not learn its weight, and then falls
+/// back to its reserve, which must fit into this share.
 const UNKNOWN_DEMAND: f64 = 0.15;
 const WEIGHT_SCALE: f64 = 100_000.0;
 
 const WINDOW_MS: u64 = 1_000;
-/// A node that sends this part of its limit is held back by it.
+/// A node that sends this fraction of its limit counts as held back by the limit.
 const SATURATION: f64 = 0.7;
-/// Demand per packet sent. It keeps a node below [`SATURATION`].
+/// The ratio of demand to packets sent. It keeps a node below [`SATURATION`].
 const HEADROOM: f64 = 1.6;
 
 /// Measures the part of the zone's rate that one node can use.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct DemandMeter {
-    /// The start of the window, and the packet count then.
-    began: Millis,
+    window_start: Millis,
+    /// The packet count at `window_start`.
     packets_before: u64,
-    least_share: f64,
+    /// The node's lowest share in this window.
+    min_share: f64,
     demand: u32,
 }
 
 impl DemandMeter {
     /// Returns the demand, given all `packets` sent so far and the node's `share` of the zone's `rate`.
     pub fn measure(&mut self, packets: u64, share: f64, rate: u32, now: Millis) -> u32 {
-        self.least_share = self.least_share.min(share);
-        let window_ms = now.0.saturating_sub(self.began.0);
-        if window_ms >= WINDOW_MS {
-            let sent = packets.saturating_sub(self.packets_before) as f64;
-            let whole = f64::from(rate) * window_ms as f64 / 1_000.0;
-            let demand = if sent == 0.0 || rate == 0 {
-                0
-            } else if sent + 1.0 >= SATURATION * self.least_share * whole {
-                WHOLE_RATE
-            } else {
-                ((HEADROOM * (sent + 1.0) / whole).min(1.0) * f64::from(WHOLE_RATE)) as u32
-            };
-            *self = DemandMeter { began: now, packets_before: packets, least_share: share, demand };
+        self.min_share = self.min_share.min(share);
+        let window_ms = now.0.saturating_sub(self.window_start.0);
+        if window_ms < WINDOW_MS {
+            return self.demand;
         }
-        self.demand
+
+        let sent = packets.saturating_sub(self.packets_before) as f64;
+        let zone_packets = f64::from(rate) * window_ms as f64 / 1_000.0;
+        let demand = if sent == 0.0 || rate == 0 {
+            0
+        } else if sent + 1.0 >= SATURATION * self.min_share * zone_packets {
+            WHOLE_RATE
+        } else {
+            ((HEADROOM * (sent + 1.0) / zone_packets).min(1.0) * f64::from(WHOLE_RATE)) as u32
+        };
+
+        *self = DemandMeter { window_start: now, packets_before: packets, min_share: share, demand };
+        demand
     }
 }
 
-/// Max-min fair shares for these demands. What is left goes to the nodes that own units, which are marked true.
-pub(super) fn fair_shares(nodes: &[(f64, bool)]) -> Vec<f64> {
-    let least = IDLE_SHARE.min(ALL_IDLE_SHARES / nodes.len() as f64);
+/// One node's input to [`fair_shares`].
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ShareRequest {
+    /// The fraction of the zone's rate that the node can use.
+    pub(super) demand: f64,
+    pub(super) owns_units: bool,
+}
+
+/// Max-min fair shares for these demands. What is left over goes to the nodes that own units, or to all if none does.
+pub(super) fn fair_shares(nodes: &[ShareRequest]) -> Vec<f64> {
+    let min_share = IDLE_SHARE.min(ALL_IDLE_SHARES / nodes.len() as f64);
     let mut by_demand: Vec<usize> = (0..nodes.len()).collect();
-    by_demand.sort_by(|a, b| nodes[*a].0.total_cmp(&nodes[*b].0));
-    let (mut shares, mut left) = (vec![0.0; nodes.len()], 1.0);
-    for (served, index) in by_demand.iter().enumerate() {
-        shares[*index] = nodes[*index].0.max(least).min(left / (nodes.len() - served) as f64);
-        left -= shares[*index];
+    by_demand.sort_by(|a, b| nodes[*a].demand.total_cmp(&nodes[*b].demand));
+
+    // From the lowest demand up, each node gets its demand, but at most an equal part of what is left.
+    let mut shares = vec![0.0_f64; nodes.len()];
+    let mut left = 1.0_f64;
+    for (served, &index) in by_demand.iter().enumerate() {
+        let equal_part = left / (nodes.len() - served) as f64;
+        shares[index] = nodes[index].demand.max(min_share).min(equal_part);
+        left -= shares[index];
     }
-    // The smallest shares rise first, so light loads leave the owners' shares equal and steady.
-    if nodes.iter().any(|(_, owns)| *owns) {
-        by_demand.retain(|index| nodes[*index].1);
+
+    // The rest raises the smallest shares first, so light loads leave the owners' shares equal and steady.
+    if nodes.iter().any(|node| node.owns_units) {
+        by_demand.retain(|index| nodes[*index].owns_units);
     }
     left += by_demand.iter().map(|index| shares[*index]).sum::<f64>();
-    for (others, index) in by_demand.iter().enumerate().rev() {
-        shares[*index] = shares[*index].max(left / (others + 1) as f64);
-        left -= shares[*index];
+    for (others, &index) in by_demand.iter().enumerate().rev() {
+        shares[index] = shares[index].max(left / (others + 1) as f64);
+        left -= shares[index];
     }
+
     shares
 }
 
@@ -89,8 +109,11 @@ impl NodeHealth {
         owners: &BTreeSet<u64>,
         now: Millis,
     ) {
-        let zone_of: BTreeMap<u64, &str> =
-            members.iter().filter(|it| !it.witness).map(|it| (it.id, it.zone.as_str())).collect();
+        let zone_of: BTreeMap<u64, &str> = members
+            .iter()
+            .filter(|member| !member.witness)
+            .map(|member| (member.id, member.zone.as_str()))
+            .collect();
         let mut zones: BTreeMap<&str, Vec<&mut Heard>> = BTreeMap::new();
         for node in heard {
             node.set_stall(self.stall_of(NodeId(node.node)));
@@ -98,17 +121,28 @@ impl NodeHealth {
                 zones.entry(zone).or_default().push(node);
             }
         }
+
         for nodes in zones.into_values() {
-            let demand = |node: &Heard| {
-                let report =
-                    self.reports.fresh(NodeId(node.node), now).filter(|_| node.stall() == Stall::None);
-                report.map_or(UNKNOWN_DEMAND, |it| f64::from(it.rate_demand) / f64::from(WHOLE_RATE))
-            };
-            let demands: Vec<_> =
-                nodes.iter().map(|node| (demand(node), owners.contains(&node.node))).collect();
-            for (node, share) in nodes.into_iter().zip(fair_shares(&demands)) {
+            let requests: Vec<ShareRequest> = nodes
+                .iter()
+                .map(|node| ShareRequest {
+                    demand: self.demand_of(node, now),
+                    owns_units: owners.contains(&node.node),
+                })
+                .collect();
+            for (node, share) in nodes.into_iter().zip(fair_shares(&requests)) {
                 node.rate_weight = ((share * WEIGHT_SCALE).round() as u32).max(1);
             }
+        }
+    }
+
+    /// The fraction of its zone's rate that a node can use.
+    fn demand_of(&self, node: &Heard, now: Millis) -> f64 {
+        match self.reports.fresh(NodeId(node.node), now) {
+            Some(report) if node.stall() == Stall::None => {
+                f64::from(report.rate_demand) / f64::from(WHOLE_RATE)
+            }
+            _ => UNKNOWN_DEMAND,
         }
     }
 

@@ -17,7 +17,7 @@ use super::damping::Stopwatch;
 use super::rate::WHOLE_RATE;
 use super::{HealthView, NodeHealth};
 
-/// Longer than a failed probe, its relay and the report of both take.
+/// Longer than it takes for a probe to fail, a relay to be probed, and both results to be reported.
 const SETTLE_MS: u64 = 12_000;
 /// Results or entries that wait this long are suspicious.
 pub(super) const SUSPECT_AFTER_MS: u64 = 1_000;
@@ -29,7 +29,7 @@ const LEARNER_PAUSE_MS: u64 = 3_000;
 /// A follower suspects its leader if a heartbeat is this late.
 const LATE_BEATS: u64 = 5;
 
-/// What a message of the leader tells a peer, besides entries.
+/// What a message from the leader carries besides log entries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HeartbeatContent {
     /// The leader's term.
@@ -56,34 +56,38 @@ pub(super) struct SteadyWatch {
     /// When the cluster was last known to be steady.
     confirmed_at: Option<Millis>,
     beat_ms: u64,
-    /// On the leader: the pause of each peer, and what it accepted last.
+    /// On the leader: each peer's heartbeat pause.
     pauses_ms: BTreeMap<NodeId, u64>,
+    /// On the leader: the last message that each peer accepted.
     accepted: BTreeMap<NodeId, AcceptedMessage>,
-    /// On the others: the pause that the leader announced last, and when.
-    announced: (u64, Millis),
+    /// On a follower: the pause that the leader announced last.
+    announced_pause_ms: u64,
+    announced_at: Millis,
 }
 
 impl NodeHealth {
     pub(super) fn update_steady(&mut self, view: &HealthView, now: Millis) {
-        let state = self.is_free_of_faults(view, now).then(|| self.fingerprint(view));
+        let fingerprint = self.is_free_of_faults(view, now).then(|| self.fingerprint(view));
         let watch = &mut self.steady;
-        watch.is_settled = watch.unchanged.track(state, now) >= SETTLE_MS;
+        watch.is_settled = watch.unchanged.track(fingerprint, now) >= SETTLE_MS;
         watch.beat_ms = view.beat_ms;
         watch.pauses_ms.clear();
 
         if view.leader != Some(view.me) {
-            let (pause_ms, at) = watch.announced;
-            let is_in_time = now.0 <= at.0 + pause_ms + LATE_BEATS * view.beat_ms;
-            watch.is_steady = watch.is_settled && pause_ms > 0 && is_in_time;
+            let pause_ms = watch.announced_pause_ms;
+            let is_heartbeat_on_time = now.0 <= watch.announced_at.0 + pause_ms + LATE_BEATS * view.beat_ms;
+            watch.is_steady = watch.is_settled && pause_ms > 0 && is_heartbeat_on_time;
             watch.accepted.clear();
             return;
         }
 
         let is_settled = |peer: NodeId| {
-            view.lags.contains_key(&peer) && watch.accepted.get(&peer).is_some_and(|it| it.is_settled)
+            view.lags.contains_key(&peer)
+                && watch.accepted.get(&peer).is_some_and(|message| message.is_settled)
         };
         let peers = || view.live_nodes().filter(|node| *node != view.me);
         watch.is_steady = watch.is_settled && peers().all(is_settled);
+
         if watch.is_steady {
             let pause_ms = |peer| match view.voters.contains(&peer) {
                 true => VOTER_PAUSE_BEATS * view.beat_ms,
@@ -138,7 +142,8 @@ impl NodeHealth {
         self.steady.pauses_ms.get(&peer).copied().unwrap_or(0)
     }
 
-    /// On the leader: whether a heartbeat would tell a peer nothing new within its pause. It then counts as answered.
+    /// On the leader: whether a heartbeat can be skipped, because it carries nothing new and the peer's pause has not
+    /// ended. A skipped heartbeat counts as answered.
     pub fn may_skip_heartbeat(&self, peer: NodeId, content: HeartbeatContent, now: Millis) -> bool {
         let Some(last) = self.steady.accepted.get(&peer) else { return false };
         let pause_ends = last.sent_at.0 + content.pause_ms + self.steady.beat_ms / 2;
@@ -157,9 +162,10 @@ impl NodeHealth {
         self.steady.accepted.insert(peer, AcceptedMessage { content, sent_at, is_settled });
     }
 
-    /// Records the pause that a message of the leader announces, and returns whether this node is settled.
+    /// Records the pause that a message from the leader announces, and returns whether this node is settled.
     pub fn handle_leader_message(&mut self, pause_ms: u64, now: Millis) -> bool {
-        self.steady.announced = (pause_ms.min(self.max_pause_ms()), now);
+        self.steady.announced_pause_ms = pause_ms.min(self.max_pause_ms());
+        self.steady.announced_at = now;
         if pause_ms > 0 {
             self.steady.confirmed_at = Some(now);
         }
@@ -167,9 +173,9 @@ impl NodeHealth {
         self.steady.is_settled
     }
 
-    /// The pause that the leader announced last. Its silence begins after that.
+    /// The pause that the leader announced last. The leader counts as silent only after that pause.
     pub fn announced_pause_ms(&self) -> u64 {
-        self.steady.announced.0
+        self.steady.announced_pause_ms
     }
 
     fn max_pause_ms(&self) -> u64 {

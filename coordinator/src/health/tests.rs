@@ -20,7 +20,7 @@ use crate::version::VERSION_11;
 struct LeaderFixture {
     health: NodeHealth,
     view: HealthView,
-    /// What the others report.
+    /// The reports that the other nodes send.
     reports: BTreeMap<u64, HealthReport>,
     now: Millis,
 }
@@ -50,28 +50,28 @@ impl LeaderFixture {
             beat_ms: 100,
             ..HealthView::default()
         };
+
         LeaderFixture { health: NodeHealth::default(), view, reports: BTreeMap::new(), now: Millis(0) }
     }
 
-    /// Lets seconds pass in which `answers` says which probes succeed. Returns the last hand-over that was due.
+    /// Advances time by `seconds`; `answers` says which probes succeed. Returns the last hand-over that was due.
     fn run_with(&mut self, seconds: u64, answers: impl Fn(ProbeRoute) -> bool) -> Option<HandoverPlan> {
         let mut due = None;
         for _ in 0..seconds {
             self.now.0 += 1_000;
             for route in self.health.tick(&self.view, self.now) {
                 self.health.handle_probe(route, answers(route), self.now);
-                self.health.handle_report(
-                    route.peer,
-                    self.reports.get(&route.peer.0).cloned().unwrap_or_default(),
-                    self.now,
-                );
+                let report = self.reports.get(&route.peer.0).cloned().unwrap_or_default();
+                self.health.handle_report(route.peer, report, self.now);
             }
+
             self.health.resign_if_stuck(&self.view, self.now);
             due = self.health.handover_due(&self.view, self.now).or(due);
         }
         due
     }
 
+    /// Like `run_with` while all probes succeed. Returns the hand-over's reason and candidates.
     fn run(&mut self, seconds: u64) -> Option<(HandoverReason, Vec<u64>)> {
         self.run_with(seconds, |_| true)
             .map(|plan| (plan.reason, plan.candidates.iter().map(|id| id.0).collect()))
@@ -85,31 +85,36 @@ impl LeaderFixture {
 #[test]
 fn links_come_from_recent_reports_and_stay_the_same_while_nothing_changes() {
     let mut leader = LeaderFixture::new();
-    let links = |it: &LeaderFixture| it.health.links(&it.view.members, &it.view.meta, it.now);
+    let links =
+        |leader: &LeaderFixture| leader.health.links(&leader.view.members, &leader.view.meta, leader.now);
     *leader.report_of(2) = HealthReport {
         reachable: vec![1, 99],
         unreachable: vec![3, 4],
         relayed: vec![3],
         ..HealthReport::default()
     };
+
     leader.run_with(5, |route| route.peer != NodeId(4));
     let before = links(&leader);
     assert_eq!([&before[1].direct[..], &before[1].relayed[..], &before[1].failed[..]], [[0], [2], [3]]);
     assert_eq!(before[0].failed, [3]);
+
     leader.run_with(60, |route| route.peer != NodeId(4));
     assert_eq!(links(&leader), before);
 
     leader.view.meta.claim_node = 1;
     leader.view.meta.heard[3].set_stall(Stall::NoPath);
     assert_eq!(links(&leader)[0].lossy, [3]);
+
     leader.now.0 += 30_000;
     assert_eq!(links(&leader)[1], before[1]);
+
     leader.health.handle_probe(ProbeRoute { peer: NodeId(2), via: None }, false, leader.now);
     assert!(links(&leader)[1].direct.is_empty(), "a silent node's old report is shown");
 }
 
 #[test]
-fn a_leader_without_a_claim_resigns_later_if_it_misses_a_voter() {
+fn leader_without_a_claim_resigns_later_if_it_hears_no_majority() {
     for (lost, seconds_before) in [(4, 3), (3, 7)] {
         let mut leader = LeaderFixture::new();
         leader.view.has_claim = false;
@@ -125,7 +130,7 @@ fn a_leader_without_a_claim_resigns_later_if_it_misses_a_voter() {
 }
 
 #[test]
-fn the_only_voter_never_resigns() {
+fn sole_voter_never_resigns() {
     let mut leader = LeaderFixture::new();
     leader.view.has_claim = false;
     leader.view.voters = [NodeId(1)].into();
@@ -137,7 +142,7 @@ fn the_only_voter_never_resigns() {
 }
 
 #[test]
-fn a_new_only_voter_waits_before_it_returns_the_vote_to_a_preferred_node() {
+fn new_sole_voter_waits_before_handing_over_to_a_preferred_node() {
     let mut leader = LeaderFixture::new();
     leader.view.voters = [NodeId(1)].into();
     leader.view.members[2].set_vote(VotePreference::Prefer);
@@ -147,43 +152,51 @@ fn a_new_only_voter_waits_before_it_returns_the_vote_to_a_preferred_node() {
 }
 
 #[test]
-fn each_defect_of_the_leader_has_its_successors() {
+fn each_leader_defect_yields_its_handover_reason_and_candidates() {
     let due = |change: fn(&mut HealthView)| {
         let mut leader = LeaderFixture::new();
         change(&mut leader.view);
         leader.run(10)
     };
+
     assert_eq!(due(|_| ()), None);
     assert_eq!(due(|view| view.has_unusable_settings = true), Some((HandoverReason::Unfit, vec![2, 3, 4])));
-    let full = due(|view| {
+
+    let disk_full = due(|view| {
         view.members[0].trouble = "the disk is nearly full".into();
         view.members[1].draining = true;
         view.lags.insert(NodeId(3), 5_000);
     });
-    assert_eq!(full, Some((HandoverReason::Unfit, vec![4])));
+    assert_eq!(disk_full, Some((HandoverReason::Unfit, vec![4])));
+
     let uncertified =
-        due(|view| view.members[..2].iter_mut().for_each(|it| it.upstream_certificate_der.clear()));
+        due(|view| view.members[..2].iter_mut().for_each(|node| node.upstream_certificate_der.clear()));
     assert_eq!(uncertified, Some((HandoverReason::NoCertificate, vec![3, 4])));
+
     assert_eq!(due(|view| view.meta.heard[0].clock_off_ms = 59_000), None);
-    let wrong = due(|view| view.meta.heard[..2].iter_mut().for_each(|it| it.clock_off_ms = -61_000));
-    assert_eq!(wrong, Some((HandoverReason::WrongClock, vec![3, 4])));
+    let wrong_clock =
+        due(|view| view.meta.heard[..2].iter_mut().for_each(|node| node.clock_off_ms = -61_000));
+    assert_eq!(wrong_clock, Some((HandoverReason::WrongClock, vec![3, 4])));
+
     assert_eq!(due(|view| view.meta.link = Some(Link { state: "refused".into(), ..Link::default() })), None);
-    let alone = due(|view| {
+
+    let sole_voter = due(|view| {
         view.voters = [NodeId(1)].into();
         view.members[2].set_vote(VotePreference::Prefer);
     });
-    assert_eq!(alone, Some((HandoverReason::NotPreferred, vec![3])));
-    let unlinked = due(|view| {
+    assert_eq!(sole_voter, Some((HandoverReason::NotPreferred, vec![3])));
+
+    let link_down = due(|view| {
         view.meta.link = Some(Link { state: "connecting".into(), ..Link::default() });
         view.members[1].draining = true;
         view.members[3].set_vote(VotePreference::Never);
     });
-    assert_eq!(unlinked, Some((HandoverReason::NoWebAdmin, vec![3, 2])));
+    assert_eq!(link_down, Some((HandoverReason::NoWebAdmin, vec![3, 2])));
 }
 
 #[test]
-fn the_way_to_the_web_admin_decides_the_successor() {
-    for (own, second, third, for_link, for_drain) in [
+fn successor_is_chosen_by_its_route_to_the_web_admin() {
+    for (own, second, third, if_link_down, if_unfit) in [
         (Fails, Fails, Works, Some(3), Some(3)),
         (Works, Fails, Works, None, Some(3)),
         (Fails, Fails, Fails, None, Some(2)),
@@ -196,15 +209,16 @@ fn the_way_to_the_web_admin_decides_the_successor() {
                 .choose(own, &others)
                 .map(|id| id.0)
         };
+
         assert_eq!(
             (choice(HandoverReason::NoWebAdmin), choice(HandoverReason::Unfit)),
-            (for_link, for_drain)
+            (if_link_down, if_unfit)
         );
     }
 }
 
 #[test]
-fn an_unreachable_leader_fetches_results_and_hands_over_after_the_pause_of_earlier_leaders() {
+fn unreachable_leader_pulls_results_and_hands_over_once_the_handover_pause_ends() {
     let mut leader = LeaderFixture::new();
     (2..=4).for_each(|node| {
         *leader.report_of(node) =
@@ -212,27 +226,31 @@ fn an_unreachable_leader_fetches_results_and_hands_over_after_the_pause_of_earli
     });
     leader.report_of(3).results_waiting_ms = 500;
     leader.report_of(2).handover_ages_ms = vec![45_000, 200_000];
+
     assert_eq!(leader.run(10), None, "the second pause is a minute");
     assert_eq!(leader.health.nodes_to_pull(&leader.view, leader.now), [NodeId(3)]);
+
     leader.report_of(2).handover_ages_ms = vec![45_000];
     assert_eq!(leader.run(4), Some((HandoverReason::Unreachable, vec![2, 3, 4])));
 }
 
 #[test]
-fn a_relay_stays_while_the_direct_path_flaps() {
+fn relay_is_kept_while_the_direct_path_flaps() {
     let mut leader = LeaderFixture::new();
+
     for _ in 0..5 {
         leader.run_with(8, |route| route.peer != NodeId(4) || route.via == Some(NodeId(3)));
         leader.run(20);
         assert_eq!(leader.health.paths.relay_to(NodeId(4)), Some(NodeId(3)));
         assert!(!leader.health.is_held_down(NodeId(4), leader.now));
     }
+
     leader.run(15);
     assert_eq!(leader.health.paths.relay_to(NodeId(4)), None);
 }
 
 #[test]
-fn a_relay_stays_after_one_failed_probe_unless_the_peer_has_restarted() {
+fn relay_is_kept_after_one_failed_probe_unless_the_peer_restarted() {
     for (uptime_ms, relay) in [(3_600_000, Some(NodeId(3))), (500, None)] {
         let mut leader = LeaderFixture::new();
         leader.run(4);
@@ -253,8 +271,9 @@ fn a_relay_stays_after_one_failed_probe_unless_the_peer_has_restarted() {
 }
 
 #[test]
-fn a_member_without_results_is_stalled_and_each_stall_holds_it_down_longer() {
+fn stalls_are_detected_and_a_repeated_stall_lengthens_the_hold_down() {
     let mut leader = LeaderFixture::new();
+
     for is_held_after_30_s in [false, true] {
         leader.report_of(2).has_unusable_settings = true;
         leader.report_of(3).results_waiting_ms = 20_000;
@@ -262,19 +281,22 @@ fn a_member_without_results_is_stalled_and_each_stall_holds_it_down_longer() {
         assert_eq!(handover, None, "no other node is known to reach the fourth");
         let stalls = [1, 2, 3, 4].map(|node| leader.health.stall_of(NodeId(node)));
         assert_eq!(stalls, [Stall::None, Stall::Settings, Stall::Results, Stall::NoPath]);
+
         leader.reports.clear();
         leader.run(30);
         assert_eq!(leader.health.is_held_down(NodeId(2), leader.now), is_held_after_30_s);
     }
+
     leader.view.meta.heard[..3].iter_mut().for_each(|heard| heard.acked = 9);
     leader.run(20);
     assert_eq!([3, 4].map(|node| leader.health.stall_of(NodeId(node))), [Stall::None, Stall::Log]);
 }
 
 #[test]
-fn a_printer_with_neither_reading_nor_miss_is_overdue() {
+fn printer_with_neither_reading_nor_miss_is_overdue() {
     const HOUR: u64 = 3_600_000;
-    let (leader, mut tables) = (LeaderFixture::new(), MemoryTables::default());
+    let leader = LeaderFixture::new();
+    let mut tables = MemoryTables::default();
     let meta = Meta { claim_renewed_at_ms: 10 * HOUR, served_ms: 10 * HOUR, ..leader.view.meta.clone() };
     tables.change(|tables| {
         rows::put_meta(tables, &meta);
@@ -284,7 +306,8 @@ fn a_printer_with_neither_reading_nor_miss_is_overdue() {
         for (id, hour, misses, unit) in
             [("late", 7, 0, "unit"), ("read", 9, 0, "unit"), ("off", 1, 1, "unit"), ("usb", 1, 0, "")]
         {
-            let (unit, address) = (unit.to_owned(), "10.0.0.1:161".to_owned());
+            let unit = unit.to_owned();
+            let address = "10.0.0.1:161".to_owned();
             tables.put(
                 Table::Devices,
                 id.as_bytes(),
@@ -292,7 +315,9 @@ fn a_printer_with_neither_reading_nor_miss_is_overdue() {
             );
         }
     });
-    let (settings, mut watch) = (Settings::parse("metering.every = \"1h\"").unwrap(), WorkWatch::default());
+
+    let settings = Settings::parse("metering.every = \"1h\"").unwrap();
+    let mut watch = WorkWatch::default();
     watch.scan(&tables, &Settings::parse("metering.every = \"4h\"").unwrap(), Millis(0)).unwrap();
     let mut claim_at = |hour, meta: &Meta| {
         let mut claim = Claim::default();
@@ -300,6 +325,7 @@ fn a_printer_with_neither_reading_nor_miss_is_overdue() {
         watch.amend_claim(&mut claim, &leader.health, &[], meta, leader.now);
         claim
     };
+
     assert_eq!(
         claim_at(1, &meta).overdue.unwrap().what,
         "1 address range has no node",
@@ -313,47 +339,55 @@ fn a_printer_with_neither_reading_nor_miss_is_overdue() {
 }
 
 #[test]
-fn a_range_without_a_node_is_overdue_before_any_printer_is_known_there() {
+fn range_without_an_owner_is_overdue_before_any_printer_is_known_there() {
     let settings = Settings::parse("discovery.segments = [\"10.1.0.0/24\"]").unwrap();
-    let overdue = |[configured, found]: [u64; 2]| {
-        let (leader, mut tables) = (LeaderFixture::new(), MemoryTables::default());
+    let overdue = |configured_owner: u64, discovered_owner: u64| {
+        let leader = LeaderFixture::new();
+        let mut tables = MemoryTables::default();
         tables.change(|tables| {
-            for (segment, node) in [("10.1.0.0/24", configured), ("10.2.0.0/24", found)] {
+            for (segment, node) in [("10.1.0.0/24", configured_owner), ("10.2.0.0/24", discovered_owner)] {
                 let unit = UnitRow { segment: segment.into(), node, ..UnitRow::default() };
                 tables.put(Table::Units, segment.as_bytes(), &unit);
             }
         });
-        let (mut watch, mut claim) = (WorkWatch::default(), Claim::default());
+
+        let mut watch = WorkWatch::default();
+        let mut claim = Claim::default();
         watch.scan(&tables, &settings, Millis(0)).unwrap();
         watch.amend_claim(&mut claim, &leader.health, &[], &leader.view.meta, leader.now);
         claim.overdue.unwrap_or_default().what
     };
-    assert_eq!(overdue([0, 1]), "1 address range has no node");
-    assert_eq!(overdue([0, 0]), "2 address ranges have no node");
-    assert_eq!(overdue([1, 0]), "", "only a router has named it");
+
+    assert_eq!(overdue(0, 1), "1 address range has no node");
+    assert_eq!(overdue(0, 0), "2 address ranges have no node");
+    assert_eq!(overdue(1, 0), "", "only a router has reported the unowned range");
 }
 
 #[test]
 fn uploads_are_overdue_if_the_link_connects_and_nothing_is_acknowledged() {
     for (state, is_overdue) in [("connected", true), ("connecting", false)] {
-        let (leader, mut tables, mut watch) =
-            (LeaderFixture::new(), MemoryTables::default(), WorkWatch::default());
+        let leader = LeaderFixture::new();
+        let mut tables = MemoryTables::default();
         let meta = Meta {
             outbox_next: 9,
             link: Some(Link { state: state.into(), ..Link::default() }),
             ..leader.view.meta
         };
         tables.change(|tables| rows::put_meta(tables, &meta));
-        let (settings, mut claim) = (Settings::default(), Claim::default());
+
+        let settings = Settings::default();
+        let mut watch = WorkWatch::default();
+        let mut claim = Claim::default();
         (0..600).for_each(|second| watch.scan(&tables, &settings, Millis(second * 1_000)).unwrap());
         watch.amend_claim(&mut claim, &leader.health, &[], &meta, leader.now);
+
         assert_eq!(claim.overdue.is_some(), is_overdue);
     }
 }
 
 #[test]
-fn single_points_of_failure_allow_for_relays() {
-    let weak = |links: &[(u64, u64)], uploaders: &[u64]| {
+fn single_points_of_failure_take_relays_into_account() {
+    let weak_points = |links: &[(u64, u64)], uploaders: &[u64]| {
         let links = links.iter().map(|&(one, other)| (NodeId(one), NodeId(other))).collect();
         let uploaders = uploaders.iter().copied().map(NodeId).collect();
         SiteGraph {
@@ -364,24 +398,34 @@ fn single_points_of_failure_allow_for_relays() {
         }
         .weak_points()
     };
-    let [one, two] = [1, 2].map(NodeId);
-    assert_eq!(weak(&[(1, 2), (1, 3), (2, 3)], &[1, 2]), []);
-    assert_eq!(weak(&[(1, 2), (1, 3)], &[1, 2]), [WeakPoint::Node(one)]);
-    assert_eq!(weak(&[(1, 2), (1, 3), (2, 4), (3, 4)], &[1, 2]), []);
+    let one = NodeId(1);
+    let two = NodeId(2);
+
+    assert_eq!(weak_points(&[(1, 2), (1, 3), (2, 3)], &[1, 2]), []);
+    assert_eq!(weak_points(&[(1, 2), (1, 3)], &[1, 2]), [WeakPoint::Node(one)]);
+    assert_eq!(weak_points(&[(1, 2), (1, 3), (2, 4), (3, 4)], &[1, 2]), []);
     assert_eq!(
-        weak(&[(1, 2), (1, 3)], &[2]),
+        weak_points(&[(1, 2), (1, 3)], &[2]),
         [WeakPoint::Node(one), WeakPoint::Node(two), WeakPoint::Link(one, two), WeakPoint::Uplink(two)]
     );
 }
 
+/// The shares for pairs of a node's demand and whether it owns units.
+fn shares_for(nodes: &[(f64, bool)]) -> Vec<f64> {
+    let requests: Vec<_> =
+        nodes.iter().map(|&(demand, owns_units)| rate::ShareRequest { demand, owns_units }).collect();
+    rate::fair_shares(&requests)
+}
+
 #[test]
-fn the_rate_goes_to_nodes_with_work() {
+fn packet_rate_goes_to_nodes_with_work() {
     let percent = |nodes: &[(f64, bool)]| {
-        Vec::from_iter(rate::fair_shares(nodes).iter().map(|share| (share * 100.0).round() as u32))
+        Vec::from_iter(shares_for(nodes).iter().map(|share| (share * 100.0).round() as u32))
     };
     assert_eq!(percent(&[(0.0, true), (0.0, false), (0.0, false)]), [97, 2, 2]);
     assert_eq!(percent(&[(0.0, true), (0.2, true), (0.1, true)]), [33, 33, 33]);
     assert_eq!(percent(&[(1.0, true), (0.2, true), (1.0, true)]), [40, 20, 40]);
+
     let mut meter = rate::DemandMeter::default();
     let demands =
         [(1, 0), (2, 9), (3, 59)].map(|(second, sent)| meter.measure(sent, 0.5, 100, Millis(second * 1_000)));
@@ -391,7 +435,7 @@ fn the_rate_goes_to_nodes_with_work() {
 proptest! {
     #[test]
     fn shares_add_up_to_the_rate(nodes in prop::collection::vec((0.0..=1.0, any::<bool>()), 1..20)) {
-        let shares = rate::fair_shares(&nodes);
+        let shares = shares_for(&nodes);
         prop_assert!((shares.iter().sum::<f64>() - 1.0).abs() < 1e-9 && shares.iter().all(|share| *share > 0.0));
     }
 }

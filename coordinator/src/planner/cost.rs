@@ -20,8 +20,8 @@ use crate::store::rows;
 use crate::store::tables::{Overlay, Table, TableError};
 
 const DAY_MS: f64 = 86_400_000.0;
-/// Weight of the latest read in the moving average, once there are that many reads. A host that is busy for a
-/// minute is no reason to move units.
+/// The weight of the latest read in the moving average; the first 64 reads get a plain mean. It is small, because a
+/// host that is busy for a minute is no reason to move units.
 const EWMA_WEIGHT: f64 = 1.0 / 64.0;
 /// Reads needed before their mean is reported.
 const MIN_READS: u32 = 16;
@@ -31,7 +31,7 @@ const REPORT_THRESHOLD: f64 = 0.25;
 /// The most units in one report: 30 KB in one log entry. The rest follow in the next report.
 const MAX_UNITS_PER_REPORT: usize = 500;
 
-/// One node's measurements of its own units. Some 100 bytes a unit.
+/// One node's measurements of its own units, about 100 bytes per unit.
 #[derive(Clone, Debug, Default)]
 pub struct CostTracker {
     units: BTreeMap<UnitId, UnitTimings>,
@@ -39,31 +39,31 @@ pub struct CostTracker {
 
 #[derive(Clone, Copy, Debug, Default)]
 struct UnitTimings {
-    /// Mean of the reads, milliseconds, and how many they were.
+    /// The moving average of the read times.
     read_ms: f64,
     reads: u32,
-    /// The last whole sweep, milliseconds.
+    /// The duration of the last complete sweep.
     sweep_ms: Option<f64>,
-    /// The first pass of the current sweep, milliseconds.
+    /// The duration of the current sweep's first pass.
     first_pass_ms: Option<u64>,
 }
 
 /// How often the settings ask for reads and sweeps.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct WorkFrequency {
-    /// Reads of a device a day.
+    /// For each device.
     pub reads_a_day: f64,
-    /// Sweeps of a unit a day.
+    /// For each unit.
     pub sweeps_a_day: f64,
 }
 
 impl CostTracker {
     /// Records how long a read of one of the unit's devices took; 0 if all of it was waiting.
     pub fn record_read(&mut self, unit: &UnitId, ms: u64) {
-        let measured = self.units.entry(unit.clone()).or_default();
-        measured.reads = measured.reads.saturating_add(1);
-        let weight = EWMA_WEIGHT.max(1.0 / f64::from(measured.reads));
-        measured.read_ms += (ms as f64 - measured.read_ms) * weight;
+        let timings = self.units.entry(unit.clone()).or_default();
+        timings.reads = timings.reads.saturating_add(1);
+        let weight = EWMA_WEIGHT.max(1.0 / f64::from(timings.reads));
+        timings.read_ms += (ms as f64 - timings.read_ms) * weight;
     }
 
     /// Records how long a complete sweep of the unit took.
@@ -78,7 +78,7 @@ impl CostTracker {
 
     /// Records how long the second pass took. It counts only if this node timed the first.
     pub fn record_second_pass(&mut self, unit: &UnitId, ms: u64) {
-        if let Some(first_ms) = self.units.get_mut(unit).and_then(|measured| measured.first_pass_ms.take()) {
+        if let Some(first_ms) = self.units.get_mut(unit).and_then(|timings| timings.first_pass_ms.take()) {
             self.record_sweep(unit, first_ms + ms);
         }
     }
@@ -88,46 +88,49 @@ impl CostTracker {
     pub fn changed_costs<'r>(
         &mut self,
         owned: impl Fn(&UnitId) -> Option<(&'r UnitRow, usize)>,
-        pace: WorkFrequency,
+        frequency: WorkFrequency,
     ) -> Vec<UnitCost> {
         self.units.retain(|unit, _| owned(unit).is_some());
-        let news = self.units.iter().filter_map(|(unit, measured)| {
+
+        let changed = self.units.iter().filter_map(|(unit, timings)| {
             let (row, devices) = owned(unit)?;
-            let cost = measured.daily_cost(unit.prefix()?, devices, pace)?;
-            let (less, more) = (cost.min(row.cost), cost.max(row.cost));
-            let differs = (more - less) as f64 > more as f64 * REPORT_THRESHOLD;
+            let cost = timings.daily_cost(unit.prefix()?, devices, frequency)?;
+            let differs = cost.abs_diff(row.cost) as f64 > cost.max(row.cost) as f64 * REPORT_THRESHOLD;
             differs.then(|| UnitCost { unit: unit.to_string(), epoch: row.epoch, cost })
         });
-        news.take(MAX_UNITS_PER_REPORT).collect()
+        changed.take(MAX_UNITS_PER_REPORT).collect()
     }
 }
 
 impl UnitTimings {
     /// Milliseconds a day; `None` while the unit has devices but too few reads were timed.
-    fn daily_cost(&self, prefix: IpNet, devices: usize, pace: WorkFrequency) -> Option<u64> {
+    fn daily_cost(&self, prefix: IpNet, devices: usize, frequency: WorkFrequency) -> Option<u64> {
         if devices > 0 && self.reads < MIN_READS {
             return None;
         }
-        let reads = self.read_ms * devices as f64 * pace.reads_a_day;
-        let estimate = planner::estimate_cost(prefix) as f64;
-        let sweeps = self.sweep_ms.map_or(estimate, |ms| ms * pace.sweeps_a_day);
-        // At least 1: a row that costs nothing would be piled upon others for ever.
-        Some((reads + sweeps).round().clamp(1.0, DAY_MS * 1e6) as u64)
+
+        let reads_ms = self.read_ms * devices as f64 * frequency.reads_a_day;
+        let estimate_ms = planner::estimate_cost(prefix) as f64;
+        let sweeps_ms = self.sweep_ms.map_or(estimate_ms, |ms| ms * frequency.sweeps_a_day);
+        // At least 1, because units that cost nothing would pile up on one node without limit.
+        Some((reads_ms + sweeps_ms).round().clamp(1.0, DAY_MS * 1e6) as u64)
     }
 }
 
-/// Takes what an owner measured of its units; what belongs to another one since is left out.
+/// Stores the costs that an owner reports. Ignores the units that have been granted again since.
 pub(crate) fn apply(tables: &mut Overlay<'_>, report: &ReportCosts) -> Result<Answer, TableError> {
     if rows::member(tables, NodeId(report.node))?.is_none() {
         return Ok(refuse(format!("node {} is not a member", report.node)));
     }
-    for told in &report.costs {
-        let Ok(id) = told.unit.parse() else { continue };
+
+    for reported in &report.costs {
+        let Ok(id) = reported.unit.parse() else { continue };
         let Some(unit) = rows::unit(tables, &id)? else { continue };
-        if unit.node == report.node && unit.epoch == told.epoch && told.cost > 0 {
-            tables.put(Table::Units, told.unit.as_bytes(), &UnitRow { cost: told.cost, ..unit });
+        if unit.node == report.node && unit.epoch == reported.epoch && reported.cost > 0 {
+            tables.put(Table::Units, reported.unit.as_bytes(), &UnitRow { cost: reported.cost, ..unit });
         }
     }
+
     Ok(Answer::Done(true))
 }
 
@@ -135,42 +138,52 @@ pub(crate) fn apply(tables: &mut Overlay<'_>, report: &ReportCosts) -> Result<An
 mod tests {
     use super::*;
 
-    const PACE: WorkFrequency = WorkFrequency { reads_a_day: 24.0, sweeps_a_day: 0.5 };
+    const FREQUENCY: WorkFrequency = WorkFrequency { reads_a_day: 24.0, sweeps_a_day: 0.5 };
 
     fn row(cost: u64) -> UnitRow {
         UnitRow { unit: "any:10.1.0.0/24".into(), node: 1, epoch: 7, cost, ..UnitRow::default() }
     }
 
-    fn told(costs: &mut CostTracker, row: &UnitRow, devices: usize) -> Option<u64> {
-        costs.changed_costs(|_| Some((row, devices)), PACE).first().map(|news| news.cost)
+    fn reported_cost(costs: &mut CostTracker, row: &UnitRow, devices: usize) -> Option<u64> {
+        costs.changed_costs(|_| Some((row, devices)), FREQUENCY).first().map(|changed| changed.cost)
     }
 
     #[test]
-    fn a_day_is_what_reads_and_sweeps_took() {
+    fn daily_cost_is_the_measured_time_of_reads_and_sweeps() {
         let unit: UnitId = "any:10.1.0.0/24".parse().unwrap();
         let mut costs = CostTracker::default();
+
         costs.record_sweep(&unit, 10_000);
-        assert_eq!(told(&mut costs, &row(1), 0), Some(5_000));
-        assert_eq!(told(&mut costs, &row(1), 3), None, "nobody has read these yet");
+        assert_eq!(reported_cost(&mut costs, &row(1), 0), Some(5_000));
+        assert_eq!(reported_cost(&mut costs, &row(1), 3), None, "no device was read yet");
+
         (1..MIN_READS).for_each(|_| costs.record_read(&unit, 500));
-        assert_eq!(told(&mut costs, &row(1), 3), None, "too few to tell");
+        assert_eq!(reported_cost(&mut costs, &row(1), 3), None, "too few reads");
+
         costs.record_read(&unit, 500);
-        assert_eq!(told(&mut costs, &row(1), 3), Some(5_000 + 3 * 24 * 500));
+        assert_eq!(reported_cost(&mut costs, &row(1), 3), Some(5_000 + 3 * 24 * 500));
+
         for _ in 0..1_000 {
             costs.record_read(&unit, 100);
         }
-        assert_eq!(told(&mut costs, &row(1), 3), Some(5_000 + 3 * 24 * 100), "the latest reads count");
-        assert_eq!(told(&mut costs, &row(11_000), 3), None, "that is near enough");
-        assert!(costs.changed_costs(|_| None, PACE).is_empty());
-        assert!(costs.units.is_empty(), "what is another node's is forgotten");
+        assert_eq!(
+            reported_cost(&mut costs, &row(1), 3),
+            Some(5_000 + 3 * 24 * 100),
+            "the latest reads count"
+        );
+        assert_eq!(reported_cost(&mut costs, &row(11_000), 3), None, "the row is close enough");
+
+        assert!(costs.changed_costs(|_| None, FREQUENCY).is_empty());
+        assert!(costs.units.is_empty(), "another node's units are forgotten");
     }
 
     #[test]
-    fn the_measure_of_an_unswept_unit_is_its_estimate() {
+    fn unswept_unit_uses_the_estimate_for_its_sweeps() {
         let unit: UnitId = "any:10.1.0.0/24".parse().unwrap();
         let mut costs = CostTracker::default();
         (0..MIN_READS).for_each(|_| costs.record_read(&unit, 100));
+
         let estimate = planner::estimate_cost(unit.prefix().unwrap());
-        assert_eq!(told(&mut costs, &row(1), 2), Some(estimate + 2 * 24 * 100));
+        assert_eq!(reported_cost(&mut costs, &row(1), 2), Some(estimate + 2 * 24 * 100));
     }
 }

@@ -31,29 +31,24 @@ use crate::store::tables::{Table, TableError, TableRead, TableReadExt as _};
 /// they take turns. Otherwise the traffic into an empty network would grow with the number of nodes.
 pub const CROSS_SWEEP_PERIOD_MS: u64 = 7 * rows::DAY_MS;
 
-/// The first visits come after the unit was granted, or a sweep of it was asked for, two a day, and no sooner than this, so
-/// that the owner sweeps it first.
+/// The minimum delay of the first cross-sweep after a unit was granted or a sweep of it was requested, so that the
+/// owner sweeps it first. The first cross-sweeps then come at two a day.
 const FIRST_AFTER_MS: u64 = 3_600_000;
 
-/// How long a device found by a cross-sweep may have to wait for an owner that it answers, as five rounds of
-/// firewall probes. The owner probes it within one round and is believed after two more. The unit may pass
-/// through a node that was a round behind, and the last round is for the read.
+/// How long a device found by a cross-sweep may have to wait for an owner that it answers: five rounds of firewall
+/// probes. The owner probes it within one round, and its result is trusted after two more. The unit may pass through a
+/// node that was a round behind, and the last round is for the read.
 const MOVE_GRACE_MS: u64 = 5 * FIREWALL_PROBE_INTERVAL_MS;
 
 /// The time at which a node cross-sweeps a unit. Turns are taken in this type's order.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct CrossSweepTurn {
-    /// When.
     pub at: Millis,
-    /// Which unit.
     pub unit: String,
 }
 
-/// The first turn of node `me` after `last` and not after `now`. Only units whose owner found nothing, in
-/// segments without known devices, have turns.
-///
-/// # Errors
-/// When the store fails or a row is damaged.
+/// The first turn of node `me` after `last` and not after `now`. Only units whose owner found nothing, in segments
+/// without known devices, have turns.
 pub fn next_cross_sweep(
     tables: &impl TableRead,
     settings: &Settings,
@@ -61,51 +56,66 @@ pub fn next_cross_sweep(
     (last, now): (&CrossSweepTurn, Millis),
 ) -> Result<Option<CrossSweepTurn>, TableError> {
     let members = rows::members(tables)?;
-    let me = members.iter().find(|member| member.id == me.0);
-    let me = me.map(|member| NodeView::of(member, true, Millis(0))).filter(NodeView::is_eligible);
-    let Some(me) = me else { return Ok(None) };
-    // Other nodes matter only where devices are known that answer them.
-    let ((reach, links), placements) = (rows::reach_map(tables)?, placements(settings, &members));
+    let Some(member) = members.iter().find(|member| member.id == me.0) else { return Ok(None) };
+    let me = NodeView::of(member, true, Millis(0));
+    if !me.is_eligible() {
+        return Ok(None);
+    }
+
+    // The view needs no nodes: other nodes affect a rank only where known devices answer them.
+    let (reach, links) = rows::reach_map(tables)?;
+    let placements = placements(settings, &members);
     let view = PlanView { reach, links, placements, now, ..PlanView::default() };
-    let nodes = members.iter().filter(|member| !member.witness);
-    let (all, mates) = (nodes.clone().count(), nodes.filter(|member| member.zone == me.zone).count());
-    let mut turns = BTreeMap::new();
+
+    let collectors = members.iter().filter(|member| !member.witness);
+    let cluster_size = collectors.clone().count();
+    let zone_size = collectors.filter(|member| member.zone == me.zone).count();
+
+    let mut due_turns = BTreeMap::new();
     tables.each(Table::Units, &[], |_, unit: UnitRow| {
-        let nodes = if unit.zone == ANY_ZONE { all } else { mates };
-        let turn = latest_turn(&unit, (me.id, nodes), now).filter(|turn| turn > last);
-        if let Some(turn) = turn.filter(|_| may_cross_sweep(&view, &me, &unit)) {
-            turns.insert(turn, unit.segment);
+        let node_count = if unit.zone == ANY_ZONE { cluster_size } else { zone_size };
+        if let Some(turn) = latest_turn(&unit, me.id, node_count, now)
+            && turn > *last
+            && may_cross_sweep(&view, &me, &unit)
+        {
+            due_turns.insert(turn, unit.segment);
         }
         true
     })?;
-    let mut inhabited = BTreeSet::new();
-    for (turn, segment) in turns {
-        if inhabited.contains(&segment) {
+
+    let mut segments_with_devices = BTreeSet::new();
+    for (turn, segment) in due_turns {
+        if segments_with_devices.contains(&segment) {
             continue;
         }
         if !has_known_devices(tables, &me.zone, &segment, &settings.discovery)? {
             return Ok(Some(turn));
         }
-        inhabited.insert(segment);
+        segments_with_devices.insert(segment);
     }
     Ok(None)
 }
 
-/// The latest turn of a node at a unit that so many nodes could have; `None` before the first.
-fn latest_turn(unit: &UnitRow, (node, nodes): (NodeId, usize), now: Millis) -> Option<CrossSweepTurn> {
-    let pairs = (nodes as u64 / 2).max(1);
+/// A node's latest turn at a unit that `node_count` nodes could own; `None` before its first turn.
+fn latest_turn(unit: &UnitRow, node: NodeId, node_count: usize, now: Millis) -> Option<CrossSweepTurn> {
+    let pairs = (node_count as u64 / 2).max(1);
     let every_ms = pairs * CROSS_SWEEP_PERIOD_MS;
-    let first = first_turn(unit, node, pairs);
-    // Granted by a clock that was ahead: nobody waits for that time.
-    let first = if first > now.0.saturating_add(every_ms) { first % every_ms } else { first };
-    let since = now.0.checked_sub(first)?;
-    Some(CrossSweepTurn { at: Millis(now.0 - since % every_ms), unit: unit.unit.clone() })
+
+    let mut first_ms = first_turn(unit, node, pairs);
+    // The unit was granted by a clock that was ahead. Do not wait for that time.
+    if first_ms > now.0.saturating_add(every_ms) {
+        first_ms %= every_ms;
+    }
+
+    let elapsed_ms = now.0.checked_sub(first_ms)?;
+    Some(CrossSweepTurn { at: Millis(now.0 - elapsed_ms % every_ms), unit: unit.unit.clone() })
 }
 
-/// The first turn after a unit was granted, or a sweep of it was asked for: within so many days.
+/// The time of a node's first turn: within `days` after the unit was granted or a sweep of it was requested.
 fn first_turn(unit: &UnitRow, node: NodeId, days: u64) -> u64 {
-    let place = routers::rendezvous_hash(unit.unit.as_bytes(), node) % (days * rows::DAY_MS - FIRST_AFTER_MS);
-    unit.granted_at_ms.max(unit.asked_at_ms).saturating_add(FIRST_AFTER_MS + place)
+    let offset_ms =
+        routers::rendezvous_hash(unit.unit.as_bytes(), node) % (days * rows::DAY_MS - FIRST_AFTER_MS);
+    unit.granted_at_ms.max(unit.asked_at_ms).saturating_add(FIRST_AFTER_MS + offset_ms)
 }
 
 /// When a unit's owner sweeps it regardless of the schedule, if the last sweep found nothing and this owner
@@ -119,7 +129,9 @@ pub(crate) fn first_sweep(unit: &UnitRow) -> Option<FirstSweep> {
 
 /// Whether another node owns the unit and found nothing there, and this node could own it.
 fn may_cross_sweep(view: &PlanView, me: &NodeView, unit: &UnitRow) -> bool {
-    let (Ok(prefix), Ok(segment)) = (unit.prefix.parse(), unit.segment.parse()) else { return false };
+    let Ok(prefix) = unit.prefix.parse() else { return false };
+    let Ok(segment) = unit.segment.parse() else { return false };
+
     let spec = UnitSpec { zone: unit.zone.clone(), prefix, segment };
     unit.node != me.id.0 && found_nothing(unit) && rank(view, me, &spec).is_some()
 }
@@ -135,40 +147,38 @@ fn has_known_devices(
     discovery: &DiscoverySettings,
 ) -> Result<bool, TableError> {
     let Ok(segment) = segment.parse() else { return Ok(false) };
-    let mut inhabited = false;
+
+    let mut has_devices = false;
     known_devices(tables, (zone, segment), discovery, |_, _| {
-        inhabited = true;
+        has_devices = true;
         false
     })?;
-    Ok(inhabited)
+    Ok(has_devices)
 }
 
-/// The devices of a segment that tell which nodes are answered there: those that a node in this zone may ask, and that
-/// neither left the reports nor lie where nothing is searched any more. `visit` returns false to stop.
-///
-/// # Errors
-/// When the store fails or a row is damaged.
+/// Visits the devices that can show which nodes get answers in a segment: those that a node in this zone may probe,
+/// that have not expired, and whose address is still searched. `visit` returns false to stop.
 pub fn known_devices(
     tables: &impl TableRead,
     (zone, segment): (&str, IpNet),
     discovery: &DiscoverySettings,
     mut visit: impl FnMut(SocketAddr, DeviceRow) -> bool,
 ) -> Result<(), TableError> {
-    let may_be_asked = |at: &SocketAddr| {
-        // Printers on a node's own cables are said to be at its address, on ports where nobody answers.
-        at.port() == discovery.port && !discovery.exclude.iter().any(|prefix| prefix.contains(&at.ip()))
+    let may_probe = |address: SocketAddr| {
+        // A printer that is attached to a node is listed at the node's address, on a port where nothing answers.
+        address.port() == discovery.port
+            && !discovery.exclude.iter().any(|prefix| prefix.contains(&address.ip()))
     };
+
     // The same prefix in another zone is another network.
     for zone in [zone, ANY_ZONE] {
         rows::devices_in(tables, zone, segment, |row| {
-            // Of several printers behind one responder the first tells enough: that of the others is no plain address.
-            let at = row
-                .address
-                .parse::<SocketAddr>()
-                .ok()
-                .filter(may_be_asked)
-                .filter(|_| row.expired_at_ms == 0 && !row.unasked);
-            at.is_none_or(|at| visit(at, row))
+            // Of several printers behind one responder, only the first has a plain address. That one is enough.
+            let Ok(address) = row.address.parse::<SocketAddr>() else { return true };
+            if !may_probe(address) || row.expired_at_ms != 0 || row.unasked {
+                return true;
+            }
+            visit(address, row)
         })?;
     }
     Ok(())
@@ -177,17 +187,17 @@ pub fn known_devices(
 /// Whether a cross-sweep recently found the device in a unit whose owner finds nothing. The owner's report
 /// that the device is silent then means nothing: the unit is about to move to a node that the device answers.
 pub fn is_found_by_cross_sweep(unit: &UnitRow, device: &DeviceRow, now: Millis) -> bool {
-    let lately = !Millis(device.metered_at_ms).has_lasted(MOVE_GRACE_MS, now);
-    lately && device.node != unit.node && found_nothing(unit)
+    let is_recent = !Millis(device.metered_at_ms).has_lasted(MOVE_GRACE_MS, now);
+    is_recent && device.node != unit.node && found_nothing(unit)
 }
 
 /// The deadline by which a new owner sweeps a unit where the last sweep found nothing
 /// (`planner::first_sweep`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FirstSweep {
-    /// Since when it has the unit: a sweep that began earlier was another's.
+    /// When the owner got the unit. A sweep that began earlier was another node's.
     pub granted_at: Millis,
-    /// By when, if it has begun none until then.
+    /// The deadline, which applies if the owner has not begun a sweep by then.
     pub at: Millis,
 }
 
@@ -205,7 +215,7 @@ mod tests {
     const DAY: u64 = rows::DAY_MS;
     const GRANTED: u64 = 1_000 * DAY;
 
-    /// A unit of node 1, swept, with nobody there.
+    /// A unit of node 1 whose sweep found nothing.
     fn unit(second: u8) -> UnitRow {
         let prefix = format!("10.{second}.0.0/24");
         UnitRow {
@@ -222,35 +232,50 @@ mod tests {
     }
 
     fn put_device(tables: &mut MemoryTables, address: &str, expired_at_ms: u64) {
-        let (id, address) = (address.to_owned(), address.to_owned());
-        let place = rows::address_index_key(ANY_ZONE, &address, &id);
-        let row = DeviceRow { id, address, node: 1, expired_at_ms, ..DeviceRow::default() };
+        let index_key = rows::address_index_key(ANY_ZONE, address, address);
+        let row = DeviceRow {
+            id: address.to_owned(),
+            address: address.to_owned(),
+            node: 1,
+            expired_at_ms,
+            ..DeviceRow::default()
+        };
+
         tables.change(|tables| {
-            tables.put_bytes(Table::Places, &place, row.id.clone().into());
+            tables.put_bytes(Table::Places, &index_key, row.id.clone().into());
             tables.put(Table::Devices, row.id.as_bytes(), &row);
         });
     }
 
-    fn visits(tables: &MemoryTables, settings: &Settings, me: u64, from: u64, to: u64) -> Vec<String> {
-        let (mut last, mut units) = (CrossSweepTurn { at: Millis(from), unit: String::new() }, Vec::new());
+    /// The units that node `me` cross-sweeps between the times `from` and `to`.
+    fn cross_swept_units(
+        tables: &MemoryTables,
+        settings: &Settings,
+        me: u64,
+        from: u64,
+        to: u64,
+    ) -> Vec<String> {
+        let mut last = CrossSweepTurn { at: Millis(from), unit: String::new() };
+        let mut units = Vec::new();
         while let Some(turn) = next_cross_sweep(tables, settings, NodeId(me), (&last, Millis(to))).unwrap() {
             assert!(turn > last);
             units.push(turn.unit.clone());
             last = turn;
         }
+
         units.sort();
         units
     }
 
     #[test]
-    fn units_are_visited_where_nobody_is_known_by_nodes_that_could_have_them() {
+    fn only_possible_owners_cross_sweep_and_only_segments_without_known_devices() {
         let settings =
             Settings::parse("[[placement]]\nsegment = \"10.4.0.0/16\"\nforbid = [\"n2\"]").unwrap();
-        let heard = SweepMark { finished: true, responders: 1, ..SweepMark::default() };
+        let answered = SweepMark { finished: true, responders: 1, ..SweepMark::default() };
         let units = [
             unit(1),
             UnitRow { node: 2, ..unit(2) },
-            UnitRow { sweep: Some(heard), ..unit(3) },
+            UnitRow { sweep: Some(answered), ..unit(3) },
             unit(4),
             unit(5),
             unit(6),
@@ -258,10 +283,12 @@ mod tests {
             UnitRow { swept_at_ms: 0, sweep: None, ..unit(8) },
             unit(9),
         ];
+
         let mut tables = MemoryTables::default();
         tables.change(|tables| {
             for id in 1..=3 {
-                let (name, zone) = (format!("n{id}"), "hq".to_owned());
+                let name = format!("n{id}");
+                let zone = "hq".to_owned();
                 let member = Member { id, name, zone, witness: id == 3, ..Member::default() };
                 tables.put(Table::Members, &rows::number_key(id), &member);
             }
@@ -269,74 +296,85 @@ mod tests {
                 tables.put(Table::Units, unit.unit.as_bytes(), unit);
             }
             let reach = Some(Reach { segment: "10.5.0.0/24".into(), ..Reach::default() });
-            let way = ReachRow { node: 2, reach };
-            tables.put(Table::Reach, &rows::reach_key(NodeId(2), "10.5.0.0/24"), &way);
+            let route = ReachRow { node: 2, reach };
+            tables.put(Table::Reach, &rows::reach_key(NodeId(2), "10.5.0.0/24"), &route);
         });
         put_device(&mut tables, "10.6.0.5:161", 0);
         put_device(&mut tables, "10.9.0.5:161", 1);
 
-        let both = ["any:10.1.0.0/24", "any:10.9.0.0/24"];
-        let by = |me, from, to| visits(&tables, &settings, me, GRANTED + from, GRANTED + to);
-        assert!(by(2, 0, HOUR - 1).is_empty(), "its owner comes first");
-        assert_eq!(by(2, 0, DAY), both);
-        assert!(by(2, DAY, 7 * DAY).is_empty());
-        assert_eq!(by(2, 7 * DAY, 8 * DAY), both);
-        assert_eq!(by(2, 0, 100 * DAY), both, "whoever was away for long makes up for nothing");
-        assert_eq!(by(1, 0, DAY), ["any:10.2.0.0/24"]);
-        assert!(by(3, 0, DAY).is_empty(), "a witness asks nobody");
+        let eligible = ["any:10.1.0.0/24", "any:10.9.0.0/24"];
+        let swept_by = |me, from, to| cross_swept_units(&tables, &settings, me, GRANTED + from, GRANTED + to);
+        assert!(swept_by(2, 0, HOUR - 1).is_empty(), "its owner comes first");
+        assert_eq!(swept_by(2, 0, DAY), eligible);
+        assert!(swept_by(2, DAY, 7 * DAY).is_empty());
+        assert_eq!(swept_by(2, 7 * DAY, 8 * DAY), eligible);
+        assert_eq!(swept_by(2, 0, 100 * DAY), eligible, "missed turns are not made up for");
+        assert_eq!(swept_by(1, 0, DAY), ["any:10.2.0.0/24"]);
+        assert!(swept_by(3, 0, DAY).is_empty(), "a witness does not sweep");
 
         let asked = UnitRow { asked_at_ms: GRANTED + 2 * DAY, ..unit(1) };
         tables.change(|tables| tables.put(Table::Units, asked.unit.as_bytes(), &asked));
-        assert_eq!(visits(&tables, &settings, 2, GRANTED + 2 * DAY, GRANTED + 3 * DAY), [asked.unit]);
+        assert_eq!(
+            cross_swept_units(&tables, &settings, 2, GRANTED + 2 * DAY, GRANTED + 3 * DAY),
+            [asked.unit]
+        );
     }
 
     #[test]
-    fn who_gets_a_unit_where_nobody_was_found_looks_itself_within_a_day() {
+    fn new_owner_sweeps_an_empty_unit_within_a_day() {
         // The next slot is more than a week away.
         let schedule = Schedule::parse("every 28d").unwrap();
         let is_due = |unit: &UnitRow, after_ms: u64| {
             let now = Millis(GRANTED + after_ms);
-            let mut roster = Scheduler::new(schedule.clone(), HOUR, TaskLimits { sweeps: 1, reads: 1 });
-            roster.set_units(&[OwnedUnit::of(&unit.unit.parse().unwrap(), unit)]);
+            let mut scheduler = Scheduler::new(schedule.clone(), HOUR, TaskLimits { sweeps: 1, reads: 1 });
+            scheduler.set_units(&[OwnedUnit::of(&unit.unit.parse().unwrap(), unit)]);
             let due = progress::is_due(unit, &schedule, now);
-            assert_eq!(roster.poll(now).is_some(), due, "what people are told is what is done");
+            assert_eq!(scheduler.poll(now).is_some(), due, "the reported progress matches the scheduler");
             due
         };
         let swept = |started_at_ms, responders| {
             let sweep = SweepMark { started_at_ms, responders, finished: true, ..SweepMark::default() };
             UnitRow { sweep: Some(sweep), ..unit(1) }
         };
+
         let taken_over = swept(GRANTED - HOUR, 0);
         assert!(!is_due(&taken_over, HOUR - 1), "a failure moves many units");
         assert!(is_due(&taken_over, DAY));
-        assert!(!is_due(&swept(GRANTED + 1, 0), DAY), "its owner has looked");
+        assert!(!is_due(&swept(GRANTED + 1, 0), DAY), "its owner has swept it");
         assert!(!is_due(&swept(GRANTED - HOUR, 1), DAY), "the former owner was answered");
     }
 
     #[test]
-    fn a_unit_has_two_visits_a_week_however_many_nodes_there_are() {
-        let made = |nodes: usize| {
+    fn unit_gets_at_most_two_cross_sweeps_a_week_for_any_number_of_nodes() {
+        let count_cross_sweeps = |nodes: usize| {
             let now = |day: u64| Millis(GRANTED + day * DAY);
             let turns = |node: u64| -> BTreeSet<CrossSweepTurn> {
-                (0..700).filter_map(|day| latest_turn(&unit(1), (NodeId(node), nodes), now(day))).collect()
+                (0..700).filter_map(|day| latest_turn(&unit(1), NodeId(node), nodes, now(day))).collect()
             };
             // The unit is node 1's.
             (2..=nodes as u64).map(|node| turns(node).len()).sum::<usize>()
         };
-        assert_eq!([2, 3, 20].map(made), [100, 200, 190]);
+
+        assert_eq!([2, 3, 20].map(count_cross_sweeps), [100, 200, 190]);
+
         let ahead = UnitRow { granted_at_ms: GRANTED + 365 * DAY, ..unit(1) };
-        assert!(latest_turn(&ahead, (NodeId(2), 2), Millis(GRANTED)).is_some(), "by a clock that was ahead");
+        assert!(
+            latest_turn(&ahead, NodeId(2), 2, Millis(GRANTED)).is_some(),
+            "granted by a clock that was ahead"
+        );
     }
 
     #[test]
-    fn an_owner_who_hears_nobody_has_no_word_on_what_a_visit_found_until_the_unit_had_time_to_move() {
+    fn device_counts_as_found_by_cross_sweep_until_its_unit_had_time_to_move() {
         let found = DeviceRow { node: 2, metered_at_ms: GRANTED, ..DeviceRow::default() };
         let after = |hours: u64| Millis(GRANTED + hours * HOUR);
+
         assert!(is_found_by_cross_sweep(&unit(1), &found, after(4)));
-        assert!(!is_found_by_cross_sweep(&unit(1), &found, after(5)), "nobody has come for it");
+        assert!(!is_found_by_cross_sweep(&unit(1), &found, after(5)), "the grace period is over");
         assert!(!is_found_by_cross_sweep(&unit(1), &DeviceRow { node: 1, ..found.clone() }, after(4)));
-        let heard = SweepMark { finished: true, responders: 1, ..SweepMark::default() };
-        let unit = UnitRow { sweep: Some(heard), ..unit(1) };
+
+        let answered = SweepMark { finished: true, responders: 1, ..SweepMark::default() };
+        let unit = UnitRow { sweep: Some(answered), ..unit(1) };
         assert!(!is_found_by_cross_sweep(&unit, &found, after(4)), "it came from a former owner");
     }
 }

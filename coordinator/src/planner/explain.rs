@@ -12,62 +12,57 @@ use crate::network::topology::Distance;
 /// Which nodes are responsible for an address, and why.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PlanExplanation {
-    /// What was asked.
     pub address: IpAddr,
-    /// One for every zone that has the address; empty where no unit covers it.
+    /// One unit for each zone that has the address; empty if no unit covers it.
     pub units: Vec<UnitExplanation>,
 }
 
-/// One unit that holds the address.
+/// One unit that contains the address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UnitExplanation {
-    /// Which.
     pub unit: UnitId,
-    /// What it covers.
     pub spec: UnitSpec,
-    /// Its owner; [`NodeId::UNASSIGNED`] if it has none.
+    /// [`NodeId::UNASSIGNED`] if the unit has no owner.
     pub owner: NodeId,
-    /// When it last moved; `None` where it has no row yet.
+    /// When the unit last moved; `None` if it has no row yet.
     pub granted_at: Option<Millis>,
-    /// Every node, by id.
+    /// Every node, sorted by id.
     pub candidates: Vec<OwnerCandidate>,
 }
 
 /// One node's suitability as the owner of a unit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OwnerCandidate {
-    /// Which node.
     pub node: NodeId,
-    /// Units that it owns now, in cost.
+    /// The total cost of the units that the node owns now.
     pub load: u64,
-    /// Could it, and would it be as good?
     pub verdict: CandidateVerdict,
 }
 
 /// Why a node may or may not own a unit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CandidateVerdict {
-    /// The operator wants it here.
+    /// A placement pins the unit to this node.
     Pinned,
-    /// The operator does not want it here.
+    /// A placement forbids this node.
     Forbidden,
-    /// As near as any.
+    /// No node has a better rank.
     Nearest(Distance),
-    /// Could, but others are nearer.
+    /// The node could own the unit, but others have a better rank.
     Farther(Distance),
-    /// Stands inside the segment, and may have no route to the unit.
+    /// The node has a link inside the segment, but may have no route to the unit.
     LastResort,
-    /// Does not answer.
+    /// The node does not answer.
     Dead,
-    /// An operator wants it free of work.
+    /// An operator wants the node free of work.
     Draining,
-    /// Votes only.
+    /// The node only votes.
     Witness,
-    /// Says that it cannot read devices now.
+    /// The node reports that it cannot read devices now.
     Unable,
     /// The unit belongs to another zone.
     OtherZone,
-    /// No route leads to the segment, or devices there answer others and not this node.
+    /// The node has no route to the segment, or the devices there answer other nodes but not this one.
     Unreachable,
 }
 
@@ -76,8 +71,8 @@ impl fmt::Display for CandidateVerdict {
         match self {
             CandidateVerdict::Pinned => f.write_str("pinned by the settings"),
             CandidateVerdict::Forbidden => f.write_str("forbidden by the settings"),
-            CandidateVerdict::Nearest(way) => write!(f, "nearest, {way}"),
-            CandidateVerdict::Farther(way) => write!(f, "possible, but others come first, {way}"),
+            CandidateVerdict::Nearest(distance) => write!(f, "nearest, {distance}"),
+            CandidateVerdict::Farther(distance) => write!(f, "possible, but others come first, {distance}"),
             CandidateVerdict::LastResort => {
                 f.write_str("last resort: may have no route beyond its own links")
             }
@@ -91,9 +86,9 @@ impl fmt::Display for CandidateVerdict {
     }
 }
 
-/// Who owns the units that hold an address, who else could, and why the others could not.
+/// Explains which nodes own the units that contain an address, which others could, and why the rest cannot.
 pub fn explain(view: &PlanView, address: IpAddr) -> PlanExplanation {
-    // An IPv6 unit that is too large to sweep has others inside it: the longest prefix of a zone has the address.
+    // An IPv6 unit that is too large to sweep contains other units. In each zone, the longest prefix gets the address.
     let mut longest: BTreeMap<&str, (&UnitId, &UnitSpec)> = BTreeMap::new();
     for (unit, spec) in view.wanted.iter().filter(|(_, spec)| spec.prefix.contains(&address)) {
         let best = longest.entry(spec.zone.as_str()).or_insert((unit, spec));
@@ -101,6 +96,7 @@ pub fn explain(view: &PlanView, address: IpAddr) -> PlanExplanation {
             *best = (unit, spec);
         }
     }
+
     let units = longest.into_values().map(|(unit, spec)| explain_unit(view, unit, spec)).collect();
     PlanExplanation { address, units }
 }
@@ -115,11 +111,14 @@ impl PlanView {
     /// node that has a route.
     pub fn has_unit_only_for(&self, id: NodeId) -> bool {
         let Some(node) = self.nodes.iter().find(|node| node.id == id) else { return false };
+
         self.wanted.values().any(|spec| {
+            let Some(own_rank) = rank(self, node, spec) else { return false };
             let others = self.nodes.iter().filter(|other| other.id != id && other.is_eligible());
-            let mut ranks = others.filter_map(|other| rank(self, other, spec));
-            rank(self, node, spec)
-                .is_some_and(|own| !ranks.any(|rank| rank != RANK_LAST_RESORT || rank == own))
+            let is_replaceable = others
+                .filter_map(|other| rank(self, other, spec))
+                .any(|other_rank| other_rank != RANK_LAST_RESORT || other_rank == own_rank);
+            !is_replaceable
         })
     }
 }
@@ -127,7 +126,8 @@ impl PlanView {
 fn explain_unit(view: &PlanView, unit: &UnitId, spec: &UnitSpec) -> UnitExplanation {
     let row = view.current.get(unit);
     let ranks = view.nodes.iter().filter(|node| node.is_eligible()).filter_map(|node| rank(view, node, spec));
-    let best = ranks.min();
+    let best_rank = ranks.min();
+
     let load = |node: &NodeView| {
         let owned = view.current.values().filter(|row| row.owner == node.id);
         owned.fold(0u64, |sum, row| sum.saturating_add(row.cost))
@@ -138,10 +138,11 @@ fn explain_unit(view: &PlanView, unit: &UnitId, spec: &UnitSpec) -> UnitExplanat
         .map(|node| OwnerCandidate {
             node: node.id,
             load: load(node),
-            verdict: verdict(view, node, spec, best),
+            verdict: verdict(view, node, spec, best_rank),
         })
         .collect();
     candidates.sort_by_key(|candidate| candidate.node);
+
     UnitExplanation {
         unit: unit.clone(),
         spec: spec.clone(),
@@ -151,7 +152,7 @@ fn explain_unit(view: &PlanView, unit: &UnitId, spec: &UnitSpec) -> UnitExplanat
     }
 }
 
-fn verdict(view: &PlanView, node: &NodeView, spec: &UnitSpec, best: Option<u32>) -> CandidateVerdict {
+fn verdict(view: &PlanView, node: &NodeView, spec: &UnitSpec, best_rank: Option<u32>) -> CandidateVerdict {
     if node.witness {
         return CandidateVerdict::Witness;
     }
@@ -167,13 +168,14 @@ fn verdict(view: &PlanView, node: &NodeView, spec: &UnitSpec, best: Option<u32>)
     if !node.can_collect {
         return CandidateVerdict::Unable;
     }
-    let forbidden = view.placement(spec).is_some_and(|at| view.placements[at].forbid.contains(&node.id));
+
+    let is_forbidden = view.placement(spec).is_some_and(|placement| placement.forbid.contains(&node.id));
     match rank(view, node, spec) {
-        None if forbidden => CandidateVerdict::Forbidden,
+        None if is_forbidden => CandidateVerdict::Forbidden,
         None => CandidateVerdict::Unreachable,
         Some(RANK_PINNED) => CandidateVerdict::Pinned,
         Some(RANK_LAST_RESORT) => CandidateVerdict::LastResort,
-        Some(rank) if Some(rank) == best => CandidateVerdict::Nearest(view.distance(node.id, spec)),
+        Some(rank) if Some(rank) == best_rank => CandidateVerdict::Nearest(view.distance(node.id, spec)),
         Some(_) => CandidateVerdict::Farther(view.distance(node.id, spec)),
     }
 }

@@ -18,13 +18,13 @@
 //! One exception: a node with a link inside a segment is the segment's last resort even if it has no route
 //! beyond its own links, because the one address that was checked says little about the others.
 //!
-//! A death is handled at once and moves only the dead node's units. Moves for fewer hops or better balance
-//! wait for [`REBALANCE_AFTER_MS`]; a start time in the distant future counts as long ago
-//! (`Millis::has_lasted`). The grant of a planned move is marked as a hand-over, so that the live former
-//! owner stops before the new one starts. No node waits for a dead owner.
+//! A node's death is handled at once and moves only that node's units. Moves for fewer hops or better balance wait for
+//! [`REBALANCE_AFTER_MS`]; a start time in the distant future counts as long ago (`Millis::has_lasted`). The grant of
+//! a planned move is marked as a hand-over, so that the live former owner stops before the new one starts. No node
+//! waits for a dead owner.
 //!
-//! The plan knows no capabilities. Every node speaks SNMPv3, a node without IPv6 has no route to such
-//! segments, and pages that need Chromium are rendered by another node.
+//! The planner needs no notion of node capabilities: every node speaks SNMPv3, a node without IPv6 has no route to
+//! IPv6 segments, and pages that need Chromium are rendered by another node.
 //!
 //! Invariant: the planner reads no clock, uses no randomness and keeps no state between calls. Once a plan is
 //! applied, `plan` returns no changes.
@@ -61,24 +61,24 @@ use unit_probes::{UnitAccess, UnitAccessMap};
 pub use units::{UnitSpec, units, units_of, units_with_found};
 pub use view::{count_units, to_command};
 
-/// Milliseconds for which a unit stays where it was granted, and for which a node must have been alive
-/// without a break, before anything moves for the sake of balance or fewer hops.
+/// How long a unit must have been with its owner, and a node alive without a break, before anything moves for better
+/// balance or fewer hops.
 ///
 /// Zabbix waits for ten fail-over periods; ours lasts 1 to 2 s, so this is about the same.
 pub const REBALANCE_AFTER_MS: u64 = 20_000;
-/// A node is overloaded when it carries this many times the cost of one that could help (Zabbix: 2)...
+/// A node is overloaded if it carries this many times the cost of a node that could take its units (Zabbix: 2), and the
+/// difference also reaches [`IMBALANCE_UNITS`] or [`IMBALANCE_MS`]. A node without units can always take some.
 pub const IMBALANCE_FACTOR: u64 = 2;
-/// ...and this many units more (Zabbix: 10 hosts)...
+/// The difference in the number of units that counts as an imbalance (Zabbix: 10 hosts).
 pub const IMBALANCE_UNITS: usize = 10;
-/// ...or works so much longer, milliseconds a day: an hour, of the many that a node can do side by side in a day. With a
-/// minute, 190 devices read every ten seconds moved about for ever, by what each node's reads happened to take. A node
-/// with nothing to do is always one that could help.
+/// The difference in daily cost that counts as an imbalance: an hour, out of the many that a node can work concurrently in
+/// a day. With a minute, noise in the read times keeps 190 devices that are read every ten seconds moving forever.
 pub const IMBALANCE_MS: u64 = 3_600_000;
 
-/// What an address costs before anything was measured, milliseconds a day: at 500 packets a second and with six of
-/// them a silent /24 takes 3 s and some waiting, twice a week.
+/// The estimated cost of an address, in milliseconds a day. At 500 packets a second and six packets per address, a silent
+/// /24 takes 3 s plus some waiting, twice a week.
 const ADDRESS_COST: u64 = 9;
-/// Assumed number of known addresses in an IPv6 prefix that is too large to sweep: those of a small office.
+/// The assumed number of known addresses in an IPv6 prefix that is too large to sweep: those of a small office.
 const NEIGHBOURS_ONLY_ADDRESSES: u64 = 64;
 
 /// The first estimate of a unit's cost, in milliseconds of work a day. `planner::cost` measures the real one.
@@ -86,49 +86,48 @@ pub fn estimate_cost(prefix: IpNet) -> u64 {
     if is_neighbours_only(prefix) {
         return NEIGHBOURS_ONLY_ADDRESSES * ADDRESS_COST;
     }
+
     let host_bits = prefix.max_prefix_len() - prefix.prefix_len();
     (1u64 << host_bits.min(32)) * ADDRESS_COST
 }
 
-/// A row of the plan as it stands.
+/// A unit's row in the current plan.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CurrentUnit {
     /// [`NodeId::UNASSIGNED`] if no node owns it.
     pub owner: NodeId,
     /// Milliseconds of work a day, measured or from [`estimate_cost`].
     pub cost: u64,
-    /// When it came to its owner.
+    /// When the unit was granted to its owner.
     pub granted_at: Millis,
-    /// The segment in the row; a row whose segment changed is granted anew.
+    /// The segment in the row. If the unit's segment changes, the unit is granted again.
     pub segment: IpNet,
 }
 
-/// What the leader knows of a member.
+/// What the leader knows about a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeView {
-    /// Its id.
     pub id: NodeId,
-    /// Its label.
     pub zone: String,
-    /// Whether it answers.
+    /// Whether the node answers.
     pub alive: bool,
-    /// Since when `alive` has been what it is.
+    /// When `alive` last changed.
     pub since: Millis,
-    /// An operator wants it free of work.
+    /// An operator wants the node free of work.
     pub draining: bool,
-    /// Votes only.
+    /// The node only votes.
     pub witness: bool,
-    /// Its own word that it can read devices now (sockets, disk).
+    /// The node reports that it can read devices now (its sockets and disk work).
     pub can_collect: bool,
-    /// It lacks much of the log, as while a snapshot arrives. It would not know of its grants, so it takes no unit from those who
-    /// work.
+    /// The node lacks much of the log, as while it receives a snapshot. It would not see its grants, so it takes no
+    /// unit from a working node.
     pub behind: bool,
-    /// It answers heartbeats, but its work is or was lately stuck (`health`).
+    /// The node answers heartbeats, but its work is stuck or recently was (`health`).
     pub stalled: bool,
 }
 
 impl NodeView {
-    /// Whether it may be given work on devices at all.
+    /// Whether the node may own units at all.
     pub fn is_eligible(&self) -> bool {
         self.alive && !self.draining && !self.witness && self.can_collect
     }
@@ -141,19 +140,19 @@ impl NodeView {
 /// Everything that a plan depends on.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PlanView {
-    /// The rows as applied.
+    /// The units in the applied plan.
     pub current: BTreeMap<UnitId, CurrentUnit>,
-    /// What [`units`] asks for.
+    /// The units that should exist, from [`units()`].
     pub wanted: BTreeMap<UnitId, UnitSpec>,
-    /// Members of the cluster; others own nothing.
+    /// The cluster's members. No other node may own a unit.
     pub nodes: Vec<NodeView>,
-    /// Ways from nodes to segments.
+    /// The nodes' routes to the segments.
     pub reach: ReachMap,
-    /// Where nodes stand inside segments.
+    /// The nodes' own links inside the segments.
     pub links: SegmentLinks,
     /// Which nodes get answers from the devices of a unit.
     pub access: UnitAccessMap,
-    /// The operator's word, in the order in which it counts.
+    /// The operator's placements. The first one that covers a unit applies.
     pub placements: Vec<ResolvedPlacement>,
     /// The leader's time.
     pub now: Millis,
@@ -162,33 +161,37 @@ pub struct PlanView {
 /// A `[[placement]]` of the settings with node ids instead of names. Nodes that are not members are left out.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ResolvedPlacement {
-    /// Where.
     pub segment: IpNet,
-    /// In which zone; [`ANY_ZONE`]: in all.
+    /// The zone in which the placement applies; [`ANY_ZONE`] for all.
     pub zone: String,
-    /// Who shall have the units whenever it can.
+    /// The node that owns the units whenever it can.
     pub pin: Option<NodeId>,
-    /// Who shall not.
+    /// The nodes that must not own the units.
     pub forbid: Vec<NodeId>,
 }
 
 impl PlanView {
-    /// The place of the first placement that a unit lies in.
-    fn placement(&self, spec: &UnitSpec) -> Option<usize> {
-        self.placements.iter().position(|place| {
-            let zone = place.zone == ANY_ZONE || place.zone == spec.zone;
-            zone && place.segment.contains(&spec.prefix)
+    /// The index of the first placement that covers a unit.
+    fn placement_index(&self, spec: &UnitSpec) -> Option<usize> {
+        self.placements.iter().position(|placement| {
+            let is_in_zone = placement.zone == ANY_ZONE || placement.zone == spec.zone;
+            is_in_zone && placement.segment.contains(&spec.prefix)
         })
     }
 
+    fn placement(&self, spec: &UnitSpec) -> Option<&ResolvedPlacement> {
+        self.placement_index(spec).map(|index| &self.placements[index])
+    }
+
+    /// A node's own links inside the unit's segment.
     fn links_of(&self, node: NodeId, spec: &UnitSpec) -> &[IpNet] {
         self.links.get(&spec.segment).and_then(|links| links.get(&node)).map_or(&[], Vec::as_slice)
     }
 
     /// How far a unit is from a node.
     pub fn distance(&self, node: NodeId, spec: &UnitSpec) -> Distance {
-        let way = self.reach.get(&spec.segment).and_then(|ways| ways.get(&node));
-        Distance::of(self.links_of(node, spec), way.and_then(|way| way.hops), spec.prefix)
+        let reach = self.reach.get(&spec.segment).and_then(|by_node| by_node.get(&node));
+        Distance::of(self.links_of(node, spec), reach.and_then(|reach| reach.hops), spec.prefix)
     }
 }
 
@@ -197,48 +200,44 @@ impl PlanView {
 pub enum PlanChange {
     /// The unit belongs to `node` from now on; [`NodeId::UNASSIGNED`] if no node can own it.
     Grant {
-        /// Which unit.
         unit: UnitId,
-        /// Who.
         node: NodeId,
-        /// What it covers.
         spec: UnitSpec,
-        /// The row's, or a first estimate.
+        /// The cost in the unit's row, or a first estimate.
         cost: u64,
-        /// From the new owner to the segment.
+        /// The hops from the new owner to the segment.
         hops: Option<u32>,
-        /// Another node has it, and is alive: it must let go first.
+        /// The former owner is alive, and must release the unit first.
         hand_over: bool,
     },
-    /// Nobody asked for this unit any more.
-    Drop {
-        /// Which unit.
-        unit: UnitId,
-    },
+    /// The unit is no longer wanted.
+    Drop { unit: UnitId },
 }
 
-/// The changes that bring the rows where they should be: drops first, then grants, by unit.
+/// The changes that bring the rows to the wanted state: first drops, then grants, each sorted by unit.
 pub fn plan(view: &PlanView) -> Vec<PlanChange> {
     let nodes = EligibleNodes::of(view);
+    let (mut items, unwanted) = match_rows(view, &nodes);
+
+    // After a node's death only its units move, and balancing waits until the death is no longer recent. Units that
+    // cannot move need no tier, which makes a take-over cheap.
+    let may_balance = view.nodes.iter().all(|node| node.is_eligible() || node.is_stable(view.now));
     let mut tiers = Tiers::default();
-    let (mut items, gone) = items(view, &nodes);
-    // After a death only the dead node's units move: evening out waits until it is old news. Units that
-    // can't move don't need to know who is nearest, which makes a take-over cheap.
-    let quiet = view.nodes.iter().all(|node| node.is_eligible() || node.is_stable(view.now));
-    for item in items.iter_mut().filter(|item| item.owner.is_none() || (quiet && item.movable)) {
-        item.tier = tiers.of(view, &nodes, item.spec);
+    for item in items.iter_mut().filter(|item| item.owner.is_none() || (may_balance && item.movable)) {
+        item.tier = tiers.tier_of(view, &nodes, item.spec);
     }
+
     let mut loads = NodeLoads::of(nodes.0.len(), &items);
     balance::place_orphans(&mut items, &tiers, &mut loads);
-    if quiet {
-        let settled: Vec<bool> =
+    if may_balance {
+        let may_take: Vec<bool> =
             nodes.0.iter().map(|node| node.is_stable(view.now) && !node.behind && !node.stalled).collect();
-        balance::move_nearer(&mut items, &tiers, &settled, &mut loads);
-        balance::rebalance(&mut items, &tiers, &settled, &mut loads);
+        balance::move_nearer(&mut items, &tiers, &may_take, &mut loads);
+        balance::rebalance(&mut items, &tiers, &may_take, &mut loads);
     }
 
     let mut changes: Vec<PlanChange> =
-        gone.into_iter().map(|unit| PlanChange::Drop { unit: unit.clone() }).collect();
+        unwanted.into_iter().map(|unit| PlanChange::Drop { unit: unit.clone() }).collect();
     changes.extend(items.iter().filter_map(|item| item.change(view, &nodes)));
     changes
 }
@@ -258,36 +257,48 @@ impl<'v> EligibleNodes<'v> {
         EligibleNodes(nodes)
     }
 
+    fn get(&self, index: NodeIndex) -> &'v NodeView {
+        self.0[usize::from(index)]
+    }
+
     fn of_zone(&self, zone: &str) -> Vec<NodeIndex> {
-        let there = (0..).zip(&self.0).filter(|(_, node)| zone == ANY_ZONE || node.zone == zone);
-        there.map(|(place, _)| place).collect()
+        let in_zone = (0..).zip(&self.0).filter(|(_, node)| zone == ANY_ZONE || node.zone == zone);
+        in_zone.map(|(index, _)| index).collect()
     }
 
     fn index_of(&self, id: NodeId) -> Option<NodeIndex> {
-        self.0
-            .binary_search_by_key(&id, |node| node.id)
-            .ok()
-            .and_then(|place| NodeIndex::try_from(place).ok())
+        let index = self.0.binary_search_by_key(&id, |node| node.id).ok()?;
+        NodeIndex::try_from(index).ok()
     }
 }
 
+/// Each node's route to one segment.
 type ReachByNode = BTreeMap<NodeId, SegmentReach>;
 
-/// How a node stands to a unit: `None` never, otherwise the lower the better.
+/// How suitable a node is as a unit's owner; lower is better. `None` if the node must not own the unit.
 fn rank(view: &PlanView, node: &NodeView, spec: &UnitSpec) -> Option<u32> {
-    rank_by(view, view.reach.get(&spec.segment), node, spec)
+    rank_with_routes(view, view.reach.get(&spec.segment), node, spec)
 }
 
-/// The same, where the ways to the unit's segment are at hand.
-fn rank_by(view: &PlanView, ways: Option<&ReachByNode>, node: &NodeView, spec: &UnitSpec) -> Option<u32> {
-    let Some(probed) = view.access.get(spec) else { return rank_by_path(view, ways, node, spec, false) };
-    let access = |node: &NodeView| probed.get(&node.id).copied();
+/// Like [`rank`], for a caller that has already looked up the routes to the unit's segment.
+fn rank_with_routes(
+    view: &PlanView,
+    routes: Option<&ReachByNode>,
+    node: &NodeView,
+    spec: &UnitSpec,
+) -> Option<u32> {
+    let Some(probe_results) = view.access.get(spec) else {
+        return rank_by_path(view, routes, node, spec, false);
+    };
+
+    let access = |node: &NodeView| probe_results.get(&node.id).copied();
     let by_path =
-        |node: &NodeView| rank_by_path(view, ways, node, spec, access(node) == Some(UnitAccess::Answered));
+        |node: &NodeView| rank_by_path(view, routes, node, spec, access(node) == Some(UnitAccess::Answered));
     let can_replace = |other: &NodeView| {
         let works = other.is_eligible() && !other.stalled;
         works && access(other) != Some(UnitAccess::Blocked) && by_path(other).is_some()
     };
+
     match access(node) {
         Some(UnitAccess::Blocked) if view.nodes.iter().any(can_replace) => None,
         Some(UnitAccess::Blocked | UnitAccess::Untried) => {
@@ -297,11 +308,11 @@ fn rank_by(view: &PlanView, ways: Option<&ReachByNode>, node: &NodeView, spec: &
     }
 }
 
-/// The rank by zone, placement and path. `is_answered`: a device of this unit answers the node, whatever the rest of the
-/// segment does.
+/// The rank by zone, placement and path. `is_answered` says that a device in this unit answers the node, even if the rest
+/// of the segment does not.
 fn rank_by_path(
     view: &PlanView,
-    ways: Option<&ReachByNode>,
+    routes: Option<&ReachByNode>,
     node: &NodeView,
     spec: &UnitSpec,
     is_answered: bool,
@@ -309,116 +320,144 @@ fn rank_by_path(
     if spec.zone != ANY_ZONE && spec.zone != node.zone {
         return None;
     }
-    let place = view.placement(spec).map(|at| &view.placements[at]);
-    if place.is_some_and(|place| place.forbid.contains(&node.id)) {
+    let placement = view.placement(spec);
+    if placement.is_some_and(|placement| placement.forbid.contains(&node.id)) {
         return None;
     }
-    let (way, own) = (ways.and_then(|ways| ways.get(&node.id)), view.links_of(node.id, spec));
-    let pinned = !node.stalled && place.is_some_and(|place| place.pin == Some(node.id));
-    // What is said of a segment is said of what lies on none of the node's own links.
-    if let Some((ways, way)) = ways.zip(way).filter(|_| topology::hops_from_links(own, spec.prefix).is_none())
+
+    let route = routes.and_then(|routes| routes.get(&node.id));
+    let own_links = view.links_of(node.id, spec);
+    let is_pinned = !node.stalled && placement.is_some_and(|placement| placement.pin == Some(node.id));
+
+    // A node's route to a segment says nothing about the units that lie on the node's own links.
+    if let Some(routes) = routes
+        && let Some(route) = route
+        && topology::hops_from_links(own_links, spec.prefix).is_none()
     {
-        if !way.reachable {
-            return (!own.is_empty()).then_some(if pinned { RANK_PINNED } else { RANK_LAST_RESORT });
+        if !route.reachable {
+            if own_links.is_empty() {
+                return None;
+            }
+            return Some(if is_pinned { RANK_PINNED } else { RANK_LAST_RESORT });
         }
-        if !is_answered && is_firewalled(view, (ways, way), spec) {
+        if !is_answered && is_firewalled(view, routes, route, spec) {
             return None;
         }
     }
+
     if node.stalled {
         return Some(RANK_LAST_RESORT);
     }
-    if pinned {
+    if is_pinned {
         return Some(RANK_PINNED);
     }
-    Some(match Distance::of(own, way.and_then(|way| way.hops), spec.prefix) {
+    Some(match Distance::of(own_links, route.and_then(|route| route.hops), spec.prefix) {
         Distance::Hops(hops) => hops.saturating_add(1).min(RANK_UNKNOWN),
         Distance::Inside => RANK_INSIDE,
         Distance::Unknown => RANK_UNKNOWN,
     })
 }
 
-/// Whether the segment's devices answer another node that could own the unit, but not the node with this
-/// path: a firewall may admit only some nodes. If they answer no node, all nodes count as equal.
-fn is_firewalled(view: &PlanView, (ways, way): (&ReachByNode, &SegmentReach), spec: &UnitSpec) -> bool {
-    let hears = |node: &NodeView| {
-        let reaches = |way: &SegmentReach| {
-            way.reachable || topology::touches(view.links_of(node.id, spec), spec.prefix)
-        };
-        ways.get(&node.id).is_some_and(|way| reaches(way) && way.is_silent(view.now) == Some(false))
-            && rank_by_path(view, Some(ways), node, spec, false).is_some()
-    };
-    way.is_silent(view.now) == Some(true)
-        && view.nodes.iter().any(|node| node.is_eligible() && node.is_stable(view.now) && hears(node))
+/// Whether the segment's devices answer another node that could own the unit, but not the node with `own_route`: a
+/// firewall may admit only some nodes. If they answer no node, all nodes count as equal.
+fn is_firewalled(view: &PlanView, routes: &ReachByNode, own_route: &SegmentReach, spec: &UnitSpec) -> bool {
+    if own_route.is_silent(view.now) != Some(true) {
+        return false;
+    }
+
+    view.nodes.iter().filter(|node| node.is_eligible() && node.is_stable(view.now)).any(|node| {
+        let Some(route) = routes.get(&node.id) else { return false };
+        let reaches_unit = route.reachable || topology::touches(view.links_of(node.id, spec), spec.prefix);
+        let gets_answers = route.is_silent(view.now) == Some(false);
+
+        reaches_unit && gets_answers && rank_by_path(view, Some(routes), node, spec, false).is_some()
+    })
 }
 
 /// The ranks of a pinned node and of unknown hops. A known distance ranks between them, as its hops plus one.
 const RANK_PINNED: u32 = 0;
 const RANK_UNKNOWN: u32 = u32::MAX - 2;
-/// The rank of a node that a firewall may keep from the unit.
+/// The rank of a node that a firewall may block from the unit.
 const RANK_UNANSWERED: u32 = u32::MAX - 1;
 /// The rank of a node inside a segment that has no route to the first address beyond its own links. It may
 /// have routes to other parts.
 const RANK_LAST_RESORT: u32 = u32::MAX;
-/// The rank of a node in another part of the segment: as one hop, the least possible. A single measurement
-/// would stand for all of the segment's networks, and give them all to the node next to its middle.
+/// The rank of a node in another part of the segment: that of one hop, the least possible. Measured hops are not used,
+/// because one measurement would stand for all of the segment's networks, and give them all to the node nearest to its
+/// middle.
 const RANK_INSIDE: u32 = 2;
 
-/// The nodes that are nearest to a unit; equal lists are kept once, because most units share theirs.
+/// The tiers of one plan. A unit's tier is the list of its best-ranked nodes. Equal lists are stored once, because most
+/// units share theirs.
 struct Tiers<'v> {
-    /// The first is empty.
+    /// Indexed by tier. The list of [`NO_TIER`] is empty.
     lists: Vec<Vec<NodeIndex>>,
     by_list: BTreeMap<Vec<NodeIndex>, usize>,
-    by_segment: BTreeMap<TierKey<'v>, usize>,
-    /// Who may have units of a zone at all.
+    by_key: BTreeMap<TierKey<'v>, usize>,
+    /// The nodes that may own units of each zone.
     by_zone: BTreeMap<&'v str, Vec<NodeIndex>>,
 }
 
-/// Units with the same zone, segment and placement share a tier. For units on a node's own link or with
-/// probe results, the prefix is part of the key too.
-type TierKey<'v> = (&'v str, IpNet, Option<usize>, Option<IpNet>);
+/// Units with the same key share a tier.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct TierKey<'v> {
+    zone: &'v str,
+    segment: IpNet,
+    placement_index: Option<usize>,
+    /// Set only for a unit that lies on a node's own link or has probe results.
+    prefix: Option<IpNet>,
+}
 
-/// The list of a unit that does not move.
+/// The tier of a unit that does not move.
 const NO_TIER: usize = 0;
 
 impl Default for Tiers<'_> {
     fn default() -> Self {
-        let none = Vec::new();
+        let no_nodes = Vec::new();
         Tiers {
-            lists: vec![none.clone()],
-            by_list: [(none, NO_TIER)].into(),
-            by_segment: BTreeMap::new(),
+            lists: vec![no_nodes.clone()],
+            by_list: [(no_nodes, NO_TIER)].into(),
+            by_key: BTreeMap::new(),
             by_zone: BTreeMap::new(),
         }
     }
 }
 
 impl<'v> Tiers<'v> {
-    fn of(&mut self, view: &PlanView, nodes: &EligibleNodes<'_>, spec: &'v UnitSpec) -> usize {
+    /// Finds a unit's tier, and adds it if it is new.
+    fn tier_of(&mut self, view: &PlanView, nodes: &EligibleNodes<'_>, spec: &'v UnitSpec) -> usize {
         let mut links = view.links.get(&spec.segment).into_iter().flat_map(BTreeMap::values);
-        let on_a_link = links.any(|own| topology::hops_from_links(own, spec.prefix).is_some());
-        let prefix = (on_a_link || view.access.get(spec).is_some()).then_some(spec.prefix);
-        let key = (spec.zone.as_str(), spec.segment, view.placement(spec), prefix);
-        if let Some(tier) = self.by_segment.get(&key) {
+        let is_on_a_link = links.any(|own_links| topology::hops_from_links(own_links, spec.prefix).is_some());
+        let key = TierKey {
+            zone: spec.zone.as_str(),
+            segment: spec.segment,
+            placement_index: view.placement_index(spec),
+            prefix: (is_on_a_link || view.access.get(spec).is_some()).then_some(spec.prefix),
+        };
+        if let Some(tier) = self.by_key.get(&key) {
             return *tier;
         }
-        let (mut best, mut list, ways) = (u32::MAX, Vec::new(), view.reach.get(&spec.segment));
-        let of_zone = self.by_zone.entry(&spec.zone).or_insert_with(|| nodes.of_zone(&spec.zone));
-        for place in of_zone.iter().copied() {
-            let Some(rank) = rank_by(view, ways, nodes.0[usize::from(place)], spec) else { continue };
-            if rank < best {
-                best = rank;
-                list.clear();
+
+        let routes = view.reach.get(&spec.segment);
+        let zone_nodes = self.by_zone.entry(&spec.zone).or_insert_with(|| nodes.of_zone(&spec.zone));
+        let mut best_rank = u32::MAX;
+        let mut best_nodes = Vec::new();
+        for index in zone_nodes.iter().copied() {
+            let Some(rank) = rank_with_routes(view, routes, nodes.get(index), spec) else { continue };
+            if rank < best_rank {
+                best_rank = rank;
+                best_nodes.clear();
             }
-            if rank == best {
-                list.push(place);
+            if rank == best_rank {
+                best_nodes.push(index);
             }
         }
-        let tier = *self.by_list.entry(list.clone()).or_insert_with(|| {
-            self.lists.push(list);
+
+        let tier = *self.by_list.entry(best_nodes.clone()).or_insert_with(|| {
+            self.lists.push(best_nodes);
             self.lists.len() - 1
         });
-        self.by_segment.insert(key, tier);
+        self.by_key.insert(key, tier);
         tier
     }
 }
@@ -430,67 +469,79 @@ struct PlanItem<'v> {
     row: Option<&'v CurrentUnit>,
     cost: u64,
     owner: Option<NodeIndex>,
-    /// Who is nearest, for units that may move.
+    /// An index into [`Tiers`]; [`NO_TIER`] unless the unit may move.
     tier: usize,
-    /// Has been with its owner for long enough, and was not touched in this plan.
+    /// The unit has been with its owner for long enough, and has not moved in this plan.
     movable: bool,
 }
 
-/// Every wanted unit with its row, and the units that nobody wants any more; both maps are in the same order, so one
-/// walk finds them.
-fn items<'v>(view: &'v PlanView, nodes: &EligibleNodes<'_>) -> (Vec<PlanItem<'v>>, Vec<&'v UnitId>) {
-    let (mut rows, mut gone) = (view.current.iter().peekable(), Vec::new());
-    let barring = restricted_segments(&view.reach);
+/// Pairs each wanted unit with its row, and also returns the units that are no longer wanted. Both maps are sorted by
+/// unit, so one pass over them is enough.
+fn match_rows<'v>(view: &'v PlanView, nodes: &EligibleNodes<'_>) -> (Vec<PlanItem<'v>>, Vec<&'v UnitId>) {
+    let restricted = restricted_segments(&view.reach);
+    let mut rows = view.current.iter().peekable();
     let mut items = Vec::with_capacity(view.wanted.len());
+    let mut unwanted = Vec::new();
+
     for (unit, spec) in &view.wanted {
         let row = loop {
             match rows.peek().map(|(next, _)| (*next).cmp(unit)) {
-                Some(Ordering::Less) => gone.extend(rows.next().map(|(earlier, _)| earlier)),
+                Some(Ordering::Less) => unwanted.extend(rows.next().map(|(earlier, _)| earlier)),
                 Some(Ordering::Equal) => break rows.next().map(|(_, row)| row),
                 Some(Ordering::Greater) | None => break None,
             }
         };
-        items.push(PlanItem::new(view, nodes, &barring, (unit, spec), row));
+        items.push(PlanItem::new(view, nodes, &restricted, unit, spec, row));
     }
-    gone.extend(rows.map(|(unit, _)| unit));
-    (items, gone)
+    unwanted.extend(rows.map(|(unit, _)| unit));
+
+    (items, unwanted)
 }
 
-/// The paths to those segments from which some node is barred. Most segments bar no node, and with 100,000
-/// segments, looking each one up would take most of a take-over's time.
+/// The routes to the segments that some node cannot reach or gets no answers from. Most segments are open to all
+/// nodes, and with 100,000 segments, looking each one up would take most of a take-over's time.
 fn restricted_segments(reach: &ReachMap) -> BTreeMap<IpNet, &ReachByNode> {
-    let bars = |ways: &ReachByNode| ways.values().any(|way| !way.reachable || way.silent);
-    reach.iter().filter(|(_, ways)| bars(ways)).map(|(segment, ways)| (*segment, ways)).collect()
+    let is_restricted = |routes: &ReachByNode| routes.values().any(|route| !route.reachable || route.silent);
+    reach
+        .iter()
+        .filter(|(_, routes)| is_restricted(routes))
+        .map(|(segment, routes)| (*segment, routes))
+        .collect()
 }
 
 impl<'v> PlanItem<'v> {
     fn new(
         view: &PlanView,
         nodes: &EligibleNodes<'_>,
-        barring: &BTreeMap<IpNet, &ReachByNode>,
-        (unit, spec): (&'v UnitId, &'v UnitSpec),
+        restricted: &BTreeMap<IpNet, &ReachByNode>,
+        unit: &'v UnitId,
+        spec: &'v UnitSpec,
         row: Option<&'v CurrentUnit>,
     ) -> Self {
-        // A row costs something even where the caller measured nothing, else thousands would pile up.
+        // Every unit costs at least 1. Otherwise thousands of unmeasured units would pile up on one node.
         let cost = row.map_or_else(|| estimate_cost(spec.prefix), |row| row.cost).max(1);
-        let owner = row.and_then(|row| nodes.index_of(row.owner)).filter(|place| {
-            let node = nodes.0[usize::from(*place)];
-            // A stalled owner gets the unit back if no other node can take it.
-            !node.stalled && rank_by(view, barring.get(&spec.segment).copied(), node, spec).is_some()
+        let owner = row.and_then(|row| nodes.index_of(row.owner)).filter(|index| {
+            let node = nodes.get(*index);
+            // A stalled owner loses the unit here, and gets it back if no other node can take it.
+            !node.stalled
+                && rank_with_routes(view, restricted.get(&spec.segment).copied(), node, spec).is_some()
         });
         let movable = row.is_some_and(|row| {
             row.segment == spec.segment && row.granted_at.has_lasted(REBALANCE_AFTER_MS, view.now)
         });
+
         PlanItem { unit, spec, row, cost, owner, tier: NO_TIER, movable }
     }
 
+    /// The grant for this unit; `None` if its row is already right.
     fn change(&self, view: &PlanView, nodes: &EligibleNodes<'_>) -> Option<PlanChange> {
-        let node = self.owner.map_or(NodeId::UNASSIGNED, |place| nodes.0[usize::from(place)].id);
+        let node = self.owner.map_or(NodeId::UNASSIGNED, |index| nodes.get(index).id);
         if self.row.is_some_and(|row| row.owner == node && row.segment == self.spec.segment) {
             return None;
         }
-        let before = self.row.map(|row| row.owner).filter(|owner| *owner != node);
-        let hand_over = before.is_some_and(|owner| {
+
+        let former_owner = self.row.map(|row| row.owner).filter(|owner| *owner != node);
+        let hand_over = former_owner.is_some_and(|owner| {
             view.nodes.iter().any(|node| node.id == owner && node.alive && !node.stalled)
         });
         Some(PlanChange::Grant {

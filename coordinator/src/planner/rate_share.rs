@@ -1,11 +1,11 @@
 //! Each node's share of its zone's packet rate.
 //!
-//! Invariant: a zone's packets a second are a ceiling for all of its nodes together, under any network
-//! partition. The nodes that the leader hears share the rate. Every other node has a small reserve until it
-//! is removed. Renewals of the claim say which nodes are heard: a node that gets none for five seconds falls
-//! back to its reserve, and after seven the others get the rest of its share. The heartbeats of a steady cluster count as
-//! renewals. [`RateShare`] lists the
-//! exceptions. With `rate_per = "node"` the ceiling holds for each node and each unit instead.
+//! Invariant: a zone's packets per second are a ceiling for all of its nodes together, under any network partition.
+//! The nodes that the leader hears share the rate. Every other node has a small reserve until it is removed. Claim
+//! renewals list the nodes that are heard: a node that gets no such renewal for five seconds falls back to its
+//! reserve, and after seven the others get the rest of its share. The heartbeats of a steady cluster count as
+//! renewals. [`RateShare`] lists the exceptions. With `rate_per = "node"` the ceiling holds for each node and each
+//! unit instead.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,67 +16,76 @@ use quire_proto::store::{Member, Meta};
 use crate::settings::RatePer;
 use crate::store::rows;
 
-/// What is kept for a node that the leader does not hear, as a part of the zone's rate, divided by the node's place in the
-/// order in which they joined. It reads devices that it knows, and sweeps nothing: at 500 packets a second the third node
-/// of a zone still reads some 20,000 devices an hour.
+/// The fraction of the zone's rate that is reserved for a node that the leader does not hear, before it is divided by
+/// the node's position in join order. Such a node reads the devices that it knows, and sweeps nothing: at 500 packets
+/// a second, the third node of a zone still reads about 20,000 devices an hour.
 const RESERVE: f64 = 0.1;
 
-/// How long a claim renewal that names a node gives it its full share, in milliseconds: five renewals, so
-/// that an election on a healthy network costs no node its share.
+/// How long a claim renewal that lists a node gives it its full share. That is five renewals, so that an election on a
+/// healthy network costs no node its share.
 const SHARE_LEASE_MS: u64 = 5_000;
 
-/// Delay before a share grows, in milliseconds. This long after an entry was committed, each node has either
-/// applied it, for which it has two seconds, or has not been named for [`SHARE_LEASE_MS`].
+/// The delay before a share grows. This long after an entry was committed, each node has either applied it, for which
+/// it has two seconds, or has lost its lease of [`SHARE_LEASE_MS`].
 const GROW_DELAY_MS: u64 = SHARE_LEASE_MS + 2_000;
 
-/// A node whose share was below its reserve gets the reserve this long after its lease. The leader may still hear it, and sets
-/// the reserve aside only once it finds the node stalled.
+/// A node whose share was below its reserve gets the full reserve only this long after its lease has ended. The leader
+/// may still hear the node, and sets the reserve aside only once it finds the node stalled.
 const RESERVE_DELAY_MS: u64 = 15_000;
 
-/// The fraction of its zone's packets a second that one node may send.
+/// The fraction of its zone's packets per second that one node may send.
 ///
 /// Invariant: the shares of a zone never add up to more than the whole, under any network partition.
-/// - Nodes that the leader hears share the rate by their weights (`health::rate`), less a small reserve for each node
+/// - Nodes that the leader hears share the rate by their weights (`health::rate`), minus a small reserve for each node
 ///   that it does not hear, until that node is removed.
-/// - A node that is not heard keeps to its reserve: it may be cut off from its peers but not from the
-///   printers.
-/// - The last renewal of the claim, which all nodes have from the log, says which nodes are heard. A share
-///   shrinks at once, and grows only after seven seconds: by then the nodes that had more have less.
+/// - A node that is not heard stays within its reserve: it may be cut off from its peers but not from the printers.
+/// - The last renewal of the claim, which all nodes get from the log, lists the nodes that are heard. A share shrinks at
+///   once, but grows only after seven seconds, when the nodes that had more have given it up.
 ///
-/// Three cases skip that delay. If no node was lost meanwhile, except by an orderly stop, it ends once all have
-/// acknowledged the new weights.
-/// No node sends before there are settings, so the first settings give each node
-/// its full share. And a process that restarts within five seconds continues with its previous share.
+/// Three cases skip that delay:
+/// - If no node was lost meanwhile, except by an orderly stop, the delay ends once all nodes have acknowledged the new
+///   weights.
+/// - No node sends before there are settings, so the first settings give each node its full share.
+/// - A process that restarts within five seconds continues with its previous share.
 ///
-/// Known gaps: a machine that was suspended together with its clock keeps its share for five more seconds.
-/// Shares may overlap for as long if nodes are cut off or start, return, and are cut off again within these
-/// seconds. A node that is cut off learns neither of a new rate nor that it was removed.
+/// Known gaps:
+/// - A machine that was suspended together with its clock keeps its share for five more seconds.
+/// - Shares may overlap for as long if nodes are cut off or start, return, and are cut off again within these seconds.
+/// - A node that is cut off learns neither of a new rate nor that it was removed.
 #[derive(Clone, Debug, Default)]
 pub struct RateShare {
-    /// When the claim was renewed last, by the leader's calendar; `None` before the first tables.
-    renewed_ms: Option<u64>,
-    /// Until then this node is heard, by its steady clock.
+    /// When the claim was last renewed, by the leader's wall clock; `None` before the first `handle_tables`.
+    renewed_at_ms: Option<u64>,
+    /// The end of this node's lease, by its monotonic clock. Until then it counts as heard.
     heard_until: Millis,
-    /// The part of this node while it is heard, and while it is not.
-    heard: f64,
-    away: f64,
+    /// This node's share while it is heard.
+    heard_share: f64,
+    /// This node's share while it is not heard.
+    reserve_share: f64,
     per: RatePer,
-    /// There are settings.
-    sends: bool,
-    /// What is in force; `None` while no node sends.
-    part: Option<f64>,
-    /// The least that it might have grown to since then.
-    grows: Option<(f64, Millis)>,
+    has_settings: bool,
+    /// The share in force; `None` while no node sends.
+    current: Option<f64>,
+    pending_growth: Option<PendingGrowth>,
     /// The last index that each heard node of the zone has acknowledged.
     acked: BTreeMap<u64, u64>,
-    /// Until then a node that is no longer heard may still use its share.
+    /// Until then, a node that is no longer heard may still use its share.
     lost_until: Millis,
     confirmation: Confirmation,
 }
 
-/// How far the zone's other nodes are known to have the renewal that raised this node's share.
+/// A higher share that waits for [`GROW_DELAY_MS`] or for confirmation.
+#[derive(Clone, Copy, Debug)]
+struct PendingGrowth {
+    /// The lowest share that was due during the wait.
+    share: f64,
+    since: Millis,
+}
+
+/// Progress in confirming that the zone's other nodes have the renewal that raised this node's share.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Confirmation {
+    /// The next renewal gives the index to wait for.
     #[default]
     AwaitsIndex,
     /// The renewal is at or before this index. A node with a later entry knows that it is committed.
@@ -85,41 +94,53 @@ enum Confirmation {
 }
 
 impl RateShare {
-    /// Follows `rate_per` from the next [`Self::handle_tables`] on. With [`RatePer::Node`], each node that is heard has the whole
-    /// rate less the reserves, so a unit's owner and a former owner that is cut off together keep to the rate.
+    /// Sets `rate_per`, which takes effect with the next [`Self::handle_tables`]. With [`RatePer::Node`], each heard
+    /// node has the whole rate minus the reserves, so a unit's owner and a cut-off former owner together stay within
+    /// the rate.
     pub fn set_rate_per(&mut self, per: RatePer) {
         self.per = per;
     }
 
-    /// Takes in the tables as node `me` of `zone` has them; members in the order of their ids. `now` is a steady clock's,
-    /// `today` the calendar's.
+    /// Updates the shares from the tables of node `me` in `zone`. `members` must be sorted by id. `now` is monotonic
+    /// time, and `wall_now` is wall-clock time.
     pub fn handle_tables(
         &mut self,
         members: &[Member],
         meta: &Meta,
         (me, zone): (u64, &str),
-        (now, today): (Millis, Millis),
+        (now, wall_now): (Millis, Millis),
     ) {
-        let before = self.renewed_ms.replace(meta.claim_renewed_at_ms);
-        if before != self.renewed_ms {
-            self.follow_acks(members, meta, (me, zone), now);
+        let previous_renewal = self.renewed_at_ms.replace(meta.claim_renewed_at_ms);
+        if previous_renewal != self.renewed_at_ms {
+            self.follow_acks(members, meta, me, zone, now);
+
+            if rows::node_liveness(meta, me).is_some() {
+                // The renewal that a starting process finds on its disk may be of any age.
+                let age_ms = if previous_renewal.is_none() {
+                    wall_now.0.abs_diff(meta.claim_renewed_at_ms)
+                } else {
+                    0
+                };
+                self.heard_until = Millis((now.0 + SHARE_LEASE_MS).saturating_sub(age_ms));
+            }
         }
-        if before != self.renewed_ms && rows::node_liveness(meta, me).is_some() {
-            // What a process finds when it starts may be as old as its disk.
-            let age = if before.is_none() { today.0.abs_diff(meta.claim_renewed_at_ms) } else { 0 };
-            self.heard_until = Millis((now.0 + SHARE_LEASE_MS).saturating_sub(age));
-        }
-        (self.heard, self.away) = fractions(members, meta, me, zone);
-        if self.per == RatePer::Node {
-            let mates = members.iter().filter(|member| member.zone == zone && !member.witness);
-            self.heard *= mates
-                .filter(|mate| mate.id == me || rows::node_liveness(meta, mate.id).is_some())
-                .count()
-                .max(1) as f64;
-        } else if let Some(factor) = self.weight_factor(meta, me) {
-            self.heard = if factor > 0.0 { (self.heard * factor).min(1.0) } else { self.away };
-        }
-        self.sends = meta.settings_index > 0;
+
+        let (equal_share, reserve_share) = fractions(members, meta, me, zone);
+        self.reserve_share = reserve_share;
+        self.heard_share = if self.per == RatePer::Node {
+            let is_heard =
+                |member: &&Member| member.id == me || rows::node_liveness(meta, member.id).is_some();
+            let heard_count = senders(members, zone).filter(is_heard).count().max(1);
+            equal_share * heard_count as f64
+        } else {
+            match self.weight_factor(meta, me) {
+                Some(factor) if factor > 0.0 => (equal_share * factor).min(1.0),
+                Some(_) => reserve_share,
+                None => equal_share,
+            }
+        };
+
+        self.has_settings = meta.settings_index > 0;
     }
 
     /// Records that the cluster was steady at that time, so that the last renewal still held.
@@ -129,28 +150,30 @@ impl RateShare {
 
     /// This node's weight relative to the zone's mean; `None` if the claim has no weights.
     fn weight_factor(&self, meta: &Meta, me: u64) -> Option<f64> {
-        let mates = meta.heard.iter().filter(|heard| self.acked.contains_key(&heard.node));
-        let sum: f64 = mates.map(|heard| f64::from(heard.rate_weight)).sum();
+        let heard_in_zone = meta.heard.iter().filter(|heard| self.acked.contains_key(&heard.node));
+        let sum: f64 = heard_in_zone.map(|heard| f64::from(heard.rate_weight)).sum();
         let own = rows::node_liveness(meta, me).map_or(0, |heard| heard.rate_weight);
         (sum > 0.0).then(|| (f64::from(own) / sum).min(1.0) * self.acked.len() as f64)
     }
 
-    fn follow_acks(&mut self, members: &[Member], meta: &Meta, (me, zone): (u64, &str), now: Millis) {
-        let mates = members.iter().filter(|member| member.zone == zone && !member.witness);
-        let heard = mates.clone().filter_map(|mate| rows::node_liveness(meta, mate.id));
-        let before = std::mem::replace(&mut self.acked, heard.map(|it| (it.node, it.acked)).collect());
+    /// Processes a new renewal: notes the nodes that were lost, and advances the confirmation.
+    fn follow_acks(&mut self, members: &[Member], meta: &Meta, me: u64, zone: &str, now: Millis) {
+        let heard = senders(members, zone).filter_map(|member| rows::node_liveness(meta, member.id));
+        let acked = heard.map(|heard| (heard.node, heard.acked)).collect();
+        let previously_heard = std::mem::replace(&mut self.acked, acked);
 
         let may_still_send =
             |node: u64| node != me && !self.acked.contains_key(&node) && !meta.stopped.contains(&node);
         let may_have_missed_loss = meta.settings_index > 0
             && now >= self.heard_until
-            && mates.map(|mate| mate.id).any(may_still_send);
-        if may_have_missed_loss || before.into_keys().any(may_still_send) {
+            && senders(members, zone).map(|member| member.id).any(may_still_send);
+        if may_have_missed_loss || previously_heard.into_keys().any(may_still_send) {
             self.lost_until = Millis(now.0 + GROW_DELAY_MS);
         }
+
         self.confirmation = match self.confirmation {
             Confirmation::AwaitsIndex => {
-                Confirmation::AwaitsAcks(meta.heard.iter().map(|it| it.acked).max().unwrap_or(0))
+                Confirmation::AwaitsAcks(meta.heard.iter().map(|heard| heard.acked).max().unwrap_or(0))
             }
             Confirmation::AwaitsAcks(index) if self.acked.values().all(|acked| *acked > index) => {
                 Confirmation::Complete
@@ -159,32 +182,44 @@ impl RateShare {
         };
     }
 
-    /// The share in force: above 0 and at most 1, once the tables were passed in. Call it repeatedly, because
-    /// it also changes when no renewal arrives.
+    /// The share in force: above 0 and at most 1, once `handle_tables` was called. Call it repeatedly, because the
+    /// share also changes when no renewal arrives.
     pub fn fraction(&mut self, now: Millis) -> f64 {
         let mut due = match now.0.checked_sub(self.heard_until.0) {
-            None => self.heard,
-            Some(..RESERVE_DELAY_MS) => self.away.min(self.heard),
-            Some(_) => self.away,
+            None => self.heard_share,
+            Some(..RESERVE_DELAY_MS) => self.reserve_share.min(self.heard_share),
+            Some(_) => self.reserve_share,
         };
-        if let Some(part) = self.part.filter(|part| due > *part) {
-            if self.grows.is_none() {
+
+        // A share shrinks at once, but must wait before it grows.
+        if let Some(current) = self.current
+            && due > current
+        {
+            if self.pending_growth.is_none() {
                 self.confirmation = Confirmation::AwaitsIndex;
             }
+            let pending = self.pending_growth.unwrap_or(PendingGrowth { share: due, since: now });
+            due = due.min(pending.share);
+
             let is_confirmed = self.confirmation == Confirmation::Complete && now >= self.lost_until;
-            let (least, since) = self.grows.unwrap_or((due, now));
-            due = due.min(least);
-            if now.0.saturating_sub(since.0) < GROW_DELAY_MS && !is_confirmed {
-                self.grows = Some((due, since));
-                return part;
+            if now.0.saturating_sub(pending.since.0) < GROW_DELAY_MS && !is_confirmed {
+                self.pending_growth = Some(PendingGrowth { share: due, since: pending.since });
+                return current;
             }
         }
-        (self.part, self.grows) = (self.sends.then_some(due), None);
+
+        self.current = self.has_settings.then_some(due);
+        self.pending_growth = None;
         due
     }
 }
 
-/// The share of node `me` while the leader hears it, and while it does not.
+/// The members that send packets in a zone. Witnesses send none.
+fn senders<'m>(members: &'m [Member], zone: &str) -> impl Iterator<Item = &'m Member> {
+    members.iter().filter(move |member| member.zone == zone && !member.witness)
+}
+
+/// The share of node `me` while the leader hears it (before weights), and its share while the leader does not.
 fn fractions(members: &[Member], meta: &Meta, me: u64, zone: &str) -> (f64, f64) {
     // The only member commits every join itself, so it knows all nodes.
     if let [only] = members
@@ -192,35 +227,40 @@ fn fractions(members: &[Member], meta: &Meta, me: u64, zone: &str) -> (f64, f64)
     {
         return (1.0, 1.0);
     }
-    // Witnesses send nothing.
-    let mates = members.iter().filter(|member| member.zone == zone && !member.witness);
-    let (mut left, mut here, mut place, mut all) = (1.0, 0u32, 1u32, 0u32);
-    for mate in mates {
-        all += 1;
-        if mate.id <= me {
-            place = all;
+
+    let mut unreserved = 1.0_f64;
+    let mut sender_count = 0_u32;
+    let mut heard_count = 0_u32;
+    let mut own_position = 1_u32;
+    for member in senders(members, zone) {
+        sender_count += 1;
+        if member.id <= me {
+            own_position = sender_count;
         }
-        if mate.id == me || rows::node_liveness(meta, mate.id).is_some() {
-            here += 1;
+        if member.id == me || rows::node_liveness(meta, member.id).is_some() {
+            heard_count += 1;
         } else {
-            left -= reserve(all);
+            unreserved -= reserve(sender_count);
         }
     }
-    (left / f64::from(here.max(1)), reserve(place).min(1.0 / f64::from(all.max(1))))
+
+    let heard_share = unreserved / f64::from(heard_count.max(1));
+    let reserve_share = reserve(own_position).min(1.0 / f64::from(sender_count.max(1)));
+    (heard_share, reserve_share)
 }
 
-/// What is kept for the node at this place, from 1. Who joins later does not change it, so a node that is cut off and those
-/// who do not hear it reckon alike.
-fn reserve(place: u32) -> f64 {
-    RESERVE / f64::from(place)
+/// The reserve of the node at this position in join order, from 1. Later joins do not change it, so a cut-off node and the
+/// nodes that do not hear it compute the same value.
+fn reserve(position: u32) -> f64 {
+    RESERVE / f64::from(position)
 }
 
-/// The time between two packets of a node that has this share of a zone's packets a second. Zero means
-/// unlimited, as does a rate of 0.
-pub fn packet_interval(rate: u32, part: f64) -> Duration {
+/// The time between two packets of a node that has this share of a zone's packets per second. A rate of 0 means
+/// unlimited, and gives an interval of zero.
+pub fn packet_interval(rate: u32, share: f64) -> Duration {
     match rate {
         0 => Duration::ZERO,
-        _ => Duration::try_from_secs_f64(1.0 / (f64::from(rate) * part)).unwrap_or(Duration::MAX),
+        _ => Duration::try_from_secs_f64(1.0 / (f64::from(rate) * share)).unwrap_or(Duration::MAX),
     }
 }
 
@@ -234,14 +274,14 @@ mod tests {
         Member { id, zone: "hq".into(), ..Member::default() }
     }
 
-    /// What a renewal at that time says.
-    fn renewed(at: u64, named: impl Iterator<Item = u64>) -> Meta {
-        let heard = named.map(|node| Heard { node, ..Heard::default() }).collect();
+    /// The meta row after a renewal at time `at` that lists these nodes as heard.
+    fn renewed(at: u64, nodes: impl Iterator<Item = u64>) -> Meta {
+        let heard = nodes.map(|node| Heard { node, ..Heard::default() }).collect();
         Meta { claim_renewed_at_ms: at, heard, settings_index: 1, ..Meta::default() }
     }
 
     #[test]
-    fn with_a_rate_for_each_node_a_unit_still_gets_no_more_than_the_rate() {
+    fn rate_per_node_keeps_a_unit_within_the_rate() {
         let members: Vec<_> = (1..=3).map(member).collect();
         let fraction = |per, me, heard| {
             let mut share = RateShare::default();
@@ -249,35 +289,45 @@ mod tests {
             share.handle_tables(&members, &renewed(1, 1..=heard), (me, "hq"), (Millis(1), Millis(1)));
             share.fraction(Millis(2))
         };
+
         assert_eq!([RatePer::Zone, RatePer::Node].map(|per| fraction(per, 1, 3)), [1.0 / 3.0, 1.0]);
-        let (owner, cut_off) = (fraction(RatePer::Node, 1, 2), fraction(RatePer::Node, 3, 2));
+
+        let owner = fraction(RatePer::Node, 1, 2);
+        let cut_off = fraction(RatePer::Node, 3, 2);
         assert!(owner > 0.9 && (owner + cut_off - 1.0).abs() < 1e-9, "{owner} {cut_off}");
     }
 
     #[test]
-    fn who_is_away_keeps_a_little_and_who_is_removed_nothing() {
-        let (mut members, meta) = ((1..=3).map(member).collect::<Vec<_>>(), renewed(1, 1..=2));
+    fn unheard_node_keeps_a_reserve_and_a_removed_node_none() {
+        let mut members: Vec<_> = (1..=3).map(member).collect();
+        let meta = renewed(1, 1..=2);
+
         let (heard, _) = fractions(&members, &meta, 1, "hq");
-        let (_, away) = fractions(&members, &meta, 3, "hq");
-        assert!(heard > 0.48 && away > 0.03 && (2.0 * heard + away - 1.0).abs() < 1e-9, "{heard} {away}");
-        // Others than those of the zone that collect have no part in it.
+        let (_, unheard) = fractions(&members, &meta, 3, "hq");
+        assert!(
+            heard > 0.48 && unheard > 0.03 && (2.0 * heard + unheard - 1.0).abs() < 1e-9,
+            "{heard} {unheard}"
+        );
+
+        // Witnesses, nodes of other zones and removed nodes get no reserve.
         members[2].witness = true;
         assert_eq!(fractions(&members, &meta, 1, "hq").0, 0.5);
         members[2] = Member { zone: "branch".into(), ..member(3) };
         assert_eq!(fractions(&members, &meta, 1, "hq").0, 0.5);
         members.pop();
         assert_eq!(fractions(&members, &meta, 1, "hq").0, 0.5);
+
         members.pop();
         assert_eq!(
             fractions(&members, &Meta::default(), 1, "hq"),
             (1.0, 1.0),
             "a single node need not be heard"
         );
-        assert!(fractions(&members, &meta, 3, "hq").1 <= 0.1, "its own row has yet to come");
+        assert!(fractions(&members, &meta, 3, "hq").1 <= 0.1, "the node has not applied its own join yet");
     }
 
     #[test]
-    fn a_part_below_one_packet_a_second_is_kept_to_as_well() {
+    fn packet_interval_also_enforces_less_than_one_packet_a_second() {
         assert_eq!(packet_interval(500, 1.0), Duration::from_millis(2));
         assert_eq!(packet_interval(1, 0.25), Duration::from_secs(4));
         assert_eq!((packet_interval(0, 0.25), packet_interval(1, 0.0)), (Duration::ZERO, Duration::MAX));
@@ -285,30 +335,38 @@ mod tests {
 
     const DAY: u64 = rows::DAY_MS;
 
-    /// What node 1 of two may send at that time, after it saw this.
-    fn part(share: &mut RateShare, meta: &Meta, now: u64) -> f64 {
-        // Its steady clock began with the process.
+    /// The share of node 1 of two at the wall-clock time `now`, after it has applied `meta`.
+    fn share_at(share: &mut RateShare, meta: &Meta, now: u64) -> f64 {
+        // Its monotonic clock started with the process.
         share.handle_tables(&[member(1), member(2)], meta, (1, "hq"), (Millis(now % DAY), Millis(now)));
         share.fraction(Millis(now % DAY))
     }
 
     #[test]
-    fn no_node_waits_where_others_cannot_have_more() {
+    fn share_grows_without_delay_on_the_first_settings_and_after_a_quick_restart() {
         let both = |at| renewed(at, 1..=2);
         let mut first = RateShare::default();
-        assert_eq!(part(&mut first, &Meta { settings_index: 0, ..renewed(DAY, 2..=2) }, DAY), 0.1);
+        assert_eq!(share_at(&mut first, &Meta { settings_index: 0, ..renewed(DAY, 2..=2) }, DAY), 0.1);
         let founded = Meta { settings_index: 0, ..both(DAY + 1_000) };
-        assert_eq!(part(&mut first, &founded, DAY + 1_000), 0.5, "no node sends yet");
-        assert_eq!(part(&mut first, &both(DAY + 1_000), DAY + 1_100), 0.5, "the first settings");
+        assert_eq!(share_at(&mut first, &founded, DAY + 1_000), 0.5, "no node sends yet");
+        assert_eq!(share_at(&mut first, &both(DAY + 1_000), DAY + 1_100), 0.5, "the first settings");
 
         let mut share = RateShare::default();
-        assert_eq!(part(&mut share, &both(DAY - 4_000), DAY), 0.5, "the process before had as much");
-        assert_eq!(part(&mut share, &both(DAY - 4_000), DAY + 1_000), 0.1, "but no word came since");
-        assert_eq!(part(&mut share, &both(DAY + 2_000), DAY + 2_000), 0.1);
-        assert_eq!(part(&mut share, &both(DAY + 8_000), DAY + 8_999), 0.1);
-        assert_eq!(part(&mut share, &both(DAY + 9_000), DAY + 9_000), 0.5);
-        assert_eq!(part(&mut share, &renewed(DAY + 10_000, 2..=2), DAY + 10_000), 0.5, "a moment's silence");
-        assert_eq!(part(&mut RateShare::default(), &both(DAY), DAY + 60_000), 0.1, "that was long ago");
+        assert_eq!(share_at(&mut share, &both(DAY - 4_000), DAY), 0.5, "the previous process had this share");
+        assert_eq!(share_at(&mut share, &both(DAY - 4_000), DAY + 1_000), 0.1, "no renewal came since");
+        assert_eq!(share_at(&mut share, &both(DAY + 2_000), DAY + 2_000), 0.1);
+        assert_eq!(share_at(&mut share, &both(DAY + 8_000), DAY + 8_999), 0.1);
+        assert_eq!(share_at(&mut share, &both(DAY + 9_000), DAY + 9_000), 0.5);
+        assert_eq!(
+            share_at(&mut share, &renewed(DAY + 10_000, 2..=2), DAY + 10_000),
+            0.5,
+            "a moment's silence"
+        );
+        assert_eq!(
+            share_at(&mut RateShare::default(), &both(DAY), DAY + 60_000),
+            0.1,
+            "the renewal is too old"
+        );
     }
 
     /// Milliseconds until node 1, which has just restarted, gets the rate for the units of node 3, which is gone.
@@ -333,7 +391,7 @@ mod tests {
     }
 
     #[test]
-    fn the_share_of_a_node_that_announced_its_stop_moves_within_a_second() {
+    fn share_of_a_node_that_announced_its_stop_moves_within_a_second() {
         assert_eq!(time_to_take_over(&[3]), 600);
         assert_eq!(time_to_take_over(&[]), 200 + GROW_DELAY_MS, "it may only be cut off");
     }
@@ -341,17 +399,24 @@ mod tests {
     #[test]
     fn steady_heartbeats_keep_the_share_between_renewals() {
         let mut share = RateShare::default();
-        assert_eq!(part(&mut share, &renewed(DAY, 1..=2), DAY), 0.5);
+        assert_eq!(share_at(&mut share, &renewed(DAY, 1..=2), DAY), 0.5);
         share.handle_steady(Millis(4_000));
 
         assert_eq!([8_999, 9_000].map(|now| share.fraction(Millis(now))), [0.5, 0.1]);
     }
 
-    /// A zone's nodes and what the leader commits, by the quarter of a second.
+    /// A simulated zone, which advances in steps of a quarter of a second.
     struct Zone {
         now: u64,
-        log: Vec<(u64, Vec<Member>, Meta)>,
+        log: Vec<Commit>,
         nodes: Vec<Node>,
+    }
+
+    /// The tables after one log entry.
+    struct Commit {
+        at: u64,
+        members: Vec<Member>,
+        meta: Meta,
     }
 
     struct Node {
@@ -359,22 +424,23 @@ mod tests {
         share: RateShare,
         applied: usize,
         cut_at: Option<u64>,
-        /// Who has just joined has nothing to do yet.
-        begins: u64,
+        /// When the node starts sending. A node that has just joined has no work yet.
+        starts_at: u64,
     }
 
     impl Node {
-        fn new(id: u64, begins: u64) -> Node {
-            Node { id, share: RateShare::default(), applied: 0, cut_at: None, begins }
+        fn new(id: u64, starts_at: u64) -> Node {
+            Node { id, share: RateShare::default(), applied: 0, cut_at: None, starts_at }
         }
 
-        /// Applies what has come, some later than others, and answers its part.
-        fn part(&mut self, log: &[(u64, Vec<Member>, Meta)], now: u64) -> f64 {
+        /// Applies the entries that have arrived, with a different lag on each node, and returns the node's share.
+        fn current_share(&mut self, log: &[Commit], now: u64) -> f64 {
             if self.cut_at.is_none() {
                 let lag = self.id * 400 % 1_600;
-                self.applied = log.partition_point(|(at, ..)| at + lag <= now).max(self.applied + 1) - 1;
+                self.applied = log.partition_point(|commit| commit.at + lag <= now).max(self.applied + 1) - 1;
             }
-            let (_, members, meta) = &log[self.applied];
+
+            let Commit { members, meta, .. } = &log[self.applied];
             self.share.handle_tables(members, meta, (self.id, "hq"), (Millis(now), Millis(now)));
             self.share.fraction(Millis(now))
         }
@@ -382,58 +448,67 @@ mod tests {
 
     impl Zone {
         fn new(nodes: u64) -> Zone {
-            let log = vec![(0, (1..=nodes).map(member).collect(), renewed(0, std::iter::empty()))];
+            let members = (1..=nodes).map(member).collect();
+            let log = vec![Commit { at: 0, members, meta: renewed(0, std::iter::empty()) }];
             Zone { now: 0, log, nodes: (1..=nodes).map(|id| Node::new(id, 0)).collect() }
         }
 
         fn members(&self) -> Vec<Member> {
-            self.log.last().unwrap().1.clone()
+            self.log.last().unwrap().members.clone()
         }
 
         fn join(&mut self) {
-            let (mut members, meta) = (self.members(), self.log.last().unwrap().2.clone());
+            let mut members = self.members();
+            let meta = self.log.last().unwrap().meta.clone();
             let id = members.len() as u64 + 1;
             members.push(member(id));
-            self.log.push((self.now, members, meta));
+
+            self.log.push(Commit { at: self.now, members, meta });
             self.nodes.push(Node::new(id, self.now + GROW_DELAY_MS));
         }
 
-        /// Cuts off those whose bit is set, and no others.
-        fn cut(&mut self, which: u8) {
+        /// Cuts off the nodes whose bit is set in `mask`, and reconnects the others.
+        fn cut(&mut self, mask: u8) {
             for node in &mut self.nodes {
-                let is_cut = (which >> (node.id - 1)) & 1 == 1;
+                let is_cut = (mask >> (node.id - 1)) & 1 == 1;
                 node.cut_at = is_cut.then(|| node.cut_at.unwrap_or(self.now));
             }
         }
 
-        /// Lets time pass, and answers what all parts come to.
+        /// Advances time by one step, and returns the sum of all shares.
         fn step(&mut self, has_leader: bool) -> f64 {
             self.now += 250;
             let now = self.now;
+
             if has_leader && now.is_multiple_of(1_000) {
                 // It takes the leader a while to miss a node.
-                let is_named = |node: &&Node| node.cut_at.is_none_or(|at| now - at < 2_000);
-                let meta = renewed(now, self.nodes.iter().filter(is_named).map(|node| node.id));
-                self.log.push((now, self.members(), meta));
+                let is_heard = |node: &&Node| node.cut_at.is_none_or(|at| now - at < 2_000);
+                let meta = renewed(now, self.nodes.iter().filter(is_heard).map(|node| node.id));
+                self.log.push(Commit { at: now, members: self.members(), meta });
             }
+
             let log = &self.log;
-            self.nodes.iter_mut().filter(|node| node.begins <= now).map(|node| node.part(log, now)).sum()
+            self.nodes
+                .iter_mut()
+                .filter(|node| node.starts_at <= now)
+                .map(|node| node.current_share(log, now))
+                .sum()
         }
     }
 
     proptest! {
-        /// Whatever part of a zone is cut off from whichever other part, while nodes join and start again and leaders
-        /// change: no moment has more than the rate; and once all hear each other, they have all of it.
+        /// Under any partition, and while nodes join and restart and leaders change, the shares never add up to more
+        /// than the rate. Once all nodes hear each other again, they add up to all of it.
         #[test]
-        fn parts_never_exceed_the_rate(
+        fn shares_never_exceed_the_rate(
             nodes in 2u64..6,
-            times in prop::collection::vec(
+            phases in prop::collection::vec(
                 (any::<u8>(), 0usize..12, prop::bool::weighted(0.3), 0u64..10, 15u64..25),
                 1..6,
             ),
         ) {
             let mut zone = Zone::new(nodes);
-            for (cut, restarted, joins, leaderless, lasts) in times {
+            for (cut, restarted, joins, leaderless_secs, phase_secs) in phases {
                 zone.cut(cut);
                 if let Some(node) = zone.nodes.get_mut(restarted) {
                     node.share = RateShare::default();
@@ -441,22 +516,23 @@ mod tests {
                 if joins && zone.nodes.len() < 8 {
                     zone.join();
                 }
-                for step in 0..4 * lasts {
-                    let all = zone.step(step >= 4 * leaderless);
-                    prop_assert!(all <= 1.0 + 1e-9, "{} at {}", all, zone.now);
+                for step in 0..4 * phase_secs {
+                    let total = zone.step(step >= 4 * leaderless_secs);
+                    prop_assert!(total <= 1.0 + 1e-9, "{} at {}", total, zone.now);
                 }
             }
+
             zone.cut(0);
-            let mut all = 0.0;
+            let mut total = 0.0;
             for _ in 0..80 {
-                all = zone.step(true);
+                total = zone.step(true);
             }
-            prop_assert!((all - 1.0).abs() < 1e-9, "{} in the end", all);
+            prop_assert!((total - 1.0).abs() < 1e-9, "{} in the end", total);
         }
     }
 
     #[test]
-    fn a_higher_weight_counts_once_the_others_have_acknowledged_it() {
+    fn higher_weight_takes_effect_once_the_other_nodes_have_acknowledged_it() {
         let shares = |other_keeps_up: bool| {
             let mut share = RateShare::default();
             [1, 2, 3, 4].map(|step| {
@@ -474,6 +550,7 @@ mod tests {
                     heard: vec![own, other],
                     ..Meta::default()
                 };
+
                 share.handle_tables(
                     &[member(1), member(2)],
                     &meta,
@@ -483,6 +560,7 @@ mod tests {
                 share.fraction(Millis(step))
             })
         };
+
         assert_eq!(shares(true), [0.5, 0.5, 0.5, 0.75]);
         assert_eq!(shares(false), [0.5; 4]);
     }

@@ -8,34 +8,39 @@ use std::collections::BTreeSet;
 
 use quire_proto::id::{NodeId, UnitId, rendezvous_weight};
 
-use super::{PlanView, rank};
+use super::{PlanView, UnitSpec, rank};
 
 /// The nodes that one node reaches without a quorum, itself included.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Survivors {
-    /// They read their own units.
+    /// The survivors, which keep reading their own units.
     pub alive: BTreeSet<NodeId>,
-    /// Of those, the ones that share the units of all other nodes.
+    /// The survivors that also share the units of the lost nodes.
     pub standing_in: BTreeSet<NodeId>,
 }
 
 impl PlanView {
-    /// The units of lost owners that node `me` reads. The view's nodes are alive if they are survivors.
+    /// The units of lost owners that node `me` reads. In this view, exactly the survivors must be marked as alive.
     pub fn stand_in_units(&self, me: NodeId, survivors: &Survivors) -> BTreeSet<UnitId> {
         let candidates: Vec<_> = self
             .nodes
             .iter()
-            .filter(|it| it.is_eligible() && survivors.standing_in.contains(&it.id))
+            .filter(|node| node.is_eligible() && survivors.standing_in.contains(&node.id))
             .collect();
         let is_orphan =
             |unit: &UnitId| self.current.get(unit).is_some_and(|row| !survivors.alive.contains(&row.owner));
 
-        let own = self.wanted.iter().filter(|(unit, spec)| {
+        let stand_in_for = |unit: &UnitId, spec: &UnitSpec| {
             let ranked = candidates.iter().filter_map(|node| {
                 Some((rank(self, node, spec)?, Reverse(rendezvous_weight(unit.as_str(), node.id)), node.id))
             });
-            is_orphan(unit) && ranked.min().is_some_and(|(.., node)| node == me)
-        });
+            ranked.min().map(|(.., node)| node)
+        };
+
+        let own = self
+            .wanted
+            .iter()
+            .filter(|&(unit, spec)| is_orphan(unit) && stand_in_for(unit, spec) == Some(me));
         own.map(|(unit, _)| unit.clone()).collect()
     }
 }
@@ -70,7 +75,8 @@ mod tests {
         let both = BTreeSet::from([1, 2].map(NodeId));
 
         let survivors = Survivors { alive: both.clone(), standing_in: both.clone() };
-        let [one, two] = [1, 2].map(|me| view.stand_in_units(NodeId(me), &survivors));
+        let one = view.stand_in_units(NodeId(1), &survivors);
+        let two = view.stand_in_units(NodeId(2), &survivors);
         assert!(one.is_disjoint(&two) && one.len() > 20 && two.len() > 20, "{} and {}", one.len(), two.len());
         assert_eq!(one.len() + two.len(), 63, "all but the branch's and node 2's own");
 

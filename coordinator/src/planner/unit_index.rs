@@ -17,16 +17,15 @@ use crate::network::V4_UNIT_PREFIX_LEN;
 use crate::store::rows::{self, address_key};
 use crate::store::tables::{Table, TableError, TableRead, TableReadExt as _};
 
-/// Longest-prefix match over one node's units. Some 100 bytes a unit.
+/// Longest-prefix match over one node's units, at about 100 bytes per unit.
 #[derive(Clone, Debug, Default)]
 pub struct UnitIndex {
     units: BTreeMap<IpNet, UnitId>,
-    /// Which prefix lengths there are: nearly always one, so that an address is found in one look.
+    /// The prefix lengths that occur. There is nearly always just one, so an address takes one lookup.
     lengths: BTreeSet<u8>,
 }
 
 impl UnitIndex {
-    /// What these units cover.
     pub fn of<'u>(units: impl Iterator<Item = &'u UnitId>) -> UnitIndex {
         let units: BTreeMap<IpNet, UnitId> =
             units.filter_map(|unit| Some((unit.prefix()?.trunc(), unit.clone()))).collect();
@@ -35,27 +34,24 @@ impl UnitIndex {
 
     /// The unit that contains an address.
     pub fn unit_at(&self, ip: IpAddr) -> Option<&UnitId> {
-        let around = |length: &u8| IpNet::new(ip, *length).ok().map(|prefix| prefix.trunc());
-        self.lengths.iter().rev().filter_map(around).find_map(|prefix| self.units.get(&prefix))
+        let enclosing = |length: &u8| IpNet::new(ip, *length).ok().map(|prefix| prefix.trunc());
+        self.lengths.iter().rev().filter_map(enclosing).find_map(|prefix| self.units.get(&prefix))
     }
 }
 
 /// Why no node reads a device at its address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum UnreadReason {
-    /// The settings exclude it.
+    /// The settings exclude the address.
     Excluded,
-    /// It is in no unit: in no segment that is searched, or in one that was refused.
+    /// The address is in no unit: its segment is not searched, or was refused.
     Unsearched,
-    /// Its unit waits for a node that can have it.
+    /// The address is in a unit that no node can own at present.
     Unowned,
 }
 
 /// Why no node reads a device, given the exclusions of the settings. `None` if a node reads it, or if it has
 /// no address.
-///
-/// # Errors
-/// When the store fails or a row is damaged.
 pub fn unread_reason(
     tables: &(impl TableRead + ?Sized),
     exclude: &[IpNet],
@@ -71,41 +67,50 @@ pub(crate) fn unread_reason_with_lengths(
     (exclude, lengths): (&[IpNet], &[u32]),
     device: &DeviceRow,
 ) -> Result<Option<UnreadReason>, TableError> {
-    let Some(at) = address::socket(&device.address) else { return Ok(None) };
-    let why = match exclude.iter().any(|prefix| prefix.contains(&at.ip())) {
-        true => Some(UnreadReason::Excluded),
-        false => match unit_of(tables, (device, at.ip()), lengths)? {
-            None => Some(UnreadReason::Unsearched),
-            Some(unit) if segments::is_refused(tables, &unit.unit, at.ip())? => {
-                Some(UnreadReason::Unsearched)
-            }
-            Some(unit) => (unit.node == 0).then_some(UnreadReason::Unowned),
-        },
+    let Some(socket) = address::socket(&device.address) else { return Ok(None) };
+    let ip = socket.ip();
+
+    let reason = if exclude.iter().any(|prefix| prefix.contains(&ip)) {
+        UnreadReason::Excluded
+    } else {
+        match unit_of(tables, device, ip, lengths)? {
+            None => UnreadReason::Unsearched,
+            Some(unit) if segments::is_refused(tables, &unit.unit, ip)? => UnreadReason::Unsearched,
+            Some(unit) if unit.node == NodeId::UNASSIGNED.0 => UnreadReason::Unowned,
+            Some(_) => return Ok(None),
+        }
     };
-    // A printer on a node's own cable is said to be at the node's address, and nobody asks it there.
-    let on_cable = || convert::decode(&device.reading).is_ok_and(|told| told.via.contains(&Via::Usb));
-    Ok(why.filter(|_| !on_cable()))
+
+    // A USB printer is listed at its node's address, but is not read over the network.
+    let is_usb = convert::decode(&device.reading).is_ok_and(|reading| reading.via.contains(&Via::Usb));
+    Ok(if is_usb { None } else { Some(reason) })
 }
 
-/// The unit that a device is read in: the one that its row names, else, where no plan has that any more, the one around its
-/// address.
+/// The unit in which a device is read: the one that its row names or, if that has left the plan, the one that contains
+/// its address.
 fn unit_of(
     tables: &(impl TableRead + ?Sized),
-    (device, ip): (&DeviceRow, IpAddr),
-    planned: &[u32],
+    device: &DeviceRow,
+    ip: IpAddr,
+    lengths: &[u32],
 ) -> Result<Option<UnitRow>, TableError> {
     let named: Option<UnitRow> = tables.row(Table::Units, device.unit.as_bytes())?;
     if named.is_some() {
         return Ok(named);
     }
+
     let reader = reader_zone(tables, device)?;
     let zones: BTreeSet<&str> =
         [device.zone.as_str(), ANY_ZONE].into_iter().chain(reader.as_deref()).collect();
-    for prefix in prefixes_around(ip, planned) {
+
+    for prefix in prefixes_around(ip, lengths) {
         for zone in &zones {
             let Some(unit) = rows::unit(tables, &UnitId::new(zone, prefix))? else { continue };
-            let owner = rows::member(tables, NodeId(unit.node))?;
-            if owner.map_or(Ok(true), |owner| is_read_in_zone(tables, device, &owner.zone, zone))? {
+            let is_read = match rows::member(tables, NodeId(unit.node))? {
+                Some(owner) => is_read_in_zone(tables, device, &owner.zone, zone)?,
+                None => true,
+            };
+            if is_read {
                 return Ok(Some(unit));
             }
         }
@@ -116,15 +121,16 @@ fn unit_of(
 /// The prefixes that a unit with this address may have, longest first. `planned` are the lengths that [`record_prefix_len`]
 /// collected; empty means all.
 pub(crate) fn prefixes_around(ip: IpAddr, planned: &[u32]) -> impl Iterator<Item = IpNet> {
-    // Found IPv6 prefixes are units of any length.
+    // A discovered IPv6 prefix of any length can be a unit.
     let lengths = if ip.is_ipv4() { V4_UNIT_PREFIX_LEN..=32 } else { 1..=128 };
-    let around = lengths.rev().filter_map(move |length| IpNet::new(ip, length).ok());
-    around
-        .filter(move |prefix| planned.is_empty() || planned.contains(&length_of(prefix)))
+    let prefixes = lengths.rev().filter_map(move |length| IpNet::new(ip, length).ok());
+    prefixes
+        .filter(move |prefix| planned.is_empty() || planned.contains(&encoded_length(prefix)))
         .map(|prefix| prefix.trunc())
 }
 
-fn length_of(prefix: &IpNet) -> u32 {
+/// A prefix length, plus 128 for IPv6 so that both families fit in one list.
+fn encoded_length(prefix: &IpNet) -> u32 {
     let length = u32::from(prefix.prefix_len());
     if prefix.addr().is_ipv4() { length } else { length + 128 }
 }
@@ -132,43 +138,39 @@ fn length_of(prefix: &IpNet) -> u32 {
 /// Adds a unit's prefix length to `lengths`. There is nearly always just one, so a device whose unit is gone
 /// costs one lookup instead of one for each possible length.
 pub(crate) fn record_prefix_len(lengths: &mut Vec<u32>, prefix: &str) {
-    let length = prefix.parse::<IpNet>().map(|prefix| length_of(&prefix));
-    if let Some(length) = length.ok().filter(|length| !lengths.contains(length)) {
+    let Ok(prefix) = prefix.parse::<IpNet>() else { return };
+    let length = encoded_length(&prefix);
+    if !lengths.contains(&length) {
         lengths.push(length);
     }
 }
 
-/// Whether a node in zone `here` reads a device as part of an enclosing unit of `zone`, after the unit in the
-/// device's row has left the plan.
-///
-/// # Errors
-/// When the store fails or a row is damaged.
+/// Whether a node in `node_zone` reads a device as part of an enclosing unit of `zone`, after the unit in the device's
+/// row has left the plan.
 pub fn is_read_in_zone(
     tables: &(impl TableRead + ?Sized),
     device: &DeviceRow,
-    here: &str,
+    node_zone: &str,
     zone: &str,
 ) -> Result<bool, TableError> {
-    // Somebody else may live there since, who is read by the name that the zone has now.
+    // Another device may have taken the address since, and be read under the unit's current zone name.
     let resident = tables.get(Table::Evidence, address_key(zone, &device.address).as_bytes())?;
     if resident.is_some_and(|id| id != device.id.as_bytes()) {
         return Ok(false);
     }
-    is_in_zone(tables, device, here, zone)
+
+    is_in_zone(tables, device, node_zone, zone)
 }
 
-/// Whether this is the device that a node in zone `here` meets at its address in a unit of `zone`. The same
-/// address in two zones is two devices. A device without a zone is in the zone of the node that last read it.
-///
-/// # Errors
-/// When the store fails or a row is damaged.
+/// Whether this is the device that a node in `node_zone` finds at its address in a unit of `zone`. The same address in
+/// two zones is two devices. A device without a zone is in the zone of the node that last read it.
 pub fn is_in_zone(
     tables: &(impl TableRead + ?Sized),
     device: &DeviceRow,
-    here: &str,
+    node_zone: &str,
     zone: &str,
 ) -> Result<bool, TableError> {
-    Ok(device.zone == zone || reader_zone(tables, device)?.as_deref() == Some(here))
+    Ok(device.zone == zone || reader_zone(tables, device)?.as_deref() == Some(node_zone))
 }
 
 /// The zone of the node that last read a device.
@@ -190,7 +192,8 @@ mod tests {
     /// A device that was read by node 1 at a host of 10.0.0.0/24, in a unit that is gone.
     fn device(zone: &str, host: u8, via: Via) -> DeviceRow {
         let reading = convert::encode(&Reading { via: vec![via], ..Reading::default() });
-        let (address, unit) = (format!("10.0.0.{host}:161"), format!("{zone}:10.0.0.0/23"));
+        let address = format!("10.0.0.{host}:161");
+        let unit = format!("{zone}:10.0.0.0/23");
         DeviceRow {
             id: "d".into(),
             zone: zone.into(),
@@ -203,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_has_the_unit_around_its_address_reads_a_device_and_nobody_where_there_is_none() {
+    fn device_whose_unit_is_gone_is_read_only_if_an_owned_unit_contains_it() {
         let mut tables = MemoryTables::default();
         tables.change(|tables| {
             for (id, zone) in [(1, "hq"), (2, "plant")] {
@@ -220,14 +223,20 @@ mod tests {
                 tables.put(Table::Units, unit.as_bytes(), &row);
             }
         });
+
         let exclude = ["10.0.0.9/32".parse().unwrap()];
-        let why = |zone, host| unread_reason(&tables, &exclude, &device(zone, host, Via::SnmpV2c)).unwrap();
-        assert_eq!((why("any", 5), why("any", 70)), (None, None));
-        assert_eq!(why("any", 9), Some(UnreadReason::Excluded));
-        assert_eq!(why("any", 130), Some(UnreadReason::Unowned));
-        assert_eq!([why("any", 165), why("any", 200)], [Some(UnreadReason::Unsearched); 2], "read at hq");
-        assert_eq!(why("hq", 5), Some(UnreadReason::Unsearched), "a node of another zone has it");
-        assert_eq!(why("plant", 5), None);
+        let reason =
+            |zone, host| unread_reason(&tables, &exclude, &device(zone, host, Via::SnmpV2c)).unwrap();
+        assert_eq!((reason("any", 5), reason("any", 70)), (None, None));
+        assert_eq!(reason("any", 9), Some(UnreadReason::Excluded));
+        assert_eq!(reason("any", 130), Some(UnreadReason::Unowned));
+        assert_eq!(
+            [reason("any", 165), reason("any", 200)],
+            [Some(UnreadReason::Unsearched); 2],
+            "read at hq"
+        );
+        assert_eq!(reason("hq", 5), Some(UnreadReason::Unsearched), "a node of another zone has it");
+        assert_eq!(reason("plant", 5), None);
 
         let mut lengths = Vec::new();
         for prefix in ["10.0.0.0/26", "10.0.0.128/27", "10.0.0.64/26", "fd00::/64", "no prefix"] {
@@ -240,7 +249,7 @@ mod tests {
             let device = device(zone, host, Via::SnmpV2c);
             assert_eq!(
                 unread_reason_with_lengths(&tables, (&exclude, &lengths), &device).unwrap(),
-                why(zone, host)
+                reason(zone, host)
             );
         }
 
@@ -251,47 +260,61 @@ mod tests {
     }
 
     #[test]
-    fn nobody_reads_what_was_refused_inside_an_ipv6_unit_that_is_not_cut() {
-        let (mut tables, units) = (MemoryTables::default(), ["hq:fd00::/64", "any:fd00::/64"]);
+    fn device_in_a_refused_part_of_an_uncut_ipv6_unit_is_unsearched() {
+        let mut tables = MemoryTables::default();
+        let units = ["hq:fd00::/64", "any:fd00::/64"];
         tables.change(|tables| {
             for unit in units {
                 let row = UnitRow { unit: unit.into(), node: 1, ..UnitRow::default() };
                 tables.put(Table::Units, unit.as_bytes(), &row);
             }
             for (prefix, decision) in [("fd00::100/120", segments::REFUSED), ("fd00::200/120", "")] {
-                let (zone, prefix, decision) = ("hq".to_owned(), prefix.to_owned(), decision.to_owned());
-                let row = SegmentRow { zone, prefix, decision, ..SegmentRow::default() };
+                let row = SegmentRow {
+                    zone: "hq".to_owned(),
+                    prefix: prefix.to_owned(),
+                    decision: decision.to_owned(),
+                    ..SegmentRow::default()
+                };
                 tables.put(Table::Segments, &rows::segment_key(&row.zone, &row.prefix), &row);
             }
         });
+
         for unit in units {
-            let why = ["[fd00::5]:161", "[fd00::105]:161", "[fd00::205]:161"].map(|address| {
-                let (address, unit) = (address.to_owned(), unit.to_owned());
+            let reason = ["[fd00::5]:161", "[fd00::105]:161", "[fd00::205]:161"].map(|address| {
+                let address = address.to_owned();
+                let unit = unit.to_owned();
                 let device = DeviceRow { address, unit, ..device("hq", 5, Via::SnmpV2c) };
                 unread_reason(&tables, &[], &device).unwrap()
             });
-            assert_eq!(why, [None, Some(UnreadReason::Unsearched), None], "{unit}");
+            assert_eq!(reason, [None, Some(UnreadReason::Unsearched), None], "{unit}");
         }
     }
 
     #[test]
-    fn a_printer_on_a_cable_is_read_whatever_is_said_of_its_nodes_address() {
-        let (tables, exclude) = (MemoryTables::default(), ["10.0.0.11/32".parse().unwrap()]);
-        let why = |exclude: &[IpNet], via| unread_reason(&tables, exclude, &device("hq", 11, via)).unwrap();
+    fn usb_printer_is_read_even_if_its_nodes_address_is_excluded_or_unsearched() {
+        let tables = MemoryTables::default();
+        let exclude = ["10.0.0.11/32".parse().unwrap()];
+        let reason =
+            |exclude: &[IpNet], via| unread_reason(&tables, exclude, &device("hq", 11, via)).unwrap();
+
         assert_eq!(
-            (why(&exclude, Via::SnmpV2c), why(&exclude, Via::Usb)),
+            (reason(&exclude, Via::SnmpV2c), reason(&exclude, Via::Usb)),
             (Some(UnreadReason::Excluded), None)
         );
-        assert_eq!((why(&[], Via::SnmpV2c), why(&[], Via::Usb)), (Some(UnreadReason::Unsearched), None));
+        assert_eq!(
+            (reason(&[], Via::SnmpV2c), reason(&[], Via::Usb)),
+            (Some(UnreadReason::Unsearched), None)
+        );
     }
 
     #[test]
-    fn an_address_lies_in_the_longest_prefix_around_it() {
+    fn unit_at_returns_the_longest_matching_prefix() {
         let units: Vec<UnitId> =
             ["any:10.0.0.0/24", "hq:10.0.1.64/26", "any:fd00::/64", "any:fd00::7/128", "any:10.0.2.9/32"]
                 .map(|unit| unit.parse().unwrap())
                 .to_vec();
-        let ground = UnitIndex::of(units.iter());
+        let index = UnitIndex::of(units.iter());
+
         for (address, unit) in [
             ("10.0.0.255", Some(0)),
             ("10.0.1.64", Some(1)),
@@ -301,7 +324,7 @@ mod tests {
             ("fd00::7", Some(3)),
             ("fd00:0:0:1::7", None),
         ] {
-            assert_eq!(ground.unit_at(address.parse().unwrap()), unit.map(|at| &units[at]), "{address}");
+            assert_eq!(index.unit_at(address.parse().unwrap()), unit.map(|at| &units[at]), "{address}");
         }
         assert_eq!(UnitIndex::default().unit_at("10.0.0.1".parse().unwrap()), None);
     }

@@ -8,10 +8,10 @@
 //! 3. The owner probes that address. Without an answer it reports `Blocked`, and the planner moves the unit.
 //!
 //! Invariant: a unit moves only if a device answered another node, and after that did not answer the owner. So
-//! printers that are switched off, or on again, move nothing. The log orders the steps, and no clock does.
+//! printers that are switched off, or on again, move nothing. The log orders these steps; no clock is involved.
 //!
-//! A blocked node probes hourly until it gets an answer, which damps the unit's return. Meanwhile it probes the
-//! other units too, and comes last for those that have not answered: the firewall may cover them as well.
+//! A blocked node probes hourly until it gets an answer, which delays the unit's return. Meanwhile it probes the other
+//! units too, and ranks last for those that have not answered it: the firewall may cover them as well.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,9 +32,9 @@ use crate::store::rows;
 use crate::store::tables::{Overlay, Table, TableError, TableRead, TableReadExt as _};
 use crate::version::VERSION_11;
 
-/// A probe goes to this many of the devices that were read last, and to as many of the others in turn.
+/// A probe goes to this many of the most recently read devices, and to as many of the others in rotation.
 const DEVICES_PER_PROBE: usize = 2;
-/// Units in one round, which becomes one log entry. The others follow in the next round.
+/// The most units in one round, which becomes one log entry. The others follow in the next round.
 const MAX_UNITS_PER_ROUND: usize = 256;
 
 /// Time between two rounds. A round reads all units, and a fail-over takes three rounds.
@@ -42,12 +42,13 @@ pub fn round_interval_ms(read_every_ms: u64) -> u64 {
     (read_every_ms / 10).clamp(2_000, 60_000)
 }
 
-/// What probes show of one node and one unit.
+/// Whether a unit's devices answer a node, according to the probes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum UnitAccess {
     /// A device answered the node.
     Answered,
-    /// None has yet, and a firewall blocks this node elsewhere or another node here.
+    /// No device has answered the node yet, and a firewall blocks this node from another unit, or another node from
+    /// this unit.
     Untried,
     /// The devices answer another node, but not this one.
     Blocked,
@@ -59,8 +60,13 @@ pub struct UnitAccessMap(BTreeMap<String, BTreeMap<IpNet, BTreeMap<NodeId, UnitA
 
 impl UnitAccessMap {
     pub(super) fn of(units: &[UnitRow], members: &[Member]) -> UnitAccessMap {
-        let (mut map, blocked) = (UnitAccessMap::default(), blocked_nodes(units, members));
-        for unit in units.iter().filter(|unit| !blocked.is_empty() && unit.devices > 0) {
+        let mut map = UnitAccessMap::default();
+        let blocked = blocked_nodes(units, members);
+        if blocked.is_empty() {
+            return map;
+        }
+
+        for unit in units.iter().filter(|unit| unit.devices > 0) {
             let Ok(prefix) = unit.prefix.parse() else { continue };
             let access = |member: &Member| match state_of(unit, member.id) {
                 State::Blocked => Some(UnitAccess::Blocked),
@@ -70,6 +76,7 @@ impl UnitAccessMap {
                 }
                 State::Silent | State::None => None,
             };
+
             let nodes = members.iter().filter_map(|member| Some((NodeId(member.id), access(member)?)));
             map.0.entry(unit.zone.clone()).or_default().insert(prefix, nodes.collect());
         }
@@ -89,7 +96,7 @@ fn state_of(unit: &UnitRow, node: u64) -> State {
     probe_of(unit, node).map_or(State::None, UnitProbe::state)
 }
 
-/// Whether the owner's probe was answered, so that the misses of the unit's devices may be those of a former owner.
+/// Whether the owner's probe was answered. If so, the misses of the unit's devices may stem from a former owner.
 pub(crate) fn answers_owner(unit: &UnitRow) -> bool {
     state_of(unit, unit.node) == State::Answered
 }
@@ -105,33 +112,41 @@ fn is_in_doubt(unit: &UnitRow, node: u64, blocked: &BTreeSet<u64>) -> bool {
     blocked.contains(&node) || blocked.iter().any(|other| state_of(unit, *other) == State::Blocked)
 }
 
-/// Stores a node's results. Only the owner can be silent or become blocked.
+/// Stores a node's probe results. Only a unit's owner can report `Silent` or `Blocked`.
 pub(crate) fn apply(tables: &mut Overlay<'_>, report: &ReportProbes) -> Result<Answer, TableError> {
     let members: BTreeSet<u64> = rows::members(tables)?.iter().map(|member| member.id).collect();
     if !members.contains(&report.node) {
         return Ok(refuse(format!("node {} is not a member", report.node)));
     }
+
     for change in &report.changes {
         let Some(mut unit) = tables.row::<UnitRow>(Table::Units, change.unit.as_bytes())? else { continue };
-        let (state, before) = (change.state(), state_of(&unit, report.node));
+        let state = change.state();
+        let previous_state = state_of(&unit, report.node);
         if matches!(state, State::Silent | State::Blocked) && unit.node != report.node {
             continue;
         }
-        if state == State::Silent && before != State::Silent {
+
+        if state == State::Silent && previous_state != State::Silent {
             // Earlier answers say nothing about this silence.
             unit.probes.iter_mut().for_each(|probe| probe.address.clear());
         }
+
         unit.probes.retain(|probe| probe.node != report.node && members.contains(&probe.node));
         if state != State::None {
-            let (node, address) = (report.node, change.address.clone());
-            unit.probes.push(UnitProbe { node, state: state.into(), address });
+            unit.probes.push(UnitProbe {
+                node: report.node,
+                state: state.into(),
+                address: change.address.clone(),
+            });
         }
         tables.put(Table::Units, change.unit.as_bytes(), &unit);
     }
+
     Ok(Answer::Done(true))
 }
 
-/// The probes that a node sends now, and the changes that need none.
+/// The probes that a node sends now, and the state changes that it reports without probing.
 #[derive(Clone, Debug, Default)]
 pub struct ProbeRound {
     changes: Vec<ProbeChange>,
@@ -143,8 +158,8 @@ struct PlannedProbe {
     unit: String,
     targets: Vec<SocketAddr>,
     /// What to report if no target answers.
-    unanswered: Option<State>,
-    /// The node's row has an answer already, and another one is no news.
+    state_if_unanswered: Option<State>,
+    /// The unit's row already has an answer to this node, so another one need not be reported.
     has_answer: bool,
 }
 
@@ -160,10 +175,11 @@ impl ProbeRound {
             let (state, address) = match probe.targets.iter().find(|at| answered.contains(at)) {
                 Some(_) if probe.has_answer => return None,
                 Some(at) => (State::Answered, at.to_string()),
-                None => (probe.unanswered?, String::new()),
+                None => (probe.state_if_unanswered?, String::new()),
             };
             Some(ProbeChange { unit: probe.unit, state: state.into(), address })
         });
+
         let changes: Vec<ProbeChange> = self.changes.into_iter().chain(results).collect();
         (!changes.is_empty()).then_some(ReportProbes { node: me.0, changes })
     }
@@ -172,9 +188,11 @@ impl ProbeRound {
 /// What a node does about one unit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ProbeDuty {
+    /// Report this state without probing.
     Report(State),
     /// Probe once in a read cycle, and report this state if no device answers.
     EachCycle(Option<State>),
+    /// Probe once an hour, and report only an answer.
     Hourly,
     /// Probe the devices that answered other nodes.
     Confirm,
@@ -184,6 +202,7 @@ enum ProbeDuty {
 struct LastProbe {
     at: Millis,
     was_hourly: bool,
+    /// The number of probes so far, which rotates the targets.
     count: usize,
 }
 
@@ -203,73 +222,92 @@ pub struct ProbeContext<'a, T> {
     pub me: NodeId,
     /// The wall-clock time.
     pub today: Millis,
-    /// Whether a device is read by SNMP. The others show nothing about it.
+    /// Whether a device is read by SNMP. Other devices say nothing about SNMP access.
     pub uses_snmp: fn(&DeviceRow) -> bool,
 }
 
 impl UnitProber {
     /// Plans the round at the monotonic time `now`.
-    ///
-    /// # Errors
-    /// When the store fails or a row is damaged.
     pub fn next_round(
         &mut self,
         context: &ProbeContext<'_, impl TableRead>,
         now: Millis,
     ) -> Result<ProbeRound, TableError> {
-        let (tables, mut round) = (context.tables, ProbeRound::default());
-        let members = rows::members(tables)?;
-        let me = members.iter().find(|member| member.id == context.me.0);
-        let me = me.map(|member| NodeView::of(member, true, Millis(0))).filter(NodeView::is_eligible);
-        let is_active = rows::meta(tables)?.cluster_version >= VERSION_11
+        let mut round = ProbeRound::default();
+        let members = rows::members(context.tables)?;
+        let is_active = rows::meta(context.tables)?.cluster_version >= VERSION_11
             && context.settings.metering.hours.contains(context.today);
-        let Some(me) = me.filter(|_| is_active && members.len() > 1) else { return Ok(round) };
-        let mut units = Vec::new();
-        tables.each(Table::Units, &[], |_, unit: UnitRow| {
-            if unit.devices > 0 || !unit.probes.is_empty() {
-                units.push(unit);
-            }
-            true
-        })?;
-        let (blocked, mut paths) = (blocked_nodes(&units, &members), None);
-        let before = std::mem::take(&mut self.last);
+        if !is_active || members.len() <= 1 {
+            return Ok(round);
+        }
+
+        let Some(member) = members.iter().find(|member| member.id == context.me.0) else { return Ok(round) };
+        let me = NodeView::of(member, true, Millis(0));
+        if !me.is_eligible() {
+            return Ok(round);
+        }
+
+        let units = units_with_devices_or_probes(context.tables)?;
+        let blocked = blocked_nodes(&units, &members);
+        let last_probes = std::mem::take(&mut self.last);
+        let mut plan_view = None;
+
         for unit in &units {
-            let duty = match unit.node == me.id.0 {
-                true => owner_duty(state_of(unit, me.id.0), context.is_silent(&me, unit)?),
-                false => other_duty(unit, me.id.0, &blocked),
+            let is_owner = unit.node == me.id.0;
+            let duty = if is_owner {
+                owner_duty(state_of(unit, me.id.0), context.is_silent(&me, unit)?)
+            } else {
+                non_owner_duty(unit, me.id.0, &blocked)
             };
             let Some(mut duty) = duty else { continue };
-            if unit.node != me.id.0 && !context.could_own(&me, unit, &members, &mut paths)? {
+            if !is_owner && !context.could_own(&me, unit, &members, &mut plan_view)? {
                 duty = ProbeDuty::Report(State::None);
             }
-            let mut last = before.get(&unit.unit).copied();
+
+            let mut last = last_probes.get(&unit.unit).copied();
             let is_due = is_due(duty, last, context.cycle_ms(&me, unit, &members), now);
-            if is_due && round.changes.len() + round.probes.len() < MAX_UNITS_PER_ROUND {
+            let has_room = round.changes.len() + round.probes.len() < MAX_UNITS_PER_ROUND;
+            if is_due && has_room {
                 let count = last.map_or(0, |last| last.count);
                 if context.plan_duty(&mut round, &me, unit, duty, count)? {
                     last =
                         Some(LastProbe { at: now, was_hourly: duty == ProbeDuty::Hourly, count: count + 1 });
                 }
             }
-            self.last.extend(last.map(|last| (unit.unit.clone(), last)));
+
+            if let Some(last) = last {
+                self.last.insert(unit.unit.clone(), last);
+            }
         }
         Ok(round)
     }
 }
 
-fn owner_duty(own: State, is_silent: bool) -> Option<ProbeDuty> {
-    match (own, is_silent) {
+fn units_with_devices_or_probes(tables: &impl TableRead) -> Result<Vec<UnitRow>, TableError> {
+    let mut units = Vec::new();
+    tables.each(Table::Units, &[], |_, unit: UnitRow| {
+        if unit.devices > 0 || !unit.probes.is_empty() {
+            units.push(unit);
+        }
+        true
+    })?;
+    Ok(units)
+}
+
+fn owner_duty(own_state: State, is_silent: bool) -> Option<ProbeDuty> {
+    match (own_state, is_silent) {
         (State::Blocked, _) => Some(ProbeDuty::EachCycle(None)),
         (State::None, false) => None,
         (State::Silent | State::Answered, false) => Some(ProbeDuty::Report(State::None)),
         (State::None, true) => Some(ProbeDuty::Report(State::Silent)),
         (State::Silent, true) => Some(ProbeDuty::Confirm),
-        // Its reads are still to come, or fail for another reason, such as a changed password.
+        // The owner has yet to read the devices again, or its reads fail for another reason, such as a changed
+        // password.
         (State::Answered, true) => Some(ProbeDuty::EachCycle(Some(State::Silent))),
     }
 }
 
-fn other_duty(unit: &UnitRow, me: u64, blocked: &BTreeSet<u64>) -> Option<ProbeDuty> {
+fn non_owner_duty(unit: &UnitRow, me: u64, blocked: &BTreeSet<u64>) -> Option<ProbeDuty> {
     let is_owner_silent = matches!(state_of(unit, unit.node), State::Silent | State::Blocked);
     match state_of(unit, me) {
         State::Silent => Some(ProbeDuty::Report(State::None)),
@@ -288,31 +326,39 @@ fn is_due(duty: ProbeDuty, last: Option<LastProbe>, cycle_ms: u64, now: Millis) 
 }
 
 impl<T: TableRead> ProbeContext<'_, T> {
-    /// Time between one node's probes of a unit. After their first, all other nodes together send about two in a read cycle.
+    /// The time between one node's probes of a unit. After their first probes, all non-owners together send about two
+    /// per read cycle.
     fn cycle_ms(&self, me: &NodeView, unit: &UnitRow, members: &[Member]) -> u64 {
-        let nodes = members.iter().filter(|it| !it.witness && (unit.zone == ANY_ZONE || it.zone == me.zone));
+        let nodes = members
+            .iter()
+            .filter(|member| !member.witness && (unit.zone == ANY_ZONE || member.zone == me.zone));
         let cycles = if unit.node == me.id.0 { 1 } else { (nodes.count() as u64 / 2).max(1) };
         self.settings.metering.every_ms.saturating_mul(cycles)
     }
 
-    /// Whether zones, placements and routes allow it. `paths` is read at the first call.
+    /// Whether zones, placements and routes allow this node to own the unit. `plan_view` is a cache that the first
+    /// call fills.
     fn could_own(
         &self,
         me: &NodeView,
         unit: &UnitRow,
         members: &[Member],
-        paths: &mut Option<PlanView>,
+        plan_view: &mut Option<PlanView>,
     ) -> Result<bool, TableError> {
-        let (Ok(prefix), Ok(segment)) = (unit.prefix.parse(), unit.segment.parse()) else { return Ok(false) };
-        if paths.is_none() {
-            let ((reach, links), placements) =
-                (rows::reach_map(self.tables)?, placements(self.settings, members));
-            *paths = Some(PlanView { reach, links, placements, now: self.today, ..PlanView::default() });
+        let Ok(prefix) = unit.prefix.parse() else { return Ok(false) };
+        let Ok(segment) = unit.segment.parse() else { return Ok(false) };
+
+        if plan_view.is_none() {
+            let (reach, links) = rows::reach_map(self.tables)?;
+            let placements = placements(self.settings, members);
+            *plan_view = Some(PlanView { reach, links, placements, now: self.today, ..PlanView::default() });
         }
+
         let spec = UnitSpec { zone: unit.zone.clone(), prefix, segment };
-        Ok(paths.as_ref().is_some_and(|view| rank(view, me, &spec).is_some()))
+        Ok(plan_view.as_ref().is_some_and(|view| rank(view, me, &spec).is_some()))
     }
 
+    /// Visits the unit's known SNMP devices. `visit` returns false to stop.
     fn each_device(
         &self,
         me: &NodeView,
@@ -327,7 +373,8 @@ impl<T: TableRead> ProbeContext<'_, T> {
 
     /// Whether the unit has known devices, and none answers its owner.
     fn is_silent(&self, me: &NodeView, unit: &UnitRow) -> Result<bool, TableError> {
-        let (mut has_devices, mut all_missed) = (false, true);
+        let mut has_devices = false;
+        let mut all_missed = true;
         self.each_device(me, unit, |_, device| {
             has_devices = true;
             // The owner reports no miss of a device that only a cross-sweep has found.
@@ -337,7 +384,8 @@ impl<T: TableRead> ProbeContext<'_, T> {
         Ok(has_devices && all_missed)
     }
 
-    /// Adds a duty to the round, and returns whether that is a probe. `count` probes went before it.
+    /// Adds a duty to the round, and returns whether that added a probe. `count` is the number of earlier probes of
+    /// the unit.
     fn plan_duty(
         &self,
         round: &mut ProbeRound,
@@ -354,52 +402,61 @@ impl<T: TableRead> ProbeContext<'_, T> {
             }
             Ok(false)
         };
-        let unanswered = match duty {
+        let state_if_unanswered = match duty {
             ProbeDuty::Report(state) => return report(state),
             ProbeDuty::Confirm if unit.probes.iter().all(|probe| probe.address.is_empty()) => {
                 return Ok(false);
             }
             ProbeDuty::Confirm => Some(State::Blocked),
-            ProbeDuty::EachCycle(unanswered) => unanswered,
+            ProbeDuty::EachCycle(state_if_unanswered) => state_if_unanswered,
             ProbeDuty::Hourly => None,
         };
-        let mut devices = BTreeSet::new();
-        self.each_device(me, unit, |at, row| {
-            devices.insert((Reverse(row.metered_at_ms), at));
-            true
-        })?;
-        let known: Vec<SocketAddr> = devices.into_iter().map(|(_, at)| at).collect();
+
+        let known = self.addresses_by_last_read(me, unit)?;
         if known.is_empty() {
             return report(State::None);
         }
+
         // An address may have been excluded since it answered.
-        let answer =
+        let answered_address =
             |probe: &UnitProbe| probe.address.parse::<SocketAddr>().ok().filter(|at| known.contains(at));
-        let own = probe_of(unit, me.id.0).and_then(answer);
+        let own_answer = probe_of(unit, me.id.0).and_then(answered_address);
         let targets: Vec<SocketAddr> = match duty {
-            ProbeDuty::Confirm => unit.probes.iter().filter_map(answer).collect(),
-            // It is the owner's turn.
-            _ if own.is_some() && unit.node != me.id.0 => Vec::new(),
-            _ => own.into_iter().chain(sample(&known, count)).collect(),
+            ProbeDuty::Confirm => unit.probes.iter().filter_map(answered_address).collect(),
+            // This node has reported its answer, so it is the owner's turn.
+            _ if own_answer.is_some() && unit.node != me.id.0 => Vec::new(),
+            _ => own_answer.into_iter().chain(sample(&known, count)).collect(),
         };
         if targets.is_empty() {
             return Ok(false);
         }
+
         round.probes.push(PlannedProbe {
             unit: unit.unit.clone(),
             targets,
-            unanswered,
-            has_answer: own.is_some(),
+            state_if_unanswered,
+            has_answer: own_answer.is_some(),
         });
         Ok(true)
     }
+
+    /// The addresses of the unit's known devices, the most recently read first.
+    fn addresses_by_last_read(&self, me: &NodeView, unit: &UnitRow) -> Result<Vec<SocketAddr>, TableError> {
+        let mut devices = BTreeSet::new();
+        self.each_device(me, unit, |address, row| {
+            devices.insert((Reverse(row.metered_at_ms), address));
+            true
+        })?;
+        Ok(devices.into_iter().map(|(_, address)| address).collect())
+    }
 }
 
-/// The first devices, and some of the rest, which change with `count`.
+/// The first few devices, and a few of the rest that rotate with `count`.
 fn sample(known: &[SocketAddr], count: usize) -> impl Iterator<Item = SocketAddr> {
     let (first, rest) = known.split_at(known.len().min(DEVICES_PER_PROBE));
     let skipped = (count * DEVICES_PER_PROBE).checked_rem(rest.len()).unwrap_or(0);
-    first.iter().chain(rest.iter().cycle().skip(skipped).take(DEVICES_PER_PROBE.min(rest.len()))).copied()
+    let rotating = rest.iter().cycle().skip(skipped).take(DEVICES_PER_PROBE.min(rest.len()));
+    first.iter().chain(rotating).copied()
 }
 
 #[cfg(test)]

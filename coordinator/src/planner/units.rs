@@ -1,11 +1,11 @@
 //! Division of segments into units of at most 256 addresses.
 //!
-//! The segments of the settings are cut first, and found segments get what is left. What the operator refused
-//! is in no unit, whatever the settings name. A segment without a zone belongs to the zone `any`, and goes to
-//! the node that reaches it best.
+//! The configured segments are cut first, and discovered segments get what is left. A prefix that the operator refused
+//! is in no unit, even if the settings name it. A segment without a zone belongs to the zone `any`, and goes to the
+//! node that reaches it best.
 //!
-//! A found IPv6 prefix shorter than /116 is a single unit, of which only the addresses in ARP and ND tables
-//! are probed. The settings refuse such a prefix.
+//! A discovered IPv6 prefix shorter than /116 is a single unit, in which only the addresses from ARP and ND tables are
+//! probed. The settings reject such a prefix.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,11 +20,11 @@ use crate::settings::{Segment, Settings};
 /// What one unit covers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UnitSpec {
-    /// Whose network; [`ANY_ZONE`] for whichever node is nearest.
+    /// The zone of the network; [`ANY_ZONE`] for whichever node is nearest.
     pub zone: String,
     /// At most 256 addresses.
     pub prefix: IpNet,
-    /// The operator's segment that it was cut from; what reach is measured to.
+    /// The segment that the unit was cut from. Nodes measure their routes to this segment.
     pub segment: IpNet,
 }
 
@@ -33,37 +33,41 @@ pub fn units(settings: &Settings) -> BTreeMap<UnitId, UnitSpec> {
     units_of(&settings.discovery.segments, &settings.discovery.exclude)
 }
 
-/// The units of the settings, plus those of found segments in the space that is left. What the operator
-/// refused is in no unit, even if the settings name it or an enclosing prefix.
+/// The units of the configured segments, plus those of discovered segments in the space that is left. A prefix that
+/// the operator refused is in no unit, even if the settings name it or an enclosing prefix.
 pub fn units_with_found(settings: &Settings, found: &SegmentSelection) -> BTreeMap<UnitId, UnitSpec> {
-    let named = &settings.discovery.segments;
+    let configured = &settings.discovery.segments;
     let mut cutter = UnitCutter::new(&settings.discovery.exclude);
+
     for refused in &found.refused {
-        // Any node may get the units of a segment without a zone, those of this one, too.
+        // The units of a segment without a zone may go to any node, including one in the zone of the refusal.
         for zone in [refused.zone.as_str(), ANY_ZONE] {
             cutter.taken.entry(zone).or_default().insert_prefix(refused.prefix);
         }
     }
-    cutter.cut(named);
-    // A segment without a zone is everybody's, but for what was refused in some zone: that may be another network elsewhere.
+    cutter.cut(configured);
+
+    // A configured segment without a zone takes its addresses in every zone. The exception is a prefix that was refused in
+    // some zone, because in another zone that may be a different network.
     let refused = IpSet::of(&found.refused.iter().map(|refused| refused.prefix).collect::<Vec<_>>());
-    let mut everybodys = Vec::new();
-    for named in named.iter().filter(|named| named.zone == ANY_ZONE) {
-        refused.subtract_from(named.prefix, &mut everybodys);
+    let mut taken_everywhere = Vec::new();
+    for segment in configured.iter().filter(|segment| segment.zone == ANY_ZONE) {
+        refused.subtract_from(segment.prefix, &mut taken_everywhere);
     }
     for zone in found.search.iter().map(|segment| segment.zone.as_str()).collect::<BTreeSet<_>>() {
-        let before = cutter.taken.entry(zone).or_default();
-        everybodys.iter().for_each(|prefix| before.insert_prefix(*prefix));
+        let taken = cutter.taken.entry(zone).or_default();
+        taken_everywhere.iter().for_each(|prefix| taken.insert_prefix(*prefix));
     }
+
     cutter.cut(&found.search);
     cutter.units
 }
 
-/// The units of segments.
+/// Cuts segments into units.
 ///
-/// Each address is in one unit of a zone: where segments overlap, the longest prefix has it. A segment
-/// without a zone leaves out what segments with one cover. What is excluded as a whole drops out; of
-/// what is excluded in part, the owner of the unit leaves the excluded addresses alone.
+/// Each address is in one unit per zone: where segments overlap, the longest prefix gets it. A segment without a zone
+/// leaves out what segments with a zone cover. A unit that is excluded entirely is dropped. In a partly excluded unit,
+/// the owner skips the excluded addresses.
 pub fn units_of(segments: &[Segment], exclude: &[IpNet]) -> BTreeMap<UnitId, UnitSpec> {
     let mut cutter = UnitCutter::new(exclude);
     cutter.cut(segments);
@@ -73,6 +77,7 @@ pub fn units_of(segments: &[Segment], exclude: &[IpNet]) -> BTreeMap<UnitId, Uni
 /// The state of cutting segments into units.
 struct UnitCutter<'s> {
     excluded: IpSet,
+    /// For each zone, the addresses that later segments no longer get.
     taken: BTreeMap<&'s str, IpSet>,
     units: BTreeMap<UnitId, UnitSpec>,
 }
@@ -82,22 +87,27 @@ impl<'s> UnitCutter<'s> {
         UnitCutter { excluded: IpSet::of(exclude), taken: BTreeMap::new(), units: BTreeMap::new() }
     }
 
-    /// Cuts what was not taken before.
+    /// Cuts these segments into units, leaving out the addresses that are already taken.
     fn cut(&mut self, segments: &'s [Segment]) {
         let mut ordered: Vec<&Segment> = segments.iter().collect();
         // Named zones first, so that "any" sees all of them; in a zone the longest prefix first.
-        ordered.sort_by_key(|s| (s.zone == ANY_ZONE, std::cmp::Reverse(s.prefix.prefix_len()), *s));
+        ordered.sort_by_key(|segment| {
+            (segment.zone == ANY_ZONE, std::cmp::Reverse(segment.prefix.prefix_len()), *segment)
+        });
+
         for segment in ordered {
             let zone = segment.zone.as_str();
-            let before = self.taken.entry(zone).or_default();
+            let taken = self.taken.entry(zone).or_default();
             for chunk in chunks(segment.prefix.trunc()) {
                 let mut pieces = Vec::new();
-                match is_neighbours_only(chunk) {
-                    // Only known addresses are asked of it; whoever asks leaves those to the units inside it.
-                    true if before.covers(chunk) => {}
-                    true => pieces.push(chunk),
-                    false => before.subtract_from(chunk, &mut pieces),
+                if !is_neighbours_only(chunk) {
+                    taken.subtract_from(chunk, &mut pieces);
+                } else if !taken.covers(chunk) {
+                    // It stays whole. Only known addresses are probed in it, and its owner skips those of the units
+                    // inside it.
+                    pieces.push(chunk);
                 }
+
                 for prefix in pieces.into_iter().filter(|piece| !self.excluded.covers(*piece)) {
                     if self.units.len() >= MAX_UNITS {
                         return;
@@ -106,17 +116,19 @@ impl<'s> UnitCutter<'s> {
                     self.units.insert(UnitId::new(zone, prefix), spec);
                 }
             }
-            before.insert_prefix(segment.prefix);
+
+            taken.insert_prefix(segment.prefix);
             self.taken.entry(ANY_ZONE).or_default().insert_prefix(segment.prefix);
         }
     }
 }
 
-/// An IPv6 prefix that nobody can sweep is one unit: of it only the addresses are asked that routers and kernels know.
+/// Splits a prefix into unit-sized chunks. An IPv6 prefix that is too large to sweep stays one chunk, in which only
+/// the addresses known to routers and kernels are probed.
 fn chunks(prefix: IpNet) -> Box<dyn Iterator<Item = IpNet>> {
     match prefix.subnets(unit_length(prefix)) {
         Ok(pieces) if !is_neighbours_only(prefix) => Box::new(pieces),
-        // Already longer than a unit.
+        // Too large to sweep, or already smaller than a unit.
         Ok(_) | Err(_) => Box::new(std::iter::once(prefix)),
     }
 }
@@ -141,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn a_segment_becomes_pieces_of_at_most_256_addresses() {
+    fn segment_is_cut_into_units_of_at_most_256_addresses() {
         let cut = names(&[segment("any", "10.1.0.0/22")], &[]);
         assert_eq!(cut, ["any:10.1.0.0/24", "any:10.1.1.0/24", "any:10.1.2.0/24", "any:10.1.3.0/24"]);
         assert_eq!(names(&[segment("hq", "10.1.0.64/26")], &[]), ["hq:10.1.0.64/26"]);
@@ -150,28 +162,32 @@ mod tests {
     }
 
     #[test]
-    fn no_segment_is_too_large_for_a_leader() {
+    fn unit_count_is_capped_and_small_segments_come_first() {
         let all = units_of(&[segment("any", "0.0.0.0/0"), segment("any", "192.168.0.0/24")], &[]);
         assert_eq!(all.len(), MAX_UNITS);
         assert!(all.contains_key(&UnitId::new("any", net("192.168.0.0/24"))), "the small one comes first");
     }
 
     #[test]
-    fn overlaps_are_searched_once_and_zones_are_different_networks() {
+    fn overlapping_segments_are_covered_once_per_zone() {
         let nested = names(&[segment("any", "10.1.0.0/24"), segment("any", "10.1.0.128/25")], &[]);
         assert_eq!(nested, ["any:10.1.0.0/25", "any:10.1.0.128/25"]);
+
         let zones = names(&[segment("a", "10.1.0.0/24"), segment("b", "10.1.0.0/24")], &[]);
         assert_eq!(zones, ["a:10.1.0.0/24", "b:10.1.0.0/24"]);
+
         let named = names(&[segment("any", "10.1.0.0/23"), segment("b", "10.1.0.0/24")], &[]);
         assert_eq!(named, ["any:10.1.1.0/24", "b:10.1.0.0/24"]);
     }
 
     #[test]
-    fn units_leave_out_no_host_of_their_segments() {
+    fn units_cover_every_host_of_their_segments_once() {
         use crate::network::ip_set::unit_hosts;
         use quire_proto::address::ScanTarget;
+
         let whole: BTreeSet<_> = ScanTarget::Prefix(net("10.1.0.0/22"), None).hosts().collect();
         assert!(whole.len() == 1_022 && whole.contains(&"10.1.1.255".parse().unwrap()));
+
         let carved = ["10.1.0.7/32", "10.1.1.0/32", "10.1.2.255/32", "10.1.3.128/31"];
         for inner in carved
             .into_iter()
@@ -182,13 +198,14 @@ mod tests {
             let hosts =
                 |unit: &UnitSpec| unit_hosts(unit.prefix, &unit.segment.to_string()).collect::<Vec<_>>();
             let all: Vec<_> = units.values().flat_map(hosts).collect();
+
             assert_eq!(all.len(), whole.len(), "{inner:?}: each once");
             assert_eq!(all.into_iter().collect::<BTreeSet<_>>(), whole, "{inner:?}");
         }
     }
 
     #[test]
-    fn what_is_excluded_as_a_whole_drops_out() {
+    fn only_fully_excluded_units_are_dropped() {
         let segments = [segment("any", "10.1.0.0/23")];
         assert_eq!(names(&segments, &["10.1.0.0/16"]), Vec::<String>::new());
         assert_eq!(names(&segments, &["10.1.0.0/25", "10.1.0.128/25"]), ["any:10.1.1.0/24"]);
@@ -196,10 +213,11 @@ mod tests {
     }
 
     #[test]
-    fn found_segments_take_what_the_settings_leave() {
+    fn found_segments_get_only_what_configured_segments_leave() {
         let text = "[discovery]\nsegments = [\"10.1.0.0/24\", { prefix = \"10.2.0.0/24\", zone = \"b\" }]\n\
                     exclude = [\"10.6.0.0/24\"]";
         let settings = Settings::parse(text).unwrap();
+
         let found = SegmentSelection {
             search: vec![
                 segment("a", "10.1.0.0/23"),
@@ -212,6 +230,7 @@ mod tests {
             ],
             refused: vec![segment("a", "10.1.1.128/25"), segment("b", "10.9.0.0/24")],
         };
+
         let cut: Vec<String> = units_with_found(&settings, &found).keys().map(ToString::to_string).collect();
         assert_eq!(
             cut,
@@ -228,9 +247,10 @@ mod tests {
     }
 
     #[test]
-    fn what_was_refused_is_in_no_unit_whatever_the_settings_name() {
+    fn refused_prefix_is_in_no_unit_even_if_configured() {
         let zoned = |prefix, zone| format!("{{ prefix = \"{prefix}\", zone = \"{zone}\" }}");
-        let (refused, elsewhere) = (zoned("10.2.0.0/24", "hq"), zoned("10.3.0.0/24", "hq"));
+        let refused = zoned("10.2.0.0/24", "hq");
+        let elsewhere = zoned("10.3.0.0/24", "hq");
         let text = format!("[discovery]\nsegments = [\"10.1.0.0/22\", {refused}, {elsewhere}]");
         let found = SegmentSelection {
             search: vec![segment("plant", "10.1.1.0/24"), segment("plant", "10.1.2.0/24")],
@@ -240,8 +260,10 @@ mod tests {
                 segment("plant", "10.3.0.0/24"),
             ],
         };
+
         let cut = units_with_found(&Settings::parse(&text).unwrap(), &found);
         let cut: Vec<String> = cut.keys().map(ToString::to_string).collect();
+
         let any = ["any:10.1.0.0/24", "any:10.1.2.0/24", "any:10.1.3.0/24"];
         assert_eq!(cut, [&any[..], &["hq:10.3.0.0/24", "plant:10.1.1.0/24"]].concat());
     }
@@ -258,7 +280,7 @@ mod tests {
         fn every_address_is_covered_once(
             wanted in proptest::collection::vec((prefixes(), 0usize..3), 0..8),
             exclude in proptest::collection::vec(prefixes(), 0..3),
-            asked in proptest::collection::vec(0u32..65_536, 32),
+            samples in proptest::collection::vec(0u32..65_536, 32),
         ) {
             let zones: [&str; 3] = ["any", "a", "b"];
             let segments: Vec<Segment> = wanted
@@ -266,19 +288,21 @@ mod tests {
                 .map(|(prefix, zone)| Segment { prefix: *prefix, zone: zones[*zone].to_owned(), range: None })
                 .collect();
             let units = units_of(&segments, &exclude);
-            let asked = asked.into_iter().map(|low| IpAddr::V4(Ipv4Addr::from(0x0a01_0000 | low)));
-            for address in asked.chain(segments.iter().map(|s| s.prefix.network())) {
+            let samples = samples.into_iter().map(|low| IpAddr::V4(Ipv4Addr::from(0x0a01_0000 | low)));
+
+            for address in samples.chain(segments.iter().map(|segment| segment.prefix.network())) {
                 let excluded = exclude.iter().any(|prefix| prefix.contains(&address));
-                let within = |zone: &str| segments.iter().any(|s| s.zone == zone && s.prefix.contains(&address));
+                let within = |zone: &str| segments.iter().any(|segment| segment.zone == zone && segment.prefix.contains(&address));
                 for zone in zones {
-                    let found = units.values().filter(|u| u.zone == zone && u.prefix.contains(&address)).count();
+                    let found = units.values().filter(|unit| unit.zone == zone && unit.prefix.contains(&address)).count();
                     let left_to_others = zone == "any" && (within("a") || within("b"));
-                    let due = within(zone) && !left_to_others;
+                    let is_wanted = within(zone) && !left_to_others;
                     prop_assert!(found <= 1, "{} is in {} units of {}", address, found, zone);
-                    prop_assert!(due || found == 0, "{} was not asked for in {}", address, zone);
-                    prop_assert!(!due || excluded || found == 1, "{} is missing in {}", address, zone);
+                    prop_assert!(is_wanted || found == 0, "{} was not asked for in {}", address, zone);
+                    prop_assert!(!is_wanted || excluded || found == 1, "{} is missing in {}", address, zone);
                 }
             }
+
             for (id, unit) in &units {
                 prop_assert!(unit.prefix.prefix_len() >= 24 && unit.segment.contains(&unit.prefix));
                 prop_assert_eq!(id.prefix(), Some(unit.prefix));

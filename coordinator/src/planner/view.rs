@@ -13,10 +13,7 @@ use crate::store::rows;
 use crate::store::tables::{TableError, TableRead};
 
 impl PlanView {
-    /// The view at `now`, with what the caller knows of the nodes.
-    ///
-    /// # Errors
-    /// When the store fails or a row is damaged.
+    /// Reads the view at `now` from the tables. The caller supplies the state of the nodes.
     pub fn read(
         tables: &impl TableRead,
         settings: &Settings,
@@ -29,6 +26,7 @@ impl PlanView {
         let members = rows::members(tables)?;
         let found = segments::select(&segments, &settings.discovery, &reach, &segments::zones(&members));
         let units = rows::units(tables)?;
+
         Ok(PlanView {
             access: UnitAccessMap::of(&units, &members),
             current: units.into_iter().filter_map(current_unit).collect(),
@@ -43,7 +41,7 @@ impl PlanView {
 }
 
 impl NodeView {
-    /// A member as the plan sees it: `alive`, or not, since then.
+    /// A member as the planner sees it. `since` is when `alive` last changed.
     pub fn of(member: &Member, alive: bool, since: Millis) -> NodeView {
         NodeView {
             id: NodeId(member.id),
@@ -80,20 +78,17 @@ pub fn to_command(claim: Epoch, changes: &[PlanChange]) -> Plan {
     plan
 }
 
-/// How many units there are by the `plan` in force; `known` is the plan and the answer of the last time, for only another plan
-/// has others. A large site has 65,000.
-///
-/// # Errors
-/// When the store fails or a row is damaged.
+/// The number of units in the current plan, whose epoch is `plan`. `cached` holds the epoch and the result of the last
+/// call: only a new plan changes the count, and a large site has 65,000 units to read.
 pub fn count_units(
     tables: &(impl TableRead + ?Sized),
     plan: Epoch,
-    known: &mut (Epoch, u64),
+    cached: &mut (Epoch, u64),
 ) -> Result<u64, TableError> {
-    if known.0 != plan {
-        *known = (plan, rows::units(tables)?.len() as u64);
+    if cached.0 != plan {
+        *cached = (plan, rows::units(tables)?.len() as u64);
     }
-    Ok(known.1)
+    Ok(cached.1)
 }
 
 fn current_unit(row: UnitRow) -> Option<(UnitId, CurrentUnit)> {
@@ -108,16 +103,17 @@ fn current_unit(row: UnitRow) -> Option<(UnitId, CurrentUnit)> {
     Some((id, current))
 }
 
-/// The operator's placements with ids for names; nodes that are no members are left out.
+/// The operator's placements, with node names resolved to ids. Nodes that are not members are left out.
 pub(super) fn placements(settings: &Settings, members: &[Member]) -> Vec<ResolvedPlacement> {
-    let id = |name: &String| members.iter().find(|member| member.name == *name).map(|m| NodeId(m.id));
-    let placement = |wish: &settings::Placement| ResolvedPlacement {
-        segment: wish.segment,
-        zone: wish.zone.clone(),
-        pin: wish.pin.as_ref().and_then(id),
-        forbid: wish.forbid.iter().filter_map(id).collect(),
+    let id_of =
+        |name: &String| members.iter().find(|member| member.name == *name).map(|member| NodeId(member.id));
+    let resolve = |placement: &settings::Placement| ResolvedPlacement {
+        segment: placement.segment,
+        zone: placement.zone.clone(),
+        pin: placement.pin.as_ref().and_then(id_of),
+        forbid: placement.forbid.iter().filter_map(id_of).collect(),
     };
-    settings.placements.iter().map(placement).collect()
+    settings.placements.iter().map(resolve).collect()
 }
 
 #[cfg(test)]
@@ -139,31 +135,36 @@ mod tests {
 
     #[test]
     fn units_are_counted_once_for_each_plan() {
-        let (mut tables, mut known) = (MemoryTables::default(), (Epoch(0), 0));
+        let mut tables = MemoryTables::default();
+        let mut cached = (Epoch(0), 0);
         let mut count = |plan, unit: &str| {
             tables.change(|tables| tables.put(Table::Units, unit.as_bytes(), &UnitRow::default()));
-            count_units(&tables, Epoch(plan), &mut known).unwrap()
+            count_units(&tables, Epoch(plan), &mut cached).unwrap()
         };
+
         assert_eq!([count(5, "a"), count(5, "b"), count(6, "c")], [1, 1, 3]);
     }
 
     #[test]
-    fn what_was_measured_stands_above_what_was_told() {
+    fn measured_hops_take_precedence_over_hops_from_discovery() {
         let found = [found("10.2.0.0/24", 1, 2), found("10.3.0.0/24", 2, 3)];
-        let way = SegmentReach { hops: Some(4), reachable: true, ..SegmentReach::default() };
-        let measured = ReachMap::from([("10.2.0.0/24".parse().unwrap(), [(NodeId(1), way)].into())]);
+        let route = SegmentReach { hops: Some(4), reachable: true, ..SegmentReach::default() };
+        let measured = ReachMap::from([("10.2.0.0/24".parse().unwrap(), [(NodeId(1), route)].into())]);
+
         let map = with_found(measured, &found);
+
         assert_eq!(map[&"10.2.0.0/24".parse().unwrap()][&NodeId(1)].hops, Some(4));
         assert_eq!(map[&"10.3.0.0/24".parse().unwrap()][&NodeId(2)].hops, Some(3));
     }
 
     #[test]
-    fn a_placement_names_nodes_that_may_not_be_there() {
+    fn placement_leaves_out_nodes_that_are_not_members() {
         let text = "[[placement]]\nsegment = \"10.1.0.0/16\"\npin = \"n1\"\nforbid = [\"n2\", \"gone\"]";
         let settings = Settings::parse(text).unwrap();
         let member = |id: u64, name: &str| Member { id, name: name.into(), ..Member::default() };
-        let found = placements(&settings, &[member(7, "n1"), member(8, "n2")]);
-        assert_eq!((found[0].pin, found[0].forbid.as_slice()), (Some(NodeId(7)), &[NodeId(8)][..]));
+
+        let resolved = placements(&settings, &[member(7, "n1"), member(8, "n2")]);
+        assert_eq!((resolved[0].pin, resolved[0].forbid.as_slice()), (Some(NodeId(7)), &[NodeId(8)][..]));
         assert_eq!(placements(&settings, &[])[0].pin, None);
     }
 }

@@ -4,12 +4,12 @@
 //! claim is an entry committed during this leadership. Its log index is the epoch, the fencing token that
 //! accompanies everything done under the claim.
 //!
-//! Invariant: there is no plan and no upstream link without a claim. It is renewed by commits, and holds for
-//! [`LEASE_MS`] from the moment its last committed renewal was *sent*. So a partitioned leader loses it by
+//! Invariant: there is no plan and no upstream link without a claim. The leader renews the claim by commits, and it
+//! holds for [`LEASE_MS`] from the moment its last committed renewal was *sent*. So a partitioned leader loses it by
 //! its own clock, and the Web Admin refuses its epoch once it has seen a later one. Slow disks lengthen the lease.
 //!
-//! A steady cluster (`health`) skips renewals that would say nothing new, for up to [`MAX_SKIPPED_MS`]. A majority has just
-//! answered this leader's heartbeats then, which extends the lease in their place.
+//! A steady cluster (`health`) skips renewals that would carry nothing new, for up to [`MAX_SKIPPED_MS`]. In that
+//! state a majority has just answered this leader's heartbeats, and that extends the lease instead.
 //!
 //! Several times a second, the caller:
 //! 1. reports with `handle_leadership` whether this node leads;
@@ -17,27 +17,28 @@
 //!    same [`ProposeClaim`];
 //! 3. acts only under the epoch that `held(now)` returns.
 //!
-//! `now` must come from a monotonic clock. That clock stands still while a machine is suspended, which is why
-//! the server checks epochs too.
+//! `now` must come from a monotonic clock. That clock stops while a machine is suspended, which is why the Web Admin
+//! checks epochs too.
 
 use quire_proto::id::{Epoch, Millis};
 use quire_proto::store::{Claim, Heard, Link, Meta};
 
-/// Milliseconds for which a committed renewal holds, from when it was sent. Three renewals fit, so one
-/// lost and one slow commit don't close the link; a leader that lost quorum stops within it.
+/// How long a committed renewal holds, from when it was sent. Three renewals fit in this time, so one lost and one
+/// slow commit do not close the link. A leader that has lost its quorum stops within this time.
 pub const LEASE_MS: u64 = 3_000;
-/// Milliseconds between two renewals.
+/// The time between two renewals.
 pub const RENEW_EVERY_MS: u64 = 1_000;
-/// The longest time without a committed renewal. It is below the gap that `metering::expiry` takes for an outage.
+/// The longest time without a committed renewal. It is below the gap that `metering::expiry` treats as an outage.
 pub const MAX_SKIPPED_MS: u64 = 9_000;
-/// Milliseconds after a refusal or failure before the next attempt.
+/// The pause after a refused or failed proposal.
 pub const RETRY_AFTER_MS: u64 = 100;
-/// Timeout for an unanswered proposal, in milliseconds. A late answer still counts.
+/// The timeout for an unanswered proposal. A late answer still counts.
 pub const PROPOSAL_TIMEOUT_MS: u64 = 1_000;
 
-/// Whether a renewal would change nothing but times and measurements, and no work waits that renewals drive.
+/// Whether a renewal would change only times and measurements, and no pending work depends on renewals to advance.
 pub fn repeats_last_claim(claim: &Claim, meta: &Meta) -> bool {
-    let state = |it: &Heard| (it.node, it.lag, it.stall, it.rate_weight, it.clock_off_ms != 0);
+    let state =
+        |heard: &Heard| (heard.node, heard.lag, heard.stall, heard.rate_weight, heard.clock_off_ms != 0);
     let link_state = |link: &Link| Link { clock_off_ms: link.clock_off_ms.signum(), ..link.clone() };
 
     claim.heard.iter().map(state).eq(meta.heard.iter().map(state))
@@ -49,14 +50,15 @@ pub fn repeats_last_claim(claim: &Claim, meta: &Meta) -> bool {
         && meta.news_cursor.is_none()
 }
 
-/// What to propose. Handed back with its outcome, so that late ones find their place.
+/// A claim or renewal to propose. The caller hands it back with its outcome, so that a late outcome is matched to the
+/// right proposal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProposeClaim {
-    /// 0 makes a new claim, otherwise the epoch of the claim to renew.
+    /// The epoch of the claim to renew; 0 for a new claim.
     pub renews: u64,
-    /// When `poll` answered it.
+    /// When `poll` returned the proposal.
     pub sent_at: Millis,
-    /// Raft's term when it was made.
+    /// The Raft term in which the proposal was made.
     pub term: u64,
 }
 
@@ -70,23 +72,31 @@ pub struct ClaimLease {
 #[derive(Clone, Debug)]
 struct Leadership {
     term: u64,
-    /// The claim committed in this leadership and the end of its lease.
-    held: Option<(Epoch, Millis)>,
+    /// The claim committed in this leadership.
+    held: Option<HeldClaim>,
     in_flight: Option<ProposeClaim>,
+    /// When the next proposal is due.
     next_at: Millis,
     /// When the last proposal was sent, if it was committed.
     renewed_at: Option<Millis>,
-    /// Renewals that do not wait for their time.
+    /// How many more renewals are proposed without waiting for `next_at`.
     early_renewals: u8,
 }
 
+#[derive(Clone, Copy, Debug)]
+struct HeldClaim {
+    epoch: Epoch,
+    /// The end of the lease.
+    until: Millis,
+}
+
 impl ClaimLease {
-    /// Not the leader, nothing held.
+    /// The state of a node that does not lead.
     pub fn new() -> Self {
         ClaimLease::default()
     }
 
-    /// Raft says whether this node leads, and in which term. A new term starts from nothing.
+    /// Records the term in which this node leads; `None` if it does not lead. A new term starts without a claim.
     pub fn handle_leadership(&mut self, term: Option<u64>, now: Millis) {
         match (term, &self.leadership) {
             (None, _) => self.leadership = None,
@@ -104,7 +114,8 @@ impl ClaimLease {
         }
     }
 
-    /// Renews at the next polls: once for new rate weights, and then to show that all nodes have them.
+    /// Makes the next polls renew at once: first to publish new rate weights, and then to show that all nodes have
+    /// them.
     pub fn renew_early(&mut self) {
         if let Some(leadership) = &mut self.leadership {
             leadership.early_renewals = 3;
@@ -118,7 +129,9 @@ impl ClaimLease {
 
     /// Whether `poll` may have something to propose.
     pub fn is_due(&self, now: Millis) -> bool {
-        self.leadership.as_ref().is_some_and(|it| now >= it.next_at || it.early_renewals > 0)
+        self.leadership
+            .as_ref()
+            .is_some_and(|leadership| now >= leadership.next_at || leadership.early_renewals > 0)
     }
 
     /// Skips the renewal that is due, if the last one is recent. Call it before `poll`, and only in a steady cluster.
@@ -130,11 +143,11 @@ impl ClaimLease {
         let next_at = Millis(now.0 + RENEW_EVERY_MS);
         if leadership.next_at <= now && next_at.0 <= renewed_at.0 + MAX_SKIPPED_MS {
             leadership.next_at = next_at;
-            leadership.held = Some((epoch, Millis(now.0 + LEASE_MS)));
+            leadership.held = Some(HeldClaim { epoch, until: Millis(now.0 + LEASE_MS) });
         }
     }
 
-    /// What to propose now, if anything. At most one proposal is in flight, besides given-up ones.
+    /// What to propose now, if anything. At most one proposal is in flight, not counting those that have timed out.
     pub fn poll(&mut self, now: Millis) -> Option<ProposeClaim> {
         let leadership = self.leadership.as_mut()?;
         if let Some(sent) = leadership.in_flight
@@ -145,47 +158,54 @@ impl ClaimLease {
         if now < leadership.next_at && leadership.early_renewals == 0 {
             return None;
         }
-        leadership.early_renewals = leadership.early_renewals.saturating_sub(1);
-        let renews = leadership.held.map_or(0, |(epoch, _)| epoch.0);
+
+        let renews = leadership.held.map_or(0, |held| held.epoch.0);
         let proposal = ProposeClaim { renews, sent_at: now, term: leadership.term };
+
+        leadership.early_renewals = leadership.early_renewals.saturating_sub(1);
         leadership.in_flight = Some(proposal);
         leadership.renewed_at = None;
         Some(proposal)
     }
 
-    /// The proposal was committed: as the claim `epoch` where it made one, else renewing it, or raising it to that.
+    /// Records that the proposal was committed. `epoch` is the claim's epoch afterwards: that of a new claim, the
+    /// renewed one, or a higher one to which the renewal raised it.
     pub fn handle_committed(&mut self, proposal: ProposeClaim, epoch: Epoch) {
-        let Some(leadership) = self.leadership_of(proposal) else { return };
+        let Some(leadership) = self.finish_proposal(proposal) else { return };
+
         let until = Millis(proposal.sent_at.0.saturating_add(LEASE_MS));
-        match &mut leadership.held {
-            Some((held, lease)) if *held == epoch => *lease = (*lease).max(until),
-            // An answer that was given up, to a claim that is no longer ours to count on.
-            Some((held, _)) if *held > epoch => return,
-            held => *held = Some((epoch, until)),
-        }
+        let until = match leadership.held {
+            // A late answer to a proposal that timed out. A newer claim has replaced that one.
+            Some(held) if held.epoch > epoch => return,
+            Some(held) if held.epoch == epoch => held.until.max(until),
+            _ => until,
+        };
+        leadership.held = Some(HeldClaim { epoch, until });
+
         leadership.renewed_at = Some(proposal.sent_at);
         leadership.next_at =
             leadership.next_at.max(Millis(proposal.sent_at.0.saturating_add(RENEW_EVERY_MS)));
     }
 
-    /// The state machine refused the proposal: another claim came after the one it renews.
+    /// Records that the state machine refused the proposal, because another claim came after the one that it renews.
     pub fn handle_refused(&mut self, proposal: ProposeClaim, now: Millis) {
-        let Some(leadership) = self.leadership_of(proposal) else { return };
-        if leadership.held.is_some_and(|(epoch, _)| epoch.0 == proposal.renews) {
+        let Some(leadership) = self.finish_proposal(proposal) else { return };
+
+        if leadership.held.is_some_and(|held| held.epoch.0 == proposal.renews) {
             leadership.held = None;
         }
         leadership.next_at = Millis(now.0.saturating_add(RETRY_AFTER_MS));
     }
 
-    /// Nobody knows what became of the proposal (no quorum, no leader, a timeout).
+    /// Records that the proposal's outcome is unknown (no quorum, no leader, or a timeout).
     pub fn handle_failed(&mut self, proposal: ProposeClaim, now: Millis) {
-        if let Some(leadership) = self.leadership_of(proposal) {
+        if let Some(leadership) = self.finish_proposal(proposal) {
             leadership.next_at = Millis(now.0.saturating_add(RETRY_AFTER_MS));
         }
     }
 
-    /// The leadership that made the proposal, if it lasts; the proposal is no longer in flight.
-    fn leadership_of(&mut self, proposal: ProposeClaim) -> Option<&mut Leadership> {
+    /// Marks the proposal as no longer in flight, and returns the leadership that made it; `None` if that has ended.
+    fn finish_proposal(&mut self, proposal: ProposeClaim) -> Option<&mut Leadership> {
         let leadership = self.leadership.as_mut().filter(|leadership| leadership.term == proposal.term)?;
         if leadership.in_flight == Some(proposal) {
             leadership.in_flight = None;
@@ -193,10 +213,10 @@ impl ClaimLease {
         Some(leadership)
     }
 
-    /// The epoch under which this node may plan and send at `now`; `None` is no.
+    /// The epoch under which this node may plan and upload at `now`; `None` if it may not.
     pub fn held(&self, now: Millis) -> Option<Epoch> {
-        let (epoch, until) = self.leadership.as_ref()?.held?;
-        // From one renewal until the next is committed, the leader may wait for three commits.
+        let HeldClaim { epoch, until } = self.leadership.as_ref()?.held?;
+        // Between sending one renewal and committing the next, the leader may have to wait for three commits.
         (now.0 < until.0.saturating_add(3 * self.commit_delay_ms)).then_some(epoch)
     }
 }
@@ -213,72 +233,84 @@ mod tests {
     }
 
     #[test]
-    fn leading_alone_gives_no_right() {
+    fn leader_holds_no_claim_until_one_is_committed() {
         let mut claim = leader();
         assert_eq!(claim.held(Millis(1_000)), None);
+
         let first = claim.poll(Millis(1_000)).unwrap();
         assert_eq!(first.renews, 0);
         assert_eq!(claim.poll(Millis(1_001)), None, "one at a time");
+
         claim.handle_committed(first, Epoch(88));
         assert_eq!(claim.held(Millis(1_400)), Some(Epoch(88)));
     }
 
     #[test]
-    fn the_lease_counts_from_when_the_renewal_was_sent() {
+    fn lease_counts_from_when_the_renewal_was_sent() {
         let mut claim = leader();
         let first = claim.poll(Millis(1_000)).unwrap();
         claim.handle_committed(first, Epoch(88));
+
         assert_eq!(claim.poll(Millis(1_000 + RENEW_EVERY_MS - 1)), None);
         let renewal = claim.poll(Millis(1_000 + RENEW_EVERY_MS)).unwrap();
         assert_eq!(renewal.renews, 88);
-        // The answer takes 900 ms; the lease doesn't grow by them.
+
+        // However long the answer takes, the lease does not grow by that time.
         claim.handle_committed(renewal, Epoch(88));
         assert_eq!(claim.held(Millis(2_000 + LEASE_MS - 1)), Some(Epoch(88)));
         assert_eq!(claim.held(Millis(2_000 + LEASE_MS)), None);
     }
 
     #[test]
-    fn without_answers_the_claim_lapses_and_comes_back_with_quorum() {
+    fn unanswered_claim_lapses_and_returns_with_a_late_commit() {
         let mut claim = leader();
         let first = claim.poll(Millis(1_000)).unwrap();
         claim.handle_committed(first, Epoch(88));
+
         let lost = claim.poll(Millis(2_000)).unwrap();
         assert_eq!(claim.poll(Millis(2_999)), None);
         let again = claim.poll(Millis(3_000)).unwrap();
         assert_eq!(claim.held(Millis(4_000)), None);
+
         claim.handle_committed(lost, Epoch(88));
         assert_eq!(claim.held(Millis(4_000)), Some(Epoch(88)), "late answers count from when they were sent");
+
         claim.handle_failed(again, Millis(4_000));
         assert_eq!(claim.poll(Millis(4_000 + RETRY_AFTER_MS - 1)), None);
         assert!(claim.poll(Millis(4_000 + RETRY_AFTER_MS)).is_some());
     }
 
     #[test]
-    fn a_claim_that_was_raised_by_its_renewal_is_held_as_that() {
+    fn renewal_that_raises_the_epoch_is_held_under_the_new_epoch() {
         let mut claim = leader();
         let first = claim.poll(Millis(1_000)).unwrap();
         claim.handle_committed(first, Epoch(88));
+
         let renewal = claim.poll(Millis(2_000)).unwrap();
         claim.handle_committed(renewal, Epoch(901));
+
         assert_eq!(claim.held(Millis(2_001)), Some(Epoch(901)));
         assert_eq!(claim.poll(Millis(3_000)).unwrap().renews, 901);
     }
 
     #[test]
-    fn a_refused_renewal_ends_the_claim_and_a_lost_leadership_everything() {
+    fn claim_ends_with_a_refused_renewal_or_a_lost_leadership() {
         let mut claim = leader();
         let first = claim.poll(Millis(1_000)).unwrap();
         claim.handle_committed(first, Epoch(88));
+
         let renewal = claim.poll(Millis(2_000)).unwrap();
         claim.handle_refused(renewal, Millis(2_050));
         assert_eq!(claim.held(Millis(2_050)), None);
-        let anew = claim.poll(Millis(2_150)).unwrap();
-        assert_eq!(anew.renews, 0);
+
+        let new_claim = claim.poll(Millis(2_150)).unwrap();
+        assert_eq!(new_claim.renews, 0);
         claim.handle_leadership(None, Millis(2_200));
-        claim.handle_committed(anew, Epoch(99));
+        claim.handle_committed(new_claim, Epoch(99));
         assert_eq!((claim.held(Millis(2_200)), claim.poll(Millis(2_200))), (None, None));
+
         claim.handle_leadership(Some(6), Millis(2_300));
-        claim.handle_committed(anew, Epoch(99));
+        claim.handle_committed(new_claim, Epoch(99));
         assert_eq!(claim.held(Millis(2_300)), None, "a claim of an earlier leadership is not ours");
     }
 
@@ -306,12 +338,17 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever comes when: what is held was committed in the present term, from a proposal that was
-        /// sent less than a lease ago.
+        /// For any order of events: a held claim was committed in the current term, by a proposal that was sent less
+        /// than a lease ago.
         #[test]
-        fn a_held_claim_has_a_fresh_committed_renewal(steps in steps()) {
-            let (mut claim, mut now, mut term) = (ClaimLease::new(), Millis(0), None);
-            let (mut waiting, mut committed, mut log) = (Vec::new(), Vec::new(), 100);
+        fn held_claim_always_has_a_fresh_committed_renewal(steps in steps()) {
+            let mut claim = ClaimLease::new();
+            let mut now = Millis(0);
+            let mut term = None;
+            let mut waiting = Vec::new();
+            let mut committed = Vec::new();
+            let mut log_index = 100;
+
             for step in steps {
                 match step {
                     Step::Pass(ms) => now.0 += ms,
@@ -322,8 +359,8 @@ mod tests {
                     }
                     Step::Commit(n) if n < waiting.len() => {
                         let proposal: ProposeClaim = waiting.remove(n);
-                        log += 1;
-                        let epoch = Epoch(if proposal.renews == 0 { log } else { proposal.renews });
+                        log_index += 1;
+                        let epoch = Epoch(if proposal.renews == 0 { log_index } else { proposal.renews });
                         committed.push((epoch, proposal));
                         claim.handle_committed(proposal, epoch);
                     }
@@ -331,16 +368,17 @@ mod tests {
                     Step::Fail(n) if n < waiting.len() => claim.handle_failed(waiting.remove(n), now),
                     Step::Commit(_) | Step::Refuse(_) | Step::Fail(_) => {}
                 }
+
                 if let Some(epoch) = claim.held(now) {
-                    let fresh = committed.iter().any(|(of, proposal)| {
-                        *of == epoch && Some(proposal.term) == term && now.0 < proposal.sent_at.0 + LEASE_MS
+                    let fresh = committed.iter().any(|(committed_epoch, proposal)| {
+                        *committed_epoch == epoch && Some(proposal.term) == term && now.0 < proposal.sent_at.0 + LEASE_MS
                     });
                     prop_assert!(fresh, "{} at {:?}", epoch, now);
                 }
             }
         }
 
-        /// A leader that is answered holds its claim without a gap.
+        /// A leader whose proposals are answered holds its claim without a gap.
         #[test]
         fn answers_within_a_second_keep_the_claim(delays in prop::collection::vec(0u64..900, 1..50)) {
             let mut claim = leader();

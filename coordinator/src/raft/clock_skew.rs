@@ -24,15 +24,23 @@ pub const SKEW_TOLERANCE_MS: u64 = 10_000;
 /// How long a member's reported time stays valid, in milliseconds. Reports arrive several times a second.
 const MAX_REPORT_AGE_MS: u64 = 5_000;
 
-/// The wall clocks of other members and of the Web Admin. Each is stored as its time at the origin of this
-/// machine's monotonic clock, in milliseconds, so it stays right when this machine's wall clock is set.
+/// The wall clocks of the other members and of the Web Admin.
+///
+/// Each clock is stored as its *origin*: the time, in milliseconds, that it showed when this machine's monotonic clock was
+/// at zero. That value stays valid when this machine's wall clock is set.
 #[derive(Clone, Debug, Default)]
 pub struct PeerClocks {
-    /// With the steady time of the answer.
-    members: BTreeMap<NodeId, (i64, Millis)>,
-    web_admin: Option<i64>,
-    /// This machine's clock when it last agreed with the Web Admin's.
-    confirmed: Option<i64>,
+    members: BTreeMap<NodeId, MemberClock>,
+    web_admin_origin: Option<i64>,
+    /// The origin of this machine's wall clock when it last agreed with the Web Admin's.
+    confirmed_origin: Option<i64>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct MemberClock {
+    origin: i64,
+    /// The monotonic time at which the member's reply arrived.
+    reported_at: Millis,
 }
 
 /// `one - other`. Millisecond timestamps fit an `i64` for 292 million years; a larger value counts as 0.
@@ -46,39 +54,44 @@ fn significant_skew(off_ms: i64) -> i64 {
 }
 
 impl PeerClocks {
-    /// A member told its time, `at_ms`, in an answer that came at `now` by the steady clock and took so long; 0 is not told.
-    pub fn handle_member(&mut self, node: NodeId, at_ms: u64, took: Duration, now: Millis) {
-        let took_ms = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
-        // A pause of either side makes an answer long, and tells nothing of clocks.
-        if at_ms > 0 && took_ms < SKEW_TOLERANCE_MS {
-            // Half of the way there, half back.
-            self.members.insert(node, (signed_diff(at_ms.saturating_add(took_ms / 2), now.0), now));
+    /// Records the wall-clock time `at_ms` from a member's reply; 0 means that the reply had none. The reply arrived at the
+    /// monotonic time `now`.
+    pub fn handle_member(&mut self, node: NodeId, at_ms: u64, round_trip: Duration, now: Millis) {
+        let round_trip_ms = u64::try_from(round_trip.as_millis()).unwrap_or(u64::MAX);
+        // A slow reply may mean that either side was paused, so it says nothing about the clocks.
+        if at_ms == 0 || round_trip_ms >= SKEW_TOLERANCE_MS {
+            return;
         }
+
+        // The reply is assumed to have taken half of the round trip.
+        let origin = signed_diff(at_ms.saturating_add(round_trip_ms / 2), now.0);
+        self.members.insert(node, MemberClock { origin, reported_at: now });
     }
 
-    /// The Web Admin told its time in a message that came at `now` by the steady clock; 0 is not told.
+    /// Records the wall-clock time `at_ms` from a message of the Web Admin; 0 means that the message had none. The message
+    /// arrived at the monotonic time `now`.
     pub fn handle_web_admin(&mut self, at_ms: u64, now: Millis) {
-        self.web_admin = (at_ms > 0).then(|| signed_diff(at_ms, now.0)).or(self.web_admin);
+        if at_ms > 0 {
+            self.web_admin_origin = Some(signed_diff(at_ms, now.0));
+        }
     }
 
     /// The nodes whose clocks are wrong, and by how many milliseconds each is ahead. `me` is the calling
     /// node, whose wall clock shows `at_ms` at monotonic time `now`.
     pub fn skewed_nodes(&self, me: NodeId, at_ms: Millis, now: Millis) -> BTreeMap<NodeId, i64> {
-        let fresh =
-            self.members.iter().filter(|(_, (_, then))| now.0.saturating_sub(then.0) < MAX_REPORT_AGE_MS);
         let own = signed_diff(at_ms.0, now.0);
-        let mut clocks: BTreeMap<NodeId, i64> = fresh.map(|(node, (clock, _))| (*node, *clock)).collect();
-        clocks.insert(me, own);
-        let mut sorted: Vec<i64> = clocks.values().copied().collect();
+        let mut origins: BTreeMap<NodeId, i64> = self.fresh_origins(now).collect();
+        origins.insert(me, own);
+
+        let mut sorted: Vec<i64> = origins.values().copied().collect();
         sorted.sort_unstable();
-        // Of the two in the middle of an even number, the one nearer to the leader's.
+        // An even number of clocks has two in the middle. The one nearer to the leader's counts.
         let middle = sorted[(sorted.len() - 1) / 2..=sorted.len() / 2].iter();
-        let right = middle.min_by_key(|clock| clock.abs_diff(own)).copied().unwrap_or(own);
-        clocks.retain(|_, clock| {
-            *clock = significant_skew(clock.saturating_sub(right));
-            *clock != 0
-        });
-        clocks
+        let median = middle.min_by_key(|origin| origin.abs_diff(own)).copied().unwrap_or(own);
+
+        let skews =
+            origins.into_iter().map(|(node, origin)| (node, significant_skew(origin.saturating_sub(median))));
+        skews.filter(|(_, skew_ms)| *skew_ms != 0).collect()
     }
 
     /// The time with which the leader `me` stamps a command: its own, `at_ms`, unless two other clocks agree that it is wrong.
@@ -87,26 +100,42 @@ impl PeerClocks {
     /// it jumped back. A jump forward looks like the end of a suspension, so a single node trusts it.
     pub fn cluster_time(&mut self, me: NodeId, at_ms: Millis, now: Millis) -> Millis {
         let own = signed_diff(at_ms.0, now.0);
-        let agrees_with_web_admin =
-            |clock: &i64| self.web_admin.is_some_and(|it| it.abs_diff(*clock) <= SKEW_TOLERANCE_MS);
-        let confirmed = Some(own).filter(agrees_with_web_admin).or(self.confirmed);
-        let fresh =
-            self.members.values().filter(|(_, then)| now.0.saturating_sub(then.0) < MAX_REPORT_AGE_MS);
-        let off_ms = if fresh.clone().count() >= 2 {
-            self.skewed_nodes(me, at_ms, now).get(&me).copied()
+        if self.agrees_with_web_admin(own) {
+            self.confirmed_origin = Some(own);
+        }
+
+        let ahead_ms = if self.fresh_origins(now).count() >= 2 {
+            self.skewed_nodes(me, at_ms, now).get(&me).copied().unwrap_or(0)
         } else {
-            let mut others = fresh.map(|(clock, _)| *clock).chain(confirmed.filter(|before| *before > own));
-            others.find(agrees_with_web_admin).map(|right| own.saturating_sub(right))
+            let before_jump_back = self.confirmed_origin.filter(|confirmed| *confirmed > own);
+            let mut others = self.fresh_origins(now).map(|(_, origin)| origin).chain(before_jump_back);
+            let correct = others.find(|origin| self.agrees_with_web_admin(*origin));
+            correct.map_or(0, |correct| own.saturating_sub(correct))
         };
-        self.confirmed = confirmed;
-        let off_ms = off_ms.filter(|off_ms| off_ms.unsigned_abs() > CLOCK_TOLERANCE_MS).unwrap_or(0);
-        Millis(at_ms.0.saturating_add_signed(off_ms.saturating_neg()))
+
+        if ahead_ms.unsigned_abs() <= CLOCK_TOLERANCE_MS {
+            return at_ms;
+        }
+        Millis(at_ms.0.saturating_add_signed(ahead_ms.saturating_neg()))
     }
 
-    /// How far the Web Admin's clock is ahead of this machine's, milliseconds, which says `at_ms` at `now` by the steady clock; 0 where
-    /// that is too little to tell.
+    /// How many milliseconds the Web Admin's clock is ahead of this machine's, which shows `at_ms` at monotonic time `now`.
+    /// 0 if the difference is within the tolerance.
     pub fn web_admin_off_ms(&self, at_ms: Millis, now: Millis) -> i64 {
-        self.web_admin.map_or(0, |clock| significant_skew(clock.saturating_sub(signed_diff(at_ms.0, now.0))))
+        let own = signed_diff(at_ms.0, now.0);
+        self.web_admin_origin.map_or(0, |origin| significant_skew(origin.saturating_sub(own)))
+    }
+
+    /// The origins of the members that have reported their time recently.
+    fn fresh_origins(&self, now: Millis) -> impl Iterator<Item = (NodeId, i64)> {
+        self.members
+            .iter()
+            .filter(move |(_, clock)| now.0.saturating_sub(clock.reported_at.0) < MAX_REPORT_AGE_MS)
+            .map(|(node, clock)| (*node, clock.origin))
+    }
+
+    fn agrees_with_web_admin(&self, origin: i64) -> bool {
+        self.web_admin_origin.is_some_and(|web_admin| web_admin.abs_diff(origin) <= SKEW_TOLERANCE_MS)
     }
 }
 
@@ -118,61 +147,72 @@ mod tests {
     const NOON: Millis = Millis(1_795_348_800_000);
     const NOW: Millis = Millis(7_000);
 
-    fn told(ahead_ms: i64) -> u64 {
+    fn noon_plus(ahead_ms: i64) -> u64 {
         NOON.0.saturating_add_signed(ahead_ms)
     }
 
-    /// Of node 1, which leads, and of those from 2 on that told their clocks.
-    fn wrong(ahead_ms: &[i64]) -> Vec<(u64, i64)> {
+    /// The skewed nodes as leader 1 sees them, if the clocks of nodes 2 and up are this far ahead of its own.
+    fn skews(ahead_ms: &[i64]) -> Vec<(u64, i64)> {
         let mut clocks = PeerClocks::default();
         for (node, ahead_ms) in (2..).zip(ahead_ms) {
-            clocks.handle_member(NodeId(node), told(*ahead_ms), Duration::ZERO, NOW);
+            clocks.handle_member(NodeId(node), noon_plus(*ahead_ms), Duration::ZERO, NOW);
         }
         clocks.skewed_nodes(NodeId(1), NOON, NOW).into_iter().map(|(node, off_ms)| (node.0, off_ms)).collect()
     }
 
     #[test]
-    fn most_clocks_are_right_and_of_two_the_leaders() {
-        assert!(wrong(&[]).is_empty() && wrong(&[9_000, -9_000]).is_empty());
-        assert_eq!(wrong(&[HOUR]), [(2, HOUR)]);
-        assert_eq!(wrong(&[0, -HOUR]), [(3, -HOUR)]);
-        assert_eq!(wrong(&[HOUR, HOUR + 20]), [(1, -HOUR)]);
-        assert_eq!(wrong(&[0, HOUR, HOUR]), [(3, HOUR), (4, HOUR)], "divided");
+    fn median_clock_counts_as_right_and_the_leader_breaks_ties() {
+        assert!(skews(&[]).is_empty() && skews(&[9_000, -9_000]).is_empty());
+        assert_eq!(skews(&[HOUR]), [(2, HOUR)]);
+        assert_eq!(skews(&[0, -HOUR]), [(3, -HOUR)]);
+        assert_eq!(skews(&[HOUR, HOUR + 20]), [(1, -HOUR)]);
+        assert_eq!(skews(&[0, HOUR, HOUR]), [(3, HOUR), (4, HOUR)], "two against two");
     }
 
     #[test]
-    fn who_is_silent_or_slow_or_tells_no_time_does_not_count() {
+    fn stale_slow_and_missing_time_reports_are_ignored() {
         let mut clocks = PeerClocks::default();
         let slow = Duration::from_millis(SKEW_TOLERANCE_MS);
-        clocks.handle_member(NodeId(2), told(HOUR), slow, NOW);
+
+        clocks.handle_member(NodeId(2), noon_plus(HOUR), slow, NOW);
         clocks.handle_member(NodeId(3), 0, Duration::ZERO, NOW);
         assert!(clocks.skewed_nodes(NodeId(1), NOON, NOW).is_empty());
-        clocks.handle_member(NodeId(2), told(HOUR), Duration::ZERO, NOW);
+
+        clocks.handle_member(NodeId(2), noon_plus(HOUR), Duration::ZERO, NOW);
         assert_eq!(clocks.skewed_nodes(NodeId(1), NOON, NOW).len(), 1);
+
         let later = |time: Millis| Millis(time.0 + MAX_REPORT_AGE_MS);
         assert!(clocks.skewed_nodes(NodeId(1), later(NOON), later(NOW)).is_empty());
     }
 
     #[test]
-    fn what_others_said_stays_right_when_this_clock_is_set() {
+    fn web_admin_time_stays_valid_when_the_local_clock_is_set() {
         let mut clocks = PeerClocks::default();
         assert_eq!(clocks.web_admin_off_ms(NOON, NOW), 0);
-        clocks.handle_web_admin(told(HOUR), NOW);
+
+        clocks.handle_web_admin(noon_plus(HOUR), NOW);
         clocks.handle_web_admin(0, NOW);
-        let (set, now) = (Millis(told(HOUR) + 60_000), Millis(NOW.0 + 60_000));
-        assert_eq!((clocks.web_admin_off_ms(NOON, NOW), clocks.web_admin_off_ms(set, now)), (HOUR, 0));
+
+        let corrected = Millis(noon_plus(HOUR) + 60_000);
+        let later = Millis(NOW.0 + 60_000);
+        assert_eq!(
+            (clocks.web_admin_off_ms(NOON, NOW), clocks.web_admin_off_ms(corrected, later)),
+            (HOUR, 0)
+        );
     }
 
     #[test]
-    fn a_leader_whose_clock_jumps_stamps_the_time_of_the_others() {
+    fn leader_whose_clock_jumps_stamps_commands_with_the_time_of_two_other_clocks() {
         const YEAR: u64 = 365 * 86_400_000;
-        let (right, now) = (50 * YEAR, Millis(1_000));
+        let right = 50 * YEAR;
+        let now = Millis(1_000);
         let stamps = |peers: u64, web_admin: u64| {
             let mut clocks = PeerClocks::default();
             (0..peers).for_each(|peer| clocks.handle_member(NodeId(peer + 2), right, Duration::ZERO, now));
             clocks.handle_web_admin(web_admin, now);
             [50, 47, 53].map(|year| clocks.cluster_time(NodeId(1), Millis(year * YEAR), now).0 / YEAR)
         };
+
         assert_eq!(stamps(2, 0), [50, 50, 50]);
         assert_eq!(stamps(1, right), [50, 50, 50]);
         assert_eq!(stamps(0, right), [50, 50, 53]);

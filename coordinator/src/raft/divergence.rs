@@ -14,8 +14,9 @@ use crate::store::tables::{Overlay, Table, TableError, TableRead};
 /// How many of the newest claims are kept: nearly three years of them at one a day.
 const MAX_CLAIMS: usize = 1_000;
 
-/// Records the claim at `index`. A renewal, of a claim last renewed at `renewed_ms`, is recorded only on a
-/// new day: a leader that is rolled back together with its memory may continue under the claim that it had.
+/// Records the claim at `index`. For a renewal, `renewed_ms` is the time of the previous renewal, and only the first
+/// renewal of each day is recorded. Renewals matter because a leader that is rolled back together with its memory may
+/// continue under its old claim.
 pub(crate) fn record_claim(
     tables: &mut Overlay<'_>,
     index: u64,
@@ -25,29 +26,31 @@ pub(crate) fn record_claim(
     if renewed_ms.is_some_and(|renewed_ms| day(renewed_ms) == day(at_ms)) {
         return Ok(());
     }
-    let noted = tables.range(Table::Past, &[], MAX_CLAIMS)?;
-    if let Some((oldest, _)) = noted.first().filter(|_| noted.len() == MAX_CLAIMS) {
+
+    let recorded = tables.range(Table::Past, &[], MAX_CLAIMS)?;
+    if recorded.len() == MAX_CLAIMS
+        && let Some((oldest, _)) = recorded.first()
+    {
         tables.delete(Table::Past, oldest);
     }
+
     tables.put_bytes(Table::Past, &number_key(index), Bytes::copy_from_slice(&at_ms.to_be_bytes()));
     Ok(())
 }
 
-/// Whether the `later` tables have another history than the `earlier` ones, which result from the entries
-/// through `applied`.
-///
-/// # Errors
-/// When a store fails.
+/// Whether the `later` tables have a different history than the `earlier` ones, which result from the entries through
+/// `applied`.
 pub fn have_diverged(
     earlier: &impl TableRead,
     applied: u64,
     later: &impl TableRead,
 ) -> Result<bool, TableError> {
-    let behind = number_key(applied.saturating_add(1));
-    let theirs = later.between(Table::Past, &[], &behind, MAX_CLAIMS)?;
-    // The oldest are forgotten first: from the first one on that the later tables still have, both have all.
-    let Some((oldest, _)) = theirs.first() else { return Ok(false) };
-    Ok(earlier.between(Table::Past, oldest, &behind, MAX_CLAIMS)? != theirs)
+    let end = number_key(applied.saturating_add(1));
+    let later_claims = later.between(Table::Past, &[], &end, MAX_CLAIMS)?;
+
+    // The oldest claims are dropped first, so both tables have every claim from the oldest one in `later` on.
+    let Some((oldest, _)) = later_claims.first() else { return Ok(false) };
+    Ok(earlier.between(Table::Past, oldest, &end, MAX_CLAIMS)? != later_claims)
 }
 
 #[cfg(test)]
@@ -60,7 +63,7 @@ mod tests {
     use crate::store::rows::DAY_MS;
     use crate::store::tables::MemoryTables;
 
-    /// The tables after a claim at `index`: a new one, or one that renews that of the entry `renews`.
+    /// The tables after a claim at `index`. `renews` is the index of the claim that it renews, or 0 for a new claim.
     fn claimed(tables: &MemoryTables, index: u64, at_ms: u64, renews: u64) -> MemoryTables {
         let kind = Some(Kind::Claim(Claim { node: 1, renews, ..Claim::default() }));
         let command = Command { at_ms, kind, ..Command::default() };
@@ -70,31 +73,37 @@ mod tests {
     }
 
     #[test]
-    fn tables_that_went_on_from_an_earlier_day_are_told_from_those_that_are_ahead() {
+    fn rolled_back_history_counts_as_diverged_but_a_longer_one_does_not() {
         let old = claimed(&MemoryTables::default(), 2, 1_000, 0);
         let ours = claimed(&claimed(&old, 5, 2_000, 0), 7, 3_000, 5);
         let ahead = claimed(&ours, 20, 9_000, 0);
+
         assert!(!have_diverged(&ours, 7, &ahead).unwrap() && !have_diverged(&old, 4, &ahead).unwrap());
         assert!(!have_diverged(&MemoryTables::default(), 0, &ahead).unwrap(), "a new node");
-        let apart = |theirs: &MemoryTables| have_diverged(&ours, 7, &claimed(theirs, 30, 9_000, 0)).unwrap();
-        assert!(apart(&claimed(&old, 6, 8_000, 0)), "another leader");
-        assert!(apart(&claimed(&old, 5, 8_000, 0)), "the same one, in the same place");
-        assert!(apart(&old), "none has led there since, but here");
-        let went_on = claimed(&old, 3, 1_000 + DAY_MS, 2);
+
+        let diverges =
+            |theirs: &MemoryTables| have_diverged(&ours, 7, &claimed(theirs, 30, 9_000, 0)).unwrap();
+        assert!(diverges(&claimed(&old, 6, 8_000, 0)), "a claim at another index");
+        assert!(diverges(&claimed(&old, 5, 8_000, 0)), "a claim at the same index, but at another time");
+        assert!(diverges(&old), "our claim is missing there");
+
+        let continued = claimed(&old, 3, 1_000 + DAY_MS, 2);
         let ours = claimed(&old, 7, 3_000, 2);
-        assert!(have_diverged(&ours, 7, &went_on).unwrap(), "put back with its memory");
+        assert!(have_diverged(&ours, 7, &continued).unwrap(), "a leader was rolled back with its memory");
     }
 
     #[test]
-    fn who_was_away_while_old_claims_were_forgotten_is_of_the_same_history() {
-        let (mut tables, mut away) = (MemoryTables::default(), Vec::new());
+    fn dropping_old_claims_does_not_make_a_lagging_node_look_diverged() {
+        let mut tables = MemoryTables::default();
+        let mut lagging = Vec::new();
         for index in 1..=MAX_CLAIMS as u64 + 50 {
             tables = claimed(&tables, index, 1_000 * index, 0);
             if [1, 49, 50, 51, 700, 1_000, 1_001].contains(&index) {
-                away.push((index, tables.clone()));
+                lagging.push((index, tables.clone()));
             }
         }
+
         assert_eq!(tables.range(Table::Past, &[], usize::MAX).unwrap().len(), MAX_CLAIMS);
-        assert!(away.iter().all(|(applied, earlier)| !have_diverged(earlier, *applied, &tables).unwrap()));
+        assert!(lagging.iter().all(|(applied, earlier)| !have_diverged(earlier, *applied, &tables).unwrap()));
     }
 }

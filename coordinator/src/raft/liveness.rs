@@ -15,8 +15,9 @@ const MAX_GAP_MS: u64 = 10_000;
 /// The liveness of all members, as observed during one leadership.
 #[derive(Clone, Debug, Default)]
 pub struct Liveness {
+    /// Whether each member is alive, and since what wall-clock time it has been in that state.
     members: BTreeMap<NodeId, (bool, Millis)>,
-    /// Raft term and monotonic time of the last observation.
+    /// The Raft term and the monotonic time of the last observation.
     last_observed: Option<(u64, Millis)>,
 }
 
@@ -30,14 +31,17 @@ impl Liveness {
         now: Millis,
     ) {
         let last = self.last_observed.replace((term, ticks));
-        let goes_on =
-            last.is_some_and(|(then, at)| then == term && ticks.0.saturating_sub(at.0) <= MAX_GAP_MS);
-        let since = |id, lives| match self.members.get(&id) {
-            // Never since a time that is yet to come: the calendar may have been ahead.
-            Some((lived, since)) if goes_on && *lived == lives => now.min(*since),
+        let is_continuous = last.is_some_and(|(last_term, last_ticks)| {
+            last_term == term && ticks.0.saturating_sub(last_ticks.0) <= MAX_GAP_MS
+        });
+
+        let since = |id, is_alive| match self.members.get(&id) {
+            // The time is never in the future, even if the wall clock was ahead when it was recorded.
+            Some((was_alive, since)) if is_continuous && *was_alive == is_alive => now.min(*since),
             _ => now,
         };
-        self.members = members.into_iter().map(|(id, lives)| (id, (lives, since(id, lives)))).collect();
+        self.members =
+            members.into_iter().map(|(id, is_alive)| (id, (is_alive, since(id, is_alive)))).collect();
     }
 
     /// Whether a member was alive at the last observation, and since when it has been in that state.
@@ -50,28 +54,28 @@ impl Liveness {
 mod tests {
     use super::*;
 
-    /// Since when a member is silent, after looks in these terms at these steady times, by a calendar that says the same.
-    fn silent_since(looks: &[(u64, u64)]) -> u64 {
-        let mut attendance = Liveness::default();
-        for (term, at) in looks {
-            attendance.observe([(NodeId(2), false)], (*term, Millis(*at)), Millis(*at));
+    /// Since when a member counts as silent, after observations at these pairs of term and time.
+    fn silent_since(observations: &[(u64, u64)]) -> u64 {
+        let mut liveness = Liveness::default();
+        for (term, at) in observations {
+            liveness.observe([(NodeId(2), false)], (*term, Millis(*at)), Millis(*at));
         }
-        attendance.status(NodeId(2)).1.0
+        liveness.status(NodeId(2)).1.0
     }
 
     #[test]
-    fn a_claim_that_lapsed_for_a_moment_loses_nothing() {
+    fn durations_survive_short_gaps_but_not_long_ones_or_a_new_term() {
         assert_eq!(silent_since(&[(1, 100), (1, 4_000), (1, 9_000), (1, 15_000)]), 100);
         assert_eq!(silent_since(&[(1, 100), (1, 15_000)]), 15_000, "it may have been back");
         assert_eq!(silent_since(&[(1, 100), (3, 4_000)]), 4_000, "another led meanwhile");
     }
 
     #[test]
-    fn a_clock_that_was_ahead_keeps_nobody_waiting() {
-        let mut attendance = Liveness::default();
-        for (lives, now) in [(true, 0), (false, 86_400_000), (false, 500), (false, 501)] {
-            attendance.observe([(NodeId(2), lives)], (1, Millis(0)), Millis(now));
+    fn start_time_in_the_future_is_reset_when_the_clock_is_corrected() {
+        let mut liveness = Liveness::default();
+        for (is_alive, now) in [(true, 0), (false, 86_400_000), (false, 500), (false, 501)] {
+            liveness.observe([(NodeId(2), is_alive)], (1, Millis(0)), Millis(now));
         }
-        assert_eq!(attendance.status(NodeId(2)), (false, Millis(500)), "from when the clock was set right");
+        assert_eq!(liveness.status(NodeId(2)), (false, Millis(500)), "from when the clock was set right");
     }
 }

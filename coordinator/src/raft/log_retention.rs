@@ -1,14 +1,14 @@
 //! Log retention: when to take a snapshot and how far to purge the log.
 //!
-//! openraft would bound the log by entries, which may have four bytes or four million. It would also purge
-//! the entries that follow a snapshot that is still being sent.
+//! openraft would limit the log by its number of entries, but an entry may have four bytes or four million. It would
+//! also purge the entries that follow a snapshot that is still being sent.
 //!
 //! The caller reports appends to [`LogRetention`], and tells [`SnapshotTransfers`] which followers are being
 //! sent a snapshot and how far they are. Every few seconds it calls [`LogRetention::poll`] for what to do.
 //!
-//! One view of the tables is kept for sending at a time: for two minutes without a reader, and an hour in
-//! all. The entries after a snapshot stay until every follower that got it has caught up or has stalled for
-//! two minutes, up to 640 MB.
+//! One view of the tables is kept for sending at a time: for two minutes without a reader, and for an hour at most.
+//! The entries after a snapshot stay until every follower that received it has caught up or has stalled for two
+//! minutes, up to 640 MB.
 //!
 //! Invariant: only entries that a snapshot covers are purged, and the log is never kept for a follower
 //! without a bound.
@@ -17,10 +17,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use quire_proto::id::Millis;
 
-/// How long a view without a reader is kept, in milliseconds, and likewise what was received of one.
-/// openraft retries within a second, and a host restarts in a minute.
+/// How long a view without a reader is kept, and likewise a partly received snapshot. openraft retries within a
+/// second, and a host restarts in a minute.
 pub const SNAPSHOT_IDLE_TIMEOUT_MS: u64 = 120_000;
-/// How long a view is kept in all. It pins the disk space of rows that change: 3 GB at 1 MB a second.
+/// The longest time that a view is kept. It pins the disk space of rows that change: 3 GB at 1 MB a second.
 const MAX_VIEW_AGE_MS: u64 = 3_600_000;
 /// Milliseconds between two calls of [`LogRetention::poll`]. At 50 MB a second, the log grows by 100 MB
 /// meanwhile.
@@ -31,27 +31,36 @@ pub const RETAINED_BYTES: u64 = 64 << 20;
 /// This many times as much is kept for a follower that is being sent a snapshot: ten minutes at 1 MB a
 /// second. If the entries after the snapshot were purged, it would need another snapshot.
 const SNAPSHOT_RETENTION_FACTOR: u64 = 10;
-/// Marks in what is kept.
+/// The number of marks in the retained bytes, and so the granularity of a purge by size.
 const MARKS: u64 = 64;
 
 /// Tracks what this process has appended to the log, and how much of that may be purged. Entries from before
 /// its start are bounded only by their number.
 #[derive(Debug)]
 pub struct LogRetention {
-    entries: u64,
-    bytes: u64,
-    appended: u64,
-    /// Index of an entry, and what was appended through it.
-    marks: VecDeque<(u64, u64)>,
-    /// Through which entry the log is too large, and through which it was told to go.
-    large: u64,
-    purged: u64,
+    retained_entries: u64,
+    retained_bytes: u64,
+    /// All bytes that this process has appended.
+    appended_bytes: u64,
+    /// The points at which the log can be cut by size, oldest first.
+    marks: VecDeque<LogMark>,
+    /// The entries through this index exceed the size limit.
+    excess_through: u64,
+    /// The caller was told to purge through this index.
+    purged_through: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct LogMark {
+    index: u64,
+    /// The bytes that were appended through this entry.
+    appended_bytes: u64,
 }
 
 /// What the caller must do with the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RetentionAction {
-    /// Take a snapshot: without one nothing is purged.
+    /// Take a snapshot, without which nothing can be purged.
     pub snapshot: bool,
     /// Purge through this entry.
     pub through: Option<u64>,
@@ -61,53 +70,72 @@ impl LogRetention {
     /// Keeps this many `entries`, or fewer if they exceed the given size in bytes. A follower that is further
     /// behind gets a snapshot.
     pub fn new(entries: u64, bytes: u64) -> LogRetention {
-        LogRetention { entries, bytes, appended: 0, marks: VecDeque::new(), large: 0, purged: 0 }
+        LogRetention {
+            retained_entries: entries,
+            retained_bytes: bytes,
+            appended_bytes: 0,
+            marks: VecDeque::new(),
+            excess_through: 0,
+            purged_through: 0,
+        }
     }
 
-    /// Entries through `index` were appended.
+    /// Records that `bytes` of entries through `index` were appended.
     pub fn appended(&mut self, index: u64, bytes: u64) {
-        self.appended += bytes;
-        // Entries that were taken back are written again under lower numbers.
-        while self.marks.back().is_some_and(|(last, _)| *last >= index) {
+        self.appended_bytes += bytes;
+
+        // After the log was truncated, the same indices are written again.
+        while self.marks.back().is_some_and(|mark| mark.index >= index) {
             self.marks.pop_back();
         }
-        if self.marks.back().is_none_or(|(_, before)| self.appended - before >= self.bytes / MARKS) {
-            self.marks.push_back((index, self.appended));
+
+        let mark_spacing = self.retained_bytes / MARKS;
+        if self.marks.back().is_none_or(|mark| self.appended_bytes - mark.appended_bytes >= mark_spacing) {
+            self.marks.push_back(LogMark { index, appended_bytes: self.appended_bytes });
         }
     }
 
     /// What to do now, given that the latest snapshot covers the entries through `covered`. Transfers that
     /// the purge makes useless are abandoned.
-    pub fn poll<V>(&mut self, shelf: &mut SnapshotTransfers<V>, covered: u64) -> RetentionAction {
-        let needed = shelf.needed_after();
-        let excess = self.excess(needed);
+    pub fn poll<V>(&mut self, transfers: &mut SnapshotTransfers<V>, covered: u64) -> RetentionAction {
+        let needed_after = transfers.needed_after();
+        let excess = self.take_excess(needed_after);
         if let Some(through) = excess {
-            self.large = through;
-            shelf.abandon_before(through);
+            self.excess_through = through;
+            transfers.abandon_before(through);
         }
-        let old = covered.saturating_sub(self.entries).min(needed.unwrap_or(u64::MAX));
-        let through = Some(old.max(self.large.min(covered))).filter(|through| *through > self.purged);
-        self.purged = through.unwrap_or(self.purged);
-        RetentionAction { snapshot: excess.is_some(), through }
+
+        let by_count = covered.saturating_sub(self.retained_entries).min(needed_after.unwrap_or(u64::MAX));
+        let by_size = self.excess_through.min(covered);
+        let through = by_count.max(by_size);
+
+        let is_new = through > self.purged_through;
+        if is_new {
+            self.purged_through = through;
+        }
+        RetentionAction { snapshot: excess.is_some(), through: is_new.then_some(through) }
     }
 
-    /// Through which entry the log may go, once it holds twice what is kept. Behind `needed`, where somebody goes on
-    /// after a snapshot, more is kept.
-    fn excess(&mut self, needed: Option<u64>) -> Option<u64> {
-        let (appended, kept) = (self.appended, self.bytes);
-        let (_, oldest) = *self.marks.front()?;
-        if appended - oldest < 2 * kept {
+    /// Once the log holds twice the retained bytes, drops the marks beyond the limit and returns the index of the last one.
+    /// The limit is higher for the entries after `needed_after`, which a follower needs after its snapshot.
+    fn take_excess(&mut self, needed_after: Option<u64>) -> Option<u64> {
+        let appended_bytes = self.appended_bytes;
+        let retained_bytes = self.retained_bytes;
+        let oldest = self.marks.front()?;
+        if appended_bytes - oldest.appended_bytes < 2 * retained_bytes {
             return None;
         }
-        let goes = |(index, then): &(u64, u64)| {
-            let wanted = needed.is_some_and(|needed| *index > needed);
-            appended - then >= if wanted { SNAPSHOT_RETENTION_FACTOR * kept } else { kept }
+
+        let is_excess = |mark: &LogMark| {
+            let is_needed = needed_after.is_some_and(|index| mark.index > index);
+            let limit = if is_needed { SNAPSHOT_RETENTION_FACTOR * retained_bytes } else { retained_bytes };
+            appended_bytes - mark.appended_bytes >= limit
         };
-        let mut through = None;
-        while self.marks.front().is_some_and(goes) {
-            through = self.marks.pop_front();
+        let mut last_dropped = None;
+        while self.marks.front().is_some_and(is_excess) {
+            last_dropped = self.marks.pop_front();
         }
-        through.map(|(index, _)| index)
+        last_dropped.map(|mark| mark.index)
     }
 }
 
@@ -116,93 +144,118 @@ impl LogRetention {
 #[derive(Debug)]
 pub struct SnapshotTransfers<V> {
     held: Option<HeldView<V>>,
-    /// Who has got a snapshot and not yet what was committed meanwhile: its last entry, and since when it has that.
-    behind: BTreeMap<u64, (u64, Millis)>,
+    /// The followers that have received a snapshot, but not yet the entries that were committed meanwhile.
+    catching_up: BTreeMap<u64, CatchUpProgress>,
+}
+
+#[derive(Debug)]
+struct CatchUpProgress {
+    /// The last entry that the follower has.
+    last: u64,
+    /// When `last` was set.
+    advanced_at: Millis,
 }
 
 #[derive(Debug)]
 struct HeldView<V> {
     view: V,
-    /// The last entry in it.
+    /// The last entry that the view covers.
     last: u64,
-    /// Who began to get it, and does not have it yet.
+    /// The followers that have started to receive the view, and have not finished.
     readers: BTreeSet<u64>,
-    taken: Millis,
-    read: Millis,
+    taken_at: Millis,
+    read_at: Millis,
 }
 
 impl<V> Default for SnapshotTransfers<V> {
     fn default() -> Self {
-        SnapshotTransfers { held: None, behind: BTreeMap::new() }
+        SnapshotTransfers { held: None, catching_up: BTreeMap::new() }
     }
 }
 
 impl<V> SnapshotTransfers<V> {
-    /// Lets go of what nobody came back for. Before anything else is asked.
+    /// Drops the view and the followers that have timed out. Call it before the other methods.
     pub fn handle_timeout(&mut self, now: Millis) {
-        let over = |since: Millis, most| now.0.saturating_sub(since.0) > most;
-        self.held
-            .take_if(|held| over(held.read, SNAPSHOT_IDLE_TIMEOUT_MS) || over(held.taken, MAX_VIEW_AGE_MS));
-        self.behind.retain(|_, (_, since)| !over(*since, SNAPSHOT_IDLE_TIMEOUT_MS));
+        let is_older = |since: Millis, limit_ms: u64| now.0.saturating_sub(since.0) > limit_ms;
+
+        self.held.take_if(|held| {
+            is_older(held.read_at, SNAPSHOT_IDLE_TIMEOUT_MS) || is_older(held.taken_at, MAX_VIEW_AGE_MS)
+        });
+        self.catching_up.retain(|_, progress| !is_older(progress.advanced_at, SNAPSHOT_IDLE_TIMEOUT_MS));
     }
 
-    /// The view whose sending is not done.
+    /// The view that is being sent.
     pub fn held(&self) -> Option<&V> {
         self.held.as_ref().map(|held| &held.view)
     }
 
-    /// A view through entry `last` is about to be sent.
+    /// Keeps a view through entry `last`, which is about to be sent.
     pub fn hold(&mut self, view: V, last: u64, now: Millis) {
-        self.held = Some(HeldView { view, last, readers: BTreeSet::new(), taken: now, read: now });
+        self.held = Some(HeldView { view, last, readers: BTreeSet::new(), taken_at: now, read_at: now });
     }
 
-    /// Registers `node` as a reader of the held view, if `is` matches that view, and returns the view.
-    pub fn add_reader(&mut self, node: u64, is: impl FnOnce(&V) -> bool) -> Option<&V> {
-        let held = self.held.as_mut().filter(|held| is(&held.view))?;
+    /// Registers `node` as a reader of the held view, if `is_wanted` matches that view, and returns the view.
+    pub fn add_reader(&mut self, node: u64, is_wanted: impl FnOnce(&V) -> bool) -> Option<&V> {
+        let held = self.held.as_mut().filter(|held| is_wanted(&held.view))?;
         held.readers.insert(node);
         Some(&held.view)
     }
 
-    /// Records that more of the held view was sent at `now`, if `is` matches that view, and returns the view.
-    pub fn handle_progress(&mut self, is: impl FnOnce(&V) -> bool, now: Millis) -> Option<&mut V> {
-        let held = self.held.as_mut().filter(|held| is(&held.view))?;
-        held.read = now;
+    /// Records that more of the held view was sent at `now`, if `is_wanted` matches that view, and returns the view.
+    pub fn handle_progress(&mut self, is_wanted: impl FnOnce(&V) -> bool, now: Millis) -> Option<&mut V> {
+        let held = self.held.as_mut().filter(|held| is_wanted(&held.view))?;
+        held.read_at = now;
         Some(&mut held.view)
     }
 
-    /// Records that `node` has received a view through entry `last`. If `is` matches the held view, that view
+    /// Records that `node` has received a view through entry `last`. If `is_wanted` matches the held view, that view
     /// is dropped with its last reader.
-    pub fn handle_delivered(&mut self, node: u64, is: impl FnOnce(&V) -> bool, last: u64, now: Millis) {
-        self.behind.insert(node, (last, now));
-        self.held.take_if(|held| is(&held.view) && held.readers.remove(&node) && held.readers.is_empty());
+    pub fn handle_delivered(
+        &mut self,
+        node: u64,
+        is_wanted: impl FnOnce(&V) -> bool,
+        last: u64,
+        now: Millis,
+    ) {
+        self.catching_up.insert(node, CatchUpProgress { last, advanced_at: now });
+
+        if let Some(held) = &mut self.held
+            && is_wanted(&held.view)
+            && held.readers.remove(&node)
+            && held.readers.is_empty()
+        {
+            self.held = None;
+        }
     }
 
     /// Records that `node` has the log through entry `last`; `committed` was the commit index when that was
     /// sent.
     pub fn handle_ack(&mut self, node: u64, last: u64, committed: u64, now: Millis) {
         if last >= committed {
-            self.behind.remove(&node);
-        } else if let Some(known) = self.behind.get_mut(&node).filter(|(known, _)| *known < last) {
-            *known = (last, now);
+            self.catching_up.remove(&node);
+        } else if let Some(progress) = self.catching_up.get_mut(&node)
+            && progress.last < last
+        {
+            *progress = CatchUpProgress { last, advanced_at: now };
         }
     }
 
-    /// Whether the log waits for `node`, which has got a snapshot.
+    /// Whether the log is kept for `node`, which is catching up after a snapshot.
     pub fn waits_for(&self, node: u64) -> bool {
-        self.behind.contains_key(&node)
+        self.catching_up.contains_key(&node)
     }
 
     /// The entry after which the log must be kept. Otherwise a follower that is receiving a snapshot, or has
     /// just received one, would need another.
     pub fn needed_after(&self) -> Option<u64> {
         let sent = self.held.iter().map(|held| held.last);
-        sent.chain(self.behind.values().map(|(last, _)| *last)).min()
+        sent.chain(self.catching_up.values().map(|progress| progress.last)).min()
     }
 
     /// The log is being purged through `index` regardless of followers: drops the transfers that end earlier.
     pub fn abandon_before(&mut self, index: u64) {
         self.held.take_if(|held| held.last < index);
-        self.behind.retain(|_, (last, _)| *last >= index);
+        self.catching_up.retain(|_, progress| progress.last >= index);
     }
 }
 
@@ -214,45 +267,53 @@ mod tests {
     const NOW: Millis = Millis(7);
 
     #[test]
-    fn the_oldest_half_goes_when_it_holds_twice_what_is_kept() {
+    fn older_half_is_purged_when_the_log_holds_twice_the_retained_bytes() {
         let mut log = LogRetention::new(u64::MAX, RETAINED_BYTES);
         (1..=200).for_each(|index| log.appended(index, ENTRY));
-        assert_eq!(log.excess(None), None, "the first mark lies behind the first entry");
+        assert_eq!(log.take_excess(None), None, "the first mark comes after the first entry");
+
         log.appended(201, ENTRY);
-        let shelf = &mut SnapshotTransfers::<()>::default();
-        assert_eq!(log.poll(shelf, 0), RetentionAction { snapshot: true, through: None });
-        let through = log.poll(shelf, 201).through.unwrap();
+        let transfers = &mut SnapshotTransfers::<()>::default();
+        assert_eq!(log.poll(transfers, 0), RetentionAction { snapshot: true, through: None });
+        let through = log.poll(transfers, 201).through.unwrap();
         assert!((99..=102).contains(&through), "{through}");
-        assert_eq!(log.poll(shelf, 201), RetentionAction::default());
-        // A new leader takes entries back.
+        assert_eq!(log.poll(transfers, 201), RetentionAction::default());
+
+        // A new leader truncates the log.
         log.appended(150, ENTRY);
         (151..=220).for_each(|index| log.appended(index, ENTRY));
-        assert!(log.excess(None).is_none_or(|through| through < 220));
+        assert!(log.take_excess(None).is_none_or(|through| through < 220));
     }
 
     #[test]
-    fn what_follows_a_snapshot_under_way_stays_for_a_while() {
+    fn entries_after_a_snapshot_in_transfer_are_kept_up_to_a_higher_limit() {
         let mut log = LogRetention::new(u64::MAX, RETAINED_BYTES);
         (1..=500).for_each(|index| log.appended(index, ENTRY));
-        assert!(log.excess(Some(50)).unwrap() <= 50);
+        assert!(log.take_excess(Some(50)).unwrap() <= 50);
+
         (501..=900).for_each(|index| log.appended(index, ENTRY));
-        assert_eq!(log.excess(Some(50)), None);
+        assert_eq!(log.take_excess(Some(50)), None);
+
         (901..=1_100).for_each(|index| log.appended(index, ENTRY));
-        let through = log.excess(Some(50)).unwrap();
-        assert!((99..=102).contains(&through), "nobody takes so long: {through}");
-        assert!(log.excess(None).unwrap() >= 999, "it was sent");
+        let through = log.take_excess(Some(50)).unwrap();
+        assert!((99..=102).contains(&through), "the higher limit is reached: {through}");
+        assert!(log.take_excess(None).unwrap() >= 999, "the transfer has ended");
     }
 
     #[test]
-    fn the_log_waits_for_who_has_got_a_snapshot_but_not_for_who_stays_away() {
-        let (mut log, mut shelf) = (LogRetention::new(10, RETAINED_BYTES), SnapshotTransfers::default());
-        shelf.hold("view", 30, NOW);
-        assert!(shelf.add_reader(2, |view| *view == "view").is_some());
-        assert_eq!(log.poll(&mut shelf, 100).through, Some(30));
-        shelf.handle_delivered(2, |_| true, 30, NOW);
-        shelf.handle_ack(2, 50, 100, NOW);
-        assert_eq!((shelf.held().copied(), log.poll(&mut shelf, 100).through), (None, Some(50)));
-        shelf.handle_timeout(Millis(NOW.0 + SNAPSHOT_IDLE_TIMEOUT_MS + 1));
-        assert_eq!(log.poll(&mut shelf, 100).through, Some(90));
+    fn log_is_kept_for_a_follower_that_catches_up_until_it_times_out() {
+        let mut log = LogRetention::new(10, RETAINED_BYTES);
+        let mut transfers = SnapshotTransfers::default();
+
+        transfers.hold("view", 30, NOW);
+        assert!(transfers.add_reader(2, |view| *view == "view").is_some());
+        assert_eq!(log.poll(&mut transfers, 100).through, Some(30));
+
+        transfers.handle_delivered(2, |_| true, 30, NOW);
+        transfers.handle_ack(2, 50, 100, NOW);
+        assert_eq!((transfers.held().copied(), log.poll(&mut transfers, 100).through), (None, Some(50)));
+
+        transfers.handle_timeout(Millis(NOW.0 + SNAPSHOT_IDLE_TIMEOUT_MS + 1));
+        assert_eq!(log.poll(&mut transfers, 100).through, Some(90));
     }
 }

@@ -28,64 +28,61 @@ use quire_proto::store::{Member, Meta};
 
 use crate::store::rows;
 
-/// Milliseconds after which a dead voter is replaced. Longer than a reboot of a small VM: replacing it
-/// costs a snapshot, waiting costs nothing while the others have quorum.
+/// The time after which a dead voter is replaced. It is longer than a small VM's reboot: replacing a voter costs a
+/// snapshot, while waiting costs nothing as long as the others have a quorum.
 pub const REPLACE_AFTER_MS: u64 = 60_000;
-/// Milliseconds for which a node must have been alive without a break before it may become a voter.
+/// How long a node must have been alive without a break before it may become a voter.
 pub const PROMOTE_AFTER_MS: u64 = 1_000;
 /// A peer has caught up when it lags by at most this many entries, about what a busy second appends.
 pub const MAX_CAUGHT_UP_LAG: u64 = 100;
 
-/// A row of the members table with what the leader knows of it.
+/// A row of the members table, with what the leader knows about the member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberView {
-    /// Its id.
     pub id: NodeId,
-    /// Its label.
     pub zone: String,
-    /// Whether it answers.
+    /// Whether the member answers.
     pub alive: bool,
-    /// Since when `alive` has been what it is.
+    /// When `alive` last changed.
     pub since: Millis,
-    /// An operator wants it free of duties.
+    /// An operator wants the member free of duties.
     pub draining: bool,
-    /// Its disk is nearly full, or it has been stalled for long: it votes only if no other member can replace it.
+    /// The member's disk is nearly full, or it has been stalled for long. It votes only if no other member can replace
+    /// it.
     pub impaired: bool,
-    /// Votes, collects nothing.
+    /// The member votes, but collects nothing.
     pub witness: bool,
-    /// It lacks fewer entries of the leader's log than a busy second brings.
+    /// The member lags behind the leader's log by at most [`MAX_CAUGHT_UP_LAG`] entries.
     pub caught_up: bool,
     /// The operator's `--vote`.
     pub vote: VotePreference,
 }
 
 impl MemberView {
-    /// A member that is `alive`, or not, since then.
+    /// A member as the voter selection sees it. `since` is when `alive` last changed.
     pub fn of(member: &Member, (alive, since): (bool, Millis), caught_up: bool) -> MemberView {
-        let (id, zone) = (NodeId(member.id), member.zone.clone());
-        let (draining, short, witness) = (member.draining, !member.trouble.is_empty(), member.witness);
         MemberView {
-            id,
-            zone,
+            id: NodeId(member.id),
+            zone: member.zone.clone(),
             alive,
             since,
-            draining,
-            impaired: short,
-            witness,
+            draining: member.draining,
+            impaired: !member.trouble.is_empty(),
+            witness: member.witness,
             caught_up,
             vote: member.vote(),
         }
     }
 }
 
-/// What probes show of the direct links between members.
+/// The state of the direct links between members, according to the probes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct VoterLinks {
     /// The members whose release sends probes. Links to the others are assumed to work.
     pub probing: BTreeSet<NodeId>,
-    /// Links that work now. A new voter needs these.
+    /// The links that work now. A new voter needs working links to the other voters.
     pub working: BTreeSet<(NodeId, NodeId)>,
-    /// Links that have failed for long. Only these cost a voter its vote.
+    /// The links that have failed for long. Only these cost a current voter its vote.
     pub cut: BTreeSet<(NodeId, NodeId)>,
 }
 
@@ -99,7 +96,7 @@ impl VoterLinks {
 /// All inputs of [`next_change`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MembershipView {
-    /// The node that asks: the leader.
+    /// The leader, which is the calling node.
     pub leader: NodeId,
     /// The members table.
     pub members: Vec<MemberView>,
@@ -113,7 +110,6 @@ pub struct MembershipView {
     pub joint_target: Option<BTreeSet<NodeId>>,
     /// The node that must vote whatever its state: the leader's successor, or else the leader.
     pub next_leader: Option<NodeId>,
-    /// The links between the members.
     pub links: VoterLinks,
     /// The leader's time.
     pub now: Millis,
@@ -124,9 +120,9 @@ pub struct MembershipView {
 pub enum MembershipChange {
     /// Start sending the log to a member.
     AddLearner(NodeId),
-    /// These and no others vote; former voters stay as learners.
+    /// Make exactly these nodes the voters. Former voters stay as learners.
     SetVoters(BTreeSet<NodeId>),
-    /// Stop sending the log to a learner that is no member.
+    /// Stop sending the log to a learner that is no longer a member.
     RemoveLearner(NodeId),
 }
 
@@ -138,38 +134,44 @@ impl MembershipChange {
     }
 }
 
-/// How long a member counts as silent if it has not yet answered a leader that has led for `led`. If the
-/// member was heard until the leader changed, that is `led`. Otherwise it stays absent: it gets no units and
-/// counts towards no majority.
+/// How long a member counts as silent if it has not yet answered a leader that has led for `led`. If the previous
+/// leader heard the member, that is `led`. Otherwise the member stays absent: it gets no units and counts towards no
+/// majority.
 pub fn initial_silence(meta: &Meta, member: NodeId, led: Duration) -> Duration {
-    if meta.heard.is_empty() || rows::node_liveness(meta, member.0).is_some() { led } else { Duration::MAX }
+    let was_heard = meta.heard.is_empty() || rows::node_liveness(meta, member.0).is_some();
+    if was_heard { led } else { Duration::MAX }
 }
 
 /// The next change, if one is due.
 pub fn next_change(view: &MembershipView) -> Option<MembershipChange> {
-    // Until it is gone through with, the old voters and the new ones have to agree to everything.
+    // Complete an interrupted change first. Until then, every commit needs both the old and the new voters.
     if let Some(voters) = &view.joint_target {
         return Some(MembershipChange::SetVoters(voters.clone()));
     }
     if view.changing || view.voters.is_empty() {
         return None;
     }
+
     let members: BTreeMap<NodeId, &MemberView> =
         view.members.iter().map(|member| (member.id, member)).collect();
-    let gone = view.learners.difference(&view.voters).find(|id| !members.contains_key(id));
-    if let Some(id) = gone {
+    let removed = view.learners.difference(&view.voters).find(|id| !members.contains_key(id));
+    if let Some(id) = removed {
         return Some(MembershipChange::RemoveLearner(*id));
     }
-    let new = members.keys().find(|id| !view.voters.contains(id) && !view.learners.contains(id));
-    if let Some(id) = new {
+
+    let joined = members.keys().find(|id| !view.voters.contains(id) && !view.learners.contains(id));
+    if let Some(id) = joined {
         return Some(MembershipChange::AddLearner(*id));
     }
-    let wanted = desired_voters(view, &members);
-    let fine = wanted != view.voters
-        && matches!(wanted.len(), 1 | 3 | 5)
-        && is_majority_alive(&wanted, &members)
+
+    let desired = desired_voters(view, &members);
+    if desired == view.voters {
+        return None;
+    }
+    let is_safe = matches!(desired.len(), 1 | 3 | 5)
+        && is_majority_alive(&desired, &members)
         && is_majority_alive(&view.voters, &members);
-    fine.then_some(MembershipChange::SetVoters(wanted))
+    is_safe.then_some(MembershipChange::SetVoters(desired))
 }
 
 /// Whether a member may be given the leadership. One that is draining or short of disk space would only pass
@@ -183,151 +185,214 @@ fn is_majority_alive(voters: &BTreeSet<NodeId>, members: &BTreeMap<NodeId, &Memb
     alive * 2 > voters.len()
 }
 
-/// How well a member does as a voter, best first.
+/// How suitable a member is as a voter, best first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Fitness {
-    /// Lives and has the log, or is a voter that was lost a moment ago and may be back soon.
+    /// Alive and caught up, or a voter that died recently and may be back soon.
     Good,
     /// Like `Good`, but impaired.
     Impaired,
-    /// A living voter that would rather not be one.
+    /// A live voter that should give up its vote.
     Draining,
-    /// A voter that is dead for long: still better than two voters.
+    /// A voter that has been dead for long. Keeping it is still better than having two voters.
     Dead,
 }
 
-/// `None` for who can't be a voter now.
-fn fitness(view: &MembershipView, member: &MemberView) -> Option<Fitness> {
-    let for_ms = view.now.0.saturating_sub(member.since.0);
-    let votes = view.voters.contains(&member.id);
-    let able = if member.impaired { Fitness::Impaired } else { Fitness::Good };
-    if view.next_leader == Some(member.id) && member.alive {
-        return Some(if member.draining || member.vote == VotePreference::Never {
-            Fitness::Draining
-        } else {
-            able
-        });
+/// A member that could be a voter.
+#[derive(Clone, Copy)]
+struct PossibleVoter<'v> {
+    member: &'v MemberView,
+    fitness: Fitness,
+}
+
+impl PossibleVoter<'_> {
+    fn is_fit(&self) -> bool {
+        self.fitness <= Fitness::Impaired
     }
-    if member.vote == VotePreference::Never {
+}
+
+/// A member's fitness; `None` if it cannot be a voter now.
+fn fitness(view: &MembershipView, member: &MemberView) -> Option<Fitness> {
+    let fit = if member.impaired { Fitness::Impaired } else { Fitness::Good };
+    let never_votes = member.vote == VotePreference::Never;
+
+    // The next leader must vote, whatever its state and the operator's preference.
+    if view.next_leader == Some(member.id) && member.alive {
+        return Some(if member.draining || never_votes { Fitness::Draining } else { fit });
+    }
+    if never_votes {
         return None;
     }
-    match (votes, member.alive, member.draining) {
-        (true, true, true) => Some(Fitness::Draining),
-        (true, true, false) => Some(able),
-        (true, false, draining) if for_ms < REPLACE_AFTER_MS && !draining => Some(able),
-        (true, false, _) => Some(Fitness::Dead),
-        (false, true, false) => (member.caught_up && for_ms >= PROMOTE_AFTER_MS).then_some(able),
-        (false, ..) => None,
+
+    let unchanged_ms = view.now.0.saturating_sub(member.since.0);
+    if !view.voters.contains(&member.id) {
+        let is_ready = member.alive && member.caught_up && unchanged_ms >= PROMOTE_AFTER_MS;
+        return (is_ready && !member.draining).then_some(fit);
     }
+
+    if member.alive {
+        return Some(if member.draining { Fitness::Draining } else { fit });
+    }
+    let may_return = !member.draining && unchanged_ms < REPLACE_AFTER_MS;
+    Some(if may_return { fit } else { Fitness::Dead })
 }
 
 /// The voters that the cluster should have, which may be the current ones.
 fn desired_voters(view: &MembershipView, members: &BTreeMap<NodeId, &MemberView>) -> BTreeSet<NodeId> {
-    let mut able: Vec<(Fitness, &MemberView)> =
-        members.values().filter_map(|member| Some((fitness(view, member)?, *member))).collect();
-    able.sort_by_key(|(fitness, member)| (*fitness, member.id));
-    let good = able.iter().filter(|(fitness, _)| *fitness <= Fitness::Impaired).count();
-    let size = match (good, able.len(), view.voters.len()) {
-        (5.., ..) => 5,
-        (3.., ..) => 3,
-        // Three voters of which some are dead or draining beat one voter, if quorum is still there.
-        (_, 3.., 2..) => 3,
-        _ => 1,
-    };
+    let mut possible: Vec<PossibleVoter<'_>> = members
+        .values()
+        .copied()
+        .filter_map(|member| Some(PossibleVoter { member, fitness: fitness(view, member)? }))
+        .collect();
+    possible.sort_by_key(|voter| (voter.fitness, voter.member.id));
+
+    let size = desired_voter_count(view, &possible);
     if size == 1 {
-        return sole_voter(view, &able);
+        return sole_voter(view, &possible);
     }
-    let mut fit = able.clone();
-    fit.retain(|(fitness, member)| *fitness <= Fitness::Impaired || view.next_leader == Some(member.id));
-    let search = |size, needs_links| VoterSearch { view, size, needs_links, steps_left: MAX_SEARCH_STEPS };
-    let linked =
-        [size, 3].into_iter().find_map(|size| search(size, true).extend(&mut Vec::new(), fit.clone()));
-    // More voters that cannot reach each other would only make a majority harder to find.
-    let any = || search(size.min(view.voters.len().max(3)), false).extend(&mut Vec::new(), able);
-    linked.or_else(any).unwrap_or_else(|| view.voters.clone())
+
+    // Prefer fit voters that all reach each other, even if there are only three of them.
+    let mut fit = possible.clone();
+    fit.retain(|voter| voter.is_fit() || view.next_leader == Some(voter.member.id));
+    for size in [size, 3] {
+        let mut search = VoterSearch { view, size, needs_links: true, steps_left: MAX_SEARCH_STEPS };
+        if let Some(voters) = search.extend(&mut Vec::new(), fit.clone()) {
+            return voters;
+        }
+    }
+
+    // Otherwise ignore the links, but do not grow beyond three: more voters that cannot reach each other would only make a
+    // majority harder to find.
+    let size = size.min(view.voters.len().max(3));
+    let mut search = VoterSearch { view, size, needs_links: false, steps_left: MAX_SEARCH_STEPS };
+    search.extend(&mut Vec::new(), possible).unwrap_or_else(|| view.voters.clone())
 }
 
-/// Bounds the search where few of many members reach each other.
+/// One, three or five.
+fn desired_voter_count(view: &MembershipView, possible: &[PossibleVoter<'_>]) -> usize {
+    let fit_count = possible.iter().filter(|voter| voter.is_fit()).count();
+    // Three voters of which some are dead or draining are better than one voter, if there is still a quorum.
+    let can_keep_three = possible.len() >= 3 && view.voters.len() >= 2;
+
+    if fit_count >= 5 {
+        5
+    } else if fit_count >= 3 || can_keep_three {
+        3
+    } else {
+        1
+    }
+}
+
+/// Bounds the search in a cluster of many members of which few reach each other.
 const MAX_SEARCH_STEPS: u32 = 2_000;
 
 /// Backtracking search for the best voters.
 struct VoterSearch<'v> {
     view: &'v MembershipView,
     size: usize,
-    /// Whether all must reach each other.
+    /// Whether all voters must reach each other directly.
     needs_links: bool,
     steps_left: u32,
 }
 
 impl<'v> VoterSearch<'v> {
-    /// The best set that consists of `chosen` and some of `left`.
+    /// The best set of voters that consists of `chosen` and some of `remaining`.
     fn extend(
         &mut self,
         chosen: &mut Vec<&'v MemberView>,
-        mut left: Vec<(Fitness, &'v MemberView)>,
+        mut remaining: Vec<PossibleVoter<'v>>,
     ) -> Option<BTreeSet<NodeId>> {
         if chosen.len() == self.size {
             return Some(chosen.iter().map(|member| member.id).collect());
         }
-        let (view, fewer) = (self.view, self.size < self.view.voters.len());
-        let is_required = |member: &MemberView| view.next_leader == Some(member.id);
-        left.sort_by_cached_key(|(fitness, member)| {
-            (!is_required(member), *fitness, voter_rank(view, member, chosen, fewer))
-        });
-        for (index, (_, member)) in left.iter().enumerate() {
+
+        remaining.sort_by_cached_key(|voter| self.rank(voter, chosen));
+        for (index, voter) in remaining.iter().enumerate() {
             self.steps_left = self.steps_left.checked_sub(1)?;
-            let rest = left[index + 1..]
+            let compatible = remaining[index + 1..]
                 .iter()
-                .filter(|(_, other)| self.may_vote_together(member, other))
+                .filter(|other| self.may_vote_together(voter.member, other.member))
                 .copied()
                 .collect();
-            chosen.push(member);
-            let found = self.extend(chosen, rest);
+
+            chosen.push(voter.member);
+            let found = self.extend(chosen, compatible);
             chosen.pop();
-            if found.is_some() || is_required(member) {
+
+            // A set without the next leader is not worth trying.
+            if found.is_some() || self.view.next_leader == Some(voter.member.id) {
                 return found;
             }
         }
         None
     }
 
+    fn rank(&self, voter: &PossibleVoter<'_>, chosen: &[&MemberView]) -> VoterRank {
+        let view = self.view;
+        let member = voter.member;
+        let is_shrinking = self.size < view.voters.len();
+
+        VoterRank {
+            is_not_next_leader: view.next_leader != Some(member.id),
+            fitness: voter.fitness,
+            is_not_leader: member.id != view.leader,
+            is_dead_while_shrinking: is_shrinking && !member.alive,
+            is_not_preferred: member.vote != VotePreference::Prefer,
+            voters_in_zone: chosen.iter().filter(|other| other.zone == member.zone).count(),
+            is_learner: !view.voters.contains(&member.id),
+            is_dead: !member.alive,
+            is_witness: member.witness,
+            id: member.id,
+        }
+    }
+
     fn may_vote_together(&self, one: &MemberView, other: &MemberView) -> bool {
+        if !self.needs_links {
+            return true;
+        }
+
         let MembershipView { links, voters, .. } = self.view;
         let link = VoterLinks::key(one.id, other.id);
-        let is_new = !voters.contains(&one.id) || !voters.contains(&other.id);
-        let is_probed = [one, other].iter().all(|member| links.probing.contains(&member.id));
-        !self.needs_links
-            || (!links.cut.contains(&link) && (!is_new || !is_probed || links.working.contains(&link)))
+        if links.cut.contains(&link) {
+            return false;
+        }
+
+        let has_new_voter = !voters.contains(&one.id) || !voters.contains(&other.id);
+        let is_probed = links.probing.contains(&one.id) && links.probing.contains(&other.id);
+        let must_be_working = has_new_voter && is_probed;
+        !must_be_working || links.working.contains(&link)
     }
 }
 
-/// The only voter is the next leader. The vote moves in one change to which both nodes agree.
-fn sole_voter(view: &MembershipView, able: &[(Fitness, &MemberView)]) -> BTreeSet<NodeId> {
-    let is_alive = |id: &NodeId| able.iter().any(|(_, member)| member.id == *id && member.alive);
-    let sole =
-        view.next_leader.into_iter().chain([view.leader]).chain(view.voters.iter().copied()).find(is_alive);
-    sole.map_or_else(|| view.voters.clone(), |id| [id].into())
+/// The sort key for choosing the next voter; the lowest is best. The fields are in order of importance.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct VoterRank {
+    is_not_next_leader: bool,
+    fitness: Fitness,
+    is_not_leader: bool,
+    /// When the number of voters shrinks, being alive matters more than usual: three voters of which one was just lost
+    /// survive fewer failures than the five did.
+    is_dead_while_shrinking: bool,
+    is_not_preferred: bool,
+    /// The voters already chosen from the member's zone.
+    voters_in_zone: usize,
+    is_learner: bool,
+    is_dead: bool,
+    is_witness: bool,
+    id: NodeId,
 }
 
-/// Sorts the best next voter first: the leader, the operator's preference, a zone with few voters, a present voter, and one
-/// that lives and collects. Where `fewer` are to vote than now, living comes first: three with one that was just lost survive
-/// less than the five did.
-fn voter_rank(
-    view: &MembershipView,
-    member: &MemberView,
-    chosen: &[&MemberView],
-    fewer: bool,
-) -> impl Ord + use<> {
-    (
-        member.id != view.leader,
-        fewer && !member.alive,
-        member.vote != VotePreference::Prefer,
-        chosen.iter().filter(|other| other.zone == member.zone).count(),
-        !view.voters.contains(&member.id),
-        !member.alive,
-        member.witness,
-        member.id,
-    )
+/// Picks the only voter: the next leader, else the leader, else a current voter. The vote moves in one change, to which both
+/// nodes must agree.
+fn sole_voter(view: &MembershipView, possible: &[PossibleVoter<'_>]) -> BTreeSet<NodeId> {
+    let can_vote = |id: &NodeId| possible.iter().any(|voter| voter.member.id == *id && voter.member.alive);
+    let mut by_preference =
+        view.next_leader.into_iter().chain([view.leader]).chain(view.voters.iter().copied());
+
+    match by_preference.find(can_vote) {
+        Some(id) => BTreeSet::from([id]),
+        None => view.voters.clone(),
+    }
 }
 
 #[cfg(test)]

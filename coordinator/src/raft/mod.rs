@@ -8,6 +8,7 @@
 //! - `timing`, `fast_election`: heartbeat and election timeouts, and elections that skip the timeout.
 //! - `clock_skew`: detection of wrong wall clocks.
 //! - `log_retention`: when the log is purged.
+//! - `slow_disk`: detection of slow disks.
 //! - `divergence`: detection of a rolled-back majority.
 //! - `rotation`, `upgrade`: rotation of the cluster key and the CA, and rolling upgrades.
 

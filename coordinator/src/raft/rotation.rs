@@ -1,8 +1,8 @@
 //! Rotation of the cluster key and of the CA: the stored state, and the leader's next step.
 //!
 //! ```text
-//! key  requested -> begun (generation and hash) -> every live member has it -> resealed: in force
-//! CA   requested -> begun (trusted beside the old) -> every member has a certificate of it -> the only CA
+//! key  requested -> begun (generation and hash) -> every live member has it -> secrets resealed, key in force
+//! CA   requested -> begun (trusted beside the old) -> every member has a certificate from it -> the only CA
 //! ```
 //!
 //! Each step is a log entry that the leader proposes under its claim; a new leader continues from the tables.
@@ -16,8 +16,8 @@
 //! were read. Settings that arrive sealed with an older key are refused, and then sealed again.
 //!
 //! Invariant: a CA is trusted before its certificates are presented, and until no member needs it. `BeginCa`
-//! distributes the new root. Each node then gets a certificate of the new CA, and reports it once it is on
-//! its disk. When every member's row says so, `FinishCa` drops the old CA.
+//! distributes the new root. Each node then gets a certificate from the new CA, and reports it once it is on its disk.
+//! When every member's row shows such a certificate, `FinishCa` drops the old CA.
 
 use std::collections::BTreeSet;
 
@@ -36,14 +36,11 @@ use crate::store::tables::{Overlay, Table, TableError, TableRead, TableReadExt};
 
 const ROW: &[u8] = b"rotation";
 
-/// How long a leader that lacks the new key looks for a member that has it before it generates another key,
-/// in milliseconds. The search itself takes a round trip.
+/// How long a leader that lacks the new key looks for a member that has it, before it generates another key. The
+/// search itself takes a round trip.
 pub const KEY_FETCH_TIMEOUT_MS: u64 = 10_000;
 
-/// What is in force and what is changing.
-///
-/// # Errors
-/// When the store fails or the row is damaged.
+/// The stored state: the key and the CA in force, and the rotations in progress.
 pub fn row(tables: &(impl TableRead + ?Sized)) -> Result<RotationRow, TableError> {
     Ok(tables.row(Table::Rotation, ROW)?.unwrap_or_default())
 }
@@ -57,12 +54,12 @@ pub fn current_generation(row: &RotationRow) -> u64 {
 /// it is generated.
 pub fn required_keys(row: &RotationRow) -> Vec<(u64, &Bytes)> {
     let next = row.key.as_ref().filter(|key| key.generation > 0);
-    let mut wanted = vec![(current_generation(row), &row.key_sha256)];
-    wanted.extend(next.map(|key| (key.generation, &key.sha256)));
-    wanted
+    let mut required = vec![(current_generation(row), &row.key_sha256)];
+    required.extend(next.map(|key| (key.generation, &key.sha256)));
+    required
 }
 
-/// The new CA, once it is made.
+/// The new CA, once it is generated.
 pub fn next_ca(row: &RotationRow) -> Option<&CaChange> {
     row.ca.as_ref().filter(|ca| !ca.certificate_der.is_empty())
 }
@@ -70,17 +67,15 @@ pub fn next_ca(row: &RotationRow) -> Option<&CaChange> {
 /// The leader's view of the cluster: all inputs of [`next_step`].
 #[derive(Clone, Debug)]
 pub struct RotationView<'a> {
-    /// The tables'.
     pub row: &'a RotationRow,
-    /// All of them.
     pub members: &'a [Member],
-    /// Raft's.
+    /// The Raft voters.
     pub voters: &'a BTreeSet<NodeId>,
-    /// Who answers, the leader included.
+    /// The members that answer, the leader included.
     pub alive: &'a BTreeSet<NodeId>,
     /// The leader.
     pub me: NodeId,
-    /// Generations that the leader has.
+    /// The key generations that the leader has.
     pub held: &'a BTreeSet<u64>,
     /// The leader's time.
     pub now: Millis,
@@ -89,70 +84,78 @@ pub struct RotationView<'a> {
 /// The leader's next step in a rotation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RotationStep {
-    /// Makes the key of this generation, keeps it, and commits `BeginKey`.
+    /// Generate the key of this generation, store it, and commit `BeginKey`.
     MakeKey(u64),
-    /// Seals everything with this generation and commits `Reseal`.
+    /// Seal all secrets with this generation, and commit `Reseal`.
     Reseal(u64),
-    /// Makes a CA and commits `BeginCa`.
+    /// Generate a CA, and commit `BeginCa`.
     MakeCa,
-    /// Commits `FinishCa`.
+    /// Commit `FinishCa`.
     FinishCa,
 }
 
 /// The next step, or `None` while the leader waits for members or no rotation is requested.
-pub fn next_step(scene: &RotationView<'_>) -> Option<RotationStep> {
-    match (&scene.row.key, &scene.row.ca) {
-        (Some(key), _) => next_key_step(scene, key),
+pub fn next_step(view: &RotationView<'_>) -> Option<RotationStep> {
+    match (&view.row.key, &view.row.ca) {
+        (Some(key), _) => next_key_step(view, key),
         (None, Some(ca)) if ca.certificate_der.is_empty() => {
-            scene.held.contains(&current_generation(scene.row)).then_some(RotationStep::MakeCa)
+            view.held.contains(&current_generation(view.row)).then_some(RotationStep::MakeCa)
         }
         (None, Some(_)) => {
-            members_without_ca(scene.row, scene.members).is_empty().then_some(RotationStep::FinishCa)
+            members_without_ca(view.row, view.members).is_empty().then_some(RotationStep::FinishCa)
         }
         (None, None) => None,
     }
 }
 
-fn next_key_step(scene: &RotationView<'_>, key: &KeyChange) -> Option<RotationStep> {
-    // What is sealed must be opened before it is sealed anew.
-    let opens = scene.held.contains(&current_generation(scene.row));
-    let fresh = current_generation(scene.row).max(scene.row.key_begun) + 1;
+fn next_key_step(view: &RotationView<'_>, key: &KeyChange) -> Option<RotationStep> {
+    // Resealing must first open the secrets with the current key.
+    if !view.held.contains(&current_generation(view.row)) {
+        return None;
+    }
+
+    let unused_generation = current_generation(view.row).max(view.row.key_begun) + 1;
     if key.generation == 0 {
-        return opens.then_some(RotationStep::MakeKey(fresh));
+        return Some(RotationStep::MakeKey(unused_generation));
     }
-    let has = |member: &&Member| match member.id == scene.me.0 {
-        true => scene.held.contains(&key.generation),
-        false => member.key_generation >= key.generation,
+
+    let leader_has_key = view.held.contains(&key.generation);
+    let has_key = |member: &&Member| {
+        if member.id == view.me.0 { leader_has_key } else { member.key_generation >= key.generation }
     };
-    let holders: BTreeSet<NodeId> = scene.members.iter().filter(has).map(|m| NodeId(m.id)).collect();
-    if !scene.held.contains(&key.generation) {
-        // Whoever made it may be gone for good. Where a living member has it, it is about to be fetched.
-        let late = scene.now.0 >= key.begun_at_ms.saturating_add(KEY_FETCH_TIMEOUT_MS);
-        return (opens && late && holders.is_disjoint(scene.alive)).then_some(RotationStep::MakeKey(fresh));
+    let holders: BTreeSet<NodeId> =
+        view.members.iter().filter(has_key).map(|member| NodeId(member.id)).collect();
+
+    if !leader_has_key {
+        // The node that generated the key may be gone for good. But if a live member has it, the leader will fetch it.
+        let has_timed_out = view.now.0 >= key.begun_at_ms.saturating_add(KEY_FETCH_TIMEOUT_MS);
+        let is_key_lost = has_timed_out && holders.is_disjoint(view.alive);
+        return is_key_lost.then_some(RotationStep::MakeKey(unused_generation));
     }
-    let known = |id: &&NodeId| scene.members.iter().any(|member| member.id == id.0);
-    let living = scene.alive.iter().filter(known).all(|id| holders.contains(id));
-    let voters = scene.voters.intersection(&holders).count();
-    (opens && living && voters * 2 > scene.voters.len()).then_some(RotationStep::Reseal(key.generation))
+
+    let is_member = |id: &&NodeId| view.members.iter().any(|member| member.id == id.0);
+    let all_live_have_key = view.alive.iter().filter(is_member).all(|id| holders.contains(id));
+    let majority_has_key = view.voters.intersection(&holders).count() * 2 > view.voters.len();
+    (all_live_have_key && majority_has_key).then_some(RotationStep::Reseal(key.generation))
 }
 
-/// The members without a certificate of the new CA; none where there is no new CA.
+/// The members without a certificate from the new CA; empty if there is no new CA.
 pub fn members_without_ca<'m>(row: &RotationRow, members: &'m [Member]) -> Vec<&'m Member> {
     let Some(ca) = next_ca(row) else { return Vec::new() };
     members.iter().filter(|member| member.ca_sha256 != ca.certificate_sha256).collect()
 }
 
-/// The members without the next cluster key; none where there is none.
+/// The members without the next cluster key; empty if there is no next key.
 pub fn members_without_key<'m>(row: &RotationRow, members: &'m [Member]) -> Vec<&'m Member> {
     let generation = row.key.as_ref().map_or(0, |key| key.generation);
     members.iter().filter(|member| member.key_generation < generation).collect()
 }
 
-/// Whether a presented certificate has the public key of one in the member's row; `same` does the comparison.
+/// Whether a presented certificate has the public key of one in the member's row; `has_same_key` does the comparison.
 /// A member whose row has no certificate yet, because the cluster was just restored, always passes.
-pub fn matches_certificate(member: &Member, mut same: impl FnMut(&[u8]) -> bool) -> bool {
+pub fn matches_certificate(member: &Member, mut has_same_key: impl FnMut(&[u8]) -> bool) -> bool {
     let known = [&member.certificate_der, &member.certificate_before_der];
-    member.certificate_der.is_empty() || known.into_iter().any(|der| !der.is_empty() && same(der))
+    member.certificate_der.is_empty() || known.into_iter().any(|der| !der.is_empty() && has_same_key(der))
 }
 
 fn put(tables: &mut Overlay<'_>, row: &RotationRow) {
@@ -164,9 +167,9 @@ pub(crate) fn stale_key_refusal(
     tables: &Overlay<'_>,
     put: &PutSettings,
 ) -> Result<Option<String>, TableError> {
-    let in_force = current_generation(&row(tables)?);
-    let same = put.key_generation.max(1) == in_force;
-    Ok((!same).then(|| STALE_KEY_MESSAGE.to_owned()))
+    let current = current_generation(&row(tables)?);
+    let is_stale = put.key_generation.max(1) != current;
+    Ok(is_stale.then(|| STALE_KEY_MESSAGE.to_owned()))
 }
 
 /// The refusal of settings that were sealed with a key that is no longer current.
@@ -175,12 +178,12 @@ pub const STALE_KEY_MESSAGE: &str =
 
 /// Whether a refusal is transient, so that a job that got it is retried.
 pub(crate) fn is_transient(answer: &Answer) -> bool {
-    matches!(answer, Answer::Rejected(why) if is_transient_refusal(why))
+    matches!(answer, Answer::Rejected(reason) if is_transient_refusal(reason))
 }
 
 /// Whether settings were refused only because the key or the settings in force changed while they were prepared.
-pub fn is_transient_refusal(why: &str) -> bool {
-    why == STALE_KEY_MESSAGE || why == crate::settings::history::STALE_BASE_MESSAGE
+pub fn is_transient_refusal(reason: &str) -> bool {
+    reason == STALE_KEY_MESSAGE || reason == crate::settings::history::STALE_BASE_MESSAGE
 }
 
 fn stale_claim_refusal(tables: &Overlay<'_>, claim: u64) -> Result<Option<Answer>, TableError> {
@@ -188,6 +191,7 @@ fn stale_claim_refusal(tables: &Overlay<'_>, claim: u64) -> Result<Option<Answer
     Ok((claim != in_force).then(|| refuse(format!("the claim {claim} is not in force"))))
 }
 
+/// Records an operator's request for a rotation.
 pub(crate) fn request(
     tables: &mut Overlay<'_>,
     index: u64,
@@ -195,10 +199,12 @@ pub(crate) fn request(
     rotate: &Rotate,
 ) -> Result<Answer, TableError> {
     let mut row = row(tables)?;
-    let (by, asked_at_ms) = (rotate.by.clone(), at_ms);
+    let by = rotate.by.clone();
+    let asked_at_ms = at_ms;
+
     let what = match rotate.what() {
-        What::ClusterKey if row.key.is_some() => return Ok(refuse(under_way("cluster key"))),
-        What::Authority if row.ca.is_some() => return Ok(refuse(under_way("CA"))),
+        What::ClusterKey if row.key.is_some() => return Ok(refuse(in_progress_message("cluster key"))),
+        What::Authority if row.ca.is_some() => return Ok(refuse(in_progress_message("CA"))),
         What::ClusterKey => {
             row.key = Some(KeyChange { by, asked_at_ms, ..KeyChange::default() });
             "asked for another cluster key"
@@ -208,12 +214,13 @@ pub(crate) fn request(
             "asked for another CA"
         }
     };
+
     put(tables, &row);
     audit(tables, index, at_ms, &rotate.by, what.to_owned());
     Ok(Answer::Changes(what.to_owned()))
 }
 
-fn under_way(what: &str) -> String {
+fn in_progress_message(what: &str) -> String {
     format!("the {what} is being changed already: `quire certificates` shows whom that waits for")
 }
 
@@ -225,19 +232,23 @@ pub(crate) fn begin_key(
     if let Some(refused) = stale_claim_refusal(tables, begin.claim)? {
         return Ok(refused);
     }
+
     let mut row = row(tables)?;
-    let fresh = begin.generation > current_generation(&row).max(row.key_begun);
-    let Some(key) = row.key.as_mut().filter(|_| fresh) else {
+    let is_unused_generation = begin.generation > current_generation(&row).max(row.key_begun);
+    let Some(key) = row.key.as_mut().filter(|_| is_unused_generation) else {
         return Ok(refuse("no such generation of the cluster key is wanted"));
     };
+
     key.generation = begin.generation;
     key.sha256.clone_from(&begin.sha256);
     key.begun_at_ms = at_ms;
     row.key_begun = begin.generation;
+
     put(tables, &row);
     Ok(Answer::Done(true))
 }
 
+/// Replaces all sealed secrets, and puts the new key in force.
 pub(crate) fn reseal(
     tables: &mut Overlay<'_>,
     index: u64,
@@ -247,19 +258,27 @@ pub(crate) fn reseal(
     if let Some(refused) = stale_claim_refusal(tables, reseal.claim)? {
         return Ok(refused);
     }
-    let (mut meta, mut row) = (rows::meta(tables)?, row(tables)?);
+
+    let mut meta = rows::meta(tables)?;
+    let mut row = row(tables)?;
     let Some(key) = row.key.take().filter(|key| key.generation == reseal.generation) else {
         return Ok(refuse("no such generation of the cluster key is wanted"));
     };
-    let next = next_ca(&row).map_or(Bytes::new(), |ca| ca.certificate_sha256.clone());
-    let read = (reseal.settings_index, reseal.ca_index, &reseal.next_ca_sha256);
-    if read != (meta.settings_index, row.ca_index, &next) {
+
+    // The leader prepared the command from what it read earlier, which must still be current.
+    let next_ca_sha256 = next_ca(&row).map_or(Bytes::new(), |ca| ca.certificate_sha256.clone());
+    let is_unchanged = reseal.settings_index == meta.settings_index
+        && reseal.ca_index == row.ca_index
+        && reseal.next_ca_sha256 == next_ca_sha256;
+    if !is_unchanged {
         return Ok(refuse("settings or CA changed meanwhile: what is sealed is read again"));
     }
+
     let version = |proxy: &Option<UpstreamProxy>| proxy.as_ref().map(|proxy| proxy.index);
     if version(&reseal.upstream_proxy) != version(&meta.upstream_proxy) {
         return Ok(refuse("the proxy changed meanwhile: what is sealed is read again"));
     }
+
     meta.upstream_proxy.clone_from(&reseal.upstream_proxy);
     meta.settings_toml.clone_from(&reseal.settings_toml);
     crate::settings::history::replace_resealed(tables, &reseal.settings_history);
@@ -268,11 +287,14 @@ pub(crate) fn reseal(
         ca.private_key_sealed.clone_from(&reseal.next_ca_private_key_sealed);
     }
     rows::put_meta(tables, &meta);
+
     row.job_keys_sealed.clone_from(&reseal.job_keys_sealed);
     row.key_generation = key.generation;
     row.key_sha256 = key.sha256;
-    (row.key_index, row.key_at_ms) = (index, at_ms);
+    row.key_index = index;
+    row.key_at_ms = at_ms;
     put(tables, &row);
+
     audit(tables, index, at_ms, &key.by, format!("cluster key {} is in force", row.key_generation));
     Ok(Answer::Done(true))
 }
@@ -284,6 +306,7 @@ pub(crate) fn put_job_keys(tables: &mut Overlay<'_>, keys: &PutJobKeys) -> Resul
     if row.key.is_some() || keys.key_generation != current_generation(&row) {
         return Ok(refuse("the cluster key is being changed"));
     }
+
     if row.job_keys_sealed.is_empty() {
         row.job_keys_sealed.clone_from(&keys.sealed);
         put(tables, &row);
@@ -295,6 +318,7 @@ pub(crate) fn begin_ca(tables: &mut Overlay<'_>, begin: &BeginCa) -> Result<Answ
     if let Some(refused) = stale_claim_refusal(tables, begin.claim)? {
         return Ok(refused);
     }
+
     let mut row = row(tables)?;
     if begin.key_generation != current_generation(&row) {
         return Ok(refuse("the cluster key was changed meanwhile: the CA's key is sealed again"));
@@ -302,10 +326,12 @@ pub(crate) fn begin_ca(tables: &mut Overlay<'_>, begin: &BeginCa) -> Result<Answ
     let Some(ca) = row.ca.as_mut().filter(|ca| ca.certificate_der.is_empty()) else {
         return Ok(refuse("no new CA is wanted"));
     };
+
     ca.certificate_der.clone_from(&begin.certificate_der);
     ca.private_key_sealed.clone_from(&begin.private_key_sealed);
     ca.cross_der.clone_from(&begin.cross_der);
     ca.certificate_sha256.clone_from(&begin.certificate_sha256);
+
     put(tables, &row);
     Ok(Answer::Done(true))
 }
@@ -319,28 +345,35 @@ pub(crate) fn finish_ca(
     if let Some(refused) = stale_claim_refusal(tables, finish.claim)? {
         return Ok(refused);
     }
+
     let mut row = row(tables)?;
     let members = rows::members(tables)?;
     if let Some(member) = members_without_ca(&row, &members).first() {
         return Ok(refuse(format!("node `{}` has no certificate of the new CA yet", member.name)));
     }
-    let made = |ca: &CaChange| !ca.certificate_der.is_empty();
-    let Some(ca) = row.ca.take().filter(|ca| made(ca) && ca.certificate_sha256 == finish.certificate_sha256)
-    else {
+
+    let is_expected =
+        |ca: &CaChange| !ca.certificate_der.is_empty() && ca.certificate_sha256 == finish.certificate_sha256;
+    let Some(ca) = row.ca.take().filter(is_expected) else {
         return Ok(refuse("no such CA is wanted"));
     };
+
     let mut meta = rows::meta(tables)?;
     meta.ca_certificate_der = ca.certificate_der;
     meta.ca_private_key_sealed = ca.private_key_sealed;
     rows::put_meta(tables, &meta);
-    // Who comes with one of these would wait for a CA that nobody shows any more.
+
+    // A node that joins with an unused token for the old CA would wait for a CA that no member presents any more.
     let tokens: Vec<TokenRow> = tables.all(Table::Tokens, &[])?;
     for token in tokens.iter().filter(|token| token.used_by == 0 && token.ca_sha256 != ca.certificate_sha256)
     {
         tables.delete(Table::Tokens, token.id.as_bytes());
     }
-    (row.ca_index, row.ca_at_ms) = (index, at_ms);
+
+    row.ca_index = index;
+    row.ca_at_ms = at_ms;
     put(tables, &row);
+
     audit(
         tables,
         index,
@@ -363,6 +396,7 @@ pub(crate) fn update_member(member: &mut Member, update: &UpdateMember) {
             field.clone_from(value);
         }
     }
+
     member.key_generation = update.key_generation.unwrap_or(member.key_generation);
 }
 

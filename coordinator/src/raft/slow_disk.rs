@@ -1,9 +1,9 @@
-//! The present latency of the members' disks, by which timeouts grow while storage is slow.
+//! The current latency of the members' disks. Timeouts grow with it while storage is slow.
 //!
 //! Invariant: up to an fsync of five seconds, slow disks make the cluster late and change nothing else.
 //!
-//! Percentiles need a hundred writes, which take minutes on such a disk. So this module looks at the latest write, and at the
-//! one in progress: a timeout then grows while it runs.
+//! Percentiles need a hundred writes, which take minutes on such a disk. So this module uses the latest write and the
+//! one in progress, which makes a timeout grow while that write runs.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -26,12 +26,13 @@ const PEAK_TTL_MS: u64 = 30_000;
 /// The latest synced write of this node and of each peer.
 #[derive(Clone, Debug, Default)]
 pub struct DiskLatency {
-    /// When the writes began that are not on disk yet, oldest first.
+    /// The start times of the writes that are not on disk yet, oldest first.
     pending: VecDeque<Millis>,
     latest: Sample,
     reported: BTreeMap<NodeId, Sample>,
-    /// The longest commit delay of the recent past, and when it was seen.
-    peak: (u64, Millis),
+    /// The longest commit delay of the recent past.
+    peak_delay_ms: u64,
+    peak_at: Millis,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -57,7 +58,7 @@ impl DiskLatency {
         self.latest = Sample { took_us, at: now };
     }
 
-    /// Records what a peer's [`DiskLatency::own_us`] was.
+    /// Records the [`DiskLatency::own_us`] that a peer has reported.
     pub fn handle_report(&mut self, peer: NodeId, took_us: u64, now: Millis) {
         self.reported.insert(peer, Sample { took_us, at: now });
     }
@@ -65,7 +66,8 @@ impl DiskLatency {
     /// Records a commit delay: the leader's, or one that this node has measured.
     pub fn handle_commit_delay(&mut self, delay_ms: u64, now: Millis) {
         if delay_ms >= self.commit_delay_ms(now) {
-            self.peak = (delay_ms.min(MAX_COMMIT_DELAY_MS), now);
+            self.peak_delay_ms = delay_ms.min(MAX_COMMIT_DELAY_MS);
+            self.peak_at = now;
         }
     }
 
@@ -80,15 +82,14 @@ impl DiskLatency {
         latest_us.max(running_ms * 1_000)
     }
 
-    /// The same of a peer; `None` if it has not answered lately.
+    /// How long a peer's latest write took; `None` if the peer has not reported recently.
     pub fn peer_us(&self, peer: NodeId, now: Millis) -> Option<u64> {
         self.reported.get(&peer)?.if_younger_than(REPORT_TTL_MS, now)
     }
 
     /// The time that slow disks add to a commit; 0 while they are quick.
     pub fn commit_delay_ms(&self, now: Millis) -> u64 {
-        let (delay_ms, at) = self.peak;
-        if now.0.saturating_sub(at.0) < PEAK_TTL_MS { delay_ms } else { 0 }
+        if now.0.saturating_sub(self.peak_at.0) < PEAK_TTL_MS { self.peak_delay_ms } else { 0 }
     }
 
     /// The time that a peer's disk adds to the acknowledgement of entries.
@@ -98,7 +99,7 @@ impl DiskLatency {
 
     /// The slow write that a commit waits for: this node's, or the slowest among the quickest majority of the voters.
     pub(super) fn quorum_write_ms(&self, me: NodeId, voters: &BTreeSet<NodeId>, now: Millis) -> u64 {
-        let mut peers_us = self.voters_us(me, voters, now);
+        let mut peers_us = self.other_voters_us(me, voters, now);
         peers_us.sort_unstable();
         peers_us.truncate(voters.len() / 2);
 
@@ -107,15 +108,15 @@ impl DiskLatency {
 
     /// The slow write that an election may wait for: that of any voter.
     pub(super) fn slowest_write_ms(&self, me: NodeId, voters: &BTreeSet<NodeId>, now: Millis) -> u64 {
-        slow_write_ms(self.voters_us(me, voters, now).into_iter().fold(self.own_us(now), u64::max))
+        slow_write_ms(self.other_voters_us(me, voters, now).into_iter().fold(self.own_us(now), u64::max))
     }
 
-    fn voters_us(&self, me: NodeId, voters: &BTreeSet<NodeId>, now: Millis) -> Vec<u64> {
+    fn other_voters_us(&self, me: NodeId, voters: &BTreeSet<NodeId>, now: Millis) -> Vec<u64> {
         voters.iter().filter(|voter| **voter != me).filter_map(|voter| self.peer_us(*voter, now)).collect()
     }
 }
 
-/// A write's time within the range that timeouts follow; 0 below it.
+/// A write's duration in milliseconds, capped at [`MAX_SLOW_WRITE_MS`]; 0 if the write is not slow.
 fn slow_write_ms(took_us: u64) -> u64 {
     let took_ms = took_us / 1_000;
     if took_ms < MIN_SLOW_WRITE_MS { 0 } else { took_ms.min(MAX_SLOW_WRITE_MS) }
@@ -126,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_commit_waits_for_this_node_and_the_quickest_majority() {
+    fn commit_waits_for_this_node_and_the_quickest_majority() {
         let voters = BTreeSet::from([1, 2, 3].map(NodeId));
         let mut disks = DiskLatency::default();
         disks.handle_report(NodeId(2), 2_000, Millis(0));
@@ -138,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_counts_while_it_runs_up_to_the_limit() {
+    fn write_in_progress_counts_up_to_the_limit() {
         let voters = BTreeSet::from([NodeId(1)]);
         let mut disks = DiskLatency::default();
         disks.handle_write_begun(Millis(0));
@@ -151,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn the_commit_delay_outlasts_a_quick_write_and_then_ends() {
+    fn commit_delay_outlasts_a_quick_write_and_then_expires() {
         let mut disks = DiskLatency::default();
         disks.handle_commit_delay(4_400, Millis(0));
         disks.handle_commit_delay(0, Millis(1_000));

@@ -22,22 +22,21 @@ pub fn next_version(meta: &Meta, members: &[Member]) -> Option<u32> {
     (known > meta.cluster_version).then_some(known)
 }
 
-/// Whether a program that knows versions up to `knows` understands the cluster.
-///
-/// # Errors
-/// Why it does not, and what to do.
-pub fn check(meta: &Meta, knows: u32) -> Result<(), String> {
+/// Checks that a program that knows the versions up to `latest_known` understands the cluster. The error tells the
+/// operator what to do.
+pub fn check(meta: &Meta, latest_known: u32) -> Result<(), String> {
     let cluster = meta.cluster_version;
-    // A node that has just joined has nothing of the cluster yet, not even its version.
+    // A node that has just joined has no cluster data yet, not even the version.
     if cluster < MIN_CLUSTER_VERSION && !meta.cluster_id.is_empty() {
         return Err(format!(
             "the cluster is at version {cluster}, from before the first release, and no release reads it: \
              found a new one in an empty directory with `quire node --init NAME`"
         ));
     }
-    if knows < cluster {
+
+    if latest_known < cluster {
         return Err(format!(
-            "this program knows cluster versions up to {knows}, and the cluster is at {cluster}: \
+            "this program knows cluster versions up to {latest_known}, and the cluster is at {cluster}: \
              install a later release here"
         ));
     }
@@ -59,6 +58,7 @@ pub(crate) fn apply(
             member.name, upgrade.version
         )));
     }
+
     if upgrade.version > meta.cluster_version {
         let what = format!("cluster version {} (was {})", upgrade.version, meta.cluster_version);
         meta.cluster_version = upgrade.version;
@@ -76,42 +76,45 @@ mod tests {
         Member { name: name.into(), cluster_version, ..Member::default() }
     }
 
-    fn at(cluster_version: u32) -> Meta {
+    fn meta_at(cluster_version: u32) -> Meta {
         Meta { cluster_version, cluster_id: vec![7; 16].into(), ..Meta::default() }
     }
 
     #[test]
-    fn the_oldest_member_decides() {
+    fn next_version_is_the_lowest_that_all_members_know() {
         assert_eq!(
             next_version(
-                &at(MIN_CLUSTER_VERSION),
+                &meta_at(MIN_CLUSTER_VERSION),
                 &[member("a", MIN_CLUSTER_VERSION + 2), member("b", MIN_CLUSTER_VERSION + 1)]
             ),
             Some(MIN_CLUSTER_VERSION + 1)
         );
         assert_eq!(
             next_version(
-                &at(MIN_CLUSTER_VERSION),
+                &meta_at(MIN_CLUSTER_VERSION),
                 &[member("a", MIN_CLUSTER_VERSION + 2), member("b", MIN_CLUSTER_VERSION)]
             ),
             None
         );
-        assert_eq!(next_version(&at(MIN_CLUSTER_VERSION), &[]), None);
+        assert_eq!(next_version(&meta_at(MIN_CLUSTER_VERSION), &[]), None);
     }
 
     #[test]
-    fn who_does_not_understand_the_cluster_is_told_what_to_do() {
+    fn version_check_refuses_an_old_program_or_cluster_with_advice() {
         assert!(
-            check(&at(MIN_CLUSTER_VERSION + 1), MIN_CLUSTER_VERSION + 1).is_ok()
-                && check(&at(MIN_CLUSTER_VERSION + 1), MIN_CLUSTER_VERSION + 2).is_ok()
+            check(&meta_at(MIN_CLUSTER_VERSION + 1), MIN_CLUSTER_VERSION + 1).is_ok()
+                && check(&meta_at(MIN_CLUSTER_VERSION + 1), MIN_CLUSTER_VERSION + 2).is_ok()
         );
+
         assert!(
-            check(&at(MIN_CLUSTER_VERSION + 1), MIN_CLUSTER_VERSION)
+            check(&meta_at(MIN_CLUSTER_VERSION + 1), MIN_CLUSTER_VERSION)
                 .unwrap_err()
                 .contains("install a later release")
         );
         assert!(
-            check(&at(MIN_CLUSTER_VERSION - 1), MIN_CLUSTER_VERSION).unwrap_err().contains("found a new one")
+            check(&meta_at(MIN_CLUSTER_VERSION - 1), MIN_CLUSTER_VERSION)
+                .unwrap_err()
+                .contains("found a new one")
         );
         assert!(check(&Meta::default(), MIN_CLUSTER_VERSION).is_ok(), "nothing is known of the cluster yet");
     }

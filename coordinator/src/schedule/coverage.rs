@@ -1,15 +1,15 @@
 //! Per-address progress of a unit's sweep, so that the unit's next owner can resume it without missing a
 //! device.
 //!
-//! Progress is a bitmap with one bit per address, set when nothing is left to do there; for a printer, that
-//! is after its reading is reported. Addresses finish in any order, so a low watermark would be held back by
-//! one slow printer early in the unit.
+//! Progress is a bitmap with one bit per address, set when nothing is left to do there; for a printer, that is after
+//! its reading is reported. Addresses finish in any order, so a low watermark would be held back by one slow printer
+//! early in the unit. The owner reports its progress in a *mark* ([`SweepMark`]).
 //!
-//! Invariant: a sweep outlives its owner. The bitmap travels in the unit's [`SweepMark`], behind the readings
-//! in the same spool, so if a bit is committed, its reading is too. The next owner probes the remaining
-//! addresses. If a node dies, at most [`ADDRESSES_PER_MARK`] finished addresses and those in progress are
-//! probed again. Settings that change how devices are queried start the sweep over. The mark also says whether
-//! the open addresses have had their first probe ([`pass_to_run`]).
+//! Invariant: a sweep outlives its owner. The bitmap travels in the unit's mark, after the readings in the same spool,
+//! so if a bit is committed, its reading is too. The next owner probes the remaining addresses. If a node dies, at
+//! most [`ADDRESSES_PER_MARK`] finished addresses and those in progress are probed again. Settings that change how
+//! devices are queried restart the sweep. The mark also says whether the unfinished addresses have had their first
+//! probe ([`pass_to_run`]).
 //!
 //! Invariant: an SNMPv3 user is tried at most once per device and sweep. Attempts are counted separately, and
 //! `Command::Trial` is committed under the grant in force before the packet is sent (`apply_trial`). An
@@ -26,18 +26,18 @@ use quire_proto::store::{EventRow, Observation, PassMark, Refusal, SweepMark, Tr
 use crate::identity::addresses;
 use crate::store::events::{EVENT_RETENTION_MS, IdAllocator};
 use crate::store::outcome::refuse;
-use crate::store::rows::address_key;
+use crate::store::rows::{self, address_key};
 use crate::store::tables::{Overlay, Table, TableError, TableReadExt as _};
 
-/// A mark is due after this many addresses. So a /24 costs the log some six entries, and a take-over repeats
-/// at most this many finished addresses, besides those in progress.
+/// A mark is due after this many addresses. So a /24 costs about six log entries, and a take-over repeats at most this
+/// many finished addresses, besides those in progress.
 pub const ADDRESSES_PER_MARK: u32 = 64;
 
 /// A prefix with more host bits than this gets no bitmap, and its sweep starts over. An ordinary unit holds
 /// at most 256 addresses.
 const MAX_HOST_BITS: u8 = 12;
 
-/// Which addresses of a unit are done with.
+/// The addresses of a unit that a sweep has finished.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Coverage {
     prefix: IpNet,
@@ -47,60 +47,64 @@ pub struct Coverage {
 }
 
 impl Coverage {
-    /// Nothing done yet.
+    /// An empty coverage.
     pub fn new(prefix: IpNet) -> Self {
-        let bits = prefix.max_prefix_len() - prefix.prefix_len();
-        let bytes = if bits > MAX_HOST_BITS { 0 } else { (1usize << bits).div_ceil(8) };
+        let host_bits = prefix.max_prefix_len() - prefix.prefix_len();
+        let bytes = if host_bits > MAX_HOST_BITS { 0 } else { (1usize << host_bits).div_ceil(8) };
         Coverage { prefix, covered: vec![0; bytes], unreported: 0 }
     }
 
-    /// What a mark says of the same sweep under the same settings; nothing where it is another's.
+    /// The coverage in `mark`, if that belongs to the same unfinished sweep under the same settings; otherwise an
+    /// empty one.
     pub fn resume(prefix: IpNet, mark: &SweepMark, started_at_ms: u64, settings_index: u64) -> Self {
         let mut coverage = Coverage::new(prefix);
-        let same = mark.started_at_ms == started_at_ms && mark.settings_index == settings_index;
-        if same && !mark.finished && mark.covered.len() == coverage.covered.len() {
+        let is_same_sweep = mark.started_at_ms == started_at_ms && mark.settings_index == settings_index;
+        if is_same_sweep && !mark.finished && mark.covered.len() == coverage.covered.len() {
             coverage.covered.copy_from_slice(&mark.covered);
         }
         coverage
     }
 
-    /// The address's offset in the unit; `None` outside it. An offset that does not fit in 32 bits is hashed.
-    /// A collision confuses two addresses, which only skips an attempt with an SNMPv3 user.
+    /// The address's offset in the unit; `None` outside it. An offset that does not fit in 32 bits is hashed. A
+    /// collision confuses two addresses, which at worst skips an attempt with an SNMPv3 user.
     pub fn offset_of(&self, ip: IpAddr) -> Option<u32> {
+        if !self.prefix.contains(&ip) {
+            return None;
+        }
+
         let number = |ip: IpAddr| match ip {
             IpAddr::V4(ip) => u128::from(u32::from(ip)),
             IpAddr::V6(ip) => u128::from(ip),
         };
         let offset = number(ip).checked_sub(number(self.prefix.network()))?;
-        let mixed = (0..4)
-            .fold(0u32, |mixed, part| mixed.wrapping_mul(0x0100_0193) ^ (offset >> (96 - 32 * part)) as u32);
-        self.prefix.contains(&ip).then(|| u32::try_from(offset).unwrap_or(mixed))
+        let hash = (0..4)
+            .fold(0u32, |hash, word| hash.wrapping_mul(0x0100_0193) ^ (offset >> (96 - 32 * word)) as u32);
+        Some(u32::try_from(offset).unwrap_or(hash))
     }
 
-    /// True when nothing was covered yet.
     pub fn is_empty(&self) -> bool {
-        self.covered.iter().all(|octet| *octet == 0)
+        self.covered.iter().all(|byte| *byte == 0)
     }
 
     /// Whether nothing is left to do at this address.
     pub fn is_covered(&self, ip: IpAddr) -> bool {
-        let Some(place) = self.offset_of(ip) else { return false };
-        self.covered.get(place as usize / 8).is_some_and(|octet| octet >> (place % 8) & 1 == 1)
+        let Some(offset) = self.offset_of(ip) else { return false };
+        self.covered.get(offset as usize / 8).is_some_and(|byte| byte >> (offset % 8) & 1 == 1)
     }
 
-    /// Nothing of this address is left to do: its reading, if it has one, is reported.
+    /// Records that nothing is left to do at this address. Its reading, if it has one, must have been reported.
     pub fn cover(&mut self, ip: IpAddr) {
         if self.is_covered(ip) {
             return;
         }
-        let Some(place) = self.offset_of(ip) else { return };
-        if let Some(octet) = self.covered.get_mut(place as usize / 8) {
-            *octet |= 1 << (place % 8);
+
+        let Some(offset) = self.offset_of(ip) else { return };
+        if let Some(byte) = self.covered.get_mut(offset as usize / 8) {
+            *byte |= 1 << (offset % 8);
             self.unreported += 1;
         }
     }
 
-    /// True when a mark should be reported.
     pub fn is_mark_due(&self) -> bool {
         self.unreported >= ADDRESSES_PER_MARK
     }
@@ -111,7 +115,7 @@ impl Coverage {
         self.covered.clone()
     }
 
-    /// Adds what `other` has covered of the same sweep.
+    /// Adds the addresses that `other` has covered in the same sweep.
     pub fn merge(&mut self, other: &Coverage) {
         if self.prefix == other.prefix {
             self.covered.iter_mut().zip(&other.covered).for_each(|(own, other)| *own |= other);
@@ -121,26 +125,31 @@ impl Coverage {
 
 /// The state from which the sweep that began at `started_at_ms` runs its next pass, given the unit's latest mark.
 ///
-/// A sweep that follows a silent one under the same settings asks in the other order, so that the two together find a
-/// lone device of any kind.
+/// A sweep that follows one without answers, under the same settings, sends its probes in the other order. The two
+/// sweeps together then find a lone device of any kind.
 pub fn pass_to_run(latest: &SweepMark, started_at_ms: u64, settings_index: u64) -> PassMark {
-    let Some(before) = latest.passes.filter(|_| latest.settings_index == settings_index) else {
+    let Some(previous) = latest.passes else { return PassMark::default() };
+    if latest.settings_index != settings_index {
         return PassMark::default();
-    };
-    match (latest.finished, latest.started_at_ms == started_at_ms) {
-        (false, true) => before,
-        (false, false) => PassMark { alternate: before.alternate, ..PassMark::default() },
-        (true, _) => PassMark { alternate: !before.populated && !before.alternate, ..PassMark::default() },
+    }
+
+    if latest.finished {
+        PassMark { alternate: !previous.populated && !previous.alternate, ..PassMark::default() }
+    } else if latest.started_at_ms == started_at_ms {
+        previous
+    } else {
+        PassMark { alternate: previous.alternate, ..PassMark::default() }
     }
 }
 
-/// How many users of the settings were tried at an address in the sweep that began at `started_at_ms` under these
-/// settings, by whichever node. The last of them may have been cut short; it is not tried again all the same.
-pub fn users_tried(row: &UnitRow, started_at_ms: u64, settings_index: u64, place: u32) -> u32 {
+/// How many of the configured SNMPv3 users any node has tried at the address with this `offset`, in the sweep that
+/// began at `started_at_ms` under these settings. The last attempt may have been interrupted; even so it is not
+/// repeated.
+pub fn users_tried(row: &UnitRow, started_at_ms: u64, settings_index: u64, offset: u32) -> u32 {
     if (row.tried_at_ms, row.tried_under) != (started_at_ms, settings_index) {
         return 0;
     }
-    row.tried.iter().find(|tried| tried.address == place).map_or(0, |tried| tried.users)
+    row.tried.iter().find(|tried| tried.address == offset).map_or(0, |tried| tried.users)
 }
 
 /// Records attempts with SNMPv3 users before they are made. Only the node whose command commits may make
@@ -153,17 +162,21 @@ pub(crate) fn apply_trial(tables: &mut Overlay<'_>, trial: &Trial) -> Result<Ans
     if unit.node != trial.node || unit.epoch != trial.epoch {
         return Ok(refuse(format!("unit {} is not node {}'s any more", trial.unit, trial.node)));
     }
-    if crate::store::rows::query_settings_index(&crate::store::rows::meta(tables)?) != trial.settings_index {
+    if rows::query_settings_index(&rows::meta(tables)?) != trial.settings_index {
         return Ok(refuse("the settings are others by now"));
     }
-    let sweep = (trial.started_at_ms, trial.settings_index);
-    if (unit.tried_at_ms, unit.tried_under) != sweep {
-        (unit.tried_at_ms, unit.tried_under) = sweep;
+
+    let is_same_sweep = unit.tried_at_ms == trial.started_at_ms && unit.tried_under == trial.settings_index;
+    if !is_same_sweep {
+        unit.tried_at_ms = trial.started_at_ms;
+        unit.tried_under = trial.settings_index;
         unit.tried.clear();
     }
+
     for tried in &trial.tried {
         match unit.tried.iter_mut().find(|known| known.address == tried.address) {
-            // Proposed again because its fate was not known: whoever asks has not tried yet, but another might.
+            // The command was proposed again because its outcome was unknown. The proposer has not made the attempt
+            // yet, but another node might.
             Some(known) if known.users >= tried.users => {
                 return Ok(refuse(format!("address {} of {} was tried already", tried.address, trial.unit)));
             }
@@ -171,40 +184,44 @@ pub(crate) fn apply_trial(tables: &mut Overlay<'_>, trial: &Trial) -> Result<Ans
             None => unit.tried.push(Tried { address: tried.address, users: tried.users }),
         }
     }
+
     tables.put(Table::Units, trial.unit.as_bytes(), &unit);
     Ok(Answer::Done(true))
 }
 
-/// How many addresses of a unit get a `needs-credentials` event within the time that events are kept: all of
-/// a /24, and the first ones of an IPv6 prefix.
+/// How many addresses of a unit get a `needs-credentials` event within the events' retention time: all of a /24, and
+/// the first ones of an IPv6 prefix.
 const MAX_REPORTED_REFUSALS: usize = 256;
 
-/// Emits an event for a responder that refuses all credentials. Each address gets one within the time that
-/// events are kept, however many sweeps meet it, and another after a sweep was requested, as it is by new
-/// credentials.
+/// Emits an event for a responder that refuses all credentials. Each address gets one event within the events'
+/// retention time, however many sweeps reach it. It gets another after a sweep was requested, which new credentials
+/// also do.
 pub(crate) fn record_refusal(
     tables: &mut Overlay<'_>,
-    (node, clerk): (NodeId, &mut IdAllocator),
+    (node, ids): (NodeId, &mut IdAllocator),
     observation: &Observation,
     refusal: &Refusal,
 ) -> Result<(), TableError> {
     let stored: Option<UnitRow> = tables.row(Table::Units, observation.unit.as_bytes())?;
     let Some(mut unit) = stored else { return Ok(()) };
-    let (at, prefix) = (address::socket(&observation.address), unit.prefix.parse::<IpNet>());
-    let (Some(at), Ok(prefix)) = (at, prefix) else { return Ok(()) };
-    let Some(place) = Coverage::new(prefix).offset_of(at.ip()) else { return Ok(()) };
-    let is_old = clerk.at_ms.saturating_sub(unit.refused_at_ms) > EVENT_RETENTION_MS;
+    let Some(socket) = address::socket(&observation.address) else { return Ok(()) };
+    let Ok(prefix) = unit.prefix.parse::<IpNet>() else { return Ok(()) };
+    let Some(offset) = Coverage::new(prefix).offset_of(socket.ip()) else { return Ok(()) };
+
+    let is_old = ids.at_ms.saturating_sub(unit.refused_at_ms) > EVENT_RETENTION_MS;
     if is_old || unit.refused_at_ms < unit.asked_at_ms {
-        unit.refused_at_ms = clerk.at_ms.max(unit.asked_at_ms);
+        unit.refused_at_ms = ids.at_ms.max(unit.asked_at_ms);
         unit.refused.clear();
     }
-    if unit.refused.len() >= MAX_REPORTED_REFUSALS || unit.refused.contains(&place) {
+
+    if unit.refused.len() >= MAX_REPORTED_REFUSALS || unit.refused.contains(&offset) {
         return Ok(());
     }
-    unit.refused.push(place);
+    unit.refused.push(offset);
+
     let device = addresses::device_at(tables, &address_key(&unit.zone, &observation.address))?;
-    let engine: String = refusal.engine_id.iter().map(|octet| format!("{octet:02x}")).collect();
-    let engine = if engine.is_empty() { engine } else { format!(" (engine {engine})") };
+    let engine_hex: String = refusal.engine_id.iter().map(|byte| format!("{byte:02x}")).collect();
+    let engine = if engine_hex.is_empty() { String::new() } else { format!(" (engine {engine_hex})") };
     let event = EventRow {
         at_ms: observation.at_ms,
         device: device.unwrap_or_default(),
@@ -213,7 +230,8 @@ pub(crate) fn record_refusal(
         node: node.0,
         ..EventRow::default()
     };
-    clerk.put_event(tables, &event);
+
+    ids.put_event(tables, &event);
     tables.put(Table::Units, observation.unit.as_bytes(), &unit);
     Ok(())
 }
@@ -221,15 +239,16 @@ pub(crate) fn record_refusal(
 /// The addresses of a unit that were reported for refusing all credentials. Empty for a prefix that is too
 /// large for a bitmap.
 pub fn refusing_addresses(unit: &UnitRow) -> Vec<IpAddr> {
-    let small = |prefix: &IpNet| prefix.max_prefix_len() - prefix.prefix_len() <= MAX_HOST_BITS;
-    let Some(prefix) = unit.prefix.parse::<IpNet>().ok().filter(small) else { return Vec::new() };
-    let at = |place: &u32| -> Option<IpAddr> {
+    let has_bitmap = |prefix: &IpNet| prefix.max_prefix_len() - prefix.prefix_len() <= MAX_HOST_BITS;
+    let Some(prefix) = unit.prefix.parse::<IpNet>().ok().filter(has_bitmap) else { return Vec::new() };
+
+    let address_at = |offset: &u32| -> Option<IpAddr> {
         Some(match prefix.network() {
-            IpAddr::V4(first) => Ipv4Addr::from(u32::from(first).checked_add(*place)?).into(),
-            IpAddr::V6(first) => Ipv6Addr::from(u128::from(first).checked_add(u128::from(*place))?).into(),
+            IpAddr::V4(first) => Ipv4Addr::from(u32::from(first).checked_add(*offset)?).into(),
+            IpAddr::V6(first) => Ipv6Addr::from(u128::from(first).checked_add(u128::from(*offset))?).into(),
         })
     };
-    unit.refused.iter().filter_map(at).filter(|ip| prefix.contains(ip)).collect()
+    unit.refused.iter().filter_map(address_at).filter(|ip| prefix.contains(ip)).collect()
 }
 
 #[cfg(test)]
@@ -238,7 +257,6 @@ mod tests {
 
     use super::*;
     use crate::state;
-    use crate::store::rows;
     use crate::store::tables::MemoryTables;
     use proptest::prelude::*;
     use prost::Message as _;
@@ -257,32 +275,37 @@ mod tests {
     }
 
     #[test]
-    fn a_mark_counts_for_its_own_sweep_and_settings_alone() {
+    fn mark_is_resumed_only_for_the_same_sweep_and_settings() {
         let prefix: IpNet = "10.0.0.0/24".parse().unwrap();
         let ip: IpAddr = "10.0.0.255".parse().unwrap();
         let mut coverage = Coverage::new(prefix);
         coverage.cover(ip);
-        let said = mark(&mut coverage);
-        assert_eq!(said.covered.len(), 32);
-        assert!(Coverage::resume(prefix, &said, 7, 3).is_covered(ip));
-        assert!(!Coverage::resume(prefix, &said, 8, 3).is_covered(ip), "another sweep");
-        assert!(!Coverage::resume(prefix, &said, 7, 4).is_covered(ip), "other settings");
-        let finished = SweepMark { finished: true, ..said.clone() };
+        let saved = mark(&mut coverage);
+
+        assert_eq!(saved.covered.len(), 32);
+        assert!(Coverage::resume(prefix, &saved, 7, 3).is_covered(ip));
+        assert!(!Coverage::resume(prefix, &saved, 8, 3).is_covered(ip), "another sweep");
+        assert!(!Coverage::resume(prefix, &saved, 7, 4).is_covered(ip), "other settings");
+
+        let finished = SweepMark { finished: true, ..saved.clone() };
         assert!(!Coverage::resume(prefix, &finished, 7, 3).is_covered(ip));
-        let cut = SweepMark { covered: said.covered.slice(..5), ..said };
-        assert!(!Coverage::resume(prefix, &cut, 7, 3).is_covered(ip), "damaged");
+        let truncated = SweepMark { covered: saved.covered.slice(..5), ..saved };
+        assert!(!Coverage::resume(prefix, &truncated, 7, 3).is_covered(ip), "damaged");
+
         assert_eq!(coverage.offset_of("10.0.1.0".parse().unwrap()), None);
         let v6 = Coverage::new("2001:db8::/120".parse().unwrap());
         assert_eq!(v6.offset_of("2001:db8::ff".parse().unwrap()), Some(255));
+
         let mut wide = Coverage::new("2001:db8::/64".parse().unwrap());
-        let places: BTreeSet<_> = (0..1_000u128)
+        let offsets: BTreeSet<_> = (0..1_000u128)
             .map(|n| wide.offset_of(std::net::Ipv6Addr::from(0x2001_0db8u128 << 96 | n << 30).into()))
             .collect();
-        assert!(places.len() > 990 && !places.contains(&None), "{}", places.len());
+        assert!(offsets.len() > 990 && !offsets.contains(&None), "{}", offsets.len());
+
         wide.cover("2001:db8::1".parse().unwrap());
         assert!(
             !wide.is_covered("2001:db8::1".parse().unwrap()) && !wide.is_mark_due(),
-            "nothing is remembered of it"
+            "a prefix this large has no bitmap"
         );
     }
 
@@ -295,36 +318,42 @@ mod tests {
             passes: Some(passes),
             ..SweepMark::default()
         };
-        let (fresh, silent) = (PassMark::default(), PassMark { first_done: true, ..PassMark::default() });
+        let fresh = PassMark::default();
+        let silent = PassMark { first_done: true, ..PassMark::default() };
+
         assert_eq!(pass_to_run(&latest(false, silent), 7, 3), silent);
         assert_eq!(pass_to_run(&latest(false, silent), 7, 4), fresh, "other settings");
         assert_eq!(pass_to_run(&latest(false, silent), 8, 3), fresh, "another sweep");
+
         let next = pass_to_run(&latest(true, silent), 8, 3);
         assert_eq!(next, PassMark { alternate: true, ..fresh });
         assert_eq!(pass_to_run(&latest(true, next), 9, 3), fresh);
         assert_eq!(pass_to_run(&latest(true, PassMark { populated: true, ..silent }), 8, 3), fresh);
+
         let of_version_8 = SweepMark { passes: None, ..latest(false, silent) };
         assert_eq!(pass_to_run(&of_version_8, 7, 3), fresh);
     }
 
     #[test]
-    fn settings_that_ask_devices_alike_begin_no_sweep_anew() {
+    fn settings_that_query_devices_the_same_way_keep_the_sweeps_settings_index() {
         let mut tables = MemoryTables::default();
+
         let mut put = |index, asks_like| {
             let settings = Kind::PutSettings(PutSettings { asks_like, ..PutSettings::default() });
             let command = Command { kind: Some(settings), ..Command::default() };
             tables.change(|overlay| state::apply(overlay, index, &command)).unwrap();
             rows::query_settings_index(&rows::meta(&tables).unwrap())
         };
-        let under = [(3, 0), (5, 3), (8, 5), (9, 3), (12, 9)].map(|(index, like)| put(index, like));
-        assert_eq!(under, [3, 3, 3, 9, 9], "others were put before the fourth");
+
+        let indices = [(3, 0), (5, 3), (8, 5), (9, 3), (12, 9)].map(|(index, like)| put(index, like));
+        assert_eq!(indices, [3, 3, 3, 9, 9], "other settings were stored before the fourth");
     }
 
     const UNIT: &str = "hq:10.0.0.0/24";
 
-    /// A sweep that meets two who let nobody in; answers when the events happened that there are now.
+    /// Records a sweep in which two responders refuse all credentials, and returns the times of all events.
     fn events_after(tables: &mut MemoryTables, at_ms: u64) -> Vec<u64> {
-        let met = |host: u64| {
+        let refusal_from = |host: u64| {
             let reason = "needs credentials".to_owned();
             let observation = Observation {
                 seq: at_ms + host,
@@ -336,21 +365,24 @@ mod tests {
             };
             observation.encode_to_vec().into()
         };
-        let record = Kind::Record(Record { node: 1, observations: vec![met(1), met(2)] });
+
+        let record = Kind::Record(Record { node: 1, observations: vec![refusal_from(1), refusal_from(2)] });
         let command = Command { at_ms, kind: Some(record), ..Command::default() };
         tables.change(|overlay| state::apply(overlay, at_ms, &command)).unwrap();
         tables.all::<EventRow>(Table::Events, &[]).unwrap().iter().map(|event| event.at_ms).collect()
     }
 
     #[test]
-    fn who_needs_credentials_is_told_once_and_not_by_every_sweep() {
+    fn needs_credentials_event_is_repeated_only_by_a_requested_sweep() {
         const DAY: u64 = rows::DAY_MS;
         let mut tables = MemoryTables::default();
         let unit = UnitRow { unit: UNIT.into(), prefix: "10.0.0.0/24".into(), ..UnitRow::default() };
         tables.change(|overlay| overlay.put(Table::Units, UNIT.as_bytes(), &unit));
+
         for day in 1_000..1_050 {
             assert_eq!(events_after(&mut tables, day * DAY), [1_000 * DAY; 2]);
         }
+
         let row: UnitRow = tables.row(Table::Units, UNIT.as_bytes()).unwrap().unwrap();
         assert_eq!(
             refusing_addresses(&row),
@@ -358,24 +390,25 @@ mod tests {
         );
         assert!(
             refusing_addresses(&UnitRow { prefix: "fd00::/64".into(), ..row.clone() }).is_empty(),
-            "places mean nothing"
+            "the offsets in a large prefix are hashed"
         );
+
         let asked = UnitRow { asked_at_ms: 1_050 * DAY, ..row };
         tables.change(|overlay| overlay.put(Table::Units, UNIT.as_bytes(), &asked));
-        let told = [1_000, 1_000, 1_051, 1_051].map(|day| day * DAY);
-        assert_eq!(events_after(&mut tables, 1_051 * DAY), told, "a sweep that was asked for tells anew");
+        let expected = [1_000, 1_000, 1_051, 1_051].map(|day| day * DAY);
+        assert_eq!(events_after(&mut tables, 1_051 * DAY), expected, "a requested sweep reports them again");
     }
 
     /// What can happen to a sweep.
     #[derive(Clone, Copy, Debug)]
     enum Step {
-        /// The engine is done with the n-th of those being asked.
+        /// The probe of the n-th unfinished address ends.
         Finish(usize),
-        /// The n-th reading that is under way is reported.
+        /// The n-th reading in progress is reported.
         Report(usize),
         /// The first n observations in the spool are committed.
         Commit(usize),
-        /// The owner dies: another goes on from what is committed.
+        /// The owner dies, and another node resumes from what is committed.
         Die,
     }
 
@@ -396,80 +429,86 @@ mod tests {
     }
 
     proptest! {
-        /// However addresses finish, readings lag and owners die: in the end every address was done, every printer's
-        /// reading is committed, and an owner's death costs no more than what was not said yet.
+        /// In whatever order addresses finish, readings lag and owners die: in the end every address was probed and
+        /// every printer's reading is committed. An owner's death repeats only the work that no committed mark covers.
         #[test]
-        fn every_address_is_visited_and_few_twice(steps in steps(), printers in proptest::collection::btree_set(1u8..255, 0..40)) {
+        fn sweep_covers_every_address_and_repeats_little_after_owner_deaths(steps in steps(), printers in proptest::collection::btree_set(1u8..255, 0..40)) {
             let prefix: IpNet = "10.0.0.0/24".parse().unwrap();
             let hosts: Vec<IpAddr> = ScanTarget::Prefix(prefix, None).hosts().collect();
-            let printer = |ip: IpAddr| matches!(ip, IpAddr::V4(ip) if printers.contains(&ip.octets()[3]));
-            let (mut committed, mut readings) = (SweepMark::default(), BTreeSet::new());
+            let is_printer = |ip: IpAddr| matches!(ip, IpAddr::V4(ip) if printers.contains(&ip.octets()[3]));
+            let mut committed = SweepMark::default();
+            let mut readings = BTreeSet::new();
             let mut finished: BTreeMap<IpAddr, u32> = BTreeMap::new();
             let mut deaths = 0;
             let mut steps = steps.into_iter();
+
             loop {
                 let mut coverage = Coverage::resume(prefix, &committed, 7, 3);
-                let mut asking: Vec<IpAddr> = hosts.iter().copied().filter(|ip| !coverage.is_covered(*ip)).collect();
-                let (mut reading, mut spool): (Vec<IpAddr>, Vec<SpoolItem>) = (Vec::new(), Vec::new());
-                let mut lost = 0;
+                let mut probing: Vec<IpAddr> = hosts.iter().copied().filter(|ip| !coverage.is_covered(*ip)).collect();
+                let mut reading: Vec<IpAddr> = Vec::new();
+                let mut spool: Vec<SpoolItem> = Vec::new();
+
                 let died = loop {
-                    let over = asking.is_empty() && reading.is_empty() && spool.is_empty();
+                    let is_over = probing.is_empty() && reading.is_empty() && spool.is_empty();
                     let step = match steps.next() {
                         Some(step) => step,
-                        // Left in peace it comes to its end.
-                        None if !asking.is_empty() => Step::Finish(0),
+                        // After the generated steps, the sweep runs to its end.
+                        None if !probing.is_empty() => Step::Finish(0),
                         None if !reading.is_empty() => Step::Report(0),
                         None => Step::Commit(usize::MAX),
                     };
+
                     let mut done = None;
                     match step {
-                        Step::Finish(n) if !asking.is_empty() => {
-                            let ip = asking.swap_remove(n % asking.len());
+                        Step::Finish(n) if !probing.is_empty() => {
+                            let ip = probing.swap_remove(n % probing.len());
                             *finished.entry(ip).or_default() += 1;
-                            if printer(ip) { reading.push(ip) } else { done = Some(ip) }
+                            if is_printer(ip) { reading.push(ip) } else { done = Some(ip) }
                         }
                         Step::Report(n) if !reading.is_empty() => {
                             let ip = reading.swap_remove(n % reading.len());
                             spool.push(SpoolItem::Reading(ip));
                             done = Some(ip);
                         }
-                        Step::Commit(n) => for said in spool.drain(..n.min(spool.len())) {
-                            match said {
+                        Step::Commit(n) => for item in spool.drain(..n.min(spool.len())) {
+                            match item {
                                 SpoolItem::Reading(ip) => { readings.insert(ip); }
                                 SpoolItem::Mark(mark) => committed = mark,
                             }
                         },
                         Step::Die => {
                             let kept = Coverage::resume(prefix, &committed, 7, 3);
-                            lost = hosts.iter().filter(|ip| coverage.is_covered(**ip) && !kept.is_covered(**ip)).count();
-                            let said = spool.iter().filter(|said| matches!(said, SpoolItem::Mark(_))).count();
-                            prop_assert!(lost < (said + 1) * ADDRESSES_PER_MARK as usize + 1, "{lost} with {said} marks in the spool");
+                            let lost = hosts.iter().filter(|ip| coverage.is_covered(**ip) && !kept.is_covered(**ip)).count();
+                            let marks = spool.iter().filter(|item| matches!(item, SpoolItem::Mark(_))).count();
+                            prop_assert!(lost < (marks + 1) * ADDRESSES_PER_MARK as usize + 1, "{lost} with {marks} marks in the spool");
                             break true;
                         }
                         Step::Finish(_) | Step::Report(_) => {}
                     }
+
                     if let Some(ip) = done {
                         coverage.cover(ip);
-                        let whole = asking.is_empty() && reading.is_empty();
-                        if coverage.is_mark_due() || whole {
+                        let is_complete = probing.is_empty() && reading.is_empty();
+                        if coverage.is_mark_due() || is_complete {
                             spool.push(SpoolItem::Mark(mark(&mut coverage)));
                         }
                     }
-                    if over && steps.len() == 0 {
+                    if is_over && steps.len() == 0 {
                         break false;
                     }
                 };
+
                 deaths += u32::from(died);
-                // Committed means done: a covered printer's reading is there.
+                // If a printer's address is covered in a committed mark, its reading is committed too.
                 let kept = Coverage::resume(prefix, &committed, 7, 3);
-                prop_assert!(hosts.iter().filter(|ip| kept.is_covered(**ip) && printer(**ip)).all(|ip| readings.contains(ip)));
-                let _ = lost;
+                prop_assert!(hosts.iter().filter(|ip| kept.is_covered(**ip) && is_printer(**ip)).all(|ip| readings.contains(ip)));
                 if !died {
                     break;
                 }
             }
+
             prop_assert!(hosts.iter().all(|ip| finished.contains_key(ip)));
-            prop_assert!(hosts.iter().filter(|ip| printer(**ip)).all(|ip| readings.contains(ip)));
+            prop_assert!(hosts.iter().filter(|ip| is_printer(**ip)).all(|ip| readings.contains(ip)));
             prop_assert!(finished.values().all(|times| *times <= 1 + deaths));
         }
     }

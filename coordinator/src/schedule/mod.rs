@@ -1,6 +1,6 @@
 //! Scheduling of a node's work: when units are swept and devices are read, and how far each sweep is.
 //!
-//! The planner decides which node owns a unit; this folder decides what the owner does when.
+//! The planner decides which node owns a unit; this folder decides what the owner does, and when.
 //!
 //! - `scheduler`: one node's queues of due sweeps and reads.
 //! - `sweep_state`: the rule for when a sweep is due.

@@ -1,12 +1,11 @@
 //! Sweep progress for display: what is due, how much of it is done, and an estimate of the remaining time.
 //!
 //! A unit waits between its two passes, so its own pace says nothing. Its owner therefore reports how much sending
-//! time the unit takes, and the sweep lasts as long as the node with the most left. Sweeps in one pass, before cluster
-//! version 9, go by the pace of the running units.
+//! time the unit takes, and the sweep lasts as long as the node with the most work left needs. For sweeps in one pass,
+//! before cluster version 9, the estimate uses the pace of the running units.
 
 use std::collections::BTreeMap;
 
-use ipnet::IpNet;
 use quire_proto::id::{Millis, UnitId};
 use quire_proto::store::{SweepMark, UnitRow};
 
@@ -22,10 +21,10 @@ const FINAL_WAIT_MS: u64 = 8_000;
 /// What one node has left to sweep.
 #[derive(Default)]
 struct NodeBacklog {
-    /// Sending time left in units that have begun.
+    /// The sending time left in the units that have begun.
     begun_ms: u64,
-    /// Addresses of the other units.
-    waiting: u64,
+    /// The addresses of the other units.
+    waiting_addresses: u64,
 }
 
 /// The combined progress of sweeps that are due or running.
@@ -33,15 +32,15 @@ struct NodeBacklog {
 pub struct SweepProgress {
     /// Units to sweep.
     pub units: u64,
-    /// Addresses of these.
+    /// The addresses in these units.
     pub addresses: u64,
-    /// Of these, done.
+    /// The addresses that are finished.
     pub done: u64,
     /// Seconds until the rest is done; `None` until a unit has reported.
     pub seconds_left: Option<u64>,
 }
 
-/// True when a unit is being swept or should be.
+/// Whether a unit is being swept or should be.
 pub fn is_due(row: &UnitRow, schedule: &Schedule, now: Millis) -> bool {
     SweepState::of(row).next_due(schedule) <= now
 }
@@ -51,87 +50,109 @@ pub fn summarize<'a>(
     due: impl IntoIterator<Item = &'a UnitRow>,
     discovery: &DiscoverySettings,
 ) -> SweepProgress {
+    // Collected once, because few segments are address ranges, and there may be very many units and segments.
+    let ranges: Vec<&Segment> = discovery.segments.iter().filter(|segment| segment.range.is_some()).collect();
+
     let mut progress = SweepProgress::default();
-    // Few settings have any, and there may be very many units and segments.
-    let ranges: Vec<&Segment> = discovery.segments.iter().filter(|part| part.range.is_some()).collect();
-    // Addresses a second, in thousandths, of all that are under way.
-    let mut pace = 0;
-    let mut nodes: BTreeMap<u64, NodeBacklog> = BTreeMap::new();
-    // Sending time and addresses of the units that have begun. The others are expected to be like them.
-    let (mut work_ms, mut measured) = (0u64, 0u64);
+    let mut backlogs: BTreeMap<u64, NodeBacklog> = BTreeMap::new();
+    // The combined pace of the running sweeps.
+    let mut total_pace = 0;
+    // The sending time and the addresses of the units that have begun. The others are expected to be like them.
+    let mut measured_ms = 0u64;
+    let mut measured_addresses = 0u64;
+
     for row in due {
-        let sweep = under_way(row).cloned().unwrap_or_default();
-        let total = if sweep.total > 0 { u64::from(sweep.total) } else { addresses(row, &ranges) };
+        let sweep = running_sweep(row).cloned().unwrap_or_default();
+        let total = if sweep.total > 0 { u64::from(sweep.total) } else { address_count(row, &ranges) };
         progress.units += 1;
         progress.addresses += total;
         progress.done += u64::from(sweep.done).min(total);
-        pace += speed(row, &sweep);
-        let node = nodes.entry(row.node).or_default();
+        total_pace += pace(row, &sweep);
+
+        let backlog = backlogs.entry(row.node).or_default();
         match sweep.passes {
             Some(passes) => {
-                node.begun_ms += work_left_ms(&sweep);
-                (work_ms, measured) = (work_ms + u64::from(passes.work_ms), measured + total);
+                backlog.begun_ms += work_left_ms(&sweep);
+                measured_ms += u64::from(passes.work_ms);
+                measured_addresses += total;
             }
-            None => node.waiting += total.saturating_sub(sweep.done.into()),
+            None => backlog.waiting_addresses += total.saturating_sub(sweep.done.into()),
         }
     }
-    let left_ms = |node: &NodeBacklog| {
-        Some(node.begun_ms + node.waiting.saturating_mul(work_ms).checked_div(measured)?)
+
+    let left_ms = |backlog: &NodeBacklog| {
+        let waiting_ms =
+            backlog.waiting_addresses.saturating_mul(measured_ms).checked_div(measured_addresses)?;
+        Some(backlog.begun_ms + waiting_ms)
     };
-    let by_work = nodes.values().filter_map(left_ms).max().map(|ms| (ms + FINAL_WAIT_MS).div_ceil(1_000));
-    let left = progress.addresses - progress.done;
-    progress.seconds_left = by_work.or_else(|| (pace > 0).then(|| (left * 1_000).div_ceil(pace)));
+    progress.seconds_left = match backlogs.values().filter_map(left_ms).max() {
+        Some(longest_ms) => Some(seconds_by_work(longest_ms)),
+        None => seconds_by_pace(progress.addresses - progress.done, total_pace),
+    };
     progress
 }
 
-/// Seconds until the sweep of one unit is done, as its last mark promised. `None` where more have passed, and before
-/// its second pass, which waits for other units.
+/// The seconds until one unit's sweep is done, estimated from its last mark. `None` if that time has passed, and before the
+/// second pass, which waits for other units.
 pub fn seconds_left(row: &UnitRow, now: Millis) -> Option<u64> {
-    let sweep = under_way(row)?;
-    let (pace, left) = (speed(row, sweep), u64::from(sweep.total.saturating_sub(sweep.done)) * 1_000);
-    let promised = match sweep.passes {
-        Some(passes) => passes.second_begun.then(|| (work_left_ms(sweep) + FINAL_WAIT_MS).div_ceil(1_000)),
-        None => (pace > 0).then(|| left.div_ceil(pace)),
+    let sweep = running_sweep(row)?;
+    let seconds_at_mark = match sweep.passes {
+        Some(passes) if passes.second_begun => seconds_by_work(work_left_ms(sweep)),
+        Some(_) => return None,
+        None => seconds_by_pace(u64::from(sweep.total.saturating_sub(sweep.done)), pace(row, sweep))?,
     };
-    promised?.checked_sub(now.0.saturating_sub(row.marked_at_ms) / 1_000)
+
+    let seconds_since_mark = now.0.saturating_sub(row.marked_at_ms) / 1_000;
+    seconds_at_mark.checked_sub(seconds_since_mark)
 }
 
-/// The sending time that the rest of a sweep in two passes takes.
+fn seconds_by_work(sending_ms: u64) -> u64 {
+    (sending_ms + FINAL_WAIT_MS).div_ceil(1_000)
+}
+
+fn seconds_by_pace(addresses: u64, pace: u64) -> Option<u64> {
+    (pace > 0).then(|| (addresses * 1_000).div_ceil(pace))
+}
+
+/// The sending time that the rest of a two-pass sweep takes.
 fn work_left_ms(sweep: &SweepMark) -> u64 {
     let work_ms = u64::from(sweep.passes.unwrap_or_default().work_ms);
-    (work_ms * u64::from(sweep.total.saturating_sub(sweep.done))).checked_div(sweep.total.into()).unwrap_or(0)
+    let addresses_left = u64::from(sweep.total.saturating_sub(sweep.done));
+    (work_ms * addresses_left).checked_div(sweep.total.into()).unwrap_or(0)
 }
 
-/// True when a unit was swept since somebody asked for that.
+/// Whether a unit has been swept since the last request for a sweep.
 pub fn is_done(row: &UnitRow) -> bool {
-    since_asked(row).is_some_and(|sweep| sweep.finished)
+    sweep_since_request(row).is_some_and(|sweep| sweep.finished)
 }
 
-fn under_way(row: &UnitRow) -> Option<&SweepMark> {
-    since_asked(row).filter(|sweep| !sweep.finished)
+fn running_sweep(row: &UnitRow) -> Option<&SweepMark> {
+    sweep_since_request(row).filter(|sweep| !sweep.finished)
 }
 
-/// The latest sweep, unless somebody asked for one since it began.
-fn since_asked(row: &UnitRow) -> Option<&SweepMark> {
+/// The latest sweep, unless a new one was requested after it began.
+fn sweep_since_request(row: &UnitRow) -> Option<&SweepMark> {
     row.sweep.as_ref().filter(|sweep| sweep.started_at_ms >= row.asked_at_ms)
 }
 
-/// Addresses in 1,000 seconds.
-fn speed(row: &UnitRow, sweep: &SweepMark) -> u64 {
+/// A sweep's pace, in addresses per 1,000 seconds.
+fn pace(row: &UnitRow, sweep: &SweepMark) -> u64 {
     let took_ms = row.marked_at_ms.saturating_sub(sweep.started_at_ms);
     (u64::from(sweep.done) * 1_000_000).checked_div(took_ms).unwrap_or(0)
 }
 
-fn addresses(row: &UnitRow, ranges: &[&Segment]) -> u64 {
-    let is_of_range =
-        |zone: &str, unit: &IpNet| ranges.iter().any(|part| part.is_range_containing(zone, unit));
-    let unit = row.unit.parse().ok().and_then(|unit: UnitId| Some((unit.prefix()?, unit)));
-    match unit {
-        // How many are known of a prefix that nobody can sweep, its owner says with the first mark.
-        Some((prefix, _)) if network::is_neighbours_only(prefix) => 0,
-        Some((prefix, unit)) if is_of_range(unit.zone(), &prefix) => IpSet::of(&[prefix]).count(),
-        Some((prefix, _)) => ip_set::unit_host_count(prefix, &row.segment),
-        None => 0,
+/// The number of addresses that a sweep of the unit will probe.
+fn address_count(row: &UnitRow, ranges: &[&Segment]) -> u64 {
+    let Ok(unit) = row.unit.parse::<UnitId>() else { return 0 };
+    let Some(prefix) = unit.prefix() else { return 0 };
+
+    if network::is_neighbours_only(prefix) {
+        // The prefix is too large to sweep. Its owner reports the number of known addresses with the first mark.
+        0
+    } else if ranges.iter().any(|range| range.is_range_containing(unit.zone(), &prefix)) {
+        IpSet::of(&[prefix]).count()
+    } else {
+        ip_set::unit_host_count(prefix, &row.segment)
     }
 }
 
@@ -143,6 +164,7 @@ mod tests {
 
     const NOW: Millis = Millis(10_000_000);
 
+    /// A unit whose sweep has this start time, number of finished addresses, and finished flag.
     fn unit(n: u8, sweep: Option<(u64, u32, bool)>) -> UnitRow {
         let sweep = sweep.map(|(started_at_ms, done, finished)| SweepMark {
             started_at_ms,
@@ -162,30 +184,40 @@ mod tests {
     }
 
     #[test]
-    fn what_is_due_is_what_the_roster_does() {
+    fn is_due_agrees_with_the_scheduler() {
         let daily = Schedule::parse("daily 02:00").unwrap();
         let never = unit(1, None);
         let begun = unit(2, Some((9_000_000, 64, false)));
         let swept = unit(3, Some((8_900_000, 254, true)));
         let asked = UnitRow { asked_at_ms: 9_500_000, ..swept.clone() };
-        let anew = UnitRow { asked_at_ms: 9_500_000, swept_at_ms: 8_000_000, ..begun.clone() };
+        let asked_while_running = UnitRow { asked_at_ms: 9_500_000, swept_at_ms: 8_000_000, ..begun.clone() };
         let moved = UnitRow { sweep: None, ..swept.clone() };
         let tomorrow = daily.next_slot(Millis(8_900_000));
-        let does = |row: &UnitRow, now| {
-            let mut roster = Scheduler::new(daily.clone(), 3_600_000, TaskLimits { sweeps: 1, reads: 1 });
-            roster.set_units(&[OwnedUnit::of(&row.unit.parse().unwrap(), row)]);
-            roster.poll(now).is_some()
+        let scheduler_sweeps = |row: &UnitRow, now| {
+            let mut scheduler = Scheduler::new(daily.clone(), 3_600_000, TaskLimits { sweeps: 1, reads: 1 });
+            scheduler.set_units(&[OwnedUnit::of(&row.unit.parse().unwrap(), row)]);
+            scheduler.poll(now).is_some()
         };
-        for (row, due) in
-            [(never, true), (begun, true), (swept, false), (asked, true), (anew, true), (moved, false)]
-        {
-            assert_eq!([is_due(&row, &daily, NOW), does(&row, NOW)], [due; 2], "{row:?}");
-            assert_eq!([is_due(&row, &daily, tomorrow), does(&row, tomorrow)], [true; 2], "{row:?}");
+
+        for (row, due) in [
+            (never, true),
+            (begun, true),
+            (swept, false),
+            (asked, true),
+            (asked_while_running, true),
+            (moved, false),
+        ] {
+            assert_eq!([is_due(&row, &daily, NOW), scheduler_sweeps(&row, NOW)], [due; 2], "{row:?}");
+            assert_eq!(
+                [is_due(&row, &daily, tomorrow), scheduler_sweeps(&row, tomorrow)],
+                [true; 2],
+                "{row:?}"
+            );
         }
     }
 
     #[test]
-    fn the_time_left_of_two_passes_is_that_of_the_node_with_most_work() {
+    fn two_pass_time_left_is_that_of_the_node_with_the_most_work() {
         let begun = |node, done, second_begun| {
             // It has waited for an hour, which says nothing of the time left.
             let mut row = UnitRow { node, ..unit(1, Some((NOW.0 - 3_600_000, done, false))) };
@@ -196,32 +228,38 @@ mod tests {
         let waiting = UnitRow { node: 2, ..unit(2, None) };
         let discovery = Settings::default().discovery;
         let left = |due: &[UnitRow]| summarize(due, &discovery).seconds_left;
+
         assert_eq!(left(&[begun(1, 0, false), begun(2, 127, false)]), Some(20 + 8));
         assert_eq!(left(&[begun(1, 0, false), begun(2, 127, false), waiting]), Some(10 + 20 + 8));
+
         assert_eq!(seconds_left(&begun(1, 127, false), NOW), None);
         assert_eq!(seconds_left(&begun(1, 127, true), NOW), Some(10 + 8 - 1));
     }
 
     #[test]
-    fn the_time_left_goes_by_the_pace_of_those_under_way() {
+    fn single_pass_time_left_follows_the_pace_of_running_sweeps() {
         let range = Settings::parse("[discovery]\nsegments = [\"10.0.9.0-90\"]").unwrap().discovery;
-        let of = |due: &[&UnitRow]| summarize(due.iter().copied(), &range);
+        let summary = |due: &[&UnitRow]| summarize(due.iter().copied(), &range);
+
         // 127 addresses in 99 seconds.
         let half = unit(2, Some((NOW.0 - 100_000, 127, false)));
-        let progress = of(&[&half, &unit(1, None)]);
+        let progress = summary(&[&half, &unit(1, None)]);
         assert_eq!((progress.units, progress.addresses, progress.done), (2, 508, 127));
         assert_eq!(progress.seconds_left, Some(298));
         assert_eq!(seconds_left(&half, NOW), Some(99));
+
         assert_eq!(seconds_left(&half, Millis(NOW.0 + 101_000)), None, "nothing was heard since");
-        assert_eq!(of(&[&unit(1, None)]).seconds_left, None, "nothing tells");
-        // A sweep that was begun before the request says nothing of the one that was asked for.
+        assert_eq!(summary(&[&unit(1, None)]).seconds_left, None, "no sweep is running");
+
+        // A sweep that began before the request says nothing about the requested one.
         let asked = UnitRow { asked_at_ms: NOW.0, ..half };
-        assert_eq!((of(&[&asked]).done, seconds_left(&asked, NOW)), (0, None));
-        assert_eq!(of(&[]), SweepProgress::default());
+        assert_eq!((summary(&[&asked]).done, seconds_left(&asked, NOW)), (0, None));
+        assert_eq!(summary(&[]), SweepProgress::default());
+
         let inner = UnitRow { segment: "10.0.0.0/22".into(), ..unit(1, None) };
         let known_only = UnitRow { unit: "hq:fd00::/64".into(), ..UnitRow::default() };
-        assert_eq!(of(&[&inner, &known_only, &known_only]).addresses, 256);
+        assert_eq!(summary(&[&inner, &known_only, &known_only]).addresses, 256);
         let in_range = UnitRow { unit: "any:10.0.9.0/26".into(), ..UnitRow::default() };
-        assert_eq!(of(&[&in_range]).addresses, 64, "all of them are hosts");
+        assert_eq!(summary(&[&in_range]).addresses, 64, "all of them are hosts");
     }
 }

@@ -5,9 +5,8 @@
 //! then skip that user at that engine for this round of sweeps. Two nodes that try at the same moment do not
 //! know of each other, and both send.
 //!
-//! Memory: a row takes some 100 bytes, so 100,000 devices that refuse a user take 10 MB. Each write deletes
-//! rows older than a day that directly follow it in key order, so the table holds little more than a day's
-//! refusals.
+//! Memory: a row takes about 100 bytes, so 100,000 devices that refuse a user take 10 MB. Each write deletes rows
+//! older than a day that directly follow it in key order, so the table holds little more than a day's refusals.
 
 use prost::Message as _;
 use quire_proto::store::EngineRefusal;
@@ -17,10 +16,10 @@ use crate::store::outcome::refuse;
 use crate::store::rows;
 use crate::store::tables::{Overlay, Table, TableError, TableRead, TableReadExt as _, key_after};
 
-/// Rows of rounds that began so long before the present one are forgotten. A sweep may take longer than a round.
+/// A row is deleted if its round began this long before the current one. A sweep may take longer than a round.
 const KEEP_MS: u64 = rows::DAY_MS;
 
-/// How many rows after the written one are checked for expiry: more than one, so that old rows get fewer.
+/// How many rows after the written one are checked for expiry: more than one, so that the number of old rows shrinks.
 const PRUNE_SCAN_ROWS: usize = 2;
 
 fn key(refusal: &EngineRefusal) -> Vec<u8> {
@@ -29,18 +28,15 @@ fn key(refusal: &EngineRefusal) -> Vec<u8> {
 
 /// Why the engine refused the user in the round of `sought` or a later one, under the same settings; `None`
 /// if no node has reported that. The reason in `sought` is ignored.
-///
-/// # Errors
-/// When the store fails or the row is damaged.
 pub fn refusal_reason(
     tables: &(impl TableRead + ?Sized),
     sought: &EngineRefusal,
 ) -> Result<Option<String>, TableError> {
-    let known: Option<EngineRefusal> = tables.row(Table::Engines, &key(sought))?;
-    let stands = |known: &EngineRefusal| {
-        known.settings_index == sought.settings_index && known.round_ms >= sought.round_ms
+    let stored: Option<EngineRefusal> = tables.row(Table::Engines, &key(sought))?;
+    let applies = |stored: &EngineRefusal| {
+        stored.settings_index == sought.settings_index && stored.round_ms >= sought.round_ms
     };
-    Ok(known.filter(stands).map(|known| known.reason))
+    Ok(stored.filter(applies).map(|stored| stored.reason))
 }
 
 /// Stores a refusal. A repeated report, from the same node or another, changes nothing.
@@ -52,7 +48,8 @@ pub(crate) fn record_refusal(
     if rows::query_settings_index(&rows::meta(tables)?) != refusal.settings_index {
         return Ok(refuse("the settings are others by now"));
     }
-    // A round of a calendar that is ahead must not stand for all until then.
+
+    // A round from a clock that is ahead must not block the user in all rounds until that time.
     let refusal = EngineRefusal { round_ms: refusal.round_ms.min(led_at_ms), ..refusal.clone() };
     if refusal_reason(tables, &refusal)?.is_none() {
         let key = key(&refusal);
@@ -95,27 +92,30 @@ mod tests {
         }
     }
 
-    fn tell(tables: &mut MemoryTables, refusal: &EngineRefusal) -> Answer {
+    fn report(tables: &mut MemoryTables, refusal: &EngineRefusal) -> Answer {
         tables.change(|overlay| record_refusal(overlay, NOW, refusal)).unwrap()
     }
 
     #[test]
-    fn a_refusal_stands_for_its_zone_engine_user_and_round() {
+    fn refusal_applies_only_to_its_zone_engine_user_round_and_settings() {
         let mut tables = MemoryTables::default();
-        let stands =
+        let is_refused =
             |tables: &MemoryTables, sought: EngineRefusal| refusal_reason(tables, &sought).unwrap().is_some();
-        assert!(!stands(&tables, refusal()));
-        // The second time by a node that asked at the same moment, or because the first answer was lost.
+        assert!(!is_refused(&tables, refusal()));
+
+        // The second report comes from a node that tried at the same moment, or follows a lost reply.
         for _ in 0..2 {
-            assert_eq!(tell(&mut tables, &refusal()), Answer::Done(true));
+            assert_eq!(report(&mut tables, &refusal()), Answer::Done(true));
             assert_eq!(tables.range(Table::Engines, &[], 10).unwrap().len(), 1);
         }
+
         let sought = EngineRefusal { reason: String::new(), ..refusal() };
         assert_eq!(refusal_reason(&tables, &sought).unwrap().unwrap(), refusal().reason);
         assert!(
-            stands(&tables, EngineRefusal { round_ms: ROUND - 1, ..refusal() }),
+            is_refused(&tables, EngineRefusal { round_ms: ROUND - 1, ..refusal() }),
             "a sweep that began before"
         );
+
         for (what, other) in [
             ("the next round", EngineRefusal { round_ms: ROUND + 1, ..refusal() }),
             ("another network", EngineRefusal { zone: "plant".into(), ..refusal() }),
@@ -123,39 +123,45 @@ mod tests {
             ("another user", EngineRefusal { user: 2, ..refusal() }),
             ("other settings may have the right password", EngineRefusal { settings_index: 7, ..refusal() }),
         ] {
-            assert!(!stands(&tables, other), "{what}");
+            assert!(!is_refused(&tables, other), "{what}");
         }
     }
 
     #[test]
-    fn neither_old_settings_nor_a_calendar_that_is_ahead_hold_anybody_up() {
+    fn future_round_is_clamped_and_a_refusal_under_old_settings_is_rejected() {
         let mut tables = MemoryTables::default();
-        tell(&mut tables, &EngineRefusal { round_ms: u64::MAX, ..refusal() });
+        report(&mut tables, &EngineRefusal { round_ms: u64::MAX, ..refusal() });
         assert!(refusal_reason(&tables, &refusal()).unwrap().is_some());
         assert!(
             refusal_reason(&tables, &EngineRefusal { round_ms: NOW + 1, ..refusal() }).unwrap().is_none()
         );
+
         tables.change(|overlay| rows::put_meta(overlay, &Meta { settings_index: 7, ..Meta::default() }));
-        let now = EngineRefusal { settings_index: 7, ..refusal() };
-        assert_eq!(tell(&mut tables, &now), Answer::Done(true));
-        assert!(matches!(tell(&mut tables, &refusal()), Answer::Rejected(_)), "told late");
-        assert!(refusal_reason(&tables, &now).unwrap().is_some());
+        let current = EngineRefusal { settings_index: 7, ..refusal() };
+        assert_eq!(report(&mut tables, &current), Answer::Done(true));
+        assert!(
+            matches!(report(&mut tables, &refusal()), Answer::Rejected(_)),
+            "reported under the old settings"
+        );
+        assert!(refusal_reason(&tables, &current).unwrap().is_some());
     }
 
     #[test]
-    fn engines_that_are_gone_are_forgotten() {
+    fn old_refusals_are_pruned_as_new_ones_arrive() {
         let mut tables = MemoryTables::default();
-        let mut meet = |engine: u64, round_ms| {
+        let mut refused_by = |engine: u64, round_ms| {
             let engine = Bytes::from(engine.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_be_bytes().to_vec());
-            tell(&mut tables, &EngineRefusal { engine, round_ms, ..refusal() });
+            report(&mut tables, &EngineRefusal { engine, round_ms, ..refusal() });
             tables.range(Table::Engines, &[], 10_000).unwrap().len()
         };
-        // As somebody does who has another ID for each question.
+
+        // Like a responder that uses a new engine ID for each request.
         let rounds = (0..10).map(|round| {
             let began = NOW - (10 - round) * 2 * KEEP_MS;
-            (0..200).map(|n| meet(round * 200 + n, began)).max().unwrap()
+            (0..200).map(|n| refused_by(round * 200 + n, began)).max().unwrap()
         });
         let most = rounds.max().unwrap();
+
         assert!(most <= 300, "{most} rows of 200 engines a round");
     }
 }

@@ -16,13 +16,16 @@ fn steady_leader() -> LeaderFixture {
 }
 
 fn count_probes(leader: &mut LeaderFixture, seconds: u64) -> u64 {
-    let count = std::cell::Cell::new(0);
-    leader.run_with(seconds, |_| count.replace(count.get() + 1) < u64::MAX);
+    let count = std::cell::Cell::new(0_u64);
+    leader.run_with(seconds, |_| {
+        count.set(count.get() + 1);
+        true
+    });
     count.get()
 }
 
 #[test]
-fn a_steady_leader_probes_seldom_and_keeps_the_reports() {
+fn steady_leader_probes_rarely_and_keeps_reports_fresh() {
     let mut leader = steady_leader();
 
     assert_eq!(count_probes(&mut leader, 240), 2 * 8 + 2);
@@ -33,12 +36,13 @@ fn a_steady_leader_probes_seldom_and_keeps_the_reports() {
 #[test]
 fn any_suspicion_ends_the_steady_state_and_probes_every_path() {
     let faults: [fn(&mut LeaderFixture); 5] = [
-        |it| it.health.handle_accepted(NodeId(4), HEARTBEAT, it.now, false),
-        |it| it.view.lags.retain(|node, _| node.0 != 2),
-        |it| it.view.spool_head = Some(1),
-        |it| it.view.has_claim = false,
-        |it| it.view.members[3].draining = true,
+        |leader| leader.health.handle_accepted(NodeId(4), HEARTBEAT, leader.now, false),
+        |leader| leader.view.lags.retain(|node, _| node.0 != 2),
+        |leader| leader.view.spool_head = Some(1),
+        |leader| leader.view.has_claim = false,
+        |leader| leader.view.members[3].draining = true,
     ];
+
     for (number, fault) in faults.iter().enumerate() {
         let mut leader = steady_leader();
         fault(&mut leader);
@@ -49,7 +53,7 @@ fn any_suspicion_ends_the_steady_state_and_probes_every_path() {
 }
 
 #[test]
-fn a_heartbeat_is_skipped_only_within_a_pause_that_the_peer_knows() {
+fn heartbeat_is_skipped_only_within_a_pause_that_the_peer_accepted() {
     let mut leader = steady_leader();
     let peer = NodeId(4);
     let now = leader.now;
@@ -63,7 +67,7 @@ fn a_heartbeat_is_skipped_only_within_a_pause_that_the_peer_knows() {
 }
 
 #[test]
-fn a_node_stands_in_after_one_read_interval_without_a_quorum() {
+fn node_stands_in_after_one_read_interval_without_a_quorum() {
     let mut node = LeaderFixture::new();
     node.view.leader = None;
     node.report_of(2).is_standing_in = true;

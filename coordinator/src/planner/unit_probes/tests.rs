@@ -19,7 +19,7 @@ struct ProbedSite {
     settings: Settings,
     probers: [UnitProber; 3],
     now: Millis,
-    /// Pairs of node and range.
+    /// The pairs of node and range that a firewall separates.
     firewalled: BTreeSet<(u64, u8)>,
     /// The hosts of each range that are switched on.
     hosts_on: BTreeSet<u8>,
@@ -34,7 +34,7 @@ fn address(range: u8, host: u8) -> SocketAddr {
 }
 
 /// The range and host of an address.
-fn place_of(at: SocketAddr) -> (u8, u8) {
+fn range_and_host(at: SocketAddr) -> (u8, u8) {
     let SocketAddr::V4(at) = at else { panic!("{at}") };
     let [_, _, range, host] = at.ip().octets();
     (range, host)
@@ -55,6 +55,7 @@ impl ProbedSite {
             moves: 0,
             probed: Vec::new(),
         };
+
         site.tables.change(|tables| {
             rows::put_meta(tables, &Meta { cluster_version: VERSION_11, ..Meta::default() });
             for id in 1..=3 {
@@ -63,16 +64,22 @@ impl ProbedSite {
             }
         });
         site.plan();
-        let units = rows::units(&site.tables).unwrap();
-        site.tables.change(|tables| {
+        site.add_printers();
+
+        site.run(1);
+        site.moves = 0;
+        site
+    }
+
+    fn add_printers(&mut self) {
+        let units = rows::units(&self.tables).unwrap();
+        self.tables.change(|tables| {
             for (range, unit) in (0..).zip(units) {
                 for host in 1..=HOSTS {
                     let id = address(range, host).to_string();
-                    tables.put_bytes(
-                        Table::Places,
-                        &rows::address_index_key(ANY_ZONE, &id, &id),
-                        id.clone().into(),
-                    );
+                    let index_key = rows::address_index_key(ANY_ZONE, &id, &id);
+                    tables.put_bytes(Table::Places, &index_key, id.clone().into());
+
                     let row = DeviceRow {
                         id: id.clone(),
                         address: id,
@@ -81,13 +88,11 @@ impl ProbedSite {
                     };
                     tables.put(Table::Devices, row.id.as_bytes(), &row);
                 }
+
                 let unit = UnitRow { devices: HOSTS.into(), ..unit };
                 tables.put(Table::Units, unit.unit.as_bytes(), &unit);
             }
         });
-        site.run(1);
-        site.moves = 0;
-        site
     }
 
     fn apply(&mut self, kind: Kind) {
@@ -97,9 +102,13 @@ impl ProbedSite {
 
     fn plan(&mut self) {
         let members = rows::members(&self.tables).unwrap();
-        let nodes = members.iter().map(|it| NodeView::of(it, self.dead != Some(it.id), Millis(0))).collect();
+        let nodes = members
+            .iter()
+            .map(|member| NodeView::of(member, self.dead != Some(member.id), Millis(0)))
+            .collect();
         let changes: Vec<PlanChange> =
             plan(&PlanView::read(&self.tables, &self.settings, nodes, self.now).unwrap());
+
         self.moves += changes.len();
         self.apply(Kind::Plan(to_command(quire_proto::id::Epoch(0), &changes)));
     }
@@ -109,7 +118,7 @@ impl ProbedSite {
     }
 
     fn answers(&self, node: u64, at: SocketAddr) -> bool {
-        let (range, host) = place_of(at);
+        let (range, host) = range_and_host(at);
         self.hosts_on.contains(&host) && !self.firewalled.contains(&(node, range))
     }
 
@@ -127,10 +136,17 @@ impl ProbedSite {
         }
     }
 
-    fn round_of(&mut self, node: u64) {
-        let (tables, settings, me) = (&self.tables, &self.settings, NodeId(node));
-        let context = ProbeContext { tables, settings, me, today: self.now, uses_snmp: |_| true };
+    fn run_round(&mut self, node: u64) {
+        let me = NodeId(node);
+        let context = ProbeContext {
+            tables: &self.tables,
+            settings: &self.settings,
+            me,
+            today: self.now,
+            uses_snmp: |_| true,
+        };
         let round = self.probers[node as usize - 1].next_round(&context, self.now).unwrap();
+
         self.probed.extend(round.targets().into_iter().map(|at| (node, at)));
         let answered = round.targets().into_iter().filter(|at| self.answers(node, *at)).collect();
         if let Some(report) = round.finish(me, &answered) {
@@ -140,9 +156,10 @@ impl ProbedSite {
 
     /// The rounds of one read cycle, without its reads.
     fn probe_and_plan(&mut self) {
-        let (step_ms, dead) = (round_interval_ms(CYCLE_MS), self.dead);
+        let step_ms = round_interval_ms(CYCLE_MS);
+        let dead = self.dead;
         for _ in 0..CYCLE_MS / step_ms {
-            (1..=3).filter(|node| dead != Some(*node)).for_each(|node| self.round_of(node));
+            (1..=3).filter(|node| dead != Some(*node)).for_each(|node| self.run_round(node));
             self.plan();
             self.now.0 += step_ms;
         }
@@ -165,12 +182,14 @@ impl ProbedSite {
 }
 
 #[test]
-fn ranges_leave_a_firewalled_node_in_one_read_cycle_and_return_once_it_is_answered() {
+fn ranges_leave_a_firewalled_node_in_one_read_cycle_and_return_once_it_gets_answers() {
     let mut site = ProbedSite::new("");
     assert_eq!((site.owners(), site.probed.len()), (vec![1, 2, 3, 1, 2, 3], 0));
+
     site.firewall(1);
     site.run(1);
     assert_eq!(site.owners(), [2, 2, 3, 3, 2, 3]);
+
     site.run(3 * HOUR_CYCLES);
     assert_eq!(site.moves, 2, "the idle node gets no other range in their place");
 
@@ -180,74 +199,84 @@ fn ranges_leave_a_firewalled_node_in_one_read_cycle_and_return_once_it_is_answer
 }
 
 #[test]
-fn printers_that_are_switched_off_and_on_move_nothing() {
+fn switching_printers_off_and_on_moves_no_range() {
     let mut site = ProbedSite::new("");
     for _ in 0..2 {
         site.hosts_on.clear();
         site.probed.clear();
         site.run(HOUR_CYCLES);
+
         // Node 1 owns two ranges, and probes four devices in each of the others.
-        let of_others =
-            site.probed.iter().filter(|(node, at)| *node == 1 && ![0, 3].contains(&place_of(*at).0));
-        assert_eq!(of_others.count() as u64, HOUR_CYCLES * 4 * 4);
+        let to_other_ranges =
+            site.probed.iter().filter(|(node, at)| *node == 1 && ![0, 3].contains(&range_and_host(*at).0));
+        assert_eq!(to_other_ranges.count() as u64, HOUR_CYCLES * 4 * 4);
+
         // The other nodes get an answer before the owner reads again.
         site.hosts_on.extend(1..=HOSTS);
         site.probe_and_plan();
     }
+
     site.run(1);
     assert_eq!((site.moves, site.has_probes()), (0, false));
 }
 
 #[test]
-fn a_night_moves_nothing_while_a_node_is_blocked() {
+fn switching_printers_off_moves_no_range_while_a_node_is_blocked() {
     let mut site = ProbedSite::new("");
     site.firewalled.insert((1, 0));
     site.run(2);
     let owners = site.owners();
     assert_ne!(owners[0], 1);
+
     site.moves = 0;
     site.hosts_on.clear();
     site.run(2 * HOUR_CYCLES);
     site.hosts_on.extend(1..=HOSTS);
     site.probe_and_plan();
     site.run(2);
+
     assert_eq!((site.moves, site.owners()), (0, owners));
 }
 
 #[test]
-fn ranges_go_straight_to_the_only_node_that_is_answered_and_are_kept_when_it_dies() {
+fn ranges_go_straight_to_the_only_unblocked_node_and_get_new_owners_when_it_dies() {
     let mut site = ProbedSite::new("[[placement]]\nsegment = \"10.0.0.0/24\"\npin = \"n1\"");
+
     site.firewall(1);
     site.firewall(2);
     site.run(1);
     assert_eq!((site.owners(), site.moves), (vec![3; 6], 4));
+
     site.dead = Some(3);
     site.run(1);
     assert!(site.owners().iter().all(|owner| [1, 2].contains(owner)), "{:?}", site.owners());
 }
 
 #[test]
-fn a_range_moves_back_at_once_if_the_firewall_changes_sides() {
+fn range_moves_back_at_once_if_the_firewall_blocks_the_new_owner_instead() {
     let mut site = ProbedSite::new("");
+
     site.firewalled.extend([(1, 0), (3, 0)]);
     site.run(2);
     assert_eq!(site.owners()[0], 2);
+
     site.firewalled = [(2, 0), (3, 0)].into();
     site.run(1);
     assert_eq!(site.owners()[0], 1);
 }
 
 #[test]
-fn probes_take_turns_until_they_meet_the_printer_that_is_on() {
+fn probe_targets_rotate_until_they_reach_the_only_printer_that_is_on() {
     let mut site = ProbedSite::new("");
     site.hosts_on = [HOSTS].into();
     site.firewall(1);
     site.run(3);
+
     assert!(!site.owners().contains(&1), "{:?}", site.owners());
 }
 
 #[test]
-fn no_probe_goes_to_an_excluded_address_or_from_a_forbidden_node_or_before_version_11() {
+fn probes_skip_excluded_addresses_and_forbidden_nodes_and_need_version_11() {
     let mut site = ProbedSite::new(
         "discovery.exclude = [\"10.0.0.1/32\"]\n[[placement]]\nsegment = \"10.0.0.0/16\"\nforbid = [\"n3\"]",
     );
@@ -256,9 +285,11 @@ fn no_probe_goes_to_an_excluded_address_or_from_a_forbidden_node_or_before_versi
         let meta = Meta { cluster_version, ..rows::meta(&site.tables).unwrap() };
         site.tables.change(|tables| rows::put_meta(tables, &meta));
     };
+
     set_version(&mut site, VERSION_11 - 1);
     site.run(1);
     assert!(!site.has_probes());
+
     set_version(&mut site, VERSION_11);
     site.run(4);
     assert!(site.probed.iter().any(|(_, at)| *at == address(0, 2)));

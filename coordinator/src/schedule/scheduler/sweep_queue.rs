@@ -1,9 +1,9 @@
 //! The order of a node's sweeps: breadth first, in two passes.
 //!
-//! The first pass of a unit sends each address one probe. The second sends the repeats and asks in other ways
-//! (`quire_snmp::SweepPasses`). All first passes that are due start before any second pass: those of the node's
-//! own units, and those that other nodes of its zone are running. A unit that waits for its second pass costs
-//! one entry here; its open addresses are the bitmap in its row.
+//! The first pass of a unit sends each address one probe. The second sends the retries and the other kinds of probe
+//! (`quire_snmp::SweepPasses`). All first passes that are due start before any second pass: those of the node's own
+//! units, and those that other nodes of its zone are running. A unit that waits for its second pass costs one entry
+//! here; its unfinished addresses are in the bitmap in its row.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,11 +19,11 @@ const FOREIGN_PASS_TIMEOUT_MS: u64 = 60_000;
 /// The queue in which a unit waits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Lane {
-    /// For a first pass, with known devices or addresses in a neighbour table. Ordered by due time.
+    /// First passes of units with known devices or with addresses in a neighbour table. Ordered by due time.
     Populated,
-    /// For any other first pass, or for a retry. Ordered by due time.
+    /// All other first passes, and retries. Ordered by due time.
     Unknown,
-    /// For a second pass. All are due; the time only orders them.
+    /// Second passes. All of them are due; the time only orders them.
     Second,
 }
 
@@ -31,7 +31,7 @@ pub(super) enum Lane {
 #[derive(Clone, Debug, Default)]
 pub(super) struct SweepQueue {
     lanes: [BTreeSet<(Millis, UnitId)>; 3],
-    /// Other nodes' units whose first pass is running, and until when each is waited for.
+    /// Other nodes' units whose first pass is running, each with the time until which this node waits for it.
     foreign: BTreeMap<UnitId, Millis>,
 }
 
@@ -54,6 +54,7 @@ impl SweepQueue {
             let mark = row.sweep.as_ref().filter(|mark| !mark.finished);
             mark.and_then(|mark| mark.passes).is_some_and(|passes| !passes.first_done)
         };
+
         self.foreign.retain(|other, until| other != unit && *until > now);
         if let Some(row) = row.filter(is_in_first_pass) {
             self.foreign.insert(unit.clone(), Millis(row.marked_at_ms.min(now.0) + FOREIGN_PASS_TIMEOUT_MS));
@@ -67,12 +68,17 @@ impl SweepQueue {
 
     /// Takes the next unit that is due: requested first passes, other first passes, then second passes.
     pub(super) fn pop_due(&mut self, now: Millis) -> Option<UnitId> {
-        let first = [Lane::Populated, Lane::Unknown]
+        // Among equals `min_by_key` returns the first, so the populated lane goes before the other.
+        let first_pass = [Lane::Populated, Lane::Unknown]
             .into_iter()
             .filter_map(|lane| Some((self.front(lane).filter(|due| *due <= now)?, lane)))
-            .min_by_key(|(due, _)| *due != SweepState::ASKED);
-        let second = || self.second_due().filter(|due| *due <= now).map(|_| Lane::Second);
-        let lane = first.map(|(_, lane)| lane).or_else(second)?;
+            .min_by_key(|(due, _)| *due != SweepState::DUE_REQUESTED);
+
+        let lane = match first_pass {
+            Some((_, lane)) => lane,
+            None if self.second_due().is_some_and(|due| due <= now) => Lane::Second,
+            None => return None,
+        };
         self.lanes[lane as usize].pop_first().map(|(_, unit)| unit)
     }
 
@@ -80,7 +86,10 @@ impl SweepQueue {
     pub(super) fn pop_later_than(&mut self, limit: Millis) -> Option<(Lane, UnitId)> {
         [Lane::Populated, Lane::Unknown].into_iter().find_map(|lane| {
             let queue = &mut self.lanes[lane as usize];
-            queue.last().filter(|(due, _)| *due > limit)?;
+            let (due, _) = queue.last()?;
+            if *due <= limit {
+                return None;
+            }
             queue.pop_last().map(|(_, unit)| (lane, unit))
         })
     }
@@ -90,9 +99,12 @@ impl SweepQueue {
         self.front(Lane::Populated).into_iter().chain(self.front(Lane::Unknown)).min()
     }
 
-    /// When the next second pass may start.
+    /// When the next second pass may start: once this node no longer waits for another node's first pass.
     pub(super) fn second_due(&self) -> Option<Millis> {
-        self.front(Lane::Second).map(|_| self.foreign.values().copied().max().unwrap_or_default())
+        if self.lanes[Lane::Second as usize].is_empty() {
+            return None;
+        }
+        Some(self.foreign.values().copied().max().unwrap_or_default())
     }
 
     fn front(&self, lane: Lane) -> Option<Millis> {
