@@ -2,10 +2,10 @@
 
 /// The oldest version that a cluster may have: that of the first release.
 ///
-/// A feature of a later version gets a constant here, and the code that proposes or applies it compares the
-/// committed version with that constant. Settings validation does the same for each new key: a node that
-/// cannot read the settings keeps the previous ones, and would contact what only the new ones exclude.
-/// `Upgrade` fills in the row fields that the version adds, because an upgrade does not reapply the settings.
+/// A feature of a later version gets a constant here, and the code that proposes or applies it compares the committed
+/// version with that constant. Settings validation does the same for each new key, because a node that cannot read the
+/// settings keeps the previous ones, and would contact addresses that only the new ones exclude. `Upgrade` fills in
+/// the row fields that the version adds, because an upgrade does not reapply the settings.
 pub const MIN_CLUSTER_VERSION: u32 = 8;
 
 /// Release 0.2.0. Adds meters and alert fields for `large_mono` and `large_color`, a device's `web_problem`, the

@@ -12,7 +12,6 @@ use crate::settings::{AlertRule, BuiltinRule, NotifyTarget, Settings};
 use crate::store::rows::DAY_MS;
 use crate::version::{VERSION_9, VERSION_11};
 
-/// The names of the built-in rules.
 pub const BUILTIN_RULE_NAMES: [&str; 11] = [
     LOW_TONER,
     TONER_EMPTY,
@@ -36,10 +35,11 @@ const LOGIN_REJECTED: &str = "login rejected";
 const NODE_DOWN: &str = "node down";
 const NODE_STALLED: &str = "node stalled";
 const READINGS_OVERDUE: &str = "readings overdue";
-/// Stays at the site. The Web Admin would get it only once it is over, and has `site overdue`.
+/// Not sent to the Web Admin, which would receive it only after the outage, and has its own `site overdue` alert.
 const UPLOAD_OVERDUE: &str = "upload overdue";
 
-/// Stays at the site, whose people clear a jam. It needs `status_every`: by hourly readings, every short jam would raise it.
+/// Not sent to the Web Admin, because the people at the site clear a jam. It needs `status_every`: with hourly
+/// readings, every short jam would raise it.
 const CANNOT_PRINT: &str = "cannot print";
 const CANNOT_PRINT_AFTER_MS: u64 = 15 * 60_000;
 
@@ -49,27 +49,29 @@ const OUTAGE_AFTER_MS: u64 = 60_000;
 
 /// The site's own rules, followed by the built-in ones that are in force.
 ///
-/// A site's rule replaces the built-in rule with its name and scope. Of two built-in rules with one name, the
-/// other stays under a longer name, because a rule's name selects the targets of its alerts.
+/// A site's rule replaces the built-in rule with the same name and scope. A built-in rule with the same name but
+/// another scope stays under a longer name, because a rule's name selects the targets of its alerts.
 pub fn rules_in_force(settings: &Settings, cluster_version: u32) -> Vec<AlertRule> {
     let mut rules = settings.alerts.clone();
     if !settings.builtin_alerts || cluster_version < VERSION_9 {
         return rules;
     }
-    let own = |name: &str| settings.alerts.iter().find(|rule| same_name(&rule.name, name));
+
+    let site_rule = |name: &str| settings.alerts.iter().find(|rule| same_name(&rule.name, name));
     for mut rule in builtin_rules(settings.metering.every_ms, &settings.metering.hours) {
-        if [LOGIN_REJECTED, NODE_STALLED, READINGS_OVERDUE, UPLOAD_OVERDUE].contains(&rule.name.as_str())
-            && cluster_version < VERSION_11
-        {
+        let needs_version_11 =
+            [LOGIN_REJECTED, NODE_STALLED, READINGS_OVERDUE, UPLOAD_OVERDUE].contains(&rule.name.as_str());
+        if needs_version_11 && cluster_version < VERSION_11 {
             continue;
         }
         if rule.name == CANNOT_PRINT && settings.metering.status_every_ms.is_none() {
             continue;
         }
-        if own(&rule.name).is_some_and(|own| own.condition.scope() != rule.condition.scope()) {
+
+        if site_rule(&rule.name).is_some_and(|own| own.condition.scope() != rule.condition.scope()) {
             rule.name += " (built-in)";
         }
-        if own(&rule.name).is_none() {
+        if site_rule(&rule.name).is_none() {
             rules.push(rule);
         }
     }
@@ -78,13 +80,17 @@ pub fn rules_in_force(settings: &Settings, cluster_version: u32) -> Vec<AlertRul
 
 fn builtin_rules(read_every_ms: u64, hours: &WorkingHours) -> Vec<AlertRule> {
     let toner = |state: &str| format!(r#"(supply.kind == "toner" || supply.kind == "ink") && ({state})"#);
-    let (low, empty) = (r#"supply.state == "low""#, r#"supply.state == "empty""#);
+    let low = r#"supply.state == "low""#;
+    let empty = r#"supply.state == "empty""#;
     let waste = format!(r#"supply.kind == "waste-toner" && {empty}"#);
     let has = |condition: &str| format!(r#"conditions contains "{condition}""#);
+
     // A device that is read once a week is not silent between two reads.
     let silent_s = SILENT_AFTER_MS.max(2 * read_every_ms) / 1_000;
     // `device.silent_for` counts only working hours, so a day is a working day.
     let silent_s = silent_s.saturating_mul(hours.longest_day_ms()) / DAY_MS;
+
+    // Each row has a name, a condition, and optionally the supply condition whose own alert replaces this one.
     let rules = [
         (LOW_TONER, toner(low), None),
         (
@@ -117,24 +123,29 @@ fn builtin_rules(read_every_ms: u64, hours: &WorkingHours) -> Vec<AlertRule> {
             None,
         ),
     ];
-    let rule = |(name, when, covered_by): (&str, String, Option<String>)| {
-        let covered_by = covered_by.as_deref().map(AlertCondition::parse).transpose().ok()?;
-        Some(AlertRule {
-            name: name.to_owned(),
-            condition: AlertCondition::parse(&when).ok()?,
-            for_ms: match name {
-                NODE_DOWN | NODE_STALLED | READINGS_OVERDUE | UPLOAD_OVERDUE => OUTAGE_AFTER_MS,
-                CANNOT_PRINT => CANNOT_PRINT_AFTER_MS,
-                _ => 0,
-            },
-            notify: match name {
-                UPLOAD_OVERDUE | CANNOT_PRINT => Vec::new(),
-                _ => vec![NotifyTarget::Upstream],
-            },
-            builtin: Some(BuiltinRule { covered_by }),
-        })
-    };
-    rules.into_iter().filter_map(rule).collect()
+
+    rules
+        .into_iter()
+        .filter_map(|(name, when, covered_by)| parse_rule(name, &when, covered_by.as_deref()))
+        .collect()
+}
+
+fn parse_rule(name: &str, when: &str, covered_by: Option<&str>) -> Option<AlertRule> {
+    let covered_by = covered_by.map(AlertCondition::parse).transpose().ok()?;
+    Some(AlertRule {
+        name: name.to_owned(),
+        condition: AlertCondition::parse(when).ok()?,
+        for_ms: match name {
+            NODE_DOWN | NODE_STALLED | READINGS_OVERDUE | UPLOAD_OVERDUE => OUTAGE_AFTER_MS,
+            CANNOT_PRINT => CANNOT_PRINT_AFTER_MS,
+            _ => 0,
+        },
+        notify: match name {
+            UPLOAD_OVERDUE | CANNOT_PRINT => Vec::new(),
+            _ => vec![NotifyTarget::Upstream],
+        },
+        builtin: Some(BuiltinRule { covered_by }),
+    })
 }
 
 #[cfg(test)]
@@ -149,15 +160,18 @@ mod tests {
     }
 
     #[test]
-    fn they_are_in_force_by_default_once_every_node_knows_them() {
+    fn builtin_rules_are_on_by_default_from_their_cluster_version() {
         assert_eq!(names("", VERSION_11 - 1).last().unwrap(), NODE_DOWN);
         assert!(!names("", VERSION_12).contains(&CANNOT_PRINT.to_owned()));
+
         let mut all = names("[metering]\nstatus_every = '2m'", VERSION_12);
         assert_eq!(all.len(), 14, "every condition parses");
         all.dedup();
         assert_eq!(all, BUILTIN_RULE_NAMES);
+
         assert!(names("", VERSION_9 - 1).is_empty());
         assert!(names("[alerts]\nbuiltin = false", VERSION_9).is_empty());
+
         let refused = Settings::parse_new_at("[alerts]\nbuiltin = false", VERSION_9 - 1).unwrap_err();
         assert!(refused.to_string().contains("alerts: the cluster is at version 8"), "{refused}");
         let refused = Settings::parse("[[alerts]]\nname = \"low\"").unwrap_err();
@@ -165,31 +179,34 @@ mod tests {
     }
 
     #[test]
-    fn a_rule_of_the_site_replaces_the_one_with_its_name_and_scope() {
+    fn site_rule_replaces_the_builtin_rule_with_the_same_name_and_scope() {
         let own = "[[alert]]\nname = \"Low Toner\"\nwhen = 'supply.percent < 20'\nnotify = []\n\
                    [[alert]]\nname = \"node down\"\nwhen = '!node.alive'\nnotify = []";
         let all = names(own, VERSION_9);
+
         assert_eq!(all[..4], ["Low Toner", "node down", "low toner (built-in)", TONER_EMPTY]);
         assert_eq!((all.len(), all.last().unwrap().as_str()), (9, PRINTER_SILENT));
     }
 
     #[test]
-    fn silence_lasts_three_days_and_two_read_intervals() {
+    fn printer_silent_needs_three_days_and_two_read_intervals() {
         let is_silent = |every_ms, silent_ms| {
             let rules = builtin_rules(every_ms, &WorkingHours::default());
             let rule = rules.into_iter().find(|rule| rule.name == PRINTER_SILENT).unwrap();
             rule.condition.holds(&|_| FieldValue::Number(silent_ms)).unwrap()
         };
+
         assert!(!is_silent(3_600_000, 3 * DAY_MS) && is_silent(3_600_000, 3 * DAY_MS + 1));
         assert!(!is_silent(7 * DAY_MS, 8 * DAY_MS) && is_silent(7 * DAY_MS, 15 * DAY_MS));
     }
 
     #[test]
-    fn with_working_hours_silence_lasts_three_working_days() {
+    fn printer_silent_counts_working_days_when_hours_are_set() {
         let text = "[metering]\nevery = \"1h\"\nhours = \"Mon-Fri 08:00-12:00; Mon-Sat 13:00-17:00\"";
         let rules = rules_in_force(&Settings::parse(text).unwrap(), VERSION_9);
         let rule = rules.iter().find(|rule| rule.name == PRINTER_SILENT).unwrap();
         let is_silent = |hours: u64| rule.condition.holds(&|_| FieldValue::Number(hours * 3_600_000));
+
         assert_eq!([is_silent(24), is_silent(25)], [Some(false), Some(true)]);
     }
 }

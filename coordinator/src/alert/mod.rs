@@ -2,19 +2,18 @@
 //!
 //! The leader evaluates rules against the tables ([`RuleEvaluator`], [`AlertDebouncer`]) and proposes
 //! changes; only `apply` writes them. `apply` never evaluates rules, because another version of the program
-//! may evaluate them differently. `subject` supplies the values of a condition's fields,
-//! and `pending` stores long `for` timers.
-//! `builtin` has the rules that need no settings.
+//! may evaluate them differently. `subject` supplies the values of a condition's fields, `pending` stores long
+//! `for` timers, and `builtin` has the rules that need no settings.
 //!
 //! Invariant: open alerts follow from the last readings, not from which node led when. A change names the row
 //! that it was evaluated against, and counts only while that row, the claim and the settings are unchanged.
 //! So neither a stale leader nor a lost proposal leaves a trace. An unknown value neither raises nor clears
 //! an alert: a silent device clears nothing.
 //!
-//! Invariant: a target is not sent a notification again that it accepted. The alert's row records each
-//! delivery, committed as soon as the target accepts it, so the next leader knows. A notification that a
-//! crash repeats has the same id. A row holds 16 targets in delivery order, and evicts the oldest. The Web
-//! Admin is notified through the outbox, with one pending entry per alert that holds its whole state.
+//! Invariant: a notification that a target accepted is not sent to it again. The alert's row records each delivery,
+//! committed as soon as the target accepts it, so the next leader knows. A notification that a crash repeats has the
+//! same id. A row holds 16 targets in delivery order, and evicts the oldest. The Web Admin is notified through the
+//! outbox, with one pending entry per alert that holds its whole state.
 //!
 //! A flapping alert is one episode with one id, and its notifications back off ([`notification_due_at`]).
 
@@ -42,17 +41,14 @@ use crate::store::tables::{Table, TableError, TableRead, TableReadExt as _};
 /// An alert that is raised again within this time of being cleared keeps its id.
 const EPISODE_GAP_MS: u64 = 3_600_000;
 
-/// State changes that are notified at once, each within [`EPISODE_GAP_MS`] of the previous one: raised,
-/// cleared, and raised again.
+/// The number of state changes that are notified without delay: raised, cleared, and raised again. Changes count as a
+/// series while each comes within [`EPISODE_GAP_MS`] of the previous one.
 const CHANGES_BEFORE_BACKOFF: u32 = 3;
 /// The pause between notifications after that. It doubles with every change.
 const INITIAL_BACKOFF_MS: u64 = 60_000;
 const MAX_BACKOFF_MS: u64 = 3_600_000;
 
-/// An alert, open or not.
-///
-/// # Errors
-/// When the store fails or the row is damaged.
+/// The alert of a rule for a subject, whether it is open or cleared.
 pub fn row(
     tables: &(impl TableRead + ?Sized),
     subject: &str,
@@ -64,10 +60,7 @@ pub fn row(
     }
 }
 
-/// Ids of the alerts that are open at a Web Admin that has all of the outbox.
-///
-/// # Errors
-/// When the store fails or a row is damaged.
+/// Ids of the alerts that the Web Admin shows as open once it has received the whole outbox.
 pub fn open_upstream_ids(tables: &(impl TableRead + ?Sized)) -> Result<Vec<String>, TableError> {
     let mut ids = Vec::new();
     tables.each(Table::Alerts, OPEN, |_, row: AlertRow| {
@@ -85,19 +78,23 @@ pub fn open_upstream_ids(tables: &(impl TableRead + ?Sized)) -> Result<Vec<Strin
 /// unknown whether an earlier notification arrived. A target that the rule did not name when the alert was
 /// raised is notified only of an open alert, until a delivery to it has been attempted.
 pub fn notification_due_at(row: &AlertRow, target: &str) -> Option<Millis> {
-    let Some(told) = row.deliveries.iter().find(|delivery| delivery.target == target) else {
+    let Some(last) = row.deliveries.iter().find(|delivery| delivery.target == target) else {
         return row.open.then_some(Millis(row.changed_at_ms));
     };
-    if told.serial == 0 {
+
+    let is_never_notified = last.serial == 0;
+    if is_never_notified {
         return Some(Millis(row.changed_at_ms));
     }
-    (told.serial < row.serial).then(|| Millis(told.at_ms.saturating_add(backoff_ms(row.changes))))
+
+    let is_outdated = last.serial < row.serial;
+    is_outdated.then(|| Millis(last.at_ms.saturating_add(backoff_ms(row.changes))))
 }
 
 fn backoff_ms(changes: u32) -> u64 {
     match changes.checked_sub(CHANGES_BEFORE_BACKOFF + 1) {
         None => 0,
-        Some(more) => INITIAL_BACKOFF_MS.saturating_mul(1 << more.min(16)).min(MAX_BACKOFF_MS),
+        Some(doublings) => INITIAL_BACKOFF_MS.saturating_mul(1 << doublings.min(16)).min(MAX_BACKOFF_MS),
     }
 }
 

@@ -16,7 +16,7 @@ use crate::store::tables::{Overlay, Table, TableError, TableRead, TableReadExt a
 /// out of the log.
 const MIN_STORED_FOR_MS: u64 = 3_600_000;
 
-/// No rule waits for more than a week, so an older row has lost its subject.
+/// No rule waits for more than a week, so an older row belongs to a subject that is gone.
 const MAX_PENDING_AGE_MS: u64 = 8 * rows::DAY_MS;
 
 /// Row limit. A row has about 100 bytes with its key.
@@ -24,35 +24,36 @@ const MAX_PENDING: u64 = 10_000;
 
 /// The hash of a rule's name and condition, which identifies it in rows; `None` if its `for` is short.
 pub fn long_rule_hash(rule: &AlertRule) -> Option<u64> {
-    let named = || fnv1a([rule.name.as_bytes(), &rule.condition.hash().to_be_bytes()].concat());
-    (rule.for_ms >= MIN_STORED_FOR_MS).then(named)
+    let hash = || fnv1a([rule.name.as_bytes(), &rule.condition.hash().to_be_bytes()].concat());
+    (rule.for_ms >= MIN_STORED_FOR_MS).then(hash)
 }
 
-/// Drops the rows of all rules except these. Their conditions are no longer evaluated, and a rule that comes
-/// back must not resume its timer.
+/// Drops the timers of all rules except those with these hashes. The other rules are no longer evaluated, and one that
+/// comes back must not resume its timer.
 pub(crate) fn retain_pending(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,
-    rules: &[u64],
+    rule_hashes: &[u64],
 ) -> Result<(), TableError> {
-    let mut others = Vec::new();
+    let mut obsolete_keys = Vec::new();
     tables.each(Table::Alerts, PENDING, |key, row: AlertRow| {
-        if !rules.contains(&row.waits) {
-            others.push(key.to_vec());
+        if !rule_hashes.contains(&row.waits) {
+            obsolete_keys.push(key.to_vec());
         }
         true
     })?;
-    others.iter().for_each(|key| tables.delete(Table::Alerts, key));
-    meta.alerts_waiting = meta.alerts_waiting.saturating_sub(others.len() as u64);
+
+    obsolete_keys.iter().for_each(|key| tables.delete(Table::Alerts, key));
+    meta.alerts_waiting = meta.alerts_waiting.saturating_sub(obsolete_keys.len() as u64);
     Ok(())
 }
 
-/// Behind open and cleared alerts.
+/// The key of a timer's row. It sorts after those of open and cleared alerts.
 fn key(change: &AlertChange) -> Vec<u8> {
     [PENDING, change.subject.as_bytes(), &[0], change.rule.as_bytes()].concat()
 }
 
-/// For how long the condition of a change has held, as far as that is written down.
+/// How long the condition of a change has held; `None` if no timer is stored for it.
 pub(super) fn held_ms(
     tables: &(impl TableRead + ?Sized),
     meta: &Meta,
@@ -61,8 +62,9 @@ pub(super) fn held_ms(
     if meta.alerts_waiting == 0 {
         return Ok(None);
     }
+
     let row: Option<AlertRow> = tables.row(Table::Alerts, &key(change))?;
-    // The rule may have had another condition then.
+    // A timer that was stored under another condition of the rule does not count.
     let row = row.filter(|row| row.waits == change.waits);
     Ok(row.map(|row| meta.served_ms.saturating_sub(row.since_ms)))
 }
@@ -75,14 +77,14 @@ pub(super) fn record(
 ) -> Result<(), TableError> {
     remove(tables, meta, change)?;
     if change.raised && meta.alerts_waiting < MAX_PENDING {
-        let (waits, since_ms) = (change.waits, meta.served_ms);
-        tables.put(Table::Alerts, &key(change), &AlertRow { waits, since_ms, ..AlertRow::default() });
+        let row = AlertRow { waits: change.waits, since_ms: meta.served_ms, ..AlertRow::default() };
+        tables.put(Table::Alerts, &key(change), &row);
         meta.alerts_waiting += 1;
     }
     Ok(())
 }
 
-/// Removes the row for the condition of a change.
+/// Removes the stored timer of a change's rule and subject, if there is one.
 pub(super) fn remove(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,
@@ -96,7 +98,7 @@ pub(super) fn remove(
     Ok(())
 }
 
-/// Drops a timer row that is obsolete.
+/// Drops the timer row if it is older than [`MAX_PENDING_AGE_MS`].
 pub(super) fn prune(tables: &mut Overlay<'_>, meta: &mut Meta, key: &[u8], row: &AlertRow) {
     if meta.served_ms.saturating_sub(row.since_ms) > MAX_PENDING_AGE_MS {
         tables.delete(Table::Alerts, key);

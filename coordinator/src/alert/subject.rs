@@ -21,32 +21,33 @@ pub(super) struct DeviceSubject<'a> {
     pub(super) reading: &'a Reading,
     /// The name of the node that read it.
     pub(super) node: Option<&'a str>,
-    /// For how long it could have been read since it was.
+    /// The time since its latest reading during which it could have been read.
     pub(super) silent_ms: u64,
 }
 
-/// A network's addresses that the Web Admin may know, or its hidden ones.
+/// One part of a network: either the addresses that the Web Admin may know, or the hidden ones.
 #[derive(Clone, Debug)]
 pub(super) struct NetworkSubject<'a> {
     pub(super) network: &'a SearchedNetwork<'a>,
     pub(super) is_hidden: bool,
+    /// A description of the logins that were rejected there; empty if none was.
     pub(super) rejected: String,
 }
 
 /// One thing for which a rule is evaluated.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum AlertSubject<'a> {
-    /// A device.
     Device(&'a DeviceSubject<'a>),
-    /// One of its supplies.
     Supply(&'a DeviceSubject<'a>, &'a Supply),
-    /// A unit of the plan.
     Unit(&'a UnitRow),
-    /// A searched network.
     Network(&'a NetworkSubject<'a>),
-    /// A node, what the last claim heard, and whether it joined too recently for the leader to have heard it.
-    Node(&'a Member, &'a Meta, bool),
-    /// The cluster.
+    Node {
+        member: &'a Member,
+        /// Has the latest claim's list of the nodes that the leader hears.
+        meta: &'a Meta,
+        /// Whether the node joined too recently for the leader to have heard it.
+        is_new: bool,
+    },
     Cluster(&'a Meta),
 }
 
@@ -63,38 +64,34 @@ pub(super) fn supply_index(subject: &str) -> Option<u32> {
 }
 
 impl<'a> AlertSubject<'a> {
-    /// By which alerts about it are known; never changes while it is there.
+    /// The name under which the subject's alerts are stored. It never changes while the subject exists.
     pub(super) fn name(&self) -> String {
         match self {
             AlertSubject::Device(device) => device_subject_name(&device.row.id),
             AlertSubject::Supply(device, supply) => supply_subject_name(&device.row.id, supply.index),
             AlertSubject::Unit(unit) => format!("unit/{}", unit.unit),
             AlertSubject::Network(NetworkSubject { network, is_hidden, .. }) => {
-                format!(
-                    "{NETWORKS}{}:{}{}",
-                    network.zone,
-                    network.name,
-                    if *is_hidden { HIDDEN_SUFFIX } else { "" }
-                )
+                let suffix = if *is_hidden { HIDDEN_SUFFIX } else { "" };
+                format!("{NETWORKS}{}:{}{suffix}", network.zone, network.name)
             }
-            AlertSubject::Node(member, ..) => format!("node/{}", member.id),
+            AlertSubject::Node { member, .. } => format!("node/{}", member.id),
             AlertSubject::Cluster(_) => CLUSTER.to_owned(),
         }
     }
 
-    /// What people call it.
+    /// The subject's name in the text of an alert.
     pub(super) fn label(&self) -> String {
         match self {
             AlertSubject::Device(device) => device.label(),
             AlertSubject::Supply(device, supply) => format!("{} of {}", supply.name, device.label()),
             AlertSubject::Unit(unit) => format!("unit {}", unit.unit),
             AlertSubject::Network(subject) => format!("network {}", subject.network.label()),
-            AlertSubject::Node(member, ..) => format!("node {}", member.name),
+            AlertSubject::Node { member, .. } => format!("node {}", member.name),
             AlertSubject::Cluster(meta) => format!("cluster {}", meta.cluster_name),
         }
     }
 
-    /// The value of a field; unknown where the subject is of another kind.
+    /// The value of a field; unknown if the field belongs to another kind of subject.
     pub(super) fn value(&self, field: Field) -> FieldValue<'a> {
         match (self, field) {
             (AlertSubject::Device(device) | AlertSubject::Supply(device, _), Field::Device(field)) => {
@@ -106,8 +103,8 @@ impl<'a> AlertSubject<'a> {
                 NetworkField::Name => &subject.network.name,
                 NetworkField::Rejected => &subject.rejected,
             })),
-            (AlertSubject::Node(member, meta, is_new), Field::Node(field)) => {
-                node_value((*member, *is_new), meta, field)
+            (AlertSubject::Node { member, meta, is_new }, Field::Node(field)) => {
+                node_value(member, meta, *is_new, field)
             }
             (AlertSubject::Cluster(meta), Field::Cluster(field)) => cluster_value(meta, field),
             // A condition names fields of one scope only.
@@ -133,16 +130,18 @@ impl<'a> DeviceSubject<'a> {
     }
 
     /// The operator's override, or else the reported value. An empty override means that it was cleared.
-    fn override_or_reported(&self, field: &str, read: &'a Option<String>) -> FieldValue<'a> {
+    fn override_or_reported(&self, field: &str, reported: &'a Option<String>) -> FieldValue<'a> {
         let typed = self.row.typed.iter().find(|typed| typed.field == field);
-        FieldValue::text(
-            typed.map(|typed| typed.value.as_str()).or(read.as_deref()).filter(|text| !text.is_empty()),
-        )
+        let value = typed.map(|typed| typed.value.as_str()).or(reported.as_deref());
+        FieldValue::text(value.filter(|text| !text.is_empty()))
     }
 
     fn value(&self, field: DeviceField) -> FieldValue<'a> {
-        let (row, reading) = (self.row, self.reading);
-        let (facts, counters) = (&reading.facts, &reading.counters);
+        let row = self.row;
+        let reading = self.reading;
+        let facts = &reading.facts;
+        let counters = &reading.counters;
+
         match field {
             DeviceField::Id => FieldValue::text(Some(&row.id)),
             DeviceField::Address => match self.address() {
@@ -161,7 +160,7 @@ impl<'a> DeviceSubject<'a> {
             DeviceField::Asset => self.override_or_reported("asset", &facts.asset),
             DeviceField::SilentFor => FieldValue::Number(self.silent_ms),
             DeviceField::Status => self.status(),
-            // Some devices never say what ails them; that is not the same as nothing.
+            // Some devices never report their conditions, which is not the same as having none.
             DeviceField::Conditions
                 if reading.conditions.is_empty() && !reading.sources.contains_key("conditions") =>
             {
@@ -185,7 +184,7 @@ impl<'a> DeviceSubject<'a> {
         }
     }
 
-    /// A device that is silent may be doing anything: `offline` rules out no other word.
+    /// The device's status. A silent device may be in any state, so `offline` and `unknown` rule out no other status.
     fn status(&self) -> FieldValue<'a> {
         match rows::status(self.row, self.reading.status) {
             Some(status) => {
@@ -219,7 +218,7 @@ fn unit_value(unit: &UnitRow, field: UnitField) -> FieldValue<'_> {
     }
 }
 
-fn node_value<'a>((member, is_new): (&'a Member, bool), meta: &'a Meta, field: NodeField) -> FieldValue<'a> {
+fn node_value<'a>(member: &'a Member, meta: &'a Meta, is_new: bool, field: NodeField) -> FieldValue<'a> {
     let heard = rows::node_liveness(meta, member.id);
     match field {
         NodeField::Name => FieldValue::text(Some(&member.name)),

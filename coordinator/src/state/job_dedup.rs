@@ -18,6 +18,7 @@ pub(crate) fn stored_outcome(tables: &Overlay<'_>, id: &str) -> Result<Option<Ou
     if id.is_empty() {
         return Ok(None);
     }
+
     let row: Option<JobRow> = tables.row(Table::Jobs, id.as_bytes())?;
     Ok(row.map(|row| {
         let answer =
@@ -37,15 +38,17 @@ pub(crate) fn store_outcome(
     if id.is_empty() {
         return Ok(());
     }
+
     let (rejected, coded) = match &outcome.result {
         Some(Answer::Rejected(why)) => (why.clone(), storable_code(tables, outcome.coded.clone())?),
         _ => (String::new(), None),
     };
     let row = JobRow { id: id.to_owned(), index, at_ms, rejected, coded };
     tables.put(Table::Jobs, id.as_bytes(), &row);
-    let all: Vec<JobRow> = tables.all(Table::Jobs, &[])?;
-    if all.len() > MAX_JOBS
-        && let Some(oldest) = all.iter().min_by_key(|row| row.index)
+
+    let jobs: Vec<JobRow> = tables.all(Table::Jobs, &[])?;
+    if jobs.len() > MAX_JOBS
+        && let Some(oldest) = jobs.iter().min_by_key(|row| row.index)
     {
         tables.delete(Table::Jobs, oldest.id.as_bytes());
     }

@@ -1,9 +1,13 @@
 //! The replicated state machine: applies each log entry to the tables.
 //!
-//! This module dispatches commands and handles those for membership, claims, plans, settings and enrolment.
-//! In this folder, `record` applies observations, `prefetch` batches their reads, `job_dedup` makes retried
-//! jobs idempotent, `events` stores device events and queues device updates for the Web Admin, and `tokens`
-//! revokes tokens.
+//! This module dispatches commands and handles those for membership, claims, plans and enrolment. In this folder:
+//!
+//! - `record` applies observations, and `prefetch` batches their reads.
+//! - `put_settings` applies new settings, and `recover` a recovery.
+//! - `reach` stores which networks each node can reach.
+//! - `job_dedup` makes retried jobs idempotent.
+//! - `timeline` records changes of the leader and of units' owners.
+//! - `tokens` revokes tokens.
 //!
 //! Invariant: only [`apply`] writes tables, and only from the log. It is a function of the tables, the log
 //! index and the command, which carries the time. A rejected command is a normal outcome; an error means that
@@ -18,10 +22,10 @@
 //! grant names the former owner (`UnitRow.from`) until that node releases the unit, so two nodes never work
 //! on one unit.
 //!
-//! If the Web Admin knows a later claim than this log, the cluster was rolled back. The next renewal then
-//! raises the claim in force above that one, unless a recovery lies between the two. A cluster that is
-//! refused again within a day has a clone that does the same, and gives way. The Web Admin admits it
-//! again once the clone is gone.
+//! If the Web Admin knows a later claim than this log, the cluster was rolled back. The next renewal then raises the
+//! claim in force above that one, unless a recovery lies between the two. If the Web Admin refuses the cluster again
+//! within a day, a clone is raising its claim too, and this cluster stops doing so. The Web Admin admits it again once
+//! the clone is gone.
 //!
 //! Settings with new credentials, another port or lifted exclusions start a sweep of all units at once: the
 //! operator is waiting for the result, and the next scheduled sweep may be days away.
@@ -43,7 +47,7 @@ use quire_proto::store::command::Kind;
 use quire_proto::store::outcome::Result as Answer;
 use quire_proto::store::{
     Ack, ApiTokenRow, Ask, Bootstrap, Claim, Command, CreateApiToken, CreateToken, DeviceRow, Enroll,
-    ForgetReaches, Grant, Join, Link, Member, Outcome, Plan, PutUpstreamIdentities, ReachRow, Releases,
+    ForgetReaches, Grant, Join, Link, Member, Meta, Outcome, Plan, PutUpstreamIdentities, ReachRow, Releases,
     RemoveMember, SetUpstreamMode, TokenRow, UnitRow, UpdateMember,
 };
 
@@ -65,29 +69,28 @@ use crate::{alert, profile};
 /// each of its starts, stay below it. If two clones had the same claim, neither would be refused.
 const CLAIM_RAISE_STEP: u64 = 1 << 24;
 
-/// A cluster raises its claim only if it was not outbid for this long.
+/// A cluster raises its claim only if the Web Admin has not preferred another claim for this long.
 const CLAIM_RAISE_COOLDOWN_MS: u64 = rows::DAY_MS;
 
 /// Applies the log entry at `index`.
 ///
 /// # Errors
-/// Only when the store below fails; the node must then stop.
+/// Only when the underlying store fails. The node must then stop.
 pub fn apply(tables: &mut Overlay<'_>, index: u64, command: &Command) -> Result<Outcome, TableError> {
-    if let Some(before) = job_dedup::stored_outcome(tables, &command.job)? {
-        return Ok(Outcome { index, ..before });
+    if let Some(stored) = job_dedup::stored_outcome(tables, &command.job)? {
+        return Ok(Outcome { index, ..stored });
     }
+
     let outcome = dispatch(tables, index, command)?;
     if !outcome.result.as_ref().is_some_and(rotation::is_transient) {
         job_dedup::store_outcome(tables, index, command.at_ms, &command.job, &outcome)?;
     }
+
     address_index::update(tables)?;
     Ok(Outcome { index, ..outcome })
 }
 
-/// As [`apply`], of a command as the log has it; what is none is refused.
-///
-/// # Errors
-/// As [`apply`].
+/// Decodes a log entry and passes it to [`apply`]. An entry that is not a command is rejected.
 pub fn apply_encoded(tables: &mut Overlay<'_>, index: u64, encoded: Bytes) -> Result<Outcome, TableError> {
     match <Command as prost::Message>::decode(encoded) {
         Ok(command) => apply(tables, index, &command),
@@ -96,31 +99,32 @@ pub fn apply_encoded(tables: &mut Overlay<'_>, index: u64, encoded: Bytes) -> Re
 }
 
 fn dispatch(tables: &mut Overlay<'_>, index: u64, command: &Command) -> Result<Outcome, TableError> {
+    // The proposer's clock may be wrong. A time that binds other nodes, or that they compare with their last read or
+    // sweep, is therefore the leader's.
     let at_ms = command.at_ms;
-    // The proposer's calendar may be wrong: what others are bound by, or compare with when they read and swept last, is the
-    // leader's time.
     let led_at_ms = if command.led_at_ms == 0 { at_ms } else { command.led_at_ms };
+
     let answer = match &command.kind {
-        Some(Kind::Bootstrap(bootstrap)) => self::bootstrap(tables, bootstrap)?,
+        Some(Kind::Bootstrap(bootstrap)) => apply_bootstrap(tables, bootstrap)?,
         Some(Kind::Record(record)) => {
-            Answer::RecordedThrough(record::apply(tables, index, (at_ms, led_at_ms), record)?)
+            Answer::RecordedThrough(record::apply(tables, index, at_ms, led_at_ms, record)?)
         }
-        Some(Kind::Plan(plan)) => self::plan(tables, index, at_ms, plan)?,
-        Some(Kind::Claim(claim)) => self::claim(tables, index, at_ms, claim)?,
+        Some(Kind::Plan(plan)) => apply_plan(tables, index, at_ms, plan)?,
+        Some(Kind::Claim(claim)) => apply_claim(tables, index, at_ms, claim)?,
         Some(Kind::PutSettings(settings)) => put_settings::put_settings(tables, index, led_at_ms, settings)?,
-        Some(Kind::CreateToken(token)) => create_token(tables, index, (at_ms, led_at_ms), token),
-        Some(Kind::Join(join)) => self::join(tables, index, led_at_ms, join)?,
+        Some(Kind::CreateToken(token)) => create_token(tables, index, at_ms, led_at_ms, token),
+        Some(Kind::Join(join)) => apply_join(tables, index, led_at_ms, join)?,
         Some(Kind::UpdateMember(update)) => update_member(tables, index, at_ms, update)?,
         Some(Kind::RemoveMember(remove)) => remove_member(tables, index, at_ms, remove)?,
-        Some(Kind::Ack(ack)) => self::ack(tables, led_at_ms, ack)?,
-        Some(Kind::Enroll(enroll)) => self::enroll(tables, index, at_ms, enroll)?,
+        Some(Kind::Ack(ack)) => apply_ack(tables, led_at_ms, ack)?,
+        Some(Kind::Enroll(enroll)) => apply_enroll(tables, index, at_ms, enroll)?,
         Some(Kind::SetUpstreamProxy(set)) => crate::upstream::proxy::apply(tables, index, at_ms, set)?,
         Some(Kind::UpdateUpstream(update)) => resume::apply(tables, index, at_ms, update)?,
         Some(Kind::SelfUpdate(step)) => return crate::update::apply(tables, index, led_at_ms, step),
         Some(Kind::PutUpstreamIdentities(identities)) => put_upstream_identities(tables, identities)?,
         Some(Kind::ReportReach(report)) => reach::apply_report(tables, report)?,
         Some(Kind::ReportProbes(report)) => unit_probes::apply(tables, report)?,
-        Some(Kind::Ask(ask)) => return self::ask(tables, index, led_at_ms, ask),
+        Some(Kind::Ask(ask)) => return apply_ask(tables, index, led_at_ms, ask),
         Some(Kind::CreateApiToken(token)) => create_api_token(tables, index, at_ms, token),
         Some(Kind::SetUpstreamMode(mode)) => set_upstream_mode(tables, index, at_ms, mode)?,
         Some(Kind::PutScript(script)) => return profile::put(tables, index, led_at_ms, script),
@@ -142,8 +146,8 @@ fn dispatch(tables: &mut Overlay<'_>, index: u64, command: &Command) -> Result<O
         }
         Some(Kind::RevokeToken(revoke)) => tokens::revoke(tables, index, at_ms, revoke)?,
         Some(Kind::Trial(trial)) => coverage::apply_trial(tables, trial)?,
-        Some(Kind::Release(releases)) => release(tables, releases)?,
-        Some(Kind::Upgrade(upgrade)) => self::upgrade(tables, index, at_ms, upgrade)?,
+        Some(Kind::Release(releases)) => release_units(tables, releases)?,
+        Some(Kind::Upgrade(upgrade)) => apply_upgrade(tables, index, at_ms, upgrade)?,
         Some(Kind::Alert(alert)) => alert::apply(tables, index, at_ms, alert)?,
         Some(Kind::AlertsTold(told)) => alert::record_deliveries(tables, at_ms, told)?,
         Some(Kind::ReportCosts(report)) => cost::apply(tables, report)?,
@@ -162,11 +166,12 @@ fn dispatch(tables: &mut Overlay<'_>, index: u64, command: &Command) -> Result<O
     Ok(Outcome { index, result: Some(answer), coded: None })
 }
 
-fn bootstrap(tables: &mut Overlay<'_>, bootstrap: &Bootstrap) -> Result<Answer, TableError> {
+fn apply_bootstrap(tables: &mut Overlay<'_>, bootstrap: &Bootstrap) -> Result<Answer, TableError> {
     let mut meta = rows::meta(tables)?;
     if !meta.cluster_id.is_empty() {
         return Ok(refuse("the cluster exists already"));
     }
+
     meta.cluster_name.clone_from(&bootstrap.cluster_name);
     meta.cluster_id.clone_from(&bootstrap.cluster_id);
     meta.ca_certificate_der.clone_from(&bootstrap.ca_certificate_der);
@@ -180,7 +185,7 @@ fn bootstrap(tables: &mut Overlay<'_>, bootstrap: &Bootstrap) -> Result<Answer, 
 }
 
 /// Raises the cluster version, and applies the new version's rules to what is stored.
-fn upgrade(
+fn apply_upgrade(
     tables: &mut Overlay<'_>,
     index: u64,
     at_ms: u64,
@@ -189,46 +194,31 @@ fn upgrade(
     if crate::update::may_roll_back(&crate::update::row(tables)?) {
         return Ok(refuse("a node has a new release on trial, and may go back to the one before"));
     }
-    let before = rows::meta(tables)?.cluster_version;
+
+    let old_version = rows::meta(tables)?.cluster_version;
     let answer = upgrade::apply(tables, index, at_ms, to)?;
-    crate::identity::faces::relink::after_upgrade(tables, &mut IdAllocator::new(index, at_ms), before)?;
+    crate::identity::faces::relink::after_upgrade(tables, &mut IdAllocator::new(index, at_ms), old_version)?;
     Ok(answer)
 }
 
-fn plan(tables: &mut Overlay<'_>, index: u64, at_ms: u64, plan: &Plan) -> Result<Answer, TableError> {
+/// Grants and drops units. The plan's log index becomes the epoch of its grants.
+fn apply_plan(tables: &mut Overlay<'_>, index: u64, at_ms: u64, plan: &Plan) -> Result<Answer, TableError> {
     let mut meta = rows::meta(tables)?;
     if plan.claim != meta.claim_epoch {
         return Ok(refuse(format!("the plan's claim {} is not in force", plan.claim)));
     }
+
     timeline::record_plan(tables, &meta, at_ms, plan)?;
-    let mut fresh: Vec<&str> = Vec::new();
+
+    let mut new_units: Vec<&str> = Vec::new();
     for grant in &plan.grants {
         let before: Option<UnitRow> = tables.row(Table::Units, grant.unit.as_bytes())?;
         if before.is_none() && meta.devices > 0 {
-            fresh.push(&grant.unit);
+            new_units.push(&grant.unit);
         }
-        if let Some(before) = &before {
-            tables.delete(Table::Granted, &reach::granted_key(before));
-        }
-        let from = former_owner(before.as_ref(), grant);
-        let row = UnitRow {
-            from,
-            unit: grant.unit.clone(),
-            zone: grant.zone.clone(),
-            prefix: grant.prefix.clone(),
-            segment: grant.segment.clone(),
-            node: grant.node,
-            epoch: index,
-            cost: grant.cost,
-            hops: reach::hops_for_grant(tables, grant)?,
-            granted_at_ms: at_ms,
-            ..before.unwrap_or_default()
-        };
-        tables.put(Table::Units, grant.unit.as_bytes(), &row);
-        tables.put_bytes(Table::Granted, &reach::granted_key(&row), Bytes::new());
-        unit_index::record_prefix_len(&mut meta.unit_lengths, &row.prefix);
-        expiry::update_unit_clock(tables, &meta, &row)?;
+        grant_unit(tables, &mut meta, index, at_ms, grant, before)?;
     }
+
     for unit in &plan.drop_units {
         if let Some(before) = tables.row::<UnitRow>(Table::Units, unit.as_bytes())? {
             tables.delete(Table::Granted, &reach::granted_key(&before));
@@ -237,21 +227,62 @@ fn plan(tables: &mut Overlay<'_>, index: u64, at_ms: u64, plan: &Plan) -> Result
         expiry::drop_unit(tables, &meta, unit)?;
         meta.units_gone_ms = at_ms;
     }
-    count_devices(tables, &fresh)?;
+
+    count_devices(tables, &new_units)?;
     meta.plan_epoch = index;
     rows::put_meta(tables, &meta);
     Ok(Answer::Epoch(index))
 }
 
+/// Writes a grant into the unit's row, which was `before` until now, and updates the indexes of units.
+fn grant_unit(
+    tables: &mut Overlay<'_>,
+    meta: &mut Meta,
+    index: u64,
+    at_ms: u64,
+    grant: &Grant,
+    before: Option<UnitRow>,
+) -> Result<(), TableError> {
+    if let Some(before) = &before {
+        tables.delete(Table::Granted, &reach::granted_key(before));
+    }
+
+    let from = former_owner(before.as_ref(), grant);
+    let row = UnitRow {
+        from,
+        unit: grant.unit.clone(),
+        zone: grant.zone.clone(),
+        prefix: grant.prefix.clone(),
+        segment: grant.segment.clone(),
+        node: grant.node,
+        epoch: index,
+        cost: grant.cost,
+        hops: reach::hops_for_grant(tables, grant)?,
+        granted_at_ms: at_ms,
+        ..before.unwrap_or_default()
+    };
+    tables.put(Table::Units, grant.unit.as_bytes(), &row);
+
+    tables.put_bytes(Table::Granted, &reach::granted_key(&row), Bytes::new());
+    unit_index::record_prefix_len(&mut meta.unit_lengths, &row.prefix);
+    expiry::update_unit_clock(tables, meta, &row)?;
+    Ok(())
+}
+
 /// The node that the new owner must wait for: the one still working on the unit. That is not the last owner
 /// if the last owner is itself still waiting. 0 for none.
 fn former_owner(before: Option<&UnitRow>, grant: &Grant) -> u64 {
-    let Some(before) = before.filter(|_| grant.hand_over) else { return 0 };
-    let works = if before.from == 0 { before.node } else { before.from };
-    if works == grant.node { 0 } else { works }
+    let Some(before) = before else { return 0 };
+    if !grant.hand_over {
+        return 0;
+    }
+
+    let working_node = if before.from == 0 { before.node } else { before.from };
+    if working_node == grant.node { 0 } else { working_node }
 }
 
-fn release(tables: &mut Overlay<'_>, releases: &Releases) -> Result<Answer, TableError> {
+/// Ends the hand-over of units, so that their new owners may begin. A release for an earlier grant is ignored.
+fn release_units(tables: &mut Overlay<'_>, releases: &Releases) -> Result<Answer, TableError> {
     for release in &releases.releases {
         let row = tables.row::<UnitRow>(Table::Units, release.unit.as_bytes())?;
         if let Some(row) = row.filter(|row| row.epoch == release.epoch && row.from != 0) {
@@ -261,87 +292,124 @@ fn release(tables: &mut Overlay<'_>, releases: &Releases) -> Result<Answer, Tabl
     Ok(Answer::Done(true))
 }
 
-/// A segment that left the settings and came back finds its devices where they were.
-fn count_devices(tables: &mut Overlay<'_>, fresh: &[&str]) -> Result<(), TableError> {
-    for unit in fresh {
+/// Counts the devices that new units already have: a network that was removed from the settings and added again keeps
+/// its devices.
+fn count_devices(tables: &mut Overlay<'_>, new_units: &[&str]) -> Result<(), TableError> {
+    for unit in new_units {
         let Ok(id) = unit.parse::<UnitId>() else { continue };
         let Some(prefix) = id.prefix() else { continue };
+
         let mut devices = 0;
         rows::devices_in(tables, id.zone(), prefix, |device| {
             devices += u32::from(device.unit == **unit);
             true
         })?;
-        if let Some(row) = tables.row::<UnitRow>(Table::Units, unit.as_bytes())?.filter(|_| devices > 0) {
+
+        let row = tables.row::<UnitRow>(Table::Units, unit.as_bytes())?;
+        if let Some(row) = row
+            && devices > 0
+        {
             tables.put(Table::Units, unit.as_bytes(), &UnitRow { devices, ..row });
         }
     }
     Ok(())
 }
 
-fn claim(tables: &mut Overlay<'_>, index: u64, at_ms: u64, claim: &Claim) -> Result<Answer, TableError> {
+/// Makes or renews the leader's claim. Renewals also drive periodic work: expiry, resyncs and profile trials.
+fn apply_claim(
+    tables: &mut Overlay<'_>,
+    index: u64,
+    at_ms: u64,
+    claim: &Claim,
+) -> Result<Answer, TableError> {
     let mut meta = rows::meta(tables)?;
     timeline::record_claim(tables, &meta, at_ms, claim)?;
-    if claim.renews == 0 {
-        // Above one that was raised, too.
+
+    let is_renewal = claim.renews != 0;
+    if !is_renewal {
+        // The previous claim may have been raised above this log index.
         meta.claim_epoch = index.max(meta.claim_epoch.saturating_add(1));
         meta.claim_node = claim.node;
     } else if claim.renews != meta.claim_epoch || claim.node != meta.claim_node {
         return Ok(refuse(format!("claim {} is no longer in force: {} is", claim.renews, meta.claim_epoch)));
     }
-    divergence::record_claim(tables, index, at_ms, (claim.renews != 0).then_some(meta.claim_renewed_at_ms))?;
+    divergence::record_claim(tables, index, at_ms, is_renewal.then_some(meta.claim_renewed_at_ms))?;
+
     let link = claim.link.clone().unwrap_or_default();
     let mut lost_through = link.ahead;
-    if link.epoch >= meta.claim_epoch && recover::no_recovery_between(link.epoch, index) {
-        // This log never had that claim, so it was put back to an earlier day. After a recovery elsewhere the other cluster
-        // is the newer one. Who is outbid again has a copy that does the same, and gives way: else both would deliver.
-        let before = std::mem::replace(&mut meta.claim_outbid_at_ms, at_ms);
-        if before == 0 || at_ms.saturating_sub(before) > CLAIM_RAISE_COOLDOWN_MS {
-            meta.claim_epoch = link.epoch.saturating_add(CLAIM_RAISE_STEP);
-            // Above what was lost before, so that all devices are told of again.
-            lost_through = lost_through.max(meta.outbox_next).max(meta.lost_through.saturating_add(1));
-        }
+    if raise_claim_if_outbid(&mut meta, index, at_ms, link.epoch) {
+        // A number above the one of the previous rollback starts a resync of all devices below.
+        lost_through = lost_through.max(meta.outbox_next).max(meta.lost_through.saturating_add(1));
     }
-    let mut clerk = IdAllocator::new(index, at_ms);
-    expiry::handle_claim(tables, &mut meta, &mut clerk, &claim.heard)?;
-    events::count_and_prune(tables, &mut meta, &clerk)?;
+
+    let mut ids = IdAllocator::new(index, at_ms);
+    expiry::handle_claim(tables, &mut meta, &mut ids, &claim.heard)?;
+    events::count_and_prune(tables, &mut meta, &ids)?;
+
     if lost_through > meta.lost_through {
         device_updates::handle_rollback(tables, &mut meta, lost_through)?;
     } else {
         device_updates::continue_resync(tables, &mut meta)?;
     }
+
     retention::record_renewal(&mut meta, at_ms);
     meta.overdue.clone_from(&claim.overdue);
     meta.stopped.clone_from(&claim.stopped);
-    // The rest was meant for above.
+    // `epoch` and `ahead` serve only the rollback check above, and are not stored.
     meta.link = claim.link.is_some().then_some(Link { epoch: 0, ahead: 0, ..link });
     rows::put_meta(tables, &meta);
+
     if meta.trials > 0 {
         profile::evaluate_trials(tables, index, at_ms)?;
     }
     Ok(Answer::Epoch(meta.claim_epoch))
 }
 
-/// The token lives as long from `now_ms` on as its proposer meant it to from `at_ms` on.
+/// Raises the claim in force above `preferred_epoch`, the claim for which the Web Admin refuses it. Returns whether it
+/// did.
+///
+/// This log never had that claim, so the cluster was restored to an earlier state.
+fn raise_claim_if_outbid(meta: &mut Meta, index: u64, at_ms: u64, preferred_epoch: u64) -> bool {
+    // If a recovery lies between the two claims, the other cluster is the newer one.
+    if preferred_epoch < meta.claim_epoch || !recover::no_recovery_between(preferred_epoch, index) {
+        return false;
+    }
+
+    // A cluster that is outbid again soon has a clone that raises its claim too. It gives up, or both would deliver.
+    let last_outbid_ms = std::mem::replace(&mut meta.claim_outbid_at_ms, at_ms);
+    if last_outbid_ms != 0 && at_ms.saturating_sub(last_outbid_ms) <= CLAIM_RAISE_COOLDOWN_MS {
+        return false;
+    }
+
+    meta.claim_epoch = preferred_epoch.saturating_add(CLAIM_RAISE_STEP);
+    true
+}
+
+/// Stores a join token. Its expiry is shifted from the proposer's clock to the leader's, so it keeps its lifetime.
 fn create_token(
     tables: &mut Overlay<'_>,
     index: u64,
-    (at_ms, now_ms): (u64, u64),
+    at_ms: u64,
+    led_at_ms: u64,
     token: &CreateToken,
 ) -> Answer {
-    let (behind, ahead) = (now_ms.saturating_sub(at_ms), at_ms.saturating_sub(now_ms));
+    let behind_ms = led_at_ms.saturating_sub(at_ms);
+    let ahead_ms = at_ms.saturating_sub(led_at_ms);
     let row = TokenRow {
         id: token.id.clone(),
         secret_sha256: token.secret_sha256.clone(),
-        expires_at_ms: token.expires_at_ms.saturating_add(behind).saturating_sub(ahead),
+        expires_at_ms: token.expires_at_ms.saturating_add(behind_ms).saturating_sub(ahead_ms),
         used_by: 0,
         ca_sha256: token.ca_sha256.clone(),
     };
+
     tables.put(Table::Tokens, token.id.as_bytes(), &row);
-    audit(tables, index, now_ms, &token.by, format!("created join token {}", token.id));
+    audit(tables, index, led_at_ms, &token.by, format!("created join token {}", token.id));
     Answer::Done(true)
 }
 
-fn join(tables: &mut Overlay<'_>, index: u64, at_ms: u64, join: &Join) -> Result<Answer, TableError> {
+/// Admits a node that has a valid token. The log index of the join becomes the node's id.
+fn apply_join(tables: &mut Overlay<'_>, index: u64, at_ms: u64, join: &Join) -> Result<Answer, TableError> {
     let Some(mut token) = tables.row::<TokenRow>(Table::Tokens, join.token_id.as_bytes())? else {
         return Ok(refuse("the token is not known here: make a new one with `quire token create`"));
     };
@@ -355,6 +423,7 @@ fn join(tables: &mut Overlay<'_>, index: u64, at_ms: u64, join: &Join) -> Result
     if at_ms >= token.expires_at_ms {
         return Ok(refuse("the token has expired: make a new one with `quire token create`"));
     }
+
     if let Err(why) = upgrade::check(&rows::meta(tables)?, member.cluster_version) {
         return Ok(refuse(why));
     }
@@ -373,6 +442,7 @@ fn join(tables: &mut Overlay<'_>, index: u64, at_ms: u64, join: &Join) -> Result
             )));
         }
     }
+
     token.used_by = index;
     tables.put(Table::Tokens, token.id.as_bytes(), &token);
     tables.put(Table::Members, &number_key(index), &Member { id: index, ..member.clone() });
@@ -380,7 +450,7 @@ fn join(tables: &mut Overlay<'_>, index: u64, at_ms: u64, join: &Join) -> Result
     Ok(Answer::Node(index))
 }
 
-/// Field by field, so that two who change a member at the same time do not undo each other.
+/// Changes only the fields that the update has, so that concurrent updates of one member do not undo each other.
 fn update_member(
     tables: &mut Overlay<'_>,
     index: u64,
@@ -390,18 +460,20 @@ fn update_member(
     let Some(mut member) = rows::member(tables, NodeId(update.id))? else {
         return Ok(refuse(format!("node {} is not a member", update.id)));
     };
-    let texts = [
+
+    let text_fields = [
         (&mut member.name, &update.name),
         (&mut member.zone, &update.zone),
         (&mut member.address, &update.address),
         (&mut member.version, &update.version),
         (&mut member.trouble, &update.trouble),
     ];
-    for (field, value) in texts {
+    for (field, value) in text_fields {
         if let Some(value) = value {
             field.clone_from(value);
         }
     }
+
     member.cluster_version = update.cluster_version.unwrap_or(member.cluster_version);
     member.vote = update.vote.unwrap_or(member.vote);
     member.witness = update.witness.unwrap_or(member.witness);
@@ -411,6 +483,7 @@ fn update_member(
     }
     rotation::update_member(&mut member, update);
     tables.put(Table::Members, &number_key(update.id), &member);
+
     if !update.by.is_empty() {
         let what = if member.draining { "drained" } else { "resumed" };
         audit(tables, index, at_ms, &update.by, format!("{what} node `{}`", member.name));
@@ -427,27 +500,32 @@ fn remove_member(
     let Some(member) = rows::member(tables, NodeId(remove.id))? else {
         return Ok(refuse(format!("node {} is not a member", remove.id)));
     };
+
     let mut meta = rows::meta(tables)?;
     if meta.cluster_version >= crate::version::VERSION_9 {
         rows::keep_former_name(tables, &mut meta, &member)?;
         rows::put_meta(tables, &meta);
     }
+
     tables.delete(Table::Members, &number_key(remove.id));
-    let ways: Vec<ReachRow> = tables.all(Table::Reach, &number_key(remove.id))?;
-    for way in ways.iter().filter_map(|row| row.reach.as_ref()) {
-        tables.delete(Table::Reach, &rows::reach_key(NodeId(remove.id), &way.segment));
+    let reaches: Vec<ReachRow> = tables.all(Table::Reach, &number_key(remove.id))?;
+    for reach in reaches.iter().filter_map(|row| row.reach.as_ref()) {
+        tables.delete(Table::Reach, &rows::reach_key(NodeId(remove.id), &reach.segment));
     }
     segments::forget_node(tables, index, NodeId(remove.id))?;
     rotation::handle_member_removed(tables)?;
+
     audit(tables, index, at_ms, &remove.by, format!("removed node `{}`", member.name));
     Ok(Answer::Done(true))
 }
 
-fn ack(tables: &mut Overlay<'_>, at_ms: u64, ack: &Ack) -> Result<Answer, TableError> {
+/// Drops the outbox entries that the Web Admin has acknowledged.
+fn apply_ack(tables: &mut Overlay<'_>, at_ms: u64, ack: &Ack) -> Result<Answer, TableError> {
     let mut meta = rows::meta(tables)?;
     if ack.claim != meta.claim_epoch {
         return Ok(refuse(format!("the acknowledgement's claim {} is not in force", ack.claim)));
     }
+
     let through = ack.through.min(meta.outbox_next.saturating_sub(1));
     outbox::trim(tables, &mut meta, through)?;
     crate::privacy::apply::count_sent_bytes(&mut meta, ack.sent_bytes, at_ms);
@@ -455,20 +533,28 @@ fn ack(tables: &mut Overlay<'_>, at_ms: u64, ack: &Ack) -> Result<Answer, TableE
     Ok(Answer::Done(true))
 }
 
-fn enroll(tables: &mut Overlay<'_>, index: u64, at_ms: u64, enroll: &Enroll) -> Result<Answer, TableError> {
+fn apply_enroll(
+    tables: &mut Overlay<'_>,
+    index: u64,
+    at_ms: u64,
+    enroll: &Enroll,
+) -> Result<Answer, TableError> {
     let mut meta = rows::meta(tables)?;
     resume::handle_enroll(tables, &meta, enroll)?;
+
     meta.upstream = Some(Enroll { identities: Vec::new(), ..enroll.clone() });
     alert_updates::announce_all_open(tables, &mut meta)?;
     device_updates::start_resync(tables, &mut meta)?;
     rows::put_meta(tables, &meta);
-    // Certificates of the site before are worth nothing at this one.
+
+    // Certificates that were issued for the previous site are not valid for this one.
     for mut member in rows::members(tables)? {
         let issued = enroll.identities.iter().find(|identity| identity.node == member.id);
         member.upstream_certificate_der =
             issued.map_or(Bytes::new(), |issued| issued.certificate_der.clone());
         tables.put(Table::Members, &number_key(member.id), &member);
     }
+
     audit(tables, index, at_ms, &enroll.by, format!("enrolled at {} as site {}", enroll.url, enroll.site));
     Ok(Answer::Done(true))
 }
@@ -486,42 +572,42 @@ fn put_upstream_identities(
     Ok(Answer::Done(true))
 }
 
+/// Deletes every node's reach rows for networks that are no longer searched.
 fn forget_reaches(tables: &mut Overlay<'_>, forget: &ForgetReaches) -> Result<Answer, TableError> {
     let meta = rows::meta(tables)?;
     if forget.claim != meta.claim_epoch {
         return Ok(refuse(format!("the claim {} is not in force", forget.claim)));
     }
+
     for row in rows::reaches(tables)? {
-        let Some(reach) = row.reach.filter(|reach| forget.segments.contains(&reach.segment)) else {
-            continue;
-        };
-        tables.delete(Table::Reach, &rows::reach_key(NodeId(row.node), &reach.segment));
+        if let Some(reach) = row.reach
+            && forget.segments.contains(&reach.segment)
+        {
+            tables.delete(Table::Reach, &rows::reach_key(NodeId(row.node), &reach.segment));
+        }
     }
     Ok(Answer::Done(true))
 }
 
-fn ask(tables: &mut Overlay<'_>, index: u64, at_ms: u64, ask: &Ask) -> Result<Outcome, TableError> {
+/// Applies a one-time request of an operator or the Web Admin, and records it in the audit log.
+fn apply_ask(tables: &mut Overlay<'_>, index: u64, at_ms: u64, ask: &Ask) -> Result<Outcome, TableError> {
     let what = match &ask.what {
         Some(AskWhat::SweepSegment(segment)) => {
-            let mut asked = 0;
-            for mut unit in rows::units(tables)? {
-                if segment.is_empty() || unit.segment == *segment || unit.unit == *segment {
-                    crate::store::rows::request_sweep(&mut unit, at_ms);
-                    tables.put(Table::Units, unit.unit.as_bytes(), &unit);
-                    asked += 1;
-                }
-            }
-            if asked == 0 {
-                let why = match segment.is_empty() {
-                    true => message::nothing_to_sweep(),
-                    false => message::network_not_searched(segment),
+            let is_for_all = segment.is_empty();
+            let unit_count = request_sweeps(tables, at_ms, segment)?;
+            if unit_count == 0 {
+                let why = if is_for_all {
+                    message::nothing_to_sweep()
+                } else {
+                    message::network_not_searched(segment)
                 };
                 return Ok(rejected(why));
             }
-            if segment.is_empty() {
+
+            if is_for_all {
                 segments::explore_again(tables, index, at_ms)?;
             }
-            lookup::sweep_requested(asked)
+            lookup::sweep_requested(unit_count)
         }
         Some(AskWhat::ReadDevice(id)) => {
             let Some(mut device) = tables.row::<DeviceRow>(Table::Devices, id.as_bytes())? else {
@@ -548,8 +634,22 @@ fn ask(tables: &mut Overlay<'_>, index: u64, at_ms: u64, ask: &Ask) -> Result<Ou
         }
         None => return Ok(rejected(message::unknown_request("request"))),
     };
+
     audit(tables, index, at_ms, &ask.by, what.text.clone());
     Ok(changed(what))
+}
+
+/// Requests a sweep of the network or unit with this name, or of all units if it is empty. Returns the number of units.
+fn request_sweeps(tables: &mut Overlay<'_>, at_ms: u64, name: &str) -> Result<usize, TableError> {
+    let mut count = 0;
+    for mut unit in rows::units(tables)? {
+        if name.is_empty() || unit.segment == name || unit.unit == name {
+            rows::request_sweep(&mut unit, at_ms);
+            tables.put(Table::Units, unit.unit.as_bytes(), &unit);
+            count += 1;
+        }
+    }
+    Ok(count)
 }
 
 fn create_api_token(tables: &mut Overlay<'_>, index: u64, at_ms: u64, token: &CreateApiToken) -> Answer {
@@ -572,6 +672,7 @@ fn set_upstream_mode(
     let mut meta = rows::meta(tables)?;
     meta.upstream_mode.clone_from(&mode.mode);
     rows::put_meta(tables, &meta);
+
     audit(tables, index, at_ms, &mode.by, format!("set the upstream mode to `{}`", mode.mode));
     Ok(Answer::Done(true))
 }

@@ -22,55 +22,60 @@ fn key(table: Table, key: &str) -> RowKey {
     (table, Bytes::copy_from_slice(key.as_bytes()))
 }
 
-/// Prefetches the rows that applying `sightings` will read.
-pub(crate) fn load_rows(tables: &Overlay<'_>, sightings: &[ParsedObservation]) -> Result<(), TableError> {
-    let mut first: Vec<RowKey> = Vec::new();
-    for sighting in sightings {
-        first.extend(sighting.unit.as_ref().map(|unit| key(Table::Units, unit.as_str())));
-        match &sighting.observation.what {
-            Some(What::Reading(_)) => first.push(key(Table::Evidence, &sighting.address_key)),
-            Some(What::Silence(silence)) => first.push(key(Table::Devices, &silence.device)),
+/// Prefetches the rows that applying `batch` will read. Each round uses the rows of the round before to find its keys.
+pub(crate) fn load_rows(tables: &Overlay<'_>, batch: &[ParsedObservation]) -> Result<(), TableError> {
+    // The rows that the observations name directly.
+    let mut named: Vec<RowKey> = Vec::new();
+    for parsed in batch {
+        named.extend(parsed.unit.as_ref().map(|unit| key(Table::Units, unit.as_str())));
+        match &parsed.observation.what {
+            Some(What::Reading(_)) => named.push(key(Table::Evidence, &parsed.address_key)),
+            Some(What::Silence(silence)) => named.push(key(Table::Devices, &silence.device)),
             Some(What::Sweep(_) | What::Refusal(_)) | None => {}
         }
     }
-    tables.prefetch(first)?;
-    let mut residents: Vec<RowKey> = Vec::new();
-    for sighting in sightings.iter().filter(|sighting| sighting.reading_view.is_some()) {
-        let resident = tables.get(Table::Evidence, sighting.address_key.as_bytes())?;
-        residents.extend(resident.map(|id| (Table::Devices, id)));
+    tables.prefetch(named)?;
+
+    // The devices that hold the readings' addresses.
+    let mut devices: Vec<RowKey> = Vec::new();
+    for parsed in batch.iter().filter(|parsed| parsed.reading_view.is_some()) {
+        let device_id = tables.get(Table::Evidence, parsed.address_key.as_bytes())?;
+        devices.extend(device_id.map(|id| (Table::Devices, id)));
     }
-    tables.prefetch(residents)?;
-    let mut others: Vec<&ObservedIdentity> = Vec::new();
-    for sighting in sightings {
-        if sighting.reading_view.is_some() && fast_path::candidate_row(tables, sighting)?.is_none() {
-            others.extend(sighting.identity());
+    tables.prefetch(devices)?;
+
+    let mut slow_path: Vec<&ObservedIdentity> = Vec::new();
+    for parsed in batch {
+        if parsed.reading_view.is_some() && fast_path::candidate_row(tables, parsed)?.is_none() {
+            slow_path.extend(parsed.identity());
         }
     }
-    load_identity_rows(tables, &others)
+    load_identity_rows(tables, &slow_path)
 }
 
 /// Prefetches the additional rows for readings that miss the identity fast path.
-fn load_identity_rows(tables: &Overlay<'_>, others: &[&ObservedIdentity]) -> Result<(), TableError> {
-    let mut first: Vec<RowKey> = Vec::new();
-    for seen in others {
-        first.extend(seen.face.as_ref().map(|face| key(Table::Faces, face)));
-        first.extend(seen.evidence.strong_keys().map(|evidence| key(Table::Keys, evidence)));
+fn load_identity_rows(tables: &Overlay<'_>, identities: &[&ObservedIdentity]) -> Result<(), TableError> {
+    let mut faces_and_evidence: Vec<RowKey> = Vec::new();
+    for identity in identities {
+        faces_and_evidence.extend(identity.face.as_ref().map(|face| key(Table::Faces, face)));
+        faces_and_evidence.extend(identity.evidence.strong_keys().map(|evidence| key(Table::Keys, evidence)));
     }
-    tables.prefetch(first)?;
-    let mut then: Vec<RowKey> = Vec::new();
-    for seen in others {
-        let Some(face) = &seen.face else { continue };
+    tables.prefetch(faces_and_evidence)?;
+
+    let mut dependent: Vec<RowKey> = Vec::new();
+    for identity in identities {
+        let Some(face) = &identity.face else { continue };
         match tables.get(Table::Faces, face.as_bytes())? {
             Some(stored) => {
                 let device = FaceDeviceView::decode(stored).map(|face| face.device).unwrap_or_default();
-                then.push(key(Table::Devices, &device));
+                dependent.push(key(Table::Devices, &device));
             }
             None => {
-                // Nobody knows it: what a new device asks besides.
-                then.push(key(Table::Keys, &attached_faces_key(face)));
-                then.push(key(Table::Keys, &seen.evidence.address));
+                // The face is unknown. These are the rows that creating a device reads.
+                dependent.push(key(Table::Keys, &attached_faces_key(face)));
+                dependent.push(key(Table::Keys, &identity.evidence.address));
             }
         }
     }
-    tables.prefetch(then)
+    tables.prefetch(dependent)
 }

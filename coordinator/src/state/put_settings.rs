@@ -25,26 +25,33 @@ pub(crate) fn put_settings(
     if settings.base_index.is_some_and(|base| base != meta.settings_index) {
         return Ok(refuse(history::STALE_BASE_MESSAGE));
     }
+
     history::record(tables, &mut meta, at_ms, settings)?;
-    let asks_alike = settings.asks_like > 0 && settings.asks_like == meta.settings_index;
-    meta.asked_under = if asks_alike { rows::query_settings_index(&meta) } else { 0 };
+
+    // If devices are queried as before, `asked_under` keeps the index of the first settings that queried them this way.
+    let queries_are_unchanged = settings.asks_like > 0 && settings.asks_like == meta.settings_index;
+    meta.asked_under = if queries_are_unchanged { rows::query_settings_index(&meta) } else { 0 };
     meta.settings_index = index;
     meta.settings_toml.clone_from(&settings.toml);
     meta.hide.clone_from(&settings.hide);
     meta.expire_after_ms = settings.expire_after_ms;
     meta.exclude.clone_from(&settings.exclude);
+
     assign_credential_numbers(&mut meta, &settings.credentials);
     alert::retain_pending(tables, &mut meta, &settings.waits)?;
     crate::privacy::apply::set_mask(tables, &mut meta, settings)?;
     rows::put_meta(tables, &meta);
+
     for mut unit in rows::units(tables)? {
-        // Where known addresses alone are asked, those that another segment names are left to that one.
-        let known_only = unit.prefix.parse().is_ok_and(network::is_neighbours_only);
-        if settings.sweep_again || known_only {
-            crate::store::rows::request_sweep(&mut unit, at_ms);
+        // A unit that probes only known neighbours skips the addresses that another network names, so any new settings
+        // may change what it sweeps.
+        let is_neighbours_only = unit.prefix.parse().is_ok_and(network::is_neighbours_only);
+        if settings.sweep_again || is_neighbours_only {
+            rows::request_sweep(&mut unit, at_ms);
             tables.put(Table::Units, unit.unit.as_bytes(), &unit);
         }
     }
+
     audit(tables, index, at_ms, &settings.by, "applied settings".to_owned());
     Ok(Answer::Done(true))
 }

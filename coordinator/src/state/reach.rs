@@ -19,7 +19,7 @@ fn granted_prefix(node: u64, segment: &str) -> Vec<u8> {
     [&rows::reach_key(NodeId(node), segment)[..], &[0]].concat()
 }
 
-/// The key of a unit there.
+/// A unit's key in [`Table::Granted`].
 pub(crate) fn granted_key(unit: &UnitRow) -> Vec<u8> {
     [&granted_prefix(unit.node, &unit.segment)[..], unit.unit.as_bytes()].concat()
 }
@@ -28,14 +28,17 @@ pub(crate) fn apply_report(tables: &mut Overlay<'_>, report: &ReportReach) -> Re
     if rows::member(tables, NodeId(report.node))?.is_none() {
         return Ok(refuse(format!("node {} is not a member", report.node)));
     }
+
     let meta = rows::meta(tables)?;
     for reach in &report.reaches {
         let key = rows::reach_key(NodeId(report.node), &reach.segment);
         let before: Option<ReachRow> = tables.row(Table::Reach, &key)?;
         tables.put(Table::Reach, &key, &ReachRow { node: report.node, reach: Some(reach.clone()) });
-        // Nothing follows from times and losses, which change most.
-        let way = |reach: &Reach| (reach.hops, reach.reachable, reach.links.clone());
-        if before.and_then(|row| row.reach).as_ref().map(way) != Some(way(reach)) {
+
+        // Units depend only on the path. Round-trip times and losses change most often, and affect nothing.
+        let path = |reach: &Reach| (reach.hops, reach.reachable, reach.links.clone());
+        let path_before = before.and_then(|row| row.reach).as_ref().map(path);
+        if path_before != Some(path(reach)) {
             update_units(tables, &meta, report.node, reach)?;
         }
     }
@@ -45,23 +48,25 @@ pub(crate) fn apply_report(tables: &mut Overlay<'_>, report: &ReportReach) -> Re
 /// Updates the node's units in the segment, so that each row has the owner's latest measured distance and not
 /// the one from the time of the grant.
 fn update_units(tables: &mut Overlay<'_>, meta: &Meta, node: u64, reach: &Reach) -> Result<(), TableError> {
-    let place = granted_prefix(node, &reach.segment);
-    let mut units: Vec<Vec<u8>> = Vec::new();
-    tables.each::<()>(Table::Granted, &place, |key, ()| {
-        units.push(key[place.len()..].to_vec());
+    let prefix_key = granted_prefix(node, &reach.segment);
+    let mut unit_ids: Vec<Vec<u8>> = Vec::new();
+    tables.each::<()>(Table::Granted, &prefix_key, |key, ()| {
+        unit_ids.push(key[prefix_key.len()..].to_vec());
         true
     })?;
-    for id in units {
+
+    for id in unit_ids {
         let Some(mut unit) = tables.row::<UnitRow>(Table::Units, &id)? else { continue };
         let (hops, _) = topology::reach_of_unit(reach, &unit.prefix);
         if unit.hops != hops {
-            let unknown = unit.hops.is_none();
+            let was_unknown = unit.hops.is_none();
             unit.hops = hops;
             tables.put(Table::Units, &id, &unit);
-            if unknown {
+            if was_unknown {
                 backfill_device_hops(tables, &unit)?;
             }
         }
+
         expiry::update_unit_clock(tables, meta, &unit)?;
     }
     Ok(())
@@ -71,9 +76,10 @@ fn update_units(tables: &mut Overlay<'_>, meta: &Meta, node: u64, reach: &Reach)
 pub(crate) fn hops_for_grant(tables: &Overlay<'_>, grant: &Grant) -> Result<Option<u32>, TableError> {
     let key = rows::reach_key(NodeId(grant.node), &grant.segment);
     let row: Option<ReachRow> = tables.row(Table::Reach, &key)?;
-    Ok(row
-        .and_then(|row| row.reach)
-        .map_or(grant.hops, |reach| topology::reach_of_unit(&reach, &grant.prefix).0))
+    let Some(reach) = row.and_then(|row| row.reach) else { return Ok(grant.hops) };
+
+    let (hops, _) = topology::reach_of_unit(&reach, &grant.prefix);
+    Ok(hops)
 }
 
 /// Gives the unit's distance to its devices that were read before that distance was measured.
@@ -86,6 +92,9 @@ fn backfill_device_hops(tables: &mut Overlay<'_>, unit: &UnitRow) -> Result<(), 
         }
         true
     })?;
-    devices.iter().for_each(|row| tables.put(Table::Devices, row.id.as_bytes(), row));
+
+    for row in &devices {
+        tables.put(Table::Devices, row.id.as_bytes(), row);
+    }
     Ok(())
 }

@@ -1,24 +1,25 @@
 //! Handler of the `Record` command: turns a node's observations into device rows, readings and outbox
 //! entries.
 //!
-//! Invariant: a fact is kept whichever node reports it and however late, but a duty counts only under the
-//! grant in force. A late reading enters the history marked as late; sweep progress under an old epoch is
-//! dropped.
+//! Invariant: a reading is kept whichever node reports it and however late, but a report on assigned work counts only
+//! under the grant in force. A reading under an old epoch enters the history marked as late; sweep progress and missed
+//! reads under an old epoch are dropped.
 //!
-//! Invariant: the leader's time bounds all others. If a node's clock is more than a minute off, its readings
-//! are shifted by the difference, and one that is still more than a minute ahead gets the leader's time.
-//! Readings from a unit's owner count in log order, whatever the owner's clock says. Where another node
-//! has read the device too, as one without a quorum does, the time decides.
+//! Invariant: the leader's time bounds all others. If a node's clock is more than a minute off, its readings are
+//! shifted by the difference, and one that is still more than a minute ahead gets the leader's time. Readings from a
+//! unit's owner count in log order, whatever the owner's clock says. If another node has read the device too, as a
+//! stand-in does while there is no quorum, the readings are ordered by time.
 //!
 //! Invariant: an incomplete reading (`facts_only`) is not a reading. It makes an unknown device known, and
 //! enters neither the history nor the outbox.
 //!
-//! Of a press with a print controller, only the readings of one agent are kept (`identity::faces::agents`).
+//! A press with a print controller has several SNMP agents. Only one agent's readings are kept
+//! (`identity::faces::agents`).
 //!
-//! An unchanged device is cheap: 99 of 100 readings show the same identity at the same address. They read two
-//! rows (the device at the address, and its row) and write three: the change to the device's row, the
-//! reading (with its key in the per-device index) and its outbox entry. See `identity::faces::fast_path`.
-//! Anything unusual takes the general path, and tests hold both paths to the same result.
+//! An unchanged device is cheap: 99 of 100 readings show the same identity at the same address. They read two rows
+//! (the device at the address, and its row) and write three: the change to the device's row, the reading (with its key
+//! in the per-device index) and its outbox entry. See `identity::faces::fast_path`. Anything unusual takes the general
+//! path, and tests check that both paths give the same result.
 //!
 //! The device's row keeps the number of the credential that worked last, so the next owner starts with it. A
 //! refusal clears that number for all printers behind the responder. The row also keeps the pinned TLS
@@ -39,7 +40,7 @@ use crate::identity::addresses::{self, ReadingLocation};
 use crate::identity::billed_agent::AgentChoice;
 use crate::identity::faces::{self, DeviceMatch, agents, fast_path};
 use crate::identity::observation::ParsedObservation;
-use crate::metering::{expiry, history, meters, monthly, supplies};
+use crate::metering::{expiry, history, meters, monthly, replacements, supplies};
 use crate::state::prefetch;
 use crate::store::address_index;
 use crate::store::events::{self, IdAllocator};
@@ -47,40 +48,76 @@ use crate::store::projection::{ReadingView, UnitGrantView};
 use crate::store::rows::{self, CLOCK_TOLERANCE_MS, is_hidden_address};
 use crate::store::tables::{Overlay, Table, TableError, TableRead as _, TableReadExt};
 use crate::upstream::{device_updates, outbox};
-use crate::version::{VERSION_9, VERSION_11, VERSION_12};
+use crate::version::{VERSION_9, VERSION_10, VERSION_11, VERSION_12};
 
-/// Applies a record that came at the leader's time `now_ms`, at `sent_ms` by the node's clock; returns the node's highest
-/// kept observation number.
+/// An observation that holds a reading, with what is known of it before its device is looked up.
+struct IncomingReading<'a> {
+    /// The node that took the reading.
+    node: NodeId,
+    parsed: &'a ParsedObservation,
+    view: &'a ReadingView,
+    encoded: &'a Bytes,
+    location: ReadingLocation<'a>,
+    /// The distance from the unit's owner to the unit.
+    unit_hops: Option<u32>,
+    /// Whether the reading was taken under a grant that is not in force.
+    is_late: bool,
+}
+
+impl IncomingReading<'_> {
+    fn observation(&self) -> &Observation {
+        &self.parsed.observation
+    }
+}
+
+/// Where a reading belongs among the readings of its device.
+struct ReadingOrder {
+    /// The time under which the history stores it.
+    at_ms: u64,
+    /// Whether it becomes the device's latest reading, and advances the meters.
+    is_newest: bool,
+    /// Whether its time cannot be trusted, because it was corrected for a clock that may have been right then.
+    has_doubtful_time: bool,
+}
+
+/// Applies a node's observations, and returns the highest observation number that is now stored for the node.
+///
+/// The node sent the record at `sent_ms` by its own clock, and the leader received it at `led_at_ms`.
 pub(crate) fn apply(
     tables: &mut Overlay<'_>,
     index: u64,
-    (sent_ms, now_ms): (u64, u64),
+    sent_ms: u64,
+    led_at_ms: u64,
     record: &Record,
 ) -> Result<u64, TableError> {
     let node = NodeId(record.node);
     let mut through = rows::recorded_through(tables, node)?;
     let mut meta = rows::meta(tables)?;
-    let mut clerk = IdAllocator::new(index, now_ms);
-    for some in record.observations.chunks(prefetch::BATCH_SIZE) {
-        let mut sightings = Vec::new();
-        for stored in some {
-            // A damaged observation was refused when it was spooled; one of a newer version is skipped.
-            let Ok(observation) = Observation::decode(stored.clone()) else { continue };
+    let mut ids = IdAllocator::new(index, led_at_ms);
+
+    for chunk in record.observations.chunks(prefetch::BATCH_SIZE) {
+        let mut batch = Vec::new();
+        for encoded in chunk {
+            // The spool refuses damaged observations, so one that does not decode is from a newer version.
+            let Ok(observation) = Observation::decode(encoded.clone()) else { continue };
             if observation.seq <= through {
                 continue;
             }
             through = observation.seq;
-            sightings.push(ParsedObservation::new(correct_clock_skew(observation, (sent_ms, now_ms))));
+            batch.push(ParsedObservation::new(correct_clock_skew(observation, sent_ms, led_at_ms)));
         }
-        prefetch::load_rows(tables, &sightings)?;
-        for sighting in &sightings {
-            apply_observation(tables, &mut meta, (node, &mut clerk), sighting)?;
+
+        prefetch::load_rows(tables, &batch)?;
+        for parsed in &batch {
+            apply_observation(tables, &mut meta, &mut ids, node, parsed)?;
         }
     }
     rows::put_recorded_through(tables, node, through);
-    history::compact(tables, &mut meta, now_ms, record.observations.len(), &history::LIMITS)?;
+
+    history::compact(tables, &mut meta, led_at_ms, record.observations.len(), &history::LIMITS)?;
     outbox::compact(tables, &mut meta, record.observations.len(), outbox::UNCOMPACTED_ENTRIES)?;
-    events::count_and_prune(tables, &mut meta, &clerk)?;
+    events::count_and_prune(tables, &mut meta, &ids)?;
+
     rows::put_meta(tables, &meta);
     Ok(through)
 }
@@ -88,47 +125,64 @@ pub(crate) fn apply(
 /// Shifts an observation's time by the offset between the node's and the leader's clock at submission, so
 /// spooled observations keep their order and spacing. A time that is still in the future becomes the
 /// leader's time. The original is kept in `said_at_ms`.
-fn correct_clock_skew(observation: Observation, (sent_ms, now_ms): (u64, u64)) -> Observation {
+fn correct_clock_skew(observation: Observation, sent_ms: u64, led_at_ms: u64) -> Observation {
     let said_at_ms = observation.at_ms;
-    let at_ms = match sent_ms.abs_diff(now_ms) > CLOCK_TOLERANCE_MS {
-        true => said_at_ms.saturating_add(now_ms).saturating_sub(sent_ms),
-        false => said_at_ms,
-    };
-    let at_ms = if at_ms > now_ms.saturating_add(CLOCK_TOLERANCE_MS) { now_ms } else { at_ms };
-    match at_ms == said_at_ms {
-        true => observation,
-        false => Observation { at_ms, said_at_ms, ..observation },
+
+    let mut at_ms = said_at_ms;
+    if sent_ms.abs_diff(led_at_ms) > CLOCK_TOLERANCE_MS {
+        at_ms = at_ms.saturating_add(led_at_ms).saturating_sub(sent_ms);
     }
+    if at_ms > led_at_ms.saturating_add(CLOCK_TOLERANCE_MS) {
+        at_ms = led_at_ms;
+    }
+
+    if at_ms == said_at_ms { observation } else { Observation { at_ms, said_at_ms, ..observation } }
 }
 
 fn apply_observation(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,
-    (node, clerk): (NodeId, &mut IdAllocator),
-    sighting: &ParsedObservation,
+    ids: &mut IdAllocator,
+    node: NodeId,
+    parsed: &ParsedObservation,
 ) -> Result<(), TableError> {
-    let (observation, id) = (&sighting.observation, sighting.unit.as_ref());
-    let unit: Option<UnitGrantView> = match id {
+    let observation = &parsed.observation;
+    let unit_id = parsed.unit.as_ref();
+    let grant: Option<UnitGrantView> = match unit_id {
         Some(id) => tables.row(Table::Units, id.as_str().as_bytes())?,
         None => None,
     };
-    let granted = unit.is_some_and(|unit| unit.node == node.0 && unit.epoch == observation.epoch);
-    let in_force = granted || observation.local;
+    let is_granted = grant.is_some_and(|grant| grant.node == node.0 && grant.epoch == observation.epoch);
+    // A printer that is attached to the node itself needs no grant.
+    let is_authorized = is_granted || observation.local;
+
     match &observation.what {
-        Some(What::Reading(reading)) => {
-            // What cannot be read was refused when it was spooled.
-            let Some(told) = &sighting.reading_view else { return Ok(()) };
-            let hops = unit.and_then(|unit| unit.hops);
-            if granted && !observation.facts_only && unit.is_some_and(|unit| unit.last_sweep_has_failures) {
+        Some(What::Reading(encoded)) => {
+            // The spool refuses a reading that does not decode.
+            let Some(view) = &parsed.reading_view else { return Ok(()) };
+
+            let may_correct_sweep = grant.is_some_and(|grant| grant.last_sweep_has_failures);
+            if is_granted && !observation.facts_only && may_correct_sweep {
                 sweep_result::record_reading(tables, observation)?;
             }
-            record_reading(tables, meta, (node, clerk), (sighting, hops), (told, reading), !in_force)
+
+            let location = ReadingLocation {
+                zone: unit_id.map_or("", UnitId::zone),
+                unit: &observation.unit,
+                address: &observation.address,
+                at_ms: observation.at_ms,
+                led_ms: ids.at_ms,
+            };
+            let unit_hops = grant.and_then(|grant| grant.hops);
+            let reading =
+                IncomingReading { node, parsed, view, encoded, location, unit_hops, is_late: !is_authorized };
+            record_reading(tables, meta, ids, &reading)
         }
-        Some(What::Silence(silence)) if in_force => {
-            record_silence(tables, meta, (observation, id), &silence.device)
+        Some(What::Silence(silence)) if is_authorized => {
+            record_silence(tables, meta, observation, unit_id, &silence.device)
         }
-        Some(What::Sweep(mark)) => {
-            if let Some(id) = id.filter(|_| in_force)
+        Some(What::Sweep(mark)) if is_authorized => {
+            if let Some(id) = unit_id
                 && let Some(unit) = rows::unit(tables, id)?
             {
                 record_sweep_progress(tables, meta, unit, mark, observation.at_ms);
@@ -136,166 +190,233 @@ fn apply_observation(
             Ok(())
         }
         Some(What::Refusal(refusal)) => {
-            clear_refused_credential(tables, clerk.at_ms, sighting)?;
-            if granted && refusal.in_read && meta.cluster_version >= VERSION_11 {
+            clear_refused_credential(tables, ids.at_ms, parsed)?;
+            if is_granted && refusal.in_read && meta.cluster_version >= VERSION_11 {
                 sweep_result::record_rejection(tables, observation, &refusal.reason)?;
             }
-            crate::schedule::coverage::record_refusal(tables, (node, clerk), observation, refusal)
+            crate::schedule::coverage::record_refusal(tables, (node, ids), observation, refusal)
         }
-        Some(What::Silence(_)) | None => Ok(()),
+        Some(What::Silence(_) | What::Sweep(_)) | None => Ok(()),
     }
 }
 
+/// Finds or creates the reading's device, updates the device's row, and stores the reading.
 fn record_reading(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,
-    (node, clerk): (NodeId, &mut IdAllocator),
-    (sighting, unit_hops): (&ParsedObservation, Option<u32>),
-    (told, stored): (&ReadingView, &Bytes),
-    late: bool,
+    ids: &mut IdAllocator,
+    reading: &IncomingReading<'_>,
 ) -> Result<(), TableError> {
-    let observation = &sighting.observation;
-    let place = ReadingLocation {
-        zone: sighting.unit.as_ref().map_or("", UnitId::zone),
-        unit: &observation.unit,
-        address: &observation.address,
-        at_ms: observation.at_ms,
-        led_ms: clerk.at_ms,
-    };
-    let placed = faces::match_device(tables, meta, clerk, (node.0, &place), sighting)?;
-    let Some(DeviceMatch { mut device, face, enables_fast_path: settles }) = placed else { return Ok(()) };
+    let observation = reading.observation();
+    let matched =
+        faces::match_device(tables, meta, ids, (reading.node.0, &reading.location), reading.parsed)?;
+    let Some(DeviceMatch { mut device, face, enables_fast_path }) = matched else { return Ok(()) };
     let is_new = device.metered_at_ms == 0;
     if observation.facts_only {
-        return record_facts_only(tables, meta, (node, clerk), (sighting, &place), stored, device);
+        return record_facts_only(tables, meta, ids, reading, device);
     }
-    let choice = agents::choose(meta, &device, sighting);
+
+    let choice = agents::choose(meta, &device, reading.parsed);
     if choice == AgentChoice::Ignore {
-        return record_unbilled_agent(tables, meta, (node, &face), (sighting, &place), stored, device);
+        return record_unbilled_agent(tables, meta, reading, device, &face);
     }
-    let is_switch = choice != AgentChoice::Same;
-    if is_switch {
-        switch_agent(tables, (node, clerk), &mut device, (&face, choice), sighting)?;
+    let is_agent_switch = choice != AgentChoice::Same;
+    if is_agent_switch {
+        switch_agent(tables, ids, reading, &mut device, &face, choice)?;
     }
-    // Whoever owns the unit hands in its readings in their order, whatever its clock says; for others the time decides.
-    let has_two_readers =
-        meta.cluster_version >= VERSION_12 && device.node != node.0 && (late || device.is_reading_late);
-    let in_order = !late && !has_two_readers && device.unit == observation.unit;
-    let read_ms = addresses::clamp_to_leader_time(device.metered_at_ms, place.led_ms);
-    // A clock that is wrong now may have been right while this waited in a spool. After what another node has read, it would
-    // pass for a reset, and its pages would be billed again.
-    let is_doubtful = late && observation.said_at_ms > 0 && !is_new && !is_switch && device.node != node.0;
-    let at_ms =
-        if is_doubtful { observation.at_ms.min(read_ms.saturating_sub(1)) } else { observation.at_ms };
-    let reordered_ms =
-        reorder_by_total(&device, read_ms, told, at_ms).filter(|_| has_two_readers && !is_switch);
-    let newest = reordered_ms.is_none() && (in_order || at_ms >= read_ms || is_switch);
-    let at_ms = reordered_ms.unwrap_or(at_ms);
-    let mut turn = is_switch;
-    if newest {
-        update_address(tables, meta, clerk, (node, &place), &mut device, sighting)?;
-        let used_before = exposure::apply::pages_used(&device);
-        let pages_before = monthly::pages_used(&device);
-        turn |=
-            update_meters_and_supplies(tables, (meta, clerk), (node, observation.at_ms), &mut device, told);
-        expiry::mark_read(tables, meta, clerk, &mut device)?;
-        // Read before the way was measured, or by a node that did not know it yet: as far as the unit.
-        device.hops = observation.hops.or(unit_hops);
-        set_latest_reading(&mut device, (node, observation, stored), (&face, settles));
-        device.is_reading_late = late && meta.cluster_version >= VERSION_12;
-        if meta.cluster_version >= VERSION_9 {
-            device.web_problem.clone_from(&observation.web_problem);
-        }
-        if meta.cluster_version >= VERSION_11 {
-            exposure::apply::record_reading(&mut device, observation, used_before, meta.cluster_version);
-        }
-        if meta.cluster_version >= VERSION_12 {
-            monthly::record(&mut device, observation.at_ms, pages_before);
-        }
-    } else if !is_doubtful {
-        addresses::record_past_address(tables, meta, &mut device, &place)?;
+
+    let order = order_reading(meta, reading, &device, is_new, is_agent_switch);
+    let mut is_turning_point = is_agent_switch;
+    if order.is_newest {
+        is_turning_point |=
+            advance_device(tables, meta, ids, reading, &mut device, &face, enables_fast_path)?;
+    } else if !order.has_doubtful_time {
+        addresses::record_past_address(tables, meta, &mut device, &reading.location)?;
     }
-    device.first_seen_ms = device.first_seen_ms.min(at_ms);
-    device.last_seen_ms = device.last_seen_ms.max(at_ms);
-    let is_hidden = rows::is_hidden(meta, &device);
-    // Where the Web Admin knows it, that is told with the next look at its status.
-    device.hidden = if is_new { is_hidden } else { device.hidden };
-    if device.faces.len() > 1
-        && let Some(seen) = sighting.identity()
-    {
-        let place = ReadingLocation { at_ms, ..place };
-        let latest = if newest {
-            faces::strip_identity(&device)
-        } else {
-            device_row_from_reading(&place, node, observation, stored)
-        };
-        faces::update_latest(tables, (&face, &seen.reading), (latest, newest), meta.cluster_version)?;
+
+    device.first_seen_ms = device.first_seen_ms.min(order.at_ms);
+    device.last_seen_ms = device.last_seen_ms.max(order.at_ms);
+    let is_device_hidden = rows::is_hidden(meta, &device);
+    // The flag of a known device changes when its status is next checked, so that the Web Admin is notified.
+    if is_new {
+        device.hidden = is_device_hidden;
     }
-    let row = ReadingRow { late, face, at_ms, ..reading_row(meta, node, observation, stored) };
-    // A late reading may come from where the device no longer is.
-    let secret = is_hidden || is_hidden_address(meta, &observation.address);
-    store_reading(tables, meta, &mut device, row, (secret, !told.has_nonzero_total(), turn))?;
+    update_face_row(tables, meta, reading, &device, &face, &order)?;
+
+    let row = ReadingRow { face, at_ms: order.at_ms, ..reading_row(meta, reading) };
+    // A late reading may come from a hidden address that the device has left.
+    let is_hidden = is_device_hidden || is_hidden_address(meta, &observation.address);
+    store_reading(tables, meta, &mut device, row, reading.view, is_hidden, is_turning_point)?;
+
+    // After a rollback, the Web Admin may know this device from the lost days under another id.
     if is_new && meta.lost_through > 0 {
-        // The Web Admin may have it from the days that were lost, by another id.
         device_updates::announce_device(tables, meta, &device.id)?;
     }
     Ok(())
 }
 
-/// The time for a reading that is so close to the device's latest that the difference between two nodes' clocks has reversed
-/// their order. It would otherwise pass for a reset. `None` if the times agree with the totals.
-fn reorder_by_total(device: &DeviceRow, read_ms: u64, told: &ReadingView, at_ms: u64) -> Option<u64> {
-    let latest = device.meters.iter().find(|meter| meter.field == "total")?.value;
-    let total = told.total().filter(|_| at_ms.abs_diff(read_ms) <= CLOCK_TOLERANCE_MS)?;
+/// Decides whether a reading comes after the device's latest one, and which time it gets in the history.
+fn order_reading(
+    meta: &Meta,
+    reading: &IncomingReading<'_>,
+    device: &DeviceRow,
+    is_new_device: bool,
+    is_agent_switch: bool,
+) -> ReadingOrder {
+    let observation = reading.observation();
+    let latest_ms = addresses::clamp_to_leader_time(device.metered_at_ms, reading.location.led_ms);
+    let is_other_reader = device.node != reading.node.0;
 
-    if total < latest && at_ms >= read_ms {
-        Some(read_ms.saturating_sub(1))
+    // The node's clock is wrong now, but may have been right when the reading entered the spool. If the corrected time
+    // put the reading after another node's, it would look like a counter reset, and its pages would be billed again.
+    let was_corrected = observation.said_at_ms > 0;
+    let has_doubtful_time =
+        reading.is_late && was_corrected && is_other_reader && !is_new_device && !is_agent_switch;
+    let at_ms = if has_doubtful_time {
+        observation.at_ms.min(latest_ms.saturating_sub(1))
     } else {
-        (total > latest && at_ms < read_ms).then_some(read_ms + 1)
+        observation.at_ms
+    };
+
+    let has_two_readers =
+        meta.cluster_version >= VERSION_12 && is_other_reader && (reading.is_late || device.is_reading_late);
+    if has_two_readers
+        && !is_agent_switch
+        && let Some(reordered_ms) = reorder_by_total(device, latest_ms, reading.view, at_ms)
+    {
+        return ReadingOrder { at_ms: reordered_ms, is_newest: false, has_doubtful_time };
+    }
+
+    // The unit's owner submits its readings in order, whatever its clock says. Other readings are ordered by time.
+    let is_in_log_order = !reading.is_late && !has_two_readers && device.unit == observation.unit;
+    let is_newest = is_in_log_order || at_ms >= latest_ms || is_agent_switch;
+    ReadingOrder { at_ms, is_newest, has_doubtful_time }
+}
+
+/// A corrected time for a reading whose time and total disagree on whether it precedes the device's latest reading.
+///
+/// The difference between two nodes' clocks can reverse the order of readings that are close in time, and the lower
+/// total would then look like a counter reset. `None` if the times agree with the totals, or are too far apart.
+fn reorder_by_total(device: &DeviceRow, latest_ms: u64, view: &ReadingView, at_ms: u64) -> Option<u64> {
+    let latest_total = device.meters.iter().find(|meter| meter.field == "total")?.value;
+    let total = view.total()?;
+    if at_ms.abs_diff(latest_ms) > CLOCK_TOLERANCE_MS {
+        return None;
+    }
+
+    if total < latest_total && at_ms >= latest_ms {
+        Some(latest_ms.saturating_sub(1))
+    } else if total > latest_total && at_ms < latest_ms {
+        Some(latest_ms + 1)
+    } else {
+        None
     }
 }
 
-/// Records a reading of the agent of a press that is not billed. Only its face keeps the reading.
+/// Makes this the device's latest reading, and advances everything that follows its readings. Returns whether the
+/// reading is a turning point of a counter.
+fn advance_device(
+    tables: &mut Overlay<'_>,
+    meta: &mut Meta,
+    ids: &mut IdAllocator,
+    reading: &IncomingReading<'_>,
+    device: &mut DeviceRow,
+    face: &str,
+    enables_fast_path: bool,
+) -> Result<bool, TableError> {
+    let observation = reading.observation();
+    update_address(tables, meta, ids, reading, device)?;
+
+    let exposure_pages_before = exposure::apply::pages_used(device);
+    let monthly_pages_before = monthly::pages_used(device);
+    let is_turning_point = update_meters_and_supplies(tables, meta, ids, reading, device);
+    expiry::mark_read(tables, meta, ids, device)?;
+
+    // If the node had not measured the path yet, the device counts as being as far away as its unit.
+    device.hops = observation.hops.or(reading.unit_hops);
+    set_latest_reading(device, reading, face, enables_fast_path);
+    device.is_reading_late = reading.is_late && meta.cluster_version >= VERSION_12;
+
+    if meta.cluster_version >= VERSION_9 {
+        device.web_problem.clone_from(&observation.web_problem);
+    }
+    if meta.cluster_version >= VERSION_11 {
+        exposure::apply::record_reading(device, observation, exposure_pages_before, meta.cluster_version);
+    }
+    if meta.cluster_version >= VERSION_12 {
+        monthly::record(device, observation.at_ms, monthly_pages_before);
+    }
+    Ok(is_turning_point)
+}
+
+/// Keeps the reading in its face's row too, if the device has several faces.
+fn update_face_row(
+    tables: &mut Overlay<'_>,
+    meta: &Meta,
+    reading: &IncomingReading<'_>,
+    device: &DeviceRow,
+    face: &str,
+    order: &ReadingOrder,
+) -> Result<(), TableError> {
+    if device.faces.len() <= 1 {
+        return Ok(());
+    }
+    let Some(identity) = reading.parsed.identity() else { return Ok(()) };
+
+    let latest = if order.is_newest {
+        faces::strip_identity(device)
+    } else {
+        device_row_from_reading(reading, order.at_ms)
+    };
+    faces::update_latest(tables, (face, &identity.reading), (latest, order.is_newest), meta.cluster_version)
+}
+
+/// Records a reading from the agent of a press that is not billed. Only the agent's face keeps the reading.
 fn record_unbilled_agent(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,
-    (node, face): (NodeId, &str),
-    (sighting, place): (&ParsedObservation, &ReadingLocation<'_>),
-    stored: &Bytes,
+    reading: &IncomingReading<'_>,
     mut device: DeviceRow,
+    face: &str,
 ) -> Result<(), TableError> {
-    addresses::record_past_address(tables, meta, &mut device, place)?;
-    device.first_seen_ms = device.first_seen_ms.min(place.at_ms);
-    device.last_seen_ms = device.last_seen_ms.max(place.at_ms);
+    let at_ms = reading.location.at_ms;
+    addresses::record_past_address(tables, meta, &mut device, &reading.location)?;
+    device.first_seen_ms = device.first_seen_ms.min(at_ms);
+    device.last_seen_ms = device.last_seen_ms.max(at_ms);
     tables.put(Table::Devices, device.id.as_bytes(), &device);
-    let Some(seen) = sighting.identity().filter(|_| device.faces.len() > 1) else { return Ok(()) };
-    let latest = device_row_from_reading(place, node, &sighting.observation, stored);
-    faces::update_latest(tables, (face, &seen.reading), (latest, false), meta.cluster_version)
+
+    let order = ReadingOrder { at_ms, is_newest: false, has_doubtful_time: false };
+    update_face_row(tables, meta, reading, &device, face, &order)
 }
 
-/// Makes the agent of this reading the billed one. An event says so, unless nothing was billed yet.
+/// Makes the agent of this reading the billed one. Stores an event about that, unless nothing was billed yet.
 fn switch_agent(
     tables: &mut Overlay<'_>,
-    (node, clerk): (NodeId, &mut IdAllocator),
+    ids: &mut IdAllocator,
+    reading: &IncomingReading<'_>,
     device: &mut DeviceRow,
-    (face, choice): (&str, AgentChoice),
-    sighting: &ParsedObservation,
+    face: &str,
+    choice: AgentChoice,
 ) -> Result<(), TableError> {
-    let (Some(seen), observation) = (sighting.identity(), &sighting.observation) else { return Ok(()) };
-    let before = device.meters.iter().find(|meter| meter.field == "total").map(|meter| meter.value);
-    agents::switch(tables, device, (face, choice), (&seen.reading, observation.at_ms))?;
-    if device.meters.iter().any(|meter| 0 < meters::usage(meter)) {
+    let Some(identity) = reading.parsed.identity() else { return Ok(()) };
+    let observation = reading.observation();
+
+    let total_before = device.meters.iter().find(|meter| meter.field == "total").map(|meter| meter.value);
+    agents::switch(tables, device, (face, choice), (&identity.reading, observation.at_ms))?;
+
+    if device.meters.iter().any(|meter| meters::usage(meter) > 0) {
         let agent = if choice == AgentChoice::ToEngine { "print engine" } else { "print controller" };
         let event = EventRow {
             at_ms: observation.at_ms,
             device: device.id.clone(),
             kind: "counter-source".to_owned(),
             field: "total".to_owned(),
-            before,
-            after: seen.reading.counters.total,
+            before: total_before,
+            after: identity.reading.counters.total,
             what: format!("the counters now come from the {agent} at {}", host(&observation.address)),
-            node: node.0,
+            node: reading.node.0,
         };
-        clerk.put_event(tables, &event);
+        ids.put_event(tables, &event);
     }
     Ok(())
 }
@@ -303,26 +424,30 @@ fn switch_agent(
 /// Updates a device's row with its latest reading, which belongs to `face`.
 fn set_latest_reading(
     device: &mut DeviceRow,
-    (node, observation, stored): (NodeId, &Observation, &Bytes),
-    (face, settles): (&String, bool),
+    reading: &IncomingReading<'_>,
+    face: &str,
+    enables_fast_path: bool,
 ) {
-    device.node = node.0;
+    let observation = reading.observation();
+    device.node = reading.node.0;
     device.credential = observation.credential;
     pin_certificate(device, &observation.certificate);
-    device.reading = stored.clone();
+    device.reading = reading.encoded.clone();
     device.metered_at_ms = observation.at_ms;
     device.misses = 0;
     device.unasked = false;
-    if let Some(told) = &mut device.told {
-        // The reading says it from now on.
-        told.status.clear();
-        told.nowhere = false;
+
+    // The Web Admin takes the device's status and address from this reading from now on.
+    if let Some(announced) = &mut device.told {
+        announced.status.clear();
+        announced.nowhere = false;
     }
-    if device.faces.first() != Some(face) {
+
+    if device.faces.first().map(String::as_str) != Some(face) {
         device.faces.retain(|other| other != face);
-        device.faces.insert(0, face.clone());
+        device.faces.insert(0, face.to_owned());
     }
-    if settles && device.face_ms == 0 && device.faces.len() == 1 {
+    if enables_fast_path && device.face_ms == 0 && device.faces.len() == 1 {
         device.face_ms = observation.at_ms;
     }
 }
@@ -332,67 +457,81 @@ fn set_latest_reading(
 fn record_facts_only(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,
-    (node, clerk): (NodeId, &mut IdAllocator),
-    (sighting, place): (&ParsedObservation, &ReadingLocation<'_>),
-    stored: &Bytes,
+    ids: &mut IdAllocator,
+    reading: &IncomingReading<'_>,
     mut device: DeviceRow,
 ) -> Result<(), TableError> {
     if !device.reading.is_empty() {
         return Ok(());
     }
-    update_address(tables, meta, clerk, (node, place), &mut device, sighting)?;
-    expiry::mark_read(tables, meta, clerk, &mut device)?;
-    device.node = node.0;
-    device.hops = sighting.observation.hops;
-    device.credential = sighting.observation.credential;
-    device.reading = stored.clone();
-    device.last_seen_ms = place.at_ms;
+
+    update_address(tables, meta, ids, reading, &mut device)?;
+    expiry::mark_read(tables, meta, ids, &mut device)?;
+
+    let observation = reading.observation();
+    device.node = reading.node.0;
+    device.hops = observation.hops;
+    device.credential = observation.credential;
+    device.reading = reading.encoded.clone();
+    device.last_seen_ms = reading.location.at_ms;
     device.hidden = rows::is_hidden(meta, &device);
     tables.put(Table::Devices, device.id.as_bytes(), &device);
     Ok(())
 }
 
-/// Moves a device to the address where it was just read. A new device has replaced the previous one at that
-/// address, which gets an event. A known device has merely been given another address.
+/// Moves a device to the address where it was just read. If the device is new, it has replaced the previous device at
+/// that address, which gets an event. A known device has merely been given another address, so there is no event.
 fn update_address(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,
-    clerk: &mut IdAllocator,
-    (node, place): (NodeId, &ReadingLocation<'_>),
+    ids: &mut IdAllocator,
+    reading: &IncomingReading<'_>,
     device: &mut DeviceRow,
-    sighting: &ParsedObservation,
 ) -> Result<(), TableError> {
+    let location = &reading.location;
     let is_new = device.metered_at_ms == 0;
-    let found_by = sighting.observation.found_by;
-    if found_by != 0 && (is_new || device.address != place.address) && meta.cluster_version >= VERSION_12 {
+    let found_by = reading.observation().found_by;
+    if found_by != 0 && (is_new || device.address != location.address) && meta.cluster_version >= VERSION_12 {
         device.found_by = found_by;
     }
 
-    let former = if is_new { addresses::device_at(tables, &sighting.address_key)? } else { None };
-    addresses::move_device(tables, meta, device, place)?;
-    if let Some(former) = former.filter(|id| *id != device.id && !device.address.is_empty()) {
+    let former_id = if is_new { addresses::device_at(tables, &reading.parsed.address_key)? } else { None };
+    addresses::move_device(tables, meta, device, location)?;
+
+    if let Some(former_id) = former_id
+        && former_id != device.id
+        && !device.address.is_empty()
+    {
         let event = EventRow {
-            at_ms: place.at_ms,
-            device: former,
+            at_ms: location.at_ms,
+            device: former_id,
             kind: "replaced".to_owned(),
-            what: format!("{} answers as {} now", host(place.address), name_of(device, sighting)),
-            node: node.0,
+            what: format!(
+                "{} answers as {} now",
+                host(location.address),
+                describe_device(device, reading.parsed)
+            ),
+            node: reading.node.0,
             ..EventRow::default()
         };
-        clerk.put_event(tables, &event);
+        ids.put_event(tables, &event);
     }
     Ok(())
 }
 
 /// An address without its port.
 fn host(address: &str) -> String {
-    address::socket(address).map_or_else(|| address.to_owned(), |at| at.ip().to_string())
+    address::socket(address).map_or_else(|| address.to_owned(), |socket| socket.ip().to_string())
 }
 
-/// Serial number, model and id, as far as they are known.
-fn name_of(device: &DeviceRow, sighting: &ParsedObservation) -> String {
-    let facts = sighting.identity().map(|seen| [&seen.reading.facts.serial, &seen.reading.facts.model]);
-    let known: Vec<&str> = facts.into_iter().flatten().flatten().map(String::as_str).collect();
+/// The device's serial number and model, as far as they are known, and its id.
+fn describe_device(device: &DeviceRow, parsed: &ParsedObservation) -> String {
+    let mut known: Vec<&str> = Vec::new();
+    if let Some(identity) = parsed.identity() {
+        known.extend(identity.reading.facts.serial.as_deref());
+        known.extend(identity.reading.facts.model.as_deref());
+    }
+
     let id = format!("({})", device.id);
     if known.is_empty() { format!("another device {id}") } else { format!("{} {id}", known.join("/")) }
 }
@@ -401,164 +540,190 @@ fn name_of(device: &DeviceRow, sighting: &ParsedObservation) -> String {
 /// its printers offers that credential again until a sweep has.
 fn clear_refused_credential(
     tables: &mut Overlay<'_>,
-    led_ms: u64,
-    sighting: &ParsedObservation,
+    led_at_ms: u64,
+    parsed: &ParsedObservation,
 ) -> Result<(), TableError> {
-    let observation = &sighting.observation;
-    let (Some(unit), Some(at)) = (&sighting.unit, address::socket(&observation.address)) else {
-        return Ok(());
-    };
+    let observation = &parsed.observation;
+    let Some(unit) = &parsed.unit else { return Ok(()) };
+    let Some(responder) = address::socket(&observation.address) else { return Ok(()) };
     if observation.credential == 0 {
         return Ok(());
     }
-    // Some may have been read by this very entry.
+
+    // This log entry may have added some of the responder's printers, which the index lacks so far.
     address_index::update(tables)?;
-    let mut meant = Vec::new();
-    rows::devices_in(tables, unit.zone(), IpNet::from(at.ip()), |device| {
-        let is_there = address::socket(&device.address) == Some(at);
-        let was_read = addresses::clamp_to_leader_time(device.metered_at_ms, led_ms) <= observation.at_ms;
-        if is_there && was_read && device.credential == observation.credential {
-            meant.push(DeviceRow { credential: 0, ..device });
+    let mut cleared = Vec::new();
+    rows::devices_in(tables, unit.zone(), IpNet::from(responder.ip()), |device| {
+        let is_at_responder = address::socket(&device.address) == Some(responder);
+        let was_read_before =
+            addresses::clamp_to_leader_time(device.metered_at_ms, led_at_ms) <= observation.at_ms;
+        if is_at_responder && was_read_before && device.credential == observation.credential {
+            cleared.push(DeviceRow { credential: 0, ..device });
         }
         true
     })?;
-    meant.iter().for_each(|device| tables.put(Table::Devices, device.id.as_bytes(), device));
+
+    for device in &cleared {
+        tables.put(Table::Devices, device.id.as_bytes(), device);
+    }
     Ok(())
 }
 
 /// Pins the first certificate until the operator clears it (`identity::overrides`). Ignores a value that is
 /// not a SHA-256.
 fn pin_certificate(device: &mut DeviceRow, certificate: &Bytes) {
-    const SHA256: usize = 32;
-    if device.certificate.is_empty() && certificate.len() == SHA256 {
+    const SHA256_LEN: usize = 32;
+    if device.certificate.is_empty() && certificate.len() == SHA256_LEN {
         device.certificate.clone_from(certificate);
     }
 }
 
 /// Advances a device's meters and supplies to a later reading and stores the resulting events. Returns
-/// whether the reading is a turning point of a counter.
+/// whether the reading is a turning point of a counter, such as a reset.
 fn update_meters_and_supplies(
     tables: &mut Overlay<'_>,
-    (meta, clerk): (&Meta, &mut IdAllocator),
-    (node, at_ms): (NodeId, u64),
+    meta: &Meta,
+    ids: &mut IdAllocator,
+    reading: &IncomingReading<'_>,
     device: &mut DeviceRow,
-    told: &ReadingView,
 ) -> bool {
-    let (counters, sources) = (told.counters(), told.sources());
-    let source = |field: &str| sources.iter().find(|(known, _)| *known == *field).map(|(_, from)| &**from);
-    let counted = meters::metered_samples(
+    let view = reading.view;
+    let at_ms = reading.observation().at_ms;
+    let counters = view.counters();
+    let sources = view.sources();
+    let source_of = |field: &str| sources.iter().find(|(known, _)| *known == *field).map(|(_, from)| &**from);
+    let samples = meters::metered_samples(
         &device.meters,
-        meters::samples_from(&counters, source),
+        meters::samples_from(&counters, source_of),
         meta.cluster_version,
     );
-    let is_version_10 = meta.cluster_version >= crate::version::VERSION_10;
-    if is_version_10 {
-        let outranked = told.others.iter().map(|other| (&*other.field, &*other.from, other.value));
-        meters::finish_replaced_sources(&mut device.meters, &counted, outranked, at_ms);
+
+    if meta.cluster_version >= VERSION_10 {
+        let outranked = view.others.iter().map(|other| (&*other.field, &*other.from, other.value));
+        meters::finish_replaced_sources(&mut device.meters, &samples, outranked, at_ms);
     }
 
     let mut wraps = Vec::new();
     if meta.cluster_version >= VERSION_12 {
-        wraps = meters::apply_wraps(&mut device.meters, &counted, at_ms);
+        wraps = meters::apply_wraps(&mut device.meters, &samples, at_ms);
     }
-    let (mut events, mut turn) = meters::advance_and_detect_turn(&mut device.meters, &counted, at_ms);
-    turn |= !wraps.is_empty();
+    let (mut events, mut is_turning_point) =
+        meters::advance_and_detect_turn(&mut device.meters, &samples, at_ms);
+    is_turning_point |= !wraps.is_empty();
     events.extend(wraps);
 
-    events.extend(if is_version_10 {
-        crate::metering::replacements::advance(&mut device.parts, &told.supplies, at_ms, meta.cluster_version)
+    let supply_events = if meta.cluster_version >= VERSION_10 {
+        replacements::advance(&mut device.parts, &view.supplies, at_ms, meta.cluster_version)
     } else {
-        supplies::advance(&mut device.parts, &told.supplies, at_ms)
-    });
+        supplies::advance(&mut device.parts, &view.supplies, at_ms)
+    };
+    events.extend(supply_events);
+
     for event in events {
-        clerk.put_event(tables, &EventRow { device: device.id.clone(), node: node.0, ..event });
+        ids.put_event(tables, &EventRow { device: device.id.clone(), node: reading.node.0, ..event });
     }
-    turn
+    is_turning_point
 }
 
-/// The row of a device of which only this reading is known.
-fn device_row_from_reading(
-    place: &ReadingLocation<'_>,
-    node: NodeId,
-    observation: &Observation,
-    stored: &Bytes,
-) -> DeviceRow {
+/// The row that a device would have if this reading, taken at `at_ms`, were its only one.
+fn device_row_from_reading(reading: &IncomingReading<'_>, at_ms: u64) -> DeviceRow {
+    let location = &reading.location;
     DeviceRow {
-        unit: place.unit.to_owned(),
-        zone: place.zone.to_owned(),
-        address: place.address.to_owned(),
-        addresses: vec![place.address.to_owned()],
-        node: node.0,
-        hops: observation.hops,
-        reading: stored.clone(),
-        metered_at_ms: place.at_ms,
+        unit: location.unit.to_owned(),
+        zone: location.zone.to_owned(),
+        address: location.address.to_owned(),
+        addresses: vec![location.address.to_owned()],
+        node: reading.node.0,
+        hops: reading.observation().hops,
+        reading: reading.encoded.clone(),
+        metered_at_ms: at_ms,
         ..DeviceRow::default()
     }
 }
 
 /// A reading's row, without the fields that come from its device and its face.
-fn reading_row(meta: &Meta, node: NodeId, observation: &Observation, stored: &Bytes) -> ReadingRow {
-    let named_ms = match observation.said_at_ms {
-        0 => observation.at_ms,
-        said_at_ms => said_at_ms,
-    };
+fn reading_row(meta: &Meta, reading: &IncomingReading<'_>) -> ReadingRow {
+    let observation = reading.observation();
+    // The id is made from the time on the node's own clock, before any correction.
+    let node_time_ms = if observation.said_at_ms == 0 { observation.at_ms } else { observation.said_at_ms };
+
     ReadingRow {
-        id: reading_id(&meta.cluster_id, node, observation.seq, named_ms),
+        id: reading_id(&meta.cluster_id, reading.node, observation.seq, node_time_ms),
         unit: observation.unit.clone(),
         at_ms: observation.at_ms,
-        node: node.0,
+        node: reading.node.0,
         epoch: observation.epoch,
-        reading: stored.clone(),
+        reading: reading.encoded.clone(),
+        late: reading.is_late,
         address: observation.address.clone(),
         said_at_ms: observation.said_at_ms,
         ..ReadingRow::default()
     }
 }
 
-/// Writes the rows of a device and its reading, and an outbox entry unless the operator hides it (`secret`).
+/// Writes the rows of a device and its reading, and an outbox entry unless the reading is hidden from the Web Admin.
 fn store_reading(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,
     device: &mut DeviceRow,
     mut row: ReadingRow,
-    (secret, uncounted, turn): (bool, bool, bool),
+    view: &ReadingView,
+    is_hidden: bool,
+    is_turning_point: bool,
 ) -> Result<(), TableError> {
+    let lacks_total = !view.has_nonzero_total();
     row.device.clone_from(&device.id);
-    history::link_superseded(device, &mut row, uncounted);
+    history::link_superseded(device, &mut row, lacks_total);
     tables.put(Table::Devices, device.id.as_bytes(), device);
-    if !secret {
-        // Before the history has it, which may let go of it at once.
+
+    // The outbox entry comes first, because the history may drop the reading at once.
+    if !is_hidden {
         row.outbox_seq = outbox::next_seq(meta);
-        outbox::append_reference(tables, meta, &row, (&device.zone, device.first_seen_ms), (uncounted, turn));
+        outbox::append_reference(tables, meta, &row, device, lacks_total, is_turning_point);
     }
     history::put(tables, meta, &row)
 }
 
+/// Counts a missed read of a device, unless the device has been read elsewhere since.
 fn record_silence(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,
-    (observation, unit): (&Observation, Option<&UnitId>),
-    device: &str,
+    observation: &Observation,
+    unit: Option<&UnitId>,
+    device_id: &str,
 ) -> Result<(), TableError> {
-    if let Some(mut row) = tables.row::<DeviceRow>(Table::Devices, device.as_bytes())?
-        && row.address == observation.address
-        && (row.unit == observation.unit || observation.at_ms > row.metered_at_ms)
-    {
-        row.misses = row.misses.saturating_add(1);
-        if let Some(unit) = unit.filter(|unit| row.unit != unit.as_str())
-            && tables.get(Table::Units, row.unit.as_bytes())?.is_none()
-        {
-            // Time in the unit that is gone stands still, and it would never leave the reports.
-            let (zone, at_ms, address) = (unit.zone(), row.metered_at_ms, observation.address.as_str());
-            let place = ReadingLocation { zone, unit: unit.as_str(), address, at_ms, led_ms: u64::MAX };
-            fast_path::flush(tables, &mut row)?;
-            expiry::leave_unit(tables, meta, &mut row)?;
-            addresses::move_device(tables, meta, &mut row, &place)?;
-            expiry::enter_unit(tables, meta, &mut row)?;
-        }
-        tables.put(Table::Devices, device.as_bytes(), &row);
-        device_updates::announce_status(tables, meta, &mut row)?;
+    let Some(mut device) = tables.row::<DeviceRow>(Table::Devices, device_id.as_bytes())? else {
+        return Ok(());
+    };
+    let is_current = device.address == observation.address
+        && (device.unit == observation.unit || observation.at_ms > device.metered_at_ms);
+    if !is_current {
+        return Ok(());
     }
+
+    device.misses = device.misses.saturating_add(1);
+
+    // If the device's unit is gone, the device moves to the unit that missed it. The served time of a unit that is gone
+    // stands still, so the device would never expire there.
+    if let Some(unit) = unit
+        && device.unit != unit.as_str()
+        && tables.get(Table::Units, device.unit.as_bytes())?.is_none()
+    {
+        let location = ReadingLocation {
+            zone: unit.zone(),
+            unit: unit.as_str(),
+            address: &observation.address,
+            at_ms: device.metered_at_ms,
+            led_ms: u64::MAX,
+        };
+        fast_path::flush(tables, &mut device)?;
+        expiry::leave_unit(tables, meta, &mut device)?;
+        addresses::move_device(tables, meta, &mut device, &location)?;
+        expiry::enter_unit(tables, meta, &mut device)?;
+    }
+
+    tables.put(Table::Devices, device_id.as_bytes(), &device);
+    device_updates::announce_status(tables, meta, &mut device)?;
     Ok(())
 }
 
@@ -570,13 +735,17 @@ fn record_sweep_progress(
     at_ms: u64,
 ) {
     let mut mark = mark.clone();
-    mark.result.take_if(|_| meta.cluster_version < VERSION_11);
+    if meta.cluster_version < VERSION_11 {
+        mark.result = None;
+    }
     sweep_result::merge_mark(&mut unit, &mut mark);
+
     if mark.finished {
         unit.swept_at_ms = at_ms;
-        // Begun by a clock that is ahead, it would stand in the way of every slot until then.
+        // A start time from a clock that is ahead would block every scheduled sweep until that time.
         mark.started_at_ms = mark.started_at_ms.min(at_ms);
     }
+
     unit.sweep = Some(mark);
     unit.marked_at_ms = at_ms;
     tables.put(Table::Units, unit.unit.as_bytes(), &unit);

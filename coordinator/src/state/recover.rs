@@ -20,20 +20,22 @@ use crate::store::rows::{self, number_key};
 use crate::store::tables::{Overlay, Table, TableError};
 use crate::upstream::{device_updates, outbox};
 
-/// Numbers left out at each recovery: at 280 entries a second, a century of what was lost. There is room for 2^23
-/// recoveries, and for 8,000 in the 53 bits that JSON readers keep.
+/// Each recovery skips to the next multiple of 2^40. At 280 entries a second, the lost majority would need a century
+/// to get there. There is room for 2^23 recoveries, and for 8,000 in the 53 bits that JSON readers keep.
 const GAP_BITS: u32 = 40;
 
-/// Where numbering continues after a recovery of tables that have used numbers through `numbered`.
-pub fn next_base(numbered: u64) -> u64 {
-    ((numbered >> GAP_BITS) + 1) << GAP_BITS
+/// Where numbering continues after a recovery of tables whose highest number is `last_used`.
+pub fn next_base(last_used: u64) -> u64 {
+    ((last_used >> GAP_BITS) + 1) << GAP_BITS
 }
 
-/// Whether no recovery lies between two numbers. Without one, a log never gets across a gap.
+/// Whether no recovery lies between two numbers. Only a recovery takes a log past a multiple of 2^40.
 pub(crate) fn no_recovery_between(one: u64, other: u64) -> bool {
     one >> GAP_BITS == other >> GAP_BITS
 }
 
+/// Makes `recover.keep` the only member. Answers `Done(false)` while the outbox is only partly renumbered; the caller
+/// then proposes the command again.
 pub(crate) fn apply(
     tables: &mut Overlay<'_>,
     index: u64,
@@ -43,45 +45,51 @@ pub(crate) fn apply(
     let mut meta = rows::meta(tables)?;
     let Some(keep) = &recover.keep else { return Ok(refuse("a recovery names no node")) };
     if recover.base > 0 && recover.base == meta.outbox_base {
-        // An attempt that a crash ended was still in the log.
+        // This recovery is complete. The log still had the entry of an attempt that a crash interrupted.
         return Ok(Answer::Done(true));
     }
     if recover.base < meta.outbox_next || recover.base <= meta.outbox_base {
         return Ok(refuse(format!("numbers through {} are taken", meta.outbox_next)));
     }
+
     if !outbox::renumber(tables, &mut meta, recover.base)? {
         rows::put_meta(tables, &meta);
         return Ok(Answer::Done(false));
     }
+
     for member in rows::members(tables)? {
-        // At any cluster version: no other node applies this entry.
+        // Unlike a removal, this needs no check of the cluster version, because no other node applies this entry.
         if member.id != keep.id {
             rows::keep_former_name(tables, &mut meta, &member)?;
         }
         tables.delete(Table::Members, &number_key(member.id));
     }
     tables.put(Table::Members, &number_key(keep.id), keep);
-    // Those who are left out may have the cluster key that was on its way.
+
+    // The dropped members may already have the new key of a rotation in progress.
     rotation::handle_member_removed(tables)?;
-    forget_reach(tables, keep)?;
+    forget_other_nodes_reach(tables, keep)?;
     tokens::revoke_unused_join_tokens(tables)?;
+
     meta.outbox_base = recover.base;
-    // The epoch stays: the next claim's is higher.
+    // `claim_epoch` stays, so that the next claim gets a higher one.
     meta.claim_node = 0;
     expiry::set_live_nodes(tables, &mut meta, &[])?;
     meta.link = Some(Link::default());
+
     if keep.upstream_certificate_der.is_empty() {
-        // Nobody is left whom the Web Admin would know.
+        // The Web Admin knows no remaining member, so the cluster must enrol again.
         meta.was_enrolled |= meta.upstream.take().is_some();
     }
     device_updates::handle_rollback(tables, &mut meta, recover.base - 1)?;
+
     rows::put_meta(tables, &meta);
     let what = format!("recovered the cluster with {} as its only node", keep.name);
     audit(tables, index, at_ms, &recover.by, what);
     Ok(Answer::Done(true))
 }
 
-fn forget_reach(tables: &mut Overlay<'_>, keep: &Member) -> Result<(), TableError> {
+fn forget_other_nodes_reach(tables: &mut Overlay<'_>, keep: &Member) -> Result<(), TableError> {
     for row in rows::reaches(tables)?.iter().filter(|row| row.node != keep.id) {
         let segment = row.reach.as_ref().map_or("", |reach| reach.segment.as_str());
         tables.delete(Table::Reach, &rows::reach_key(NodeId(row.node), segment));
@@ -99,25 +107,28 @@ mod tests {
     use crate::store::tables::{MemoryTables, TableReadExt as _};
 
     #[test]
-    fn a_long_outbox_is_numbered_anew_in_pieces_and_in_its_order() {
-        let (mut tables, many) = (MemoryTables::default(), 2 * outbox::RENUMBER_BATCH as u64 + 7);
+    fn recovery_renumbers_a_long_outbox_in_batches_and_keeps_its_order() {
+        let mut tables = MemoryTables::default();
+        let count = 2 * outbox::RENUMBER_BATCH as u64 + 7;
         let entry = |n: u64, seq| OutboxEntry { seq, zone: n.to_string(), ..OutboxEntry::default() };
         tables.change(|tables| {
-            (1..=many).for_each(|n| tables.put(Table::Outbox, &number_key(3 * n), &entry(n, 3 * n)));
-            let outbox_next = 3 * many + 1;
-            rows::put_meta(tables, &Meta { outbox_next, outbox_compacted: many, ..Meta::default() });
+            (1..=count).for_each(|n| tables.put(Table::Outbox, &number_key(3 * n), &entry(n, 3 * n)));
+            let outbox_next = 3 * count + 1;
+            rows::put_meta(tables, &Meta { outbox_next, outbox_compacted: count, ..Meta::default() });
         });
+
         let answers = [1, 2, 3].map(|index| {
-            // As after a crash: it is worked out anew.
+            // The base is computed again for each attempt, as after a crash.
             let base = next_base(rows::meta(&tables).unwrap().outbox_next);
             let recover = Recover { base, keep: Some(Member::default()), by: "op".into() };
             let command = Command { kind: Some(Kind::Recover(recover)), ..Command::default() };
             tables.change(|tables| state::apply(tables, index, &command)).unwrap().result.unwrap()
         });
+
         assert_eq!(answers, [false, false, true].map(Answer::Done));
-        let wanted: Vec<_> = (1..=many).map(|n| entry(n, next_base(0) + n - 1)).collect();
-        assert!(tables.all::<OutboxEntry>(Table::Outbox, &[]).unwrap() == wanted);
+        let expected: Vec<_> = (1..=count).map(|n| entry(n, next_base(0) + n - 1)).collect();
+        assert!(tables.all::<OutboxEntry>(Table::Outbox, &[]).unwrap() == expected);
         let meta = rows::meta(&tables).unwrap();
-        assert_eq!((meta.outbox_acked, meta.outbox_next), (next_base(0) - 1, next_base(0) + many));
+        assert_eq!((meta.outbox_acked, meta.outbox_next), (next_base(0) - 1, next_base(0) + count));
     }
 }

@@ -32,8 +32,8 @@ fn store(tables: &mut Overlay<'_>, mut timeline: Timeline) {
     tables.put(Table::Meta, KEY, &timeline);
 }
 
-/// Empty for no node.
-fn name_of(tables: &Overlay<'_>, node: u64) -> Result<String, TableError> {
+/// A current or former member's name. Empty for node 0, which stands for no node.
+fn node_name(tables: &Overlay<'_>, node: u64) -> Result<String, TableError> {
     match rows::member(tables, NodeId(node))? {
         Some(member) => Ok(member.name),
         None if node == 0 => Ok(String::new()),
@@ -41,7 +41,7 @@ fn name_of(tables: &Overlay<'_>, node: u64) -> Result<String, TableError> {
     }
 }
 
-/// Records a new leader, and since when each node is not heard. `meta` is from before the claim.
+/// Records a new leader, and the time at which each node stopped being heard. `meta` is from before the claim.
 pub(super) fn record_claim(
     tables: &mut Overlay<'_>,
     meta: &Meta,
@@ -53,7 +53,8 @@ pub(super) fn record_claim(
     let ids = |heard: &[Heard]| heard.iter().map(|heard| heard.node).collect::<Vec<_>>();
     let heard = ids(&claim.heard);
     let heard_before = ids(&meta.heard);
-    if meta.cluster_version < VERSION_12 || !(is_new || (is_in_force && heard != heard_before)) {
+    let is_relevant = is_new || (is_in_force && heard != heard_before);
+    if meta.cluster_version < VERSION_12 || !is_relevant {
         return Ok(());
     }
 
@@ -63,7 +64,7 @@ pub(super) fn record_claim(
     timeline.absences.extend(lost.map(|node| NodeAbsence { node, since_ms: at_ms }));
 
     if is_new {
-        // A new leader may count its predecessor as heard for a moment longer.
+        // A new leader may still list its predecessor as heard for a moment, so that absence is added here.
         if claim.handover.is_empty() && claim.leaderless_ms > 0 && meta.claim_node != claim.node {
             let since_ms = at_ms.saturating_sub(claim.leaderless_ms);
             timeline.absences.insert(0, NodeAbsence { node: meta.claim_node, since_ms });
@@ -86,7 +87,7 @@ fn leader_entry(
     at_ms: u64,
     claim: &Claim,
 ) -> Result<TimelineEntry, TableError> {
-    let former = name_of(tables, meta.claim_node)?;
+    let former = node_name(tables, meta.claim_node)?;
     let why = match meta.claim_node {
         0 => "the cluster was created".to_owned(),
         _ if !claim.handover.is_empty() => format!("{former} handed over: {}", claim.handover),
@@ -97,7 +98,7 @@ fn leader_entry(
     let took_ms = Some(claim.leaderless_ms).filter(|ms| *ms > 0);
     Ok(TimelineEntry {
         at_ms,
-        node: name_of(tables, claim.node)?,
+        node: node_name(tables, claim.node)?,
         former,
         why,
         took_ms,
@@ -134,11 +135,11 @@ pub(super) fn record_plan(
     for ((from, to), grants) in moves {
         let is_handed_over = grants.iter().all(|grant| grant.hand_over);
         let absence = timeline.absences.iter().find(|absence| absence.node == from && !is_handed_over);
-        let former = name_of(tables, from)?;
+        let former = node_name(tables, from)?;
 
         let entry = TimelineEntry {
             at_ms,
-            node: name_of(tables, to)?,
+            node: node_name(tables, to)?,
             units: grants.len() as u64,
             prefixes: grants.iter().take(MAX_PREFIXES).map(|grant| grant.prefix.clone()).collect(),
             why: move_reason(tables, meta, from, &former, is_handed_over)?,
@@ -172,15 +173,19 @@ fn move_reason(
     })
 }
 
-/// Appends a move, or adds it to the entry of which it is a further part.
+/// Appends a move, or merges it into the recent entry that it continues.
 fn add_move(entries: &mut Vec<TimelineEntry>, new: TimelineEntry) {
     let is_recent =
         |entry: &&mut TimelineEntry| entry.units > 0 && new.at_ms.abs_diff(entry.at_ms) < SAME_MOVE_MS;
     let mut recent = entries.iter_mut().rev().take_while(is_recent);
-    let same = recent.find(|it| it.node == new.node && it.former == new.former && it.why == new.why);
-    let Some(same) = same.filter(|same| new.prefixes.iter().all(|prefix| !same.prefixes.contains(prefix)))
-    else {
-        return entries.push(new);
+    let same =
+        recent.find(|entry| entry.node == new.node && entry.former == new.former && entry.why == new.why);
+    // A prefix that the entry lists already has moved a second time, which gets an entry of its own.
+    let has_other_prefixes =
+        |same: &&mut TimelineEntry| new.prefixes.iter().all(|prefix| !same.prefixes.contains(prefix));
+    let Some(same) = same.filter(has_other_prefixes) else {
+        entries.push(new);
+        return;
     };
 
     same.units += new.units;
@@ -190,12 +195,10 @@ fn add_move(entries: &mut Vec<TimelineEntry>, new: TimelineEntry) {
 }
 
 /// The timeline, newest first. Prefixes that overlap `hide` are only counted.
-///
-/// # Errors
-/// When the store fails or the row is damaged.
 pub fn takeovers(tables: &impl TableRead, hide: &[IpNet]) -> Result<Vec<ReportedTakeover>, TableError> {
     let is_shown = |prefix: &String| {
-        let overlaps = |prefix: IpNet| hide.iter().any(|it| it.contains(&prefix) || prefix.contains(it));
+        let overlaps =
+            |prefix: IpNet| hide.iter().any(|hidden| hidden.contains(&prefix) || prefix.contains(hidden));
         !prefix.parse().is_ok_and(overlaps)
     };
     let takeover = |entry: TimelineEntry| ReportedTakeover {
@@ -220,7 +223,7 @@ mod tests {
     use super::*;
     use crate::store::tables::MemoryTables;
 
-    /// The timeline after n2 took over from n1, which had two units.
+    /// The tables after n2 took over from n1, which had two units.
     fn fail_over(cluster_version: u32) -> MemoryTables {
         let mut tables = MemoryTables::default();
         tables.change(|tables| {
@@ -257,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fail_over_names_the_nodes_the_ranges_the_reason_and_the_time() {
+    fn timeline_of_a_fail_over_names_the_nodes_ranges_reason_and_duration() {
         let hide = ["10.0.2.8/32".parse().unwrap()];
         let describe = |it: ReportedTakeover| {
             format!(
@@ -279,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn an_earlier_cluster_version_stores_none() {
+    fn timeline_is_not_stored_before_cluster_version_12() {
         assert!(takeovers(&fail_over(VERSION_12 - 1), &[]).unwrap().is_empty());
     }
 }

@@ -14,7 +14,9 @@ pub(crate) fn revoke(
     at_ms: u64,
     revoke: &RevokeToken,
 ) -> Result<Answer, TableError> {
-    let (id, key) = (&revoke.id, revoke.id.as_bytes());
+    let id = &revoke.id;
+    let key = id.as_bytes();
+
     let what = if tables.get(Table::ApiTokens, key)?.is_some() {
         tables.delete(Table::ApiTokens, key);
         format!("took back API token {id}")
@@ -30,6 +32,7 @@ pub(crate) fn revoke(
             "no token `{id}`: `quire token list` and `quire api-token list` name them"
         )));
     };
+
     audit(tables, index, at_ms, &revoke.by, what.clone());
     Ok(Answer::Changes(what))
 }
@@ -51,24 +54,27 @@ mod tests {
     use crate::store::tables::MemoryTables;
 
     #[test]
-    fn a_token_that_was_taken_back_counts_no_longer() {
+    fn revoke_deletes_api_tokens_and_unused_join_tokens_only() {
         let tables = MemoryTables::default();
-        let mut world = Overlay::new(&tables);
+        let mut overlay = Overlay::new(&tables);
         let join = |id: &str, used_by| TokenRow { id: id.into(), used_by, ..TokenRow::default() };
-        world.put(Table::Tokens, b"open", &join("open", 0));
-        world.put(Table::Tokens, b"used", &join("used", 3));
-        world.put(Table::ApiTokens, b"api", &ApiTokenRow::default());
-        let mut back = |id: &str| {
+        overlay.put(Table::Tokens, b"open", &join("open", 0));
+        overlay.put(Table::Tokens, b"used", &join("used", 3));
+        overlay.put(Table::ApiTokens, b"api", &ApiTokenRow::default());
+
+        let mut revoke_token = |id: &str| {
             let revoke = RevokeToken { id: id.into(), by: "operator".into() };
-            super::revoke(&mut world, 9, 1_000, &revoke).unwrap()
+            super::revoke(&mut overlay, 9, 1_000, &revoke).unwrap()
         };
-        assert_eq!(back("open"), Answer::Changes("took back join token open".into()));
-        assert_eq!(back("api"), Answer::Changes("took back API token api".into()));
+
+        assert_eq!(revoke_token("open"), Answer::Changes("took back join token open".into()));
+        assert_eq!(revoke_token("api"), Answer::Changes("took back API token api".into()));
         for (id, why) in [("used", "node 3 joined"), ("open", "no token `open`"), ("api", "no token")] {
-            assert!(matches!(back(id), Answer::Rejected(said) if said.contains(why)), "{id}");
+            assert!(matches!(revoke_token(id), Answer::Rejected(reason) if reason.contains(why)), "{id}");
         }
-        assert!(world.get(Table::Tokens, b"open").unwrap().is_none());
-        assert!(world.get(Table::Tokens, b"used").unwrap().is_some());
-        assert!(world.row::<AuditRow>(Table::Audit, &9u64.to_be_bytes()).unwrap().is_some());
+
+        assert!(overlay.get(Table::Tokens, b"open").unwrap().is_none());
+        assert!(overlay.get(Table::Tokens, b"used").unwrap().is_some());
+        assert!(overlay.row::<AuditRow>(Table::Audit, &9u64.to_be_bytes()).unwrap().is_some());
     }
 }

@@ -14,15 +14,17 @@ use crate::store::tables::{Overlay, Table, TableError, TableRead as _};
 pub(crate) fn update(tables: &mut Overlay<'_>) -> Result<(), TableError> {
     for (id, before) in tables.take_changed_devices()? {
         let after = tables.get(Table::Devices, &id)?;
-        let (before, after) = (decode_address(before)?, decode_address(after)?);
+        let before = decode_address(before)?;
+        let after = decode_address(after)?;
         if before == after {
             continue;
         }
-        if let Some(home) = before {
-            tables.delete(Table::Places, &index_key(&home, &id));
+
+        if let Some(location) = before {
+            tables.delete(Table::Places, &index_key(&location, &id));
         }
-        if let Some(home) = after {
-            tables.put_bytes(Table::Places, &index_key(&home, &id), id);
+        if let Some(location) = after {
+            tables.put_bytes(Table::Places, &index_key(&location, &id), id);
         }
     }
     Ok(())
@@ -33,7 +35,7 @@ fn decode_address(stored: Option<Bytes>) -> Result<Option<DeviceAddressView>, Ta
     stored.map(|stored| DeviceAddressView::decode(stored).map_err(damaged)).transpose()
 }
 
-fn index_key(home: &DeviceAddressView, id: &[u8]) -> Vec<u8> {
-    let [zone, address, id] = [&home.zone[..], &home.address[..], id].map(String::from_utf8_lossy);
+fn index_key(location: &DeviceAddressView, id: &[u8]) -> Vec<u8> {
+    let [zone, address, id] = [&location.zone[..], &location.address[..], id].map(String::from_utf8_lossy);
     address_index_key(&zone, &address, &id)
 }

@@ -5,7 +5,7 @@ pub(crate) fn key(open: bool, subject: &str, rule: &str) -> Vec<u8> {
     [if open { OPEN } else { CLEARED }, subject.as_bytes(), &[0], rule.as_bytes()].concat()
 }
 
-/// What keys of open and of cleared alerts begin with: listings have the open ones first.
+/// The key prefix of open alerts. It sorts before [`CLEARED`], so listings show open alerts first.
 pub(crate) const OPEN: &[u8] = b"0";
 
 pub(crate) const CLEARED: &[u8] = b"1";
@@ -13,15 +13,15 @@ pub(crate) const CLEARED: &[u8] = b"1";
 /// The key prefix of conditions that have not yet held for long enough (`alert::pending`).
 pub(crate) const PENDING: &[u8] = b"2";
 
-/// Whether an alert stands under this key of `Table::Alerts`: behind them stands what is none yet.
+/// Whether this key of `Table::Alerts` belongs to an open or cleared alert, and not to a pending timer.
 pub fn is_alert(key: &[u8]) -> bool {
     key < PENDING
 }
 
-/// The beginnings of subjects, from the cluster as a whole to a single device.
+/// The prefixes of subject names, from the widest subject to the narrowest.
 const SUBJECTS: [&str; 5] = ["cluster", "node/", "unit/", NETWORKS, "device/"];
 
-/// How much of a site an alert concerns: 0 for the whole cluster.
+/// A subject's position in the order from widest to narrowest: 0 for the whole cluster.
 pub fn subject_rank(subject: &str) -> usize {
     SUBJECTS.iter().position(|start| subject.starts_with(start)).unwrap_or(0)
 }

@@ -11,36 +11,38 @@ use crate::store::tables::{Overlay, Table, TableError, TableRead as _};
 /// Events are kept for a quarter of a year, so that a billing period can be investigated.
 pub(crate) const EVENT_RETENTION_MS: u64 = 92 * 24 * 3_600_000;
 
-/// About 200 bytes each with the per-device index key: 200 MB. Beyond this, the oldest are dropped early.
+/// Row limit, beyond which the oldest events are dropped early. At about 200 bytes each with the per-device index key,
+/// that is 200 MB.
 pub(crate) const MAX_EVENTS: u64 = 1_000_000;
 
-/// Old events that one log entry may drop, in addition to twice the number that it created.
+/// The number of old events that one log entry may drop, in addition to twice the number that it created.
 const PRUNE_BATCH: usize = 8;
 
 /// Numbers the ids and events that one log entry creates.
 pub(crate) struct IdAllocator {
     pub(crate) index: u64,
     pub(crate) at_ms: u64,
-    minted: u16,
+    ids_issued: u16,
     events: u16,
 }
 
 impl IdAllocator {
     pub(crate) fn new(index: u64, at_ms: u64) -> Self {
-        IdAllocator { index, at_ms, minted: 0, events: 0 }
+        IdAllocator { index, at_ms, ids_issued: 0, events: 0 }
     }
 
     /// The log index and ordinal for the next new id.
     pub(crate) fn next_id(&mut self) -> (u64, u16) {
-        self.minted = self.minted.saturating_add(1);
-        (self.index, self.minted - 1)
+        self.ids_issued = self.ids_issued.saturating_add(1);
+        (self.index, self.ids_issued - 1)
     }
 
-    /// Stores an event.
+    /// Stores an event, and indexes it by device.
     pub(crate) fn put_event(&mut self, tables: &mut Overlay<'_>, event: &EventRow) {
         let key =
             [&event.at_ms.to_be_bytes()[..], &self.index.to_be_bytes(), &self.events.to_be_bytes()].concat();
         self.events = self.events.saturating_add(1);
+
         tables.put(Table::Events, &key, event);
         tables.put_bytes(Table::DeviceEvents, &rows::device_event_key(&event.device, &key), Bytes::new());
     }
@@ -51,16 +53,18 @@ impl IdAllocator {
 pub(crate) fn count_and_prune(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,
-    clerk: &IdAllocator,
+    ids: &IdAllocator,
 ) -> Result<(), TableError> {
-    meta.events += u64::from(clerk.events);
-    let horizon = trusted_time_ms(meta, clerk.at_ms).saturating_sub(EVENT_RETENTION_MS).to_be_bytes();
+    meta.events += u64::from(ids.events);
+
+    let horizon = trusted_time_ms(meta, ids.at_ms).saturating_sub(EVENT_RETENTION_MS).to_be_bytes();
     let to: &[u8] = if meta.events > MAX_EVENTS { &[] } else { &horizon };
-    let most = PRUNE_BATCH + 2 * usize::from(clerk.events);
-    for (key, stored) in tables.between(Table::Events, &[], to, most)? {
+    let limit = PRUNE_BATCH + 2 * usize::from(ids.events);
+    for (key, stored) in tables.between(Table::Events, &[], to, limit)? {
         if key[..] >= horizon[..] && meta.events <= MAX_EVENTS {
             break;
         }
+
         meta.events = meta.events.saturating_sub(1);
         let event = EventRow::decode(stored)
             .map_err(|reason| TableError::Damaged { table: Table::Events, reason })?;

@@ -1,9 +1,13 @@
 //! Replicated tables: the storage interface of the state machine.
 //!
-//! `tables` defines the tables, the traits that read them and the overlay that buffers writes. `rows` has
-//! key encodings and typed accessors, `projection` partial decoders for large rows, `write_layer` the writes
-//! that are on their way to disk, `address_index` the index of devices by address, and `outcome` the helpers
-//! that all command handlers share. The node supplies the storage engine.
+//! The node supplies the storage engine. In this folder:
+//!
+//! - `tables` defines the tables, the traits that read them and the overlay that buffers writes.
+//! - `rows` and `alert_keys` have key encodings and typed accessors, and `projection` partial decoders for large rows.
+//! - `write_layer` holds the writes that are on their way to disk.
+//! - `address_index` is the index of devices by address, and `reading_index` that of readings by device.
+//! - `events` stores device events, and `retention` supplies the time by which old rows are dropped.
+//! - `outcome` has the helpers that all command handlers share.
 //!
 //! Invariant: only `state::apply` writes tables, and only from the log. The node commits rows, outbox entries
 //! and `last_applied` in one batch.

@@ -27,14 +27,18 @@ pub(crate) fn changed(what: SiteMessage) -> Outcome {
     Outcome { index: 0, result: Some(Answer::Changes(what.text)), coded: what.coded }
 }
 
-/// A message's code for a row or a command. `None` until all members store codes.
+/// A message's code, for storing in a row or a command. `None` until all members can store codes.
 pub(crate) fn storable_code(
     tables: &impl TableRead,
     coded: Option<CodedMessage>,
 ) -> Result<Option<CodedMessage>, TableError> {
-    Ok(if coded.is_some() && rows::meta(tables)?.cluster_version >= VERSION_11 { coded } else { None })
+    if coded.is_none() || rows::meta(tables)?.cluster_version < VERSION_11 {
+        return Ok(None);
+    }
+    Ok(coded)
 }
 
+/// Writes the audit log's line for the log entry at `index`.
 pub(crate) fn audit(tables: &mut Overlay<'_>, index: u64, at_ms: u64, by: &str, what: String) {
     tables.put(Table::Audit, &number_key(index), &AuditRow { at_ms, by: by.to_owned(), what });
 }

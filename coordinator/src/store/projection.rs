@@ -99,7 +99,7 @@ pub(crate) struct ReadingRowView {
 /// The fields of a `reading::Reading` that are tracked across all readings of a device.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct ReadingView {
-    /// As they are encoded: while they are the same, so is who was seen.
+    /// The facts, still encoded. While these bytes are unchanged, so is the device's identity.
     #[prost(bytes = "bytes", tag = "1")]
     pub(crate) facts: Bytes,
     #[prost(message, optional, tag = "2")]
@@ -126,12 +126,12 @@ impl ReadingView {
         self.counters.clone().unwrap_or_default().into()
     }
 
-    /// Where counters came from, by their fields' full names.
+    /// The source of each counter, as pairs of the field's full name and the source's text.
     pub(crate) fn sources(&self) -> Vec<(Cow<'_, str>, Cow<'_, str>)> {
-        let sources = self.sources.iter().filter(|source| source.supply.is_none());
-        let sources = sources.map(|source| (origin::field(source), source));
-        let counted = sources.filter(|(field, _)| field.starts_with("counters."));
-        counted.map(|(field, source)| (field, origin::text(source))).collect()
+        let device_sources = self.sources.iter().filter(|source| source.supply.is_none());
+        let by_field = device_sources.map(|source| (origin::field(source), source));
+        let of_counters = by_field.filter(|(field, _)| field.starts_with("counters."));
+        of_counters.map(|(field, source)| (field, origin::text(source))).collect()
     }
 }
 
@@ -178,7 +178,7 @@ impl ReadingTotalView {
     }
 }
 
-/// Whether a stored reading says what the device counted in all. One of 0 does not: the device may have been starting.
+/// Whether an encoded reading has a total counter. A total of 0 does not count: the device may have been starting.
 pub(crate) fn has_total(reading: &[u8]) -> bool {
     let total = ReadingTotalView::decode(reading).ok().and_then(|reading| reading.total());
     total.is_some_and(|total| total > 0)
@@ -192,7 +192,7 @@ mod tests {
     use quire_proto::store::{DecisionRow, DeviceRow, FaceRow, OutboxEntry, ReadingRow, UnitRow};
 
     #[test]
-    fn a_glimpse_sees_what_the_row_says() {
+    fn row_views_decode_the_same_fields_as_the_full_rows() {
         let device = DeviceRow {
             id: "d".into(),
             unit: "u".into(),
@@ -201,13 +201,15 @@ mod tests {
             addresses: vec!["10.0.0.2:161".into()],
             ..DeviceRow::default()
         };
-        let home = DeviceAddressView::decode(&device.encode_to_vec()[..]).unwrap();
-        assert_eq!((&home.zone[..], &home.address[..]), (&b"hq"[..], &b"10.0.0.1:161"[..]));
-        let seen = DeviceAddressListView::decode(&device.encode_to_vec()[..]).unwrap();
-        assert_eq!((&seen.id, &seen.addresses), (&device.id, &device.addresses));
+        let address_view = DeviceAddressView::decode(&device.encode_to_vec()[..]).unwrap();
+        assert_eq!((&address_view.zone[..], &address_view.address[..]), (&b"hq"[..], &b"10.0.0.1:161"[..]));
+        let list_view = DeviceAddressListView::decode(&device.encode_to_vec()[..]).unwrap();
+        assert_eq!((&list_view.id, &list_view.addresses), (&device.id, &device.addresses));
+
         let face = FaceRow { key: "f".into(), device: "d".into(), born: "b".into(), ..FaceRow::default() };
         assert_eq!(FaceDeviceView::decode(&face.encode_to_vec()[..]).unwrap().device, face.device);
-        let decided = DecisionRow {
+
+        let decision = DecisionRow {
             one: "a".into(),
             other: "b".into(),
             apart: vec!["c".into()],
@@ -215,12 +217,14 @@ mod tests {
             counted: vec![device.clone()],
             ..DecisionRow::default()
         };
-        let glimpse = DecisionView::decode(&decided.encode_to_vec()[..]).unwrap();
-        assert_eq!((glimpse.one, glimpse.other), (decided.one, decided.other));
-        assert_eq!((glimpse.apart, glimpse.settled), (decided.apart, decided.settled));
+        let decision_view = DecisionView::decode(&decision.encode_to_vec()[..]).unwrap();
+        assert_eq!((decision_view.one, decision_view.other), (decision.one, decision.other));
+        assert_eq!((decision_view.apart, decision_view.settled), (decision.apart, decision.settled));
+
         let unit = UnitRow { node: 7, epoch: 8, hops: Some(0), cost: 9, ..UnitRow::default() };
-        let granted = UnitGrantView { node: 7, epoch: 8, hops: Some(0), last_sweep_has_failures: false };
-        assert_eq!(UnitGrantView::decode(&unit.encode_to_vec()[..]).unwrap(), granted);
+        let grant_view = UnitGrantView { node: 7, epoch: 8, hops: Some(0), last_sweep_has_failures: false };
+        assert_eq!(UnitGrantView::decode(&unit.encode_to_vec()[..]).unwrap(), grant_view);
+
         let row = ReadingRow {
             id: "r".into(),
             device: "d".into(),
@@ -230,18 +234,22 @@ mod tests {
             outbox_seq: 3,
             ..ReadingRow::default()
         };
-        let row_of = |row| OutboxEntry { seq: 3, row, uncounted: true, turn: true, ..OutboxEntry::default() };
-        let entry = row_of(Some(row.clone()));
-        let dated = ReadingRowView { device: "d".into(), at_ms: 5, replaces: "q".into(), outbox_seq: 3 };
-        assert_eq!(ReadingRowView::decode(&row.encode_to_vec()[..]).unwrap(), dated);
-        let waiting = OutboxEntryView { seq: 3, row: Some(dated), uncounted: true, turn: true };
-        assert_eq!(OutboxEntryView::decode(&entry.encode_to_vec()[..]).unwrap(), waiting);
-        let without = OutboxEntryView::decode(&row_of(None).encode_to_vec()[..]).unwrap();
-        assert_eq!(without.row, None);
+
+        let entry_with =
+            |row| OutboxEntry { seq: 3, row, uncounted: true, turn: true, ..OutboxEntry::default() };
+        let entry = entry_with(Some(row.clone()));
+        let reading_view =
+            ReadingRowView { device: "d".into(), at_ms: 5, replaces: "q".into(), outbox_seq: 3 };
+        assert_eq!(ReadingRowView::decode(&row.encode_to_vec()[..]).unwrap(), reading_view);
+
+        let entry_view = OutboxEntryView { seq: 3, row: Some(reading_view), uncounted: true, turn: true };
+        assert_eq!(OutboxEntryView::decode(&entry.encode_to_vec()[..]).unwrap(), entry_view);
+        let without_row = OutboxEntryView::decode(&entry_with(None).encode_to_vec()[..]).unwrap();
+        assert_eq!(without_row.row, None);
     }
 
     #[test]
-    fn what_is_followed_of_a_reading_is_what_it_says() {
+    fn reading_views_decode_the_same_values_as_the_full_reading() {
         let supply = reading::Supply {
             index: 7,
             name: "Black".into(),
@@ -264,26 +272,31 @@ mod tests {
                 .collect(),
             ..reading::Reading::default()
         };
+
         let stored = convert::encode(&whole);
-        let told = ReadingView::decode(stored.clone()).unwrap();
-        assert_eq!(told.counters(), whole.counters);
-        let [(field, from)] = &told.sources()[..] else { panic!("{told:?}") };
+        let view = ReadingView::decode(stored.clone()).unwrap();
+        assert_eq!(view.counters(), whole.counters);
+        let [(field, from)] = &view.sources()[..] else { panic!("{view:?}") };
         assert_eq!((&**field, &**from), ("counters.total", "1.3"));
-        assert_eq!(told.facts, convert::encode_facts(&facts));
-        let [supply] = &told.supplies[..] else { panic!("{told:?}") };
+        assert_eq!(view.facts, convert::encode_facts(&facts));
+
+        let [supply] = &view.supplies[..] else { panic!("{view:?}") };
         assert_eq!((supply.index, &supply.name[..], supply.state), (7, &b"Black"[..], 1));
         assert_eq!((supply.level, supply.max, supply.percent), (Some(90), Some(100), Some(89)));
-        let counted = ReadingTotalView::decode(stored).unwrap();
-        assert_eq!((counted.total(), &counted.facts), (Some(5), &told.facts));
+
+        let total_view = ReadingTotalView::decode(stored).unwrap();
+        assert_eq!((total_view.total(), &total_view.facts), (Some(5), &view.facts));
     }
 
     #[test]
-    fn a_total_is_seen_where_there_is_one() {
+    fn has_total_needs_a_total_above_zero() {
         let mut reading = quire_proto::reading::Reading::default();
         reading.counters.mono = Some(7);
         assert!(!has_total(&quire_proto::convert::encode(&reading)));
+
         reading.counters.total = Some(0);
         assert!(!has_total(&quire_proto::convert::encode(&reading)));
+
         reading.counters.total = Some(1);
         assert!(has_total(&quire_proto::convert::encode(&reading)));
     }

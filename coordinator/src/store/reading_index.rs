@@ -5,15 +5,12 @@ use quire_proto::store::ReadingRow;
 use crate::store::rows::reading_key;
 use crate::store::tables::{Table, TableError, TableRead, TableReadExt as _, prefix_end};
 
-/// The key of a reading among those of its device, latest first.
+/// The key of a reading in the index. A device's readings sort latest first.
 pub fn device_reading_key(device: &str, at_ms: u64, id: &str) -> Vec<u8> {
     [device.as_bytes(), &[0], &(u64::MAX - at_ms).to_be_bytes(), id.as_bytes()].concat()
 }
 
 /// The readings of a device, latest first; at most `limit`.
-///
-/// # Errors
-/// When the store fails or a row is damaged.
 pub fn device_readings(
     tables: &(impl TableRead + ?Sized),
     device: &str,
@@ -21,6 +18,7 @@ pub fn device_readings(
 ) -> Result<Vec<ReadingRow>, TableError> {
     let prefix = [device.as_bytes(), &[0]].concat();
     let keys = tables.between(Table::DeviceReadings, &prefix, &prefix_end(&prefix), limit)?;
+
     let mut readings = Vec::new();
     for (key, _) in &keys {
         let Some((at_ms, id)) = parse_key_suffix(&key[prefix.len()..]) else { continue };
@@ -30,9 +28,6 @@ pub fn device_readings(
 }
 
 /// A device's last reading before a time.
-///
-/// # Errors
-/// When the store fails.
 pub fn reading_before(
     tables: &(impl TableRead + ?Sized),
     device: &str,
@@ -41,6 +36,7 @@ pub fn reading_before(
     let prefix = [device.as_bytes(), &[0]].concat();
     let from = device_reading_key(device, at_ms.saturating_sub(1), "");
     let keys = tables.between(Table::DeviceReadings, &from, &prefix_end(&prefix), 1)?;
+
     let Some((at_ms, id)) = keys.first().and_then(|(key, _)| parse_key_suffix(&key[prefix.len()..])) else {
         return Ok(None);
     };

@@ -1,7 +1,8 @@
 //! The time by which old rows are deleted: the leader's clock without its jumps.
 //!
 //! The claim is renewed every few seconds, so a long gap between two renewals is a clock jump or a shutdown. The two look alike.
-//! Retention ignores the gap until the cluster has worked for 30 more days. The limits on rows hold meanwhile.
+//! Retention ignores the gap until the cluster has worked for 30 more days. The tables' row limits still apply
+//! meanwhile.
 
 use quire_proto::store::Meta;
 
@@ -10,6 +11,7 @@ use crate::version::VERSION_11;
 
 /// A shorter gap is trusted, such as the night of a PC that is switched off.
 const MAX_TRUSTED_GAP_MS: u64 = DAY_MS;
+/// A jump is accepted once the cluster has worked for this long after it.
 const ACCEPT_AFTER_MS: u64 = 30 * DAY_MS;
 /// A shorter gap, such as a weekend, does not postpone the acceptance of earlier ones.
 const LONG_GAP_MS: u64 = 7 * DAY_MS;
@@ -24,18 +26,25 @@ fn jump_ms(meta: &Meta, now_ms: u64) -> i64 {
 
 /// The time from which retention periods count back, at the leader's time `now_ms`.
 pub(crate) fn trusted_time_ms(meta: &Meta, now_ms: u64) -> u64 {
-    now_ms.saturating_sub(meta.clock_jump_ms.saturating_add(jump_ms(meta, now_ms)).max(0).unsigned_abs())
+    let total_jump_ms = meta.clock_jump_ms.saturating_add(jump_ms(meta, now_ms));
+    let forward_jump_ms = total_jump_ms.max(0).unsigned_abs();
+    now_ms.saturating_sub(forward_jump_ms)
 }
 
-/// Stores the time of a claim or renewal.
+/// Stores the time of a claim or renewal, and keeps track of the clock's jumps.
 pub(crate) fn record_renewal(meta: &mut Meta, now_ms: u64) {
     let jump_ms = jump_ms(meta, now_ms);
-    if meta.served_ms >= meta.clock_jump_accepted_at_ms {
+
+    let are_earlier_jumps_accepted = meta.served_ms >= meta.clock_jump_accepted_at_ms;
+    if are_earlier_jumps_accepted {
         meta.clock_jump_ms = 0;
     }
-    if jump_ms != 0 && (meta.clock_jump_ms == 0 || jump_ms.unsigned_abs() > LONG_GAP_MS) {
+
+    let restarts_wait = jump_ms != 0 && (meta.clock_jump_ms == 0 || jump_ms.unsigned_abs() > LONG_GAP_MS);
+    if restarts_wait {
         meta.clock_jump_accepted_at_ms = meta.served_ms + ACCEPT_AFTER_MS;
     }
+
     meta.clock_jump_ms = meta.clock_jump_ms.saturating_add(jump_ms);
     meta.claim_renewed_at_ms = now_ms;
 }
@@ -45,19 +54,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_jump_counts_only_after_thirty_days_of_work() {
-        let (today, later) = (20_000 * DAY_MS, 21_000 * DAY_MS);
+    fn clock_jump_counts_for_retention_only_after_thirty_days_of_work() {
+        let today = 20_000 * DAY_MS;
+        let later = 21_000 * DAY_MS;
         let mut meta = Meta { cluster_version: VERSION_11, claim_renewed_at_ms: today, ..Meta::default() };
         assert_eq!(trusted_time_ms(&meta, later), today, "before the next renewal");
+
         for (renewed, trusted) in
             [(later, today), (today, today), (DAY_MS, DAY_MS), (today, today), (later, today)]
         {
             record_renewal(&mut meta, renewed);
             assert_eq!(trusted_time_ms(&meta, renewed + 5), trusted + 5);
         }
+
         meta.served_ms += ACCEPT_AFTER_MS;
         record_renewal(&mut meta, later);
         assert_eq!(trusted_time_ms(&meta, later), later);
+
         meta.cluster_version = VERSION_11 - 1;
         assert_eq!(trusted_time_ms(&meta, 2 * later), 2 * later, "as members of earlier releases compute it");
     }

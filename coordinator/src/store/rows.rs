@@ -17,13 +17,12 @@ use quire_proto::store::{
 use crate::network::topology::{ReachMap, SegmentLinks, SegmentReach};
 use crate::store::tables::{Overlay, Table, TableError, TableRead, TableReadExt, key_after, prefix_end};
 
-/// The one key of [`Table::Meta`].
+/// The key of the `Meta` row in [`Table::Meta`].
 const META: &[u8] = b"meta";
 
 /// Consecutive missed reads after which a device counts as offline. A single miss never does.
 const OFFLINE_AFTER_MISSES: u32 = 2;
 
-/// Milliseconds of a day.
 pub const DAY_MS: u64 = 24 * 3_600_000;
 
 /// How far a node's wall clock may differ from the leader's before its times are corrected, in milliseconds.
@@ -34,11 +33,13 @@ pub fn is_hidden_address(meta: &Meta, address: &str) -> bool {
     if meta.hide.is_empty() {
         return false;
     }
-    let Some(at) = address::socket(address) else { return false };
-    meta.hide.iter().filter_map(|prefix| prefix.parse::<IpNet>().ok()).any(|prefix| prefix.contains(&at.ip()))
+
+    let Some(socket) = address::socket(address) else { return false };
+    let mut prefixes = meta.hide.iter().filter_map(|prefix| prefix.parse::<IpNet>().ok());
+    prefixes.any(|prefix| prefix.contains(&socket.ip()))
 }
 
-/// The day of a moment, counted from 1 January 1970, UTC.
+/// The UTC day of a time, counted from 1 January 1970.
 pub fn day(at_ms: u64) -> u64 {
     at_ms / DAY_MS
 }
@@ -54,7 +55,7 @@ pub fn number_key(number: u64) -> [u8; 8] {
     number.to_be_bytes()
 }
 
-/// The key of a reading: by time, then by name.
+/// The key of a reading. Readings sort by time, then by id.
 pub fn reading_key(at_ms: u64, id: &str) -> Vec<u8> {
     [&at_ms.to_be_bytes(), id.as_bytes()].concat()
 }
@@ -65,15 +66,12 @@ pub fn query_settings_index(meta: &Meta) -> u64 {
     if meta.asked_under > 0 { meta.asked_under } else { meta.settings_index }
 }
 
-/// The key of an event among those of its device.
+/// The key of an event in [`Table::DeviceEvents`]. `event` is its key in [`Table::Events`].
 pub(crate) fn device_event_key(device: &str, event: &[u8]) -> Vec<u8> {
     [device.as_bytes(), &[0], event].concat()
 }
 
-/// What happened to a device under this id, by the keys of [`Table::Events`]: reads these events alone.
-///
-/// # Errors
-/// When the store fails or a row is damaged.
+/// The events of one device id, by their keys in [`Table::Events`]. Reads only those events.
 pub fn events_of(
     tables: &(impl TableRead + ?Sized),
     device: &str,
@@ -94,9 +92,9 @@ pub fn events_of(
 pub fn address_index_key(zone: &str, address: &str, id: &str) -> Vec<u8> {
     let mut key = zone_key(zone);
     match address::socket(address) {
-        Some(at) => {
-            key.extend(ip_key(at.ip()));
-            key.extend(at.port().to_be_bytes());
+        Some(socket) => {
+            key.extend(ip_key(socket.ip()));
+            key.extend(socket.port().to_be_bytes());
         }
         None => key.push(NO_ADDRESS),
     }
@@ -118,10 +116,8 @@ fn ip_key(ip: IpAddr) -> Vec<u8> {
     }
 }
 
-/// The devices that live in a prefix of a zone, by address: reads these alone. `visit` returns false to stop.
-///
-/// # Errors
-/// When the store fails or a row is damaged.
+/// Visits the devices whose address is in a prefix of a zone, in address order. Reads only their rows. `visit` returns
+/// false to stop.
 pub fn devices_in(
     tables: &(impl TableRead + ?Sized),
     zone: &str,
@@ -134,9 +130,6 @@ pub fn devices_in(
 }
 
 /// Visits the devices that were last in a zone and have no address now. Reads only their rows.
-///
-/// # Errors
-/// When the store fails or a row is damaged.
 pub fn displaced_devices(
     tables: &(impl TableRead + ?Sized),
     zone: &str,
@@ -155,7 +148,7 @@ fn devices_between(
 ) -> Result<(), TableError> {
     loop {
         let page = tables.between(Table::Places, &from, to, PAGE)?;
-        let full = page.len() == PAGE;
+        let is_full_page = page.len() == PAGE;
         for (key, id) in page {
             if let Some(row) = tables.row(Table::Devices, &id)?
                 && !visit(row)
@@ -164,22 +157,21 @@ fn devices_between(
             }
             from = key_after(&key);
         }
-        if !full {
+
+        if !is_full_page {
             return Ok(());
         }
     }
 }
 
-/// The zones that a table has rows of, without looking at each: [`Table::Places`] or [`Table::Segments`].
-///
-/// # Errors
-/// When the store fails.
+/// The zones that have rows in [`Table::Places`] or [`Table::Segments`]. Reads one key per zone.
 pub fn zones_in(tables: &(impl TableRead + ?Sized), table: Table) -> Result<Vec<String>, TableError> {
-    let (mut zones, mut from) = (Vec::new(), Vec::new());
+    let mut zones = Vec::new();
+    let mut from = Vec::new();
     while let Some((key, _)) = tables.range(table, &from, 1)?.pop() {
-        let zone = key.split(|octet| *octet == 0).next().unwrap_or_default();
+        let zone = key.split(|byte| *byte == 0).next().unwrap_or_default();
         zones.push(String::from_utf8_lossy(zone).into_owned());
-        // Behind all keys of the zone, which go on with a zero.
+        // In each key a zero byte follows the zone, so this skips the zone's remaining keys.
         from = [zone, &[1]].concat();
     }
     Ok(zones)
@@ -188,15 +180,12 @@ pub fn zones_in(tables: &(impl TableRead + ?Sized), table: Table) -> Result<Vec<
 /// Keys fetched at a time.
 const PAGE: usize = 256;
 
-/// The key of one node's way to one segment.
+/// The key in [`Table::Reach`] of one node's path to one segment.
 pub fn reach_key(node: NodeId, segment: &str) -> Vec<u8> {
     [&node.0.to_be_bytes(), segment.as_bytes()].concat()
 }
 
-/// Singletons; all empty before the first entry.
-///
-/// # Errors
-/// When the store fails or the row is damaged.
+/// The state machine's singleton values. All are empty before the first log entry.
 pub fn meta(tables: &(impl TableRead + ?Sized)) -> Result<Meta, TableError> {
     Ok(tables.row(Table::Meta, META)?.unwrap_or_default())
 }
@@ -226,17 +215,10 @@ pub(crate) fn put_meta(tables: &mut Overlay<'_>, meta: &Meta) {
 }
 
 /// All members, by id.
-///
-/// # Errors
-/// When the store fails or a row is damaged.
 pub fn members(tables: &(impl TableRead + ?Sized)) -> Result<Vec<Member>, TableError> {
     tables.all(Table::Members, &[])
 }
 
-/// One member.
-///
-/// # Errors
-/// When the store fails or the row is damaged.
 pub fn member(tables: &(impl TableRead + ?Sized), id: NodeId) -> Result<Option<Member>, TableError> {
     tables.row(Table::Members, &number_key(id.0))
 }
@@ -246,19 +228,13 @@ pub(crate) fn join_audit_text(name: &str) -> String {
     format!("node `{name}` joined")
 }
 
-/// The name with which a node joined, also after it was removed; `None` for the first one, which never did.
-///
-/// # Errors
-/// When the store fails or the row is damaged.
+/// The name with which a node joined, even after its removal; `None` for the first node, which never joined.
 pub fn joined_as(tables: &(impl TableRead + ?Sized), node: NodeId) -> Result<Option<String>, TableError> {
     let entry: Option<AuditRow> = tables.row(Table::Audit, &number_key(node.0))?;
     Ok(entry.filter(|entry| entry.what == join_audit_text(&entry.by)).map(|entry| entry.by))
 }
 
-/// The last name of a node that is no member any more.
-///
-/// # Errors
-/// When the store fails or a row is damaged.
+/// The last name of a former member.
 pub fn former_name(tables: &(impl TableRead + ?Sized), node: NodeId) -> Result<Option<String>, TableError> {
     match meta(tables)?.former_members.into_iter().find(|former| former.id == node.0) {
         Some(former) => Ok(Some(former.name)),
@@ -266,7 +242,7 @@ pub fn former_name(tables: &(impl TableRead + ?Sized), node: NodeId) -> Result<O
     }
 }
 
-/// Keeps the name of a member that leaves in `meta`, unless the audit row of its join has it.
+/// Stores the name of a leaving member in `meta`, unless the audit row of its join has that name.
 pub(crate) fn keep_former_name(
     tables: &(impl TableRead + ?Sized),
     meta: &mut Meta,
@@ -280,80 +256,70 @@ pub(crate) fn keep_former_name(
 }
 
 /// All units, by id.
-///
-/// # Errors
-/// When the store fails or a row is damaged.
 pub fn units(tables: &(impl TableRead + ?Sized)) -> Result<Vec<UnitRow>, TableError> {
     tables.all(Table::Units, &[])
 }
 
-/// One unit.
-///
-/// # Errors
-/// When the store fails or the row is damaged.
 pub fn unit(tables: &(impl TableRead + ?Sized), id: &UnitId) -> Result<Option<UnitRow>, TableError> {
     tables.row(Table::Units, id.as_str().as_bytes())
 }
 
-/// One device.
-///
-/// # Errors
-/// When the store fails or the row is damaged.
 pub fn device(tables: &(impl TableRead + ?Sized), id: &DeviceId) -> Result<Option<DeviceRow>, TableError> {
     tables.row(Table::Devices, id.as_str().as_bytes())
 }
 
-/// Where a device lives or, where that is nowhere, where it was last: by that it is hidden from the Web Admin.
+/// A device's address or, if it has none, its last one. This address decides whether it is hidden from the Web Admin.
 pub fn last_address(device: &DeviceRow) -> &str {
-    let last = device.addresses.first().filter(|_| device.address.is_empty());
-    last.unwrap_or(&device.address)
+    match device.addresses.first() {
+        Some(last) if device.address.is_empty() => last,
+        _ => &device.address,
+    }
 }
 
-/// What a device is doing, as far as anybody knows: `said` is what it told last.
-pub fn status(device: &DeviceRow, said: Option<Status>) -> Option<Status> {
-    status_override(device).or(said)
+/// A device's status as far as it is known. `reported` is the status in its latest reading.
+pub fn status(device: &DeviceRow, reported: Option<Status>) -> Option<Status> {
+    status_override(device).or(reported)
 }
 
 /// The status that replaces a device's last reported one: offline if it does not answer; unknown if it is not
 /// polled, because it has no address, is excluded or is in no searched segment.
 pub(crate) fn status_override(device: &DeviceRow) -> Option<Status> {
-    match () {
-        () if device.unasked => Some(Status::Unknown),
-        () if device.misses >= OFFLINE_AFTER_MISSES => Some(Status::Offline),
-        () if device.address.is_empty() => Some(Status::Unknown),
-        () => None,
+    if device.unasked {
+        Some(Status::Unknown)
+    } else if device.misses >= OFFLINE_AFTER_MISSES {
+        Some(Status::Offline)
+    } else if device.address.is_empty() {
+        Some(Status::Unknown)
+    } else {
+        None
     }
 }
 
-/// Every node's measured ways.
-///
-/// # Errors
-/// When the store fails or a row is damaged.
+/// Every node's measured paths to segments.
 pub fn reaches(tables: &(impl TableRead + ?Sized)) -> Result<Vec<ReachRow>, TableError> {
     tables.all(Table::Reach, &[])
 }
 
-/// Every node's measured ways, by segment; and its own links inside segments.
-///
-/// # Errors
-/// When the store fails or a row is damaged.
+/// Every node's measured paths by segment, and the nodes' own links inside segments.
 pub fn reach_map(tables: &(impl TableRead + ?Sized)) -> Result<(ReachMap, SegmentLinks), TableError> {
-    let (mut map, mut links) = (ReachMap::new(), SegmentLinks::new());
+    let mut map = ReachMap::new();
+    let mut links = SegmentLinks::new();
     for row in reaches(tables)? {
         let Some(reach) = row.reach else { continue };
-        if let Ok(segment) = reach.segment.parse() {
-            for link in reach.links.iter().filter_map(|link| link.parse().ok()) {
-                links.entry(segment).or_default().entry(NodeId(row.node)).or_default().push(link);
-            }
-            let (silent, turned) = (reach.silent, Millis(reach.turned_ms));
-            let way = SegmentReach {
-                hops: reach.hops,
-                reachable: reach.reachable,
-                silent,
-                silent_changed_at: turned,
-            };
-            map.entry(segment).or_default().insert(NodeId(row.node), way);
+        let Ok(segment) = reach.segment.parse() else { continue };
+        let node = NodeId(row.node);
+
+        for link in reach.links.iter().filter_map(|link| link.parse().ok()) {
+            links.entry(segment).or_default().entry(node).or_default().push(link);
         }
+
+        let path = SegmentReach {
+            hops: reach.hops,
+            reachable: reach.reachable,
+            silent: reach.silent,
+            silent_changed_at: Millis(reach.turned_ms),
+        };
+        map.entry(segment).or_default().insert(node, path);
     }
     Ok((map, links))
 }
@@ -373,42 +339,26 @@ pub fn segment_key(zone: &str, prefix: &str) -> Vec<u8> {
     [zone.as_bytes(), &[0], prefix.as_bytes()].concat()
 }
 
-/// The row of one router of a zone.
-///
-/// # Errors
-/// When the store fails or the row is damaged.
 pub fn router(tables: &impl TableRead, zone: &str, address: IpAddr) -> Result<Option<RouterRow>, TableError> {
     tables.row(Table::Routers, &router_key(zone, &address.to_string()))
 }
 
-/// Every node's surroundings and every router that was asked.
-///
-/// # Errors
-/// When the store fails or a row is damaged.
+/// Every node's surroundings, and every router that was queried.
 pub fn routers(tables: &(impl TableRead + ?Sized)) -> Result<Vec<RouterRow>, TableError> {
     tables.all(Table::Routers, &[])
 }
 
 /// Every segment that nodes found, by zone.
-///
-/// # Errors
-/// When the store fails or a row is damaged.
 pub fn segments(tables: &(impl TableRead + ?Sized)) -> Result<Vec<SegmentRow>, TableError> {
     tables.all(Table::Segments, &[])
 }
 
-/// The profiles that were put, by name.
-///
-/// # Errors
-/// When the store fails or a row is damaged.
+/// The uploaded profiles, by name.
 pub fn scripts(tables: &(impl TableRead + ?Sized)) -> Result<Vec<ScriptRow>, TableError> {
     tables.all(Table::Scripts, &[])
 }
 
-/// The highest observation number of a node that is kept; 0 before the first.
-///
-/// # Errors
-/// When the store fails.
+/// The highest observation number that is stored for a node; 0 before the first.
 pub fn recorded_through(tables: &(impl TableRead + ?Sized), node: NodeId) -> Result<u64, TableError> {
     let stored = tables.get(Table::Recorded, &number_key(node.0))?;
     Ok(stored.and_then(|bytes| bytes.as_ref().try_into().ok()).map_or(0, u64::from_be_bytes))
@@ -418,7 +368,7 @@ pub(crate) fn put_recorded_through(tables: &mut Overlay<'_>, node: NodeId, seq: 
     tables.put_bytes(Table::Recorded, &number_key(node.0), Bytes::copy_from_slice(&seq.to_be_bytes()));
 }
 
-/// Whether the Web Admin must not hear of a device. The row's own mark says whether it knows that.
+/// Whether a device must be hidden from the Web Admin. The row's `hidden` flag says whether that has taken effect.
 pub(crate) fn is_hidden(meta: &Meta, device: &DeviceRow) -> bool {
     is_hidden_address(meta, last_address(device))
 }
@@ -428,14 +378,20 @@ pub fn address_key(zone: &str, address: &str) -> String {
     format!("address:{zone}/{address}")
 }
 
-/// Records a request for a sweep at the leader's time `at_ms`. Future sweep times, from a wall clock that has
-/// since been corrected, are moved back: they would pass for the answer to this request.
+/// Records a request for a sweep at the leader's time `at_ms`. Sweep times in the future, from a wall clock that has
+/// since been corrected, are moved back. They would otherwise make the request look done.
 pub(crate) fn request_sweep(unit: &mut UnitRow, at_ms: u64) {
     unit.asked_at_ms = at_ms;
-    let begun = unit.sweep.iter_mut().filter(|sweep| sweep.finished).map(|sweep| &mut sweep.started_at_ms);
-    for time in
-        begun.chain([&mut unit.swept_at_ms]).filter(|time| **time > at_ms.saturating_add(CLOCK_TOLERANCE_MS))
+
+    let move_back = |time_ms: &mut u64| {
+        if *time_ms > at_ms.saturating_add(CLOCK_TOLERANCE_MS) {
+            *time_ms = at_ms.saturating_sub(1);
+        }
+    };
+    if let Some(sweep) = &mut unit.sweep
+        && sweep.finished
     {
-        *time = at_ms.saturating_sub(1);
+        move_back(&mut sweep.started_at_ms);
     }
+    move_back(&mut unit.swept_at_ms);
 }

@@ -13,13 +13,14 @@ use prost::Message;
 
 use crate::store::write_layer::{TableWrites, WriteLayer, merge_range};
 
-/// Identifies a table. The number is its name on disk and never changes. Each variant gives `key: value`.
+/// Identifies a table. The number is its name on disk and never changes. Each variant's comment gives `key: value`.
+/// Numbers in keys and values are big-endian, and take 8 bytes unless stated otherwise.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum Table {
-    /// Singletons: key `meta` holds a `store::Meta`.
+    /// Singletons: `meta` holds a `store::Meta`, and other keys hold rows such as the timeline.
     Meta = 1,
-    /// Node id, 8 octets big-endian: `store::Member`.
+    /// Node id: `store::Member`.
     Members = 2,
     /// Join token id: `store::TokenRow`.
     Tokens = 3,
@@ -31,62 +32,61 @@ pub enum Table {
     Devices = 6,
     /// Address key (`address:ZONE/ADDRESS`): the id of the device that is at this address.
     Evidence = 7,
-    /// Time of reading, 8 octets big-endian, then its id: `store::ReadingRow`.
+    /// Time of the reading, then its id: `store::ReadingRow`.
     Readings = 8,
-    /// Sequence number, 8 octets big-endian: `store::OutboxEntry`.
+    /// Sequence number: `store::OutboxEntry`.
     Outbox = 9,
-    /// Node id, 8 octets, then the segment: `store::ReachRow`.
+    /// Node id, then the segment: `store::ReachRow`.
     Reach = 10,
-    /// Log index, 8 octets big-endian: `store::AuditRow`.
+    /// Log index: `store::AuditRow`.
     Audit = 12,
-    /// Node id, 8 octets: that node's highest recorded observation, 8 octets big-endian.
+    /// Node id: that node's highest recorded observation number.
     Recorded = 13,
     /// Name of a profile: `store::ScriptRow`.
     Scripts = 14,
-    /// `n` and a node id, 8 octets big-endian, or `r`, zone, a zero octet and an address: `store::RouterRow`.
+    /// `n` and a node id, or `r`, zone, a zero byte and an address: `store::RouterRow`.
     Routers = 20,
-    /// Zone, a zero octet and a prefix: `store::SegmentRow`.
+    /// Zone, a zero byte and a prefix: `store::SegmentRow`.
     Segments = 21,
     /// Face (see `identity`): `store::FaceRow`.
     Faces = 30,
     /// Evidence, or an address that a device left: `store::KeyRow`.
     Keys = 31,
-    /// Log index, 8 octets big-endian: `store::DecisionRow`.
+    /// Log index: `store::DecisionRow`.
     Decisions = 32,
     /// Kind and key of a doubtful case: `store::ReviewRow`.
     Review = 33,
-    /// Time and log index, 8 bytes big-endian each, then a 2-byte ordinal within the entry:
-    /// `store::EventRow`.
+    /// Time, log index, and a 2-byte ordinal within the entry: `store::EventRow`.
     Events = 34,
-    /// Unit id, or node id, 8 octets big-endian: `store::ServiceRow`.
+    /// Unit id or node id: `store::ServiceRow`.
     Service = 35,
-    /// The device id for which they were typed: `store::SetDevice`.
+    /// The id of the device for which an operator entered overrides: `store::SetDevice`.
     Typed = 36,
-    /// The key in [`Table::Reach`] of an owner's way to a unit's segment, a zero octet, the unit's id: nothing.
+    /// The key in [`Table::Reach`] of an owner's path to a unit's segment, a zero byte and the unit's id: empty.
     Granted = 37,
     /// A device's zone and address (see `store::rows::address_index_key`): its id.
     Places = 60,
-    /// Device id, 0, the time of a reading counted backwards, its id: nothing, or 1 for a reading without a total above 0.
+    /// Device id, a zero byte, `u64::MAX` minus a reading's time, and its id: empty, or 1 if the reading has no total
+    /// above 0.
     DeviceReadings = 61,
-    /// Device id, 0, day in 4 octets: `store::OutboxDay`.
+    /// Device id, a zero byte, and the day in 4 bytes: `store::OutboxDay`.
     OutboxDays = 62,
     /// Id of a job of the Web Admin: `store::JobRow`.
     Jobs = 63,
-    /// Device id, 0, the key of one of its events: nothing.
+    /// Device id, a zero byte, and the key of one of its events: empty.
     DeviceEvents = 64,
     /// Singleton: key `rotation` holds a `store::RotationRow`.
     Rotation = 91,
-    /// `0` while open, `1` once cleared, `2` before it has held for long enough; then the subject, a zero octet and the rule:
-    /// `store::AlertRow`.
+    /// A state prefix (`0` open, `1` cleared, `2` pending), the subject, a zero byte and the rule: `store::AlertRow`.
     Alerts = 100,
-    /// Zone, a zero octet, snmpEngineID, a user's number in 4 octets: `store::EngineRefusal`.
+    /// Zone, a zero byte, snmpEngineID, and a user's number in 4 bytes: `store::EngineRefusal`.
     Engines = 120,
-    /// Log index of a claim (see [`crate::raft::divergence`]), 8 octets big-endian: its time in milliseconds, 8 octets big-endian.
+    /// Log index of a claim (see [`crate::raft::divergence`]): its time in milliseconds.
     Past = 121,
 }
 
 impl Table {
-    /// Every table, for shells that open them.
+    /// Every table, for the storage engine that opens them.
     pub const ALL: [Table; 32] = [
         Table::Meta,
         Table::Members,
@@ -126,22 +126,12 @@ impl Table {
 /// A storage failure or a corrupt row. The node must stop rather than guess.
 #[derive(Debug, thiserror::Error)]
 pub enum TableError {
-    /// The disk or the store answered with an error.
+    /// The disk or the storage engine returned an error.
     #[error("read table {table:?}: {reason}")]
-    Store {
-        /// Where.
-        table: Table,
-        /// In the store's words.
-        reason: String,
-    },
+    Store { table: Table, reason: String },
     /// A row that does not decode.
     #[error("table {table:?} holds a damaged row: {reason}")]
-    Damaged {
-        /// Where.
-        table: Table,
-        /// What the decoder said.
-        reason: prost::DecodeError,
-    },
+    Damaged { table: Table, reason: prost::DecodeError },
 }
 
 /// A key with its encoded value.
@@ -152,32 +142,20 @@ pub type RowKey = (Table, Bytes);
 
 /// Read access to the tables. An implementation shows one consistent snapshot.
 pub trait TableRead {
-    /// The value under a key.
-    ///
-    /// # Errors
-    /// When the store below fails.
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, TableError>;
 
-    /// Rows from `from` (included) to `to` (not included; empty: the table's end) in key order, at most `limit`; the caller
-    /// goes on behind the last key. A store skips removed rows one by one: who names the end does not pay for those behind it.
-    ///
-    /// # Errors
-    /// When the store below fails.
+    /// At most `limit` rows from `from` (inclusive) to `to` (exclusive; empty for the end of the table), in key order.
+    /// To get more, continue after the last key. Pass a tight `to`: a store skips deleted rows one by one, and would
+    /// otherwise skip those beyond the range too.
     fn between(&self, table: Table, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<RawRow>, TableError>;
 
     /// Like [`TableRead::between`], to the end of the table.
-    ///
-    /// # Errors
-    /// When the underlying store fails.
     fn range(&self, table: Table, from: &[u8], limit: usize) -> Result<Vec<RawRow>, TableError> {
         self.between(table, from, &[], limit)
     }
 
     /// Like [`TableRead::get`] for many keys, which are sorted and distinct. A store can look them up more
     /// cheaply in one batch.
-    ///
-    /// # Errors
-    /// When the underlying store fails.
     fn get_many(&self, keys: &[RowKey]) -> Result<Vec<Option<Bytes>>, TableError> {
         keys.iter().map(|(table, key)| self.get(*table, key)).collect()
     }
@@ -186,9 +164,6 @@ pub trait TableRead {
 /// Typed reads on top of [`TableRead`].
 pub trait TableReadExt: TableRead {
     /// Decodes the row under a key.
-    ///
-    /// # Errors
-    /// When the store fails or the row is damaged.
     fn row<M: Message + Default>(&self, table: Table, key: &[u8]) -> Result<Option<M>, TableError> {
         self.get(table, key)?
             .map(|stored| M::decode(stored).map_err(|reason| TableError::Damaged { table, reason }))
@@ -196,9 +171,6 @@ pub trait TableReadExt: TableRead {
     }
 
     /// Visits all rows whose keys start with `prefix`, in key order; `visit` returns false to stop.
-    ///
-    /// # Errors
-    /// When the store fails or a row is damaged.
     fn each<M: Message + Default>(
         &self,
         table: Table,
@@ -207,10 +179,12 @@ pub trait TableReadExt: TableRead {
     ) -> Result<(), TableError> {
         /// Rows fetched at a time: bounds memory at about a megabyte of device rows.
         const PAGE: usize = 512;
-        let (mut from, to) = (prefix.to_vec(), prefix_end(prefix));
+
+        let mut from = prefix.to_vec();
+        let to = prefix_end(prefix);
         loop {
             let page = self.between(table, &from, &to, PAGE)?;
-            let full = page.len() == PAGE;
+            let is_full_page = page.len() == PAGE;
             for (key, stored) in page {
                 let row = M::decode(stored).map_err(|reason| TableError::Damaged { table, reason })?;
                 if !visit(&key, row) {
@@ -218,16 +192,14 @@ pub trait TableReadExt: TableRead {
                 }
                 from = key_after(&key);
             }
-            if !full {
+
+            if !is_full_page {
                 return Ok(());
             }
         }
     }
 
     /// All rows whose keys start with `prefix`; for tables that are small by nature.
-    ///
-    /// # Errors
-    /// When the store fails or a row is damaged.
     fn all<M: Message + Default>(&self, table: Table, prefix: &[u8]) -> Result<Vec<M>, TableError> {
         let mut rows = Vec::new();
         self.each(table, prefix, |_, row| {
@@ -260,7 +232,7 @@ pub fn prefix_end(prefix: &[u8]) -> Vec<u8> {
     end
 }
 
-/// Whether a key lies before the end of a range; an empty one is the table's.
+/// Whether a key lies before `to`, the end of a range. An empty `to` stands for the end of the table.
 pub(crate) fn is_before(key: &[u8], to: &[u8]) -> bool {
     to.is_empty() || key < to
 }
@@ -274,14 +246,14 @@ const MAX_CACHE_BYTES: usize = 16 << 20;
 const SMALL_TABLES: [Table; 3] = [Table::Decisions, Table::Review, Table::Typed];
 const SMALL_TABLE_ROWS: usize = 64;
 
-/// Uncommitted writes over a base: reads see them, the shell commits them as one batch.
+/// Uncommitted writes on top of a base. Reads see them, and the node commits them as one batch.
 pub struct Overlay<'a> {
     base: &'a dyn TableRead,
     writes: BTreeMap<Table, TableWrites>,
     cache: RefCell<ReadCache>,
     /// Devices written since [`Overlay::take_changed_devices`], each with the overlay's previous write.
     /// `None`: the previous row is in the base.
-    devices: BTreeMap<Bytes, Option<Option<Bytes>>>,
+    changed_devices: BTreeMap<Bytes, Option<Option<Bytes>>>,
 }
 
 /// Rows read from the base, which does not change under an overlay. Lookups are by key only, so the order of
@@ -290,7 +262,7 @@ pub struct Overlay<'a> {
 struct ReadCache {
     rows: BTreeMap<Table, HashMap<Bytes, Option<Bytes>>>,
     /// All rows of the [`SMALL_TABLES`] that were read so far; `None` for one that has too many.
-    whole: BTreeMap<Table, Option<Vec<RawRow>>>,
+    small_tables: BTreeMap<Table, Option<Vec<RawRow>>>,
     bytes: usize,
 }
 
@@ -312,22 +284,20 @@ impl ReadCache {
 pub(crate) type PreviousRow = (Bytes, Option<Bytes>);
 
 impl<'a> Overlay<'a> {
-    /// Nothing written yet.
     pub fn new(base: &'a dyn TableRead) -> Self {
-        Overlay { base, writes: BTreeMap::new(), cache: RefCell::default(), devices: BTreeMap::new() }
+        Overlay { base, writes: BTreeMap::new(), cache: RefCell::default(), changed_devices: BTreeMap::new() }
     }
 
-    /// Puts a row.
     pub fn put<M: Message>(&mut self, table: Table, key: &[u8], row: &M) {
         self.put_bytes(table, key, row.encode_to_vec().into());
     }
 
-    /// Puts octets that are not a message.
+    /// Puts a value that is not a protobuf message.
     pub fn put_bytes(&mut self, table: Table, key: &[u8], value: Bytes) {
         self.write(table, key, Some(value));
     }
 
-    /// Removes a row, if there.
+    /// Removes a row, if it exists.
     pub fn delete(&mut self, table: Table, key: &[u8]) {
         self.write(table, key, None);
     }
@@ -336,32 +306,34 @@ impl<'a> Overlay<'a> {
         let key = Bytes::copy_from_slice(key);
         let before = self.writes.entry(table).or_default().insert(key.clone(), value);
         if table == Table::Devices {
-            self.devices.entry(key).or_insert(before);
+            self.changed_devices.entry(key).or_insert(before);
         }
     }
 
     /// Loads rows from the base into the read cache in one batch. Affects speed only.
     pub(crate) fn prefetch(&self, mut keys: Vec<RowKey>) -> Result<(), TableError> {
         {
-            let known = self.cache.borrow();
+            let cache = self.cache.borrow();
             keys.retain(|(table, key)| {
-                self.written(*table, key).is_none() && known.row(*table, key).is_none()
+                self.written(*table, key).is_none() && cache.row(*table, key).is_none()
             });
         }
+
         keys.sort_unstable();
         keys.dedup();
         let rows = self.base.get_many(&keys)?;
-        let mut known = self.cache.borrow_mut();
+
+        let mut cache = self.cache.borrow_mut();
         for ((table, key), row) in keys.into_iter().zip(rows) {
-            known.insert(table, key, row);
+            cache.insert(table, key, row);
         }
         Ok(())
     }
 
     /// The devices written since the last call, with their previous rows.
     pub(crate) fn take_changed_devices(&mut self) -> Result<Vec<PreviousRow>, TableError> {
-        let written = std::mem::take(&mut self.devices).into_iter();
-        written
+        let changed = std::mem::take(&mut self.changed_devices).into_iter();
+        changed
             .map(|(key, before)| match before {
                 Some(before) => Ok((key, before)),
                 None => self.base_row(Table::Devices, &key).map(|before| (key, before)),
@@ -369,15 +341,15 @@ impl<'a> Overlay<'a> {
             .collect()
     }
 
-    /// What was written, in table and key order; `None` deletes.
+    /// The writes, in table and key order. A value of `None` deletes the row.
     pub fn into_writes(self) -> impl Iterator<Item = (Table, Bytes, Option<Bytes>)> {
-        let of = |(table, rows): (Table, TableWrites)| {
+        let writes_of_table = |(table, rows): (Table, TableWrites)| {
             rows.into_iter().map(move |(key, value)| (table, key, value))
         };
-        self.writes.into_iter().flat_map(of)
+        self.writes.into_iter().flat_map(writes_of_table)
     }
 
-    /// The same, to be read while the store takes it.
+    /// The writes as a layer, which serves reads while the store commits them.
     pub fn into_layer(self) -> WriteLayer {
         let devices = self.cache.into_inner().rows.remove(&Table::Devices).unwrap_or_default();
         WriteLayer { writes: self.writes, devices }
@@ -388,13 +360,14 @@ impl<'a> Overlay<'a> {
     }
 
     fn base_row(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, TableError> {
-        if let Some(known) = self.cache.borrow().row(table, key) {
-            return Ok(known.clone());
+        if let Some(cached) = self.cache.borrow().row(table, key) {
+            return Ok(cached.clone());
         }
         if let Some(rows) = self.small_table_rows(table)? {
-            let place = rows.binary_search_by(|(other, _)| (**other).cmp(key));
-            return Ok(place.ok().map(|n| rows[n].1.clone()));
+            let position = rows.binary_search_by(|(other, _)| (**other).cmp(key));
+            return Ok(position.ok().map(|n| rows[n].1.clone()));
         }
+
         let row = self.base.get(table, key)?;
         self.cache.borrow_mut().insert(table, Bytes::copy_from_slice(key), row.clone());
         Ok(row)
@@ -415,25 +388,27 @@ impl<'a> Overlay<'a> {
         self.base.between(table, from, to, limit)
     }
 
-    /// All rows of a small table.
+    /// All rows of one of the [`SMALL_TABLES`], which are cached at the first call. `None` for another table, and for
+    /// one that has too many rows.
     fn small_table_rows(&self, table: Table) -> Result<Option<Ref<'_, Vec<RawRow>>>, TableError> {
         if !SMALL_TABLES.contains(&table) {
             return Ok(None);
         }
-        if !self.cache.borrow().whole.contains_key(&table) {
+
+        if !self.cache.borrow().small_tables.contains_key(&table) {
             let rows = self.base.range(table, &[], SMALL_TABLE_ROWS)?;
-            let whole = (rows.len() < SMALL_TABLE_ROWS).then_some(rows);
-            self.cache.borrow_mut().whole.insert(table, whole);
+            let all_rows = (rows.len() < SMALL_TABLE_ROWS).then_some(rows);
+            self.cache.borrow_mut().small_tables.insert(table, all_rows);
         }
-        Ok(Ref::filter_map(self.cache.borrow(), |known| known.whole.get(&table)?.as_ref()).ok())
+
+        Ok(Ref::filter_map(self.cache.borrow(), |cache| cache.small_tables.get(&table)?.as_ref()).ok())
     }
 
-    /// How many rows it touches.
+    /// The number of rows that were written or deleted.
     pub fn len(&self) -> usize {
         self.writes.values().map(BTreeMap::len).sum()
     }
 
-    /// True when nothing was written.
     pub fn is_empty(&self) -> bool {
         self.writes.is_empty()
     }
@@ -460,16 +435,15 @@ impl TableRead for Overlay<'_> {
 pub struct MemoryTables(BTreeMap<(Table, Bytes), Bytes>);
 
 impl MemoryTables {
-    /// Commits what `write` puts into an overlay, and answers what it does.
+    /// Runs `write` on an overlay, commits its writes, and returns its result.
     pub fn change<T>(&mut self, write: impl FnOnce(&mut Overlay<'_>) -> T) -> T {
         let mut overlay = Overlay::new(self);
-        let answer = write(&mut overlay);
+        let result = write(&mut overlay);
         let writes: Vec<_> = overlay.into_writes().collect();
         self.commit(writes.into_iter());
-        answer
+        result
     }
 
-    /// Commits a batch.
     pub fn commit(&mut self, writes: impl Iterator<Item = (Table, Bytes, Option<Bytes>)>) {
         for (table, key, value) in writes {
             match value {
@@ -499,7 +473,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn a_prefix_ends_before_the_next_one() {
+    fn prefix_end_is_the_first_key_after_all_keys_with_the_prefix() {
         for (prefix, end) in [(&b"ab"[..], &b"ac"[..]), (b"a\xff\xff", b"b"), (b"\xff", b""), (b"", b"")] {
             assert_eq!(prefix_end(prefix), end, "{prefix:?}");
         }
@@ -511,7 +485,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn an_overlay_reads_as_if_committed(
+        fn overlay_range_reads_equal_those_after_its_commit(
             base in writes(), over in writes(), from in any::<u8>(), to in any::<Option<u8>>(), limit in 1usize..20,
         ) {
             let batch = |writes: &[(u8, Option<u8>)]| {
@@ -520,6 +494,7 @@ mod tests {
                     .map(|(key, value)| (Table::Units, Bytes::from(vec![*key]), value.map(|v| Bytes::from(vec![v]))))
                     .collect::<Vec<_>>()
             };
+
             let mut tables = MemoryTables::default();
             tables.commit(batch(&base).into_iter());
             let mut overlay = Overlay::new(&tables);
@@ -529,8 +504,10 @@ mod tests {
                     None => overlay.delete(table, &key),
                 }
             }
+
             let to: Vec<u8> = to.into_iter().collect();
             let seen = overlay.between(Table::Units, &[from], &to, limit).unwrap();
+
             let mut committed = tables.clone();
             committed.commit(overlay.into_writes());
             prop_assert_eq!(&seen, &committed.between(Table::Units, &[from], &to, limit).unwrap());

@@ -17,12 +17,12 @@ pub(crate) type TableWrites = BTreeMap<Bytes, Option<Bytes>>;
 #[derive(Debug, Default)]
 pub struct WriteLayer {
     pub(crate) writes: BTreeMap<Table, TableWrites>,
-    /// Devices as they are below, as far as anybody asked.
+    /// The device rows that the overlay read from its base, as they were before these writes.
     pub(crate) devices: HashMap<Bytes, Option<Bytes>>,
 }
 
 impl WriteLayer {
-    /// What was written, in table and key order; `None` deletes.
+    /// The writes, in table and key order. A value of `None` deletes the row.
     pub fn rows(&self) -> impl Iterator<Item = (Table, &Bytes, Option<&Bytes>)> {
         self.writes
             .iter()
@@ -34,7 +34,7 @@ impl WriteLayer {
         if table == Table::Devices { self.devices.get(key)?.as_ref() } else { None }
     }
 
-    /// These writes over a base that may or may not have them.
+    /// A view of these writes on top of a base, which may or may not have them already.
     pub fn over<'a>(&'a self, base: &'a dyn TableRead) -> LayeredTables<'a> {
         LayeredTables { layer: self, base }
     }
@@ -68,10 +68,16 @@ impl TableRead for LayeredTables<'_> {
 
     fn get_many(&self, keys: &[RowKey]) -> Result<Vec<Option<Bytes>>, TableError> {
         let written: Vec<_> = keys.iter().map(|(table, key)| self.layer.row(*table, key)).collect();
-        let asked = keys.iter().zip(&written).filter(|(_, written)| written.is_none());
-        let asked: Vec<RowKey> = asked.map(|(key, _)| key.clone()).collect();
-        let mut found = self.base.get_many(&asked)?.into_iter();
-        Ok(written.into_iter().map(|written| written.cloned().or_else(|| found.next()).flatten()).collect())
+
+        let unwritten = keys.iter().zip(&written).filter(|(_, written)| written.is_none());
+        let base_keys: Vec<RowKey> = unwritten.map(|(key, _)| key.clone()).collect();
+        let mut base_rows = self.base.get_many(&base_keys)?.into_iter();
+
+        let rows = written.into_iter().map(|written| match written {
+            Some(value) => value.clone(),
+            None => base_rows.next().flatten(),
+        });
+        Ok(rows.collect())
     }
 }
 
@@ -88,27 +94,35 @@ pub(crate) fn merge_range(
     let mut written = written.take_while(|(key, _)| is_before(key, to)).peekable();
     let mut rows = Vec::new();
     let mut from = from.to_vec();
+
     loop {
         let page = base(&from)?;
         let exhausted = page.len() < limit;
         for (key, value) in page {
             from = key_after(&key);
-            while let Some((earlier, value)) = written.next_if(|(k, _)| **k < key) {
+
+            // Written rows that sort before this row of the base.
+            while let Some((earlier, value)) = written.next_if(|(written_key, _)| **written_key < key) {
                 rows.extend(value.clone().map(|value| (earlier.clone(), value)));
             }
-            match written.next_if(|(k, _)| **k == key) {
-                Some((_, over)) => rows.extend(over.clone().map(|value| (key, value))),
+            // This row, unless a write replaces or deletes it.
+            match written.next_if(|(written_key, _)| **written_key == key) {
+                Some((_, replacement)) => rows.extend(replacement.clone().map(|value| (key, value))),
                 None => rows.push((key, value)),
             }
+
             if rows.len() >= limit {
                 rows.truncate(limit);
                 return Ok(rows);
             }
         }
+
         if exhausted {
             break;
         }
     }
+
+    // Written rows that sort after the last row of the base.
     rows.extend(written.filter_map(|(key, value)| value.clone().map(|value| (key.clone(), value))));
     rows.truncate(limit);
     Ok(rows)
@@ -120,13 +134,14 @@ mod tests {
     use crate::store::tables::{MemoryTables, Overlay};
     use proptest::prelude::*;
 
+    /// Whether it goes to the small table, its key, and its value. `None` deletes.
     type Write = (bool, u8, Option<u8>);
 
     fn writes() -> impl Strategy<Value = Vec<Write>> {
         proptest::collection::vec((any::<bool>(), 0u8..40, any::<Option<u8>>()), 0..40)
     }
 
-    /// One table that is walked in pages and one that overlays know whole.
+    /// A table that overlays cache whole, or one that they read in pages.
     fn table(small: bool) -> Table {
         if small { Table::Review } else { Table::Units }
     }
@@ -149,37 +164,41 @@ mod tests {
     }
 
     proptest! {
-        /// Over a layer, whether the store below has its rows already or not, all reads are those of tables that have
-        /// them; and so are those of an overlay that was told beforehand what will be asked.
+        /// Reads through a layer equal those of tables that have its writes, whether or not the base has them already.
+        /// So do the reads of an overlay on top of that, with or without a prefetch.
         #[test]
-        fn what_is_put_aside_reads_as_if_committed(
-            (base, under, over) in (writes(), writes(), writes()),
-            taken in any::<bool>(),
+        fn reads_through_a_write_layer_equal_those_after_its_commit(
+            (base, layer_writes, overlay_writes) in (writes(), writes(), writes()),
+            base_has_layer in any::<bool>(),
             (from, limit) in (0u8..40, 1usize..20),
         ) {
             let base = committed(&MemoryTables::default(), &base);
-            let after = committed(&base, &under);
+            let after = committed(&base, &layer_writes);
             let mut overlay = Overlay::new(&base);
-            write(&mut overlay, &under);
+            write(&mut overlay, &layer_writes);
             let layer = overlay.into_layer();
-            let layered = layer.over(if taken { &after } else { &base });
+            let layered = layer.over(if base_has_layer { &after } else { &base });
+
             let keys: Vec<RowKey> = [Table::Units, Table::Review]
                 .into_iter()
                 .flat_map(|table| (0u8..40).map(move |key| (table, Bytes::from(vec![key]))))
                 .collect();
             prop_assert_eq!(layered.get_many(&keys).unwrap(), after.get_many(&keys).unwrap());
-            let expected = committed(&after, &over);
-            for told in [false, true] {
+
+            let expected = committed(&after, &overlay_writes);
+            for prefetches in [false, true] {
                 let mut overlay = Overlay::new(&layered);
-                if told {
+                if prefetches {
                     overlay.prefetch(keys.clone()).unwrap();
                 }
-                write(&mut overlay, &over);
+                write(&mut overlay, &overlay_writes);
+
                 for small in [false, true] {
                     let rows = |tables: &dyn TableRead| tables.range(table(small), &[from], limit).unwrap();
                     prop_assert_eq!(rows(&overlay), rows(&expected));
                 }
                 prop_assert_eq!(overlay.get_many(&keys).unwrap(), expected.get_many(&keys).unwrap());
+
                 let mut tables = after.clone();
                 tables.commit(overlay.into_writes());
                 prop_assert_eq!(&tables, &expected);

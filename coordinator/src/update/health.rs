@@ -1,8 +1,8 @@
 //! The conditions under which a node keeps a new release.
 //!
-//! A trial demands only what worked on that node just before it installed. So a witness, a site without devices
-//! and a follower that a firewall keeps from the Web Admin do not roll a good release back. Nor does an outage of the
-//! Web Admin, which shows in a check that does not depend on the release's TLS or gRPC.
+//! A trial demands only what worked on that node just before it installed. So a witness, a site without devices and a
+//! follower that a firewall keeps from the Web Admin do not roll a good release back. Nor does an outage of the Web
+//! Admin, which the node detects with a check that does not depend on the release's TLS or gRPC.
 
 use quire_proto::id::UnitId;
 use quire_proto::store::{HealthBaseline, Meta};
@@ -10,12 +10,14 @@ use quire_proto::store::{HealthBaseline, Meta};
 use crate::store::rows;
 use crate::store::tables::{TableError, TableRead};
 
-/// Devices that a trial reads. One reading is enough; the others are for printers that are switched off meanwhile.
+/// The number of devices that a trial reads. One reading is enough; the others are spares for printers that are
+/// switched off meanwhile.
 const MAX_TRIAL_DEVICES: usize = 3;
 
-/// The first condition of a trial. Reasons pass through the updater's files as text, so their codes are chosen by text.
+/// The reason for a trial that fails its first condition. Reasons pass through the updater's files as text, so a
+/// message's code is chosen by matching that text.
 pub(super) const NOT_REJOINED: &str = "it has not rejoined the cluster";
-/// The updater did not take the request to install.
+/// The reason if the updater did not accept the request to install.
 pub const UPDATER_SILENT: &str = "its updater does not answer: start the service quire-updater";
 
 /// What a node has observed since it started with the new release.
@@ -55,18 +57,16 @@ pub fn is_linked(meta: &Meta) -> bool {
 }
 
 /// Ids of a few devices in this unit that answered their last read.
-///
-/// # Errors
-/// When the store fails.
 pub fn trial_devices(tables: &impl TableRead, unit: &UnitId) -> Result<Vec<String>, TableError> {
-    let (name, mut found) = (unit.to_string(), Vec::new());
-    if let Some(prefix) = unit.prefix() {
-        rows::devices_in(tables, unit.zone(), prefix, |device| {
-            if device.unit == name && device.misses == 0 && !device.unasked && !device.address.is_empty() {
-                found.push(device.id);
-            }
-            found.len() < MAX_TRIAL_DEVICES
-        })?;
-    }
+    let Some(prefix) = unit.prefix() else { return Ok(Vec::new()) };
+    let name = unit.to_string();
+
+    let mut found = Vec::new();
+    rows::devices_in(tables, unit.zone(), prefix, |device| {
+        if device.unit == name && device.misses == 0 && !device.unasked && !device.address.is_empty() {
+            found.push(device.id);
+        }
+        found.len() < MAX_TRIAL_DEVICES
+    })?;
     Ok(found)
 }

@@ -22,7 +22,6 @@ const OFFLINE_TURN_TIMEOUT_MS: u64 = 30 * 60_000;
 /// Everything that the next step of an update depends on.
 #[derive(Debug)]
 pub struct UpdateView<'a> {
-    /// The update.
     pub row: UpdateRow,
     pub(super) meta: Meta,
     pub(super) members: Vec<Member>,
@@ -36,11 +35,11 @@ pub struct UpdateView<'a> {
 pub enum UpdateDecision {
     /// Nothing: no update is running.
     Idle,
-    /// Nothing until this node has the file.
+    /// Wait until this node has downloaded the release.
     AwaitDownload(NodeId),
-    /// Nothing until this node has ended its turn.
+    /// Wait until this node has ended its turn.
     AwaitInstall(NodeId),
-    /// Nothing, for this reason.
+    /// Wait, for this reason.
     Wait(SiteMessage),
     /// Let this node install.
     GiveTurn(NodeId),
@@ -53,17 +52,15 @@ pub enum UpdateDecision {
 }
 
 impl<'a> UpdateView<'a> {
-    /// The view at `now`.
-    ///
-    /// # Errors
-    /// When the store fails.
     pub fn read(
         tables: &impl TableRead,
         settings: &'a Settings,
         voters: BTreeSet<NodeId>,
         now: Millis,
     ) -> Result<Self, TableError> {
-        let (row, meta, members) = (super::row(tables)?, rows::meta(tables)?, rows::members(tables)?);
+        let row = super::row(tables)?;
+        let meta = rows::meta(tables)?;
+        let members = rows::members(tables)?;
         Ok(UpdateView { row, meta, members, settings, voters, now })
     }
 
@@ -78,36 +75,49 @@ impl<'a> UpdateView<'a> {
         if let Some(turn) = &self.row.turn {
             return self.supervise(turn);
         }
+
+        // No node installs before all online nodes have verified and stored the release, so those that have not come
+        // first. The leader is the last online node. An offline node does not hold it up, and follows when it is back.
+        let order = |id: &u64| {
+            let is_offline = !self.is_online(*id);
+            let is_ready = self.step_of(*id) == Step::Ready;
+            let is_leader = *id == self.meta.claim_node;
+            (is_offline, is_ready, is_leader)
+        };
         let pending =
             self.members.iter().map(|member| member.id).filter(|id| self.step_of(*id) != Step::Updated);
-        // No node installs before all that are online have verified and stored the release. One that is offline
-        // does not hold up the leader, and follows when it is back.
-        let order =
-            |id: &u64| (!self.is_online(*id), self.step_of(*id) == Step::Ready, *id == self.meta.claim_node);
-        match pending.min_by_key(order) {
-            None => UpdateDecision::Finish,
-            Some(id) if self.is_online(id) && self.step_of(id) != Step::Ready => {
-                UpdateDecision::AwaitDownload(NodeId(id))
-            }
-            Some(id) => {
-                self.reason_to_wait(id).map_or(UpdateDecision::GiveTurn(NodeId(id)), UpdateDecision::Wait)
-            }
+        let Some(next) = pending.min_by_key(order) else { return UpdateDecision::Finish };
+
+        if self.is_online(next) && self.step_of(next) != Step::Ready {
+            return UpdateDecision::AwaitDownload(NodeId(next));
+        }
+        match self.reason_to_wait(next) {
+            Some(why) => UpdateDecision::Wait(why),
+            None => UpdateDecision::GiveTurn(NodeId(next)),
         }
     }
 
-    /// Whether this node should ask to lead: after a roll-back, the leader still runs that release and has no link.
-    /// The release may be the cause, and a site without a link cannot be sent a better one.
+    /// Whether this node should ask to lead: it has rolled the release back, while the leader still runs that release
+    /// and has no link to the Web Admin. The release may be the cause, and without a link the site cannot get a fix.
     pub fn should_take_over(&self, node: NodeId) -> bool {
+        let has_release = |member: &Member| member.version == self.row.version;
+        let leader_runs_release =
+            self.members.iter().any(|member| member.id == self.meta.claim_node && has_release(member));
+        let node_runs_other_release =
+            self.members.iter().any(|member| member.id == node.0 && !has_release(member));
+
         self.step_of(node.0) == Step::RolledBack
-            && self.members.iter().any(|it| it.id == self.meta.claim_node && it.version == self.row.version)
-            && self.members.iter().any(|it| it.id == node.0 && it.version != self.row.version)
+            && leader_runs_release
+            && node_runs_other_release
             && !health::is_linked(&self.meta)
     }
 
+    /// The next step while a node has the turn.
     fn supervise(&self, turn: &UpdateTurn) -> UpdateDecision {
         if !is_on_trial(self.step_of(turn.node)) && self.reason_to_wait(turn.node).is_some() {
             return UpdateDecision::RevokeTurn;
         }
+
         let timeout_ms = if self.is_online(turn.node) { TURN_TIMEOUT_MS } else { OFFLINE_TURN_TIMEOUT_MS };
         if Millis(turn.since_ms).has_lasted(timeout_ms, self.now) {
             let name = name_of(&self.members, turn.node);
@@ -121,18 +131,25 @@ impl<'a> UpdateView<'a> {
         if !self.is_online(node) {
             return Some(message::update_node_offline(name_of(&self.members, node)));
         }
+
         let window = &self.settings.update.window;
         if !window.contains(self.now) {
             return Some(format!("the site installs updates only on {window}").into());
         }
-        // With one or two voters, every restart interrupts the quorum. Readings wait in the spools meanwhile.
+
+        // While a voter is offline, the others must keep a quorum without this node. With all voters online there is no
+        // such check: with one or two, every restart interrupts the quorum, and readings wait in the spools meanwhile.
         let remaining = self.voters.iter().filter(|id| id.0 != node && self.is_online(id.0)).count();
         if let Some(down) = self.voters.iter().find(|id| !self.is_online(id.0))
             && remaining <= self.voters.len() / 2
         {
             return Some(message::update_needs_node(name_of(&self.members, down.0)));
         }
-        (!health::is_linked(&self.meta)).then(|| "the site is not connected to the Web Admin".into())
+
+        if !health::is_linked(&self.meta) {
+            return Some("the site is not connected to the Web Admin".into());
+        }
+        None
     }
 
     fn step_of(&self, node: u64) -> Step {

@@ -9,8 +9,12 @@ use quire_proto::upstream::{ReportedNodeUpdate, ReportedUpdate};
 use super::{UPDATE_JOB, UpdateDecision, UpdateView, is_supported, name_of, report_of};
 
 impl UpdateView<'_> {
-    /// The status. `None` while the cluster version has no updates.
+    /// The update's status. `None` while the cluster version does not support updates.
     pub fn status(&self) -> Option<ReportedUpdate> {
+        if !is_supported(&self.meta) {
+            return None;
+        }
+
         let ended =
             |state| (state, SiteMessage { text: self.row.detail.clone(), coded: self.row.coded.clone() });
         let (state, detail) = match self.row.phase() {
@@ -21,8 +25,9 @@ impl UpdateView<'_> {
             Phase::Failed => ended("failed"),
             Phase::RolledBack => ended("rolled-back"),
         };
+
         let nodes: Vec<_> = self.members.iter().map(|member| self.node_status(member)).collect();
-        is_supported(&self.meta).then(|| ReportedUpdate {
+        Some(ReportedUpdate {
             enabled: nodes.iter().all(|node| node.enabled) && !self.settings.remote.denies(UPDATE_JOB),
             job: self.row.job.clone(),
             version: self.row.version.clone(),
@@ -34,6 +39,7 @@ impl UpdateView<'_> {
         })
     }
 
+    /// The state and the detail of a running update.
     fn progress(&self) -> (&'static str, SiteMessage) {
         match self.decide() {
             UpdateDecision::AwaitDownload(node) => {
@@ -62,6 +68,7 @@ impl UpdateView<'_> {
             Step::Failed => "failed",
             Step::RolledBack => "rolled-back",
         };
+
         ReportedNodeUpdate {
             name: member.name.clone(),
             enabled: !report.platform.is_empty(),

@@ -1,4 +1,4 @@
-//! Updates of a site, through `state::apply` and the leader's decisions.
+//! Tests of a site's update, through `state::apply` and the leader's decisions.
 
 use quire_proto::id::{Millis, NodeId};
 use quire_proto::store::command::Kind;
@@ -12,7 +12,8 @@ use crate::settings::Settings;
 use crate::state;
 use crate::store::tables::MemoryTables;
 
-/// Voters `n1`, `n2`, ... that have opted in and know a later cluster version. `n1` leads.
+/// A site with the voters `n1`, `n2`, ..., which have opted in to updates and know a later cluster version. `n1`
+/// leads.
 struct Site {
     tables: MemoryTables,
     settings: Settings,
@@ -25,6 +26,7 @@ impl Site {
         let now = "2027-03-01T12:00:00Z".parse().unwrap();
         let mut site =
             Site { tables: MemoryTables::default(), settings: Settings::default(), index: 10, now };
+
         let nodes: Vec<u64> = (1..=size).collect();
         site.claim(&nodes, "connected");
         for id in nodes {
@@ -34,6 +36,7 @@ impl Site {
         site
     }
 
+    /// A site whose nodes have all downloaded release 2.0.0.
     fn ready(size: u64) -> Site {
         let mut site = Site::new(size);
         site.start("2.0.0", "linux").unwrap();
@@ -42,12 +45,13 @@ impl Site {
     }
 
     fn run_release(&mut self, id: u64, version: &str) {
-        let (name, version) = (format!("n{id}"), version.to_owned());
+        let name = format!("n{id}");
+        let version = version.to_owned();
         let member = Member { id, name, version, cluster_version: VERSION_10 + 1, ..Member::default() };
         self.tables.change(|tables| tables.put(Table::Members, &rows::number_key(id), &member));
     }
 
-    /// The first of the nodes that are online leads.
+    /// Stores a claim that lists these nodes as online, with this link state. The first node leads.
     fn claim(&mut self, online: &[u64], link: &str) {
         let meta = Meta {
             cluster_version: VERSION_10,
@@ -120,67 +124,79 @@ impl Site {
 }
 
 #[test]
-fn followers_install_one_at_a_time_and_whoever_leads_then_is_last() {
+fn followers_install_one_at_a_time_and_the_current_leader_last() {
     let mut site = Site::ready(3);
+
     site.report(1, Step::Downloading).unwrap();
     assert_eq!(site.decide(), AwaitDownload(NodeId(1)));
+
     site.report(1, Step::Ready).unwrap();
     site.install(2);
     site.claim(&[3, 1], "connected");
     assert_eq!(site.decide(), AwaitInstall(NodeId(2)));
     assert!(site.give_turn(1).is_err() && site.report(1, Step::Installing).is_err());
+
     site.claim(&[3, 1, 2], "connected");
     site.report(2, Step::Updated).unwrap();
     assert!(site.report(2, Step::Ready).is_err(), "a delayed report");
+
     site.update(1);
     site.update(3);
     assert_eq!(site.decide(), Finish);
 }
 
 #[test]
-fn the_cluster_version_rises_only_after_the_trial() {
+fn cluster_version_rises_only_after_the_trial() {
     let mut site = Site::ready(1);
     let upgrade = || Kind::Upgrade(Upgrade { version: VERSION_10 + 1 });
+
     site.install(1);
     assert!(site.apply(upgrade()).unwrap_err().contains("trial"));
+
     site.commit(What::Cancel(true)).unwrap();
     assert!(site.apply(upgrade()).is_err(), "a cancellation does not end the trial");
+
     site.run_release(1, "2.0.0");
     assert!(site.report(1, Step::RolledBack).is_err(), "the member row is still that of the new release");
+
     site.report(1, Step::Updated).unwrap();
     site.apply(upgrade()).unwrap();
 }
 
 #[test]
-fn a_roll_back_ends_the_update_until_another_job() {
+fn roll_back_ends_the_update_until_a_new_job_starts_it() {
     let mut site = Site::ready(3);
     site.install(2);
     site.report(2, Step::RolledBack).unwrap();
+
     let status = site.view().status().unwrap();
     assert_eq!(
         (&*status.state, &*status.detail),
         ("rolled-back", "node `n2` rolled release 2.0.0 back: why")
     );
     assert!(site.decide() == Idle && site.give_turn(3).is_err());
+
     site.start("2.0.0", "linux").unwrap();
     assert_eq!(site.decide(), AwaitDownload(NodeId(2)));
 }
 
 #[test]
-fn the_node_that_rolled_back_takes_over_from_a_new_leader_without_a_link() {
+fn rolled_back_node_takes_over_from_an_updated_leader_without_a_link() {
     let mut site = Site::ready(2);
     site.update(2);
     site.install(1);
     site.claim(&[2, 1], "connecting");
     assert!(!site.view().should_take_over(NodeId(1)));
+
     site.report(1, Step::RolledBack).unwrap();
     assert!(site.view().should_take_over(NodeId(1)));
+
     site.claim(&[2, 1], "connected");
     assert!(!site.view().should_take_over(NodeId(1)));
 }
 
 #[test]
-fn a_pause_stops_a_node_that_has_not_begun_and_keeps_a_trial() {
+fn cancellation_stops_a_node_that_has_not_begun_but_keeps_a_trial() {
     let mut site = Site::ready(2);
     site.give_turn(2).unwrap();
     site.commit(What::Cancel(true)).unwrap();
@@ -190,25 +206,31 @@ fn a_pause_stops_a_node_that_has_not_begun_and_keeps_a_trial() {
     site.install(2);
     site.commit(What::Cancel(true)).unwrap();
     assert!(site.start("3.0.0", "linux").unwrap_err().contains("`n2` is still installing"));
+
     site.start("2.0.0", "linux").unwrap();
     site.report(2, Step::Updated).unwrap();
     assert_eq!(site.decide(), GiveTurn(NodeId(1)));
 }
 
 #[test]
-fn a_restart_waits_for_the_window_the_quorum_and_the_link() {
+fn turn_waits_for_the_window_the_quorum_and_the_link() {
     let mut site = Site::ready(3);
     let waits_for = |site: &Site, what: &str| matches!(site.decide(), Wait(why) if why.contains(what));
+
     let text = "discovery.time_zone = \"Europe/Berlin\"\nupdate.window = \"Mon 14:00-15:00\"";
     site.settings = Settings::parse(text).unwrap();
     assert!(waits_for(&site, "Mon 14:00-15:00"));
+
     site.now.0 += 3_600_000;
     site.claim(&[1, 2], "connected");
     assert!(waits_for(&site, "`n3` is offline"));
+
     site.claim(&[1, 2, 3], "connecting");
     assert!(waits_for(&site, "Web Admin"));
+
     site.claim(&[1, 2, 3], "connected");
     assert_eq!(site.decide(), GiveTurn(NodeId(2)));
+
     site.give_turn(2).unwrap();
     site.now.0 += 3_600_000;
     assert_eq!(site.decide(), RevokeTurn);
@@ -217,39 +239,43 @@ fn a_restart_waits_for_the_window_the_quorum_and_the_link() {
 }
 
 #[test]
-fn an_offline_node_that_the_quorum_can_spare_follows_later() {
+fn offline_node_that_the_quorum_can_spare_is_updated_later() {
     let mut site = Site::ready(5);
     site.claim(&[1, 3, 4, 5], "connected");
     [3, 4, 5, 1].into_iter().for_each(|node| site.update(node));
     assert_eq!(site.decide(), Wait(message::update_node_offline("n2")));
+
     site.claim(&[1, 2, 3, 4, 5], "connected");
     site.update(2);
 }
 
 #[test]
-fn a_node_that_is_lost_on_trial_fails_the_update_and_can_be_removed() {
+fn node_lost_on_trial_fails_the_update_until_it_is_removed() {
     let mut site = Site::ready(3);
     site.install(2);
     site.now.0 += order::TURN_TIMEOUT_MS + 1;
     assert!(matches!(site.decide(), Fail(why) if why.contains("`n2`")));
+
     site.apply(Kind::RemoveMember(RemoveMember { id: 2, by: "test".into() })).unwrap();
     site.start("3.0.0", "linux").unwrap();
 }
 
 #[test]
-fn an_update_needs_the_consent_of_the_site_and_a_file_for_every_node() {
+fn update_needs_the_sites_consent_and_a_file_for_every_node() {
     let mut site = Site::ready(1);
     assert!(site.view().status().unwrap().enabled);
     assert!(site.start("2.0.0", "windows").unwrap_err().contains("no file for linux"));
+
     site.run_release(2, "1.0.0");
     assert!(site.start("2.0.0", "linux").unwrap_err().contains("not enabled on node `n2`"));
     assert!(!site.view().status().unwrap().enabled);
+
     site.settings = Settings::parse("remote.deny = [\"update\"]").unwrap();
     assert!(matches!(site.decide(), Fail(why) if why.contains("denies")));
 }
 
 #[test]
-fn the_settings_of_updates_wait_for_their_cluster_version() {
+fn update_settings_are_refused_before_cluster_version_10() {
     for text in ["remote.deny = [\"update\"]", "update.rate = 100"] {
         assert!(Settings::parse_new_at(text, VERSION_10 - 1).is_err(), "{text}");
         Settings::parse_new_at(text, VERSION_10).unwrap();
@@ -257,15 +283,17 @@ fn the_settings_of_updates_wait_for_their_cluster_version() {
 }
 
 #[test]
-fn a_trial_demands_what_worked_before() {
+fn trial_demands_only_what_worked_before_the_install() {
     let witness = HealthBaseline::default();
     let collector = HealthBaseline { reaches_web_admin: true, devices: vec!["d".into()] };
     let mut evidence = TrialEvidence::default();
+
     assert!(evidence.missing(&witness).unwrap().contains("rejoined"));
     evidence.has_rejoined = true;
     assert!(evidence.missing(&witness).unwrap().contains("not connected"));
     evidence.is_linked = true;
     assert_eq!(evidence.missing(&witness), None);
+
     assert!(evidence.missing(&collector).unwrap().contains("does not reach"));
     evidence.reaches_web_admin = true;
     assert!(evidence.missing(&collector).unwrap().contains("read a device"));
@@ -274,29 +302,34 @@ fn a_trial_demands_what_worked_before() {
 }
 
 #[test]
-fn an_outage_of_the_web_admin_does_not_fail_a_trial() {
+fn web_admin_outage_does_not_fail_a_trial() {
     let baseline = HealthBaseline { reaches_web_admin: true, devices: vec!["d1".into()] };
     let outage = TrialEvidence { has_rejoined: true, is_web_admin_down: true, ..TrialEvidence::default() };
+
     assert_eq!(outage.missing(&baseline), Some("it has not read a device"));
     assert_eq!(TrialEvidence { has_read: true, ..outage }.missing(&baseline), None);
 }
 
 #[test]
-fn a_node_that_dies_in_its_trial_blocks_no_later_update() {
+fn node_that_dies_on_trial_blocks_the_cluster_version_but_no_later_update() {
     let mut site = Site::ready(5);
     let attempt = site.view().row.attempt;
     site.commit(What::Turn(UpdateTurn { attempt, node: 2, ..UpdateTurn::default() })).unwrap();
     site.report(2, Step::Installing).unwrap();
+
     for (online, starts) in [(&[1, 2, 3, 4, 5][..], false), (&[1, 3, 4, 5], true)] {
         site.claim(online, "connected");
         let meta = Meta { cluster_version: VERSION_11, ..rows::meta(&site.tables).unwrap() };
         site.tables.change(|tables| rows::put_meta(tables, &meta));
         assert_eq!(site.start("3.0.0", "linux").is_ok(), starts);
     }
+
     [1, 3, 4, 5].into_iter().for_each(|id| site.report(id, Step::Ready).unwrap());
     assert_eq!(site.decide(), GiveTurn(NodeId(3)));
+
     let upgrade = || Kind::Upgrade(Upgrade { version: VERSION_11 });
     assert!(site.apply(upgrade()).unwrap_err().contains("may go back"));
+
     let back = NodeUpdate { has_abandoned_trial: false, ..report_of(&site.view().row, 2) };
     site.commit(What::Report(back)).unwrap();
     site.apply(upgrade()).unwrap();

@@ -8,7 +8,8 @@ use crate::store::rows::is_hidden;
 use crate::store::tables::{Overlay, Table, TableError, TableRead, TableReadExt as _};
 use crate::upstream::outbox;
 
-/// Whether the alert is about a device, unit or addresses that `hide` covers.
+/// Whether the alert is about a device, unit or addresses that `hide` covers. If its device or unit is gone, the alert
+/// stays as hidden as it was.
 pub(crate) fn is_in_hidden_segment(
     tables: &impl TableRead,
     meta: &Meta,
@@ -16,20 +17,19 @@ pub(crate) fn is_in_hidden_segment(
 ) -> Result<bool, TableError> {
     if !alert.device.is_empty() {
         let device: Option<DeviceRow> = tables.row(Table::Devices, alert.device.as_bytes())?;
-        // Who is gone stays as hidden as it was.
         return Ok(device.map_or(alert.hidden, |row| is_hidden(meta, &row)));
     }
+
     if alert.subject.starts_with(NETWORKS) {
         return Ok(alert.subject.ends_with(HIDDEN_SUFFIX));
     }
+
     let Some(unit) = alert.subject.strip_prefix("unit/") else { return Ok(false) };
     let row: Option<UnitRow> = tables.row(Table::Units, unit.as_bytes())?;
-    let prefix = row.and_then(|row| row.prefix.parse::<IpNet>().ok());
-    let within = |hide: &String| {
-        let hide: Option<IpNet> = hide.parse().ok();
-        prefix.zip(hide).is_some_and(|(prefix, hide)| hide.contains(&prefix) || prefix.contains(&hide))
-    };
-    Ok(if prefix.is_some() { meta.hide.iter().any(within) } else { alert.hidden })
+    let Some(prefix) = row.and_then(|row| row.prefix.parse::<IpNet>().ok()) else { return Ok(alert.hidden) };
+
+    let mut hidden = meta.hide.iter().filter_map(|hide| hide.parse::<IpNet>().ok());
+    Ok(hidden.any(|hide| hide.contains(&prefix) || prefix.contains(&hide)))
 }
 
 pub(crate) fn to_news(row: &AlertRow) -> AlertNews {
@@ -57,6 +57,7 @@ pub(crate) fn open_news_of_device(
     Ok(open.iter().filter(|row| row.upstream && !row.hidden).map(to_news).collect())
 }
 
+/// Queues the alert's current state for the Web Admin, if its rule notifies it and the alert is not hidden.
 pub(crate) fn queue_upstream(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,
@@ -65,8 +66,9 @@ pub(crate) fn queue_upstream(
     if !row.upstream || row.hidden {
         return Ok(());
     }
+
+    // An update holds the alert's whole state and replaces the pending one, so a flapping alert has a single entry.
     let news = to_news(row);
-    // The news hold all of the alert, so that of one that comes and goes a single entry waits.
     row.outbox_seq = outbox::append_alert_update(tables, meta, news, row.outbox_seq)?;
     Ok(())
 }

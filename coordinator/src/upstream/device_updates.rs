@@ -3,9 +3,9 @@
 //! An update (`DeviceNews`) carries a device's identity, and changes that no reading reports, such as going
 //! offline. It names all faces of the device, so that the Web Admin can reassign readings by face.
 //!
-//! Invariant: after a rollback of either side, both list the same devices. The Web Admin is sent all devices,
-//! a page with each claim renewal: at enrolment, after a recovery, and when it has entries or prefers a claim
-//! that this log never had.
+//! Invariant: after a rollback of either side, both list the same devices. A resync sends the Web Admin all devices,
+//! one page with each claim renewal. It starts at enrolment, after a recovery, and when the Web Admin has outbox
+//! entries or prefers a claim that this log never had.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -46,7 +46,7 @@ pub(crate) fn handle_rollback(
 ) -> Result<(), TableError> {
     meta.lost_through = through;
     if meta.upstream.is_none() {
-        // Enrolling tells of all devices, too.
+        // The next enrolment starts a resync anyway.
         meta.news_cursor = None;
         return Ok(());
     }
@@ -57,8 +57,11 @@ pub(crate) fn handle_rollback(
 pub(crate) fn continue_resync(tables: &mut Overlay<'_>, meta: &mut Meta) -> Result<(), TableError> {
     let Some(from) = meta.news_cursor.take() else { return Ok(()) };
     let page = tables.range(Table::Devices, &from, RESYNC_BATCH)?;
-    let last = page.last().filter(|_| page.len() == RESYNC_BATCH);
-    meta.news_cursor = last.map(|(key, _)| key_after(key).into());
+    let is_full_page = page.len() == RESYNC_BATCH;
+    if is_full_page {
+        meta.news_cursor = page.last().map(|(key, _)| key_after(key).into());
+    }
+
     for (_, stored) in page {
         let mut device = DeviceRow::decode(stored)
             .map_err(|reason| TableError::Damaged { table: Table::Devices, reason })?;
@@ -66,9 +69,10 @@ pub(crate) fn continue_resync(tables: &mut Overlay<'_>, meta: &mut Meta) -> Resu
             announce_with_reading(tables, meta, &mut device)?;
         }
     }
+
     if meta.news_cursor.is_none() {
-        // Where readings went from one device to another, the Web Admin has forgotten what the first one is doing: whoever
-        // looks at it next says it again.
+        // If the resync moved readings from one device to another, the Web Admin has forgotten the first device's
+        // status. This marks all statuses as unsent, so the next `announce_status` of a device sends its status again.
         meta.news_seq = meta.outbox_next;
     }
     Ok(())
@@ -98,6 +102,7 @@ pub(crate) fn announce_gone(
     if device.hidden && is_hidden(meta, device) {
         return Ok(());
     }
+
     let news = DeviceNews { device: device.id.clone(), gone: true, ..DeviceNews::default() };
     outbox::append_device_update(tables, meta, news, last_update_seq(device)).map(drop)
 }
@@ -113,9 +118,12 @@ pub(crate) fn announce_status(
     if announce_visibility(tables, meta, device)? || device.hidden || meta.upstream.is_none() {
         return Ok(());
     }
-    let told = device.told.as_ref().filter(|told| told.outbox_seq >= meta.news_seq);
-    let known = told.map_or(("", false), |told| (told.status.as_str(), told.nowhere));
-    if (status(device), device.address.is_empty()) == known {
+
+    // What the Web Admin knows: the last update, unless that was sent before the last resync.
+    let last_update = device.told.as_ref().filter(|update| update.outbox_seq >= meta.news_seq);
+    let known_status = last_update.map_or("", |update| update.status.as_str());
+    let known_without_address = last_update.is_some_and(|update| update.nowhere);
+    if status(device) == known_status && device.address.is_empty() == known_without_address {
         return Ok(());
     }
     queue_update(tables, meta, device)
@@ -131,6 +139,7 @@ pub(crate) fn announce_visibility(
     if meta.upstream.is_none() || !update_hidden_flag(tables, meta, device)? {
         return Ok(false);
     }
+
     if !device.hidden {
         announce_with_reading(tables, meta, device)?;
     }
@@ -148,6 +157,7 @@ fn update_hidden_flag(
     if hidden == device.hidden {
         return Ok(false);
     }
+
     if hidden {
         announce_gone(tables, meta, device)?;
     }
@@ -168,6 +178,7 @@ fn queue_update(tables: &mut Overlay<'_>, meta: &mut Meta, device: &mut DeviceRo
     let status = status(device).to_owned();
     let news = device_news(device);
     let outbox_seq = outbox::append_device_update(tables, meta, news, last_update_seq(device))?;
+
     if meta.upstream.is_some() {
         device.told = Some(StatusTold { status, outbox_seq, nowhere: device.address.is_empty() });
         tables.put(Table::Devices, device.id.as_bytes(), device);
@@ -189,7 +200,7 @@ pub(crate) fn device_news(device: &DeviceRow) -> DeviceNews {
     }
 }
 
-/// As in [`DeviceNews`].
+/// The `status` of a [`DeviceNews`]: `offline` or `unknown`, or empty if the latest reading's status applies.
 fn status(device: &DeviceRow) -> &'static str {
     rows::status_override(device).map_or("", Status::word)
 }

@@ -1,12 +1,12 @@
 //! The outbox: the replicated queue of entries that the Web Admin has not acknowledged, and its compaction
 //! during long outages.
 //!
-//! The newest entries are all kept. Among older readings, the last one of each device and day is kept,
-//! preferring one with a total (`store::projection::has_total`): counters are lifetime totals, so it gives
-//! the day's result. The readings around a counter reset or jump are kept too, because the pages since the
-//! day before could not be billed without them. Which entry is the last of its day is recorded only once many
-//! are pending. A sequence number without an entry is superseded. The sender says so in its place, so the
-//! numbers have no gaps.
+//! The newest entries are all kept. Among older readings, the last one of each device and day is kept, preferring one
+//! with a total (`store::projection::has_total`): counters are lifetime totals, so it gives the day's result. The
+//! readings around a counter reset or jump are kept too, because the pages since the day before could not be billed
+//! without them. [`Table::OutboxDays`] records which entry is the last of its day, but only for entries that
+//! compaction has reached. A sequence number without an entry is superseded. The sender puts a marker in its place, so
+//! the Web Admin sees no gaps.
 //!
 //! An entry refers to its reading in the history, and gets a copy when the reading leaves the history. An
 //! entry that `hide` covers at the time of sending is left out like a superseded one.
@@ -37,7 +37,7 @@ const MAX_EXTRA_PER_DAY: u32 = 12;
 
 /// The key of a device's day in [`Table::OutboxDays`].
 fn day_key(device: &[u8], at_ms: u64) -> Vec<u8> {
-    // Days of 4 octets last until the year 11,000,000.
+    // A 4-byte day number lasts until the year 11,000,000.
     let day = u32::try_from(rows::day(at_ms)).unwrap_or(u32::MAX);
     [device, &[0], &day.to_be_bytes()].concat()
 }
@@ -47,19 +47,33 @@ pub(crate) fn next_seq(meta: &Meta) -> u64 {
     meta.outbox_next.max(1)
 }
 
-/// Appends a reference to a reading in the history, whose `outbox_seq` comes from [`next_seq`].
+/// Appends a reference to a reading in the history, whose `outbox_seq` comes from [`next_seq`]. Compaction uses the two
+/// flags to choose the readings that it keeps.
 pub(crate) fn append_reference(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,
     reading: &ReadingRow,
-    (zone, first_seen_ms): (&str, u64),
-    (uncounted, turn): (bool, bool),
+    device: &DeviceRow,
+    lacks_total: bool,
+    is_turning_point: bool,
 ) {
-    let (id, device, at_ms) = (reading.id.clone(), reading.device.clone(), reading.at_ms);
-    let row = Some(ReadingRow { id, device, at_ms, ..ReadingRow::default() });
-    let (seq, zone, in_history) = (reading.outbox_seq, zone.to_owned(), true);
-    let entry =
-        OutboxEntry { seq, row, zone, first_seen_ms, in_history, uncounted, turn, ..OutboxEntry::default() };
+    let reference = ReadingRow {
+        id: reading.id.clone(),
+        device: reading.device.clone(),
+        at_ms: reading.at_ms,
+        ..ReadingRow::default()
+    };
+
+    let entry = OutboxEntry {
+        seq: reading.outbox_seq,
+        row: Some(reference),
+        zone: device.zone.clone(),
+        first_seen_ms: device.first_seen_ms,
+        in_history: true,
+        uncounted: lacks_total,
+        turn: is_turning_point,
+        ..OutboxEntry::default()
+    };
     append(tables, meta, &entry);
 }
 
@@ -71,9 +85,16 @@ pub(crate) fn append_copy(
     zone: &str,
     first_seen_ms: u64,
 ) {
-    let (seq, uncounted, zone) = (next_seq(meta), !has_total(&row.reading), zone.to_owned());
-    let row = Some(strip_history_fields(row));
-    append(tables, meta, &OutboxEntry { seq, row, zone, first_seen_ms, uncounted, ..OutboxEntry::default() });
+    let lacks_total = !has_total(&row.reading);
+    let entry = OutboxEntry {
+        seq: next_seq(meta),
+        row: Some(strip_history_fields(row)),
+        zone: zone.to_owned(),
+        first_seen_ms,
+        uncounted: lacks_total,
+        ..OutboxEntry::default()
+    };
+    append(tables, meta, &entry);
 }
 
 /// A reading without the fields that only the history uses.
@@ -91,11 +112,12 @@ pub(crate) fn inline_reading(tables: &mut Overlay<'_>, reading: &ReadingRow) -> 
     if reading.outbox_seq == 0 {
         return Ok(());
     }
+
     let key = number_key(reading.outbox_seq);
     let entry: Option<OutboxEntry> = tables.row(Table::Outbox, &key)?;
-    let reads_it =
+    let refers_to_reading =
         |entry: &OutboxEntry| entry.in_history && entry.row.as_ref().is_some_and(|row| row.id == reading.id);
-    if let Some(entry) = entry.filter(reads_it) {
+    if let Some(entry) = entry.filter(refers_to_reading) {
         let row = Some(strip_history_fields(reading.clone()));
         tables.put(Table::Outbox, &key, &OutboxEntry { row, in_history: false, ..entry });
     }
@@ -107,26 +129,31 @@ fn resolve_reference(
     tables: &(impl TableRead + ?Sized),
     entry: OutboxEntry,
 ) -> Result<Option<OutboxEntry>, TableError> {
-    let Some(row) = entry.row.as_ref().filter(|_| entry.in_history) else { return Ok(Some(entry)) };
-    let row: Option<ReadingRow> = tables.row(Table::Readings, &reading_key(row.at_ms, &row.id))?;
+    let reference = match &entry.row {
+        Some(reference) if entry.in_history => reference,
+        _ => return Ok(Some(entry)),
+    };
+
+    let row: Option<ReadingRow> =
+        tables.row(Table::Readings, &reading_key(reference.at_ms, &reference.id))?;
     Ok(row.map(|row| OutboxEntry { row: Some(strip_history_fields(row)), in_history: false, ..entry }))
 }
 
-/// Up to `most` entries from sequence number `from` on, each with its number and its wire encoding. Missing
-/// numbers are superseded, or hidden by now.
-///
-/// # Errors
-/// When the store fails or a row is damaged.
+/// Up to `limit` entries from sequence number `from` on, each with its number and its wire encoding. Missing numbers
+/// are superseded, or hidden by now.
 pub fn pending_entries(
     tables: &(impl TableRead + ?Sized),
     from: u64,
-    most: usize,
+    limit: usize,
 ) -> Result<Vec<(u64, Bytes)>, TableError> {
-    let (meta, mut entries) = (rows::meta(tables)?, Vec::new());
-    for (_, stored) in tables.range(Table::Outbox, &number_key(from), most)? {
+    let meta = rows::meta(tables)?;
+
+    let mut entries = Vec::new();
+    for (_, stored) in tables.range(Table::Outbox, &number_key(from), limit)? {
         if let Some(entry) = resolve_reference(tables, decode(stored)?)?
             && !is_hidden(tables, &meta, &entry)?
         {
+            // These flags serve compaction only, and are not sent.
             let entry = OutboxEntry { uncounted: false, turn: false, ..entry };
             entries.push((entry.seq, entry.encode_to_vec().into()));
         }
@@ -134,6 +161,7 @@ pub fn pending_entries(
     Ok(entries)
 }
 
+/// Whether `hide` now covers the entry's device or address. The update that a device is gone is always sent.
 fn is_hidden(
     tables: &(impl TableRead + ?Sized),
     meta: &Meta,
@@ -143,47 +171,50 @@ fn is_hidden(
         let device: Option<DeviceRow> = tables.row(Table::Devices, alert.device.as_bytes())?;
         return Ok(device.is_some_and(|device| rows::is_hidden(meta, &device)));
     }
-    let read = entry.row.as_ref().map(|row| &row.address);
-    let told = entry.news.as_ref().filter(|news| !news.gone).map(|news| &news.address);
-    Ok(read.or(told).is_some_and(|address| is_hidden_address(meta, address)))
+
+    let reading_address = entry.row.as_ref().map(|row| &row.address);
+    let update_address = entry.news.as_ref().filter(|news| !news.gone).map(|news| &news.address);
+    Ok(reading_address.or(update_address).is_some_and(|address| is_hidden_address(meta, address)))
 }
 
-/// Appends a device update and returns its number. It replaces the same device's entry `before` (0: none) if
+/// Appends a device update and returns its number. It replaces the same device's entry `previous_seq` (0 for none) if
 /// that is still pending. Compaction never supersedes it.
 pub(crate) fn append_device_update(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,
     news: DeviceNews,
-    before: u64,
+    previous_seq: u64,
 ) -> Result<u64, TableError> {
-    remove_superseded(tables, before, |entry| entry.news.is_some_and(|other| other.device == news.device))?;
+    remove_superseded(tables, previous_seq, |entry| {
+        entry.news.is_some_and(|other| other.device == news.device)
+    })?;
     let seq = next_seq(meta);
     append(tables, meta, &OutboxEntry { seq, news: Some(news), ..OutboxEntry::default() });
     Ok(seq)
 }
 
-/// Appends an alert update and returns its number. It replaces the same alert's entry `before` if that is
+/// Appends an alert update and returns its number. It replaces the same alert's entry `previous_seq` if that is
 /// still pending.
 pub(crate) fn append_alert_update(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,
     alert: AlertNews,
-    before: u64,
+    previous_seq: u64,
 ) -> Result<u64, TableError> {
-    remove_superseded(tables, before, |entry| entry.alert.is_some_and(|other| other.id == alert.id))?;
+    remove_superseded(tables, previous_seq, |entry| entry.alert.is_some_and(|other| other.id == alert.id))?;
     let seq = next_seq(meta);
     append(tables, meta, &OutboxEntry { seq, alert: Some(alert), ..OutboxEntry::default() });
     Ok(seq)
 }
 
-/// Removes a pending entry if `is_meant` accepts it. After a recovery, another entry may have its number.
+/// Removes a pending entry if `is_expected` accepts it. After a recovery, another entry may have its number.
 fn remove_superseded(
     tables: &mut Overlay<'_>,
     seq: u64,
-    is_meant: impl FnOnce(OutboxEntry) -> bool,
+    is_expected: impl FnOnce(OutboxEntry) -> bool,
 ) -> Result<(), TableError> {
     if let Some(stored) = tables.get(Table::Outbox, &number_key(seq))?
-        && is_meant(decode(stored)?)
+        && is_expected(decode(stored)?)
     {
         tables.delete(Table::Outbox, &number_key(seq));
     }
@@ -193,43 +224,58 @@ fn remove_superseded(
 fn append(tables: &mut Overlay<'_>, meta: &mut Meta, entry: &OutboxEntry) {
     tables.put(Table::Outbox, &number_key(entry.seq), entry);
     meta.outbox_next = entry.seq + 1;
+
     let never_enrolled = meta.upstream.is_none() && !meta.was_enrolled;
     if never_enrolled && entry.seq - meta.outbox_acked > MAX_ENTRIES_BEFORE_ENROLMENT {
-        // Too few wait for any to be thinned out: there are no days to be forgotten.
+        // So few entries are never compacted, so no row of `OutboxDays` names the dropped one.
         meta.outbox_acked += 1;
         tables.delete(Table::Outbox, &number_key(meta.outbox_acked));
     }
 }
 
-/// Forgets everything through a number.
+/// Removes all entries through a sequence number, and marks them as acknowledged.
 pub(crate) fn trim(tables: &mut Overlay<'_>, meta: &mut Meta, through: u64) -> Result<(), TableError> {
-    /// Entries looked at together.
-    const PAGE: usize = 512;
-    let thinned = through.min(meta.outbox_compacted);
-    let (mut from, to) = (number_key(meta.outbox_acked + 1).to_vec(), number_key(thinned + 1));
-    while from[..] < to[..] {
-        let page = tables.between(Table::Outbox, &from, &to, PAGE)?;
-        from =
-            page.last().filter(|_| page.len() == PAGE).map_or_else(|| to.to_vec(), |(key, _)| key_after(key));
-        let going = page
-            .into_iter()
-            .map(|(_, stored)| decode_view(stored))
-            .collect::<Result<Vec<_>, TableError>>()?;
-        let days = going.iter().filter_map(|entry| entry.row.as_ref().map(day_of));
-        tables.prefetch(days.map(|day| (Table::OutboxDays, Bytes::from(day))).collect())?;
-        for entry in &going {
-            remove(tables, entry)?;
-        }
-    }
-    // The newest ones are all there, and no day names them.
-    for seq in thinned.max(meta.outbox_acked) + 1..=through {
+    let compacted_through = through.min(meta.outbox_compacted);
+    remove_compacted(tables, meta.outbox_acked + 1, compacted_through)?;
+
+    // The newer entries have no gaps and no rows in `OutboxDays`, so they are deleted without being read.
+    for seq in compacted_through.max(meta.outbox_acked) + 1..=through {
         tables.delete(Table::Outbox, &number_key(seq));
     }
+
     meta.outbox_acked = meta.outbox_acked.max(through);
     Ok(())
 }
 
-fn day_of(row: &ReadingRowView) -> Vec<u8> {
+/// Removes the entries from `first` through `last`, which compaction has reached, with their rows in `OutboxDays`.
+fn remove_compacted(tables: &mut Overlay<'_>, first: u64, last: u64) -> Result<(), TableError> {
+    /// Entries fetched at a time.
+    const PAGE: usize = 512;
+
+    let mut from = number_key(first).to_vec();
+    let to = number_key(last + 1);
+    while from[..] < to[..] {
+        let page = tables.between(Table::Outbox, &from, &to, PAGE)?;
+        from = match page.last() {
+            Some((key, _)) if page.len() == PAGE => key_after(key),
+            _ => to.to_vec(),
+        };
+
+        let entries = page
+            .into_iter()
+            .map(|(_, stored)| decode_view(stored))
+            .collect::<Result<Vec<_>, TableError>>()?;
+        let days = entries.iter().filter_map(|entry| entry.row.as_ref().map(day_key_of));
+        tables.prefetch(days.map(|day| (Table::OutboxDays, Bytes::from(day))).collect())?;
+
+        for entry in &entries {
+            remove(tables, entry)?;
+        }
+    }
+    Ok(())
+}
+
+fn day_key_of(row: &ReadingRowView) -> Vec<u8> {
     day_key(row.device.as_bytes(), row.at_ms)
 }
 
@@ -237,32 +283,41 @@ fn day_of(row: &ReadingRowView) -> Vec<u8> {
 /// three million entries for 100,000 devices.
 pub(crate) const RENUMBER_BATCH: usize = 10_000;
 
-/// Numbers what waits from `base` on, in its order and without gaps; false where more is left for another call, before which
-/// nothing else may happen. Meanwhile `outbox_acked` is the last old number that went, and `outbox_compacted` the last new one.
+/// Renumbers a batch of the pending entries from `base` on, in order and without gaps. Returns whether all are done.
+///
+/// If not, the caller must call it again before it applies anything else. Between the calls, `outbox_acked` holds the
+/// last old number that was moved, and `outbox_compacted` the last new number.
 pub(crate) fn renumber(tables: &mut Overlay<'_>, meta: &mut Meta, base: u64) -> Result<bool, TableError> {
-    let from = if meta.outbox_compacted < base { 0 } else { meta.outbox_acked + 1 };
+    let is_first_batch = meta.outbox_compacted < base;
+    let from = if is_first_batch { 0 } else { meta.outbox_acked + 1 };
     let mut next = base.max(meta.outbox_compacted + 1);
     let page = tables.between(Table::Outbox, &number_key(from), &number_key(base), RENUMBER_BATCH)?;
-    let last = page.get(RENUMBER_BATCH - 1).map(|(key, _)| seq_from_key(key));
+    let last_of_full_batch = page.get(RENUMBER_BATCH - 1).map(|(key, _)| seq_from_key(key));
+
     for (key, stored) in page {
         tables.delete(Table::Outbox, &key);
-        // They are thinned out anew.
+        // Compaction starts over with the new numbers.
         if let Some(row) = decode_view(stored.clone())?.row {
-            tables.delete(Table::OutboxDays, &day_of(&row));
+            tables.delete(Table::OutboxDays, &day_key_of(&row));
         }
-        // The history knows the numbers that were.
+
+        // The reading in the history still has the old number, so the entry gets a copy of it.
         let Some(entry) = resolve_reference(tables, decode(stored)?)? else { continue };
         tables.put(Table::Outbox, &number_key(next), &OutboxEntry { seq: next, ..entry });
         next += 1;
     }
-    if let Some(last) = last {
-        (meta.outbox_acked, meta.outbox_compacted) = (last, next - 1);
+
+    if let Some(last) = last_of_full_batch {
+        meta.outbox_acked = last;
+        meta.outbox_compacted = next - 1;
         return Ok(false);
     }
+
     for (day, _) in tables.range(Table::OutboxDays, &[], usize::MAX)? {
         tables.delete(Table::OutboxDays, &day);
     }
-    (meta.outbox_acked, meta.outbox_next) = (base - 1, next);
+    meta.outbox_acked = base - 1;
+    meta.outbox_next = next;
     meta.outbox_compacted = base - 1;
     Ok(true)
 }
@@ -279,10 +334,11 @@ fn decode_view(stored: Bytes) -> Result<OutboxEntryView, TableError> {
     OutboxEntryView::decode(stored).map_err(|reason| TableError::Damaged { table: Table::Outbox, reason })
 }
 
-/// Removes an entry, and what says that it is its day's last.
+/// Removes an entry, and the row of `OutboxDays` that names it as its day's last.
 fn remove(tables: &mut Overlay<'_>, entry: &OutboxEntryView) -> Result<(), TableError> {
     tables.delete(Table::Outbox, &number_key(entry.seq));
-    let Some(day) = entry.row.as_ref().map(day_of) else { return Ok(()) };
+
+    let Some(day) = entry.row.as_ref().map(day_key_of) else { return Ok(()) };
     let last: Option<OutboxDay> = tables.row(Table::OutboxDays, &day)?;
     if last.is_some_and(|last| last.seq == entry.seq) {
         tables.delete(Table::OutboxDays, &day);
@@ -290,22 +346,23 @@ fn remove(tables: &mut Overlay<'_>, entry: &OutboxEntryView) -> Result<(), Table
     Ok(())
 }
 
-/// Thins out what lies behind the newest `whole` entries: twice what came in and a few more, so that it keeps up and
-/// no entry of the log takes long.
+/// Compacts some of the entries that are older than the newest `keep_newest`. One call examines twice the `appended`
+/// entries and a few more, so that compaction keeps up and no log entry takes long.
 pub(crate) fn compact(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,
-    came_in: usize,
-    whole: u64,
+    appended: usize,
+    keep_newest: u64,
 ) -> Result<(), TableError> {
     let mut through = meta.outbox_compacted.max(meta.outbox_acked);
     let newest = meta.outbox_next.saturating_sub(1);
-    if newest.saturating_sub(through) <= whole {
+    if newest.saturating_sub(through) <= keep_newest {
         return Ok(());
     }
-    for (key, stored) in tables.range(Table::Outbox, &number_key(through + 1), 2 * came_in + 8)? {
+
+    for (key, stored) in tables.range(Table::Outbox, &number_key(through + 1), 2 * appended + 8)? {
         let seq = seq_from_key(&key);
-        if newest - seq < whole {
+        if newest - seq < keep_newest {
             break;
         }
         through = seq;
@@ -319,21 +376,33 @@ pub(crate) fn compact(
 /// point.
 fn compact_entry(tables: &mut Overlay<'_>, entry: &OutboxEntryView) -> Result<(), TableError> {
     let Some(row) = &entry.row else { return Ok(()) };
-    let (seq, uncounted, turn) = (entry.seq, entry.uncounted, entry.turn);
-    let (day, this) = (day_of(row), OutboxDay { seq, at_ms: row.at_ms, uncounted, turn, beside: 0 });
-    let Some(last) = tables.row::<OutboxDay>(Table::OutboxDays, &day)? else {
-        tables.put(Table::OutboxDays, &day, &this);
+    let key = day_key_of(row);
+    let this = OutboxDay {
+        seq: entry.seq,
+        at_ms: row.at_ms,
+        uncounted: entry.uncounted,
+        turn: entry.turn,
+        beside: 0,
+    };
+    let Some(kept) = tables.row::<OutboxDay>(Table::OutboxDays, &key)? else {
+        tables.put(Table::OutboxDays, &key, &this);
         return Ok(());
     };
-    let rank = |one: &OutboxDay| (!one.uncounted, one.at_ms);
-    let goes_on = rank(&last) <= rank(&this);
-    let both = (turn || (goes_on && last.turn)) && last.beside < MAX_EXTRA_PER_DAY;
-    let beside = last.beside + u32::from(both);
-    let (other, left) = if goes_on { (last.seq, this) } else { (seq, last) };
-    if !both {
-        tables.delete(Table::Outbox, &number_key(other));
+
+    // A reading with a total wins over one without; otherwise the later one wins.
+    let rank = |day: &OutboxDay| (!day.uncounted, day.at_ms);
+    let this_wins = rank(&kept) <= rank(&this);
+    let is_at_turning_point = this.turn || (this_wins && kept.turn);
+    let keeps_both = is_at_turning_point && kept.beside < MAX_EXTRA_PER_DAY;
+
+    if !keeps_both {
+        let loser_seq = if this_wins { kept.seq } else { this.seq };
+        tables.delete(Table::Outbox, &number_key(loser_seq));
     }
-    tables.put(Table::OutboxDays, &day, &OutboxDay { beside, ..left });
+
+    let beside = kept.beside + u32::from(keeps_both);
+    let winner = if this_wins { this } else { kept };
+    tables.put(Table::OutboxDays, &key, &OutboxDay { beside, ..winner });
     Ok(())
 }
 
@@ -355,9 +424,10 @@ mod tests {
     }
 
     #[test]
-    fn a_month_away_costs_a_device_one_entry_a_day() {
+    fn month_long_outage_leaves_one_entry_per_device_and_day() {
         let mut tables = MemoryTables::default();
         let mut meta = Meta { upstream: Some(Enroll::default()), ..Meta::default() };
+
         for hour in 0..30 * 24 {
             tables.change(|tables| {
                 for device in 0..10 {
@@ -367,19 +437,22 @@ mod tests {
                 compact(tables, &mut meta, 10, 100).unwrap();
             });
         }
+
         let left = entries(&tables);
         assert!(left.len() <= 30 * 10 + 100 + 28, "{}", left.len());
         assert_eq!(left.last().unwrap().seq, 30 * 24 * 10);
+
         tables.change(|tables| trim(tables, &mut meta, 7_200).unwrap());
         assert_eq!((entries(&tables).len(), meta.outbox_acked), (0, 7_200));
         assert!(tables.range(Table::OutboxDays, &[], 10).unwrap().is_empty());
     }
 
-    /// Who is left may have no certificate for the Web Admin, which still waits for what was read.
+    /// The remaining node may have no certificate for the Web Admin, which still needs the pending readings.
     #[test]
-    fn a_recovery_gives_up_nothing_that_waits() {
+    fn recovery_that_ends_the_enrolment_drops_no_pending_entry() {
         let mut tables = MemoryTables::default();
         let mut meta = Meta { upstream: Some(Enroll::default()), ..Meta::default() };
+
         tables.change(|tables| {
             append_copy(tables, &mut meta, reading(1, 1, 1), "hq", 1);
             rows::put_meta(tables, &meta);
@@ -387,69 +460,80 @@ mod tests {
             crate::state::recover::apply(tables, 1, 1, &recover).unwrap();
             meta = rows::meta(tables).unwrap();
             assert!(meta.upstream.is_none());
-            // As many came in since, and later ones stood for them.
+
+            // That many entries were appended since, and were superseded by later ones.
             meta.outbox_next += MAX_ENTRIES_BEFORE_ENROLMENT;
             append_copy(tables, &mut meta, reading(2, 2, 2), "hq", 1);
         });
+
         let ids: Vec<_> = entries(&tables).into_iter().filter_map(|entry| Some(entry.row?.id)).collect();
         assert_eq!(ids, ["r-1", "r-2"]);
     }
 
     #[test]
-    fn a_day_keeps_its_total_when_its_last_reading_has_none() {
-        let telling = |total| {
+    fn compaction_keeps_the_days_last_reading_that_has_a_total() {
+        let with_total = |total| {
             let mut reading = quire_proto::reading::Reading::default();
             reading.counters.total = total;
             quire_proto::convert::encode(&reading)
         };
         let mut tables = MemoryTables::default();
         let mut meta = Meta { upstream: Some(Enroll::default()), ..Meta::default() };
+
         tables.change(|tables| {
             for (n, total) in (0..).zip([None, Some(7), Some(8), None, Some(0)]) {
-                let row = ReadingRow { reading: telling(total), ..reading(n, 1, n * 3_600_000) };
+                let row = ReadingRow { reading: with_total(total), ..reading(n, 1, n * 3_600_000) };
                 append_copy(tables, &mut meta, row, "hq", 1);
             }
             renumber(tables, &mut meta, 100).unwrap();
             compact(tables, &mut meta, 5, 0).unwrap();
         });
+
         let ids: Vec<_> = entries(&tables).into_iter().filter_map(|entry| Some(entry.row?.id)).collect();
         assert_eq!(ids, ["r-2"]);
     }
 
     proptest! {
-        /// Whatever is acknowledged when, and however late readings come: the last reading of each device and day is
-        /// either with the Web Admin or waits for it.
+        /// For any acknowledgements and however late readings come, the last reading of each device and day is either
+        /// delivered or still pending.
         #[test]
-        fn nothing_billable_is_lost(
+        fn last_reading_of_each_device_and_day_is_delivered_or_pending(
             steps in proptest::collection::vec((0u8..3, 0u64..120, 0u64..30, 0u8..20), 1..200),
-            whole in 1u64..20,
+            keep_newest in 1u64..20,
         ) {
             let mut tables = MemoryTables::default();
             let mut meta = Meta { upstream: Some(Enroll::default()), ..Meta::default() };
-            let (mut now, mut last, mut there) = (0, BTreeMap::new(), Vec::new());
-            for (n, (device, age, pass, act)) in steps.into_iter().enumerate() {
-                now += pass * 3_600_000;
-                let row = reading(n as u64, device, now.saturating_sub(age * 3_600_000));
-                let best = last.entry((row.device.clone(), rows::day(row.at_ms))).or_insert((0, String::new()));
+            let mut now = 0;
+            let mut latest_by_day = BTreeMap::new();
+            let mut delivered = Vec::new();
+
+            for (n, (device, age_hours, elapsed_hours, ack)) in steps.into_iter().enumerate() {
+                now += elapsed_hours * 3_600_000;
+                let row = reading(n as u64, device, now.saturating_sub(age_hours * 3_600_000));
+                let best = latest_by_day.entry((row.device.clone(), rows::day(row.at_ms))).or_insert((0, String::new()));
                 if row.at_ms >= best.0 {
                     *best = (row.at_ms, row.id.clone());
                 }
+
                 tables.change(|tables| {
                     append_copy(tables, &mut meta, row, "hq", 1);
-                    compact(tables, &mut meta, 1, whole).unwrap();
+                    compact(tables, &mut meta, 1, keep_newest).unwrap();
                 });
-                if act < 3 {
-                    let through = meta.outbox_acked + u64::from(act) * 7;
+
+                if ack < 3 {
+                    let through = meta.outbox_acked + u64::from(ack) * 7;
                     let through = through.min(meta.outbox_next - 1);
-                    there.extend(entries(&tables).into_iter().filter(|entry| entry.seq <= through));
+                    delivered.extend(entries(&tables).into_iter().filter(|entry| entry.seq <= through));
                     tables.change(|tables| trim(tables, &mut meta, through).unwrap());
                     prop_assert!(entries(&tables).iter().all(|entry| entry.seq > through));
                 }
+
                 let waiting = entries(&tables);
-                prop_assert_eq!(waiting.last().map_or(meta.outbox_acked, |e| e.seq.max(meta.outbox_acked)), meta.outbox_next - 1);
-                for (at_ms, id) in last.values() {
+                let newest_seq = waiting.last().map_or(meta.outbox_acked, |entry| entry.seq.max(meta.outbox_acked));
+                prop_assert_eq!(newest_seq, meta.outbox_next - 1);
+                for (at_ms, id) in latest_by_day.values() {
                     let has = |entry: &OutboxEntry| entry.row.as_ref().is_some_and(|row| row.id == *id);
-                    prop_assert!(waiting.iter().chain(&there).any(has), "{id} of {at_ms}");
+                    prop_assert!(waiting.iter().chain(&delivered).any(has), "{id} of {at_ms}");
                 }
             }
         }

@@ -32,9 +32,11 @@ pub(crate) fn apply(
     if set.key_generation != rotation::current_generation(&rotation::row(tables)?) {
         return Ok(refuse("the cluster key was changed at the same moment: run the command again"));
     }
+
     let mut meta = rows::meta(tables)?;
     meta.upstream_proxy = set.proxy.clone().map(|proxy| UpstreamProxy { index, ..proxy });
     rows::put_meta(tables, &meta);
+
     let what = match &set.proxy {
         Some(proxy) => format!("set the proxy to the Web Admin: {}", proxy.url),
         None => "removed the proxy to the Web Admin".to_owned(),

@@ -1,7 +1,7 @@
 //! Replay of the history for a Web Admin that has lost readings which it had confirmed.
 //!
-//! Readings go in the order of their times, and before any outbox entry, so the Web Admin counts them as it did
-//! the first time. Nothing is written: the Web Admin remembers how far a replay has come.
+//! Readings are sent in order of time, and before any outbox entry, so the Web Admin counts them as it did the first
+//! time. The site writes nothing: the Web Admin remembers how far a replay has come.
 //!
 //! Invariant: a replay has only readings that were queued for this Web Admin, and that `hide` does not cover now.
 
@@ -21,25 +21,26 @@ const PAGE_ROWS: usize = 1_000;
 /// The position of one replay in the history.
 #[derive(Clone, Debug)]
 pub struct HistoryReplay {
+    /// Only readings whose outbox number is above this one are sent.
     after: u64,
     next_key: Vec<u8>,
 }
 
 impl HistoryReplay {
-    /// Starts where the Web Admin asks.
+    /// Starts at the position that the Web Admin requests.
     pub fn new(request: &Replay) -> Self {
         HistoryReplay { after: request.after, next_key: rows::reading_key(request.from_ms, "") }
     }
 
     /// The next page, not masked yet. It may be empty without being the last.
-    ///
-    /// # Errors
-    /// When the store fails or a row is damaged.
     pub fn next_page(&mut self, tables: &impl TableRead) -> Result<HistoryPage, TableError> {
         let meta = rows::meta(tables)?;
         let after = self.after.max(resume::row(tables)?.enrolled_after.unwrap_or(0));
         let stored = tables.range(Table::Readings, &self.next_key, PAGE_ROWS)?;
-        let (last, mut entries, mut bytes) = (stored.len() < PAGE_ROWS, Vec::new(), 0);
+
+        let is_last_page = stored.len() < PAGE_ROWS;
+        let mut entries = Vec::new();
+        let mut bytes = 0;
         for (key, row) in stored {
             if bytes >= MAX_BATCH_BYTES {
                 return Ok(HistoryPage { entries, last: false });
@@ -47,14 +48,17 @@ impl HistoryReplay {
             self.next_key = key_after(&key);
             let row = ReadingRow::decode(row)
                 .map_err(|reason| TableError::Damaged { table: Table::Readings, reason })?;
+
             let seq = row.outbox_seq;
-            if seq <= after || seq > meta.outbox_acked || rows::is_hidden_address(&meta, &row.address) {
+            let was_delivered = seq > after && seq <= meta.outbox_acked;
+            if !was_delivered || rows::is_hidden_address(&meta, &row.address) {
                 continue;
             }
             let device: Option<DeviceRow> = tables.row(Table::Devices, row.device.as_bytes())?;
             if device.as_ref().is_some_and(|device| rows::is_hidden(&meta, device)) {
                 continue;
             }
+
             let DeviceRow { zone, first_seen_ms, .. } = device.unwrap_or_default();
             let row = Some(outbox::strip_history_fields(row));
             let entry =
@@ -62,7 +66,7 @@ impl HistoryReplay {
             bytes += entry.len();
             entries.push(Bytes::from(entry));
         }
-        Ok(HistoryPage { entries, last })
+        Ok(HistoryPage { entries, last: is_last_page })
     }
 }
 
@@ -75,7 +79,7 @@ mod tests {
     use crate::version::VERSION_10;
 
     #[test]
-    fn a_replay_has_only_what_this_web_admin_had_confirmed() {
+    fn replay_sends_only_visible_readings_that_this_web_admin_had_confirmed() {
         let mut tables = MemoryTables::default();
         tables.change(|tables| {
             let hide = vec!["10.0.0.9/32".to_owned()];
@@ -91,10 +95,12 @@ mod tests {
                 tables.put(Table::Readings, &rows::reading_key(at_ms, "r"), &row);
             }
         });
+
         for (after, from_ms, first) in [(0, 0, 11), (1_500, 0, 1_501), (0, 700, 700)] {
             let mut replay = HistoryReplay::new(&Replay { after, from_ms });
             let pages: Vec<_> = (0..5).map(|_| replay.next_page(&tables).unwrap()).collect();
             let last = pages.iter().position(|page| page.last).unwrap();
+
             let entries = pages[..=last].iter().flat_map(|page| page.entries.clone());
             let sent: Vec<u64> = entries.map(|entry| OutboxEntry::decode(entry).unwrap().seq).collect();
             assert_eq!(sent, (first..=2_400).filter(|seq| ![20, 21].contains(seq)).collect::<Vec<_>>());

@@ -18,7 +18,7 @@ pub const ADDRESS_JOB: &str = "address";
 /// Size limit of the ticket, and of the list of removals.
 pub const MAX_KEPT_BYTES: usize = 8 << 10;
 
-/// The row's key in [`Table::Meta`]. It is apart from `Meta`, which nearly every log entry writes.
+/// The row's key in [`Table::Meta`]. It is separate from the `Meta` row, which nearly every log entry writes.
 const KEY: &[u8] = b"upstream";
 
 /// Whether all members understand [`UpdateUpstream`]. The proposer checks this.
@@ -26,15 +26,11 @@ pub fn is_supported(meta: &Meta) -> bool {
     meta.cluster_version >= VERSION_10
 }
 
-/// The stored state.
-///
-/// # Errors
-/// When the store fails.
 pub fn row(tables: &(impl TableRead + ?Sized)) -> Result<UpstreamRow, TableError> {
     Ok(tables.row(Table::Meta, KEY)?.unwrap_or_default())
 }
 
-/// Ends a move, and forgets what belongs to another Web Admin. `meta` is that of before the enrolment.
+/// Ends a move in progress, and forgets the state of a previous Web Admin. `meta` is from before the enrolment.
 pub(crate) fn handle_enroll(
     tables: &mut Overlay<'_>,
     meta: &Meta,
@@ -43,9 +39,13 @@ pub(crate) fn handle_enroll(
     if !is_supported(meta) {
         return Ok(());
     }
-    let kept = match meta.upstream.as_ref().is_some_and(|before| before.pin_sha256 == enroll.pin_sha256) {
-        true => UpstreamRow { next_url: String::new(), ..row(tables)? },
-        false => UpstreamRow { enrolled_after: Some(meta.outbox_acked), ..UpstreamRow::default() },
+
+    let is_same_web_admin =
+        meta.upstream.as_ref().is_some_and(|before| before.pin_sha256 == enroll.pin_sha256);
+    let kept = if is_same_web_admin {
+        UpstreamRow { next_url: String::new(), ..row(tables)? }
+    } else {
+        UpstreamRow { enrolled_after: Some(meta.outbox_acked), ..UpstreamRow::default() }
     };
     tables.put(Table::Meta, KEY, &kept);
     Ok(())
@@ -57,8 +57,10 @@ pub(crate) fn apply(
     at_ms: u64,
     update: &UpdateUpstream,
 ) -> Result<Answer, TableError> {
-    let (mut meta, mut kept) = (rows::meta(tables)?, row(tables)?);
+    let mut meta = rows::meta(tables)?;
+    let mut kept = row(tables)?;
     let Some(enroll) = &mut meta.upstream else { return Ok(refuse("the cluster is not enrolled")) };
+
     let mut change = String::new();
     match &update.what {
         Some(What::NextUrl(url)) if *url == enroll.url => {
@@ -83,6 +85,7 @@ pub(crate) fn apply(
         }
         None => return Ok(refuse("this version does not know the request")),
     }
+
     rows::put_meta(tables, &meta);
     tables.put(Table::Meta, KEY, &kept);
     if !change.is_empty() {

@@ -12,8 +12,8 @@ fn low_for(hours: u64, percent: u8) -> Vec<AlertRule> {
 }
 
 impl StateFixture {
-    /// A majority stood, and somebody led.
-    fn serve(&mut self, ms: u64) {
+    /// Advances the time during which the cluster had a quorum and a leader.
+    fn add_served_time(&mut self, ms: u64) {
         self.tables.change(|tables| {
             let mut meta = rows::meta(tables).unwrap();
             meta.served_ms += ms;
@@ -21,97 +21,120 @@ impl StateFixture {
         });
     }
 
-    /// What a leader that is new finds, and then raises.
-    fn raised_by_another(&mut self, at_ms: u64, rules: &[AlertRule]) -> bool {
-        self.judge(at_ms, rules);
+    /// Lets a new leader evaluate the rules, and returns whether any alert is open afterwards.
+    fn is_open_under_new_leader(&mut self, at_ms: u64, rules: &[AlertRule]) -> bool {
+        self.evaluate_and_apply(at_ms, rules);
         self.alerts().iter().any(|row| row.open)
     }
 
-    fn waiting(&self) -> u64 {
+    fn stored_timers(&self) -> u64 {
         rows::meta(&self.tables).unwrap().alerts_waiting
     }
 }
 
 #[test]
-fn what_must_hold_for_long_does_so_whoever_leads() {
-    let (mut world, rules) = (StateFixture::new(), low_for(3, 15));
-    world.record(1, &[read(1, 5, &[Some(3)])]);
+fn long_for_timer_continues_across_leader_changes() {
+    let mut state = StateFixture::new();
+    let rules = low_for(3, 15);
+    state.record(1, &[read(1, 5, &[Some(3)])]);
+
     for hour in 0..3 {
-        assert!(!world.raised_by_another(hour * HOUR, &rules), "{hour}");
-        assert_eq!((world.alerts().len(), world.waiting()), (1, 1));
-        let open = RuleEvaluator::new(&rules, &world.tables).unwrap().open_subjects(&[], 1).unwrap();
+        assert!(!state.is_open_under_new_leader(hour * HOUR, &rules), "{hour}");
+        assert_eq!((state.alerts().len(), state.stored_timers()), (1, 1));
+        let open = RuleEvaluator::new(&rules, &state.tables).unwrap().open_subjects(&[], 1).unwrap();
         assert_eq!(open, (Vec::new(), None), "it is no alert yet");
-        world.serve(HOUR);
+        state.add_served_time(HOUR);
     }
-    let mut watch = AlertDebouncer::default();
-    assert!(look(&world.tables, &low_for(4, 15), &mut watch, 3 * HOUR).is_empty());
-    assert_eq!(watch.due_subjects(Millis(4 * HOUR)).len(), 1, "other settings let it wait for another hour");
-    assert!(world.raised_by_another(3 * HOUR, &rules));
-    assert_eq!((world.alerts().len(), world.waiting()), (1, 0));
+
+    let mut debouncer = AlertDebouncer::default();
+    assert!(proposed_changes(&state.tables, &low_for(4, 15), &mut debouncer, 3 * HOUR).is_empty());
+    assert_eq!(
+        debouncer.due_subjects(Millis(4 * HOUR)).len(),
+        1,
+        "other settings let it wait for another hour"
+    );
+
+    assert!(state.is_open_under_new_leader(3 * HOUR, &rules));
+    assert_eq!((state.alerts().len(), state.stored_timers()), (1, 0));
 }
 
 #[test]
-fn what_did_not_hold_all_the_time_waits_anew() {
-    let (mut world, rules) = (StateFixture::new(), low_for(3, 15));
-    world.record(1, &[read(1, 5, &[Some(3)])]);
-    world.judge(0, &rules);
-    assert!(!world.raised_by_another(900 * HOUR, &rules), "nobody led, and nobody looked");
+fn long_for_timer_restarts_if_the_condition_lapses_or_changes() {
+    let mut state = StateFixture::new();
+    let rules = low_for(3, 15);
+
+    state.record(1, &[read(1, 5, &[Some(3)])]);
+    state.evaluate_and_apply(0, &rules);
+    assert!(!state.is_open_under_new_leader(900 * HOUR, &rules), "time without a leader does not count");
+
     for (seq, percent) in [(2, Some(90)), (4, None)] {
-        world.serve(2 * HOUR);
-        world.record(1, &[read(seq, 5, &[percent])]);
-        world.judge(901 * HOUR, &rules);
-        assert_eq!(world.waiting(), 0, "{percent:?}");
-        world.record(1, &[read(seq + 1, 5, &[Some(3)])]);
-        world.judge(902 * HOUR, &rules);
-        assert_eq!(world.waiting(), 1);
+        state.add_served_time(2 * HOUR);
+        state.record(1, &[read(seq, 5, &[percent])]);
+        state.evaluate_and_apply(901 * HOUR, &rules);
+        assert_eq!(state.stored_timers(), 0, "{percent:?}");
+
+        state.record(1, &[read(seq + 1, 5, &[Some(3)])]);
+        state.evaluate_and_apply(902 * HOUR, &rules);
+        assert_eq!(state.stored_timers(), 1);
     }
-    world.serve(2 * HOUR);
+
+    state.add_served_time(2 * HOUR);
     let other = low_for(3, 20);
-    assert!(!world.raised_by_another(904 * HOUR, &other));
-    world.serve(2 * HOUR);
-    assert!(!world.raised_by_another(906 * HOUR, &other), "another condition under the same name");
-    // Nobody asks for it any more. Whatever comes or goes next takes it along.
-    world.serve(9 * 24 * HOUR);
-    world.propose(2_000 * HOUR, Vec::new());
-    assert!(world.alerts().is_empty() && world.waiting() == 0);
+    assert!(!state.is_open_under_new_leader(904 * HOUR, &other));
+    state.add_served_time(2 * HOUR);
+    assert!(!state.is_open_under_new_leader(906 * HOUR, &other), "another condition under the same name");
+
+    // The timer is no longer evaluated. Once it is too old, the next alert command prunes it.
+    state.add_served_time(9 * 24 * HOUR);
+    state.propose(2_000 * HOUR, Vec::new());
+    assert!(state.alerts().is_empty() && state.stored_timers() == 0);
 }
 
 #[test]
-fn a_rule_that_comes_back_waits_anew() {
-    let (mut world, rules) = (StateFixture::new(), low_for(3, 15));
-    let put = |world: &mut StateFixture, rules: &[AlertRule]| {
+fn long_for_timer_restarts_when_its_rule_is_removed_and_added_again() {
+    let mut state = StateFixture::new();
+    let rules = low_for(3, 15);
+    let put = |state: &mut StateFixture, rules: &[AlertRule]| {
         let waits = rules.iter().filter_map(alert::long_rule_hash).collect();
-        world.apply_ok(Kind::PutSettings(PutSettings { waits, ..PutSettings::default() }));
+        state.apply_ok(Kind::PutSettings(PutSettings { waits, ..PutSettings::default() }));
     };
-    world.record(1, &[read(1, 5, &[Some(3)])]);
-    world.judge(0, &rules);
-    put(&mut world, &low_for(4, 15));
-    assert_eq!(world.waiting(), 1, "it is still watched");
-    put(&mut world, &[]);
-    world.serve(4 * HOUR);
-    put(&mut world, &rules);
-    assert!(!world.raised_by_another(4 * HOUR, &rules));
+    state.record(1, &[read(1, 5, &[Some(3)])]);
+    state.evaluate_and_apply(0, &rules);
+
+    put(&mut state, &low_for(4, 15));
+    assert_eq!(state.stored_timers(), 1, "only the duration has changed");
+
+    put(&mut state, &[]);
+    state.add_served_time(4 * HOUR);
+    put(&mut state, &rules);
+    assert!(!state.is_open_under_new_leader(4 * HOUR, &rules));
 }
 
 #[test]
-fn a_new_leader_ends_nothing_of_nodes_and_the_cluster_before_it_has_looked_around() {
-    let mut world = StateFixture::new();
+fn new_leader_clears_no_node_or_cluster_alert_during_its_grace_period() {
+    let mut state = StateFixture::new();
     let rules = rules(
         "[[alert]]\nname = \"down\"\nwhen = '!node.alive'\nnotify = []\n\
          [[alert]]\nname = \"away\"\nwhen = 'cluster.upstream == \"refused\"'\nfor = \"1d\"\nnotify = []",
     );
-    world.apply_ok(Kind::Enroll(Enroll { site: "acme".into(), ..Enroll::default() }));
-    let say = |world: &mut StateFixture, heard: u64, state: &str| {
+    state.apply_ok(Kind::Enroll(Enroll { site: "acme".into(), ..Enroll::default() }));
+    let renew = |state: &mut StateFixture, heard: u64, link_state: &str| {
         let heard = vec![Heard { node: heard, ..Heard::default() }];
-        let link = Some(Link { state: state.into(), ..Link::default() });
-        world.apply_ok(Kind::Claim(Claim { node: 1, renews: world.claim, heard, link, ..Claim::default() }));
+        let link = Some(Link { state: link_state.into(), ..Link::default() });
+        state.apply_ok(Kind::Claim(Claim { node: 1, renews: state.claim, heard, link, ..Claim::default() }));
     };
-    say(&mut world, 2, "refused");
-    assert!(world.raised_by_another(0, &rules) && world.waiting() == 1);
-    let mut watch = AlertDebouncer::new(Millis(HOUR));
-    say(&mut world, 1, "");
-    assert!(look(&world.tables, &rules, &mut watch, HOUR + 9_999).is_empty());
-    let ended = look(&world.tables, &rules, &mut watch, HOUR + 10_000);
-    world.propose(HOUR + 10_000, ended);
-    assert!(world.waiting() == 0 && world.alerts().iter().all(|row| !row.open), "now it means it");
+
+    renew(&mut state, 2, "refused");
+    assert!(state.is_open_under_new_leader(0, &rules) && state.stored_timers() == 1);
+
+    let mut debouncer = AlertDebouncer::new(Millis(HOUR));
+    renew(&mut state, 1, "");
+    assert!(proposed_changes(&state.tables, &rules, &mut debouncer, HOUR + 9_999).is_empty());
+
+    let ended = proposed_changes(&state.tables, &rules, &mut debouncer, HOUR + 10_000);
+    state.propose(HOUR + 10_000, ended);
+    assert!(
+        state.stored_timers() == 0 && state.alerts().iter().all(|row| !row.open),
+        "the grace period is over"
+    );
 }

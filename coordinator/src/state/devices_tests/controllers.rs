@@ -15,7 +15,7 @@ pub(super) struct TestAgent {
     pub(super) model: &'static str,
     pub(super) descr: &'static str,
     pub(super) serial: &'static str,
-    /// The last octet of its MAC address.
+    /// The last byte of its MAC address.
     pub(super) card: Option<u8>,
     pub(super) host: u8,
     pub(super) start: u64,
@@ -74,22 +74,22 @@ impl TestAgent {
 
 /// A cluster to which a test reports readings of agents.
 pub(super) struct AgentSite {
-    pub(super) world: StateFixture,
+    pub(super) state: StateFixture,
     now_ms: u64,
 }
 
 impl AgentSite {
     pub(super) fn at_version(cluster_version: u32) -> Self {
-        let mut world = StateFixture::new();
-        world.tables.change(|tables| {
+        let mut state = StateFixture::new();
+        state.tables.change(|tables| {
             let meta = Meta { cluster_version, ..rows::meta(tables).unwrap() };
             rows::put_meta(tables, &meta);
         });
-        AgentSite { world, now_ms: 0 }
+        AgentSite { state, now_ms: 0 }
     }
 
     pub(super) fn upgrade(&mut self) {
-        self.world.apply_ok(Kind::Upgrade(Upgrade { version: 9 }));
+        self.state.apply_ok(Kind::Upgrade(Upgrade { version: 9 }));
     }
 
     /// Reports what an agent showed at an hour. A reading before the latest one comes late, from another node.
@@ -97,17 +97,19 @@ impl AgentSite {
         let at_ms = 1_000_000 + hour * HOUR + u64::from(agent.host);
         let node = if at_ms < self.now_ms { 2 } else { 1 };
         self.now_ms = self.now_ms.max(at_ms);
+
         let observation = Observation {
-            seq: self.world.index,
+            seq: self.state.index,
             unit: UNIT.into(),
-            epoch: self.world.unit().epoch,
+            epoch: self.state.unit().epoch,
             address: agent.address(),
             at_ms,
             what: Some(What::Reading(convert::encode(&agent.reading(hour)))),
             ..Observation::default()
         };
+
         let observations = vec![prost::Message::encode_to_vec(&observation).into()];
-        self.world.apply_at(self.now_ms, Kind::Record(Record { node, observations }));
+        self.state.apply_at(self.now_ms, Kind::Record(Record { node, observations }));
     }
 
     pub(super) fn read_all(&mut self, readings: &[(TestAgent, u64)]) {
@@ -115,33 +117,37 @@ impl AgentSite {
     }
 
     pub(super) fn only_device(&self) -> DeviceRow {
-        let devices = self.world.devices();
+        let devices = self.state.devices();
         assert_eq!(devices.len(), 1, "{devices:#?}");
-        assert_eq!((rows::meta(&self.world.tables).unwrap().devices, self.world.unit().devices), (1, 1));
+        assert_eq!((rows::meta(&self.state.tables).unwrap().devices, self.state.unit().devices), (1, 1));
         devices[0].clone()
     }
 
-    /// Checks that there is one device, polled at the agent's address, and what it has used by the site's
-    /// meters and by a recount of the readings that go to the Web Admin.
+    /// Asserts that there is one device, polled at the agent's address, and that it has used this many pages: both by
+    /// the site's meters, and by a recount of the readings that go to the Web Admin.
     #[track_caller]
     fn assert_billed(&self, agent: TestAgent, pages: u64) {
         let device = self.only_device();
         assert_eq!(device.address, agent.address());
         assert_eq!(convert::facts_of(&device.reading).unwrap(), *agent.reading(0).facts);
         assert_eq!(used(&device.meters), pages, "on site");
-        let mut sent: Vec<_> = self.world.outbox().into_iter().filter_map(|entry| entry.row).collect();
+
+        let mut sent: Vec<_> = self.state.outbox().into_iter().filter_map(|entry| entry.row).collect();
         sent.sort_by_key(|row| row.at_ms);
-        let (mut history, mut recounted) = (AgentHistory::default(), Vec::new());
+        let mut history = AgentHistory::default();
+        let mut recounted = Vec::new();
         for row in sent {
             let reading = convert::decode(&row.reading).unwrap();
             if history.admit(&mut recounted, &reading, &row.address, row.at_ms) {
                 meters::advance(&mut recounted, &reading, row.at_ms);
             }
         }
+
         assert_eq!(used(&recounted), pages, "recounted");
     }
 }
 
+/// The pages that the total meter has counted.
 pub(super) fn used(meters: &[Meter]) -> u64 {
     meters.iter().find(|meter| meter.field == "total").map_or(0, meters::usage)
 }
@@ -152,7 +158,7 @@ fn site(readings: &[(TestAgent, u64)]) -> AgentSite {
     site
 }
 
-/// All orders of some items.
+/// All permutations of the items.
 fn orders<T: Copy>(items: &[T]) -> Vec<Vec<T>> {
     items.iter().fold(vec![Vec::new()], |orders, item| {
         let insert = |order: &Vec<T>, n: usize| [&order[..n], &[*item], &order[n..]].concat();
@@ -160,8 +166,8 @@ fn orders<T: Copy>(items: &[T]) -> Vec<Vec<T>> {
     })
 }
 
-/// Engines with their controllers: of the same maker, of another, named only in sysDescr, and without MAC
-/// addresses.
+/// Engines with their controllers: one of the same vendor, one of another vendor, one that only sysDescr names, and a
+/// pair without MAC addresses.
 fn pairs() -> [(TestAgent, TestAgent); 4] {
     let by_descr = TestAgent { model: ENGINE.model, descr: "Creo Color Server", ..CONTROLLER };
     let no_card = |agent| TestAgent { card: None, ..agent };
@@ -169,7 +175,7 @@ fn pairs() -> [(TestAgent, TestAgent); 4] {
 }
 
 #[test]
-fn usage_starts_at_zero_and_follows_the_engine_whichever_is_found_first() {
+fn press_usage_starts_at_zero_and_follows_the_engine_whichever_agent_is_found_first() {
     for (engine, controller) in pairs() {
         // The lower address is read a moment earlier.
         for (engine, controller) in [(engine, controller), (TestAgent { host: 3, ..engine }, controller)] {
@@ -178,21 +184,23 @@ fn usage_starts_at_zero_and_follows_the_engine_whichever_is_found_first() {
                 let id = site.only_device().id;
                 site.read(order[1], 0);
                 site.assert_billed(engine, 0);
+
                 for hour in [DAY, 2 * DAY, 3 * DAY] {
                     site.read_all(&[(order[0], hour), (order[1], hour)]);
                     site.assert_billed(engine, hour * 110);
                 }
+
                 let device = site.only_device();
                 assert_eq!((device.id, device.addresses), (id, vec![engine.address(), controller.address()]));
-                assert_eq!(events(&site.world), []);
-                assert_eq!(site.world.tables.all::<ReviewRow>(Table::Review, &[]).unwrap(), []);
+                assert_eq!(events(&site.state), []);
+                assert_eq!(site.state.tables.all::<ReviewRow>(Table::Review, &[]).unwrap(), []);
             }
         }
     }
 }
 
 #[test]
-fn every_order_of_arrival_gives_one_device_that_the_engine_bills() {
+fn engine_and_controller_become_one_device_billed_by_the_engine_in_any_order() {
     for (engine, controller) in pairs() {
         for order in orders(&[(controller, 0), (controller, 5), (controller, 9), (engine, 0)]) {
             let mut site = site(&order);
@@ -203,43 +211,48 @@ fn every_order_of_arrival_gives_one_device_that_the_engine_bills() {
 }
 
 #[test]
-fn the_controller_is_billed_until_the_engine_is_found() {
+fn controller_is_billed_until_the_engine_is_found() {
     let mut site = site(&[(CONTROLLER, 0), (CONTROLLER, 10)]);
     site.assert_billed(CONTROLLER, 1_000);
+
     site.read(ENGINE, 11);
     site.assert_billed(ENGINE, 1_000);
     site.read_all(&[(CONTROLLER, 12), (ENGINE, 13)]);
     site.assert_billed(ENGINE, 1_220);
-    let said: Vec<String> = events(&site.world).into_iter().map(|event| event.what).collect();
-    assert_eq!(said, ["the counters now come from the print engine at 10.0.0.1"]);
+
+    let event_texts: Vec<String> = events(&site.state).into_iter().map(|event| event.what).collect();
+    assert_eq!(event_texts, ["the counters now come from the print engine at 10.0.0.1"]);
 }
 
 #[test]
-fn a_late_first_reading_of_the_engine_counts_no_page_twice() {
+fn late_first_reading_of_the_engine_counts_no_page_twice() {
     let site = site(&[(CONTROLLER, 0), (CONTROLLER, 4), (CONTROLLER, 10), (ENGINE, 5), (ENGINE, 11)]);
     site.assert_billed(ENGINE, 400 + 660);
 }
 
 #[test]
-fn the_controller_is_not_billed_while_the_engine_is_silent() {
+fn controller_is_not_billed_while_the_engine_is_silent() {
     let mut site = site(&[(ENGINE, 0), (ENGINE, 1)]);
     for day in 1..30 {
         site.read(CONTROLLER, day * DAY);
         site.assert_billed(ENGINE, 110);
     }
+
     site.read(ENGINE, 30 * DAY);
     site.assert_billed(ENGINE, 30 * DAY * 110);
-    assert_eq!(site.world.outbox().iter().filter(|entry| entry.row.is_some()).count(), 3);
+    assert_eq!(site.state.outbox().iter().filter(|entry| entry.row.is_some()).count(), 3);
 }
 
 #[test]
-fn the_controller_stands_in_for_an_engine_that_is_gone_and_nothing_is_lost_if_that_returns() {
+fn controller_is_billed_for_a_lost_engine_and_no_pages_are_lost_if_it_returns() {
     let at_its_address = TestAgent { host: ENGINE.host, ..CONTROLLER };
     for (controller, hour) in [(CONTROLLER, 36 * DAY), (at_its_address, 2)] {
         let mut site = site(&[(ENGINE, 0), (CONTROLLER, 0), (ENGINE, 1), (controller, hour)]);
         site.assert_billed(controller, 110);
+
         site.read(controller, hour + 3);
         site.assert_billed(controller, 410);
+
         let moved = TestAgent { host: 7, ..ENGINE };
         site.read(moved, hour + 4);
         site.assert_billed(moved, (hour + 4) * 110);
@@ -247,7 +260,7 @@ fn the_controller_stands_in_for_an_engine_that_is_gone_and_nothing_is_lost_if_th
 }
 
 #[test]
-fn an_engine_without_a_total_leaves_the_bill_to_the_controller() {
+fn controller_is_billed_if_the_engine_reports_no_total() {
     let engine = TestAgent { start: 0, per_hour: 0, ..ENGINE };
     for order in orders(&[(engine, 0), (CONTROLLER, 0)]) {
         let mut site = site(&order);
@@ -257,16 +270,17 @@ fn an_engine_without_a_total_leaves_the_bill_to_the_controller() {
 }
 
 #[test]
-fn machines_that_only_share_a_serial_stay_apart() {
+fn devices_that_only_share_a_serial_with_an_engine_stay_separate() {
     let twin = TestAgent { model: ENGINE.model, ..CONTROLLER };
     let longer_name = TestAgent { model: "AccurioPrint C4065P", start: 5_000, ..CONTROLLER };
     let other_press = TestAgent { model: "AccurioPress C3080 IC-605", ..CONTROLLER };
     let other_maker = TestAgent { vendor: "Canon", model: "imagePASS-P2", ..CONTROLLER };
     let ahead = TestAgent { start: 900_000, ..CONTROLLER };
+
     for other in [twin, longer_name, other_press, other_maker, ahead] {
         for order in orders(&[ENGINE, other]) {
             let site = site(&[(order[0], 0), (order[1], 0), (order[0], 1), (order[1], 1)]);
-            let mut pages: Vec<u64> = site.world.devices().iter().map(|row| used(&row.meters)).collect();
+            let mut pages: Vec<u64> = site.state.devices().iter().map(|row| used(&row.meters)).collect();
             pages.sort_unstable();
             assert_eq!(pages, [100, 110], "{order:?}");
         }
@@ -278,17 +292,19 @@ fn two_presses_with_one_serial_each_keep_their_controller() {
     let engine = TestAgent { model: "AccurioPress C3080", card: Some(3), host: 3, start: 9_000, ..ENGINE };
     let controller =
         TestAgent { model: "AccurioPress C3080 IC-605", card: Some(4), host: 4, start: 8_000, ..CONTROLLER };
+
     for order in orders(&[ENGINE, CONTROLLER, engine, controller]) {
         let site =
             site(&[0, 1].map(|hour| order.iter().map(|agent| (*agent, hour)).collect::<Vec<_>>()).concat());
+
         let billed = |row: &DeviceRow| (row.address.clone(), row.faces.len(), used(&row.meters));
-        let devices: BTreeSet<_> = site.world.devices().iter().map(billed).collect();
+        let devices: BTreeSet<_> = site.state.devices().iter().map(billed).collect();
         assert_eq!(devices, [ENGINE, engine].map(|engine| (engine.address(), 2, 110)).into(), "{order:?}");
     }
 }
 
 #[test]
-fn two_devices_of_version_8_become_one_with_the_next_reading_of_either() {
+fn engine_and_controller_kept_apart_by_version_8_merge_at_the_next_reading() {
     for (engine, controller) in [(ENGINE, CONTROLLER), (ENGINE, FIERY)] {
         for (found, next) in
             orders(&[engine, controller]).iter().flat_map(|it| [(it, engine), (it, controller)])
@@ -297,53 +313,62 @@ fn two_devices_of_version_8_become_one_with_the_next_reading_of_either() {
             site.read(found[0], 0);
             let id = site.only_device().id;
             site.read_all(&[(found[1], 0), (found[0], 1), (found[1], 1), (found[0], 2), (found[1], 2)]);
-            assert_eq!(site.world.devices().len(), 2, "the rules of version 8 hold until the upgrade");
-            let faces: Vec<FaceRow> = site.world.tables.all(Table::Faces, &[]).unwrap();
+            assert_eq!(site.state.devices().len(), 2, "the rules of version 8 hold until the upgrade");
+            let faces: Vec<FaceRow> = site.state.tables.all(Table::Faces, &[]).unwrap();
             assert!(faces.iter().all(|face| face.controller_of.is_none()));
+
             site.upgrade();
             site.read(next, 3);
             site.assert_billed(engine, if next.host == engine.host { 330 } else { 220 });
+
             site.read_all(&[(controller, 4), (engine, 5)]);
             site.assert_billed(engine, 550);
+
             assert_eq!(site.only_device().id, id);
-            assert!(site.world.readings().iter().all(|row| row.device == id));
+            assert!(site.state.readings().iter().all(|row| row.device == id));
             let gone =
-                site.world.outbox().into_iter().filter_map(|entry| entry.news).filter(|news| news.gone);
+                site.state.outbox().into_iter().filter_map(|entry| entry.news).filter(|news| news.gone);
             assert_eq!(gone.filter(|news| news.device != id).count(), 1);
         }
     }
 }
 
 #[test]
-fn what_the_controller_counted_before_the_engine_was_known_survives_the_merge() {
+fn controller_pages_from_before_the_engine_was_found_survive_the_merge() {
     let mut site = AgentSite::at_version(8);
     site.read_all(&[(FIERY, 0), (FIERY, 4), (ENGINE, 5), (FIERY, 6), (ENGINE, 7)]);
+
     site.upgrade();
     site.read(FIERY, 8);
+
     site.assert_billed(ENGINE, 400 + 220);
 }
 
 #[test]
-fn an_operator_can_split_a_controller_off_and_take_that_back() {
+fn operator_can_split_a_controller_off_and_undo_that() {
     let mut site = site(&[(ENGINE, 0), (CONTROLLER, 0), (ENGINE, 1), (CONTROLLER, 1)]);
+
     let split = Split { device: site.only_device().id, evidence: vec!["00:50:aa:31:c7:02".into()] };
-    site.world.apply_ok(decide(Decide::Split(split)));
-    let decision = site.world.index;
+    site.state.apply_ok(decide(Decide::Split(split)));
+    let decision = site.state.index;
     site.read_all(&[(ENGINE, 2), (CONTROLLER, 2)]);
-    let devices = site.world.devices().into_iter().map(|row| (row.address, used(&row.meters)));
+    let devices = site.state.devices().into_iter().map(|row| (row.address, used(&row.meters)));
     assert_eq!(BTreeMap::from_iter(devices), [(ENGINE.address(), 220), (CONTROLLER.address(), 200)].into());
-    site.world.apply_ok(decide(Decide::Undo(decision)));
+
+    site.state.apply_ok(decide(Decide::Undo(decision)));
     site.assert_billed(ENGINE, 220);
 }
 
 #[test]
-fn a_web_problem_is_stored_from_version_9_on_until_a_reading_has_none() {
+fn web_problem_is_stored_from_version_9_until_a_reading_has_none() {
     for (version, stored) in [(8, ""), (9, "TLS 1.0")] {
-        let mut world = AgentSite::at_version(version).world;
-        let seen = |hour| observation(hour, &at(hour, Some(1), Some(1), 5, 7));
-        hand_in(&mut world, &[Observation { web_problem: "TLS 1.0".into(), ..seen(1) }]);
-        assert_eq!(world.devices()[0].web_problem, stored);
-        hand_in(&mut world, &[seen(2)]);
-        assert_eq!(world.devices()[0].web_problem, "");
+        let mut state = AgentSite::at_version(version).state;
+        let read = |hour| observation(hour, &at(hour, Some(1), Some(1), 5, 7));
+
+        submit(&mut state, &[Observation { web_problem: "TLS 1.0".into(), ..read(1) }]);
+        assert_eq!(state.devices()[0].web_problem, stored);
+
+        submit(&mut state, &[read(2)]);
+        assert_eq!(state.devices()[0].web_problem, "");
     }
 }

@@ -7,8 +7,8 @@ use crate::identity::displaced::candidates;
 
 /// A site where device `n` was at host `n` and now has another address.
 struct ReassignedSite {
-    world: StateFixture,
-    /// The host of each device.
+    state: StateFixture,
+    /// The present host address of each device.
     hosts: Vec<u8>,
     seq: u64,
 }
@@ -16,40 +16,41 @@ struct ReassignedSite {
 impl ReassignedSite {
     fn new(hosts: Vec<u8>) -> ReassignedSite {
         let count = u8::try_from(hosts.len()).unwrap();
-        let mut site = ReassignedSite { world: StateFixture::new(), hosts, seq: 0 };
-        (0..count).for_each(|n| site.hear(n, n));
+        let mut site = ReassignedSite { state: StateFixture::new(), hosts, seq: 0 };
+        (0..count).for_each(|n| site.observe(n, n));
         site
     }
 
-    fn hear(&mut self, device: u8, host: u8) {
+    fn observe(&mut self, device: u8, host: u8) {
         self.seq += 1;
-        let (serial, mac, at_ms) = (Some(device), Some(device), 1_000_000 + self.seq * 60_000);
-        let sight = TestSighting { serial, mac, engine: None, host, total: None, at_ms };
-        hand_in(&mut self.world, &[observation(self.seq, &sight)]);
+        let at_ms = 1_000_000 + self.seq * 60_000;
+        let sighting =
+            TestSighting { serial: Some(device), mac: Some(device), engine: None, host, total: None, at_ms };
+        submit(&mut self.state, &[observation(self.seq, &sighting)]);
     }
 
-    /// Where a device is asked for.
-    fn places(&self, id: &str) -> Vec<String> {
-        let row = self.world.tables.row(Table::Devices, id.as_bytes()).unwrap().unwrap();
-        candidates(&self.world.tables, row).unwrap().into_iter().map(|row| row.address).collect()
+    /// The addresses at which a device is polled or searched for.
+    fn candidate_addresses(&self, id: &str) -> Vec<String> {
+        let row = self.state.tables.row(Table::Devices, id.as_bytes()).unwrap().unwrap();
+        candidates(&self.state.tables, row).unwrap().into_iter().map(|row| row.address).collect()
     }
 
-    /// Where it is asked for first.
-    fn place(&self, id: &str) -> String {
-        self.places(id).into_iter().next().unwrap_or_default()
+    fn first_candidate(&self, id: &str) -> String {
+        self.candidate_addresses(id).into_iter().next().unwrap_or_default()
     }
 
-    /// Asks for a device; whoever lives there answers.
+    /// Polls a device at its first candidate address. Whichever device is at that address now answers.
     fn read(&mut self, id: &str) {
-        let place = self.place(id);
-        let lives = |host: &u8| place == address(*host);
-        if let Some(n) = self.hosts.iter().position(lives) {
-            self.hear(u8::try_from(n).unwrap(), self.hosts[n]);
+        let polled = self.first_candidate(id);
+        let is_there = |host: &u8| polled == address(*host);
+        if let Some(n) = self.hosts.iter().position(is_there) {
+            self.observe(u8::try_from(n).unwrap(), self.hosts[n]);
         }
     }
 
+    /// The ids of the devices that have no address.
     fn lost(&self) -> Vec<String> {
-        let lost = self.world.devices().into_iter().filter(|row| row.address.is_empty());
+        let lost = self.state.devices().into_iter().filter(|row| row.address.is_empty());
         lost.map(|row| row.id).collect()
     }
 }
@@ -58,7 +59,8 @@ fn address(host: u8) -> String {
     format!("10.0.0.{host}:161")
 }
 
-/// Where devices live by now, and the order of their turns. Two hosts are such that nobody had them before.
+/// The devices' new host addresses, and the order in which they are polled. Two of the possible addresses were unused
+/// before.
 fn leases() -> impl Strategy<Value = (Vec<u8>, Vec<u8>)> {
     (2u8..9).prop_flat_map(|count| {
         let hosts = Just((0..count + 2).collect::<Vec<u8>>()).prop_shuffle();
@@ -70,112 +72,125 @@ fn leases() -> impl Strategy<Value = (Vec<u8>, Vec<u8>)> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 
-    /// In one period every device has its turn, and lost ones are asked for at each new place.
+    /// In one period each device is polled once, and lost devices are polled at each new candidate address.
     #[test]
-    fn who_has_an_address_that_another_had_is_found_within_a_period((hosts, turns) in leases()) {
+    fn device_that_moved_to_another_devices_old_address_is_found_within_one_period((hosts, turns) in leases()) {
         let mut site = ReassignedSite::new(hosts.clone());
-        let at_first = site.world.devices();
+        let at_first = site.state.devices();
         let device = |n: u8| at_first.iter().find(|row| row.address == address(n)).unwrap().id.clone();
+
         let mut asked = BTreeSet::new();
         for turn in &turns {
             site.read(&device(*turn));
             loop {
-                let is_new = |id: &String| asked.insert((id.clone(), site.place(id)));
+                let is_new = |id: &String| asked.insert((id.clone(), site.first_candidate(id)));
                 let Some(id) = site.lost().into_iter().find(is_new) else { break };
                 site.read(&id);
             }
         }
+
         for (n, host) in (0..).zip(&hosts).filter(|(_, host)| usize::from(**host) < hosts.len()) {
             let id = device(n);
-            let row = site.world.devices().into_iter().find(|row| row.id == id).unwrap();
+            let row = site.state.devices().into_iter().find(|row| row.id == id).unwrap();
             prop_assert_eq!(row.address, address(*host));
         }
     }
 }
 
 #[test]
-fn a_device_is_looked_for_where_the_one_at_its_address_was_before() {
+fn displaced_device_is_searched_at_the_former_address_of_its_successor() {
     let mut site = ReassignedSite::new(vec![1, 0]);
-    site.hear(0, 1);
-    let [lost] = &site.lost()[..] else { panic!("{:?}", site.world.devices()) };
-    assert_eq!(site.place(lost), address(0));
+    site.observe(0, 1);
+    let [lost] = &site.lost()[..] else { panic!("{:?}", site.state.devices()) };
+    assert_eq!(site.first_candidate(lost), address(0));
+
     let status = |row: &DeviceRow| (row.id == *lost, rows::status(row, Some(Status::Idle)).unwrap());
-    let told: BTreeSet<_> = site.world.devices().iter().map(status).collect();
-    assert_eq!(told, [(false, Status::Idle), (true, Status::Unknown)].into());
-    site.world.apply_ok(Kind::Enroll(Enroll::default()));
-    site.world.apply_ok(Kind::Claim(Claim { node: 1, renews: site.world.claim, ..Claim::default() }));
-    let news = site.world.outbox().into_iter().filter_map(|entry| entry.news);
+    let statuses: BTreeSet<_> = site.state.devices().iter().map(status).collect();
+    assert_eq!(statuses, [(false, Status::Idle), (true, Status::Unknown)].into());
+
+    site.state.apply_ok(Kind::Enroll(Enroll::default()));
+    site.state.apply_ok(Kind::Claim(Claim { node: 1, renews: site.state.claim, ..Claim::default() }));
+    let news = site.state.outbox().into_iter().filter_map(|entry| entry.news);
     let news = news.filter(|news| !news.status.is_empty());
     let news: Vec<_> = news.map(|news| (news.device, news.status)).collect();
     assert_eq!(news, [(lost.clone(), "unknown".to_owned())], "the Web Admin shows the same");
-    // A third one that was known nowhere moves in at the first one's, who goes back to where he was.
-    site.hear(7, 1);
-    site.hear(0, 0);
+
+    // An unknown third device takes over the address, and the first device returns to its old one.
+    site.observe(7, 1);
+    site.observe(0, 0);
     assert_eq!(site.lost(), std::slice::from_ref(lost));
-    assert_eq!(site.place(lost), "", "whoever is at its address came from nowhere");
+    assert_eq!(site.first_candidate(lost), "", "the device at its address has no former address");
 }
 
 #[test]
-fn a_device_is_looked_for_at_each_address_that_others_have_left() {
+fn displaced_device_is_searched_at_every_address_that_its_successor_has_left() {
     let mut site = ReassignedSite::new(vec![1, 0]);
     // The other one moves twice, the second time to the address of the first.
-    site.hear(1, 2);
-    site.hear(1, 0);
-    let [lost] = &site.lost()[..] else { panic!("{:?}", site.world.devices()) };
-    assert_eq!(site.places(lost), [address(2), address(1)]);
-    site.hear(7, 2);
-    assert_eq!(site.places(lost), [address(1)], "whoever is at the other one came from nowhere");
+    site.observe(1, 2);
+    site.observe(1, 0);
+
+    let [lost] = &site.lost()[..] else { panic!("{:?}", site.state.devices()) };
+    assert_eq!(site.candidate_addresses(lost), [address(2), address(1)]);
+
+    site.observe(7, 2);
+    assert_eq!(site.candidate_addresses(lost), [address(1)], "a new device holds the other address");
 }
 
 #[test]
-fn who_was_never_met_before_replaces_the_device_at_its_address() {
-    let mut world = told(&[at(1, Some(1), Some(1), 5, 7), at(2, Some(2), Some(2), 5, 9)]);
-    let lives = |row: &DeviceRow| !row.address.is_empty();
-    let (new, old): (Vec<_>, Vec<_>) = world.devices().into_iter().partition(lives);
-    let [event] = &events(&world)[..] else { panic!("{:?}", events(&world)) };
+fn replaced_event_is_stored_only_when_an_unknown_device_takes_an_address() {
+    let mut state = state_after(&[at(1, Some(1), Some(1), 5, 7), at(2, Some(2), Some(2), 5, 9)]);
+    let has_address = |row: &DeviceRow| !row.address.is_empty();
+    let (new, old): (Vec<_>, Vec<_>) = state.devices().into_iter().partition(has_address);
+    let [event] = &events(&state)[..] else { panic!("{:?}", events(&state)) };
     assert_eq!((event.kind.as_str(), &event.device), ("replaced", &old[0].id));
     assert_eq!(event.what, format!("10.0.0.5 answers as CNB1002/LaserJet ({}) now", new[0].id));
+
     for seq in 3..9 {
-        // Both are known by now, and have one address in turn.
+        // Both devices are known by now, and take turns at one address.
         let device = Some(if seq % 2 == 0 { 1 } else { 2 });
-        hand_in(&mut world, &[observation(seq, &at(seq, device, device, 6, 10 * seq))]);
+        submit(&mut state, &[observation(seq, &at(seq, device, device, 6, 10 * seq))]);
     }
-    assert_eq!(events(&world).len(), 1, "{:?}", events(&world));
+    assert_eq!(events(&state).len(), 1, "{:?}", events(&state));
 }
 
 #[test]
-fn the_web_admin_hears_that_a_device_lives_nowhere_also_when_it_was_offline() {
-    let mut world = told(&[at(1, Some(1), Some(1), 5, 7)]);
-    world.apply_ok(Kind::Enroll(Enroll::default()));
-    let (device, epoch) = (world.devices().remove(0).id, world.unit().epoch);
-    let heard = |world: &StateFixture| -> Vec<(String, String)> {
-        let news = world.outbox().into_iter().filter_map(|entry| entry.news);
+fn web_admin_is_notified_when_an_offline_device_loses_its_address() {
+    let mut state = state_after(&[at(1, Some(1), Some(1), 5, 7)]);
+    state.apply_ok(Kind::Enroll(Enroll::default()));
+    let device = state.devices().remove(0).id;
+    let epoch = state.unit().epoch;
+    let updates = |state: &StateFixture| -> Vec<(String, String)> {
+        let news = state.outbox().into_iter().filter_map(|entry| entry.news);
         news.filter(|news| news.device == device).map(|news| (news.status, news.address)).collect()
     };
+
     for seq in 1..3 {
         let silence = quire_proto::store::Silence { device: device.clone() };
         let what = Some(What::Silence(silence));
         let missed = Observation { epoch, what, ..observation(seq, &at(2, None, None, 5, 0)) };
         let observations = vec![prost::Message::encode_to_vec(&missed).into()];
-        world.apply_at(NOW, Kind::Record(quire_proto::store::Record { node: 1, observations }));
+        state.apply_at(NOW, Kind::Record(quire_proto::store::Record { node: 1, observations }));
     }
-    assert_eq!(heard(&world), [("offline".to_owned(), address(5))]);
-    hand_in(&mut world, &[observation(2, &at(3, Some(2), Some(2), 5, 9))]);
-    assert_eq!(heard(&world), [("offline".to_owned(), String::new())]);
+    assert_eq!(updates(&state), [("offline".to_owned(), address(5))]);
+
+    submit(&mut state, &[observation(2, &at(3, Some(2), Some(2), 5, 9))]);
+    assert_eq!(updates(&state), [("offline".to_owned(), String::new())]);
 }
 
 #[test]
-fn the_web_admin_never_hears_of_a_hidden_device_that_lives_nowhere() {
-    let mut world = StateFixture::new();
-    world.apply_ok(Kind::Enroll(Enroll::default()));
-    world.apply_ok(Kind::PutSettings(PutSettings {
+fn hidden_device_without_an_address_is_not_sent_to_the_web_admin() {
+    let mut state = StateFixture::new();
+    state.apply_ok(Kind::Enroll(Enroll::default()));
+    state.apply_ok(Kind::PutSettings(PutSettings {
         hide: vec!["10.0.0.0/24".into()],
         ..PutSettings::default()
     }));
-    // The second one was there first, and is told of late.
-    hand_in(&mut world, &[observation(1, &at(2, Some(1), Some(1), 5, 7))]);
-    hand_in(&mut world, &[observation(2, &at(1, Some(2), Some(2), 5, 9))]);
-    world.apply_ok(Kind::Claim(Claim { node: 1, renews: world.claim, ..Claim::default() }));
-    assert_eq!(world.devices().iter().filter(|row| row.address.is_empty()).count(), 1);
-    assert!(world.outbox().is_empty(), "{:?}", world.outbox());
+
+    // The second device had the address first, and its reading arrives late.
+    submit(&mut state, &[observation(1, &at(2, Some(1), Some(1), 5, 7))]);
+    submit(&mut state, &[observation(2, &at(1, Some(2), Some(2), 5, 9))]);
+    state.apply_ok(Kind::Claim(Claim { node: 1, renews: state.claim, ..Claim::default() }));
+
+    assert_eq!(state.devices().iter().filter(|row| row.address.is_empty()).count(), 1);
+    assert!(state.outbox().is_empty(), "{:?}", state.outbox());
 }

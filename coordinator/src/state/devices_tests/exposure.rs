@@ -10,54 +10,61 @@ use crate::store::rows::DAY_MS;
 
 /// A site that reads its printers on given days.
 struct ExposedSite {
-    world: StateFixture,
+    state: StateFixture,
     seq: u64,
     now_ms: u64,
 }
 
 impl ExposedSite {
     fn new() -> Self {
-        ExposedSite { world: StateFixture::new(), seq: 0, now_ms: 0 }
+        ExposedSite { state: StateFixture::new(), seq: 0, now_ms: 0 }
     }
 
     fn read(&mut self, day: u64, host: u8, total: u64, change: impl FnOnce(&mut Reading, &mut Observation)) {
-        let sight = at(24 * day, Some(host), Some(host), host, total);
+        let sighting = at(24 * day, Some(host), Some(host), host, total);
         self.seq += 1;
-        self.now_ms = sight.at_ms;
-        let (mut read, mut seen) = (reading(&sight), observation(self.seq, &sight));
+        self.now_ms = sighting.at_ms;
+        let mut read = reading(&sighting);
+        let mut seen = observation(self.seq, &sighting);
         change(&mut read, &mut seen);
         seen.what = Some(What::Reading(convert::encode(&read)));
+
         let observations = vec![prost::Message::encode_to_vec(&seen).into()];
-        self.world.apply_at(self.now_ms, Kind::Record(quire_proto::store::Record { node: 2, observations }));
+        self.state.apply_at(self.now_ms, Kind::Record(quire_proto::store::Record { node: 2, observations }));
     }
 
     /// Each finding with its detail and its number of devices.
     fn findings(&self, is_included: impl Fn(&DeviceRow) -> bool) -> Vec<String> {
-        let (tables, now) = (&self.world.tables, Millis(self.now_ms));
-        let groups =
-            crate::exposure::evaluate(tables, &Settings::default(), now, is_included).unwrap().groups;
-        groups.iter().map(|it| format!("{} {}: {}", it.devices.len(), it.finding, it.detail)).collect()
+        let now = Millis(self.now_ms);
+        let report =
+            crate::exposure::evaluate(&self.state.tables, &Settings::default(), now, is_included).unwrap();
+        report.groups.iter().map(|it| format!("{} {}: {}", it.devices.len(), it.finding, it.detail)).collect()
     }
 
     /// Commits the changes twice, as a leader may after a timeout. Returns all events of findings.
-    fn note(&mut self) -> Vec<String> {
-        let changes = crate::exposure::changes(&self.world.tables, &Settings::default(), Millis(self.now_ms));
-        let note = NoteExposure { claim: self.world.claim, changes: changes.unwrap() };
+    fn commit_changes(&mut self) -> Vec<String> {
+        let changes = crate::exposure::changes(&self.state.tables, &Settings::default(), Millis(self.now_ms));
+        let note = NoteExposure { claim: self.state.claim, changes: changes.unwrap() };
         for _ in 0..2 {
-            self.world.apply_at(self.now_ms, Kind::NoteExposure(note.clone()));
+            self.state.apply_at(self.now_ms, Kind::NoteExposure(note.clone()));
         }
-        let all: Vec<EventRow> = self.world.tables.all(Table::Events, &[]).unwrap();
+
+        let all: Vec<EventRow> = self.state.tables.all(Table::Events, &[]).unwrap();
         let of_findings = all.iter().filter(|event| event.kind.starts_with("exposure-"));
         of_findings.map(|event| format!("{} {}", event.kind, event.field)).collect()
     }
 }
 
 #[test]
-fn only_the_default_community_is_public_and_snmpv3_is_no_finding() {
+fn snmp_findings_flag_the_default_community_and_v1_v2c_but_not_v3() {
     let mut site = ExposedSite::new();
     for (host, via, credential) in [(1, Via::SnmpV2c, 1), (2, Via::SnmpV1, 7), (3, Via::SnmpV3, 8)] {
-        site.read(0, host, 100, |read, seen| (read.via, seen.credential) = (vec![via], credential));
+        site.read(0, host, 100, |read, seen| {
+            read.via = vec![via];
+            seen.credential = credential;
+        });
     }
+
     assert_eq!(
         site.findings(|_| true),
         [
@@ -69,27 +76,31 @@ fn only_the_default_community_is_public_and_snmpv3_is_no_finding() {
 }
 
 #[test]
-fn a_printer_is_idle_after_90_days_of_readings_without_a_page() {
+fn printer_is_idle_after_90_days_of_readings_without_a_page() {
     let mut site = ExposedSite::new();
     for (day, total) in [(0, 100), (10, 150), (99, 150)] {
         site.read(day, 1, total, |_, _| ());
     }
+
     site.now_ms += 30 * DAY_MS;
-    assert!(site.note().is_empty(), "time without readings does not count");
+    assert!(site.commit_changes().is_empty(), "time without readings does not count");
+
     site.read(100, 1, 150, |_, _| ());
     assert_eq!(site.findings(|_| true), ["1 idle: No pages since 1970-01-11"]);
-    assert_eq!(site.note(), ["exposure-opened idle"]);
+    assert_eq!(site.commit_changes(), ["exposure-opened idle"]);
+
     site.read(101, 1, 151, |_, _| ());
-    assert_eq!(site.note(), ["exposure-opened idle", "exposure-closed idle"]);
+    assert_eq!(site.commit_changes(), ["exposure-opened idle", "exposure-closed idle"]);
 }
 
 #[test]
-fn firmware_differs_only_from_a_majority_of_the_included_devices() {
+fn firmware_finding_needs_a_majority_among_the_included_devices() {
     let mut site = ExposedSite::new();
     let mut add = |host: u8, firmware: &str| {
         site.read(0, host, 100, |read, _| read.facts.firmware = Some(firmware.to_owned()));
         site.findings(|_| true)
     };
+
     assert!(add(1, "A1").is_empty() && add(2, "B2").is_empty());
     assert_eq!(add(3, "B2"), ["1 firmware-differs: Has A1, and most have B2"]);
     assert!(add(4, "A1").is_empty(), "two against two");
@@ -98,13 +109,15 @@ fn firmware_differs_only_from_a_majority_of_the_included_devices() {
 }
 
 #[test]
-fn a_port_is_remembered_until_a_read_shows_otherwise() {
+fn web_port_finding_stays_until_a_read_shows_otherwise() {
     let mut site = ExposedSite::new();
     let plain = WebPort { port: 80, plain: true, ..WebPort::default() };
     let secure = WebPort { port: 443, valid_until_ms: Some(2 * DAY_MS), ..WebPort::default() };
+
     site.read(0, 1, 100, |_, seen| seen.web_ports = vec![secure, plain]);
     site.read(1, 1, 100, |_, _| ());
     assert_eq!(site.findings(|_| true), ["1 no-tls: Port 80 answers plain HTTP"]);
+
     site.read(3, 1, 100, |_, seen| seen.web_ports = vec![WebPort { port: 80, ..WebPort::default() }]);
     assert_eq!(
         site.findings(|_| true),
@@ -120,13 +133,19 @@ fn a_port_is_remembered_until_a_read_shows_otherwise() {
 }
 
 #[test]
-fn a_community_finding_closes_only_by_a_conclusive_check() {
+fn community_finding_is_closed_only_by_a_conclusive_check() {
     let mut site = ExposedSite::new();
-    site.read(0, 1, 100, |read, seen| (read.via, seen.credential) = (vec![Via::SnmpV2c], 1));
-    site.note();
-    site.read(1, 1, 101, |read, seen| (read.via, seen.credential) = (vec![Via::SnmpV3], 8));
+    site.read(0, 1, 100, |read, seen| {
+        read.via = vec![Via::SnmpV2c];
+        seen.credential = 1;
+    });
+    site.commit_changes();
+    site.read(1, 1, 101, |read, seen| {
+        read.via = vec![Via::SnmpV3];
+        seen.credential = 8;
+    });
 
-    let device = site.world.tables.all::<DeviceRow>(Table::Devices, &[]).unwrap().remove(0);
+    let device = site.state.tables.all::<DeviceRow>(Table::Devices, &[]).unwrap().remove(0);
     let mut check = |conclusive: bool, ports: &[u32]| {
         let closed = |port: &u32| WebPort { port: *port, without_tls: true, ..WebPort::default() };
         let checked = CheckedDevice {
@@ -135,13 +154,13 @@ fn a_community_finding_closes_only_by_a_conclusive_check() {
             check: Some(ExposureCheck { conclusive, ..ExposureCheck::default() }),
             web_ports: ports.iter().map(closed).collect(),
         };
-        site.world.apply_at(
+        site.state.apply_at(
             site.now_ms,
             Kind::RecordExposureChecks(RecordExposureChecks { devices: vec![checked] }),
         );
 
         let report =
-            crate::exposure::evaluate(&site.world.tables, &Settings::default(), Millis(0), |_| true).unwrap();
+            crate::exposure::evaluate(&site.state.tables, &Settings::default(), Millis(0), |_| true).unwrap();
         (report.groups.len(), report.unchecked.into_iter().map(|group| group.detail).collect::<String>())
     };
 
@@ -156,7 +175,7 @@ fn pages_count_in_the_month_of_their_reading() {
         site.read(day, 1, total, |_, _| ());
     }
 
-    let device = site.world.tables.all::<DeviceRow>(Table::Devices, &[]).unwrap().remove(0);
+    let device = site.state.tables.all::<DeviceRow>(Table::Devices, &[]).unwrap().remove(0);
     let months: Vec<(u32, u64)> = device.months.iter().map(|pages| (pages.month, pages.total)).collect();
     assert_eq!(months, [(197_001, 150), (197_002, 20)]);
 }

@@ -19,7 +19,7 @@ fn lexmark(serial: &'static str, card: Option<u8>) -> TestAgent {
 }
 
 #[test]
-fn a_device_keeps_its_id_whether_the_suffix_goes_before_or_after_the_upgrade() {
+fn lexmark_keeps_its_id_whether_the_suffix_goes_before_or_after_the_upgrade() {
     for (card, is_early) in [(None, false), (None, true), (Some(1), false), (Some(1), true)] {
         let long = lexmark("74636C66047RT-130-0", card);
         let short = lexmark("74636C66047RT", card);
@@ -29,9 +29,9 @@ fn a_device_keeps_its_id_whether_the_suffix_goes_before_or_after_the_upgrade() {
 
         if is_early {
             site.read(short, 2);
-            assert_eq!(site.world.devices().len(), 2, "the rules of version 11 hold until the upgrade");
+            assert_eq!(site.state.devices().len(), 2, "the rules of version 11 hold until the upgrade");
         }
-        site.world.apply_ok(Kind::Upgrade(Upgrade { version: 12 }));
+        site.state.apply_ok(Kind::Upgrade(Upgrade { version: 12 }));
         site.read_all(&[(short, 3), (short, 4)]);
 
         let device = site.only_device();
@@ -40,10 +40,10 @@ fn a_device_keeps_its_id_whether_the_suffix_goes_before_or_after_the_upgrade() {
 }
 
 #[test]
-fn serials_that_differ_in_their_suffix_alone_stay_two_devices() {
+fn serials_that_differ_only_in_their_suffix_stay_two_devices() {
     let other = TestAgent { host: 2, ..lexmark("74636C66047RT-130-1", None) };
     let mut site = AgentSite::at_version(12);
     site.read_all(&[(lexmark("74636C66047RT-130-0", None), 0), (other, 1)]);
 
-    assert_eq!(site.world.devices().len(), 2);
+    assert_eq!(site.state.devices().len(), 2);
 }

@@ -8,7 +8,7 @@ use crate::version::{VERSION_9, VERSION_10};
 
 const SERIAL: &str = "E71833C4J372261";
 
-/// A printer that prints 10 pages an hour, on a host of its own, and far from the others' totals.
+/// A printer that prints 10 pages an hour. It has its own host address, and a total far from those of the others.
 fn printer(model: &'static str, serial: &'static str, card: Option<u8>, host: u8) -> TestAgent {
     let start = 10_000 * u64::from(host);
     TestAgent { vendor: "Brother", model, descr: "", serial, card, host, start, per_hour: 10 }
@@ -35,7 +35,7 @@ fn fleets() -> [[TestAgent; 3]; 4] {
 /// The address and the usage of each device.
 fn usage(site: &AgentSite) -> Vec<(String, u64)> {
     let mut all: Vec<_> =
-        site.world.devices().into_iter().map(|row| (row.address, used(&row.meters))).collect();
+        site.state.devices().into_iter().map(|row| (row.address, used(&row.meters))).collect();
     all.sort();
     all
 }
@@ -45,7 +45,7 @@ fn each_used(pages: [u64; 3]) -> Vec<(String, u64)> {
 }
 
 #[test]
-fn models_that_answer_at_the_same_time_are_devices_of_their_own_in_any_order() {
+fn different_models_with_shared_evidence_are_separate_devices_in_any_order() {
     for fleet in fleets() {
         for order in [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]] {
             let mut site = AgentSite::at_version(VERSION_10);
@@ -53,25 +53,26 @@ fn models_that_answer_at_the_same_time_are_devices_of_their_own_in_any_order() {
                 site.read_all(&order.map(|n| (fleet[n], hour)));
                 assert_eq!(usage(&site), each_used([10 * hour; 3]), "{fleet:?} {order:?}");
             }
-            assert_eq!(events(&site.world), []);
+            assert_eq!(events(&site.state), []);
         }
     }
 }
 
 #[test]
-fn models_that_are_found_hours_apart_are_separated_when_the_first_answers_again() {
+fn models_found_hours_apart_are_separated_when_the_first_answers_again() {
     for [one, two, three] in fleets() {
         let mut site = AgentSite::at_version(VERSION_10);
         site.read_all(&[(one, 0), (two, 2), (three, 4)]);
         let id = site.only_device().id;
+
         site.read_all(&[(one, 6), (two, 7), (three, 8)]);
         assert_eq!(usage(&site), each_used([60, 50, 40]), "{one:?}");
-        assert!(site.world.devices().iter().any(|row| row.id == id && row.address == "10.0.0.1:161"));
+        assert!(site.state.devices().iter().any(|row| row.id == id && row.address == "10.0.0.1:161"));
     }
 }
 
 #[test]
-fn a_reading_without_a_model_stays_with_the_machine_at_its_address() {
+fn reading_without_a_model_goes_to_the_device_at_its_address() {
     let [[one, two, three], ..] = fleets();
     let mut site = AgentSite::at_version(VERSION_10);
     site.read_all(&[(one, 0), (two, 0), (three, 0), (TestAgent { model: "", ..two }, 1), (two, 2)]);
@@ -79,10 +80,12 @@ fn a_reading_without_a_model_stays_with_the_machine_at_its_address() {
 }
 
 #[test]
-fn a_device_that_is_renamed_and_moved_stays_one() {
+fn renamed_and_moved_device_stays_one_device() {
     for [before, ..] in fleets() {
         let renamed = TestAgent { model: "Colour 9020", ..before };
-        let (moved, moved_again) = (TestAgent { host: 7, ..renamed }, TestAgent { host: 8, ..renamed });
+        let moved = TestAgent { host: 7, ..renamed };
+        let moved_again = TestAgent { host: 8, ..renamed };
+
         for second in [(renamed, 0), (moved, 1)] {
             let mut site = AgentSite::at_version(VERSION_10);
             site.read_all(&[(before, 0), second, (moved, 2), (moved_again, 3), (moved_again, 4)]);
@@ -92,7 +95,7 @@ fn a_device_that_is_renamed_and_moved_stays_one() {
 }
 
 #[test]
-fn one_serial_number_and_one_counter_under_two_names_are_one_device() {
+fn two_model_names_with_one_serial_and_one_counter_are_one_device() {
     let wired = printer("DCP-9020CDW", SERIAL, None, 1);
     let other = TestAgent { model: "Colour 9020", host: 2, ..wired };
     let mut site = AgentSite::at_version(VERSION_10);
@@ -101,14 +104,16 @@ fn one_serial_number_and_one_counter_under_two_names_are_one_device() {
 }
 
 #[test]
-fn models_that_version_9_took_for_one_device_are_separated_after_the_upgrade() {
+fn models_merged_by_version_9_are_separated_after_the_upgrade() {
     let [fleet, ..] = fleets();
     let mut site = AgentSite::at_version(VERSION_9);
     site.read_all(&fleet.map(|printer| (printer, 0)));
     let id = site.only_device().id;
-    site.world.apply_ok(Kind::Upgrade(Upgrade { version: VERSION_10 }));
+
+    site.state.apply_ok(Kind::Upgrade(Upgrade { version: VERSION_10 }));
     site.read_all(&fleet.map(|printer| (printer, 1)));
-    let devices = site.world.devices();
+
+    let devices = site.state.devices();
     assert_eq!(devices.len(), 3);
     assert!(devices.iter().any(|row| row.id == id && row.address == "10.0.0.3:161"), "{devices:?}");
 }

@@ -1,36 +1,38 @@
-//! Tests of a device that its owner and a node without a quorum have both read.
+//! Tests of a device that both its owner and a stand-in have read.
 
 use super::*;
 use crate::metering::meters;
 
-/// Hands in readings as (node, seconds, total), where node 1 owns the unit. Returns the usage and the stored totals by time.
-fn hand_in_from(readings: &[(u64, u64, u64)]) -> (u64, Vec<u64>) {
-    let mut world = StateFixture::new();
-    let owner_epoch = world.unit().epoch;
-    assert_eq!(world.unit().node, 1);
+/// Submits readings given as (node, seconds, total), where node 1 owns the unit. Returns the usage, and the stored
+/// totals in order of time.
+fn submit_from_nodes(readings: &[(u64, u64, u64)]) -> (u64, Vec<u64>) {
+    let mut state = StateFixture::new();
+    let owner_epoch = state.unit().epoch;
+    assert_eq!(state.unit().node, 1);
 
     for (seq, &(node, seconds, total)) in (1..).zip(readings) {
         let at_ms = NOW - HOUR + seconds * 1_000;
-        let sight =
+        let sighting =
             TestSighting { serial: Some(1), mac: None, engine: None, host: 1, total: Some(total), at_ms };
         let epoch = if node == 1 { owner_epoch } else { 0 };
-        let encoded = prost::Message::encode_to_vec(&Observation { epoch, ..observation(seq, &sight) });
-        world.apply_at(
+        let encoded = prost::Message::encode_to_vec(&Observation { epoch, ..observation(seq, &sighting) });
+        state.apply_at(
             NOW,
             Kind::Record(quire_proto::store::Record { node, observations: vec![encoded.into()] }),
         );
     }
 
-    let events: Vec<EventRow> = world.tables.all(Table::Events, &[]).unwrap();
+    let events: Vec<EventRow> = state.tables.all(Table::Events, &[]).unwrap();
     assert_eq!(events, []);
-    let mut stored: Vec<quire_proto::store::ReadingRow> = world.tables.all(Table::Readings, &[]).unwrap();
+
+    let mut stored: Vec<quire_proto::store::ReadingRow> = state.tables.all(Table::Readings, &[]).unwrap();
     stored.sort_by_key(|row| row.at_ms);
     let totals = stored.iter().filter_map(|row| convert::decode(&row.reading).ok()?.counters.total);
-    (meters::usage(&world.devices()[0].meters[0]), totals.collect())
+    (meters::usage(&state.devices()[0].meters[0]), totals.collect())
 }
 
 #[test]
-fn the_owners_spool_after_a_stand_ins_is_no_reset() {
+fn owners_spooled_readings_after_a_stand_ins_cause_no_counter_reset() {
     let readings = [
         (1, 0, 9_000),
         (3, 900, 9_300),
@@ -39,14 +41,14 @@ fn the_owners_spool_after_a_stand_ins_is_no_reset() {
         (1, 1_200, 9_400),
         (1, 1_800, 9_600),
     ];
-    assert_eq!(hand_in_from(&readings), (600, vec![9_000, 9_200, 9_300, 9_400, 9_500, 9_600]));
+    assert_eq!(submit_from_nodes(&readings), (600, vec![9_000, 9_200, 9_300, 9_400, 9_500, 9_600]));
 }
 
 #[test]
-fn totals_order_two_readings_of_the_same_minute() {
+fn readings_of_two_nodes_within_a_minute_are_ordered_by_their_totals() {
     let clock_ahead = [(1, 0, 9_000), (1, 600, 9_200), (3, 610, 9_190), (1, 1_200, 9_400)];
-    assert_eq!(hand_in_from(&clock_ahead), (400, vec![9_000, 9_190, 9_200, 9_400]));
+    assert_eq!(submit_from_nodes(&clock_ahead), (400, vec![9_000, 9_190, 9_200, 9_400]));
 
     let clock_behind = [(1, 0, 9_000), (1, 600, 9_200), (3, 590, 9_210), (1, 1_200, 9_400)];
-    assert_eq!(hand_in_from(&clock_behind), (400, vec![9_000, 9_200, 9_210, 9_400]));
+    assert_eq!(submit_from_nodes(&clock_behind), (400, vec![9_000, 9_200, 9_210, 9_400]));
 }

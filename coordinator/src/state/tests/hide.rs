@@ -4,19 +4,20 @@ use quire_proto::store::{Alert, AlertChange};
 
 use super::*;
 
-/// Applies these prefixes of `hide`, and lets the leader notice.
-fn hide(world: &mut StateFixture, prefixes: &[&str]) {
+/// Sets `hide` to these prefixes, and renews the claim, which applies them to known devices.
+fn hide(state: &mut StateFixture, prefixes: &[&str]) {
     let hide = prefixes.iter().map(|prefix| (*prefix).to_owned()).collect();
-    world.apply_ok(Kind::PutSettings(PutSettings { hide, ..PutSettings::default() }));
-    world.apply_ok(Kind::Claim(Claim { node: 1, renews: world.claim, ..Claim::default() }));
+    state.apply_ok(Kind::PutSettings(PutSettings { hide, ..PutSettings::default() }));
+    state.apply_ok(Kind::Claim(Claim { node: 1, renews: state.claim, ..Claim::default() }));
 }
 
 #[test]
-fn a_device_that_is_hidden_later_leaves_the_web_admin_with_its_alerts_and_comes_back() {
-    let mut world = StateFixture::new();
-    world.apply_ok(Kind::Enroll(Enroll::default()));
-    world.record(1, &[seen(1, "10.0.0.5", "CNB1", MAC_A, 7), seen(2, "10.0.0.6", "CNB2", MAC_B, 7)]);
-    let device = world.devices().into_iter().find(|row| row.address == "10.0.0.5:161").unwrap();
+fn hiding_a_device_withdraws_it_and_its_alerts_until_it_is_unhidden() {
+    let mut state = StateFixture::new();
+    state.apply_ok(Kind::Enroll(Enroll::default()));
+    state.record(1, &[observed(1, "10.0.0.5", "CNB1", MAC_A, 7), observed(2, "10.0.0.6", "CNB2", MAC_B, 7)]);
+    let device = state.devices().into_iter().find(|row| row.address == "10.0.0.5:161").unwrap();
+
     let raised = AlertChange {
         rule: "jam".into(),
         subject: format!("device/{}", device.id),
@@ -26,55 +27,63 @@ fn a_device_that_is_hidden_later_leaves_the_web_admin_with_its_alerts_and_comes_
         metered_at_ms: device.metered_at_ms,
         ..AlertChange::default()
     };
-    world.apply_ok(Kind::Alert(Alert { claim: world.claim, settings_index: 0, changes: vec![raised] }));
-    // Whether the last word of the device is that it is gone, how many words there were, and how many alerts are open there.
-    let told = |world: &mut StateFixture, prefixes: &[&str]| {
-        hide(world, prefixes);
-        let news: Vec<bool> = world.outbox().into_iter().filter_map(|entry| Some(entry.news?.gone)).collect();
-        (news.last().copied(), news.len(), alert::open_upstream_ids(&world.tables).unwrap().len())
+    state.apply_ok(Kind::Alert(Alert { claim: state.claim, settings_index: 0, changes: vec![raised] }));
+
+    // Returns the `gone` flag of the last device update, the number of device updates, and the number of alerts that
+    // are open at the Web Admin.
+    let set_hide = |state: &mut StateFixture, prefixes: &[&str]| {
+        hide(state, prefixes);
+        let news: Vec<bool> = state.outbox().into_iter().filter_map(|entry| Some(entry.news?.gone)).collect();
+        (news.last().copied(), news.len(), alert::open_upstream_ids(&state.tables).unwrap().len())
     };
-    let waits = |world: &StateFixture| world.outbox().iter().any(|entry| entry.alert.is_some());
-    assert_eq!((told(&mut world, &[]), waits(&world)), ((None, 0, 1), true));
+    let has_pending_alert = |state: &StateFixture| state.outbox().iter().any(|entry| entry.alert.is_some());
+
+    assert_eq!((set_hide(&mut state, &[]), has_pending_alert(&state)), ((None, 0, 1), true));
     for _ in 0..2 {
-        assert_eq!(told(&mut world, &["10.0.0.5/32"]), (Some(true), 1, 0));
-        assert!(!waits(&world), "its words name the device");
+        assert_eq!(set_hide(&mut state, &["10.0.0.5/32"]), (Some(true), 1, 0));
+        assert!(!has_pending_alert(&state), "the alert's text names the device");
     }
-    assert_eq!((told(&mut world, &[]), waits(&world)), ((Some(false), 2, 1), true));
+    assert_eq!((set_hide(&mut state, &[]), has_pending_alert(&state)), ((Some(false), 2, 1), true));
 }
 
 #[test]
-fn a_device_that_was_always_hidden_comes_with_its_last_reading() {
-    let mut world = StateFixture::new();
-    world.apply_ok(Kind::Enroll(Enroll::default()));
-    hide(&mut world, &["10.0.0.0/24"]);
-    world.record(1, &[seen(1, "10.0.0.5", "CNB1", MAC_A, 7)]);
-    assert!(world.outbox().is_empty());
-    hide(&mut world, &[]);
-    let [reading, news] = &world.outbox()[..] else { panic!("{:?}", world.outbox()) };
+fn unhiding_a_never_reported_device_sends_its_last_reading() {
+    let mut state = StateFixture::new();
+    state.apply_ok(Kind::Enroll(Enroll::default()));
+    hide(&mut state, &["10.0.0.0/24"]);
+    state.record(1, &[observed(1, "10.0.0.5", "CNB1", MAC_A, 7)]);
+    assert!(state.outbox().is_empty());
+
+    hide(&mut state, &[]);
+    let [reading, news] = &state.outbox()[..] else { panic!("{:?}", state.outbox()) };
     assert!(reading.row.is_some() && news.news.is_some());
 }
 
 #[test]
-fn a_device_that_is_hidden_after_it_left_the_reports_leaves_the_web_admin_too() {
-    let mut world = StateFixture::new();
-    world.apply_ok(Kind::Enroll(Enroll::default()));
-    world.record(1, &[seen(1, "10.0.0.5", "CNB1", MAC_A, 7)]);
-    let device = DeviceRow { expired_at_ms: 5, ..world.devices().remove(0) };
-    world.tables.change(|tables| tables.put(Table::Devices, device.id.as_bytes(), &device));
+fn hiding_an_expired_device_withdraws_it_from_the_web_admin() {
+    let mut state = StateFixture::new();
+    state.apply_ok(Kind::Enroll(Enroll::default()));
+    state.record(1, &[observed(1, "10.0.0.5", "CNB1", MAC_A, 7)]);
+    let device = DeviceRow { expired_at_ms: 5, ..state.devices().remove(0) };
+    state.tables.change(|tables| tables.put(Table::Devices, device.id.as_bytes(), &device));
+
     for (prefixes, gone) in [(&["10.0.0.5/32"][..], true), (&[], false)] {
-        hide(&mut world, prefixes);
-        let news = world.outbox().into_iter().filter_map(|entry| entry.news).next_back().unwrap();
+        hide(&mut state, prefixes);
+        let news = state.outbox().into_iter().filter_map(|entry| entry.news).next_back().unwrap();
         assert_eq!((news.gone, news.expired_at_ms > 0), (gone, !gone));
     }
 }
 
 #[test]
-fn what_waits_of_a_device_that_is_hidden_since_is_not_sent() {
-    let mut world = StateFixture::new();
-    world.record(1, &[seen(1, "10.0.0.5", "CNB1", MAC_A, 7), seen(2, "10.0.0.6", "CNB2", MAC_B, 7)]);
-    assert_eq!(world.outbox().len(), 2);
-    hide(&mut world, &["10.0.0.5/32"]);
-    world.apply_ok(Kind::Enroll(Enroll::default()));
-    let read: Vec<String> = world.outbox().into_iter().filter_map(|entry| Some(entry.row?.address)).collect();
-    assert_eq!(read, ["10.0.0.6:161"; 2], "as it waited, and for a Web Admin that is new");
+fn pending_readings_of_a_newly_hidden_device_are_not_sent() {
+    let mut state = StateFixture::new();
+    state.record(1, &[observed(1, "10.0.0.5", "CNB1", MAC_A, 7), observed(2, "10.0.0.6", "CNB2", MAC_B, 7)]);
+    assert_eq!(state.outbox().len(), 2);
+
+    hide(&mut state, &["10.0.0.5/32"]);
+    state.apply_ok(Kind::Enroll(Enroll::default()));
+
+    let addresses: Vec<String> =
+        state.outbox().into_iter().filter_map(|entry| Some(entry.row?.address)).collect();
+    assert_eq!(addresses, ["10.0.0.6:161"; 2], "the pending reading, and its copy for a new Web Admin");
 }

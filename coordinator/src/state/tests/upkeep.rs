@@ -14,68 +14,68 @@ fn total(device: &DeviceRow) -> Option<u64> {
     convert::decode(&device.reading).unwrap().counters.total
 }
 
-fn record_at(world: &mut StateFixture, led_at_ms: u64, node: u64, observation: &Observation) {
+/// Applies a `Record` of one observation, which the leader receives at `led_at_ms`.
+fn record_at(state: &mut StateFixture, led_at_ms: u64, node: u64, observation: &Observation) {
     let record = Record { node, observations: vec![observation.encode_to_vec().into()] };
-    // The proposer's own clock says what it likes.
+    // The proposer's clock shows the time of the observation, right or wrong.
     let at_ms = observation.at_ms;
-    let answer = world.apply_command(&Command {
-        at_ms,
-        led_at_ms,
-        kind: Some(Kind::Record(record)),
-        ..Command::default()
-    });
+    let command = Command { at_ms, led_at_ms, kind: Some(Kind::Record(record)), ..Command::default() };
+
+    let answer = state.apply_command(&command);
     assert!(matches!(answer, Answer::RecordedThrough(_)), "{answer:?}");
 }
 
 #[test]
-fn a_clock_that_is_ahead_freezes_no_device() {
-    let mut world = StateFixture::new();
+fn reading_from_the_future_gets_the_leaders_time_and_does_not_block_later_ones() {
+    let mut state = StateFixture::new();
     let now = 1_000 * DAY;
-    let ahead = Observation { at_ms: now + 365 * DAY, ..seen(1, "10.0.0.5", "CNB1", MAC_A, 70) };
-    record_at(&mut world, now, 1, &ahead);
-    assert_eq!(world.devices()[0].metered_at_ms, now);
-    let [row] = &world.readings()[..] else { panic!() };
+    let ahead = Observation { at_ms: now + 365 * DAY, ..observed(1, "10.0.0.5", "CNB1", MAC_A, 70) };
+
+    record_at(&mut state, now, 1, &ahead);
+    assert_eq!(state.devices()[0].metered_at_ms, now);
+    let [row] = &state.readings()[..] else { panic!() };
     assert_eq!((row.at_ms, row.said_at_ms), (now, ahead.at_ms), "both are kept");
-    assert_eq!(
-        world.outbox()[0].row.as_ref().unwrap().at_ms,
-        now,
-        "it is billed on the day on which it came"
-    );
+    assert_eq!(state.outbox()[0].row.as_ref().unwrap().at_ms, now, "it is billed on the day that it arrived");
+
     // The unit moves to a node whose clock is right, or even nearly a minute behind.
-    let epoch = world.grant(2);
-    let honest = Observation { at_ms: now - 59_000, epoch, ..seen(1, "10.0.0.5", "CNB1", MAC_A, 71) };
-    record_at(&mut world, now + 10, 2, &honest);
-    assert_eq!(total(&world.devices()[0]), Some(71));
-    assert_eq!(world.readings().len(), 2);
-    assert_eq!(world.readings().iter().filter(|row| row.said_at_ms > 0).count(), 1);
+    let epoch = state.grant(2);
+    let correct = Observation { at_ms: now - 59_000, epoch, ..observed(1, "10.0.0.5", "CNB1", MAC_A, 71) };
+    record_at(&mut state, now + 10, 2, &correct);
+    assert_eq!(total(&state.devices()[0]), Some(71));
+    assert_eq!(state.readings().len(), 2);
+    assert_eq!(state.readings().iter().filter(|row| row.said_at_ms > 0).count(), 1);
 }
 
 #[test]
-fn a_calendar_that_was_ahead_makes_nobody_homeless() {
-    let mut world = StateFixture::new();
-    let (now, hour) = (1_000 * DAY, DAY / 24);
-    let read = |world: &mut StateFixture, led_at_ms: u64, seq, host: &str, serial: &str, mac: &str| {
-        // It takes some seconds into the log.
-        let observation = Observation { at_ms: led_at_ms - 5_000, ..seen(seq, host, serial, mac, 70) };
-        record_at(world, led_at_ms, 1, &observation);
+fn device_keeps_getting_addresses_after_the_leaders_clock_was_ahead() {
+    let mut state = StateFixture::new();
+    let now = 1_000 * DAY;
+    let hour = DAY / 24;
+    let read = |state: &mut StateFixture, led_at_ms: u64, seq, host: &str, serial: &str, mac: &str| {
+        // The reading takes a few seconds to reach the log.
+        let observation = Observation { at_ms: led_at_ms - 5_000, ..observed(seq, host, serial, mac, 70) };
+        record_at(state, led_at_ms, 1, &observation);
         let serial = format!("serial:{serial}");
-        let device = world.devices().into_iter().find(|row| row.evidence.contains(&serial)).unwrap();
+        let device = state.devices().into_iter().find(|row| row.evidence.contains(&serial)).unwrap();
         (device.address, device.unit)
     };
-    let lives = |host: &str| (format!("{host}:161"), UNIT.to_owned());
-    read(&mut world, now + 2 * DAY, 1, "10.0.0.5", "CNB1001", MAC_A);
-    assert_eq!(read(&mut world, now, 2, "10.0.0.6", "CNB1001", MAC_A), lives("10.0.0.6"));
-    assert_eq!(read(&mut world, now + hour, 3, "10.0.0.5", "CNB1001", MAC_A), lives("10.0.0.5"));
-    // Nor whoever comes to where somebody was seen in the future.
-    read(&mut world, now + 2 * DAY, 4, "10.0.0.7", "CNB1001", MAC_A);
-    assert_eq!(read(&mut world, now + 2 * hour, 5, "10.0.0.7", "CNB1002", MAC_B), lives("10.0.0.7"));
-    assert_eq!(read(&mut world, now + 3 * hour, 6, "10.0.0.8", "CNB1001", MAC_A), lives("10.0.0.8"));
+    let located_at = |host: &str| (format!("{host}:161"), UNIT.to_owned());
+
+    read(&mut state, now + 2 * DAY, 1, "10.0.0.5", "CNB1001", MAC_A);
+    assert_eq!(read(&mut state, now, 2, "10.0.0.6", "CNB1001", MAC_A), located_at("10.0.0.6"));
+    assert_eq!(read(&mut state, now + hour, 3, "10.0.0.5", "CNB1001", MAC_A), located_at("10.0.0.5"));
+
+    // Another device also gets an address at which the first was seen in the future.
+    read(&mut state, now + 2 * DAY, 4, "10.0.0.7", "CNB1001", MAC_A);
+    assert_eq!(read(&mut state, now + 2 * hour, 5, "10.0.0.7", "CNB1002", MAC_B), located_at("10.0.0.7"));
+    assert_eq!(read(&mut state, now + 3 * hour, 6, "10.0.0.8", "CNB1001", MAC_A), located_at("10.0.0.8"));
 }
 
 #[test]
-fn a_clock_that_is_ahead_freezes_no_unit() {
-    let mut world = StateFixture::new();
-    let (now, future) = (1_000 * DAY, 1_365 * DAY);
+fn sweep_finished_in_the_future_gets_the_leaders_time() {
+    let mut state = StateFixture::new();
+    let now = 1_000 * DAY;
+    let future = 1_365 * DAY;
     let mark = SweepMark {
         started_at_ms: future - 9,
         finished: true,
@@ -84,8 +84,10 @@ fn a_clock_that_is_ahead_freezes_no_unit() {
         ..SweepMark::default()
     };
     let what = Some(What::Sweep(mark));
-    record_at(&mut world, now, 1, &Observation { at_ms: future, what, ..seen(1, "", "", "", 0) });
-    let unit = world.unit();
+
+    record_at(&mut state, now, 1, &Observation { at_ms: future, what, ..observed(1, "", "", "", 0) });
+
+    let unit = state.unit();
     assert_eq!(
         (unit.swept_at_ms, unit.sweep.unwrap().started_at_ms),
         (now, now),
@@ -94,384 +96,437 @@ fn a_clock_that_is_ahead_freezes_no_unit() {
 }
 
 #[test]
-fn a_clock_that_is_a_little_ahead_is_believed() {
-    let mut world = StateFixture::new();
-    let soon = Observation { at_ms: 1_000 * DAY + 59_000, ..seen(1, "10.0.0.5", "CNB1", MAC_A, 70) };
-    record_at(&mut world, 1_000 * DAY, 1, &soon);
-    assert_eq!((world.readings()[0].at_ms, world.readings()[0].said_at_ms), (soon.at_ms, 0));
+fn reading_less_than_a_minute_ahead_keeps_its_time() {
+    let mut state = StateFixture::new();
+    let soon = Observation { at_ms: 1_000 * DAY + 59_000, ..observed(1, "10.0.0.5", "CNB1", MAC_A, 70) };
+
+    record_at(&mut state, 1_000 * DAY, 1, &soon);
+    assert_eq!((state.readings()[0].at_ms, state.readings()[0].said_at_ms), (soon.at_ms, 0));
 }
 
 #[test]
-fn what_a_wrong_clock_has_spooled_keeps_its_distances() {
-    let (now, hour) = (1_000 * DAY, DAY / 24);
+fn clock_correction_keeps_the_spacing_of_spooled_readings() {
+    let now = 1_000 * DAY;
+    let hour = DAY / 24;
     for clock in [now + DAY, now - 2 * DAY] {
-        let mut world = StateFixture::new();
+        let mut state = StateFixture::new();
         let read = |seq, at_ms| -> Bytes {
-            let observation = Observation { at_ms, ..seen(seq, "10.0.0.5", "CNB1", MAC_A, 70) };
+            let observation = Observation { at_ms, ..observed(seq, "10.0.0.5", "CNB1", MAC_A, 70) };
             observation.encode_to_vec().into()
         };
+
         let observations = vec![read(1, clock - hour), read(2, clock)];
         let kind = Some(Kind::Record(Record { node: 1, observations }));
-        world.apply_command(&Command { at_ms: clock, led_at_ms: now, kind, ..Command::default() });
-        let read: Vec<u64> = world.readings().iter().map(|row| row.at_ms).collect();
-        assert_eq!(read, [now - hour, now]);
-        assert_eq!(world.devices()[0].metered_at_ms, now, "billed on the day on which it was read");
+        state.apply_command(&Command { at_ms: clock, led_at_ms: now, kind, ..Command::default() });
+
+        let times: Vec<u64> = state.readings().iter().map(|row| row.at_ms).collect();
+        assert_eq!(times, [now - hour, now]);
+        assert_eq!(state.devices()[0].metered_at_ms, now, "billed on the day on which it was read");
     }
 }
 
 #[test]
-fn what_waits_for_the_web_admin_outlives_the_history() {
-    let mut world = StateFixture::new();
-    world.apply_ok(Kind::Enroll(Enroll::default()));
+fn outbox_keeps_readings_that_the_history_has_compacted() {
+    let mut state = StateFixture::new();
+    state.apply_ok(Kind::Enroll(Enroll::default()));
+
     for hour in 0..24 * 5 {
         let at_ms = (hour + 1) * DAY / 24;
-        world.apply_at(at_ms, Kind::Claim(Claim::default()));
-        let read = Observation { at_ms, ..seen(hour + 1, "10.0.0.5", "CNB1", MAC_A, 70 + hour) };
-        record_at(&mut world, at_ms, 1, &read);
+        state.apply_at(at_ms, Kind::Claim(Claim::default()));
+        let read = Observation { at_ms, ..observed(hour + 1, "10.0.0.5", "CNB1", MAC_A, 70 + hour) };
+        record_at(&mut state, at_ms, 1, &read);
     }
-    assert!(world.readings().len() < 24 * 3, "of days that are behind one is left");
+
+    assert!(state.readings().len() < 24 * 3, "the history keeps one reading of each past day");
     let total = |entry: OutboxEntry| convert::decode(&entry.row?.reading).ok()?.counters.total;
-    let waits: Vec<u64> = world.outbox().into_iter().filter_map(total).collect();
-    assert_eq!(waits, (70..70 + 24 * 5).collect::<Vec<_>>());
+    let pending: Vec<u64> = state.outbox().into_iter().filter_map(total).collect();
+    assert_eq!(pending, (70..70 + 24 * 5).collect::<Vec<_>>());
 }
 
 #[test]
-fn a_token_ends_by_the_leaders_clock() {
-    let mut world = StateFixture::new();
-    let (now, hour) = (1_000 * DAY, DAY / 24);
-    let mut obey = |at_ms, led_at_ms, kind| {
-        world.apply_command(&Command { at_ms, led_at_ms, kind: Some(kind), ..Command::default() })
+fn join_token_expires_by_the_leaders_clock() {
+    let mut state = StateFixture::new();
+    let now = 1_000 * DAY;
+    let hour = DAY / 24;
+    let mut run = |at_ms, led_at_ms, kind| {
+        state.apply_command(&Command { at_ms, led_at_ms, kind: Some(kind), ..Command::default() })
     };
+
     let expires_at_ms = now - DAY + hour;
     let token = CreateToken { id: "t".into(), expires_at_ms, ..CreateToken::default() };
-    obey(now - DAY, now, Kind::CreateToken(token));
+    run(now - DAY, now, Kind::CreateToken(token));
+
     let join = || {
         let cluster_version = quire_proto::CLUSTER_VERSION;
         let member = Member { name: "n2".into(), address: "n2".into(), cluster_version, ..Member::default() };
         Kind::Join(Join { token_id: "t".into(), member: Some(member), ..Join::default() })
     };
-    let late = obey(now - 60 * DAY, now + hour, join());
+
+    let late = run(now - 60 * DAY, now + hour, join());
     assert!(matches!(&late, Answer::Rejected(why) if why.contains("expired")), "{late:?}");
-    let in_time = obey(now + 60 * DAY, now + hour - 1, join());
+    let in_time = run(now + 60 * DAY, now + hour - 1, join());
     assert!(matches!(in_time, Answer::Node(_)), "{in_time:?}");
 }
 
 #[test]
-fn a_calendar_that_is_behind_ends_no_trial_of_a_script() {
-    let mut world = StateFixture::new();
+fn profile_trial_starts_at_the_leaders_time_when_the_proposers_clock_is_behind() {
+    let mut state = StateFixture::new();
     let now = 1_000 * DAY;
     let sha256 = Bytes::from_static(&[1; 32]);
     let kind = Some(Kind::PutScript(PutScript { name: "a".into(), sha256, ..PutScript::default() }));
-    world.apply_command(&Command { at_ms: now - DAY, led_at_ms: now, kind, ..Command::default() });
-    let renewal = Claim { node: 1, renews: world.claim, ..Claim::default() };
-    world.apply_at(now + 1_000, Kind::Claim(renewal));
-    assert_eq!(rows::meta(&world.tables).unwrap().trials, 1);
+
+    state.apply_command(&Command { at_ms: now - DAY, led_at_ms: now, kind, ..Command::default() });
+    let renewal = Claim { node: 1, renews: state.claim, ..Claim::default() };
+    state.apply_at(now + 1_000, Kind::Claim(renewal));
+
+    assert_eq!(rows::meta(&state.tables).unwrap().trials, 1);
 }
 
 #[test]
-fn what_waited_in_the_spool_of_a_former_owner_turns_nothing_back() {
-    let mut world = StateFixture::new();
-    let epoch = world.grant(2);
-    record_at(
-        &mut world,
-        DAY,
-        2,
-        &Observation { at_ms: DAY, epoch, ..seen(1, "10.0.0.5", "CNB1", MAC_A, 71) },
-    );
-    record_at(&mut world, DAY, 1, &Observation { at_ms: DAY - 9, ..seen(1, "10.0.0.5", "CNB1", MAC_A, 70) });
-    assert_eq!(total(&world.devices()[0]), Some(71));
-    assert!(world.readings()[0].late && !world.readings()[1].late);
+fn late_reading_from_a_former_owner_does_not_replace_a_newer_one() {
+    let mut state = StateFixture::new();
+    let epoch = state.grant(2);
+    let from_owner = Observation { at_ms: DAY, epoch, ..observed(1, "10.0.0.5", "CNB1", MAC_A, 71) };
+    let from_former_owner = Observation { at_ms: DAY - 9, ..observed(1, "10.0.0.5", "CNB1", MAC_A, 70) };
+
+    record_at(&mut state, DAY, 2, &from_owner);
+    record_at(&mut state, DAY, 1, &from_former_owner);
+
+    assert_eq!(total(&state.devices()[0]), Some(71));
+    assert!(state.readings()[0].late && !state.readings()[1].late);
 }
 
 #[test]
-fn nor_does_it_where_its_clock_fell_back_before_it_was_handed_in() {
-    let (mut world, now, hour) = (StateFixture::new(), 1_000 * DAY, DAY / 24);
-    let read = |seq, at_ms, total| Observation { at_ms, ..seen(seq, "10.0.0.5", "CNB1", MAC_A, total) };
-    let epoch = world.grant(2);
+fn late_readings_stay_in_the_past_when_the_former_owners_clock_jumped_back() {
+    let mut state = StateFixture::new();
+    let now = 1_000 * DAY;
+    let hour = DAY / 24;
+    let read = |seq, at_ms, total| Observation { at_ms, ..observed(seq, "10.0.0.5", "CNB1", MAC_A, total) };
+
+    let epoch = state.grant(2);
     for (seq, at_ms, total) in [(1, now - 7 * hour, 100_000), (2, now - hour, 100_500)] {
-        record_at(&mut world, at_ms, 2, &Observation { epoch, ..read(seq, at_ms, total) });
+        record_at(&mut state, at_ms, 2, &Observation { epoch, ..read(seq, at_ms, total) });
     }
+
     let spooled = (1..4).map(|n| read(n, now - (5 - n) * hour, 100_000 + 100 * n).encode_to_vec().into());
     let kind = Some(Kind::Record(Record { node: 1, observations: spooled.collect() }));
-    world.apply_command(&Command { at_ms: DAY, led_at_ms: now, kind, ..Command::default() });
-    assert_eq!(crate::metering::meters::usage(&world.devices()[0].meters[0]), 500);
-    let before = world.readings().into_iter().filter(|row| row.late && row.at_ms < now - hour);
-    assert_eq!(before.count(), 3, "the Web Admin goes by their times");
+    state.apply_command(&Command { at_ms: DAY, led_at_ms: now, kind, ..Command::default() });
+
+    assert_eq!(crate::metering::meters::usage(&state.devices()[0].meters[0]), 500);
+    let before = state.readings().into_iter().filter(|row| row.late && row.at_ms < now - hour);
+    assert_eq!(before.count(), 3, "the Web Admin orders readings by their times");
 }
 
 #[test]
-fn half_a_reading_is_no_reading_but_says_who_is_there() {
-    let mut world = StateFixture::new();
-    let half = |seq, address, serial| Observation { facts_only: true, ..seen(seq, address, serial, "", 0) };
-    world.record(1, &[half(1, "10.0.0.5", "CNB1")]);
-    let [device] = &world.devices()[..] else { panic!() };
+fn facts_only_observation_creates_the_device_but_stores_no_reading() {
+    let mut state = StateFixture::new();
+    let facts_only =
+        |seq, address, serial| Observation { facts_only: true, ..observed(seq, address, serial, "", 0) };
+
+    state.record(1, &[facts_only(1, "10.0.0.5", "CNB1")]);
+    let [device] = &state.devices()[..] else { panic!() };
     assert_eq!(
         (device.metered_at_ms, device.address.as_str()),
         (0, "10.0.0.5:161"),
-        "to be read as soon as may be"
+        "it is due to be read at once"
     );
-    assert!(world.readings().is_empty() && world.outbox().is_empty());
-    assert_eq!(world.unit().devices, 1);
-    world.record(1, &[seen(2, "10.0.0.5", "CNB1", "", 7), half(3, "10.0.0.5", "CNB1")]);
-    let [device] = &world.devices()[..] else { panic!() };
-    assert_eq!((total(device), world.readings().len()), (Some(7), 1), "a whole reading is worth more");
+    assert!(state.readings().is_empty() && state.outbox().is_empty());
+    assert_eq!(state.unit().devices, 1);
+
+    state.record(1, &[observed(2, "10.0.0.5", "CNB1", "", 7), facts_only(3, "10.0.0.5", "CNB1")]);
+    let [device] = &state.devices()[..] else { panic!() };
+    assert_eq!((total(device), state.readings().len()), (Some(7), 1), "a whole reading is worth more");
     assert_eq!(device.metered_at_ms, 10_002);
 }
 
 #[test]
-fn a_job_that_comes_again_is_answered_again_and_not_done_again() {
-    let mut world = StateFixture::new();
+fn repeated_job_gets_its_stored_outcome_and_is_not_applied_again() {
+    let mut state = StateFixture::new();
     let job = |id: &str, segment: &str, at_ms| {
         let what = Some(AskWhat::SweepSegment(segment.into()));
         let kind = Some(Kind::Ask(Ask { by: "web admin".into(), what }));
         Command { at_ms, job: id.into(), kind, ..Command::default() }
     };
-    assert!(matches!(world.apply_command(&job("j1", "10.0.0.0/24", 5_000)), Answer::Changes(_)));
-    assert_eq!(world.apply_command(&job("j1", "10.0.0.0/24", 9_000)), Answer::Done(true));
-    assert_eq!(world.unit().asked_at_ms, 5_000);
-    let first = world.apply_command(&job("j2", "10.9.0.0/24", 5_000));
+
+    assert!(matches!(state.apply_command(&job("j1", "10.0.0.0/24", 5_000)), Answer::Changes(_)));
+    assert_eq!(state.apply_command(&job("j1", "10.0.0.0/24", 9_000)), Answer::Done(true));
+    assert_eq!(state.unit().asked_at_ms, 5_000);
+
+    let first = state.apply_command(&job("j2", "10.9.0.0/24", 5_000));
     assert!(matches!(&first, Answer::Rejected(why) if why.contains("10.9.0.0/24")));
-    assert_eq!(world.apply_command(&job("j2", "10.9.0.0/24", 9_000)), first, "in the same words");
-    assert!(matches!(world.apply_command(&job("j3", "10.0.0.0/24", 9_000)), Answer::Changes(_)));
-    assert_eq!(world.unit().asked_at_ms, 9_000);
+    assert_eq!(state.apply_command(&job("j2", "10.9.0.0/24", 9_000)), first, "in the same words");
+
+    assert!(matches!(state.apply_command(&job("j3", "10.0.0.0/24", 9_000)), Answer::Changes(_)));
+    assert_eq!(state.unit().asked_at_ms, 9_000);
 }
 
 #[test]
-fn what_is_asked_for_is_asked_for_at_the_leaders_time() {
-    let mut world = StateFixture::new();
-    world.record(1, &[seen(1, "10.0.0.5", "CNB1001", MAC_A, 70)]);
-    let device = world.devices()[0].id.clone();
-    let (now, hour) = (1_000 * DAY, DAY / 24);
+fn sweep_read_and_exploration_requests_get_the_leaders_time() {
+    let mut state = StateFixture::new();
+    state.record(1, &[observed(1, "10.0.0.5", "CNB1001", MAC_A, 70)]);
+    let device = state.devices()[0].id.clone();
+    let now = 1_000 * DAY;
+    let hour = DAY / 24;
+
     for (n, at_ms) in (1..).zip([now - hour, now + hour]) {
         let led_at_ms = now + n;
-        let mut obey = |kind| {
+        let mut run = |kind| {
             let command = Command { at_ms, led_at_ms, kind: Some(kind), ..Command::default() };
-            assert!(!matches!(world.apply_command(&command), Answer::Rejected(_)));
-            let explore_ms = rows::meta(&world.tables).unwrap().explore_asked_at_ms;
-            [world.unit().asked_at_ms, world.devices()[0].asked_at_ms, explore_ms]
+            assert!(!matches!(state.apply_command(&command), Answer::Rejected(_)));
+            let explore_ms = rows::meta(&state.tables).unwrap().explore_asked_at_ms;
+            [state.unit().asked_at_ms, state.devices()[0].asked_at_ms, explore_ms]
         };
         let ask = |what| Kind::Ask(Ask { by: "op".into(), what: Some(what) });
-        obey(ask(AskWhat::SweepSegment(UNIT.into())));
-        obey(ask(AskWhat::Explore(true)));
-        assert_eq!(obey(ask(AskWhat::ReadDevice(device.clone()))), [led_at_ms; 3]);
+
+        run(ask(AskWhat::SweepSegment(UNIT.into())));
+        run(ask(AskWhat::Explore(true)));
+        assert_eq!(run(ask(AskWhat::ReadDevice(device.clone()))), [led_at_ms; 3]);
+
         let again = PutSettings { sweep_again: true, ..PutSettings::default() };
-        assert_eq!(obey(Kind::PutSettings(again))[0], led_at_ms);
+        assert_eq!(run(Kind::PutSettings(again))[0], led_at_ms);
     }
 }
 
 #[test]
-fn remembered_jobs_are_bounded() {
-    let mut world = StateFixture::new();
+fn job_table_keeps_the_latest_thousand_jobs() {
+    let mut state = StateFixture::new();
     for n in 0..1_003 {
         let kind = Some(Kind::SetUpstreamMode(SetUpstreamMode::default()));
-        world.apply_command(&Command { job: format!("j{n}"), kind, ..Command::default() });
+        state.apply_command(&Command { job: format!("j{n}"), kind, ..Command::default() });
     }
-    assert_eq!(world.tables.range(Table::Jobs, &[], 2_000).unwrap().len(), 1_000);
-    assert!(world.tables.get(Table::Jobs, b"j2").unwrap().is_none());
-    assert!(world.tables.get(Table::Jobs, b"j3").unwrap().is_some(), "the oldest go first");
+
+    assert_eq!(state.tables.range(Table::Jobs, &[], 2_000).unwrap().len(), 1_000);
+    assert!(state.tables.get(Table::Jobs, b"j2").unwrap().is_none());
+    assert!(state.tables.get(Table::Jobs, b"j3").unwrap().is_some(), "the oldest go first");
 }
 
 #[test]
-fn two_who_change_a_member_do_not_undo_each_other() {
-    let mut world = StateFixture::new();
+fn member_updates_of_different_fields_do_not_undo_each_other() {
+    let mut state = StateFixture::new();
     let update = |update| Kind::UpdateMember(update);
-    world.apply_ok(update(UpdateMember { id: 1, draining: Some(true), ..UpdateMember::default() }));
+
+    state.apply_ok(update(UpdateMember { id: 1, draining: Some(true), ..UpdateMember::default() }));
     let moved = UpdateMember { id: 1, address: Some("n1:7441".into()), ..UpdateMember::default() };
-    world.apply_ok(update(moved));
+    state.apply_ok(update(moved));
     let capabilities = Some(quire_proto::store::Capabilities { names: vec!["chromium".into()] });
-    world.apply_ok(update(UpdateMember { id: 1, capabilities, ..UpdateMember::default() }));
-    let member = rows::member(&world.tables, NodeId(1)).unwrap().unwrap();
+    state.apply_ok(update(UpdateMember { id: 1, capabilities, ..UpdateMember::default() }));
+
+    let member = rows::member(&state.tables, NodeId(1)).unwrap().unwrap();
     assert_eq!(member.capabilities, ["chromium"]);
     assert_eq!((member.draining, member.address.as_str(), member.name.as_str()), (true, "n1:7441", "n1"));
-    world.apply_rejected(update(UpdateMember { id: 9, ..UpdateMember::default() }));
+
+    state.apply_rejected(update(UpdateMember { id: 9, ..UpdateMember::default() }));
 }
 
 #[test]
-fn a_device_is_remembered_with_the_credential_that_it_answered_to() {
-    let mut world = StateFixture::new();
-    let read = |seq, credential| Observation { credential, ..seen(seq, "10.0.0.5", "CNB1", MAC_A, 7) };
-    world.record(1, &[read(1, 1), read(2, 2)]);
-    assert_eq!(world.devices()[0].credential, 2);
+fn device_keeps_its_last_accepted_credential_until_that_is_refused() {
+    let mut state = StateFixture::new();
+    let read = |seq, credential| Observation { credential, ..observed(seq, "10.0.0.5", "CNB1", MAC_A, 7) };
+    state.record(1, &[read(1, 1), read(2, 2)]);
+    assert_eq!(state.devices()[0].credential, 2);
 
     let refuses = |seq, credential| {
         let what = Some(What::Refusal(Refusal::default()));
         Observation { what, ..read(seq, credential) }
     };
-    world.record(1, &[refuses(3, 1), refuses(4, 0)]);
-    assert_eq!(world.devices()[0].credential, 2, "another one was refused, or none was tried");
-    world.record(1, &[refuses(5, 2)]);
-    assert_eq!(world.devices()[0].credential, 0, "nobody offers it again");
-    world.record(1, &[read(7, 2), Observation { at_ms: 10_006, ..refuses(8, 2) }]);
-    assert_eq!(world.devices()[0].credential, 2, "it was let in since");
+    state.record(1, &[refuses(3, 1), refuses(4, 0)]);
+    assert_eq!(state.devices()[0].credential, 2, "another one was refused, or none was tried");
+
+    state.record(1, &[refuses(5, 2)]);
+    assert_eq!(state.devices()[0].credential, 0, "nobody offers it again");
+
+    state.record(1, &[read(7, 2), Observation { at_ms: 10_006, ..refuses(8, 2) }]);
+    assert_eq!(state.devices()[0].credential, 2, "it was accepted after the refusal");
 }
 
 #[test]
-fn what_a_print_server_refuses_is_offered_to_none_of_its_printers() {
-    let mut world = StateFixture::new();
+fn refusal_by_a_print_server_clears_the_credential_of_all_its_printers() {
+    let mut state = StateFixture::new();
     let read = |seq, address: &str, serial, mac| Observation {
         address: address.to_owned(),
         credential: 1,
-        ..seen(seq, "10.0.0.5", serial, mac, 7)
+        ..observed(seq, "10.0.0.5", serial, mac, 7)
     };
     let what = Some(What::Refusal(Refusal::default()));
-    // In one entry, as from a spool.
+    // All in one log entry, as when a spool is drained.
     let spool = [
         read(1, "10.0.0.5:161", "CNB1", MAC_A),
         read(2, "10.0.0.5:161#2", "CNB2", MAC_A),
         read(3, "10.0.0.5:1161", "CNB3", MAC_B),
         Observation { what, ..read(4, "10.0.0.5:161#2", "", MAC_A) },
     ];
-    world.record(1, &spool);
-    let mut left: Vec<_> = world.devices().into_iter().map(|row| (row.address, row.credential)).collect();
-    left.sort();
-    let wanted = [("10.0.0.5:1161", 1), ("10.0.0.5:161", 0), ("10.0.0.5:161#2", 0)];
-    assert_eq!(left, wanted.map(|(address, credential)| (address.to_owned(), credential)));
+
+    state.record(1, &spool);
+
+    let mut credentials: Vec<_> =
+        state.devices().into_iter().map(|row| (row.address, row.credential)).collect();
+    credentials.sort();
+    let expected = [("10.0.0.5:1161", 1), ("10.0.0.5:161", 0), ("10.0.0.5:161#2", 0)];
+    assert_eq!(credentials, expected.map(|(address, credential)| (address.to_owned(), credential)));
 }
 
 #[test]
-fn the_audit_has_who_drained_resumed_and_asked_nodes_to_lead() {
+fn audit_log_records_who_drained_or_resumed_a_node_or_asked_it_to_lead() {
     let by = || "op".to_owned();
     let drain =
         |draining| Kind::UpdateMember(UpdateMember { id: 1, draining, by: by(), ..UpdateMember::default() });
     let lead = |id| Kind::Ask(Ask { by: by(), what: Some(AskWhat::Lead(id)) });
-    let audit = |world: &StateFixture| {
-        let rows: Vec<quire_proto::store::AuditRow> = world.tables.all(Table::Audit, &[]).unwrap();
+    let audit = |state: &StateFixture| {
+        let rows: Vec<quire_proto::store::AuditRow> = state.tables.all(Table::Audit, &[]).unwrap();
         rows.into_iter().map(|row| (row.by, row.what)).collect::<Vec<_>>()
     };
-    let mut world = StateFixture::new();
-    world.apply_ok(drain(Some(true)));
-    world.apply_ok(drain(Some(false)));
-    world.apply_ok(lead(1));
-    world.apply_ok(Kind::UpdateMember(UpdateMember { id: 1, ..UpdateMember::default() }));
-    assert!(world.apply_rejected(lead(9)).contains("not a member"));
-    let said = ["drained node `n1`", "resumed node `n1`", "asked node `n1` to lead"];
-    assert_eq!(audit(&world), said.map(|what| (by(), what.to_owned())));
+
+    let mut state = StateFixture::new();
+    state.apply_ok(drain(Some(true)));
+    state.apply_ok(drain(Some(false)));
+    state.apply_ok(lead(1));
+    state.apply_ok(Kind::UpdateMember(UpdateMember { id: 1, ..UpdateMember::default() }));
+    assert!(state.apply_rejected(lead(9)).contains("not a member"));
+
+    let expected = ["drained node `n1`", "resumed node `n1`", "asked node `n1` to lead"];
+    assert_eq!(audit(&state), expected.map(|what| (by(), what.to_owned())));
 }
 
 #[test]
-fn enrolling_anew_leaves_no_certificate_of_the_site_before() {
-    let mut world = StateFixture::new();
+fn enrolling_again_drops_the_certificates_of_the_previous_site() {
+    let mut state = StateFixture::new();
     let certificate =
         |node, text: &'static [u8]| UpstreamIdentity { node, certificate_der: Bytes::from_static(text) };
     let enroll =
         |site: &str, identities| Kind::Enroll(Enroll { site: site.into(), identities, ..Enroll::default() });
-    let certificates = |world: &StateFixture| {
-        rows::members(&world.tables)
+    let certificates = |state: &StateFixture| {
+        rows::members(&state.tables)
             .unwrap()
             .into_iter()
             .map(|m| m.upstream_certificate_der)
             .collect::<Vec<_>>()
     };
+
     let token = CreateToken { id: "t".into(), expires_at_ms: u64::MAX, ..CreateToken::default() };
-    world.apply_ok(Kind::CreateToken(token));
+    state.apply_ok(Kind::CreateToken(token));
     let second = Member {
         name: "n2".into(),
         address: "n2".into(),
         cluster_version: quire_proto::CLUSTER_VERSION,
         ..Member::default()
     };
-    world.apply_ok(Kind::Join(Join { token_id: "t".into(), member: Some(second), ..Join::default() }));
-    let second = world.index;
-    world.apply_ok(enroll("a", vec![certificate(1, b"1 at a"), certificate(second, b"2 at a")]));
-    assert_eq!(certificates(&world), [&b"1 at a"[..], b"2 at a"]);
-    world.apply_ok(enroll("b", vec![certificate(1, b"1 at b")]));
-    assert_eq!(certificates(&world), [&b"1 at b"[..], b""]);
-    assert!(rows::meta(&world.tables).unwrap().upstream.unwrap().identities.is_empty());
+    state.apply_ok(Kind::Join(Join { token_id: "t".into(), member: Some(second), ..Join::default() }));
+    let second_id = state.index;
+
+    state.apply_ok(enroll("a", vec![certificate(1, b"1 at a"), certificate(second_id, b"2 at a")]));
+    assert_eq!(certificates(&state), [&b"1 at a"[..], b"2 at a"]);
+
+    state.apply_ok(enroll("b", vec![certificate(1, b"1 at b")]));
+    assert_eq!(certificates(&state), [&b"1 at b"[..], b""]);
+    assert!(rows::meta(&state.tables).unwrap().upstream.unwrap().identities.is_empty());
 }
 
 #[test]
-fn a_new_web_admin_is_told_of_all_devices_little_by_little() {
-    let mut world = StateFixture::new();
-    world.tables.change(|tables| {
+fn enrolment_announces_every_device_once_in_batches() {
+    let mut state = StateFixture::new();
+    state.tables.change(|tables| {
         for n in 0..2_000 {
             let id = format!("device{n}");
-            // One that lives nowhere would be told of as unknown, too.
+            // A device without an address would get a second entry, for its unknown status.
             let address = "10.0.0.1:161".to_owned();
             let row = DeviceRow { id: id.clone(), address, ..DeviceRow::default() };
             tables.put(Table::Devices, id.as_bytes(), &row);
         }
     });
-    world.apply_ok(Kind::Enroll(Enroll::default()));
-    let mut told = vec![world.outbox().len()];
+
+    state.apply_ok(Kind::Enroll(Enroll::default()));
+    let mut outbox_lengths = vec![state.outbox().len()];
     for _ in 0..10 {
-        let renewal = Claim { node: 1, renews: world.claim, ..Claim::default() };
-        world.apply_ok(Kind::Claim(renewal));
-        told.push(world.outbox().len());
+        let renewal = Claim { node: 1, renews: state.claim, ..Claim::default() };
+        state.apply_ok(Kind::Claim(renewal));
+        outbox_lengths.push(state.outbox().len());
     }
-    assert!(told[0] < 500 && told.windows(2).all(|pair| pair[1] - pair[0] < 500), "{told:?}");
+
+    assert!(
+        outbox_lengths[0] < 500 && outbox_lengths.windows(2).all(|pair| pair[1] - pair[0] < 500),
+        "{outbox_lengths:?}"
+    );
     let mut devices: Vec<_> =
-        world.outbox().into_iter().filter_map(|entry| Some(entry.news?.device)).collect();
+        state.outbox().into_iter().filter_map(|entry| Some(entry.news?.device)).collect();
     devices.sort();
     devices.dedup();
-    assert_eq!((devices.len(), world.outbox().len()), (2_000, 2_000), "each once");
+    assert_eq!((devices.len(), state.outbox().len()), (2_000, 2_000), "each once");
 }
 
 /// Counts the queries of the address index.
-struct CountingTables<'t>(&'t MemoryTables, Cell<usize>);
+struct CountingTables<'t> {
+    tables: &'t MemoryTables,
+    index_queries: Cell<usize>,
+}
 
 impl TableRead for CountingTables<'_> {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, TableError> {
-        self.0.get(table, key)
+        self.tables.get(table, key)
     }
 
     fn between(&self, table: Table, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<RawRow>, TableError> {
-        self.1.set(self.1.get() + usize::from(table == Table::Places));
-        self.0.between(table, from, to, limit)
+        self.index_queries.set(self.index_queries.get() + usize::from(table == Table::Places));
+        self.tables.between(table, from, to, limit)
     }
 }
 
 #[test]
-fn devices_are_looked_for_when_the_way_to_them_becomes_known_and_not_when_it_changes() {
-    let mut world = StateFixture::new();
-    for (hops, times) in [(2, 1), (3, 0)] {
+fn reach_report_scans_devices_only_when_the_hops_first_become_known() {
+    let mut state = StateFixture::new();
+    for (hops, queries) in [(2, 1), (3, 0)] {
         let segment = "10.0.0.0/24".to_owned();
         let reach =
             Reach { segment, hops: Some(hops), reachable: true, measured_at_ms: 1, ..Reach::default() };
         let report = ReportReach { node: 1, reaches: vec![reach] };
-        let asked = CountingTables(&world.tables, Cell::default());
-        reach::apply_report(&mut Overlay::new(&asked), &report).unwrap();
-        assert_eq!(asked.1.get(), times, "{hops} hops");
-        world.apply_ok(Kind::ReportReach(report));
+
+        let counting = CountingTables { tables: &state.tables, index_queries: Cell::default() };
+        reach::apply_report(&mut Overlay::new(&counting), &report).unwrap();
+        assert_eq!(counting.index_queries.get(), queries, "{hops} hops");
+
+        state.apply_ok(Kind::ReportReach(report));
     }
 }
 
 #[test]
-fn a_unit_is_as_far_as_its_segment_was_measured_last_whatever_the_plan_knew() {
-    let mut world = StateFixture::new();
+fn unit_hops_follow_the_latest_reach_report_rather_than_the_plan() {
+    let mut state = StateFixture::new();
     let report = |segment: &str, hops| {
         let reach = Reach { segment: segment.into(), hops: Some(hops), reachable: true, ..Reach::default() };
         Kind::ReportReach(ReportReach { node: 1, reaches: vec![reach] })
     };
-    let granted = |world: &mut StateFixture, segment: &str| {
-        let UnitRow { unit, zone, prefix, .. } = world.unit();
-        let (segment, hops) = (segment.to_owned(), Some(5));
-        let grant = Grant { unit, node: 1, zone, prefix, segment, hops, ..Grant::default() };
-        world.apply_ok(Kind::Plan(Plan { claim: world.claim, grants: vec![grant], drop_units: vec![] }));
-        world.unit().hops
+    let hops_after_grant = |state: &mut StateFixture, segment: &str| {
+        let UnitRow { unit, zone, prefix, .. } = state.unit();
+        let segment = segment.to_owned();
+        let grant = Grant { unit, node: 1, zone, prefix, segment, hops: Some(5), ..Grant::default() };
+        state.apply_ok(Kind::Plan(Plan { claim: state.claim, grants: vec![grant], drop_units: vec![] }));
+        state.unit().hops
     };
-    world.apply_ok(report("10.0.0.0/24", 2));
-    assert_eq!(granted(&mut world, "10.0.0.0/24"), Some(2), "measured after the plan was made");
-    assert_eq!(granted(&mut world, "10.0.0.0/16"), Some(5), "not reported yet");
-    world.apply_ok(report("10.0.0.0/24", 3));
-    assert_eq!(world.unit().hops, Some(5), "it was cut from another segment since");
-    world.apply_ok(report("10.0.0.0/16", 4));
-    assert_eq!(world.unit().hops, Some(4));
+
+    state.apply_ok(report("10.0.0.0/24", 2));
+    assert_eq!(hops_after_grant(&mut state, "10.0.0.0/24"), Some(2), "measured after the plan was made");
+    assert_eq!(hops_after_grant(&mut state, "10.0.0.0/16"), Some(5), "not reported yet");
+
+    state.apply_ok(report("10.0.0.0/24", 3));
+    assert_eq!(state.unit().hops, Some(5), "the unit belongs to another segment now");
+    state.apply_ok(report("10.0.0.0/16", 4));
+    assert_eq!(state.unit().hops, Some(4));
 }
 
 #[test]
-fn devices_are_found_by_where_they_live() {
-    let mut world = StateFixture::new();
-    let at = |seq, address: &str, serial: &str| seen(seq, address, serial, "", 7);
-    world.record(1, &[at(1, "10.0.0.20", "CNB1"), at(2, "10.0.0.3", "CNB2"), at(3, "10.0.0.100", "CNB3")]);
+fn devices_in_lists_the_devices_of_a_prefix_in_address_order() {
+    let mut state = StateFixture::new();
+    let at = |seq, address: &str, serial: &str| observed(seq, address, serial, "", 7);
+    state.record(1, &[at(1, "10.0.0.20", "CNB1"), at(2, "10.0.0.3", "CNB2"), at(3, "10.0.0.100", "CNB3")]);
     let found = |prefix: &str| {
         let mut found = Vec::new();
-        rows::devices_in(&world.tables, "hq", prefix.parse().unwrap(), |row| {
+        rows::devices_in(&state.tables, "hq", prefix.parse().unwrap(), |row| {
             found.push(row.address);
             true
         })
         .unwrap();
         found
     };
+
     assert_eq!(found("10.0.0.0/24"), ["10.0.0.3:161", "10.0.0.20:161", "10.0.0.100:161"]);
     assert_eq!(found("10.0.0.0/26"), ["10.0.0.3:161", "10.0.0.20:161"]);
     assert_eq!(found("10.0.0.100/32"), ["10.0.0.100:161"]);
@@ -479,123 +534,135 @@ fn devices_are_found_by_where_they_live() {
 }
 
 #[test]
-fn a_command_that_came_with_a_later_version_is_refused() {
+fn unknown_command_is_rejected() {
     let answer = StateFixture::new().apply_command(&Command::default());
     assert!(matches!(&answer, Answer::Rejected(why) if why.contains("does not know")), "{answer:?}");
 }
 
 #[test]
-fn a_history_without_readings_makes_no_room() {
-    let mut world = StateFixture::new();
-    assert_eq!(world.apply(Kind::MakeRoom(MakeRoom {})), Answer::Done(false));
+fn make_room_frees_nothing_in_an_empty_history() {
+    let mut state = StateFixture::new();
+    assert_eq!(state.apply(Kind::MakeRoom(MakeRoom {})), Answer::Done(false));
 }
 
 #[test]
-fn refusals_of_engines_are_shared() {
-    let mut world = StateFixture::new();
+fn engine_refusal_is_stored_with_its_reason() {
+    let mut state = StateFixture::new();
     let refusal = EngineRefusal { reason: "wrong privacy password".into(), ..EngineRefusal::default() };
-    world.apply_ok(Kind::EngineRefusal(refusal.clone()));
-    assert_eq!(usm_refusals::refusal_reason(&world.tables, &refusal).unwrap(), Some(refusal.reason));
+    state.apply_ok(Kind::EngineRefusal(refusal.clone()));
+    assert_eq!(usm_refusals::refusal_reason(&state.tables, &refusal).unwrap(), Some(refusal.reason));
 }
 
-/// A user is tried once at a device in a sweep, by whoever says so first under the grant in force.
+/// The first node that commits a trial under the grant in force may make it.
 #[test]
-fn trials_are_agreed_upon_before_they_are_made() {
-    let mut world = StateFixture::new();
-    let epoch = world.unit().epoch;
+fn snmpv3_user_is_tried_once_per_address_and_sweep_across_owners() {
+    let mut state = StateFixture::new();
+    let epoch = state.unit().epoch;
     let trial = |node, epoch, started_at_ms, users| {
         let tried = vec![Tried { address: 5, users }];
         let unit = UNIT.into();
         Kind::Trial(Trial { node, unit, epoch, started_at_ms, settings_index: 0, tried })
     };
-    let tried = |world: &StateFixture, at| coverage::users_tried(&world.unit(), at, 0, 5);
-    world.apply_ok(trial(1, epoch, 100, 1));
-    assert_eq!((tried(&world, 100), tried(&world, 101)), (1, 0));
-    let moved = world.grant(2);
+    let tried = |state: &StateFixture, at| coverage::users_tried(&state.unit(), at, 0, 5);
+
+    state.apply_ok(trial(1, epoch, 100, 1));
+    assert_eq!((tried(&state, 100), tried(&state, 101)), (1, 0));
+
+    let moved = state.grant(2);
     assert!(
-        world.apply_rejected(trial(1, epoch, 100, 2)).contains("not node 1's"),
-        "it was cut off and comes back"
+        state.apply_rejected(trial(1, epoch, 100, 2)).contains("not node 1's"),
+        "the former owner was cut off and has come back"
     );
-    assert!(world.apply_rejected(trial(2, moved, 100, 1)).contains("tried already"));
-    world.apply_ok(trial(2, moved, 100, 2));
-    assert_eq!(tried(&world, 100), 2, "the new owner goes on with the next user");
-    world.apply_ok(trial(2, moved, 200, 1));
-    assert_eq!((tried(&world, 200), tried(&world, 100)), (1, 0), "another sweep, another try");
-    world.apply_ok(Kind::PutSettings(PutSettings::default()));
-    assert!(world.apply_rejected(trial(2, moved, 200, 2)).contains("settings"));
+    assert!(state.apply_rejected(trial(2, moved, 100, 1)).contains("tried already"));
+    state.apply_ok(trial(2, moved, 100, 2));
+    assert_eq!(tried(&state, 100), 2, "the new owner goes on with the next user");
+
+    state.apply_ok(trial(2, moved, 200, 1));
+    assert_eq!((tried(&state, 200), tried(&state, 100)), (1, 0), "another sweep, another try");
+
+    state.apply_ok(Kind::PutSettings(PutSettings::default()));
+    assert!(state.apply_rejected(trial(2, moved, 200, 2)).contains("settings"));
 }
 
 #[test]
-fn a_cluster_that_was_put_back_claims_above_what_it_has_lost() {
-    let mut world = StateFixture::new();
-    let told = |renews, epoch| {
+fn rolled_back_cluster_raises_its_claim_above_the_one_the_web_admin_knows() {
+    let mut state = StateFixture::new();
+    let claim_refused_for = |renews, epoch| {
         let link = Some(Link { state: "refused".into(), epoch, ..Link::default() });
         Kind::Claim(Claim { node: 1, renews, link, ..Claim::default() })
     };
-    let first = world.claim;
+
+    let first = state.claim;
     assert_eq!(
-        world.apply(told(first, first - 1)),
+        state.apply(claim_refused_for(first, first - 1)),
         Answer::Epoch(first),
-        "the Web Admin will hear of this one"
+        "the claim in force is already the higher one"
     );
+
     let raised = 900 + CLAIM_RAISE_STEP;
-    assert_eq!(world.apply(told(first, 900)), Answer::Epoch(raised));
-    assert!(rows::meta(&world.tables).unwrap().lost_through > 0, "the Web Admin may know other devices");
-    assert!(world.apply_rejected(told(first, 900)).contains("no longer in force"));
-    assert_eq!(world.apply(told(raised, 900)), Answer::Epoch(raised), "once is enough");
-    assert_eq!(rows::meta(&world.tables).unwrap().link.unwrap().epoch, 0);
+    assert_eq!(state.apply(claim_refused_for(first, 900)), Answer::Epoch(raised));
+    assert!(rows::meta(&state.tables).unwrap().lost_through > 0, "the Web Admin may know other devices");
+    assert!(state.apply_rejected(claim_refused_for(first, 900)).contains("no longer in force"));
+    assert_eq!(state.apply(claim_refused_for(raised, 900)), Answer::Epoch(raised), "once is enough");
+    assert_eq!(rows::meta(&state.tables).unwrap().link.unwrap().epoch, 0);
+
     let later = raised + 1;
-    assert_eq!(world.apply(told(0, 0)), Answer::Epoch(later), "later claims are above it");
-    let recovered = crate::state::recover::next_base(world.index) + 5;
+    assert_eq!(state.apply(claim_refused_for(0, 0)), Answer::Epoch(later), "later claims are above it");
+
+    let recovered = crate::state::recover::next_base(state.index) + 5;
     assert_eq!(
-        world.apply(told(later, recovered)),
+        state.apply(claim_refused_for(later, recovered)),
         Answer::Epoch(later),
-        "who recovered is the newer cluster"
+        "a cluster that has recovered since is the newer one"
     );
 }
 
 #[test]
-fn of_two_copies_of_a_cluster_one_gives_way() {
+fn two_clones_of_a_cluster_stop_outbidding_each_other() {
     let mut copies = [StateFixture::new(), StateFixture::new()];
     let mut accepted = copies[0].claim + 1;
     let mut raised = Vec::new();
-    // They speak in turn for four days; two days later the one that gave way is put back again.
+
+    // The clones connect in turn for four days. Two days later, the one that gave up may raise its claim again.
     for hour in (0..100).chain([150]) {
-        let world = &mut copies[hour % 2];
-        let epoch = if world.claim < accepted { accepted } else { 0 };
+        let state = &mut copies[hour % 2];
+        let epoch = if state.claim < accepted { accepted } else { 0 };
         let link = Some(Link { epoch, ..Link::default() });
-        let renewal = Claim { node: 1, renews: world.claim, link, ..Claim::default() };
-        let answer = world.apply_at(1_000 * DAY + hour as u64 * DAY / 24, Kind::Claim(renewal));
+        let renewal = Claim { node: 1, renews: state.claim, link, ..Claim::default() };
+        let answer = state.apply_at(1_000 * DAY + hour as u64 * DAY / 24, Kind::Claim(renewal));
         let Answer::Epoch(claim) = answer else { panic!("{answer:?}") };
-        world.claim = claim;
+        state.claim = claim;
+
         if claim > accepted {
             accepted = claim;
             raised.push(hour);
         }
     }
+
     assert_eq!(raised, [0, 1, 150]);
 }
 
-/// What a cluster that was put back to an earlier day finds then is another device, also where the entry has a number of the
-/// lost days.
+/// A cluster that was rolled back reuses log indices. A device that it finds then must not get the id of a lost one.
 #[test]
-fn a_device_is_named_by_its_entry_and_its_time() {
+fn device_id_differs_for_the_same_log_index_at_another_time() {
     let id = |at_ms| {
-        let mut world = StateFixture::new();
-        record_at(&mut world, at_ms, 1, &seen(1, "10.0.0.5", "CNB1", MAC_A, 7));
-        world.devices().remove(0).id
+        let mut state = StateFixture::new();
+        record_at(&mut state, at_ms, 1, &observed(1, "10.0.0.5", "CNB1", MAC_A, 7));
+        state.devices().remove(0).id
     };
+
     assert_ne!(id(DAY), id(2 * DAY));
 }
 
-/// What a cluster that was put back to an earlier day numbers again is another reading.
+/// A cluster that was rolled back reuses observation numbers, and those readings must get new ids.
 #[test]
-fn a_reading_is_named_by_its_number_and_its_time() {
+fn reading_id_contains_the_observation_number_and_the_nodes_time() {
     let id = |at_ms| {
-        let mut world = StateFixture::new();
-        world.record(1, &[Observation { at_ms, ..seen(1, "10.0.0.5", "CNB1", MAC_A, 7) }]);
-        world.readings().remove(0).id
+        let mut state = StateFixture::new();
+        state.record(1, &[Observation { at_ms, ..observed(1, "10.0.0.5", "CNB1", MAC_A, 7) }]);
+        state.readings().remove(0).id
     };
+
     assert_eq!(id(10_001), "07070707-1-1-2711");
-    assert_eq!(id(5_000_000), "07070707-1-1-4c4b40", "also where the leader does not believe the time");
+    assert_eq!(id(5_000_000), "07070707-1-1-4c4b40", "even if the leader corrects the time");
 }
