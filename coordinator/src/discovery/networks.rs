@@ -5,6 +5,7 @@
 
 mod wording;
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
@@ -17,7 +18,7 @@ use crate::discovery::sweep_result::{self, OutcomeRun, address_at};
 use crate::network;
 use crate::settings::{DiscoverySettings, Segment};
 
-pub use wording::{describe_addresses, fix as outcome_remedy, outcome_word};
+pub use wording::{describe_addresses, outcome_word, remedy as outcome_remedy};
 
 /// Addresses and ranges that are listed for one outcome. The others are only counted.
 const MAX_LISTED_RANGES: usize = 20;
@@ -27,7 +28,6 @@ const MAX_LISTED_RANGES: usize = 20;
 pub struct SearchedNetwork<'a> {
     /// A prefix, or a range as `FIRST-LAST`.
     pub name: String,
-    /// Its zone.
     pub zone: &'a str,
     /// Never empty.
     pub units: Vec<&'a UnitRow>,
@@ -38,41 +38,45 @@ pub struct SearchedNetwork<'a> {
 pub enum AddressScope<'a> {
     /// For the site itself.
     All,
-    /// For the Web Admin. An address in these prefixes counts as silent, and silent ones are then not listed. Where a sweep asks
-    /// only known hosts, silent addresses are left out: they are those of real machines.
+    /// For the Web Admin. An address in these prefixes counts as silent, and silent addresses are then not listed.
+    /// Where a sweep probes only known hosts, silent addresses are left out, because they belong to real machines.
     Without(&'a [IpNet]),
     /// Only the addresses in these prefixes.
     Only(&'a [IpNet]),
 }
 
-/// The name of the network that a segment of the settings belongs to. A range whose name would show a hidden
-/// address stays in its prefixes.
+/// The name of the network that a segment of the settings belongs to. If the name of a range would reveal a hidden
+/// address, each of its prefixes keeps its own name.
 pub fn network_name(segment: &Segment, hide: &[IpNet]) -> String {
     let is_hidden = |(first, last)| [first, last].into_iter().any(|ip| contains(hide, IpAddr::V4(ip)));
     if segment.range.is_some_and(is_hidden) { segment.prefix.to_string() } else { segment.name() }
 }
 
-/// The networks of these units, by zone and address.
+/// Groups units into networks, ordered by zone and address.
 pub fn searched<'a>(
     units: &'a [UnitRow],
     discovery: &DiscoverySettings,
     hide: &[IpNet],
 ) -> Vec<SearchedNetwork<'a>> {
     let ranges = discovery.segments.iter().filter(|segment| segment.range.is_some());
-    let names: BTreeMap<(&str, String), String> = ranges
-        .map(|part| ((part.zone.as_str(), part.prefix.to_string()), network_name(part, hide)))
+    let range_names: BTreeMap<(&str, String), String> = ranges
+        .map(|segment| ((segment.zone.as_str(), segment.prefix.to_string()), network_name(segment, hide)))
         .collect();
+
     let mut sorted: Vec<&UnitRow> = units.iter().collect();
     sorted.sort_by_cached_key(|unit| (unit.zone.clone(), unit.prefix.parse::<IpNet>().ok()));
-    let (mut networks, mut positions) = (Vec::<SearchedNetwork<'a>>::new(), BTreeMap::new());
+
+    let mut networks: Vec<SearchedNetwork<'a>> = Vec::new();
+    let mut positions = BTreeMap::new();
     for unit in sorted {
-        let name = names.get(&(unit.zone.as_str(), unit.segment.clone())).unwrap_or(&unit.segment);
+        let name = range_names.get(&(unit.zone.as_str(), unit.segment.clone())).unwrap_or(&unit.segment);
         let position = *positions.entry((&unit.zone, name)).or_insert(networks.len());
         if position == networks.len() {
             networks.push(SearchedNetwork { name: name.clone(), zone: &unit.zone, units: Vec::new() });
         }
         networks[position].units.push(unit);
     }
+
     networks
 }
 
@@ -80,7 +84,7 @@ fn contains(prefixes: &[IpNet], ip: IpAddr) -> bool {
     prefixes.iter().any(|prefix| prefix.contains(&ip))
 }
 
-fn overlap(prefixes: &[IpNet], unit: IpNet) -> bool {
+fn overlaps_any(prefixes: &[IpNet], unit: IpNet) -> bool {
     prefixes.iter().any(|prefix| prefix.contains(&unit) || unit.contains(prefix))
 }
 
@@ -90,6 +94,7 @@ struct OutcomeAddresses {
     count: u64,
     /// First and last address.
     ranges: Vec<(IpAddr, IpAddr)>,
+    /// Addresses that are counted, but did not fit into `ranges`.
     unlisted: u64,
 }
 
@@ -97,6 +102,7 @@ impl OutcomeAddresses {
     /// Adds addresses that follow all earlier ones.
     fn add(&mut self, first: IpAddr, count: u64) {
         let Some(last) = count.checked_sub(1).and_then(|more| address_at(first, more)) else { return };
+
         self.count += count;
         let has_room = self.ranges.len() < MAX_LISTED_RANGES;
         match self.ranges.last_mut() {
@@ -121,7 +127,7 @@ impl SearchedNetwork<'_> {
         if self.zone == ANY_ZONE { self.name.clone() } else { format!("{} in zone {}", self.name, self.zone) }
     }
 
-    /// Whether a printer here may go unread. Cheaper than [`Self::outcomes`], and ignores exclusions.
+    /// Whether the last sweep may have missed a printer here. Cheaper than [`Self::outcomes`], and ignores exclusions.
     pub fn may_have_failures(&self) -> bool {
         self.units.iter().any(|unit| unit.last_sweep_has_failures)
     }
@@ -133,7 +139,7 @@ impl SearchedNetwork<'_> {
     }
 
     fn overlaps(&self, prefixes: &[IpNet]) -> bool {
-        let overlaps = |unit: &&UnitRow| unit.prefix.parse().is_ok_and(|unit| overlap(prefixes, unit));
+        let overlaps = |unit: &&UnitRow| unit.prefix.parse().is_ok_and(|unit| overlaps_any(prefixes, unit));
         !prefixes.is_empty() && self.units.iter().any(overlaps)
     }
 
@@ -144,56 +150,61 @@ impl SearchedNetwork<'_> {
 
     /// What the last sweeps found, failures first. Addresses that were excluded since are left out.
     pub fn outcomes(&self, exclude: &[IpNet], scope: AddressScope<'_>) -> Vec<ReportedOutcome> {
-        let mut found: BTreeMap<(std::cmp::Reverse<AddressOutcome>, &str), OutcomeAddresses> =
-            BTreeMap::new();
+        let mut found: BTreeMap<(Reverse<AddressOutcome>, &str), OutcomeAddresses> = BTreeMap::new();
         for run in self.units.iter().flat_map(|unit| shown_runs(unit, exclude, scope)) {
-            found.entry((std::cmp::Reverse(run.outcome), run.reason)).or_default().add(run.first, run.count);
+            found.entry((Reverse(run.outcome), run.reason)).or_default().add(run.first, run.count);
         }
-        let is_swept = self.units.iter().all(|unit| unit.last_sweep.is_some());
+
+        // Hidden addresses count as silent, so the silent ones are only counted.
         let has_hidden = matches!(scope, AddressScope::Without(hide) if self.overlaps(hide));
-        let is_all_silent = is_swept && found.len() == 1 && !has_hidden;
-        if let Some(silent) =
-            found.get_mut(&(std::cmp::Reverse(AddressOutcome::Silent), "")).filter(|_| has_hidden)
-        {
-            (silent.ranges, silent.unlisted) = (Vec::new(), silent.count);
+        if has_hidden && let Some(silent) = found.get_mut(&(Reverse(AddressOutcome::Silent), "")) {
+            silent.ranges = Vec::new();
+            silent.unlisted = silent.count;
         }
-        let reported =
-            found.into_iter().map(|((std::cmp::Reverse(outcome), reason), addresses)| ReportedOutcome {
+
+        let is_swept = self.units.iter().all(|unit| unit.last_sweep.is_some());
+        let is_only_outcome = is_swept && found.len() == 1 && !has_hidden;
+        found
+            .into_iter()
+            .map(|((Reverse(outcome), reason), addresses)| ReportedOutcome {
                 outcome: outcome_word(outcome).to_owned(),
                 reason: reason.to_owned(),
                 count: addresses.count,
                 addresses: addresses.texts(),
                 unlisted: addresses.unlisted,
-                fix: wording::fix(outcome, reason, is_all_silent).to_owned(),
-            });
-        reported.collect()
+                fix: wording::remedy(outcome, reason, is_only_outcome).to_owned(),
+            })
+            .collect()
     }
 
-    /// The reasons of rejected logins and their remedies; empty if there are none. An alert keeps its text, so this
-    /// has neither addresses, which may be hidden later, nor their number.
+    /// The reasons of rejected logins and their remedies; empty if there are none. An alert keeps its text, so the
+    /// text contains neither the addresses, which may be hidden later, nor their number.
     pub fn describe_rejections(&self, exclude: &[IpNet], scope: AddressScope<'_>) -> String {
         let outcomes = if self.may_have_failures() { self.outcomes(exclude, scope) } else { Vec::new() };
-        wording::rejections(&outcomes)
+        wording::describe_rejections(&outcomes)
     }
 }
 
 /// The runs of a unit's last sweep as `scope` shows them, in the order of their addresses.
 fn shown_runs<'a>(unit: &'a UnitRow, exclude: &[IpNet], scope: AddressScope<'_>) -> Vec<OutcomeRun<'a>> {
-    let (Some(result), Ok(prefix)) = (&unit.last_sweep, unit.prefix.parse::<IpNet>()) else {
-        return Vec::new();
-    };
+    let Some(result) = &unit.last_sweep else { return Vec::new() };
+    let Ok(prefix) = unit.prefix.parse::<IpNet>() else { return Vec::new() };
+
     let mut runs: Vec<OutcomeRun<'a>> = sweep_result::runs(result, prefix).collect();
     runs.sort_by_key(|run| run.first);
-    let overlaps = |list: &[IpNet]| overlap(list, prefix);
     let omits_silent = matches!(scope, AddressScope::Without(_)) && network::is_neighbours_only(prefix);
     runs.retain(|run| !omits_silent || run.outcome != AddressOutcome::Silent);
+
+    // Runs are split only in a unit that overlaps a hidden or excluded prefix.
+    let overlaps = |list: &[IpNet]| overlaps_any(list, prefix);
     match scope {
         AddressScope::Only(hide) if !overlaps(hide) => return Vec::new(),
         AddressScope::Without(hide) if !overlaps(hide) && !overlaps(exclude) => return runs,
         AddressScope::All if !overlaps(exclude) => return runs,
         _ => {}
     }
-    let single =
+
+    let split_into_addresses =
         |run: OutcomeRun<'a>| run.addresses().map(move |first| OutcomeRun { first, count: 1, ..run });
     let shown = |run: OutcomeRun<'a>| match scope {
         _ if contains(exclude, run.first) => None,
@@ -203,7 +214,7 @@ fn shown_runs<'a>(unit: &'a UnitRow, exclude: &[IpNet], scope: AddressScope<'_>)
         AddressScope::Only(hide) => contains(hide, run.first).then_some(run),
         _ => Some(run),
     };
-    runs.into_iter().flat_map(single).filter_map(shown).collect()
+    runs.into_iter().flat_map(split_into_addresses).filter_map(shown).collect()
 }
 
 #[cfg(test)]

@@ -34,21 +34,22 @@ pub const MAX_ROUTERS: usize = 256;
 /// Segments that one exploration remembers: about 100 bytes and a chain of at most 33 addresses each, so
 /// under 4 MB. Further ones are counted in [`NetworkMap::left_out`].
 pub const MAX_SEGMENTS: usize = 4_096;
-/// Live addresses that one exploration remembers, 24 octets each. Further ones are dropped: they are hints.
+/// Live addresses that one exploration remembers, 24 bytes each. Further ones are dropped, since they are only hints.
 pub const MAX_NEIGHBOURS: usize = 16_384;
 
-/// What one router's tables say. The reader of the tables bounds each list.
+/// The contents of one router's tables. The code that reads the tables bounds each list.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RouterView {
-    /// ipForwarding (RFC 4293); `None` where the router does not say. A host with several links forwards nothing.
+    /// ipForwarding (RFC 4293); `None` if the router does not report it. A host can have several links and forward
+    /// nothing.
     pub forwarding: Option<bool>,
     /// Its own addresses.
     pub addresses: BTreeSet<IpAddr>,
     /// Prefixes on its own links, without host bits.
     pub attached: BTreeSet<IpNet>,
-    /// Indirect routes: what lies behind which next hop.
+    /// Indirect routes, as prefix and next hop.
     pub routes: BTreeSet<(IpNet, IpAddr)>,
-    /// Routers beside it that it knows by LLDP or CDP.
+    /// Adjacent routers that it knows from LLDP or CDP.
     pub adjacent: BTreeSet<IpAddr>,
     /// Addresses in its ARP and ND tables.
     pub neighbours: BTreeSet<IpAddr>,
@@ -66,9 +67,9 @@ impl RouterView {
 pub struct ExplorationLimits {
     /// Routers between the node and the furthest segment.
     pub hops: u32,
-    /// Never asked, never swept.
+    /// Never queried, never swept.
     pub exclude: Vec<IpNet>,
-    /// Named by the operator: allowed although not private, or large.
+    /// Named by the operator, and so allowed even if public or large.
     pub given: Vec<IpNet>,
     /// What may be swept without being named.
     pub accept: AcceptPolicy,
@@ -83,9 +84,8 @@ pub struct ProposedSegment {
     pub prefix: IpNet,
     /// Routers between the node and the segment; a lower bound with [`SegmentVerdict::DistanceUnknown`].
     pub hops: u32,
-    /// The routers on the way, nearest first: the reason for the proposal.
+    /// The routers on the path, nearest first. They are the reason for the proposal.
     pub chain: Vec<IpAddr>,
-    /// What becomes of it.
     pub verdict: SegmentVerdict,
 }
 
@@ -94,14 +94,15 @@ pub struct ProposedSegment {
 pub struct NetworkMap {
     /// By distance, then prefix.
     pub segments: Vec<ProposedSegment>,
-    /// Live addresses inside accepted segments, and IPv6 neighbours that may be asked, with their distance.
+    /// Live addresses inside accepted segments, and IPv6 neighbours that may be probed, with their distance.
     pub neighbours: BTreeMap<IpAddr, u32>,
-    /// Routers and segments beyond the bounds.
+    /// The number of routers and segments that exceeded the limits.
     pub left_out: u32,
     /// Routers that did not answer, or do not forward.
     pub silent: Vec<IpAddr>,
 }
 
+/// The path from the node to a router or segment.
 #[derive(Clone, Debug)]
 struct RouterPath {
     hops: u32,
@@ -111,111 +112,115 @@ struct RouterPath {
 /// An exploration in progress.
 #[derive(Debug)]
 pub struct Exploration {
-    bounds: ExplorationLimits,
-    /// Routers to ask, by distance: the first in is the nearest.
+    limits: ExplorationLimits,
+    /// Routers to query, nearest first.
     waiting: VecDeque<IpAddr>,
-    /// Every address ever taken for a router's, with its shortest way; the chain ends with the address itself.
+    /// Every address that was ever taken for a router, with its shortest path. The chain ends with the address itself.
     routers: BTreeMap<IpAddr, RouterPath>,
-    /// Being asked now.
-    asked: BTreeSet<IpAddr>,
-    /// Addresses that asked routers call their own.
-    owned: BTreeSet<IpAddr>,
+    /// Routers that are being queried.
+    in_flight: BTreeSet<IpAddr>,
+    /// All addresses of the node and of the routers that have answered.
+    answered_addresses: BTreeSet<IpAddr>,
     segments: BTreeMap<IpNet, RouterPath>,
     own_links: Vec<IpNet>,
-    /// Prefixes behind a next hop, as long as that router says nothing itself.
-    behind: BTreeMap<IpAddr, BTreeSet<IpNet>>,
+    /// The prefixes routed through each next hop, kept until that router answers.
+    routed_via: BTreeMap<IpAddr, BTreeSet<IpNet>>,
     neighbours: BTreeMap<IpAddr, u32>,
     silent: Vec<IpAddr>,
-    started: usize,
+    queried_count: usize,
     left_out: u32,
 }
 
 impl Exploration {
-    /// From the node's own links and routes.
-    pub fn new(bounds: ExplorationLimits, own: &RouterView) -> Self {
+    /// Starts from the node's own links and routes.
+    pub fn new(limits: ExplorationLimits, own: &RouterView) -> Self {
         let mut exploration = Exploration {
-            bounds,
+            limits,
             waiting: VecDeque::new(),
             routers: BTreeMap::new(),
-            asked: BTreeSet::new(),
-            owned: BTreeSet::new(),
+            in_flight: BTreeSet::new(),
+            answered_addresses: BTreeSet::new(),
             segments: BTreeMap::new(),
             own_links: own.attached.iter().copied().collect(),
-            behind: BTreeMap::new(),
+            routed_via: BTreeMap::new(),
             neighbours: BTreeMap::new(),
             silent: Vec::new(),
-            started: 0,
+            queried_count: 0,
             left_out: 0,
         };
         exploration.learn(&RouterPath { hops: 0, chain: Vec::new() }, own);
         exploration
     }
 
-    /// The next router to ask; `None` while nearer ones are still being asked, and at the end.
+    /// The next router to query. `None` while nearer ones are still being queried, and at the end.
     pub fn poll_router(&mut self) -> Option<IpAddr> {
         loop {
             let next = *self.waiting.front()?;
             let distance = self.distance(next);
-            if self.asked.iter().any(|asked| self.distance(*asked) < distance) {
+            if self.in_flight.iter().any(|router| self.distance(*router) < distance) {
                 return None;
             }
+
             self.waiting.pop_front();
-            // Meanwhile another router may have called this address its own.
-            if self.owned.contains(&next) {
-                self.behind.remove(&next);
+            // Since it was queued, a router that answered may have listed this address as its own.
+            if self.answered_addresses.contains(&next) {
+                self.routed_via.remove(&next);
                 continue;
             }
-            if self.started >= MAX_ROUTERS {
+            if self.queried_count >= MAX_ROUTERS {
                 self.left_out += 1;
                 continue;
             }
-            self.started += 1;
-            self.asked.insert(next);
+
+            self.queried_count += 1;
+            self.in_flight.insert(next);
             return Some(next);
         }
     }
 
-    /// Takes what the router at this address said; `None`: it did not answer. Addresses that were not polled are
-    /// ignored.
+    /// Records a router's tables; `None` means that it did not answer. Ignores an address that [`Self::poll_router`]
+    /// did not return.
     pub fn handle_view(&mut self, router: IpAddr, view: Option<&RouterView>) {
-        if !self.asked.remove(&router) {
+        if !self.in_flight.remove(&router) {
             return;
         }
-        let Some(seen) = self.routers.get(&router).cloned() else { return };
+        let Some(path) = self.routers.get(&router).cloned() else { return };
+
         match view.filter(|view| view.forwarding != Some(false)) {
             Some(view) => {
-                self.behind.remove(&router);
-                self.owned.insert(router);
-                self.learn(&seen, view);
+                self.routed_via.remove(&router);
+                self.answered_addresses.insert(router);
+                self.learn(&path, view);
             }
             None => self.silent.push(router),
         }
     }
 
-    /// True when nothing is left to ask.
     pub fn is_done(&self) -> bool {
-        self.waiting.is_empty() && self.asked.is_empty()
+        self.waiting.is_empty() && self.in_flight.is_empty()
     }
 
-    /// Routers that would be asked next: what `--explain` tells before anything is sent.
+    /// The routers that would be queried next, which `--explain` prints before anything is sent.
     pub fn waiting(&self) -> impl Iterator<Item = IpAddr> {
         self.waiting.iter().copied()
     }
 
-    /// What is known now.
+    /// Ends the exploration and returns what is known so far.
     pub fn finish(mut self) -> NetworkMap {
         self.add_segments_behind_silent_routers();
+
         let mut segments: Vec<ProposedSegment> = self
             .segments
             .iter()
-            .map(|(prefix, seen)| ProposedSegment {
+            .map(|(prefix, path)| ProposedSegment {
                 prefix: *prefix,
-                hops: seen.hops,
-                chain: seen.chain.clone(),
-                verdict: self.verdict(prefix, seen),
+                hops: path.hops,
+                chain: path.chain.clone(),
+                verdict: self.verdict(prefix, path),
             })
             .collect();
         segments.sort_by_key(|segment| (segment.hops, segment.prefix));
+
         let accepted: Vec<IpNet> = segments
             .iter()
             .filter(|segment| segment.verdict == SegmentVerdict::Accepted)
@@ -223,104 +228,112 @@ impl Exploration {
             .collect();
         let mut neighbours = std::mem::take(&mut self.neighbours);
         neighbours.retain(|ip, _| {
-            self.may_ask(*ip) && (ip.is_ipv6() || accepted.iter().any(|prefix| prefix.contains(ip)))
+            self.may_contact(*ip) && (ip.is_ipv6() || accepted.iter().any(|prefix| prefix.contains(ip)))
         });
+
         NetworkMap { segments, neighbours, left_out: self.left_out, silent: self.silent }
     }
 
     /// A silent router's links are unknown, but other routers report the prefixes that they route through it.
     fn add_segments_behind_silent_routers(&mut self) {
-        for (router, prefixes) in std::mem::take(&mut self.behind) {
-            let Some(seen) = self.routers.get(&router).cloned() else { continue };
+        for (router, prefixes) in std::mem::take(&mut self.routed_via) {
+            let Some(path) = self.routers.get(&router).cloned() else { continue };
             for prefix in prefixes.iter().filter(|prefix| is_segment(prefix)) {
                 if !self.segments.contains_key(prefix) {
-                    self.insert_segment(*prefix, &seen);
+                    self.insert_segment(*prefix, &path);
                 }
             }
         }
     }
 
-    fn insert_segment(&mut self, prefix: IpNet, seen: &RouterPath) {
+    fn insert_segment(&mut self, prefix: IpNet, path: &RouterPath) {
         if self.segments.len() < MAX_SEGMENTS || self.segments.contains_key(&prefix) {
-            self.segments.insert(prefix, seen.clone());
+            self.segments.insert(prefix, path.clone());
         } else {
             self.left_out += 1;
         }
     }
 
     fn distance(&self, router: IpAddr) -> u32 {
-        self.routers.get(&router).map_or(u32::MAX, |seen| seen.hops)
+        self.routers.get(&router).map_or(u32::MAX, |path| path.hops)
     }
 
-    fn learn(&mut self, at: &RouterPath, view: &RouterView) {
+    /// Records the segments, addresses and neighbours of the router at the end of `path`.
+    fn learn(&mut self, path: &RouterPath, view: &RouterView) {
         for prefix in view.attached.iter().filter(|prefix| is_segment(prefix)) {
             // A link on both sides of a router is as near as its nearer side.
-            if self.segments.get(prefix).is_none_or(|seen| seen.hops > at.hops) {
-                self.insert_segment(*prefix, at);
+            if self.segments.get(prefix).is_none_or(|known| known.hops > path.hops) {
+                self.insert_segment(*prefix, path);
             }
         }
-        self.owned.extend(&view.addresses);
+
+        self.answered_addresses.extend(&view.addresses);
+
         for neighbour in &view.neighbours {
             if self.neighbours.len() < MAX_NEIGHBOURS {
-                self.neighbours.entry(*neighbour).or_insert(at.hops);
+                self.neighbours.entry(*neighbour).or_insert(path.hops);
             }
         }
-        if at.hops < self.bounds.hops {
-            self.follow(at, view);
+
+        if path.hops < self.limits.hops {
+            self.enqueue_next_hops(path, view);
         }
     }
 
-    fn follow(&mut self, at: &RouterPath, view: &RouterView) {
+    fn enqueue_next_hops(&mut self, path: &RouterPath, view: &RouterView) {
         for (prefix, next) in &view.routes {
-            if self.enqueue_router(at, *next) {
-                self.behind.entry(*next).or_default().insert(*prefix);
+            if self.enqueue_router(path, *next) {
+                self.routed_via.entry(*next).or_default().insert(*prefix);
             }
         }
         for next in &view.adjacent {
-            self.enqueue_router(at, *next);
+            self.enqueue_router(path, *next);
         }
     }
 
-    /// Queues a router adjacent to the one at `at`. False if it must not be queried, or if the address
-    /// belongs to a router that has already answered.
-    fn enqueue_router(&mut self, at: &RouterPath, next: IpAddr) -> bool {
-        if self.owned.contains(&next) {
+    /// Queues a router adjacent to the one at the end of `path`. Returns false if it must not be queried, or if the
+    /// address belongs to a router that has already answered.
+    fn enqueue_router(&mut self, path: &RouterPath, next: IpAddr) -> bool {
+        if self.answered_addresses.contains(&next) {
             return false;
         }
         if self.routers.contains_key(&next) {
             return true;
         }
-        // On a public link of one's own, the gateway is a provider's.
-        let is_named = self.bounds.accept == AcceptPolicy::All
-            || self.bounds.given.iter().any(|net| net.contains(&next));
-        if !self.may_ask(next) || (is_public(next.into()) && !is_named) {
+
+        // The gateway of one of the node's own public links belongs to a provider.
+        let is_named = self.limits.accept == AcceptPolicy::All
+            || self.limits.given.iter().any(|net| net.contains(&next));
+        if !self.may_contact(next) || (is_public(next.into()) && !is_named) {
             return false;
         }
         if self.routers.len() >= MAX_SEGMENTS {
             self.left_out += 1;
             return false;
         }
-        let chain = at.chain.iter().copied().chain([next]).collect();
-        self.routers.insert(next, RouterPath { hops: at.hops + 1, chain });
+
+        let chain = path.chain.iter().copied().chain([next]).collect();
+        self.routers.insert(next, RouterPath { hops: path.hops + 1, chain });
         self.waiting.push_back(next);
         true
     }
 
-    /// Whether a packet may be sent there: no exclusion, and in the house.
-    fn may_ask(&self, ip: IpAddr) -> bool {
+    /// Whether a packet may be sent to `ip`: it is not excluded, and it is private, on an own link, or named.
+    fn may_contact(&self, ip: IpAddr) -> bool {
         let within = |prefixes: &[IpNet]| prefixes.iter().any(|prefix| prefix.contains(&ip));
         is_host(ip)
-            && !within(&self.bounds.exclude)
-            && (is_private(ip) || within(&self.own_links) || within(&self.bounds.given))
+            && !within(&self.limits.exclude)
+            && (is_private(ip) || within(&self.own_links) || within(&self.limits.given))
     }
 
-    fn verdict(&self, prefix: &IpNet, seen: &RouterPath) -> SegmentVerdict {
-        let told = seen.chain.last().is_none_or(|last| self.owned.contains(last));
+    fn verdict(&self, prefix: &IpNet, path: &RouterPath) -> SegmentVerdict {
+        let last_router_answered =
+            path.chain.last().is_none_or(|last| self.answered_addresses.contains(last));
         let evidence = SegmentEvidence {
-            own_link: seen.chain.is_empty(),
-            distance_known: told || self.bounds.measured.contains(prefix),
+            own_link: path.chain.is_empty(),
+            distance_known: last_router_answered || self.limits.measured.contains(prefix),
         };
-        classify_segment(*prefix, evidence, &self.bounds)
+        classify_segment(*prefix, evidence, &self.limits)
     }
 }
 

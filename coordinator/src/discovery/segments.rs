@@ -33,9 +33,9 @@ pub(crate) use apply::{apply_decision, apply_report, apply_router_trial, explore
 use policy::SegmentPolicy;
 pub use policy::{SegmentWarning, warnings};
 
-/// The word of [`SegmentRow::decision`] that searches a segment whatever the settings say.
+/// The value of [`SegmentRow::decision`] for a segment that is searched whatever the settings say.
 pub const ACCEPTED: &str = "accepted";
-/// The word that never searches it.
+/// The value of [`SegmentRow::decision`] for a segment that is never searched.
 pub const REFUSED: &str = "refused";
 
 /// The state of a found segment: decided by the operator, accepted by the settings, or waiting.
@@ -43,16 +43,16 @@ pub const REFUSED: &str = "refused";
 pub enum SegmentState {
     /// Waits for an operator.
     Proposed,
-    /// An operator wants it searched.
+    /// An operator accepted it.
     Accepted,
-    /// An operator wants it left alone.
+    /// An operator refused it.
     Refused,
-    /// Searched, because the settings accept such ones.
+    /// Searched, because the settings accept it.
     Automatic,
 }
 
 impl SegmentState {
-    /// As listings print it.
+    /// The name that listings print.
     pub fn as_str(self) -> &'static str {
         match self {
             SegmentState::Proposed => "proposed",
@@ -66,22 +66,19 @@ impl SegmentState {
 /// A found segment, evaluated against the settings.
 #[derive(Clone, Debug)]
 pub struct EvaluatedSegment {
-    /// The prefix.
     pub prefix: IpNet,
-    /// What becomes of it.
     pub state: SegmentState,
-    /// Why; for refused and accepted ones what would be without the operator's word on them.
+    /// The reason for the state. If an operator decided on this segment, the verdict that would apply otherwise.
     pub verdict: SegmentVerdict,
-    /// From the nearest node that found it.
+    /// The distance from the nearest node that found it.
     pub hops: Option<u32>,
-    /// Where that is not known: so many at the least.
+    /// A lower bound of the distance, if `hops` is not known.
     pub at_least: Option<u32>,
 }
 
 /// The zone of each node.
 pub type NodeZones = BTreeMap<NodeId, String>;
 
-/// The zones of members.
 pub fn zones(members: &[Member]) -> NodeZones {
     members.iter().map(|member| (NodeId(member.id), member.zone.clone())).collect()
 }
@@ -93,20 +90,23 @@ pub fn evaluate<'r>(
     reach: &ReachMap,
     zones: &NodeZones,
 ) -> Vec<(&'r SegmentRow, EvaluatedSegment)> {
-    let said = SegmentPolicy::of(rows, discovery);
-    let bounds = ExplorationLimits { accept: discovery.accept, ..ExplorationLimits::default() };
-    let judged = |row: &'r SegmentRow| {
+    let policy = SegmentPolicy::of(rows, discovery);
+    let limits = ExplorationLimits { accept: discovery.accept, ..ExplorationLimits::default() };
+
+    let evaluate_row = |row: &'r SegmentRow| {
         let prefix: IpNet = row.prefix.parse().ok()?;
         let (hops, at_least) = distance(row, reach.get(&prefix), zones);
-        let own_link = row.ways.iter().any(|way| way.found.as_ref().is_some_and(|found| found.hops == 0));
+        let own_link = row.ways.iter().any(|path| path.found.as_ref().is_some_and(|found| found.hops == 0));
         let evidence = SegmentEvidence { own_link, distance_known: hops.is_some() };
-        let by_itself = || match classify_segment(prefix, evidence, &bounds) {
+
+        let by_rule = || match classify_segment(prefix, evidence, &limits) {
             _ if row.heard.is_some() && row.ways.is_empty() => SegmentVerdict::Heard,
-            // Without `hops` nobody wants segments found; with fewer than before, the far ones are wanted no more.
+            // Without the setting `hops`, no found segment is wanted. After it is lowered, the distant ones are not.
             verdict if verdict.is_searched() && hops > discovery.hops => SegmentVerdict::TooFar,
             verdict => verdict,
         };
-        let verdict = said.verdict(&row.zone, prefix).unwrap_or_else(by_itself);
+        let verdict = policy.verdict(&row.zone, prefix).unwrap_or_else(by_rule);
+
         let state = match row.decision.as_str() {
             ACCEPTED => SegmentState::Accepted,
             REFUSED => SegmentState::Refused,
@@ -115,28 +115,31 @@ pub fn evaluate<'r>(
         };
         Some((row, EvaluatedSegment { prefix, state, verdict, hops, at_least }))
     };
-    rows.iter().filter_map(judged).collect()
+    rows.iter().filter_map(evaluate_row).collect()
 }
 
-/// Routers before a segment, and where that is not known, how many there are at the least. Nodes of its own zone alone have
-/// measured it: the same prefix in another one is another network.
+/// The number of routers before a segment or, if that is unknown, a lower bound of it. Only measurements by nodes of
+/// the segment's zone count, because the same prefix in another zone is another network.
 fn distance(
     row: &SegmentRow,
     reach: Option<&BTreeMap<NodeId, SegmentReach>>,
     zones: &NodeZones,
 ) -> (Option<u32>, Option<u32>) {
-    let told = |at_least| {
-        let ways = row.ways.iter().filter_map(|way| way.found.as_ref());
-        ways.filter(|found| found.at_least == at_least).map(|found| found.hops).min()
+    let shortest_reported = |is_lower_bound: bool| {
+        let paths = row.ways.iter().filter_map(|path| path.found.as_ref());
+        paths.filter(|found| found.at_least == is_lower_bound).map(|found| found.hops).min()
     };
-    let near = reach.into_iter().flatten().filter(|(node, _)| zones.get(*node) == Some(&row.zone));
-    let measured = near.filter_map(|(_, way)| way.hops).min();
-    match (told(false), told(true)) {
-        (Some(hops), at_least) if at_least.is_none_or(|least| hops <= least) => (Some(hops), None),
-        (hops, at_least) => {
-            let hops = measured.or(hops);
-            (hops, at_least.filter(|_| hops.is_none()))
-        }
+    let exact = shortest_reported(false);
+    let lower_bound = shortest_reported(true);
+    if exact.is_some_and(|hops| lower_bound.is_none_or(|bound| hops <= bound)) {
+        return (exact, None);
+    }
+
+    let in_zone = reach.into_iter().flatten().filter(|(node, _)| zones.get(*node) == Some(&row.zone));
+    let measured = in_zone.filter_map(|(_, path)| path.hops).min();
+    match measured.or(exact) {
+        Some(hops) => (Some(hops), None),
+        None => (None, lower_bound),
     }
 }
 
@@ -156,33 +159,33 @@ pub fn select(
     reach: &ReachMap,
     zones: &NodeZones,
 ) -> SegmentSelection {
-    let mut wanted = SegmentSelection::default();
-    for (row, judged) in evaluate(rows, discovery, reach, zones) {
-        let segment = Segment { prefix: judged.prefix, zone: row.zone.clone(), range: None };
-        match judged.state {
-            SegmentState::Accepted | SegmentState::Automatic => wanted.search.push(segment),
-            SegmentState::Refused => wanted.refused.push(segment),
+    let mut selection = SegmentSelection::default();
+    for (row, evaluated) in evaluate(rows, discovery, reach, zones) {
+        let segment = Segment { prefix: evaluated.prefix, zone: row.zone.clone(), range: None };
+        match evaluated.state {
+            SegmentState::Accepted | SegmentState::Automatic => selection.search.push(segment),
+            SegmentState::Refused => selection.refused.push(segment),
             SegmentState::Proposed => {}
         }
     }
-    wanted
+    selection
 }
 
 /// Whether an address is in a segment that the operator refused inside this unit. Only IPv6 units too large
 /// to sweep contain such segments: all others are cut around them (`planner::units_with_found`).
-///
-/// # Errors
-/// When the store fails or a row is damaged.
 pub fn is_refused(tables: &(impl TableRead + ?Sized), unit: &str, ip: IpAddr) -> Result<bool, TableError> {
-    let unit = unit.parse::<UnitId>().ok();
-    let around = unit.and_then(|unit| Some((unit.prefix()?, unit.zone().to_owned())));
-    let Some((prefix, zone)) = around.filter(|(prefix, _)| network::is_neighbours_only(*prefix)) else {
+    let Ok(unit) = unit.parse::<UnitId>() else { return Ok(false) };
+    let Some(unit_prefix) = unit.prefix().filter(|prefix| network::is_neighbours_only(*prefix)) else {
         return Ok(false);
     };
-    // Nodes of any zone may have a unit without one.
+
+    // A unit without a zone may be owned by a node of any zone.
+    let zone = unit.zone().to_owned();
     let zones = if zone == ANY_ZONE { rows::zones_in(tables, Table::Segments)? } else { vec![zone] };
-    let inside = (prefix.prefix_len() + 1..=128).filter_map(|length| IpNet::new(ip, length).ok());
-    for prefix in inside.map(|prefix| prefix.trunc().to_string()) {
+
+    // Look up each prefix of the address that is longer than the unit's.
+    let longer = (unit_prefix.prefix_len() + 1..=128).filter_map(|length| IpNet::new(ip, length).ok());
+    for prefix in longer.map(|prefix| prefix.trunc().to_string()) {
         for zone in &zones {
             let row: Option<SegmentRow> = tables.row(Table::Segments, &rows::segment_key(zone, &prefix))?;
             if row.is_some_and(|row| row.decision == REFUSED) {
@@ -195,9 +198,6 @@ pub fn is_refused(tables: &(impl TableRead + ?Sized), unit: &str, ip: IpAddr) ->
 
 /// The live addresses of a prefix, as the nodes and routers of the zone have seen them. A sweep probes these
 /// first, and probes only these in a large IPv6 prefix. `zone` is that of the probing node.
-///
-/// # Errors
-/// When the store fails or a row is damaged.
 pub fn live_addresses(
     tables: &(impl TableRead + ?Sized),
     zone: &str,
@@ -206,8 +206,9 @@ pub fn live_addresses(
     let mut live = BTreeSet::new();
     for row in rows::routers(tables)?.into_iter().filter(|row| row.zone == zone) {
         let neighbours = row.view.into_iter().flat_map(|view| view.neighbours);
-        live.extend(neighbours.filter_map(|bytes| address(&bytes)).filter(|ip| prefix.contains(ip)));
+        live.extend(neighbours.filter_map(|bytes| parse_address(&bytes)).filter(|ip| prefix.contains(ip)));
     }
+
     while live.len() > MAX_NEIGHBOURS {
         live.pop_last();
     }
@@ -223,16 +224,17 @@ pub fn router_addresses<'r>(
     oldest_ms: u64,
 ) -> impl Iterator<Item = IpAddr> + 'r {
     rows.iter().filter(move |row| row.zone == zone && !row.address.is_empty()).flat_map(move |row| {
-        let forwards =
+        let forwarding_view =
             row.view.as_ref().filter(|view| view.forwarding == Some(true) && row.answered_at_ms >= oldest_ms);
-        let refused = !row.refusal.is_empty() && row.asked_at_ms >= oldest_ms;
-        let own = forwards.into_iter().flat_map(|view| &view.addresses);
-        let asked = Some(&row.address).filter(|_| forwards.is_some() || refused);
-        own.chain(asked).filter_map(|address| address.parse().ok())
+        let has_refused = !row.refusal.is_empty() && row.asked_at_ms >= oldest_ms;
+
+        let reported = forwarding_view.into_iter().flat_map(|view| &view.addresses);
+        let queried_at = (forwarding_view.is_some() || has_refused).then_some(&row.address);
+        reported.chain(queried_at).filter_map(|address| address.parse().ok())
     })
 }
 
-fn address(bytes: &[u8]) -> Option<IpAddr> {
+fn parse_address(bytes: &[u8]) -> Option<IpAddr> {
     match bytes.len() {
         4 => <[u8; 4]>::try_from(bytes).ok().map(IpAddr::from),
         16 => <[u8; 16]>::try_from(bytes).ok().map(IpAddr::from),
@@ -240,7 +242,7 @@ fn address(bytes: &[u8]) -> Option<IpAddr> {
     }
 }
 
-/// A view as the tables keep it.
+/// Converts a view to its stored form.
 pub fn from_view(view: &RouterView) -> Surroundings {
     let texts = |addresses: &BTreeSet<IpAddr>| addresses.iter().map(ToString::to_string).collect();
     let mut routes: Vec<RouteVia> = Vec::new();
@@ -249,21 +251,23 @@ pub fn from_view(view: &RouterView) -> Surroundings {
         let prefixes = through.map(|(prefix, _)| prefix.to_string()).collect();
         routes.push(RouteVia { next_hop: next.to_string(), prefixes });
     }
-    let octets = |ip: &IpAddr| match ip {
+
+    let to_bytes = |ip: &IpAddr| match ip {
         IpAddr::V4(v4) => v4.octets().to_vec().into(),
         IpAddr::V6(v6) => v6.octets().to_vec().into(),
     };
+
     Surroundings {
         forwarding: view.forwarding,
         addresses: texts(&view.addresses),
         attached: view.attached.iter().map(ToString::to_string).collect(),
         routes,
         adjacent: texts(&view.adjacent),
-        neighbours: view.neighbours.iter().map(octets).collect(),
+        neighbours: view.neighbours.iter().map(to_bytes).collect(),
     }
 }
 
-/// A view from the tables; what does not parse is left out.
+/// Converts a stored view back. Entries that do not parse are left out.
 pub fn to_view(stored: &Surroundings) -> RouterView {
     let ips = |texts: &[String]| texts.iter().filter_map(|text| text.parse().ok()).collect();
     let routes = stored.routes.iter().flat_map(|route| {
@@ -271,17 +275,18 @@ pub fn to_view(stored: &Surroundings) -> RouterView {
         let prefixes = route.prefixes.iter().filter_map(|prefix| prefix.parse::<IpNet>().ok());
         prefixes.filter_map(move |prefix| next.map(|next| (prefix, next)))
     });
+
     RouterView {
         forwarding: stored.forwarding,
         addresses: ips(&stored.addresses),
         attached: stored.attached.iter().filter_map(|text| text.parse().ok()).collect(),
         routes: routes.collect(),
         adjacent: ips(&stored.adjacent),
-        neighbours: stored.neighbours.iter().filter_map(|bytes| address(bytes)).collect(),
+        neighbours: stored.neighbours.iter().filter_map(|bytes| parse_address(bytes)).collect(),
     }
 }
 
-/// The routers on the way to a found segment, nearest first.
+/// The routers on the path to a found segment, nearest first.
 pub fn chain(found: &FoundSegment) -> Vec<IpAddr> {
     found.chain.iter().filter_map(|router| router.parse().ok()).collect()
 }

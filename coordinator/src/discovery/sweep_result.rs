@@ -1,10 +1,10 @@
 //! What a unit's last sweep found at each address.
 //!
 //! Every progress mark carries the outcomes of its node's run. Marks of one sweep are merged here, so the result is
-//! whole also after a second pass or a change of owner. The finished sweep replaces the unit's `last_sweep`.
+//! complete even after a second pass or a change of owner. The finished sweep replaces the unit's `last_sweep`.
 //!
 //! Sweeps are days apart. Between them, reads of known devices correct the result: a rejected login is added, and a
-//! reading ends a failure. Nothing is sent to a device only to find an outcome.
+//! reading clears a failure. Nothing is sent to a device only to find an outcome.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -15,7 +15,7 @@ use quire_proto::store::{AddressOutcome, Observation, OutcomeGroup, SweepMark, S
 
 use crate::store::tables::{Overlay, Table, TableError, TableReadExt as _};
 
-/// Addresses of one unit that have an outcome; further ones have none. Only a large IPv6 prefix can have more.
+/// The most addresses of one unit that get an outcome. Only a large IPv6 prefix can have more.
 const MAX_ADDRESSES: usize = 4_096;
 
 /// The outcome at each address of a unit, with the reason of a rejected login.
@@ -39,14 +39,14 @@ impl OutcomeRun<'_> {
 
 /// The address that is `offset` after `base`.
 pub(crate) fn address_at(base: IpAddr, offset: u64) -> Option<IpAddr> {
-    let number = number_of(base).checked_add(offset.into())?;
+    let number = to_number(base).checked_add(offset.into())?;
     Some(match base {
         IpAddr::V4(_) => Ipv4Addr::from(u32::try_from(number).ok()?).into(),
         IpAddr::V6(_) => Ipv6Addr::from(number).into(),
     })
 }
 
-fn number_of(ip: IpAddr) -> u128 {
+fn to_number(ip: IpAddr) -> u128 {
     match ip {
         IpAddr::V4(ip) => u32::from(ip).into(),
         IpAddr::V6(ip) => ip.into(),
@@ -57,13 +57,14 @@ fn number_of(ip: IpAddr) -> u128 {
 pub(crate) fn runs(result: &SweepResult, prefix: IpNet) -> impl Iterator<Item = OutcomeRun<'_>> {
     result.groups.iter().flat_map(move |group| {
         group.runs.as_chunks().0.iter().filter_map(move |&[offset, count]| {
-            let (first, count) = (address_at(prefix.network(), offset)?, count.min(MAX_ADDRESSES as u64));
+            let first = address_at(prefix.network(), offset)?;
+            let count = count.min(MAX_ADDRESSES as u64);
             Some(OutcomeRun { first, count, outcome: group.outcome(), reason: &group.reason })
         })
     })
 }
 
-/// What happened last at an address of a unit: the outcome and its reason. A running sweep is newer than the last one.
+/// The latest outcome at an address of a unit, and its reason. A running sweep takes precedence over the last one.
 pub fn outcome_at(unit: &UnitRow, ip: IpAddr) -> Option<(AddressOutcome, &str)> {
     let prefix = unit.prefix.parse().ok()?;
     let running = unit.sweep.as_ref().and_then(|mark| mark.result.as_ref());
@@ -73,7 +74,7 @@ pub fn outcome_at(unit: &UnitRow, ip: IpAddr) -> Option<(AddressOutcome, &str)> 
     Some((run.outcome, run.reason))
 }
 
-/// Whether a printer at such an address may go unread.
+/// Whether the outcome means that a printer at the address may have been missed.
 pub fn is_failure(outcome: AddressOutcome) -> bool {
     matches!(
         outcome,
@@ -82,14 +83,12 @@ pub fn is_failure(outcome: AddressOutcome) -> bool {
 }
 
 impl UnitOutcomes {
-    /// Sets the outcome of an address.
     pub fn set(&mut self, ip: IpAddr, outcome: AddressOutcome, reason: &str) {
         if self.0.len() < MAX_ADDRESSES || self.0.contains_key(&ip) {
             self.0.insert(ip, (outcome, reason.to_owned()));
         }
     }
 
-    /// The outcome of an address, if it has one.
     pub fn get(&self, ip: IpAddr) -> Option<AddressOutcome> {
         self.0.get(&ip).map(|(outcome, _)| *outcome)
     }
@@ -97,10 +96,10 @@ impl UnitOutcomes {
     fn add_stored(&mut self, result: &SweepResult, prefix: IpNet) {
         for run in runs(result, prefix) {
             for ip in run.addresses() {
-                // A sweep that is resumed does not try the rejected user again.
-                if (self.get(ip), run.outcome)
-                    != (Some(AddressOutcome::Rejected), AddressOutcome::NeedsCredentials)
-                {
+                // A resumed sweep does not try a rejected user again, so it must not overwrite the rejection.
+                let hides_rejection = self.get(ip) == Some(AddressOutcome::Rejected)
+                    && run.outcome == AddressOutcome::NeedsCredentials;
+                if !hides_rejection {
                     self.set(ip, run.outcome, run.reason);
                 }
             }
@@ -111,13 +110,14 @@ impl UnitOutcomes {
     pub fn encode(&self, prefix: IpNet) -> SweepResult {
         let mut groups: BTreeMap<&(AddressOutcome, String), Vec<u64>> = BTreeMap::new();
         for (ip, outcome) in self.0.iter().filter(|(ip, _)| prefix.contains(*ip)) {
-            let Ok(offset) = u64::try_from(number_of(*ip) - number_of(prefix.network())) else { continue };
+            let Ok(offset) = u64::try_from(to_number(*ip) - to_number(prefix.network())) else { continue };
             let runs = groups.entry(outcome).or_default();
             match runs.last_chunk_mut::<2>() {
                 Some([first, count]) if offset - *first == *count => *count += 1,
                 _ => runs.extend([offset, 1]),
             }
         }
+
         let group = |((outcome, reason), runs): (&(AddressOutcome, String), Vec<u64>)| OutcomeGroup {
             outcome: (*outcome).into(),
             reason: reason.clone(),
@@ -129,7 +129,9 @@ impl UnitOutcomes {
 
 /// Adds the earlier outcomes of the same sweep to a new mark. Moves those of a finished sweep to the unit.
 pub(crate) fn merge_mark(unit: &mut UnitRow, mark: &mut SweepMark) {
-    let (Some(new), Ok(prefix)) = (mark.result.take(), unit.prefix.parse()) else { return };
+    let Some(new) = mark.result.take() else { return };
+    let Ok(prefix) = unit.prefix.parse() else { return };
+
     let is_same_sweep = |before: &&SweepMark| {
         (before.started_at_ms, before.settings_index) == (mark.started_at_ms, mark.settings_index)
     };
@@ -139,15 +141,17 @@ pub(crate) fn merge_mark(unit: &mut UnitRow, mark: &mut SweepMark) {
         let earlier = if before.finished { &unit.last_sweep } else { &before.result };
         match earlier {
             Some(result) => outcomes.add_stored(result, prefix),
-            // It began before cluster version 11, and the rest alone would mislead.
+            // The sweep began before cluster version 11 and has no earlier outcomes. A partial result would mislead.
             None if before.covered.iter().any(|byte| *byte != 0) => return,
             None => {}
         }
     }
+
     outcomes.add_stored(&new, prefix);
-    match mark.finished {
-        true => set_last_sweep(unit, outcomes.encode(prefix)),
-        false => mark.result = Some(outcomes.encode(prefix)),
+    if mark.finished {
+        set_last_sweep(unit, outcomes.encode(prefix));
+    } else {
+        mark.result = Some(outcomes.encode(prefix));
     }
 }
 
@@ -162,46 +166,52 @@ pub(crate) fn record_rejection(
     observation: &Observation,
     reason: &str,
 ) -> Result<(), TableError> {
-    correct(tables, observation, |_| true, (AddressOutcome::Rejected, reason))
+    correct_outcome(tables, observation, |_| true, AddressOutcome::Rejected, reason)
 }
 
-/// Records a complete reading at the observation's address. One without SNMP says nothing of the login.
+/// Records a complete reading at the observation's address. A reading without SNMP does not clear a login failure.
 pub(crate) fn record_reading(tables: &mut Overlay<'_>, observation: &Observation) -> Result<(), TableError> {
-    let is_ended = |before: Option<AddressOutcome>| match before {
+    let is_cleared = |before: Option<AddressOutcome>| match before {
         Some(AddressOutcome::Incomplete) => true,
         other => other.is_some_and(is_failure) && observation.credential != 0,
     };
-    correct(tables, observation, is_ended, (AddressOutcome::Printer, ""))
+    correct_outcome(tables, observation, is_cleared, AddressOutcome::Printer, "")
 }
 
-/// Replaces the outcome at the observation's address if `applies` to the present one.
-fn correct(
+/// Replaces the outcome at the observation's address if `should_replace` accepts the present one.
+fn correct_outcome(
     tables: &mut Overlay<'_>,
     observation: &Observation,
-    applies: impl Fn(Option<AddressOutcome>) -> bool,
-    (outcome, reason): (AddressOutcome, &str),
+    should_replace: impl Fn(Option<AddressOutcome>) -> bool,
+    outcome: AddressOutcome,
+    reason: &str,
 ) -> Result<(), TableError> {
     let Some(mut unit) = tables.row::<UnitRow>(Table::Units, observation.unit.as_bytes())? else {
         return Ok(());
     };
-    let (Some(at), Ok(prefix)) = (address::socket(&observation.address), unit.prefix.parse()) else {
-        return Ok(());
-    };
+    let Some(at) = address::socket(&observation.address) else { return Ok(()) };
+    let Ok(prefix) = unit.prefix.parse() else { return Ok(()) };
+
     let before = unit.last_sweep.take().unwrap_or_default();
     let has_address = |run: &OutcomeRun<'_>| {
-        number_of(at.ip()).checked_sub(number_of(run.first)).is_some_and(|offset| offset < run.count.into())
+        to_number(at.ip()).checked_sub(to_number(run.first)).is_some_and(|offset| offset < run.count.into())
     };
-    if applies(runs(&before, prefix).find(has_address).map(|run| run.outcome)) {
-        let mut outcomes = UnitOutcomes::default();
-        outcomes.add_stored(&before, prefix);
-        outcomes.set(at.ip(), outcome, reason);
-        set_last_sweep(&mut unit, outcomes.encode(prefix));
-        // Only a read's rejection was known, and no sweep's result.
-        if outcomes.0.len() == 1 && !is_failure(outcome) && prefix.hosts().nth(1).is_some() {
-            unit.last_sweep = None;
-        }
-        tables.put(Table::Units, unit.unit.as_bytes(), &unit);
+    let present = runs(&before, prefix).find(has_address).map(|run| run.outcome);
+    if !should_replace(present) {
+        return Ok(());
     }
+
+    let mut outcomes = UnitOutcomes::default();
+    outcomes.add_stored(&before, prefix);
+    outcomes.set(at.ip(), outcome, reason);
+    set_last_sweep(&mut unit, outcomes.encode(prefix));
+
+    // The result held only a read's rejection. Once that is cleared, it must not pass for a sweep's result.
+    if outcomes.0.len() == 1 && !is_failure(outcome) && prefix.hosts().nth(1).is_some() {
+        unit.last_sweep = None;
+    }
+
+    tables.put(Table::Units, unit.unit.as_bytes(), &unit);
     Ok(())
 }
 
@@ -214,8 +224,10 @@ mod tests {
 
     #[test]
     fn a_silent_unit_takes_a_few_bytes() {
-        let (prefix, mut outcomes) = ("10.0.0.0/24".parse::<IpNet>().unwrap(), UnitOutcomes::default());
+        let prefix: IpNet = "10.0.0.0/24".parse().unwrap();
+        let mut outcomes = UnitOutcomes::default();
         prefix.hosts().for_each(|ip| outcomes.set(ip, AddressOutcome::Silent, ""));
+
         assert_eq!(outcomes.encode(prefix).encoded_len(), 7);
     }
 
@@ -225,10 +237,12 @@ mod tests {
             prefix in prop::sample::select(vec!["10.0.0.0/24", "255.255.255.0/24", "fd00::/64"]),
             found in prop::collection::vec((0u64..256, 0i32..6, "[ab]?"), 0..300),
         ) {
-            let (prefix, mut outcomes) = (prefix.parse::<IpNet>().unwrap(), UnitOutcomes::default());
+            let prefix: IpNet = prefix.parse().unwrap();
+            let mut outcomes = UnitOutcomes::default();
             for (offset, outcome, reason) in found {
                 outcomes.set(address_at(prefix.network(), offset).unwrap(), outcome.try_into().unwrap(), &reason);
             }
+
             let mut decoded = UnitOutcomes::default();
             decoded.add_stored(&outcomes.encode(prefix), prefix);
             prop_assert_eq!(decoded, outcomes);

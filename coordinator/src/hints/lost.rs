@@ -1,8 +1,8 @@
 //! The search for a known printer that has missed a read.
 //!
-//! A search first probes the printer's address with all credentials, and looks for its name and its MAC address. If it is still
-//! lost after that, its address range gets one pass. Most silent printers are only switched off, so searches become rare, and
-//! the printers of one range share their passes.
+//! A search first probes the printer's address with all credentials, resolves its name, and looks for its MAC address.
+//! If the printer is still lost after that, its address range gets one pass of probes. Most silent printers are only
+//! switched off, so repeated searches become rare, and the printers of one range share a pass.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -14,24 +14,33 @@ use super::Hint;
 
 /// The pauses after a printer's first searches. The last one repeats.
 const SEARCH_PAUSES_MS: [u64; 3] = [30 * 60_000, 4 * 3_600_000, 12 * 3_600_000];
-/// A printer that has been silent for longer than this, and one read interval, is left to the sweeps.
+/// A printer that has been silent for longer than this plus one read interval is left to the sweeps.
 pub const GIVE_UP_AFTER_MS: u64 = 7 * 24 * 3_600_000;
 
-/// The time that the first steps get before the pass.
+/// The time between the start of a search and the pass, in which the cheaper steps may find the printer.
 const PASS_DELAY_MS: u64 = 10_000;
 /// The pause between two passes over a range. It doubles with each pass in a row.
 const FIRST_PASS_PAUSE_MS: u64 = 30_000;
 const MAX_PASS_PAUSE_MS: u64 = 15 * 60_000;
 
-/// How long nodes look for a MAC address, and for how many.
+/// How long nodes look for a MAC address.
 const SOUGHT_FOR_MS: u64 = 16 * 60_000;
 const MAX_SOUGHT: usize = 4_096;
 
+/// The backoff between the searches for one printer.
+#[derive(Clone, Debug, Default)]
+struct SearchBackoff {
+    searches: usize,
+    not_before: Millis,
+}
+
 #[derive(Clone, Debug, Default)]
 struct RangeSearch {
-    /// The printers for which the next pass is made, and when.
+    /// The printers that the next pass looks for.
     lost: BTreeSet<DeviceId>,
+    /// When the next pass is due.
     due: Millis,
+    /// Passes in a row, for the backoff.
     passes: u32,
     not_before: Millis,
 }
@@ -39,20 +48,21 @@ struct RangeSearch {
 /// The searches of one node.
 #[derive(Clone, Debug, Default)]
 pub struct LostPrinters {
-    /// The searches so far for each printer, and when the next may begin.
-    searches: BTreeMap<DeviceId, (usize, Millis)>,
+    searches: BTreeMap<DeviceId, SearchBackoff>,
     ranges: BTreeMap<UnitId, RangeSearch>,
 }
 
 impl LostPrinters {
     /// Records a missed read, and returns whether a search begins.
     pub fn handle_miss(&mut self, device: &DeviceId, unit: &UnitId, now: Millis) -> bool {
-        let (count, not_before) = self.searches.entry(device.clone()).or_default();
-        if now < *not_before {
+        let backoff = self.searches.entry(device.clone()).or_default();
+        if now < backoff.not_before {
             return false;
         }
-        *not_before = Millis(now.0 + SEARCH_PAUSES_MS[(*count).min(SEARCH_PAUSES_MS.len() - 1)]);
-        *count += 1;
+
+        let pause_ms = SEARCH_PAUSES_MS[backoff.searches.min(SEARCH_PAUSES_MS.len() - 1)];
+        backoff.not_before = Millis(now.0 + pause_ms);
+        backoff.searches += 1;
 
         let range = self.ranges.entry(unit.clone()).or_default();
         if now.0 > range.not_before.0 + MAX_PASS_PAUSE_MS {
@@ -70,7 +80,8 @@ impl LostPrinters {
         self.searches.remove(device);
     }
 
-    /// A range whose pass is due, with the printers that are still lost there. `is_free` says whether a range can have one now.
+    /// Returns a range whose pass is due, with the printers that are still lost there. `is_free` says whether a pass
+    /// may start in a range now.
     pub fn poll_pass(
         &mut self,
         is_free: impl Fn(&UnitId) -> bool,
@@ -83,43 +94,54 @@ impl LostPrinters {
             if range.lost.is_empty() || now < range.due || !is_free(unit) {
                 return None;
             }
+
             let mut lost = Vec::from_iter(std::mem::take(&mut range.lost));
             lost.retain(|device| self.searches.contains_key(device));
             if lost.is_empty() {
                 return None;
             }
 
-            range.not_before =
-                Millis(now.0 + (FIRST_PASS_PAUSE_MS << range.passes.min(8)).min(MAX_PASS_PAUSE_MS));
+            let pause_ms = (FIRST_PASS_PAUSE_MS << range.passes.min(8)).min(MAX_PASS_PAUSE_MS);
+            range.not_before = Millis(now.0 + pause_ms);
             range.passes += 1;
             Some((unit.clone(), lost))
         })
     }
 }
 
-/// The MAC addresses that a node looks for in neighbour tables, each with the address at which its printer is silent.
+/// The MAC addresses of lost printers, which a node looks for in neighbour tables.
 #[derive(Clone, Debug, Default)]
-pub struct SoughtMacs(BTreeMap<Mac, (IpAddr, Millis)>);
+pub struct SoughtMacs(BTreeMap<Mac, SoughtPrinter>);
+
+#[derive(Clone, Debug)]
+struct SoughtPrinter {
+    /// The address at which it is silent.
+    old_ip: IpAddr,
+    until: Millis,
+}
 
 impl SoughtMacs {
     /// Adds a printer's MAC address, if there is room.
     pub fn insert(&mut self, lost: Hint, now: Millis) {
-        if let Some(mac) = lost.mac.filter(|_| self.0.len() < MAX_SOUGHT) {
-            self.0.insert(mac, (lost.ip, Millis(now.0 + SOUGHT_FOR_MS)));
+        if let Some(mac) = lost.mac
+            && self.0.len() < MAX_SOUGHT
+        {
+            self.0.insert(mac, SoughtPrinter { old_ip: lost.ip, until: Millis(now.0 + SOUGHT_FOR_MS) });
         }
     }
 
-    /// Whether any is sought.
+    /// Drops the expired entries, and returns whether any remain.
     pub fn has_any(&mut self, now: Millis) -> bool {
-        self.0.retain(|_, (_, until)| now < *until);
+        self.0.retain(|_, printer| now < printer.until);
         !self.0.is_empty()
     }
 
-    /// The other addresses that a table has for sought MAC addresses, which are then sought no more.
+    /// Returns the new addresses that a neighbour table has for sought MAC addresses, and stops looking for those.
     pub fn find_in(&mut self, table: &[(IpAddr, Mac)]) -> Vec<IpAddr> {
-        // A host has addresses of both kinds at once, so only one of the same kind shows a move.
+        // A host can have an IPv4 and an IPv6 address at once, so only another one of the same family shows a move.
         let has_moved = |(ip, mac): &&(IpAddr, Mac)| {
-            self.0.get(mac).is_some_and(|(old, _)| old != ip && old.is_ipv4() == ip.is_ipv4())
+            let Some(printer) = self.0.get(mac) else { return false };
+            printer.old_ip != *ip && printer.old_ip.is_ipv4() == ip.is_ipv4()
         };
         let found: Vec<(IpAddr, Mac)> = table.iter().filter(has_moved).copied().collect();
 
@@ -137,8 +159,8 @@ pub fn host_name(name: &str) -> Option<&str> {
         (1..=63).contains(&label.len())
             && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
     };
-    (name.len() <= 253
-        && name.split('.').all(is_label)
-        && name.bytes().any(|byte| byte.is_ascii_alphabetic()))
-    .then_some(name)
+
+    let has_letter = name.bytes().any(|byte| byte.is_ascii_alphabetic());
+    let is_valid = name.len() <= 253 && name.split('.').all(is_label) && has_letter;
+    is_valid.then_some(name)
 }

@@ -1,14 +1,14 @@
-//! Hints: requests to probe an address soon, by which a site follows its network between sweeps.
+//! Hints: requests to probe an address soon. They let a site notice changes in its network between sweeps.
 //!
-//! Any node can learn one. It waits in that node's `outbox`, goes to the owner of the address (`route`), and waits in the owner's
-//! `queue` for an ordinary probe and read. `lost` makes hints for a printer that has missed a read, `neighbours` picks the new
-//! entries of routers' tables, and `status` paces the small requests between reads.
+//! Any node can learn a hint. It waits in that node's `outbox`, goes to the owner of the address (`route`), and waits
+//! in the owner's `queue` for an ordinary probe and read. `lost` makes hints for a printer that has missed a read,
+//! `neighbours` picks the new entries of routers' tables, and `status` paces the small requests between reads.
 //!
-//! Invariant: a hint is untrusted. It gives no value, and causes no packet to an address that a sweep would leave alone. Outside
-//! the searched networks it can only propose a network (`proposal`).
+//! Invariant: a hint is untrusted. It provides no value, and causes no packet to an address that a sweep would leave
+//! alone. Outside the searched networks it can only propose a network (`proposal`).
 //!
-//! Invariant: hints are merged and bounded at every step, and stay out of the log. All times are monotonic unless they say
-//! otherwise.
+//! Invariant: hints are merged and bounded at every step, and stay out of the log. All times are monotonic unless
+//! stated otherwise.
 
 pub mod lost;
 pub mod neighbours;
@@ -31,7 +31,6 @@ pub use route::{HintDestination, destination, is_unicast};
 /// An address to probe soon.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Hint {
-    /// The address.
     pub ip: IpAddr,
     /// How it was learned.
     pub source: FoundBy,
@@ -39,7 +38,7 @@ pub struct Hint {
     pub mac: Option<Mac>,
 }
 
-/// Hints wait and are paced by lane, so that a flood in one does not hold up the others.
+/// Hints are queued and paced per lane, so that a flood in one lane does not delay the others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HintLane {
     /// Traps and announcements, which anyone can forge.
@@ -51,10 +50,8 @@ pub enum HintLane {
 }
 
 impl HintLane {
-    /// All lanes.
     pub const ALL: [HintLane; 3] = [HintLane::Announced, HintLane::Lost, HintLane::Routers];
 
-    /// The lane of a source.
     pub fn of(source: FoundBy) -> HintLane {
         match source {
             FoundBy::Router => HintLane::Routers,
@@ -74,7 +71,7 @@ impl Hint {
         Hint { ip: ip.to_canonical(), source, mac: None }
     }
 
-    /// The hint as it goes to another node.
+    /// The wire form, for sending to another node.
     pub fn encode(&self) -> AddressHint {
         let ip = match self.ip {
             IpAddr::V4(ip) => ip.octets().to_vec(),
@@ -84,7 +81,7 @@ impl Hint {
         AddressHint { ip: ip.into(), source: self.source.into(), mac: mac.into() }
     }
 
-    /// Another node's hint; `None` if it has no address.
+    /// Decodes another node's hint; `None` if it has no valid address.
     pub fn decode(sent: &AddressHint) -> Option<Hint> {
         let v4 = <[u8; 4]>::try_from(&*sent.ip).map(IpAddr::from);
         let ip = v4.or_else(|_| <[u8; 16]>::try_from(&*sent.ip).map(IpAddr::from)).ok()?;
@@ -93,7 +90,7 @@ impl Hint {
     }
 }
 
-/// A source as listings name it. Earlier releases, which tell none, had only sweeps.
+/// The name of a source in listings. Earlier releases record no source, and had only sweeps.
 pub fn source_name(source: FoundBy) -> &'static str {
     match source {
         FoundBy::NotTold | FoundBy::Sweep => "sweep",

@@ -15,32 +15,39 @@ pub const ROUTER_INTERVAL_MS: u64 = 300_000;
 /// Rows in one request. A response with this many fits into one packet.
 pub const ROWS_PER_REQUEST: u8 = 40;
 
-/// The pairs that a node remembers, at about 50 bytes each.
+/// The most pairs of IP and MAC address that a node remembers, at about 50 bytes each.
 pub const MAX_PAIRS: usize = 262_144;
 /// A host that was away for longer counts as new. A laptop that returns after the weekend does not.
 const FORGET_AFTER_MS: u64 = 7 * 24 * 3_600_000;
 
-/// The addresses that were seen lately, each with its MAC address.
+/// The IP addresses that were seen recently, each with its MAC address.
 #[derive(Clone, Debug, Default)]
 pub struct SeenPairs {
-    pairs: BTreeMap<IpAddr, (Option<Mac>, Millis)>,
+    pairs: BTreeMap<IpAddr, SeenMac>,
     pruned_at: Millis,
 }
 
+#[derive(Clone, Debug)]
+struct SeenMac {
+    mac: Option<Mac>,
+    at: Millis,
+}
+
 impl SeenPairs {
-    /// Records a pair, and returns whether it is new. When the memory is full, the older half is forgotten.
+    /// Records a pair, and returns whether it is new. At [`MAX_PAIRS`], the older half is forgotten.
     pub fn insert(&mut self, ip: IpAddr, mac: Option<Mac>, now: Millis) -> bool {
         if now.0.saturating_sub(self.pruned_at.0) > FORGET_AFTER_MS / 7 {
             self.pruned_at = now;
-            self.pairs.retain(|_, (_, at)| now.0.saturating_sub(at.0) < FORGET_AFTER_MS);
-        }
-        if self.pairs.len() >= MAX_PAIRS && !self.pairs.contains_key(&ip) {
-            let mut ages: Vec<Millis> = self.pairs.values().map(|(_, at)| *at).collect();
-            let median = *ages.select_nth_unstable(MAX_PAIRS / 2).1;
-            self.pairs.retain(|_, (_, at)| *at > median);
+            self.pairs.retain(|_, seen| now.0.saturating_sub(seen.at.0) < FORGET_AFTER_MS);
         }
 
-        self.pairs.insert(ip, (mac, now)).is_none_or(|(before, _)| before != mac)
+        if self.pairs.len() >= MAX_PAIRS && !self.pairs.contains_key(&ip) {
+            let mut times: Vec<Millis> = self.pairs.values().map(|seen| seen.at).collect();
+            let median = *times.select_nth_unstable(MAX_PAIRS / 2).1;
+            self.pairs.retain(|_, seen| seen.at > median);
+        }
+
+        self.pairs.insert(ip, SeenMac { mac, at: now }).is_none_or(|before| before.mac != mac)
     }
 
     /// Makes an address count as new again.
@@ -49,18 +56,16 @@ impl SeenPairs {
     }
 }
 
-/// What decides which routers one node reads.
+/// The inputs that decide which routers one node reads.
 #[derive(Clone, Debug)]
 pub struct RouterChoice<'a> {
-    /// This node.
     pub me: NodeId,
     /// The nodes of its zone that can read routers now.
     pub able: &'a BTreeSet<NodeId>,
-    /// The rows of its zone.
+    /// The router rows of its zone.
     pub rows: &'a [RouterRow],
     /// Its own gateways.
     pub gateways: &'a BTreeSet<IpAddr>,
-    /// The settings.
     pub discovery: &'a DiscoverySettings,
 }
 
@@ -70,13 +75,15 @@ impl RouterChoice<'_> {
         let rows = self.rows.iter().filter(|row| row.view.is_some() && self.discovery.hops.is_some());
         let own = rows.filter_map(|row| {
             let ip = row.address.parse().ok()?;
-            let explorer = Some(NodeId(row.node)).filter(|node| self.able.contains(node));
-            (explorer.or_else(|| self.reader_of(ip)) == Some(self.me)).then_some(ip)
+            let explorer = NodeId(row.node);
+            let reader = if self.able.contains(&explorer) { Some(explorer) } else { self.reader_of(ip) };
+            (reader == Some(self.me)).then_some(ip)
         });
         own.filter(|ip| self.may_contact(*ip)).collect()
     }
 
-    /// Those, and of the other routers its own gateways and its share of the named ones.
+    /// All routers that this node reads: [`Self::explored`] and, among the unexplored ones, its own gateways and its
+    /// share of those named in the settings.
     pub fn all(&self) -> BTreeSet<IpAddr> {
         let named = &self.discovery.hints.routers;
         let own_named = named.iter().filter(|ip| self.reader_of(**ip) == Some(self.me));

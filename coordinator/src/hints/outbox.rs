@@ -1,4 +1,4 @@
-//! The hints that one node has learned, until the owner of each address has had time to act on it.
+//! The hints that one node has learned. It keeps each until the owner of the address has had time to act on it.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::net::IpAddr;
@@ -8,20 +8,19 @@ use quire_proto::id::{Millis, NodeId};
 use super::neighbours::MAX_PAIRS;
 use super::{Hint, HintLane};
 
-/// Hints that wait in a lane, except that of the routers, which holds whole tables.
+/// The most hints that wait in a lane. The routers' lane holds whole neighbour tables, so its limit is [`MAX_PAIRS`].
 const MAX_WAITING: usize = 4_096;
-/// How long a hint waits for an owner that takes it. That allows for a fail-over.
+/// How long a hint waits for an owner to take it. Long enough for a fail-over.
 const MAX_WAIT_MS: u64 = 120_000;
-/// A first table of a large network takes hours to probe.
+/// The same for the routers' lane: the first neighbour table of a large network takes hours to probe.
 const MAX_ROUTER_WAIT_MS: u64 = 24 * 3_600_000;
-/// How long, and how many, delivered hints are kept in case their owner dies. That covers its retries.
+/// How long a delivered hint is kept in case its owner dies. Long enough for the owner's retries.
 const KEEP_DELIVERED_MS: u64 = 180_000;
 const MAX_DELIVERED: usize = 16_384;
 
-/// A hint on its way.
+/// A hint that waits for delivery to the owner of its address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OutgoingHint {
-    /// The hint.
     pub hint: Hint,
     /// Whether its sender may be a printer, so that its network is worth proposing.
     pub may_propose: bool,
@@ -30,27 +29,37 @@ pub struct OutgoingHint {
 
 #[derive(Clone, Debug, Default)]
 struct Lane {
-    /// The newest first, so that a backlog does not delay news.
+    /// Newest first, so that a backlog does not delay new hints.
     waiting: VecDeque<OutgoingHint>,
+    /// The addresses in `waiting`.
     addresses: BTreeSet<IpAddr>,
+}
+
+#[derive(Clone, Debug)]
+struct DeliveredHint {
+    at: Millis,
+    owner: NodeId,
+    outgoing: OutgoingHint,
 }
 
 /// The outgoing hints of one node.
 #[derive(Clone, Debug, Default)]
 pub struct HintOutbox {
     lanes: [Lane; 3],
-    delivered: VecDeque<(Millis, NodeId, OutgoingHint)>,
+    delivered: VecDeque<DeliveredHint>,
 }
 
 impl HintOutbox {
-    /// Adds a hint, unless its address waits already. Returns false if there is no room.
+    /// Adds a hint, unless its address is already waiting. Returns false if there is no room.
     pub fn push(&mut self, hint: Hint, may_propose: bool, now: Millis) -> bool {
         let kind = HintLane::of(hint.source);
         let lane = &mut self.lanes[kind as usize];
         if lane.addresses.contains(&hint.ip) {
             return true;
         }
-        if lane.waiting.len() >= if kind == HintLane::Routers { MAX_PAIRS } else { MAX_WAITING } {
+
+        let capacity = if kind == HintLane::Routers { MAX_PAIRS } else { MAX_WAITING };
+        if lane.waiting.len() >= capacity {
             return false;
         }
 
@@ -69,7 +78,8 @@ impl HintOutbox {
         taken
     }
 
-    /// Puts a hint that no owner took behind all others. Returns false if it has waited too long, and is dropped.
+    /// Queues a hint that no owner took again, behind all others. Returns false if it has waited too long and is
+    /// dropped.
     pub fn put_back(&mut self, outgoing: OutgoingHint, now: Millis) -> bool {
         let kind = HintLane::of(outgoing.hint.source);
         let max_wait_ms = if kind == HintLane::Routers { MAX_ROUTER_WAIT_MS } else { MAX_WAIT_MS };
@@ -89,19 +99,20 @@ impl HintOutbox {
         if self.delivered.len() >= MAX_DELIVERED {
             self.delivered.pop_front();
         }
-        self.delivered.push_back((now, owner, outgoing));
+        self.delivered.push_back(DeliveredHint { at: now, owner, outgoing });
     }
 
-    /// Queues the hints again that were lately delivered to a node that has died.
+    /// Requeues the hints that were recently delivered to a node that has since died.
     pub fn resend_to_successors(&mut self, is_alive: impl Fn(NodeId) -> bool, now: Millis) {
-        for (at, owner, outgoing) in std::mem::take(&mut self.delivered) {
-            if now.0.saturating_sub(at.0) > KEEP_DELIVERED_MS {
+        for delivered in std::mem::take(&mut self.delivered) {
+            if now.0.saturating_sub(delivered.at.0) > KEEP_DELIVERED_MS {
                 continue;
             }
-            if is_alive(owner) {
-                self.delivered.push_back((at, owner, outgoing));
+
+            if is_alive(delivered.owner) {
+                self.delivered.push_back(delivered);
             } else {
-                self.push(outgoing.hint, false, now);
+                self.push(delivered.outgoing.hint, false, now);
             }
         }
     }

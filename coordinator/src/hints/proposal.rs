@@ -14,7 +14,7 @@ use crate::store::outcome::refuse;
 use crate::store::rows::{self, DAY_MS};
 use crate::store::tables::{Overlay, Table, TableError, TableRead};
 
-/// Undecided proposals in one zone.
+/// The most undecided proposals in one zone.
 const MAX_PROPOSALS: usize = 64;
 /// An undecided proposal makes room for another after this time.
 const KEEP_MS: u64 = 30 * DAY_MS;
@@ -23,6 +23,7 @@ fn network_of(ip: IpAddr) -> IpNet {
     IpNet::new(ip, if ip.is_ipv4() { 24 } else { 64 }).map_or(ip.into(), |network| network.trunc())
 }
 
+/// Whether a segment is known only from a hint: no exploration found it, and nobody decided on it.
 fn is_only_heard(row: &SegmentRow) -> bool {
     row.heard.is_some() && row.ways.is_empty() && row.decision.is_empty() && row.site_decision().is_empty()
 }
@@ -32,9 +33,6 @@ fn is_expired(row: &SegmentRow, now_ms: u64) -> bool {
 }
 
 /// Whether a printer at this address would add a proposal to a zone, at the wall-clock time `now_ms`.
-///
-/// # Errors
-/// When the store fails or a row is damaged.
 pub fn is_new(tables: &impl TableRead, zone: &str, ip: IpAddr, now_ms: u64) -> Result<bool, TableError> {
     let mut rows = rows::segments(tables)?;
     rows.retain(|row| row.zone == zone && !is_expired(row, now_ms));
@@ -46,14 +44,15 @@ pub fn is_new(tables: &impl TableRead, zone: &str, ip: IpAddr, now_ms: u64) -> R
     Ok(!is_listed && has_room)
 }
 
+/// Applies a `ReportHeard` command: proposes the printer's network, and deletes the expired proposals.
 pub(crate) fn apply(
     tables: &mut Overlay<'_>,
     at_ms: u64,
     report: &ReportHeard,
 ) -> Result<Answer, TableError> {
-    let (Some(member), Ok(ip)) = (rows::member(tables, NodeId(report.node))?, report.address.parse()) else {
-        return Ok(refuse("the report names no member or no address"));
-    };
+    const INVALID: &str = "the report names no member or no address";
+    let Some(member) = rows::member(tables, NodeId(report.node))? else { return Ok(refuse(INVALID)) };
+    let Ok(ip) = report.address.parse() else { return Ok(refuse(INVALID)) };
     if !is_new(tables, &member.zone, ip, at_ms)? {
         return Ok(Answer::Done(false));
     }

@@ -1,7 +1,8 @@
 //! The hints that wait at the owner of their addresses.
 //!
-//! An address waits once, however many hints name it. After each probe or read it must pause, twice as long for each hint in a
-//! row. Each lane has a bound, beyond which hints are refused, and a pace that follows the node's packet rate.
+//! An address is queued once, however many hints name it. After each probe or read it pauses, twice as long for each
+//! hint in a row. Each lane has a capacity, beyond which hints are refused, and a pace that follows the node's packet
+//! rate.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -13,30 +14,32 @@ use quire_proto::store::FoundBy;
 use super::neighbours::SeenPairs;
 use super::{Hint, HintLane};
 
-/// Addresses that wait in one lane.
+/// The most addresses that wait in one lane.
 const MAX_WAITING: usize = 4_096;
-/// Addresses of one lane that are being probed.
+/// The most addresses of one lane that are probed at once.
 const MAX_RUNNING: usize = 256;
-/// Addresses whose pause is remembered.
+/// The most addresses whose pause is remembered.
 const MAX_ENTRIES: usize = 65_536;
 
-/// The first pause of a printer, and of any other address.
+/// The first pause of a printer.
 const PRINTER_PAUSE_MS: u64 = 2_000;
+/// The first pause of any other address.
 const OTHER_PAUSE_MS: u64 = 15_000;
-/// The longest pause: of a printer that sends traps, and otherwise.
+/// The longest pause of a printer that sends traps.
 const MAX_TRAP_PAUSE_MS: u64 = 300_000;
+/// The longest pause otherwise.
 const MAX_PAUSE_MS: u64 = 3_600_000;
 /// The pauses start over after this time without a hint.
 const FORGET_AFTER_MS: u64 = 600_000;
 
-/// A printer that starts has its address before its agent answers, so a silent address is probed again.
+/// A booting printer has its address before its agent answers, so a silent address is probed again after these delays.
 const ANNOUNCED_RETRIES_MS: &[u64] = &[20_000, 120_000];
 const ROUTER_RETRIES_MS: &[u64] = &[120_000];
 
 /// Hints that a lane may release at once after a quiet time.
 const BURST: u64 = 32;
 
-/// What became of a hint that [`HintQueue::poll`] released.
+/// The result of acting on a hint that [`HintQueue::poll`] released.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HintOutcome {
     /// A printer is there.
@@ -53,13 +56,13 @@ pub enum HintOutcome {
 struct Entry {
     hint: Hint,
     hinted_at: Millis,
-    /// Its key in its lane, while it waits.
+    /// `Some` while it waits. Part of its key in [`Lane::waiting`].
     due: Option<Millis>,
     is_running: bool,
-    /// Another hint came while it ran.
+    /// Another hint arrived while it was running.
     is_hinted_again: bool,
     retries: usize,
-    /// The probes and reads in a row.
+    /// Probes and reads in a row, for the backoff.
     streak: u32,
     not_before: Millis,
 }
@@ -68,7 +71,7 @@ struct Entry {
 struct Lane {
     waiting: BTreeSet<(Millis, IpAddr)>,
     running: usize,
-    /// The time through which its pace is used up.
+    /// The lane has used up its pace until this time.
     paced_until: Millis,
 }
 
@@ -77,13 +80,13 @@ struct Lane {
 pub struct HintQueue {
     entries: BTreeMap<IpAddr, Entry>,
     lanes: [Lane; 3],
-    /// Several nodes may read one router, or take that over from each other.
+    /// Filters repeated hints from routers. Several nodes may read one router, or take it over from each other.
     seen: SeenPairs,
     pruned_at: Millis,
 }
 
 impl HintQueue {
-    /// Adds a hint, or merges it. Returns false if there is no room.
+    /// Adds a hint, or merges it with an earlier one for its address. Returns false if there is no room.
     pub fn offer(&mut self, hint: Hint, now: Millis) -> bool {
         let lane = HintLane::of(hint.source);
         self.prune(now);
@@ -118,9 +121,11 @@ impl HintQueue {
         if entry.is_running {
             entry.is_hinted_again = true;
         } else if has_room {
-            self.unqueue(&mut entry);
+            self.dequeue(&mut entry);
             entry.hint = hint;
-            let due = known.and_then(|before| before.due).unwrap_or(now).min(now).max(entry.not_before);
+            // A waiting address keeps its place, a retry is moved forward, and neither shortens the pause.
+            let earliest = known.and_then(|before| before.due).map_or(now, |due| due.min(now));
+            let due = earliest.max(entry.not_before);
             self.enqueue(&mut entry, due);
         }
         self.entries.insert(hint.ip, entry);
@@ -132,12 +137,11 @@ impl HintQueue {
         HintLane::ALL.into_iter().find_map(|kind| {
             let lane = &mut self.lanes[kind as usize];
             let (due, ip) = *lane.waiting.first()?;
+
             let pace_ms = pace_ms(kind, packet_interval);
             let paced_until = Millis(lane.paced_until.max(now).0.saturating_add(pace_ms));
-            if due > now
-                || lane.running >= MAX_RUNNING
-                || paced_until.0 - now.0 > pace_ms.saturating_mul(BURST)
-            {
+            let exceeds_burst = paced_until.0 - now.0 > pace_ms.saturating_mul(BURST);
+            if due > now || lane.running >= MAX_RUNNING || exceeds_burst {
                 return None;
             }
 
@@ -152,9 +156,10 @@ impl HintQueue {
         })
     }
 
-    /// Records what became of a hint.
+    /// Records the outcome of a hint, and queues its address again if a retry or another hint is pending.
     pub fn finish(&mut self, ip: IpAddr, outcome: HintOutcome, now: Millis) {
         let Some(mut entry) = self.entries.get(&ip).copied().filter(|entry| entry.is_running) else { return };
+
         let lane = HintLane::of(entry.hint.source);
         self.lanes[lane as usize].running -= 1;
         entry.is_running = false;
@@ -168,15 +173,19 @@ impl HintQueue {
 
         entry.not_before = Millis(now.0 + pause_ms(&entry, outcome));
         entry.streak = entry.streak.saturating_add(1);
-        let retry_ms = retries_ms(lane).get(entry.retries).filter(|_| outcome == HintOutcome::Silent);
-        if is_hinted_again || retry_ms.is_some() {
-            let wait_ms = retry_ms.filter(|_| !is_hinted_again).copied().unwrap_or(0);
-            let due = entry.not_before.max(Millis(now.0 + wait_ms));
-            entry.retries += usize::from(!is_hinted_again);
+
+        if is_hinted_again {
+            let due = entry.not_before.max(now);
+            self.enqueue(&mut entry, due);
+        } else if outcome == HintOutcome::Silent
+            && let Some(delay_ms) = retries_ms(lane).get(entry.retries).copied()
+        {
+            let due = entry.not_before.max(Millis(now.0 + delay_ms));
+            entry.retries += 1;
             self.enqueue(&mut entry, due);
         }
 
-        // A router names an address once, so its pause need not be remembered.
+        // A router's hint for an address comes only once, so its pause need not be remembered.
         if entry.due.is_none() && lane == HintLane::Routers {
             self.entries.remove(&ip);
         } else {
@@ -184,7 +193,7 @@ impl HintQueue {
         }
     }
 
-    /// The addresses that wait or are being probed.
+    /// The number of addresses that wait or are being probed.
     pub fn pending(&self) -> usize {
         self.lanes.iter().map(|lane| lane.waiting.len() + lane.running).sum()
     }
@@ -194,13 +203,13 @@ impl HintQueue {
         self.lanes[HintLane::of(entry.hint.source) as usize].waiting.insert((due, entry.hint.ip));
     }
 
-    fn unqueue(&mut self, entry: &mut Entry) {
+    fn dequeue(&mut self, entry: &mut Entry) {
         if let Some(due) = entry.due.take() {
             self.lanes[HintLane::of(entry.hint.source) as usize].waiting.remove(&(due, entry.hint.ip));
         }
     }
 
-    /// Forgets, once a minute, the addresses whose pauses have started over.
+    /// Once a minute, forgets the idle addresses whose backoff has expired.
     fn prune(&mut self, now: Millis) {
         if now.0.saturating_sub(self.pruned_at.0) < 60_000 {
             return;

@@ -16,11 +16,12 @@ use crate::store::tables::{TableError, TableRead};
 /// Where a hint goes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HintDestination {
-    /// To the owners of its address: several only if it came from a zone that has no such network. None while its unit has no owner.
+    /// To the owners of its address. There are several only if the hint came from a zone that has no such network, and
+    /// none while its unit is unassigned.
     Owners(Vec<NodeId>),
-    /// It is in no network that is searched.
+    /// The address is in no searched network.
     Outside,
-    /// It is excluded or refused, or no host can have it.
+    /// The address is excluded or refused, or no host can have it.
     Forbidden,
 }
 
@@ -34,9 +35,6 @@ pub fn is_unicast(ip: IpAddr) -> bool {
 }
 
 /// The destination of a hint that a node of zone `here` has learned. `zones` are those of all members.
-///
-/// # Errors
-/// When the store fails or a row is damaged.
 pub fn destination(
     tables: &impl TableRead,
     (meta, discovery): (&Meta, &DiscoverySettings),

@@ -1,4 +1,4 @@
-//! The turns and the results of the small status requests between reads.
+//! The schedule and the results of the small status requests between reads.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ pub struct StatusDigest {
     pub has_condition: bool,
 }
 
-/// The status requests of one node. They go round its devices evenly.
+/// The status requests of one node. It polls its devices round-robin, evenly spread over the interval.
 #[derive(Clone, Debug, Default)]
 pub struct StatusRota {
     hashes: BTreeMap<DeviceId, u64>,
@@ -26,11 +26,12 @@ pub struct StatusRota {
 }
 
 impl StatusRota {
-    /// Whether the next of so many devices has its turn, which it then takes.
+    /// Whether the next device is due, if all `devices` are polled once in `every_ms`. If so, advances the schedule.
     pub fn take_turn(&mut self, every_ms: u64, devices: usize, now: Millis) -> bool {
         let now_us = now.0 * 1_000;
         let Some(step_us) = (every_ms * 1_000).checked_div(devices as u64) else { return false };
-        // With more devices than before, or a shorter interval, the turn may be too far ahead.
+
+        // After devices were added or the interval was shortened, the next turn may be too far ahead.
         self.next_us = self.next_us.clamp(now_us.saturating_sub(MAX_BACKLOG_US), now_us + step_us);
         if self.next_us > now_us {
             return false;
@@ -40,8 +41,8 @@ impl StatusRota {
         true
     }
 
-    /// Records an answer, or `None` for silence, and returns whether the device must be read. `had_condition` is what its latest
-    /// reading says, which is all that a first answer can be compared with.
+    /// Records an answer, or `None` for silence, and returns whether the device must be read. `had_condition` comes
+    /// from its latest reading, because a first answer has no earlier hash to be compared with.
     pub fn handle_answer(
         &mut self,
         device: &DeviceId,
@@ -59,7 +60,7 @@ impl StatusRota {
         }
     }
 
-    /// Forgets all devices but those that `keep` names.
+    /// Forgets all devices for which `keep` is false.
     pub fn retain(&mut self, keep: impl Fn(&DeviceId) -> bool) {
         self.hashes.retain(|device, _| keep(device));
     }

@@ -46,7 +46,7 @@ fn run(for_ms: u64, outcome: HintOutcome, mut hints: impl FnMut(u64) -> Vec<Hint
 }
 
 #[test]
-fn repeated_traps_of_a_printer_end_at_one_read_in_five_minutes() {
+fn repeated_traps_back_off_to_one_read_in_five_minutes() {
     let reads = run(HOUR_MS, HintOutcome::Printer, |_| vec![Hint::new(ip(1), FoundBy::Trap)]);
 
     let times: Vec<u64> = reads.iter().map(|(at, _)| at / 1_000).collect();
@@ -66,7 +66,7 @@ fn a_flood_of_forged_senders_is_paced_and_delays_no_other_lane() {
 }
 
 #[test]
-fn a_silent_address_is_retried_and_a_routers_pair_counts_once() {
+fn silent_address_is_retried_and_a_repeated_router_entry_is_ignored() {
     let times = |hints: &dyn Fn(u64) -> Option<Hint>| -> Vec<u64> {
         let released = run(HOUR_MS, HintOutcome::Silent, |now| Vec::from_iter(hints(now)));
         released.iter().map(|(at, _)| at / 1_000).collect()
@@ -84,11 +84,13 @@ fn hints_go_to_the_successor_of_an_owner_that_died() {
     let hint = Hint::new(ip(1), FoundBy::Trap);
     outbox.push(hint, true, Millis(0));
     outbox.push(hint, true, Millis(0));
+
     let [taken] = outbox.take(HintLane::Announced, 10)[..] else { panic!("the two were not merged") };
     outbox.handle_delivered(taken, NodeId(2), Millis(0));
 
     outbox.resend_to_successors(|_| true, Millis(1_000));
     assert_eq!(outbox.take(HintLane::Announced, 10), []);
+
     outbox.resend_to_successors(|_| false, Millis(2_000));
     assert_eq!(outbox.take(HintLane::Announced, 10)[0].hint, hint);
     assert_eq!(Hint::decode(&hint.encode()), Some(hint));
@@ -111,6 +113,7 @@ fn only_searched_addresses_have_an_owner() {
             );
         }
     });
+
     let settings = Settings::parse("[discovery]\nexclude = ['10.0.0.9']").unwrap();
     let zones = BTreeSet::from(["hq".to_owned(), "lyon".to_owned()]);
     let route = |ip: &str| {
@@ -128,7 +131,7 @@ fn only_searched_addresses_have_an_owner() {
 }
 
 #[test]
-fn heard_networks_are_only_proposed_and_few() {
+fn heard_networks_are_only_proposed_and_at_most_64_per_zone() {
     let mut tables = MemoryTables::default();
     tables.change(|tables| {
         tables.put(
@@ -148,14 +151,14 @@ fn heard_networks_are_only_proposed_and_few() {
 
     let found = rows::segments(&tables).unwrap();
     let settings = Settings::parse("[discovery]\nhops = 3\naccept = 'all'").unwrap();
-    let judged = segments::evaluate(&found, &settings.discovery, &Default::default(), &Default::default());
-    assert_eq!(judged.iter().filter(|(_, it)| it.state == SegmentState::Proposed).count(), 64);
+    let evaluated = segments::evaluate(&found, &settings.discovery, &Default::default(), &Default::default());
+    assert_eq!(evaluated.iter().filter(|(_, it)| it.state == SegmentState::Proposed).count(), 64);
     assert_eq!(found.len(), 64);
     assert!(proposal::is_new(&tables, "hq", ip(900_000), 31 * rows::DAY_MS).unwrap());
 }
 
 #[test]
-fn printers_that_are_off_for_a_night_cost_three_passes() {
+fn printers_that_are_off_for_a_night_share_three_passes() {
     let unit: UnitId = "any:10.0.0.0/24".parse().unwrap();
     let mut lost = LostPrinters::default();
     let mut passes = Vec::new();

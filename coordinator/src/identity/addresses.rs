@@ -5,7 +5,7 @@
 //! one address in turn, as behind a print server, the last to answer holds it and the others keep it in their
 //! address lists.
 //!
-//! Invariant: a row whose time lies in the leader's future keeps no device from an address.
+//! Invariant: a row whose time lies in the leader's future never prevents a device from taking an address.
 
 use bytes::Bytes;
 use quire_proto::store::{DeviceRow, KeyRow, Meta, UnitRow};
@@ -24,12 +24,12 @@ pub(crate) struct ReadingLocation<'p> {
     pub(crate) unit: &'p str,
     pub(crate) address: &'p str,
     pub(crate) at_ms: u64,
-    /// The leader's time, by which times of rows are bounded; the end of time where they are not.
+    /// The leader's time, which bounds the times of stored rows; `u64::MAX` for no bound.
     pub(crate) led_ms: u64,
 }
 
-/// Limits a row's time. A time in the leader's future was written while a wall clock was ahead. It counts as
-/// a short while ago, so that any current reading is later.
+/// Bounds a row's time by the leader's. A time in the leader's future was written while a wall clock was ahead. It
+/// counts as a short while ago, so that any current reading is later.
 pub(crate) fn clamp_to_leader_time(ms: u64, led_ms: u64) -> u64 {
     if ms > led_ms.saturating_add(CLOCK_TOLERANCE_MS) {
         led_ms.saturating_sub(CLOCK_TOLERANCE_MS)
@@ -49,28 +49,31 @@ pub(crate) fn move_device(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,
     device: &mut DeviceRow,
-    place: &ReadingLocation<'_>,
+    location: &ReadingLocation<'_>,
 ) -> Result<(), TableError> {
-    let key = address_key(place.zone, place.address);
-    if is_current_location(device, place)
+    let key = address_key(location.zone, location.address);
+    if is_current_location(device, location)
         && tables.get(Table::Evidence, key.as_bytes())?.is_some_and(|id| id == device.id)
     {
         return Ok(());
     }
+
     release_other_addresses(tables, device, &key)?;
-    place.zone.clone_into(&mut device.zone);
-    device.addresses.retain(|address| address != place.address);
-    device.addresses.insert(0, place.address.to_owned());
+    location.zone.clone_into(&mut device.zone);
+    device.addresses.retain(|address| address != location.address);
+    device.addresses.insert(0, location.address.to_owned());
     device.addresses.truncate(MAX_ADDRESSES);
-    let lives = take_address(tables, meta, device, (&key, place))?;
-    let unit = if lives { place.unit } else { "" };
+
+    let holds_address = take_address(tables, meta, device, &key, location)?;
+    let unit = if holds_address { location.unit } else { "" };
     if device.unit != unit {
         adjust_unit_device_count(tables, &device.unit, -1)?;
         adjust_unit_device_count(tables, unit, 1)?;
         unit.clone_into(&mut device.unit);
     }
-    if lives {
-        place.address.clone_into(&mut device.address);
+
+    if holds_address {
+        location.address.clone_into(&mut device.address);
         if !device.evidence.contains(&key) {
             device.evidence.push(key);
             device.evidence.sort();
@@ -82,10 +85,13 @@ pub(crate) fn move_device(
     Ok(())
 }
 
-/// Whether the device's row has this location already, as it nearly always does.
-fn is_current_location(device: &DeviceRow, place: &ReadingLocation<'_>) -> bool {
-    let is_latest = device.addresses.first().is_some_and(|latest| latest == place.address);
-    is_latest && device.address == place.address && device.zone == place.zone && device.unit == place.unit
+/// Whether the device's row already has this location, as it nearly always does.
+fn is_current_location(device: &DeviceRow, location: &ReadingLocation<'_>) -> bool {
+    let is_latest = device.addresses.first().is_some_and(|latest| latest == location.address);
+    is_latest
+        && device.address == location.address
+        && device.zone == location.zone
+        && device.unit == location.unit
 }
 
 /// Handles a reading that is not the device's latest. The device does not get the address, and a device seen
@@ -95,55 +101,58 @@ pub(crate) fn record_past_address(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,
     device: &mut DeviceRow,
-    place: &ReadingLocation<'_>,
+    location: &ReadingLocation<'_>,
 ) -> Result<(), TableError> {
-    if !device.addresses.iter().any(|address| address == place.address) {
-        let behind = device.addresses.len().min(1);
-        device.addresses.insert(behind, place.address.to_owned());
+    if !device.addresses.iter().any(|address| address == location.address) {
+        let after_latest = device.addresses.len().min(1);
+        device.addresses.insert(after_latest, location.address.to_owned());
         device.addresses.truncate(MAX_ADDRESSES);
     }
-    let key = address_key(place.zone, place.address);
+
+    let key = address_key(location.zone, location.address);
     match device_at(tables, &key)? {
         Some(other) if other != device.id => {
             if let Some(row) = tables.row::<DeviceRow>(Table::Devices, other.as_bytes())?
-                && clamp_to_leader_time(row.metered_at_ms, place.led_ms) < place.at_ms
+                && clamp_to_leader_time(row.metered_at_ms, location.led_ms) < location.at_ms
             {
                 displace(tables, meta, row, &key)?;
-                vacate(tables, &key, place.at_ms)?;
+                vacate(tables, &key, location.at_ms)?;
             }
             Ok(())
         }
         Some(_) => Ok(()),
-        None => vacate(tables, &key, place.at_ms),
+        None => vacate(tables, &key, location.at_ms),
     }
 }
 
-/// Tries to give the address `key` to the device, displacing its previous holder. True if the device holds
-/// it.
+/// Tries to give the address `key` to the device, displacing its previous holder. Returns false if another device was
+/// seen there later.
 fn take_address(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,
     device: &DeviceRow,
-    (key, place): (&str, &ReadingLocation<'_>),
+    key: &str,
+    location: &ReadingLocation<'_>,
 ) -> Result<bool, TableError> {
     match device_at(tables, key)? {
         Some(id) if id == device.id => return Ok(true),
         Some(other) => {
             let row: Option<DeviceRow> = tables.row(Table::Devices, other.as_bytes())?;
             if let Some(row) = row {
-                if clamp_to_leader_time(row.metered_at_ms, place.led_ms) > place.at_ms {
+                if clamp_to_leader_time(row.metered_at_ms, location.led_ms) > location.at_ms {
                     return Ok(false);
                 }
                 displace(tables, meta, row, key)?;
             }
         }
         None => {
-            if clamp_to_leader_time(vacated_at(tables, key)?, place.led_ms) > place.at_ms {
+            if clamp_to_leader_time(vacated_at(tables, key)?, location.led_ms) > location.at_ms {
                 return Ok(false);
             }
             tables.delete(Table::Keys, key.as_bytes());
         }
     }
+
     tables.put_bytes(Table::Evidence, key.as_bytes(), Bytes::copy_from_slice(device.id.as_bytes()));
     Ok(true)
 }
@@ -153,17 +162,18 @@ pub(crate) fn vacated_at(tables: &Overlay<'_>, key: &str) -> Result<u64, TableEr
     Ok(tables.row::<KeyRow>(Table::Keys, key.as_bytes())?.map_or(0, |row| row.left_ms))
 }
 
-/// Releases every address of the device except `stays`.
+/// Releases every address of the device except `keep`.
 fn release_other_addresses(
     tables: &mut Overlay<'_>,
     device: &mut DeviceRow,
-    stays: &str,
+    keep: &str,
 ) -> Result<(), TableError> {
-    let (left, kept): (Vec<String>, Vec<String>) = std::mem::take(&mut device.evidence)
+    let (released, kept): (Vec<String>, Vec<String>) = std::mem::take(&mut device.evidence)
         .into_iter()
-        .partition(|key| key.starts_with("address:") && key != stays);
+        .partition(|key| key.starts_with("address:") && key != keep);
     device.evidence = kept;
-    for key in left {
+
+    for key in released {
         if device_at(tables, &key)?.as_deref() == Some(device.id.as_str()) {
             vacate(tables, &key, device.metered_at_ms)?;
         }
@@ -171,7 +181,7 @@ fn release_other_addresses(
     Ok(())
 }
 
-/// Nobody lives there now, and nobody who was seen there before this time does.
+/// Marks an address as vacant. No reading from before `at_ms` can give it to a device.
 pub(crate) fn vacate(tables: &mut Overlay<'_>, key: &str, at_ms: u64) -> Result<(), TableError> {
     tables.delete(Table::Evidence, key.as_bytes());
     if at_ms > vacated_at(tables, key)? {
@@ -180,8 +190,8 @@ pub(crate) fn vacate(tables: &mut Overlay<'_>, key: &str, at_ms: u64) -> Result<
     Ok(())
 }
 
-/// Takes the address from a device because another one was seen there. It keeps its id and history, and is
-/// found again elsewhere.
+/// Takes the address from a device because another one was seen there. The device keeps its id and history, so that it
+/// is recognised at another address.
 fn displace(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,
@@ -200,13 +210,14 @@ fn displace(
 pub(crate) fn adjust_unit_device_count(
     tables: &mut Overlay<'_>,
     unit: &str,
-    by: i32,
+    delta: i32,
 ) -> Result<(), TableError> {
     if unit.is_empty() {
         return Ok(());
     }
+
     if let Some(mut row) = tables.row::<UnitRow>(Table::Units, unit.as_bytes())? {
-        row.devices = row.devices.saturating_add_signed(by);
+        row.devices = row.devices.saturating_add_signed(delta);
         tables.put(Table::Units, unit.as_bytes(), &row);
     }
     Ok(())

@@ -1,9 +1,8 @@
-//! Choice of the agent whose counters are a device's, where a press answers as engine and as print controller.
+//! Choice of the agent whose counters are billed, for a press that answers both as engine and as print controller.
 //!
-//! Invariant: the engine's counters are billed, and the difference between two agents is never usage. The
-//! controller's counters stand in only until the engine reports a total, or once the engine is gone: the
-//! controller has its address, or it has been silent for five weeks. An engine that returns continues from its
-//! own last reading.
+//! Invariant: the engine's counters are billed, and the difference between two agents is never usage. The controller's
+//! counters are used only until the engine reports a total, or once the engine is gone: the controller has taken its
+//! address, or it has been silent for five weeks. An engine that returns continues from its own last reading.
 //!
 //! A site applies this rule to each reading. The Web Admin applies it when it recounts ([`AgentHistory`]).
 
@@ -42,30 +41,42 @@ pub(crate) enum AgentChoice {
     ToController,
 }
 
-/// Judges the `next` reading of a device, whose total is `total`. `meters` are the device's as of `last`, its
-/// latest billed reading.
+/// Decides what the `next` reading of a device, whose total is `next_total`, means for its billed agent. `meters` are
+/// the device's as of `last`, its latest billed reading.
 pub(crate) fn choose(
-    (last, meters): (AgentSighting<'_>, &[Meter]),
-    (next, total): (AgentSighting<'_>, Option<u64>),
+    last: AgentSighting<'_>,
+    meters: &[Meter],
+    next: AgentSighting<'_>,
+    next_total: Option<u64>,
 ) -> AgentChoice {
-    let was_counted = meters.iter().any(|it| it.field == "total" && 0 < meters::confirmed_state(it).value);
-    let is_counted = total.is_some_and(|total| 0 < total);
-    if is_controller(last.facts) && is_engine_beside(next.facts, last.facts) {
+    let last_has_total =
+        meters.iter().any(|meter| meter.field == "total" && meters::confirmed_state(meter).value > 0);
+    let next_has_total = next_total.is_some_and(|total| total > 0);
+
+    let engine_follows_controller = is_controller(last.facts) && is_engine_beside(next.facts, last.facts);
+    if engine_follows_controller {
         // An engine without a total would leave the press unbilled.
-        return if is_counted || !was_counted { AgentChoice::ToEngine } else { AgentChoice::Ignore };
+        return if next_has_total || !last_has_total { AgentChoice::ToEngine } else { AgentChoice::Ignore };
     }
-    if !(is_controller(next.facts) && is_engine_beside(last.facts, next.facts)) {
+
+    let controller_follows_engine = is_controller(next.facts) && is_engine_beside(last.facts, next.facts);
+    if !controller_follows_engine {
         return AgentChoice::Same;
     }
+
+    // Addresses are empty at the Web Admin if the site masks them.
+    let took_engines_address = !next.address.is_empty() && next.address == last.address;
     let silent_ms = next.at_ms.checked_sub(last.at_ms);
-    // The Web Admin has no addresses of a site that masks them.
-    let has_its_address = !next.address.is_empty() && next.address == last.address;
-    let is_gone = silent_ms.is_some_and(|ms| ENGINE_TIMEOUT_MS <= ms || has_its_address);
-    if is_gone || (is_counted && !was_counted) { AgentChoice::ToController } else { AgentChoice::Ignore }
+    let is_engine_gone = silent_ms.is_some_and(|ms| ms >= ENGINE_TIMEOUT_MS || took_engines_address);
+    if is_engine_gone || (next_has_total && !last_has_total) {
+        AgentChoice::ToController
+    } else {
+        AgentChoice::Ignore
+    }
 }
 
-/// The meters with which another agent continues, ready to be advanced by its `reading`. They count on from
-/// `own`, that agent's earlier meters, if any, and have no less usage than the `billed` ones.
+/// The meters with which another agent continues, ready to be advanced by its `reading`. They continue from `own`,
+/// that agent's earlier meters, if any, and get an offset so that their usage is at least that of the `billed` ones.
 pub(crate) fn continue_meters(
     billed: &[Meter],
     own: Vec<Meter>,
@@ -74,6 +85,7 @@ pub(crate) fn continue_meters(
 ) -> Vec<Meter> {
     let mut advanced = own.clone();
     meters::advance_at_version(&mut advanced, reading, at_ms, VERSION_9);
+
     let mut continued = Vec::new();
     for after in &advanced {
         let mut meter = own.iter().find(|own| own.field == after.field).unwrap_or(after).clone();
@@ -83,28 +95,35 @@ pub(crate) fn continue_meters(
         }
         continued.push(meter);
     }
+
     // A counter that this agent lacks keeps its usage, and begins an epoch if the agent reports it later.
     let lacking = billed.iter().filter(|billed| !advanced.iter().any(|after| after.field == billed.field));
     continued.extend(lacking.map(|billed| Meter { ended: true, before: None, ..billed.clone() }));
     continued
 }
 
-/// The billed agent of one device, while its readings are counted in time order.
+#[derive(Debug)]
+struct LastBilled {
+    facts: Shared<Facts>,
+    address: String,
+    at_ms: u64,
+}
+
+/// Tracks the billed agent of one device, while its readings are counted in time order.
 #[derive(Debug, Default)]
 pub struct AgentHistory {
-    /// The facts, address and time of the latest billed reading.
-    last: Option<(Shared<Facts>, String, u64)>,
-    /// The engine's meters, while the controller stands in for it.
+    last: Option<LastBilled>,
+    /// The engine's meters, while the controller is billed.
     engine: Vec<Meter>,
 }
 
 impl AgentHistory {
     /// Whether the next reading is billed. If so, `meters` are ready to be advanced by it.
     pub fn admit(&mut self, meters: &mut Vec<Meter>, reading: &Reading, address: &str, at_ms: u64) -> bool {
-        if let Some((facts, last_address, last_ms)) = &self.last {
-            let last = AgentSighting { facts, address: last_address, at_ms: *last_ms };
+        if let Some(last) = &self.last {
+            let last = AgentSighting { facts: &last.facts, address: &last.address, at_ms: last.at_ms };
             let next = AgentSighting { facts: &reading.facts, address, at_ms };
-            match choose((last, meters), (next, reading.counters.total)) {
+            match choose(last, meters, next, reading.counters.total) {
                 AgentChoice::Same => {}
                 AgentChoice::Ignore => return false,
                 AgentChoice::ToEngine => {
@@ -116,7 +135,8 @@ impl AgentHistory {
                 }
             }
         }
-        self.last = Some((reading.facts.clone(), address.to_owned(), at_ms));
+
+        self.last = Some(LastBilled { facts: reading.facts.clone(), address: address.to_owned(), at_ms });
         true
     }
 }

@@ -39,78 +39,106 @@ const MAKERS: [&str; 7] = ["creo", "efi", "electronics", "fiery", "kodak", "oce"
 pub fn press_model(facts: &Facts) -> Option<String> {
     let model = words(facts.model.as_deref());
     let press = match (0..model.len()).find(|n| begins_model_name(&model[*n..])) {
-        Some(n) => model[..n].concat(),
+        Some(name_start) => model[..name_start].concat(),
         None => {
             let descr = words(facts.sys_descr.as_deref());
-            let name = (0..descr.len()).find(|n| begins_product_name(&descr[*n..]))?;
+            let name_start = (0..descr.len()).find(|n| begins_product_name(&descr[*n..]))?;
+
             // In "Fiery X3eTY 35C-KM", what follows the name is the controller's own model.
-            Some(model.concat()).filter(|model| !descr[name..].concat().contains(model)).unwrap_or_default()
+            let model = model.concat();
+            let is_own_model = descr[name_start..].concat().contains(model.as_str());
+            if is_own_model { String::new() } else { model }
         }
     };
+
     // Without a number it is only a maker or a product line.
-    Some(if press.contains(|c: char| c.is_ascii_digit()) { press } else { String::new() })
+    let has_number = press.contains(|c: char| c.is_ascii_digit());
+    Some(if has_number { press } else { String::new() })
 }
 
-/// Whether these are the facts of a print controller.
 pub fn is_controller(facts: &Facts) -> bool {
     press_model(facts).is_some()
 }
 
-/// Whether `other` is known not to be the `controller`: it reports the texts that name the controller, and
-/// they name none.
+/// Whether `other` is known not to be the `controller`: it reports the field that identifies the controller (model or
+/// sysDescr), names no controller, and does not have the controller's MAC address.
 pub(crate) fn is_engine_beside(other: &Facts, controller: &Facts) -> bool {
     let model = words(controller.model.as_deref());
     let is_named_by_model = (0..model.len()).any(|n| begins_model_name(&model[n..]));
-    let is_told = if is_named_by_model { other.model.is_some() } else { other.sys_descr.is_some() };
-    is_told && !is_controller(other) && (other.mac.is_none() || other.mac != controller.mac)
+    let reports_field = if is_named_by_model { other.model.is_some() } else { other.sys_descr.is_some() };
+    let shares_card = other.mac.is_some() && other.mac == controller.mac;
+
+    reports_field && !is_controller(other) && !shares_card
 }
 
 /// Whether `controller` can be the print controller of `engine`, given that both show one serial number.
 pub fn can_drive(controller: &Face, engine: &Face) -> bool {
-    let (Some(press), None) = (&controller.controller_of, &engine.controller_of) else { return false };
+    let Some(press) = &controller.controller_of else { return false };
+    if engine.controller_of.is_some() {
+        return false;
+    }
+
     let is_its_press = match (press.as_str(), &controller.vendor, &engine.vendor) {
         ("", Some(maker), Some(other)) => maker == other || MAKERS.contains(&maker.as_str()),
         ("", ..) => true,
-        _ => engine.models.iter().chain([&engine.model]).any(|model| name_one_press(press, model)),
+        _ => engine.models.iter().chain([&engine.model]).any(|model| name_same_press(press, model)),
     };
     is_its_press && !is_ahead(controller, engine)
 }
 
 /// Whether a controller had counted more than the engine had at the same time or later.
 fn is_ahead(controller: &Face, engine: &Face) -> bool {
-    let Some(((lowest, _), (_, highest))) = controller.total.zip(engine.total) else { return false };
-    let was_read_since = controller.seen.0 <= engine.seen.1.saturating_add(CONCURRENT_WINDOW_MS);
-    was_read_since && 0 < highest && highest.saturating_add(MAX_GAP_SEQUENTIAL) < lowest
+    let Some((controller_lowest, _)) = controller.total else { return false };
+    let Some((_, engine_highest)) = engine.total else { return false };
+
+    let (controller_first_ms, _) = controller.seen;
+    let (_, engine_last_ms) = engine.seen;
+    let engine_was_read_since = controller_first_ms <= engine_last_ms.saturating_add(CONCURRENT_WINDOW_MS);
+
+    engine_was_read_since
+        && engine_highest > 0
+        && engine_highest.saturating_add(MAX_GAP_SEQUENTIAL) < controller_lowest
 }
 
 /// Whether two normalised models agree or share a model number. A controller may name a whole series.
-fn name_one_press(one: &str, other: &str) -> bool {
+fn name_same_press(one: &str, other: &str) -> bool {
     let numbers = |model| str::split(model, |c: char| !c.is_ascii_digit()).filter(|number| number.len() > 1);
-    models_agree(one, other) || numbers(one).any(|number| numbers(other).any(|its| its == number))
+    models_agree(one, other)
+        || numbers(one).any(|number| numbers(other).any(|other_number| other_number == number))
 }
 
-/// Takes the controllers out of `members`, the faces that show one serial number. Returns each with the
-/// faces that can be its engine. A controller without any stays, and is judged like every other face.
-pub(super) fn take_controllers(faces: &[Face], members: &mut Vec<usize>) -> Vec<(usize, Vec<usize>)> {
-    let named: Vec<usize> = members.iter().copied().filter(|n| faces[*n].controller_of.is_some()).collect();
-    let named_on_card =
-        |n: usize| named.iter().copied().filter(move |own| share_card(&faces[n], &faces[*own]));
+/// A controller's face, and the faces that can be its engine, as indices.
+pub(super) struct ControllerMatch {
+    pub(super) controller: usize,
+    pub(super) engines: Vec<usize>,
+}
+
+/// Takes the controllers out of `members`, the faces that show one serial number. A controller without a possible
+/// engine stays, and is judged like every other face.
+pub(super) fn take_controllers(faces: &[Face], members: &mut Vec<usize>) -> Vec<ControllerMatch> {
+    // A face is a controller's if it, or another face of its card, is marked as one.
+    let marked: Vec<usize> = members.iter().copied().filter(|n| faces[*n].controller_of.is_some()).collect();
+    let marked_on_card =
+        |n: usize| marked.iter().copied().filter(move |other| share_card(&faces[n], &faces[*other]));
     let engines: Vec<usize> =
-        members.iter().copied().filter(|n| named_on_card(*n).next().is_none()).collect();
+        members.iter().copied().filter(|n| marked_on_card(*n).next().is_none()).collect();
+
     let mut taken = Vec::new();
     members.retain(|n| {
-        let is_driven = |engine: &usize| named_on_card(*n).any(|own| can_drive(&faces[own], &faces[*engine]));
+        let is_driven =
+            |engine: &usize| marked_on_card(*n).any(|marked| can_drive(&faces[marked], &faces[*engine]));
         let driven: Vec<usize> = engines.iter().copied().filter(is_driven).collect();
-        let stays = driven.is_empty();
-        if !stays {
-            taken.push((*n, driven));
+        if driven.is_empty() {
+            return true;
         }
-        stays
+
+        taken.push(ControllerMatch { controller: *n, engines: driven });
+        false
     });
     taken
 }
 
-/// Whether two faces are one, or have one MAC address. A read that broke off may lack the controller's name.
+/// Whether two faces are the same or have the same MAC address. An interrupted read may lack the controller's name.
 fn share_card(one: &Face, other: &Face) -> bool {
     one.key == other.key || (one.mac.is_some() && one.mac == other.mac)
 }
@@ -130,6 +158,7 @@ fn begins_product_name(words: &[String]) -> bool {
 fn begins_model_name(words: &[String]) -> bool {
     let [word, rest @ ..] = words else { return false };
     let next = rest.first().map_or("", String::as_str);
+
     let is_series = match word.as_str() {
         // Xerox: EX 180, EX-i C70, EX-P 3100.
         "ex" => matches!(next, "i" | "p" | "c") || next.contains(|c: char| c.is_ascii_digit()),
@@ -144,7 +173,7 @@ fn begins_model_name(words: &[String]) -> bool {
     is_series || begins_product_name(words)
 }
 
-/// Whether the words begin with `letters` and at least so many digits, as one word or as two.
+/// Whether the words begin with `letters` and at least `digits` digits, as one word or as two.
 fn begins_code(words: &[String], letters: &str, digits: usize) -> bool {
     let number = match words.first().and_then(|word| word.strip_prefix(letters)) {
         Some("") => words.get(1).map_or("", String::as_str),
@@ -163,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn controllers_are_known_by_their_names_and_may_name_their_press() {
+    fn controller_is_recognised_by_name_and_yields_the_model_of_its_press() {
         for (model, descr, wanted) in [
             ("KONICA MINOLTA AccurioPrint C4065 IC-607", "", "konicaminoltaaccurioprintc4065"),
             ("bizhub PRESS C1070 IC602A", "", "bizhubpressc1070"),
@@ -188,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn printers_are_no_controllers() {
+    fn ordinary_printers_are_not_taken_for_controllers() {
         for (model, descr) in [
             ("KONICA MINOLTA AccurioPrint C4065", "KONICA MINOLTA AccurioPrint C4065"),
             ("WF-C5790 Series", "EPSON Built-in 11b/g/n & 10/100 Print Server"),

@@ -15,20 +15,17 @@ use crate::identity::addresses::device_at;
 use crate::store::rows::{DAY_MS, address_key};
 use crate::store::tables::{Table, TableError, TableRead, TableReadExt as _};
 
-/// Addresses that one search follows from device to device: as many as a unit has.
+/// The most addresses that one search follows from device to device: as many as a unit has.
 const MAX_VISITED_ADDRESSES: usize = 256;
 
-/// Addresses at which one device is looked for.
+/// The most addresses at which one device is looked for.
 const MAX_CANDIDATES: usize = 16;
 
-/// Devices that must have been looked for in vain before their unit is swept early.
+/// Displaced devices that must have been searched for without success before their unit is swept early.
 const MIN_MISSING_FOR_SWEEP: usize = 3;
 
 /// For a displaced device, one copy of its row per candidate address, the likeliest first; none if there is
 /// no clue. A device that has an address is returned unchanged.
-///
-/// # Errors
-/// When the store fails or a row is damaged.
 pub fn candidates(
     tables: &(impl TableRead + ?Sized),
     device: DeviceRow,
@@ -36,40 +33,47 @@ pub fn candidates(
     if !device.address.is_empty() {
         return Ok(vec![device]);
     }
-    // How far it was says nothing of how far it is.
-    let there = |address| DeviceRow { address, hops: None, ..device.clone() };
-    Ok(vacant_addresses(tables, &device)?.into_iter().map(there).collect())
+
+    // Its old distance does not apply to another address.
+    let at_address = |address| DeviceRow { address, hops: None, ..device.clone() };
+    Ok(vacant_addresses(tables, &device)?.into_iter().map(at_address).collect())
 }
 
 /// The vacant addresses among the device's former ones, the former ones of their current holders, and so on.
 fn vacant_addresses(tables: &(impl TableRead + ?Sized), lost: &DeviceRow) -> Result<Vec<String>, TableError> {
-    let (mut passed, mut found) = (BTreeSet::new(), Vec::new());
-    // The last one is next: of each device the address that it had last.
-    let mut ahead: Vec<String> = lost.addresses.iter().rev().cloned().collect();
-    while let Some(address) = ahead.pop() {
-        if passed.len() >= MAX_VISITED_ADDRESSES || found.len() >= MAX_CANDIDATES {
+    let mut visited = BTreeSet::new();
+    let mut found = Vec::new();
+
+    // Depth first, and of each device the most recent address first.
+    let mut stack: Vec<String> = lost.addresses.iter().rev().cloned().collect();
+    while let Some(address) = stack.pop() {
+        if visited.len() >= MAX_VISITED_ADDRESSES || found.len() >= MAX_CANDIDATES {
             break;
         }
-        if !passed.insert(address.clone()) {
+        if !visited.insert(address.clone()) {
             continue;
         }
+
         let Some(id) = device_at(tables, &address_key(&lost.zone, &address))? else {
             found.push(address);
             continue;
         };
         let row: Option<DeviceRow> = tables.row(Table::Devices, id.as_bytes())?;
-        ahead.extend(row.into_iter().flat_map(|row| row.addresses.into_iter().rev()));
+        stack.extend(row.into_iter().flat_map(|row| row.addresses.into_iter().rev()));
     }
+
     Ok(found)
 }
 
-/// Whether a unit is swept before its next slot, because several devices are at addresses that nobody had before. `read_at`
-/// says when those were read last that were looked for there in vain. Each counts until the next sweep begins, and there is
-/// one such sweep a day at most: some devices lose their addresses again and again, as those behind a print server.
+/// Whether a unit is swept before its next slot, because several displaced devices were not found at their candidate
+/// addresses, and so must have addresses that no known device had. `read_at` has the time of each one's last reading.
+///
+/// A device counts until the next sweep begins. There is at most one such sweep a day, because some devices lose their
+/// addresses again and again, such as those behind a print server.
 pub fn is_sweep_due(unit: &UnitRow, read_at: &[Millis], now: Millis) -> bool {
     let swept_ms = unit.sweep.as_ref().map_or(0, |sweep| sweep.started_at_ms);
-    let since = read_at.iter().filter(|at| at.0 > swept_ms).count();
-    since >= MIN_MISSING_FOR_SWEEP && now.0 >= swept_ms.saturating_add(DAY_MS)
+    let lost_since_sweep = read_at.iter().filter(|at| at.0 > swept_ms).count();
+    lost_since_sweep >= MIN_MISSING_FOR_SWEEP && now.0 >= swept_ms.saturating_add(DAY_MS)
 }
 
 #[cfg(test)]
@@ -79,13 +83,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_unit_is_swept_early_for_several_that_were_lost_since_its_last_sweep_and_once_a_day() {
+    fn three_devices_displaced_since_the_last_sweep_cause_at_most_one_early_sweep_a_day() {
         let swept = |day: u64| {
             let sweep = SweepMark { started_at_ms: day * DAY_MS, finished: true, ..SweepMark::default() };
             UnitRow { sweep: Some(sweep), ..UnitRow::default() }
         };
         let read_at = [2, 3, 4].map(|hour| Millis(3 * DAY_MS + hour));
         let now = Millis(3 * DAY_MS + 9);
+
         assert!(is_sweep_due(&swept(1), &read_at, now));
         assert!(!is_sweep_due(&swept(1), &read_at[1..], now), "too few");
         assert!(!is_sweep_due(&swept(3), &read_at, now), "there was one today");

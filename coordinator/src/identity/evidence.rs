@@ -16,14 +16,15 @@ use quire_proto::address::Mac;
 use quire_proto::id::DeviceId;
 use quire_proto::reading::Facts;
 
-/// What an observation says about the identity of a device.
+/// The keys in an observation that identify a device.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DeviceEvidence {
     /// `serial:TEXT`, in capitals and without blanks.
     pub serial: Option<String>,
-    /// Who the maker is, in small letters; a serial number is one among its maker's.
+    /// The maker, in lowercase. A serial number is unique only among those of its maker.
     pub vendor: Option<String>,
-    /// `mac:ADDRESS`, with `@ZONE` where the address was made up locally, and the printer's index where several are behind it.
+    /// `mac:ADDRESS`, with `@ZONE` if the address is locally administered, and with the printer's index if several
+    /// printers share it.
     pub mac: Option<String>,
     /// `engine:HEX` (RFC 3411 section 5).
     pub engine: Option<String>,
@@ -34,21 +35,21 @@ pub struct DeviceEvidence {
 }
 
 impl DeviceEvidence {
-    /// From what a device says about itself and where it was seen.
+    /// Extracts the evidence from a device's facts and the place where it was seen.
     pub fn new(facts: &Facts, zone: &str, address: &str) -> Self {
         let vendor = facts.vendor.as_deref().and_then(|vendor| vendor.split_whitespace().next());
         let vendor = vendor.map(str::to_ascii_lowercase);
         let serial = facts.serial.as_deref().and_then(|text| normalize_serial(text, vendor.as_deref()));
-        // Each printer behind a print server shows the server's card and engine.
-        let of = address.split_once('#').map_or_else(String::new, |(_, index)| format!("#{index}"));
+
+        // Each printer behind a print server shows the server's MAC address and engine ID, so they get its index.
+        let suffix = address.split_once('#').map_or_else(String::new, |(_, index)| format!("#{index}"));
+        let mac = facts.mac.filter(|mac| is_unique_mac(*mac));
+        let engine = facts.engine_id.as_deref().and_then(unique_engine_id);
+
         DeviceEvidence {
             serial: serial.map(|serial| format!("serial:{serial}")),
-            mac: facts.mac.filter(|mac| is_unique_mac(*mac)).map(|mac| mac_key(mac, zone) + &of),
-            engine: facts
-                .engine_id
-                .as_deref()
-                .and_then(unique_engine_id)
-                .map(|hex| format!("engine:{hex}{of}")),
+            mac: mac.map(|mac| mac_key(mac, zone) + &suffix),
+            engine: engine.map(|hex| format!("engine:{hex}{suffix}")),
             vendor,
             model: facts.model.as_deref().map(normalize_model).unwrap_or_default(),
             address: address_key(zone, address),
@@ -60,24 +61,34 @@ impl DeviceEvidence {
         self.serial.iter().chain(&self.mac).chain(&self.engine).map(String::as_str)
     }
 
-    /// Whether both may come from one device: by the strongest evidence that both have, or else by model.
+    /// Whether both may come from one device. The serial decides if both have one, else the MAC address, else the
+    /// model.
     pub fn may_be_same_device(&self, other: &DeviceEvidence) -> bool {
-        let kinds = [(&self.serial, &other.serial), (&self.mac, &other.mac)];
-        let told = kinds.into_iter().find(|(one, another)| one.is_some() && another.is_some());
-        told.map_or_else(|| models_agree(&self.model, &other.model), |(one, another)| one == another)
+        if self.serial.is_some() && other.serial.is_some() {
+            self.serial == other.serial
+        } else if self.mac.is_some() && other.mac.is_some() {
+            self.mac == other.mac
+        } else {
+            models_agree(&self.model, &other.model)
+        }
     }
 
-    /// The name of this combination; `None` where there is no strong evidence.
+    /// The key of the face with this evidence; `None` if there is no strong evidence.
     pub fn face(&self) -> Option<String> {
-        let mut strong = self.strong_keys().peekable();
-        strong.peek()?;
-        let mut face = strong.collect::<Vec<_>>().join("|");
-        if let (Some(_), Some(vendor)) = (&self.serial, &self.vendor) {
+        let strong: Vec<&str> = self.strong_keys().collect();
+        if strong.is_empty() {
+            return None;
+        }
+
+        let mut face = strong.join("|");
+        if self.serial.is_some()
+            && let Some(vendor) = &self.vendor
+        {
             face = format!("{vendor}|{face}");
         }
         if self.serial.is_none() && self.mac.is_none() {
-            // Firmware that ships with an engine's id ships with it in every device of its models, so each address has a face of
-            // its own: `identity` knows which of them can be one device.
+            // Firmware with a fixed engine ID has the same one in every device, so each address gets a face of its
+            // own. `identity::resolve` decides which of them are one device.
             face = format!("{face}|{}|{}", self.model, self.address);
         }
         Some(face)
@@ -89,7 +100,7 @@ pub(crate) fn parts_without_engine(face: &str) -> Vec<&str> {
     face.split('|').filter(|part| !part.starts_with("engine:")).collect()
 }
 
-/// The key that names the face that showed a printer-uuid last.
+/// The key under which the face that last showed a printer-uuid is stored.
 pub(crate) fn uuid_key(uuid: &str) -> String {
     format!("uuid:{uuid}")
 }
@@ -103,9 +114,10 @@ pub fn normalize_serial(text: &str, vendor: Option<&str>) -> Option<String> {
     if is_short || is_placeholder(&serial) {
         return None;
     }
-    let hp = vendor.is_none_or(|vendor| vendor == "hp" || vendor.starts_with("hewlett"));
+
+    let may_be_hp = vendor.is_none_or(|vendor| vendor == "hp" || vendor.starts_with("hewlett"));
     if let Some(rest) = serial.strip_prefix("00")
-        && hp
+        && may_be_hp
         && rest.len() >= 8
         && rest.starts_with(|c: char| c.is_ascii_uppercase())
     {
@@ -147,10 +159,10 @@ pub fn is_placeholder(serial: &str) -> bool {
         "tobedefined",
         "tobefilledbyoem",
     ];
+
     let plain = normalize_model(serial);
-    let mut letters = plain.chars();
-    let first = letters.next();
-    letters.all(|letter| Some(letter) == first)
+    let first = plain.chars().next();
+    plain.chars().all(|letter| Some(letter) == first)
         || plain.trim_start_matches('0').chars().count() == 1
         || counts_up(&plain)
         || is_run(&plain)
@@ -158,14 +170,14 @@ pub fn is_placeholder(serial: &str) -> bool {
         || WORDS.contains(&plain.as_str())
 }
 
-/// 123456, 0123456789, 12345678901234...
+/// Whether the digits count up from 0 or 1, as in 123456, 0123456789 or 12345678901234.
 fn counts_up(serial: &str) -> bool {
     let digits = serial.as_bytes();
-    let next = |pair: &[u8]| pair[0].is_ascii_digit() && pair[1] == b'0' + (pair[0] - b'0' + 1) % 10;
-    matches!(digits.first(), Some(b'0' | b'1')) && digits.windows(2).all(next)
+    let is_successor = |pair: &[u8]| pair[0].is_ascii_digit() && pair[1] == b'0' + (pair[0] - b'0' + 1) % 10;
+    matches!(digits.first(), Some(b'0' | b'1')) && digits.windows(2).all(is_successor)
 }
 
-/// 456789, 987654321, abcdefghij: shorter ones may be by chance.
+/// Whether the characters ascend or descend, as in 456789, 987654321 or abcdefghij. Runs under six may be chance.
 fn is_run(serial: &str) -> bool {
     let mut steps = serial.bytes().zip(serial.bytes().skip(1));
     let is_up = steps.clone().all(|(one, next)| one.checked_add(1) == Some(next));
@@ -187,11 +199,12 @@ fn is_unique_mac(mac: Mac) -> bool {
         &[0x00, 0x40, 0x8c],
         &[0x00, 0xc0, 0xeb],
     ];
-    let one_octet = octets.iter().all(|octet| *octet == octets[0]);
-    !one_octet && !shared.iter().any(|start| octets.starts_with(start))
+
+    let is_filler = octets.iter().all(|octet| *octet == octets[0]);
+    !is_filler && !shared.iter().any(|start| octets.starts_with(start))
 }
 
-/// What was made up locally (bit 2 of the first octet) is unique on its own network alone.
+/// A locally administered address (bit 0x02 of the first byte) is unique only on its own network, so it gets the zone.
 fn mac_key(mac: Mac, zone: &str) -> String {
     if mac.octets()[0] & 2 == 2 { format!("mac:{mac}@{zone}") } else { format!("mac:{mac}") }
 }
@@ -204,17 +217,19 @@ fn unique_engine_id(id: &[u8]) -> Option<String> {
     if !(5..=32).contains(&id.len()) || rest.iter().all(|octet| *octet == rest[0]) {
         return None;
     }
+
     if enterprise[0] & 0x80 != 0 {
         let (format, body) = rest.split_first()?;
-        let good = match format {
+        let is_unique = match format {
             1 | 2 => false,
             3 => Mac::new(body).is_some_and(is_unique_mac),
             _ => body.len() >= 4 && body.iter().any(|octet| *octet != body[0]),
         };
-        if !good {
+        if !is_unique {
             return None;
         }
     }
+
     Some(id.iter().map(|octet| format!("{octet:02x}")).collect())
 }
 
@@ -223,7 +238,7 @@ pub fn normalize_model(model: &str) -> String {
     model.chars().filter(|c| c.is_alphanumeric()).flat_map(char::to_lowercase).collect()
 }
 
-/// False where both models are known and neither is a longer way to write the other.
+/// False if both normalised models are known and neither contains the other.
 pub fn models_agree(one: &str, other: &str) -> bool {
     one.is_empty() || other.is_empty() || one.contains(other) || other.contains(one)
 }
@@ -245,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn fillers_are_no_serials() {
+    fn placeholder_serials_are_rejected_and_real_ones_kept() {
         let junk = [
             "",
             " ",
@@ -275,9 +290,11 @@ mod tests {
             "ABCDEFGHIJ",
             "255.255.255.255",
         ];
+
         for junk in junk {
             assert_eq!(normalize_serial(junk, Some("hp")), None, "{junk}");
         }
+
         assert_eq!(normalize_serial(" phb1q00123\0", None).as_deref(), Some("PHB1Q00123"));
         for real in ["00000012", "45678", "4567891", "ABCDEF1", "10.0.0.5.7"] {
             assert_eq!(normalize_serial(real, None).as_deref(), Some(real));
@@ -285,25 +302,28 @@ mod tests {
     }
 
     #[test]
-    fn a_face_is_told_apart_by_more_than_its_engine() {
+    fn faces_that_differ_only_in_engine_id_share_their_other_parts() {
         let face = |serial: &str, engine: u8| {
             let engine_id = Some(vec![0x80, 0, 0, 9, 4, b'p', b'r', b'n', b't', engine]);
             let facts = Facts { engine_id, ..facts("HP", serial, "00:20:6b:00:01:07") };
             DeviceEvidence::new(&facts, "hq", "10.0.0.1:161").face().unwrap()
         };
+
         assert_ne!(face("CNB1001", 1), face("CNB1001", 2));
         assert_eq!(parts_without_engine(&face("CNB1001", 1)), parts_without_engine(&face("CNB1001", 2)));
         assert_ne!(parts_without_engine(&face("CNB1001", 1)), parts_without_engine(&face("CNB1002", 1)));
     }
 
     #[test]
-    fn the_strongest_evidence_of_two_readings_tells_whether_they_may_be_of_one_device() {
+    fn strongest_shared_evidence_decides_whether_readings_may_be_of_one_device() {
         let seen = |serial: &str, mac: &str, model: &str| {
             let facts = Facts { model: Some(model.to_owned()), ..facts("HP", serial, mac) };
             DeviceEvidence::new(&facts, "hq", "10.0.0.1:161")
         };
-        let (card, other) = ("00:20:6b:00:01:07", "00:20:6b:00:01:08");
+        let card = "00:20:6b:00:01:07";
+        let other = "00:20:6b:00:01:08";
         let known = seen("CNB1001", card, "M605");
+
         assert!(known.may_be_same_device(&seen("CNB1001", other, "M606")), "a swapped board");
         assert!(!known.may_be_same_device(&seen("CNB1002", card, "M605")));
         assert!(
@@ -318,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn hp_writes_a_serial_in_several_ways() {
+    fn hp_serial_is_normalised_with_or_without_leading_zeros() {
         for text in ["CNB1234567", "00CNB1234567", " cnb 1234567 ", "00 cnb1234567"] {
             assert_eq!(normalize_serial(text, Some("hp")).as_deref(), Some("CNB1234567"), "{text}");
         }
@@ -335,21 +355,23 @@ mod tests {
     }
 
     #[test]
-    fn shared_hardware_addresses_are_no_evidence() {
+    fn shared_macs_are_no_evidence_and_local_ones_count_per_zone() {
         let mac = |mac: &str, zone: &str| DeviceEvidence::new(&facts("", "", mac), zone, "10.0.0.1:161").mac;
+
         for shared in ["00:00:5e:00:01:07", "00:00:0c:07:ac:01", "00:40:8c:12:34:56", "ff:ff:ff:ff:ff:ff"] {
             assert_eq!(mac(shared, "hq"), None, "{shared}");
         }
+
         assert_eq!(mac("00:20:6b:00:01:07", "hq"), mac("00:20:6b:00:01:07", "lab"));
         assert_ne!(
             mac("02:42:ac:11:00:02", "hq"),
             mac("02:42:ac:11:00:02", "lab"),
-            "made up on each host alike"
+            "locally administered addresses repeat"
         );
     }
 
     #[test]
-    fn the_card_of_a_print_server_tells_its_printers_apart() {
+    fn printers_behind_one_print_server_get_different_faces() {
         let facts = facts("HP", "", "00:20:6b:00:01:07");
         let [first, second, third] = ["", "#2", "#3"]
             .map(|index| DeviceEvidence::new(&facts, "hq", &format!("10.0.0.1:161{index}")).face());
@@ -368,7 +390,7 @@ mod tests {
     }
 
     #[test]
-    fn models_are_compared_by_what_matters() {
+    fn models_agree_if_one_normalised_name_contains_the_other() {
         let agree = |one: &str, other: &str| models_agree(&normalize_model(one), &normalize_model(other));
         assert!(agree("HP LaserJet M605", "LaserJet-M605") && agree("", "X"));
         assert!(!agree("LaserJet M605", "LaserJet M606"));

@@ -3,11 +3,14 @@
 //! Invariant: only [`identity::resolve`] decides which faces are one device. This module applies its result,
 //! for the faces that a change can affect.
 //!
-//! A face that founds a device gets an id, and a device has the id of its oldest such face. Every reading
-//! names its face, and follows it when the face moves to another device. Readings without strong evidence are
-//! the exception: they belong to the device that is at their address when they are recorded, unless the
-//! models or IPP's UUIDs disagree (`uuids`). For one serial number and MAC address, faces with four engine IDs are kept; later engine
-//! IDs are ignored.
+//! A face that founds a device gets an id, and a device has the id of its oldest such face. Every reading names its
+//! face, and follows it when the face moves to another device.
+//!
+//! A reading without strong evidence is the exception. It belongs to the device that is at its address when it is
+//! recorded, unless the models or IPP's UUIDs disagree (`uuids`). If there is no such device, it gets an *anonymous*
+//! face, which has only an address and a model.
+//!
+//! One serial number and MAC address get faces for up to four engine IDs; later engine IDs are ignored.
 
 pub(crate) mod agents;
 pub(crate) mod fast_path;
@@ -40,6 +43,7 @@ use crate::upstream::device_updates;
 use crate::version::{VERSION_9, VERSION_10, VERSION_11, VERSION_12};
 use agents::AgentMeters;
 use linked::LinkedFaces;
+use shared_evidence::Stay;
 use sightings::record_sighting;
 
 /// A serial, MAC or engine ID shared by more faces than this is ignored as evidence. One device shows a
@@ -59,29 +63,40 @@ pub(crate) struct DeviceMatch {
     pub(crate) enables_fast_path: bool,
 }
 
+/// A reading with its evidence, and the node that made it and where.
+#[derive(Clone, Copy)]
+struct Sighting<'s> {
+    node: u64,
+    location: &'s ReadingLocation<'s>,
+    evidence: &'s DeviceEvidence,
+    reading: &'s Reading,
+}
+
 /// Finds a reading's face and device, and creates them if needed. `None` if the reading does not decode.
 pub(crate) fn match_device(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,
-    clerk: &mut IdAllocator,
-    (node, place): (u64, &ReadingLocation<'_>),
-    sighting: &ParsedObservation,
+    ids: &mut IdAllocator,
+    (node, location): (u64, &ReadingLocation<'_>),
+    parsed: &ParsedObservation,
 ) -> Result<Option<DeviceMatch>, TableError> {
-    if let Some(device) = fast_path::match_unchanged(tables, place, sighting)? {
+    if let Some(device) = fast_path::match_unchanged(tables, location, parsed)? {
         let face = device.faces.first().cloned().unwrap_or_default();
         return Ok(Some(DeviceMatch { device, face, enables_fast_path: true }));
     }
-    let Some(ObservedIdentity { reading, evidence, face }) = sighting.identity() else { return Ok(None) };
-    let uuid = reading.facts.uuid.as_deref().filter(|_| meta.cluster_version >= VERSION_11);
-    let (face, settles) = match face {
-        Some(key) => record_strong_face(tables, meta, clerk, (node, place), (evidence, key), reading)?,
+
+    let Some(ObservedIdentity { reading, evidence, face }) = parsed.identity() else { return Ok(None) };
+    let sighting = Sighting { node, location, evidence, reading };
+    let uuid = if meta.cluster_version >= VERSION_11 { reading.facts.uuid.as_deref() } else { None };
+
+    let (face, enables_fast_path) = match face {
+        Some(key) => record_strong_face(tables, meta, ids, sighting, key)?,
         None => {
-            let moved_from = sighting.observation.moved_from.as_str();
+            let moved_from = parsed.observation.moved_from.as_str();
             let moved_from = (meta.cluster_version >= VERSION_12).then_some(moved_from);
-            let known = known_weak_face(tables, place, evidence, reading, uuid, moved_from)?;
-            let face = match known {
+            let face = match find_weak_face(tables, sighting, uuid, moved_from)? {
                 Some(face) => face,
-                None => create_anonymous_face(tables, meta, clerk, (node, place), (evidence, reading))?,
+                None => create_anonymous_face(tables, meta, ids, sighting)?,
             };
             fast_path::flush_by_face(tables, &face)?;
             (face, false)
@@ -90,33 +105,36 @@ pub(crate) fn match_device(
     if let Some(uuid) = uuid {
         uuids::record(tables, uuid, &face)?;
     }
+
     let row: FaceDeviceView = tables.row(Table::Faces, face.as_bytes())?.unwrap_or_default();
     let device = tables.row(Table::Devices, row.device.as_bytes())?.unwrap_or_default();
-    Ok(Some(DeviceMatch { device, face, enables_fast_path: settles }))
+    Ok(Some(DeviceMatch { device, face, enables_fast_path }))
 }
 
-/// The face of a reading without strong evidence, if it has one. `moved_from` is `None` before cluster version 12.
-fn known_weak_face(
+/// The known face of a reading without strong evidence: by its address, else by its UUID, else the anonymous face that
+/// was last at its address. `moved_from` is `None` before cluster version 12.
+fn find_weak_face(
     tables: &mut Overlay<'_>,
-    place: &ReadingLocation<'_>,
-    evidence: &DeviceEvidence,
-    reading: &Reading,
+    sighting: Sighting<'_>,
     uuid: Option<&str>,
     moved_from: Option<&str>,
 ) -> Result<Option<String>, TableError> {
-    let here = uuids::unless_other(tables, face_at_address(tables, &evidence.address, reading)?, uuid)?;
-    if here.is_some() {
-        return Ok(here);
+    let Sighting { location, evidence, reading, .. } = sighting;
+
+    let at_address = face_at_address(tables, &evidence.address, reading)?;
+    if let Some(face) = uuids::filter_by_uuid(tables, at_address, uuid)? {
+        return Ok(Some(face));
     }
 
     if let Some(uuid) = uuid
-        && let Some(face) = uuids::face_of(tables, uuid, &evidence.model)?
+        && let Some(face) = uuids::find_face(tables, uuid, &evidence.model)?
     {
         let Some(moved_from) = moved_from else { return Ok(Some(face)) };
-        return uuids::unless_shared(tables, face, uuid, place, reading, moved_from);
+        return uuids::confirm_move(tables, face, uuid, location, reading, moved_from);
     }
 
-    uuids::unless_other(tables, last_anonymous_face(tables, evidence)?, uuid)
+    let anonymous = last_anonymous_face(tables, evidence)?;
+    uuids::filter_by_uuid(tables, anonymous, uuid)
 }
 
 /// Records a sighting of a face with strong evidence and resolves what depends on it. Returns the face, and
@@ -124,23 +142,14 @@ fn known_weak_face(
 fn record_strong_face(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,
-    clerk: &mut IdAllocator,
-    (node, place): (u64, &ReadingLocation<'_>),
-    (evidence, key): (&DeviceEvidence, &str),
-    reading: &Reading,
+    ids: &mut IdAllocator,
+    sighting: Sighting<'_>,
+    key: &str,
 ) -> Result<(String, bool), TableError> {
-    let (mut evidence, mut key) = (Cow::Borrowed(evidence), Cow::Borrowed(key));
-    if tables.get(Table::Faces, key.as_bytes())?.is_none() && has_many_engines(tables, &evidence, &key)? {
-        evidence.to_mut().engine = None;
-        key = evidence.face().map_or(key, Cow::Owned);
-    }
-    let has_version_10 = meta.cluster_version >= VERSION_10;
-    if has_version_10
-        && let Some(own) = shared_evidence::face_of_model(tables, (&evidence, &key), place, reading)?
-    {
-        key = Cow::Owned(own);
-    }
-    // What it saw before comes first: of two sightings at one time the later one counts.
+    let Sighting { node, location, reading, .. } = sighting;
+    let (evidence, key) = choose_face_key(tables, meta.cluster_version, sighting, key)?;
+
+    // Deferred sightings go first, because of two sightings with the same time the one recorded last wins.
     fast_path::flush_by_face(tables, &key)?;
     let known: Option<FaceRow> = tables.row(Table::Faces, key.as_bytes())?;
     let is_new = known.is_none();
@@ -150,68 +159,135 @@ fn record_strong_face(
         vendor: evidence.vendor.clone(),
         mac: evidence.mac.clone(),
         engine: evidence.engine.clone(),
-        first_ms: place.at_ms,
+        first_ms: location.at_ms,
         ..FaceRow::default()
     });
-    let stay = shared_evidence::stay(&face, place);
-    record_sighting(&mut face, (node, place), reading);
+
+    let stay = shared_evidence::stay_until(&face, location);
+    record_sighting(&mut face, node, location, reading);
     if meta.cluster_version >= VERSION_9 {
-        // A later reading that lacks the name does not make it a press.
+        // A controller stays one, even if a later reading lacks its name.
         face.controller_of = controller::press_model(&reading.facts).or(face.controller_of);
     }
     tables.put(Table::Faces, key.as_bytes(), &face);
-    let mut around = vec![key.to_string()];
-    let mut alone = true;
-    for evidence in evidence.strong_keys() {
-        let mut row: KeyRow = tables.row(Table::Keys, evidence.as_bytes())?.unwrap_or_default();
-        if !row.common && !row.faces.iter().any(|face| *face == key) {
+
+    let IndexedFace { affected, is_alone } =
+        index_evidence(tables, meta.cluster_version, &key, &face, &evidence, &stay)?;
+    if is_new || !is_alone || affected.len() > 1 {
+        resolve_around(tables, meta, ids, &affected)?;
+    }
+    if is_new && attach_anonymous_face(tables, &key, &evidence.address, reading)? {
+        resolve_around(tables, meta, ids, &affected)?;
+    }
+
+    let enables_fast_path = is_alone && face.last_ms == location.at_ms;
+    Ok((key.into_owned(), enables_fast_path))
+}
+
+/// The evidence and the face key under which a sighting is recorded. They are the sighting's own, unless its device
+/// keeps changing its engine ID, or a machine of another model already has the face `key`.
+fn choose_face_key<'s>(
+    tables: &mut Overlay<'_>,
+    cluster_version: u32,
+    sighting: Sighting<'s>,
+    key: &'s str,
+) -> Result<(Cow<'s, DeviceEvidence>, Cow<'s, str>), TableError> {
+    let mut evidence = Cow::Borrowed(sighting.evidence);
+    let mut key = Cow::Borrowed(key);
+
+    let is_new = tables.get(Table::Faces, key.as_bytes())?.is_none();
+    if is_new && has_max_engine_ids(tables, &evidence, &key)? {
+        evidence.to_mut().engine = None;
+        key = evidence.face().map_or(key, Cow::Owned);
+    }
+
+    if cluster_version >= VERSION_10
+        && let Some(model_key) =
+            shared_evidence::face_of_model(tables, &evidence, &key, sighting.location, sighting.reading)?
+    {
+        key = Cow::Owned(model_key);
+    }
+
+    Ok((evidence, key))
+}
+
+/// The result of [`index_evidence`].
+struct IndexedFace {
+    /// The face itself, and the faces under each key that has just become common.
+    affected: Vec<String>,
+    /// No other face shares any of its evidence, apart from common keys.
+    is_alone: bool,
+}
+
+/// Lists a face under each of its evidence keys, and marks the keys that have become common.
+fn index_evidence(
+    tables: &mut Overlay<'_>,
+    cluster_version: u32,
+    face_key: &str,
+    face: &FaceRow,
+    evidence: &DeviceEvidence,
+    stay: &Stay<'_>,
+) -> Result<IndexedFace, TableError> {
+    let mut affected = vec![face_key.to_owned()];
+    let mut is_alone = true;
+
+    for evidence_key in evidence.strong_keys() {
+        let mut row: KeyRow = tables.row(Table::Keys, evidence_key.as_bytes())?.unwrap_or_default();
+
+        if !row.common && !row.faces.iter().any(|listed| listed == face_key) {
+            // The other faces now share evidence, which ends their fast path.
             for other in &row.faces {
                 fast_path::flush_by_face(tables, other)?;
             }
-            row.faces.push(key.to_string());
-            row.common = is_common(&row);
+
+            row.faces.push(face_key.to_owned());
+            row.common = has_too_many_faces(&row);
             if row.common {
-                around.extend(row.faces.iter().cloned());
+                affected.extend(row.faces.iter().cloned());
             }
-            tables.put(Table::Keys, evidence.as_bytes(), &row);
+            tables.put(Table::Keys, evidence_key.as_bytes(), &row);
         }
-        if has_version_10
+
+        if cluster_version >= VERSION_10
             && !row.common
-            && shared_evidence::is_shown_by_another_machine(tables, &row, &face, &stay)?
+            && shared_evidence::is_shown_by_another_machine(tables, &row, face, stay)?
         {
             row.common = true;
-            around.extend(row.faces.iter().cloned());
-            tables.put(Table::Keys, evidence.as_bytes(), &row);
+            affected.extend(row.faces.iter().cloned());
+            tables.put(Table::Keys, evidence_key.as_bytes(), &row);
         }
-        alone &= row.common || row.faces.len() == 1;
+
+        is_alone &= row.common || row.faces.len() == 1;
     }
-    let settles = alone && face.last_ms == place.at_ms;
-    if !is_new && alone && around.len() == 1 {
-        return Ok((key.into_owned(), settles));
-    }
-    resolve_around(tables, meta, clerk, &around)?;
-    if is_new && attach_anonymous_face(tables, (&key, &evidence.address), reading)? {
-        resolve_around(tables, meta, clerk, &around)?;
-    }
-    Ok((key.into_owned(), settles))
+
+    Ok(IndexedFace { affected, is_alone })
 }
 
-fn is_common(key: &KeyRow) -> bool {
-    // Nearly always there are few.
-    key.faces.len() > MAX_FACES_PER_KEY
-        && key.faces.iter().map(|face| parts_without_engine(face)).collect::<BTreeSet<_>>().len()
-            > MAX_FACES_PER_KEY
+/// Whether more than [`MAX_FACES_PER_KEY`] faces show a key.
+fn has_too_many_faces(key: &KeyRow) -> bool {
+    // Nearly every key has only a few, and needs no set.
+    if key.faces.len() <= MAX_FACES_PER_KEY {
+        return false;
+    }
+
+    let distinct: BTreeSet<_> = key.faces.iter().map(|face| parts_without_engine(face)).collect();
+    distinct.len() > MAX_FACES_PER_KEY
 }
 
-/// Whether what this face shows beside its engine was seen with so many engines that one more tells nothing.
-fn has_many_engines(tables: &Overlay<'_>, evidence: &DeviceEvidence, key: &str) -> Result<bool, TableError> {
+/// Whether [`MAX_ENGINE_IDS`] known faces differ from the face `key` only in their engine ID.
+fn has_max_engine_ids(
+    tables: &Overlay<'_>,
+    evidence: &DeviceEvidence,
+    key: &str,
+) -> Result<bool, TableError> {
     if evidence.engine.is_none() {
         return Ok(false);
     }
-    let own = parts_without_engine(key);
-    for shown in evidence.serial.iter().chain(&evidence.mac) {
-        let row: KeyRow = tables.row(Table::Keys, shown.as_bytes())?.unwrap_or_default();
-        if row.faces.iter().filter(|face| parts_without_engine(face) == own).count() >= MAX_ENGINE_IDS {
+
+    let parts = parts_without_engine(key);
+    for evidence_key in evidence.serial.iter().chain(&evidence.mac) {
+        let row: KeyRow = tables.row(Table::Keys, evidence_key.as_bytes())?.unwrap_or_default();
+        if row.faces.iter().filter(|face| parts_without_engine(face) == parts).count() >= MAX_ENGINE_IDS {
             return Ok(true);
         }
     }
@@ -223,27 +299,38 @@ fn has_many_engines(tables: &Overlay<'_>, evidence: &DeviceEvidence, key: &str) 
 /// Returns true if it was attached.
 fn attach_anonymous_face(
     tables: &mut Overlay<'_>,
-    (key, address): (&str, &str),
+    key: &str,
+    address: &str,
     reading: &Reading,
 ) -> Result<bool, TableError> {
     let face: FaceRow = tables.row(Table::Faces, key.as_bytes())?.unwrap_or_default();
-    let own: Option<DeviceRow> = tables.row(Table::Devices, face.device.as_bytes())?;
-    let Some(id) = device_at(tables, address)?.filter(|_| own.is_some_and(|own| own.faces.len() == 1)) else {
-        return Ok(false);
-    };
-    let Some(device) = tables.row::<DeviceRow>(Table::Devices, id.as_bytes())? else { return Ok(false) };
-    let [only] = &device.faces[..] else { return Ok(false) };
-    let Some(mut weak) = tables.row::<FaceRow>(Table::Faces, only.as_bytes())? else { return Ok(false) };
-    let told = weak.serial.is_some() || weak.mac.is_some() || weak.engine.is_some();
-    if told || meters::total_decreased(&device.meters, reading) || !models_agree(&weak.model, &face.model) {
+    let own_device: Option<DeviceRow> = tables.row(Table::Devices, face.device.as_bytes())?;
+    let Some(holder_id) = device_at(tables, address)? else { return Ok(false) };
+    if own_device.is_none_or(|device| device.faces.len() != 1) {
         return Ok(false);
     }
+
+    // The device at the address must consist of one anonymous face, and look like the same machine.
+    let Some(holder) = tables.row::<DeviceRow>(Table::Devices, holder_id.as_bytes())? else {
+        return Ok(false);
+    };
+    let [weak_key] = &holder.faces[..] else { return Ok(false) };
+    let Some(mut weak) = tables.row::<FaceRow>(Table::Faces, weak_key.as_bytes())? else { return Ok(false) };
+    let has_evidence = weak.serial.is_some() || weak.mac.is_some() || weak.engine.is_some();
+    if has_evidence
+        || meters::total_decreased(&holder.meters, reading)
+        || !models_agree(&weak.model, &face.model)
+    {
+        return Ok(false);
+    }
+
     weak.attached = Some(key.to_owned());
-    tables.put(Table::Faces, only.as_bytes(), &weak);
-    let became = attached_faces_key(key);
-    let mut row: KeyRow = tables.row(Table::Keys, became.as_bytes())?.unwrap_or_default();
-    row.faces.push(only.clone());
-    tables.put(Table::Keys, became.as_bytes(), &row);
+    tables.put(Table::Faces, weak_key.as_bytes(), &weak);
+
+    let list_key = attached_faces_key(key);
+    let mut attached: KeyRow = tables.row(Table::Keys, list_key.as_bytes())?.unwrap_or_default();
+    attached.faces.push(weak_key.clone());
+    tables.put(Table::Keys, list_key.as_bytes(), &attached);
     Ok(true)
 }
 
@@ -260,10 +347,11 @@ fn face_at_address(
 ) -> Result<Option<String>, TableError> {
     let Some(id) = device_at(tables, address)? else { return Ok(None) };
     let Some(device) = tables.row::<DeviceRow>(Table::Devices, id.as_bytes())? else { return Ok(None) };
-    let Some(home) = device.faces.first().cloned() else { return Ok(None) };
-    let face: FaceRow = tables.row(Table::Faces, home.as_bytes())?.unwrap_or_default();
+    let Some(latest) = device.faces.first().cloned() else { return Ok(None) };
+
+    let face: FaceRow = tables.row(Table::Faces, latest.as_bytes())?.unwrap_or_default();
     let model = reading.facts.model.as_deref().map(normalize_model).unwrap_or_default();
-    Ok(models_agree(&face.model, &model).then_some(home))
+    Ok(models_agree(&face.model, &model).then_some(latest))
 }
 
 /// The anonymous face of this model that was last seen at this address and is not there now. Its readings are
@@ -276,11 +364,13 @@ fn last_anonymous_face(
     let Some(key) = known.faces.into_iter().next() else { return Ok(None) };
     let face: FaceRow = tables.row(Table::Faces, key.as_bytes())?.unwrap_or_default();
     let device: Option<DeviceRow> = tables.row(Table::Devices, face.device.as_bytes())?;
-    // One that has told it since may be anywhere.
-    let is_nameless = |row: DeviceRow| row.faces.iter().all(|face| face.starts_with("address:"));
-    Ok(device.is_some_and(is_nameless).then_some(key))
+
+    // A device that has since identified itself may be anywhere.
+    let is_anonymous = |row: DeviceRow| row.faces.iter().all(|face| face.starts_with("address:"));
+    Ok(device.is_some_and(is_anonymous).then_some(key))
 }
 
+/// The key in [`Table::Keys`] that names the last anonymous face of this model at this address.
 fn anonymous_key(evidence: &DeviceEvidence) -> String {
     format!("nameless:{}|{}", evidence.address, evidence.model)
 }
@@ -289,51 +379,56 @@ fn anonymous_key(evidence: &DeviceEvidence) -> String {
 fn create_anonymous_face(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,
-    clerk: &mut IdAllocator,
-    (node, place): (u64, &ReadingLocation<'_>),
-    (evidence, reading): (&DeviceEvidence, &Reading),
+    ids: &mut IdAllocator,
+    sighting: Sighting<'_>,
 ) -> Result<String, TableError> {
-    let (index, ordinal) = clerk.next_id();
+    let Sighting { node, location, evidence, reading } = sighting;
+    let (index, ordinal) = ids.next_id();
     let mut face = FaceRow {
-        key: format!("{}#{index}.{ordinal}", address_key(place.zone, place.address)),
-        first_ms: place.at_ms,
+        key: format!("{}#{index}.{ordinal}", address_key(location.zone, location.address)),
+        first_ms: location.at_ms,
         ..FaceRow::default()
     };
-    record_sighting(&mut face, (node, place), reading);
+    record_sighting(&mut face, node, location, reading);
+
     let key = face.key.clone();
     tables.put(Table::Faces, key.as_bytes(), &face);
     let last = KeyRow { faces: vec![key.clone()], ..KeyRow::default() };
     tables.put(Table::Keys, anonymous_key(evidence).as_bytes(), &last);
-    resolve_around(tables, meta, clerk, std::slice::from_ref(&key))?;
+
+    resolve_around(tables, meta, ids, std::slice::from_ref(&key))?;
     Ok(key)
 }
 
-/// Resolves the devices around some faces, and updates rows, counts and the review list to the result.
+/// Resolves the devices of the faces `around`, and of all faces linked to them. Updates the rows, the counts and the
+/// review list to match the result.
 pub(crate) fn resolve_around(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,
-    clerk: &mut IdAllocator,
+    ids: &mut IdAllocator,
     around: &[String],
 ) -> Result<(), TableError> {
-    let decisions: Vec<DecisionView> = tables.all(Table::Decisions, &[])?;
-    let closure = LinkedFaces::around(tables, meta.cluster_version, around, &decisions)?;
-    let faces = closure.to_resolve();
-    let decisions: Vec<IdentityDecision> = decisions.iter().map(decision).collect();
+    let decision_rows: Vec<DecisionView> = tables.all(Table::Decisions, &[])?;
+    let linked = LinkedFaces::load(tables, meta.cluster_version, around, &decision_rows)?;
+
+    let faces = linked.to_faces();
+    let decisions: Vec<IdentityDecision> = decision_rows.iter().map(to_decision).collect();
     let resolution = identity::resolve(&faces, &decisions);
-    let rows: Vec<FaceRow> = closure.faces.into_values().collect();
+
+    let rows: Vec<FaceRow> = linked.faces.into_values().collect();
     let groups: Vec<Vec<FaceRow>> =
         resolution.devices.iter().map(|members| members.iter().map(|n| rows[*n].clone()).collect()).collect();
-    let moved = apply_resolution(tables, meta, clerk, groups)?;
-    update_review_list(tables, clerk, &closure.keys, &resolution.doubts, &rows, &moved)
+    let device_of_face = apply_resolution(tables, meta, ids, groups)?;
+    update_review_list(tables, ids.at_ms, &linked.keys, &resolution.doubts, &rows, &device_of_face)
 }
 
-fn decision(row: &DecisionView) -> IdentityDecision {
-    match row {
-        DecisionView { settled, .. } if !settled.is_empty() => IdentityDecision::Settled(settled.clone()),
-        DecisionView { apart, one, .. } if !apart.is_empty() => {
-            IdentityDecision::Apart(one.clone(), apart.clone())
-        }
-        DecisionView { one, other, .. } => IdentityDecision::Same(one.clone(), other.clone()),
+fn to_decision(row: &DecisionView) -> IdentityDecision {
+    if !row.settled.is_empty() {
+        IdentityDecision::Settled(row.settled.clone())
+    } else if !row.apart.is_empty() {
+        IdentityDecision::Apart(row.one.clone(), row.apart.clone())
+    } else {
+        IdentityDecision::Same(row.one.clone(), row.other.clone())
     }
 }
 
@@ -341,75 +436,92 @@ fn decision(row: &DecisionView) -> IdentityDecision {
 fn apply_resolution(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,
-    clerk: &mut IdAllocator,
+    ids: &mut IdAllocator,
     mut groups: Vec<Vec<FaceRow>>,
 ) -> Result<BTreeMap<String, String>, TableError> {
-    let mut ids: Vec<String> = Vec::new();
+    let mut device_ids: Vec<String> = Vec::new();
+    let mut device_of_face = BTreeMap::new();
     for group in &mut groups {
-        ids.push(device_id_for(meta, clerk, group));
+        let id = device_id_for(meta, ids, group);
+        device_of_face.extend(group.iter().map(|face| (face.key.clone(), id.clone())));
+        device_ids.push(id);
     }
-    let mut devices = BTreeMap::new();
-    for (group, id) in groups.iter().zip(&ids) {
-        devices.extend(group.iter().map(|face| (face.key.clone(), id.clone())));
-    }
-    let changes = |(group, id): &(&Vec<FaceRow>, &String)| group.iter().any(|face| face.device != **id);
-    let changed: Vec<(&Vec<FaceRow>, &String)> = groups.iter().zip(&ids).filter(changes).collect();
+
+    let changed = changed_devices(&groups, &device_ids);
     if changed.is_empty() {
-        return Ok(devices);
+        return Ok(device_of_face);
     }
-    // Whose rows change: the devices that gain faces, and those that lose some.
-    let mut touched: BTreeSet<String> = changed.iter().map(|(_, id)| (*id).clone()).collect();
-    for (group, _) in &changed {
-        touched.extend(group.iter().map(|face| face.device.clone()).filter(|id| !id.is_empty()));
-    }
+
     let mut before: BTreeMap<String, DeviceRow> = BTreeMap::new();
-    for id in &touched {
+    for id in &changed {
         if let Some(row) = tables.row::<DeviceRow>(Table::Devices, id.as_bytes())? {
             before.insert(id.clone(), row);
         }
     }
+
     let mut after = Vec::new();
-    let (mut gained, mut lost) = (Vec::new(), Vec::new());
-    for (group, id) in groups.iter_mut().zip(&ids).filter(|(_, id)| touched.contains(id.as_str())) {
-        let (row, has_gained) = assign_faces(tables, (group, id), &before, &devices)?;
-        let parted = |row: &DeviceRow| row.faces.iter().any(|face| devices.get(face) != Some(id));
+    let mut gained_faces = Vec::new();
+    let mut lost_faces = Vec::new();
+    for (group, id) in groups.iter_mut().zip(&device_ids).filter(|(_, id)| changed.contains(id.as_str())) {
+        let (row, has_gained) = assign_faces(tables, group, id, &before, &device_of_face)?;
+
+        let had_status = row.told.as_ref().is_some_and(|sent| !sent.status.is_empty() || sent.nowhere);
+        let has_lost = |old: &DeviceRow| old.faces.iter().any(|face| device_of_face.get(face) != Some(id));
         if has_gained {
-            gained.push(id);
-        } else if row.told.as_ref().is_some_and(|told| !told.status.is_empty() || told.nowhere)
-            && before.get(id).is_some_and(parted)
-        {
-            lost.push(id);
+            gained_faces.push(id);
+        } else if had_status && before.get(id).is_some_and(has_lost) {
+            lost_faces.push(id);
         }
         after.push(row);
     }
     replace_device_rows(tables, meta, &before, after)?;
-    // Where the Web Admin moves readings, it forgets what it was told that the device does which loses them: once more.
-    for id in gained.into_iter().chain(lost) {
+
+    // When the Web Admin moves readings to a device that gained faces, it forgets the status of the device that lost
+    // them. So that one is announced again afterwards, if it had a status.
+    for id in gained_faces.into_iter().chain(lost_faces) {
         device_updates::announce_device(tables, meta, id)?;
     }
-    for (_, gone) in before.iter().filter(|(id, _)| !ids.contains(id)) {
+    for (_, gone) in before.iter().filter(|(id, _)| !device_ids.contains(id)) {
         device_updates::announce_gone(tables, meta, gone)?;
     }
-    Ok(devices)
+
+    Ok(device_of_face)
+}
+
+/// The devices that gain or lose a face, if each group gets the id at the same position.
+fn changed_devices(groups: &[Vec<FaceRow>], device_ids: &[String]) -> BTreeSet<String> {
+    let mut changed = BTreeSet::new();
+    for (group, id) in groups.iter().zip(device_ids) {
+        if group.iter().any(|face| face.device != *id) {
+            changed.insert(id.clone());
+            changed.extend(group.iter().map(|face| face.device.clone()).filter(|old| !old.is_empty()));
+        }
+    }
+    changed
 }
 
 /// Assigns a group's faces and their readings to the device `id`. Returns its row, and whether it gained a
-/// face from another device. `before` has the previous device rows; `now` maps each face to its new device.
+/// face from another device. `before` has the previous device rows; `device_of_face` has each face's new device.
 fn assign_faces(
     tables: &mut Overlay<'_>,
-    (group, id): (&mut [FaceRow], &str),
+    group: &mut [FaceRow],
+    id: &str,
     before: &BTreeMap<String, DeviceRow>,
-    now: &BTreeMap<String, String>,
+    device_of_face: &BTreeMap<String, String>,
 ) -> Result<(DeviceRow, bool), TableError> {
-    let meters = merged_meters::for_group(group, id, before, now);
-    let agents = AgentMeters::of(group, id, before, now);
+    // The meters depend on each face's old device, so they come before the faces move.
+    let meters = merged_meters::for_group(group, id, before, device_of_face);
+    let agents = AgentMeters::of(group, id, before, device_of_face);
+
     let mut has_gained = false;
     for face in group.iter_mut() {
-        // The row of a device is that of its latest reading: that face takes it along.
-        let home = before.get(&face.device).filter(|row| row.faces.first() == Some(&face.key));
-        if let Some(row) = home {
-            face.latest = Some(merged_meters::face_snapshot(row, face));
+        // A device's row describes its latest reading, so the face of that reading takes a copy along.
+        if let Some(old_device) = before.get(&face.device)
+            && old_device.faces.first() == Some(&face.key)
+        {
+            face.latest = Some(merged_meters::face_snapshot(old_device, face));
         }
+
         if !face.device.is_empty() && face.device != id {
             has_gained = true;
             history::reassign_readings(tables, &face.device, id, &face.key)?;
@@ -417,43 +529,48 @@ fn assign_faces(
         id.clone_into(&mut face.device);
         tables.put(Table::Faces, face.key.as_bytes(), face);
     }
-    let (billed, meters) = match agents {
+
+    let (billed_face, meters) = match agents {
         Some(agents) => agents.combine(tables, id, group)?,
         None => (None, meters),
     };
-    let mut row = DeviceRow { meters, ..build_device_row(tables, id, group, billed.as_ref())? };
-    if let Some(before) = before.get(id) {
-        (row.told, row.hidden) = (before.told.clone(), before.hidden);
-        row.open_findings.clone_from(&before.open_findings);
+    let mut row = DeviceRow { meters, ..build_device_row(tables, id, group, billed_face.as_ref())? };
+    if let Some(old_row) = before.get(id) {
+        row.told.clone_from(&old_row.told);
+        row.hidden = old_row.hidden;
+        row.open_findings.clone_from(&old_row.open_findings);
     }
+
     Ok((row, has_gained))
 }
 
-/// The oldest id that was minted for a face of it, else a new one.
-fn device_id_for(meta: &Meta, clerk: &mut IdAllocator, group: &mut [FaceRow]) -> String {
-    let oldest = group.iter().filter(|face| !face.born.is_empty());
-    if let Some(face) = oldest.min_by_key(|face| (face.born_index, face.born_ordinal)) {
+/// The oldest id that was minted for any face of the group. Without one, mints an id for the face that was seen first.
+fn device_id_for(meta: &Meta, ids: &mut IdAllocator, group: &mut [FaceRow]) -> String {
+    let founders = group.iter().filter(|face| !face.born.is_empty());
+    if let Some(face) = founders.min_by_key(|face| (face.born_index, face.born_ordinal)) {
         return face.born.clone();
     }
+
     let salt = meta.cluster_id.first_chunk::<8>().map_or(0, |bytes| u64::from_be_bytes(*bytes));
-    let (index, ordinal) = clerk.next_id();
-    let id = DeviceId::mint(salt, index, ordinal, clerk.at_ms).to_string();
+    let (index, ordinal) = ids.next_id();
+    let id = DeviceId::mint(salt, index, ordinal, ids.at_ms).to_string();
+
     if let Some(founder) = group.iter_mut().min_by_key(|face| face.first_ms) {
-        (founder.born, founder.born_index, founder.born_ordinal) = (id.clone(), index, u32::from(ordinal));
+        founder.born.clone_from(&id);
+        founder.born_index = index;
+        founder.born_ordinal = u32::from(ordinal);
     }
     id
 }
 
 /// A device's row without the fields that come from its faces or apply to that device alone.
 pub(crate) fn strip_identity(row: &DeviceRow) -> DeviceRow {
-    let (id, faces, evidence, typed) = (String::new(), Vec::new(), Vec::new(), Vec::new());
-    let open_findings = Vec::new();
     DeviceRow {
-        id,
-        faces,
-        evidence,
-        typed,
-        open_findings,
+        id: String::new(),
+        faces: Vec::new(),
+        evidence: Vec::new(),
+        typed: Vec::new(),
+        open_findings: Vec::new(),
         told: None,
         face_ms: 0,
         standing: None,
@@ -461,16 +578,17 @@ pub(crate) fn strip_identity(row: &DeviceRow) -> DeviceRow {
     }
 }
 
-/// Stores a device row in a face, as of the face's latest reading. A reading that is not the device's latest
-/// counts only if it is the face's latest.
+/// Stores `latest`, the device row as of this reading, in the reading's face. Unless the reading is the device's
+/// newest, it is ignored if the face already has a later one.
 pub(crate) fn update_latest(
     tables: &mut Overlay<'_>,
     (face, reading): (&str, &Reading),
-    (mut latest, newest): (DeviceRow, bool),
+    (mut latest, is_newest): (DeviceRow, bool),
     cluster_version: u32,
 ) -> Result<(), TableError> {
     let Some(mut row) = tables.row::<FaceRow>(Table::Faces, face.as_bytes())? else { return Ok(()) };
-    if newest || row.latest.as_ref().is_none_or(|before| before.metered_at_ms <= latest.metered_at_ms) {
+
+    if is_newest || row.latest.as_ref().is_none_or(|before| before.metered_at_ms <= latest.metered_at_ms) {
         merged_meters::advance_face_meters(&mut latest, row.latest.take(), reading, cluster_version);
         row.latest = Some(latest);
         tables.put(Table::Faces, face.as_bytes(), &row);
@@ -478,28 +596,31 @@ pub(crate) fn update_latest(
     Ok(())
 }
 
-/// The row as of the latest reading of the `billed` face, if one is given, or else of any face.
+/// Builds a device's row from the latest reading of the `billed` face, if one is given, or else of any face.
 fn build_device_row(
     tables: &Overlay<'_>,
     id: &str,
     group: &[FaceRow],
     billed: Option<&String>,
 ) -> Result<DeviceRow, TableError> {
-    let metered = |face: &FaceRow| face.latest.as_ref().map_or(0, |row| row.metered_at_ms);
+    let metered_at_ms = |face: &FaceRow| face.latest.as_ref().map_or(0, |row| row.metered_at_ms);
     let mut order: Vec<&FaceRow> = group.iter().collect();
-    order.sort_by_key(|face| (billed != Some(&face.key), Reverse(metered(face)), &face.key));
+    order.sort_by_key(|face| (billed != Some(&face.key), Reverse(metered_at_ms(face)), &face.key));
+
     let mut row = order.first().and_then(|face| face.latest.clone()).unwrap_or_default();
     id.clone_into(&mut row.id);
     row.faces = order.iter().map(|face| face.key.clone()).collect();
     row.first_seen_ms = group.iter().map(|face| face.first_ms).min().unwrap_or(0);
     row.last_seen_ms = group.iter().map(|face| face.last_ms).max().unwrap_or(0).max(row.last_seen_ms);
     row.typed = crate::identity::overrides::for_group(tables, id, group)?;
+
     for key in group.iter().flat_map(|face| [&face.serial, &face.mac, &face.engine]).flatten() {
         if !row.evidence.contains(key) {
             row.evidence.push(key.clone());
         }
     }
     row.evidence.sort();
+
     Ok(row)
 }
 
@@ -518,26 +639,20 @@ fn replace_device_rows(
         }
         adjust_unit_device_count(tables, &row.unit, -1)?;
         tables.delete(Table::Devices, id.as_bytes());
-        meta.expired -= u64::from(row.expired_at_ms > 0 && meta.expired > 0);
+        if row.expired_at_ms > 0 {
+            meta.expired = meta.expired.saturating_sub(1);
+        }
     }
+
     meta.devices = (meta.devices + after.len() as u64).saturating_sub(before.len() as u64);
-    // Whoever was seen last at an address lives there.
+
+    // An address belongs to the device that was read there last, so the latest readings go first.
     after.sort_by(|a, b| (b.metered_at_ms, &a.id).cmp(&(a.metered_at_ms, &b.id)));
     for mut row in after {
-        let key = address_key(&row.zone, &row.address);
         if !row.address.is_empty() {
-            if device_at(tables, &key)?.is_none() && vacated_at(tables, &key)? <= row.metered_at_ms {
-                let id = Bytes::copy_from_slice(row.id.as_bytes());
-                tables.put_bytes(Table::Evidence, key.as_bytes(), id);
-                tables.delete(Table::Keys, key.as_bytes());
-                row.evidence.push(key);
-                row.evidence.sort();
-            } else {
-                row.address.clear();
-                expiry::leave_unit(tables, meta, &mut row)?;
-                row.unit.clear();
-            }
+            take_or_lose_address(tables, meta, &mut row)?;
         }
+
         adjust_unit_device_count(tables, &row.unit, 1)?;
         meta.expired += u64::from(row.expired_at_ms > 0);
         tables.put(Table::Devices, row.id.as_bytes(), &row);
@@ -545,35 +660,61 @@ fn replace_device_rows(
     Ok(())
 }
 
+/// Gives a rebuilt device its address, unless another device holds it or was seen there later.
+fn take_or_lose_address(
+    tables: &mut Overlay<'_>,
+    meta: &mut Meta,
+    row: &mut DeviceRow,
+) -> Result<(), TableError> {
+    let key = address_key(&row.zone, &row.address);
+    let is_free = device_at(tables, &key)?.is_none() && vacated_at(tables, &key)? <= row.metered_at_ms;
+
+    if is_free {
+        tables.put_bytes(Table::Evidence, key.as_bytes(), Bytes::copy_from_slice(row.id.as_bytes()));
+        tables.delete(Table::Keys, key.as_bytes());
+        row.evidence.push(key);
+        row.evidence.sort();
+    } else {
+        row.address.clear();
+        expiry::leave_unit(tables, meta, row)?;
+        row.unit.clear();
+    }
+    Ok(())
+}
+
 /// Updates the review list to the cases that are now open for these keys.
 fn update_review_list(
     tables: &mut Overlay<'_>,
-    clerk: &IdAllocator,
+    at_ms: u64,
     keys: &BTreeSet<String>,
-    doubts: &[ReviewCase],
+    cases: &[ReviewCase],
     faces: &[FaceRow],
-    devices: &BTreeMap<String, String>,
+    device_of_face: &BTreeMap<String, String>,
 ) -> Result<(), TableError> {
     for id in keys.iter().flat_map(|key| identity::review_case_ids(key)) {
         let before: Option<ReviewRow> = tables.row(Table::Review, id.as_bytes())?;
-        let Some(doubt) = doubts.iter().find(|doubt| doubt.id == id) else {
+        let Some(case) = cases.iter().find(|case| case.id == id) else {
             if before.is_some() {
                 tables.delete(Table::Review, id.as_bytes());
             }
             continue;
         };
-        let about: Vec<&FaceRow> = doubt.faces.iter().map(|n| &faces[*n]).collect();
-        let candidates: BTreeSet<&String> = about.iter().filter_map(|face| devices.get(&face.key)).collect();
-        let shown = about.iter().flat_map(|face| [&face.serial, &face.mac, &face.engine]).flatten();
+
+        let case_faces: Vec<&FaceRow> = case.faces.iter().map(|n| &faces[*n]).collect();
+        let candidates: BTreeSet<&String> =
+            case_faces.iter().filter_map(|face| device_of_face.get(&face.key)).collect();
+        let evidence: BTreeSet<&String> =
+            case_faces.iter().flat_map(|face| [&face.serial, &face.mac, &face.engine]).flatten().collect();
+
         let row = ReviewRow {
             id: id.clone(),
-            what: doubt.what.text.clone(),
-            what_coded: storable_code(tables, doubt.what.coded.clone())?,
-            why: doubt.why.text.clone(),
-            why_coded: storable_code(tables, doubt.why.coded.clone())?,
+            what: case.what.text.clone(),
+            what_coded: storable_code(tables, case.what.coded.clone())?,
+            why: case.why.text.clone(),
+            why_coded: storable_code(tables, case.why.coded.clone())?,
             devices: candidates.into_iter().cloned().collect(),
-            evidence: shown.cloned().collect::<BTreeSet<_>>().into_iter().collect(),
-            since_ms: before.as_ref().map_or(clerk.at_ms, |row| row.since_ms),
+            evidence: evidence.into_iter().cloned().collect(),
+            since_ms: before.as_ref().map_or(at_ms, |row| row.since_ms),
         };
         if before.as_ref() != Some(&row) {
             tables.put(Table::Review, id.as_bytes(), &row);

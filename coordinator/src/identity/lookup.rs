@@ -23,14 +23,11 @@ use crate::store::projection::DeviceAddressListView;
 use crate::store::rows;
 use crate::store::tables::{Table, TableError, TableRead, TableReadExt as _};
 
-/// Devices that the error message lists for an ambiguous name.
+/// The most devices that the error message for an ambiguous name lists.
 const MAX_LISTED_MATCHES: usize = 10;
 
-/// The id of the one device that `text` names, or a message why there is none. For a request from the
-/// `upstream` link, hidden devices do not exist.
-///
-/// # Errors
-/// When the store fails or a row is damaged.
+/// The id of the one device that `text` names, or a message that says why there is none. With `upstream`, the request
+/// comes from the Web Admin, for which hidden devices do not exist.
 pub fn find_device(
     tables: &(impl TableRead + ?Sized),
     text: &str,
@@ -40,10 +37,12 @@ pub fn find_device(
     let mut found = Vec::new();
     for id in matching_devices(tables, text)? {
         let row: DeviceRow = tables.row(Table::Devices, id.as_bytes())?.unwrap_or_default();
-        if !(upstream && rows::is_hidden(&meta, &row)) {
+        let is_hidden = upstream && rows::is_hidden(&meta, &row);
+        if !is_hidden {
             found.push((id, row));
         }
     }
+
     if let [(id, _)] = &found[..] {
         return Ok(Ok(id.clone()));
     }
@@ -51,17 +50,16 @@ pub fn find_device(
         let hint = ": name it by its id, address or serial number; `quire devices --all` lists them";
         return Ok(Err(message::device_unknown(text).followed_by(hint)));
     }
+
     let more = if found.len() > MAX_LISTED_MATCHES { " and others" } else { "" };
-    let line = |(id, row): &(String, DeviceRow)| format!("{id} (at {} in zone {})", row.address, row.zone);
-    let several: Vec<String> = found.iter().take(MAX_LISTED_MATCHES).map(line).collect();
-    Ok(Err(message::device_ambiguous(text, several.join(", ") + more)))
+    let describe =
+        |(id, row): &(String, DeviceRow)| format!("{id} (at {} in zone {})", row.address, row.zone);
+    let listed: Vec<String> = found.iter().take(MAX_LISTED_MATCHES).map(describe).collect();
+    Ok(Err(message::device_ambiguous(text, listed.join(", ") + more)))
 }
 
 /// Like [`find_device`], but also refuses, with the reason, a device that cannot be read under these
 /// settings.
-///
-/// # Errors
-/// When the store fails or a row is damaged.
 pub fn find_readable_device(
     tables: &(impl TableRead + ?Sized),
     settings: &Settings,
@@ -70,14 +68,16 @@ pub fn find_readable_device(
 ) -> Result<Result<String, SiteMessage>, TableError> {
     let id = match find_device(tables, text, upstream)? {
         Ok(id) => id,
-        Err(why) => return Ok(Err(why)),
+        Err(reason) => return Ok(Err(reason)),
     };
     let Some(row) = tables.row::<DeviceRow>(Table::Devices, id.as_bytes())? else { return Ok(Ok(id)) };
+
     if row.address.is_empty() {
         return explain_displaced(tables, &row).map(Err);
     }
+
     let meta = rows::meta(tables)?;
-    let why = match unit_index::unread_reason(tables, &rows::excluded_prefixes(&meta), &row)? {
+    let reason = match unit_index::unread_reason(tables, &rows::excluded_prefixes(&meta), &row)? {
         None if has_no_working_user(&meta, settings, &row) => {
             message::device_rejects_users(&id, &row.address)
         }
@@ -86,20 +86,18 @@ pub fn find_readable_device(
         Some(UnreadReason::Unsearched) => message::device_not_searched(&id, &row.address),
         Some(UnreadReason::Unowned) => message::device_unassigned(&id, &row.address),
     };
-    Ok(Err(why))
+    Ok(Err(reason))
 }
 
-/// The message for a device that has lost its address, with the device that answers there now. Hiding goes by
-/// address, so whoever may hear of the one may hear of the other.
-///
-/// # Errors
-/// When the store fails or a row is damaged.
+/// The message for a device that has lost its address. It names the device that answers there now. Devices are hidden
+/// by address, so a caller that may see the one may also see the other.
 pub fn explain_displaced(
     tables: &(impl TableRead + ?Sized),
     device: &DeviceRow,
 ) -> Result<SiteMessage, TableError> {
     let last = rows::last_address(device);
     let holder = addresses::device_at(tables, &rows::address_key(&device.zone, last))?;
+
     let answered = match holder {
         Some(id) => {
             let row: DeviceRow = tables.row(Table::Devices, id.as_bytes())?.unwrap_or_default();
@@ -110,19 +108,23 @@ pub fn explain_displaced(
         }
         None => format!("answered at {last}"),
     };
+
     Ok(message::device_displaced(&device.id, answered))
 }
 
 /// Whether a device speaks SNMPv3, and the user that it last accepted has since been refused or removed from
 /// the settings. A read offers no other user.
 fn has_no_working_user(meta: &Meta, settings: &Settings, device: &DeviceRow) -> bool {
-    // Without users, communities are tried.
-    settings.snmp.iter().any(|credential| credential.community().is_none())
+    // Without SNMPv3 users in the settings, communities are tried.
+    let has_users = settings.snmp.iter().any(|credential| credential.community().is_none());
+
+    has_users
         && !settings::credential_numbers(meta, settings).contains(&device.credential)
-        && convert::decode(&device.reading).is_ok_and(|told| told.via.contains(&Via::SnmpV3))
+        && convert::decode(&device.reading).is_ok_and(|reading| reading.via.contains(&Via::SnmpV3))
 }
 
-/// A typed segment in the notation of units' rows. A unit's id, and what is no target, is unchanged.
+/// Converts a typed segment to the notation of unit rows. A unit's id, or any other text that is not a target, is only
+/// trimmed.
 pub fn canonical_segment(text: &str) -> String {
     let Ok(target) = input::canonical_target(text) else { return text.trim().to_owned() };
     target.parse::<IpNet>().map_or(target, |prefix| prefix.trunc().to_string())
@@ -130,8 +132,8 @@ pub fn canonical_segment(text: &str) -> String {
 
 /// Whether `text` names the unit by segment, id, prefix, range or one of its addresses. An empty text matches all units.
 pub fn unit_matches(unit: &UnitRow, text: &str) -> bool {
-    let named = || [&unit.segment, &unit.unit, &unit.prefix].into_iter().any(|name| name == text);
-    text.is_empty() || named() || is_in_range(unit, text) || has_address(unit, text)
+    let is_named = || [&unit.segment, &unit.unit, &unit.prefix].into_iter().any(|name| name == text);
+    text.is_empty() || is_named() || is_in_range(unit, text) || has_address(unit, text)
 }
 
 /// Whether the text is one address inside the unit.
@@ -140,25 +142,29 @@ fn has_address(unit: &UnitRow, text: &str) -> bool {
     unit.prefix.parse::<IpNet>().is_ok_and(|prefix| prefix.contains(&address.to_canonical()))
 }
 
-/// Whether the hosts of its segment lie in the range that the text is: ranges of the settings are many segments.
+/// Whether `text` is a range that contains all hosts of the unit's segment. A range of the settings consists of many
+/// segments.
 fn is_in_range(unit: &UnitRow, text: &str) -> bool {
     let Ok(ScanTarget::Range(first, last, None)) = text.parse::<ScanTarget>() else { return false };
     let Ok(segment) = unit.segment.parse::<IpNet>() else { return false };
+
     let (from, to) = ip_set::host_range(&ScanTarget::Prefix(segment, None));
     IpAddr::from(first) <= from && to <= IpAddr::from(last)
 }
 
-/// The segments that the range `text` consists of; none where they leave out more of it than is excluded.
+/// The segments that make up the range `text`. Empty unless they and the exclusions together cover the whole range.
 fn segments_of_range(units: &[UnitRow], exclude: &[IpNet], text: &str) -> BTreeSet<String> {
     let Ok(ScanTarget::Range(first, last, None)) = text.parse::<ScanTarget>() else { return BTreeSet::new() };
     let inside = units.iter().filter(|unit| is_in_range(unit, text));
     let segments: BTreeSet<String> = inside.map(|unit| unit.segment.clone()).collect();
-    let prefixes =
-        segments.iter().filter_map(|segment| segment.parse::<IpNet>().ok()).chain(exclude.iter().copied());
-    let known = IpSet::of(&prefixes.collect::<Vec<IpNet>>());
+
+    let mut prefixes: Vec<IpNet> = segments.iter().filter_map(|segment| segment.parse().ok()).collect();
+    prefixes.extend_from_slice(exclude);
     let mut range = IpSet::default();
     range.insert(first.into(), last.into());
-    if range.intersection_count(&known) == range.count() { segments } else { BTreeSet::new() }
+
+    let is_covered = range.intersection_count(&IpSet::of(&prefixes)) == range.count();
+    if is_covered { segments } else { BTreeSet::new() }
 }
 
 /// The names to request for a sweep of `text`, and a message that gives its size. The cluster knows segments
@@ -166,6 +172,7 @@ fn segments_of_range(units: &[UnitRow], exclude: &[IpNet], text: &str) -> BTreeS
 /// passed on unchanged, and the state machine rejects it.
 pub fn sweep_targets(units: &[UnitRow], exclude: &[IpNet], text: &str) -> (Vec<String>, SiteMessage) {
     let text = &canonical_segment(text);
+
     let by_prefix = units
         .iter()
         .filter(|unit| (unit.prefix == *text && unit.segment != *text) || has_address(unit, text));
@@ -174,6 +181,7 @@ pub fn sweep_targets(units: &[UnitRow], exclude: &[IpNet], text: &str) -> (Vec<S
     if names.is_empty() || units.iter().any(|unit| unit.segment == *text) {
         names.push(text.to_owned());
     }
+
     let count = units.iter().filter(|unit| unit_matches(unit, text)).count();
     (names, sweep_requested(count))
 }
@@ -184,9 +192,6 @@ pub(crate) fn sweep_requested(count: usize) -> SiteMessage {
 }
 
 /// The ids of all devices that `text` may name; exactly one if it is an id.
-///
-/// # Errors
-/// When the store fails or a row is damaged.
 pub fn matching_devices(
     tables: &(impl TableRead + ?Sized),
     text: &str,
@@ -195,15 +200,52 @@ pub fn matching_devices(
     if tables.get(Table::Devices, text.as_bytes())?.is_some() {
         return Ok(BTreeSet::from([text.to_owned()]));
     }
-    // An IPv4 address may be written as an IPv6 one.
-    let canonical = input::canonical_target(text).ok().filter(|_| !text.contains('#'));
-    let seat = address::parse_endpoint(canonical.as_deref().unwrap_or(text));
-    let seat = seat.map(|(at, index)| (SocketAddr::new(at.ip().to_canonical(), at.port()), index));
-    let bare = text.strip_prefix('[').and_then(|text| text.strip_suffix(']')).unwrap_or(text);
-    let ip = canonical.as_deref().unwrap_or(bare).parse::<IpAddr>().ok().map(|ip| ip.to_canonical());
-    if let Some(ip) = seat.map(|(at, _)| at.ip()).or(ip) {
-        return devices_at_ip(tables, ip, seat);
+
+    if let Some(typed) = TypedAddress::parse(text) {
+        return devices_at_address(tables, &typed);
     }
+
+    let found = devices_with_evidence(tables, text)?;
+    if !found.is_empty() {
+        return Ok(found);
+    }
+
+    devices_with_retired_id(tables, text)
+}
+
+/// An address that a user typed to name a device.
+struct TypedAddress {
+    ip: IpAddr,
+    /// The socket address and the printer's index behind it, if a port was given.
+    endpoint: Option<(SocketAddr, u32)>,
+}
+
+impl TypedAddress {
+    /// An IPv4 address that is written as an IPv6 one is converted.
+    fn parse(text: &str) -> Option<TypedAddress> {
+        let canonical = if text.contains('#') { None } else { input::canonical_target(text).ok() };
+
+        if let Some((at, index)) = address::parse_endpoint(canonical.as_deref().unwrap_or(text)) {
+            let ip = at.ip().to_canonical();
+            return Some(TypedAddress { ip, endpoint: Some((SocketAddr::new(ip, at.port()), index)) });
+        }
+
+        let unbracketed = text.strip_prefix('[').and_then(|text| text.strip_suffix(']')).unwrap_or(text);
+        let ip: IpAddr = canonical.as_deref().unwrap_or(unbracketed).parse().ok()?;
+        Some(TypedAddress { ip: ip.to_canonical(), endpoint: None })
+    }
+
+    fn matches(&self, stored: &str) -> bool {
+        let Some((at, index)) = address::parse_endpoint(stored) else { return false };
+        at.ip() == self.ip && self.endpoint.is_none_or(|endpoint| endpoint == (at, index))
+    }
+}
+
+/// The devices that show `text` as their serial number, MAC address or engine ID.
+fn devices_with_evidence(
+    tables: &(impl TableRead + ?Sized),
+    text: &str,
+) -> Result<BTreeSet<String>, TableError> {
     let mut found = BTreeSet::new();
     for key in evidence_keys(text) {
         let row: KeyRow = tables.row(Table::Keys, key.as_bytes())?.unwrap_or_default();
@@ -211,12 +253,19 @@ pub fn matching_devices(
             found.extend(device_of(tables, &face)?);
         }
     }
-    if found.is_empty() {
-        for merge in tables.all::<DecisionRow>(Table::Decisions, &[])? {
-            let ids = merge.what.strip_prefix("merged devices ").unwrap_or_default();
-            if ids.split(" and ").any(|id| id == text && !id.is_empty()) {
-                found.extend(device_of(tables, &merge.one)?);
-            }
+    Ok(found)
+}
+
+/// The devices that resulted from a merge of the device `retired`. Only the decision's text still has that id.
+fn devices_with_retired_id(
+    tables: &(impl TableRead + ?Sized),
+    retired: &str,
+) -> Result<BTreeSet<String>, TableError> {
+    let mut found = BTreeSet::new();
+    for merge in tables.all::<DecisionRow>(Table::Decisions, &[])? {
+        let ids = merge.what.strip_prefix("merged devices ").unwrap_or_default();
+        if ids.split(" and ").any(|id| id == retired && !id.is_empty()) {
+            found.extend(device_of(tables, &merge.one)?);
         }
     }
     Ok(found)
@@ -224,32 +273,29 @@ pub fn matching_devices(
 
 /// The devices at an address in any zone, or else those that were seen there: a device with several addresses
 /// holds only the one where it was last read.
-fn devices_at_ip(
+fn devices_at_address(
     tables: &(impl TableRead + ?Sized),
-    ip: IpAddr,
-    seat: Option<(SocketAddr, u32)>,
+    typed: &TypedAddress,
 ) -> Result<BTreeSet<String>, TableError> {
-    let is_meant = |address: &str| {
-        let found = address::parse_endpoint(address);
-        found.is_some_and(|found| found.0.ip() == ip && seat.is_none_or(|seat| seat == found))
-    };
     let mut found = BTreeSet::new();
     for zone in rows::zones_in(tables, Table::Places)? {
-        rows::devices_in(tables, &zone, IpNet::from(ip), |row: DeviceRow| {
-            if is_meant(&row.address) {
+        rows::devices_in(tables, &zone, IpNet::from(typed.ip), |row: DeviceRow| {
+            if typed.matches(&row.address) {
                 found.insert(row.id);
             }
             true
         })?;
     }
+
     if found.is_empty() {
         tables.each(Table::Devices, &[], |_, row: DeviceAddressListView| {
-            if row.addresses.iter().any(|address| is_meant(address)) {
+            if row.addresses.iter().any(|address| typed.matches(address)) {
                 found.insert(row.id);
             }
             true
         })?;
     }
+
     Ok(found)
 }
 
@@ -261,13 +307,12 @@ fn evidence_keys(text: &str) -> BTreeSet<String> {
         .filter_map(|vendor| evidence::normalize_serial(text, vendor));
     let serials = serials.map(|serial| format!("serial:{serial}"));
     let mac = text.parse::<Mac>().ok().map(|mac| format!("mac:{mac}"));
+
     serials.chain(mac).chain([text.to_owned(), format!("engine:{}", text.to_lowercase())]).collect()
 }
 
-/// The faces of a device, that of its latest reading first, with all that they saw.
-///
-/// # Errors
-/// When the store fails or a row is damaged.
+/// The faces of a device, with that of its latest reading first. They include the sightings that the fast path has
+/// deferred.
 pub fn faces_of(tables: &(impl TableRead + ?Sized), device: &DeviceRow) -> Result<Vec<FaceRow>, TableError> {
     let mut faces = Vec::new();
     for key in &device.faces {
@@ -297,6 +342,7 @@ mod tests {
         let mut put = |table, key: &[u8], row: Vec<u8>| {
             tables.commit([(table, Bytes::copy_from_slice(key), Some(Bytes::from(row)))].into_iter());
         };
+
         for (id, zone, address, serial) in [
             ("a", "any", "10.0.0.5:161", "CNB1234567"),
             ("b", "hq", "10.0.0.5:161", "X-77-Y"),
@@ -315,6 +361,7 @@ mod tests {
             let key = KeyRow { faces, ..KeyRow::default() };
             put(Table::Keys, format!("serial:{serial}").as_bytes(), key.encode_to_vec());
         }
+
         let what = "merged devices a and gone".to_owned();
         let merge = DecisionRow { what, one: "a".into(), other: "x".into(), ..DecisionRow::default() };
         put(Table::Decisions, &number_key(7), merge.encode_to_vec());
@@ -322,8 +369,9 @@ mod tests {
     }
 
     #[test]
-    fn devices_go_by_id_address_and_serial() {
+    fn devices_are_matched_by_id_address_serial_or_retired_id() {
         let tables = tables();
+
         for (text, wanted) in [
             ("a", "a"),
             ("10.0.0.7", "d"),
@@ -354,22 +402,22 @@ mod tests {
     }
 
     #[test]
-    fn one_device_is_meant_or_it_is_said_why_not() {
+    fn find_device_reports_ambiguous_unknown_and_hidden_devices() {
         let mut tables = tables();
-        let named = |tables: &MemoryTables, text, upstream| find_device(tables, text, upstream).unwrap();
-        assert_eq!(named(&tables, "10.0.0.7", true).as_deref(), Ok("d"));
-        let several = named(&tables, "10.0.0.5", true).unwrap_err();
+        let find = |tables: &MemoryTables, text, upstream| find_device(tables, text, upstream).unwrap();
+        assert_eq!(find(&tables, "10.0.0.7", true).as_deref(), Ok("d"));
+        let several = find(&tables, "10.0.0.5", true).unwrap_err();
         assert!(several.contains("a (at 10.0.0.5:161") && several.contains("b (at "), "{several}");
-        assert!(named(&tables, "nobody", false).unwrap_err().starts_with("no device `nobody`"));
+        assert!(find(&tables, "nobody", false).unwrap_err().starts_with("no device `nobody`"));
 
         let meta = Meta { hide: vec!["10.0.0.7/32".into()], ..Meta::default() };
         tables.commit([(Table::Meta, "meta".into(), Some(meta.encode_to_vec().into()))].into_iter());
-        assert_eq!(named(&tables, "10.0.0.7", false).as_deref(), Ok("d"));
-        assert!(named(&tables, "10.0.0.7", true).unwrap_err().starts_with("no device"), "it is hidden there");
+        assert_eq!(find(&tables, "10.0.0.7", false).as_deref(), Ok("d"));
+        assert!(find(&tables, "10.0.0.7", true).unwrap_err().starts_with("no device"), "it is hidden there");
     }
 
     #[test]
-    fn a_device_that_nobody_reads_is_not_asked_for() {
+    fn unreadable_device_is_refused_with_the_reason() {
         let mut tables = tables();
         tables.change(|tables| {
             let addresses = vec!["10.0.0.5:161".into()];
@@ -385,26 +433,28 @@ mod tests {
                 tables.put(Table::Devices, id.as_bytes(), &row);
             }
         });
-        let named = |text| find_readable_device(&tables, &Settings::default(), text, false).unwrap();
-        assert_eq!(named("10.0.0.7").as_deref(), Ok("d"));
-        for (text, why) in [
+
+        let find = |text| find_readable_device(&tables, &Settings::default(), text, false).unwrap();
+        assert_eq!(find("10.0.0.7").as_deref(), Ok("d"));
+        for (text, reason) in [
             ("lost", "device lost has no address now: another printer answered at 10.0.0.5:161"),
             ("excluded", "nobody reads device excluded at 10.0.0.8:161: the settings exclude"),
             ("refused", "nobody reads device refused at 10.0.0.9:161: its address is in no network"),
             ("c", "nobody reads device c at 10.0.0.6:161: no node can have"),
             ("nobody", "no device `nobody`"),
         ] {
-            let said = named(text).unwrap_err();
-            assert!(said.starts_with(why), "{said}");
+            let message = find(text).unwrap_err();
+            assert!(message.starts_with(reason), "{message}");
         }
     }
 
     #[test]
-    fn a_device_that_lets_no_user_in_is_for_a_sweep_to_ask() {
+    fn device_without_a_working_snmpv3_user_is_refused_until_a_sweep() {
         let user = "[[snmp]]\nversion = \"3\"\nuser = \"meter\"\nauth = \"sha256\"\nauth_pass = \"password a\"\n\
                     permission = \"p\"\n";
         let users = Settings::parse(user).unwrap();
         let mut tables = tables();
+
         for (via, credential, settings, is_read) in [
             (Via::SnmpV3, 1, &users, true),
             (Via::SnmpV3, 0, &users, false),
@@ -414,20 +464,26 @@ mod tests {
         ] {
             tables.change(|tables| {
                 let reading = convert::encode(&Reading { via: vec![via], ..Reading::default() });
-                let (id, address) = ("d".into(), "10.0.0.7:1161".into());
-                let row = DeviceRow { id, address, credential, reading, ..DeviceRow::default() };
+                let row = DeviceRow {
+                    id: "d".into(),
+                    address: "10.0.0.7:1161".into(),
+                    credential,
+                    reading,
+                    ..DeviceRow::default()
+                };
                 tables.put(Table::Devices, b"d", &row);
                 let unit = UnitRow { node: 1, ..UnitRow::default() };
                 tables.put(Table::Units, b"any:10.0.0.7/32", &unit);
             });
-            let said = find_readable_device(&tables, settings, "d", false).unwrap();
-            assert_eq!(said.is_ok(), is_read, "{via:?} {credential}: {said:?}");
-            assert!(said.map_or_else(|why| why.contains("`quire sweep`"), |id| id == "d"));
+
+            let found = find_readable_device(&tables, settings, "d", false).unwrap();
+            assert_eq!(found.is_ok(), is_read, "{via:?} {credential}: {found:?}");
+            assert!(found.map_or_else(|why| why.contains("`quire sweep`"), |id| id == "d"));
         }
     }
 
     #[test]
-    fn sweeps_go_by_segments_units_and_their_prefixes() {
+    fn sweep_targets_are_named_by_segment_unit_prefix_or_range() {
         let unit = |zone: &str, prefix: &str, segment: &str| UnitRow {
             unit: format!("{zone}:{prefix}"),
             prefix: prefix.into(),
@@ -441,6 +497,7 @@ mod tests {
             unit("b", "10.3.0.5/32", "10.3.0.5/32"),
             unit("b", "10.3.0.6/31", "10.3.0.6/31"),
         ];
+
         for (text, wanted, count) in [
             ("", "", "5 address ranges"),
             ("10.1.0.0/16", "10.1.0.0/16", "2 address ranges"),
@@ -451,13 +508,14 @@ mod tests {
             ("10.3.0.5-7", "10.3.0.5/32 10.3.0.6/31", "2 address ranges"),
             ("10.1.2.1-254", "10.1.2.0/24", "1 address range"),
         ] {
-            let (names, said) = sweep_targets(&units, &[], text);
+            let (names, message) = sweep_targets(&units, &[], text);
             assert_eq!(
-                (names.join(" ").as_str(), said.text),
+                (names.join(" ").as_str(), message.text),
                 (wanted, format!("asked for a sweep of {count}"))
             );
         }
-        // A part of a segment, and more than there is, are refused by these names.
+
+        // A range that covers only part of a segment, or more than the segments, is passed on unchanged.
         for text in ["10.3.0.5-6", "10.3.0.5-8", "10.1.2.1-10.1.3.254"] {
             assert_eq!(sweep_targets(&units, &[], text).0, [text]);
         }

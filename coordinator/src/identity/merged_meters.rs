@@ -15,7 +15,10 @@ use crate::metering::meters::{self, same_source_and_unit, unwrapped_value, usage
 /// The copy of a device's row that the face of its latest reading keeps.
 pub(crate) fn face_snapshot(row: &DeviceRow, face: &FaceRow) -> DeviceRow {
     let mut latest = faces::strip_identity(row);
-    if let Some(own) = face.latest.as_ref().filter(|_| row.faces.len() > 1) {
+    // With several faces, the device's meters also cover the readings of the others.
+    if row.faces.len() > 1
+        && let Some(own) = &face.latest
+    {
         latest.meters.clone_from(&own.meters);
     }
     latest
@@ -29,33 +32,43 @@ pub(crate) fn advance_face_meters(
     cluster_version: u32,
 ) {
     latest.meters = before.map(|before| before.meters).unwrap_or_default();
-    // What happened is told of the device.
+    // The events are dropped, because the device's own meters report them.
     meters::advance_at_version(&mut latest.meters, reading, latest.metered_at_ms, cluster_version);
-    // A face may come up as the device starts, which then tells 0 for a moment.
+    // A face may first appear while the device boots, when it briefly reports 0.
     latest.meters.retain(|meter| (meter.epoch, meter.value) != (1, 0));
 }
 
+/// The meters of one face or device that becomes part of a device.
+struct MeterSet {
+    first_seen_ms: u64,
+    meters: Vec<Meter>,
+}
+
 /// The meters of the faces that now form the device `id`. A device that joins whole contributes its meters;
-/// otherwise each face contributes its own. `before` has the previous device rows; `now` maps each face to
-/// its new device.
+/// otherwise each face contributes its own. `before` has the previous device rows; `device_of_face` has each face's
+/// new device.
 pub(crate) fn for_group(
     group: &[FaceRow],
     id: &str,
     before: &BTreeMap<String, DeviceRow>,
-    now: &BTreeMap<String, String>,
+    device_of_face: &BTreeMap<String, String>,
 ) -> Vec<Meter> {
-    let comes = |face: &String| now.get(face).is_some_and(|device| device == id);
-    let mut parts = Vec::new();
+    let joins = |face: &String| device_of_face.get(face).is_some_and(|device| device == id);
+
+    let mut sets = Vec::new();
     for face in group {
-        match before.get(&face.device).filter(|row| row.faces.iter().all(comes)) {
-            Some(row) if row.faces.first() == Some(&face.key) => {
-                parts.push((row.first_seen_ms, row.meters.clone()));
+        let whole_device = before.get(&face.device).filter(|row| row.faces.iter().all(joins));
+        if let Some(row) = whole_device {
+            // The device counts once, at its first face.
+            if row.faces.first() == Some(&face.key) {
+                sets.push(MeterSet { first_seen_ms: row.first_seen_ms, meters: row.meters.clone() });
             }
-            Some(_) => {}
-            None => parts.extend(face.latest.as_ref().map(|latest| (face.first_ms, latest.meters.clone()))),
+        } else if let Some(latest) = &face.latest {
+            sets.push(MeterSet { first_seen_ms: face.first_ms, meters: latest.meters.clone() });
         }
     }
-    combine_all(parts)
+
+    combine_all(sets)
 }
 
 /// A device's meters from before a merge or split, advanced by what its faces have reported since.
@@ -63,58 +76,70 @@ pub(crate) fn restore_after_undo(before: &[Meter], now: Vec<Meter>) -> Vec<Meter
     let is_later =
         |meter: &Meter| !before.iter().any(|old| old.field == meter.field && old.at_ms >= meter.at_ms);
     let since = now.into_iter().filter(is_later).collect();
-    combine_all(vec![(0, before.to_vec()), (0, since)])
+
+    // With a first sighting of 0, the sets count as concurrent and not as consecutive.
+    combine_all(vec![
+        MeterSet { first_seen_ms: 0, meters: before.to_vec() },
+        MeterSet { first_seen_ms: 0, meters: since },
+    ])
 }
 
-/// Combines several sets of meters, each with the time when it was first seen, into those of one device.
-fn combine_all(mut parts: Vec<(u64, Vec<Meter>)>) -> Vec<Meter> {
-    parts.sort_by_key(|(first_ms, _)| *first_ms);
-    let mut all: Vec<Meter> = Vec::new();
-    for (first_ms, meters) in parts {
-        for meter in meters {
-            match all.iter_mut().find(|known| known.field == meter.field) {
-                Some(known) => *known = combine_pair(std::mem::take(known), meter, first_ms),
-                None => all.push(meter),
+/// Combines sets of meters into those of one device, oldest first.
+fn combine_all(mut sets: Vec<MeterSet>) -> Vec<Meter> {
+    sets.sort_by_key(|set| set.first_seen_ms);
+
+    let mut combined: Vec<Meter> = Vec::new();
+    for set in sets {
+        for meter in set.meters {
+            match combined.iter_mut().find(|known| known.field == meter.field) {
+                Some(known) => *known = combine_pair(std::mem::take(known), meter, set.first_seen_ms),
+                None => combined.push(meter),
             }
         }
     }
-    all
+    combined
 }
 
 /// Combines two meters. Consecutive counts, as after a board swap, add up. Concurrent counts are one counter
 /// seen by two paths, so only what the later one shows beyond the other is added.
-fn combine_pair(known: Meter, other: Meter, first_ms: u64) -> Meter {
-    let follows = first_ms > known.at_ms;
+fn combine_pair(known: Meter, other: Meter, other_first_seen_ms: u64) -> Meter {
+    let is_consecutive = other_first_seen_ms > known.at_ms;
     let (mut older, mut newer) = if other.at_ms < known.at_ms { (other, known) } else { (known, other) };
-    // What no second reading has confirmed is nobody's use.
+
+    // Drop an epoch of the older meter that no second reading has confirmed, but keep the usage already counted.
     let counted = usage(&older);
     meters::revert_tentative_epoch(&mut older);
     older.used_before = older.used_before.saturating_add(counted.saturating_sub(usage(&older)));
-    let same = same_source_and_unit(&older, &newer);
-    // What never came to where the other began counts something else.
-    let apart = follows || (same && newer.epoch == 1 && unwrapped_value(&newer) < older.start);
-    let beyond = match same {
-        true => unwrapped_value(&newer).saturating_sub(newer.start.max(unwrapped_value(&older))),
-        false => 0,
+
+    // A counter that never reached the value at which the older one began is a different counter.
+    let is_same_source = same_source_and_unit(&older, &newer);
+    let is_other_counter = is_same_source && newer.epoch == 1 && unwrapped_value(&newer) < older.start;
+    if is_consecutive || is_other_counter {
+        add_offset(&mut newer, older.epoch, usage(&older));
+        return newer;
+    }
+
+    let beyond_older = if is_same_source {
+        unwrapped_value(&newer).saturating_sub(newer.start.max(unwrapped_value(&older)))
+    } else {
+        0
     };
-    let (epochs, more) = match apart {
-        true => (older.epoch, usage(&older)),
-        false => (
-            older.epoch.saturating_sub(newer.epoch),
-            usage(&older).saturating_add(beyond).saturating_sub(usage(&newer)),
-        ),
-    };
-    add_offset(&mut newer, epochs, more);
+    let missing_epochs = older.epoch.saturating_sub(newer.epoch);
+    let missing_usage = usage(&older).saturating_add(beyond_older).saturating_sub(usage(&newer));
+    add_offset(&mut newer, missing_epochs, missing_usage);
     newer
 }
 
 /// Adds earlier epochs and usage to a meter, and to every state that it may revert to.
-pub(super) fn add_offset(meter: &mut Meter, epochs: u32, more: u64) {
+pub(super) fn add_offset(meter: &mut Meter, epochs: u32, used: u64) {
     meter.epoch = meter.epoch.saturating_add(epochs);
-    meter.used_before = meter.used_before.saturating_add(more);
-    // The other one may have seen that being printed.
-    (meter.unsure, meter.unsure_ms) = (0, 0);
+    meter.used_before = meter.used_before.saturating_add(used);
+
+    // Forget a jump that awaits proof: the other meter may already have counted those pages.
+    meter.unsure = 0;
+    meter.unsure_ms = 0;
+
     for past in [&mut meter.before, &mut meter.elsewhere].into_iter().flatten() {
-        add_offset(past, epochs, more);
+        add_offset(past, epochs, used);
     }
 }

@@ -21,31 +21,34 @@ pub(crate) struct ParsedObservation {
     pub(crate) address_key: String,
     /// Present if the observation is a reading that decodes.
     pub(crate) reading_view: Option<ReadingView>,
-    seen: OnceCell<Option<ObservedIdentity>>,
+    identity: OnceCell<Option<ObservedIdentity>>,
 }
 
 impl ParsedObservation {
     pub(crate) fn new(observation: Observation) -> Self {
         let unit = observation.unit.parse::<UnitId>().ok();
-        let told = match &observation.what {
+        let address_key = address_key(unit.as_ref().map_or("", UnitId::zone), &observation.address);
+        let reading_view = match &observation.what {
             Some(What::Reading(stored)) => ReadingView::decode(stored.clone()).ok(),
             Some(What::Silence(_) | What::Sweep(_) | What::Refusal(_)) | None => None,
         };
-        let home = address_key(unit.as_ref().map_or("", UnitId::zone), &observation.address);
-        ParsedObservation { observation, unit, address_key: home, reading_view: told, seen: OnceCell::new() }
+
+        ParsedObservation { observation, unit, address_key, reading_view, identity: OnceCell::new() }
     }
 
     /// The reading's identity. Computed lazily, because readings on the fast path do not need it.
     pub(crate) fn identity(&self) -> Option<&ObservedIdentity> {
-        let work_out = || {
-            let Some(What::Reading(stored)) = &self.observation.what else { return None };
-            let (reading, zone) =
-                (convert::decode(stored).ok()?, self.unit.as_ref().map_or("", UnitId::zone));
-            let evidence = DeviceEvidence::new(&reading.facts, zone, &self.observation.address);
-            let face = evidence.face();
-            Some(ObservedIdentity { reading, evidence, face })
-        };
-        self.seen.get_or_init(work_out).as_ref()
+        self.identity.get_or_init(|| self.decode_identity()).as_ref()
+    }
+
+    fn decode_identity(&self) -> Option<ObservedIdentity> {
+        let Some(What::Reading(stored)) = &self.observation.what else { return None };
+        let reading = convert::decode(stored).ok()?;
+
+        let zone = self.unit.as_ref().map_or("", UnitId::zone);
+        let evidence = DeviceEvidence::new(&reading.facts, zone, &self.observation.address);
+        let face = evidence.face();
+        Some(ObservedIdentity { reading, evidence, face })
     }
 }
 

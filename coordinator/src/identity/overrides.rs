@@ -11,15 +11,16 @@ use crate::store::rows;
 use crate::store::tables::{Overlay, Table, TableError, TableRead, TableReadExt};
 use crate::upstream::device_updates;
 
-/// What may be typed.
+/// The fields that an operator may override.
 pub const FIELDS: [&str; 3] = ["name", "location", "asset"];
 
-/// What may be taken away beside, by an empty value: the pinned certificate, so that the next one that is met counts.
+/// An empty value for this field clears the pinned certificate, so that the next one that the device shows is pinned.
 const CERTIFICATE: &str = "certificate";
 
 /// Size limit of a value, the same as for sysLocation (RFC 3418).
 const MAX_VALUE_BYTES: usize = 255;
 
+/// Applies a `SetDevice` command.
 pub(crate) fn set(
     tables: &mut Overlay<'_>,
     index: u64,
@@ -29,33 +30,23 @@ pub(crate) fn set(
     let Some(mut device) = tables.row::<DeviceRow>(Table::Devices, set.device.as_bytes())? else {
         return Ok(refuse(format!("no device `{}`", set.device)));
     };
-    if let Some(why) = validation_error(&set.values) {
-        return Ok(refuse(why));
+    if let Some(reason) = validation_error(&set.values) {
+        return Ok(refuse(reason));
     }
-    let mut own: SetDevice = tables.row(Table::Typed, set.device.as_bytes())?.unwrap_or_default();
-    own.device.clone_from(&set.device);
-    let mut said = Vec::new();
-    let forgets = set.values.iter().any(|value| value.field == CERTIFICATE);
-    if forgets {
+
+    let mut changes = Vec::new();
+    let clears_certificate = set.values.iter().any(|value| value.field == CERTIFICATE);
+    if clears_certificate {
         device.certificate.clear();
-        said.push("forgot the pinned certificate".to_owned());
+        changes.push("forgot the pinned certificate".to_owned());
     }
-    for value in set.values.iter().filter(|value| value.field != CERTIFICATE) {
-        let text = value.value.trim();
-        // What is cleared stays as an empty value, so that it also covers what a merged device brought along.
-        own.values.retain(|known| known.field != value.field);
-        own.values.push(Typed { value: text.to_owned(), by: set.by.clone(), at_ms, ..value.clone() });
-        said.push(match text {
-            "" => format!("cleared {}", value.field),
-            text => format!("set {} to `{text}`", value.field),
-        });
-    }
-    tables.put(Table::Typed, set.device.as_bytes(), &own);
+    changes.extend(store_values(tables, at_ms, set)?);
+
     let mut group = Vec::new();
     for face in &device.faces {
         let Some(mut row) = tables.row::<FaceRow>(Table::Faces, face.as_bytes())? else { continue };
-        // A face remembers the device's row, with what was pinned then.
-        if let Some(latest) = row.latest.as_mut().filter(|_| forgets) {
+        // A face keeps a copy of the device's row, which includes the certificate.
+        if clears_certificate && let Some(latest) = row.latest.as_mut() {
             latest.certificate.clear();
             tables.put(Table::Faces, face.as_bytes(), &row);
         }
@@ -63,19 +54,43 @@ pub(crate) fn set(
     }
     device.typed = for_group(tables, &device.id, &group)?;
     tables.put(Table::Devices, device.id.as_bytes(), &device);
+
     let mut meta = rows::meta(tables)?;
     device_updates::announce_device(tables, &mut meta, &device.id)?;
     rows::put_meta(tables, &meta);
-    let what = format!("device {}: {}", device.id, said.join(", "));
-    audit(tables, index, at_ms, &set.by, what.clone());
-    Ok(Answer::Changes(what))
+
+    let description = format!("device {}: {}", device.id, changes.join(", "));
+    audit(tables, index, at_ms, &set.by, description.clone());
+    Ok(Answer::Changes(description))
 }
 
-/// Why these values cannot be set; `None` where they can.
+/// Stores the command's overrides under the device's id. Returns a description of each.
+fn store_values(tables: &mut Overlay<'_>, at_ms: u64, set: &SetDevice) -> Result<Vec<String>, TableError> {
+    let mut stored: SetDevice = tables.row(Table::Typed, set.device.as_bytes())?.unwrap_or_default();
+    stored.device.clone_from(&set.device);
+
+    let mut changes = Vec::new();
+    for value in set.values.iter().filter(|value| value.field != CERTIFICATE) {
+        let text = value.value.trim();
+        // A cleared field is stored as an empty value, so that it also hides the override of a merged device.
+        stored.values.retain(|known| known.field != value.field);
+        stored.values.push(Typed { value: text.to_owned(), by: set.by.clone(), at_ms, ..value.clone() });
+        changes.push(match text {
+            "" => format!("cleared {}", value.field),
+            text => format!("set {} to `{text}`", value.field),
+        });
+    }
+
+    tables.put(Table::Typed, set.device.as_bytes(), &stored);
+    Ok(changes)
+}
+
+/// The reason why these values cannot be set, if any.
 fn validation_error(values: &[Typed]) -> Option<String> {
     if values.is_empty() {
         return Some("nothing to set: write location=\"Room 7\"".to_owned());
     }
+
     values.iter().find_map(|Typed { field, value, .. }| match field.as_str() {
         CERTIFICATE => (!value.is_empty()).then(|| {
             "a certificate is pinned when it is met first: write certificate= to forget it".to_owned()
@@ -94,17 +109,20 @@ pub(crate) fn for_group(
     id: &str,
     group: &[FaceRow],
 ) -> Result<Vec<Typed>, TableError> {
-    let mut born: Vec<&FaceRow> = group.iter().filter(|face| !face.born.is_empty()).collect();
-    born.sort_by_key(|face| (face.born != id, face.born_index, face.born_ordinal));
+    // Each id that the device has had was minted for one of its faces. Its present id goes first.
+    let mut founders: Vec<&FaceRow> = group.iter().filter(|face| !face.born.is_empty()).collect();
+    founders.sort_by_key(|face| (face.born != id, face.born_index, face.born_ordinal));
+
     let mut typed: Vec<Typed> = Vec::new();
-    for face in born {
-        let own: SetDevice = tables.row(Table::Typed, face.born.as_bytes())?.unwrap_or_default();
-        for value in own.values {
+    for face in founders {
+        let stored: SetDevice = tables.row(Table::Typed, face.born.as_bytes())?.unwrap_or_default();
+        for value in stored.values {
             if !typed.iter().any(|known| known.field == value.field) {
                 typed.push(value);
             }
         }
     }
+
     typed.retain(|value| !value.value.is_empty());
     typed.sort_by(|a, b| a.field.cmp(&b.field));
     Ok(typed)

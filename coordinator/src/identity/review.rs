@@ -5,7 +5,9 @@
 
 use quire_proto::message::{self, SiteMessage};
 use quire_proto::store::decide_identity::What;
-use quire_proto::store::{DecideIdentity, DecisionRow, DeviceRow, FaceRow, Merge, Outcome, ReviewRow, Split};
+use quire_proto::store::{
+    DecideIdentity, DecisionRow, DeviceRow, FaceRow, KeyRow, Merge, Outcome, ReviewRow, Split,
+};
 
 use crate::identity::{faces, merged_meters};
 use crate::store::events::IdAllocator;
@@ -13,41 +15,53 @@ use crate::store::outcome::{audit, changed, rejected, storable_code};
 use crate::store::rows::{self, number_key};
 use crate::store::tables::{Overlay, Table, TableError, TableReadExt};
 
-/// Decisions per cluster. All are scanned whenever a new face appears, and a site that needs a thousand has
+/// The most decisions per cluster. All are scanned whenever a new face appears, and a site that needs a thousand has
 /// some other problem.
 const MAX_DECISIONS: usize = 1_000;
 
-/// A decision's row, and the faces around which devices must be resolved again.
-type PreparedDecision = (DecisionRow, Vec<String>);
+/// A decision that has been checked, but not yet stored.
+struct PreparedDecision {
+    row: DecisionRow,
+    /// The faces whose devices must be resolved again.
+    around: Vec<String>,
+}
 
+/// The outer error is the store's. The inner one is the reason for rejecting the command.
+type Checked<T> = Result<Result<T, SiteMessage>, TableError>;
+
+/// Applies a `DecideIdentity` command. The decision's number is the log index.
 pub(crate) fn apply_decision(
     tables: &mut Overlay<'_>,
     index: u64,
     at_ms: u64,
     decide: &DecideIdentity,
 ) -> Result<Outcome, TableError> {
-    let planned = match &decide.what {
+    let prepared = match &decide.what {
         Some(What::Undo(number)) => return undo(tables, index, at_ms, *number, &decide.by),
-        Some(What::Merge(it)) => merge(tables, it)?,
-        Some(What::Split(it)) => split(tables, it)?,
-        Some(What::Settle(case)) => settle(tables, case)?,
+        Some(What::Merge(merge)) => prepare_merge(tables, merge)?,
+        Some(What::Split(split)) => prepare_split(tables, split)?,
+        Some(What::Settle(case)) => prepare_settlement(tables, case)?,
         None => Err(message::unknown_request("decision")),
     };
-    let (mut row, around) = match planned {
-        Ok(planned) => planned,
-        Err(why) => return Ok(rejected(why)),
+    let PreparedDecision { mut row, around } = match prepared {
+        Ok(prepared) => prepared,
+        Err(reason) => return Ok(rejected(reason)),
     };
     if tables.all::<DecisionRow>(Table::Decisions, &[])?.len() >= MAX_DECISIONS {
         return Ok(rejected(format!("{MAX_DECISIONS} decisions are in force already: undo some first")));
     }
-    (row.index, row.at_ms) = (index, at_ms);
+
+    let description = SiteMessage { text: row.what.clone(), coded: row.coded.clone() };
+    row.index = index;
+    row.at_ms = at_ms;
     row.by.clone_from(&decide.by);
-    let what = SiteMessage { text: row.what.clone(), coded: row.coded.clone() };
     row.coded = storable_code(tables, row.coded)?;
     tables.put(Table::Decisions, &number_key(index), &row);
+
     resolve_around(tables, index, at_ms, &around)?;
+
     audit(tables, index, at_ms, &decide.by, row.what);
-    Ok(changed(what.followed_by(&format!(" (`quire undo {index}` takes it back)"))))
+    Ok(changed(description.followed_by(&format!(" (`quire undo {index}` takes it back)"))))
 }
 
 fn resolve_around(
@@ -62,22 +76,23 @@ fn resolve_around(
     Ok(())
 }
 
-fn device(tables: &Overlay<'_>, id: &str) -> Result<Result<DeviceRow, SiteMessage>, TableError> {
+fn load_device(tables: &Overlay<'_>, id: &str) -> Checked<DeviceRow> {
     let row: Option<DeviceRow> = tables.row(Table::Devices, id.as_bytes())?;
     Ok(row.ok_or_else(|| message::device_unknown(id).followed_by(": `quire devices --all` lists them")))
 }
 
-fn merge(tables: &Overlay<'_>, merge: &Merge) -> Result<Result<PreparedDecision, SiteMessage>, TableError> {
-    let (into, from) = match (device(tables, &merge.into)?, device(tables, &merge.from)?) {
+fn prepare_merge(tables: &Overlay<'_>, merge: &Merge) -> Checked<PreparedDecision> {
+    let (into, from) = match (load_device(tables, &merge.into)?, load_device(tables, &merge.from)?) {
         (Ok(into), Ok(from)) => (into, from),
-        (Err(why), _) | (_, Err(why)) => return Ok(Err(why)),
+        (Err(reason), _) | (_, Err(reason)) => return Ok(Err(reason)),
     };
     if into.id == from.id {
         return Ok(Err("that is one device already".into()));
     }
-    let (Some(one), Some(other)) = (into.faces.first(), from.faces.first()) else {
+    let Some((one, other)) = into.faces.first().zip(from.faces.first()) else {
         return Ok(Err("a device that was never read cannot be merged".into()));
     };
+
     let SiteMessage { text: what, coded } = message::devices_merged(&into.id, &from.id);
     let row = DecisionRow {
         what,
@@ -87,77 +102,87 @@ fn merge(tables: &Overlay<'_>, merge: &Merge) -> Result<Result<PreparedDecision,
         counted: [&into, &from].into_iter().filter_map(meter_snapshot).collect(),
         ..DecisionRow::default()
     };
-    Ok(Ok((row, vec![one.clone(), other.clone()])))
+    Ok(Ok(PreparedDecision { row, around: vec![one.clone(), other.clone()] }))
 }
 
-fn split(tables: &Overlay<'_>, split: &Split) -> Result<Result<PreparedDecision, SiteMessage>, TableError> {
-    let row = match device(tables, &split.device)? {
-        Ok(row) => row,
-        Err(why) => return Ok(Err(why)),
+fn prepare_split(tables: &Overlay<'_>, split: &Split) -> Checked<PreparedDecision> {
+    let device = match load_device(tables, &split.device)? {
+        Ok(device) => device,
+        Err(reason) => return Ok(Err(reason)),
     };
     let mut group: Vec<FaceRow> = Vec::new();
-    for face in &row.faces {
+    for face in &device.faces {
         group.extend(tables.row::<FaceRow>(Table::Faces, face.as_bytes())?);
     }
-    let mut apart = Vec::new();
+
+    // Find the key of each piece of evidence that the operator named.
+    let keys = keys_of(&group);
+    let mut apart: Vec<String> = Vec::new();
     for named in &split.evidence {
-        match keys_of(&group).into_iter().find(|key| evidence_matches(key, named)) {
-            Some(key) => apart.push(key),
-            None => {
-                let known = keys_of(&group).join(", ");
-                return Ok(Err(message::evidence_unknown(&row.id, named, known)));
-            }
-        }
+        let Some(key) = keys.iter().find(|key| evidence_matches(key, named)) else {
+            return Ok(Err(message::evidence_unknown(&device.id, named, keys.join(", "))));
+        };
+        apart.push(key.clone());
     }
-    let shows = |face: &FaceRow| keys_of(std::slice::from_ref(face)).iter().any(|key| apart.contains(key));
-    let parted = group.iter().filter(|face| shows(face)).count();
-    if parted == 0 || parted == group.len() {
-        return Ok(Err(message::evidence_in_every_reading(&row.id)));
+
+    // Both resulting devices need a face.
+    let is_split_off =
+        |face: &FaceRow| keys_of(std::slice::from_ref(face)).iter().any(|key| apart.contains(key));
+    let split_off = group.iter().filter(|face| is_split_off(face)).count();
+    if split_off == 0 || split_off == group.len() {
+        return Ok(Err(message::evidence_in_every_reading(&device.id)));
     }
-    // Support bundles leave out what is quoted.
+
+    // Support bundles omit the text between backticks, so the evidence must not contain one.
     let SiteMessage { text: what, coded } =
-        message::device_split(apart.join(", ").replace('`', "'"), &row.id);
-    let one = row.faces.first().cloned().unwrap_or_default();
-    let counted = meter_snapshot(&row).into_iter().collect();
-    Ok(Ok((DecisionRow { what, coded, one, apart, counted, ..DecisionRow::default() }, row.faces)))
+        message::device_split(apart.join(", ").replace('`', "'"), &device.id);
+    let row = DecisionRow {
+        what,
+        coded,
+        one: device.faces.first().cloned().unwrap_or_default(),
+        apart,
+        counted: meter_snapshot(&device).into_iter().collect(),
+        ..DecisionRow::default()
+    };
+    Ok(Ok(PreparedDecision { row, around: device.faces }))
 }
 
 /// The faces and meters of a device with several faces, kept for an undo. A single face keeps its own meters.
 fn meter_snapshot(row: &DeviceRow) -> Option<DeviceRow> {
-    let keep = || DeviceRow { faces: row.faces.clone(), meters: row.meters.clone(), ..DeviceRow::default() };
-    (row.faces.len() > 1).then(keep)
+    if row.faces.len() <= 1 {
+        return None;
+    }
+    Some(DeviceRow { faces: row.faces.clone(), meters: row.meters.clone(), ..DeviceRow::default() })
 }
 
-/// Gives a device that has all its faces again, and no others, the meters that it had.
-fn restore(tables: &mut Overlay<'_>, counted: &DeviceRow) -> Result<(), TableError> {
-    let Some(face) = counted.faces.first() else { return Ok(()) };
+/// Restores a device's meters from a [`meter_snapshot`], if it again has exactly the faces of the snapshot.
+fn restore_meters(tables: &mut Overlay<'_>, snapshot: &DeviceRow) -> Result<(), TableError> {
+    let Some(face) = snapshot.faces.first() else { return Ok(()) };
     let face: FaceRow = tables.row(Table::Faces, face.as_bytes())?.unwrap_or_default();
     let device: Option<DeviceRow> = tables.row(Table::Devices, face.device.as_bytes())?;
-    let is_whole = |row: &DeviceRow| {
-        row.faces.len() == counted.faces.len() && row.faces.iter().all(|face| counted.faces.contains(face))
+
+    let has_same_faces = |row: &DeviceRow| {
+        row.faces.len() == snapshot.faces.len() && row.faces.iter().all(|face| snapshot.faces.contains(face))
     };
-    if let Some(mut device) = device.filter(is_whole) {
-        device.meters = merged_meters::restore_after_undo(&counted.meters, device.meters);
+    if let Some(mut device) = device.filter(has_same_faces) {
+        device.meters = merged_meters::restore_after_undo(&snapshot.meters, device.meters);
         tables.put(Table::Devices, device.id.as_bytes(), &device);
     }
     Ok(())
 }
 
-/// Everything by which a split can name some faces: their evidence, and faces that have none by themselves.
+/// The keys by which a split can name some of these faces: their evidence and their own keys, without duplicates.
 fn keys_of(group: &[FaceRow]) -> Vec<String> {
-    let mut keys = Vec::new();
+    let mut keys: Vec<String> = Vec::new();
     for face in group {
-        let strong = [&face.serial, &face.mac, &face.engine];
-        keys.extend(strong.into_iter().flatten().cloned());
-        keys.push(face.key.clone());
-    }
-    let mut unique: Vec<String> = Vec::new();
-    for key in keys {
-        if !unique.contains(&key) {
-            unique.push(key);
+        let evidence = [&face.serial, &face.mac, &face.engine].into_iter().flatten();
+        for key in evidence.chain([&face.key]) {
+            if !keys.contains(key) {
+                keys.push(key.clone());
+            }
         }
     }
-    unique
+    keys
 }
 
 /// Whether `named` is this evidence key. The operator may omit the prefix that gives its kind.
@@ -166,16 +191,19 @@ fn evidence_matches(key: &str, named: &str) -> bool {
     key == named || value.eq_ignore_ascii_case(named)
 }
 
-fn settle(tables: &Overlay<'_>, case: &str) -> Result<Result<PreparedDecision, SiteMessage>, TableError> {
+fn prepare_settlement(tables: &Overlay<'_>, case: &str) -> Checked<PreparedDecision> {
     let Some(row) = tables.row::<ReviewRow>(Table::Review, case.as_bytes())? else {
         return Ok(Err(message::case_unknown(case).followed_by(" on the review list")));
     };
+
     let mut around = Vec::new();
     for id in &row.devices {
         around.extend(tables.row::<DeviceRow>(Table::Devices, id.as_bytes())?.unwrap_or_default().faces);
     }
+
     let SiteMessage { text: what, coded } = message::case_settled(case.replace('`', "'"));
-    Ok(Ok((DecisionRow { what, coded, settled: case.to_owned(), ..DecisionRow::default() }, around)))
+    let row = DecisionRow { what, coded, settled: case.to_owned(), ..DecisionRow::default() };
+    Ok(Ok(PreparedDecision { row, around }))
 }
 
 fn undo(
@@ -188,26 +216,38 @@ fn undo(
     let Some(row) = tables.row::<DecisionRow>(Table::Decisions, &number_key(number))? else {
         return Ok(rejected(message::decision_unknown(number).followed_by(": `quire decisions` lists them")));
     };
+
     tables.delete(Table::Decisions, &number_key(number));
-    let mut around = vec![row.one.clone(), row.other.clone()];
-    for key in row.apart.iter().map(String::as_str).chain(row.settled.split_once('/').map(|(_, key)| key)) {
-        let shown: quire_proto::store::KeyRow = tables.row(Table::Keys, key.as_bytes())?.unwrap_or_default();
-        around.extend(shown.faces);
-        // A split may name a face itself.
-        around.push(key.to_owned());
-    }
-    around.retain(|face| !face.is_empty());
+    let around = faces_affected_by(tables, &row)?;
     resolve_around(tables, index, at_ms, &around)?;
-    for counted in &row.counted {
-        restore(tables, counted)?;
+    for snapshot in &row.counted {
+        restore_meters(tables, snapshot)?;
     }
-    let what = if !row.settled.is_empty() {
+
+    let description = if !row.settled.is_empty() {
         message::settlement_undone(number, &row.what)
     } else if row.apart.is_empty() {
         message::merge_undone(number, &row.what)
     } else {
         message::split_undone(number, &row.what)
     };
-    audit(tables, index, at_ms, by, what.text.clone());
-    Ok(changed(what))
+    audit(tables, index, at_ms, by, description.text.clone());
+    Ok(changed(description))
+}
+
+/// The faces that a stored decision names, directly or by their evidence.
+fn faces_affected_by(tables: &Overlay<'_>, decision: &DecisionRow) -> Result<Vec<String>, TableError> {
+    let mut affected = vec![decision.one.clone(), decision.other.clone()];
+
+    // The id of a review case is its kind, a slash, and an evidence key.
+    let settled_key = decision.settled.split_once('/').map(|(_, key)| key);
+    for key in decision.apart.iter().map(String::as_str).chain(settled_key) {
+        let row: KeyRow = tables.row(Table::Keys, key.as_bytes())?.unwrap_or_default();
+        affected.extend(row.faces);
+        // A split may name a face itself.
+        affected.push(key.to_owned());
+    }
+
+    affected.retain(|face| !face.is_empty());
+    Ok(affected)
 }

@@ -1,4 +1,4 @@
-//! Links between a serial number and its form with the suffix of Lexmark's firmware, which earlier releases stored.
+//! Links between a serial number and its form with a Lexmark firmware suffix, which earlier releases stored.
 //!
 //! From cluster version 12 on, a face with a suffix counts as the face without it, so its device keeps its id and history.
 

@@ -1,11 +1,13 @@
 //! Device expiry: a device that was not read for `expire_after` leaves the reports.
 //!
-//! Invariant: expiry counts only time in which a node could have read the device, derived from committed
-//! facts. A quorum existed as long as the leader's claim was renewed. So the cluster's *served* time advances
-//! with every renewal that closely follows the previous one, and stands still across a gap. A unit is served
-//! while it has an owner that the leader hears and that has reported the segment reachable. A device's idle
-//! time is its unit's served time since its latest reading. For a device without a unit, or outside the plan
-//! (such as a printer attached directly to a node), the cluster's served time counts.
+//! Invariant: expiry counts only *served* time, in which a node could have read the device. It is derived from committed
+//! facts:
+//!
+//! - A quorum existed as long as the leader's claim was renewed. So the cluster's served time advances with every
+//!   renewal that closely follows the previous one, and stands still across a gap.
+//! - A unit is served while it has an owner that the leader hears and that has reported the segment reachable.
+//! - A device's idle time is its unit's served time since its latest reading. For a device without a unit, or outside
+//!   the plan (such as a printer attached directly to a node), the cluster's served time counts.
 //!
 //! Each node has a service clock that runs while the leader hears it, and a unit's clock follows its owner's.
 //! A node that comes or goes thus costs one row, even if it has tens of thousands of units.
@@ -21,7 +23,7 @@ use crate::store::rows::{self, number_key};
 use crate::store::tables::{Overlay, Table, TableError, TableRead, TableReadExt};
 use crate::upstream::device_updates;
 
-/// Stands in for a node id when a clock follows the cluster's served time.
+/// Takes the place of a node id when a clock follows the cluster's served time.
 const CLUSTER_CLOCK: u64 = NodeId::UNASSIGNED.0;
 
 /// Claims are renewed every one to eight seconds. A longer gap than this means that the quorum was lost.
@@ -42,15 +44,16 @@ const REPLAN_GRACE_MS: u64 = 60_000;
 pub(crate) fn handle_claim(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,
-    clerk: &mut IdAllocator,
+    ids: &mut IdAllocator,
     heard: &[Heard],
 ) -> Result<(), TableError> {
-    let passed = clerk.at_ms.saturating_sub(meta.claim_renewed_at_ms);
-    if meta.claim_renewed_at_ms > 0 && passed <= MAX_RENEWAL_GAP_MS {
-        meta.served_ms += passed;
+    let elapsed_ms = ids.at_ms.saturating_sub(meta.claim_renewed_at_ms);
+    if meta.claim_renewed_at_ms > 0 && elapsed_ms <= MAX_RENEWAL_GAP_MS {
+        meta.served_ms += elapsed_ms;
     }
+
     set_live_nodes(tables, meta, heard)?;
-    scan_devices(tables, meta, clerk)
+    scan_devices(tables, meta, ids)
 }
 
 /// Records that the leader hears exactly these nodes, and starts or stops their clocks.
@@ -59,11 +62,15 @@ pub(crate) fn set_live_nodes(
     meta: &mut Meta,
     heard: &[Heard],
 ) -> Result<(), TableError> {
-    let ids = |heard: &[Heard]| heard.iter().map(|heard| heard.node).collect::<BTreeSet<u64>>();
-    let (before, now) = (ids(&meta.heard), ids(heard));
+    let nodes_of = |heard: &[Heard]| heard.iter().map(|heard| heard.node).collect::<BTreeSet<u64>>();
+    let before = nodes_of(&meta.heard);
+    let now = nodes_of(heard);
+
     for node in before.symmetric_difference(&now) {
-        set_clock_source(tables, meta, &number_key(*node), now.contains(node).then_some(CLUSTER_CLOCK))?;
+        let source = now.contains(node).then_some(CLUSTER_CLOCK);
+        set_clock_source(tables, meta, &number_key(*node), source)?;
     }
+
     meta.heard = heard.to_vec();
     Ok(())
 }
@@ -74,20 +81,21 @@ pub(crate) fn update_unit_clock(
     meta: &Meta,
     unit: &UnitRow,
 ) -> Result<(), TableError> {
-    let way: Option<ReachRow> =
-        tables.row(Table::Reach, &rows::reach_key(NodeId(unit.node), &unit.segment))?;
-    let reaches = way
+    let reach_key = rows::reach_key(NodeId(unit.node), &unit.segment);
+    let reach_row: Option<ReachRow> = tables.row(Table::Reach, &reach_key)?;
+    let is_reachable = reach_row
         .and_then(|row| row.reach)
         .is_some_and(|reach| crate::network::topology::reach_of_unit(&reach, &unit.prefix).1);
-    set_clock_source(tables, meta, unit.unit.as_bytes(), reaches.then_some(unit.node))
+
+    set_clock_source(tables, meta, unit.unit.as_bytes(), is_reachable.then_some(unit.node))
 }
 
-/// No plan has the unit any more: its clock goes on as the cluster's, or what was read there last would never grow old.
+/// Makes the clock of a unit that has left the plan follow the cluster's. Otherwise its devices would never expire.
 pub(crate) fn drop_unit(tables: &mut Overlay<'_>, meta: &Meta, unit: &str) -> Result<(), TableError> {
     set_clock_source(tables, meta, unit.as_bytes(), Some(CLUSTER_CLOCK))
 }
 
-/// Makes the clock under `key` follow a node's clock or the [`CLUSTER_CLOCK`], or stops it.
+/// Makes the clock under `key` follow a node's clock or the [`CLUSTER_CLOCK`]. `None` stops it.
 fn set_clock_source(
     tables: &mut Overlay<'_>,
     meta: &Meta,
@@ -95,9 +103,11 @@ fn set_clock_source(
     node: Option<u64>,
 ) -> Result<(), TableError> {
     let before: ServiceRow = tables.row(Table::Service, key)?.unwrap_or_default();
-    if before.since_ms.map(|_| before.node) == node {
+    let old_source = before.since_ms.is_some().then_some(before.node);
+    if old_source == node {
         return Ok(());
     }
+
     let since_ms = node.map(|node| node_served_ms(tables, meta, node)).transpose()?;
     let served_ms = clock_value(tables, meta, &before)?;
     tables.put(Table::Service, key, &ServiceRow { served_ms, since_ms, node: node.unwrap_or_default() });
@@ -114,47 +124,54 @@ fn node_served_ms(tables: &(impl TableRead + ?Sized), meta: &Meta, node: u64) ->
     if node == CLUSTER_CLOCK {
         return Ok(meta.served_ms);
     }
+
     let row: ServiceRow = tables.row(Table::Service, &number_key(node))?.unwrap_or_default();
     Ok(row.served_ms + row.since_ms.map_or(0, |since| meta.served_ms.saturating_sub(since)))
 }
 
-/// The clock by which a device in this unit (or in none) ages, and whether that is the cluster's clock
-/// because the unit is in no plan.
-fn unit_clock(
-    tables: &(impl TableRead + ?Sized),
-    meta: &Meta,
-    unit: &str,
-) -> Result<(u64, bool), TableError> {
-    if unit.is_empty() {
-        return Ok((meta.served_ms, false));
-    }
-    if let Some(row) = tables.row::<ServiceRow>(Table::Service, unit.as_bytes())? {
-        return Ok((clock_value(tables, meta, &row)?, false));
-    }
-    let planned = tables.get(Table::Units, unit.as_bytes())?.is_some();
-    Ok(if planned { (0, false) } else { (meta.served_ms, true) })
+/// A reading of the clock by which the devices of a unit age.
+struct UnitClock {
+    now_ms: u64,
+    /// The unit is in no plan, so this is the cluster's clock.
+    is_unplanned: bool,
 }
 
-/// Milliseconds for which the device could have been read since it was.
-///
-/// # Errors
-/// When the store fails or a row is damaged.
+/// Reads the clock of a unit. An empty `unit` has the cluster's clock.
+fn unit_clock(tables: &(impl TableRead + ?Sized), meta: &Meta, unit: &str) -> Result<UnitClock, TableError> {
+    if unit.is_empty() {
+        return Ok(UnitClock { now_ms: meta.served_ms, is_unplanned: false });
+    }
+    if let Some(row) = tables.row::<ServiceRow>(Table::Service, unit.as_bytes())? {
+        return Ok(UnitClock { now_ms: clock_value(tables, meta, &row)?, is_unplanned: false });
+    }
+
+    // A planned unit without a clock has never been served.
+    let is_unplanned = tables.get(Table::Units, unit.as_bytes())?.is_none();
+    Ok(UnitClock { now_ms: if is_unplanned { meta.served_ms } else { 0 }, is_unplanned })
+}
+
+/// The time since a device's latest reading in which a node could have read it.
 pub fn idle_ms(
     tables: &(impl TableRead + ?Sized),
     meta: &Meta,
     device: &DeviceRow,
 ) -> Result<u64, TableError> {
-    let (now, unplanned) = unit_clock(tables, meta, &device.unit)?;
-    let mark = device.served_mark_ms;
-    Ok(device.served_before_ms + if unplanned && mark == 0 { 0 } else { now.saturating_sub(mark) })
+    let clock = unit_clock(tables, meta, &device.unit)?;
+
+    // Without a mark, the count starts only when `rebase_mark` sets one.
+    let lacks_mark = clock.is_unplanned && device.served_mark_ms == 0;
+    let since_mark_ms = if lacks_mark { 0 } else { clock.now_ms.saturating_sub(device.served_mark_ms) };
+    Ok(device.served_before_ms + since_mark_ms)
 }
 
 /// Restarts the count for a device that was read when its unit had another clock, or none.
 fn rebase_mark(tables: &mut Overlay<'_>, meta: &Meta, device: &mut DeviceRow) -> Result<(), TableError> {
-    let (now, unplanned) = unit_clock(tables, meta, &device.unit)?;
-    let mark = device.served_mark_ms;
-    if mark > now || (unplanned && mark == 0 && now > 0) {
-        device.served_mark_ms = now;
+    let clock = unit_clock(tables, meta, &device.unit)?;
+    let is_mark_ahead = device.served_mark_ms > clock.now_ms;
+    let lacks_mark = clock.is_unplanned && device.served_mark_ms == 0 && clock.now_ms > 0;
+
+    if is_mark_ahead || lacks_mark {
+        device.served_mark_ms = clock.now_ms;
         tables.put(Table::Devices, device.id.as_bytes(), device);
     }
     Ok(())
@@ -165,17 +182,16 @@ fn rebase_mark(tables: &mut Overlay<'_>, meta: &Meta, device: &mut DeviceRow) ->
 pub(crate) fn mark_read(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,
-    clerk: &mut IdAllocator,
+    ids: &mut IdAllocator,
     device: &mut DeviceRow,
 ) -> Result<(), TableError> {
-    device.served_mark_ms = unit_clock(tables, meta, &device.unit)?.0;
+    device.served_mark_ms = unit_clock(tables, meta, &device.unit)?.now_ms;
     device.served_before_ms = 0;
+
     if std::mem::take(&mut device.expired_at_ms) > 0 {
         meta.expired = meta.expired.saturating_sub(1);
-        clerk.put_event(
-            tables,
-            &event(clerk.at_ms, device, "came-back", "answers again: it is back in the reports"),
-        );
+        let event = device_event(ids.at_ms, device, "came-back", "answers again: it is back in the reports");
+        ids.put_event(tables, &event);
     }
     Ok(())
 }
@@ -197,11 +213,11 @@ pub(crate) fn enter_unit(
     meta: &Meta,
     device: &mut DeviceRow,
 ) -> Result<(), TableError> {
-    device.served_mark_ms = unit_clock(tables, meta, &device.unit)?.0;
+    device.served_mark_ms = unit_clock(tables, meta, &device.unit)?.now_ms;
     Ok(())
 }
 
-fn event(at_ms: u64, device: &DeviceRow, kind: &str, what: &str) -> EventRow {
+fn device_event(at_ms: u64, device: &DeviceRow, kind: &str, what: &str) -> EventRow {
     EventRow {
         at_ms,
         device: device.id.clone(),
@@ -214,50 +230,66 @@ fn event(at_ms: u64, device: &DeviceRow, kind: &str, what: &str) -> EventRow {
 
 /// Examines the next page of devices. Expires those that were idle too long, and updates the status of those
 /// that are no longer polled.
-fn scan_devices(
-    tables: &mut Overlay<'_>,
-    meta: &mut Meta,
-    clerk: &mut IdAllocator,
-) -> Result<(), TableError> {
-    let limit = if meta.expire_after_ms == 0 { DEFAULT_EXPIRE_AFTER_MS } else { meta.expire_after_ms };
-    let (exclude, lengths) = (rows::excluded_prefixes(meta), meta.unit_lengths.clone());
-    let settled = Millis(meta.units_gone_ms).has_lasted(REPLAN_GRACE_MS, Millis(clerk.at_ms));
+fn scan_devices(tables: &mut Overlay<'_>, meta: &mut Meta, ids: &mut IdAllocator) -> Result<(), TableError> {
+    let limit_ms = if meta.expire_after_ms == 0 { DEFAULT_EXPIRE_AFTER_MS } else { meta.expire_after_ms };
+    let exclude = rows::excluded_prefixes(meta);
+    let unit_lengths = meta.unit_lengths.clone();
+    let has_plan_settled = Millis(meta.units_gone_ms).has_lasted(REPLAN_GRACE_MS, Millis(ids.at_ms));
+
+    // After the last page, the scan starts over.
     let page = tables.range(Table::Devices, meta.expiry_cursor.as_bytes(), SCAN_BATCH)?;
     meta.expiry_cursor = match page.last() {
         Some((key, _)) if page.len() == SCAN_BATCH => format!("{}\0", String::from_utf8_lossy(key)),
         _ => String::new(),
     };
+
     for (key, stored) in page {
         let mut device = <DeviceRow as prost::Message>::decode(stored)
             .map_err(|reason| TableError::Damaged { table: Table::Devices, reason })?;
         if device.expired_at_ms > 0 {
-            // What it is doing nobody wants to know, but whether the Web Admin may know of it.
+            // The status of an expired device no longer matters, but whether it is hidden from the Web Admin does.
             device_updates::announce_visibility(tables, meta, &mut device)?;
             continue;
         }
+
         rebase_mark(tables, meta, &mut device)?;
-        let unasked = match unit_index::unread_reason_with_lengths(tables, (&exclude, &lengths), &device)? {
+
+        let unread_reason =
+            unit_index::unread_reason_with_lengths(tables, (&exclude, &unit_lengths), &device)?;
+        let is_unpolled = match unread_reason {
             Some(UnreadReason::Excluded) => true,
-            Some(UnreadReason::Unsearched) => settled || device.unasked,
+            Some(UnreadReason::Unsearched) => has_plan_settled || device.unasked,
             Some(UnreadReason::Unowned) | None => false,
         };
-        if std::mem::replace(&mut device.unasked, unasked) != unasked {
+        if device.unasked != is_unpolled {
+            device.unasked = is_unpolled;
             tables.put(Table::Devices, &key, &device);
         }
         device_updates::announce_status(tables, meta, &mut device)?;
-        if idle_ms(tables, meta, &device)? <= limit {
-            continue;
+
+        if idle_ms(tables, meta, &device)? > limit_ms {
+            expire(tables, meta, ids, &key, device)?;
         }
-        device.expired_at_ms = clerk.at_ms;
-        meta.expired += 1;
-        tables.put(Table::Devices, &key, &device);
-        clerk.put_event(
-            tables,
-            &event(clerk.at_ms, &device, "expired", "was not read for too long: it leaves the reports"),
-        );
-        device_updates::announce_device(tables, meta, &device.id)?;
     }
     Ok(())
+}
+
+/// Takes the device stored under `key` out of the reports.
+fn expire(
+    tables: &mut Overlay<'_>,
+    meta: &mut Meta,
+    ids: &mut IdAllocator,
+    key: &[u8],
+    mut device: DeviceRow,
+) -> Result<(), TableError> {
+    device.expired_at_ms = ids.at_ms;
+    meta.expired += 1;
+    tables.put(Table::Devices, key, &device);
+
+    let event =
+        device_event(ids.at_ms, &device, "expired", "was not read for too long: it leaves the reports");
+    ids.put_event(tables, &event);
+    device_updates::announce_device(tables, meta, &device.id)
 }
 
 #[cfg(test)]

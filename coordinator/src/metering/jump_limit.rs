@@ -20,20 +20,21 @@ const USUAL_JOB: u64 = 1_000;
 /// The multiple of its own average rate that a device reaches on a busy day.
 const BUSY_RATE_FACTOR: u64 = 3;
 const DAY_MINUTES: u64 = 24 * 60;
-/// The time in which a device shows its rate, weekend included.
+/// The time that a device needs to show its rate, weekend included.
 pub(crate) const WEEK_MS: u64 = 7 * 24 * 60 * 60 * 1_000;
 
-/// The pages that an unknown device can have printed in `elapsed_ms`.
+/// The most pages that a device with an unknown rate can have printed in `elapsed_ms`.
 pub(crate) fn max_pages(elapsed_ms: u64) -> u64 {
     BASE_ALLOWANCE.saturating_add((elapsed_ms / 60_000).saturating_mul(MAX_PAGES_PER_MINUTE))
 }
 
-/// The same for a sheet-fed press. Most used boards add more than this within the hours of a repair.
+/// The same for a sheet-fed press. Most used main boards raise the counter by more than this in the hours of a repair.
 pub(crate) fn max_sheet_press_pages(elapsed_ms: u64) -> u64 {
     BASE_ALLOWANCE.saturating_add((elapsed_ms / 60_000).saturating_mul(SHEET_PRESS_PAGES_PER_MINUTE))
 }
 
-/// What a meter counts in `elapsed_ms` without anything unusual: a large job, and a busy day's rate once that is known.
+/// The largest ordinary increase of a meter in `elapsed_ms`: one large job, plus a busy day's rate once its rate is
+/// known.
 pub(crate) fn usual_increase(meter: &Meter, elapsed_ms: u64) -> u64 {
     let known_minutes = meter.at_ms.saturating_sub(meter.since_ms) / 60_000;
     if known_minutes < DAY_MINUTES {
@@ -45,12 +46,12 @@ pub(crate) fn usual_increase(meter: &Meter, elapsed_ms: u64) -> u64 {
     USUAL_JOB.saturating_add(busy)
 }
 
-/// How much a meter can have counted in `elapsed_ms`, in its own unit, assuming 12-inch pages. After a day of
-/// history the device's own rate applies: a device that gets another board was off until then, and did not
-/// print like a press.
+/// The most that a meter can have counted in `elapsed_ms`, in its own unit, assuming 12-inch pages. After a day of
+/// history the device's own rate also limits it: a device that gets another board was off until the repair, and did
+/// not print like a press.
 pub(crate) fn max_increase(meter: &Meter, elapsed_ms: u64) -> u64 {
-    let on_a_page = match meter.unit.as_str() {
-        // No more than passed. Both the count and the times are rounded.
+    let units_per_page = match meter.unit.as_str() {
+        // No more hours than have elapsed. Both the count and the times are rounded.
         "hours" => return elapsed_ms / 3_600_000 + 2,
         "labels" => 10,
         "lines" => 100,
@@ -60,17 +61,23 @@ pub(crate) fn max_increase(meter: &Meter, elapsed_ms: u64) -> u64 {
         "micrometers" => 304_800,
         _ => 1,
     };
-    let fastest = max_pages(elapsed_ms).saturating_mul(on_a_page);
-    let (minutes, known) = (elapsed_ms / 60_000, meter.at_ms.saturating_sub(meter.since_ms) / 60_000);
-    if known < DAY_MINUTES {
-        return fastest;
+
+    let press_limit = max_pages(elapsed_ms).saturating_mul(units_per_page);
+    let known_minutes = meter.at_ms.saturating_sub(meter.since_ms) / 60_000;
+    if known_minutes < DAY_MINUTES {
+        return press_limit;
     }
+
+    let minutes = elapsed_ms / 60_000;
     let counted = unwrapped_value(meter).saturating_sub(meter.start);
-    let own = counted.saturating_mul(MAX_RATE_FACTOR).saturating_mul(minutes) / known;
-    let any = DAILY_ALLOWANCE.saturating_mul(on_a_page).saturating_mul(minutes) / DAY_MINUTES;
-    // A press that prints once a week jumps once.
-    let as_then = meter.unsure.saturating_mul(minutes) / (meter.unsure_ms / 60_000).max(1);
-    fastest.min(BASE_ALLOWANCE.saturating_mul(on_a_page).saturating_add(own.max(any).max(as_then)))
+    let at_own_rate = counted.saturating_mul(MAX_RATE_FACTOR).saturating_mul(minutes) / known_minutes;
+    let at_daily_allowance =
+        DAILY_ALLOWANCE.saturating_mul(units_per_page).saturating_mul(minutes) / DAY_MINUTES;
+    // The rate of a jump that awaits proof is allowed too, so that a press that prints once a week jumps only once.
+    let at_jump_rate = meter.unsure.saturating_mul(minutes) / (meter.unsure_ms / 60_000).max(1);
+
+    let at_highest_rate = at_own_rate.max(at_daily_allowance).max(at_jump_rate);
+    press_limit.min(BASE_ALLOWANCE.saturating_mul(units_per_page).saturating_add(at_highest_rate))
 }
 
 #[cfg(test)]
@@ -80,20 +87,22 @@ mod tests {
     use crate::metering::meters::{advance, usage};
 
     #[test]
-    fn a_used_board_has_no_pace_while_its_total_is_not_told() {
+    fn jump_of_a_used_board_is_not_billed_when_a_later_reading_lacks_the_total() {
         let before = (1..=20).map(|day| (24 * day, Some(500_000 + 300 * day), 100_000 + 100 * day));
-        // It is off for a week after the repair, and answers by halves when it starts.
+        // After the repair it is off for a week, and its first reading while booting has no total.
         let since = [
             (504, Some(560_000), 120_000),
             (505, Some(560_010), 120_003),
             (700, None, 120_004),
             (701, Some(560_020), 120_005),
         ];
+
         let mut meters = Vec::new();
         for (hour, total, color) in before.chain(since) {
             let counters = Counters { total, color: Some(color), ..Counters::default() };
             advance(&mut meters, &Reading { counters, ..Reading::default() }, hour * 3_600_000);
         }
+
         assert_eq!(usage(&meters[0]), 19 * 300 + 20);
     }
 }

@@ -1,18 +1,26 @@
 //! Usage accounting: follows a device's lifetime counters through resets, wraps and board swaps.
 //!
-//! A counter that decreases starts a new epoch and causes an event. Usage is counted only within epochs, so
-//! it is never negative. A Counter32 wrap at 2^32 is told from a reset by how much the device could have
-//! printed in the meantime. `wraps` has the stricter rule for smaller counters.
+//! A counter that decreases starts a new epoch and causes an event. Usage is counted only within epochs, so it is
+//! never negative. A Counter32 wrap at 2^32 is distinguished from a reset by how much the device could have printed in
+//! the meantime. `wraps` has the stricter rule for smaller counters.
 //!
-//! A replacement main board brings other counts, lower or higher. So if the total decreases, or rises by more
-//! than the device could have printed, every counter starts a new epoch with it. That rests on one reading,
-//! which may be wrong: a booting printer may report 0 for a while. The epoch is therefore tentative, and the
-//! meter keeps its previous state until a later reading shows which count continues.
+//! A replacement main board has other counts, lower or higher. So if the total decreases, or rises by more than the
+//! device could have printed (a *jump*), every counter starts a new epoch with it. That decision rests on one reading,
+//! which may be wrong: a booting printer may report 0 for a while. The epoch is therefore *tentative*, and the meter
+//! keeps its previous state until a later reading shows which count continues (`confirmation`).
 //!
 //! Pages that may or may not have been printed on this device count as not printed, so a customer never pays
 //! for pages that were never made. The exception is a press that was idle and then continues at a rate that
 //! explains its jump: those pages are counted afterwards.
+//!
+//! The fields of a `Meter` that hold these states are:
+//!
+//! - `before`: the previous state, while the epoch is tentative;
+//! - `unsure` and `unsure_ms`: the size and duration of a jump that awaits proof;
+//! - `elsewhere`: the state under the previous source, in case that returns;
+//! - `ended`: the total began an epoch while this counter was not reported.
 
+mod confirmation;
 mod counters;
 mod thinning;
 mod usual_source;
@@ -22,6 +30,7 @@ use quire_proto::CLUSTER_VERSION;
 use quire_proto::reading::{Counters, Reading};
 use quire_proto::store::{EventRow, Meter};
 
+use confirmation::{confirm_epochs, prove_jumps};
 use counters::FIELD_PATHS;
 pub(crate) use counters::metered_samples;
 pub use counters::{COUNTER_COUNT, fields, fields_mut};
@@ -37,8 +46,7 @@ use crate::version::{VERSION_10, VERSION_12};
 /// Where a Counter32 starts over (RFC 2578 section 7.1.6).
 const WRAP: u64 = 1 << 32;
 
-/// How long a failing source is waited for. After that it counts as gone, and another count is better than
-/// none.
+/// How long to wait for a failing source. After that it counts as gone, and another source is better than none.
 const SOURCE_TIMEOUT_MS: u64 = WEEK_MS;
 /// How far a count may be off because it changed during the read.
 const READ_TOLERANCE: u64 = 100;
@@ -65,8 +73,10 @@ const TOTAL: &str = "total";
 /// One counter of a reading, with its source and unit in the form that meters store.
 #[derive(Clone, Copy)]
 pub(crate) struct CounterSample<'r> {
+    /// The short name, such as `total`.
     field: &'static str,
-    full: &'static str,
+    /// The name in a reading's sources, such as `counters.total`.
+    path: &'static str,
     value: u64,
     source: &'r str,
     unit: &'r str,
@@ -86,37 +96,32 @@ impl CounterSample<'_> {
 /// The counters of a reading, in the order of [`fields`]. The total comes first.
 pub(crate) type CounterSamples<'r> = [Option<CounterSample<'r>>; COUNTER_COUNT];
 
-/// Builds the samples of a reading. `source` looks up a counter's source by its full name.
+/// Builds the samples of a reading. `source_of` looks up a counter's source by its path.
 pub(crate) fn samples_from<'r>(
     counters: &'r Counters,
-    source: impl Fn(&str) -> Option<&'r str>,
+    source_of: impl Fn(&str) -> Option<&'r str>,
 ) -> CounterSamples<'r> {
     let fields = fields(counters);
     std::array::from_fn(|n| {
-        let ((field, value), full) = (fields[n], FIELD_PATHS[n]);
+        let (field, value) = fields[n];
+        let value = value?;
+
+        let path = FIELD_PATHS[n];
+        let source = source_of(path).map_or("", stable_source);
         let unit = if field == TOTAL { counters.unit.as_deref().unwrap_or_default() } else { "" };
-        Some(CounterSample {
-            field,
-            full,
-            value: value?,
-            source: source(full).map_or("", stable_source),
-            unit,
-        })
+        Some(CounterSample { field, path, value, source, unit })
     })
 }
 
 fn samples_of(reading: &Reading) -> CounterSamples<'_> {
-    samples_from(&reading.counters, |full| reading.sources.get(full).map(String::as_str))
+    samples_from(&reading.counters, |path| reading.sources.get(path).map(String::as_str))
 }
 
 /// Whether a reading's total is lower than the one that `meters` have from the same source. A total of 0 does
 /// not count, because the device may be booting.
 pub fn total_decreased(meters: &[Meter], reading: &Reading) -> bool {
-    let [total, ..] = samples_of(reading);
-    let is_behind = |told: CounterSample<'_>| {
-        0 < told.value && meters.iter().any(|it| told.has_same_source(it) && told.value < it.value)
-    };
-    total.is_some_and(is_behind)
+    let [Some(total), ..] = samples_of(reading) else { return false };
+    total.value > 0 && meters.iter().any(|meter| total.has_same_source(meter) && total.value < meter.value)
 }
 
 /// Advances a device's meters to its next reading. Returns the resulting events, without device and node.
@@ -129,7 +134,7 @@ pub fn advance(meters: &mut Vec<Meter>, reading: &Reading, at_ms: u64) -> Vec<Ev
     advance_at_version(meters, reading, at_ms, CLUSTER_VERSION)
 }
 
-/// Like [`advance`], by the rules of a committed cluster version, as `apply` must.
+/// Like [`advance`], by the rules of the given cluster version. `state::apply` must use the committed one.
 pub(crate) fn advance_at_version(
     meters: &mut Vec<Meter>,
     reading: &Reading,
@@ -153,265 +158,258 @@ pub(crate) fn advance_at_version(
 /// Like [`advance`], for a reading's samples.
 pub(crate) fn advance_samples(
     meters: &mut Vec<Meter>,
-    told: &CounterSamples<'_>,
+    samples: &CounterSamples<'_>,
     at_ms: u64,
 ) -> Vec<EventRow> {
-    if try_fast_advance(meters, told, at_ms) { Vec::new() } else { advance_each(meters, told, at_ms) }
+    if try_fast_advance(meters, samples, at_ms) { Vec::new() } else { advance_each(meters, samples, at_ms) }
 }
 
 /// Fast path for the usual case: every counter continues plausibly and nothing is tentative. Otherwise
 /// returns false and changes nothing.
-fn try_fast_advance(meters: &mut [Meter], told: &CounterSamples<'_>, at_ms: u64) -> bool {
-    let is_usual = |told: &CounterSample<'_>| {
-        meters.iter().any(|it| told.continues(it) && is_plausible(it, told.value, at_ms))
-    };
-    let is_open = can_start_blank_meters(meters)
-        || meters.iter().any(|meter| meter.before.is_some() || 0 < meter.unsure);
-    if is_open || !told.iter().flatten().all(is_usual) {
+fn try_fast_advance(meters: &mut [Meter], samples: &CounterSamples<'_>, at_ms: u64) -> bool {
+    let is_undecided = |meter: &Meter| meter.before.is_some() || meter.unsure > 0;
+    if can_start_blank_meters(meters) || meters.iter().any(is_undecided) {
         return false;
     }
-    for told in told.iter().flatten() {
-        if let Some(meter) = meters.iter_mut().find(|meter| meter.field == told.field) {
-            (meter.value, meter.at_ms) = (told.value, at_ms);
+
+    let continues_plausibly = |sample: &CounterSample<'_>| {
+        meters.iter().any(|meter| sample.continues(meter) && is_plausible(meter, sample.value, at_ms))
+    };
+    if !samples.iter().flatten().all(continues_plausibly) {
+        return false;
+    }
+
+    for sample in samples.iter().flatten() {
+        if let Some(meter) = meters.iter_mut().find(|meter| meter.field == sample.field) {
+            meter.value = sample.value;
+            meter.at_ms = at_ms;
         }
     }
     true
 }
 
-fn advance_each(meters: &mut Vec<Meter>, told: &CounterSamples<'_>, at_ms: u64) -> Vec<EventRow> {
-    let told = &trusted_samples(meters, told, at_ms);
-    start_blank_meters(meters, told, at_ms);
-    let mut events = confirm_epochs(meters, told, at_ms);
-    let is_lower = |meter: &Meter| {
-        let told = sample_value(meter, told).filter(|_| meter.field != TOTAL);
-        told.is_some_and(|value| 0 < value && value < confirmed_state(meter).value)
+/// The general path, which applies every rule to every counter.
+fn advance_each(meters: &mut Vec<Meter>, samples: &CounterSamples<'_>, at_ms: u64) -> Vec<EventRow> {
+    let samples = &trusted_samples(meters, samples, at_ms);
+    start_blank_meters(meters, samples, at_ms);
+    let mut events = confirm_epochs(meters, samples, at_ms);
+
+    // The total goes first, and is judged with the help of the other counters.
+    let [total, rest @ ..] = samples;
+    let for_total = implication_for_total(meters, samples);
+    let usage_before = total_usage(meters);
+    if let Some(total) = total {
+        events.extend(advance_counter(meters, total, at_ms, for_total));
+    }
+
+    // The other counters then follow the total.
+    let for_rest = if total_began_epoch(meters, at_ms) || for_total == OtherCounters::NewEpoch {
+        OtherCounters::NewEpoch
+    } else {
+        OtherCounters::Continue { printed: total_usage(meters).saturating_sub(usage_before) }
     };
-    let others = match meters.iter().any(is_lower) {
-        true if indicates_board_swap(meters, told) => OtherCounters::BeginAnew,
-        true => OtherCounters::Doubt,
-        false => OtherCounters::Agree(0),
-    };
-    let [total, rest @ ..] = told;
-    let before = total_usage(meters);
-    events.extend(total.iter().filter_map(|told| advance_counter(meters, told, at_ms, others)));
-    let others = match total_began_epoch(meters, at_ms) || others == OtherCounters::BeginAnew {
-        true => OtherCounters::BeginAnew,
-        false => OtherCounters::Agree(total_usage(meters).saturating_sub(before)),
-    };
-    events.extend(rest.iter().flatten().filter_map(|told| advance_counter(meters, told, at_ms, others)));
-    events.extend(confirm_jumps(meters, at_ms));
+    for sample in rest.iter().flatten() {
+        events.extend(advance_counter(meters, sample, at_ms, for_rest));
+    }
+
+    events.extend(prove_jumps(meters, at_ms));
     events
 }
 
 /// What the other counters of a reading imply for the one being examined.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum OtherCounters {
-    /// Nothing against it. So many pages were printed in all: a part of them may be of any kind, whatever the pace of that.
-    Agree(u64),
-    /// One of them is lower than before: more than a large job is another board, however long the device had for it.
-    Doubt,
-    /// They are another board's, or the total counts anew: all do, however near they are to where they were.
-    BeginAnew,
+    /// They continue, and the total rose by `printed`. Any counter may rise by that much, whatever its own past rate,
+    /// because all those pages may be of its kind.
+    Continue { printed: u64 },
+    /// One of them decreased. A rise by more than a large job then means another board, however much time has passed.
+    OneDecreased,
+    /// They come from another board, or the total began an epoch. Every counter that changed begins one too, however
+    /// close it is to its old value.
+    NewEpoch,
 }
 
-/// The samples, without the nonzero ones if the total suddenly reads 0, as a used board may while it boots.
-/// The next total shows which board they belong to. After a week without one, they are accepted.
-fn trusted_samples<'r>(meters: &[Meter], told: &CounterSamples<'r>, at_ms: u64) -> CounterSamples<'r> {
-    let [total, ..] = told;
-    let is_starting = |total: &CounterSample<'_>| {
-        let meter =
-            meters.iter().find(|meter| total.has_same_source(meter) && 0 < confirmed_state(meter).value);
-        let since = |meter: &Meter| if meter.before.is_some() { meter.since_ms } else { at_ms };
-        total.value == 0 && meter.is_some_and(|meter| at_ms.saturating_sub(since(meter)) < SOURCE_TIMEOUT_MS)
+fn implication_for_total(meters: &[Meter], samples: &CounterSamples<'_>) -> OtherCounters {
+    let has_decreased = |meter: &Meter| {
+        sample_value(meter, samples).is_some_and(|value| value > 0 && value < confirmed_state(meter).value)
     };
-    if !total.as_ref().is_some_and(is_starting) {
-        return *told;
+
+    if !meters.iter().any(|meter| meter.field != TOTAL && has_decreased(meter)) {
+        OtherCounters::Continue { printed: 0 }
+    } else if indicates_board_swap(meters, samples) {
+        OtherCounters::NewEpoch
+    } else {
+        OtherCounters::OneDecreased
     }
-    told.map(|one| one.filter(|one| one.value == 0))
+}
+
+/// The samples, without the nonzero ones if the total suddenly reads 0, as that of a used board may while it boots.
+/// The next total shows which board they belong to. After a week without one, they are accepted.
+fn trusted_samples<'r>(meters: &[Meter], samples: &CounterSamples<'r>, at_ms: u64) -> CounterSamples<'r> {
+    if !is_total_suddenly_zero(meters, samples, at_ms) {
+        return *samples;
+    }
+    samples.map(|sample| sample.filter(|sample| sample.value == 0))
+}
+
+/// Whether a total that was above 0 reads 0, and has done so for less than [`SOURCE_TIMEOUT_MS`].
+fn is_total_suddenly_zero(meters: &[Meter], samples: &CounterSamples<'_>, at_ms: u64) -> bool {
+    let [Some(total), ..] = samples else { return false };
+    if total.value > 0 {
+        return false;
+    }
+
+    let meter = meters.iter().find(|meter| total.has_same_source(meter) && confirmed_state(meter).value > 0);
+    let Some(meter) = meter else { return false };
+
+    let zero_since_ms = if meter.before.is_some() { meter.since_ms } else { at_ms };
+    at_ms.saturating_sub(zero_since_ms) < SOURCE_TIMEOUT_MS
+}
+
+/// A counter's last confirmed value, and its value in the present reading.
+struct ValueChange {
+    before: u64,
+    now: u64,
 }
 
 /// Whether mono and colour still add up to the total as before, although one of them decreased. Printing
 /// cannot cause that; a board swap can. If only one of them was reset, they do not add up.
-fn indicates_board_swap(meters: &[Meter], told: &CounterSamples<'_>) -> bool {
-    let both = |field: &str| {
+fn indicates_board_swap(meters: &[Meter], samples: &CounterSamples<'_>) -> bool {
+    let change_of = |field: &str| {
         let meter = meters.iter().find(|meter| meter.field == field)?;
-        Some((confirmed_state(meter).value, sample_value(meter, told)?))
+        Some(ValueChange { before: confirmed_state(meter).value, now: sample_value(meter, samples)? })
     };
-    let [Some(total), Some(mono), Some(color)] = [TOTAL, "mono", "color"].map(both) else { return false };
-    let is_lower = |(before, now): (u64, u64)| now.saturating_add(READ_TOLERANCE) < before;
-    let sum = |one: u64, other: u64, total: u64| one.saturating_add(other).saturating_add(total);
-    (is_lower(mono) || is_lower(color))
-        && sum(mono.1, color.1, total.0).abs_diff(sum(mono.0, color.0, total.1)) <= READ_TOLERANCE
+    let Some(total) = change_of(TOTAL) else { return false };
+    let Some(mono) = change_of("mono") else { return false };
+    let Some(color) = change_of("color") else { return false };
+
+    let has_decreased = |change: &ValueChange| change.now.saturating_add(READ_TOLERANCE) < change.before;
+    if !has_decreased(&mono) && !has_decreased(&color) {
+        return false;
+    }
+
+    // The change of mono plus colour equals that of the total, rearranged so that nothing is negative.
+    let left = mono.now.saturating_add(color.now).saturating_add(total.before);
+    let right = mono.before.saturating_add(color.before).saturating_add(total.now);
+    left.abs_diff(right) <= READ_TOLERANCE
 }
 
-/// The usage of the total counter.
+fn total_meter(meters: &[Meter]) -> Option<&Meter> {
+    meters.iter().find(|meter| meter.field == TOTAL)
+}
+
 fn total_usage(meters: &[Meter]) -> u64 {
-    meters.iter().find(|meter| meter.field == TOTAL).map_or(0, usage)
+    total_meter(meters).map_or(0, usage)
 }
 
 /// Whether the total began an epoch with the reading at `at_ms`. A total of 0 does not count, because the
 /// device may be booting.
 fn total_began_epoch(meters: &[Meter], at_ms: u64) -> bool {
-    let total = meters.iter().find(|meter| meter.field == TOTAL);
-    total.is_some_and(|total| total.before.is_some() && total.since_ms == at_ms && 0 < total.value)
+    total_meter(meters)
+        .is_some_and(|total| total.before.is_some() && total.since_ms == at_ms && total.value > 0)
 }
 
 /// Starts a meter that has only read 0 at its current value: the device may have been booting, and has not
 /// printed its lifetime count since. A 0 next to a nonzero total is a real 0.
-fn start_blank_meters(meters: &mut [Meter], told: &CounterSamples<'_>, at_ms: u64) {
+fn start_blank_meters(meters: &mut [Meter], samples: &CounterSamples<'_>, at_ms: u64) {
     if !can_start_blank_meters(meters) {
         return;
     }
+
     for meter in meters.iter_mut().filter(|meter| is_blank(meter)) {
-        if let Some(value) = sample_value(meter, told) {
-            (meter.start, meter.value, meter.since_ms) = (value, value, at_ms);
+        if let Some(value) = sample_value(meter, samples) {
+            meter.start = value;
+            meter.value = value;
+            meter.since_ms = at_ms;
         }
     }
 }
 
 fn can_start_blank_meters(meters: &[Meter]) -> bool {
-    let is_told = |meter: &Meter| meter.field == TOTAL && !is_blank(meter);
-    meters.iter().any(is_blank) && !meters.iter().any(is_told)
+    let is_real_total = |meter: &Meter| meter.field == TOTAL && !is_blank(meter);
+    meters.iter().any(is_blank) && !meters.iter().any(is_real_total)
 }
 
-/// Whether nothing but 0 was ever told of a count, which did not come there by a reset.
+/// Whether a meter has only read 0, and did not get there by a tentative reset.
 fn is_blank(meter: &Meter) -> bool {
     unwrapped_value(meter) == 0 && meter.before.is_none()
 }
 
 /// The reading's value for the count that a meter follows.
-fn sample_value(meter: &Meter, told: &CounterSamples<'_>) -> Option<u64> {
-    told.iter().flatten().find(|told| told.continues(meter)).map(|told| told.value)
+fn sample_value(meter: &Meter, samples: &CounterSamples<'_>) -> Option<u64> {
+    samples.iter().flatten().find(|sample| sample.continues(meter)).map(|sample| sample.value)
 }
 
-/// Confirms tentative epochs that this reading continues. Counters that began an epoch together are decided
-/// together: on another board some may be close to their old values, and one job can carry small ones past
-/// them.
-fn confirm_epochs(meters: &mut [Meter], told: &CounterSamples<'_>, at_ms: u64) -> Vec<EventRow> {
-    let stands = |since_ms: u64| {
-        let begun = meters.iter().filter(|meter| meter.since_ms == since_ms).filter_map(|meter| {
-            // One that tells 0 says nothing.
-            let value = sample_value(meter, told).filter(|value| 0 < *value)?;
-            Some((meter, meter.before.as_deref()?, value))
-        });
-        let begun: Vec<(&Meter, &Meter, u64)> = begun.collect();
-        let is_new = begun.iter().all(|(meter, old, value)| continues_new_epoch(meter, old, *value, at_ms));
-        let went_up = begun.iter().all(|(meter, old, _)| old.value <= meter.value);
-        let was_there =
-            |old: &Meter, value| is_plausible(old, value, at_ms) || has_wrapped(old, value, at_ms);
-        let is_back = begun.iter().all(|(_, old, value)| was_there(old, *value));
-        !begun.is_empty() && is_new && (went_up || !is_back)
-    };
-    let open = meters.iter().filter(|meter| meter.before.is_some()).map(|meter| meter.since_ms);
-    let real = open
-        .filter(|since_ms| stands(*since_ms))
-        .map(|since_ms| (since_ms, is_possible_press_run(meters, since_ms)));
-    let real: Vec<(u64, bool)> = real.collect();
-    let total = meters.iter().find(|meter| meter.field == TOTAL).map(|total| total.since_ms);
-    let anew_ms = total.filter(|total_ms| real.iter().any(|(since_ms, _)| since_ms == total_ms));
-    let mut events = Vec::new();
-    for meter in meters {
-        // A board that starts may tell its total alone. Its other counts are another board's all the same.
-        meter.ended |= anew_ms.is_some_and(|anew_ms| meter.at_ms < anew_ms);
-        let Some((_, is_unsure)) = real.iter().find(|(since_ms, _)| *since_ms == meter.since_ms) else {
-            continue;
-        };
-        let Some(old) = meter.before.take().filter(|old| old.value < meter.value) else { continue };
-        if *is_unsure {
-            meter.unsure = meter.value - old.value;
-            meter.unsure_ms = meter.since_ms.saturating_sub(old.at_ms);
-        }
-        events.push(jump_event(meter, old.value));
-    }
-    events
+/// The times of a jump that awaits proof.
+#[derive(Clone, Copy)]
+struct UnprovedJump {
+    /// The reading that showed it.
+    since_ms: u64,
+    duration_ms: u64,
 }
 
-/// Whether no counter decreased when these epochs began, and a press could have printed the difference.
-fn is_possible_press_run(meters: &[Meter], since_ms: u64) -> bool {
-    let begun = meters.iter().filter(|meter| meter.since_ms == since_ms);
-    let mut begun = begun.filter_map(|meter| Some((meter, meter.before.as_deref()?)));
-    begun.all(|(meter, old)| {
-        let more = meter.value.checked_sub(old.value);
-        more.is_some_and(|more| more <= jump_limit::max_sheet_press_pages(since_ms.saturating_sub(old.at_ms)))
-    })
-}
-
-/// Counts a jump as usage if the device then ran for a week at a rate that explains it. After five weeks the
-/// jump is discarded.
-fn confirm_jumps(meters: &mut [Meter], at_ms: u64) -> Vec<EventRow> {
-    // Those that began together are judged together, and one that is open may yet go on where it was.
-    let waits = meters.iter().filter_map(|meter| meter.before.as_deref()).any(|old| 0 < old.unsure);
-    // By its own readings: others may have been told alone since.
-    let is_due = |meter: &Meter| WEEK_MS <= meter.at_ms.saturating_sub(meter.since_ms);
-    let is_printed = |since_ms: &u64| {
-        // The total says it for all, as it has most.
-        let begun = meters.iter().filter(|meter| meter.since_ms == *since_ms);
-        let most_of = |meter: &Meter| max_increase(&Meter { unsure: 0, ..meter.clone() }, meter.unsure_ms);
-        let total = begun.max_by_key(|meter| meter.unsure);
-        total.is_some_and(|meter| is_due(meter) && meter.unsure <= most_of(meter))
-    };
-    let unsure = meters.iter().filter(|meter| 0 < meter.unsure && !waits).map(|meter| meter.since_ms);
-    let proved: Vec<u64> = unsure.filter(is_printed).collect();
-    let mut events = Vec::new();
-    for meter in meters.iter_mut().filter(|meter| 0 < meter.unsure) {
-        if proved.contains(&meter.since_ms) {
-            let from = meter.start.saturating_sub(meter.unsure);
-            let what = format!("{} was printed from {from} to {} after all", meter.field, meter.start);
-            let event = event("counter-proved", from, meter, what);
-            events.push(EventRow { after: Some(meter.start), ..event });
-            (meter.start, meter.since_ms) = (from, meter.since_ms.saturating_sub(meter.unsure_ms));
-        } else if at_ms.saturating_sub(meter.since_ms) < 5 * WEEK_MS {
-            continue;
-        }
-        (meter.unsure, meter.unsure_ms) = (0, 0);
-    }
-    events
-}
-
-/// Whether a new epoch can have reached this value. If it began at 0, the rate of the `old` meter applies: a
-/// device with a used board may report 0 first.
-fn continues_new_epoch(meter: &Meter, old: &Meter, value: u64, at_ms: u64) -> bool {
-    let pace = if meter.value == 0 { old } else { meter };
-    let more = value.checked_sub(meter.value);
-    more.is_some_and(|more| more <= max_increase(pace, at_ms.saturating_sub(meter.at_ms)))
-}
-
-/// Advances one meter to its sample.
+/// Advances one meter to its sample, or creates it.
 fn advance_counter(
     meters: &mut Vec<Meter>,
-    told: &CounterSample<'_>,
+    sample: &CounterSample<'_>,
     at_ms: u64,
     others: OtherCounters,
 ) -> Option<EventRow> {
-    let CounterSample { field, value, .. } = *told;
-    let (source, unit) = (told.source.to_owned(), told.unit.to_owned());
-    let seen = Meter { field: field.to_owned(), value, at_ms, source, unit, ..Meter::default() };
-    let total = meters.iter().find(|meter| meter.field == TOTAL);
-    let unsure = total.filter(|total| 0 < total.unsure).map(|total| (total.since_ms, total.unsure_ms));
-    let Some(meter) = meters.iter_mut().find(|meter| meter.field == field) else {
-        meters.push(Meter { epoch: 1, since_ms: at_ms, start: value, ..seen });
+    // The functions below take the sample as `observed`, a meter without any history.
+    let observed = Meter {
+        field: sample.field.to_owned(),
+        value: sample.value,
+        at_ms,
+        source: sample.source.to_owned(),
+        unit: sample.unit.to_owned(),
+        ..Meter::default()
+    };
+    let total_jump = total_meter(meters)
+        .filter(|total| total.unsure > 0)
+        .map(|total| UnprovedJump { since_ms: total.since_ms, duration_ms: total.unsure_ms });
+
+    let Some(meter) = meters.iter_mut().find(|meter| meter.field == sample.field) else {
+        meters.push(Meter { epoch: 1, since_ms: at_ms, start: sample.value, ..observed });
         return None;
     };
     if meter.ended {
-        return begin_missed_epoch(meter, &seen, unsure);
+        return begin_missed_epoch(meter, &observed, total_jump);
     }
-    let (before, counted) = (meter.value, usage(meter));
-    let event = step(meter, &seen, others);
-    // What another source counted, before this one went on where it was, stays used.
-    meter.used_before = meter.used_before.saturating_add(counted.saturating_sub(usage(meter)));
-    event.or_else(|| (value < before).then(|| revert_event(&seen, before)))
+
+    let value_before = meter.value;
+    let usage_before = usage(meter);
+    let event = apply_sample(meter, &observed, others);
+
+    // Usage never decreases, even if the meter went back to an earlier state, such as that of its previous source.
+    let lost_usage = usage_before.saturating_sub(usage(meter));
+    meter.used_before = meter.used_before.saturating_add(lost_usage);
+
+    // Every decrease causes an event.
+    if event.is_none() && sample.value < value_before {
+        return Some(revert_event(&observed, value_before));
+    }
+    event
 }
 
-/// Begins the epoch that the total began while this counter was not reported. If the total's jump is
-/// unconfirmed, `unsure` has its time and duration, and this jump is confirmed with it or not at all.
-fn begin_missed_epoch(meter: &mut Meter, seen: &Meter, unsure: Option<(u64, u64)>) -> Option<EventRow> {
-    let (before, is_same) = (meter.value, same_source_and_unit(meter, seen));
-    next_epoch(meter, seen);
-    if seen.value <= before {
-        return (seen.value < before).then(|| reset_event(seen, before));
+/// Begins the epoch that the total began while this counter was not reported. If the total's jump awaits proof, this
+/// counter's jump is proved with it or not at all.
+fn begin_missed_epoch(
+    meter: &mut Meter,
+    observed: &Meter,
+    total_jump: Option<UnprovedJump>,
+) -> Option<EventRow> {
+    let before = meter.value;
+    let is_same_source = same_source_and_unit(meter, observed);
+    begin_epoch(meter, observed);
+
+    if observed.value <= before {
+        return (observed.value < before).then(|| reset_event(observed, before));
     }
-    if let Some((since_ms, unsure_ms)) = unsure.filter(|_| is_same) {
-        (meter.since_ms, meter.unsure, meter.unsure_ms) = (since_ms, seen.value - before, unsure_ms);
+
+    if is_same_source && let Some(jump) = total_jump {
+        meter.since_ms = jump.since_ms;
+        meter.unsure = observed.value - before;
+        meter.unsure_ms = jump.duration_ms;
     }
     Some(jump_event(meter, before))
 }
@@ -424,41 +422,53 @@ fn stable_source(source: &str) -> &str {
     }
 }
 
-/// The meter after this reading, but for what nearly always happens; answers what did.
-fn step(meter: &mut Meter, seen: &Meter, others: OtherCounters) -> Option<EventRow> {
-    if !same_source_and_unit(meter, seen) {
-        return switch_source(meter, seen);
+/// Decides whether a sample changes the source, wraps, continues the count or begins a tentative epoch, and updates the
+/// meter accordingly. Returns the event, if there is one.
+fn apply_sample(meter: &mut Meter, observed: &Meter, others: OtherCounters) -> Option<EventRow> {
+    if !same_source_and_unit(meter, observed) {
+        return switch_source(meter, observed);
     }
-    let told = meter.value;
+
+    // An epoch that is still tentative here was not confirmed by this reading.
+    let last_reported = meter.value;
     if meter.before.is_some() {
-        if seen.value == 0 {
-            // It may be starting: which of the two counts goes on is still open.
-            meter.at_ms = seen.at_ms;
-            return (0 < told).then(|| reset_event(seen, told));
+        if observed.value == 0 {
+            // The device may be booting, so it is still open which of the two counts continues.
+            meter.at_ms = observed.at_ms;
+            return (last_reported > 0).then(|| reset_event(observed, last_reported));
         }
         revert_tentative_epoch(meter);
     }
+
     let before = meter.value;
-    if has_wrapped(meter, seen.value, seen.at_ms) {
+    if has_wrapped(meter, observed.value, observed.at_ms) {
         meter.wraps = meter.wraps.saturating_add(1);
-        set_value(meter, seen);
-        let what = format!("{} went past 2^32 and starts over", seen.field);
-        return Some(event("counter-wrap", before, seen, what));
+        set_value(meter, observed);
+        let what = format!("{} went past 2^32 and starts over", observed.field);
+        return Some(counter_event("counter-wrap", before, observed, what));
     }
-    let can_count_on = match others {
-        OtherCounters::Agree(printed) => {
-            let is_part = seen.value.checked_sub(before).is_some_and(|more| more <= printed);
-            is_part || is_plausible(meter, seen.value, seen.at_ms)
+
+    if continues_epoch(meter, observed, others) {
+        set_value(meter, observed);
+        return (last_reported < before).then(|| revert_event(observed, last_reported));
+    }
+
+    // A jump gets its event only when it is confirmed.
+    begin_tentative_epoch(meter, observed);
+    (observed.value < before).then(|| reset_event(observed, before))
+}
+
+/// Whether the difference between a meter and its sample counts as printed.
+fn continues_epoch(meter: &Meter, observed: &Meter, others: OtherCounters) -> bool {
+    match others {
+        OtherCounters::Continue { printed } => {
+            let increase = observed.value.checked_sub(meter.value);
+            let is_part_of_total = increase.is_some_and(|increase| increase <= printed);
+            is_part_of_total || is_plausible(meter, observed.value, observed.at_ms)
         }
-        OtherCounters::Doubt => is_plausible_after(meter, (0, seen.at_ms), seen.value, seen.at_ms),
-        OtherCounters::BeginAnew => seen.value == before,
-    };
-    if can_count_on {
-        set_value(meter, seen);
-        return (told < before).then(|| revert_event(seen, told));
+        OtherCounters::OneDecreased => can_count(meter, meter.value, observed.value, 0),
+        OtherCounters::NewEpoch => observed.value == meter.value,
     }
-    begin_tentative_epoch(meter, seen);
-    (seen.value < before).then(|| reset_event(seen, before))
 }
 
 pub(crate) fn same_source_and_unit(one: &Meter, other: &Meter) -> bool {
@@ -467,78 +477,148 @@ pub(crate) fn same_source_and_unit(one: &Meter, other: &Meter) -> bool {
 
 /// Whether the device can have counted up to this value since the meter's last reading.
 fn is_plausible(meter: &Meter, value: u64, at_ms: u64) -> bool {
-    is_plausible_after(meter, (0, meter.at_ms), value, at_ms)
+    can_count(meter, meter.value, value, at_ms.saturating_sub(meter.at_ms))
 }
 
-/// Like [`is_plausible`], after another source stood in and `counted` this much until `read_ms`. The device
-/// has counted at least that, and more only since then. However old the meter's own reading is, a swapped
-/// board cannot pass.
-fn is_plausible_after(meter: &Meter, (counted, read_ms): (u64, u64), value: u64, at_ms: u64) -> bool {
-    let more = value.checked_sub(meter.value.saturating_add(counted));
-    more.is_some_and(|more| more <= max_increase(meter, at_ms.saturating_sub(read_ms)))
+/// Whether a counter with the history of `meter` can go from `from` to `to` in `elapsed_ms`.
+fn can_count(meter: &Meter, from: u64, to: u64, elapsed_ms: u64) -> bool {
+    to.checked_sub(from).is_some_and(|increase| increase <= max_increase(meter, elapsed_ms))
 }
 
-/// By pages: in a finer unit nobody could tell a wrap from a reset, which at the most loses what lies between two readings. One
-/// that tells 0 may be starting.
+/// Whether a decrease to `value` is a wrap at 2^32. A value of 0 is not, because the device may be booting.
+///
+/// The limit is in pages whatever the meter's unit. The limit for a finer unit could not distinguish a wrap from a reset,
+/// and assuming a reset loses at most what was printed between two readings.
 fn has_wrapped(meter: &Meter, value: u64, at_ms: u64) -> bool {
-    let most = jump_limit::max_pages(at_ms.saturating_sub(meter.at_ms));
-    0 < value && value < meter.value && meter.value < WRAP && WRAP - meter.value + value <= most
+    if value == 0 || value >= meter.value || meter.value >= WRAP {
+        return false;
+    }
+
+    let increase = WRAP - meter.value + value;
+    increase <= jump_limit::max_pages(at_ms.saturating_sub(meter.at_ms))
 }
 
 /// Handles a change of source or unit. Two sources need not agree, so their difference is not usage. A source
 /// that returns, such as a script that failed for a while, continues where it was, and usage never decreases.
 /// If it returns with a lower value, that is a tentative reset.
-fn switch_source(meter: &mut Meter, seen: &Meter) -> Option<EventRow> {
+fn switch_source(meter: &mut Meter, observed: &Meter) -> Option<EventRow> {
     let epoch = meter.epoch;
     revert_tentative_epoch(meter);
-    // Another source would find it open again.
-    (meter.unsure, meter.unsure_ms) = (0, 0);
-    let former =
-        meter.elsewhere.take().filter(|former| same_source_and_unit(former, seen) && !is_blank(former));
-    let (left, mut higher) = (Some(Box::new(meter.clone())), None);
-    if let Some(former) = former {
-        let counted = usage(meter).saturating_sub(usage(&former));
-        if is_plausible_after(&former, (counted, meter.at_ms), seen.value, seen.at_ms) {
-            return resume_source(meter, Meter { elsewhere: left, ..*former }, seen);
+    // Otherwise the jump would await proof again after the next change of source.
+    forget_jump(meter);
+
+    let returning =
+        meter.elsewhere.take().filter(|former| same_source_and_unit(former, observed) && !is_blank(former));
+    let leaving = Some(Box::new(meter.clone()));
+
+    let mut before_reset = None;
+    if let Some(former) = returning {
+        if can_resume(meter, &former, observed) {
+            return resume_source(meter, Meter { elsewhere: leaving, ..*former }, observed);
         }
-        if seen.value < former.value {
-            higher = Some(Box::new(Meter { at_ms: meter.at_ms, ..*former }));
+        if observed.value < former.value {
+            before_reset = Some(Box::new(Meter { at_ms: meter.at_ms, ..*former }));
         }
     }
+
     let before = meter.value;
-    let other = meter.unit != seen.unit || seen.value < before || higher.is_some();
-    if other {
+    let needs_epoch = meter.unit != observed.unit || observed.value < before || before_reset.is_some();
+    if needs_epoch {
         meter.epoch = epoch;
-        next_epoch(meter, seen);
+        begin_epoch(meter, observed);
     } else {
-        rebase(meter, seen);
+        rebase(meter, observed);
     }
-    (meter.elsewhere, meter.before) = (left, higher);
-    let what = format!("{} is counted elsewhere or otherwise now: {before}, then {}", seen.field, seen.value);
-    other.then(|| event("counter-source", before, seen, what))
+    meter.elsewhere = leaving;
+    meter.before = before_reset;
+
+    let what = format!(
+        "{} is counted elsewhere or otherwise now: {before}, then {}",
+        observed.field, observed.value
+    );
+    needs_epoch.then(|| counter_event("counter-source", before, observed, what))
 }
 
-fn resume_source(meter: &mut Meter, former: Meter, seen: &Meter) -> Option<EventRow> {
-    let (before, epoch) = (meter.value, meter.epoch);
+/// Whether a returning source continues its `former` state, after `substitute` has counted in its place.
+///
+/// The device has counted at least as much as the substitute, and more only since the substitute's last reading. So a
+/// swapped board cannot pass, however old the former reading is.
+fn can_resume(substitute: &Meter, former: &Meter, observed: &Meter) -> bool {
+    let counted_meanwhile = usage(substitute).saturating_sub(usage(former));
+    let at_least = former.value.saturating_add(counted_meanwhile);
+    can_count(former, at_least, observed.value, observed.at_ms.saturating_sub(substitute.at_ms))
+}
+
+fn resume_source(meter: &mut Meter, former: Meter, observed: &Meter) -> Option<EventRow> {
+    let before = meter.value;
+    let changes_epoch = former.epoch != meter.epoch;
+
     *meter = former;
-    set_value(meter, seen);
-    let what = format!("{} is counted as before again: {before}, then {}", seen.field, seen.value);
-    (meter.epoch != epoch).then(|| event("counter-back", before, seen, what))
+    set_value(meter, observed);
+
+    let what = format!("{} is counted as before again: {before}, then {}", observed.field, observed.value);
+    changes_epoch.then(|| counter_event("counter-back", before, observed, what))
 }
 
-fn set_value(meter: &mut Meter, seen: &Meter) {
-    (meter.value, meter.at_ms) = (seen.value, seen.at_ms);
+fn set_value(meter: &mut Meter, observed: &Meter) {
+    meter.value = observed.value;
+    meter.at_ms = observed.at_ms;
 }
 
-fn reset_event(seen: &Meter, before: u64) -> EventRow {
-    let what = format!("{} went down from {before} to {}", seen.field, seen.value);
-    event("counter-reset", before, seen, what)
+/// Clears the jump that awaits proof, if any.
+fn forget_jump(meter: &mut Meter) {
+    meter.unsure = 0;
+    meter.unsure_ms = 0;
+}
+
+/// Continues the same epoch from another source's value. The meter's rate is measured again from here.
+fn rebase(meter: &mut Meter, observed: &Meter) {
+    meter.used_before = usage(meter);
+
+    meter.start = observed.value;
+    meter.since_ms = observed.at_ms;
+    meter.wraps = 0;
+    meter.wrap_shortfall = 0;
+    meter.source.clone_from(&observed.source);
+    set_value(meter, observed);
+}
+
+/// Begins an epoch that rests on a single reading. The next reading may revert it.
+fn begin_tentative_epoch(meter: &mut Meter, observed: &Meter) {
+    let elsewhere = meter.elsewhere.take();
+    let before = Some(Box::new(meter.clone()));
+
+    begin_epoch(meter, observed);
+    meter.elsewhere = elsewhere;
+    meter.before = before;
+}
+
+/// Restores the meter's state from before its tentative epoch, if it has one.
+pub(crate) fn revert_tentative_epoch(meter: &mut Meter) {
+    if let Some(old) = meter.before.take() {
+        *meter = Meter { elsewhere: meter.elsewhere.take(), ..*old };
+    }
+}
+
+fn begin_epoch(meter: &mut Meter, observed: &Meter) {
+    *meter = Meter {
+        epoch: meter.epoch.saturating_add(1),
+        since_ms: observed.at_ms,
+        start: observed.value,
+        used_before: usage(meter),
+        ..observed.clone()
+    };
+}
+
+fn reset_event(observed: &Meter, before: u64) -> EventRow {
+    let what = format!("{} went down from {before} to {}", observed.field, observed.value);
+    counter_event("counter-reset", before, observed, what)
 }
 
 /// The event for a previous value that was wrong, or came from another source.
-fn revert_event(seen: &Meter, before: u64) -> EventRow {
-    let what = format!("{} is back at {}: {before} does not count", seen.field, seen.value);
-    event("counter-back", before, seen, what)
+fn revert_event(observed: &Meter, before: u64) -> EventRow {
+    let what = format!("{} is back at {}: {before} does not count", observed.field, observed.value);
+    counter_event("counter-back", before, observed, what)
 }
 
 /// The event for an epoch that began at a value that no device, or only a press, could have printed up to.
@@ -549,53 +629,20 @@ fn jump_event(meter: &Meter, before: u64) -> EventRow {
     };
     let what =
         format!("{} jumped from {before} to {}: what lies between {between}", meter.field, meter.value);
-    event("counter-jump", before, meter, what)
+    counter_event("counter-jump", before, meter, what)
 }
 
-fn event(kind: &str, before: u64, seen: &Meter, what: String) -> EventRow {
+/// An event about a counter that went from `before` to the value of `after`.
+fn counter_event(kind: &str, before: u64, after: &Meter, what: String) -> EventRow {
     EventRow {
-        at_ms: seen.at_ms,
+        at_ms: after.at_ms,
         kind: kind.to_owned(),
-        field: format!("counters.{}", seen.field),
+        field: format!("counters.{}", after.field),
         before: Some(before),
-        after: Some(seen.value),
+        after: Some(after.value),
         what,
         ..EventRow::default()
     }
-}
-
-/// Counts on from another value in the same epoch, at a pace that is not known yet.
-fn rebase(meter: &mut Meter, seen: &Meter) {
-    meter.used_before = usage(meter);
-    (meter.start, meter.wraps, meter.since_ms) = (seen.value, 0, seen.at_ms);
-    meter.wrap_shortfall = 0;
-    meter.source.clone_from(&seen.source);
-    set_value(meter, seen);
-}
-
-/// Begins an epoch that rests on a single reading. The next reading may revert it.
-fn begin_tentative_epoch(meter: &mut Meter, seen: &Meter) {
-    let elsewhere = meter.elsewhere.take();
-    let before = Some(Box::new(meter.clone()));
-    next_epoch(meter, seen);
-    (meter.elsewhere, meter.before) = (elsewhere, before);
-}
-
-/// Restores the meter's state from before its tentative epoch, if it has one.
-pub(crate) fn revert_tentative_epoch(meter: &mut Meter) {
-    if let Some(old) = meter.before.take() {
-        *meter = Meter { elsewhere: meter.elsewhere.take(), ..*old };
-    }
-}
-
-fn next_epoch(meter: &mut Meter, seen: &Meter) {
-    *meter = Meter {
-        epoch: meter.epoch.saturating_add(1),
-        since_ms: seen.at_ms,
-        start: seen.value,
-        used_before: usage(meter),
-        ..seen.clone()
-    };
 }
 
 #[cfg(test)]

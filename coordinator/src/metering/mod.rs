@@ -1,9 +1,12 @@
 //! Counter and supply tracking, reading history and device expiry.
 //!
-//! This folder derives long-lived state from a device's readings. `meters` turns lifetime counters into
-//! usage, within the plausibility limits of `jump_limit`. `levels` has the rule for a replaced supply, which
-//! `replacements` applies on site; `supplies` has that of cluster versions 8 and 9. `history` stores
-//! and compacts readings. `expiry` takes devices that are no longer read out of the reports.
+//! This folder derives long-lived state from a device's readings.
+//!
+//! - `meters` turns lifetime counters into usage, within the plausibility limits of `jump_limit`.
+//! - `levels` has the rule for a replaced supply, which `replacements` applies on site. `supplies` has the rule of
+//!   cluster versions 8 and 9.
+//! - `history` stores and compacts readings.
+//! - `expiry` takes devices that are no longer read out of the reports.
 //!
 //! Invariant: usage never decreases. The Web Admin computes its tallies with the same `meters` code as the
 //! site, so both count by the same rules.

@@ -1,6 +1,6 @@
 //! The pages of a device by month, kept in its row so that a report reads no history.
 //!
-//! Pages count in the month of the reading that shows them, in UTC. Bills are the Web Admin's, which has the
+//! Pages count in the month of the reading that shows them, in UTC. Billing is left to the Web Admin, which has the
 //! customer's time zone and billing day.
 
 use quire_proto::store::{DeviceRow, MonthPages};
@@ -18,7 +18,8 @@ pub fn month_of(at_ms: u64) -> u32 {
     u32::from(date.year().unsigned_abs()) * 100 + u32::from(date.month().unsigned_abs())
 }
 
-/// What the total, mono and colour meters have counted since the device is known. Lengths and hours are no pages.
+/// The usage of the total, mono and colour meters since the device was first seen. A meter that counts lengths or
+/// hours gives 0.
 pub(crate) fn pages_used(device: &DeviceRow) -> [u64; 3] {
     ["total", "mono", "color"].map(|field| {
         let meter = device.meters.iter().find(|meter| meter.field == field);
@@ -27,10 +28,10 @@ pub(crate) fn pages_used(device: &DeviceRow) -> [u64; 3] {
     })
 }
 
-/// Adds what the meters have counted since [`pages_used`] gave `before`.
+/// Adds to the month of `at_ms` what the meters have counted since [`pages_used`] returned `before`.
 pub(crate) fn record(device: &mut DeviceRow, at_ms: u64, before: [u64; 3]) {
     let after = pages_used(device);
-    let [total, mono, color] = std::array::from_fn(|at| after[at].saturating_sub(before[at]));
+    let [total, mono, color] = std::array::from_fn(|n| after[n].saturating_sub(before[n]));
     if [total, mono, color] == [0; 3] {
         return;
     }

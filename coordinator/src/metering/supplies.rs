@@ -14,7 +14,7 @@ use crate::store::projection::SupplyView;
 /// vary by at most 10 when shaken.
 const MIN_JUMP_PERCENT: u32 = 20;
 
-/// Supplies tracked per device. The largest device in the recordings has 30.
+/// The most supplies that are tracked per device. The largest device in the recordings has 30.
 pub(super) const MAX_SUPPLIES: usize = 64;
 
 /// A supply as one reading reports it. The fields are those of [`Part`].
@@ -27,13 +27,13 @@ struct SupplySample<'r> {
 
 impl<'r> SupplySample<'r> {
     fn new(supply: &'r SupplyView) -> Self {
-        let own = supply.percent.and_then(|percent| u8::try_from(percent).ok());
-        let level = own.or_else(|| percent(supply.level?, supply.max?)).map(u32::from);
+        let reported = supply.percent.and_then(|percent| u8::try_from(percent).ok());
+        let level = reported.or_else(|| percent(supply.level?, supply.max?)).map(u32::from);
         let name = std::str::from_utf8(&supply.name).unwrap_or_default();
         SupplySample { index: supply.index, name, level, state: supply.state }
     }
 
-    fn part(&self) -> Part {
+    fn to_part(&self) -> Part {
         let name = self.name.to_owned();
         Part { index: self.index, name, level: self.level, state: self.state, ..Part::default() }
     }
@@ -42,62 +42,82 @@ impl<'r> SupplySample<'r> {
 /// Advances a device's parts to a later reading. Returns the resulting events, without device and node.
 pub(crate) fn advance(parts: &mut Vec<Part>, supplies: &[SupplyView], at_ms: u64) -> Vec<EventRow> {
     let mut events = Vec::new();
-    for seen in supplies.iter().map(SupplySample::new) {
-        let room = parts.len() < MAX_SUPPLIES;
-        match parts.iter_mut().find(|part| part.index == seen.index) {
-            Some(part) => events.extend(step(part, &seen, at_ms)),
-            None if room => parts.push(seen.part()),
+    for sample in supplies.iter().map(SupplySample::new) {
+        let has_room = parts.len() < MAX_SUPPLIES;
+        match parts.iter_mut().find(|part| part.index == sample.index) {
+            Some(part) => events.extend(advance_part(part, &sample, at_ms)),
+            None if has_room => parts.push(sample.to_part()),
             None => {}
         }
     }
     events
 }
 
-fn step(part: &mut Part, seen: &SupplySample<'_>, at_ms: u64) -> Option<EventRow> {
-    let is_renamed = part.name != seen.name;
-    let new_serial =
-        is_renamed && serial_in(&part.name).zip(serial_in(seen.name)).is_some_and(|(old, new)| old != new);
-    let before = part.level;
-    let jumped = match (part.level, seen.level) {
-        (Some(known), Some(now)) => known.abs_diff(now) >= MIN_JUMP_PERCENT,
-        (None, None) => is_low_or_empty(part.state) != is_low_or_empty(seen.state),
-        _ => false,
-    };
-    if new_serial {
-        accept_sample(part, seen);
-        return record_replacement(part, before, at_ms);
+/// Applies a sample to a part. `Part.seen_level` and `Part.seen_at_ms` hold a jump that awaits a second reading.
+fn advance_part(part: &mut Part, sample: &SupplySample<'_>, at_ms: u64) -> Option<EventRow> {
+    let level_before = part.level;
+
+    if part.name != sample.name {
+        let serials = serial_in(&part.name).zip(serial_in(sample.name));
+        let has_new_serial = serials.is_some_and(|(old, new)| old != new);
+        if has_new_serial {
+            accept_sample(part, sample);
+            return Some(record_replacement(part, level_before, at_ms));
+        }
+        sample.name.clone_into(&mut part.name);
     }
-    if is_renamed {
-        seen.name.clone_into(&mut part.name);
-    }
-    if !jumped {
-        (part.seen_level, part.seen_at_ms) = (None, 0);
-        part.state = seen.state;
-        // A gauge that creeps up by jitter stays at its lowest, or jumps could hide behind it.
-        part.level =
-            part.level.zip(seen.level).map(|(known, now)| known.min(now)).or(seen.level).or(part.level);
+
+    if !has_jumped(part, sample) {
+        part.seen_level = None;
+        part.seen_at_ms = 0;
+        part.state = sample.state;
+        // The lowest level is kept. Otherwise a gauge that creeps up by jitter could hide a jump.
+        part.level = match (part.level, sample.level) {
+            (Some(known), Some(now)) => Some(known.min(now)),
+            (known, now) => now.or(known),
+        };
         return None;
     }
-    let up = match (part.level, seen.level) {
+
+    if !confirms_jump(part, sample) {
+        part.seen_level = sample.level;
+        part.seen_at_ms = at_ms;
+        return None;
+    }
+
+    let is_rise = match (part.level, sample.level) {
         (Some(known), Some(now)) => now > known,
         _ => is_low_or_empty(part.state),
     };
-    let confirmed = part.seen_at_ms > 0
-        && match (part.seen_level, seen.level) {
-            (Some(first), Some(now)) => {
-                let fell = |level: u32| part.level.is_some_and(|known| level + MIN_JUMP_PERCENT <= known);
-                first.abs_diff(now) < MIN_JUMP_PERCENT || (fell(first) && fell(now) && now < first)
-            }
-            (None, None) => true,
-            _ => false,
-        };
-    if !confirmed {
-        (part.seen_level, part.seen_at_ms) = (seen.level, at_ms);
-        return None;
+    let first_seen_ms = part.seen_at_ms;
+    accept_sample(part, sample);
+    if is_rise { Some(record_replacement(part, level_before, first_seen_ms)) } else { None }
+}
+
+/// Whether the level differs by a jump or, without levels, the supply has become or ceased to be low.
+fn has_jumped(part: &Part, sample: &SupplySample<'_>) -> bool {
+    match (part.level, sample.level) {
+        (Some(known), Some(now)) => known.abs_diff(now) >= MIN_JUMP_PERCENT,
+        (None, None) => is_low_or_empty(part.state) != is_low_or_empty(sample.state),
+        _ => false,
     }
-    let since = part.seen_at_ms;
-    accept_sample(part, seen);
-    if up { record_replacement(part, before, since) } else { None }
+}
+
+/// Whether the previous reading showed the same jump.
+fn confirms_jump(part: &Part, sample: &SupplySample<'_>) -> bool {
+    if part.seen_at_ms == 0 {
+        return false;
+    }
+
+    match (part.seen_level, sample.level) {
+        (Some(first), Some(now)) => {
+            let is_far_below = |level: u32| part.level.is_some_and(|known| level + MIN_JUMP_PERCENT <= known);
+            let keeps_falling = is_far_below(first) && is_far_below(now) && now < first;
+            first.abs_diff(now) < MIN_JUMP_PERCENT || keeps_falling
+        }
+        (None, None) => true,
+        _ => false,
+    }
 }
 
 fn is_low_or_empty(state: u32) -> bool {
@@ -105,27 +125,29 @@ fn is_low_or_empty(state: u32) -> bool {
     matches!(state, Some(SupplyState::Empty | SupplyState::Low))
 }
 
-fn accept_sample(part: &mut Part, seen: &SupplySample<'_>) {
-    *part = Part { replaced_at_ms: part.replaced_at_ms, ..seen.part() };
+fn accept_sample(part: &mut Part, sample: &SupplySample<'_>) {
+    *part = Part { replaced_at_ms: part.replaced_at_ms, ..sample.to_part() };
 }
 
-pub(super) fn record_replacement(part: &mut Part, before: Option<u32>, at_ms: u64) -> Option<EventRow> {
+/// Stores the time of a replacement in the part, and returns its event.
+pub(super) fn record_replacement(part: &mut Part, level_before: Option<u32>, at_ms: u64) -> EventRow {
     part.replaced_at_ms = at_ms;
-    Some(EventRow {
+
+    EventRow {
         at_ms,
         kind: "supply-replaced".to_owned(),
         field: format!("supplies.{}", part.index),
-        before: before.map(u64::from),
+        before: level_before.map(u64::from),
         after: part.level.map(u64::from),
         what: format!("{} was replaced", part.name),
         ..EventRow::default()
-    })
+    }
 }
 
 /// The serial number that some makers write into a supply's description: `Black Toner, S/N:CRUM-120308112`.
 pub fn serial_in(name: &str) -> Option<&str> {
-    let (_, behind) = ["S/N:", "S/N ", "SN:", ";SN"].iter().find_map(|mark| name.split_once(mark))?;
-    let serial = behind.split([',', ';', ' ']).find(|word| !word.is_empty())?;
+    let (_, rest) = ["S/N:", "S/N ", "SN:", ";SN"].iter().find_map(|mark| name.split_once(mark))?;
+    let serial = rest.split([',', ';', ' ']).find(|word| !word.is_empty())?;
     (serial.len() >= 4).then_some(serial)
 }
 
@@ -135,11 +157,16 @@ mod tests {
 
     fn toner(name: &str, percent: Option<u8>, state: SupplyState) -> SupplyView {
         let state = SupplyState::ALL.iter().position(|other| *other == state).unwrap();
-        let (name, state) = (name.to_owned().into(), u32::try_from(state).unwrap());
-        SupplyView { index: 1, name, percent: percent.map(u32::from), state, ..SupplyView::default() }
+        SupplyView {
+            index: 1,
+            name: name.to_owned().into(),
+            percent: percent.map(u32::from),
+            state: u32::try_from(state).unwrap(),
+            ..SupplyView::default()
+        }
     }
 
-    /// Follows percentages, one an hour; answers when the supply was replaced, in hours.
+    /// Feeds in these levels at the times 1, 2, 3 and so on. Returns the times of the replacements.
     fn follow_levels(levels: &[u8]) -> Vec<u64> {
         let mut parts = Vec::new();
         let mut at = 0;
@@ -160,8 +187,8 @@ mod tests {
     }
 
     #[test]
-    fn flapping_is_none() {
-        assert_eq!(follow_levels(&[80, 0, 80, 79, 0, 79]), [0; 0], "a device that starts");
+    fn flapping_level_is_no_replacement() {
+        assert_eq!(follow_levels(&[80, 0, 80, 79, 0, 79]), [0; 0], "a booting device");
         assert_eq!(follow_levels(&[10, 100, 10, 100, 10]), [0; 0]);
         assert_eq!(follow_levels(&[40, 48, 41, 50, 42, 58, 43]), [0; 0], "a gauge that jitters");
         assert_eq!(
@@ -172,29 +199,32 @@ mod tests {
     }
 
     #[test]
-    fn a_level_that_falls_far_with_every_reading_is_followed() {
+    fn replacement_is_found_after_a_level_that_falls_far_with_every_reading() {
         assert_eq!(follow_levels(&[90, 65, 40, 15, 100, 100]), [5]);
-        assert_eq!(follow_levels(&[80, 0, 40, 80, 80]), [0; 0], "what rises again was no fall");
+        assert_eq!(follow_levels(&[80, 0, 40, 80, 80]), [0; 0], "a fall that is reversed is not confirmed");
     }
 
     #[test]
     fn another_serial_is_a_replacement_at_once() {
         let mut parts = Vec::new();
         advance(&mut parts, &[toner("Toner S/N:CRUM-1203", Some(60), SupplyState::Ok)], 1);
+
         let events = advance(&mut parts, &[toner("Toner S/N:CRUM-9999", Some(65), SupplyState::Ok)], 2);
         assert_eq!((events.len(), parts[0].replaced_at_ms), (1, 2));
     }
 
     #[test]
-    fn states_alone_tell_too() {
+    fn change_from_empty_to_ok_is_a_replacement_without_levels() {
         let mut parts = Vec::new();
-        let mut kinds = Vec::new();
+        let mut replaced_at = Vec::new();
         let states =
             [SupplyState::Ok, SupplyState::Empty, SupplyState::Empty, SupplyState::Ok, SupplyState::Ok];
+
         for (at, state) in (1..).zip(states) {
             let events = advance(&mut parts, &[toner("Black", None, state)], at);
-            kinds.extend(events.into_iter().map(|event| event.at_ms));
+            replaced_at.extend(events.into_iter().map(|event| event.at_ms));
         }
-        assert_eq!(kinds, [4]);
+
+        assert_eq!(replaced_at, [4]);
     }
 }

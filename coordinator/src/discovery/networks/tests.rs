@@ -4,20 +4,19 @@ use super::*;
 use crate::discovery::sweep_result::{UnitOutcomes, is_failure};
 use crate::settings::Settings;
 
-const WRONG: &str = "user meter: wrong authentication password";
+const WRONG_PASSWORD: &str = "user meter: wrong authentication password";
 
 /// The settings with the range 10.0.0.1-10, and its five units. Hosts that `found` does not name are silent.
 fn swept(found: &[(u8, AddressOutcome)]) -> (DiscoverySettings, Vec<UnitRow>) {
     let discovery = Settings::parse("[discovery]\nsegments = [\"10.0.0.1-10\"]").unwrap().discovery;
+
     let mut outcomes = UnitOutcomes::default();
     let silent = (1..=10).map(|host| (host, AddressOutcome::Silent));
     for (host, outcome) in silent.chain(found.iter().copied()) {
-        outcomes.set(
-            [10, 0, 0, host].into(),
-            outcome,
-            if outcome == AddressOutcome::Rejected { WRONG } else { "" },
-        );
+        let reason = if outcome == AddressOutcome::Rejected { WRONG_PASSWORD } else { "" };
+        outcomes.set([10, 0, 0, host].into(), outcome, reason);
     }
+
     let unit = |part: &Segment| {
         let result = outcomes.encode(part.prefix);
         UnitRow {
@@ -46,8 +45,10 @@ fn a_range_is_one_network_with_the_sum_of_its_units() {
     use AddressOutcome::{Incomplete, OtherDevice, Printer, Rejected};
     let (discovery, units) =
         swept(&[(1, Printer), (3, Rejected), (4, Rejected), (5, OtherDevice), (9, Incomplete)]);
+
     let networks = searched(&units, &discovery, &[]);
     assert_eq!((units.len(), networks.len(), networks[0].name.as_str()), (5, 1, "10.0.0.1-10.0.0.10"));
+
     let outcomes = networks[0].outcomes(&[], AddressScope::All);
     let wanted = [
         "2 rejected 10.0.0.3-10.0.0.4",
@@ -74,7 +75,9 @@ fn silence_has_a_remedy_only_if_the_whole_network_was_swept_and_is_silent() {
     let fix = |units: &[UnitRow]| {
         searched(units, &discovery, &[])[0].outcomes(&[], AddressScope::All).remove(0).fix
     };
+
     assert!(fix(&units).contains("UDP port 161"));
+
     units[0].last_sweep = None;
     assert_eq!(fix(&units), "");
 }
@@ -82,24 +85,33 @@ fn silence_has_a_remedy_only_if_the_whole_network_was_swept_and_is_silent() {
 #[test]
 fn hidden_addresses_look_silent_and_excluded_ones_are_left_out() {
     let (discovery, units) = swept(&[(3, AddressOutcome::Rejected), (5, AddressOutcome::Printer)]);
-    let (hide, network) = (prefixes(&["10.0.0.3/32", "10.0.0.5/32"]), &searched(&units, &discovery, &[])[0]);
+    let hide = prefixes(&["10.0.0.3/32", "10.0.0.5/32"]);
+    let network = &searched(&units, &discovery, &[])[0];
+
     assert_eq!(lines(&network.outcomes(&[], AddressScope::Without(&hide))), ["10 silent "]);
     assert_eq!(
         lines(&network.outcomes(&[], AddressScope::Only(&hide))),
         ["1 rejected 10.0.0.3", "1 printer 10.0.0.5"]
     );
+
     assert_eq!(
         network.outcomes(&[], AddressScope::Without(&hide))[0].fix,
         "",
         "its printers may all be hidden"
     );
+
     assert_eq!(network.describe_rejections(&hide, AddressScope::All), "");
-    let names = |hide: &[&str]| searched(&units, &discovery, &prefixes(hide)).len();
-    assert_eq!([names(&["10.0.0.5/32"]), names(&["10.0.0.10/32"])], [1, 5], "a name shows no hidden address");
+
+    let network_count = |hide: &[&str]| searched(&units, &discovery, &prefixes(hide)).len();
+    assert_eq!(
+        [network_count(&["10.0.0.5/32"]), network_count(&["10.0.0.10/32"])],
+        [1, 5],
+        "a name shows no hidden address"
+    );
 }
 
 #[test]
-fn of_known_ipv6_hosts_the_web_admin_gets_neither_silent_nor_hidden_ones() {
+fn web_admin_sees_neither_silent_nor_hidden_ipv6_hosts() {
     let mut outcomes = UnitOutcomes::default();
     for (ip, outcome) in [
         ("fd00::1", AddressOutcome::Silent),
@@ -108,16 +120,19 @@ fn of_known_ipv6_hosts_the_web_admin_gets_neither_silent_nor_hidden_ones() {
     ] {
         outcomes.set(ip.parse().unwrap(), outcome, "");
     }
+
     let last_sweep = Some(outcomes.encode("fd00::/64".parse().unwrap()));
     let units = [UnitRow { prefix: "fd00::/64".into(), last_sweep, ..UnitRow::default() }];
     let network = &searched(&units, &Settings::default().discovery, &[])[0];
     let hide = prefixes(&["fd00::b:3/128"]);
+
     assert_eq!(lines(&network.outcomes(&[], AddressScope::Without(&hide))), ["1 printer fd00::a:2"]);
 }
 
 #[test]
-fn a_long_list_is_cut_and_counted() {
+fn addresses_beyond_the_listed_ranges_are_only_counted() {
     let mut addresses = OutcomeAddresses::default();
     (0..100).for_each(|n| addresses.add([10, 0, 0, 2 * n].into(), 1));
+
     assert_eq!((addresses.count, addresses.texts().len(), addresses.unlisted), (100, MAX_LISTED_RANGES, 80));
 }

@@ -3,8 +3,8 @@
 use quire_proto::store::AddressOutcome;
 use quire_proto::upstream::ReportedOutcome;
 
-/// Reasons that an alert names.
-const MAX_IN_ALERT: usize = 3;
+/// The most reasons that one alert names.
+const MAX_REASONS_IN_ALERT: usize = 3;
 
 /// The value of `ReportedOutcome.outcome`.
 pub fn outcome_word(outcome: AddressOutcome) -> &'static str {
@@ -18,8 +18,8 @@ pub fn outcome_word(outcome: AddressOutcome) -> &'static str {
     }
 }
 
-/// A part of the reason for a rejected login, and its remedy. The first match counts.
-const LOGIN_FIXES: [(&str, &str); 7] = [
+/// A substring of the reason for a rejected login, and its remedy. The first match wins.
+const LOGIN_REMEDIES: [(&str, &str); 7] = [
     ("unknown context", "Give the user in the settings the context name from the device's SNMPv3 page."),
     (
         "wrong authentication password",
@@ -44,14 +44,14 @@ const LOGIN_FIXES: [(&str, &str); 7] = [
     ),
 ];
 
-/// What to do about an outcome; empty if nothing. `is_only` says that all addresses of the network have it.
-pub fn fix(outcome: AddressOutcome, reason: &str, is_only: bool) -> &'static str {
+/// What to do about an outcome; empty if nothing. `is_only` says that every address of the network has this outcome.
+pub fn remedy(outcome: AddressOutcome, reason: &str, is_only: bool) -> &'static str {
     // The reason begins with the user's name.
     let cause = reason.split_once(": ").map_or(reason, |(_, cause)| cause);
     match outcome {
-        AddressOutcome::Rejected => LOGIN_FIXES.iter().find(|(part, _)| cause.contains(part)).map_or(
+        AddressOutcome::Rejected => LOGIN_REMEDIES.iter().find(|(part, _)| cause.contains(part)).map_or(
             "Compare the user's name, passwords and protocols in the settings with those on the device.",
-            |(_, fix)| *fix,
+            |(_, remedy)| *remedy,
         ),
         AddressOutcome::NeedsCredentials => {
             "If these are printers, add their community or SNMPv3 user to the settings."
@@ -71,8 +71,8 @@ pub fn describe_addresses(outcome: &ReportedOutcome) -> String {
     format!("{}{}", outcome.addresses.join(", "), if outcome.unlisted > 0 { " and more" } else { "" })
 }
 
-pub(super) fn rejections(outcomes: &[ReportedOutcome]) -> String {
+pub(super) fn describe_rejections(outcomes: &[ReportedOutcome]) -> String {
     let rejected = outcomes.iter().filter(|it| it.outcome == outcome_word(AddressOutcome::Rejected));
     let describe = |it: &ReportedOutcome| format!("{}. {}", it.reason, it.fix);
-    rejected.take(MAX_IN_ALERT).map(describe).collect::<Vec<_>>().join(" ")
+    rejected.take(MAX_REASONS_IN_ALERT).map(describe).collect::<Vec<_>>().join(" ")
 }

@@ -11,26 +11,27 @@ use super::ExplorationLimits;
 use crate::network::MIN_V4_PREFIX_LEN;
 use crate::settings::AcceptPolicy;
 
-/// Name prefixes of interfaces that lead to containers and virtual machines on the same host. A default route
-/// into such a bridge has made sweeps of other products last for hours. The `veth` ends of containers carry
-/// no IP prefix themselves; one that does is treated like any other link.
+/// Name prefixes of interfaces that lead to containers and virtual machines on the same host. A default route into
+/// such a bridge has made sweeps of other products last for hours. The `veth` ends of containers normally have no IP
+/// prefix; one that has a prefix is treated like any other link.
 const VIRTUAL_INTERFACE_PREFIXES: [&str; 8] =
     ["docker", "virbr", "cni", "podman", "lxcbr", "lxdbr", "flannel", "vmnet"];
 
 /// Whether the interface with this name leads to containers or virtual machines on the same host.
 pub fn is_virtual_interface(interface: &str) -> bool {
-    // Docker names its bridges by the network's id. `br-lan` is the LAN of half of all small routers.
+    // Docker names a bridge after its network's id. A bare `br-` test would also match `br-lan`, the LAN of many small
+    // routers.
     let id = interface.strip_prefix("br-").unwrap_or_default();
-    let docker = id.len() == 12 && id.bytes().all(|octet| octet.is_ascii_hexdigit());
-    docker || VIRTUAL_INTERFACE_PREFIXES.iter().any(|name| interface.starts_with(name))
+    let is_docker_bridge = id.len() == 12 && id.bytes().all(|byte| byte.is_ascii_hexdigit());
+    is_docker_bridge || VIRTUAL_INTERFACE_PREFIXES.iter().any(|name| interface.starts_with(name))
 }
 
 /// Whether a found segment is swept, and why.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum SegmentVerdict {
-    /// May be swept without asking anybody.
+    /// May be swept without an operator's decision.
     Accepted,
-    /// IPv6 prefixes are not swept; the known addresses in them are asked.
+    /// IPv6 prefixes are not swept, but the known addresses in them are probed.
     Ipv6,
     /// Larger than a /12.
     TooLarge,
@@ -40,22 +41,22 @@ pub enum SegmentVerdict {
     Excluded,
     /// Behind a router that does not answer, so the distance is only known to be this or more.
     DistanceUnknown,
-    /// The operator decides on every segment.
+    /// `accept` is `ask`, so the operator decides on every segment.
     Asks,
     /// The settings name it.
     Named,
-    /// The settings name it without a zone, and it was found in several: one of these has it.
+    /// The settings name it without a zone, and it was found in several zones. Only one of them sweeps it.
     NamedOnce,
     /// It is part of a segment that the operator refused.
     Refused,
-    /// More routers away than is looked.
+    /// More routers away than `hops` allows.
     TooFar,
     /// Only a hint says that a printer is there.
     Heard,
 }
 
 impl SegmentVerdict {
-    /// True where the segment is searched, in whichever way.
+    /// Whether the segment is searched, by a sweep or by probing its known addresses.
     pub fn is_searched(self) -> bool {
         matches!(
             self,
@@ -94,9 +95,9 @@ impl fmt::Display for SegmentVerdict {
 /// What is known of a segment besides its prefix.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SegmentEvidence {
-    /// It lies on a link of the node's own.
+    /// It is one of the node's own links.
     pub own_link: bool,
-    /// Its distance is more than a lower bound.
+    /// Its distance is exact, not just a lower bound.
     pub distance_known: bool,
 }
 
@@ -104,22 +105,23 @@ pub struct SegmentEvidence {
 pub fn classify_segment(
     prefix: IpNet,
     evidence: SegmentEvidence,
-    bounds: &ExplorationLimits,
+    limits: &ExplorationLimits,
 ) -> SegmentVerdict {
     let within = |prefixes: &[IpNet]| prefixes.iter().any(|other| other.contains(&prefix));
-    if within(&bounds.exclude) {
+    if within(&limits.exclude) {
         return SegmentVerdict::Excluded;
     }
     if !evidence.distance_known {
         return SegmentVerdict::DistanceUnknown;
     }
-    let named = within(&bounds.given);
-    let at_home = is_private_net(prefix) || (evidence.own_link && !is_public(prefix));
-    match (prefix, bounds.accept) {
+
+    let named = within(&limits.given);
+    let is_on_site = is_private_net(prefix) || (evidence.own_link && !is_public(prefix));
+    match (prefix, limits.accept) {
         (IpNet::V4(_), _) if named => SegmentVerdict::Accepted,
         (IpNet::V4(v4), _) if v4.prefix_len() < MIN_V4_PREFIX_LEN => SegmentVerdict::TooLarge,
         (_, AcceptPolicy::Ask) if !named => SegmentVerdict::Asks,
-        (_, AcceptPolicy::Private) if !named && !at_home => SegmentVerdict::NotPrivate,
+        (_, AcceptPolicy::Private) if !named && !is_on_site => SegmentVerdict::NotPrivate,
         (IpNet::V4(_), _) => SegmentVerdict::Accepted,
         (IpNet::V6(_), _) => SegmentVerdict::Ipv6,
     }
@@ -139,7 +141,7 @@ fn is_private_net(prefix: IpNet) -> bool {
     }
 }
 
-/// A prefix that the internet routes to somebody: neither private, shared, for tests nor for documents.
+/// Whether the prefix is routed on the internet: it is not private, shared, or reserved for tests or documentation.
 pub(super) fn is_public(prefix: IpNet) -> bool {
     match prefix {
         IpNet::V4(net) => {
@@ -153,8 +155,8 @@ pub(super) fn is_public(prefix: IpNet) -> bool {
             !is_private_net(prefix) && !special.iter().any(|range| range.contains(&net))
         }
         IpNet::V6(net) => {
-            let documents = Ipv6Net::new_assert(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 0), 32);
-            !is_private_net(prefix) && !documents.contains(&net)
+            let documentation = Ipv6Net::new_assert(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 0), 32);
+            !is_private_net(prefix) && !documentation.contains(&net)
         }
     }
 }
@@ -164,7 +166,8 @@ pub(crate) fn is_private(ip: IpAddr) -> bool {
     is_private_net(IpNet::from(ip))
 }
 
-/// An address that one device may have; link-local ones mean another link from here.
+/// Whether a single device may have this address. Link-local ones do not count, because they mean something else on
+/// the node's link.
 pub(super) fn is_host(ip: IpAddr) -> bool {
     match ip {
         IpAddr::V4(v4) => {
@@ -180,7 +183,7 @@ pub(super) fn is_host(ip: IpAddr) -> bool {
     }
 }
 
-/// A prefix that several devices may share: no loopback, no single address, no default route.
+/// Whether several devices may share this prefix: it is not loopback, a single address or the default route.
 pub(super) fn is_segment(prefix: &IpNet) -> bool {
     prefix.prefix_len() > 0 && prefix.prefix_len() < prefix.max_prefix_len() && is_host(prefix.addr())
 }
@@ -189,7 +192,7 @@ pub(super) fn is_segment(prefix: &IpNet) -> bool {
 mod tests {
     use super::*;
 
-    fn judge(prefix: &str, own_link: bool, accept: AcceptPolicy) -> SegmentVerdict {
+    fn classify(prefix: &str, own_link: bool, accept: AcceptPolicy) -> SegmentVerdict {
         let evidence = SegmentEvidence { own_link, distance_known: true };
         classify_segment(
             prefix.parse().unwrap(),
@@ -199,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_accepted_by_whom() {
+    fn verdict_depends_on_address_class_size_and_accept_policy() {
         use AcceptPolicy::{All, Ask, Private};
         for (prefix, own_link, accept, expected) in [
             ("10.1.0.0/16", false, Private, SegmentVerdict::Accepted),
@@ -215,12 +218,12 @@ mod tests {
             ("2a00:1::/64", true, All, SegmentVerdict::Ipv6),
             ("2001:db8::/64", true, Private, SegmentVerdict::Ipv6),
         ] {
-            assert_eq!(judge(prefix, own_link, accept), expected, "{prefix} {own_link} {accept:?}");
+            assert_eq!(classify(prefix, own_link, accept), expected, "{prefix} {own_link} {accept:?}");
         }
     }
 
     #[test]
-    fn bridges_into_the_machine_are_no_links() {
+    fn only_container_and_vm_bridges_are_virtual_interfaces() {
         assert!(
             ["docker0", "br-0123456789ab", "virbr0", "cni0"].iter().all(|name| is_virtual_interface(name))
         );

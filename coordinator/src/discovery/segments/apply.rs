@@ -33,35 +33,44 @@ pub(crate) fn apply_report(
     let Some(member) = rows::member(tables, NodeId(report.node))? else {
         return Ok(refuse(format!("node {} is not a member", report.node)));
     };
+
     if let Some(own) = &report.own {
-        put_own(tables, at_ms, &member, own);
+        put_surroundings(tables, at_ms, &member, own);
     }
     for router in &report.routers {
         put_router(tables, at_ms, &member, router)?;
     }
+
     if !report.segments.is_empty() {
-        let mut kept = count(tables, Table::Segments, &rows::segment_key(&member.zone, ""))?;
+        let mut stored = count_rows(tables, Table::Segments, &rows::segment_key(&member.zone, ""))?;
         for found in &report.segments {
-            kept += usize::from(put_segment(tables, at_ms, &member, found, kept < MAX_SEGMENTS)?);
+            let is_new = put_found_segment(tables, at_ms, &member, found, stored < MAX_SEGMENTS)?;
+            stored += usize::from(is_new);
         }
     }
     if report.forget_before_ms > 0 {
-        let (member, zone) = (member.id, member.zone.clone());
-        let old = |way: &SegmentWay| {
-            way.node == member
-                && way.found.as_ref().is_none_or(|found| found.seen_at_ms < report.forget_before_ms)
-        };
-        remove_paths(tables, old)?;
-        for row in rows::routers(tables)? {
-            let heard = row.asked_at_ms.max(row.answered_at_ms);
-            let here = row.zone == zone && !row.address.is_empty();
-            if here && heard < report.forget_before_ms {
-                tables.delete(Table::Routers, &rows::router_key(&row.zone, &row.address));
-            }
-        }
+        forget_stale(tables, &member, report.forget_before_ms)?;
     }
+
     mark_changed(tables, index)?;
     Ok(Answer::Done(true))
+}
+
+/// Removes the member's paths, and the routers of its zone, that were last seen before `before_ms`.
+fn forget_stale(tables: &mut Overlay<'_>, member: &Member, before_ms: u64) -> Result<(), TableError> {
+    let is_stale = |path: &SegmentWay| {
+        path.node == member.id && path.found.as_ref().is_none_or(|found| found.seen_at_ms < before_ms)
+    };
+    remove_paths(tables, is_stale)?;
+
+    for row in rows::routers(tables)? {
+        let last_contact_ms = row.asked_at_ms.max(row.answered_at_ms);
+        let is_router_of_zone = row.zone == member.zone && !row.address.is_empty();
+        if is_router_of_zone && last_contact_ms < before_ms {
+            tables.delete(Table::Routers, &rows::router_key(&row.zone, &row.address));
+        }
+    }
+    Ok(())
 }
 
 /// Stores an operator's decision on a segment.
@@ -80,8 +89,9 @@ pub(crate) fn apply_decision(
         "" => message::network_reset,
         other => return Ok(rejected(format!("`{other}` cannot be decided"))),
     };
-    let large = prefix.max_prefix_len() == 32 && prefix.prefix_len() < MIN_V4_PREFIX_LEN;
-    if decide.decision == ACCEPTED && large && !decide.confirm_large {
+
+    let is_large = prefix.max_prefix_len() == 32 && prefix.prefix_len() < MIN_V4_PREFIX_LEN;
+    if decide.decision == ACCEPTED && is_large && !decide.confirm_large {
         let count = 1u64 << (32 - prefix.prefix_len());
         return Ok(rejected(message::network_needs_confirmation(prefix, count)));
     }
@@ -89,32 +99,42 @@ pub(crate) fn apply_decision(
     {
         return Ok(rejected(message::network_excluded(prefix)));
     }
-    let mut rows = rows::segments(tables)?;
-    rows.retain(|row| {
+
+    let mut matching = rows::segments(tables)?;
+    matching.retain(|row| {
         row.prefix == prefix.trunc().to_string() && (decide.zone.is_empty() || row.zone == decide.zone)
     });
-    if rows.is_empty() {
+    if matching.is_empty() {
         let zone = if decide.zone.is_empty() { String::new() } else { format!(" in zone {}", decide.zone) };
-        let why = message::network_not_found(format!("{prefix}{zone}"))
+        let reason = message::network_not_found(format!("{prefix}{zone}"))
             .followed_by(": `quire segments` lists what was found; other prefixes are named in the settings");
-        return Ok(rejected(why));
+        return Ok(rejected(reason));
     }
-    let zones: Vec<String> = rows.iter().map(|row| row.zone.clone()).collect();
+
+    let zones: Vec<String> = matching.iter().map(|row| row.zone.clone()).collect();
     let mut is_adopted = false;
-    for mut row in rows {
-        // The site's credentials are offered there from now on.
+    for mut row in matching {
+        // The site replaces a decision of the Web Admin, so its credentials are offered there from now on.
         is_adopted |= row.site_decision.is_some() && !decide.from_web_admin;
+
+        // `site_decision` keeps the site's own decision while the Web Admin overrides it.
         let before = std::mem::replace(&mut row.decision, decide.decision.clone());
-        row.site_decision = row.site_decision.or(Some(before)).filter(|_| decide.from_web_admin);
+        if !decide.from_web_admin {
+            row.site_decision = None;
+        } else if row.site_decision.is_none() {
+            row.site_decision = Some(before);
+        }
+
         row.decided_by.clone_from(&decide.by);
         row.decided_at_ms = at_ms;
-        put(tables, &row);
+        put_segment(tables, &row);
     }
-    resweep_units(tables, led_at_ms, (prefix, is_adopted), &zones)?;
-    let what = describe(prefix, zones.join(", "));
-    audit(tables, index, at_ms, &decide.by, what.text.clone());
+    resweep_units(tables, led_at_ms, prefix, is_adopted, &zones)?;
+
+    let description = describe(prefix, zones.join(", "));
+    audit(tables, index, at_ms, &decide.by, description.text.clone());
     mark_changed(tables, index)?;
-    Ok(changed(what))
+    Ok(changed(description))
 }
 
 /// Requests a sweep of the large IPv6 units around a segment. No plan cuts such a unit, so its owner has to
@@ -123,31 +143,33 @@ pub(crate) fn apply_decision(
 fn resweep_units(
     tables: &mut Overlay<'_>,
     led_at_ms: u64,
-    (inside, is_adopted): (IpNet, bool),
+    segment: IpNet,
+    is_adopted: bool,
     zones: &[String],
 ) -> Result<(), TableError> {
     let is_affected = |prefix: IpNet| {
-        network::is_neighbours_only(prefix) && prefix.contains(&inside)
-            || is_adopted && inside.contains(&prefix)
+        (network::is_neighbours_only(prefix) && prefix.contains(&segment))
+            || (is_adopted && segment.contains(&prefix))
     };
+
     for mut unit in rows::units(tables)? {
-        let may_be_theirs = unit.zone == ANY_ZONE || zones.contains(&unit.zone);
-        if may_be_theirs && unit.prefix.parse().is_ok_and(is_affected) {
-            crate::store::rows::request_sweep(&mut unit, led_at_ms);
+        let may_be_in_zones = unit.zone == ANY_ZONE || zones.contains(&unit.zone);
+        if may_be_in_zones && unit.prefix.parse().is_ok_and(is_affected) {
+            rows::request_sweep(&mut unit, led_at_ms);
             tables.put(Table::Units, unit.unit.as_bytes(), &unit);
         }
     }
     Ok(())
 }
 
-/// A node that was removed sees nothing any more.
+/// Deletes the links of a removed node, and its paths to segments.
 pub(crate) fn forget_node(tables: &mut Overlay<'_>, index: u64, node: NodeId) -> Result<(), TableError> {
     tables.delete(Table::Routers, &rows::surroundings_key(node));
-    remove_paths(tables, |way| way.node == node.0)?;
+    remove_paths(tables, |path| path.node == node.0)?;
     mark_changed(tables, index)
 }
 
-/// Links and routers are due anew.
+/// Starts a new round of exploration, in which all links and routers are due.
 pub(crate) fn explore_again(tables: &mut Overlay<'_>, index: u64, at_ms: u64) -> Result<(), TableError> {
     let mut meta = rows::meta(tables)?;
     meta.explore_asked_at_ms = at_ms;
@@ -163,7 +185,7 @@ fn mark_changed(tables: &mut Overlay<'_>, index: u64) -> Result<(), TableError> 
     Ok(())
 }
 
-fn put_own(tables: &mut Overlay<'_>, at_ms: u64, member: &Member, own: &Surroundings) {
+fn put_surroundings(tables: &mut Overlay<'_>, at_ms: u64, member: &Member, own: &Surroundings) {
     let row = RouterRow {
         zone: member.zone.clone(),
         node: member.id,
@@ -186,6 +208,7 @@ fn put_router(
     if before.is_none() && is_full(tables, &member.zone)? {
         return Ok(());
     }
+
     let before = before.unwrap_or_default();
     let row = RouterRow {
         zone: member.zone.clone(),
@@ -194,7 +217,7 @@ fn put_router(
         asked_at_ms: report.asked_at_ms,
         answered_at_ms: if report.view.is_some() { at_ms } else { before.answered_at_ms },
         settings_index: report.settings_index,
-        // A router that is silent today still stands where it stood.
+        // A silent router keeps the view of its last answer.
         view: report.view.clone().or(before.view),
         refusal: report.refusal.clone(),
         tried_round_ms: before.tried_round_ms,
@@ -218,6 +241,7 @@ pub(crate) fn apply_router_trial(
     if rows::query_settings_index(&rows::meta(tables)?) != trial.settings_index {
         return Ok(refuse("the settings are others by now"));
     }
+
     let key = rows::router_key(&member.zone, &trial.address);
     let before: Option<RouterRow> = tables.row(Table::Routers, &key)?;
     if before.is_none() && is_full(tables, &member.zone)? {
@@ -225,6 +249,8 @@ pub(crate) fn apply_router_trial(
     }
     let new = RouterRow { zone: member.zone, address: trial.address.clone(), ..RouterRow::default() };
     let row = before.unwrap_or(new);
+
+    // The node reports which user the router accepted.
     if trial.accepted > 0 {
         if row.tried_under == trial.settings_index {
             tables.put(Table::Routers, &key, &RouterRow { accepted: trial.accepted, ..row });
@@ -232,7 +258,8 @@ pub(crate) fn apply_router_trial(
         return Ok(Answer::Done(true));
     }
 
-    // A round of a calendar that is ahead must not stand for all until then; nor one of a leader's that was.
+    // Cap the round at the leader's time, so that a node whose clock is ahead cannot block all rounds until then. For
+    // the same reason, a stored round in the future, from a leader whose clock was ahead, does not count.
     let round_ms = trial.round_ms.min(led_at_ms);
     let was_tried = (round_ms..=led_at_ms.saturating_add(CLOCK_TOLERANCE_MS)).contains(&row.tried_round_ms);
     if was_tried && row.tried_under == trial.settings_index {
@@ -244,11 +271,11 @@ pub(crate) fn apply_router_trial(
 }
 
 fn is_full(tables: &Overlay<'_>, zone: &str) -> Result<bool, TableError> {
-    Ok(count(tables, Table::Routers, &rows::router_key(zone, ""))? >= MAX_ROUTERS)
+    Ok(count_rows(tables, Table::Routers, &rows::router_key(zone, ""))? >= MAX_ROUTERS)
 }
 
-/// Answers whether the segment is new.
-fn put_segment(
+/// Stores the member's path to a segment. Returns whether a row was added.
+fn put_found_segment(
     tables: &mut Overlay<'_>,
     at_ms: u64,
     member: &Member,
@@ -261,42 +288,46 @@ fn put_segment(
     if is_new && !has_room {
         return Ok(false);
     }
+
     let mut row = before.unwrap_or_else(|| SegmentRow {
         zone: member.zone.clone(),
         prefix: found.prefix.clone(),
         first_seen_ms: at_ms,
         ..SegmentRow::default()
     });
-    row.ways.retain(|way| way.node != member.id);
+
+    row.ways.retain(|path| path.node != member.id);
     row.ways.push(SegmentWay { node: member.id, found: Some(found.clone()) });
-    row.ways.sort_by_key(|way| way.node);
-    put(tables, &row);
+    row.ways.sort_by_key(|path| path.node);
+    put_segment(tables, &row);
     Ok(is_new)
 }
 
-fn put(tables: &mut Overlay<'_>, row: &SegmentRow) {
+fn put_segment(tables: &mut Overlay<'_>, row: &SegmentRow) {
     tables.put(Table::Segments, &rows::segment_key(&row.zone, &row.prefix), row);
 }
 
-/// Removes the paths that `gone` selects. An undecided segment is deleted with its last path.
-fn remove_paths(tables: &mut Overlay<'_>, gone: impl Fn(&SegmentWay) -> bool) -> Result<(), TableError> {
+/// Removes the paths that `is_gone` selects. An undecided segment is deleted with its last path.
+fn remove_paths(tables: &mut Overlay<'_>, is_gone: impl Fn(&SegmentWay) -> bool) -> Result<(), TableError> {
     for mut row in rows::segments(tables)? {
         let before = row.ways.len();
-        row.ways.retain(|way| !gone(way));
+        row.ways.retain(|path| !is_gone(path));
         if row.ways.len() == before {
             continue;
         }
-        match row.ways.is_empty() && row.decision.is_empty() && row.site_decision().is_empty() {
-            true => tables.delete(Table::Segments, &rows::segment_key(&row.zone, &row.prefix)),
-            false => put(tables, &row),
+
+        if row.ways.is_empty() && row.decision.is_empty() && row.site_decision().is_empty() {
+            tables.delete(Table::Segments, &rows::segment_key(&row.zone, &row.prefix));
+        } else {
+            put_segment(tables, &row);
         }
     }
     Ok(())
 }
 
-/// Rows whose keys start with `prefix`.
-fn count(tables: &Overlay<'_>, table: Table, prefix: &[u8]) -> Result<usize, TableError> {
-    /// More than either table holds of a zone.
+/// Counts the rows whose keys start with `prefix`.
+fn count_rows(tables: &Overlay<'_>, table: Table, prefix: &[u8]) -> Result<usize, TableError> {
+    /// More rows than either table holds for one zone.
     const SCAN_LIMIT: usize = MAX_SEGMENTS + 1;
     tables.between(table, prefix, &prefix_end(prefix), SCAN_LIMIT).map(|rows| rows.len())
 }

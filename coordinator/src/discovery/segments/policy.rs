@@ -14,7 +14,6 @@ use crate::discovery::routers::SegmentVerdict;
 use crate::network::ip_set::IpSet;
 use crate::settings::{DiscoverySettings, Segment};
 
-/// Addresses by zone.
 type IpSetsByZone<'a> = BTreeMap<&'a str, IpSet>;
 
 /// The excluded, refused and named prefixes. They apply regardless of what was measured.
@@ -28,34 +27,43 @@ pub(super) struct SegmentPolicy<'a> {
 
 impl<'a> SegmentPolicy<'a> {
     pub(super) fn of(rows: &'a [SegmentRow], discovery: &'a DiscoverySettings) -> SegmentPolicy<'a> {
-        let mut said = SegmentPolicy {
+        let mut policy = SegmentPolicy {
             excluded: IpSet::of(&discovery.exclude),
             refused: IpSetsByZone::new(),
             named: IpSetsByZone::new(),
             zones: BTreeMap::new(),
         };
+
         for segment in &discovery.segments {
-            said.named.entry(&segment.zone).or_default().insert_prefix(segment.prefix);
+            policy.named.entry(&segment.zone).or_default().insert_prefix(segment.prefix);
         }
         for row in rows {
-            let (zone, Ok(prefix)) = (row.zone.as_str(), row.prefix.parse()) else { continue };
+            let Ok(prefix) = row.prefix.parse() else { continue };
+            let zone = row.zone.as_str();
             if row.decision == REFUSED {
-                said.refused.entry(zone).or_default().insert_prefix(prefix);
+                policy.refused.entry(zone).or_default().insert_prefix(prefix);
             } else {
-                said.zones.entry(prefix).or_default().insert(zone);
+                policy.zones.entry(prefix).or_default().insert(zone);
             }
         }
-        said
+
+        policy
     }
 
-    /// What becomes of a prefix in a zone; `None` where nothing is said of it.
+    /// The verdict on a prefix in a zone; `None` if it is not excluded, refused or named.
     pub(super) fn verdict(&self, zone: &str, prefix: IpNet) -> Option<SegmentVerdict> {
-        match () {
-            () if self.excluded.covers(prefix) => Some(SegmentVerdict::Excluded),
-            () if covers(&self.refused, zone, prefix) => Some(SegmentVerdict::Refused),
-            () if covers(&self.named, zone, prefix) => Some(SegmentVerdict::Named),
-            () if self.is_ambiguous_zone(prefix) => Some(SegmentVerdict::NamedOnce),
-            () => covers(&self.named, ANY_ZONE, prefix).then_some(SegmentVerdict::Named),
+        if self.excluded.covers(prefix) {
+            Some(SegmentVerdict::Excluded)
+        } else if covers(&self.refused, zone, prefix) {
+            Some(SegmentVerdict::Refused)
+        } else if covers(&self.named, zone, prefix) {
+            Some(SegmentVerdict::Named)
+        } else if self.is_ambiguous_zone(prefix) {
+            Some(SegmentVerdict::NamedOnce)
+        } else if covers(&self.named, ANY_ZONE, prefix) {
+            Some(SegmentVerdict::Named)
+        } else {
+            None
         }
     }
 
@@ -69,15 +77,15 @@ impl<'a> SegmentPolicy<'a> {
 }
 
 fn covers(zoned: &IpSetsByZone<'_>, zone: &str, prefix: IpNet) -> bool {
-    zoned.get(zone).is_some_and(|extent| extent.covers(prefix))
+    zoned.get(zone).is_some_and(|addresses| addresses.covers(prefix))
 }
 
 /// A warning about segments of the settings that are valid but probably not swept as intended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SegmentWarning {
-    /// Which.
+    /// The segments that it concerns.
     pub about: String,
-    /// How it stands with them.
+    /// The problem.
     pub what: SiteMessage,
     /// What to do about it.
     pub fix: String,
@@ -89,30 +97,32 @@ impl fmt::Display for SegmentWarning {
     }
 }
 
-/// Warnings about the segments of the settings, based on what nodes found. Many prefixes that share the same
-/// zones may be one network after all, and get a single warning.
+/// Warnings about the segments of the settings, based on what nodes found. Prefixes that were found in the same zones
+/// get a single warning, because they may be one network after all.
 pub fn warnings(rows: &[SegmentRow], discovery: &DiscoverySettings) -> Vec<SegmentWarning> {
-    let said = SegmentPolicy::of(rows, discovery);
-    let mut shared: BTreeMap<&BTreeSet<&str>, Vec<IpNet>> = BTreeMap::new();
-    for (prefix, zones) in &said.zones {
-        if said.is_ambiguous_zone(*prefix) && !said.excluded.covers(*prefix) {
-            shared.entry(zones).or_default().push(*prefix);
+    let policy = SegmentPolicy::of(rows, discovery);
+    let mut ambiguous_by_zones: BTreeMap<&BTreeSet<&str>, Vec<IpNet>> = BTreeMap::new();
+    for (prefix, zones) in &policy.zones {
+        if policy.is_ambiguous_zone(*prefix) && !policy.excluded.covers(*prefix) {
+            ambiguous_by_zones.entry(zones).or_default().push(*prefix);
         }
     }
+
     let refused = discovery.entries().filter_map(|parts| refused_warning(rows, parts));
-    refused
-        .chain(shared.into_iter().map(|(zones, prefixes)| ambiguous_zone_warning(zones, &prefixes)))
-        .collect()
+    let ambiguous =
+        ambiguous_by_zones.into_iter().map(|(zones, prefixes)| ambiguous_zone_warning(zones, &prefixes));
+    refused.chain(ambiguous).collect()
 }
 
 /// The warning for a segment that lies inside a refused one.
 fn refused_warning(rows: &[SegmentRow], parts: &[Segment]) -> Option<SegmentWarning> {
-    let is_meant = |row: &SegmentRow, part: &Segment| {
-        let around = |net: IpNet| net.contains(&part.prefix);
-        let here = part.zone == ANY_ZONE || part.zone == row.zone;
-        row.decision == REFUSED && here && row.prefix.parse().is_ok_and(around)
+    let refuses = |row: &SegmentRow, part: &Segment| {
+        let contains_part = |net: IpNet| net.contains(&part.prefix);
+        let is_same_zone = part.zone == ANY_ZONE || part.zone == row.zone;
+        row.decision == REFUSED && is_same_zone && row.prefix.parse().is_ok_and(contains_part)
     };
-    let row = rows.iter().find(|row| parts.iter().all(|part| is_meant(row, part)))?;
+    let row = rows.iter().find(|row| parts.iter().all(|part| refuses(row, part)))?;
+
     Some(SegmentWarning {
         about: parts.first()?.name(),
         what: message::network_refused_in_zone(&row.zone, &row.prefix),
@@ -125,6 +135,7 @@ fn ambiguous_zone_warning(zones: &BTreeSet<&str>, prefixes: &[IpNet]) -> Segment
     let mut zones: Vec<&str> = zones.iter().copied().collect();
     let last = zones.pop().unwrap_or_default();
     let zones = format!("{} and {last}", zones.join(", "));
+
     let (about, what) = match prefixes.len() {
         0 | 1 => (first, message::network_in_several_zones(zones)),
         many => (format!("{first} and {} more", many - 1), message::networks_in_several_zones(zones)),

@@ -41,24 +41,30 @@ impl World {
             }),
             ..Bootstrap::default()
         }));
+
         for (name, zone) in [("n2", "hq"), ("n3", "plant")] {
             let token = TokenRow { id: name.into(), expires_at_ms: u64::MAX, ..TokenRow::default() };
             world.tables.change(|tables| tables.put(Table::Tokens, name.as_bytes(), &token));
-            let (name, zone) = (name.to_owned(), zone.to_owned());
-            let address = name.clone();
-            let member = Member { address, name: name.clone(), zone, cluster_version, ..Member::default() };
-            let join = Join { token_id: name, member: Some(member), ..Join::default() };
+
+            let member = Member {
+                address: name.to_owned(),
+                name: name.to_owned(),
+                zone: zone.to_owned(),
+                cluster_version,
+                ..Member::default()
+            };
+            let join = Join { token_id: name.to_owned(), member: Some(member), ..Join::default() };
             assert_eq!(world.apply(Kind::Join(join)), Answer::Node(world.index));
         }
         world
     }
 
     fn apply(&mut self, kind: Kind) -> Answer {
-        self.apply_at((1_000 * (self.index + 1), 0), kind)
+        self.apply_at(1_000 * (self.index + 1), 0, kind)
     }
 
-    /// By the clocks of the proposer and of the leader.
-    fn apply_at(&mut self, (at_ms, led_at_ms): (u64, u64), kind: Kind) -> Answer {
+    /// `at_ms` is the proposer's time, and `led_at_ms` the leader's.
+    fn apply_at(&mut self, at_ms: u64, led_at_ms: u64, kind: Kind) -> Answer {
         self.index += 1;
         let command = Command { at_ms, led_at_ms, kind: Some(kind), ..Command::default() };
         let outcome = self.tables.change(|tables| state::apply(tables, self.index, &command));
@@ -81,23 +87,26 @@ impl World {
         }))
     }
 
-    /// Zone, prefix and state of each.
+    /// Zone, prefix and state of each segment.
     fn states(&self, discovery: &DiscoverySettings) -> Vec<(String, String, SegmentState)> {
         let rows = rows::segments(&self.tables).unwrap();
-        let judged = evaluate(&rows, discovery, &ReachMap::new(), &NodeZones::new());
-        judged.iter().map(|(row, judged)| (row.zone.clone(), row.prefix.clone(), judged.state)).collect()
+        let evaluated = evaluate(&rows, discovery, &ReachMap::new(), &NodeZones::new());
+        evaluated
+            .iter()
+            .map(|(row, evaluated)| (row.zone.clone(), row.prefix.clone(), evaluated.state))
+            .collect()
     }
 
-    /// State and reason of each.
+    /// State and verdict of each segment.
     fn reasons(&self, discovery: &DiscoverySettings) -> Vec<(SegmentState, SegmentVerdict)> {
         let rows = rows::segments(&self.tables).unwrap();
-        let judged = evaluate(&rows, discovery, &ReachMap::new(), &NodeZones::new());
-        judged.into_iter().map(|(_, judged)| (judged.state, judged.verdict)).collect()
+        let evaluated = evaluate(&rows, discovery, &ReachMap::new(), &NodeZones::new());
+        evaluated.into_iter().map(|(_, evaluated)| (evaluated.state, evaluated.verdict)).collect()
     }
 
-    fn notes(&self, text: &str) -> Vec<String> {
-        let notes = warnings(&rows::segments(&self.tables).unwrap(), &discovery(text));
-        notes.iter().map(ToString::to_string).collect()
+    fn warnings(&self, settings: &str) -> Vec<String> {
+        let found = warnings(&rows::segments(&self.tables).unwrap(), &discovery(settings));
+        found.iter().map(ToString::to_string).collect()
     }
 }
 
@@ -118,30 +127,36 @@ fn rejected(answer: Answer) -> String {
 }
 
 #[test]
-fn the_operators_word_stands_above_the_settings() {
+fn operator_decisions_override_the_settings() {
+    use SegmentState::{Automatic, Proposed};
     let mut world = World::new();
     world.report(2, &[found("10.1.0.0/24", 1), found("8.8.0.0/24", 1), found("10.9.0.0/24", 3)]);
     world.report(3, &[found("10.1.0.0/24", 0)]);
     let private = discovery("hops = 2");
-    let all = |states: &[(&str, &str, SegmentState)]| {
+    let owned = |states: &[(&str, &str, SegmentState)]| {
         states
             .iter()
             .map(|(zone, prefix, state)| ((*zone).into(), (*prefix).into(), *state))
             .collect::<Vec<_>>()
     };
-    let (p, a) = (SegmentState::Proposed, SegmentState::Automatic);
+
     assert_eq!(
         world.states(&private),
-        all(&[
-            ("hq", "10.1.0.0/24", a),
-            ("hq", "10.9.0.0/24", p),
-            ("hq", "8.8.0.0/24", p),
-            ("plant", "10.1.0.0/24", a),
+        owned(&[
+            ("hq", "10.1.0.0/24", Automatic),
+            ("hq", "10.9.0.0/24", Proposed),
+            ("hq", "8.8.0.0/24", Proposed),
+            ("plant", "10.1.0.0/24", Automatic),
         ])
     );
-    assert!(world.states(&discovery("hops = 2\naccept = \"ask\"")).iter().all(|(.., state)| *state == p));
-    assert!(world.states(&discovery("rate = 1")).iter().all(|(.., state)| *state == p), "no hops");
-    assert_eq!(world.states(&discovery("hops = 3\naccept = \"all\"")).iter().filter(|s| s.2 == a).count(), 4);
+    assert!(
+        world.states(&discovery("hops = 2\naccept = \"ask\"")).iter().all(|(.., state)| *state == Proposed)
+    );
+    assert!(world.states(&discovery("rate = 1")).iter().all(|(.., state)| *state == Proposed), "no hops");
+    assert_eq!(
+        world.states(&discovery("hops = 3\naccept = \"all\"")).iter().filter(|s| s.2 == Automatic).count(),
+        4
+    );
 
     assert_eq!(
         world.decide("8.8.0.0/24", "", ACCEPTED),
@@ -149,28 +164,31 @@ fn the_operators_word_stands_above_the_settings() {
     );
     world.decide("10.1.0.0/24", "plant", REFUSED);
     let rows = rows::segments(&world.tables).unwrap();
-    let wanted = select(&rows, &private, &ReachMap::new(), &NodeZones::new());
+    let selection = select(&rows, &private, &ReachMap::new(), &NodeZones::new());
     let names = |segments: &[Segment]| {
         segments.iter().map(|s| format!("{}:{}", s.zone, s.prefix)).collect::<Vec<_>>()
     };
-    assert_eq!(names(&wanted.search), ["hq:10.1.0.0/24", "hq:8.8.0.0/24"]);
-    assert_eq!(names(&wanted.refused), ["plant:10.1.0.0/24"]);
-    // A later report changes no word; taking it back does.
+    assert_eq!(names(&selection.search), ["hq:10.1.0.0/24", "hq:8.8.0.0/24"]);
+    assert_eq!(names(&selection.refused), ["plant:10.1.0.0/24"]);
+
+    // A later report does not change a decision, but a reset does.
     world.report(3, &[found("10.1.0.0/24", 1)]);
     assert_eq!(world.states(&private)[3].2, SegmentState::Refused);
     world.decide("10.1.0.0/24", "", "");
-    assert_eq!(world.states(&private)[3].2, a);
+    assert_eq!(world.states(&private)[3].2, Automatic);
+
     let audit: Vec<AuditRow> = world.tables.all(Table::Audit, &[]).unwrap();
     assert!(audit.iter().any(|row| row.what == "refused network 10.1.0.0/24 in zone plant"), "{audit:?}");
 }
 
 #[test]
-fn the_reason_of_a_state_is_the_one_that_counts() {
+fn verdict_names_the_reason_that_takes_precedence() {
     use SegmentState::{Accepted, Automatic, Proposed, Refused};
     let mut world = World::new();
     world.report(2, &[found("10.1.0.0/24", 1), found("10.2.0.0/16", 1), found("10.2.3.0/24", 3)]);
     let silent = FoundSegment { at_least: true, ..found("8.8.8.0/24", 1) };
     world.report(2, &[silent]);
+
     assert_eq!(
         world.reasons(&discovery("hops = 2")),
         [
@@ -180,6 +198,7 @@ fn the_reason_of_a_state_is_the_one_that_counts() {
             (Proposed, SegmentVerdict::DistanceUnknown),
         ]
     );
+
     let named = discovery("segments = [\"8.8.0.0/16\", \"10.2.0.0/16\"]\nexclude = [\"10.1.0.0/16\"]");
     world.decide("10.1.0.0/24", "", ACCEPTED);
     world.decide("10.2.0.0/16", "", REFUSED);
@@ -192,45 +211,51 @@ fn the_reason_of_a_state_is_the_one_that_counts() {
             (Automatic, SegmentVerdict::Named),
         ]
     );
+
     let exclude = vec!["10.1.0.0/25".to_owned(), "10.1.0.128/25".to_owned()];
     world.apply(Kind::PutSettings(PutSettings { exclude, ..PutSettings::default() }));
     assert!(rejected(world.decide("10.1.0.0/24", "", ACCEPTED)).contains("exclude 10.1.0.0/24"));
 }
 
 #[test]
-fn settings_that_leave_out_a_network_that_was_found_are_noted() {
+fn settings_that_leave_out_a_found_network_cause_a_warning() {
     let mut world = World::new();
     world.report(2, &[found("10.1.0.0/24", 1), found("10.2.0.0/24", 1), found("10.3.0.0/24", 1)]);
     world.report(3, &[found("10.1.0.0/24", 1), found("10.2.0.0/24", 1)]);
+
     let everywhere = "segments = [\"10.0.0.0/12\"]";
     assert_eq!(
-        world.notes(everywhere),
+        world.warnings(everywhere),
         [
             "10.1.0.0/24 and 1 more are in zones hq and plant, and only one of them is searched: name the zone of \
           each, unless it is the same network"
         ]
     );
     let reasons = [SegmentVerdict::NamedOnce, SegmentVerdict::NamedOnce, SegmentVerdict::Named];
-    let judged = world.reasons(&discovery(everywhere));
-    assert_eq!(judged.iter().map(|(_, verdict)| *verdict).take(3).collect::<Vec<_>>(), reasons);
+    let evaluated = world.reasons(&discovery(everywhere));
+    assert_eq!(evaluated.iter().map(|(_, verdict)| *verdict).take(3).collect::<Vec<_>>(), reasons);
+
     let zoned = |zones: &[&str]| {
         let zoned = zones.iter().map(|zone| format!("{{ prefix = \"10.1.0.0/24\", zone = \"{zone}\" }}"));
         format!("segments = [\"10.0.0.0/15\", {}]", zoned.collect::<Vec<_>>().join(", "))
     };
-    assert!(world.notes(&zoned(&["hq"]))[0].starts_with("10.1.0.0/24 is in zones"), "plant's is left out");
-    assert!(world.notes(&zoned(&["hq", "plant"])).is_empty());
-    assert!(world.notes("hops = 2").is_empty());
+    assert!(world.warnings(&zoned(&["hq"]))[0].starts_with("10.1.0.0/24 is in zones"), "plant's is left out");
+    assert!(world.warnings(&zoned(&["hq", "plant"])).is_empty());
+    assert!(world.warnings("hops = 2").is_empty());
 
     world.decide("10.1.0.0/24", "plant", REFUSED);
-    let said = world.notes("segments = [\"10.1.0.0/25\"]");
-    assert_eq!(said.len(), 1, "{said:?}");
-    assert!(said[0].starts_with("10.1.0.0/25 is not searched in zone plant, where 10.1.0.0/24 was refused"));
+    let messages = world.warnings("segments = [\"10.1.0.0/25\"]");
+    assert_eq!(messages.len(), 1, "{messages:?}");
+    assert!(
+        messages[0].starts_with("10.1.0.0/25 is not searched in zone plant, where 10.1.0.0/24 was refused")
+    );
 }
 
 #[test]
-fn what_nobody_found_cannot_be_decided_on() {
+fn invalid_decisions_and_those_on_unknown_segments_are_rejected() {
     let mut world = World::new();
     world.report(2, &[found("10.0.0.0/8", 1)]);
+
     assert!(rejected(world.decide("10.7.0.0/24", "", ACCEPTED)).contains("no node found 10.7.0.0/24"));
     assert!(rejected(world.decide("10.0.0.0/8", "plant", REFUSED)).contains("in zone plant"));
     assert!(rejected(world.decide("10.0.0.0/8", "", ACCEPTED)).contains("--confirm-large"));
@@ -239,39 +264,45 @@ fn what_nobody_found_cannot_be_decided_on() {
 }
 
 #[test]
-fn a_segment_behind_silence_counts_when_its_distance_was_measured() {
+fn segment_behind_a_silent_router_is_searched_once_its_own_zone_has_measured_it() {
     let mut world = World::new();
     let silent = FoundSegment { at_least: true, ..found("10.3.0.0/24", 1) };
     world.report(2, &[silent]);
     let rows = rows::segments(&world.tables).unwrap();
     let zones = zones(&rows::members(&world.tables).unwrap());
-    let of = |reach: &ReachMap| evaluate(&rows, &discovery("hops = 2"), reach, &zones).remove(0).1;
-    let unknown = of(&ReachMap::new());
+    let evaluate_with = |reach: &ReachMap| evaluate(&rows, &discovery("hops = 2"), reach, &zones).remove(0).1;
+
+    let unknown = evaluate_with(&ReachMap::new());
     assert_eq!((unknown.state, unknown.verdict), (SegmentState::Proposed, SegmentVerdict::DistanceUnknown));
-    assert_eq!((unknown.hops, unknown.at_least), (None, Some(1)), "a bound is no distance");
-    let by = |node, hops| {
-        let way = SegmentReach { hops: Some(hops), reachable: true, ..SegmentReach::default() };
-        ReachMap::from([("10.3.0.0/24".parse().unwrap(), [(NodeId(node), way)].into())])
+    assert_eq!((unknown.hops, unknown.at_least), (None, Some(1)), "a lower bound is not a distance");
+
+    let measured_by = |node, hops| {
+        let path = SegmentReach { hops: Some(hops), reachable: true, ..SegmentReach::default() };
+        ReachMap::from([("10.3.0.0/24".parse().unwrap(), [(NodeId(node), path)].into())])
     };
-    let measured = |hops| by(2, hops);
-    assert_eq!((of(&measured(2)).state, of(&measured(2)).hops), (SegmentState::Automatic, Some(2)));
+    let measured = |hops| measured_by(2, hops);
     assert_eq!(
-        (of(&measured(3)).state, of(&measured(3)).verdict),
+        (evaluate_with(&measured(2)).state, evaluate_with(&measured(2)).hops),
+        (SegmentState::Automatic, Some(2))
+    );
+    assert_eq!(
+        (evaluate_with(&measured(3)).state, evaluate_with(&measured(3)).verdict),
         (SegmentState::Proposed, SegmentVerdict::TooFar)
     );
     assert_eq!(
-        of(&by(3, 0)).state,
+        evaluate_with(&measured_by(3, 0)).state,
         SegmentState::Proposed,
         "the same prefix in another zone is another network"
     );
 }
 
 #[test]
-fn what_nobody_sees_any_more_is_forgotten() {
+fn undecided_segment_is_deleted_with_its_last_path() {
     let mut world = World::new();
     world.report(2, &[found("10.1.0.0/24", 1), found("10.2.0.0/24", 1), found("10.3.0.0/24", 1)]);
     world.report(1, &[found("10.2.0.0/24", 2)]);
     world.decide("10.3.0.0/24", "", REFUSED);
+
     let again = FoundSegment { seen_at_ms: 99, ..found("10.1.0.0/24", 1) };
     let report = ReportExploration {
         node: 2,
@@ -280,12 +311,14 @@ fn what_nobody_sees_any_more_is_forgotten() {
         ..ReportExploration::default()
     };
     world.apply(Kind::ReportExploration(report));
+
     let left = |world: &World| {
         let rows = rows::segments(&world.tables).unwrap();
         rows.into_iter().map(|row| (row.prefix, row.ways.len())).collect::<Vec<_>>()
     };
     let rows = |rows: &[(&str, usize)]| rows.iter().map(|(p, n)| ((*p).to_owned(), *n)).collect::<Vec<_>>();
     assert_eq!(left(&world), rows(&[("10.1.0.0/24", 1), ("10.2.0.0/24", 1), ("10.3.0.0/24", 0)]));
+
     world.apply(Kind::RemoveMember(RemoveMember { id: 2, by: "operator".into() }));
     assert_eq!(
         left(&world),
@@ -295,7 +328,7 @@ fn what_nobody_sees_any_more_is_forgotten() {
 }
 
 #[test]
-fn a_zone_holds_so_many_routers_and_no_more() {
+fn each_zone_stores_at_most_max_routers() {
     let mut world = World::new();
     let router = |n: u32| RouterReport {
         address: std::net::Ipv4Addr::from(0x0a00_0000 + n).to_string(),
@@ -303,47 +336,57 @@ fn a_zone_holds_so_many_routers_and_no_more() {
         ..RouterReport::default()
     };
     let routers: Vec<RouterReport> = (0..300).map(router).collect();
+
     for node in [2, 3] {
         let report = ReportExploration { node, routers: routers.clone(), ..ReportExploration::default() };
         world.apply(Kind::ReportExploration(report));
     }
+
     let rows = rows::routers(&world.tables).unwrap();
     assert_eq!(rows.iter().filter(|row| row.zone == "hq").count(), crate::discovery::routers::MAX_ROUTERS);
     assert_eq!(rows.iter().filter(|row| row.zone == "plant").count(), crate::discovery::routers::MAX_ROUTERS);
 }
 
-/// Tables, and how many rows of segments they were asked for.
-struct CountingTables<'t>(&'t MemoryTables, Cell<usize>);
+/// Counts the segment rows that range scans return.
+struct CountingTables<'t> {
+    inner: &'t MemoryTables,
+    segment_rows: Cell<usize>,
+}
 
 impl TableRead for CountingTables<'_> {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, TableError> {
-        self.0.get(table, key)
+        self.inner.get(table, key)
     }
 
     fn between(&self, table: Table, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<RawRow>, TableError> {
-        let rows = self.0.between(table, from, to, limit)?;
-        self.1.set(self.1.get() + if table == Table::Segments { rows.len() } else { 0 });
+        let rows = self.inner.between(table, from, to, limit)?;
+        if table == Table::Segments {
+            self.segment_rows.set(self.segment_rows.get() + rows.len());
+        }
         Ok(rows)
     }
 }
 
 #[test]
-fn a_zone_holds_so_many_segments_and_a_report_counts_them_once() {
+fn report_stops_at_max_segments_and_counts_the_stored_ones_once() {
     let mut world = World::new();
     let segment = |n: usize| found(&format!("10.{}.{}.0/24", n / 256, n % 256), 1);
     let segments: Vec<FoundSegment> = (0..MAX_SEGMENTS + 9).map(segment).collect();
     let (first, last) = segments.split_at(MAX_SEGMENTS - 9);
     world.report(2, first);
-    let tables = CountingTables(&world.tables, Cell::new(0));
+
+    let tables = CountingTables { inner: &world.tables, segment_rows: Cell::new(0) };
     let mut overlay = Overlay::new(&tables);
     let more = ReportExploration { node: 2, segments: last.to_vec(), ..ReportExploration::default() };
     assert_eq!(apply_report(&mut overlay, 99, 99_000, &more).unwrap(), Answer::Done(true));
-    assert!(tables.1.get() < 2 * MAX_SEGMENTS, "{} rows for {} segments", tables.1.get(), last.len());
+
+    let scanned = tables.segment_rows.get();
+    assert!(scanned < 2 * MAX_SEGMENTS, "{scanned} rows for {} segments", last.len());
     assert_eq!(rows::segments(&overlay).unwrap().len(), MAX_SEGMENTS);
 }
 
 #[test]
-fn views_survive_the_tables_and_a_silent_day() {
+fn router_view_survives_storage_and_a_query_without_an_answer() {
     let view = RouterView {
         forwarding: Some(true),
         addresses: ["10.0.0.1", "fd00::1"].map(|ip| ip.parse().unwrap()).into(),
@@ -357,6 +400,7 @@ fn views_survive_the_tables_and_a_silent_day() {
         neighbours: ["10.0.0.77", "fd00::77"].map(|ip| ip.parse().unwrap()).into(),
     };
     assert_eq!(to_view(&from_view(&view)), view);
+
     let mut world = World::new();
     let answered =
         RouterReport { address: "10.0.0.1".into(), view: Some(from_view(&view)), ..RouterReport::default() };
@@ -365,10 +409,12 @@ fn views_survive_the_tables_and_a_silent_day() {
         let report = ReportExploration { node: 2, routers: vec![report], ..ReportExploration::default() };
         world.apply(Kind::ReportExploration(report));
     }
+
     let prefix = "10.0.0.0/24".parse().unwrap();
     let live_in = |zone| live_addresses(&world.tables, zone, prefix).unwrap();
     assert_eq!(live_in("hq"), ["10.0.0.77".parse().unwrap()].into());
     assert!(live_in("plant").is_empty(), "another network");
+
     let rows = rows::routers(&world.tables).unwrap();
     let routers: BTreeSet<IpAddr> = router_addresses(&rows, "hq", 4_000).collect();
     assert_eq!(router_addresses(&rows, "hq", 4_001).count(), 0, "it was replaced long ago");
@@ -377,47 +423,54 @@ fn views_survive_the_tables_and_a_silent_day() {
 }
 
 #[test]
-fn users_are_tried_at_a_router_by_one_node_of_the_zone_in_a_round() {
+fn snmpv3_users_are_tried_at_a_router_once_per_zone_and_round() {
     let mut world = World::new();
     let trial = |node, round_ms, settings_index| {
         let address = "10.0.0.1".to_owned();
         Kind::RouterTrial(RouterTrial { node, address, round_ms, settings_index, accepted: 0 })
     };
+
     assert_eq!(world.apply(trial(1, 50, 0)), Answer::Done(true));
     let again = world.apply(trial(2, 50, 0));
     assert!(matches!(&again, Answer::Rejected(why) if why.contains("in this round")), "{again:?}");
     assert_eq!(world.apply(trial(3, 50, 0)), Answer::Done(true), "in another zone it is another router");
+
     assert!(
         matches!(world.apply(trial(2, 60, 9)), Answer::Rejected(_)),
         "under settings that are not in force"
     );
+
     let heard = RouterReport { address: "10.0.0.1".into(), asked_at_ms: 55, ..RouterReport::default() };
     let report = ReportExploration { node: 1, routers: vec![heard], ..ReportExploration::default() };
     assert_eq!(world.apply(Kind::ReportExploration(report)), Answer::Done(true));
     assert!(matches!(world.apply(trial(2, 50, 0)), Answer::Rejected(_)), "its answer does not change that");
+
     assert_eq!(world.apply(trial(2, 60, 0)), Answer::Done(true), "in the next round");
-    assert!(matches!(world.apply(trial(9, 70, 0)), Answer::Rejected(_)), "who is no member tries nobody");
+    assert!(matches!(world.apply(trial(9, 70, 0)), Answer::Rejected(_)), "node 9 is not a member");
+
     assert_eq!(world.apply(trial(1, u64::MAX, 0)), Answer::Done(true));
     assert_eq!(
         world.apply(trial(2, u64::MAX, 0)),
         Answer::Done(true),
-        "a calendar that is ahead holds up nobody"
+        "a clock that is ahead blocks no other node"
     );
 }
 
 #[test]
-fn the_leaders_clock_dates_what_routers_say_and_none_waits_for_one_that_was_ahead() {
-    let (mut world, now) = (World::new(), 1_000 * rows::DAY_MS);
+fn router_rows_use_the_leaders_clock_and_a_future_round_blocks_no_trial() {
+    let mut world = World::new();
+    let now = 1_000 * rows::DAY_MS;
     let mut tries = |led_at_ms, round_ms| {
         let address = "10.0.0.1".to_owned();
         let trial = RouterTrial { node: 1, address, round_ms, ..RouterTrial::default() };
-        world.apply_at((led_at_ms, led_at_ms), Kind::RouterTrial(trial)) == Answer::Done(true)
+        world.apply_at(led_at_ms, led_at_ms, Kind::RouterTrial(trial)) == Answer::Done(true)
     };
     let tomorrow = now + rows::DAY_MS;
     assert_eq!([tries(tomorrow, tomorrow), tries(now, now), tries(now + 9, now)], [true, true, false]);
+
     let view = Some(Surroundings::default());
     let router = RouterReport { address: "10.0.0.1".into(), view, ..RouterReport::default() };
     let report = ReportExploration { node: 1, routers: vec![router], ..ReportExploration::default() };
-    world.apply_at((tomorrow, now), Kind::ReportExploration(report));
+    world.apply_at(tomorrow, now, Kind::ReportExploration(report));
     assert_eq!(rows::routers(&world.tables).unwrap()[0].answered_at_ms, now);
 }

@@ -19,21 +19,27 @@ use crate::store::{reading_index, rows};
 use crate::version::VERSION_9;
 
 /// What a complete reading means for the billed agent of its device.
-pub(crate) fn choose(meta: &Meta, device: &DeviceRow, sighting: &ParsedObservation) -> AgentChoice {
-    // On the fast path the facts are unchanged.
-    if meta.cluster_version < VERSION_9 || device.face_ms > 0 || device.reading.is_empty() {
+pub(crate) fn choose(meta: &Meta, device: &DeviceRow, parsed: &ParsedObservation) -> AgentChoice {
+    // On the fast path the facts are unchanged, so the agent is too.
+    let is_on_fast_path = device.face_ms > 0;
+    if meta.cluster_version < VERSION_9 || is_on_fast_path || device.reading.is_empty() {
         return AgentChoice::Same;
     }
-    let Some(seen) = sighting.identity() else { return AgentChoice::Same };
-    let (address, at_ms) = (sighting.observation.address.as_str(), sighting.observation.at_ms);
-    let next = AgentSighting { facts: &seen.reading.facts, address, at_ms };
-    choose_after(device, (next, seen.reading.counters.total))
+    let Some(identity) = parsed.identity() else { return AgentChoice::Same };
+
+    let next = AgentSighting {
+        facts: &identity.reading.facts,
+        address: &parsed.observation.address,
+        at_ms: parsed.observation.at_ms,
+    };
+    choose_after(device, next, identity.reading.counters.total)
 }
 
-fn choose_after(row: &DeviceRow, next: (AgentSighting<'_>, Option<u64>)) -> AgentChoice {
+/// [`billed_agent::choose`], where `row` describes the last billed reading.
+fn choose_after(row: &DeviceRow, next: AgentSighting<'_>, next_total: Option<u64>) -> AgentChoice {
     let facts = convert::facts_of(&row.reading).unwrap_or_default();
     let last = AgentSighting { facts: &facts, address: rows::last_address(row), at_ms: row.metered_at_ms };
-    billed_agent::choose((last, &row.meters), next)
+    billed_agent::choose(last, &row.meters, next, next_total)
 }
 
 /// Prepares a device's row for the first billed reading of another agent, which shows `face`.
@@ -44,14 +50,26 @@ pub(crate) fn switch(
     (reading, at_ms): (&Reading, u64),
 ) -> Result<(), TableError> {
     let face: FaceRow = tables.row(Table::Faces, face.as_bytes())?.unwrap_or_default();
-    // What a controller counted while the engine was billed is not billed again.
-    let own = face.latest.filter(|_| choice == AgentChoice::ToEngine).map(|latest| latest.meters);
-    let billed = meters_at(tables, &device.id, std::mem::take(&mut device.meters), at_ms)?;
-    device.meters = billed_agent::continue_meters(&billed, own.unwrap_or_default(), reading, at_ms);
+
+    // Only an engine continues from its own meters. What a controller counted while the engine was billed must not be
+    // billed again.
+    let own = match face.latest {
+        Some(latest) if choice == AgentChoice::ToEngine => latest.meters,
+        _ => Vec::new(),
+    };
+    let billed = rewind_meters(tables, &device.id, std::mem::take(&mut device.meters), at_ms)?;
+    device.meters = billed_agent::continue_meters(&billed, own, reading, at_ms);
+
     // Each agent has its own web server, and its own table of supplies.
     device.certificate.clear();
     device.parts.clear();
     Ok(())
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Agent {
+    Engine,
+    Controller,
 }
 
 /// The meters of a group's engine faces and of its controller faces, before they become one device.
@@ -66,60 +84,89 @@ impl AgentMeters {
         group: &[FaceRow],
         id: &str,
         before: &BTreeMap<String, DeviceRow>,
-        now: &BTreeMap<String, String>,
+        device_of_face: &BTreeMap<String, String>,
     ) -> Option<Self> {
         let controllers = group.iter().filter(|face| is_of_controller(group, face)).count();
-        let meters = |of_controller: bool| {
-            let faces: Vec<FaceRow> = faces_of(group, of_controller).cloned().collect();
-            merged_meters::for_group(&faces, id, before, now)
+        if controllers == 0 || controllers == group.len() {
+            return None;
+        }
+
+        let meters_of = |agent: Agent| {
+            let faces: Vec<FaceRow> = faces_of(group, agent).cloned().collect();
+            merged_meters::for_group(&faces, id, before, device_of_face)
         };
-        (0 < controllers && controllers < group.len())
-            .then(|| AgentMeters { engine: meters(false), controller: meters(true) })
+        Some(AgentMeters { engine: meters_of(Agent::Engine), controller: meters_of(Agent::Controller) })
     }
 
-    /// The face whose latest reading is that of the device `id`, and the device's meters: the billed agent's,
-    /// plus what the other one counted before that was first seen. Call once the device has all readings.
+    /// Returns the billed face, whose latest reading becomes that of the device `id`, and the device's meters. These are
+    /// the billed agent's, plus what the other agent counted before the billed one was first seen.
+    ///
+    /// Call it after all readings have been assigned to the device.
     pub(super) fn combine(
         self,
         tables: &Overlay<'_>,
         id: &str,
         group: &[FaceRow],
     ) -> Result<(Option<String>, Vec<Meter>), TableError> {
-        let latest = |of_controller: bool| {
-            let read = faces_of(group, of_controller).filter_map(|face| Some((face, face.latest.as_ref()?)));
-            read.max_by_key(|(_, row)| row.metered_at_ms)
+        let agent = self.choose_billed(group);
+        let (mut billed, other) = match agent {
+            Agent::Engine => (self.engine, self.controller),
+            Agent::Controller => (self.controller, self.engine),
         };
-        let bills_controller = match (latest(false), latest(true)) {
-            _ if self.engine.is_empty() || self.controller.is_empty() => !self.controller.is_empty(),
-            (Some((_, engine)), Some((_, controller))) => replaces_engine(controller, engine),
-            _ => false,
-        };
-        let (mut billed, other) =
-            if bills_controller { (self.controller, self.engine) } else { (self.engine, self.controller) };
-        let first_ms = faces_of(group, bills_controller).map(|face| face.first_ms).min().unwrap_or(0);
-        for earlier in meters_at(tables, id, other, first_ms.saturating_sub(1))? {
+
+        let first_ms = faces_of(group, agent).map(|face| face.first_ms).min().unwrap_or(0);
+        for earlier in rewind_meters(tables, id, other, first_ms.saturating_sub(1))? {
             if let Some(meter) = billed.iter_mut().find(|meter| meter.field == earlier.field) {
                 merged_meters::add_offset(meter, 0, meters::usage(&earlier));
             }
         }
-        Ok((latest(bills_controller).map(|(face, _)| face.key.clone()), billed))
+
+        let billed_face = latest_reading_of(group, agent).map(|(face, _)| face.key.clone());
+        Ok((billed_face, billed))
     }
+
+    fn choose_billed(&self, group: &[FaceRow]) -> Agent {
+        if self.controller.is_empty() {
+            return Agent::Engine;
+        }
+        if self.engine.is_empty() {
+            return Agent::Controller;
+        }
+
+        match (latest_reading_of(group, Agent::Engine), latest_reading_of(group, Agent::Controller)) {
+            (Some((_, engine)), Some((_, controller))) if replaces_engine(controller, engine) => {
+                Agent::Controller
+            }
+            _ => Agent::Engine,
+        }
+    }
+}
+
+/// The agent's face that was read last, and the device row as of that reading.
+fn latest_reading_of(group: &[FaceRow], agent: Agent) -> Option<(&FaceRow, &DeviceRow)> {
+    let read = faces_of(group, agent).filter_map(|face| Some((face, face.latest.as_ref()?)));
+    read.max_by_key(|(_, row)| row.metered_at_ms)
 }
 
 /// Whether a controller is billed instead of an engine, by the rows of their latest readings.
 fn replaces_engine(controller: &DeviceRow, engine: &DeviceRow) -> bool {
     let reading = convert::decode(&controller.reading).unwrap_or_default();
-    let (address, at_ms) = (rows::last_address(controller), controller.metered_at_ms);
-    let next = AgentSighting { facts: &reading.facts, address, at_ms };
-    match choose_after(engine, (next, reading.counters.total)) {
+    let next = AgentSighting {
+        facts: &reading.facts,
+        address: rows::last_address(controller),
+        at_ms: controller.metered_at_ms,
+    };
+
+    match choose_after(engine, next, reading.counters.total) {
         AgentChoice::ToController => true,
-        AgentChoice::Same => engine.metered_at_ms < at_ms,
+        AgentChoice::Same => engine.metered_at_ms < controller.metered_at_ms,
         AgentChoice::Ignore | AgentChoice::ToEngine => false,
     }
 }
 
-fn faces_of(group: &[FaceRow], of_controller: bool) -> impl Iterator<Item = &FaceRow> {
-    group.iter().filter(move |face| is_of_controller(group, face) == of_controller)
+fn faces_of(group: &[FaceRow], agent: Agent) -> impl Iterator<Item = &FaceRow> {
+    let wants_controller = agent == Agent::Controller;
+    group.iter().filter(move |face| is_of_controller(group, face) == wants_controller)
 }
 
 /// Whether a face is a controller's, or has the MAC address of one.
@@ -129,32 +176,41 @@ fn is_of_controller(group: &[FaceRow], face: &FaceRow) -> bool {
         || group.iter().any(|other| other.controller_of.is_some() && shares_card(other))
 }
 
-/// Takes from meters the usage since the device's last reading up to `at_ms`.
-fn meters_at(
+/// Reduces the meters' usage to what it was at the device's last reading at or before `at_ms`. A counter without a
+/// value there loses all its usage.
+fn rewind_meters(
     tables: &Overlay<'_>,
     id: &str,
     mut meters: Vec<Meter>,
     at_ms: u64,
 ) -> Result<Vec<Meter>, TableError> {
     let counters = last_reading_until(tables, id, at_ms)?.map(|reading| reading.counters).unwrap_or_default();
+
     for meter in meters.iter_mut().filter(|meter| at_ms < meter.at_ms) {
-        let then = meters::fields(&counters).into_iter().find(|(field, _)| *field == meter.field);
-        let since =
-            then.and_then(|(_, value)| value).map_or(u64::MAX, |then| meter.value.saturating_sub(then));
-        meter.used_before = meters::usage(meter).saturating_sub(since);
+        let field = meters::fields(&counters).into_iter().find(|(field, _)| *field == meter.field);
+        let value_then = field.and_then(|(_, value)| value);
+        let used_since = value_then.map_or(u64::MAX, |value| meter.value.saturating_sub(value));
+
+        meter.used_before = meters::usage(meter).saturating_sub(used_since);
         meter.start = meters::unwrapped_value(meter);
     }
     Ok(meters)
 }
 
 fn last_reading_until(tables: &Overlay<'_>, id: &str, at_ms: u64) -> Result<Option<Reading>, TableError> {
-    let (from, end) =
-        (reading_index::device_reading_key(id, at_ms, ""), prefix_end(&[id.as_bytes(), &[0]].concat()));
-    let Some((key, _)) = tables.between(Table::DeviceReadings, &from, &end, 1)?.pop() else {
+    let from = reading_index::device_reading_key(id, at_ms, "");
+    let end = prefix_end(&[id.as_bytes(), &[0]].concat());
+    let Some((index_key, _)) = tables.between(Table::DeviceReadings, &from, &end, 1)?.pop() else {
         return Ok(None);
     };
-    let Some((time, reading)) = key[id.len() + 1..].split_first_chunk::<8>() else { return Ok(None) };
-    let key = rows::reading_key(u64::MAX - u64::from_be_bytes(*time), &String::from_utf8_lossy(reading));
+
+    // An index key is the device's id, a zero byte, the inverted time, and the reading's id.
+    let Some((inverted_time, reading_id)) = index_key[id.len() + 1..].split_first_chunk::<8>() else {
+        return Ok(None);
+    };
+    let read_at_ms = u64::MAX - u64::from_be_bytes(*inverted_time);
+    let key = rows::reading_key(read_at_ms, &String::from_utf8_lossy(reading_id));
+
     let row: Option<ReadingRow> = tables.row(Table::Readings, &key)?;
     Ok(row.and_then(|row| convert::decode(&row.reading).ok()))
 }

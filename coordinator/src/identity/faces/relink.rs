@@ -1,4 +1,4 @@
-//! Joins devices that are stored under two forms of one serial number, when the cluster version begins to link these.
+//! Joins devices that are stored under two forms of one serial number, once the cluster version links these forms.
 //!
 //! Upgraded nodes report the right form at once, so such a device is listed twice until the last node is upgraded.
 
@@ -13,7 +13,7 @@ use crate::store::rows;
 use crate::store::tables::{Overlay, Table, TableError, TableReadExt as _};
 use crate::version::{VERSION_9, VERSION_12};
 
-/// Call it after the cluster version has risen from `before`.
+/// Relinks the serial numbers for each version that the cluster has reached since version `before`.
 pub(crate) fn after_upgrade(
     tables: &mut Overlay<'_>,
     ids: &mut IdAllocator,
@@ -31,7 +31,8 @@ pub(crate) fn after_upgrade(
     Ok(())
 }
 
-/// Resolves each face below `prefix` again, if another one shows one of the `other_forms` of its serial key.
+/// Resolves again each face whose key starts with `prefix`, if another face shows one of the `other_forms` of its
+/// serial.
 fn relink(
     tables: &mut Overlay<'_>,
     ids: &mut IdAllocator,

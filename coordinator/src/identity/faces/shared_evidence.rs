@@ -1,9 +1,9 @@
 //! Machines of different models that show the same serial number or MAC address, from cluster version 10 on.
 //!
-//! A face is named after its evidence, so such machines would have one face, and their counters one meter. Another model
-//! at another host therefore gets a face of its own. That face still belongs to the same device, which may have been renamed
-//! and moved. Only when both models answer at the same time is their evidence marked as common, which separates them and
-//! their readings.
+//! A face's key consists of its evidence, so such machines would share one face, and their counters one meter. Another
+//! model at another host therefore gets a face of its own. That face still belongs to the same device, because the
+//! device may just have been renamed and moved. Only when both models answer at the same time is their evidence marked
+//! as common, which separates them and their readings.
 
 use std::net::IpAddr;
 
@@ -23,46 +23,60 @@ pub(super) struct Stay<'p> {
     period: (u64, u64),
 }
 
-/// A zone and an IP address. The agents and printers behind one host may differ in their models.
-type Host<'z> = (&'z str, Option<IpAddr>);
-
-fn host<'z>(zone: &'z str, address: &str) -> Host<'z> {
-    (zone, address::socket(address).map(|at| at.ip()))
+/// An IP address in its zone, without the port. The agents and printers behind one host may differ in their models.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Host<'z> {
+    zone: &'z str,
+    ip: Option<IpAddr>,
 }
 
-/// The key of the face of a reading whose model is not that of the face `key`. `None` if the reading belongs to `key`.
+fn host<'z>(zone: &'z str, address: &str) -> Host<'z> {
+    Host { zone, ip: address::socket(address).map(|at| at.ip()) }
+}
+
+/// The separate face key for a reading whose model differs from that of the face `key`. `None` if the reading belongs
+/// to `key`.
 pub(super) fn face_of_model(
     tables: &mut Overlay<'_>,
-    (evidence, key): (&DeviceEvidence, &str),
-    place: &ReadingLocation<'_>,
+    evidence: &DeviceEvidence,
+    key: &str,
+    location: &ReadingLocation<'_>,
     reading: &Reading,
 ) -> Result<Option<String>, TableError> {
     fast_path::flush_by_face(tables, key)?;
-    let Some(first) = tables.row::<FaceRow>(Table::Faces, key.as_bytes())? else { return Ok(None) };
-    let is_there = host(&first.zone, &first.address) == host(place.zone, place.address);
-    let agrees = models_agree(&first.model, &evidence.model);
+    let Some(base) = tables.row::<FaceRow>(Table::Faces, key.as_bytes())? else { return Ok(None) };
+
+    let is_same_host = host(&base.zone, &base.address) == host(location.zone, location.address);
+    let is_same_model = models_agree(&base.model, &evidence.model);
     // A press and its controller have their own rules.
-    if (agrees && is_there) || first.controller_of.is_some() || controller::is_controller(&reading.facts) {
+    if (is_same_model && is_same_host)
+        || base.controller_of.is_some()
+        || controller::is_controller(&reading.facts)
+    {
         return Ok(None);
     }
+
     // A reading without a model, or with a shorter name, stays with the machine at its address.
     let prefix = format!("{key}|model:");
-    let resident =
+    let at_address =
         face_at_address(tables, &evidence.address, reading)?.filter(|face| face.starts_with(&prefix));
-    if resident.is_some() || agrees {
-        return Ok(resident);
+    if at_address.is_some() || is_same_model {
+        return Ok(at_address);
     }
-    let own = prefix + &evidence.model;
-    let is_renamed = is_there && tables.get(Table::Faces, own.as_bytes())?.is_none();
-    Ok((!is_renamed).then_some(own))
+
+    // Another model at the same host is the same machine with a new name, unless that model already has a face.
+    let model_key = prefix + &evidence.model;
+    let is_renamed = is_same_host && tables.get(Table::Faces, model_key.as_bytes())?.is_none();
+    Ok((!is_renamed).then_some(model_key))
 }
 
-/// The stay that a sighting ends. It began with the face's previous sighting, if that was at the same host.
-pub(super) fn stay<'p>(before: &FaceRow, place: &ReadingLocation<'p>) -> Stay<'p> {
-    let here = host(place.zone, place.address);
-    let is_there = host(&before.zone, &before.address) == here;
-    let since_ms = if is_there { before.last_ms.min(place.at_ms) } else { place.at_ms };
-    Stay { host: here, period: (since_ms, place.at_ms) }
+/// The stay that ends with a sighting at `location`. It began with the face's previous sighting, if that was at the
+/// same host.
+pub(super) fn stay_until<'p>(before: &FaceRow, location: &ReadingLocation<'p>) -> Stay<'p> {
+    let here = host(location.zone, location.address);
+    let is_same_host = host(&before.zone, &before.address) == here;
+    let since_ms = if is_same_host { before.last_ms.min(location.at_ms) } else { location.at_ms };
+    Stay { host: here, period: (since_ms, location.at_ms) }
 }
 
 /// Whether another face with this key was last seen during the stay of `face`, at another host and as another model.
@@ -74,21 +88,24 @@ pub(super) fn is_shown_by_another_machine(
 ) -> Result<bool, TableError> {
     for other in key.faces.iter().filter(|other| **other != face.key) {
         let other: FaceRow = tables.row(Table::Faces, other.as_bytes())?.unwrap_or_default();
-        let is_meanwhile = periods_overlap(stay.period, (other.last_ms, other.last_ms), CONCURRENT_WINDOW_MS);
-        if is_meanwhile && host(&other.zone, &other.address) != stay.host && only_models_differ(face, &other)
-        {
+        let is_concurrent =
+            periods_overlap(stay.period, (other.last_ms, other.last_ms), CONCURRENT_WINDOW_MS);
+        let is_elsewhere = host(&other.zone, &other.address) != stay.host;
+        if is_concurrent && is_elsewhere && only_models_differ(face, &other) {
             return Ok(true);
         }
     }
     Ok(false)
 }
 
-/// Whether two faces are of two machines that `identity::resolve` cannot tell apart by their evidence.
+/// Whether two faces belong to two machines of different models, which `identity::resolve` cannot tell apart by
+/// evidence.
 fn only_models_differ(one: &FaceRow, other: &FaceRow) -> bool {
     let differ =
         |one: &Option<String>, other: &Option<String>| one.is_some() && other.is_some() && one != other;
     let has_own_rules =
         |face: &FaceRow| face.controller_of.is_some() || (face.serial.is_none() && face.mac.is_none());
+
     if models_agree(&one.model, &other.model)
         || has_own_rules(one)
         || has_own_rules(other)
@@ -100,13 +117,18 @@ fn only_models_differ(one: &FaceRow, other: &FaceRow) -> bool {
     if one.serial.is_none() || other.serial.is_none() {
         return true;
     }
-    // A printer can have one name on USB or its web pages and another in SNMP, so a serial number outweighs the model alone.
+
+    // A printer can have one model name on USB or its web pages and another in SNMP. So if both show the serial number,
+    // their totals must differ too or, without totals, the serial numbers must come from the same source.
     let totals = |face: &FaceRow| face.low.zip(face.high);
     let is_other_machine = match (totals(one), totals(other)) {
         (Some(one), Some(other)) => gap(one, other) > MAX_GAP_INTERLEAVED,
         _ => serial_source(one) == serial_source(other),
     };
-    is_other_machine && (one.mac.is_some() && other.mac.is_some() || !differ(&one.vendor, &other.vendor))
+
+    // Faces of different vendors are already apart, unless a MAC address links them.
+    let share_mac = one.mac.is_some() && other.mac.is_some();
+    is_other_machine && (share_mac || !differ(&one.vendor, &other.vendor))
 }
 
 fn serial_source(face: &FaceRow) -> Option<&str> {

@@ -1,9 +1,9 @@
 //! IPP's printer-uuid, which finds the face of a reading without strong evidence at a new address.
 //!
-//! A UUID is no part of a face: the same printer shows none to SNMP, or in a read in which IPP fails.
+//! A UUID is not part of a face's key: the same printer shows none over SNMP, or in a read in which IPP fails.
 //!
-//! Some firmware gives all its printers one UUID. So a face moves only if a node has asked its known address, and found no
-//! second printer there. A UUID that two printers have shown moves no face again.
+//! Some firmware gives all its printers one UUID. So a face moves only if a node has queried its known address and
+//! found no second printer there. A UUID that two printers have shown never moves a face again.
 
 use quire_proto::convert;
 use quire_proto::reading::{Reading, Via};
@@ -25,32 +25,39 @@ fn face_with_device(
     Ok(device.map(|device| (face, device)))
 }
 
-/// The face, unless the latest reading of its device has another UUID than this one.
-pub(super) fn unless_other(
+/// Returns `face`, unless the latest reading of its device has a UUID other than `uuid`.
+pub(super) fn filter_by_uuid(
     tables: &Overlay<'_>,
     face: Option<String>,
     uuid: Option<&str>,
 ) -> Result<Option<String>, TableError> {
-    let (Some(key), Some(uuid)) = (&face, uuid) else { return Ok(face) };
-    let last =
+    let Some(key) = &face else { return Ok(None) };
+    let Some(uuid) = uuid else { return Ok(face) };
+
+    let last_uuid =
         face_with_device(tables, key)?.and_then(|(_, device)| convert::facts_of(&device.reading).ok()?.uuid);
-    Ok(face.filter(|_| last.is_none_or(|last| last == uuid)))
+    if last_uuid.is_some_and(|last| last != uuid) {
+        return Ok(None);
+    }
+    Ok(face)
 }
 
 /// The face that showed this UUID last, unless it is of another model.
-pub(super) fn face_of(tables: &Overlay<'_>, uuid: &str, model: &str) -> Result<Option<String>, TableError> {
+pub(super) fn find_face(tables: &Overlay<'_>, uuid: &str, model: &str) -> Result<Option<String>, TableError> {
     let row: KeyRow = tables.row(Table::Keys, uuid_key(uuid).as_bytes())?.unwrap_or_default();
     let Some(key) = row.faces.first() else { return Ok(None) };
+
     let face = face_with_device(tables, key)?.map(|(face, _)| face);
     Ok(face.filter(|face| models_agree(&face.model, model)).map(|face| face.key))
 }
 
-/// The face, unless the reading comes from another printer with the same UUID.
-pub(super) fn unless_shared(
+/// Returns `face` if the reading comes from its printer. If it comes from another printer with the same UUID, marks the
+/// UUID as common and returns `None`.
+pub(super) fn confirm_move(
     tables: &mut Overlay<'_>,
     face: String,
     uuid: &str,
-    place: &ReadingLocation<'_>,
+    location: &ReadingLocation<'_>,
     reading: &Reading,
     moved_from: &str,
 ) -> Result<Option<String>, TableError> {
@@ -58,12 +65,14 @@ pub(super) fn unless_shared(
     let row: KeyRow = tables.row(Table::Keys, key.as_bytes())?.unwrap_or_default();
     let Some((_, device)) = face_with_device(tables, &face)? else { return Ok(None) };
 
-    let is_late = place.at_ms < device.metered_at_ms && device.addresses.iter().any(|it| it == place.address);
+    let is_late =
+        location.at_ms < device.metered_at_ms && device.addresses.iter().any(|it| it == location.address);
     let is_vacated = device.address.is_empty() || device.address == moved_from;
-    // Nodes ask the known address only for printers without SNMP.
+    // Nodes check the known address only for printers without SNMP.
     let has_snmp = reading.via.iter().any(|via| !matches!(via, Via::Http | Via::Https | Via::Ipp));
     let has_same_count = convert::decode(&device.reading).is_ok_and(|last| show_one_counter(&last, reading));
-    if is_late || !row.common && (is_vacated || has_snmp || has_same_count) {
+    let may_have_moved = !row.common && (is_vacated || has_snmp || has_same_count);
+    if is_late || may_have_moved {
         return Ok(Some(face));
     }
 
@@ -78,15 +87,15 @@ pub fn show_one_counter(one: &Reading, other: &Reading) -> bool {
 }
 
 /// The device that a reading with this UUID would move, if there is one.
-///
-/// # Errors
-/// When the store fails or a row is damaged.
 pub fn device_of_uuid(
     tables: &(impl TableRead + ?Sized),
     uuid: &str,
 ) -> Result<Option<DeviceRow>, TableError> {
     let row: KeyRow = tables.row(Table::Keys, uuid_key(uuid).as_bytes())?.unwrap_or_default();
-    let Some(face) = row.faces.first().filter(|_| !row.common) else { return Ok(None) };
+    if row.common {
+        return Ok(None);
+    }
+    let Some(face) = row.faces.first() else { return Ok(None) };
 
     Ok(face_with_device(tables, face)?.map(|(_, device)| device))
 }

@@ -27,7 +27,7 @@ struct ExpiryFixture {
     at_ms: u64,
     claim: u64,
     seq: u64,
-    /// Where the device is read.
+    /// The unit in which the device is read.
     unit: &'static str,
 }
 
@@ -41,10 +41,12 @@ impl ExpiryFixture {
             seq: 0,
             unit: UNIT,
         };
+
         let cluster_version = quire_proto::CLUSTER_VERSION;
         let first = Some(Member { id: 1, name: "n1".into(), cluster_version, ..Member::default() });
         world.apply(Kind::Bootstrap(Bootstrap { first, ..Bootstrap::default() }));
         world.apply(Kind::PutSettings(PutSettings { expire_after_ms: LIMIT, ..PutSettings::default() }));
+
         world.claim = world.index + 1;
         world.renew(0, 0, true);
         world
@@ -56,7 +58,8 @@ impl ExpiryFixture {
         self.tables.change(|tables| state::apply(tables, self.index, &command)).unwrap();
     }
 
-    /// The claim after `later_ms`, from a leader that hears node 1 or not.
+    /// After `later_ms`, renews the claim with the epoch `renews`, or makes a new one if that is 0. `heard` says
+    /// whether the leader hears node 1.
     fn renew(&mut self, renews: u64, later_ms: u64, heard: bool) {
         self.at_ms += later_ms;
         let heard = heard.then(|| Heard { node: 1, ..Heard::default() }).into_iter().collect();
@@ -108,7 +111,7 @@ impl ExpiryFixture {
         self.apply(Kind::Record(Record { node: 1, observations: vec![observation.encode_to_vec().into()] }));
     }
 
-    /// The device did not answer, as the owner of a unit says.
+    /// Records a missed read of the device, reported by the owner of `unit`.
     fn miss(&mut self, unit: &str) {
         self.seq += 1;
         let row = rows::unit(&self.tables, &unit.parse().unwrap()).unwrap().unwrap();
@@ -124,13 +127,13 @@ impl ExpiryFixture {
         self.apply(Kind::Record(Record { node: 1, observations: vec![silence.encode_to_vec().into()] }));
     }
 
-    /// What waits for the Web Admin of what the device is doing, with the entries' numbers.
-    fn told(&self) -> Vec<(u64, String)> {
+    /// The device statuses that wait in the outbox for the Web Admin, with their sequence numbers.
+    fn queued_statuses(&self) -> Vec<(u64, String)> {
         let waiting: Vec<OutboxEntry> = self.tables.all(Table::Outbox, &[]).unwrap();
         waiting.into_iter().filter_map(|entry| Some((entry.seq, entry.news?.status))).collect()
     }
 
-    /// The settings but for these exclusions.
+    /// Sets these exclusions, and renews the claim so that the devices are scanned.
     fn exclude(&mut self, exclude: &[&str]) {
         let exclude = exclude.iter().map(|prefix| (*prefix).to_owned()).collect();
         let settings = PutSettings { expire_after_ms: LIMIT, exclude, ..PutSettings::default() };
@@ -147,6 +150,7 @@ impl ExpiryFixture {
     }
 }
 
+/// A cluster whose one device has just been read in a served unit.
 fn ready() -> ExpiryFixture {
     let mut world = ExpiryFixture::new();
     world.grant(1);
@@ -156,47 +160,55 @@ fn ready() -> ExpiryFixture {
 }
 
 #[test]
-fn a_device_leaves_after_its_time_and_comes_back_with_its_id() {
+fn idle_device_expires_and_comes_back_with_its_id() {
     let mut world = ready();
     let id = world.device().id;
+
     for _ in 0..LIMIT / 1_000 {
         world.renew(world.claim, 1_000, true);
         assert!(!world.is_expired());
     }
+
     world.renew(world.claim, 1_000, true);
     assert!(world.is_expired());
     assert_eq!(rows::meta(&world.tables).unwrap().expired, 1);
+
     world.read();
     assert_eq!((world.device().id, world.device().expired_at_ms), (id, 0));
     assert_eq!(rows::meta(&world.tables).unwrap().expired, 0);
+
     let events: Vec<EventRow> = world.tables.all(Table::Events, &[]).unwrap();
     assert_eq!(events.iter().map(|event| event.kind.as_str()).collect::<Vec<_>>(), ["expired", "came-back"]);
     assert_eq!(rows::meta(&world.tables).unwrap().events, 2);
 }
 
 #[test]
-fn an_outage_of_the_collectors_counts_for_nothing() {
+fn outages_of_quorum_owner_or_route_do_not_count_towards_expiry() {
     let mut world = ready();
-    // No majority for a year.
+    // No quorum for a year.
     world.renew(world.claim, 365 * 24 * 3_600_000, true);
-    // The owner is away, then it does not reach the segment, then nobody has the unit.
+
+    // The owner is down, then it cannot reach the segment, then the unit has no owner.
     for _ in 0..100 {
         world.renew(world.claim, 1_000, false);
     }
+
     world.reach(false);
     for _ in 0..100 {
         world.renew(world.claim, 1_000, true);
     }
+
     world.reach(true);
     world.grant(0);
     for _ in 0..100 {
         world.renew(world.claim, 1_000, true);
     }
+
     assert!(!world.is_expired());
 }
 
 #[test]
-fn what_a_lost_node_read_does_not_grow_old_after_a_recovery() {
+fn devices_of_a_lost_node_do_not_age_after_a_recovery() {
     let mut world = ready();
     let keep = Some(Member { id: 9, name: "n9".into(), ..Member::default() });
     world.apply(Kind::Recover(Recover {
@@ -205,6 +217,7 @@ fn what_a_lost_node_read_does_not_grow_old_after_a_recovery() {
         by: "op".into(),
     }));
     assert_eq!(rows::members(&world.tables).unwrap()[0].id, 9);
+
     for _ in 0..=LIMIT / 1_000 {
         world.renew(0, 1_000, false);
     }
@@ -212,24 +225,27 @@ fn what_a_lost_node_read_does_not_grow_old_after_a_recovery() {
 }
 
 #[test]
-fn a_printer_on_a_nodes_own_cable_leaves_after_its_time_too() {
+fn directly_attached_printer_expires_by_the_clusters_clock() {
     let mut world = ExpiryFixture::new();
     world.unit = "hq:10.0.0.9/32";
     for _ in 0..30 {
         world.renew(world.claim, 1_000, true);
     }
     world.read();
-    // As it was read before the cluster's time began.
+
+    // As if it had been read before the cluster's clock started.
     let old = DeviceRow { served_mark_ms: 0, ..world.device() };
     world.tables.change(|tables| tables.put(Table::Devices, old.id.as_bytes(), &old));
     assert_eq!(idle_ms(&world.tables, &rows::meta(&world.tables).unwrap(), &old).unwrap(), 0);
+
     world.renew(world.claim, 1_000, true);
     for _ in 0..LIMIT / 1_000 {
         world.renew(world.claim, 1_000, true);
-        assert!(!world.is_expired(), "it begins when it is looked at first");
+        assert!(!world.is_expired(), "the count starts at the first scan");
     }
     world.renew(world.claim, 1_000, true);
     assert!(world.is_expired());
+
     world.read();
     assert!(!world.is_expired());
     for _ in 0..=LIMIT / 1_000 {
@@ -237,13 +253,15 @@ fn a_printer_on_a_nodes_own_cable_leaves_after_its_time_too() {
         world.renew(world.claim, 1_000, true);
     }
     assert!(world.is_expired());
-    // Once a plan has it, the unit's time counts.
+
+    // Once its unit is in a plan, the unit's clock counts.
     world.read();
     world.grant_unit(1, "10.0.0.9/32");
     for _ in 0..=LIMIT / 1_000 {
         world.renew(world.claim, 1_000, true);
     }
-    assert!(!world.is_expired(), "nobody reached it");
+    assert!(!world.is_expired(), "no node has reached it");
+
     world.reach_to("10.0.0.9/32", true);
     for _ in 0..=LIMIT / 1_000 {
         assert!(!world.is_expired());
@@ -253,23 +271,26 @@ fn a_printer_on_a_nodes_own_cable_leaves_after_its_time_too() {
 }
 
 /// Counts the rows that are read.
-struct CountingTables<'t>(&'t MemoryTables, Cell<usize>);
+struct CountingTables<'t> {
+    inner: &'t MemoryTables,
+    rows_read: Cell<usize>,
+}
 
 impl TableRead for CountingTables<'_> {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, TableError> {
-        self.1.set(self.1.get() + 1);
-        self.0.get(table, key)
+        self.rows_read.set(self.rows_read.get() + 1);
+        self.inner.get(table, key)
     }
 
     fn between(&self, table: Table, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<RawRow>, TableError> {
-        let rows = self.0.between(table, from, to, limit)?;
-        self.1.set(self.1.get() + rows.len());
+        let rows = self.inner.between(table, from, to, limit)?;
+        self.rows_read.set(self.rows_read.get() + rows.len());
         Ok(rows)
     }
 }
 
 #[test]
-fn a_measured_way_and_a_node_that_goes_cost_the_same_however_many_units_are_elsewhere() {
+fn rows_read_for_a_reach_report_or_a_lost_node_do_not_grow_with_other_units() {
     let mut world = ready();
     let segment = "10.0.0.0/24".to_owned();
     let measured = Reach { segment, hops: Some(2), reachable: true, ..Reach::default() };
@@ -277,19 +298,21 @@ fn a_measured_way_and_a_node_that_goes_cost_the_same_however_many_units_are_else
         Kind::ReportReach(ReportReach { node: 1, reaches: vec![measured] }),
         Kind::Claim(Claim { node: 1, renews: world.claim, ..Claim::default() }),
     ];
-    let read = |world: &ExpiryFixture| {
+
+    let rows_read = |world: &ExpiryFixture| {
         kinds.clone().map(|kind| {
-            let tables = CountingTables(&world.tables, Cell::default());
+            let tables = CountingTables { inner: &world.tables, rows_read: Cell::default() };
             let command = Command { at_ms: world.at_ms, kind: Some(kind), ..Command::default() };
             state::apply(&mut Overlay::new(&tables), world.index + 1, &command).unwrap();
-            tables.1.get()
+            tables.rows_read.get()
         })
     };
-    let before = read(&world);
+
+    let before = rows_read(&world);
     for n in 0..20 {
         world.grant_unit(1, &format!("10.1.{n}.0/24"));
     }
-    assert_eq!(read(&world), before);
+    assert_eq!(rows_read(&world), before);
 }
 
 #[derive(Clone, Debug)]
@@ -311,16 +334,20 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 proptest! {
-    /// Through outages of every kind: the device is expired exactly when it could have been read for longer
-    /// than the limit and was not.
+    /// Through outages of every kind, the device is expired exactly when it could have been read for longer than the
+    /// limit and was not.
     #[test]
-    fn only_time_in_which_it_could_be_read_counts(steps in proptest::collection::vec(step(), 0..120)) {
+    fn idle_time_counts_only_while_the_device_could_be_read(steps in proptest::collection::vec(step(), 0..120)) {
         let mut world = ready();
-        let (mut heard, mut reach, mut granted, mut idle) = (true, true, true, 0);
+        let mut heard = true;
+        let mut reach = true;
+        let mut granted = true;
+        let mut idle = 0;
+
         for step in steps {
             match step {
                 Step::Pass { ms, heard: now } => {
-                    // What passed, passed under those that were heard when it began.
+                    // The elapsed time counts by whether the node was heard at its beginning.
                     if ms <= MAX_RENEWAL_GAP_MS && heard && reach && granted {
                         idle += ms;
                     }
@@ -340,6 +367,7 @@ proptest! {
                     idle = 0;
                 }
             }
+
             let meta = rows::meta(&world.tables).unwrap();
             prop_assert_eq!(idle_ms(&world.tables, &meta, &world.device()).unwrap(), idle);
             prop_assert_eq!(world.is_expired(), idle > LIMIT);
@@ -348,7 +376,7 @@ proptest! {
 }
 
 #[test]
-fn a_silent_device_grows_old_in_the_unit_that_its_own_was_cut_into() {
+fn silent_device_keeps_ageing_after_its_unit_is_split() {
     const HALF: &str = "hq:10.0.0.0/25";
     let mut world = ready();
     world.grant_unit(1, "10.0.0.0/25");
@@ -357,31 +385,35 @@ fn a_silent_device_grows_old_in_the_unit_that_its_own_was_cut_into() {
     world.miss(HALF);
     assert_eq!((world.device().unit.as_str(), world.device().misses), (HALF, 1));
     assert_eq!(rows::unit(&world.tables, &HALF.parse().unwrap()).unwrap().unwrap().devices, 1);
+
     for _ in 0..LIMIT / 1_000 {
         world.renew(world.claim, 1_000, true);
         assert!(!world.is_expired());
     }
+
     world.renew(world.claim, 1_000, true);
     assert!(world.is_expired());
 }
 
 #[test]
-fn a_device_in_a_segment_that_is_searched_no_more_leaves_the_reports() {
+fn device_in_a_segment_that_is_no_longer_searched_expires() {
     let mut world = ready();
     world.drop_unit(UNIT);
+
     for _ in 0..LIMIT / 1_000 {
         world.renew(world.claim, 1_000, true);
         assert!(!world.is_expired());
     }
+
     world.renew(world.claim, 1_000, true);
     assert!(world.is_expired());
 }
 
-fn word(status: &str, seq: u64) -> (u64, String) {
+fn status_entry(status: &str, seq: u64) -> (u64, String) {
     (seq, status.to_owned())
 }
 
-/// The Web Admin has the device's reading, twice, and who it is: entries 1 to 3.
+/// An enrolled cluster whose Web Admin has acknowledged entries 1 to 3: the device's reading, twice, and its identity.
 fn enrolled() -> ExpiryFixture {
     let mut world = ready();
     world.apply(Kind::Enroll(Enroll::default()));
@@ -390,79 +422,92 @@ fn enrolled() -> ExpiryFixture {
 }
 
 #[test]
-fn the_web_admin_hears_that_a_device_is_offline_once_however_often_it_comes_and_goes() {
+fn outbox_holds_one_offline_status_however_often_the_device_comes_and_goes() {
     let mut world = enrolled();
     world.miss(UNIT);
-    assert!(world.told().is_empty(), "one miss is never offline");
+    assert!(world.queued_statuses().is_empty(), "one miss is never offline");
+
     world.miss(UNIT);
-    assert_eq!(world.told(), [word("offline", 4)]);
+    assert_eq!(world.queued_statuses(), [status_entry("offline", 4)]);
+
     world.miss(UNIT);
     world.renew(world.claim, 1_000, true);
-    assert_eq!(world.told(), [word("offline", 4)], "that is no news");
+    assert_eq!(world.queued_statuses(), [status_entry("offline", 4)], "the status has not changed");
+
     for last in [6, 8] {
-        // Its reading tells that it is back.
+        // The reading itself shows that it is back.
         world.read();
         world.miss(UNIT);
         world.miss(UNIT);
-        assert_eq!(world.told(), [word("offline", last)], "what waited makes room");
+        assert_eq!(world.queued_statuses(), [status_entry("offline", last)], "it replaces the queued one");
     }
-    // Another Web Admin knows nothing of it.
+
+    // A new Web Admin does not have the status yet.
     world.apply(Kind::Enroll(Enroll::default()));
     world.renew(world.claim, 1_000, true);
-    assert_eq!(world.told(), [word("offline", 11)]);
+    assert_eq!(world.queued_statuses(), [status_entry("offline", 11)]);
     world.renew(world.claim, 1_000, true);
-    assert_eq!(world.told(), [word("offline", 11)]);
+    assert_eq!(world.queued_statuses(), [status_entry("offline", 11)]);
 }
 
 #[test]
-fn who_is_offline_takes_no_room_from_readings_that_wait_for_the_first_web_admin() {
+fn offline_status_is_not_queued_before_the_first_enrolment() {
     let mut world = ready();
     (0..3).for_each(|_| world.miss(UNIT));
     world.renew(world.claim, 1_000, true);
-    assert!(world.told().is_empty());
+    assert!(world.queued_statuses().is_empty());
+
     world.apply(Kind::Enroll(Enroll::default()));
     world.renew(world.claim, 1_000, true);
-    assert_eq!(world.told(), [word("offline", 4)]);
+    assert_eq!(world.queued_statuses(), [status_entry("offline", 4)]);
 }
 
 #[test]
-fn nobody_knows_what_an_excluded_device_is_doing() {
+fn excluded_device_has_the_status_unknown_until_it_is_read() {
     let idle =
         |world: &ExpiryFixture| rows::status(&world.device(), Some(Status::Idle)) == Some(Status::Idle);
     let mut world = enrolled();
+
     world.exclude(&["10.0.0.64/26", "10.0.0.5/32"]);
-    assert_eq!((idle(&world), world.told()), (false, vec![word("unknown", 4)]));
+    assert_eq!((idle(&world), world.queued_statuses()), (false, vec![status_entry("unknown", 4)]));
+
     world.exclude(&["10.0.0.64/26"]);
-    assert_eq!((idle(&world), world.told()), (true, vec![word("", 5)]), "as far as it said");
+    assert_eq!((idle(&world), world.queued_statuses()), (true, vec![status_entry("", 5)]), "as last read");
+
     world.exclude(&["10.0.0.0/24"]);
     world.read();
-    assert!(idle(&world), "whoever read it knows");
+    assert!(idle(&world), "a reading shows the status");
 }
 
 #[test]
-fn a_device_that_is_in_no_unit_any_more_is_unknown_as_soon_as_the_plan_has_settled() {
+fn device_without_a_unit_becomes_unknown_once_the_plan_has_settled() {
     const HALF: &str = "hq:10.0.0.0/25";
     let idle =
         |world: &ExpiryFixture| rows::status(&world.device(), Some(Status::Idle)) == Some(Status::Idle);
     let mut world = enrolled();
+
     world.drop_unit(UNIT);
     world.renew(world.claim, 1_000, true);
     assert!(idle(&world), "the unit that takes over may come with the next entry");
+
     world.grant_unit(1, "10.0.0.0/25");
     world.renew(world.claim, REPLAN_GRACE_MS, true);
     assert!(idle(&world), "its owner reads it");
+
     world.grant_unit(0, "10.0.0.0/25");
     world.renew(world.claim, REPLAN_GRACE_MS, true);
     assert!(idle(&world), "the next owner will");
-    assert!(world.told().is_empty());
+    assert!(world.queued_statuses().is_empty());
 
     world.drop_unit(HALF);
     world.renew(world.claim, REPLAN_GRACE_MS, true);
-    assert_eq!((idle(&world), world.told()), (false, vec![word("unknown", 4)]));
+    assert_eq!((idle(&world), world.queued_statuses()), (false, vec![status_entry("unknown", 4)]));
+
     world.drop_unit("hq:10.9.0.0/24");
     world.renew(world.claim, 1_000, true);
-    assert!(!idle(&world), "whatever else is planned");
+    assert!(!idle(&world), "dropping another unit does not restart the grace period");
+
     world.grant(1);
     world.renew(world.claim, 1_000, true);
-    assert_eq!((idle(&world), world.told()), (true, vec![word("", 5)]), "as far as it said");
+    assert_eq!((idle(&world), world.queued_statuses()), (true, vec![status_entry("", 5)]), "as last read");
 }

@@ -8,25 +8,30 @@ use proptest::prelude::*;
 
 const HOUR: u64 = 3_600_000;
 
-fn counted() -> Bytes {
-    telling(7)
+fn reading_with_a_total() -> Bytes {
+    reading_with_total(7)
 }
 
-fn telling(total: u64) -> Bytes {
+fn reading_with_total(total: u64) -> Bytes {
     let mut reading = quire_proto::reading::Reading::default();
     reading.counters.total = Some(total);
     quire_proto::convert::encode(&reading)
 }
 
 fn row(n: u64, device: u8, at_ms: u64) -> ReadingRow {
-    let (id, device) = (format!("r-{n}"), format!("device{device}"));
-    ReadingRow { id, device, at_ms, reading: counted(), ..ReadingRow::default() }
+    ReadingRow {
+        id: format!("r-{n}"),
+        device: format!("device{device}"),
+        at_ms,
+        reading: reading_with_a_total(),
+        ..ReadingRow::default()
+    }
 }
 
-fn apply(tables: &mut MemoryTables, meta: &mut Meta, row: &ReadingRow, now: u64, bounds: &HistoryLimits) {
+fn store(tables: &mut MemoryTables, meta: &mut Meta, row: &ReadingRow, now: u64, limits: &HistoryLimits) {
     tables.change(|overlay| {
         put(overlay, meta, row).unwrap();
-        compact(overlay, meta, now, 1, bounds).unwrap();
+        compact(overlay, meta, now, 1, limits).unwrap();
     });
 }
 
@@ -34,72 +39,84 @@ fn kept(tables: &MemoryTables) -> Vec<ReadingRow> {
     tables.all(Table::Readings, &[]).unwrap()
 }
 
-/// In order, late, and late into a day that is behind.
+/// The readings without a total arrive in order, and one arrives after its day was compacted.
 #[test]
 fn a_day_keeps_its_total_when_its_last_reading_has_none() {
-    let (mut tables, mut meta) = (MemoryTables::default(), Meta::default());
-    let mut come = |hour: u64, has: bool, now: u64| {
-        let reading = if has { counted() } else { Bytes::new() };
+    let mut tables = MemoryTables::default();
+    let mut meta = Meta::default();
+    let mut add = |hour: u64, has_total: bool, now: u64| {
+        let reading = if has_total { reading_with_a_total() } else { Bytes::new() };
         let row = ReadingRow { reading, ..row(hour, 1, hour * HOUR) };
-        apply(&mut tables, &mut meta, &row, now * HOUR, &LIMITS);
+        store(&mut tables, &mut meta, &row, now * HOUR, &LIMITS);
         kept(&tables).into_iter().map(|row| row.id).collect::<Vec<_>>()
     };
-    for (hour, has) in [(0, false), (1, true), (2, true), (3, false), (4, false)] {
-        come(hour, has, hour);
+
+    for (hour, has_total) in [(0, false), (1, true), (2, true), (3, false), (4, false)] {
+        add(hour, has_total, hour);
     }
-    come(100, true, 100);
-    assert_eq!(come(5, false, 100), ["r-2", "r-100"]);
+    add(100, true, 100);
+
+    assert_eq!(add(5, false, 100), ["r-2", "r-100"]);
 }
 
 #[test]
-fn a_total_of_0_is_a_days_last_word_only_where_there_is_no_other() {
+fn day_keeps_a_total_of_0_only_if_it_has_no_other() {
     let days = |totals: [u64; 4]| {
-        let (mut tables, mut meta) = (MemoryTables::default(), Meta::default());
+        let mut tables = MemoryTables::default();
+        let mut meta = Meta::default();
         for (n, total) in (0..).zip(totals) {
-            let row = ReadingRow { reading: telling(total), ..row(n, 1, n * HOUR) };
-            apply(&mut tables, &mut meta, &row, n * HOUR, &LIMITS);
+            let row = ReadingRow { reading: reading_with_total(total), ..row(n, 1, n * HOUR) };
+            store(&mut tables, &mut meta, &row, n * HOUR, &LIMITS);
         }
+
         tables.change(|overlay| compact(overlay, &mut meta, 100 * HOUR, 10, &LIMITS)).unwrap();
         kept(&tables).into_iter().map(|row| row.id).collect::<Vec<_>>()
     };
-    assert_eq!(days([500, 510, 0, 0]), ["r-1"], "it was starting in the evening");
+
+    assert_eq!(days([500, 510, 0, 0]), ["r-1"], "it was booting in the evening");
     assert_eq!(days([0, 0, 0, 0]), ["r-3"]);
 }
 
-/// However often it was read afterwards.
 #[test]
 fn a_days_total_outlives_any_number_of_readings_without_one() {
-    let (mut tables, mut meta) = (MemoryTables::default(), Meta::default());
+    let mut tables = MemoryTables::default();
+    let mut meta = Meta::default();
     for n in 0..2_000 {
-        let reading = if n == 0 { counted() } else { Bytes::new() };
+        let reading = if n == 0 { reading_with_a_total() } else { Bytes::new() };
         let row = ReadingRow { reading, ..row(n, 1, n * 10_000) };
-        apply(&mut tables, &mut meta, &row, n * 10_000, &LIMITS);
+        store(&mut tables, &mut meta, &row, n * 10_000, &LIMITS);
     }
+
     tables.change(|overlay| compact(overlay, &mut meta, 100 * HOUR, 1_000, &LIMITS)).unwrap();
     assert_eq!(kept(&tables).into_iter().map(|row| row.id).collect::<Vec<_>>(), ["r-0"]);
     assert_eq!((meta.detailed_readings, meta.daily_readings), (0, 1));
 }
 
 #[test]
-fn a_month_of_hours_becomes_a_month_of_days_and_two_days_of_hours() {
-    let (mut tables, mut meta) = (MemoryTables::default(), Meta::default());
+fn hourly_readings_older_than_two_days_are_compacted_to_one_a_day() {
+    let mut tables = MemoryTables::default();
+    let mut meta = Meta::default();
     for hour in 0..30 * 24 {
-        apply(&mut tables, &mut meta, &row(hour, 1, hour * HOUR), hour * HOUR, &LIMITS);
+        store(&mut tables, &mut meta, &row(hour, 1, hour * HOUR), hour * HOUR, &LIMITS);
     }
+
     let readings = kept(&tables);
-    let (now, detail) = ((30 * 24 - 1) * HOUR, 2 * rows::DAY_MS);
+    let now = (30 * 24 - 1) * HOUR;
+    let detail = 2 * rows::DAY_MS;
     let recent = readings.iter().filter(|row| row.at_ms >= now - detail).count();
     assert_eq!(recent, 49);
+
     let old: Vec<u64> = readings.iter().filter(|r| r.at_ms < now - detail).map(|r| r.at_ms).collect();
     assert!(old.iter().all(|at| at % rows::DAY_MS == 23 * HOUR), "{old:?}");
-    assert_eq!(old.len(), 27, "every day that is behind");
+    assert_eq!(old.len(), 27, "one for each compacted day");
+
     assert_eq!(meta.detailed_readings + meta.daily_readings, readings.len() as u64);
     let last = device_readings(&tables, "device1", 3).unwrap();
     assert_eq!(last.iter().map(|row| row.at_ms).collect::<Vec<_>>(), [now, now - HOUR, now - 2 * HOUR]);
 }
 
 #[test]
-fn days_go_along_however_often_a_device_was_read_since() {
+fn reassignment_moves_the_daily_readings_however_many_newer_ones_there_are() {
     let tables = MemoryTables::default();
     let mut overlay = Overlay::new(&tables);
     let mut meta = Meta::default();
@@ -108,6 +125,7 @@ fn days_go_along_however_often_a_device_was_read_since() {
     for (n, at_ms) in (0..).zip(days.chain(since)) {
         put(&mut overlay, &mut meta, &row(n, 1, at_ms)).unwrap();
     }
+
     reassign_readings(&mut overlay, "device1", "device2", "").unwrap();
     let moved = device_readings(&overlay, "device2", 10_000).unwrap();
     let days: Vec<u64> = moved.iter().map(|row| rows::day(row.at_ms)).filter(|day| *day < 10).collect();
@@ -115,124 +133,148 @@ fn days_go_along_however_often_a_device_was_read_since() {
 }
 
 #[test]
-fn what_is_too_old_or_too_much_goes_oldest_first() {
-    let (mut tables, mut meta) = (MemoryTables::default(), Meta::default());
-    let bounds = HistoryLimits { daily_rows: 5, daily_ms: 100 * rows::DAY_MS, ..LIMITS };
+fn daily_readings_beyond_the_age_or_row_limit_are_dropped_oldest_first() {
+    let mut tables = MemoryTables::default();
+    let mut meta = Meta::default();
+    let limits = HistoryLimits { daily_rows: 5, daily_ms: 100 * rows::DAY_MS, ..LIMITS };
     for day in 0..40 {
-        apply(&mut tables, &mut meta, &row(day, 1, day * rows::DAY_MS), day * rows::DAY_MS, &bounds);
+        store(&mut tables, &mut meta, &row(day, 1, day * rows::DAY_MS), day * rows::DAY_MS, &limits);
     }
+
     let days: Vec<u64> = kept(&tables).iter().map(|row| rows::day(row.at_ms)).collect();
     assert_eq!(days, (32..40).collect::<Vec<_>>(), "five days, and all of the last two");
+
     for n in 0..3 {
-        // Nothing comes in for long, then something does.
-        apply(&mut tables, &mut meta, &row(90 + n, 2, 200 * rows::DAY_MS), 200 * rows::DAY_MS, &bounds);
+        // Readings arrive again after a long pause.
+        store(&mut tables, &mut meta, &row(90 + n, 2, 200 * rows::DAY_MS), 200 * rows::DAY_MS, &limits);
     }
+
     assert!(kept(&tables).iter().all(|row| row.device == "device2"), "{:?}", kept(&tables));
     assert_eq!(tables.range(Table::DeviceReadings, &[], 100).unwrap().len(), kept(&tables).len());
 }
 
-/// The days of the readings that are left when nothing more can go.
-fn given_up(tables: &mut MemoryTables, meta: &mut Meta, spared: u64) -> Vec<u64> {
-    let (before, promised) = (kept(tables).len() as u64 + meta.given_up, count_beyond(meta, spared));
+/// Frees disk space until nothing more can be dropped. Returns the day of each reading that is left.
+fn free_all(tables: &mut MemoryTables, meta: &mut Meta, min_kept: u64) -> Vec<u64> {
+    let before = kept(tables).len() as u64 + meta.given_up;
+    let promised = count_beyond(meta, min_kept);
     let through = meta.given_up + promised;
-    while tables.change(|overlay| drop_batch(overlay, meta, 720 * HOUR, (10, spared))).unwrap() {}
+
+    while tables.change(|overlay| drop_batch(overlay, meta, 720 * HOUR, 10, min_kept)).unwrap() {}
+
     let readings = kept(tables);
     assert_eq!(readings.len() as u64 + meta.given_up, before);
-    assert!(meta.given_up >= through, "{promised} were to go");
+    assert!(meta.given_up >= through, "at least {promised} should have been dropped");
     assert_eq!(meta.detailed_readings + meta.daily_readings, readings.len() as u64);
     assert_eq!(tables.range(Table::DeviceReadings, &[], 1_000).unwrap().len(), readings.len());
     readings.iter().map(|row| rows::day(row.at_ms)).collect()
 }
 
 #[test]
-fn a_full_disk_takes_hours_then_days_and_never_what_is_needed() {
+fn full_disk_drops_detailed_then_daily_readings_but_no_latest_or_pending_one() {
     let mut tables = MemoryTables::default();
-    // One of them waits for the Web Admin.
+    // One reading is pending for the Web Admin.
     let mut meta = Meta { devices: 2, outbox_next: 2, ..Meta::default() };
-    // Silent ever since.
-    apply(&mut tables, &mut meta, &row(1_000, 2, 0), 0, &LIMITS);
+    // This device is never read again.
+    store(&mut tables, &mut meta, &row(1_000, 2, 0), 0, &LIMITS);
     for hour in 0..720 {
-        // The last one of the fourth day.
+        // The pending reading is the last one of the fourth day.
         let row = ReadingRow { outbox_seq: u64::from(hour == 95), ..row(hour, 1, hour * HOUR) };
-        apply(&mut tables, &mut meta, &row, hour * HOUR, &LIMITS);
+        store(&mut tables, &mut meta, &row, hour * HOUR, &LIMITS);
     }
-    let waits = rows::number_key(1);
-    tables.change(|overlay| overlay.put_bytes(Table::Outbox, &waits, Bytes::new()));
-    let all_days = given_up(&mut tables, &mut meta, 30);
+
+    let pending_key = rows::number_key(1);
+    tables.change(|overlay| overlay.put_bytes(Table::Outbox, &pending_key, Bytes::new()));
+
+    let all_days = free_all(&mut tables, &mut meta, 30);
     assert_eq!(all_days.iter().filter(|day| **day < 28).count(), 29, "hours go first: {all_days:?}");
-    assert_eq!(given_up(&mut tables, &mut meta, 5), [0, 3, 26, 27, 28, 29, 29, 29, 29, 29]);
-    assert_eq!(given_up(&mut tables, &mut meta, 0), [0, 3, 29]);
-    tables.change(|overlay| overlay.delete(Table::Outbox, &waits));
-    assert_eq!(given_up(&mut tables, &mut meta, 0), [0, 29], "acknowledged");
+    assert_eq!(free_all(&mut tables, &mut meta, 5), [0, 3, 26, 27, 28, 29, 29, 29, 29, 29]);
+    assert_eq!(free_all(&mut tables, &mut meta, 0), [0, 3, 29]);
+
+    tables.change(|overlay| overlay.delete(Table::Outbox, &pending_key));
+    assert_eq!(free_all(&mut tables, &mut meta, 0), [0, 29], "acknowledged");
 }
 
 proptest! {
-    /// In whichever order readings come in, however late: the last one of every device's day is there, the index
-    /// agrees with the table, and a day that is behind has one reading a device.
+    /// In whatever order and however late readings arrive: the last one of each device and day is kept, the index
+    /// agrees with the table, and a compacted day has one reading per device.
     #[test]
-    fn the_last_of_a_day_is_never_lost(
+    fn last_reading_of_a_day_is_never_lost(
         steps in proptest::collection::vec((0u8..3, 0u64..240, 0u64..120), 1..150),
         detail_rows in 1u64..40,
     ) {
-        let bounds = HistoryLimits { detail_rows, ..LIMITS };
-        let (mut tables, mut meta) = (MemoryTables::default(), Meta::default());
-        let (mut now, mut last) = (0, BTreeMap::new());
+        let limits = HistoryLimits { detail_rows, ..LIMITS };
+        let mut tables = MemoryTables::default();
+        let mut meta = Meta::default();
+        let mut now = 0;
+        let mut last = BTreeMap::new();
+
         for (n, (device, age, pass)) in steps.into_iter().enumerate() {
             now += pass * HOUR / 10;
             let row = row(n as u64, device, now.saturating_sub(age * HOUR));
+
             let this = (row.at_ms, row.id.clone());
             let best = last.entry((row.device.clone(), rows::day(row.at_ms))).or_insert_with(|| this.clone());
-            // Of two in one millisecond the device's own order decides: the lower id stands first.
-            let first = |(at, id): &(u64, String)| (u64::MAX - at, id.clone());
-            if first(&this) < first(best) {
+            // Of two readings in one millisecond, the order of the index decides: the lower id comes first.
+            let index_order = |(at, id): &(u64, String)| (u64::MAX - at, id.clone());
+            if index_order(&this) < index_order(best) {
                 *best = this;
             }
-            apply(&mut tables, &mut meta, &row, now, &bounds);
+
+            store(&mut tables, &mut meta, &row, now, &limits);
             let readings = kept(&tables);
             for best in last.values() {
                 prop_assert!(readings.iter().any(|row| (row.at_ms, &row.id) == (best.0, &best.1)), "{best:?}");
             }
             prop_assert_eq!(meta.detailed_readings + meta.daily_readings, readings.len() as u64);
             prop_assert_eq!(tables.range(Table::DeviceReadings, &[], 1_000).unwrap().len(), readings.len());
-            let mut behind = BTreeMap::new();
+
+            let mut compacted = BTreeMap::new();
             for row in readings.iter().filter(|r| reading_key(r.at_ms, &r.id)[..] <= meta.compacted_through[..]) {
-                *behind.entry((row.device.clone(), rows::day(row.at_ms))).or_insert(0) += 1;
+                *compacted.entry((row.device.clone(), rows::day(row.at_ms))).or_insert(0) += 1;
             }
-            prop_assert!(behind.values().all(|count| *count == 1), "{behind:?}");
+            prop_assert!(compacted.values().all(|count| *count == 1), "{compacted:?}");
         }
     }
 
-    /// The same of a known device, whose readings name those that they stand for. Some have no total, and some come late.
+    /// The same for a known device, whose readings name those that they supersede. Some have no total, and some are
+    /// late.
     #[test]
-    fn a_day_keeps_one_reading_whichever_stands_for_others(
+    fn compacted_day_keeps_its_best_reading_when_readings_supersede_each_other(
         steps in proptest::collection::vec((0u64..60, 0u64..120, 0u8..4), 1..150),
         detail_rows in 1u64..40,
     ) {
-        let bounds = HistoryLimits { detail_rows, ..LIMITS };
-        let (mut tables, mut meta) = (MemoryTables::default(), Meta::default());
+        let limits = HistoryLimits { detail_rows, ..LIMITS };
+        let mut tables = MemoryTables::default();
+        let mut meta = Meta::default();
         let mut device = DeviceRow { faces: vec!["f".into()], ..DeviceRow::default() };
-        let (mut now, mut days) = (0, BTreeMap::new());
-        for (n, (age, pass, what)) in (0u64..).zip(steps) {
+        let mut now = 0;
+        let mut days = BTreeMap::new();
+
+        for (n, (age, pass, kind)) in (0u64..).zip(steps) {
             now += pass * HOUR / 10;
-            // No two are of one time.
-            let (at_ms, counts) = (now.saturating_sub(age.saturating_sub(40) * HOUR) + n, what > 0);
-            let reading = if counts { counted() } else { Bytes::new() };
+            // Adding `n` makes the times distinct.
+            let at_ms = now.saturating_sub(age.saturating_sub(40) * HOUR) + n;
+            let has_total = kind > 0;
+            let reading = if has_total { reading_with_a_total() } else { Bytes::new() };
             let mut row = ReadingRow { reading, ..row(n, 1, at_ms) };
             device.last_seen_ms = device.last_seen_ms.max(at_ms);
-            if what == 3 {
+            if kind == 3 {
                 // It had another face for a while.
                 device.standing = None;
             }
-            link_superseded(&mut device, &mut row, !counts);
-            apply(&mut tables, &mut meta, &row, now, &bounds);
-            let last = days.entry(rows::day(at_ms)).or_insert((counts, at_ms));
-            *last = (*last).max((counts, at_ms));
+
+            link_superseded(&mut device, &mut row, !has_total);
+            store(&mut tables, &mut meta, &row, now, &limits);
+            let last = days.entry(rows::day(at_ms)).or_insert((has_total, at_ms));
+            *last = (*last).max((has_total, at_ms));
+
             let readings = kept(&tables);
             for (_, at_ms) in days.values() {
                 prop_assert!(readings.iter().any(|row| row.at_ms == *at_ms), "{at_ms}");
             }
             prop_assert_eq!(meta.detailed_readings + meta.daily_readings, readings.len() as u64);
             prop_assert_eq!(tables.range(Table::DeviceReadings, &[], 1_000).unwrap().len(), readings.len());
+
             let is_old = |row: &ReadingRow| {
                 reading_key(row.at_ms, &row.id)[..] <= meta.compacted_through[..]
             };

@@ -10,7 +10,7 @@ use crate::version::VERSION_9;
 
 /// The number of [`fields`].
 pub const COUNTER_COUNT: usize = 11;
-/// The first so many of them are metered at cluster version 8.
+/// Cluster version 8 meters only this many of them, counted from the first.
 const VERSION_8_COUNTER_COUNT: usize = 9;
 
 /// The names of the [`fields`] in a reading's sources.
@@ -74,7 +74,8 @@ pub(crate) fn metered_samples<'r>(
     if cluster_version < VERSION_9 {
         samples[VERSION_8_COUNTER_COUNT..].fill(None);
     } else if may_be_booting(meters, &samples) {
-        // A meter that began at this 0 would take the device's lifetime count for usage.
+        // Drop the zeros of counters that have no meter from this source yet. A meter that began at 0 would count the
+        // device's lifetime total as usage.
         let is_known = |sample: &CounterSample<'_>| meters.iter().any(|meter| sample.has_same_source(meter));
         for sample in &mut samples[1..] {
             sample.take_if(|sample| sample.value == 0 && !is_known(sample));
@@ -82,33 +83,41 @@ pub(crate) fn metered_samples<'r>(
     } else {
         hold_differences(meters, &mut samples);
     }
+
     samples
 }
 
-/// Keeps a counter that is derived as a difference at its last value while it is a few pages lower and the
-/// total is not. The device printed between the reads of the two operands: that is no reset.
+/// Keeps a counter that is derived as a difference at its last value while it is a few pages lower and the total is
+/// not. That is no reset: the device printed between the reads of the two operands.
 fn hold_differences(meters: &[Meter], samples: &mut CounterSamples<'_>) {
     let last_value = |sample: &CounterSample<'_>| {
         meters.iter().find(|meter| sample.continues(meter) && meter.before.is_none()).map(|meter| meter.value)
     };
+
     let [Some(total), rest @ ..] = samples else { return };
     if last_value(total).is_none_or(|last| total.value < last) {
         return;
     }
+
     for sample in rest.iter_mut().flatten().filter(|sample| is_difference(sample.source)) {
-        let held = sample.value..=sample.value.saturating_add(READ_TOLERANCE);
-        sample.value = last_value(sample).filter(|last| held.contains(last)).unwrap_or(sample.value);
+        if let Some(last) = last_value(sample)
+            && last > sample.value
+            && last - sample.value <= READ_TOLERANCE
+        {
+            sample.value = last;
+        }
     }
 }
 
-/// Whether a source is OIDs of which one is subtracted.
+/// Whether a source is a formula of OIDs with a subtraction.
 fn is_difference(source: &str) -> bool {
     source.contains('-') && source.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'.' | b'+' | b'-'))
 }
 
 /// Whether a device that has reported a total before reports none now, or 0.
-fn may_be_booting(meters: &[Meter], [total, ..]: &CounterSamples<'_>) -> bool {
-    let has_counted = |meter: &Meter| 0 < confirmed_state(meter).value || meter.elsewhere.is_some();
-    total.is_none_or(|total| total.value == 0)
-        && meters.iter().any(|meter| meter.field == TOTAL && has_counted(meter))
+fn may_be_booting(meters: &[Meter], samples: &CounterSamples<'_>) -> bool {
+    let lacks_total = samples[0].is_none_or(|total| total.value == 0);
+    let has_counted = |meter: &Meter| confirmed_state(meter).value > 0 || meter.elsewhere.is_some();
+
+    lacks_total && meters.iter().any(|meter| meter.field == TOTAL && has_counted(meter))
 }

@@ -11,20 +11,21 @@ mod wraps;
 
 const HOUR: u64 = 3_600_000;
 
-/// Follows the counters of a reading and their sources.
+/// Advances the meters by a reading's counters and their sources.
 fn follow(
     meters: &mut Vec<Meter>,
     counters: &Counters,
     sources: &BTreeMap<String, String>,
     at_ms: u64,
 ) -> Vec<EventRow> {
-    let told = super::samples_from(counters, |full| sources.get(full).map(String::as_str));
-    advance_samples(meters, &told, at_ms)
+    let samples = super::samples_from(counters, |path| sources.get(path).map(String::as_str));
+    advance_samples(meters, &samples, at_ms)
 }
 
-/// Follows totals, one an hour; answers the meter and the kinds of events.
+/// Feeds in totals, one an hour. Returns the meter and the kinds of the events.
 fn follow_totals(totals: &[u64]) -> (Meter, Vec<String>) {
-    let (mut meters, mut kinds) = (Vec::new(), Vec::new());
+    let mut meters = Vec::new();
+    let mut kinds = Vec::new();
     for (n, total) in totals.iter().enumerate() {
         let counters = Counters { total: Some(*total), ..Counters::default() };
         let events = follow(&mut meters, &counters, &BTreeMap::new(), HOUR * (n as u64 + 1));
@@ -41,155 +42,183 @@ fn a_counter_that_goes_down_starts_an_epoch() {
 }
 
 #[test]
-fn a_reset_that_is_taken_back_was_none() {
+fn reset_is_reverted_when_the_old_count_returns() {
     let (meter, kinds) = follow_totals(&[1_000, 0, 1_020, 1_030]);
     assert_eq!((meter.epoch, usage(&meter)), (1, 30));
     assert_eq!(kinds, ["counter-reset", "counter-back"]);
 }
 
 #[test]
-fn a_device_that_tells_nothing_for_a_while_did_not_print_its_whole_life_again() {
+fn total_that_reads_0_for_a_while_is_not_billed_again_when_it_returns() {
     let (meter, kinds) = follow_totals(&[500_000, 0, 0, 500_020, 500_030]);
     assert_eq!((meter.epoch, usage(&meter), meter.value), (1, 30, 500_030));
     assert_eq!(kinds, ["counter-reset", "counter-back"]);
+
     let (meter, _) = follow_totals(&[5_000, 0, 0, 0, 5_020]);
-    assert_eq!((meter.epoch, usage(&meter)), (1, 20), "nor one that has printed little");
+    assert_eq!((meter.epoch, usage(&meter)), (1, 20), "also on a device that has printed little");
+
     let (meter, _) = follow_totals(&[5_000, 5_010, 0, 0, 3_000, 5_020, 5_030]);
-    assert_eq!((meter.epoch, usage(&meter)), (2, 5_040), "a counter that was reset and comes by");
+    assert_eq!((meter.epoch, usage(&meter)), (2, 5_040), "a real reset, which later passes the old value");
 }
 
 #[test]
-fn a_wrap_is_no_reset() {
+fn decrease_is_a_wrap_only_from_just_below_2_to_the_32() {
     let (meter, kinds) = follow_totals(&[(1 << 32) - 100, 50]);
     assert_eq!((meter.epoch, meter.wraps, usage(&meter)), (1, 1, 150));
     assert_eq!(kinds, ["counter-wrap"]);
+
     let (meter, kinds) = follow_totals(&[3_000_000_000, 50]);
     assert_eq!((meter.epoch, usage(&meter)), (2, 0), "nobody prints a billion pages in an hour");
     assert_eq!(kinds, ["counter-reset"]);
+
     let (meter, _) = follow_totals(&[(1 << 33) - 100, 50]);
     assert_eq!(meter.epoch, 2, "not a Counter32");
 }
 
 #[test]
-fn a_printer_that_starts_has_not_gone_past_2_to_the_32() {
+fn total_of_0_from_a_booting_printer_is_no_wrap() {
     let before = (1 << 32) - 5_000;
     let (meter, kinds) = follow_totals(&[before, 0, before + 10, before + 20]);
     assert_eq!((meter.wraps, usage(&meter)), (0, 20), "5,000 pages that nobody printed");
     assert_eq!(kinds, ["counter-reset", "counter-back"]);
+
     let (meter, kinds) = follow_totals(&[before, 0, 30, 40]);
-    assert_eq!((meter.wraps, usage(&meter)), (1, 5_040), "unless it did so meanwhile");
+    assert_eq!((meter.wraps, usage(&meter)), (1, 5_040), "a real wrap, with a 0 in between");
     assert_eq!(kinds, ["counter-reset", "counter-wrap"]);
 }
 
 #[test]
-fn a_device_that_is_met_while_it_starts_did_not_print_its_whole_life_since() {
+fn meter_first_seen_at_0_starts_at_its_first_real_value() {
     let (meter, kinds) = follow_totals(&[0, 0, 60_000, 60_010]);
     assert_eq!((meter.epoch, usage(&meter), kinds.len()), (1, 10, 0));
+
     let (meter, _) = follow_totals(&[0, 500_000, 500_010, 500_020]);
     assert_eq!((meter.epoch, usage(&meter)), (1, 20));
+
     let each = [[0, 0, 0], [60_000, 9_000, 0], [60_010, 9_005, 3], [60_020, 9_010, 5]];
-    assert_eq!(used_of(&each), [20, 10, 5], "beside a total, 0 is a number");
+    assert_eq!(used_of(&each), [20, 10, 5], "next to a real total, a 0 is real");
+
     let elsewhere = [(5_000, "a", None), (0, "b", None), (60_000, "b", None), (60_010, "b", None)];
-    assert_eq!(follow_sources(&elsewhere)[3], (2, 10, 0), "so does another source");
+    assert_eq!(follow_sources(&elsewhere)[3], (2, 10, 0), "a new source that first reads 0");
 }
 
 #[test]
-fn the_first_pages_in_colour_count_though_the_device_was_starting_before() {
-    let starting = [[1_000, 0, 0], [0, 0, 0], [1_010, 7, 1], [1_020, 9, 1]];
-    assert_eq!(used_of(&starting), [20, 9, 1]);
+fn first_colour_pages_count_even_after_a_reading_of_all_zeros() {
+    let booting = [[1_000, 0, 0], [0, 0, 0], [1_010, 7, 1], [1_020, 9, 1]];
+    assert_eq!(used_of(&booting), [20, 9, 1]);
+
     let reset = [[1_000, 0, 0], [0, 0, 0], [10, 7, 1], [20, 9, 1]];
     assert_eq!(used_of(&reset), [20, 9, 1]);
 }
 
 #[test]
-fn a_press_keeps_its_pages_when_its_count_begins_elsewhere() {
+fn press_is_still_billed_after_a_new_source_or_days_of_zeros() {
     let used_by = |totals: &[(u64, &str)]| {
         let mut meters = Vec::new();
         for (day, (total, source)) in (1..).zip(totals) {
-            let reading = told(&[("total", *total, *source)], None);
+            let reading = reading_of(&[("total", *total, *source)], None);
             follow(&mut meters, &reading.counters, &reading.sources, day * 24 * HOUR);
         }
         usage(&meters[0])
     };
+
     let source =
         [(500_000, "a"), (550_000, "a"), (600_000, "a"), (700_000, "b"), (750_000, "b"), (800_000, "b")];
     assert_eq!(used_by(&source), 200_000, "another source");
+
     let idle = [(0, "a"), (0, "a"), (0, "a"), (50_000, "a"), (100_000, "a"), (150_000, "a")];
-    assert_eq!(used_by(&idle), 100_000, "it told nothing but 0 for days");
+    assert_eq!(used_by(&idle), 100_000, "it reported only 0 for days");
 }
 
 #[test]
-fn a_jump_is_an_event_when_it_is_confirmed_and_nobodys_use() {
+fn jump_is_not_usage_and_causes_an_event_once_confirmed() {
     let (meter, kinds) = follow_totals(&[1_000, 3_000_000_000]);
     assert_eq!((usage(&meter), meter.value, kinds.len()), (0, 3_000_000_000, 0), "not yet");
+
     let (meter, kinds) = follow_totals(&[1_000, 3_000_000_000, 1_001, 1_002]);
     assert_eq!((meter.epoch, usage(&meter)), (1, 2));
     assert_eq!(kinds, ["counter-back"]);
+
     let (meter, kinds) = follow_totals(&[1_000, 500_000, 500_010, 500_020]);
     assert_eq!((meter.epoch, usage(&meter)), (2, 20));
     assert_eq!(kinds, ["counter-jump"]);
+
     let (meter, kinds) = follow_totals(&[1_000, 3_000_000_000, 5, 1_001]);
     assert_eq!((meter.epoch, usage(&meter)), (1, 1), "wrong twice, up and down");
     assert_eq!(kinds, ["counter-reset", "counter-back"]);
+
     let (meter, _) = follow_totals(&[1_000, 3_000_000_000, 5, 6]);
-    assert_eq!((meter.epoch, usage(&meter)), (2, 1), "a reset behind it");
+    assert_eq!((meter.epoch, usage(&meter)), (2, 1), "a reset after the wrong value");
+
     let (meter, _) = follow_totals(&[1_000, 0, 3_000_000_000, 1_001]);
     assert_eq!((meter.epoch, usage(&meter)), (1, 1), "wrong twice, down and up");
+
     let (meter, kinds) = follow_totals(&[1_000, 1_000_000, 2_000_000, 3_000_000]);
-    assert_eq!((usage(&meter), kinds.len()), (0, 0), "what always jumps counts something else");
+    assert_eq!((usage(&meter), kinds.len()), (0, 0), "a counter that always jumps counts something else");
 }
 
 #[test]
-fn a_jump_is_nobodys_use_however_long_ago_the_counter_was_reset_or_told_by_another_source() {
+fn jump_is_not_usage_even_long_after_a_reset_or_a_change_of_source() {
     let since = (1..100).map(|n| 10 * n);
     let totals: Vec<u64> = [20_000, 0].into_iter().chain(since).chain([3_000_000, 3_000_010]).collect();
     let (meter, kinds) = follow_totals(&totals);
     assert_eq!(usage(&meter), 1_000);
     assert_eq!(kinds, ["counter-reset", "counter-jump"]);
+
     let meanwhile = (30_000..30_060).map(|total| (total, "b", None));
-    let told: Vec<_> =
+    let readings: Vec<_> =
         [(60_000, "a", None)].into_iter().chain(meanwhile).chain([(3_060_060, "a", None)]).collect();
-    assert_eq!(follow_sources(&told).last(), Some(&(2, 59, 0)));
+    assert_eq!(follow_sources(&readings).last(), Some(&(2, 59, 0)));
 }
 
 #[test]
-fn another_board_is_nobodys_use_on_any_counter() {
+fn board_with_a_higher_total_adds_no_usage_on_any_counter() {
     let board =
         [[11_600, 500, 70], [2_011_601, 40_500, 75], [2_011_611, 40_505, 75], [2_011_621, 40_507, 76]];
     let (meters, events) = follow_all(&board);
     assert_eq!(meters.iter().map(usage).collect::<Vec<_>>(), [20, 7, 1]);
-    let told = events.iter().map(|event| (&*event.kind, &*event.field, event.before, event.after));
+
+    let actual = events.iter().map(|event| (&*event.kind, &*event.field, event.before, event.after));
     let jump = |field, before, after| ("counter-jump", field, Some(before), Some(after));
     let jumps = [
         jump("counters.total", 11_600, 2_011_601),
         jump("counters.color", 500, 40_500),
         jump("counters.faxes", 70, 75),
     ];
-    assert_eq!(told.collect::<Vec<_>>(), jumps);
+    assert_eq!(actual.collect::<Vec<_>>(), jumps);
+
     let wrong = [[11_600, 500, 70], [2_011_601, 510, 75], [11_620, 510, 75], [11_621, 520, 76]];
     assert_eq!(used_of(&wrong), [21, 20, 6], "a wrong reading loses nothing");
 }
 
 #[test]
-fn a_board_with_a_lower_total_begins_every_count_anew() {
+fn board_with_a_lower_total_begins_an_epoch_on_every_counter() {
     let board = [[60_000, 10_000, 70], [40_000, 25_000, 75], [40_010, 25_003, 75], [40_020, 25_005, 76]];
     let (meters, events) = follow_all(&board);
     assert_eq!(meters.iter().map(usage).collect::<Vec<_>>(), [20, 5, 1]);
+
     let kinds: Vec<_> = events.iter().map(|event| (&*event.kind, &*event.field)).collect();
     let jumps = [("counter-jump", "counters.color"), ("counter-jump", "counters.faxes")];
     assert_eq!(kinds, [&[("counter-reset", "counters.total")][..], &jumps].concat());
+
     let wrong = [[60_000, 10_000, 70], [40_000, 10_002, 75], [60_010, 10_004, 70], [60_020, 10_005, 71]];
     assert_eq!(used_of(&wrong), [20, 5, 1], "a wrong reading loses nothing");
-    // Known for more than a day, or it could be a press.
+
+    // The device must be known for more than a day, or the jump could be a press's.
     let before = [[60_000, 10_000, 70]; 30];
-    let starting = [[0, 0, 0], [0, 0, 0], [40_000, 25_000, 75], [40_010, 25_003, 76]];
-    assert_eq!(used_of(&[&before[..], &starting].concat()), [10, 3, 1], "the new board tells 0 first");
-    let by_halves = [[0, 12_000, 75], [40_000, 12_003, 75], [40_010, 12_005, 76]];
-    assert_eq!(used_of(&[&before[..], &by_halves].concat()), [10, 2, 1], "and of the total alone");
+    let all_zero_first = [[0, 0, 0], [0, 0, 0], [40_000, 25_000, 75], [40_010, 25_003, 76]];
+    assert_eq!(
+        used_of(&[&before[..], &all_zero_first].concat()),
+        [10, 3, 1],
+        "the new board reports 0 first"
+    );
+
+    let total_zero_first = [[0, 12_000, 75], [40_000, 12_003, 75], [40_010, 12_005, 76]];
+    assert_eq!(used_of(&[&before[..], &total_zero_first].concat()), [10, 2, 1], "only its total is 0 first");
 }
 
 #[test]
-fn a_board_that_tells_its_total_alone_at_first_brings_no_pages_in_colour() {
+fn board_that_first_reports_only_its_total_adds_no_colour_usage() {
     let color_used = |since: &[(u64, Option<u64>)]| {
         let mut meters = Vec::new();
         for (hour, (total, color)) in (1..).zip([(60_000, Some(10_000)); 30].iter().chain(since)) {
@@ -198,99 +227,119 @@ fn a_board_that_tells_its_total_alone_at_first_brings_no_pages_in_colour() {
         }
         usage(&meters[1])
     };
+
     let then = [(40_010, Some(18_003)), (40_020, Some(18_005))];
     for alone in 1..4 {
         assert_eq!(color_used(&[&vec![(40_000, None); alone][..], &then].concat()), 2, "{alone}");
     }
+
     assert_eq!(color_used(&[(40_000, None), (60_010, Some(10_004))]), 4, "a wrong reading loses nothing");
+
     let ahead = [(75_000, None), (75_010, Some(18_003)), (75_020, Some(18_005))];
-    assert_eq!(color_used(&ahead), 2, "one that is ahead");
+    assert_eq!(color_used(&ahead), 2, "a board with a higher total");
+
     let press = (1..200).map(|hour| (75_000 + 400 * hour, Some(23_000 + 300 * hour)));
     let press: Vec<_> = [(75_000, None)].into_iter().chain(press).collect();
-    assert_eq!(color_used(&press), 13_000 + 300 * 199, "nor does a press whose jump is proved");
+    assert_eq!(color_used(&press), 13_000 + 300 * 199, "a press whose jump is proved loses nothing");
 }
 
 #[test]
-fn a_device_that_tells_no_total_any_more_goes_on_with_the_others_after_a_week() {
+fn other_counters_count_again_after_the_total_has_read_0_for_a_week() {
     let since = (1..200).map(|n| [0, 10_000 + n, 70]);
-    let told: Vec<[u64; 3]> = [[60_000, 10_000, 70]].into_iter().chain(since).collect();
-    assert_eq!(used_of(&told[..100]), [0, 0, 0], "it may be starting, with another board");
-    assert_eq!(used_of(&told), [0, 199, 0]);
+    let readings: Vec<[u64; 3]> = [[60_000, 10_000, 70]].into_iter().chain(since).collect();
+
+    assert_eq!(used_of(&readings[..100]), [0, 0, 0], "it may be booting with another board");
+    assert_eq!(used_of(&readings), [0, 199, 0]);
 }
 
 #[test]
-fn a_board_that_is_a_little_ahead_shows_in_the_colours() {
+fn board_with_a_similar_total_is_detected_by_mono_and_colour() {
     let used_by = |since: [[u64; 3]; 2]| {
-        let (mut meters, known) = (Vec::new(), [[60_000, 50_000, 10_000], [60_010, 50_008, 10_002]]);
+        let known = [[60_000, 50_000, 10_000], [60_010, 50_008, 10_002]];
+        let mut meters = Vec::new();
         for ([total, mono, color], hour) in known.into_iter().chain(since).zip(1..) {
-            let reading = told(&[("total", total, "a"), ("mono", mono, "b"), ("color", color, "c")], None);
+            let reading =
+                reading_of(&[("total", total, "a"), ("mono", mono, "b"), ("color", color, "c")], None);
             follow(&mut meters, &reading.counters, &reading.sources, hour * HOUR);
         }
         meters.iter().map(usage).collect::<Vec<_>>()
     };
+
     assert_eq!(used_by([[65_000, 57_000, 8_000], [65_010, 57_007, 8_003]]), [20, 15, 5]);
     assert_eq!(used_by([[60_010, 52_008, 8_002], [60_020, 52_015, 8_005]]), [20, 15, 5], "or not ahead");
     assert_eq!(used_by([[60_050, 50_048, 3], [60_060, 50_055, 6]]), [60, 55, 5], "colour alone was reset");
     assert_eq!(used_by([[60_050, 58_048, 2_002], [60_060, 50_055, 10_005]]), [60, 55, 5], "a wrong reading");
 }
 
-/// What is billed of a device that makes so many pages a day. Its faxes were set to 0, and there was none since.
+/// The usage of a device that prints these pages on consecutive days. Its fax counter is reset on the second day, and
+/// stays at 0.
 fn billed_by_day(pages: &[u64]) -> u64 {
-    let (mut meters, mut total, mut known) = (Vec::new(), 500_000, Vec::new());
+    let mut meters = Vec::new();
+    let mut total: u64 = 500_000;
+    let mut known = Vec::new();
+
     for (pages, day) in pages.iter().zip(1..) {
         total += pages;
         let faxes = Some(if day == 1 { 9 } else { 0 });
         let counters = Counters { total: Some(total), faxes, ..Counters::default() };
         for event in follow(&mut meters, &counters, &BTreeMap::new(), day * 24 * HOUR) {
+            // A proof must refer to the values of an earlier event.
             let numbers = (event.before, event.after);
             assert!(event.kind != "counter-proved" || known.contains(&numbers), "{event:?} of {known:?}");
             known.push(numbers);
         }
     }
+
     usage(&meters[0])
 }
 
 #[test]
-fn a_press_that_stood_idle_is_billed_for_all_once_it_goes_on() {
+fn jump_of_an_idle_press_is_billed_once_its_later_rate_proves_it() {
     let idle = [0; 7];
     assert_eq!(billed_by_day(&[&idle[..], &[50_000; 10]].concat()), 500_000);
+
     let once_a_week = [20_000, 0, 0, 0, 0, 0, 0].repeat(3);
     assert_eq!(billed_by_day(&[&idle[..], &once_a_week[..]].concat()), 60_000);
+
     let used_board = [&[300; 20][..], &[50_300], &[300; 40]].concat();
     assert_eq!(billed_by_day(&used_board), 59 * 300, "an office copier is no press");
 }
 
 #[test]
-fn what_was_printed_may_all_be_in_colour() {
+fn colour_may_rise_as_much_as_the_total_whatever_its_own_rate() {
     let mono = (0..30).map(|hour| [1_000_000 + hour * 3_000, 500, 70]);
-    let told: Vec<[u64; 3]> = mono.chain([[1_099_000, 12_500, 70]]).collect();
-    assert_eq!(used_of(&told), [99_000, 12_000, 0]);
+    let readings: Vec<[u64; 3]> = mono.chain([[1_099_000, 12_500, 70]]).collect();
+    assert_eq!(used_of(&readings), [99_000, 12_000, 0]);
 }
 
-/// What is billed of a device that made so many pages a day for `days` with a reading an hour, and then `more` until it was
-/// read again after `away` hours.
-fn billed(a_day: u64, days: u64, (more, away): (u64, u64)) -> u64 {
+/// The device prints `a_day` pages a day for `days`, and is read every hour. Its total then rises by `more` during `away`
+/// hours without a reading. Returns how much of that rise is billed.
+fn billed(a_day: u64, days: u64, more: u64, away: u64) -> u64 {
     let mut meters = Vec::new();
     let mut read = |total, hour| {
         let counters = Counters { total: Some(total), ..Counters::default() };
         follow(&mut meters, &counters, &BTreeMap::new(), hour * HOUR);
         usage(&meters[0])
     };
+
     let hours = days * 24;
-    let (mut total, mut before) = (0, 0);
+    let mut total = 0;
+    let mut before = 0;
     for hour in 0..=hours {
         total = 60_000 + hour * a_day / 24;
         before = read(total, hour);
     }
+
     read(total + more, hours + away);
     read(total + more, hours + away + 1) - before
 }
 
 #[test]
-fn who_was_off_for_a_while_did_not_print_like_a_press() {
+fn rise_after_a_gap_in_readings_is_billed_only_if_the_devices_rate_allows_it() {
     for (a_day, away) in [(30, 2), (30, 3 * 24), (2_000, 2), (50_000, 1)] {
-        assert_eq!(billed(a_day, 20, (100_000, away)), 0, "a used board after {away} h at {a_day} a day");
+        assert_eq!(billed(a_day, 20, 100_000, away), 0, "a used board after {away} h at {a_day} a day");
     }
+
     let five_weeks = 5 * 7 * 24;
     for (what, a_day, days, more, away) in [
         ("an office copier that was out of reach", 500, 30, 35 * 1_500, five_weeks),
@@ -300,32 +349,34 @@ fn who_was_off_for_a_while_did_not_print_like_a_press() {
         ("one that stood idle and was out of reach", 0, 365, 35 * 5_000, five_weeks),
         ("one that is new", 0, 0, 60_000, 1),
     ] {
-        assert_eq!(billed(a_day, days, (more, away)), more, "{what}");
+        assert_eq!(billed(a_day, days, more, away), more, "{what}");
     }
 }
 
 #[test]
-fn a_counter_that_is_lower_makes_a_high_total_another_boards() {
+fn large_rise_of_the_total_is_not_billed_if_another_counter_fell() {
     let used_by = |color| {
         let mut meters = Vec::new();
         for (total, color, hour) in
             [(60_000, 10_000, 1), (60_100, 10_050, 30), (100_000, color, 720), (100_010, color + 5, 721)]
         {
-            let reading = told(&[("total", total, "a"), ("color", color, "b")], None);
+            let reading = reading_of(&[("total", total, "a"), ("color", color, "b")], None);
             follow(&mut meters, &reading.counters, &reading.sources, hour * HOUR);
         }
         meters.iter().map(usage).collect::<Vec<_>>()
     };
+
     assert_eq!(used_by(19_050), [40_010, 9_055], "a month's pages");
     assert_eq!(used_by(5_000), [110, 55]);
 }
 
 #[test]
-fn how_much_is_a_jump_depends_on_the_unit() {
+fn jump_limit_depends_on_the_unit() {
     let used = |unit: Option<&'static str>, more: u64| {
         let totals = [(1_000, "a", unit), (1_000 + more, "a", unit), (1_001 + more, "a", unit)];
         follow_sources(&totals)[2].1
     };
+
     for (unit, fine, jump) in [
         (None, 60_000, 80_000),
         (Some("lines"), 5_000_000, 8_000_000),
@@ -336,7 +387,8 @@ fn how_much_is_a_jump_depends_on_the_unit() {
     }
 }
 
-/// Follows totals with their sources and units, one an hour; answers epoch, use and number of events after each.
+/// Feeds in totals with their sources and units, one an hour. Returns the epoch, the usage and the number of events
+/// after each.
 fn follow_sources(totals: &[(u64, &str, Option<&str>)]) -> Vec<(u32, u64, usize)> {
     let mut meters = Vec::new();
     let mut at = 0;
@@ -352,51 +404,60 @@ fn follow_sources(totals: &[(u64, &str, Option<&str>)]) -> Vec<(u32, u64, usize)
 }
 
 #[test]
-fn a_source_that_tells_again_counts_on() {
+fn returning_source_continues_from_its_own_last_value() {
     let after = |totals: &[(u64, &str, Option<&str>)]| *follow_sources(totals).last().unwrap();
+
     let higher = [(5_000, "a", None), (5_005, "b", None), (5_010, "a", None)];
     assert_eq!(after(&higher), (1, 10, 0));
+
     let lower = [(5_000, "a", None), (2_500, "b", Some("sheets")), (5_010, "a", None)];
-    assert_eq!(after(&lower), (1, 10, 1), "the epoch is taken back, too, and that is told");
+    assert_eq!(after(&lower), (1, 10, 1), "the epoch is reverted too, with an event");
     assert_eq!(
         after(&[&lower[..], &[(2_503, "b", Some("sheets")), (5_020, "a", None)]].concat()),
         (1, 20, 1)
     );
+
     let more = [(5_000, "a", None), (6_000, "b", None), (6_090, "b", None), (5_010, "a", None)];
-    assert_eq!(after(&more), (2, 90, 1), "use never goes down");
+    assert_eq!(after(&more), (2, 90, 1), "usage never decreases");
+
     let reset = [(5_000, "a", None), (6_000, "b", None), (7, "a", None)];
     assert_eq!(after(&reset), (2, 0, 1));
+
     let wrong = [(5_000, "a", None), (3_000_000_000, "a", None), (5_005, "b", None), (5_010, "a", None)];
-    assert_eq!(after(&wrong), (1, 10, 0), "what nobody confirmed is no use");
+    assert_eq!(after(&wrong), (1, 10, 0), "an unconfirmed jump is not usage");
 }
 
 #[test]
-fn a_counter_that_tells_less_than_before_is_an_event_in_whichever_way() {
+fn every_decrease_causes_an_event_also_after_a_jump_or_a_change_of_source() {
     let events = |totals: &[(u64, &'static str)]| -> Vec<usize> {
         let totals: Vec<_> = totals.iter().map(|(total, source)| (*total, *source, None)).collect();
         follow_sources(&totals).into_iter().map(|(.., events)| events).collect()
     };
-    assert_eq!(events(&[(5_000, "a"), (5_005, "b"), (5_002, "a")]), [0, 0, 1], "a source that tells again");
+
+    assert_eq!(events(&[(5_000, "a"), (5_005, "b"), (5_002, "a")]), [0, 0, 1], "a returning source");
     assert_eq!(events(&[(5_000, "a"), (3_000_000_000, "a"), (5_005, "b")]), [0, 0, 1], "after a jump");
     assert_eq!(events(&[(5_000, "a"), (3_000_000_000, "a"), (2_000_000_000, "a")]), [0, 0, 1], "and another");
 }
 
 #[test]
-fn nor_did_one_whose_source_had_changed_before() {
+fn total_that_reads_0_after_a_change_of_source_is_not_billed_again() {
     let after = |totals: &[(u64, &'static str)]| {
         let totals: Vec<_> = totals.iter().map(|(total, source)| (*total, *source, None)).collect();
         *follow_sources(&totals).last().unwrap()
     };
+
     let since = [(500_000, "a"), (500_000, "b"), (0, "b"), (0, "b"), (500_020, "b"), (500_030, "b")];
     assert_eq!(after(&since), (1, 30, 0));
+
     let back = [(60_000, "a"), (30_000, "b"), (0, "a"), (60_010, "a"), (60_020, "a")];
     assert_eq!(after(&back), (1, 20, 0));
+
     let meanwhile = [(60_000, "a"), (30_000, "b"), (30_100, "b"), (0, "a"), (0, "a"), (60_010, "a")];
     assert_eq!(after(&meanwhile), (1, 100, 1), "what the other source counted stays used");
 }
 
-/// A reading whose counters come from these sources.
-fn told(counters: &[(&str, u64, &str)], unit: Option<&str>) -> Reading {
+/// A reading with these counters, each given as field, value and source.
+fn reading_of(counters: &[(&str, u64, &str)], unit: Option<&str>) -> Reading {
     let mut reading = Reading::default();
     for (field, value, source) in counters {
         let slot = match *field {
@@ -415,11 +476,13 @@ fn told(counters: &[(&str, u64, &str)], unit: Option<&str>) -> Reading {
     reading
 }
 
-/// Follows a device that told these of total, colour and faxes, one reading an hour.
+/// Feeds in readings of total, colour and faxes, one an hour.
 fn follow_all(readings: &[[u64; 3]]) -> (Vec<Meter>, Vec<EventRow>) {
-    let (mut meters, mut events) = (Vec::new(), Vec::new());
+    let mut meters = Vec::new();
+    let mut events = Vec::new();
     for (n, [total, color, faxes]) in readings.iter().enumerate() {
-        let reading = told(&[("total", *total, "a"), ("color", *color, "b"), ("faxes", *faxes, "c")], None);
+        let reading =
+            reading_of(&[("total", *total, "a"), ("color", *color, "b"), ("faxes", *faxes, "c")], None);
         let at_ms = HOUR * (n as u64 + 1);
         events.extend(follow(&mut meters, &reading.counters, &reading.sources, at_ms));
     }
@@ -431,18 +494,20 @@ fn used_of(readings: &[[u64; 3]]) -> Vec<u64> {
 }
 
 #[test]
-fn a_job_that_carries_small_counters_past_where_they_were_takes_no_reset_back() {
+fn reset_stays_when_a_job_carries_small_counters_past_their_old_values() {
     let slowly = [[2_000, 500, 70], [0, 0, 0], [10, 5, 1], [20, 10, 2], [700, 550, 74]];
     assert_eq!(used_of(&slowly), [700, 550, 74]);
+
     let at_once = [[2_000, 500, 70], [0, 0, 0], [700, 550, 74], [710, 555, 74]];
     assert_eq!(used_of(&at_once), [710, 555, 74]);
-    // It was starting, and not all counters came back in the same reading.
-    let starting = [[2_000, 500, 70], [0, 0, 0], [0, 0, 0], [0, 505, 71], [2_020, 505, 71]];
-    assert_eq!(used_of(&starting), [20, 5, 1]);
+
+    // The device was booting, and not all counters came back in the same reading.
+    let booting = [[2_000, 500, 70], [0, 0, 0], [0, 0, 0], [0, 505, 71], [2_020, 505, 71]];
+    assert_eq!(used_of(&booting), [20, 5, 1]);
 }
 
 #[test]
-fn another_source_or_unit_is_another_count() {
+fn difference_between_sources_or_units_is_not_usage() {
     let mut meters = Vec::new();
     let mut read = |total, source: &str, unit: Option<&str>, at| {
         let counters = Counters { total: Some(total), unit: unit.map(str::to_owned), ..Counters::default() };
@@ -450,6 +515,7 @@ fn another_source_or_unit_is_another_count() {
         let events = follow(&mut meters, &counters, &sources, at);
         (meters[0].epoch, usage(&meters[0]), events.len())
     };
+
     assert_eq!(read(100, "1.3.6", None, 1), (1, 0, 0));
     assert_eq!(read(110, "1.3.6", None, 2), (1, 10, 0));
     assert_eq!(read(5_000, "1.3.7", None, 3), (1, 10, 0), "4,890 pages that nobody printed");
@@ -459,7 +525,7 @@ fn another_source_or_unit_is_another_count() {
 }
 
 #[test]
-fn a_page_is_the_same_source_at_a_new_address() {
+fn web_page_is_the_same_source_at_a_new_address() {
     assert_eq!(
         stable_source("http://10.0.0.5/usage.html#x"),
         stable_source("https://10.0.0.9:8443/usage.html#x")
@@ -467,73 +533,85 @@ fn a_page_is_the_same_source_at_a_new_address() {
 }
 
 #[test]
-fn sources_are_named_as_the_fields() {
+fn field_paths_match_the_fields() {
     let named = fields(&Counters::default()).map(|(field, _)| format!("counters.{field}"));
     assert_eq!(named, FIELD_PATHS);
 }
 
 proptest! {
-    /// Whatever sources tell in turn, and however wrong some of it is: what was used stays used, and whoever tells less than
-    /// before makes an event.
+    /// Whichever sources report in turn, and however wrong some values are, usage never decreases, and every lower
+    /// value causes an event.
     #[test]
-    fn use_never_goes_down(
-        told in proptest::collection::vec((prop_oneof![0u64..100, 5_000u64..5_100, 2_000_000u64..2_000_100], 0u8..3), 1..40),
+    fn usage_never_decreases_and_every_lower_value_causes_an_event(
+        readings in proptest::collection::vec((prop_oneof![0u64..100, 5_000u64..5_100, 2_000_000u64..2_000_100], 0u8..3), 1..40),
     ) {
         let sources = ["a", "b", "c"];
-        let told: Vec<_> = told.into_iter().map(|(total, of)| (total, sources[of as usize], None)).collect();
-        let followed = follow_sources(&told);
+        let readings: Vec<_> = readings.into_iter().map(|(total, source)| (total, sources[source as usize], None)).collect();
+
+        let followed = follow_sources(&readings);
         let used: Vec<u64> = followed.iter().map(|(_, used, _)| *used).collect();
         prop_assert!(used.is_sorted(), "{used:?}");
-        for (pair, (.., events)) in told.windows(2).zip(&followed[1..]) {
-            prop_assert!(pair[1].0 >= pair[0].0 || *events == 1, "{pair:?} of {told:?}");
+        for (pair, (.., events)) in readings.windows(2).zip(&followed[1..]) {
+            prop_assert!(pair[1].0 >= pair[0].0 || *events == 1, "{pair:?} of {readings:?}");
         }
     }
 
-    /// Whichever of two counts is told, however often nothing is, and whichever used boards it gets: nobody used more than was
-    /// printed.
+    /// Whichever of two sources reports, however often the total is 0, and whichever used boards the device gets.
     #[test]
-    fn nothing_is_used_that_was_not_printed(
+    fn usage_never_exceeds_the_pages_printed(
         steps in proptest::collection::vec((0u64..40, any::<bool>(), 0u8..10), 1..25),
     ) {
-        let (mut life, mut printed, mut told) = (60_000, 0, Vec::new());
-        for (pages, first, what) in steps {
-            let (starts, gets_board) = (what < 3, what == 3);
+        let mut life: u64 = 60_000;
+        let mut printed: u64 = 0;
+        let mut readings = Vec::new();
+
+        for (pages, first, kind) in steps {
+            let is_booting = kind < 3;
+            let gets_board = kind == 3;
             printed += pages;
             life += pages + if gets_board { 3_000_000 } else { 0 };
             let (total, source) = if first { (life, "a") } else { (life - 30_000, "b") };
-            told.push((if starts { 0 } else { total }, source, None));
+            readings.push((if is_booting { 0 } else { total }, source, None));
         }
-        let (_, used, _) = follow_sources(&told)[told.len() - 1];
-        prop_assert!(used <= printed, "{used} of {printed}: {told:?}");
+
+        let (_, used, _) = follow_sources(&readings)[readings.len() - 1];
+        prop_assert!(used <= printed, "{used} of {printed}: {readings:?}");
     }
 
-    /// Whatever used boards a device gets, with whatever colour pages on them: nobody pays for those.
     #[test]
-    fn no_board_brings_pages_along(
+    fn pages_on_used_boards_are_never_total_or_colour_usage(
         steps in proptest::collection::vec((0u64..40, 0u64..40, 0u8..10, 0u64..4), 1..25),
     ) {
-        let (mut total, mut color, mut printed, mut told, mut board) = (90_000_000, 0, [0, 0], Vec::new(), 0);
-        for ((pages, in_color, what, colors), n) in steps.into_iter().zip(0u64..) {
+        let mut total: u64 = 90_000_000;
+        let mut color: u64 = 0;
+        let mut printed: [u64; 2] = [0, 0];
+        let mut last_swap: u64 = 0;
+        let mut readings = Vec::new();
+
+        for ((pages, in_color, kind, colors), n) in steps.into_iter().zip(0u64..) {
             let in_color = in_color.min(pages);
             printed = [printed[0] + pages, printed[1] + in_color];
-            (total, color) = (total + pages, color + in_color);
-            // A board stays for two readings at least: the second one says that it is none that was read wrongly.
-            let what = if n <= board + 1 { 9 } else { what };
-            if what == 3 {
+            total += pages;
+            color += in_color;
+
+            // A board stays for at least two readings, because only the second shows that the first was not wrong.
+            let kind = if n <= last_swap + 1 { 9 } else { kind };
+            if kind == 3 {
                 let away = n * 3_000_000;
-                board = n;
+                last_swap = n;
                 total = if n % 2 == 0 { 90_000_000 - away } else { 90_000_000 + away };
                 color = colors * 5_000;
             }
-            told.push([if what < 3 { 0 } else { total }, if what < 2 { 0 } else { color }, 0]);
+            readings.push([if kind < 3 { 0 } else { total }, if kind < 2 { 0 } else { color }, 0]);
         }
-        let used = used_of(&told);
-        prop_assert!(used[0] <= printed[0] && used[1] <= printed[1], "{used:?} of {printed:?}: {told:?}");
+
+        let used = used_of(&readings);
+        prop_assert!(used[0] <= printed[0] && used[1] <= printed[1], "{used:?} of {printed:?}: {readings:?}");
     }
 
-    /// Use never exceeds what the counter ever went up by.
+    /// Apart from wraps, usage never exceeds the sum of the counter's increases.
     #[test]
-    fn use_is_never_negative(totals in proptest::collection::vec(0u64..1 << 34, 1..30)) {
+    fn usage_of_arbitrary_totals_is_bounded_by_their_increases_and_wraps(totals in proptest::collection::vec(0u64..1 << 34, 1..30)) {
         let (meter, _) = follow_totals(&totals);
         let up: u64 = totals.windows(2).map(|pair| pair[1].saturating_sub(pair[0])).sum();
         let wraps = u64::from(meter.wraps);
@@ -541,20 +619,23 @@ proptest! {
         prop_assert!(wraps <= totals.len() as u64);
     }
 
-    /// The short way that nearly all readings take ends where the long one does.
     #[test]
-    fn what_goes_on_as_ever_is_followed_alike(
+    fn fast_path_gives_the_same_result_as_the_general_path(
         steps in proptest::collection::vec((0u64..4, 0u64..4, 0u8..8, 1u64..40), 1..12),
     ) {
-        let (mut short, mut long, mut at_ms) = (Vec::new(), Vec::new(), 0);
-        for (total, color, what, hours) in steps {
+        let mut fast = Vec::new();
+        let mut general = Vec::new();
+        let mut at_ms = 0;
+
+        for (total, color, kind, hours) in steps {
             at_ms += hours * HOUR;
-            let source = if what == 0 { "b" } else { "a" };
-            let reading = told(&[("total", total * 5_000, source), ("color", color * 3, "c")], None);
-            let told = samples_of(&reading);
-            let events = advance_samples(&mut short, &told, at_ms);
-            prop_assert_eq!(events, advance_each(&mut long, &told, at_ms));
-            prop_assert_eq!(&short, &long);
+            let source = if kind == 0 { "b" } else { "a" };
+            let reading = reading_of(&[("total", total * 5_000, source), ("color", color * 3, "c")], None);
+            let samples = samples_of(&reading);
+
+            let events = advance_samples(&mut fast, &samples, at_ms);
+            prop_assert_eq!(events, advance_each(&mut general, &samples, at_ms));
+            prop_assert_eq!(&fast, &general);
         }
     }
 }

@@ -4,19 +4,21 @@
 use quire_proto::reading::Reading;
 use quire_proto::store::{EventRow, Meter};
 
-use super::{CounterSample, CounterSamples, advance_samples, samples_of};
+use super::{COUNTER_COUNT, CounterSample, CounterSamples, advance_samples, samples_of};
 use crate::metering::jump_limit;
 
 /// Whether [`advance`](super::advance) gives the same result without the third of four consecutive readings
 /// of a device, whatever comes before and after: each of its counters simply continued. The first reading
 /// matters because an epoch that began with it is tentative until the second.
-pub fn is_redundant([first, before, reading, after]: [&Reading; 4]) -> bool {
-    let [first, before, after] = [first, before, after].map(samples_of);
-    let others = first.into_iter().zip(before).zip(after);
-    samples_of(reading).into_iter().zip(others).all(|(told, ((first, before), after))| {
-        let Some(told) = told else { return true };
-        let (Some(first), Some(before), Some(after)) = (first, before, after) else { return false };
-        rose_normally([first, before, told, after])
+pub fn is_redundant(readings: [&Reading; 4]) -> bool {
+    let [first, second, third, fourth] = readings.map(samples_of);
+
+    (0..COUNTER_COUNT).all(|n| match (first[n], second[n], third[n], fourth[n]) {
+        (_, _, None, _) => true,
+        (Some(first), Some(second), Some(third), Some(fourth)) => {
+            rose_normally([first, second, third, fourth])
+        }
+        _ => false,
     })
 }
 
@@ -25,28 +27,38 @@ pub fn is_redundant([first, before, reading, after]: [&Reading; 4]) -> bool {
 /// one and its neighbours.
 pub(crate) fn advance_and_detect_turn(
     meters: &mut Vec<Meter>,
-    told: &CounterSamples<'_>,
+    samples: &CounterSamples<'_>,
     at_ms: u64,
 ) -> (Vec<EventRow>, bool) {
-    let open = |meters: &[Meter]| meters.iter().filter(|meter| meter.before.is_some()).count();
-    let before = open(meters);
-    let events = advance_samples(meters, told, at_ms);
-    // One that tells nothing but 0 begins with each reading.
-    let begins = |meter: &Meter| 0 < meter.value && meter.since_ms == at_ms;
-    let turns = open(meters) != before || meters.iter().any(begins);
-    (events, turns)
+    let count_tentative = |meters: &[Meter]| meters.iter().filter(|meter| meter.before.is_some()).count();
+    let tentative_before = count_tentative(meters);
+
+    let events = advance_samples(meters, samples, at_ms);
+
+    // A meter that only reads 0 starts again with every reading, which is no turning point.
+    let begins_here = |meter: &Meter| meter.value > 0 && meter.since_ms == at_ms;
+    let is_turning_point = count_tentative(meters) != tentative_before || meters.iter().any(begins_here);
+    (events, is_turning_point)
 }
 
-/// Whether a counter rose by no more than any device may print, however short the interval.
-fn rose_normally(told: [CounterSample<'_>; 4]) -> bool {
-    let [first, before, _, after] = told;
-    let any = jump_limit::max_increase(&Meter { unit: after.unit.to_owned(), ..Meter::default() }, 0);
-    told.iter().all(|one| (one.source, one.unit) == (after.source, after.unit))
-        && told.is_sorted_by_key(|one| one.value)
-        // From a 0 nothing goes on: the device may have been starting.
-        && (first.value == 0) == (after.value == 0)
-        && before.value - first.value <= any
-        && after.value - before.value <= any
+/// Whether a counter kept its source, and rose by no more than any device may print however short the interval, even
+/// without its third sample.
+fn rose_normally(samples: [CounterSample<'_>; 4]) -> bool {
+    let [first, second, _, fourth] = samples;
+    let has_one_source =
+        samples.iter().all(|sample| sample.source == fourth.source && sample.unit == fourth.unit);
+    if !has_one_source || !samples.is_sorted_by_key(|sample| sample.value) {
+        return false;
+    }
+
+    // A rise from 0 is not normal, because the device may have been booting.
+    if first.value == 0 && fourth.value > 0 {
+        return false;
+    }
+
+    let max_increase =
+        jump_limit::max_increase(&Meter { unit: fourth.unit.to_owned(), ..Meter::default() }, 0);
+    second.value - first.value <= max_increase && fourth.value - second.value <= max_increase
 }
 
 #[cfg(test)]
@@ -62,8 +74,8 @@ mod tests {
     }
 
     #[test]
-    fn a_reading_can_go_where_its_counter_simply_went_on() {
-        for (totals, can_go) in [
+    fn reading_is_redundant_only_if_its_counter_rose_normally() {
+        for (totals, expected) in [
             ([10, 20, 30, 40], true),
             ([10, 10, 10, 10], true),
             ([0, 0, 0, 0], true),
@@ -74,15 +86,17 @@ mod tests {
             ([10, 20, 9_000, 10_021], false),
         ] {
             let readings = totals.map(|total| reading(total, None, "a"));
-            assert_eq!(is_redundant(readings.each_ref()), can_go, "{totals:?}");
+            assert_eq!(is_redundant(readings.each_ref()), expected, "{totals:?}");
         }
     }
 
     #[test]
-    fn what_no_later_reading_tells_stays() {
+    fn reading_is_kept_if_the_next_one_lacks_its_counter_or_source() {
         let [first, before, after] = [10, 20, 40].map(|total| reading(total, Some(5), "a"));
         let silent = reading(40, None, "a");
-        let (same, other) = (reading(30, Some(5), "a"), reading(30, Some(5), "b"));
+        let same = reading(30, Some(5), "a");
+        let other = reading(30, Some(5), "b");
+
         assert!(is_redundant([&first, &before, &same, &after]));
         assert!(!is_redundant([&first, &before, &same, &silent]));
         assert!(!is_redundant([&first, &before, &other, &after]), "another source may count otherwise");

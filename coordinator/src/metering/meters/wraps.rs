@@ -1,19 +1,28 @@
 //! Counters that wrap below 2^32, such as an older LaserJet's after 999,999.
 //!
-//! A device does not say where its counter wraps, and a new board looks the same if the old one was near such a limit. So a
-//! decrease is a wrap only if few pages explain it, and every other counter of the reading continues or wraps too.
+//! A device does not report where its counter wraps, and a new board looks the same if the old one was near such a
+//! limit. So a decrease is a wrap only if few pages explain it, and every other counter of the reading continues or
+//! wraps too.
 
 use quire_proto::store::{EventRow, Meter};
 
-use super::{CounterSample, CounterSamples, WRAP, event, is_plausible};
+use super::{CounterSamples, WRAP, counter_event, is_plausible};
 use crate::metering::jump_limit;
 
-/// Smaller counters are passed within months, so a reset near such a limit is likelier than a wrap.
+/// A smaller counter would wrap within months, so a decrease near a smaller limit is more likely a reset.
 const MIN_MODULUS: u64 = 1 << 16;
+
+/// A wrap that is applied only if the whole reading is consistent with it.
+struct PendingWrap {
+    /// The meter's position among the device's meters.
+    position: usize,
+    value: u64,
+    modulus: u64,
+}
 
 /// Moves each meter that has wrapped to its new value, and returns the events. Call it before the reading's other rules.
 pub(crate) fn apply_wraps(meters: &mut [Meter], samples: &CounterSamples<'_>, at_ms: u64) -> Vec<EventRow> {
-    let mut wrapped: Vec<(usize, CounterSample<'_>, u64)> = Vec::new();
+    let mut wraps = Vec::new();
     for sample in samples.iter().flatten() {
         let Some(position) = meters.iter().position(|meter| sample.continues(meter)) else { continue };
         let meter = &meters[position];
@@ -21,18 +30,16 @@ pub(crate) fn apply_wraps(meters: &mut [Meter], samples: &CounterSamples<'_>, at
             continue;
         }
 
-        let Some(modulus) = passed_modulus(meter, sample.value, at_ms) else { return Vec::new() };
-        wrapped.push((position, *sample, modulus));
+        let Some(modulus) = wrap_modulus(meter, sample.value, at_ms) else { return Vec::new() };
+        wraps.push(PendingWrap { position, value: sample.value, modulus });
     }
 
-    let apply = |(position, sample, modulus): (usize, CounterSample<'_>, u64)| {
-        wrap(&mut meters[position], sample.value, modulus, at_ms)
-    };
-    wrapped.into_iter().map(apply).collect()
+    wraps.iter().map(|wrap| apply_wrap(&mut meters[wrap.position], wrap.value, wrap.modulus, at_ms)).collect()
 }
 
-/// The power of ten or two at which the counter wrapped on its way to `value`. A 0 may come from a device that is booting.
-fn passed_modulus(meter: &Meter, value: u64, at_ms: u64) -> Option<u64> {
+/// The power of ten or two at which the counter wrapped to reach `value`, if it did. A 0 is no wrap, because the
+/// device may be booting.
+fn wrap_modulus(meter: &Meter, value: u64, at_ms: u64) -> Option<u64> {
     if meter.before.is_some() || value == 0 || value >= meter.value {
         return None;
     }
@@ -46,7 +53,7 @@ fn passed_modulus(meter: &Meter, value: u64, at_ms: u64) -> Option<u64> {
     (is_usual && (MIN_MODULUS..WRAP).contains(&modulus)).then_some(modulus)
 }
 
-fn wrap(meter: &mut Meter, value: u64, modulus: u64, at_ms: u64) -> EventRow {
+fn apply_wrap(meter: &mut Meter, value: u64, modulus: u64, at_ms: u64) -> EventRow {
     let before = meter.value;
 
     meter.wraps = meter.wraps.saturating_add(1);
@@ -55,5 +62,5 @@ fn wrap(meter: &mut Meter, value: u64, modulus: u64, at_ms: u64) -> EventRow {
     meter.at_ms = at_ms;
 
     let what = format!("{} went past {} and starts over", meter.field, modulus - 1);
-    event("counter-wrap", before, meter, what)
+    counter_event("counter-wrap", before, meter, what)
 }

@@ -9,7 +9,7 @@ type Samples<'a> = &'a [(&'a str, u64, &'a str)];
 fn usage_after(readings: &[Samples<'_>], cluster_version: u32) -> Vec<(String, u64)> {
     let mut meters = Vec::new();
     for (n, samples) in (1..).zip(readings) {
-        advance_at_version(&mut meters, &told(samples, None), n * 12 * HOUR, cluster_version);
+        advance_at_version(&mut meters, &reading_of(samples, None), n * 12 * HOUR, cluster_version);
     }
     meters.iter().map(|meter| (meter.field.clone(), usage(meter))).collect()
 }
@@ -24,6 +24,7 @@ fn large_pages_by_colour_are_metered_from_version_9_on() {
         &[("total", 900, "a"), ("large_mono", 70, "m"), ("large_color", 30, "c")],
         &[("total", 950, "a"), ("large_mono", 75, "m"), ("large_color", 32, "c")],
     ];
+
     assert_eq!(usage_after(&readings, MIN_CLUSTER_VERSION), named([("total", 50)]));
     let all = named([("total", 50), ("large_mono", 5), ("large_color", 2)]);
     assert_eq!(usage_after(&readings, VERSION_9), all);
@@ -37,13 +38,15 @@ fn a_counter_that_appears_while_the_device_boots_starts_at_its_first_real_value(
         &[("total", 500_020, "a"), ("mono", 500_020, "a")],
         &[("total", 500_030, "a"), ("mono", 500_030, "a")],
     ];
+
     assert_eq!(usage_after(&readings, VERSION_9), named([("total", 30), ("mono", 10)]));
+
     let as_released = named([("total", 30), ("mono", 500_030)]);
     assert_eq!(usage_after(&readings, MIN_CLUSTER_VERSION), as_released, "what an old member writes");
 }
 
 #[test]
-fn so_does_a_counter_that_changes_its_source_then() {
+fn counter_that_changes_its_source_while_the_device_boots_starts_at_its_first_real_value() {
     let readings: [Samples<'_>; 5] = [
         &[("total", 500_000, "a"), ("color", 90_000, "b")],
         &[("total", 500_010, "a"), ("color", 90_004, "b")],
@@ -70,6 +73,7 @@ fn a_derived_counter_that_dips_by_a_few_pages_is_not_billed_for_them_again() {
         let readings = counts.map(|(total, color)| [("total", total, "1.3"), ("color", color, source)]);
         usage_after(&readings.each_ref().map(|reading| &reading[..]), VERSION_9)[1].1
     };
+
     let dips = [(900, 100), (910, 102), (920, 100), (930, 100), (940, 105)];
     assert_eq!(color_used("1.3-1.4", dips), 5);
     assert_eq!(color_used("printer-impressions", dips), 7, "a counter that is read directly was reset");

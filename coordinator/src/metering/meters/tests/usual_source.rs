@@ -3,73 +3,82 @@
 use super::*;
 
 #[test]
-fn a_count_whose_source_failed_is_left_out_and_no_other_stands_for_it() {
-    let whole = told(&[("total", 300, "http://10.0.0.5/page"), ("mono", 100, "1.3.7")], None);
+fn counter_whose_usual_source_failed_is_omitted_and_not_substituted() {
+    let whole = reading_of(&[("total", 300, "http://10.0.0.5/page"), ("mono", 100, "1.3.7")], None);
     let mut meters = Vec::new();
     follow(&mut meters, &whole.counters, &whole.sources, HOUR);
+
     let read = |counters: &[(&str, u64, &str)], at_ms| {
-        let mut reading = told(counters, Some("sheets"));
+        let mut reading = reading_of(counters, Some("sheets"));
         omit_substitute_counters(&mut reading, &meters, at_ms);
         reading
     };
-    // Colour is a count that the device is not known by: whatever tells the others may have a reason for that.
+
+    // Colour has no meter yet, and is omitted too: the failed source might have reported it.
     let instead = [("total", 900, "1.3.6"), ("mono", 101, "1.3.7"), ("color", 5, "1.3.6")];
     let reading = read(&instead, 2 * HOUR);
     assert_eq!(reading.counters, Counters { mono: Some(101), ..Counters::default() });
     assert_eq!(reading.sources.keys().collect::<Vec<_>>(), ["counters.mono"]);
     let others: Vec<_> = reading.others.iter().map(|o| (&*o.field, o.value, &*o.source)).collect();
     assert_eq!(others, [("counters.total", 900, "1.3.6"), ("counters.color", 5, "1.3.6")]);
-    // The meters go on where they were.
-    let (counters, sources) = (&reading.counters, &reading.sources);
-    let events = follow(&mut meters.clone(), counters, sources, 2 * HOUR);
+
+    // The meters continue without an event.
+    let events = follow(&mut meters.clone(), &reading.counters, &reading.sources, 2 * HOUR);
     assert!(events.is_empty());
-    // Whatever failed did not tell these, or has not for a week.
+
+    // Nothing is omitted if the failed source was not a usual one, or has been missing for a week.
     let usual = [("total", 301, "https://10.0.0.9/page"), ("mono", 101, "1.3.7"), ("color", 5, "1.3.6")];
-    let mut reading = told(&usual, None);
+    let mut reading = reading_of(&usual, None);
     omit_substitute_counters(&mut reading, &meters, 2 * HOUR);
     assert_eq!((reading.counters.total, reading.counters.color), (Some(301), Some(5)));
     assert_eq!(read(&instead, HOUR + SOURCE_TIMEOUT_MS).counters.total, Some(900));
-    let mut new = told(&instead, None);
+
+    let mut new = reading_of(&instead, None);
     omit_substitute_counters(&mut new, &[], 2 * HOUR);
-    assert_eq!(new.counters.total, Some(900), "nothing is usual of a device that is new");
+    assert_eq!(new.counters.total, Some(900), "a new device has no usual source");
 }
 
 #[test]
 fn a_lower_count_of_another_source_waits_for_a_second_reading() {
-    let whole = told(&[("total", 100_050, "1.3.6"), ("mono", 3_600, "1.3.7.1+1.3.7.2")], None);
+    let whole = reading_of(&[("total", 100_050, "1.3.6"), ("mono", 3_600, "1.3.7.1+1.3.7.2")], None);
     let mut meters = Vec::new();
     follow(&mut meters, &whole.counters, &whole.sources, HOUR);
+
     let read = |counters: &[(&str, u64, &str)], read_ms| {
-        let mut reading = told(counters, None);
+        let mut reading = reading_of(counters, None);
         defer_lower_counters(&mut reading, &meters, read_ms);
         reading
     };
+
     let lower = [("total", 90_100, "1.3.9"), ("mono", 1_205, "1.3.7.1"), ("color", 5, "1.3.9")];
     let reading = read(&lower, HOUR);
     assert_eq!(reading.counters, Counters { color: Some(5), ..Counters::default() });
     assert_eq!(reading.sources.keys().collect::<Vec<_>>(), ["counters.color"]);
     let others: Vec<_> = reading.others.iter().map(|o| (&*o.field, o.value, &*o.source)).collect();
     assert_eq!(others, [("counters.total", 90_100, "1.3.9"), ("counters.mono", 1_205, "1.3.7.1")]);
-    // The device was read since, and these were missing then, too.
-    assert_eq!(read(&lower, 2 * HOUR), told(&lower, None));
-    // Another source that contradicts nothing, and a reset.
+
+    // The previous reading lacked the usual sources too.
+    assert_eq!(read(&lower, 2 * HOUR), reading_of(&lower, None));
+
+    // A higher value from another source, and a reset of the usual source, are not deferred.
     let fine = [("total", 100_060, "1.3.9"), ("mono", 7, "1.3.7.1+1.3.7.2")];
-    assert_eq!(read(&fine, HOUR), told(&fine, None));
+    assert_eq!(read(&fine, HOUR), reading_of(&fine, None));
 }
 
 #[test]
 fn a_failed_profile_does_not_hold_back_a_source_that_was_preferred_to_the_usual_one() {
     let mut meters = Vec::new();
-    advance(&mut meters, &told(&[("total", 300, "1.3.6")], Some("sheets")), HOUR);
-    let mut reading = told(&[("total", 520, "1.3.9"), ("mono", 520, "1.3.9")], None);
-    let (field, source) = ("counters.total".to_owned(), "1.3.6".to_owned());
+    advance(&mut meters, &reading_of(&[("total", 300, "1.3.6")], Some("sheets")), HOUR);
+
+    let mut reading = reading_of(&[("total", 520, "1.3.9"), ("mono", 520, "1.3.9")], None);
     reading.others.push(quire_proto::reading::AlternativeValue {
-        field,
+        field: "counters.total".to_owned(),
         value: 310,
-        source,
+        source: "1.3.6".to_owned(),
         why: String::new(),
     });
     let whole = reading.clone();
+
     omit_substitute_counters(&mut reading, &meters, 2 * HOUR);
     assert_eq!(reading, whole);
 }

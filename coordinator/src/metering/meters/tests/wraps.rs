@@ -6,7 +6,7 @@ use super::*;
 fn usage_after(readings: &[[u64; 2]], cluster_version: u32) -> Vec<u64> {
     let mut meters = Vec::new();
     for (hour, [total, color]) in (1..).zip(readings) {
-        let reading = told(&[("total", *total, "a"), ("color", *color, "b")], None);
+        let reading = reading_of(&[("total", *total, "a"), ("color", *color, "b")], None);
         advance_at_version(&mut meters, &reading, hour * HOUR, cluster_version);
     }
     meters.iter().map(usage).collect()
@@ -21,7 +21,7 @@ fn a_wrap_at_a_power_of_ten_or_two_loses_no_page() {
 }
 
 #[test]
-fn a_part_wraps_while_the_total_continues() {
+fn colour_wraps_while_the_total_continues() {
     assert_eq!(usage_after(&[[1_200_000, 999_950], [1_200_100, 30], [1_200_110, 40]], 12), [110, 90]);
 }
 
@@ -33,6 +33,6 @@ fn a_new_board_is_a_reset_even_near_a_limit() {
 }
 
 #[test]
-fn before_version_12_such_a_wrap_is_a_reset() {
+fn wrap_below_2_to_the_32_is_a_reset_before_version_12() {
     assert_eq!(usage_after(&[[999_900, 7], [150, 7], [160, 7]], 11), [10, 0]);
 }
