@@ -1,4 +1,4 @@
-//! Working hours (`Mon-Fri 07:00-19:00`): the times at which known devices are contacted unasked.
+//! Working hours (`Mon-Fri 07:00-19:00`): the times at which known devices are polled automatically.
 //!
 //! Outside them a device is not read, so that time counts neither as silence nor towards expiry.
 
@@ -34,23 +34,21 @@ struct WeeklyPeriod {
 }
 
 impl WorkingHours {
-    /// Parses periods that are separated by semicolons, or `always`.
-    ///
-    /// # Errors
-    /// A message with an example.
+    /// Parses periods that are separated by semicolons, or `always`. The error message gives an example.
     pub fn parse(text: &str, zone: &SiteTimeZone) -> Result<WorkingHours, String> {
         if text.trim().eq_ignore_ascii_case("always") {
             return Ok(WorkingHours::default());
         }
-        let periods = text.split(';').filter(|part| !part.trim().is_empty()).map(WeeklyPeriod::parse);
-        let periods =
-            periods.collect::<Option<Vec<_>>>().filter(|all| (1..=MAX_PERIODS).contains(&all.len()));
-        let mut periods = periods.ok_or_else(|| {
-            format!(
+
+        let parts = text.split(';').filter(|part| !part.trim().is_empty());
+        let parsed: Option<Vec<WeeklyPeriod>> = parts.map(WeeklyPeriod::parse).collect();
+        let Some(mut periods) = parsed.filter(|periods| (1..=MAX_PERIODS).contains(&periods.len())) else {
+            return Err(format!(
                 "`{text}` are no working hours: write days and times such as \"Mon-Fri 07:00-19:00\" or \
                  \"Mon-Fri 07:00-19:00; Sat 08:00-12:00\" ({MAX_PERIODS} periods at the most)"
-            )
-        })?;
+            ));
+        };
+
         periods.sort();
         Ok(WorkingHours { periods, zone: zone.clone() })
     }
@@ -66,14 +64,18 @@ impl WorkingHours {
         next.map_or(at, |(start, _)| start.max(at))
     }
 
-    /// The working time among the `span_ms` before `now`.
+    /// How much of the `span_ms` before `now` was working time.
     pub fn working_ms(&self, span_ms: u64, now: Millis) -> u64 {
         if self.periods.is_empty() {
             return span_ms;
         }
+
         let summed = span_ms.min(MAX_SUMMED_DAYS * DAY_MS).min(now.0);
-        let (mut counted_to, mut total) = (now.0 - summed, span_ms - summed);
         let days = i64::try_from(summed / DAY_MS).unwrap_or(0);
+
+        // Periods may overlap, so each adds only the part after `counted_to`.
+        let mut counted_to = now.0 - summed;
+        let mut total = span_ms - summed;
         for (start, end) in self.intervals(now, -days - 3, 0) {
             let end = end.0.min(now.0);
             total += end.saturating_sub(start.0.max(counted_to));
@@ -82,29 +84,36 @@ impl WorkingHours {
         total
     }
 
-    /// The working time of the longest working day; 24 hours for always.
+    /// The working time of the longest working day. It is 24 hours for `always`.
     pub fn longest_day_ms(&self) -> u64 {
         let minutes_of = |weekday: usize| -> u64 {
             let of_day = self.periods.iter().filter(|period| period.days[weekday]);
             of_day.map(|period| period.end - period.start).sum()
         };
+
         match (0..7).map(minutes_of).max() {
             None | Some(0) => DAY_MS,
             Some(minutes) => minutes.min(DAY_MINUTES) * MINUTE_MS,
         }
     }
 
-    /// An upper bound of the time between two working periods, with an hour for daylight saving; 0 for always.
+    /// An upper bound on the time between two working periods, including an hour for daylight saving. It is 0 for
+    /// `always`.
     pub fn longest_pause_ms(&self) -> u64 {
-        let starts = (0..14u64).zip((0..7).cycle()).flat_map(|(day, weekday)| {
+        let two_weeks = (0..14u64).zip((0..7).cycle());
+        let periods_by_day = two_weeks.flat_map(|(day, weekday)| {
             self.periods.iter().filter(move |period| period.days[weekday]).map(move |period| (day, period))
         });
-        let (mut longest, mut covered_to) = (0, None);
-        for (day, period) in starts {
-            let (start, end) = (day * DAY_MINUTES + period.start, day * DAY_MINUTES + period.end);
+
+        let mut longest = 0;
+        let mut covered_to = None;
+        for (day, period) in periods_by_day {
+            let start = day * DAY_MINUTES + period.start;
+            let end = day * DAY_MINUTES + period.end;
             longest = longest.max(covered_to.map_or(0, |to| start.saturating_sub(to)));
             covered_to = covered_to.max(Some(end));
         }
+
         if longest == 0 { 0 } else { (longest + 60) * MINUTE_MS }
     }
 
@@ -123,10 +132,16 @@ impl WeeklyPeriod {
         let text = text.trim();
         let (days, times) = split_days(text).unwrap_or(([true; 7], text));
         let (start, end) = times.split_once(['-', '\u{2013}']).or_else(|| times.split_once(" to "))?;
+
         let minute = |time: &str| parse_time_of_day(time.trim()).map(u64::from);
-        let (start, end) = (minute(start)?, minute(end)?);
+        let start = minute(start)?;
+        let end = minute(end)?;
+        if start == end || start >= DAY_MINUTES {
+            return None;
+        }
+
         let overnight = if end < start { DAY_MINUTES } else { 0 };
-        (start != end && start < DAY_MINUTES).then_some(WeeklyPeriod { start, end: end + overnight, days })
+        Some(WeeklyPeriod { start, end: end + overnight, days })
     }
 }
 
@@ -139,6 +154,7 @@ impl fmt::Display for WorkingHours {
         let period = |period: &WeeklyPeriod| {
             format!("{} {}-{}", day_names(&period.days), time(period.start), time(period.end))
         };
+
         match self.periods.is_empty() {
             true => f.write_str("always"),
             false => f.write_str(&self.periods.iter().map(period).collect::<Vec<_>>().join("; ")),
@@ -161,8 +177,9 @@ mod tests {
     }
 
     #[test]
-    fn a_weekend_with_a_clock_change_is_no_working_time() {
+    fn weekend_with_a_clock_change_counts_as_no_working_time() {
         let hours = berlin("Mon-Fri 07:00-19:00");
+
         // Summer time ends on Sunday, 25 October 2026.
         assert!(hours.contains(at("2026-10-23T16:59:59Z")) && !hours.contains(at("2026-10-23T17:00:00Z")));
         assert_eq!(hours.next_working_time(at("2026-10-23T17:00:00Z")), at("2026-10-26T06:00:00Z"));
@@ -177,6 +194,7 @@ mod tests {
         assert!(hours.contains(at("2026-12-05T02:00:00Z")) && !hours.contains(at("2026-12-04T02:00:00Z")));
         assert_eq!(hours.working_ms(7 * DAY_MS, at("2026-12-08T00:00:00Z")), 14 * HOUR_MS);
         assert_eq!(berlin(&hours.to_string()), hours);
+
         assert_eq!(berlin("8:00 - 18:00").to_string(), "daily 08:00-18:00");
         assert_eq!(berlin("daily 00:00-24:00").longest_pause_ms(), 0);
         assert!(berlin("always").contains(at("2026-12-04T02:00:00Z")));

@@ -20,15 +20,16 @@ impl Default for SiteTimeZone {
 }
 
 impl SiteTimeZone {
-    /// Looks up an IANA name such as `Europe/Berlin`. Case does not matter.
+    /// Looks up an IANA name such as `Europe/Berlin`, ignoring case.
     ///
-    /// # Errors
-    /// A message with an example, or with the zone of the city that was named.
+    /// If the text names only a city, the error message suggests that city's zone.
     pub fn parse(text: &str) -> Result<SiteTimeZone, String> {
-        let (database, name) = (TimeZoneDatabase::bundled(), text.trim().replace(' ', "_"));
+        let database = TimeZoneDatabase::bundled();
+        let name = text.trim().replace(' ', "_");
         if let Some(zone) = database.get(&name).ok().filter(|zone| !zone.is_unknown()) {
             return Ok(SiteTimeZone(zone));
         }
+
         let city = format!("/{}", name.rsplit('/').next().unwrap_or_default().to_lowercase());
         let similar = database.available().find(|known| known.as_str().to_lowercase().ends_with(&city));
         let example = similar.as_ref().map_or("Europe/Berlin", |known| known.as_str());
@@ -40,7 +41,7 @@ impl SiteTimeZone {
         self.0.iana_name().unwrap_or("UTC")
     }
 
-    /// The local days from `first` to `last` days after the one of `now`. None beyond the year 9999.
+    /// The local days at the offsets `first..=last` from the day of `now`. Days beyond the year 9999 are left out.
     pub(super) fn days_around(
         &self,
         now: Millis,
@@ -49,11 +50,11 @@ impl SiteTimeZone {
     ) -> impl Iterator<Item = LocalDay<'_>> {
         let instant = i64::try_from(now.0).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
         let today = instant.map(|instant| self.0.to_datetime(instant).date());
+
         (first..=last).filter_map(move |offset| {
-            Some(LocalDay {
-                zone: &self.0,
-                date: today?.checked_add(Span::new().try_days(offset).ok()?).ok()?,
-            })
+            let span = Span::new().try_days(offset).ok()?;
+            let date = today?.checked_add(span).ok()?;
+            Some(LocalDay { zone: &self.0, date })
         })
     }
 }
@@ -75,6 +76,7 @@ impl LocalDay<'_> {
     pub(super) fn at(self, minute: u64) -> Option<Millis> {
         let since_midnight = Span::new().try_minutes(i64::try_from(minute).ok()?).ok()?;
         let time = self.date.at(0, 0, 0, 0).checked_add(since_midnight).ok()?;
-        u64::try_from(self.zone.to_timestamp(time).ok()?.as_millisecond()).ok().map(Millis)
+        let instant = self.zone.to_timestamp(time).ok()?;
+        u64::try_from(instant.as_millisecond()).ok().map(Millis)
     }
 }

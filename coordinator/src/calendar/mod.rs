@@ -17,12 +17,15 @@ use crate::calendar::local_time::SiteTimeZone;
 const MINUTE_MS: u64 = 60_000;
 const DAY_MS: u64 = 24 * 60 * MINUTE_MS;
 const DAYS: [&str; 7] = ["Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun"];
-/// Sweeping more often than this is polling; the smallest period that `every` takes.
+/// The shortest period that `every` accepts. Sweeping more often would be polling.
 const MIN_EVERY_MS: u64 = MINUTE_MS;
 
 /// The moments at which every unit becomes due for a sweep.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Schedule(Kind, SiteTimeZone);
+pub struct Schedule {
+    kind: Kind,
+    zone: SiteTimeZone,
+}
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Kind {
@@ -32,44 +35,48 @@ enum Kind {
     Every { period_ms: u64 },
 }
 
-/// What is wrong with the text of a schedule.
+/// The text is not a schedule.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("`{0}` is not a schedule: expected \"Mon,Thu 02:00\", \"daily 02:00\" or \"every 6h\" (1m to 28d)")]
 pub struct BadSchedule(String);
 
 impl Schedule {
-    /// Parses the three forms; see [`BadSchedule`] for them.
-    ///
-    /// # Errors
-    /// When the text is none of them.
+    /// Parses `Mon,Thu 02:00`, `daily 02:00` or `every 6h`. The time zone starts as UTC.
     pub fn parse(text: &str) -> Result<Schedule, BadSchedule> {
         let bad = || BadSchedule(text.to_owned());
-        let (days, at) = text.trim().split_once(char::is_whitespace).ok_or_else(bad)?;
-        let at = at.trim();
-        if days.eq_ignore_ascii_case("every") {
-            let period_ms = parse_duration_ms(at).ok().filter(|ms| (MIN_EVERY_MS..=28 * DAY_MS).contains(ms));
-            return period_ms
-                .map(|period_ms| Schedule(Kind::Every { period_ms }, SiteTimeZone::default()))
-                .ok_or_else(bad);
-        }
-        let days = parse_weekdays(days).ok_or_else(bad)?;
-        let minute =
-            parse_time_of_day(at).map(u64::from).filter(|minute| *minute < 24 * 60).ok_or_else(bad)?;
-        Ok(Schedule(Kind::Weekly { days, minute }, SiteTimeZone::default()))
+        let (days, time) = text.trim().split_once(char::is_whitespace).ok_or_else(bad)?;
+        let time = time.trim();
+
+        let kind = if days.eq_ignore_ascii_case("every") {
+            let period_ms = parse_duration_ms(time).map_err(|_| bad())?;
+            if !(MIN_EVERY_MS..=28 * DAY_MS).contains(&period_ms) {
+                return Err(bad());
+            }
+            Kind::Every { period_ms }
+        } else {
+            let days = parse_weekdays(days).ok_or_else(bad)?;
+            let minute = parse_time_of_day(time).map(u64::from).ok_or_else(bad)?;
+            if minute >= 24 * 60 {
+                return Err(bad());
+            }
+            Kind::Weekly { days, minute }
+        };
+
+        Ok(Schedule { kind, zone: SiteTimeZone::default() })
     }
 
     /// The time zone of its days and times.
     pub fn time_zone(&self) -> &SiteTimeZone {
-        &self.1
+        &self.zone
     }
 
     pub(crate) fn set_time_zone(&mut self, zone: SiteTimeZone) {
-        self.1 = zone;
+        self.zone = zone;
     }
 
     /// The mean number of slots in a day.
     pub fn slots_per_day(&self) -> f64 {
-        match &self.0 {
+        match &self.kind {
             Kind::Weekly { days, .. } => days.iter().filter(|day| **day).count() as f64 / 7.0,
             Kind::Every { period_ms } => DAY_MS as f64 / *period_ms as f64,
         }
@@ -77,10 +84,10 @@ impl Schedule {
 
     /// The latest slot at or before `now`; `None` when there was none since 1970.
     pub fn last_slot(&self, now: Millis) -> Option<Millis> {
-        match &self.0 {
+        match &self.kind {
             Kind::Every { period_ms } => Some(Millis(now.0 - now.0 % period_ms)),
             Kind::Weekly { days, minute } => {
-                let scheduled = self.1.days_around(now, -8, 0).filter(|day| days[day.weekday()]);
+                let scheduled = self.zone.days_around(now, -8, 0).filter(|day| days[day.weekday()]);
                 scheduled.filter_map(|day| day.at(*minute)).filter(|slot| *slot <= now).last()
             }
         }
@@ -88,10 +95,10 @@ impl Schedule {
 
     /// The first slot after `now`.
     pub fn next_slot(&self, now: Millis) -> Millis {
-        match &self.0 {
+        match &self.kind {
             Kind::Every { period_ms } => Millis((now.0 - now.0 % period_ms).saturating_add(*period_ms)),
             Kind::Weekly { days, minute } => {
-                let scheduled = self.1.days_around(now, -1, 8).filter(|day| days[day.weekday()]);
+                let scheduled = self.zone.days_around(now, -1, 8).filter(|day| days[day.weekday()]);
                 let slot = scheduled.filter_map(|day| day.at(*minute)).find(|slot| *slot > now);
                 slot.unwrap_or(Millis(u64::MAX))
             }
@@ -99,13 +106,13 @@ impl Schedule {
     }
 }
 
-/// Twice a week, at night.
+/// Monday and Thursday at 02:00.
 impl Default for Schedule {
     fn default() -> Self {
         let mut days = [false; 7];
         days[0] = true;
         days[3] = true;
-        Schedule(Kind::Weekly { days, minute: 120 }, SiteTimeZone::default())
+        Schedule { kind: Kind::Weekly { days, minute: 120 }, zone: SiteTimeZone::default() }
     }
 }
 
@@ -119,7 +126,7 @@ impl FromStr for Schedule {
 
 impl fmt::Display for Schedule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.0 {
+        match &self.kind {
             Kind::Every { period_ms } => write!(f, "every {}", format_duration_ms(*period_ms)),
             Kind::Weekly { days, minute } => {
                 write!(f, "{} {:02}:{:02}", day_names(days), minute / 60, minute % 60)
@@ -144,13 +151,15 @@ mod tests {
     }
 
     #[test]
-    fn twice_a_week_by_default() {
+    fn default_schedule_has_two_slots_a_week() {
         let twice = Schedule::parse("Mon,Thu 02:00").unwrap();
         assert_eq!(twice, Schedule::default());
-        // 22 November 2026 is a Sunday.
-        let now = at("2026-11-22T11:00:00Z");
+
         assert_eq!((twice.slots_per_day() * 7.0).round(), 2.0);
         assert_eq!(Schedule::parse("every 6h").unwrap().slots_per_day(), 4.0);
+
+        // 22 November 2026 is a Sunday.
+        let now = at("2026-11-22T11:00:00Z");
         assert_eq!(twice.last_slot(now), Some(at("2026-11-19T02:00:00Z")));
         assert_eq!(twice.next_slot(now), at("2026-11-23T02:00:00Z"));
         assert_eq!(twice.last_slot(at("2026-11-23T02:00:00Z")), Some(at("2026-11-23T02:00:00Z")));
@@ -158,9 +167,10 @@ mod tests {
     }
 
     #[test]
-    fn daily_and_every() {
+    fn daily_and_periodic_schedules_give_the_expected_slots() {
         let daily = Schedule::parse("daily 23:30").unwrap();
         assert_eq!(daily.last_slot(at("2026-11-22T11:00:00Z")), Some(at("2026-11-21T23:30:00Z")));
+
         let every = Schedule::parse("every 6h").unwrap();
         assert_eq!(every.last_slot(at("2026-11-22T11:00:00Z")), Some(at("2026-11-22T06:00:00Z")));
         assert_eq!(every.next_slot(at("2026-11-22T12:00:00Z")), at("2026-11-22T18:00:00Z"));
@@ -180,14 +190,16 @@ mod tests {
                 assert_eq!(daily.last_slot(Millis(pair[1].0 - 1)), Some(pair[0]));
             }
         }
+
         let mut monday = Schedule::parse("Mon 02:00").unwrap();
         monday.set_time_zone(SiteTimeZone::parse("Pacific/Auckland").unwrap());
         assert_eq!(monday.next_slot(at("2026-11-22T11:00:00Z")), at("2026-11-22T13:00:00Z"), "Sunday in UTC");
+
         assert!(SiteTimeZone::parse("new york").unwrap_err().contains("\"America/New_York\""));
     }
 
     #[test]
-    fn what_is_no_schedule() {
+    fn malformed_schedules_are_refused() {
         for bad in
             ["", "Mon", "Mon 2", "Mon 24:00", "Mon 02:60", "Mun 02:00", "every 6", "every 1s", "every 0h"]
         {
@@ -210,7 +222,11 @@ mod tests {
         #[test]
         fn slots_surround_every_moment(text in schedules(), now in 8 * DAY_MS..4_000_000_000_000) {
             let schedule = Schedule::parse(&text).unwrap();
-            let (now, last, next) = (Millis(now), schedule.last_slot(Millis(now)).unwrap(), schedule.next_slot(Millis(now)));
+            let now = Millis(now);
+
+            let last = schedule.last_slot(now).unwrap();
+            let next = schedule.next_slot(now);
+
             prop_assert!(last <= now && now < next);
             prop_assert_eq!(schedule.last_slot(next), Some(next));
             prop_assert_eq!(schedule.next_slot(last), next, "nothing lies between two neighbours");

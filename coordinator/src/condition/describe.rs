@@ -38,7 +38,7 @@ pub(crate) fn describe_field(field: Field, value: &FieldValue<'_>) -> String {
         (Field::Network(NetworkField::Rejected), FieldValue::Text(what)) => {
             if what.is_empty() { "no login is rejected" } else { what }.to_owned()
         }
-        // Toner, low, offline: such words need no other beside them.
+        // Words such as toner, low and offline are clear without the field's name.
         (Field::Device(_) | Field::Supply(_), FieldValue::Word(word, _)) if *word != "unknown" => {
             (*word).to_owned()
         }
@@ -46,7 +46,7 @@ pub(crate) fn describe_field(field: Field, value: &FieldValue<'_>) -> String {
     }
 }
 
-/// `counters.total` is the total.
+/// The last part of the field's name: `total` for `counters.total`.
 fn last_word(field: Field) -> String {
     let name = field.name();
     name.rsplit_once('.').map_or(name, |(_, last)| last).replace('_', " ")
@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_are_told_without_the_names_of_fields() {
+    fn values_are_described_in_words_instead_of_field_names() {
         let cases = [
             ("supply.percent", FieldValue::Number(14), "14 % left"),
             ("supply.percent", FieldValue::Unknown, "percent not known"),
@@ -79,9 +79,11 @@ mod tests {
             ("cluster.pending", FieldValue::Number(9), "entries that wait for the Web Admin: 9"),
             ("cluster.upstream", FieldValue::Word("refused", true), "link to the Web Admin refused"),
         ];
+
         for (name, value, wanted) in cases {
             assert_eq!(describe_field(Field::by_name(name).unwrap(), &value), wanted, "{name}");
         }
+
         for field in Field::ALL {
             assert!(!describe_field(*field, &FieldValue::Unknown).is_empty(), "{field:?}");
         }

@@ -11,17 +11,12 @@ use quire_proto::reading::{Condition, Status, SupplyKind, SupplyState};
 /// The kind of subject for which a rule is evaluated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RuleScope {
-    /// Every device.
     Device,
-    /// Every supply of every device.
     Supply,
-    /// Every unit of the plan.
     Unit,
     /// Every searched network.
     Network,
-    /// Every node.
     Node,
-    /// The cluster as a whole.
     Cluster,
 }
 
@@ -38,13 +33,13 @@ impl RuleScope {
         }
     }
 
-    /// The one scope in which fields of both can be told; a supply is a part of its device.
+    /// The scope in which fields of both scopes have values, if there is one. A supply is part of its device.
     pub(crate) fn join(self, other: RuleScope) -> Option<RuleScope> {
         match (self, other) {
             (RuleScope::Device, RuleScope::Supply) | (RuleScope::Supply, RuleScope::Device) => {
                 Some(RuleScope::Supply)
             }
-            (one, two) => (one == two).then_some(one),
+            _ => (self == other).then_some(self),
         }
     }
 }
@@ -57,9 +52,9 @@ pub(crate) enum FieldType {
     /// Milliseconds, written as `2h`.
     Span,
     Text,
-    /// One of a few words.
+    /// One word from a fixed list.
     Word,
-    /// Any of a few words, together.
+    /// A set of words from a fixed list.
     Words,
 }
 
@@ -77,7 +72,7 @@ impl FieldType {
     }
 }
 
-/// One enum of fields for each scope, and [`Field`] over all of them.
+/// Defines one enum of fields for each scope, and [`Field`], which wraps them all.
 macro_rules! fields {
     ($($(#[$about:meta])* $scope:ident, $of:ident { $($(#[$doc:meta])* $field:ident = $name:literal, $kind:ident;)* })*) => {
         $(
@@ -91,15 +86,15 @@ macro_rules! fields {
         pub enum Field { $($(#[$about])* $scope($of),)* }
 
         impl Field {
-            /// In the order in which people are told of them.
+            /// All fields, in the order in which messages list them.
             pub const ALL: &'static [Field] = &[$($(Field::$scope($of::$field),)*)*];
 
-            /// As conditions write it.
+            /// The field's name in conditions.
             pub fn name(self) -> &'static str {
                 match self { $($(Field::$scope($of::$field) => $name,)*)* }
             }
 
-            /// What it is told of.
+            /// The kind of subject that has this field.
             pub fn scope(self) -> RuleScope {
                 match self { $(Field::$scope(_) => RuleScope::$scope,)* }
             }
@@ -112,11 +107,10 @@ macro_rules! fields {
 }
 
 fields! {
-    /// Of a device.
+    /// A field of a device.
     Device, DeviceField {
-        /// Its id.
         Id = "device.id", Text;
-        /// Where it answered last, without the port.
+        /// The address at which it last answered, without the port.
         Address = "device.address", Text;
         /// The zone of that address.
         Zone = "device.zone", Text;
@@ -124,39 +118,35 @@ fields! {
         Node = "device.node", Text;
         /// Routers between node and device.
         Hops = "device.hops", Number;
-        /// Brand.
         Vendor = "device.vendor", Text;
-        /// Model.
         Model = "device.model", Text;
-        /// Serial number.
         Serial = "device.serial", Text;
-        /// Its name, as typed or as it says.
+        /// The name that a user entered, or that the device reports.
         Name = "device.name", Text;
-        /// Its location, as typed or as it says.
+        /// The location that a user entered, or that the device reports.
         Location = "device.location", Text;
-        /// Firmware version.
         Firmware = "device.firmware", Text;
-        /// Asset number, as typed or as it says.
+        /// The asset number that a user entered, or that the device reports.
         Asset = "device.asset", Text;
-        /// For how long it could have been read, and was not.
+        /// The time during which it could have been read but was not.
         SilentFor = "device.silent_for", Span;
         /// What it is doing; `offline` after two reads in a row without an answer.
         Status = "status", Word;
-        /// What ails it.
+        /// The problems that it reports, such as a paper jam.
         Conditions = "conditions", Words;
         /// The text on its panel.
         Display = "display", Text;
-        /// Everything the marker made.
+        /// All pages that the print engine produced.
         Total = "counters.total", Number;
-        /// Of these in black only.
+        /// The black-only part of the total.
         Mono = "counters.mono", Number;
-        /// Of these in colour.
+        /// The colour part of the total.
         Color = "counters.color", Number;
-        /// From print jobs.
+        /// Pages from print jobs.
         Prints = "counters.prints", Number;
-        /// From the glass.
+        /// Pages from copying.
         Copies = "counters.copies", Number;
-        /// Received faxes put on paper.
+        /// Pages from received faxes.
         Faxes = "counters.faxes", Number;
         /// Scanned images.
         Scans = "counters.scans", Number;
@@ -169,71 +159,67 @@ fields! {
         /// Large format in colour.
         LargeColor = "counters.large_color", Number;
     }
-    /// Of one of its supplies.
+    /// A field of one supply of a device.
     Supply, SupplyField {
         /// Its row in the device's table.
         Index = "supply.index", Number;
-        /// As the device names it.
+        /// The name that the device reports for it.
         Name = "supply.name", Text;
-        /// What it is.
         Kind = "supply.kind", Word;
-        /// Its colour.
         Color = "supply.color", Text;
-        /// What is left, in its unit.
+        /// The remaining amount, in `supply.unit`.
         Level = "supply.level", Number;
-        /// When full, in its unit.
+        /// The capacity, in `supply.unit`.
         Max = "supply.max", Number;
-        /// What is left, in percent.
+        /// The remaining amount, in percent.
         Percent = "supply.percent", Number;
-        /// What level and max count.
+        /// The unit of `supply.level` and `supply.max`.
         Unit = "supply.unit", Text;
-        /// In a word.
+        /// The level as a word, such as `low`.
         State = "supply.state", Word;
     }
-    /// Of a unit.
+    /// A field of a unit.
     Unit, UnitField {
-        /// As `units` prints it.
+        /// The id that the `units` command prints.
         Id = "unit.id", Text;
         /// The zone from which it is read.
         Zone = "unit.zone", Text;
-        /// Its own prefix.
+        /// The unit's own prefix.
         Segment = "unit.segment", Text;
-        /// Whether a node has it.
+        /// Whether a node owns it.
         Owned = "unit.owned", Truth;
     }
-    /// Of a network.
+    /// A field of a network.
     Network, NetworkField {
         /// Its prefix or range.
         Name = "network.name", Text;
         /// Which devices reject the SNMPv3 login, and why; empty if none does.
         Rejected = "network.rejected", Text;
     }
-    /// Of a node.
+    /// A field of a node.
     Node, NodeField {
-        /// Its name.
         Name = "node.name", Text;
-        /// Where it stands.
         Zone = "node.zone", Text;
-        /// Whether the leader hears it.
+        /// Whether the leader hears from it.
         Alive = "node.alive", Truth;
-        /// Log entries that it lacks.
+        /// How many log entries it is behind.
         Lag = "node.lag", Number;
-        /// Whether its work was taken from it.
+        /// Whether it is being drained of its work.
         Draining = "node.draining", Truth;
-        /// Its program's version.
+        /// The version of its software.
         Version = "node.version", Text;
         /// Why it does no work although it answers; empty if it works.
         Stall = "node.stall", Text;
     }
-    /// Of the cluster.
+    /// A field of the cluster.
     Cluster, ClusterField {
         /// Devices in the reports.
         Devices = "cluster.devices", Number;
-        /// Outbox entries that the Web Admin does not have.
+        /// Outbox entries that the Web Admin does not have yet.
         Pending = "cluster.pending", Number;
-        /// The link to the Web Admin.
+        /// The state of the link to the Web Admin.
         Upstream = "cluster.upstream", Word;
-        /// What keeps readings from the leader; empty if nothing does.
+        /// Why readings do not reach the leader; empty if they do.
         Overdue = "cluster.overdue", Text;
     }
 }
@@ -246,7 +232,7 @@ impl Field {
         Field::ALL.iter().copied().find(|field| field.name() == name)
     }
 
-    /// The only words that its values may be; `None` where any text may come.
+    /// The words that the field's values are limited to. `None` if it has no such list.
     pub(crate) fn allowed_words(self) -> Option<Vec<&'static str>> {
         let known: [(Field, Vec<&'static str>); 5] = [
             (Field::Device(DeviceField::Status), Status::ALL.iter().map(|word| word.word()).collect()),
@@ -262,17 +248,14 @@ impl Field {
 /// The value of a field for one subject.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FieldValue<'a> {
-    /// The value is not known.
     Unknown,
-    /// Yes or no.
     Truth(bool),
     /// A number, or milliseconds.
     Number(u64),
-    /// Any text.
     Text(Cow<'a, str>),
-    /// A word; where it is not telling (`unknown`, `offline`), no other word is ruled out by it.
+    /// A word, and whether it is conclusive. An inconclusive one (`unknown`, `offline`) does not rule out other words.
     Word(&'a str, bool),
-    /// All words that hold.
+    /// All words that apply.
     Words(Vec<&'static str>),
 }
 

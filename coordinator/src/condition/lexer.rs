@@ -11,9 +11,9 @@ use quire_proto::input::parse_duration_ms;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("character {at}: {what}")]
 pub struct ConditionError {
-    /// Counted from 1, in characters.
+    /// The position in characters, counted from 1.
     pub at: usize,
-    /// With what to write instead.
+    /// The problem, and what to write instead.
     pub what: String,
 }
 
@@ -39,7 +39,7 @@ impl fmt::Display for ConditionToken {
     }
 }
 
-/// Longer ones first.
+/// Operators and parentheses. Longer ones come first, so that `<=` is not read as `<`.
 const SIGNS: [&str; 11] = ["&&", "||", "==", "!=", "<=", ">=", "<", ">", "!", "(", ")"];
 
 /// Splits a condition into tokens with their positions.
@@ -52,33 +52,37 @@ pub(super) fn tokenize_spans(text: &str) -> Result<Vec<(Range<usize>, ConditionT
     let chars: Vec<char> = text.chars().collect();
     let mut tokens = Vec::new();
     let mut next = 0;
+
     while let Some(first) = chars.get(next).copied() {
         if first.is_whitespace() {
             next += 1;
             continue;
         }
+
         let (token, length) = match first {
-            '"' | '\'' => quoted(&chars, next)?,
-            '0'..='9' => number(&chars, next)?,
+            '"' | '\'' => lex_quoted(&chars, next)?,
+            '0'..='9' => lex_number(&chars, next)?,
             first if first.is_ascii_alphabetic() || first == '_' => {
                 let name = take_chars(&chars, next, |c| c.is_ascii_alphanumeric() || matches!(c, '_' | '.'));
                 let length = name.len();
                 (ConditionToken::Name(name), length)
             }
-            other => sign(&chars, next, other)?,
+            other => lex_sign(&chars, next, other)?,
         };
+
         tokens.push((next..next + length, token));
         next += length;
     }
     Ok(tokens)
 }
 
-/// The run of characters from `from` on that satisfy `fit`.
-fn take_chars(chars: &[char], from: usize, fit: impl Fn(&char) -> bool) -> String {
-    chars[from..].iter().take_while(|c| fit(c)).collect()
+/// The run of characters from `from` on that satisfy `accept`.
+fn take_chars(chars: &[char], from: usize, accept: impl Fn(&char) -> bool) -> String {
+    chars[from..].iter().take_while(|c| accept(c)).collect()
 }
 
-fn quoted(chars: &[char], from: usize) -> Result<(ConditionToken, usize), ConditionError> {
+/// The quoted text at `from`, and its length including the quotes.
+fn lex_quoted(chars: &[char], from: usize) -> Result<(ConditionToken, usize), ConditionError> {
     let text = take_chars(chars, from + 1, |c| *c != chars[from]);
     let length = text.chars().count();
     match chars.get(from + 1 + length) {
@@ -90,20 +94,23 @@ fn quoted(chars: &[char], from: usize) -> Result<(ConditionToken, usize), Condit
     }
 }
 
-/// `15`, or a time: `90s`, `1h30m`, `1.5 hours`.
-fn number(chars: &[char], from: usize) -> Result<(ConditionToken, usize), ConditionError> {
+/// The number (`15`) or duration (`90s`, `1h30m`, `1.5 hours`) at `from`, and its length.
+fn lex_number(chars: &[char], from: usize) -> Result<(ConditionToken, usize), ConditionError> {
     let phrase = take_chars(chars, from, |c| c.is_ascii_alphanumeric() || matches!(c, '.' | ' '));
     if let Ok(ms) = parse_duration_ms(&phrase) {
         return Ok((ConditionToken::Span(ms), phrase.trim_end().len()));
     }
+
     let text = take_chars(chars, from, char::is_ascii_alphanumeric);
-    let (at, length) = (from + 1, text.len());
+    let at = from + 1;
+    let length = text.len();
     let bad = |what: String| Err(ConditionError { at, what });
     match chars.get(from + length) {
         Some('.') => return bad("fractions are not known here: write a whole number".to_owned()),
         Some('%') => return bad(format!("write {text} for {text} percent")),
         _ => {}
     }
+
     if text.chars().all(|c| c.is_ascii_digit()) {
         return match text.parse() {
             Ok(number) => Ok((ConditionToken::Number(number), length)),
@@ -116,11 +123,13 @@ fn number(chars: &[char], from: usize) -> Result<(ConditionToken, usize), Condit
     }
 }
 
-fn sign(chars: &[char], from: usize, first: char) -> Result<(ConditionToken, usize), ConditionError> {
-    let starts = |sign: &&&str| sign.chars().enumerate().all(|(n, c)| chars.get(from + n) == Some(&c));
-    if let Some(sign) = SIGNS.iter().find(starts) {
+/// The operator or parenthesis at `from`, and its length. `first` is the character at `from`.
+fn lex_sign(chars: &[char], from: usize, first: char) -> Result<(ConditionToken, usize), ConditionError> {
+    let is_next = |sign: &&&str| sign.chars().enumerate().all(|(n, c)| chars.get(from + n) == Some(&c));
+    if let Some(sign) = SIGNS.iter().find(is_next) {
         return Ok((ConditionToken::Sign(sign), sign.len()));
     }
+
     let what = match first {
         '=' => "write == to compare".to_owned(),
         '&' => "write && for and".to_owned(),

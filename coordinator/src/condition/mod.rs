@@ -26,12 +26,12 @@ const MAX_CONDITION_CHARS: usize = 1_000;
 /// Nesting limit for parentheses and `!`.
 const MAX_DEPTH: usize = 32;
 
-/// What must hold for an alert.
+/// The condition under which an alert rule fires.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AlertCondition {
     expr: Expr,
     scope: RuleScope,
-    /// Each once, in the order of the text.
+    /// The fields that it uses, without duplicates, in text order.
     fields: Vec<Field>,
     hash: u64,
     never_matches: Option<String>,
@@ -51,13 +51,16 @@ enum Expr {
 }
 
 impl Expr {
-    /// Prepares the comparisons with texts for evaluation, and notes why one can never match.
+    /// Turns text comparisons into patterns where needed. Stores in `never` the reason for the first comparison that
+    /// can never match.
     fn prepare(&mut self, never: &mut Option<String>) {
         match self {
             Expr::All(parts) | Expr::Any(parts) => parts.iter_mut().for_each(|part| part.prepare(never)),
             Expr::Not(inner) => inner.prepare(never),
             Expr::Compare(field, op, Operand::Text(text)) => {
-                *never = never.take().or_else(|| never_matches(*field, text, *op == Op::Contains));
+                if never.is_none() {
+                    *never = never_matches(*field, text, *op == Op::Contains);
+                }
                 if let Some(pattern) = TextPattern::new(*field, text) {
                     *self = Expr::Match(*field, *op, std::mem::take(text), pattern);
                 }
@@ -79,7 +82,7 @@ enum Op {
 }
 
 impl Op {
-    /// The same with both sides changed over.
+    /// The operator that means the same when the operands are swapped.
     fn flipped(self) -> Op {
         match self {
             Op::Less => Op::More,
@@ -114,16 +117,21 @@ impl Operand {
     }
 }
 
+/// An operand and its position in the text.
+struct LocatedOperand {
+    at: usize,
+    operand: Operand,
+}
+
 impl AlertCondition {
     /// Whether it uses the field with this name.
     pub(crate) fn uses(&self, name: &str) -> bool {
         self.fields.iter().any(|field| field.name() == name)
     }
 
-    /// Reads a condition such as `supply.kind == "toner" && supply.percent < 15`.
+    /// Parses a condition such as `supply.kind == "toner" && supply.percent < 15`.
     ///
-    /// # Errors
-    /// Names the place, what is wrong there, and what to write.
+    /// The error gives the position, what is wrong there, and what to write instead.
     pub fn parse(text: &str) -> Result<AlertCondition, ConditionError> {
         if text.chars().count() > MAX_CONDITION_CHARS {
             return Err(ConditionError {
@@ -131,34 +139,25 @@ impl AlertCondition {
                 what: format!("a condition has {MAX_CONDITION_CHARS} characters at most"),
             });
         }
+
         let mut parser = Parser { tokens: tokenize(text)?, next: 0, end: text.chars().count() + 1, depth: 0 };
-        let mut found = Vec::new();
-        let mut expr = parser.parse_or(&mut found)?;
+        let mut uses = Vec::new();
+        let mut expr = parser.parse_or(&mut uses)?;
         if let Some((at, token)) = parser.tokens.get(parser.next) {
             return Err(ConditionError {
                 at: *at,
                 what: format!("{token} is not expected here: join conditions by && or ||"),
             });
         }
-        let (mut scope, mut fields): (Option<(RuleScope, Field)>, Vec<Field>) = (None, Vec::new());
-        for (at, field) in found {
-            scope = match scope {
-                None => Some((field.scope(), field)),
-                Some((before, first)) => match before.join(field.scope()) {
-                    Some(joined) => Some((joined, first)),
-                    None => return Err(mixed_scopes_error(at, first, field)),
-                },
-            };
+
+        let scope = common_scope(&uses)?;
+        let mut fields = Vec::new();
+        for (_, field) in uses {
             if !fields.contains(&field) {
                 fields.push(field);
             }
         }
-        let Some((scope, _)) = scope else {
-            return Err(ConditionError {
-                at: 1,
-                what: format!("names no field: there are {}", suggested_fields(None)),
-            });
-        };
+
         let hash = fnv1a(format!("{expr:?}").into_bytes()).max(1);
         let mut never_matches = None;
         expr.prepare(&mut never_matches);
@@ -170,12 +169,12 @@ impl AlertCondition {
         self.never_matches.as_deref()
     }
 
-    /// The same for conditions that say the same, and never 0. Another release may have others.
+    /// A hash of the parsed condition, never 0. It may differ between releases.
     pub(crate) fn hash(&self) -> u64 {
         self.hash
     }
 
-    /// What it looks at, one by one.
+    /// The kind of subject that the condition is evaluated for, such as each device or each supply.
     pub fn scope(&self) -> RuleScope {
         self.scope
     }
@@ -197,16 +196,32 @@ impl AlertCondition {
         })
     }
 
-    /// Whether it holds; `None` where that is not known.
+    /// Evaluates the condition with the field values that `value` returns. `None` means unknown.
     pub fn holds<'v>(&self, value: &dyn Fn(Field) -> FieldValue<'v>) -> Option<bool> {
         evaluate(&self.expr, value)
     }
 
     /// The values of the condition's fields, worded for users: `toner, 4 % left`.
     pub fn describe_values<'v>(&self, value: &dyn Fn(Field) -> FieldValue<'v>) -> String {
-        let told = self.fields.iter().map(|field| describe_field(*field, &value(*field)));
-        told.collect::<Vec<_>>().join(", ")
+        let described = self.fields.iter().map(|field| describe_field(*field, &value(*field)));
+        described.collect::<Vec<_>>().join(", ")
     }
+}
+
+/// The scope that all of the fields fit. Fails if there is no field, or if their scopes cannot be joined.
+fn common_scope(uses: &[(usize, Field)]) -> Result<RuleScope, ConditionError> {
+    let Some((&(_, first), others)) = uses.split_first() else {
+        return Err(ConditionError {
+            at: 1,
+            what: format!("names no field: there are {}", suggested_fields(None)),
+        });
+    };
+
+    let mut scope = first.scope();
+    for &(at, field) in others {
+        scope = scope.join(field.scope()).ok_or_else(|| mixed_scopes_error(at, first, field))?;
+    }
+    Ok(scope)
 }
 
 fn mixed_scopes_error(at: usize, first: Field, other: Field) -> ConditionError {
@@ -224,12 +239,17 @@ fn mixed_scopes_error(at: usize, first: Field, other: Field) -> ConditionError {
 fn suggested_fields(near: Option<&str>) -> String {
     let group = |name: &str| name.split('.').next().unwrap_or_default().to_owned();
     let all = || Field::ALL.iter().map(|field| field.name());
-    let alike: Vec<&str> = all().filter(|name| near.is_some_and(|near| group(near) == group(name))).collect();
-    if alike.is_empty() { all().collect::<Vec<_>>().join(", ") } else { alike.join(", ") }
+
+    let similar: Vec<&str> =
+        all().filter(|name| near.is_some_and(|near| group(near) == group(name))).collect();
+    if similar.is_empty() { all().collect::<Vec<_>>().join(", ") } else { similar.join(", ") }
 }
 
+/// A recursive descent parser.
 struct Parser {
+    /// Each token with its position in the text.
     tokens: Vec<(usize, ConditionToken)>,
+    /// The index of the next token.
     next: usize,
     /// Where the text ends.
     end: usize,
@@ -240,34 +260,35 @@ struct Parser {
 type FieldUses = Vec<(usize, Field)>;
 
 impl Parser {
+    /// Consumes the next token if it is `sign`, and returns whether it did.
     fn eat_sign(&mut self, sign: &str) -> bool {
-        let is =
+        let matched =
             matches!(self.tokens.get(self.next), Some((_, ConditionToken::Sign(found))) if *found == sign);
-        self.next += usize::from(is);
-        is
+        self.next += usize::from(matched);
+        matched
     }
 
     fn position(&self) -> usize {
         self.tokens.get(self.next).map_or(self.end, |(at, _)| *at)
     }
 
-    fn parse_or(&mut self, found: &mut FieldUses) -> Result<Expr, ConditionError> {
-        let mut parts = vec![self.parse_and(found)?];
+    fn parse_or(&mut self, uses: &mut FieldUses) -> Result<Expr, ConditionError> {
+        let mut parts = vec![self.parse_and(uses)?];
         while self.eat_sign("||") {
-            parts.push(self.parse_and(found)?);
+            parts.push(self.parse_and(uses)?);
         }
         Ok(if parts.len() == 1 { parts.remove(0) } else { Expr::Any(parts) })
     }
 
-    fn parse_and(&mut self, found: &mut FieldUses) -> Result<Expr, ConditionError> {
-        let mut parts = vec![self.parse_unary(found)?];
+    fn parse_and(&mut self, uses: &mut FieldUses) -> Result<Expr, ConditionError> {
+        let mut parts = vec![self.parse_unary(uses)?];
         while self.eat_sign("&&") {
-            parts.push(self.parse_unary(found)?);
+            parts.push(self.parse_unary(uses)?);
         }
         Ok(if parts.len() == 1 { parts.remove(0) } else { Expr::All(parts) })
     }
 
-    fn parse_unary(&mut self, found: &mut FieldUses) -> Result<Expr, ConditionError> {
+    fn parse_unary(&mut self, uses: &mut FieldUses) -> Result<Expr, ConditionError> {
         let at = self.position();
         if self.depth >= MAX_DEPTH {
             return Err(ConditionError {
@@ -275,11 +296,12 @@ impl Parser {
                 what: format!("more than {MAX_DEPTH} parentheses and `!` within each other"),
             });
         }
+
         self.depth += 1;
         let expr = if self.eat_sign("!") {
-            Expr::Not(Box::new(self.parse_unary(found)?))
+            Expr::Not(Box::new(self.parse_unary(uses)?))
         } else if self.eat_sign("(") {
-            let inner = self.parse_or(found)?;
+            let inner = self.parse_or(uses)?;
             if !self.eat_sign(")") {
                 return Err(ConditionError {
                     at: self.position(),
@@ -288,14 +310,16 @@ impl Parser {
             }
             inner
         } else {
-            self.parse_comparison(found)?
+            self.parse_comparison(uses)?
         };
         self.depth -= 1;
+
         Ok(expr)
     }
 
-    fn parse_comparison(&mut self, found: &mut FieldUses) -> Result<Expr, ConditionError> {
-        let (left_at, left) = self.parse_operand(found)?;
+    fn parse_comparison(&mut self, uses: &mut FieldUses) -> Result<Expr, ConditionError> {
+        let left = self.parse_operand(uses)?;
+
         let at = self.position();
         let op = match self.tokens.get(self.next) {
             Some((_, ConditionToken::Sign(sign))) => match *sign {
@@ -305,27 +329,30 @@ impl Parser {
                 "<=" => Op::AtMost,
                 ">" => Op::More,
                 ">=" => Op::AtLeast,
-                _ => return bare_operand(left_at, left),
+                _ => return bare_operand(left.at, left.operand),
             },
             Some((_, ConditionToken::Name(name))) if name == "contains" || name == "in" => Op::Contains,
-            Some(_) | None => return bare_operand(left_at, left),
+            Some(_) | None => return bare_operand(left.at, left.operand),
         };
-        let turned =
+        // `a in b` means `b contains a`.
+        let swapped =
             matches!(self.tokens.get(self.next), Some((_, ConditionToken::Name(name))) if name == "in");
         self.next += 1;
-        let (right_at, right) = self.parse_operand(found)?;
-        match turned {
-            true => check_comparison(at, (right_at, right), op, (left_at, left)),
-            false => check_comparison(at, (left_at, left), op, (right_at, right)),
+
+        let right = self.parse_operand(uses)?;
+        match swapped {
+            true => check_comparison(at, right, op, left),
+            false => check_comparison(at, left, op, right),
         }
     }
 
-    fn parse_operand(&mut self, found: &mut FieldUses) -> Result<(usize, Operand), ConditionError> {
+    fn parse_operand(&mut self, uses: &mut FieldUses) -> Result<LocatedOperand, ConditionError> {
         let wanted = "expected a field such as supply.percent, or a value";
         let Some((at, token)) = self.tokens.get(self.next).cloned() else {
             return Err(ConditionError { at: self.end, what: format!("ends too early: {wanted}") });
         };
         self.next += 1;
+
         let operand = match token {
             ConditionToken::Text(text) => Operand::Text(text),
             ConditionToken::Number(number) => Operand::Number(number),
@@ -341,7 +368,7 @@ impl Parser {
                 "not" => return Err(ConditionError { at, what: "write ! for not".to_owned() }),
                 name => match Field::by_name(name) {
                     Some(field) => {
-                        found.push((at, field));
+                        uses.push((at, field));
                         Operand::Field(field)
                     }
                     None => {
@@ -352,7 +379,7 @@ impl Parser {
                 },
             },
         };
-        Ok((at, operand))
+        Ok(LocatedOperand { at, operand })
     }
 }
 
@@ -371,24 +398,46 @@ fn bare_operand(at: usize, operand: Operand) -> Result<Expr, ConditionError> {
     }
 }
 
-/// Puts the field to the left and checks that both sides and the operator fit.
+/// Moves the field to the left and checks that the operator and the other operand suit its type.
 fn check_comparison(
-    at: usize,
-    (left_at, left): (usize, Operand),
+    op_at: usize,
+    left: LocatedOperand,
     op: Op,
-    (right_at, right): (usize, Operand),
+    right: LocatedOperand,
 ) -> Result<Expr, ConditionError> {
-    let (field, op, (with_at, with)) = match (left, right) {
-        (Operand::Field(field), with) => (field, op, (right_at, with)),
-        (with, Operand::Field(field)) if op != Op::Contains => (field, op.flipped(), (left_at, with)),
-        _ => {
-            let what = "two values are always the same: compare a field with a value".to_owned();
-            return Err(ConditionError { at: left_at, what });
-        }
+    let (field, op, other) = if let Operand::Field(field) = left.operand {
+        (field, op, right)
+    } else if let Operand::Field(field) = right.operand
+        && op != Op::Contains
+    {
+        (field, op.flipped(), left)
+    } else {
+        let what = "two values are always the same: compare a field with a value".to_owned();
+        return Err(ConditionError { at: left.at, what });
     };
-    let (name, kind, other) = (field.name(), field.kind(), with.kind());
-    let textual = |kind| matches!(kind, FieldType::Text | FieldType::Word);
-    let wrong = match op {
+    let name = field.name();
+    let kind = field.kind();
+
+    if let Some(why) = operator_mismatch(op, kind) {
+        return Err(ConditionError { at: op_at, what: format!("`{name}` {why}") });
+    }
+    if !types_fit(kind, op, other.operand.kind()) {
+        return Err(ConditionError { at: other.at, what: format!("`{name}` is {}", kind.description()) });
+    }
+    if let Operand::Text(word) = &other.operand
+        && let Some(words) = field.allowed_words()
+        && !words.contains(&word.as_str())
+    {
+        let what = format!("`{name}` is never \"{word}\": it is one of {}", words.join(", "));
+        return Err(ConditionError { at: other.at, what });
+    }
+
+    Ok(Expr::Compare(field, op, other.operand))
+}
+
+/// Why `op` cannot be applied to a field of type `kind`. `None` if it can.
+fn operator_mismatch(op: Op, kind: FieldType) -> Option<String> {
+    match op {
         Op::Contains if matches!(kind, FieldType::Text | FieldType::Words) => None,
         Op::Contains => Some(format!("contains nothing: compare it by ==, it is {}", kind.description())),
         Op::Equal | Op::Unequal if kind == FieldType::Words => Some(format!("is {}", kind.description())),
@@ -401,26 +450,18 @@ fn check_comparison(
         Op::Less | Op::AtMost | Op::More | Op::AtLeast => {
             Some("has no order: compare it by == or !=".to_owned())
         }
-    };
-    if let Some(why) = wrong {
-        return Err(ConditionError { at, what: format!("`{name}` {why}") });
     }
-    let fits = match op {
+}
+
+/// Whether `op` can compare a field of type `kind` with an operand of type `other`.
+fn types_fit(kind: FieldType, op: Op, other: FieldType) -> bool {
+    let textual = |kind: FieldType| matches!(kind, FieldType::Text | FieldType::Word);
+    match op {
         Op::Contains => textual(other),
         Op::Equal | Op::Unequal | Op::Less | Op::AtMost | Op::More | Op::AtLeast => {
             kind == other || (textual(kind) && textual(other))
         }
-    };
-    if !fits {
-        return Err(ConditionError { at: with_at, what: format!("`{name}` is {}", kind.description()) });
     }
-    if let (Operand::Text(word), Some(words)) = (&with, field.allowed_words())
-        && !words.contains(&word.as_str())
-    {
-        let what = format!("`{name}` is never \"{word}\": it is one of {}", words.join(", "));
-        return Err(ConditionError { at: with_at, what });
-    }
-    Ok(Expr::Compare(field, op, with))
 }
 
 fn evaluate<'v>(expr: &Expr, value: &dyn Fn(Field) -> FieldValue<'v>) -> Option<bool> {
@@ -446,23 +487,28 @@ fn evaluate<'v>(expr: &Expr, value: &dyn Fn(Field) -> FieldValue<'v>) -> Option<
         }
         Expr::Match(field, op, text, pattern) => {
             let FieldValue::Text(found) = value(*field) else { return None };
-            equal(Some(pattern.matches(&found) || (*op == Op::Contains && contains(&found, text))), *op)
+            let matched = pattern.matches(&found) || (*op == Op::Contains && contains(&found, text));
+            negate_if_unequal(Some(matched), *op)
         }
     }
 }
 
-/// Evaluates AND (`by` is false) or OR (`by` is true). A part that equals `by` decides; otherwise an unknown
+/// Evaluates AND (`decisive` is false) or OR (`decisive` is true). A part that equals `decisive` decides; otherwise an unknown
 /// part makes the result unknown.
-fn short_circuit<'v>(parts: &[Expr], value: &dyn Fn(Field) -> FieldValue<'v>, by: bool) -> Option<bool> {
-    let mut sure = true;
+fn short_circuit<'v>(
+    parts: &[Expr],
+    value: &dyn Fn(Field) -> FieldValue<'v>,
+    decisive: bool,
+) -> Option<bool> {
+    let mut all_known = true;
     for part in parts {
         match evaluate(part, value) {
-            Some(truth) if truth == by => return Some(by),
+            Some(truth) if truth == decisive => return Some(decisive),
             Some(_) => {}
-            None => sure = false,
+            None => all_known = false,
         }
     }
-    sure.then_some(!by)
+    all_known.then_some(!decisive)
 }
 
 fn compare(value: &FieldValue<'_>, op: Op, with: &FieldValue<'_>) -> Option<bool> {
@@ -476,30 +522,37 @@ fn compare(value: &FieldValue<'_>, op: Op, with: &FieldValue<'_>) -> Option<bool
             Op::AtLeast => a >= b,
             Op::Contains => return None,
         }),
-        (FieldValue::Truth(a), FieldValue::Truth(b)) => equal(Some(a == b), op),
+        (FieldValue::Truth(a), FieldValue::Truth(b)) => negate_if_unequal(Some(a == b), op),
         (FieldValue::Words(all), FieldValue::Text(one)) => Some(all.contains(&one.as_ref())),
         (FieldValue::Text(a), FieldValue::Text(b)) if op == Op::Contains => Some(contains(a, b)),
-        (FieldValue::Text(a), FieldValue::Text(b)) => equal(Some(same_name(a, b)), op),
-        (FieldValue::Word(word, telling), FieldValue::Text(text))
-        | (FieldValue::Text(text), FieldValue::Word(word, telling)) => {
-            // A word that tells nothing rules out no other.
-            equal(if *word == text.as_ref() { Some(true) } else { telling.then_some(false) }, op)
+        (FieldValue::Text(a), FieldValue::Text(b)) => negate_if_unequal(Some(same_name(a, b)), op),
+        (FieldValue::Word(word, conclusive), FieldValue::Text(text))
+        | (FieldValue::Text(text), FieldValue::Word(word, conclusive)) => {
+            // An inconclusive word, such as `unknown`, does not rule out other words.
+            let same = if *word == text.as_ref() { Some(true) } else { conclusive.then_some(false) };
+            negate_if_unequal(same, op)
         }
-        (FieldValue::Word(a, _), FieldValue::Word(b, _)) => equal(Some(a == b), op),
+        (FieldValue::Word(a, _), FieldValue::Word(b, _)) => negate_if_unequal(Some(a == b), op),
         _ => None,
     }
 }
 
 /// Ignores letter case and the Unicode normal form. Spaces at the ends of `part` count.
 fn contains(whole: &str, part: &str) -> bool {
+    if whole.to_lowercase().contains(&part.to_lowercase()) {
+        return true;
+    }
+
+    let both_ascii = whole.is_ascii() && part.is_ascii();
+    if both_ascii || part.trim() != part {
+        return false;
+    }
+
     let folded = |text: &str| normalize_name(text).to_lowercase();
-    whole.to_lowercase().contains(&part.to_lowercase())
-        || (!(whole.is_ascii() && part.is_ascii())
-            && part.trim() == part
-            && folded(whole).contains(&folded(part)))
+    folded(whole).contains(&folded(part))
 }
 
-fn equal(same: Option<bool>, op: Op) -> Option<bool> {
+fn negate_if_unequal(same: Option<bool>, op: Op) -> Option<bool> {
     same.map(|same| if op == Op::Unequal { !same } else { same })
 }
 

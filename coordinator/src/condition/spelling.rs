@@ -7,7 +7,8 @@ use quire_proto::input::{self, TargetKind, fold_word};
 use crate::condition::field::{DeviceField, Field, SupplyField, UnitField};
 use crate::condition::lexer::{ConditionToken, tokenize_spans};
 
-/// Other names of vendors, folded, that do not share their first word with the name in readings.
+/// Pairs of an alias and the vendor name that readings use, both folded. Only aliases with a different first word are
+/// listed.
 const VENDOR_ALIASES: [(&str, &str); 15] = [
     ("hewlettpackard", "hp"),
     ("seikoepson", "epson"),
@@ -26,7 +27,7 @@ const VENDOR_ALIASES: [(&str, &str); 15] = [
     ("ztc", "zebra"),
 ];
 
-/// The words of which the colours of toners and inks consist.
+/// The words that make up the colour names of toners and inks.
 const COLOR_WORDS: [&str; 30] = [
     "black",
     "cyan",
@@ -60,7 +61,7 @@ const COLOR_WORDS: [&str; 30] = [
     "color",
 ];
 
-/// What supply levels count: the words for RFC 3805's units, and those of IPP's `printer-supply`.
+/// The units of supply levels: the words for RFC 3805's units, and those of IPP's `printer-supply`.
 const SUPPLY_UNITS: [&str; 21] = [
     "percent",
     "impressions",
@@ -100,7 +101,7 @@ impl TextPattern {
     /// `None` where the field is compared as plain text.
     pub(super) fn new(field: Field, text: &str) -> Option<TextPattern> {
         match field {
-            _ if is_address(field) => networks(text).map(TextPattern::Networks),
+            _ if is_address(field) => parse_networks(text).map(TextPattern::Networks),
             Field::Device(DeviceField::Vendor) => Some(TextPattern::Vendor(vendor_keys(text))),
             Field::Supply(SupplyField::Color) => Some(TextPattern::Color(color_words(text))),
             _ => None,
@@ -115,10 +116,10 @@ impl TextPattern {
                 value.is_ok_and(|value| networks.iter().any(|network| network.contains(&value)))
             }
             TextPattern::Vendor(keys) => {
-                let others = vendor_keys(value);
-                let begins =
-                    |all: &[String], start: &[String]| start.last().is_some_and(|key| all.contains(key));
-                begins(keys, &others) || begins(&others, keys)
+                let value_keys = vendor_keys(value);
+                let starts_with =
+                    |name: &[String], start: &[String]| start.last().is_some_and(|key| name.contains(key));
+                starts_with(keys, &value_keys) || starts_with(&value_keys, keys)
             }
             TextPattern::Color(words) => color_words(value) == *words,
         }
@@ -129,8 +130,8 @@ fn is_address(field: Field) -> bool {
     matches!(field, Field::Device(DeviceField::Address) | Field::Unit(UnitField::Segment))
 }
 
-/// The networks of a list of addresses, prefixes and ranges. Listings show a device's port, so one is ignored.
-fn networks(text: &str) -> Option<Vec<IpNet>> {
+/// Parses a list of addresses, prefixes and ranges. A port is ignored, because listings show addresses with one.
+fn parse_networks(text: &str) -> Option<Vec<IpNet>> {
     let mut networks = Vec::new();
     for target in input::parse_targets(text).ok()? {
         let TargetKind::Addresses(word) = target.kind else { return None };
@@ -142,8 +143,8 @@ fn networks(text: &str) -> Option<Vec<IpNet>> {
     (!networks.is_empty()).then_some(networks)
 }
 
-/// The folded first word of a name, its first two words, and so on. Two names are of one vendor if one is the start of
-/// the other: `Kyocera` and `KYOCERA Document Solutions`.
+/// The folded first word of a name, its first two words, and so on. Two names mean the same vendor if one is the start
+/// of the other: `Kyocera` and `KYOCERA Document Solutions`.
 fn vendor_keys(name: &str) -> Vec<String> {
     let mut keys: Vec<String> = Vec::new();
     for word in name.split([' ', '-', '_', ',']).map(fold_word).filter(|word| !word.is_empty()) {
@@ -168,7 +169,8 @@ fn color_words(text: &str) -> Vec<String> {
     text.split([' ', '-', '_']).map(fold_word).filter(|word| !word.is_empty()).map(spelled).collect()
 }
 
-/// Why a field never equals, or with `partial` never contains, this text. Earlier releases accepted such rules.
+/// Why the field can never equal this text, or never contain it if `partial` is set. Earlier releases accepted such
+/// rules.
 pub(super) fn never_matches(field: Field, text: &str, partial: bool) -> Option<String> {
     let is_among = |known: &[&str], word: &str| {
         let word = word.trim().to_lowercase();
@@ -177,34 +179,43 @@ pub(super) fn never_matches(field: Field, text: &str, partial: bool) -> Option<S
             .map(|known| known.to_lowercase())
             .any(|known| known == word || (partial && known.contains(&word)))
     };
-    let fix = match field {
+
+    let advice = match field {
         Field::Supply(SupplyField::Color) => {
             let words = color_words(text);
-            (words.is_empty() || !words.iter().all(|word| is_among(&COLOR_WORDS, word))).then(|| {
-                format!(
-                    "it is one of {}, …; for a rare colour use `supply.name contains`",
-                    COLOR_WORDS[..9].join(", ")
-                )
-            })
+            if !words.is_empty() && words.iter().all(|word| is_among(&COLOR_WORDS, word)) {
+                return None;
+            }
+            format!(
+                "it is one of {}, …; for a rare colour use `supply.name contains`",
+                COLOR_WORDS[..9].join(", ")
+            )
         }
         Field::Supply(SupplyField::Unit) => {
-            (!is_among(&SUPPLY_UNITS, text)).then(|| format!("it is one of {}", SUPPLY_UNITS.join(", ")))
+            if is_among(&SUPPLY_UNITS, text) {
+                return None;
+            }
+            format!("it is one of {}", SUPPLY_UNITS.join(", "))
         }
         _ if is_address(field) => {
-            let is_part = partial && text.chars().all(|c| c.is_ascii_hexdigit() || ".:/".contains(c));
-            (!is_part && networks(text).is_none())
-                .then(|| "write an address, a prefix or a range, such as \"10.1.0.0/24\"".to_owned())
+            let is_fragment = partial && text.chars().all(|c| c.is_ascii_hexdigit() || ".:/".contains(c));
+            if is_fragment || parse_networks(text).is_some() {
+                return None;
+            }
+            "write an address, a prefix or a range, such as \"10.1.0.0/24\"".to_owned()
         }
-        _ => None,
-    }?;
-    Some(format!("`{}` is never \"{text}\": {fix}", field.name()))
+        _ => return None,
+    };
+
+    Some(format!("`{}` is never \"{text}\": {advice}", field.name()))
 }
 
-/// A condition in the spelling that every release parses: `"Door Open"` becomes `"door-open"`, `3 days` becomes `3d`,
-/// and `device.address in` becomes `device.address ==`. `None` if it has no valid tokens.
+/// Rewrites a condition in the spelling that every release parses: `"Door Open"` becomes `"door-open"`, `3 days`
+/// becomes `3d`, and `device.address in` becomes `device.address ==`. `None` if the text cannot be tokenized.
 pub(crate) fn normalize_condition(text: &str) -> Option<String> {
     let chars: Vec<char> = text.chars().collect();
     let tokens = tokenize_spans(text).ok()?;
+
     let field_at = |index: Option<usize>| match tokens.get(index?) {
         Some((_, ConditionToken::Name(name))) => Field::by_name(name),
         _ => None,
@@ -214,33 +225,37 @@ pub(crate) fn normalize_condition(text: &str) -> Option<String> {
         Some((_, ConditionToken::Name(name))) => name == "in" || name == "contains",
         _ => false,
     };
-    let (mut out, mut done) = (String::new(), 0);
+
+    let mut out = String::new();
+    let mut copied_to = 0;
     for (index, (span, token)) in tokens.iter().enumerate() {
         let typed: String = chars[span.clone()].iter().collect();
-        let new = match token {
+        let replacement = match token {
             ConditionToken::Span(ms) if !input::is_compact_duration(&typed) => {
                 Some(input::format_duration_ms(*ms))
             }
             ConditionToken::Name(name) if name == "in" => {
                 let has_text = matches!(tokens.get(index + 1), Some((_, ConditionToken::Text(_))));
-                field_at(index.checked_sub(1))
-                    .filter(|field| has_text && is_address(*field))
-                    .map(|_| "==".to_owned())
+                let follows_address = field_at(index.checked_sub(1)).is_some_and(is_address);
+                (follows_address && has_text).then(|| "==".to_owned())
             }
             ConditionToken::Text(word) => {
-                let other =
+                // The field is on the other side of the operator.
+                let field_index =
                     if is_operator(index.checked_sub(1)) { index.checked_sub(2) } else { Some(index + 2) };
-                let known = field_at(other).and_then(Field::allowed_words).unwrap_or_default();
-                let known = known.into_iter().find(|known| fold_word(known) == fold_word(word));
-                known.filter(|known| known != word).map(|known| format!("\"{known}\""))
+                let allowed = field_at(field_index).and_then(Field::allowed_words).unwrap_or_default();
+                let canonical = allowed.into_iter().find(|known| fold_word(known) == fold_word(word));
+                canonical.filter(|known| known != word).map(|known| format!("\"{known}\""))
             }
             _ => None,
         };
-        out.extend(&chars[done..span.start]);
-        out.push_str(&new.unwrap_or(typed));
-        done = span.end;
+
+        out.extend(&chars[copied_to..span.start]);
+        out.push_str(&replacement.unwrap_or(typed));
+        copied_to = span.end;
     }
-    out.extend(&chars[done..]);
+
+    out.extend(&chars[copied_to..]);
     Some(out)
 }
 
@@ -252,7 +267,7 @@ mod tests {
     use crate::settings::Settings;
 
     #[test]
-    fn rules_match_in_the_spellings_that_people_use() {
+    fn texts_match_in_any_common_spelling() {
         for (condition, value, wanted) in [
             ("supply.color == 'Black'", "black", true),
             ("supply.color == 'Light-Grey'", "light gray", true),
@@ -282,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rule_that_never_opens_is_refused_only_in_a_new_file() {
+    fn rule_that_can_never_match_is_refused_only_in_new_settings() {
         for (when, wanted) in [
             ("supply.color == \"blak\"", "`supply.color` is never \"blak\": it is one of black, "),
             ("supply.color contains \"blak\"", "`supply.color` is never \"blak\""),
@@ -290,14 +305,14 @@ mod tests {
             ("device.address == \"10.1.0\"", "write an address, a prefix or a range"),
         ] {
             let text = format!("[[alert]]\nname = \"a\"\nwhen = '{when}'\nnotify = []\n");
-            let said = Settings::parse_new(&text).unwrap_err().to_string();
-            assert!(said.starts_with("line 3: ") && said.contains(wanted), "{said}");
+            let message = Settings::parse_new(&text).unwrap_err().to_string();
+            assert!(message.starts_with("line 3: ") && message.contains(wanted), "{message}");
             assert_eq!(Settings::parse(&text).unwrap().alerts.len(), 1, "{when}");
         }
     }
 
     #[test]
-    fn conditions_are_committed_in_the_spelling_of_every_release() {
+    fn conditions_are_normalized_to_the_spelling_that_every_release_parses() {
         for (typed, wanted) in [
             (
                 "status == 'Idle' || 'Door Open' in conditions",

@@ -5,11 +5,11 @@ use proptest::prelude::*;
 use super::*;
 use crate::condition::field::{NodeField, SupplyField};
 
-fn mistake(text: &str) -> String {
+fn parse_error(text: &str) -> String {
     AlertCondition::parse(text).expect_err(text).to_string()
 }
 
-/// A black cartridge with 4 percent, on a device of which nothing else is known but that it jammed.
+/// The field values of a black cartridge at 4 percent, in a jammed device about which little else is known.
 fn cartridge(field: Field) -> FieldValue<'static> {
     match field {
         Field::Supply(SupplyField::Kind) => FieldValue::Word("toner", true),
@@ -27,24 +27,26 @@ fn holds(text: &str) -> Option<bool> {
     AlertCondition::parse(text).expect(text).holds(&cartridge)
 }
 
-/// Stored alert rows have this hash; another one would close and reopen their alerts at an upgrade.
+/// Stored alert rows hold this hash. If it changed, an upgrade would close and reopen their alerts.
 #[test]
-fn a_conditions_hash_is_that_of_the_release() {
+fn condition_hash_is_stable_across_releases() {
     assert_eq!(AlertCondition::parse("supply.percent < 25").unwrap().hash(), 0x7c0e_479c_623d_5b74);
+
     let released = fnv1a(*br#"Compare(Device(Vendor), Equal, Text("hp"))"#);
     assert_eq!(AlertCondition::parse("device.vendor == 'hp'").unwrap().hash(), released);
 }
 
 #[test]
-fn the_contracts_condition_holds() {
+fn low_toner_condition_holds_and_describes_its_values() {
     let condition = AlertCondition::parse(r#"supply.kind == "toner" && supply.percent < 15"#).unwrap();
+
     assert_eq!((condition.scope(), condition.depends_on_time()), (RuleScope::Supply, false));
     assert_eq!(condition.holds(&cartridge), Some(true));
     assert_eq!(condition.describe_values(&cartridge), "toner, 4 % left");
 }
 
 #[test]
-fn every_operator_says_what_it_means() {
+fn operators_evaluate_as_written() {
     for (text, wanted) in [
         ("supply.percent < 4", Some(false)),
         ("supply.percent <= 4", Some(true)),
@@ -72,7 +74,7 @@ fn every_operator_says_what_it_means() {
 }
 
 #[test]
-fn what_is_not_known_decides_nothing() {
+fn unknown_values_follow_three_valued_logic() {
     for (text, wanted) in [
         ("device.model == 'M605'", None),
         ("device.model != 'M605'", None),
@@ -92,7 +94,7 @@ fn what_is_not_known_decides_nothing() {
 }
 
 #[test]
-fn every_mistake_names_its_place_and_the_fix() {
+fn parse_errors_give_the_position_and_the_fix() {
     for (text, wanted) in [
         ("", "character 1: ends too early: expected a field"),
         (
@@ -145,21 +147,22 @@ fn every_mistake_names_its_place_and_the_fix() {
             "character 16: `node.alive` is told of nodes, `supply.percent` of supplies: write two rules",
         ),
     ] {
-        let said = mistake(text);
-        assert!(said.starts_with(wanted), "{text}\n  wanted {wanted}\n  got    {said}");
+        let message = parse_error(text);
+        assert!(message.starts_with(wanted), "{text}\n  wanted {wanted}\n  got    {message}");
     }
-    assert!(mistake(&"(".repeat(100)).contains("more than 32 parentheses"));
-    assert!(mistake(&"supply.percent < 1 && ".repeat(99)).contains("1000 characters at most"));
+
+    assert!(parse_error(&"(".repeat(100)).contains("more than 32 parentheses"));
+    assert!(parse_error(&"supply.percent < 1 && ".repeat(99)).contains("1000 characters at most"));
 }
 
 #[test]
-fn a_chain_of_any_length_is_flat() {
+fn long_or_chain_does_not_hit_the_nesting_limit() {
     let text = ["supply.percent<9"; 52].join("||");
     assert_eq!(holds(&text), Some(true));
 }
 
 #[test]
-fn every_field_has_words_exactly_where_its_kind_says_so() {
+fn only_word_fields_have_allowed_words() {
     for field in Field::ALL {
         assert_eq!(
             field.allowed_words().is_some(),
@@ -172,18 +175,18 @@ fn every_field_has_words_exactly_where_its_kind_says_so() {
 }
 
 proptest! {
-    /// Whatever is written, an answer comes, and a mistake names a place of the text.
+    /// Parsing and evaluation never panic.
     #[test]
-    fn any_text_is_answered(text in "[a-z.!<>=&|() \"'0-9µ]{0,60}|\\PC{0,60}") {
+    fn any_text_parses_or_fails_with_a_position_in_the_text(text in "[a-z.!<>=&|() \"'0-9µ]{0,60}|\\PC{0,60}") {
         match AlertCondition::parse(&text) {
             Ok(condition) => drop(condition.holds(&cartridge)),
-            Err(mistake) => prop_assert!((1..=text.chars().count() + 1).contains(&mistake.at), "{}", mistake),
+            Err(error) => prop_assert!((1..=text.chars().count() + 1).contains(&error.at), "{}", error),
         }
     }
 
-    /// Learning more never turns true into false or back.
+    /// More known values never turn true into false, or false into true.
     #[test]
-    fn knowledge_only_decides_what_was_open(known in proptest::collection::vec(any::<bool>(), 4), which in 0usize..6) {
+    fn more_known_values_never_change_a_definite_result(known in proptest::collection::vec(any::<bool>(), 4), which in 0usize..6) {
         let texts = [
             "supply.percent < 15 && supply.kind == 'toner'",
             "supply.percent < 15 || supply.level > 3",
@@ -192,28 +195,37 @@ proptest! {
             "supply.level < supply.max && !(supply.percent > 90)",
             "supply.kind == 'ink' || !(supply.kind != 'toner')",
         ];
-        let all = |field: Field| match field {
+        let all_values = |field: Field| match field {
             Field::Supply(SupplyField::Percent) => FieldValue::Number(4),
             Field::Supply(SupplyField::Level) => FieldValue::Number(40),
             Field::Supply(SupplyField::Max) => FieldValue::Number(1_000),
             Field::Supply(SupplyField::Kind) => FieldValue::Word("toner", true),
             _ => FieldValue::Unknown,
         };
-        let order = [Field::Supply(SupplyField::Percent), Field::Supply(SupplyField::Level), Field::Supply(SupplyField::Max), Field::Supply(SupplyField::Kind)];
-        let some = |field: Field| match order.iter().position(|known| *known == field) {
-            Some(at) if known[at] => all(field),
+        let order = [
+            Field::Supply(SupplyField::Percent),
+            Field::Supply(SupplyField::Level),
+            Field::Supply(SupplyField::Max),
+            Field::Supply(SupplyField::Kind),
+        ];
+        let some_values = |field: Field| match order.iter().position(|known| *known == field) {
+            Some(at) if known[at] => all_values(field),
             _ => FieldValue::Unknown,
         };
+
         let condition = AlertCondition::parse(texts[which]).unwrap();
-        let (less, more) = (condition.holds(&some), condition.holds(&all));
-        prop_assert!(less.is_none() || less == more, "{:?} then {:?}", less, more);
+        let with_some = condition.holds(&some_values);
+        let with_all = condition.holds(&all_values);
+
+        prop_assert!(with_some.is_none() || with_some == with_all, "{:?} then {:?}", with_some, with_all);
     }
 }
 
 #[test]
-fn large_pages_by_colour_wait_for_cluster_version_9() {
+fn large_mono_and_color_fields_need_cluster_version_9() {
     let unknown =
         |text: &str, version| AlertCondition::parse(text).unwrap().field_unknown_at(version).map(Field::name);
+
     assert_eq!(unknown("counters.large > 1 || counters.large_color > 1", 8), Some("counters.large_color"));
     assert_eq!(unknown("counters.total > counters.large_mono", 8), Some("counters.large_mono"));
     assert_eq!((unknown("counters.large > 1", 8), unknown("counters.large_mono > 1", 9)), (None, None));

@@ -23,12 +23,13 @@ pub(super) fn total_meter(device: &DeviceRow) -> Option<&Meter> {
     device.meters.iter().find(|meter| meter.field == "total")
 }
 
-/// What the device's total has counted since it is known.
+/// The pages that the device's total has counted since it was first seen.
 pub(crate) fn pages_used(device: &DeviceRow) -> Option<u64> {
     total_meter(device).map(meters::usage)
 }
 
-/// Updates the row of a device whose meters were just advanced to `observation`, from [`pages_used`] before that.
+/// Updates the row of a device whose meters were just advanced to `observation`. `used_before` is [`pages_used`] from
+/// before that.
 pub(crate) fn record_reading(
     device: &mut DeviceRow,
     observation: &Observation,
@@ -39,7 +40,8 @@ pub(crate) fn record_reading(
     if pages_used(device) != used_before || device.idle_since_ms > at_ms {
         device.idle_since_ms = at_ms;
     } else if device.idle_since_ms == 0 && used_before.is_some() {
-        // The row is of an earlier cluster version. Only a meter that never counted shows since when it stands still.
+        // The row is from an earlier cluster version. The start of the idle time is known only for a meter that never
+        // counted.
         device.idle_since_ms = if used_before == Some(0) { device.first_seen_ms } else { at_ms };
     }
 
@@ -47,15 +49,19 @@ pub(crate) fn record_reading(
     if cluster_version >= VERSION_12 {
         return merge_ports(device, seen, at_ms);
     }
+
+    // Cluster version 11 keeps only the ports that serve something, and forgets them after a while.
     device.web_ports.retain(|known| {
-        at_ms.saturating_sub(known.seen_ms) < PORT_RETENTION_MS && seen.iter().all(|it| it.port != known.port)
+        let is_recent = at_ms.saturating_sub(known.seen_ms) < PORT_RETENTION_MS;
+        is_recent && seen.iter().all(|port| port.port != known.port)
     });
-    let serving = seen.iter().filter(|it| it.plain || !it.old_tls.is_empty() || it.valid_until_ms.is_some());
+    let serving =
+        seen.iter().filter(|port| port.plain || !port.old_tls.is_empty() || port.valid_until_ms.is_some());
     device.web_ports.extend(serving.map(|port| WebPort { seen_ms: at_ms, ..port.clone() }));
     device.web_ports.sort_by_key(|port| port.port);
 }
 
-/// Adds what requests showed of a device's ports. What they did not show stays as it was known.
+/// Merges the `seen` ports into the device's row. Facts that the requests did not reveal keep their stored values.
 fn merge_ports(device: &mut DeviceRow, seen: &[WebPort], at_ms: u64) {
     for new in seen {
         let position = device.web_ports.iter().position(|known| known.port == new.port);
@@ -91,7 +97,10 @@ pub(crate) fn record_checks(
         let Some(mut device) = device.filter(|device| device.address == checked.address) else { continue };
 
         let mut check = ExposureCheck { at_ms, ..checked.check.clone().unwrap_or_default() };
-        if let Some(before) = device.exposure_check.take().filter(|_| !check.conclusive) {
+        let previous = device.exposure_check.take();
+        if !check.conclusive
+            && let Some(before) = previous
+        {
             check.answers_public |= before.answers_public;
             check.answers_community |= before.answers_community;
         }
@@ -103,8 +112,8 @@ pub(crate) fn record_checks(
     Ok(Answer::Done(true))
 }
 
-/// A finding that opens after a check shows that the check's silence is out of date.
-fn outdate_check(device: &mut DeviceRow, opened: &str) {
+/// Corrects the last check when a finding opens after it: the device does answer, even if the check got no answer.
+fn correct_last_check(device: &mut DeviceRow, opened: &str) {
     let Some(check) = &mut device.exposure_check else { return };
 
     check.answers_public |= opened == ExposureKind::SnmpPublic.word();
@@ -122,19 +131,23 @@ pub(crate) fn note_changes(
     if note.claim != meta.claim_epoch {
         return Ok(refuse(format!("the claim {} is not in force", note.claim)));
     }
+
     let mut ids = IdAllocator::new(index, at_ms);
     for change in &note.changes {
-        let device = tables.row::<DeviceRow>(Table::Devices, change.device.as_bytes())?;
-        let Some(mut device) = device.filter(|it| it.open_findings.contains(&change.finding) != change.open)
-        else {
+        let Some(mut device) = tables.row::<DeviceRow>(Table::Devices, change.device.as_bytes())? else {
             continue;
         };
+        if device.open_findings.contains(&change.finding) == change.open {
+            continue;
+        }
+
         device.open_findings.retain(|finding| *finding != change.finding);
-        device.open_findings.extend(change.open.then(|| change.finding.clone()));
         if change.open {
-            outdate_check(&mut device, &change.finding);
+            device.open_findings.push(change.finding.clone());
+            correct_last_check(&mut device, &change.finding);
         }
         tables.put(Table::Devices, device.id.as_bytes(), &device);
+
         let event = EventRow {
             at_ms,
             device: device.id,
@@ -146,6 +159,7 @@ pub(crate) fn note_changes(
         };
         ids.put_event(tables, &event);
     }
+
     events::count_and_prune(tables, &mut meta, &ids)?;
     rows::put_meta(tables, &meta);
     Ok(Answer::Done(true))

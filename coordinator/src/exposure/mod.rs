@@ -4,7 +4,7 @@
 //! carries it to the Web Admin, and [`changes`] compares it with the device rows to make events. `apply` keeps the
 //! inputs in the rows and stores those events.
 //!
-//! Invariant: a finding closes only by evidence. What nothing has shown is reported as not checked.
+//! Invariant: a finding closes only on evidence. What no read or check has shown is reported as not checked.
 //!
 //! Invariant: only the leader evaluates for events, because two releases may judge a device differently.
 
@@ -35,48 +35,51 @@ type ModelKey = (Option<String>, String);
 /// The device ids of one vendor and model, by firmware.
 type ByFirmware = BTreeMap<String, Vec<String>>;
 
-/// What the evaluation needs of one device. It does not depend on the settings or the time.
+/// The data about one device that the evaluation needs. It does not depend on the settings or the time.
 #[derive(Clone, Debug)]
 pub struct ExposureInputs {
     id: String,
     /// How the device is read, if by SNMPv1 or SNMPv2c.
     community_read: Option<&'static str>,
     credential: u32,
-    /// Whether the findings `snmp-public` and `snmp-v1-v2c` are open.
-    was_open: [bool; 2],
+    /// Whether the finding `snmp-public` is open.
+    public_was_open: bool,
+    /// Whether the finding `snmp-v1-v2c` is open.
+    community_was_open: bool,
     check: Option<ExposureCheck>,
     web_ports: Vec<WebPort>,
     idle: Option<(ExposureKind, String)>,
     /// Vendor and model, and the firmware.
     firmware: Option<(ModelKey, String)>,
-    is_on_cable: bool,
+    is_usb: bool,
 }
 
 impl ExposureInputs {
-    /// The inputs in a device's row and its decoded reading.
+    /// Extracts the inputs from a device's row and its decoded reading.
     pub fn new(device: &DeviceRow, reading: &Reading) -> Self {
         let facts = &reading.facts;
         let reads = [(Via::SnmpV1, "Read by SNMP v1"), (Via::SnmpV2c, "Read by SNMP v2c")];
+        let community_read =
+            reads.iter().find(|(via, _)| reading.via.contains(via)).map(|(_, detail)| *detail);
         let is_open = |kind: ExposureKind| device.open_findings.iter().any(|word| word == kind.word());
         let model = facts.model.clone().map(|model| (facts.vendor.clone(), model));
 
         ExposureInputs {
             id: device.id.clone(),
-            community_read: reads
-                .iter()
-                .find(|(via, _)| reading.via.contains(via))
-                .map(|(_, detail)| *detail),
+            community_read,
             credential: device.credential,
-            was_open: [ExposureKind::SnmpPublic, ExposureKind::SnmpCommunity].map(is_open),
+            public_was_open: is_open(ExposureKind::SnmpPublic),
+            community_was_open: is_open(ExposureKind::SnmpCommunity),
             check: device.exposure_check.clone(),
             web_ports: device.web_ports.clone(),
             idle: idle_finding(device),
             firmware: model.zip(facts.firmware.clone()),
-            is_on_cable: reading.via.contains(&Via::Usb),
+            is_usb: reading.via.contains(&Via::Usb),
         }
     }
 
-    /// The detail of a finding about communities, from a read, from the last check, or from before both.
+    /// The detail of a finding about communities, if it is open. The evidence is the current read, else the last
+    /// check, else the earlier finding.
     fn community_detail(&self, read: Option<&str>, has_answered: bool, was_open: bool) -> Option<String> {
         let is_disproved = self.check.as_ref().is_some_and(|check| check.conclusive);
 
@@ -90,7 +93,7 @@ impl ExposureInputs {
     }
 }
 
-/// The evaluation of a site's devices, one at a time.
+/// Evaluates a site's devices, which are added one at a time.
 pub struct ExposureEvaluator<'s> {
     /// The numbers of the credentials that are the community `public`.
     public: Vec<u32>,
@@ -103,7 +106,6 @@ pub struct ExposureEvaluator<'s> {
 }
 
 impl<'s> ExposureEvaluator<'s> {
-    /// An evaluation without devices.
     pub fn new(meta: &Meta, settings: &'s Settings, now: Millis) -> Self {
         let numbers = settings::credential_numbers(meta, settings);
         let public = (settings.snmp.iter().zip(numbers))
@@ -125,16 +127,16 @@ impl<'s> ExposureEvaluator<'s> {
     pub fn add(&mut self, device: &ExposureInputs) {
         let check = device.check.as_ref();
         let read_as_public = device.community_read.filter(|_| self.public.contains(&device.credential));
-        let [was_public, had_community] = device.was_open;
-        let public =
-            device.community_detail(read_as_public, check.is_some_and(|it| it.answers_public), was_public);
-        let has_answered = check.is_some_and(|it| it.answers_community);
-        let community = device.community_detail(device.community_read, has_answered, had_community);
+        let answers_public = check.is_some_and(|check| check.answers_public);
+        let public = device.community_detail(read_as_public, answers_public, device.public_was_open);
+        let answers_community = check.is_some_and(|check| check.answers_community);
+        let community =
+            device.community_detail(device.community_read, answers_community, device.community_was_open);
 
         let mut gaps = unchecked_ports(device, self.ports);
         self.report.devices += 1;
         self.report.web_checked += u64::from(gaps.is_empty());
-        if public.is_none() && !check.is_some_and(|check| check.conclusive) && !device.is_on_cable {
+        if public.is_none() && !check.is_some_and(|check| check.conclusive) && !device.is_usb {
             gaps.push("the community public".to_owned());
         }
         if !gaps.is_empty() {
@@ -154,7 +156,7 @@ impl<'s> ExposureEvaluator<'s> {
         }
     }
 
-    /// The findings. Firmware is compared among the added devices alone.
+    /// Returns the findings. Firmware is compared only among the added devices.
     pub fn finish(mut self) -> ReportedExposure {
         for versions in self.models.into_values() {
             add_firmware_findings(&mut self.groups, versions);
@@ -170,10 +172,7 @@ impl<'s> ExposureEvaluator<'s> {
     }
 }
 
-/// The findings about the devices that `is_included` chooses, without expired ones. Reads every device.
-///
-/// # Errors
-/// When the store fails or a row is damaged.
+/// The findings about the unexpired devices that `is_included` selects. Reads every device row.
 pub fn evaluate(
     tables: &impl TableRead,
     settings: &Settings,
@@ -192,9 +191,9 @@ pub fn evaluate(
     Ok(evaluator.finish())
 }
 
-/// What is not known about a device's web ports, in words.
+/// Descriptions of what has not been checked on a device's web ports.
 fn unchecked_ports(device: &ExposureInputs, configured: &[u16]) -> Vec<String> {
-    if device.is_on_cable {
+    if device.is_usb {
         return Vec::new();
     }
     if configured.is_empty() {
@@ -220,7 +219,7 @@ fn unchecked_ports(device: &ExposureInputs, configured: &[u16]) -> Vec<String> {
     gaps
 }
 
-/// One finding of each kind at most, whose detail names all ports.
+/// At most one finding of each kind. Its detail names all affected ports.
 fn web_findings(ports: &[WebPort], now: Millis) -> Vec<(ExposureKind, String)> {
     let mut details: BTreeMap<ExposureKind, Vec<String>> = BTreeMap::new();
     for port in ports {
@@ -240,22 +239,28 @@ fn web_findings(ports: &[WebPort], now: Millis) -> Vec<(ExposureKind, String)> {
             );
         }
     }
+
     details.into_iter().map(|(kind, details)| (kind, details.join(". "))).collect()
 }
 
-/// Only readings show that a device is idle: one that does not answer may be printing. A total of 0 shows nothing,
-/// because some devices never report another.
+/// Only readings can show that a device is idle, because one that does not answer may be printing. A total of 0 is no
+/// evidence, because some devices always report 0.
 fn idle_finding(device: &DeviceRow) -> Option<(ExposureKind, String)> {
     let total = apply::total_meter(device).filter(|total| total.value > 0 && device.idle_since_ms > 0)?;
-    (total.at_ms.saturating_sub(device.idle_since_ms) >= IDLE_AFTER_MS)
-        .then(|| (ExposureKind::Idle, format!("No pages since {}", day(device.idle_since_ms))))
+    let idle_ms = total.at_ms.saturating_sub(device.idle_since_ms);
+    if idle_ms < IDLE_AFTER_MS {
+        return None;
+    }
+
+    Some((ExposureKind::Idle, format!("No pages since {}", day(device.idle_since_ms))))
 }
 
-/// Adds the devices of one model whose firmware is not the one that more than half of them have.
+/// Adds a finding for each device of one model whose firmware differs from that of the majority (more than half).
 fn add_firmware_findings(groups: &mut Groups, versions: ByFirmware) {
     let all: usize = versions.values().map(Vec::len).sum();
     let usual = versions.iter().find(|(_, devices)| 2 * devices.len() > all);
     let Some(usual) = usual.map(|(firmware, _)| firmware.clone()) else { return };
+
     for (firmware, devices) in versions.into_iter().filter(|(firmware, _)| *firmware != usual) {
         let detail = format!("Has {firmware}, and most have {usual}");
         groups.entry((ExposureKind::FirmwareDiffers, detail)).or_default().extend(devices);
@@ -267,10 +272,7 @@ fn day(at_ms: u64) -> String {
     Millis(at_ms).rfc3339().chars().take_while(|letter| *letter != 'T').collect()
 }
 
-/// The findings that opened or closed since their last events. Reads every device twice.
-///
-/// # Errors
-/// When the store fails or a row is damaged.
+/// The findings that opened or closed since their last events. Reads every device row twice.
 pub fn changes(
     tables: &impl TableRead,
     settings: &Settings,
@@ -283,6 +285,7 @@ pub fn changes(
             open.entry(device.as_str()).or_default().push(group);
         }
     }
+
     let mut changes = Vec::new();
     tables.each(Table::Devices, &[], |_, device: DeviceRow| {
         // Silence is no evidence, so the findings of an expired device do not close.
@@ -293,7 +296,8 @@ pub fn changes(
         let groups = open.remove(device.id.as_str()).unwrap_or_default();
         for kind in ExposureKind::ALL {
             let group = groups.iter().find(|group| group.finding == kind.word());
-            if group.is_some() != device.open_findings.iter().any(|word| word == kind.word()) {
+            let was_open = device.open_findings.iter().any(|word| word == kind.word());
+            if group.is_some() != was_open {
                 changes.push(ExposureChange {
                     device: device.id.clone(),
                     finding: kind.word().to_owned(),

@@ -15,9 +15,9 @@ pub(crate) const V4_UNIT_PREFIX_LEN: u8 = 24;
 
 const V6_UNIT_PREFIX_LEN: u8 = 120;
 
-/// The most units in a plan: four times those of 10.0.0.0/8. Each takes some 500 bytes while the leader
-/// plans. 0.0.0.0/0 would have 16 million, and kill one leader after another. Settings that name more are
-/// refused; found segments get what is left.
+/// The most units in a plan: four times as many as 10.0.0.0/8 has. Each takes about 500 bytes while the leader plans,
+/// so the 16 million of 0.0.0.0/0 would crash one leader after another. Settings that name more are refused, and
+/// discovered segments share the remainder.
 pub const MAX_UNITS: usize = 4 << 16;
 
 /// How many units a prefix has.

@@ -17,28 +17,28 @@ pub const FIREWALL_PROBE_INTERVAL_MS: u64 = 3_600_000;
 /// One node's path to one segment, as the node last measured it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SegmentReach {
-    /// Routers in between; `None` where nobody could tell.
+    /// Routers in between; `None` if unknown.
     pub hops: Option<u32>,
-    /// False only where it is known that no route leads there.
+    /// False only if it is known that there is no route.
     pub reachable: bool,
-    /// Devices that are known there do not answer the node.
+    /// The known devices in the segment do not answer the node.
     pub silent: bool,
     /// When `silent` last changed.
     pub silent_changed_at: Millis,
 }
 
 impl SegmentReach {
-    /// `silent`, unless that is news. Within two rounds all nodes ask: where they differ even then, it is not because
-    /// devices were switched off or on between their questions.
+    /// `silent`, or `None` if it changed within the last two probe intervals. All nodes probe within that time, so if
+    /// they still disagree, it is not because devices were switched on or off between their probes.
     pub fn is_silent(&self, now: Millis) -> Option<bool> {
         self.silent_changed_at.has_lasted(2 * FIREWALL_PROBE_INTERVAL_MS, now).then_some(self.silent)
     }
 }
 
-/// What every node reported, by the operator's segment. Nodes that reported nothing are not in it.
+/// What each node reported for each configured segment. Nodes that reported nothing are left out.
 pub type ReachMap = BTreeMap<IpNet, BTreeMap<NodeId, SegmentReach>>;
 
-/// 0 when the whole segment lies on one of the node's own links; otherwise own links say nothing.
+/// `Some(0)` if the whole segment lies on one of the node's own links. Otherwise the links give no distance.
 pub fn hops_from_links(own: &[IpNet], segment: IpNet) -> Option<u32> {
     own.iter().any(|link| link.contains(&segment)).then_some(0)
 }
@@ -49,43 +49,45 @@ pub type SegmentLinks = BTreeMap<IpNet, BTreeMap<NodeId, Vec<IpNet>>>;
 /// The most links that are reported for one segment. A machine with more is a router.
 const MAX_LINKS: usize = 64;
 
-/// Those of a node's own links that are parts of a segment. A single address is no link.
+/// The node's own links that are proper parts of a segment. A single address does not count as a link.
 pub fn links_inside(own: &[IpNet], segment: IpNet) -> Vec<IpNet> {
     if hops_from_links(own, segment).is_some() {
         return Vec::new();
     }
+
     let is_part = |link: &&IpNet| segment.contains(*link) && link.prefix_len() < link.max_prefix_len();
-    own.iter().filter(is_part).copied().collect::<BTreeSet<_>>().into_iter().take(MAX_LINKS).collect()
+    let links: BTreeSet<IpNet> = own.iter().filter(is_part).copied().collect();
+    links.into_iter().take(MAX_LINKS).collect()
 }
 
-/// Whether some addresses of a unit are on one of these links: they need no route.
+/// Whether some addresses of a unit are on one of these links, and so need no route.
 pub(crate) fn touches(own: &[IpNet], unit: IpNet) -> bool {
     own.iter().any(|link| link.contains(&unit) || unit.contains(link))
 }
 
 /// What a node's path to a segment means for one `unit` in it: the hops, and whether the node reaches any of
 /// its addresses.
-pub fn reach_of_unit(way: &store::Reach, unit: &str) -> (Option<u32>, bool) {
-    let own: Vec<IpNet> = way.links.iter().filter_map(|link| link.parse().ok()).collect();
+pub fn reach_of_unit(path: &store::Reach, unit: &str) -> (Option<u32>, bool) {
+    let own: Vec<IpNet> = path.links.iter().filter_map(|link| link.parse().ok()).collect();
     match unit.parse() {
         Ok(unit) if touches(&own, unit) => (hops_from_links(&own, unit), true),
-        Ok(_) | Err(_) => (way.hops, way.reachable),
+        Ok(_) | Err(_) => (path.hops, path.reachable),
     }
 }
 
 /// How far a unit is from a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Distance {
-    /// So many routers lie between.
+    /// The number of routers in between.
     Hops(u32),
-    /// The node stands in another part of the unit's segment.
+    /// The node is in another part of the unit's segment.
     Inside,
-    /// Nobody could tell.
     Unknown,
 }
 
 impl Distance {
-    /// By a node's `own` links inside the unit's segment, and else by the `hops` that it measured to that.
+    /// Derives the distance from the node's `own` links inside the unit's segment, or else from the `hops` that it
+    /// measured to the segment.
     pub fn of(own: &[IpNet], hops: Option<u32>, unit: IpNet) -> Distance {
         match hops_from_links(own, unit).or(hops) {
             Some(hops) => Distance::Hops(hops),
@@ -94,7 +96,7 @@ impl Distance {
         }
     }
 
-    /// Where they were counted.
+    /// The hop count, if it is known.
     pub fn hops(self) -> Option<u32> {
         match self {
             Distance::Hops(hops) => Some(hops),
@@ -114,15 +116,15 @@ impl fmt::Display for Distance {
     }
 }
 
-/// Reported ways, and below them the distances at which nodes found segments: a fresh segment then begins with the
-/// nearest node instead of moving there later.
+/// Fills the gaps in the reported paths with the distances at which nodes discovered segments. A new segment is then
+/// assigned to the nearest node at once, instead of moving there later.
 pub(crate) fn with_found(mut map: ReachMap, found: &[store::SegmentRow]) -> ReachMap {
     for row in found {
         let Ok(segment) = row.prefix.parse() else { continue };
-        for way in &row.ways {
-            let Some(found) = way.found.as_ref().filter(|found| !found.at_least) else { continue };
-            let told = SegmentReach { hops: Some(found.hops), reachable: true, ..SegmentReach::default() };
-            map.entry(segment).or_default().entry(NodeId(way.node)).or_insert(told);
+        for path in &row.ways {
+            let Some(found) = path.found.as_ref().filter(|found| !found.at_least) else { continue };
+            let reach = SegmentReach { hops: Some(found.hops), reachable: true, ..SegmentReach::default() };
+            map.entry(segment).or_default().entry(NodeId(path.node)).or_insert(reach);
         }
     }
     map
@@ -134,15 +136,18 @@ mod tests {
     use crate::store::rows;
 
     #[test]
-    fn links_inside_a_segment_speak_for_their_units_alone() {
+    fn links_inside_a_segment_affect_only_the_units_that_they_overlap() {
         let net = |text: &str| text.parse::<IpNet>().unwrap();
         let own = ["10.1.4.0/23", "10.1.9.64/26", "10.1.4.0/23", "10.1.200.7/32", "10.2.0.0/24"].map(net);
+
         let inside = links_inside(&own, net("10.1.0.0/16"));
         assert_eq!(inside, own[..2]);
-        assert_eq!(links_inside(&own, net("10.2.0.0/24")), [], "that is a link as a whole");
-        let way = store::Reach { links: inside.iter().map(IpNet::to_string).collect(), ..Default::default() };
-        let told = ["10.1.5.0/24", "10.1.9.0/24", "10.1.6.0/24"].map(|unit| reach_of_unit(&way, unit));
-        assert_eq!(told, [(Some(0), true), (None, true), (None, false)]);
+        assert_eq!(links_inside(&own, net("10.2.0.0/24")), [], "the whole segment is a link");
+
+        let path =
+            store::Reach { links: inside.iter().map(IpNet::to_string).collect(), ..Default::default() };
+        let reaches = ["10.1.5.0/24", "10.1.9.0/24", "10.1.6.0/24"].map(|unit| reach_of_unit(&path, unit));
+        assert_eq!(reaches, [(Some(0), true), (None, true), (None, false)]);
     }
 
     #[test]
@@ -156,12 +161,13 @@ mod tests {
     }
 
     #[test]
-    fn a_way_that_turned_when_a_clock_was_ahead_is_no_news_for_a_year() {
+    fn silence_counts_when_its_change_is_old_or_far_in_the_future() {
         let now = Millis(1_000_000_000_000);
-        let silent = |turned_ms| {
-            SegmentReach { silent: true, silent_changed_at: Millis(turned_ms), ..SegmentReach::default() }
+        let silent = |changed_ms| {
+            SegmentReach { silent: true, silent_changed_at: Millis(changed_ms), ..SegmentReach::default() }
                 .is_silent(now)
         };
+
         assert_eq!(silent(now.0 - 2 * FIREWALL_PROBE_INTERVAL_MS), Some(true));
         assert_eq!(
             (silent(now.0 - FIREWALL_PROBE_INTERVAL_MS), silent(now.0 + FIREWALL_PROBE_INTERVAL_MS)),

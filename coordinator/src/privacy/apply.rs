@@ -5,7 +5,7 @@ use quire_proto::store::{Meta, PutSettings};
 use crate::store::tables::{Overlay, TableError};
 use crate::upstream::{alert_updates, device_updates};
 
-/// Stores the mask of new settings. After a change the Web Admin is sent all devices and open alerts again,
+/// Stores the mask of new settings. After a change, the site sends all devices and open alerts to the Web Admin again,
 /// which restores the fields that are no longer masked.
 pub(crate) fn set_mask(
     tables: &mut Overlay<'_>,
@@ -15,11 +15,13 @@ pub(crate) fn set_mask(
     if settings.mask == meta.mask {
         return Ok(());
     }
+
     meta.mask = settings.mask;
     if meta.pseudonym_key.is_empty() {
         meta.pseudonym_key = settings.pseudonym_key.clone();
         meta.clear_faces_through = meta.outbox_acked;
     }
+
     if meta.upstream.is_none() {
         return Ok(());
     }

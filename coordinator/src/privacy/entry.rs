@@ -1,9 +1,9 @@
 //! Masking of outbox entries: readings, device updates and alerts.
 //!
-//! A face is named after its evidence, which includes MAC addresses and, without a serial number, the IP
-//! address. Once a mask was set, faces leave the site only as keyed hashes, also after it is lifted. The Web
-//! Admin cannot compute those for the readings that it has, so the updates after a change carry *anchors*: ids
-//! of such readings, each with the new name of its face.
+//! A face is named after its evidence, which includes MAC addresses and, without a serial number, the IP address. Once
+//! a mask has been set, faces leave the site only as keyed hashes, even after it is lifted. The Web Admin cannot
+//! compute these hashes for the readings that it already has, so the updates after a change carry *anchors*: ids of
+//! such readings, each with the new name of its face.
 
 use std::collections::BTreeMap;
 
@@ -22,20 +22,18 @@ use crate::store::reading_index;
 use crate::store::tables::{Table, TableError, TableRead, TableReadExt as _};
 use crate::upstream::{alert_updates, device_updates, outbox};
 
-/// Begins the pseudonym of a face.
+/// The prefix of a face's pseudonym.
 pub const FACE_PSEUDONYM_PREFIX: &str = "face:";
 /// 128 bits of the hash.
 const FACE_PSEUDONYM_DIGITS: usize = 32;
 
-/// Anchors of one face. The Web Admin may lack a reading that a later one of its day superseded.
+/// How many anchors are sent for one face. The Web Admin may lack a reading that a later one of the same day
+/// superseded.
 const ANCHORS_PER_FACE: usize = 3;
-/// Readings of a device that are searched for anchors: first a few, then many if a face still has none.
+/// How many of a device's readings are searched for anchors: first a few, then many if a face still has none.
 const ANCHOR_SEARCH_DEPTHS: [usize; 2] = [16, 4_096];
 
-/// An outbox entry as it leaves the site.
-///
-/// # Errors
-/// When the store fails or a row is damaged.
+/// Masks an outbox entry for sending, and replaces its faces with pseudonyms.
 pub fn mask_outgoing(
     tables: &(impl TableRead + ?Sized),
     meta: &Meta,
@@ -45,35 +43,41 @@ pub fn mask_outgoing(
     if meta.mask == 0 && meta.pseudonym_key.is_empty() {
         return Ok(entry);
     }
-    let row = entry.row.as_ref().map(|row| &row.device);
-    let id = row.or(entry.news.as_ref().map(|it| &it.device)).or(entry.alert.as_ref().map(|it| &it.device));
-    let device: Option<DeviceRow> = tables.row(Table::Devices, id.map_or("", String::as_str).as_bytes())?;
+
+    let device: Option<DeviceRow> = tables.row(Table::Devices, device_id(&entry).as_bytes())?;
     let mut values = MaskedValues::new(PrivacyMask::from_bits(meta.mask));
     if let Some(device) = &device {
         add_device(&mut values, device);
     }
     mask_entry(&values, &mut entry);
-    let pseudonym = |face: &mut String| {
+
+    let pseudonymize = |face: &mut String| {
         if !face.is_empty() {
             *face = format!("{FACE_PSEUDONYM_PREFIX}{:.FACE_PSEUDONYM_DIGITS$}", hash(face));
         }
     };
     if let Some(row) = &mut entry.row {
-        pseudonym(&mut row.face);
+        pseudonymize(&mut row.face);
     }
     if let Some(news) = &mut entry.news {
         if entry.seq < meta.news_seq || meta.news_cursor.is_some() {
             news.anchors = find_anchors(tables, meta, news)?;
         }
-        news.faces.iter_mut().chain(news.anchors.iter_mut().map(|it| &mut it.face)).for_each(pseudonym);
+        let anchor_faces = news.anchors.iter_mut().map(|anchor| &mut anchor.face);
+        news.faces.iter_mut().chain(anchor_faces).for_each(pseudonymize);
     }
     Ok(entry)
 }
 
-/// An alert for a webhook or mailbox that the Web Admin added; `None` if it is about something hidden.
-///
-/// # Errors
-/// When the store fails or a row is damaged.
+/// The id of the device that an entry is about; empty if there is none.
+fn device_id(entry: &OutboxEntry) -> &str {
+    let of_reading = entry.row.as_ref().map(|row| &row.device);
+    let of_update = entry.news.as_ref().map(|news| &news.device);
+    let of_alert = entry.alert.as_ref().map(|alert| &alert.device);
+    of_reading.or(of_update).or(of_alert).map_or("", String::as_str)
+}
+
+/// Masks an alert for a webhook or mailbox that the Web Admin added. `None` if it is about a hidden segment.
 pub fn mask_alert_row(
     tables: &impl TableRead,
     meta: &Meta,
@@ -82,6 +86,7 @@ pub fn mask_alert_row(
     if alert_updates::is_in_hidden_segment(tables, meta, row)? {
         return Ok(None);
     }
+
     let entry = OutboxEntry { alert: Some(alert_updates::to_news(row)), ..OutboxEntry::default() };
     // Only faces are hashed, and an alert has none.
     let masked = mask_outgoing(tables, meta, &|_| String::new(), entry)?.alert;
@@ -89,9 +94,6 @@ pub fn mask_alert_row(
 }
 
 /// The entries that describe a device now, before masking: its latest reading, its update and its open alerts.
-///
-/// # Errors
-/// When the store fails or a row is damaged.
 pub fn entries_of_device(
     tables: &impl TableRead,
     meta: &Meta,
@@ -106,11 +108,10 @@ pub fn entries_of_device(
             ..empty()
         });
     let update = OutboxEntry { news: Some(device_updates::device_news(device)), ..empty() };
-    let alerts = alert_updates::open_news_of_device(tables, &device.id)?.into_iter();
-    Ok(readings
-        .chain([update])
-        .chain(alerts.map(|alert| OutboxEntry { alert: Some(alert), ..empty() }))
-        .collect())
+    let open_alerts = alert_updates::open_news_of_device(tables, &device.id)?;
+    let alerts = open_alerts.into_iter().map(|alert| OutboxEntry { alert: Some(alert), ..empty() });
+
+    Ok(readings.chain([update]).chain(alerts).collect())
 }
 
 /// Adds the masked values of a device.
@@ -130,27 +131,29 @@ fn find_anchors(
     for depth in ANCHOR_SEARCH_DEPTHS {
         found.clear();
         let readings = reading_index::device_readings(tables, &news.device, depth)?;
-        let is_all = readings.len() < depth;
+        let searched_all = readings.len() < depth;
         for reading in readings {
             if reading.outbox_seq <= meta.clear_faces_through && news.faces.contains(&reading.face) {
                 found.entry(reading.face).or_default().push(reading.id);
             }
         }
-        if is_all || found.len() == news.faces.len() {
+        if searched_all || found.len() == news.faces.len() {
             break;
         }
     }
+
     let anchors = found.into_iter().flat_map(|(face, ids)| {
         ids.into_iter().take(ANCHORS_PER_FACE).map(move |reading| FaceAnchor { face: face.clone(), reading })
     });
     Ok(anchors.collect())
 }
 
-/// Masks all of an entry but its faces. `values` are those known of its device.
+/// Masks everything in an entry except its faces. `values` are the masked values of its device.
 pub fn mask_entry(values: &MaskedValues, entry: &mut OutboxEntry) {
     if values.mask().is_empty() {
         return;
     }
+
     if let Some(row) = &mut entry.row {
         mask_row(values, row);
     }
@@ -177,6 +180,7 @@ pub fn mask_row(values: &MaskedValues, row: &mut ReadingRow) {
     let mut values = values.clone();
     values.add_address(&row.address);
     row.reading = mask_reading(values.clone(), &row.reading);
+
     if values.mask().address {
         row.address.clear();
         if let Some((zone, _)) = row.unit.split_once(':') {
@@ -185,19 +189,23 @@ pub fn mask_row(values: &MaskedValues, row: &mut ReadingRow) {
     }
 }
 
-/// Fields that a later version added are dropped, and so is a reading that cannot be decoded.
+/// Masks an encoded reading. Fields that a later version added are dropped, and a reading that cannot be decoded
+/// becomes empty.
 fn mask_reading(mut values: MaskedValues, stored: &[u8]) -> Bytes {
     let mut reading = reading_wire::Reading::decode(stored).unwrap_or_default();
-    let (clear, mask) = (convert::facts_of(stored).unwrap_or_default(), values.mask());
-    values.add_facts(&clear);
+    let unmasked = convert::facts_of(stored).unwrap_or_default();
+    let mask = values.mask();
+    values.add_facts(&unmasked);
+
     if let Some(facts) = &mut reading.facts {
-        mask_facts(&values, facts, &clear);
+        mask_facts(&values, facts, &unmasked);
     }
     reading.display =
         reading.display.filter(|_| !mask.covers("display")).map(|display| values.redact(&display));
     for supply in &mut reading.supplies {
         supply.name = MaskedValues::new(mask).redact(&supply.name);
     }
+
     reading.sources.retain(|source| !mask.covers(&origin::field(source)));
     if mask.address || mask.name || mask.mac {
         for source in &mut reading.sources {
@@ -208,13 +216,15 @@ fn mask_reading(mut values: MaskedValues, stored: &[u8]) -> Bytes {
             other.why = MaskedValues::new(mask).redact(&other.why);
         }
     }
+
     reading.encode_to_vec().into()
 }
 
-fn mask_facts(values: &MaskedValues, facts: &mut reading_wire::Facts, clear: &Facts) {
+fn mask_facts(values: &MaskedValues, facts: &mut reading_wire::Facts, unmasked: &Facts) {
     let mask = values.mask();
     let redact = |text: &Option<String>| text.as_deref().map(|text| values.redact(text));
     let redact_known = |text: &Option<String>| text.as_deref().map(|text| values.redact_known(text));
+
     facts.name = redact(&facts.name).filter(|_| !mask.name);
     facts.location = redact(&facts.location).filter(|_| !mask.location);
     facts.asset = redact(&facts.asset);
@@ -225,8 +235,13 @@ fn mask_facts(values: &MaskedValues, facts: &mut reading_wire::Facts, clear: &Fa
     facts.engine_id.take_if(|_| mask.name || mask.address || mask.mac);
     // A UUID often contains the MAC address or the serial number.
     facts.uuid = None;
-    // Print controllers are recognised by the model and by sysDescr, and billing depends on that.
-    let model = redact_known(&facts.model);
+
+    mask_model(values, facts, unmasked);
+}
+
+/// Masks the model, but keeps a print controller recognisable by its model or sysDescr, because billing depends on
+/// that. Call it after sysDescr has been masked.
+fn mask_model(values: &MaskedValues, facts: &mut reading_wire::Facts, unmasked: &Facts) {
     let is_controller_with = |model: &Option<String>, sys_descr: Option<&str>| {
         is_controller(&Facts {
             model: model.clone(),
@@ -234,11 +249,15 @@ fn mask_facts(values: &MaskedValues, facts: &mut reading_wire::Facts, clear: &Fa
             ..Facts::default()
         })
     };
+
+    let model = facts.model.as_deref().map(|model| values.redact_known(model));
     if is_controller_with(&model, None) == is_controller_with(&facts.model, None) {
         facts.model = model;
     }
-    if is_controller(clear) && !is_controller_with(&facts.model, facts.sys_descr.as_deref()) {
-        let mut words = clear.sys_descr.iter().flat_map(|text| text.split(|c: char| !c.is_alphanumeric()));
+
+    // If masking removed the word that marks a controller, sysDescr becomes just that word.
+    if is_controller(unmasked) && !is_controller_with(&facts.model, facts.sys_descr.as_deref()) {
+        let mut words = unmasked.sys_descr.iter().flat_map(|text| text.split(|c: char| !c.is_alphanumeric()));
         let product = words.find(|word| is_controller_with(&None, Some(word)));
         facts.sys_descr = product.map(str::to_owned).or(facts.sys_descr.take());
     }
@@ -263,13 +282,14 @@ pub fn mask_alert(values: &MaskedValues, alert: &mut AlertNews) {
     alert.why = mask_alert_text(values, &alert.why);
 }
 
-/// An alert's text is `LABEL: FIELD VALUE, FIELD VALUE`. It may quote a name or location that the device no
-/// longer has, and values may contain commas, so the text ends at the first such field.
+/// An alert's text is `LABEL: FIELD VALUE, FIELD VALUE`. It may quote a name or location that the device no longer
+/// has, and values may contain commas, so the text is cut off at the first masked field.
 fn mask_alert_text(values: &MaskedValues, text: &str) -> String {
     let mask = values.mask();
     let fields = ["name", "location", "display"].into_iter().filter(|field| mask.covers(field));
     let labels = fields.flat_map(|field| [format!(": {field} "), format!(", {field} ")]);
     let end = labels.filter_map(|label| text.find(&label).map(|at| at + label.len())).min();
+
     let text = end.map_or_else(|| text.to_owned(), |end| format!("{}{MASK_PLACEHOLDER}", &text[..end]));
     values.redact(&text).replace(&format!(" at {MASK_PLACEHOLDER}:"), ":")
 }

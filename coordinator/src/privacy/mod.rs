@@ -3,8 +3,8 @@
 //! `text` finds masked values in free text, `entry` masks outbox entries, `site` masks reports and settings
 //! with the values of all devices, and `apply` stores the mask. The site's own tables are never masked.
 //!
-//! Invariant: the site masks when it sends, so the mask also covers what was queued before it was set. The Web
-//! Admin forgets with the same functions, and masking twice changes nothing.
+//! Invariant: the site masks when it sends, so the mask also covers what was queued before it was set. The Web Admin
+//! uses the same functions to erase what it already has, and masking twice changes nothing.
 //!
 //! Invariant: masking changes no device id, reading id, counter or time, and no source of a counter except for
 //! the host in a URL, which meters ignore. Usage is therefore the same with and without a mask.
@@ -20,13 +20,13 @@ mod tests;
 /// Replaces a masked value in a reading or an alert.
 pub const MASK_PLACEHOLDER: &str = "…";
 
-/// Begins the pseudonym that replaces a masked value in reports, settings and bundles.
+/// The prefix of the pseudonym that replaces a masked value in reports, settings and bundles.
 pub const TOKEN_PREFIX: &str = "masked-";
 
 /// A keyed hash of a text in at least 32 hexadecimal digits. The node provides it.
 pub type KeyedHash<'a> = &'a dyn Fn(&str) -> String;
 
-/// Whether a text has a pseudonym, which only the site can resolve.
+/// Whether a text contains a pseudonym, which only the site can resolve.
 pub fn has_token(text: &str) -> bool {
     text.contains(TOKEN_PREFIX)
 }
@@ -34,13 +34,12 @@ pub fn has_token(text: &str) -> bool {
 /// The kinds of value that stay on site.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PrivacyMask {
-    /// Device names, reported or typed, and the panel's text, which may name a user or a document.
+    /// Device names, reported or entered by a user, and the panel's text, which may name a user or a document.
     pub name: bool,
-    /// Device locations, reported or typed.
+    /// Device locations, reported or entered by a user.
     pub location: bool,
     /// IP addresses and prefixes.
     pub address: bool,
-    /// MAC addresses.
     pub mac: bool,
 }
 
@@ -56,7 +55,7 @@ impl PrivacyMask {
         PrivacyMask { name, location, address, mac }
     }
 
-    /// True when everything is sent.
+    /// Whether nothing is masked.
     pub fn is_empty(self) -> bool {
         self == PrivacyMask::default()
     }

@@ -19,33 +19,30 @@ use crate::store::tables::{Table, TableError, TableRead, TableReadExt as _};
 const TOKEN_DIGITS: usize = 8;
 
 /// The masked values of all devices and nodes, and those that alert rules name.
-///
-/// # Errors
-/// When the store fails or a row is damaged.
 pub fn site_values(tables: &impl TableRead, meta: &Meta) -> Result<MaskedValues, TableError> {
     let mut values = MaskedValues::new(PrivacyMask::from_bits(meta.mask));
     if values.mask().is_empty() {
         return Ok(values);
     }
+
     tables.each(Table::Devices, &[], |_, device: DeviceRow| {
         add_device(&mut values, &device);
         true
     })?;
     tables.each(Table::Faces, &[], |_, face: FaceRow| {
         let mac = face.mac.as_deref().and_then(|key| key.get("mac:".len().."mac:00:00:00:00:00:00".len()));
-        let (mac, name) = (mac.and_then(|mac| mac.parse().ok()), Some(face.name));
-        let (vendor, model) = (face.vendor, Some(face.model));
         let serial = face.serial.and_then(|key| key.strip_prefix("serial:").map(str::to_owned));
         values.add_facts(&quire_proto::reading::Facts {
-            vendor,
-            model,
+            vendor: face.vendor,
+            model: Some(face.model),
             serial,
-            mac,
-            name,
+            mac: mac.and_then(|mac| mac.parse().ok()),
+            name: Some(face.name),
             ..Default::default()
         });
         true
     })?;
+
     for member in rows::members(tables)? {
         let host = member.address.rsplit_once(':').map_or("", |(host, _)| host);
         // Node names are always sent.
@@ -53,12 +50,14 @@ pub fn site_values(tables: &impl TableRead, meta: &Meta) -> Result<MaskedValues,
             values.add_field("address", host);
         }
     }
+
     add_rule_values(&mut values, &meta.settings_toml);
-    // A network's name usually says where its printers stand.
+    // A network's name usually reveals where its printers are.
     for label in crate::settings::written_labels(&meta.settings_toml) {
         values.add_field("location", &label.name);
         values.add_field("location", &label.location);
     }
+
     Ok(values)
 }
 
@@ -92,18 +91,22 @@ pub fn map_strings(settings: &str, change: &mut dyn FnMut(&str) -> String) -> St
             }
         }
     }
+
     let Ok(mut document) = settings.parse::<DocumentMut>() else { return format!("# {MASK_PLACEHOLDER}\n") };
     Strings(change).visit_document_mut(&mut document);
     document.to_string()
 }
 
-/// Replaces the tokens in a text that are among `known`, which maps tokens to their values.
+/// Replaces each token in a text with its value from `known`. Unknown tokens stay.
 pub fn resolve_tokens(text: &str, known: &BTreeMap<String, String>) -> String {
     let mut parts = text.split(TOKEN_PREFIX);
     let first = parts.next().unwrap_or_default().to_owned();
     parts.fold(first, |out, part| {
-        let split = part.split_at_checked(TOKEN_DIGITS);
-        match split.and_then(|(digits, rest)| Some((known.get(&format!("{TOKEN_PREFIX}{digits}"))?, rest))) {
+        let resolved = part.split_at_checked(TOKEN_DIGITS).and_then(|(digits, rest)| {
+            let value = known.get(&format!("{TOKEN_PREFIX}{digits}"))?;
+            Some((value, rest))
+        });
+        match resolved {
             Some((value, rest)) => out + value + rest,
             None => out + TOKEN_PREFIX + part,
         }

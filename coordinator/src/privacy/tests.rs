@@ -32,32 +32,38 @@ fn a_mask_removes_the_uuid() {
     assert_eq!(masked(ALL, Facts { uuid, ..facts() }).1.facts.uuid, None);
 }
 
+/// Masks a reading with these facts, and checks that masking it again changes nothing.
 fn masked(mask: PrivacyMask, facts: Facts) -> (ReadingRow, Reading) {
     let sources = [("counters.total", "http://10.1.2.3:80/status"), ("name", "1.3.6.1.2.1.1.5.0")];
     let sources = sources.into_iter().map(|(field, from)| (field.to_owned(), from.to_owned())).collect();
     let reading = convert::encode(&Reading { facts: facts.into(), sources, ..Reading::default() });
-    let (unit, address) = ("hq:10.1.2.0/24".to_owned(), "10.1.2.3:161".to_owned());
+    let unit = "hq:10.1.2.0/24".to_owned();
+    let address = "10.1.2.3:161".to_owned();
     let mut row = ReadingRow { unit, address, reading, ..ReadingRow::default() };
+
     mask_row(&MaskedValues::new(mask), &mut row);
+
     let mut again = row.clone();
     mask_row(&MaskedValues::new(mask), &mut again);
     assert_eq!(again, row, "masking twice changes nothing");
+
     let reading = convert::decode(&row.reading).unwrap();
     (row, reading)
 }
 
 #[test]
-fn the_stored_mask_keeps_its_bits() {
+fn mask_round_trips_through_its_stored_bits() {
     assert_eq!(PrivacyMask::from_bits(1 | 4).words(), ["name", "address"]);
     assert_eq!(PrivacyMask::from_bits(2 | 8).words(), ["location", "mac"]);
     assert!((0..16).all(|bits| PrivacyMask::from_bits(bits).bits() == bits));
 }
 
 #[test]
-fn values_are_found_in_their_usual_spellings() {
+fn masked_values_are_redacted_in_their_usual_spellings() {
     let mut values = MaskedValues::new(ALL);
     values.add_facts(&facts());
     values.add_address("10.1.2.3:161");
+
     for (text, expected) in [
         ("10.9.8.7:161: no answer from any:10.9.8.0/24.", "…:161: no answer from any:…/24."),
         ("[fd00:9::5]:161, hq:fd00:9::/64, fe80::1%eth0, fd00::7: down", "[…]:161, hq:…/64, …%eth0, …: down"),
@@ -67,6 +73,7 @@ fn values_are_found_in_their_usual_spellings() {
     ] {
         assert_eq!(values.redact(text), expected);
     }
+
     let harmless = "1.3.6.1.2.1.1.5.0 at 2026-12-26T12:30:10.123Z quire::cluster::add v0.1.0 Ward 30 größer";
     assert_eq!(values.redact(harmless), harmless);
 }
@@ -74,6 +81,7 @@ fn values_are_found_in_their_usual_spellings() {
 #[test]
 fn a_masked_reading_keeps_what_billing_needs() {
     let (row, reading) = masked(ALL, facts());
+
     assert_eq!((row.unit.as_str(), row.address.as_str()), ("hq:…", ""));
     let sys_descr = Some("Brother NC-8300h … at …".to_owned());
     assert_eq!(
@@ -88,32 +96,39 @@ fn a_masked_reading_keeps_what_billing_needs() {
 fn a_mac_address_is_masked_in_the_name_and_the_serial_number() {
     let mac_only = PrivacyMask { mac: true, ..PrivacyMask::default() };
     let (row, reading) = masked(mac_only, Facts { serial: Some("001BA9123456".to_owned()), ..facts() });
+
     assert_eq!((reading.facts.name.as_deref(), &reading.facts.serial), (Some("BRN…"), &None));
     assert_eq!((row.address.as_str(), &reading.facts.location), ("10.1.2.3:161", &facts().location));
 }
 
 #[test]
-fn a_print_controller_stays_one() {
-    let (name, sys_descr) = (Some("Fiery-Studio".to_owned()), Some("Fiery-Studio E200".to_owned()));
+fn print_controller_is_still_recognised_after_masking() {
+    let name = Some("Fiery-Studio".to_owned());
+    let sys_descr = Some("Fiery-Studio E200".to_owned());
+
     let (_, reading) = masked(ALL, Facts { name, sys_descr, ..facts() });
+
     assert!(is_controller(&reading.facts));
     assert_eq!(reading.facts.sys_descr.as_deref(), Some("Fiery"));
 }
 
 #[test]
-fn an_alert_loses_a_location_that_is_no_longer_known() {
+fn alert_text_is_cut_at_a_location_that_the_device_no_longer_has() {
     let what = "Toner of M404 at 10.1.2.3: 9 % left, location Room 7, east, total 12".to_owned();
     let mut alert = AlertNews { subject: "unit/any:10.1.2.0/24".to_owned(), what, ..AlertNews::default() };
+
     mask_alert(&MaskedValues::new(ALL), &mut alert);
+
     assert_eq!((&*alert.subject, &*alert.what), ("unit/any:…/24", "Toner of M404: 9 % left, location …"));
 }
 
 #[test]
-fn masked_settings_resolve_to_the_same_values() {
+fn tokens_in_masked_settings_resolve_to_the_original_values() {
     let text =
         "[discovery]\nsegments = [\"10.1.0.0/16\"]\n[[alert]]\nwhen = 'device.location == \"Ward 3\"'\n";
     let mut values = MaskedValues::new(ALL);
     site::add_rule_values(&mut values, text);
+
     let mut known = std::collections::BTreeMap::new();
     let shown = site::map_strings(text, &mut |text| {
         values.replace(text, &mut |value| {
@@ -122,7 +137,9 @@ fn masked_settings_resolve_to_the_same_values() {
             token
         })
     });
+
     assert!(["10.1", "Ward"].iter().all(|value| !shown.contains(value)), "{shown}");
+
     let resolved = site::map_strings(&shown, &mut |text| site::resolve_tokens(text, &known));
     assert_eq!(resolved.parse::<toml::Table>().unwrap(), text.parse::<toml::Table>().unwrap());
 }

@@ -15,39 +15,41 @@ use quire_proto::store::Typed;
 use super::{MASK_PLACEHOLDER, PrivacyMask};
 use crate::identity::evidence::normalize_model;
 
-/// Hexadecimal digits of a MAC address, and of its second half, with which default host names end.
+/// The number of hexadecimal digits in a MAC address.
 const MAC_DIGITS: usize = 12;
+/// The number of digits in the second half of a MAC address, which default host names end with.
 const HALF_MAC_DIGITS: usize = 6;
 
 /// The masked values of one device or of a whole site.
 #[derive(Clone, Debug, Default)]
 pub struct MaskedValues {
     mask: PrivacyMask,
-    /// Every leading part of a value, as lowercase words with a space after each; true for a whole value.
+    /// Every leading part of each value, as lowercase words with a space after each. The flag is true for a complete
+    /// value.
     phrases: BTreeMap<String, bool>,
     /// MAC addresses and their second halves, in lowercase digits.
     macs: BTreeSet<String>,
 }
 
 impl MaskedValues {
-    /// Without known values.
+    /// Starts with no known values.
     pub fn new(mask: PrivacyMask) -> Self {
         MaskedValues { mask, ..MaskedValues::default() }
     }
 
-    /// The mask that it applies.
     pub fn mask(&self) -> PrivacyMask {
         self.mask
     }
 
-    /// Adds what a device reports.
+    /// Adds the name, location and MAC address that a device reports.
     pub fn add_facts(&mut self, facts: &Facts) {
-        // A default name that only repeats the model or the serial number says nothing else.
+        // A default name that only repeats the model or the serial number reveals nothing more, so it is not masked.
         let product = [&facts.vendor, &facts.model].map(|text| text.as_deref().unwrap_or_default()).concat();
         let is_default = |name: &str| {
             normalize_model(&product).contains(&normalize_model(name))
                 || facts.serial.as_deref() == Some(name)
         };
+
         if let Some(name) = facts.name.as_deref().filter(|name| !is_default(name)) {
             self.add_field("name", name);
         }
@@ -57,7 +59,7 @@ impl MaskedValues {
         }
     }
 
-    /// Adds what operators typed.
+    /// Adds the values that operators entered.
     pub fn add_typed(&mut self, typed: &[Typed]) {
         typed.iter().for_each(|typed| self.add_field(&typed.field, &typed.value));
     }
@@ -67,6 +69,7 @@ impl MaskedValues {
         if !self.mask.covers(field) {
             return;
         }
+
         self.add_phrase(value);
         // A host name also appears without its domain.
         if field == "name" && !value.contains(' ') && value.parse::<IpAddr>().is_err() {
@@ -84,7 +87,7 @@ impl MaskedValues {
 
     fn add_mac(&mut self, mac: Mac) {
         if self.mask.mac {
-            let pairs = mac.octets().map(|octet| format!("{octet:02x}"));
+            let pairs = mac.octets().map(|byte| format!("{byte:02x}"));
             self.add_phrase(&pairs.join(" "));
             self.macs.extend([pairs.concat(), pairs[3..].concat()]);
         }
@@ -93,9 +96,11 @@ impl MaskedValues {
     fn add_phrase(&mut self, value: &str) {
         // One letter or a small number would match all over a text, and identifies nothing there.
         let plain = normalize_model(value);
-        if plain.chars().count() < 2 || (plain.len() < 3 && plain.bytes().all(|c| c.is_ascii_digit())) {
+        let is_small_number = plain.len() < 3 && plain.bytes().all(|c| c.is_ascii_digit());
+        if plain.chars().count() < 2 || is_small_number {
             return;
         }
+
         let mut phrase = String::new();
         for word in runs(value, char::is_alphanumeric) {
             phrase += &(value[word].to_lowercase() + " ");
@@ -109,7 +114,7 @@ impl MaskedValues {
         self.replace(text, &mut |_| MASK_PLACEHOLDER.to_owned())
     }
 
-    /// Like [`Self::redact`], but leaves what only has the form of an IP address, as a firmware version may.
+    /// Like [`Self::redact`], but keeps text that merely looks like an IP address, as a firmware version may.
     pub fn redact_known(&self, text: &str) -> String {
         splice(text, self.find_known(text), &mut |_| MASK_PLACEHOLDER.to_owned())
     }
@@ -123,6 +128,7 @@ impl MaskedValues {
         if self.mask.name || self.mask.address || self.mask.mac {
             found.extend(find_engine_ids(text));
         }
+
         splice(text, found, with)
     }
 
@@ -133,22 +139,30 @@ impl MaskedValues {
         has_mac || (self.mask.address && serial.trim().parse::<IpAddr>().is_ok())
     }
 
+    /// Finds known values and separated MAC addresses.
     fn find_known(&self, text: &str) -> Vec<Range<usize>> {
         let mut found = if self.mask.mac { find_separated_macs(text) } else { Vec::new() };
         if self.phrases.is_empty() {
             return found;
         }
+
         let words = runs(text, char::is_alphanumeric);
         for (n, first) in words.iter().enumerate() {
+            // Known phrases that start with this word.
             let mut phrase = String::new();
             for word in &words[n..] {
                 phrase += &(text[word.clone()].to_lowercase() + " ");
-                let Some(is_whole) = self.phrases.get(&phrase) else { break };
-                found.extend(is_whole.then_some(first.start..word.end));
+                let Some(&is_complete) = self.phrases.get(&phrase) else { break };
+                if is_complete {
+                    found.push(first.start..word.end);
+                }
             }
+
+            // A known MAC address anywhere in this word, or its second half at the end.
             let word = text[first.clone()].to_ascii_lowercase();
-            let is_mac =
-                |at: usize, digits| word.get(at..at + digits).is_some_and(|it| self.macs.contains(it));
+            let is_mac = |at: usize, digits: usize| {
+                word.get(at..at + digits).is_some_and(|part| self.macs.contains(part))
+            };
             let whole = (0..word.len()).filter(|at| is_mac(*at, MAC_DIGITS)).map(|at| at..at + MAC_DIGITS);
             let half = word.len().checked_sub(HALF_MAC_DIGITS).filter(|at| is_mac(*at, HALF_MAC_DIGITS));
             let parts = whole.chain(half.map(|at| at..word.len()));
@@ -158,7 +172,7 @@ impl MaskedValues {
     }
 }
 
-/// The longest runs of characters that `is_part` accepts.
+/// The byte ranges of the maximal runs of characters that `is_part` accepts.
 fn runs(text: &str, is_part: impl Fn(char) -> bool) -> Vec<Range<usize>> {
     let mut found: Vec<Range<usize>> = Vec::new();
     for (at, c) in text.char_indices().filter(|(_, c)| is_part(*c)) {
@@ -173,36 +187,43 @@ fn runs(text: &str, is_part: impl Fn(char) -> bool) -> Vec<Range<usize>> {
 /// Replaces parts of a text. Parts that overlap are replaced as one.
 fn splice(text: &str, mut parts: Vec<Range<usize>>, with: &mut dyn FnMut(&str) -> String) -> String {
     parts.sort_by_key(|part| part.start);
-    let (mut parts, mut out, mut done) = (parts.into_iter().peekable(), String::new(), 0);
+    let mut parts = parts.into_iter().peekable();
+
+    let mut out = String::new();
+    let mut copied_to = 0;
     while let Some(mut part) = parts.next() {
         while let Some(next) = parts.next_if(|next| next.start < part.end) {
             part.end = part.end.max(next.end);
         }
-        out += &text[done..part.start];
+        out += &text[copied_to..part.start];
         out += &with(&text[part.clone()]);
-        done = part.end;
+        copied_to = part.end;
     }
-    out + &text[done..]
+    out + &text[copied_to..]
 }
 
 fn find_ip_addresses(text: &str) -> Vec<Range<usize>> {
     let mut found = Vec::new();
-    // An OID has more than four numbers.
+
+    // IPv4: exactly four numbers, because an OID has more.
     for run in runs(text, |c| c.is_ascii_digit() || c == '.') {
-        let bare = text[run.clone()].trim_start_matches('.');
-        let (start, bare) = (run.end - bare.len(), bare.trim_end_matches('.'));
+        let without_leading_dots = text[run.clone()].trim_start_matches('.');
+        let start = run.end - without_leading_dots.len();
+        let bare = without_leading_dots.trim_end_matches('.');
         // Some devices pad the numbers with zeros.
-        let is_octet = |part: &str| part.len() <= 3 && part.parse::<u8>().is_ok();
-        if bare.split('.').count() == Ipv4Addr::LOCALHOST.octets().len() && bare.split('.').all(is_octet) {
+        let is_byte = |part: &str| part.len() <= 3 && part.parse::<u8>().is_ok();
+        if bare.split('.').count() == Ipv4Addr::LOCALHOST.octets().len() && bare.split('.').all(is_byte) {
             found.push(start..start + bare.len());
         }
     }
+
+    // IPv6.
     for run in runs(text, |c| c.is_alphanumeric() || matches!(c, ':' | '.' | '_')) {
         // A zone may precede the address, as in `hq:fd00::/64`, and punctuation may follow it.
         let after_colon = text[run.clone()].match_indices(':').take(2).map(|(at, _)| run.start + at + 1);
         let address = std::iter::once(run.start).chain(after_colon).find_map(|start| {
             let whole = text[start..run.end].trim_end_matches('.');
-            let is_address = |it: &&str| it.len() > 2 && it.parse::<Ipv6Addr>().is_ok();
+            let is_address = |candidate: &&str| candidate.len() > 2 && candidate.parse::<Ipv6Addr>().is_ok();
             let address = [whole, whole.trim_end_matches(':')].into_iter().find(is_address)?;
             // `module::add` is a path, not a zone and an address.
             (start == run.start || !address.starts_with(':')).then_some(start..start + address.len())
@@ -217,6 +238,7 @@ fn find_separated_macs(text: &str) -> Vec<Range<usize>> {
     let mut groups = runs(text, |c| c.is_ascii_hexdigit());
     // The label in `mac:00:1b:…` ends with two hexadecimal digits.
     groups.retain(|group| !["mac", "MAC"].iter().any(|label| text[..group.end].ends_with(label)));
+
     let mut found = Vec::new();
     for (separator, digits) in [(":", 2), ("-", 2), (".", 4)] {
         for window in groups.windows(MAC_DIGITS / digits) {
@@ -229,7 +251,7 @@ fn find_separated_macs(text: &str) -> Vec<Range<usize>> {
     found
 }
 
-/// Finds the digits of `engine:HEX`. An engine ID may be made of an address, a MAC address or a name.
+/// Finds the digits of `engine:HEX`. An engine ID may be derived from an IP address, a MAC address or a name.
 fn find_engine_ids(text: &str) -> Vec<Range<usize>> {
     let ids = text.match_indices("engine:").map(|(at, key)| {
         let start = at + key.len();

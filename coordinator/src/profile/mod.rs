@@ -28,13 +28,13 @@ use rollout::{RolloutVerdict, RunCounts};
 /// The kind of job that stops a trial or removes a profile. `[remote] deny` refuses it as `script`.
 pub const PROFILE_JOB: &str = "profile";
 
-/// Profiles per cluster. With three versions of 64 KB each that is at most 48 MB; in practice a few hundred
+/// The most profiles in a cluster. With three versions of 64 KB each that is at most 48 MB; in practice a few hundred
 /// KB.
 pub const MAX_PROFILES: usize = 256;
 /// Size limit of a source. A device family's profile has 2 to 5 KB.
 pub const MAX_SOURCE_BYTES: usize = 64 * 1024;
 
-/// The version that a node is to run: the one on trial where it is the node of the trial, else the one in force.
+/// The version that a node must run: the one on trial if this node hosts the trial, or else the active one.
 pub fn version_for_node(row: &ScriptRow, node: NodeId) -> Option<ScriptVersion> {
     let on_trial = row.trial.as_ref().filter(|trial| trial.node == node.0);
     on_trial.and_then(|trial| trial.version.clone()).or_else(|| active_version(row))
@@ -55,22 +55,28 @@ pub fn active_version(row: &ScriptRow) -> Option<ScriptVersion> {
 
 fn set_active_version(row: &mut ScriptRow, version: Option<ScriptVersion>) {
     let ScriptVersion { version, source, sha256, put_at_ms, by, index, counts } = version.unwrap_or_default();
-    (row.version, row.source, row.sha256) = (version, source, sha256);
-    (row.put_at_ms, row.by, row.index, row.counts) = (put_at_ms, by, index, counts);
+    row.version = version;
+    row.source = source;
+    row.sha256 = sha256;
+    row.put_at_ms = put_at_ms;
+    row.by = by;
+    row.index = index;
+    row.counts = counts;
 }
 
 /// The runs of a version, summed over all nodes.
 pub fn total_runs(counts: &[ScriptCount]) -> RunCounts {
-    let one = |count: &ScriptCount| RunCounts { runs: count.runs, failures: count.failures };
-    counts.iter().map(one).fold(RunCounts::default(), RunCounts::plus)
+    let of_node = |count: &ScriptCount| RunCounts { runs: count.runs, failures: count.failures };
+    counts.iter().map(of_node).fold(RunCounts::default(), RunCounts::plus)
 }
 
-/// Why a run of a version failed, of the node that reported last; empty where none did.
+/// The error of a version's failed run, from the node that reported last. Empty if no run failed.
 fn last_error(counts: &[ScriptCount]) -> String {
     let failed = counts.iter().filter(|count| !count.error.is_empty());
     failed.max_by_key(|count| count.serial).map(|count| count.error.clone()).unwrap_or_default()
 }
 
+/// Stores a new version. It goes on trial, unless `put.now` is set or no node can host a trial.
 pub(crate) fn put(
     tables: &mut Overlay<'_>,
     index: u64,
@@ -83,20 +89,24 @@ pub(crate) fn put(
     if put.source.len() > MAX_SOURCE_BYTES {
         return Ok(rejected(format!("a profile has at most {MAX_SOURCE_BYTES} octets")));
     }
+
     let before: Option<ScriptRow> = tables.row(Table::Scripts, put.name.as_bytes())?;
     if before.is_none() && rows::scripts(tables)?.len() >= MAX_PROFILES {
         return Ok(rejected(message::too_many_profiles(MAX_PROFILES)));
     }
+
     let mut row = before.unwrap_or_else(|| ScriptRow { name: put.name.clone(), ..ScriptRow::default() });
-    let same = |version: Option<&ScriptVersion>| version.is_some_and(|v| v.sha256 == put.sha256);
+    let is_same =
+        |version: Option<&ScriptVersion>| version.is_some_and(|version| version.sha256 == put.sha256);
     let on_trial = row.trial.take();
     if row.sha256 == put.sha256 {
         save(tables, row)?;
         return Ok(changed(message::profile_already_active(&put.name)));
     }
-    if !put.now && same(on_trial.as_ref().and_then(|trial| trial.version.as_ref())) {
+    if !put.now && is_same(on_trial.as_ref().and_then(|trial| trial.version.as_ref())) {
         return Ok(changed(message::profile_already_on_trial(&put.name)));
     }
+
     let version = ScriptVersion {
         version: put.version.clone(),
         source: put.source.clone(),
@@ -109,22 +119,26 @@ pub(crate) fn put(
     row.refused = None;
     let replaced = active_version(&row).map(|old| format!(" over {}", old.version)).unwrap_or_default();
     let number = format!("{}{replaced}", put.version);
-    let matches = if knows_matches(tables)? { put.matches.clone() } else { Vec::new() };
-    let what = match choose_node(tables, &matches, None)?.filter(|_| !put.now) {
-        Some((node, name)) => {
+
+    let matches = if supports_matches(tables)? { put.matches.clone() } else { Vec::new() };
+    let trial_host = choose_node(tables, &matches, None)?;
+    let what = match trial_host {
+        Some((node, name)) if !put.now => {
             row.trial = Some(ScriptTrial { version: Some(version), node, since_ms: at_ms, matches });
             message::profile_on_trial(&put.name, number, name)
         }
-        None => {
+        Some(_) | None => {
             promote(&mut row, version);
             message::profile_put(&put.name, number)
         }
     };
+
     save(tables, row)?;
     audit(tables, index, at_ms, &put.by, what.text.clone());
     Ok(changed(what))
 }
 
+/// Removes a profile, or only stops its trial if `remove.trial_only` is set.
 pub(crate) fn remove(
     tables: &mut Overlay<'_>,
     index: u64,
@@ -134,11 +148,12 @@ pub(crate) fn remove(
     let Some(mut row) = tables.row::<ScriptRow>(Table::Scripts, remove.name.as_bytes())? else {
         return Ok(rejected(message::profile_unknown(&remove.name)));
     };
+
     let what = if remove.trial_only {
         let Some(version) = row.trial.take().and_then(|trial| trial.version) else {
             return Ok(rejected(message::profile_not_on_trial(&remove.name)));
         };
-        let what = take_back(&mut row, &version, message::profile_trial_stopped(&remove.by), at_ms);
+        let what = withdraw(&mut row, &version, message::profile_trial_stopped(&remove.by), at_ms);
         save(tables, row)?;
         what
     } else {
@@ -146,11 +161,12 @@ pub(crate) fn remove(
         count_trials(tables)?;
         message::profile_removed(&remove.name)
     };
+
     audit(tables, index, at_ms, &remove.by, what.text.clone());
     Ok(changed(what))
 }
 
-/// Adds what a node reports to the versions that it ran, and looks whether that decides anything.
+/// Adds a node's run counts to the versions that it ran, and ends trials or rolls back if that is now due.
 pub(crate) fn report(
     tables: &mut Overlay<'_>,
     index: u64,
@@ -160,7 +176,8 @@ pub(crate) fn report(
     if rows::member(tables, NodeId(report.node))?.is_none() {
         return Ok(refuse(format!("node {} is not a member", report.node)));
     }
-    let mut told = Vec::new();
+
+    let mut changes = Vec::new();
     for runs in &report.runs {
         let Some(mut row) = tables.row::<ScriptRow>(Table::Scripts, runs.name.as_bytes())? else { continue };
         let was_untested = is_waiting_for_run(&row);
@@ -169,52 +186,60 @@ pub(crate) fn report(
             && !is_waiting_for_run(&row)
             && let Some(trial) = &mut row.trial
         {
-            // After a long wait, the first run alone would decide.
+            // Restart the trial's clock. After a long wait, the first run alone would decide.
             trial.since_ms = at_ms;
         }
-        told.extend(evaluate_rollout(tables, &mut row, at_ms)?);
+
+        changes.extend(evaluate_rollout(tables, &mut row, at_ms)?);
         save(tables, row)?;
     }
+
     for found in &report.trials {
         let Some(mut row) = tables.row::<ScriptRow>(Table::Scripts, found.name.as_bytes())? else { continue };
-        let is_meant =
-            |trial: &&mut ScriptTrial| trial.version.as_ref().is_some_and(|it| it.sha256 == found.sha256);
-        if let Some(trial) = row.trial.as_mut().filter(is_meant)
-            && knows_matches(tables)?
+        let is_reported = |trial: &&mut ScriptTrial| {
+            trial.version.as_ref().is_some_and(|version| version.sha256 == found.sha256)
+        };
+        if let Some(trial) = row.trial.as_mut().filter(is_reported)
+            && supports_matches(tables)?
         {
             trial.matches.clone_from(&found.matches);
-            told.extend(evaluate_rollout(tables, &mut row, at_ms)?);
+            changes.extend(evaluate_rollout(tables, &mut row, at_ms)?);
             save(tables, row)?;
         }
     }
-    audit_changes(tables, index, at_ms, &told);
+
+    audit_changes(tables, index, at_ms, &changes);
     Ok(Answer::Done(true))
 }
 
-/// Whether a version is on trial for which there are devices, and has never run.
+/// Whether the version on trial matches some devices but has never run.
 fn is_waiting_for_run(row: &ScriptRow) -> bool {
     let has_run =
         |trial: &ScriptTrial| trial.version.iter().any(|version| total_runs(&version.counts).runs > 0);
     row.trial.as_ref().is_some_and(|trial| !trial.matches.is_empty() && !has_run(trial))
 }
 
-fn knows_matches(tables: &Overlay<'_>) -> Result<bool, TableError> {
+/// Whether the cluster version stores how many devices of each node match a profile.
+fn supports_matches(tables: &Overlay<'_>) -> Result<bool, TableError> {
     Ok(rows::meta(tables)?.cluster_version >= VERSION_11)
 }
 
+/// Adds reported runs to the reporting node's count. A repeated report is recognised by its serial and ignored.
 fn add_runs(row: &mut ScriptRow, report: &ReportScripts, runs: &ScriptRuns) {
     let on_trial = row.trial.as_mut().and_then(|trial| trial.version.as_mut());
     let counts = match on_trial.filter(|version| version.sha256 == runs.sha256) {
         Some(version) => &mut version.counts,
         None if row.sha256 == runs.sha256 => &mut row.counts,
-        // Of a version that is gone.
+        // The runs are of a version that is gone.
         None => return,
     };
+
     let at = counts.iter().position(|count| count.node == report.node).unwrap_or_else(|| {
         counts.push(ScriptCount { node: report.node, ..ScriptCount::default() });
         counts.len() - 1
     });
     let count = &mut counts[at];
+
     if report.serial > count.serial {
         count.serial = report.serial;
         count.runs = count.runs.saturating_add(runs.runs);
@@ -227,15 +252,16 @@ fn add_runs(row: &mut ScriptRow, report: &ReportScripts, runs: &ScriptRuns) {
 
 /// Evaluates every trial, because time passes and nodes disappear without any report.
 pub(crate) fn evaluate_trials(tables: &mut Overlay<'_>, index: u64, at_ms: u64) -> Result<(), TableError> {
-    let mut told = Vec::new();
+    let mut changes = Vec::new();
     for mut row in rows::scripts(tables)?.into_iter().filter(|row| row.trial.is_some()) {
         let before = row.clone();
-        told.extend(evaluate_rollout(tables, &mut row, at_ms)?);
+        changes.extend(evaluate_rollout(tables, &mut row, at_ms)?);
         if row != before {
             save(tables, row)?;
         }
     }
-    audit_changes(tables, index, at_ms, &told);
+
+    audit_changes(tables, index, at_ms, &changes);
     Ok(())
 }
 
@@ -247,11 +273,16 @@ fn evaluate_rollout(
 ) -> Result<Option<String>, TableError> {
     let Some(trial) = row.trial.clone() else { return Ok(roll_back_if_failing(row, at_ms)) };
     let version = trial.version.unwrap_or_default();
-    let (new, old) = (total_runs(&version.counts), total_runs(&row.counts));
-    let (name, number) = (row.name.clone(), version.version.clone());
-    let (age_ms, matches) = (at_ms.saturating_sub(trial.since_ms), trial.matches);
+    let new = total_runs(&version.counts);
+    let old = total_runs(&row.counts);
+    let age_ms = at_ms.saturating_sub(trial.since_ms);
+
     let is_untested = is_waiting_for_run(row) && age_ms < rollout::MAX_UNTESTED_MS;
-    match if is_untested { RolloutVerdict::Wait } else { rollout::evaluate_trial(new, old, age_ms) } {
+    let verdict = if is_untested { RolloutVerdict::Wait } else { rollout::evaluate_trial(new, old, age_ms) };
+
+    let name = row.name.clone();
+    let number = version.version.clone();
+    match verdict {
         RolloutVerdict::Keep => {
             row.trial = None;
             promote(row, version);
@@ -263,32 +294,46 @@ fn evaluate_rollout(
             Ok(Some(record_rollback(row, &version, old, at_ms)))
         }
         RolloutVerdict::Wait => {
-            let able = can_host_trial(tables, trial.node)?;
-            // A node that reads nothing learns nothing, as long as another does.
-            let can_learn = new.runs > 0
-                || match matches.is_empty() {
-                    true => devices_per_node(tables)?.get(&trial.node).is_some_and(|has| *has > 0),
-                    false => matching_devices(&matches, trial.node) > 0,
-                };
-            if able && can_learn {
-                return Ok(None);
-            }
-            let Some((node, on)) = choose_node(tables, &matches, (!able).then_some(trial.node))? else {
+            let matches = trial.matches;
+            let Some((node, node_name)) = choose_new_host(tables, trial.node, &matches, new.runs > 0)? else {
                 return Ok(None);
             };
-            if node == trial.node {
-                return Ok(None);
-            }
             row.trial = Some(ScriptTrial { version: Some(version), node, since_ms: at_ms, matches });
-            Ok(Some(format!("profile `{name}` version {number} is on trial on node `{on}` now")))
+            Ok(Some(format!("profile `{name}` version {number} is on trial on node `{node_name}` now")))
         }
     }
+}
+
+/// The id and name of the node that a running trial must move to. `None` if it stays on `host`.
+fn choose_new_host(
+    tables: &Overlay<'_>,
+    host: u64,
+    matches: &[ProfileMatches],
+    has_run: bool,
+) -> Result<Option<(u64, String)>, TableError> {
+    let can_host = can_host_trial(tables, host)?;
+    // A node that reads no matching device cannot test the version, but another node may.
+    let can_test = if has_run {
+        true
+    } else if matches.is_empty() {
+        devices_per_node(tables)?.get(&host).is_some_and(|devices| *devices > 0)
+    } else {
+        matching_devices(matches, host) > 0
+    };
+    if can_host && can_test {
+        return Ok(None);
+    }
+
+    let excluded = if can_host { None } else { Some(host) };
+    let best = choose_node(tables, matches, excluded)?;
+    Ok(best.filter(|(node, _)| *node != host))
 }
 
 /// Rolls back the active version if it fails more often than its predecessor.
 fn roll_back_if_failing(row: &mut ScriptRow, at_ms: u64) -> Option<String> {
     let version = active_version(row)?;
     let old = row.before.as_ref().map(|before| total_runs(&before.counts)).unwrap_or_default();
+
     match rollout::evaluate_active(total_runs(&version.counts), old) {
         RolloutVerdict::RollBack => {
             let before = row.before.take();
@@ -307,11 +352,11 @@ fn promote(row: &mut ScriptRow, version: ScriptVersion) {
 fn record_rollback(row: &mut ScriptRow, version: &ScriptVersion, old: RunCounts, at_ms: u64) -> String {
     let RunCounts { runs, failures } = total_runs(&version.counts);
     let why = message::profile_failing(failures, runs, old.failures, old.runs);
-    take_back(row, version, why, at_ms).text
+    withdraw(row, version, why, at_ms).text
 }
 
 /// Records that a version is no longer used. Returns the text for the audit.
-fn take_back(row: &mut ScriptRow, version: &ScriptVersion, why: SiteMessage, at_ms: u64) -> SiteMessage {
+fn withdraw(row: &mut ScriptRow, version: &ScriptVersion, why: SiteMessage, at_ms: u64) -> SiteMessage {
     let RunCounts { runs, failures } = total_runs(&version.counts);
     let what = message::profile_taken_back(&row.name, &version.version, &why);
     row.refused = Some(ScriptVerdict {
@@ -334,7 +379,8 @@ fn can_host_trial(tables: &Overlay<'_>, node: u64) -> Result<bool, TableError> {
     Ok(member.is_some_and(|member| !member.witness && !member.draining && is_heard(&meta, node)))
 }
 
-/// The claims tell who is heard; before the first that did, everybody counts.
+/// Whether the leader hears from the node, according to its claim. Until a claim has listed any node, all count as
+/// heard.
 fn is_heard(meta: &Meta, node: u64) -> bool {
     meta.heard.is_empty() || rows::node_liveness(meta, node).is_some()
 }
@@ -352,22 +398,25 @@ fn matching_devices(matches: &[ProfileMatches], node: u64) -> u64 {
     matches.iter().find(|matches| matches.node == node).map_or(0, |matches| matches.devices)
 }
 
-/// The id and name of the node with the most matching devices. Of equals, that with the most devices, then the oldest.
+/// The id and name of the best node for a trial: the one with the most matching devices, then the one with the most
+/// devices, then the oldest.
 fn choose_node(
     tables: &Overlay<'_>,
     matches: &[ProfileMatches],
-    not: Option<u64>,
+    excluded: Option<u64>,
 ) -> Result<Option<(u64, String)>, TableError> {
     let devices = devices_per_node(tables)?;
     let meta = rows::meta(tables)?;
     let members = rows::members(tables)?;
-    let fit = members.into_iter().filter(|member| {
-        !member.witness && !member.draining && Some(member.id) != not && is_heard(&meta, member.id)
+
+    let candidates = members.into_iter().filter(|member| {
+        !member.witness && !member.draining && Some(member.id) != excluded && is_heard(&meta, member.id)
     });
-    let best = fit.max_by_key(|member| {
-        let has = devices.get(&member.id).copied().unwrap_or(0);
-        (matching_devices(matches, member.id), has, std::cmp::Reverse(member.id))
+    let best = candidates.max_by_key(|member| {
+        let device_count = devices.get(&member.id).copied().unwrap_or(0);
+        (matching_devices(matches, member.id), device_count, std::cmp::Reverse(member.id))
     });
+
     Ok(best.map(|member| (member.id, member.name)))
 }
 
@@ -379,10 +428,12 @@ fn save(tables: &mut Overlay<'_>, mut row: ScriptRow) -> Result<(), TableError> 
     count_trials(tables)
 }
 
-/// So that a claim's renewal need not look for trials while there are none.
+/// Updates `meta.trials`, so that renewing a claim need not look for trials while there are none.
 fn count_trials(tables: &mut Overlay<'_>) -> Result<(), TableError> {
     let trials = rows::scripts(tables)?.iter().filter(|row| row.trial.is_some()).count();
-    let (trials, mut meta) = (u32::try_from(trials).unwrap_or(u32::MAX), rows::meta(tables)?);
+    let trials = u32::try_from(trials).unwrap_or(u32::MAX);
+
+    let mut meta = rows::meta(tables)?;
     if meta.trials != trials {
         meta.trials = trials;
         rows::put_meta(tables, &meta);
@@ -391,16 +442,15 @@ fn count_trials(tables: &mut Overlay<'_>) -> Result<(), TableError> {
 }
 
 /// Joins the changes into one line, because the audit has one line per log entry.
-fn audit_changes(tables: &mut Overlay<'_>, index: u64, at_ms: u64, told: &[String]) {
-    if !told.is_empty() {
-        audit(tables, index, at_ms, "cluster", told.join("; "));
+fn audit_changes(tables: &mut Overlay<'_>, index: u64, at_ms: u64, changes: &[String]) {
+    if !changes.is_empty() {
+        audit(tables, index, at_ms, "cluster", changes.join("; "));
     }
 }
 
 /// All versions of a profile, the active one first.
 pub fn list_versions(row: &ScriptRow) -> Vec<ListedVersion> {
-    let mut listed = Vec::new();
-    let one = |state: &'static str, node, version: ScriptVersion| ListedVersion {
+    let entry = |state: &'static str, node, version: ScriptVersion| ListedVersion {
         state,
         node,
         tally: total_runs(&version.counts),
@@ -409,9 +459,11 @@ pub fn list_versions(row: &ScriptRow) -> Vec<ListedVersion> {
         error: last_error(&version.counts),
         version,
     };
-    listed.extend(active_version(row).map(|version| one("active", None, version)));
+
+    let mut listed = Vec::new();
+    listed.extend(active_version(row).map(|version| entry("active", None, version)));
     if let Some(trial) = &row.trial {
-        listed.extend(trial.version.clone().map(|version| one("trial", Some(NodeId(trial.node)), version)));
+        listed.extend(trial.version.clone().map(|version| entry("trial", Some(NodeId(trial.node)), version)));
     }
     if let Some(refused) = &row.refused {
         let ScriptVerdict { version, sha256, why, at_ms, runs, failures, error, coded } = refused.clone();
@@ -430,22 +482,22 @@ pub fn list_versions(row: &ScriptRow) -> Vec<ListedVersion> {
     listed
 }
 
-/// One version of a script.
+/// One version of a profile, for listings.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ListedVersion {
     /// `active`, `trial` or `taken-back`.
     pub state: &'static str,
-    /// Where it is tried.
+    /// The node that hosts its trial.
     pub node: Option<NodeId>,
-    /// Without a source where it was taken back.
+    /// Has no source if it was taken back.
     pub version: ScriptVersion,
-    /// On all nodes.
+    /// Its runs on all nodes.
     pub tally: RunCounts,
     /// Why it was taken back.
     pub why: Option<String>,
     /// The code of `why`.
     pub coded: Option<CodedMessage>,
-    /// Why the last of its runs that failed did so; empty where none did.
+    /// The error of its last failed run; empty if none failed.
     pub error: String,
 }
 

@@ -6,15 +6,14 @@
 /// How often a version ran, and how often it failed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RunCounts {
-    /// All of them.
     pub runs: u64,
-    /// Of these, the failed ones.
+    /// The runs that failed. They are included in `runs`.
     pub failures: u64,
 }
 
 /// Runs that are enough for a verdict: three rounds of a handful of devices.
 pub const MIN_TRIAL_RUNS: u64 = 10;
-/// Failures that cannot be chance. A device that is switched off during a read causes one.
+/// The number of failures that cannot be chance. A device that is switched off during a read causes one.
 pub const MIN_ROLLBACK_FAILURES: u64 = 3;
 /// Minimum length of a trial, so that it sees more than the reads of a single second.
 pub const MIN_TRIAL_MS: u64 = 30_000;
@@ -30,16 +29,15 @@ const FAILURE_MARGIN: u64 = 20;
 /// What to do with a version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RolloutVerdict {
-    /// Nothing yet.
+    /// Decide later.
     Wait,
-    /// In force everywhere.
+    /// Activate it on all nodes.
     Keep,
     /// Restore the previous version.
     RollBack,
 }
 
 impl RunCounts {
-    /// The sum of both.
     #[must_use]
     pub fn plus(self, other: RunCounts) -> RunCounts {
         RunCounts {
@@ -51,27 +49,30 @@ impl RunCounts {
     /// True if this failure rate exceeds `other`'s by more than one in [`FAILURE_MARGIN`]. No runs is a rate
     /// of 0.
     pub fn fails_more_than(self, other: RunCounts) -> bool {
-        // mine/runs > theirs/their_runs + 1/FAILURE_MARGIN, without fractions.
-        let [mine, runs, theirs, their_runs, margin] =
-            [self.failures, self.runs.max(1), other.failures, other.runs.max(1), FAILURE_MARGIN]
-                .map(u128::from);
-        mine.saturating_mul(their_runs).saturating_mul(margin)
-            > theirs
-                .saturating_mul(runs)
-                .saturating_mul(margin)
-                .saturating_add(runs.saturating_mul(their_runs))
+        let failures = u128::from(self.failures);
+        let runs = u128::from(self.runs.max(1));
+        let other_failures = u128::from(other.failures);
+        let other_runs = u128::from(other.runs.max(1));
+        let margin = u128::from(FAILURE_MARGIN);
+
+        // failures/runs > other_failures/other_runs + 1/margin, with both sides multiplied by all denominators.
+        let rate = failures.saturating_mul(other_runs).saturating_mul(margin);
+        let other_rate = other_failures.saturating_mul(runs).saturating_mul(margin);
+        let tolerance = runs.saturating_mul(other_runs);
+        rate > other_rate.saturating_add(tolerance)
     }
 }
 
 /// The verdict on a version on trial, `age_ms` after the trial began.
 pub fn evaluate_trial(trial: RunCounts, before: RunCounts, age_ms: u64) -> RolloutVerdict {
     let worse = trial.fails_more_than(before);
-    let over = age_ms >= MAX_TRIAL_MS;
-    if worse && (over || trial.failures >= MIN_ROLLBACK_FAILURES) {
+    let timed_out = age_ms >= MAX_TRIAL_MS;
+    if worse && (timed_out || trial.failures >= MIN_ROLLBACK_FAILURES) {
         return RolloutVerdict::RollBack;
     }
+
     let enough = trial.runs >= MIN_TRIAL_RUNS && age_ms >= MIN_TRIAL_MS;
-    if !worse && (over || enough) { RolloutVerdict::Keep } else { RolloutVerdict::Wait }
+    if !worse && (timed_out || enough) { RolloutVerdict::Keep } else { RolloutVerdict::Wait }
 }
 
 /// The verdict on an active version.
@@ -88,45 +89,51 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn tally(runs: u64, failures: u64) -> RunCounts {
+    fn counts(runs: u64, failures: u64) -> RunCounts {
         RunCounts { runs, failures }
     }
 
     #[test]
-    fn trials_end_as_they_should() {
-        let perfect = tally(1000, 0);
-        assert_eq!(evaluate_trial(tally(9, 0), perfect, MIN_TRIAL_MS), RolloutVerdict::Wait, "too few runs");
+    fn verdict_follows_run_counts_and_trial_age() {
+        let perfect = counts(1000, 0);
+
+        assert_eq!(evaluate_trial(counts(9, 0), perfect, MIN_TRIAL_MS), RolloutVerdict::Wait, "too few runs");
         assert_eq!(
-            evaluate_trial(tally(10, 0), perfect, MIN_TRIAL_MS - 1),
+            evaluate_trial(counts(10, 0), perfect, MIN_TRIAL_MS - 1),
             RolloutVerdict::Wait,
             "too early"
         );
-        assert_eq!(evaluate_trial(tally(10, 0), perfect, MIN_TRIAL_MS), RolloutVerdict::Keep);
-        assert_eq!(evaluate_trial(tally(0, 0), perfect, MAX_TRIAL_MS), RolloutVerdict::Keep, "nobody to ask");
-        assert_eq!(evaluate_trial(tally(3, 3), perfect, 0), RolloutVerdict::RollBack);
-        assert_eq!(evaluate_trial(tally(2, 2), perfect, MAX_TRIAL_MS - 1), RolloutVerdict::Wait);
-        assert_eq!(evaluate_trial(tally(2, 2), perfect, MAX_TRIAL_MS), RolloutVerdict::RollBack);
+        assert_eq!(evaluate_trial(counts(10, 0), perfect, MIN_TRIAL_MS), RolloutVerdict::Keep);
+        assert_eq!(evaluate_trial(counts(0, 0), perfect, MAX_TRIAL_MS), RolloutVerdict::Keep, "no devices");
+
+        assert_eq!(evaluate_trial(counts(3, 3), perfect, 0), RolloutVerdict::RollBack);
+        assert_eq!(evaluate_trial(counts(2, 2), perfect, MAX_TRIAL_MS - 1), RolloutVerdict::Wait);
+        assert_eq!(evaluate_trial(counts(2, 2), perfect, MAX_TRIAL_MS), RolloutVerdict::RollBack);
         assert_eq!(
-            evaluate_trial(tally(10, 5), tally(10, 5), MIN_TRIAL_MS),
+            evaluate_trial(counts(10, 5), counts(10, 5), MIN_TRIAL_MS),
             RolloutVerdict::Keep,
             "no worse than before"
         );
+
         assert_eq!(
-            evaluate_active(tally(1_000, 3), perfect),
+            evaluate_active(counts(1_000, 3), perfect),
             RolloutVerdict::Wait,
-            "three accidents in a thousand"
+            "three failures in a thousand"
         );
-        assert_eq!(evaluate_active(tally(1_000, 60), perfect), RolloutVerdict::RollBack);
+        assert_eq!(evaluate_active(counts(1_000, 60), perfect), RolloutVerdict::RollBack);
     }
 
     proptest! {
         #[test]
-        fn what_fails_more_is_never_kept(
+        fn version_that_fails_more_is_never_kept(
             runs in 0u64..10_000, failed in 0u64..10_000, before_runs in 0u64..10_000, before_failed in 0u64..10_000,
             age in 0u64..2 * MAX_TRIAL_MS,
         ) {
-            let (new, old) = (tally(runs, failed.min(runs)), tally(before_runs, before_failed.min(before_runs)));
+            let new = counts(runs, failed.min(runs));
+            let old = counts(before_runs, before_failed.min(before_runs));
+
             let verdict = evaluate_trial(new, old, age);
+
             prop_assert!(verdict != RolloutVerdict::Keep || !new.fails_more_than(old));
             prop_assert!(verdict != RolloutVerdict::RollBack || new.fails_more_than(old));
             prop_assert!(age < MAX_TRIAL_MS || verdict != RolloutVerdict::Wait, "a trial ends");
@@ -135,9 +142,9 @@ mod tests {
         }
 
         #[test]
-        fn numbers_of_any_size_do_not_overflow(a: u64, b: u64, c: u64, d: u64, age: u64) {
-            evaluate_trial(tally(a, b), tally(c, d), age);
-            evaluate_active(tally(a, b), tally(c, d));
+        fn run_counts_of_any_size_do_not_overflow(a: u64, b: u64, c: u64, d: u64, age: u64) {
+            evaluate_trial(counts(a, b), counts(c, d), age);
+            evaluate_active(counts(a, b), counts(c, d));
         }
     }
 }

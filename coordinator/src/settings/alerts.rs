@@ -17,9 +17,9 @@ pub struct AlertRule {
     pub condition: AlertCondition,
     /// How long the condition must hold first, in milliseconds.
     pub for_ms: u64,
-    /// Whom to tell.
+    /// Who is notified.
     pub notify: Vec<NotifyTarget>,
-    /// `None` for a rule of the settings.
+    /// `None` for a rule that is written in the settings.
     pub builtin: Option<BuiltinRule>,
 }
 
@@ -28,11 +28,11 @@ pub struct AlertRule {
 pub enum NotifyTarget {
     /// The Web Admin.
     Upstream,
-    /// Whoever listens there.
+    /// An HTTP endpoint.
     Webhook {
-        /// With the port where one is named; all that may be shown.
+        /// The host, with its port if the URL has one. Only this part may be shown.
         host: String,
-        /// The whole address.
+        /// The whole URL.
         url: Secret,
     },
     /// A mailbox.
@@ -42,15 +42,13 @@ pub enum NotifyTarget {
 /// Section `[mail]`: the relay through which mail leaves the site.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MailSettings {
-    /// The server that takes it.
+    /// The relay's host name or address.
     pub host: String,
-    /// Its port.
     pub port: u16,
-    /// How the connection is protected.
     pub tls: MailTls,
-    /// Who it is from.
+    /// The sender's address.
     pub from: String,
-    /// User and password, where the relay wants them.
+    /// User and password, if the relay requires a login.
     pub login: Option<(String, Secret)>,
     /// For a login by OAuth. The secret of `login` is then the client secret.
     pub oauth: Option<MailOAuth>,
@@ -61,20 +59,20 @@ pub struct MailSettings {
 pub struct MailOAuth {
     /// The identity provider's token endpoint.
     pub token_url: String,
-    /// The application's id there.
+    /// The application's id at the identity provider.
     pub client_id: String,
-    /// `None` for that of Microsoft 365.
+    /// `None` means the scope of Microsoft 365.
     pub scope: Option<String>,
 }
 
 /// How the connection to the relay is protected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MailTls {
-    /// From the first octet (RFC 8314).
+    /// TLS from the first byte (RFC 8314).
     Implicit,
-    /// After STARTTLS, without which nothing is sent (RFC 3207).
+    /// TLS after STARTTLS (RFC 3207). Nothing is sent without it.
     StartTls,
-    /// Not at all: the relay is on this very machine.
+    /// No TLS, because the relay is on the same machine.
     Plain,
 }
 
@@ -90,42 +88,51 @@ const MAX_FOR_MS: u64 = 7 * 86_400_000;
 pub(super) fn rules(entries: &TomlField<'_>) -> Vec<AlertRule> {
     let mut rules: Vec<AlertRule> = Vec::new();
     for item in entries.list("a list of tables: write [[alert]] with two brackets") {
-        let Some(mut form) = item.table() else { continue };
-        let field = form.require("name", "write name = \"low toner\"");
-        let name = field.as_ref().and_then(|field| field.parsed("\"low toner\"", name));
-        let called = name.clone().unwrap_or_default();
-        let condition = |text: &str| match AlertCondition::parse(text) {
-            Ok(condition) => Ok(condition),
-            Err(mistake) => Err(format!("rule `{called}`, {mistake}")),
-        };
-        let when = form.require("when", "write the condition, such as 'supply.percent < 15'");
-        let when = when.and_then(|field| {
-            let condition = field.parsed("'supply.percent < 15'", condition)?;
-            if let Some(unknown) = condition.field_unknown_at(field.cluster_version()) {
-                field.reject_until_upgrade(format_args!("`{}`", unknown.name()));
-            }
-            if let Some(why) = condition.never_matches().filter(|_| field.is_new()) {
-                field.reject(format_args!("rule `{called}`: {why}"));
-            }
-            Some(condition)
-        });
-        let held = form.take("for").map(|field| field.parsed("\"10m\"", duration_within(0, MAX_FOR_MS)));
-        let notify = form.require("notify", "write notify = [\"upstream\"]").map(|field| targets(&field));
-        form.finish(&["name", "when", "for", "notify"]);
-        let (Some(field), Some(name), Some(condition), Some(notify)) = (field, name, when, notify) else {
-            continue;
-        };
+        let Some(mut table) = item.table() else { continue };
+        let name_field = table.require("name", "write name = \"low toner\"");
+        let name = name_field.as_ref().and_then(|field| field.parsed("\"low toner\"", parse_rule_name));
+        let when = table.require("when", "write the condition, such as 'supply.percent < 15'");
+        let condition = when.and_then(|field| read_condition(&field, name.as_deref().unwrap_or_default()));
+        let for_ms =
+            table.take("for").and_then(|field| field.parsed("\"10m\"", duration_within(0, MAX_FOR_MS)));
+        let notify =
+            table.require("notify", "write notify = [\"upstream\"]").map(|field| read_targets(&field));
+        table.finish(&["name", "when", "for", "notify"]);
+
+        let Some(name_field) = name_field else { continue };
+        let Some(name) = name else { continue };
+        let Some(condition) = condition else { continue };
+        let Some(notify) = notify else { continue };
+
         if rules.iter().any(|rule| rule.name == name) {
-            field.reject("is the name of an earlier alert: choose another");
+            name_field.reject("is the name of an earlier alert: choose another");
         }
         if rules.len() == MAX_RULES {
-            field.reject(format_args!("is one rule too many: there may be {MAX_RULES}"));
+            name_field.reject(format_args!("is one rule too many: there may be {MAX_RULES}"));
             break;
         }
-        let for_ms = held.flatten().unwrap_or(0);
-        rules.push(AlertRule { name, condition, for_ms, notify, builtin: None });
+
+        rules.push(AlertRule { name, condition, for_ms: for_ms.unwrap_or(0), notify, builtin: None });
     }
     rules
+}
+
+/// Parses a rule's `when`. Also reports fields that the cluster is too old for and, in new settings, texts that can
+/// never match.
+fn read_condition(field: &TomlField<'_>, rule_name: &str) -> Option<AlertCondition> {
+    let parse =
+        |text: &str| AlertCondition::parse(text).map_err(|error| format!("rule `{rule_name}`, {error}"));
+    let condition = field.parsed("'supply.percent < 15'", parse)?;
+
+    if let Some(unknown) = condition.field_unknown_at(field.cluster_version()) {
+        field.reject_until_upgrade(format_args!("`{}`", unknown.name()));
+    }
+    if field.is_new()
+        && let Some(why) = condition.never_matches()
+    {
+        field.reject(format_args!("rule `{rule_name}`: {why}"));
+    }
+    Some(condition)
 }
 
 /// The value of `builtin` in `[alerts]`.
@@ -134,13 +141,14 @@ pub(super) fn builtin(section: &TomlField<'_>) -> Option<bool> {
         section.reject("is a section with the key `builtin`: for a rule, write [[alert]]");
         return None;
     }
-    let mut form = section.table()?;
-    let builtin = form.take("builtin").and_then(|field| field.boolean());
-    form.finish(&["builtin"]);
+
+    let mut table = section.table()?;
+    let builtin = table.take("builtin").and_then(|field| field.boolean());
+    table.finish(&["builtin"]);
     builtin
 }
 
-fn name(text: &str) -> Result<String, String> {
+fn parse_rule_name(text: &str) -> Result<String, String> {
     match text.trim() {
         "" => Err("is empty: write a text".to_owned()),
         text if text.len() > MAX_RULE_NAME_BYTES || text.chars().any(char::is_control) => {
@@ -150,28 +158,30 @@ fn name(text: &str) -> Result<String, String> {
     }
 }
 
-fn targets(field: &TomlField<'_>) -> Vec<NotifyTarget> {
+fn read_targets(field: &TomlField<'_>) -> Vec<NotifyTarget> {
     let items = field.list("a list such as [\"upstream\"]");
     if items.len() > MAX_TARGETS {
         field.reject(format_args!("names more than {MAX_TARGETS} targets"));
     }
-    let mut named: Vec<NotifyTarget> = Vec::new();
-    for target in items.iter().take(MAX_TARGETS).filter_map(|target| target.parsed("\"upstream\"", notify)) {
-        // Who is named twice is told once.
-        if !named.contains(&target) {
-            named.push(target);
+
+    let mut targets: Vec<NotifyTarget> = Vec::new();
+    for item in items.iter().take(MAX_TARGETS) {
+        let Some(target) = item.parsed("\"upstream\"", parse_target) else { continue };
+        // A target that is listed twice is notified once.
+        if !targets.contains(&target) {
+            targets.push(target);
         }
     }
-    named
+    targets
 }
 
-/// Errors quote nothing: addresses of webhooks carry secrets.
-fn notify(text: &str) -> Result<NotifyTarget, &'static str> {
+/// Errors never quote the text, because webhook URLs contain secrets.
+fn parse_target(text: &str) -> Result<NotifyTarget, &'static str> {
     if text == "upstream" {
         return Ok(NotifyTarget::Upstream);
     }
     if let Some(address) = text.strip_prefix("mailto:") {
-        return mailbox(address)
+        return parse_mailbox(address)
             .map(NotifyTarget::Mail)
             .map_err(|_| "is no mail address: write \"mailto:NAME@HOST\"");
     }
@@ -180,14 +190,19 @@ fn notify(text: &str) -> Result<NotifyTarget, &'static str> {
             "nobody to notify: write \"upstream\", \"webhook:https://HOST/PATH\" or \"mailto:NAME@HOST\"",
         );
     };
-    let (plain, rest) = match (url.strip_prefix("https://"), url.strip_prefix("http://")) {
+    parse_webhook(url)
+}
+
+fn parse_webhook(url: &str) -> Result<NotifyTarget, &'static str> {
+    let (is_plain, rest) = match (url.strip_prefix("https://"), url.strip_prefix("http://")) {
         (Some(rest), _) => (false, rest),
         (None, Some(rest)) => (true, rest),
         (None, None) => return Err("is no webhook: write \"webhook:https://HOST/PATH\""),
     };
     let host = &rest[..rest.find(['/', '?', '#']).unwrap_or(rest.len())];
-    let odd = |c: char| c.is_whitespace() || c.is_control() || matches!(c, '"' | '<' | '>' | '\\');
-    if host.is_empty() || url.chars().any(odd) {
+
+    let is_forbidden = |c: char| c.is_whitespace() || c.is_control() || matches!(c, '"' | '<' | '>' | '\\');
+    if host.is_empty() || url.chars().any(is_forbidden) {
         return Err("is no webhook: write \"webhook:https://HOST/PATH\"");
     }
     if host.contains('@') {
@@ -196,91 +211,120 @@ fn notify(text: &str) -> Result<NotifyTarget, &'static str> {
     if rest.ends_with(REDACTED) {
         return Err("was blanked by `settings show`: write the whole address");
     }
-    if plain && !is_loopback(host) {
+    if is_plain && !is_loopback(host) {
         return Err("is not protected: write webhook:https:// (http only to this machine, 127.0.0.1)");
     }
+
     Ok(NotifyTarget::Webhook { host: host.to_owned(), url: Secret::new(url) })
 }
 
-/// Whether a host, perhaps with a port, is this machine by its number.
+/// Whether a host, with or without a port, is a loopback IP address.
 fn is_loopback(host: &str) -> bool {
-    let at = host.parse::<std::net::SocketAddr>().map(|at| at.ip());
-    let bare = || host.trim_start_matches('[').trim_end_matches(']').parse::<std::net::IpAddr>();
-    at.or_else(|_| bare()).is_ok_and(|ip| ip.is_loopback())
+    let with_port = host.parse::<std::net::SocketAddr>().map(|socket| socket.ip());
+    let without_port = || host.trim_start_matches('[').trim_end_matches(']').parse::<std::net::IpAddr>();
+    with_port.or_else(|_| without_port()).is_ok_and(|ip| ip.is_loopback())
 }
 
-fn mailbox(text: &str) -> Result<String, String> {
-    let fine = |part: &str| {
+fn parse_mailbox(text: &str) -> Result<String, String> {
+    let is_valid = |part: &str| {
         !part.is_empty() && part.chars().all(|c| c.is_ascii_graphic() && !"<>,;:\"@\\()[]".contains(c))
     };
     match text.split_once('@') {
-        Some((user, host)) if text.len() <= 254 && fine(user) && fine(host) => Ok(text.to_owned()),
+        Some((user, host)) if text.len() <= 254 && is_valid(user) && is_valid(host) => Ok(text.to_owned()),
         _ => Err(format!("`{text}` is no mail address: write NAME@HOST")),
     }
 }
 
-pub(super) fn mail(mut form: TomlTable<'_>) -> Option<MailSettings> {
-    let relay = form.require("relay", "write relay = \"smtps://mail.example.org\"");
-    let relay = relay.and_then(|field| field.parsed("\"smtps://mail.example.org\"", relay_of));
-    let from = form.require("from", "write from = \"quire@example.org\"");
-    let from = from.and_then(|field| field.parsed("\"quire@example.org\"", mailbox));
-    let (mut user, mut password, mut oauth) = (form.take("user"), form.take("password"), None);
-    let text = |text: &str| match text {
-        "" => Err("is empty: write a text, or leave it out"),
-        REDACTED => Err("was blanked by `settings show`: write the secret itself"),
-        text => Ok(text.to_owned()),
-    };
-    if let Some(id) = form.take_since(VERSION_10, "client_id") {
+pub(super) fn mail(mut table: TomlTable<'_>) -> Option<MailSettings> {
+    let relay = table.require("relay", "write relay = \"smtps://mail.example.org\"");
+    let relay = relay.and_then(|field| field.parsed("\"smtps://mail.example.org\"", parse_relay));
+    let from = table.require("from", "write from = \"quire@example.org\"");
+    let from = from.and_then(|field| field.parsed("\"quire@example.org\"", parse_mailbox));
+
+    let mut user = table.take("user");
+    let mut password = table.take("password");
+    let mut oauth = None;
+    if let Some(client_id) = table.take_since(VERSION_10, "client_id") {
         if let Some(password) = password {
             password.reject("is not used with OAuth: remove it, or remove client_id");
         }
-        let mailbox = user.or_else(|| form.require("user", "write the address of the mailbox that sends"));
-        (user, password) =
-            mailbox.zip(form.require("client_secret", "write the application's secret")).unzip();
-        let url = form.require("token_url", TOKEN_URL_FIX).and_then(|field| field.parsed("a URL", token_url));
-        let scope = form.take("scope").and_then(|field| field.parsed("a scope", text));
-        oauth = url.zip(id.parsed("an id", text)).map(|(token_url, client_id)| MailOAuth {
-            token_url,
-            client_id,
-            scope,
-        });
+
+        // With OAuth, the login consists of the mailbox and the client secret.
+        let mailbox = user.or_else(|| table.require("user", "write the address of the mailbox that sends"));
+        let client_secret = table.require("client_secret", "write the application's secret");
+        (user, password) = mailbox.zip(client_secret).unzip();
+        oauth = read_oauth(&mut table, &client_id);
     }
-    for field in ["client_secret", "token_url", "scope"].into_iter().filter_map(|key| form.take(key)) {
+    for field in ["client_secret", "token_url", "scope"].into_iter().filter_map(|key| table.take(key)) {
         field.reject("stands alone: write both it and client_id, or neither");
     }
-    let login = match (user, password) {
+
+    let login = read_login(user, password);
+    table.finish(&["relay", "from", "user", "password", "client_id", "client_secret", "token_url", "scope"]);
+
+    let Relay { tls, host, port } = relay?;
+    Some(MailSettings { host, port, tls, from: from?, login: login?, oauth })
+}
+
+fn read_oauth(table: &mut TomlTable<'_>, client_id: &TomlField<'_>) -> Option<MailOAuth> {
+    let token_url = table.require("token_url", TOKEN_URL_FIX);
+    let token_url = token_url.and_then(|field| field.parsed("a URL", parse_token_url));
+    let scope = table.take("scope").and_then(|field| field.parsed("a scope", parse_login_text));
+    let client_id = client_id.parsed("an id", parse_login_text);
+
+    Some(MailOAuth { token_url: token_url?, client_id: client_id?, scope })
+}
+
+/// `Some(None)` if there is no login, and `None` after reporting a problem.
+fn read_login(
+    user: Option<TomlField<'_>>,
+    password: Option<TomlField<'_>>,
+) -> Option<Option<(String, Secret)>> {
+    match (user, password) {
         (None, None) => Some(None),
         (Some(user), Some(password)) => {
-            let (user, password) = (user.parsed("\"quire\"", text), password.parsed("a password", text));
-            user.zip(password.map(Secret::new)).map(Some)
+            let user = user.parsed("\"quire\"", parse_login_text);
+            let password = password.parsed("a password", parse_login_text).map(Secret::new);
+            Some(Some((user?, password?)))
         }
         (Some(only), None) | (None, Some(only)) => {
             only.reject("stands alone: write both user and password, or neither");
             None
         }
-    };
-    form.finish(&["relay", "from", "user", "password", "client_id", "client_secret", "token_url", "scope"]);
-    let ((tls, host, port), from) = relay.zip(from)?;
-    Some(MailSettings { host, port, tls, from, login: login?, oauth })
+    }
+}
+
+fn parse_login_text(text: &str) -> Result<String, &'static str> {
+    match text {
+        "" => Err("is empty: write a text, or leave it out"),
+        REDACTED => Err("was blanked by `settings show`: write the secret itself"),
+        text => Ok(text.to_owned()),
+    }
 }
 
 const TOKEN_URL_FIX: &str = "write \"https://login.microsoftonline.com/TENANT/oauth2/v2.0/token\"";
 
-/// A token endpoint follows the rules of a webhook's address.
-fn token_url(text: &str) -> Result<String, String> {
-    notify(&format!("webhook:{text}"))
-        .map(|_| text.to_owned())
-        .map_err(|_| format!("is no HTTPS URL: {TOKEN_URL_FIX}"))
+/// A token endpoint follows the same rules as a webhook URL.
+fn parse_token_url(text: &str) -> Result<String, String> {
+    parse_webhook(text).map(|_| text.to_owned()).map_err(|_| format!("is no HTTPS URL: {TOKEN_URL_FIX}"))
 }
 
-/// `smtps://HOST[:465]`, or `smtp://HOST[:587]` with STARTTLS; on this very machine `smtp://` is without.
-fn relay_of(text: &str) -> Result<(MailTls, String, u16), String> {
+/// The parsed `mail.relay`.
+struct Relay {
+    tls: MailTls,
+    host: String,
+    port: u16,
+}
+
+/// Parses `smtps://HOST[:465]`, or `smtp://HOST[:587]` for STARTTLS. To a loopback address, `smtp://` uses no TLS.
+fn parse_relay(text: &str) -> Result<Relay, String> {
     let bad = || {
         format!(
             "`{text}` is no relay: write smtps://HOST, or smtp://HOST for STARTTLS, each perhaps with :PORT"
         )
     };
-    let (mut tls, rest, usual) = match (text.strip_prefix("smtps://"), text.strip_prefix("smtp://")) {
+
+    let (mut tls, rest, default_port) = match (text.strip_prefix("smtps://"), text.strip_prefix("smtp://")) {
         (Some(rest), _) => (MailTls::Implicit, rest, 465),
         (None, Some(rest)) => (MailTls::StartTls, rest, 587),
         (None, None) => return Err(bad()),
@@ -289,22 +333,24 @@ fn relay_of(text: &str) -> Result<(MailTls, String, u16), String> {
         Some((host, port)) if !host.ends_with(':') && !port.contains(']') => {
             (host, port.parse().map_err(|_| bad())?)
         }
-        _ => (rest, usual),
+        _ => (rest, default_port),
     };
-    let fine = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_' | '[' | ']' | ':');
-    if host.is_empty() || port == 0 || !host.chars().all(fine) {
+
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_' | '[' | ']' | ':');
+    if host.is_empty() || port == 0 || !host.chars().all(is_allowed) {
         return Err(bad());
     }
+
     if tls == MailTls::StartTls && is_loopback(host) {
         tls = MailTls::Plain;
     }
-    Ok((tls, host.to_owned(), port))
+    Ok(Relay { tls, host: host.to_owned(), port })
 }
 
 /// What a built-in rule has beyond the keys of `[[alert]]`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BuiltinRule {
-    /// The device gets no alert while this holds for one of its supplies, which has its own.
+    /// While this holds for one of a device's supplies, the device gets no alert, because the supply has its own.
     pub(crate) covered_by: Option<AlertCondition>,
 }
 
@@ -322,29 +368,32 @@ mod tests {
     }
 
     #[test]
-    fn rules_and_relay_are_understood() {
+    fn alert_rules_and_mail_relay_are_parsed() {
         let settings = Settings::parse(TEXT).unwrap();
+
         let rule = &settings.alerts[0];
         assert_eq!((rule.name.as_str(), rule.for_ms, rule.notify.len()), ("low", 600_000, 3));
         assert!(
             matches!(&rule.notify[1], NotifyTarget::Webhook { host, .. } if host == "hooks.example:8443")
         );
+
         let mail = settings.mail.as_ref().unwrap();
         assert_eq!((mail.host.as_str(), mail.port, mail.tls), ("mail.example.org", 465, MailTls::Implicit));
         assert!(!format!("{settings:?}").contains("hush") && !format!("{settings:?}").contains("secret?"));
+
         for (text, wanted) in [
             ("smtp://mail.example.org", (MailTls::StartTls, "mail.example.org", 587)),
             ("smtp://mail.example.org:25", (MailTls::StartTls, "mail.example.org", 25)),
             ("smtp://127.0.0.1:2525", (MailTls::Plain, "127.0.0.1", 2525)),
             ("smtps://[::1]:465", (MailTls::Implicit, "[::1]", 465)),
         ] {
-            let (tls, host, port) = relay_of(text).unwrap();
+            let Relay { tls, host, port } = parse_relay(text).unwrap();
             assert_eq!((tls, host.as_str(), port), wanted, "{text}");
         }
     }
 
     #[test]
-    fn what_stands_behind_a_webhooks_host_is_a_secret() {
+    fn webhook_path_is_sealed_and_redacted_as_a_secret() {
         let sealed = seal_secrets(TEXT, &mut |path, clear| format!("sealed:{path}:{}", clear.len())).unwrap();
         assert!(
             sealed.contains("\"webhook:https://hooks.example:8443/sealed:alert[1].notify[2]:13\""),
@@ -353,6 +402,7 @@ mod tests {
         assert!(!sealed.contains("T0") && !sealed.contains("hush"));
         assert_eq!(seal_secrets(&sealed, &mut |_, _| panic!("sealed already")).unwrap(), sealed);
         assert!(Settings::parse(&sealed).is_ok());
+
         let shown = redact(&sealed);
         assert!(
             shown.contains("\"webhook:https://hooks.example:8443/…\"") && shown.contains("mailto:it@"),
@@ -361,16 +411,18 @@ mod tests {
         let refused = refusal(&shown);
         assert!(refused.contains("line 5: alert[1].notify[2]: was blanked by `settings show`"), "{refused}");
         assert!(refused.contains("line 10: mail.password: was blanked"), "{refused}");
+
         let opened =
             crate::settings::open_secrets(&sealed, &mut |_, _| Some("T0/secret?x=1".to_owned())).unwrap();
         assert!(opened.contains("webhook:https://hooks.example:8443/T0/secret?x=1"), "{opened}");
     }
 
     #[test]
-    fn every_mistake_names_rule_place_and_fix() {
+    fn alert_and_mail_errors_give_the_line_the_key_and_the_fix() {
         let alert = |when: &str, more: &str| format!("[[alert]]\nname = \"low\"\nwhen = '{when}'\n{more}");
-        let told = |target: &str| alert("supply.percent < 15", &format!("notify = [\"{target}\"]"));
+        let notifying = |target: &str| alert("supply.percent < 15", &format!("notify = [\"{target}\"]"));
         let mail = |more: &str| format!("[mail]\nrelay = \"smtps://h\"\nfrom = \"a@b\"\n{more}");
+
         for (text, wanted) in [
             (
                 alert("supply.precent < 15", "notify = []"),
@@ -380,13 +432,16 @@ mod tests {
                 alert("supply.percent < 15", "notify = []\nfor = \"8d\""),
                 "line 5: alert[1].for: `8d` is too long: 7d",
             ),
-            (told("fax:1"), "line 4: alert[1].notify[1]: nobody to notify"),
-            (told("mailto:it"), "line 4: alert[1].notify[1]: is no mail address"),
-            (told("mailto:a@b,c@d"), "line 4: alert[1].notify[1]: is no mail address"),
-            (told("webhook:https://"), "line 4: alert[1].notify[1]: is no webhook"),
-            (told("webhook:ftp://x/y"), "line 4: alert[1].notify[1]: is no webhook"),
-            (told("webhook:https://u:p@x/y"), "line 4: alert[1].notify[1]: holds a user before the host"),
-            (told("webhook:http://hooks.example/y"), "line 4: alert[1].notify[1]: is not protected"),
+            (notifying("fax:1"), "line 4: alert[1].notify[1]: nobody to notify"),
+            (notifying("mailto:it"), "line 4: alert[1].notify[1]: is no mail address"),
+            (notifying("mailto:a@b,c@d"), "line 4: alert[1].notify[1]: is no mail address"),
+            (notifying("webhook:https://"), "line 4: alert[1].notify[1]: is no webhook"),
+            (notifying("webhook:ftp://x/y"), "line 4: alert[1].notify[1]: is no webhook"),
+            (
+                notifying("webhook:https://u:p@x/y"),
+                "line 4: alert[1].notify[1]: holds a user before the host",
+            ),
+            (notifying("webhook:http://hooks.example/y"), "line 4: alert[1].notify[1]: is not protected"),
             (mail("user = \"u\""), "line 4: mail.user: stands alone"),
             (mail("user = \"u\"\npassword = \"\""), "line 5: mail.password: is empty"),
             ("[mail]\nfrom = \"a@b\"".to_owned(), "line 1: mail.relay: is missing"),
@@ -396,12 +451,14 @@ mod tests {
                 "line 3: mail.from: `a b` is no mail",
             ),
         ] {
-            let said = refusal(&text);
-            assert!(said.starts_with(wanted), "{text}\n  wanted {wanted}\n  got    {said}");
+            let message = refusal(&text);
+            assert!(message.starts_with(wanted), "{text}\n  wanted {wanted}\n  got    {message}");
         }
-        let twice = Settings::parse(&told("mailto:a@b\", \"upstream\", \"mailto:a@b")).unwrap();
+
+        let twice = Settings::parse(&notifying("mailto:a@b\", \"upstream\", \"mailto:a@b")).unwrap();
         assert_eq!(twice.alerts[0].notify, [NotifyTarget::Mail("a@b".into()), NotifyTarget::Upstream]);
-        assert!(Settings::parse(&told("webhook:http://127.0.0.9:8080/y")).is_ok());
-        assert!(Settings::parse(&told("webhook:http://[::1]:8080/y")).is_ok());
+
+        assert!(Settings::parse(&notifying("webhook:http://127.0.0.9:8080/y")).is_ok());
+        assert!(Settings::parse(&notifying("webhook:http://[::1]:8080/y")).is_ok());
     }
 }

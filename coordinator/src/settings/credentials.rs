@@ -1,8 +1,8 @@
 //! The `[[snmp]]` and `[[http_login]]` sections: SNMP communities, SNMPv3 users, and logins for web pages.
 //!
-//! Rows refer to an SNMP credential by number (`Meta.credentials`), so that a device's next owner begins with
-//! the one that worked. A number reveals nothing about the credential, stays the same while the credential is
-//! unchanged, and is never reused. So new settings cost no device its proven user.
+//! Rows refer to an SNMP credential by number (`Meta.credentials`), so that a device's next owner begins with the one
+//! that worked. A number reveals nothing about the credential, stays the same while the credential is unchanged, and
+//! is never reused. A device therefore keeps its working user when the settings change.
 
 use std::net::IpAddr;
 
@@ -15,7 +15,7 @@ use quire_proto::usm::{AuthProtocol, KeyExtension, PrivProtocol};
 use super::Settings;
 use super::form::{TomlField, TomlTable};
 use super::secrets::{REDACTED, SEALED_PREFIX, Secret};
-use super::segments::prefix;
+use super::segments::parse_prefix;
 
 /// One `[[snmp]]`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,17 +41,17 @@ impl SnmpCredential {
 /// A user of the User-based Security Model. Privacy never comes without authentication.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct V3User {
-    /// Security name, at most 32 octets.
+    /// Security name, at most 32 bytes.
     pub user: String,
     /// Digest and pass phrase; `None` is noAuthNoPriv.
     pub auth: Option<(AuthProtocol, Secret)>,
     /// Cipher and pass phrase; `None` is authNoPriv.
     pub privacy: Option<(PrivProtocol, Secret)>,
-    /// How the device lengthens keys for AES-192 and AES-256.
+    /// How the device extends keys for AES-192 and AES-256.
     pub extension: KeyExtension,
-    /// contextName (RFC 3411 section 3.3.3), at most 32 octets; empty is the default context.
+    /// contextName (RFC 3411 section 3.3.3), at most 32 bytes; empty is the default context.
     pub context: String,
-    /// Who allowed it: v3 users lock when they fail.
+    /// Who allowed this user to be tried. It is required because failed logins lock v3 users.
     pub permission: String,
 }
 
@@ -60,11 +60,10 @@ pub struct V3User {
 pub struct HttpLogin {
     /// The devices it is for.
     pub segment: IpNet,
-    /// Whose nodes offer it; [`ANY_ZONE`]: all.
+    /// The zone whose nodes offer it; [`ANY_ZONE`] for all zones.
     pub zone: String,
-    /// Name on the device's page.
+    /// The user name on the device's login page.
     pub user: String,
-    /// Its password.
     pub password: Secret,
 }
 
@@ -74,7 +73,7 @@ impl HttpLogin {
         (self.zone == ANY_ZONE || self.zone == zone) && self.segment.contains(&address)
     }
 
-    /// Whose it is and for where, for listings.
+    /// The user and where the login applies, for listings.
     pub(super) fn label(&self) -> String {
         let zone = if self.zone == ANY_ZONE { String::new() } else { format!(" in zone {}", self.zone) };
         format!("{} on {}{zone}", self.user, self.segment)
@@ -98,11 +97,11 @@ pub fn credential_numbers(meta: &Meta, settings: &Settings) -> Vec<u32> {
 /// The value of `PutSettings.credentials`: for each credential in `new`, the number that it had in `before`,
 /// or 0 if it is new.
 pub fn kept_credential_numbers(numbers: &[u32], before: &Settings, new: &Settings) -> Vec<u32> {
-    let known = |credential: &SnmpCredential| {
-        let place = before.snmp.iter().position(|before| before == credential)?;
-        numbers.get(place).copied()
+    let old_number = |credential: &SnmpCredential| {
+        let index = before.snmp.iter().position(|before| before == credential)?;
+        numbers.get(index).copied()
     };
-    new.snmp.iter().map(|credential| known(credential).unwrap_or(0)).collect()
+    new.snmp.iter().map(|credential| old_number(credential).unwrap_or(0)).collect()
 }
 
 /// Gives each new credential a number that was never used before.
@@ -123,8 +122,8 @@ const MAX_NAME_BYTES: usize = 32;
 /// The longest community that the SNMP engine accepts (`credential.rs` in `quire-snmp`).
 const MAX_COMMUNITY_BYTES: usize = 255;
 
-/// A secret of at least `min` characters; problems never quote it.
-fn secret(field: &TomlField<'_>, min: usize) -> Option<Secret> {
+/// Reads a secret of at least `min` characters. Problem reports never quote it.
+fn read_secret(field: &TomlField<'_>, min: usize) -> Option<Secret> {
     let text = field.text("\"…\"")?;
     if text == REDACTED {
         field.reject("is what `settings show` prints instead of a secret: write the secret itself");
@@ -134,59 +133,65 @@ fn secret(field: &TomlField<'_>, min: usize) -> Option<Secret> {
         field.reject(format_args!("is shorter than {min} character{}", if min == 1 { "" } else { "s" }));
         return None;
     }
+
     Some(Secret::new(text))
 }
 
-fn community(field: &TomlField<'_>) -> Option<Secret> {
+fn read_community(field: &TomlField<'_>) -> Option<Secret> {
     let text = field.text("\"public\"")?;
     if field.is_new() && text.len() > MAX_COMMUNITY_BYTES && !text.starts_with(SEALED_PREFIX) {
         field.reject(format_args!("has {} octets: {MAX_COMMUNITY_BYTES} at the most", text.len()));
         return None;
     }
-    secret(field, 1)
+
+    read_secret(field, 1)
 }
 
 pub(super) fn snmp(item: &TomlField<'_>) -> Option<SnmpCredential> {
-    let mut form = item.table()?;
-    let version = form.require("version", "write version = \"2c\"")?;
+    let mut table = item.table()?;
+    let version = table.require("version", "write version = \"2c\"")?;
     let version = version.parsed("\"2c\"", parse_snmp_version)?;
     if version == "3" {
-        return v3(form).map(SnmpCredential::V3);
+        return read_v3_user(table).map(SnmpCredential::V3);
     }
-    let community = form.require("community", "write community = \"public\"");
-    form.finish(&["version", "community"]);
-    let community = self::community(&community?)?;
+
+    let community = table.require("community", "write community = \"public\"");
+    table.finish(&["version", "community"]);
+
+    let community = read_community(&community?)?;
     Some(if version == "1" { SnmpCredential::V1(community) } else { SnmpCredential::V2c(community) })
 }
 
-/// Of a user or a context.
-fn name(text: &str) -> Result<String, String> {
+/// Checks the name of a user or a context.
+fn parse_name(text: &str) -> Result<String, String> {
     match text.len() {
         1..=MAX_NAME_BYTES => Ok(text.to_owned()),
         _ => Err(format!("has {} octets: 1 to {MAX_NAME_BYTES} are possible", text.len())),
     }
 }
 
-fn v3(mut form: TomlTable<'_>) -> Option<V3User> {
-    let user =
-        form.require("user", "write user = \"NAME\"").and_then(|field| field.parsed("\"meter\"", name));
-    let permission = form.require("permission", "say who allowed it, because v3 users lock when they fail");
+fn read_v3_user(mut table: TomlTable<'_>) -> Option<V3User> {
+    let user = table.require("user", "write user = \"NAME\"");
+    let user = user.and_then(|field| field.parsed("\"meter\"", parse_name));
+    let permission = table.require("permission", "say who allowed it, because v3 users lock when they fail");
     let permission = permission.and_then(|field| {
         field.parsed("\"granted by NAME\"", |text| match text.trim() {
             "" => Err("is empty: say who allowed it"),
             text => Ok(text.to_owned()),
         })
     });
-    let auth = pair(&mut form, "auth", "auth_pass", "\"sha256\"");
-    let auth_missing = matches!(auth, ProtocolAndPass::Absent);
-    let privacy_field = pair(&mut form, "priv", "priv_pass", "\"aes\"");
-    if let (ProtocolAndPass::Given(kind, _) | ProtocolAndPass::Half(kind), true) =
-        (&privacy_field, auth_missing)
+
+    let auth = take_protocol_and_pass(&mut table, "auth", "auth_pass", "\"sha256\"");
+    let privacy = take_protocol_and_pass(&mut table, "priv", "priv_pass", "\"aes\"");
+    if matches!(auth, ProtocolAndPass::Absent)
+        && let ProtocolAndPass::Given(field, _) | ProtocolAndPass::Half(field) = &privacy
     {
-        kind.reject("privacy needs authentication: add auth and auth_pass (RFC 3414)");
+        field.reject("privacy needs authentication: add auth and auth_pass (RFC 3414)");
     }
-    let extension = form.take("priv_extension");
-    let context = form.take("context").map_or(Some(String::new()), |field| field.parsed("\"MFP\"", name));
+
+    let extension = table.take("priv_extension");
+    let context =
+        table.take("context").map_or(Some(String::new()), |field| field.parsed("\"MFP\"", parse_name));
     let known = [
         "version",
         "user",
@@ -198,13 +203,15 @@ fn v3(mut form: TomlTable<'_>) -> Option<V3User> {
         "priv_extension",
         "permission",
     ];
-    form.finish(&known);
+    table.finish(&known);
+
     let auth = auth.read("\"sha256\"", parse_auth_protocol);
-    let privacy = privacy_field.read("\"aes\"", parse_priv_protocol);
+    let privacy = privacy.read("\"aes\"", parse_priv_protocol);
     let extension = match extension {
-        Some(field) => key_extension(&field, privacy.as_ref()),
+        Some(field) => read_key_extension(&field, privacy.as_ref()),
         None => Some(KeyExtension::default()),
     };
+
     Some(V3User {
         user: user?,
         auth: auth?,
@@ -215,8 +222,8 @@ fn v3(mut form: TomlTable<'_>) -> Option<V3User> {
     })
 }
 
-/// `privacy` is what was read of the protocol: `None` where something is wrong with that, which was then said.
-fn key_extension(
+/// Reads `priv_extension`. `privacy` is the result of [`ProtocolAndPass::read`] for the privacy protocol.
+fn read_key_extension(
     field: &TomlField<'_>,
     privacy: Option<&Option<(PrivProtocol, Secret)>>,
 ) -> Option<KeyExtension> {
@@ -231,30 +238,36 @@ fn key_extension(
     }
 }
 
-/// A protocol with its pass phrase: both or none.
+/// The keys of a protocol and its pass phrase, which must be given together.
 enum ProtocolAndPass<'a> {
     Absent,
     Given(TomlField<'a>, TomlField<'a>),
+    /// Only one of the two is given, which was already reported.
     Half(TomlField<'a>),
 }
 
 impl ProtocolAndPass<'_> {
-    /// `None` where something is wrong, which was then said.
+    /// `Some(None)` if both keys are absent, and `None` if a problem was reported.
     fn read<T>(&self, example: &str, parse: fn(&str) -> Result<T, String>) -> Option<Option<(T, Secret)>> {
         match self {
             ProtocolAndPass::Absent => Some(None),
             ProtocolAndPass::Half(_) => None,
             ProtocolAndPass::Given(kind, pass) => {
                 let kind = kind.parsed(example, parse);
-                let pass = secret(pass, MIN_PASS_PHRASE);
+                let pass = read_secret(pass, MIN_PASS_PHRASE);
                 Some(Some((kind?, pass?)))
             }
         }
     }
 }
 
-fn pair<'a>(form: &mut TomlTable<'a>, kind: &str, pass: &str, example: &str) -> ProtocolAndPass<'a> {
-    match (form.take(kind), form.take(pass)) {
+fn take_protocol_and_pass<'a>(
+    table: &mut TomlTable<'a>,
+    kind: &str,
+    pass: &str,
+    example: &str,
+) -> ProtocolAndPass<'a> {
+    match (table.take(kind), table.take(pass)) {
         (None, None) => ProtocolAndPass::Absent,
         (Some(kind), Some(pass)) => ProtocolAndPass::Given(kind, pass),
         (Some(given), None) => {
@@ -269,14 +282,17 @@ fn pair<'a>(form: &mut TomlTable<'a>, kind: &str, pass: &str, example: &str) -> 
 }
 
 pub(super) fn http_login(item: &TomlField<'_>) -> Option<HttpLogin> {
-    let mut form = item.table()?;
-    let segment = form.require("segment", "write segment = \"10.1.0.0/16\"");
-    let segment = segment.and_then(|field| field.parsed("\"10.1.0.0/16\"", prefix));
-    let user = form.require("user", "write user = \"NAME\"").and_then(|field| field.text("\"viewer\""));
-    let password = form.require("password", "write password = \"…\"").and_then(|field| secret(&field, 1));
-    let zone =
-        form.take("zone").map_or(Some(ANY_ZONE.to_owned()), |field| field.parsed("\"hq\"", super::zone));
-    form.finish(&["segment", "zone", "user", "password"]);
+    let mut table = item.table()?;
+    let segment = table.require("segment", "write segment = \"10.1.0.0/16\"");
+    let segment = segment.and_then(|field| field.parsed("\"10.1.0.0/16\"", parse_prefix));
+    let user = table.require("user", "write user = \"NAME\"").and_then(|field| field.text("\"viewer\""));
+    let password =
+        table.require("password", "write password = \"…\"").and_then(|field| read_secret(&field, 1));
+    let zone = table
+        .take("zone")
+        .map_or(Some(ANY_ZONE.to_owned()), |field| field.parsed("\"hq\"", super::parse_zone));
+    table.finish(&["segment", "zone", "user", "password"]);
+
     Some(HttpLogin { segment: segment?, zone: zone?, user: user?.to_owned(), password: password? })
 }
 
@@ -285,7 +301,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_credential_keeps_its_number_and_no_other_gets_it() {
+    fn credential_numbers_are_stable_and_never_reused() {
         let settings = |passwords: &[&str]| {
             let user = |password: &&str| {
                 format!(
@@ -295,7 +311,9 @@ mod tests {
             };
             Settings::parse(&passwords.iter().map(user).collect::<String>()).unwrap()
         };
-        let (mut meta, mut before) = (Meta::default(), settings(&[]));
+
+        let mut meta = Meta::default();
+        let mut before = settings(&[]);
         for (passwords, wanted) in [
             (vec!["password a", "password b"], vec![1, 2]),
             (vec!["password b", "password c"], vec![2, 3]),
@@ -308,6 +326,7 @@ mod tests {
             assert_eq!(credential_numbers(&meta, &new), wanted, "{passwords:?}");
             before = new;
         }
-        assert_eq!(credential_numbers(&Meta::default(), &before), [1, 2], "as they were counted before");
+
+        assert_eq!(credential_numbers(&Meta::default(), &before), [1, 2], "by position if none are stored");
     }
 }

@@ -15,7 +15,7 @@ use toml::de::{DeTable, DeValue};
 pub struct SettingsProblem {
     /// Counted from 1.
     pub line: usize,
-    /// Dotted path, for example `snmp[2].auth_pass`; empty where the TOML itself is broken.
+    /// Dotted path, for example `snmp[2].auth_pass`; empty for a TOML syntax error.
     pub key: String,
     /// What is wrong and what to write instead.
     pub reason: String,
@@ -32,11 +32,11 @@ impl fmt::Display for SettingsProblem {
 
 /// Collects the problems of one text.
 pub(super) struct ProblemCollector {
-    /// Where the lines of the text end: there may be as many problems as lines.
-    ends: Vec<usize>,
-    /// It is about to be applied: what earlier releases let pass is a problem, too.
+    /// The offset of each line's end. It is computed once, because there may be as many problems as lines.
+    line_ends: Vec<usize>,
+    /// Whether the text is about to be applied. Then what earlier releases wrongly accepted is a problem too.
     pub(super) is_new: bool,
-    /// The text turns on a source of hints.
+    /// Whether the text turns on a source of hints.
     pub(super) has_hints: std::cell::Cell<bool>,
     /// The committed version of the cluster that the text is for.
     cluster_version: u32,
@@ -45,9 +45,9 @@ pub(super) struct ProblemCollector {
 
 impl ProblemCollector {
     pub(super) fn of(text: &str, is_new: bool) -> Self {
-        let ends = text.match_indices('\n').map(|(at, _)| at).collect();
+        let line_ends = text.match_indices('\n').map(|(at, _)| at).collect();
         ProblemCollector {
-            ends,
+            line_ends,
             is_new,
             has_hints: false.into(),
             cluster_version: quire_proto::CLUSTER_VERSION,
@@ -55,11 +55,12 @@ impl ProblemCollector {
         }
     }
 
-    /// The same for a cluster that may be at an earlier version than this program.
+    /// Sets the version of the cluster, which may be earlier than this program's.
     pub(super) fn at_version(self, cluster_version: u32) -> Self {
         ProblemCollector { cluster_version, ..self }
     }
 
+    /// Records a problem at the byte offset `at`.
     pub(super) fn add(&self, at: usize, key: &str, reason: impl fmt::Display) {
         let line = self.line_of(at);
         self.found.borrow_mut().push(SettingsProblem {
@@ -69,16 +70,16 @@ impl ProblemCollector {
         });
     }
 
-    /// In the order of the text.
+    /// The problems in the order of the text.
     pub(super) fn into_sorted(self) -> Vec<SettingsProblem> {
         let mut found = self.found.into_inner();
         found.sort_by(|a, b| (a.line, &a.key).cmp(&(b.line, &b.key)));
         found
     }
 
-    /// The line of an octet, counted from 1.
+    /// The line that contains the byte offset `at`, counted from 1.
     pub(super) fn line_of(&self, at: usize) -> usize {
-        self.ends.partition_point(|end| *end < at) + 1
+        self.line_ends.partition_point(|end| *end < at) + 1
     }
 }
 
@@ -95,17 +96,16 @@ impl<'a> TomlTable<'a> {
         let fields = table.iter().map(|(key, value)| {
             let name = key.get_ref().as_ref();
             let path = if path.is_empty() { name.to_owned() } else { format!("{path}.{name}") };
-            (
-                name,
-                TomlField {
-                    path,
-                    key_at: key.span().start,
-                    at: value.span().start,
-                    value: value.get_ref(),
-                    problems,
-                },
-            )
+            let field = TomlField {
+                path,
+                key_at: key.span().start,
+                at: value.span().start,
+                value: value.get_ref(),
+                problems,
+            };
+            (name, field)
         });
+
         TomlTable { path: path.to_owned(), at, fields: fields.collect(), problems }
     }
 
@@ -114,8 +114,8 @@ impl<'a> TomlTable<'a> {
         self.fields.remove(key)
     }
 
-    /// Takes a key that nodes know from a cluster version on. Before that it is a problem, whatever its value: an
-    /// older node cannot read settings that have it.
+    /// Takes a key that was introduced in cluster version `version`. In an older cluster the key is a problem,
+    /// whatever its value, because an older node cannot read settings that have it.
     pub(super) fn take_since(&mut self, version: u32, key: &str) -> Option<TomlField<'a>> {
         let field = self.take(key)?;
         if field.cluster_version() < version {
@@ -138,7 +138,7 @@ impl<'a> TomlTable<'a> {
         self.take(key).and_then(|field| field.table())
     }
 
-    /// Complains of everything that was not taken.
+    /// Reports every key that was not taken, and suggests the `known` ones.
     pub(super) fn finish(self, known: &[&str]) {
         for field in self.fields.values() {
             self.problems.add(
@@ -165,7 +165,7 @@ impl<'a> TomlField<'a> {
         self.problems.add(self.at, &self.path, reason);
     }
 
-    fn expected(&self, wanted: &str) {
+    fn reject_type(&self, wanted: &str) {
         let found = match self.value {
             DeValue::String(_) => "a text",
             DeValue::Integer(_) => "a whole number",
@@ -209,13 +209,13 @@ impl<'a> TomlField<'a> {
         match self.value {
             DeValue::String(text) => Some(text.as_ref()),
             _ => {
-                self.expected(&format!("a text in quotes such as {example}"));
+                self.reject_type(&format!("a text in quotes such as {example}"));
                 None
             }
         }
     }
 
-    /// A text that `parse` understands; its error says what to write.
+    /// Parses a text value with `parse`, and reports its error as a problem. The error should say what to write.
     pub(super) fn parsed<T, E: fmt::Display>(
         &self,
         example: &str,
@@ -227,9 +227,10 @@ impl<'a> TomlField<'a> {
     pub(super) fn number(&self, range: RangeInclusive<u32>) -> Option<u32> {
         let wanted = format!("a whole number from {} to {}", range.start(), range.end());
         let DeValue::Integer(number) = self.value else {
-            self.expected(&wanted);
+            self.reject_type(&wanted);
             return None;
         };
+
         let parsed = u32::from_str_radix(number.as_str(), number.radix()).ok().filter(|n| range.contains(n));
         if parsed.is_none() {
             self.reject(format_args!("expected {wanted}, found {number}"));
@@ -241,7 +242,7 @@ impl<'a> TomlField<'a> {
         match self.value {
             DeValue::Boolean(value) => Some(*value),
             _ => {
-                self.expected("true or false");
+                self.reject_type("true or false");
                 None
             }
         }
@@ -250,9 +251,10 @@ impl<'a> TomlField<'a> {
     /// The items of a list, named `path[1]`, `path[2]` and so on.
     pub(super) fn list(&self, wanted: &str) -> Vec<TomlField<'a>> {
         let DeValue::Array(items) = self.value else {
-            self.expected(wanted);
+            self.reject_type(wanted);
             return Vec::new();
         };
+
         let item = |(n, value): (usize, &'a toml::Spanned<DeValue<'a>>)| TomlField {
             path: format!("{}[{}]", self.path, n + 1),
             key_at: value.span().start,
@@ -269,7 +271,7 @@ impl<'a> TomlField<'a> {
                 Some(TomlTable::new(&self.path, self.key_at.min(self.at), table, self.problems))
             }
             _ => {
-                self.expected("a table");
+                self.reject_type("a table");
                 None
             }
         }

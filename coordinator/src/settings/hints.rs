@@ -8,7 +8,7 @@ use quire_proto::store::FoundBy;
 use super::form::{TomlField, TomlTable};
 use crate::version::VERSION_12;
 
-/// The sources that can be turned on, by their words.
+/// The sources that can be turned on, with their names in the settings.
 const SOURCES: [(&str, FoundBy); 4] =
     [("routers", FoundBy::Router), ("traps", FoundBy::Trap), ("mdns", FoundBy::Mdns), ("wsd", FoundBy::Wsd)];
 
@@ -17,7 +17,7 @@ const MAX_NAMED_ROUTERS: usize = 1_024;
 /// Where nodes learn of printers between sweeps.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HintSettings {
-    /// `hints`.
+    /// The sources that the key `hints` turns on.
     pub sources: BTreeSet<FoundBy>,
     /// Routers whose neighbour tables are read, besides the known ones.
     pub routers: BTreeSet<IpAddr>,
@@ -37,35 +37,35 @@ impl HintSettings {
         self.sources.contains(&source)
     }
 
-    /// The words of the sources that are on.
+    /// The names of the sources that are on.
     pub fn words(&self) -> Vec<&'static str> {
         SOURCES.iter().filter(|(_, source)| self.has(*source)).map(|(word, _)| *word).collect()
     }
 }
 
-pub(super) fn read(form: &mut TomlTable<'_>) -> HintSettings {
+pub(super) fn read(table: &mut TomlTable<'_>) -> HintSettings {
     let mut hints = HintSettings::default();
-    if let Some(list) = form.take_since(VERSION_12, "hints") {
+    if let Some(list) = table.take_since(VERSION_12, "hints") {
         let items = list.list("a list such as [\"routers\", \"traps\"]");
-        hints.sources = items.iter().filter_map(|item| item.parsed("\"traps\"", source)).collect();
+        hints.sources = items.iter().filter_map(|item| item.parsed("\"traps\"", parse_source)).collect();
     }
-    if let Some(list) = form.take_since(VERSION_12, "routers") {
-        hints.routers = routers(&list);
+    if let Some(list) = table.take_since(VERSION_12, "routers") {
+        hints.routers = read_routers(&list);
     }
 
-    let port = form.take_since(VERSION_12, "trap_port").and_then(|field| field.number(1..=65_535));
+    let port = table.take_since(VERSION_12, "trap_port").and_then(|field| field.number(1..=65_535));
     hints.trap_port = port.and_then(|port| u16::try_from(port).ok()).unwrap_or(hints.trap_port);
     hints
 }
 
-fn source(text: &str) -> Result<FoundBy, String> {
+fn parse_source(text: &str) -> Result<FoundBy, String> {
     let found = SOURCES.iter().find(|(word, _)| word.eq_ignore_ascii_case(text.trim()));
     found.map(|(_, source)| *source).ok_or_else(|| {
         format!("`{text}` is not a source of hints: write \"routers\", \"traps\", \"mdns\" or \"wsd\"")
     })
 }
 
-fn routers(list: &TomlField<'_>) -> BTreeSet<IpAddr> {
+fn read_routers(list: &TomlField<'_>) -> BTreeSet<IpAddr> {
     let address = |text: &str| {
         let ip = text.trim().parse::<IpAddr>().ok().filter(|ip| !ip.is_multicast() && !ip.is_unspecified());
         ip.ok_or_else(|| format!("`{text}` is not the address of a router: write one such as 10.1.0.1"))
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn hints_are_off_by_default_and_wait_for_the_cluster_version() {
+    fn hints_are_off_by_default_and_need_cluster_version_12() {
         let text = "[discovery]\nhints = ['Traps', 'mdns']\ntrap_port = 1162\n";
         let hints = Settings::parse(text).unwrap().discovery.hints;
 
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn an_ipv6_subnet_is_a_network_only_with_hints() {
+    fn ipv6_subnet_is_accepted_only_with_hints() {
         let network = "[discovery]\nsegments = ['2001:db8:1:2::/64']\n";
 
         assert!(problem(network, VERSION_12).contains("or turn on `hints`"));

@@ -1,8 +1,8 @@
 //! The history of the settings: a row for each version, with its time, author and sealed text.
 //!
 //! Versions are numbered consecutively. Applying the text that is already in force makes no new version, so
-//! configuration management does not push earlier ones out. Settings from before cluster version 9 have their
-//! log index as their number, and enter the history when they are replaced.
+//! configuration management that reapplies it does not evict earlier ones. Settings from before cluster version 9 have
+//! their log index as their number, and enter the history when they are replaced.
 //!
 //! The row of the version in force has no text: that is in `Meta`.
 
@@ -12,7 +12,7 @@ use crate::store::rows::number_key;
 use crate::store::tables::{Overlay, Table, TableError, TableRead, TableReadExt as _};
 use crate::version::VERSION_9;
 
-/// Versions that are kept. The oldest one is dropped first.
+/// The number of versions that are kept. The oldest one is dropped first.
 pub const MAX_VERSIONS: usize = 50;
 /// Size limit of the earlier versions together. A key rotation carries them all in one log entry.
 const MAX_HISTORY_BYTES: usize = 3 << 19;
@@ -21,7 +21,7 @@ const KEY_PREFIX: &[u8] = b"settings/";
 /// The key of a row in [`Table::Meta`] that exists if the first settings were applied at version 9 or later.
 const NEW_SITE_KEY: &[u8] = b"new-site";
 
-/// The refusal of a change that was computed from settings that are no longer in force.
+/// The error for a change that was computed from settings that are no longer in force.
 pub const STALE_BASE_MESSAGE: &str = "the settings were changed at the same moment: apply them again";
 
 /// The number of the settings in force; 0 before the first.
@@ -30,18 +30,12 @@ pub fn current_version(meta: &Meta) -> u64 {
 }
 
 /// Whether the site had settings before cluster version 9, or is still at an earlier version.
-///
-/// # Errors
-/// When the store fails.
 pub fn is_upgraded_site(tables: &impl TableRead, meta: &Meta) -> Result<bool, TableError> {
     let is_new = meta.settings_index == 0 || tables.get(Table::Meta, NEW_SITE_KEY)?.is_some();
     Ok(meta.cluster_version < VERSION_9 || !is_new)
 }
 
 /// All versions that are kept, oldest first. The last one is in force.
-///
-/// # Errors
-/// When the store fails or a row is damaged.
 pub fn versions(tables: &impl TableRead, meta: &Meta) -> Result<Vec<SettingsVersion>, TableError> {
     let mut all = earlier_versions(tables, meta)?;
     all.extend(version_in_force(tables, meta)?);
@@ -49,9 +43,6 @@ pub fn versions(tables: &impl TableRead, meta: &Meta) -> Result<Vec<SettingsVers
 }
 
 /// The versions before the one in force, oldest first.
-///
-/// # Errors
-/// When the store fails or a row is damaged.
 pub fn earlier_versions(tables: &impl TableRead, meta: &Meta) -> Result<Vec<SettingsVersion>, TableError> {
     let mut rows: Vec<SettingsVersion> = tables.all(Table::Meta, KEY_PREFIX)?;
     rows.retain(|row| row.version < current_version(meta));
@@ -59,22 +50,22 @@ pub fn earlier_versions(tables: &impl TableRead, meta: &Meta) -> Result<Vec<Sett
 }
 
 /// The version in force, with its text; `None` before the first.
-///
-/// # Errors
-/// When the store fails or a row is damaged.
 pub fn version_in_force(tables: &impl TableRead, meta: &Meta) -> Result<Option<SettingsVersion>, TableError> {
     let version = current_version(meta);
     if version == 0 {
         return Ok(None);
     }
+
     let row = match tables.row(Table::Meta, &key(version))? {
         Some(row) => row,
         None => {
+            // Settings from before cluster version 9 have no row, only a line in the audit log.
             let AuditRow { at_ms, by, what } =
                 tables.row(Table::Audit, &number_key(meta.settings_index))?.unwrap_or_default();
             SettingsVersion { version, at_ms, by, what, ..SettingsVersion::default() }
         }
     };
+
     Ok(Some(SettingsVersion {
         toml: meta.settings_toml.clone(),
         origins: meta.settings_origins.clone(),
@@ -84,7 +75,7 @@ pub fn version_in_force(tables: &impl TableRead, meta: &Meta) -> Result<Option<S
 
 /// Whether a command makes a new version of the settings.
 pub fn is_new_version(meta: &Meta, put: &PutSettings) -> bool {
-    meta.settings_index == 0 || (&put.toml, &put.origins) != (&meta.settings_toml, &meta.settings_origins)
+    meta.settings_index == 0 || put.toml != meta.settings_toml || put.origins != meta.settings_origins
 }
 
 /// Records a new version. `meta` must still have the settings that it replaces.
@@ -97,32 +88,49 @@ pub(crate) fn record(
     if meta.cluster_version < VERSION_9 {
         return Ok(());
     }
+
     if meta.settings_index == 0 {
         tables.put(Table::Meta, NEW_SITE_KEY, &SettingsVersion { version: 1, ..SettingsVersion::default() });
     }
+
     let mut all = versions(tables, meta)?;
     if let Some(in_force) = all.last() {
         tables.put(Table::Meta, &key(in_force.version), in_force);
         meta.settings_version = in_force.version;
     }
-    if is_new_version(meta, put) {
-        let (mut kept, mut bytes) = (1, 0);
-        while let Some(row) = all.pop() {
-            (kept, bytes) = (kept + 1, bytes + prost::Message::encoded_len(&row));
-            if kept > MAX_VERSIONS || bytes > MAX_HISTORY_BYTES {
-                tables.delete(Table::Meta, &key(row.version));
-            }
-        }
+
+    let in_force = if is_new_version(meta, put) {
+        delete_oldest(tables, &all);
         meta.settings_version += 1;
         meta.settings_origins.clone_from(&put.origins);
-        let (by, what) = (put.by.clone(), put.what.clone());
-        all.push(SettingsVersion { version: meta.settings_version, at_ms, by, what, ..Default::default() });
-    }
-    if let Some(in_force) = all.pop() {
+        Some(SettingsVersion {
+            version: meta.settings_version,
+            at_ms,
+            by: put.by.clone(),
+            what: put.what.clone(),
+            ..Default::default()
+        })
+    } else {
+        all.pop()
+    };
+
+    if let Some(in_force) = in_force {
         let row = SettingsVersion { toml: String::new(), origins: None, ..in_force };
         tables.put(Table::Meta, &key(row.version), &row);
     }
     Ok(())
+}
+
+/// Deletes the oldest of the `earlier` versions, so that the rest and one new version stay within the limits.
+fn delete_oldest(tables: &mut Overlay<'_>, earlier: &[SettingsVersion]) {
+    let mut bytes = 0;
+    // The count starts at 2, because the new version is the first.
+    for (count, row) in (2usize..).zip(earlier.iter().rev()) {
+        bytes += prost::Message::encoded_len(row);
+        if count > MAX_VERSIONS || bytes > MAX_HISTORY_BYTES {
+            tables.delete(Table::Meta, &key(row.version));
+        }
+    }
 }
 
 /// Replaces earlier versions by the same ones sealed with a new key.

@@ -11,26 +11,26 @@ use quire_proto::input::{ListedNetwork, NetworkList, SkippedRow, TargetKind, par
 use toml_edit::{InlineTable, Value};
 
 use super::labels::{NetworkLabel, written_labels};
-use super::segments::prefixes;
+use super::segments::parse_prefixes;
 use crate::network::MIN_V4_PREFIX_LEN;
 use crate::version::VERSION_12;
 
-/// The rows of each kind that a preview lists. The others are only counted.
+/// The most rows of each kind that a preview lists. The others are only counted.
 const PREVIEW_ROWS: usize = 500;
 
 /// What an import does with a network.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ImportEffect {
-    /// The settings do not have it.
+    /// The settings do not have it yet.
     Added,
-    /// It had this name and location.
+    /// Its name or location changes. This is the old label.
     Changed(NetworkLabel),
-    /// The settings have it as it is.
+    /// The settings already have it with the same label.
     Unchanged,
 }
 
 impl ImportEffect {
-    /// For the preview.
+    /// The text for the preview.
     pub fn describe(&self) -> String {
         match self {
             ImportEffect::Added => "New".to_owned(),
@@ -52,27 +52,28 @@ pub struct NetworkImport {
     pub skipped: Vec<SkippedRow>,
     /// Which columns were used. `None` for a plain list.
     pub columns: Option<String>,
-    /// What the author should know.
+    /// Warnings for the user who imports.
     pub warnings: Vec<String>,
 }
 
 impl NetworkImport {
     /// Parses what was pasted into a console, and compares it with the text of the settings in force.
     ///
-    /// # Errors
-    /// The first mistake in a plain list, or in a text that is no table. A table's mistakes are rows that are left out.
+    /// Fails with the first mistake if the text is a plain list or not a table. In a table, a row with a mistake is
+    /// only left out.
     pub fn of_text(text: &str, settings: &str, cluster_version: u32) -> Result<NetworkImport, String> {
         let text = text.replace("\r\n", "\n").replace('\r', "\n");
         let list = parse_network_list(&text, |_| false).map_err(|error| error.to_string())?;
         let import = NetworkImport::new(list, settings, cluster_version);
 
-        match import.skipped.first().filter(|_| import.columns.is_none()) {
-            Some(row) => Err(format!("line {}: {}", row.line, row.why)),
-            None => Ok(import),
+        let is_plain_list = import.columns.is_none();
+        if is_plain_list && let Some(row) = import.skipped.first() {
+            return Err(format!("line {}: {}", row.line, row.why));
         }
+        Ok(import)
     }
 
-    /// A code for what the import saves. A form sends it back to show that this is what its preview had.
+    /// A hash of what the import would save. The form sends it back to prove that the preview showed the same.
     pub fn fingerprint(&self) -> String {
         let mut hasher = DefaultHasher::new();
         self.segment_items().hash(&mut hasher);
@@ -97,14 +98,18 @@ impl NetworkImport {
         let stored = written_labels(settings);
         let mut by_addresses: BTreeMap<Vec<IpNet>, Vec<&NetworkLabel>> = BTreeMap::new();
         for label in &stored {
-            by_addresses.entry(prefixes(&label.network).unwrap_or_default()).or_default().push(label);
+            by_addresses.entry(parse_prefixes(&label.network).unwrap_or_default()).or_default().push(label);
         }
 
         let mut listed = BTreeSet::new();
         for network in networks {
             match import.addresses_of(&network) {
                 Ok((target, addresses)) if !listed.contains(&addresses) => {
-                    import.compare(target, &network, by_addresses.get(&addresses).map_or(&[], Vec::as_slice));
+                    import.add_network(
+                        target,
+                        &network,
+                        by_addresses.get(&addresses).map_or(&[], Vec::as_slice),
+                    );
                     listed.insert(addresses);
                 }
                 Ok(_) => {}
@@ -119,7 +124,7 @@ impl NetworkImport {
         import
     }
 
-    /// A network's text and prefixes, or why the settings cannot take it.
+    /// A network's text and prefixes, or why it cannot be imported.
     fn addresses_of(&self, network: &ListedNetwork) -> Result<(String, Vec<IpNet>), String> {
         let target = match &network.kind {
             TargetKind::Addresses(target) => target,
@@ -130,10 +135,10 @@ impl NetworkImport {
             }
         };
 
-        let addresses = prefixes(target)?;
-        let count =
+        let addresses = parse_prefixes(target)?;
+        let size =
             |prefix: &IpNet| 1_u128.checked_shl((prefix.max_prefix_len() - prefix.prefix_len()).into());
-        let is_large = addresses.iter().filter_map(count).sum::<u128>() > 1 << (32 - MIN_V4_PREFIX_LEN);
+        let is_large = addresses.iter().filter_map(size).sum::<u128>() > 1 << (32 - MIN_V4_PREFIX_LEN);
         if is_large && self.columns.is_some() {
             return Err(format!(
                 "{target} has over a million addresses: add it in the settings, and confirm its size"
@@ -143,7 +148,7 @@ impl NetworkImport {
     }
 
     /// Adds a network, which the settings may have in several zones. An empty cell keeps the stored value.
-    fn compare(&mut self, target: String, listed: &ListedNetwork, stored: &[&NetworkLabel]) {
+    fn add_network(&mut self, target: String, listed: &ListedNetwork, stored: &[&NetworkLabel]) {
         let name = listed.name.clone();
         let location = listed.location.clone();
         if stored.is_empty() {
@@ -162,7 +167,7 @@ impl NetworkImport {
         }
     }
 
-    /// Whether a person should see it before it is applied.
+    /// Whether a user should review it before it is applied.
     pub fn needs_preview(&self) -> bool {
         self.columns.is_some() || !self.warnings.is_empty() || !self.skipped.is_empty()
     }
@@ -174,7 +179,8 @@ impl NetworkImport {
 
     /// The numbers of new, changed and unchanged networks, and of rows that are left out.
     pub fn summary(&self) -> String {
-        let count = |effect: ImportEffect| self.networks.iter().filter(|network| network.1 == effect).count();
+        let count =
+            |wanted: ImportEffect| self.networks.iter().filter(|(_, effect)| *effect == wanted).count();
         let added = count(ImportEffect::Added);
         let unchanged = count(ImportEffect::Unchanged);
         let changed = self.networks.len() - added - unchanged;
@@ -239,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn an_import_adds_and_renames_and_changes_nothing_the_second_time() {
+    fn import_adds_and_renames_networks_and_is_idempotent() {
         let (first, merged) = import(STORED, VERSION_12);
         assert!(matches!(
             &first.networks[..],
@@ -262,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_name_is_a_change_that_restarts_no_sweep() {
+    fn renaming_a_network_is_a_change_that_restarts_no_sweep() {
         let before = Settings::parse(STORED).unwrap();
         let after = Settings::parse(&STORED.replace("Old", "New")).unwrap();
 
@@ -271,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn names_wait_for_the_upgrade() {
+    fn network_names_are_left_out_before_cluster_version_12() {
         let (import, merged) = import("", VERSION_12 - 1);
 
         assert_eq!(import.warnings.len(), 1);

@@ -21,12 +21,11 @@ use crate::version::VERSION_12;
 /// The keys of a segment that only describe it.
 pub(super) const LABEL_KEYS: [&str; 2] = ["name", "location"];
 
-/// A network as people know it.
+/// A network's addresses, zone, name and location.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct NetworkLabel {
     /// A prefix, or a range as `FIRST-LAST`.
     pub network: String,
-    /// Whose network it is.
     pub zone: String,
     /// Empty if it has none.
     pub name: String,
@@ -54,6 +53,7 @@ impl NetworkLabel {
 pub struct NetworkLabels {
     /// One label for each zone that has the prefix.
     by_prefix: BTreeMap<IpNet, Vec<Arc<NetworkLabel>>>,
+    /// The prefix lengths that occur in `by_prefix`.
     lengths: BTreeSet<u8>,
 }
 
@@ -69,11 +69,11 @@ impl NetworkLabels {
         }
     }
 
-    /// The smallest network around an address. One of the zone itself is preferred to one without a zone.
+    /// The smallest network that contains an address. A network of the given zone is preferred to one without a zone.
     pub fn at(&self, zone: &str, ip: IpAddr) -> Option<&Arc<NetworkLabel>> {
-        let mut around = self.lengths.iter().rev().filter_map(|length| IpNet::new(ip, *length).ok());
+        let mut enclosing = self.lengths.iter().rev().filter_map(|length| IpNet::new(ip, *length).ok());
 
-        around.find_map(|prefix| {
+        enclosing.find_map(|prefix| {
             let labels = self.by_prefix.get(&prefix.trunc())?;
             let in_zone = |zone: &str| labels.iter().find(|label| label.zone == zone);
             in_zone(zone).or_else(|| in_zone(ANY_ZONE))
@@ -91,7 +91,7 @@ impl NetworkLabels {
         labels.map(|label| ((label.network.as_str(), label.zone.as_str()), &**label)).collect()
     }
 
-    /// One line for each network of `new` that is here too, with another name or location.
+    /// One line for each network whose name or location is different in `new`.
     pub(super) fn changes(&self, new: &NetworkLabels) -> Vec<String> {
         let before = self.by_network();
         let change = |(key, label): ((&str, &str), &NetworkLabel)| {
@@ -104,20 +104,20 @@ impl NetworkLabels {
 }
 
 /// Takes the name and the location out of a segment's table.
-pub(super) fn read(form: &mut TomlTable<'_>) -> NetworkLabel {
-    let checked = |text: &str| match text.chars().count() {
+pub(super) fn read(table: &mut TomlTable<'_>) -> NetworkLabel {
+    let parse_label = |text: &str| match text.chars().count() {
         ..=MAX_LABEL_CHARS => Ok(clean_label(text)),
         _ => Err(format!("is too long: write at most {MAX_LABEL_CHARS} characters")),
     };
     let [name, location] = LABEL_KEYS.map(|key| {
-        let field = form.take_since(VERSION_12, key);
-        field.and_then(|field| field.parsed("\"First floor\"", checked)).unwrap_or_default()
+        let field = table.take_since(VERSION_12, key);
+        field.and_then(|field| field.parsed("\"First floor\"", parse_label)).unwrap_or_default()
     });
 
     NetworkLabel { name, location, ..NetworkLabel::default() }
 }
 
-/// The segments as a settings text writes them. Its secrets may be sealed or masked.
+/// The labels of the segments as they are written in a settings text. The text's secrets may be sealed or masked.
 pub fn written_labels(settings: &str) -> Vec<NetworkLabel> {
     let Ok(root) = DeTable::parse(settings) else { return Vec::new() };
     let discovery = root.get_ref().get("discovery").and_then(|section| section.get_ref().as_table());

@@ -1,9 +1,9 @@
 //! Masked secrets: the text that `settings show` prints, and the restoration of its secrets when it is applied.
 //!
 //! A masked secret is matched to a stored one by the first of these that applies:
-//! 1. A reference to its place, `…@snmp[2].community`. The forms write these.
+//! 1. A reference to its path, `…@snmp[2].community`. The forms write these.
 //! 2. The comment that [`show`] adds where entries differ only in their secrets, `# secret 2 of version 7`. It
-//!    counts only for that version, and is never stored.
+//!    is valid only for that version, and is never stored.
 //! 3. The other keys of its entry: the version of a community, the user, the segment, the rule's name.
 //!
 //! Invariant: a secret is never guessed, and never moves to another key or to another webhook host.
@@ -22,7 +22,8 @@ use super::{BadSettings, Settings, history, syntax_error};
 const MARKER_START: &str = " # secret ";
 const MARKER_MIDDLE: &str = " of version ";
 
-/// The mask as people retype it, and as a Windows shell or editor reads its UTF-8 in the code pages 1252, 850 and 437.
+/// The mask as users retype it, and as a Windows shell or editor decodes its UTF-8 in the code pages 1252, 850 and
+/// 437.
 const MASK_VARIANTS: [&str; 4] = ["...", "â€¦", "ÔÇª", "ΓÇª"];
 
 /// The number of sets of keys that [`identity`] compares.
@@ -41,14 +42,20 @@ pub fn show(meta: &Meta) -> String {
         return "# empty settings are in force: every value is the default, and nothing is searched\n"
             .to_owned();
     }
+
     let text = redact(&meta.settings_toml);
     let Ok(root) = DeTable::parse(&text) else { return text };
     let all = secrets(root.get_ref());
-    let mut alike: BTreeMap<Vec<&str>, usize> = BTreeMap::new();
-    all.iter().filter_map(|secret| identity(secret, 0)).for_each(|key| *alike.entry(key).or_default() += 1);
+
+    // Secrets whose entries have the same identity get a marker that tells them apart.
+    let mut counts: BTreeMap<Vec<&str>, usize> = BTreeMap::new();
+    for key in all.iter().filter_map(|secret| identity(secret, 0)) {
+        *counts.entry(key).or_default() += 1;
+    }
     let needs_marker = |secret: &&SecretSpan<'_>| {
-        !secret.is_webhook() && identity(secret, 0).is_some_and(|key| alike[&key] > 1)
+        !secret.is_webhook() && identity(secret, 0).is_some_and(|key| counts[&key] > 1)
     };
+
     let version = history::current_version(meta);
     let marker = |secret: &SecretSpan<'_>| {
         let end = rest_of_line(&text, secret)?.end;
@@ -57,13 +64,11 @@ pub fn show(meta: &Meta) -> String {
     apply_edits(&text, all.iter().filter(needs_marker).filter_map(marker).collect())
 }
 
-/// Checks settings in which secrets may be masked.
-///
-/// # Errors
-/// As [`Settings::parse_new`].
+/// Like [`Settings::parse_new`], but accepts masked secrets and only checks.
 pub fn check_masked(text: &str) -> Result<(), BadSettings> {
     let text = super::normalize(text);
     let root = DeTable::parse(&text).map_err(|error| syntax_error(&text, &error))?;
+
     let masked = secrets(root.get_ref()).into_iter().filter(|secret| is_masked(secret.value));
     let edits = masked.map(|secret| (secret.span, quoted(&format!("{}placeholder", secret.open))));
     Settings::parse_new(&apply_edits(&text, edits.collect())).map(drop)
@@ -74,7 +79,7 @@ pub(super) struct UnmaskedText {
     pub(super) text: Zeroizing<String>,
     /// Whether any secret was masked.
     pub(super) has_kept: bool,
-    /// The secrets that were written out.
+    /// The secrets that were written in clear, not masked.
     pub(super) typed: Zeroizing<Vec<String>>,
 }
 
@@ -82,7 +87,8 @@ pub(super) struct UnmaskedText {
 pub(super) fn unmask(text: &str, stored: &str, version: u64) -> Result<UnmaskedText, BadSettings> {
     let root = DeTable::parse(text).map_err(|error| syntax_error(text, &error))?;
     let stored_root = DeTable::parse(stored).map_err(|error| syntax_error(stored, &error))?;
-    let (all, stored) = (secrets(root.get_ref()), secrets(stored_root.get_ref()));
+    let all = secrets(root.get_ref());
+    let stored = secrets(stored_root.get_ref());
     let mut matcher = SecretMatcher {
         text,
         stored: &stored,
@@ -90,27 +96,41 @@ pub(super) fn unmask(text: &str, stored: &str, version: u64) -> Result<UnmaskedT
         edits: Vec::new(),
         problems: ProblemCollector::of(text, false),
     };
+
+    // First the secrets that name a stored one, by a reference or a marker.
     let mut typed = Zeroizing::new(Vec::new());
     let mut unmatched = Vec::new();
     for secret in &all {
         let marker = find_marker(text, secret);
-        matcher.edits.extend(marker.iter().map(|marker| (marker.span.clone(), String::new())));
-        let marked = marker.filter(|marker| marker.version == version).map(|marker| marker.path(secret));
-        match (after_mask(secret.value), marked) {
-            _ if !is_masked(secret.value) => typed.push(secret.value.to_owned()),
-            (Some(""), Some(path)) => matcher.keep_at(secret, &path),
-            (Some(reference), _) if !reference.is_empty() => matcher.keep_at(secret, &reference[1..]),
-            _ => unmatched.push(secret),
+        if let Some(marker) = &marker {
+            matcher.edits.push((marker.span.clone(), String::new()));
+        }
+        if !is_masked(secret.value) {
+            typed.push(secret.value.to_owned());
+            continue;
+        }
+
+        let reference = after_mask(secret.value).and_then(|rest| rest.strip_prefix('@'));
+        if let Some(path) = reference {
+            matcher.keep_at(secret, path);
+        } else if let Some(marker) = marker.filter(|marker| marker.version == version) {
+            matcher.keep_at(secret, &marker.path(secret));
+        } else {
+            unmatched.push(secret);
         }
     }
+
+    // Then the others, by the other keys of their entries.
     for pass in 0..MATCH_PASSES {
         unmatched = matcher.match_by_identity(unmatched, pass, &typed);
     }
     unmatched.iter().for_each(|secret| matcher.reject(secret, NOTHING_TO_KEEP));
+
     let problems = matcher.problems.into_sorted();
     if !problems.is_empty() {
         return Err(BadSettings { problems });
     }
+
     let text = Zeroizing::new(apply_edits(matcher.text, matcher.edits));
     Ok(UnmaskedText { text, has_kept: typed.len() < all.len(), typed })
 }
@@ -124,10 +144,11 @@ fn after_mask(value: &str) -> Option<&str> {
     if MASK_VARIANTS.contains(&value) { Some("") } else { value.strip_prefix(REDACTED) }
 }
 
+/// Matches the masked secrets of `text` to stored ones, and collects the edits that restore them.
 struct SecretMatcher<'m, 'a> {
     text: &'m str,
     stored: &'m [SecretSpan<'a>],
-    /// Indices into `stored`.
+    /// The indices of the `stored` secrets that are already matched.
     used: BTreeSet<usize>,
     edits: Vec<(Range<usize>, String)>,
     problems: ProblemCollector,
@@ -138,16 +159,20 @@ impl SecretMatcher<'_, '_> {
         self.problems.add(secret.span.start, &secret.path, reason);
     }
 
+    /// Replaces `secret` with the stored secret at `index`.
     fn keep(&mut self, secret: &SecretSpan<'_>, index: usize) {
         self.used.insert(index);
         let value = Zeroizing::new(format!("{}{}", secret.open, self.stored[index].value));
         self.edits.push((secret.span.clone(), quoted(&value)));
     }
 
+    /// Replaces `secret` with the stored secret at `path`, if that has the same key and webhook host.
     fn keep_at(&mut self, secret: &SecretSpan<'_>, path: &str) {
         let fits = |stored: &SecretSpan<'_>| {
             stored.path == path
-                && (stored.section, stored.key, stored.open) == (secret.section, secret.key, secret.open)
+                && stored.section == secret.section
+                && stored.key == secret.key
+                && stored.open == secret.open
         };
         match self.stored.iter().position(fits) {
             Some(index) => self.keep(secret, index),
@@ -166,38 +191,64 @@ impl SecretMatcher<'_, '_> {
         for (index, stored) in self.stored.iter().enumerate() {
             candidates.entry(identity(stored, pass)).or_default().push(index);
         }
+
         let mut groups: BTreeMap<_, Vec<&SecretSpan<'_>>> = BTreeMap::new();
-        masked.into_iter().for_each(|secret| groups.entry(identity(secret, pass)).or_default().push(secret));
+        for secret in masked {
+            groups.entry(identity(secret, pass)).or_default().push(secret);
+        }
+
         let mut unmatched = Vec::new();
         for (key, group) in groups {
-            let all = candidates.get(&key).filter(|_| key.is_some()).cloned().unwrap_or_default();
-            let is_free = |index: &usize| !self.used.contains(index);
-            let mut free: Vec<usize> = all.iter().copied().filter(is_free).collect();
-            let is_webhook = group[0].is_webhook();
-            if free.len() > group.len() {
-                free.retain(|index| !typed.iter().any(|value| value == self.stored[*index].value));
-            }
-            // Several rules may notify one webhook.
-            if is_webhook && free.len() != group.len() {
-                free = all;
-            }
-            let values: BTreeSet<&str> = free.iter().map(|index| self.stored[*index].value).collect();
-            if free.is_empty() {
+            let same_identity = match candidates.get(&key) {
+                Some(indices) if key.is_some() => indices.as_slice(),
+                _ => &[],
+            };
+            let available = self.available_for(&group, same_identity, typed);
+            if available.is_empty() {
                 unmatched.extend(group);
-            } else if values.len() == 1 && (is_webhook || group.len() <= free.len()) {
-                let indices = free.into_iter().cycle();
-                group.into_iter().zip(indices).for_each(|(secret, index)| self.keep(secret, index));
-            } else if group.len() == free.len() && (pass == 0 || is_webhook && pass == 1) {
-                // The entries differ only in their secrets, so all are kept.
-                group.into_iter().zip(free).for_each(|(secret, index)| self.keep(secret, index));
-            } else if values.len() == 1 {
-                group[free.len()..].iter().for_each(|secret| self.reject(secret, NOTHING_TO_KEEP));
             } else {
-                let reason = if is_webhook { AMBIGUOUS_WEBHOOK } else { AMBIGUOUS };
-                group.iter().for_each(|secret| self.reject(secret, reason));
+                self.match_group(&group, available, pass);
             }
         }
         unmatched
+    }
+
+    /// The stored secrets among `candidates` that a group of masked secrets may stand for.
+    fn available_for(&self, group: &[&SecretSpan<'_>], candidates: &[usize], typed: &[String]) -> Vec<usize> {
+        let mut free: Vec<usize> =
+            candidates.iter().copied().filter(|index| !self.used.contains(index)).collect();
+        if free.len() > group.len() {
+            free.retain(|index| !typed.iter().any(|value| value == self.stored[*index].value));
+        }
+
+        // Several rules may notify one webhook.
+        if group[0].is_webhook() && free.len() != group.len() {
+            return candidates.to_vec();
+        }
+        free
+    }
+
+    /// Pairs masked secrets of one identity with the `available` stored ones, or reports why that is impossible.
+    fn match_group(&mut self, group: &[&SecretSpan<'_>], available: Vec<usize>, pass: usize) {
+        let is_webhook = group[0].is_webhook();
+        let values: BTreeSet<&str> = available.iter().map(|index| self.stored[*index].value).collect();
+        let has_one_value = values.len() == 1;
+
+        if has_one_value && (is_webhook || group.len() <= available.len()) {
+            for (secret, index) in group.iter().zip(available.into_iter().cycle()) {
+                self.keep(secret, index);
+            }
+        } else if group.len() == available.len() && (pass == 0 || is_webhook && pass == 1) {
+            // The entries differ only in their secrets, so all are kept.
+            for (secret, index) in group.iter().zip(available) {
+                self.keep(secret, index);
+            }
+        } else if has_one_value {
+            group[available.len()..].iter().for_each(|secret| self.reject(secret, NOTHING_TO_KEEP));
+        } else {
+            let reason = if is_webhook { AMBIGUOUS_WEBHOOK } else { AMBIGUOUS };
+            group.iter().for_each(|secret| self.reject(secret, reason));
+        }
     }
 }
 
@@ -210,10 +261,12 @@ fn identity<'a>(secret: &SecretSpan<'a>, pass: usize) -> Option<Vec<&'a str>> {
         ("alert", _) => &[&["name"], &["when"], &[]],
         _ => &[&[]],
     };
+
     let value = |key: &&str| match secret.entry.get(*key).map(|value| value.get_ref()) {
         Some(DeValue::String(text)) => text.as_ref(),
         _ => "",
     };
+
     let place = [secret.section, secret.key, secret.open];
     Some(place.into_iter().chain(passes.get(pass)?.iter().map(value)).collect())
 }
@@ -239,7 +292,7 @@ fn find_marker(text: &str, secret: &SecretSpan<'_>) -> Option<SecretMarker> {
     Some(SecretMarker { span, number: number.parse().ok()?, version: version.parse().ok()? })
 }
 
-/// What follows a secret on its line, if that is at most a comment.
+/// The rest of a secret's line, if it holds nothing but a comment or white space.
 fn rest_of_line(text: &str, secret: &SecretSpan<'_>) -> Option<Range<usize>> {
     let rest = &text[secret.span.end..];
     let is_last =

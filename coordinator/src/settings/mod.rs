@@ -77,48 +77,49 @@ pub use syntax_hint::syntax_hint;
 /// Everything that an operator sets, with defaults for what the text left out.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
-    /// Where, when and how fast to look.
+    /// Where, when and how fast to search for printers.
     pub discovery: DiscoverySettings,
-    /// How often to read.
+    /// How often to read them.
     pub metering: MeteringSettings,
     /// Credentials, in the order in which they are tried.
     pub snmp: Vec<SnmpCredential>,
     /// Web pages and IPP.
     pub http: HttpSettings,
-    /// Who to be on devices' pages.
+    /// Logins for devices' web pages.
     pub http_logins: Vec<HttpLogin>,
-    /// What to tell people about.
+    /// Alert rules.
     pub alerts: Vec<AlertRule>,
-    /// `[alerts] builtin`: whether the built-in rules are in force, too.
+    /// `[alerts] builtin`: whether the built-in rules also apply.
     pub builtin_alerts: bool,
-    /// Who shall work where; the first that fits a unit counts.
+    /// Which nodes should own which units. The first entry that matches a unit applies.
     pub placements: Vec<Placement>,
-    /// How mail leaves the site; without it nobody gets any.
+    /// The mail server. Without it, no mail is sent.
     pub mail: Option<MailSettings>,
     /// How the leader talks to the Web Admin.
     pub upstream: UpstreamSettings,
     /// What the Web Admin may do.
     pub remote: RemoteSettings,
-    /// What does not leave the site.
+    /// What is masked before it leaves the site.
     pub privacy: PrivacySettings,
     /// When and how fast releases are installed.
     pub update: UpdateSettings,
     /// Whether known printers are checked for the exposure report.
     pub exposure: ExposureSettings,
-    /// Where the parts came from. It is stored beside the text; `None` means all from the site.
+    /// Whether each part came from the site or the Web Admin. It is stored beside the text; `None` means that all came
+    /// from the site.
     pub provenance: Option<Provenance>,
 }
 
 /// Section `[discovery]`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DiscoverySettings {
-    /// Prefixes to sweep, no two alike.
+    /// Prefixes to sweep, without duplicates.
     pub segments: Vec<Segment>,
     /// Their names and locations.
     pub labels: NetworkLabels,
-    /// How many routers away from each node's own links to look; `None`: segments only.
+    /// How many routers away from each node's own links to search. `None` searches only `segments`.
     pub hops: Option<u32>,
-    /// Which found segments are searched without an operator's word.
+    /// Which discovered segments are searched without an operator's approval.
     pub accept: AcceptPolicy,
     /// Addresses that are never contacted.
     pub exclude: Vec<IpNet>,
@@ -126,15 +127,15 @@ pub struct DiscoverySettings {
     pub hide: Vec<IpNet>,
     /// When sweeps begin.
     pub schedule: Schedule,
-    /// Packets a second; 0 is unlimited.
+    /// Packets per second; 0 is unlimited.
     pub rate: u32,
     /// What `rate` limits.
     pub rate_per: RatePer,
-    /// Whether each node looks for printers that hang on itself.
+    /// Whether each node looks for printers that are attached to its own machine.
     pub local: bool,
-    /// UDP port of the SNMP agents (ours, not in every file: fleets behind port mappings).
+    /// UDP port of the SNMP agents. It needs setting only for fleets behind port mappings.
     pub port: u16,
-    /// Whether addresses that do not answer SNMP are asked by IPP and HTTP.
+    /// Whether addresses that do not answer SNMP are probed by IPP and HTTP.
     pub without_snmp: bool,
     /// Where nodes learn of printers between sweeps.
     pub hints: HintSettings,
@@ -143,20 +144,20 @@ pub struct DiscoverySettings {
 /// Section `[metering]`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MeteringSettings {
-    /// Between two reads of a device, in milliseconds; 10 s at the least.
+    /// Milliseconds between two reads of a device; at least 10 s.
     pub every_ms: u64,
-    /// Silence after which a device is given up, in milliseconds.
+    /// Milliseconds without an answer after which a device expires.
     pub expire_after_ms: u64,
     /// When known devices are read without a request.
     pub hours: WorkingHours,
-    /// Between two requests for the status of a device; `None` for none between reads.
+    /// Milliseconds between two status polls of a device. With `None`, only reads update the status.
     pub status_every_ms: Option<u64>,
 }
 
 /// Section `[http]`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HttpSettings {
-    /// TCP ports that may be asked, in this order; none of [`PRINTING_PORTS`].
+    /// TCP ports that may be contacted, in this order; none of [`PRINTING_PORTS`].
     pub ports: Vec<u16>,
     /// Whether pages that need JavaScript are opened in Chromium.
     pub chromium: bool,
@@ -165,9 +166,8 @@ pub struct HttpSettings {
 /// Section `[upstream]`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UpstreamSettings {
-    /// Always connected, or now and then.
     pub mode: UpstreamMode,
-    /// Between two check-ins in normal mode, in milliseconds.
+    /// Milliseconds between two check-ins in normal mode.
     pub check_in_ms: u64,
 }
 
@@ -182,7 +182,7 @@ pub enum UpstreamMode {
 }
 
 impl UpstreamMode {
-    /// As settings and status write it.
+    /// The mode's name in settings and status output.
     pub fn as_str(self) -> &'static str {
         match self {
             UpstreamMode::Service => "service",
@@ -203,6 +203,7 @@ impl fmt::Display for BadSettings {
         for (n, problem) in self.problems.iter().take(MAX_LISTED_PROBLEMS).enumerate() {
             write!(f, "{}{problem}", if n == 0 { "" } else { "\n" })?;
         }
+
         match self.problems.len().saturating_sub(MAX_LISTED_PROBLEMS) {
             0 => Ok(()),
             more => write!(f, "\nand {more} more problems"),
@@ -211,53 +212,46 @@ impl fmt::Display for BadSettings {
 }
 
 /// Checks the size limits of a new text, without parsing it.
-///
-/// # Errors
-/// With the limit that is exceeded.
 pub fn check_size(text: &str) -> Result<(), BadSettings> {
     toml_size::check(text).map_err(|reason| BadSettings {
         problems: vec![SettingsProblem { line: 1, key: String::new(), reason }],
     })
 }
 
-/// Problems that a message lists.
+/// The most problems that one message lists.
 const MAX_LISTED_PROBLEMS: usize = 100;
 /// Size limit of the settings text, all of which goes through the log. A larger text is a mistake.
 pub const MAX_SETTINGS_BYTES: usize = toml_size::MAX_BYTES;
-/// Further away than this nobody looks for printers (and no TTL of a LAN device returns).
+/// The upper limit of `discovery.hops`. No one searches further away, and the TTL of a LAN device's reply would not
+/// last.
 pub const MAX_HOPS: u32 = 32;
-/// Faster than this is not politeness any more but a typing error.
+/// The upper limit of `discovery.rate`. A higher rate is a typing error.
 const MAX_RATE: u32 = 1_000_000;
 const SECOND_MS: u64 = 1_000;
 const DAY_MS: u64 = 86_400 * SECOND_MS;
 /// The minimum of `metering.every` (`docs/settings.md`).
 const MIN_EVERY_MS: u64 = 10 * SECOND_MS;
-/// LPD and JetDirect, which has one for each of up to three printers, print whatever arrives: nothing may ever open them.
+/// LPD and JetDirect, which has one port for each of up to three printers. They print whatever arrives, so nothing may
+/// ever connect to them.
 pub const PRINTING_PORTS: [u16; 4] = [515, 9100, 9101, 9102];
 
 impl Settings {
     /// Parses the TOML described in `docs/settings.md`. Secrets may be clear or sealed.
     ///
-    /// # Errors
-    /// Names every line with a problem, the key, and what to write instead.
+    /// The error names every line with a problem, the key, and what to write instead.
     pub fn parse(text: &str) -> Result<Settings, BadSettings> {
         Settings::read(text, false, CLUSTER_VERSION)
     }
 
-    /// As [`Settings::parse`], of a text that is about to be applied. Refuses also what earlier releases let pass: a cluster
-    /// may have that in force, and a node that cannot read the settings stands still.
-    ///
-    /// # Errors
-    /// As [`Settings::parse`].
+    /// Like [`Settings::parse`], for a text that is about to be applied. It also refuses what earlier releases wrongly
+    /// accepted. `parse` cannot refuse that: a cluster may have such settings in force, and a node that cannot parse
+    /// its settings stops working.
     pub fn parse_new(text: &str) -> Result<Settings, BadSettings> {
         Settings::parse_new_at(text, CLUSTER_VERSION)
     }
 
-    /// As [`Settings::parse_new`], for a cluster at this committed version. Refuses also the keys and alert
+    /// Like [`Settings::parse_new`], for a cluster at this committed version. It also refuses the keys and alert
     /// fields that a node of that version could not read.
-    ///
-    /// # Errors
-    /// As [`Settings::parse`].
     pub fn parse_new_at(text: &str, cluster_version: u32) -> Result<Settings, BadSettings> {
         Settings::read(text, true, cluster_version)
     }
@@ -266,16 +260,19 @@ impl Settings {
         if is_new || text.len() > MAX_SETTINGS_BYTES {
             check_size(text)?;
         }
+
         let text = &*normalize(text);
         let root = DeTable::parse(text).map_err(|error| syntax_error(text, &error))?;
+
         let problems = ProblemCollector::of(text, is_new).at_version(cluster_version);
-        let settings = settings(TomlTable::new("", 0, root.get_ref(), &problems), &problems);
+        let settings = read_settings(TomlTable::new("", 0, root.get_ref(), &problems), &problems);
+
         let problems = problems.into_sorted();
         if problems.is_empty() { Ok(settings) } else { Err(BadSettings { problems }) }
     }
 }
 
-/// What a cluster does before anybody applied settings: it has no segments, so nothing.
+/// The settings of a cluster before any were applied. There are no segments, so it searches nothing.
 impl Default for Settings {
     fn default() -> Self {
         let every_ms = 3_600 * SECOND_MS;
@@ -319,63 +316,68 @@ impl Default for Settings {
 }
 
 fn syntax_error(text: &str, error: &toml::de::Error) -> BadSettings {
-    let problems = ProblemCollector::of(text, false);
-    // Only the message: the error's Display quotes the line, which may hold a secret.
     let at = error.span().map_or(0, |span| span.start);
-    problems.add(
-        at,
-        "",
-        format_args!("this is not TOML: {}", syntax_hint(text, at).unwrap_or(error.message())),
-    );
+    // Use only the message: the error's Display quotes the line, which may hold a secret.
+    let reason = syntax_hint(text, at).unwrap_or(error.message());
+
+    let problems = ProblemCollector::of(text, false);
+    problems.add(at, "", format_args!("this is not TOML: {reason}"));
     BadSettings { problems: problems.into_sorted() }
 }
 
-fn settings<'a>(mut root: TomlTable<'a>, problems: &ProblemCollector) -> Settings {
+fn read_settings<'a>(mut root: TomlTable<'a>, problems: &ProblemCollector) -> Settings {
     let mut settings = Settings::default();
-    if let Some(form) = root.section("discovery") {
-        discovery(form, &mut settings.discovery, problems);
+
+    // Discovery comes first, because later sections need its time zone.
+    if let Some(table) = root.section("discovery") {
+        read_discovery(table, &mut settings.discovery, problems);
     }
-    if let Some(form) = root.section("metering") {
-        metering(form, &mut settings.metering, settings.discovery.schedule.time_zone(), problems);
+    if let Some(table) = root.section("metering") {
+        read_metering(table, &mut settings.metering, settings.discovery.schedule.time_zone(), problems);
     }
+
     if let Some(entries) = root.take("snmp") {
         let wanted = "a list of tables: write [[snmp]] with two brackets";
         settings.snmp = entries.list(wanted).iter().filter_map(credentials::snmp).collect();
     }
-    if let Some(form) = root.section("http") {
-        http(form, &mut settings.http);
+    if let Some(table) = root.section("http") {
+        read_http(table, &mut settings.http);
     }
     if let Some(entries) = root.take("http_login") {
         let wanted = "a list of tables: write [[http_login]] with two brackets";
         settings.http_logins = entries.list(wanted).iter().filter_map(credentials::http_login).collect();
     }
+
     if let Some(entries) = root.take("alert") {
         settings.alerts = alerts::rules(&entries);
     }
     if let Some(section) = root.take_since(VERSION_9, "alerts") {
         set_if_some(&mut settings.builtin_alerts, alerts::builtin(&section));
     }
-    if let Some(form) = root.section("mail") {
-        settings.mail = alerts::mail(form);
+    if let Some(table) = root.section("mail") {
+        settings.mail = alerts::mail(table);
     }
+
     if let Some(entries) = root.take("placement") {
         settings.placements = placement::placements(&entries);
     }
-    if let Some(form) = root.section("upstream") {
-        upstream(form, &mut settings.upstream);
+
+    if let Some(table) = root.section("upstream") {
+        read_upstream(table, &mut settings.upstream);
     }
-    if let Some(form) = root.take_since(VERSION_9, "remote").and_then(|field| field.table()) {
-        settings.remote = remote::remote(form);
+    if let Some(table) = root.take_since(VERSION_9, "remote").and_then(|field| field.table()) {
+        settings.remote = remote::remote(table);
     }
-    if let Some(form) = root.take_since(VERSION_9, "privacy").and_then(|field| field.table()) {
-        settings.privacy = remote::privacy(form);
+    if let Some(table) = root.take_since(VERSION_9, "privacy").and_then(|field| field.table()) {
+        settings.privacy = remote::privacy(table);
     }
-    if let Some(form) = root.take_since(VERSION_10, "update").and_then(|field| field.table()) {
-        settings.update = remote::update(form, settings.discovery.schedule.time_zone());
+    if let Some(table) = root.take_since(VERSION_10, "update").and_then(|field| field.table()) {
+        settings.update = remote::update(table, settings.discovery.schedule.time_zone());
     }
-    if let Some(form) = root.take_since(VERSION_12, "exposure").and_then(|field| field.table()) {
-        settings.exposure = remote::exposure(form);
+    if let Some(table) = root.take_since(VERSION_12, "exposure").and_then(|field| field.table()) {
+        settings.exposure = remote::exposure(table);
     }
+
     root.finish(&[
         "[discovery]",
         "[metering]",
@@ -396,45 +398,49 @@ fn settings<'a>(mut root: TomlTable<'a>, problems: &ProblemCollector) -> Setting
 }
 
 /// Stores the value if the key was present and valid. An invalid one has already been reported.
-fn set_if_some<T>(place: &mut T, value: Option<T>) {
+fn set_if_some<T>(target: &mut T, value: Option<T>) {
     if let Some(value) = value {
-        *place = value;
+        *target = value;
     }
 }
 
-fn discovery(mut form: TomlTable<'_>, into: &mut DiscoverySettings, problems: &ProblemCollector) {
-    into.hints = hints::read(&mut form);
+fn read_discovery(mut table: TomlTable<'_>, into: &mut DiscoverySettings, problems: &ProblemCollector) {
+    into.hints = hints::read(&mut table);
     problems.has_hints.set(!into.hints.sources.is_empty());
-    if let Some(list) = form.take("segments") {
+    if let Some(list) = table.take("segments") {
         (into.segments, into.labels) = segments::read(&list, problems);
     }
-    into.hops = form.take("hops").and_then(|field| field.number(0..=MAX_HOPS));
-    set_if_some(&mut into.accept, form.take("accept").and_then(|field| field.parsed("\"private\"", accept)));
+
+    into.hops = table.take("hops").and_then(|field| field.number(0..=MAX_HOPS));
+    let accept = table.take("accept").and_then(|field| field.parsed("\"private\"", parse_accept));
+    set_if_some(&mut into.accept, accept);
+
     let addresses = |field: TomlField<'_>| -> Vec<IpNet> {
         let items = field.list("a list of prefixes, ranges and addresses");
         items.iter().filter_map(segments::addresses).flatten().collect()
     };
-    set_if_some(&mut into.exclude, form.take("exclude").map(addresses));
-    set_if_some(&mut into.hide, form.take("hide").map(addresses));
-    set_if_some(
-        &mut into.schedule,
-        form.take("schedule").and_then(|f| f.parsed("\"Mon,Thu 02:00\"", Schedule::parse)),
-    );
-    let zone = form.take_since(VERSION_9, "time_zone");
+    set_if_some(&mut into.exclude, table.take("exclude").map(addresses));
+    set_if_some(&mut into.hide, table.take("hide").map(addresses));
+
+    let schedule =
+        table.take("schedule").and_then(|field| field.parsed("\"Mon,Thu 02:00\"", Schedule::parse));
+    set_if_some(&mut into.schedule, schedule);
+    let zone = table.take_since(VERSION_9, "time_zone");
     if let Some(zone) = zone.and_then(|field| field.parsed("\"Europe/Berlin\"", SiteTimeZone::parse)) {
         into.schedule.set_time_zone(zone);
     }
-    set_if_some(&mut into.rate, form.take("rate").and_then(|field| field.number(0..=MAX_RATE)));
-    let per = form.take_since(crate::version::VERSION_10, "rate_per");
-    set_if_some(&mut into.rate_per, per.and_then(|field| field.parsed("\"node\"", RatePer::parse)));
-    set_if_some(&mut into.local, form.take("local").and_then(|field| field.boolean()));
-    let port = form.take("port").and_then(|field| field.number(1..=65535));
+
+    set_if_some(&mut into.rate, table.take("rate").and_then(|field| field.number(0..=MAX_RATE)));
+    let rate_per = table.take_since(VERSION_10, "rate_per");
+    set_if_some(&mut into.rate_per, rate_per.and_then(|field| field.parsed("\"node\"", RatePer::parse)));
+
+    set_if_some(&mut into.local, table.take("local").and_then(|field| field.boolean()));
+    let port = table.take("port").and_then(|field| field.number(1..=65535));
     set_if_some(&mut into.port, port.and_then(|port| u16::try_from(port).ok()));
-    set_if_some(
-        &mut into.without_snmp,
-        form.take_since(VERSION_9, "without_snmp").and_then(|field| field.boolean()),
-    );
-    form.finish(&[
+    let without_snmp = table.take_since(VERSION_9, "without_snmp").and_then(|field| field.boolean());
+    set_if_some(&mut into.without_snmp, without_snmp);
+
+    table.finish(&[
         "segments",
         "hops",
         "accept",
@@ -474,16 +480,16 @@ impl RatePer {
     }
 }
 
-fn accept(text: &str) -> Result<AcceptPolicy, String> {
+fn parse_accept(text: &str) -> Result<AcceptPolicy, String> {
     let all = [AcceptPolicy::Ask, AcceptPolicy::Private, AcceptPolicy::All];
     let wrong = || format!("`{text}` is not a choice: write \"private\", \"ask\" or \"all\"");
     all.into_iter().find(|accept| accept.as_str() == text).ok_or_else(wrong)
 }
 
-/// A zone's label: it becomes part of unit ids, so colons and blanks may not be in it.
-fn zone(text: &str) -> Result<String, String> {
-    let fine = |c: char| c.is_alphanumeric() || matches!(c, '-' | '_' | '.');
-    match (1..=64).contains(&text.len()) && text.chars().all(fine) {
+/// Checks a zone's name. It becomes part of unit ids, so it must not contain colons or spaces.
+fn parse_zone(text: &str) -> Result<String, String> {
+    let is_allowed = |c: char| c.is_alphanumeric() || matches!(c, '-' | '_' | '.');
+    match (1..=64).contains(&text.len()) && text.chars().all(is_allowed) {
         true => Ok(text.to_owned()),
         false => Err(format!("`{text}` is not a zone: use 1 to 64 letters, digits, - _ and .")),
     }
@@ -500,18 +506,19 @@ fn duration_within(min_ms: u64, max_ms: u64) -> impl FnOnce(&str) -> Result<u64,
     }
 }
 
-fn metering(
-    mut form: TomlTable<'_>,
+fn read_metering(
+    mut table: TomlTable<'_>,
     into: &mut MeteringSettings,
     zone: &SiteTimeZone,
     problems: &ProblemCollector,
 ) {
-    let every = form
+    let every = table
         .take("every")
         .and_then(|field| field.parsed("\"1h\"", duration_within(MIN_EVERY_MS, 28 * DAY_MS)));
     set_if_some(&mut into.every_ms, every);
-    let expire = form.take("expire_after");
-    let at = expire.as_ref().map_or(form.at, |field| field.at);
+
+    let expire = table.take("expire_after");
+    let at = expire.as_ref().map_or(table.at, |field| field.at);
     let bounds = duration_within(60 * SECOND_MS, 3_650 * DAY_MS);
     set_if_some(&mut into.expire_after_ms, expire.and_then(|field| field.parsed("\"42d\"", bounds)));
     if into.expire_after_ms < into.every_ms {
@@ -521,20 +528,23 @@ fn metering(
             "is shorter than metering.every: no device would live that long",
         );
     }
-    let hours = form.take_since(VERSION_9, "hours");
+
+    let hours = table.take_since(VERSION_9, "hours");
     let parse_hours = |text: &str| WorkingHours::parse(text, zone);
     set_if_some(
         &mut into.hours,
         hours.and_then(|field| field.parsed("\"Mon-Fri 07:00-19:00\"", parse_hours)),
     );
-    let status = form.take_since(crate::version::VERSION_12, "status_every");
+
+    let status = table.take_since(VERSION_12, "status_every");
     into.status_every_ms =
         status.and_then(|field| field.parsed("\"2m\"", duration_within(MIN_EVERY_MS, DAY_MS)));
-    form.finish(&["every", "expire_after", "hours", "status_every"]);
+
+    table.finish(&["every", "expire_after", "hours", "status_every"]);
 }
 
-fn http(mut form: TomlTable<'_>, into: &mut HttpSettings) {
-    if let Some(list) = form.take("ports") {
+fn read_http(mut table: TomlTable<'_>, into: &mut HttpSettings) {
+    if let Some(list) = table.take("ports") {
         into.ports.clear();
         for item in list.list("a list of ports such as [80, 443]") {
             let port = item.number(1..=65535).and_then(|port| u16::try_from(port).ok());
@@ -546,21 +556,25 @@ fn http(mut form: TomlTable<'_>, into: &mut HttpSettings) {
             }
         }
     }
-    set_if_some(&mut into.chromium, form.take("chromium").and_then(|field| field.boolean()));
-    form.finish(&["ports", "chromium"]);
+
+    set_if_some(&mut into.chromium, table.take("chromium").and_then(|field| field.boolean()));
+    table.finish(&["ports", "chromium"]);
 }
 
-fn upstream(mut form: TomlTable<'_>, into: &mut UpstreamSettings) {
-    let mode = |text: &str| match text {
+fn read_upstream(mut table: TomlTable<'_>, into: &mut UpstreamSettings) {
+    let parse_mode = |text: &str| match text {
         "service" => Ok(UpstreamMode::Service),
         "normal" => Ok(UpstreamMode::Normal),
         _ => Err(format!("`{text}` is not a mode: write \"normal\" or \"service\"")),
     };
-    set_if_some(&mut into.mode, form.take("mode").and_then(|field| field.parsed("\"normal\"", mode)));
-    let check_in =
-        form.take("check_in").and_then(|f| f.parsed("\"5m\"", duration_within(MIN_EVERY_MS, 7 * DAY_MS)));
+    set_if_some(&mut into.mode, table.take("mode").and_then(|field| field.parsed("\"normal\"", parse_mode)));
+
+    let check_in = table
+        .take("check_in")
+        .and_then(|field| field.parsed("\"5m\"", duration_within(MIN_EVERY_MS, 7 * DAY_MS)));
     set_if_some(&mut into.check_in_ms, check_in);
-    form.finish(&["mode", "check_in"]);
+
+    table.finish(&["mode", "check_in"]);
 }
 
 #[cfg(test)]

@@ -19,7 +19,7 @@ use crate::condition::normalize_condition;
 /// The canonical text of a value; `None` if it is not understood.
 type Rewrite = fn(&str) -> Option<String>;
 
-/// What a key holds.
+/// The kind of value that a key holds.
 #[derive(Clone, Copy)]
 enum Shape {
     Text(Rewrite),
@@ -79,19 +79,30 @@ pub fn normalize(text: &str) -> Zeroizing<String> {
         }
     }
     edits.sort_by_key(|(span, _)| span.start);
-    let (mut out, mut done, mut lost_lines) = (Zeroizing::new(String::with_capacity(text.len())), 0, 0);
-    for (span, new) in edits.into_iter().chain([(text.len()..text.len(), String::new())]) {
-        // The line breaks of a replaced multi-line string are put at the next line end.
-        let between = &text[done..span.start];
+
+    apply_keeping_line_numbers(text, edits)
+}
+
+/// Applies sorted edits. Line breaks that an edit removes from a multi-line string are added at the next line end.
+fn apply_keeping_line_numbers(text: &str, edits: Vec<(Range<usize>, String)>) -> Zeroizing<String> {
+    let mut out = Zeroizing::new(String::with_capacity(text.len()));
+    let mut copied_to = 0;
+    let mut lost_lines = 0;
+
+    // An empty edit at the end makes the loop copy the rest of the text.
+    let last_edit = (text.len()..text.len(), String::new());
+    for (span, new) in edits.into_iter().chain([last_edit]) {
+        let between = &text[copied_to..span.start];
         let (line, rest) = between.split_at(between.find(['\r', '\n']).unwrap_or(between.len()));
         out.push_str(line);
         if !rest.is_empty() {
             out.push_str(&"\n".repeat(std::mem::take(&mut lost_lines)));
         }
         out.push_str(rest);
+
         out.push_str(&new);
         lost_lines += text[span.clone()].matches('\n').count().saturating_sub(new.matches('\n').count());
-        done = span.end;
+        copied_to = span.end;
     }
     out
 }
@@ -129,14 +140,14 @@ fn collect_edits(value: &Spanned<DeValue<'_>>, shape: Shape, edits: &mut Vec<(Ra
                 _ => None,
             },
             (Shape::Targets, DeValue::Table(table)) => {
-                table
-                    .get("prefix")
-                    .into_iter()
-                    .for_each(|prefix| collect_edits(prefix, Shape::Text(target), edits));
+                if let Some(prefix) = table.get("prefix") {
+                    collect_edits(prefix, Shape::Text(target), edits);
+                }
                 None
             }
             _ => None,
         };
+
         edits.extend(new.map(|new| (item.span(), new)));
     }
 }
@@ -145,7 +156,7 @@ fn quoted_list(texts: &[String]) -> String {
     texts.iter().map(|text| quoted(text)).collect::<Vec<_>>().join(", ")
 }
 
-/// All addresses of a text; `None` if it has none, or anything else.
+/// The addresses, prefixes and ranges in a text. `None` if it has none, or has anything else.
 fn targets(text: &str) -> Option<Vec<String>> {
     let addresses = |target: input::TypedTarget| match target.kind {
         TargetKind::Addresses(text) => Some(text),
@@ -181,9 +192,10 @@ fn boolean(text: &str) -> Option<String> {
     }
 }
 
-/// `Mon, Thu 2:00`, `2am on weekdays`, `02:00`, `every 6 hours`.
+/// Accepts spellings such as `Mon, Thu 2:00`, `2am on weekdays`, `02:00` and `every 6 hours`.
 fn schedule(text: &str) -> Option<String> {
     let text = text.trim();
+
     let days_first =
         input::split_days(text).and_then(|(days, time)| Some((days, input::parse_time_of_day(time)?)));
     let time_first = || {
@@ -195,11 +207,17 @@ fn schedule(text: &str) -> Option<String> {
     if let Some((days, minute)) = days_first.or_else(time_first).or_else(time_alone) {
         return Some(format!("{} {:02}:{:02}", day_names(&days), minute / 60, minute % 60));
     }
-    // These two need a time of day.
-    let period =
-        Some(text).filter(|text| !["daily", "weekly"].iter().any(|word| text.eq_ignore_ascii_case(word)))?;
-    let period = period.strip_prefix("every ").unwrap_or(period);
-    Some(format!("every {}", duration(period).filter(|_| !period.contains(':'))?))
+
+    // These two are incomplete without a time of day.
+    if text.eq_ignore_ascii_case("daily") || text.eq_ignore_ascii_case("weekly") {
+        return None;
+    }
+
+    let period = text.strip_prefix("every ").unwrap_or(text);
+    if period.contains(':') {
+        return None;
+    }
+    Some(format!("every {}", duration(period)?))
 }
 
 #[cfg(test)]
@@ -219,13 +237,14 @@ mod tests {
             schedule = \"Mon,Thu 02:00\"\n[metering]\nevery = \"1h\"\nexpire_after = '90d'\n\
             [[snmp]]\nversion = \"2c\"\ncommunity = \" 1 hour\"\n[[snmp]]\nversion = \"3\"\nuser = \"u\"\nauth = \"sha256\"\n\
             auth_pass = \"12345678\"\npriv = \"aes\"\npriv_pass = \"12345678\"\npermission = \"p\"\n";
+
         assert_eq!(*normalize(typed), wanted);
         assert_eq!(*normalize(wanted), wanted);
         assert_eq!(Settings::parse_new(typed).unwrap(), Settings::parse(wanted).unwrap());
     }
 
     #[test]
-    fn schedules_are_read_as_people_write_them() {
+    fn schedules_in_everyday_spellings_are_normalized() {
         for (text, wanted) in [
             ("Monday and Thursday at 2am", Some("Mon,Thu 02:00")),
             ("10:30 PM on weekends", Some("Sat,Sun 22:30")),
@@ -243,10 +262,11 @@ mod tests {
     }
 
     #[test]
-    fn an_exclusion_that_would_shrink_is_refused_in_a_new_file() {
+    fn netmask_or_host_name_as_an_exclusion_is_refused_in_new_settings() {
         let text = "[discovery]\nexclude = [\"10.1.9.0\", \"255.255.255.0\"]";
         assert!(Settings::parse_new(text).unwrap_err().to_string().contains("is a netmask"));
         assert_eq!(Settings::parse(text).unwrap().discovery.exclude.len(), 2, "it may be in force");
+
         let named =
             Settings::parse_new("[discovery]\nexclude = [\"10.1.9.5, mfp.example.org\"]").unwrap_err();
         assert!(named.to_string().contains("host name"), "{named}");

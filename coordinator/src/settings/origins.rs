@@ -1,7 +1,8 @@
 //! The record of what the site chose in the settings, and of the secrets that the Web Admin supplied.
 //!
-//! Invariant: a change by the Web Admin never alters [`SiteChoices`], and makes a secret its own only by writing
-//! it out. So no sequence of jobs widens where the site's credentials are offered (see `scope`).
+//! Invariant: a change by the Web Admin never alters [`SiteChoices`], and a secret counts as the Web Admin's only if
+//! it wrote the secret out. So no sequence of jobs widens where the site's credentials are offered (see
+//! `CredentialScope`).
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -17,7 +18,7 @@ use super::targets::RemotePositions;
 use super::{AcceptPolicy, DiscoverySettings, HttpLogin, Segment, Settings, SnmpCredential};
 use crate::network::ip_set::IpSet;
 
-/// The start of the audit log's name for the Web Admin.
+/// The prefix of the name under which the audit log records the Web Admin.
 pub(super) const WEB_ADMIN_ACTOR: &str = "web admin";
 
 /// Who changes the settings.
@@ -40,7 +41,7 @@ pub struct Provenance {
     pub(crate) site: SiteChoices,
 }
 
-/// The values that the site last chose for the keys that decide whom the nodes contact.
+/// The values that the site last chose for the keys that decide which addresses and ports the nodes contact.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct SiteChoices {
     /// Prefix and zone.
@@ -86,16 +87,19 @@ impl Provenance {
     fn decode(stored: &SettingsOrigins) -> Provenance {
         let prefixes = |texts: &[String]| texts.iter().filter_map(|text| text.parse().ok()).collect();
         let segment = |stored: &SiteSegment| Some((stored.prefix.parse().ok()?, stored.zone.clone()));
+        let remote_targets =
+            stored.remote_targets.as_ref().map(|targets| targets.positions.iter().copied().collect());
+
         Provenance {
             remote_secrets: stored.remote_secrets.iter().cloned().collect(),
             remote_relay: stored.remote_relay,
-            remote_targets: stored.remote_targets.as_ref().map(|it| it.positions.iter().copied().collect()),
+            remote_targets,
             site: SiteChoices {
                 segments: stored.segments.iter().filter_map(segment).collect(),
                 exclude: prefixes(&stored.exclude),
                 hide: prefixes(&stored.hide),
                 hops: stored.hops,
-                accept: super::accept(&stored.accept).unwrap_or(AcceptPolicy::Ask),
+                accept: super::parse_accept(&stored.accept).unwrap_or(AcceptPolicy::Ask),
                 port: u16::try_from(stored.port).unwrap_or(0),
                 http_ports: stored.http_ports.iter().filter_map(|port| u16::try_from(*port).ok()).collect(),
             },
@@ -107,6 +111,7 @@ impl Provenance {
         let texts = |prefixes: &[IpNet]| prefixes.iter().map(ToString::to_string).collect();
         let segment =
             |(prefix, zone): &(IpNet, String)| SiteSegment { prefix: prefix.to_string(), zone: zone.clone() };
+
         SettingsOrigins {
             remote_secrets: self.remote_secrets.iter().cloned().collect(),
             remote_relay: self.remote_relay,
@@ -146,17 +151,19 @@ impl SiteChoices {
         }
     }
 
-    /// The choices after the site has edited the settings from `before` to `after`. The site has chosen what it
-    /// changed, and what it names in a merged file. What it merely left standing keeps its origin.
+    /// The site's choices after it has edited the settings from `before` to `after`. It has chosen what it changed,
+    /// and what it names in the `merged` file. What it left unchanged keeps its origin.
     pub(super) fn after_edit(
         &self,
         before: &Settings,
         after: &Settings,
         merged: &DocumentMut,
     ) -> SiteChoices {
-        let (before, after) = (SiteChoices::of(before), SiteChoices::of(after));
+        let before = SiteChoices::of(before);
+        let after = SiteChoices::of(after);
         let named = SiteChoices::of(&Settings::parse(&merged.to_string()).unwrap_or_default());
-        let names = |section, key| merged.get(section).is_some_and(|section| section.get(key).is_some());
+        let names_key = |section, key| merged.get(section).is_some_and(|section| section.get(key).is_some());
+
         let mut segments = BTreeSet::new();
         for segment in &after.segments {
             if !before.segments.contains(segment)
@@ -168,18 +175,22 @@ impl SiteChoices {
                 segments.extend(self.segments.iter().filter_map(|own| intersection(own, segment)));
             }
         }
+
         let is_own_port = |port: &u16| {
-            let is_named = names("http", "ports") && named.http_ports.contains(port);
+            let is_named = names_key("http", "ports") && named.http_ports.contains(port);
             is_named || self.http_ports.contains(port) || !before.http_ports.contains(port)
         };
-        let chose = |key, is_changed: bool| if is_changed || names("discovery", key) { &after } else { self };
+        // The choices that a key's value is taken from.
+        let source =
+            |key, is_changed: bool| if is_changed || names_key("discovery", key) { &after } else { self };
+
         SiteChoices {
             segments,
             exclude: edited_list(&self.exclude, &before.exclude, &after.exclude, &named.exclude),
             hide: edited_list(&self.hide, &before.hide, &after.hide, &named.hide),
-            hops: chose("hops", before.hops != after.hops).hops,
-            accept: chose("accept", before.accept != after.accept).accept,
-            port: chose("port", before.port != after.port).port,
+            hops: source("hops", before.hops != after.hops).hops,
+            accept: source("accept", before.accept != after.accept).accept,
+            port: source("port", before.port != after.port).port,
             http_ports: after.http_ports.iter().copied().filter(is_own_port).collect(),
         }
     }
@@ -201,38 +212,50 @@ impl SiteChoices {
 
 /// The addresses and zone that two segments share.
 fn intersection(a: &(IpNet, String), b: &(IpNet, String)) -> Option<(IpNet, String)> {
-    let zone = if a.1 == ANY_ZONE { &b.1 } else { &a.1 };
-    let prefix = if a.0.contains(&b.0) { b.0 } else { a.0 };
-    (b.0.contains(&prefix) && (b.1 == ANY_ZONE || b.1 == *zone)).then(|| (prefix, zone.clone()))
+    let (a_prefix, a_zone) = a;
+    let (b_prefix, b_zone) = b;
+
+    let zone = if a_zone == ANY_ZONE { b_zone } else { a_zone };
+    let prefix = if a_prefix.contains(b_prefix) { *b_prefix } else { *a_prefix };
+
+    let is_shared = b_prefix.contains(&prefix) && (b_zone == ANY_ZONE || b_zone == zone);
+    is_shared.then(|| (prefix, zone.clone()))
 }
 
 /// The site's part of `exclude` or `hide` after an edit on site.
 fn edited_list(own: &[IpNet], before: &[IpNet], after: &[IpNet], named: &[IpNet]) -> Vec<IpNet> {
-    let kept = subtract(own, &subtract(before, after));
+    let removed = subtract(before, after);
+    let kept = subtract(own, &removed);
     let known: BTreeSet<&IpNet> = before.iter().collect();
     let added = after.iter().filter(|prefix| !known.contains(prefix));
+
     let mut seen = BTreeSet::new();
     kept.iter().chain(added).chain(named).copied().filter(|prefix| seen.insert(*prefix)).collect()
 }
 
 /// The addresses of `prefixes` that are not in `others`.
 pub(crate) fn subtract(prefixes: &[IpNet], others: &[IpNet]) -> Vec<IpNet> {
-    let (others, mut left) = (IpSet::of(others), Vec::new());
+    let others = IpSet::of(others);
+    let mut left = Vec::new();
     prefixes.iter().for_each(|prefix| others.subtract_from(*prefix, &mut left));
     left
 }
 
 impl Settings {
-    /// Where their parts came from.
+    /// Where the parts of these settings came from.
     pub fn provenance(&self) -> Cow<'_, Provenance> {
         self.provenance.as_ref().map_or_else(|| Cow::Owned(Provenance::all_from_site(self)), Cow::Borrowed)
     }
 
-    /// The networks, exclusions and ports that the Web Admin chose in these settings, and that are the site's own
-    /// choice in `new`.
+    /// The networks, exclusions and ports that the Web Admin chose in these settings, and that the site has adopted as
+    /// its own choice in `new`.
     pub fn adopted_in(&self, new: &Settings) -> Vec<String> {
-        let (before, after, in_force) = (self.provenance(), new.provenance(), SiteChoices::of(self));
-        let (before, after) = (&before.site, &after.site);
+        let old_provenance = self.provenance();
+        let new_provenance = new.provenance();
+        let before = &old_provenance.site;
+        let after = &new_provenance.site;
+        let in_force = SiteChoices::of(self);
+
         let segments =
             in_force.segments.difference(&before.segments).filter(|part| after.segments.contains(part));
         let lifted = subtract(&subtract(&before.exclude, &in_force.exclude), &after.exclude);
@@ -243,21 +266,24 @@ impl Settings {
             ("discovery.port", before.port != in_force.port && after.port == in_force.port),
             ("http.ports", ports.any(|port| after.http_ports.contains(port))),
         ];
+
         let prefixes = segments.map(|(prefix, _)| prefix).chain(&lifted).map(ToString::to_string);
-        prefixes
-            .chain(keys.into_iter().filter(|(_, is_adopted)| *is_adopted).map(|(key, _)| key.to_owned()))
-            .collect()
+        let adopted_keys =
+            keys.into_iter().filter(|(_, is_adopted)| *is_adopted).map(|(key, _)| key.to_owned());
+        prefixes.chain(adopted_keys).collect()
     }
 
     /// Whether a sweep under `new` may find devices because a credential is no longer withheld from them.
     pub fn withholds_more_than(&self, new: &Settings) -> bool {
-        let is_supplied = |index: usize| {
-            let place = new.snmp.iter().position(|credential| *credential == self.snmp[index]);
-            self.is_site_credential(index) && place.is_some_and(|place| !new.is_site_credential(place))
+        let stops_being_site_credential = |index: usize| {
+            let new_index = new.snmp.iter().position(|credential| *credential == self.snmp[index]);
+            self.is_site_credential(index)
+                && new_index.is_some_and(|new_index| !new.is_site_credential(new_index))
         };
         let has_remote_choices = self.provenance().site != SiteChoices::of(self);
+
         self.has_site_credentials() && !self.adopted_in(new).is_empty()
-            || has_remote_choices && (0..self.snmp.len()).any(is_supplied)
+            || has_remote_choices && (0..self.snmp.len()).any(stops_being_site_credential)
     }
 
     /// Whether the secret at this path was entered on site.
@@ -295,13 +321,11 @@ impl Settings {
     /// the ports that the site chose, in the site's order.
     pub fn http_ports_with(&self, login: Option<&HttpLogin>) -> Vec<u16> {
         let is_site_login = self.site_logins().any(|(_, own)| Some(own) == login);
-        match self.provenance.as_ref().filter(|_| is_site_login) {
-            Some(provenance) => {
-                let chosen = provenance.site.http_ports.iter().copied();
-                chosen.filter(|port| self.http.ports.contains(port)).collect()
-            }
-            None => self.http.ports.clone(),
+        if is_site_login && let Some(provenance) = &self.provenance {
+            let chosen = provenance.site.http_ports.iter().copied();
+            return chosen.filter(|port| self.http.ports.contains(port)).collect();
         }
+        self.http.ports.clone()
     }
 
     /// These settings for an address outside the `CredentialScope`: without the credentials that were
@@ -309,11 +333,19 @@ impl Settings {
     #[must_use]
     pub fn without_site_credentials(&self) -> Settings {
         let mut settings = self.clone();
+
+        let mut credential_indices = 0..;
+        settings
+            .snmp
+            .retain(|_| credential_indices.next().is_some_and(|index| !self.is_site_credential(index)));
+
         let site_logins: BTreeSet<usize> = self.site_logins().map(|(index, _)| index).collect();
-        let (mut credential, mut login) = (0.., 0..);
-        settings.snmp.retain(|_| credential.next().is_some_and(|index| !self.is_site_credential(index)));
-        settings.http_logins.retain(|_| login.next().is_some_and(|index| !site_logins.contains(&index)));
-        // The paths of secrets no longer fit.
+        let mut login_indices = 0..;
+        settings
+            .http_logins
+            .retain(|_| login_indices.next().is_some_and(|index| !site_logins.contains(&index)));
+
+        // The paths of secrets contain indices, which have changed.
         settings.provenance = None;
         settings
     }

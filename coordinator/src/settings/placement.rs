@@ -4,19 +4,18 @@ use ipnet::IpNet;
 use quire_proto::id::ANY_ZONE;
 
 use super::form::TomlField;
-use super::segments::prefix;
-use super::zone;
+use super::parse_zone;
+use super::segments::parse_prefix;
 
-/// One `[[placement]]`. It holds for the units that lie in its segment as a whole; of several the first counts.
+/// One `[[placement]]`. It applies to the units that lie entirely in its segment. If several match, the first wins.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Placement {
-    /// Where.
     pub segment: IpNet,
-    /// In which zone; [`ANY_ZONE`]: in all.
+    /// The zone in which it applies; [`ANY_ZONE`] for all zones.
     pub zone: String,
-    /// The node that shall have the units whenever it can.
+    /// The node that owns the units whenever it can.
     pub pin: Option<String>,
-    /// Nodes that shall not have them, even if nobody else can.
+    /// Nodes that must not own them, even if no other node can.
     pub forbid: Vec<String>,
 }
 
@@ -26,7 +25,7 @@ impl Placement {
         (self.zone == ANY_ZONE || self.zone == zone) && self.segment.contains(&unit)
     }
 
-    /// Who is wanted and who is not, for listings.
+    /// Its segment and its pinned and forbidden nodes, for listings.
     pub(super) fn label(&self) -> String {
         let zone = if self.zone == ANY_ZONE { String::new() } else { format!(" in zone {}", self.zone) };
         let pin = self.pin.iter().map(|node| format!("pin {node}"));
@@ -36,27 +35,31 @@ impl Placement {
     }
 }
 
-/// All of the list; what is wrong is noted.
+/// Reads all entries. Invalid ones are reported and left out.
 pub(super) fn placements(entries: &TomlField<'_>) -> Vec<Placement> {
     let items = entries.list("a list of tables: write [[placement]] with two brackets");
-    items.iter().filter_map(placement).collect()
+    items.iter().filter_map(read_placement).collect()
 }
 
-fn placement(item: &TomlField<'_>) -> Option<Placement> {
-    let mut form = item.table()?;
-    let example = "\"10.1.0.0/16\"";
-    let segment = form
-        .require("segment", "write segment = \"10.1.0.0/16\"")
-        .and_then(|field| field.parsed(example, prefix));
-    let zone = form.take("zone").map(|field| field.parsed("\"hq\"", zone));
-    let pin = form.take("pin").map(|field| field.parsed("\"n1\"", node));
-    let forbid = form.take("forbid").map(|field| {
+fn read_placement(item: &TomlField<'_>) -> Option<Placement> {
+    let mut table = item.table()?;
+    let segment = table.require("segment", "write segment = \"10.1.0.0/16\"");
+    let segment = segment.and_then(|field| field.parsed("\"10.1.0.0/16\"", parse_prefix));
+    let zone = table.take("zone").map(|field| field.parsed("\"hq\"", parse_zone));
+    let pin = table.take("pin").map(|field| field.parsed("\"n1\"", parse_node_name));
+    let forbid = table.take("forbid").map(|field| {
         let names = field.list("a list such as [\"n1\"]");
-        names.iter().filter_map(|name| name.parsed("\"n1\"", node)).collect::<Vec<String>>()
+        names.iter().filter_map(|name| name.parsed("\"n1\"", parse_node_name)).collect::<Vec<String>>()
     });
-    form.finish(&["segment", "zone", "pin", "forbid"]);
-    let (pin, forbid) = (pin.unwrap_or(Some(String::new()))?, forbid.unwrap_or_default());
-    let pin = Some(pin).filter(|name| !name.is_empty());
+    table.finish(&["segment", "zone", "pin", "forbid"]);
+
+    // The key is there, but its value is invalid.
+    if matches!(pin, Some(None)) {
+        return None;
+    }
+    let pin = pin.flatten();
+    let forbid = forbid.unwrap_or_default();
+
     if pin.is_none() && forbid.is_empty() {
         item.reject("says nothing: write pin = \"n1\", forbid = [\"n2\"], or both");
         return None;
@@ -65,6 +68,7 @@ fn placement(item: &TomlField<'_>) -> Option<Placement> {
         item.reject("pins and forbids the same node: remove one of them");
         return None;
     }
+
     Some(Placement {
         segment: segment?,
         zone: zone.unwrap_or_else(|| Some(ANY_ZONE.to_owned()))?,
@@ -73,8 +77,8 @@ fn placement(item: &TomlField<'_>) -> Option<Placement> {
     })
 }
 
-/// A node's name; whether there is such a node shows in `plan --explain`, for it may join later.
-fn node(text: &str) -> Result<String, String> {
+/// Checks only the form of a node's name, because the node may join later. `plan --explain` shows whether it exists.
+fn parse_node_name(text: &str) -> Result<String, String> {
     match text.trim() {
         "" => Err("is empty: write a node's name".to_owned()),
         name if name.len() > 64 => Err("is longer than any node's name".to_owned()),

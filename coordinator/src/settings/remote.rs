@@ -41,7 +41,7 @@ pub struct RemoteSettings {
     pub private_targets: bool,
 }
 
-/// Without the section no job is denied. Lifting is allowed only at an upgraded site: see `SettingsInForce`.
+/// Without the section, no job is denied. Lifting is then allowed only at an upgraded site: see `SettingsInForce`.
 impl Default for RemoteSettings {
     fn default() -> Self {
         RemoteSettings {
@@ -69,15 +69,12 @@ impl RemoteSettings {
 /// Section `[privacy]`: the fields of a device that do not leave the site.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PrivacySettings {
-    /// Its name.
     pub name: bool,
-    /// Its location.
     pub location: bool,
-    /// Its IP address.
+    /// The IP address.
     pub address: bool,
-    /// Its MAC address.
     pub mac: bool,
-    /// Whether the findings of the exposure report do leave it.
+    /// Whether the findings of the exposure report are sent to the Web Admin.
     pub send_exposure: bool,
 }
 
@@ -95,9 +92,9 @@ pub struct ExposureSettings {
     pub check: bool,
 }
 
-pub(super) fn exposure(mut form: TomlTable<'_>) -> ExposureSettings {
-    let check = form.take("check").and_then(|field| field.boolean()) == Some(true);
-    form.finish(&["check"]);
+pub(super) fn exposure(mut table: TomlTable<'_>) -> ExposureSettings {
+    let check = table.take("check").and_then(|field| field.boolean()) == Some(true);
+    table.finish(&["check"]);
     ExposureSettings { check }
 }
 
@@ -123,16 +120,18 @@ impl UpdateSettings {
     }
 }
 
-pub(super) fn update(mut form: TomlTable<'_>, zone: &SiteTimeZone) -> UpdateSettings {
+pub(super) fn update(mut table: TomlTable<'_>, zone: &SiteTimeZone) -> UpdateSettings {
     const EXAMPLE: &str = "\"Mon-Thu 18:00-22:00\"";
     let parse = |text: &str| {
         WorkingHours::parse(text, zone).map_err(|_| {
             format!("`{text}` is not a window: write days and times such as {EXAMPLE}, or \"always\"")
         })
     };
-    let window = form.take("window").and_then(|field| field.parsed(EXAMPLE, parse));
-    let rate = form.take("rate").and_then(|field| field.number(16..=10_000_000));
-    form.finish(&["window", "rate"]);
+
+    let window = table.take("window").and_then(|field| field.parsed(EXAMPLE, parse));
+    let rate = table.take("rate").and_then(|field| field.number(16..=10_000_000));
+    table.finish(&["window", "rate"]);
+
     let default = UpdateSettings::default();
     UpdateSettings { window: window.unwrap_or(default.window), rate: rate.unwrap_or(default.rate) }
 }
@@ -141,41 +140,51 @@ fn selected(words: &[&'static str], flags: &[bool]) -> Vec<&'static str> {
     words.iter().zip(flags).filter(|(_, on)| **on).map(|(word, _)| *word).collect()
 }
 
-pub(super) fn remote(mut form: TomlTable<'_>) -> RemoteSettings {
-    let field = form.take("deny");
-    let deny = words(field.as_ref(), &JOB_KINDS);
-    if let Some(field) = field.filter(|field| field.cluster_version() < VERSION_10)
+pub(super) fn remote(mut table: TomlTable<'_>) -> RemoteSettings {
+    let field = table.take("deny");
+    let deny = read_words(field.as_ref(), &JOB_KINDS);
+    if let Some(field) = field
+        && field.cluster_version() < VERSION_10
         && let Some(kind) = deny.iter().find(|kind| matches!(**kind, "update" | "node"))
     {
         field.reject_until_upgrade(format!("`{kind}`"));
     }
-    let may_lift = words(form.take("may_lift").as_ref(), &LIFTABLE_LISTS);
+
+    let may_lift = read_words(table.take("may_lift").as_ref(), &LIFTABLE_LISTS);
     let private_targets =
-        form.take_since(VERSION_10, "private_targets").and_then(|field| field.boolean()) == Some(true);
-    form.finish(&["deny", "may_lift", "private_targets"]);
-    let (may_lift_exclude, may_lift_hide) = (may_lift.contains(&"exclude"), may_lift.contains(&"hide"));
-    RemoteSettings { is_set: true, deny, may_lift_exclude, may_lift_hide, private_targets }
+        table.take_since(VERSION_10, "private_targets").and_then(|field| field.boolean()) == Some(true);
+    table.finish(&["deny", "may_lift", "private_targets"]);
+
+    RemoteSettings {
+        is_set: true,
+        deny,
+        may_lift_exclude: may_lift.contains(&"exclude"),
+        may_lift_hide: may_lift.contains(&"hide"),
+        private_targets,
+    }
 }
 
-pub(super) fn privacy(mut form: TomlTable<'_>) -> PrivacySettings {
-    let mask = words(form.take("mask").as_ref(), &MASKABLE_FIELDS);
+pub(super) fn privacy(mut table: TomlTable<'_>) -> PrivacySettings {
+    let mask = read_words(table.take("mask").as_ref(), &MASKABLE_FIELDS);
     let send_exposure =
-        form.take_since(VERSION_11, "send_exposure").and_then(|field| field.boolean()) == Some(true);
-    form.finish(&["mask", "send_exposure"]);
+        table.take_since(VERSION_11, "send_exposure").and_then(|field| field.boolean()) == Some(true);
+    table.finish(&["mask", "send_exposure"]);
+
     let [name, location, address, mac] = MASKABLE_FIELDS.map(|field| mask.contains(&field));
     PrivacySettings { name, location, address, mac, send_exposure }
 }
 
 /// Reads a list of words from `known`, and returns them in that order. Case does not matter, and `_` or a
 /// space may stand for `-`.
-fn words(list: Option<&TomlField<'_>>, known: &[&'static str]) -> Vec<&'static str> {
+fn read_words(list: Option<&TomlField<'_>>, known: &[&'static str]) -> Vec<&'static str> {
     let example = format!("\"{}\"", known[0]);
-    let word = |text: &str| {
+    let parse_word = |text: &str| {
         let typed = text.trim().replace(['_', ' '], "-");
         let found = known.iter().copied().find(|word| word.eq_ignore_ascii_case(&typed));
         found.ok_or_else(|| format!("`{text}` is unknown: write one of {}", known.join(", ")))
     };
+
     let items = list.map_or_else(Vec::new, |list| list.list(&format!("a list such as [{example}]")));
-    let named: Vec<&str> = items.iter().filter_map(|item| item.parsed(&example, word)).collect();
+    let named: Vec<&str> = items.iter().filter_map(|item| item.parsed(&example, parse_word)).collect();
     known.iter().copied().filter(|word| named.contains(word)).collect()
 }

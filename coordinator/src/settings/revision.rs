@@ -12,13 +12,14 @@ use toml_edit::DocumentMut;
 use zeroize::Zeroizing;
 
 use super::masked::{UnmaskedText, unmask};
-use super::merge::{document, is_blank, merge, only_sections};
+use super::merge::{is_blank, merge, only_sections, parse_document};
 use super::origins::{Provenance, SettingsOrigin, SiteChoices, secret_paths, subtract};
 use super::remote::SITE_SECTIONS;
 use super::secrets::secrets;
+use super::targets::RemotePositions;
 use super::{
-    BadSettings, HttpLogin, MAX_LISTED_PROBLEMS, MailSettings, NotifyTarget, Settings, SettingsProblem,
-    credentials,
+    AlertRule, BadSettings, HttpLogin, MAX_LISTED_PROBLEMS, MailSettings, MailTls, NotifyTarget, Settings,
+    SettingsProblem, credentials,
 };
 use crate::settings;
 use crate::version::VERSION_9;
@@ -28,13 +29,14 @@ use crate::version::VERSION_9;
 pub struct SettingsInForce<'a> {
     /// With the secrets in clear.
     pub text: &'a str,
-    /// The same, parsed.
+    /// The parsed `text`.
     pub settings: &'a Settings,
-    /// Their number in the history.
+    /// The version number in the history.
     pub version: u64,
     /// The committed version of the cluster.
     pub cluster_version: u32,
-    /// The site had settings under release 0.1.0. Until it has a `[remote]` section, jobs may lift its lists.
+    /// Whether the site had settings under release 0.1.0. If so, jobs may lift its `exclude` and `hide` until it has a
+    /// `[remote]` section.
     pub is_upgraded_site: bool,
 }
 
@@ -45,11 +47,11 @@ pub struct SettingsFile<'a> {
     pub text: &'a str,
     /// Who sent it.
     pub origin: SettingsOrigin,
-    /// It adds to the settings in force, and does not replace them.
+    /// Whether it is merged into the settings in force instead of replacing them.
     pub merge: bool,
-    /// It may be empty.
+    /// Whether an empty file is accepted.
     pub force: bool,
-    /// It is an edited copy of the settings in force, so it repeats choices that are not its author's.
+    /// Whether it is an edited copy of the settings in force, and so repeats choices that its author did not make.
     pub is_edit: bool,
 }
 
@@ -57,9 +59,9 @@ pub struct SettingsFile<'a> {
 pub struct SettingsRevision {
     /// With the secrets in clear.
     pub text: Zeroizing<String>,
-    /// The same, parsed, with their provenance.
+    /// The parsed `text`, with its provenance.
     pub settings: Settings,
-    /// What the author should know.
+    /// Warnings for the file's author.
     pub warnings: Vec<String>,
 }
 
@@ -69,7 +71,7 @@ pub enum RevisionError {
     /// It has mistakes.
     #[error(transparent)]
     Bad(#[from] BadSettings),
-    /// It is probably a slip, or not possible yet.
+    /// It is probably an accident, or the cluster is too old for it.
     #[error("{0}")]
     Refused(String),
     /// The Web Admin may not make this change.
@@ -78,10 +80,7 @@ pub enum RevisionError {
 }
 
 impl SettingsInForce<'_> {
-    /// Applies a file to these settings.
-    ///
-    /// # Errors
-    /// With the reason and the fix.
+    /// Computes the settings that result from applying a file. An error gives the reason and the fix.
     pub fn revise(&self, file: SettingsFile<'_>) -> Result<SettingsRevision, RevisionError> {
         if is_blank(file.text) && !file.force {
             let effect =
@@ -91,27 +90,20 @@ impl SettingsInForce<'_> {
             )));
         }
         super::check_size(file.text)?;
+
         let unmasked = unmask(file.text, self.text, self.version)?;
-        let is_remote = file.origin == SettingsOrigin::WebAdmin;
-        // Until then the origins cannot be stored, so all of the settings must have one author.
-        let has_other_author =
-            is_remote || *self.settings.provenance() != Provenance::all_from_site(self.settings);
-        let keeps_parts = file.merge || unmasked.has_kept || file.is_edit && !is_remote;
-        if self.cluster_version < VERSION_9 && has_other_author && keeps_parts {
-            return Err(RevisionError::Refused(format!(
-                "the cluster is at version {}, which cannot combine settings from the site and from the Web Admin: \
-                 upgrade every node first, or apply a complete file with its secrets",
-                self.cluster_version
-            )));
-        }
+        self.check_single_author(file, unmasked.has_kept)?;
+
         let mut next = self.validate(&unmasked.text, file.merge)?;
-        if is_remote {
+        if file.origin == SettingsOrigin::WebAdmin {
             self.keep_site_sections(&mut next)?;
             self.keep_site_lists(&mut next)?;
             self.check_masked_conditions(&next.settings)?;
         }
+
         next.settings.provenance = Some(self.provenance_after(file, &unmasked, &next)?);
         self.check_site_passwords(file, &next.settings)?;
+
         next.warnings.extend(removal_warnings(self.settings, &next.settings));
         Ok(next)
     }
@@ -124,6 +116,23 @@ impl SettingsInForce<'_> {
         SettingsRevision { text: Zeroizing::new(self.text.to_owned()), settings, warnings: Vec::new() }
     }
 
+    /// Before cluster version 9 origins cannot be stored, so all parts of the settings must have one author.
+    fn check_single_author(&self, file: SettingsFile<'_>, keeps_secrets: bool) -> Result<(), RevisionError> {
+        let is_remote = file.origin == SettingsOrigin::WebAdmin;
+        let has_other_author =
+            is_remote || *self.settings.provenance() != Provenance::all_from_site(self.settings);
+        let keeps_parts = file.merge || keeps_secrets || file.is_edit && !is_remote;
+
+        if self.cluster_version < VERSION_9 && has_other_author && keeps_parts {
+            return Err(RevisionError::Refused(format!(
+                "the cluster is at version {}, which cannot combine settings from the site and from the Web Admin: \
+                 upgrade every node first, or apply a complete file with its secrets",
+                self.cluster_version
+            )));
+        }
+        Ok(())
+    }
+
     /// Merges if asked to, and parses. A mistake that only new files are checked for is tolerated if the
     /// settings in force have it, so that it does not block unrelated changes.
     fn validate(&self, file: &str, is_merge: bool) -> Result<SettingsRevision, BadSettings> {
@@ -131,9 +140,12 @@ impl SettingsInForce<'_> {
             Settings::parse_new_at(text, self.cluster_version).err().map_or_else(Vec::new, |bad| bad.problems)
         };
         let text = Zeroizing::new(if is_merge { merge(self.text, file)? } else { file.to_owned() });
-        let (found, known) = (problems_of(&text), problems_of(self.text));
+
+        let found = problems_of(&text);
+        let known = problems_of(self.text);
         let is_known = |problem: &SettingsProblem| known.iter().any(|known| known.reason == problem.reason);
         let (tolerated, mut problems): (Vec<_>, Vec<_>) = found.into_iter().partition(is_known);
+
         if is_merge && !problems.is_empty() {
             problems.truncate(MAX_LISTED_PROBLEMS);
             problems = relocate(problems, problems_of(file));
@@ -141,6 +153,7 @@ impl SettingsInForce<'_> {
         if !problems.is_empty() {
             return Err(BadSettings { problems });
         }
+
         let warning = |problem: SettingsProblem| format!("as before, {}: {}", problem.key, problem.reason);
         let warnings = tolerated.into_iter().map(warning).collect();
         Ok(SettingsRevision { settings: Settings::parse(&text)?, text, warnings })
@@ -148,8 +161,10 @@ impl SettingsInForce<'_> {
 
     /// Refuses a change of the site's own sections, and copies them where the file leaves them out.
     fn keep_site_sections(&self, next: &mut SettingsRevision) -> Result<(), RevisionError> {
-        let (before, after) = (self.settings, &next.settings);
-        let file = document(&next.text)?;
+        let before = self.settings;
+        let after = &next.settings;
+        let file = parse_document(&next.text)?;
+
         let is_changed = [
             before.remote != after.remote,
             before.privacy != after.privacy,
@@ -163,6 +178,7 @@ impl SettingsInForce<'_> {
                 )));
             }
         }
+
         let missing: Vec<&str> =
             SITE_SECTIONS.into_iter().filter(|section| !file.contains_key(section)).collect();
         let kept = only_sections(self.text, &missing)?;
@@ -174,9 +190,11 @@ impl SettingsInForce<'_> {
 
     /// Refuses a new condition on a masked field: whether it raises an alert would reveal the value.
     fn check_masked_conditions(&self, next: &Settings) -> Result<(), RevisionError> {
-        let (known, masked) = (&self.settings.alerts, self.settings.privacy.words());
-        for rule in next.alerts.iter().filter(|rule| known.iter().all(|old| old.condition != rule.condition))
-        {
+        let masked = self.settings.privacy.words();
+        let is_new =
+            |rule: &&AlertRule| self.settings.alerts.iter().all(|old| old.condition != rule.condition);
+
+        for rule in next.alerts.iter().filter(is_new) {
             if let Some(field) = masked.iter().find(|field| rule.condition.uses(&format!("device.{field}"))) {
                 return Err(RevisionError::Denied(format!(
                     "the rule \"{}\" uses device.{field}, which the site keeps private: ask the site's administrator to set this rule",
@@ -189,16 +207,22 @@ impl SettingsInForce<'_> {
 
     /// Puts back what the site set in `exclude` and `hide`, unless `[remote]` lets the Web Admin lift it.
     fn keep_site_lists(&self, next: &mut SettingsRevision) -> Result<(), BadSettings> {
-        let (provenance, remote) = (self.settings.provenance(), &self.settings.remote);
+        let remote = &self.settings.remote;
         let is_protected_by_default = !remote.is_set && !self.is_upgraded_site;
-        let (site, before, after) =
-            (&provenance.site, &self.settings.discovery, next.settings.discovery.clone());
+
+        let provenance = self.settings.provenance();
+        let site = &provenance.site;
+        let before = &self.settings.discovery;
+        let after = next.settings.discovery.clone();
+
         for (key, may_lift, own, before, after) in [
             ("exclude", remote.may_lift_exclude, &site.exclude, &before.exclude, &after.exclude),
             ("hide", remote.may_lift_hide, &site.hide, &before.hide, &after.hide),
         ] {
+            // The site's own entries that are still in force, and those of them that `after` drops.
             let in_force = subtract(own, &subtract(own, before));
             let lifted: Vec<String> = subtract(&in_force, after).iter().map(IpNet::to_string).collect();
+
             if (is_protected_by_default || !may_lift) && !lifted.is_empty() {
                 next.add(&format!("[discovery]\n{key} = {lifted:?}\n"))?;
                 // The Web Admin is not told which addresses are hidden.
@@ -211,6 +235,7 @@ impl SettingsInForce<'_> {
         Ok(())
     }
 
+    /// Works out which parts of the `next` settings come from the Web Admin, and what the site has chosen.
     fn provenance_after(
         &self,
         file: SettingsFile<'_>,
@@ -220,22 +245,15 @@ impl SettingsInForce<'_> {
         let is_remote = file.origin == SettingsOrigin::WebAdmin;
         let before = self.settings.provenance();
         let merged = match file.merge {
-            true => document(&unmasked.text)?,
+            true => parse_document(&unmasked.text)?,
             false => DocumentMut::new(),
         };
-        let is_new_relay = relay(self.settings.mail.as_ref()) != relay(next.settings.mail.as_ref());
-        let rules =
-            Settings::parse(&only_sections(&merged.to_string(), &["alert"])?.to_string()).unwrap_or_default();
-        let is_typed = |url: &str| {
-            url.splitn(4, ['/', '?', '#'])
-                .nth(3)
-                .is_some_and(|rest| unmasked.typed.iter().any(|it| it == rest))
-        };
-        let remote_targets = self.settings.remote_targets_after(&next.settings, file.origin, |target| {
-            rules.targets().any(|named| named == target)
-                || matches!(target, NotifyTarget::Webhook { url, .. } if is_typed(url.expose()))
-        });
-        if !(is_remote || file.merge || file.is_edit || unmasked.has_kept) {
+        let is_new_relay =
+            login_destination(self.settings.mail.as_ref()) != login_destination(next.settings.mail.as_ref());
+        let remote_targets = self.next_remote_targets(file.origin, &merged, unmasked, &next.settings)?;
+
+        let is_complete_site_file = !(is_remote || file.merge || file.is_edit || unmasked.has_kept);
+        if is_complete_site_file {
             // The output of `settings show` repeats a relay without a login, which the site never chose.
             let remote_relay =
                 before.remote_relay && !is_new_relay && next.settings.is_site_mail_login().is_none();
@@ -245,36 +263,61 @@ impl SettingsInForce<'_> {
                 ..Provenance::all_from_site(&next.settings)
             });
         }
+
+        // A secret is the Web Admin's if it supplied that value, earlier or in this file.
         let stored = DeTable::parse(self.text).map_err(|error| super::syntax_error(self.text, &error))?;
         let supplied = secrets(stored.get_ref())
             .into_iter()
             .filter(|secret| before.remote_secrets.contains(&secret.path));
-        let typed = unmasked.typed.iter().map(String::as_str).filter(|_| is_remote);
-        let known: BTreeSet<&str> = supplied.map(|secret| secret.value).chain(typed).collect();
+        let mut remote_values: BTreeSet<&str> = supplied.map(|secret| secret.value).collect();
+        if is_remote {
+            remote_values.extend(unmasked.typed.iter().map(String::as_str));
+        }
+        let remote_secrets = secret_paths(&next.text, |_, value| remote_values.contains(value));
+
         let names_relay = merged.get("mail").is_some_and(|mail| mail.get("relay").is_some());
+        let is_remote_relay = match is_remote {
+            true => before.remote_relay || is_new_relay,
+            false => before.remote_relay && !is_new_relay && !names_relay,
+        };
+        let remote_relay = is_remote_relay && next.settings.mail.is_some();
+
         let named = only_sections(&merged.to_string(), &["discovery", "http"])?;
-        Ok(Provenance {
-            remote_secrets: secret_paths(&next.text, |_, value| known.contains(value)),
-            remote_targets,
-            remote_relay: match is_remote {
-                true => before.remote_relay || is_new_relay,
-                false => before.remote_relay && !is_new_relay && !names_relay,
-            } && next.settings.mail.is_some(),
-            site: match is_remote {
-                true => before.site.clone(),
-                false => before.site.after_edit(self.settings, &next.settings, &named),
-            },
-        })
+        let site = match is_remote {
+            true => before.site.clone(),
+            false => before.site.after_edit(self.settings, &next.settings, &named),
+        };
+
+        Ok(Provenance { remote_secrets, remote_relay, remote_targets, site })
     }
 
-    /// Refuses settings that would send a password from the site to a relay or segment of the Web Admin's.
+    /// The Web Admin's notification targets in `next`. The file names a target if one of its `merged` rules has it, or
+    /// if it writes out the webhook's secret.
+    fn next_remote_targets(
+        &self,
+        origin: SettingsOrigin,
+        merged: &DocumentMut,
+        unmasked: &UnmaskedText,
+        next: &Settings,
+    ) -> Result<RemotePositions, BadSettings> {
+        let rules_text = only_sections(&merged.to_string(), &["alert"])?.to_string();
+        let rules = Settings::parse(&rules_text).unwrap_or_default();
+        let is_typed = |url: &str| {
+            let after_host = url.splitn(4, ['/', '?', '#']).nth(3);
+            after_host.is_some_and(|secret| unmasked.typed.iter().any(|typed| typed == secret))
+        };
+
+        Ok(self.settings.remote_targets_after(next, origin, |target| {
+            rules.targets().any(|named| named == target)
+                || matches!(target, NotifyTarget::Webhook { url, .. } if is_typed(url.expose()))
+        }))
+    }
+
+    /// Refuses settings that would send a password from the site to a relay or segment that the Web Admin chose.
     fn check_site_passwords(&self, file: SettingsFile<'_>, next: &Settings) -> Result<(), RevisionError> {
         if next.is_site_mail_login() == Some(true) && next.provenance().remote_relay {
-            let key = if next.mail.as_ref().is_some_and(|mail| mail.oauth.is_some()) {
-                "client_secret"
-            } else {
-                "password"
-            };
+            let uses_oauth = next.mail.as_ref().is_some_and(|mail| mail.oauth.is_some());
+            let key = if uses_oauth { "client_secret" } else { "password" };
             return Err(match file.origin {
                 SettingsOrigin::WebAdmin => RevisionError::Denied(format!(
                     "mail.{key} was entered on site, and is not sent to another relay: send a {key} for the \
@@ -286,23 +329,23 @@ impl SettingsInForce<'_> {
                 )),
             });
         }
+
         let was_allowed = |login: &HttpLogin| {
             self.settings.http_logins.iter().any(|before| {
                 let fits_zone = before.zone == login.zone || before.zone == quire_proto::id::ANY_ZONE;
                 before.password == login.password && fits_zone && before.segment.contains(&login.segment)
             })
         };
-        match next
-            .site_logins()
-            .find(|(_, login)| file.origin == SettingsOrigin::WebAdmin && !was_allowed(login))
+        if file.origin == SettingsOrigin::WebAdmin
+            && let Some((index, _)) = next.site_logins().find(|(_, login)| !was_allowed(login))
         {
-            Some((index, _)) => Err(RevisionError::Denied(format!(
+            return Err(RevisionError::Denied(format!(
                 "http_login[{}].password was entered on site, and is not offered in another segment or zone: \
                  write the password itself",
                 index + 1
-            ))),
-            None => Ok(()),
+            )));
         }
+        Ok(())
     }
 }
 
@@ -314,14 +357,22 @@ impl SettingsRevision {
     }
 }
 
-/// What decides where the mail login is sent.
-fn relay(mail: Option<&MailSettings>) -> Option<(&str, u16, super::MailTls, Option<&str>)> {
-    mail.map(|mail| {
-        (mail.host.as_str(), mail.port, mail.tls, mail.oauth.as_ref().map(|it| it.token_url.as_str()))
-    })
+/// The mail settings that decide where the mail login is sent.
+#[derive(PartialEq)]
+struct LoginDestination<'a> {
+    host: &'a str,
+    port: u16,
+    tls: MailTls,
+    token_url: Option<&'a str>,
 }
 
-/// Gives the problems of merged settings their lines in the merged file, where that has the same problem.
+fn login_destination(mail: Option<&MailSettings>) -> Option<LoginDestination<'_>> {
+    let mail = mail?;
+    let token_url = mail.oauth.as_ref().map(|oauth| oauth.token_url.as_str());
+    Some(LoginDestination { host: &mail.host, port: mail.port, tls: mail.tls, token_url })
+}
+
+/// Moves each problem of the merged settings to its line in the user's file, if the file alone has the same problem.
 fn relocate(merged: Vec<SettingsProblem>, mut in_file: Vec<SettingsProblem>) -> Vec<SettingsProblem> {
     let mut relocate =
         |problem: SettingsProblem| match in_file.iter().position(|own| own.reason == problem.reason) {
@@ -332,6 +383,7 @@ fn relocate(merged: Vec<SettingsProblem>, mut in_file: Vec<SettingsProblem>) -> 
                 SettingsProblem { reason, ..problem }
             }
         };
+
     let mut problems: Vec<SettingsProblem> = merged.into_iter().map(&mut relocate).collect();
     problems.sort_by_key(|problem| problem.line);
     problems
@@ -348,6 +400,7 @@ pub fn removal_warnings(before: &Settings, after: &Settings) -> Vec<String> {
         ("denials of [remote]", !before.remote.deny.is_empty() && after.remote.deny.is_empty()),
         ("masks of [privacy]", !before.privacy.words().is_empty() && after.privacy.words().is_empty()),
     ];
+
     let warning = |(what, _)| {
         format!(
             "this removes all {what}, because a file replaces the settings. To add to them, use --merge; \
@@ -362,10 +415,10 @@ pub fn has_site_sections(text: &str) -> bool {
     only_sections(text, &SITE_SECTIONS).is_ok_and(|sections| !sections.is_empty())
 }
 
-/// Networks that one warning names.
+/// The most networks that one warning names.
 const MAX_NAMED: usize = 8;
 
-/// The first of some names, and how many more there are.
+/// Joins the first few names, and says how many more there are.
 pub fn name_list(mut names: Vec<String>) -> String {
     let more = names.split_off(names.len().min(MAX_NAMED)).len();
     if more == 0 { names.join(", ") } else { format!("{} and {more} more", names.join(", ")) }

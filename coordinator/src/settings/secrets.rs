@@ -20,17 +20,16 @@ pub(super) const REDACTED: &str = "…";
 /// The prefix of a sealed secret.
 pub(super) const SEALED_PREFIX: &str = "sealed:";
 
-/// A text that must not be seen: wiped on drop, blank in Debug output.
+/// A text that must not be shown. It is wiped on drop and redacted in Debug output.
 #[derive(Clone, PartialEq, Eq, Zeroize, ZeroizeOnDrop)]
 pub struct Secret(String);
 
 impl Secret {
-    /// Hides a text.
     pub fn new(text: impl Into<String>) -> Self {
         Secret(text.into())
     }
 
-    /// The text itself, for the one who sends it.
+    /// The text in clear, for the code that sends it.
     pub fn expose(&self) -> &str {
         &self.0
     }
@@ -53,28 +52,24 @@ const SECRET_KEYS: [(&str, &[&str]); 4] = [
 /// The prefix of a webhook target. The part after its host is the secret.
 const WEBHOOK_PREFIX: &str = "webhook:";
 
-/// Replaces every secret that is not sealed yet by what `seal` makes of it, which must start with `sealed:`.
+/// Replaces every secret that is not sealed yet with the result of `seal`, which must start with `sealed:`.
+/// Fails if the text is not TOML.
 ///
 /// `seal` gets the secret's path (`snmp[1].community`), which it may bind to, and the clear text.
-///
-/// # Errors
-/// When the text is not TOML.
 pub fn seal_secrets(text: &str, seal: &mut dyn FnMut(&str, &str) -> String) -> Result<String, BadSettings> {
-    replace(text, &mut |path, value| match value.starts_with(SEALED_PREFIX) {
+    rewrite_secrets(text, &mut |path, value| match value.starts_with(SEALED_PREFIX) {
         true => Ok(None),
         false => Ok(Some(seal(path, value))),
     })
 }
 
-/// Replaces every sealed secret by what `open` makes of it; `None` says that the key does not fit.
-///
-/// # Errors
-/// When the text is not TOML or a secret cannot be opened.
+/// Replaces every sealed secret with the result of `open`, which returns `None` if the key does not fit. Fails in that
+/// case, or if the text is not TOML.
 pub fn open_secrets(
     text: &str,
     open: &mut dyn FnMut(&str, &str) -> Option<String>,
 ) -> Result<String, BadSettings> {
-    replace(text, &mut |path, value| match value.starts_with(SEALED_PREFIX) {
+    rewrite_secrets(text, &mut |path, value| match value.starts_with(SEALED_PREFIX) {
         false => Ok(None),
         true => match open(path, value) {
             Some(clear) => Ok(Some(clear)),
@@ -85,17 +80,18 @@ pub fn open_secrets(
     })
 }
 
-/// For people: every secret, sealed or not, becomes `…`. A text that is not TOML becomes one comment.
+/// The text for display: every secret, sealed or not, becomes `…`. A text that is not TOML becomes one comment.
 pub fn redact(text: &str) -> String {
-    replace(text, &mut |_, _| Ok(Some(REDACTED.to_owned())))
+    rewrite_secrets(text, &mut |_, _| Ok(Some(REDACTED.to_owned())))
         .unwrap_or_else(|_| "# these settings are not readable as TOML\n".to_owned())
 }
 
-/// Decides about one secret by path and value: the new value, or `None` to leave it alone.
+/// Takes a secret's path and value, and returns the new value, or `None` to keep it.
 type SecretRewrite<'c> = dyn FnMut(&str, &str) -> Result<Option<String>, String> + 'c;
 
-fn replace(text: &str, change: &mut SecretRewrite<'_>) -> Result<String, BadSettings> {
+fn rewrite_secrets(text: &str, change: &mut SecretRewrite<'_>) -> Result<String, BadSettings> {
     let root = DeTable::parse(text).map_err(|error| syntax_error(text, &error))?;
+
     let mut edits = Vec::new();
     let problems = ProblemCollector::of(text, false);
     for SecretSpan { path, span, open, value, .. } in secrets(root.get_ref()) {
@@ -105,6 +101,7 @@ fn replace(text: &str, change: &mut SecretRewrite<'_>) -> Result<String, BadSett
             Err(reason) => problems.add(span.start, &path, reason),
         }
     }
+
     let problems = problems.into_sorted();
     if !problems.is_empty() {
         return Err(BadSettings { problems });
@@ -115,14 +112,15 @@ fn replace(text: &str, change: &mut SecretRewrite<'_>) -> Result<String, BadSett
 /// Replaces ranges of a text that do not overlap.
 pub(super) fn apply_edits(text: &str, mut edits: Vec<(std::ops::Range<usize>, String)>) -> String {
     edits.sort_by_key(|(span, _)| span.start);
+
     let mut out = String::with_capacity(text.len() + 64 * edits.len());
-    let mut done = 0;
+    let mut copied_to = 0;
     for (span, new) in edits {
-        out.push_str(&text[done..span.start]);
+        out.push_str(&text[copied_to..span.start]);
         out.push_str(&new);
-        done = span.end;
+        copied_to = span.end;
     }
-    out.push_str(&text[done..]);
+    out.push_str(&text[copied_to..]);
     out
 }
 
@@ -130,13 +128,13 @@ pub(super) fn apply_edits(text: &str, mut edits: Vec<(std::ops::Range<usize>, St
 pub(super) struct SecretSpan<'a> {
     pub(super) path: String,
     pub(super) section: &'static str,
-    /// The entry's place in its section, counted from 1.
+    /// The entry's position in its section, counted from 1.
     pub(super) number: usize,
     pub(super) entry: &'a DeTable<'a>,
     pub(super) key: &'static str,
-    /// Of the whole value.
+    /// The byte range of the whole TOML value.
     pub(super) span: std::ops::Range<usize>,
-    /// The part before the secret, which everybody may see.
+    /// The public part before the secret. It is empty except for a webhook.
     pub(super) open: &'a str,
     pub(super) value: &'a str,
 }
@@ -147,16 +145,11 @@ impl SecretSpan<'_> {
     }
 }
 
+/// Finds all secrets in parsed settings.
 pub(super) fn secrets<'a>(root: &'a DeTable<'a>) -> Vec<SecretSpan<'a>> {
     let mut found = Vec::new();
     for (section, keys) in SECRET_KEYS {
-        let entries: Vec<&DeValue<'_>> = match root.get(section).map(|value| value.get_ref()) {
-            Some(DeValue::Array(entries)) => entries.iter().map(|entry| entry.get_ref()).collect(),
-            // Not what the settings want ([[snmp]] is a list), but still nothing to show.
-            Some(table @ DeValue::Table(_)) => vec![table],
-            _ => Vec::new(),
-        };
-        for (entry, number) in entries.into_iter().zip(1..) {
+        for (entry, number) in section_entries(root, section).into_iter().zip(1..) {
             let Some(entry) = entry.as_table() else { continue };
             for &key in keys {
                 let Some(value) = entry.get(key) else { continue };
@@ -171,6 +164,7 @@ pub(super) fn secrets<'a>(root: &'a DeTable<'a>) -> Vec<SecretSpan<'a>> {
                     open,
                     value,
                 };
+
                 match value.get_ref() {
                     DeValue::String(clear) => found.push(secret(path, value.span(), "", clear.as_ref())),
                     DeValue::Array(targets) => {
@@ -187,12 +181,24 @@ pub(super) fn secrets<'a>(root: &'a DeTable<'a>) -> Vec<SecretSpan<'a>> {
     found
 }
 
-/// Splits a webhook target into its open part, up to the separator after the host, and its secret.
+/// The entries of a list of tables, or a single table as one entry.
+fn section_entries<'a>(root: &'a DeTable<'a>, section: &str) -> Vec<&'a DeValue<'a>> {
+    match root.get(section).map(|value| value.get_ref()) {
+        Some(DeValue::Array(entries)) => entries.iter().map(|entry| entry.get_ref()).collect(),
+        // This includes `[snmp]` written for `[[snmp]]`, which is invalid but must not reveal its secrets.
+        Some(table @ DeValue::Table(_)) => vec![table],
+        _ => Vec::new(),
+    }
+}
+
+/// Splits a webhook target into its public part, up to the separator after the host, and its secret.
 fn split_webhook(target: &str) -> Option<(&str, &str)> {
     let address = target.strip_prefix(WEBHOOK_PREFIX)?;
     let scheme = address.find("://").map_or(0, |at| at + 3);
     let separator = scheme + address[scheme..].find(['/', '?', '#'])?;
-    Some(target.split_at(WEBHOOK_PREFIX.len() + separator + 1)).filter(|(_, secret)| !secret.is_empty())
+
+    let (open, secret) = target.split_at(WEBHOOK_PREFIX.len() + separator + 1);
+    if secret.is_empty() { None } else { Some((open, secret)) }
 }
 
 /// A TOML basic string.
@@ -219,7 +225,7 @@ mod tests {
         user = \"meter\"\nauth = \"sha256\"\nauth_pass = \"correct horse\"\npermission = \"CISO\"\n\
         [[http_login]]\nsegment = \"10.1.0.0/16\"\nuser = \"viewer\"\npassword = \"\"\"top \"secret\"\\n\"\"\"\n";
 
-    /// No cipher: the tests only need something that can be undone.
+    /// Not a cipher: the tests only need something reversible.
     fn seal(path: &str, clear: &str) -> String {
         format!("sealed:{path}:{}", clear.chars().rev().collect::<String>())
     }
@@ -232,24 +238,22 @@ mod tests {
     #[test]
     fn sealing_hides_every_secret_and_keeps_the_rest() {
         let sealed = seal_secrets(TEXT, &mut seal).unwrap();
+
         assert!(sealed.contains("# ours") && sealed.contains("# old") && sealed.contains("sha256"));
         for secret in ["pub\\lic", "correct horse", "top "] {
             assert!(!sealed.contains(secret), "{sealed}");
         }
         assert_eq!(seal_secrets(&sealed, &mut seal).unwrap(), sealed, "sealing twice changes nothing");
+
         let opened = open_secrets(&sealed, &mut open).unwrap();
         assert_eq!(Settings::parse(&opened).unwrap(), Settings::parse(TEXT).unwrap());
-        assert!(
-            Settings::parse(&sealed).unwrap().snmp[0]
-                .community()
-                .unwrap()
-                .expose()
-                .starts_with(SEALED_PREFIX)
-        );
+
+        let settings = Settings::parse(&sealed).unwrap();
+        assert!(settings.snmp[0].community().unwrap().expose().starts_with(SEALED_PREFIX));
     }
 
     #[test]
-    fn people_see_no_secret_and_cannot_apply_what_they_see() {
+    fn redacted_settings_show_no_secret_and_are_refused_by_the_parser() {
         for text in [TEXT.to_owned(), seal_secrets(TEXT, &mut seal).unwrap()] {
             let shown = redact(&text);
             assert_eq!(shown.matches("\"…\"").count(), 3, "{shown}");
@@ -257,21 +261,24 @@ mod tests {
             let refused = Settings::parse(&shown).unwrap_err().to_string();
             assert!(refused.starts_with("line 4: snmp[1].community: "), "{refused}");
         }
+
         assert!(!format!("{:?}", Settings::parse(TEXT).unwrap()).contains("horse"));
         assert!(!redact("[[snmp]\ncommunity='x'").contains("community"));
     }
 
     #[test]
-    fn a_foreign_seal_names_the_line() {
+    fn secret_sealed_by_another_cluster_is_refused_with_its_line() {
         let text = "\n[[snmp]]\nversion = \"2c\"\ncommunity = \"sealed:elsewhere\"\n";
+
         let refused = open_secrets(text, &mut open).unwrap_err().to_string();
+
         assert!(refused.starts_with("line 4: snmp[1].community: "), "{refused}");
         assert!(!refused.contains("elsewhere"));
     }
 
     proptest! {
         #[test]
-        fn any_secret_comes_back(clear in "\\PC{1,30}|[\\x00-\\x7f]{1,30}") {
+        fn any_secret_survives_sealing_and_opening(clear in "\\PC{1,30}|[\\x00-\\x7f]{1,30}") {
             let text = format!("[[snmp]]\nversion = \"2c\"\ncommunity = {}\n", quoted(&clear));
             let sealed = seal_secrets(&text, &mut seal).unwrap();
             let opened = open_secrets(&sealed, &mut open).unwrap();

@@ -10,28 +10,28 @@ use quire_proto::input::{TargetKind, parse_targets};
 
 use super::form::{ProblemCollector, TomlField};
 use super::labels::{self, NetworkLabel, NetworkLabels};
-use super::{DiscoverySettings, zone};
+use super::{DiscoverySettings, parse_zone};
 use crate::network::ip_set::IpSet;
 use crate::network::{self, MIN_V4_PREFIX_LEN};
 
 /// A segment with more IPv4 addresses than this needs `confirm_large`.
 const MAX_UNCONFIRMED_ADDRESSES: u64 = 1u64 << (32 - MIN_V4_PREFIX_LEN);
-/// The usual IPv4 subnet.
-const V4_SUBNET: u8 = 24;
+/// The prefix length of the usual IPv4 subnet.
+const V4_SUBNET_LEN: u8 = 24;
 
 /// One prefix to search.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Segment {
     /// Without host bits.
     pub prefix: IpNet,
-    /// Whose network it is; [`ANY_ZONE`] where the text names none.
+    /// The zone that the network belongs to; [`ANY_ZONE`] if the settings name none.
     pub zone: String,
-    /// The first and last address of the range that it is a part of, if the text names one.
+    /// If it is part of a range in the settings, that range's first and last address.
     pub range: Option<(Ipv4Addr, Ipv4Addr)>,
 }
 
 impl Segment {
-    /// What the text names: the prefix, or the whole range.
+    /// Its name as in the settings: the prefix, or the whole range.
     pub fn name(&self) -> String {
         match self.range {
             Some((first, last)) => format!("{first}-{last}"),
@@ -54,19 +54,20 @@ impl DiscoverySettings {
 
     /// The segments as the text lists them, with the prefixes of one range grouped together.
     pub fn entries(&self) -> impl Iterator<Item = &[Segment]> {
-        let same = |a: &Segment, b: &Segment| a.range.is_some() && (a.range, &a.zone) == (b.range, &b.zone);
-        self.segments.chunk_by(same)
+        let same_range =
+            |a: &Segment, b: &Segment| a.range.is_some() && a.range == b.range && a.zone == b.zone;
+        self.segments.chunk_by(same_range)
     }
 
-    /// Those [`Self::entries`] without a zone that segments with a zone cover entirely.
+    /// The [`Self::entries`] that have no zone and are entirely covered by segments with a zone.
     pub fn shadowed_entries(&self) -> Vec<&[Segment]> {
-        let zoned = zoned(&self.segments);
+        let zoned = zoned_addresses(&self.segments);
         self.entries().filter(|parts| is_shadowed(parts, &zoned)).collect()
     }
 }
 
-/// What segments with a zone cover: those without one leave it out (`planner::units_of`).
-fn zoned<'s>(segments: impl IntoIterator<Item = &'s Segment>) -> IpSet {
+/// The addresses that segments with a zone cover. Segments without a zone leave these out (`planner::units_of`).
+fn zoned_addresses<'s>(segments: impl IntoIterator<Item = &'s Segment>) -> IpSet {
     let zoned = segments.into_iter().filter(|part| part.zone != ANY_ZONE);
     IpSet::of(&zoned.map(|part| part.prefix).collect::<Vec<_>>())
 }
@@ -75,20 +76,21 @@ fn is_shadowed(parts: &[Segment], zoned: &IpSet) -> bool {
     parts.iter().all(|part| part.zone == ANY_ZONE && zoned.covers(part.prefix))
 }
 
-/// All of the list; what is wrong is noted.
+/// Reads all items of the list. Invalid ones are reported and left out.
 pub(super) fn read(list: &TomlField<'_>, problems: &ProblemCollector) -> (Vec<Segment>, NetworkLabels) {
     let mut labels = NetworkLabels::default();
     let mut first_seen = BTreeMap::new();
     let mut named = Vec::new();
     for item in list.list("a list of prefixes") {
-        let Some((parts, label)) = segment(&item) else { continue };
+        let Some((parts, label)) = read_segment(&item) else { continue };
         if problems.is_new
             && let Some(why) = parts.iter().find_map(|part| has_hosts(part.prefix).err())
         {
             item.reject(why);
             continue;
         }
-        // Ranges that are alike have parts that are alike.
+
+        // Equal ranges have equal parts, so the first part is enough to find a duplicate.
         let Some(first) = parts.first() else { continue };
         match first_seen.get(first) {
             Some(at) => {
@@ -105,9 +107,11 @@ pub(super) fn read(list: &TomlField<'_>, problems: &ProblemCollector) -> (Vec<Se
             }
         }
     }
+
     if problems.is_new {
         refuse_shadowed(&named, problems);
     }
+
     let segments: Vec<Segment> = named.into_iter().flat_map(|(_, parts)| parts).collect();
     let units: u64 = segments.iter().map(|part| network::unit_count(part.prefix)).sum();
     if problems.is_new && units > network::MAX_UNITS as u64 {
@@ -116,45 +120,49 @@ pub(super) fn read(list: &TomlField<'_>, problems: &ProblemCollector) -> (Vec<Se
             network::MAX_UNITS
         ));
     }
+
     (segments, labels)
 }
 
-/// For each prefix with a zone: the list items that name it, and their zones.
+/// For each prefix with a zone: the index and the zone of each list item that names it.
 type ZonedPrefixes<'n> = BTreeMap<IpNet, Vec<(usize, &'n str)>>;
 
-/// Who takes something of a prefix: those within it, and those around it.
+/// The items whose prefixes lie within `prefix` or contain it.
 fn overlapping<'m, 'n>(
-    takers: &'m ZonedPrefixes<'n>,
+    zoned_prefixes: &'m ZonedPrefixes<'n>,
     prefix: IpNet,
 ) -> impl Iterator<Item = &'m (usize, &'n str)> {
-    // A prefix stands right before all that lie in it.
-    let within = takers.range(prefix..).take_while(move |(other, _)| prefix.contains(*other));
+    // In the map's order, a prefix comes right before all prefixes that lie in it.
+    let within = zoned_prefixes.range(prefix..).take_while(move |(other, _)| prefix.contains(*other));
     let around = std::iter::successors(prefix.supernet(), IpNet::supernet);
-    within.map(|(_, items)| items).chain(around.filter_map(move |net| takers.get(&net))).flatten()
+    within.map(|(_, items)| items).chain(around.filter_map(move |net| zoned_prefixes.get(&net))).flatten()
 }
 
-/// Refuses entries without a zone that segments with a zone cover entirely. The operator may mean the same
-/// network, or another one that no node would read any more.
+/// Refuses entries without a zone that segments with a zone cover entirely. The operator may mean the same network, or
+/// a different one, which no node would then read.
 fn refuse_shadowed(named: &[(TomlField<'_>, Vec<Segment>)], problems: &ProblemCollector) {
-    let zoned = zoned(named.iter().flat_map(|(_, parts)| parts));
-    let mut takers = ZonedPrefixes::new();
+    let zoned = zoned_addresses(named.iter().flat_map(|(_, parts)| parts));
+    let mut zoned_prefixes = ZonedPrefixes::new();
     for (n, (_, parts)) in named.iter().enumerate() {
         for part in parts.iter().filter(|part| part.zone != ANY_ZONE) {
-            takers.entry(part.prefix).or_default().push((n, part.zone.as_str()));
+            zoned_prefixes.entry(part.prefix).or_default().push((n, part.zone.as_str()));
         }
     }
+
     for (item, parts) in named.iter().filter(|(_, parts)| is_shadowed(parts, &zoned)) {
+        // For each zone that covers a part of this entry, the first item that does so.
         let mut by_zone: BTreeMap<&str, usize> = BTreeMap::new();
-        for (n, zone) in parts.iter().flat_map(|part| overlapping(&takers, part.prefix)) {
+        for (n, zone) in parts.iter().flat_map(|part| overlapping(&zoned_prefixes, part.prefix)) {
             by_zone.entry(*zone).and_modify(|first| *first = (*first).min(*n)).or_insert(*n);
         }
+
         let Some(first) = parts.first() else { continue };
         let zones = by_zone.keys().copied().collect::<Vec<_>>().join(" or ");
-        let names = |(zone, n): (&&str, &usize)| {
-            let taker = &named[*n].0;
-            format!("{} in line {} names it in zone {zone}", taker.path, problems.line_of(taker.at))
+        let describe = |(zone, n): (&&str, &usize)| {
+            let other_item = &named[*n].0;
+            format!("{} in line {} names it in zone {zone}", other_item.path, problems.line_of(other_item.at))
         };
-        let why = by_zone.iter().map(names).collect::<Vec<_>>().join(", and ");
+        let why = by_zone.iter().map(describe).collect::<Vec<_>>().join(", and ");
         item.reject(format_args!(
             "{} has no zone, and only nodes of zone {zones} would read it, because {why}: remove this one, or, if it \
              is another network, write its zone, too",
@@ -164,28 +172,32 @@ fn refuse_shadowed(named: &[(TomlField<'_>, Vec<Segment>)], problems: &ProblemCo
 }
 
 /// One item: a prefix or the parts of a range, with its name and location.
-fn segment(item: &TomlField<'_>) -> Option<(Vec<Segment>, NetworkLabel)> {
+fn read_segment(item: &TomlField<'_>) -> Option<(Vec<Segment>, NetworkLabel)> {
     let example = "\"10.1.0.0/16\"";
     if !item.is_table() {
-        let parts = parsed_target(item, example, parts).filter(|parts| size_is_fine(item, parts, false))?;
+        let parts =
+            read_target(item, example, parse_segments).filter(|parts| check_size(item, parts, false))?;
         return Some((parts, NetworkLabel::default()));
     }
-    let mut form = item.table()?;
-    let prefix = form.require("prefix", "write prefix = \"10.1.0.0/16\"");
-    let prefix = prefix.and_then(|field| parsed_target(&field, example, parts));
-    let zone = form.take("zone").map(|field| field.parsed("\"hq\"", zone));
-    let confirmed = form.take("confirm_large").and_then(|field| field.boolean()).unwrap_or(false);
-    let label = labels::read(&mut form);
-    form.finish(&["prefix", "name", "location", "zone", "confirm_large"]);
-    let parts = prefix.filter(|parts| size_is_fine(item, parts, confirmed))?;
+
+    let mut table = item.table()?;
+    let prefix = table.require("prefix", "write prefix = \"10.1.0.0/16\"");
+    let parts = prefix.and_then(|field| read_target(&field, example, parse_segments));
+    let zone = table.take("zone").map(|field| field.parsed("\"hq\"", parse_zone));
+    let confirmed = table.take("confirm_large").and_then(|field| field.boolean()).unwrap_or(false);
+    let label = labels::read(&mut table);
+    table.finish(&["prefix", "name", "location", "zone", "confirm_large"]);
+
+    let parts = parts.filter(|parts| check_size(item, parts, confirmed))?;
     let zone = zone.unwrap_or_else(|| Some(ANY_ZONE.to_owned()))?;
     Some((parts.into_iter().map(|part| Segment { zone: zone.clone(), ..part }).collect(), label))
 }
 
-/// A whole site.
+/// The shortest IPv6 prefix that is accepted with hints: that of a whole site.
 const MIN_HINTED_V6_PREFIX: u8 = 48;
 
-fn size_is_fine(item: &TomlField<'_>, parts: &[Segment], confirmed: bool) -> bool {
+/// Whether a segment is small enough to search. Reports a problem if it is not.
+fn check_size(item: &TomlField<'_>, parts: &[Segment], confirmed: bool) -> bool {
     let mut addresses = 0;
     for part in parts {
         match part.prefix {
@@ -201,6 +213,7 @@ fn size_is_fine(item: &TomlField<'_>, parts: &[Segment], confirmed: bool) -> boo
             IpNet::V6(_) => {}
         }
     }
+
     if addresses > MAX_UNCONFIRMED_ADDRESSES && !confirmed {
         let name = parts.first().map(Segment::name).unwrap_or_default();
         item.reject(format_args!(
@@ -213,18 +226,18 @@ fn size_is_fine(item: &TomlField<'_>, parts: &[Segment], confirmed: bool) -> boo
 
 /// One item of `exclude` or `hide`.
 pub(super) fn addresses(item: &TomlField<'_>) -> Option<Vec<IpNet>> {
-    parsed_target(item, "\"10.1.0.5\"", prefixes)
+    read_target(item, "\"10.1.0.5\"", parse_prefixes)
 }
 
-/// Parses an item. In a new file a netmask that stands alone is refused; earlier releases took it for an address.
-fn parsed_target<T>(item: &TomlField<'_>, example: &str, parse: fn(&str) -> Result<T, String>) -> Option<T> {
-    item.parsed(example, |text| match notation_problem(text).filter(|_| item.is_new()) {
-        Some(problem) => Err(problem),
-        None => parse(text),
+/// Parses an item. In new settings a lone netmask is refused; earlier releases took it for an address.
+fn read_target<T>(item: &TomlField<'_>, example: &str, parse: fn(&str) -> Result<T, String>) -> Option<T> {
+    item.parsed(example, |text| match notation_problem(text) {
+        Some(problem) if item.is_new() => Err(problem),
+        Some(_) | None => parse(text),
     })
 }
 
-/// Why a text was not rewritten into addresses, where more can be said than that it is no prefix.
+/// Why `normalize` could not rewrite a text into addresses, if there is a more specific reason than "not a prefix".
 fn notation_problem(text: &str) -> Option<String> {
     match parse_targets(text).map_err(|error| error.cause) {
         Ok(targets) => targets.iter().find_map(|target| match &target.kind {
@@ -238,26 +251,29 @@ fn notation_problem(text: &str) -> Option<String> {
     }
 }
 
-/// What a text names, for all zones.
-fn parts(text: &str) -> Result<Vec<Segment>, String> {
+/// The segments that a prefix, an address or a range consists of, without a zone.
+fn parse_segments(text: &str) -> Result<Vec<Segment>, String> {
     let part = |prefix, range| Segment { prefix, zone: ANY_ZONE.to_owned(), range };
-    let range = range(text)?;
-    if let Some(prefix) = range.and_then(prefix_with_hosts) {
+    let range = parse_range(text)?;
+
+    if let Some(prefix) = range.and_then(|(first, last)| prefix_with_hosts(first, last)) {
         return Ok(vec![part(prefix, None)]);
     }
     Ok(to_prefixes(text, range)?.into_iter().map(|prefix| part(prefix, range)).collect())
 }
 
-/// The prefix whose hosts a range names: `10.1.0.1-254` is 10.1.0.0/24, and one unit instead of fourteen.
-fn prefix_with_hosts((first, last): (Ipv4Addr, Ipv4Addr)) -> Option<IpNet> {
-    let (network, broadcast) = (u32::from(first).checked_sub(1)?, u32::from(last).checked_add(1)?);
-    let mut around = Ipv4Subnets::new(network.into(), broadcast.into(), 0);
-    let prefix = around.next()?;
-    around.next().is_none().then_some(IpNet::V4(prefix))
+/// The prefix whose hosts are exactly this range: `10.1.0.1-254` is 10.1.0.0/24, and so one unit instead of fourteen.
+fn prefix_with_hosts(first: Ipv4Addr, last: Ipv4Addr) -> Option<IpNet> {
+    let network = u32::from(first).checked_sub(1)?;
+    let broadcast = u32::from(last).checked_add(1)?;
+
+    let mut subnets = Ipv4Subnets::new(network.into(), broadcast.into(), 0);
+    let prefix = subnets.next()?;
+    subnets.next().is_none().then_some(IpNet::V4(prefix))
 }
 
-/// The first and last address of a range; `None` for what is written otherwise.
-fn range(text: &str) -> Result<Option<(Ipv4Addr, Ipv4Addr)>, String> {
+/// The first and last address of a range; `None` if the text is not a range.
+fn parse_range(text: &str) -> Result<Option<(Ipv4Addr, Ipv4Addr)>, String> {
     match text.parse::<ScanTarget>() {
         Ok(ScanTarget::Range(first, last, None)) => Ok(Some((first, last))),
         Err(error @ BadTarget::EmptyRange(_)) => Err(error.to_string()),
@@ -265,24 +281,28 @@ fn range(text: &str) -> Result<Option<(Ipv4Addr, Ipv4Addr)>, String> {
     }
 }
 
-/// The addresses that a text names. The hosts of a whole /24 mean all of it, also inside a larger segment; of what is
-/// smaller, the next address may be somebody's.
-pub(super) fn prefixes(text: &str) -> Result<Vec<IpNet>, String> {
-    let range = range(text)?;
-    let whole = range.and_then(prefix_with_hosts).filter(|prefix| prefix.prefix_len() <= V4_SUBNET);
-    whole.map_or_else(|| to_prefixes(text, range), |prefix| Ok(vec![prefix]))
+/// The addresses that a text names. A range of all hosts of a /24 or a larger subnet means the whole subnet, even
+/// inside a larger segment. A smaller range is not widened, because the next address may belong to a device.
+pub(super) fn parse_prefixes(text: &str) -> Result<Vec<IpNet>, String> {
+    let range = parse_range(text)?;
+
+    let subnet = range.and_then(|(first, last)| prefix_with_hosts(first, last));
+    match subnet {
+        Some(subnet) if subnet.prefix_len() <= V4_SUBNET_LEN => Ok(vec![subnet]),
+        Some(_) | None => to_prefixes(text, range),
+    }
 }
 
 /// A prefix, a single address or a range, as the fewest possible prefixes.
 fn to_prefixes(text: &str, range: Option<(Ipv4Addr, Ipv4Addr)>) -> Result<Vec<IpNet>, String> {
     match range {
         Some((first, last)) => Ok(Ipv4Subnets::new(first, last, 0).map(IpNet::V4).collect()),
-        None => Ok(vec![prefix(text)?]),
+        None => Ok(vec![parse_prefix(text)?]),
     }
 }
 
 /// A CIDR prefix without host bits, or one address.
-pub(super) fn prefix(text: &str) -> Result<IpNet, String> {
+pub(super) fn parse_prefix(text: &str) -> Result<IpNet, String> {
     let bad = || match looks_like_v6(text) {
         true => format!(
             "`{text}` is not a prefix: write one such as fd00::/120, or an address such as fd00::5; IPv6 ranges and \
@@ -292,10 +312,12 @@ pub(super) fn prefix(text: &str) -> Result<IpNet, String> {
             format!("`{text}` is not a prefix: write one such as 10.1.0.0/16, or an address such as 10.1.0.5")
         }
     };
+
     let net: IpNet = match text.parse::<std::net::IpAddr>() {
         Ok(address) => IpNet::from(address),
         Err(_) => text.parse().map_err(|_| bad())?,
     };
+
     let net = canonical(net);
     if net != net.trunc() {
         return Err(format!("`{text}` has bits behind its prefix: write {} or {}", net.trunc(), net.addr()));
@@ -316,7 +338,7 @@ pub enum AcceptPolicy {
 }
 
 impl AcceptPolicy {
-    /// As the settings write it.
+    /// The policy's name in the settings.
     pub fn as_str(self) -> &'static str {
         match self {
             AcceptPolicy::Ask => "ask",

@@ -2,18 +2,19 @@
 
 use quire_proto::input::is_invisible;
 
-/// The likely cause of a syntax error at this byte offset, and its fix. Quotes nothing: the line may hold a secret.
+/// The likely cause of a syntax error at this byte offset, and its fix. It quotes nothing, because the line may hold a
+/// secret.
 pub fn syntax_hint(text: &str, offset: usize) -> Option<&'static str> {
     let (before, after) = text.split_at_checked(offset)?;
     let before = before.rsplit('\n').next().unwrap_or_default();
     let after = after.split(['\n', '#']).next().unwrap_or_default();
     let line = format!("{before}{after}");
+
     // Every second piece is inside a string, where any character is allowed.
     let outside: String = line.split(['"', '\'']).step_by(2).collect();
     let is_typographic = |c: char| matches!(c, '\u{2018}'..='\u{201f}' | '«' | '»');
-    if outside.contains(is_typographic)
-        || (line.matches('"').count() % 2 == 1 && line.contains(is_typographic))
-    {
+    let has_unclosed_quote = line.matches('"').count() % 2 == 1;
+    if outside.contains(is_typographic) || (has_unclosed_quote && line.contains(is_typographic)) {
         return Some("the line has typographic (curly) quotes: replace them with straight quotes (\")");
     }
     if outside.contains(|c: char| c.is_whitespace() && !c.is_ascii()) {
@@ -24,6 +25,7 @@ pub fn syntax_hint(text: &str, offset: usize) -> Option<&'static str> {
     if outside.contains(is_invisible) {
         return Some("the line has an invisible character, such as a zero-width space: type the line again");
     }
+
     if before.contains('\\') || after.starts_with('\\') {
         return Some("a backslash in double quotes starts an escape: put the value in single quotes");
     }
@@ -33,6 +35,8 @@ pub fn syntax_hint(text: &str, offset: usize) -> Option<&'static str> {
     if line.trim_start().starts_with([';', '/']) {
         return Some("comments start with #");
     }
+
+    // Otherwise the word at the error probably lacks its quotes.
     let is_delimiter = |c: char| c.is_whitespace() || "=[]{},".contains(c);
     let word = [before.rsplit(is_delimiter).next()?, after.split(is_delimiter).next()?].concat();
     let is_address = word.starts_with(|c: char| c.is_ascii_digit()) && word.matches('.').count() >= 2;
@@ -63,10 +67,10 @@ mod tests {
             ("local = True", "lower case"),
             ("```toml", "code fence"),
         ] {
-            let said = Settings::parse(&format!("[discovery]\n{line}\n")).unwrap_err().to_string();
+            let message = Settings::parse(&format!("[discovery]\n{line}\n")).unwrap_err().to_string();
             assert!(
-                said.starts_with("line 2: ") && said.contains(wanted) && !said.contains("hush"),
-                "{line}: {said}"
+                message.starts_with("line 2: ") && message.contains(wanted) && !message.contains("hush"),
+                "{line}: {message}"
             );
         }
     }

@@ -1,7 +1,7 @@
 //! Who added each webhook and mailbox of the alert rules, and who controls the mail relay.
 //!
-//! Invariant: a target of the Web Admin becomes the site's only when the site names it in a merged file, or writes out
-//! its secret. Until then it gets no more than the Web Admin itself.
+//! Invariant: a target that the Web Admin added becomes the site's only when the site names it in a merged file, or
+//! writes out its secret. Until then it receives no more data than the Web Admin itself.
 
 use std::collections::BTreeSet;
 
@@ -17,18 +17,16 @@ impl Settings {
         self.alerts.iter().flat_map(|rule| &rule.notify).filter(|target| **target != NotifyTarget::Upstream)
     }
 
+    /// The positions of the targets that `selects` picks. `None` if there are no targets.
     pub(super) fn target_positions(&self, selects: impl Fn(&NotifyTarget) -> bool) -> RemotePositions {
         self.targets().next()?;
-        Some(
-            self.targets()
-                .zip(0..)
-                .filter(|(target, _)| selects(target))
-                .map(|(_, position)| position)
-                .collect(),
-        )
+
+        let selected = self.targets().zip(0..).filter(|(target, _)| selects(target));
+        Some(selected.map(|(_, position)| position).collect())
     }
 
-    /// Whether the Web Admin added this target. Without a record of that, it is assumed.
+    /// Whether the Web Admin added this target. If the provenance does not record the targets, it is assumed that it
+    /// did.
     fn is_remote_target(&self, target: &NotifyTarget) -> bool {
         let Some(provenance) = &self.provenance else { return false };
         let is_listed =
@@ -43,21 +41,18 @@ impl Settings {
     /// Whether the relay's password or client secret was entered on site; `None` without a login.
     pub(super) fn is_site_mail_login(&self) -> Option<bool> {
         let mail = self.mail.as_ref().filter(|mail| mail.login.is_some())?;
-        Some(self.is_site_secret(if mail.oauth.is_some() {
-            "mail[1].client_secret"
-        } else {
-            "mail[1].password"
-        }))
+        let path = if mail.oauth.is_some() { "mail[1].client_secret" } else { "mail[1].password" };
+        Some(self.is_site_secret(path))
     }
 
-    /// Whether a target gets masked text and nothing of hidden devices. The side that chose the relay, or the account there,
-    /// can read the mail to every mailbox.
+    /// Whether a target gets only masked text and nothing about hidden devices. This includes every mailbox if the Web
+    /// Admin chose the relay or the account there, because it can then read the mail.
     pub fn masks_for(&self, target: &NotifyTarget) -> bool {
-        let reads_mail = || self.has_remote_relay() || self.is_site_mail_login() == Some(false);
-        self.is_remote_target(target) || matches!(target, NotifyTarget::Mail(_)) && reads_mail()
+        let web_admin_reads_mail = || self.has_remote_relay() || self.is_site_mail_login() == Some(false);
+        self.is_remote_target(target) || matches!(target, NotifyTarget::Mail(_)) && web_admin_reads_mail()
     }
 
-    /// Whether the server that takes a target's notifications must have a public address.
+    /// Whether the server that receives a target's notifications must have a public address.
     pub fn needs_public_address(&self, target: &NotifyTarget) -> bool {
         let is_remote = match target {
             NotifyTarget::Mail(_) => self.has_remote_relay(),
@@ -87,13 +82,16 @@ impl Settings {
         self.targets().next().is_some() && self.provenance.as_ref().is_some_and(is_unrecorded)
     }
 
-    /// Completes such settings from the previous version: a new target belongs to the author `by`.
+    /// Infers the missing record of targets from the previous version: a new target belongs to the author `by`.
     #[must_use]
     pub fn with_target_origins(mut self, previous: &Settings, by: &str) -> Settings {
         let origin =
             if by.starts_with(WEB_ADMIN_ACTOR) { SettingsOrigin::WebAdmin } else { SettingsOrigin::Site };
         let inferred = previous.remote_targets_after(&self, origin, |_| false);
-        if let Some(provenance) = self.provenance.as_mut().filter(|it| it.remote_targets.is_none()) {
+
+        if let Some(provenance) = &mut self.provenance
+            && provenance.remote_targets.is_none()
+        {
             provenance.remote_targets = inferred;
         }
         self

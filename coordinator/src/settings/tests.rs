@@ -46,8 +46,9 @@ fn refusal(text: &str) -> String {
 }
 
 #[test]
-fn the_contract_is_understood() {
+fn full_example_parses_to_the_expected_values() {
     let settings = Settings::parse(EXAMPLE).unwrap();
+
     let discovery = &settings.discovery;
     let hq = Segment { prefix: "10.1.0.0/16".parse().unwrap(), zone: "hq".into(), range: None };
     assert_eq!(discovery.segments[1], hq);
@@ -62,35 +63,38 @@ fn the_contract_is_understood() {
             status_every_ms: None,
         }
     );
+
     let [SnmpCredential::V2c(public), SnmpCredential::V3(meter)] = &settings.snmp[..] else { panic!() };
     assert_eq!(public.expose(), "public");
     assert_eq!(meter.auth, Some((AuthProtocol::Sha256, Secret::new("correct horse"))));
     assert_eq!(meter.privacy, Some((PrivProtocol::Aes128, Secret::new("battery staple"))));
+
     assert_eq!(settings.http_logins[0].password.expose(), "secret");
     assert_eq!(settings.alerts[0].notify.len(), 3);
     assert_eq!(settings.upstream, UpstreamSettings { mode: UpstreamMode::Service, check_in_ms: 300_000 });
 }
 
 #[test]
-fn nothing_written_means_the_defaults() {
+fn empty_text_gives_the_defaults() {
     let settings = Settings::parse("").unwrap();
+
     assert_eq!(settings, Settings::default());
     assert_eq!(settings.snmp.len(), 2);
     assert!(settings.discovery.segments.is_empty());
     assert_eq!(settings.discovery.schedule.to_string(), "Mon,Thu 02:00");
 }
 
-/// Texts, and how the refusal of each begins.
-fn all_are_refused(cases: &[(&str, &str)]) {
+/// Checks that each text is refused with a message that begins as given.
+fn assert_all_refused(cases: &[(&str, &str)]) {
     for (text, wanted) in cases {
-        let said = refusal(text);
-        assert!(said.starts_with(wanted), "{text}\n  wanted {wanted}\n  got    {said}");
+        let message = refusal(text);
+        assert!(message.starts_with(wanted), "{text}\n  wanted {wanted}\n  got    {message}");
     }
 }
 
 #[test]
-fn every_mistake_names_its_line_key_and_fix() {
-    all_are_refused(&[
+fn each_mistake_is_reported_with_its_line_key_and_fix() {
+    assert_all_refused(&[
         ("[discovery]\nsegment = []", "line 2: discovery.segment: is unknown here: use segments, hops"),
         ("[discover]\n", "line 1: discover: is unknown here: use [discovery]"),
         ("\n[metering]\nevery = \"9s\"", "line 3: metering.every: `9s` is too short: 10s at the least"),
@@ -180,8 +184,8 @@ fn every_mistake_names_its_line_key_and_fix() {
 }
 
 #[test]
-fn ranges_that_are_wrong_are_named_as_they_are_written() {
-    all_are_refused(&[
+fn range_errors_quote_the_range_and_not_its_prefixes() {
+    assert_all_refused(&[
         (
             "[discovery]\nsegments = [\n\"10.1.0.5-90\",\n\"10.1.0.5-10.1.0.90\"]",
             "line 4: discovery.segments[2]: 10.1.0.5-10.1.0.90 was already named in line 3",
@@ -202,9 +206,10 @@ fn ranges_that_are_wrong_are_named_as_they_are_written() {
 }
 
 #[test]
-fn a_segment_of_which_zones_leave_nothing_is_refused_when_it_is_applied() {
+fn segment_covered_by_zoned_segments_is_refused_in_new_settings() {
     let text = |segments: &str| format!("[discovery]\nsegments = [\n{segments}]");
     let hq = |prefix: &str| format!("{{ prefix = \"{prefix}\", zone = \"hq\" }}");
+
     for (without, with) in [
         ("10.1.0.0/24", hq("10.1.0.0/24")),
         ("10.1.0.5-9", hq("10.1.0.5-9")),
@@ -212,35 +217,43 @@ fn a_segment_of_which_zones_leave_nothing_is_refused_when_it_is_applied() {
         ("10.1.0.7", hq("10.1.0.0/16")),
     ] {
         let text = text(&format!("\"{without}\",\n{with}"));
-        let said = Settings::parse_new(&text).expect_err(&text).to_string();
-        assert!(said.starts_with("line 3: discovery.segments[1]: 10.1.0."), "{said}");
-        assert!(said.contains("zone hq") && said.contains("segments[2] in line 4"), "{said}");
+        let message = Settings::parse_new(&text).expect_err(&text).to_string();
+        assert!(message.starts_with("line 3: discovery.segments[1]: 10.1.0."), "{message}");
+        assert!(message.contains("zone hq") && message.contains("segments[2] in line 4"), "{message}");
         assert_eq!(
             Settings::parse(&text).unwrap().discovery.shadowed_entries().len(),
             1,
             "it may be in force"
         );
     }
-    let half = |prefix: &str, zone: &str| format!("{{ prefix = \"{prefix}\", zone = \"{zone}\" }}");
-    let halves = [half("10.1.0.0/25", "a"), half("10.1.0.128/25", "b")].join(",\n");
-    let said = Settings::parse_new(&text(&format!("\"10.1.0.0/24\",\n{halves}"))).unwrap_err().to_string();
-    assert!(said.contains("nodes of zone a or b would") && said.contains("in line 5"), "{said}");
-    let nested = [half("10.1.0.0/16", "b"), half("10.1.0.0/17", "a"), half("10.1.0.7/32", "b")].join(",\n");
-    let said = Settings::parse_new(&text(&format!("\"10.1.0.0/24\",\n{nested}"))).unwrap_err().to_string();
-    assert!(said.contains("in line 5 names it in zone a, and") && said.contains("in line 4"), "{said}");
-    for fine in [
+
+    let zoned = |prefix: &str, zone: &str| format!("{{ prefix = \"{prefix}\", zone = \"{zone}\" }}");
+    let halves = [zoned("10.1.0.0/25", "a"), zoned("10.1.0.128/25", "b")].join(",\n");
+    let message = Settings::parse_new(&text(&format!("\"10.1.0.0/24\",\n{halves}"))).unwrap_err().to_string();
+    assert!(message.contains("nodes of zone a or b would") && message.contains("in line 5"), "{message}");
+
+    let nested =
+        [zoned("10.1.0.0/16", "b"), zoned("10.1.0.0/17", "a"), zoned("10.1.0.7/32", "b")].join(",\n");
+    let message = Settings::parse_new(&text(&format!("\"10.1.0.0/24\",\n{nested}"))).unwrap_err().to_string();
+    assert!(
+        message.contains("in line 5 names it in zone a, and") && message.contains("in line 4"),
+        "{message}"
+    );
+
+    for allowed in [
         format!("\"10.1.0.0/16\", {}", hq("10.1.7.0/24")),
         format!("{}, {{ prefix = \"10.1.0.0/24\", zone = \"branch\" }}", hq("10.1.0.0/24")),
     ] {
-        let settings = Settings::parse_new(&text(&fine)).unwrap();
-        assert!(settings.discovery.shadowed_entries().is_empty(), "{fine}");
+        let settings = Settings::parse_new(&text(&allowed)).unwrap();
+        assert!(settings.discovery.shadowed_entries().is_empty(), "{allowed}");
     }
 }
 
 #[test]
-fn what_no_device_can_have_is_refused_when_it_is_applied() {
+fn non_host_addresses_and_overlong_communities_are_refused_in_new_settings() {
     let segment = |prefix: &str| format!("[discovery]\nsegments = [\"{prefix}\"]");
     let community = format!("[[snmp]]\nversion = \"2c\"\ncommunity = \"{}\"", "x".repeat(500_000));
+
     for (text, why) in [
         (segment("224.0.0.0/28"), "line 2: discovery.segments[1]: 224.0.0.0/28 is for groups"),
         (segment("224.0.0.1-9"), "line 2: discovery.segments[1]: 224.0.0.1/32 is for groups"),
@@ -248,21 +261,23 @@ fn what_no_device_can_have_is_refused_when_it_is_applied() {
         (segment("0.0.0.0"), "line 2: discovery.segments[1]: 0.0.0.0/32 is the address of nobody"),
         (community, "line 3: snmp[1].community: has 500000 octets: 255 at the most"),
     ] {
-        let said = Settings::parse_new(&text).unwrap_err().to_string();
-        assert!(said.starts_with(why), "{said}");
+        let message = Settings::parse_new(&text).unwrap_err().to_string();
+        assert!(message.starts_with(why), "{message}");
         assert!(Settings::parse(&text).is_ok(), "it may be in force: {why}");
     }
 }
 
-/// Nearly as long as settings may be. Each compared with all others, it would take minutes.
+/// The text is close to the size limit. Comparing each segment with all others would take minutes.
 #[test]
-fn each_of_many_taken_segments_is_told_by_whom() {
+fn each_of_many_covered_segments_is_reported_with_the_line_that_covers_it() {
     const MANY: usize = 15_000;
     let prefix = |n: usize| format!("10.{}.{}.0/24", n / 256, n % 256);
     let without = (0..MANY).map(|n| format!("\"{}\",\n", prefix(n)));
     let with = (0..MANY).map(|n| format!("{{prefix=\"{}\",zone=\"a\"}},\n", prefix(n)));
     let text = format!("[discovery]\nsegments = [\n{}]", without.chain(with).collect::<String>());
+
     let problems = Settings::parse_new(&text).unwrap_err().problems;
+
     assert_eq!(problems.len(), MANY);
     for (n, problem) in problems.iter().enumerate() {
         assert_eq!(problem.line, n + 3);
@@ -271,9 +286,10 @@ fn each_of_many_taken_segments_is_told_by_whom() {
 }
 
 #[test]
-fn v3_entries_are_whole_or_refused() {
+fn incomplete_or_invalid_v3_entries_are_refused() {
     let v3 = |more: &str| format!("[[snmp]]\nversion = \"3\"\nuser = \"m\"\npermission = \"p\"\n{more}");
     assert!(Settings::parse(&v3("")).is_ok(), "noAuthNoPriv is a level of RFC 3414");
+
     for (more, wanted) in [
         ("auth = \"sha256\"", "line 5: snmp[1].auth: has no pass phrase"),
         ("auth_pass = \"12345678\"", "line 5: snmp[1].auth_pass: has no protocol"),
@@ -291,10 +307,11 @@ fn v3_entries_are_whole_or_refused() {
             "line 5: snmp[1].priv_extension: only keys for priv = \"aes192\" and",
         ),
     ] {
-        let said = refusal(&v3(more));
-        assert!(said.starts_with(wanted), "{said}");
-        assert!(!said.contains("1234567"), "a secret was quoted: {said}");
+        let message = refusal(&v3(more));
+        assert!(message.starts_with(wanted), "{message}");
+        assert!(!message.contains("1234567"), "a secret was quoted: {message}");
     }
+
     let extended = |protocol: &str, extension: &str| {
         v3(&format!(
             "auth = \"sha\"\nauth_pass = \"12345678\"\npriv = \"{protocol}\"\npriv_pass = \"12345678\"\n\
@@ -309,49 +326,55 @@ fn v3_entries_are_whole_or_refused() {
         usual.changes(&reeder),
         ["snmp[1]: v3 user m (sha, aes192) -> v3 user m (sha, aes192, reeder)"]
     );
+
     assert!(refusal(&extended("aes", "reeder")).starts_with("line 9: snmp[1].priv_extension: only keys for"));
     let unknown = refusal(&extended("aes256", "juniper"));
     assert!(unknown.ends_with("`juniper` is unknown: write one of blumenthal, reeder"), "{unknown}");
+
     let privacy = "auth = \"md5\"\nauth_pass = \"12345678\"\npriv = \"3des\"\npriv_pass = \"1234567\"";
-    let said = refusal(&v3(privacy));
-    assert_eq!(said.lines().count(), 2, "all problems are said at once: {said}");
+    let message = refusal(&v3(privacy));
+    assert_eq!(message.lines().count(), 2, "all problems are reported at once: {message}");
 }
 
 #[test]
-fn large_prefixes_are_possible_when_confirmed() {
+fn large_prefixes_are_accepted_when_confirmed() {
     let text =
         "[discovery]\nsegments = [{ prefix = \"10.0.0.0/8\", confirm_large = true }, \"10.16.0.0/12\"]";
     assert_eq!(Settings::parse(text).unwrap().discovery.segments.len(), 2);
 }
 
 #[test]
-fn more_than_a_cluster_can_plan_is_refused() {
+fn segments_with_more_than_the_maximum_units_are_refused() {
     let text = |more: &str| {
         format!(
             "[discovery]\nsegments = [{{ prefix = \"8.0.0.0/6\", zone = \"hq\", confirm_large = true }}{more}]"
         )
     };
+
     assert!(Settings::parse_new(&text("")).is_ok());
-    let said = Settings::parse_new(&text(", \"192.168.0.0/24\"")).unwrap_err().to_string();
-    assert!(said.starts_with("line 2: discovery.segments: these are 262145 address ranges"), "{said}");
+    let message = Settings::parse_new(&text(", \"192.168.0.0/24\"")).unwrap_err().to_string();
+    assert!(message.starts_with("line 2: discovery.segments: these are 262145 address ranges"), "{message}");
 }
 
 #[test]
 fn ranges_become_the_fewest_prefixes_and_keep_their_name() {
     let discovery = |text: &str| Settings::parse(&format!("[discovery]\n{text}")).unwrap().discovery;
     let texts = |nets: &[IpNet]| nets.iter().map(ToString::to_string).collect::<Vec<_>>();
+
     let range = discovery("segments = [{ prefix = \"10.1.0.5-10\", zone = \"hq\" }, \"10.2.0.0/24\"]");
     let prefixes: Vec<IpNet> = range.segments.iter().map(|part| part.prefix).collect();
     assert_eq!(
         texts(&prefixes),
         ["10.1.0.5/32", "10.1.0.6/31", "10.1.0.8/31", "10.1.0.10/32", "10.2.0.0/24"]
     );
+
     let names: Vec<(usize, String)> = range.entries().map(|parts| (parts.len(), parts[0].name())).collect();
     assert_eq!(names, [(4, "10.1.0.5-10.1.0.10".to_owned()), (1, "10.2.0.0/24".to_owned())]);
-    let of_range = |zone, unit: &str| range.is_in_range(zone, &unit.parse().unwrap());
+    let in_range = |zone, unit: &str| range.is_in_range(zone, &unit.parse().unwrap());
     assert!(
-        of_range("hq", "10.1.0.8/31") && !of_range("any", "10.1.0.8/31") && !of_range("any", "10.2.0.0/24")
+        in_range("hq", "10.1.0.8/31") && !in_range("any", "10.1.0.8/31") && !in_range("any", "10.2.0.0/24")
     );
+
     let mut old = Settings::default();
     old.discovery.segments = range.segments[4..].to_vec();
     let mut new = old.clone();
@@ -361,9 +384,10 @@ fn ranges_become_the_fewest_prefixes_and_keep_their_name() {
     // All hosts of a prefix are that prefix.
     assert_eq!(discovery("segments = [\"10.1.0.1-254\"]"), discovery("segments = [\"10.1.0.0/24\"]"));
     assert_eq!(discovery("segments = [\"10.1.0.0-255\"]").segments[0].name(), "10.1.0.0-10.1.0.255");
-    let left = discovery("exclude = [\"10.1.0.1-3\"]\nhide = [\"10.1.0.254-10.1.1.255\"]");
-    assert_eq!(texts(&left.exclude), ["10.1.0.1/32", "10.1.0.2/31"]);
-    assert_eq!(texts(&left.hide), ["10.1.0.254/31", "10.1.1.0/24"]);
+
+    let ranges = discovery("exclude = [\"10.1.0.1-3\"]\nhide = [\"10.1.0.254-10.1.1.255\"]");
+    assert_eq!(texts(&ranges.exclude), ["10.1.0.1/32", "10.1.0.2/31"]);
+    assert_eq!(texts(&ranges.hide), ["10.1.0.254/31", "10.1.1.0/24"]);
     let subnet = discovery("exclude = [\"10.1.5.1-254\"]\nhide = [\"10.1.5.1-2\"]");
     assert_eq!(texts(&subnet.exclude), ["10.1.5.0/24"], "with its broadcast address");
     assert_eq!(texts(&subnet.hide), ["10.1.5.1/32", "10.1.5.2/32"], "10.1.5.3 may be another printer");
@@ -372,9 +396,10 @@ fn ranges_become_the_fewest_prefixes_and_keep_their_name() {
 }
 
 #[test]
-fn changes_are_said_in_words() {
+fn changes_are_listed_in_words() {
     let old = Settings::parse(EXAMPLE).unwrap();
     assert!(old.changes(&old).is_empty());
+
     let text = EXAMPLE
         .replace("every = \"1h\"", "every = \"90m\"")
         .replace("[\"10.1.0.0/16\", ", "[\"10.2.0.0/16\", ")
@@ -393,39 +418,45 @@ fn changes_are_said_in_words() {
 }
 
 #[test]
-fn credentials_that_nobody_set_are_neither_added_nor_removed() {
+fn default_credentials_are_not_listed_as_added_or_removed() {
     let named = Settings::parse("[[snmp]]\nversion = \"2c\"\ncommunity = \"secret\"\n").unwrap();
     assert_eq!(Settings::default().changes(&named), ["snmp[1] added: v2c community"]);
     assert_eq!(named.changes(&Settings::default()), ["snmp[1] removed: v2c community"]);
 }
 
 #[test]
-fn what_follows_from_settings_without_being_named_is_said() {
+fn notes_explain_side_effects_of_new_settings() {
     let parse = |text: &str| Settings::parse(text).unwrap();
-    let (none, near) = (Settings::default(), parse("[discovery]\nhops = 0"));
+    let none = Settings::default();
+
+    let near = parse("[discovery]\nhops = 0");
     assert!(none.notes(&none, "").is_empty() && near.notes(&near, "").is_empty());
     assert!(none.notes(&near, "")[0].contains("own links are swept"));
     assert!(none.notes(&parse("[discovery]\nhops = 2"), "")[0].contains("routers name are swept"));
     let asks = parse("[discovery]\nhops = 2\naccept = \"ask\"");
     assert!(none.notes(&asks, "")[0].contains("for you to accept"));
+
     let service = parse("[upstream]\nmode = \"service\"");
     assert!(service.notes(&service, "service").is_empty());
-    let said = service.notes(&service, "normal");
-    assert!(said[0].contains("stays in normal mode") && said[0].contains("service-mode on"), "{said:?}");
+    let message = service.notes(&service, "normal");
+    assert!(
+        message[0].contains("stays in normal mode") && message[0].contains("service-mode on"),
+        "{message:?}"
+    );
+
     let mail = parse("[[alert]]\nname = \"a\"\nwhen = \"node.alive\"\nnotify = [\"mailto:a@b.example\"]");
     assert!(none.notes(&mail, "")[0].contains("[mail]"));
 }
 
 proptest! {
     #[test]
-    fn durations_come_back(ms in 0u64..10_000_000_000) {
+    fn formatted_durations_parse_back(ms in 0u64..10_000_000_000) {
         prop_assert_eq!(parse_duration_ms(&format_duration_ms(ms)), Ok(ms));
     }
 
-    /// Any one line of the example may be lost, doubled or spoilt: an answer comes, never a panic, and a
-    /// refusal always names a line of the text.
+    /// One line of the example is removed, doubled or corrupted.
     #[test]
-    fn spoilt_settings_are_answered(line in 0usize..34, how in 0..4, junk in "\\PC{0,12}") {
+    fn corrupted_settings_never_panic_and_errors_name_a_line_of_the_text(line in 0usize..34, how in 0..4, junk in "\\PC{0,12}") {
         let mut lines: Vec<String> = EXAMPLE.lines().map(str::to_owned).collect();
         match how {
             0 => { lines.remove(line); }
@@ -434,6 +465,7 @@ proptest! {
             _ => lines[line].push_str(&junk),
         }
         let text = lines.join("\n");
+
         if let Err(refused) = Settings::parse(&text) {
             prop_assert!(!refused.problems.is_empty());
             prop_assert!(refused.problems.iter().all(|p| (1..=lines.len()).contains(&p.line)), "{}", refused);
@@ -443,55 +475,62 @@ proptest! {
 }
 
 #[test]
-fn what_is_accepted_of_found_segments_is_a_choice_of_three() {
+fn accept_policy_is_private_ask_or_all() {
     let accept =
         |text: &str| Settings::parse(&format!("[discovery]\nhops = 1\n{text}")).unwrap().discovery.accept;
+
     assert_eq!(accept(""), AcceptPolicy::Private);
     assert_eq!(accept("accept = \"ask\""), AcceptPolicy::Ask);
     assert_eq!(accept("accept = \"all\""), AcceptPolicy::All);
     assert!(
         refusal("[discovery]\naccept = \"yes\"").contains("line 2: discovery.accept: `yes` is not a choice")
     );
+
     let mut asks = Settings::default();
     asks.discovery.accept = AcceptPolicy::Ask;
     assert_eq!(Settings::default().changes(&asks), ["discovery.accept: private -> ask"]);
 }
 
 #[test]
-fn what_a_sweep_could_not_find_before_is_looked_for_again() {
+fn resweep_is_needed_only_when_new_settings_can_find_more_devices() {
     let settings = |discovery: &str, community: &str| {
         let text =
             format!("[discovery]\n{discovery}\n[[snmp]]\nversion = \"2c\"\ncommunity = \"{community}\"\n");
         Settings::parse(&text).unwrap()
     };
     let old = settings("exclude = [\"10.1.0.0/24\"]", "a");
+
     assert!(!old.needs_resweep(&old));
     assert!(old.queries_like(&settings("exclude = [\"10.1.0.0/24\"]\nrate = 7", "a")));
     assert!(
         !old.queries_like(&settings("", "a"))
             && !old.queries_like(&settings("exclude = [\"10.1.0.0/24\"]", "b"))
     );
-    assert!(!old.needs_resweep(&settings("exclude = [\"10.1.0.0/16\"]\nrate = 7", "a")), "less is not more");
+    let excludes_more = settings("exclude = [\"10.1.0.0/16\"]\nrate = 7", "a");
+    assert!(!old.needs_resweep(&excludes_more));
     assert!(old.needs_resweep(&settings("", "a")));
     assert!(old.needs_resweep(&settings("exclude = [\"10.1.0.0/25\"]", "a")));
     assert!(old.needs_resweep(&settings("exclude = [\"10.1.0.0/24\"]\nport = 1161", "a")));
     assert!(old.needs_resweep(&settings("exclude = [\"10.1.0.0/24\"]", "b")));
+
     let segment = |name: &str| settings(&format!("segments = [\"{name}\"]"), "a");
-    let (prefix, range) = (segment("10.1.0.0/24"), segment("10.1.0.0-255"));
+    let prefix = segment("10.1.0.0/24");
+    let range = segment("10.1.0.0-255");
     assert!(prefix.needs_resweep(&range), "two more addresses in the same unit");
     assert!(!range.needs_resweep(&prefix) && !range.needs_resweep(&range));
     assert!(!segment("10.1.0.5").needs_resweep(&segment("10.1.0.5-90")), "the others are new units");
+
     let users = |names: &[&str]| {
         let user =
             |name: &&str| format!("[[snmp]]\nversion = \"3\"\nuser = \"{name}\"\npermission = \"p\"\n");
         Settings::parse(&names.iter().map(user).collect::<String>()).unwrap()
     };
-    assert!(users(&["a", "b"]).needs_resweep(&users(&["b"])), "a device of `a` may let `b` in");
+    assert!(users(&["a", "b"]).needs_resweep(&users(&["b"])), "a device that accepted `a` may accept `b`");
     assert!(!users(&["b"]).needs_resweep(&users(&["b"])));
 }
 
 #[test]
-fn placements_name_what_is_wrong() {
+fn placement_errors_name_the_key_and_the_reason() {
     for (text, key, reason) in [
         ("pin = \"n1\"", "placement[1].segment", "is missing"),
         ("segment = \"10.1.0.0/16\"", "placement[1]", "says nothing"),
@@ -510,7 +549,7 @@ fn placements_name_what_is_wrong() {
 }
 
 #[test]
-fn what_version_9_adds_is_refused_until_the_cluster_is_there() {
+fn version_9_keys_and_fields_are_refused_at_cluster_version_8() {
     let rule = "[[alert]]\nname = \"a3\"\nwhen = 'counters.large_color > 5'\nnotify = []\n";
     for (text, wanted) in [
         ("[discovery]\nwithout_snmp = true\n", "line 2: discovery.without_snmp: the cluster is at version 8"),
@@ -523,20 +562,24 @@ fn what_version_9_adds_is_refused_until_the_cluster_is_there() {
             "line 3: alert[1].when: the cluster is at version 8, which does not know `counters.large_color`",
         ),
     ] {
-        let said = Settings::parse_new_at(text, 8).unwrap_err().to_string();
-        assert!(said.starts_with(wanted) && said.contains("upgrade every node"), "{said}");
+        let message = Settings::parse_new_at(text, 8).unwrap_err().to_string();
+        assert!(message.starts_with(wanted) && message.contains("upgrade every node"), "{message}");
         assert!(Settings::parse_new_at(text, 9).is_ok(), "{text}");
     }
+
     assert!(Settings::parse_new_at("[discovery]\nrate = 5\n", 8).is_ok());
 }
 
 #[test]
-fn switching_without_snmp_on_starts_a_sweep() {
-    let (off, on) = (Settings::default(), Settings::parse("[discovery]\nwithout_snmp = true\n").unwrap());
+fn turning_on_without_snmp_starts_a_sweep() {
+    let off = Settings::default();
+    let on = Settings::parse("[discovery]\nwithout_snmp = true\n").unwrap();
+
     assert!(!off.discovery.without_snmp && on.discovery.without_snmp);
     assert_eq!(off.changes(&on), ["discovery.without_snmp: false -> true"]);
     assert!(off.needs_resweep(&on) && !off.queries_like(&on));
     assert!(!on.needs_resweep(&off) && !on.needs_resweep(&on));
+
     let other_port = Settings::parse("[discovery]\nwithout_snmp = true\n[http]\nports = [8631]\n").unwrap();
     assert!(on.needs_resweep(&other_port));
 }

@@ -52,6 +52,7 @@ impl TestSite {
         rows::meta(&self.tables).unwrap()
     }
 
+    /// Revises and stores the settings. Returns the warnings or the error message.
     fn change(&mut self, origin: SettingsOrigin, text: &str, merge: bool) -> Result<Vec<String>, String> {
         let meta = self.meta();
         let in_force = SettingsInForce {
@@ -63,11 +64,13 @@ impl TestSite {
         };
         let file = SettingsFile { text, origin, merge, force: false, is_edit: false };
         let next = in_force.revise(file).map_err(|error| error.to_string())?;
+
         let origins = next.settings.provenance().encode();
         assert_eq!(
             Provenance::of_stored(Some(&origins), "", "", &next.settings),
             *next.settings.provenance()
         );
+
         let put =
             PutSettings { toml: next.text.to_string(), origins: Some(origins), ..PutSettings::default() };
         self.tables.change(|tables| put_settings(tables, meta.settings_index + 10, 0, &put)).unwrap();
@@ -83,6 +86,7 @@ impl TestSite {
         self.change(origin, text, true)
     }
 
+    /// Applies the output of `settings show` with one replacement.
     fn edit(&mut self, origin: SettingsOrigin, from: &str, to: &str) -> Result<Vec<String>, String> {
         let shown = show(&self.meta());
         assert!(shown.contains(from), "{shown}");
@@ -95,22 +99,23 @@ impl TestSite {
 
     fn webhooks(&self) -> Vec<&str> {
         let targets = self.settings.alerts.iter().flat_map(|rule| &rule.notify);
-        targets
-            .filter_map(
-                |to| if let NotifyTarget::Webhook { url, .. } = to { Some(url.expose()) } else { None },
-            )
-            .collect()
+        let urls = targets.filter_map(|target| match target {
+            NotifyTarget::Webhook { url, .. } => Some(url.expose()),
+            NotifyTarget::Upstream | NotifyTarget::Mail(_) => None,
+        });
+        urls.collect()
     }
 
     fn scope(&self) -> CredentialScope {
         CredentialScope::read(&self.tables, &self.settings, "hq").unwrap()
     }
 
+    /// Whether the site's credentials are offered at this address.
     fn offers_at(&self, peer: &str) -> bool {
         self.scope().allows(peer.parse().unwrap())
     }
 
-    fn find(&mut self, prefix: &str, hops: u32) {
+    fn add_found_segment(&mut self, prefix: &str, hops: u32) {
         let found = Some(FoundSegment { prefix: prefix.into(), hops, ..FoundSegment::default() });
         let ways = vec![SegmentWay { node: 1, found }];
         let row = SegmentRow { zone: "hq".into(), prefix: prefix.into(), ways, ..SegmentRow::default() };
@@ -118,16 +123,21 @@ impl TestSite {
     }
 
     fn decide(&mut self, origin: SettingsOrigin, prefix: &str, decision: &str) {
-        let (prefix, decision, from_web_admin) = (prefix.into(), decision.into(), origin == WebAdmin);
-        let decide = DecideSegment { prefix, decision, from_web_admin, ..DecideSegment::default() };
+        let decide = DecideSegment {
+            prefix: prefix.into(),
+            decision: decision.into(),
+            from_web_admin: origin == WebAdmin,
+            ..DecideSegment::default()
+        };
         self.tables.change(|tables| apply_decision(tables, 1, (0, 0), &decide)).unwrap();
     }
 }
 
 #[test]
-fn masked_communities_follow_their_lines() {
+fn masked_communities_are_restored_by_marker_or_reference_and_never_guessed() {
     let text = ["a", "b", "c"].map(community).concat();
     let mut site = TestSite::new(&text);
+
     site.apply(Site, &show(&site.meta())).unwrap();
     assert_eq!((site.meta().settings_toml, site.meta().settings_version), (text, 1), "nothing changed");
     assert_eq!(check_masked(&show(&site.meta())), Ok(()));
@@ -143,8 +153,10 @@ fn masked_communities_follow_their_lines() {
         let refused = site.apply(Site, &ambiguous).unwrap_err();
         assert!(refused.starts_with("line 3: snmp[1].community: is masked, and could mean"), "{refused}");
     }
+
     site.apply(Site, &[community("e"), community("…").repeat(3)].concat()).unwrap();
     assert_eq!(site.communities(), ["e", "c", "d", "a"]);
+
     site.apply(Site, &community("…@snmp[3].community")).unwrap();
     site.edit(Site, "\"2c\"", "\"1\"").unwrap();
     assert_eq!(site.communities(), ["d"]);
@@ -159,28 +171,33 @@ fn masked_passwords_are_matched_by_user_and_never_change_their_key() {
     };
     let mut site =
         TestSite::new(&[user("ann", "password a"), user("bob", "password b"), MAIL.into()].concat());
+
     for moved in
         [user("eve", "…"), community("…"), community("…@mail[1].password"), community("…@snmp[1].auth_pass")]
     {
         assert!(site.apply(WebAdmin, &moved).unwrap_err().contains("no such secret to keep"), "{moved}");
     }
+
     site.apply(Site, &user("bob", "…")).unwrap();
     assert_eq!(site.meta().settings_toml, user("bob", "password b"));
 }
 
 #[test]
-fn masked_webhooks_follow_their_rules_and_stay_at_their_hosts() {
+fn masked_webhooks_are_matched_by_rule_and_never_move_to_another_host() {
     let hook = |name, rest: &str| rule(name, &format!("webhook:https://{rest}"));
     let mut site = TestSite::new(
         &[hook("a", "h.example/1"), hook("bb", "h.example/2"), hook("ccc", "q.example?t=3")].concat(),
     );
     assert!(!show(&site.meta()).contains("t=3"));
+
     site.edit(Site, "name = \"bb\"", "name = \"renamed\"").unwrap();
     assert_eq!(site.webhooks(), ["https://h.example/1", "https://h.example/2", "https://q.example?t=3"]);
+
     assert!(site.merge(Site, &hook("dddd", "h.example/…")).unwrap_err().contains("more than one webhook"));
     for stolen in ["evil.example/…", "evil.example/…@alert[1].notify[1]", "h.example:8443/…"] {
         assert!(site.merge(WebAdmin, &hook("a", stolen)).unwrap_err().contains("no such secret"), "{stolen}");
     }
+
     site.apply(Site, &[hook("eeeee", "q.example?…"), hook("renamed", "h.example/…")].concat()).unwrap();
     assert_eq!(site.webhooks(), ["https://q.example?t=3", "https://h.example/2"]);
 }
@@ -201,8 +218,11 @@ fn merging_adds_replaces_keeps_comments_and_is_idempotent() {
         LOGIN.replace("10.0.0.0/8", "10.2.0.0/24")
     );
     let mut site = TestSite::new(&before);
+
     site.merge(Site, &addition).unwrap();
-    let (text, settings) = (site.meta().settings_toml, &site.settings);
+
+    let text = site.meta().settings_toml;
+    let settings = &site.settings;
     let head = "# ours\n[discovery]\nsegments = [\n    \"10.1.0.0/24\", # office\n    \"10.2.0.0/24\", # depot\n]\nrate = 200 # slow\n";
     assert!(text.starts_with(head) && text.contains("# first\n[[alert]]"), "{text}");
     assert_eq!(site.communities(), ["a", "b"]);
@@ -210,10 +230,12 @@ fn merging_adds_replaces_keeps_comments_and_is_idempotent() {
     assert_eq!(settings.alerts.iter().map(|rule| rule.name.as_str()).collect::<Vec<_>>(), ["low", "new"]);
     assert_eq!(settings.alerts[0].notify, [NotifyTarget::Mail("it@example".into())]);
     assert_eq!(settings.http_logins[0].segment.to_string(), "10.2.0.0/24", "the narrower login comes first");
+
     for again in [addition, show(&site.meta())] {
         site.merge(Site, &again).unwrap();
         assert_eq!((&site.meta().settings_toml, site.meta().settings_version), (&text, 2));
     }
+
     let refused =
         site.merge(Site, "[[alert]]\nname = \"third\"\nwhen = 'nothing'\nnotify = []\n").unwrap_err();
     assert!(refused.starts_with("line 3: alert[1].when: "), "{refused}");
@@ -222,40 +244,46 @@ fn merging_adds_replaces_keeps_comments_and_is_idempotent() {
 #[test]
 fn merging_keeps_the_default_community_and_reads_inline_tables() {
     let mut site = TestSite::new("# inline\ndiscovery = { segments = [\"10.1.0.0/24\"] }\nalert = []\n");
+
     site.merge(Site, &format!("[discovery]\nrate = 5 # low\n{}{}", community("a"), rule("r", "upstream")))
         .unwrap();
+
     assert_eq!((site.communities(), site.settings.alerts.len()), (vec!["public", "public", "a"], 1));
     assert!(site.meta().settings_toml.contains("# inline\n[discovery]"), "{}", site.meta().settings_toml);
 }
 
 #[test]
-fn the_history_is_bounded_and_a_stale_change_is_refused() {
+fn history_is_bounded_and_a_stale_change_is_refused() {
     let mut site = TestSite::new(NETWORK);
     for rate in 1..=60 {
         site.merge(Site, &format!("discovery.rate = {rate}")).unwrap();
     }
+
     let kept = history::versions(&site.tables, &site.meta()).unwrap();
     assert!(kept.iter().map(|row| row.version).eq(12..=61));
     assert!(kept[0].toml.contains("rate = 11") && kept[49].toml.contains("rate = 60"));
+
     let stale = PutSettings { base_index: Some(10), ..PutSettings::default() };
     let answer = site.tables.change(|tables| put_settings(tables, 9_000, 0, &stale)).unwrap();
     assert!(crate::raft::rotation::is_transient(&answer) && site.meta().settings_version == 61);
 }
 
 #[test]
-fn the_web_admin_adds_no_condition_on_a_masked_field() {
+fn web_admin_cannot_add_a_condition_on_a_masked_field() {
     let rule = |name, field| {
         format!("[[alert]]\nname = '{name}'\nwhen = 'device.{field} == \"{name}\"'\nnotify = ['upstream']\n")
     };
     let mut site = TestSite::new(&format!("[privacy]\nmask = ['location']\n{}", rule("own", "location")));
+
     assert!(site.merge(WebAdmin, &rule("guess", "location")).unwrap_err().contains("keeps private"));
     site.merge(WebAdmin, &rule("open", "name")).unwrap();
 }
 
 #[test]
-fn the_web_admin_changes_neither_site_sections_nor_protected_lists() {
+fn web_admin_cannot_change_site_sections_or_lift_protected_lists() {
     let sections = "[remote]\ndeny = [\"script\"]\n[privacy]\nmask = [\"mac\"]\n";
     let mut site = TestSite::new(&format!("{NETWORK}hide = [\"10.1.9.0/24\"]\n{sections}"));
+
     for change in
         ["[remote]\ndeny = [\"read\"]", "[remote]\nmay_lift = [\"hide\"]", "privacy.mask = [\"name\"]"]
     {
@@ -265,6 +293,7 @@ fn the_web_admin_changes_neither_site_sections_nor_protected_lists() {
         );
     }
     assert!(site.apply(WebAdmin, "[privacy]\n").unwrap_err().contains("[privacy]"));
+
     site.merge(WebAdmin, "discovery.exclude = [\"10.1.0.6\"]").unwrap();
     let warnings = site.apply(WebAdmin, "discovery.segments = [\"10.1.0.0/16\"]").unwrap();
     assert!(
@@ -276,7 +305,7 @@ fn the_web_admin_changes_neither_site_sections_nor_protected_lists() {
     assert_eq!(
         (discovery.exclude.len(), discovery.hide.len()),
         (1, 1),
-        "only the Web Admin's own was lifted"
+        "only the Web Admin's own exclusion was lifted"
     );
 
     site.merge(Site, "remote.may_lift = [\"hide\"]").unwrap();
@@ -291,36 +320,42 @@ fn the_web_admin_changes_neither_site_sections_nor_protected_lists() {
 }
 
 #[test]
-fn new_keys_and_remote_merges_wait_for_version_9() {
+fn new_keys_and_mixed_authors_need_cluster_version_9() {
     for text in ["[remote]", "[privacy]", "discovery.time_zone = \"UTC\"", "metering.hours = \"always\""] {
         assert!(
             Settings::parse_new_at(text, 8).unwrap_err().to_string().contains("upgrade every node"),
             "{text}"
         );
     }
+
     let mut site = TestSite::new(&community("a"));
     let meta = Meta { cluster_version: 8, ..site.meta() };
     site.tables.change(|tables| rows::put_meta(tables, &meta));
+
     assert!(site.merge(WebAdmin, NETWORK).unwrap_err().contains("upgrade every node"));
     assert!(site.apply(WebAdmin, &community("…")).unwrap_err().contains("upgrade every node"));
+
     site.merge(Site, NETWORK).unwrap();
     site.apply(WebAdmin, "discovery.segments = [\"10.2.0.0/24\"]").unwrap();
     assert!(site.merge(Site, &community("b")).unwrap_err().contains("upgrade every node"));
 }
 
 #[test]
-fn site_credentials_stay_at_the_addresses_that_the_site_chose() {
+fn site_credentials_are_offered_only_at_addresses_that_the_site_chose() {
     let mut site = TestSite::new(&[NETWORK, &community("site"), LOGIN].concat());
+
     let warnings =
         site.merge(WebAdmin, &format!("discovery.segments = [\"10.2.0.0/24\"]\n{}", community("dealer")));
     assert!(warnings.unwrap()[0].contains("not offered in 10.2.0.0/24"));
     let restricted = site.settings.without_site_credentials();
     assert_eq!((restricted.snmp.as_slice(), restricted.http_logins.len()), (&site.settings.snmp[1..], 0));
+
     site.edit(WebAdmin, "\"10.1.0.5\"", "").unwrap();
     site.edit(WebAdmin, "10.1.0.0/16", "10.0.0.0/12").unwrap();
     // The site saves its settings without touching the Web Admin's parts.
     site.edit(Site, "[discovery]", "[discovery]\nrate = 9").unwrap();
     site.merge(Site, &community("another")).unwrap();
+
     for (peer, is_offered) in
         [("10.1.0.6:161", true), ("10.1.0.5:161", false), ("10.2.0.1:161", false), ("10.3.0.1:161", false)]
     {
@@ -331,6 +366,7 @@ fn site_credentials_stay_at_the_addresses_that_the_site_chose() {
     site.merge(WebAdmin, "discovery.port = 1161\nhttp.ports = [8081]").unwrap();
     assert!(!site.offers_at("10.1.0.6:1161"));
     assert_eq!(site.settings.http_ports_with(site.settings.http_logins.first()), [80, 443, 8080]);
+
     let before = site.settings.clone();
     site.merge(Site, "discovery.port = 1161\ndiscovery.segments = [\"10.2.0.0/24\"]").unwrap();
     assert!(site.offers_at("10.2.0.1:1161") && !site.offers_at("10.3.0.1:1161"));
@@ -338,7 +374,7 @@ fn site_credentials_stay_at_the_addresses_that_the_site_chose() {
 }
 
 #[test]
-fn another_zone_is_another_network() {
+fn site_credentials_are_withheld_from_a_network_that_the_web_admin_moves_to_another_zone() {
     let text = "discovery.segments = [{ prefix = \"10.1.0.0/24\", zone = \"depot\" }]\n";
     let mut site = TestSite::new(&[text, &community("site")].concat());
     assert_eq!(site.edit(WebAdmin, "depot", "hq").unwrap().len(), 1);
@@ -346,63 +382,72 @@ fn another_zone_is_another_network() {
 }
 
 #[test]
-fn found_networks_and_routers_follow_the_sites_own_hops_and_decisions() {
+fn credential_scope_of_found_networks_follows_the_sites_own_hops_and_decisions() {
     let mut site = TestSite::new(&["discovery.hops = 1\n", &community("site")].concat());
     for (prefix, hops) in [("10.1.0.0/24", 1), ("10.2.0.0/24", 2), ("10.3.0.0/24", 1), ("198.51.100.0/24", 1)]
     {
-        site.find(prefix, hops);
+        site.add_found_segment(prefix, hops);
     }
     site.decide(Site, "10.3.0.0/24", "refused");
     let router = "10.9.9.1:161".parse().unwrap();
     assert!(site.scope().allows_router(router));
+
     for (prefix, decision) in
         [("10.3.0.0/24", ""), ("10.3.0.0/24", "accepted"), ("198.51.100.0/24", "accepted")]
     {
         site.decide(WebAdmin, prefix, decision);
     }
     assert!(!site.scope().allows_router("198.51.100.1:161".parse().unwrap()));
+
     site.merge(WebAdmin, "discovery.hops = 3\ndiscovery.accept = \"all\"").unwrap();
     let offered = |site: &TestSite| {
         ["10.1.0.1:161", "10.2.0.1:161", "10.3.0.1:161", "198.51.100.1:161"].map(|peer| site.offers_at(peer))
     };
     assert_eq!(offered(&site), [true, false, false, false]);
     assert!(!site.scope().allows_router(router));
+
     site.decide(Site, "10.3.0.0/24", "accepted");
     assert_eq!(offered(&site), [true, false, true, false]);
 }
 
 #[test]
-fn site_passwords_move_to_no_other_relay_or_segment() {
+fn web_admin_cannot_move_site_passwords_to_another_relay_or_segment() {
     let mut site = TestSite::new(&[NETWORK, &LOGIN.replace("10.0.0.0/8", "10.1.1.0/24"), MAIL].concat());
+
     assert!(
         site.merge(WebAdmin, "mail.relay = \"smtps://evil.example\"").unwrap_err().contains("another relay")
     );
     assert!(site.edit(WebAdmin, "mail.example", "mail.example:25").unwrap_err().contains("another relay"));
     assert!(site.edit(WebAdmin, "10.1.1.0/24", "10.1.2.0/24").unwrap_err().contains("another segment"));
+
     site.merge(WebAdmin, "mail.from = \"dealer@example\"").unwrap();
     site.merge(WebAdmin, "mail.relay = \"smtps://dealer.example\"\nmail.password = \"theirs\"").unwrap();
     assert!(
         site.merge(Site, "mail.password = \"ours\"").unwrap_err().contains("the Web Admin chose mail.relay")
     );
+
     site.merge(Site, MAIL).unwrap();
 }
 
 #[test]
-fn a_file_that_omits_the_denials_and_the_mask_warns() {
+fn omitting_the_denials_and_the_mask_gives_warnings() {
     let limits = "[remote]\ndeny = [\"script\"]\n[privacy]\nmask = [\"name\"]\n";
     let mut site = TestSite::new(&format!("{NETWORK}{limits}"));
+
     let warnings = site.apply(Site, NETWORK).unwrap();
+
     let removed: Vec<_> = warnings.iter().filter_map(|warning| warning.split(',').next()).collect();
     assert_eq!(removed, ["this removes all denials of [remote]", "this removes all masks of [privacy]"]);
 }
 
 #[test]
-fn only_the_site_sets_the_window_for_updates() {
+fn only_the_site_can_set_the_update_window() {
     let mut site = TestSite::new("metering.every = \"2h\"");
     let meta = Meta { cluster_version: crate::version::VERSION_10, ..site.meta() };
     site.tables.change(|tables| rows::put_meta(tables, &meta));
     let window = "[update]\nwindow = \"Sat 01:00-05:00\"\n";
     site.apply(Site, window).unwrap();
+
     assert!(site.apply(WebAdmin, "[update]\n").unwrap_err().contains("only the site can change [update]"));
     site.apply(WebAdmin, &format!("discovery.time_zone = \"Europe/Oslo\"\n{window}")).unwrap();
     site.apply(WebAdmin, "metering.every = \"3h\"").unwrap();
@@ -418,26 +463,33 @@ fn restrictions(settings: &Settings) -> Vec<(bool, bool)> {
 }
 
 #[test]
-fn a_target_of_the_web_admin_stays_restricted_until_the_site_names_it() {
+fn target_added_by_the_web_admin_stays_restricted_until_the_site_names_it() {
     let mut site = TestSite::new(&rule("a", "mailto:it@site"));
+
     site.merge(WebAdmin, &(rule("bb", "mailto:op@dealer") + &rule("ccc", "mailto:it@site"))).unwrap();
     site.edit(Site, "\"bb\"", "\"renamed\"").unwrap();
     assert_eq!(restrictions(&site.settings), [(false, false), (true, false), (false, false)]);
+
     site.merge(WebAdmin, &rule("ccc", "webhook:https://h.example/1")).unwrap();
     site.merge(Site, &rule("renamed", "mailto:op@dealer")).unwrap();
     assert_eq!(restrictions(&site.settings), [(false, false), (false, false), (true, true)]);
+
     site.edit(Site, "h.example/…", "h.example/1").unwrap();
     site.merge(WebAdmin, "[mail]\nrelay = \"smtps://dealer\"\nfrom = \"a@b\"").unwrap();
     assert_eq!(restrictions(&site.settings), [(true, true), (true, true), (false, false)]);
+
     site.merge(Site, MAIL).unwrap();
     assert_eq!(restrictions(&site.settings)[0], (false, false));
+
     site.merge(WebAdmin, "[mail]\nuser = \"op\"\npassword = \"own account\"").unwrap();
     assert_eq!(restrictions(&site.settings)[0], (true, false));
 }
 
 #[test]
-fn the_history_tells_who_added_targets_at_version_9() {
-    let (mut text, mut settings) = (String::new(), Settings::default());
+fn target_origins_at_version_9_are_recovered_from_the_history() {
+    let mut text = String::new();
+    let mut settings = Settings::default();
+
     for (name, by) in [("a", "console"), ("b", "web admin"), ("c", "console")] {
         text += &rule(name, &format!("webhook:https://h.example/{name}"));
         let mut next = Settings::parse(&text).unwrap();
@@ -445,5 +497,6 @@ fn the_history_tells_who_added_targets_at_version_9() {
         assert!(next.lacks_target_origins());
         settings = next.with_target_origins(&settings, by);
     }
+
     assert_eq!(restrictions(&settings), [(false, false), (true, true), (false, false)]);
 }
