@@ -59,14 +59,16 @@ pub struct PublisherKeyPair {
 impl PublisherKeyPair {
     /// Derives the keys from an Ed25519 seed.
     pub fn from_seed(seed: &[u8; 32]) -> Result<Self, ManifestError> {
-        Self::of(Ed25519KeyPair::from_seed_unchecked(seed).map_err(|_| ManifestError::PrivateKey)?)
+        Self::from_pair(Ed25519KeyPair::from_seed_unchecked(seed).map_err(|_| ManifestError::PrivateKey)?)
     }
 
     pub(crate) fn from_pkcs8(der: &[u8]) -> Result<Self, ManifestError> {
-        Self::of(Ed25519KeyPair::from_pkcs8_maybe_unchecked(der).map_err(|_| ManifestError::PrivateKey)?)
+        Self::from_pair(
+            Ed25519KeyPair::from_pkcs8_maybe_unchecked(der).map_err(|_| ManifestError::PrivateKey)?,
+        )
     }
 
-    fn of(pair: Ed25519KeyPair) -> Result<Self, ManifestError> {
+    fn from_pair(pair: Ed25519KeyPair) -> Result<Self, ManifestError> {
         let public = pair.public_key().as_ref().try_into().map_err(|_| ManifestError::Key)?;
         Ok(PublisherKeyPair { pair, public: PublisherKey(public) })
     }
@@ -77,7 +79,6 @@ impl PublisherKeyPair {
         self.public
     }
 
-    /// Encodes and signs a manifest.
     pub fn sign(&self, manifest: &ReleaseManifest) -> Result<SignedManifest, ManifestError> {
         let manifest = serde_json::to_vec_pretty(manifest).map_err(std::io::Error::from)?;
         Ok(SignedManifest { signature: self.sign_bytes(&manifest), manifest })

@@ -11,10 +11,10 @@ use crate::{KeyReplacement, ManifestError, PublisherKey, PublisherKeyPair};
 /// The DER form of a private key is this prefix and the seed (RFC 8410).
 const PKCS8_PREFIX: &[u8; 16] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
 const NOTES_PREFIX: &str = "Quire: ";
-/// So many fit into a manifest. A node that has missed more needs `quire-updater enable`.
+/// The number of replacements that fit into a manifest. A node that has missed more needs `quire-updater enable`.
 const MAX_REPLACEMENTS: usize = 8;
 
-/// What a key file says beside the key. One from OpenSSL says nothing.
+/// Public notes that a key file holds beside the key. A file from OpenSSL has none.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct KeyNotes {
@@ -28,14 +28,12 @@ pub struct KeyNotes {
 
 /// The content of a key file.
 pub struct PublisherKeyFile {
-    /// The key.
     pub pair: PublisherKeyPair,
-    /// Its relation to other keys.
+    /// The key's relation to other keys.
     pub notes: KeyNotes,
 }
 
 impl PublisherKeyFile {
-    /// Parses a file's text.
     pub fn parse(text: &str) -> Result<Self, ManifestError> {
         let der =
             PrivatePkcs8KeyDer::from_pem_slice(text.as_bytes()).map_err(|_| ManifestError::PrivateKey)?;
@@ -43,13 +41,16 @@ impl PublisherKeyFile {
             Some(line) => serde_json::from_str(line).map_err(|_| ManifestError::PrivateKey)?,
             None => KeyNotes::default(),
         };
-        Ok(PublisherKeyFile { pair: PublisherKeyPair::from_pkcs8(der.secret_pkcs8_der())?, notes })
+        let pair = PublisherKeyPair::from_pkcs8(der.secret_pkcs8_der())?;
+        Ok(PublisherKeyFile { pair, notes })
     }
 
-    /// The texts of a new key and of its spare, each with its public key. `replaced` signs a statement that both take the
-    /// place of itself and of its partner.
+    /// Generates a new key and its spare, and returns the public key and the file text of each. `replaced` signs a
+    /// statement that the two new keys replace it and its partner (its spare, or the key whose spare it is).
     pub fn generate(replaced: Option<&Self>) -> Result<[(PublisherKey, String); 2], ManifestError> {
-        let ((key, seed), (spare, spare_seed)) = (random_key()?, random_key()?);
+        let (key, seed) = random_key()?;
+        let (spare, spare_seed) = random_key()?;
+
         let mut replacements = Vec::new();
         if let Some(PublisherKeyFile { pair, notes }) = replaced {
             let retired = [Some(pair.public()), notes.spare, notes.spare_of].into_iter().flatten().collect();
@@ -57,6 +58,7 @@ impl PublisherKeyFile {
             replacements.extend_from_slice(&notes.replacements[dropped..]);
             replacements.push(KeyReplacement::new(pair, retired, vec![key, spare]));
         }
+
         let notes = KeyNotes { spare: Some(spare), spare_of: None, replacements: replacements.clone() };
         let spare_notes = KeyNotes { spare: None, spare_of: Some(key), replacements };
         Ok([(key, file_text(&seed, &notes)?), (spare, file_text(&spare_seed, &spare_notes)?)])

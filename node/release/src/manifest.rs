@@ -24,13 +24,13 @@ pub fn this_platform() -> String {
 /// One version of the node for one platform.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReleaseManifest {
-    /// What `quire --version` of the program prints.
+    /// The version that the program prints for `quire --version`.
     pub version: Version,
     /// As [`this_platform`] names it.
     pub platform: String,
     /// The oldest version that this one upgrades.
     pub upgrades_from: Version,
-    /// From then on, no node installs the release. Installed nodes keep running.
+    /// From this time on, no node installs the release. Installed nodes keep running.
     pub expires: Timestamp,
     /// The key that signs the manifest.
     pub publisher: PublisherKey,
@@ -53,7 +53,7 @@ impl ReleaseManifest {
         std::iter::once(&self.program).chain(&self.installer)
     }
 
-    /// The keys that a node trusts once it has taken this release, if it trusts `before` now.
+    /// The keys that a node trusts after it has installed this release, if it trusts `before` now.
     #[must_use]
     pub fn keys_after(&self, before: &[PublisherKey]) -> Vec<PublisherKey> {
         let mut keys = before.to_vec();
@@ -65,9 +65,12 @@ impl ReleaseManifest {
 
     fn validate(&self) -> Result<(), String> {
         check_name(&self.platform)?;
+
         for file in self.files() {
             check_name(&file.name)?;
-            if !HEXLOWER.decode(file.sha256.as_bytes()).is_ok_and(|hash| hash.len() == SHA256.output_len()) {
+            let is_sha256 =
+                HEXLOWER.decode(file.sha256.as_bytes()).is_ok_and(|hash| hash.len() == SHA256.output_len());
+            if !is_sha256 {
                 return Err(format!(
                     "the sha256 of {} must have 64 lower-case hexadecimal digits",
                     file.name
@@ -77,6 +80,7 @@ impl ReleaseManifest {
                 return Err(format!("the length of {} must be 1 to {MAX_FILE_BYTES} bytes", file.name));
             }
         }
+
         Ok(())
     }
 }
@@ -91,7 +95,7 @@ fn check_name(name: &str) -> Result<(), String> {
 /// A file of a release.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReleaseFile {
-    /// Its name beside the manifest. A verified one is safe in a path, a header and a shell command.
+    /// The file name, in the manifest's directory. Once verified, it is safe in a path, a header and a shell command.
     pub name: String,
     /// In bytes.
     pub length: u64,
@@ -102,11 +106,14 @@ pub struct ReleaseFile {
 impl ReleaseFile {
     /// Measures and hashes the content.
     pub fn describe(name: &str, mut content: impl Read) -> io::Result<ReleaseFile> {
-        let (mut hash, mut length, mut buffer) = (Context::new(&SHA256), 0, vec![0; 1 << 16]);
+        let mut hash = Context::new(&SHA256);
+        let mut length = 0;
+        let mut buffer = vec![0; 1 << 16];
         while let count @ 1.. = content.read(&mut buffer)? {
             hash.update(&buffer[..count]);
             length += count as u64;
         }
+
         Ok(ReleaseFile { name: name.to_owned(), length, sha256: HEXLOWER.encode(hash.finish().as_ref()) })
     }
 
@@ -132,8 +139,10 @@ impl SignedManifest {
         if self.manifest.len() > MAX_MANIFEST_BYTES {
             return Err(ManifestError::Malformed(format!("it has more than {MAX_MANIFEST_BYTES} bytes")));
         }
+
         let manifest: ReleaseManifest = serde_json::from_slice(&self.manifest)
             .map_err(|error| ManifestError::Malformed(error.to_string()))?;
+
         manifest.publisher.verify(&self.manifest, &self.signature)?;
         manifest.validate().map_err(ManifestError::Malformed)?;
         Ok(manifest)
@@ -143,12 +152,14 @@ impl SignedManifest {
     /// expired.
     pub fn verify(&self, trusted: &[PublisherKey], now: Timestamp) -> Result<ReleaseManifest, ManifestError> {
         let manifest = self.parse()?;
+
         if !manifest.keys_after(trusted).contains(&manifest.publisher) {
             return Err(ManifestError::Untrusted(manifest.publisher));
         }
         if now >= manifest.expires {
             return Err(ManifestError::Expired(manifest.expires));
         }
+
         Ok(manifest)
     }
 
@@ -160,6 +171,7 @@ impl SignedManifest {
         now: Timestamp,
     ) -> Result<ReleaseManifest, ManifestError> {
         let manifest = self.verify(trusted, now)?;
+
         if manifest.platform != this_platform() {
             return Err(ManifestError::Platform { offered: manifest.platform });
         }
@@ -172,6 +184,7 @@ impl SignedManifest {
                 installed: installed.clone(),
             });
         }
+
         Ok(manifest)
     }
 }

@@ -18,7 +18,7 @@ pub struct KeyReplacement {
     pub signature: String,
 }
 
-/// What is signed. It is not JSON, so its signature cannot pass for that of a manifest.
+/// The text that is signed. It is not JSON, so its signature cannot pass for that of a manifest.
 fn statement(retired: &[PublisherKey], trusted: &[PublisherKey]) -> String {
     let list = |keys: &[PublisherKey]| keys.iter().map(PublisherKey::to_string).collect::<Vec<_>>().join(" ");
     format!("quire key replacement\nretired: {}\ntrusted: {}\n", list(retired), list(trusted))
@@ -32,10 +32,11 @@ impl KeyReplacement {
         KeyReplacement { signer: signer.public(), retired, trusted, signature }
     }
 
-    /// Changes `keys`, if one of them has signed this statement.
+    /// Replaces the retired keys in `keys`, if one of `keys` has signed this statement.
     pub(crate) fn apply(&self, keys: &mut Vec<PublisherKey>) {
         let signature = HEXLOWER.decode(self.signature.as_bytes()).unwrap_or_default();
         let text = statement(&self.retired, &self.trusted);
+
         if keys.contains(&self.signer) && self.signer.verify(text.as_bytes(), &signature).is_ok() {
             keys.retain(|key| !self.retired.contains(key) && !self.trusted.contains(key));
             keys.extend_from_slice(&self.trusted);

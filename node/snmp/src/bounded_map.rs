@@ -21,12 +21,12 @@ impl<K, V, const CAPACITY: usize> Default for BoundedMap<K, V, CAPACITY> {
 }
 
 impl<K: Copy + Eq + Hash, V: Default, const CAPACITY: usize> BoundedMap<K, V, CAPACITY> {
-    /// What is known of `key`.
+    /// The entry for `key`, if there is one. This counts as a use.
     pub(crate) fn get(&mut self, key: K) -> Option<&mut V> {
         self.rotate_if_full();
         match self.young.entry(key) {
-            Entry::Occupied(known) => Some(known.into_mut()),
-            Entry::Vacant(room) => Some(room.insert(self.old.remove(&key)?)),
+            Entry::Occupied(occupied) => Some(occupied.into_mut()),
+            Entry::Vacant(vacant) => Some(vacant.insert(self.old.remove(&key)?)),
         }
     }
 
@@ -43,7 +43,7 @@ impl<K: Copy + Eq + Hash, V: Default, const CAPACITY: usize> BoundedMap<K, V, CA
         }
     }
 
-    /// All that is known, in no order.
+    /// All entries, in no particular order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&K, &V)> {
         self.young.iter().chain(&self.old)
     }
@@ -54,17 +54,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn memory_is_bounded_and_what_is_used_stays() {
-        let mut recent = BoundedMap::<u32, u32, 1000>::default();
-        *recent.get_or_default(0) = 5;
+    fn size_is_bounded_and_recently_used_entries_stay() {
+        let mut map = BoundedMap::<u32, u32, 1000>::default();
+        *map.get_or_default(0) = 5;
+
         for n in 1..30_000 {
-            *recent.get_or_default(n) += 1;
+            *map.get_or_default(n) += 1;
             if n % 100 == 0 {
-                assert_eq!(recent.get(0), Some(&mut 5));
-                assert!(recent.iter().count() <= 1000);
+                assert_eq!(map.get(0), Some(&mut 5));
+                assert!(map.iter().count() <= 1000);
             }
         }
-        assert_eq!(recent.get(1), None);
-        assert_eq!(*recent.get_or_default(1), 0, "it begins anew");
+
+        assert_eq!(map.get(1), None);
+        assert_eq!(*map.get_or_default(1), 0, "an evicted entry starts again from the default");
     }
 }

@@ -11,9 +11,9 @@ use zeroize::Zeroizing;
 use crate::SnmpAnswer;
 use crate::codec::usm::{self, MasterKey};
 
-/// What one request is authorised by. Make one per configured entry and share it as an `Arc`: the slow half of
-/// the key derivation (RFC 3414 section 2.6) is done when it is made, and the engine remembers the localized keys of
-/// what was made together.
+/// The credential that authorises a request. Create one per configured entry and share it in an `Arc`: the slow half
+/// of the key derivation (RFC 3414 section 2.6) runs at creation, and the engine caches localized keys per set of
+/// master keys, so only credentials that were created together share them.
 #[derive(Debug)]
 pub enum Credential {
     /// SNMPv1 with a community.
@@ -24,7 +24,7 @@ pub enum Credential {
     V3(Box<UsmUser>),
 }
 
-/// A community name. It is a password in all but name.
+/// A community name, which is in effect a password.
 pub struct Community(Zeroizing<Vec<u8>>);
 
 /// A USM user (RFC 3414), its passwords already hashed to master keys.
@@ -32,7 +32,7 @@ pub struct UsmUser {
     name: Box<str>,
     context: Box<str>,
     master_keys: Arc<MasterKeys>,
-    /// The same user in context [`JETDIRECT`], once anybody asked for it.
+    /// The same user in context [`JETDIRECT`], created on first use.
     jetdirect: OnceLock<Arc<Credential>>,
 }
 
@@ -42,7 +42,8 @@ pub(crate) struct MasterKeys {
     privacy: Option<(PrivProtocol, KeyExtension, MasterKey)>,
 }
 
-/// The contextName that some HP JetDirect cards keep the printer behind; the default context is the card's own.
+/// The contextName under which some HP JetDirect cards expose the printer; the default context describes the card
+/// itself.
 pub const JETDIRECT: &str = "Jetdirect";
 
 /// A USM user as configured.
@@ -90,44 +91,45 @@ pub(crate) const AUTHORIZATION_ERROR: u32 = 16;
 const MIN_PASSWORD_BYTES: usize = 8;
 
 impl Credential {
-    /// An SNMPv1 credential.
     pub fn v1(community: impl AsRef<[u8]>) -> Result<Credential, BadCredential> {
         Community::new(community.as_ref()).map(Credential::V1)
     }
 
-    /// An SNMPv2c credential.
     pub fn v2c(community: impl AsRef<[u8]>) -> Result<Credential, BadCredential> {
         Community::new(community.as_ref()).map(Credential::V2c)
     }
 
     /// An SNMPv3 credential. Hashes a megabyte per password: 2 to 30 milliseconds, so not on a hot path.
-    pub fn v3(parts: UsmConfig<'_>) -> Result<Credential, BadCredential> {
-        if parts.user.is_empty() || parts.user.len() > 32 {
+    pub fn v3(config: UsmConfig<'_>) -> Result<Credential, BadCredential> {
+        if config.user.is_empty() || config.user.len() > 32 {
             return Err(BadCredential::UserName);
         }
-        if parts.context.len() > 255 {
+        if config.context.len() > 255 {
             return Err(BadCredential::Context);
         }
-        let auth = match parts.auth {
-            None if parts.privacy.is_some() => return Err(BadCredential::PrivWithoutAuth),
+
+        let auth = match config.auth {
+            None if config.privacy.is_some() => return Err(BadCredential::PrivWithoutAuth),
             None => None,
             Some((_, password)) if password.len() < MIN_PASSWORD_BYTES => {
                 return Err(BadCredential::AuthPassword);
             }
             Some((protocol, password)) => Some((protocol, usm::master_key(protocol, password.as_bytes()))),
         };
-        let privacy = match (parts.privacy, &auth) {
+
+        let privacy = match (config.privacy, &auth) {
             (Some((_, password)), _) if password.len() < MIN_PASSWORD_BYTES => {
                 return Err(BadCredential::PrivPassword);
             }
             (Some((cipher, password)), Some((protocol, _))) => {
-                Some((cipher, parts.extension, usm::master_key(*protocol, password.as_bytes())))
+                Some((cipher, config.extension, usm::master_key(*protocol, password.as_bytes())))
             }
             _ => None,
         };
+
         Ok(Credential::V3(Box::new(UsmUser {
-            name: parts.user.into(),
-            context: parts.context.into(),
+            name: config.user.into(),
+            context: config.context.into(),
             master_keys: Arc::new(MasterKeys { auth, privacy }),
             jetdirect: OnceLock::new(),
         })))
@@ -136,7 +138,11 @@ impl Credential {
     /// The same user in context [`JETDIRECT`]; `None` for communities and for users with a context of their own.
     pub fn with_jetdirect_context(&self) -> Option<Arc<Credential>> {
         let Credential::V3(user) = self else { return None };
-        let there = || {
+        if !user.context.is_empty() {
+            return None;
+        }
+
+        let create = || {
             Arc::new(Credential::V3(Box::new(UsmUser {
                 name: user.name.clone(),
                 context: JETDIRECT.into(),
@@ -144,7 +150,7 @@ impl Credential {
                 jetdirect: OnceLock::new(),
             })))
         };
-        user.context.is_empty().then(|| user.jetdirect.get_or_init(there).clone())
+        Some(user.jetdirect.get_or_init(create).clone())
     }
 
     /// `1`, `2c` or `3`, as in settings.
@@ -156,7 +162,7 @@ impl Credential {
         }
     }
 
-    /// The user's name; communities have none, they are secret.
+    /// The user's name; `None` for a community, which is secret.
     pub fn user(&self) -> Option<&str> {
         match self {
             Credential::V1(_) | Credential::V2c(_) => None,
@@ -173,19 +179,20 @@ impl Credential {
             (Some(_), None) => "access denied, ask with privacy",
             (Some(_), Some(_)) => "access denied",
         };
+
         (answer.response.error_status == AUTHORIZATION_ERROR).then_some(hint)
     }
 }
 
 impl Community {
-    fn new(octets: &[u8]) -> Result<Community, BadCredential> {
-        if octets.is_empty() || octets.len() > 255 {
+    fn new(bytes: &[u8]) -> Result<Community, BadCredential> {
+        if bytes.is_empty() || bytes.len() > 255 {
             return Err(BadCredential::Community);
         }
-        Ok(Community(Zeroizing::new(octets.to_vec())))
+        Ok(Community(Zeroizing::new(bytes.to_vec())))
     }
 
-    /// The community in clear: never log it.
+    /// The community in clear text: never log it.
     pub fn as_bytes(&self) -> &[u8] {
         &self.0
     }
@@ -262,36 +269,38 @@ mod tests {
     };
 
     #[test]
-    fn the_context_of_a_jetdirect_is_another_of_the_same_user_and_made_once() {
-        let parts =
+    fn jetdirect_credential_keeps_the_user_and_is_created_once() {
+        let config =
             UsmConfig { user: "meter", auth: Some((AuthProtocol::Md5, "password")), ..UsmConfig::default() };
-        let user = Credential::v3(parts).unwrap();
-        let there = user.with_jetdirect_context().unwrap();
-        let Credential::V3(same) = &*there else { unreachable!() };
-        assert_eq!((same.name(), same.context()), ("meter", JETDIRECT));
-        assert!(Arc::ptr_eq(&there, &user.with_jetdirect_context().unwrap()));
-        assert!(there.with_jetdirect_context().is_none());
+        let user = Credential::v3(config).unwrap();
+        let jetdirect = user.with_jetdirect_context().unwrap();
+
+        let Credential::V3(jetdirect_user) = &*jetdirect else { unreachable!() };
+        assert_eq!((jetdirect_user.name(), jetdirect_user.context()), ("meter", JETDIRECT));
+        assert!(Arc::ptr_eq(&jetdirect, &user.with_jetdirect_context().unwrap()));
+        assert!(jetdirect.with_jetdirect_context().is_none());
         assert!(Credential::v2c("public").unwrap().with_jetdirect_context().is_none());
     }
 
     #[test]
     fn short_passwords_are_refused() {
-        let with = |auth, privacy| {
+        let with_passwords = |auth, privacy| {
             Credential::v3(UsmConfig {
                 auth: Some((AuthProtocol::Md5, auth)),
                 privacy: Some((PrivProtocol::Des, privacy)),
                 ..GOOD
             })
         };
+
         // An empty password panics in snmp2's key derivation (index out of bounds).
-        assert_eq!(with("", "long enough").unwrap_err(), BadCredential::AuthPassword);
-        assert_eq!(with("seven77", "long enough").unwrap_err(), BadCredential::AuthPassword);
-        assert_eq!(with("long enough", "").unwrap_err(), BadCredential::PrivPassword);
-        assert!(with("eight888", "eight888").is_ok());
+        assert_eq!(with_passwords("", "long enough").unwrap_err(), BadCredential::AuthPassword);
+        assert_eq!(with_passwords("seven77", "long enough").unwrap_err(), BadCredential::AuthPassword);
+        assert_eq!(with_passwords("long enough", "").unwrap_err(), BadCredential::PrivPassword);
+        assert!(with_passwords("eight888", "eight888").is_ok());
     }
 
     #[test]
-    fn impossible_users_are_refused() {
+    fn invalid_users_and_communities_are_refused() {
         assert_eq!(Credential::v3(UsmConfig { user: "", ..GOOD }).unwrap_err(), BadCredential::UserName);
         assert_eq!(
             Credential::v3(UsmConfig { auth: None, ..GOOD }).unwrap_err(),
@@ -302,13 +311,15 @@ mod tests {
     }
 
     #[test]
-    fn a_user_who_is_told_nothing_learns_what_to_try() {
-        let denied = |parts: UsmConfig<'_>, error_status| {
+    fn access_denied_hint_names_the_security_level_to_try() {
+        let denied = |config: UsmConfig<'_>, error_status| {
             let response = SnmpResponse { error_status, ..SnmpResponse::default() };
-            let (rtt, from) = (Duration::ZERO, ([127, 0, 0, 1], 161).into());
+            let rtt = Duration::ZERO;
+            let from = ([127, 0, 0, 1], 161).into();
             let answer = SnmpAnswer { response, expected: None, rtt, from, engine_id: None };
-            Credential::v3(parts).unwrap().access_denied_hint(&answer)
+            Credential::v3(config).unwrap().access_denied_hint(&answer)
         };
+
         assert_eq!(denied(GOOD, 16), Some("access denied"));
         assert_eq!(denied(UsmConfig { privacy: None, ..GOOD }, 16), Some("access denied, ask with privacy"));
         assert_eq!(
@@ -316,11 +327,11 @@ mod tests {
             Some("access denied, ask with authentication")
         );
         assert_eq!(denied(GOOD, 0), None);
-        assert_eq!(denied(GOOD, 2), None, "another error is about what was asked");
+        assert_eq!(denied(GOOD, 2), None, "other errors concern the requested OIDs");
     }
 
     #[test]
-    fn debug_shows_no_secret() {
+    fn debug_output_shows_no_secret() {
         let shown =
             format!("{:?} {:?}", Credential::v3(GOOD).unwrap(), Credential::v2c("topsecret").unwrap());
         assert!(shown.contains("meter") && shown.contains("Sha256"), "{shown}");

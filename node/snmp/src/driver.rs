@@ -33,12 +33,13 @@ use crate::{
 /// empties it on every iteration. A command and its exchange take about 50 bytes each, so 7 MB in all. When
 /// it is full a request is `Busy`, as it would be in the core; waiting would double the caller's memory.
 const MIN_COMMAND_QUEUE: usize = 1024;
-/// Events in a sweep's channel. The core then holds `sweep::MAX_PENDING_EVENTS` more and takes no address.
+/// Events in a sweep's channel. When it is full, the core buffers `sweep::MAX_PENDING_EVENTS` more and then starts no
+/// new address.
 const SWEEP_CHANNEL_CAPACITY: usize = 1024;
 /// Delay before a full sweep channel is tried again.
 const FULL_CHANNEL_RETRY: Duration = Duration::from_millis(5);
-/// How long until what the kernel had no room for is offered again.
-const RETRY_SEND: Duration = Duration::from_millis(1);
+/// Delay before packets that the kernel had no room for are sent again.
+const SEND_RETRY: Duration = Duration::from_millis(1);
 /// Consecutive incomplete reads after which everything buffered at the first of them has been read. The
 /// buffer (`SnmpOptions::receive_buffer`, which the kernel doubles) holds about 20,000 small packets, and
 /// each read takes at least 16.
@@ -52,7 +53,7 @@ pub struct Snmp(Arc<HandleInner>);
 struct HandleInner {
     commands: mpsc::Sender<Command>,
     counters: Arc<SharedStats>,
-    /// The time between two packets, nanoseconds.
+    /// The time between two packets, in nanoseconds.
     interval: AtomicU64,
 }
 
@@ -62,31 +63,40 @@ type Reply = oneshot::Sender<Box<Result<SnmpAnswer, SnmpError>>>;
 enum Command {
     Request {
         peer: SocketAddr,
-        /// `None` for what the credential's version of SNMP cannot say.
+        /// `None` for a request that the credential's SNMP version cannot express.
         exchange: Option<Box<Exchange>>,
         reply: Reply,
     },
-    Sweep(Box<(Sweep, SweepPasses, mpsc::Sender<SweepEvent>)>),
+    Sweep(Box<SweepCommand>),
     Interval(Duration),
     ExternalPacket,
     PathStats(oneshot::Sender<Vec<(IpNet, PathStats)>>),
     Exclude(Vec<IpNet>),
 }
 
+/// A sweep to start, and the channel for its events.
+struct SweepCommand {
+    sweep: Sweep,
+    passes: SweepPasses,
+    events: mpsc::Sender<SweepEvent>,
+}
+
 impl Snmp {
-    /// Opens the sockets, on ports of the kernel's choice, and starts the engine on the present tokio runtime.
+    /// Opens the sockets, on ports that the kernel chooses, and starts the engine on the current tokio runtime.
     pub async fn bind(mut options: SnmpOptions) -> io::Result<Snmp> {
         while options.seed == 0 {
             options.seed = getrandom::u64().map_err(|error| io::Error::other(error.to_string()))?;
         }
+
         quire_platform::process::use_fine_timers();
         let sockets = Sockets::open(options.receive_buffer)?;
         let (commands, receiver) = mpsc::channel(options.window.max(MIN_COMMAND_QUEUE));
         let counters = Arc::new(SharedStats::default());
         let interval = AtomicU64::new(1_000_000_000_u64.checked_div(options.rate.into()).unwrap_or(0));
+
         let now = Instant::now();
         let core = EngineCore::new(options, counters.clone(), now);
-        let shell = Driver {
+        let driver = Driver {
             core,
             counters: counters.clone(),
             sockets,
@@ -97,7 +107,8 @@ impl Snmp {
             drained: DrainMark::new(now),
             send_thread: None,
         };
-        tokio::spawn(shell.run());
+        tokio::spawn(driver.run());
+
         Ok(Snmp(Arc::new(HandleInner { commands, counters, interval })))
     }
 
@@ -107,39 +118,42 @@ impl Snmp {
         &self,
         peer: SocketAddr,
         credential: &Arc<Credential>,
-        question: Q,
+        request: Q,
         retry_policy: RetryPolicy,
     ) -> impl Future<Output = Result<SnmpAnswer, SnmpError>> + Send + use<Q> {
         let (reply, result) = oneshot::channel();
-        let exchange = Exchange::new(credential.clone(), &question.into(), retry_policy).map(Box::new);
+        let exchange = Exchange::new(credential.clone(), &request.into(), retry_policy).map(Box::new);
         let command = Command::Request { peer, exchange, reply };
-        // A closed engine lets go of the question, and with it of the reply.
+
+        // If the engine has stopped, the command is dropped, and its dropped `reply` yields `Closed` below.
         if let Err(mpsc::error::TrySendError::Full(Command::Request { reply, .. })) =
             self.0.commands.try_send(command)
         {
             let _ = reply.send(Box::new(Err(SnmpError::Busy)));
         }
-        result.map(|told| told.map_or(Err(SnmpError::Closed), |told| *told))
+
+        result.map(|received| received.map_or(Err(SnmpError::Closed), |boxed| *boxed))
     }
 
-    /// Asks many addresses the same, in a single pass.
+    /// Sends the same request to many addresses, in a single pass.
     pub fn sweep(&self, sweep: Sweep) -> mpsc::Receiver<SweepEvent> {
         self.sweep_in_passes(sweep, SweepPasses::default())
     }
 
-    /// Asks very many addresses the same. Dropping the receiver ends the sweep; not reading it holds it up.
+    /// Sends the same request to very many addresses. Dropping the receiver ends the sweep; not reading it pauses the
+    /// sweep.
     pub fn sweep_in_passes(&self, sweep: Sweep, passes: SweepPasses) -> mpsc::Receiver<SweepEvent> {
         let (events, receiver) = mpsc::channel(SWEEP_CHANNEL_CAPACITY);
-        self.command(Command::Sweep(Box::new((sweep, passes, events))));
+        self.command(Command::Sweep(Box::new(SweepCommand { sweep, passes, events })));
         receiver
     }
 
-    /// Sends these prefixes nothing from now on. What is under way there ends as if nobody were there.
+    /// Stops sending to these prefixes. Requests in flight to them end as if nothing answered there.
     pub fn exclude(&self, prefixes: Vec<IpNet>) {
         self.command(Command::Exclude(prefixes));
     }
 
-    /// Changes the ceiling: so much time lies between two packets; zero is none.
+    /// Changes the rate limit, given as the time between two packets. Zero means no limit.
     pub fn set_interval(&self, interval: Duration) {
         let nanos = u64::try_from(interval.as_nanos()).unwrap_or(u64::MAX);
         self.0.interval.store(nanos, Ordering::Relaxed);
@@ -154,7 +168,7 @@ impl Snmp {
         self.interval()
     }
 
-    /// The time between two packets; zero without a ceiling.
+    /// The time between two packets; zero without a rate limit.
     pub fn interval(&self) -> Duration {
         Duration::from_nanos(self.0.interval.load(Ordering::Relaxed))
     }
@@ -164,19 +178,19 @@ impl Snmp {
         self.0.commands.closed().await;
     }
 
-    /// What was counted so far.
+    /// The current values of the counters.
     pub fn stats(&self) -> Stats {
         self.0.counters.read()
     }
 
     /// Path statistics for each /24 and /64, in no order. Networks silent for six hours are left out.
     pub async fn path_stats(&self) -> Vec<(IpNet, PathStats)> {
-        let (reply, lines) = oneshot::channel();
+        let (reply, stats) = oneshot::channel();
         self.command(Command::PathStats(reply));
-        lines.await.unwrap_or_default()
+        stats.await.unwrap_or_default()
     }
 
-    /// Hands over a command without waiting; behind a full queue it waits in a task of its own.
+    /// Queues a command without blocking. If the queue is full, a spawned task waits for room.
     fn command(&self, command: Command) {
         if let Err(mpsc::error::TrySendError::Full(command)) = self.0.commands.try_send(command) {
             let commands = self.0.commands.clone();
@@ -187,7 +201,7 @@ impl Snmp {
     }
 }
 
-/// Who waits for which ticket; numbers are given again once their result was told.
+/// The reply channel of each request, indexed by its ticket. A ticket is reused once its result is delivered.
 #[derive(Default)]
 struct Replies {
     waiting: Vec<Option<Reply>>,
@@ -196,16 +210,17 @@ struct Replies {
 
 impl Replies {
     fn add(&mut self, reply: Reply) -> u64 {
-        if let Some(at) = self.free.pop() {
-            self.waiting[at as usize] = Some(reply);
-            return at.into();
+        if let Some(index) = self.free.pop() {
+            self.waiting[index as usize] = Some(reply);
+            return index.into();
         }
+
         self.waiting.push(Some(reply));
         self.waiting.len() as u64 - 1
     }
 
     fn is_awaited(&self, ticket: u64) -> bool {
-        let reply = usize::try_from(ticket).ok().and_then(|at| self.waiting.get(at));
+        let reply = usize::try_from(ticket).ok().and_then(|index| self.waiting.get(index));
         reply.and_then(Option::as_ref).is_some_and(|reply| !reply.is_closed())
     }
 
@@ -221,22 +236,33 @@ struct Driver {
     counters: Arc<SharedStats>,
     sockets: Sockets,
     commands: mpsc::Receiver<Command>,
-    /// As many as the core has slots for requests.
+    /// At most as many as the core has slots for requests.
     replies: Replies,
+    /// The id and event channel of each running sweep.
     sweeps: Vec<(u32, mpsc::Sender<SweepEvent>)>,
-    /// Packets that the core has given and the kernel not taken yet.
+    /// Packets that the core has produced and the kernel has not accepted yet.
     batch: SendBatch,
     drained: DrainMark,
     /// Started with the first full batch; `Some(None)` if the thread could not be spawned.
     send_thread: Option<Option<SendThread>>,
 }
 
+/// The reason why the idle driver woke up.
+enum Wakeup {
+    Command(Command),
+    /// The last handle was dropped.
+    Closed,
+    /// A socket is ready, or the deadline has come.
+    SocketOrTimer,
+}
+
 /// The time up to which all received packets have been read. Deadlines are checked against it: a response in
 /// a socket's buffer has arrived, however late it is read, and after a pause of this host there are many.
 struct DrainMark {
     at: Instant,
-    /// Incomplete reads since then, and the time of the first.
+    /// Incomplete reads since `at`.
     partial_reads: u32,
+    /// The time of the first of those reads.
     since: Instant,
 }
 
@@ -252,12 +278,14 @@ impl DrainMark {
             *self = DrainMark::new(now);
             return;
         }
+
         if self.partial_reads == 0 {
             self.since = now;
         }
         self.partial_reads += 1;
         if self.partial_reads == MAX_PARTIAL_READS {
-            (self.at, self.partial_reads) = (self.since, 0);
+            self.at = self.since;
+            self.partial_reads = 0;
         }
     }
 }
@@ -272,43 +300,52 @@ impl Driver {
                     Err(mpsc::error::TryRecvError::Disconnected) => return,
                 }
             }
+
             let mut busy = self.receive();
             self.core.handle_timeout(self.drained.at);
             busy |= self.transmit();
-            let held_up = self.deliver();
+            let sweep_channel_full = self.deliver();
             if busy {
                 tokio::task::yield_now().await;
                 continue;
             }
-            let mut wake = self.core.poll_timeout();
-            let mut no_later = |at: Instant| wake = Some(wake.map_or(at, |wake| wake.min(at)));
-            if held_up {
-                no_later(Instant::now() + FULL_CHANNEL_RETRY);
-            }
-            if !self.batch.is_done() {
-                no_later(Instant::now() + RETRY_SEND);
-            }
-            if let Some(command) = self.wait(wake).await {
-                match command {
-                    Some(command) => self.handle_command(command),
-                    None => return,
-                }
+
+            let deadline = self.next_deadline(sweep_channel_full);
+            match self.wait(deadline).await {
+                Wakeup::Command(command) => self.handle_command(command),
+                Wakeup::Closed => return,
+                Wakeup::SocketOrTimer => {}
             }
         }
     }
 
-    /// Waits until there is something to do; gives a command if that is what came, `Some(None)` at the end.
-    async fn wait(&mut self, wake: Option<Instant>) -> Option<Option<Command>> {
+    /// The core's next deadline, or an earlier time at which to retry a full sweep channel or an unsent batch.
+    fn next_deadline(&self, sweep_channel_full: bool) -> Option<Instant> {
+        let mut deadline = self.core.poll_timeout();
+        let mut no_later_than =
+            |at: Instant| deadline = Some(deadline.map_or(at, |deadline| deadline.min(at)));
+        if sweep_channel_full {
+            no_later_than(Instant::now() + FULL_CHANNEL_RETRY);
+        }
+        if !self.batch.is_done() {
+            no_later_than(Instant::now() + SEND_RETRY);
+        }
+        deadline
+    }
+
+    /// Waits for a command, a ready socket or the deadline.
+    async fn wait(&mut self, deadline: Option<Instant>) -> Wakeup {
         let sleep = async {
-            match wake {
+            match deadline {
                 Some(at) => tokio::time::sleep_until(at.into()).await,
                 None => std::future::pending().await,
             }
         };
+
         tokio::select! {
-            command = self.commands.recv() => Some(command),
-            () = self.sockets.ready() => None,
-            () = sleep => None,
+            command = self.commands.recv() => command.map_or(Wakeup::Closed, Wakeup::Command),
+            () = self.sockets.ready() => Wakeup::SocketOrTimer,
+            () = sleep => Wakeup::SocketOrTimer,
         }
     }
 
@@ -319,7 +356,7 @@ impl Driver {
                 self.core.request_encoded(ticket, peer, exchange);
             }
             Command::Sweep(sweep) => {
-                let (sweep, passes, events) = *sweep;
+                let SweepCommand { sweep, passes, events } = *sweep;
                 self.sweeps.push((self.core.sweep_in_passes(sweep, &passes), events));
             }
             Command::Exclude(prefixes) => self.core.exclude(prefixes),
@@ -329,87 +366,96 @@ impl Driver {
         }
     }
 
-    /// Takes what has come; true when there may be more.
+    /// Reads ICMP errors and datagrams from the sockets; true if there may be more.
     fn receive(&mut self) -> bool {
         let now = Instant::now();
-        // What came while this thread was busy may have woken nobody yet.
-        let unasked = self.core.is_overdue(now);
+        // Packets that arrived while this thread was busy may not have marked their socket as ready yet.
+        let force_read = self.core.is_overdue(now);
+
         let core = &mut self.core;
-        let took_errors = self.sockets.receive_errors(|peer, icmp| core.handle_icmp(peer, icmp, now));
-        let took_datagrams = self
+        let errors_drained = self.sockets.receive_errors(|peer, icmp| core.handle_icmp(peer, icmp, now));
+        let datagrams_drained = self
             .sockets
-            .receive(unasked, |from, ttl, datagram| core.handle_datagram(from, ttl, datagram, now));
-        let all = took_errors && took_datagrams;
+            .receive(force_read, |from, ttl, datagram| core.handle_datagram(from, ttl, datagram, now));
+
+        let all = errors_drained && datagrams_drained;
         self.drained.record_read(all, now);
         !all
     }
 
-    /// Sends a batch; true when it was sent and there may be more.
+    /// Sends a batch; true if it was sent and there may be more.
     fn transmit(&mut self) -> bool {
         let now = Instant::now();
         if self.batch.is_done() {
-            let awaits = |ticket| self.replies.is_awaited(ticket);
-            while self.batch.add(|packet| self.core.poll_transmit(now, awaits, packet)) {}
+            let is_awaited = |ticket| self.replies.is_awaited(ticket);
+            while self.batch.add(|packet| self.core.poll_transmit(now, is_awaited, packet)) {}
         }
-        let in_haste = self.core.has_unlimited_sweep();
-        let (core, counters) = (&mut self.core, &self.counters);
-        let mut refused = |UnsentPacket { peer, bytes: octets, full }| {
+
+        let has_unlimited_sweep = self.core.has_unlimited_sweep();
+        let core = &mut self.core;
+        let counters = &self.counters;
+        let mut on_unsent = |UnsentPacket { peer, bytes, full }| {
             counters.send_errors.add(1);
-            counters.bytes_unsent.add(octets as u64);
-            // What has no route now may have one soon: that is a transmission which nobody answers, and no word of the peer.
+            counters.bytes_unsent.add(bytes as u64);
+            // Only a full queue is reported. A peer without a route may have one soon, so that error counts as an
+            // unanswered transmission and says nothing about the peer.
             if full {
                 core.handle_queue_full(peer, now);
             }
         };
-        if let Some(Some(helper)) = &mut self.send_thread {
-            helper.reclaim(&mut refused);
+        if let Some(Some(send_thread)) = &mut self.send_thread {
+            send_thread.reclaim(&mut on_unsent);
         }
         if self.batch.is_done() {
             return false;
         }
-        if self.batch.is_full() && in_haste {
+
+        if self.batch.is_full() && has_unlimited_sweep {
             // Without a thread, this task sends everything.
-            let started = || SendThread::start(&self.sockets).ok();
-            let helper = self.send_thread.get_or_insert_with(started);
-            if helper.as_mut().is_some_and(|helper| helper.try_submit(&mut self.batch)) {
+            let start_thread = || SendThread::start(&self.sockets).ok();
+            let send_thread = self.send_thread.get_or_insert_with(start_thread);
+            if send_thread.as_mut().is_some_and(|send_thread| send_thread.try_submit(&mut self.batch)) {
                 return true;
             }
         }
+
         let full = self.batch.is_full();
-        self.batch.send(|peer| self.sockets.for_peer(peer), refused) && full
+        self.batch.send(|peer| self.sockets.for_peer(peer), on_unsent) && full
     }
 
-    /// Hands out results; true when a sweep's channel is full.
+    /// Delivers request results and sweep events; true if a sweep's channel is full.
     fn deliver(&mut self) -> bool {
         while let Some((ticket, result)) = self.core.poll_event() {
             if let Some(reply) = self.replies.take(ticket) {
-                // Whoever asked may have gone.
+                // The caller may have dropped its future.
                 let _ = reply.send(result);
             }
         }
+
         let core = &mut self.core;
-        let mut held_up = false;
+        let mut channel_full = false;
         self.sweeps.retain(|(id, events)| {
             if events.is_closed() {
                 core.end_sweep(*id);
                 return false;
             }
+
             while core.has_sweep_event(*id) {
                 let Ok(permit) = events.try_reserve() else {
-                    held_up = true;
+                    channel_full = true;
                     return true;
                 };
                 if let Some(event) = core.poll_sweep_event(*id) {
-                    let last = matches!(event, SweepEvent::Done(_));
+                    let is_last = matches!(event, SweepEvent::Done(_));
                     permit.send(event);
-                    if last {
+                    if is_last {
                         return false;
                     }
                 }
             }
             true
         });
-        held_up
+        channel_full
     }
 }
 
@@ -417,50 +463,55 @@ impl Driver {
 mod tests {
     use super::*;
 
-    const LOOK: Duration = Duration::from_micros(100);
+    const READ_INTERVAL: Duration = Duration::from_micros(100);
 
-    /// All that is asked at once waits in the queue to the engine, and then in its slots.
+    /// Every pending request waits in the command queue and then in a slot of the engine, so their sizes matter.
     #[test]
-    fn a_question_that_waits_is_small() {
-        let (command, exchange) = (size_of::<Command>(), size_of::<Exchange>());
-        assert!(command <= 56 && exchange <= 64, "{command} and {exchange} octets");
+    fn queued_request_stays_small() {
+        let command = size_of::<Command>();
+        let exchange = size_of::<Exchange>();
+        assert!(command <= 56 && exchange <= 64, "{command} and {exchange} bytes");
     }
 
     #[test]
-    fn who_has_gone_awaits_nothing() {
+    fn ticket_is_not_awaited_once_its_receiver_is_dropped() {
         let mut replies = Replies::default();
-        let (reply, asker) = oneshot::channel();
+        let (reply, receiver) = oneshot::channel();
         let ticket = replies.add(reply);
         assert!(replies.is_awaited(ticket) && !replies.is_awaited(ticket + 1));
-        drop(asker);
+
+        drop(receiver);
         assert!(!replies.is_awaited(ticket));
     }
 
     #[test]
-    fn after_a_pause_no_deadline_passes_before_all_was_taken_that_came_meanwhile() {
+    fn drain_mark_stays_put_after_a_pause_until_the_buffer_is_empty() {
         let began = Instant::now();
-        let mut emptied = DrainMark::new(began);
+        let mut mark = DrainMark::new(began);
         let resumed = began + Duration::from_secs(60);
-        // A full buffer, 16 at a time, and another pause in the middle.
-        for look in 0..1_400u32 {
-            let paused = if look < 700 { Duration::ZERO } else { Duration::from_secs(60) };
-            emptied.record_read(false, resumed + paused + look * LOOK);
-            assert_eq!(emptied.at, began, "look {look}");
+
+        // A full buffer is read 16 packets at a time, with another pause in the middle.
+        for read in 0..1_400u32 {
+            let paused = if read < 700 { Duration::ZERO } else { Duration::from_secs(60) };
+            mark.record_read(false, resumed + paused + read * READ_INTERVAL);
+            assert_eq!(mark.at, began, "read {read}");
         }
+
         let then = resumed + Duration::from_secs(61);
-        emptied.record_read(true, then);
-        assert_eq!(emptied.at, then);
+        mark.record_read(true, then);
+        assert_eq!(mark.at, then);
     }
 
     #[test]
-    fn a_flood_does_not_hold_deadlines_up_for_ever() {
+    fn drain_mark_advances_under_a_flood() {
         let began = Instant::now();
-        let mut emptied = DrainMark::new(began);
-        (1..=3 * MAX_PARTIAL_READS).for_each(|look| emptied.record_read(false, began + look * LOOK));
+        let mut mark = DrainMark::new(began);
+
+        (1..=3 * MAX_PARTIAL_READS).for_each(|read| mark.record_read(false, began + read * READ_INTERVAL));
         assert_eq!(
-            emptied.at,
-            began + (2 * MAX_PARTIAL_READS + 1) * LOOK,
-            "all that had come by then was taken"
+            mark.at,
+            began + (2 * MAX_PARTIAL_READS + 1) * READ_INTERVAL,
+            "everything that had arrived by then was read"
         );
     }
 }

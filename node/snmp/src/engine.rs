@@ -39,10 +39,11 @@ const MAX_QUEUED_PER_PEER: usize = 32;
 pub(crate) type Completion = (u64, Box<Result<SnmpAnswer, SnmpError>>);
 
 pub(crate) struct EngineCore {
+    /// The origin of the core's times, which are microseconds since then.
     began: Instant,
     pub(crate) options: SnmpOptions,
     pub(crate) counters: Arc<SharedStats>,
-    pub(crate) random: SplitMix64,
+    pub(crate) rng: SplitMix64,
     pub(crate) limiter: PacketLimiter,
     pub(crate) wheel: TimerWheel,
     pub(crate) table: InFlightTable,
@@ -50,7 +51,7 @@ pub(crate) struct EngineCore {
     pub(crate) contexts: ContextCache,
     pub(crate) round_trips: RttCache,
     pub(crate) paths: PathTable,
-    /// What was left of the time to live of the datagram that is being taken in.
+    /// The remaining TTL of the datagram that is being handled.
     ttl: Option<u8>,
     /// The active slot of each peer; the peer's other slots are in `waiting`.
     pub(crate) active: HashMap<SocketAddr, u32, KeyedHashBuilder>,
@@ -60,20 +61,22 @@ pub(crate) struct EngineCore {
     pub(crate) requests: VecDeque<SlotRef>,
     pub(crate) sweeps: BTreeMap<u32, ActiveSweep>,
     next_sweep: u32,
-    /// The sweep in a single pass that was last served; those take turns.
+    /// The single-pass sweep that was served last; such sweeps take turns.
     pub(crate) last_served: u32,
-    /// Slots that belong to requests, not sweeps.
+    /// The number of slots that belong to requests, not sweeps.
     pub(crate) request_slots: usize,
     events: VecDeque<Completion>,
     excluded: Vec<IpNet>,
+    /// Salt counter for SNMPv3 encryption.
     pub(crate) salt: u64,
 }
 
 impl EngineCore {
-    /// An engine that begins at `now`; `options.seed` fixes all that is left to chance but the numbers of requests.
+    /// An engine that starts at `now`. `options.seed` determines every random choice except the request ids.
     pub(crate) fn new(mut options: SnmpOptions, counters: Arc<SharedStats>, now: Instant) -> EngineCore {
-        let mut random = SplitMix64::new(options.seed);
+        let mut rng = SplitMix64::new(options.seed);
         options.retries = options.retries.min(MAX_RETRIES);
+
         EngineCore {
             began: now,
             limiter: PacketLimiter::new(options.rate),
@@ -94,8 +97,8 @@ impl EngineCore {
             request_slots: 0,
             events: VecDeque::new(),
             excluded: Vec::new(),
-            salt: random.next(),
-            random,
+            salt: rng.next(),
+            rng,
             options,
         }
     }
@@ -115,10 +118,10 @@ impl EngineCore {
         ticket: u64,
         peer: SocketAddr,
         credential: Arc<Credential>,
-        question: &AnyRequest,
+        request: &AnyRequest,
         retry_policy: RetryPolicy,
     ) {
-        let exchange = Exchange::new(credential, question, retry_policy).map(Box::new);
+        let exchange = Exchange::new(credential, request, retry_policy).map(Box::new);
         self.request_encoded(ticket, peer, exchange);
     }
 
@@ -129,26 +132,27 @@ impl EngineCore {
             return self.push_result(ticket, Err(SnmpError::Busy));
         }
         let Some(mut exchange) = exchange else { return self.push_result(ticket, Err(SnmpError::Malformed)) };
+
         exchange.ticket = ticket;
         self.request_slots += 1;
         self.open_slot(peer, SlotWork::Exchange(exchange));
     }
 
-    /// Begins a sweep in a single pass.
+    /// Starts a single-pass sweep.
     #[cfg(test)]
     pub(crate) fn sweep(&mut self, sweep: Sweep) -> u32 {
         self.sweep_in_passes(sweep, &SweepPasses::default())
     }
 
-    /// Begins a sweep; its events are taken with `poll_sweep_event`.
+    /// Starts a sweep and returns its id; `poll_sweep_event` returns its events.
     pub(crate) fn sweep_in_passes(&mut self, sweep: Sweep, passes: &SweepPasses) -> u32 {
         self.next_sweep += 1;
-        let run = ActiveSweep::new(sweep, passes, &self.options, self.limiter.is_unlimited());
-        self.sweeps.insert(self.next_sweep, run);
+        let active_sweep = ActiveSweep::new(sweep, passes, &self.options, self.limiter.is_unlimited());
+        self.sweeps.insert(self.next_sweep, active_sweep);
         self.next_sweep
     }
 
-    /// Sends these prefixes nothing from now on, whatever was begun: it ends as if nobody were there.
+    /// Stops sending to these prefixes. Requests and probes already under way end as if nothing answered there.
     pub(crate) fn exclude(&mut self, prefixes: Vec<IpNet>) {
         self.excluded = prefixes;
     }
@@ -159,6 +163,7 @@ impl EngineCore {
         if !self.excluded.iter().any(|prefix| prefix.contains(&peer)) {
             return false;
         }
+
         match &self.table.slot(index).work {
             SlotWork::Vacant => {}
             SlotWork::Exchange(_) => self.abandon(index, SnmpError::Unreachable, now),
@@ -167,17 +172,17 @@ impl EngineCore {
         true
     }
 
-    /// Forgets a sweep. Its probes in flight are dropped as their deadlines come.
+    /// Removes a sweep. Its probes in flight are dropped at their deadlines.
     pub(crate) fn end_sweep(&mut self, sweep: u32) {
-        let Some(run) = self.sweeps.remove(&sweep) else { return };
-        for alarm in run.fresh.into_iter().chain(run.retries) {
-            if self.table.is_current(alarm.slot, alarm.id) {
-                self.close_slot(alarm.slot);
+        let Some(active_sweep) = self.sweeps.remove(&sweep) else { return };
+        for queued in active_sweep.fresh.into_iter().chain(active_sweep.retries) {
+            if self.table.is_current(queued.slot, queued.id) {
+                self.close_slot(queued.slot);
             }
         }
     }
 
-    /// True when a deadline has passed that `handle_timeout` was not told of.
+    /// True if a deadline has passed that `handle_timeout` has not processed yet.
     pub(crate) fn is_overdue(&self, now: Instant) -> bool {
         self.wheel.next_deadline().is_some_and(|at| at <= self.micros(now))
     }
@@ -198,8 +203,8 @@ impl EngineCore {
         self.limiter.charge(packets, now);
     }
 
-    /// Takes in a datagram, with what was left of its time to live. Never fails: what is not an answer to something in flight
-    /// is counted and ignored.
+    /// Handles a received datagram with its remaining TTL. Never fails: a datagram that answers nothing in flight is
+    /// counted and ignored.
     pub(crate) fn handle_datagram(
         &mut self,
         from: SocketAddr,
@@ -211,47 +216,54 @@ impl EngineCore {
         self.ttl = ttl;
         self.counters.packets_received.add(1);
         self.counters.bytes_received.add(datagram.len() as u64);
+
         match message::parse(datagram) {
             Err(message::Malformed) => self.counters.malformed.add(1),
-            Ok(ParsedMessage::V3(sealed)) => self.handle_v3(from, &sealed, now),
+            Ok(ParsedMessage::V3(parsed)) => self.handle_v3(from, &parsed, now),
             Ok(ParsedMessage::Community { v1, community, pdu }) => {
                 self.handle_community_response(from, v1, community, &pdu, now)
             }
         }
     }
 
-    /// Takes in what ICMP says from or about a peer. What is unreachable is asked on, and what refuses is not.
+    /// Handles an ICMP error from or about a peer. An unreachable host or network is retried; a closed port or a
+    /// prohibition ends the probe or request, unless the request is waking a sleeping device.
     pub(crate) fn handle_icmp(&mut self, peer: SocketAddr, icmp: IcmpError, now: Instant) {
         let now = self.micros(now);
         self.counters.unreachable.add(1);
+
         let Some(index) = self.active.get(&peer).copied() else { return };
         if self.table.slot(index).sends == 0 {
             return;
         }
+
         if let SlotWork::Probe { sweep, .. } = &self.table.slot(index).work
-            && let Some(run) = self.sweeps.get_mut(sweep)
+            && let Some(active_sweep) = self.sweeps.get_mut(sweep)
         {
             match icmp {
-                IcmpError::ClosedPort => run.on_closed_port(peer),
-                IcmpError::NoNetwork => run.on_no_network(peer),
+                IcmpError::ClosedPort => active_sweep.on_closed_port(peer),
+                IcmpError::NoNetwork => active_sweep.on_no_network(peer),
                 IcmpError::NoHost | IcmpError::Prohibited => {}
             }
         }
+
         match icmp {
             IcmpError::ClosedPort => {}
-            // That says no more than silence: a host that wakes up does not answer its router yet, and routes come back.
+            // This means no more than silence: a host that is waking up does not answer its router yet, and routes
+            // come back.
             IcmpError::NoHost | IcmpError::NoNetwork => {
                 return self.on_congestion(index, CongestionSignal::NoHost, now);
             }
             IcmpError::Prohibited => self.on_congestion(index, CongestionSignal::Prohibited, now),
         }
+
         match &self.table.slot(index).work {
             SlotWork::Vacant => {}
             SlotWork::Exchange(exchange) if exchange.retry_policy == RetryPolicy::WakeSleeping => {}
             SlotWork::Exchange(_) => self.abandon(index, SnmpError::Unreachable, now),
             SlotWork::Probe { sweep, .. } => {
-                if let Some(run) = self.sweeps.get_mut(sweep) {
-                    run.counts.unreachable += 1;
+                if let Some(active_sweep) = self.sweeps.get_mut(sweep) {
+                    active_sweep.counts.unreachable += 1;
                 }
                 self.abandon_probe(index, now);
             }
@@ -263,51 +275,55 @@ impl EngineCore {
     pub(crate) fn handle_queue_full(&mut self, peer: SocketAddr, now: Instant) {
         let now = self.micros(now);
         let Some(index) = self.active.get(&peer).copied() else { return };
+
         self.on_congestion(index, CongestionSignal::QueueFull, now);
         let slot = self.table.slot(index);
-        slot.void = slot.sends;
+        slot.voided = slot.sends;
     }
 
-    /// Takes in the passing of time.
+    /// Processes the deadlines that are due at `now`.
     pub(crate) fn handle_timeout(&mut self, now: Instant) {
         let now = self.micros(now);
-        let mut alarms = Vec::new();
-        while self.wheel.pop_due(now, &mut alarms) {
-            for alarm in alarms.drain(..) {
-                if !self.table.is_current(alarm.slot, alarm.id) {
+        let mut timers = Vec::new();
+        while self.wheel.pop_due(now, &mut timers) {
+            for timer in timers.drain(..) {
+                if !self.table.is_current(timer.slot, timer.id) {
                     continue;
                 }
-                let slot = self.table.slot(alarm.slot);
-                if slot.last_id() != alarm.id {
+                let slot = self.table.slot(timer.slot);
+                if slot.last_id() != timer.id {
                     continue;
                 }
+
                 if slot.deadline > now {
-                    self.wheel.set(slot.deadline, alarm);
+                    self.wheel.set(slot.deadline, timer);
                 } else {
-                    self.expire(alarm.slot, now);
+                    self.expire(timer.slot, now);
                 }
             }
         }
     }
 
-    /// The next packet to send, written into `out`, or `None`: nothing to send, or not yet. A question whose ticket nobody
-    /// `awaits` any more is neither sent nor repeated: a device that is about to be another node's has one asker.
+    /// Writes the next packet into `out` and returns its peer; `None` if there is nothing to send, or not yet. A
+    /// request whose ticket is no longer awaited is neither sent nor retransmitted, so that a device that is moving to
+    /// another node is not asked by both.
     pub(crate) fn poll_transmit(
         &mut self,
         now: Instant,
-        awaits: impl Fn(u64) -> bool,
+        is_awaited: impl Fn(u64) -> bool,
         out: &mut Vec<u8>,
     ) -> Option<SocketAddr> {
         let now = self.micros(now);
         if self.limiter.ready_at() > now {
             return None;
         }
+
         loop {
             let next = self.next_to_send(now)?;
             if !self.table.is_current(next.slot, next.id) || self.drop_if_excluded(next.slot, now) {
                 continue;
             }
-            if self.ticket(next.slot).is_some_and(|ticket| !awaits(ticket)) {
+            if self.ticket(next.slot).is_some_and(|ticket| !is_awaited(ticket)) {
                 self.fail(next.slot, SnmpError::Closed, now);
                 continue;
             }
@@ -317,6 +333,7 @@ impl EngineCore {
             if self.expire_if_exhausted(next.slot, now) || !self.write_packet(next.slot, now, out) {
                 continue;
             }
+
             self.limiter.try_acquire(now);
             self.on_sent(next.slot, now);
             self.counters.packets_sent.add(1);
@@ -325,7 +342,7 @@ impl EngineCore {
         }
     }
 
-    /// Who waits for the slot's answer, unless it is a sweep.
+    /// The ticket of the slot's request; `None` for a probe or a vacant slot.
     fn ticket(&mut self, index: u32) -> Option<u64> {
         match &self.table.slot(index).work {
             SlotWork::Exchange(exchange) => Some(exchange.ticket),
@@ -336,12 +353,16 @@ impl EngineCore {
     /// When to call `handle_timeout` and `poll_transmit` again.
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
         let deadline = self.wheel.next_deadline();
-        let window = self.window_open();
-        let sweeps = self.sweeps.values().filter(|run| run.wants_to_send(window));
-        let paced = sweeps.map(|run| run.pace.ready_at());
-        let to_send = paced.chain((!self.requests.is_empty()).then_some(0)).chain(self.paths.next_at()).min();
-        let send = to_send.map(|at| at.max(self.limiter.ready_at()));
-        let at = deadline.into_iter().chain(send).min()?;
+
+        let window_open = self.window_open();
+        let sending_sweeps =
+            self.sweeps.values().filter(|active_sweep| active_sweep.wants_to_send(window_open));
+        let sweeps_ready_at = sending_sweeps.map(|active_sweep| active_sweep.pace.ready_at());
+        let requests_ready_at = if self.requests.is_empty() { None } else { Some(0) };
+        let ready_at = sweeps_ready_at.chain(requests_ready_at).chain(self.paths.next_at()).min();
+        let send_at = ready_at.map(|at| at.max(self.limiter.ready_at()));
+
+        let at = deadline.into_iter().chain(send_at).min()?;
         Some(self.began + Duration::from_micros(at))
     }
 
@@ -352,15 +373,15 @@ impl EngineCore {
 
     /// The next event of a sweep.
     pub(crate) fn poll_sweep_event(&mut self, sweep: u32) -> Option<SweepEvent> {
-        let run = self.sweeps.get_mut(&sweep)?;
-        let event = run.next_event();
-        if run.is_over() {
+        let active_sweep = self.sweeps.get_mut(&sweep)?;
+        let event = active_sweep.next_event();
+        if active_sweep.is_over() {
             self.sweeps.remove(&sweep);
         }
         event
     }
 
-    /// True when `poll_sweep_event` would give one.
+    /// True if `poll_sweep_event` would return an event.
     pub(crate) fn has_sweep_event(&self, sweep: u32) -> bool {
         self.sweeps.get(&sweep).is_some_and(ActiveSweep::has_events)
     }
@@ -369,10 +390,12 @@ impl EngineCore {
         self.events.push_back((ticket, Box::new(result)));
     }
 
-    /// Writes the slot's next transmission; `false` when its sweep is gone, and the slot with it.
+    /// Writes the slot's next transmission. Returns `false` if the slot is vacant, or if its sweep has ended, which
+    /// closes the slot.
     fn write_packet(&mut self, index: u32, now: u64, out: &mut Vec<u8>) -> bool {
         let slot = self.table.slot(index);
         let id = slot.next_id();
+
         match &slot.work {
             SlotWork::Vacant => false,
             SlotWork::Exchange(_) => {
@@ -380,15 +403,18 @@ impl EngineCore {
                 true
             }
             SlotWork::Probe { sweep, stage } => {
-                let Some(probe) = self.sweeps.get(sweep).map(|run| run.stages.probe(*stage)) else {
+                let Some(probe) =
+                    self.sweeps.get(sweep).map(|active_sweep| active_sweep.stages.probe(*stage))
+                else {
                     self.close_slot(index);
                     return false;
                 };
+
                 match probe {
-                    ProbeKind::Community { message, id_at, .. } => {
+                    ProbeKind::Community { message, id_offset, .. } => {
                         out.clear();
                         out.extend_from_slice(message);
-                        out[*id_at..*id_at + 4].copy_from_slice(&id.to_be_bytes());
+                        out[*id_offset..*id_offset + 4].copy_from_slice(&id.to_be_bytes());
                     }
                     ProbeKind::Discover => message::write_discovery(out, id),
                 }
@@ -399,7 +425,7 @@ impl EngineCore {
 
     /// Records a transmission and sets its deadline.
     fn on_sent(&mut self, index: u32, now: u64) {
-        let wait = self.next_timeout(index, now);
+        let timeout = self.next_timeout(index, now);
         let slot = self.table.slot(index);
         if slot.sends == 0 {
             slot.first_sent = now;
@@ -408,14 +434,16 @@ impl EngineCore {
         }
         slot.sends += 1;
         slot.last_sent = now;
-        slot.deadline = now + wait;
+        slot.deadline = now + timeout;
+
         if let SlotWork::Probe { sweep, .. } = &slot.work
-            && let Some(run) = self.sweeps.get_mut(sweep)
+            && let Some(active_sweep) = self.sweeps.get_mut(sweep)
         {
-            run.pace.on_sent(now);
+            active_sweep.pace.on_sent(now);
         }
-        let alarm = SlotRef { slot: index, id: slot.last_id() };
-        self.wheel.set(now + wait, alarm);
+
+        let timer = SlotRef { slot: index, id: slot.last_id() };
+        self.wheel.set(now + timeout, timer);
     }
 
     fn handle_community_response(
@@ -427,17 +455,19 @@ impl EngineCore {
         now: u64,
     ) {
         let Some((index, transmission)) = self.match_response(pdu.id) else { return };
+
         let slot = self.table.slot(index);
         let credential = match &slot.work {
             SlotWork::Exchange(exchange) => Some(exchange.credential.clone()),
             SlotWork::Probe { sweep, stage } => {
-                self.sweeps.get(sweep).and_then(|run| match run.stages.probe(*stage) {
+                self.sweeps.get(sweep).and_then(|active_sweep| match active_sweep.stages.probe(*stage) {
                     ProbeKind::Community { credential, .. } => Some(credential.clone()),
                     ProbeKind::Discover => None,
                 })
             }
             SlotWork::Vacant => None,
         };
+
         let Some(credential) =
             credential.filter(|credential| message::matches_credential(credential, v1, community))
         else {
@@ -446,6 +476,7 @@ impl EngineCore {
         if pdu.report {
             return self.counters.malformed.add(1);
         }
+
         self.complete(index, transmission, from, &credential, pdu, now);
     }
 
@@ -460,10 +491,12 @@ impl EngineCore {
         now: u64,
     ) {
         let rtt = self.record_rtt(index, transmission, now);
+
         let expected = match &self.table.slot(index).work {
             SlotWork::Exchange(exchange) => exchange.match_prepared(pdu),
             SlotWork::Probe { .. } | SlotWork::Vacant => None,
         };
+        // A response that matches its prepared request stays undecoded.
         let decoded = if expected.is_some() { Ok(Default::default()) } else { pdu.decode() };
         let Ok((response, undecodable)) = decoded else {
             self.counters.malformed.add(1);
@@ -473,9 +506,11 @@ impl EngineCore {
             return;
         };
         self.counters.undecodable.add(u64::from(undecodable));
+
         if self.restart_if_out_of_order(index) {
             return;
         }
+
         let peer = self.table.slot(index).peer;
         let engine_id = match **credential {
             Credential::V3(_) => {
@@ -484,47 +519,54 @@ impl EngineCore {
             Credential::V1(_) | Credential::V2c(_) => None,
         };
         let answer = SnmpAnswer { response, expected, rtt: Duration::from_micros(rtt), from, engine_id };
+
         let sweep = match self.finish_slot(index, now) {
             SlotWork::Vacant => return,
             SlotWork::Probe { sweep, .. } => sweep,
             SlotWork::Exchange(exchange) => return self.push_result(exchange.ticket, Ok(answer)),
         };
-        if let Some(run) = self.sweeps.get_mut(&sweep) {
-            run.counts.answered += 1;
-            run.push_event(SweepEvent::Answered { peer, credential: credential.clone(), answer });
-            run.finish_one(peer, now);
+        if let Some(active_sweep) = self.sweeps.get_mut(&sweep) {
+            active_sweep.counts.answered += 1;
+            active_sweep.push_event(SweepEvent::Answered { peer, credential: credential.clone(), answer });
+            active_sweep.finish_one(peer, now);
         }
     }
 
-    /// Updates the round-trip and loss estimates. If a retransmission is still under way, the peer gets as
-    /// long to answer it as this response took.
+    /// Updates the round-trip and loss estimates, and returns the round trip. If a retransmission is still under way,
+    /// the peer gets as long to answer it as this response took.
     pub(crate) fn record_rtt(&mut self, index: u32, transmission: u8, now: u64) -> u64 {
         let lost = self.record_loss(index, transmission, now);
         let slot = self.table.slot(index);
-        let (peer, measured) = (slot.peer, slot.round_trip(transmission, now));
-        let took = measured.unwrap_or(now.saturating_sub(slot.first_sent));
-        slot.deadline = if transmission + 1 < slot.sends { slot.last_sent + took } else { now };
-        // Losses become known later than luck, so a request belongs to the time in which it was begun.
-        let begun_at = if slot.void > 0 { slot.last_sent } else { slot.first_sent };
+        let peer = slot.peer;
+        let measured = slot.round_trip(transmission, now);
+        let elapsed = measured.unwrap_or(now.saturating_sub(slot.first_sent));
+        slot.deadline = if transmission + 1 < slot.sends { slot.last_sent + elapsed } else { now };
+
+        // A loss becomes known later than a success, so a request is attributed to the time at which it started.
+        let begun_at = if slot.voided > 0 { slot.last_sent } else { slot.first_sent };
         let asked_at = matches!(slot.work, SlotWork::Exchange(_)).then_some(begun_at);
         self.paths.on_response(peer.ip(), PathSample { rtt: measured, lost, asked_at, ttl: self.ttl }, now);
-        let Some(rtt) = measured else { return took };
+
+        let Some(rtt) = measured else { return elapsed };
         if let SlotWork::Probe { sweep, .. } = &slot.work
-            && let Some(run) = self.sweeps.get_mut(sweep)
+            && let Some(active_sweep) = self.sweeps.get_mut(sweep)
         {
-            run.record_rtt(rtt);
+            active_sweep.record_rtt(rtt);
         }
         self.round_trips.get_or_default(peer).sample(rtt);
         rtt
     }
 
-    /// Records the answer to a probe. True if its address is asked again, from the preferred way on.
+    /// Records the answer to a probe. Returns true if its address is probed again, starting with the preferred method.
     pub(crate) fn restart_if_out_of_order(&mut self, index: u32) -> bool {
         let slot = self.table.slot(index);
         let SlotWork::Probe { sweep, stage } = &mut slot.work else { return false };
-        let Some(start) = self.sweeps.get_mut(sweep).and_then(|run| run.on_answer(slot.peer, *stage)) else {
+        let Some(start) =
+            self.sweeps.get_mut(sweep).and_then(|active_sweep| active_sweep.on_answer(slot.peer, *stage))
+        else {
             return false;
         };
+
         *stage = start;
         self.restart_slot(index);
         true
@@ -540,9 +582,9 @@ impl EngineCore {
     pub(crate) fn end_probe(&mut self, index: u32, now: u64) {
         let peer = self.table.slot(index).peer;
         if let SlotWork::Probe { sweep, .. } = self.finish_slot(index, now)
-            && let Some(run) = self.sweeps.get_mut(&sweep)
+            && let Some(active_sweep) = self.sweeps.get_mut(&sweep)
         {
-            run.finish_one(peer, now);
+            active_sweep.finish_one(peer, now);
         }
     }
 }

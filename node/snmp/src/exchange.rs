@@ -30,7 +30,7 @@ use crate::codec::value::AnyRequest;
 use crate::credential::UsmUser;
 use crate::engine::EngineCore;
 use crate::in_flight::SlotWork;
-use crate::peers::AuthoritativeEngine;
+use crate::peers::{AuthoritativeEngine, BootsAndTime};
 use crate::sweep::ProbeKind;
 use crate::{Credential, RetryPolicy, SnmpError, SweepEvent};
 
@@ -41,24 +41,24 @@ const MAX_CORRECTIONS: u8 = 2;
 /// exchange passes this test one time in thirty.
 const LOSSLESS_STREAK: u8 = 32;
 
-/// A request.
+/// One request, with the state of its SNMPv3 handshake.
 pub(crate) struct Exchange {
-    /// By which its result is known; the engine gives it.
+    /// Identifies the result to the caller. The engine sets it.
     pub(crate) ticket: u64,
     pub(crate) credential: Arc<Credential>,
-    question: EncodedRequest,
+    request: EncodedRequest,
     pub(crate) retry_policy: RetryPolicy,
     phase: Phase,
     corrections: u8,
-    /// Boots and time that nobody vouched for: said once in synchronisation, never remembered.
-    hint: (u32, u32),
+    /// Boots and time from an unauthenticated message. They are used once, for synchronisation, and never cached.
+    clock_hint: BootsAndTime,
     /// The device has answered discovery within this exchange, so it is awake.
     discovered: bool,
     verified: VerifiedPasswords,
-    /// What would have proved right had it answered: it is there, and was silent to these passwords.
+    /// The passwords that an answer would have verified: the device is reachable, but was silent to them.
     ignored: VerifiedPasswords,
-    /// Discovery messages answered at the first try since then; 0 unless the path is being tested for loss.
-    streak: u8,
+    /// Discovery messages answered at the first try since that silence; 0 unless the path is being tested for loss.
+    lossless_streak: u8,
     /// The device accepts no plaintext from a user with privacy, so synchronisation is encrypted too.
     encrypt_sync: bool,
     search: ContextSearch,
@@ -79,11 +79,11 @@ enum EncodedRequest {
 }
 
 impl EncodedRequest {
-    /// As it is to be sent under this credential; `None` for what its version of SNMP cannot say.
-    fn of(question: &AnyRequest, credential: &Credential) -> Option<EncodedRequest> {
+    /// Encodes the request for this credential; `None` if its SNMP version cannot express the request.
+    fn new(request: &AnyRequest, credential: &Credential) -> Option<EncodedRequest> {
         let v1 = matches!(credential, Credential::V1(_));
-        match question {
-            AnyRequest::Plain(request) => Some(EncodedRequest::Once(EncodedPdu::new(request, v1))),
+        match request {
+            AnyRequest::Plain(plain) => Some(EncodedRequest::Once(EncodedPdu::new(plain, v1))),
             AnyRequest::Prepared(_) if v1 => None,
             AnyRequest::Prepared(prepared) => Some(EncodedRequest::Prepared(prepared.clone())),
         }
@@ -118,17 +118,16 @@ enum Report {
 }
 
 impl Report {
-    fn of(pdu: &ResponsePdu<'_>) -> Report {
+    fn from_pdu(pdu: &ResponsePdu<'_>) -> Report {
         const USM_STATS: [u32; 9] = [1, 3, 6, 1, 6, 3, 15, 1, 1];
         const TARGET_OBJECTS: [u32; 8] = [1, 3, 6, 1, 6, 3, 12, 1];
-        let oid = pdu.first_oid();
-        if matches!(oid.as_ref().and_then(|oid| oid.arcs().strip_prefix(&TARGET_OBJECTS)), Some([4 | 5, ..]))
-        {
+
+        let Some(oid) = pdu.first_oid() else { return Report::Other };
+        if matches!(oid.arcs().strip_prefix(&TARGET_OBJECTS), Some([4 | 5, ..])) {
             return Report::UnknownContext;
         }
-        let Some(rest) = oid.as_ref().and_then(|oid| oid.arcs().strip_prefix(&USM_STATS)) else {
-            return Report::Other;
-        };
+
+        let Some(rest) = oid.arcs().strip_prefix(&USM_STATS) else { return Report::Other };
         match rest.first() {
             Some(1) => Report::UnsupportedLevel,
             Some(2) => Report::NotInTimeWindow,
@@ -144,31 +143,31 @@ impl Report {
 impl Exchange {
     /// The undecoded response, if it is exactly what a prepared request expects.
     pub(crate) fn match_prepared(&self, pdu: &ResponsePdu<'_>) -> Option<MatchedVarBinds> {
-        match &self.question {
+        match &self.request {
             EncodedRequest::Once(_) => None,
             EncodedRequest::Prepared(prepared) => pdu.match_prepared(prepared),
         }
     }
 
-    /// A question under this credential; `None` for what its version of SNMP cannot say.
+    /// An exchange for this request; `None` if the credential's SNMP version cannot express it.
     pub(crate) fn new(
         credential: Arc<Credential>,
-        question: &AnyRequest,
+        request: &AnyRequest,
         retry_policy: RetryPolicy,
     ) -> Option<Exchange> {
-        let question = EncodedRequest::of(question, &credential)?;
+        let request = EncodedRequest::new(request, &credential)?;
         Some(Exchange {
             ticket: 0,
             credential,
-            question,
+            request,
             retry_policy,
             phase: Phase::Request,
             corrections: 0,
-            hint: (0, 0),
+            clock_hint: BootsAndTime::default(),
             discovered: false,
             verified: VerifiedPasswords::Nothing,
             ignored: VerifiedPasswords::Nothing,
-            streak: 0,
+            lossless_streak: 0,
             encrypt_sync: false,
             search: ContextSearch::default(),
         })
@@ -184,18 +183,18 @@ impl Exchange {
         }
     }
 
-    /// Whether the device was silent before to the passwords that are in doubt now.
+    /// Whether the device has already been silent to the passwords that are still unverified.
     fn was_ignored(&self) -> bool {
         self.verified < self.ignored
     }
 
-    /// Transmissions of the present question.
+    /// How often the current message is transmitted at most.
     pub(crate) fn tries(&self, retries: u8) -> u8 {
-        let doubts = self.has_unverified_password();
+        let is_unverified = self.has_unverified_password();
         match self.retry_policy {
-            _ if doubts && self.was_ignored() => 1,
-            // It is asked at least once whether the device is there.
-            RetryPolicy::Normal => 1 + retries.max(u8::from(doubts)),
+            _ if is_unverified && self.was_ignored() => 1,
+            // With an unverified password, at least one discovery follows to check whether the device is there.
+            RetryPolicy::Normal => 1 + retries.max(u8::from(is_unverified)),
             RetryPolicy::WakeSleeping => 2 + retries,
         }
     }
@@ -205,43 +204,44 @@ impl Exchange {
         if transmission > 0 && self.has_unverified_password() { Phase::Discover } else { self.phase }
     }
 
-    /// Handles a discovery response to this transmission; `void` ones were sent too fast or not at all.
-    ///
-    /// # Errors
-    /// The device ignored a password, and the path loses no packets.
-    fn on_discovery_response(&mut self, transmission: u8, void: u8) -> Result<(), SnmpError> {
+    /// Handles a discovery response to this transmission. `voided` counts the transmissions that were sent too fast or
+    /// not at all. Fails if the device ignored a password although the path loses no packets.
+    fn on_discovery_response(&mut self, transmission: u8, voided: u8) -> Result<(), SnmpError> {
         let may_have_slept = self.retry_policy == RetryPolicy::WakeSleeping && !self.discovered;
         self.discovered = true;
-        let (said, lost) = match self.phase {
-            Phase::Discover if self.streak == 0 => return Ok(()),
+
+        let (unanswered, lost) = match self.phase {
+            Phase::Discover if self.lossless_streak == 0 => return Ok(()),
             Phase::Discover => (VerifiedPasswords::Nothing, transmission),
-            // The first transmission had the password.
+            // The first transmission carried the password, so it does not count as lost.
             Phase::Synchronise => (VerifiedPasswords::Authentication, transmission.saturating_sub(1)),
             Phase::Request => (VerifiedPasswords::All, transmission.saturating_sub(1)),
         };
-        self.ignored = self.ignored.max(said);
-        // All nodes of the zone heed a refusal: one lost packet is not enough for that.
+        self.ignored = self.ignored.max(unanswered);
+
+        // All nodes of the zone honour a refusal, so one lost packet must not be enough to conclude one.
         let may_be_refused = self.error_when_ignored() == SnmpError::Decryption;
-        if may_have_slept || may_be_refused || lost > 0 || void > 0 {
-            self.streak = 0;
+        if may_have_slept || may_be_refused || lost > 0 || voided > 0 {
+            self.lossless_streak = 0;
             return Ok(());
         }
-        self.streak += 1;
-        if self.streak < LOSSLESS_STREAK { Ok(()) } else { Err(self.error_when_ignored()) }
+
+        self.lossless_streak += 1;
+        if self.lossless_streak < LOSSLESS_STREAK { Ok(()) } else { Err(self.error_when_ignored()) }
     }
 
     /// The error for a device that is reachable but ignores a password.
     fn error_when_ignored(&self) -> SnmpError {
         match (self.retry_policy, self.verified) {
             (RetryPolicy::Normal, VerifiedPasswords::Authentication) => SnmpError::Decryption,
-            // Of a device that is known that is no refusal yet: both answers may have been lost.
+            // For a known device this is not a refusal yet: both answers may have been lost.
             (RetryPolicy::Normal | RetryPolicy::WakeSleeping, _) => SnmpError::Ignored,
         }
     }
 
     /// The error to report when the last transmission times out.
     pub(crate) fn error_on_timeout(&self) -> SnmpError {
-        // Only who has just answered hears a password again.
+        // A password is resent only to a device that has just answered, so that device is not absent.
         if self.has_unverified_password() && self.was_ignored() {
             self.error_when_ignored()
         } else {
@@ -259,51 +259,54 @@ impl Exchange {
 
 /// What to do with a received SNMPv3 message.
 enum V3Action<'a> {
-    /// Nothing; it was counted.
+    /// Nothing; the message was counted in the statistics.
     Ignore,
-    /// Ask again from this phase.
+    /// Start again from this phase.
     Restart(Phase),
-    /// It answers the question, with this scopedPDU in the clear.
+    /// The message answers the request; this is its scopedPDU in clear text.
     Complete(Cow<'a, [u8]>),
     Fail(SnmpError),
 }
 
 impl EngineCore {
-    /// Decides where the slot's conversation begins, by what is known of the peer.
+    /// Chooses the phase in which the slot's exchange starts, from what is cached about the peer's engine.
     pub(crate) fn choose_phase(&mut self, index: u32) {
         let slot = self.table.slot(index);
         let peer = slot.peer;
         let SlotWork::Exchange(exchange) = &mut slot.work else { return };
         let Some(user) = exchange.user() else { return };
+
         let engine = self.engines.get(peer).and_then(|engine| engine.as_deref());
-        let asleep = exchange.retry_policy == RetryPolicy::WakeSleeping && !exchange.discovered;
+        let may_be_asleep = exchange.retry_policy == RetryPolicy::WakeSleeping && !exchange.discovered;
         exchange.phase = match (engine, user.auth()) {
             (None, _) => Phase::Discover,
             (Some(_), None) => Phase::Request,
-            // It is asked on, to see whether packets get lost.
-            (Some(_), Some(_)) if exchange.streak > 0 => Phase::Discover,
-            // Who was asked who he is because he was silent has yet to prove that the password is still his.
-            (Some(engine), Some(_)) => match engine.has_authenticated(user) && !exchange.discovered {
-                true => Phase::Request,
-                false if asleep => Phase::Discover,
-                false => Phase::Synchronise,
-            },
+            // Discovery continues, to test whether the path loses packets.
+            (Some(_), Some(_)) if exchange.lossless_streak > 0 => Phase::Discover,
+            // A device that was rediscovered after silence must prove again that it accepts the password.
+            (Some(engine), Some(_)) if engine.has_authenticated(user) && !exchange.discovered => {
+                Phase::Request
+            }
+            (Some(_), Some(_)) if may_be_asleep => Phase::Discover,
+            (Some(_), Some(_)) => Phase::Synchronise,
         };
     }
 
     /// Writes the next transmission of the slot's exchange.
     pub(crate) fn write_exchange(&mut self, index: u32, id: u32, now: u64, out: &mut Vec<u8>) {
         let slot = self.table.slot(index);
-        let (peer, transmission) = (slot.peer, slot.sends);
+        let peer = slot.peer;
+        let transmission = slot.sends;
         let SlotWork::Exchange(exchange) = &mut slot.work else { return };
         let user = match &*exchange.credential {
             Credential::V1(community) | Credential::V2c(community) => {
                 let v1 = matches!(*exchange.credential, Credential::V1(_));
-                message::write_community(out, v1, community.as_bytes(), exchange.question.pdu(), id);
+                message::write_community(out, v1, community.as_bytes(), exchange.request.pdu(), id);
                 return;
             }
             Credential::V3(user) => user,
         };
+
         let Some(engine) = self.engines.get(peer).and_then(|engine| engine.as_deref_mut()) else {
             // Evicted meanwhile (`peers::MAX_ENGINES`), or not known yet.
             exchange.phase = Phase::Discover;
@@ -315,18 +318,23 @@ impl EngineCore {
         if exchange.phase_of(transmission) == Phase::Discover {
             return message::write_discovery(out, id);
         }
-        // What a Report without a digest said of the device's clock is only good for asking it with one.
-        let hinted = exchange.phase == Phase::Synchronise && exchange.hint != (0, 0);
-        let wants_report = exchange.phase == Phase::Synchronise && contexts::may_ignore_contexts(&engine.id);
-        let has_clock = engine.synchronised() && !hinted && !wants_report;
-        let (boots, time) = if has_clock { engine.boots_and_time(now) } else { exchange.hint };
+
+        // Boots and time from a Report without a digest are good only for an authenticated synchronisation.
+        let is_synchronising = exchange.phase == Phase::Synchronise;
+        let has_hint = is_synchronising && exchange.clock_hint != BootsAndTime::default();
+        let wants_report = is_synchronising && contexts::may_ignore_contexts(&engine.id);
+        let has_clock = engine.synchronised() && !has_hint && !wants_report;
+        let BootsAndTime { boots, time } =
+            if has_clock { engine.boots_and_time(now) } else { exchange.clock_hint };
+
         let context = match user.context() {
             "" => exchange.search.context(contexts::remembered(&mut self.contexts, peer, &engine.id)),
             own => own,
         };
         let keys = user.auth().map(|_| engine.keys(user));
+
         self.salt = self.salt.wrapping_add(1);
-        let question = exchange.phase == Phase::Request;
+        let is_request = exchange.phase == Phase::Request;
         let security = SecurityParams {
             user: user.name(),
             context,
@@ -334,19 +342,20 @@ impl EngineCore {
             boots,
             time,
             keys: keys.as_deref(),
-            encrypt: question || exchange.encrypt_sync,
+            encrypt: is_request || exchange.encrypt_sync,
             salt: self.salt,
         };
-        if question {
-            message::write_v3(out, &security, exchange.question.pdu(), id);
+
+        if is_request {
+            message::write_v3(out, &security, exchange.request.pdu(), id);
         } else {
             message::write_v3(out, &security, &EncodedPdu::empty(), id);
         }
     }
 
-    /// Handles an SNMPv3 message.
-    pub(crate) fn handle_v3(&mut self, from: SocketAddr, sealed: &V3Message<'_>, now: u64) {
-        let Some((index, transmission)) = self.match_response(sealed.id) else { return };
+    pub(crate) fn handle_v3(&mut self, from: SocketAddr, parsed: &V3Message<'_>, now: u64) {
+        let Some((index, transmission)) = self.match_response(parsed.id) else { return };
+
         let slot = self.table.slot(index);
         let discovering = match &slot.work {
             SlotWork::Exchange(exchange) => match exchange.user() {
@@ -354,7 +363,7 @@ impl EngineCore {
                 None => return self.counters.mismatched.add(1),
             },
             SlotWork::Probe { sweep, stage } => {
-                let stage = self.sweeps.get(sweep).map(|run| run.stages.probe(*stage));
+                let stage = self.sweeps.get(sweep).map(|active_sweep| active_sweep.stages.probe(*stage));
                 if !matches!(stage, Some(ProbeKind::Discover)) {
                     return self.counters.mismatched.add(1);
                 }
@@ -363,15 +372,16 @@ impl EngineCore {
             SlotWork::Vacant => return,
         };
         if discovering {
-            return self.handle_discovery(index, transmission, from, sealed, now);
+            return self.handle_discovery(index, transmission, from, parsed, now);
         }
-        match self.validate_v3(index, sealed, now) {
+
+        match self.validate_v3(index, parsed, now) {
             V3Action::Ignore => {}
             V3Action::Fail(failure) => {
                 self.record_rtt(index, transmission, now);
-                if failure != SnmpError::UnknownContext
-                    || !self.search_contexts(index, ContextMiss::Unknown, now)
-                {
+                let is_searching = failure == SnmpError::UnknownContext
+                    && self.search_contexts(index, ContextMiss::Unknown, now);
+                if !is_searching {
                     self.fail(index, failure, now);
                 }
             }
@@ -382,7 +392,7 @@ impl EngineCore {
                 }
                 self.restart_slot(index);
             }
-            V3Action::Complete(plain) => self.complete_v3(index, transmission, from, sealed, &plain, now),
+            V3Action::Complete(plain) => self.complete_v3(index, transmission, from, parsed, &plain, now),
         }
     }
 
@@ -392,47 +402,52 @@ impl EngineCore {
         index: u32,
         transmission: u8,
         from: SocketAddr,
-        sealed: &V3Message<'_>,
+        parsed: &V3Message<'_>,
         now: u64,
     ) {
-        if sealed.engine_id.is_empty() || sealed.encrypted {
+        if parsed.engine_id.is_empty() || parsed.encrypted {
             return self.counters.mismatched.add(1);
         }
+
         self.record_rtt(index, transmission, now);
         let slot = self.table.slot(index);
-        let (peer, void) = (slot.peer, slot.void);
-        let known = self.engines.get_or_default(peer);
-        if known.as_ref().is_none_or(|engine| engine.id != sealed.engine_id) {
-            *known = Some(Box::new(AuthoritativeEngine::new(sealed.engine_id)));
+        let peer = slot.peer;
+        let voided = slot.voided;
+        let cached = self.engines.get_or_default(peer);
+        if cached.as_ref().is_none_or(|engine| engine.id != parsed.engine_id) {
+            *cached = Some(Box::new(AuthoritativeEngine::new(parsed.engine_id)));
         }
+
         if self.restart_if_out_of_order(index) {
             return;
         }
         if let SlotWork::Probe { sweep, .. } = self.table.slot(index).work {
-            if let Some(run) = self.sweeps.get_mut(&sweep) {
-                let engine_id = Bytes::copy_from_slice(sealed.engine_id);
-                run.push_event(SweepEvent::NeedsCredentials { peer, from, engine_id });
+            if let Some(active_sweep) = self.sweeps.get_mut(&sweep) {
+                let engine_id = Bytes::copy_from_slice(parsed.engine_id);
+                active_sweep.push_event(SweepEvent::NeedsCredentials { peer, from, engine_id });
             }
             return self.end_probe(index, now);
         }
+
         let SlotWork::Exchange(exchange) = &mut self.table.slot(index).work else { return };
-        if !contexts::may_ignore_contexts(sealed.engine_id) {
-            exchange.hint = (sealed.boots, sealed.time);
+        if !contexts::may_ignore_contexts(parsed.engine_id) {
+            exchange.clock_hint = BootsAndTime { boots: parsed.boots, time: parsed.time };
         }
-        if let Err(failure) = exchange.on_discovery_response(transmission, void) {
+        if let Err(failure) = exchange.on_discovery_response(transmission, voided) {
             return self.handle_silence(index, failure, now);
         }
+
         self.choose_phase(index);
         self.restart_slot(index);
     }
 
-    /// Ends the slot's question, for which nothing is waited for any more.
+    /// Fails the slot's request, without waiting for an outstanding response.
     pub(crate) fn abandon(&mut self, index: u32, failure: SnmpError, now: u64) {
         self.table.slot(index).deadline = now;
         self.fail(index, failure, now);
     }
 
-    /// Ends the slot's question without an answer; its peer is left alone while it has a repetition to answer.
+    /// Fails the slot's request. Its peer gets no other request while it may still answer a retransmission.
     pub(crate) fn fail(&mut self, index: u32, failure: SnmpError, now: u64) {
         let slot = self.table.slot(index);
         let peer = slot.peer;
@@ -442,19 +457,22 @@ impl EngineCore {
             (failure, _) => failure,
         };
         let ticket = exchange.ticket;
-        let may_sleep = exchange.retry_policy == RetryPolicy::WakeSleeping && failure == SnmpError::Timeout;
-        if (may_sleep || failure == SnmpError::Ignored)
-            && let Some(known) = self.engines.get(peer)
+
+        let may_be_asleep =
+            exchange.retry_policy == RetryPolicy::WakeSleeping && failure == SnmpError::Timeout;
+        if (may_be_asleep || failure == SnmpError::Ignored)
+            && let Some(cached) = self.engines.get(peer)
         {
-            // Asleep, replaced, or its passwords are others now: the next question begins with who it is.
-            *known = None;
+            // The device is asleep, was replaced, or has new passwords: the next request starts with discovery.
+            *cached = None;
         }
+
         self.finish_slot(index, now);
         self.push_result(ticket, Err(failure));
     }
 
     /// Checks a message against the exchange that it answers.
-    fn validate_v3<'a>(&mut self, index: u32, sealed: &V3Message<'a>, now: u64) -> V3Action<'a> {
+    fn validate_v3<'a>(&mut self, index: u32, parsed: &V3Message<'a>, now: u64) -> V3Action<'a> {
         let slot = self.table.slot(index);
         let peer = slot.peer;
         let SlotWork::Exchange(exchange) = &mut slot.work else { return V3Action::Ignore };
@@ -463,34 +481,37 @@ impl EngineCore {
         let Some(engine) = self.engines.get(peer).and_then(|engine| engine.as_deref_mut()) else {
             return V3Action::Restart(Phase::Discover);
         };
-        if !sealed.authenticated {
-            return self.validate_unauthenticated(index, user, sealed);
+
+        if !parsed.authenticated {
+            return self.validate_unauthenticated(index, user, parsed);
         }
-        if sealed.engine_id != engine.id || sealed.user != user.name().as_bytes() || user.auth().is_none() {
+        if parsed.engine_id != engine.id || parsed.user != user.name().as_bytes() || user.auth().is_none() {
             self.counters.mismatched.add(1);
             return V3Action::Ignore;
         }
         let keys = engine.keys(user);
-        if !keys.verify(sealed.message, sealed.digest_at, sealed.digest) {
+        if !keys.verify(parsed.message, parsed.digest_at, parsed.digest) {
             self.counters.wrong_digest.add(1);
             return V3Action::Ignore;
         }
-        // From here on the message is the device's own, and, for its msgID, an answer to our own.
+
+        // From here on, the message is authentic, and its msgID shows that it answers this exchange.
         engine.mark_authenticated();
         exchange.verified = exchange.verified.max(VerifiedPasswords::Authentication);
-        let Some(plain) = plaintext(sealed, &keys) else { return V3Action::Fail(SnmpError::Decryption) };
-        let report = match parse_plaintext(sealed, &plain) {
-            Ok(pdu) => pdu.report.then(|| Report::of(&pdu)),
+        let Some(plain) = plaintext(parsed, &keys) else { return V3Action::Fail(SnmpError::Decryption) };
+        let report = match parse_plaintext(parsed, &plain) {
+            Ok(pdu) => pdu.report.then(|| Report::from_pdu(&pdu)),
             Err(failure) => return V3Action::Fail(failure),
         };
+
         if report == Some(Report::NotInTimeWindow) && exchange.phase != Phase::Synchronise {
-            engine.resynchronise(sealed.boots, sealed.time, now);
+            engine.resynchronise(parsed.boots, parsed.time, now);
             return exchange.restart_or_fail(SnmpError::NotInTimeWindow, Phase::Request);
         }
         if exchange.phase == Phase::Synchronise {
-            engine.resynchronise(sealed.boots, sealed.time, now);
+            engine.resynchronise(parsed.boots, parsed.time, now);
         }
-        if !engine.update_clock(sealed.boots, sealed.time, now) {
+        if !engine.update_clock(parsed.boots, parsed.time, now) {
             if report == Some(Report::NotInTimeWindow) {
                 // Its boots are at their maximum, so it accepts no message (RFC 3414 section 2.2.2).
                 return V3Action::Fail(SnmpError::NotInTimeWindow);
@@ -498,44 +519,48 @@ impl EngineCore {
             self.counters.outside_window.add(1);
             return V3Action::Ignore;
         }
+
         if exchange.phase == Phase::Synchronise {
             return V3Action::Restart(Phase::Request);
         }
         if let Some(report) = report {
-            return V3Action::Fail(report.failure(user, sealed));
+            return V3Action::Fail(report.failure(user, parsed));
         }
-        if user.privacy().is_some() && !sealed.encrypted {
+        if user.privacy().is_some() && !parsed.encrypted {
             self.counters.lower_level.add(1);
             return V3Action::Ignore;
         }
+
         engine.mark_accepted(now);
         V3Action::Complete(plain)
     }
 
-    /// Checks an unauthenticated message: a USM Report, or a response without a digest. It knows the random
+    /// Checks an unauthenticated message: a USM Report, or a response without a digest. Its sender knows the random
     /// msgID, so it may end this request, but nothing from it is stored.
     fn validate_unauthenticated<'a>(
         &mut self,
         index: u32,
         user: &UsmUser,
-        sealed: &V3Message<'a>,
+        parsed: &V3Message<'a>,
     ) -> V3Action<'a> {
         let SlotWork::Exchange(exchange) = &mut self.table.slot(index).work else { return V3Action::Ignore };
-        let Ok(pdu) = message::parse_scoped(sealed.data) else {
+        let Ok(pdu) = message::parse_scoped(parsed.data) else {
             self.counters.malformed.add(1);
             return V3Action::Ignore;
         };
+
         if !pdu.report {
-            if user.auth().is_none() && sealed.user == user.name().as_bytes() {
-                return V3Action::Complete(Cow::Borrowed(sealed.data));
+            if user.auth().is_none() && parsed.user == user.name().as_bytes() {
+                return V3Action::Complete(Cow::Borrowed(parsed.data));
             }
             self.counters.lower_level.add(1);
             return V3Action::Ignore;
         }
-        match Report::of(&pdu) {
+
+        match Report::from_pdu(&pdu) {
             Report::UnknownEngine => exchange.restart_or_fail(SnmpError::Timeout, Phase::Discover),
             Report::NotInTimeWindow => {
-                exchange.hint = (sealed.boots, sealed.time);
+                exchange.clock_hint = BootsAndTime { boots: parsed.boots, time: parsed.time };
                 exchange.restart_or_fail(SnmpError::NotInTimeWindow, Phase::Synchronise)
             }
             // RFC 3414 section 3.2 (5): no digest was checked, so no password has counted as wrong.
@@ -551,7 +576,7 @@ impl EngineCore {
                 self.counters.mismatched.add(1);
                 V3Action::Ignore
             }
-            report => V3Action::Fail(report.failure(user, sealed)),
+            report => V3Action::Fail(report.failure(user, parsed)),
         }
     }
 
@@ -561,18 +586,19 @@ impl EngineCore {
         index: u32,
         transmission: u8,
         from: SocketAddr,
-        sealed: &V3Message<'_>,
+        parsed: &V3Message<'_>,
         plain: &[u8],
         now: u64,
     ) {
         let SlotWork::Exchange(exchange) = &self.table.slot(index).work else { return };
         let credential = exchange.credential.clone();
-        match parse_plaintext(sealed, plain) {
+
+        match parse_plaintext(parsed, plain) {
             Err(failure) => {
                 self.record_rtt(index, transmission, now);
                 self.fail(index, failure, now);
             }
-            Ok(pdu) if pdu.id != sealed.id => self.counters.mismatched.add(1),
+            Ok(pdu) if pdu.id != parsed.id => self.counters.mismatched.add(1),
             Ok(pdu) => {
                 if self.accept_context(index, &pdu, now) {
                     self.complete(index, transmission, from, &credential, &pdu, now);
@@ -594,7 +620,8 @@ impl Exchange {
 }
 
 impl Report {
-    fn failure(self, user: &UsmUser, sealed: &V3Message<'_>) -> SnmpError {
+    /// The error with which this Report ends a request.
+    fn failure(self, user: &UsmUser, parsed: &V3Message<'_>) -> SnmpError {
         match self {
             Report::UnknownUser => SnmpError::UnknownUser,
             Report::WrongDigest => SnmpError::WrongDigest,
@@ -602,7 +629,7 @@ impl Report {
             Report::NotInTimeWindow => SnmpError::NotInTimeWindow,
             Report::UnknownContext => SnmpError::UnknownContext,
             Report::UnsupportedLevel if user.auth().is_none() => {
-                SnmpError::NeedsCredentials { engine_id: Bytes::copy_from_slice(sealed.engine_id) }
+                SnmpError::NeedsCredentials { engine_id: Bytes::copy_from_slice(parsed.engine_id) }
             }
             Report::UnsupportedLevel => SnmpError::UnsupportedLevel,
             Report::UnknownEngine | Report::Other => SnmpError::Malformed,
@@ -610,21 +637,22 @@ impl Report {
     }
 }
 
-/// The scopedPDU of an authentic message, decrypted where it is encrypted; `None` where that is impossible.
-fn plaintext<'a>(sealed: &V3Message<'a>, keys: &LocalizedKeys) -> Option<Cow<'a, [u8]>> {
-    if !sealed.encrypted {
-        return Some(Cow::Borrowed(sealed.data));
+/// The scopedPDU of an authentic message, decrypted if necessary; `None` if it cannot be decrypted.
+fn plaintext<'a>(parsed: &V3Message<'a>, keys: &LocalizedKeys) -> Option<Cow<'a, [u8]>> {
+    if !parsed.encrypted {
+        return Some(Cow::Borrowed(parsed.data));
     }
-    let mut data = sealed.data.to_vec();
-    keys.decrypt(sealed.boots, sealed.time, sealed.params, &mut data).then_some(Cow::Owned(data))
+    let mut data = parsed.data.to_vec();
+    keys.decrypt(parsed.boots, parsed.time, parsed.params, &mut data).then_some(Cow::Owned(data))
 }
 
 /// The PDU in the result of [`plaintext`].
-fn parse_plaintext<'a>(sealed: &V3Message<'_>, plain: &'a [u8]) -> Result<ResponsePdu<'a>, SnmpError> {
-    match sealed.encrypted {
-        // Authentic, but not a PDU: it was encrypted with another key.
-        true => message::parse_decrypted(plain).map_err(|_| SnmpError::Decryption),
-        false => message::parse_scoped(plain).map_err(|_| SnmpError::Malformed),
+fn parse_plaintext<'a>(parsed: &V3Message<'_>, plain: &'a [u8]) -> Result<ResponsePdu<'a>, SnmpError> {
+    if parsed.encrypted {
+        // An authentic message that does not decrypt to a PDU was encrypted with another key.
+        message::parse_decrypted(plain).map_err(|_| SnmpError::Decryption)
+    } else {
+        message::parse_scoped(plain).map_err(|_| SnmpError::Malformed)
     }
 }
 

@@ -1,7 +1,7 @@
 //! Send order: one request in flight to each peer, requests before probes, and first passes before second ones.
 //!
-//! Sweeps in a single pass, which are mostly small, take turns. The others are served oldest first: sweeps that take
-//! turns all finish sending together, and the rate would go unused while they wait for their last answers.
+//! Single-pass sweeps, which are mostly small, take turns. The others are served oldest first: sweeps that take turns
+//! all finish sending together, and the rate would go unused while they wait for their last answers.
 //!
 //! If a response arrives after its request was retransmitted, the device still has the duplicate to answer.
 //! The next request waits for that answer. The duplicate may be lost, so it waits at most as long as the
@@ -23,21 +23,26 @@ impl EngineCore {
         if request.is_some() {
             return request;
         }
-        let last = self.last_served;
+
+        // Single-pass sweeps take turns: continue after the last one served, and wrap around.
+        let last_served = self.last_served;
         let is_single = |pass| pass == SweepPass::Single;
-        let turn =
-            self.next_of_sweeps(last, is_single, now).or_else(|| self.next_of_sweeps(0, is_single, now));
-        if let Some((id, alarm)) = turn {
+        let single = self
+            .next_of_sweeps(last_served, is_single, now)
+            .or_else(|| self.next_of_sweeps(0, is_single, now));
+        if let Some((id, next)) = single {
             self.last_served = id;
-            return Some(alarm);
+            return Some(next);
         }
-        let first = self.next_of_sweeps(0, |pass| matches!(pass, SweepPass::First | SweepPass::Both), now);
-        let next =
-            first.or_else(|| self.next_of_sweeps(0, |pass| matches!(pass, SweepPass::Second { .. }), now));
-        next.map(|(_, alarm)| alarm)
+
+        let is_first = |pass: SweepPass| matches!(pass, SweepPass::First | SweepPass::Both);
+        let is_second = |pass: SweepPass| matches!(pass, SweepPass::Second { .. });
+        let found = self.next_of_sweeps(0, is_first, now).or_else(|| self.next_of_sweeps(0, is_second, now));
+        found.map(|(_, next)| next)
     }
 
-    /// The next slot of the oldest sweep after `id` that makes a wanted pass and has something to send.
+    /// The next slot of the oldest sweep after `id` whose pass is wanted and that has something to send, with that
+    /// sweep's id.
     fn next_of_sweeps(
         &mut self,
         mut id: u32,
@@ -46,44 +51,48 @@ impl EngineCore {
     ) -> Option<(u32, SlotRef)> {
         loop {
             let after = (Bound::Excluded(id), Bound::Unbounded);
-            id = *self.sweeps.range(after).find(|(_, run)| is_wanted(run.pass))?.0;
-            if let Some(alarm) = self.next_of_sweep(id, now) {
-                return Some((id, alarm));
+            id = *self.sweeps.range(after).find(|(_, active_sweep)| is_wanted(active_sweep.pass))?.0;
+            if let Some(next) = self.next_of_sweep(id, now) {
+                return Some((id, next));
             }
         }
     }
 
-    /// The next slot of one sweep, opened for its next address where that is best.
+    /// The next slot of one sweep. If the sweep has no queued slot to send, this opens one for its next address.
     fn next_of_sweep(&mut self, id: u32, now: u64) -> Option<SlotRef> {
         loop {
-            let (haste, window_open) = (self.limiter.is_unlimited(), self.window_open());
-            let run = self.sweeps.get_mut(&id)?;
-            if !run.pace.is_ready(now) {
+            let is_unlimited = self.limiter.is_unlimited();
+            let window_open = self.window_open();
+            let active_sweep = self.sweeps.get_mut(&id)?;
+            if !active_sweep.pace.is_ready(now) {
                 return None;
             }
-            if let Some(alarm) = run.next_queued(haste, window_open) {
-                return Some(alarm);
+
+            if let Some(next) = active_sweep.next_queued(is_unlimited, window_open) {
+                return Some(next);
             }
+
             if !window_open {
                 return None;
             }
-            let (peer, stage) = run.next_address(now)?;
+            let (peer, stage) = active_sweep.next_address(now)?;
             // If the peer is busy, the slot waits and the next address is taken: at most `window` times.
             self.open_slot(peer, SlotWork::Probe { sweep: id, stage });
         }
     }
 
+    /// True while there is room for another probe.
     pub(crate) fn window_open(&self) -> bool {
         self.table.len() - self.request_slots < self.options.window
     }
 
     /// Opens a slot and starts it, or queues it behind the peer's active slot.
     pub(crate) fn open_slot(&mut self, peer: SocketAddr, work: SlotWork) {
-        let index = self.table.open(peer, work, &mut self.random);
+        let index = self.table.open(peer, work, &mut self.rng);
         match self.active.entry(peer) {
             Entry::Occupied(_) => self.waiting.entry(peer).or_default().push_back(index),
-            Entry::Vacant(turn) => {
-                turn.insert(index);
+            Entry::Vacant(entry) => {
+                entry.insert(index);
                 self.start_slot(index);
             }
         }
@@ -94,43 +103,46 @@ impl EngineCore {
         self.schedule(index);
     }
 
-    /// Sends the slot's question as soon as may be.
+    /// Queues the slot's message, to be sent as soon as possible.
     pub(crate) fn schedule(&mut self, index: u32) {
         let slot = self.table.slot(index);
-        let alarm = SlotRef { slot: index, id: slot.next_id() };
-        let (first, begun) = (slot.sends == 0, slot.sends > slot.void);
+        let next = SlotRef { slot: index, id: slot.next_id() };
+        let is_unsent = slot.sends == 0;
+        let has_counted_send = slot.sends > slot.voided;
         let (sweep, stage) = match &slot.work {
             SlotWork::Vacant => return,
             SlotWork::Probe { sweep, stage } => (*sweep, *stage),
-            SlotWork::Exchange(_) => return self.requests.push_back(alarm),
+            SlotWork::Exchange(_) => return self.requests.push_back(next),
         };
-        let Some(run) = self.sweeps.get_mut(&sweep) else {
+
+        let Some(active_sweep) = self.sweeps.get_mut(&sweep) else {
             self.close_slot(index);
             return;
         };
-        if run.stages.get(stage).is_first
-            && (first || retries_on_time(index) || begun && run.pace.is_throttled())
-        {
-            run.fresh.push_back(alarm);
+
+        let is_fresh = active_sweep.stages.get(stage).is_first
+            && (is_unsent || retries_on_time(index) || has_counted_send && active_sweep.pace.is_throttled());
+        if is_fresh {
+            active_sweep.fresh.push_back(next);
         } else {
-            run.retries.push_back(alarm);
+            active_sweep.retries.push_back(next);
         }
     }
 
     /// Sends a new message from the slot under a fresh id, so that responses to earlier ones no longer match.
     pub(crate) fn restart_slot(&mut self, index: u32) {
-        self.table.renumber(index, &mut self.random);
+        self.table.renumber(index, &mut self.rng);
         self.schedule(index);
     }
 
     /// Defers a message while its peer may still answer a duplicate of the previous one; true if it did.
     pub(crate) fn defer_if_peer_busy(&mut self, next: SlotRef, now: u64) -> bool {
         let slot = self.table.slot(next.slot);
-        let early = slot.sends == 0 && slot.deadline > now;
-        if early {
+        let is_busy = slot.sends == 0 && slot.deadline > now;
+        if is_busy {
             self.wheel.set(slot.deadline, next);
         }
-        early
+        is_busy
     }
 
     /// Queues a request whose network is at its rate limit; true if it did.
@@ -139,16 +151,19 @@ impl EngineCore {
         matches!(slot.work, SlotWork::Exchange(_)) && !self.paths.admit_or_queue(slot.peer.ip(), next, now)
     }
 
-    /// The slot that waits for the answer to `id`, and which transmission that was.
+    /// The slot that waits for the answer to `id`, and the transmission that had this id.
     pub(crate) fn match_response(&mut self, id: i64) -> Option<(u32, u8)> {
         let Some((index, transmission)) = self.table.find(id) else {
             self.counters.unmatched.add(1);
             return None;
         };
+
         let slot = self.table.slot(index);
         if !matches!(slot.work, SlotWork::Vacant) {
             return Some((index, transmission));
         }
+
+        // The slot was kept only until its peer has answered the last retransmission.
         self.counters.unmatched.add(1);
         if transmission + 1 == slot.sends {
             self.close_slot(index);
@@ -162,6 +177,7 @@ impl EngineCore {
         if slot.deadline <= now {
             return self.close_slot(index);
         }
+
         let work = std::mem::replace(&mut slot.work, SlotWork::Vacant);
         self.wheel.set(slot.deadline, SlotRef { slot: index, id: slot.last_id() });
         self.release_request_count(&work);
@@ -180,6 +196,7 @@ impl EngineCore {
         let work = self.table.close(index);
         self.release_request_count(&work);
         self.active.remove(&peer);
+
         if let Some(queue) = self.waiting.get_mut(&peer) {
             let next = queue.pop_front();
             if queue.is_empty() {

@@ -27,14 +27,14 @@ const MAX_STEPS: usize = 200;
 const DRAIN_TIMEOUT_SECS: u64 = 3600;
 
 fn user(name: &str, auth: AuthProtocol, cipher: Option<PrivProtocol>) -> Option<Arc<Credential>> {
-    let parts = UsmConfig {
+    let config = UsmConfig {
         user: name,
         auth: Some((auth, "maplesyrup")),
         privacy: cipher.map(|cipher| (cipher, "pancakes and more")),
         extension: KeyExtension::Blumenthal,
         context: "",
     };
-    Credential::v3(parts).ok().map(Arc::new)
+    Credential::v3(config).ok().map(Arc::new)
 }
 
 static USERS: LazyLock<Vec<Arc<Credential>>> = LazyLock::new(|| {
@@ -48,38 +48,40 @@ static USERS: LazyLock<Vec<Arc<Credential>>> = LazyLock::new(|| {
 });
 
 static CREDENTIALS: LazyLock<Vec<Arc<Credential>>> = LazyLock::new(|| {
-    let plain = [Credential::v1("public").ok(), Credential::v2c("public").ok()];
-    plain.into_iter().flatten().map(Arc::new).chain(USERS.iter().cloned()).collect()
+    let communities = [Credential::v1("public").ok(), Credential::v2c("public").ok()];
+    communities.into_iter().flatten().map(Arc::new).chain(USERS.iter().cloned()).collect()
 });
 
 static KEYS: LazyLock<Vec<LocalizedKeys>> = LazyLock::new(|| {
-    let of = |credential: &Arc<Credential>| match &**credential {
+    let localize = |credential: &Arc<Credential>| match &**credential {
         Credential::V3(user) => Some(LocalizedKeys::localized(user, ENGINE_ID)),
         Credential::V1(_) | Credential::V2c(_) => None,
     };
-    USERS.iter().filter_map(of).collect()
+    USERS.iter().filter_map(localize).collect()
 });
 
-/// Any octets as a datagram: its BER, its SNMPv3 header, its digest, its ciphertext, its variable bindings.
+/// Fuzz target: decodes arbitrary bytes as a datagram, including its BER, SNMPv3 header, digest, ciphertext and
+/// variable bindings.
 pub fn message(data: &[u8]) {
     match message::parse(data) {
         Err(message::Malformed) => {}
         Ok(ParsedMessage::Community { pdu, .. }) => check_pdu(&pdu),
-        Ok(ParsedMessage::V3(sealed)) => {
+        Ok(ParsedMessage::V3(parsed)) => {
             for keys in KEYS.iter() {
-                keys.verify(sealed.message, sealed.digest_at, sealed.digest);
-                let mut clear = sealed.data.to_vec();
-                if keys.decrypt(sealed.boots, sealed.time, sealed.params, &mut clear)
+                keys.verify(parsed.message, parsed.digest_at, parsed.digest);
+                let mut clear = parsed.data.to_vec();
+                if keys.decrypt(parsed.boots, parsed.time, parsed.params, &mut clear)
                     && let Ok(pdu) = message::parse_decrypted(&clear)
                 {
                     check_pdu(&pdu);
                 }
             }
-            if let Ok(pdu) = message::parse_scoped(sealed.data) {
+            if let Ok(pdu) = message::parse_scoped(parsed.data) {
                 check_pdu(&pdu);
             }
         }
     }
+
     if let Some(oid) = ber::decode_oid(data) {
         check_oid_round_trip(&oid);
     }
@@ -103,6 +105,7 @@ fn check_oid_round_trip(oid: &Oid) {
     if oid.arcs().len() < 2 {
         return;
     }
+
     assert_eq!(oid.to_string().parse::<Oid>().ok().as_ref(), Some(oid));
     let mut out = Vec::new();
     ber::object_identifier(&mut out, oid);
@@ -112,9 +115,12 @@ fn check_oid_round_trip(oid: &Oid) {
 
 /// Checks that a message that we sign and encrypt parses and verifies again.
 fn check_v3_round_trip(data: &[u8]) {
-    let mut dice = FuzzInput::new(data);
-    let (boots, time, salt) = (dice.next_u32() >> 1, dice.next_u32() >> 1, u64::from(dice.next_u32()));
-    let keys = &KEYS[dice.below(KEYS.len())];
+    let mut input = FuzzInput::new(data);
+    let boots = input.next_u32() >> 1;
+    let time = input.next_u32() >> 1;
+    let salt = u64::from(input.next_u32());
+    let keys = &KEYS[input.below(KEYS.len())];
+
     let encrypt = keys.has_privacy();
     let security = SecurityParams {
         user: "u",
@@ -126,14 +132,16 @@ fn check_v3_round_trip(data: &[u8]) {
         encrypt,
         salt,
     };
+
     let mut out = Vec::new();
-    message::write_v3_response(&mut out, &security, ber::MIN_REQUEST_ID, 65_507, dice.rest());
-    let Ok(ParsedMessage::V3(sealed)) = message::parse(&out) else { panic!("our own message does not open") };
-    assert!(keys.verify(sealed.message, sealed.digest_at, sealed.digest));
-    assert_eq!((sealed.boots, sealed.time), (boots, time));
+    message::write_v3_response(&mut out, &security, ber::MIN_REQUEST_ID, 65_507, input.rest());
+
+    let Ok(ParsedMessage::V3(parsed)) = message::parse(&out) else { panic!("our own message does not open") };
+    assert!(keys.verify(parsed.message, parsed.digest_at, parsed.digest));
+    assert_eq!((parsed.boots, parsed.time), (boots, time));
 }
 
-/// A datagram that answers with these variable bindings, as a device would send it.
+/// An SNMPv2c response with these variable bindings (OID, tag, contents), as a device would send it.
 pub fn datagram(varbinds: &[(Oid, u8, Vec<u8>)]) -> Vec<u8> {
     community_message(false, b"public", &pdu(RESPONSE, ber::MIN_REQUEST_ID, 0, &bindings(varbinds)))
 }
@@ -149,6 +157,7 @@ pub(crate) fn community_message(v1: bool, community: &[u8], pdu: &[u8]) -> Vec<u
     out
 }
 
+/// The contents of a VarBindList with these bindings (OID, tag, contents).
 pub(crate) fn bindings(varbinds: &[(Oid, u8, Vec<u8>)]) -> Vec<u8> {
     let mut out = Vec::new();
     for (oid, tag, contents) in varbinds {
@@ -160,11 +169,12 @@ pub(crate) fn bindings(varbinds: &[(Oid, u8, Vec<u8>)]) -> Vec<u8> {
     out
 }
 
-pub(crate) fn pdu(tag: u8, id: u32, error: u32, varbinds: &[u8]) -> Vec<u8> {
+/// A whole PDU around the contents of a VarBindList.
+pub(crate) fn pdu(tag: u8, id: u32, error_status: u32, varbinds: &[u8]) -> Vec<u8> {
     let mut out = Vec::new();
     ber::element(&mut out, tag, |out| {
         ber::unsigned(out, id);
-        ber::unsigned(out, error);
+        ber::unsigned(out, error_status);
         ber::unsigned(out, 0);
         ber::element(out, ber::SEQUENCE, |out| out.extend_from_slice(varbinds));
     });
@@ -176,10 +186,11 @@ struct Harness {
     core: EngineCore,
     now: Instant,
     began: Instant,
-    /// What went out last and was not answered: to whom, and what.
+    /// The most recent packets that the core sent, each with its peer.
     sent: Vec<(SocketAddr, Vec<u8>)>,
+    /// The tickets of the requests that have no result yet.
     open: BTreeSet<u64>,
-    tickets: u64,
+    last_ticket: u64,
     sweeps: Vec<u32>,
 }
 
@@ -187,174 +198,187 @@ fn peer(n: usize) -> SocketAddr {
     SocketAddr::from((Ipv4Addr::new(127, 2, 0, u8::try_from(n).unwrap_or(0)), 161))
 }
 
-fn oids(dice: &mut FuzzInput<'_>) -> Vec<Oid> {
-    let count = 1 + dice.below(4);
-    (0..count).map(|_| Oid::new(&[1, 3, 6, 1, u32::from(dice.byte())])).collect()
+fn oids(input: &mut FuzzInput<'_>) -> Vec<Oid> {
+    let count = 1 + input.below(4);
+    (0..count).map(|_| Oid::new(&[1, 3, 6, 1, u32::from(input.byte())])).collect()
 }
 
-/// A conversation: requests, sweeps, answers that are right, late, doubled, forged or noise, ICMP, and time. Whatever
-/// comes, every request ends once and every sweep ends.
+/// Fuzz target: drives the core with requests, sweeps, ICMP errors, passing time, and answers that are right, late,
+/// duplicated, forged or noise. Whatever happens, every request must end once and every sweep must end.
 pub fn engine(data: &[u8]) {
-    let mut dice = FuzzInput::new(data);
+    let mut input = FuzzInput::new(data);
     let options = SnmpOptions {
-        rate: [0, 0, 50][dice.below(3)],
-        retries: dice.byte(),
+        rate: [0, 0, 50][input.below(3)],
+        retries: input.byte(),
         window: 8,
-        seed: u64::from(dice.next_u32()) + 1,
-        find_engines: dice.byte() & 1 == 1,
+        seed: u64::from(input.next_u32()) + 1,
+        find_engines: input.byte() & 1 == 1,
         ..SnmpOptions::default()
     };
+
     let began = Instant::now();
     let core = EngineCore::new(options, Arc::new(SharedStats::default()), began);
-    let mut table = Harness {
+    let mut harness = Harness {
         core,
         now: began,
         began,
         sent: Vec::new(),
         open: BTreeSet::new(),
-        tickets: 0,
+        last_ticket: 0,
         sweeps: Vec::new(),
     };
+
     for _ in 0..MAX_STEPS {
-        if dice.is_empty() {
+        if input.is_empty() {
             break;
         }
-        table.step(&mut dice);
-        table.collect();
+        harness.step(&mut input);
+        harness.collect();
     }
-    table.drain();
+
+    harness.drain();
 }
 
 impl Harness {
-    fn step(&mut self, dice: &mut FuzzInput<'_>) {
-        match dice.byte() % 8 {
-            0 => self.ask(dice),
-            1 if self.sweeps.len() < 3 => self.sweep(dice),
+    fn step(&mut self, input: &mut FuzzInput<'_>) {
+        match input.byte() % 8 {
+            0 => self.start_request(input),
+            1 if self.sweeps.len() < 3 => self.start_sweep(input),
             1 | 2 => {
-                let (from, octets) = (peer(dice.below(8)), dice.chunk());
-                self.core.handle_datagram(from, None, octets, self.now);
+                let from = peer(input.below(8));
+                let datagram = input.chunk();
+                self.core.handle_datagram(from, None, datagram, self.now);
             }
             3 => {
-                self.now += Duration::from_millis(u64::from(dice.byte()) * 20);
+                self.now += Duration::from_millis(u64::from(input.byte()) * 20);
                 self.core.handle_timeout(self.now);
             }
             4 => {
-                let icmp =
-                    [IcmpError::ClosedPort, IcmpError::NoHost, IcmpError::NoNetwork, IcmpError::Prohibited]
-                        [dice.below(4)];
-                self.core.handle_icmp(peer(dice.below(8)), icmp, self.now);
+                let errors =
+                    [IcmpError::ClosedPort, IcmpError::NoHost, IcmpError::NoNetwork, IcmpError::Prohibited];
+                let icmp = errors[input.below(4)];
+                self.core.handle_icmp(peer(input.below(8)), icmp, self.now);
             }
-            5 => self.echo(dice),
-            _ => self.answer(dice),
+            5 => self.echo(input),
+            _ => self.answer(input),
         }
         self.transmit();
     }
 
-    fn ask(&mut self, dice: &mut FuzzInput<'_>) {
-        let credential = CREDENTIALS[dice.below(CREDENTIALS.len())].clone();
-        let retry_policy = [RetryPolicy::Normal, RetryPolicy::WakeSleeping][dice.below(2)];
-        let request = match dice.byte() % 3 {
-            0 => SnmpRequest::Get(oids(dice)),
-            1 => SnmpRequest::GetNext(oids(dice)),
+    fn start_request(&mut self, input: &mut FuzzInput<'_>) {
+        let credential = CREDENTIALS[input.below(CREDENTIALS.len())].clone();
+        let retry_policy = [RetryPolicy::Normal, RetryPolicy::WakeSleeping][input.below(2)];
+        let request = match input.byte() % 3 {
+            0 => SnmpRequest::Get(oids(input)),
+            1 => SnmpRequest::GetNext(oids(input)),
             _ => SnmpRequest::GetBulk {
-                non_repeaters: dice.byte(),
-                max_repetitions: dice.byte(),
-                oids: oids(dice),
+                non_repeaters: input.byte(),
+                max_repetitions: input.byte(),
+                oids: oids(input),
             },
         };
-        self.tickets += 1;
-        self.open.insert(self.tickets);
+
+        self.last_ticket += 1;
+        self.open.insert(self.last_ticket);
         self.core.request(
-            self.tickets,
-            peer(dice.below(8)),
+            self.last_ticket,
+            peer(input.below(8)),
             credential,
-            &question(request, dice),
+            &maybe_prepare(request, input),
             retry_policy,
         );
     }
 
-    fn sweep(&mut self, dice: &mut FuzzInput<'_>) {
-        let count = dice.below(9);
-        let credentials = (0..dice.below(4)).map(|_| CREDENTIALS[dice.below(CREDENTIALS.len())].clone());
+    fn start_sweep(&mut self, input: &mut FuzzInput<'_>) {
+        let count = input.below(9);
+        let credentials = (0..input.below(4)).map(|_| CREDENTIALS[input.below(CREDENTIALS.len())].clone());
         let credentials = credentials.collect();
-        let sweep = Sweep { peers: Box::new((0..count).map(peer)), credentials, oids: oids(dice) };
+        let sweep = Sweep { peers: Box::new((0..count).map(peer)), credentials, oids: oids(input) };
+
         let second = crate::SweepPass::Second { responders: 0 };
-        let pass = [crate::SweepPass::Single, crate::SweepPass::Both, crate::SweepPass::First, second]
-            [dice.below(4)];
-        let passes = crate::SweepPasses { pass, alternate: dice.below(2) == 1, ..Default::default() };
+        let choices = [crate::SweepPass::Single, crate::SweepPass::Both, crate::SweepPass::First, second];
+        let pass = choices[input.below(4)];
+        let passes = crate::SweepPasses { pass, alternate: input.below(2) == 1, ..Default::default() };
+
         self.sweeps.push(self.core.sweep_in_passes(sweep, &passes));
     }
 
     fn transmit(&mut self) {
         let mut packet = Vec::new();
-        // The window bounds what can go out at one moment.
+        // The window bounds how many packets are sent at once, so this loop ends.
         while let Some(to) = self.core.poll_transmit(self.now, |_| true, &mut packet) {
             self.sent.push((to, packet.clone()));
         }
+
         let excess = self.sent.len().saturating_sub(32);
         self.sent.drain(..excess);
     }
 
-    /// What was sent comes back, changed here and there.
-    fn echo(&mut self, dice: &mut FuzzInput<'_>) {
-        let Some((to, mut packet)) = self.pick(dice) else { return };
-        for _ in 0..dice.below(4) {
-            let (at, with) = (dice.below(256), dice.byte());
-            let at = at % packet.len().max(1);
-            if let Some(octet) = packet.get_mut(at) {
-                *octet ^= with;
+    /// Reflects a sent packet back to the core, with a few bytes changed.
+    fn echo(&mut self, input: &mut FuzzInput<'_>) {
+        let Some((to, mut packet)) = self.pick(input) else { return };
+        for _ in 0..input.below(4) {
+            let at = input.below(256) % packet.len().max(1);
+            let mask = input.byte();
+            if let Some(byte) = packet.get_mut(at) {
+                *byte ^= mask;
             }
         }
         self.core.handle_datagram(to, None, &packet, self.now);
     }
 
-    fn pick(&mut self, dice: &mut FuzzInput<'_>) -> Option<(SocketAddr, Vec<u8>)> {
-        let at = dice.below(self.sent.len().max(1));
+    fn pick(&mut self, input: &mut FuzzInput<'_>) -> Option<(SocketAddr, Vec<u8>)> {
+        let at = input.below(self.sent.len().max(1));
         self.sent.get(at).cloned()
     }
 
-    /// An answer with the right numbers, from a device that does what it likes.
-    fn answer(&mut self, dice: &mut FuzzInput<'_>) {
-        let Some((to, packet)) = self.pick(dice) else { return };
+    /// Answers a sent packet with the right id, but with arbitrary contents.
+    fn answer(&mut self, input: &mut FuzzInput<'_>) {
+        let Some((to, packet)) = self.pick(input) else { return };
         let Some((version, id)) = version_and_id(&packet) else { return };
-        let from = if dice.byte() < 16 { peer(dice.below(8)) } else { to };
-        let tag = if dice.byte() & 3 == 0 { REPORT } else { RESPONSE };
-        let error = u32::from(dice.byte() & 7);
-        let varbinds = match dice.byte() & 3 {
-            0 => dice.chunk().to_vec(),
-            // usmStats: what a Report is about.
+
+        let from = if input.byte() < 16 { peer(input.below(8)) } else { to };
+        let tag = if input.byte() & 3 == 0 { REPORT } else { RESPONSE };
+        let error_status = u32::from(input.byte() & 7);
+        let varbinds = match input.byte() & 3 {
+            0 => input.chunk().to_vec(),
+            // A usmStats counter, as a Report names it.
             1 => {
-                let stats = Oid::new(&[1, 3, 6, 1, 6, 3, 15, 1, 1, 1 + dice.below(7) as u32, 0]);
+                let stats = Oid::new(&[1, 3, 6, 1, 6, 3, 15, 1, 1, 1 + input.below(7) as u32, 0]);
                 bindings(&[(stats, 0x41, vec![1])])
             }
-            _ => bindings(&[(Oid::new(&[1, 3, 6, 1, 2, 1, 1, 1, 0]), 4, dice.chunk().to_vec())]),
+            _ => bindings(&[(Oid::new(&[1, 3, 6, 1, 2, 1, 1, 1, 0]), 4, input.chunk().to_vec())]),
         };
-        let pdu = pdu(tag, id, error, &varbinds);
+        let pdu = pdu(tag, id, error_status, &varbinds);
+
         let mut out = Vec::new();
         if version == 3 {
-            let keys = &KEYS[dice.below(KEYS.len())];
-            let secured = dice.byte() & 1 == 1;
+            let keys = &KEYS[input.below(KEYS.len())];
+            let secured = input.byte() & 1 == 1;
             let security = SecurityParams {
-                user: ["", "clear", "des", "aes", "long"][dice.below(5)],
+                user: ["", "clear", "des", "aes", "long"][input.below(5)],
                 context: "",
-                engine_id: if dice.byte() < 240 { ENGINE_ID } else { dice.take(40) },
-                boots: dice.next_u32() >> 1,
-                time: dice.next_u32() >> 1,
+                engine_id: if input.byte() < 240 { ENGINE_ID } else { input.take(40) },
+                boots: input.next_u32() >> 1,
+                time: input.next_u32() >> 1,
                 keys: secured.then_some(keys),
-                encrypt: secured && keys.has_privacy() && dice.byte() & 1 == 1,
+                encrypt: secured && keys.has_privacy() && input.byte() & 1 == 1,
                 salt: 7,
             };
             message::write_v3_response(&mut out, &security, id, 65_507, &pdu);
         } else {
             out = community_message(version == 0, b"public", &pdu);
         }
+
         self.core.handle_datagram(from, Some(64), &out, self.now);
     }
 
+    /// Takes all results and sweep events, and checks that no request ends twice.
     fn collect(&mut self) {
         while let Some((ticket, _)) = self.core.poll_event() {
             assert!(self.open.remove(&ticket), "request {ticket} ended twice");
         }
+
         let core = &mut self.core;
         self.sweeps.retain(|sweep| {
             while let Some(event) = core.poll_sweep_event(*sweep) {
@@ -376,6 +400,7 @@ impl Harness {
             if self.open.is_empty() && self.sweeps.is_empty() {
                 return;
             }
+
             let next =
                 self.core.poll_timeout().unwrap_or_else(|| panic!("waits for nothing: {:?}", self.open));
             assert!(next < limit, "does not end");
@@ -399,10 +424,10 @@ fn version_and_id(packet: &[u8]) -> Option<(u32, u32)> {
     Some((version, u32::try_from(id).ok()?))
 }
 
-/// The request as it is, or prepared for its own names or any.
-fn question(request: SnmpRequest, dice: &mut FuzzInput<'_>) -> AnyRequest {
+/// The request as it is, or prepared to expect either its own OIDs or any.
+fn maybe_prepare(request: SnmpRequest, input: &mut FuzzInput<'_>) -> AnyRequest {
     let (SnmpRequest::Get(oids) | SnmpRequest::GetNext(oids) | SnmpRequest::GetBulk { oids, .. }) = &request;
-    match dice.byte() % 3 {
+    match input.byte() % 3 {
         0 => AnyRequest::Plain(request),
         1 => {
             let names: Vec<_> = oids.iter().cloned().map(Some).collect();

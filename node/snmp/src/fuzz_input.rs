@@ -4,8 +4,8 @@
 pub struct FuzzInput<'a>(&'a [u8]);
 
 impl<'a> FuzzInput<'a> {
-    pub fn new(octets: &'a [u8]) -> Self {
-        FuzzInput(octets)
+    pub fn new(bytes: &'a [u8]) -> Self {
+        FuzzInput(bytes)
     }
 
     pub fn is_empty(&self) -> bool {
@@ -24,14 +24,14 @@ impl<'a> FuzzInput<'a> {
         u32::from_be_bytes(word)
     }
 
-    /// A number below `bound`, which is not 0.
+    /// A number below `bound`, which must not be 0.
     pub fn below(&mut self, bound: usize) -> usize {
         usize::from(self.byte()) % bound
     }
 
-    /// At most so many octets.
-    pub fn take(&mut self, most: usize) -> &'a [u8] {
-        let (taken, rest) = self.0.split_at(most.min(self.0.len()));
+    /// Reads at most `max_len` bytes.
+    pub fn take(&mut self, max_len: usize) -> &'a [u8] {
+        let (taken, rest) = self.0.split_at(max_len.min(self.0.len()));
         self.0 = rest;
         taken
     }
@@ -42,19 +42,19 @@ impl<'a> FuzzInput<'a> {
         self.take(length)
     }
 
-    /// All that is left.
+    /// Reads all remaining bytes.
     pub fn rest(&mut self) -> &'a [u8] {
         std::mem::take(&mut self.0)
     }
 }
 
 /// Builds an input that `FuzzInput::chunk` splits into these parts again.
-pub fn encode_chunks<'a>(all: impl IntoIterator<Item = &'a [u8]>) -> Vec<u8> {
-    let mut octets = Vec::new();
-    for piece in all {
-        let length = u16::try_from(piece.len()).unwrap_or(u16::MAX);
-        octets.extend(length.to_be_bytes());
-        octets.extend_from_slice(&piece[..usize::from(length)]);
+pub fn encode_chunks<'a>(chunks: impl IntoIterator<Item = &'a [u8]>) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    for chunk in chunks {
+        let length = u16::try_from(chunk.len()).unwrap_or(u16::MAX);
+        bytes.extend(length.to_be_bytes());
+        bytes.extend_from_slice(&chunk[..usize::from(length)]);
     }
-    octets
+    bytes
 }

@@ -25,30 +25,32 @@ pub(crate) const MAX_RETRIES: u8 = MAX_TRANSMISSIONS - 2;
 pub(crate) struct RequestSlot {
     pub(crate) peer: SocketAddr,
     pub(crate) work: SlotWork,
-    /// When the first and the last transmission went out, microseconds.
+    /// When the first and the last transmission were sent, in microseconds.
     pub(crate) first_sent: u64,
     pub(crate) last_sent: u64,
-    /// Until when an answer is waited for: to the last transmission, or to a repetition that an answer crossed.
+    /// Until when the slot waits for an answer: to its last transmission, or to a retransmission that crossed an
+    /// answer.
     pub(crate) deadline: u64,
+    /// The upper bits of the slot's request ids; 0 while the slot is free.
     base: u32,
     /// Transmissions so far under this base.
     pub(crate) sends: u8,
-    /// Of these, sent at a rate that proved too high: they count for nothing (`aimd`).
-    pub(crate) void: u8,
+    /// How many of `sends` went out at a rate that proved too high. They do not count as tries (`aimd`).
+    pub(crate) voided: u8,
 }
 
 /// What a slot is for.
 pub(crate) enum SlotWork {
     /// Nothing: the slot is free, or will be once its peer has answered a retransmission (`fair_queue`).
     Vacant,
-    /// A sweep's prebuilt question.
+    /// A sweep's prebuilt request.
     Probe {
-        /// Which sweep.
+        /// The sweep's id.
         sweep: u32,
-        /// Which of its stages.
+        /// An index into the sweep's stages.
         stage: u16,
     },
-    /// Everything else.
+    /// A request of a caller.
     Exchange(Box<Exchange>),
 }
 
@@ -61,9 +63,9 @@ impl Hasher for IdHasher {
         self.0
     }
 
-    fn write(&mut self, octets: &[u8]) {
-        for octet in octets {
-            self.0 = self.0 << 8 | u64::from(*octet);
+    fn write(&mut self, bytes: &[u8]) {
+        for byte in bytes {
+            self.0 = self.0 << 8 | u64::from(*byte);
         }
     }
 
@@ -97,7 +99,7 @@ impl BuildHasher for KeyedHashBuilder {
     }
 }
 
-/// One address being hashed.
+/// The state of [`KeyedHashBuilder`]'s hash function for one address.
 pub(crate) struct FoldedHasher {
     state: u64,
     key: u64,
@@ -108,8 +110,8 @@ impl Hasher for FoldedHasher {
         self.state
     }
 
-    fn write(&mut self, octets: &[u8]) {
-        for part in octets.chunks(8) {
+    fn write(&mut self, bytes: &[u8]) {
+        for part in bytes.chunks(8) {
             let mut word = [0; 8];
             word[..part.len()].copy_from_slice(part);
             self.write_u64(u64::from_ne_bytes(word));
@@ -146,10 +148,18 @@ pub(crate) struct InFlightTable {
 }
 
 impl InFlightTable {
-    /// Opens a slot.
-    pub(crate) fn open(&mut self, peer: SocketAddr, work: SlotWork, random: &mut SplitMix64) -> u32 {
-        let slot =
-            RequestSlot { peer, work, first_sent: 0, last_sent: 0, deadline: 0, base: 0, sends: 0, void: 0 };
+    /// Opens a slot and returns its index.
+    pub(crate) fn open(&mut self, peer: SocketAddr, work: SlotWork, rng: &mut SplitMix64) -> u32 {
+        let slot = RequestSlot {
+            peer,
+            work,
+            first_sent: 0,
+            last_sent: 0,
+            deadline: 0,
+            base: 0,
+            sends: 0,
+            voided: 0,
+        };
         let index = match self.free.pop() {
             Some(index) => {
                 self.slots[index as usize] = slot;
@@ -160,27 +170,31 @@ impl InFlightTable {
                 self.slots.len() as u32 - 1
             }
         };
-        self.renumber(index, random);
+
+        self.renumber(index, rng);
         index
     }
 
-    /// Gives the slot a fresh base: a new question, to which no earlier answer may fit.
-    pub(crate) fn renumber(&mut self, index: u32, random: &mut SplitMix64) {
+    /// Gives the slot a fresh base, so that no answer to an earlier message matches its next one.
+    pub(crate) fn renumber(&mut self, index: u32, rng: &mut SplitMix64) {
         let slot = &mut self.slots[index as usize];
         self.by_base.remove(&slot.base);
+
         let span = u64::from((i32::MAX as u32 >> 4) - (MIN_REQUEST_ID >> 4));
-        let mut hidden = SplitMix64::new(self.secret.hash_one(random.next()));
+        let mut hidden_rng = SplitMix64::new(self.secret.hash_one(rng.next()));
         slot.base = loop {
-            let base = (MIN_REQUEST_ID >> 4) + hidden.below(span) as u32;
+            let base = (MIN_REQUEST_ID >> 4) + hidden_rng.below(span) as u32;
             if !self.by_base.contains_key(&base) {
                 break base;
             }
         };
-        (slot.sends, slot.void) = (0, 0);
+
+        slot.sends = 0;
+        slot.voided = 0;
         self.by_base.insert(slot.base, index);
     }
 
-    /// Frees the slot and gives what it was for.
+    /// Frees the slot and returns its work.
     pub(crate) fn close(&mut self, index: u32) -> SlotWork {
         let slot = &mut self.slots[index as usize];
         self.by_base.remove(&slot.base);
@@ -201,7 +215,7 @@ impl InFlightTable {
         &mut self.slots[index as usize]
     }
 
-    /// True while the slot still is what it was when `id` was given to it or sent.
+    /// True if the slot still has the base of `id`, that is, it was neither renumbered nor closed since.
     pub(crate) fn is_current(&self, index: u32, id: u32) -> bool {
         self.slots[index as usize].base == id >> 4
     }
@@ -223,12 +237,14 @@ impl RequestSlot {
         self.base << 4 | u32::from(self.sends.clamp(1, MAX_TRANSMISSIONS) - 1)
     }
 
-    /// How long the answer to this transmission took, where that is known.
+    /// The round trip of this transmission. It is known only for the first and the last one.
     pub(crate) fn round_trip(&self, transmission: u8, now: u64) -> Option<u64> {
         if transmission + 1 == self.sends {
             Some(now.saturating_sub(self.last_sent))
+        } else if transmission == 0 {
+            Some(now.saturating_sub(self.first_sent))
         } else {
-            (transmission == 0).then(|| now.saturating_sub(self.first_sent))
+            None
         }
     }
 }
@@ -238,15 +254,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_knows_all_chance_does_not_know_the_numbers() {
-        let drawn = || {
-            let (mut table, mut random) = (InFlightTable::default(), SplitMix64::new(1));
+    fn request_ids_cannot_be_predicted_from_the_seed() {
+        let draw_ids = || {
+            let mut table = InFlightTable::default();
+            let mut rng = SplitMix64::new(1);
             let mut open = || {
-                let index = table.open(([127, 0, 0, 1], 161).into(), SlotWork::Vacant, &mut random);
+                let index = table.open(([127, 0, 0, 1], 161).into(), SlotWork::Vacant, &mut rng);
                 table.slot(index).next_id()
             };
             [open(), open(), open()]
         };
-        assert_ne!(drawn(), drawn());
+
+        assert_ne!(draw_ids(), draw_ids());
     }
 }

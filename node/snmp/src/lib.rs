@@ -85,24 +85,24 @@ pub use trap::{SnmpNotification, parse_notification, sample_notifications};
 /// Configuration of an engine.
 #[derive(Clone, Debug)]
 pub struct SnmpOptions {
-    /// Ceiling of packets a second, all peers and sweeps together; 0 is none.
+    /// Rate limit in packets per second, for all peers and sweeps together; 0 means no limit.
     pub rate: u32,
-    /// How long the last transmission of a request waits for its answer; earlier ones wait as long as the peer's
-    /// round trips say (RFC 6298), at most this.
+    /// How long the last transmission of a request waits for its answer. Earlier ones wait for a time derived from the
+    /// peer's round trips (RFC 6298), at most this long.
     pub timeout: Duration,
-    /// Transmissions after the first, at most 14. A sweep without a ceiling makes fewer once it has measured that loss
-    /// is small, any sweep makes more where it had to slow down (`aimd`).
+    /// Transmissions after the first, at most 14. A sweep without a rate limit makes fewer once it has measured little
+    /// loss, and any sweep makes more where it had to slow down (`aimd`).
     pub retries: u8,
-    /// All chance in the engine comes from this, but for the numbers of requests; 0 draws one from the system.
+    /// Determines every random choice of the engine except the request ids; 0 draws a seed from the system.
     pub seed: u64,
-    /// Limit on probes in flight, and separately on requests queued or in flight; a further request is
-    /// `Busy`. A probe takes about 250 bytes (`engine::tests::a_probe_is_small`). 65,536 of them measured 18
+    /// Limit on probes in flight, and separately on requests queued or in flight; a further request is `Busy`. A probe
+    /// takes about 250 bytes (`engine::tests::probe_in_flight_needs_at_most_256_bytes`). 65,536 of them measured 18
     /// MB, allocator overhead included.
     pub window: usize,
-    /// Whether a sweep asks those that stayed silent for their SNMPv3 engine even without an SNMPv3 credential:
-    /// one packet more an address, and a device that wants credentials is reported instead of missed.
+    /// Whether a sweep sends SNMPv3 engine discovery to silent addresses even without an SNMPv3 credential. It costs
+    /// one more packet per address, and a device that needs credentials is reported instead of missed.
     pub find_engines: bool,
-    /// What to ask of the kernel for receiving, octets; it may give less (`net.core.rmem_max`).
+    /// The receive buffer to request from the kernel, in bytes. The kernel may grant less (`net.core.rmem_max`).
     pub receive_buffer: usize,
 }
 
@@ -124,7 +124,7 @@ impl Default for SnmpOptions {
 /// packets are being lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RetryPolicy {
-    /// The engine's retries.
+    /// As many retries as [`SnmpOptions::retries`] says.
     Normal,
     /// For a known device that may be asleep. Waking takes 2 to 5 seconds and drops packets, so there is one
     /// more transmission, six seconds after the first, and ICMP port unreachable is ignored.
@@ -134,13 +134,14 @@ pub enum RetryPolicy {
 /// A response together with its source and round-trip time.
 #[derive(Clone, Debug)]
 pub struct SnmpAnswer {
-    /// What it says. An `error_status` other than 0 (tooBig, noSuchName...) is an answer, too. Empty where `expected` is not.
+    /// The decoded response; empty if `expected` is set. An `error_status` other than 0 (tooBig, noSuchName...) is an
+    /// answer, too.
     pub response: SnmpResponse,
-    /// What it says, undecoded, where the question was prepared and this is just what it expects.
+    /// The undecoded bindings, if the request was prepared and the response is exactly what it expects.
     pub expected: Option<MatchedVarBinds>,
-    /// From the transmission that it answers to its arrival.
+    /// The time from the answered transmission to the arrival of the response.
     pub rtt: Duration,
-    /// Where it came from; a device with several addresses may answer from another than it was asked at.
+    /// The source address. A device with several addresses may answer from a different one than the request went to.
     pub from: SocketAddr,
     /// snmpEngineID, with SNMPv3.
     pub engine_id: Option<Bytes>,
@@ -149,14 +150,15 @@ pub struct SnmpAnswer {
 /// Why a request got no answer. The message contains no secret.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SnmpError {
-    /// Nothing came in time. With a wrong community that is all that a device says.
+    /// No answer came in time. A wrong community has the same result, because devices do not answer it.
     #[error("no answer")]
     Timeout,
-    /// An SNMPv3 engine has just said that it is there, and nothing to the user. The password is wrong, or the user unknown, and
-    /// the device keeps that to itself; where packets get lost, two answers may have been.
+    /// An SNMPv3 engine has just answered discovery, but not the user's request. The password is wrong or the user
+    /// unknown, and the device does not report it. On a lossy path, two answers may have been lost instead.
     #[error("no answer to this user")]
     Ignored,
-    /// The device's own ICMP says that nobody listens there, a router's that asking is prohibited, or the address is excluded.
+    /// The device's ICMP says that its port is closed, a router's ICMP says that the traffic is prohibited, or the
+    /// address is excluded.
     #[error("nothing listens there")]
     Unreachable,
     /// usmStatsUnknownUserNames.
@@ -171,7 +173,7 @@ pub enum SnmpError {
     /// usmStatsDecryptionErrors, an answer that does not decrypt, or silence to encrypted requests alone.
     #[error("wrong privacy password")]
     Decryption,
-    /// The same of a user whose key had to be extended, in this way.
+    /// Like `Decryption`, for a user whose key had to be extended with this method.
     #[error("wrong privacy password, or another priv_extension than {}", .0.word())]
     Extension(KeyExtension),
     /// usmStatsUnsupportedSecLevels: the user exists but not with this protection.
@@ -186,36 +188,37 @@ pub enum SnmpError {
         /// snmpEngineID.
         engine_id: Bytes,
     },
-    /// Too many requests wait already, for this peer or in all.
+    /// Too many requests are already waiting, for this peer or in total.
     #[error("too many requests wait already")]
     Busy,
-    /// The request was answered, but not in SNMP.
+    /// The answer to the request is not valid SNMP.
     #[error("malformed answer")]
     Malformed,
-    /// The engine was shut down.
     #[error("the engine was shut down")]
     Closed,
 }
 
-/// A question to very many addresses.
+/// One request to very many addresses.
 pub struct Sweep {
-    /// Whom to ask, in this order; pulled as rate and window allow, so it may be long.
+    /// The addresses to probe, in order. They are pulled as the rate and the window allow, so there may be very many.
     pub peers: Box<dyn Iterator<Item = SocketAddr> + Send>,
-    /// Tried one after another: all v2c, then v1 at those that stayed silent. Who stays silent to all is asked for its
-    /// SNMPv3 engine; no user is tried there, because devices lock users, and those who ask must agree on who tries.
+    /// Tried one after another: all v2c, then v1 at the addresses that stayed silent. An address that is silent to all
+    /// gets SNMPv3 engine discovery. No user is tried there, because devices lock users out, and the callers must
+    /// agree on which of them tries.
     pub credentials: Vec<Arc<Credential>>,
-    /// What to ask for (GetRequest).
+    /// The OIDs of the GetRequest.
     pub oids: Vec<Oid>,
 }
 
 /// Which passes a sweep makes.
 ///
-/// The first pass sends each address one probe. The second sends the repeats and the other ways of asking to the
-/// silent addresses of each /24 with a sign of life. A silent /24 gets one packet for each other way, and the
-/// repeats only if a device answers one of those. A /24 that a router reports as unreachable gets nothing more.
+/// A *method* is one way to probe an address: a community with its SNMP version, or engine discovery. The first pass
+/// sends each address one probe. The second sends the retries and the other methods to the silent addresses of each
+/// /24 with a sign of life. A silent /24 gets one packet for each other method, and the retries only if a device
+/// answers one of those. A /24 that a router reports as unreachable gets nothing more.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum SweepPass {
-    /// Each address gets all repeats and all ways of asking in a row.
+    /// Each address gets all retries and all methods in a row.
     #[default]
     Single,
     /// The first pass over all addresses, then the second.
@@ -232,13 +235,12 @@ pub enum SweepPass {
 /// How a sweep divides its packets into passes.
 #[derive(Clone, Debug, Default)]
 pub struct SweepPasses {
-    /// Which passes to make.
     pub pass: SweepPass,
     /// Hosts that are known to exist. Their /24s do not count as silent.
     pub live: Vec<IpAddr>,
     /// No /24 counts as silent or unreachable.
     pub thorough: bool,
-    /// Ask silent /24s in the other order, which finds the sleeping devices that the usual order misses.
+    /// Probe silent /24s in the other order, which finds the sleeping devices that the usual order misses.
     pub alternate: bool,
 }
 
@@ -253,30 +255,29 @@ pub struct SweepWork {
     pub packets_left: u64,
 }
 
-/// What a sweep finds.
+/// A result or progress report of a sweep.
 #[derive(Clone, Debug)]
 pub enum SweepEvent {
     /// A device answered.
     Answered {
-        /// Who was asked.
+        /// The probed address.
         peer: SocketAddr,
-        /// What it answered to.
+        /// The credential that the device accepted.
         credential: Arc<Credential>,
-        /// What it said.
         answer: SnmpAnswer,
     },
-    /// So many addresses are done.
+    /// More addresses are finished.
     Progress {
         /// Addresses finished, found or silent.
         done: u64,
-        /// Those finished since the last such event. What was found of them was told before.
+        /// The addresses finished since the last such event. Their results were reported before.
         finished: Vec<SocketAddr>,
         /// Packets so far, and those to come.
         work: SweepWork,
     },
-    /// An SNMPv3 engine is there, and answers to no community.
+    /// An SNMPv3 engine answered discovery, but no community.
     NeedsCredentials {
-        /// Who was asked.
+        /// The probed address.
         peer: SocketAddr,
         /// The address that responded, as in [`SnmpAnswer::from`].
         from: SocketAddr,
@@ -287,19 +288,19 @@ pub enum SweepEvent {
     Done(SweepCounts),
 }
 
-/// How a sweep went.
+/// The totals of a finished sweep.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SweepCounts {
-    /// Addresses asked.
+    /// Addresses probed.
     pub addresses: u64,
-    /// Of those, answered.
+    /// Addresses that answered.
     pub answered: u64,
-    /// Of those, said by ICMP to have nobody listening.
+    /// Addresses for which ICMP reported that nothing listens.
     pub unreachable: u64,
     /// After [`SweepPass::First`]: the addresses that are left for a second pass.
     pub open: u64,
-    /// Of their /24s, those that need all repeats.
+    /// The /24s of the open addresses that need all retries.
     pub populated_networks: u64,
-    /// Of their /24s, those that need no second pass, because a router reports them as unreachable.
+    /// The /24s of the open addresses that need no second pass, because a router reports them as unreachable.
     pub unrouted_networks: u64,
 }

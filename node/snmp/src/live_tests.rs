@@ -13,7 +13,7 @@ use crate::*;
 /// A running snmpd; killed when dropped.
 struct Snmpd {
     child: Child,
-    at: SocketAddr,
+    address: SocketAddr,
     _home: tempfile::TempDir,
 }
 
@@ -48,7 +48,7 @@ rouser nobody noauth
 ";
 
 impl Snmpd {
-    /// Starts one, or skips the test where there is none.
+    /// Starts snmpd and waits until it answers. Skips the test if snmpd is not installed.
     async fn start() -> Option<Snmpd> {
         let program =
             ["/usr/sbin/snmpd", "/usr/local/sbin/snmpd"].into_iter().find(|path| Path::new(path).exists());
@@ -56,17 +56,20 @@ impl Snmpd {
             skip(Need::Tool, "snmpd is not installed");
             return None;
         };
+
         let home = tempfile::tempdir().unwrap();
         let config = home.path().join("snmpd.conf");
         std::fs::write(&config, USERS).unwrap();
-        // Taken and let go, so another process might get it in between: then readiness never comes and we say so.
-        let at = UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+
+        // The port is bound and released, so another process might take it first. Then snmpd never answers, and the
+        // test panics below.
+        let address = UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
         let child = Command::new(program)
             .args(["-f", "-C", "-LE", "d", "-p"])
             .arg(home.path().join("pid"))
             .arg("-c")
             .arg(&config)
-            .arg(format!("udp:{at}"))
+            .arg(format!("udp:{address}"))
             .env("SNMP_PERSISTENT_DIR", home.path())
             .env("SNMPCONFPATH", home.path())
             .stdin(Stdio::null())
@@ -74,17 +77,14 @@ impl Snmpd {
             .stderr(Stdio::null())
             .spawn()
             .unwrap();
-        let snmpd = Snmpd { child, at, _home: home };
-        let snmp = Snmp::bind(SnmpOptions { retries: 14, timeout: Duration::from_secs(1), ..quick() })
-            .await
-            .unwrap();
+        let snmpd = Snmpd { child, address, _home: home };
+
+        let options = SnmpOptions { retries: 14, timeout: Duration::from_secs(1), ..short_timeout() };
+        let snmp = Snmp::bind(options).await.unwrap();
         let public = Arc::new(Credential::v2c("public").unwrap());
         for _ in 0..100 {
-            if snmp
-                .request(at, &public, SnmpRequest::Get(vec![sys_descr()]), RetryPolicy::WakeSleeping)
-                .await
-                .is_ok()
-            {
+            let request = SnmpRequest::Get(vec![sys_descr()]);
+            if snmp.request(address, &public, request, RetryPolicy::WakeSleeping).await.is_ok() {
                 return Some(snmpd);
             }
         }
@@ -92,7 +92,7 @@ impl Snmpd {
     }
 }
 
-fn quick() -> SnmpOptions {
+fn short_timeout() -> SnmpOptions {
     SnmpOptions {
         rate: 0,
         timeout: Duration::from_millis(500),
@@ -104,7 +104,7 @@ fn quick() -> SnmpOptions {
 
 /// Options for requests that are all answered: only a hang reaches the timeout.
 fn long_timeout() -> SnmpOptions {
-    SnmpOptions { timeout: Duration::from_secs(20), ..quick() }
+    SnmpOptions { timeout: Duration::from_secs(20), ..short_timeout() }
 }
 
 fn oid(text: &str) -> Oid {
@@ -131,52 +131,58 @@ fn text(answer: &SnmpAnswer) -> String {
 }
 
 #[tokio::test]
-async fn communities_ask_in_every_way() {
+async fn v1_and_v2c_get_getnext_and_getbulk_work_against_snmpd() {
     let Some(snmpd) = Snmpd::start().await else { return };
     let snmp = Snmp::bind(long_timeout()).await.unwrap();
     let v1 = Arc::new(Credential::v1("public").unwrap());
     let v2c = Arc::new(Credential::v2c("public").unwrap());
+
     for credential in [&v1, &v2c] {
         let answer = snmp
-            .request(snmpd.at, credential, SnmpRequest::Get(vec![sys_descr()]), RetryPolicy::Normal)
+            .request(snmpd.address, credential, SnmpRequest::Get(vec![sys_descr()]), RetryPolicy::Normal)
             .await
             .unwrap();
         assert_eq!(text(&answer), "engine under test");
-        assert_eq!(answer.from, snmpd.at);
+        assert_eq!(answer.from, snmpd.address);
         assert_eq!(answer.engine_id, None);
     }
+
     let next = SnmpRequest::GetNext(vec![oid("1.3.6.1.2.1.1")]);
     assert_eq!(
-        text(&snmp.request(snmpd.at, &v2c, next, RetryPolicy::Normal).await.unwrap()),
+        text(&snmp.request(snmpd.address, &v2c, next, RetryPolicy::Normal).await.unwrap()),
         "engine under test"
     );
+
     let bulk =
         || SnmpRequest::GetBulk { non_repeaters: 0, max_repetitions: 10, oids: vec![oid("1.3.6.1.2.1.1")] };
     assert_eq!(
-        snmp.request(snmpd.at, &v2c, bulk(), RetryPolicy::Normal).await.unwrap().response.varbinds.len(),
+        snmp.request(snmpd.address, &v2c, bulk(), RetryPolicy::Normal).await.unwrap().response.varbinds.len(),
         10
     );
     assert_eq!(
-        snmp.request(snmpd.at, &v1, bulk(), RetryPolicy::Normal).await.unwrap().response.varbinds.len(),
+        snmp.request(snmpd.address, &v1, bulk(), RetryPolicy::Normal).await.unwrap().response.varbinds.len(),
         1
     );
-    let nothing = || SnmpRequest::Get(vec![sys_descr(), oid("1.3.6.1.2.1.43.1.1")]);
-    let answer = snmp.request(snmpd.at, &v2c, nothing(), RetryPolicy::Normal).await.unwrap();
+
+    let with_missing_oid = || SnmpRequest::Get(vec![sys_descr(), oid("1.3.6.1.2.1.43.1.1")]);
+    let answer = snmp.request(snmpd.address, &v2c, with_missing_oid(), RetryPolicy::Normal).await.unwrap();
     assert_eq!(answer.response.varbinds[1].value, SnmpValue::NoSuchObject);
-    let answer = snmp.request(snmpd.at, &v1, nothing(), RetryPolicy::Normal).await.unwrap();
+    let answer = snmp.request(snmpd.address, &v1, with_missing_oid(), RetryPolicy::Normal).await.unwrap();
     assert_eq!((answer.response.error_status, answer.response.error_index), (2, 2));
-    let snmp = Snmp::bind(quick()).await.unwrap();
+
+    let snmp = Snmp::bind(short_timeout()).await.unwrap();
     let wrong = Arc::new(Credential::v2c("private").unwrap());
     let silent =
-        snmp.request(snmpd.at, &wrong, SnmpRequest::Get(vec![sys_descr()]), RetryPolicy::Normal).await;
+        snmp.request(snmpd.address, &wrong, SnmpRequest::Get(vec![sys_descr()]), RetryPolicy::Normal).await;
     assert_eq!(silent.unwrap_err(), SnmpError::Timeout);
 }
 
 #[tokio::test]
-async fn users_of_every_protocol_are_let_in() {
+async fn v3_users_of_every_protocol_are_accepted_by_snmpd() {
     use {AuthProtocol as A, PrivProtocol as P};
     let Some(snmpd) = Snmpd::start().await else { return };
     let snmp = Snmp::bind(long_timeout()).await.unwrap();
+
     for (name, auth, privacy) in [
         ("nobody", None, None),
         ("signed", Some((A::Sha256, "sha-password")), None),
@@ -190,24 +196,27 @@ async fn users_of_every_protocol_are_let_in() {
     ] {
         let user = user(name, auth, privacy);
         for _ in 0..2 {
-            let asked =
-                snmp.request(snmpd.at, &user, SnmpRequest::Get(vec![sys_descr()]), RetryPolicy::Normal).await;
-            let answer = asked.unwrap_or_else(|failure| panic!("{name}: {failure}"));
+            let result = snmp
+                .request(snmpd.address, &user, SnmpRequest::Get(vec![sys_descr()]), RetryPolicy::Normal)
+                .await;
+            let answer = result.unwrap_or_else(|failure| panic!("{name}: {failure}"));
             assert_eq!(text(&answer), "engine under test", "{name}");
             assert!(answer.engine_id.is_some());
         }
+
         let bulk =
             SnmpRequest::GetBulk { non_repeaters: 0, max_repetitions: 50, oids: vec![oid("1.3.6.1.2.1")] };
-        let answer = snmp.request(snmpd.at, &user, bulk, RetryPolicy::Normal).await.unwrap();
+        let answer = snmp.request(snmpd.address, &user, bulk, RetryPolicy::Normal).await.unwrap();
         assert_eq!(answer.response.varbinds.len(), 50, "{name}");
     }
 }
 
 #[tokio::test]
-async fn refusals_are_told_apart() {
+async fn each_kind_of_v3_refusal_has_its_own_error() {
     use {AuthProtocol as A, PrivProtocol as P};
     let Some(snmpd) = Snmpd::start().await else { return };
     let right = Some((A::Sha256, "sha-password"));
+
     for (credential, failure) in [
         (user("stranger", right, None), SnmpError::UnknownUser),
         (user("sha256", Some((A::Sha256, "wrong-password")), None), SnmpError::WrongDigest),
@@ -216,21 +225,22 @@ async fn refusals_are_told_apart() {
         (user("signed", right, Some((P::Aes128, "aes-password"))), SnmpError::UnsupportedLevel),
     ] {
         // A wrong privacy password may show only as silence.
-        let options = if failure == SnmpError::Decryption { quick() } else { long_timeout() };
+        let options = if failure == SnmpError::Decryption { short_timeout() } else { long_timeout() };
         let snmp = Snmp::bind(options).await.unwrap();
-        let asked = snmp
-            .request(snmpd.at, &credential, SnmpRequest::Get(vec![sys_descr()]), RetryPolicy::Normal)
+        let result = snmp
+            .request(snmpd.address, &credential, SnmpRequest::Get(vec![sys_descr()]), RetryPolicy::Normal)
             .await;
-        assert_eq!(asked.unwrap_err(), failure, "{credential:?}");
+        assert_eq!(result.unwrap_err(), failure, "{credential:?}");
     }
 }
 
 #[tokio::test]
-async fn a_sweep_finds_by_community_and_by_engine() {
+async fn sweep_finds_snmpd_by_community_or_by_engine_discovery() {
     let Some(snmpd) = Snmpd::start().await else { return };
-    let snmp = Snmp::bind(quick()).await.unwrap();
+    let snmp = Snmp::bind(short_timeout()).await.unwrap();
     let found = |credentials: Vec<Arc<Credential>>| {
-        let sweep = Sweep { peers: Box::new([snmpd.at].into_iter()), credentials, oids: vec![sys_descr()] };
+        let sweep =
+            Sweep { peers: Box::new([snmpd.address].into_iter()), credentials, oids: vec![sys_descr()] };
         let mut events = snmp.sweep(sweep);
         async move {
             let mut seen = Vec::new();
@@ -253,6 +263,7 @@ async fn a_sweep_finds_by_community_and_by_engine() {
             seen
         }
     };
+
     let v2c = |community: &str| Arc::new(Credential::v2c(community).unwrap());
     assert_eq!(found(vec![v2c("wrong"), v2c("public")]).await, ["answered to 2c", "done"]);
     let v1 = Arc::new(Credential::v1("public").unwrap());
@@ -260,27 +271,29 @@ async fn a_sweep_finds_by_community_and_by_engine() {
     assert_eq!(found(vec![v2c("wrong")]).await, ["needs credentials", "done"]);
 }
 
-/// A port of this machine that nobody listens on.
-/// Below those that the kernel gives to whoever wants any: another test's socket would take one of these.
+/// A port of this machine on which nothing listens. It is below the kernel's ephemeral ports, because another test's
+/// socket could take one of those.
 fn closed_port() -> u16 {
     let is_free = |port: &u16| UdpSocket::bind(("0.0.0.0", *port)).is_ok();
     (20_000..30_000).find(is_free).unwrap()
 }
 
 #[tokio::test]
-async fn a_closed_port_is_told_from_silence() {
+async fn closed_port_is_reported_as_unreachable() {
     let port = closed_port();
     let snmp = Snmp::bind(long_timeout()).await.unwrap();
     let public = Arc::new(Credential::v2c("public").unwrap());
+
     for host in ["127.0.0.1", "::1"] {
         if host == "::1" && UdpSocket::bind("[::1]:0").is_err() {
             continue;
         }
         let peer = SocketAddr::new(host.parse().unwrap(), port);
-        let asked =
+        let result =
             snmp.request(peer, &public, SnmpRequest::Get(vec![sys_descr()]), RetryPolicy::Normal).await;
-        assert_eq!(asked.unwrap_err(), SnmpError::Unreachable, "{host}");
+        assert_eq!(result.unwrap_err(), SnmpError::Unreachable, "{host}");
     }
+
     let peers = (0..1000u16).map(move |n| SocketAddr::from(([127, 5, (n >> 8) as u8, n as u8], port)));
     let sweep = Sweep { peers: Box::new(peers), credentials: vec![public], oids: vec![sys_descr()] };
     let mut events = snmp.sweep(sweep);
@@ -290,76 +303,83 @@ async fn a_closed_port_is_told_from_silence() {
             counts = Some(done);
         }
     }
+
     let counts = counts.unwrap();
     assert_eq!((counts.addresses, counts.answered), (1000, 0));
-    // The kernel may throttle some of its ICMP errors; most it tells.
+    // The kernel may throttle some of its ICMP errors, but reports most.
     assert!(counts.unreachable > 500, "{counts:?}");
 }
 
 #[tokio::test]
-async fn what_cannot_be_sent_is_silence_and_no_closed_port() {
-    let snmp = Snmp::bind(SnmpOptions { retries: 0, ..quick() }).await.unwrap();
+async fn unsendable_request_times_out_and_is_not_unreachable() {
+    let snmp = Snmp::bind(SnmpOptions { retries: 0, ..short_timeout() }).await.unwrap();
     let public = Arc::new(Credential::v2c("public").unwrap());
     // The kernel sends nothing to port 0.
     let nowhere = SocketAddr::from(([127, 0, 0, 1], 0));
-    let asked =
+
+    let result =
         snmp.request(nowhere, &public, SnmpRequest::Get(vec![sys_descr()]), RetryPolicy::Normal).await;
-    assert_eq!(asked.unwrap_err(), SnmpError::Timeout);
+    assert_eq!(result.unwrap_err(), SnmpError::Timeout);
     assert_eq!(snmp.stats().send_errors, 1);
 }
 
-/// Nearly all of it is sent by the helper, which only takes full batches: the last of them has none behind it.
+/// The send thread sends nearly all packets, and takes only full batches. No further batch follows its last one.
 #[tokio::test]
-async fn what_the_helper_cannot_send_is_known_without_another_full_batch() {
-    let snmp = Snmp::bind(quick()).await.unwrap();
+async fn send_thread_errors_are_counted_without_another_full_batch() {
+    let snmp = Snmp::bind(short_timeout()).await.unwrap();
     let peers = (0..640u16).map(|n| SocketAddr::from(([127, 6, (n >> 8) as u8, n as u8], 0)));
     let credentials = vec![Arc::new(Credential::v2c("public").unwrap())];
     let mut events = snmp.sweep(Sweep { peers: Box::new(peers), credentials, oids: vec![sys_descr()] });
     while events.recv().await.is_some() {}
-    let unknown = |stats: Stats| stats.packets_sent - stats.send_errors;
-    while unknown(snmp.stats()) > 0 {
-        // The engine turns round once more.
+
+    let uncounted = |stats: Stats| stats.packets_sent - stats.send_errors;
+    while uncounted(snmp.stats()) > 0 {
+        // Makes the driver run another iteration.
         snmp.path_stats().await;
     }
 }
 
 #[tokio::test]
-async fn the_engine_ends_with_its_last_clone() {
-    let snmp = Snmp::bind(quick()).await.unwrap();
+async fn engine_stops_when_its_last_handle_is_dropped() {
+    let snmp = Snmp::bind(short_timeout()).await.unwrap();
     let other = snmp.clone();
-    let at = SocketAddr::from(([127, 0, 0, 1], closed_port()));
-    let peers = Box::new(std::iter::repeat(at));
+    let address = SocketAddr::from(([127, 0, 0, 1], closed_port()));
+    let peers = Box::new(std::iter::repeat(address));
     let credentials = vec![Arc::new(Credential::v2c("public").unwrap())];
     let mut events = snmp.sweep(Sweep { peers, credentials, oids: vec![sys_descr()] });
     assert!(events.recv().await.is_some());
+
     drop(snmp);
     assert!(events.recv().await.is_some());
+
     drop(other);
-    // An endless sweep, and yet its channel closes.
+    // The sweep is endless, so its channel closes only because the engine has stopped.
     while events.recv().await.is_some() {}
 }
 
-/// The kernel is told anew what room there is for it by what it left itself.
+/// The kernel overwrites the length of the control buffer on each read, so later datagrams must get their TTL too.
 #[tokio::test]
-async fn every_datagram_comes_with_its_time_to_live() {
+async fn every_received_datagram_has_its_ttl() {
     let mut sockets = crate::socket::Sockets::open(1 << 16).unwrap();
     let (v4, v6) = sockets.duplicate().unwrap();
     for (host, socket) in [("127.0.0.1", Some(v4)), ("::1", v6)] {
-        let (Some(socket), Ok(sender)) = (socket, UdpSocket::bind((host, 0))) else { continue };
+        let Some(socket) = socket else { continue };
+        let Ok(sender) = UdpSocket::bind((host, 0)) else { continue };
         let port = socket.local_addr().unwrap().as_socket().unwrap().port();
+
         for n in 0..3 {
             sender.send_to(b"x", (host, port)).unwrap();
-            let mut heard = None;
-            while heard.is_none() {
+            let mut received = None;
+            while received.is_none() {
                 sockets.ready().await;
-                sockets.receive(false, |_, ttl, _| heard = Some(ttl));
+                sockets.receive(false, |_, ttl, _| received = Some(ttl));
             }
-            assert!(heard.flatten().is_some_and(|ttl| ttl > 0), "{host}, datagram {n}");
+            assert!(received.flatten().is_some_and(|ttl| ttl > 0), "{host}, datagram {n}");
         }
     }
 }
 
-/// One socket that answers for all of loopback, until it hears something empty.
+/// Starts one socket that answers for all loopback addresses, until it receives an empty datagram. Returns its port.
 fn responder() -> (u16, std::thread::JoinHandle<()>) {
     let socket = UdpSocket::bind("0.0.0.0:0").unwrap();
     let port = socket.local_addr().unwrap().port();
@@ -378,36 +398,41 @@ fn responder() -> (u16, std::thread::JoinHandle<()>) {
 }
 
 #[tokio::test]
-async fn a_crowd_is_answered_and_whoever_asks_behind_it_is_too() {
+async fn burst_of_requests_and_the_requests_after_it_are_all_answered() {
     let (port, thread) = responder();
-    let patient = SnmpOptions { retries: 14, timeout: Duration::from_secs(1), ..quick() };
-    let snmp = Snmp::bind(patient).await.unwrap();
+    let options = SnmpOptions { retries: 14, timeout: Duration::from_secs(1), ..short_timeout() };
+    let snmp = Snmp::bind(options).await.unwrap();
     let public = Arc::new(Credential::v2c("public").unwrap());
     let peer = |n: u32| SocketAddr::from((std::net::Ipv4Addr::from(0x7f01_0000 + n), port));
     let ask = |n| snmp.request(peer(n), &public, SnmpRequest::Get(vec![sys_descr()]), RetryPolicy::Normal);
+
     for _ in 0..3 {
-        let crowd = futures::future::join_all((1..2_000).map(ask)).await;
-        assert!(crowd.iter().all(|answer| answer.as_ref().is_ok_and(|answer| text(answer) == "sim")));
+        let burst = futures::future::join_all((1..2_000).map(ask)).await;
+        assert!(burst.iter().all(|answer| answer.as_ref().is_ok_and(|answer| text(answer) == "sim")));
         for n in 1..10 {
             assert_eq!(text(&ask(n).await.unwrap()), "sim");
         }
     }
+
     UdpSocket::bind("127.0.0.1:0").unwrap().send_to(&[], ("127.0.0.1", port)).unwrap();
     thread.join().unwrap();
 }
 
-/// Beyond as many questions as the engine takes up, one is told so at once; no other one is lost.
+/// Requests beyond the engine's window fail at once with `Busy`, and none of the others is lost.
 #[tokio::test]
-async fn more_questions_than_there_is_room_for_are_busy() {
+async fn requests_beyond_the_window_fail_with_busy() {
     let (port, thread) = responder();
-    let narrow = SnmpOptions { window: 100, retries: 14, timeout: Duration::from_secs(1), ..quick() };
-    let snmp = Snmp::bind(narrow).await.unwrap();
+    let options =
+        SnmpOptions { window: 100, retries: 14, timeout: Duration::from_secs(1), ..short_timeout() };
+    let snmp = Snmp::bind(options).await.unwrap();
     let public = Arc::new(Credential::v2c("public").unwrap());
     let peer = |n: u32| SocketAddr::from((std::net::Ipv4Addr::from(0x7f01_0000 + n), port));
     let ask = |n| snmp.request(peer(n), &public, SnmpRequest::Get(vec![sys_descr()]), RetryPolicy::Normal);
-    let all = futures::future::join_all((1..=3_000).map(ask)).await;
-    let busy = all.iter().filter(|answer| matches!(answer, Err(SnmpError::Busy))).count();
-    assert_eq!((busy, all.iter().filter(|answer| answer.is_ok()).count()), (2_900, 100));
+
+    let results = futures::future::join_all((1..=3_000).map(ask)).await;
+    let busy = results.iter().filter(|answer| matches!(answer, Err(SnmpError::Busy))).count();
+    assert_eq!((busy, results.iter().filter(|answer| answer.is_ok()).count()), (2_900, 100));
+
     UdpSocket::bind("127.0.0.1:0").unwrap().send_to(&[], ("127.0.0.1", port)).unwrap();
     thread.join().unwrap();
 }

@@ -24,19 +24,40 @@ const VERIFIED_FOR: u64 = 60_000_000;
 pub(crate) struct AuthoritativeEngine {
     pub(crate) id: Bytes,
     clock: Option<EngineClock>,
-    keys: Option<(Weak<MasterKeys>, Arc<LocalizedKeys>)>,
+    keys: Option<CachedKeys>,
     /// The user of `keys` has sent us a message with the right digest.
     authenticated: bool,
     /// When that user last got a response, in microseconds; all its passwords were right then.
     accepted_at: Option<u64>,
 }
 
-/// Boots and time as an authenticated message gave them.
+/// One user's localized keys for an engine.
+struct CachedKeys {
+    /// The master keys from which `localized` was derived.
+    owner: Weak<MasterKeys>,
+    localized: Arc<LocalizedKeys>,
+}
+
+impl CachedKeys {
+    fn belong_to(&self, user: &UsmUser) -> bool {
+        // The Weak keeps the address from being reused, so equal addresses mean the same passwords.
+        self.owner.as_ptr() == Arc::as_ptr(user.master_keys())
+    }
+}
+
+/// An engine's snmpEngineBoots and snmpEngineTime.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct BootsAndTime {
+    pub(crate) boots: u32,
+    pub(crate) time: u32,
+}
+
+/// Boots and time from an authenticated message.
 #[derive(Clone, Copy, Debug)]
 struct EngineClock {
     boots: u32,
     time: u32,
-    /// Our time when that message came, microseconds.
+    /// Our time when that message arrived, in microseconds.
     at: u64,
 }
 
@@ -60,46 +81,54 @@ impl AuthoritativeEngine {
     }
 
     /// The engine's estimated current boots and time; zeroes while unknown.
-    pub(crate) fn boots_and_time(&self, now: u64) -> (u32, u32) {
-        let Some(clock) = self.clock else { return (0, 0) };
+    pub(crate) fn boots_and_time(&self, now: u64) -> BootsAndTime {
+        let Some(clock) = self.clock else { return BootsAndTime::default() };
         let time = u64::from(clock.time) + now.saturating_sub(clock.at) / 1_000_000;
         if time < u64::from(MAX_ENGINE_COUNTER) {
-            return (clock.boots, time as u32);
+            return BootsAndTime { boots: clock.boots, time: time as u32 };
         }
+
         // RFC 3414 §2.2.2: time rolls over and counts a boot.
-        ((clock.boots + 1).min(MAX_ENGINE_COUNTER), (time % u64::from(MAX_ENGINE_COUNTER)) as u32)
+        BootsAndTime {
+            boots: (clock.boots + 1).min(MAX_ENGINE_COUNTER),
+            time: (time % u64::from(MAX_ENGINE_COUNTER)) as u32,
+        }
     }
 
     /// Records boots and time from an authenticated message (RFC 3414 section 3.2 step 7b); `false` if the
     /// message is outside the time window.
     pub(crate) fn update_clock(&mut self, boots: u32, time: u32, now: u64) -> bool {
-        // What came last counts (latestReceivedEngineTime), and not how far our own clock has gone since: its own may be slow.
+        // Compare with the latest received time (latestReceivedEngineTime), not with our estimate of the current one:
+        // the device's clock may be slow.
         if self.clock.is_none_or(|latest| (boots, time) > (latest.boots, latest.time)) {
             self.clock = Some(EngineClock { boots, time, at: now });
         }
-        let (own_boots, own_time) = self.boots_and_time(now);
+
+        let estimate = self.boots_and_time(now);
         boots != MAX_ENGINE_COUNTER
-            && boots >= own_boots
-            && (boots > own_boots || time + TIME_WINDOW >= own_time)
+            && boots >= estimate.boots
+            && (boots > estimate.boots || time + TIME_WINDOW >= estimate.time)
     }
 
-    /// Takes boots and time from an authenticated answer to a question for them, or notInTimeWindow Report, to our own, fresh
-    /// msgID. Unlike an ordinary message it may also set them back: a device that lost its memory counts boots from the start.
+    /// Takes boots and time from an authenticated synchronisation answer or notInTimeWindow Report that has our own
+    /// fresh msgID. Unlike an ordinary message, it may also set them back: a device that lost its memory counts boots
+    /// from the start.
     pub(crate) fn resynchronise(&mut self, boots: u32, time: u32, now: u64) {
         self.clock = Some(EngineClock { boots, time, at: now });
     }
 
-    /// The keys of a user here, derived at the first call.
+    /// The user's localized keys for this engine. Only one user's keys are cached; another user replaces them.
     pub(crate) fn keys(&mut self, user: &UsmUser) -> Arc<LocalizedKeys> {
-        // The Weak keeps the address from being used again, so equal addresses mean the same passwords.
-        if let Some((owner, keys)) = &self.keys
-            && owner.as_ptr() == Arc::as_ptr(user.master_keys())
+        if let Some(cached) = &self.keys
+            && cached.belong_to(user)
         {
-            return keys.clone();
+            return cached.localized.clone();
         }
+
         let keys = Arc::new(LocalizedKeys::localized(user, &self.id));
-        self.keys = Some((Arc::downgrade(user.master_keys()), keys.clone()));
-        (self.authenticated, self.accepted_at) = (false, None);
+        self.keys = Some(CachedKeys { owner: Arc::downgrade(user.master_keys()), localized: keys.clone() });
+        self.authenticated = false;
+        self.accepted_at = None;
         keys
     }
 
@@ -121,8 +150,9 @@ impl AuthoritativeEngine {
 
     /// True if boots and time are known and this user's authentication password was verified here.
     pub(crate) fn has_authenticated(&self, user: &UsmUser) -> bool {
-        let own = |(owner, _): &(Weak<MasterKeys>, _)| owner.as_ptr() == Arc::as_ptr(user.master_keys());
-        self.synchronised() && self.authenticated && self.keys.as_ref().is_some_and(own)
+        self.synchronised()
+            && self.authenticated
+            && self.keys.as_ref().is_some_and(|keys| keys.belong_to(user))
     }
 }
 
@@ -139,22 +169,22 @@ mod tests {
 
     const SECOND: u64 = 1_000_000;
 
-    /// Else each question to one of them would cost two exchanges more.
+    /// Otherwise each request in one of the contexts would cost two more exchanges.
     #[test]
-    fn the_contexts_of_a_user_do_not_take_each_others_keys() {
+    fn contexts_of_one_user_share_the_cached_keys() {
         let user = |password| {
             let auth = Some((AuthProtocol::Md5, password));
             Credential::v3(UsmConfig { user: "meter", auth, ..UsmConfig::default() }).unwrap()
         };
-        let (card, other) = (user("password"), user("password of another one"));
+        let card = user("password");
+        let other = user("password of another one");
         let printer = card.with_jetdirect_context().unwrap();
-        let [Credential::V3(card), Credential::V3(printer), Credential::V3(other)] =
-            [&card, &*printer, &other]
-        else {
-            unreachable!()
-        };
+        let Credential::V3(card) = &card else { unreachable!() };
+        let Credential::V3(printer) = &*printer else { unreachable!() };
+        let Credential::V3(other) = &other else { unreachable!() };
         let mut engine = AuthoritativeEngine::new(b"engine");
         assert!(engine.update_clock(3, 1000, 0));
+
         engine.keys(card);
         engine.mark_authenticated();
         engine.keys(printer);
@@ -163,67 +193,70 @@ mod tests {
                 && engine.has_authenticated(printer)
                 && !engine.has_authenticated(other)
         );
+
         engine.keys(other);
         assert!(
             !engine.has_authenticated(card) && !engine.has_authenticated(other),
-            "it has yet to prove right"
+            "the other user's password is not verified yet"
         );
     }
 
     #[test]
-    fn engine_time_goes_on_while_nobody_asks() {
+    fn engine_time_advances_between_messages() {
         let mut engine = AuthoritativeEngine::new(b"engine");
-        assert_eq!(engine.boots_and_time(5 * SECOND), (0, 0));
+        assert_eq!(engine.boots_and_time(5 * SECOND), BootsAndTime { boots: 0, time: 0 });
         assert!(engine.update_clock(3, 1000, 10 * SECOND));
         // snmp2 would still say 1000 here, and be outside the window.
-        assert_eq!(engine.boots_and_time(170 * SECOND), (3, 1160));
+        assert_eq!(engine.boots_and_time(170 * SECOND), BootsAndTime { boots: 3, time: 1160 });
     }
 
     #[test]
-    fn messages_outside_the_window_are_refused() {
+    fn messages_outside_the_time_window_are_refused() {
         let mut engine = AuthoritativeEngine::new(b"engine");
         assert!(engine.update_clock(3, 1000, 0));
         assert!(engine.update_clock(3, 900, 0), "100 seconds late is late, not outside");
         assert!(!engine.update_clock(3, 849, 0));
         assert!(!engine.update_clock(2, 5000, 0), "a boot ago");
         assert!(engine.update_clock(4, 0, 0), "rebooted");
-        assert_eq!(engine.boots_and_time(0), (4, 0));
+        assert_eq!(engine.boots_and_time(0), BootsAndTime { boots: 4, time: 0 });
         assert!(!engine.update_clock(MAX_ENGINE_COUNTER, 1, 0), "latched");
     }
 
     #[test]
-    fn a_device_whose_clock_is_slow_is_followed() {
+    fn estimate_follows_a_device_with_a_slow_clock() {
         let mut engine = AuthoritativeEngine::new(b"engine");
         assert!(engine.update_clock(3, 1000, 0));
+
         for hour in 1..=10u32 {
-            // It misses one second of a hundred.
-            let (time, now) = (1000 + 3564 * hour, u64::from(hour) * 3600 * SECOND);
+            // The device's clock loses one second in a hundred.
+            let time = 1000 + 3564 * hour;
+            let now = u64::from(hour) * 3600 * SECOND;
             assert!(engine.update_clock(3, time, now), "after {hour} hours");
-            assert_eq!(engine.boots_and_time(now), (3, time));
+            assert_eq!(engine.boots_and_time(now), BootsAndTime { boots: 3, time });
         }
     }
 
     #[test]
-    fn a_device_that_counts_boots_anew_is_followed() {
+    fn resynchronise_accepts_a_lower_boot_count() {
         let mut engine = AuthoritativeEngine::new(b"engine");
         assert!(engine.update_clock(300, 1000, 0));
         engine.resynchronise(1, 20, 0);
-        assert_eq!(engine.boots_and_time(SECOND), (1, 21));
+        assert_eq!(engine.boots_and_time(SECOND), BootsAndTime { boots: 1, time: 21 });
     }
 
     #[test]
-    fn boots_of_zero_are_a_value_like_others() {
+    fn boot_count_of_zero_is_valid() {
         let mut engine = AuthoritativeEngine::new(b"engine");
         assert!(engine.update_clock(0, 7, 0));
         assert!(engine.synchronised());
-        assert_eq!(engine.boots_and_time(SECOND), (0, 8));
+        assert_eq!(engine.boots_and_time(SECOND), BootsAndTime { boots: 0, time: 8 });
     }
 
     #[test]
     fn engine_time_rolls_over_into_boots() {
         let mut engine = AuthoritativeEngine::new(b"engine");
         assert!(engine.update_clock(3, MAX_ENGINE_COUNTER - 1, 0));
-        assert_eq!(engine.boots_and_time(SECOND).0, 4);
-        assert!(engine.boots_and_time(SECOND).1 <= 1);
+        assert_eq!(engine.boots_and_time(SECOND).boots, 4);
+        assert!(engine.boots_and_time(SECOND).time <= 1);
     }
 }

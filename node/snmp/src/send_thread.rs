@@ -6,7 +6,7 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::mpsc::{Receiver, SyncSender, TryRecvError, TrySendError, sync_channel};
+use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
 use std::time::Duration;
 
 use crate::socket::{SendBatch, Sockets, UnsentPacket};
@@ -23,25 +23,30 @@ type SentBatch = (SendBatch, Vec<UnsentPacket>);
 
 /// Handle of the sending thread.
 pub(crate) struct SendThread {
+    /// Full batches on their way to the thread.
     full: SyncSender<SendBatch>,
+    /// Sent batches on their way back.
     sent: Receiver<SentBatch>,
+    /// Empty batches, to swap for full ones.
     spare: Vec<SendBatch>,
 }
 
 impl SendThread {
-    /// Starts the thread with sockets of its own that are the engine's.
+    /// Starts the thread with duplicates of the engine's sockets.
     pub(crate) fn start(sockets: &Sockets) -> io::Result<SendThread> {
         let (v4, v6) = sockets.duplicate()?;
         let (full, batches) = sync_channel::<SendBatch>(1);
         let (done, sent) = sync_channel(MAX_BATCHES);
+
         let work = move || {
             for mut batch in batches {
-                let refused = drain(&mut batch, &v4, v6.as_ref());
-                if done.send((batch, refused)).is_err() {
+                let unsent = drain(&mut batch, &v4, v6.as_ref());
+                if done.send((batch, unsent)).is_err() {
                     return;
                 }
             }
         };
+
         std::thread::Builder::new().name("snmp-sender".to_owned()).spawn(work)?;
         Ok(SendThread { full, sent, spare: (0..MAX_BATCHES).map(|_| SendBatch::default()).collect() })
     }
@@ -51,34 +56,29 @@ impl SendThread {
         let Some(spare) = self.spare.pop() else { return false };
         match self.full.try_send(std::mem::replace(batch, spare)) {
             Ok(()) => true,
-            Err(refused) => {
-                let (TrySendError::Full(back) | TrySendError::Disconnected(back)) = refused;
-                self.spare.push(std::mem::replace(batch, back));
+            Err(TrySendError::Full(returned) | TrySendError::Disconnected(returned)) => {
+                self.spare.push(std::mem::replace(batch, returned));
                 false
             }
         }
     }
 
-    /// Takes back the sent batches and passes each unsent packet to `refused`.
-    pub(crate) fn reclaim(&mut self, refused: &mut impl FnMut(UnsentPacket)) {
-        loop {
-            match self.sent.try_recv() {
-                Ok((batch, unsent)) => {
-                    self.spare.push(batch);
-                    unsent.into_iter().for_each(&mut *refused);
-                }
-                Err(TryRecvError::Empty | TryRecvError::Disconnected) => return,
-            }
+    /// Takes back the sent batches and passes each unsent packet to `on_unsent`.
+    pub(crate) fn reclaim(&mut self, on_unsent: &mut impl FnMut(UnsentPacket)) {
+        while let Ok((batch, unsent)) = self.sent.try_recv() {
+            self.spare.push(batch);
+            unsent.into_iter().for_each(&mut *on_unsent);
         }
     }
 }
 
-/// Sends all of a batch, waiting where the kernel has no room.
+/// Sends a whole batch, waiting whenever the kernel has no room. Returns the packets that could not be sent.
 fn drain(batch: &mut SendBatch, v4: &socket2::Socket, v6: Option<&socket2::Socket>) -> Vec<UnsentPacket> {
-    let mut refused = Vec::new();
-    let of = |peer: SocketAddr| if peer.is_ipv4() { Some(v4) } else { v6 }.map(socket2::SockRef::from);
-    while !batch.send(of, |unsent| refused.push(unsent)) {
+    let mut unsent = Vec::new();
+    let socket_for =
+        |peer: SocketAddr| if peer.is_ipv4() { Some(v4) } else { v6 }.map(socket2::SockRef::from);
+    while !batch.send(socket_for, |packet| unsent.push(packet)) {
         std::thread::sleep(FULL_BUFFER_PAUSE);
     }
-    refused
+    unsent
 }

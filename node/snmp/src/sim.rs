@@ -20,6 +20,14 @@ use crate::rate::pacing::SplitMix64;
 use crate::stats::SharedStats;
 use crate::{Credential, SnmpOptions, SnmpRequest, SnmpResponse, Stats, SweepEvent, fuzz};
 
+// The last arcs of the usmStats counters (RFC 3414 section 5), which a Report names.
+const UNSUPPORTED_SEC_LEVELS: u32 = 1;
+const NOT_IN_TIME_WINDOWS: u32 = 2;
+const UNKNOWN_USER_NAMES: u32 = 3;
+const UNKNOWN_ENGINE_IDS: u32 = 4;
+const WRONG_DIGESTS: u32 = 5;
+const DECRYPTION_ERRORS: u32 = 6;
+
 /// A Response or Report PDU; `varbinds` are whole, encoded bindings.
 pub(crate) fn pdu(report: bool, id: i64, error_status: u32, varbinds: &[u8]) -> Vec<u8> {
     let tag = if report { message::REPORT } else { message::RESPONSE };
@@ -45,19 +53,20 @@ pub(crate) struct SimUsmEngine {
     pub(crate) user: Arc<Credential>,
     pub(crate) engine_id: Vec<u8>,
     pub(crate) boots: u32,
-    /// Engine time at the beginning of the world, seconds.
+    /// Engine time at the start of the simulation, in seconds.
     pub(crate) time: u32,
     pub(crate) max_size: u32,
     /// Messages whose digest was checked.
     pub(crate) attempts: u32,
+    /// Messages whose digest was wrong.
     pub(crate) refused: u32,
-    /// Authentic messages that it could not decipher, and so dropped.
+    /// Authentic messages that it could not decrypt, and so dropped.
     pub(crate) garbled: u32,
     /// Drops messages with a wrong digest without a Report, as many devices do.
     pub(crate) drops_wrong_digest: bool,
     /// Sends notInTimeWindow Reports without a digest, against RFC 3414 section 3.2 (7a).
     pub(crate) unsigned_time_report: bool,
-    /// Encrypted messages that it misses, from the next one on.
+    /// How many of the next encrypted messages it drops, as if they were lost.
     pub(crate) misses: u32,
     /// Authenticates requests without privacy, but answers them with authorizationError.
     pub(crate) denies_without_privacy: bool,
@@ -103,10 +112,10 @@ impl SimUsmEngine {
         LocalizedKeys::localized(user, &self.engine_id)
     }
 
-    fn reply(&self, sealed: &V3Message<'_>, now: Duration, auth: bool, encrypt: bool, pdu: &[u8]) -> Vec<u8> {
+    fn reply(&self, parsed: &V3Message<'_>, now: Duration, auth: bool, encrypt: bool, pdu: &[u8]) -> Vec<u8> {
         let keys = self.keys();
         let security = SecurityParams {
-            user: std::str::from_utf8(sealed.user).unwrap(),
+            user: std::str::from_utf8(parsed.user).unwrap(),
             context: "",
             engine_id: &self.engine_id,
             boots: self.boots,
@@ -115,112 +124,118 @@ impl SimUsmEngine {
             encrypt,
             salt: now.as_micros() as u64,
         };
+
         let mut out = Vec::new();
         message::write_v3_response(
             &mut out,
             &security,
-            u32::try_from(sealed.id).unwrap(),
+            u32::try_from(parsed.id).unwrap(),
             self.max_size,
             pdu,
         );
         out
     }
 
-    fn report(&self, sealed: &V3Message<'_>, now: Duration, auth: bool, counter: u32) -> Option<Vec<u8>> {
+    fn report(&self, parsed: &V3Message<'_>, now: Duration, auth: bool, counter: u32) -> Option<Vec<u8>> {
         let stats = varbind(&format!("1.3.6.1.6.3.15.1.1.{counter}.0"), 0x41, &[1]);
-        Some(self.reply(sealed, now, auth, false, &pdu(true, sealed.id, 0, &stats)))
+        Some(self.reply(parsed, now, auth, false, &pdu(true, parsed.id, 0, &stats)))
     }
 
-    /// RFC 3414 section 3.2.
-    fn receive(&mut self, sealed: &V3Message<'_>, now: Duration) -> Option<Vec<u8>> {
+    /// Processes a message as RFC 3414 section 3.2 says, and returns the reply.
+    fn receive(&mut self, parsed: &V3Message<'_>, now: Duration) -> Option<Vec<u8>> {
         let Credential::V3(user) = &*self.user else { unreachable!() };
-        if sealed.encrypted && self.misses > 0 {
+        if parsed.encrypted && self.misses > 0 {
             self.misses -= 1;
             return None;
         }
-        if sealed.engine_id != self.engine_id {
-            return self.report(sealed, now, false, 4);
+
+        if parsed.engine_id != self.engine_id {
+            return self.report(parsed, now, false, UNKNOWN_ENGINE_IDS);
         }
-        if sealed.user != user.name().as_bytes() {
-            return self.report(sealed, now, false, 3);
+        if parsed.user != user.name().as_bytes() {
+            return self.report(parsed, now, false, UNKNOWN_USER_NAMES);
         }
-        if self.rejects_plaintext && !sealed.encrypted {
-            return self.report(sealed, now, false, 1);
+        if self.rejects_plaintext && !parsed.encrypted {
+            return self.report(parsed, now, false, UNSUPPORTED_SEC_LEVELS);
         }
+
         let keys = self.keys();
-        if sealed.authenticated {
+        if parsed.authenticated {
             self.attempts += 1;
-            if !keys.verify(sealed.message, sealed.digest_at, sealed.digest) {
+            if !keys.verify(parsed.message, parsed.digest_at, parsed.digest) {
                 self.refused += 1;
                 if self.drops_wrong_digest {
                     return None;
                 }
-                return self.report(sealed, now, false, 5);
+                return self.report(parsed, now, false, WRONG_DIGESTS);
             }
             let time = self.time + now.as_secs() as u32;
-            if sealed.boots != self.boots || sealed.time.abs_diff(time) > 150 {
-                return self.report(sealed, now, !self.unsigned_time_report, 2);
+            if parsed.boots != self.boots || parsed.time.abs_diff(time) > 150 {
+                return self.report(parsed, now, !self.unsigned_time_report, NOT_IN_TIME_WINDOWS);
             }
         }
-        let mut data = sealed.data.to_vec();
-        if sealed.encrypted && !keys.decrypt(sealed.boots, sealed.time, sealed.params, &mut data) {
-            return self.report(sealed, now, false, 6);
+
+        let mut data = parsed.data.to_vec();
+        if parsed.encrypted && !keys.decrypt(parsed.boots, parsed.time, parsed.params, &mut data) {
+            return self.report(parsed, now, false, DECRYPTION_ERRORS);
         }
-        let answer = self.answer(sealed, now, &data);
-        self.garbled += u32::from(sealed.encrypted && answer.is_none());
+
+        let answer = self.answer(parsed, now, &data);
+        self.garbled += u32::from(parsed.encrypted && answer.is_none());
         answer
     }
 
-    /// The answer to a scopedPDU, which may be followed by padding; `None` to what is none.
-    fn answer(&self, sealed: &V3Message<'_>, now: Duration, data: &[u8]) -> Option<Vec<u8>> {
-        let data = match sealed.encrypted {
-            true => AsnReader::from_bytes(data).read_raw(ber::SEQUENCE).ok()?,
-            false => data,
-        };
+    /// The answer to a scopedPDU, which may be followed by padding; `None` if `data` is no scopedPDU or the request is
+    /// ignored.
+    fn answer(&self, parsed: &V3Message<'_>, now: Duration, data: &[u8]) -> Option<Vec<u8>> {
+        let data =
+            if parsed.encrypted { AsnReader::from_bytes(data).read_raw(ber::SEQUENCE).ok()? } else { data };
         let mut scoped = AsnReader::from_bytes(data);
         scoped.read_asn_octetstring().ok()?;
         let context = scoped.read_asn_octetstring().ok()?;
         let tag = scoped.peek_byte().ok()?;
         let id = AsnReader::from_bytes(scoped.read_raw(tag).ok()?).read_asn_integer().ok()?;
-        // authorizationError.
-        let mut error_status = if self.denies_without_privacy && !sealed.encrypted { 16 } else { 0 };
+
+        // 16 is authorizationError.
+        let mut error_status = if self.denies_without_privacy && !parsed.encrypted { 16 } else { 0 };
         match self.context.filter(|(own, _)| own.as_bytes() != context).map(|(_, other)| other) {
-            Some(OtherContext::IgnoresEncrypted) if !sealed.encrypted => {}
+            Some(OtherContext::IgnoresEncrypted) if !parsed.encrypted => {}
             Some(OtherContext::IgnoresEncrypted | OtherContext::IgnoresAll) => return None,
             Some(OtherContext::Denies) => error_status = 16,
             Some(OtherContext::HasNoObjects) => {
                 let answer = pdu(false, id, 0, &varbind("1.3.6.1.2.1.1.1.0", 0x80, &[]));
-                return Some(self.reply(sealed, now, sealed.authenticated, sealed.encrypted, &answer));
+                return Some(self.reply(parsed, now, parsed.authenticated, parsed.encrypted, &answer));
             }
             Some(OtherContext::Reports) => {
                 let report = pdu(true, id, 0, &varbind("1.3.6.1.6.3.12.1.5.0", 0x41, &[1]));
-                return Some(self.reply(sealed, now, sealed.authenticated, sealed.encrypted, &report));
+                return Some(self.reply(parsed, now, parsed.authenticated, parsed.encrypted, &report));
             }
             None => {}
         }
+
         let answer = pdu(false, id, error_status, &varbind("1.3.6.1.2.1.1.1.0", 4, b"sim"));
-        Some(self.reply(sealed, now, sealed.authenticated, sealed.encrypted, &answer))
+        Some(self.reply(parsed, now, parsed.authenticated, parsed.encrypted, &answer))
     }
 }
 
 /// A simulated SNMP agent.
 pub(crate) struct SimAgent {
     pub(crate) version: AgentVersion,
-    /// Hears nothing before this.
+    /// The agent drops all packets before this time.
     pub(crate) awake_at: Duration,
     /// For an agent that sleeps when it is idle: when it falls asleep. A packet then wakes it within five seconds.
     pub(crate) asleep_at: Option<Duration>,
-    /// Answers come from there instead.
+    /// The source address of its answers, if that is not the address of the request.
     pub(crate) answers_from: Option<SocketAddr>,
     pub(crate) error_status: u32,
-    /// What is left of the time to live of its answers.
+    /// The remaining TTL with which its answers arrive.
     pub(crate) ttl: u8,
 }
 
 impl SimAgent {
-    pub(crate) fn new(speaks: AgentVersion) -> SimAgent {
+    pub(crate) fn new(version: AgentVersion) -> SimAgent {
         SimAgent {
-            version: speaks,
+            version,
             awake_at: Duration::ZERO,
             asleep_at: None,
             answers_from: None,
@@ -238,23 +253,26 @@ impl SimAgent {
         if now < self.awake_at {
             return None;
         }
+
         let mut message =
             AsnReader::from_bytes(AsnReader::from_bytes(datagram).read_raw(ber::SEQUENCE).unwrap());
         let version = message.read_asn_integer().unwrap();
         let v1 = match &mut self.version {
-            AgentVersion::V3(authority) => {
-                let Ok(ParsedMessage::V3(sealed)) = message::parse(datagram) else { return None };
-                return authority.receive(&sealed, now);
+            AgentVersion::V3(usm_engine) => {
+                let Ok(ParsedMessage::V3(parsed)) = message::parse(datagram) else { return None };
+                return usm_engine.receive(&parsed, now);
             }
             AgentVersion::V1 if version == 0 => true,
             AgentVersion::V2c if version == 1 => false,
             AgentVersion::V1AndV2c if version < 2 => version == 0,
             AgentVersion::V1 | AgentVersion::V2c | AgentVersion::V1AndV2c => return None,
         };
+
         let community = message.read_asn_octetstring().unwrap();
         if community != b"public" {
             return None;
         }
+
         let tag = message.peek_byte().unwrap();
         let id = AsnReader::from_bytes(message.read_raw(tag).unwrap()).read_asn_integer().unwrap();
         let answer = pdu(false, id, self.error_status, &varbind("1.3.6.1.2.1.1.1.0", 4, b"sim"));
@@ -292,59 +310,77 @@ impl V3TestAgent {
         self.0.receive(datagram, Duration::ZERO)
     }
 
-    /// Authenticated messages that came.
+    /// The number of messages with a digest that the agent has checked.
     pub fn attempts(&self) -> u32 {
-        let AgentVersion::V3(authority) = &self.0.version else { unreachable!() };
-        authority.attempts
+        let AgentVersion::V3(usm_engine) = &self.0.version else { unreachable!() };
+        usm_engine.attempts
     }
 
-    /// Those of them whose digest was wrong.
+    /// The number of messages whose digest was wrong.
     pub fn refused(&self) -> u32 {
-        let AgentVersion::V3(authority) = &self.0.version else { unreachable!() };
-        authority.refused
+        let AgentVersion::V3(usm_engine) = &self.0.version else { unreachable!() };
+        usm_engine.refused
     }
 }
 
 /// Answers an SNMPv2c datagram with what `answer` returns, for tests of other crates.
 pub fn serve(datagram: &[u8], answer: impl FnOnce(&SnmpRequest) -> Option<SnmpResponse>) -> Option<Vec<u8>> {
     const COMMUNITY: &[u8] = b"public";
-    // But for its tag a request is built as a response is.
-    let mut said = datagram.to_vec();
-    let tag = said.windows(COMMUNITY.len()).position(|octets| octets == COMMUNITY)? + COMMUNITY.len();
-    let kind = std::mem::replace(&mut said[tag], 0xa2);
-    let Ok(ParsedMessage::Community { pdu: asked, .. }) = message::parse(&said) else { return None };
-    let (named, _) = asked.decode().ok()?;
-    let oids = named.varbinds.into_iter().map(|varbind| varbind.oid).collect();
-    let request = match kind {
+
+    // A request has the layout of a response, so it parses as one once its tag is replaced.
+    let mut retagged = datagram.to_vec();
+    let tag_at = retagged.windows(COMMUNITY.len()).position(|bytes| bytes == COMMUNITY)? + COMMUNITY.len();
+    let tag = std::mem::replace(&mut retagged[tag_at], 0xa2);
+    let Ok(ParsedMessage::Community { pdu: request_pdu, .. }) = message::parse(&retagged) else {
+        return None;
+    };
+    let (decoded, _) = request_pdu.decode().ok()?;
+
+    let oids = decoded.varbinds.into_iter().map(|varbind| varbind.oid).collect();
+    let request = match tag {
         0xa0 => SnmpRequest::Get(oids),
         0xa1 => SnmpRequest::GetNext(oids),
         _ => SnmpRequest::GetBulk {
-            non_repeaters: u8::try_from(named.error_status).ok()?,
-            max_repetitions: u8::try_from(named.error_index).ok()?,
+            non_repeaters: u8::try_from(decoded.error_status).ok()?,
+            max_repetitions: u8::try_from(decoded.error_index).ok()?,
             oids,
         },
     };
+
     let answer = answer(&request)?;
-    let pdu = pdu(false, asked.id, answer.error_status, &encode(&answer.varbinds));
+    let pdu = pdu(false, request_pdu.id, answer.error_status, &encode(&answer.varbinds));
     Some(community_message(false, COMMUNITY, &pdu))
 }
 
 /// Loss, duplication, delay and capacity of the simulated network.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct SimConditions {
-    /// Of 1000 packets each way.
+    /// Packets lost of 1000, in each direction.
     pub(crate) lost: u64,
+    /// Packets duplicated of 1000, in each direction.
     pub(crate) duplicated: u64,
-    /// One-way delay, evenly between these, microseconds.
+    /// Minimum and maximum one-way delay in microseconds; each packet's is drawn uniformly between them.
     pub(crate) delay: (u64, u64),
-    /// Packets a second that the way to the devices takes, behind a queue of 50 ms; 0: any number.
+    /// Packets a second that the path to the devices carries, behind a queue of 50 ms; 0 means no limit.
     pub(crate) bottleneck: u64,
-    /// A router says of each packet to an absent host that there is none.
+    /// A router answers each packet to an absent host with ICMP host unreachable.
     pub(crate) routed: bool,
 }
 
-/// From whom, to which device (`None`: to the core), and what.
-type Datagram = (SocketAddr, Option<SocketAddr>, Vec<u8>);
+/// A datagram on its way through the simulated network.
+struct SimDatagram {
+    from: SocketAddr,
+    /// The receiving device; `None` for the core.
+    to: Option<SocketAddr>,
+    bytes: Vec<u8>,
+}
+
+/// One transmission of the core.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SentPacket {
+    pub(crate) at: Duration,
+    pub(crate) peer: SocketAddr,
+}
 
 /// An engine core, its network, the agents, and a clock that jumps from event to event.
 pub(crate) struct SnmpSim {
@@ -352,33 +388,33 @@ pub(crate) struct SnmpSim {
     pub(crate) counters: Arc<SharedStats>,
     pub(crate) devices: HashMap<SocketAddr, SimAgent>,
     pub(crate) conditions: SimConditions,
-    /// Who is behind the bottleneck; `None`: all.
+    /// The devices that are behind the bottleneck; `None` for all.
     pub(crate) behind: Option<IpNet>,
     /// Networks that a router reports as unreachable.
     pub(crate) unrouted: Vec<IpNet>,
     pub(crate) now: Duration,
-    /// Every transmission: when and to whom.
-    pub(crate) sent: Vec<(Duration, SocketAddr)>,
+    /// Every transmission so far.
+    pub(crate) sent: Vec<SentPacket>,
     pub(crate) last_datagram: Vec<u8>,
     began: Instant,
-    random: SplitMix64,
-    /// When the bottleneck will have passed on what waits before it.
+    rng: SplitMix64,
+    /// When the bottleneck's queue will be empty.
     clear_at: Duration,
-    /// By when it arrives.
-    wire: BTreeMap<(Duration, u64), Datagram>,
+    /// The datagrams in transit, by arrival time and sequence number.
+    wire: BTreeMap<(Duration, u64), SimDatagram>,
     sequence: u64,
 }
 
 impl SnmpSim {
-    pub(crate) fn new(options: SnmpOptions, weather: SimConditions) -> SnmpSim {
+    pub(crate) fn new(options: SnmpOptions, conditions: SimConditions) -> SnmpSim {
         let began = Instant::now();
         let counters = Arc::new(SharedStats::default());
         SnmpSim {
-            random: SplitMix64::new(options.seed ^ 0xdead_beef),
+            rng: SplitMix64::new(options.seed ^ 0xdead_beef),
             core: EngineCore::new(options, counters.clone(), began),
             counters,
             devices: HashMap::new(),
-            conditions: weather,
+            conditions,
             behind: None,
             unrouted: Vec::new(),
             now: Duration::ZERO,
@@ -400,53 +436,59 @@ impl SnmpSim {
     }
 
     fn transmit(&mut self, from: SocketAddr, to: Option<SocketAddr>, datagram: &[u8]) {
-        let copies = if self.random.below(1000) < self.conditions.duplicated { 2 } else { 1 };
+        let copies = if self.rng.below(1000) < self.conditions.duplicated { 2 } else { 1 };
         for _ in 0..copies {
             let Some(queued) = self.queue(to) else { continue };
-            if self.random.below(1000) < self.conditions.lost {
+            if self.rng.below(1000) < self.conditions.lost {
                 continue;
             }
-            let (least, most) = self.conditions.delay;
-            let delay = queued + Duration::from_micros(least + self.random.below(most - least + 1));
+
+            let (min, max) = self.conditions.delay;
+            let delay = queued + Duration::from_micros(min + self.rng.below(max - min + 1));
             self.sequence += 1;
-            self.wire.insert((self.now + delay, self.sequence), (from, to, datagram.to_vec()));
+            let datagram = SimDatagram { from, to, bytes: datagram.to_vec() };
+            self.wire.insert((self.now + delay, self.sequence), datagram);
         }
     }
 
-    /// How long a packet waits before the bottleneck; `None` when its queue is full.
+    /// How long a packet waits in the bottleneck's queue; `None` if the queue is full.
     fn queue(&mut self, to: Option<SocketAddr>) -> Option<Duration> {
         const MAX_QUEUE_DELAY: Duration = Duration::from_millis(50);
-        let passes = |to: SocketAddr| self.behind.is_none_or(|behind| behind.contains(&to.ip()));
-        if self.conditions.bottleneck == 0 || !to.is_some_and(passes) {
+        let is_behind = |to: SocketAddr| self.behind.is_none_or(|behind| behind.contains(&to.ip()));
+        if self.conditions.bottleneck == 0 || !to.is_some_and(is_behind) {
             return Some(Duration::ZERO);
         }
-        let waits = self.clear_at.saturating_sub(self.now);
-        if waits > MAX_QUEUE_DELAY {
+
+        let wait = self.clear_at.saturating_sub(self.now);
+        if wait > MAX_QUEUE_DELAY {
             return None;
         }
+
         self.clear_at =
             self.clear_at.max(self.now) + Duration::from_secs(1) / self.conditions.bottleneck as u32;
-        Some(waits)
+        Some(wait)
     }
 
-    /// Sends all that may be sent now.
+    /// Sends everything that the core may send now.
     fn flush(&mut self) {
         let mut packet = Vec::new();
         while let Some(peer) = self.core.poll_transmit(self.instant(), |_| true, &mut packet) {
-            self.sent.push((self.now, peer));
+            self.sent.push(SentPacket { at: self.now, peer });
             self.last_datagram.clone_from(&packet);
             self.transmit(peer, Some(peer), &packet);
         }
     }
 
-    /// Goes to the next moment at which something happens, but not beyond `until`; false when that is reached.
+    /// Advances to the next event, but not beyond `until`. Returns false if no event comes before `until`.
     pub(crate) fn step(&mut self, until: Duration) -> bool {
-        let ended = |core: &EngineCore| core.sweeps.values().filter(|run| run.has_ended()).count();
+        let ended =
+            |core: &EngineCore| core.sweeps.values().filter(|active_sweep| active_sweep.has_ended()).count();
         let before = ended(&self.core);
         self.flush();
         if ended(&self.core) > before {
             return true;
         }
+
         let arrival = self.wire.keys().next().map(|(at, _)| *at);
         let timeout = self.core.poll_timeout().map(|at| at.saturating_duration_since(self.began));
         let Some(at) = arrival.into_iter().chain(timeout).min().filter(|at| *at <= until) else {
@@ -454,49 +496,55 @@ impl SnmpSim {
             return false;
         };
         self.now = self.now.max(at);
+
         while let Some(first) = self.wire.first_entry().filter(|first| first.key().0 <= self.now) {
-            let (from, to, datagram) = first.remove();
+            let SimDatagram { from, to, bytes } = first.remove();
             match to {
                 None => {
                     let ttl = self.devices.get(&from).map(|device| device.ttl);
-                    self.core.handle_datagram(from, ttl, &datagram, self.instant());
+                    self.core.handle_datagram(from, ttl, &bytes, self.instant());
                 }
-                Some(to) => {
-                    let now = self.now;
-                    let Some(device) = self.devices.get_mut(&to) else {
-                        if self.unrouted.iter().any(|network| network.contains(&to.ip())) {
-                            self.core.handle_icmp(to, IcmpError::NoNetwork, self.instant());
-                        } else if self.conditions.routed {
-                            self.core.handle_icmp(to, IcmpError::NoHost, self.instant());
-                        }
-                        continue;
-                    };
-                    let from = device.answers_from.unwrap_or(to);
-                    if let Some(answer) = device.receive(&datagram, now) {
-                        self.transmit(from, None, &answer);
-                    }
-                }
+                Some(to) => self.deliver_to_device(to, &bytes),
             }
         }
         self.core.handle_timeout(self.instant());
         true
     }
 
+    /// Lets the device at `to` answer a datagram. If there is no device, a router may send an ICMP error.
+    fn deliver_to_device(&mut self, to: SocketAddr, datagram: &[u8]) {
+        let now = self.now;
+        let Some(device) = self.devices.get_mut(&to) else {
+            if self.unrouted.iter().any(|network| network.contains(&to.ip())) {
+                self.core.handle_icmp(to, IcmpError::NoNetwork, self.instant());
+            } else if self.conditions.routed {
+                self.core.handle_icmp(to, IcmpError::NoHost, self.instant());
+            }
+            return;
+        };
+
+        let from = device.answers_from.unwrap_or(to);
+        if let Some(answer) = device.receive(datagram, now) {
+            self.transmit(from, None, &answer);
+        }
+    }
+
     /// Runs until one request has its result.
     pub(crate) fn result(&mut self) -> Completion {
         let until = self.now + Duration::from_secs(600);
         loop {
-            if let Some(told) = self.core.poll_event() {
-                return told;
+            if let Some(completion) = self.core.poll_event() {
+                return completion;
             }
             if !self.step(until) {
-                // What is given up instead of being sent may be the last thing that happens.
+                // A request that fails instead of being sent may be the last event, and `step` does not report that
+                // one.
                 return self.core.poll_event().expect("a result within ten minutes");
             }
         }
     }
 
-    /// Runs a sweep to its end and gives all of its events but progress.
+    /// Runs a sweep to its end and returns all its events except progress.
     pub(crate) fn sweep_events(&mut self, sweep: u32) -> Vec<SweepEvent> {
         let until = self.now + Duration::from_secs(36_000);
         let mut events = Vec::new();

@@ -12,9 +12,10 @@ use tokio::net::UdpSocket;
 
 /// Packets that are sent together, and ICMP errors that one socket may deliver before the other has its turn.
 pub(crate) const BATCH: usize = 64;
-/// Times that one packet is tried while the kernel answers with ICMP errors that earlier ones caused.
+/// How often one packet is retried while the kernel returns ICMP errors that earlier packets caused.
 const SEND_TRIES: usize = 8;
-/// What to ask of the kernel for sending, octets: a small packet counts for about 1 KB until its interface has it.
+/// The send buffer to request from the kernel, in bytes. A small packet takes about 1 KB until its interface has sent
+/// it.
 const SEND_BUFFER: usize = 4 << 20;
 
 pub(crate) struct Sockets {
@@ -29,7 +30,7 @@ pub(crate) struct Sockets {
 pub(crate) struct UnsentPacket {
     pub(crate) peer: SocketAddr,
     pub(crate) bytes: usize,
-    /// Only because some queue is full.
+    /// The only reason was a full queue.
     pub(crate) full: bool,
 }
 
@@ -37,16 +38,19 @@ pub(crate) struct UnsentPacket {
 #[derive(Default)]
 pub(crate) struct SendBatch {
     packets: Vec<(SocketAddr, Vec<u8>)>,
+    /// How many of `packets` are in use.
     filled: usize,
+    /// How many of those were sent or given up.
     sent: usize,
 }
 
 impl SendBatch {
-    /// Lets `write` fill the next packet; false when it had none or the batch is full.
+    /// Lets `write` fill the next packet and return its peer. False if it had no packet, or the batch is full.
     pub(crate) fn add(&mut self, write: impl FnOnce(&mut Vec<u8>) -> Option<SocketAddr>) -> bool {
         if self.filled >= BATCH {
             return false;
         }
+
         if self.filled == self.packets.len() {
             self.packets.push((SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)), Vec::new()));
         }
@@ -57,32 +61,34 @@ impl SendBatch {
         true
     }
 
-    /// True when all of it was taken by the kernel or given up.
+    /// True if every packet was accepted by the kernel or given up.
     pub(crate) fn is_done(&self) -> bool {
         self.sent == self.filled
     }
 
-    /// True when nothing of it was sent yet and nothing more fits.
+    /// True if the batch is full and none of it was sent yet.
     pub(crate) fn is_full(&self) -> bool {
         self.sent == 0 && self.filled == BATCH
     }
 
-    /// Sends the rest, each packet by the socket `of` its peer. What cannot be sent is given to `refused`. False when the kernel
-    /// had no room for all of it now.
+    /// Sends the remaining packets, each through the socket that `socket_for` returns for its peer. A packet that
+    /// cannot be sent is passed to `on_unsent`. Returns false if the kernel has no room for all of them now.
     pub(crate) fn send<'a>(
         &mut self,
-        of: impl Fn(SocketAddr) -> Option<SockRef<'a>>,
-        mut refused: impl FnMut(UnsentPacket),
+        socket_for: impl Fn(SocketAddr) -> Option<SockRef<'a>>,
+        mut on_unsent: impl FnMut(UnsentPacket),
     ) -> bool {
         let mut tries = 0;
         while !self.is_done() {
             let rest = &self.packets[self.sent..self.filled];
-            let (peer, octets) = (rest[0].0, rest[0].1.len());
-            let run = rest.iter().take_while(|(other, _)| other.is_ipv4() == peer.is_ipv4()).count();
-            let sent = match of(peer) {
-                Some(socket) => udp::send(&socket, &rest[..run]),
+            let peer = rest[0].0;
+            let bytes = rest[0].1.len();
+            let same_family = rest.iter().take_while(|(other, _)| other.is_ipv4() == peer.is_ipv4()).count();
+            let sent = match socket_for(peer) {
+                Some(socket) => udp::send(&socket, &rest[..same_family]),
                 None => Err(io::ErrorKind::AddrNotAvailable.into()),
             };
+
             match sent {
                 Ok(sent) => {
                     self.sent += sent;
@@ -93,17 +99,19 @@ impl SendBatch {
                 Err(error) => {
                     self.sent += 1;
                     tries = 0;
-                    refused(UnsentPacket { peer, bytes: octets, full: udp::is_queue_full(&error) });
+                    on_unsent(UnsentPacket { peer, bytes, full: udp::is_queue_full(&error) });
                 }
             }
         }
-        (self.filled, self.sent) = (0, 0);
+
+        self.filled = 0;
+        self.sent = 0;
         true
     }
 }
 
 impl Sockets {
-    /// Opens both on ports of the kernel's choice; a host without IPv6 has only the one.
+    /// Opens both sockets on ports that the kernel chooses. A host without IPv6 gets only the IPv4 socket.
     pub(crate) fn open(receive_buffer: usize) -> io::Result<Sockets> {
         Ok(Sockets {
             v4: open(SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)), receive_buffer)?,
@@ -117,34 +125,36 @@ impl Sockets {
         if peer.is_ipv4() { Some(&self.v4) } else { self.v6.as_ref() }.map(SockRef::from)
     }
 
-    /// Hands over what has come, with what was left of its time to live; `unasked`: even if the runtime has not seen anything
-    /// come yet. True if nothing is left.
+    /// Passes the received datagrams to `on_datagram`, each with its source and remaining TTL. With `force`, it reads
+    /// even if the runtime has not seen the socket become ready. True if no datagram is left.
     pub(crate) fn receive(
         &mut self,
-        unasked: bool,
-        mut take: impl FnMut(SocketAddr, Option<u8>, &[u8]),
+        force: bool,
+        mut on_datagram: impl FnMut(SocketAddr, Option<u8>, &[u8]),
     ) -> bool {
         read_both(&self.v4, self.v6.as_ref(), |socket, is_ipv6| {
             let mut drained = true;
             let mut read = || {
-                // As many as are sent at a time, or a fast sweep of a full network would overflow the buffer.
+                // Read as many packets as are sent at a time, or a fast sweep of a full network would overflow the
+                // buffer.
                 let mut batches = 0..BATCH / RECEIVE_BATCH;
-                drained = batches
-                    .any(|_| udp::receive(&SockRef::from(socket), is_ipv6, &mut self.buffer, &mut take));
-                // The next call would find nothing, and the runtime should know.
+                drained = batches.any(|_| {
+                    udp::receive(&SockRef::from(socket), is_ipv6, &mut self.buffer, &mut on_datagram)
+                });
+                // `WouldBlock` tells the runtime that the next read would find nothing.
                 if drained { Err(io::ErrorKind::WouldBlock.into()) } else { Ok(()) }
             };
-            let _: io::Result<()> = if unasked { read() } else { socket.try_io(Interest::READABLE, read) };
+            let _: io::Result<()> = if force { read() } else { socket.try_io(Interest::READABLE, read) };
             drained
         })
     }
 
-    /// Hands over whom ICMP errors were about. True if none is left.
-    pub(crate) fn receive_errors(&self, mut take: impl FnMut(SocketAddr, IcmpError)) -> bool {
+    /// Passes the received ICMP errors to `on_error`, each with the peer that it is about. True if none is left.
+    pub(crate) fn receive_errors(&self, mut on_error: impl FnMut(SocketAddr, IcmpError)) -> bool {
         read_both(&self.v4, self.v6.as_ref(), |socket, is_ipv6| {
             for _ in 0..BATCH {
                 match socket.try_io(Interest::ERROR, || udp::take_error(&SockRef::from(socket), is_ipv6)) {
-                    Ok(Some((peer, icmp))) => take(peer, icmp),
+                    Ok(Some((peer, icmp))) => on_error(peer, icmp),
                     Ok(None) => {}
                     Err(_) => return true,
                 }
@@ -153,13 +163,13 @@ impl Sockets {
         })
     }
 
-    /// The same sockets once more, for a thread of its own.
+    /// Duplicates of both sockets, for the send thread.
     pub(crate) fn duplicate(&self) -> io::Result<(Socket, Option<Socket>)> {
         let duplicate = |socket| SockRef::from(socket).try_clone();
         Ok((duplicate(&self.v4)?, self.v6.as_ref().map(duplicate).transpose()?))
     }
 
-    /// Waits until something can be read, or an error.
+    /// Waits until a socket has a datagram or an error to read.
     pub(crate) async fn ready(&self) {
         const EVENTS: Interest = Interest::READABLE.add(Interest::ERROR);
         let v6 = async {
@@ -175,7 +185,7 @@ impl Sockets {
     }
 }
 
-/// Calls `read` with each socket, and with whether it is that of IPv6. True if both calls are.
+/// Calls `read` with each socket, and with whether it is the IPv6 one. True if every call returns true.
 fn read_both(v4: &UdpSocket, v6: Option<&UdpSocket>, mut read: impl FnMut(&UdpSocket, bool) -> bool) -> bool {
     read(v4, false) & v6.is_none_or(|socket| read(socket, true))
 }
@@ -187,6 +197,7 @@ fn open(address: SocketAddr, receive_buffer: usize) -> io::Result<UdpSocket> {
     }
     udp::configure(&socket, address.is_ipv6(), receive_buffer)?;
     let _ = socket.set_send_buffer_size(SEND_BUFFER);
+
     socket.set_nonblocking(true)?;
     socket.bind(&address.into())?;
     UdpSocket::from_std(socket.into())

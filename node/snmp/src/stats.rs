@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 macro_rules! counters {
     ($($(#[$doc:meta])* $name:ident,)*) => {
-        /// Counts since the engine began.
+        /// Counts since the engine started.
         #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
         pub struct Stats {
             $($(#[$doc])* pub $name: u64,)*
@@ -25,13 +25,13 @@ macro_rules! counters {
 }
 
 counters! {
-    /// Packets sent, with those that the kernel then refused.
+    /// Packets sent, including those that the kernel then refused.
     packets_sent,
-    /// UDP payload sent, octets.
+    /// UDP payload sent, in bytes.
     bytes_sent,
     /// Packets received.
     packets_received,
-    /// UDP payload received, octets.
+    /// UDP payload received, in bytes.
     bytes_received,
     /// Transmissions after the first.
     retransmissions,
@@ -39,7 +39,7 @@ counters! {
     timeouts,
     /// Datagrams ignored: not SNMP, or not an answer.
     malformed,
-    /// Datagrams ignored: no request in flight has that id; late, doubled or invented.
+    /// Datagrams ignored: no request in flight has that id, so they are late, duplicated or forged.
     unmatched,
     /// Datagrams ignored: the version, community, user or engine is not that of the request.
     mismatched,
@@ -47,13 +47,13 @@ counters! {
     wrong_digest,
     /// Datagrams ignored: authentic but outside the time window (RFC 3414 section 3.2 step 7b).
     outside_window,
-    /// Datagrams ignored: less secured than was asked for.
+    /// Datagrams ignored: their security level is lower than that of the request.
     lower_level,
     /// Values that could not be decoded and were taken as NULL.
     undecodable,
     /// Packets that the kernel refused to send.
     send_errors,
-    /// Their octets.
+    /// The bytes of the packets that the kernel refused to send.
     bytes_unsent,
     /// ICMP errors received.
     unreachable,

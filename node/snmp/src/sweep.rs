@@ -3,11 +3,11 @@
 //! An address in flight costs one slot in `in_flight`; it has no future or task of its own. Between two passes it
 //! costs one bit (`networks`). `stages` says what each pass sends.
 //!
-//! Invariant: no address gets its second pass before every address has had its first probe. The passes overlap all
-//! the same: a network waits only for the answers to its own probes.
+//! Invariant: no address gets its second pass before every address has had its first probe. The passes still overlap:
+//! a network waits only for the answers to its own probes.
 //!
 //! Loss shows only in the second pass, as responders that missed their first probe. Once loss has slowed the sweep
-//! down, silence to a single packet proves nothing, so every open address gets all repeats. Silent networks are
+//! down, silence to a single packet proves nothing, so every open address gets all retries. Silent networks are
 //! therefore given up last.
 
 mod networks;
@@ -38,10 +38,20 @@ const PROGRESS_INTERVAL: u64 = 100_000;
 /// Round trips needed before the estimate is applied to addresses that have not responded yet.
 const MIN_RTT_SAMPLES: u32 = 16;
 
+/// The network whose open addresses are being started.
+#[derive(Clone, Copy)]
+struct CurrentNetwork {
+    key: SocketAddr,
+    /// The open addresses that are not started yet.
+    hosts: HostBitmap,
+    /// The stages that each of them gets.
+    sequence: Sequence,
+}
+
 /// A running sweep.
 pub(crate) struct ActiveSweep {
     peers: Box<dyn Iterator<Item = SocketAddr> + Send>,
-    /// The iterator ended.
+    /// `peers` has ended.
     exhausted: bool,
     pub(crate) stages: StageTable,
     pub(crate) pass: SweepPass,
@@ -50,32 +60,34 @@ pub(crate) struct ActiveSweep {
     alternate: bool,
     /// Empty in a single pass.
     networks: NetworkTable,
-    /// The network whose open addresses are being started, those that are left, and their sequence.
-    current: Option<(SocketAddr, HostBitmap, Sequence)>,
+    current: Option<CurrentNetwork>,
     /// Everything else is done, so silent networks are given up.
     is_ending: bool,
     work: SweepWork,
-    /// Slots that are ready to send, with the id that they had. `fresh` holds first probes and what must not
-    /// wait behind them, `retries` all others. Together at most `SnmpOptions::window`.
+    /// Slots that are ready to send, with the id that they had. `fresh` holds first probes and the retries that must
+    /// not wait behind them, `retries` all others. Together at most `SnmpOptions::window`.
     pub(crate) fresh: VecDeque<SlotRef>,
     pub(crate) retries: VecDeque<SlotRef>,
     pub(crate) pace: Aimd<ProbeLoss>,
-    /// Round trips of everyone who answered, and how many those were.
+    /// The round trips of all responders.
     rtt: RttEstimator,
-    samples: u32,
-    /// Answers to repetitions, but for those that were held back for sleepers; and how many to the latter were put down to
-    /// loss.
-    repeated: u32,
-    blamed: u32,
+    rtt_samples: u32,
+    /// Answers to retransmissions, except to those that were delayed for sleeping devices.
+    answered_retries: u32,
+    /// Answers to delayed retransmissions that were counted as loss instead of sleep.
+    delayed_as_loss: u32,
     pub(crate) counts: SweepCounts,
-    /// Addresses that have a slot, and those that are finished.
+    /// Addresses that have a slot.
     outstanding: usize,
+    /// Addresses that are finished.
     done: u64,
     events: VecDeque<SweepEvent>,
     /// Addresses finished since the last progress event: as many as end in [`PROGRESS_INTERVAL`], or are in
     /// flight.
     finished: Vec<SocketAddr>,
+    /// The earliest time of the next progress event.
     progress_at: u64,
+    /// The `Done` event is queued.
     over: bool,
 }
 
@@ -88,9 +100,11 @@ impl ActiveSweep {
     ) -> ActiveSweep {
         let stages = StageTable::new(&sweep.credentials, sweep.oids, options, passes.alternate);
         let thorough = passes.thorough || !stages.trusts_silence(is_unlimited);
-        // With nothing to save and no rate to share, a single pass is faster. It also prefers new addresses to repeats.
+        // With no packets to save and no rate to share, a single pass is faster. It also prefers new addresses to
+        // retries.
         let is_single = passes.pass == SweepPass::Both && thorough && is_unlimited;
-        let mut run = ActiveSweep {
+
+        let mut active_sweep = ActiveSweep {
             peers: sweep.peers,
             exhausted: false,
             thorough,
@@ -105,9 +119,9 @@ impl ActiveSweep {
             retries: VecDeque::new(),
             pace: Aimd::default(),
             rtt: RttEstimator::default(),
-            samples: 0,
-            repeated: 0,
-            blamed: 0,
+            rtt_samples: 0,
+            answered_retries: 0,
+            delayed_as_loss: 0,
             counts: SweepCounts::default(),
             outstanding: 0,
             done: 0,
@@ -116,15 +130,16 @@ impl ActiveSweep {
             progress_at: 0,
             over: false,
         };
+
         if let SweepPass::Second { responders } = passes.pass {
-            for peer in run.peers.by_ref() {
-                run.counts.addresses += 1;
-                run.networks.begin(peer);
-                run.networks.end(peer, true);
+            for peer in active_sweep.peers.by_ref() {
+                active_sweep.counts.addresses += 1;
+                active_sweep.networks.begin(peer);
+                active_sweep.networks.end(peer, true);
             }
-            run.credit_responders(responders, 0);
+            active_sweep.credit_responders(responders, 0);
         }
-        run
+        active_sweep
     }
 
     /// The next address to probe and its first stage, unless too many events are undelivered.
@@ -137,16 +152,19 @@ impl ActiveSweep {
                 return Some((peer, stage));
             }
         }
+
         self.finish_if_done();
         None
     }
 
+    /// The next address of `peers`, with the stages that it gets first.
     fn next_new(&mut self) -> Option<(SocketAddr, Sequence)> {
         let Some(peer) = self.peers.next() else {
             self.exhausted = true;
             self.networks.release();
             return None;
         };
+
         self.counts.addresses += 1;
         if self.pass == SweepPass::Single {
             return Some((peer, self.stages.full));
@@ -157,21 +175,23 @@ impl ActiveSweep {
 
     /// The next open address of the current network. Without one, decides what the next ready network gets.
     fn next_open(&mut self, now: u64) -> Option<(SocketAddr, Sequence)> {
-        if let Some((key, hosts, sequence)) = &mut self.current
-            && let Some(peer) = hosts.pop(*key)
+        if let Some(current) = &mut self.current
+            && let Some(peer) = current.hosts.pop(current.key)
         {
-            return Some((peer, *sequence));
+            return Some((peer, current.sequence));
         }
+
         self.current = None;
         let (key, mut network) = self.networks.take_ready()?;
         let sequence = self.next_sequence(&network);
+
         if self.pass == SweepPass::First {
             self.counts.open += u64::from(network.open.len());
             self.counts.populated_networks += u64::from(self.is_populated(&network));
             self.counts.unrouted_networks += u64::from(self.is_unrouted(&network));
         } else if sequence.start.is_some() {
             self.credit_responders(network.responders.into(), now);
-            self.current = Some((key, network.open, sequence));
+            self.current = Some(CurrentNetwork { key, hosts: network.open, sequence });
             return None;
         } else if !self.is_ending {
             self.networks.hold(key, network);
@@ -181,11 +201,12 @@ impl ActiveSweep {
             self.finished.extend(std::iter::from_fn(|| network.open.pop(key)));
             self.push_progress();
         }
+
         self.networks.remove(key);
         None
     }
 
-    /// What the open addresses of a network get next.
+    /// The stages that the open addresses of a network get next.
     fn next_sequence(&self, network: &SweptNetwork) -> Sequence {
         match (network.has_second, self.is_populated(network)) {
             _ if self.pace.has_lost() => self.stages.full,
@@ -203,7 +224,8 @@ impl ActiveSweep {
     /// Routers limit their ICMP errors, so one stands for the whole network. That may hide a subnet in it, which is
     /// why an alternate sweep needs one for each address.
     fn is_unrouted(&self, network: &SweptNetwork) -> bool {
-        !self.is_populated(network) && network.unrouted >= if self.alternate { network.probed } else { 1 }
+        let needed_errors = if self.alternate { network.probed } else { 1 };
+        !self.is_populated(network) && network.unrouted >= needed_errors
     }
 
     /// Adds a network's answers to first probes to the loss estimate when its second pass begins. Counted earlier,
@@ -214,15 +236,16 @@ impl ActiveSweep {
         }
     }
 
-    /// Transmissions of a stage's way that earlier sequences sent, and that still count.
+    /// Transmissions of a stage's method that earlier sequences sent, and that still count.
     pub(crate) fn spent(&self, stage: SweepStage) -> u8 {
         if self.pace.has_lost() { 0 } else { stage.spent }
     }
 
-    /// Whether the second pass will repeat the first probe of this address, by what is known so far.
+    /// Whether, as far as is known now, the second pass will repeat the first probe of this address.
     pub(crate) fn will_repeat(&mut self, peer: SocketAddr) -> bool {
-        let repeats = self.stages.after_first.start.is_some_and(|stage| self.stages.get(stage).way == 0);
-        repeats && (self.thorough || self.networks.of(peer).is_some_and(|network| network.is_populated()))
+        let repeats = self.stages.after_first.start.is_some_and(|stage| self.stages.get(stage).method == 0);
+        repeats
+            && (self.thorough || self.networks.containing(peer).is_some_and(|network| network.is_populated()))
     }
 
     /// True if `next_address` may return an address.
@@ -234,16 +257,17 @@ impl ActiveSweep {
         !self.exhausted || self.current.is_some() || self.networks.has_ready()
     }
 
-    /// Records an answer. Returns a stage if the address must be asked again from there: a device that answers
-    /// out of order may also answer a preferred way.
+    /// Records an answer. Returns a stage if the address must be probed again from there: a device that answers a less
+    /// preferred method first may also answer a preferred one.
     pub(crate) fn on_answer(&mut self, peer: SocketAddr, stage: u16) -> Option<u16> {
         let stage = self.stages.get(stage);
-        let network = self.networks.of(peer)?;
+        let network = self.networks.containing(peer)?;
         network.has_life = true;
-        match (stage.role, stage.way) {
+
+        match (stage.role, stage.method) {
             (StageRole::First, 0) => network.responders = network.responders.saturating_add(1),
             (StageRole::First, _) => return self.stages.full.start,
-            // An answer in the preferred way then counts the first probe as lost.
+            // An answer to the preferred method then counts the first probe as lost.
             (StageRole::Sparse, 1..) => return self.stages.after_first.start,
             (StageRole::Sparse | StageRole::Full, _) => {}
         }
@@ -252,14 +276,14 @@ impl ActiveSweep {
 
     /// Records that a host is there, with its SNMP port closed.
     pub(crate) fn on_closed_port(&mut self, peer: SocketAddr) {
-        if let Some(network) = self.networks.of(peer) {
+        if let Some(network) = self.networks.containing(peer) {
             network.has_life = true;
         }
     }
 
     /// Records a router's report that the address is in an unreachable network.
     pub(crate) fn on_no_network(&mut self, peer: SocketAddr) {
-        if let Some(network) = self.networks.of(peer) {
+        if let Some(network) = self.networks.containing(peer) {
             network.unrouted = network.unrouted.saturating_add(1);
         }
     }
@@ -274,56 +298,62 @@ impl ActiveSweep {
         None
     }
 
-    /// The next slot to be sent. In haste (without a ceiling) new addresses go before repetitions: the sooner the last
-    /// one was asked, the sooner all waits are over; `None` asks for a new one then. Under a ceiling a repetition goes
-    /// first, or it would come after all the addresses that the window takes. Once slowed down, what was begun at the
-    /// present rate goes first, so that its loss shows soon, then what went out too fast, and new addresses at last.
-    pub(crate) fn next_queued(&mut self, haste: bool, window_open: bool) -> Option<SlotRef> {
+    /// The next queued slot to send; `None` asks the caller to start a new address.
+    ///
+    /// - After a rate decrease, slots that were begun at the current rate go first, so that their loss shows soon. Then
+    ///   come those that were sent too fast, and new addresses last.
+    /// - With a rate limit, a retry goes first, or it would come after all the addresses that fit in the window.
+    /// - Without one, new addresses go before retries: the sooner the last one is probed, the sooner all waits end.
+    pub(crate) fn next_queued(&mut self, is_unlimited: bool, window_open: bool) -> Option<SlotRef> {
         if self.pace.is_throttled() {
             return self.fresh.pop_front().or_else(|| self.retries.pop_front());
         }
-        match haste {
-            true => self.fresh.pop_front().or_else(|| {
-                let new_first = window_open && self.has_more();
-                if new_first { None } else { self.retries.pop_front() }
-            }),
-            false => self.retries.pop_front().or_else(|| self.fresh.pop_front()),
+        if !is_unlimited {
+            return self.retries.pop_front().or_else(|| self.fresh.pop_front());
         }
+
+        if let Some(fresh) = self.fresh.pop_front() {
+            return Some(fresh);
+        }
+        let has_new_address = window_open && self.has_more();
+        if has_new_address { None } else { self.retries.pop_front() }
     }
 
-    /// True when there is something to send, were it not for the rate.
+    /// True if there is something to send, whether or not the rate allows it now.
     pub(crate) fn wants_to_send(&self, window_open: bool) -> bool {
         !self.fresh.is_empty() || !self.retries.is_empty() || window_open && self.has_more()
     }
 
-    /// Records a round trip.
     pub(crate) fn record_rtt(&mut self, micros: u64) {
         self.rtt.sample(micros);
-        self.samples = self.samples.saturating_add(1);
+        self.rtt_samples = self.rtt_samples.saturating_add(1);
     }
 
-    /// How many of the `lost` transmissions before a response count as network loss. A peer that answered
-    /// only the delayed last one may have been asleep (`slept`). Loss takes all earlier transmissions no more
-    /// often than it takes just the first, so any such responses beyond that number are put down to sleep.
+    /// How many of the `lost` transmissions before a response count as network loss. A peer that answered only the
+    /// delayed last one may have been asleep (`slept`). The network loses all earlier transmissions no more often than
+    /// just the first, so any such responses beyond that number are attributed to sleep.
     pub(crate) fn network_losses(&mut self, lost: u8, slept: bool) -> u8 {
         match slept {
-            true if self.blamed >= self.repeated => return 0,
-            true => self.blamed += 1,
-            false => self.repeated += u32::from(lost > 0),
+            true if self.delayed_as_loss >= self.answered_retries => return 0,
+            true => self.delayed_as_loss += 1,
+            false => self.answered_retries += u32::from(lost > 0),
         }
         lost
     }
 
     /// The longest expected response time, in microseconds, once there are enough samples.
     pub(crate) fn rtt_timeout(&self) -> Option<u64> {
-        self.rtt.timeout().filter(|_| self.samples >= MIN_RTT_SAMPLES)
+        if self.rtt_samples < MIN_RTT_SAMPLES {
+            return None;
+        }
+        self.rtt.timeout()
     }
 
     pub(crate) fn push_event(&mut self, event: SweepEvent) {
         self.events.push_back(event);
     }
 
-    /// An address is done with.
+    /// Records that an address is finished and gets no further packet.
     pub(crate) fn finish_one(&mut self, peer: SocketAddr, now: u64) {
         self.done += 1;
         self.finished.push(peer);
@@ -333,11 +363,13 @@ impl ActiveSweep {
     fn release_slot(&mut self, peer: SocketAddr, stays_open: bool, now: u64) {
         self.outstanding -= 1;
         self.networks.end(peer, stays_open);
+
         if now >= self.progress_at {
             self.progress_at = now + PROGRESS_INTERVAL;
             self.work.packets_left = self.packets_left();
             self.push_progress();
         }
+
         self.finish_if_done();
     }
 
@@ -347,7 +379,7 @@ impl ActiveSweep {
             let hosts = network.open.len() + if network.has_second { 0 } else { network.active.into() };
             u64::from(hosts * self.next_sequence(network).packets)
         };
-        let current = self.current.map_or(0, |(_, hosts, sequence)| hosts.len() * sequence.packets);
+        let current = self.current.map_or(0, |current| current.hosts.len() * current.sequence.packets);
         self.networks.iter().map(of_network).sum::<u64>() + u64::from(current)
     }
 
@@ -362,8 +394,11 @@ impl ActiveSweep {
             self.is_ending = true;
             self.networks.release();
         }
+
+        // Releasing may have made networks ready, so the condition is checked again.
         if self.outstanding == 0 && !self.has_waiting() && !self.over {
-            (self.over, self.work.packets_left) = (true, 0);
+            self.over = true;
+            self.work.packets_left = 0;
             self.push_progress();
             self.push_event(SweepEvent::Done(self.counts));
         }
@@ -390,7 +425,7 @@ impl ActiveSweep {
 }
 
 impl Sweep {
-    /// How many packets an address of a populated network costs that never answers.
+    /// How many packets a silent address of a populated network gets.
     pub fn packets_when_silent(credentials: &[Arc<Credential>], options: &SnmpOptions) -> u32 {
         StageTable::new(credentials, Vec::new(), options, false).full.packets
     }
@@ -402,9 +437,10 @@ impl Sweep {
         alternate: bool,
     ) -> u32 {
         let stages = StageTable::new(credentials, Vec::new(), options, alternate);
-        match stages.trusts_silence(options.rate == 0) {
-            true => stages.first.packets + stages.sparse.packets,
-            false => stages.full.packets,
+        if stages.trusts_silence(options.rate == 0) {
+            stages.first.packets + stages.sparse.packets
+        } else {
+            stages.full.packets
         }
     }
 

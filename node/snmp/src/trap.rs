@@ -1,7 +1,7 @@
 //! Recognition of traps and informs (RFC 1157, RFC 3416).
 //!
-//! A notification only says that its sender is worth a read. So its values are not decoded, and neither its community nor its
-//! SNMPv3 digest is checked.
+//! A notification only shows that its sender should be read. So its values are not decoded, and neither its community
+//! nor its SNMPv3 digest is checked.
 
 use std::net::Ipv4Addr;
 
@@ -84,9 +84,9 @@ mod tests {
     use crate::codec::message::ParsedMessage;
 
     #[test]
-    fn traps_name_their_agent_and_only_an_inform_is_answered() {
+    fn v1_trap_names_its_agent_and_only_an_inform_is_answered() {
         let parsed: Vec<_> =
-            sample_notifications().iter().map(|it| parse_notification(it).unwrap()).collect();
+            sample_notifications().iter().map(|datagram| parse_notification(datagram).unwrap()).collect();
         assert_eq!(parsed[0], SnmpNotification { agent: Some(Ipv4Addr::new(10, 1, 2, 3)), response: None });
         assert_eq!(parsed[1], SnmpNotification::default());
 

@@ -17,7 +17,7 @@ use crate::programs::ProgramFiles;
 use crate::protocol::{POLICY_FILE, updater_dir, write_json};
 use crate::service::SystemService;
 
-const STEP: Duration = Duration::from_secs(1);
+const STEP_INTERVAL: Duration = Duration::from_secs(1);
 const LOCK_FILE: &str = "lock";
 const DEFAULT_TRIAL_SECONDS: u32 = 15 * 60;
 const DEFAULT_SETTLE_SECONDS: u32 = 60;
@@ -81,6 +81,7 @@ pub fn run_command() -> Result<()> {
             })?);
         }
     }
+
     print_status(&directory)
 }
 
@@ -91,6 +92,7 @@ fn enable(directory: &Path, args: EnableArgs) -> Result<()> {
         trial_seconds: DEFAULT_TRIAL_SECONDS,
         settle_seconds: DEFAULT_SETTLE_SECONDS,
     });
+
     for key in args.key {
         if !policy.keys.contains(&key) {
             policy.keys.push(key);
@@ -100,12 +102,14 @@ fn enable(directory: &Path, args: EnableArgs) -> Result<()> {
         !policy.keys.is_empty(),
         "no publisher is trusted yet; add --key with the text of its publisher.pub"
     );
+
     if let Some(data_dir) = args.data_dir {
         ensure!(data_dir.is_dir(), "--data-dir: {} is not a directory", data_dir.display());
         policy.data_dir = std::path::absolute(data_dir)?;
     }
     policy.trial_seconds = args.trial.unwrap_or(policy.trial_seconds);
     policy.settle_seconds = args.settle.unwrap_or(policy.settle_seconds);
+
     store_policy(directory, &policy)?;
     if !args.no_start {
         update::start_updater().context("the key is stored, but the updater's service does not start")?;
@@ -121,6 +125,7 @@ fn disable(directory: &Path, key: Option<PublisherKey>) -> Result<()> {
     } else {
         policy.keys.clear();
     }
+
     store_policy(directory, &policy)
 }
 
@@ -150,6 +155,7 @@ fn print_status(directory: &Path) -> Result<()> {
     } else {
         writeln!(out, "Updates are off. To turn them on: quire-updater enable --key KEY")?;
     }
+
     if let Some(entry) = UpdateJournal::in_directory(directory).read()? {
         writeln!(out, "Latest update: {}", entry.status)?;
     }
@@ -161,17 +167,21 @@ fn serve() -> Result<()> {
     prepare_directory(&directory)?;
     let lock = files::open_private(&directory.join(LOCK_FILE))?;
     lock.try_lock().context("the updater is already running")?;
+
     let own_path = std::env::current_exe()?;
     let programs =
         ProgramFiles::in_directory(own_path.parent().context("the updater's path has no directory")?);
     let mut installer = ReleaseInstaller::open(SystemService, &directory, programs)?;
+
     let mut logged = None;
     loop {
         let problem = installer.step(Timestamp::now()).err().map(|error| format!("{error:#}"));
-        if let Some(text) = problem.as_ref().filter(|_| problem != logged) {
+        if problem != logged
+            && let Some(text) = &problem
+        {
             update::log(text);
         }
         logged = problem;
-        std::thread::sleep(STEP);
+        std::thread::sleep(STEP_INTERVAL);
     }
 }

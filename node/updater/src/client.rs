@@ -20,19 +20,19 @@ pub struct UpdaterClient {
 }
 
 impl UpdaterClient {
-    /// For the installed updater, or the one whose directory `QUIRE_UPDATER_DIR` names.
+    /// A client for the installed updater, or for the one whose directory `QUIRE_UPDATER_DIR` names.
     #[must_use]
     pub fn new(data_dir: &Path) -> UpdaterClient {
         UpdaterClient::at(data_dir, &updater_dir())
     }
 
-    /// For the updater with this directory.
+    /// A client for the updater with this directory.
     #[must_use]
     pub fn at(data_dir: &Path, updater_dir: &Path) -> UpdaterClient {
         UpdaterClient { data_dir: data_dir.to_owned(), updater_dir: updater_dir.to_owned() }
     }
 
-    /// `None` unless the machine's admin has opted in for this node.
+    /// The updater's policy; `None` unless the machine's admin has enabled updates for this node.
     #[must_use]
     pub fn policy(&self) -> Option<UpdaterPolicy> {
         let policy = UpdaterPolicy::load(&self.updater_dir).ok()??;
@@ -40,12 +40,13 @@ impl UpdaterClient {
         (is_this_node && !policy.keys.is_empty()).then_some(policy)
     }
 
-    /// Where the node puts the program before its request: a copy or a hard link. Creates the directory.
+    /// The path at which the node puts the program, as a copy or a hard link, before its request. Creates the
+    /// directory.
     pub fn staged_program(&self) -> io::Result<PathBuf> {
         Ok(self.staging_dir()?.join(PROGRAM_FILE))
     }
 
-    /// Asks the updater to install the staged program. It stops the node within seconds, unless it refuses.
+    /// Asks the updater to install the staged program. The updater stops the node within seconds, unless it refuses.
     pub fn request(&self, request: &InstallRequest) -> io::Result<()> {
         write_json(&self.staging_dir()?, REQUEST_FILE, request)
     }
@@ -55,7 +56,8 @@ impl UpdaterClient {
         read_json(File::open(self.updater_dir.join(STATUS_FILE)))
     }
 
-    /// Whether the previous program may still come back. The node must then write nothing that it could not read.
+    /// Whether a roll-back is still possible. The node must then write nothing that the previous program could not
+    /// read.
     #[must_use]
     pub fn is_on_trial(&self) -> bool {
         self.status().map_or(true, |status| status.is_some_and(|status| !status.phase.is_final()))
@@ -89,6 +91,6 @@ impl UpdaterClient {
 pub(crate) fn remove_if_present(path: &Path) -> io::Result<()> {
     match fs::remove_file(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        done => done,
+        result => result,
     }
 }

@@ -39,6 +39,7 @@ impl UpdateJournal {
         read_json(File::open(&path)).with_context(|| format!("cannot read {}", path.display()))
     }
 
+    /// Writes the entry. If that fails, deletes the reserve file and tries once more.
     pub(crate) fn write(&self, entry: &JournalEntry) -> Result<()> {
         let write = || write_json(&self.directory, STATUS_FILE, entry);
         write()

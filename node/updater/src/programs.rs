@@ -28,8 +28,9 @@ pub(crate) struct ProgramChange {
 pub(crate) enum ProgramInPlace {
     Previous,
     New,
-    /// On Windows, a switch can take two renames.
+    /// There is no program. On Windows, a switch can take two renames, and be interrupted between them.
     Missing,
+    /// A third program, from a package.
     Other,
 }
 
@@ -50,6 +51,7 @@ impl ProgramFiles {
     /// Makes verified copies of the staged program and of the current one.
     pub(crate) fn prepare(&self, staged: File, expected: &ReleaseFile) -> Result<ProgramChange> {
         self.remove_copies()?;
+
         let from = ReleaseFile::describe("quire", File::open(&self.current)?)?;
         let needed = from.length + expected.length + SPARE_BYTES;
         let free = files::disk_stats(&self.directory)?.free;
@@ -60,6 +62,7 @@ impl ProgramFiles {
             free / MB,
             needed.div_ceil(MB)
         );
+
         copy_verified(staged, &self.new, expected).context("cannot copy the new program")?;
         copy_verified(File::open(&self.current)?, &self.previous, &from)
             .context("cannot keep the current program")?;
@@ -94,6 +97,7 @@ fn copy_verified(source: File, target: &Path, expected: &ReleaseFile) -> Result<
     io::copy(&mut source.take(expected.length + 1), &mut copy)?;
     copy.sync_all()?;
     drop(copy);
+
     expected.verify(File::open(target)?)?;
     Ok(update::make_executable(target)?)
 }

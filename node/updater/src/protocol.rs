@@ -1,4 +1,4 @@
-//! The files by which the node and the updater communicate. Each has one writer, who replaces it atomically.
+//! The files by which the node and the updater communicate. Each has one writer, which replaces it atomically.
 //!
 //! | directory | file | content |
 //! |---|---|---|
@@ -58,7 +58,7 @@ pub struct InstallRequest {
     pub release: SignedManifest,
 }
 
-/// What a node on trial says about itself.
+/// The health report of a node on trial.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct TrialHealth {
     pub(crate) id: String,
@@ -75,7 +75,6 @@ pub struct InstallStatus {
     pub id: String,
     /// The requested version, unless the manifest is damaged.
     pub version: Option<Version>,
-    /// How far the request has come.
     pub phase: InstallPhase,
     /// Why the release was refused or rolled back.
     pub reason: Option<String>,
@@ -87,6 +86,7 @@ impl fmt::Display for InstallStatus {
             Some(version) => write!(out, "release {version} ")?,
             None => out.write_str("a release ")?,
         }
+
         out.write_str(match self.phase {
             InstallPhase::Installing => "is being installed",
             InstallPhase::Trial => "is on trial",
@@ -95,7 +95,10 @@ impl fmt::Display for InstallStatus {
             InstallPhase::RolledBack => "was rolled back",
             InstallPhase::Refused => "was refused",
         })?;
-        self.reason.as_ref().map_or(Ok(()), |reason| write!(out, ": {reason}"))
+        if let Some(reason) = &self.reason {
+            write!(out, ": {reason}")?;
+        }
+        Ok(())
     }
 }
 
@@ -145,6 +148,7 @@ pub(crate) fn write_json(directory: &Path, name: &str, value: &impl Serialize) -
     file.write_all(&serde_json::to_vec(value)?)?;
     file.sync_all()?;
     drop(file);
+
     files::rename(&partial, &directory.join(name))?;
     files::sync_dir(directory)
 }

@@ -16,8 +16,9 @@ const VERSION_POLL: Duration = Duration::from_millis(20);
 pub(crate) trait NodeService {
     fn stop(&self) -> io::Result<()>;
     fn start(&self) -> io::Result<()>;
+    /// The id of the service's process, if it has one.
     fn process(&self) -> io::Result<Option<u32>>;
-    /// Whether it has no process for another reason than a failure.
+    /// Whether the service has no process for a reason other than a failure.
     fn is_stopped(&self) -> bool;
     fn version_of(&self, program: &Path) -> Result<Version>;
 }
@@ -50,7 +51,9 @@ impl NodeService for SystemService {
 fn run_for_version(program: &Path) -> Result<Version> {
     let mut command = Command::new(program);
     command.arg("--version").stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let (mut child, began) = (command.spawn()?, Instant::now());
+    let mut child = command.spawn()?;
+
+    let began = Instant::now();
     while child.try_wait()?.is_none() {
         if began.elapsed() > VERSION_TIMEOUT {
             child.kill()?;
@@ -59,6 +62,7 @@ fn run_for_version(program: &Path) -> Result<Version> {
         }
         std::thread::sleep(VERSION_POLL);
     }
+
     let output = child.wait_with_output()?;
     ensure!(output.status.success(), "{} {}", output.status, String::from_utf8_lossy(&output.stderr).trim());
     let text = String::from_utf8_lossy(&output.stdout);

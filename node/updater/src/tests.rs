@@ -45,6 +45,7 @@ fn manifest(program: &str) -> ReleaseManifest {
     }
 }
 
+/// A machine with a node, the updater's directories and a simulated service.
 struct Machine {
     root: TempDir,
     client: UpdaterClient,
@@ -52,6 +53,7 @@ struct Machine {
     running: RefCell<Option<String>>,
     /// Counts the moments before and after each stop and start.
     moments: Cell<u32>,
+    /// The moment at which the updater is killed, by a panic; 0 for never.
     kill_at: Cell<u32>,
     is_shutting_down: Cell<bool>,
 }
@@ -73,12 +75,8 @@ impl NodeService for &Machine {
     }
 
     fn process(&self) -> io::Result<Option<u32>> {
-        Ok(self
-            .running
-            .borrow()
-            .as_deref()
-            .filter(|program| *program != CRASHING)
-            .map(|_| std::process::id()))
+        let is_running = self.running.borrow().as_deref().is_some_and(|program| program != CRASHING);
+        Ok(is_running.then(std::process::id))
     }
 
     fn is_stopped(&self) -> bool {
@@ -91,13 +89,15 @@ impl NodeService for &Machine {
 }
 
 impl Machine {
-    fn asked_for(program: &str) -> Machine {
+    /// A machine that runs [`OLD`], whose node has staged and requested `program` and reports good health.
+    fn with_request(program: &str) -> Machine {
         let root = TempDir::new().unwrap();
         let [data_dir, updater_dir, _] = ["data", "updater", "bin"].map(|name| {
             fs::create_dir(root.path().join(name)).unwrap();
             root.path().join(name)
         });
         let client = UpdaterClient::at(&data_dir, &updater_dir);
+
         let policy = UpdaterPolicy {
             keys: vec![publisher(1).public()],
             data_dir,
@@ -105,6 +105,7 @@ impl Machine {
             settle_seconds: 3,
         };
         write_json(&updater_dir, POLICY_FILE, &policy).unwrap();
+
         let running = RefCell::new(Some(OLD.to_owned()));
         let machine = Machine {
             root,
@@ -114,6 +115,7 @@ impl Machine {
             kill_at: Cell::new(0),
             is_shutting_down: Cell::new(false),
         };
+
         fs::write(machine.programs().current, OLD).unwrap();
         fs::write(machine.client.staged_program().unwrap(), program).unwrap();
         machine.request(publisher(1).sign(&manifest(program)).unwrap());
@@ -175,18 +177,19 @@ impl Machine {
 }
 
 #[test]
-fn a_kill_at_any_moment_does_not_change_the_result() {
+fn kill_at_any_moment_does_not_change_the_result() {
     for (program, phase, result, moments, steps) in
         [(NEW, InstallPhase::Installed, NEW, 4, 7), (CRASHING, InstallPhase::RolledBack, OLD, 8, 25)]
     {
         for steps in 0..=steps {
-            let machine = Machine::asked_for(program);
+            let machine = Machine::with_request(program);
             machine.run(steps);
             machine.assert_ends(phase, result, NEW);
             assert_eq!(machine.moments.get(), moments, "a request is carried out once");
         }
+
         for moment in 1..=moments {
-            let machine = Machine::asked_for(program);
+            let machine = Machine::with_request(program);
             machine.kill_at.set(moment);
             assert!(std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| machine.run(100))).is_err());
             machine.assert_ends(phase, result, NEW);
@@ -195,25 +198,29 @@ fn a_kill_at_any_moment_does_not_change_the_result() {
 }
 
 #[test]
-fn a_node_that_starts_late_after_a_boot_keeps_its_release() {
-    let machine = Machine::asked_for(NEW);
+fn node_that_starts_late_after_a_boot_keeps_its_release() {
+    let machine = Machine::with_request(NEW);
     machine.run(3);
+
     machine.set_running(None);
     assert_eq!(machine.run(25).unwrap().phase, InstallPhase::Trial);
+
     machine.set_running(Some(NEW.to_owned()));
     machine.assert_ends(InstallPhase::Installed, NEW, NEW);
 }
 
 #[test]
-fn a_slow_shutdown_does_not_roll_a_release_back() {
+fn slow_shutdown_does_not_roll_a_release_back() {
     for steps_before in [1, 3] {
-        let machine = Machine::asked_for(NEW);
+        let machine = Machine::with_request(NEW);
         let mut installer =
             ReleaseInstaller::open(&machine, &machine.path("updater"), machine.programs()).unwrap();
         (0..steps_before).for_each(|_| installer.step(NOW).unwrap());
+
         machine.is_shutting_down.set(true);
         machine.set_running(None);
         (0..25).for_each(|_| drop(installer.step(NOW)));
+
         machine.is_shutting_down.set(false);
         machine.set_running(Some(NEW.to_owned()));
         machine.assert_ends(InstallPhase::Installed, NEW, NEW);
@@ -221,28 +228,30 @@ fn a_slow_shutdown_does_not_roll_a_release_back() {
 }
 
 #[test]
-fn a_node_that_never_starts_after_a_boot_is_rolled_back() {
-    let machine = Machine::asked_for(NEW);
+fn node_that_never_starts_after_a_boot_is_rolled_back() {
+    let machine = Machine::with_request(NEW);
     machine.run(3);
     machine.set_running(None);
     machine.assert_ends(InstallPhase::RolledBack, OLD, "was not running");
 }
 
 #[test]
-fn an_unhealthy_release_is_rolled_back_with_the_nodes_reason() {
+fn unhealthy_release_is_rolled_back_with_the_nodes_reason() {
     for (id, problem, reason) in [(ID, Some("no\x1bdevice"), "no device"), ("earlier", None, "no report")] {
-        let machine = Machine::asked_for(NEW);
+        let machine = Machine::with_request(NEW);
         machine.client.report_health(id, problem).unwrap();
         machine.assert_ends(InstallPhase::RolledBack, OLD, reason);
     }
 }
 
 #[test]
-fn a_release_that_crashes_after_each_healthy_report_fails() {
-    let (mut trial, policy) = (ReleaseTrial::default(), Machine::asked_for(NEW).client.policy().unwrap());
+fn release_that_crashes_after_each_healthy_report_fails_its_trial() {
+    let mut trial = ReleaseTrial::default();
+    let policy = Machine::with_request(NEW).client.policy().unwrap();
     let mut observe = |process| {
         trial.observe(Some(process), Some(TrialHealth { id: ID.to_owned(), process, problem: None }), &policy)
     };
+
     for process in [1, 1, 1, 2, 2, 2] {
         assert_eq!(observe(process), TrialVerdict::Undecided);
     }
@@ -263,14 +272,14 @@ fn unsuitable_releases_are_refused_without_a_restart() {
         (1, ReleaseManifest { version: version_in("2.0.0"), ..good() }, "manifest says 2.0.0"),
         (1, manifest("1.11.0"), "checksum"),
     ] {
-        let machine = Machine::asked_for(NEW);
+        let machine = Machine::with_request(NEW);
         machine.request(publisher(signer).sign(&manifest).unwrap());
         machine.assert_refuses(reason);
     }
 }
 
 #[test]
-fn a_key_is_replaced_only_by_a_statement_of_a_trusted_one() {
+fn key_is_replaced_only_by_a_statement_of_a_trusted_key() {
     let key = |seed| publisher(seed).public();
     let statement = |signer, new| KeyReplacement::new(&publisher(signer), vec![key(signer)], vec![key(new)]);
     for (replacements, is_replaced) in [
@@ -280,9 +289,10 @@ fn a_key_is_replaced_only_by_a_statement_of_a_trusted_one() {
         (vec![KeyReplacement { signer: key(1), ..statement(2, 3) }], false),
         (vec![KeyReplacement { trusted: vec![key(3)], ..statement(1, 2) }], false),
     ] {
-        let machine = Machine::asked_for(NEW);
+        let machine = Machine::with_request(NEW);
         let release = ReleaseManifest { publisher: key(3), replacements, ..manifest(NEW) };
         machine.request(publisher(3).sign(&release).unwrap());
+
         if is_replaced {
             machine.assert_ends(InstallPhase::Installed, NEW, NEW);
         } else {
@@ -294,17 +304,18 @@ fn a_key_is_replaced_only_by_a_statement_of_a_trusted_one() {
 
 #[test]
 fn links_and_pipes_in_the_nodes_directory_are_not_opened() {
-    let after = |script: &str| {
-        let machine = Machine::asked_for(NEW);
+    let machine_after = |script: &str| {
+        let machine = Machine::with_request(NEW);
         let ran =
             std::process::Command::new("sh").args(["-ec", script]).current_dir(machine.path("data")).status();
         assert!(ran.unwrap().success());
         machine
     };
-    after("mv update/program .; ln -s ../program update").assert_refuses("cannot open");
-    after("rm update/program; mkfifo update/program").assert_refuses("not a regular file");
-    assert_eq!(after("mv update other; ln -s other update").run(10), None);
-    after("rm update/health.json; mkfifo update/health.json").assert_ends(
+
+    machine_after("mv update/program .; ln -s ../program update").assert_refuses("cannot open");
+    machine_after("rm update/program; mkfifo update/program").assert_refuses("not a regular file");
+    assert_eq!(machine_after("mv update other; ln -s other update").run(10), None);
+    machine_after("rm update/health.json; mkfifo update/health.json").assert_ends(
         InstallPhase::RolledBack,
         OLD,
         "no report",
@@ -312,12 +323,12 @@ fn links_and_pipes_in_the_nodes_directory_are_not_opened() {
 }
 
 #[test]
-fn without_a_journal_no_update_begins_but_a_roll_back_ends() {
-    let machine = Machine::asked_for(NEW);
+fn unwritable_journal_blocks_a_new_update_but_not_a_roll_back() {
+    let machine = Machine::with_request(NEW);
     machine.block_journal();
     assert_eq!((machine.run(100), machine.moments.get()), (None, 0));
 
-    let machine = Machine::asked_for(CRASHING);
+    let machine = Machine::with_request(CRASHING);
     machine.run(3);
     let obstacle = machine.block_journal();
     assert_eq!(machine.run(100).unwrap().phase, InstallPhase::Trial);
@@ -327,12 +338,13 @@ fn without_a_journal_no_update_begins_but_a_roll_back_ends() {
 }
 
 #[test]
-fn a_package_that_is_installed_during_an_update_stays() {
+fn package_installed_during_an_update_is_not_overwritten() {
     for (steps, phase) in
         [(1, InstallPhase::Installing), (3, InstallPhase::Trial), (23, InstallPhase::RollingBack)]
     {
-        let machine = Machine::asked_for(CRASHING);
+        let machine = Machine::with_request(CRASHING);
         assert_eq!(machine.run(steps).unwrap().phase, phase);
+
         fs::write(machine.programs().current, "2.0.0").unwrap();
         machine.set_running(Some("2.0.0".to_owned()));
         machine.assert_ends(InstallPhase::Refused, "2.0.0", "a package replaced");

@@ -3,7 +3,7 @@
 use crate::UpdaterPolicy;
 use crate::protocol::TrialHealth;
 
-/// One restart may be the admin's.
+/// Starts of the node that a trial allows. One restart may be the admin's.
 const MAX_STARTS: u32 = 2;
 /// A program that crashes at once is rarely seen running, so the time without a process is limited too.
 const MAX_DOWN_SECONDS: u32 = 20;
@@ -21,12 +21,13 @@ pub(crate) struct ReleaseTrial {
     starts: u32,
     down_seconds: u32,
     unhealthy_seconds: u32,
-    /// Of the current process.
+    /// Healthy seconds of the current process.
     healthy_seconds: u32,
 }
 
 impl ReleaseTrial {
-    /// A second without a process that says nothing about the release. It counts only against the trial's whole time.
+    /// Records a second in which the service is stopped for a reason that says nothing about the release. It counts
+    /// only against the trial's total time.
     pub(crate) fn observe_stop(&mut self, policy: &UpdaterPolicy) -> TrialVerdict {
         self.count_unhealthy("its service was not running", policy)
     }
@@ -40,6 +41,7 @@ impl ReleaseTrial {
         TrialVerdict::Undecided
     }
 
+    /// Records one second of the trial, with the service's process and the node's latest report.
     pub(crate) fn observe(
         &mut self,
         process: Option<u32>,
@@ -56,12 +58,13 @@ impl ReleaseTrial {
         if self.starts > MAX_STARTS || self.down_seconds > MAX_DOWN_SECONDS {
             return TrialVerdict::Failed("the new release crashed or did not keep running".to_owned());
         }
+
         let health = health.filter(|health| Some(health.process) == process);
-        if let Some(problem) =
-            health.map_or_else(|| Some("it sent no report".to_owned()), |health| health.problem)
-        {
+        let Some(health) = health else { return self.count_unhealthy("it sent no report", policy) };
+        if let Some(problem) = health.problem {
             return self.count_unhealthy(&problem, policy);
         }
+
         self.healthy_seconds += 1;
         if self.healthy_seconds > policy.settle_seconds {
             TrialVerdict::Passed

@@ -21,15 +21,17 @@ fn expect(directory: &Path, line: &str, code: i32, text: &str) -> Result<()> {
         .env("QUIRE_UPDATER_DIR", "updater")
         .current_dir(directory)
         .output()?;
+
     let printed = String::from_utf8_lossy(&output.stdout);
     ensure!(output.status.code() == Some(code) && printed.contains(text), "{line}: {output:?}");
     Ok(())
 }
 
 #[test]
-fn a_node_accepts_a_signed_release_only_while_its_admin_trusts_the_key() -> Result<()> {
+fn node_accepts_a_signed_release_only_while_its_admin_trusts_the_key() -> Result<()> {
     let root = tempfile::tempdir()?;
-    let (dir, out) = (root.path(), root.path().join("out"));
+    let dir = root.path();
+    let out = dir.join("out");
     let sign = format!("sign 9.0.0 {} out program quire.deb", this_platform());
     expect(dir, &format!("echo a | tee program quire.deb key.pem; {sign}"), 1, "openssl genpkey")?;
     expect(dir, &format!("openssl genpkey -algorithm ed25519 -out key.pem; {sign}"), 0, "")?;
@@ -40,6 +42,7 @@ fn a_node_accepts_a_signed_release_only_while_its_admin_trusts_the_key() -> Resu
     expect(dir, "updater enable --no-start --key 12ab", 2, "64 hexadecimal digits")?;
     expect(dir, "updater enable --no-start --trial 15", 2, "such as 15m")?;
     ensure!(client.policy().is_none());
+
     expect(
         dir,
         "updater enable --no-start --data-dir . --key $(cat out/publisher.pub)",
@@ -50,6 +53,7 @@ fn a_node_accepts_a_signed_release_only_while_its_admin_trusts_the_key() -> Resu
     let keys = client.policy().context("not opted in")?.keys;
     release.signed.accept(&keys, &Version::new(8, 0, 0), jiff::Timestamp::now())?;
     ensure!(UpdaterClient::at(&out, &dir.join("updater")).policy().is_none(), "another node is opted in");
+
     expect(dir, "updater disable", 0, "Updates are off")?;
     ensure!(client.policy().is_none());
     expect(dir, "chmod 777 updater; updater disable", 1, "another user")?;

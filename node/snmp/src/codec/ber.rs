@@ -1,6 +1,6 @@
 //! BER (X.690) encoder for the subset that SNMP requests need, and an OID decoder for `snmp2::AsnReader`.
 //!
-//! Invariant: this file has no tag for a SetRequest-PDU, so no message that writes can be built.
+//! Invariant: this file has no tag for a SetRequest-PDU, so it cannot build a message that writes to a device.
 //!
 //! Decoding is left to `snmp2::AsnReader`: it is bounded, covers every value type of RFC 3416, and did not
 //! panic on 32 million mutated packets. Its `Varbinds` iterator is not used, because it stops silently at the
@@ -27,38 +27,41 @@ const GET_BULK: u8 = 0xa5;
 /// patched into an encoded message without moving anything.
 pub(crate) const MIN_REQUEST_ID: u32 = 0x0080_0000;
 
-/// Appends one element; `contents` writes what is in it.
+/// Appends one element; `contents` writes its contents.
 pub(crate) fn element(out: &mut Vec<u8>, tag: u8, contents: impl FnOnce(&mut Vec<u8>)) {
     out.extend_from_slice(&[tag, 0]);
     let start = out.len();
     contents(out);
-    let (length, octets) = length(out.len() - start);
+
+    let (length, length_len) = encode_length(out.len() - start);
     out[start - 1] = length[0];
-    // Most contents are short: nothing has to be moved for their length.
-    if octets > 1 {
-        out.splice(start..start, length[1..octets].iter().copied());
+    // Most contents are short: their length fits the one reserved octet, and nothing has to be moved.
+    if length_len > 1 {
+        out.splice(start..start, length[1..length_len].iter().copied());
     }
 }
 
-/// The length octets (X.690 section 8.1.3), shortest form.
-fn length(len: usize) -> ([u8; 5], usize) {
-    let be = u32::try_from(len).unwrap_or(u32::MAX).to_be_bytes();
+/// Returns the length octets (X.690 section 8.1.3) in their shortest form, and how many of the five are used.
+fn encode_length(len: usize) -> ([u8; 5], usize) {
+    let big_endian = u32::try_from(len).unwrap_or(u32::MAX).to_be_bytes();
     if len < 0x80 {
-        return ([be[3], 0, 0, 0, 0], 1);
+        return ([big_endian[3], 0, 0, 0, 0], 1);
     }
-    let skip = be.iter().take_while(|octet| **octet == 0).count();
-    let octets = be.len() - skip;
+
+    let leading_zeros = big_endian.iter().take_while(|octet| **octet == 0).count();
+    let octets = big_endian.len() - leading_zeros;
+
     let mut out = [0; 5];
     out[0] = 0x80 | octets as u8;
-    out[1..=octets].copy_from_slice(&be[skip..]);
+    out[1..=octets].copy_from_slice(&big_endian[leading_zeros..]);
     (out, octets + 1)
 }
 
-/// Appends an element that has these contents.
+/// Appends an element with these contents.
 pub(crate) fn primitive(out: &mut Vec<u8>, tag: u8, contents: &[u8]) {
-    let (length, octets) = length(contents.len());
+    let (length, length_len) = encode_length(contents.len());
     out.push(tag);
-    out.extend_from_slice(&length[..octets]);
+    out.extend_from_slice(&length[..length_len]);
     out.extend_from_slice(contents);
 }
 
@@ -72,13 +75,14 @@ pub(crate) fn unsigned(out: &mut Vec<u8>, value: u32) {
     integer(out, INTEGER, value.into());
 }
 
-/// Appends a number of this type in its shortest form.
+/// Appends a number with this tag, in its shortest form.
 pub(crate) fn integer(out: &mut Vec<u8>, tag: u8, value: i64) {
-    let be = value.to_be_bytes();
-    // X.690 §8.3.2: the first nine bits must not all be alike.
-    let alike = |at: &usize| matches!((be[*at], be[at + 1]), (0, 0..=0x7f) | (0xff, 0x80..=0xff));
-    let skip = (0..be.len() - 1).take_while(alike).count();
-    primitive(out, tag, &be[skip..]);
+    let octets = value.to_be_bytes();
+    // X.690 §8.3.2: the first nine bits must not be all zeros or all ones.
+    let is_redundant =
+        |at: &usize| matches!((octets[*at], octets[at + 1]), (0, 0..=0x7f) | (0xff, 0x80..=0xff));
+    let skip = (0..octets.len() - 1).take_while(is_redundant).count();
+    primitive(out, tag, &octets[skip..]);
 }
 
 /// Appends an OBJECT IDENTIFIER.
@@ -90,6 +94,7 @@ pub(crate) fn object_identifier(out: &mut Vec<u8>, oid: &Oid) {
             [one] => (u64::from(*one) * 40, &[][..]),
             [one, two, rest @ ..] => (u64::from(*one) * 40 + u64::from(*two), rest),
         };
+
         subidentifier(out, first);
         for arc in rest {
             subidentifier(out, u64::from(*arc));
@@ -102,6 +107,7 @@ fn subidentifier(out: &mut Vec<u8>, value: u64) {
     while shift > 0 && value >> shift == 0 {
         shift -= 7;
     }
+
     while shift > 0 {
         out.push(0x80 | (value >> shift) as u8 & 0x7f);
         shift -= 7;
@@ -114,17 +120,20 @@ pub(crate) fn decode_oid(contents: &[u8]) -> Option<Oid> {
     let mut arcs = [0u32; MAX_ARCS];
     let mut count = 0;
     let mut value = 0u64;
-    let mut open = false;
+    let mut continues = false;
+
     for octet in contents {
         value = value << 7 | u64::from(octet & 0x7f);
-        // One more bit than an arc has room for in the first subidentifier (2.x).
+        // The first subidentifier can exceed a 32-bit arc by 80, because it encodes 2.x as 80 + x.
         if value > u64::from(u32::MAX) + 80 {
             return None;
         }
-        open = octet & 0x80 != 0;
-        if open {
+
+        continues = octet & 0x80 != 0;
+        if continues {
             continue;
         }
+
         if count == 0 {
             let first = (value / 40).min(2);
             arcs[0] = first as u32;
@@ -136,7 +145,11 @@ pub(crate) fn decode_oid(contents: &[u8]) -> Option<Oid> {
         }
         value = 0;
     }
-    (!open).then(|| Oid::new(&arcs[..count]))
+
+    if continues {
+        return None;
+    }
+    Some(Oid::new(&arcs[..count]))
 }
 
 /// A finished PDU whose request-id may be patched.
@@ -161,12 +174,13 @@ impl EncodedPdu {
         EncodedPdu::build(GET, 0, 0, &[])
     }
 
-    fn build(tag: u8, second: u8, third: u8, oids: &[Oid]) -> EncodedPdu {
+    /// Only GetBulk uses the two numbers. In the other PDUs, their places hold error-status and error-index, both 0.
+    fn build(tag: u8, non_repeaters: u8, max_repetitions: u8, oids: &[Oid]) -> EncodedPdu {
         let mut octets = Vec::with_capacity(32 + oids.len() * 24);
         element(&mut octets, tag, |out| {
             unsigned(out, MIN_REQUEST_ID);
-            unsigned(out, u32::from(second));
-            unsigned(out, u32::from(third));
+            unsigned(out, u32::from(non_repeaters));
+            unsigned(out, u32::from(max_repetitions));
             element(out, SEQUENCE, |out| {
                 for oid in oids {
                     element(out, SEQUENCE, |out| {
@@ -179,8 +193,9 @@ impl EncodedPdu {
         EncodedPdu(octets.into_boxed_slice())
     }
 
-    /// Where the four octets of the request-id begin: behind tag and length of the PDU, and its own.
-    fn id_at(&self) -> usize {
+    /// Offset of the request-id's four octets: after the tag and length of the PDU, and the tag and length of the
+    /// INTEGER.
+    fn id_offset(&self) -> usize {
         let length_octets = if self.0[1] < 0x80 { 1 } else { 1 + usize::from(self.0[1] & 0x7f) };
         1 + length_octets + 2
     }
@@ -188,14 +203,15 @@ impl EncodedPdu {
     /// Appends the PDU with this request-id.
     pub(crate) fn write(&self, out: &mut Vec<u8>, id: u32) {
         assert!(id >= MIN_REQUEST_ID && id <= i32::MAX as u32);
-        let id_at = out.len() + self.id_at();
+
+        let id_offset = out.len() + self.id_offset();
         out.extend_from_slice(&self.0);
-        out[id_at..id_at + 4].copy_from_slice(&id.to_be_bytes());
+        out[id_offset..id_offset + 4].copy_from_slice(&id.to_be_bytes());
     }
 
-    /// How far before the end of a message, that ends with this PDU, its request-id begins.
+    /// Distance from the start of the request-id to the end of a message that ends with this PDU.
     pub(crate) fn id_from_end(&self) -> usize {
-        self.0.len() - self.id_at()
+        self.0.len() - self.id_offset()
     }
 }
 
@@ -206,7 +222,7 @@ mod tests {
     use snmp2::AsnReader;
 
     #[test]
-    fn lengths_are_shortest() {
+    fn lengths_are_encoded_in_shortest_form() {
         for (len, expected) in [
             (0, vec![0]),
             (127, vec![127]),
@@ -216,15 +232,16 @@ mod tests {
             (65_535, vec![0x82, 255, 255]),
             (65_536, vec![0x83, 1, 0, 0]),
         ] {
-            let (octets, count) = length(len);
+            let (octets, count) = encode_length(len);
             assert_eq!(&octets[..count], expected, "{len}");
         }
     }
 
     #[test]
-    fn every_pdu_is_one_that_reads() {
+    fn requests_encode_as_get_getnext_or_getbulk() {
         let oids = vec![Oid::new(&[1, 3, 6, 1]); 3];
         let bulk = SnmpRequest::GetBulk { non_repeaters: 1, max_repetitions: 200, oids: oids.clone() };
+
         for (request, v1, tag) in [
             (SnmpRequest::Get(oids.clone()), false, 0xa0),
             (SnmpRequest::GetNext(oids), true, 0xa1),
@@ -233,6 +250,7 @@ mod tests {
         ] {
             let mut out = Vec::new();
             EncodedPdu::new(&request, v1).write(&mut out, 0x1234_5678);
+
             assert_eq!(out[0], tag);
             let mut pdu = AsnReader::from_bytes(AsnReader::from_bytes(&out).read_raw(tag).unwrap());
             assert_eq!(pdu.read_asn_integer().unwrap(), 0x1234_5678);
@@ -240,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn odd_oids_decode() {
+    fn unusual_oids_decode_and_invalid_ones_are_rejected() {
         assert_eq!(decode_oid(&[0x2b, 6, 1]).unwrap().arcs(), [1, 3, 6, 1]);
         assert_eq!(decode_oid(&[]).unwrap().arcs(), [0u32; 0]);
         assert_eq!(decode_oid(&[0x88, 0x37]).unwrap().arcs(), [2, 999]);
@@ -256,6 +274,7 @@ mod tests {
             arcs.extend(rest);
             let mut out = Vec::new();
             object_identifier(&mut out, &Oid::new(&arcs));
+
             let read = AsnReader::from_bytes(&out).read_asn_objectidentifier().unwrap();
             let decoded = decode_oid(read.as_bytes()).unwrap();
             prop_assert_eq!(decoded.arcs(), &arcs[..]);
@@ -270,10 +289,11 @@ mod tests {
         }
 
         #[test]
-        fn ids_are_patched_in_place(id in MIN_REQUEST_ID..=i32::MAX as u32, count in 0usize..40) {
+        fn request_id_is_patched_in_place(id in MIN_REQUEST_ID..=i32::MAX as u32, count in 0usize..40) {
             let pdu = EncodedPdu::new(&SnmpRequest::Get(vec![Oid::new(&[1, 3, 6, 1, 2, 1, 1, 1, 0]); count]), false);
             let mut out = vec![1, 2, 3];
             pdu.write(&mut out, id);
+
             let at = out.len() - pdu.id_from_end();
             prop_assert_eq!(&out[at..at + 4], &id.to_be_bytes()[..]);
         }

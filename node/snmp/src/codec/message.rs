@@ -16,7 +16,7 @@ use crate::codec::usm::{LocalizedKeys, MAX_ENGINE_ID_BYTES};
 use crate::codec::value::{SnmpResponse, SnmpValue, VarBind};
 use crate::credential::Credential;
 
-/// The datagram is not an answer: broken BER, or not what an engine sends back.
+/// The datagram is not an answer: its BER is broken, or it is not a message that an agent sends back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Malformed;
 
@@ -38,7 +38,7 @@ const USM: u32 = 3;
 pub(crate) const RESPONSE: u8 = 0xa2;
 pub(crate) const REPORT: u8 = 0xa8;
 
-/// Writes a whole SNMPv1 or v2c message; gives where its request-id is, for prebuilt probes.
+/// Writes a whole SNMPv1 or v2c message. Returns the offset of its request-id, for prebuilt probes.
 pub(crate) fn write_community(
     out: &mut Vec<u8>,
     v1: bool,
@@ -64,15 +64,15 @@ pub(crate) struct SecurityParams<'a> {
     pub(crate) time: u32,
     /// `None` for noAuthNoPriv.
     pub(crate) keys: Option<&'a LocalizedKeys>,
-    /// False for an authenticated but clear message.
+    /// False for a message that is authenticated but not encrypted.
     pub(crate) encrypt: bool,
     /// Never the same twice for one key.
     pub(crate) salt: u64,
 }
 
-/// Writes engine discovery (RFC 3414 section 4): who are you?
+/// Writes an engine discovery request (RFC 3414 section 4), which asks the agent for its engine ID.
 pub(crate) fn write_discovery(out: &mut Vec<u8>, id: u32) {
-    let nobody = SecurityParams {
+    let anonymous = SecurityParams {
         user: "",
         context: "",
         engine_id: &[],
@@ -82,7 +82,7 @@ pub(crate) fn write_discovery(out: &mut Vec<u8>, id: u32) {
         encrypt: false,
         salt: 0,
     };
-    write_v3(out, &nobody, &EncodedPdu::empty(), id);
+    write_v3(out, &anonymous, &EncodedPdu::empty(), id);
 }
 
 /// Writes a whole SNMPv3 message (RFC 3412 section 6, RFC 3414 section 2.4).
@@ -100,23 +100,27 @@ fn write_v3_with(
 ) {
     let keys = security.keys.filter(|keys| keys.digest_len() > 0);
     let encrypt = security.encrypt && keys.is_some_and(LocalizedKeys::has_privacy);
+
     let mut data = Vec::with_capacity(256);
     ber::element(&mut data, ber::SEQUENCE, |out| {
         ber::octet_string(out, security.engine_id);
         ber::octet_string(out, security.context.as_bytes());
         write_pdu(out);
     });
-    let mut params: &[u8] = &[];
+
+    let mut priv_params: &[u8] = &[];
     let salt;
-    if let Some(keys) = keys.filter(|_| encrypt) {
+    if encrypt && let Some(keys) = keys {
         salt = keys.encrypt(security.boots, security.time, security.salt, &mut data);
-        params = &salt;
-        let cipher = std::mem::take(&mut data);
-        ber::octet_string(&mut data, &cipher);
+        priv_params = &salt;
+        let ciphertext = std::mem::take(&mut data);
+        ber::octet_string(&mut data, &ciphertext);
     }
+
     let digest_len = keys.map_or(0, LocalizedKeys::digest_len);
-    // Behind the digest come only the privacy parameters and the data.
-    let digest_from_end = digest_len + 2 + params.len() + data.len();
+    // Only the privacy parameters and the data follow the digest.
+    let digest_from_end = digest_len + 2 + priv_params.len() + data.len();
+
     out.clear();
     ber::element(out, ber::SEQUENCE, |out| {
         ber::unsigned(out, 3);
@@ -136,14 +140,15 @@ fn write_v3_with(
                 ber::unsigned(out, security.time);
                 ber::octet_string(out, security.user.as_bytes());
                 ber::octet_string(out, &[0; 48][..digest_len]);
-                ber::octet_string(out, params);
+                ber::octet_string(out, priv_params);
             });
         });
         out.extend_from_slice(&data);
     });
+
     if let Some(keys) = keys {
-        let at = out.len() - digest_from_end;
-        keys.sign(out, at);
+        let digest_at = out.len() - digest_from_end;
+        keys.sign(out, digest_at);
     }
 }
 
@@ -159,7 +164,7 @@ pub(crate) enum ParsedMessage<'a> {
 /// An SNMPv3 message whose digest has not been checked and whose data may be encrypted.
 #[derive(Debug)]
 pub(crate) struct V3Message<'a> {
-    /// The message alone, without what may follow it in the datagram.
+    /// The message alone, without trailing bytes of the datagram.
     pub(crate) message: &'a [u8],
     pub(crate) id: i64,
     pub(crate) authenticated: bool,
@@ -171,15 +176,16 @@ pub(crate) struct V3Message<'a> {
     pub(crate) digest: &'a [u8],
     /// Where the digest begins in `message`.
     pub(crate) digest_at: usize,
+    /// msgPrivacyParameters: the salt of the cipher.
     pub(crate) params: &'a [u8],
-    /// The scopedPDU, or what it was encrypted to.
+    /// The scopedPDU, or its ciphertext.
     pub(crate) data: &'a [u8],
 }
 
 /// A Response or Report PDU whose variable bindings are not decoded yet.
 #[derive(Debug)]
 pub(crate) struct ResponsePdu<'a> {
-    /// A Report-PDU, else a Response-PDU.
+    /// True for a Report-PDU, false for a Response-PDU.
     pub(crate) report: bool,
     pub(crate) id: i64,
     pub(crate) error_status: u32,
@@ -187,11 +193,11 @@ pub(crate) struct ResponsePdu<'a> {
     varbinds: &'a [u8],
 }
 
-/// Parses a datagram.
 pub(crate) fn parse(datagram: &[u8]) -> Result<ParsedMessage<'_>, Malformed> {
     let mut outer = AsnReader::from_bytes(datagram);
     let mut message = AsnReader::from_bytes(outer.read_raw(ber::SEQUENCE)?);
     let whole = &datagram[..datagram.len() - outer.bytes_left()];
+
     match message.read_asn_integer()? {
         version @ (0 | 1) => {
             let community = message.read_asn_octetstring()?;
@@ -205,12 +211,13 @@ pub(crate) fn parse(datagram: &[u8]) -> Result<ParsedMessage<'_>, Malformed> {
 fn parse_v3<'a>(whole: &'a [u8], mut message: AsnReader<'a>) -> Result<V3Message<'a>, Malformed> {
     let mut header = AsnReader::from_bytes(message.read_raw(ber::SEQUENCE)?);
     let id = header.read_asn_integer()?;
-    // RFC 3412 §6: 484 to 2^31-1; what the other side can take does not concern the one who asks.
+    // msgMaxSize (RFC 3412 §6: 484 to 2^31-1). The agent's limit does not matter to a manager, so it is not checked.
     let _max_size = header.read_asn_integer()?;
     let flags = *header.read_asn_octetstring()?.first().ok_or(Malformed)?;
     if header.read_asn_integer()? != i64::from(USM) || flags & (FLAG_AUTH | FLAG_PRIV) == FLAG_PRIV {
         return Err(Malformed);
     }
+
     let mut outer = AsnReader::from_bytes(message.read_asn_octetstring()?);
     let mut params = AsnReader::from_bytes(outer.read_raw(ber::SEQUENCE)?);
     let engine_id = params.read_asn_octetstring()?;
@@ -221,8 +228,9 @@ fn parse_v3<'a>(whole: &'a [u8], mut message: AsnReader<'a>) -> Result<V3Message
     let time = engine_counter(params.read_asn_integer()?)?;
     let user = params.read_asn_octetstring()?;
     let digest = params.read_asn_octetstring()?;
+
     let encrypted = flags & FLAG_PRIV != 0;
-    let sealed = V3Message {
+    Ok(V3Message {
         message: whole,
         id,
         authenticated: flags & FLAG_AUTH != 0,
@@ -235,8 +243,7 @@ fn parse_v3<'a>(whole: &'a [u8], mut message: AsnReader<'a>) -> Result<V3Message
         digest_at: (digest.as_ptr() as usize).wrapping_sub(whole.as_ptr() as usize),
         params: params.read_asn_octetstring()?,
         data: if encrypted { message.read_asn_octetstring()? } else { message.read_raw(ber::SEQUENCE)? },
-    };
-    Ok(sealed)
+    })
 }
 
 /// engineBoots and engineTime are 0 to 2^31-1 (RFC 3414 section 2.4).
@@ -244,16 +251,16 @@ fn engine_counter(value: i64) -> Result<u32, Malformed> {
     i32::try_from(value).ok().and_then(|value| u32::try_from(value).ok()).ok_or(Malformed)
 }
 
-/// The PDU in the contents of a scopedPDU.
+/// Parses the PDU in the contents of a scopedPDU.
 pub(crate) fn parse_scoped(contents: &[u8]) -> Result<ResponsePdu<'_>, Malformed> {
     let mut reader = AsnReader::from_bytes(contents);
-    // contextEngineID and contextName: devices echo them carelessly, and the digest has vouched for the sender.
+    // Skip contextEngineID and contextName: devices echo them carelessly, and the digest has authenticated the sender.
     reader.read_asn_octetstring()?;
     reader.read_asn_octetstring()?;
     parse_pdu(&mut reader)
 }
 
-/// The PDU in a decrypted scopedPDU; what follows it is padding (RFC 3414 section 8.1.1.3).
+/// Parses the PDU in a decrypted scopedPDU. What follows the scopedPDU is padding (RFC 3414 section 8.1.1.3).
 pub(crate) fn parse_decrypted(data: &[u8]) -> Result<ResponsePdu<'_>, Malformed> {
     parse_scoped(AsnReader::from_bytes(data).read_raw(ber::SEQUENCE)?)
 }
@@ -263,11 +270,13 @@ fn parse_pdu<'a>(message: &mut AsnReader<'a>) -> Result<ResponsePdu<'a>, Malform
     if tag != RESPONSE && tag != REPORT {
         return Err(Malformed);
     }
+
     let mut pdu = AsnReader::from_bytes(message.read_raw(tag)?);
     let id = pdu.read_asn_integer()?;
     let error_status = u32::try_from(pdu.read_asn_integer()?).map_err(|_| Malformed)?;
-    // Some devices send -1 here; nothing rests on it.
+    // Some devices send -1 here; nothing depends on the value.
     let error_index = u32::try_from(pdu.read_asn_integer()?).unwrap_or(0);
+
     Ok(ResponsePdu {
         report: tag == REPORT,
         id,
@@ -277,28 +286,31 @@ fn parse_pdu<'a>(message: &mut AsnReader<'a>) -> Result<ResponsePdu<'a>, Malform
     })
 }
 
-/// Decodes variable bindings, all or none; their strings share one copy. A value of a type that SNMP does not have, or that
-/// is broken inside sound framing, becomes NULL and is counted in the second result; the others are still good.
+/// Decodes all variable bindings or fails; their strings share one copy of `contents`. A value that is correctly
+/// framed, but broken or of a type that SNMP does not have, becomes NULL and is counted in the second result. The
+/// other values are unaffected.
 pub(crate) fn decode_varbinds(contents: &[u8]) -> Result<(Vec<VarBind>, u32), Malformed> {
     let owner = &Bytes::copy_from_slice(contents);
     let mut reader = AsnReader::from_bytes(owner);
-    let mut varbinds = Vec::with_capacity(count(reader.clone())?);
+    let mut varbinds = Vec::with_capacity(count_varbinds(reader.clone())?);
     let mut undecodable = 0;
+
     while reader.bytes_left() > 0 {
         let mut pair = AsnReader::from_bytes(reader.read_raw(ber::SEQUENCE)?);
         let oid = ber::decode_oid(pair.read_asn_objectidentifier()?.as_bytes()).ok_or(Malformed)?;
         check_framing(pair.clone())?;
+
         let value = pair.next().and_then(|value| convert(value, owner)).unwrap_or_else(|| {
             undecodable += 1;
             SnmpValue::Null
         });
         varbinds.push(VarBind { oid, value });
     }
+
     Ok((varbinds, undecodable))
 }
 
-/// How many variable bindings there are.
-fn count(mut reader: AsnReader<'_>) -> Result<usize, Malformed> {
+fn count_varbinds(mut reader: AsnReader<'_>) -> Result<usize, Malformed> {
     let mut count = 0;
     while reader.bytes_left() > 0 {
         reader.read_raw(ber::SEQUENCE)?;
@@ -317,8 +329,8 @@ impl ResponsePdu<'_> {
     }
 
     /// The undecoded bindings, if they are exactly what the prepared request expects.
-    pub(crate) fn match_prepared(&self, question: &PreparedRequest) -> Option<MatchedVarBinds> {
-        let as_expected = self.error_status == 0 && question.matches(self.varbinds);
+    pub(crate) fn match_prepared(&self, request: &PreparedRequest) -> Option<MatchedVarBinds> {
+        let as_expected = self.error_status == 0 && request.matches(self.varbinds);
         as_expected.then(|| MatchedVarBinds::from_checked(self.varbinds))
     }
 
@@ -337,7 +349,7 @@ fn check_framing(mut pair: AsnReader<'_>) -> Result<(), Malformed> {
     Ok(())
 }
 
-/// Our value for snmp2's; `None` for what no variable binding may hold.
+/// Converts a value of `snmp2`; `None` for a type that a variable binding must not hold.
 fn convert(value: snmp2::Value<'_>, owner: &Bytes) -> Option<SnmpValue> {
     use snmp2::Value as V;
     Some(match value {
@@ -363,8 +375,8 @@ fn convert(value: snmp2::Value<'_>, owner: &Bytes) -> Option<SnmpValue> {
 /// True if a response with this version and community belongs to a request under `credential`.
 pub(crate) fn matches_credential(credential: &Credential, v1: bool, community: &[u8]) -> bool {
     match credential {
-        Credential::V1(own) => v1 && own.as_bytes() == community,
-        Credential::V2c(own) => !v1 && own.as_bytes() == community,
+        Credential::V1(expected) => v1 && expected.as_bytes() == community,
+        Credential::V2c(expected) => !v1 && expected.as_bytes() == community,
         Credential::V3(_) => false,
     }
 }

@@ -21,50 +21,57 @@ use crate::codec::value::{SnmpRequest, SnmpResponse, SnmpValue, VarBind};
 #[derive(Debug)]
 pub struct PreparedRequest {
     pub(crate) pdu: EncodedPdu,
-    /// The object identifiers of the answer in their order, as elements of BER; an empty one stands for any name.
+    /// The OIDs that the response should contain, in order, as BER elements. An empty one matches any OID.
     names: Box<[u8]>,
 }
 
 impl PreparedRequest {
-    /// `names`: of the variable bindings that the answer should have, in their order; `None` for any.
+    /// `names` are the OIDs of the variable bindings that the response should have, in order; `None` matches any OID.
     pub fn new(request: &SnmpRequest, names: impl Iterator<Item = Option<Oid>>) -> PreparedRequest {
-        let mut octets = Vec::new();
+        let mut encoded = Vec::new();
         for name in names {
             match name {
-                Some(name) => ber::object_identifier(&mut octets, &name),
-                None => octets.extend_from_slice(&[ber::OBJECT_IDENTIFIER, 0]),
+                Some(name) => ber::object_identifier(&mut encoded, &name),
+                None => encoded.extend_from_slice(&[ber::OBJECT_IDENTIFIER, 0]),
             }
         }
-        PreparedRequest { pdu: EncodedPdu::new(request, false), names: octets.into_boxed_slice() }
+
+        PreparedRequest { pdu: EncodedPdu::new(request, false), names: encoded.into_boxed_slice() }
     }
 
     /// True if this is the encoding of exactly that request.
     #[cfg(any(test, feature = "test-support"))]
     pub fn encodes(&self, request: &SnmpRequest) -> bool {
-        let written = |pdu: &EncodedPdu| {
+        let to_bytes = |pdu: &EncodedPdu| {
             let mut out = Vec::new();
             pdu.write(&mut out, ber::MIN_REQUEST_ID);
             out
         };
-        written(&self.pdu) == written(&EncodedPdu::new(request, false))
+        to_bytes(&self.pdu) == to_bytes(&EncodedPdu::new(request, false))
     }
 
     /// True if the bindings are exactly the expected OIDs in order, each with a valid value. Where any OID is
     /// allowed, an exception is allowed too.
     pub(crate) fn matches(&self, varbinds: &[u8]) -> bool {
-        let (mut names, mut rest) = (&*self.names, varbinds);
-        while let Some((_, name, more)) = element(names) {
-            let Some((ber::SEQUENCE, pair, behind)) = element(rest) else { return false };
-            let Some((ber::OBJECT_IDENTIFIER, came, value)) = element(pair) else { return false };
-            let fits = match name.is_empty() {
-                true => ber::decode_oid(came).is_some() && is_valid_value(value, true),
-                false => came == name && is_valid_value(value, false),
+        let mut names = &*self.names;
+        let mut rest = varbinds;
+        while let Some((_, expected, later_names)) = split_element(names) {
+            let Some((ber::SEQUENCE, pair, later_varbinds)) = split_element(rest) else { return false };
+            let Some((ber::OBJECT_IDENTIFIER, received, value)) = split_element(pair) else { return false };
+
+            let is_match = if expected.is_empty() {
+                ber::decode_oid(received).is_some() && is_valid_value(value, true)
+            } else {
+                received == expected && is_valid_value(value, false)
             };
-            if !fits {
+            if !is_match {
                 return false;
             }
-            (names, rest) = (more, behind);
+
+            names = later_names;
+            rest = later_varbinds;
         }
+
         rest.is_empty()
     }
 }
@@ -81,44 +88,45 @@ impl MatchedVarBinds {
 
     /// For simulated devices: encodes the response, if it matches the prepared request.
     #[cfg(any(test, feature = "test-support"))]
-    pub fn from_response(question: &PreparedRequest, response: &SnmpResponse) -> Option<MatchedVarBinds> {
+    pub fn from_response(request: &PreparedRequest, response: &SnmpResponse) -> Option<MatchedVarBinds> {
         let varbinds = encode(&response.varbinds);
-        (response.error_status == 0 && question.matches(&varbinds))
-            .then(|| MatchedVarBinds::from_checked(&varbinds))
+        let is_match = response.error_status == 0 && request.matches(&varbinds);
+        is_match.then(|| MatchedVarBinds::from_checked(&varbinds))
     }
 
-    /// The values in their order.
+    /// The values, in the order of the response.
     pub fn values(&self) -> impl Iterator<Item = ValueRef<'_>> {
         let mut rest = &*self.0;
         std::iter::from_fn(move || {
-            let (_, pair, behind) = element(rest)?;
-            let (_, _, value) = element(pair)?;
-            rest = behind;
+            let (_, pair, after) = split_element(rest)?;
+            let (_, _, value) = split_element(pair)?;
+            rest = after;
             Some(ValueRef::read(value))
         })
     }
 
-    /// The same as any answer is decoded.
+    /// Decodes all bindings, with the same result as the general decoder.
     pub fn decode(&self) -> SnmpResponse {
         SnmpResponse { varbinds: decode(&self.0), error_status: 0, error_index: 0 }
     }
 
     /// Decodes only the bindings at these positions.
-    pub fn decode_range(&self, places: Range<usize>) -> Vec<VarBind> {
+    pub fn decode_range(&self, positions: Range<usize>) -> Vec<VarBind> {
         let mut rest = &*self.0;
         let mut skip = |count: usize| {
             for _ in 0..count {
-                rest = element(rest).map_or(&[], |(_, _, behind)| behind);
+                rest = split_element(rest).map_or(&[], |(_, _, after)| after);
             }
             rest
         };
-        let from = skip(places.start);
-        let behind = skip(places.len());
-        decode(&from[..from.len() - behind.len()])
+
+        let from = skip(positions.start);
+        let after = skip(positions.len());
+        decode(&from[..from.len() - after.len()])
     }
 }
 
-/// The names and values were found sound, so nothing is left out.
+/// Decodes bindings that [`PreparedRequest::matches`] has checked, so this cannot fail or drop a value.
 fn decode(contents: &[u8]) -> Vec<VarBind> {
     message::decode_varbinds(contents).map(|(varbinds, _)| varbinds).unwrap_or_default()
 }
@@ -126,46 +134,42 @@ fn decode(contents: &[u8]) -> Vec<VarBind> {
 /// A borrowed value. The numbers and short strings that a repeated read requests are not copied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ValueRef<'a> {
-    /// INTEGER, Counter32, Gauge32 and Counter64 up to 2^63-1: what counts as a number.
+    /// An INTEGER, Counter32 or Gauge32, or a Counter64 up to 2^63-1.
     Number(i64),
     /// A Counter64 above 2^63-1.
     LargeCounter(u64),
-    /// OCTET STRING.
     Octets(&'a [u8]),
-    /// Opaque.
     Opaque(&'a [u8]),
     /// Contents octets of an OBJECT IDENTIFIER.
     EncodedOid(&'a [u8]),
     /// Arcs of a decoded OBJECT IDENTIFIER.
     OidArcs(&'a [u32]),
-    /// What is neither: an address, a time, an exception.
+    /// An IP address, TimeTicks, NULL or an exception.
     Other(OtherValue),
 }
 
 /// A value that is neither a number, a string nor an OID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum OtherValue {
-    /// IpAddress.
     Address([u8; 4]),
-    /// TimeTicks.
     Ticks(u32),
     /// NULL and the exceptions.
     Nothing,
 }
 
 impl<'a> ValueRef<'a> {
-    /// Of a value element that is sound, whatever follows it.
+    /// Reads the valid value element at the start of `element`, and ignores any bytes after it.
     pub fn read(element: &'a [u8]) -> ValueRef<'a> {
         use snmp2::Value as V;
         match AsnReader::from_bytes(element).next() {
             Some(V::Integer(n)) => ValueRef::Number(n),
             Some(V::Counter32(n) | V::Unsigned32(n)) => ValueRef::Number(i64::from(n)),
-            Some(V::Counter64(n)) => ValueRef::of_counter(n),
+            Some(V::Counter64(n)) => ValueRef::from_counter64(n),
             Some(V::OctetString(octets)) => ValueRef::Octets(octets),
             Some(V::Opaque(octets)) => ValueRef::Opaque(octets),
-            // Its contents stand behind tag and length, as `element` reads them.
+            // The contents follow the tag and the length, as `split_element` reads them.
             Some(V::ObjectIdentifier(_)) => {
-                ValueRef::EncodedOid(self::element(element).map_or(&[], |(_, name, _)| name))
+                ValueRef::EncodedOid(split_element(element).map_or(&[], |(_, contents, _)| contents))
             }
             Some(V::IpAddress(octets)) => ValueRef::Other(OtherValue::Address(octets)),
             Some(V::Timeticks(n)) => ValueRef::Other(OtherValue::Ticks(n)),
@@ -173,7 +177,7 @@ impl<'a> ValueRef<'a> {
         }
     }
 
-    /// An integer of any type; text is none.
+    /// The value of a [`ValueRef::Number`]. Text is not parsed as a number.
     pub fn number(self) -> Option<i64> {
         match self {
             ValueRef::Number(n) => Some(n),
@@ -182,7 +186,7 @@ impl<'a> ValueRef<'a> {
         }
     }
 
-    /// The octets of a text.
+    /// The bytes of an OCTET STRING or Opaque.
     pub fn octets(self) -> Option<&'a [u8]> {
         match self {
             ValueRef::Octets(octets) | ValueRef::Opaque(octets) => Some(octets),
@@ -191,7 +195,7 @@ impl<'a> ValueRef<'a> {
         }
     }
 
-    /// What an object identifier says.
+    /// The value of an OBJECT IDENTIFIER.
     pub fn object_id(self) -> Option<Oid> {
         match self {
             ValueRef::EncodedOid(contents) => ber::decode_oid(contents),
@@ -204,12 +208,12 @@ impl<'a> ValueRef<'a> {
         }
     }
 
-    fn of_counter(n: u64) -> ValueRef<'a> {
+    fn from_counter64(n: u64) -> ValueRef<'a> {
         i64::try_from(n).map_or(ValueRef::LargeCounter(n), ValueRef::Number)
     }
 }
 
-/// The same for the same value, however it lies.
+/// A value has the same hash whether it is encoded or decoded.
 impl Hash for ValueRef<'_> {
     fn hash<H: Hasher>(&self, state: &mut H) {
         match self {
@@ -228,7 +232,7 @@ impl<'a> From<&'a SnmpValue> for ValueRef<'a> {
         match value {
             SnmpValue::Integer(n) => ValueRef::Number(*n),
             SnmpValue::Counter32(n) | SnmpValue::Gauge32(n) => ValueRef::Number(i64::from(*n)),
-            SnmpValue::Counter64(n) => ValueRef::of_counter(*n),
+            SnmpValue::Counter64(n) => ValueRef::from_counter64(*n),
             SnmpValue::OctetString(octets) => ValueRef::Octets(octets),
             SnmpValue::Opaque(octets) => ValueRef::Opaque(octets),
             SnmpValue::ObjectId(oid) => ValueRef::OidArcs(oid.arcs()),
@@ -242,21 +246,23 @@ impl<'a> From<&'a SnmpValue> for ValueRef<'a> {
     }
 }
 
-/// Tag, contents and what follows of the first element, in the forms that devices send; the rest is for the general decoder.
-fn element(octets: &[u8]) -> Option<(u8, &[u8], &[u8])> {
-    let (length, from) = match octets {
+/// Splits off the first element: returns its tag, its contents and the bytes after it. Handles only the length forms
+/// that devices send, and leaves the others to the general decoder.
+fn split_element(octets: &[u8]) -> Option<(u8, &[u8], &[u8])> {
+    let (length, start) = match octets {
         [_, length @ 0..=0x7f, ..] => (usize::from(*length), 2),
         [_, 0x81, length, ..] => (usize::from(*length), 3),
         [_, 0x82, high, low, ..] => (usize::from(*high) << 8 | usize::from(*low), 4),
         _ => return None,
     };
-    let contents = octets.get(from..from + length)?;
-    Some((octets[0], contents, &octets[from + length..]))
+
+    let contents = octets.get(start..start + length)?;
+    Some((octets[0], contents, &octets[start + length..]))
 }
 
-/// True for exactly one element that decodes to a value, or to an exception if `exceptions` is set.
-fn is_valid_value(value: &[u8], exceptions: bool) -> bool {
-    let Some((tag, contents, [])) = element(value) else { return false };
+/// True for exactly one element that decodes to a value, or to an exception if `allow_exceptions` is set.
+fn is_valid_value(value: &[u8], allow_exceptions: bool) -> bool {
+    let Some((tag, contents, [])) = split_element(value) else { return false };
     match tag {
         // INTEGER, Counter32, Gauge32, TimeTicks, Counter64.
         ber::INTEGER | 0x41 | 0x42 | 0x43 | 0x46 => (1..=8).contains(&contents.len()),
@@ -264,7 +270,7 @@ fn is_valid_value(value: &[u8], exceptions: bool) -> bool {
         ber::OBJECT_IDENTIFIER => ber::decode_oid(contents).is_some(),
         0x40 => contents.len() == 4,
         // noSuchObject, noSuchInstance, endOfMibView.
-        0x80..=0x82 => exceptions && contents.is_empty(),
+        0x80..=0x82 => allow_exceptions && contents.is_empty(),
         _ => false,
     }
 }
@@ -276,7 +282,7 @@ impl SnmpValue {
             SnmpValue::Integer(n) => ber::integer(out, ber::INTEGER, *n),
             SnmpValue::OctetString(octets) => ber::octet_string(out, octets),
             SnmpValue::Null => ber::primitive(out, 5, &[]),
-            // Some devices send such a one, and it is not 0.0.
+            // Some devices send an empty OID, which must not become 0.0.
             SnmpValue::ObjectId(oid) if oid.arcs().is_empty() => {
                 ber::primitive(out, ber::OBJECT_IDENTIFIER, &[])
             }
@@ -294,7 +300,7 @@ impl SnmpValue {
     }
 }
 
-/// What a device would send.
+/// Encodes bindings as a device would send them.
 #[cfg(any(test, feature = "test-support"))]
 pub(crate) fn encode(varbinds: &[VarBind]) -> Vec<u8> {
     let mut out = Vec::new();
@@ -316,7 +322,7 @@ mod tests {
         text.parse().unwrap()
     }
 
-    fn question() -> PreparedRequest {
+    fn prepared_request() -> PreparedRequest {
         let oids = vec![oid("1.3.6.1.2.1.1"), oid("1.3.6.1.2.1.2")];
         let names = [Some(oid("1.3.6.1.2.1.1.5.0")), None];
         PreparedRequest::new(&SnmpRequest::GetNext(oids), names.into_iter())
@@ -328,9 +334,10 @@ mod tests {
     }
 
     #[test]
-    fn only_what_is_expected_is_taken_undecoded() {
+    fn only_the_expected_bindings_match_a_prepared_request() {
         let name = "1.3.6.1.2.1.1.5.0";
         let one = || SnmpValue::Integer(1);
+
         for (response, expected) in [
             (answer((name, one()), ("1.3.6.1.4.1.9", SnmpValue::EndOfMibView)), true),
             (answer((name, one()), (name, SnmpValue::OctetString(vec![7; 300].into()))), true),
@@ -338,45 +345,55 @@ mod tests {
             (answer((name, SnmpValue::NoSuchInstance), (name, one())), false),
             (answer((name, SnmpValue::Null), (name, one())), false),
         ] {
-            let heard = MatchedVarBinds::from_response(&question(), &response);
-            assert_eq!(heard.is_some(), expected, "{response:?}");
-            assert!(heard.is_none_or(|heard| heard.decode() == response));
+            let matched = MatchedVarBinds::from_response(&prepared_request(), &response);
+            assert_eq!(matched.is_some(), expected, "{response:?}");
+            assert!(matched.is_none_or(|matched| matched.decode() == response));
         }
+
         let mut longer = answer((name, one()), (name, one()));
         longer.varbinds.push(longer.varbinds[0].clone());
-        assert_eq!(MatchedVarBinds::from_response(&question(), &longer), None, "more than was asked for");
+        assert_eq!(
+            MatchedVarBinds::from_response(&prepared_request(), &longer),
+            None,
+            "more than was asked for"
+        );
         longer.varbinds.truncate(1);
-        assert_eq!(MatchedVarBinds::from_response(&question(), &longer), None, "less");
+        assert_eq!(
+            MatchedVarBinds::from_response(&prepared_request(), &longer),
+            None,
+            "fewer than were asked for"
+        );
     }
 
     proptest! {
-        /// What passes is decoded alike by both, whatever octets it is made of.
+        /// Bindings that match give the same values on the fast path as in the general decoder, whatever their bytes.
         #[test]
-        fn what_is_taken_undecoded_decodes_alike(
+        fn fast_path_and_general_decoder_give_the_same_values(
             octets in prop::collection::vec(any::<u8>(), 0..40),
             tag in prop::sample::select(vec![2u8, 4, 5, 6, 0x40, 0x41, 0x42, 0x43, 0x44, 0x46, 0x80, 0x81, 0x82, 0x30]),
             cut in 0usize..3,
         ) {
             let names = [oid("1.3.6.1.2.1.1.5.0"), oid("1.3.6.1.2.1.1.6.0")];
-            let question = PreparedRequest::new(&SnmpRequest::Get(names.to_vec()), names.iter().cloned().map(Some));
+            let request = PreparedRequest::new(&SnmpRequest::Get(names.to_vec()), names.iter().cloned().map(Some));
             let pairs = [(names[0].clone(), tag, octets.clone()), (names[1].clone(), ber::INTEGER, vec![1])];
             let mut varbinds = crate::fuzz::bindings(&pairs);
             varbinds.truncate(varbinds.len() - cut);
+
             let general = message::decode_varbinds(&varbinds);
-            if question.matches(&varbinds) {
+            if request.matches(&varbinds) {
                 let (general, undecodable) = general.unwrap();
                 prop_assert_eq!(undecodable, 0);
-                let seen: Vec<ValueRef<'_>> = general.iter().map(|varbind| ValueRef::from(&varbind.value)).collect();
-                let heard = MatchedVarBinds::from_checked(&varbinds);
-                for (quick, slow) in heard.values().zip(seen) {
-                    match (quick, slow) {
+                let general_values: Vec<ValueRef<'_>> = general.iter().map(|varbind| ValueRef::from(&varbind.value)).collect();
+                let matched = MatchedVarBinds::from_checked(&varbinds);
+                for (fast, general_value) in matched.values().zip(general_values) {
+                    match (fast, general_value) {
                         (ValueRef::EncodedOid(name), ValueRef::OidArcs(arcs)) => {
                             prop_assert_eq!(ber::decode_oid(name).unwrap().arcs().to_vec(), arcs.to_vec());
                         }
-                        (quick, slow) => prop_assert_eq!(quick, slow),
+                        (fast, general_value) => prop_assert_eq!(fast, general_value),
                     }
                 }
-                prop_assert_eq!(heard.values().count(), 2);
+                prop_assert_eq!(matched.values().count(), 2);
             }
         }
     }

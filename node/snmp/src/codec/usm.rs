@@ -92,10 +92,12 @@ fn key_len(cipher: PrivProtocol) -> usize {
     }
 }
 
-/// Ku of a password (RFC 3414 appendix A.2.1). An empty one, which `Credential` refuses, hashes nothing.
+/// Derives Ku from a password (RFC 3414 appendix A.2.1). An empty password, which `Credential` refuses, hashes
+/// nothing.
 pub(crate) fn master_key(protocol: AuthProtocol, password: &[u8]) -> MasterKey {
     // A buffer that holds whole repetitions, so that the digest is fed in large pieces.
     let repeated = Zeroizing::new(password.repeat(4096_usize.div_ceil(password.len().max(1))));
+
     MasterKey(Zeroizing::new(with_hash!(protocol, H => {
         let mut hash = H::new();
         let mut left = if repeated.is_empty() { 0 } else { PASSWORD_HASH_BYTES };
@@ -115,7 +117,7 @@ fn localize(protocol: AuthProtocol, master: &[u8], engine_id: &[u8]) -> Zeroizin
     }))
 }
 
-/// Lengthens a localized privacy key to what the cipher takes.
+/// Lengthens a localized privacy key to the length that the cipher needs.
 fn extend(
     key: &mut Zeroizing<Vec<u8>>,
     wanted: usize,
@@ -124,6 +126,7 @@ fn extend(
     engine_id: &[u8],
 ) {
     let mut last = key.clone();
+
     while key.len() < wanted {
         last = match extension {
             KeyExtension::Blumenthal => {
@@ -133,6 +136,7 @@ fn extend(
         };
         key.extend_from_slice(&last);
     }
+
     key.truncate(wanted);
 }
 
@@ -150,7 +154,7 @@ pub(crate) struct LocalizedKeys {
 }
 
 impl LocalizedKeys {
-    /// Binds the user's master keys to an engine: microseconds, but for the Reeder extension milliseconds.
+    /// Binds the user's master keys to an engine. This takes microseconds, or milliseconds with the Reeder extension.
     pub(crate) fn localized(user: &UsmUser, engine_id: &[u8]) -> LocalizedKeys {
         let auth =
             user.auth().map(|(protocol, master)| (*protocol, localize(*protocol, &master.0, engine_id)));
@@ -162,34 +166,36 @@ impl LocalizedKeys {
             }
             _ => None,
         };
+
         LocalizedKeys { auth, privacy }
     }
 
-    /// Octets that msgAuthenticationParameters will have; 0 without authentication.
+    /// Length of msgAuthenticationParameters; 0 without authentication.
     pub(crate) fn digest_len(&self) -> usize {
         self.auth.as_ref().map_or(0, |(protocol, _)| digest_len(*protocol))
     }
 
-    /// Fills in the digest of a whole message whose digest, at `at`, is still zeroes.
-    pub(crate) fn sign(&self, message: &mut [u8], at: usize) {
+    /// Fills in the digest of a whole message. The digest, at offset `digest_at`, must still be zeroes.
+    pub(crate) fn sign(&self, message: &mut [u8], digest_at: usize) {
         if let Some((protocol, key)) = &self.auth {
             let len = digest_len(*protocol);
             let mac = hmac(*protocol, key, &[message]);
-            message[at..at + len].copy_from_slice(&mac[..len]);
+            message[digest_at..digest_at + len].copy_from_slice(&mac[..len]);
         }
     }
 
-    /// True when the digest at `at` is that of the message (RFC 3414 section 6.3.2). Copies nothing and leaves
-    /// the message alone: the digest is taken as if it were zeroes.
-    pub(crate) fn verify(&self, message: &[u8], at: usize, digest: &[u8]) -> bool {
+    /// True if `digest`, found at offset `digest_at`, is the digest of the message (RFC 3414 section 6.3.2). The
+    /// message is neither copied nor changed: zeroes are hashed in place of the digest.
+    pub(crate) fn verify(&self, message: &[u8], digest_at: usize, digest: &[u8]) -> bool {
         let Some((protocol, key)) = &self.auth else { return false };
         let len = digest_len(*protocol);
-        if digest.len() != len || at + len > message.len() {
+        if digest.len() != len || digest_at + len > message.len() {
             return false;
         }
+
         let zeroes = [0; 48];
-        let mac = hmac(*protocol, key, &[&message[..at], &zeroes[..len], &message[at + len..]]);
-        // Every octet is looked at, so that time does not tell how many are right.
+        let mac = hmac(*protocol, key, &[&message[..digest_at], &zeroes[..len], &message[digest_at + len..]]);
+        // Compares every byte, so that timing does not reveal how many are right.
         mac[..len].iter().zip(digest).fold(0, |differ, (a, b)| differ | (a ^ b)) == 0
     }
 
@@ -198,7 +204,7 @@ impl LocalizedKeys {
         self.privacy.is_some()
     }
 
-    /// Encrypts a scopedPDU in place (DES pads it); gives msgPrivacyParameters. `salt` must not repeat.
+    /// Encrypts a scopedPDU in place (DES pads it), and returns msgPrivacyParameters. `salt` must not repeat.
     pub(crate) fn encrypt(&self, boots: u32, time: u32, salt: u64, data: &mut Vec<u8>) -> [u8; 8] {
         let Some((cipher, key)) = &self.privacy else { return [0; 8] };
         let params = match cipher {
@@ -206,6 +212,7 @@ impl LocalizedKeys {
             PrivProtocol::Des => (u64::from(boots) << 32 | salt & 0xffff_ffff).to_be_bytes(),
             PrivProtocol::Aes128 | PrivProtocol::Aes192 | PrivProtocol::Aes256 => salt.to_be_bytes(),
         };
+
         match cipher {
             PrivProtocol::Des => {
                 data.resize(data.len().next_multiple_of(8), 0);
@@ -222,12 +229,12 @@ impl LocalizedKeys {
         params
     }
 
-    /// Decrypts an encryptedPDU in place; `false` when its shape is impossible. Whether the key was right shows
-    /// only in what comes out.
+    /// Decrypts an encryptedPDU in place; `false` if the length of `params` or `data` is impossible. A wrong key shows
+    /// only when the result is parsed.
     pub(crate) fn decrypt(&self, boots: u32, time: u32, params: &[u8], data: &mut [u8]) -> bool {
-        let (Some((cipher, key)), Ok(params)) = (&self.privacy, <[u8; 8]>::try_from(params)) else {
-            return false;
-        };
+        let Some((cipher, key)) = &self.privacy else { return false };
+        let Ok(params) = <[u8; 8]>::try_from(params) else { return false };
+
         match cipher {
             PrivProtocol::Des => {
                 if data.is_empty() || !data.len().is_multiple_of(8) {
@@ -247,11 +254,11 @@ impl LocalizedKeys {
     }
 }
 
-/// The full HMAC, in the first octets of the result.
+/// The full HMAC, in the first bytes of the result.
 fn hmac(protocol: AuthProtocol, key: &[u8], pieces: &[&[u8]]) -> [u8; 64] {
     let mut out = [0; 64];
     with_hash!(protocol, H => {
-        // A key of any length is taken, so this never fails.
+        // HMAC accepts a key of any length, so this never fails.
         if let Ok(mut mac) = <Hmac<H> as Mac>::new_from_slice(key) {
             for piece in pieces {
                 mac.update(piece);
@@ -263,11 +270,11 @@ fn hmac(protocol: AuthProtocol, key: &[u8], pieces: &[&[u8]]) -> [u8; 64] {
     out
 }
 
-/// RFC 3414 section 8.1.1.1: the last 8 octets of the key, exclusive or the salt.
+/// RFC 3414 section 8.1.1.1: the last 8 octets of the key, XORed with the salt.
 fn des_iv(key: &[u8], salt: [u8; 8]) -> GenericArray<u8, cbc::cipher::consts::U8> {
     let mut iv = salt;
-    for (octet, pre) in iv.iter_mut().zip(&key[8..16]) {
-        *octet ^= pre;
+    for (octet, pre_iv) in iv.iter_mut().zip(&key[8..16]) {
+        *octet ^= pre_iv;
     }
     iv.into()
 }
@@ -314,7 +321,7 @@ mod tests {
     const ENGINE: [u8; 12] = [0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 2];
 
     #[test]
-    fn password_to_key_of_rfc_3414_a_3() {
+    fn password_to_key_matches_rfc_3414_vectors() {
         for (protocol, ku, kul) in [
             (AuthProtocol::Md5, "9faf3283884e92834ebc9847d8edd963", "526f5eed9fcce26f8964c2930787d82b"),
             (
@@ -330,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn reeder_extension_of_its_draft() {
+    fn reeder_key_extension_matches_draft_vectors() {
         // draft-reeder-snmpv3-usm-3desede-00 appendix B: MD5 and SHA-1, "maplesyrup", the same engine.
         for (protocol, extended) in [
             (AuthProtocol::Md5, "526f5eed9fcce26f8964c2930787d82b 79eff44a90650ee0a3a40abfac5acc12"),
@@ -343,8 +350,8 @@ mod tests {
     }
 
     #[test]
-    fn hmac_of_rfc_4231() {
-        // Test case 2, that RFC 7860 rests on: key "Jefe", data "what do ya want for nothing?".
+    fn hmac_matches_rfc_4231_vectors() {
+        // Test case 2, on which RFC 7860 relies: key "Jefe", data "what do ya want for nothing?".
         for (protocol, mac) in [
             (AuthProtocol::Md5, "750c783e6ab0b503eaa86e310a5db738"),
             (AuthProtocol::Sha1, "effcdf6ae5eb2fa2d27416d5f184df9c259a7c79"),
@@ -367,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn aes_cfb_of_nist_sp_800_38a() {
+    fn aes_cfb_matches_nist_vectors() {
         // F.3.13, F.3.15 and F.3.17: CFB128 under 128, 192 and 256 bits, one IV, one first block.
         let iv: [u8; 16] = hex("000102030405060708090a0b0c0d0e0f").try_into().unwrap();
         let plain = hex("6bc1bee22e409f96e93d7e117393172a");
@@ -376,6 +383,7 @@ mod tests {
             run(&hex(key), &iv, &mut data);
             assert_eq!(data, hex(cipher));
         };
+
         check("2b7e151628aed2a6abf7158809cf4f3c", "3b3fd92eb72dad20333449f8e83cfb4a", aes_encrypt::<Aes128>);
         let key = "8e73b0f7da0e6452c810f32b809079e562f8ead2522c6b7b";
         check(key, "cdc80d6fddf18cab34c25909c99a4174", aes_encrypt::<Aes192>);
@@ -384,19 +392,19 @@ mod tests {
     }
 
     fn keys(auth: AuthProtocol, cipher: PrivProtocol, extension: KeyExtension) -> LocalizedKeys {
-        let parts = UsmConfig {
+        let config = UsmConfig {
             user: "u",
             auth: Some((auth, "maplesyrup")),
             privacy: Some((cipher, "pancakes and more")),
             extension,
             context: "",
         };
-        let Credential::V3(user) = Credential::v3(parts).unwrap() else { unreachable!() };
+        let Credential::V3(user) = Credential::v3(config).unwrap() else { unreachable!() };
         LocalizedKeys::localized(&user, &ENGINE)
     }
 
     #[test]
-    fn every_pair_signs_and_encrypts_back() {
+    fn every_auth_and_cipher_pair_round_trips() {
         use {AuthProtocol as A, KeyExtension as E, PrivProtocol as P};
         for auth in [A::Md5, A::Sha1, A::Sha224, A::Sha256, A::Sha384, A::Sha512] {
             for cipher in [P::Des, P::Aes128, P::Aes192, P::Aes256] {
@@ -424,7 +432,7 @@ mod tests {
     }
 
     #[test]
-    fn impossible_ciphertexts_are_refused() {
+    fn des_input_of_impossible_length_is_refused() {
         let keys = keys(AuthProtocol::Md5, PrivProtocol::Des, KeyExtension::Blumenthal);
         assert!(!keys.decrypt(1, 1, &[0; 8], &mut [0; 7]));
         assert!(!keys.decrypt(1, 1, &[0; 7], &mut [0; 8]));

@@ -1,8 +1,8 @@
 //! Search for the SNMPv3 context in which a device answers a user that has no context of its own.
 //!
-//! A device that keeps its objects in another context ignores a request, denies it, answers without a value, or sends a
-//! Report. The request then goes to each other known context once. The engine remembers the context that answered, so callers keep one
-//! credential for all devices.
+//! A device that keeps its objects in another context ignores a request, denies it, answers without a value, or sends
+//! a Report. The request then goes to each other known context once. The engine remembers the context that answered,
+//! so callers keep one credential for all devices.
 //!
 //! Invariant: a USM Report that rejects the user or a password ends the request, and silence starts a search only
 //! after the device has accepted the authentication password. If no context answers, the first one's result counts.
@@ -24,14 +24,22 @@ use crate::{JETDIRECT, RetryPolicy, SnmpAnswer, SnmpError, SnmpResponse, SnmpVal
 /// The default context, HP's, Toshiba's and Sharp's.
 const CONTEXTS: [&str; 4] = ["", JETDIRECT, "MFP", "mfpdirect"];
 
-/// The engine ID of each peer, and the position in [`CONTEXTS`] at which it answered last. Unlike the engine's clock
-/// and keys, that outlasts a failed request. A peer that is dropped at the limit costs another search.
-pub(crate) type ContextCache = BoundedMap<SocketAddr, (Bytes, usize), MAX_ENGINES>;
+/// The context in which each peer answered last. Unlike the engine's clock and keys, it outlasts a failed request. A
+/// peer that is evicted costs another search.
+pub(crate) type ContextCache = BoundedMap<SocketAddr, RememberedContext, MAX_ENGINES>;
+
+/// The context in which an engine answered last.
+#[derive(Default)]
+pub(crate) struct RememberedContext {
+    engine_id: Bytes,
+    /// An index into [`CONTEXTS`].
+    position: usize,
+}
 
 /// How a request failed in one context.
 #[derive(Clone)]
 pub(super) enum ContextMiss {
-    /// No answer, with the error that this gives.
+    /// No answer, with the error that results from it.
     Silence(SnmpError),
     /// authorizationError.
     Denied,
@@ -44,7 +52,7 @@ pub(super) enum ContextMiss {
 /// The progress of one request through the contexts.
 #[derive(Default)]
 pub(super) struct ContextSearch {
-    /// Contexts that have failed.
+    /// The number of contexts that have failed.
     failed: u8,
     /// Boxed, because every waiting request has this field, and few have a miss.
     first_miss: Option<Box<ContextMiss>>,
@@ -55,7 +63,7 @@ impl ContextSearch {
         (remembered.unwrap_or(0) + usize::from(self.failed)) % CONTEXTS.len()
     }
 
-    /// The context to ask in now.
+    /// The context to use for the next transmission.
     pub(super) fn context(&self, remembered: Option<usize>) -> &'static str {
         CONTEXTS[self.position(remembered)]
     }
@@ -63,8 +71,8 @@ impl ContextSearch {
 
 /// The position of the context in which this engine answered last.
 pub(super) fn remembered(cache: &mut ContextCache, peer: SocketAddr, engine_id: &Bytes) -> Option<usize> {
-    let (id, position) = cache.get(peer)?;
-    (*id == *engine_id).then_some(*position)
+    let entry = cache.get(peer)?;
+    (entry.engine_id == *engine_id).then_some(entry.position)
 }
 
 /// Whether an engine is HP's or Toshiba's, by the enterprise number in its ID (RFC 3411 section 5). It may ignore even
@@ -96,15 +104,15 @@ impl Exchange {
             }
         };
 
-        let is_valid = match user.auth() {
+        let is_user_valid = match user.auth() {
             Some(_) => self.verified == VerifiedPasswords::Authentication,
             None => self.discovered,
         };
         // After an encrypted request, a timeout means that the device did not answer discovery either.
-        let is_there =
+        let is_reachable =
             *failure != SnmpError::Timeout || (user.privacy().is_none() && self.phase == Phase::Request);
         // A read of a known device keeps its context. The next sweep searches again.
-        is_valid && is_there && (!has_answered_before || self.retry_policy == RetryPolicy::Normal)
+        is_user_valid && is_reachable && (!has_answered_before || self.retry_policy == RetryPolicy::Normal)
     }
 }
 
@@ -125,7 +133,7 @@ impl EngineCore {
         }
     }
 
-    /// Asks in the next context, or ends a search that has none left. False if no search applies to this miss.
+    /// Retries in the next context, or ends a search that has none left. False if no search applies to this miss.
     pub(super) fn search_contexts(&mut self, index: u32, miss: ContextMiss, now: u64) -> bool {
         let peer = self.table.slot(index).peer;
         let has_answered_before = self.remembered_context(peer).is_some();
@@ -133,19 +141,20 @@ impl EngineCore {
         if exchange.search.failed == 0 && !exchange.suspects_context(&miss, has_answered_before) {
             return false;
         }
-        let first = exchange.search.first_miss.get_or_insert(Box::new(miss)).clone();
+
+        let first_miss = exchange.search.first_miss.get_or_insert(Box::new(miss)).clone();
         exchange.search.failed += 1;
         if usize::from(exchange.search.failed) < CONTEXTS.len() {
             if exchange.phase == Phase::Discover {
                 exchange.phase = Phase::Request;
             }
-            exchange.streak = 0;
+            exchange.lossless_streak = 0;
             self.restart_slot(index);
             return true;
         }
 
         let ticket = exchange.ticket;
-        match *first {
+        match *first_miss {
             ContextMiss::Silence(failure) => self.fail(index, failure, now),
             ContextMiss::Unknown => self.fail(index, SnmpError::UnknownContext, now),
             ContextMiss::Empty(response) => self.end_search(index, ticket, response, now),
@@ -167,8 +176,8 @@ impl EngineCore {
         self.push_result(ticket, Ok(answer));
     }
 
-    /// Whether a response is the result of its request, whose context is then remembered. Otherwise the search has
-    /// gone on.
+    /// Returns true if the response is the result of its request, and then remembers its context. On false, the search
+    /// has moved on to the next context or has ended the request.
     pub(super) fn accept_context(&mut self, index: u32, pdu: &ResponsePdu<'_>, now: u64) -> bool {
         let slot = self.table.slot(index);
         let peer = slot.peer;
@@ -176,6 +185,7 @@ impl EngineCore {
         if exchange.user().is_none_or(|user| !user.context().is_empty()) {
             return true;
         }
+
         let failed = exchange.search.failed;
         if pdu.error_status == AUTHORIZATION_ERROR {
             return !self.search_contexts(index, ContextMiss::Denied, now);
@@ -190,7 +200,7 @@ impl EngineCore {
         if let Some(engine_id) = self.engine_id(peer) {
             let search = ContextSearch { failed, first_miss: None };
             let position = search.position(remembered(&mut self.contexts, peer, &engine_id));
-            *self.contexts.get_or_default(peer) = (engine_id, position);
+            *self.contexts.get_or_default(peer) = RememberedContext { engine_id, position };
         }
         true
     }

@@ -18,295 +18,322 @@ fn peer() -> SocketAddr {
 }
 
 fn user(auth: &str, privacy: Option<&str>) -> Arc<Credential> {
-    let parts = UsmConfig {
+    let config = UsmConfig {
         user: USER,
         auth: Some((AuthProtocol::Sha256, auth)),
         privacy: privacy.map(|password| (PrivProtocol::Aes128, password)),
         ..UsmConfig::default()
     };
-    Arc::new(Credential::v3(parts).unwrap())
+    Arc::new(Credential::v3(config).unwrap())
 }
 
-fn world_with(authority: SimUsmEngine) -> SnmpSim {
-    let weather = SimConditions { delay: (20_000, 20_000), ..SimConditions::default() };
-    let mut world = SnmpSim::new(SnmpOptions { rate: 0, seed: 1, ..SnmpOptions::default() }, weather);
-    world.devices.insert(peer(), SimAgent::new(AgentVersion::V3(authority)));
-    world
+fn sim_with(usm_engine: SimUsmEngine) -> SnmpSim {
+    let conditions = SimConditions { delay: (20_000, 20_000), ..SimConditions::default() };
+    let mut sim = SnmpSim::new(SnmpOptions { rate: 0, seed: 1, ..SnmpOptions::default() }, conditions);
+    sim.devices.insert(peer(), SimAgent::new(AgentVersion::V3(usm_engine)));
+    sim
 }
 
-/// Lets the device sleep until then.
-fn sleep(world: &mut SnmpSim, until: Duration) {
-    world.devices.get_mut(&peer()).unwrap().awake_at = until;
+/// Makes the device sleep until that time.
+fn sleep(sim: &mut SnmpSim, until: Duration) {
+    sim.devices.get_mut(&peer()).unwrap().awake_at = until;
 }
 
-/// Lets time pass in which a password may be changed.
-fn idle(world: &mut SnmpSim) {
-    world.now += Duration::from_secs(600);
+/// Lets enough time pass that the password may have been changed.
+fn idle(sim: &mut SnmpSim) {
+    sim.now += Duration::from_secs(600);
 }
 
-fn authority(world: &SnmpSim) -> &SimUsmEngine {
-    let AgentVersion::V3(authority) = &world.devices[&peer()].version else { unreachable!() };
-    authority
+fn usm_engine(sim: &SnmpSim) -> &SimUsmEngine {
+    let AgentVersion::V3(usm_engine) = &sim.devices[&peer()].version else { unreachable!() };
+    usm_engine
 }
 
-/// Whether the last packet did.
-fn names_user(world: &SnmpSim) -> bool {
-    world.last_datagram.windows(USER.len()).any(|part| part == USER.as_bytes())
+/// Whether the last packet contains the user name.
+fn names_user(sim: &SnmpSim) -> bool {
+    sim.last_datagram.windows(USER.len()).any(|part| part == USER.as_bytes())
 }
 
-fn begin(world: &mut SnmpSim, credential: &Arc<Credential>, retry_policy: RetryPolicy) {
-    let question = SnmpRequest::Get(vec!["1.3.6.1.2.1.1.1.0".parse().unwrap()]).into();
-    world.core.request(1, peer(), credential.clone(), &question, retry_policy);
+fn begin(sim: &mut SnmpSim, credential: &Arc<Credential>, retry_policy: RetryPolicy) {
+    let request = SnmpRequest::Get(vec!["1.3.6.1.2.1.1.1.0".parse().unwrap()]).into();
+    sim.core.request(1, peer(), credential.clone(), &request, retry_policy);
 }
 
-/// Asks patiently; gives what came of it, and how many packets named the user.
-fn ask(world: &mut SnmpSim, credential: &Arc<Credential>) -> (Result<(), SnmpError>, usize) {
-    begin(world, credential, RetryPolicy::WakeSleeping);
+/// Sends a request with `WakeSleeping`. Returns its result, and how many packets named the user.
+fn ask(sim: &mut SnmpSim, credential: &Arc<Credential>) -> (Result<(), SnmpError>, usize) {
+    begin(sim, credential, RetryPolicy::WakeSleeping);
+
     let mut named = 0;
     loop {
-        if let Some((_, result)) = world.core.poll_event() {
+        if let Some((_, result)) = sim.core.poll_event() {
             return (result.map(drop), named);
         }
-        let before = world.sent.len();
-        assert!(world.step(world.now + Duration::from_secs(600)));
-        named += usize::from(world.sent.len() > before && names_user(world));
+
+        let before = sim.sent.len();
+        assert!(sim.step(sim.now + Duration::from_secs(600)));
+        named += usize::from(sim.sent.len() > before && names_user(sim));
     }
 }
 
 #[test]
-fn a_device_that_sleeps_is_woken_before_it_hears_of_a_user() {
+fn sleeping_device_is_woken_by_discovery_before_the_user_is_sent() {
     let known = user(RIGHT, Some("private password"));
-    let mut world = world_with(SimUsmEngine::new(&known));
-    sleep(&mut world, Duration::from_millis(5_900));
-    // Whether the password is right, and the question.
-    assert_eq!(ask(&mut world, &known), (Ok(()), 2));
-    // The same user under new settings has proved nothing yet.
-    sleep(&mut world, Duration::MAX);
-    assert_eq!(ask(&mut world, &user(RIGHT, Some("private password"))), (Err(SnmpError::Timeout), 0));
-    sleep(&mut world, Duration::ZERO);
-    assert_eq!(ask(&mut world, &known), (Ok(()), 2));
-    // One that proved right is said at once, and not again to somebody who is silent.
-    sleep(&mut world, Duration::MAX);
-    idle(&mut world);
-    assert_eq!(ask(&mut world, &known), (Err(SnmpError::Timeout), 1));
-    assert_eq!(ask(&mut world, &known), (Err(SnmpError::Timeout), 0));
+    let mut sim = sim_with(SimUsmEngine::new(&known));
+
+    sleep(&mut sim, Duration::from_millis(5_900));
+    // Two packets name the user: the synchronisation and the request.
+    assert_eq!(ask(&mut sim, &known), (Ok(()), 2));
+
+    // A new credential for the same user has not been verified yet.
+    sleep(&mut sim, Duration::MAX);
+    assert_eq!(ask(&mut sim, &user(RIGHT, Some("private password"))), (Err(SnmpError::Timeout), 0));
+    sleep(&mut sim, Duration::ZERO);
+    assert_eq!(ask(&mut sim, &known), (Ok(()), 2));
+
+    // A verified password is sent at once, but is not resent to a silent device.
+    sleep(&mut sim, Duration::MAX);
+    idle(&mut sim);
+    assert_eq!(ask(&mut sim, &known), (Err(SnmpError::Timeout), 1));
+    assert_eq!(ask(&mut sim, &known), (Err(SnmpError::Timeout), 0));
 }
 
 #[test]
-fn a_password_that_was_right_is_said_twice_to_a_device_that_ignores_it() {
+fn formerly_valid_password_is_sent_twice_to_a_device_that_ignores_it() {
     let before = user(RIGHT, None);
-    let mut world = world_with(SimUsmEngine::new(&before));
-    assert_eq!(ask(&mut world, &before), (Ok(()), 2));
+    let mut sim = sim_with(SimUsmEngine::new(&before));
+    assert_eq!(ask(&mut sim, &before), (Ok(()), 2));
+
     let changed =
         SimUsmEngine { drops_wrong_digest: true, ..SimUsmEngine::new(&user("another password", None)) };
-    world.devices.insert(peer(), SimAgent::new(AgentVersion::V3(changed)));
-    idle(&mut world);
-    assert_eq!(ask(&mut world, &before), (Err(SnmpError::Ignored), 2));
-    assert_eq!(ask(&mut world, &before), (Err(SnmpError::Ignored), 1));
+    sim.devices.insert(peer(), SimAgent::new(AgentVersion::V3(changed)));
+    idle(&mut sim);
+
+    assert_eq!(ask(&mut sim, &before), (Err(SnmpError::Ignored), 2));
+    assert_eq!(ask(&mut sim, &before), (Err(SnmpError::Ignored), 1));
 }
 
 #[test]
-fn a_password_that_was_ignored_in_a_sweep_is_said_once_in_the_read_behind_it() {
+fn password_ignored_in_a_sweep_is_sent_once_in_the_following_read() {
     let before = user(RIGHT, None);
-    let mut world = world_with(SimUsmEngine::new(&before));
-    assert_eq!(ask(&mut world, &before), (Ok(()), 2));
+    let mut sim = sim_with(SimUsmEngine::new(&before));
+    assert_eq!(ask(&mut sim, &before), (Ok(()), 2));
+
     let changed =
         SimUsmEngine { drops_wrong_digest: true, ..SimUsmEngine::new(&user("another password", None)) };
-    world.devices.insert(peer(), SimAgent::new(AgentVersion::V3(changed)));
-    idle(&mut world);
-    begin(&mut world, &before, RetryPolicy::Normal);
-    assert_eq!(world.result().1.map(drop), Err(SnmpError::Ignored));
-    assert_eq!(ask(&mut world, &before), (Err(SnmpError::Ignored), 1));
-    assert_eq!(authority(&world).refused, 2);
+    sim.devices.insert(peer(), SimAgent::new(AgentVersion::V3(changed)));
+    idle(&mut sim);
+
+    begin(&mut sim, &before, RetryPolicy::Normal);
+    assert_eq!(sim.result().1.map(drop), Err(SnmpError::Ignored));
+    assert_eq!(ask(&mut sim, &before), (Err(SnmpError::Ignored), 1));
+    assert_eq!(usm_engine(&sim).refused, 2);
 }
 
-/// Which most devices cannot tell from noise, and so say nothing.
+/// Most devices cannot tell a wrongly encrypted request from noise, and so do not answer it.
 #[test]
-fn a_password_for_privacy_that_was_right_is_said_twice_and_then_once() {
+fn formerly_valid_privacy_password_is_sent_twice_and_then_once() {
     let before = user(RIGHT, Some("private password"));
-    let mut world = world_with(SimUsmEngine::new(&before));
-    assert_eq!(ask(&mut world, &before).0, Ok(()));
+    let mut sim = sim_with(SimUsmEngine::new(&before));
+    assert_eq!(ask(&mut sim, &before).0, Ok(()));
+
     let changed = SimUsmEngine::new(&user(RIGHT, Some("another private password")));
-    world.devices.insert(peer(), SimAgent::new(AgentVersion::V3(changed)));
-    idle(&mut world);
+    sim.devices.insert(peer(), SimAgent::new(AgentVersion::V3(changed)));
+    idle(&mut sim);
+
     for garbled in [2, 3] {
-        assert_eq!(ask(&mut world, &before).0, Err(SnmpError::Ignored));
-        assert_eq!(authority(&world).garbled, garbled);
+        assert_eq!(ask(&mut sim, &before).0, Err(SnmpError::Ignored));
+        assert_eq!(usm_engine(&sim).garbled, garbled);
     }
 }
 
 #[test]
-fn a_password_that_was_right_a_moment_ago_is_repeated_as_any_question() {
+fn recently_accepted_password_is_retransmitted_normally() {
     let known = user(RIGHT, Some("private password"));
-    let mut world = world_with(SimUsmEngine::new(&known));
-    assert_eq!(ask(&mut world, &known), (Ok(()), 2));
-    let AgentVersion::V3(device) = &mut world.devices.get_mut(&peer()).unwrap().version else {
-        unreachable!()
-    };
+    let mut sim = sim_with(SimUsmEngine::new(&known));
+    assert_eq!(ask(&mut sim, &known), (Ok(()), 2));
+
+    let AgentVersion::V3(device) = &mut sim.devices.get_mut(&peer()).unwrap().version else { unreachable!() };
     device.misses = 2;
-    assert_eq!(ask(&mut world, &known), (Ok(()), 3));
+    assert_eq!(ask(&mut sim, &known), (Ok(()), 3));
 }
 
 #[test]
-fn a_password_that_did_not_leave_this_machine_is_not_taken_for_wrong() {
+fn password_dropped_by_a_full_local_queue_is_not_considered_wrong() {
     let known = user(RIGHT, None);
-    let mut world = world_with(SimUsmEngine::new(&known));
-    begin(&mut world, &known, RetryPolicy::Normal);
-    // The question who it is arrives, and then its answer.
+    let mut sim = sim_with(SimUsmEngine::new(&known));
+    begin(&mut sim, &known, RetryPolicy::Normal);
+
+    // The discovery request arrives, and then its answer.
     let soon = Duration::from_millis(100);
-    (0..2).for_each(|_| assert!(world.step(world.now + soon)));
-    let until = world.now + soon;
-    sleep(&mut world, until);
-    assert!(world.step(until) && names_user(&world));
-    world.core.handle_queue_full(peer(), world.instant());
-    assert!(world.result().1.is_ok());
+    (0..2).for_each(|_| assert!(sim.step(sim.now + soon)));
+    let until = sim.now + soon;
+    sleep(&mut sim, until);
+    assert!(sim.step(until) && names_user(&sim));
+
+    sim.core.handle_queue_full(peer(), sim.instant());
+    assert!(sim.result().1.is_ok());
 }
 
 #[test]
-fn an_answer_that_comes_while_its_device_is_asked_who_it_is_counts() {
+fn late_answer_that_arrives_during_discovery_is_accepted() {
     let known = user(RIGHT, Some("private password"));
-    let mut world = world_with(SimUsmEngine::new(&known));
-    assert_eq!(ask(&mut world, &known), (Ok(()), 2));
-    idle(&mut world);
-    world.conditions.delay = (1_050_000, 1_050_000);
-    let before = world.sent.len();
-    assert_eq!(ask(&mut world, &known), (Ok(()), 1));
-    assert!(world.sent.len() > before + 1, "it was asked who it is");
+    let mut sim = sim_with(SimUsmEngine::new(&known));
+    assert_eq!(ask(&mut sim, &known), (Ok(()), 2));
+
+    idle(&mut sim);
+    sim.conditions.delay = (1_050_000, 1_050_000);
+    let before = sim.sent.len();
+    assert_eq!(ask(&mut sim, &known), (Ok(()), 1));
+    assert!(sim.sent.len() > before + 1, "a discovery was sent");
 }
 
 #[test]
-fn a_password_that_has_not_proved_right_is_sent_once_however_patient_the_request_is() {
-    let mut world =
-        world_with(SimUsmEngine { drops_wrong_digest: true, ..SimUsmEngine::new(&user(RIGHT, None)) });
+fn unverified_password_is_sent_once_even_when_waking_a_device() {
+    let mut sim =
+        sim_with(SimUsmEngine { drops_wrong_digest: true, ..SimUsmEngine::new(&user(RIGHT, None)) });
     for _ in 0..2 {
-        assert_eq!(ask(&mut world, &user("wrong password", None)), (Err(SnmpError::Ignored), 1));
+        assert_eq!(ask(&mut sim, &user("wrong password", None)), (Err(SnmpError::Ignored), 1));
     }
 }
 
 #[test]
-fn a_known_device_refuses_by_its_word_and_ignores_by_silence() {
+fn known_device_that_is_silent_gives_ignored_and_one_that_reports_gives_decryption() {
     let private = user(RIGHT, Some("private password"));
-    let mut silent = world_with(SimUsmEngine { misses: u32::MAX, ..SimUsmEngine::new(&private) });
+    let mut silent = sim_with(SimUsmEngine { misses: u32::MAX, ..SimUsmEngine::new(&private) });
     assert_eq!(ask(&mut silent, &private).0, Err(SnmpError::Ignored));
-    // One whose user has no privacy reports decryption errors.
-    let mut frank = world_with(SimUsmEngine::new(&user(RIGHT, None)));
-    assert_eq!(ask(&mut frank, &private).0, Err(SnmpError::Decryption));
+
+    // A device whose user has no privacy reports decryption errors.
+    let mut reporting = sim_with(SimUsmEngine::new(&user(RIGHT, None)));
+    assert_eq!(ask(&mut reporting, &private).0, Err(SnmpError::Decryption));
 }
 
-/// A first sweep over a hundred such devices, which loses so many of 1000 packets each way, and a trial of the user at all that
-/// it finds; gives how many let him in.
+/// Sweeps a hundred copies of `device` over a network that loses `lost` of 1000 packets each way, and tries the user
+/// at each one that is found. Returns the simulation and how many devices accepted the user.
 fn first_sweep(seed: u64, lost: u64, device: &SimUsmEngine, tried: &Arc<Credential>) -> (SnmpSim, usize) {
-    let weather = SimConditions { lost, delay: (5_000, 30_000), ..SimConditions::default() };
-    let mut world = SnmpSim::new(SnmpOptions { seed, ..SnmpOptions::default() }, weather);
+    let conditions = SimConditions { lost, delay: (5_000, 30_000), ..SimConditions::default() };
+    let mut sim = SnmpSim::new(SnmpOptions { seed, ..SnmpOptions::default() }, conditions);
     let peers: Vec<_> = (1..=100).map(|host| SocketAddr::from(([127, 2, 0, host], 1161))).collect();
     for peer in &peers {
-        let speaks = AgentVersion::V3(SimUsmEngine {
+        let version = AgentVersion::V3(SimUsmEngine {
             drops_wrong_digest: device.drops_wrong_digest,
             ..SimUsmEngine::new(&device.user)
         });
-        world.devices.insert(*peer, SimAgent::new(speaks));
+        sim.devices.insert(*peer, SimAgent::new(version));
     }
+
     let sweep =
         Sweep { peers: Box::new(peers.into_iter()), credentials: vec![tried.clone()], oids: Vec::new() };
-    let sweep = world.core.sweep(sweep);
-    let question = SnmpRequest::Get(vec!["1.3.6.1.2.1.1.1.0".parse().unwrap()]).into();
+    let sweep = sim.core.sweep(sweep);
+
+    let request = SnmpRequest::Get(vec!["1.3.6.1.2.1.1.1.0".parse().unwrap()]).into();
     let mut asked = 0;
-    for event in world.sweep_events(sweep) {
+    for event in sim.sweep_events(sweep) {
         if let SweepEvent::NeedsCredentials { peer, .. } = event {
-            world.core.request(asked, peer, tried.clone(), &question, RetryPolicy::Normal);
+            sim.core.request(asked, peer, tried.clone(), &request, RetryPolicy::Normal);
             asked += 1;
         }
     }
-    let let_in = (0..asked).filter(|_| world.result().1.is_ok()).count();
-    (world, let_in)
+
+    let accepted = (0..asked).filter(|_| sim.result().1.is_ok()).count();
+    (sim, accepted)
 }
 
 #[test]
-fn a_first_sweep_finds_devices_whose_packets_get_lost() {
+fn first_sweep_finds_most_v3_devices_despite_packet_loss() {
     let known = user(RIGHT, Some("private password"));
     let device = SimUsmEngine::new(&known);
     let found: Vec<_> = (1..=10).map(|seed| (seed, first_sweep(seed, 50, &device, &known).1)).collect();
-    // Three of a hundred are silent twice; ten are once.
+    // Of a hundred devices, ten are silent once and three are silent twice.
     assert!(found.iter().map(|(_, found)| found).sum::<usize>() >= 940, "by seed: {found:?}");
 }
 
 #[test]
-fn a_wrong_password_is_heard_once_and_where_packets_get_lost_twice_at_most() {
-    let (right, wrong) = (user(RIGHT, None), user("wrong password", None));
-    // Whoever says that it is wrong hears it again only if that was lost: one of twenty, of 300.
-    for (mute, lost, seeds, most) in
+fn wrong_password_is_sent_once_and_at_most_twice_with_packet_loss() {
+    let right = user(RIGHT, None);
+    let wrong = user("wrong password", None);
+
+    // A device that reports the wrong password gets it again only if its Report was lost: one in twenty, of 300.
+    for (drops_wrong_digest, lost, seeds, max_twice) in
         [(false, 0, 1..=1, 0), (true, 0, 1..=1, 0), (false, 50, 2..=4, 30), (true, 50, 2..=4, 300)]
     {
-        let (device, mut twice) = (SimUsmEngine { drops_wrong_digest: mute, ..SimUsmEngine::new(&right) }, 0);
+        let device = SimUsmEngine { drops_wrong_digest, ..SimUsmEngine::new(&right) };
+        let mut twice = 0;
         for seed in seeds {
-            let (world, let_in) = first_sweep(seed, lost, &device, &wrong);
-            let heard = world.devices.values().map(|device| match &device.version {
-                AgentVersion::V3(authority) => authority.refused,
+            let (sim, accepted) = first_sweep(seed, lost, &device, &wrong);
+
+            let refusals = sim.devices.values().map(|device| match &device.version {
+                AgentVersion::V3(usm_engine) => usm_engine.refused,
                 AgentVersion::V1 | AgentVersion::V2c | AgentVersion::V1AndV2c => 0,
             });
-            let heard: Vec<u32> = heard.collect();
-            let times = u32::from(lost == 0)..=2;
-            assert!(let_in == 0 && heard.iter().all(|heard| times.contains(heard)), "seed {seed}: {heard:?}");
-            twice += heard.iter().filter(|times| **times == 2).count();
-            let lines = world.core.path_stats(world.instant());
-            let is_blamed = lines.iter().any(|(_, line)| line.loss_per_mille > 0);
-            assert_eq!(is_blamed, lost > 0, "seed {seed}: silence is no loss");
+            let refusals: Vec<u32> = refusals.collect();
+            let allowed = u32::from(lost == 0)..=2;
+            assert!(
+                accepted == 0 && refusals.iter().all(|count| allowed.contains(count)),
+                "seed {seed}: {refusals:?}"
+            );
+            twice += refusals.iter().filter(|count| **count == 2).count();
+
+            let paths = sim.core.path_stats(sim.instant());
+            let shows_loss = paths.iter().any(|(_, path)| path.loss_per_mille > 0);
+            assert_eq!(shows_loss, lost > 0, "seed {seed}: silence is no loss");
         }
-        assert!(twice <= most, "{twice} heard it twice, mute: {mute}, lost: {lost}");
+        assert!(twice <= max_twice, "{twice} got it twice, silent: {drops_wrong_digest}, lost: {lost}");
     }
 }
 
 #[test]
-fn who_takes_nothing_in_the_clear_is_asked_with_privacy_from_the_start() {
+fn device_that_rejects_plaintext_is_synchronised_with_encryption() {
     let right = user(RIGHT, Some(RIGHT));
-    let strict = || world_with(SimUsmEngine { rejects_plaintext: true, ..SimUsmEngine::new(&right) });
+    let strict = || sim_with(SimUsmEngine { rejects_plaintext: true, ..SimUsmEngine::new(&right) });
+
     assert_eq!(ask(&mut strict(), &right).0, Ok(()));
     assert_eq!(ask(&mut strict(), &user(RIGHT, None)).0, Err(SnmpError::UnsupportedLevel));
-    let mut world = strict();
-    assert_eq!(ask(&mut world, &user("wrong password", Some(RIGHT))).0, Err(SnmpError::WrongDigest));
-    assert_eq!(authority(&world).refused, 1);
+
+    let mut sim = strict();
+    assert_eq!(ask(&mut sim, &user("wrong password", Some(RIGHT))).0, Err(SnmpError::WrongDigest));
+    assert_eq!(usm_engine(&sim).refused, 1);
 }
 
-/// An HP that has its objects in one context alone.
-fn world_with_context(user: &Arc<Credential>, context: &'static str, other: OtherContext) -> SnmpSim {
+/// An HP device that has its objects in only one context.
+fn sim_with_context(user: &Arc<Credential>, context: &'static str, other: OtherContext) -> SnmpSim {
     let engine_id = b"\x80\0\0\x0bsim".to_vec();
-    world_with(SimUsmEngine { engine_id, context: Some((context, other)), ..SimUsmEngine::new(user) })
+    sim_with(SimUsmEngine { engine_id, context: Some((context, other)), ..SimUsmEngine::new(user) })
 }
 
-fn error_status(world: &mut SnmpSim, user: &Arc<Credential>, policy: RetryPolicy) -> Result<u32, SnmpError> {
-    begin(world, user, policy);
-    world.result().1.map(|answer| answer.response.error_status)
+fn error_status(sim: &mut SnmpSim, user: &Arc<Credential>, policy: RetryPolicy) -> Result<u32, SnmpError> {
+    begin(sim, user, policy);
+    sim.result().1.map(|answer| answer.response.error_status)
 }
 
 #[test]
-fn a_valid_user_finds_the_context_of_a_device_and_keeps_it() {
+fn context_of_a_device_is_found_and_remembered() {
     use OtherContext::{Denies, IgnoresAll, IgnoresEncrypted, Reports};
     let known = user(RIGHT, Some("private password"));
     for context in ["Jetdirect", "MFP", "mfpdirect"] {
         for other in [IgnoresEncrypted, IgnoresAll, Denies, Reports] {
             for policy in [RetryPolicy::Normal, RetryPolicy::WakeSleeping] {
-                let mut world = world_with_context(&known, context, other);
-                assert_eq!(error_status(&mut world, &known, policy), Ok(0), "{context} {other:?} {policy:?}");
-                idle(&mut world);
-                assert_eq!(ask(&mut world, &known), (Ok(()), 1), "{context} {other:?} {policy:?}");
+                let mut sim = sim_with_context(&known, context, other);
+                assert_eq!(error_status(&mut sim, &known, policy), Ok(0), "{context} {other:?} {policy:?}");
+                idle(&mut sim);
+                assert_eq!(ask(&mut sim, &known), (Ok(()), 1), "{context} {other:?} {policy:?}");
             }
         }
     }
 }
 
 #[test]
-fn a_default_context_without_objects_starts_the_search() {
+fn default_context_without_objects_starts_the_search() {
     let known = user(RIGHT, Some("private password"));
-    let mut world = world_with_context(&known, "mfpdirect", OtherContext::HasNoObjects);
+    let mut sim = sim_with_context(&known, "mfpdirect", OtherContext::HasNoObjects);
 
-    begin(&mut world, &known, RetryPolicy::Normal);
-    let response = world.result().1.unwrap().response;
+    begin(&mut sim, &known, RetryPolicy::Normal);
+    let response = sim.result().1.unwrap().response;
 
     assert_ne!(response.varbinds[0].value, crate::SnmpValue::NoSuchObject);
 }
 
 #[test]
-fn without_a_known_context_the_first_result_counts() {
+fn first_result_counts_if_no_context_answers() {
     let known = user(RIGHT, Some("private password"));
     for (other, result) in [
         (OtherContext::Denies, Ok(16)),
@@ -314,21 +341,24 @@ fn without_a_known_context_the_first_result_counts() {
         (OtherContext::Reports, Err(SnmpError::UnknownContext)),
         (OtherContext::IgnoresEncrypted, Err(SnmpError::Decryption)),
     ] {
-        let mut world = world_with_context(&known, "other", other);
-        assert_eq!(error_status(&mut world, &known, RetryPolicy::Normal), result, "{other:?}");
+        let mut sim = sim_with_context(&known, "other", other);
+        assert_eq!(error_status(&mut sim, &known, RetryPolicy::Normal), result, "{other:?}");
     }
 }
 
 #[test]
-fn a_rejected_login_is_tried_in_no_other_context() {
-    let (right, wrong) = (user(RIGHT, None), user("wrong password", None));
+fn rejected_login_is_not_tried_in_other_contexts() {
+    let right = user(RIGHT, None);
+    let wrong = user("wrong password", None);
+
     for drops_wrong_digest in [false, true] {
         let context = Some(("MFP", OtherContext::Denies));
-        let mut world = world_with(SimUsmEngine { drops_wrong_digest, context, ..SimUsmEngine::new(&right) });
-        assert!(error_status(&mut world, &wrong, RetryPolicy::Normal).is_err());
-        assert_eq!(authority(&world).refused, 1);
+        let mut sim = sim_with(SimUsmEngine { drops_wrong_digest, context, ..SimUsmEngine::new(&right) });
+        assert!(error_status(&mut sim, &wrong, RetryPolicy::Normal).is_err());
+        assert_eq!(usm_engine(&sim).refused, 1);
     }
-    // It reports a decryption error: the synchronisation and one request.
-    let mut world = world_with(SimUsmEngine::new(&right));
-    assert_eq!(ask(&mut world, &user(RIGHT, Some(RIGHT))), (Err(SnmpError::Decryption), 2));
+
+    // This device reports a decryption error. Only the synchronisation and one request name the user.
+    let mut sim = sim_with(SimUsmEngine::new(&right));
+    assert_eq!(ask(&mut sim, &user(RIGHT, Some(RIGHT))), (Err(SnmpError::Decryption), 2));
 }

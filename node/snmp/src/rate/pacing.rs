@@ -18,12 +18,13 @@ pub(crate) struct RttEstimator {
 }
 
 impl RttEstimator {
-    /// Takes in a measurement that surely belongs to one transmission.
+    /// Adds a round trip. It must be known to belong to one particular transmission.
     pub(crate) fn sample(&mut self, micros: u64) {
         let sample = u32::try_from(micros.max(1)).unwrap_or(u32::MAX / 8).min(u32::MAX / 8);
         if self.smoothed == 0 {
             // RFC 6298 §2.2
-            (self.smoothed, self.variation) = (sample, sample / 2);
+            self.smoothed = sample;
+            self.variation = sample / 2;
         } else {
             // RFC 6298 §2.3: beta 1/4, alpha 1/8.
             self.variation = self.variation - self.variation / 4 + self.smoothed.abs_diff(sample) / 4;
@@ -51,14 +52,14 @@ impl RttEstimator {
 /// A limit on packets a second, strict except for a burst of [`BURST`].
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct PacketLimiter {
-    /// Nanoseconds between packets; 0 is no ceiling.
+    /// Nanoseconds between packets; 0 means no limit.
     interval: u64,
-    /// When the next packet would be due at an even pace, nanoseconds.
+    /// When the next packet would be due at an even pace, in nanoseconds.
     due: u64,
 }
 
-/// How far the even pace may be run ahead of, nanoseconds: at 500 packets a second that is 2 packets. Less, and
-/// a timer that wakes late (1 ms is tokio's grain) would cost rate.
+/// How far sending may run ahead of the even pace, in nanoseconds: at 500 packets a second that is 2 packets. With
+/// less, a timer that wakes late (tokio's resolution is 1 ms) would lower the rate.
 const BURST: u64 = 4_000_000;
 
 impl PacketLimiter {
@@ -85,17 +86,17 @@ impl PacketLimiter {
 
     /// Takes the permit for one packet, if one is available.
     pub(crate) fn try_acquire(&mut self, now: u64) -> bool {
-        let is_open = self.ready_at() <= now;
-        if is_open {
+        let is_available = self.ready_at() <= now;
+        if is_available {
             self.charge(1, now);
         }
-        is_open
+        is_available
     }
 
     /// Charges packets that were sent without a permit; later packets wait longer.
     pub(crate) fn charge(&mut self, packets: u32, now: u64) {
-        let taken = self.interval.saturating_mul(packets.into());
-        self.due = self.due.max(now * 1000).saturating_add(taken);
+        let cost = self.interval.saturating_mul(packets.into());
+        self.due = self.due.max(now * 1000).saturating_add(cost);
     }
 
     /// When the next permit is available, in microseconds.
@@ -121,7 +122,7 @@ impl SplitMix64 {
         z ^ z >> 31
     }
 
-    /// Evenly from `0..bound`; `bound` must not be 0.
+    /// A uniform draw from `0..bound`; `bound` must not be 0.
     pub(crate) fn below(&mut self, bound: u64) -> u64 {
         ((u128::from(self.next()) * u128::from(bound)) >> 64) as u64
     }
@@ -132,11 +133,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn estimate_follows_rfc_6298() {
+    fn rtt_estimate_follows_rfc_6298() {
         let mut rtt = RttEstimator::default();
         assert_eq!(rtt.timeout(), None);
+
         rtt.sample(100_000);
         assert_eq!(rtt.timeout(), Some(300_000));
+
         for _ in 0..100 {
             rtt.sample(100_000);
         }
@@ -144,21 +147,25 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_that_is_held_back_behind_another_is_not_asked_for_twice() {
+    fn request_timeout_keeps_a_margin_above_a_steady_round_trip() {
         let mut rtt = RttEstimator::default();
         assert_eq!(rtt.request_timeout(), None);
+
         (0..100).for_each(|_| rtt.sample(200_000));
-        let (timeout, time_limit) = (rtt.timeout().unwrap(), rtt.request_timeout().unwrap());
-        assert!(timeout < 210_000, "a steady line: {timeout}");
-        assert!((300_000..310_000).contains(&time_limit), "{time_limit}");
+        let timeout = rtt.timeout().unwrap();
+        let request_timeout = rtt.request_timeout().unwrap();
+        assert!(timeout < 210_000, "a steady path: {timeout}");
+        assert!((300_000..310_000).contains(&request_timeout), "{request_timeout}");
+
         rtt.sample(2_000_000);
-        assert!(rtt.request_timeout() > Some(1_000_000), "one that is not");
+        assert!(rtt.request_timeout() > Some(1_000_000), "an unsteady path");
     }
 
     #[test]
-    fn no_second_has_more_than_the_ceiling_and_its_burst() {
-        let mut ceiling = PacketLimiter::new(500);
-        let sent: Vec<u64> = (0..3_000_000).step_by(100).filter(|now| ceiling.try_acquire(*now)).collect();
+    fn limiter_allows_at_most_its_rate_plus_the_burst_in_any_second() {
+        let mut limiter = PacketLimiter::new(500);
+        let sent: Vec<u64> = (0..3_000_000).step_by(100).filter(|now| limiter.try_acquire(*now)).collect();
+
         for window in sent.windows(504) {
             assert!(
                 window[503] - window[0] >= 1_000_000,
@@ -171,38 +178,43 @@ mod tests {
     }
 
     #[test]
-    fn a_ceiling_may_lie_below_one_packet_a_second_and_rise_again() {
-        let mut ceiling = PacketLimiter::new(500);
-        assert!(ceiling.try_acquire(0));
-        ceiling.set_interval(Duration::from_secs(10), 0);
+    fn limit_can_drop_below_one_packet_a_second_and_rise_again() {
+        let mut limiter = PacketLimiter::new(500);
+        assert!(limiter.try_acquire(0));
+
+        limiter.set_interval(Duration::from_secs(10), 0);
         assert!(
-            !ceiling.try_acquire(9_000_000)
-                && ceiling.try_acquire(10_000_000)
-                && !ceiling.try_acquire(19_000_000)
+            !limiter.try_acquire(9_000_000)
+                && limiter.try_acquire(10_000_000)
+                && !limiter.try_acquire(19_000_000)
         );
-        ceiling.set_interval(Duration::from_millis(2), 19_000_000);
-        assert!(ceiling.try_acquire(19_000_000));
-        ceiling.set_interval(Duration::MAX, 19_000_000);
-        assert!(!ceiling.try_acquire(1_000_000_000_000));
-        ceiling.charge(2, 1_000_000_000_000);
-        assert!(!ceiling.try_acquire(1_000_000_000_000));
+
+        limiter.set_interval(Duration::from_millis(2), 19_000_000);
+        assert!(limiter.try_acquire(19_000_000));
+
+        limiter.set_interval(Duration::MAX, 19_000_000);
+        assert!(!limiter.try_acquire(1_000_000_000_000));
+        limiter.charge(2, 1_000_000_000_000);
+        assert!(!limiter.try_acquire(1_000_000_000_000));
     }
 
     #[test]
-    fn what_others_send_takes_its_place() {
-        let mut ceiling = PacketLimiter::new(500);
-        ceiling.charge(10, 1_000_000);
-        assert_eq!(ceiling.ready_at(), 1_000_000 + 10 * 2_000 - 4_000);
-        ceiling.set_interval(Duration::ZERO, 1_000_000);
-        assert!(ceiling.try_acquire(1_000_000), "without a ceiling there is room for all");
+    fn external_packets_delay_the_next_permit() {
+        let mut limiter = PacketLimiter::new(500);
+        limiter.charge(10, 1_000_000);
+        assert_eq!(limiter.ready_at(), 1_000_000 + 10 * 2_000 - 4_000);
+
+        limiter.set_interval(Duration::ZERO, 1_000_000);
+        assert!(limiter.try_acquire(1_000_000), "without a limit nothing waits");
     }
 
     #[test]
-    fn what_others_sent_at_a_slow_pace_holds_nobody_up_at_a_fast_one() {
-        let mut ceiling = PacketLimiter::new(1);
-        ceiling.charge(60, 1_000_000);
-        assert!(!ceiling.try_acquire(2_000_000));
-        ceiling.set_interval(Duration::from_millis(2), 2_000_000);
-        assert!(ceiling.try_acquire(2_000_000));
+    fn raising_the_rate_drops_the_delay_accrued_at_the_old_rate() {
+        let mut limiter = PacketLimiter::new(1);
+        limiter.charge(60, 1_000_000);
+        assert!(!limiter.try_acquire(2_000_000));
+
+        limiter.set_interval(Duration::from_millis(2), 2_000_000);
+        assert!(limiter.try_acquire(2_000_000));
     }
 }

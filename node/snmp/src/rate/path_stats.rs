@@ -38,24 +38,24 @@ const VOTE_INTERVAL: u64 = 60_000_000;
 /// RTT, loss and hop count of the path to a network, as measured from responses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PathStats {
-    /// Smoothed round trip of all who answer there, with the time that they take to answer.
+    /// Smoothed round trip of all responders in the network, including their processing time.
     pub rtt: Duration,
-    /// Of 1000 transmissions to those who answer, so many came to nothing, there or back.
+    /// How many of 1000 transmissions to responders were lost, in either direction.
     pub loss_per_mille: u16,
-    /// Routers in between; `None` where the answers' time to live does not tell.
+    /// The number of routers on the path; `None` if the TTL of the responses does not reveal it.
     pub hops: Option<u8>,
 }
 
 /// The measurements from one response.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct PathSample {
-    /// Its round trip, where it is known which transmission it answers.
+    /// The round trip, if the send time of the answered transmission is known.
     pub(crate) rtt: Option<u64>,
-    /// Transmissions before that one that the way is to blame for; `None` where that cannot be told.
+    /// Earlier transmissions that the path lost; `None` if that is unknown.
     pub(crate) lost: Option<u8>,
-    /// When the first transmission went out that counts, where it answers a request and no sweep.
+    /// When the first counted transmission was sent; `None` for a sweep's probe.
     pub(crate) asked_at: Option<u64>,
-    /// What was left of its time to live, or hop limit.
+    /// The response's remaining TTL or hop limit.
     pub(crate) ttl: Option<u8>,
 }
 
@@ -65,19 +65,19 @@ pub(crate) struct PathTable {
     networks: BoundedMap<IpNet, PathState, MAX_NETWORKS>,
     /// Requests queued for a congested path: at most one for each peer, and `SnmpOptions::window` in all.
     waiting: BTreeMap<IpNet, VecDeque<SlotRef>>,
-    /// The networks in `waiting`, by when the next request may go.
+    /// The networks in `waiting`, ordered by when their next request may be sent.
     due: BTreeSet<(u64, IpNet)>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
 struct PathState {
-    /// When the last answer came.
     last_response_at: u64,
     rtt: RttEstimator,
+    /// Recent transmissions to responders, and how many of them were lost (see [`LOSS_WINDOW`]).
     sent: u16,
     lost: u16,
     hops: HopVote,
-    /// Of the requests into it.
+    /// Rate controller of the requests into this network.
     pace: Aimd<ReadThroughput>,
 }
 
@@ -86,12 +86,13 @@ struct PathState {
 #[derive(Clone, Copy, Debug, Default)]
 struct HopVote {
     candidate: Option<u8>,
+    /// The votes by which `candidate` leads.
     lead: u8,
     /// Last octet of the address that voted last.
     last_voter: u8,
 }
 
-/// The network of an address, as it is remembered.
+/// The /24 or /64 of an address.
 fn network(ip: IpAddr) -> IpNet {
     match ip {
         IpAddr::V4(ip) => Ipv4Net::new_assert(ip, 24).trunc().into(),
@@ -117,6 +118,7 @@ impl PathTable {
             pace.on_sent(now);
             return true;
         }
+
         let waiting = self.waiting.entry(network).or_default();
         if waiting.is_empty() {
             self.due.insert((pace.ready_at(), network));
@@ -130,11 +132,13 @@ impl PathTable {
         loop {
             let (at, network) = *self.due.first().filter(|(at, _)| *at <= now)?;
             self.due.remove(&(at, network));
-            let open_at = self.networks.get_or_default(network).pace.ready_at();
-            if open_at > now {
-                self.due.insert((open_at, network));
+
+            let ready_at = self.networks.get_or_default(network).pace.ready_at();
+            if ready_at > now {
+                self.due.insert((ready_at, network));
                 continue;
             }
+
             let waiting = self.waiting.entry(network).or_default();
             let next = waiting.pop_front();
             if waiting.is_empty() {
@@ -146,54 +150,56 @@ impl PathTable {
         }
     }
 
-    /// When `next_waiting` may give one.
+    /// When `next_waiting` may return a request.
     pub(crate) fn next_at(&self) -> Option<u64> {
         self.due.first().map(|(at, _)| *at)
     }
 
     /// Records a response from a peer.
-    pub(crate) fn on_response(&mut self, peer: IpAddr, answer: PathSample, now: u64) {
-        let network = self.networks.get_or_default(network(peer));
-        if now > network.last_response_at + MAX_STATS_AGE {
-            *network = PathState { pace: network.pace, ..PathState::default() };
+    pub(crate) fn on_response(&mut self, peer: IpAddr, sample: PathSample, now: u64) {
+        let path = self.networks.get_or_default(network(peer));
+        if now > path.last_response_at + MAX_STATS_AGE {
+            *path = PathState { pace: path.pace, ..PathState::default() };
         }
-        network.record(host(peer), answer, now);
+        path.record(host(peer), sample, now);
     }
 
     /// Records a congestion signal for a request to this peer.
-    pub(crate) fn on_congestion(&mut self, peer: IpAddr, complaint: CongestionSignal, now: u64) {
-        self.networks.get_or_default(network(peer)).pace.on_congestion(complaint, now);
+    pub(crate) fn on_congestion(&mut self, peer: IpAddr, signal: CongestionSignal, now: u64) {
+        self.networks.get_or_default(network(peer)).pace.on_congestion(signal, now);
     }
 
     /// True if a request sent at that time exceeded the path's capacity, so that it does not count as a try.
     pub(crate) fn was_too_fast(&mut self, peer: IpAddr, sent_at: u64) -> bool {
-        self.networks.get(network(peer)).is_some_and(|network| network.pace.was_too_fast(sent_at))
+        self.networks.get(network(peer)).is_some_and(|path| path.pace.was_too_fast(sent_at))
     }
 
     /// The statistics, in no order. Networks without a measured round trip are left out.
     pub(crate) fn snapshot(&self, now: u64) -> Vec<(IpNet, PathStats)> {
-        let known =
-            self.networks.iter().filter(|(_, network)| now <= network.last_response_at + MAX_STATS_AGE);
-        known.filter_map(|(prefix, network)| Some((*prefix, network.stats()?))).collect()
+        let recent = self.networks.iter().filter(|(_, path)| now <= path.last_response_at + MAX_STATS_AGE);
+        recent.filter_map(|(prefix, path)| Some((*prefix, path.stats()?))).collect()
     }
 }
 
 impl PathState {
-    fn record(&mut self, host: u8, answer: PathSample, now: u64) {
-        if let Some(rtt) = answer.rtt {
+    fn record(&mut self, host: u8, sample: PathSample, now: u64) {
+        if let Some(rtt) = sample.rtt {
             self.rtt.sample(rtt);
         }
-        if let Some(lost) = answer.lost {
+
+        if let Some(lost) = sample.lost {
             self.sent += 1 + u16::from(lost);
             self.lost += u16::from(lost);
             if self.sent >= LOSS_WINDOW {
-                (self.sent, self.lost) = (self.sent / 2, self.lost / 2);
+                self.sent /= 2;
+                self.lost /= 2;
             }
-            if let Some(asked_at) = answer.asked_at {
+            if let Some(asked_at) = sample.asked_at {
                 self.pace.on_response(host, asked_at, lost, now);
             }
         }
-        if let Some(hops) = answer.ttl.and_then(hops) {
+
+        if let Some(hops) = sample.ttl.and_then(hops_from_ttl) {
             self.hops.vote(host, hops, now > self.last_response_at + VOTE_INTERVAL);
         }
         self.last_response_at = now;
@@ -206,25 +212,30 @@ impl PathState {
 }
 
 impl HopVote {
-    /// Records a device's hop count; `anew` lets the last voter vote again.
-    fn vote(&mut self, speaker: u8, hops: u8, anew: bool) {
-        let speaks = anew || self.last_voter != speaker || self.candidate.is_none();
-        self.last_voter = speaker;
-        let voice = u8::from(speaks);
+    /// Records a device's hop count. The last voter's next vote counts only if `may_repeat` is set.
+    fn vote(&mut self, voter: u8, hops: u8, may_repeat: bool) {
+        let counts = may_repeat || self.last_voter != voter || self.candidate.is_none();
+        let weight = u8::from(counts);
+        self.last_voter = voter;
+
         match self.candidate {
-            Some(most) if most == hops => self.lead = (self.lead + voice).min(MAX_VOTE_LEAD),
-            // Nobody has a second voice for the other distance.
-            _ if self.lead + voice <= 1 => (self.candidate, self.lead) = (Some(hops), 1),
-            _ => self.lead -= voice,
+            Some(candidate) if candidate == hops => self.lead = (self.lead + weight).min(MAX_VOTE_LEAD),
+            // No second vote supports the old candidate.
+            _ if self.lead + weight <= 1 => {
+                self.candidate = Some(hops);
+                self.lead = 1;
+            }
+            _ => self.lead -= weight,
         }
     }
 }
 
-/// Routers that an answer passed: each takes one off its time to live, which begins with one of a few values.
-fn hops(ttl: u8) -> Option<u8> {
-    // Only some old print servers begin with 32. Of what begins with 64, nothing gets here with so little.
-    let began = [32, 64, 128, 255].into_iter().find(|began| *began >= ttl)?;
-    Some(began - ttl).filter(|hops| *hops <= MAX_HOPS)
+/// The number of routers that a response passed: each decrements its TTL, which starts at one of a few values.
+fn hops_from_ttl(ttl: u8) -> Option<u8> {
+    // Only some old print servers start at 32. A packet that starts at 64 never arrives with so little left.
+    let initial = [32, 64, 128, 255].into_iter().find(|initial| *initial >= ttl)?;
+    let hops = initial - ttl;
+    (hops <= MAX_HOPS).then_some(hops)
 }
 
 #[cfg(test)]
@@ -244,181 +255,195 @@ mod tests {
         Ipv4Addr::new(10, 0, 0, host).into()
     }
 
-    fn from(ttl: u8) -> PathSample {
+    fn sample_with_ttl(ttl: u8) -> PathSample {
         PathSample { rtt: Some(20_000), lost: Some(0), asked_at: None, ttl: Some(ttl) }
     }
 
-    /// What is known of the only network, so long after the engine began.
-    fn line(lines: &PathTable, micros: u64) -> Option<PathStats> {
-        let known = lines.snapshot(micros);
-        assert!(known.iter().all(|(network, _)| network.to_string() == "10.0.0.0/24"), "{known:?}");
-        known.first().map(|(_, line)| *line)
+    /// The statistics of the only network, at this time since the engine started.
+    fn only_stats(paths: &PathTable, micros: u64) -> Option<PathStats> {
+        let all = paths.snapshot(micros);
+        assert!(all.iter().all(|(network, _)| network.to_string() == "10.0.0.0/24"), "{all:?}");
+        all.first().map(|(_, stats)| *stats)
     }
 
     #[test]
-    fn routers_are_counted_by_what_is_left_of_the_time_to_live() {
+    fn hop_count_is_derived_from_the_remaining_ttl() {
         for (ttl, routers) in
             [(64, 0), (61, 3), (33, 31), (128, 0), (120, 8), (255, 0), (250, 5), (32, 0), (30, 2)]
         {
-            assert_eq!(hops(ttl), Some(routers), "{ttl}");
+            assert_eq!(hops_from_ttl(ttl), Some(routers), "{ttl}");
         }
-        assert_eq!([90, 200].map(hops), [None; 2], "nobody is as far away");
+        assert_eq!([90, 200].map(hops_from_ttl), [None; 2], "more hops than is plausible");
     }
 
     #[test]
-    fn most_devices_say_how_far_it_is_and_not_who_says_most() {
-        let mut lines = PathTable::default();
-        (1..=5).for_each(|host| lines.on_response(ip(host), from(61), 0));
-        // The router before them answers for itself.
-        (0..300).for_each(|now| lines.on_response(ip(254), from(253), now));
-        assert_eq!(line(&lines, 0).unwrap().hops, Some(3));
-        (1..=5).for_each(|host| lines.on_response(ip(host), from(60), 0));
-        assert_eq!(line(&lines, 0).unwrap().hops, Some(4), "the way has changed");
+    fn hop_count_follows_most_devices_not_most_responses() {
+        let mut paths = PathTable::default();
+        (1..=5).for_each(|host| paths.on_response(ip(host), sample_with_ttl(61), 0));
+        // The router in front of them answers for itself.
+        (0..300).for_each(|now| paths.on_response(ip(254), sample_with_ttl(253), now));
+        assert_eq!(only_stats(&paths, 0).unwrap().hops, Some(3));
+
+        (1..=5).for_each(|host| paths.on_response(ip(host), sample_with_ttl(60), 0));
+        assert_eq!(only_stats(&paths, 0).unwrap().hops, Some(4), "the route has changed");
+
         let mut alone = PathTable::default();
         for ttl in [61, 61, 60] {
-            alone.on_response(ip(1), from(ttl), 0);
+            alone.on_response(ip(1), sample_with_ttl(ttl), 0);
         }
-        assert_eq!(line(&alone, 0).unwrap().hops, Some(4), "nobody says otherwise");
+        assert_eq!(only_stats(&alone, 0).unwrap().hops, Some(4), "no other device disagrees");
     }
 
     #[test]
-    fn what_is_old_is_forgotten() {
-        let mut lines = PathTable::default();
-        lines.on_response(ip(1), PathSample { lost: Some(1), ..from(64) }, HOUR);
-        assert_eq!(line(&lines, 5 * HOUR).unwrap().loss_per_mille, 500);
-        assert_eq!(line(&lines, 8 * HOUR), None);
-        lines.on_response(ip(1), from(64), 8 * HOUR);
-        assert_eq!(line(&lines, 8 * HOUR).unwrap().loss_per_mille, 0, "it begins anew");
+    fn stats_of_a_long_silent_network_expire() {
+        let mut paths = PathTable::default();
+        paths.on_response(ip(1), PathSample { lost: Some(1), ..sample_with_ttl(64) }, HOUR);
+        assert_eq!(only_stats(&paths, 5 * HOUR).unwrap().loss_per_mille, 500);
+        assert_eq!(only_stats(&paths, 8 * HOUR), None);
+
+        paths.on_response(ip(1), sample_with_ttl(64), 8 * HOUR);
+        assert_eq!(only_stats(&paths, 8 * HOUR).unwrap().loss_per_mille, 0, "the old samples are gone");
     }
 
     #[test]
-    fn who_is_silent_tells_nothing_and_who_answers_tells_what_was_lost() {
-        let weather = SimConditions { lost: 100, delay: (20_000, 20_000), ..SimConditions::default() };
-        let mut world =
-            SnmpSim::new(SnmpOptions { rate: 0, seed: 1, retries: 8, ..SnmpOptions::default() }, weather);
+    fn loss_is_measured_from_responders_and_not_from_silent_addresses() {
+        let conditions = SimConditions { lost: 100, delay: (20_000, 20_000), ..SimConditions::default() };
+        let mut sim =
+            SnmpSim::new(SnmpOptions { rate: 0, seed: 1, retries: 8, ..SnmpOptions::default() }, conditions);
         let peer = |host| SocketAddr::new(ip(host), 161);
         for host in 1..=100 {
-            world.devices.insert(peer(host), SimAgent { ttl: 62, ..SimAgent::new(AgentVersion::V2c) });
+            sim.devices.insert(peer(host), SimAgent { ttl: 62, ..SimAgent::new(AgentVersion::V2c) });
         }
         let public = Arc::new(Credential::v2c("public").unwrap());
-        let question = SnmpRequest::Get(vec!["1.3.6.1.2.1.1.1.0".parse().unwrap()]).into();
+        let request = SnmpRequest::Get(vec!["1.3.6.1.2.1.1.1.0".parse().unwrap()]).into();
+
         for _ in 0..5 {
             (1..=200).for_each(|host| {
-                world.core.request(1, peer(host), public.clone(), &question, RetryPolicy::Normal)
+                sim.core.request(1, peer(host), public.clone(), &request, RetryPolicy::Normal)
             });
-            (1..=200).for_each(|_| drop(world.result()));
+            (1..=200).for_each(|_| drop(sim.result()));
         }
-        let known = world.core.path_stats(world.instant());
-        let [(network, line)] = known[..] else { panic!("{known:?}") };
-        assert_eq!((network, line.hops), ("10.0.0.0/24".parse().unwrap(), Some(2)));
-        assert_eq!(line.rtt, Duration::from_millis(40));
-        // A tenth there and a tenth of the rest on the way back.
-        assert!((140..=240).contains(&line.loss_per_mille), "{line:?}");
+
+        let all = sim.core.path_stats(sim.instant());
+        let [(network, stats)] = all[..] else { panic!("{all:?}") };
+        assert_eq!((network, stats.hops), ("10.0.0.0/24".parse().unwrap(), Some(2)));
+        assert_eq!(stats.rtt, Duration::from_millis(40));
+        // A tenth is lost on the way there, and a tenth of the rest on the way back.
+        assert!((140..=240).contains(&stats.loss_per_mille), "{stats:?}");
     }
 
     #[test]
-    fn several_devices_that_lose_make_a_line_thin_and_one_does_not() {
+    fn loss_at_several_devices_throttles_a_network_but_at_one_does_not() {
         let ip = |host| IpAddr::from([10, 1, 0, host]);
-        let mut lines = PathTable::default();
-        let lose = |lines: &mut PathTable, host, now| {
-            assert!(lines.admit_or_queue(ip(host), REQUEST, now));
-            let answer = PathSample { lost: Some(1), asked_at: Some(now), ..PathSample::default() };
-            lines.on_response(ip(host), answer, now);
+        let mut paths = PathTable::default();
+        let lose = |paths: &mut PathTable, host, now| {
+            assert!(paths.admit_or_queue(ip(host), REQUEST, now));
+            let sample = PathSample { lost: Some(1), asked_at: Some(now), ..PathSample::default() };
+            paths.on_response(ip(host), sample, now);
         };
-        (0..100).for_each(|n| lose(&mut lines, 1, n * 10_000));
-        (2..=5).for_each(|host| lose(&mut lines, host, 1_000_000));
-        assert!((0..9).all(|_| lines.admit_or_queue(ip(1), REQUEST, 1_000_000)), "five are no crowd");
-        lose(&mut lines, 6, 1_000_000);
+
+        (0..100).for_each(|n| lose(&mut paths, 1, n * 10_000));
+        (2..=5).for_each(|host| lose(&mut paths, host, 1_000_000));
+        assert!((0..9).all(|_| paths.admit_or_queue(ip(1), REQUEST, 1_000_000)), "five devices are too few");
+
+        lose(&mut paths, 6, 1_000_000);
         let now = 1_000_001;
         assert_eq!(
-            (0..9).filter(|_| lines.admit_or_queue(ip(1), REQUEST, now)).count(),
+            (0..9).filter(|_| paths.admit_or_queue(ip(1), REQUEST, now)).count(),
             1,
             "the others wait"
         );
         assert!(
-            (0..9).all(|_| lines.admit_or_queue([10, 1, 1, 1].into(), REQUEST, now)),
-            "elsewhere nobody does"
+            (0..9).all(|_| paths.admit_or_queue([10, 1, 1, 1].into(), REQUEST, now)),
+            "other networks do not wait"
         );
-        assert_eq!(lines.next_waiting(now), None);
-        let at = lines.next_at().unwrap();
-        assert_eq!(lines.next_waiting(at), Some(REQUEST));
+
+        assert_eq!(paths.next_waiting(now), None);
+        let at = paths.next_at().unwrap();
+        assert_eq!(paths.next_waiting(at), Some(REQUEST));
+
         let later = at + RATE_RESET_AFTER;
-        assert!((0..9).all(|_| lines.admit_or_queue(ip(1), REQUEST, later)), "nothing was lost for long");
+        assert!((0..9).all(|_| paths.admit_or_queue(ip(1), REQUEST, later)), "nothing was lost for long");
     }
 
-    /// So many devices of a network, answering.
-    fn devices(world: &mut SnmpSim, [a, b, c]: [u8; 3], count: u8) -> Vec<SocketAddr> {
+    /// Adds `count` agents in the /24 that begins with these three bytes, and returns their addresses.
+    fn add_devices(sim: &mut SnmpSim, [a, b, c]: [u8; 3], count: u8) -> Vec<SocketAddr> {
         let peers: Vec<_> = (1..=count).map(|host| SocketAddr::from(([a, b, c, host], 161))).collect();
-        world.devices.extend(peers.iter().map(|peer| (*peer, SimAgent::new(AgentVersion::V2c))));
+        sim.devices.extend(peers.iter().map(|peer| (*peer, SimAgent::new(AgentVersion::V2c))));
         peers
     }
 
-    /// Reads devices, each by five questions one after another; gives how long each read took, `None` where it failed.
-    fn read(world: &mut SnmpSim, peers: &[SocketAddr]) -> Vec<Option<Duration>> {
+    /// Reads each device with five consecutive requests. Returns how long each read took, or `None` if it failed.
+    fn read(sim: &mut SnmpSim, peers: &[SocketAddr]) -> Vec<Option<Duration>> {
         let public = Arc::new(Credential::v2c("public").unwrap());
-        let question: AnyRequest = SnmpRequest::Get(vec!["1.3.6.1.2.1.1.1.0".parse().unwrap()]).into();
-        let ask = |world: &mut SnmpSim, at: usize| {
-            world.core.request(at as u64, peers[at], public.clone(), &question, RetryPolicy::WakeSleeping);
+        let request: AnyRequest = SnmpRequest::Get(vec!["1.3.6.1.2.1.1.1.0".parse().unwrap()]).into();
+        let ask = |sim: &mut SnmpSim, index: usize| {
+            sim.core.request(index as u64, peers[index], public.clone(), &request, RetryPolicy::WakeSleeping);
         };
-        let began = world.now;
-        let (mut asked, mut took, mut open) = (vec![1; peers.len()], vec![None; peers.len()], peers.len());
-        (0..peers.len()).for_each(|at| ask(world, at));
+        let began = sim.now;
+
+        let mut asked = vec![1; peers.len()];
+        let mut took = vec![None; peers.len()];
+        let mut open = peers.len();
+        (0..peers.len()).for_each(|index| ask(sim, index));
         while open > 0 {
-            let (ticket, result) = world.result();
-            let at = ticket as usize;
-            if result.is_ok() && asked[at] < 5 {
-                asked[at] += 1;
-                ask(world, at);
+            let (ticket, result) = sim.result();
+            let index = ticket as usize;
+            if result.is_ok() && asked[index] < 5 {
+                asked[index] += 1;
+                ask(sim, index);
             } else {
-                took[at] = result.ok().map(|_| world.now - began);
+                took[index] = result.ok().map(|_| sim.now - began);
                 open -= 1;
             }
         }
         took
     }
 
-    fn world(seed: u64, bottleneck: u64) -> SnmpSim {
-        let weather = SimConditions { bottleneck, delay: (10_000, 10_000), ..SimConditions::default() };
-        let mut world = SnmpSim::new(SnmpOptions { rate: 500, seed, ..SnmpOptions::default() }, weather);
-        world.behind = Some("10.1.0.0/16".parse().unwrap());
-        world
+    fn sim_with_bottleneck(seed: u64, bottleneck: u64) -> SnmpSim {
+        let conditions = SimConditions { bottleneck, delay: (10_000, 10_000), ..SimConditions::default() };
+        let mut sim = SnmpSim::new(SnmpOptions { rate: 500, seed, ..SnmpOptions::default() }, conditions);
+        sim.behind = Some("10.1.0.0/16".parse().unwrap());
+        sim
     }
 
     #[test]
-    fn reads_over_a_thin_line_are_complete_with_few_repetitions_and_hold_up_nobody_elsewhere() {
+    fn reads_through_a_bottleneck_complete_with_few_retries_and_delay_no_other_network() {
         for seed in 1..4 {
-            let mut together = world(seed, 50);
-            let mut peers = devices(&mut together, [10, 1, 0], 200);
-            peers.extend(devices(&mut together, [10, 2, 0], 20));
+            let mut together = sim_with_bottleneck(seed, 50);
+            let mut peers = add_devices(&mut together, [10, 1, 0], 200);
+            peers.extend(add_devices(&mut together, [10, 2, 0], 20));
             let took = read(&mut together, &peers);
             assert!(took.iter().all(Option::is_some), "seed {seed}: {took:?}");
             assert!(
                 took[200..].iter().all(|took| *took < Some(Duration::from_secs(2))),
                 "seed {seed}: {took:?}"
             );
-            // Each in a network of its own, the same devices behind the same line have no pace.
-            let mut apart = world(seed, 50);
-            let peers: Vec<_> = (0..200).flat_map(|net| devices(&mut apart, [10, 1, net], 1)).collect();
+
+            // With each device in a network of its own, nothing paces the reads through the same bottleneck.
+            let mut apart = sim_with_bottleneck(seed, 50);
+            let peers: Vec<_> = (0..200).flat_map(|net| add_devices(&mut apart, [10, 1, net], 1)).collect();
             let complete = read(&mut apart, &peers).iter().flatten().count();
             assert!(complete < 150, "seed {seed}: {complete}");
-            let repeated = [&together, &apart].map(|world| world.stats().retransmissions);
+            let repeated = [&together, &apart].map(|sim| sim.stats().retransmissions);
             assert!(repeated[0] * 5 < repeated[1] * 3, "seed {seed}: {repeated:?}");
         }
     }
 
     #[test]
-    fn a_few_that_wake_up_slow_nobody_down() {
-        let mut world = world(1, 0);
-        let peers = devices(&mut world, [10, 1, 0], 30);
-        // One misses three transmissions, and some the first.
+    fn a_few_waking_devices_do_not_throttle_their_network() {
+        let mut sim = sim_with_bottleneck(1, 0);
+        let peers = add_devices(&mut sim, [10, 1, 0], 30);
+        // One device misses three transmissions, and four miss the first.
         for (peer, millis) in peers.iter().zip([5_900, 800, 800, 800, 800]) {
-            world.devices.get_mut(peer).unwrap().awake_at = Duration::from_millis(millis);
+            sim.devices.get_mut(peer).unwrap().awake_at = Duration::from_millis(millis);
         }
+
         for slowest in [7, 1] {
-            let took = read(&mut world, &peers);
+            let took = read(&mut sim, &peers);
             let late = |took: &Option<Duration>| *took > Some(Duration::from_secs(slowest));
             assert!(took.iter().all(|took| took.is_some() && !late(took)), "{took:?}");
         }
-        assert_eq!(world.stats().retransmissions, 3 + 4);
+        assert_eq!(sim.stats().retransmissions, 3 + 4);
     }
 }

@@ -10,7 +10,7 @@ use crate::rate::aimd::CongestionSignal;
 use crate::sweep::StageRole;
 use crate::timer_wheel::SlotRef;
 
-/// RFC 6298 section 2.1: the timeout before anything was measured, microseconds.
+/// RFC 6298 section 2.1: the timeout before anything was measured, in microseconds.
 const FIRST_TIMEOUT: u64 = 1_000_000;
 /// Shortest timeout: a printer's agent may need this long for a large request that follows a small one.
 const MIN_TIMEOUT: u64 = 200_000;
@@ -20,11 +20,32 @@ const MIN_FAST_PROBE_TIMEOUT: u64 = 100_000;
 const FIRST_FAST_PROBE_TIMEOUT: u64 = 300_000;
 /// Shortest timeout in a rate-limited sweep, in microseconds.
 const MIN_PACED_PROBE_TIMEOUT: u64 = 500_000;
-/// Time from the first to the last transmission of a `WakeSleeping` request, and of the preferred way in a
+/// Time from the first to the last transmission of a `WakeSleeping` request, and of the preferred method in a
 /// rate-limited sweep; also the pause after the packet that wakes a silent network. A LaserJet takes 2 to 5 s to wake.
 pub(crate) const WAKE_DELAY: Duration = Duration::from_secs(6);
 /// The same in microseconds.
 const WAKE_DELAY_MICROS: u64 = WAKE_DELAY.as_micros() as u64;
+
+/// The position of a transmission among those of its message.
+#[derive(Clone, Copy)]
+struct SendAttempt {
+    /// Transmissions before this one.
+    sends: u8,
+    /// The limit on transmissions.
+    tries: u8,
+    /// Microseconds from now until [`WAKE_DELAY`] has passed since the first transmission.
+    until_awake: u64,
+}
+
+impl SendAttempt {
+    fn is_last(self) -> bool {
+        self.sends + 1 >= self.tries
+    }
+
+    fn is_second_to_last(self) -> bool {
+        self.sends + 2 == self.tries
+    }
+}
 
 impl EngineCore {
     /// Transmission limit for the slot's current message. Without a rate limit, low measured loss reduces it.
@@ -35,67 +56,92 @@ impl EngineCore {
         match &slot.work {
             SlotWork::Vacant => 0,
             SlotWork::Exchange(exchange) => match exchange.tries(retries) {
-                // Where a password may be wrong, what went out has counted, whatever became of it.
+                // A password that may be wrong may count as a failed login even if its transmission was voided.
                 1 => 1,
-                tries => (slot.void + tries).min(MAX_TRANSMISSIONS),
+                tries => (slot.voided + tries).min(MAX_TRANSMISSIONS),
             },
             SlotWork::Probe { sweep, stage } => {
-                let Some(run) = self.sweeps.get(sweep) else { return 0 };
-                let stage = run.stages.get(*stage);
+                let Some(active_sweep) = self.sweeps.get(sweep) else { return 0 };
+                let stage = active_sweep.stages.get(*stage);
                 let planned = stage.tries;
-                let needed = match run.pace.transmissions_needed() {
+                let needed = match active_sweep.pace.transmissions_needed() {
                     _ if stage.role != StageRole::Full => planned,
-                    Some(needed) if run.pace.is_throttled() => needed.max(planned),
+                    Some(needed) if active_sweep.pace.is_throttled() => needed.max(planned),
                     Some(needed) if self.limiter.is_unlimited() => needed.min(planned),
                     Some(_) | None => planned,
                 };
-                (slot.void + needed.saturating_sub(run.spent(stage)).max(1)).min(MAX_TRANSMISSIONS - 1)
+
+                let remaining = needed.saturating_sub(active_sweep.spent(stage)).max(1);
+                (slot.voided + remaining).min(MAX_TRANSMISSIONS - 1)
             }
         }
     }
 
     /// Timeout for the transmission that is being sent, in microseconds.
     pub(crate) fn next_timeout(&mut self, index: u32, now: u64) -> u64 {
-        let timeout = self.options.timeout.as_micros() as u64;
         let tries = self.max_transmissions(index);
         let slot = self.table.slot(index);
-        let (peer, sends, first_sent) = (slot.peer, slot.sends, slot.first_sent);
-        let last = sends + 1 >= tries;
-        let awake_at = WAKE_DELAY_MICROS + if sends == 0 { now } else { first_sent };
-        let (measured, patient) = match &slot.work {
-            SlotWork::Probe { sweep, stage } => {
-                let haste = self.limiter.is_unlimited();
-                let Some(run) = self.sweeps.get(sweep) else { return 0 };
-                let stage = run.stages.get(*stage);
-                // Without a rate limit, `expire` decides how long a first probe waits, when more is known.
-                let is_final = last && !(haste && stage.role == StageRole::First);
-                let wait = probe_timeout(run.rtt_timeout(), is_final, haste, self.options.timeout);
-                // Sleepers are awake before they are asked anything else: most printers answer to SNMPv1 and SNMPv3, too.
-                // A question that is repeated only once is repeated soon, or no loss would ever show.
-                let wakes = match stage.role {
-                    StageRole::First => false,
-                    StageRole::Sparse => stage.is_first && !stage.is_last && self.options.retries >= 2,
-                    StageRole::Full => stage.way == 0 && sends + run.spent(stage) > 0 && sends + 2 == tries,
+        let first_sent = if slot.sends == 0 { now } else { slot.first_sent };
+        let until_awake = (first_sent + WAKE_DELAY_MICROS).saturating_sub(now);
+        let attempt = SendAttempt { sends: slot.sends, tries, until_awake };
+
+        match slot.work {
+            SlotWork::Vacant => 0,
+            SlotWork::Probe { sweep, stage } => self.next_probe_timeout(sweep, stage, attempt),
+            SlotWork::Exchange(ref exchange) => {
+                let retry_policy = exchange.retry_policy;
+                let estimate = if attempt.sends == 0 && exchange.has_unverified_password() {
+                    // A device that is slow to check a password must not be taken for silent.
+                    Some(self.options.timeout.as_micros() as u64)
+                } else {
+                    self.round_trips.get(slot.peer).and_then(|rtt| rtt.request_timeout())
                 };
-                let held_back = wakes && !haste;
-                return if held_back { wait.max(awake_at.saturating_sub(now)) } else { wait };
+                self.next_request_timeout(estimate, retry_policy, attempt)
             }
-            SlotWork::Exchange(exchange) => {
-                let patient = exchange.retry_policy == RetryPolicy::WakeSleeping;
-                // Whoever takes his time to check a password is not taken for silent.
-                let checks = (sends == 0 && exchange.has_unverified_password()).then_some(timeout);
-                (checks.or_else(|| self.round_trips.get(peer)?.request_timeout()), patient)
+        }
+    }
+
+    fn next_probe_timeout(&self, sweep: u32, stage: u16, attempt: SendAttempt) -> u64 {
+        let is_unlimited = self.limiter.is_unlimited();
+        let Some(active_sweep) = self.sweeps.get(&sweep) else { return 0 };
+        let stage = active_sweep.stages.get(stage);
+
+        // Without a rate limit, `expire` decides how long a first probe waits, when more is known.
+        let is_final = attempt.is_last() && !(is_unlimited && stage.role == StageRole::First);
+        let wait = probe_timeout(active_sweep.rtt_timeout(), is_final, is_unlimited, self.options.timeout);
+
+        // A sleeping device must be awake before it gets another method: most printers answer SNMPv1 and SNMPv3, too.
+        // A probe with only one retry is retried soon, or loss would never show.
+        let waits_for_wake = match stage.role {
+            StageRole::First => false,
+            StageRole::Sparse => stage.is_first && !stage.is_last && self.options.retries >= 2,
+            StageRole::Full => {
+                stage.method == 0
+                    && attempt.sends + active_sweep.spent(stage) > 0
+                    && attempt.is_second_to_last()
             }
-            SlotWork::Vacant => return 0,
         };
-        if last {
+        if waits_for_wake && !is_unlimited { wait.max(attempt.until_awake) } else { wait }
+    }
+
+    /// Exponential backoff with jitter, starting from `estimate`. The last transmission gets the full timeout.
+    fn next_request_timeout(
+        &mut self,
+        estimate: Option<u64>,
+        policy: RetryPolicy,
+        attempt: SendAttempt,
+    ) -> u64 {
+        let timeout = self.options.timeout.as_micros() as u64;
+        if attempt.is_last() {
             return timeout;
         }
-        let base = measured.unwrap_or(FIRST_TIMEOUT).max(MIN_TIMEOUT) << sends.min(6);
-        let jitter = self.random.below(base / 4);
+
+        let base = estimate.unwrap_or(FIRST_TIMEOUT).max(MIN_TIMEOUT) << attempt.sends.min(6);
+        let jitter = self.rng.below(base / 4);
         let wait = (base + jitter).min(timeout);
-        if patient && sends + 2 == tries {
-            return wait.max(awake_at.saturating_sub(now));
+
+        if policy == RetryPolicy::WakeSleeping && attempt.is_second_to_last() {
+            return wait.max(attempt.until_awake);
         }
         wait
     }
@@ -103,59 +149,50 @@ impl EngineCore {
     /// Voids the slot's transmissions so far if they were sent at a rate that proved too high.
     fn void_if_too_fast(&mut self, index: u32) {
         let slot = self.table.slot(index);
-        let void = match &slot.work {
-            SlotWork::Probe { sweep, .. } => {
-                self.sweeps.get(sweep).is_some_and(|run| run.pace.was_too_fast(slot.last_sent))
-            }
+        let was_too_fast = match &slot.work {
+            SlotWork::Probe { sweep, .. } => self
+                .sweeps
+                .get(sweep)
+                .is_some_and(|active_sweep| active_sweep.pace.was_too_fast(slot.last_sent)),
             SlotWork::Exchange(_) => {
                 slot.sends > 0 && self.paths.was_too_fast(slot.peer.ip(), slot.last_sent)
             }
             SlotWork::Vacant => false,
         };
-        if void {
-            slot.void = slot.sends;
+        if was_too_fast {
+            slot.voided = slot.sends;
         }
     }
 
+    /// Handles a slot whose deadline has passed: retransmits, or gives up on its current message.
     pub(crate) fn expire(&mut self, index: u32, now: u64) {
         if matches!(self.table.slot(index).work, SlotWork::Vacant) {
             self.close_slot(index);
             return;
         }
+
         self.void_if_too_fast(index);
-        let slot = self.table.slot(index);
-        if let SlotWork::Probe { sweep, stage } = &slot.work
-            && let Some(run) = self.sweeps.get_mut(sweep)
-            && !(run.stages.get(*stage).role == StageRole::First && run.will_repeat(slot.peer))
-        {
-            let full =
-                probe_timeout(run.rtt_timeout(), true, self.limiter.is_unlimited(), self.options.timeout);
-            let until = slot.last_sent + full;
-            if slot.sends >= self.max_transmissions(index) && until > now {
-                // It was expected to be repeated, and is not: the last wait is the long one.
-                let slot = self.table.slot(index);
-                slot.deadline = until;
-                let alarm = SlotRef { slot: index, id: slot.last_id() };
-                return self.wheel.set(until, alarm);
-            }
+        if self.extend_last_probe_timeout(index, now) {
+            return;
         }
         if self.table.slot(index).sends < self.max_transmissions(index) {
             return self.schedule(index);
         }
+
         self.counters.timeouts.add(1);
-        match &self.table.slot(index).work {
+        let slot = self.table.slot(index);
+        match slot.work {
             SlotWork::Vacant => {}
-            SlotWork::Exchange(exchange) => {
+            SlotWork::Exchange(ref exchange) => {
                 let failure = exchange.error_on_timeout();
-                self.table.slot(index).deadline = now;
+                slot.deadline = now;
                 self.handle_silence(index, failure, now);
             }
             SlotWork::Probe { sweep, stage } => {
-                let (sweep, stage) = (*sweep, *stage);
-                let slot = self.table.slot(index);
-                match self.sweeps.get_mut(&sweep).and_then(|run| run.on_silence(slot.peer, stage, now)) {
-                    Some(stage) => {
-                        slot.work = SlotWork::Probe { sweep, stage };
+                let active_sweep = self.sweeps.get_mut(&sweep);
+                match active_sweep.and_then(|active_sweep| active_sweep.on_silence(slot.peer, stage, now)) {
+                    Some(next_stage) => {
+                        slot.work = SlotWork::Probe { sweep, stage: next_stage };
                         self.restart_slot(index);
                     }
                     None => drop(self.close_slot(index)),
@@ -164,52 +201,85 @@ impl EngineCore {
         }
     }
 
+    /// A probe got a short timeout because a retry was expected. If none follows after all, this extends its deadline to
+    /// the long timeout of a last transmission, and returns true.
+    fn extend_last_probe_timeout(&mut self, index: u32, now: u64) -> bool {
+        let slot = self.table.slot(index);
+        let SlotWork::Probe { sweep, stage } = slot.work else { return false };
+        let Some(active_sweep) = self.sweeps.get_mut(&sweep) else { return false };
+        if active_sweep.stages.get(stage).role == StageRole::First && active_sweep.will_repeat(slot.peer) {
+            return false;
+        }
+
+        let is_unlimited = self.limiter.is_unlimited();
+        let last_timeout =
+            probe_timeout(active_sweep.rtt_timeout(), true, is_unlimited, self.options.timeout);
+        let deadline = slot.last_sent + last_timeout;
+        let sends = slot.sends;
+        if sends < self.max_transmissions(index) || deadline <= now {
+            return false;
+        }
+
+        let slot = self.table.slot(index);
+        slot.deadline = deadline;
+        self.wheel.set(deadline, SlotRef { slot: index, id: slot.last_id() });
+        true
+    }
+
     /// Expires a queued probe that has meanwhile reached its transmission limit, and returns true if it did.
     pub(crate) fn expire_if_exhausted(&mut self, index: u32, now: u64) -> bool {
         self.void_if_too_fast(index);
+
         let sends = self.table.slot(index).sends;
-        let probe = matches!(self.table.slot(index).work, SlotWork::Probe { .. });
-        let enough = probe && sends > 0 && sends >= self.max_transmissions(index);
-        if enough {
+        let is_probe = matches!(self.table.slot(index).work, SlotWork::Probe { .. });
+        let is_exhausted = is_probe && sends > 0 && sends >= self.max_transmissions(index);
+        if is_exhausted {
             self.expire(index, now);
         }
-        enough
+        is_exhausted
     }
 
     /// Counts the transmissions lost before the answered one, and updates the sweep's rate controller. `None`
     /// if the count says nothing about the path, because they were sent too fast or the device was asleep.
     pub(crate) fn record_loss(&mut self, index: u32, transmission: u8, now: u64) -> Option<u8> {
-        let (haste, tries) = (self.limiter.is_unlimited(), self.max_transmissions(index));
+        let is_unlimited = self.limiter.is_unlimited();
+        let tries = self.max_transmissions(index);
         let slot = self.table.slot(index);
-        // A password may have met silence because it is wrong.
-        let doubts = matches!(&slot.work, SlotWork::Exchange(exchange) if exchange.has_unverified_password());
-        let lost = transmission.checked_sub(slot.void)?.saturating_sub(u8::from(doubts));
+
+        // The transmission with an unverified password may have been ignored because the password is wrong.
+        let is_unverified =
+            matches!(&slot.work, SlotWork::Exchange(exchange) if exchange.has_unverified_password());
+        let lost = transmission.checked_sub(slot.voided)?.saturating_sub(u8::from(is_unverified));
         let last_sent = slot.last_sent;
-        let held_back = transmission + 1 == tries && last_sent >= slot.first_sent + WAKE_DELAY_MICROS;
-        let slept = slot.void == 0 && held_back;
+        let waited_for_wake = transmission + 1 == tries && last_sent >= slot.first_sent + WAKE_DELAY_MICROS;
+        let slept = slot.voided == 0 && waited_for_wake;
+
         if let SlotWork::Probe { sweep, stage } = &slot.work
-            && let Some(run) = self.sweeps.get_mut(sweep)
-            && run.stages.get(*stage).role == StageRole::Full
+            && let Some(active_sweep) = self.sweeps.get_mut(sweep)
+            && active_sweep.stages.get(*stage).role == StageRole::Full
         {
-            // What an earlier sequence sent in this way was lost, too.
-            let spent = run.spent(run.stages.get(*stage));
+            // The packets that an earlier sequence sent with this method were lost, too.
+            let spent = active_sweep.spent(active_sweep.stages.get(*stage));
             let is_on_time = spent > 0 || retries_on_time(index);
-            let timely = !haste || is_on_time || !run.has_more() || run.pace.is_throttled();
-            let lost = run.network_losses(lost + spent, slept && !haste);
-            run.pace.on_response(last_sent, lost, timely, now);
+            let timely =
+                !is_unlimited || is_on_time || !active_sweep.has_more() || active_sweep.pace.is_throttled();
+            let lost = active_sweep.network_losses(lost + spent, slept && !is_unlimited);
+            active_sweep.pace.on_response(last_sent, lost, timely, now);
         }
-        (!slept).then_some(lost)
+
+        if slept { None } else { Some(lost) }
     }
 
-    pub(crate) fn on_congestion(&mut self, index: u32, complaint: CongestionSignal, now: u64) {
+    /// Passes a congestion signal to the rate controller of the slot's sweep or network.
+    pub(crate) fn on_congestion(&mut self, index: u32, signal: CongestionSignal, now: u64) {
         let slot = self.table.slot(index);
         match &slot.work {
             SlotWork::Probe { sweep, .. } => {
-                if let Some(run) = self.sweeps.get_mut(sweep) {
-                    run.pace.on_congestion(complaint, now);
+                if let Some(active_sweep) = self.sweeps.get_mut(sweep) {
+                    active_sweep.pace.on_congestion(signal, now);
                 }
             }
-            SlotWork::Exchange(_) => self.paths.on_congestion(slot.peer.ip(), complaint, now),
+            SlotWork::Exchange(_) => self.paths.on_congestion(slot.peer.ip(), signal, now),
             SlotWork::Vacant => {}
         }
     }
@@ -217,11 +287,11 @@ impl EngineCore {
 
 /// Timeout of a probe. Without a rate limit it follows the responders' round trips. With one, the last
 /// transmission always gets the full timeout, since other addresses are probed meanwhile.
-fn probe_timeout(measured: Option<u64>, last: bool, haste: bool, timeout: Duration) -> u64 {
+fn probe_timeout(measured: Option<u64>, is_last: bool, is_unlimited: bool, timeout: Duration) -> u64 {
     let timeout = timeout.as_micros() as u64;
-    let wait = match (haste, measured) {
-        (true, Some(measured)) if last => (4 * measured).max(2 * MIN_FAST_PROBE_TIMEOUT),
-        (_, _) if last => timeout,
+    let wait = match (is_unlimited, measured) {
+        (true, Some(measured)) if is_last => (4 * measured).max(2 * MIN_FAST_PROBE_TIMEOUT),
+        (_, _) if is_last => timeout,
         (true, Some(measured)) => (2 * measured).max(MIN_FAST_PROBE_TIMEOUT),
         (true, None) => FIRST_FAST_PROBE_TIMEOUT,
         (false, Some(measured)) => (4 * measured).max(MIN_PACED_PROBE_TIMEOUT),

@@ -1,15 +1,15 @@
 //! The state of each /24 between the passes of a sweep: its open addresses, and its signs of life.
 //!
-//! A network is the 256 addresses that differ in the last octet, on one port. It takes about 100 bytes, whatever
-//! the number of its addresses that wait, so a /8 stays below 20 MB.
+//! A network is the 256 addresses that differ in the last octet, on one port. It takes about 100 bytes, however many
+//! of its addresses wait, so a /8 stays below 20 MB.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::net::{IpAddr, SocketAddr};
 
 use crate::in_flight::KeyedHashBuilder;
 
-/// Silence counts as that of a whole network only if more addresses than this were probed. A few addresses that the
-/// operator names are cheap, and probably have a device.
+/// A network counts as silent only if more addresses than this were probed in it. A few addresses that the operator
+/// names are cheap to probe, and probably have a device.
 const MAX_SMALL_NETWORK: u16 = 128;
 
 /// A set of last octets.
@@ -27,9 +27,11 @@ impl HostBitmap {
 
     /// Removes the lowest host, and returns its address in `network`.
     pub(super) fn pop(&mut self, network: SocketAddr) -> Option<SocketAddr> {
-        let (word, bits) = self.0.iter_mut().zip((0u8..4).map(|n| n * 64)).find(|(word, _)| **word != 0)?;
-        let host = bits + word.trailing_zeros() as u8;
+        let first_hosts = (0u8..4).map(|n| n * 64);
+        let (word, first_host) = self.0.iter_mut().zip(first_hosts).find(|(word, _)| **word != 0)?;
+        let host = first_host + word.trailing_zeros() as u8;
         *word &= *word - 1;
+
         let mut peer = network;
         peer.set_ip(with_host(network.ip(), host).0);
         Some(peer)
@@ -43,10 +45,11 @@ pub(super) struct SweptNetwork {
     pub(super) open: HostBitmap,
     /// Addresses whose current sequence has not ended.
     pub(super) active: u16,
-    /// Addresses of the sweep; of these, those that answered their first probe, and those that a router reported
-    /// as in an unreachable network.
+    /// The addresses that the sweep has in this network.
     pub(super) probed: u16,
+    /// The addresses that answered their first probe.
     pub(super) responders: u16,
+    /// The addresses for which a router reported an unreachable network.
     pub(super) unrouted: u16,
     /// A host answered, if only by ICMP, or is known to be there.
     pub(super) has_life: bool,
@@ -55,7 +58,7 @@ pub(super) struct SweptNetwork {
 }
 
 impl SweptNetwork {
-    /// Whether its silent addresses get all repeats.
+    /// Whether its silent addresses get all retries.
     pub(super) fn is_populated(&self) -> bool {
         self.has_life || self.probed <= MAX_SMALL_NETWORK
     }
@@ -70,7 +73,8 @@ pub(super) struct NetworkTable {
     /// Networks that wait for [`Self::release`]: at first all, in the order of their first probes.
     held: Vec<SocketAddr>,
     is_released: bool,
-    /// Networks with open addresses and none active: the populated ones, and the others.
+    /// Networks with open addresses and no active ones. The first queue has the populated networks, the second the
+    /// others.
     ready: [VecDeque<SocketAddr>; 2],
 }
 
@@ -86,6 +90,7 @@ impl NetworkTable {
             self.held.push(key);
             SweptNetwork { has_life: self.live.contains(&key.ip()), ..SweptNetwork::default() }
         });
+
         network.probed = network.probed.saturating_add(1);
         network.active = network.active.saturating_add(1);
     }
@@ -94,6 +99,7 @@ impl NetworkTable {
     pub(super) fn end(&mut self, peer: SocketAddr, stays_open: bool) {
         let (key, host) = split(peer);
         let Some(network) = self.networks.get_mut(&key) else { return };
+
         if stays_open {
             network.open.insert(host);
         }
@@ -120,12 +126,15 @@ impl NetworkTable {
         self.ready.iter().any(|queue| !queue.is_empty())
     }
 
-    /// Takes the next ready network, and returns its state before. Its open addresses become active.
+    /// Takes the next ready network, whose open addresses become active. Returns its key and its state before that
+    /// change.
     pub(super) fn take_ready(&mut self) -> Option<(SocketAddr, SweptNetwork)> {
         let key = self.ready.iter_mut().find_map(VecDeque::pop_front)?;
         let network = self.networks.get_mut(&key)?;
         let before = *network;
-        (network.active, network.has_second) = (std::mem::take(&mut network.open).len() as u16, true);
+
+        network.active = std::mem::take(&mut network.open).len() as u16;
+        network.has_second = true;
         Some((key, before))
     }
 
@@ -140,7 +149,8 @@ impl NetworkTable {
         self.networks.remove(&key);
     }
 
-    pub(super) fn of(&mut self, peer: SocketAddr) -> Option<&mut SweptNetwork> {
+    /// The network of this address, unless the sweep does not track it.
+    pub(super) fn containing(&mut self, peer: SocketAddr) -> Option<&mut SweptNetwork> {
         self.networks.get_mut(&split(peer).0)
     }
 
@@ -156,7 +166,7 @@ fn split(mut peer: SocketAddr) -> (SocketAddr, u8) {
     (peer, host)
 }
 
-/// The address with another last octet, and the one that it had.
+/// Replaces the last octet of an address. Returns the new address and the old octet.
 fn with_host(ip: IpAddr, host: u8) -> (IpAddr, u8) {
     match ip {
         IpAddr::V4(ip) => {

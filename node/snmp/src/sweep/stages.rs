@@ -1,11 +1,12 @@
-//! What a sweep sends to an address: its ways of asking, and the sequences of stages made of them.
+//! What a sweep sends to an address: its probe methods, and the sequences of stages made of them.
 //!
-//! A *way* is a community with a version, or SNMPv3 engine discovery. The ways are ordered by preference, and a
-//! device is reported under the first one that it answers. A *stage* is some transmissions of one way; the next
-//! stage of its sequence follows if the address stays silent.
+//! A *method* is a community with a version, or SNMPv3 engine discovery. The methods are ordered by preference, and a
+//! device is reported under the first one that it answers. A *stage* is one or more transmissions of one method; the
+//! next stage of its sequence follows if the address stays silent.
 //!
-//! A silent network gets one packet for each way. A sleeping printer drops the packet that wakes it, and the first
-//! probe may be hours ago, so two ways miss it in each sweep. The alternate order asks those two after the wake-up.
+//! A silent network gets one packet for each method. A sleeping printer drops the packet that wakes it, and the first
+//! probe may have been hours ago, so two methods miss it in each sweep. The alternate order sends those two after the
+//! wake-up.
 
 use std::sync::Arc;
 
@@ -20,14 +21,13 @@ use crate::{Oid, SnmpOptions};
 
 /// What a stage sends.
 pub(crate) enum ProbeKind {
-    /// A whole message, but for its request-id at `id_at`.
+    /// A prebuilt message, in which only the request-id is replaced.
     Community {
-        /// Whose community.
         credential: Arc<Credential>,
-        /// Holds the community, so it is wiped.
+        /// Contains the community, so it is zeroized on drop.
         message: Zeroizing<Box<[u8]>>,
-        /// Where the request-id is.
-        id_at: usize,
+        /// The offset of the request-id in `message`.
+        id_offset: usize,
     },
     /// SNMPv3 engine discovery.
     Discover,
@@ -38,27 +38,35 @@ pub(crate) enum ProbeKind {
 pub(crate) enum StageRole {
     /// The one packet of the first pass.
     First,
-    /// The one packet of a way in a silent network.
+    /// The one packet of a method in a silent network.
     Sparse,
-    /// A way with its repeats. Silence to the last such stage finishes the address.
+    /// A method with its retries. Silence to the last such stage finishes the address.
     Full,
 }
 
-/// Transmissions of one way.
+/// The transmissions of one method within a sequence.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SweepStage {
-    /// Index of the way; 0 is the preferred one.
-    pub(crate) way: usize,
+    /// Index of the method; 0 is the preferred one.
+    pub(crate) method: usize,
     pub(crate) role: StageRole,
-    /// Transmissions of this way in the whole sweep, and how many of them earlier sequences have sent.
+    /// Transmissions of this method in the whole sweep.
     pub(crate) tries: u8,
+    /// How many of them earlier sequences have sent.
     pub(crate) spent: u8,
     /// Its position in its sequence.
     pub(crate) is_first: bool,
     pub(crate) is_last: bool,
 }
 
-/// A run of stages.
+/// A stage before it has a place in a sequence. The fields are as in [`SweepStage`].
+struct PlannedStage {
+    method: usize,
+    tries: u8,
+    spent: u8,
+}
+
+/// Consecutive stages that an address goes through while it stays silent.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Sequence {
     /// The first stage; `None` if the sequence sends nothing.
@@ -67,18 +75,19 @@ pub(crate) struct Sequence {
     pub(crate) packets: u32,
 }
 
-/// The ways and sequences of one sweep.
+/// The methods and sequences of one sweep.
 pub(crate) struct StageTable {
-    ways: Vec<ProbeKind>,
+    methods: Vec<ProbeKind>,
     stages: Vec<SweepStage>,
-    /// Every way with all its repeats.
+    /// Every method with all its retries.
     pub(crate) full: Sequence,
     /// The first pass.
     pub(crate) first: Sequence,
     /// The second pass in a silent network.
     pub(crate) sparse: Sequence,
-    /// What is left of `full` after `first`, and after `sparse`, too.
+    /// What is left of `full` after `first`.
     pub(crate) after_first: Sequence,
+    /// What is left of `full` after `first` and `sparse`.
     pub(crate) after_sparse: Sequence,
 }
 
@@ -89,47 +98,54 @@ impl StageTable {
         options: &SnmpOptions,
         alternate: bool,
     ) -> StageTable {
-        let mut ways = community_probes(credentials, &SnmpRequest::Get(oids));
+        let mut methods = community_probes(credentials, &SnmpRequest::Get(oids));
         let has_users = credentials.iter().any(|credential| credential.user().is_some());
         // Engine discovery without a user only reports that a device needs credentials.
-        let only_reports = !ways.is_empty() && !has_users && options.find_engines;
-        if ways.is_empty() || has_users || only_reports {
-            ways.push(ProbeKind::Discover);
+        let only_reports = !methods.is_empty() && !has_users && options.find_engines;
+        if methods.is_empty() || has_users || only_reports {
+            methods.push(ProbeKind::Discover);
         }
-        let (last, retries) = (ways.len() - 1, options.retries.min(MAX_RETRIES));
-        let tries = |way: usize| match way {
+
+        let last = methods.len() - 1;
+        let retries = options.retries.min(MAX_RETRIES);
+        let tries = |method: usize| match method {
             0 => 1 + retries,
-            _ if way == last && only_reports => 1,
+            _ if method == last && only_reports => 1,
             _ => 1 + retries.min(1),
         };
-        let first = usize::from(alternate && last > 1 && retries > 0);
-        // The last way wakes sleeping printers.
-        let sparse: Vec<usize> = match alternate {
-            false => (last > 0).then_some(last).into_iter().chain(1..last).collect(),
-            true => {
-                let awake = (0..last).filter(|way| *way == 0 || *way != first);
-                [last].into_iter().chain(awake).chain((!only_reports).then_some(last)).collect()
-            }
-        };
+        let first_method = usize::from(alternate && last > 1 && retries > 0);
+        let sparse_methods = sparse_order(first_method, last, alternate, only_reports);
+
+        // The sequences with retries: all transmissions that remain after the methods in `sent` had a packet each.
         let mut stages = Vec::new();
         let mut rest_after = |sent: &[usize]| {
-            let spent = |way| sent.iter().filter(|sent| **sent == way).count() as u8;
-            push_sequence(&mut stages, StageRole::Full, (0..=last).map(|way| (way, tries(way), spent(way))))
+            let spent = |method: usize| sent.iter().filter(|sent| **sent == method).count() as u8;
+            let planned =
+                (0..=last).map(|method| PlannedStage { method, tries: tries(method), spent: spent(method) });
+            push_sequence(&mut stages, StageRole::Full, planned)
         };
-        let (full, after_first) = (rest_after(&[]), rest_after(&[first]));
-        let after_sparse = rest_after(&[&[first], &sparse[..]].concat());
-        let mut once =
-            |role, ways: &[usize]| push_sequence(&mut stages, role, ways.iter().map(|way| (*way, 1, 0)));
-        let first = once(StageRole::First, &[first]);
-        // Without repeats there is nothing to save.
-        let sparse = if retries == 0 { after_first } else { once(StageRole::Sparse, &sparse) };
-        StageTable { ways, stages, full, first, sparse, after_first, after_sparse }
+        let full = rest_after(&[]);
+        let after_first = rest_after(&[first_method]);
+        let after_sparse = rest_after(&[&[first_method], &sparse_methods[..]].concat());
+
+        // The sequences with one packet for each method.
+        let mut once = |role, order: &[usize]| {
+            let planned = order.iter().map(|method| PlannedStage { method: *method, tries: 1, spent: 0 });
+            push_sequence(&mut stages, role, planned)
+        };
+        let first = once(StageRole::First, &[first_method]);
+        // Without retries there are no packets to save.
+        let sparse = if retries == 0 { after_first } else { once(StageRole::Sparse, &sparse_methods) };
+
+        StageTable { methods, stages, full, first, sparse, after_first, after_sparse }
     }
 
+    /// Whether a silent network may be spared the retries.
+    ///
     /// Without a rate limit, a full queue on the path can drop the first probes of whole networks. That shows only if
     /// their devices answer a second community or version, so a sweep without one repeats its probes everywhere.
     pub(crate) fn trusts_silence(&self, is_unlimited: bool) -> bool {
-        !is_unlimited || matches!(self.ways.get(1), Some(ProbeKind::Community { .. }))
+        !is_unlimited || matches!(self.methods.get(1), Some(ProbeKind::Community { .. }))
     }
 
     pub(crate) fn get(&self, stage: u16) -> SweepStage {
@@ -137,8 +153,24 @@ impl StageTable {
     }
 
     pub(crate) fn probe(&self, stage: u16) -> &ProbeKind {
-        &self.ways[self.get(stage).way]
+        &self.methods[self.get(stage).method]
     }
+}
+
+/// The methods of the second pass in a silent network, in order. The last method goes first and wakes sleeping printers.
+fn sparse_order(first_method: usize, last_method: usize, alternate: bool, only_reports: bool) -> Vec<usize> {
+    let mut order = Vec::new();
+    if alternate {
+        order.push(last_method);
+        order.extend((0..last_method).filter(|method| *method == 0 || *method != first_method));
+        if !only_reports {
+            order.push(last_method);
+        }
+    } else if last_method > 0 {
+        order.push(last_method);
+        order.extend(1..last_method);
+    }
+    order
 }
 
 /// One probe for each community: all of SNMPv2c, then those of SNMPv1.
@@ -150,28 +182,31 @@ fn community_probes(credentials: &[Arc<Credential>], request: &SnmpRequest) -> V
                 (Credential::V1(community), true) | (Credential::V2c(community), false) => community,
                 _ => continue,
             };
+
             let mut out = Vec::new();
             let pdu = EncodedPdu::new(request, wanted_v1);
-            let id_at =
+            let id_offset =
                 message::write_community(&mut out, wanted_v1, community.as_bytes(), &pdu, MIN_REQUEST_ID);
             let message = Zeroizing::new(out.into_boxed_slice());
-            probes.push(ProbeKind::Community { credential: credential.clone(), message, id_at });
+            probes.push(ProbeKind::Community { credential: credential.clone(), message, id_offset });
         }
     }
     probes
 }
 
-/// Appends a stage for each `(way, tries, spent)` that has a transmission left.
+/// Appends each planned stage that has a transmission left, and returns them as a sequence.
 fn push_sequence(
     stages: &mut Vec<SweepStage>,
     role: StageRole,
-    ways: impl Iterator<Item = (usize, u8, u8)>,
+    planned: impl Iterator<Item = PlannedStage>,
 ) -> Sequence {
-    let (start, mut packets) = (stages.len(), 0);
-    for (way, tries, spent) in ways.filter(|(_, tries, spent)| tries > spent) {
-        stages.push(SweepStage { way, role, tries, spent, is_first: packets == 0, is_last: false });
+    let start = stages.len();
+    let mut packets = 0;
+    for PlannedStage { method, tries, spent } in planned.filter(|stage| stage.tries > stage.spent) {
+        stages.push(SweepStage { method, role, tries, spent, is_first: packets == 0, is_last: false });
         packets += u32::from(tries - spent);
     }
+
     let Some(last) = stages[start..].last_mut() else { return Sequence::default() };
     last.is_last = true;
     Sequence { start: u16::try_from(start).ok(), packets }

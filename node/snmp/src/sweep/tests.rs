@@ -1,4 +1,4 @@
-//! Tests of sweeps in two passes, by what arrives at the addresses, in simulated time.
+//! Tests of two-pass sweeps in simulated time, which check the packets that each address gets.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -18,25 +18,25 @@ fn communities() -> Vec<Arc<Credential>> {
 }
 
 /// A network with 20 ms round trips that loses `lost` of 1,000 packets each way.
-fn world(rate: u32, lost: u64, printers: impl IntoIterator<Item = u32>) -> SnmpSim {
+fn sim_with_printers(rate: u32, lost: u64, printers: impl IntoIterator<Item = u32>) -> SnmpSim {
     let conditions = SimConditions { lost, delay: (10_000, 10_000), ..SimConditions::default() };
-    let mut world = SnmpSim::new(SnmpOptions { rate, seed: 1, ..SnmpOptions::default() }, conditions);
-    world.devices.extend(printers.into_iter().map(|n| (peer(n), SimAgent::new(AgentVersion::V1AndV2c))));
-    world
+    let mut sim = SnmpSim::new(SnmpOptions { rate, seed: 1, ..SnmpOptions::default() }, conditions);
+    sim.devices.extend(printers.into_iter().map(|n| (peer(n), SimAgent::new(AgentVersion::V1AndV2c))));
+    sim
 }
 
-fn both() -> SweepPasses {
+fn both_passes() -> SweepPasses {
     SweepPasses { pass: SweepPass::Both, ..SweepPasses::default() }
 }
 
-fn begin(world: &mut SnmpSim, hosts: std::ops::Range<u32>, passes: &SweepPasses) -> u32 {
+fn begin(sim: &mut SnmpSim, hosts: std::ops::Range<u32>, passes: &SweepPasses) -> u32 {
     let sweep = Sweep { peers: Box::new(hosts.map(peer)), credentials: communities(), oids: Vec::new() };
-    world.core.sweep_in_passes(sweep, passes)
+    sim.core.sweep_in_passes(sweep, passes)
 }
 
 /// The version that each responder is reported under.
-fn found(world: &mut SnmpSim, sweep: u32) -> BTreeMap<SocketAddr, &'static str> {
-    let reported = world.sweep_events(sweep).into_iter().filter_map(|event| match event {
+fn found(sim: &mut SnmpSim, sweep: u32) -> BTreeMap<SocketAddr, &'static str> {
+    let reported = sim.sweep_events(sweep).into_iter().filter_map(|event| match event {
         SweepEvent::Answered { peer, credential, .. } => Some((peer, credential.version())),
         SweepEvent::NeedsCredentials { peer, .. } => Some((peer, "3")),
         SweepEvent::Progress { .. } | SweepEvent::Done(_) => None,
@@ -44,85 +44,94 @@ fn found(world: &mut SnmpSim, sweep: u32) -> BTreeMap<SocketAddr, &'static str> 
     reported.collect()
 }
 
-fn packets_to(world: &SnmpSim, n: u32) -> usize {
-    world.sent.iter().filter(|(_, to)| *to == peer(n)).count()
+fn packets_to(sim: &SnmpSim, n: u32) -> usize {
+    sim.sent.iter().filter(|packet| packet.peer == peer(n)).count()
 }
 
 #[test]
-fn every_address_is_probed_before_any_again_and_the_rate_is_kept_and_used() {
-    let mut world = world(500, 0, [5 * 256 + 9]);
+fn first_pass_precedes_all_retries_and_the_sweep_runs_at_its_rate_limit() {
+    let mut sim = sim_with_printers(500, 0, [5 * 256 + 9]);
     let live = vec![peer(3 * 256 + 1).ip()];
-    let sweep = begin(&mut world, 0..2_048, &SweepPasses { live, ..both() });
-    assert_eq!(found(&mut world, sweep).len(), 1);
-    let order: Vec<SocketAddr> = world.sent.iter().map(|(_, to)| *to).collect();
+    let sweep = begin(&mut sim, 0..2_048, &SweepPasses { live, ..both_passes() });
+    assert_eq!(found(&mut sim, sweep).len(), 1);
+
+    let order: Vec<SocketAddr> = sim.sent.iter().map(|packet| packet.peer).collect();
     assert_eq!(order[..2_048], (0..2_048).map(peer).collect::<Vec<_>>());
     assert_eq!(order[2_048], peer(3 * 256), "a populated network is the first to be asked again");
-    let packets = [0, 1, 3, 5].map(|network| packets_to(&world, network * 256 + 7));
+
+    let packets = [0, 1, 3, 5].map(|network| packets_to(&sim, network * 256 + 7));
     assert_eq!(packets, [3, 3, 6, 6], "silent, silent, in a neighbour table, with a printer");
-    assert_eq!(packets_to(&world, 5 * 256 + 9), 1);
-    let options = &world.core.options;
+    assert_eq!(packets_to(&sim, 5 * 256 + 9), 1);
+
+    let options = &sim.core.options;
     assert_eq!(Sweep::packets_in_silent_network(&communities(), options, false), 3);
     let wait = Sweep::duration_when_silent(&communities(), options);
-    assert!(world.now <= wait + Duration::from_millis(2) * world.sent.len() as u32, "{:?}", world.now);
-    assert!(world.sent.windows(504).all(|run| run[503].0 - run[0].0 >= Duration::from_secs(1)));
-    assert!(world.sent[2_048].0 - world.sent[2_047].0 < Duration::from_millis(10), "the passes overlap");
+    assert!(sim.now <= wait + Duration::from_millis(2) * sim.sent.len() as u32, "{:?}", sim.now);
+    assert!(sim.sent.windows(504).all(|window| window[503].at - window[0].at >= Duration::from_secs(1)));
+    assert!(sim.sent[2_048].at - sim.sent[2_047].at < Duration::from_millis(10), "the passes overlap");
 }
 
 #[test]
-fn reads_go_before_first_passes_and_those_before_second_ones() {
-    let mut world = world(500, 0, [2_000]);
+fn send_order_is_requests_then_first_passes_then_second_passes() {
+    let mut sim = sim_with_printers(500, 0, [2_000]);
     let pass = |pass| SweepPasses { pass, ..SweepPasses::default() };
-    let second = begin(&mut world, 0..256, &pass(SweepPass::Second { responders: 0 }));
-    let first = [256..512, 512..768].map(|hosts| begin(&mut world, hosts, &pass(SweepPass::First)));
+    let second = begin(&mut sim, 0..256, &pass(SweepPass::Second { responders: 0 }));
+    let first = [256..512, 512..768].map(|hosts| begin(&mut sim, hosts, &pass(SweepPass::First)));
     let request = SnmpRequest::Get(Vec::new()).into();
-    world.core.request(1, peer(2_000), communities().remove(0), &request, RetryPolicy::Normal);
-    let Some(SweepEvent::Done(counts)) = world.sweep_events(first[1]).pop() else { panic!("no end") };
+    sim.core.request(1, peer(2_000), communities().remove(0), &request, RetryPolicy::Normal);
+
+    let Some(SweepEvent::Done(counts)) = sim.sweep_events(first[1]).pop() else { panic!("no end") };
     assert_eq!((counts.open, counts.populated_networks), (256, 0));
-    world.sweep_events(second);
-    let order: Vec<SocketAddr> = world.sent.iter().map(|(_, to)| *to).collect();
+    sim.sweep_events(second);
+
+    let order: Vec<SocketAddr> = sim.sent.iter().map(|packet| packet.peer).collect();
     assert_eq!(order[..514], [2_000].into_iter().chain(256..768).chain([0]).map(peer).collect::<Vec<_>>());
-    assert_eq!([packets_to(&world, 0), packets_to(&world, 256)], [2, 1]);
+    assert_eq!([packets_to(&sim, 0), packets_to(&sim, 256)], [2, 1]);
 }
 
 #[test]
 fn at_two_percent_loss_the_first_pass_finds_95_percent_and_the_sweep_999_per_mille() {
     for rate in [500, 0] {
-        let mut world = world(rate, 20, []);
-        // Without SNMPv1, which would be a further chance.
-        world.devices.extend((0..4_096).map(|n| (peer(n), SimAgent::new(AgentVersion::V2c))));
-        let sweep = begin(&mut world, 0..4_096, &both());
-        let answered = found(&mut world, sweep).len();
+        let mut sim = sim_with_printers(rate, 20, []);
+        // The agents lack SNMPv1, which would give each a further chance to be found.
+        sim.devices.extend((0..4_096).map(|n| (peer(n), SimAgent::new(AgentVersion::V2c))));
+
+        let sweep = begin(&mut sim, 0..4_096, &both_passes());
+        let answered = found(&mut sim, sweep).len();
         assert!(answered >= 4_092, "{answered} of 4,096 at rate {rate}");
-        let repeated: BTreeSet<_> = world.sent[4_096..].iter().map(|(_, to)| *to).collect();
+        let repeated: BTreeSet<_> = sim.sent[4_096..].iter().map(|packet| packet.peer).collect();
         assert!((100..=4_096 / 20).contains(&repeated.len()), "{} missed the first pass", repeated.len());
     }
 }
 
 #[test]
-fn a_lone_device_of_any_kind_is_found_by_the_next_sweep_under_its_best_version() {
+fn lone_device_of_any_kind_is_found_within_two_sweeps_under_its_best_version() {
     let auth = Some((AuthProtocol::Sha256, "password"));
     let user = Arc::new(Credential::v3(UsmConfig { user: "meter", auth, ..UsmConfig::default() }).unwrap());
     let kinds = || {
         let v3 = AgentVersion::V3(SimUsmEngine::new(&user));
         [AgentVersion::V1AndV2c, AgentVersion::V1, AgentVersion::V2c, v3]
     };
-    let mut world = world(500, 0, []);
+
+    let mut sim = sim_with_printers(500, 0, []);
     // Each kind awake and asleep. The other networks make the first pass long enough to fall asleep again.
     let asleep = kinds().map(|kind| SimAgent { asleep_at: Some(Duration::ZERO), ..SimAgent::new(kind) });
     let lone = |n: usize| peer(n as u32 * 256 + 77);
-    world.devices.extend((0..8).map(lone).zip(kinds().map(SimAgent::new).into_iter().chain(asleep)));
-    world.core.set_interval(Duration::from_millis(8), world.instant());
+    sim.devices.extend((0..8).map(lone).zip(kinds().map(SimAgent::new).into_iter().chain(asleep)));
+    sim.core.set_interval(Duration::from_millis(8), sim.instant());
+
     let sweeps = [false, true].map(|alternate| {
         let credentials = communities().into_iter().chain([user.clone()]).collect();
         let sweep = Sweep { peers: Box::new((0..2_048).map(peer)), credentials, oids: Vec::new() };
-        world.now += Duration::from_secs(3_600);
-        let sweep = world.core.sweep_in_passes(sweep, &SweepPasses { alternate, ..both() });
-        let found = found(&mut world, sweep);
+        sim.now += Duration::from_secs(3_600);
+        let sweep = sim.core.sweep_in_passes(sweep, &SweepPasses { alternate, ..both_passes() });
+        let found = found(&mut sim, sweep);
         (0..8).map(|n| found.get(&lone(n)).copied().unwrap_or("-")).collect::<Vec<_>>()
     });
+
     assert_eq!(sweeps[0], ["2c", "1", "2c", "3", "2c", "1", "-", "-"]);
     assert_eq!(sweeps[1], ["2c", "1", "2c", "3", "2c", "-", "2c", "3"]);
-    for device in world.devices.values() {
+    for device in sim.devices.values() {
         assert!(
             !matches!(&device.version, AgentVersion::V3(engine) if engine.attempts > 0),
             "a user was tried"
@@ -131,41 +140,47 @@ fn a_lone_device_of_any_kind_is_found_by_the_next_sweep_under_its_best_version()
 }
 
 #[test]
-fn a_device_that_a_silent_network_turns_out_to_have_brings_it_all_repeats() {
-    let mut world = world(500, 0, []);
-    world.devices.insert(peer(200), SimAgent::new(AgentVersion::V1));
-    let sweep = begin(&mut world, 0..512 + 100, &both());
-    assert_eq!(found(&mut world, sweep), [(peer(200), "1")].into());
-    assert_eq!([7, 256 + 7, 512 + 7].map(|n| packets_to(&world, n)), [6, 3, 6], "the last is no whole /24");
+fn silent_network_gets_all_retries_once_a_device_in_it_answers() {
+    let mut sim = sim_with_printers(500, 0, []);
+    sim.devices.insert(peer(200), SimAgent::new(AgentVersion::V1));
+
+    let sweep = begin(&mut sim, 0..512 + 100, &both_passes());
+    assert_eq!(found(&mut sim, sweep), [(peer(200), "1")].into());
+    assert_eq!([7, 256 + 7, 512 + 7].map(|n| packets_to(&sim, n)), [6, 3, 6], "the last is no whole /24");
 }
 
 #[test]
-fn an_unreachable_network_gets_one_packet_an_address_and_hides_no_subnet_for_long() {
+fn unreachable_network_gets_one_packet_per_address_and_an_alternate_sweep_finds_its_subnet() {
     let packets_and_found = |passes: &SweepPasses| {
-        let mut world = world(500, 0, []);
-        world.unrouted = ["127.2.0.0/24", "127.2.1.0/25"].map(|network| network.parse().unwrap()).into();
+        let mut sim = sim_with_printers(500, 0, []);
+        sim.unrouted = ["127.2.0.0/24", "127.2.1.0/25"].map(|network| network.parse().unwrap()).into();
         let asleep_at = Some(Duration::ZERO);
-        world.devices.insert(peer(500), SimAgent { asleep_at, ..SimAgent::new(AgentVersion::V2c) });
-        let sweep = begin(&mut world, 0..512, passes);
-        let found = found(&mut world, sweep).len();
-        (packets_to(&world, 7), found)
+        sim.devices.insert(peer(500), SimAgent { asleep_at, ..SimAgent::new(AgentVersion::V2c) });
+
+        let sweep = begin(&mut sim, 0..512, passes);
+        let found = found(&mut sim, sweep).len();
+        (packets_to(&sim, 7), found)
     };
-    assert_eq!(packets_and_found(&both()), (1, 0));
-    assert_eq!(packets_and_found(&SweepPasses { alternate: true, ..both() }), (1, 1));
-    assert_eq!(packets_and_found(&SweepPasses { thorough: true, ..both() }), (6, 1));
+
+    assert_eq!(packets_and_found(&both_passes()), (1, 0));
+    assert_eq!(packets_and_found(&SweepPasses { alternate: true, ..both_passes() }), (1, 1));
+    assert_eq!(packets_and_found(&SweepPasses { thorough: true, ..both_passes() }), (6, 1));
 }
 
 #[test]
-fn an_exclusion_between_the_passes_holds_and_every_address_is_finished_once() {
-    let mut world = world(500, 0, [9]);
-    let sweep = begin(&mut world, 0..1_536, &both());
-    let (mut finished, mut predicted, mut done) = (Vec::new(), 0, false);
+fn exclusion_between_the_passes_takes_effect_and_every_address_finishes_once() {
+    let mut sim = sim_with_printers(500, 0, [9]);
+    let sweep = begin(&mut sim, 0..1_536, &both_passes());
+
+    let mut finished = Vec::new();
+    let mut predicted = 0;
+    let mut done = false;
     while !done {
-        if (1_400..1_500).contains(&world.sent.len()) {
-            world.core.exclude(vec!["127.2.0.0/25".parse().unwrap()]);
+        if (1_400..1_500).contains(&sim.sent.len()) {
+            sim.core.exclude(vec!["127.2.0.0/25".parse().unwrap()]);
         }
-        assert!(world.step(Duration::from_secs(600)));
-        while let Some(event) = world.core.poll_sweep_event(sweep) {
+        assert!(sim.step(Duration::from_secs(600)));
+        while let Some(event) = sim.core.poll_sweep_event(sweep) {
             done = matches!(event, SweepEvent::Done(_));
             let SweepEvent::Progress { finished: more, work, .. } = event else { continue };
             finished.extend(more);
@@ -174,25 +189,27 @@ fn an_exclusion_between_the_passes_holds_and_every_address_is_finished_once() {
             }
         }
     }
-    assert_eq!([packets_to(&world, 7), packets_to(&world, 200)], [1, 6]);
+
+    assert_eq!([packets_to(&sim, 7), packets_to(&sim, 200)], [1, 6]);
     finished.sort_unstable();
     assert_eq!(finished, (0..1_536).map(peer).collect::<Vec<_>>());
-    assert_eq!(predicted as usize, world.sent.len() + 127 * 5, "but for the excluded addresses");
+    assert_eq!(predicted as usize, sim.sent.len() + 127 * 5, "but for the excluded addresses");
 }
 
 /// A bottleneck makes populated networks look silent to the first pass.
 #[test]
 fn silence_is_not_trusted_once_loss_has_slowed_the_sweep() {
-    for (rate, bottleneck, least) in [(500, 100, 505), (20_000, 1_000, 505), (0, 5_000, 490)] {
-        let mut world = world(rate, 0, (0..2_048).step_by(4));
-        world.conditions.bottleneck = bottleneck;
-        let sweep = begin(&mut world, 0..2_048, &both());
-        let answered = found(&mut world, sweep).len();
-        assert!(answered >= least, "{answered} of 512 at rate {rate}");
+    for (rate, bottleneck, min_answered) in [(500, 100, 505), (20_000, 1_000, 505), (0, 5_000, 490)] {
+        let mut sim = sim_with_printers(rate, 0, (0..2_048).step_by(4));
+        sim.conditions.bottleneck = bottleneck;
+
+        let sweep = begin(&mut sim, 0..2_048, &both_passes());
+        let answered = found(&mut sim, sweep).len();
+        assert!(answered >= min_answered, "{answered} of 512 at rate {rate}");
     }
 }
 
 #[test]
-fn a_network_that_waits_is_small() {
+fn waiting_network_needs_at_most_80_bytes() {
     assert!(size_of::<(SocketAddr, SweptNetwork)>() <= 80);
 }

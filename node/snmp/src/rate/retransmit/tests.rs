@@ -14,22 +14,24 @@ fn peer(n: u32) -> SocketAddr {
     SocketAddr::from((Ipv4Addr::from(0x7f02_0000 + n), 1161))
 }
 
-/// Sweeps `addresses`, every `every`th a responder, and gives the counts.
-fn sweep(world: &mut SnmpSim, addresses: u32, every: u32) -> SweepCounts {
-    sweep_in(SweepPass::Both, world, addresses, every)
+/// Sweeps `addresses` addresses, of which each `every`th is a responder, and returns the counts.
+fn sweep(sim: &mut SnmpSim, addresses: u32, every: u32) -> SweepCounts {
+    sweep_in(SweepPass::Both, sim, addresses, every)
 }
 
-fn sweep_in(pass: SweepPass, world: &mut SnmpSim, addresses: u32, every: u32) -> SweepCounts {
+fn sweep_in(pass: SweepPass, sim: &mut SnmpSim, addresses: u32, every: u32) -> SweepCounts {
     for n in (0..addresses).step_by(every as usize) {
-        world.devices.insert(peer(n), SimAgent::new(AgentVersion::V2c));
+        sim.devices.insert(peer(n), SimAgent::new(AgentVersion::V2c));
     }
+
     let sweep = Sweep {
         peers: Box::new((0..addresses).map(peer)),
         credentials: vec![Arc::new(Credential::v2c("public").unwrap())],
         oids: vec!["1.3.6.1.2.1.1.1.0".parse().unwrap()],
     };
-    let sweep = world.core.sweep_in_passes(sweep, &SweepPasses { pass, ..SweepPasses::default() });
-    match world.sweep_events(sweep).pop() {
+
+    let sweep = sim.core.sweep_in_passes(sweep, &SweepPasses { pass, ..SweepPasses::default() });
+    match sim.sweep_events(sweep).pop() {
         Some(SweepEvent::Done(counts)) => counts,
         other => panic!("{other:?}"),
     }
@@ -40,45 +42,49 @@ fn options(seed: u64, rate: u32) -> SnmpOptions {
 }
 
 #[test]
-fn in_haste_small_loss_spares_the_third_transmission_and_larger_does_not() {
-    for (lost, least, most) in [(0, 2.0, 2.01), (10, 2.0, 2.05), (45, 2.9, 3.01)] {
-        let weather = SimConditions { lost, delay: (10_000, 10_000), ..SimConditions::default() };
-        let mut world = SnmpSim::new(options(7, 0), weather);
-        let counts = sweep(&mut world, 16_384, 16);
+fn unlimited_sweep_skips_the_third_transmission_only_at_low_loss() {
+    for (lost, min, max) in [(0, 2.0, 2.01), (10, 2.0, 2.05), (45, 2.9, 3.01)] {
+        let conditions = SimConditions { lost, delay: (10_000, 10_000), ..SimConditions::default() };
+        let mut sim = SnmpSim::new(options(7, 0), conditions);
+        let counts = sweep(&mut sim, 16_384, 16);
+
         let silent = f64::from(16_384 - 1024);
-        let each = (world.sent.len() as f64 - 1024.0) / silent;
-        assert!(each >= least && each <= most + 0.1, "{lost}: {each}");
+        let per_silent_address = (sim.sent.len() as f64 - 1024.0) / silent;
+        assert!(per_silent_address >= min && per_silent_address <= max + 0.1, "{lost}: {per_silent_address}");
         assert!(counts.answered >= 1020, "{lost}: {counts:?}");
     }
 }
 
 #[test]
-fn under_a_ceiling_nothing_is_spared() {
-    let mut world =
+fn rate_limited_sweep_makes_all_transmissions() {
+    let mut sim =
         SnmpSim::new(options(7, 5000), SimConditions { delay: (10_000, 10_000), ..SimConditions::default() });
-    let counts = sweep(&mut world, 4096, 8);
-    assert_eq!(world.sent.len(), 512 + 3 * (4096 - 512));
+    let counts = sweep(&mut sim, 4096, 8);
+    assert_eq!(sim.sent.len(), 512 + 3 * (4096 - 512));
     assert_eq!(counts.answered, 512);
 }
 
-/// What a router answers for has reached it: slower it is to be, and not asked anew.
+/// A packet that the router answers with ICMP has reached it. The sweep must slow down, but not probe the address
+/// again.
 #[test]
-fn absent_hosts_of_a_router_that_says_so_are_asked_no_more_often() {
-    let weather = SimConditions { delay: (10_000, 10_000), routed: true, ..SimConditions::default() };
-    let mut world = SnmpSim::new(options(7, 2_000), weather);
-    let counts = sweep(&mut world, 16_384, 64);
+fn host_unreachable_storm_causes_no_extra_transmissions() {
+    let conditions = SimConditions { delay: (10_000, 10_000), routed: true, ..SimConditions::default() };
+    let mut sim = SnmpSim::new(options(7, 2_000), conditions);
+    let counts = sweep(&mut sim, 16_384, 64);
     assert_eq!(counts.answered, 256);
-    assert!(world.sent.len() <= 256 + 3 * (16_384 - 256), "{} packets", world.sent.len());
+    assert!(sim.sent.len() <= 256 + 3 * (16_384 - 256), "{} packets", sim.sent.len());
 }
 
-/// Most printers answer to SNMPv1 and have an SNMPv3 engine, too, and would be taken for what they answer to first.
+/// Most printers also answer SNMPv1 and have an SNMPv3 engine, and would be reported with the method that they answer
+/// first.
 #[test]
-fn a_sleeping_printer_is_awake_before_it_is_asked_anything_else() {
-    let weather = SimConditions { delay: (10_000, 10_000), ..SimConditions::default() };
-    let mut world = SnmpSim::new(SnmpOptions { find_engines: true, ..options(1, 500) }, weather);
+fn sleeping_printer_is_found_with_the_preferred_method() {
+    let conditions = SimConditions { delay: (10_000, 10_000), ..SimConditions::default() };
+    let mut sim = SnmpSim::new(SnmpOptions { find_engines: true, ..options(1, 500) }, conditions);
     let awake_at = Duration::from_millis(5_900);
-    world.devices.insert(peer(1), SimAgent { awake_at, ..SimAgent::new(AgentVersion::V2c) });
-    let sweep = world.core.sweep(Sweep {
+    sim.devices.insert(peer(1), SimAgent { awake_at, ..SimAgent::new(AgentVersion::V2c) });
+
+    let sweep = sim.core.sweep(Sweep {
         peers: Box::new((0..2).map(peer)),
         credentials: vec![
             Arc::new(Credential::v1("public").unwrap()),
@@ -86,46 +92,52 @@ fn a_sleeping_printer_is_awake_before_it_is_asked_anything_else() {
         ],
         oids: vec!["1.3.6.1.2.1.1.1.0".parse().unwrap()],
     });
-    let events = world.sweep_events(sweep);
+    let events = sim.sweep_events(sweep);
+
     let [SweepEvent::Answered { credential, .. }, SweepEvent::Done(_)] = &events[..] else {
         panic!("{events:?}")
     };
     assert_eq!(credential.version(), "2c");
-    let packets = |n| world.sent.iter().filter(|(_, to)| *to == peer(n)).count();
+    let packets = |n| sim.sent.iter().filter(|packet| packet.peer == peer(n)).count();
     assert_eq!((packets(1), packets(0)), (3, 3 + 2 + 1), "v2c alone; v2c, v1 and engine discovery");
 }
 
 #[test]
-fn printers_that_sleep_are_no_loss() {
+fn sleeping_printers_do_not_count_as_loss() {
     for pass in [SweepPass::Single, SweepPass::Both] {
-        let mut world = SnmpSim::new(
+        let mut sim = SnmpSim::new(
             options(1, 500),
             SimConditions { delay: (10_000, 10_000), ..SimConditions::default() },
         );
         for n in (0..250u32).filter(|n| n % 5 > 0) {
             let awake_at = Duration::from_secs(5);
-            world.devices.insert(peer(n), SimAgent { awake_at, ..SimAgent::new(AgentVersion::V2c) });
+            sim.devices.insert(peer(n), SimAgent { awake_at, ..SimAgent::new(AgentVersion::V2c) });
         }
-        let counts = sweep_in(pass, &mut world, 250, 250);
+
+        let counts = sweep_in(pass, &mut sim, 250, 250);
         assert_eq!(counts.answered, 200 + 1);
-        // Once slowed down, the sweep would ask the silent again.
-        assert_eq!(world.sent.len(), 1 + 3 * 249, "{pass:?}");
+        // If it had slowed down, the sweep would probe the silent addresses again.
+        assert_eq!(sim.sent.len(), 1 + 3 * 249, "{pass:?}");
     }
 }
 
 #[test]
-fn a_bottleneck_is_found_and_most_responders_behind_it() {
+fn sweep_slows_down_to_a_bottleneck_and_finds_most_responders() {
     for bottleneck in [1_000u64, 5_000] {
         for rate in [0, 20_000] {
-            let weather = SimConditions { delay: (10_000, 10_000), bottleneck, ..SimConditions::default() };
-            let mut world = SnmpSim::new(options(3, rate), weather);
-            let counts = sweep(&mut world, 8192, 4);
-            let seconds = world.sent.last().unwrap().0.as_secs_f64();
-            // The last second of sending, or what there is.
+            let conditions =
+                SimConditions { delay: (10_000, 10_000), bottleneck, ..SimConditions::default() };
+            let mut sim = SnmpSim::new(options(3, rate), conditions);
+            let counts = sweep(&mut sim, 8192, 4);
+
+            let seconds = sim.sent.last().unwrap().at.as_secs_f64();
+            // The rate in the last second of sending, or in the second half of a shorter sweep.
             let from = (seconds - 1.0).max(seconds / 2.0);
-            let late = world.sent.iter().filter(|(at, _)| at.as_secs_f64() >= from).count();
+            let late = sim.sent.iter().filter(|packet| packet.at.as_secs_f64() >= from).count();
             let pace = late as f64 / (seconds - from);
-            // The worst there is, a burst of everything into a thousandth of what this machine sends, still loses some.
+
+            // The worst case, an unlimited burst into a thousandth of what this machine sends, still misses some
+            // responders.
             assert!(counts.answered >= 1740, "{bottleneck} under {rate}: {counts:?} in {seconds} s");
             assert!(
                 pace < 3.0 * bottleneck as f64,
@@ -136,64 +148,69 @@ fn a_bottleneck_is_found_and_most_responders_behind_it() {
     }
 }
 
-/// Of each burst so little comes through that no sixteen responders are ever heard of: their loss must tell all the same.
+/// So little of each burst gets through that there are never sixteen responders. Their loss must still lower the rate.
 #[test]
-fn a_bottleneck_that_lets_hardly_anybody_answer_is_found() {
-    let weather = SimConditions { bottleneck: 304, delay: (2_000, 12_000), ..SimConditions::default() };
-    let mut world = SnmpSim::new(options(333827866822049647, 50_000), weather);
-    let counts = sweep(&mut world, 4096, 4);
+fn bottleneck_is_detected_from_very_few_responders() {
+    let conditions = SimConditions { bottleneck: 304, delay: (2_000, 12_000), ..SimConditions::default() };
+    let mut sim = SnmpSim::new(options(333827866822049647, 50_000), conditions);
+    let counts = sweep(&mut sim, 4096, 4);
     assert!(counts.answered >= 995, "{counts:?}");
 }
 
 #[test]
-fn a_firewall_that_minds_is_heard() {
-    let mut world = SnmpSim::new(options(1, 0), SimConditions::default());
-    let id = world.core.sweep(Sweep {
+fn icmp_prohibited_throttles_a_sweep() {
+    let mut sim = SnmpSim::new(options(1, 0), SimConditions::default());
+    let id = sim.core.sweep(Sweep {
         peers: Box::new((0..20_000).map(peer)),
         credentials: vec![Arc::new(Credential::v2c("public").unwrap())],
         oids: Vec::new(),
     });
-    world.core.options.window = 500;
-    world.step(Duration::from_millis(1));
+    sim.core.options.window = 500;
+    sim.step(Duration::from_millis(1));
+
     for n in 0..200 {
-        world.core.handle_icmp(peer(n), IcmpError::Prohibited, world.instant());
+        sim.core.handle_icmp(peer(n), IcmpError::Prohibited, sim.instant());
     }
-    let before = world.sent.len();
-    world.step(Duration::from_millis(2));
-    world.step(Duration::from_millis(100));
-    assert!(world.sent.len() - before < 200, "{} more", world.sent.len() - before);
-    let rate = world.core.sweeps[&id].pace.rate();
+    let before = sim.sent.len();
+    sim.step(Duration::from_millis(2));
+    sim.step(Duration::from_millis(100));
+
+    assert!(sim.sent.len() - before < 200, "{} more", sim.sent.len() - before);
+    let rate = sim.core.sweeps[&id].pace.rate();
     assert!(rate > 0, "no limit");
 }
 
 #[test]
-fn what_this_machine_had_no_room_for_is_sent_once_more() {
-    let mut world = SnmpSim::new(options(1, 0), SimConditions::default());
-    world.core.sweep(Sweep {
+fn probe_dropped_by_a_full_local_queue_gets_an_extra_transmission() {
+    let mut sim = SnmpSim::new(options(1, 0), SimConditions::default());
+    sim.core.sweep(Sweep {
         peers: Box::new(std::iter::once(peer(1))),
         credentials: vec![Arc::new(Credential::v2c("public").unwrap())],
         oids: Vec::new(),
     });
-    world.step(Duration::from_millis(1));
-    world.core.handle_queue_full(peer(1), world.instant());
-    while world.step(Duration::from_secs(20)) {}
-    assert_eq!(world.sent.len(), 1 + 3);
+    sim.step(Duration::from_millis(1));
+
+    sim.core.handle_queue_full(peer(1), sim.instant());
+    while sim.step(Duration::from_secs(20)) {}
+    assert_eq!(sim.sent.len(), 1 + 3);
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
 
-    /// Whatever a bottleneck takes: the sweep ends, in a time that the bottleneck explains, and finds nearly all. Without
-    /// a ceiling the first burst is as large as this machine makes it, and what it costs is only partly made good.
+    /// For any bottleneck, the sweep ends in a time that the bottleneck explains, and finds nearly all responders.
+    /// Without a rate limit, the first burst is as large as this machine can send, and its losses are only partly made
+    /// up for.
     #[test]
-    fn any_bottleneck_is_lived_with(seed in 1u64..u64::MAX, bottleneck in 300u64..20_000, lost in 0u64..30, rate in prop::sample::select(vec![0u32, 2_000, 50_000])) {
-        let weather = SimConditions { lost, bottleneck, delay: (2_000, 12_000), ..SimConditions::default() };
-        let mut world = SnmpSim::new(options(seed, rate), weather);
-        let counts = sweep(&mut world, 4096, 4);
+    fn sweep_through_any_bottleneck_ends_in_time_and_finds_nearly_all(seed in 1u64..u64::MAX, bottleneck in 300u64..20_000, lost in 0u64..30, rate in prop::sample::select(vec![0u32, 2_000, 50_000])) {
+        let conditions = SimConditions { lost, bottleneck, delay: (2_000, 12_000), ..SimConditions::default() };
+        let mut sim = SnmpSim::new(options(seed, rate), conditions);
+        let counts = sweep(&mut sim, 4096, 4);
+
         prop_assert_eq!(counts.addresses, 4096);
-        let most = if rate == 0 { 970 } else { 995 };
-        prop_assert!(counts.answered >= most, "{:?}", counts);
-        let seconds = world.now.as_secs_f64();
+        let min_answered = if rate == 0 { 970 } else { 995 };
+        prop_assert!(counts.answered >= min_answered, "{:?}", counts);
+        let seconds = sim.now.as_secs_f64();
         prop_assert!(seconds < 10.0 + 20.0 * 4096.0 / bottleneck as f64, "{} s", seconds);
     }
 }
