@@ -21,11 +21,12 @@ pub enum ResponderQuirk {
     Good,
     /// Speaks SNMPv1: errors instead of exceptions.
     V1,
-    /// GETBULK brings an empty answer.
+    /// GETBULK returns an empty response.
     NoBulk,
     /// At most this many variable bindings, else tooBig.
     Small(usize),
-    /// Refuses GETBULK, and more than so many names, with this error-status, and says that it is for the first name.
+    /// Refuses GETBULK, and any request with more than this many OIDs. Answers with this error-status and error-index
+    /// 1.
     Refusing(usize, u32),
 }
 
@@ -51,7 +52,7 @@ impl MemoryResponder {
         MemoryResponder { recording: Recording::parse(text), quirk: ResponderQuirk::Good }
     }
 
-    /// A print server with two printers, CNB1001 and CNB1002; the second one has counted so much.
+    /// A print server with two printers, CNB1001 and CNB1002. `total` is the second one's count.
     pub fn print_server(total: u32) -> MemoryResponder {
         MemoryResponder::printers(&[(1, "CNB1001", 900), (2, "CNB1002", total)])
     }
@@ -81,19 +82,20 @@ impl MemoryResponder {
             }
             SnmpRequest::Get(_) | SnmpRequest::GetNext(_) => self.recording.answer(request).varbinds,
         };
+
         let failed =
             |error_status, error_index| SnmpResponse { varbinds: Vec::new(), error_status, error_index };
-        let (SnmpRequest::Get(asked)
-        | SnmpRequest::GetNext(asked)
-        | SnmpRequest::GetBulk { oids: asked, .. }) = request;
+        let (SnmpRequest::Get(requested)
+        | SnmpRequest::GetNext(requested)
+        | SnmpRequest::GetBulk { oids: requested, .. }) = request;
         match self.quirk {
-            ResponderQuirk::Refusing(most, error)
-                if asked.len() > most || matches!(request, SnmpRequest::GetBulk { .. }) =>
+            ResponderQuirk::Refusing(limit, error)
+                if requested.len() > limit || matches!(request, SnmpRequest::GetBulk { .. }) =>
             {
                 failed(error, 1)
             }
-            ResponderQuirk::Small(most) if varbinds.len() > most => failed(1, 0),
-            ResponderQuirk::V1 => match varbinds.iter().position(|v| !has_value(&v.value)) {
+            ResponderQuirk::Small(limit) if varbinds.len() > limit => failed(1, 0),
+            ResponderQuirk::V1 => match varbinds.iter().position(|varbind| !has_value(&varbind.value)) {
                 Some(at) => failed(2, u32::try_from(at + 1).unwrap()),
                 None => SnmpResponse { varbinds, error_status: 0, error_index: 0 },
             },
@@ -104,12 +106,12 @@ impl MemoryResponder {
         }
     }
 
-    /// A read as a node does it: the standard, then the profiles that ship with the program.
+    /// Reads the device as a node does: the standard objects, then the built-in profiles.
     pub fn read(&self, via: Via, plan: Option<ReadPlan>) -> (ReadOutcome, ResponderTraffic) {
         self.read_losing(via, plan, |_, _| false)
     }
 
-    /// The same, without the responses for which `is_lost` says so.
+    /// Like `read`, but drops the responses for which `is_lost` returns true.
     pub fn read_losing(
         &self,
         via: Via,
@@ -119,31 +121,33 @@ impl MemoryResponder {
         let mut device = self.lossy(via, is_lost);
         let mut read = DeviceRead::new(via, plan);
         let mut cost = ResponderTraffic::default();
+
         while let Some(request) = read.poll_request() {
             let answer = device.ask(&request);
             cost.packets += 1;
             cost.bytes += request_bytes(&request);
-            cost.bytes +=
-                answer.as_ref().map_or(0, |response| message(response.varbinds.iter().map(size).sum()));
+            cost.bytes += answer.as_ref().map_or(0, response_bytes);
             read.handle(answer);
         }
-        let mut finished = read.finish();
-        let Some(mut reading) = finished.reading.take() else { return (finished, cost) };
-        for profile in ProfileRegistry::built_in().matching(&finished.subject) {
-            if !finished.complete || !profile.has_code {
+
+        let mut outcome = read.finish();
+        let Some(mut reading) = outcome.reading.take() else { return (outcome, cost) };
+        for profile in ProfileRegistry::built_in().matching(&outcome.subject) {
+            if !outcome.complete || !profile.has_code {
                 continue;
             }
-            let run = script::run(&profile, &reading, PriorAnswers::of(&finished), Box::new(device.clone()));
+            let run = script::run(&profile, &reading, PriorAnswers::of(&outcome), Box::new(device.clone()));
             cost.packets += run.cost.requests as usize;
             cost.bytes += run.cost.bytes;
             if let Some(error) = run.result.as_ref().err().filter(|error| !error.cuts_read_short()) {
                 panic!("{}: {error}", profile.name);
             }
-            script::apply_run(&mut finished, &mut reading, run);
+            script::apply_run(&mut outcome, &mut reading, run);
         }
+
         crate::mib::color_split::complete(&mut reading);
-        finished.reading = Some(reading);
-        (finished, cost)
+        outcome.reading = Some(reading);
+        (outcome, cost)
     }
 
     pub(crate) fn lossy(
@@ -180,8 +184,8 @@ impl ScriptDevice for LossyResponder {
     }
 }
 
-/// Octets of a length (X.690 section 8.1.3) and what has it.
-fn element(contents: usize) -> usize {
+/// The size of a BER element with this many bytes of contents, including its tag and length (X.690 section 8.1.3).
+fn element_bytes(contents: usize) -> usize {
     let length = match contents {
         0..128 => 1,
         128..256 => 2,
@@ -190,34 +194,37 @@ fn element(contents: usize) -> usize {
     1 + length + contents
 }
 
-fn name(arcs: &[u32]) -> usize {
-    let groups = |arc: &u32| (32 - arc.leading_zeros()).div_ceil(7).max(1) as usize;
-    element(1 + arcs[2.min(arcs.len())..].iter().map(groups).sum::<usize>())
+fn oid_bytes(arcs: &[u32]) -> usize {
+    let arc_bytes = |arc: &u32| (32 - arc.leading_zeros()).div_ceil(7).max(1) as usize;
+    element_bytes(1 + arcs[2.min(arcs.len())..].iter().map(arc_bytes).sum::<usize>())
 }
 
-/// An SNMPv2c message with community `public` around these variable bindings, UDP payload.
-fn message(varbinds: usize) -> usize {
-    element(3 + element(6) + element(6 + 3 + 3 + element(varbinds)))
+/// The UDP payload of an SNMPv2c message with community `public` and this many bytes of variable bindings.
+fn message_bytes(varbinds: usize) -> usize {
+    element_bytes(3 + element_bytes(6) + element_bytes(6 + 3 + 3 + element_bytes(varbinds)))
 }
 
-/// What BER makes of a variable binding.
-fn size(varbind: &VarBind) -> usize {
-    let integer = |n: i64| (1..8).find(|raw_bytes| n >> (8 * raw_bytes - 1) == n >> 63).unwrap_or(8);
+fn varbind_bytes(varbind: &VarBind) -> usize {
+    let integer_bytes = |n: i64| (1..8).find(|raw_bytes| n >> (8 * raw_bytes - 1) == n >> 63).unwrap_or(8);
     let value = match &varbind.value {
-        SnmpValue::OctetString(bytes) | SnmpValue::Opaque(bytes) => element(bytes.len()),
-        SnmpValue::ObjectId(oid) => name(oid.arcs()),
-        SnmpValue::Integer(n) => 2 + integer(*n),
+        SnmpValue::OctetString(bytes) | SnmpValue::Opaque(bytes) => element_bytes(bytes.len()),
+        SnmpValue::ObjectId(oid) => oid_bytes(oid.arcs()),
+        SnmpValue::Integer(n) => 2 + integer_bytes(*n),
         SnmpValue::Counter32(n) | SnmpValue::Gauge32(n) | SnmpValue::TimeTicks(n) => {
-            2 + integer(i64::from(*n))
+            2 + integer_bytes(i64::from(*n))
         }
-        SnmpValue::Counter64(n) => 2 + integer(i64::try_from(*n).unwrap_or(i64::MAX)),
+        SnmpValue::Counter64(n) => 2 + integer_bytes(i64::try_from(*n).unwrap_or(i64::MAX)),
         SnmpValue::IpAddress(_) => 6,
         SnmpValue::Null | SnmpValue::NoSuchObject | SnmpValue::NoSuchInstance | SnmpValue::EndOfMibView => 2,
     };
-    element(name(varbind.oid.arcs()) + value)
+    element_bytes(oid_bytes(varbind.oid.arcs()) + value)
+}
+
+fn response_bytes(response: &SnmpResponse) -> usize {
+    message_bytes(response.varbinds.iter().map(varbind_bytes).sum())
 }
 
 fn request_bytes(request: &SnmpRequest) -> usize {
     let (SnmpRequest::Get(oids) | SnmpRequest::GetNext(oids) | SnmpRequest::GetBulk { oids, .. }) = request;
-    message(oids.iter().map(|oid| element(name(oid.arcs()) + 2)).sum())
+    message_bytes(oids.iter().map(|oid| element_bytes(oid_bytes(oid.arcs()) + 2)).sum())
 }

@@ -13,25 +13,28 @@ use super::ids;
 use super::{LocalPrinter, LocalSources};
 use crate::web::ipp;
 
-/// How long CUPS may take for one answer; it is on this machine.
+/// Timeout for one request to CUPS, which runs on this machine.
 const CUPS_TIMEOUT: Duration = Duration::from_secs(5);
 /// Size limit of a response. One queue takes about 100 bytes.
 const MAX_RESPONSE_BYTES: usize = 1 << 20;
 
-/// The queues of printers on this machine's cables.
-pub(super) async fn queues(places: &LocalSources) -> Vec<LocalPrinter> {
-    let Some((client, base)) = client(places) else { return Vec::new() };
-    let Some(list) = ipp::queues_request() else { return Vec::new() };
-    let Some(answer) = post_ipp(&client, &format!("{base}/"), list).await else { return Vec::new() };
+/// The queues whose printers are attached by USB or a parallel port.
+pub(super) async fn queues(sources: &LocalSources) -> Vec<LocalPrinter> {
+    let Some((client, base)) = client(sources) else { return Vec::new() };
+    let Some(list_request) = ipp::queues_request() else { return Vec::new() };
+    let Some(response) = post_ipp(&client, &format!("{base}/"), list_request).await else {
+        return Vec::new();
+    };
+
     let mut found = Vec::new();
-    for (name, uri) in ipp::queues(&answer) {
+    for (name, uri) in ipp::queues(&response) {
         let Some(id) = ids::from_device_uri(&uri) else { continue };
         let path = format!("/printers/{name}");
-        let told = match ipp::attributes_request(&format!("ipp://localhost{path}")) {
-            Some(question) => post_ipp(&client, &format!("{base}{path}"), question).await,
+        let attributes = match ipp::attributes_request(&format!("ipp://localhost{path}")) {
+            Some(request) => post_ipp(&client, &format!("{base}{path}"), request).await,
             None => None,
         };
-        let queue = told.and_then(|bytes| ipp::read_queue(&bytes, &format!("cups:{name}")));
+        let queue = attributes.and_then(|bytes| ipp::read_queue(&bytes, &format!("cups:{name}")));
         found.push(LocalPrinter {
             key: format!("cups:{uri}"),
             reading: queue_reading(id.reading(), queue.unwrap_or_default()),
@@ -47,40 +50,41 @@ pub(super) fn is_usb_queue(key: &str) -> bool {
 }
 
 /// Takes the identity from the device URI, and the rest from the queue.
-fn queue_reading(mut cable: Reading, mut queue: Reading) -> Reading {
-    queue.facts.vendor = None;
-    queue.facts.model = None;
-    queue.facts.serial = None;
+fn queue_reading(mut from_uri: Reading, mut queue: Reading) -> Reading {
     queue.sources.retain(|field, _| !matches!(field.as_str(), "vendor" | "model" | "serial"));
-    queue.sources.append(&mut cable.sources);
-    let facts = &mut queue.facts;
-    let cable = cable.facts.into_inner();
-    (facts.vendor, facts.model, facts.serial) = (cable.vendor, cable.model, cable.serial);
+    queue.sources.append(&mut from_uri.sources);
+
+    let identity = from_uri.facts.into_inner();
+    queue.facts.vendor = identity.vendor;
+    queue.facts.model = identity.model;
+    queue.facts.serial = identity.serial;
     queue.via = vec![Via::Ipp, Via::Usb];
     queue
 }
 
-fn client(places: &LocalSources) -> Option<(Client, String)> {
+/// An HTTP client for CUPS and its base URL. The socket is preferred to the port.
+fn client(sources: &LocalSources) -> Option<(Client, String)> {
     let builder = Client::builder()
         .tls_certs_only([])
         .no_proxy()
         .redirect(reqwest::redirect::Policy::none())
         .timeout(CUPS_TIMEOUT);
-    if places.cups.exists() {
-        return Some((
-            quire_platform::ipc::connect(builder, &places.cups).ok()?.build().ok()?,
-            "http://localhost".to_owned(),
-        ));
+
+    if sources.cups.exists() {
+        let client = quire_platform::ipc::connect(builder, &sources.cups).ok()?.build().ok()?;
+        return Some((client, "http://localhost".to_owned()));
     }
-    let port = places.cups_port?;
+
+    let port = sources.cups_port?;
     Some((builder.build().ok()?, format!("http://127.0.0.1:{port}")))
 }
 
-async fn post_ipp(client: &Client, url: &str, question: Vec<u8>) -> Option<Vec<u8>> {
-    let sent = client.post(url).header(CONTENT_TYPE, "application/ipp").body(question).send().await;
-    let mut answer = sent.ok().filter(|answer| answer.status().is_success())?;
+async fn post_ipp(client: &Client, url: &str, request: Vec<u8>) -> Option<Vec<u8>> {
+    let sent = client.post(url).header(CONTENT_TYPE, "application/ipp").body(request).send().await;
+    let mut response = sent.ok().filter(|response| response.status().is_success())?;
+
     let mut bytes = Vec::new();
-    while let Some(chunk) = answer.chunk().await.ok()? {
+    while let Some(chunk) = response.chunk().await.ok()? {
         if bytes.len() + chunk.len() > MAX_RESPONSE_BYTES {
             return None;
         }

@@ -11,9 +11,9 @@ use crate::mib::text;
 use crate::mib::vendor::VENDORS;
 use crate::web::ipp;
 
-/// Entries read of one directory. A bus has a few dozen devices.
+/// Limit on the entries read from one directory. A bus has a few dozen devices.
 const MAX_DIR_ENTRIES: usize = 1024;
-/// Bytes read of one file. An IEEE 1284 id has at most 1,024.
+/// Limit on the bytes read from one file. An IEEE 1284 id has at most 1,024.
 const MAX_FILE_BYTES: usize = 4096;
 
 /// USB class code of printers.
@@ -25,13 +25,12 @@ pub(super) struct LocalPrinterId {
     pub(super) maker: Option<String>,
     pub(super) model: Option<String>,
     pub(super) serial: Option<String>,
-    /// Where that stands, for `sources`.
-    pub(super) from: String,
-    /// What its USB device says of itself.
+    /// Where these values were found, for `Reading::sources`.
+    pub(super) source: String,
     usb: Option<UsbStrings>,
 }
 
-/// Of a USB device: the id of its vendor, four hexadecimal digits, and two of its strings.
+/// A USB device's vendor id (four hexadecimal digits), serial number and product name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct UsbStrings {
     vendor: String,
@@ -40,54 +39,54 @@ struct UsbStrings {
 }
 
 impl LocalPrinterId {
-    /// An IEEE 1284 id.
-    fn from_ieee1284(id: &str, from: String) -> LocalPrinterId {
-        let word = |keys: &[&str]| text::device_id(id, keys).map(str::to_owned);
+    fn from_ieee1284(id: &str, source: String) -> LocalPrinterId {
+        let field = |keys: &[&str]| text::device_id(id, keys).map(str::to_owned);
         LocalPrinterId {
-            maker: word(&["MFG", "MANUFACTURER"]),
-            model: word(&["MDL", "MODEL"]),
+            maker: field(&["MFG", "MANUFACTURER"]),
+            model: field(&["MDL", "MODEL"]),
             serial: ipp::serial_in(id),
-            from,
+            source,
             usb: None,
         }
     }
 
-    /// A printer of which at most the model is known, with the make before it.
-    pub(super) fn of_model(model: Option<String>, from: String) -> LocalPrinterId {
-        LocalPrinterId { model, from, ..LocalPrinterId::default() }
+    /// A printer of which at most the model is known. The model's name starts with the make.
+    pub(super) fn from_model(model: Option<String>, source: String) -> LocalPrinterId {
+        LocalPrinterId { model, source, ..LocalPrinterId::default() }
     }
 
-    /// What may be said of the printer.
     pub(super) fn reading(&self) -> Reading {
         let mut reading = Reading { via: vec![Via::Usb], ..Reading::default() };
         let maker = self.maker.as_deref();
         let brand = maker.or(self.model.as_deref()).and_then(|text| VENDORS.brand_by_prefix(text));
+
         let facts = &mut reading.facts;
         facts.vendor = brand.map(|brand| brand.name.clone()).or_else(|| self.maker.clone());
         facts.model.clone_from(&self.model);
         facts.serial = self.serial.as_deref().and_then(text::serial);
-        let told = [
+
+        let fields = [
             ("vendor", facts.vendor.is_some()),
             ("model", facts.model.is_some()),
             ("serial", facts.serial.is_some()),
         ];
-        for (field, _) in told.into_iter().filter(|(_, known)| *known) {
-            reading.sources.insert(field.to_owned(), self.from.clone());
+        for (field, _) in fields.into_iter().filter(|(_, known)| *known) {
+            reading.sources.insert(field.to_owned(), self.source.clone());
         }
         reading
     }
 }
 
-/// The text of a small file; `None` where there is none or nothing in it. See [`text::lossy`].
-fn file(path: &Path) -> Option<String> {
+/// The text of a small file, or `None` if it is missing or empty. See [`text::lossy`].
+fn read_text(path: &Path) -> Option<String> {
     use std::io::Read as _;
+
     let mut bytes = Vec::new();
     std::fs::File::open(path).ok()?.take(MAX_FILE_BYTES as u64).read_to_end(&mut bytes).ok()?;
     text::lossy(&bytes, None)
 }
 
-/// Names in a directory, in order.
-fn names(path: &Path) -> Vec<String> {
+fn sorted_names(path: &Path) -> Vec<String> {
     let entries = std::fs::read_dir(path).into_iter().flatten().filter_map(Result::ok);
     let mut names: Vec<String> =
         entries.take(MAX_DIR_ENTRIES).map(|entry| entry.file_name().to_string_lossy().into_owned()).collect();
@@ -99,93 +98,109 @@ fn names(path: &Path) -> Vec<String> {
 pub(super) fn kernel_printers(root: &Path) -> Vec<LocalPrinterId> {
     let bus = root.join("sys/bus/usb/devices");
     let mut ids: Vec<LocalPrinterId> =
-        names(&bus).iter().filter_map(|name| from_interface(&bus, name)).collect();
-    // A device of several printer interfaces (plain, and IPP over USB) is one printer.
-    ids.dedup_by(|next, before| next.from.split(':').nth(1) == before.from.split(':').nth(1));
+        sorted_names(&bus).iter().filter_map(|name| from_interface(&bus, name)).collect();
+    // A device with several printer interfaces (plain, and IPP over USB) is one printer.
+    ids.dedup_by(|next, before| next.source.split(':').nth(1) == before.source.split(':').nth(1));
+
     let ports = root.join("proc/sys/dev/parport");
-    for port in names(&ports) {
-        // Lines of KEY:VALUE; where something answered.
-        let Some(probed) = file(&ports.join(&port).join("autoprobe")) else { continue };
+    for port in sorted_names(&ports) {
+        // If a device answered on the port, this file holds lines of `KEY:VALUE;`.
+        let Some(probed) = read_text(&ports.join(&port).join("autoprobe")) else { continue };
         let id = LocalPrinterId::from_ieee1284(&probed, format!("parport:{port}"));
-        let printer = text::device_id(&probed, &["CLASS", "CLS"]);
-        if printer.is_some_and(|class| class.eq_ignore_ascii_case("printer")) && id.model.is_some() {
+        let class = text::device_id(&probed, &["CLASS", "CLS"]);
+        if class.is_some_and(|class| class.eq_ignore_ascii_case("printer")) && id.model.is_some() {
             ids.push(id);
         }
     }
     ids
 }
 
-/// `1-2:1.0`, where its class is printer: the id that usblp has read, else the strings of its device.
+/// Identifies the printer on a USB interface such as `1-2:1.0`, if the interface has the printer class. Prefers the
+/// IEEE 1284 id that usblp has read to the strings of the USB device.
 fn from_interface(bus: &Path, name: &str) -> Option<LocalPrinterId> {
     let (device, _) = name.split_once(':')?;
-    let class = file(&bus.join(name).join("bInterfaceClass"))?;
-    (class == USB_PRINTER_CLASS).then_some(())?;
-    let string = |what: &str| file(&bus.join(device).join(what)).filter(|string| text::is_decoded(string));
-    let usb = UsbStrings {
-        vendor: string("idVendor").unwrap_or_default(),
-        serial: string("serial").unwrap_or_default(),
-        product: string("product").unwrap_or_default(),
+    let class = read_text(&bus.join(name).join("bInterfaceClass"))?;
+    if class != USB_PRINTER_CLASS {
+        return None;
+    }
+
+    let usb_string = |attribute: &str| {
+        read_text(&bus.join(device).join(attribute)).filter(|value| text::is_decoded(value))
     };
-    let from = format!("usb:{device}");
-    let told =
-        file(&bus.join(name).join("ieee1284_id")).map(|id| LocalPrinterId::from_ieee1284(&id, from.clone()));
-    let told = told.unwrap_or(LocalPrinterId { from, ..LocalPrinterId::default() });
-    let maker = told.maker.or_else(|| string("manufacturer"));
+    let usb = UsbStrings {
+        vendor: usb_string("idVendor").unwrap_or_default(),
+        serial: usb_string("serial").unwrap_or_default(),
+        product: usb_string("product").unwrap_or_default(),
+    };
+
+    let source = format!("usb:{device}");
+    let ieee1284 = match read_text(&bus.join(name).join("ieee1284_id")) {
+        Some(id) => LocalPrinterId::from_ieee1284(&id, source),
+        None => LocalPrinterId { source, ..LocalPrinterId::default() },
+    };
+    let maker = ieee1284.maker.or_else(|| usb_string("manufacturer"));
     let id = LocalPrinterId {
-        model: told.model.or_else(|| Some(usb.product.clone()).filter(|text| !text.is_empty())),
-        serial: told.serial.or_else(|| serial_of(maker.as_deref(), &usb.serial)),
+        model: ieee1284.model.or_else(|| Some(usb.product.clone()).filter(|text| !text.is_empty())),
+        serial: ieee1284.serial.or_else(|| parse_serial(maker.as_deref(), &usb.serial)),
         maker,
-        from: told.from,
+        source: ieee1284.source,
         usb: Some(usb),
     };
+
     id.model.is_some().then_some(id)
 }
 
-/// A serial number that stands alone, read as in the maker's IEEE 1284 ids.
-fn serial_of(maker: Option<&str>, serial: &str) -> Option<String> {
+/// Decodes a bare serial number as if it were part of the maker's IEEE 1284 id.
+fn parse_serial(maker: Option<&str>, serial: &str) -> Option<String> {
     ipp::serial_in(&format!("MFG:{};SN:{serial}", maker.unwrap_or_default()))
 }
 
-/// The port on which ipp-usb serves an attached printer. Printers that it served earlier may have had the
-/// same.
+/// The port on which ipp-usb serves an attached printer. Printers that it served earlier may have used the same port.
 pub(super) fn ipp_usb_port(folder: &Path, id: &LocalPrinterId) -> Option<u16> {
     let usb = id.usb.as_ref()?;
-    // A state is named by the vendor's id, the serial number and the product, some with more between them.
-    let plain = |text: &str| text.replace(|c: char| !(c.is_ascii_alphanumeric() || c == '_'), "-");
-    let (serial, product) = (format!("-{}-", plain(&usb.serial)), plain(&usb.product));
-    let is_its = |name: &String| {
+
+    // A state file's name has the vendor id, the serial number and the product, sometimes with more in between.
+    let sanitize = |text: &str| text.replace(|c: char| !(c.is_ascii_alphanumeric() || c == '_'), "-");
+    let serial = format!("-{}-", sanitize(&usb.serial));
+    let product = sanitize(&usb.product);
+    let is_state_of_printer = |name: &String| {
         let stem = name.strip_suffix(".state").unwrap_or_default().trim_end_matches('-');
         stem.starts_with(&usb.vendor) && stem.contains(&serial) && stem.ends_with(&product)
     };
-    let port = |name: String| {
+
+    let read_port = |name: String| {
         let text = std::fs::read_to_string(folder.join(name)).ok()?;
         let pairs = text.lines().filter_map(|line| line.split_once('='));
         let mut ports = pairs.filter(|(key, _)| key.trim() == "http-port").map(|(_, value)| value);
         ports.next()?.trim().parse::<u16>().ok().filter(|port| *port >= 1024)
     };
-    names(folder).into_iter().filter(is_its).find_map(port)
+
+    sorted_names(folder).into_iter().filter(is_state_of_printer).find_map(read_port)
 }
 
-/// The printer of a queue's device URI; `None` where the queue prints over a network, to a file or to a program.
+/// The printer that a queue's device URI names, or `None` if the queue prints to a network, a file or a program.
 ///
 /// `usb://HP/LaserJet%20P2015?serial=S`, `hp:/usb/HP_LaserJet_P2015?serial=S`, `parallel:/dev/lp0`.
 pub(super) fn from_device_uri(uri: &str) -> Option<LocalPrinterId> {
     let (scheme, rest) = uri.split_once(':')?;
     let (path, query) = rest.split_once('?').unwrap_or((rest, ""));
-    let from = format!("{scheme}:{path}");
-    let words: Vec<String> = path.split('/').filter(|word| !word.is_empty()).map(percent_decode).collect();
+    let source = format!("{scheme}:{path}");
+    let segments: Vec<String> =
+        path.split('/').filter(|segment| !segment.is_empty()).map(percent_decode).collect();
     let serial = query.split('&').find_map(|pair| pair.strip_prefix("serial=")).map(percent_decode);
+
     let id = |maker: Option<&String>, model: Option<String>| {
-        // CUPS copies it from the IEEE 1284 id.
-        let serial = serial.as_deref().and_then(|serial| serial_of(maker.map(String::as_str), serial));
-        Some(LocalPrinterId { maker: maker.cloned(), model, serial, from: from.clone(), usb: None })
+        // CUPS copies the serial number from the IEEE 1284 id.
+        let serial = serial.as_deref().and_then(|serial| parse_serial(maker.map(String::as_str), serial));
+        Some(LocalPrinterId { maker: maker.cloned(), model, serial, source: source.clone(), usb: None })
     };
-    match (scheme, words.as_slice()) {
+
+    match (scheme, segments.as_slice()) {
         // `usb:/dev/usb/lp0` names a port, not a printer.
         ("parallel", _) => id(None, None),
         ("usb", [first, ..]) if first == "dev" => id(None, None),
         ("usb", [maker, model]) => id(Some(maker), Some(model.clone())),
-        // HPLIP writes blanks as underscores.
+        // HPLIP writes spaces as underscores.
         ("hp", [port, model, ..]) if matches!(port.as_str(), "usb" | "par") => {
             id(Some(&"HP".to_owned()), Some(model.replace('_', " ")))
         }
@@ -193,15 +208,15 @@ pub(super) fn from_device_uri(uri: &str) -> Option<LocalPrinterId> {
     }
 }
 
-/// Percent-encoding undone (RFC 3986 section 2.1).
+/// Decodes percent-encoding (RFC 3986 section 2.1).
 fn percent_decode(text: &str) -> String {
     let mut bytes = Vec::new();
     let mut rest = text.as_bytes();
     while let Some((first, after)) = rest.split_first() {
         let hex = after.get(..2).filter(|_| *first == b'%').and_then(|hex| std::str::from_utf8(hex).ok());
         match hex.and_then(|hex| u8::from_str_radix(hex, 16).ok()) {
-            Some(octet) => {
-                bytes.push(octet);
+            Some(byte) => {
+                bytes.push(byte);
                 rest = &after[2..];
             }
             None => {
@@ -218,9 +233,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn device_uris_of_cables_are_told_from_networks() {
+    fn only_usb_and_parallel_device_uris_name_a_printer() {
         let id = |uri: &str| from_device_uri(uri).map(|id| (id.maker, id.model, id.serial));
         let some = |text: &str| Some(text.to_owned());
+
         let laserjet = id("usb://HP/LaserJet%20P2015%20Series?serial=00CNCJP12345&interface=1");
         assert_eq!(laserjet, Some((some("HP"), some("LaserJet P2015 Series"), some("00CNCJP12345"))));
         let hplip = id("hp:/usb/HP_LaserJet_P2015_Series?serial=00CNCJP12345");
@@ -228,6 +244,7 @@ mod tests {
         let epson = id("usb://EPSON/ET-2750%20Series?serial=583456593031323334");
         assert_eq!(epson, Some((some("EPSON"), some("ET-2750 Series"), some("X4VY012334"))));
         assert_eq!(id("parallel:/dev/lp0"), Some((None, None, None)));
+
         for other in [
             "socket://10.0.0.1:9100",
             "ipp://printer.local/ipp/print",
@@ -237,6 +254,7 @@ mod tests {
         ] {
             assert_eq!(id(other), None, "{other}");
         }
+
         assert_eq!(percent_decode("a%20b%2"), "a b%2");
     }
 }

@@ -28,18 +28,18 @@ const MAX_PRINTERS: usize = 64;
 pub struct LocalSources {
     /// CUPS' socket.
     pub cups: PathBuf,
-    /// CUPS' port on 127.0.0.1 where there is no socket.
+    /// CUPS' port on 127.0.0.1, used if the socket does not exist.
     pub cups_port: Option<u16>,
-    /// Where ipp-usb keeps which printer has which port (ipp-usb(8), FILES).
+    /// The directory in which ipp-usb records each printer's port (ipp-usb(8), FILES).
     pub ipp_usb: PathBuf,
-    /// What `/sys` and `/proc` stand in.
+    /// The directory that contains `sys` and `proc`.
     pub root: PathBuf,
 }
 
 impl Default for LocalSources {
     fn default() -> Self {
         LocalSources {
-            // Where CUPS' own programs look for it (cups(1)); a host name there is somebody else's queues.
+            // As in cups(1). A host name in this variable means another machine's queues, so it is ignored.
             cups: std::env::var_os("CUPS_SERVER")
                 .map(PathBuf::from)
                 .filter(|path| path.is_absolute())
@@ -51,89 +51,95 @@ impl Default for LocalSources {
     }
 }
 
-/// One printer.
 #[derive(Clone, Debug, PartialEq)]
 pub struct LocalPrinter {
-    /// The same on every look: its serial number, else where it hangs.
+    /// Stable across scans: the printer's serial number, or else the port that it is attached to.
     pub key: String,
-    /// What was learnt.
     pub reading: Reading,
 }
 
-/// All that are there, each once.
-pub async fn find(places: &LocalSources) -> Vec<LocalPrinter> {
+/// Finds all attached printers, each once.
+pub async fn find(sources: &LocalSources) -> Vec<LocalPrinter> {
     if let Some(queues) = quire_platform::system::spooler_queues().await {
         return spooler::printers(queues);
     }
-    let queues = cups::queues(places).await;
-    let mut plugged = Vec::new();
-    for id in ids::kernel_printers(&places.root).into_iter().take(MAX_PRINTERS) {
-        let cable = id.reading();
-        let carried = match ids::ipp_usb_port(&places.ipp_usb, &id) {
-            Some(port) => over_ipp_usb(port).await,
+
+    let queues = cups::queues(sources).await;
+    let mut attached = Vec::new();
+    for id in ids::kernel_printers(&sources.root).into_iter().take(MAX_PRINTERS) {
+        let from_kernel = id.reading();
+        let from_printer = match ids::ipp_usb_port(&sources.ipp_usb, &id) {
+            Some(port) => read_over_ipp_usb(port).await,
             None => None,
         };
-        let reading = match carried {
-            Some(carried) => merge_kernel_id(carried, cable),
-            None => cable,
+        let reading = match from_printer {
+            Some(from_printer) => merge_kernel_id(from_printer, from_kernel),
+            None => from_kernel,
         };
-        plugged.push(LocalPrinter { key: id.from, reading });
+        attached.push(LocalPrinter { key: id.source, reading });
     }
-    merge_queues(plugged, queues)
+
+    merge_queues(attached, queues)
 }
 
 /// Merges what a printer reports through ipp-usb with what the kernel reports about it. The kernel's serial
 /// number wins: it is available whether or not the printer answers, and the printer's key must not change.
-fn merge_kernel_id(mut carried: Reading, cable: Reading) -> Reading {
-    if let Some(serial) = &cable.facts.serial {
-        carried.facts.serial = Some(serial.clone());
-        carried.sources.extend(cable.sources.get("serial").map(|from| ("serial".to_owned(), from.clone())));
+fn merge_kernel_id(mut from_printer: Reading, from_kernel: Reading) -> Reading {
+    if let Some(serial) = &from_kernel.facts.serial {
+        from_printer.facts.serial = Some(serial.clone());
+        let source = from_kernel.sources.get("serial");
+        from_printer.sources.extend(source.map(|source| ("serial".to_owned(), source.clone())));
     }
-    merge(carried, cable, Reading::default())
+    merge(from_printer, from_kernel, Reading::default())
 }
 
-/// The printer behind a port of ipp-usb: it is the printer's own web server, carried over USB.
-async fn over_ipp_usb(port: u16) -> Option<Reading> {
+/// Reads the printer behind an ipp-usb port, which forwards to the printer's own web server over USB.
+async fn read_over_ipp_usb(port: u16) -> Option<Reading> {
     let ip = IpAddr::V4(Ipv4Addr::LOCALHOST);
     let access = HttpAccess { ip, ports: vec![port], login: None, pin: None };
     let bytes = HttpSession::new(access, port).ok()?.get_printer_attributes("/ipp/print").await.ok()?;
     let mut reading = ipp::read(&bytes, &format!("ipp-usb:{port}/ipp/print"))?;
     reading.via = vec![Via::Ipp, Via::Usb];
+
     if has_gaps(&reading) {
-        let asking =
+        let options =
             WebReadOptions { ports: vec![port], try_all_families: true, ..WebReadOptions::default() };
-        reading = web::fill_gaps(reading, ip, &asking).await.0;
+        reading = web::fill_gaps(reading, ip, &options).await.0;
     }
     Some(reading)
 }
 
+/// An attached printer and the keys of its queues. Several queues may print to one printer.
+struct PrinterWithQueues {
+    printer: LocalPrinter,
+    queue_keys: Vec<String>,
+}
+
 /// Merges the attached printers with their queues. Two printers of one model stay two even if neither reports
 /// a serial number, and each keeps the key of its port whether or not it has a queue.
-fn merge_queues(plugged: Vec<LocalPrinter>, mut queues: Vec<LocalPrinter>) -> Vec<LocalPrinter> {
+fn merge_queues(attached: Vec<LocalPrinter>, mut queues: Vec<LocalPrinter>) -> Vec<LocalPrinter> {
     queues.truncate(MAX_PRINTERS);
-    // Each with the keys of its queues: several may print to one.
-    let mut known: Vec<(LocalPrinter, Vec<String>)> =
-        plugged.into_iter().map(|one| (one, Vec::new())).collect();
-    // Who is known for certain comes first: no other of its model takes its place.
-    queues.sort_by_key(|queue| !known.iter().any(|(one, _)| has_same_serial(one, queue)));
+    let mut known: Vec<PrinterWithQueues> =
+        attached.into_iter().map(|printer| PrinterWithQueues { printer, queue_keys: Vec::new() }).collect();
+
+    // Queues that match by serial number go first, so that no other queue of the same model takes their printer.
+    queues.sort_by_key(|queue| !known.iter().any(|entry| has_same_serial(&entry.printer, queue)));
     for queue in queues {
-        let certain = |(one, keys): &(LocalPrinter, Vec<String>)| {
-            has_same_serial(one, &queue) || keys.contains(&queue.key)
-        };
-        let likely = |(one, keys): &(LocalPrinter, Vec<String>)| keys.is_empty() && may_be_same(one, &queue);
-        match known.iter().position(certain).or_else(|| known.iter().position(likely)) {
-            Some(n) => {
-                let (one, keys) = &mut known[n];
-                one.reading = merge(std::mem::take(&mut one.reading), queue.reading, Reading::default());
-                keys.push(queue.key);
+        match position_of_printer(&known, &queue) {
+            Some(position) => {
+                let PrinterWithQueues { printer, queue_keys } = &mut known[position];
+                let reading = std::mem::take(&mut printer.reading);
+                printer.reading = merge(reading, queue.reading, Reading::default());
+                queue_keys.push(queue.key);
             }
-            // A queue stays when its printer is unplugged, and goes on saying that it is idle.
+            // A queue remains when its printer is unplugged, and still reports that it is idle.
             None if cups::is_usb_queue(&queue.key) => {}
-            None => known.push((queue.clone(), vec![queue.key])),
+            None => known.push(PrinterWithQueues { printer: queue.clone(), queue_keys: vec![queue.key] }),
         }
     }
     known.truncate(MAX_PRINTERS);
-    let mut found: Vec<LocalPrinter> = known.into_iter().map(|(one, _)| one).collect();
+
+    let mut found: Vec<LocalPrinter> = known.into_iter().map(|entry| entry.printer).collect();
     for printer in &mut found {
         if let Some(serial) = &printer.reading.facts.serial {
             printer.key = format!("serial:{serial}");
@@ -142,27 +148,44 @@ fn merge_queues(plugged: Vec<LocalPrinter>, mut queues: Vec<LocalPrinter>) -> Ve
     found
 }
 
-/// A serial number as it is compared: some ways write zeros in front.
-fn plain_serial(found: &LocalPrinter) -> Option<String> {
-    found.reading.facts.serial.as_deref().map(|text| text.trim_start_matches('0').to_lowercase())
+/// Finds the printer that `queue` prints to: by serial number or queue key, or else by model among the printers
+/// that have no queue yet.
+fn position_of_printer(known: &[PrinterWithQueues], queue: &LocalPrinter) -> Option<usize> {
+    let is_certain = |entry: &PrinterWithQueues| {
+        has_same_serial(&entry.printer, queue) || entry.queue_keys.contains(&queue.key)
+    };
+    let is_likely =
+        |entry: &PrinterWithQueues| entry.queue_keys.is_empty() && may_be_same(&entry.printer, queue);
+    known.iter().position(is_certain).or_else(|| known.iter().position(is_likely))
+}
+
+/// The serial number in a form for comparison. Some sources pad it with leading zeros.
+fn normalized_serial(printer: &LocalPrinter) -> Option<String> {
+    printer.reading.facts.serial.as_deref().map(|text| text.trim_start_matches('0').to_lowercase())
+}
+
+/// The model in a form for comparison: without the vendor, the word "series", spaces and punctuation.
+fn normalized_model(printer: &LocalPrinter) -> Option<String> {
+    let facts = &printer.reading.facts;
+    let model = facts.model.as_deref()?.to_lowercase();
+    let vendor = facts.vendor.as_deref().unwrap_or_default().to_lowercase();
+    let bare = model.strip_prefix(&vendor).unwrap_or(&model).replace("series", "");
+    Some(bare.chars().filter(|c| c.is_alphanumeric()).collect())
 }
 
 fn has_same_serial(one: &LocalPrinter, other: &LocalPrinter) -> bool {
-    let serial = plain_serial(one);
-    serial.is_some() && serial == plain_serial(other)
+    let serial = normalized_serial(one);
+    serial.is_some() && serial == normalized_serial(other)
 }
 
-/// The same model, where one of the two does not tell its serial number.
+/// Whether both are the same model and at least one of them reports no serial number.
 fn may_be_same(one: &LocalPrinter, other: &LocalPrinter) -> bool {
-    let model = |found: &LocalPrinter| {
-        let facts = &found.reading.facts;
-        let model = facts.model.as_deref()?.to_lowercase();
-        let vendor = facts.vendor.as_deref().unwrap_or_default().to_lowercase();
-        let bare = model.strip_prefix(&vendor).unwrap_or(&model).replace("series", "");
-        Some(bare.chars().filter(|c| c.is_alphanumeric()).collect::<String>())
-    };
-    let told = plain_serial(one).is_some() && plain_serial(other).is_some();
-    !told && model(one).is_some_and(|text| Some(text) == model(other))
+    if normalized_serial(one).is_some() && normalized_serial(other).is_some() {
+        return false;
+    }
+
+    let model = normalized_model(one);
+    model.is_some() && model == normalized_model(other)
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! Attached printers as the Windows spooler lists them.
 //!
-//! The spooler knows a port and a driver, and no serial number, counter or supply. The make and model are those in the
+//! The spooler knows a port and a driver, but no serial number, counter or supply. The make and model come from the
 //! driver's name, unless that driver serves many models.
 
 use std::collections::BTreeMap;
@@ -13,10 +13,10 @@ use super::{LocalPrinter, MAX_PRINTERS};
 /// Words in the names of drivers that serve many models.
 const UNIVERSAL_DRIVER_WORDS: [&str; 7] =
     ["universal", "global", "generic", "class", "smart", "microsoft", "upd"];
-/// Beginnings of the word with which a driver's name goes on after the model: a page description language or a version.
+/// Prefixes of the word that follows the model in a driver's name: a page description language or a version.
 const DRIVER_SUFFIXES: [&str; 10] =
     ["pcl", "postscript", "ufr", "br-script", "kpdl", "xps", "rpcs", "(", "driver", "printer"];
-/// The same, as whole words.
+/// Like [`DRIVER_SUFFIXES`], but these must match the whole word.
 const DRIVER_SUFFIX_WORDS: [&str; 6] = ["ps", "ps3", "kx", "xl", "v3", "v4"];
 
 /// One printer for each port, however many queues print to it.
@@ -24,26 +24,31 @@ pub(super) fn printers(queues: Vec<SpoolerQueue>) -> Vec<LocalPrinter> {
     let mut ports: BTreeMap<String, Option<String>> = BTreeMap::new();
     for queue in queues {
         let model = ports.entry(format!("spooler:{}", queue.port.trim_end_matches(':'))).or_default();
-        *model = model.take().or_else(|| model_in(&queue.driver));
+        *model = model.take().or_else(|| model_from_driver(&queue.driver));
     }
+
     let printer = |(key, model): (String, Option<String>)| LocalPrinter {
-        reading: LocalPrinterId::of_model(model, key.clone()).reading(),
+        reading: LocalPrinterId::from_model(model, key.clone()).reading(),
         key,
     };
     ports.into_iter().take(MAX_PRINTERS).map(printer).collect()
 }
 
-fn model_in(driver: &str) -> Option<String> {
+fn model_from_driver(driver: &str) -> Option<String> {
     let is_universal = |word: &str| UNIVERSAL_DRIVER_WORDS.contains(&word.to_lowercase().as_str());
     let is_suffix = |word: &str| {
         let word = word.to_lowercase();
         DRIVER_SUFFIX_WORDS.contains(&word.as_str())
             || DRIVER_SUFFIXES.iter().any(|start| word.starts_with(start))
     };
+
+    if driver.split_whitespace().any(is_universal) {
+        return None;
+    }
+
     let model = driver.split_whitespace().take_while(|word| !is_suffix(word)).collect::<Vec<_>>().join(" ");
-    // Every model has a number.
-    (!driver.split_whitespace().any(is_universal) && model.contains(|c: char| c.is_ascii_digit()))
-        .then_some(model)
+    // Every model name has a number.
+    model.contains(|c: char| c.is_ascii_digit()).then_some(model)
 }
 
 #[cfg(test)]
@@ -51,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_driver_of_one_model_names_it() {
+    fn model_is_taken_only_from_a_model_specific_driver() {
         for (driver, model) in [
             ("HP LaserJet Pro M402-M403 n-dne PCL 6", Some("HP LaserJet Pro M402-M403 n-dne")),
             ("Brother HL-L2350DW series", Some("Brother HL-L2350DW series")),
@@ -62,7 +67,7 @@ mod tests {
             ("Generic / Text Only", None),
             ("RICOH PCL6 UniversalDriver V4.31", None),
         ] {
-            assert_eq!(model_in(driver).as_deref(), model, "{driver}");
+            assert_eq!(model_from_driver(driver).as_deref(), model, "{driver}");
         }
     }
 
@@ -73,9 +78,11 @@ mod tests {
             ("USB001", "HP LaserJet P2015 PS"),
             ("LPT1:", "Generic / Text Only"),
         ];
+
         let found = printers(
             queues.map(|(port, driver)| SpoolerQueue { port: port.into(), driver: driver.into() }).into(),
         );
+
         let facts: Vec<_> = found
             .iter()
             .map(|one| {

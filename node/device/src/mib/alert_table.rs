@@ -4,9 +4,9 @@
 //! its code, or by its code and group. Descriptions are meant for people and are never interpreted. A code
 //! without a clear meaning gives no condition.
 //!
-//! A row of severity warning(4) reports a single event in RFC 3805, and stays in the table when that is over. In
-//! RFC 1759 it is also the severity of states such as low toner, and many devices still use it so.
-//! `AlertRow::lasts` tells the two apart.
+//! In RFC 3805, a row of severity warning(4) reports a single event, and stays in the table after the event. In RFC
+//! 1759 it is also the severity of states such as low toner, and many devices still use it that way.
+//! `AlertRow::is_ongoing` tells the two apart.
 
 use quire_proto::oid::Oid;
 use quire_proto::reading::{Condition, Reading, Supply, SupplyKind, SupplyState};
@@ -15,26 +15,26 @@ use quire_snmp::VarBind;
 use super::oids;
 use crate::read::answers::{SnmpAnswers, has_value, number};
 
-/// How many rows count: the newest of those whose code has a meaning. A copier with everything open and empty has
-/// about a dozen.
+/// Limit on the rows that are interpreted: the newest of those with a known code. A copier with everything open and
+/// empty has about a dozen.
 const MAX_ROWS: usize = 24;
-/// The percentage of a supply above which an earlier warning about it is over.
+/// A supply above this percentage counts as refilled, which ends an earlier warning about it.
 const REFILLED_PERCENT: u8 = 50;
 /// Maximum number of rows watched in the request that also fetches the counters, at about 40 bytes each.
 /// A larger table is read again every time.
 pub(crate) const MAX_WATCHED_ROWS: usize = 12;
 
-/// The columns that are read of every row, in their order.
+/// The columns that are read for every row, in OID order.
 pub(crate) const COLUMNS: [&[u32]; 4] =
     [oids::ALERT_SEVERITY, oids::ALERT_GROUP, oids::ALERT_GROUP_INDEX, oids::ALERT_CODE];
 
 /// The contents of prtAlertTable when it was last read.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct PrtAlerts {
-    /// prtAlertCode of the first rows. An index is not used again (RFC 3805 prtAlertIndex), so where these are the same, the
-    /// table is.
+    /// prtAlertCode of the first rows. An index is never reused (RFC 3805 prtAlertIndex), so if these are unchanged,
+    /// so is the table.
     codes: Vec<(Oid, i64)>,
-    /// What they mean, oldest first.
+    /// The conditions that the rows report, oldest first.
     conditions: Vec<AlertCondition>,
     supplies: Vec<SupplyAlert>,
 }
@@ -69,21 +69,23 @@ struct AlertCondition {
     ends_with_refill_of: Option<i64>,
 }
 
-/// The rows that count, oldest first. `own` is the device's hrDeviceIndex if the responder has several printers.
-fn newest_rows(answers: &SnmpAnswers, own: Option<u32>) -> Vec<(Oid, i64)> {
-    let rows = codes(answers, own).rev().filter(|(_, code)| has_meaning(*code));
+/// The rows to interpret, oldest first. `device_index` is the hrDeviceIndex if the responder has several printers.
+fn newest_rows(answers: &SnmpAnswers, device_index: Option<u32>) -> Vec<(Oid, i64)> {
+    let rows = codes(answers, device_index).rev().filter(|(_, code)| is_known_code(*code));
     let mut rows: Vec<(Oid, i64)> = rows.take(MAX_ROWS).collect();
     rows.reverse();
     rows
 }
 
 /// The index and code of every row.
-fn codes(answers: &SnmpAnswers, own: Option<u32>) -> impl DoubleEndedIterator<Item = (Oid, i64)> {
+fn codes(answers: &SnmpAnswers, device_index: Option<u32>) -> impl DoubleEndedIterator<Item = (Oid, i64)> {
     let rows = answers.rows(oids::ALERT_CODE).filter_map(|(row, code)| Some((row, number(code)?)));
-    rows.filter(move |(row, _)| own.is_none_or(|own| row.arcs().first() == Some(&own)))
+    rows.filter(move |(row, _)| {
+        device_index.is_none_or(|device_index| row.arcs().first() == Some(&device_index))
+    })
 }
 
-/// The cells of the rows that count which are not known yet.
+/// The cells of the rows to interpret that have not been fetched yet.
 pub(crate) fn missing_cells(answers: &SnmpAnswers) -> Vec<Oid> {
     let rows = newest_rows(answers, None).into_iter();
     let cells = rows.flat_map(|(row, _)| COLUMNS.map(|column| oids::oid(column).child(row.arcs())));
@@ -91,42 +93,55 @@ pub(crate) fn missing_cells(answers: &SnmpAnswers) -> Vec<Oid> {
 }
 
 /// True for the codes that `AlertRow::conditions` or `AlertRow::cancels` know.
-fn has_meaning(code: i64) -> bool {
+fn is_known_code(code: i64) -> bool {
     let is_generic = matches!(code, 3..=6 | 8..=15 | 18 | 19 | 22 | 30 | 33 | 37 | 38);
     is_generic || matches!(code, 501 | 502 | 801 | 807 | 808 | 901..=903 | 1003 | 1004 | 1101..=1112 | 1115)
 }
 
 impl PrtAlerts {
     /// Interprets the rows. `supplies` are those of the same device, which an alert may refer to by index.
-    /// `own` is the device's hrDeviceIndex if the responder has several printers.
-    pub(crate) fn from_answers(answers: &SnmpAnswers, supplies: &[Supply], own: Option<u32>) -> PrtAlerts {
-        let mut rows: Vec<AlertRow> = newest_rows(answers, own)
+    /// `device_index` is the device's hrDeviceIndex if the responder has several printers.
+    pub(crate) fn from_answers(
+        answers: &SnmpAnswers,
+        supplies: &[Supply],
+        device_index: Option<u32>,
+    ) -> PrtAlerts {
+        let mut rows: Vec<AlertRow> = newest_rows(answers, device_index)
             .iter()
-            .map(|(index, code)| AlertRow::of(answers, index, *code))
+            .map(|(index, code)| AlertRow::from_answers(answers, index, *code))
             .collect();
-        // A row that went away during the read has a code and nothing else.
+        // A row that was removed during the read has a code and nothing else.
         let has_severities = answers.first(oids::ALERT_SEVERITY).is_some();
         rows.retain(|row| row.severity.is_some() || !has_severities);
+
         let mut conditions = Vec::new();
         let mut supply_alerts = Vec::new();
-        for (at, row) in rows.iter().enumerate() {
-            if rows[at + 1..].iter().any(|later| later.cancels(row)) {
+        for (position, row) in rows.iter().enumerate() {
+            if rows[position + 1..].iter().any(|later| later.cancels(row)) {
                 continue;
             }
+
+            if let Some(alert) = row.supply_alert(supplies)
+                && row.is_ongoing(Condition::LowToner, &rows)
+            {
+                supply_alerts.push(alert);
+            }
+
             let may_be_over = row.severity == Some(WARNING) && row.group == Some(MARKER_SUPPLIES);
-            let ends_with_refill_of = row.part.filter(|_| may_be_over);
-            supply_alerts
-                .extend(row.supply_alert(supplies).filter(|_| row.lasts(Condition::LowToner, &rows)));
-            let lasting =
-                row.conditions(supplies).into_iter().filter(|condition| row.lasts(*condition, &rows));
-            conditions.extend(lasting.map(|condition| AlertCondition {
-                condition,
-                source: row.oid.clone(),
-                ends_with_refill_of,
-            }));
+            let ends_with_refill_of = if may_be_over { row.group_index } else { None };
+            for condition in row.conditions(supplies) {
+                if row.is_ongoing(condition, &rows) {
+                    conditions.push(AlertCondition {
+                        condition,
+                        source: row.oid.clone(),
+                        ends_with_refill_of,
+                    });
+                }
+            }
         }
-        // One more than can be watched shows that the table is too large for that.
-        let codes = codes(answers, own).take(MAX_WATCHED_ROWS + 1);
+
+        // Keeping one row more than the limit marks the table as too large to watch.
+        let codes = codes(answers, device_index).take(MAX_WATCHED_ROWS + 1);
         let codes = codes.map(|(row, code)| (oids::oid(oids::ALERT_CODE).child(row.arcs()), code)).collect();
         PrtAlerts { codes, conditions, supplies: supply_alerts }
     }
@@ -138,7 +153,6 @@ impl PrtAlerts {
         &NONE
     }
 
-    /// True when the table had no row.
     pub(crate) fn is_empty(&self) -> bool {
         self.codes.is_empty()
     }
@@ -156,15 +170,16 @@ impl PrtAlerts {
 
     /// True if the successors of [`PrtAlerts::watch_oids`] are the known rows, followed by no further row.
     pub(crate) fn is_unchanged(&self, successors: &[VarBind]) -> bool {
-        let same = |((oid, code), came): (&(Oid, i64), &VarBind)| {
-            *oid == came.oid && number(&came.value) == Some(*code)
+        if successors.len() != self.codes.len() + 1 {
+            return false;
+        }
+
+        let is_same_row = |((oid, code), successor): (&(Oid, i64), &VarBind)| {
+            *oid == successor.oid && number(&successor.value) == Some(*code)
         };
-        let behind = successors.get(self.codes.len());
-        successors.len() == self.codes.len() + 1
-            && self.codes.iter().zip(successors).all(same)
-            && behind.is_some_and(|last| {
-                !(has_value(&last.value) && last.oid.arcs().starts_with(oids::ALERT_CODE))
-            })
+        let after_last = &successors[self.codes.len()];
+        let has_new_row = has_value(&after_last.value) && after_last.oid.arcs().starts_with(oids::ALERT_CODE);
+        !has_new_row && self.codes.iter().zip(successors).all(is_same_row)
     }
 
     /// Adds the conditions that the bits of hrPrinterDetectedErrorState did not already give, and the states of supplies.
@@ -184,6 +199,7 @@ impl PrtAlerts {
             if reading.conditions.contains(condition) || reading.supplies.iter().any(is_refilled) {
                 continue;
             }
+
             reading.conditions.push(*condition);
             let source = source.to_string();
             if !sources.contains(&source) {
@@ -191,7 +207,8 @@ impl PrtAlerts {
             }
         }
         reading.conditions.sort_unstable();
-        // Touched, the sources would be this reading's own, and copied for it.
+
+        // The sources are copy-on-write, so a needless write would copy them for this reading.
         if self.conditions.is_empty() || sources.is_empty() {
             return;
         }
@@ -199,17 +216,16 @@ impl PrtAlerts {
     }
 }
 
-/// One row of the table.
 struct AlertRow {
     oid: Oid,
     severity: Option<i64>,
     group: Option<i64>,
-    /// The row of that group's table.
-    part: Option<i64>,
+    /// prtAlertGroupIndex: the row in that group's table.
+    group_index: Option<i64>,
     code: i64,
 }
 
-/// PrtAlertSeverityLevelTC critical: printing has stopped for it.
+/// PrtAlertSeverityLevelTC critical: the alert has stopped printing.
 const CRITICAL: i64 = 3;
 /// warning: a single event, or in RFC 1759 a state.
 const WARNING: i64 = 4;
@@ -226,47 +242,53 @@ const MARKER_SUPPLIES: i64 = 11;
 const MEDIA_PATH: i64 = 13;
 
 impl AlertRow {
-    fn of(answers: &SnmpAnswers, index: &Oid, code: i64) -> AlertRow {
-        let [severity, group, part, _] =
+    fn from_answers(answers: &SnmpAnswers, index: &Oid, code: i64) -> AlertRow {
+        let [severity, group, group_index, _] =
             COLUMNS.map(|column| answers.cell(column, index.arcs()).and_then(number));
-        AlertRow { oid: oids::oid(oids::ALERT_CODE).child(index.arcs()), severity, group, part, code }
+        AlertRow { oid: oids::oid(oids::ALERT_CODE).child(index.arcs()), severity, group, group_index, code }
     }
 
-    /// False if the row reports a single event, and not a condition that holds as long as the row is in the `table`.
-    fn lasts(&self, condition: Condition, table: &[AlertRow]) -> bool {
+    /// Whether `condition` holds for as long as this row is in `table`. False if the row reports a single event.
+    fn is_ongoing(&self, condition: Condition, table: &[AlertRow]) -> bool {
         if self.severity != Some(WARNING) {
             return true;
         }
         if condition == Condition::DoorOpen {
-            // A device that logs closed covers has not closed this one.
+            // Without rows for closed covers, this is a single event. A device that logs them (codes 4, 6, 19 and 502)
+            // has not closed this cover yet.
             return table.iter().any(|row| matches!(row.code, 4 | 6 | 19 | 502));
         }
+
         // These stop the printer, so a row would be critical while they last.
-        let stops =
+        let stops_printer =
             [Condition::Jammed, Condition::Offline, Condition::MarkerSupplyMissing].contains(&condition);
-        !stops && !table.iter().any(|row| row.severity == Some(BINARY_WARNING))
+        !stops_printer && !table.iter().any(|row| row.severity == Some(BINARY_WARNING))
     }
 
     /// True if this row reports that the cover of an earlier row is closed again. Devices that do not remove
     /// a warning when its cause is gone (RFC 3805 section 2.2.13.4, unary alerts) add such a row.
     fn cancels(&self, earlier: &AlertRow) -> bool {
         let closed = matches!((earlier.code, self.code), (3, 4) | (5, 6) | (18, 19) | (501, 502));
-        closed && (self.group, self.part) == (earlier.group, earlier.part)
+        closed && (self.group, self.group_index) == (earlier.group, earlier.group_index)
     }
 
     /// PrtAlertCodeTC as conditions.
     fn conditions(&self, supplies: &[Supply]) -> Vec<Condition> {
         let critical = self.severity == Some(CRITICAL);
-        let empty_input = || match critical {
-            true => vec![Condition::NoPaper, Condition::InputTrayEmpty],
-            false => vec![Condition::InputTrayEmpty],
+        let empty_input = || {
+            if critical {
+                vec![Condition::NoPaper, Condition::InputTrayEmpty]
+            } else {
+                vec![Condition::InputTrayEmpty]
+            }
         };
-        let one = match self.code {
+
+        let condition = match self.code {
             3 | 5 | 501 => Condition::DoorOpen,
             8 => Condition::Jammed,
             9..=18 => return self.subunit_conditions(supplies, &empty_input),
             22 if self.group == Some(GENERAL_PRINTER) => Condition::Offline,
-            // The unit has failed: unrecoverable, its motor, its timing, its thermistor; the fuser's, too.
+            // Unrecoverable failure of a subunit, or failure of its motor, timing or thermistor; also of the fuser's.
             30 | 33 | 37 | 38 | 1003 | 1004 if critical => Condition::ServiceRequested,
             801 => Condition::InputTrayMissing,
             807 => Condition::LowPaper,
@@ -283,17 +305,17 @@ impl AlertRow {
             1115 => Condition::MarkerSupplyMissing,
             _ => return Vec::new(),
         };
-        vec![one]
+        vec![condition]
     }
 
-    /// The codes that all groups share: missing, near its end, at its end, almost empty, empty, almost full, full, at a
-    /// limit, opened.
+    /// The codes 9 to 18, which all groups share: missing, life almost over, life over, almost empty, empty, almost
+    /// full, full, near or at a limit, opened.
     fn subunit_conditions(
         &self,
         supplies: &[Supply],
         empty_input: &dyn Fn() -> Vec<Condition>,
     ) -> Vec<Condition> {
-        let one = match (self.group, self.code) {
+        let condition = match (self.group, self.code) {
             (Some(INPUT), 9) => Condition::InputTrayMissing,
             (Some(INPUT), 12) => Condition::LowPaper,
             (Some(INPUT), 13) => return empty_input(),
@@ -305,12 +327,15 @@ impl AlertRow {
             (Some(GENERAL_PRINTER | COVER | MARKER | MEDIA_PATH), 18) => Condition::DoorOpen,
             (_, _) => return Vec::new(),
         };
-        vec![one]
+        vec![condition]
     }
 
     /// What the row says about the supply that it names. A code for another kind of supply shows that the index is wrong.
     fn supply_alert(&self, supplies: &[Supply]) -> Option<SupplyAlert> {
-        let index = u32::try_from(self.part?).ok().filter(|_| self.group == Some(MARKER_SUPPLIES))?;
+        if self.group != Some(MARKER_SUPPLIES) {
+            return None;
+        }
+        let index = u32::try_from(self.group_index?).ok()?;
         let supply = supplies.iter().find(|supply| supply.index == index)?;
 
         let state = match (supply.kind, self.code) {
@@ -331,11 +356,12 @@ impl AlertRow {
     /// The meaning of a code depends on the kind of supply. A supply that the device does not list gives no
     /// condition.
     fn supply_conditions(&self, supplies: &[Supply], code: i64) -> Vec<Condition> {
-        let part = self.part.and_then(|part| u32::try_from(part).ok());
-        let Some(supply) = supplies.iter().find(|supply| Some(supply.index) == part) else {
+        let index = self.group_index.and_then(|index| u32::try_from(index).ok());
+        let Some(supply) = supplies.iter().find(|supply| Some(supply.index) == index) else {
             return Vec::new();
         };
-        let one = match (supply.kind, code) {
+
+        let condition = match (supply.kind, code) {
             (SupplyKind::Toner | SupplyKind::Ink, 10 | 12) => Condition::LowToner,
             (SupplyKind::Toner | SupplyKind::Ink, 11 | 13) => Condition::NoToner,
             (SupplyKind::Drum, 10) => Condition::DrumNearEnd,
@@ -344,7 +370,7 @@ impl AlertRow {
             (SupplyKind::WasteToner, 15) => Condition::WasteFull,
             (_, _) => return Vec::new(),
         };
-        vec![one]
+        vec![condition]
     }
 }
 
@@ -366,34 +392,39 @@ mod tests {
 1.3.6.1.2.1.43.11.1.1.6.1.3|4|Drum
 ";
 
-    /// A printer with these rows of (index, severity, group, group index, code).
-    fn with(rows: &[(u32, i64, i64, i64, i64)]) -> String {
+    /// An alert row: index, severity, group, group index and code.
+    type Row = (u32, i64, i64, i64, i64);
+
+    /// The recording of a printer with these alert rows.
+    fn printer_with(rows: &[Row]) -> String {
         let mut text = PRINTER.to_owned();
         for column in [2, 4, 5, 7] {
-            for (index, severity, group, part, code) in rows {
-                let value = [*severity, 0, *group, *part, 0, *code][column - 2];
+            for (index, severity, group, group_index, code) in rows {
+                let value = [*severity, 0, *group, *group_index, 0, *code][column - 2];
                 text += &format!("1.3.6.1.2.1.43.18.1.1.{column}.1.{index}|2|{value}\n");
             }
         }
         text
     }
 
-    fn words(rows: &[(u32, i64, i64, i64, i64)]) -> Vec<&'static str> {
-        let reading = MemoryResponder::parse(&with(rows)).read(Via::SnmpV2c, None).0.reading.unwrap();
+    /// The conditions of a printer with these alert rows.
+    fn conditions(rows: &[Row]) -> Vec<&'static str> {
+        let reading = MemoryResponder::parse(&printer_with(rows)).read(Via::SnmpV2c, None).0.reading.unwrap();
         reading.conditions.iter().map(|condition| condition.word()).collect()
     }
 
     #[test]
-    fn alerts_join_the_bits_once_each() {
-        assert_eq!(words(&[]), ["low-toner"]);
-        assert_eq!(words(&[(7, 4, 11, 1, 1104)]), ["low-toner"]);
+    fn alerts_add_to_the_error_bits_without_duplicates() {
+        assert_eq!(conditions(&[]), ["low-toner"]);
+        assert_eq!(conditions(&[(7, 4, 11, 1, 1104)]), ["low-toner"]);
         assert_eq!(
-            words(&[(7, 3, 6, 1, 3), (9, 3, 13, 1, 8), (12, 4, 6, 2, 501)]),
+            conditions(&[(7, 3, 6, 1, 3), (9, 3, 13, 1, 8), (12, 4, 6, 2, 501)]),
             ["low-toner", "door-open", "jammed"]
         );
-        let reading =
-            MemoryResponder::parse(&with(&[(7, 4, 11, 1, 1104), (8, 3, 13, 1, 8), (9, 3, 13, 2, 8)]));
-        let reading = reading.read(Via::SnmpV2c, None).0.reading.unwrap();
+
+        let responder =
+            MemoryResponder::parse(&printer_with(&[(7, 4, 11, 1, 1104), (8, 3, 13, 1, 8), (9, 3, 13, 2, 8)]));
+        let reading = responder.read(Via::SnmpV2c, None).0.reading.unwrap();
         assert_eq!(
             reading.sources["conditions"], "1.3.6.1.2.1.25.3.5.1.2.1+1.3.6.1.2.1.43.18.1.1.7.1.8",
             "a row that adds nothing is no source"
@@ -401,36 +432,37 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_tray_stops_the_printer_or_does_not() {
-        assert_eq!(words(&[(1, 4, 8, 2, 808)]), ["low-toner", "input-tray-empty"]);
-        assert_eq!(words(&[(1, 3, 8, 2, 808)]), ["no-paper", "low-toner", "input-tray-empty"]);
-        assert_eq!(words(&[(1, 5, 8, 2, 12)]), ["low-paper", "low-toner"]);
+    fn empty_tray_means_no_paper_only_if_critical() {
+        assert_eq!(conditions(&[(1, 4, 8, 2, 808)]), ["low-toner", "input-tray-empty"]);
+        assert_eq!(conditions(&[(1, 3, 8, 2, 808)]), ["no-paper", "low-toner", "input-tray-empty"]);
+        assert_eq!(conditions(&[(1, 5, 8, 2, 12)]), ["low-paper", "low-toner"]);
     }
 
     #[test]
-    fn a_code_that_all_groups_share_counts_by_its_group_and_part() {
-        assert_eq!(words(&[(1, 5, 8, 1, 9)]), ["low-toner", "input-tray-missing"]);
-        assert_eq!(words(&[(1, 5, 9, 1, 15)]), ["low-toner", "output-full"]);
-        assert_eq!(words(&[(1, 5, 11, 1, 13)]), ["low-toner", "no-toner"]);
-        assert_eq!(words(&[(1, 5, 11, 2, 15)]), ["low-toner", "waste-full"]);
-        assert_eq!(words(&[(1, 5, 11, 3, 10)]), ["low-toner", "drum-near-end"]);
-        // An empty drum, a part that is not listed, a full tray of paper, a warm-up: nothing that we have a word for.
-        let nothing = [(1, 5, 11, 3, 13), (2, 5, 11, 9, 13), (3, 5, 8, 1, 15), (4, 5, 10, 1, 24)];
-        assert_eq!(words(&nothing), ["low-toner"]);
-        assert_eq!(words(&[(1, 1, 1, -1, 1), (2, 4, 5, 1, 503), (3, 0, 0, 0, 0)]), ["low-toner"]);
+    fn generic_code_is_interpreted_by_group_and_group_index() {
+        assert_eq!(conditions(&[(1, 5, 8, 1, 9)]), ["low-toner", "input-tray-missing"]);
+        assert_eq!(conditions(&[(1, 5, 9, 1, 15)]), ["low-toner", "output-full"]);
+        assert_eq!(conditions(&[(1, 5, 11, 1, 13)]), ["low-toner", "no-toner"]);
+        assert_eq!(conditions(&[(1, 5, 11, 2, 15)]), ["low-toner", "waste-full"]);
+        assert_eq!(conditions(&[(1, 5, 11, 3, 10)]), ["low-toner", "drum-near-end"]);
+
+        // An empty drum, an unlisted supply, a full input tray and a warm-up have no `Condition`.
+        let without_condition = [(1, 5, 11, 3, 13), (2, 5, 11, 9, 13), (3, 5, 8, 1, 15), (4, 5, 10, 1, 24)];
+        assert_eq!(conditions(&without_condition), ["low-toner"]);
+        assert_eq!(conditions(&[(1, 1, 1, -1, 1), (2, 4, 5, 1, 503), (3, 0, 0, 0, 0)]), ["low-toner"]);
     }
 
     #[test]
-    fn what_has_failed_wants_service_only_where_it_stops_the_printer() {
-        assert_eq!(words(&[(1, 3, 10, 1, 1004)]), ["low-toner", "service-requested"]);
-        assert_eq!(words(&[(1, 4, 10, 1, 1004)]), ["low-toner"]);
+    fn failure_requests_service_only_if_critical() {
+        assert_eq!(conditions(&[(1, 3, 10, 1, 1004)]), ["low-toner", "service-requested"]);
+        assert_eq!(conditions(&[(1, 4, 10, 1, 1004)]), ["low-toner"]);
     }
 
     #[test]
     fn a_cover_that_was_closed_again_is_not_open() {
-        assert_eq!(words(&[(1, 4, 6, 1, 3), (2, 4, 6, 1, 4)]), ["low-toner"]);
-        assert_eq!(words(&[(1, 4, 6, 1, 3), (2, 4, 6, 2, 4)]), ["low-toner", "door-open"]);
-        assert_eq!(words(&[(1, 4, 6, 1, 4), (2, 4, 6, 1, 3)]), ["low-toner", "door-open"]);
+        assert_eq!(conditions(&[(1, 4, 6, 1, 3), (2, 4, 6, 1, 4)]), ["low-toner"]);
+        assert_eq!(conditions(&[(1, 4, 6, 1, 3), (2, 4, 6, 2, 4)]), ["low-toner", "door-open"]);
+        assert_eq!(conditions(&[(1, 4, 6, 1, 4), (2, 4, 6, 1, 3)]), ["low-toner", "door-open"]);
     }
 
     #[test]
@@ -439,14 +471,16 @@ mod tests {
         for (group, code, word) in
             [(13, 8, "jammed"), (6, 3, "door-open"), (5, 22, "offline"), (11, 1115, "marker-supply-missing")]
         {
-            assert_eq!(words(&[(1, 4, group, 1, code)]), ["low-toner"]);
+            assert_eq!(conditions(&[(1, 4, group, 1, code)]), ["low-toner"]);
             for severity in [3, 5] {
-                assert_eq!(words(&[(1, severity, group, 1, code)]), ["low-toner", word]);
+                assert_eq!(conditions(&[(1, severity, group, 1, code)]), ["low-toner", word]);
             }
         }
-        let (tray, drum) = ((1, 4, 8, 2, 808), (2, 5, 11, 3, 1111));
+
+        let tray = (1, 4, 8, 2, 808);
+        let drum = (2, 5, 11, 3, 1111);
         assert_eq!(
-            words(&[tray, drum]),
+            conditions(&[tray, drum]),
             ["low-toner", "drum-near-end"],
             "this device gives states severity 5"
         );
@@ -455,32 +489,37 @@ mod tests {
     #[test]
     fn a_warning_about_a_supply_ends_with_its_refill() {
         let mut plan = None;
-        for (level, wanted) in [(3, 2), (100, 1), (99, 1)] {
+        for (level, expected) in [(3, 2), (100, 1), (99, 1)] {
             let levels =
                 format!("1.3.6.1.2.1.43.11.1.1.8.1.2|2|100\n1.3.6.1.2.1.43.11.1.1.9.1.2|2|{level}\n");
-            let text =
-                format!("{}{levels}1.3.6.1.2.1.43.5.1.1.17.1|4|SER12345", with(&[(1, 4, 11, 2, 1107)]));
+            let text = format!(
+                "{}{levels}1.3.6.1.2.1.43.5.1.1.17.1|4|SER12345",
+                printer_with(&[(1, 4, 11, 2, 1107)])
+            );
             let responder = MemoryResponder::parse(&text);
+
             let finished = responder.read(Via::SnmpV2c, plan).0;
             assert_eq!(finished.reading, responder.read(Via::SnmpV2c, None).0.reading);
-            assert_eq!(finished.reading.unwrap().conditions.len(), wanted, "{level}");
+            assert_eq!(finished.reading.unwrap().conditions.len(), expected, "{level}");
             plan = Some(finished.plan);
         }
     }
 
     #[test]
-    fn the_newest_rows_of_a_long_table_count() {
+    fn long_table_yields_its_newest_rows_in_few_requests() {
         for (count, step) in [(4, 1), (17, 1), (30, 1000), (33, 1), (199, 3), (251, 1), (3000, 1)] {
-            // An old state, events without a meaning, a cover that was closed again, and a new jam.
-            let mut rows: Vec<(u32, i64, i64, i64, i64)> =
-                (1..=count).map(|n| (n * step, 4, 5, 1, 23)).collect();
+            // An old state, events with an unknown code, a cover that was closed again, and a new jam.
+            let mut rows: Vec<Row> = (1..=count).map(|n| (n * step, 4, 5, 1, 23)).collect();
             rows[0] = (step, 5, 8, 1, 807);
             let last = [(4, 6, 1, 3), (4, 6, 1, 4), (3, 13, 1, 8)];
-            for (row, (severity, group, part, code)) in rows.iter_mut().rev().zip(last.into_iter().rev()) {
-                *row = (row.0, severity, group, part, code);
+            for (row, (severity, group, group_index, code)) in
+                rows.iter_mut().rev().zip(last.into_iter().rev())
+            {
+                *row = (row.0, severity, group, group_index, code);
             }
-            let mut responder = MemoryResponder::parse(&with(&rows));
-            for (quirk, via, most) in [
+
+            let mut responder = MemoryResponder::parse(&printer_with(&rows));
+            for (quirk, via, max_packets) in [
                 (ResponderQuirk::Good, Via::SnmpV2c, 25),
                 (ResponderQuirk::V1, Via::SnmpV1, 70),
                 (ResponderQuirk::Small(9), Via::SnmpV2c, 90),
@@ -489,7 +528,12 @@ mod tests {
                 let mut plan = None;
                 for _ in 0..3 {
                     let (finished, cost) = responder.read(via, plan);
-                    assert!(finished.complete && cost.packets <= most, "{count} {quirk:?}: {}", cost.packets);
+                    assert!(
+                        finished.complete && cost.packets <= max_packets,
+                        "{count} {quirk:?}: {}",
+                        cost.packets
+                    );
+
                     let conditions = finished.reading.unwrap().conditions;
                     let words: Vec<&str> = conditions.iter().map(|condition| condition.word()).collect();
                     assert_eq!(words, ["low-paper", "low-toner", "jammed"], "{count} {quirk:?}");
@@ -500,28 +544,28 @@ mod tests {
     }
 
     #[test]
-    fn of_many_rows_with_a_meaning_the_oldest_are_dropped() {
+    fn oldest_rows_beyond_the_limit_are_dropped() {
         let rows = (1..100).map(|n| if n < 50 { (n, 3, 13, 1, 8) } else { (n, 5, 9, 1, 903) });
-        assert_eq!(words(&rows.collect::<Vec<_>>()), ["low-toner", "output-full"]);
+        assert_eq!(conditions(&rows.collect::<Vec<_>>()), ["low-toner", "output-full"]);
     }
 
     #[test]
-    fn every_code_that_gives_a_condition_is_read() {
+    fn every_code_that_gives_a_condition_is_a_known_code() {
         for (code, group) in (0..2000).flat_map(|code| (5..14).map(move |group| (code, group))) {
             let row = super::AlertRow {
                 oid: Default::default(),
                 severity: Some(3),
                 group: Some(group),
-                part: None,
+                group_index: None,
                 code,
             };
-            assert!(row.conditions(&[]).is_empty() || super::has_meaning(code), "{code}");
+            assert!(row.conditions(&[]).is_empty() || super::is_known_code(code), "{code}");
         }
     }
 
     /// The states of toner, waste box and drum with these levels and no capacities, in a first and a repeated read.
-    fn states(levels: [i64; 3], rows: &[(u32, i64, i64, i64, i64)]) -> Vec<&'static str> {
-        let mut text = with(rows);
+    fn states(levels: [i64; 3], rows: &[Row]) -> Vec<&'static str> {
+        let mut text = printer_with(rows);
         for (row, level) in (1..).zip(levels) {
             text += &format!("1.3.6.1.2.1.43.11.1.1.9.1.{row}|2|{level}\n");
         }

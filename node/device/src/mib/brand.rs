@@ -13,7 +13,7 @@ use super::vendor::{self, Brand, Sourced, VENDORS};
 use super::{localization, oids, standard, text};
 use crate::read::answers::{SnmpAnswers, object_id, octets};
 
-/// The columns that name the maker of a device's trays, which is the device's own unless it says otherwise.
+/// The columns that name the maker of a device's trays, which is normally the maker of the device.
 pub(crate) const PART_VENDORS: [&[u32]; 2] = [oids::INPUT_VENDOR, oids::OUTPUT_VENDOR];
 
 /// The keys of the maker in an IEEE 1284 id.
@@ -24,7 +24,6 @@ pub(crate) fn sys_descr(answers: &SnmpAnswers) -> Option<Sourced<String>> {
     instance_text(answers, &oids::scalar(oids::SYS_DESCR))
 }
 
-/// sysObjectID.
 pub(crate) fn sys_object_id(answers: &SnmpAnswers) -> Option<Oid> {
     let oid = answers.get(&oids::scalar(oids::SYS_OBJECT_ID)).and_then(object_id)?;
     (oid.arcs().len() > 2).then_some(oid)
@@ -35,17 +34,19 @@ fn instance_text(answers: &SnmpAnswers, oid: &Oid) -> Option<Sourced<String>> {
     Some((text::lossy(bytes, localization::charset_for_label(answers, bytes))?, oid.to_string()))
 }
 
-/// The hrDeviceIndex of the printer: the row of type hrDevicePrinter, else that of hrPrinterTable, else 1 where no row
-/// names a type.
+/// The hrDeviceIndex of the printer: the row of type hrDevicePrinter, else the first row of hrPrinterTable, else 1
+/// if no row has a type.
 pub(crate) fn device_index(answers: &SnmpAnswers) -> Option<u32> {
-    let first = |root| answers.rows(root).next().and_then(standard::first_arc);
-    let typed = standard::printer_row(answers);
-    typed.or_else(|| first(oids::HR_PRINTER_STATUS)).or_else(|| first(oids::HR_PRINTER_ERRORS)).or_else(
-        || {
-            let untyped = answers.rows(oids::HR_DEVICE_TYPE).next().is_none();
-            (untyped && answers.rows(oids::HR_DEVICE_DESCR).next().is_some()).then_some(1)
-        },
-    )
+    let first_row = |column| answers.rows(column).next().and_then(standard::first_arc);
+    let index = standard::printer_row(answers)
+        .or_else(|| first_row(oids::HR_PRINTER_STATUS))
+        .or_else(|| first_row(oids::HR_PRINTER_ERRORS));
+    if index.is_some() {
+        return index;
+    }
+
+    let is_untyped = answers.rows(oids::HR_DEVICE_TYPE).next().is_none();
+    (is_untyped && answers.rows(oids::HR_DEVICE_DESCR).next().is_some()).then_some(1)
 }
 
 /// hrDeviceDescr of the printer.
@@ -53,24 +54,26 @@ pub(crate) fn device_descr(answers: &SnmpAnswers) -> Option<Sourced<String>> {
     instance_text(answers, &oids::oid(oids::HR_DEVICE_DESCR).child(&[device_index(answers)?]))
 }
 
-/// Every IEEE 1284 id that the device answered, standard places first.
+/// Every IEEE 1284 id that the device returned: the standard object's, then vendor objects', then sysDescr if it is
+/// one.
 pub(crate) fn device_ids(answers: &SnmpAnswers) -> impl Iterator<Item = Sourced<String>> {
     let standard = answers.first(oids::PPM_DEVICE_ID).and_then(|(oid, _)| instance_text(answers, &oid));
     let families = answers.profiles().families().flat_map(|family| &family.device_id);
     let private = families.chain(&VENDORS.common.device_id);
-    let described = std::iter::once_with(move || sys_descr(answers)).flatten();
+    let in_sys_descr = std::iter::once_with(move || sys_descr(answers)).flatten();
+
     standard
         .into_iter()
         .chain(private.filter_map(move |entry| instance_text(answers, &entry.0)))
-        .chain(described.filter(|(text, _)| text::device_id(text, &["MDL", "MODEL"]).is_some()))
+        .chain(in_sys_descr.filter(|(text, _)| text::device_id(text, &["MDL", "MODEL"]).is_some()))
 }
 
-/// The name on the front, where anything says it.
+/// The brand printed on the device and its source, if any object gives it.
 pub(crate) fn brand(answers: &SnmpAnswers) -> Option<(&'static Brand, String)> {
-    let written = |(text, source): Sourced<String>| Some((VENDORS.brand_by_prefix(&text)?, source));
+    let by_prefix = |(text, source): Sourced<String>| Some((VENDORS.brand_by_prefix(&text)?, source));
     let by_maker =
-        |(id, source): Sourced<String>| written((text::device_id(&id, &MAKER_KEYS)?.to_owned(), source));
-    let by_number = || {
+        |(id, source): Sourced<String>| by_prefix((text::device_id(&id, &MAKER_KEYS)?.to_owned(), source));
+    let by_object_id = || {
         let brand = VENDORS.brand_by_object_id(&sys_object_id(answers)?)?;
         Some((brand, oids::scalar(oids::SYS_OBJECT_ID).to_string()))
     };
@@ -78,15 +81,16 @@ pub(crate) fn brand(answers: &SnmpAnswers) -> Option<(&'static Brand, String)> {
         let (family, source) = family_by_enterprise(answers)?;
         Some((VENDORS.default_brand(family)?, source))
     };
+
     sys_descr(answers)
-        .and_then(written)
+        .and_then(by_prefix)
         .or_else(|| device_ids(answers).find_map(by_maker))
-        .or_else(|| device_descr(answers).and_then(written))
-        .or_else(by_number)
+        .or_else(|| device_descr(answers).and_then(by_prefix))
+        .or_else(by_object_id)
         .or_else(by_family)
 }
 
-/// The vendor's name: the brand, or for a maker that the table lacks, what the device calls it.
+/// The vendor's name: the brand or, for a maker that is not in the table, the name that the device gives.
 pub(crate) fn vendor_name(answers: &SnmpAnswers) -> Option<Sourced<String>> {
     stated_vendor(answers).or_else(|| described_vendor(answers))
 }
@@ -99,6 +103,7 @@ fn described_vendor(answers: &SnmpAnswers) -> Option<Sourced<String>> {
     if name.is_some_and(|(name, _)| name.eq_ignore_ascii_case(&descr)) {
         return None;
     }
+
     Some((maker_before_model(&descr)?, source))
 }
 
@@ -107,22 +112,29 @@ fn maker_before_model(descr: &str) -> Option<String> {
     const MIN_LETTERS: usize = 3;
     /// The model number is among this many words after the maker.
     const MODEL_WORDS: usize = 3;
-    /// Parts of a text that describes software or a print server.
+    /// Substrings of a text that describes software or a print server.
     const NOT_A_PRINTER: [&str; 7] = ["server", "agent", "snmp", "linux", "kernel", "pocketpro", "jetdirect"];
-    let (common, judge) = (&VENDORS.common, &VENDORS.judge);
+
+    let common = &VENDORS.common;
+    let rules = &VENDORS.judge;
     let lower = descr.to_ascii_lowercase();
-    let mut foreign = common.cards.iter().map(String::as_str).chain(NOT_A_PRINTER);
-    if foreign.any(|part| lower.contains(part)) {
+    let mut excluded = common.cards.iter().map(String::as_str).chain(NOT_A_PRINTER);
+    if excluded.any(|part| lower.contains(part)) {
         return None;
     }
+
     let head = descr.split([';', ',', '(']).next()?;
     let mut words = head.split([' ', '_']).filter(|word| !word.is_empty());
     let maker = words.next()?;
     let is_word = maker.len() >= MIN_LETTERS && maker.bytes().all(|b| b.is_ascii_alphabetic());
-    let lists = [&common.not_makers, &judge.system_descr, &judge.other_words, &judge.printer_words];
-    let is_listed = lists.into_iter().flatten().any(|entry| text::begins_with_word(entry, maker));
-    let number = words.take(MODEL_WORDS).find(|word| word.contains(|c: char| c.is_ascii_digit()))?;
-    (is_word && !is_listed && !is_version(number)).then(|| vendor::maker_name(maker))?
+    let non_makers = [&common.not_makers, &rules.system_descr, &rules.other_words, &rules.printer_words];
+    let is_non_maker = non_makers.into_iter().flatten().any(|entry| text::begins_with_word(entry, maker));
+    let model_number = words.take(MODEL_WORDS).find(|word| word.contains(|c: char| c.is_ascii_digit()))?;
+    if !is_word || is_non_maker || is_version(model_number) {
+        return None;
+    }
+
+    vendor::maker_name(maker)
 }
 
 /// The brand, else the value of an object whose purpose is to name a maker.
@@ -134,6 +146,7 @@ pub(crate) fn stated_vendor(answers: &SnmpAnswers) -> Option<Sourced<String>> {
         let (name, source) = vendor::label(answers, &answers.first(column)?.0)?;
         Some((vendor::maker_name(&name)?, source))
     };
+
     brand(answers)
         .map(|(brand, source)| (brand.name.clone(), source))
         .or_else(|| device_ids(answers).find_map(by_id))
@@ -145,22 +158,23 @@ fn family_by_enterprise(answers: &SnmpAnswers) -> Option<(&'static str, String)>
         let family = VENDORS.family_of(oids::enterprise(&oid)?)?;
         return Some((family, oids::scalar(oids::SYS_OBJECT_ID).to_string()));
     }
-    // Without a system group the enterprise whose objects the device serves tells the maker.
+
+    // Without a system group, the enterprise whose objects the device serves identifies the maker.
     let (oid, _) = answers.first(oids::ENTERPRISES)?;
     let family = VENDORS.family_of(oids::enterprise(&oid)?)?;
     Some((family, oid.to_string()))
 }
 
-/// The families whose objects a device may serve: by number, then by brand.
+/// The families whose objects a device may serve: by enterprise number, then by brand.
 pub(crate) fn family_ids(answers: &SnmpAnswers) -> Vec<&'static str> {
-    let by_number = family_by_enterprise(answers).map(|(family, _)| family);
+    let by_enterprise = family_by_enterprise(answers).map(|(family, _)| family);
     let by_brand = brand(answers).and_then(|(brand, _)| brand.family.as_deref());
-    let mut families: Vec<&'static str> = by_number.into_iter().chain(by_brand).collect();
+    let mut families: Vec<&'static str> = by_enterprise.into_iter().chain(by_brand).collect();
     families.dedup();
     families
 }
 
-/// What the profiles for this device name, the best word first.
+/// The vendor objects that the profiles matching this device list, in order of precedence.
 pub(crate) fn families(answers: &SnmpAnswers) -> Vec<Arc<FamilyObjects>> {
     answers.profiles().families_of(answers.subject())
 }
@@ -170,7 +184,7 @@ pub(crate) fn is_branded(answers: &SnmpAnswers) -> bool {
     sys_descr(answers).is_some_and(|(text, _)| VENDORS.brand_by_prefix(&text).is_some())
 }
 
-/// True of HP's network cards, which may keep their printer behind a context of their own.
+/// True for HP's network cards, which may serve their printer's objects in a separate SNMP context.
 pub(crate) fn is_jetdirect(answers: &SnmpAnswers) -> bool {
     const CARDS: &[u32] = &[1, 3, 6, 1, 4, 1, 11, 2, 3, 9];
     sys_object_id(answers).is_some_and(|oid| oid.arcs().starts_with(CARDS))
@@ -185,7 +199,7 @@ fn vendor_model(answers: &SnmpAnswers, families: &[Arc<FamilyObjects>]) -> Optio
     families.iter().flat_map(|family| &family.model).find_map(|entry| vendor::label(answers, &entry.0))
 }
 
-/// The model as the device writes it, best source first.
+/// The model as the device spells it, from the best source that has one.
 pub(crate) fn model(
     answers: &SnmpAnswers,
     families: &[Arc<FamilyObjects>],
@@ -208,7 +222,8 @@ fn from_device_id(answers: &SnmpAnswers) -> Option<Sourced<String>> {
     })
 }
 
-/// `Lexmark T640 version NS.NP.N219 kernel 2.6.6`: cleaner than the same device's hrDeviceDescr, which adds the serial.
+/// The model in a sysDescr such as `Lexmark T640 version NS.NP.N219 kernel 2.6.6`. It is cleaner than the same
+/// device's hrDeviceDescr, which appends the serial number.
 fn from_kernel_descr(answers: &SnmpAnswers) -> Option<Sourced<String>> {
     let (descr, source) = sys_descr(answers)?;
     let (model, rest) = descr.split_once(" version ")?;
@@ -218,41 +233,48 @@ fn from_kernel_descr(answers: &SnmpAnswers) -> Option<Sourced<String>> {
 
 /// hrDeviceDescr, cut before a serial number that some devices append.
 fn from_device_descr(answers: &SnmpAnswers, serial: Option<&str>) -> Option<Sourced<String>> {
-    const SERIAL_HEAD: usize = 6;
+    const SERIAL_PREFIX_LEN: usize = 6;
     let (descr, source) = device_descr(answers)?;
-    let head = serial.and_then(|serial| serial.get(..SERIAL_HEAD));
-    let cut = head.and_then(|head| descr.find(head)).or_else(|| descr.find(" ---")).unwrap_or(descr.len());
-    let model = descr[..cut].split(';').next().unwrap_or_default().trim();
+
+    let prefix = serial.and_then(|serial| serial.get(..SERIAL_PREFIX_LEN));
+    let end =
+        prefix.and_then(|prefix| descr.find(prefix)).or_else(|| descr.find(" ---")).unwrap_or(descr.len());
+    let model = descr[..end].split(';').next().unwrap_or_default().trim();
+
     // `Generic 28C-1` is a driver class, not a model.
-    let generic = text::begins_with_word(model, "generic");
-    (!model.is_empty() && !generic).then(|| (model.to_owned(), source))
+    let is_generic = text::begins_with_word(model, "generic");
+    (!model.is_empty() && !is_generic).then(|| (model.to_owned(), source))
 }
 
 fn from_sys_descr(answers: &SnmpAnswers) -> Option<Sourced<String>> {
     let (descr, source) = sys_descr(answers)?;
+
     for (mark, end) in &VENDORS.common.model_marks {
         if let Some((_, rest)) = descr.split_once(mark.as_str()) {
             let model = rest.split(end.as_str()).next().unwrap_or_default().trim();
             return (!model.is_empty()).then(|| (model.to_owned(), source));
         }
     }
+
     if VENDORS.common.cards.iter().any(|card| text::find_ascii(&descr, card).is_some()) {
         return None;
     }
+
     let (brand, _) = brand(answers)?;
-    let word =
+    let brand_word =
         brand.words.iter().filter(|word| text::begins_with_word(&descr, word)).max_by_key(|word| word.len());
-    let rest = word.map_or(descr.as_str(), |word| &descr[word.len()..]);
-    let ends = [";", " /P", " / ", " version ", " Version", ", Controller", " (Net", " - "];
-    let cut = ends.iter().filter_map(|end| rest.find(end)).min().unwrap_or(rest.len());
-    let mut model = rest[..cut].trim_matches(|c: char| c.is_whitespace() || c == ',');
-    if rest[cut..].starts_with(" / ") {
+    let rest = brand_word.map_or(descr.as_str(), |word| &descr[word.len()..]);
+
+    let terminators = [";", " /P", " / ", " version ", " Version", ", Controller", " (Net", " - "];
+    let end = terminators.iter().filter_map(|terminator| rest.find(terminator)).min().unwrap_or(rest.len());
+    let mut model = rest[..end].trim_matches(|c: char| c.is_whitespace() || c == ',');
+    if rest[end..].starts_with(" / ") {
         model = without_version(model);
     }
     (!model.is_empty()).then(|| (model.to_owned(), source))
 }
 
-/// `MP C3002 2.20` without its last word, where that is a version.
+/// Strips a trailing version, as in `MP C3002 2.20`.
 fn without_version(model: &str) -> &str {
     match model.rsplit_once(' ') {
         Some((head, tail)) if is_version(tail) => head.strip_suffix(" Ver").unwrap_or(head).trim(),
@@ -265,17 +287,19 @@ fn is_version(word: &str) -> bool {
     word.contains('.') && word.starts_with(|c: char| c.is_ascii_digit())
 }
 
-/// The ASCII that some families spell at the end of sysObjectID: its length, then the letters.
+/// The model that some families encode at the end of sysObjectID: its length, then one ASCII code per arc.
 fn from_object_id(answers: &SnmpAnswers, families: &[Arc<FamilyObjects>]) -> Option<Sourced<String>> {
     let oid = sys_object_id(answers)?;
     families.iter().find_map(|family| {
         let rest = oid.suffix(&family.object_id_name.as_ref()?.0)?;
         let (length, letters) = rest.split_first()?;
-        let name: Option<String> = letters.iter().map(|arc| char::from_u32(*arc)).collect();
-        let name =
-            name.filter(|name| name.len() == *length as usize && name.bytes().all(|b| b.is_ascii_graphic()))?;
-        let card = family.object_id_cards.iter().any(|card| name.starts_with(card.as_str()));
-        (!card && !name.is_empty()).then(|| (name, oids::scalar(oids::SYS_OBJECT_ID).to_string()))
+        let name = letters.iter().map(|arc| char::from_u32(*arc)).collect::<Option<String>>()?;
+        if name.len() != *length as usize || !name.bytes().all(|b| b.is_ascii_graphic()) {
+            return None;
+        }
+
+        let is_card = family.object_id_cards.iter().any(|card| name.starts_with(card.as_str()));
+        (!is_card && !name.is_empty()).then(|| (name, oids::scalar(oids::SYS_OBJECT_ID).to_string()))
     })
 }
 
@@ -285,7 +309,7 @@ mod tests {
     use quire_proto::reading::Via;
     use quire_snmp::{SnmpValue, VarBind};
 
-    fn described(descr: &str) -> SnmpAnswers {
+    fn answers_with_descr(descr: &str) -> SnmpAnswers {
         let mut answers = SnmpAnswers::default();
         let value = SnmpValue::OctetString(bytes::Bytes::copy_from_slice(descr.as_bytes()));
         answers.insert(&VarBind { oid: oids::scalar(oids::SYS_DESCR), value });
@@ -293,7 +317,7 @@ mod tests {
     }
 
     fn brand_and_model(descr: &str) -> (Option<&'static str>, Option<String>) {
-        let answers = described(descr);
+        let answers = answers_with_descr(descr);
         let model = model(&answers, &families(&answers), None).map(|(model, _)| model);
         (brand(&answers).map(|(brand, _)| brand.name.as_str()), model)
     }
@@ -325,15 +349,18 @@ mod tests {
             let reading = finished.reading.unwrap();
             reading.facts.vendor.clone().zip(reading.sources.get("vendor").cloned())
         };
-        let (id, input, output) =
-            ("1.3.6.1.4.1.2699.1.2.1.2.1.1.3.1", "1.3.6.1.2.1.43.8.2.1.14.1.1", "1.3.6.1.2.1.43.9.2.1.8.1.1");
+        let id = "1.3.6.1.4.1.2699.1.2.1.2.1.1.3.1";
+        let input = "1.3.6.1.2.1.43.8.2.1.14.1.1";
+        let output = "1.3.6.1.2.1.43.9.2.1.8.1.1";
         let newco = |source: &str| Some(("Newco".to_owned(), source.to_owned()));
+
         assert_eq!(vendor(&format!("{id}|4|MFG:Newco Ltd.;MDL:M100;\n{input}|4|Trayco\n")), newco(id));
         assert_eq!(vendor(&format!("{id}|4|MFG:Generic;MDL:M100;\n{input}|4|NEWCO\n")), newco(input));
         assert_eq!(vendor(&format!("{input}|4|\n{output}|4|NEWCO\n")), newco(output));
         assert_eq!(vendor(&format!("{input}|4|Unknown\n")), newco("1.3.6.1.2.1.1.1.0"));
         assert_eq!(vendor(""), newco("1.3.6.1.2.1.1.1.0"));
         assert_eq!(vendor("1.3.6.1.2.1.1.5.0|4|newco_m100\n"), None);
+
         let listed = vendor(&format!("{id}|4|MFG:Canon;\n{input}|4|Trayco\n"));
         assert_eq!(listed.unwrap().0, "Canon");
     }
@@ -345,6 +372,7 @@ mod tests {
         {
             assert_eq!(maker_before_model(descr).as_deref(), Some("Newco"), "{descr}");
         }
+
         for descr in [
             "Linux prn01 4.9.0",
             "FreeBSD host1",
@@ -367,21 +395,25 @@ mod tests {
         ] {
             assert_eq!(maker_before_model(descr), None, "{descr}");
         }
-        assert_eq!(vendor_name(&described("Newco X100")), None, "without the Printer MIB");
+
+        assert_eq!(vendor_name(&answers_with_descr("Newco X100")), None, "without the Printer MIB");
     }
 
     #[test]
     fn no_known_description_of_a_printer_gives_a_wrong_maker() {
         let Some(folder) = quire_test_support::recordings() else { return };
+
         let mut rows = csv::Reader::from_path(folder.join("fingerprints.csv")).unwrap();
         let rows = rows.records().map(|row| row.unwrap());
         let rows = rows.filter(|row| &row[0] == "sysDescr" && &row[5] == "true");
         let mut known: Vec<String> = rows.map(|row| row[1].to_owned()).collect();
+
         let listed: Vec<serde_json::Value> =
             serde_json::from_slice(&std::fs::read(folder.join("identify.json")).unwrap()).unwrap();
         let printers = listed.iter().filter(|entry| entry["type"] == "PRINTER");
         known.extend(printers.filter_map(|entry| entry["sysdescr"].as_str().map(str::to_owned)));
-        // What is left names print servers and product lines.
+
+        // Without those of known brands, only descriptions of print servers and product lines remain.
         known.retain(|descr| VENDORS.brand_by_prefix(descr).is_none());
         assert!(!known.is_empty());
         for descr in known {

@@ -52,82 +52,83 @@ pub(crate) fn classify_answers(answers: &SnmpAnswers) -> DeviceClass {
     if answers.first(oids::PRINT_MIB).is_some() {
         return DeviceClass::Printer;
     }
+
     let object_id = brand::sys_object_id(answers);
     let descr = brand::sys_descr(answers).map(|(text, _)| text).unwrap_or_default();
-    let below =
+    let rules = &VENDORS.judge;
+    let is_below =
         |roots: &[vendor::VendorOid]| object_id.as_ref().is_some_and(|oid| vendor::is_below(oid, roots));
-    let system = below(&VENDORS.judge.systems) || matches_prefix(&descr, &VENDORS.judge.system_descr);
-    // A server says of each of its queues what hrPrinterTable has: only the Printer MIB itself tells a printer from it.
-    let general = system || below(&VENDORS.judge.others);
-    if !general && has_printer_mib(answers) {
+    let is_general_system = is_below(&rules.systems) || matches_prefix(&descr, &rules.system_descr);
+    let is_other_equipment = is_below(&rules.others);
+
+    // A server lists its queues in hrPrinterTable. Only the Printer MIB itself tells a printer from a server.
+    if !is_general_system && !is_other_equipment && has_printer_mib(answers) {
         return DeviceClass::Printer;
     }
-    if answers.profiles().families().any(|family| below(&family.printers)) {
+    if answers.profiles().families().any(|family| is_below(&family.printers)) {
         return DeviceClass::Printer;
     }
-    if below(&VENDORS.judge.others) {
+    if is_other_equipment {
         return DeviceClass::NotPrinter;
     }
-    match (by_descr(&descr), standard::printer_row(answers).is_some()) {
+
+    match (classify_descr(&descr), standard::printer_row(answers).is_some()) {
         (DeviceClass::NotPrinter, _) => DeviceClass::NotPrinter,
-        // Whatever it is called: sysDescr of net-snmp has the host's name.
-        (DeviceClass::Printer, _) | (_, true) if system => DeviceClass::Undecided,
+        // Words in sysDescr prove nothing here, because net-snmp puts the host name there.
+        (DeviceClass::Printer, _) | (_, true) if is_general_system => DeviceClass::Undecided,
         (DeviceClass::Printer, _) | (_, true) => DeviceClass::Printer,
-        (DeviceClass::Undecided, false) => by_device_id(answers),
+        (DeviceClass::Undecided, false) => classify_device_id(answers),
     }
 }
 
-/// Any object of RFC 3805, or a row of hrPrinterTable (RFC 2790).
+/// True if the device returned any object of RFC 3805, or a row of hrPrinterTable (RFC 2790).
 pub(crate) fn has_printer_mib(answers: &SnmpAnswers) -> bool {
     [oids::PRINT_MIB, oids::HR_PRINTER_STATUS, oids::HR_PRINTER_ERRORS]
         .iter()
         .any(|root| answers.first(root).is_some())
 }
 
-fn by_device_id(answers: &SnmpAnswers) -> DeviceClass {
-    let printer = brand::device_ids(answers).any(|(id, _)| {
+fn classify_device_id(answers: &SnmpAnswers) -> DeviceClass {
+    let is_printer = brand::device_ids(answers).any(|(id, _)| {
         text::device_id(&id, &["CLS", "CLASS"]).is_some_and(|class| class.eq_ignore_ascii_case("printer"))
     });
-    if printer { DeviceClass::Printer } else { DeviceClass::Undecided }
+    if is_printer { DeviceClass::Printer } else { DeviceClass::Undecided }
 }
 
-/// What sysDescr alone says.
-fn by_descr(descr: &str) -> DeviceClass {
+fn classify_descr(descr: &str) -> DeviceClass {
     let lower = descr.to_ascii_lowercase();
-    let is_word = |word: &String| {
-        lower.match_indices(word.as_str()).any(|(at, _)| {
-            let before = lower[..at].chars().next_back().is_none_or(|c| !c.is_alphanumeric());
-            let after = lower[at + word.len()..].chars().next().is_none_or(|c| !c.is_alphanumeric());
-            before && after
-        })
+    let starts_word = |at: usize| lower[..at].chars().next_back().is_none_or(|c| !c.is_alphanumeric());
+    let ends_word = |at: usize| lower[at..].chars().next().is_none_or(|c| !c.is_alphanumeric());
+
+    let has_word = |word: &String| {
+        lower.match_indices(word.as_str()).any(|(at, _)| starts_word(at) && ends_word(at + word.len()))
     };
-    if VENDORS.judge.other_words.iter().any(is_word) {
+    if VENDORS.judge.other_words.iter().any(has_word) {
         return DeviceClass::NotPrinter;
     }
-    // Only the beginning of a word must be free: `LaserJetPro` is a printer, `AlphaServer` is no `phaser`.
-    let holds = |word: &String| {
-        let mut places = lower.match_indices(word.as_str());
-        places.any(|(at, _)| lower[..at].chars().next_back().is_none_or(|c| !c.is_alphanumeric()))
-    };
-    let is_printers = VENDORS.brand.iter().any(|brand| matches_prefix(descr, &brand.descr));
-    if is_printers || VENDORS.judge.printer_words.iter().any(holds) {
+
+    // A printer word need only start a word: `LaserJetPro` is a printer, but `AlphaServer` is no `phaser`.
+    let has_word_prefix = |word: &String| lower.match_indices(word.as_str()).any(|(at, _)| starts_word(at));
+    let matches_brand = VENDORS.brand.iter().any(|brand| matches_prefix(descr, &brand.descr));
+    if matches_brand || VENDORS.judge.printer_words.iter().any(has_word_prefix) {
         return DeviceClass::Printer;
     }
+
     DeviceClass::Undecided
 }
 
-/// True where one of these is the beginning, in any case, with `#` for a digit and `$` for the end.
+/// True if `descr` starts with one of `patterns`, ignoring case. In a pattern, `#` matches a digit and `$` the end.
 fn matches_prefix(descr: &str, patterns: &[String]) -> bool {
-    let fits = |pattern: &String| {
+    let is_match = |pattern: &String| {
         let mut rest = descr.chars();
-        pattern.chars().all(|wanted| match (wanted, rest.next()) {
+        pattern.chars().all(|expected| match (expected, rest.next()) {
             ('$', None) => true,
             ('#', Some(c)) => c.is_ascii_digit(),
-            (wanted, Some(c)) => wanted.to_lowercase().eq(c.to_lowercase()),
+            (expected, Some(c)) => expected.to_lowercase().eq(c.to_lowercase()),
             (_, None) => false,
         })
     };
-    patterns.iter().any(fits)
+    patterns.iter().any(is_match)
 }
 
 #[cfg(test)]
@@ -148,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn printers_and_other_gear_of_the_same_maker() {
+    fn printers_are_told_from_other_equipment_of_the_same_maker() {
         assert_eq!(
             probe("HP ETHERNET MULTI-ENVIRONMENT", Some("1.3.6.1.4.1.11.2.3.9.1")),
             DeviceClass::Printer
@@ -165,14 +166,14 @@ mod tests {
     }
 
     #[test]
-    fn phones_are_no_printers() {
+    fn phones_are_not_printers() {
         for (descr, object_id) in [
             ("Cisco IP Phone 7960", None),
             ("Polycom SoundPoint IP 650", None),
             ("snom 320", None),
             ("Yealink SIP-T46G", None),
             ("Panasonic KX-UT248 IP Phone", None),
-            // Avaya and Polycom by their numbers alone.
+            // Avaya and Polycom are recognized by sysObjectID alone.
             ("9620", Some("1.3.6.1.4.1.6889.1.69.2")),
             ("VVX 410", Some("1.3.6.1.4.1.13885.1")),
         ] {
@@ -181,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_that_shares_printers_is_none() {
+    fn server_that_shares_printers_is_not_classified_as_a_printer() {
         let printer = VarBind {
             oid: oids::oid(oids::HR_DEVICE_TYPE).child(&[1]),
             value: SnmpValue::ObjectId(oids::oid(oids::HR_DEVICE_PRINTER)),
@@ -190,6 +191,7 @@ mod tests {
             oid: oids::scalar(oids::SYS_OBJECT_ID),
             value: SnmpValue::ObjectId(oid.parse().unwrap()),
         };
+
         assert_eq!(classify_probe(std::slice::from_ref(&printer)), DeviceClass::Printer);
         assert_eq!(
             classify_probe(&[printer.clone(), system("1.3.6.1.4.1.311.1.1.3.1.2")]),
@@ -200,10 +202,11 @@ mod tests {
             probe("Linux printserver 5.14.0 x86_64", Some("1.3.6.1.4.1.8072.3.2.10")),
             DeviceClass::Undecided
         );
+
         let queue =
             VarBind { oid: oids::oid(oids::HR_PRINTER_STATUS).child(&[1]), value: SnmpValue::Integer(3) };
         assert_eq!(classify_probe(std::slice::from_ref(&queue)), DeviceClass::Printer);
-        for (descr, number) in [
+        for (descr, arcs) in [
             ("Linux cups 5.10.0-21-amd64 x86_64", "8072.3.2.10"),
             ("printserver.example.org 2233445566 FreeBSD 13.1-RELEASE", "12325.1.1.2.1.1"),
             ("pfSense mfp-vlan.local 2.6.0-RELEASE FreeBSD 12.3-STABLE amd64", "12325.1.1.2.1.1"),
@@ -211,7 +214,7 @@ mod tests {
             ("Novell NetWare 5.70.05 October 10, 2005", "23.1.6"),
             ("Linux papercut-printing system", "99998"),
         ] {
-            let object_id = format!("1.3.6.1.4.1.{number}");
+            let object_id = format!("1.3.6.1.4.1.{arcs}");
             assert_eq!(probe(descr, Some(&object_id)), DeviceClass::Undecided, "{descr}");
             let descr = SnmpValue::OctetString(bytes::Bytes::copy_from_slice(descr.as_bytes()));
             let descr = VarBind { oid: oids::scalar(oids::SYS_DESCR), value: descr };

@@ -9,18 +9,17 @@ use quire_proto::reading::{Reading, Supply, SupplyKind};
 use super::{brand, oids, supply, text};
 use crate::read::answers::{SnmpAnswers, number, octets};
 
-/// What a device shows of its ability to print colour.
+/// Whether a device can print colour.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ColorAbility {
-    /// It cannot, as this object shows.
+    /// It cannot. The OID is that of the evidence.
     BlackOnly(Oid),
-    /// It can.
     Color,
-    /// It shows neither.
+    /// There is no evidence either way.
     Unknown,
 }
 
-/// The number of toners or inks without a known colour from which they may be cyan, magenta and yellow.
+/// This many toners or inks without a known colour may be cyan, magenta and yellow.
 const PROCESS_COLORS: usize = 3;
 
 /// prtMarkerProcessColorants and prtMarkerSpotColorants of the marker that gives the total.
@@ -30,24 +29,25 @@ fn marker_oids(answers: &SnmpAnswers) -> [Oid; 2] {
     [oids::PROCESS_COLORANTS, oids::SPOT_COLORANTS].map(|column| oids::oid(column).child(row.arcs()))
 }
 
-/// True if the device has the Printer MIB, and the names of its supplies do not show colour already.
-fn is_open(answers: &SnmpAnswers) -> bool {
+/// True if the device has the Printer MIB, and the names of its supplies do not already show colour.
+fn is_undecided(answers: &SnmpAnswers) -> bool {
     let mut names = answers.rows(oids::SUPPLY_DESCR).filter_map(|(_, name)| text::clean(octets(name)?, None));
     answers.first(oids::PRINT_MIB).is_some() && !names.any(|name| names_a_color(&name))
 }
 
 /// The instances that a read must request.
 pub(crate) fn wanted_oids(answers: &SnmpAnswers) -> Vec<Oid> {
-    if is_open(answers) { marker_oids(answers).into() } else { Vec::new() }
+    if is_undecided(answers) { marker_oids(answers).into() } else { Vec::new() }
 }
 
 /// The column that a read must walk unless [`wanted_oids`] showed colour.
 pub(crate) fn wanted_column(answers: &SnmpAnswers) -> Option<Oid> {
-    (is_open(answers) && by_marker(answers) != ColorAbility::Color).then(|| oids::oid(oids::COLORANT_VALUE))
+    (is_undecided(answers) && by_marker(answers) != ColorAbility::Color)
+        .then(|| oids::oid(oids::COLORANT_VALUE))
 }
 
-/// For a read that broke off before the end of [`wanted_column`]: removes the evidence for black that the rest of
-/// that column could have overruled.
+/// Removes the evidence for black after a read was interrupted before the end of [`wanted_column`]. The rest of that
+/// column could have overruled it.
 pub(crate) fn forget_unconfirmed(answers: &mut SnmpAnswers) {
     if wanted_column(answers).is_some() && !colorant_names(answers).iter().any(|name| names_a_color(name)) {
         let marker = marker_oids(answers);
@@ -55,24 +55,26 @@ pub(crate) fn forget_unconfirmed(answers: &mut SnmpAnswers) {
     }
 }
 
-/// The values of prtMarkerColorantTable; empty where one is no text.
+/// The names in prtMarkerColorantTable. A value that is not text gives an empty name.
 fn colorant_names(answers: &SnmpAnswers) -> Vec<String> {
     let rows = answers.rows(oids::COLORANT_VALUE);
     let names = rows.map(|(_, value)| octets(value).and_then(|name| text::clean(name, None)));
     names.map(Option::unwrap_or_default).collect()
 }
 
-/// Judges a device by its answers, and by the model and supplies that were read from them.
+/// Decides from the device's answers, and from the model and supplies that were read from them.
 pub(crate) fn color_ability(answers: &SnmpAnswers, reading: &Reading) -> ColorAbility {
     let supplies = &reading.supplies;
     if has_color_supply(supplies) || colorant_names(answers).iter().any(|name| names_a_color(name)) {
         return ColorAbility::Color;
     }
+
     let unnamed = supplies.iter().filter(|supply| is_colorant(supply) && supply.color.is_none()).count();
     let ability = match by_marker(answers) {
         ColorAbility::Unknown => by_tables(answers, reading, unnamed),
         decided @ (ColorAbility::BlackOnly(_) | ColorAbility::Color) => decided,
     };
+
     let is_doubtful = matches!(ability, ColorAbility::BlackOnly(_))
         && (unnamed >= PROCESS_COLORS || suggests_color(reading));
     if is_doubtful { ColorAbility::Unknown } else { ability }
@@ -90,15 +92,22 @@ fn suggests_color(reading: &Reading) -> bool {
             || word.starts_with("cmy")
             || word.starts_with("ymc")
     };
+    if reading.facts.model.iter().any(|model| words_of(model).iter().any(means_color)) {
+        return true;
+    }
+
     let not_black =
-        || reading.supplies.iter().filter(|supply| supply::color_word(&supply.name) != Some("black"));
-    let words: Vec<String> = not_black().flat_map(|supply| words_of(&supply.name)).collect();
-    let inks = || reading.supplies.iter().filter(|supply| supply.kind == SupplyKind::Ink);
-    reading.facts.model.iter().any(|model| words_of(model).iter().any(means_color))
-        || words.iter().any(|word| means_color(word) || names_a_color(word))
+        reading.supplies.iter().filter(|supply| supply::color_word(&supply.name) != Some("black"));
+    let words: Vec<String> = not_black.flat_map(|supply| words_of(&supply.name)).collect();
+    if words.iter().any(|word| means_color(word) || names_a_color(word))
         || ["c", "m", "y"].iter().all(|letter| words.iter().any(|word| word == letter))
-        // One cartridge may hold three inks.
-        || inks().count() > 1 && inks().any(|ink| ink.color.is_none())
+    {
+        return true;
+    }
+
+    // One cartridge may hold three inks.
+    let inks = || reading.supplies.iter().filter(|supply| supply.kind == SupplyKind::Ink);
+    inks().count() > 1 && inks().any(|ink| ink.color.is_none())
 }
 
 fn by_marker(answers: &SnmpAnswers) -> ColorAbility {
@@ -111,27 +120,31 @@ fn by_marker(answers: &SnmpAnswers) -> ColorAbility {
     }
 }
 
-/// By prtMarkerColorantTable, else by prtMarkerSuppliesTable, which has `unnamed` toners or inks without a colour.
+/// Decides by prtMarkerColorantTable, else by prtMarkerSuppliesTable. `unnamed` is the number of toners or inks
+/// without a colour.
 fn by_tables(answers: &SnmpAnswers, reading: &Reading, unnamed: usize) -> ColorAbility {
     let names = colorant_names(answers);
     let all_black = names.iter().all(|name| supply::color_word(name) == Some("black"));
-    let column = if !names.is_empty() && all_black && unnamed <= 1 {
-        Some(oids::COLORANT_VALUE).filter(|column| has_no_gap(answers, column))
+    let (column, is_complete) = if !names.is_empty() && all_black && unnamed <= 1 {
+        (oids::COLORANT_VALUE, has_no_gap(answers, oids::COLORANT_VALUE))
     } else if names.len() <= 1 && has_only_black(&reading.supplies, unnamed) {
-        // The levels are the last column that is read: a walk that broke off lacks some.
-        let is_whole = |column: &&[u32]| {
+        // The levels are the last column that is read, so an interrupted walk lacks some of them.
+        let has_all_rows = |column: &[u32]| {
             answers.rows(column).len() == reading.supplies.len() && has_no_gap(answers, column)
         };
-        [oids::SUPPLY_DESCR, oids::SUPPLY_LEVEL].iter().all(is_whole).then_some(oids::SUPPLY_DESCR)
+        (oids::SUPPLY_DESCR, has_all_rows(oids::SUPPLY_DESCR) && has_all_rows(oids::SUPPLY_LEVEL))
     } else {
-        None
+        return ColorAbility::Unknown;
     };
-    let first = column.and_then(|column| answers.first(column));
-    first.map_or(ColorAbility::Unknown, |(oid, _)| ColorAbility::BlackOnly(oid))
+    if !is_complete {
+        return ColorAbility::Unknown;
+    }
+
+    answers.first(column).map_or(ColorAbility::Unknown, |(oid, _)| ColorAbility::BlackOnly(oid))
 }
 
-/// True if there is toner or ink, and all of it is black. An only toner need not name its colour. An only ink
-/// proves nothing: some colour inkjets list just their black one.
+/// True if there is toner or ink, and all of it is black. A single toner need not name its colour. A single ink proves
+/// nothing: some colour inkjets list only their black one.
 fn has_only_black(supplies: &[Supply], unnamed: usize) -> bool {
     let colorants: Vec<&Supply> = supplies.iter().filter(|supply| is_colorant(supply)).collect();
     match colorants[..] {
@@ -158,7 +171,7 @@ fn names_a_color(text: &str) -> bool {
     supply::color_word(text).is_some_and(|color| color != "black")
 }
 
-/// True if any supply is of another colour than black.
+/// True if any supply has a colour other than black.
 pub(crate) fn has_color_supply(supplies: &[Supply]) -> bool {
     supplies.iter().any(|supply| {
         let color = supply.color.as_deref().filter(|color| !color.ends_with("black"));

@@ -1,28 +1,30 @@
 //! Detection of Windows-1252 and Shift-JIS in a text whose character set is not declared.
 //!
 //! A device's texts are a few words long, too short for `chardetng` alone. Its guess therefore counts only if
-//! the decoded text also looks like writing. A text in any other character set gives `None`.
+//! the decoded text also looks like natural language. A text in any other character set gives `None`.
 
 use chardetng::{EncodingDetector, Iso2022JpDetection, Utf8Detection};
 use encoding_rs::{SHIFT_JIS, WINDOWS_1252};
 
-/// The symbols of Windows-1252 that may stand between two letters, and those that may not.
+/// The symbols of Windows-1252 that may appear between two letters.
 const INNER_SYMBOLS: &str = "’´·–—…®™\u{a0}\u{ad}";
+/// The symbols of Windows-1252 that may appear anywhere but between two letters.
 const OUTER_SYMBOLS: &str = "•‘‚“”„€©°§«»¿¡£×¼½¾";
 
 /// With fewer bytes outside ASCII, the detector cannot tell the Latin character sets apart.
 const MIN_BYTES_TO_GUESS: usize = 3;
 
-/// The text that these bytes are in Windows-1252 or Shift-JIS.
+/// Decodes the bytes as Windows-1252 or Shift-JIS, if they look like one of the two.
 pub(crate) fn decode(bytes: &[u8]) -> Option<String> {
     let mut detector = EncodingDetector::new(Iso2022JpDetection::Deny);
     // Not the end of the stream: the device may have cut the last character.
     detector.feed(bytes, false);
-    // With a top-level domain, only strong evidence makes the detector leave the character set of that country.
+    // Given a top-level domain, the detector prefers that country's character set unless the evidence is strong.
     let guess = |domain: Option<&str>| detector.guess(domain.map(str::as_bytes), Utf8Detection::Deny);
+
     let western = WINDOWS_1252.decode_without_bom_handling(bytes).0;
     let may_be_western = is_western(&western);
-    if let Some(japanese) = japanese(bytes) {
+    if let Some(japanese) = decode_japanese(bytes) {
         // Common kanji and all kana begin with a byte that is a control character in Latin-1.
         let is_word = has_wide_pair(&japanese) && bytes.iter().any(|byte| (0x81..0xa0).contains(byte));
         let hint = (is_word && !may_be_western).then_some("jp");
@@ -33,13 +35,14 @@ pub(crate) fn decode(bytes: &[u8]) -> Option<String> {
             return None;
         }
     }
-    let is_scant = bytes.iter().filter(|byte| !byte.is_ascii()).count() < MIN_BYTES_TO_GUESS;
-    let guessed = guess(is_scant.then_some("fr")).decode_without_bom_handling(bytes).0;
+
+    let has_few_bytes = bytes.iter().filter(|byte| !byte.is_ascii()).count() < MIN_BYTES_TO_GUESS;
+    let guessed = guess(has_few_bytes.then_some("fr")).decode_without_bom_handling(bytes).0;
     (may_be_western && guessed == western).then(|| western.into_owned())
 }
 
-/// The bytes as Shift-JIS, if all but a cut character at the end are assigned characters.
-fn japanese(bytes: &[u8]) -> Option<String> {
+/// Decodes the bytes as Shift-JIS if all characters are assigned, apart from a truncated one at the end.
+fn decode_japanese(bytes: &[u8]) -> Option<String> {
     let text = SHIFT_JIS.decode_without_bom_handling(bytes).0;
     let text = text.strip_suffix('\u{fffd}').unwrap_or(&text);
     let is_unassigned = |c: char| matches!(c, '\u{80}' | '\u{e000}'..='\u{f8ff}' | '\u{fffd}');
@@ -62,6 +65,7 @@ pub(crate) fn is_western(text: &str) -> bool {
         && !text.split(|c: char| !c.is_alphabetic()).any(is_foreign_word)
 }
 
+/// True if `c` is plausible between these two neighbours in a Western European text.
 fn fits_between(before: char, c: char, after: char) -> bool {
     let is_plain = |c: char| c.is_ascii() || c == '\u{a0}';
     match c {
@@ -84,8 +88,8 @@ mod tests {
 
     use super::*;
 
-    /// The texts that do not come back from these bytes, with what came instead.
-    fn changed(encoding: &'static Encoding, texts: &str) -> Vec<(String, Option<String>)> {
+    /// Encodes each of the `|`-separated texts, and returns those that do not decode to the original, with the result.
+    fn failed_round_trips(encoding: &'static Encoding, texts: &str) -> Vec<(String, Option<String>)> {
         let decoded = texts.split('|').map(|text| (text.to_owned(), decode(&encoding.encode(text).0)));
         decoded.filter(|(text, decoded)| decoded.as_ref() != Some(text)).collect()
     }
@@ -97,14 +101,14 @@ mod tests {
                      “Sales”|20 m²|Cœur|Acme® Laser|BÜRO|Prêt|Salle n° 3|Økonomi|Kopieën|5 € a page|Città|Año|\
                      Salle des élèves à côté du préau|Größeres Büro für Prüfer|Recepção e administração|\
                      Första våningen, höger dörr på gården|Trykkeri på første sal, værelse ved køkkenet";
-        assert_eq!(changed(WINDOWS_1252, texts), []);
+        assert_eq!(failed_round_trips(WINDOWS_1252, texts), []);
     }
 
     #[test]
     fn japanese_texts_are_detected() {
         let texts = "総務部|東京|受付|本社 3F|2階 会議室|ブラックトナー|Acme 複合機 C3520|営業部|経理|印刷できます|\
                      職員室|事務所|大阪支店|コピー機|1F 倉庫";
-        assert_eq!(changed(SHIFT_JIS, texts), []);
+        assert_eq!(failed_round_trips(SHIFT_JIS, texts), []);
         assert_eq!(decode(&SHIFT_JIS.encode("ブラック").0[..7]).as_deref(), Some("ブラッ"));
     }
 
@@ -123,7 +127,7 @@ mod tests {
             (encoding_rs::EUC_JP, "総務部|ブラック"),
             (SHIFT_JIS, "南|A棟|ﾄﾅｰ|3階|A室|B館"),
         ] {
-            let mut garbled = changed(encoding, texts);
+            let mut garbled = failed_round_trips(encoding, texts);
             garbled.retain(|(_, decoded)| decoded.is_some());
             assert_eq!(garbled, [], "{}", encoding.name());
         }

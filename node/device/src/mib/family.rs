@@ -1,7 +1,7 @@
 //! Vendor objects listed in a profile's header, and their interpretation.
 //!
 //! This module parses header lines and applies them to a device's answers, without I/O. It knows no vendor:
-//! the lines are in `profiles/*.rhai` and in the profiles that operators put over those.
+//! the lines are in `profiles/*.rhai` and in the profiles with which operators override those.
 //!
 //! A device family is one file. A read knows the header's OIDs before it starts, so it requests them along
 //! with the standard objects, and they need no packets of their own. The script runs only where a rule is
@@ -38,19 +38,44 @@ pub(crate) const COUNTERS: [&str; 11] = [
 /// Maximum number of alternatives in one list. The longest built-in list has 6.
 const MAX_ALTERNATIVES: usize = 32;
 
-/// Parts whose values are added; `true` marks one that may be absent.
-type Sum<T> = Vec<(T, bool)>;
+/// One term of a sum in a header line.
+#[derive(Clone, Debug)]
+struct Term<T> {
+    /// An OID, or the name or type of a table row.
+    operand: T,
+    /// The device may lack it. Written as a trailing `?`.
+    optional: bool,
+}
 
-/// One alternative of a counter.
+type Sum<T> = Vec<Term<T>>;
+
+/// One alternative of a counter. `table` is an index into `FamilyObjects::tables`.
 #[derive(Clone, Debug)]
 enum CounterSource {
     Objects(Sum<Oid>),
-    /// The rows of these names, in the table at this place.
-    Named(usize, Sum<String>),
+    /// The rows with these names.
+    Named {
+        table: usize,
+        sum: Sum<String>,
+    },
     /// The rows of these types.
-    Typed(usize, Sum<i64>),
+    Typed {
+        table: usize,
+        sum: Sum<i64>,
+    },
     /// All rows that meet these conditions.
-    Matching(usize, Vec<RowCondition>),
+    Matching {
+        table: usize,
+        conditions: Vec<RowCondition>,
+    },
+}
+
+/// The counters that a family's objects give on one device.
+pub(crate) struct FamilyCounters {
+    pub(crate) counters: Counters,
+    /// The source of each counter, keyed as in `Reading::sources`.
+    pub(crate) sources: BTreeMap<String, String>,
+    pub(crate) extras: Vec<ExtraCounter>,
 }
 
 /// The vendor objects of one device family.
@@ -66,12 +91,12 @@ pub(crate) struct FamilyObjects {
     pub(crate) asset: Vec<VendorOid>,
     pub(crate) display: Vec<VendorOid>,
     counters: BTreeMap<&'static str, Vec<CounterSource>>,
-    /// The extra counters that a recording of a real device has.
+    /// The extra counters that a recording of a real device confirms.
     confirmed: Vec<&'static str>,
     tables: Vec<CounterTable>,
-    /// What the family's own total counts, where it is not impressions.
+    /// The unit of the family's own total, if it is not impressions.
     pub(crate) total_unit: Option<String>,
-    /// prtMarkerLifeCount of 0 is no count.
+    /// A prtMarkerLifeCount of 0 means that the device does not count.
     pub(crate) zero_is_no_total: bool,
     /// prtMarkerLifeCount in impressions is the family's mono plus colour.
     pub(crate) life_count_is_sum: bool,
@@ -79,23 +104,24 @@ pub(crate) struct FamilyObjects {
     pub(crate) total_is_billed: bool,
     /// A total in which a large page counts once, whatever the device is set to.
     single_count: Vec<CounterSource>,
-    /// The SN of an IEEE 1284 id is the hexadecimal of the serial number.
+    /// The SN of an IEEE 1284 id is the serial number in hexadecimal.
     pub(crate) hex_serial: bool,
-    /// sysObjectID below this ends in the ASCII of the model...
+    /// A sysObjectID below this ends in the model's name, in ASCII.
     pub(crate) object_id_name: Option<VendorOid>,
-    /// ...unless it begins so: then it is the network card's.
+    /// Prefixes of such names that are those of network cards, not models.
     pub(crate) object_id_cards: Vec<String>,
 }
 
-/// `1.3.6.1.4.1.9` or `E.9`.
-fn oid(word: &str) -> Result<Oid, String> {
-    let bad = || format!("`{word}` is no object identifier: write 1.3.6.1... or E. for 1.3.6.1.4.1.");
-    let full = word.strip_prefix("E.").map(|rest| format!("1.3.6.1.4.1.{rest}"));
-    let oid: Oid = full.as_deref().unwrap_or(word).parse().map_err(|_| bad())?;
-    if oid.arcs().len() > 2 { Ok(oid) } else { Err(bad()) }
+/// Parses `1.3.6.1.4.1.9` or its short form `E.9`.
+fn parse_oid(word: &str) -> Result<Oid, String> {
+    let error = || format!("`{word}` is no object identifier: write 1.3.6.1... or E. for 1.3.6.1.4.1.");
+    let expanded = word.strip_prefix("E.").map(|rest| format!("1.3.6.1.4.1.{rest}"));
+    let oid: Oid = expanded.as_deref().unwrap_or(word).parse().map_err(|_| error())?;
+    if oid.arcs().len() > 2 { Ok(oid) } else { Err(error()) }
 }
 
-fn alternatives<T>(text: &str, parse: impl Fn(&str) -> Result<T, String>) -> Result<Vec<T>, String> {
+/// Parses `a | b | c`.
+fn parse_alternatives<T>(text: &str, parse: impl Fn(&str) -> Result<T, String>) -> Result<Vec<T>, String> {
     let list: Vec<T> = text.split('|').map(|part| parse(part.trim())).collect::<Result<_, _>>()?;
     if list.len() > MAX_ALTERNATIVES {
         Err(format!("more than {MAX_ALTERNATIVES} alternatives"))
@@ -104,12 +130,18 @@ fn alternatives<T>(text: &str, parse: impl Fn(&str) -> Result<T, String>) -> Res
     }
 }
 
-fn sum<T>(text: &str, parse: impl Fn(&str) -> Result<T, String>) -> Result<Sum<T>, String> {
-    let term = |term: &str| {
+/// Parses `a + b + c?`.
+fn parse_sum<T>(text: &str, parse: impl Fn(&str) -> Result<T, String>) -> Result<Sum<T>, String> {
+    let parse_term = |term: &str| -> Result<Term<T>, String> {
         let (word, optional) = term.strip_suffix('?').map_or((term, false), |word| (word, true));
-        Ok((parse(word.trim())?, optional))
+        Ok(Term { operand: parse(word.trim())?, optional })
     };
-    text.split('+').map(|part| term(part.trim())).collect()
+    text.split('+').map(|part| parse_term(part.trim())).collect()
+}
+
+/// Parses alternatives that are each a sum of OIDs.
+fn parse_object_sums(text: &str) -> Result<Vec<CounterSource>, String> {
+    parse_alternatives(text, |sum| parse_sum(sum, parse_oid).map(CounterSource::Objects))
 }
 
 fn parse_number(word: &str) -> Result<i64, String> {
@@ -121,7 +153,7 @@ fn counter_names() -> impl Iterator<Item = &'static str> {
     COUNTERS.into_iter().chain(EXTRA_COUNTERS.map(|(name, _)| name))
 }
 
-fn counter(word: &str) -> Result<&'static str, String> {
+fn parse_counter_name(word: &str) -> Result<&'static str, String> {
     let all = || counter_names().collect::<Vec<_>>().join(", ");
     counter_names()
         .find(|known| *known == word)
@@ -134,7 +166,6 @@ impl FamilyObjects {
     /// # Errors
     /// A description of what is wrong with the value, for the profile's author.
     pub(crate) fn parse_line(&mut self, key: &str, value: &str) -> Result<bool, String> {
-        let objects = || alternatives(value, |word| oid(word).map(VendorOid));
         let list = match key {
             "printers" => &mut self.printers,
             "device-id" => &mut self.device_id,
@@ -146,54 +177,56 @@ impl FamilyObjects {
             "display" => &mut self.display,
             _ => return self.parse_counter_line(key, value),
         };
-        list.extend(objects()?);
+        list.extend(parse_alternatives(value, |word| parse_oid(word).map(VendorOid))?);
         Ok(true)
     }
 
     fn parse_counter_line(&mut self, key: &str, value: &str) -> Result<bool, String> {
-        if let Ok(name) = counter(key) {
-            let ways = alternatives(value, |text| sum(text, oid).map(CounterSource::Objects))?;
-            self.counters.entry(name).or_default().extend(ways);
+        if let Ok(name) = parse_counter_name(key) {
+            let alternatives = parse_object_sums(value)?;
+            self.counters.entry(name).or_default().extend(alternatives);
             return Ok(true);
         }
-        match key.split_once(' ').map_or((key, ""), |(key, of)| (key, of.trim())) {
-            ("rows", of) => {
+
+        match key.split_once(' ').map_or((key, ""), |(keyword, name)| (keyword, name.trim())) {
+            ("rows", name) => {
                 let table = self.last_table()?;
-                let ways = alternatives(value, |text| Ok(CounterSource::Named(table, parse_names(text)?)))?;
-                self.counters.entry(counter(of)?).or_default().extend(ways);
+                let alternatives = parse_alternatives(value, |text| {
+                    Ok(CounterSource::Named { table, sum: parse_names(text)? })
+                })?;
+                self.counters.entry(parse_counter_name(name)?).or_default().extend(alternatives);
             }
-            ("types", of) => {
+            ("types", name) => {
                 let table = self.last_table()?;
-                // Alternatives are divided by spaces; those around a `+` divide nothing.
+                // Spaces separate the alternatives, except around a `+`.
                 let value = value.replace(" + ", "+").split_whitespace().collect::<Vec<_>>().join("|");
-                let ways =
-                    alternatives(&value, |text| Ok(CounterSource::Typed(table, sum(text, parse_number)?)))?;
-                self.counters.entry(counter(of)?).or_default().extend(ways);
+                let alternatives = parse_alternatives(&value, |text| {
+                    Ok(CounterSource::Typed { table, sum: parse_sum(text, parse_number)? })
+                })?;
+                self.counters.entry(parse_counter_name(name)?).or_default().extend(alternatives);
             }
-            ("sum", of) => {
+            ("sum", name) => {
                 let table = self.last_table()?;
-                let conditions = alternatives(value, |text| self.tables[table].parse_conditions(text))?;
-                let ways = conditions.into_iter().map(|all| CounterSource::Matching(table, all));
-                match of {
-                    "single-count" => self.single_count.extend(ways),
-                    _ => self.counters.entry(counter(of)?).or_default().extend(ways),
+                let parsed = parse_alternatives(value, |text| self.tables[table].parse_conditions(text))?;
+                let alternatives =
+                    parsed.into_iter().map(|conditions| CounterSource::Matching { table, conditions });
+                match name {
+                    "single-count" => self.single_count.extend(alternatives),
+                    _ => self.counters.entry(parse_counter_name(name)?).or_default().extend(alternatives),
                 }
             }
-            ("single-count", "") => {
-                let ways = alternatives(value, |text| sum(text, oid).map(CounterSource::Objects))?;
-                self.single_count.extend(ways);
-            }
+            ("single-count", "") => self.single_count.extend(parse_object_sums(value)?),
             ("column", name) => {
                 let table = self.last_table()?;
                 self.tables[table].add_key(name, value)?;
             }
             ("table", "") => self.tables.push(CounterTable::parse(value)?),
-            ("confirmed", "") => self.confirmed.extend(alternatives(value, counter)?),
+            ("confirmed", "") => self.confirmed.extend(parse_alternatives(value, parse_counter_name)?),
             ("total-unit", "") => self.total_unit = Some(value.to_owned()),
             ("quirk", "") => self.parse_quirk(value)?,
             ("object-id-name", "") => {
                 let (root, cards) = value.split_once(" not ").unwrap_or((value, ""));
-                self.object_id_name = Some(VendorOid(oid(root.trim())?));
+                self.object_id_name = Some(VendorOid(parse_oid(root.trim())?));
                 self.object_id_cards = cards.split_whitespace().map(str::to_owned).collect();
             }
             _ => return Ok(false),
@@ -215,12 +248,12 @@ impl FamilyObjects {
         Ok(())
     }
 
-    /// The place of the table that a line is about: the one that was named last.
+    /// The index of the table that a line refers to, which is the one declared last.
     fn last_table(&self) -> Result<usize, String> {
         self.tables.len().checked_sub(1).ok_or_else(|| "a `table` line must come first".to_owned())
     }
 
-    /// Every single instance that a read of this family asks for.
+    /// The instances that a read of this family requests with GET.
     pub(crate) fn instances(&self) -> Vec<Oid> {
         let texts = [
             &self.device_id,
@@ -232,16 +265,21 @@ impl FamilyObjects {
             &self.display,
         ];
         let texts = texts.into_iter().flatten().map(|entry| &entry.0);
-        let ways = counter_names().filter_map(|name| self.counters.get(name)).flatten();
-        let sums = ways.chain(&self.single_count).filter_map(|way| match way {
+
+        let alternatives = counter_names().filter_map(|name| self.counters.get(name)).flatten();
+        let sums = alternatives.chain(&self.single_count).filter_map(|alternative| match alternative {
             CounterSource::Objects(sum) => Some(sum),
-            CounterSource::Named(..) | CounterSource::Typed(..) | CounterSource::Matching(..) => None,
+            CounterSource::Named { .. } | CounterSource::Typed { .. } | CounterSource::Matching { .. } => {
+                None
+            }
         });
+        let counters = sums.flatten().map(|term| &term.operand);
+
         let guards = self.tables.iter().flat_map(CounterTable::guards);
-        distinct(texts.chain(sums.flatten().map(|(oid, _)| oid)).chain(guards))
+        distinct(texts.chain(counters).chain(guards))
     }
 
-    /// The columns that must be walked because their rows differ by model, once `instances` were requested.
+    /// The columns that must be walked because their rows differ by model. Call it after `instances` were requested.
     pub(crate) fn wanted_columns(&self, answers: &SnmpAnswers) -> Vec<Oid> {
         distinct(self.tables.iter().filter(|table| table.is_wanted(answers)).flat_map(CounterTable::columns))
     }
@@ -253,41 +291,27 @@ impl FamilyObjects {
         }
 
         let tables: Vec<_> = self.tables.iter().map(|table| AnsweredTable::new(table, answers)).collect();
-        self.single_count.iter().filter_map(|way| find(std::slice::from_ref(way), &tables, answers)).collect()
+        self.single_count
+            .iter()
+            .filter_map(|alternative| first_count(std::slice::from_ref(alternative), &tables, answers))
+            .collect()
     }
 
     pub(crate) fn has_total(&self) -> bool {
         self.counters.contains_key("total")
     }
 
-    /// The counters that the objects give, their sources by field name, and the extra counters.
-    pub(crate) fn read(
-        &self,
-        answers: &SnmpAnswers,
-    ) -> (Counters, BTreeMap<String, String>, Vec<ExtraCounter>) {
-        let tables: Vec<_> = self.tables.iter().map(|table| AnsweredTable::new(table, answers)).collect();
-        let found =
-            self.counters.iter().filter_map(|(field, ways)| Some((*field, find(ways, &tables, answers)?)));
-        let mut found: BTreeMap<&str, Sourced<u64>> = found.collect();
-        if self.total_is_billed && !found.contains_key("total") {
-            // A table may list only the counters that users are shown, and the panel's total exists all the same.
-            let total = self.counters.get("total").and_then(|ways| find(ways, &[], answers));
-            found.extend(total.map(|total| ("total", total)));
+    pub(crate) fn read(&self, answers: &SnmpAnswers) -> FamilyCounters {
+        let mut found = self.find_counts(answers);
+
+        let mut extras = Vec::new();
+        for (name, _) in EXTRA_COUNTERS {
+            if let Some((value, source)) = found.remove(name) {
+                let confirmed = self.confirmed.contains(&name);
+                extras.push(ExtraCounter { name: name.to_owned(), value, source, confirmed });
+            }
         }
-        if self.life_count_is_sum {
-            self.drop_partial_colors(&mut found, &tables, answers);
-        }
-        reconcile_large(&mut found);
-        let extra = |(name, _): (&'static str, &str)| {
-            let (value, source) = found.remove(name)?;
-            Some(ExtraCounter {
-                name: name.to_owned(),
-                value,
-                source,
-                confirmed: self.confirmed.contains(&name),
-            })
-        };
-        let extras: Vec<ExtraCounter> = EXTRA_COUNTERS.into_iter().filter_map(extra).collect();
+
         let mut counters = Counters::default();
         let mut sources = BTreeMap::new();
         for (field, (value, source)) in found {
@@ -299,7 +323,31 @@ impl FamilyObjects {
         if counters.total.is_some() {
             counters.unit.clone_from(&self.total_unit);
         }
-        (counters, sources, extras)
+
+        FamilyCounters { counters, sources, extras }
+    }
+
+    /// The value of every usual and extra counter that the device has, by name.
+    fn find_counts(&self, answers: &SnmpAnswers) -> BTreeMap<&'static str, Sourced<u64>> {
+        let tables: Vec<_> = self.tables.iter().map(|table| AnsweredTable::new(table, answers)).collect();
+        let mut found: BTreeMap<&'static str, Sourced<u64>> = self
+            .counters
+            .iter()
+            .filter_map(|(name, alternatives)| Some((*name, first_count(alternatives, &tables, answers)?)))
+            .collect();
+
+        if self.total_is_billed && !found.contains_key("total") {
+            // A table may list only the counters that users are shown, while the panel's total still exists.
+            let total =
+                self.counters.get("total").and_then(|alternatives| first_count(alternatives, &[], answers));
+            found.extend(total.map(|total| ("total", total)));
+        }
+
+        if self.life_count_is_sum {
+            self.drop_partial_colors(&mut found, &tables, answers);
+        }
+        reconcile_large(&mut found);
+        found
     }
 
     /// Removes a mono or colour count that lacks an optional named row, unless the two add up to the total. The
@@ -316,11 +364,14 @@ impl FamilyObjects {
         if count("total").or_else(life_count) == both {
             return;
         }
+
         for field in ["mono", "color"] {
-            let mut ways = self.counters.get(field).into_iter().flatten();
-            let used = ways.find(|way| find(std::slice::from_ref(way), tables, answers).is_some());
-            if let Some(CounterSource::Named(at, sum)) = used
-                && sum.iter().any(|(name, _)| tables[*at].named(name).is_none())
+            let mut alternatives = self.counters.get(field).into_iter().flatten();
+            let used = alternatives.find(|alternative| {
+                first_count(std::slice::from_ref(alternative), tables, answers).is_some()
+            });
+            if let Some(CounterSource::Named { table, sum }) = used
+                && sum.iter().any(|term| tables[*table].named(&term.operand).is_none())
             {
                 found.remove(field);
             }
@@ -328,34 +379,42 @@ impl FamilyObjects {
     }
 }
 
+/// The OIDs in their order, without duplicates.
 pub(super) fn distinct<'a>(oids: impl Iterator<Item = &'a Oid>) -> Vec<Oid> {
     let mut seen = BTreeSet::new();
     oids.filter(|oid| seen.insert(*oid)).cloned().collect()
 }
 
-/// The first alternative that gives a counter. Objects listed after a table count only if the device lacks that
-/// table: if it is there without such a row, there is nothing to count.
-fn find(ways: &[CounterSource], tables: &[AnsweredTable<'_>], answers: &SnmpAnswers) -> Option<Sourced<u64>> {
+/// The count of the first alternative that gives one. Objects listed after a table are used only if the device
+/// lacks that table: if it has the table without such a row, there is nothing to count.
+fn first_count(
+    alternatives: &[CounterSource],
+    tables: &[AnsweredTable<'_>],
+    answers: &SnmpAnswers,
+) -> Option<Sourced<u64>> {
     let mut has_table = false;
-    ways.iter().find_map(|way| {
-        let mut present = |at: &usize| {
-            let table = tables.get(*at).filter(|table| table.is_present());
+    alternatives.iter().find_map(|alternative| {
+        let mut present_table = |index: &usize| {
+            let table = tables.get(*index).filter(|table| table.is_present());
             has_table |= table.is_some();
             table
         };
-        match way {
-            CounterSource::Named(at, sum) => {
-                let table = present(at)?;
-                sum_of_parts(answers, sum.iter().map(|(name, may)| (table.named(name), *may)))
+
+        match alternative {
+            CounterSource::Named { table, sum } => {
+                let table = present_table(table)?;
+                sum_of_parts(answers, sum.iter().map(|term| (table.named(&term.operand), term.optional)))
             }
-            CounterSource::Typed(at, sum) => {
-                let table = present(at)?;
-                sum_of_parts(answers, sum.iter().map(|(kind, may)| (table.typed(*kind), *may)))
+            CounterSource::Typed { table, sum } => {
+                let table = present_table(table)?;
+                sum_of_parts(answers, sum.iter().map(|term| (table.typed(term.operand), term.optional)))
             }
-            CounterSource::Matching(at, conditions) => sum_of_rows(present(at)?, conditions, answers),
+            CounterSource::Matching { table, conditions } => {
+                sum_of_rows(present_table(table)?, conditions, answers)
+            }
             CounterSource::Objects(_) if has_table => None,
             CounterSource::Objects(sum) => {
-                sum_of_parts(answers, sum.iter().map(|(oid, may)| (Some(oid.clone()), *may)))
+                sum_of_parts(answers, sum.iter().map(|term| (Some(term.operand.clone()), term.optional)))
             }
         }
     })
@@ -379,12 +438,14 @@ fn sum_of_rows(
     Some((whole.checked_sub(part)?, format!("{whole_source}-{}", part_source.replace('+', "-"))))
 }
 
-/// Adds up `large` from its two parts where it has no source of its own. Removes the parts if both are 0 beside
-/// large pages: some models have these objects and never count in them.
+/// Adds up `large` from its two parts if it has no source of its own. Removes the parts if both are 0 although
+/// there are large pages: some models have these objects but never increment them.
 fn reconcile_large(found: &mut BTreeMap<&str, Sourced<u64>>) {
-    let (Some(mono), Some(color)) = (found.get("large_mono"), found.get("large_color")) else { return };
-    let Some(both) = mono.0.checked_add(color.0) else { return };
-    let source = format!("{}+{}", mono.1, color.1);
+    let Some((mono, mono_source)) = found.get("large_mono") else { return };
+    let Some((color, color_source)) = found.get("large_color") else { return };
+    let Some(both) = mono.checked_add(*color) else { return };
+
+    let source = format!("{mono_source}+{color_source}");
     let (large, _) = found.entry("large").or_insert((both, source));
     if both == 0 && *large > 0 {
         found.remove("large_mono");
@@ -410,7 +471,7 @@ pub(crate) fn counter_mut<'a>(counters: &'a mut Counters, name: &str) -> Option<
     }
 }
 
-/// The sum, if every required part is present.
+/// The sum, if every required part is present. A part is its OID, if it has one, and whether it is optional.
 fn sum_of_parts(
     answers: &SnmpAnswers,
     parts: impl IntoIterator<Item = (Option<Oid>, bool)>,
@@ -444,7 +505,7 @@ mod tests {
         family
     }
 
-    fn answered(values: &[(&str, u32)]) -> SnmpAnswers {
+    fn answers_of(values: &[(&str, u32)]) -> SnmpAnswers {
         let mut answers = SnmpAnswers::default();
         for (oid, value) in values {
             answers.insert(&VarBind { oid: oid.parse().unwrap(), value: SnmpValue::Counter32(*value) });
@@ -453,19 +514,23 @@ mod tests {
     }
 
     #[test]
-    fn the_first_whole_alternative_counts() {
+    fn first_complete_alternative_gives_the_count() {
         let family = family(&[("mono", "E.9.1.1 + E.9.1.2 | E.9.1.3 + E.9.1.4?"), ("total-unit", "labels")]);
-        let read = |values: &[(&str, u32)]| family.read(&answered(values));
-        let (counters, sources, _) = read(&[("1.3.6.1.4.1.9.1.1", 5), ("1.3.6.1.4.1.9.1.3", 7)]);
+        let read = |values: &[(&str, u32)]| family.read(&answers_of(values));
+
+        let FamilyCounters { counters, sources, .. } =
+            read(&[("1.3.6.1.4.1.9.1.1", 5), ("1.3.6.1.4.1.9.1.3", 7)]);
         assert_eq!((counters.mono, counters.unit), (Some(7), None));
         assert_eq!(sources["counters.mono"], "1.3.6.1.4.1.9.1.3");
-        let (counters, ..) = read(&[("1.3.6.1.4.1.9.1.1", 5), ("1.3.6.1.4.1.9.1.2", 1)]);
+
+        let counters = read(&[("1.3.6.1.4.1.9.1.1", 5), ("1.3.6.1.4.1.9.1.2", 1)]).counters;
         assert_eq!(counters.mono, Some(6));
-        assert!(read(&[("1.3.6.1.4.1.9.1.4", 5)]).0.is_empty(), "half a sum is none");
+
+        assert!(read(&[("1.3.6.1.4.1.9.1.4", 5)]).counters.is_empty(), "an incomplete sum gives no count");
     }
 
     #[test]
-    fn rows_count_by_their_type_where_the_unit_is_right() {
+    fn rows_are_selected_by_type_and_unit() {
         let family = family(&[
             ("table", "types E.9.2 values E.9.4 units E.9.3 4"),
             ("types mono", "3"),
@@ -481,20 +546,22 @@ mod tests {
             });
             let cells: Vec<(String, u32)> = cells.chain([("1.3.6.1.4.1.9.9.0".to_owned(), 1)]).collect();
             let cells: Vec<(&str, u32)> = cells.iter().map(|(oid, value)| (oid.as_str(), *value)).collect();
-            family.read(&answered(&cells))
+            family.read(&answers_of(&cells))
         };
-        // Sheets (5) stand before sides (4).
-        let (counters, sources, _) =
+
+        // The row in sheets (unit 5) comes before the row in sides (unit 4).
+        let FamilyCounters { counters, sources, .. } =
             read(&[(3, 5, 10), (3, 4, 19), (7, 4, 2), (9, 4, 3), (5, 4, 1), (8, 5, 1)]);
         assert_eq!((counters.mono, counters.scans, counters.copies), (Some(19), Some(5), None));
         assert_eq!(sources["counters.scans"], "1.3.6.1.4.1.9.4.1.3+1.3.6.1.4.1.9.4.1.4");
-        assert_eq!(counters.color, None, "a device with the table says there what it counts");
-        assert_eq!(read(&[]).0.color, Some(1));
-        assert_eq!(read(&[(8, 4, 6)]).0.copies, Some(6));
+        assert_eq!(counters.color, None, "the object is ignored on a device that has the table");
+
+        assert_eq!(read(&[]).counters.color, Some(1));
+        assert_eq!(read(&[(8, 4, 6)]).counters.copies, Some(6));
     }
 
     #[test]
-    fn each_table_has_rows_of_its_own() {
+    fn types_line_refers_to_the_table_declared_last() {
         let lines = [
             ("table", "types E.9.1 values E.9.2"),
             ("types prints", "1"),
@@ -504,18 +571,24 @@ mod tests {
         let family = family(&lines);
         let cells = [("1.1", 1), ("2.1", 50), ("3.1", 1), ("4.1", 60)];
         let cells = cells.map(|(cell, value)| (format!("1.3.6.1.4.1.9.{cell}"), value));
-        let (counters, ..) = family.read(&answered(&cells.each_ref().map(|(oid, value)| (&**oid, *value))));
+        let answers = answers_of(&cells.each_ref().map(|(oid, value)| (&**oid, *value)));
+
+        let counters = family.read(&answers).counters;
         assert_eq!((counters.prints, counters.scans), (Some(50), Some(60)));
         assert_eq!(family.wanted_columns(&SnmpAnswers::default()).len(), 4);
     }
 
     #[test]
-    fn no_sum_is_taken_of_a_table_that_may_go_on() {
+    fn table_at_the_row_limit_is_not_summed() {
         let family = family(&[("table", "types E.9.1 values E.9.2"), ("sum total", "all")]);
         let total = |rows: u16| {
             let cells: Vec<String> = (1..=rows).map(|row| format!("1.3.6.1.4.1.9.2.{row}")).collect();
-            family.read(&answered(&cells.iter().map(|cell| (&**cell, 1)).collect::<Vec<_>>())).0.total
+            family
+                .read(&answers_of(&cells.iter().map(|cell| (&**cell, 1)).collect::<Vec<_>>()))
+                .counters
+                .total
         };
+
         assert_eq!(total(MAX_TABLE_ROWS - 1), Some(u64::from(MAX_TABLE_ROWS) - 1));
         assert_eq!(total(MAX_TABLE_ROWS), None);
     }
@@ -523,14 +596,16 @@ mod tests {
     #[test]
     fn a_guarded_table_is_walked_only_where_it_is_needed() {
         let family = family(&[("table", "types E.9.1 values E.9.2 if E.9.7.0 unless E.9.8.0")]);
-        let (needed, better) = (("1.3.6.1.4.1.9.7.0", 1), ("1.3.6.1.4.1.9.8.0", 1));
-        let walked = |values: &[(&str, u32)]| family.wanted_columns(&answered(values)).len();
+        let needed = ("1.3.6.1.4.1.9.7.0", 1);
+        let better = ("1.3.6.1.4.1.9.8.0", 1);
+        let walked = |values: &[(&str, u32)]| family.wanted_columns(&answers_of(values)).len();
+
         assert_eq!([walked(&[]), walked(&[needed]), walked(&[needed, better])], [0, 2, 0]);
         assert_eq!(family.instances().len(), 2);
     }
 
     #[test]
-    fn lines_say_what_is_wrong_with_them() {
+    fn malformed_header_lines_are_errors() {
         let mut family = FamilyObjects::default();
         assert_eq!(family.parse_line("colour", "red"), Ok(false));
         for (key, value) in [
@@ -545,6 +620,7 @@ mod tests {
         ] {
             assert!(family.parse_line(key, value).is_err(), "{key}: {value}");
         }
+
         family.parse_line("table", "names E.1.2.3 values E.1.2.4").unwrap();
         assert!(family.parse_line("rows pages", "x").is_err());
         assert!(family.parse_line("types total", "1 + x").is_err());
@@ -562,6 +638,7 @@ mod tests {
         ] {
             assert!(family.parse_line(key, value).is_err(), "{key}: {value}");
         }
+
         assert_eq!(family.parse_line("rows total", "Total 1 | All"), Ok(true));
         assert_eq!(family.wanted_columns(&SnmpAnswers::default()).len(), 2);
     }

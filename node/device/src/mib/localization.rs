@@ -14,11 +14,11 @@ pub(crate) const SELECTORS: [&[u32]; 2] = [oids::PRT_CURRENT_LOCALIZATION, oids:
 
 /// prtLocalizationCharacterSet of the current localization, or of the first if the device selects none.
 pub(crate) fn charset(answers: &SnmpAnswers) -> Option<i64> {
-    let (first, of_first) = answers.first(oids::PRT_CHARSET)?;
+    let (first_oid, first_value) = answers.first(oids::PRT_CHARSET)?;
     match selected(answers, oids::PRT_CURRENT_LOCALIZATION) {
         // The last arc alone is compared, because some devices have another hrDeviceIndex in each table.
-        Some(oid) if oid.arcs().last() != first.arcs().last() => answers.get(&oid).and_then(number),
-        Some(_) | None => number(of_first),
+        Some(oid) if oid.arcs().last() != first_oid.arcs().last() => answers.get(&oid).and_then(number),
+        Some(_) | None => number(first_value),
     }
 }
 
@@ -35,9 +35,9 @@ fn selected(answers: &SnmpAnswers, selector: &[u32]) -> Option<Oid> {
     Some(oids::oid(oids::PRT_CHARSET).child(device.arcs()).child(&[index]))
 }
 
-/// The character set for a name, a place or a model, if it can make a difference to these bytes.
+/// The character set for a name, a location or a model, if it can affect how these bytes are decoded.
 pub(crate) fn charset_for_label(answers: &SnmpAnswers, bytes: &[u8]) -> Option<i64> {
-    text::label_needs_charset(bytes).then(|| charset(answers)).flatten()
+    if text::label_needs_charset(bytes) { charset(answers) } else { None }
 }
 
 /// The columns whose first rows a read must request now: none if no text depends on the character set.
@@ -51,14 +51,19 @@ pub(crate) fn wanted_columns(answers: &SnmpAnswers) -> Vec<Oid> {
         oids::INPUT_VENDOR,
         oids::OUTPUT_VENDOR,
     ];
-    let any = |roots: &[&[u32]], needs: fn(&[u8]) -> bool| {
+
+    let any_value = |roots: &[&[u32]], needs_charset: fn(&[u8]) -> bool| {
         let values = roots.iter().flat_map(|root| answers.rows(root));
-        values.filter_map(|(_, value)| octets(value)).any(needs)
+        values.filter_map(|(_, value)| octets(value)).any(needs_charset)
     };
-    let is_needed = any(&LABELS, text::label_needs_charset)
-        || any(&[oids::SUPPLY_DESCR, oids::CONSOLE_TEXT], text::needs_charset)
-        || any(&[oids::ENTERPRISES], |bytes| std::str::from_utf8(bytes).is_err());
-    SELECTORS.into_iter().chain([oids::PRT_CHARSET]).filter(|_| is_needed).map(oids::oid).collect()
+    let is_needed = any_value(&LABELS, text::label_needs_charset)
+        || any_value(&[oids::SUPPLY_DESCR, oids::CONSOLE_TEXT], text::needs_charset)
+        || any_value(&[oids::ENTERPRISES], |bytes| std::str::from_utf8(bytes).is_err());
+    if !is_needed {
+        return Vec::new();
+    }
+
+    SELECTORS.into_iter().chain([oids::PRT_CHARSET]).map(oids::oid).collect()
 }
 
 /// The selected character sets that are not known yet, once [`wanted_columns`] has found the table.
@@ -66,6 +71,7 @@ pub(crate) fn missing_charsets(answers: &SnmpAnswers) -> Vec<Oid> {
     if answers.first(oids::PRT_CHARSET).is_none() {
         return Vec::new();
     }
+
     let selected = SELECTORS.into_iter().filter_map(|selector| selected(answers, selector));
     let mut missing: Vec<Oid> = selected.filter(|oid| answers.get(oid).is_none()).collect();
     missing.dedup();
@@ -106,12 +112,13 @@ mod tests {
             assert_eq!(reading.supplies[0].name, "Bęben żółty");
             assert_eq!(reading.display.as_deref(), Some("Готов"));
         }
+
         assert_eq!(read(&printer(2, 0, RUSSIAN_PANEL)).display.as_deref(), Some("Готов"));
-        assert_eq!(read(&printer(9, 9, RUSSIAN_PANEL)).display, None, "no other row stands in");
+        assert_eq!(read(&printer(9, 9, RUSSIAN_PANEL)).display, None, "no other row is used instead");
     }
 
     #[test]
-    fn the_model_is_in_the_current_character_set_whatever_its_source() {
+    fn model_from_any_source_is_decoded_in_the_current_character_set() {
         // "Лазер 20" in ISO 8859-5.
         const NAME: &str = "bbd0d7d5e0203230";
         for line in [
@@ -126,30 +133,31 @@ mod tests {
     }
 
     #[test]
-    fn a_text_that_cannot_be_decoded_does_not_hide_the_identity_beside_it() {
+    fn undecodable_part_of_a_device_id_does_not_hide_vendor_and_serial() {
         // "MFG:Canon;DES:" and ";SN:ABC12345;" around Cyrillic letters.
         let id = "4d46473a43616e6f6e3b4445533abbd0d7d5e03b534e3a41424331323334353b";
         let text = format!("1.3.6.1.2.1.43.10.2.1.4.1.1|65|5\n1.3.6.1.4.1.2699.1.2.1.2.1.1.3.1|4x|{id}\n");
+
         let facts = read(&MemoryResponder::parse(&text)).facts;
         assert_eq!((facts.vendor.as_deref(), facts.serial.as_deref()), (Some("Canon"), Some("ABC12345")));
     }
 
     #[test]
     fn a_planned_read_follows_a_change_of_language() {
-        let busy = |status: u8| format!("1.3.6.1.2.1.25.3.5.1.1.1|2|{status}\n");
+        let status_line = |status: u8| format!("1.3.6.1.2.1.25.3.5.1.1.1|2|{status}\n");
         let mut plan = None;
-        for (console, status, panel, wanted) in
+        for (console, status, panel, expected) in
             [(2, 3, "4f4b", "OK"), (2, 4, "b3dee2ded2", "Готов"), (4, 3, "55a65049454e4941", "UŚPIENIA")]
         {
-            let more = format!("{}1.3.6.1.2.1.43.16.5.1.2.1.1|4x|{panel}\n", busy(status));
+            let more = format!("{}1.3.6.1.2.1.43.16.5.1.2.1.1|4x|{panel}\n", status_line(status));
             let finished = printer(1, console, &more).read(Via::SnmpV2c, plan).0;
-            assert_eq!(finished.reading.unwrap().display.as_deref(), Some(wanted));
+            assert_eq!(finished.reading.unwrap().display.as_deref(), Some(expected));
             plan = Some(finished.plan);
         }
     }
 
     #[test]
-    fn the_shared_inputs_are_decoded() {
+    fn shift_jis_and_windows_1252_recordings_are_decoded() {
         let Some(folder) = quire_test_support::recordings() else { return };
         let facts = |name: &str| {
             read(&MemoryResponder::load(&folder.join(format!("../inputs/device-{name}.snmprec")))).facts
@@ -160,6 +168,7 @@ mod tests {
                 "the inputs beside the recordings are missing",
             );
         }
+
         assert_eq!(facts("sjis-model").model.as_deref(), Some("Acme 複合機 C3520"));
         assert_eq!(facts("sjis-undeclared").location.as_deref(), Some("総務部"));
         assert_eq!(facts("cp1252").location.as_deref(), Some("Hall – 2nd, Joe’s"));

@@ -1,11 +1,11 @@
 //! Interpretation of SNMP values: from the objects that a device returned to a `Reading`.
 //!
-//! Nothing in this folder does I/O. `classify` decides whether a device is a printer. `standard` builds the
-//! reading with the help of `brand` (vendor and model), `supply`, `alert_table` and `text`. `family` applies
-//! the vendor objects that profile headers list, and `vendor` holds the brand table. `multi_device` separates
-//! printers that share one SNMP responder. `oids` names the standard objects. `localization` selects the declared
-//! character set, and `detect_charset` stands in where there is none. `colorants` tells black-only devices, and
-//! `color_split` derives mono and colour counts.
+//! Nothing in this folder does I/O. `classify` decides whether a device is a printer. `standard` builds the reading
+//! with the help of `brand` (vendor and model), `supply`, `alert_table` and `text`. `family` applies the vendor
+//! objects that profile headers list, and `vendor` holds the brand table. `multi_device` separates printers that share
+//! one SNMP responder. `oids` names the standard objects. `localization` selects the declared character set, and
+//! `detect_charset` detects one if none is declared. `colorants` recognizes black-only devices, and `color_split`
+//! derives mono and colour counts.
 //!
 //! A value that the device does not report is left out, never guessed, and every value names its source.
 

@@ -33,7 +33,7 @@ pub(crate) const HR_PRINTER_STATUS: &[u32] = &[1, 3, 6, 1, 2, 1, 25, 3, 5, 1, 1]
 /// hrPrinterDetectedErrorState (RFC 2790).
 pub(crate) const HR_PRINTER_ERRORS: &[u32] = &[1, 3, 6, 1, 2, 1, 25, 3, 5, 1, 2];
 
-/// printmib (RFC 3805): anything below it is a printer's.
+/// printmib (RFC 3805). Only a printer serves objects below it.
 pub(crate) const PRINT_MIB: &[u32] = &[1, 3, 6, 1, 2, 1, 43];
 /// prtGeneralCurrentLocalization.
 pub(crate) const PRT_CURRENT_LOCALIZATION: &[u32] = &[1, 3, 6, 1, 2, 1, 43, 5, 1, 1, 2];
@@ -92,7 +92,6 @@ pub(crate) const PPM_DEVICE_ID: &[u32] = &[1, 3, 6, 1, 4, 1, 2699, 1, 2, 1, 2, 1
 /// enterprises (RFC 2578).
 pub(crate) const ENTERPRISES: &[u32] = &[1, 3, 6, 1, 4, 1];
 
-/// The OID of such a name.
 pub(crate) fn oid(arcs: &[u32]) -> Oid {
     Oid::new(arcs)
 }
@@ -102,12 +101,13 @@ pub(crate) fn scalar(arcs: &[u32]) -> Oid {
     Oid::new(arcs).child(&[0])
 }
 
-/// The instances of a source such as `A+B-C`.
+/// The OIDs in a source such as `A+B-C`.
 pub(crate) fn of_source(source: &str) -> Vec<Oid> {
     source.split(['+', '-']).filter_map(|oid| oid.parse().ok()).collect()
 }
 
-/// A short name whose successor is `oid`, where that is the first instance of its object or follows the one before.
+/// A short OID whose GETNEXT returns `oid`, provided that `oid` is the first instance of its object or directly
+/// follows the previous index.
 pub(crate) fn predecessor(oid: &Oid) -> Oid {
     match oid.arcs() {
         [head @ .., 0 | 1, 0 | 1] | [head @ .., 0 | 1] => Oid::new(head),

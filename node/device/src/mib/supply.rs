@@ -1,8 +1,8 @@
 //! Supplies and receptacles from prtMarkerSuppliesTable (RFC 3805 section 6).
 //!
-//! The sentinels -1, -2 and -3 become typed states here. A percentage exists only if level and capacity do,
-//! or if the unit is percent. A level far above the capacity is unknown. The colour comes from the name first and from prtMarkerColorantTable second,
-//! because some devices order that table differently from their supplies.
+//! The sentinels -1, -2 and -3 become typed states here. A percentage exists only if level and capacity do, or if the
+//! unit is percent. A level far above the capacity is unknown. The colour comes from the name first and from
+//! prtMarkerColorantTable second, because some devices order that table differently from their supplies.
 
 use std::collections::BTreeSet;
 
@@ -27,34 +27,42 @@ const PERCENT: i64 = 19;
 /// A row of the table with its index: description, level, capacity, type, unit, class and colorant.
 type Row<'a> = (Oid, [Option<ValueRef<'a>>; 7]);
 
-/// Every row of the table, in order, each with the source of its level, else of its name.
+/// Every row of the table, in order. A row's source is its level or, if that is unknown, its name.
 pub(crate) fn read(answers: &SnmpAnswers, charset: Option<i64>) -> Vec<Sourced<Supply>> {
     rows(answers).iter().map(|row| read_row(answers, charset, row)).collect()
 }
 
-/// The columns of which every row has at least one.
+/// A row exists if it has a cell in at least one of these columns.
 pub(crate) const KEY_COLUMNS: [&[u32]; 3] = [oids::SUPPLY_DESCR, oids::SUPPLY_LEVEL, oids::SUPPLY_MAX];
 
 fn rows(answers: &SnmpAnswers) -> Vec<Row<'_>> {
     let [name, level, max] = KEY_COLUMNS;
-    let (kind, unit) = (oids::SUPPLY_TYPE, oids::SUPPLY_UNIT);
-    let mut rows = answers.table([name, level, max, kind, unit, oids::SUPPLY_CLASS, oids::SUPPLY_COLORANT]);
+    let mut rows = answers.table([
+        name,
+        level,
+        max,
+        oids::SUPPLY_TYPE,
+        oids::SUPPLY_UNIT,
+        oids::SUPPLY_CLASS,
+        oids::SUPPLY_COLORANT,
+    ]);
     rows.retain(|(_, cells)| cells[..KEY_COLUMNS.len()].iter().any(Option::is_some));
     rows
 }
 
-/// The columns of the table that are read of every row; they follow each other.
+/// The columns that are read for every row. They are adjacent in the table.
 pub(crate) const COLUMNS: [&[u32]; 5] =
     [oids::SUPPLY_TYPE, oids::SUPPLY_DESCR, oids::SUPPLY_UNIT, oids::SUPPLY_MAX, oids::SUPPLY_LEVEL];
 
-/// How many cells of these columns are to be asked for next: those that are left, once the first column is whole, else as many
-/// as its rows so far have, and `least`.
-pub(crate) fn cells_left(answers: &SnmpAnswers, least: usize) -> usize {
+/// How many cells of [`COLUMNS`] to request next. Once the first column is complete, this is the number of missing
+/// cells. Before that, it is the number missing from the rows seen so far, but at least `minimum`.
+pub(crate) fn cells_left(answers: &SnmpAnswers, minimum: usize) -> usize {
     let counts = COLUMNS.map(|root| answers.rows(root).len());
-    let Some(first) = counts.iter().position(|count| *count > 0) else { return least };
+    let Some(first) = counts.iter().position(|count| *count > 0) else { return minimum };
+
     let left = (counts[first] * (COLUMNS.len() - first)).saturating_sub(counts.iter().sum());
-    let is_whole = counts[first + 1..].iter().any(|count| *count > 0);
-    if is_whole { left } else { left.max(least) }
+    let is_first_complete = counts[first + 1..].iter().any(|count| *count > 0);
+    if is_first_complete { left } else { left.max(minimum) }
 }
 
 /// The rows whose name gives no colour, and whose kind may have one. Only for these can
@@ -63,15 +71,16 @@ pub(crate) fn rows_without_color(answers: &SnmpAnswers) -> Vec<Oid> {
     /// Receptacles, fusers, belts, staples and the like.
     const COLORLESS: [i64; 23] =
         [4, 8, 11, 14, 15, 16, 17, 18, 19, 20, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34];
-    let open = |(_, [name, _, _, kind, ..]): &Row<'_>| {
+    let is_undecided = |(_, [name, _, _, kind, ..]): &Row<'_>| {
         let name = || text::clean(name.and_then(octets)?, None);
         let colorless = kind.and_then(number).is_some_and(|kind| COLORLESS.contains(&kind));
         !colorless && name().as_deref().and_then(color_word).is_none()
     };
-    rows(answers).into_iter().filter(open).map(|(row, _)| row).collect()
+
+    rows(answers).into_iter().filter(is_undecided).map(|(row, _)| row).collect()
 }
 
-/// The colorants that these rows name, and that are not known by name yet.
+/// The instances of prtMarkerColorantValue that the rows refer to and that have not been fetched yet.
 pub(crate) fn colorants(answers: &SnmpAnswers) -> Vec<Oid> {
     let rows = answers.rows(oids::SUPPLY_COLORANT);
     let named = rows.filter_map(|(row, value)| colorant_of(&row, number(value)?));
@@ -79,27 +88,34 @@ pub(crate) fn colorants(answers: &SnmpAnswers) -> Vec<Oid> {
     oids.into_iter().collect()
 }
 
-/// The prtMarkerColorantValue that a row names by its index, under the same hrDeviceIndex; 0 is none.
+/// The instance of prtMarkerColorantValue that a row refers to by `index`, under the same hrDeviceIndex. Index 0 means
+/// none.
 fn colorant_of(row: &Oid, index: i64) -> Option<Oid> {
     let index = u32::try_from(index).ok().filter(|index| *index > 0)?;
     let (_, device) = row.arcs().split_last()?;
     Some(oids::oid(oids::COLORANT_VALUE).child(device).child(&[index]))
 }
 
-/// Sets a supply's new raw level. Returns the source of the level if that has changed.
-pub(crate) fn update_level(supply: &mut Supply, raw: i64, level_from: &Oid) -> Option<String> {
-    let of_hundred = supply.unit.as_deref() == unit_word(PERCENT);
-    let level = plausible_level(raw, supply.kind, supply.max, of_hundred);
-    let (before, known) = (supply.level, level.and_then(|n| u64::try_from(n).ok()));
-    supply.percent = percent_of(known, supply.max, of_hundred);
+/// Sets a supply's new raw level. Returns the supply's new source if the level became known or unknown.
+pub(crate) fn update_level(supply: &mut Supply, raw: i64, level_oid: &Oid) -> Option<String> {
+    let is_percent = supply.unit.as_deref() == unit_word(PERCENT);
+    let level = plausible_level(raw, supply.kind, supply.max, is_percent);
+    let known = level.and_then(|n| u64::try_from(n).ok());
+    let was_known = supply.level.is_some();
+
+    supply.percent = percent_of(known, supply.max, is_percent);
     supply.level = known;
     supply.state = state(level, supply.percent);
-    if before.is_some() == known.is_some() {
+    if was_known == known.is_some() {
         return None;
     }
-    let row = level_from.arcs().strip_prefix(oids::SUPPLY_LEVEL)?;
-    let name_from = || oids::oid(oids::SUPPLY_DESCR).child(row);
-    Some(if known.is_some() { level_from.to_string() } else { name_from().to_string() })
+
+    let row = level_oid.arcs().strip_prefix(oids::SUPPLY_LEVEL)?;
+    Some(if known.is_some() {
+        level_oid.to_string()
+    } else {
+        oids::oid(oids::SUPPLY_DESCR).child(row).to_string()
+    })
 }
 
 /// False for a level above 1.5 times the capacity. A cartridge may hold somewhat more than its nominal yield, but
@@ -109,19 +125,26 @@ pub(crate) fn is_plausible(level: u64, max: u64) -> bool {
 }
 
 /// A raw level or sentinel, unless it is far above the capacity, or the 0 of a waste box that has no sensor for its level.
-fn plausible_level(raw: i64, kind: SupplyKind, max: Option<u64>, of_hundred: bool) -> Option<i64> {
+fn plausible_level(raw: i64, kind: SupplyKind, max: Option<u64>, is_percent: bool) -> Option<i64> {
     if raw == 0 && max.is_none() && kind == SupplyKind::WasteToner {
         return None;
     }
 
-    let both = u64::try_from(raw).ok().zip(max.or(of_hundred.then_some(100)));
-    both.is_none_or(|(level, max)| is_plausible(level, max)).then_some(raw)
+    let capacity = max.or(is_percent.then_some(100));
+    if let Ok(level) = u64::try_from(raw)
+        && let Some(capacity) = capacity
+        && !is_plausible(level, capacity)
+    {
+        return None;
+    }
+
+    Some(raw)
 }
 
-fn percent_of(level: Option<u64>, max: Option<u64>, of_hundred: bool) -> Option<u8> {
+fn percent_of(level: Option<u64>, max: Option<u64>, is_percent: bool) -> Option<u8> {
     match (level, max) {
         (Some(level), Some(max)) => percent(level, max),
-        (Some(level), None) if of_hundred => u8::try_from(level).ok().filter(|p| *p <= 100),
+        (Some(level), None) if is_percent => u8::try_from(level).ok().filter(|p| *p <= 100),
         (Some(_), None) | (None, _) => None,
     }
 }
@@ -132,14 +155,16 @@ fn read_row(answers: &SnmpAnswers, charset: Option<i64>, (row, cells): &Row<'_>)
     let name = name.and_then(octets).and_then(|bytes| text::clean(bytes, charset)).unwrap_or_default();
     let max = max.and_then(|n| u64::try_from(n).ok()).filter(|max| *max > 0);
     let kind = kind(code, class, unit, &name);
+
     let level = level.and_then(|raw| plausible_level(raw, kind, max, unit == Some(PERCENT)));
     let known = level.and_then(|n| u64::try_from(n).ok());
     let percent = percent_of(known, max, unit == Some(PERCENT));
-    let named = || colorant_name(answers, &colorant_of(row, colorant?)?);
+
+    let color_from_table = || colorant_name(answers, &colorant_of(row, colorant?)?);
     let supply = Supply {
         index: row.arcs().last().copied().unwrap_or(0),
         kind,
-        color: color_word(&name).map(SharedStr::from).or_else(|| named().map(SharedStr::from)),
+        color: color_word(&name).map(SharedStr::from).or_else(|| color_from_table().map(SharedStr::from)),
         level: known,
         max,
         unit: unit.and_then(unit_word).map(SharedStr::from),
@@ -151,20 +176,20 @@ fn read_row(answers: &SnmpAnswers, charset: Option<i64>, (row, cells): &Row<'_>)
     (supply, oids::oid(source).child(row.arcs()).to_string())
 }
 
-/// The state that a level says (RFC 3805 prtMarkerSuppliesLevel).
+/// The state that a raw level means (RFC 3805 prtMarkerSuppliesLevel).
 fn state(level: Option<i64>, percent: Option<u8>) -> SupplyState {
     match level {
         Some(-1) => SupplyState::Unlimited,
         Some(-3) => SupplyState::Some,
-        // -100 is not in the standard: one maker's devices say so of an empty cartridge.
+        // -100 is not in the standard. One maker's devices report it for an empty cartridge.
         Some(0 | -100) => SupplyState::Empty,
-        // Of many pages the last ones are 0 %.
+        // With a large capacity, the last pages round to 0 %, although the supply is not empty.
         Some(1..) => percent.map_or(SupplyState::Ok, |percent| state_of_percent(percent.max(1))),
         Some(_) | None => SupplyState::Unknown,
     }
 }
 
-/// The state of a known percentage. Of a receptacle that is the room that is left in it.
+/// The state of a known percentage. For a receptacle, the percentage is the space left in it.
 pub(crate) fn state_of_percent(percent: u8) -> SupplyState {
     match percent {
         0 => SupplyState::Empty,
@@ -173,23 +198,23 @@ pub(crate) fn state_of_percent(percent: u8) -> SupplyState {
     }
 }
 
-/// What prtMarkerColorantValue calls a colour.
+/// The colour that an instance of prtMarkerColorantValue names.
 fn colorant_name(answers: &SnmpAnswers, oid: &Oid) -> Option<String> {
     let name = text::clean(octets(answers.get(oid)?)?, None)?.to_lowercase();
-    let nothing = ["none", "unknown", "other", "n/a", "no color", "not applicable"];
+    let placeholders = ["none", "unknown", "other", "n/a", "no color", "not applicable"];
     match color_word(&name) {
         Some(word) => Some(word.to_owned()),
-        None => (!nothing.contains(&name.as_str())).then_some(name),
+        None => (!placeholders.contains(&name.as_str())).then_some(name),
     }
 }
 
-/// Colours whose names hold another one.
+/// Colours whose names contain the name of another colour.
 const LIGHT_COLORS: [(&str, [&str; 4]); 2] = [
     ("light cyan", ["light cyan", "photo cyan", "светло-голуб", "ライトシアン"]),
     ("light magenta", ["light magenta", "photo magenta", "светло-пурпур", "ライトマゼンタ"]),
 ];
 
-/// Colours by what may be a part of a word, in languages that have other letters and bend or join their words.
+/// Substrings that name a colour, for languages with non-ASCII letters that inflect or join their words.
 const COLOR_PARTS: [(&str, &[&str]); 4] = [
     ("black", &["чёрн", "черны", "черно", "ブラック", "黒"]),
     ("cyan", &["błękitn", "голуб", "シアン"]),
@@ -197,7 +222,7 @@ const COLOR_PARTS: [(&str, &[&str]); 4] = [
     ("yellow", &["żółt", "жёлт", "желт", "イエロー", "黄"]),
 ];
 
-/// A colour by its word in a language that printers are set to.
+/// The colour that a word means, in the languages that printers are set to.
 fn color_of(word: &str) -> Option<&'static str> {
     Some(match word {
         "black" | "schwarz" | "noir" | "noire" | "nero" | "negro" | "preto" | "zwart" => "black",
@@ -209,7 +234,7 @@ fn color_of(word: &str) -> Option<&'static str> {
         "gray" | "grey" | "grau" | "gris" => "gray",
         "red" | "rouge" | "rosso" => "red",
         "blue" | "blau" | "bleu" => "blue",
-        // Polish bends them.
+        // Polish inflects these words.
         _ if word.contains("czarn") => "black",
         _ if word.contains("cyjan") => "cyan",
         _ if word.contains("purpurow") => "magenta",
@@ -217,25 +242,27 @@ fn color_of(word: &str) -> Option<&'static str> {
     })
 }
 
-/// The one colour that a name contains as a word; two colours (`Tri-color`, `Cyan/Magenta`) are none.
+/// The one colour that a name contains as a word. `None` for several colours (`Tri-color`, `Cyan/Magenta`).
 pub(crate) fn color_word(name: &str) -> Option<&'static str> {
     let lower = name.to_lowercase();
     let words = || lower.split(|c: char| !c.is_alphanumeric());
     let has = |part: &&str| lower.contains(*part);
-    // Most names are plain: their words tell the colour, and whether a light one need be looked for.
-    let is_plain = lower.is_ascii();
-    let may_be_light = !is_plain || words().any(|word| word.ends_with("light") || word.ends_with("photo"));
-    let light = LIGHT_COLORS.iter().find(|(_, phrases)| may_be_light && phrases.iter().any(has));
-    if let Some((color, _)) = light {
+    // Most names are ASCII. Their words give the colour, and show whether to look for a light one.
+    let is_ascii = lower.is_ascii();
+
+    let may_be_light = !is_ascii || words().any(|word| word.ends_with("light") || word.ends_with("photo"));
+    if may_be_light && let Some((color, _)) = LIGHT_COLORS.iter().find(|(_, phrases)| phrases.iter().any(has))
+    {
         return Some(color);
     }
-    let by_part = COLOR_PARTS.iter().filter(|(_, parts)| !is_plain && parts.iter().any(has));
+
+    let by_part = COLOR_PARTS.iter().filter(|(_, parts)| !is_ascii && parts.iter().any(has));
     let mut found = words().filter_map(color_of).chain(by_part.map(|(color, _)| *color));
     let color = found.next()?;
     found.all(|other| other == color).then_some(color)
 }
 
-/// prtMarkerSuppliesType folded to what operators order; where it says nothing, the name tells.
+/// Maps prtMarkerSuppliesType to the kinds of supply that operators order. If the type says nothing, the name decides.
 fn kind(code: Option<i64>, class: Option<i64>, unit: Option<i64>, name: &str) -> SupplyKind {
     match code {
         Some(3 | 21 | 35) if class == Some(RECEPTACLE) => SupplyKind::WasteToner,
@@ -252,7 +279,7 @@ fn kind(code: Option<i64>, class: Option<i64>, unit: Option<i64>, name: &str) ->
     }
 }
 
-/// The beginnings of "maintenance kit" in the languages of printers' panels.
+/// Prefixes of "maintenance kit" in the languages of printers' panels.
 const MAINTENANCE_KITS: [&str; 10] = [
     "maintenance kit",
     "wartungskit",
@@ -267,14 +294,16 @@ const MAINTENANCE_KITS: [&str; 10] = [
 ];
 
 pub(crate) fn kind_of_name(class: Option<i64>, unit: Option<i64>, name: &str) -> SupplyKind {
-    // prtMarkerSuppliesSupplyUnit: impressions and grams are toner's, millilitres are ink's.
+    // prtMarkerSuppliesSupplyUnit: toner is measured in impressions or grams, and ink in millilitres.
     const IMPRESSIONS: Option<i64> = Some(7);
     const TENTHS_OF_GRAMS: Option<i64> = Some(13);
     const TENTHS_OF_MILLILITERS: Option<i64> = Some(15);
+
     let has = |words: &[&str]| words.iter().any(|word| name.contains(word));
     let has_word =
         |words: &[&str]| name.split(|c: char| !c.is_alphabetic()).any(|word| words.contains(&word));
     let is_coloured = || color_word(name).is_some();
+
     if class == Some(RECEPTACLE) || has(&["waste", "maintenance box", "maintenance tank", "resttoner"]) {
         SupplyKind::WasteToner
     } else if has(&MAINTENANCE_KITS) {
@@ -352,7 +381,7 @@ mod tests {
     }
 
     #[test]
-    fn percent_needs_level_and_max_or_the_unit() {
+    fn percent_needs_a_capacity_or_the_unit_percent() {
         assert_eq!(row(4800, 15000, 7).percent, Some(32));
         assert_eq!(row(55, -2, 19).percent, Some(55));
         assert_eq!(row(55, -2, 7).percent, None);
@@ -366,10 +395,12 @@ mod tests {
         for (level, max, unit) in [(143_065, 100, 19), (255, 100, 19), (255, -2, 19), (9001, 6000, 7)] {
             let supply = row(level, max, unit);
             assert_eq!((supply.level, supply.percent, supply.state), (None, None, SupplyState::Unknown));
+
             let mut planned = row(50, max, unit);
             assert!(update_level(&mut planned, level, &oid).is_some());
-            assert_eq!(planned, supply, "a planned read says the same");
+            assert_eq!(planned, supply, "a planned read gives the same result");
         }
+
         assert_eq!(row(6300, 6000, 7).percent, Some(100));
         assert_eq!(row(143_065, -2, 7).level, Some(143_065));
     }
@@ -381,7 +412,7 @@ mod tests {
     }
 
     #[test]
-    fn low_and_empty_have_their_bounds() {
+    fn supply_is_empty_at_0_and_low_up_to_10_percent() {
         assert_eq!(row(0, 100, 19).state, SupplyState::Empty);
         assert_eq!(row(0, -2, 13).state, SupplyState::Empty);
         assert_eq!(row(1, 100, 19).state, SupplyState::Low);
@@ -393,18 +424,19 @@ mod tests {
     }
 
     #[test]
-    fn sentinels_without_a_sign_are_sentinels() {
+    fn sentinels_sent_as_unsigned_values_are_recognized() {
         let mut answers = SnmpAnswers::default();
         let cells = [(oids::SUPPLY_LEVEL, u32::MAX - 2), (oids::SUPPLY_MAX, u32::MAX - 1)];
         for (root, n) in cells {
             answers.insert(&VarBind { oid: oids::oid(root).child(&[1, 1]), value: SnmpValue::Gauge32(n) });
         }
+
         let (supply, _) = read(&answers, None).remove(0);
         assert_eq!((supply.level, supply.max, supply.state), (None, None, SupplyState::Some));
     }
 
     #[test]
-    fn colours_are_words_and_never_guesses() {
+    fn colour_is_taken_from_a_name_only_if_unambiguous() {
         assert_eq!(color_word("Matte Black Ink Tank"), Some("black"));
         assert_eq!(color_word("Cartuccia toner giallo, Phaser"), Some("yellow"));
         assert_eq!(color_word("Light Cyan Ink"), Some("light cyan"));
@@ -412,6 +444,7 @@ mod tests {
         assert_eq!(["Photo Black", "Light-Cyan"].map(color_word), [Some("black"), Some("cyan")]);
         assert_eq!(color_word("Blackbox"), None);
         assert_eq!(color_word("Cyan/Magenta/Yellow"), None);
+
         for (color, names) in [
             ("black", ["Toner czarny", "Картридж с черным тонером HP CE278A", "ブラックトナー"]),
             ("cyan", ["Toner błękitny", "Голубой тонер", "トナーカートリッジ シアン"]),
@@ -420,12 +453,13 @@ mod tests {
         ] {
             assert_eq!(names.map(color_word), [Some(color); 3], "{names:?}");
         }
+
         assert_eq!(color_word("Чернила"), None, "ink of any colour");
         assert_eq!(color_word("ライトシアン"), Some("light cyan"));
     }
 
     #[test]
-    fn a_name_tells_where_the_type_does_not() {
+    fn kind_comes_from_the_name_if_the_type_is_unknown() {
         assert_eq!(kind(None, None, None, "Waste Toner Box"), SupplyKind::WasteToner);
         assert_eq!(kind(Some(1), None, None, "Belt Unit"), SupplyKind::Transfer);
         assert_eq!(kind(Some(3), Some(3), None, "TK-8527C"), SupplyKind::Toner);

@@ -7,13 +7,15 @@ use quire_coordinator::identity::evidence;
 
 use super::detect_charset;
 
-/// Values of prtLocalizationCharacterSet (IANACharset of IANA-CHARSET-MIB, RFC 3808) that change how octets are read: those
-/// that `encoding_rs` lacks, then all others. GB2312 is a part of GBK, and csKSC56011987 what EUC-KR has; csWindows31J is what
-/// Windows makes of Shift_JIS; csUnicode and csUTF16 begin with the higher octet unless a byte order mark says otherwise
-/// (RFC 2781 section 4.3).
+// Values of prtLocalizationCharacterSet (IANACharset, RFC 3808) that `encoding_rs` lacks.
 const ROMAN_8: i64 = 2004;
 const IBM_850: i64 = 2009;
 const IBM_437: i64 = 2011;
+
+/// The other values of prtLocalizationCharacterSet that change how bytes are decoded.
+///
+/// GB2312 is a subset of GBK, EUC-KR encodes csKSC56011987, and csWindows31J is the Windows variant of Shift_JIS.
+/// csUnicode and csUTF16 are big-endian unless a byte order mark says otherwise (RFC 2781 section 4.3).
 const ENCODINGS: [(i64, &Encoding); 39] = [
     (5, encoding_rs::ISO_8859_2),
     (6, encoding_rs::ISO_8859_3),
@@ -59,72 +61,82 @@ const ENCODINGS: [(i64, &Encoding); 39] = [
 /// The value of prtLocalizationCharacterSet for UTF-8.
 const UTF_8: i64 = 106;
 
-/// Bytes read of one text: four times the longest DisplayString (RFC 2579). The limit matters because a
-/// device's texts end up in rows, names and alerts.
+/// Limit on the bytes decoded of one text: four times the longest DisplayString (RFC 2579). The limit matters because
+/// a device's texts end up in rows, names and alerts.
 const MAX_TEXT_BYTES: usize = 1020;
 
-/// Octets as text, cut at [`MAX_TEXT_BYTES`], trimmed of blanks, NULs and control characters; `None` when nothing is left,
-/// or their character set is unknown.
+/// Decodes at most [`MAX_TEXT_BYTES`], and trims whitespace, NULs and control characters. Returns `None` if nothing is
+/// left, or if the character set is unknown.
 ///
-/// UTF-8 wins when it is valid: devices declare other sets and send UTF-8 (Brother says ISO 8859-2 and sends UTF-8). But
-/// ISO-2022-JP and UTF-16 are valid UTF-8, too, where only ESC or NUL between the letters shows what they are.
+/// Valid UTF-8 wins, because devices declare other sets and send UTF-8 (Brother declares ISO 8859-2). The exceptions
+/// are ISO-2022-JP and UTF-16, which can be valid UTF-8 too and are recognized only by ESC or NUL between the letters.
 pub(crate) fn clean(bytes: &[u8], charset: Option<i64>) -> Option<String> {
     let whole = unpadded(bytes);
     let bytes = &whole[..whole.len().min(MAX_TEXT_BYTES)];
-    let shifts = |encoding: &'static Encoding| !encoding.is_ascii_compatible() && has_esc_or_nul(bytes);
+
+    let only_looks_like_utf_8 =
+        |encoding: &'static Encoding| !encoding.is_ascii_compatible() && has_esc_or_nul(bytes);
+    // True if the last character was truncated: by our limit, or by the device in a text that is UTF-8 up to there.
+    let is_truncated = |error: &std::str::Utf8Error| {
+        let is_utf_8_so_far =
+            || charset.is_none_or(|it| it == UTF_8) && !bytes[..error.valid_up_to()].is_ascii();
+        error.error_len().is_none() && (bytes.len() < whole.len() || is_utf_8_so_far())
+    };
     let text = match std::str::from_utf8(bytes) {
-        // Nearly all are plain, and there is nothing in them to decode or to replace.
+        // Fast path: nearly all texts are printable ASCII, with nothing to decode or replace.
         Ok(text) if bytes.iter().all(|b| matches!(b, b' '..=b'~')) => {
             let text = text.trim();
             return (!text.is_empty()).then(|| text.to_owned());
         }
-        Ok(_) if declared(charset).is_some_and(shifts) => decode(bytes, charset)?,
+        Ok(_) if declared(charset).is_some_and(only_looks_like_utf_8) => decode(bytes, charset)?,
         Ok(text) => text.to_owned(),
-        // A character that a cut went through: ours, or the device's in a text that is UTF-8 up to there.
-        Err(error)
-            if error.error_len().is_none()
-                && (bytes.len() < whole.len()
-                    || charset.is_none_or(|it| it == UTF_8) && !bytes[..error.valid_up_to()].is_ascii()) =>
-        {
+        Err(error) if is_truncated(&error) => {
             String::from_utf8_lossy(&bytes[..error.valid_up_to()]).into_owned()
         }
         Err(_) => decode(bytes, charset)?,
     };
-    let text: String = quire_proto::text::strip_bidi(&text)
+
+    strip_controls(&text)
+}
+
+/// Trims control characters at the ends, and replaces the others with spaces. Returns `None` if nothing is left.
+fn strip_controls(text: &str) -> Option<String> {
+    let text: String = quire_proto::text::strip_bidi(text)
         .chars()
         .map(|c| if c.is_control() { '\u{1}' } else { c })
         .collect();
-    // U+FFFD at an end is a character that a cut went through.
+    // U+FFFD at either end is a truncated character.
     let text = text
         .trim_matches(|c: char| c.is_whitespace() || matches!(c, '\u{1}' | '\u{feff}' | '\u{fffd}'))
         .replace('\u{1}', " ");
     (!text.is_empty()).then_some(text)
 }
 
-/// Without the NULs that fill it up, and without the two bytes by which HP's own objects mark a text as UTF-8.
+/// Strips trailing NULs, and the two leading bytes with which HP's objects mark a text as UTF-8.
 fn unpadded(bytes: &[u8]) -> &[u8] {
     let bytes = bytes.strip_prefix(b"\xfd\xe8").unwrap_or(bytes);
     &bytes[..bytes.iter().rposition(|b| *b != 0).map_or(0, |last| last + 1)]
 }
 
-/// True for octets with ESC or NUL, as ISO-2022-JP and UTF-16 have them.
+/// True if the bytes contain ESC or NUL, as ISO-2022-JP and UTF-16 do.
 fn has_esc_or_nul(bytes: &[u8]) -> bool {
     bytes.iter().any(|b| matches!(b, 0 | 0x1b))
 }
 
-/// The encoding that this value of prtLocalizationCharacterSet stands for, where it is one of [`ENCODINGS`].
+/// The encoding for this value of prtLocalizationCharacterSet, if it is in [`ENCODINGS`].
 fn declared(charset: Option<i64>) -> Option<&'static Encoding> {
     ENCODINGS.iter().find(|(number, _)| charset == Some(*number)).map(|(_, encoding)| *encoding)
 }
 
-/// A name, a place and the like: many people write them in Latin-1, whatever charset the device declares for its panel. It is
-/// believed where the octets look more like words in it.
+/// Decodes a name, a location or the like. Many people write these in Latin-1, whatever charset the device declares for
+/// its panel. So the declared charset is preferred only if the bytes look more like words in it.
 pub(crate) fn label(bytes: &[u8], charset: Option<i64>) -> Option<String> {
-    clean(bytes, charset.filter(|_| fits_charset(unpadded(bytes), charset))).or_else(|| clean(bytes, charset))
+    let preferred = charset.filter(|_| fits_charset(unpadded(bytes), charset));
+    clean(bytes, preferred).or_else(|| clean(bytes, charset))
 }
 
-/// Like [`label`], for a text that values are cut from, such as an IEEE 1284 id. If its character set is unknown, the
-/// ASCII is kept and other bytes become U+FFFD. Check each value with [`is_decoded`].
+/// Like [`label`], for a text that values are extracted from, such as an IEEE 1284 id. If its character set is
+/// unknown, the ASCII is kept and other bytes become U+FFFD. Check each value with [`is_decoded`].
 pub(crate) fn lossy(bytes: &[u8], charset: Option<i64>) -> Option<String> {
     label(bytes, charset).or_else(|| {
         let letter = |byte: &u8| match byte {
@@ -157,43 +169,50 @@ pub(crate) fn needs_charset(bytes: &[u8]) -> bool {
     std::str::from_utf8(bytes).is_err() || has_esc_or_nul(unpadded(bytes))
 }
 
-/// True for octets that are letters of the declared charset, and neither UTF-8 nor as good as words in Latin-1.
+/// True if the bytes are valid in the declared charset and, unless they are UTF-8, look more like words in it than in
+/// Latin-1.
 fn fits_charset(bytes: &[u8], charset: Option<i64>) -> bool {
     let encoding = declared(charset);
-    let is_whole = encoding.is_none_or(|encoding| read_as(encoding, bytes).1);
-    if !is_whole || std::str::from_utf8(bytes).is_ok() {
-        return is_whole;
+    if encoding.is_some_and(|encoding| !decode_as(encoding, bytes).1) {
+        return false;
     }
-    // Where a letter has several octets, all of them being some is proof enough.
-    let several = encoding.is_some_and(|encoding| !encoding.is_single_byte());
-    let own = if several { Some(0) } else { decode(bytes, charset).map(|text| implausibility(&text)) };
-    own.is_some_and(|own| implausibility(&latin_1(bytes)) > own)
+    if std::str::from_utf8(bytes).is_ok() {
+        return true;
+    }
+
+    // In a multi-byte encoding, being valid is proof enough.
+    let is_multi_byte = encoding.is_some_and(|encoding| !encoding.is_single_byte());
+    let as_declared =
+        if is_multi_byte { Some(0) } else { decode(bytes, charset).map(|text| implausibility(&text)) };
+    as_declared.is_some_and(|as_declared| implausibility(&latin_1(bytes)) > as_declared)
 }
 
-/// The text that it is in this encoding, and whether all of it is one.
-fn read_as(encoding: &'static Encoding, bytes: &[u8]) -> (String, bool) {
-    let is_wide = encoding == UTF_16BE || encoding == UTF_16LE;
-    // Half of the last letter was a NUL, and went with the padding.
-    let half: &[u8] = if is_wide && !bytes.len().is_multiple_of(2) { b"\0" } else { b"" };
-    let whole = [bytes, half].concat();
-    let (text, _, is_broken) = encoding.decode(&whole);
-    (text.into_owned(), !is_broken)
+/// Decodes the bytes in this encoding. The flag is true if all of them are valid in it.
+fn decode_as(encoding: &'static Encoding, bytes: &[u8]) -> (String, bool) {
+    // In UTF-16, the last byte may have been a NUL that was stripped as padding.
+    let is_utf_16 = encoding == UTF_16BE || encoding == UTF_16LE;
+    let stripped_nul: &[u8] = if is_utf_16 && !bytes.len().is_multiple_of(2) { b"\0" } else { b"" };
+    let whole = [bytes, stripped_nul].concat();
+
+    let (text, _, has_errors) = encoding.decode(&whole);
+    (text.into_owned(), !has_errors)
 }
 
 /// The text in the declared character set if the bytes fit it, else in a detected one.
 fn decode(bytes: &[u8], charset: Option<i64>) -> Option<String> {
     let text = match (charset, declared(charset)) {
-        (_, Some(encoding)) => Some(read_as(encoding, bytes).0),
+        (_, Some(encoding)) => Some(decode_as(encoding, bytes).0),
         (Some(ROMAN_8), None) => {
-            // Some devices declare roman8 and send Latin-1: take what looks like words.
-            let roman = by_table(bytes, 0xa0, ROMAN_8_LETTERS);
+            // Some devices declare roman8 and send Latin-1, so choose the one that looks more like words.
+            let roman = decode_by_table(bytes, 0xa0, ROMAN_8_LETTERS);
             let is_better = implausibility(&roman) < implausibility(&latin_1(bytes));
             let roman = Some(roman).filter(|text| detect_charset::is_western(text));
             if is_better { roman } else { detect_charset::decode(bytes).or(roman) }
         }
-        (Some(IBM_850 | IBM_437), None) => Some(by_table(bytes, 0x80, IBM_LETTERS)),
+        (Some(IBM_850 | IBM_437), None) => Some(decode_by_table(bytes, 0x80, IBM_LETTERS)),
         (_, None) => None,
     };
+
     let is_undefined = |c: char| matches!(c, '\u{80}'..='\u{9f}' | '\u{fffd}');
     // The device may have cut the last character.
     let fits = |text: &String| !text.strip_suffix('\u{fffd}').unwrap_or(text).contains(is_undefined);
@@ -204,8 +223,8 @@ fn latin_1(bytes: &[u8]) -> String {
     bytes.iter().map(|b| char::from(*b)).collect()
 }
 
-/// How little a text looks like words: control characters, symbols, capitals inside words of small letters, accents on three
-/// letters in a row, and the letters of Iceland, which Turkish ones are taken for.
+/// A score for how little a text looks like words. It counts control characters, symbols, capitals inside lowercase
+/// words, runs of three accented letters, and Icelandic letters, which is how Turkish ones look in Latin-1.
 fn implausibility(text: &str) -> usize {
     let controls = text.chars().filter(|c| ('\u{80}'..'\u{a0}').contains(c)).count();
     let symbols = text.chars().filter(|c| !c.is_ascii() && !c.is_alphabetic()).count();
@@ -215,24 +234,26 @@ fn implausibility(text: &str) -> usize {
         .map(|word| word.chars().skip(1).filter(|c| !c.is_ascii() && c.is_uppercase()).count())
         .sum();
     let is_accented = |c: char| ('\u{a0}'..'\u{250}').contains(&c) && c.is_alphabetic();
-    let rows = text.split(|c: char| !is_accented(c)).filter(|row| row.chars().count() > 2).count();
+    let accent_runs = text.split(|c: char| !is_accented(c)).filter(|run| run.chars().count() > 2).count();
     let icelandic = text.chars().filter(|c| "ÐÝÞðýþ".contains(*c)).count();
-    controls + symbols + capitals + rows + icelandic
+
+    controls + symbols + capitals + accent_runs + icelandic
 }
 
-/// HP roman-8, the letters of its upper half.
+/// The upper half of HP roman-8.
 const ROMAN_8_LETTERS: &str = "\
     \u{a0}ÀÂÈÊËÎÏ´ˋˆ¨˜ÙÛ₤¯Ýý°ÇçÑñ¡¿¤£¥§ƒ¢âêôûáéóúàèòùäëöüÅîØÆåíøæÄìÖÜÉïßÔÁÃãÐðÍÌÓÒÕõŠšÚŸÿÞþ·µ¶¾\u{2014}¼½ªº«■»±";
 
-/// IBM850, its upper half. IBM437 has most letters in the same places, and others where words have none.
+/// The upper half of IBM850. IBM437 has most letters at the same codes, and differs only in codes that words do not
+/// use.
 const IBM_LETTERS: &str = "\
     ÇüéâäàåçêëèïîìÄÅÉæÆôöòûùÿÖÜø£Ø×ƒáíóúñÑªº¿®¬½¼¡«»░▒▓│┤ÁÂÀ©╣║╗╝¢¥┐└┴┬├─┼ãÃ╚╔╩╦╠═╬¤ðÐÊËÈıÍÎÏ┘┌█▄¦Ì▀ÓßÔÒõÕµþÞÚÛÙýÝ¯´\u{ad}±‗¾¶§÷¸°¨·¹³²■\u{a0}";
 
-/// Octets from `first` on by their place among `letters`.
-fn by_table(bytes: &[u8], first: u8, letters: &str) -> String {
-    let letter = |octet: &u8| match octet.checked_sub(first) {
+/// Decodes a single-byte charset in which `letters` are the characters from the code `first` on.
+fn decode_by_table(bytes: &[u8], first: u8, letters: &str) -> String {
+    let letter = |byte: &u8| match byte.checked_sub(first) {
         Some(at) => letters.chars().nth(usize::from(at)).unwrap_or('\u{fffd}'),
-        None => char::from(*octet),
+        None => char::from(*byte),
     };
     bytes.iter().map(letter).collect()
 }
@@ -242,24 +263,23 @@ pub(crate) fn device_id<'a>(id: &'a str, keys: &[&str]) -> Option<&'a str> {
     id.split(';').find_map(|pair| {
         let (key, value) = pair.split_once(':')?;
         let value = value.trim();
-        (keys.iter().any(|wanted| key.trim().eq_ignore_ascii_case(wanted))
-            && !value.is_empty()
-            && is_decoded(value))
-        .then_some(value)
+        let has_key = keys.iter().any(|wanted| key.trim().eq_ignore_ascii_case(wanted));
+        (has_key && !value.is_empty() && is_decoded(value)).then_some(value)
     })
 }
 
-/// The serial number that hexadecimal text spells; `None` where it spells anything but letters and digits.
-/// Epson's 18 digits are eight characters in hexadecimal and two decimal digits that stand for themselves.
+/// Decodes a hexadecimal serial number. Returns `None` if the result is not alphanumeric. Epson's 18 digits are eight
+/// characters in hexadecimal, followed by two literal decimal digits.
 pub(crate) fn unhex(text: &str) -> Option<String> {
-    let is_plain_end = |(_, end): &(&str, &str)| end.len() == 2 && end.bytes().all(|b| b.is_ascii_digit());
-    let (hex, end) = text.split_at_checked(16).filter(is_plain_end).unwrap_or((text, ""));
+    let is_literal_end = |(_, end): &(&str, &str)| end.len() == 2 && end.bytes().all(|b| b.is_ascii_digit());
+    let (hex, end) = text.split_at_checked(16).filter(is_literal_end).unwrap_or((text, ""));
+
     let bytes = data_encoding::HEXUPPER_PERMISSIVE.decode(hex.as_bytes()).ok()?;
-    let spelled = || bytes.iter().map(|b| char::from(*b)).chain(end.chars()).collect();
-    bytes.iter().all(u8::is_ascii_alphanumeric).then(spelled)
+    let to_text = || bytes.iter().map(|b| char::from(*b)).chain(end.chars()).collect();
+    bytes.iter().all(u8::is_ascii_alphanumeric).then(to_text)
 }
 
-/// A serial number that can tell two devices apart; placeholders are none.
+/// Validates a serial number. Returns `None` for one that cannot tell two devices apart, such as a placeholder.
 pub(crate) fn serial(text: &str) -> Option<String> {
     let text = text.trim();
     let is_short = text.chars().filter(|c| c.is_alphanumeric()).count() < 3;
@@ -267,14 +287,14 @@ pub(crate) fn serial(text: &str) -> Option<String> {
     (is_plain && !is_short && !evidence::is_placeholder(text)).then(|| text.to_owned())
 }
 
-/// True when `word` stands at the start of `text`, in any case, and ends there.
+/// True if `text` starts with the whole word `word`, ignoring ASCII case.
 pub(crate) fn begins_with_word(text: &str, word: &str) -> bool {
     let begins = text.get(..word.len()).is_some_and(|head| head.eq_ignore_ascii_case(word));
     let ends = || text[word.len()..].chars().next().is_none_or(|c| !c.is_alphanumeric());
     begins && (ends() || !word.ends_with(char::is_alphanumeric))
 }
 
-/// The place of `part` in `text`, in any case of ASCII letters.
+/// The position of `part` in `text`, ignoring ASCII case.
 pub(crate) fn find_ascii(text: &str, part: &str) -> Option<usize> {
     text.to_ascii_lowercase().find(&part.to_ascii_lowercase())
 }
@@ -284,7 +304,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn padding_and_control_characters_go() {
+    fn padding_and_control_characters_are_trimmed() {
         assert_eq!(clean(b"Black Cartridge HP CF360A\0\0", None).unwrap(), "Black Cartridge HP CF360A");
         assert_eq!(clean(b"\x01\x15VNCRC48198", None).unwrap(), "VNCRC48198");
         assert_eq!(clean(b"\xfd\xe820140704", None).unwrap(), "20140704");
@@ -293,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn a_device_that_talks_without_end_is_cut_short() {
+    fn overlong_text_is_truncated() {
         assert_eq!(clean("x".repeat(60_000).as_bytes(), None).unwrap().len(), MAX_TEXT_BYTES);
         let cut = clean(format!("x{}", "ü".repeat(30_000)).as_bytes(), None).unwrap();
         assert!(cut.len() < MAX_TEXT_BYTES && cut.chars().skip(1).all(|c| c == 'ü'), "{cut}");
@@ -301,12 +321,13 @@ mod tests {
     }
 
     #[test]
-    fn charsets_are_believed_where_the_words_agree() {
+    fn text_is_decoded_in_the_declared_charset_if_plausible() {
         assert_eq!(clean("UŚPIENIA".as_bytes(), Some(5)).unwrap(), "UŚPIENIA");
         assert_eq!(clean(b"U\xa6PIENIA", Some(5)).unwrap(), "UŚPIENIA");
         assert_eq!(clean(b"kopie\xebn", Some(2004)).unwrap(), "kopieën");
         assert_eq!(clean(b"T\xcfr \xcfffnen", Some(2004)).unwrap(), "Tür üffnen");
         assert_eq!(clean(b"Unit\xe0", None).unwrap(), "Unità");
+
         assert_eq!(clean(b"\xc4\xc5\xb0", Some(17)).unwrap(), "ﾄﾅｰ");
         let black = b"\x83\x75\x83\x89\x83\x62\x83\x4e";
         assert_eq!(clean(black, Some(17)).unwrap(), "ブラック");
@@ -314,16 +335,20 @@ mod tests {
         let euc = b"\xa5\xd6\xa5\xe9\xa5\xc3\xa5\xaf";
         assert_eq!(clean(euc, Some(18)).unwrap(), "ブラック");
         assert_eq!(clean(b"\x1b$B%V%i%C%/\x1b(B", Some(39)).unwrap(), "ブラック");
+
         assert_eq!(clean(b"\xb3\xde\xe2\xde\xd2", Some(8)).unwrap(), "Готов");
         assert_eq!(clean(b"Yaz\xfdc\xfd", Some(12)).unwrap(), "Yazıcı");
+
         for charset in [113, 2025] {
             assert_eq!(clean(b"\xd7\xbc\xb1\xb8\xbe\xcd\xd0\xf7", Some(charset)).unwrap(), "准备就绪");
         }
         assert_eq!(clean(b"\xb7\xc7\xb3\xc6\xb4N\xba\xfc", Some(2026)).unwrap(), "準備就緒");
         assert_eq!(clean(b"\xc1\xd8\xba\xf1", Some(38)).unwrap(), "준비");
+
         assert_eq!(clean(b"\xc3\xee\xf2\xee\xe2", Some(2251)).unwrap(), "Готов");
         assert_eq!(clean(b"\xe7\xcf\xd4\xcf\xd7", Some(2084)).unwrap(), "Готов");
         assert_eq!(clean(b"P\xf8ipraveno", Some(2250)).unwrap(), "Připraveno");
+
         for charset in [IBM_850, IBM_437] {
             assert_eq!(clean(b"Ger\x84t \x99ffnen, gro\xe1", Some(charset)).unwrap(), "Gerät Öffnen, groß");
         }
@@ -344,7 +369,7 @@ mod tests {
     }
 
     #[test]
-    fn utf_16_is_told_from_what_is_only_declared_as_such() {
+    fn utf_16_is_decoded_and_utf_8_declared_as_utf_16_is_kept() {
         for charset in [1000, 1013, 1015] {
             assert_eq!(clean(b"\0R\0e\0a\0d\0y\0 gq\0\0", Some(charset)).unwrap(), "Ready 東");
         }
@@ -376,21 +401,23 @@ mod tests {
             (b"\xd7\xbc\xb1\xb8", 113, "准备"),
             (b"Nov\xfd", 5, "Nový"),
         ];
-        for (bytes, charset, wanted) in labels {
-            assert_eq!(label(bytes, Some(charset)).as_deref(), Some(wanted), "{charset}");
-            let is_foreign =
-                std::str::from_utf8(bytes).is_err() && label(bytes, None).as_deref() != Some(wanted);
+
+        for (bytes, charset, expected) in labels {
+            assert_eq!(label(bytes, Some(charset)).as_deref(), Some(expected), "{charset}");
+            let depends_on_charset =
+                std::str::from_utf8(bytes).is_err() && label(bytes, None).as_deref() != Some(expected);
             assert!(
-                !is_foreign || label_needs_charset(bytes),
-                "nobody would ask for the charset of {wanted}"
+                !depends_on_charset || label_needs_charset(bytes),
+                "the charset of {expected} would not be requested"
             );
         }
+
         assert!(!fits_charset(b"\x93\x8c\x8b", Some(17)), "half a character");
         assert!(!label_needs_charset(b"Biblioth\xe8que") && !label_needs_charset(b"Office 3\0\0"));
     }
 
     #[test]
-    fn placeholders_are_no_serials() {
+    fn placeholder_serial_numbers_are_rejected() {
         for junk in
             ["N/A", "", "0000000000", "XXXXXXXXXX", "   ", "unknown", "--", "1234567890", "12", "(null)"]
         {
@@ -401,14 +428,14 @@ mod tests {
     }
 
     #[test]
-    fn device_ids_have_short_and_long_keys() {
+    fn device_id_value_is_found_by_any_of_its_keys() {
         let id = "MANUFACTURER:Zebra;COMMAND SET:ZPL;MODEL:ZTC TLP 2824 Plus;CLASS:PRINTER;";
         assert_eq!(device_id(id, &["MDL", "MODEL"]), Some("ZTC TLP 2824 Plus"));
         assert_eq!(device_id(id, &["SN"]), None);
     }
 
     #[test]
-    fn hexadecimal_serials_are_spelled_out() {
+    fn hexadecimal_serial_numbers_are_decoded() {
         assert_eq!(unhex("565A52503332363264").unwrap(), "VZRP326264");
         assert_eq!(unhex("565A56503031333488").unwrap(), "VZVP013488");
         assert_eq!(unhex("58334238303232373933").unwrap(), "X3B8022793");
@@ -417,7 +444,7 @@ mod tests {
     }
 
     #[test]
-    fn words_end_where_they_end() {
+    fn begins_with_word_matches_only_whole_words() {
         assert!(begins_with_word("HP LaserJet", "hp"));
         assert!(!begins_with_word("HPE Switch", "hp"));
         assert!(!begins_with_word("ä", "hp"));

@@ -19,7 +19,7 @@ use crate::read::answers::{SnmpAnswers, octets};
 #[serde(deny_unknown_fields)]
 pub(crate) struct VendorTable {
     pub(crate) common: CommonVendorData,
-    /// Families by the enterprise numbers whose objects are theirs.
+    /// The enterprise numbers of each family.
     pub(crate) enterprises: BTreeMap<String, Vec<u32>>,
     pub(crate) brand: Vec<Brand>,
     pub(crate) judge: ClassifyRules,
@@ -29,11 +29,11 @@ pub(crate) struct VendorTable {
 #[serde(deny_unknown_fields)]
 pub(crate) struct CommonVendorData {
     pub(crate) device_id: Vec<VendorOid>,
-    /// Parts of a sysDescr that describes a network card or a product line, not a model.
+    /// Substrings of a sysDescr that describes a network card or a product line, not a model.
     pub(crate) cards: Vec<String>,
     /// Words that a sysDescr may begin with and that name no maker of printers.
     pub(crate) not_makers: Vec<String>,
-    /// Marks in a sysDescr that a model stands between.
+    /// Pairs of delimiters that enclose the model in a sysDescr.
     pub(crate) model_marks: Vec<(String, String)>,
 }
 
@@ -53,15 +53,17 @@ impl From<String> for VendorOid {
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct ClassifyRules {
+    /// sysObjectIDs below these are other equipment.
     pub(crate) others: Vec<VendorOid>,
+    /// sysObjectIDs below these are general-purpose systems.
     pub(crate) systems: Vec<VendorOid>,
-    /// Beginnings of sysDescr.
+    /// Prefixes of the sysDescr of general-purpose systems.
     pub(crate) system_descr: Vec<String>,
     pub(crate) other_words: Vec<String>,
     pub(crate) printer_words: Vec<String>,
 }
 
-/// A name on the front of a device, and the family of MIBs inside.
+/// A brand name as printed on a device, and the family of MIBs that its devices serve.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Brand {
@@ -70,9 +72,10 @@ pub(crate) struct Brand {
     pub(crate) family: Option<String>,
     #[serde(default)]
     pub(crate) default: bool,
-    /// sysObjectIDs below these are this brand's alone.
+    /// sysObjectIDs below these belong to this brand alone.
     #[serde(default)]
     pub(crate) object_ids: Vec<VendorOid>,
+    /// Prefixes of the sysDescr of this brand's printers.
     #[serde(default)]
     pub(crate) descr: Vec<String>,
 }
@@ -113,8 +116,8 @@ impl VendorTable {
     }
 }
 
-/// The name of the maker that a text such as the MFG of an IEEE 1284 id gives: the table's brand, else the text
-/// without the legal form. `None` for a placeholder.
+/// Normalizes a maker's name, such as the MFG of an IEEE 1284 id: the table's brand, else the text without the legal
+/// form. Returns `None` for a placeholder.
 pub(crate) fn maker_name(text: &str) -> Option<String> {
     const LEGAL_FORMS: [&str; 14] = [
         "inc",
@@ -151,21 +154,27 @@ pub(crate) fn maker_name(text: &str) -> Option<String> {
     const MAX_CHARS: usize = 40;
     /// Words in capitals up to this length are taken for abbreviations.
     const MAX_ABBREVIATION: usize = 3;
+
     if let Some(brand) = VENDORS.brand_by_prefix(text.trim()) {
         return Some(brand.name.clone());
     }
+
     let is_in = |list: &[&str], word: &str| {
         let letters: String = word.chars().filter(|c| c.is_alphanumeric()).collect();
         list.iter().any(|known| known.eq_ignore_ascii_case(&letters))
     };
-    let spelled =
-        |word: &str| match word.len() > MAX_ABBREVIATION && word.bytes().all(|b| b.is_ascii_uppercase()) {
-            true => format!("{}{}", &word[..1], word[1..].to_ascii_lowercase()),
-            false => word.to_owned(),
-        };
+    let normalize_case = |word: &str| {
+        if word.len() > MAX_ABBREVIATION && word.bytes().all(|b| b.is_ascii_uppercase()) {
+            format!("{}{}", &word[..1], word[1..].to_ascii_lowercase())
+        } else {
+            word.to_owned()
+        }
+    };
     let words = text.split([' ', '_', ',']).filter(|word| !word.is_empty());
-    let words: Vec<String> = words.take_while(|word| !is_in(&LEGAL_FORMS, word)).map(spelled).collect();
+    let words: Vec<String> =
+        words.take_while(|word| !is_in(&LEGAL_FORMS, word)).map(normalize_case).collect();
     let name = words.join(" ");
+
     let is_name = name.chars().filter(|c| c.is_alphabetic()).count() > 1 && name.chars().count() <= MAX_CHARS;
     (is_name && text::is_decoded(&name) && !is_in(&PLACEHOLDERS, words.first()?)).then_some(name)
 }
@@ -185,7 +194,7 @@ pub(crate) fn field_text(
     })
 }
 
-/// The text of an instance that is a name, a place or a model.
+/// The text of an instance that is a name, a location or a model.
 pub(crate) fn label(answers: &SnmpAnswers, oid: &Oid) -> Option<Sourced<String>> {
     let bytes = octets(answers.get(oid)?)?;
     Some((text::label(bytes, localization::charset_for_label(answers, bytes))?, oid.to_string()))
@@ -196,21 +205,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_table_parses_and_is_consistent() {
+    fn vendor_table_parses_and_is_consistent() {
         let table: VendorTable = toml::from_str(include_str!("vendors.toml")).unwrap();
         for brand in &table.brand {
             if let Some(family) = &brand.family {
                 assert!(table.enterprises.contains_key(family), "{}: no family {family}", brand.name);
             }
         }
+
         for family in table.enterprises.keys() {
-            let named = |brand: &&Brand| brand.default && brand.family.as_ref() == Some(family);
-            assert!(table.brand.iter().filter(named).count() <= 1, "{family}");
+            let is_default = |brand: &&Brand| brand.default && brand.family.as_ref() == Some(family);
+            assert!(table.brand.iter().filter(is_default).count() <= 1, "{family}");
         }
     }
 
     #[test]
-    fn a_maker_outside_the_table_is_named_as_the_device_names_it() {
+    fn maker_name_is_normalized_and_placeholders_are_rejected() {
         for (text, name) in [
             ("Hewlett-Packard", "HP"),
             ("KATUSHA", "Katusha"),
@@ -220,6 +230,7 @@ mod tests {
         ] {
             assert_eq!(maker_name(text).as_deref(), Some(name));
         }
+
         for text in ["", "Generic", "UNKNOWN", "N/A", "Not Available", "0000", "-", "Tray 1"] {
             assert_eq!(maker_name(text), None, "{text}");
         }
@@ -230,7 +241,7 @@ mod tests {
         use quire_coordinator::condition::AlertCondition;
         use quire_coordinator::condition::field::FieldValue;
         for brand in &VENDORS.brand {
-            // That one is the start of a description, not a name.
+            // "Thermal ..." is the start of a description, not a name.
             for word in brand.words.iter().filter(|word| !word.starts_with("Thermal ")) {
                 let rule = AlertCondition::parse(&format!("device.vendor == \"{word}\"")).unwrap();
                 assert_eq!(
@@ -243,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn the_longest_brand_wins() {
+    fn longest_matching_brand_word_wins() {
         let brand = |text: &str| VENDORS.brand_by_prefix(text).map(|brand| brand.name.as_str());
         assert_eq!(brand("FUJI XEROX DocuPrint"), Some("Fuji Xerox"));
         assert_eq!(brand("TA_UTAX Printing System"), Some("UTAX"));

@@ -10,7 +10,7 @@ use crate::read::answers::has_value;
 /// What one device answered to GETBULK and GET.
 #[derive(Debug, Default)]
 pub(super) struct FetchedObjects {
-    /// By the OID that each one is the successor of.
+    /// Keyed by the OID that each one is the successor of.
     successors: BTreeMap<Oid, VarBind>,
     by_get: BTreeMap<Oid, SnmpValue>,
     /// An instance between an OID and its successor counts as missing (RFC 3416 section 4.2.2).
@@ -19,23 +19,25 @@ pub(super) struct FetchedObjects {
 
 impl FetchedObjects {
     pub(super) fn record(&mut self, request: &SnmpRequest, response: &SnmpResponse) {
-        let (oids, once) = match request {
+        let (oids, non_repeaters) = match request {
             SnmpRequest::GetBulk { non_repeaters, oids, .. } => (oids, usize::from(*non_repeaters)),
             SnmpRequest::GetNext(_) => return,
             SnmpRequest::Get(_) => {
-                let values = response.varbinds.iter();
-                return self
-                    .by_get
-                    .extend(values.map(|varbind| (varbind.oid.clone(), varbind.value.clone())));
+                let values =
+                    response.varbinds.iter().map(|varbind| (varbind.oid.clone(), varbind.value.clone()));
+                self.by_get.extend(values);
+                return;
             }
         };
-        let columns = oids.len() - once;
-        let previous_rows = response.varbinds.iter().skip(once).map(|varbind| &varbind.oid);
-        let cursors = oids.iter().chain(previous_rows.filter(|_| columns > 0));
+
+        // The first row follows the requested OIDs, and each further row follows the row before it.
+        let repeaters = oids.len() - non_repeaters;
+        let previous_rows = response.varbinds.iter().skip(non_repeaters).map(|varbind| &varbind.oid);
+        let cursors = oids.iter().chain(previous_rows.filter(|_| repeaters > 0));
         for (cursor, varbind) in cursors.zip(&response.varbinds) {
             // An agent that goes backwards or returns an exception is left to the read's own handling.
-            if varbind.value == SnmpValue::EndOfMibView || varbind.oid > *cursor && has_value(&varbind.value)
-            {
+            let is_successor = varbind.oid > *cursor && has_value(&varbind.value);
+            if is_successor || varbind.value == SnmpValue::EndOfMibView {
                 self.successors.entry(cursor.clone()).or_insert_with(|| varbind.clone());
             }
         }
@@ -45,7 +47,7 @@ impl FetchedObjects {
         self.successors.get(cursor)
     }
 
-    /// The OID whose successor is `instance` or lies behind it, and that successor.
+    /// The OID before `instance` whose successor is `instance` or comes after it, and that successor.
     pub(super) fn covering(&self, instance: &Oid) -> Option<(&Oid, &VarBind)> {
         let last = self.successors.range(..instance).next_back();
         last.filter(|(_, next)| reaches(next, instance))
@@ -63,16 +65,19 @@ impl FetchedObjects {
 
     /// The value of an instance, or an exception if it is missing; `None` if that is not known.
     pub(super) fn get(&self, instance: &Oid) -> Option<SnmpValue> {
-        self.by_get.get(instance).cloned().or_else(|| {
-            let (_, next) = self.covering(instance)?;
-            match next.oid == *instance {
-                true => Some(next.value.clone()),
-                false => self.trusts_gaps.then_some(SnmpValue::NoSuchInstance),
-            }
-        })
+        if let Some(value) = self.by_get.get(instance) {
+            return Some(value.clone());
+        }
+
+        let (_, next) = self.covering(instance)?;
+        if next.oid == *instance {
+            Some(next.value.clone())
+        } else {
+            self.trusts_gaps.then_some(SnmpValue::NoSuchInstance)
+        }
     }
 
-    /// The response to a request, if it is known. That of a GETBULK has at least one whole row, and may end early
+    /// The response to a request, if it is known. A response to GETBULK has at least one whole row, and may end early
     /// (RFC 3416 section 4.2.3).
     pub(super) fn answer(&self, request: &SnmpRequest) -> Option<SnmpResponse> {
         let varbinds = match request {
@@ -82,10 +87,11 @@ impl FetchedObjects {
             }
             SnmpRequest::GetNext(_) => return None,
             SnmpRequest::GetBulk { non_repeaters, max_repetitions, oids } => {
-                let once = usize::from(*non_repeaters);
-                let length = once + (oids.len() - once) * usize::from(*max_repetitions);
+                let non_repeaters = usize::from(*non_repeaters);
+                let length = non_repeaters + (oids.len() - non_repeaters) * usize::from(*max_repetitions);
+
                 let mut found = oids.iter().map(|oid| self.successor(oid)).collect::<Option<Vec<_>>>()?;
-                for previous in once..once + length.saturating_sub(oids.len()) {
+                for previous in non_repeaters..non_repeaters + length.saturating_sub(oids.len()) {
                     let Some(next) = self.successor(&found[previous].oid) else { break };
                     found.push(next);
                 }
@@ -96,7 +102,7 @@ impl FetchedObjects {
     }
 }
 
-/// True if a successor is `instance` or lies behind it.
+/// True if a successor is `instance` or comes after it.
 pub(super) fn reaches(successor: &VarBind, instance: &Oid) -> bool {
     successor.oid >= *instance || successor.value == SnmpValue::EndOfMibView
 }

@@ -10,19 +10,19 @@ use quire_snmp::SnmpRequest;
 use crate::mib::{oids, supply};
 use crate::read::answers::{SnmpAnswers, octets};
 
-/// Models in the cache. One more empties it.
+/// Limit on the models in the cache. Adding another empties the cache.
 const MAX_MODELS: usize = 1_024;
-/// Hints made for one model. The first is made from GETs, and asks for each missing object; the second from the responses to
-/// that, which show the missing objects that one GETNEXT covers.
+/// How many hints are made for one model. The first is made from GETs, and requests each missing object. The second is
+/// made from the responses to the first, which show which missing objects one GETNEXT covers.
 const GENERATIONS: u8 = 2;
-/// Requests of a model's hint that may fail before its devices are read without it.
+/// After this many failed requests of a model's hint, its devices are read without it.
 const MAX_FAILURES: u8 = 3;
 
 /// The requests that fetch what a first read of one model needs after its first response.
 #[derive(Debug)]
 pub(super) struct ModelHint {
     pub(super) requests: Vec<SnmpRequest>,
-    /// The instances that a read asks by GET, and that the model has.
+    /// The instances that a read requests with GET, and that the model has.
     pub(super) present: Vec<Oid>,
 }
 
@@ -32,12 +32,14 @@ pub(super) struct ModelKey(u64);
 
 impl ModelKey {
     pub(super) fn of(answers: &SnmpAnswers) -> ModelKey {
-        const SERIAL_HEAD: usize = 6;
+        const SERIAL_PREFIX_LEN: usize = 6;
+
         let text = |root: &[u32]| answers.first(root).and_then(|(_, value)| octets(value));
         let name = text(oids::HR_DEVICE_DESCR).or_else(|| text(oids::SYS_DESCR)).unwrap_or_default();
         // Some devices append their serial number.
-        let serial = text(oids::PRT_SERIAL).and_then(|serial| serial.get(..SERIAL_HEAD));
-        let end = serial.and_then(|serial| name.windows(SERIAL_HEAD).position(|part| part == serial));
+        let serial = text(oids::PRT_SERIAL).and_then(|serial| serial.get(..SERIAL_PREFIX_LEN));
+        let end = serial.and_then(|serial| name.windows(SERIAL_PREFIX_LEN).position(|part| part == serial));
+
         let mut hasher = DefaultHasher::new();
         name[..end.unwrap_or(name.len())].hash(&mut hasher);
         answers.cell(oids::SYS_OBJECT_ID, &[0]).hash(&mut hasher);
@@ -46,7 +48,8 @@ impl ModelKey {
     }
 }
 
-/// The right to make a model's next hint. If its read fails and drops it, the next read gets one.
+/// The right to make a model's next hint, with that hint's generation. If the read fails and drops the lease, the next
+/// read gets one.
 #[derive(Debug)]
 pub(super) struct HintLease(Arc<u8>);
 
@@ -67,26 +70,31 @@ impl ModelHints {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// The model's hint, and a lease if the caller is to make the next one.
     pub(super) fn look_up(&self, key: ModelKey) -> (Option<Arc<ModelHint>>, Option<HintLease>) {
         let mut models = self.lock();
         if models.len() >= MAX_MODELS && !models.contains_key(&key) {
             models.clear();
         }
+
         let entry = models.entry(key).or_default();
         if entry.failures >= MAX_FAILURES {
             return (None, None);
         }
-        let lease = (entry.generation < GENERATIONS && entry.lease.strong_count() == 0).then(|| {
-            let lease = Arc::new(entry.generation + 1);
-            entry.lease = Arc::downgrade(&lease);
-            HintLease(lease)
-        });
+
+        let mut lease = None;
+        if entry.generation < GENERATIONS && entry.lease.strong_count() == 0 {
+            let generation = Arc::new(entry.generation + 1);
+            entry.lease = Arc::downgrade(&generation);
+            lease = Some(HintLease(generation));
+        }
         (entry.hint.clone(), lease)
     }
 
     pub(super) fn store(&self, key: ModelKey, lease: HintLease, hint: ModelHint) {
         if let Some(entry) = self.lock().get_mut(&key) {
-            (entry.hint, entry.generation) = (Some(Arc::new(hint)), *lease.0);
+            entry.hint = Some(Arc::new(hint));
+            entry.generation = *lease.0;
         }
     }
 

@@ -12,7 +12,7 @@ const MONO: &str = "1.3.6.1.4.1.11.2.3.9.4.2.1.4.1.2.6.0|2|700\n";
 const FAXES: &str = "1.3.6.1.4.1.11.2.3.9.4.2.1.3.7.1.32.0|2|12\n";
 const FIRMWARE: &str = "1.3.6.1.4.1.11.2.3.9.4.2.1.1.3.6.0|4|2309035\n";
 
-/// An HP with four supplies that do not name their colours, and these lines on its panel.
+/// An HP with four supplies that do not name their colours, and this many lines on its panel.
 fn printer(lines: u32, more: &str) -> MemoryResponder {
     printer_without_firmware(lines, &format!("{FIRMWARE}{more}"))
 }
@@ -34,47 +34,52 @@ fn printer_without_firmware(lines: u32, more: &str) -> MemoryResponder {
         text +=
             &format!("1.3.6.1.2.1.43.11.1.1.6.1.{n}|4|CF36{n}X\n1.3.6.1.2.1.43.12.1.1.4.1.{n}|4|{color}\n");
     }
+
     text.extend((1..=lines).map(|n| format!("1.3.6.1.2.1.43.16.5.1.2.1.{n}|4|Line {n}\n")));
     MemoryResponder::parse(&(text + more))
 }
 
 /// The reading, if the read was complete, and the number of requests.
-fn read_by(
-    scripts: &ProfileRegistry,
+fn read_with(
+    registry: &ProfileRegistry,
     mut answer: impl FnMut(&SnmpRequest) -> Result<SnmpResponse, RequestMiss>,
 ) -> (Option<Box<Reading>>, usize) {
     let probe = answer(&SnmpRequest::Get(probe_oids())).unwrap().varbinds;
-    let mut read = DeviceRead::new(Via::SnmpV2c, Some(scripts.first_read_plan(&probe)));
+    let mut read = DeviceRead::new(Via::SnmpV2c, Some(registry.first_read_plan(&probe)));
+
     let mut requests = 0;
     while let Some(request) = read.poll_request() {
         requests += 1;
         read.handle(answer(&request));
     }
+
     let outcome = read.finish();
     (outcome.reading.filter(|_| outcome.complete), requests)
 }
 
-fn read(scripts: &ProfileRegistry, device: &MemoryResponder) -> (Option<Box<Reading>>, usize) {
-    read_by(scripts, |request| Ok(device.answer(request)))
+fn read(registry: &ProfileRegistry, device: &MemoryResponder) -> (Option<Box<Reading>>, usize) {
+    read_with(registry, |request| Ok(device.answer(request)))
 }
 
-fn read_alone(device: &MemoryResponder) -> (Option<Box<Reading>>, usize) {
+fn read_without_hint(device: &MemoryResponder) -> (Option<Box<Reading>>, usize) {
     read(&ProfileRegistry::built_in(), device)
 }
 
 /// A registry that has both generations of the hint.
 fn trained_on(device: &MemoryResponder) -> ProfileRegistry {
-    let scripts = ProfileRegistry::built_in();
-    read(&scripts, device);
-    read(&scripts, device);
-    scripts
+    let registry = ProfileRegistry::built_in();
+    read(&registry, device);
+    read(&registry, device);
+    registry
 }
 
 #[test]
-fn the_next_devices_of_a_model_take_fewer_requests_and_bytes() {
-    let (device, scripts) = (printer(4, MONO), ProfileRegistry::built_in());
+fn later_devices_of_a_model_take_fewer_requests_and_bytes() {
+    let device = printer(4, MONO);
+    let registry = ProfileRegistry::built_in();
     let probe = device.answer(&SnmpRequest::Get(probe_oids())).varbinds;
-    let reads = [(); 3].map(|()| device.read(Via::SnmpV2c, Some(scripts.first_read_plan(&probe))));
+    let reads = [(); 3].map(|()| device.read(Via::SnmpV2c, Some(registry.first_read_plan(&probe))));
+
     assert_eq!(reads.each_ref().map(|(_, cost)| cost.packets), [10, 3, 3]);
     let bytes = reads.each_ref().map(|(_, cost)| cost.bytes);
     assert!(bytes[2] < bytes[1] && bytes[2] * 3 < bytes[0] * 2, "{bytes:?}");
@@ -83,7 +88,7 @@ fn the_next_devices_of_a_model_take_fewer_requests_and_bytes() {
 }
 
 #[test]
-fn a_device_that_differs_from_its_model_is_read_as_it_is() {
+fn device_that_differs_from_the_hint_gives_its_own_reading() {
     let alert = "1.3.6.1.2.1.43.18.1.1.2.1.9|2|3\n1.3.6.1.2.1.43.18.1.1.7.1.9|2|8\n";
     let both = format!("{MONO}{FAXES}");
     let variants =
@@ -91,56 +96,62 @@ fn a_device_that_differs_from_its_model_is_read_as_it_is() {
     for (first, second) in
         variants.iter().flat_map(|first| variants.iter().map(move |second| (first, second)))
     {
-        assert_eq!(read(&trained_on(first), second).0, read_alone(second).0);
+        assert_eq!(read(&trained_on(first), second).0, read_without_hint(second).0);
     }
+
     let with_fax = read(&trained_on(&variants[0]), &variants[2]).0.unwrap();
     assert_eq!(with_fax.counters.faxes, Some(12));
 }
 
 #[test]
 fn objects_that_only_get_returns_are_still_read() {
-    let (walked, scripts) = (printer(1, ""), ProfileRegistry::built_in());
+    let walked = printer(1, "");
+    let registry = ProfileRegistry::built_in();
     let both = format!("{MONO}{FAXES}");
+
     for (objects, faxes) in [(MONO, None), (&both, Some(12)), (MONO, None), (&both, Some(12))] {
         let whole = printer(1, objects);
         let by_kind = |request: &SnmpRequest| {
             Ok(if matches!(request, SnmpRequest::Get(_)) { &whole } else { &walked }.answer(request))
         };
-        let counters = read_by(&scripts, by_kind).0.unwrap().counters;
+        let counters = read_with(&registry, by_kind).0.unwrap().counters;
         assert_eq!((counters.mono, counters.faxes), (Some(700), faxes));
     }
 }
 
 #[test]
 fn a_private_subtree_that_getbulk_skips_is_still_read() {
-    let (walked, whole) = (printer_without_firmware(4, ""), printer(4, MONO));
-    let scripts = ProfileRegistry::built_in();
+    let walked = printer_without_firmware(4, "");
+    let whole = printer(4, MONO);
+    let registry = ProfileRegistry::built_in();
     let by_kind = |request: &SnmpRequest| {
         Ok(if matches!(request, SnmpRequest::Get(_)) { &whole } else { &walked }.answer(request))
     };
+
     for _ in 0..4 {
-        assert_eq!(read_by(&scripts, by_kind).0.unwrap().counters.mono, Some(700));
+        assert_eq!(read_with(&registry, by_kind).0.unwrap().counters.mono, Some(700));
     }
 }
 
 #[test]
 fn a_model_that_ignores_or_refuses_the_hinted_request_is_read_without_it() {
     let device = printer(4, MONO);
-    let (expected, usual) = read_alone(&device);
-    let scripts = trained_on(&device);
+    let (expected, usual) = read_without_hint(&device);
+    let registry = trained_on(&device);
+
     let mut usual_requests = Vec::new();
-    read_by(&ProfileRegistry::built_in(), |request| {
+    read_with(&ProfileRegistry::built_in(), |request| {
         usual_requests.push(request.clone());
         Ok(device.answer(request))
     });
-    let is_hinted = |request: &SnmpRequest| !usual_requests.contains(request);
-    let silent_to_it = |request: &SnmpRequest| match is_hinted(request) {
-        true => Err(RequestMiss::Silent),
-        false => Ok(device.answer(request)),
+
+    let ignores_hinted = |request: &SnmpRequest| {
+        if usual_requests.contains(request) { Ok(device.answer(request)) } else { Err(RequestMiss::Silent) }
     };
     for wasted in [1, 1, 1, 0] {
-        assert_eq!(read_by(&scripts, silent_to_it), (expected.clone(), usual + wasted));
+        assert_eq!(read_with(&registry, ignores_hinted), (expected.clone(), usual + wasted));
     }
+
     for quirk in [ResponderQuirk::Small(30), ResponderQuirk::Small(8), ResponderQuirk::NoBulk] {
         let mut limited = device.clone();
         limited.quirk = quirk;
@@ -149,25 +160,29 @@ fn a_model_that_ignores_or_refuses_the_hinted_request_is_read_without_it() {
 }
 
 #[test]
-fn recorded_devices_give_the_same_reading_with_a_hint_and_without_half_their_objects() {
+fn hint_never_changes_the_reading_of_a_full_or_halved_recording() {
     let Some(folder) = quire_test_support::recordings() else { return };
-    let (mut usual, mut hinted) = (0, 0);
+    let mut usual = 0;
+    let mut hinted = 0;
     for path in recordings::files(&folder.join("recordings")) {
         let text = String::from_utf8_lossy(&std::fs::read(&path).unwrap()).into_owned();
         let is_kept = |(n, line): &(usize, &str)| n % 2 == 0 || !line.starts_with("1.3.6.1.4.1.");
         let half: Vec<&str> = text.lines().enumerate().filter(is_kept).map(|(_, line)| line).collect();
         let devices = [MemoryResponder::parse(&text), MemoryResponder::parse(&half.join("\n"))];
-        let alone = devices.each_ref().map(read_alone);
+        let alone = devices.each_ref().map(read_without_hint);
+
         for order in [[0, 0, 0, 1], [1, 1, 0, 1]] {
-            let scripts = ProfileRegistry::built_in();
-            let reads = order.map(|at| read(&scripts, &devices[at]));
+            let registry = ProfileRegistry::built_in();
+            let reads = order.map(|at| read(&registry, &devices[at]));
             for (at, (reading, _)) in order.iter().zip(&reads) {
                 assert_eq!(*reading, alone[*at].0, "{}", path.display());
             }
             if order[0] == 0 {
-                (usual, hinted) = (usual + reads[0].1, hinted + reads[2].1);
+                usual += reads[0].1;
+                hinted += reads[2].1;
             }
         }
     }
+
     assert!(hinted * 4 < usual * 3, "{hinted} requests instead of {usual}");
 }

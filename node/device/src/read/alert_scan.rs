@@ -1,8 +1,8 @@
 //! The requests that read the newest rows of prtAlertTable.
 //!
-//! SNMP walks forwards only, and the newest rows are the last. Most tables end within the first request. Of a
-//! longer one only the codes are walked, and of a very long one the end is searched for. The other columns are
-//! then requested for just the rows that count.
+//! SNMP walks forwards only, and the newest rows come last. Most tables end within the first request. In a longer
+//! table only the codes are walked, and in a very long one the end is found by a search. The other columns are then
+//! requested only for the rows that are interpreted.
 
 use quire_proto::oid::Oid;
 use quire_snmp::{SnmpRequest, SnmpResponse};
@@ -18,9 +18,9 @@ const FIRST_ROWS: u8 = 3;
 /// Maximum number of codes walked with GETBULK, and with GETNEXT, which takes a request for each.
 const MAX_BULK_ROWS: u16 = 250;
 const MAX_GETNEXT_ROWS: u16 = 32;
-/// Indices requested at the end of a table that is too long to walk.
+/// How many indices are requested at the end of a table that is too long to walk.
 const LAST_ROWS: u32 = 40;
-/// OIDs in one request of the search for the last row, and its maximum number of requests.
+/// OIDs in one request of the search for the last row.
 const SEARCH_WIDTH: u32 = 8;
 const MAX_SEARCH_REQUESTS: u8 = 16;
 
@@ -46,32 +46,33 @@ impl AlertScan {
         AlertScan { step: ScanStep::FirstRows(walk), is_v1 }
     }
 
-    /// The next request; `None` when the table is read.
+    /// The next request, or `None` when the table has been read.
     pub(crate) fn request(&mut self, answers: &SnmpAnswers) -> Option<SnmpRequest> {
-        let rows = answers.rows(oids::ALERT_CODE).len();
-        let last = answers.rows(oids::ALERT_CODE).next_back().map(|(row, _)| row).unwrap_or_default();
-        let last = oids::oid(oids::ALERT_CODE).child(last.arcs());
+        let row_count = answers.rows(oids::ALERT_CODE).len();
+        let last_row = answers.rows(oids::ALERT_CODE).next_back().map(|(row, _)| row).unwrap_or_default();
+        let last_code = oids::oid(oids::ALERT_CODE).child(last_row.arcs());
         let get = |oids: Vec<Oid>| BatchGet::new(oids, GET_WIDTH, self.is_v1);
+
         // Each pass returns or moves to a later step.
         loop {
             let details = || ScanStep::Details(get(alert_table::missing_cells(answers)));
             self.step = match &mut self.step {
                 ScanStep::FirstRows(walk) => match walk.request() {
                     Some(request) => return Some(request),
-                    None if rows < usize::from(FIRST_ROWS) => return None,
+                    None if row_count < usize::from(FIRST_ROWS) => return None,
                     None => {
                         let mut codes = Walk::new(&[], &[], 0, MAX_CELLS, walk.uses_bulk());
-                        codes.add_subtree(&oids::oid(oids::ALERT_CODE), &last, u16::MAX);
+                        codes.add_subtree(&oids::oid(oids::ALERT_CODE), &last_code, u16::MAX);
                         ScanStep::Codes(codes)
                     }
                 },
                 ScanStep::Codes(walk) => {
                     let limit = if walk.uses_bulk() { MAX_BULK_ROWS } else { MAX_GETNEXT_ROWS };
-                    // A response goes on behind the column's end, so short tables are asked for little.
-                    walk.set_wanted_rows(u8::try_from(rows * 3).unwrap_or(MAX_CELLS));
+                    // A response runs past the column's end, so few rows are requested of a short table.
+                    walk.set_wanted_rows(u8::try_from(row_count * 3).unwrap_or(MAX_CELLS));
                     match walk.request() {
-                        Some(_) if rows >= usize::from(limit) => {
-                            ScanStep::Search(LastRowSearch::after(&last))
+                        Some(_) if row_count >= usize::from(limit) => {
+                            ScanStep::Search(LastRowSearch::after(&last_code))
                         }
                         Some(request) => return Some(request),
                         None => details(),
@@ -90,7 +91,7 @@ impl AlertScan {
         }
     }
 
-    /// Takes the response to the last request.
+    /// Handles the response to the last request.
     pub(crate) fn handle(&mut self, response: &SnmpResponse, answers: &mut SnmpAnswers) {
         match &mut self.step {
             ScanStep::FirstRows(walk) | ScanStep::Codes(walk) => walk.handle(response, answers),
@@ -99,7 +100,7 @@ impl AlertScan {
         }
     }
 
-    /// After a request without a response: makes the next one smaller. Returns false if it cannot be.
+    /// Makes the next request smaller after a timeout. Returns false if that is not possible.
     pub(crate) fn shrink(&mut self) -> bool {
         match &mut self.step {
             ScanStep::FirstRows(walk) | ScanStep::Codes(walk) if walk.uses_bulk() => walk.disable_bulk(),
@@ -139,6 +140,7 @@ impl LastRowSearch {
                 span / SEARCH_WIDTH * n + span % SEARCH_WIDTH * n / SEARCH_WIDTH
             }
         };
+
         let mut indices: Vec<u32> =
             (0..SEARCH_WIDTH).map(|n| self.found.saturating_add(distance(n))).collect();
         indices.dedup();
@@ -149,6 +151,7 @@ impl LastRowSearch {
         if self.requests >= MAX_SEARCH_REQUESTS || self.limit.is_some_and(|limit| limit <= self.found) {
             return None;
         }
+
         self.requests += 1;
         Some(SnmpRequest::GetNext(self.indices().iter().map(|index| self.column.child(&[*index])).collect()))
     }
@@ -161,14 +164,15 @@ impl LastRowSearch {
             self.limit = Some(failed.copied().unwrap_or(self.found));
             return;
         }
-        for (asked, varbind) in indices.into_iter().zip(&response.varbinds) {
+
+        for (requested, varbind) in indices.into_iter().zip(&response.varbinds) {
             match varbind.oid.suffix(&self.column) {
-                Some([index]) if *index > asked && has_value(&varbind.value) => {
+                Some([index]) if *index > requested && has_value(&varbind.value) => {
                     self.found = self.found.max(*index);
                     answers.insert(varbind);
                 }
                 Some(_) | None => {
-                    self.limit = Some(asked);
+                    self.limit = Some(requested);
                     return;
                 }
             }

@@ -32,16 +32,16 @@ struct PackedVarBinds {
     bytes: Vec<u8>,
     /// The start of each entry in `bytes`, in OID order.
     offsets: Vec<u32>,
-    /// Where the next one belongs among them, if the device goes on in order.
+    /// The position in `offsets` for the next value, if the device continues in order.
     next: usize,
-    /// Who the device is as far as these tell, from when somebody asks.
+    /// The device's identity according to these values, computed on first use.
     subject: OnceLock<Arc<MatchSubject>>,
 }
 
 static EMPTY: PackedVarBinds =
     PackedVarBinds { bytes: Vec::new(), offsets: Vec::new(), next: 0, subject: OnceLock::new() };
 
-/// What a device said; who understands it is no part of it.
+/// Compares the values only, not the profiles.
 impl PartialEq for SnmpAnswers {
     fn eq(&self, other: &SnmpAnswers) -> bool {
         self.rows(&[]).eq(other.rows(&[]))
@@ -54,8 +54,8 @@ impl fmt::Debug for SnmpAnswers {
     }
 }
 
-/// Appends arcs so that octets are in the order of the names, and one begins with another where the names do: an arc is one
-/// octet, or how many follow and these.
+/// Appends the arcs in an encoding that preserves the order and the prefixes of OIDs. A small arc is one byte. A large
+/// one is a length byte followed by its significant bytes.
 fn encode(out: &mut Vec<u8>, arcs: &[u32]) {
     for arc in arcs {
         let skip = arc.leading_zeros() / 8;
@@ -71,7 +71,7 @@ fn encode(out: &mut Vec<u8>, arcs: &[u32]) {
 /// The smallest byte that is a length prefix rather than an arc. It announces one more byte.
 const FIRST_LENGTH_BYTE: u32 = 252;
 
-/// The name of these arcs, joined.
+/// The encoded OID of a row in a column.
 fn key(column: &[u32], row: &[u32]) -> Vec<u8> {
     let mut key = Vec::with_capacity(32);
     encode(&mut key, column);
@@ -79,14 +79,14 @@ fn key(column: &[u32], row: &[u32]) -> Vec<u8> {
     key
 }
 
-/// What [`encode`] has written.
-fn decode(mut name: &[u8]) -> Oid {
+/// The inverse of [`encode`].
+fn decode(mut encoded: &[u8]) -> Oid {
     let arc = || {
-        let (first, rest) = name.split_first()?;
+        let (first, rest) = encoded.split_first()?;
         let more = (usize::from(*first) + 1).saturating_sub(FIRST_LENGTH_BYTE as usize);
         let (bytes, rest) = rest.split_at_checked(more)?;
-        name = rest;
-        let large = bytes.iter().fold(0u32, |arc, octet| arc << 8 | u32::from(*octet));
+        encoded = rest;
+        let large = bytes.iter().fold(0u32, |arc, byte| arc << 8 | u32::from(*byte));
         Some(if more == 0 { u32::from(*first) } else { large })
     };
     std::iter::from_fn(arc).collect()
@@ -94,16 +94,46 @@ fn decode(mut name: &[u8]) -> Oid {
 
 impl PackedVarBinds {
     /// The encoded OID of the entry at this offset, and its value followed by all later entries.
-    fn entry_at(&self, place: u32) -> (&[u8], &[u8]) {
-        match &self.bytes[place as usize..] {
+    fn entry_at(&self, offset: u32) -> (&[u8], &[u8]) {
+        match &self.bytes[offset as usize..] {
             [high, low, rest @ ..] => rest.split_at(usize::from(u16::from_be_bytes([*high, *low]))),
             _ => (&[], &[]),
         }
     }
 
-    /// Where the answer of this name stands in the order, or would.
-    fn find(&self, name: &[u8]) -> Result<usize, usize> {
-        self.offsets.binary_search_by(|place| self.entry_at(*place).0.cmp(name))
+    /// The position of this encoded OID in `offsets`, or where it would be inserted.
+    fn find(&self, encoded: &[u8]) -> Result<usize, usize> {
+        self.offsets.binary_search_by(|offset| self.entry_at(*offset).0.cmp(encoded))
+    }
+
+    /// Appends an entry to `bytes`, and returns its offset.
+    fn append(&mut self, varbind: &VarBind) -> u32 {
+        let start = self.bytes.len();
+        self.bytes.extend_from_slice(&[0; 2]);
+        encode(&mut self.bytes, varbind.oid.arcs());
+        let oid_length = self.bytes.len() - start - 2;
+        self.bytes[start..start + 2].copy_from_slice(&(oid_length as u16).to_be_bytes());
+
+        varbind.value.write(&mut self.bytes);
+        start as u32
+    }
+
+    /// Adds the entry at `offset` to `offsets`, in place of any entry with the same OID.
+    fn add_to_order(&mut self, offset: u32) {
+        let encoded = self.entry_at(offset).0;
+
+        // A value mostly follows the previous one, which need not be the last of all. That case needs no search.
+        let next = self.next.min(self.offsets.len());
+        let (before, after) = self.offsets.split_at(next);
+        let follows_previous = before.last().is_none_or(|known| self.entry_at(*known).0 < encoded)
+            && after.first().is_none_or(|known| encoded < self.entry_at(*known).0);
+        let found = if follows_previous { Err(next) } else { self.find(encoded) };
+
+        match found {
+            Ok(position) => self.offsets[position] = offset,
+            Err(position) => self.offsets.insert(position, offset),
+        }
+        self.next = found.unwrap_or_else(|position| position) + 1;
     }
 }
 
@@ -120,7 +150,6 @@ impl SnmpAnswers {
         answers
     }
 
-    /// The profiles in force.
     pub(crate) fn profiles(&self) -> &ProfileSet {
         &self.profiles
     }
@@ -135,58 +164,44 @@ impl SnmpAnswers {
         self.packed.as_deref().unwrap_or(&EMPTY)
     }
 
-    /// Who the device is, as far as is known.
+    /// The device's identity, as far as the stored values give it.
     pub(crate) fn subject(&self) -> &Arc<MatchSubject> {
         self.packed().subject.get_or_init(|| Arc::new(MatchSubject::of(self)))
     }
 
     fn forget_subject(&mut self) {
-        self.packed.iter_mut().for_each(|heard| heard.subject = OnceLock::new());
+        if let Some(packed) = &mut self.packed {
+            packed.subject = OnceLock::new();
+        }
     }
 
-    /// Keeps a value; exceptions (RFC 3416 section 3) and NULL hold none.
+    /// Stores a value, replacing an earlier one of the same OID. Exceptions (RFC 3416 section 3) and NULL are dropped.
     pub(crate) fn insert(&mut self, varbind: &VarBind) {
         if !has_value(&varbind.value) {
             return;
         }
+
         self.forget_subject();
-        let heard = self.packed.get_or_insert_default();
-        let from = heard.bytes.len();
-        heard.bytes.extend_from_slice(&[0; 2]);
-        encode(&mut heard.bytes, varbind.oid.arcs());
-        let length = heard.bytes.len() - from - 2;
-        heard.bytes[from..from + 2].copy_from_slice(&(length as u16).to_be_bytes());
-        varbind.value.write(&mut heard.bytes);
-        let place = from as u32;
-        let name = heard.entry_at(place).0;
-        // Devices go on in order, mostly, but not always behind all that is known.
-        let next = heard.next.min(heard.offsets.len());
-        let (before, behind) = heard.offsets.split_at(next);
-        let fits = before.last().is_none_or(|known| heard.entry_at(*known).0 < name)
-            && behind.first().is_none_or(|known| name < heard.entry_at(*known).0);
-        let found = if fits { Err(next) } else { heard.find(name) };
-        match found {
-            Ok(at) => heard.offsets[at] = place,
-            Err(at) => heard.offsets.insert(at, place),
-        }
-        heard.next = found.unwrap_or_else(|at| at) + 1;
+        let packed = self.packed.get_or_insert_default();
+        let offset = packed.append(varbind);
+        packed.add_to_order(offset);
     }
 
     /// Frees unused capacity: very many reads may be waiting for their next response.
     pub(crate) fn shrink_to_fit(&mut self) {
-        if let Some(heard) = &mut self.packed {
-            heard.bytes.shrink_to_fit();
-            heard.offsets.shrink_to_fit();
+        if let Some(packed) = &mut self.packed {
+            packed.bytes.shrink_to_fit();
+            packed.offsets.shrink_to_fit();
         }
     }
 
     /// Keeps only the values whose OID is wanted.
     pub(crate) fn retain(&mut self, wanted: impl Fn(&Oid) -> bool) {
         self.forget_subject();
-        if let Some(heard) = &mut self.packed {
-            let mut places = std::mem::take(&mut heard.offsets);
-            places.retain(|place| wanted(&decode(heard.entry_at(*place).0)));
-            heard.offsets = places;
+        if let Some(packed) = &mut self.packed {
+            let mut offsets = std::mem::take(&mut packed.offsets);
+            offsets.retain(|offset| wanted(&decode(packed.entry_at(*offset).0)));
+            packed.offsets = offsets;
         }
     }
 
@@ -196,13 +211,13 @@ impl SnmpAnswers {
     }
 
     /// The OID at this position.
-    pub(crate) fn oid_at(&self, place: usize) -> Oid {
-        decode(self.packed().entry_at(self.packed().offsets[place]).0)
+    pub(crate) fn oid_at(&self, position: usize) -> Oid {
+        decode(self.packed().entry_at(self.packed().offsets[position]).0)
     }
 
     /// The value at this position.
-    pub(crate) fn value_at(&self, place: usize) -> ValueRef<'_> {
-        ValueRef::read(self.packed().entry_at(self.packed().offsets[place]).1)
+    pub(crate) fn value_at(&self, position: usize) -> ValueRef<'_> {
+        ValueRef::read(self.packed().entry_at(self.packed().offsets[position]).1)
     }
 
     /// The value of one instance.
@@ -212,7 +227,7 @@ impl SnmpAnswers {
 
     /// The value of a row in a column.
     pub(crate) fn cell(&self, column: &[u32], row: &[u32]) -> Option<ValueRef<'_>> {
-        self.packed().find(&key(column, row)).ok().map(|place| self.value_at(place))
+        self.packed().find(&key(column, row)).ok().map(|position| self.value_at(position))
     }
 
     /// Instances below `root` by their index, in order.
@@ -220,31 +235,34 @@ impl SnmpAnswers {
         &'a self,
         root: &[u32],
     ) -> impl DoubleEndedIterator<Item = (Oid, ValueRef<'a>)> + ExactSizeIterator + use<'a> {
-        let (heard, (places, root)) = (self.packed(), self.subtree(root));
-        heard.offsets[places].iter().map(move |place| {
-            let (name, value) = heard.entry_at(*place);
-            (decode(&name[root..]), ValueRef::read(value))
+        let packed = self.packed();
+        let (positions, root_length) = self.subtree(root);
+        packed.offsets[positions].iter().map(move |offset| {
+            let (encoded, value) = packed.entry_at(*offset);
+            (decode(&encoded[root_length..]), ValueRef::read(value))
         })
     }
 
     /// The positions of the instances below `root`, and the length in bytes of the encoded root.
     fn subtree(&self, root: &[u32]) -> (Range<usize>, usize) {
-        let (heard, root) = (self.packed(), key(root, &[]));
-        let from = heard.find(&root).map_or_else(|at| at, |at| at + 1);
+        let packed = self.packed();
+        let root = key(root, &[]);
+
+        let start = packed.find(&root).map_or_else(|position| position, |position| position + 1);
         let count =
-            heard.offsets[from..].partition_point(|place| heard.entry_at(*place).0.starts_with(&root));
-        (from..from + count, root.len())
+            packed.offsets[start..].partition_point(|offset| packed.entry_at(*offset).0.starts_with(&root));
+        (start..start + count, root.len())
     }
 
-    /// The rows of a table in their order, each with what it has in these columns.
+    /// The rows of a table in order, each with its cells in these columns.
     pub(crate) fn table<const N: usize>(
         &self,
         columns: [&[u32]; N],
     ) -> Vec<(Oid, [Option<ValueRef<'_>>; N])> {
-        let cell = |place: Option<usize>| place.map(|place| self.value_at(place));
+        let cell = |position: Option<usize>| position.map(|position| self.value_at(position));
         self.table_positions(columns)
             .into_iter()
-            .map(|(row, places)| (decode(row), places.map(cell)))
+            .map(|(row, positions)| (decode(row), positions.map(cell)))
             .collect()
     }
 
@@ -253,30 +271,36 @@ impl SnmpAnswers {
         &self,
         columns: [&[u32]; N],
     ) -> Vec<(&[u8], [Option<usize>; N])> {
-        let (heard, mut table) = (self.packed(), Vec::<(&[u8], [Option<usize>; N])>::new());
+        let packed = self.packed();
+        let mut table = Vec::<(&[u8], [Option<usize>; N])>::new();
         for (n, column) in columns.into_iter().enumerate() {
-            let ((places, root), mut at) = (self.subtree(column), 0);
-            for place in places {
-                let row = &heard.entry_at(heard.offsets[place]).0[root..];
+            // The column and the table are both sorted by row, so one pass merges them.
+            let (positions, root_length) = self.subtree(column);
+            let mut at = 0;
+            for position in positions {
+                let row = &packed.entry_at(packed.offsets[position]).0[root_length..];
                 at += table[at..].iter().take_while(|(known, _)| *known < row).count();
                 if table.get(at).is_none_or(|(known, _)| *known != row) {
                     table.insert(at, (row, [None; N]));
                 }
-                table[at].1[n] = Some(place);
+                table[at].1[n] = Some(position);
             }
         }
         table
     }
 
-    /// The first instance below `root`.
+    /// The first instance at or below `root`.
     pub(crate) fn first(&self, root: &[u32]) -> Option<(Oid, ValueRef<'_>)> {
-        let (heard, root) = (self.packed(), key(root, &[]));
-        let (name, value) = heard.entry_at(*heard.offsets.get(heard.find(&root).unwrap_or_else(|at| at))?);
-        name.starts_with(&root).then(|| (decode(name), ValueRef::read(value)))
+        let packed = self.packed();
+        let root = key(root, &[]);
+
+        let position = packed.find(&root).unwrap_or_else(|position| position);
+        let (encoded, value) = packed.entry_at(*packed.offsets.get(position)?);
+        encoded.starts_with(&root).then(|| (decode(encoded), ValueRef::read(value)))
     }
 }
 
-/// True when a variable binding carries something.
+/// False for NULL and for exceptions.
 pub(crate) fn has_value(value: &SnmpValue) -> bool {
     !matches!(
         value,
@@ -284,29 +308,29 @@ pub(crate) fn has_value(value: &SnmpValue) -> bool {
     )
 }
 
-/// An integer of any type; text is none. Some devices say in 32 bits without a sign what RFC 3805 has as -3 to -1.
+/// An integer of any type, but not text. Some devices send RFC 3805's sentinels -3 to -1 as unsigned 32-bit values.
 pub(crate) fn number<'a>(value: impl Into<ValueRef<'a>>) -> Option<i64> {
-    const FULL: i64 = 1 << 32;
+    const TWO_TO_THE_32: i64 = 1 << 32;
     let number = value.into().number()?;
-    Some(if (FULL - 3..FULL).contains(&number) { number - FULL } else { number })
+    Some(if (TWO_TO_THE_32 - 3..TWO_TO_THE_32).contains(&number) { number - TWO_TO_THE_32 } else { number })
 }
 
 /// A lifetime total: an integer of 0 or more, or text that begins with one (Zebra: `1920 INCHES, ...`).
 pub(crate) fn total<'a>(value: impl Into<ValueRef<'a>>) -> Option<u64> {
     let value = value.into();
     if let ValueRef::Octets(bytes) = value {
-        let digits = bytes.iter().take_while(|octet| octet.is_ascii_digit()).count();
+        let digits = bytes.iter().take_while(|byte| byte.is_ascii_digit()).count();
         return std::str::from_utf8(&bytes[..digits]).ok()?.parse().ok();
     }
     number(value).and_then(|n| u64::try_from(n).ok())
 }
 
-/// The octets of a text value.
+/// The bytes of an OCTET STRING.
 pub(crate) fn octets<'a>(value: impl Into<ValueRef<'a>>) -> Option<&'a [u8]> {
     value.into().octets()
 }
 
-/// An OID, also where a device sends its text.
+/// An OID value, even if the device sends it as text.
 pub(crate) fn object_id<'a>(value: impl Into<ValueRef<'a>>) -> Option<Oid> {
     let value = value.into();
     value.object_id().or_else(|| std::str::from_utf8(value.octets()?).ok()?.trim().parse().ok())
@@ -337,14 +361,14 @@ mod tests {
     }
 
     #[test]
-    fn an_oid_may_come_as_text() {
+    fn object_id_is_parsed_from_text() {
         assert_eq!(object_id(&text(".1.3.6.1")).unwrap().to_string(), "1.3.6.1");
         assert_eq!(object_id(&text("none")), None);
     }
 
-    fn answered(names: &[Oid]) -> SnmpAnswers {
+    fn answers_of(oids: &[Oid]) -> SnmpAnswers {
         let mut answers = SnmpAnswers::default();
-        for (n, oid) in (1..).zip(names) {
+        for (n, oid) in (1..).zip(oids) {
             answers.insert(&VarBind { oid: oid.clone(), value: SnmpValue::Integer(n) });
         }
         answers
@@ -352,40 +376,45 @@ mod tests {
 
     #[test]
     fn rows_end_with_their_subtree() {
-        let names =
+        let oids =
             ["1.3.6.1", "1.3.6.1.5", "1.3.6.1.6.1", "1.3.6.2"].map(|name| name.parse::<Oid>().unwrap());
-        let answers = answered(&names);
+        let answers = answers_of(&oids);
         let rows: Vec<Oid> = answers.rows(&[1, 3, 6, 1]).map(|(index, _)| index).collect();
         assert_eq!(rows, [Oid::new(&[5]), Oid::new(&[6, 1])]);
     }
 
     #[test]
-    fn the_longest_names_are_kept_whole() {
-        let names = [MAX_ARCS - 1, MAX_ARCS].map(|arcs| Oid::new(&vec![u32::MAX; arcs]));
-        let answers = answered(&names);
-        assert_eq!([0, 1].map(|place| answers.oid_at(place)), names);
+    fn longest_oids_are_stored_intact() {
+        let oids = [MAX_ARCS - 1, MAX_ARCS].map(|arcs| Oid::new(&vec![u32::MAX; arcs]));
+        let answers = answers_of(&oids);
+        assert_eq!([0, 1].map(|position| answers.oid_at(position)), oids);
     }
 
     #[test]
     fn a_table_has_every_row_that_any_column_has() {
-        let names = ["1.2.1", "1.2.3", "1.4.1", "1.4.2", "1.5.3"].map(|name| name.parse::<Oid>().unwrap());
-        let answers = answered(&names);
+        let oids = ["1.2.1", "1.2.3", "1.4.1", "1.4.2", "1.5.3"].map(|name| name.parse::<Oid>().unwrap());
+        let answers = answers_of(&oids);
+
         let table = answers.table([&[1, 2], &[1, 4], &[1, 5]]);
         let cells: Vec<(Oid, [Option<i64>; 3])> =
             table.into_iter().map(|(row, cells)| (row, cells.map(|cell| cell.and_then(number)))).collect();
-        let wanted = [[Some(1), Some(3), None], [None, Some(4), None], [Some(2), None, Some(5)]];
-        assert_eq!(cells, [1, 2, 3].map(|row| Oid::new(&[row])).into_iter().zip(wanted).collect::<Vec<_>>());
+        let expected = [[Some(1), Some(3), None], [None, Some(4), None], [Some(2), None, Some(5)]];
+        assert_eq!(
+            cells,
+            [1, 2, 3].map(|row| Oid::new(&[row])).into_iter().zip(expected).collect::<Vec<_>>()
+        );
     }
 
     /// 50,000 reads may wait at a time (docs/benchmarks.md).
     #[test]
-    fn what_was_heard_takes_little_more_than_its_octets() {
+    fn stored_value_takes_at_most_22_bytes() {
         let cell = |row| Oid::new(&[1, 3, 6, 1, 2, 1, 43, 11, 1, 1, 9, 1, row]);
-        let mut answers = answered(&(1..=100).map(cell).collect::<Vec<Oid>>());
+        let mut answers = answers_of(&(1..=100).map(cell).collect::<Vec<Oid>>());
         answers.shrink_to_fit();
-        let heard = answers.packed();
-        let size = heard.bytes.capacity() + size_of_val(&heard.offsets[..]);
-        assert!(size <= 100 * 22, "{size} octets for 100 answers");
+
+        let packed = answers.packed();
+        let size = packed.bytes.capacity() + size_of_val(&packed.offsets[..]);
+        assert!(size <= 100 * 22, "{size} bytes for 100 values");
     }
 
     fn arc() -> impl Strategy<Value = u32> {
@@ -408,19 +437,21 @@ mod tests {
     }
 
     proptest! {
-        /// Beside a map that has names and values as they are.
+        /// Compares the store with a plain map of OIDs to values.
         #[test]
-        fn what_was_heard_is_found_in_order_and_unchanged(
-            heard in prop::collection::vec((prop::collection::vec(arc(), 1..5), value()), 0..40),
+        fn stored_values_are_found_in_order_and_unchanged(
+            varbinds in prop::collection::vec((prop::collection::vec(arc(), 1..5), value()), 0..40),
             root in prop::collection::vec(arc(), 0..3),
         ) {
-            let (mut answers, mut plain) = (SnmpAnswers::default(), BTreeMap::new());
-            for (arcs, value) in heard {
+            let mut answers = SnmpAnswers::default();
+            let mut plain = BTreeMap::new();
+            for (arcs, value) in varbinds {
                 let oid = Oid::new(&arcs);
                 answers.insert(&VarBind { oid: oid.clone(), value: value.clone() });
                 plain.insert(oid, value);
             }
             answers.shrink_to_fit();
+
             let hash = |value: ValueRef<'_>| {
                 let mut hasher = DefaultHasher::new();
                 value.hash(&mut hasher);
@@ -430,10 +461,12 @@ mod tests {
                 prop_assert_eq!(answers.get(oid).map(hash), Some(hash(value.into())));
                 prop_assert_eq!((answers.position(oid), answers.oid_at(at)), (Some(at), oid.clone()));
             }
+
             let below = plain.keys().filter_map(|oid| oid.arcs().strip_prefix(&root[..]));
             let below: Vec<Oid> = below.filter(|row| !row.is_empty()).map(Oid::new).collect();
             let rows: Vec<Oid> = answers.rows(&root).map(|(row, _)| row).collect();
             prop_assert_eq!(rows, below);
+
             let first = plain.keys().find(|oid| oid.arcs().starts_with(&root));
             prop_assert_eq!(answers.first(&root).map(|(oid, _)| oid), first.cloned());
         }

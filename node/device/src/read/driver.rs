@@ -30,10 +30,10 @@ pub fn protocol_of(credential: &Credential) -> Via {
     }
 }
 
-/// Reads one device with the profiles in force, and with what an earlier read of it taught where there is one. A
-/// JetDirect card that shows no printer to an SNMPv3 user is asked in its own context, too, and from then on in both.
+/// Reads one device with these profiles, and with the plan from an earlier read if there is one. If a JetDirect card
+/// shows no printer to an SNMPv3 user, its own context is read too, and from then on both are.
 ///
-/// There may be very many reads at a time: what one takes while it waits is a [`DeviceRead`] and little more.
+/// Very many reads may run at a time, so a waiting one holds a [`DeviceRead`] and little more.
 pub fn read<'a>(
     snmp: &'a Snmp,
     peer: SocketAddr,
@@ -48,8 +48,8 @@ pub fn read<'a>(
     Either::Left(read_context(snmp, peer, credential, plan, retry_policy, profiles))
 }
 
-/// Reads the context that the credential names: asks until the read has finished. One future does it all, because one within
-/// it would have the address and whatever else it is given a second time.
+/// Reads the context that the credential names. This is a single future, because a nested one would store the address
+/// and the other arguments a second time.
 fn read_context<'a>(
     snmp: &'a Snmp,
     peer: SocketAddr,
@@ -62,13 +62,13 @@ fn read_context<'a>(
     async move {
         let mut engine_id = None;
         loop {
-            // `while let` would keep room for the question until its answer has come.
-            let Some(question) = read.poll_question() else { return finish(read, engine_id) };
-            let answer = snmp.request(peer, credential, question, retry_policy).await;
-            let shut = answer.as_ref().err().and_then(usm_rejection);
+            // `while let` would keep space for the request in the future until the response arrives.
+            let Some(request) = read.poll_question() else { return finish(read, engine_id) };
+            let answer = snmp.request(peer, credential, request, retry_policy).await;
+            let rejection = answer.as_ref().err().and_then(usm_rejection);
             engine_id = handle_answer(&mut read, answer).or(engine_id);
-            if shut.is_some() {
-                return ReadOutcome { usm_rejection: shut, ..finish(read, engine_id) };
+            if rejection.is_some() {
+                return ReadOutcome { usm_rejection: rejection, ..finish(read, engine_id) };
             }
         }
     }
@@ -91,7 +91,7 @@ fn handle_answer(read: &mut DeviceRead, answer: Result<SnmpAnswer, SnmpError>) -
     }
 }
 
-/// Reads the default context, and the one of a JetDirect card where the printer is or may be behind it.
+/// Reads the default context, and also a JetDirect card's context if the printer is or may be behind it.
 async fn read_contexts(
     snmp: &Snmp,
     peer: SocketAddr,
@@ -101,35 +101,45 @@ async fn read_contexts(
     profiles: ProfileSet,
 ) -> ReadOutcome {
     let omits_alerts = plan.as_ref().is_some_and(|plan| plan.alert_policy == AlertPolicy::OmitOnce);
-    let adjust = |plan: Option<ReadPlan>| {
+    let with_alert_policy = |plan: Option<ReadPlan>| {
         let mut plan = plan.unwrap_or_default();
         if omits_alerts {
             plan.alert_policy = AlertPolicy::OmitOnce;
         }
         Some(plan)
     };
-    let (plan, behind) = split_plans(plan);
-    let card = read_context(snmp, peer, credential, adjust(plan), retry_policy, profiles.clone()).await;
-    let known = behind.is_some();
-    let wanted = if known { card.complete } else { hides_a_printer(&card) };
-    if !wanted {
+
+    let (card_plan, printer_plan) = split_plans(plan);
+    let card =
+        read_context(snmp, peer, credential, with_alert_policy(card_plan), retry_policy, profiles.clone())
+            .await;
+    let is_known = printer_plan.is_some();
+    let reads_printer = if is_known { card.complete } else { hides_a_printer(&card) };
+    if !reads_printer {
         return card;
     }
-    let Some(there) = credential.with_jetdirect_context() else { return card };
-    let mut printer = read_context(snmp, peer, &there, adjust(behind), retry_policy, profiles.clone()).await;
-    // A card may ignore a context that it lacks. That is so only if it does it twice, and answers in between and after.
+
+    let Some(printer_credential) = credential.with_jetdirect_context() else { return card };
+    let printer_plan = with_alert_policy(printer_plan);
+    let mut printer =
+        read_context(snmp, peer, &printer_credential, printer_plan, retry_policy, profiles.clone()).await;
+
+    // A card may ignore a context that it lacks. That is assumed only if it does so twice, and answers a liveness
+    // request after each time.
     for is_last in [false, true] {
-        if known || printer.complete || printer.reading.is_some() || printer.usm_rejection.is_some() {
+        if is_known || printer.complete || printer.reading.is_some() || printer.usm_rejection.is_some() {
             break;
         }
         if let Err(failure) = snmp.request(peer, credential, liveness_request(), retry_policy).await {
             return ReadOutcome { complete: false, usm_rejection: usm_rejection(&failure), ..card };
         }
         if !is_last {
-            printer = read_context(snmp, peer, &there, None, retry_policy, profiles.clone()).await;
+            printer =
+                read_context(snmp, peer, &printer_credential, None, retry_policy, profiles.clone()).await;
         }
     }
-    merge_contexts(card, printer, known)
+
+    merge_contexts(card, printer, is_known)
 }
 
 /// The plan for the default context, and the plan for the printer in the JetDirect context if one was found.
@@ -138,16 +148,19 @@ fn split_plans(mut plan: Option<ReadPlan>) -> (Option<ReadPlan>, Option<ReadPlan
     if card.is_some() { (card, plan) } else { (plan, None) }
 }
 
-/// Merges the reads of both contexts: the printer's values take precedence, and the card's fill the gaps.
-/// Returns the card's read alone if the other context adds nothing. If a printer is `known` to be there, or
-/// began to answer, and its read fails, the result is incomplete.
-fn merge_contexts(card: ReadOutcome, mut printer: ReadOutcome, known: bool) -> ReadOutcome {
-    let wanted =
-        if printer.complete { reports_more(&printer, &card) } else { known || printer.reading.is_some() };
-    if !wanted {
+/// Merges the reads of both contexts: the printer's values take precedence, and the card's fill the gaps. Returns the
+/// card's read alone if the other context adds nothing. If a printer `is_known` to be there, or began to answer, and
+/// its read fails, the result is incomplete.
+fn merge_contexts(card: ReadOutcome, mut printer: ReadOutcome, is_known: bool) -> ReadOutcome {
+    let uses_printer =
+        if printer.complete { reports_more(&printer, &card) } else { is_known || printer.reading.is_some() };
+    if !uses_printer {
         return card;
     }
-    if let (Some(reading), Some(of_card)) = (&mut printer.reading, &card.reading) {
+
+    if let Some(reading) = &mut printer.reading
+        && let Some(of_card) = &card.reading
+    {
         if reading.facts.sys_object_id.is_none() {
             printer.subject = card.subject;
         }
@@ -160,41 +173,39 @@ fn merge_contexts(card: ReadOutcome, mut printer: ReadOutcome, known: bool) -> R
 
 /// True if `one` has a total or supplies that `other` lacks.
 fn reports_more(one: &ReadOutcome, other: &ReadOutcome) -> bool {
-    let supplied = |finished: &ReadOutcome| {
-        finished.reading.as_ref().is_some_and(|reading| !reading.supplies.is_empty())
-    };
-    has_total(one) && !has_total(other) || supplied(one) && !supplied(other)
+    let has_supplies =
+        |outcome: &ReadOutcome| outcome.reading.as_ref().is_some_and(|reading| !reading.supplies.is_empty());
+    has_total(one) && !has_total(other) || has_supplies(one) && !has_supplies(other)
 }
 
-fn has_total(finished: &ReadOutcome) -> bool {
-    finished.reading.as_ref().is_some_and(|reading| reading.counters.total.is_some())
+fn has_total(outcome: &ReadOutcome) -> bool {
+    outcome.reading.as_ref().is_some_and(|reading| reading.counters.total.is_some())
 }
 
 /// The credential for the SNMP context in which this plan's device was found.
 pub(crate) fn credential_for_context(credential: &Arc<Credential>, plan: &ReadPlan) -> Arc<Credential> {
-    let behind = plan.card.as_ref().and_then(|_| credential.with_jetdirect_context());
-    behind.unwrap_or_else(|| Arc::clone(credential))
+    let of_printer = if plan.card.is_some() { credential.with_jetdirect_context() } else { None };
+    of_printer.unwrap_or_else(|| Arc::clone(credential))
 }
 
-/// True of a JetDirect card that answered and told no counter.
-fn hides_a_printer(finished: &ReadOutcome) -> bool {
-    finished.complete && !has_total(finished) && brand::is_jetdirect(&finished.answers.decode())
+/// True for a JetDirect card that answered but reported no counter.
+fn hides_a_printer(outcome: &ReadOutcome) -> bool {
+    outcome.complete && !has_total(outcome) && brand::is_jetdirect(&outcome.answers.decode())
 }
 
 fn finish(read: DeviceRead, engine_id: Option<Vec<u8>>) -> ReadOutcome {
-    let mut finished = read.finish();
-    // Touched, the facts would be this reading's own, and copied for it.
-    if let Some(reading) = finished.reading.as_mut().filter(|reading| reading.facts.engine_id != engine_id) {
+    let mut outcome = read.finish();
+    // The facts are copy-on-write, so a needless write would copy them for this reading.
+    if let Some(reading) = &mut outcome.reading
+        && reading.facts.engine_id != engine_id
+    {
         reading.facts.engine_id = engine_id;
     }
-    finished
+    outcome
 }
 
-/// Reads an additional printer of a responder by its hrDeviceIndex ([`ReadPlan::additional_indices`]). Gives
-/// `None` if it is no longer there.
-///
-/// # Errors
-/// If the responder stops answering or refuses the credential.
+/// Reads an additional printer of a responder by its hrDeviceIndex ([`ReadPlan::additional_indices`]). Returns `None`
+/// if it is no longer there.
 pub async fn read_additional(
     snmp: &Snmp,
     (peer, index): (SocketAddr, u32),
@@ -203,17 +214,22 @@ pub async fn read_additional(
     profiles: ProfileSet,
 ) -> Result<Option<Reading>, RequestMiss> {
     let via = protocol_of(credential);
-    let (mut walk, mut answers) =
-        (multi_device::additional_walk(index, via != Via::SnmpV1), SnmpAnswers::with_profiles(profiles));
-    let (mut engine_id, mut ignored, mut is_there) = (None, 0, false);
+    let mut walk = multi_device::additional_walk(index, via != Via::SnmpV1);
+    let mut answers = SnmpAnswers::with_profiles(profiles);
+    let mut engine_id = None;
+    let mut ignored = 0;
+    let mut has_response = false;
     let mut recovery: Option<Recovery> = None;
+
     for _ in 0..MAX_REQUESTS {
         let Some(request) = recovery.as_ref().map(Recovery::request).or_else(|| walk.request()) else {
             return Ok(multi_device::reading(answers, index, via, engine_id));
         };
+
         let response = match snmp.request(peer, credential, request.clone(), retry_policy).await {
             Ok(answer) => {
-                (engine_id, is_there) = (answer.engine_id.map(|id| id.to_vec()), true);
+                engine_id = answer.engine_id.map(|id| id.to_vec());
+                has_response = true;
                 Some(answer.response)
             }
             Err(failure) => match to_request_miss(failure) {
@@ -221,6 +237,7 @@ pub async fn read_additional(
                 miss => return Err(miss),
             },
         };
+
         match (&mut recovery, response) {
             (Some(running), response) => match running.handle(response.as_ref()) {
                 Some(RecoveryOutcome::Answered(response)) => {
@@ -232,9 +249,9 @@ pub async fn read_additional(
                 None => {}
             },
             (None, Some(response)) => walk.handle(&response, &mut answers),
-            // Some devices are silent to GETBULK alone.
+            // Some devices ignore only GETBULK.
             (None, None) if walk.uses_bulk() => walk.disable_bulk(),
-            (None, None) if is_there => recovery = Some(Recovery::by_name(request, ignored)),
+            (None, None) if has_response => recovery = Some(Recovery::by_name(request, ignored)),
             (None, None) => break,
         }
     }
@@ -244,20 +261,18 @@ pub async fn read_additional(
 /// The result of querying a router.
 #[derive(Clone, Debug)]
 pub enum RouterOutcome {
-    /// Its tables.
     View(RouterView),
-    /// It refused this user for this reason, the one of all that tells most, and no credential was right.
+    /// No credential was accepted. Holds the user and the reason of the most informative refusal.
     Refused(String, String),
-    /// Nothing was heard.
+    /// The router did not answer.
     Silent,
-    /// The router is there and needs an SNMPv3 user, but none was tried, for this reason.
+    /// The router is reachable and needs an SNMPv3 user, but none was tried, for this reason.
     NotTried(UsmPermission),
 }
 
 /// Whether SNMPv3 users may be tried now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum UsmPermission {
-    /// They may.
     Granted,
     /// Another node has tried them.
     AlreadyTried,
@@ -269,7 +284,7 @@ pub enum UsmPermission {
 #[derive(Default)]
 struct RouterProbe {
     accepted: Option<Arc<Credential>>,
-    /// snmpEngineID, where it has an SNMPv3 engine.
+    /// snmpEngineID, if the router has an SNMPv3 engine.
     engine_id: Option<Bytes>,
 }
 
@@ -293,51 +308,51 @@ pub async fn read_router(
     peer: SocketAddr,
     credentials: &[Arc<Credential>],
     guard: (&LockoutGuard, UsmRound),
-    leave: impl Future<Output = UsmPermission>,
+    permission: impl Future<Output = UsmPermission>,
 ) -> RouterOutcome {
-    match find_router_credential(snmp, peer, credentials, guard, leave).await {
+    match find_router_credential(snmp, peer, credentials, guard, permission).await {
         Ok(credential) => read_router_with(snmp, peer, &credential).await,
         Err(outcome) => *outcome,
     }
 }
 
-/// The first credential that a router answers to. Each SNMPv3 user is tried once at its engine in a round, and only after
-/// `leave` has said yes: routers lock users, too.
-///
-/// # Errors
-/// Why there is none.
+/// The first credential that a router accepts. Routers lock users out too, so each SNMPv3 user is tried only once per
+/// engine and round, and only if `permission` is granted.
 pub async fn find_router_credential(
     snmp: &Snmp,
     peer: SocketAddr,
     credentials: &[Arc<Credential>],
-    (engines, round): (&LockoutGuard, UsmRound),
-    leave: impl Future<Output = UsmPermission>,
+    (guard, round): (&LockoutGuard, UsmRound),
+    permission: impl Future<Output = UsmPermission>,
 ) -> Result<Arc<Credential>, Box<RouterOutcome>> {
-    let open = RouterProbe::collect(snmp.sweep(Sweep {
+    let probe = RouterProbe::collect(snmp.sweep(Sweep {
         peers: Box::new(std::iter::once(peer)),
         credentials: credentials.to_vec(),
         oids: vec![oids::scalar(oids::SYS_OBJECT_ID)],
     }));
-    let RouterProbe { accepted: mut right, engine_id } = open.await;
-    let users = credentials.iter().filter(|credential| matches!(***credential, Credential::V3(_)));
-    let users: Vec<_> = users.cloned().collect();
-    let mut refused = None;
-    if let Some(engine_id) = engine_id.filter(|_| right.is_none() && !users.is_empty()) {
-        match leave.await {
-            UsmPermission::Granted => {
-                let admission = engines.try_users(snmp, round, peer, &engine_id, &users).await;
-                right = admission.accepted.map(|(credential, _)| credential);
-                refused = admission.refused.into_iter().max_by(|(_, one), (_, other)| one.cmp(other));
-            }
-            why @ (UsmPermission::AlreadyTried | UsmPermission::Undecided) => {
-                return Err(RouterOutcome::NotTried(why).into());
-            }
-        }
+    let RouterProbe { accepted, engine_id } = probe.await;
+    if let Some(credential) = accepted {
+        return Ok(credential);
     }
-    match (right, refused) {
-        (Some(credential), _) => Ok(credential),
-        (None, Some((user, reason))) => Err(RouterOutcome::Refused(user, reason.to_string()).into()),
-        (None, None) => Err(RouterOutcome::Silent.into()),
+
+    let users: Vec<_> =
+        credentials.iter().filter(|credential| matches!(***credential, Credential::V3(_))).cloned().collect();
+    let Some(engine_id) = engine_id.filter(|_| !users.is_empty()) else {
+        return Err(RouterOutcome::Silent.into());
+    };
+    let permission = permission.await;
+    if permission != UsmPermission::Granted {
+        return Err(RouterOutcome::NotTried(permission).into());
+    }
+
+    let login = guard.try_users(snmp, round, peer, &engine_id, &users).await;
+    if let Some((credential, _)) = login.accepted {
+        return Ok(credential);
+    }
+
+    match login.refused.into_iter().max_by(|(_, one), (_, other)| one.cmp(other)) {
+        Some((user, reason)) => Err(RouterOutcome::Refused(user, reason.to_string()).into()),
+        None => Err(RouterOutcome::Silent.into()),
     }
 }
 
@@ -348,14 +363,15 @@ pub async fn read_router_with(snmp: &Snmp, peer: SocketAddr, credential: &Arc<Cr
         let answer = snmp.request(peer, credential, request, RetryPolicy::Normal).await;
         read.handle(answer.map(|answer| answer.response).map_err(to_request_miss));
     }
+
     if read.is_truncated() {
         tracing::info!(router = %peer.ip(), "the router has more addresses or routes than are read");
     }
     read.finish().map_or(RouterOutcome::Silent, RouterOutcome::View)
 }
 
-/// Why a device that is known to be there rejected an SNMPv3 user, if that is what the failure means. The
-/// caller must then send no more requests: devices lock a user whose password is wrong.
+/// Why a device that is known to be reachable rejected an SNMPv3 user, if that is what the failure means. The caller
+/// must then send no more requests, because devices lock out a user whose password is wrong.
 pub fn usm_rejection(failure: &SnmpError) -> Option<RequestMiss> {
     match failure {
         SnmpError::Ignored => Some(RequestMiss::Ignored),
@@ -407,21 +423,24 @@ mod tests {
 1.3.6.1.2.1.43.11.1.1.9.1.1|2|61
 ";
 
-    /// What [`read_contexts`] makes of a device that answers so in its two contexts.
+    /// Simulates [`read_contexts`] for a device with these two contexts.
     fn read_both(card: &MemoryResponder, printer: &MemoryResponder, plan: Option<ReadPlan>) -> ReadOutcome {
-        let (plan, behind) = split_plans(plan);
-        let known = behind.is_some();
-        let (card, printer) = (card.read(Via::SnmpV3, plan).0, printer.read(Via::SnmpV3, behind).0);
-        assert!(known || hides_a_printer(&card));
-        merge_contexts(card, printer, known)
+        let (card_plan, printer_plan) = split_plans(plan);
+        let is_known = printer_plan.is_some();
+
+        let card = card.read(Via::SnmpV3, card_plan).0;
+        let printer = printer.read(Via::SnmpV3, printer_plan).0;
+        assert!(is_known || hides_a_printer(&card));
+        merge_contexts(card, printer, is_known)
     }
 
     #[test]
-    fn a_printer_behind_its_card_is_read_whole_every_time() {
+    fn jetdirect_card_and_printer_contexts_are_merged_on_every_read() {
         let user = Arc::new(Credential::v3(UsmConfig { user: "meter", ..UsmConfig::default() }).unwrap());
         let card = MemoryResponder::parse(CARD);
-        for (behind, total, supplies) in [(TOTAL, Some(4711), 0), (SUPPLY, None, 1)] {
-            let printer = MemoryResponder::parse(behind);
+
+        for (objects, total, supplies) in [(TOTAL, Some(4711), 0), (SUPPLY, None, 1)] {
+            let printer = MemoryResponder::parse(objects);
             let first = read_both(&card, &printer, None);
             let reading = first.reading.clone().unwrap();
             assert_eq!((reading.counters.total, reading.supplies.len()), (total, supplies));
@@ -431,46 +450,53 @@ mod tests {
                 (Some("frontdesk"), Some("Hall 2"))
             );
             assert!(facts.mac.is_some() && facts.sys_object_id.is_some() && first.subject.family() == "hp");
-            let there = credential_for_context(&user, &first.plan);
-            assert!(matches!(&*there, Credential::V3(user) if user.context() == JETDIRECT));
+
+            let credential = credential_for_context(&user, &first.plan);
+            assert!(matches!(&*credential, Credential::V3(user) if user.context() == JETDIRECT));
+
             let second = read_both(&card, &printer, Some(first.plan));
             assert_eq!(second.reading, Some(reading));
             assert!(second.plan.card.is_some());
         }
+
         let same = read_both(&card, &card, None);
         assert!(same.plan.card.is_none() && Arc::ptr_eq(&credential_for_context(&user, &same.plan), &user));
     }
 
     #[test]
-    fn a_printer_that_is_lost_behind_its_card_is_no_card_alone() {
+    fn timeout_in_the_printer_context_makes_the_read_incomplete() {
         let card = MemoryResponder::parse(CARD).read(Via::SnmpV3, None).0;
         let mut lost = DeviceRead::new(Via::SnmpV3, None);
         while lost.poll_request().is_some() {
             lost.handle(Err(RequestMiss::Silent));
         }
         let lost = lost.finish();
+
         assert!(!merge_contexts(card.clone(), lost.clone(), true).complete);
         assert!(merge_contexts(card.clone(), lost, false).complete, "nothing was known to be there");
+
         let mut answers = 0..1;
         let printer = MemoryResponder::parse(&format!("{TOTAL}{SUPPLY}"));
         let half = printer.read_losing(Via::SnmpV3, None, move |_, _| answers.next().is_none()).0;
         assert!(!merge_contexts(card, half, false).complete, "it began to answer");
     }
 
-    /// The file of another context is named after the device's own, an `@` and the context.
+    /// The recording of another context is named after the device's own, followed by `@` and the context.
     #[test]
-    fn recorded_printers_behind_their_cards_are_read_whole() {
+    fn recorded_jetdirect_contexts_are_merged() {
         let Some(folder) = quire_test_support::recordings() else { return };
         let ending = format!("@{JETDIRECT}.snmprec");
         for path in recordings::files(&folder.join("recordings")) {
             let Some(device) = path.to_str().and_then(|path| path.strip_suffix(ending.as_str())) else {
                 continue;
             };
+
             let card = MemoryResponder::load(format!("{device}.snmprec").as_ref());
             let printer = MemoryResponder::load(&path);
             let whole = read_both(&card, &printer, None).reading.unwrap();
-            let (card, printer) = (card.read(Via::SnmpV3, None).0, printer.read(Via::SnmpV3, None).0);
-            let (card, printer) = (card.reading.unwrap(), printer.reading.unwrap());
+
+            let card = card.read(Via::SnmpV3, None).0.reading.unwrap();
+            let printer = printer.read(Via::SnmpV3, None).0.reading.unwrap();
             assert!(!whole.supplies.is_empty() && whole.supplies == printer.supplies, "{device}");
             assert_eq!(
                 (&whole.facts.name, &whole.facts.sys_descr),
@@ -479,24 +505,26 @@ mod tests {
         }
     }
 
-    /// 50,000 of them may wait at a time (docs/benchmarks.md). A task has 104 octets of tokio's beside, some 70 of its own, and takes
-    /// multiples of 128: 384 with this.
+    /// 50,000 reads may wait at a time (docs/benchmarks.md). A task adds 104 bytes of tokio's and about 70 of its own,
+    /// and is rounded up to a multiple of 128. With this limit, that makes 384.
     #[tokio::test]
-    async fn a_read_that_waits_is_small() {
+    async fn read_future_takes_at_most_208_bytes() {
         let snmp = Snmp::bind(SnmpOptions::default()).await.unwrap();
         let community = Arc::new(Credential::v2c("public").unwrap());
         let peer = SocketAddr::from(([127, 0, 0, 1], 161));
         let read = read(&snmp, peer, &community, None, RetryPolicy::Normal, ProfileSet::default());
-        assert!(size_of_val(&read) <= 208, "{} octets", size_of_val(&read));
-        assert!(size_of::<ReadOutcome>() <= size_of_val(&read), "the task has room for its end, too");
+
+        assert!(size_of_val(&read) <= 208, "{} bytes", size_of_val(&read));
+        assert!(size_of::<ReadOutcome>() <= size_of_val(&read), "the task also has to hold the result");
     }
 
     #[test]
-    fn a_jetdirect_without_counters_hides_a_printer_and_others_do_not() {
+    fn only_a_jetdirect_card_without_a_total_hides_a_printer() {
         const CARD: &str = "1.3.6.1.2.1.1.1.0|4|HP ETHERNET MULTI-ENVIRONMENT,JETDIRECT,JD128\n";
         let card = format!("{CARD}1.3.6.1.2.1.1.2.0|6|1.3.6.1.4.1.11.2.3.9.1\n");
         let printer = format!("{card}1.3.6.1.2.1.43.10.2.1.4.1.1|65|1000\n");
         let other = "1.3.6.1.2.1.1.1.0|4|Other printer\n1.3.6.1.2.1.1.2.0|6|1.3.6.1.4.1.99999.1\n";
+
         for (text, hides) in [(card.as_str(), true), (&printer, false), (other, false)] {
             assert_eq!(
                 hides_a_printer(&MemoryResponder::parse(text).read(Via::SnmpV3, None).0),

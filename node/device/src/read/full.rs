@@ -13,54 +13,69 @@ use crate::mib::{brand, localization, multi_device, oids, standard, supply};
 use crate::prefetch::Prefetch;
 use crate::read_plan::AlertPolicy;
 
-/// A vendor's instances in one GET: names of private objects are longer, and their text too.
+/// Vendor instances in one GET. Their OIDs and texts are longer than the standard ones.
 const VENDOR_GET_WIDTH: usize = 24;
-/// Rows at a time of supplies where columns are asked side by side.
+/// Rows of supplies per request when their columns are walked side by side.
 const SUPPLY_REPETITIONS: u8 = 5;
-/// Cells of supplies in the first request, while their number is unknown: the kinds of eleven, or the kinds of
-/// five, their names, and two cells of the next column; none is asked in vain unless there are fewer than three.
+/// Cells of supplies in the first request, while their number is unknown. That covers the types of eleven supplies, or
+/// the types and names of five and two cells of the next column. No cell is wasted unless there are fewer than three.
 const FIRST_CELLS: u8 = 12;
 /// Maximum number of rows read of the interface table, and of the device table.
 const IDENTIFY_ROWS: u16 = 8;
-/// Most lines of a panel.
+/// Limit on the lines of a panel.
 const CONSOLE_ROWS: u16 = 64;
-/// Most supplies of one device.
+/// Limit on the supplies of one device.
 const SUPPLY_ROWS: u16 = 64;
-/// Rows at a time of a vendor's table of named counters.
+/// Rows per request of a vendor's table of named counters.
 const NAMED_REPETITIONS: u8 = 20;
 
+const HR_DEVICE_ENTRY: &[u32] = &[1, 3, 6, 1, 2, 1, 25, 3, 2, 1];
+const IF_ENTRY: &[u32] = &[1, 3, 6, 1, 2, 1, 2, 2, 1];
+
 impl DeviceRead {
+    /// Begins a full read. Of the values received so far, only those of the probe are kept.
     pub(super) fn start_over(&mut self) {
-        (self.planned, self.ignored) = (false, 0);
+        self.planned = false;
+        self.ignored = 0;
         self.plan.alert_policy = AlertPolicy::Read;
         self.answers = self.plan.take_probe_answers().replace_profiles(self.answers.profiles().clone());
-        let seen = |root: &[u32]| self.answers.first(root).is_some();
-        let mut once: Vec<Oid> =
-            IDENTIFY_ONCE.iter().filter(|root| !seen(root)).map(|root| oids::oid(root)).collect();
-        if !has_printer_mib(&self.answers) {
-            once.push(oids::oid(oids::PRINT_MIB));
-        }
+
         // A device that names its brand in sysDescr needs its IEEE 1284 id later, if at all.
-        let branded =
+        let is_branded =
             brand::is_branded(&self.answers) && classify_answers(&self.answers) == DeviceClass::Printer;
-        self.named = !branded;
-        if self.named {
-            once.extend(wanted::id_oids());
+        self.requested_device_ids = !is_branded;
+
+        self.phase = Phase::Identify(Box::new(self.identification_walk()));
+    }
+
+    /// The first walk of a full read. It leaves out what the probe has already returned.
+    fn identification_walk(&self) -> Walk {
+        let is_known = |root: &[u32]| self.answers.first(root).is_some();
+        let mut scalars: Vec<Oid> =
+            IDENTIFY_ONCE.iter().filter(|root| !is_known(root)).map(|root| oids::oid(root)).collect();
+        if !has_printer_mib(&self.answers) {
+            scalars.push(oids::oid(oids::PRINT_MIB));
         }
-        let mut walk = Walk::new(&once, &[], 0, MAX_CELLS, !self.no_bulk);
-        let typed = standard::printer_row(&self.answers) == Some(1);
-        for root in IDENTIFY_COLUMNS.iter().filter(|root| !(typed && **root == oids::HR_DEVICE_TYPE)) {
+        if self.requested_device_ids {
+            scalars.extend(wanted::id_oids());
+        }
+        let mut walk = Walk::new(&scalars, &[], 0, MAX_CELLS, !self.no_bulk);
+
+        let is_type_known = standard::printer_row(&self.answers) == Some(1);
+        for root in IDENTIFY_COLUMNS.iter().filter(|root| !(is_type_known && **root == oids::HR_DEVICE_TYPE))
+        {
             walk.add_row_by_row(&oids::oid(root), IDENTIFY_ROWS);
         }
-        multi_device::ask_next_printer(&mut walk, 1);
-        // One row tells whether there are any.
+        multi_device::request_next_printer(&mut walk, 1);
+        // One row shows whether there are any alerts.
         walk.add_row_by_row(&oids::oid(oids::ALERT_CODE), 1);
+
         if !self.no_bulk {
             walk.add_row_by_row(&oids::oid(oids::CONSOLE_TEXT), CONSOLE_ROWS);
             walk.add_subtree(&oids::oid(oids::SUPPLY_ENTRY), &oids::oid(oids::SUPPLY_TYPE), SUPPLY_ROWS * 5);
             walk.set_wanted_rows(FIRST_CELLS);
         }
-        self.phase = Phase::Identify(Box::new(walk));
+        walk
     }
 
     /// Stops the columns that are no longer needed, given what is known about the device so far.
@@ -69,21 +84,24 @@ impl DeviceRead {
         if walk.scalars_are_done() && classify_answers(&self.answers) != DeviceClass::Printer {
             walk.stop(&[]);
         }
+
         if standard::device_row_is_known(&self.answers) && !walk.is_untouched(oids::HR_DEVICE_STATUS) {
             walk.stop(HR_DEVICE_ENTRY);
         }
         // The row limit would end the walk before a printer that follows many processors and disks.
-        if let Some(own) =
-            multi_device::first_printer_index(&self.answers).filter(|own| *own > u32::from(IDENTIFY_ROWS))
+        if let Some(index) = multi_device::first_printer_index(&self.answers)
+            && index > u32::from(IDENTIFY_ROWS)
         {
-            walk.skip_to(HR_DEVICE_ENTRY, own);
+            walk.skip_to(HR_DEVICE_ENTRY, index);
         }
+
         if standard::mac_is_known(&self.answers, self.plan.identifying_mac()) {
             walk.stop(IF_ENTRY);
         }
         if !walk.is_untouched(oids::ALERT_CODE) {
             walk.stop(oids::ALERT_CODE);
         }
+
         self.no_bulk |= !walk.uses_bulk();
         if self.no_bulk {
             // Without GETBULK, a later phase reads the columns of these tables side by side.
@@ -91,21 +109,22 @@ impl DeviceRead {
             walk.stop(oids::CONSOLE_TEXT);
             return;
         }
+
         match supply::cells_left(&self.answers, FIRST_CELLS.into()) {
             0 => walk.stop(oids::SUPPLY_ENTRY),
             left => walk.set_wanted_rows(u8::try_from(left).unwrap_or(MAX_CELLS)),
         }
     }
 
-    /// Starts prefetching after the first response of a first read, if that came from a printer that takes GETBULK.
+    /// Starts prefetching after the first response of a first read, if that came from a printer that supports GETBULK.
     pub(super) fn start_prefetch(&mut self) {
-        let (Some(hints), Phase::Identify(walk)) = (self.plan.model_hints.take(), &self.phase) else {
-            return;
-        };
+        let Some(hints) = self.plan.model_hints.take() else { return };
+        let Phase::Identify(walk) = &self.phase else { return };
         if self.no_bulk || !walk.scalars_are_done() || classify_answers(&self.answers) != DeviceClass::Printer
         {
             return;
         }
+
         let copy = || DeviceRead {
             plan: self.plan.clone(),
             patched: None,
@@ -128,15 +147,16 @@ impl DeviceRead {
         matches!(self.phase, Phase::Counters(_))
     }
 
+    /// Moves on from a phase that has no more requests.
     pub(super) fn advance(&mut self) {
         self.phase = match std::mem::replace(&mut self.phase, Phase::Done) {
             Phase::FrequentByGet(_) => self.patch(false),
             Phase::Occasional(_) => self.patch(true),
             Phase::Identify(_) if classify_answers(&self.answers) != DeviceClass::Printer => Phase::Done,
             Phase::Identify(_) if self.no_bulk && has_printer_mib(&self.answers) => {
-                let columns = supply::COLUMNS.iter().chain([&oids::CONSOLE_TEXT]);
-                let many: Vec<Oid> = columns.map(|root| oids::oid(root)).collect();
-                Phase::Supplies(Box::new(Walk::new(&[], &many, SUPPLY_ROWS, SUPPLY_REPETITIONS, false)))
+                let roots = supply::COLUMNS.iter().chain([&oids::CONSOLE_TEXT]);
+                let columns: Vec<Oid> = roots.map(|root| oids::oid(root)).collect();
+                Phase::Supplies(Box::new(Walk::new(&[], &columns, SUPPLY_ROWS, SUPPLY_REPETITIONS, false)))
             }
             Phase::Identify(_) | Phase::Supplies(_) => Phase::Vendor(Box::new(BatchGet::new(
                 wanted::vendor_oids(&self.answers),
@@ -149,12 +169,12 @@ impl DeviceRead {
             }
             Phase::Colors(_) => {
                 let columns = wanted::table_columns(&self.answers);
-                let fit = usize::from(MAX_CELLS) / columns.len().max(1);
-                let rows = u8::try_from(fit).unwrap_or(1).clamp(1, NAMED_REPETITIONS);
+                let rows_that_fit = usize::from(MAX_CELLS) / columns.len().max(1);
+                let rows = u8::try_from(rows_that_fit).unwrap_or(1).clamp(1, NAMED_REPETITIONS);
                 Phase::Tables(Box::new(Walk::new(&[], &columns, MAX_TABLE_ROWS, rows, !self.no_bulk)))
             }
             Phase::Tables(_) => {
-                let oids = wanted::fallback_oids(&self.answers, self.named);
+                let oids = wanted::fallback_oids(&self.answers, self.requested_device_ids);
                 Phase::Fallbacks(Box::new(Walk::new(&oids, &[], 0, 1, !self.no_bulk)))
             }
             Phase::Fallbacks(_) => {
@@ -180,6 +200,3 @@ impl DeviceRead {
         };
     }
 }
-
-const HR_DEVICE_ENTRY: &[u32] = &[1, 3, 6, 1, 2, 1, 25, 3, 2, 1];
-const IF_ENTRY: &[u32] = &[1, 3, 6, 1, 2, 1, 2, 2, 1];

@@ -11,6 +11,10 @@ use quire_snmp::{SnmpRequest, SnmpResponse, VarBind};
 use super::answers::{SnmpAnswers, has_value};
 use crate::mib::oids;
 
+// Values of error-status (RFC 3416 section 3).
+const TOO_BIG: u32 = 1;
+const NO_SUCH_NAME: u32 = 2;
+
 /// Instances in a short request: as many as in the probe, which the device did answer.
 const SHORT_BATCH: usize = 6;
 
@@ -18,29 +22,32 @@ const SHORT_BATCH: usize = 6;
 #[derive(Debug)]
 pub(crate) struct BatchGet {
     pending: VecDeque<Oid>,
-    asked: usize,
+    /// How many of the first `pending` instances were in the last request.
+    in_flight: usize,
+    /// Limit on the instances in one request.
     width: usize,
-    /// Among how many the first of `pending` was refused, so that it is asked alone; else 0.
-    refused: usize,
-    /// GETNEXT of what lies before each: an SNMPv1 GET fails as a whole when one instance is missing
-    /// (RFC 1157 section 4.1.2), GETNEXT does not.
+    /// The size of the batch in which the device refused the first of `pending`, which is now requested alone.
+    /// Otherwise 0.
+    refused_among: usize,
+    /// Send a GETNEXT of each instance's predecessor. An SNMPv1 GET fails as a whole if one instance is missing
+    /// (RFC 1157 section 4.1.2), and a GETNEXT does not.
     by_next: bool,
-    /// Something that was asked for is not there.
+    /// The device lacks at least one of the requested instances.
     pub(crate) missing: bool,
 }
 
 impl BatchGet {
-    /// For these instances, `width` at a time.
+    /// Requests these instances, `width` at a time.
     pub(crate) fn new(oids: Vec<Oid>, width: usize, by_next: bool) -> BatchGet {
-        BatchGet { pending: oids.into(), asked: 0, width, refused: 0, by_next, missing: false }
+        BatchGet { pending: oids.into(), in_flight: 0, width, refused_among: 0, by_next, missing: false }
     }
 
-    /// True where the last question was a long one: some devices are silent to those, and some lines lose long answers.
+    /// True if the last request was a long one. Some devices ignore those, and some links lose long responses.
     pub(crate) fn is_long(&self) -> bool {
-        self.asked > SHORT_BATCH
+        self.in_flight > SHORT_BATCH
     }
 
-    /// Asks for a few at a time from now on.
+    /// Requests only a few instances at a time from now on.
     pub(crate) fn shorten(&mut self) {
         self.width = SHORT_BATCH;
     }
@@ -50,13 +57,15 @@ impl BatchGet {
         self.by_next = false;
     }
 
-    /// The next question; `None` when nothing is left to ask.
+    /// The next request, or `None` when nothing is left.
     pub(crate) fn request(&mut self) -> Option<SnmpRequest> {
-        self.asked = self.pending.len().min(if self.refused > 0 { 1 } else { self.width });
-        if self.asked == 0 {
+        let width = if self.refused_among > 0 { 1 } else { self.width };
+        self.in_flight = self.pending.len().min(width);
+        if self.in_flight == 0 {
             return None;
         }
-        let oids = self.pending.iter().take(self.asked);
+
+        let oids = self.pending.iter().take(self.in_flight);
         Some(if self.by_next {
             SnmpRequest::GetNext(oids.map(predecessor).collect())
         } else {
@@ -64,41 +73,27 @@ impl BatchGet {
         })
     }
 
-    /// Takes the answer to the last question.
+    /// Handles the response to the last request.
     pub(crate) fn handle(&mut self, response: &SnmpResponse, answers: &mut SnmpAnswers) {
-        const TOO_BIG: u32 = 1;
-        const NO_SUCH_NAME: u32 = 2;
-        let refused = std::mem::take(&mut self.refused);
+        let refused_among = std::mem::take(&mut self.refused_among);
         if response.error_status != 0 {
-            let offender = (response.error_index as usize).checked_sub(1).filter(|at| *at < self.asked);
-            // SNMPv1 says which instance is missing; other devices name the first, whatever it is that they refuse.
-            let is_named = |at: usize| response.error_status == NO_SUCH_NAME && (self.by_next || at > 0);
-            match offender {
-                Some(at) if response.error_status != TOO_BIG && self.asked > 1 && !is_named(at) => {
-                    self.refused = self.asked;
-                    self.pending.swap(0, at);
-                }
-                Some(at) if response.error_status != TOO_BIG => {
-                    self.missing = true;
-                    let _dropped = self.pending.remove(at);
-                }
-                Some(_) | None if self.asked > 1 => self.width = self.asked / 2,
-                Some(_) | None => {
-                    self.missing = true;
-                    let _dropped = self.pending.pop_front();
-                }
-            }
+            self.handle_error(response);
             return;
         }
-        if refused > 0 {
-            self.width = refused / 2;
+        if refused_among > 0 {
+            // The instance is answered alone, so the batch was too large.
+            self.width = refused_among / 2;
         }
-        let wanted: Vec<Oid> = self.pending.drain(..self.asked.min(self.pending.len())).collect();
-        for (at, oid) in wanted.iter().enumerate() {
-            let fits = |varbind: &&VarBind| varbind.oid == *oid && has_value(&varbind.value);
-            // Where it should be, or else anywhere.
-            let found =
-                response.varbinds.get(at).filter(fits).or_else(|| response.varbinds.iter().find(fits));
+
+        let requested: Vec<Oid> = self.pending.drain(..self.in_flight.min(self.pending.len())).collect();
+        for (position, oid) in requested.iter().enumerate() {
+            let is_match = |varbind: &&VarBind| varbind.oid == *oid && has_value(&varbind.value);
+            // Look at the expected position first, then anywhere.
+            let found = response
+                .varbinds
+                .get(position)
+                .filter(is_match)
+                .or_else(|| response.varbinds.iter().find(is_match));
             match found {
                 Some(varbind) => answers.insert(varbind),
                 None => self.missing = true,
@@ -106,9 +101,31 @@ impl BatchGet {
         }
         answers.shrink_to_fit();
     }
+
+    fn handle_error(&mut self, response: &SnmpResponse) {
+        let offender = (response.error_index as usize).checked_sub(1).filter(|at| *at < self.in_flight);
+        // SNMPv1 says which instance is missing. Other devices blame the first, whatever it is that they refuse.
+        let is_reliable = |at: usize| response.error_status == NO_SUCH_NAME && (self.by_next || at > 0);
+
+        match offender {
+            Some(at) if response.error_status != TOO_BIG && self.in_flight > 1 && !is_reliable(at) => {
+                self.refused_among = self.in_flight;
+                self.pending.swap(0, at);
+            }
+            Some(at) if response.error_status != TOO_BIG => {
+                self.missing = true;
+                let _dropped = self.pending.remove(at);
+            }
+            Some(_) | None if self.in_flight > 1 => self.width = self.in_flight / 2,
+            Some(_) | None => {
+                self.missing = true;
+                let _dropped = self.pending.pop_front();
+            }
+        }
+    }
 }
 
-/// A name whose successor is `oid` where that exists: for `.0` the object, else the instance before.
+/// An OID whose successor is `oid`, if that exists: the object for instance `.0`, else the previous instance.
 pub(crate) fn predecessor(oid: &Oid) -> Oid {
     match oid.arcs().split_last() {
         Some((0, rest)) => oids::oid(rest),
@@ -126,27 +143,30 @@ mod tests {
     use crate::tests::faults::PRINTER;
     use crate::{DeviceRead, RequestMiss};
 
-    /// It may be the line that loses long answers. The vendor's objects are asked for at first, names and texts now and then.
+    /// The cause may also be a link that loses long responses. The eight reads cover both kinds of long GET: the
+    /// vendor's objects in the first read, and names and texts in a thorough one.
     #[test]
-    fn who_is_silent_to_long_questions_is_read_by_short_ones() {
+    fn device_that_ignores_long_gets_is_read_with_short_ones() {
         let text = PRINTER
             .replace("Test Printer", "Canon iR-ADV C5250 /P")
             .replace("1.3.6.1.4.1.99999.1", "1.3.6.1.4.1.1602.4.7");
-        let own = "1.3.6.1.4.1.1602.1.1.1.4.0|4|5.01\n1.3.6.1.4.1.1602.1.11.1.4.1.4.113|2|600\n";
-        let responder = MemoryResponder::parse(&format!("{text}{own}"));
-        let whole = responder.read(Via::SnmpV2c, None).0.reading;
-        assert_eq!(whole.as_ref().unwrap().counters.mono, Some(600));
+        let vendor_objects = "1.3.6.1.4.1.1602.1.1.1.4.0|4|5.01\n1.3.6.1.4.1.1602.1.11.1.4.1.4.113|2|600\n";
+        let responder = MemoryResponder::parse(&format!("{text}{vendor_objects}"));
+        let expected = responder.read(Via::SnmpV2c, None).0.reading;
+        assert_eq!(expected.as_ref().unwrap().counters.mono, Some(600));
+
         let mut plan = None;
         for _ in 0..8 {
             let mut read = DeviceRead::new(Via::SnmpV2c, plan);
             while let Some(request) = read.poll_request() {
-                let is_lost = matches!(&request, SnmpRequest::Get(names) if names.len() > SHORT_BATCH);
+                let is_lost = matches!(&request, SnmpRequest::Get(oids) if oids.len() > SHORT_BATCH);
                 read.handle(if is_lost { Err(RequestMiss::Silent) } else { Ok(responder.answer(&request)) });
             }
-            let finished = read.finish();
-            assert!(finished.complete);
-            assert_eq!(finished.reading, whole);
-            plan = Some(finished.plan);
+
+            let outcome = read.finish();
+            assert!(outcome.complete);
+            assert_eq!(outcome.reading, expected);
+            plan = Some(outcome.plan);
         }
     }
 }

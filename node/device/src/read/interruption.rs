@@ -1,32 +1,33 @@
-//! Causes of reads that are cut short, and what the next attempt leaves out so that the device is still read.
+//! Causes of interrupted reads, and what the next attempt leaves out so that the device is still read.
 //!
-//! Invariant: silence to a request for a counter or a supply never makes a later attempt leave anything out.
+//! Invariant: a timeout on a request for a counter or a supply never makes a later attempt leave anything out.
 
 use std::fmt;
 
 use super::{ReadOutcome, ReadPlan};
 use crate::read_plan::AlertPolicy;
 
-/// Attempts that end in the alerts before they are left out. One may be an outage that began just then.
+/// After this many attempts that end in the alerts, the alerts are left out. A single one may be an outage that began
+/// just then.
 const MAX_ALERT_STALLS: u8 = 2;
 
-/// Why a read was cut short, other than by plain SNMP silence.
+/// Why a read was interrupted, other than by a plain SNMP timeout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadInterruption {
-    /// The agent fell silent in prtAlertTable.
+    /// The agent stopped answering in prtAlertTable.
     Alerts,
     /// The agent ignores more objects than a read may go without.
     IgnoredObjects,
     /// A page that a profile requested got no response.
     WebServer,
-    /// No browser had time for a profile's page.
+    /// No browser was free for a profile's page.
     Browser,
     /// A profile ran out of time.
     TimeLimit,
 }
 
 impl ReadInterruption {
-    /// True if an immediate repeat would cost much and most likely end the same way.
+    /// True if an immediate retry would be expensive and most likely end the same way.
     pub fn is_costly(self) -> bool {
         matches!(self, Self::IgnoredObjects | Self::Browser | Self::TimeLimit)
     }
@@ -48,7 +49,7 @@ impl fmt::Display for ReadInterruption {
     }
 }
 
-/// How the attempts at one device have ended since the last one that nothing interrupted.
+/// How the attempts to read one device have ended since the last uninterrupted one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct InterruptionHistory {
     attempts: u8,
@@ -57,7 +58,7 @@ pub struct InterruptionHistory {
 }
 
 impl InterruptionHistory {
-    /// Records an attempt. One that heard nothing changes nothing.
+    /// Records an attempt. One that got no response changes nothing.
     pub fn record(&mut self, outcome: &ReadOutcome) {
         if outcome.complete && outcome.interruption.is_none() {
             *self = InterruptionHistory::default();

@@ -1,16 +1,16 @@
 //! The sans-IO state machine of one SNMP read: which requests to send, in which order, and when to stop.
 //!
-//! A full read asks for identity, counters and the first supplies (one GETBULK), the remaining supplies (one
-//! more, sized by their number as known by then), the vendor's objects (one or two GETs), and whatever is
-//! still open. OIDs take most of the bytes, so the supplies table is requested by a single OID, and values
-//! from the probe are not requested again. The result includes a [`ReadPlan`]. The next read requests only
-//! the instances that may change, and starts over in full if one of them is gone or the device turns out to
-//! be another.
+//! A full read requests identity, counters and the first supplies (one GETBULK), the remaining supplies (one more,
+//! sized by their number as known by then), the vendor's objects (one or two GETs), and whatever is still missing.
+//! OIDs take most of the bytes, so the supplies table is requested by a single OID, and values from the probe are not
+//! requested again. The result includes a [`ReadPlan`]. The next read requests only the instances that may change, and
+//! starts over in full if one of them is gone or the device turns out to be a different one.
 //!
-//! `full` has the phases of a full read, and `wanted` the objects of each. `walk`, `get` and `alert_scan` build the requests, `answers`
-//! stores the values, `driver` runs a read over the network, and `usm_lockout` keeps SNMPv3 users from being locked out.
+//! `full` has the phases of a full read, and `wanted` the objects of each. `walk`, `get` and `alert_scan` build the
+//! requests, `answers` stores the values, `driver` runs a read over the network, and `usm_lockout` keeps SNMPv3 users
+//! from being locked out.
 //!
-//! Invariant: an unanswered request never makes an object absent. It is made again in another form, or `recovery`
+//! Invariant: an unanswered request never makes an object absent. Either it is repeated in another form, or `recovery`
 //! shows that the device ignores the object, or the read is incomplete.
 
 mod alert_scan;
@@ -45,11 +45,11 @@ use crate::read_plan::lazy_answers::{LazyAnswers, UndecodedResponses};
 use crate::read_plan::{AlertPolicy, PatchOutcome};
 use crate::script::{MatchSubject, ProfileSet};
 
-/// The most questions of one read: 4 to 6 are usual, GETNEXT over 14 supplies takes about 30, and over a vendor's table of
-/// counters up to `MAX_TABLE_ROWS` more. At the bound the read ends with what is known and is not complete.
+/// Limit on the requests of one read. 4 to 6 are usual. GETNEXT over 14 supplies takes about 30, and over a vendor's
+/// table of counters up to `MAX_TABLE_ROWS` more. At the limit, the read ends with what it has and is incomplete.
 pub const MAX_REQUESTS: usize = 384;
 
-/// Instances in one GET: at about 30 octets each on the wire 40 stay below an Ethernet frame of 1,500.
+/// Instances in one GET. At about 30 bytes each on the wire, 40 fit an Ethernet frame of 1,500.
 pub(crate) const GET_WIDTH: usize = 40;
 /// Maximum number of supply cells in one response: at about 24 bytes each they fill an Ethernet frame of
 /// 1,500.
@@ -58,11 +58,11 @@ pub(crate) const MAX_CELLS: u8 = 50;
 /// Why a request got no response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RequestMiss {
-    /// Nothing came, retries included.
+    /// No response arrived, retries included.
     Silent,
     /// The device or the network refused: wrong credential, ICMP unreachable.
     Refused,
-    /// The device is there, and silent to the SNMPv3 user ([`SnmpError::Ignored`](crate::snmp::Failure::Ignored)).
+    /// The device is reachable, but does not answer the SNMPv3 user ([`quire_snmp::SnmpError::Ignored`]).
     Ignored,
     /// The device does not know the SNMPv3 user: an administrator deleted it, or the device is starting.
     UnknownUser,
@@ -71,18 +71,18 @@ pub enum RequestMiss {
 /// The result of a read.
 #[derive(Clone, Debug)]
 pub struct ReadOutcome {
-    /// `None`: not a printer; or nothing heard at all, when not `complete`. Behind a pointer, because a task that reads has room
-    /// for its end from the beginning.
+    /// `None` if the device is not a printer or, in an incomplete read, did not answer at all. Boxed, because a
+    /// reading task reserves space for its result from the start.
     pub reading: Option<Box<Reading>>,
     /// For the next read.
     pub plan: ReadPlan,
-    /// False if the device stopped answering, a script ran out of time, or the bound was reached. Only the
-    /// identity in the reading may then be used, and the plan must not be kept.
+    /// False if the device stopped answering, a script timed out, or [`MAX_REQUESTS`] was reached. Only the identity
+    /// in the reading may then be used, and the plan must not be kept.
     pub complete: bool,
-    /// What cut the read short, if more is known than that SNMP fell silent. In a complete read: why a profile
-    /// was skipped.
+    /// What interrupted the read, if more is known than that SNMP timed out. In a complete read: why a profile was
+    /// skipped.
     pub interruption: Option<ReadInterruption>,
-    /// Why a device that is known to be there rejected the SNMPv3 user.
+    /// Why a device that is known to be reachable rejected the SNMPv3 user.
     pub usm_rejection: Option<RequestMiss>,
     /// A profile failed, or the device ignores a request: values are missing, or come from another source than usual.
     pub profile_failed: bool,
@@ -92,14 +92,15 @@ pub struct ReadOutcome {
     pub(crate) answers: LazyAnswers,
 }
 
-/// Whatever is large in it stands behind a pointer: very many reads wait in the first phase.
+/// The step that a read is in. Large payloads are boxed, because very many reads wait in the first phase.
 #[derive(Debug)]
 enum Phase {
     /// The frequent instances, in one GETBULK.
     Frequent,
+    /// The frequent instances, by exact GETs.
     FrequentByGet(Box<BatchGet>),
     Occasional(Box<BatchGet>),
-    /// The occasional instances by prepared requests, of which this many have been answered.
+    /// The occasional instances, by prepared requests. Holds the number of requests that have been answered.
     Prepared(usize),
     Identify(Box<Walk>),
     Supplies(Box<Walk>),
@@ -107,16 +108,22 @@ enum Phase {
     Colors(Box<BatchGet>),
     Tables(Box<Walk>),
     Fallbacks(Box<Walk>),
-    /// The current localizations and the first character set, where a text needs them.
+    /// The current localizations and the first character set, if a text needs them.
     Localizations(Box<Walk>),
     Charsets(Box<BatchGet>),
     /// See [`standard::counters_to_reread`].
     Counters(Box<BatchGet>),
-    /// The rows of prtAlertTable, where there are any.
+    /// The rows of prtAlertTable, if there are any.
     Alerts(Box<AlertScan>),
-    /// The last request of the phase inside got no answer.
-    Recovering(Box<(Recovery, Phase)>),
+    Recovering(Box<SuspendedPhase>),
     Done,
+}
+
+/// A phase whose last request timed out, and the recovery of that request.
+#[derive(Debug)]
+struct SuspendedPhase {
+    recovery: Recovery,
+    phase: Phase,
 }
 
 /// One read in progress.
@@ -124,46 +131,48 @@ enum Phase {
 pub struct DeviceRead {
     via: Via,
     plan: ReadPlan,
-    /// It goes by the plan, and has not started over.
+    /// The read follows the plan, and has not started over.
     planned: bool,
-    /// What the plan made of it.
+    /// The last reading, patched with the values of this planned read.
     patched: Option<Box<Reading>>,
     answers: SnmpAnswers,
     undecoded: Option<Box<UndecodedResponses>>,
     phase: Phase,
     prefetch: Option<Box<Prefetch>>,
-    asked: u16,
+    request_count: u16,
     /// See [`Recovery::ignored`].
     ignored: u8,
-    heard: bool,
-    retried: bool,
-    /// GETBULK brings nothing here, or silence; the plan remembers it.
+    /// The device has answered at least one request.
+    has_response: bool,
+    retried_without_bulk: bool,
+    /// GETBULK returns nothing or times out on this device. The plan remembers this.
     no_bulk: bool,
     complete: bool,
     interruption: Option<ReadInterruption>,
-    /// IEEE 1284 ids were asked for.
-    named: bool,
-    /// Whether the alerts are those that the plan knows, as far as this read has looked.
-    same_alerts: Option<bool>,
+    /// The identification walk includes the IEEE 1284 ids.
+    requested_device_ids: bool,
+    /// Whether the alerts are still those that the plan knows. `None` if this read has not checked.
+    alerts_unchanged: Option<bool>,
     /// See [`AlertPolicy::OmitOnce`].
     omits_alerts: bool,
 }
 
 impl DeviceRead {
-    /// A read over `via`, with what an earlier one learnt, understood with the profiles that ship.
-    pub fn new(via: Via, hint: Option<ReadPlan>) -> DeviceRead {
-        DeviceRead::with_profiles(via, hint, ProfileSet::default())
+    /// Starts a read over `via` with the built-in profiles, and with the plan from an earlier read if there is one.
+    pub fn new(via: Via, last_plan: Option<ReadPlan>) -> DeviceRead {
+        DeviceRead::with_profiles(via, last_plan, ProfileSet::default())
     }
 
     /// Like `new`, with these profiles. Discards what was learnt with other profiles.
-    pub fn with_profiles(via: Via, hint: Option<ReadPlan>, profiles: ProfileSet) -> DeviceRead {
-        let mut plan = hint.unwrap_or_default();
+    pub fn with_profiles(via: Via, last_plan: Option<ReadPlan>, profiles: ProfileSet) -> DeviceRead {
+        let mut plan = last_plan.unwrap_or_default();
         plan.check_profiles(&profiles);
         let omits_alerts = plan.alert_policy == AlertPolicy::OmitOnce;
         if omits_alerts {
             plan.alert_policy = AlertPolicy::Read;
         }
-        // It may have been a packet that was lost: a read in full tries GETBULK again.
+
+        // The cause may have been a lost packet, so a full read tries GETBULK again.
         let no_bulk = plan.no_bulk && !plan.is_expired() || via == Via::SnmpV1;
         let mut read = DeviceRead {
             via,
@@ -174,21 +183,22 @@ impl DeviceRead {
             undecoded: None,
             phase: Phase::Frequent,
             prefetch: None,
-            asked: 0,
+            request_count: 0,
             ignored: 0,
-            heard: false,
-            retried: false,
+            has_response: false,
+            retried_without_bulk: false,
             no_bulk,
             complete: true,
             interruption: None,
-            named: false,
-            same_alerts: None,
+            requested_device_ids: false,
+            alerts_unchanged: None,
             omits_alerts,
         };
+
         if !read.planned {
             read.start_over();
         } else if no_bulk || !read.plan.has_bulk() {
-            read.phase = read.get_phase();
+            read.phase = read.frequent_by_get_phase();
         }
         read
     }
@@ -200,23 +210,20 @@ impl DeviceRead {
         Phase::Alerts(Box::new(AlertScan::new(!self.no_bulk, self.via == Via::SnmpV1)))
     }
 
-    /// All else is known: a table that silences the device costs its alerts, not its counters. Alerts that a
-    /// planned read knows hold until the device says otherwise.
+    /// Ends a read that has everything but the alerts. A table that makes the device stop answering thus costs its
+    /// alerts, not its counters. Alerts that a planned read already knows remain until the device reports otherwise.
     fn end_without_alerts(&mut self) -> Phase {
         let skips = !self.planned || self.plan.known_alerts().is_empty();
         self.plan.alert_policy = if skips { AlertPolicy::Skip } else { AlertPolicy::Read };
         Phase::Done
     }
 
-    fn get_phase(&self) -> Phase {
-        Phase::FrequentByGet(Box::new(BatchGet::new(
-            self.plan.frequent_oids().cloned().collect(),
-            GET_WIDTH,
-            false,
-        )))
+    fn frequent_by_get_phase(&self) -> Phase {
+        let oids = self.plan.frequent_oids().cloned().collect();
+        Phase::FrequentByGet(Box::new(BatchGet::new(oids, GET_WIDTH, false)))
     }
 
-    /// The next question, prepared where it was asked before; `None` when the read has finished.
+    /// Like [`DeviceRead::poll_request`], but returns the plan's already encoded request if there is one.
     pub fn poll_question(&mut self) -> Option<AnyRequest> {
         let prepared = if let Phase::Prepared(answered) = self.phase {
             self.plan.occasional_request(answered, GET_WIDTH)
@@ -225,20 +232,25 @@ impl DeviceRead {
         } else {
             None
         };
-        if let Some(prepared) = prepared.filter(|_| usize::from(self.asked) < MAX_REQUESTS) {
-            self.asked += 1;
+
+        if let Some(prepared) = prepared
+            && usize::from(self.request_count) < MAX_REQUESTS
+        {
+            self.request_count += 1;
             return Some(AnyRequest::Prepared(prepared));
         }
         self.poll_request().map(AnyRequest::Plain)
     }
 
-    /// The next question; `None` when the read has finished.
+    /// The next request, or `None` when the read has finished.
     pub fn poll_request(&mut self) -> Option<SnmpRequest> {
         if let Some(request) = self.prefetch.as_mut().and_then(|prefetch| prefetch.next_request()) {
-            self.asked += 1;
+            self.request_count += 1;
             return Some(request);
         }
-        // Each pass counts as a request, so `MAX_REQUESTS` ends the loop.
+
+        // Handle the requests that the prefetched responses answer. Each counts towards `MAX_REQUESTS`, which ends the
+        // loop.
         loop {
             let request = self.phase_request()?;
             if self.is_rereading_counters() {
@@ -251,6 +263,7 @@ impl DeviceRead {
         }
     }
 
+    /// The current phase's next request. Advances through the phases that have none left.
     fn phase_request(&mut self) -> Option<SnmpRequest> {
         loop {
             let request = match &mut self.phase {
@@ -267,41 +280,50 @@ impl DeviceRead {
                 Phase::Identify(walk) | Phase::Supplies(walk) => walk.request(),
                 Phase::Tables(walk) | Phase::Fallbacks(walk) | Phase::Localizations(walk) => walk.request(),
                 Phase::Alerts(scan) => scan.request(&self.answers),
-                Phase::Recovering(recovering) => Some(recovering.0.request()),
+                Phase::Recovering(suspended) => Some(suspended.recovery.request()),
                 Phase::Done => return None,
             };
-            if request.is_some() && usize::from(self.asked) >= MAX_REQUESTS {
-                // The alerts come last, and a part of them is no reason to discard the counters.
+            let Some(request) = request else {
+                self.advance();
+                continue;
+            };
+
+            if usize::from(self.request_count) >= MAX_REQUESTS {
+                // The alerts come last, and incomplete alerts are no reason to discard the counters.
                 self.complete &= matches!(self.phase, Phase::Alerts(_));
                 self.phase = Phase::Done;
                 return None;
             }
-            if request.is_some() {
-                self.asked += 1;
-                return request;
-            }
-            self.advance();
+
+            self.request_count += 1;
+            return Some(request);
         }
     }
 
-    /// Takes the answer to the last question, or that there is none.
+    /// Handles the response to the last request, or the reason why there is none.
     pub fn handle(&mut self, answer: Result<SnmpResponse, RequestMiss>) {
         if matches!(self.phase, Phase::Recovering(_)) {
             return self.handle_recovery(answer);
         }
-        if let (Ok(_) | Err(RequestMiss::Silent), Some(prefetch)) = (&answer, &mut self.prefetch)
+
+        let is_response_or_timeout = matches!(answer, Ok(_) | Err(RequestMiss::Silent));
+        if is_response_or_timeout
+            && let Some(prefetch) = &mut self.prefetch
             && prefetch.handle(answer.as_ref().ok())
         {
             return;
         }
-        if let (Ok(_) | Err(RequestMiss::Silent), Phase::Prepared(answered)) = (&answer, &self.phase) {
-            // Not as expected: the general way goes on from here.
-            let mut fetch =
-                BatchGet::new(self.plan.occasional_oids().split_off(*answered * GET_WIDTH), GET_WIDTH, false);
+
+        if is_response_or_timeout && let Phase::Prepared(answered) = self.phase {
+            // The prepared request did not get the expected response, so the general path continues from here.
+            let remaining = self.plan.occasional_oids().split_off(answered * GET_WIDTH);
+            let mut fetch = BatchGet::new(remaining, GET_WIDTH, false);
+            // The batch must know the request that `answer` belongs to.
             fetch.request();
             self.phase = Phase::Occasional(Box::new(fetch));
-            self.decode();
+            self.decode_responses();
         }
+
         match answer {
             Ok(response) if matches!(self.phase, Phase::Frequent) => self.handle_frequent(response),
             Ok(response) => self.handle_response(&response),
@@ -310,16 +332,18 @@ impl DeviceRead {
         }
     }
 
-    /// Takes the answer to the last question, which was prepared, where it is just what that expects.
+    /// Handles a response to a prepared request that holds exactly the expected OIDs. This is the fast path.
     pub fn handle_expected(&mut self, answer: MatchedVarBinds) {
-        let due = self.plan.checks_alerts();
+        let alerts_due = self.plan.checks_alerts();
         if matches!(self.phase, Phase::Frequent) {
-            self.same_alerts = self.plan.check_watched(&answer);
+            self.alerts_unchanged = self.plan.check_watched(&answer);
             let watched = self.plan.watched_positions();
             self.undecoded =
                 Some(Box::new(UndecodedResponses { frequent: answer, watched, occasional: Vec::new() }));
-        } else if let (Phase::Prepared(answered), Some(heard)) = (&mut self.phase, &mut self.undecoded) {
-            heard.occasional.push(answer);
+        } else if let Phase::Prepared(answered) = &mut self.phase
+            && let Some(responses) = &mut self.undecoded
+        {
+            responses.occasional.push(answer);
             *answered += 1;
             if self.plan.occasional_request(*answered, GET_WIDTH).is_some() {
                 return;
@@ -327,73 +351,90 @@ impl DeviceRead {
         } else {
             return self.handle(Ok(answer.decode()));
         }
-        self.heard = true;
-        let Some(heard) = &self.undecoded else { return };
-        let thorough = !heard.occasional.is_empty();
-        let patched = self.plan.patch_expected(&heard.frequent, &heard.occasional);
-        if matches!(patched, PatchOutcome::NeedsThorough)
+        self.has_response = true;
+
+        let Some(responses) = &self.undecoded else { return };
+        let thorough = !responses.occasional.is_empty();
+        let outcome = self.plan.patch_expected(&responses.frequent, &responses.occasional);
+        if matches!(outcome, PatchOutcome::NeedsThorough)
             && self.plan.occasional_request(0, GET_WIDTH).is_some()
         {
             self.phase = Phase::Prepared(0);
             return;
         }
-        self.phase = self.after_patch(patched, due, thorough);
+
+        self.phase = self.after_patch(outcome, alerts_due, thorough);
         if !matches!(self.phase, Phase::Done) {
-            self.decode();
+            self.decode_responses();
         }
     }
 
-    /// Decodes what was heard, because more is to be asked beside it; what is read anew asks for all of it again.
-    fn decode(&mut self) {
-        if let Some(heard) = self.undecoded.take().filter(|_| self.planned) {
-            heard.decode_into(&mut self.answers);
+    /// Moves the undecoded responses into `answers`, because more values are about to join them. A read that has started
+    /// over drops them, since it requests everything again.
+    fn decode_responses(&mut self) {
+        if let Some(responses) = self.undecoded.take()
+            && self.planned
+        {
+            responses.decode_into(&mut self.answers);
         }
     }
 
-    /// What is known now.
+    /// Ends the read with the values received so far.
     pub fn finish(mut self) -> ReadOutcome {
         if !matches!(self.phase, Phase::Done) {
             self.complete = false;
         }
-        if self.planned {
-            let subject = self.plan.subject();
-            let mut reading = self.patched;
-            reading.iter_mut().for_each(|reading| self.plan.add_alert_conditions(reading));
-            let fresh = LazyAnswers::new(self.answers, self.undecoded);
-            let (plan, complete) = (self.plan, self.complete);
-            return ReadOutcome {
-                reading,
-                profile_failed: plan.ignores_objects,
-                plan,
-                complete,
-                interruption: self.interruption,
-                usm_rejection: None,
-                subject,
-                answers: fresh,
-            };
+
+        if self.planned { self.finish_planned() } else { self.finish_full() }
+    }
+
+    fn finish_planned(self) -> ReadOutcome {
+        let subject = self.plan.subject();
+        let mut reading = self.patched;
+        if let Some(reading) = &mut reading {
+            self.plan.add_alert_conditions(reading);
         }
+
+        ReadOutcome {
+            reading,
+            profile_failed: self.plan.ignores_objects,
+            plan: self.plan,
+            complete: self.complete,
+            interruption: self.interruption,
+            usm_rejection: None,
+            subject,
+            answers: LazyAnswers::new(self.answers, self.undecoded),
+        }
+    }
+
+    /// Builds the reading from the answers and, if the read is complete, learns a new plan from it.
+    fn finish_full(mut self) -> ReadOutcome {
         self.plan.model_hints = None;
-        if let Some(prefetch) = self.prefetch.filter(|_| self.complete) {
+        if let Some(prefetch) = self.prefetch.take()
+            && self.complete
+        {
             prefetch.finish();
         }
-        let several = MultiDevice::split_off(&mut self.answers).map(Arc::new);
-        let subject = match &several {
-            Some(several) if several.is_server() => Arc::default(),
+
+        let devices = MultiDevice::split_off(&mut self.answers).map(Arc::new);
+        let subject = match &devices {
+            Some(devices) if devices.is_server() => Arc::default(),
             Some(_) | None => self.answers.subject().clone(),
         };
         let reading = standard::reading(&self.answers, self.via, self.plan.identifying_mac()).map(Box::new);
+
         let mut plan = match &reading {
             Some(reading) if self.complete => {
                 let mut plan = ReadPlan::learn(&self.answers, reading, subject.clone());
                 plan.inherit_from(&self.plan, reading);
-                plan.multi_device = several;
+                plan.multi_device = devices;
                 plan.ignores_objects = self.ignored > 0;
                 plan
             }
             Some(_) | None => self.plan,
         };
         plan.no_bulk = self.no_bulk && self.via != Via::SnmpV1;
-        let fresh = LazyAnswers::new(self.answers, None);
+
         ReadOutcome {
             reading,
             plan,
@@ -402,12 +443,12 @@ impl DeviceRead {
             usm_rejection: None,
             profile_failed: self.ignored > 0,
             subject,
-            answers: fresh,
+            answers: LazyAnswers::new(self.answers, None),
         }
     }
 
     fn handle_response(&mut self, response: &SnmpResponse) {
-        self.heard = true;
+        self.has_response = true;
         match &mut self.phase {
             Phase::FrequentByGet(fetch) | Phase::Occasional(fetch) => {
                 fetch.handle(response, &mut self.answers);
@@ -436,43 +477,51 @@ impl DeviceRead {
     }
 
     /// Handles the response to the one GETBULK of a planned read. Falls back to GETs if it holds other OIDs.
-    fn handle_frequent(&mut self, response: SnmpResponse) {
-        self.heard = true;
-        let mut response = response;
-        self.same_alerts = self.plan.take_watched(&mut response.varbinds);
-        let mut came = response.varbinds.iter();
-        let expected =
-            |oid: &Oid| came.next().is_some_and(|varbind| varbind.oid == *oid && has_value(&varbind.value));
-        if response.error_status != 0 || !self.plan.frequent_oids().all(expected) {
-            (self.plan.exact, self.same_alerts) = (true, None);
-            self.phase = self.get_phase();
+    fn handle_frequent(&mut self, mut response: SnmpResponse) {
+        self.has_response = true;
+        self.alerts_unchanged = self.plan.take_watched(&mut response.varbinds);
+
+        let mut received = response.varbinds.iter();
+        let is_next = |oid: &Oid| {
+            received.next().is_some_and(|varbind| varbind.oid == *oid && has_value(&varbind.value))
+        };
+        if response.error_status != 0 || !self.plan.frequent_oids().all(is_next) {
+            self.plan.uses_exact_gets = true;
+            self.alerts_unchanged = None;
+            self.phase = self.frequent_by_get_phase();
             return;
         }
-        let often = self.plan.frequent_oids().count();
+
+        let frequent_count = self.plan.frequent_oids().count();
         self.answers = SnmpAnswers::with_profiles(self.answers.profiles().clone());
-        response.varbinds.iter().take(often).for_each(|varbind| self.answers.insert(varbind));
+        for varbind in response.varbinds.iter().take(frequent_count) {
+            self.answers.insert(varbind);
+        }
         self.phase = self.patch(false);
     }
 
-    /// Makes the reading of what a planned read brought; `thorough`: of all that it can ask for.
+    /// Patches the last reading with the values of a planned read, and returns the next phase. `thorough` says whether
+    /// they include the occasional instances.
     fn patch(&mut self, thorough: bool) -> Phase {
-        let due = self.plan.checks_alerts();
-        let patched = self.plan.patch(&self.answers, thorough);
-        self.after_patch(patched, due, thorough)
+        let alerts_due = self.plan.checks_alerts();
+        let outcome = self.plan.patch(&self.answers, thorough);
+        self.after_patch(outcome, alerts_due, thorough)
     }
 
-    /// The phase that follows patching. `due` says whether the alerts were due for a check.
-    fn after_patch(&mut self, patched: PatchOutcome, due: bool, thorough: bool) -> Phase {
-        match patched {
+    /// The phase that follows patching. `alerts_due` says whether the alerts were due for a check.
+    fn after_patch(&mut self, outcome: PatchOutcome, alerts_due: bool, thorough: bool) -> Phase {
+        match outcome {
             PatchOutcome::Reading(reading) => {
-                let ails = !reading.conditions.is_empty() || reading.status == Some(Status::Stopped);
+                let has_problem = !reading.conditions.is_empty() || reading.status == Some(Status::Stopped);
                 self.patched = Some(reading);
-                // As far as they were watched; else when they are due, or something is wrong since the last read.
-                let other = match self.same_alerts {
-                    Some(same) => !same,
-                    None => due || thorough && ails && !self.plan.skips_alerts(),
+
+                // Watched alerts are read if they changed. Others are read if they are due, or if a thorough read finds
+                // a problem.
+                let reads_alerts = match self.alerts_unchanged {
+                    Some(unchanged) => !unchanged,
+                    None => alerts_due || thorough && has_problem && !self.plan.skips_alerts(),
                 };
-                if other { self.alerts_phase() } else { Phase::Done }
+                if reads_alerts { self.alerts_phase() } else { Phase::Done }
             }
             PatchOutcome::NeedsThorough => {
                 Phase::Occasional(Box::new(BatchGet::new(self.plan.occasional_oids(), GET_WIDTH, false)))
@@ -484,15 +533,21 @@ impl DeviceRead {
         }
     }
 
-    /// A device that was just heard of may choke on GETBULK alone (some never answer a large one), and so may one that did
-    /// before: one second chance with GETNEXT. Another with a plan that stays silent from the start is off or asleep.
+    /// Handles a timeout.
+    ///
+    /// A device that has just answered may fail on GETBULK alone (some never answer a large one), and so may one that
+    /// failed on it before. These get one retry with GETNEXT. Any other device that has a plan and is silent from the
+    /// start is off or asleep.
     fn handle_silence(&mut self) {
-        // Before its first answer, a full read has only the values of the probe.
+        // Before its first response, a full read has only the values of the probe.
         let was_probed = !self.planned && self.answers.first(&[]).is_some();
-        let is_there =
-            self.heard || was_probed || self.plan.ignores_objects || self.planned && self.plan.exact;
-        let suspect = is_there || self.plan.is_empty() || self.plan.no_bulk;
-        let retry = !self.retried && !self.no_bulk && suspect;
+        let is_reachable = self.has_response
+            || was_probed
+            || self.plan.ignores_objects
+            || self.planned && self.plan.uses_exact_gets;
+        let may_fail_on_bulk = is_reachable || self.plan.is_empty() || self.plan.no_bulk;
+        let retry = !self.retried_without_bulk && !self.no_bulk && may_fail_on_bulk;
+
         match &mut self.phase {
             Phase::Identify(walk)
             | Phase::Supplies(walk)
@@ -503,7 +558,7 @@ impl DeviceRead {
             {
                 walk.disable_bulk();
                 self.no_bulk = true;
-                self.retried = true;
+                self.retried_without_bulk = true;
                 self.prune_walk();
             }
             Phase::FrequentByGet(fetch)
@@ -511,7 +566,7 @@ impl DeviceRead {
             | Phase::Vendor(fetch)
             | Phase::Colors(fetch)
             | Phase::Counters(fetch)
-                if self.heard && fetch.is_long() =>
+                if self.has_response && fetch.is_long() =>
             {
                 fetch.shorten();
             }
@@ -522,7 +577,7 @@ impl DeviceRead {
             }
             Phase::Frequent | Phase::Prepared(_) | Phase::Recovering(_) => self.give_up(),
             Phase::Done => {}
-            _ if is_there => self.start_recovery(),
+            _ if is_reachable => self.start_recovery(),
             _ => self.give_up(),
         }
     }
@@ -532,30 +587,34 @@ impl DeviceRead {
             fetch.use_get();
         }
         let Some(missed) = self.phase_request() else { return self.give_up() };
-        let recovery = match self.is_reading_alerts() {
-            true => Recovery::whole(missed),
-            false => Recovery::by_name(missed, self.ignored),
+        let recovery = if self.is_reading_alerts() {
+            Recovery::whole(missed)
+        } else {
+            Recovery::by_name(missed, self.ignored)
         };
-        // It would answer the liveness request from earlier responses.
+
+        // The prefetch would answer the liveness request from earlier responses.
         self.prefetch = None;
         let phase = std::mem::replace(&mut self.phase, Phase::Done);
-        self.phase = Phase::Recovering(Box::new((recovery, phase)));
+        self.phase = Phase::Recovering(Box::new(SuspendedPhase { recovery, phase }));
     }
 
     fn handle_recovery(&mut self, answer: Result<SnmpResponse, RequestMiss>) {
-        let Phase::Recovering(recovering) = &mut self.phase else { return };
-        let (recovery, phase) = &mut **recovering;
+        let Phase::Recovering(suspended) = &mut self.phase else { return };
+        let SuspendedPhase { recovery, phase } = &mut **suspended;
         let outcome = match &answer {
             Ok(_) | Err(RequestMiss::Silent) => recovery.handle(answer.as_ref().ok()),
             Err(_) => Some(RecoveryOutcome::Silent),
         };
         let Some(outcome) = outcome else { return };
+
         self.ignored = self.ignored.max(recovery.ignored());
         self.phase = std::mem::replace(phase, Phase::Done);
         if self.planned && self.ignored > 0 {
-            // A full read follows, whose plan then keeps to exact GETs.
+            // A full read follows, whose plan then uses exact GETs.
             self.plan.invalidate();
         }
+
         match outcome {
             RecoveryOutcome::Answered(response) => self.handle_response(&response),
             RecoveryOutcome::Ignored if self.is_reading_alerts() => self.phase = self.end_without_alerts(),
@@ -574,6 +633,7 @@ impl DeviceRead {
         if matches!(self.phase, Phase::Vendor(_) | Phase::Colors(_) | Phase::Tables(_)) {
             colorants::forget_unconfirmed(&mut self.answers);
         }
+
         self.complete = false;
         self.prefetch = None;
         self.phase = Phase::Done;

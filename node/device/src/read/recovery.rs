@@ -1,7 +1,7 @@
-//! Recovery from an unanswered request: tells a device that has fallen silent from one that ignores an object.
+//! Recovery from a timeout: distinguishes a device that has stopped answering from one that ignores an object.
 //!
-//! A liveness request follows every miss. If that is missed too, the device is silent. Otherwise the request is
-//! repeated, one name at a time.
+//! A liveness request follows every missed request. If that is missed too, the device is silent. Otherwise the request
+//! is repeated, one name (OID) at a time.
 //!
 //! Invariant: a name counts as ignored only after [`MISSES_TO_IGNORE`] misses, each between two answers. One
 //! outage, however long or short, can therefore never make an object absent.
@@ -11,9 +11,9 @@ use quire_snmp::{SnmpRequest, SnmpResponse, SnmpValue, VarBind};
 
 use crate::mib::oids;
 
-/// With 30 % loss each way, one request in 6,000 is missed so often by chance.
+/// With 30 % loss each way, one request in 6,000 is missed this often by chance.
 const MISSES_TO_IGNORE: u8 = 4;
-/// Several cursors of a walk may lead to the same object, so an ignored GET counts as so many ignored GETNEXTs.
+/// Several cursors of a walk may lead to the same object, so an ignored GET counts as this many ignored GETNEXTs.
 const CURSORS_PER_OBJECT: u8 = 4;
 /// The limit for one read or script run: three objects. Each costs several timeouts.
 pub(crate) const MAX_IGNORED: u8 = 3 * CURSORS_PER_OBJECT;
@@ -28,7 +28,7 @@ pub(crate) fn liveness_request() -> SnmpRequest {
 pub(crate) enum RecoveryOutcome {
     /// The response to the request. An ignored name has no value in it.
     Answered(SnmpResponse),
-    /// The device is there, and ignores the whole request or too many names.
+    /// The device is reachable, but ignores the whole request or too many names.
     Ignored,
     /// The device does not answer at all.
     Silent,
@@ -41,8 +41,9 @@ pub(crate) struct Recovery {
     by_name: bool,
     /// The values of the names that are done.
     varbinds: Vec<VarBind>,
-    /// Of the current name, or of the whole request.
+    /// How often the current name, or the whole request, has been missed.
     misses: u8,
+    /// The next request, or the one in flight, is the liveness request.
     checks_liveness: bool,
     ignored: u8,
 }
@@ -60,7 +61,7 @@ impl Recovery {
         }
     }
 
-    /// Repeats a GET or GETNEXT name by name, going on from an earlier [`Recovery::ignored`].
+    /// Repeats a GET or GETNEXT name by name. `ignored` continues the count from an earlier [`Recovery::ignored`].
     pub(crate) fn by_name(missed: SnmpRequest, ignored: u8) -> Recovery {
         let (by_name, misses) = match &missed {
             SnmpRequest::Get(oids) | SnmpRequest::GetNext(oids) => (true, u8::from(oids.len() == 1)),
@@ -69,12 +70,11 @@ impl Recovery {
         Recovery { by_name, misses, ignored, ..Recovery::whole(missed) }
     }
 
-    /// How much the device has ignored towards [`MAX_IGNORED`], also before this recovery.
+    /// The count towards [`MAX_IGNORED`], including what the device ignored before this recovery.
     pub(crate) fn ignored(&self) -> u8 {
         self.ignored
     }
 
-    /// The next request.
     pub(crate) fn request(&self) -> SnmpRequest {
         match (&self.missed, self.current_name()) {
             _ if self.checks_liveness => liveness_request(),
@@ -84,15 +84,17 @@ impl Recovery {
         }
     }
 
-    /// Takes the response to the last request, or `None` for silence. Returns the outcome once there is one.
+    /// Handles the response to the last request, or `None` for a timeout. Returns the outcome once there is one.
     pub(crate) fn handle(&mut self, response: Option<&SnmpResponse>) -> Option<RecoveryOutcome> {
-        match (std::mem::take(&mut self.checks_liveness), response) {
+        let was_liveness_check = std::mem::take(&mut self.checks_liveness);
+        match (was_liveness_check, response) {
             (true, None) => Some(RecoveryOutcome::Silent),
             (true, Some(_)) if self.misses < self.max_misses() => None,
             (true, Some(_)) if self.by_name => self.finish_name(None),
             (true, Some(_)) => Some(RecoveryOutcome::Ignored),
             (false, None) => {
-                (self.misses, self.checks_liveness) = (self.misses + 1, true);
+                self.misses += 1;
+                self.checks_liveness = true;
                 None
             }
             (false, Some(response)) if self.by_name => {
@@ -109,12 +111,12 @@ impl Recovery {
     }
 
     fn max_misses(&self) -> u8 {
-        let other_cursors = self.by_name && matches!(self.missed, SnmpRequest::GetNext(_));
-        MISSES_TO_IGNORE + if other_cursors { 2 } else { 0 }
+        let tries_other_cursors = self.by_name && matches!(self.missed, SnmpRequest::GetNext(_));
+        MISSES_TO_IGNORE + if tries_other_cursors { 2 } else { 0 }
     }
 
-    /// The name from which a GETNEXT goes on. An ignored one must not end its column, so it is replaced: first by
-    /// another name with the same successor, then by one just behind the next row, which skips that row.
+    /// The name from which a GETNEXT continues. An ignored one must not end its column, so it is replaced: first by
+    /// another name with the same successor, then by one just after the next row, which skips that row.
     fn cursor(&self, name: &Oid) -> Oid {
         match (self.misses.checked_sub(MISSES_TO_IGNORE), name.arcs().split_last()) {
             (Some(0), _) => name.child(&[0]),
@@ -123,9 +125,11 @@ impl Recovery {
         }
     }
 
+    /// Records the current name's value, or its absence. Returns the outcome if that ends the recovery.
     fn finish_name(&mut self, varbind: Option<&VarBind>) -> Option<RecoveryOutcome> {
         let oid = self.current_name().cloned().unwrap_or_default();
         self.varbinds.push(varbind.cloned().unwrap_or(VarBind { oid, value: SnmpValue::NoSuchObject }));
+
         if std::mem::take(&mut self.misses) >= MISSES_TO_IGNORE {
             let weight = if matches!(self.missed, SnmpRequest::Get(_)) { CURSORS_PER_OBJECT } else { 1 };
             self.ignored = self.ignored.saturating_add(weight);
@@ -133,9 +137,11 @@ impl Recovery {
                 return Some(RecoveryOutcome::Ignored);
             }
         }
-        self.current_name().is_none().then(|| {
-            let varbinds = std::mem::take(&mut self.varbinds);
-            RecoveryOutcome::Answered(SnmpResponse { varbinds, error_status: 0, error_index: 0 })
-        })
+
+        if self.current_name().is_some() {
+            return None;
+        }
+        let varbinds = std::mem::take(&mut self.varbinds);
+        Some(RecoveryOutcome::Answered(SnmpResponse { varbinds, error_status: 0, error_index: 0 }))
     }
 }

@@ -1,4 +1,4 @@
-//! The one small request that shows whether a printer's status has changed since it was last asked.
+//! The one small request that shows whether a printer's status has changed since the last poll.
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::net::SocketAddr;
@@ -18,17 +18,14 @@ const COLUMNS: [&[u32]; 3] = [
 /// hrDeviceStatus down(5).
 const DOWN: i64 = 5;
 
-/// Asks for the status of the printer with this hrDeviceIndex, or with 0 of the agent's first.
-///
-/// # Errors
-/// When it does not answer, or refuses the credential.
+/// Requests the status of the printer with this hrDeviceIndex. Index 0 means the agent's first printer.
 pub async fn read_status(
     snmp: &Snmp,
     (peer, index): (SocketAddr, u32),
     credential: &Arc<Credential>,
 ) -> Result<StatusDigest, SnmpError> {
-    let before = |column: &[u32]| oids::oid(&[column, &[index.saturating_sub(1)]].concat());
-    let request = SnmpRequest::GetNext(COLUMNS.map(before).to_vec());
+    let predecessor = |column: &[u32]| oids::oid(&[column, &[index.saturating_sub(1)]].concat());
+    let request = SnmpRequest::GetNext(COLUMNS.map(predecessor).to_vec());
     let answer = snmp.request(peer, credential, request, RetryPolicy::Normal).await?;
 
     let mut hasher = DefaultHasher::new();

@@ -27,9 +27,8 @@ const MAX_ENGINES: usize = 16_384;
 /// One round of sweeps under one version of the settings. A later round tries all users again.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct UsmRound {
-    /// Log index of the settings, whose users are numbered.
+    /// The log index of the settings. Users are identified by their position in those settings.
     pub settings_index: u64,
-    /// When it began.
     pub began: Millis,
 }
 
@@ -45,8 +44,8 @@ pub trait RefusalExchange: Send + Sync {
 /// Cache of which users each engine accepted or refused, shared by all tasks that try users.
 #[derive(Clone, Default)]
 pub struct LockoutGuard {
-    /// By the settings that number the users, and snmpEngineID.
-    known: Arc<Mutex<HashMap<(u64, Bytes), SharedEngineState>>>,
+    /// Keyed by the log index of the settings and the snmpEngineID.
+    engines: Arc<Mutex<HashMap<(u64, Bytes), SharedEngineState>>>,
     exchange: Option<Arc<dyn RefusalExchange>>,
 }
 
@@ -55,8 +54,14 @@ type SharedEngineState = Arc<sync::Mutex<EngineState>>;
 #[derive(Default)]
 struct EngineState {
     round: Millis,
-    /// Users by their number: let in, or refused at this address for this reason.
-    users: BTreeMap<u32, Result<(), (SocketAddr, String)>>,
+    /// Keyed by the user's number.
+    users: BTreeMap<u32, UserVerdict>,
+}
+
+#[derive(Clone)]
+enum UserVerdict {
+    Accepted,
+    Refused { address: SocketAddr, reason: String },
 }
 
 /// The result of trying a list of users at one address.
@@ -64,7 +69,7 @@ struct EngineState {
 pub struct UsmLoginOutcome {
     /// The user that was accepted, and the device's answer.
     pub accepted: Option<(Arc<Credential>, SnmpAnswer)>,
-    /// The names of those before it, and why not.
+    /// The names of the users that were tried before it, and why each was rejected.
     pub refused: Vec<(String, UsmRejection)>,
 }
 
@@ -73,7 +78,7 @@ pub struct UsmLoginOutcome {
 pub enum UsmRejection {
     /// The device gave no reason.
     NoAnswer(String),
-    /// The device is there, and silent to the user.
+    /// The device is reachable, but does not answer the user.
     Ignored(String),
     /// The device does not know the user.
     UnknownUser(String),
@@ -110,10 +115,9 @@ impl fmt::Display for UsmRejection {
     }
 }
 
-/// Whether an engine knows the user and rejects it, at whichever of its addresses. Silence proves nothing,
-/// and a device cannot lock a user that it does not know. Only in a trial, which uses the normal retry
-/// policy, is silence to encrypted messages alone taken for a wrong privacy password; the next round tries
-/// again.
+/// Whether an engine knows the user and rejects it, at any of its addresses. A timeout proves nothing, and a device
+/// cannot lock a user that it does not know. There is one exception: in a trial, which uses the normal retry policy, a
+/// device that ignores only encrypted messages is taken to reject the privacy password. The next round tries again.
 pub(crate) fn is_definite_refusal(failure: &SnmpError) -> bool {
     matches!(
         failure,
@@ -127,31 +131,29 @@ pub(crate) fn is_definite_refusal(failure: &SnmpError) -> bool {
 
 impl LockoutGuard {
     /// A guard that shares refusals with other nodes.
-    pub fn with_exchange(others: Arc<dyn RefusalExchange>) -> LockoutGuard {
-        LockoutGuard { exchange: Some(others), ..LockoutGuard::default() }
+    pub fn with_exchange(exchange: Arc<dyn RefusalExchange>) -> LockoutGuard {
+        LockoutGuard { exchange: Some(exchange), ..LockoutGuard::default() }
     }
 
     /// Waits for exclusive access to an engine's state. If the holder is cancelled, the next waiter gets it.
     async fn lock_engine(&self, round: UsmRound, engine_id: &Bytes) -> OwnedMutexGuard<EngineState> {
         let engine = {
-            let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-            if known.len() >= MAX_ENGINES {
-                known.retain(|_, engine| Arc::strong_count(engine) > 1);
+            let mut engines = self.engines.lock().unwrap_or_else(PoisonError::into_inner);
+            if engines.len() >= MAX_ENGINES {
+                engines.retain(|_, engine| Arc::strong_count(engine) > 1);
             }
-            known.entry((round.settings_index, engine_id.clone())).or_default().clone()
+            engines.entry((round.settings_index, engine_id.clone())).or_default().clone()
         };
-        let mut heard = engine.lock_owned().await;
-        if heard.round < round.began {
-            *heard = EngineState { round: round.began, ..EngineState::default() };
+
+        let mut state = engine.lock_owned().await;
+        if state.round < round.began {
+            *state = EngineState { round: round.began, ..EngineState::default() };
         }
-        heard
+        state
     }
 
-    /// Tries a user, by its number, at an address, unless the engine has refused it already. One that is let in and told
-    /// nothing is as good as refused: the next one may be told more.
-    ///
-    /// # Errors
-    /// Why it was not let in, here or at another address of the engine, or is told nothing.
+    /// Tries a user, identified by its number, at an address, unless the engine has refused it already. A user that is
+    /// authenticated but has no read access counts as rejected, because the next user may have access.
     pub async fn try_user(
         &self,
         snmp: &Snmp,
@@ -159,55 +161,68 @@ impl LockoutGuard {
         (peer, engine_id): (SocketAddr, &Bytes),
         (number, user): (u32, &Arc<Credential>),
     ) -> Result<SnmpAnswer, UsmRejection> {
-        let ask = || snmp.request(peer, user, SnmpRequest::Get(probe_oids()), RetryPolicy::Normal);
-        let heeded = |answer: SnmpAnswer| {
+        let send_probe = || snmp.request(peer, user, SnmpRequest::Get(probe_oids()), RetryPolicy::Normal);
+        let check_access = |answer: SnmpAnswer| {
             user.access_denied_hint(&answer)
                 .map_or(Ok(answer), |reason| Err(UsmRejection::Denied(reason.to_owned())))
         };
-        let mut heard = self.lock_engine(round, engine_id).await;
-        let known = heard.users.get(&number).cloned();
-        if known == Some(Ok(())) {
-            // Others may have the same engine ID, and need not wait for this one.
-            drop(heard);
-            return ask().await.map_err(|failure| UsmRejection::from_failure(&failure)).and_then(heeded);
-        }
-        if let Some(Err((at, reason))) = known {
-            return Err(match at == peer {
-                true => UsmRejection::Denied(reason),
-                false => UsmRejection::AtOtherAddress(format!(
+
+        // What this node knows about the user at this engine.
+        let mut state = self.lock_engine(round, engine_id).await;
+        let verdict = state.users.get(&number).cloned();
+        match verdict {
+            Some(UserVerdict::Accepted) => {
+                // Other devices may have the same engine ID, and need not wait for this one.
+                drop(state);
+                return send_probe()
+                    .await
+                    .map_err(|failure| UsmRejection::from_failure(&failure))
+                    .and_then(check_access);
+            }
+            Some(UserVerdict::Refused { address, reason }) if address == peer => {
+                return Err(UsmRejection::Denied(reason));
+            }
+            Some(UserVerdict::Refused { address, reason }) => {
+                return Err(UsmRejection::AtOtherAddress(format!(
                     "not tried: {} shows the same engine ID and refuses the user: {reason}",
-                    at.ip()
-                )),
-            });
+                    address.ip()
+                )));
+            }
+            None => {}
         }
+
+        // What the other nodes know.
         let refusal = EngineRefusal {
             engine: engine_id.clone(),
             user: number,
-            round_ms: heard.round.0,
+            round_ms: state.round.0,
             settings_index: round.settings_index,
             ..EngineRefusal::default()
         };
-        if let Some(reason) = self.exchange.as_ref().and_then(|others| others.known_refusal(refusal.clone()))
+        if let Some(reason) =
+            self.exchange.as_ref().and_then(|exchange| exchange.known_refusal(refusal.clone()))
         {
             return Err(UsmRejection::AtOtherAddress(format!(
                 "not tried: this engine ID has refused the user already: {reason}"
             )));
         }
-        let failure = match ask().await {
+
+        let failure = match send_probe().await {
             Ok(answer) => {
-                heard.users.insert(number, Ok(()));
-                return heeded(answer);
+                state.users.insert(number, UserVerdict::Accepted);
+                return check_access(answer);
             }
             Err(failure) => failure,
         };
-        let refused = UsmRejection::from_failure(&failure);
-        if let UsmRejection::Denied(reason) = &refused {
-            heard.users.insert(number, Err((peer, reason.clone())));
-            if let Some(others) = &self.exchange {
-                others.publish(EngineRefusal { reason: reason.clone(), ..refusal });
+
+        let rejection = UsmRejection::from_failure(&failure);
+        if let UsmRejection::Denied(reason) = &rejection {
+            state.users.insert(number, UserVerdict::Refused { address: peer, reason: reason.clone() });
+            if let Some(exchange) = &self.exchange {
+                exchange.publish(EngineRefusal { reason: reason.clone(), ..refusal });
             }
         }
-        Err(refused)
+        Err(rejection)
     }
 
     /// Tries users in order at an address, until one is accepted.

@@ -60,13 +60,13 @@ pub(crate) struct CounterTerms<T> {
 }
 
 impl<T> CounterTerms<T> {
-    /// The same terms, identified in another way; `None` if one cannot be.
+    /// The same terms with their identifiers mapped, or `None` if one cannot be mapped.
     pub(crate) fn try_map<U>(&self, map: impl Fn(&T) -> Option<U>) -> Option<CounterTerms<U>> {
         let all = |terms: &[T]| terms.iter().map(&map).collect::<Option<Vec<U>>>();
         Some(CounterTerms { added: all(&self.added)?, subtracted: all(&self.subtracted)? })
     }
 
-    /// The count; `None` if a value is no count, or the result would be negative.
+    /// The count, or `None` if a value is not a count or the result would be negative.
     pub(crate) fn evaluate<'a>(&self, value: impl Fn(&T) -> ValueRef<'a>) -> Option<u64> {
         let sum = |terms: &[T]| terms.iter().try_fold(0u64, |sum, term| sum.checked_add(total(value(term))?));
         sum(&self.added)?.checked_sub(sum(&self.subtracted)?)

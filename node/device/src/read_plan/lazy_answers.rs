@@ -28,7 +28,9 @@ impl LazyAnswers {
     /// All values, decoded.
     pub(crate) fn decode(&self) -> SnmpAnswers {
         let mut answers = self.answers.clone();
-        self.undecoded.iter().for_each(|undecoded| undecoded.decode_into(&mut answers));
+        if let Some(undecoded) = &self.undecoded {
+            undecoded.decode_into(&mut answers);
+        }
         answers
     }
 }
@@ -38,7 +40,7 @@ impl LazyAnswers {
 pub(crate) struct UndecodedResponses {
     /// The response to the request that every read sends.
     pub(crate) frequent: MatchedVarBinds,
-    /// Where in it the successors of what is watched stand, which are not the device's answers to anything.
+    /// The positions in `frequent` of the successors of the watched alert rows, which are not stored as answers.
     pub(crate) watched: Range<usize>,
     /// The responses to the requests for the occasional instances.
     pub(crate) occasional: Vec<MatchedVarBinds>,
@@ -47,9 +49,11 @@ pub(crate) struct UndecodedResponses {
 impl UndecodedResponses {
     /// Decodes the values and adds them to `answers`.
     pub(crate) fn decode_into(&self, answers: &mut SnmpAnswers) {
-        let often = self.frequent.decode().varbinds.into_iter().enumerate();
-        let own = often.filter(|(at, _)| !self.watched.contains(at)).map(|(_, varbind)| varbind);
-        let rest = self.occasional.iter().flat_map(|answer| answer.decode().varbinds);
-        own.chain(rest).for_each(|varbind| answers.insert(&varbind));
+        let frequent = self.frequent.decode().varbinds.into_iter().enumerate();
+        let frequent = frequent.filter(|(at, _)| !self.watched.contains(at)).map(|(_, varbind)| varbind);
+        let occasional = self.occasional.iter().flat_map(|response| response.decode().varbinds);
+        for varbind in frequent.chain(occasional) {
+            answers.insert(&varbind);
+        }
     }
 }

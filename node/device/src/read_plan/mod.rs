@@ -11,15 +11,17 @@
 //! prtAlertTable: their OIDs are in its GETBULK, and the successors must be the next rows. An empty table is
 //! checked every third read.
 //!
+//! Among the frequent instances, the *run* is the longest series of consecutive rows of one column, which one
+//! GETBULK repeater fetches. The others are *singles*, and are requested as non-repeaters.
+//!
 //! Invariant: a plan never guesses. A repeated read patches the last reading. What it cannot explain (another
 //! serial number or, without one, another MAC address; another cartridge; a missing instance) causes a full
 //! read.
 //!
-//! Invariant: a value that a device hid for a moment is missing once, not for a day. A plan serves no read if
-//! its reading lacks something that the previous one had, or a total, a serial number or supplies. If further
-//! full reads find no more, it serves one read, then two, then four, up to the usual 24. What a device had
-//! before it went silent counts, too, because it may be read while it starts. A read on request is always a
-//! full read.
+//! Invariant: a value that a device omitted for a moment is missing once, not for a day. A plan serves no read if its
+//! reading lacks something that the previous one had, or a total, a serial number or supplies. If further full reads
+//! find no more, it serves one read, then two, then four, up to the usual 24. What a device had before it stopped
+//! answering counts too, because it may be read while it starts up. A read on request is always a full read.
 
 pub(super) mod counter;
 pub(super) mod delta;
@@ -44,10 +46,10 @@ use crate::mib::{localization, oids, standard};
 use crate::prefetch::ModelHints;
 use crate::read::answers::SnmpAnswers;
 use crate::read_plan::delta::{ReadDelta, hash_markers, is_replaced};
-use crate::read_plan::learn::ReadPlanBuilder;
+use crate::read_plan::learn::{ReadPlanBuilder, RequestOrder};
 use crate::read_plan::template::{
-    DerivedCell, FIXED_VALUES, FixedValues, LearntDevice, PANELS, PlanTemplate, SUBJECTS, TEMPLATES, intern,
-    set_source,
+    DerivedCell, FIXED_VALUES, FixedValues, LearntDevice, PANELS, PanelText, PlanTemplate, SUBJECTS,
+    TEMPLATES, intern, set_source,
 };
 use crate::script::{MatchSubject, ProfileSet};
 
@@ -65,8 +67,9 @@ const INVALIDATED: u8 = u8::MAX;
 const MAX_SINGLES: usize = 40;
 /// Maximum number of instances that a plan takes over from profile scripts: two packets.
 const MAX_SCRIPT_OIDS: usize = 64;
-/// What was learnt of a device, so that the next read of it takes one packet. Cheap to clone; opaque. Behind one pointer,
-/// because very many reads carry one about.
+
+/// What was learnt about a device, so that its next read takes one packet. Opaque and cheap to clone. Boxed, because
+/// very many reads hold one.
 #[derive(Clone, Debug, Default)]
 pub struct ReadPlan(Box<ReadPlanState>);
 
@@ -88,42 +91,40 @@ impl DerefMut for ReadPlan {
 #[derive(Clone, Debug, Default)]
 pub struct ReadPlanState {
     learnt: Option<Arc<LearntDevice>>,
-    /// Those that were learnt, unless the plan is packed.
+    /// The decoded facts of `learnt`. `None` after [`ReadPlan::compact`].
     facts: Option<Shared<Facts>>,
-    /// As the last read found them, in the order of the supplies.
+    /// The raw levels of the last read, in the order of the supplies.
     levels: Box<[i64]>,
-    /// hrPrinterStatus and hrPrinterDetectedErrorState of the last read, digested.
+    /// A hash of hrPrinterStatus and hrPrinterDetectedErrorState in the last read.
     state: u64,
-    /// The panel's text and where it came from.
-    display: Option<Arc<(String, String)>>,
+    display: Option<Arc<PanelText>>,
     uses: u8,
     /// The number of reads that the plan serves, at most [`MAX_USES`].
     max_uses: u8,
-    /// Instances that profiles found beside while the plan before this one served.
-    found_before: u8,
-    /// The rows of prtAlertTable, where it has any.
+    /// The number of existing instances that profile scripts had requested under the previous plan.
+    script_oids_before: u8,
+    /// The rows of prtAlertTable, if it has any.
     alerts: Option<Arc<PrtAlerts>>,
     /// Set if the tables have rows of several printers.
     pub(super) multi_device: Option<Arc<MultiDevice>>,
     /// The additional instances that profile scripts requested.
     script_oids: Option<Arc<ScriptOids>>,
-    /// The GETBULK of every read, without and with the alert check, if it differs from that of the device's
-    /// kind.
+    /// The GETBULK of every read, without and with the alert check, if it differs from the template's.
     prepared_bulk: [Option<Arc<PreparedRequest>>; 2],
     /// The values from the probe, for the first read.
     probe_answers: Option<Box<SnmpAnswers>>,
     /// What first reads have learnt of each model, for the first read.
     pub(super) model_hints: Option<ModelHints>,
-    /// How to read the JetDirect card, where the printer of this plan is behind a context of the card's.
+    /// The plan for the JetDirect card, if this plan's printer is in a separate SNMP context of that card.
     pub(super) card: Option<ReadPlan>,
-    /// GETBULK brought nothing.
+    /// GETBULK returned nothing.
     pub(super) no_bulk: bool,
-    /// GETBULK brought something else than was expected, or never an answer: exact GETs until the plan has expired.
-    pub(super) exact: bool,
+    /// GETBULK returned unexpected OIDs, or was never answered. Exact GETs are used until the plan expires.
+    pub(super) uses_exact_gets: bool,
     pub(super) alert_policy: AlertPolicy,
     /// The device ignores requests for some objects. The plan's GETBULK might name one of them, so it is not used.
     pub(super) ignores_objects: bool,
-    /// It did so under the plan before this one, too.
+    /// The device also ignored objects under the previous plan.
     ignored_before: bool,
 }
 
@@ -143,7 +144,7 @@ pub(super) enum AlertPolicy {
 struct ScriptOids {
     /// Requested by every read from now on.
     present: Vec<Oid>,
-    /// What the device does not have.
+    /// The device does not have these.
     absent: BTreeSet<Oid>,
 }
 
@@ -156,7 +157,7 @@ pub(super) struct PlannedOid {
 }
 
 impl PlannedOid {
-    /// The supply whose level it asks for.
+    /// The position of the supply whose level this is.
     fn level(&self) -> Option<u16> {
         match self.role {
             OidRole::Level(at) => Some(at),
@@ -182,7 +183,7 @@ fn without_levels(mut supplies: Vec<Supply>, levels: &BTreeSet<u16>) -> Vec<Supp
 /// What a requested instance is used for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum OidRole {
-    /// A change marker: another value means another device or another part.
+    /// A change marker: a different value means a different device or part.
     Marker,
     /// A part of a counter.
     CounterPart,
@@ -191,13 +192,12 @@ pub(super) enum OidRole {
     PrinterStatus,
     DeviceStatus,
     Errors,
-    /// A line of the panel, and its only one where a vendor has an object for it.
+    /// A line of the panel, or its whole text if that comes from a vendor's object.
     Display,
 }
 
 /// The result of patching the last reading.
 pub(super) enum PatchOutcome {
-    /// The reading.
     Reading(Box<Reading>),
     /// The occasional instances must be requested now.
     NeedsThorough,
@@ -209,14 +209,14 @@ impl ReadPlan {
     /// A plan for the first read of a device that has just answered a probe, whose values need no second
     /// request.
     pub fn from_probe(varbinds: &[VarBind]) -> ReadPlan {
-        let seen = Some(Box::new(SnmpAnswers::from_varbinds(varbinds)));
-        ReadPlan(Box::new(ReadPlanState { probe_answers: seen, ..ReadPlanState::default() }))
+        let probe_answers = Some(Box::new(SnmpAnswers::from_varbinds(varbinds)));
+        ReadPlan(Box::new(ReadPlanState { probe_answers, ..ReadPlanState::default() }))
     }
 
     /// If this node has learnt nothing about the device, uses the facts from its last read by any node.
-    pub fn or_stored_facts(mut self, former: &Shared<Facts>) -> ReadPlan {
+    pub fn or_stored_facts(mut self, stored: &Shared<Facts>) -> ReadPlan {
         if self.learnt.is_none() {
-            self.facts = Some(former.clone());
+            self.facts = Some(stored.clone());
         }
         self
     }
@@ -228,10 +228,10 @@ impl ReadPlan {
     }
 
     pub(super) fn take_probe_answers(&mut self) -> SnmpAnswers {
-        self.probe_answers.take().map(|seen| *seen).unwrap_or_default()
+        self.probe_answers.take().map(|answers| *answers).unwrap_or_default()
     }
 
-    /// Frees what the next read can rebuild within a microsecond: very many plans wait for an hour each.
+    /// Frees what the next read can rebuild within a microsecond, because very many plans wait for an hour each.
     pub fn compact(&mut self) {
         self.facts = None;
         self.card.iter_mut().for_each(ReadPlan::compact);
@@ -245,7 +245,7 @@ impl ReadPlan {
     /// The number of reads that the plan serves: none if profile scripts find less than before, or if only one read
     /// has seen the device ignore an object.
     fn allowed_uses(&self) -> u8 {
-        let finds_less = self.script_oids().present.len() < usize::from(self.found_before);
+        let finds_less = self.script_oids().present.len() < usize::from(self.script_oids_before);
         if finds_less || self.ignores_objects && !self.ignored_before { 0 } else { self.max_uses }
     }
 
@@ -255,15 +255,16 @@ impl ReadPlan {
         self.card.iter_mut().for_each(ReadPlan::invalidate);
     }
 
-    /// What is left of it where nobody answered: the next read is in full, and compares what it finds. A device that was off
-    /// may be met while it starts.
+    /// The plan to keep after the device did not answer. The next read is a full one, and compares what it finds with
+    /// this plan, because a device that was off may be read while it starts up.
     pub fn after_silence(mut self) -> ReadPlan {
-        // Whoever lives there by then may have no other context, and may choke on GETBULK.
+        // The device at this address by then may have no other context, and may fail on GETBULK.
         if self.card.is_some() {
             return ReadPlan::default();
         }
-        // The device may ignore a name in the plan's GETBULK, which it has never answered.
-        self.exact |= self.uses == 0 && !self.is_expired();
+
+        // The device has never answered the plan's GETBULK, so it may ignore one of its OIDs.
+        self.uses_exact_gets |= self.uses == 0 && !self.is_expired();
         self.invalidate();
         self.no_bulk = true;
         self
@@ -274,23 +275,25 @@ impl ReadPlan {
     /// lacks something that was there before, or that nearly every printer has. Each further full read that
     /// finds no less doubles the allowed uses, so a device that really lacks the value costs little.
     pub(super) fn inherit_from(&mut self, before: &ReadPlan, reading: &Reading) {
-        (self.alert_policy, self.ignored_before) = (before.alert_policy, before.ignores_objects);
-        self.exact = before.exact && before.uses == INVALIDATED;
-        self.found_before = u8::try_from(before.script_oids().present.len()).unwrap_or(u8::MAX);
+        self.alert_policy = before.alert_policy;
+        self.ignored_before = before.ignores_objects;
+        self.uses_exact_gets = before.uses_exact_gets && before.uses == INVALIDATED;
+        self.script_oids_before = u8::try_from(before.script_oids().present.len()).unwrap_or(u8::MAX);
+
         let facts = &reading.facts;
-        let is_whole =
+        let has_usual_values =
             reading.counters.total.is_some() && facts.serial.is_some() && !reading.supplies.is_empty();
         self.max_uses = match &before.learnt {
-            None if is_whole => MAX_USES,
+            None if has_usual_values => MAX_USES,
             None => 0,
             Some(learnt) if learnt.had_more_than(reading) => 0,
-            // Somebody asked, perhaps a moment after the last read: that proves nothing.
+            // This read was forced, perhaps a moment after the last one, so it proves nothing.
             Some(_) if before.uses == INVALIDATED => before.allowed_uses(),
             Some(_) => (before.allowed_uses() * 2).clamp(1, MAX_USES),
         };
     }
 
-    /// True when nothing was ever learnt of the device.
+    /// True if nothing has been learnt about the device.
     pub(super) fn is_empty(&self) -> bool {
         self.learnt.is_none()
     }
@@ -310,29 +313,36 @@ impl ReadPlan {
 
     /// Records the instances that profile scripts requested, and whether each existed. Every read requests
     /// the existing ones from now on. The others are not requested again until the plan expires.
-    pub(crate) fn add_script_oids(&mut self, asked: impl IntoIterator<Item = (Oid, bool)>) {
-        for (oid, there) in asked {
-            let beside = self.script_oids();
-            let (known, room) = match there {
-                true => {
-                    (self.frequent_oids().any(|known| *known == oid), beside.present.len() < MAX_SCRIPT_OIDS)
-                }
-                false => (beside.absent.contains(&oid), beside.absent.len() < MAX_SCRIPT_OIDS),
-            };
-            if known || !room {
-                continue;
-            }
-            let beside = Arc::make_mut(self.script_oids.get_or_insert_default());
-            if there {
-                beside.present.push(oid);
-                self.prepared_bulk = [None, None];
+    pub(crate) fn add_script_oids(&mut self, requested: impl IntoIterator<Item = (Oid, bool)>) {
+        for (oid, exists) in requested {
+            if exists {
+                self.add_present_script_oid(oid);
             } else {
-                beside.absent.insert(oid);
+                self.add_absent_script_oid(oid);
             }
         }
     }
 
-    /// What need not be asked for a profile, because it is not there.
+    fn add_present_script_oid(&mut self, oid: Oid) {
+        if self.frequent_oids().any(|known| *known == oid)
+            || self.script_oids().present.len() >= MAX_SCRIPT_OIDS
+        {
+            return;
+        }
+
+        Arc::make_mut(self.script_oids.get_or_insert_default()).present.push(oid);
+        self.prepared_bulk = [None, None];
+    }
+
+    fn add_absent_script_oid(&mut self, oid: Oid) {
+        if self.absent().contains(&oid) || self.absent().len() >= MAX_SCRIPT_OIDS {
+            return;
+        }
+
+        Arc::make_mut(self.script_oids.get_or_insert_default()).absent.insert(oid);
+    }
+
+    /// The instances that profile scripts need not request, because the device lacks them.
     pub(crate) fn absent(&self) -> &BTreeSet<Oid> {
         &self.script_oids().absent
     }
@@ -340,28 +350,32 @@ impl ReadPlan {
     /// The instances of every read, in the order of [`ReadPlan::bulk_request`]: those of scripts precede the
     /// run.
     pub(super) fn frequent_oids(&self) -> impl Iterator<Item = &Oid> {
-        let shape = self.learnt.as_ref().map(|learnt| &*learnt.template);
-        let (singles, run) = shape.map_or((&[][..], &[][..]), |shape| {
-            shape.asks[..shape.frequent].split_at(shape.frequent - shape.run)
+        let template = self.learnt.as_ref().map(|learnt| &*learnt.template);
+        let (singles, run) = template.map_or((&[][..], &[][..]), |template| {
+            template.instances[..template.frequent_count].split_at(template.singles_count())
         });
         singles
             .iter()
-            .map(|ask| &ask.oid)
+            .map(|instance| &instance.oid)
             .chain(&self.script_oids().present)
-            .chain(run.iter().map(|ask| &ask.oid))
+            .chain(run.iter().map(|instance| &instance.oid))
     }
 
     /// The instances that only thorough reads request.
     pub(super) fn occasional_oids(&self) -> Vec<Oid> {
-        let asks = self.learnt.iter().flat_map(|learnt| &learnt.template.asks[learnt.template.frequent..]);
-        asks.map(|ask| ask.oid.clone()).collect()
+        let instances = self.learnt.iter().flat_map(|learnt| learnt.template.occasional_instances());
+        instances.map(|instance| instance.oid.clone()).collect()
     }
 
-    /// True where one GETBULK serves every read; else exact GETs do better.
+    /// True if one GETBULK serves every read. Otherwise exact GETs are used.
     pub(super) fn has_bulk(&self) -> bool {
-        let run = self.learnt.as_ref().map(|learnt| learnt.template.run);
-        run.is_some_and(|run| run <= usize::from(u8::MAX))
-            && !(self.exact || self.no_bulk || self.ignores_objects || self.singles() > MAX_SINGLES)
+        let run_fits =
+            self.learnt.as_ref().is_some_and(|learnt| learnt.template.run_length <= usize::from(u8::MAX));
+        let needs_gets = self.uses_exact_gets
+            || self.no_bulk
+            || self.ignores_objects
+            || self.singles_count() > MAX_SINGLES;
+        run_fits && !needs_gets
     }
 
     /// The encoded GETBULK of every read, with the OIDs that its response should hold.
@@ -369,24 +383,34 @@ impl ReadPlan {
         if !self.has_bulk() {
             return None;
         }
-        let at = usize::from(self.checks_alerts());
-        let learnt = self.learnt.as_ref()?;
-        let of_all = self.script_oids().present.is_empty() && (at == 0 || self.alerts.is_none());
-        let known =
-            if of_all { learnt.template.prepared_bulk[at].0.get() } else { self.prepared_bulk[at].as_ref() };
-        if known.is_some() {
-            return known.cloned();
+
+        // The template caches the request, unless it includes this device's script OIDs or alert rows.
+        let checks_alerts = self.checks_alerts();
+        let slot = usize::from(checks_alerts);
+        let template = &self.learnt.as_ref()?.template;
+        let is_shared = self.script_oids().present.is_empty() && (!checks_alerts || self.alerts.is_none());
+        let cached =
+            if is_shared { template.prepared_bulk[slot].0.get() } else { self.prepared_bulk[slot].as_ref() };
+        if cached.is_some() {
+            return cached.cloned();
         }
-        let names = self.frequent_oids().cloned().map(Some).collect::<Vec<_>>();
-        let (before, run) = names.split_at(self.singles());
-        let any = std::iter::repeat_n(None, self.watched_count());
-        let names = before.iter().cloned().chain(any).chain(run.iter().cloned());
-        let made = Arc::new(PreparedRequest::new(&self.bulk_request()?, names));
-        if of_all {
-            return Some(learnt.template.prepared_bulk[at].0.get_or_init(|| made).clone());
+
+        let prepared = Arc::new(self.prepare_bulk()?);
+        if is_shared {
+            return Some(template.prepared_bulk[slot].0.get_or_init(|| prepared).clone());
         }
-        self.prepared_bulk[at] = Some(made.clone());
-        Some(made)
+        self.prepared_bulk[slot] = Some(prepared.clone());
+        Some(prepared)
+    }
+
+    /// Encodes [`ReadPlan::bulk_request`]. The successors of the watched alert rows may be any OIDs.
+    fn prepare_bulk(&self) -> Option<PreparedRequest> {
+        let frequent = self.frequent_oids().cloned().map(Some).collect::<Vec<_>>();
+        let (singles, run) = frequent.split_at(self.singles_count());
+        let watched = std::iter::repeat_n(None, self.watched_count());
+
+        let expected = singles.iter().cloned().chain(watched).chain(run.iter().cloned());
+        Some(PreparedRequest::new(&self.bulk_request()?, expected))
     }
 
     /// The `n`-th encoded GET of the occasional instances, with the OIDs that its response should hold.
@@ -395,32 +419,29 @@ impl ReadPlan {
     }
 
     /// One GETBULK for the frequent instances: the predecessors of the singles as non-repeaters, and one OID
-    /// for all rows of the run. `None` if exact GETs do better.
+    /// for all rows of the run. `None` if exact GETs are used instead.
     pub(super) fn bulk_request(&self) -> Option<SnmpRequest> {
-        let shape = &self.learnt.as_ref()?.template;
-        let singles = self.singles();
+        let template = &self.learnt.as_ref()?.template;
         if !self.has_bulk() {
             return None;
         }
-        let (watched, mut often) = (self.watched_oids(), self.frequent_oids().map(oids::predecessor));
-        Some(SnmpRequest::GetBulk {
-            non_repeaters: u8::try_from(singles + watched.len()).ok()?,
-            max_repetitions: u8::try_from(shape.run).ok()?,
-            oids: often
-                .by_ref()
-                .take(singles)
-                .collect::<Vec<_>>()
-                .into_iter()
-                .chain(watched)
-                .chain(often.next())
-                .collect(),
-        })
+
+        let singles_count = self.singles_count();
+        let watched = self.watched_oids();
+        let non_repeaters = u8::try_from(singles_count + watched.len()).ok()?;
+        let max_repetitions = u8::try_from(template.run_length).ok()?;
+
+        let mut predecessors = self.frequent_oids().map(oids::predecessor);
+        let mut cursors: Vec<Oid> = predecessors.by_ref().take(singles_count).collect();
+        cursors.extend(watched);
+        cursors.extend(predecessors.next());
+        Some(SnmpRequest::GetBulk { non_repeaters, max_repetitions, oids: cursors })
     }
 
-    /// How many of the instances of every read stand before the run.
-    fn singles(&self) -> usize {
-        let shape = self.learnt.as_ref().map_or(0, |learnt| learnt.template.frequent - learnt.template.run);
-        shape + self.script_oids().present.len()
+    /// The number of frequent instances before the run, including those of scripts.
+    fn singles_count(&self) -> usize {
+        let in_template = self.learnt.as_ref().map_or(0, |learnt| learnt.template.singles_count());
+        in_template + self.script_oids().present.len()
     }
 
     /// True if this read also checks prtAlertTable. Known rows are watched every time.
@@ -428,14 +449,14 @@ impl ReadPlan {
         !self.skips_alerts() && (self.alerts.is_some() || (self.uses + 1).is_multiple_of(ALERT_CHECK_EVERY))
     }
 
-    /// The names in the GETBULK of every read whose successors show whether there are other alerts than before.
+    /// The OIDs in the GETBULK of every read whose successors show whether the alerts have changed.
     fn watched_oids(&self) -> Vec<Oid> {
         self.known_alerts().watch_oids().take(self.watched_count()).collect()
     }
 
     fn watched_count(&self) -> usize {
         let count = if self.checks_alerts() { self.known_alerts().watch_count() } else { 0 };
-        if self.singles() + count > MAX_SINGLES { 0 } else { count }
+        if self.singles_count() + count > MAX_SINGLES { 0 } else { count }
     }
 
     pub(super) fn known_alerts(&self) -> &PrtAlerts {
@@ -444,30 +465,31 @@ impl ReadPlan {
 
     /// The positions in a response of the successors of the watched OIDs.
     pub(super) fn watched_positions(&self) -> Range<usize> {
-        self.singles()..self.singles() + self.watched_count()
+        self.singles_count()..self.singles_count() + self.watched_count()
     }
 
-    /// Takes the successors of what is watched out of an answer; tells whether the alerts are those that are known, and
-    /// `None` where nothing was watched.
+    /// Removes the successors of the watched OIDs from a response, and returns whether the alerts are unchanged.
+    /// Returns `None` if nothing was watched.
     pub(super) fn take_watched(&self, varbinds: &mut Vec<VarBind>) -> Option<bool> {
-        let places = self.watched_positions();
-        if places.is_empty() || varbinds.len() < places.end {
+        let positions = self.watched_positions();
+        if positions.is_empty() || varbinds.len() < positions.end {
             return None;
         }
-        let came: Vec<VarBind> = varbinds.drain(places).collect();
-        Some(self.known_alerts().is_unchanged(&came))
+
+        let successors: Vec<VarBind> = varbinds.drain(positions).collect();
+        Some(self.known_alerts().is_unchanged(&successors))
     }
 
     /// Like `take_watched`, for a response that holds exactly the expected OIDs.
     pub(super) fn check_watched(&self, answer: &MatchedVarBinds) -> Option<bool> {
-        let places = self.watched_positions();
-        (!places.is_empty()).then(|| self.known_alerts().is_unchanged(&answer.decode_range(places)))
+        let positions = self.watched_positions();
+        (!positions.is_empty()).then(|| self.known_alerts().is_unchanged(&answer.decode_range(positions)))
     }
 
-    /// Takes what prtAlertTable says now.
+    /// Replaces the known alerts with the rows of prtAlertTable in `answers`.
     pub(super) fn learn_alerts(&mut self, answers: &SnmpAnswers, supplies: &[Supply]) {
-        let own = self.multi_device.as_ref().map(|several| several.primary);
-        let alerts = PrtAlerts::from_answers(answers, supplies, own);
+        let device_index = self.multi_device.as_ref().map(|devices| devices.primary);
+        let alerts = PrtAlerts::from_answers(answers, supplies, device_index);
         self.alerts = (!alerts.is_empty()).then(|| Arc::new(alerts));
         self.prepared_bulk[1] = None;
     }
@@ -476,9 +498,11 @@ impl ReadPlan {
         self.alert_policy == AlertPolicy::Skip
     }
 
-    /// Adds the conditions that the alerts say to a reading.
+    /// Adds the conditions of the known alerts to a reading.
     pub(super) fn add_alert_conditions(&self, reading: &mut Reading) {
-        if let Some(alerts) = self.alerts.as_ref().filter(|_| !self.skips_alerts()) {
+        if let Some(alerts) = &self.alerts
+            && !self.skips_alerts()
+        {
             alerts.add_to(reading);
         }
     }
@@ -487,142 +511,150 @@ impl ReadPlan {
         self.learnt.as_ref().map(|learnt| learnt.subject.clone()).unwrap_or_default()
     }
 
-    /// What the values of this read make of the last reading; `thorough`: all were asked for.
-    pub(super) fn patch(&mut self, values: &SnmpAnswers, thorough: bool) -> PatchOutcome {
+    /// Patches the last reading with the values of this read. `thorough` says whether they include the occasional
+    /// instances.
+    pub(super) fn patch(&mut self, answers: &SnmpAnswers, thorough: bool) -> PatchOutcome {
         let Some(learnt) = &self.learnt else { return PatchOutcome::NeedsFullRead };
-        let asks = &learnt.template.asks
-            [..if thorough { learnt.template.asks.len() } else { learnt.template.frequent }];
-        let found = asks.iter().map(|ask| values.get(&ask.oid));
-        match found.collect::<Option<Vec<ValueRef<'_>>>>() {
-            Some(found) => self.patch_with(&found, thorough),
+
+        let instances = &learnt.template.instances[..learnt.template.requested_count(thorough)];
+        let values = instances.iter().map(|instance| answers.get(&instance.oid));
+        match values.collect::<Option<Vec<ValueRef<'_>>>>() {
+            Some(values) => self.patch_with(&values, thorough),
             None => PatchOutcome::NeedsFullRead,
         }
     }
 
-    /// The same of answers that are as expected: to the question of every read, and to those of the rest, if they were asked.
+    /// Like `patch`, for responses that hold exactly the expected OIDs. `occasional` is empty unless the read is
+    /// thorough.
     pub(super) fn patch_expected(
         &mut self,
-        often: &MatchedVarBinds,
-        rest: &[MatchedVarBinds],
+        frequent: &MatchedVarBinds,
+        occasional: &[MatchedVarBinds],
     ) -> PatchOutcome {
         let Some(learnt) = &self.learnt else { return PatchOutcome::NeedsFullRead };
-        // What profiles ask and the alerts stand between the singles and the run.
-        let own = learnt.template.frequent - learnt.template.run;
-        let between = own..self.watched_positions().end;
-        let thorough = !rest.is_empty();
-        let asked = if thorough { learnt.template.asks.len() } else { learnt.template.frequent };
-        let mut found = Vec::with_capacity(asked);
-        found
-            .extend(often.values().enumerate().filter(|(at, _)| !between.contains(at)).map(|(_, seen)| seen));
-        found.extend(rest.iter().flat_map(MatchedVarBinds::values));
-        if found.len() != asked {
+        let thorough = !occasional.is_empty();
+        let requested_count = learnt.template.requested_count(thorough);
+
+        // The values for scripts and alerts lie between the template's singles and its run.
+        let skipped = learnt.template.singles_count()..self.watched_positions().end;
+        let mut values = Vec::with_capacity(requested_count);
+        values.extend(
+            frequent.values().enumerate().filter(|(at, _)| !skipped.contains(at)).map(|(_, value)| value),
+        );
+        values.extend(occasional.iter().flat_map(MatchedVarBinds::values));
+        if values.len() != requested_count {
             return PatchOutcome::NeedsFullRead;
         }
-        self.patch_with(&found, thorough)
+
+        self.patch_with(&values, thorough)
     }
 
-    fn patch_with(&mut self, found: &[ValueRef<'_>], thorough: bool) -> PatchOutcome {
+    /// Patches the last reading with `values`, which are in the order of the template's instances.
+    fn patch_with(&mut self, values: &[ValueRef<'_>], thorough: bool) -> PatchOutcome {
         let Some(learnt) = self.learnt.clone() else { return PatchOutcome::NeedsFullRead };
-        let shape = &*learnt.template;
-        let marks = if thorough { learnt.thorough_hash } else { learnt.frequent_hash };
-        if hash_markers(&shape.asks, found) != marks {
+        let template = &*learnt.template;
+        let expected_hash = if thorough { learnt.thorough_hash } else { learnt.frequent_hash };
+        if hash_markers(&template.instances, values) != expected_hash {
             return PatchOutcome::NeedsFullRead;
         }
-        let next = ReadDelta::from_values(&shape.asks, found);
-        let old_and_new = self.levels.iter().zip(&next.levels);
-        let replaced =
-            old_and_new.zip(shape.capacities()).any(|((old, new), max)| is_replaced(*old, *new, max));
-        if !thorough
-            && (replaced || next.state != self.state || (self.uses + 1).is_multiple_of(THOROUGH_EVERY))
-        {
+
+        let delta = ReadDelta::from_values(&template.instances, values);
+        if !thorough && self.needs_thorough_read(template, &delta) {
             return PatchOutcome::NeedsThorough;
         }
-        let status = standard::status(next.printer, next.device);
         if thorough
-            && status != standard::status(next.printer, None)
-            && !shape.is_frequent(OidRole::DeviceStatus)
+            && standard::status(delta.printer, delta.device) != standard::status(delta.printer, None)
+            && !template.is_frequent(OidRole::DeviceStatus)
         {
-            // From now on hrDeviceStatus is asked for every time.
+            // hrDeviceStatus now affects the status. The next plan requests it in every read.
             return PatchOutcome::NeedsFullRead;
         }
-        if next.panel_needs_charset() && !learnt.fixed.knows_charset {
+        if delta.panel_needs_charset() && !learnt.fixed.knows_charset {
             return PatchOutcome::NeedsFullRead;
         }
+
         if thorough {
-            self.display = learnt.display(&next).map(|panel| intern(&PANELS, Arc::new(panel)));
+            self.display = learnt.display(&delta).map(|panel| intern(&PANELS, Arc::new(panel)));
         }
         let Some(facts) = self.facts.take().or_else(|| learnt.facts()) else {
             return PatchOutcome::NeedsFullRead;
         };
         self.facts = Some(facts.clone());
-        let Some(reading) = learnt.reading(facts, found, &next, self.display.as_deref()) else {
+        let Some(reading) = learnt.reading(facts, values, &delta, self.display.as_deref()) else {
             return PatchOutcome::NeedsFullRead;
         };
-        match self.levels.len() == next.levels.len() {
-            true => self.levels.copy_from_slice(&next.levels),
-            false => self.levels = next.levels.into(),
+
+        if self.levels.len() == delta.levels.len() {
+            self.levels.copy_from_slice(&delta.levels);
+        } else {
+            self.levels = delta.levels.into();
         }
-        self.state = next.state;
+        self.state = delta.state;
         self.uses = self.uses.saturating_add(1);
         PatchOutcome::Reading(Box::new(reading))
     }
 
-    /// Learns from a reading that is complete.
+    /// True if a cartridge seems to have been replaced, the status has changed, or a thorough read is due.
+    fn needs_thorough_read(&self, template: &PlanTemplate, delta: &ReadDelta<'_>) -> bool {
+        let old_and_new = self.levels.iter().zip(&delta.levels);
+        let has_new_cartridge =
+            old_and_new.zip(template.capacities()).any(|((old, new), max)| is_replaced(*old, *new, max));
+        has_new_cartridge || delta.state != self.state || (self.uses + 1).is_multiple_of(THOROUGH_EVERY)
+    }
+
+    /// Makes a plan from a complete full read.
     pub(super) fn learn(answers: &SnmpAnswers, reading: &Reading, subject: Arc<MatchSubject>) -> ReadPlan {
-        let mut draft = ReadPlanBuilder::new(answers, reading);
-        draft.add_counters();
-        draft.add_outranked();
-        draft.add_levels();
-        draft.add_status();
-        draft.add_display();
-        draft.add_markers();
-        let (order, often, run) = draft.order();
-        if often == 0 {
+        let builder = ReadPlanBuilder::from_reading(answers, reading);
+        let RequestOrder { instances, positions, frequent_count, run_length } = builder.order();
+        if frequent_count == 0 {
             return ReadPlan::default();
         }
-        let (sums, others) = (draft.sums(&order), draft.outranked(&order));
-        let found: Vec<ValueRef<'_>> = order.iter().map(|(place, _)| answers.value_at(*place)).collect();
-        let asks: Vec<PlannedOid> = order.into_iter().map(|(_, ask)| ask).collect();
-        let delta = ReadDelta::from_values(&asks, &found);
+
+        // The values of this read, which the next one is compared with.
+        let values: Vec<ValueRef<'_>> =
+            positions.iter().map(|position| answers.value_at(*position)).collect();
+        let frequent_hash = hash_markers(&instances, &values[..frequent_count]);
+        let thorough_hash = hash_markers(&instances, &values);
+        let delta = ReadDelta::from_values(&instances, &values);
         let charset = localization::console_charset(answers);
         let knows_charset = charset.is_some() || delta.panel_needs_charset();
         let ReadDelta { levels, state, errors, .. } = delta;
+
+        // Alert rows come and go, so the template leaves them out of this source, and every read adds them.
         let mut sources = reading.sources.clone();
-        // Rows of alerts, which come and go, are added to it every time.
         set_source(&mut sources, "conditions", errors.map(|(oid, _)| oid.to_string()).as_ref());
-        let (often_marks, all_marks) = (hash_markers(&asks, &found[..often]), hash_markers(&asks, &found));
-        let asks_of_levels: BTreeSet<u16> = asks.iter().filter_map(PlannedOid::level).collect();
-        let shape = PlanTemplate {
-            asks,
-            frequent: often,
-            run,
-            sums,
-            others,
-            supplies: without_levels(reading.supplies.clone(), &asks_of_levels),
+        let supplies_with_level: BTreeSet<u16> = instances.iter().filter_map(PlannedOid::level).collect();
+        let template = PlanTemplate {
+            instances,
+            frequent_count,
+            run_length,
+            sums: builder.sums(&positions),
+            others: builder.outranked(&positions),
+            supplies: without_levels(reading.supplies.clone(), &supplies_with_level),
             sources,
             prepared_bulk: Default::default(),
             prepared_gets: DerivedCell::default(),
         };
-        let panel = reading.display.clone().zip(reading.sources.get("display").cloned());
-        let frame = FixedValues::of(reading, &shape, charset, knows_charset);
+
+        let fixed = FixedValues::of(reading, &template, charset, knows_charset);
         let learnt = LearntDevice {
-            template: intern(&TEMPLATES, Arc::new(shape)),
-            fixed: intern(&FIXED_VALUES, Arc::new(frame)),
+            template: intern(&TEMPLATES, Arc::new(template)),
+            fixed: intern(&FIXED_VALUES, Arc::new(fixed)),
             facts: convert::encode_facts(&reading.facts).into(),
             subject: intern(&SUBJECTS, subject),
             profiles: answers.profiles().clone(),
-            frequent_hash: often_marks,
-            thorough_hash: all_marks,
+            frequent_hash,
+            thorough_hash,
         };
-        let known = ReadPlanState {
+
+        let mut plan = ReadPlan(Box::new(ReadPlanState {
             learnt: Some(Arc::new(learnt)),
             facts: Some(reading.facts.clone()),
             levels: levels.into(),
             state,
-            display: panel.map(|panel| intern(&PANELS, Arc::new(panel))),
+            display: PanelText::from_reading(reading).map(|panel| intern(&PANELS, Arc::new(panel))),
             ..ReadPlanState::default()
-        };
-        let mut plan = ReadPlan(Box::new(known));
+        }));
         plan.learn_alerts(answers, &reading.supplies);
         plan
     }

@@ -23,27 +23,41 @@ use crate::script::{MatchSubject, ProfileSet};
 /// Pool size from which entries that no plan uses are removed.
 const PRUNE_THRESHOLD: usize = 256;
 
-/// Values by their digests, each as long as a plan has it: devices of one kind differ in little, and there are very many.
+/// Interned values by their hash, each alive as long as a plan holds it. Devices are very many, and those of one kind
+/// differ little.
 type Pool<T> = LazyLock<Mutex<HashMap<u64, Weak<T>>>>;
 
 pub(crate) static TEMPLATES: Pool<PlanTemplate> = LazyLock::new(Mutex::default);
 pub(crate) static FIXED_VALUES: Pool<FixedValues> = LazyLock::new(Mutex::default);
 pub(crate) static SUBJECTS: Pool<MatchSubject> = LazyLock::new(Mutex::default);
-/// The panel's text and where it came from.
-pub(crate) static PANELS: Pool<(String, String)> = LazyLock::new(Mutex::default);
+pub(crate) static PANELS: Pool<PanelText> = LazyLock::new(Mutex::default);
+
+/// The text on a device's panel, and its source.
+#[derive(Debug, PartialEq, Eq, Hash)]
+pub(crate) struct PanelText {
+    text: String,
+    source: String,
+}
+
+impl PanelText {
+    pub(crate) fn from_reading(reading: &Reading) -> Option<PanelText> {
+        Some(PanelText { text: reading.display.clone()?, source: reading.sources.get("display")?.clone() })
+    }
+}
 
 /// The part of a plan that is specific to one device.
 #[derive(Debug)]
 pub(crate) struct LearntDevice {
     pub(crate) template: Arc<PlanTemplate>,
     pub(crate) fixed: Arc<FixedValues>,
-    /// As they are stored: a third of what they take to be worked with.
+    /// Encoded as for storage, which takes a third of the memory of the decoded form.
     pub(crate) facts: Box<[u8]>,
     pub(crate) subject: Arc<MatchSubject>,
-    /// Those that the reading was understood with.
+    /// The profiles that the reading was interpreted with.
     pub(crate) profiles: ProfileSet,
     /// Hash of the change markers that every read requests.
     pub(crate) frequent_hash: u64,
+    /// Hash of all change markers.
     pub(crate) thorough_hash: u64,
 }
 
@@ -51,10 +65,10 @@ pub(crate) struct LearntDevice {
 /// they may include a counter that is specific to the device.
 #[derive(Debug, PartialEq, Eq, Hash)]
 pub(crate) struct FixedValues {
-    /// Without those that every read brings, but for a total of 0.
+    /// Without the counters that every read fetches, except for a total of 0.
     counters: Counters,
     via: Vec<Via>,
-    /// 0 in place of values that every read brings.
+    /// With 0 in place of the values that every read fetches.
     others: Vec<AlternativeValue>,
     /// The character set of the panel.
     charset: Option<i64>,
@@ -63,21 +77,23 @@ pub(crate) struct FixedValues {
 }
 
 impl FixedValues {
-    /// Of a reading whose plan has this shape.
     pub(crate) fn of(
         reading: &Reading,
-        shape: &PlanTemplate,
+        template: &PlanTemplate,
         charset: Option<i64>,
         knows_charset: bool,
     ) -> FixedValues {
-        let (mut counters, mut others) = (reading.counters.clone(), reading.others.clone());
-        for (field, _) in &shape.sums {
+        let mut counters = reading.counters.clone();
+        for (field, _) in &template.sums {
             let counter = field.get_mut(&mut counters);
             *counter = counter.filter(|value| *value == 0 && *field == CounterField::Total);
         }
-        for (other, _) in others.iter_mut().zip(&shape.others).filter(|(_, terms)| terms.is_some()) {
+
+        let mut others = reading.others.clone();
+        for (other, _) in others.iter_mut().zip(&template.others).filter(|(_, terms)| terms.is_some()) {
             other.value = 0;
         }
+
         FixedValues { counters, via: reading.via.clone(), others, charset, knows_charset }
     }
 }
@@ -85,14 +101,14 @@ impl FixedValues {
 /// What devices of one kind have in common.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct PlanTemplate {
-    /// Asked every time, singles before the run; then what is asked now and then.
-    pub(crate) asks: Vec<PlannedOid>,
-    pub(crate) frequent: usize,
-    /// Of those asked every time, the last so many are rows of one column, one after the other.
-    pub(crate) run: usize,
-    /// The counters with the positions of their terms.
+    /// The singles, the run, then the occasional instances.
+    pub(crate) instances: Vec<PlannedOid>,
+    /// The number of singles plus `run_length`.
+    pub(crate) frequent_count: usize,
+    pub(crate) run_length: usize,
+    /// The counters, with their terms as indices into `instances`.
     pub(crate) sums: Vec<(CounterField, CounterTerms<u16>)>,
-    /// The same of the outranked values, in their order; `None` for one that is computed otherwise.
+    /// The terms of the outranked values, in their order. `None` for one that is not a plain sum.
     pub(crate) others: Vec<Option<CounterTerms<u16>>>,
     pub(crate) supplies: Vec<Supply>,
     pub(crate) sources: Sources,
@@ -102,10 +118,10 @@ pub(crate) struct PlanTemplate {
     pub(crate) prepared_gets: DerivedCell<Vec<Arc<PreparedRequest>>>,
 }
 
-/// By what tells kinds apart.
+/// Hashes only the fields that distinguish kinds of device.
 impl Hash for PlanTemplate {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        (&self.asks, &self.sums, &self.sources, &self.supplies).hash(state);
+        (&self.instances, &self.sums, &self.sources, &self.supplies).hash(state);
     }
 }
 
@@ -128,63 +144,81 @@ impl<T> PartialEq for DerivedCell<T> {
 impl<T> Eq for DerivedCell<T> {}
 
 impl LearntDevice {
-    /// Who the device said it is.
     pub(crate) fn facts(&self) -> Option<Shared<Facts>> {
         convert::decode_facts(&self.facts).ok().map(Shared::from)
     }
 
-    /// What was learnt with what was heard now; `None` where the plan does not fit any more.
+    /// Builds a reading from what was learnt and the new `values`. Returns `None` if the plan no longer fits.
     pub(crate) fn reading(
         &self,
         facts: Shared<Facts>,
-        found: &[ValueRef<'_>],
-        next: &ReadDelta<'_>,
-        display: Option<&(String, String)>,
+        values: &[ValueRef<'_>],
+        delta: &ReadDelta<'_>,
+        display: Option<&PanelText>,
     ) -> Option<Reading> {
-        let (shape, frame) = (&*self.template, &*self.fixed);
-        // What it says of errors can be read now, or no longer.
-        if next.errors.is_some() != shape.sources.contains_key("conditions") {
+        let template = &*self.template;
+        let fixed = &*self.fixed;
+        // hrPrinterDetectedErrorState has become readable, or unreadable.
+        if delta.errors.is_some() != template.sources.contains_key("conditions") {
             return None;
         }
+
         let mut reading = Reading {
             facts,
-            counters: frame.counters.clone(),
-            supplies: shape.supplies.clone(),
-            status: standard::status(next.printer, next.device),
-            conditions: next.errors.map(|(_, bits)| standard::conditions(bits)).unwrap_or_default(),
-            display: display.map(|(text, _)| text.clone()),
-            sources: shape.sources.clone(),
-            via: frame.via.clone(),
-            others: frame.others.clone(),
+            counters: fixed.counters.clone(),
+            supplies: template.supplies.clone(),
+            status: standard::status(delta.printer, delta.device),
+            conditions: delta.errors.map(|(_, bits)| standard::conditions(bits)).unwrap_or_default(),
+            display: display.map(|panel| panel.text.clone()),
+            sources: template.sources.clone(),
+            via: fixed.via.clone(),
+            others: fixed.others.clone(),
         };
-        let sum = |terms: &CounterTerms<u16>| terms.evaluate(|at| found[usize::from(*at)]);
-        for (field, parts) in &shape.sums {
-            let value = sum(parts)?;
-            // A total of nothing is what some devices say that never count. Where the read in full believed it, it is one.
-            if value == 0 && *field == CounterField::Total && frame.counters.total.is_none() {
+        self.fill_counters(&mut reading, values)?;
+        self.fill_levels(&mut reading, &delta.levels)?;
+        set_source(&mut reading.sources, "display", display.map(|panel| &panel.source));
+        Some(reading)
+    }
+
+    /// Computes the counters and the outranked values. Returns `None` if one of them needs a full read.
+    fn fill_counters(&self, reading: &mut Reading, values: &[ValueRef<'_>]) -> Option<()> {
+        let sum = |terms: &CounterTerms<u16>| terms.evaluate(|at| values[usize::from(*at)]);
+        for (field, terms) in &self.template.sums {
+            let value = sum(terms)?;
+            // Some devices that never count report a total of 0. It is valid only if the full read accepted it.
+            if value == 0 && *field == CounterField::Total && self.fixed.counters.total.is_none() {
                 return None;
             }
             *field.get_mut(&mut reading.counters) = Some(value);
         }
-        for (other, terms) in reading.others.iter_mut().zip(&shape.others) {
-            other.value = terms.as_ref().map_or(Some(other.value), sum)?;
+
+        for (other, terms) in reading.others.iter_mut().zip(&self.template.others) {
+            if let Some(terms) = terms {
+                other.value = sum(terms)?;
+            }
         }
-        // What says the same now is no other value.
+
+        // An outranked value that now equals its counter is no longer reported.
         let counters = &mut reading.counters;
         reading.others.retain(|other| {
             let field = CounterField::ALL.iter().find(|(_, name)| *name == other.field);
             field.is_none_or(|(field, _)| *field.get_mut(counters) != Some(other.value))
         });
-        let levels = shape.asks.iter().filter(|ask| matches!(ask.role, OidRole::Level(_)));
-        for (ask, raw) in levels.zip(&next.levels) {
-            let OidRole::Level(at) = ask.role else { continue };
+        Some(())
+    }
+
+    /// Sets the supplies' levels from the raw `levels`, which are in request order.
+    fn fill_levels(&self, reading: &mut Reading, levels: &[i64]) -> Option<()> {
+        let instances =
+            self.template.instances.iter().filter(|instance| matches!(instance.role, OidRole::Level(_)));
+        for (instance, raw) in instances.zip(levels) {
+            let OidRole::Level(at) = instance.role else { continue };
             let supply = reading.supplies.get_mut(usize::from(at))?;
-            if let Some(source) = supply::update_level(supply, *raw, &ask.oid) {
+            if let Some(source) = supply::update_level(supply, *raw, &instance.oid) {
                 reading.sources.insert(format!("supplies.{}.level", supply.index), source);
             }
         }
-        set_source(&mut reading.sources, "display", display.map(|(_, source)| source));
-        Some(reading)
+        Some(())
     }
 
     /// True if the reading that this was learnt from had a value that `reading` lacks, or had a counter or
@@ -197,20 +231,36 @@ impl LearntDevice {
         })
     }
 
-    /// The panel's lines and where they came from.
-    pub(crate) fn display(&self, next: &ReadDelta<'_>) -> Option<(String, String)> {
-        let lines =
-            next.display.iter().filter_map(|(oid, text)| Some((text::clean(text, self.fixed.charset)?, oid)));
+    /// The panel's lines, decoded and joined.
+    pub(crate) fn display(&self, delta: &ReadDelta<'_>) -> Option<PanelText> {
+        let lines = delta
+            .display
+            .iter()
+            .filter_map(|(oid, text)| Some((text::clean(text, self.fixed.charset)?, oid)));
         let (texts, oids): (Vec<String>, Vec<String>) =
             lines.map(|(text, oid)| (text, oid.to_string())).unzip();
-        (!texts.is_empty()).then(|| (texts.join(" "), oids.join("+")))
+        (!texts.is_empty()).then(|| PanelText { text: texts.join(" "), source: oids.join("+") })
     }
 }
 
 impl PlanTemplate {
+    /// The number of frequent instances before the run.
+    pub(crate) fn singles_count(&self) -> usize {
+        self.frequent_count - self.run_length
+    }
+
+    /// The number of instances that a read requests.
+    pub(crate) fn requested_count(&self, thorough: bool) -> usize {
+        if thorough { self.instances.len() } else { self.frequent_count }
+    }
+
+    pub(crate) fn occasional_instances(&self) -> &[PlannedOid] {
+        &self.instances[self.frequent_count..]
+    }
+
     /// The capacities of the supplies whose levels are requested, in request order.
     pub(crate) fn capacities(&self) -> impl Iterator<Item = Option<u64>> {
-        self.asks.iter().filter_map(|ask| match ask.role {
+        self.instances.iter().filter_map(|instance| match instance.role {
             OidRole::Level(at) => Some(self.supplies.get(usize::from(at)).and_then(|supply| supply.max)),
             OidRole::Marker | OidRole::CounterPart | OidRole::PrinterStatus | OidRole::DeviceStatus => None,
             OidRole::Errors | OidRole::Display => None,
@@ -219,28 +269,30 @@ impl PlanTemplate {
 
     /// The `n`-th GET of the occasional instances, with `width` OIDs in each.
     pub(crate) fn occasional_request(&self, n: usize, width: usize) -> Option<Arc<PreparedRequest>> {
-        let prepare = |asks: &[PlannedOid]| {
-            let names: Vec<Oid> = asks.iter().map(|ask| ask.oid.clone()).collect();
-            Arc::new(PreparedRequest::new(&SnmpRequest::Get(names.clone()), names.into_iter().map(Some)))
+        let prepare = |instances: &[PlannedOid]| {
+            let oids: Vec<Oid> = instances.iter().map(|instance| instance.oid.clone()).collect();
+            Arc::new(PreparedRequest::new(&SnmpRequest::Get(oids.clone()), oids.into_iter().map(Some)))
         };
         let all = self
             .prepared_gets
             .0
-            .get_or_init(|| self.asks[self.frequent..].chunks(width).map(prepare).collect());
+            .get_or_init(|| self.occasional_instances().chunks(width).map(prepare).collect());
         all.get(n).cloned()
     }
 
     /// True if every read requests an instance with this role.
-    pub(crate) fn is_frequent(&self, feed: OidRole) -> bool {
-        self.asks[..self.frequent].iter().any(|ask| ask.role == feed)
+    pub(crate) fn is_frequent(&self, role: OidRole) -> bool {
+        self.instances[..self.frequent_count].iter().any(|instance| instance.role == role)
     }
 }
 
+/// Sets or removes the source of a field.
 pub(crate) fn set_source(sources: &mut Sources, field: &str, source: Option<&String>) {
     if sources.get(field) == source {
-        // Touched, they would be this reading's own, and copied for it.
+        // The sources are copy-on-write, so a needless write would copy them for this reading.
         return;
     }
+
     match source {
         Some(source) => drop(sources.insert(field.to_owned(), source.clone())),
         None => drop(sources.remove(field)),
@@ -251,13 +303,15 @@ pub(crate) fn set_source(sources: &mut Sources, field: &str, source: Option<&Str
 pub(crate) fn intern<T: Eq + Hash>(pool: &Pool<T>, value: Arc<T>) -> Arc<T> {
     let mut hasher = DefaultHasher::new();
     value.hash(&mut hasher);
-    let mut known = pool.lock().unwrap_or_else(PoisonError::into_inner);
-    if let Some(same) = known.get(&hasher.finish()).and_then(Weak::upgrade).filter(|same| *same == value) {
+
+    let mut entries = pool.lock().unwrap_or_else(PoisonError::into_inner);
+    if let Some(same) = entries.get(&hasher.finish()).and_then(Weak::upgrade).filter(|same| *same == value) {
         return same;
     }
-    if known.len() >= PRUNE_THRESHOLD && known.len().is_power_of_two() {
-        known.retain(|_, value| value.strong_count() > 0);
+
+    if entries.len() >= PRUNE_THRESHOLD && entries.len().is_power_of_two() {
+        entries.retain(|_, value| value.strong_count() > 0);
     }
-    known.insert(hasher.finish(), Arc::downgrade(&value));
+    entries.insert(hasher.finish(), Arc::downgrade(&value));
     value
 }

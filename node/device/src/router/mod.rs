@@ -27,20 +27,26 @@ use crate::read::walk::Walk;
 
 pub use neighbour_table::read_neighbour_table;
 
-/// The most questions to one router. By GETBULK: 1,024 addresses of three columns at 10 are 103, 1,024 interfaces at 20
-/// another 52, 512 routes at 20 another 26 (ipRouteTable has three columns at 10: 52), 1,024 neighbours at 20 another 52,
-/// 128 neighbours each by LLDP and CDP at 10 another 26, and some to find empty tables. Full tables of IPv6 beside those of
-/// IPv4 may take 78 more, and by GETNEXT a row is a question; at the bound the view is what is known.
+/// Limit on the requests to one router. At the limit, the view holds what has been read.
+///
+/// With GETBULK, full tables take these requests, plus a few to find the empty tables:
+/// - 103 for 1,024 addresses (three columns, 10 rows at a time)
+/// - 52 for 1,024 interfaces (20 at a time)
+/// - 26 for 512 routes (20 at a time), or 52 from ipRouteTable (three columns, 10 at a time)
+/// - 52 for 1,024 neighbours (20 at a time)
+/// - 26 for 128 neighbours each from LLDP and CDP (10 at a time)
+///
+/// Full IPv6 tables beside the IPv4 ones may take 78 more. With GETNEXT, each row takes a request.
 pub const MAX_ROUTER_REQUESTS: usize = 300;
 
-/// A core router has one for each of hundreds of VLANs.
+/// A core router has an address in each of hundreds of VLANs.
 const ADDRESS_ROWS: u16 = 1_024;
 const ADDRESS_REPETITIONS: u8 = 10;
 const INTERFACE_ROWS: u16 = 1_024;
 const INTERFACE_REPETITIONS: u8 = 20;
 const ROUTE_ROWS: u16 = 512;
 const ROUTE_REPETITIONS: u8 = 20;
-/// Three columns at a time.
+/// For ipRouteTable, of which three columns are walked at a time.
 const OLD_ROUTE_REPETITIONS: u8 = 10;
 const NEIGHBOUR_ROWS: u16 = 1_024;
 const NEIGHBOUR_REPETITIONS: u8 = 20;
@@ -78,8 +84,8 @@ const IP_NET_TO_PHYSICAL: &[u32] = &[1, 3, 6, 1, 2, 1, 4, 35, 1, 4];
 const LOCAL: i64 = 3;
 const REMOTE: i64 = 4;
 
-/// The steps, in order. A later table of a kind is asked only where the earlier one had nothing of IPv4: some devices keep
-/// IPv6 alone in the tables that are for both.
+/// The steps, in order. An older table of a kind is read only if the newer one had no IPv4 rows. Some devices keep
+/// only IPv6 in the tables that are meant for both.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
     Addresses,
@@ -101,50 +107,50 @@ pub struct RouterRead {
     step: Step,
     walk: Walk,
     bulk: bool,
-    asked: usize,
-    heard: bool,
-    retried: bool,
+    request_count: usize,
+    has_response: bool,
+    retried_without_bulk: bool,
 }
 
 impl RouterRead {
-    /// `bulk` where the protocol has GETBULK (not SNMPv1).
+    /// `bulk` says whether the protocol has GETBULK, which SNMPv1 does not.
     pub fn new(bulk: bool) -> RouterRead {
-        let walk = walk(Step::Addresses, bulk);
+        let walk = walk_for(Step::Addresses, bulk);
         RouterRead {
             answers: SnmpAnswers::default(),
             step: Step::Addresses,
             walk,
             bulk,
-            asked: 0,
-            heard: false,
-            retried: false,
+            request_count: 0,
+            has_response: false,
+            retried_without_bulk: false,
         }
     }
 
-    /// The next question; `None` when the read has finished.
+    /// The next request, or `None` when the read has finished.
     pub fn poll_request(&mut self) -> Option<SnmpRequest> {
-        while self.step != Step::Done && self.asked < MAX_ROUTER_REQUESTS {
+        while self.step != Step::Done && self.request_count < MAX_ROUTER_REQUESTS {
             if let Some(request) = self.walk.request() {
-                self.asked += 1;
+                self.request_count += 1;
                 return Some(request);
             }
-            self.step = self.next();
-            self.walk = walk(self.step, self.bulk);
+            self.step = self.next_step();
+            self.walk = walk_for(self.step, self.bulk);
         }
         None
     }
 
-    /// Takes the answer to the last question, or that there is none.
+    /// Handles the response to the last request, or the reason why there is none.
     pub fn handle(&mut self, answer: Result<SnmpResponse, RequestMiss>) {
         match answer {
             Ok(response) => {
-                self.heard = true;
+                self.has_response = true;
                 self.walk.handle(&response, &mut self.answers);
                 self.bulk &= self.walk.uses_bulk();
             }
-            // A large GETBULK alone may choke it: one second chance with GETNEXT.
-            Err(RequestMiss::Silent) if self.bulk && !self.retried => {
-                self.retried = true;
+            // The router may fail only on a large GETBULK, so retry once with GETNEXT.
+            Err(RequestMiss::Silent) if self.bulk && !self.retried_without_bulk => {
+                self.retried_without_bulk = true;
                 self.bulk = false;
                 self.walk.disable_bulk();
             }
@@ -161,37 +167,46 @@ impl RouterRead {
             (IP_CIDR_ROUTE_TYPE, ROUTE_ROWS),
             (IP_ROUTE_NEXT_HOP, ROUTE_ROWS),
         ];
-        let full = tables.iter().any(|(root, most)| self.answers.rows(root).len() >= usize::from(*most));
-        full || self.asked >= MAX_ROUTER_REQUESTS
+        let is_full = tables.iter().any(|(root, limit)| self.answers.rows(root).len() >= usize::from(*limit));
+        is_full || self.request_count >= MAX_ROUTER_REQUESTS
     }
 
-    /// What is known now; `None` when nothing was heard.
+    /// What has been read, or `None` if the router never answered.
     pub fn finish(self) -> Option<RouterView> {
-        if !self.heard {
+        if !self.has_response {
             return None;
         }
+
         let mut view = RouterView {
             forwarding: self.answers.get(&oids::scalar(IP_FORWARDING)).and_then(number).map(|n| n == 1),
             ..RouterView::default()
         };
-        let inside = take_addresses(&self.answers, &mut view);
-        take_routes(&self.answers, &mut view);
-        view.attached.retain(|prefix| !inside.contains(prefix));
-        take_neighbours(&self.answers, &mut view.neighbours);
+        let virtual_prefixes = add_addresses(&self.answers, &mut view);
+        add_routes(&self.answers, &mut view);
+        view.attached.retain(|prefix| !virtual_prefixes.contains(prefix));
+        add_neighbours(&self.answers, &mut view.neighbours);
         view.adjacent = neighbours::routers(&self.answers);
+
+        // The router is not its own neighbour or next hop.
         view.adjacent.retain(|ip| !view.addresses.contains(ip));
         view.neighbours.retain(|ip| !view.addresses.contains(ip));
-        view.routes.retain(|(_, next)| !next.is_unspecified() && !view.addresses.contains(next));
+        view.routes.retain(|(_, next_hop)| !next_hop.is_unspecified() && !view.addresses.contains(next_hop));
         Some(view)
     }
 
-    fn next(&self) -> Step {
-        // `before`: the arcs of the index that stand before the address.
-        let has_v4 = |root: &[u32], before: usize| {
-            let is_v4 =
-                |index: &Oid| index.arcs().get(before..).and_then(inet).is_some_and(|(ip, _)| ip.is_ipv4());
+    fn next_step(&self) -> Step {
+        // `address_offset` is the number of arcs in the index before the address.
+        let has_v4 = |root: &[u32], address_offset: usize| {
+            let is_v4 = |index: &Oid| {
+                index
+                    .arcs()
+                    .get(address_offset..)
+                    .and_then(parse_inet_address)
+                    .is_some_and(|(ip, _)| ip.is_ipv4())
+            };
             self.answers.rows(root).any(|(index, _)| is_v4(&index))
         };
+
         match self.step {
             Step::Addresses => Step::Interfaces,
             Step::Interfaces => Step::InetCidrRoutes,
@@ -209,13 +224,14 @@ impl RouterRead {
     }
 }
 
-fn walk(step: Step, bulk: bool) -> Walk {
+fn walk_for(step: Step, bulk: bool) -> Walk {
     let oids = |roots: &[&[u32]]| roots.iter().map(|root| oids::oid(root)).collect::<Vec<Oid>>();
     let columns = |roots: &[&[u32]], rows, repetitions| Walk::new(&[], &oids(roots), rows, repetitions, bulk);
+
     match step {
         Step::Addresses => {
-            let many = oids(&[IP_AD_ENT_IF_INDEX, IP_AD_ENT_NET_MASK, IP_ADDRESS_PREFIX]);
-            Walk::new(&oids(&[IP_FORWARDING]), &many, ADDRESS_ROWS, ADDRESS_REPETITIONS, bulk)
+            let address_columns = oids(&[IP_AD_ENT_IF_INDEX, IP_AD_ENT_NET_MASK, IP_ADDRESS_PREFIX]);
+            Walk::new(&oids(&[IP_FORWARDING]), &address_columns, ADDRESS_ROWS, ADDRESS_REPETITIONS, bulk)
         }
         Step::Interfaces => columns(&[IF_DESCR], INTERFACE_ROWS, INTERFACE_REPETITIONS),
         Step::InetCidrRoutes => columns(&[INET_CIDR_ROUTE_TYPE], ROUTE_ROWS, ROUTE_REPETITIONS),
@@ -225,143 +241,170 @@ fn walk(step: Step, bulk: bool) -> Walk {
         }
         Step::NetToPhysical => columns(&[IP_NET_TO_PHYSICAL], NEIGHBOUR_ROWS, NEIGHBOUR_REPETITIONS),
         Step::NetToMedia => columns(&[IP_NET_TO_MEDIA], NEIGHBOUR_ROWS, NEIGHBOUR_REPETITIONS),
-        Step::Lldp => columns(&neighbours::LLDP, ADJACENT_ROWS, ADJACENT_REPETITIONS),
-        Step::Cdp => columns(&neighbours::CDP, ADJACENT_ROWS, ADJACENT_REPETITIONS),
+        Step::Lldp => columns(&neighbours::LLDP_COLUMNS, ADJACENT_ROWS, ADJACENT_REPETITIONS),
+        Step::Cdp => columns(&neighbours::CDP_COLUMNS, ADJACENT_ROWS, ADJACENT_REPETITIONS),
         Step::Done => columns(&[], 0, 1),
     }
 }
 
-/// Own addresses and the prefixes of links; gives the prefixes that lead inside the router's own machine.
-fn take_addresses(answers: &SnmpAnswers, view: &mut RouterView) -> BTreeSet<IpNet> {
-    let leads_inside = |interface: Option<u32>| {
+/// Adds the router's own addresses and the prefixes of its links. Returns the prefixes of virtual interfaces, which lead
+/// into the router's own machine.
+fn add_addresses(answers: &SnmpAnswers, view: &mut RouterView) -> BTreeSet<IpNet> {
+    let is_virtual = |interface: Option<u32>| {
         let name = interface.and_then(|n| answers.cell(IF_DESCR, &[n]));
         matches!(name, Some(ValueRef::Octets(name)) if is_virtual_interface(&String::from_utf8_lossy(name)))
     };
-    let mut inside = BTreeSet::new();
-    let mut keep = |net: Option<IpNet>, interface: Option<u32>| {
+    let mut virtual_prefixes = BTreeSet::new();
+    let mut add_prefix = |net: Option<IpNet>, interface: Option<u32>| {
         let Some(net) = net.map(|net| net.trunc()) else { return };
-        if leads_inside(interface) {
-            inside.insert(net)
+        if is_virtual(interface) {
+            virtual_prefixes.insert(net);
         } else {
-            view.attached.insert(net)
-        };
+            view.attached.insert(net);
+        }
     };
+
+    // ipAddrTable.
     for (index, mask) in answers.rows(IP_AD_ENT_NET_MASK) {
-        let Some((ip, [])) = v4(index.arcs()) else { continue };
+        let Some((ip, [])) = parse_ipv4(index.arcs()) else { continue };
         view.addresses.insert(ip.into());
+
         let interface = answers.cell(IP_AD_ENT_IF_INDEX, index.arcs()).and_then(number);
-        let net = address(mask).and_then(|mask| IpNet::with_netmask(ip.into(), mask.into()).ok());
-        keep(net, interface.and_then(|n| u32::try_from(n).ok()));
+        let net = ip_address(mask).and_then(|mask| IpNet::with_netmask(ip.into(), mask.into()).ok());
+        add_prefix(net, interface.and_then(|n| u32::try_from(n).ok()));
     }
-    for (index, row) in answers.rows(IP_ADDRESS_PREFIX) {
-        let Some((ip, _)) = inet(index.arcs()) else { continue };
+
+    // ipAddressTable.
+    for (index, pointer) in answers.rows(IP_ADDRESS_PREFIX) {
+        let Some((ip, _)) = parse_inet_address(index.arcs()) else { continue };
         view.addresses.insert(ip);
-        let Some(row) = row.object_id() else { continue };
-        let Some([interface, prefix @ ..]) = row.arcs().strip_prefix(IP_ADDRESS_PREFIX_ORIGIN) else {
+
+        let Some(pointer) = pointer.object_id() else { continue };
+        let Some([interface, prefix @ ..]) = pointer.arcs().strip_prefix(IP_ADDRESS_PREFIX_ORIGIN) else {
             continue;
         };
-        if let Some((_, [length])) = inet(prefix) {
-            keep(net(ip, *length), Some(*interface));
+        if let Some((_, [length])) = parse_inet_address(prefix) {
+            add_prefix(ip_net(ip, *length), Some(*interface));
         }
     }
-    inside
+
+    virtual_prefixes
 }
 
-fn take_routes(answers: &SnmpAnswers, view: &mut RouterView) {
+struct RouteEntry {
+    destination: IpNet,
+    next_hop: IpAddr,
+}
+
+fn add_routes(answers: &SnmpAnswers, view: &mut RouterView) {
     for (index, kind) in answers.rows(INET_CIDR_ROUTE_TYPE) {
-        take_route(inet_cidr(index.arcs()), kind, view);
+        add_route(parse_inet_cidr_route(index.arcs()), kind, view);
     }
+
     for (index, kind) in answers.rows(IP_CIDR_ROUTE_TYPE) {
-        take_route(ip_cidr(index.arcs()), kind, view);
+        add_route(parse_ip_cidr_route(index.arcs()), kind, view);
     }
+
     for (index, cells) in answers.table([IP_ROUTE_NEXT_HOP, IP_ROUTE_TYPE, IP_ROUTE_MASK]) {
-        let [Some(next), Some(kind), Some(mask)] = cells else { continue };
-        let (Some((to, [])), Some(mask), Some(next)) = (v4(index.arcs()), address(mask), address(next))
-        else {
-            continue;
-        };
-        take_route(IpNet::with_netmask(to.into(), mask.into()).ok().map(|to| (to, next.into())), kind, view);
+        let [Some(next_hop), Some(kind), Some(mask)] = cells else { continue };
+        add_route(parse_ip_route(index.arcs(), mask, next_hop), kind, view);
     }
 }
 
-fn take_route(route: Option<(IpNet, IpAddr)>, kind: ValueRef<'_>, view: &mut RouterView) {
-    match (route, number(kind)) {
-        (Some((to, _)), Some(LOCAL)) => drop(view.attached.insert(to.trunc())),
-        (Some((to, next)), Some(REMOTE)) => drop(view.routes.insert((to.trunc(), next))),
-        (_, _) => {}
+fn add_route(route: Option<RouteEntry>, kind: ValueRef<'_>, view: &mut RouterView) {
+    let Some(RouteEntry { destination, next_hop }) = route else { return };
+    match number(kind) {
+        Some(LOCAL) => {
+            view.attached.insert(destination.trunc());
+        }
+        Some(REMOTE) => {
+            view.routes.insert((destination.trunc(), next_hop));
+        }
+        _ => {}
     }
 }
 
-fn take_neighbours(answers: &SnmpAnswers, neighbours: &mut BTreeSet<IpAddr>) {
-    // An entry without a hardware address is one that never answered; all ones is the broadcast address.
-    let spoken = |mac: ValueRef<'_>| matches!(mac, ValueRef::Octets(mac) if Mac::new(mac).is_some());
-    for (index, _) in answers.rows(IP_NET_TO_PHYSICAL).filter(|(_, mac)| spoken(*mac)) {
-        if let Some((ip, [])) = index.arcs().get(1..).and_then(inet) {
+fn add_neighbours(answers: &SnmpAnswers, neighbours: &mut BTreeSet<IpAddr>) {
+    // An entry without a hardware address never answered, and one with all ones is the broadcast address.
+    let is_host = |mac: ValueRef<'_>| matches!(mac, ValueRef::Octets(mac) if Mac::new(mac).is_some());
+
+    for (index, _) in answers.rows(IP_NET_TO_PHYSICAL).filter(|(_, mac)| is_host(*mac)) {
+        if let Some((ip, [])) = index.arcs().get(1..).and_then(parse_inet_address) {
             neighbours.insert(ip);
         }
     }
-    for (index, _) in answers.rows(IP_NET_TO_MEDIA).filter(|(_, mac)| spoken(*mac)) {
-        if let Some((ip, [])) = index.arcs().get(1..).and_then(v4) {
+
+    for (index, _) in answers.rows(IP_NET_TO_MEDIA).filter(|(_, mac)| is_host(*mac)) {
+        if let Some((ip, [])) = index.arcs().get(1..).and_then(parse_ipv4) {
             neighbours.insert(ip.into());
         }
     }
 }
 
-/// Index of inetCidrRouteTable: destination, prefix length, policy, next hop.
-fn inet_cidr(index: &[u32]) -> Option<(IpNet, IpAddr)> {
-    let (to, rest) = inet(index)?;
-    let (length, rest) = rest.split_first()?;
-    let (policy, rest) = rest.split_first()?;
-    let next = match rest.get(usize::try_from(*policy).ok()?..)? {
-        // RFC 4292: a route that is not remote has no next hop, of type unknown(0).
+/// Parses an index of inetCidrRouteTable: destination, prefix length, policy, next hop.
+fn parse_inet_cidr_route(index: &[u32]) -> Option<RouteEntry> {
+    let (destination, rest) = parse_inet_address(index)?;
+    let (prefix_length, rest) = rest.split_first()?;
+    let (policy_length, rest) = rest.split_first()?;
+    let next_hop = match rest.get(usize::try_from(*policy_length).ok()?..)? {
+        // RFC 4292: a route that is not remote has no next hop, which is written as type unknown(0).
         [0, 0] => IpAddr::V4(Ipv4Addr::UNSPECIFIED),
-        next => inet(next)?.0,
+        arcs => parse_inet_address(arcs)?.0,
     };
-    Some((net(to, *length)?, next))
+    Some(RouteEntry { destination: ip_net(destination, *prefix_length)?, next_hop })
 }
 
-/// Index of ipCidrRouteTable: destination, mask, TOS, next hop.
-fn ip_cidr(index: &[u32]) -> Option<(IpNet, IpAddr)> {
-    let (to, rest) = v4(index)?;
-    let (mask, rest) = v4(rest)?;
-    let (next, _) = v4(rest.get(1..)?)?;
-    Some((IpNet::with_netmask(to.into(), mask.into()).ok()?, next.into()))
+/// Parses an index of ipCidrRouteTable: destination, mask, TOS, next hop.
+fn parse_ip_cidr_route(index: &[u32]) -> Option<RouteEntry> {
+    let (destination, rest) = parse_ipv4(index)?;
+    let (mask, rest) = parse_ipv4(rest)?;
+    let (next_hop, _) = parse_ipv4(rest.get(1..)?)?;
+    let destination = IpNet::with_netmask(destination.into(), mask.into()).ok()?;
+    Some(RouteEntry { destination, next_hop: next_hop.into() })
 }
 
-fn net(ip: IpAddr, length: u32) -> Option<IpNet> {
-    IpNet::new(ip, u8::try_from(length).ok()?).ok()
+/// Parses a row of ipRouteTable, whose index is the destination.
+fn parse_ip_route(index: &[u32], mask: ValueRef<'_>, next_hop: ValueRef<'_>) -> Option<RouteEntry> {
+    let Some((destination, [])) = parse_ipv4(index) else { return None };
+    let destination = IpNet::with_netmask(destination.into(), ip_address(mask)?.into()).ok()?;
+    Some(RouteEntry { destination, next_hop: ip_address(next_hop)?.into() })
+}
+
+fn ip_net(ip: IpAddr, prefix_length: u32) -> Option<IpNet> {
+    IpNet::new(ip, u8::try_from(prefix_length).ok()?).ok()
 }
 
 /// The value of an IpAddress.
-fn address(value: ValueRef<'_>) -> Option<Ipv4Addr> {
+fn ip_address(value: ValueRef<'_>) -> Option<Ipv4Addr> {
     match value {
         ValueRef::Other(OtherValue::Address(bytes)) => Some(bytes.into()),
         _ => None,
     }
 }
 
-/// Four arcs as an address, and the arcs behind them.
-fn v4(arcs: &[u32]) -> Option<(Ipv4Addr, &[u32])> {
-    let (bytes, rest) = octets::<4>(arcs)?;
+/// Parses four arcs as an address, and returns the remaining arcs with it.
+fn parse_ipv4(arcs: &[u32]) -> Option<(Ipv4Addr, &[u32])> {
+    let (bytes, rest) = parse_bytes::<4>(arcs)?;
     Some((bytes.into(), rest))
 }
 
-/// InetAddressType, length and InetAddress (RFC 4001) as an index has them; of a zoned address the address alone.
-fn inet(arcs: &[u32]) -> Option<(IpAddr, &[u32])> {
+/// Parses an index's InetAddressType, length and InetAddress (RFC 4001), and returns the remaining arcs with it. The
+/// zone of a zoned address is dropped.
+fn parse_inet_address(arcs: &[u32]) -> Option<(IpAddr, &[u32])> {
     let [kind, length, body @ ..] = arcs else { return None };
     let rest = body.get(usize::try_from(*length).ok()?..)?;
     match (kind, length) {
-        (1, 4) | (3, 8) => Some((v4(body)?.0.into(), rest)),
-        (2, 16) | (4, 20) => Some((Ipv6Addr::from(octets::<16>(body)?.0).into(), rest)),
+        (1, 4) | (3, 8) => Some((parse_ipv4(body)?.0.into(), rest)),
+        (2, 16) | (4, 20) => Some((Ipv6Addr::from(parse_bytes::<16>(body)?.0).into(), rest)),
         (_, _) => None,
     }
 }
 
-fn octets<const N: usize>(arcs: &[u32]) -> Option<([u8; N], &[u32])> {
+fn parse_bytes<const N: usize>(arcs: &[u32]) -> Option<([u8; N], &[u32])> {
     let (head, rest) = arcs.split_first_chunk::<N>()?;
     let mut bytes = [0; N];
-    for (octet, arc) in bytes.iter_mut().zip(head) {
-        *octet = u8::try_from(*arc).ok()?;
+    for (byte, arc) in bytes.iter_mut().zip(head) {
+        *byte = u8::try_from(*arc).ok()?;
     }
     Some((bytes, rest))
 }

@@ -7,28 +7,25 @@ use quire_coordinator::hints::neighbours::{MAX_PAIRS, ROWS_PER_REQUEST};
 use quire_proto::address::Mac;
 use quire_snmp::{Credential, RetryPolicy, Snmp, SnmpError, SnmpRequest, SnmpValue};
 
-use super::{IP_NET_TO_MEDIA, IP_NET_TO_PHYSICAL, inet, v4};
+use super::{IP_NET_TO_MEDIA, IP_NET_TO_PHYSICAL, parse_inet_address, parse_ipv4};
 use crate::mib::oids;
 
 /// error-status tooBig(1).
 const TOO_BIG: u32 = 1;
 
 /// Reads up to [`MAX_PAIRS`] neighbours.
-///
-/// # Errors
-/// When the router stops answering, or refuses the credential.
 pub async fn read_neighbour_table(
     snmp: &Snmp,
     peer: SocketAddr,
     credential: &Arc<Credential>,
 ) -> Result<Vec<(IpAddr, Mac)>, SnmpError> {
-    let any_kind = |index: &[u32]| Some(inet(index)?.0);
-    let mut pairs = walk(snmp, (peer, credential), IP_NET_TO_PHYSICAL, any_kind).await?;
+    let any_version = |index: &[u32]| Some(parse_inet_address(index)?.0);
+    let mut pairs = walk(snmp, peer, credential, IP_NET_TO_PHYSICAL, any_version).await?;
 
     // Some routers keep only IPv6 in the newer table.
     if !pairs.iter().any(|(ip, _)| ip.is_ipv4()) {
         pairs.extend(
-            walk(snmp, (peer, credential), IP_NET_TO_MEDIA, |index| Some(v4(index)?.0.into())).await?,
+            walk(snmp, peer, credential, IP_NET_TO_MEDIA, |index| Some(parse_ipv4(index)?.0.into())).await?,
         );
     }
     Ok(pairs)
@@ -37,7 +34,8 @@ pub async fn read_neighbour_table(
 /// Walks a column of MAC addresses. `address` decodes a row's index after its interface.
 async fn walk(
     snmp: &Snmp,
-    (peer, credential): (SocketAddr, &Arc<Credential>),
+    peer: SocketAddr,
+    credential: &Arc<Credential>,
     column: &[u32],
     address: fn(&[u32]) -> Option<IpAddr>,
 ) -> Result<Vec<(IpAddr, Mac)>, SnmpError> {

@@ -9,12 +9,12 @@ use proptest::prelude::*;
 
 fn read(responder: &MemoryResponder) -> (RouterView, usize) {
     let mut read = RouterRead::new(responder.quirk != ResponderQuirk::V1);
-    let mut asked = 0;
+    let mut request_count = 0;
     while let Some(request) = read.poll_request() {
         read.handle(Ok(responder.answer(&request)));
-        asked += 1;
+        request_count += 1;
     }
-    (read.finish().unwrap(), asked)
+    (read.finish().unwrap(), request_count)
 }
 
 fn net(text: &str) -> IpNet {
@@ -25,7 +25,7 @@ fn ip(text: &str) -> IpAddr {
     text.parse().unwrap()
 }
 
-const NEW: &str = "\
+const RFC_4292_ROUTER: &str = "\
 1.3.6.1.2.1.4.1.0|2|1
 1.3.6.1.2.1.4.20.1.3.10.1.0.1|64|255.255.255.0
 1.3.6.1.2.1.4.24.7.1.8.1.4.0.0.0.0.0.3.0.0.2.1.4.10.9.0.1|2|4
@@ -41,8 +41,9 @@ const NEW: &str = "\
 1.3.6.1.2.1.4.35.1.4.3.2.16.253.0.0.1.0.0.0.0.0.0.0.0.0.0.0.7|4x|001ba90ba753
 ";
 
-/// A router that also carries containers, with neighbours by LLDP (one with the address's length in the index, one
-/// without, a switch, a phone that says nothing) and by CDP (a router over IPv4 and one over IPv6, a switch).
+/// A router that also hosts containers. Its LLDP neighbours are a router with the address's length in the index, one
+/// without, a switch, and a phone without capabilities. Its CDP neighbours are an IPv4 router, an IPv6 router and a
+/// switch.
 const WITH_NEIGHBOURS: &str = "\
 1.0.8802.1.1.2.1.4.1.1.12.0.1.1|4x|2800
 1.0.8802.1.1.2.1.4.1.1.12.0.2.2|4x|0800
@@ -71,20 +72,21 @@ const WITH_NEIGHBOURS: &str = "\
 ";
 
 #[test]
-fn routers_beside_it_are_known_and_its_containers_are_not() {
-    for manner in [ResponderQuirk::Good, ResponderQuirk::V1, ResponderQuirk::NoBulk, ResponderQuirk::Small(4)]
+fn adjacent_routers_are_found_and_container_networks_are_left_out() {
+    for quirk in [ResponderQuirk::Good, ResponderQuirk::V1, ResponderQuirk::NoBulk, ResponderQuirk::Small(4)]
     {
         let mut responder = MemoryResponder::parse(WITH_NEIGHBOURS);
-        responder.quirk = manner;
+        responder.quirk = quirk;
         let (view, _) = read(&responder);
+
         let expected = ["10.1.0.33", "10.1.0.34", "10.1.0.55", "fd00:1::37"].map(ip);
-        assert_eq!(view.adjacent, expected.into(), "{manner:?}");
-        assert_eq!(view.attached, [net("10.1.0.0/24")].into(), "{manner:?}");
-        assert!(view.addresses.contains(&ip("172.17.0.1")), "{manner:?}");
+        assert_eq!(view.adjacent, expected.into(), "{quirk:?}");
+        assert_eq!(view.attached, [net("10.1.0.0/24")].into(), "{quirk:?}");
+        assert!(view.addresses.contains(&ip("172.17.0.1")), "{quirk:?}");
     }
 }
 
-const OLD: &str = "\
+const RFC_1213_ROUTER: &str = "\
 1.3.6.1.2.1.4.1.0|2|2
 1.3.6.1.2.1.4.20.1.3.10.1.0.1|64|255.255.255.0
 1.3.6.1.2.1.4.21.1.7.0.0.0.0|64|10.1.0.254
@@ -98,8 +100,9 @@ const OLD: &str = "\
 ";
 
 #[test]
-fn a_router_of_rfc_4292() {
-    let (view, asked) = read(&MemoryResponder::parse(NEW));
+fn rfc_4292_tables_give_addresses_routes_and_neighbours() {
+    let (view, request_count) = read(&MemoryResponder::parse(RFC_4292_ROUTER));
+
     assert_eq!(view.forwarding, Some(true));
     assert_eq!(view.addresses, [ip("10.1.0.1"), ip("fd00:1::1")].into());
     assert_eq!(view.attached, ["10.1.0.0/24", "10.3.0.0/24", "fd00:1::/64"].map(net).into());
@@ -113,10 +116,10 @@ fn a_router_of_rfc_4292() {
         .into()
     );
     assert_eq!(view.neighbours, [ip("10.1.0.7"), ip("fd00:1::7")].into());
-    assert!(asked <= 6, "{asked} questions");
+    assert!(request_count <= 6, "{request_count} requests");
 }
 
-/// A router that keeps IPv6 alone in the tables that are for both.
+/// A router that keeps only IPv6 in the tables that are meant for both versions.
 const SPLIT_TABLES: &str = "\
 1.3.6.1.2.1.4.1.0|2|1
 1.3.6.1.2.1.4.20.1.3.10.1.0.1|64|255.255.255.0
@@ -128,24 +131,26 @@ const SPLIT_TABLES: &str = "\
 
 #[test]
 fn ipv4_is_found_in_the_older_tables_beside_ipv6_in_the_newer() {
-    for manner in [ResponderQuirk::Good, ResponderQuirk::V1, ResponderQuirk::NoBulk, ResponderQuirk::Small(4)]
+    for quirk in [ResponderQuirk::Good, ResponderQuirk::V1, ResponderQuirk::NoBulk, ResponderQuirk::Small(4)]
     {
         let mut responder = MemoryResponder::parse(SPLIT_TABLES);
-        responder.quirk = manner;
+        responder.quirk = quirk;
         let (view, _) = read(&responder);
+
         let routes = [(net("0.0.0.0/0"), ip("10.1.0.254")), (net("fd00:2::/64"), ip("fd00:1::9"))];
-        assert_eq!(view.routes, routes.into(), "{manner:?}");
-        assert_eq!(view.neighbours, [ip("10.1.0.7"), ip("fd00:1::7")].into(), "{manner:?}");
+        assert_eq!(view.routes, routes.into(), "{quirk:?}");
+        assert_eq!(view.neighbours, [ip("10.1.0.7"), ip("fd00:1::7")].into(), "{quirk:?}");
     }
 }
 
 #[test]
-fn a_router_of_rfc_1213_over_every_manner() {
-    for manner in [ResponderQuirk::Good, ResponderQuirk::V1, ResponderQuirk::NoBulk, ResponderQuirk::Small(4)]
+fn rfc_1213_tables_are_read_despite_agent_quirks() {
+    for quirk in [ResponderQuirk::Good, ResponderQuirk::V1, ResponderQuirk::NoBulk, ResponderQuirk::Small(4)]
     {
-        let mut responder = MemoryResponder::parse(OLD);
-        responder.quirk = manner;
+        let mut responder = MemoryResponder::parse(RFC_1213_ROUTER);
+        responder.quirk = quirk;
         let (view, _) = read(&responder);
+
         assert_eq!(view.forwarding, Some(false));
         assert_eq!(view.attached, [net("10.1.0.0/24"), net("10.5.0.0/16")].into());
         assert_eq!(view.next_hops(), [ip("10.1.0.254")].into());
@@ -154,8 +159,8 @@ fn a_router_of_rfc_1213_over_every_manner() {
 }
 
 #[test]
-fn a_core_router_with_hundreds_of_networks_is_read_whole() {
-    let with = |addresses: u32| {
+fn hundreds_of_networks_are_read_and_truncation_is_reported() {
+    let read_addresses = |addresses: u32| {
         let line = |n| format!("1.3.6.1.2.1.4.20.1.3.10.{}.{}.1|64|255.255.255.0\n", n / 256, n % 256);
         let responder = MemoryResponder::parse(&(0..addresses).map(line).collect::<String>());
         let mut read = RouterRead::new(true);
@@ -164,34 +169,38 @@ fn a_core_router_with_hundreds_of_networks_is_read_whole() {
         }
         (read.is_truncated(), read.finish().unwrap().attached.len())
     };
-    assert_eq!(with(400), (false, 400));
-    assert_eq!(with(1_100), (true, 1_024), "and where it ends is said");
+
+    assert_eq!(read_addresses(400), (false, 400));
+    assert_eq!(read_addresses(1_100), (true, 1_024), "the truncation is reported");
 }
 
 #[test]
-fn silence_is_no_view() {
+fn router_that_never_answers_gives_no_view() {
     let mut read = RouterRead::new(true);
-    let mut asked = 0;
+    let mut request_count = 0;
     while read.poll_request().is_some() {
-        asked += 1;
+        request_count += 1;
         read.handle(Err(RequestMiss::Silent));
     }
-    assert_eq!(asked, 2, "once by GETBULK, once by GETNEXT");
+
+    assert_eq!(request_count, 2, "once by GETBULK, once by GETNEXT");
     assert_eq!(read.finish(), None);
 }
 
-/// What a recording says, by its lines: own addresses with masks, and live neighbours.
-fn by_lines(text: &str) -> (BTreeSet<IpNet>, BTreeSet<IpAddr>) {
+/// The attached prefixes and the live neighbours of a recording, parsed from its lines without the code under test.
+fn parse_expected(text: &str) -> (BTreeSet<IpNet>, BTreeSet<IpAddr>) {
     let mut attached = BTreeSet::new();
     let mut neighbours = BTreeSet::new();
     let mut own = BTreeSet::new();
     for line in text.lines() {
         let parts: Vec<&str> = line.splitn(3, '|').collect();
         if let Some(address) = parts[0].strip_prefix("1.3.6.1.2.1.4.20.1.3.") {
-            let (address, mask): (IpAddr, IpAddr) = (ip(address), ip(parts[2]));
+            let address = ip(address);
+            let mask = ip(parts[2]);
             own.insert(address);
             attached.extend(IpNet::with_netmask(address, mask).map(|net| net.trunc()));
         }
+
         let arcs: Vec<&str> = parts[0].split('.').collect();
         let live = parts.len() == 3 && parts[2].parse::<quire_proto::address::Mac>().is_ok();
         let media = parts[0].starts_with("1.3.6.1.2.1.4.22.1.2.");
@@ -205,25 +214,27 @@ fn by_lines(text: &str) -> (BTreeSet<IpNet>, BTreeSet<IpAddr>) {
 }
 
 #[test]
-fn recorded_routers_are_read_whole() {
+fn recorded_routers_yield_their_prefixes_and_neighbours() {
     let Some(devices) = quire_test_support::recordings() else { return };
     let files = recordings::files(&devices.join("routers"));
     assert!(!files.is_empty());
+
     let mut next_hops = 0;
     for file in files {
-        let (view, asked) = read(&MemoryResponder::load(&file));
+        let (view, request_count) = read(&MemoryResponder::load(&file));
         let text = String::from_utf8_lossy(&std::fs::read(&file).unwrap()).into_owned();
-        let (attached, neighbours) = by_lines(&text);
+        let (attached, neighbours) = parse_expected(&text);
+
         let name = file.display();
         assert!(attached.is_subset(&view.attached) && !attached.is_empty(), "{name}: {view:?}");
         assert_eq!(view.neighbours, neighbours, "{name}");
-        assert!(asked < MAX_ROUTER_REQUESTS, "{name}: {asked} questions");
+        assert!(request_count < MAX_ROUTER_REQUESTS, "{name}: {request_count} requests");
         next_hops += view.next_hops().len();
     }
     assert!(next_hops > 0, "no recorded router has a next hop");
 }
 
-/// A value of any type, with the sizes that an index makes.
+/// A value of any type, with sizes like those in an index.
 fn value() -> impl Strategy<Value = SnmpValue> {
     prop_oneof![
         any::<i64>().prop_map(SnmpValue::Integer),
@@ -236,17 +247,17 @@ fn value() -> impl Strategy<Value = SnmpValue> {
     ]
 }
 
-fn name() -> impl Strategy<Value = Oid> {
+fn oid_in_a_router_table() -> impl Strategy<Value = Oid> {
     let root = prop::sample::select(vec![
         IP_FORWARDING,
         IP_AD_ENT_IF_INDEX,
         IP_AD_ENT_NET_MASK,
         IF_DESCR,
-        neighbours::LLDP[0],
-        neighbours::LLDP[1],
-        neighbours::CDP[0],
-        neighbours::CDP[1],
-        neighbours::CDP[2],
+        neighbours::LLDP_COLUMNS[0],
+        neighbours::LLDP_COLUMNS[1],
+        neighbours::CDP_COLUMNS[0],
+        neighbours::CDP_COLUMNS[1],
+        neighbours::CDP_COLUMNS[2],
         IP_ADDRESS_PREFIX,
         IP_ROUTE_NEXT_HOP,
         IP_ROUTE_TYPE,
@@ -262,23 +273,24 @@ fn name() -> impl Strategy<Value = Oid> {
 
 proptest! {
     #[test]
-    fn hostile_answers_end_and_never_panic(
+    fn read_of_arbitrary_responses_ends_without_a_panic(
         answers in prop::collection::vec(
-            (prop::collection::vec((name(), value()), 0..12), 0u32..6, 0u32..20), 1..40),
+            (prop::collection::vec((oid_in_a_router_table(), value()), 0..12), 0u32..6, 0u32..20), 1..40),
         bulk: bool,
         silent in prop::collection::vec(any::<bool>(), 7),
     ) {
         let mut read = RouterRead::new(bulk);
-        let mut asked = 0;
+        let mut request_count = 0;
         while read.poll_request().is_some() {
-            let (varbinds, error_status, error_index) = answers[asked % answers.len()].clone();
+            let (varbinds, error_status, error_index) = answers[request_count % answers.len()].clone();
             let varbinds = varbinds.into_iter().map(|(oid, value)| VarBind { oid, value }).collect();
-            let lost = silent[asked % silent.len()] && asked % 5 == 4;
+            let lost = silent[request_count % silent.len()] && request_count % 5 == 4;
             let error_status = if error_status < 4 { 0 } else { error_status };
             read.handle(if lost { Err(RequestMiss::Silent) } else { Ok(SnmpResponse { varbinds, error_status, error_index }) });
-            asked += 1;
-            prop_assert!(asked <= MAX_ROUTER_REQUESTS);
+            request_count += 1;
+            prop_assert!(request_count <= MAX_ROUTER_REQUESTS);
         }
+
         if let Some(view) = read.finish() {
             prop_assert!(view.attached.iter().all(|net| *net == net.trunc()));
             prop_assert!(view.routes.iter().all(|(_, next)| !next.is_unspecified()));
@@ -286,9 +298,9 @@ proptest! {
     }
 
     #[test]
-    fn an_endless_table_ends_at_the_bound(step in 1u32..1000) {
+    fn endless_table_ends_at_the_request_limit(step in 1u32..1000) {
         let mut read = RouterRead::new(true);
-        let mut asked = 0u32;
+        let mut request_count = 0u32;
         while let Some(request) = read.poll_request() {
             let (SnmpRequest::Get(oids) | SnmpRequest::GetNext(oids) | SnmpRequest::GetBulk { oids, .. }) = &request;
             let varbinds = oids.iter().map(|oid| VarBind {
@@ -296,8 +308,9 @@ proptest! {
                 value: SnmpValue::Integer(i64::from(step)),
             });
             read.handle(Ok(SnmpResponse { varbinds: varbinds.collect(), error_status: 0, error_index: 0 }));
-            asked += 1;
+            request_count += 1;
         }
-        prop_assert!(asked as usize <= MAX_ROUTER_REQUESTS);
+
+        prop_assert!(request_count as usize <= MAX_ROUTER_REQUESTS);
     }
 }

@@ -17,7 +17,7 @@ const HP_COLOR: &str = "1.3.6.1.4.1.11.2.3.9.4.2.1.4.1.2.7.0";
 const BLACK: [(u32, u8, &str); 2] = [(1, 3, "Black Toner"), (2, 9, "Drum")];
 const COLORS: [(u32, u8, &str); 2] = [(1, 3, "Black Toner"), (2, 3, "Cyan Toner")];
 
-/// A printer that has counted 1000, with supplies of (index, type, name). Later lines replace earlier ones.
+/// A printer with a total of 1000 and supplies of (index, type, name). Lines in `more` override earlier ones.
 fn printer(supplies: &[(u32, u8, &str)], more: &str) -> MemoryResponder {
     let row = |(n, kind, name): &(u32, u8, &str)| {
         format!(
@@ -34,16 +34,17 @@ fn colorants(names: &[(u32, &str)]) -> String {
     names.iter().map(|(n, name)| format!("1.3.6.1.2.1.43.12.1.1.4.1.{n}|4|{name}\n")).collect()
 }
 
-/// The reading, which must be the same by SNMPv1.
+/// Reads the printer by SNMPv2c, and asserts that SNMPv1 gives the same counters and sources.
 fn read(mut responder: MemoryResponder) -> Box<Reading> {
     let reading = responder.read(Via::SnmpV2c, None).0.reading.unwrap();
+
     responder.quirk = ResponderQuirk::V1;
     let by_v1 = responder.read(Via::SnmpV1, None).0.reading.unwrap();
     assert_eq!((&reading.counters, &reading.sources), (&by_v1.counters, &by_v1.sources));
     reading
 }
 
-fn split(responder: MemoryResponder) -> (Option<u64>, Option<u64>) {
+fn mono_and_color(responder: MemoryResponder) -> (Option<u64>, Option<u64>) {
     let counters = read(responder).counters;
     (counters.mono, counters.color)
 }
@@ -100,8 +101,9 @@ fn the_total_is_not_split_without_evidence() {
         printer(&BLACK, "1.3.6.1.2.1.25.3.2.1.3.1|4|Acme Colour 300\n"),
         printer(&BLACK, &format!("{PROCESS}|2|1\n{UNIT}|2|16\n")),
     ];
+
     for (n, responder) in cases.into_iter().enumerate() {
-        assert_eq!(split(responder), (None, None), "case {n}");
+        assert_eq!(mono_and_color(responder), (None, None), "case {n}");
     }
 }
 
@@ -109,17 +111,17 @@ fn the_total_is_not_split_without_evidence() {
 fn a_colour_in_the_colorant_table_overrules_the_marker() {
     let table = colorants(&[(1, "black"), (2, "cyan")]);
     for marker in [format!("{PROCESS}|2|1\n"), format!("{PROCESS}|2|0\n{SPOT}|2|1\n")] {
-        assert_eq!(split(printer(&[], &format!("{marker}{table}"))), (None, None));
-        assert_eq!(split(printer(&BLACK, &format!("{marker}{table}"))), (None, None));
+        assert_eq!(mono_and_color(printer(&[], &format!("{marker}{table}"))), (None, None));
+        assert_eq!(mono_and_color(printer(&BLACK, &format!("{marker}{table}"))), (None, None));
         assert_eq!(
-            split(printer(&[], &format!("{marker}{}", colorants(&[(1, "black")])))),
+            mono_and_color(printer(&[], &format!("{marker}{}", colorants(&[(1, "black")])))),
             (Some(1000), None)
         );
     }
 }
 
 #[test]
-fn a_read_that_breaks_off_before_the_colorants_does_not_trust_the_marker() {
+fn read_interrupted_before_the_colorants_does_not_trust_the_marker() {
     let responder = printer(&[], &format!("{PROCESS}|2|1\n{}", colorants(&[(1, "black"), (2, "cyan")])));
     for via in [Via::SnmpV2c, Via::SnmpV1] {
         for answered in 1..=responder.read(via, None).1.packets {
@@ -128,9 +130,11 @@ fn a_read_that_breaks_off_before_the_colorants_does_not_trust_the_marker() {
                 let Some(request) = read.poll_request() else { break };
                 read.handle(Ok(responder.answer(&request)));
             }
+
             while read.poll_request().is_some() {
                 read.handle(Err(RequestMiss::Silent));
             }
+
             let reading = read.finish().reading.unwrap();
             assert!(!reading.sources.contains_key(BLACK_ONLY), "{via:?}, {answered} answers");
         }
@@ -138,42 +142,52 @@ fn a_read_that_breaks_off_before_the_colorants_does_not_trust_the_marker() {
 }
 
 #[test]
-fn a_count_that_the_device_reports_stands() {
-    assert_eq!(split(printer(&BLACK, &format!("{HP}{HP_MONO}|2|990\n"))), (Some(990), None));
-    assert_eq!(split(printer(&BLACK, &format!("{HP}{HP_COLOR}|2|0\n"))), (Some(1000), Some(0)));
+fn reported_count_is_never_replaced() {
+    assert_eq!(mono_and_color(printer(&BLACK, &format!("{HP}{HP_MONO}|2|990\n"))), (Some(990), None));
+    assert_eq!(mono_and_color(printer(&BLACK, &format!("{HP}{HP_COLOR}|2|0\n"))), (Some(1000), Some(0)));
     let both = format!("{HP}{HP_TOTAL}|2|1000\n{HP_MONO}|2|600\n{HP_COLOR}|2|390\n");
-    assert_eq!(split(printer(&COLORS, &both)), (Some(600), Some(390)));
+    assert_eq!(mono_and_color(printer(&COLORS, &both)), (Some(600), Some(390)));
 }
 
 #[test]
-fn one_part_follows_from_a_total_that_counts_the_same() {
+fn missing_part_is_derived_only_from_a_comparable_total() {
     let hp = |supplies: &[(u32, u8, &str)], more: String| printer(supplies, &format!("{HP}{more}"));
+
     let reading = read(hp(&COLORS, format!("{HP_TOTAL}|2|990\n{HP_COLOR}|2|300\n")));
     assert_eq!((reading.counters.total, reading.counters.mono), (Some(1000), Some(690)));
     assert_eq!(reading.sources["counters.mono"], format!("{HP_TOTAL}-{HP_COLOR}"));
-    assert_eq!(split(hp(&COLORS, format!("{HP_COLOR}|2|300\n"))), (Some(700), Some(300)));
-    assert_eq!(split(hp(&COLORS, format!("{HP_MONO}|2|600\n"))), (Some(600), Some(400)));
-    assert_eq!(split(hp(&[], format!("{HP_MONO}|2|600\n"))), (Some(600), None), "no sign of colour");
-    assert_eq!(split(hp(&COLORS, format!("{HP_COLOR}|2|1001\n"))), (None, Some(1001)));
-    assert_eq!(split(hp(&COLORS, format!("{UNIT}|2|8\n{HP_COLOR}|2|300\n"))), (None, Some(300)), "sheets");
+
+    assert_eq!(mono_and_color(hp(&COLORS, format!("{HP_COLOR}|2|300\n"))), (Some(700), Some(300)));
+    assert_eq!(mono_and_color(hp(&COLORS, format!("{HP_MONO}|2|600\n"))), (Some(600), Some(400)));
+    assert_eq!(mono_and_color(hp(&[], format!("{HP_MONO}|2|600\n"))), (Some(600), None), "no sign of colour");
+    assert_eq!(mono_and_color(hp(&COLORS, format!("{HP_COLOR}|2|1001\n"))), (None, Some(1001)));
+    assert_eq!(
+        mono_and_color(hp(&COLORS, format!("{UNIT}|2|8\n{HP_COLOR}|2|300\n"))),
+        (None, Some(300)),
+        "sheets"
+    );
+
     // Lexmark's prtMarkerLifeCount includes jammed sides.
     let lexmark = "1.3.6.1.2.1.1.2.0|6|1.3.6.1.4.1.641.1\n1.3.6.1.4.1.641.2.1.5.2.0|65|600\n";
-    assert_eq!(split(printer(&COLORS, lexmark)), (Some(600), None));
+    assert_eq!(mono_and_color(printer(&COLORS, lexmark)), (Some(600), None));
 }
 
 #[test]
-fn planned_reads_derive_the_same_from_the_same_sources_in_one_packet() {
+fn planned_read_derives_the_same_counts_in_one_packet() {
     let black = |n: u64| printer(&BLACK, &format!("{PROCESS}|2|1\n{LIFE_COUNT}|65|{}\n", 1000 + n));
     let color = |n: u64| {
-        let (total, color) = (1000 + 3 * n, 2 * n);
+        let total = 1000 + 3 * n;
+        let color = 2 * n;
         printer(
             &COLORS,
             &format!("{HP}{LIFE_COUNT}|65|{total}\n{HP_TOTAL}|2|{total}\n{HP_COLOR}|2|{color}\n"),
         )
     };
+
     for device in [&black as &dyn Fn(u64) -> MemoryResponder, &color] {
         let first = device(0).read(Via::SnmpV2c, None).0;
-        let (sources, mut plan) = (first.reading.unwrap().sources, first.plan);
+        let sources = first.reading.unwrap().sources;
+        let mut plan = first.plan;
         for n in 1..5 {
             let (next, cost) = device(n).read(Via::SnmpV2c, Some(plan));
             let reading = next.reading.unwrap();
@@ -194,6 +208,7 @@ fn a_vendors_total_in_impressions_outranks_one_in_sheets() {
         (HP_TOTAL, HP_TOTAL)
     );
     assert_eq!((reading.others[0].value, &*reading.others[0].source), (1000, LIFE_COUNT));
+
     let unused = read(printer(&BLACK, &format!("{HP}{UNIT}|2|8\n{HP_TOTAL}|2|0\n"))).counters;
     assert_eq!((unused.total, unused.unit.as_deref()), (Some(1000), Some("sheets")));
 }
@@ -212,13 +227,13 @@ fn reading_of(counts: &[(CounterSlot, u64, &str)]) -> Reading {
     };
     let mut reading = Reading { supplies: vec![cyan], ..Reading::default() };
     for (slot, value, source) in counts {
-        slot.set(&mut reading, (*value, (*source).to_owned()));
+        slot.set(&mut reading, SourcedCount { value: *value, source: (*source).to_owned() });
     }
     reading
 }
 
 #[test]
-fn mono_follows_what_a_script_makes_of_the_total() {
+fn mono_follows_a_total_that_a_script_changes() {
     let before = read(printer(&BLACK, ""));
     let after = |script: &dyn Fn(&mut Reading)| {
         let mut reading = before.clone();
@@ -226,15 +241,17 @@ fn mono_follows_what_a_script_makes_of_the_total() {
         complete(&mut reading);
         MONO.get(&mut reading)
     };
-    let own = (986, "1.3.6.1.4.1.9.1.0".to_owned());
+    let own = SourcedCount { value: 986, source: "1.3.6.1.4.1.9.1.0".to_owned() };
+
     assert_eq!(after(&|reading| TOTAL.set(reading, own.clone())), Some(own.clone()));
     assert_eq!(after(&|reading| MONO.set(reading, own.clone())), Some(own.clone()));
     assert_eq!(after(&|reading| COLOR.set(reading, own.clone())), None);
-    let forget = |reading: &mut Reading| {
+
+    let remove_total = |reading: &mut Reading| {
         reading.counters.total = None;
         reading.sources.remove(TOTAL.key);
     };
-    assert_eq!(after(&forget), None);
+    assert_eq!(after(&remove_total), None);
 }
 
 #[test]
@@ -247,13 +264,15 @@ fn counts_of_scripts_and_pages_are_subtracted_only_within_one_origin() {
         assert_eq!(reading, once);
         COLOR.get(&mut reading)
     };
-    let derived = |source: &str| Some((40, source.to_owned()));
+    let derived = |source: &str| Some(SourcedCount { value: 40, source: source.to_owned() });
+
     assert_eq!(color("/usage#all", "/usage#black"), derived("/usage#all minus mono"));
     assert_eq!(color("1.3.6.1.4.1.9.1", "1.3.6.1.4.1.9.1"), derived("1.3.6.1.4.1.9.1 minus mono"));
     assert_eq!(
         color("1.3.6.1.4.1.9.1", "1.3.6.1.4.1.9.2+1.3.6.1.4.1.9.3"),
         derived("1.3.6.1.4.1.9.1-1.3.6.1.4.1.9.2-1.3.6.1.4.1.9.3")
     );
+
     for (total, mono) in [
         ("/usage", "/jobs"),
         (LIFE_COUNT, "/usage"),
@@ -266,7 +285,7 @@ fn counts_of_scripts_and_pages_are_subtracted_only_within_one_origin() {
 }
 
 #[test]
-fn large_pages_follow_the_same_rules() {
+fn large_page_counts_are_derived_like_mono_and_colour() {
     let large = |mut reading: Reading, is_black_only: bool| {
         if is_black_only {
             reading.supplies.clear();
@@ -275,7 +294,9 @@ fn large_pages_follow_the_same_rules() {
         complete(&mut reading);
         [reading.counters.large, reading.counters.large_mono, reading.counters.large_color]
     };
-    let (all, part) = ((LARGE, 50, "1.3.6.1.4.1.9.1"), "1.3.6.1.4.1.9.2");
+    let all = (LARGE, 50, "1.3.6.1.4.1.9.1");
+    let part = "1.3.6.1.4.1.9.2";
+
     assert_eq!(large(reading_of(&[all]), true), [Some(50), Some(50), None]);
     assert_eq!(large(reading_of(&[(LARGE_MONO, 7, part)]), true), [Some(7), Some(7), None]);
     assert_eq!(large(reading_of(&[all]), false), [Some(50), None, None]);
@@ -283,16 +304,19 @@ fn large_pages_follow_the_same_rules() {
     assert_eq!(large(reading_of(&[all, (LARGE_COLOR, 20, part)]), false), [Some(50), Some(30), Some(20)]);
 }
 
-/// Judged by prtMarkerProcessColorants, which is then withheld: the tables alone must never contradict it.
+/// prtMarkerProcessColorants gives the expected result. With it removed, the tables alone must never contradict it.
 #[test]
 fn recorded_devices_are_black_only_exactly_where_their_marker_says_so() {
     let Some(folder) = quire_test_support::recordings() else { return };
+
     let mut black_only = 0;
     for path in crate::tests::recordings::files(&folder.join("recordings")) {
         let text = String::from_utf8_lossy(&std::fs::read(&path).unwrap()).into_owned();
         let Some(line) = text.lines().find(|line| line.starts_with(PROCESS)) else { continue };
         let read = |text: &str| MemoryResponder::parse(text).read(Via::SnmpV2c, None).0.reading.unwrap();
-        let (whole, by_tables) = (read(&text), read(&text.replace(line, "")));
+        let whole = read(&text);
+        let by_tables = read(&text.replace(line, ""));
+
         if line.ends_with("|1") {
             black_only += 1;
             assert_eq!(whole.counters.mono, whole.counters.total, "{}", path.display());
@@ -302,5 +326,6 @@ fn recorded_devices_are_black_only_exactly_where_their_marker_says_so() {
             assert!(!is_wrong, "{}", path.display());
         }
     }
+
     assert!(black_only > 0);
 }

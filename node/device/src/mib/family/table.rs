@@ -3,31 +3,38 @@
 
 use quire_proto::oid::Oid;
 
-use super::{Sum, oid, parse_number};
+use super::{Sum, Term, parse_number, parse_oid};
 use crate::mib::{brand, text};
 use crate::read::answers::{SnmpAnswers, number, octets, total};
 
-/// Most rows that are read of a vendor's table. A table with this many may go on, so no sum is taken of it.
+/// Limit on the rows read from a vendor's table. A table with this many may have more, so it is not summed.
 pub(crate) const MAX_TABLE_ROWS: u16 = 256;
 
 /// The columns of one table.
 #[derive(Clone, Debug, Default)]
 pub(super) struct CounterTable {
     values: Oid,
-    /// A second column of values, which `sum` lines add where a row has it.
+    /// A second column of values, which `sum` lines add if a row has it.
     plus: Option<Oid>,
     /// A column of values that `sum` lines subtract.
     minus: Option<Oid>,
     names: Option<Oid>,
     types: Option<Oid>,
-    /// Where rows count in several units, those count that have this number in this column.
+    /// For a table with several units: only rows that have this number in this column are used.
     units: Option<(Oid, i64)>,
     /// Further numeric columns, by the names that `sum` lines use.
     keys: Vec<(String, Oid)>,
-    /// The table is walked only if each of these objects exists (`true`) or does not (`false`).
-    guards: Vec<(Oid, bool)>,
-    /// A device whose sysDescr contains one of these words has the table walked, whatever the guards say.
+    /// The table is walked only if all of these hold.
+    guards: Vec<Guard>,
+    /// If sysDescr contains one of these words, the table is walked regardless of the guards.
     descr_words: Vec<String>,
+}
+
+/// An `if OID` or `unless OID` of a `table` line.
+#[derive(Clone, Debug)]
+struct Guard {
+    oid: Oid,
+    must_exist: bool,
 }
 
 /// One condition of a `sum` line: a row passes if it has one of the listed values, or none if `negated`.
@@ -39,7 +46,7 @@ pub(super) struct RowCondition {
 
 #[derive(Clone, Debug)]
 enum RowTest {
-    /// The row's name, as [`label_key`] writes it.
+    /// The row's name, normalized by [`label_key`].
     Name(Vec<String>),
     /// The last arcs of the row's index.
     Index(Vec<Vec<u32>>),
@@ -55,25 +62,26 @@ fn label_key(name: &str) -> String {
 /// One alternative of a `rows` line: a bare name, or a sum of quoted names such as `"A" + "B"?`.
 pub(super) fn parse_names(text: &str) -> Result<Sum<String>, String> {
     if !text.starts_with('"') {
-        return Ok(vec![(label_key(text), false)]);
+        return Ok(vec![Term { operand: label_key(text), optional: false }]);
     }
-    let bad = || format!("`{text}` is no sum of names: write \"Name\" + \"Other name\"?");
+
+    let error = || format!("`{text}` is no sum of names: write \"Name\" + \"Other name\"?");
     let mut parts = Vec::new();
     let mut rest = text;
-    // Each round takes at least the two quotes.
+    // Each iteration consumes at least the two quotes, so the loop ends.
     loop {
-        let (name, after) = rest.strip_prefix('"').and_then(|rest| rest.split_once('"')).ok_or_else(bad)?;
+        let (name, after) = rest.strip_prefix('"').and_then(|rest| rest.split_once('"')).ok_or_else(error)?;
         let (after, optional) = after.strip_prefix('?').map_or((after, false), |after| (after, true));
-        parts.push((label_key(name), optional));
+        parts.push(Term { operand: label_key(name), optional });
         if after.trim().is_empty() {
             return Ok(parts);
         }
-        rest = after.trim_start().strip_prefix('+').ok_or_else(bad)?.trim_start();
+        rest = after.trim_start().strip_prefix('+').ok_or_else(error)?.trim_start();
     }
 }
 
 impl CounterTable {
-    /// The value of a `table` line.
+    /// Parses the value of a `table` line.
     pub(super) fn parse(text: &str) -> Result<CounterTable, String> {
         const FORM: &str = "expected `values OID` with `names OID` or `types OID`, \
                             and optionally `plus OID`, `minus OID`, `units OID N`, `if OID`, `unless OID` and `or-descr WORD`";
@@ -85,7 +93,8 @@ impl CounterTable {
                 table.descr_words.push(word.to_lowercase());
                 continue;
             }
-            let column = oid(word)?;
+
+            let column = parse_oid(word)?;
             match key {
                 "values" => table.values = column,
                 "plus" => table.plus = Some(column),
@@ -93,28 +102,32 @@ impl CounterTable {
                 "names" => table.names = Some(column),
                 "types" => table.types = Some(column),
                 "units" => table.units = Some((column, parse_number(words.next().ok_or(FORM)?)?)),
-                "if" => table.guards.push((column, true)),
-                "unless" => table.guards.push((column, false)),
+                "if" => table.guards.push(Guard { oid: column, must_exist: true }),
+                "unless" => table.guards.push(Guard { oid: column, must_exist: false }),
                 _ => return Err(FORM.to_owned()),
             }
         }
-        let whole = !table.values.arcs().is_empty() && (table.names.is_some() || table.types.is_some());
-        if whole { Ok(table) } else { Err(FORM.to_owned()) }
+
+        let is_complete = !table.values.arcs().is_empty() && (table.names.is_some() || table.types.is_some());
+        if is_complete { Ok(table) } else { Err(FORM.to_owned()) }
     }
 
-    /// A `column NAME` line.
+    /// Adds the column that a `column NAME` line declares.
     pub(super) fn add_key(&mut self, name: &str, column: &str) -> Result<(), String> {
         let is_taken = ["name", "type", "index", "all"].contains(&name) || self.key(name).is_some();
         if is_taken || name.is_empty() || !name.chars().all(|c| c.is_ascii_lowercase()) {
             return Err(format!("`{name}` cannot name a column: use a new word of a-z"));
         }
-        self.keys.push((name.to_owned(), oid(column)?));
+
+        self.keys.push((name.to_owned(), parse_oid(column)?));
         Ok(())
     }
 
     fn key(&self, name: &str) -> Option<&Oid> {
-        let declared = self.keys.iter().find(|(known, _)| known == name).map(|(_, column)| column);
-        if name == "type" { self.types.as_ref() } else { declared }
+        if name == "type" {
+            return self.types.as_ref();
+        }
+        self.keys.iter().find(|(known, _)| known == name).map(|(_, column)| column)
     }
 
     /// One alternative of a `sum` line: `all`, or conditions joined by ` and `.
@@ -130,12 +143,13 @@ impl CounterTable {
             text.split_once(' ').ok_or_else(|| format!("`{text}` is no condition: write `COLUMN 1, 2`"))?;
         let (list, negated) = list.trim().strip_prefix("not ").map_or((list, false), |list| (list, true));
         let list = list.split(',').map(str::trim);
-        let arcs = |word: &str| -> Result<Vec<u32>, String> {
+
+        let parse_index = |word: &str| -> Result<Vec<u32>, String> {
             word.split('.').map(|arc| arc.parse().map_err(|_| format!("`{word}` is no index"))).collect()
         };
         let test = match key {
             "name" if self.names.is_some() => RowTest::Name(list.map(label_key).collect()),
-            "index" => RowTest::Index(list.map(arcs).collect::<Result<_, _>>()?),
+            "index" => RowTest::Index(list.map(parse_index).collect::<Result<_, _>>()?),
             _ => {
                 let (key, optional) = key.strip_suffix('?').map_or((key, false), |key| (key, true));
                 let column = self.key(key).ok_or_else(|| format!("the table has no column `{key}`"))?.clone();
@@ -151,7 +165,7 @@ impl CounterTable {
 
     /// The objects that decide whether the table is walked.
     pub(super) fn guards(&self) -> impl Iterator<Item = &Oid> {
-        self.guards.iter().map(|(guard, _)| guard)
+        self.guards.iter().map(|guard| &guard.oid)
     }
 
     /// Whether the table is to be walked, once its guards have been requested.
@@ -159,7 +173,7 @@ impl CounterTable {
         let is_described = |word: &String| {
             brand::sys_descr(answers).is_some_and(|(descr, _)| descr.to_lowercase().contains(word))
         };
-        self.guards.iter().all(|(guard, exists)| answers.get(guard).is_some() == *exists)
+        self.guards.iter().all(|guard| answers.get(&guard.oid).is_some() == guard.must_exist)
             || self.descr_words.iter().any(is_described)
     }
 
@@ -177,11 +191,11 @@ impl CounterTable {
     }
 }
 
-/// A table with what one device answered of it.
+/// A table's definition together with one device's answers.
 pub(super) struct AnsweredTable<'a> {
     table: &'a CounterTable,
     answers: &'a SnmpAnswers,
-    /// The name of each row that has one, as [`label_key`] writes it.
+    /// The name of each row that has one, normalized by [`label_key`].
     labels: Vec<(Oid, String)>,
 }
 
@@ -216,13 +230,15 @@ impl<'a> AnsweredTable<'a> {
         if rows.len() >= usize::from(MAX_TABLE_ROWS) {
             return Vec::new();
         }
-        let meets = |row: &Oid| self.has_unit(row) && conditions.iter().all(|it| self.meets(row, it));
+
+        let meets =
+            |row: &Oid| self.has_unit(row) && conditions.iter().all(|condition| self.meets(row, condition));
         let rows = rows.filter(|(row, value)| total(*value).is_some() && meets(row));
-        let second = |row: &Oid| {
+        let plus_cell = |row: &Oid| {
             let cell = self.table.plus.as_ref()?.child(row.arcs());
             self.answers.get(&cell).and_then(total).map(|_| cell)
         };
-        rows.flat_map(|(row, _)| [Some(self.value_cell(&row)), second(&row)]).flatten().collect()
+        rows.flat_map(|(row, _)| [Some(self.value_cell(&row)), plus_cell(&row)]).flatten().collect()
     }
 
     /// The cells that are subtracted from these value cells.
@@ -236,7 +252,8 @@ impl<'a> AnsweredTable<'a> {
         let is_listed = match &condition.test {
             RowTest::Index(ends) => ends.iter().any(|end| row.arcs().ends_with(end)),
             RowTest::Name(wanted) => {
-                // Names with a shorter index, such as those of paper sizes, hold for all rows that end in it.
+                // A name with a shorter index, such as that of a paper size, applies to all rows that end in that
+                // index.
                 let label = self.labels.iter().find(|(named, _)| row.arcs().ends_with(named.arcs()));
                 let Some((_, label)) = label else { return false };
                 wanted.contains(label)
