@@ -14,10 +14,13 @@ const RELEASE: &str = "stand-in-release 00.0.0 healthy";
 
 fn main() -> io::Result<()> {
     let release: Vec<&str> = std::hint::black_box(RELEASE).split_whitespace().collect();
-    let (version, behaviour) = (release[1], release[2]);
+    let version = release[1];
+    let behaviour = release[2];
+
     let service = service_manager().ok_or(io::ErrorKind::Unsupported)?;
     let data = service.paths()?.data;
     let arguments: Vec<String> = std::env::args().skip(1).collect();
+
     match arguments.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         ["--version"] => writeln!(io::stdout(), "quire {version}"),
         ["service", "configure", ref console @ ..] => {
@@ -27,7 +30,7 @@ fn main() -> io::Result<()> {
         }
         ["service", "unconfigure"] => service.unconfigure(),
         ["service", "run"] => service.run(Box::new(move || run_node(&data, version, behaviour).is_ok())),
-        // A long command of an administrator, which keeps the program's file in use.
+        // Stands for a long-running administrator command, which keeps the program's file in use.
         ["wait"] => until_stopped(|| writeln!(io::stdout(), "waiting")),
         ["browser", program] => {
             let (_child, _group, mut pipes) = ProcessGroup::spawn(Command::new(program))?;
@@ -38,13 +41,14 @@ fn main() -> io::Result<()> {
     }
 }
 
-/// Reports its health for the request whose id is its version, and leaves a file when it has stopped in good order.
+/// Reports its health for the update request whose id is its version, and writes a file after a clean stop.
 fn run_node(data: &Path, version: &str, behaviour: &str) -> io::Result<()> {
     let problem = match behaviour {
         "healthy" => "null",
         "offline" => "\"it has not read a device\"",
         _ => std::process::exit(1),
     };
+
     let health = format!(r#"{{"id":"{version}","process":{},"problem":{problem}}}"#, std::process::id());
     files::create_private_dir_all(&data.join("update"))?;
     until_stopped(|| std::fs::write(data.join("update/health.json"), health))?;

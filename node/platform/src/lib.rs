@@ -27,17 +27,17 @@ use ipnet::IpNet;
 /// An ICMP error for a packet that did not reach its peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum IcmpError {
-    /// The host is there, and the port is closed.
+    /// The host exists, and the port is closed.
     ClosedPort,
     /// There is no such host, as far as a router or this machine knows.
     NoHost,
     /// A router has no route to the host's network (RFC 1812 section 5.2.7.1 codes 0 and 6; RFC 4443 code 0).
     NoNetwork,
-    /// A router or firewall does not let it through (RFC 1812 section 5.2.7.1 codes 9, 10 and 13; RFC 4443 code 1).
+    /// A router or firewall blocks the packet (RFC 1812 section 5.2.7.1 codes 9, 10 and 13; RFC 4443 code 1).
     Prohibited,
 }
 
-/// Datagrams that one call of [`udp::receive`] delivers at most.
+/// The maximum number of datagrams that one call of [`udp::receive`] delivers.
 pub const RECEIVE_BATCH: usize = 16;
 /// The largest UDP payload. [`udp::receive`] needs this much buffer for each datagram of a batch.
 pub const MAX_DATAGRAM_BYTES: usize = 65_535;
@@ -49,20 +49,18 @@ pub struct HostInterface {
     pub name: String,
     /// The system's number for it; 0 if it is unknown.
     pub index: u32,
-    /// It leads to containers or virtual machines, by a rule of this system.
+    /// The interface leads to containers or virtual machines. Each system has its own rule for that.
     pub host_internal: bool,
 }
 
 /// An address of this host.
 #[derive(Clone, Debug)]
 pub struct HostAddress {
-    /// Where it is assigned.
     pub interface: HostInterface,
     /// The address, with the length of its prefix.
     pub network: IpNet,
     /// The interface is up and has a carrier.
     pub running: bool,
-    /// The interface is the loopback interface.
     pub loopback: bool,
     /// The interface is a tunnel or a dial-up link.
     pub point_to_point: bool,
@@ -71,7 +69,7 @@ pub struct HostAddress {
 /// A route of this host through a gateway.
 #[derive(Clone, Debug)]
 pub struct GatewayRoute {
-    /// Where its packets leave.
+    /// The outgoing interface.
     pub interface: HostInterface,
     /// The destination.
     pub to: IpNet,
@@ -89,7 +87,7 @@ pub enum HopReply {
         /// The router.
         from: IpAddr,
     },
-    /// An answer from the address itself.
+    /// A reply from the target itself.
     Arrived {
         /// The packet's time to live.
         ttl: u32,
@@ -101,14 +99,13 @@ pub enum HopReply {
     },
     /// Any other ICMP: prohibited, no network, or a port unreachable from another host.
     Refused,
-    /// Nothing came.
+    /// No reply arrived.
     Silence,
 }
 
 /// The space of a file system, in bytes.
 #[derive(Clone, Copy, Debug)]
 pub struct DiskStats {
-    /// Its size.
     pub size: u64,
     /// What an ordinary user can still write.
     pub free: u64,
@@ -121,11 +118,10 @@ pub struct DiskStats {
 /// The result of a check of `quire doctor`: what was found, and what to do about it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Diagnosis {
-    /// As it should be.
     Ok(String),
-    /// Worth knowing.
+    /// A finding that is worth knowing, and an optional fix.
     Note(String, String),
-    /// An operator has to act.
+    /// A finding that an operator has to act on, and the fix.
     Problem(String, String),
 }
 
@@ -138,7 +134,7 @@ pub struct SpoolerQueue {
     pub driver: String,
 }
 
-/// The machine and this process, for support bundles. What the system does not tell is empty.
+/// Facts about the machine and this process, for support bundles. A field is empty if the system does not report it.
 #[derive(Clone, Debug, Default)]
 pub struct SystemInfo {
     /// The kernel's version.
@@ -147,17 +143,17 @@ pub struct SystemInfo {
     pub system: String,
     /// The machine's memory, with its unit.
     pub memory: String,
-    /// What is available of it.
+    /// The available part of that memory.
     pub memory_available: String,
     /// The load averages.
     pub load: String,
     /// This process's resident memory.
     pub process_memory: String,
-    /// Its threads.
+    /// This process's thread count.
     pub threads: String,
-    /// Its seccomp mode.
+    /// This process's seccomp mode.
     pub seccomp: String,
-    /// Its open descriptors or handles.
+    /// This process's open descriptors or handles.
     pub files: usize,
 }
 
@@ -197,27 +193,27 @@ pub struct ServicePaths {
     pub data: PathBuf,
 }
 
-/// A service manager with which the program itself must talk, and what an installer leaves to the program. Under systemd,
-/// the unit and the package do all of this.
+/// A service manager that the program itself must talk to, and the set-up that the installer leaves to the program.
+/// Under systemd, the unit and the package do all of this.
 pub trait ServiceManager: Sync {
-    /// Where the service keeps its files.
     fn paths(&self) -> io::Result<ServicePaths>;
-    /// Creates the directories, closed to all but the service and administrators.
+    /// Creates the directories, with access only for the service and administrators.
     fn create_directories(&self) -> io::Result<()>;
-    /// Registers the updater's service, sets the privileges and restarts of both services, and adds the firewall rules. What an
-    /// administrator has changed in them stays.
+    /// Registers the updater's service, sets the privileges and restarts of both services, and adds the firewall
+    /// rules. An administrator's changes to them are kept.
     fn configure(&self, ports: ServicePorts) -> io::Result<()>;
     /// Removes the firewall rules, and the updater's service and keys.
     fn unconfigure(&self) -> io::Result<()>;
-    /// Runs `node` as the service, and again after each sleep of the machine. It stops on a [`StopSignal`], and returns false
-    /// after a failure.
+    /// Runs `node` as the service, and again after each sleep of the machine. `node` must stop on a [`StopSignal`],
+    /// and return false after a failure.
     fn run(&self, node: Box<dyn Fn() -> bool + Send + Sync>) -> io::Result<()>;
     /// Opens the rotating log files.
     fn open_log(&self) -> io::Result<Box<dyn io::Write + Send>>;
     /// Writes an error to the system's log.
     fn log_failure(&self, text: &str);
-    /// Opens a page in the user's browser that only an administrator can write. It is written to a private file: by `write`,
-    /// or by this program, started again with an administrator's rights, `arguments` and the file's path.
+    /// Opens a page in the user's browser whose content only an administrator can produce. The page is written to a
+    /// private file, either by `write`, or by this program, started again as an administrator with `arguments` and the
+    /// file's path.
     fn open_secret_page(&self, arguments: &str, write: &dyn Fn(&Path)) -> io::Result<()>;
     /// Shows an error to a user who has no terminal.
     fn show_error(&self, text: &str);

@@ -20,12 +20,12 @@ const RESUME_TIMEOUT: Duration = Duration::from_secs(120);
 /// When the queue is full, the sender waits.
 const MAX_EVENTS: usize = 8;
 
-/// Runs the node until it is stopped. False after a failure.
+/// Runs the node until it is stopped. Returns false after a failure.
 pub(crate) type NodeMain = Arc<dyn Fn() -> bool + Send + Sync>;
 
 enum Event {
     Stop,
-    /// The supervisor drops the sender when the machine may sleep.
+    /// The supervisor drops the sender to signal that the machine may sleep.
     Suspend(SyncSender<()>),
     Resume,
     Ended {
@@ -41,7 +41,7 @@ impl SupervisorHandle {
         drop(self.0.send(Event::Stop));
     }
 
-    /// Returns when the node has handed over, or its time is up.
+    /// Blocks until the node has handed over, or until [`STOP_TIMEOUT`].
     pub(crate) fn suspend(&self) {
         let (done, finished) = sync_channel(0);
         drop(self.0.send(Event::Suspend(done)));
@@ -67,14 +67,19 @@ impl NodeSupervisor {
         (NodeSupervisor { node, stop, sender: sender.clone(), events }, SupervisorHandle(sender))
     }
 
-    /// Returns when the service must end: false if the node has failed. Calls `on_stop` before it waits for the node to stop.
+    /// Supervises the node until the service must exit. Returns false if the node has failed. Calls `on_stop` before
+    /// it waits for the node to stop.
     pub(crate) fn run(self, on_stop: impl FnOnce()) -> io::Result<bool> {
-        let (mut running, mut asleep, mut sleep_blocker) = (false, false, None);
+        let mut running = false;
+        let mut asleep = false;
+        let mut sleep_blocker: Option<SyncSender<()>> = None;
+
         loop {
             if !running && !asleep {
                 self.start_node()?;
                 running = true;
             }
+
             match self.events.recv_timeout(RESUME_TIMEOUT).unwrap_or(Event::Resume) {
                 Event::Stop => {
                     on_stop();
@@ -87,7 +92,8 @@ impl NodeSupervisor {
                 Event::Suspend(blocker) if running && self.has_started() => {
                     tracing::info!("the machine goes to sleep; the node stops until it resumes");
                     self.stop.send_replace(true);
-                    (asleep, sleep_blocker) = (true, Some(blocker));
+                    asleep = true;
+                    sleep_blocker = Some(blocker);
                 }
                 Event::Suspend(_) => {}
                 Event::Resume => asleep = false,
@@ -105,7 +111,9 @@ impl NodeSupervisor {
 
     fn start_node(&self) -> io::Result<()> {
         self.stop.send_replace(false);
-        let (node, sender) = (Arc::clone(&self.node), self.sender.clone());
+
+        let node = Arc::clone(&self.node);
+        let sender = self.sender.clone();
         std::thread::Builder::new().name("node".to_owned()).stack_size(8 << 20).spawn(move || {
             let succeeded = catch_unwind(AssertUnwindSafe(&*node)).unwrap_or(false);
             drop(sender.send(Event::Ended { succeeded }));
@@ -114,11 +122,12 @@ impl NodeSupervisor {
     }
 
     fn stop_node(&self) {
-        let deadline =
-            Instant::now() + if self.has_started() { STOP_TIMEOUT } else { STOP_TIMEOUT_WHILE_STARTING };
+        let timeout = if self.has_started() { STOP_TIMEOUT } else { STOP_TIMEOUT_WHILE_STARTING };
+        let deadline = Instant::now() + timeout;
         self.stop.send_replace(true);
-        let next = || self.events.recv_timeout(deadline.saturating_duration_since(Instant::now()));
-        while next().is_ok_and(|event| !matches!(event, Event::Ended { .. })) {}
+
+        let next_event = || self.events.recv_timeout(deadline.saturating_duration_since(Instant::now()));
+        while next_event().is_ok_and(|event| !matches!(event, Event::Ended { .. })) {}
     }
 }
 
@@ -128,9 +137,16 @@ mod tests {
 
     use super::*;
 
+    struct Service {
+        system: SupervisorHandle,
+        reports: Receiver<&'static str>,
+        thread: JoinHandle<bool>,
+    }
+
     /// Supervises a node that reports each start and each hand-over.
-    fn supervise() -> (SupervisorHandle, Receiver<&'static str>, JoinHandle<bool>) {
-        let (stop, (report, reports)) = (watch::Sender::new(false), sync_channel(8));
+    fn supervise() -> Service {
+        let stop = watch::Sender::new(false);
+        let (report, reports) = sync_channel(8);
         let signal = stop.clone();
         let node = move || {
             let mut signal = signal.subscribe();
@@ -139,14 +155,16 @@ mod tests {
             drop(runtime.block_on(signal.wait_for(|stop| *stop)).unwrap());
             report.send("handed over").is_ok()
         };
-        let (supervisor, handle) = NodeSupervisor::new(Arc::new(node), stop);
-        (handle, reports, std::thread::spawn(|| supervisor.run(|| ()).unwrap()))
+
+        let (supervisor, system) = NodeSupervisor::new(Arc::new(node), stop);
+        Service { system, reports, thread: std::thread::spawn(|| supervisor.run(|| ()).unwrap()) }
     }
 
     #[test]
     fn a_node_hands_over_before_each_sleep_and_starts_once_after_it() {
-        let (system, reports, service) = supervise();
+        let Service { system, reports, thread } = supervise();
         assert_eq!(reports.recv_timeout(STOP_TIMEOUT), Ok("started"));
+
         for _ in 0..3 {
             system.suspend();
             assert_eq!(reports.try_recv(), Ok("handed over"));
@@ -155,18 +173,21 @@ mod tests {
             system.resume();
             assert_eq!(reports.recv_timeout(STOP_TIMEOUT), Ok("started"));
         }
+
         system.stop();
-        assert!(service.join().unwrap());
+        assert!(thread.join().unwrap());
         assert_eq!(reports.iter().collect::<Vec<_>>(), ["handed over"]);
     }
 
     #[test]
     fn a_suspended_service_stops_without_starting_the_node() {
-        let (system, reports, service) = supervise();
+        let Service { system, reports, thread } = supervise();
         assert_eq!(reports.recv_timeout(STOP_TIMEOUT), Ok("started"));
+
         system.suspend();
         system.stop();
-        assert!(service.join().unwrap());
+
+        assert!(thread.join().unwrap());
         assert_eq!(reports.iter().collect::<Vec<_>>(), ["handed over"]);
     }
 

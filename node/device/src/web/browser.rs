@@ -1,7 +1,7 @@
 //! Headless Chromium for device pages that need JavaScript: one browser per node, one context per page.
 //!
-//! All clones of a [`Browser`] share one process. [`Browser::render`] turns a page that an [`HttpSession`]
-//! fetched into what a user would see. The browser starts with the first page and exits after an idle period.
+//! All clones of a [`Browser`] share one process. [`Browser::render`] turns a page that an [`HttpSession`] fetched
+//! into what a user would see. The browser starts with the first page and exits after an idle period.
 //!
 //! Invariant: the browser has no network. Its proxy refuses and counts everything, its resolver knows no
 //! name, and WebRTC has no UDP. Each request of a page is paused (DevTools' Fetch domain), passes the URL
@@ -38,7 +38,7 @@ use tokio::sync::{Mutex, Semaphore, watch};
 use super::http::{HttpResponse, HttpSession};
 use process::{PageContext, RunningBrowser};
 
-/// Pages at the same time. A page was measured at some 70 MB beside the 250 MB of the browser itself.
+/// A page was measured to use about 70 MB, on top of the 250 MB of the browser itself.
 const MAX_OPEN_PAGES: usize = 2;
 /// How long a page may take, from the first request to the last of its scripts.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -50,45 +50,43 @@ const MEMORY_POLL_INTERVAL: Duration = Duration::from_millis(250);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a page may wait for a slot: long enough for sixteen of the slowest pages ahead of it.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(120);
-/// How long the browser waits for another page before it ends.
+/// How long the browser waits for another page before it exits.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The result of rendering a page.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BrowserOutput {
-    /// The document as the page's scripts left it, its frames behind it.
+    /// The document as the page's scripts left it, followed by its frames.
     pub html: String,
-    /// What a reader sees of it.
+    /// The visible text.
     pub text: String,
-    /// Requests of the page that were refused, because they were for somebody else or would have written.
+    /// How many of the page's requests were refused, because they were for another host or could have changed
+    /// something.
     pub refused: u32,
 }
 
 /// Why a page was not rendered.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BrowserError {
-    /// `[http] chromium = false`, or no node that runs.
+    /// `[http] chromium = false`, or no node is running.
     #[error("pages that need JavaScript are switched off ([http] chromium)")]
     Off,
-    /// Not installed.
     #[error("{}", quire_platform::advice::NO_BROWSER)]
     Missing,
-    /// It does not start or does not talk.
+    /// Chromium does not start or does not respond.
     #[error("Chromium does not work here: {0}")]
     Broken(String),
-    /// Longer than a page may take.
     #[error("the page took longer than {} s", PAGE_TIMEOUT.as_secs())]
     TooSlow,
-    /// Its scripts or its document are larger than a page's may be.
+    /// The page's scripts or its document exceed the size limits.
     #[error("the page is too big")]
     TooBig,
-    /// The page navigated away from the device.
     #[error("the page leads off the device")]
     LeftDevice,
     /// The browser's processes exceeded their memory limit, or sent this node too much DevTools traffic.
     #[error("the page took too much memory")]
     OutOfMemory,
-    /// Too many other pages came first, here or wherever else it could have been shown.
+    /// Too many other pages were queued, on this node and on the others that could have rendered the page.
     #[error("no browser had time for the page")]
     Busy,
     /// Other nodes have a browser, and none of them answered.
@@ -99,7 +97,6 @@ pub enum BrowserError {
 /// Whether a page is waiting for a browser. A script's time limit does not count the time spent waiting.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum BrowserWait {
-    /// The page is not waiting for a browser.
     #[default]
     NotWaiting,
     /// Other pages are ahead, or the browser is starting.
@@ -112,9 +109,9 @@ pub enum BrowserWait {
 pub(crate) struct BrowserWaitGuard<'t>(&'t watch::Sender<BrowserWait>);
 
 impl<'t> BrowserWaitGuard<'t> {
-    pub(crate) fn new(turn: &'t watch::Sender<BrowserWait>) -> BrowserWaitGuard<'t> {
-        turn.send_replace(BrowserWait::Waiting);
-        BrowserWaitGuard(turn)
+    pub(crate) fn new(wait_state: &'t watch::Sender<BrowserWait>) -> BrowserWaitGuard<'t> {
+        wait_state.send_replace(BrowserWait::Waiting);
+        BrowserWaitGuard(wait_state)
     }
 }
 
@@ -133,9 +130,9 @@ struct Inner {
     profile_dir: PathBuf,
     pages: Semaphore,
     running: Mutex<Option<Arc<RunningBrowser>>>,
-    /// Uses that ended: tells an idle browser from one that was wanted since.
-    ended: AtomicU64,
-    bounds: BrowserLimits,
+    /// Counts finished uses, so that the idle timer can see whether the browser was used while it slept.
+    finished_uses: AtomicU64,
+    limits: BrowserLimits,
 }
 
 /// Limits that tests lower.
@@ -153,7 +150,7 @@ impl fmt::Debug for Browser {
 }
 
 impl Browser {
-    /// None, where nobody may start one.
+    /// A disabled browser, which never starts a process.
     pub fn off() -> Browser {
         Browser(None)
     }
@@ -166,13 +163,13 @@ impl Browser {
         )
     }
 
-    fn with_limits(data_dir: &Path, bounds: BrowserLimits) -> Browser {
+    fn with_limits(data_dir: &Path, limits: BrowserLimits) -> Browser {
         Browser(Some(Arc::new(Inner {
             profile_dir: data_dir.join("browser"),
             pages: Semaphore::new(MAX_OPEN_PAGES),
             running: Mutex::default(),
-            ended: AtomicU64::new(0),
-            bounds,
+            finished_uses: AtomicU64::new(0),
+            limits,
         })))
     }
 
@@ -181,72 +178,71 @@ impl Browser {
         quire_platform::browser::BrowserProgram::find().is_some()
     }
 
-    /// Renders a page that `visit` fetched; its subresources are fetched by the same session. Returns at most
-    /// `most` bytes of HTML. Reports through `turn` while it waits for a browser.
-    ///
-    /// # Errors
-    /// See [`BrowserError`].
+    /// Renders a page that `session` fetched; its subresources are fetched by the same session. Returns at most
+    /// `max_bytes` of HTML. `wait_state` shows whether the page is waiting for a browser.
     pub async fn render(
         &self,
-        visit: &mut HttpSession,
+        session: &mut HttpSession,
         page: &HttpResponse,
-        most: usize,
-        turn: &watch::Sender<BrowserWait>,
+        max_bytes: usize,
+        wait_state: &watch::Sender<BrowserWait>,
     ) -> Result<BrowserOutput, BrowserError> {
         let inner = self.0.as_ref().ok_or(BrowserError::Off)?;
-        let _wanted = UseGuard(Arc::clone(inner));
-        let waiting = BrowserWaitGuard::new(turn);
-        let place = tokio::time::timeout(QUEUE_TIMEOUT, inner.pages.acquire()).await;
-        // Never closed.
-        let _place = place.map_err(|_| BrowserError::Busy)?.map_err(|_| BrowserError::Off)?;
+        let _in_use = UseGuard(Arc::clone(inner));
+
+        let waiting = BrowserWaitGuard::new(wait_state);
+        let permit = tokio::time::timeout(QUEUE_TIMEOUT, inner.pages.acquire()).await;
+        // The semaphore is never closed.
+        let _permit = permit.map_err(|_| BrowserError::Busy)?.map_err(|_| BrowserError::Off)?;
         let running = inner.ensure_running().await?;
         drop(waiting);
+
         let context = match PageContext::open(&running, authority(&page.url)).await {
             Ok(context) => context,
-            Err(miss) => {
+            Err(error) => {
                 inner.terminate(&running).await;
-                return Err(miss);
+                return Err(error);
             }
         };
         let outcome = tokio::select! {
-            shown = tokio::time::timeout(inner.bounds.page, page::render(&context, visit, page, most)) => {
+            rendered = tokio::time::timeout(inner.limits.page, page::render(&context, session, page, max_bytes)) => {
                 match running.devtools.has_exceeded_limit() {
                     true => Err(BrowserError::OutOfMemory),
-                    false => shown.unwrap_or(Err(BrowserError::TooSlow)),
+                    false => rendered.unwrap_or(Err(BrowserError::TooSlow)),
                 }
             }
-            () = running.memory_exceeded(inner.bounds.memory) => Err(BrowserError::OutOfMemory),
+            () = running.memory_exceeded(inner.limits.memory) => Err(BrowserError::OutOfMemory),
         };
-        let is_lost = matches!(outcome, Err(BrowserError::OutOfMemory | BrowserError::Broken(_)));
-        if is_lost || !context.close().await {
+
+        let is_unusable = matches!(outcome, Err(BrowserError::OutOfMemory | BrowserError::Broken(_)));
+        if is_unusable || !context.close().await {
             inner.terminate(&running).await;
         }
-        if let Err(miss) = &outcome {
+
+        if let Err(error) = &outcome {
             metrics::counter!("quire_browser_failures_total").increment(1);
-            tracing::debug!(url = %page.url, %miss, "a page was not shown");
+            tracing::debug!(url = %page.url, miss = %error, "a page was not shown");
         }
         outcome
     }
 
-    /// Starts the browser, unless it runs, and answers its version. No page is opened.
-    ///
-    /// # Errors
-    /// See [`BrowserError`].
+    /// Starts the browser unless it is running, and returns its version. No page is opened.
     pub async fn probe(&self) -> Result<String, BrowserError> {
         let inner = self.0.as_ref().ok_or(BrowserError::Off)?;
-        let _wanted = UseGuard(Arc::clone(inner));
-        // Never closed.
-        let _place = inner.pages.acquire().await.map_err(|_| BrowserError::Off)?;
+        let _in_use = UseGuard(Arc::clone(inner));
+        // The semaphore is never closed.
+        let _permit = inner.pages.acquire().await.map_err(|_| BrowserError::Off)?;
         let running = inner.ensure_running().await?;
-        match tokio::time::timeout(CLOSE_TIMEOUT, running.devtools.execute(GetVersionParams::default())).await
-        {
+
+        let version = running.devtools.execute(GetVersionParams::default());
+        match tokio::time::timeout(CLOSE_TIMEOUT, version).await {
             Ok(Ok(version)) => Ok(version.product),
             Ok(Err(error)) => Err(BrowserError::Broken(format!("ask for its version: {error}"))),
             Err(_) => Err(BrowserError::Broken("it does not answer".to_owned())),
         }
     }
 
-    /// Ends the browser, if it runs.
+    /// Terminates the browser if it is running.
     pub async fn close(&self) {
         let Some(inner) = &self.0 else { return };
         if let Some(running) = inner.running.lock().await.take() {
@@ -262,22 +258,24 @@ struct UseGuard(Arc<Inner>);
 impl Drop for UseGuard {
     fn drop(&mut self) {
         let inner = Arc::clone(&self.0);
-        let seen = inner.ended.fetch_add(1, Ordering::Relaxed) + 1;
-        // Without a runtime the node ends, and Chromium with it.
+        let uses_so_far = inner.finished_uses.fetch_add(1, Ordering::Relaxed) + 1;
+
+        // Without a runtime the node is exiting, and Chromium exits with it.
         let Ok(runtime) = Handle::try_current() else { return };
         runtime.spawn(async move {
-            tokio::time::sleep(inner.bounds.idle).await;
+            tokio::time::sleep(inner.limits.idle).await;
+
             let mut slot = inner.running.lock().await;
-            let unused = inner.ended.load(Ordering::Relaxed) == seen
+            let is_idle = inner.finished_uses.load(Ordering::Relaxed) == uses_so_far
                 && inner.pages.available_permits() == MAX_OPEN_PAGES;
-            if unused && let Some(running) = slot.take() {
+            if is_idle && let Some(running) = slot.take() {
                 running.terminate().await;
             }
         });
     }
 }
 
-/// Host and port as a request to a proxy names them: a default port is not named but in CONNECT.
+/// Host and port as they appear in a request to a proxy. A default port appears only in CONNECT, which HTTPS uses.
 fn authority(url: &Url) -> String {
     let host = url.host_str().unwrap_or_default();
     let port = if url.scheme() == "https" { url.port_or_known_default() } else { url.port() };
@@ -285,12 +283,13 @@ fn authority(url: &Url) -> String {
 }
 
 impl Inner {
-    /// The running browser; starts one if there is none.
+    /// Returns the running browser, and starts one if there is none.
     async fn ensure_running(&self) -> Result<Arc<RunningBrowser>, BrowserError> {
         let mut slot = self.running.lock().await;
         if let Some(running) = slot.as_ref().filter(|running| running.is_alive()) {
             return Ok(Arc::clone(running));
         }
+
         if let Some(dead) = slot.take() {
             dead.terminate().await;
         }

@@ -1,5 +1,5 @@
-//! Property tests of visits that are cut short: wherever a web server stops answering, the reading equals the
-//! clean one or is incomplete. A server that only ignores one page is read all the same.
+//! Property tests of visits that are cut short: wherever a web server stops answering, the reading either equals the
+//! fault-free one or is incomplete. A server that ignores only one page is still read.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -20,55 +20,64 @@ use crate::tests::faults::PRINTER;
 const USAGE: &str = "/DevMgmt/ProductUsageDyn.xml";
 const CONFIG: &str = "/DevMgmt/ProductConfigDyn.xml";
 
-/// Which requests a server breaks off.
+/// Which requests a server aborts.
 #[derive(Default)]
 struct WebFault {
+    /// The number of requests so far.
     requests: usize,
+    /// The requests that fail, by their number.
     outage: Range<usize>,
-    /// During the outage it says 503 instead.
+    /// Respond with 503 instead of aborting.
     is_busy: bool,
+    /// A path whose requests always fail.
     ignored: Option<&'static str>,
 }
 
 struct FaultyServer {
     ip: IpAddr,
-    asking: WebReadOptions,
+    options: WebReadOptions,
     fault: Arc<Mutex<WebFault>>,
 }
 
 impl FaultyServer {
-    /// At an address without other servers: the port of IPP may be anybody's on 127.0.0.1.
+    /// Uses an address without other servers, because on 127.0.0.1 another program may listen on the IPP port.
     async fn start(pages: BTreeMap<String, Vec<u8>>) -> FaultyServer {
         let ip = IpAddr::from([127, 0, 79, 2]);
         let listener = tokio::net::TcpListener::bind((ip, 0)).await.unwrap();
         let ports = vec![listener.local_addr().unwrap().port()];
+
         let fault = Arc::new(Mutex::new(WebFault::default()));
-        let (shared, pages) = (Arc::clone(&fault), Arc::new(pages));
+        let shared = Arc::clone(&fault);
+        let pages = Arc::new(pages);
         let router = axum::Router::new().fallback(move |request: Request| {
-            let (mut fault, path) = (shared.lock().unwrap(), request.uri().path());
-            let is_out = fault.outage.contains(&fault.requests) || fault.ignored == Some(path);
+            let mut fault = shared.lock().unwrap();
+            let path = request.uri().path();
+            let fails = fault.outage.contains(&fault.requests) || fault.ignored == Some(path);
             fault.requests += 1;
+
             let broken = || futures::stream::iter([Err::<Vec<u8>, _>(std::io::Error::other("cut"))]);
             std::future::ready(match pages.get(path) {
-                _ if is_out && fault.is_busy => StatusCode::SERVICE_UNAVAILABLE.into_response(),
-                _ if is_out => Body::from_stream(broken()).into_response(),
+                _ if fails && fault.is_busy => StatusCode::SERVICE_UNAVAILABLE.into_response(),
+                _ if fails => Body::from_stream(broken()).into_response(),
                 Some(page) => page.clone().into_response(),
                 None => StatusCode::NOT_FOUND.into_response(),
             })
         });
         tokio::spawn(async move { axum::serve(listener, router).await });
-        FaultyServer { ip, asking: WebReadOptions { ports, ipp: true, ..WebReadOptions::default() }, fault }
+
+        FaultyServer { ip, options: WebReadOptions { ports, ipp: true, ..WebReadOptions::default() }, fault }
     }
 
-    /// Replaces the fault, and returns the number of requests under the one before.
+    /// Replaces the fault, and returns the number of requests made under the previous one.
     fn set(&self, fault: WebFault) -> usize {
         std::mem::replace(&mut *self.fault.lock().unwrap(), fault).requests
     }
 
-    /// Checks the property for a read that gives `None` if it is incomplete, and returns the clean reading.
+    /// Checks the property for `read`, which returns `None` if it is incomplete. Returns the fault-free reading.
     async fn check(&self, name: &str, read: impl AsyncFn() -> Option<Reading>) -> Reading {
         let clean = read().await.unwrap();
-        // A server that never says a word cannot be told from a port that speaks no HTTP.
+
+        // Start after one response, because a server that never responds looks like a port that does not speak HTTP.
         for answered in 1..self.set(WebFault::default()) {
             for (end, is_busy) in [(answered + 1, answered % 2 == 0), (usize::MAX, answered % 2 == 1)] {
                 self.set(WebFault { outage: answered..end, is_busy, ..WebFault::default() });
@@ -80,6 +89,7 @@ impl FaultyServer {
                 );
             }
         }
+
         self.set(WebFault::default());
         clean
     }
@@ -87,9 +97,10 @@ impl FaultyServer {
     async fn fill_gaps(&self, vendor: &str) -> Option<Reading> {
         let mut standard = Reading { via: vec![Via::SnmpV2c], ..Reading::default() };
         standard.facts.vendor = Some(vendor.to_owned());
-        let (reading, learnt) = fill_gaps(standard.clone(), self.ip, &self.asking).await;
-        assert!(!learnt.is_cut_short || reading == standard, "{reading:?}");
-        (!learnt.is_cut_short).then_some(reading)
+        let (reading, findings) = fill_gaps(standard.clone(), self.ip, &self.options).await;
+
+        assert!(!findings.is_cut_short || reading == standard, "{reading:?}");
+        (!findings.is_cut_short).then_some(reading)
     }
 }
 
@@ -100,7 +111,7 @@ fn hp_attributes() -> Vec<u8> {
     attributes
 }
 
-/// An HP whose pages count 7 impressions, and its IPP attributes 9.
+/// An HP whose pages report 7 impressions, and whose IPP attributes report 9.
 async fn hp() -> FaultyServer {
     let usage = "<ProductUsageDyn><PrinterSubunit><TotalImpressions>7</TotalImpressions></PrinterSubunit></ProductUsageDyn>";
     let config = "<ProductConfigDyn><ProductInformation><SerialNumber>CND8F5PF0F</SerialNumber></ProductInformation></ProductConfigDyn>";
@@ -109,22 +120,22 @@ async fn hp() -> FaultyServer {
 }
 
 #[tokio::test]
-async fn ipp_stands_in_for_no_page_that_was_missed() {
+async fn ipp_counter_does_not_replace_a_missed_page() {
     let server = hp().await;
-    assert_eq!(
-        server.check("with SNMP", async || server.fill_gaps("HP").await).await.counters.total,
-        Some(7)
-    );
+
+    let with_snmp = async || server.fill_gaps("HP").await;
+    assert_eq!(server.check("with SNMP", with_snmp).await.counters.total, Some(7));
+
     let without_snmp = async || {
-        let (reading, learnt) = read_without_snmp(server.ip, &server.asking).await;
-        assert!(!learnt.is_cut_short || reading.iter().all(|reading| reading.counters.is_empty()));
-        reading.filter(|_| !learnt.is_cut_short)
+        let (reading, findings) = read_without_snmp(server.ip, &server.options).await;
+        assert!(!findings.is_cut_short || reading.iter().all(|reading| reading.counters.is_empty()));
+        reading.filter(|_| !findings.is_cut_short)
     };
     assert_eq!(server.check("without SNMP", without_snmp).await.counters.total, Some(7));
 }
 
 #[tokio::test]
-async fn a_server_that_ignores_one_page_is_read_without_it() {
+async fn server_that_ignores_one_page_is_read_without_it() {
     let server = hp().await;
     for (ignored, total, serial) in [(CONFIG, 7, None), (USAGE, 9, Some("CND8F5PF0F"))] {
         server.set(WebFault { ignored: Some(ignored), is_busy: true, ..WebFault::default() });
@@ -134,61 +145,68 @@ async fn a_server_that_ignores_one_page_is_read_without_it() {
 }
 
 #[tokio::test]
-async fn a_captured_server_that_stops_answering_is_read_right_or_incompletely() {
+async fn outage_of_a_captured_server_gives_the_same_or_an_incomplete_reading() {
     let Some(devices) = quire_test_support::recordings() else { return };
     for folder in std::fs::read_dir(devices.join("web")).unwrap().map(|entry| entry.unwrap().path()) {
         let Ok(meta) = std::fs::read(folder.join("meta.json")) else { continue };
         let meta: serde_json::Value = serde_json::from_slice(&meta).unwrap();
-        let pages = meta["paths"].as_object().unwrap().iter().map(|(path, what)| {
-            let page = std::fs::read(folder.join(what["file"].as_str().unwrap())).unwrap();
+        let pages = meta["paths"].as_object().unwrap().iter().map(|(path, entry)| {
+            let page = std::fs::read(folder.join(entry["file"].as_str().unwrap())).unwrap();
             (path.split('?').next().unwrap().to_owned(), page)
         });
         let server = FaultyServer::start(pages.collect()).await;
+
         let read = async || server.fill_gaps(meta["vendor"].as_str().unwrap()).await;
         server.check(&folder.display().to_string(), read).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_profile_cannot_go_on_without_a_page_that_was_missed() {
+async fn missed_page_makes_a_profile_read_incomplete_even_if_the_script_catches_the_error() {
     let server = FaultyServer::start([("/total".to_owned(), b"986".to_vec())].into()).await;
     let source = "//! name: mine\n//! version: 1\n//! match: object-id E.99999\n\
         try { http_get(`/start`); meter(`total`, count(http_get(`/total`).body), `/total`); } catch {}";
     let scripts = ProfileRegistry::built_in();
     scripts.set_overrides(vec![Profile::parse(source).unwrap()]);
+
     let snmp = Snmp::bind(SnmpOptions::default()).await.unwrap();
-    let (peer, public) = ((server.ip, 9).into(), Arc::new(Credential::v2c("public").unwrap()));
-    let read_at = async |asking: &WebReadOptions| {
+    let peer = (server.ip, 9).into();
+    let public = Arc::new(Credential::v2c("public").unwrap());
+    let read_with = async |options: &WebReadOptions| {
         let (mut finished, _) = MemoryResponder::parse(PRINTER).read(Via::SnmpV2c, None);
-        apply_profiles(&scripts, &snmp, peer, &public, asking, &mut finished).await;
+        apply_profiles(&scripts, &snmp, peer, &public, options, &mut finished).await;
         finished.reading.filter(|_| finished.complete).map(|reading| *reading)
     };
-    let read = async || read_at(&server.asking).await;
+    let read = async || read_with(&server.options).await;
+
     assert_eq!(server.check("profile", read).await.counters.total, Some(986));
+
     // After one such read the profile is skipped, and its counter is marked.
     server.set(WebFault { outage: 0..usize::MAX, is_busy: true, ..WebFault::default() });
     let mut history = crate::InterruptionHistory::default();
     for is_skipped in [false, true, true] {
         let skips_stalled_profiles = history.skips_stalled_profiles();
-        let asking = WebReadOptions { skips_stalled_profiles, ..server.asking.clone() };
+        let options = WebReadOptions { skips_stalled_profiles, ..server.options.clone() };
         let (mut finished, _) = MemoryResponder::parse(PRINTER).read(Via::SnmpV2c, None);
-        let learnt = apply_profiles(&scripts, &snmp, peer, &public, &asking, &mut finished).await;
+        let findings = apply_profiles(&scripts, &snmp, peer, &public, &options, &mut finished).await;
         assert_eq!((finished.complete, finished.profile_failed), (is_skipped, is_skipped));
-        assert_eq!(learnt.unread_counters == ["total"], is_skipped);
+        assert_eq!(findings.unread_counters == ["total"], is_skipped);
         history.record(&finished);
     }
-    // The script's own fallback holds for a page that is always ignored, and for a device without a web server.
+
+    // The script's own fallback applies to a page that is always ignored, and to a device without a web server.
     server.set(WebFault { ignored: Some("/total"), ..WebFault::default() });
     assert_eq!(read().await.unwrap().counters.total, Some(1000));
-    assert_eq!(read_at(&WebReadOptions::default()).await.unwrap().counters.total, Some(1000));
+    assert_eq!(read_with(&WebReadOptions::default()).await.unwrap().counters.total, Some(1000));
 }
 
 #[tokio::test]
-async fn ipp_stands_in_only_for_a_web_port_that_fails_twice() {
+async fn ipp_counter_is_used_only_if_the_web_port_fails_twice() {
     let mut pages = hp().await;
     let ipp = FaultyServer::start([("/ipp/print".to_owned(), hp_attributes())].into()).await;
-    pages.asking.ports.extend(&ipp.asking.ports);
-    pages.asking.try_all_families = true;
+    pages.options.ports.extend(&ipp.options.ports);
+    pages.options.try_all_families = true;
+
     for (end, total) in [(1, 7), (usize::MAX, 9)] {
         pages.set(WebFault { outage: 0..end, ..WebFault::default() });
         assert_eq!(pages.fill_gaps("HP").await.unwrap().counters.total, Some(total));
@@ -196,15 +214,17 @@ async fn ipp_stands_in_only_for_a_web_port_that_fails_twice() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn two_visits_that_run_out_of_time_with_the_same_values_count() {
+async fn two_timed_out_visits_with_the_same_values_are_complete() {
     let server = hp().await;
     let limits = ScriptLimits { seconds: 0, operations: u64::MAX, ..ScriptLimits::default() };
     let scripts = ProfileRegistry::new(None, limits);
     let source = "//! name: mine\n//! version: 1\n//! match: family hp\n\
         loop {} meter(`scans`, count(http_get(`/scans`).body), `/scans`);";
     scripts.set_overrides(vec![Profile::parse(source).unwrap()]);
-    let asking = WebReadOptions { profiles: Some(scripts), ..server.asking };
-    let (reading, learnt) = read_without_snmp(server.ip, &asking).await;
-    assert_eq!((learnt.is_cut_short, learnt.has_missed), (false, true));
-    assert_eq!((reading.unwrap().counters.total, learnt.unread_counters), (Some(7), vec!["scans"]));
+
+    let options = WebReadOptions { profiles: Some(scripts), ..server.options };
+    let (reading, findings) = read_without_snmp(server.ip, &options).await;
+
+    assert_eq!((findings.is_cut_short, findings.has_missed), (false, true));
+    assert_eq!((reading.unwrap().counters.total, findings.unread_counters), (Some(7), vec!["scans"]));
 }

@@ -30,18 +30,18 @@ pub use ports::{PortObserver, PortOutcome, check_port};
 pub use tls::Fingerprint;
 
 use super::{RequestLog, RequestPacer};
-use client::failure;
+use client::classify_error;
 use digest::AuthChallenge;
 
 /// Size limit of one page. The largest captured page has 120 KB.
 const MAX_PAGE_BYTES: usize = 1024 * 1024;
 /// Size limit of one session: eight pages of the maximum size.
 const MAX_SESSION_BYTES: usize = 8 * MAX_PAGE_BYTES;
-/// The most requests of one visit, redirects and logins included: the longest list of pages has 11.
+/// Limit on the requests of one session, redirects and logins included. The longest list of pages has 11.
 const MAX_REQUESTS: u32 = 40;
-/// The most redirects of one page.
+/// Limit on the redirects of one page.
 const MAX_REDIRECTS: u32 = 5;
-/// The most cookies of one visit, and octets of one; more are dropped.
+/// Limits on the number of cookies in a session and on the size of each. Cookies beyond them are dropped.
 const MAX_COOKIES: usize = 32;
 const MAX_COOKIE_BYTES: usize = 4096;
 
@@ -52,7 +52,6 @@ pub struct DeviceLogin {
 }
 
 impl DeviceLogin {
-    /// User name and password as configured.
     pub fn new(user: &str, password: &str) -> Self {
         DeviceLogin { user: user.to_owned(), password: Zeroizing::new(password.to_owned()) }
     }
@@ -69,21 +68,21 @@ impl fmt::Debug for DeviceLogin {
 pub struct HttpAccess {
     /// The device, and the only host.
     pub ip: IpAddr,
-    /// The only ports; those that print are refused whatever stands here.
+    /// The only ports that may be used. Printing ports are refused even if they are listed.
     pub ports: Vec<u16>,
-    /// Offered once, where the device asks for one.
+    /// Sent once, if the device asks for a login.
     pub login: Option<Arc<DeviceLogin>>,
-    /// The certificate that the device had before: the login goes to its owner alone.
+    /// The certificate that the device presented before. The login is sent only to a server with this certificate.
     pub pin: Option<Fingerprint>,
 }
 
-/// What the caller does next: nothing, try later, or tell a human.
+/// Why a request failed. The variant decides whether the caller gives up, retries later, or notifies an operator.
 #[derive(Clone, Debug, thiserror::Error, PartialEq, Eq)]
 pub enum WebError {
     /// Nothing listens on the port, or no response came in time.
     #[error("no answer")]
     NoAnswer,
-    /// What came is not HTTP or ended in the middle.
+    /// The response is not HTTP, or is truncated.
     #[error("not an HTTP answer")]
     Garbled,
     /// The page is too large, or the session has used up its budget.
@@ -92,45 +91,43 @@ pub enum WebError {
     /// The device redirects to another host or port, or the path is invalid.
     #[error("leads off the device")]
     OffDevice,
-    /// A login is wanted and none is configured.
+    /// The device requires a login, and none is configured or it was withheld.
     #[error("wants a login")]
     WantsLogin,
     /// The configured login was refused; it is not offered again.
     #[error("refused the login")]
     LoginRefused,
-    /// An HTTP status that is no page.
+    /// A status other than 2xx.
     #[error("HTTP status {0}")]
     Status(u16),
 }
 
-/// One page.
+/// A page that was fetched successfully, as text.
 #[derive(Clone, Debug)]
 pub struct TextPage {
-    /// Path and query of the last redirect.
+    /// Path and query, after redirects.
     pub path: String,
-    /// The text, its charset decoded.
+    /// The body, decoded from its charset.
     pub text: String,
 }
 
 /// A device's response to a GET, with any status.
 #[derive(Clone, Debug)]
 pub struct HttpResponse {
-    /// Where it stood in the end.
+    /// The URL, after any redirects that were followed.
     pub url: Url,
-    /// HTTP status.
     pub status: u16,
-    /// What kind of document the device says it is.
     pub content_type: Option<String>,
-    /// Where a redirect leads, unchecked.
+    /// The target of a redirect. It has not passed the URL check.
     pub location: Option<String>,
-    /// The cookies that this answer set, as they came.
+    /// The `Set-Cookie` headers, unparsed.
     pub cookies: Vec<String>,
-    /// The document.
     pub bytes: Vec<u8>,
 }
 
 impl HttpResponse {
-    fn of((status, url, headers, bytes): RawResponse) -> HttpResponse {
+    fn new(url: Url, response: RawResponse) -> HttpResponse {
+        let RawResponse { status, headers, bytes } = response;
         let text = |value: &HeaderValue| value.to_str().ok().map(str::to_owned);
         HttpResponse {
             status: status.as_u16(),
@@ -142,15 +139,20 @@ impl HttpResponse {
         }
     }
 
-    /// The text, its charset decoded.
+    /// The body, decoded from its charset.
     pub fn text(&self) -> String {
         charset::decode(&self.bytes, self.content_type.as_deref())
     }
 }
 
-type RawResponse = (StatusCode, Url, HeaderMap, Vec<u8>);
+/// The response to a single request.
+struct RawResponse {
+    status: StatusCode,
+    headers: HeaderMap,
+    bytes: Vec<u8>,
+}
 
-/// Where a device answered.
+/// The scheme and port on which a device has responded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Origin {
     secure: bool,
@@ -161,20 +163,20 @@ struct Origin {
 pub struct HttpSession {
     access: HttpAccess,
     client: reqwest::Client,
-    /// The certificate whose owner alone the client speaks TLS with.
-    bound: Option<Fingerprint>,
+    /// If set, `client` completes TLS handshakes only with a server that has this certificate.
+    required_cert: Option<Fingerprint>,
     tls_problem: Option<String>,
-    /// The ports whose TLS was probed after a failed handshake. Once a session is enough.
+    /// The ports whose TLS was probed after a failed handshake. Each is probed once per session.
     probed_ports: Vec<u16>,
     pacer: Option<Arc<dyn RequestPacer>>,
     observer: Option<Arc<dyn PortObserver>>,
     log: Arc<RequestLog>,
-    /// Misses since the last whole response.
+    /// Misses since the last complete response.
     misses_in_a_row: u32,
     /// The server of the last request has responded in this read.
     is_server_known: bool,
     new_cert: tls::NewCertSlot,
-    start: u16,
+    start_port: u16,
     origin: Option<Origin>,
     cookies: Vec<(String, String)>,
     login: LoginState,
@@ -192,7 +194,7 @@ enum LoginState {
     Refused,
 }
 
-/// One request without where it goes.
+/// A request without its URL.
 struct Request<'a> {
     method: Method,
     referer: Option<&'a str>,
@@ -200,19 +202,17 @@ struct Request<'a> {
 }
 
 impl HttpSession {
-    /// A visit that starts at `port`, which must be one of the access.
-    ///
-    /// # Errors
-    /// [`WebError::OffDevice`] where the access does not permit the port.
+    /// A session that starts on `port`. Fails with [`WebError::OffDevice`] if `access` does not permit that port.
     pub fn new(access: HttpAccess, port: u16) -> Result<HttpSession, WebError> {
-        if !permitted(&access, port) {
+        if !is_port_permitted(&access, port) {
             return Err(WebError::OffDevice);
         }
-        let seen = tls::NewCertSlot::with_pin(access.pin);
+
+        let new_cert = tls::NewCertSlot::with_pin(access.pin);
         Ok(HttpSession {
             access,
-            client: client::build(&seen, None)?,
-            bound: None,
+            client: client::build(&new_cert, None)?,
+            required_cert: None,
             tls_problem: None,
             probed_ports: Vec::new(),
             pacer: None,
@@ -220,8 +220,8 @@ impl HttpSession {
             log: Arc::default(),
             misses_in_a_row: 0,
             is_server_known: false,
-            new_cert: seen,
-            start: port,
+            new_cert,
+            start_port: port,
             origin: None,
             cookies: Vec::new(),
             login: LoginState::Untried,
@@ -237,7 +237,7 @@ impl HttpSession {
         self.pacer = pacer;
     }
 
-    /// Tells `observer` what each request from now on shows of its port.
+    /// From now on, reports to `observer` what each request reveals about its port.
     pub(super) fn set_observer(&mut self, observer: Option<Arc<dyn PortObserver>>) {
         self.observer = observer;
     }
@@ -247,8 +247,8 @@ impl HttpSession {
         self.log = log;
     }
 
-    /// True if the last request was missed, and not the one before, by a server that has responded: the next page
-    /// may be answered.
+    /// True if a server that has responded before missed the last request, but not the one before it. The server may
+    /// just ignore that page, so the next one is worth trying.
     pub(super) fn may_ignore_one_page(&self) -> bool {
         self.misses_in_a_row == 1 && self.is_server_known
     }
@@ -268,71 +268,56 @@ impl HttpSession {
         self.origin.is_some()
     }
 
-    /// So many requests from now on, instead of what a visit usually may.
+    /// Sets the number of requests that the session may still make.
     pub fn allow_requests(&mut self, requests: u32) {
         self.requests_left = requests;
     }
 
-    /// Pages of at most so many octets from now on, and never more than any page may have.
+    /// Sets the size limit of the following pages. It cannot exceed `MAX_PAGE_BYTES`.
     pub fn limit_page(&mut self, bytes: usize) {
         self.max_page_bytes = bytes.min(MAX_PAGE_BYTES);
     }
 
-    /// The page at a path of the device. `referer` is a path, too.
-    ///
-    /// # Errors
-    /// See [`WebError`]; a status other than 2xx is one.
+    /// Gets the page at `path`. `referer` is a path, too. A status other than 2xx is an error.
     pub async fn get(&mut self, path: &str, referer: Option<&str>) -> Result<TextPage, WebError> {
         let request = Request { method: Method::GET, referer, body: None };
-        let fetched = HttpResponse::of(require_success(self.send(path, &request).await?)?);
-        let url = &fetched.url;
-        let path = url.query().map_or(url.path().to_owned(), |query| format!("{}?{query}", url.path()));
-        Ok(TextPage { path, text: fetched.text() })
+        let response = require_success(self.send(path, &request).await?)?;
+        Ok(TextPage { path: path_and_query(&response.url), text: response.text() })
     }
 
-    /// What the device has at a path, redirects on the device followed, whatever the status is in the end.
-    ///
-    /// # Errors
-    /// See [`WebError`].
+    /// Gets `path`, follows redirects on the device, and returns the last response, whatever its status.
     pub async fn fetch(&mut self, path: &str) -> Result<HttpResponse, WebError> {
         let request = Request { method: Method::GET, referer: None, body: None };
-        self.send(path, &request).await.map(HttpResponse::of)
+        self.send(path, &request).await
     }
 
-    /// Whether a whole URL may be asked for.
-    ///
-    /// # Errors
-    /// [`WebError::OffDevice`] where not.
+    /// Fails with [`WebError::OffDevice`] unless the session may request this absolute URL.
     pub fn permits(&self, url: &str) -> Result<(), WebError> {
         check_url(&self.access, Url::parse(url).map_err(|_| WebError::OffDevice)?).map(drop)
     }
 
-    /// What the device has at a whole URL, which must be on it; a redirect is given back, not followed.
-    ///
-    /// # Errors
-    /// See [`WebError`].
+    /// Gets an absolute URL, which must be on the device. A redirect is returned, not followed.
     pub async fn load(&mut self, url: &str, referer: Option<&str>) -> Result<HttpResponse, WebError> {
         let url = check_url(&self.access, Url::parse(url).map_err(|_| WebError::OffDevice)?)?;
+
         let request = Request { method: Method::GET, referer, body: None };
-        let (status, headers, bytes) = self.send_with_login(&url, &request).await?;
-        Ok(HttpResponse::of((status, url, headers, bytes)))
+        let response = self.send_with_login(&url, &request).await?;
+        Ok(HttpResponse::new(url, response))
     }
 
-    /// The device's answer to IPP's Get-Printer-Attributes at a path, undecoded (RFC 8011 section 4.2.5). The body
-    /// is made here, so that no caller can ask for another operation.
-    ///
-    /// # Errors
-    /// See [`WebError`].
+    /// Sends IPP's Get-Printer-Attributes (RFC 8011 section 4.2.5) to `path`, and returns the undecoded response. The
+    /// request body is built here, so that no caller can send another operation.
     pub async fn get_printer_attributes(&mut self, path: &str) -> Result<Vec<u8>, WebError> {
-        let host = SocketAddr::new(self.access.ip, self.start);
+        let host = SocketAddr::new(self.access.ip, self.start_port);
         let body =
             super::ipp::attributes_request(&format!("ipp://{host}{path}")).ok_or(WebError::OffDevice)?;
+
         let request = Request { method: Method::POST, referer: None, body: Some(body) };
-        let (_, _, _, bytes) = require_success(self.send(path, &request).await?)?;
-        Ok(bytes)
+        let response = require_success(self.send(path, &request).await?)?;
+        Ok(response.bytes)
     }
 
-    /// A cookie that the device's own scripts would have set.
+    /// Sets a cookie, as the device's own scripts would have.
     pub fn set_cookie(&mut self, name: &str, value: &str) {
         self.cookies.retain(|(known, _)| known != name);
         if self.cookies.len() < MAX_COOKIES && name.len() + value.len() <= MAX_COOKIE_BYTES {
@@ -340,12 +325,13 @@ impl HttpSession {
         }
     }
 
-    /// How many cookies the visit has: a page that set some may have more to say when asked again.
+    /// The number of cookies. A page that has set some may return more when it is requested again.
     pub fn cookies(&self) -> usize {
         self.cookies.len()
     }
 
-    /// The first certificate that the device showed beside the pinned one: where none is pinned, the caller should.
+    /// The first certificate that the device presented, other than the pinned one. If none is pinned, the caller
+    /// should pin it.
     pub fn fingerprint(&self) -> Option<Fingerprint> {
         self.new_cert.get()
     }
@@ -355,32 +341,36 @@ impl HttpSession {
         self.origin.is_some_and(|origin| origin.secure)
     }
 
-    /// True when the configured login was refused in this visit.
+    /// True if the configured login was refused in this session.
     pub fn login_refused(&self) -> bool {
         matches!(self.login, LoginState::Refused)
     }
 
-    /// True when the configured login was wanted in this visit without the device's certificate, and not offered.
+    /// True if the login was withheld in this session, because the server that asked for it did not present the
+    /// device's certificate.
     pub fn login_withheld(&self) -> bool {
         self.login_withheld
     }
 
-    /// Sends to where the device answered before; on the first request finds that out.
-    async fn send(&mut self, path: &str, request: &Request<'_>) -> Result<RawResponse, WebError> {
+    /// Sends a request to the origin that has responded before. The first request tries each scheme to find it.
+    async fn send(&mut self, path: &str, request: &Request<'_>) -> Result<HttpResponse, WebError> {
         if let Some(origin) = self.origin {
             return self.follow(origin, path, request).await;
         }
-        let mut ended = Err(WebError::NoAnswer);
-        for secure in schemes(self.start) {
-            let origin = Origin { secure, port: self.start };
+
+        let mut last_outcome = Err(WebError::NoAnswer);
+        for secure in schemes(self.start_port) {
+            let origin = Origin { secure, port: self.start_port };
             match self.follow(origin, path, request).await {
-                // Another scheme may be spoken here; whoever does not listen speaks none.
-                Err(WebError::Garbled) => ended = Err(WebError::Garbled),
+                // The port may speak the other scheme. That is not worth trying after `NoAnswer`.
+                Err(WebError::Garbled) => last_outcome = Err(WebError::Garbled),
                 // TLS is required (RFC 8010 section 3 lets a printer say so).
-                Ok(answer) if answer.0 == StatusCode::UPGRADE_REQUIRED => ended = Ok(answer),
-                Ok(answer) => {
+                Ok(response) if response.status == StatusCode::UPGRADE_REQUIRED.as_u16() => {
+                    last_outcome = Ok(response);
+                }
+                Ok(response) => {
                     self.origin.get_or_insert(origin);
-                    return Ok(answer);
+                    return Ok(response);
                 }
                 Err(error @ (WebError::NoAnswer | WebError::OffDevice | WebError::LimitExceeded)) => {
                     return Err(error);
@@ -391,99 +381,110 @@ impl HttpSession {
                 }
             }
         }
-        ended
+
+        last_outcome
     }
 
-    /// One page with its redirects and, where it is asked for, the login.
+    /// Requests one page and follows its redirects, with the login if the device asks for it.
     async fn follow(
         &mut self,
         origin: Origin,
         path: &str,
         request: &Request<'_>,
-    ) -> Result<RawResponse, WebError> {
+    ) -> Result<HttpResponse, WebError> {
         let mut url = self.url(origin, path)?;
         for _ in 0..=MAX_REDIRECTS {
-            let (status, headers, bytes) = self.send_with_login(&url, request).await?;
-            if status.is_success() {
+            let response = self.send_with_login(&url, request).await?;
+            if response.status.is_success() {
                 self.remember_origin(&url);
             }
-            if !status.is_redirection() {
-                return Ok((status, url, headers, bytes));
+            if !response.status.is_redirection() {
+                return Ok(HttpResponse::new(url, response));
             }
-            let to = headers.get(header::LOCATION).and_then(|to| to.to_str().ok());
-            url = redirected(&self.access, &url, to.ok_or(WebError::Garbled)?)?;
+
+            let location = response.headers.get(header::LOCATION).and_then(|value| value.to_str().ok());
+            url = resolve_redirect(&self.access, &url, location.ok_or(WebError::Garbled)?)?;
         }
+
         Err(WebError::LimitExceeded)
     }
 
-    /// One request, and a second one with the login where the first was refused for want of it.
-    async fn send_with_login(
-        &mut self,
-        url: &Url,
-        request: &Request<'_>,
-    ) -> Result<(StatusCode, HeaderMap, Vec<u8>), WebError> {
+    /// Sends a request, and repeats it with the login if the response is 401.
+    async fn send_with_login(&mut self, url: &Url, request: &Request<'_>) -> Result<RawResponse, WebError> {
         let authorization = self.authorize(url, request);
-        let offered = authorization.is_some();
-        let answer = self.send_once(url, request, authorization).await?;
-        if answer.0 != StatusCode::UNAUTHORIZED {
-            return Ok(answer);
+        let has_sent_login = authorization.is_some();
+        let response = self.send_once(url, request, authorization).await?;
+        if response.status != StatusCode::UNAUTHORIZED {
+            return Ok(response);
         }
+
         if matches!(self.login, LoginState::Refused) {
             return Err(WebError::LoginRefused);
         }
-        let challenge = digest::challenge(&answer.1).filter(|_| self.access.login.is_some());
-        let Some(challenge) = challenge else { return Err(WebError::WantsLogin) };
+        if self.access.login.is_none() {
+            return Err(WebError::WantsLogin);
+        }
+        let challenge = digest::challenge(&response.headers).ok_or(WebError::WantsLogin)?;
+
         self.require_certificate(url)?;
         if !self.may_send_login(url) {
             self.login_withheld = true;
             return Err(WebError::WantsLogin);
         }
-        // RFC 7616 section 3.3: only `stale` says that the login was right and the nonce old.
-        if offered && !challenge.stale() {
+
+        // RFC 7616 section 3.3: only `stale` means that the login was right and the nonce had expired.
+        if has_sent_login && !challenge.is_stale() {
             self.login = LoginState::Refused;
             return Err(WebError::LoginRefused);
         }
+
         self.login = LoginState::Accepted(challenge);
         let authorization = self.authorize(url, request);
-        let answer = self.send_once(url, request, authorization).await?;
-        if answer.0 == StatusCode::UNAUTHORIZED {
+        let response = self.send_once(url, request, authorization).await?;
+        if response.status == StatusCode::UNAUTHORIZED {
             self.login = LoginState::Refused;
             return Err(WebError::LoginRefused);
         }
-        Ok(answer)
+        Ok(response)
     }
 
-    /// Whether the login may be sent to `url`. A device that has shown a certificate, now or before, gets it over TLS
-    /// with that certificate alone, and each connection has to prove it: an impostor at its address would do without.
+    /// Whether the login may be sent to `url`. If the device has ever presented a certificate, the login is sent only
+    /// over TLS with that certificate, verified on each connection. Otherwise an impostor at its address could just
+    /// omit TLS.
     fn may_send_login(&self, url: &Url) -> bool {
         let has_certificate = self.access.pin.or(self.new_cert.get()).is_some();
-        !has_certificate || (self.bound.is_some() && self.is_https(url))
+        !has_certificate || (self.required_cert.is_some() && self.is_https(url))
     }
 
-    /// From now on, completes TLS handshakes only with the owner of the device's certificate. Does nothing if
-    /// a certificate other than the pinned one was seen: pages that need no login are still read from there.
+    /// From now on, completes TLS handshakes only with a server that has the device's certificate. Does nothing if a
+    /// certificate other than the pinned one was seen, so that pages without a login can still be read from that
+    /// server.
     fn require_certificate(&mut self, url: &Url) -> Result<(), WebError> {
-        let owner = match (self.access.pin, self.new_cert.get()) {
+        let device_cert = match (self.access.pin, self.new_cert.get()) {
             (Some(_), Some(_)) => None,
             (pinned, first) => pinned.or(first),
         };
-        if let Some(owner) = owner.filter(|_| self.bound.is_none() && self.is_https(url)) {
-            // Another client, because connections of the one before may stand that proved nothing.
-            self.client = client::build(&self.new_cert, Some(owner))?;
-            self.bound = Some(owner);
+
+        if let Some(device_cert) = device_cert
+            && self.required_cert.is_none()
+            && self.is_https(url)
+        {
+            // A new client, because the old one may have open connections whose certificate was not verified.
+            self.client = client::build(&self.new_cert, Some(device_cert))?;
+            self.required_cert = Some(device_cert);
         }
         Ok(())
     }
 
+    /// The `Authorization` header, if the device has asked for the login and may get it at `url`.
     fn authorize(&mut self, url: &Url, request: &Request<'_>) -> Option<String> {
         if !self.may_send_login(url) {
             return None;
         }
-        let (LoginState::Accepted(challenge), Some(login)) = (&mut self.login, &self.access.login) else {
-            return None;
-        };
-        let uri = url.query().map_or(url.path().to_owned(), |query| format!("{}?{query}", url.path()));
-        challenge.answer(&login.user, &login.password, request.method.as_str(), &uri)
+        let LoginState::Accepted(challenge) = &mut self.login else { return None };
+        let login = self.access.login.as_ref()?;
+
+        challenge.answer(&login.user, &login.password, request.method.as_str(), &path_and_query(url))
     }
 
     async fn send_once(
@@ -491,77 +492,103 @@ impl HttpSession {
         url: &Url,
         request: &Request<'_>,
         authorization: Option<String>,
-    ) -> Result<(StatusCode, HeaderMap, Vec<u8>), WebError> {
+    ) -> Result<RawResponse, WebError> {
         self.requests_left = self.requests_left.checked_sub(1).ok_or(WebError::LimitExceeded)?;
-        let mut sending = self.client.request(request.method.clone(), url.clone());
+
+        let built = self.build_request(url, request, authorization)?;
+        let mut response = self.execute(built).await?;
+        let status = response.status();
+        let headers = response.headers().clone();
+        self.keep_cookies(&headers);
+        let bytes = self.read_body(url, &mut response).await?;
+
+        self.misses_in_a_row = 0;
+        match status {
+            StatusCode::SERVICE_UNAVAILABLE => self.log.record_miss(url.as_str()),
+            _ => self.log.record_response(url),
+        }
+        Ok(RawResponse { status, headers, bytes })
+    }
+
+    fn build_request(
+        &self,
+        url: &Url,
+        request: &Request<'_>,
+        authorization: Option<String>,
+    ) -> Result<reqwest::Request, WebError> {
+        let mut builder = self.client.request(request.method.clone(), url.clone());
         if !self.cookies.is_empty() {
-            let cookies: Vec<String> = self.cookies.iter().map(|(n, v)| format!("{n}={v}")).collect();
-            sending = sending.header(header::COOKIE, cookies.join("; "));
+            let cookies: Vec<String> =
+                self.cookies.iter().map(|(name, value)| format!("{name}={value}")).collect();
+            builder = builder.header(header::COOKIE, cookies.join("; "));
         }
         if let Some(referer) = request.referer.and_then(|path| url.join(path).ok()) {
-            sending = sending.header(header::REFERER, referer.as_str());
+            builder = builder.header(header::REFERER, referer.as_str());
         }
         if let Some(authorization) = authorization {
-            sending = sending.header(header::AUTHORIZATION, authorization);
+            builder = builder.header(header::AUTHORIZATION, authorization);
         }
-        sending = match &request.body {
-            Some(body) => sending.header(header::CONTENT_TYPE, "application/ipp").body(body.clone()),
-            None => sending.header(header::ACCEPT_LANGUAGE, "en"),
+
+        builder = match &request.body {
+            Some(body) => builder.header(header::CONTENT_TYPE, "application/ipp").body(body.clone()),
+            None => builder.header(header::ACCEPT_LANGUAGE, "en"),
         };
-        let mut response = self.execute(sending.build().map_err(|_| WebError::Garbled)?).await?;
-        let (status, headers) = (response.status(), response.headers().clone());
-        self.keep_cookies(&headers);
+        builder.build().map_err(|_| WebError::Garbled)
+    }
+
+    /// Reads a body within the size limits of the page and the session.
+    async fn read_body(&mut self, url: &Url, response: &mut reqwest::Response) -> Result<Vec<u8>, WebError> {
         let mut bytes = Vec::new();
-        while let Some(chunk) =
-            client::next_chunk(&mut response).await.inspect_err(|_| self.record_miss(url))?
-        {
+        while let Some(chunk) = client::next_chunk(response).await.inspect_err(|_| self.record_miss(url))? {
             self.bytes_left = self.bytes_left.checked_sub(chunk.len()).ok_or(WebError::LimitExceeded)?;
             if bytes.len() + chunk.len() > self.max_page_bytes {
                 return Err(WebError::LimitExceeded);
             }
             bytes.extend_from_slice(&chunk);
         }
-        self.misses_in_a_row = 0;
-        match status {
-            StatusCode::SERVICE_UNAVAILABLE => self.log.record_miss(url.as_str()),
-            _ => self.log.record_response(url),
-        }
-        Ok((status, headers, bytes))
+        Ok(bytes)
     }
 
-    /// Sends a request, and once more if the handshake showed that the device's key needs other TLS settings.
+    /// Sends a request, and retries once if the handshake showed that the device's key needs other TLS settings.
     async fn execute(&mut self, request: reqwest::Request) -> Result<reqwest::Response, WebError> {
         if let Some(pacer) = &self.pacer {
             pacer.wait().await;
         }
-        let (url, again, knew) = (request.url().clone(), request.try_clone(), self.new_cert.has_short_key());
+
+        let url = request.url().clone();
+        let retry = request.try_clone();
+        let knew_short_key = self.new_cert.has_short_key();
         let is_page = request.method() == Method::GET;
+
         let mut sent = self.client.execute(request).await;
-        if let Some(again) = again.filter(|_| sent.is_err() && !knew && self.new_cert.has_short_key()) {
-            self.client = client::build(&self.new_cert, self.bound)?;
-            sent = self.client.execute(again).await;
+        let has_found_short_key = sent.is_err() && !knew_short_key && self.new_cert.has_short_key();
+        if has_found_short_key && let Some(retry) = retry {
+            self.client = client::build(&self.new_cert, self.required_cert)?;
+            sent = self.client.execute(retry).await;
         }
+
         if let Some(observer) = &self.observer
-            && let Some((port, outcome)) =
-                url.port_or_known_default().zip(ports::outcome(&url, is_page, &sent))
+            && let Some(port) = url.port_or_known_default()
+            && let Some(outcome) = ports::outcome(&url, is_page, &sent)
         {
             observer.observe(self.access.ip, port, outcome);
         }
         if sent.as_ref().is_err_and(|error| client::is_refused_handshake(error, &url)) {
-            self.probe_tls(url.port_or_known_default().unwrap_or(self.start)).await;
+            self.probe_tls(url.port_or_known_default().unwrap_or(self.start_port)).await;
         }
+
         self.is_server_known = sent.is_ok() || self.log.knows_server(&url);
         sent.map_err(|error| {
-            // Before its first response, only a connection that stays open shows that a server is there.
+            // Before a server's first response, only a connection that stays open shows that it exists.
             if error.is_timeout() && !error.is_connect() || self.is_server_known {
                 self.record_miss(&url);
             }
-            failure(&error)
+            classify_error(&error)
         })
     }
 
-    /// Finds out which TLS a port has. A failed handshake does not say: the device may also want a client certificate, or
-    /// have a kind of key that the TLS library lacks.
+    /// Finds out which TLS a port supports. A failed handshake does not show that, because the device may instead
+    /// require a client certificate, or have a kind of key that the TLS library lacks.
     async fn probe_tls(&mut self, port: u16) {
         if self.probed_ports.contains(&port) {
             return;
@@ -572,6 +599,7 @@ impl HttpSession {
         else {
             return;
         };
+
         if let Some(reason) = offer.old {
             self.tls_problem.get_or_insert_with(|| client::tls_problem(reason, port));
         }
@@ -588,11 +616,12 @@ impl HttpSession {
     }
 
     fn url(&self, origin: Origin, path: &str) -> Result<Url, WebError> {
-        let scheme = if origin.secure { "https" } else { "http" };
-        let host = SocketAddr::new(self.access.ip, origin.port);
         if !path.starts_with('/') {
             return Err(WebError::OffDevice);
         }
+
+        let scheme = if origin.secure { "https" } else { "http" };
+        let host = SocketAddr::new(self.access.ip, origin.port);
         let url = Url::parse(&format!("{scheme}://{host}{path}")).map_err(|_| WebError::OffDevice)?;
         check_url(&self.access, url)
     }
@@ -610,25 +639,37 @@ impl HttpSession {
 }
 
 /// The response, if its status is 2xx.
-fn require_success(answer: RawResponse) -> Result<RawResponse, WebError> {
-    if answer.0.is_success() { Ok(answer) } else { Err(WebError::Status(answer.0.as_u16())) }
+fn require_success(response: HttpResponse) -> Result<HttpResponse, WebError> {
+    if (200..300).contains(&response.status) { Ok(response) } else { Err(WebError::Status(response.status)) }
+}
+
+fn path_and_query(url: &Url) -> String {
+    match url.query() {
+        Some(query) => format!("{}?{query}", url.path()),
+        None => url.path().to_owned(),
+    }
 }
 
 /// The one check that every URL passes before it is requested.
 fn check_url(access: &HttpAccess, url: Url) -> Result<Url, WebError> {
     let host = url.host_str().map(|host| host.trim_start_matches('[').trim_end_matches(']'));
-    let here = host.and_then(|host| host.parse::<IpAddr>().ok()) == Some(access.ip);
-    let port = url.port_or_known_default().is_some_and(|port| permitted(access, port));
-    let plain = url.username().is_empty() && url.password().is_none();
-    let web = matches!(url.scheme(), "http" | "https");
-    if here && port && plain && web { Ok(url) } else { Err(WebError::OffDevice) }
+    let is_device = host.and_then(|host| host.parse::<IpAddr>().ok()) == Some(access.ip);
+    let has_permitted_port = url.port_or_known_default().is_some_and(|port| is_port_permitted(access, port));
+    let has_no_credentials = url.username().is_empty() && url.password().is_none();
+    let is_web = matches!(url.scheme(), "http" | "https");
+
+    if is_device && has_permitted_port && has_no_credentials && is_web {
+        Ok(url)
+    } else {
+        Err(WebError::OffDevice)
+    }
 }
 
-fn redirected(access: &HttpAccess, from: &Url, to: &str) -> Result<Url, WebError> {
-    check_url(access, from.join(to.trim()).map_err(|_| WebError::OffDevice)?)
+fn resolve_redirect(access: &HttpAccess, from: &Url, location: &str) -> Result<Url, WebError> {
+    check_url(access, from.join(location.trim()).map_err(|_| WebError::OffDevice)?)
 }
 
-/// Names and values of the cookies that an answer sets.
+/// Names and values of the cookies that a response sets.
 fn cookies_of(headers: &HeaderMap) -> Vec<(String, String)> {
     let set = headers.get_all(header::SET_COOKIE).iter().filter_map(|value| value.to_str().ok());
     set.filter_map(|value| value.split(';').next()?.split_once('='))
@@ -636,7 +677,7 @@ fn cookies_of(headers: &HeaderMap) -> Vec<(String, String)> {
         .collect()
 }
 
-fn permitted(access: &HttpAccess, port: u16) -> bool {
+fn is_port_permitted(access: &HttpAccess, port: u16) -> bool {
     access.ports.contains(&port) && !PRINTING_PORTS.contains(&port)
 }
 
@@ -645,7 +686,7 @@ pub fn is_secure(port: u16) -> bool {
     matches!(port, 443 | 8443)
 }
 
-/// The schemes worth trying on a port, TLS or not, in order.
+/// The schemes to try on a port, in order. `true` stands for TLS.
 fn schemes(port: u16) -> Vec<bool> {
     match port {
         _ if is_secure(port) => vec![true],

@@ -23,7 +23,7 @@ use super::ews::{brand_of_model, is_message};
 use crate::mib::vendor::{VENDORS, maker_name};
 use crate::mib::{supply, text};
 
-/// What is asked for; the rest of a device's answer is capabilities, 10 to 100 times as long.
+/// The attributes that are requested. The others are capabilities, which take 10 to 100 times as much space.
 const WANTED: [&str; 26] = [
     "printer-make-and-model",
     "printer-device-id",
@@ -53,123 +53,147 @@ const WANTED: [&str; 26] = [
     counters::IMPRESSIONS_BY_COLOR,
 ];
 
-/// The most markers of one device; more are left out.
+/// Markers of one device beyond this number are left out.
 const MAX_MARKERS: usize = 64;
 
-/// The encoded request; `None` if `uri` is invalid.
+/// Encodes Get-Printer-Attributes. Returns `None` if `uri` is invalid.
 pub(crate) fn attributes_request(uri: &str) -> Option<Vec<u8>> {
-    let uri = uri.parse().ok()?;
-    // IPP/1.1: every device speaks it, and some answer 2.0 with server-error-version-not-supported.
-    let mut request =
-        IppRequestResponse::new(IppVersion::v1_1(), Operation::GetPrinterAttributes, Some(uri)).ok()?;
-    let names: Result<Vec<_>, _> =
-        WANTED.iter().map(|name| (*name).try_into().map(IppValue::Keyword)).collect();
-    let requested = IppAttribute::with_name("requested-attributes", IppValue::Array(names.ok()?)).ok()?;
-    request.attributes_mut().add(DelimiterTag::OperationAttributes, requested);
-    Some(request.to_bytes().to_vec())
+    encode_request(Operation::GetPrinterAttributes, uri, &WANTED)
 }
 
-/// CUPS-Get-Printers: the queues of a print server, and where each prints to.
+/// Encodes CUPS-Get-Printers, which lists the queues of a print server and their device URIs.
 pub(crate) fn queues_request() -> Option<Vec<u8>> {
-    let uri = "ipp://localhost/".parse().ok()?;
-    let mut request =
-        IppRequestResponse::new(IppVersion::v1_1(), Operation::CupsGetPrinters, Some(uri)).ok()?;
+    encode_request(Operation::CupsGetPrinters, "ipp://localhost/", &["printer-name", "device-uri"])
+}
+
+fn encode_request(operation: Operation, uri: &str, attributes: &[&'static str]) -> Option<Vec<u8>> {
+    let uri = uri.parse().ok()?;
+    // Every device speaks IPP/1.1, and some answer 2.0 with server-error-version-not-supported.
+    let mut request = IppRequestResponse::new(IppVersion::v1_1(), operation, Some(uri)).ok()?;
+
     let names: Result<Vec<_>, _> =
-        ["printer-name", "device-uri"].iter().map(|name| (*name).try_into().map(IppValue::Keyword)).collect();
+        attributes.iter().map(|name| (*name).try_into().map(IppValue::Keyword)).collect();
     let requested = IppAttribute::with_name("requested-attributes", IppValue::Array(names.ok()?)).ok()?;
     request.attributes_mut().add(DelimiterTag::OperationAttributes, requested);
+
     Some(request.to_bytes().to_vec())
 }
 
-/// The queues that a print server lists: their names and device URIs.
+/// The names and device URIs of the queues that a print server lists.
 pub(crate) fn queues(bytes: &[u8]) -> Vec<(String, String)> {
-    let Some(answer) = parse_response(bytes) else { return Vec::new() };
-    let printers = answer.attributes().groups_of(DelimiterTag::PrinterAttributes);
-    let named = printers.filter_map(|printer| {
-        let says = PrinterAttrs { printer, source: "" };
-        let name = says.text("printer-name")?;
-        // It becomes part of a path.
-        let plain = name.chars().all(|c| c.is_alphanumeric() || matches!(c, '-' | '_' | '.'));
-        Some((name, says.text("device-uri")?)).filter(|_| plain)
+    let Some(response) = parse_response(bytes) else { return Vec::new() };
+
+    let printers = response.attributes().groups_of(DelimiterTag::PrinterAttributes);
+    let queues = printers.filter_map(|printer| {
+        let attributes = PrinterAttrs { printer, source: "" };
+        let name = attributes.text("printer-name")?;
+        let device_uri = attributes.text("device-uri")?;
+        // The name becomes part of a path.
+        let is_safe = name.chars().all(|c| c.is_alphanumeric() || matches!(c, '-' | '_' | '.'));
+        is_safe.then_some((name, device_uri))
     });
-    named.collect()
+    queues.collect()
 }
 
-/// What a queue of a print server says of its printer.
+/// Parses the attributes that a print server's queue reports for its printer.
 pub(crate) fn read_queue(bytes: &[u8], source: &str) -> Option<Reading> {
-    let answer = parse_response(bytes)?;
-    let mut printers = answer.attributes().groups_of(DelimiterTag::PrinterAttributes);
+    let response = parse_response(bytes)?;
+    let mut printers = response.attributes().groups_of(DelimiterTag::PrinterAttributes);
     Some(PrinterAttrs { printer: printers.next()?, source }.reading())
 }
 
 /// The well-formed part of a successful response.
 fn parse_response(bytes: &[u8]) -> Option<IppRequestResponse> {
-    let sound = only_wanted(bytes)?;
-    let answer = IppParser::new(ipp::reader::IppReader::new(Cursor::new(sound))).parse().ok()?;
+    let filtered = only_wanted(bytes)?;
+    let response = IppParser::new(ipp::reader::IppReader::new(Cursor::new(filtered))).parse().ok()?;
     // RFC 8011 section 4.1.6: 0x0000 to 0x00ff is success, ignored attributes included.
-    (0..=0xff).contains(&answer.header().operation_or_status).then_some(answer)
+    (0..=0xff).contains(&response.header().operation_or_status).then_some(response)
 }
 
-/// What the answer says; `None` where it is no answer of one printer: an error, a spooler's list of queues, noise.
+/// Parses the response of a single printer. Returns `None` for anything else: an error, a spooler's queues, or garbage.
 pub(crate) fn read(bytes: &[u8], source: &str) -> Option<Reading> {
-    let answer = parse_response(bytes)?;
-    let mut printers = answer.attributes().groups_of(DelimiterTag::PrinterAttributes);
-    let (printer, None) = (printers.next()?, printers.next()) else { return None };
-    let says = PrinterAttrs { printer, source };
-    if says.is_queue() {
+    let response = parse_response(bytes)?;
+    let mut printers = response.attributes().groups_of(DelimiterTag::PrinterAttributes);
+    let attributes = PrinterAttrs { printer: printers.next()?, source };
+    if printers.next().is_some() || attributes.is_queue() {
         return None;
     }
-    let reading = says.reading();
+
+    let reading = attributes.reading();
     (reading.facts.model.is_some() || !reading.supplies.is_empty()).then_some(reading)
 }
 
-/// Tags of RFC 8010 section 3.5.
+// Tags of RFC 8010 section 3.5.
 const END: u8 = 0x03;
 const PRINTER: u8 = 0x04;
+/// Lower tags are delimiters, which begin a group of attributes.
 const FIRST_VALUE: u8 = 0x10;
+const INTEGER: u8 = 0x21;
+const BOOLEAN: u8 = 0x22;
+const ENUM: u8 = 0x23;
+const OCTET_STRING: u8 = 0x30;
 const BEGIN_COLLECTION: u8 = 0x34;
+const TEXT_WITH_LANGUAGE: u8 = 0x35;
+const NAME_WITH_LANGUAGE: u8 = 0x36;
+const END_COLLECTION: u8 = 0x37;
+const TEXT: u8 = 0x41;
+const NAME: u8 = 0x42;
+const KEYWORD: u8 = 0x44;
+const URI: u8 = 0x45;
+const MEMBER_NAME: u8 = 0x4a;
+
+const HEADER_BYTES: usize = 8;
 /// Maximum length of a text or URI value (RFC 8011 section 5.1).
 const MAX_TEXT_BYTES: usize = 1023;
 /// Maximum length of a name or keyword value.
 const MAX_NAME_BYTES: usize = 255;
 
-/// The header and the wanted attributes of printers whose encoding is sound. What ends early ends there.
+/// Copies a message with only its header and the wanted, well-formed printer attributes. A truncated message is copied
+/// as far as it goes.
 fn only_wanted(bytes: &[u8]) -> Option<Vec<u8>> {
-    const HEADER: usize = 8;
-    let (header, mut rest) = bytes.split_at_checked(HEADER)?;
+    let (header, mut rest) = bytes.split_at_checked(HEADER_BYTES)?;
     let mut kept = header.to_vec();
-    let (mut printer, mut wanted) = (false, false);
-    while let Some((tag, after)) = rest.split_first() {
-        if *tag == END {
+    let mut in_printer_group = false;
+    let mut is_wanted = false;
+
+    while let Some((&tag, after)) = rest.split_first() {
+        if tag == END {
             break;
         }
-        if *tag < FIRST_VALUE {
-            printer = *tag == PRINTER;
-            wanted = false;
-            if printer {
-                kept.push(*tag);
+        if tag < FIRST_VALUE {
+            in_printer_group = tag == PRINTER;
+            is_wanted = false;
+            if in_printer_group {
+                kept.push(tag);
             }
             rest = after;
             continue;
         }
+
         let Some((name, after)) = split_length_prefixed(after) else { break };
         let Some((value, after)) = split_length_prefixed(after) else { break };
-        if printer && *tag == BEGIN_COLLECTION && name == counters::IMPRESSIONS_BY_COLOR.as_bytes() {
-            (rest, wanted) = (counters::flatten_collection(after, &mut kept)?, false);
+        if in_printer_group && tag == BEGIN_COLLECTION && name == counters::IMPRESSIONS_BY_COLOR.as_bytes() {
+            rest = counters::flatten_collection(after, &mut kept)?;
+            is_wanted = false;
             continue;
         }
-        // An empty name continues the attribute before; a value of it that is left out is only one value less.
+
+        // An empty name adds a value to the previous attribute. If such a value is left out, the others are still kept.
         if !name.is_empty() {
-            wanted = std::str::from_utf8(name).is_ok_and(|name| WANTED.contains(&name));
+            is_wanted = std::str::from_utf8(name).is_ok_and(|name| WANTED.contains(&name));
         }
-        let plain = without_language(*tag, value).filter(|(tag, value)| is_well_formed(*tag, value));
-        if let Some((tag, value)) = plain.filter(|_| printer && wanted) {
+        if in_printer_group
+            && is_wanted
+            && let Some((tag, value)) = without_language(tag, value)
+            && is_well_formed(tag, value)
+        {
             push_attribute(&mut kept, tag, name, value)?;
         } else if !name.is_empty() {
-            wanted = false;
+            is_wanted = false;
         }
         rest = after;
     }
+
     kept.push(END);
     Some(kept)
 }
@@ -190,27 +214,26 @@ fn split_length_prefixed(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     rest.split_at_checked(usize::from(u16::from_be_bytes(*length)))
 }
 
-/// A text or name that says its language, as one that does not (RFC 8010 section 3.9); others as they are.
+/// Converts a text or name with a language to one without (RFC 8010 section 3.9). Other values are returned unchanged.
 fn without_language(tag: u8, value: &[u8]) -> Option<(u8, &[u8])> {
-    let plain = match tag {
-        0x35 => 0x41,
-        0x36 => 0x42,
+    let plain_tag = match tag {
+        TEXT_WITH_LANGUAGE => TEXT,
+        NAME_WITH_LANGUAGE => NAME,
         _ => return Some((tag, value)),
     };
-    let (_, rest) = split_length_prefixed(value)?;
+
+    let (_language, rest) = split_length_prefixed(value)?;
     let (text, _) = split_length_prefixed(rest)?;
-    Some((plain, text))
+    Some((plain_tag, text))
 }
 
-/// True for values that the codec takes: no collections, lengths as the standard has them.
+/// True for values that the codec accepts: no collections, and lengths within the standard.
 fn is_well_formed(tag: u8, value: &[u8]) -> bool {
     match tag {
-        // integer, enum
-        0x21 | 0x23 => value.len() == 4,
-        // boolean
-        0x22 => value.len() == 1,
-        0x30 | 0x41 | 0x45 => value.len() <= MAX_TEXT_BYTES,
-        0x42 | 0x44 => value.len() <= MAX_NAME_BYTES,
+        INTEGER | ENUM => value.len() == 4,
+        BOOLEAN => value.len() == 1,
+        OCTET_STRING | TEXT | URI => value.len() <= MAX_TEXT_BYTES,
+        NAME | KEYWORD => value.len() <= MAX_NAME_BYTES,
         _ => false,
     }
 }
@@ -240,11 +263,10 @@ impl PrinterAttrs<'_> {
             IppValue::Uri(uri) => Some(uri.as_str().as_bytes().to_vec()),
             _ => None,
         };
-        let values = self.values(name);
-        values
-            .iter()
-            .map(|value| bytes(value).and_then(|o| text::clean(&o, None)).unwrap_or_default())
-            .collect()
+
+        let text_of =
+            |value: &IppValue| bytes(value).and_then(|raw| text::clean(&raw, None)).unwrap_or_default();
+        self.values(name).iter().map(text_of).collect()
     }
 
     fn text(&self, name: &str) -> Option<String> {
@@ -260,59 +282,65 @@ impl PrinterAttrs<'_> {
         values.iter().filter_map(integer).collect()
     }
 
-    /// A queue of a print server is no device: CUPS says what kind of queue it is, and where it prints to.
+    /// True for a print server's queue, which is not a device. CUPS reports a queue's type and where it prints to.
     fn is_queue(&self) -> bool {
-        let named = |name: &str| self.printer.get(name).is_some();
+        let has = |name: &str| self.printer.get(name).is_some();
         let uris = self.texts("printer-uri-supported");
-        named("printer-type")
-            || named("member-names")
-            || named("device-uri")
+        has("printer-type")
+            || has("member-names")
+            || has("device-uri")
             || uris.iter().any(|uri| uri.contains("/printers/") || uri.contains("/classes/"))
     }
 
     fn reading(&self) -> Reading {
         let mut reading = Reading { via: vec![Via::Ipp], ..Reading::default() };
+        self.read_facts(&mut reading);
+        self.read_state(&mut reading);
+
+        self.read_markers(&mut reading);
+        if reading.supplies.is_empty() {
+            self.read_supplies(&mut reading);
+        }
+        apply_waste_reasons(&mut reading);
+
+        self.read_counters(&mut reading);
+        reading
+    }
+
+    fn read_facts(&self, reading: &mut Reading) {
         let id = self.text("printer-device-id").unwrap_or_default();
         let make_and_model = self.text("printer-make-and-model").map(|text| text.replace(['®', '™'], ""));
         let maker = text::device_id(&id, &["MFG", "MANUFACTURER"]);
-        let named = make_and_model.as_deref().and_then(brand_of_model);
-        let brand = maker.and_then(|maker| VENDORS.brand_by_prefix(maker)).map(|brand| brand.name.as_str());
+        let model_brand = make_and_model.as_deref().and_then(brand_of_model);
+        let maker_brand =
+            maker.and_then(|maker| VENDORS.brand_by_prefix(maker)).map(|brand| brand.name.as_str());
+        let vendor_source = if maker.is_some() { "printer-device-id" } else { "printer-make-and-model" };
+
+        let serial = self.text("printer-serial-number").and_then(|text| text::serial(&text));
+        let serial_source = if serial.is_some() { "printer-serial-number" } else { "printer-device-id" };
+
         let facts = &mut reading.facts;
-        facts.vendor = brand.or(named).map(str::to_owned).or_else(|| maker.and_then(maker_name));
+        facts.vendor = maker_brand.or(model_brand).map(str::to_owned).or_else(|| maker.and_then(maker_name));
         facts.model = make_and_model.or_else(|| text::device_id(&id, &["MDL", "MODEL"]).map(str::to_owned));
-        facts.serial = self.text("printer-serial-number").and_then(|text| text::serial(&text));
-        let in_id = facts.serial.is_none();
-        facts.serial = facts.serial.take().or_else(|| serial_in(&id));
+        facts.serial = serial.or_else(|| serial_in(&id));
         facts.uuid = self.text("printer-uuid").and_then(|text| unique_uuid(&text));
         facts.location = self.text("printer-location");
         facts.name = self.text("printer-name").filter(|name| !name.contains('/'));
         facts.firmware = self.text("printer-firmware-string-version");
-        let serial_from = if in_id { "printer-device-id" } else { "printer-serial-number" };
-        let from = [
-            (
-                "vendor",
-                facts.vendor.is_some(),
-                if maker.is_some() { "printer-device-id" } else { "printer-make-and-model" },
-            ),
+
+        let sources = [
+            ("vendor", facts.vendor.is_some(), vendor_source),
             ("model", facts.model.is_some(), "printer-make-and-model"),
-            ("serial", facts.serial.is_some(), serial_from),
+            ("serial", facts.serial.is_some(), serial_source),
             ("location", facts.location.is_some(), "printer-location"),
             ("name", facts.name.is_some(), "printer-name"),
             ("firmware", facts.firmware.is_some(), "printer-firmware-string-version"),
         ];
-        for (field, known, attribute) in from {
-            if known {
-                self.set_source(&mut reading, field, attribute);
+        for (field, is_known, attribute) in sources {
+            if is_known {
+                self.set_source(reading, field, attribute);
             }
         }
-        self.state(&mut reading);
-        self.markers(&mut reading);
-        if reading.supplies.is_empty() {
-            self.supplies(&mut reading);
-        }
-        apply_waste_reasons(&mut reading);
-        self.counters(&mut reading);
-        reading
     }
 
     fn set_source(&self, reading: &mut Reading, field: &str, attribute: &str) {
@@ -320,7 +348,7 @@ impl PrinterAttrs<'_> {
     }
 
     /// RFC 8011 sections 5.4.11 and 5.4.12.
-    fn state(&self, reading: &mut Reading) {
+    fn read_state(&self, reading: &mut Reading) {
         reading.status = self.integers("printer-state").first().and_then(|state| match state {
             3 => Some(Status::Idle),
             4 => Some(Status::Printing),
@@ -330,6 +358,7 @@ impl PrinterAttrs<'_> {
         if reading.status.is_some() {
             self.set_source(reading, "status", "printer-state");
         }
+
         let reasons = self.texts("printer-state-reasons");
         reading.conditions = reasons.iter().filter_map(|reason| condition(reason)).collect();
         reading.conditions.sort_unstable();
@@ -337,44 +366,58 @@ impl PrinterAttrs<'_> {
         if !reasons.is_empty() {
             self.set_source(reading, "conditions", "printer-state-reasons");
         }
+
         reading.display = self.text("printer-state-message").filter(|text| is_message(text));
         if reading.display.is_some() {
             self.set_source(reading, "display", "printer-state-message");
         }
     }
 
-    /// CUPS' parallel lists; where they are not equally long nothing says which belongs to which.
-    fn markers(&self, reading: &mut Reading) {
-        let (names, types) = (self.texts("marker-names"), self.texts("marker-types"));
-        let (colors, levels) = (self.texts("marker-colors"), self.integers("marker-levels"));
-        let (lows, highs) = (self.integers("marker-low-levels"), self.integers("marker-high-levels"));
+    /// Reads CUPS's marker attributes, which are parallel lists. A list of another length than the names is ignored,
+    /// because its values cannot be matched to the markers.
+    fn read_markers(&self, reading: &mut Reading) {
+        let names = self.texts("marker-names");
+        let levels = self.integers("marker-levels");
         if names.is_empty() || levels.len() != names.len() {
             return;
         }
-        let same = |length: usize| length == names.len();
+
+        let types = with_length_or_empty(self.texts("marker-types"), names.len());
+        let colors = with_length_or_empty(self.texts("marker-colors"), names.len());
+        let lows = with_length_or_empty(self.integers("marker-low-levels"), names.len());
+        let highs = with_length_or_empty(self.integers("marker-high-levels"), names.len());
+
         for (n, name) in names.iter().enumerate().take(MAX_MARKERS) {
-            let kind = kind(types.get(n).filter(|_| same(types.len())).map_or("", String::as_str), name);
-            let color = colors.get(n).filter(|_| same(colors.len())).map_or("", String::as_str);
-            let low = lows.get(n).filter(|_| same(lows.len())).copied();
-            let high = highs.get(n).filter(|_| same(highs.len())).copied();
-            let percent = u8::try_from(levels[n]).ok().filter(|level| *level <= 100);
+            let kind = supply_kind(types.get(n).map_or("", String::as_str), name);
+            let color = color_of(name, colors.get(n).map_or("", String::as_str));
+            let low = lows.get(n).copied();
+            let high = highs.get(n).copied();
+
             // A waste box that warns at a low level, and at no high one, reports the room that is left.
-            let warns = |bound: Option<i32>| bound.is_some_and(|bound| (1..100).contains(&bound));
-            let fills = kind == SupplyKind::WasteToner && (warns(high) || !warns(low));
-            let state = marker_state(levels[n], low, high, fills);
+            let warns =
+                |threshold: Option<i32>| threshold.is_some_and(|threshold| (1..100).contains(&threshold));
+            let is_fill_level = kind == SupplyKind::WasteToner && (warns(high) || !warns(low));
+            // `percent` means what is left, so a fill level gives none.
+            let percent = u8::try_from(levels[n]).ok().filter(|level| *level <= 100 && !is_fill_level);
+
             let index = u32::try_from(n + 1).unwrap_or(u32::MAX);
             self.set_source(reading, &format!("supplies.{index}.percent"), "marker-levels");
-            // The fill level of a waste box is not what is left of it.
-            let percent = percent.filter(|_| !fills);
-            let color = color_of(name, color).map(SharedStr::from);
-            let blank =
-                Supply { index, name: name.as_str().into(), kind, color, state, percent, ..blank_supply() };
-            reading.supplies.push(blank);
+            reading.supplies.push(Supply {
+                index,
+                name: name.as_str().into(),
+                kind,
+                color: color.map(SharedStr::from),
+                level: None,
+                max: None,
+                unit: None,
+                percent,
+                state: marker_state(levels[n], low, high, is_fill_level),
+            });
         }
     }
 
-    /// PWG 5100.13 section 5.6.39, for those that have no markers.
-    fn supplies(&self, reading: &mut Reading) {
+    /// Reads printer-supply (PWG 5100.13 section 5.6.39), for devices without marker attributes.
+    fn read_supplies(&self, reading: &mut Reading) {
         let names = self.texts("printer-supply-description");
         for (n, row) in self.texts("printer-supply").iter().enumerate().take(MAX_MARKERS) {
             let value = |key: &str| {
@@ -382,14 +425,17 @@ impl PrinterAttrs<'_> {
                 pairs.filter(|(known, _)| *known == key).map(|(_, value)| value.trim()).next()
             };
             let number = |key: &str| value(key).and_then(|text| text.parse::<i64>().ok());
+
             let Some(level) = number("level") else { continue };
             let max = number("maxcapacity").and_then(|max| u64::try_from(max).ok()).filter(|max| *max > 0);
             let plausible = |level: &u64| max.is_none_or(|max| supply::is_plausible(*level, max));
-            let known = u64::try_from(level).ok().filter(plausible);
-            let percent = known.and_then(|level| percent(level, max?));
+            let amount = u64::try_from(level).ok().filter(plausible);
+            let percent = amount.and_then(|level| percent(level, max?));
+
             let color = value("colorantname").unwrap_or_default();
             let name = names.get(n).filter(|name| !name.is_empty()).map_or(color, String::as_str);
-            let kind = kind(value("type").unwrap_or_default(), name);
+            let kind = supply_kind(value("type").unwrap_or_default(), name);
+
             let index = u32::try_from(n + 1).unwrap_or(u32::MAX);
             self.set_source(reading, &format!("supplies.{index}.level"), "printer-supply");
             reading.supplies.push(Supply {
@@ -397,35 +443,26 @@ impl PrinterAttrs<'_> {
                 name: name.into(),
                 kind,
                 color: supply::color_word(name).or(supply::color_word(color)).map(SharedStr::from),
-                level: known,
+                level: amount,
                 max,
                 unit: value("unit").filter(|unit| *unit != "unknown").map(SharedStr::from),
                 percent,
-                state: supply_state(level, known.is_some(), percent),
+                state: supply_state(level, amount.is_some(), percent),
             });
         }
     }
 }
 
-fn blank_supply() -> Supply {
-    Supply {
-        index: 0,
-        name: SharedStr::default(),
-        kind: SupplyKind::Other,
-        color: None,
-        level: None,
-        max: None,
-        unit: None,
-        percent: None,
-        state: SupplyState::Unknown,
-    }
+fn with_length_or_empty<T>(list: Vec<T>, length: usize) -> Vec<T> {
+    if list.len() == length { list } else { Vec::new() }
 }
 
-/// A printer-uuid (PWG 5100.13) without its scheme. Many makers end a fixed UUID with the MAC address, so one that
-/// ends in a single repeated digit belongs to no device.
+/// A printer-uuid (PWG 5100.13) without its scheme. Many makers end a fixed UUID with the MAC address, so a UUID that
+/// ends in one repeated digit is a placeholder, and gives `None`.
 fn unique_uuid(text: &str) -> Option<String> {
     let text = text.to_ascii_lowercase();
     let uuid = text.strip_prefix("urn:uuid:").unwrap_or(&text);
+
     let is_well_formed = uuid.split('-').map(str::len).eq([8, 4, 4, 4, 12])
         && uuid.bytes().all(|byte| byte == b'-' || byte.is_ascii_hexdigit());
     let node = uuid.rsplit('-').next()?.as_bytes();
@@ -435,31 +472,31 @@ fn unique_uuid(text: &str) -> Option<String> {
 /// The serial in an IEEE 1284 id. Epson writes most of it in hexadecimal ([`text::unhex`]).
 pub(crate) fn serial_in(id: &str) -> Option<String> {
     let serial = text::device_id(id, &["SN", "SER", "SERN", "SERIALNUMBER"])?;
-    let epson = text::device_id(id, &["MFG", "MANUFACTURER"])
+    let is_epson = text::device_id(id, &["MFG", "MANUFACTURER"])
         .is_some_and(|maker| text::find_ascii(maker, "epson").is_some());
-    let plain = epson.then(|| text::unhex(serial)).flatten();
-    text::serial(plain.as_deref().unwrap_or(serial))
+    let decoded = is_epson.then(|| text::unhex(serial)).flatten();
+    text::serial(decoded.as_deref().unwrap_or(serial))
 }
 
-/// The state of a marker. Its level is a percentage: of a waste box that `fills`, how full it is, with `high` as nearly full.
-/// CUPS defines -1 as unavailable, -2 as unknown and -3 as some left.
-fn marker_state(level: i32, low: Option<i32>, high: Option<i32>, fills: bool) -> SupplyState {
-    let within = |bound: Option<i32>| bound.filter(|bound| (1..=100).contains(bound));
+/// The state of a marker. Its level is the percentage that is left. With `is_fill_level`, it is how full a waste box
+/// is, and `high` means nearly full. CUPS defines -1 as unavailable, -2 as unknown and -3 as some left.
+fn marker_state(level: i32, low: Option<i32>, high: Option<i32>, is_fill_level: bool) -> SupplyState {
+    let valid = |threshold: Option<i32>| threshold.filter(|threshold| (1..=100).contains(threshold));
     match u8::try_from(level) {
         Err(_) if level == -3 => SupplyState::Some,
         Err(_) | Ok(101..) => SupplyState::Unknown,
-        Ok(100) if fills => SupplyState::Empty,
-        Ok(_) if fills => match within(high) {
+        Ok(100) if is_fill_level => SupplyState::Empty,
+        Ok(_) if is_fill_level => match valid(high) {
             Some(high) if level >= high => SupplyState::Low,
             Some(_) => SupplyState::Ok,
             None => SupplyState::Unknown,
         },
-        Ok(1..) if within(low).is_some_and(|low| low < 100 && level <= low) => SupplyState::Low,
+        Ok(1..) if valid(low).is_some_and(|low| low < 100 && level <= low) => SupplyState::Low,
         Ok(percent) => supply::state_of_percent(percent),
     }
 }
 
-/// The state of a row of printer-supply, whose level is the Printer MIB's: of a waste box the room that is left.
+/// The state of a row of printer-supply. Its level is as in the Printer MIB: for a waste box, the room that is left.
 fn supply_state(level: i64, is_amount: bool, percent: Option<u8>) -> SupplyState {
     match level {
         -1 => SupplyState::Unlimited,
@@ -474,17 +511,20 @@ fn supply_state(level: i64, is_amount: bool, percent: Option<u8>) -> SupplyState
 /// about the only box takes precedence over its level.
 fn apply_waste_reasons(reading: &mut Reading) {
     let reasons = [(Condition::WasteFull, SupplyState::Empty), (Condition::WasteNearFull, SupplyState::Low)];
-    let said = reasons.into_iter().find(|(condition, _)| reading.conditions.contains(condition));
+    let reported = reasons.into_iter().find(|(condition, _)| reading.conditions.contains(condition));
+    let Some((_, state)) = reported else { return };
+
     let mut boxes = reading.supplies.iter_mut().filter(|supply| supply.kind == SupplyKind::WasteToner);
-    if let (Some((_, state)), Some(only), None) = (said, boxes.next(), boxes.next())
-        && ![state, SupplyState::Empty].contains(&only.state)
-    {
-        (only.state, only.percent) = (state, None);
+    let Some(waste_box) = boxes.next() else { return };
+    if boxes.next().is_none() && ![state, SupplyState::Empty].contains(&waste_box.state) {
+        waste_box.state = state;
+        waste_box.percent = None;
     }
 }
 
-/// marker-types and the types of printer-supply, whose spelling differs by maker; else the name tells.
-fn kind(word: &str, name: &str) -> SupplyKind {
+/// The kind for a type in marker-types or printer-supply, whose spelling differs by maker. For an unknown type, the
+/// name decides.
+fn supply_kind(word: &str, name: &str) -> SupplyKind {
     let word: String = word.chars().filter(char::is_ascii_alphabetic).collect::<String>().to_lowercase();
     match word.as_str() {
         "toner" | "tonercartridge" | "mattetoner" => SupplyKind::Toner,
@@ -499,9 +539,10 @@ fn kind(word: &str, name: &str) -> SupplyKind {
     }
 }
 
-/// The name before marker-colors: a captured device calls its black toner white.
+/// A marker's colour. Its name takes precedence over marker-colors, because a captured device reports its black toner
+/// as white.
 fn color_of(name: &str, hex: &str) -> Option<String> {
-    let letters = || {
+    let by_code = || {
         let code = name.split(|c: char| !c.is_ascii_alphanumeric()).next()?;
         Some(match code {
             "BK" | "K" => "black",
@@ -518,15 +559,18 @@ fn color_of(name: &str, hex: &str) -> Option<String> {
         "#FFFF00" => Some("yellow"),
         _ => None,
     };
-    supply::color_word(name).or_else(letters).or_else(by_hex).map(str::to_owned)
+
+    supply::color_word(name).or_else(by_code).or_else(by_hex).map(str::to_owned)
 }
 
-/// RFC 8011 section 5.4.12: a keyword with `-report`, `-warning` or `-error` behind it; without one it is an
-/// error. Only an error stops the printer, so any other empty tray is one of several.
+/// The condition for a state reason (RFC 8011 section 5.4.12): a keyword with the suffix `-report`, `-warning` or
+/// `-error`. One without a suffix is an error. Only an error stops the printer, so any other empty tray is one of
+/// several.
 fn condition(reason: &str) -> Option<Condition> {
-    let ends = ["-report", "-warning", "-error"];
-    let word = ends.iter().find_map(|end| reason.strip_suffix(end)).unwrap_or(reason);
+    let suffixes = ["-report", "-warning", "-error"];
+    let word = suffixes.iter().find_map(|suffix| reason.strip_suffix(suffix)).unwrap_or(reason);
     let is_error = !reason.ends_with("-report") && !reason.ends_with("-warning");
+
     Some(match word {
         "media-low" => Condition::LowPaper,
         "media-empty" | "media-needed" if is_error => Condition::NoPaper,

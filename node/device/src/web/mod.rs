@@ -46,38 +46,39 @@ pub const READ_TIMEOUT: Duration = Duration::from_secs(30);
 /// How a device's pages and IPP may be queried.
 #[derive(Clone, Debug, Default)]
 pub struct WebReadOptions {
-    /// Ports of its web server, in order; none asks for no pages.
+    /// The ports of the web server, in the order in which they are tried. If empty, no pages are requested.
     pub ports: Vec<u16>,
-    /// Whether IPP is asked.
+    /// Whether to send IPP requests.
     pub ipp: bool,
-    /// Try every family where no brand is known.
+    /// Try every page family if the brand is unknown.
     pub try_all_families: bool,
-    /// The login that is configured for it.
+    /// The login configured for the device.
     pub login: Option<Arc<DeviceLogin>>,
-    /// The certificate that it had before: its login goes to the owner of that one alone.
+    /// The certificate that the device presented before. The login is sent only to a server with this certificate.
     pub pin: Option<Fingerprint>,
-    /// What shows pages that need JavaScript to scripts.
+    /// Renders pages that need JavaScript for profile scripts.
     pub browser: Option<Browser>,
     /// Renders those pages if this machine cannot.
     pub remote_renderer: Option<Arc<dyn RemoteRenderer>>,
-    /// The profiles in force; `None` stands for the built-in ones.
+    /// The active profiles; `None` means the built-in ones.
     pub profiles: Option<ProfileRegistry>,
     /// Paces the requests; `None` sends each as soon as the one before is answered.
     pub pacer: Option<Arc<dyn RequestPacer>>,
     /// Records what the requests show of the device's ports.
     pub observer: Option<Arc<dyn http::PortObserver>>,
-    /// Where sessions record their misses. Each read sets its own.
+    /// Where sessions record unanswered requests. Each read sets its own.
     pub log: Option<Arc<RequestLog>>,
-    /// A profile that the web server, the browser or its time limit stalls only fails, and the read stays complete.
+    /// If set, a profile that is stalled by the web server, the browser or its time limit just fails, and the read
+    /// still counts as complete.
     pub skips_stalled_profiles: bool,
 }
 
 impl WebReadOptions {
-    /// The options for a later session of the same read: a refused login is not offered again, and a certificate
-    /// that was seen is expected.
-    pub fn after(&self, learnt: &WebFindings) -> WebReadOptions {
-        let login = self.login.clone().filter(|_| !learnt.login_refused);
-        WebReadOptions { login, pin: self.pin.or(learnt.fingerprint), ..self.clone() }
+    /// The options for a later session of the same read: a refused login is not sent again, and a certificate that was
+    /// seen is pinned.
+    pub fn after(&self, findings: &WebFindings) -> WebReadOptions {
+        let login = self.login.clone().filter(|_| !findings.login_refused);
+        WebReadOptions { login, pin: self.pin.or(findings.fingerprint), ..self.clone() }
     }
 
     /// The options for a new read, and its log.
@@ -95,13 +96,13 @@ pub trait RequestPacer: fmt::Debug + Send + Sync {
 
 /// Another node with a browser. It opens its own session with the device, under the same settings.
 pub trait RemoteRenderer: fmt::Debug + Send + Sync {
-    /// Renders the page at a path of the device, up to `most` bytes. Gives `None` if no other node renders
-    /// pages at the moment.
+    /// Renders the device's page at `path`, up to `max_bytes`. Returns `None` if no other node renders pages at the
+    /// moment.
     fn render(
         &self,
         ip: IpAddr,
         path: String,
-        most: usize,
+        max_bytes: usize,
         pin: Option<Fingerprint>,
     ) -> BoxFuture<'static, Option<RemoteRenderOutcome>>;
 }
@@ -109,20 +110,19 @@ pub trait RemoteRenderer: fmt::Debug + Send + Sync {
 /// The result of having another node render a page.
 #[derive(Debug)]
 pub struct RemoteRenderOutcome {
-    /// The page, or why there is none.
     pub page: Result<(HttpResponse, BrowserOutput), PageRenderError>,
-    /// What that node's session learnt.
+    /// The findings of that node's session.
     pub findings: WebFindings,
 }
 
 /// What the requests revealed about the device's web server, apart from the reading.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WebFindings {
-    /// The first certificate that the device showed beside the pinned one.
+    /// The first certificate that the device presented, other than the pinned one.
     pub fingerprint: Option<Fingerprint>,
-    /// The login was refused: it must not be offered again.
+    /// The device refused the login, which must not be sent again.
     pub login_refused: bool,
-    /// The login was wanted without the device's certificate, and not offered.
+    /// The login was not sent, because the server that asked for it did not present the device's certificate.
     pub login_withheld: bool,
     /// Pages or attributes were found.
     pub found: bool,
@@ -131,7 +131,7 @@ pub struct WebFindings {
     pub has_no_data: bool,
     /// Why no TLS connection to the device is possible, and what its administrator must change.
     pub tls_problem: Option<String>,
-    /// A profile that reads pages failed, so values that it usually gives may be missing.
+    /// A profile that reads pages failed, so values that it usually provides may be missing.
     pub profile_failed: bool,
     /// A port or a page gave no response, so values that usually come from there may be missing.
     pub has_missed: bool,
@@ -142,7 +142,7 @@ pub struct WebFindings {
 }
 
 impl WebFindings {
-    /// Takes in what another visit to the same device learnt.
+    /// Merges in the findings of another visit to the same device.
     pub fn add(&mut self, other: &WebFindings) {
         self.fingerprint = self.fingerprint.or(other.fingerprint);
         self.login_refused |= other.login_refused;
@@ -156,13 +156,15 @@ impl WebFindings {
     }
 }
 
-/// `standard`, completed from web pages and IPP if it lacks something. A visit that is cut short adds nothing.
-pub async fn fill_gaps(standard: Reading, ip: IpAddr, asking: &WebReadOptions) -> (Reading, WebFindings) {
+/// Completes `standard` from web pages and IPP if it lacks something. A visit that is cut short adds nothing.
+pub async fn fill_gaps(standard: Reading, ip: IpAddr, options: &WebReadOptions) -> (Reading, WebFindings) {
     if !has_gaps(&standard) {
         return (standard, WebFindings::default());
     }
-    let (whole, learnt) = visit_to_verdict(Some(&standard), ip, asking).await;
-    (if learnt.is_cut_short { standard } else { whole }, learnt)
+
+    let (completed, findings) = visit_with_retry(Some(&standard), ip, options).await;
+    let reading = if findings.is_cut_short { standard } else { completed };
+    (reading, findings)
 }
 
 /// Reads a device that does not answer SNMP. The reading is `None` if no printer answers at `ip`, and has only the
@@ -170,42 +172,56 @@ pub async fn fill_gaps(standard: Reading, ip: IpAddr, asking: &WebReadOptions) -
 ///
 /// IPP comes first, because it names the vendor and so saves the requests for other vendors' pages. The profiles
 /// that match the device follow, with time limits of their own.
-pub async fn read_without_snmp(ip: IpAddr, asking: &WebReadOptions) -> (Option<Reading>, WebFindings) {
-    let asking = WebReadOptions { try_all_families: true, ..asking.clone() };
-    let (reading, learnt) = visit_to_verdict(None, ip, &asking).await;
-    let reading = if learnt.is_cut_short { identity_only(reading) } else { reading };
-    (learnt.found.then_some(reading), learnt)
+pub async fn read_without_snmp(ip: IpAddr, options: &WebReadOptions) -> (Option<Reading>, WebFindings) {
+    let options = WebReadOptions { try_all_families: true, ..options.clone() };
+    let (reading, findings) = visit_with_retry(None, ip, &options).await;
+
+    let reading = if findings.is_cut_short { identity_only(reading) } else { reading };
+    (findings.found.then_some(reading), findings)
 }
 
-/// Visits a device, and once more if a request got no response. `standard` is what SNMP gave, if it answers.
-async fn visit_to_verdict(
+/// Visits a device, and retries once if a request got no response. `standard` is the SNMP reading, if there is one.
+async fn visit_with_retry(
     standard: Option<&Reading>,
     ip: IpAddr,
-    asking: &WebReadOptions,
+    options: &WebReadOptions,
 ) -> (Reading, WebFindings) {
-    let (asking, log) = asking.with_new_log();
-    let (mut reading, mut learnt) = visit_once(standard, ip, &asking, &log).await;
+    let (options, log) = options.with_new_log();
+    let (mut reading, mut findings) = visit_once(standard, ip, &options, &log).await;
     let mut verdict = log.end_attempt();
+
     // A waking device may drop its first connection, which looks like a port without a server.
-    let may_have_substitute = learnt.has_missed && has_ipp_counter(&reading);
-    if verdict == AttemptVerdict::Repeat || verdict == AttemptVerdict::Complete && may_have_substitute {
-        let (second, mut findings) = Box::pin(visit_once(standard, ip, &asking.after(&learnt), &log)).await;
+    let ipp_may_replace_page = findings.has_missed && has_ipp_counter(&reading);
+    if verdict == AttemptVerdict::Repeat || verdict == AttemptVerdict::Complete && ipp_may_replace_page {
+        let (retry_reading, mut retry_findings) =
+            Box::pin(visit_once(standard, ip, &options.after(&findings), &log)).await;
         verdict = match log.end_attempt() {
-            AttemptVerdict::OutOfTimeAgain if second.sources == reading.sources => AttemptVerdict::Complete,
+            AttemptVerdict::OutOfTimeAgain if retry_reading.sources == reading.sources => {
+                AttemptVerdict::Complete
+            }
             verdict => verdict,
         };
-        learnt.unread_counters.clear();
-        // The first attempt may have learnt who the device is.
-        if findings.found || verdict == AttemptVerdict::Complete {
-            (reading, learnt.found) = (second, findings.found);
+
+        // Otherwise the first reading is kept, because it may have the device's identity.
+        if retry_findings.found || verdict == AttemptVerdict::Complete {
+            reading = retry_reading;
+            findings.found = retry_findings.found;
         }
-        findings.add(&WebFindings { has_missed: true, profile_failed: false, tls_problem: None, ..learnt });
-        learnt = findings;
+
+        findings.unread_counters.clear();
+        retry_findings.add(&WebFindings {
+            has_missed: true,
+            profile_failed: false,
+            tls_problem: None,
+            ..findings
+        });
+        findings = retry_findings;
     }
-    learnt.is_cut_short = verdict != AttemptVerdict::Complete;
-    learnt.has_missed |= learnt.is_cut_short;
-    learnt.has_no_data &= !learnt.has_missed;
-    (reading, learnt)
+
+    findings.is_cut_short = verdict != AttemptVerdict::Complete;
+    findings.has_missed |= findings.is_cut_short;
+    findings.has_no_data &= !findings.has_missed;
+    (reading, findings)
 }
 
 fn has_ipp_counter(reading: &Reading) -> bool {
@@ -215,10 +231,10 @@ fn has_ipp_counter(reading: &Reading) -> bool {
 async fn visit_once(
     standard: Option<&Reading>,
     ip: IpAddr,
-    asking: &WebReadOptions,
+    options: &WebReadOptions,
     log: &RequestLog,
 ) -> (Reading, WebFindings) {
-    let mut visit = WebVisit::new(standard.cloned().unwrap_or_default(), ip, asking);
+    let mut visit = WebVisit::new(standard.cloned().unwrap_or_default(), ip, options);
     let requests = async {
         if standard.is_some() {
             visit.read_pages().await;
@@ -232,33 +248,35 @@ async fn visit_once(
         tracing::debug!(%ip, "pages took longer than they may");
         log.record_out_of_time();
     }
-    let (mut reading, mut learnt) = visit.finish();
-    if standard.is_none() && learnt.found {
-        page_readers::apply_matching(&mut reading, ip, asking, &mut learnt).await;
+
+    let (mut reading, mut findings) = visit.finish();
+    if standard.is_none() && findings.found {
+        page_readers::apply_matching(&mut reading, ip, options, &mut findings).await;
         color_split::complete(&mut reading);
     }
-    (reading, learnt)
+    (reading, findings)
 }
 
 fn open_session(
     ip: IpAddr,
-    asking: &WebReadOptions,
+    options: &WebReadOptions,
     ports: &[u16],
     port: u16,
 ) -> Result<HttpSession, WebError> {
-    let access = HttpAccess { ip, ports: ports.to_vec(), login: asking.login.clone(), pin: asking.pin };
+    let access = HttpAccess { ip, ports: ports.to_vec(), login: options.login.clone(), pin: options.pin };
     let mut session = HttpSession::new(access, port)?;
-    session.set_pacer(asking.pacer.clone());
-    session.set_observer(asking.observer.clone());
-    session.set_log(asking.log.clone().unwrap_or_default());
+
+    session.set_pacer(options.pacer.clone());
+    session.set_observer(options.observer.clone());
+    session.set_log(options.log.clone().unwrap_or_default());
     Ok(session)
 }
 
-fn record_findings(visit: &HttpSession, learnt: &mut WebFindings) {
-    learnt.fingerprint = learnt.fingerprint.or(visit.fingerprint());
-    learnt.login_refused |= visit.login_refused();
-    learnt.login_withheld |= visit.login_withheld();
-    learnt.tls_problem = learnt.tls_problem.take().or_else(|| visit.tls_problem());
+fn record_findings(session: &HttpSession, findings: &mut WebFindings) {
+    findings.fingerprint = findings.fingerprint.or(session.fingerprint());
+    findings.login_refused |= session.login_refused();
+    findings.login_withheld |= session.login_withheld();
+    findings.tls_problem = findings.tls_problem.take().or_else(|| session.tls_problem());
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! The unanswered HTTP requests of one read, which decide whether its result may be used.
 //!
-//! A request is missed if a server that is there gives no whole response, or says that it is busy. A port that
-//! is closed or filtered has no server, and misses nothing. An attempt with a miss is made once more.
+//! A request is missed if an existing server gives no complete response, or reports that it is busy. A port that is
+//! closed or filtered has no server, so a request to it is not a miss. An attempt with a miss is repeated once.
 //!
 //! Invariant: a result that follows a miss is used only if both attempts missed the same requests and got
 //! responses to others. The device then ignores those pages, and has not just stopped answering. It is
@@ -25,7 +25,7 @@ pub(crate) enum AttemptVerdict {
     OutOfTimeAgain,
 }
 
-/// Shared by all sessions of one read, whose request limits bound it.
+/// Shared by all sessions of one read. Their request limits bound its size.
 #[derive(Debug, Default)]
 pub struct RequestLog(Mutex<LogState>);
 
@@ -65,7 +65,7 @@ impl RequestLog {
         self.lock().servers.contains(&server_of(url))
     }
 
-    /// Records a miss by its URL or path. The query is left out, because pages put the time there.
+    /// Records a miss by its URL or path. The query is left out, because pages put timestamps there.
     pub(super) fn record_miss(&self, page: &str) {
         self.lock().attempt.missed.insert(page.split('?').next().unwrap_or(page).to_owned());
     }
@@ -90,6 +90,7 @@ impl RequestLog {
     pub(crate) fn end_attempt(&self) -> AttemptVerdict {
         let mut state = self.lock();
         let attempt = std::mem::take(&mut state.attempt);
+
         let verdict = match &state.first {
             _ if attempt.missed.is_empty() && !attempt.is_out_of_time => AttemptVerdict::Complete,
             _ if !attempt.has_response => AttemptVerdict::CutShort,
@@ -100,6 +101,7 @@ impl RequestLog {
             }
             Some(_) => AttemptVerdict::CutShort,
         };
+
         state.first.get_or_insert(attempt);
         verdict
     }

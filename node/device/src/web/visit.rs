@@ -17,24 +17,27 @@ use crate::script::page_readers::{self, PageReaderMiss};
 /// grows with the size.
 pub(super) const MAX_PAGE_BYTES: usize = 256 * 1024;
 
-/// RFC 9110 section 15.6.4: the server is overloaded, for a while.
+/// RFC 9110 section 15.6.4: the server is temporarily overloaded.
 const SERVICE_UNAVAILABLE: u16 = 503;
 
 /// RFC 8010 section 3: the port of IPP.
 const IPP_PORT: u16 = 631;
-/// Where many devices serve ipps, some of them only there.
+/// Many devices serve ipps on this port, some of them only here.
 const HTTPS_PORT: u16 = 443;
-/// Where printers have it, most common first.
+/// The paths at which printers serve IPP, most common first.
 const IPP_PATHS: [&str; 4] = ["/ipp/print", "/ipp/printer", "/ipp", "/"];
 
 /// One visit to one device.
 pub(super) struct WebVisit<'a> {
     ip: IpAddr,
-    asking: &'a WebReadOptions,
+    options: &'a WebReadOptions,
+    /// What SNMP gave.
     standard: Reading,
+    /// What the pages gave.
     web: Reading,
+    /// What IPP gave.
     attributes: Reading,
-    learnt: WebFindings,
+    findings: WebFindings,
     /// The port whose pages had data.
     page_port: Option<u16>,
     /// Ports that gave no HTTP response.
@@ -42,28 +45,33 @@ pub(super) struct WebVisit<'a> {
 }
 
 impl<'a> WebVisit<'a> {
-    pub(super) fn new(standard: Reading, ip: IpAddr, asking: &'a WebReadOptions) -> WebVisit<'a> {
+    pub(super) fn new(standard: Reading, ip: IpAddr, options: &'a WebReadOptions) -> WebVisit<'a> {
         WebVisit {
             ip,
-            asking,
+            options,
             standard,
             web: Reading::default(),
             attributes: Reading::default(),
-            learnt: WebFindings::default(),
+            findings: WebFindings::default(),
             page_port: None,
             silent_ports: Vec::new(),
         }
     }
 
-    /// The merged reading, and what was learnt.
+    /// Returns the merged reading and the findings.
     pub(super) fn finish(self) -> (Reading, WebFindings) {
         let reading = self.merged();
-        let mut learnt = self.learnt;
-        learnt.found = !self.web.via.is_empty() || !self.attributes.via.is_empty();
-        learnt.has_no_data &= !learnt.found && !learnt.profile_failed;
-        // Nothing has to be changed at a device that gave everything in another way.
-        learnt.tls_problem = learnt.tls_problem.filter(|_| has_gaps(&reading));
-        (reading, learnt)
+        let mut findings = self.findings;
+
+        findings.found = !self.web.via.is_empty() || !self.attributes.via.is_empty();
+        findings.has_no_data &= !findings.found && !findings.profile_failed;
+
+        // A TLS problem needs no fix if everything was read in another way.
+        if !has_gaps(&reading) {
+            findings.tls_problem = None;
+        }
+
+        (reading, findings)
     }
 
     fn merged(&self) -> Reading {
@@ -79,10 +87,11 @@ impl<'a> WebVisit<'a> {
     fn vendor(&self) -> Option<&str> {
         let has_pages = |vendor: &&str| {
             ews::parsers_for(vendor).next().is_some()
-                || page_readers::in_force(self.asking)
+                || page_readers::in_force(self.options)
                     .iter()
                     .any(|reader| page_readers::is_for(reader, vendor))
         };
+
         let by_ipp = || self.attributes.facts.vendor.as_deref().filter(has_pages);
         self.standard.facts.vendor.as_deref().or_else(by_ipp).or(self.web.facts.vendor.as_deref())
     }
@@ -92,72 +101,88 @@ impl<'a> WebVisit<'a> {
         if !has_gaps(&self.merged()) {
             return;
         }
-        let (mut tried, mut failed) = (false, false);
-        for &port in &self.asking.ports {
-            tried |= self.run_parsers(port, &mut failed).await;
-            tried |= self.run_page_readers(port, &mut failed).await;
+
+        let mut tried = false;
+        let mut missed = false;
+        for &port in &self.options.ports {
+            tried |= self.run_parsers(port, &mut missed).await;
+            tried |= self.run_page_readers(port, &mut missed).await;
             // A refused login is refused on every port.
-            if self.page_port.is_some() || self.learnt.login_refused {
+            if self.page_port.is_some() || self.findings.login_refused {
                 break;
             }
         }
-        self.learnt.has_no_data = tried && !failed;
-        self.learnt.has_missed |= failed;
+
+        self.findings.has_no_data = tried && !missed;
+        self.findings.has_missed |= missed;
     }
 
-    /// Reads the first family whose pages say anything. False if there is none to try.
-    async fn run_parsers(&mut self, port: u16, failed: &mut bool) -> bool {
-        let readers: Vec<&'static EwsParser> = match self.vendor() {
+    /// Reads the first family whose pages have data. Returns false if there is no family to try. `missed` is set if
+    /// the device may have pages that it did not serve now.
+    async fn run_parsers(&mut self, port: u16, missed: &mut bool) -> bool {
+        let parsers: Vec<&'static EwsParser> = match self.vendor() {
             Some(brand) => ews::parsers_for(brand).collect(),
-            None if self.asking.try_all_families => PARSERS.to_vec(),
+            None if self.options.try_all_families => PARSERS.to_vec(),
             None => Vec::new(),
         };
-        if readers.is_empty() {
+        if parsers.is_empty() {
             return false;
         }
-        let asking = self.asking.after(&self.learnt);
-        let Ok(mut session) = open_session(self.ip, &asking, &asking.ports, port) else { return true };
+
+        let options = self.options.after(&self.findings);
+        let Ok(mut session) = open_session(self.ip, &options, &options.ports, port) else { return true };
         session.limit_page(MAX_PAGE_BYTES);
-        for reader in readers {
-            let sheets = fetch(&mut session, reader, failed).await;
-            record_findings(&session, &mut self.learnt);
-            let Ok(sheets) = sheets else {
-                self.silent_ports.extend((!session.has_answered()).then_some(port));
+
+        for parser in parsers {
+            let pages = fetch_pages(&mut session, parser, missed).await;
+            record_findings(&session, &mut self.findings);
+            let Ok(pages) = pages else {
+                if !session.has_answered() {
+                    self.silent_ports.push(port);
+                }
                 break;
             };
-            let reading = parse_pages(reader, sheets).await;
+
+            let reading = parse_pages(parser, pages).await;
             if ews::has_data(&reading) {
-                tracing::debug!(ip = %self.ip, port, family = reader.id, "read the device's pages");
+                tracing::debug!(ip = %self.ip, port, family = parser.id, "read the device's pages");
                 let via = if session.secure() { Via::Https } else { Via::Http };
-                (self.web, self.page_port) = (Reading { via: vec![via], ..reading }, Some(port));
+                self.web = Reading { via: vec![via], ..reading };
+                self.page_port = Some(port);
                 break;
             }
         }
+
         true
     }
 
-    /// Runs the vendor's page readers while the reading has gaps. False if there is none to try.
-    async fn run_page_readers(&mut self, port: u16, failed: &mut bool) -> bool {
+    /// Runs the vendor's page readers while the reading has gaps. Returns false if there is none to try.
+    async fn run_page_readers(&mut self, port: u16, missed: &mut bool) -> bool {
         let mut tried = false;
-        for reader in page_readers::in_force(self.asking) {
-            if self.silent_ports.contains(&port) || self.learnt.login_refused || !has_gaps(&self.merged()) {
+        for reader in page_readers::in_force(self.options) {
+            if self.silent_ports.contains(&port) || self.findings.login_refused || !has_gaps(&self.merged()) {
                 break;
             }
-            let all = self.asking.try_all_families;
-            if !self.vendor().map_or(all, |vendor| page_readers::is_for(&reader, vendor)) {
+
+            let applies = match self.vendor() {
+                Some(vendor) => page_readers::is_for(&reader, vendor),
+                None => self.options.try_all_families,
+            };
+            if !applies {
                 continue;
             }
+
             tried = true;
-            let mut asking = self.asking.after(&self.learnt);
-            // The other ports stay permitted, for redirects.
-            asking.ports.sort_by_key(|other| *other != port);
-            match page_readers::read(&reader, self.ip, &asking, &mut self.learnt).await {
+            let mut options = self.options.after(&self.findings);
+            // The reader starts on this port. The others stay permitted, for redirects.
+            options.ports.sort_by_key(|other| *other != port);
+            match page_readers::read(&reader, self.ip, &options, &mut self.findings).await {
                 Ok(reading) => {
                     fill_from(&mut self.web, &reading);
                     self.page_port = Some(port);
                 }
                 Err(PageReaderMiss::NoAnswer) => {
-                    *failed = true;
+                    *missed = true;
                     break;
                 }
                 Err(PageReaderMiss::NoData) => {}
@@ -166,11 +191,11 @@ impl<'a> WebVisit<'a> {
         tried
     }
 
-    /// The ports for IPP: its own, that of the pages, 443, and, for a device of any family, every web port.
+    /// The ports to try for IPP: 631, the port of the pages, 443, and, with `try_all_families`, every web port.
     fn ipp_ports(&self) -> Vec<u16> {
-        let named = self.asking.ports.iter().copied().filter(|_| self.asking.try_all_families);
+        let web_ports = self.options.ports.iter().copied().filter(|_| self.options.try_all_families);
         let mut ports = Vec::new();
-        for port in [IPP_PORT].into_iter().chain(self.page_port).chain([HTTPS_PORT]).chain(named) {
+        for port in [IPP_PORT].into_iter().chain(self.page_port).chain([HTTPS_PORT]).chain(web_ports) {
             if !ports.contains(&port) && !self.silent_ports.contains(&port) {
                 ports.push(port);
             }
@@ -178,11 +203,12 @@ impl<'a> WebVisit<'a> {
         ports
     }
 
-    /// Asks by IPP, if the reading has gaps.
+    /// Requests the IPP attributes, if the reading has gaps.
     pub(super) async fn read_attributes(&mut self) {
-        if !self.asking.ipp || !has_gaps(&self.merged()) {
+        if !self.options.ipp || !has_gaps(&self.merged()) {
             return;
         }
+
         for port in self.ipp_ports() {
             if let Some(reading) = self.read_attributes_at(port).await {
                 self.attributes = reading;
@@ -192,19 +218,23 @@ impl<'a> WebVisit<'a> {
     }
 
     async fn read_attributes_at(&mut self, port: u16) -> Option<Reading> {
-        // Any other port may belong to a web server that is no printer's. It gets no login and no POST to its
-        // start page, and its certificate is not pinned: that would withhold the login from pages without TLS.
-        let is_printers = port == IPP_PORT || self.page_port == Some(port);
-        let mut asking = self.asking.after(&self.learnt);
-        asking.login = asking.login.filter(|_| is_printers);
-        let mut session = open_session(self.ip, &asking, &[port], port).ok()?;
-        for path in IPP_PATHS.into_iter().filter(|path| is_printers || *path != "/") {
-            let answer = session.get_printer_attributes(path).await;
-            if is_printers {
-                record_findings(&session, &mut self.learnt);
+        // Any other port may belong to a web server that is not the printer's. It gets no login and no POST to its
+        // start page. Its certificate is not pinned, because that would withhold the login from pages without TLS.
+        let is_printer_port = port == IPP_PORT || self.page_port == Some(port);
+        let mut options = self.options.after(&self.findings);
+        if !is_printer_port {
+            options.login = None;
+        }
+        let mut session = open_session(self.ip, &options, &[port], port).ok()?;
+
+        for path in IPP_PATHS.into_iter().filter(|path| is_printer_port || *path != "/") {
+            let response = session.get_printer_attributes(path).await;
+            if is_printer_port {
+                record_findings(&session, &mut self.findings);
             }
-            self.learnt.tls_problem = self.learnt.tls_problem.take().or_else(|| session.tls_problem());
-            match answer {
+            self.findings.tls_problem = self.findings.tls_problem.take().or_else(|| session.tls_problem());
+
+            match response {
                 Ok(bytes) => {
                     let scheme = if session.secure() { "ipps" } else { "ipp" };
                     if let Some(reading) = ipp::read(&bytes, &format!("{scheme}:{path}")) {
@@ -216,70 +246,74 @@ impl<'a> WebVisit<'a> {
                 Err(_) => break,
             }
         }
+
         None
     }
 }
 
 /// Runs a family's parser on a blocking thread, because a malicious page can keep it busy for seconds.
-async fn parse_pages(reader: &'static EwsParser, sheets: Vec<EwsPage>) -> Reading {
-    let reading = tokio::task::spawn_blocking(move || {
-        let mut draft = ReadingBuilder::default();
-        (reader.parse)(&sheets, &mut draft);
-        reader.finish(draft)
+async fn parse_pages(parser: &'static EwsParser, pages: Vec<EwsPage>) -> Reading {
+    let parsing = tokio::task::spawn_blocking(move || {
+        let mut builder = ReadingBuilder::default();
+        (parser.parse)(&pages, &mut builder);
+        parser.finish(builder)
     });
-    reading.await.unwrap_or_else(|error| {
-        tracing::error!(family = reader.id, %error, "a reader of pages broke off");
+
+    parsing.await.unwrap_or_else(|error| {
+        tracing::error!(family = parser.id, %error, "a reader of pages broke off");
         Reading::default()
     })
 }
 
-/// The pages of a family that are there. An error says that no other family needs to be tried here. `failed` becomes
-/// true where the device may have pages that it did not show now.
-async fn fetch(
-    visit: &mut HttpSession,
-    reader: &EwsParser,
-    failed: &mut bool,
+/// Fetches those pages of a family that exist. An error means that no other family needs to be tried on this port.
+/// `missed` is set if the device may have pages that it did not serve now.
+async fn fetch_pages(
+    session: &mut HttpSession,
+    parser: &EwsParser,
+    missed: &mut bool,
 ) -> Result<Vec<EwsPage>, WebError> {
-    let mut sheets = Vec::new();
-    for (n, ask) in reader.pages.iter().enumerate() {
-        for path in ask.paths {
-            match get(visit, ask, path).await {
+    let mut pages = Vec::new();
+
+    for (spec_index, spec) in parser.pages.iter().enumerate() {
+        for path in spec.paths {
+            match get_page(session, spec, path).await {
                 Ok(text) => {
-                    sheets.push(EwsPage {
-                        spec_index: n,
-                        path: path.split('?').next().unwrap_or(path).to_owned(),
-                        text,
-                    });
+                    let path = path.split('?').next().unwrap_or(path).to_owned();
+                    pages.push(EwsPage { spec_index, path, text });
                     break;
                 }
-                Err(WebError::Status(SERVICE_UNAVAILABLE)) => *failed = true,
+                Err(WebError::Status(SERVICE_UNAVAILABLE)) => *missed = true,
                 Err(
                     WebError::Status(_)
                     | WebError::WantsLogin
                     | WebError::OffDevice
                     | WebError::LimitExceeded,
                 ) => {
-                    // Not there, or not for us.
+                    // The page does not exist, or this session may not read it.
                 }
-                Err(WebError::NoAnswer | WebError::Garbled) if visit.may_ignore_one_page() => *failed = true,
+                Err(WebError::NoAnswer | WebError::Garbled) if session.may_ignore_one_page() => {
+                    *missed = true;
+                }
                 Err(error) => {
-                    *failed = true;
-                    return if sheets.is_empty() { Err(error) } else { Ok(sheets) };
+                    *missed = true;
+                    return if pages.is_empty() { Err(error) } else { Ok(pages) };
                 }
             }
         }
     }
-    Ok(sheets)
+
+    Ok(pages)
 }
 
-async fn get(visit: &mut HttpSession, ask: &EwsPageSpec, path: &str) -> Result<String, WebError> {
-    for (name, value) in ask.cookies {
-        visit.set_cookie(name, value);
+async fn get_page(session: &mut HttpSession, spec: &EwsPageSpec, path: &str) -> Result<String, WebError> {
+    for (name, value) in spec.cookies {
+        session.set_cookie(name, value);
     }
-    let before = visit.cookies();
-    let page = visit.get(path, ask.referer).await?;
-    if ask.retry_with_cookies && visit.cookies() > before {
-        return Ok(visit.get(path, ask.referer).await?.text);
+
+    let cookies_before = session.cookies();
+    let page = session.get(path, spec.referer).await?;
+    if spec.retry_with_cookies && session.cookies() > cookies_before {
+        return Ok(session.get(path, spec.referer).await?.text);
     }
     Ok(page.text)
 }
@@ -291,12 +325,14 @@ mod tests {
     #[test]
     fn ipp_is_tried_on_its_own_port_then_on_443() {
         let ports = |try_all_families, page_port, silent: &[u16]| {
-            let asking =
+            let options =
                 WebReadOptions { ports: vec![80, 443], try_all_families, ..WebReadOptions::default() };
-            let mut visit = WebVisit::new(Reading::default(), [127, 0, 0, 1].into(), &asking);
-            (visit.page_port, visit.silent_ports) = (page_port, silent.to_vec());
+            let mut visit = WebVisit::new(Reading::default(), [127, 0, 0, 1].into(), &options);
+            visit.page_port = page_port;
+            visit.silent_ports = silent.to_vec();
             visit.ipp_ports()
         };
+
         assert_eq!(ports(false, None, &[]), [631, 443]);
         assert_eq!(ports(false, Some(80), &[]), [631, 80, 443]);
         assert_eq!(ports(true, None, &[]), [631, 443, 80]);

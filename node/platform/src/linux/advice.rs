@@ -14,9 +14,9 @@ pub const TIME_SERVICE: &str = "systemd-timesyncd, chrony";
 pub const NAME_SERVERS: &str = "/etc/resolv.conf";
 /// Follows "run this".
 pub const AS_ADMINISTRATOR: &str = "with sudo";
-/// Follows "run this", where the node's own user will do.
+/// Follows "run this", if the node's own user is enough.
 pub const AS_NODE_USER: &str = "as the node's user";
-/// The fix where the doctor may not read the data directory.
+/// The fix if the doctor may not read the data directory.
 pub const DENIED_FIX: &str = "run this as the user that the node runs as, or as root";
 /// Precedes a command that needs an administrator.
 pub const SUDO: &str = "sudo ";
@@ -24,10 +24,10 @@ pub const SUDO: &str = "sudo ";
 pub const SHOW_SETUP_LINK: &str = "sudo cat /var/lib/quire/setup-link";
 /// The service's data directory.
 pub const SERVICE_DATA_DIR: &str = "/var/lib/quire";
-/// The error of a page that needs a browser, where there is none.
+/// The error for a page that needs a browser, if none is installed.
 pub const NO_BROWSER: &str =
     "Chromium is not installed on this node (Debian: apt install chromium), or setpriv is not";
-/// The fix where the node cannot list its links.
+/// The fix if the node cannot list its links.
 pub const ALLOW_LISTING_LINKS: &str = "allow netlink: AF_NETLINK in RestrictAddressFamilies of the unit";
 
 /// How to allow socket buffers of `bytes`.

@@ -1,8 +1,8 @@
 //! Chromium's processes: finding the program, starting it confined, measuring and killing it.
 //!
-//! Chromium is started through `setpriv --pdeathsig KILL`, so the kernel kills it when this node ends in any way, `kill -9`
-//! included; its children then exit. A node that runs as root starts Chromium as an unprivileged user: its own sandbox then
-//! works, and code that escapes the sandbox owns nothing.
+//! Chromium is started through `setpriv --pdeathsig KILL`, so the kernel kills it when this node exits in any way,
+//! `kill -9` included; its children then exit. A node that runs as root starts Chromium as an unprivileged user:
+//! Chromium's sandbox then works, and code that escapes the sandbox owns nothing.
 
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
@@ -24,28 +24,30 @@ pub struct BrowserProgram {
 }
 
 impl BrowserProgram {
-    /// Chromium and setpriv, where both are installed. Debian's `chromium` is a script that adds flags of its own, so the
-    /// program behind it goes first.
+    /// Finds Chromium and setpriv, if both are installed. Debian's `chromium` is a script that adds flags of its own,
+    /// so the program behind it is preferred.
     #[must_use]
     pub fn find() -> Option<BrowserProgram> {
-        let anywhere = |name: &str| {
+        let in_path = |name: &str| {
             let path = std::env::var_os("PATH").unwrap_or_default();
             std::env::split_paths(&path).map(|folder| folder.join(name)).find(|file| file.is_file())
         };
-        let fixed = ["/usr/lib/chromium/chromium", "/usr/lib64/chromium-browser/chromium-browser"];
-        let chromium = fixed.iter().map(PathBuf::from).find(|file| file.is_file());
+
+        let known_paths = ["/usr/lib/chromium/chromium", "/usr/lib64/chromium-browser/chromium-browser"];
+        let chromium = known_paths.iter().map(PathBuf::from).find(|file| file.is_file());
         let chromium = chromium.or_else(|| {
-            ["chromium", "chromium-browser", "google-chrome-stable"].iter().find_map(|name| anywhere(name))
+            ["chromium", "chromium-browser", "google-chrome-stable"].iter().find_map(|name| in_path(name))
         })?;
-        Some(BrowserProgram { chromium, setpriv: anywhere("setpriv")? })
+        Some(BrowserProgram { chromium, setpriv: in_path("setpriv")? })
     }
 
-    /// The command that starts it with `home` for its files, and with nothing of this node's environment, which may hold
-    /// secrets.
+    /// The command that starts the browser with `home` for its files, and without this node's environment, which may
+    /// hold secrets.
     pub fn command(&self, home: &Path) -> io::Result<Command> {
         let mut command = Command::new("/bin/sh");
         command.args(["-c", MOVE_PIPES, "sh"]).arg(&self.setpriv).args(["--pdeathsig", "KILL"]);
-        // The service may bind the port for traps, which Chromium need not.
+
+        // The service has the capability to bind the trap port, which Chromium does not need.
         command.arg("--ambient-caps=-all");
         if let Some(user) = other_user()? {
             command
@@ -53,6 +55,7 @@ impl BrowserProgram {
                 .arg(format!("--regid={}", user.gid))
                 .arg("--clear-groups");
         }
+
         command.arg("--").arg(&self.chromium).current_dir("/");
         command
             .env_clear()
@@ -87,47 +90,55 @@ pub fn process_exists(id: u32) -> bool {
     Path::new("/proc").join(id.to_string()).exists()
 }
 
-/// A process and all that it starts.
+/// A process and its descendants.
 pub struct ProcessGroup(Pid);
 
 impl ProcessGroup {
-    /// Starts the command of a [`BrowserProgram`]. It is killed when the calling thread ends, so that thread has to wait for it.
+    /// Starts the command of a [`BrowserProgram`]. The process is killed when the calling thread exits, so that thread
+    /// has to wait for it.
     pub fn spawn(mut command: Command) -> io::Result<(Child, ProcessGroup, DevToolsPipes)> {
-        let ((input, commands), (messages, output)) = (io::pipe()?, io::pipe()?);
+        let (input, commands) = io::pipe()?;
+        let (messages, output) = io::pipe()?;
+
         let child = command.stdin(input).stdout(output).process_group(0).spawn()?;
         let group = ProcessGroup(Pid::from_raw(child.id().cast_signed()));
         Ok((child, group, DevToolsPipes { commands, messages }))
     }
 
-    /// Kills them all. Must not be called after the first process was waited for: its id may be another group's by then.
+    /// Kills the whole group. Must not be called after the first process was waited for, because its id may then
+    /// belong to another group.
     pub fn kill(&self) {
-        // What is gone already needs no signal.
+        // This fails if the group has already exited, which is fine.
         let _ = killpg(self.0, Signal::SIGKILL);
     }
 
-    /// The ids of those that run (proc(5)).
+    /// The ids of the group's running processes (proc(5)).
     #[must_use]
     pub fn members(&self) -> Vec<u32> {
         let group = self.0.to_string();
-        let all = fs::read_dir("/proc").into_iter().flatten().flatten();
         let is_member = |id: &u32| {
             let stat = fs::read_to_string(format!("/proc/{id}/stat")).unwrap_or_default();
-            // Behind the name, which may hold anything: state, parent, group.
+            // State, parent and group follow the name, which may contain any character.
             let mut fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace();
             fields.next().is_some_and(|state| state != "Z") && fields.nth(1) == Some(group.as_str())
         };
-        all.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).filter(is_member).collect()
+
+        let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+        entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).filter(is_member).collect()
     }
 
-    /// Their resident memory, without shared pages.
+    /// The group's resident memory, without shared pages.
     #[must_use]
     pub fn memory_bytes(&self) -> u64 {
-        const PAGE: u64 = 4096;
-        let own = |id: u32| {
+        const PAGE_BYTES: u64 = 4096;
+        let private_pages = |id: u32| {
             let statm = fs::read_to_string(format!("/proc/{id}/statm")).unwrap_or_default();
             let mut fields = statm.split_whitespace().skip(1).map(|field| field.parse::<u64>().unwrap_or(0));
-            fields.next().unwrap_or(0).saturating_sub(fields.next().unwrap_or(0))
+            let resident = fields.next().unwrap_or(0);
+            let shared = fields.next().unwrap_or(0);
+            resident.saturating_sub(shared)
         };
-        self.members().into_iter().map(own).sum::<u64>() * PAGE
+
+        self.members().into_iter().map(private_pages).sum::<u64>() * PAGE_BYTES
     }
 }

@@ -23,8 +23,12 @@ fn problem(what: impl Into<String>, fix: impl Into<String>) -> Diagnosis {
 
 /// Checks who has access to the data directory.
 pub fn data_directory(dir: &Path) -> io::Result<Diagnosis> {
-    let (meta, shown, me) = (fs::metadata(dir)?, dir.display(), Uid::effective().as_raw());
-    let (owner, mode) = (meta.uid(), meta.permissions().mode() & 0o777);
+    let meta = fs::metadata(dir)?;
+    let owner = meta.uid();
+    let mode = meta.permissions().mode() & 0o777;
+    let me = Uid::effective().as_raw();
+    let shown = dir.display();
+
     if owner != me && me != 0 {
         let what = format!("{shown} belongs to user {owner}, and this is user {me}");
         return Ok(problem(what, format!("run as user {owner}, or `chown -R {me} {shown}`")));
@@ -33,16 +37,20 @@ pub fn data_directory(dir: &Path) -> io::Result<Diagnosis> {
         let what = format!("{shown} has mode {mode:03o}: other users of this machine may look into it");
         return Ok(problem(what, format!("`chmod 700 {shown}`")));
     }
+
     Ok(ok(format!("{shown}, mode {mode:03o}, of user {owner}")))
 }
 
 /// Checks that other users cannot read a file.
 pub fn secret_file(path: &Path) -> io::Result<Option<Diagnosis>> {
-    let (shown, mode) = (path.display(), fs::metadata(path)?.permissions().mode() & 0o777);
-    Ok((mode & 0o077 != 0).then(|| {
-        let what = format!("{shown} has mode {mode:03o}: other users may read it");
-        problem(what, format!("`chmod 600 {shown}`; a user who read it can act as this node"))
-    }))
+    let mode = fs::metadata(path)?.permissions().mode() & 0o777;
+    if mode & 0o077 == 0 {
+        return Ok(None);
+    }
+
+    let shown = path.display();
+    let what = format!("{shown} has mode {mode:03o}: other users may read it");
+    Ok(Some(problem(what, format!("`chmod 600 {shown}`; a user who read it can act as this node"))))
 }
 
 /// Checks the file system that holds the data directory.
@@ -56,23 +64,27 @@ pub fn file_system(dir: &Path) -> Diagnosis {
 
 /// `mounts` is the text of /proc/self/mountinfo (proc(5)).
 fn evaluate_mounts(mounts: &str, dir: &Path) -> Diagnosis {
-    let mount = mounts.lines().filter_map(Mount::parse).filter(|mount| dir.starts_with(&mount.at));
-    // Of mounts on the same place the last one is seen.
-    let Some(mount) = mount.max_by_key(|mount| mount.at.as_os_str().len()) else {
+    let containing = mounts.lines().filter_map(Mount::parse).filter(|mount| dir.starts_with(&mount.point));
+    // Of several mounts on the same point, the last one is visible.
+    let Some(mount) = containing.max_by_key(|mount| mount.point.as_os_str().len()) else {
         return note("not known", "");
     };
-    let what = format!("{} on {}", mount.kind, mount.at.display());
-    let local = "put the data directory on a local disk (ext4, xfs, btrfs, zfs)";
+
+    let what = format!("{} on {}", mount.kind, mount.point.display());
+    let local_disk_fix = "put the data directory on a local disk (ext4, xfs, btrfs, zfs)";
     if mount.read_only {
         return problem(format!("{what} is mounted read-only"), "mount it for writing");
     }
+
     match mount.kind.as_str() {
-        "tmpfs" | "ramfs" => problem(format!("{what} is memory: everything is lost with a reboot"), local),
+        "tmpfs" | "ramfs" => {
+            problem(format!("{what} is memory: everything is lost with a reboot"), local_disk_fix)
+        }
         "nfs" | "nfs4" | "cifs" | "smb3" | "9p" | "virtiofs" | "ceph" | "glusterfs" => {
-            problem(format!("{what} is a network's: locks and fsync are not to be relied on"), local)
+            problem(format!("{what} is a network's: locks and fsync are not to be relied on"), local_disk_fix)
         }
         kind if kind.starts_with("fuse") => {
-            problem(format!("{what}: locks and fsync of FUSE are not to be relied on"), local)
+            problem(format!("{what}: locks and fsync of FUSE are not to be relied on"), local_disk_fix)
         }
         "overlay" | "aufs" => note(
             format!("{what} is a container's own layer: the node is lost with its container"),
@@ -83,23 +95,28 @@ fn evaluate_mounts(mounts: &str, dir: &Path) -> Diagnosis {
 }
 
 struct Mount {
-    at: PathBuf,
+    point: PathBuf,
     kind: String,
     read_only: bool,
 }
 
 impl Mount {
-    /// `36 35 98:0 / /var rw,noatime shared:1 - ext4 /dev/sda1 rw`.
+    /// Parses a line such as `36 35 98:0 / /var rw,noatime shared:1 - ext4 /dev/sda1 rw`.
     fn parse(line: &str) -> Option<Mount> {
         let (left, right) = line.split_once(" - ")?;
         let mut left = left.split(' ').skip(4);
-        let (at, options) = (left.next()?, left.next()?);
+        let point = left.next()?;
+        let mount_options = left.next()?;
+
         let mut right = right.split(' ');
         let kind = right.next()?.to_owned();
-        let whole = right.nth(1).unwrap_or_default();
-        let read_only = [options, whole].iter().any(|options| options.split(',').any(|word| word == "ro"));
-        // Blanks in names are written in octal.
-        Some(Mount { at: at.replace("\\040", " ").into(), kind, read_only })
+        let superblock_options = right.nth(1).unwrap_or_default();
+
+        let read_only = [mount_options, superblock_options]
+            .iter()
+            .any(|options| options.split(',').any(|word| word == "ro"));
+        // Spaces in names are escaped in octal.
+        Some(Mount { point: point.replace("\\040", " ").into(), kind, read_only })
     }
 }
 
@@ -112,6 +129,7 @@ pub fn open_files(needed: u64) -> Diagnosis {
 fn evaluate_limits(limits: &str, needed: u64) -> Diagnosis {
     let line = limits.lines().find_map(|line| line.strip_prefix("Max open files"));
     let soft = line.and_then(|line| line.split_whitespace().next());
+
     match soft {
         None => note("the limit is not known", ""),
         Some("unlimited") => ok("no limit"),
@@ -155,7 +173,7 @@ pub fn print_system(socket: &Path) -> Diagnosis {
     }
 }
 
-/// The finding where no browser is installed.
+/// The diagnosis if no browser is installed.
 #[must_use]
 pub fn missing_browser() -> Diagnosis {
     let fix = "`apt install chromium util-linux`, where profiles want pages that need JavaScript";
@@ -168,21 +186,19 @@ pub fn browser_fix() -> &'static str {
     sandbox_fix(&|file| fs::read_to_string(file).map(|text| text.trim().to_owned()).unwrap_or_default())
 }
 
-/// `kernel` reads a file of the kernel.
-fn sandbox_fix(kernel: &dyn Fn(&str) -> String) -> &'static str {
-    let seccomp =
-        kernel("/proc/self/status").lines().any(|line| line.split_whitespace().eq(["Seccomp:", "2"]));
-    match () {
-        () if kernel("/proc/sys/kernel/unprivileged_userns_clone") == "0" => {
-            "`sysctl -w kernel.unprivileged_userns_clone=1`: its sandbox needs user namespaces"
-        }
-        () if kernel("/proc/sys/kernel/apparmor_restrict_unprivileged_userns") == "1" => {
-            "give Chromium an AppArmor profile with `userns`: its sandbox needs user namespaces"
-        }
-        () if seccomp => {
-            "its sandbox needs user namespaces: RestrictNamespaces=no in an override of the unit (`systemctl edit quire`)"
-        }
-        () => "see that Chromium starts on this machine, or set [http] chromium = false",
+/// `read` returns the text of a file in `/proc`.
+fn sandbox_fix(read: &dyn Fn(&str) -> String) -> &'static str {
+    let has_seccomp_filter =
+        read("/proc/self/status").lines().any(|line| line.split_whitespace().eq(["Seccomp:", "2"]));
+
+    if read("/proc/sys/kernel/unprivileged_userns_clone") == "0" {
+        "`sysctl -w kernel.unprivileged_userns_clone=1`: its sandbox needs user namespaces"
+    } else if read("/proc/sys/kernel/apparmor_restrict_unprivileged_userns") == "1" {
+        "give Chromium an AppArmor profile with `userns`: its sandbox needs user namespaces"
+    } else if has_seccomp_filter {
+        "its sandbox needs user namespaces: RestrictNamespaces=no in an override of the unit (`systemctl edit quire`)"
+    } else {
+        "see that Chromium starts on this machine, or set [http] chromium = false"
     }
 }
 
@@ -191,37 +207,40 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_file_system_below_a_directory_is_told() {
+    fn network_memory_read_only_and_fuse_mounts_are_problems() {
         let mounts = "21 1 8:1 / / rw,relatime shared:1 - ext4 /dev/sda1 rw\n\
                       30 21 0:26 / /var/lib rw shared:2 - nfs4 host:/x rw\n\
                       31 21 0:27 / /run rw - tmpfs tmpfs rw\n32 21 0:28 / /ro rw - xfs /dev/sdb ro\n\
                       33 21 0:29 / /with\\040blank rw - fuse.sshfs x rw\nbroken\n";
-        let below = |dir: &str| evaluate_mounts(mounts, Path::new(dir));
-        assert_eq!((below("/srv/quire"), below("/var/library")), (ok("ext4 on /"), ok("ext4 on /")));
+        let diagnose = |dir: &str| evaluate_mounts(mounts, Path::new(dir));
+
+        assert_eq!((diagnose("/srv/quire"), diagnose("/var/library")), (ok("ext4 on /"), ok("ext4 on /")));
         for bad in ["/var/lib/quire", "/run/quire", "/ro/quire", "/with blank/quire"] {
-            assert!(matches!(below(bad), Diagnosis::Problem(..)), "{bad}");
+            assert!(matches!(diagnose(bad), Diagnosis::Problem(..)), "{bad}");
         }
         assert!(matches!(evaluate_mounts("", Path::new("/x")), Diagnosis::Note(..)));
     }
 
     #[test]
-    fn too_few_files_are_a_problem() {
+    fn low_open_file_limit_is_a_problem() {
         let with = |soft: &str| {
             evaluate_limits(
                 &format!("Limit  Soft Hard Units\nMax open files   {soft}    524288   files\n"),
                 1_024,
             )
         };
+
         assert!(matches!(with("256"), Diagnosis::Problem(..)));
         assert!(matches!((with("1024"), with("unlimited")), (Diagnosis::Ok(_), Diagnosis::Ok(_))));
         assert!(matches!(evaluate_limits("", 1_024), Diagnosis::Note(..)));
     }
 
     #[test]
-    fn a_browser_that_does_not_start_gets_the_fix_that_this_machine_needs() {
+    fn browser_fix_matches_the_kernel_restriction() {
         let fix = |file: &str, text: &str| {
             sandbox_fix(&|asked| if asked == file { text.to_owned() } else { String::new() })
         };
+
         assert!(fix("/proc/sys/kernel/unprivileged_userns_clone", "0").contains("sysctl"));
         assert!(fix("/proc/sys/kernel/apparmor_restrict_unprivileged_userns", "1").contains("AppArmor"));
         assert!(fix("/proc/self/status", "Name:\tquire\nSeccomp:\t2\n").contains("RestrictNamespaces=no"));
@@ -229,10 +248,11 @@ mod tests {
     }
 
     #[test]
-    fn a_socket_of_cups_without_a_listener_is_a_problem() {
+    fn cups_socket_without_a_listener_is_a_problem() {
         let dir = tempfile::TempDir::new().unwrap();
         let socket = dir.path().join("cups.sock");
         assert!(matches!(print_system(&socket), Diagnosis::Ok(_)));
+
         drop(std::os::unix::net::UnixListener::bind(&socket).unwrap());
         assert!(matches!(print_system(&socket), Diagnosis::Problem(..)));
     }

@@ -12,7 +12,7 @@ use nix::unistd::Uid;
 
 use crate::DiskStats;
 
-/// Opens a file for writing and empties it. A new one is closed to other users.
+/// Opens a file for writing and truncates it. A new file is accessible only to its owner.
 pub fn create_private(path: &Path) -> io::Result<File> {
     OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path)
 }
@@ -32,23 +32,24 @@ pub fn open_private(path: &Path) -> io::Result<File> {
     OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(path)
 }
 
-/// Creates a directory that is closed to other users. Fails if it exists.
+/// Creates a directory that only its owner can access. Fails if it exists.
 pub fn create_private_dir(path: &Path) -> io::Result<()> {
     DirBuilder::new().mode(0o700).create(path)
 }
 
-/// Like [`create_private_dir`], with its parents, unless it exists.
+/// Like [`create_private_dir`], but also creates the parents, and accepts an existing directory.
 pub fn create_private_dir_all(path: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(path)
 }
 
-/// Closes an existing directory to other users. False if there was nothing to do.
+/// Removes other users' access to an existing directory. Returns false if nothing was changed.
 pub fn restrict_dir(path: &Path) -> io::Result<bool> {
     let mode = fs::metadata(path)?.permissions().mode();
     // A sticky directory is shared on purpose.
     if mode & 0o077 == 0 || mode & 0o1000 != 0 {
         return Ok(false);
     }
+
     fs::set_permissions(path, fs::Permissions::from_mode(0o700)).map(|()| true)
 }
 
@@ -67,7 +68,7 @@ pub fn rename_no_replace(from: &Path, to: &Path) -> io::Result<()> {
     match renameat2(AT_FDCWD, from, AT_FDCWD, to, RenameFlags::RENAME_NOREPLACE) {
         // NFS and others lack the flag (renameat2(2)).
         Err(Errno::EINVAL) => check_then_rename(from, to),
-        done => Ok(done?),
+        result => Ok(result?),
     }
 }
 
@@ -88,18 +89,18 @@ pub fn disk_stats(path: &Path) -> io::Result<DiskStats> {
         size: bytes(disk.blocks()),
         free: bytes(disk.blocks_available()),
         writable: bytes(writable),
-        // Some file systems make inodes as they need them, and count none.
+        // Some file systems create inodes on demand, and report none.
         free_inodes: (disk.files() > 0).then_some(disk.files_available()),
     })
 }
 
-/// Gives an empty file its blocks without writing them.
+/// Allocates blocks for an empty file without writing them.
 pub fn allocate(file: &File, bytes: u64) -> io::Result<()> {
     Ok(posix_fallocate(file, 0, bytes.cast_signed())?)
 }
 
-/// Whether a process holds the file's lock, according to `/proc/locks` (proc(5)). `None` if the system does not say. Trying
-/// the lock itself could keep a node from starting at that moment.
+/// Whether a process holds the file's lock, according to `/proc/locks` (proc(5)). `None` if that cannot be read.
+/// Trying to take the lock could keep a node from starting at that moment.
 #[must_use]
 pub fn is_locked(path: &Path) -> Option<bool> {
     let Ok(meta) = fs::metadata(path) else { return Some(false) };
@@ -107,12 +108,12 @@ pub fn is_locked(path: &Path) -> Option<bool> {
     Some(locks.lines().any(|line| is_lock_on(line, meta.ino())))
 }
 
-/// `1: FLOCK  ADVISORY  WRITE 4711 fe:01:123456 0 EOF`: the device's number is that of the file system, which an overlay
-/// hides, so the inode has to do.
+/// Matches a line such as `1: FLOCK ADVISORY WRITE 4711 fe:01:123456 0 EOF` by its inode alone. The device number is
+/// that of the underlying file system, which an overlay hides.
 fn is_lock_on(line: &str, inode: u64) -> bool {
     let mut fields = line.split_whitespace().skip_while(|field| *field != "FLOCK");
-    let place = fields.nth(4).unwrap_or_default();
-    place.rsplit(':').next().and_then(|text| text.parse().ok()) == Some(inode)
+    let file_id = fields.nth(4).unwrap_or_default();
+    file_id.rsplit(':').next().and_then(|text| text.parse().ok()) == Some(inode)
 }
 
 /// Whether an error text of RocksDB means a problem of the machine, not damaged files.
@@ -138,20 +139,23 @@ mod tests {
 
     use super::*;
 
-    /// A backup's directory may have any name, and be another machine's.
+    /// A backup's directory may have any name, and may be on a network file system.
     #[test]
-    fn a_rename_in_two_steps_replaces_nothing() {
+    fn fallback_rename_does_not_replace_an_existing_file() {
         let dir = tempfile::TempDir::new().unwrap();
-        let (from, to) = (dir.path().join("a"), dir.path().join(OsStr::from_bytes(b"caf\xe9")));
+        let from = dir.path().join("a");
+        let to = dir.path().join(OsStr::from_bytes(b"caf\xe9"));
+
         fs::write(&from, "one").unwrap();
         check_then_rename(&from, &to).unwrap();
+
         fs::write(&from, "two").unwrap();
         assert_eq!(check_then_rename(&from, &to).unwrap_err().kind(), io::ErrorKind::AlreadyExists);
         assert_eq!(fs::read_to_string(&to).unwrap(), "one");
     }
 
     #[test]
-    fn the_kernels_list_of_locks_is_understood() {
+    fn only_flock_lines_with_the_same_inode_match() {
         let line = "2: FLOCK  ADVISORY  WRITE 4711 fe:01:123456 0 EOF";
         assert!(is_lock_on(line, 123_456) && !is_lock_on(line, 23_456));
         assert!(is_lock_on("2: -> FLOCK  ADVISORY  WRITE 4711 fe:01:123456 0 EOF", 123_456));
@@ -160,12 +164,14 @@ mod tests {
     }
 
     #[test]
-    fn a_lock_is_seen_without_being_taken() {
+    fn is_locked_reports_whether_a_file_is_locked() {
         let dir = tempfile::TempDir::new().unwrap();
         let path = dir.path().join("lock");
         assert_eq!(is_locked(&path), Some(false));
+
         let file = fs::File::create(&path).unwrap();
         assert_eq!(is_locked(&path), Some(false));
+
         file.lock().unwrap();
         assert_eq!(is_locked(&path), Some(true));
     }

@@ -17,14 +17,13 @@ pub use tokio::net::UnixStream as IpcStream;
 pub struct IpcListener(UnixListener);
 
 impl IpcListener {
-    /// Listens at `path`, where no file may be.
+    /// Listens at `path`, which must not exist.
     pub fn bind(path: &Path) -> io::Result<IpcListener> {
         let listener = UnixListener::bind(path)?;
         fs::set_permissions(path, fs::Permissions::from_mode(0o600))?;
         Ok(IpcListener(listener))
     }
 
-    /// Waits for the next client.
     pub async fn accept(&mut self) -> io::Result<IpcStream> {
         Ok(self.0.accept().await?.0)
     }

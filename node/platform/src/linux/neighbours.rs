@@ -15,17 +15,19 @@ use nix::sys::socket::{
 use nix::sys::time::{TimeVal, TimeValLike as _};
 use quire_proto::address::Mac;
 
-/// Of linux/netlink.h and linux/rtnetlink.h.
+// From linux/netlink.h and linux/rtnetlink.h.
 const NLMSG_ERROR: u16 = 2;
 const NLMSG_DONE: u16 = 3;
 const RTM_NEWNEIGH: u16 = 28;
 const RTM_GETNEIGH: u16 = 30;
 const NLM_F_REQUEST: u16 = 1;
 const NLM_F_DUMP: u16 = 0x300;
-/// Of linux/neighbour.h: an address, its hardware address, and states in which somebody answered once.
+
+// From linux/neighbour.h: the attributes for the IP address and the hardware address.
 const NDA_DST: u16 = 1;
 const NDA_LLADDR: u16 = 2;
-const ANSWERED: u16 = 0x02 | 0x04 | 0x08 | 0x10 | 0x80;
+/// The states of a neighbour that has answered: reachable, stale, delay, probe and permanent.
+const ANSWERED_STATES: u16 = 0x02 | 0x04 | 0x08 | 0x10 | 0x80;
 
 /// Size of a message header: length, type, flags, sequence number, port.
 const NLMSG_HEADER_BYTES: usize = 16;
@@ -36,7 +38,7 @@ const NDMSG_BYTES: usize = 12;
 const PAGE_BYTES: usize = 1 << 16;
 /// Far more pages than the kernel's largest default table (1,024 entries for each family) fills.
 const MAX_PAGES: usize = 1_024;
-/// The kernel answers at once, or something is very wrong.
+/// The kernel answers at once, unless something is broken.
 const NETLINK_TIMEOUT_MS: i64 = 500;
 
 /// The addresses that answered ARP or ND, with their MAC addresses.
@@ -48,7 +50,8 @@ pub fn neighbours() -> io::Result<BTreeMap<IpAddr, Mac>> {
         Some(SockProtocol::NetlinkRoute),
     )?;
     setsockopt(&kernel, sockopt::ReceiveTimeout, &TimeVal::milliseconds(NETLINK_TIMEOUT_MS))?;
-    sendto(kernel.as_raw_fd(), &request(), &NetlinkAddr::new(0, 0), MsgFlags::empty())?;
+    sendto(kernel.as_raw_fd(), &dump_request(), &NetlinkAddr::new(0, 0), MsgFlags::empty())?;
+
     let mut found = BTreeMap::new();
     let mut page = vec![0; PAGE_BYTES];
     for _ in 0..MAX_PAGES {
@@ -60,8 +63,8 @@ pub fn neighbours() -> io::Result<BTreeMap<IpAddr, Mac>> {
     Ok(found)
 }
 
-/// All families, all interfaces.
-fn request() -> Vec<u8> {
+/// A request for the neighbours of all address families on all interfaces.
+fn dump_request() -> Vec<u8> {
     let length = u32::try_from(NLMSG_HEADER_BYTES + NDMSG_BYTES).unwrap_or(0);
     let mut message = Vec::with_capacity(NLMSG_HEADER_BYTES + NDMSG_BYTES);
     message.extend(length.to_ne_bytes());
@@ -75,16 +78,17 @@ fn u16_at(bytes: &[u8], at: usize) -> Option<u16> {
     bytes.get(at..at + 2)?.try_into().ok().map(u16::from_ne_bytes)
 }
 
-/// Adds the neighbours in one page to `found`; true at the end of the dump.
+/// Adds the neighbours in one page to `found`. Returns true at the end of the dump.
 fn parse_page(mut page: &[u8], found: &mut BTreeMap<IpAddr, Mac>) -> bool {
     while let Some(length) = page.get(..4).and_then(|bytes| bytes.try_into().ok()).map(u32::from_ne_bytes) {
         let length = usize::try_from(length).unwrap_or(usize::MAX);
         let Some(message) = page.get(..length).filter(|message| message.len() >= NLMSG_HEADER_BYTES) else {
             return true;
         };
+
         match u16_at(message, 4) {
             Some(NLMSG_DONE | NLMSG_ERROR) | None => return true,
-            Some(RTM_NEWNEIGH) => found.extend(neighbour(&message[NLMSG_HEADER_BYTES..])),
+            Some(RTM_NEWNEIGH) => found.extend(parse_neighbour(&message[NLMSG_HEADER_BYTES..])),
             Some(_) => {}
         }
         // Messages begin at multiples of four.
@@ -93,25 +97,32 @@ fn parse_page(mut page: &[u8], found: &mut BTreeMap<IpAddr, Mac>) -> bool {
     false
 }
 
-fn neighbour(body: &[u8]) -> Option<(IpAddr, Mac)> {
+fn parse_neighbour(body: &[u8]) -> Option<(IpAddr, Mac)> {
     let state = u16_at(body, 8)?;
+    if state & ANSWERED_STATES == 0 {
+        return None;
+    }
+
     let mut address = None;
     let mut mac = None;
     let mut rest = body.get(NDMSG_BYTES..)?;
-    while let (Some(length), Some(kind)) = (u16_at(rest, 0), u16_at(rest, 2)) {
+    while let Some(length) = u16_at(rest, 0)
+        && let Some(kind) = u16_at(rest, 2)
+    {
         let length = usize::from(length);
         let value = rest.get(4..length)?;
         match kind {
-            NDA_DST => address = ip(value),
+            NDA_DST => address = parse_ip(value),
             NDA_LLADDR => mac = Mac::new(value),
             _ => {}
         }
         rest = rest.get(length.next_multiple_of(4)..).unwrap_or_default();
     }
-    address.zip(mac).filter(|_| state & ANSWERED != 0)
+
+    address.zip(mac)
 }
 
-fn ip(bytes: &[u8]) -> Option<IpAddr> {
+fn parse_ip(bytes: &[u8]) -> Option<IpAddr> {
     match bytes.len() {
         4 => <[u8; 4]>::try_from(bytes).ok().map(|bytes| Ipv4Addr::from(bytes).into()),
         16 => <[u8; 16]>::try_from(bytes).ok().map(|bytes| Ipv6Addr::from(bytes).into()),
@@ -137,6 +148,7 @@ mod tests {
         let mut body = vec![0; NDMSG_BYTES];
         body[8..10].copy_from_slice(&state.to_ne_bytes());
         body.extend(attributes.concat());
+
         let mut bytes = u32::try_from(NLMSG_HEADER_BYTES + body.len()).unwrap().to_ne_bytes().to_vec();
         bytes.extend(kind.to_ne_bytes());
         bytes.resize(NLMSG_HEADER_BYTES, 0);
@@ -145,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn those_that_answered_are_found() {
+    fn only_neighbours_that_answered_with_a_mac_are_listed() {
         let mac = [0, 0x1b, 0xa9, 1, 2, 3];
         let entry = |address: &[u8], state, mac: &[u8]| {
             message(RTM_NEWNEIGH, state, &[attribute(NDA_DST, address), attribute(NDA_LLADDR, mac)])
@@ -159,24 +171,26 @@ mod tests {
             entry(&v6.octets(), 0x02, &mac),
         ]
         .concat();
+
         let mut found = BTreeMap::new();
         assert!(!parse_page(&page, &mut found));
         let mac = Mac::new(&mac).unwrap();
         assert_eq!(found, [(IpAddr::from([10, 0, 0, 7]), mac), (v6.into(), mac)].into());
+
         assert!(parse_page(&message(NLMSG_DONE, 0, &[]), &mut found));
     }
 
     #[test]
-    fn the_kernel_answers() {
+    fn neighbour_table_of_this_host_can_be_read() {
         assert!(neighbours().is_ok());
     }
 
     proptest! {
         #[test]
-        fn nonsense_ends(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+        fn parsing_random_bytes_terminates(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
             let mut found = BTreeMap::new();
             parse_page(&bytes, &mut found);
-            let _ = neighbour(&bytes);
+            let _ = parse_neighbour(&bytes);
             prop_assert!(found.len() <= bytes.len());
         }
     }

@@ -1,4 +1,4 @@
-//! This process: its heap, its signals, and who runs it.
+//! This process: its heap, its signals, and the user who runs it.
 
 use std::io;
 use std::os::unix::process::CommandExt as _;
@@ -10,33 +10,33 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use super::advice::SERVICE_DATA_DIR;
 use crate::{ServiceManager, StopSignal};
 
-/// The node's heap. Under glibc's, three replicas commit a third fewer devices, and a node that knows 100,000 takes 80 MB
-/// more. RocksDB keeps glibc's: with one heap for all, programs hang beside libfaketime, by which tests make calendars jump.
+/// The node's allocator. With glibc's, three replicas commit a third fewer devices, and a node that knows 100,000
+/// devices takes 80 MB more. RocksDB keeps glibc's: with one allocator for everything, programs hang under
+/// libfaketime, which tests use to make the clock jump.
 #[cfg(feature = "jemalloc")]
 pub use tikv_jemallocator::Jemalloc as Heap;
 
 #[cfg(not(feature = "jemalloc"))]
 pub use std::alloc::System as Heap;
 
-/// jemalloc's options, which it reads from this symbol. More than two arenas keep what a burst of reads has freed. Memory
-/// that stays unused for a second goes back to the kernel.
+/// jemalloc's options, which it reads from this symbol. More than two arenas would retain the memory that a burst of
+/// reads has freed. Memory that stays unused for a second is returned to the kernel.
 #[cfg(feature = "jemalloc")]
 #[expect(unsafe_code, reason = "the name is jemalloc's, which declares it as a weak pointer to a C string")]
 #[unsafe(export_name = "_rjem_malloc_conf")]
 #[used]
 static HEAP_OPTIONS: &u8 = &c"narenas:2,dirty_decay_ms:1000,muzzy_decay_ms:0".to_bytes_with_nul()[0];
 
-/// Makes timers accurate to a millisecond, which they are already.
+/// Does nothing, because Linux timers are already accurate to a millisecond.
 pub fn use_fine_timers() {}
 
-/// Receives SIGINT and SIGTERM, which then no longer end the process.
+/// Receives SIGINT and SIGTERM, which then no longer terminate the process.
 pub struct StopSignals {
     interrupt: Signal,
     terminate: Signal,
 }
 
 impl StopSignals {
-    /// Starts to listen.
     pub fn listen() -> io::Result<StopSignals> {
         Ok(StopSignals {
             interrupt: signal(SignalKind::interrupt())?,
@@ -44,7 +44,6 @@ impl StopSignals {
         })
     }
 
-    /// Waits for the next signal.
     pub async fn recv(&mut self) -> StopSignal {
         tokio::select! {
             _ = self.interrupt.recv() => StopSignal::Interrupt,
@@ -53,7 +52,8 @@ impl StopSignals {
     }
 }
 
-/// Runs another program in this process. Returns only if that fails; `Ok` means that the system cannot do it.
+/// Replaces this process with another program. Returns only if that fails. `Ok` would mean that the system cannot do
+/// it.
 pub fn replace(command: &mut Command) -> io::Result<()> {
     Err(command.exec())
 }
@@ -69,10 +69,11 @@ pub fn user_name() -> Option<String> {
 #[must_use]
 pub fn service_data_dir() -> Option<PathBuf> {
     let is_installed = std::env::current_exe().is_ok_and(|path| path == Path::new("/usr/bin/quire"));
-    Some(PathBuf::from(SERVICE_DATA_DIR)).filter(|dir| is_installed && dir.is_dir())
+    let dir = PathBuf::from(SERVICE_DATA_DIR);
+    (is_installed && dir.is_dir()).then_some(dir)
 }
 
-/// None: systemd runs an ordinary process.
+/// Always `None`, because systemd runs an ordinary process.
 #[must_use]
 pub fn service_manager() -> Option<&'static dyn ServiceManager> {
     None

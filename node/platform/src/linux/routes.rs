@@ -10,12 +10,12 @@ use nix::sys::socket::SockaddrStorage;
 pub use super::neighbours::neighbours;
 use crate::{GatewayRoute, HostAddress, HostInterface};
 
-/// The addresses of all interfaces; none if the system does not tell.
+/// The addresses of all interfaces; empty if they cannot be listed.
 #[must_use]
 pub fn addresses() -> Vec<HostAddress> {
     let address = |entry: InterfaceAddress| {
         Some(HostAddress {
-            interface: named(&entry.interface_name),
+            interface: host_interface(&entry.interface_name),
             network: network(&entry)?,
             running: entry.flags.contains(InterfaceFlags::IFF_UP | InterfaceFlags::IFF_RUNNING),
             loopback: entry.flags.contains(InterfaceFlags::IFF_LOOPBACK),
@@ -32,13 +32,13 @@ pub fn gateway_routes() -> Vec<GatewayRoute> {
     v4_routes(&text("/proc/net/route")).chain(v6_routes(&text("/proc/net/ipv6_route"))).collect()
 }
 
-/// Here `br-*` is a container bridge; on a router, `br-lan` is the LAN.
-fn named(name: &str) -> HostInterface {
+/// On a host like this, `br-*` is a container bridge. On a router, `br-lan` would be the LAN.
+fn host_interface(name: &str) -> HostInterface {
     let index = nix::net::if_::if_nametoindex(name).unwrap_or(0);
     HostInterface { name: name.to_owned(), index, host_internal: name.starts_with("br-") }
 }
 
-/// Address and prefix length.
+/// The address with its prefix length.
 fn network(interface: &InterfaceAddress) -> Option<IpNet> {
     let address = ip(interface.address.as_ref()?)?;
     let mask = ip(interface.netmask.as_ref()?)?;
@@ -56,7 +56,7 @@ fn ip(address: &SockaddrStorage) -> Option<IpAddr> {
         .or_else(|| address.as_sockaddr_in6().map(|v6| IpAddr::V6(v6.ip())))
 }
 
-/// Flags of both files (linux/route.h).
+/// Route flags in both `/proc` files (linux/route.h).
 const RTF_UP: u32 = 1;
 const RTF_GATEWAY: u32 = 2;
 const RTF_REJECT: u32 = 0x200;
@@ -66,7 +66,8 @@ fn is_gateway_route(flags: &str) -> bool {
         .is_ok_and(|flags| flags & (RTF_UP | RTF_GATEWAY | RTF_REJECT) == RTF_UP | RTF_GATEWAY)
 }
 
-/// `/proc/net/route`: Iface Destination Gateway Flags RefCnt Use Metric Mask ..., addresses in the machine's octet order.
+/// Parses `/proc/net/route`: Iface Destination Gateway Flags RefCnt Use Metric Mask ... Addresses are in the machine's
+/// byte order.
 fn v4_routes(text: &str) -> impl Iterator<Item = GatewayRoute> {
     let address = |hex: &str| u32::from_str_radix(hex, 16).ok().map(|n| Ipv4Addr::from(n.to_ne_bytes()));
     text.lines().filter_map(move |line| {
@@ -75,8 +76,13 @@ fn v4_routes(text: &str) -> impl Iterator<Item = GatewayRoute> {
         if !is_gateway_route(flags) {
             return None;
         }
+
         let to = Ipv4Net::with_netmask(address(to)?, address(mask)?).ok()?;
-        Some(GatewayRoute { interface: named(interface), to: to.trunc().into(), next: address(next)?.into() })
+        Some(GatewayRoute {
+            interface: host_interface(interface),
+            to: to.trunc().into(),
+            next: address(next)?.into(),
+        })
     })
 }
 
@@ -89,8 +95,13 @@ fn v6_routes(text: &str) -> impl Iterator<Item = GatewayRoute> {
         if !is_gateway_route(flags) {
             return None;
         }
+
         let to = Ipv6Net::new(address(to)?, u8::from_str_radix(length, 16).ok()?).ok()?;
-        Some(GatewayRoute { interface: named(interface), to: to.trunc().into(), next: address(next)?.into() })
+        Some(GatewayRoute {
+            interface: host_interface(interface),
+            to: to.trunc().into(),
+            next: address(next)?.into(),
+        })
     })
 }
 
@@ -99,14 +110,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_kernels_files_are_understood() {
+    fn gateway_routes_are_parsed_from_the_proc_files() {
         let v4 = "Iface\tDestination\tGateway \tFlags\tRefCnt\tUse\tMetric\tMask\t\tMTU\tWindow\tIRTT\n\
                   eth0\t00000000\t01644D0A\t0003\t0\t0\t0\t00000000\t0\t0\t0\n\
                   eth0\t00644D0A\t00000000\t0001\t0\t0\t0\tFCFFFFFF\t0\t0\t0\n\
                   docker0\t0000120A\t01644D0A\t0003\t0\t0\t0\t0000FFFF\t0\t0\t0\n\
                   eth1\t0000020A\t02644D0A\t0003\t0\t0\t0\t0000FFFF\t0\t0\t0\nbroken\n";
-        let shown = |route: GatewayRoute| format!("{} {} {}", route.interface.name, route.to, route.next);
-        let found: Vec<String> = v4_routes(v4).map(shown).collect();
+        let describe = |route: GatewayRoute| format!("{} {} {}", route.interface.name, route.to, route.next);
+
+        let found: Vec<String> = v4_routes(v4).map(describe).collect();
         if cfg!(target_endian = "little") {
             let expected = [
                 "eth0 0.0.0.0/0 10.77.100.1",
@@ -115,6 +127,7 @@ mod tests {
             ];
             assert_eq!(found, expected);
         }
+
         let zero = "0".repeat(32);
         let v6 = format!(
             "fd000002{z} 40 {zero} 00 fd000001{y}9 00000100 00000001 00000000 00000003 eth0\n\
@@ -124,6 +137,7 @@ mod tests {
             y = "0".repeat(23),
             x = "0".repeat(28),
         );
-        assert_eq!(v6_routes(&v6).map(shown).collect::<Vec<_>>(), ["eth0 fd00:2::/64 fd00:1::9"]);
+
+        assert_eq!(v6_routes(&v6).map(describe).collect::<Vec<_>>(), ["eth0 fd00:2::/64 fd00:1::9"]);
     }
 }

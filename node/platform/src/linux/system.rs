@@ -13,6 +13,7 @@ pub fn describe() -> SystemInfo {
         let line = text.lines().find_map(|line| line.strip_prefix(key)).unwrap_or_default();
         line.trim().trim_matches('"').to_owned()
     };
+
     SystemInfo {
         kernel: read("/proc/sys/kernel/osrelease"),
         system: line("/etc/os-release", "PRETTY_NAME="),
@@ -26,7 +27,7 @@ pub fn describe() -> SystemInfo {
     }
 }
 
-/// None: attached printers are found through CUPS and the kernel's files.
+/// Always `None`, because attached printers are found through CUPS and the kernel's files.
 pub async fn spooler_queues() -> Option<Vec<SpoolerQueue>> {
     None
 }

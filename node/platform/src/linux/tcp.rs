@@ -5,7 +5,8 @@ use std::net::SocketAddr;
 
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
-/// Connects. A closed port is reported within about a second. `max_segment` limits the TCP payload of packets in both directions.
+/// Connects to `address`. A closed port is reported within about a second. `max_segment` limits the TCP payload of
+/// packets in both directions.
 pub async fn connect(address: SocketAddr, max_segment: Option<u32>) -> io::Result<TcpStream> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
     if let Some(bytes) = max_segment {
@@ -15,12 +16,12 @@ pub async fn connect(address: SocketAddr, max_segment: Option<u32>) -> io::Resul
     socket.connect(address).await
 }
 
-/// Listens. `[::]` includes IPv4.
+/// Listens on `address`. `[::]` includes IPv4.
 pub async fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     TcpListener::bind(address).await
 }
 
-/// Limits the data that waits in the socket and has not been sent once.
+/// Limits how much data may wait in the socket before its first transmission.
 pub fn limit_unsent_bytes(stream: &TcpStream, bytes: u32) -> io::Result<()> {
     socket2::SockRef::from(stream).set_tcp_notsent_lowat(bytes)
 }

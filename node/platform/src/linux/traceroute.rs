@@ -14,8 +14,15 @@ use nix::sys::socket::{
 
 use crate::HopReply;
 
-/// Traceroute's usual ports, which are closed. The port tells which datagram an ICMP message is about.
+/// The first of traceroute's usual ports, which are closed. The port shows which datagram an ICMP message is about.
 const FIRST_PORT: u16 = 33_434;
+
+// ICMP types and codes of RFC 792.
+const DESTINATION_UNREACHABLE: u8 = 3;
+const HOST_UNREACHABLE: u8 = 1;
+const PORT_UNREACHABLE: u8 = 3;
+const TIME_EXCEEDED: u8 = 11;
+const TTL_EXCEEDED_IN_TRANSIT: u8 = 0;
 
 /// Sends packets with a limited time to live to one address.
 pub struct HopProber {
@@ -24,7 +31,7 @@ pub struct HopProber {
 }
 
 impl HopProber {
-    /// Prepares the packets to `to`, whose replies may take `timeout`.
+    /// Opens a socket for probing `to`. Each reply may take up to `timeout`.
     pub fn open(to: Ipv4Addr, timeout: Duration) -> io::Result<HopProber> {
         let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
         setsockopt(&socket, Ipv4RecvErr, &true)?;
@@ -36,10 +43,12 @@ impl HopProber {
     pub fn probe(&self, ttl: u32) -> io::Result<HopReply> {
         self.socket.set_ttl(ttl)?;
         let port = FIRST_PORT + u16::try_from(ttl).unwrap_or(0);
-        // An ICMP message about an earlier datagram may surface here; it is in the queue, too.
+
+        // An ICMP error for an earlier datagram may be returned here. It is in the error queue, too.
         if let Err(error) = self.socket.send_to(&[0; 8], SocketAddrV4::new(self.to, port)) {
             tracing::trace!(to = %self.to, %error, "an earlier error surfaced");
         }
+
         self.receive_reply()
     }
 
@@ -50,6 +59,11 @@ impl HopProber {
         {
             return Ok(HopReply::Arrived { ttl: u32::from(from.port().saturating_sub(FIRST_PORT)).max(1) });
         }
+
+        self.read_error_queue()
+    }
+
+    fn read_error_queue(&self) -> io::Result<HopReply> {
         let mut bytes = [0; 64];
         let mut parts = [IoSliceMut::new(&mut bytes)];
         let mut space = nix::cmsg_space!(sock_extended_err, sockaddr_in);
@@ -60,20 +74,24 @@ impl HopProber {
                 Err(Errno::EAGAIN) => return Ok(HopReply::Silence),
                 Err(error) => return Err(error.into()),
             };
-        let ttl = message.address.map_or(0, |asked| u32::from(asked.port().saturating_sub(FIRST_PORT)));
+
+        let ttl = message.address.map_or(0, |target| u32::from(target.port().saturating_sub(FIRST_PORT)));
         let icmp = message.cmsgs()?.find_map(|message| match message {
-            ControlMessageOwned::Ipv4RecvErr(error, Some(from)) => {
-                Some((error.ee_origin, error.ee_type, error.ee_code, SockaddrIn::from(from).ip()))
-            }
+            ControlMessageOwned::Ipv4RecvErr(error, Some(from)) => Some((error, SockaddrIn::from(from).ip())),
             _ => None,
         });
-        Ok(match icmp {
-            // RFC 792: time exceeded in transit; port and host unreachable.
-            Some((SO_EE_ORIGIN_ICMP, 11, 0, from)) => HopReply::Exceeded { ttl, from: from.into() },
-            Some((SO_EE_ORIGIN_ICMP, 3, 3, from)) if from == self.to && ttl > 0 => HopReply::Arrived { ttl },
-            Some((SO_EE_ORIGIN_ICMP, 3, 1, from)) => HopReply::NoHost { from: from.into() },
-            Some(_) => HopReply::Refused,
-            None => HopReply::Silence,
+        let Some((error, from)) = icmp else { return Ok(HopReply::Silence) };
+        if error.ee_origin != SO_EE_ORIGIN_ICMP {
+            return Ok(HopReply::Refused);
+        }
+
+        Ok(match (error.ee_type, error.ee_code) {
+            (TIME_EXCEEDED, TTL_EXCEEDED_IN_TRANSIT) => HopReply::Exceeded { ttl, from: from.into() },
+            (DESTINATION_UNREACHABLE, PORT_UNREACHABLE) if from == self.to && ttl > 0 => {
+                HopReply::Arrived { ttl }
+            }
+            (DESTINATION_UNREACHABLE, HOST_UNREACHABLE) => HopReply::NoHost { from: from.into() },
+            _ => HopReply::Refused,
         })
     }
 }

@@ -1,4 +1,4 @@
-//! UDP sockets that very many peers share.
+//! UDP sockets that are shared by very many peers.
 //!
 //! Packets are sent with `sendmmsg`: 4.8 us of CPU a packet, against 5.5 us one by one (over loopback, where nearly all of
 //! it is kernel time). `sendmmsg` comes from rustix, because nix's reads uninitialised addresses when the sent packets are
@@ -22,14 +22,15 @@ use socket2::Socket;
 use crate::{IcmpError, MAX_DATAGRAM_BYTES, RECEIVE_BATCH};
 
 thread_local! {
-    /// Where `recvmmsg` puts addresses and lengths, made once and not for every look. It is full of pointers, so it cannot
-    /// go with the engine from thread to thread. Each family has its own: the length that the kernel leaves with an
-    /// address is the room for the next one. So it is with control messages, and each datagram brings just one.
+    /// The headers in which `recvmmsg` returns addresses and lengths, allocated once and reused. They contain
+    /// pointers, so they cannot move between threads with the engine. Each address family has its own, because the
+    /// address length that the kernel writes is the capacity for the next call. The same holds for control messages,
+    /// of which each datagram has exactly one.
     static FROM_V4: RefCell<MultiHeaders<SockaddrIn>> = RefCell::new(headers());
     static FROM_V6: RefCell<MultiHeaders<SockaddrIn6>> = RefCell::new(headers());
 }
 
-/// Room for addresses, and for the time to live.
+/// Allocates headers with room for an address and the time to live.
 fn headers<S: SockaddrLike + Copy>() -> MultiHeaders<S> {
     MultiHeaders::preallocate(RECEIVE_BATCH, Some(nix::cmsg_space!(libc::c_int)))
 }
@@ -42,12 +43,13 @@ pub fn configure(socket: &Socket, is_ipv6: bool, receive_buffer: usize) -> io::R
     } else {
         setsockopt(socket, sockopt::Ipv4RecvErr, &true)?;
         setsockopt(socket, sockopt::Ipv4RecvTtl, &true)?;
-        // All requests are shorter than any link's packet. Saying so spares the kernel an identifier a packet, which is a
-        // twentieth of what a packet costs.
+        // Every request fits into one packet on any link. With this option the kernel generates no IP identifier,
+        // which saves a twentieth of the cost of a packet.
         let _ = set_ip_mtu_discover(socket, Ipv4PathMtuDiscovery::PROBE);
     }
-    // Only a process that may set up networks gets more than `rmem_max`. A smaller buffer loses answers to a fast sweep or
-    // to very many reads, nothing else.
+
+    // Only a process that may configure networks gets more than `rmem_max`. The only effect of a smaller buffer is
+    // lost responses during a fast sweep or very many reads.
     if setsockopt(socket, sockopt::RcvBufForce, &receive_buffer).is_err() {
         let _ = socket.set_recv_buffer_size(receive_buffer);
     }
@@ -60,18 +62,20 @@ pub fn granted_receive_buffer(socket: &Socket, wanted: usize) -> io::Result<usiz
     socket.recv_buffer_size()
 }
 
-/// Sends packets of one address family, and returns how many the system took. An error is about the first of them, or an
-/// ICMP error about an earlier packet, that the kernel reports on whichever call comes next.
+/// Sends packets of one address family, and returns how many the system accepted. An error concerns the first of them,
+/// or is an ICMP error for an earlier packet, which the kernel reports on the next call.
 pub fn send(socket: &Socket, packets: &[(SocketAddr, Vec<u8>)]) -> io::Result<usize> {
     if let [(peer, packet)] = packets {
         return Ok(rustix::net::sendto(socket, packet, SendFlags::empty(), peer).map(|_| 1)?);
     }
+
     let peers: Vec<_> = packets.iter().map(|(peer, _)| SocketAddrAny::from(*peer)).collect();
     let slices: Vec<_> = packets.iter().map(|(_, packet)| [IoSlice::new(packet)]).collect();
     let mut controls: Vec<_> = packets.iter().map(|_| SendAncillaryBuffer::default()).collect();
     let mut headers: Vec<_> = (peers.iter().zip(&slices).zip(&mut controls))
         .map(|((peer, slice), control)| MMsgHdr::new_with_addr(peer, slice, control))
         .collect();
+
     Ok(sendmmsg(socket, &mut headers, SendFlags::empty())?)
 }
 
@@ -81,18 +85,19 @@ pub fn may_concern_earlier_packet(error: &io::Error) -> bool {
     is_unreachable(error.raw_os_error())
 }
 
-/// Whether an error of [`send`] says that a queue is full.
+/// Whether an error of [`send`] means that a queue is full.
 #[must_use]
 pub fn is_queue_full(error: &io::Error) -> bool {
     error.raw_os_error() == Some(libc::ENOBUFS)
 }
 
-/// EACCES is what the kernel makes of some prohibitions.
+/// The kernel reports some ICMP prohibitions as EACCES.
 fn is_unreachable(errno: Option<i32>) -> bool {
     matches!(errno, Some(libc::ECONNREFUSED | libc::EHOSTUNREACH | libc::ENETUNREACH | libc::EACCES))
 }
 
-/// Passes waiting datagrams to `take`, each with its sender and its remaining time to live. True if none is left.
+/// Passes waiting datagrams to `take`, each with its sender and its remaining time to live. Returns true if none is
+/// left.
 pub fn receive(
     socket: &Socket,
     is_ipv6: bool,
@@ -116,20 +121,23 @@ fn receive_batch<S: SockaddrLike + Copy + Into<SocketAddr>>(
     let messages = match recvmmsg(socket.as_raw_fd(), headers, parts.iter_mut(), MsgFlags::MSG_DONTWAIT, None)
     {
         Ok(messages) => messages,
-        // Any other is an ICMP error, which the error queue tells in full.
+        // Any other error is an ICMP error, whose details are in the error queue.
         Err(errno) => return errno == Errno::EAGAIN,
     };
+
     let mut count = 0;
     for message in messages {
         count += 1;
-        if let (Some(from), Some(datagram)) = (message.address, message.iovs().next()) {
+        if let Some(from) = message.address
+            && let Some(datagram) = message.iovs().next()
+        {
             take(from.into(), ttl(&message), datagram);
         }
     }
     count < RECEIVE_BATCH
 }
 
-/// What was left of a datagram's time to live, or hop limit.
+/// A datagram's remaining time to live, or hop limit.
 fn ttl<S>(message: &RecvMsg<'_, '_, S>) -> Option<u8> {
     message.cmsgs().ok()?.find_map(|control| match control {
         ControlMessageOwned::Ipv4Ttl(ttl) | ControlMessageOwned::Ipv6HopLimit(ttl) => u8::try_from(ttl).ok(),
@@ -137,7 +145,7 @@ fn ttl<S>(message: &RecvMsg<'_, '_, S>) -> Option<u8> {
     })
 }
 
-/// Takes one ICMP error, with the peer that it concerns; `None` where the packet may have arrived.
+/// Takes one ICMP error from the queue, with the peer that it concerns. Returns `None` if the packet may have arrived.
 pub fn take_error(socket: &Socket, is_ipv6: bool) -> io::Result<Option<(SocketAddr, IcmpError)>> {
     if is_ipv6 { read_error_queue::<SockaddrIn6>(socket) } else { read_error_queue::<SockaddrIn>(socket) }
 }
@@ -147,22 +155,24 @@ fn read_error_queue<S: SockaddrLike + Copy + Into<SocketAddr>>(
 ) -> io::Result<Option<(SocketAddr, IcmpError)>> {
     let mut quoted = [0; 64];
     let mut buffers = [IoSliceMut::new(&mut quoted)];
-    // The error, whom it is from, and the time to live.
+    // Room for the error, its sender, and the time to live.
     let mut control = nix::cmsg_space!(libc::sock_extended_err, libc::sockaddr_in6, libc::c_int);
     let message = recvmsg::<S>(socket.as_raw_fd(), &mut buffers, Some(&mut control), MsgFlags::MSG_ERRQUEUE)?;
+
     let icmp = message.cmsgs()?.find_map(|control| match control {
         ControlMessageOwned::Ipv4RecvErr(error, _) | ControlMessageOwned::Ipv6RecvErr(error, _) => {
-            icmp(&error)
+            classify_icmp(&error)
         }
         _ => None,
     });
     Ok(message.address.map(Into::into).zip(icmp))
 }
 
-/// What an ICMP error says; `None` where the packet may have arrived.
-fn icmp(error: &libc::sock_extended_err) -> Option<IcmpError> {
+/// Returns `None` if the packet may have arrived.
+fn classify_icmp(error: &libc::sock_extended_err) -> Option<IcmpError> {
     const DESTINATION_UNREACHABLE: u8 = 3;
     const V6_DESTINATION_UNREACHABLE: u8 = 1;
+
     let errno = i32::try_from(error.ee_errno).ok();
     match (error.ee_origin, error.ee_type, error.ee_code) {
         // RFC 1812 section 5.2.7.1; RFC 4443 section 3.1: prohibited, and failed by a policy.

@@ -29,6 +29,7 @@ pub fn node_data_dir() -> PathBuf {
 pub fn prepare_updater_dir(path: &Path) -> io::Result<()> {
     umask(Mode::S_IWGRP | Mode::S_IWOTH);
     fs::create_dir_all(path)?;
+
     let meta = fs::metadata(path)?;
     if meta.uid() != Uid::effective().as_raw() || meta.mode() & 0o022 != 0 {
         return Err(io::Error::new(
@@ -39,11 +40,13 @@ pub fn prepare_updater_dir(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Opens a regular file in a directory that the node controls. Neither may be a symbolic link, and a FIFO does not block.
+/// Opens a regular file in a directory that the node controls. Neither may be a symbolic link, and opening a FIFO does
+/// not block.
 pub fn open_untrusted(directory: &Path, name: &str) -> io::Result<File> {
     let flags = OFlag::O_RDONLY | OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK | OFlag::O_CLOEXEC;
     let directory = open(directory, flags | OFlag::O_DIRECTORY, Mode::empty())?;
     let file = File::from(openat(&directory, name, flags, Mode::empty())?);
+
     if file.metadata()?.is_file() { Ok(file) } else { Err(io::Error::other("not a regular file")) }
 }
 
@@ -63,12 +66,13 @@ pub fn replace_program(from: &Path, to: &Path) -> io::Result<()> {
     fs::rename(from, to)
 }
 
-/// Notes the version that has passed its trial, where the system's installer cannot ask the program. A package's script can.
+/// Records the version that has passed its trial, for an installer that cannot ask the program. It does nothing here,
+/// because a package's script can.
 pub fn record_version(_major: u64, _minor: u64, _patch: u64) -> io::Result<()> {
     Ok(())
 }
 
-/// Stops the node's service, if it runs, and waits for its process to end.
+/// Stops the node's service if it is running, and waits for its process to exit.
 pub fn stop_node() -> io::Result<()> {
     systemctl(&["stop", NODE_UNIT]).map(drop)
 }
@@ -94,7 +98,7 @@ pub fn start_updater() -> io::Result<()> {
     systemctl(&["enable", "--now", UPDATER_UNIT]).map(drop)
 }
 
-/// Runs the updater's service. A stop ends the process at once, which the updater's journal allows.
+/// Runs the updater's service. A stop kills the process at once, which is safe because of the updater's journal.
 pub fn run_updater_service(body: fn() -> io::Result<()>) -> io::Result<()> {
     body()
 }
@@ -109,6 +113,7 @@ fn systemctl(arguments: &[&str]) -> io::Result<String> {
     let failed = |problem: &str| io::Error::other(format!("systemctl {}: {problem}", arguments.join(" ")));
     let output =
         Command::new("systemctl").args(arguments).output().map_err(|error| failed(&error.to_string()))?;
+
     if !output.status.success() {
         return Err(failed(String::from_utf8_lossy(&output.stderr).trim()));
     }

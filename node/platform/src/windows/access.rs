@@ -1,8 +1,8 @@
-//! Access control lists: what modes 0600 and 0700 are on Linux.
+//! Access control lists: the Windows equivalent of modes 0600 and 0700.
 //!
-//! A private file, directory or pipe is open to the system, administrators and the service, so an administrator can restore a
-//! backup into the service's directory. It is also open to this process's user, unless the process is elevated: that user's
-//! ordinary processes must not get what only an administrator may have.
+//! A private file, directory or pipe is accessible to the system, administrators and the service, so an administrator
+//! can restore a backup into the service's directory. It is also accessible to this process's user, unless the process
+//! is elevated: that user's ordinary processes must not get what only an administrator may have.
 
 use std::ffi::c_void;
 use std::os::windows::io::AsRawHandle as _;
@@ -15,7 +15,7 @@ use windows_sys::Win32::Security::Authorization::{
     SDDL_REVISION_1, SE_FILE_OBJECT, SetNamedSecurityInfoW,
 };
 use windows_sys::Win32::Security::{
-    ACCESS_ALLOWED_ACE, ACE_HEADER, DACL_SECURITY_INFORMATION, GetAce, GetSecurityDescriptorDacl,
+    ACCESS_ALLOWED_ACE, ACE_HEADER, ACL, DACL_SECURITY_INFORMATION, GetAce, GetSecurityDescriptorDacl,
     GetTokenInformation, OWNER_SECURITY_INFORMATION, PROTECTED_DACL_SECURITY_INFORMATION, PSID,
     SECURITY_ATTRIBUTES, TOKEN_INFORMATION_CLASS, TOKEN_QUERY, TokenElevation, TokenUser,
 };
@@ -24,6 +24,7 @@ use windows_sys::Win32::System::Threading::{GetCurrentProcess, OpenProcessToken}
 
 use super::ffi::{self, check, check_code, size_u32, wide};
 
+const EVERYONE_SID: &str = "S-1-1-0";
 const SYSTEM_SID: &str = "S-1-5-18";
 const ADMINISTRATORS_SID: &str = "S-1-5-32-544";
 /// `NT SERVICE\Quire`. It is a hash of the service's name (`sc.exe showsid Quire`), and so the same on every machine.
@@ -31,7 +32,7 @@ const SERVICE_SID: &str = "S-1-5-80-1318325087-1809919844-2135219013-3212628451-
 /// CREATOR OWNER and OWNER RIGHTS, which stand for a file's owner.
 const OWNER_PLACEHOLDERS: [&str; 2] = ["S-1-3-0", "S-1-3-4"];
 
-/// Memory that the system allocated for a result.
+/// Memory that the system allocated for a result. Dropping it frees the memory.
 struct LocalMemory(*mut c_void);
 
 impl Drop for LocalMemory {
@@ -45,37 +46,43 @@ impl Drop for LocalMemory {
 pub(super) struct PrivateAccess(LocalMemory);
 
 impl PrivateAccess {
-    /// Full access for the accounts of a private file.
+    /// Full access for the accounts that may use a private file.
     pub(super) fn new() -> io::Result<PrivateAccess> {
         PrivateAccess::build("FA", !is_elevated())
     }
 
-    /// The service may only read.
+    /// Like [`PrivateAccess::new`], but the service may only read and execute.
     pub(super) fn read_only_for_service() -> io::Result<PrivateAccess> {
         PrivateAccess::build("FRFX", !is_elevated())
     }
 
-    /// Also for the user's ordinary processes, such as the browser.
+    /// Like [`PrivateAccess::new`], but always includes the user's ordinary processes, such as the browser.
     pub(super) fn with_user() -> io::Result<PrivateAccess> {
         PrivateAccess::build("FA", true)
     }
 
     fn build(service_rights: &str, with_user: bool) -> io::Result<PrivateAccess> {
-        let mut list =
+        let mut sddl =
             format!("D:P(A;OICI;FA;;;SY)(A;OICI;FA;;;BA)(A;OICI;{service_rights};;;{SERVICE_SID})");
         if with_user && !is_service() {
-            list.push_str(&format!("(A;OICI;FA;;;{})", current_user()?));
+            sddl.push_str(&format!("(A;OICI;FA;;;{})", current_user()?));
         }
-        let (list, mut descriptor) = (wide(list), LocalMemory(ptr::null_mut()));
-        // SAFETY: the list is a terminated string.
+
+        let sddl = wide(sddl);
+        let mut descriptor = LocalMemory(ptr::null_mut());
+        // SAFETY: `sddl` is a terminated string.
         check(unsafe {
-            let (out, size) = (&raw mut descriptor.0, ptr::null_mut());
-            ConvertStringSecurityDescriptorToSecurityDescriptorW(list.as_ptr(), SDDL_REVISION_1, out, size)
+            ConvertStringSecurityDescriptorToSecurityDescriptorW(
+                sddl.as_ptr(),
+                SDDL_REVISION_1,
+                &raw mut descriptor.0,
+                ptr::null_mut(),
+            )
         })?;
         Ok(PrivateAccess(descriptor))
     }
 
-    /// For a call that creates an object. They are valid as long as `self`.
+    /// The attributes for a call that creates an object. They point into `self`, and must not outlive it.
     pub(super) fn attributes(&self) -> SECURITY_ATTRIBUTES {
         SECURITY_ATTRIBUTES {
             nLength: size_u32::<SECURITY_ATTRIBUTES>(),
@@ -86,18 +93,22 @@ impl PrivateAccess {
 
     /// Replaces the access list of an existing file or directory, and what its contents inherit.
     pub(super) fn apply(&self, path: &Path) -> io::Result<()> {
-        let (path, mut list, mut present, mut defaulted) = (wide(path), ptr::null_mut(), 0, 0);
+        let path = wide(path);
         let what = DACL_SECURITY_INFORMATION | PROTECTED_DACL_SECURITY_INFORMATION;
+        let mut list = ptr::null_mut();
+        let mut present = 0;
+        let mut defaulted = 0;
+
         // SAFETY: the list points into the descriptor, which outlives both calls.
         unsafe {
             check(GetSecurityDescriptorDacl(self.0.0, &raw mut present, &raw mut list, &raw mut defaulted))?;
-            let none = ptr::null_mut();
+            let unchanged = ptr::null_mut();
             check_code(SetNamedSecurityInfoW(
                 path.as_ptr(),
                 SE_FILE_OBJECT,
                 what,
-                none,
-                none,
+                unchanged,
+                unchanged,
                 list,
                 ptr::null(),
             ))
@@ -108,49 +119,71 @@ impl PrivateAccess {
 /// Who owns a file or directory, and who has access, as SIDs.
 pub(super) struct FileAccess {
     pub(super) owner: String,
-    /// The accounts with access that a private file would not have.
+    /// The accounts that have access, but would not have it to a private file.
     pub(super) others: Vec<String>,
 }
 
 impl FileAccess {
     pub(super) fn of(path: &Path) -> io::Result<FileAccess> {
-        let (path, mut descriptor) = (wide(path), LocalMemory(ptr::null_mut()));
-        let (mut owner, mut list) = (ptr::null_mut(), ptr::null_mut());
+        let path = wide(path);
         let what = OWNER_SECURITY_INFORMATION | DACL_SECURITY_INFORMATION;
-        let mut allowed = Vec::new();
-        // SAFETY: the owner, the list and its entries point into the descriptor, which is freed last.
-        let owner = unsafe {
-            let (group, audit, out) = (ptr::null_mut(), ptr::null_mut(), &raw mut descriptor.0);
-            check_code(GetNamedSecurityInfoW(
+        let mut descriptor = LocalMemory(ptr::null_mut());
+        let mut owner_sid: PSID = ptr::null_mut();
+        let mut list: *mut ACL = ptr::null_mut();
+
+        // SAFETY: `path` is a terminated string, and the other pointers are null or point to locals.
+        check_code(unsafe {
+            let no_group = ptr::null_mut();
+            let no_audit_list = ptr::null_mut();
+            GetNamedSecurityInfoW(
                 path.as_ptr(),
                 SE_FILE_OBJECT,
                 what,
-                &raw mut owner,
-                group,
+                &raw mut owner_sid,
+                no_group,
                 &raw mut list,
-                audit,
-                out,
-            ))?;
-            // Without a list, as on FAT, everyone has access.
-            allowed.extend(list.is_null().then(|| "S-1-1-0".to_owned()));
-            for index in 0..list.as_ref().map_or(0, |list| list.AceCount) {
-                let mut entry = ptr::null_mut();
-                check(GetAce(list, index.into(), &raw mut entry))?;
-                if u32::from((*entry.cast::<ACE_HEADER>()).AceType) == ACCESS_ALLOWED_ACE_TYPE {
-                    allowed.push(sid_text((&raw mut (*entry.cast::<ACCESS_ALLOWED_ACE>()).SidStart).cast())?);
-                }
-            }
-            if owner.is_null() { String::new() } else { sid_text(owner)? }
-        };
-        allowed
-            .retain(|sid| !is_trusted(sid) && *sid != owner && !OWNER_PLACEHOLDERS.contains(&sid.as_str()));
-        allowed.sort();
-        allowed.dedup();
-        Ok(FileAccess { owner, others: allowed })
+                no_audit_list,
+                &raw mut descriptor.0,
+            )
+        })?;
+
+        // SAFETY: the list is null or points into `descriptor`, which lives until this function returns.
+        let mut others = unsafe { allowed_sids(list) }?;
+        // SAFETY: the owner points into `descriptor`, too.
+        let owner = if owner_sid.is_null() { String::new() } else { unsafe { sid_text(owner_sid)? } };
+
+        others.retain(|sid| !is_trusted(sid) && *sid != owner && !OWNER_PLACEHOLDERS.contains(&sid.as_str()));
+        others.sort();
+        others.dedup();
+        Ok(FileAccess { owner, others })
     }
 }
 
-/// Whether this is an account to which a private file may be open.
+/// The SIDs to which an access list grants anything.
+///
+/// # Safety
+/// `list` is null, or points to an access list that stays valid during the call.
+unsafe fn allowed_sids(list: *mut ACL) -> io::Result<Vec<String>> {
+    // Without a list, as on FAT, everyone has access.
+    if list.is_null() {
+        return Ok(vec![EVERYONE_SID.to_owned()]);
+    }
+
+    let mut allowed = Vec::new();
+    // SAFETY: the caller guarantees the list, and each entry points into it.
+    unsafe {
+        for index in 0..(*list).AceCount {
+            let mut entry = ptr::null_mut();
+            check(GetAce(list, index.into(), &raw mut entry))?;
+            if u32::from((*entry.cast::<ACE_HEADER>()).AceType) == ACCESS_ALLOWED_ACE_TYPE {
+                allowed.push(sid_text((&raw mut (*entry.cast::<ACCESS_ALLOWED_ACE>()).SidStart).cast())?);
+            }
+        }
+    }
+    Ok(allowed)
+}
+
+/// Whether this account may have access to a private file.
 pub(super) fn is_trusted(sid: &str) -> bool {
     [SYSTEM_SID, ADMINISTRATORS_SID, SERVICE_SID].contains(&sid)
         || current_user().is_ok_and(|user| user == sid)
@@ -160,7 +193,7 @@ pub(super) fn is_trusted(sid: &str) -> bool {
 /// `sid` points to a SID.
 unsafe fn sid_text(sid: PSID) -> io::Result<String> {
     let mut text = LocalMemory(ptr::null_mut());
-    // SAFETY: the call leaves a terminated string.
+    // SAFETY: on success, the call stores a terminated string in `text`.
     unsafe {
         check(ConvertSidToStringSidW(sid, (&raw mut text.0).cast()))?;
         Ok(ffi::text(text.0.cast()))
@@ -169,8 +202,10 @@ unsafe fn sid_text(sid: PSID) -> io::Result<String> {
 
 /// Reads a part of this process's token into `buffer`.
 fn read_token<T>(class: TOKEN_INFORMATION_CLASS, buffer: &mut T) -> io::Result<()> {
-    let (mut token, mut written) = (ptr::null_mut(), 0);
-    // SAFETY: the buffer has the size that is given, and the callers' types are plain numbers and pointers.
+    let mut token = ptr::null_mut();
+    let mut written = 0;
+
+    // SAFETY: the size passed is the buffer's, and the callers' types are plain numbers and pointers.
     unsafe {
         check(OpenProcessToken(GetCurrentProcess(), TOKEN_QUERY, &raw mut token))?;
         let token = ffi::own(token)?;
@@ -184,7 +219,8 @@ fn current_user() -> io::Result<String> {
     // `TOKEN_USER` begins with a pointer to the SID, which follows it and has at most 68 bytes.
     let mut buffer: [PSID; 16] = [ptr::null_mut(); 16];
     read_token(TokenUser, &mut buffer)?;
-    // SAFETY: the buffer has not moved.
+
+    // SAFETY: the pointer points into the buffer, which has not moved.
     unsafe { sid_text(buffer[0]) }
 }
 

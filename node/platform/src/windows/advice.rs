@@ -14,9 +14,9 @@ pub const TIME_SERVICE: &str = "the Windows Time service, `w32tm /resync`";
 pub const NAME_SERVERS: &str = "`ipconfig /all`";
 /// Follows "run this".
 pub const AS_ADMINISTRATOR: &str = "in a PowerShell that was started with \"Run as administrator\"";
-/// Follows "run this", where the node's own user will do.
+/// Follows "run this", if the node's own user is enough.
 pub const AS_NODE_USER: &str = AS_ADMINISTRATOR;
-/// The fix where the doctor may not read the data directory.
+/// The fix if the doctor may not read the data directory.
 pub const DENIED_FIX: &str = "run this in a PowerShell that was started with \"Run as administrator\"";
 /// Precedes a command that needs an administrator.
 pub const SUDO: &str = "";
@@ -24,10 +24,10 @@ pub const SUDO: &str = "";
 pub const SHOW_SETUP_LINK: &str = "quire login-link";
 /// The service's data directory.
 pub const SERVICE_DATA_DIR: &str = r"$env:ProgramData\Quire\data";
-/// The error of a page that needs a browser, where there is none.
+/// The error for a page that needs a browser, if none is available.
 pub const NO_BROWSER: &str =
     "neither Edge nor Chrome is installed, or this process is an administrator's, and starts no browser";
-/// The fix where the node cannot list its links.
+/// The fix if the node cannot list its links.
 pub const ALLOW_LISTING_LINKS: &str = "start the Network Store Interface service: `sc.exe start nsi`";
 
 /// How to allow socket buffers of `bytes`.

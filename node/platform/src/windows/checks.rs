@@ -25,24 +25,31 @@ pub fn data_directory(dir: &Path) -> io::Result<Diagnosis> {
 
 /// Checks that other users cannot read a file.
 pub fn secret_file(path: &Path) -> io::Result<Option<Diagnosis>> {
-    let (shown, others) = (path.display(), FileAccess::of(path)?.others.join(", "));
-    Ok((!others.is_empty()).then(|| {
-        let fix = format!("`icacls \"{shown}\" /reset`; an account that read it can act as this node");
-        Diagnosis::Problem(format!("{shown} is open to other accounts: {others}"), fix)
-    }))
+    let others = FileAccess::of(path)?.others.join(", ");
+    if others.is_empty() {
+        return Ok(None);
+    }
+
+    let shown = path.display();
+    let fix = format!("`icacls \"{shown}\" /reset`; an account that read it can act as this node");
+    Ok(Some(Diagnosis::Problem(format!("{shown} is open to other accounts: {others}"), fix)))
 }
 
 /// Checks the file system that holds the data directory.
 #[must_use]
 pub fn file_system(dir: &Path) -> Diagnosis {
-    let (dir, mut root, mut name, mut flags) = (wide(dir), [0_u16; 512], [0_u16; 64], 0);
-    // SAFETY: the buffers have the lengths that are given, and the first call terminates the root.
+    let dir = wide(dir);
+    let mut root = [0_u16; 512];
+    let mut name = [0_u16; 64];
+    let mut flags = 0;
+    // SAFETY: the lengths passed are those of the buffers, and the first call terminates the root.
     let drive = unsafe {
         check(GetVolumePathNameW(dir.as_ptr(), root.as_mut_ptr(), 512)).and_then(|()| {
-            let (label, unused) = (ptr::null_mut(), ptr::null_mut());
+            let no_label = ptr::null_mut();
+            let unused = ptr::null_mut();
             check(GetVolumeInformationW(
                 root.as_ptr(),
-                label,
+                no_label,
                 0,
                 unused,
                 unused,
@@ -53,6 +60,7 @@ pub fn file_system(dir: &Path) -> Diagnosis {
             Ok(GetDriveTypeW(root.as_ptr()))
         })
     };
+
     let what = format!("{} on {}", text_in(&name), text_in(&root));
     let problem = |why: &str| {
         Diagnosis::Problem(
@@ -60,6 +68,7 @@ pub fn file_system(dir: &Path) -> Diagnosis {
             "put the data directory on a local disk (NTFS, ReFS)".to_owned(),
         )
     };
+
     match drive {
         Err(error) => Diagnosis::Note(format!("not known: {error}"), String::new()),
         Ok(_) if flags & FILE_READ_ONLY_VOLUME != 0 => problem("is read-only"),
@@ -109,7 +118,7 @@ pub fn print_system(_cups_socket: &Path) -> Diagnosis {
     }
 }
 
-/// The finding where no browser is installed.
+/// The diagnosis if no browser is available.
 #[must_use]
 pub fn missing_browser() -> Diagnosis {
     let fix = "install Edge or Chrome for all users, where profiles want pages that need JavaScript";

@@ -26,7 +26,7 @@ pub(super) fn text_in(buffer: &[u16]) -> String {
 /// # Safety
 /// `start` is null, or points to UTF-16 with a terminating zero.
 pub(super) unsafe fn text(start: *const u16) -> String {
-    // SAFETY: by the caller's promise.
+    // SAFETY: the caller guarantees the string.
     String::from_utf16_lossy(unsafe { units(start) })
 }
 
@@ -36,7 +36,8 @@ unsafe fn units<'a>(start: *const u16) -> &'a [u16] {
     if start.is_null() {
         return &[];
     }
-    // SAFETY: nothing behind the terminating zero is read.
+
+    // SAFETY: nothing after the terminating zero is read.
     unsafe { std::slice::from_raw_parts(start, (0..).take_while(|at| *start.add(*at) != 0).count()) }
 }
 
@@ -55,17 +56,21 @@ pub(super) fn check_code(code: u32) -> io::Result<()> {
     if code == 0 { Ok(()) } else { Err(io::Error::from_raw_os_error(code.cast_signed())) }
 }
 
+/// Whether `error` is the Windows error `code`.
 pub(super) fn is(error: &io::Error, code: u32) -> bool {
     error.raw_os_error() == Some(code.cast_signed())
 }
 
+/// Takes ownership of a handle, or returns the last error if the handle is invalid.
+///
 /// # Safety
 /// `handle` is the result of a call that opens a handle, which `CloseHandle` closes.
 pub(super) unsafe fn own(handle: HANDLE) -> io::Result<OwnedHandle> {
     if handle.is_null() || handle == INVALID_HANDLE_VALUE {
         return Err(io::Error::last_os_error());
     }
-    // SAFETY: by the caller's promise.
+
+    // SAFETY: the caller guarantees that the handle was just opened.
     Ok(unsafe { OwnedHandle::from_raw_handle(handle) })
 }
 
@@ -73,7 +78,7 @@ pub(super) unsafe fn own(handle: HANDLE) -> io::Result<OwnedHandle> {
 /// `process` is an open handle of a process.
 pub(super) unsafe fn process_memory(process: HANDLE) -> Option<PROCESS_MEMORY_COUNTERS> {
     let mut counters = PROCESS_MEMORY_COUNTERS::default();
-    // SAFETY: the counters have the size that is given.
+    // SAFETY: the size passed is that of `counters`.
     let read =
         unsafe { K32GetProcessMemoryInfo(process, &raw mut counters, size_u32::<PROCESS_MEMORY_COUNTERS>()) };
     check(read).ok().map(|()| counters)
@@ -82,7 +87,7 @@ pub(super) unsafe fn process_memory(process: HANDLE) -> Option<PROCESS_MEMORY_CO
 /// A folder such as ProgramData. Unlike the environment, this cannot be changed by the user who starts the process.
 pub(super) fn known_folder(id: &GUID) -> io::Result<PathBuf> {
     let mut start = ptr::null_mut();
-    // SAFETY: the call leaves null or a string in `start`, which is freed after it was copied.
+    // SAFETY: the call stores null or a string in `start`, which is freed after it has been copied.
     unsafe {
         let result = SHGetKnownFolderPath(id, 0, ptr::null_mut(), &raw mut start);
         let path = OsString::from_wide(units(start));
@@ -93,18 +98,21 @@ pub(super) fn known_folder(id: &GUID) -> io::Result<PathBuf> {
 
 /// A string value below `HKEY_LOCAL_MACHINE`, with its environment variables expanded.
 pub(super) fn registry_text(key: &str, value: &str) -> Option<String> {
-    let (key, value, mut buffer) = (wide(key), wide(value), [0_u16; 1024]);
+    let key = wide(key);
+    let value = wide(value);
+    let mut buffer = [0_u16; 1024];
     let mut bytes = size_u32::<[u16; 1024]>();
+
     // SAFETY: the buffer has `bytes` bytes.
     let code = unsafe {
-        let (kind, data) = (ptr::null_mut(), buffer.as_mut_ptr().cast());
+        let no_type = ptr::null_mut();
         RegGetValueW(
             HKEY_LOCAL_MACHINE,
             key.as_ptr(),
             value.as_ptr(),
             RRF_RT_REG_SZ,
-            kind,
-            data,
+            no_type,
+            buffer.as_mut_ptr().cast(),
             &raw mut bytes,
         )
     };

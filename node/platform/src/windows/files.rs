@@ -29,7 +29,7 @@ fn retry_while_shared<T>(mut attempt: impl FnMut() -> io::Result<T>) -> io::Resu
             {
                 std::thread::sleep(SHARING_RETRY_DELAY);
             }
-            done => return done,
+            result => return result,
         }
     }
     attempt()
@@ -37,24 +37,26 @@ fn retry_while_shared<T>(mut attempt: impl FnMut() -> io::Result<T>) -> io::Resu
 
 pub(super) fn open(path: &Path, disposition: u32, access: &PrivateAccess) -> io::Result<File> {
     let path = wide(path);
-    let (attributes, share) = (access.attributes(), FILE_SHARE_READ | FILE_SHARE_WRITE | FILE_SHARE_DELETE);
+    let attributes = access.attributes();
+    let share = FILE_SHARE_READ | FILE_SHARE_WRITE | FILE_SHARE_DELETE;
+
     // SAFETY: the path and the attributes outlive the call.
     let file = retry_while_shared(|| unsafe {
-        let (flags, template) = (FILE_ATTRIBUTE_NORMAL, ptr::null_mut());
+        let no_template = ptr::null_mut();
         ffi::own(CreateFileW(
             path.as_ptr(),
             GENERIC_WRITE,
             share,
             &raw const attributes,
             disposition,
-            flags,
-            template,
+            FILE_ATTRIBUTE_NORMAL,
+            no_template,
         ))
     });
     file.map(File::from)
 }
 
-/// Opens a file for writing and empties it. A new one is closed to other users.
+/// Opens a file for writing and truncates it. A new file is not accessible to other users.
 pub fn create_private(path: &Path) -> io::Result<File> {
     open(path, CREATE_ALWAYS, &PrivateAccess::new()?)
 }
@@ -74,36 +76,41 @@ pub fn open_private(path: &Path) -> io::Result<File> {
     open(path, OPEN_ALWAYS, &PrivateAccess::new()?)
 }
 
-/// Creates a directory that is closed to other users. Fails if it exists.
+/// Creates a directory that other users cannot access. Fails if it exists.
 pub fn create_private_dir(path: &Path) -> io::Result<()> {
     create_dir_with(path, &PrivateAccess::new()?)
 }
 
 pub(super) fn create_dir_with(path: &Path, access: &PrivateAccess) -> io::Result<()> {
-    let (path, attributes) = (wide(path), access.attributes());
+    let path = wide(path);
+    let attributes = access.attributes();
     // SAFETY: the path and the attributes outlive the call.
     check(unsafe { CreateDirectoryW(path.as_ptr(), &raw const attributes) })
 }
 
-/// Like [`create_private_dir`], with its parents, unless it exists.
+/// Like [`create_private_dir`], but also creates the parents, and accepts an existing directory.
 pub fn create_private_dir_all(path: &Path) -> io::Result<()> {
     if path.is_dir() {
         return Ok(());
     }
-    path.parent().map_or(Ok(()), fs::create_dir_all)?;
+
+    if let Some(parent) = path.parent() {
+        fs::create_dir_all(parent)?;
+    }
     create_private_dir(path)
 }
 
-/// Closes an existing directory to other users. False if there was nothing to do.
+/// Removes other users' access to an existing directory. Returns false if nothing was changed.
 pub fn restrict_dir(path: &Path) -> io::Result<bool> {
     // The root of a drive is shared on purpose.
     if path.parent().is_none() || FileAccess::of(path)?.others.is_empty() {
         return Ok(false);
     }
+
     PrivateAccess::new()?.apply(path).map(|()| true)
 }
 
-/// Makes the names in a directory durable. Only NTFS and ReFS can do that, so a failure is no error.
+/// Makes the names in a directory durable. Only NTFS and ReFS can do that, so a failure is ignored.
 pub fn sync_dir(path: &Path) -> io::Result<()> {
     let directory = OpenOptions::new().write(true).custom_flags(FILE_FLAG_BACKUP_SEMANTICS).open(path);
     drop(directory.and_then(|directory| directory.sync_all()));
@@ -117,25 +124,30 @@ pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
 
 /// Renames a file, unless `to` exists.
 pub fn rename_no_replace(from: &Path, to: &Path) -> io::Result<()> {
-    let (from, to) = (wide(from), wide(to));
+    let from = wide(from);
+    let to = wide(to);
     // SAFETY: both are terminated strings.
     retry_while_shared(|| check(unsafe { MoveFileExW(from.as_ptr(), to.as_ptr(), MOVEFILE_WRITE_THROUGH) }))
 }
 
 /// The space of the file system that holds a directory.
 pub fn disk_stats(path: &Path) -> io::Result<DiskStats> {
-    let (path, mut free, mut size) = (wide(path), 0, 0);
+    let path = wide(path);
+    let mut free = 0;
+    let mut size = 0;
+
     // SAFETY: the path is a terminated string.
     check(unsafe { GetDiskFreeSpaceExW(path.as_ptr(), &raw mut free, &raw mut size, ptr::null_mut()) })?;
     Ok(DiskStats { size, free, writable: free, free_inodes: None })
 }
 
-/// Gives an empty file its blocks without writing them.
+/// Allocates blocks for an empty file without writing them.
 pub fn allocate(file: &File, bytes: u64) -> io::Result<()> {
     file.set_len(bytes)
 }
 
-/// Whether a process has the file open for writing, as the holder of its lock does. `None` if the system does not say.
+/// Whether a process has the file open for writing, as the holder of its lock does. `None` if that cannot be
+/// determined.
 #[must_use]
 pub fn is_locked(path: &Path) -> Option<bool> {
     match OpenOptions::new().read(true).share_mode(FILE_SHARE_READ | FILE_SHARE_DELETE).open(path) {
@@ -145,8 +157,8 @@ pub fn is_locked(path: &Path) -> Option<bool> {
     }
 }
 
-/// Whether an error text of RocksDB means a problem of the machine, not damaged files. Windows words its part of the text
-/// in the machine's language, so only RocksDB's part is looked at.
+/// Whether an error text of RocksDB means a problem of the machine, not damaged files. Windows localises its part of
+/// the text, so only RocksDB's part is checked.
 #[must_use]
 pub fn is_environment_error(text: &str) -> bool {
     text.contains("IO error") && !text.contains("No such file")

@@ -11,7 +11,8 @@ use super::ffi;
 use crate::ServicePorts;
 
 const CLUSTER_RULE: &str = "Quire node";
-/// The firewall by itself admits a UDP response only from the address that was asked, and a printer may answer from another.
+/// By default, the firewall admits a UDP response only from the address that was queried, but a printer may answer
+/// from another.
 const SNMP_RULE: &str = "Quire SNMP responses";
 const CONSOLE_RULE: &str = "Quire console";
 
@@ -24,13 +25,16 @@ pub(super) fn set_rules(ports: ServicePorts) -> Vec<String> {
         Some(port) => rules.push((CONSOLE_RULE, tcp(port))),
         None => delete_rule(CONSOLE_RULE),
     }
-    let failure = |(name, traffic): (&str, String)| {
-        let error = set_rule(name, &traffic).err()?;
-        Some(format!(
-            "The firewall rule \"{name}\" was not added ({error}). Allow inbound {traffic} for quire.exe."
-        ))
-    };
-    rules.into_iter().filter_map(failure).collect()
+
+    let mut failures = Vec::new();
+    for (name, traffic) in rules {
+        if let Err(error) = set_rule(name, &traffic) {
+            failures.push(format!(
+                "The firewall rule \"{name}\" was not added ({error}). Allow inbound {traffic} for quire.exe."
+            ));
+        }
+    }
+    failures
 }
 
 pub(super) fn delete_rules() {
@@ -54,6 +58,7 @@ fn netsh(verb: &str, name: &str, options: &str) -> io::Result<()> {
         .raw_arg(format!("advfirewall firewall {verb} rule name=\"{name}\" {options}"))
         .creation_flags(CREATE_NO_WINDOW)
         .output()?;
+
     match output.status.success() {
         true => Ok(()),
         false => Err(io::Error::other(String::from_utf8_lossy(&output.stdout).trim().to_owned())),

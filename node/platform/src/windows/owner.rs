@@ -3,7 +3,7 @@
 use std::io;
 use std::path::Path;
 
-/// Does nothing: an administrator cannot take the identity of a service.
+/// Does nothing, because an administrator cannot take on the identity of a service.
 pub fn become_owner(_dir: &Path, _lock_file: &str, _is_server: bool) -> io::Result<()> {
     Ok(())
 }

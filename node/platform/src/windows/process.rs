@@ -1,4 +1,4 @@
-//! This process: its heap, its signals, and who runs it.
+//! This process: its heap, its signals, and the user who runs it.
 
 use std::io;
 use std::path::PathBuf;
@@ -12,7 +12,7 @@ use windows_sys::Win32::Media::timeBeginPeriod;
 use super::service::WindowsService;
 use crate::{ServiceManager, StopSignal};
 
-/// The node's heap.
+/// The node's allocator.
 pub use std::alloc::System as Heap;
 
 /// Whether the service manager has asked this process to stop.
@@ -33,13 +33,11 @@ pub struct StopSignals {
 }
 
 impl StopSignals {
-    /// Starts to listen.
     pub fn listen() -> io::Result<StopSignals> {
         let service = SERVICE_STOP.subscribe();
         Ok(StopSignals { interrupt: ctrl_c()?, stop: ctrl_break()?, close: ctrl_close()?, service })
     }
 
-    /// Waits for the next signal.
     pub async fn recv(&mut self) -> StopSignal {
         tokio::select! {
             _ = self.interrupt.recv() => StopSignal::Interrupt,
@@ -50,7 +48,7 @@ impl StopSignals {
     }
 }
 
-/// Runs another program in this process. Returns only if that fails; `Ok` means that the system cannot do it.
+/// Windows cannot replace a process with another program, which `Ok` reports.
 pub fn replace(_command: &mut Command) -> io::Result<()> {
     Ok(())
 }
@@ -65,7 +63,11 @@ pub fn user_name() -> Option<String> {
 /// therefore never reaches the machine's service by accident.
 #[must_use]
 pub fn service_data_dir() -> Option<PathBuf> {
-    WindowsService::is_this_program().then(|| WindowsService.paths().ok()).flatten().map(|paths| paths.data)
+    if !WindowsService::is_this_program() {
+        return None;
+    }
+
+    WindowsService.paths().ok().map(|paths| paths.data)
 }
 
 /// The service control manager.

@@ -29,16 +29,16 @@ struct Table<Row> {
     first: [Row; 0],
 }
 
-/// Copies the tables of both address families. That of IPv6 may be missing.
+/// Copies the rows of both address families' tables. The IPv6 table may be missing.
 ///
 /// # Safety
 /// `T` is a table of `Row`s, and `get` allocates one.
-unsafe fn rows<T, Row: Copy>(
+unsafe fn table_rows<T, Row: Copy>(
     get: unsafe extern "system" fn(ADDRESS_FAMILY, *mut *mut T) -> u32,
 ) -> io::Result<Vec<Row>> {
     let copy = |family| -> io::Result<Vec<Row>> {
         let mut table = ptr::null_mut();
-        // SAFETY: a table has as many rows as it says, and is freed after they were copied.
+        // SAFETY: a table has `count` rows, and is freed after they have been copied.
         unsafe {
             check_code(get(family, &raw mut table))?;
             let table = table.cast::<Table<Row>>();
@@ -49,6 +49,7 @@ unsafe fn rows<T, Row: Copy>(
             Ok(rows)
         }
     };
+
     match (copy(AF_INET), copy(AF_INET6)) {
         (Err(error), Err(_)) => Err(error),
         (v4, v6) => Ok(v4.into_iter().chain(v6).flatten().collect()),
@@ -56,7 +57,7 @@ unsafe fn rows<T, Row: Copy>(
 }
 
 fn ip(address: SOCKADDR_INET) -> Option<IpAddr> {
-    // SAFETY: the family says which member of the union is set, and all are plain numbers.
+    // SAFETY: the family determines which member of the union is set, and all members are plain numbers.
     unsafe {
         match address.si_family {
             AF_INET => Some(Ipv4Addr::from(address.Ipv4.sin_addr.S_un.S_addr.to_ne_bytes()).into()),
@@ -73,16 +74,18 @@ fn adapter(id: NET_LUID_LH) -> Option<MIB_IF_ROW2> {
 }
 
 fn interface(adapter: &MIB_IF_ROW2) -> HostInterface {
-    let (name, description) = (text_in(&adapter.Alias), text_in(&adapter.Description));
+    let name = text_in(&adapter.Alias);
+    let description = text_in(&adapter.Description);
     let host_internal = HOST_INTERNAL.iter().any(|part| name.contains(part) || description.contains(part));
     HostInterface { name, index: adapter.InterfaceIndex, host_internal }
 }
 
-/// The addresses of all interfaces; none if the system does not tell.
+/// The addresses of all interfaces; empty if they cannot be listed.
 #[must_use]
 pub fn addresses() -> Vec<HostAddress> {
-    // SAFETY: the table has these rows.
-    let rows = unsafe { rows::<_, MIB_UNICASTIPADDRESS_ROW>(GetUnicastIpAddressTable) };
+    // SAFETY: this function's table has rows of this type.
+    let rows = unsafe { table_rows::<_, MIB_UNICASTIPADDRESS_ROW>(GetUnicastIpAddressTable) };
+
     let address = |row: MIB_UNICASTIPADDRESS_ROW| {
         let adapter = adapter(row.InterfaceLuid)?;
         Some(HostAddress {
@@ -99,8 +102,9 @@ pub fn addresses() -> Vec<HostAddress> {
 /// The routes that lead through a gateway.
 #[must_use]
 pub fn gateway_routes() -> Vec<GatewayRoute> {
-    // SAFETY: the table has these rows.
-    let rows = unsafe { rows::<_, MIB_IPFORWARD_ROW2>(GetIpForwardTable2) };
+    // SAFETY: this function's table has rows of this type.
+    let rows = unsafe { table_rows::<_, MIB_IPFORWARD_ROW2>(GetIpForwardTable2) };
+
     let route = |row: MIB_IPFORWARD_ROW2| {
         let next = ip(row.NextHop).filter(|next| !next.is_unspecified())?;
         let to = IpNet::new(ip(row.DestinationPrefix.Prefix)?, row.DestinationPrefix.PrefixLength).ok()?;
@@ -112,12 +116,17 @@ pub fn gateway_routes() -> Vec<GatewayRoute> {
 
 /// The addresses that answered ARP or ND.
 pub fn neighbours() -> io::Result<BTreeMap<IpAddr, Mac>> {
-    // SAFETY: the table has these rows.
-    let rows = unsafe { rows::<_, MIB_IPNET_ROW2>(GetIpNetTable2) }?;
-    let pair = |row: MIB_IPNET_ROW2| {
+    // SAFETY: this function's table has rows of this type.
+    let rows = unsafe { table_rows::<_, MIB_IPNET_ROW2>(GetIpNetTable2) }?;
+
+    let neighbour = |row: MIB_IPNET_ROW2| {
+        if row.State < NlnsProbe {
+            return None;
+        }
+
         // Broadcast and multicast addresses have permanent entries, whose group bit `Mac` refuses.
         let mac = Mac::new(row.PhysicalAddress.get(..row.PhysicalAddressLength as usize)?)?;
-        Some((ip(row.Address)?, mac)).filter(|_| row.State >= NlnsProbe)
+        Some((ip(row.Address)?, mac))
     };
-    Ok(rows.into_iter().filter_map(pair).collect())
+    Ok(rows.into_iter().filter_map(neighbour).collect())
 }

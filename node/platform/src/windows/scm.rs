@@ -25,9 +25,11 @@ pub(super) const NODE_SERVICE: &str = "Quire";
 pub(super) const NODE_SERVICE_KEY: &str = r"SYSTEM\CurrentControlSet\Services\Quire";
 pub(super) const UPDATER_SERVICE: &str = "QuireUpdater";
 
-/// Seconds before the restarts within an hour. The last is repeated, and keeps a lasting fault from filling the event log.
+/// The delays in seconds before successive restarts within an hour. The last one is repeated, and keeps a lasting
+/// fault from filling the event log.
 const RESTART_DELAYS: [u64; 3] = [5, 5, 60];
-/// Windows removes all others from the process, among them SeImpersonatePrivilege, with which a service can become SYSTEM.
+/// The only privilege of the services. Windows removes all others from the process, among them SeImpersonatePrivilege,
+/// with which a service can become SYSTEM.
 const PRIVILEGES: &str = "SeChangeNotifyPrivilege\0";
 
 pub(super) fn io_error(error: windows_service::Error) -> io::Error {
@@ -37,6 +39,7 @@ pub(super) fn io_error(error: windows_service::Error) -> io::Error {
     }
 }
 
+/// Treats the Windows error `code` as success.
 fn ignore(code: u32, result: io::Result<()>) -> io::Result<()> {
     result.or_else(|error| if ffi::is(&error, code) { Ok(()) } else { Err(error) })
 }
@@ -49,20 +52,19 @@ pub(super) fn open(name: &str, access: ServiceAccess) -> io::Result<Service> {
     connect(ServiceManagerAccess::empty())?.open_service(name, access).map_err(io_error)
 }
 
-/// Starts a service, unless it runs.
+/// Starts a service, unless it is running.
 pub(super) fn start(name: &str) -> io::Result<()> {
-    ignore(
-        ERROR_SERVICE_ALREADY_RUNNING,
-        open(name, ServiceAccess::START)?.start::<&str>(&[]).map_err(io_error),
-    )
+    let started = open(name, ServiceAccess::START)?.start::<&str>(&[]).map_err(io_error);
+    ignore(ERROR_SERVICE_ALREADY_RUNNING, started)
 }
 
-/// Registers the updater beside this program as a service of SYSTEM, unless that service exists. Windows Installer could not
-/// add it in an upgrade without resetting the account and start type of the node's service.
+/// Registers the updater next to this program as a service that runs as SYSTEM, unless that service exists. Windows
+/// Installer could not add it in an upgrade without resetting the account and start type of the node's service.
 pub(super) fn register_updater() -> io::Result<()> {
     if open(UPDATER_SERVICE, ServiceAccess::QUERY_STATUS).is_ok() {
         return Ok(());
     }
+
     let updater = ServiceInfo {
         name: UPDATER_SERVICE.into(),
         display_name: "Quire updater".into(),
@@ -75,6 +77,7 @@ pub(super) fn register_updater() -> io::Result<()> {
         account_name: None,
         account_password: None,
     };
+
     connect(ServiceManagerAccess::CREATE_SERVICE)?
         .create_service(&updater, ServiceAccess::CHANGE_CONFIG)
         .and_then(|service| {
@@ -93,6 +96,13 @@ pub(super) fn unregister_updater() -> io::Result<()> {
 pub(super) fn configure(name: &str) -> io::Result<()> {
     let service =
         open(name, ServiceAccess::QUERY_CONFIG | ServiceAccess::CHANGE_CONFIG | ServiceAccess::START)?;
+
+    limit_privileges(&service)?;
+    service.set_preshutdown_timeout(STOP_TIMEOUT).map_err(io_error)?;
+    set_default_recovery(&service)
+}
+
+fn limit_privileges(service: &Service) -> io::Result<()> {
     let mut names = wide(PRIVILEGES);
     let privileges = SERVICE_REQUIRED_PRIVILEGES_INFOW { pmszRequiredPrivileges: names.as_mut_ptr() };
     // SAFETY: the handle is open, and the list ends with two zeros and outlives the call.
@@ -100,12 +110,17 @@ pub(super) fn configure(name: &str) -> io::Result<()> {
         let privileges = (&raw const privileges).cast();
         ChangeServiceConfig2W(service.raw_handle(), SERVICE_CONFIG_REQUIRED_PRIVILEGES_INFO, privileges)
     });
+
     // Wine lacks some settings.
-    ignore(ERROR_INVALID_LEVEL, limited)?;
-    service.set_preshutdown_timeout(STOP_TIMEOUT).map_err(io_error)?;
+    ignore(ERROR_INVALID_LEVEL, limited)
+}
+
+/// Makes Windows restart the service after a failure, unless it already has recovery actions.
+fn set_default_recovery(service: &Service) -> io::Result<()> {
     if service.get_failure_actions().is_ok_and(|set| set.actions.is_some_and(|actions| !actions.is_empty())) {
         return Ok(());
     }
+
     let restart = |seconds| ServiceAction {
         action_type: ServiceActionType::Restart,
         delay: Duration::from_secs(seconds),
@@ -116,6 +131,7 @@ pub(super) fn configure(name: &str) -> io::Result<()> {
         command: None,
         actions: Some(RESTART_DELAYS.map(restart).into()),
     };
+
     service.update_failure_actions(actions).map_err(io_error)?;
     ignore(ERROR_INVALID_LEVEL, service.set_failure_actions_on_non_crash_failures(true).map_err(io_error))
 }
@@ -137,6 +153,7 @@ pub(super) fn report(handle: ServiceStatusHandle, state: OwnServiceState) -> io:
         wait_hint: Duration::ZERO,
         process_id: None,
     };
+
     let status = match state {
         OwnServiceState::Running(controls_accepted) => {
             ServiceStatus { current_state: ServiceState::Running, controls_accepted, ..stopped }

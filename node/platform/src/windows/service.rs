@@ -33,12 +33,12 @@ use crate::{ServiceManager, ServicePaths, ServicePorts};
 
 /// The name of the event source, and of the directory in ProgramData.
 const NAME: &str = "Quire";
-/// The installer registers a message file in which this event's text is its one string.
+/// The installer registers a message file in which this event's text is just its one string argument.
 const TEXT_EVENT_ID: u32 = 1;
-/// One file a day.
+/// The log has one file per day.
 const KEPT_LOG_FILES: usize = 14;
 
-/// The node, on its way to the thread that the system starts for the service.
+/// Passes the node to the thread that the system starts for the service.
 static NODE: OnceLock<NodeMain> = OnceLock::new();
 
 pub(super) struct WindowsService;
@@ -46,9 +46,9 @@ pub(super) struct WindowsService;
 impl WindowsService {
     /// Whether the service runs the same file as this process.
     pub(super) fn is_this_program() -> bool {
-        let command = ffi::registry_text(NODE_SERVICE_KEY, "ImagePath");
-        let command = command.unwrap_or_default();
+        let command = ffi::registry_text(NODE_SERVICE_KEY, "ImagePath").unwrap_or_default();
         let program = command.split(" service run").next().unwrap_or_default().trim_matches('"');
+
         let this = std::env::current_exe().and_then(fs::canonicalize);
         fs::canonicalize(program).is_ok_and(|program| this.is_ok_and(|this| this == program))
     }
@@ -69,10 +69,13 @@ impl ServiceManager for WindowsService {
     }
 
     fn create_directories(&self) -> io::Result<()> {
-        let (paths, writable) = (self.paths()?, PrivateAccess::new()?);
+        let paths = self.paths()?;
+        let writable = PrivateAccess::new()?;
+
         secure_directory(&root()?, &PrivateAccess::read_only_for_service()?)?;
         secure_directory(&paths.data, &writable)?;
         secure_directory(&logs()?, &writable)?;
+
         if paths.config.exists() { check_origin(&paths.config) } else { Ok(()) }
     }
 
@@ -83,10 +86,15 @@ impl ServiceManager for WindowsService {
                 "this is not the program of the service Quire; run the installed quire.exe",
             ));
         }
+
         scm::register_updater()?;
         [NODE_SERVICE, UPDATER_SERVICE].into_iter().try_for_each(scm::configure)?;
-        // Without the rules the node still works alone, and another product may be the machine's firewall.
-        firewall::set_rules(ports).iter().for_each(|failure| self.log_failure(failure));
+
+        // A failure is only logged: without the rules the node still works alone, and another product may be the
+        // machine's firewall.
+        for failure in firewall::set_rules(ports) {
+            self.log_failure(&failure);
+        }
         Ok(())
     }
 
@@ -101,13 +109,16 @@ impl ServiceManager for WindowsService {
                 WindowsService.log_failure(&format!("The service cannot run: {error}"));
             }
         }
+
         NODE.get_or_init(|| node.into());
         windows_service::service_dispatcher::start(NODE_SERVICE, service_main).map_err(scm::io_error)
     }
 
     fn open_log(&self) -> io::Result<Box<dyn io::Write + Send>> {
         // The installer's commands run as SYSTEM, and must not write where another user has prepared a link.
-        check_origin(&root()?).and_then(|()| check_origin(&logs()?))?;
+        check_origin(&root()?)?;
+        check_origin(&logs()?)?;
+
         let files = RollingFileAppender::builder().rotation(Rotation::DAILY).max_log_files(KEPT_LOG_FILES);
         let files = files.filename_prefix("quire").filename_suffix("log").build(logs()?);
         Ok(Box::new(files.map_err(io::Error::other)?))
@@ -128,28 +139,32 @@ impl ServiceManager for WindowsService {
 
 /// Writes to the Application event log.
 pub(super) fn log_event(level: REPORT_EVENT_TYPE, text: &str) {
-    let (name, text) = (wide(NAME), wide(text.trim_end()));
+    let name = wide(NAME);
+    let text = wide(text.trim_end());
+
     // SAFETY: the strings outlive the calls, and the source is closed after its use.
     unsafe {
         let source = RegisterEventSourceW(ptr::null(), name.as_ptr());
         if !source.is_null() {
-            let (user, strings) = (ptr::null_mut(), [text.as_ptr()]);
-            ReportEventW(source, level, 0, TEXT_EVENT_ID, user, 1, 0, strings.as_ptr(), ptr::null());
+            let no_user = ptr::null_mut();
+            let strings = [text.as_ptr()];
+            ReportEventW(source, level, 0, TEXT_EVENT_ID, no_user, 1, 0, strings.as_ptr(), ptr::null());
             DeregisterEventSource(source);
         }
     }
 }
 
-/// Runs the node, and tells the service control manager its state.
+/// Runs the node, and reports its state to the service control manager.
 fn supervise() -> io::Result<()> {
     let node = NODE.get().cloned().ok_or(io::ErrorKind::NotFound)?;
     let awake_node = move || {
-        // Windows ends all power requests when a user puts the machine to sleep, so each start makes its own.
+        // Windows cancels all power requests when a user puts the machine to sleep, so each start makes a new one.
         let _request =
             keep_awake().inspect_err(|error| tracing::warn!(%error, "the machine may sleep when it is idle"));
         node()
     };
     let (supervisor, requests) = NodeSupervisor::new(Arc::new(awake_node), SERVICE_STOP.clone());
+
     let handler = move |control| {
         match control {
             // Before a shutdown the network is still up, so the node can hand over.
@@ -164,12 +179,16 @@ fn supervise() -> io::Result<()> {
         ServiceControlHandlerResult::NoError
     };
     let status = service_control_handler::register(NODE_SERVICE, handler).map_err(scm::io_error)?;
+
     let accepted =
         ServiceControlAccept::STOP | ServiceControlAccept::PRESHUTDOWN | ServiceControlAccept::POWER_EVENT;
     scm::report(status, OwnServiceState::Running(accepted))?;
-    let ended = supervisor.run(|| drop(scm::report(status, OwnServiceState::Stopping)));
-    scm::report(status, OwnServiceState::Stopped { succeeded: matches!(ended, Ok(true)) })
-        .and(ended.map(drop))
+
+    let outcome = supervisor.run(|| drop(scm::report(status, OwnServiceState::Stopping)));
+
+    let succeeded = matches!(outcome, Ok(true));
+    scm::report(status, OwnServiceState::Stopped { succeeded })?;
+    outcome.map(drop)
 }
 
 /// Keeps an idle machine from sleeping until the handle is closed. The display may still turn off.
@@ -180,6 +199,7 @@ fn keep_awake() -> io::Result<OwnedHandle> {
         Flags: POWER_REQUEST_CONTEXT_SIMPLE_STRING,
         Reason: REASON_CONTEXT_0 { SimpleReasonString: text.as_mut_ptr() },
     };
+
     // SAFETY: the reason outlives the first call, which opens a handle.
     unsafe {
         let request = ffi::own(PowerCreateRequest(&raw const reason))?;
@@ -191,7 +211,7 @@ fn keep_awake() -> io::Result<OwnedHandle> {
     }
 }
 
-/// Creates a directory with this access, or gives it to one that exists.
+/// Creates a directory with this access, or applies the access to an existing one.
 fn secure_directory(path: &Path, access: &PrivateAccess) -> io::Result<()> {
     match files::create_dir_with(path, access) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
@@ -201,16 +221,15 @@ fn secure_directory(path: &Path, access: &PrivateAccess) -> io::Result<()> {
     }
 }
 
-/// Refuses what an ordinary user has made. Every user can create a directory in ProgramData, and would keep access to it.
+/// Fails for a link, and for anything that an ordinary user owns. Every user can create a directory in ProgramData,
+/// and would keep access to it.
 pub(super) fn check_origin(path: &Path) -> io::Result<()> {
     let is_link = fs::symlink_metadata(path)?.file_attributes() & FILE_ATTRIBUTE_REPARSE_POINT != 0;
-    if is_link || !access::is_trusted(&FileAccess::of(path)?.owner) {
-        let why = if is_link { "is a link" } else { "belongs to an ordinary user" };
-        let fix = "check and remove it, or make Administrators its owner; then install again";
-        return Err(io::Error::new(
-            io::ErrorKind::PermissionDenied,
-            format!("{} {why}: {fix}", path.display()),
-        ));
+    if !is_link && access::is_trusted(&FileAccess::of(path)?.owner) {
+        return Ok(());
     }
-    Ok(())
+
+    let why = if is_link { "is a link" } else { "belongs to an ordinary user" };
+    let fix = "check and remove it, or make Administrators its owner; then install again";
+    Err(io::Error::new(io::ErrorKind::PermissionDenied, format!("{} {why}: {fix}", path.display())))
 }

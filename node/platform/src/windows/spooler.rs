@@ -1,4 +1,4 @@
-//! The print spooler's queues on USB and parallel ports. No printer or port is opened, and no job is looked at.
+//! The print spooler's queues on USB and parallel ports. No printer or port is opened, and no job is read.
 
 use std::{io, ptr};
 
@@ -11,14 +11,16 @@ use windows_sys::Win32::Graphics::Printing::{
 use super::ffi;
 use crate::SpoolerQueue;
 
-/// The first call learns the size, and a queue may be added before the second.
+/// The first call only returns the size, and a queue may be added before the second.
 const MAX_TRIES: usize = 4;
 
 /// The queues whose printers are attached and online. The spooler sets a queue offline when its printer is unplugged.
 pub(super) fn attached_queues() -> io::Result<Vec<SpoolerQueue>> {
-    let (mut bytes, mut count) = (0_u32, 0);
+    let mut bytes = 0_u32;
+    let mut count = 0;
+
     for _ in 0..MAX_TRIES {
-        // Words, for the alignment of the entries.
+        // The buffer is made of `u64`s, to align the entries.
         let mut buffer = vec![0_u64; (bytes as usize).div_ceil(8)];
         let start = if bytes == 0 { ptr::null_mut() } else { buffer.as_mut_ptr().cast() };
         // SAFETY: the buffer has `bytes` bytes.
@@ -29,25 +31,26 @@ pub(super) fn attached_queues() -> io::Result<Vec<SpoolerQueue>> {
             Err(error) if ffi::is(&error, ERROR_INSUFFICIENT_BUFFER) => continue,
             listed => listed?,
         }
-        // SAFETY: the buffer begins with `count` entries, and their strings are null or lie behind them.
-        let queues = unsafe {
-            let entries =
-                std::slice::from_raw_parts(buffer.as_ptr().cast::<PRINTER_INFO_2W>(), count as usize);
-            let online = entries.iter().filter(|entry| {
-                entry.Attributes & (PRINTER_ATTRIBUTE_WORK_OFFLINE | PRINTER_ATTRIBUTE_FAX) == 0
-                    && entry.Status & PRINTER_STATUS_OFFLINE == 0
-            });
-            online.map(|entry| SpoolerQueue {
-                port: ffi::text(entry.pPortName),
-                driver: ffi::text(entry.pDriverName),
-            })
-        };
+
+        // SAFETY: the buffer begins with `count` entries, and outlives `entries`.
+        let entries =
+            unsafe { std::slice::from_raw_parts(buffer.as_ptr().cast::<PRINTER_INFO_2W>(), count as usize) };
+        let queues = entries.iter().filter(|entry| is_online_printer(entry)).map(|entry| {
+            // SAFETY: the strings are null, or follow the entries in the buffer.
+            unsafe { SpoolerQueue { port: ffi::text(entry.pPortName), driver: ffi::text(entry.pDriverName) } }
+        });
         return Ok(queues.filter(is_attached).collect());
     }
+
     Err(io::Error::other("the list of queues keeps growing"))
 }
 
-/// `USB001`, `DOT4_001` or `LPT1:`.
+fn is_online_printer(entry: &PRINTER_INFO_2W) -> bool {
+    entry.Attributes & (PRINTER_ATTRIBUTE_WORK_OFFLINE | PRINTER_ATTRIBUTE_FAX) == 0
+        && entry.Status & PRINTER_STATUS_OFFLINE == 0
+}
+
+/// True for a port such as `USB001`, `DOT4_001` or `LPT1:`.
 fn is_attached(queue: &SpoolerQueue) -> bool {
     let port = queue.port.to_ascii_uppercase();
     let number = ["USB", "DOT4_", "LPT"].iter().find_map(|kind| port.strip_prefix(kind));

@@ -14,13 +14,15 @@ pub fn describe() -> SystemInfo {
         OSVERSIONINFOW { dwOSVersionInfoSize: size_u32::<OSVERSIONINFOW>(), ..Default::default() };
     let mut memory = MEMORYSTATUSEX { dwLength: size_u32::<MEMORYSTATUSEX>(), ..Default::default() };
     let mut handles = 0;
-    // SAFETY: each call fills a value of the size that it is given, or fails and leaves it.
-    let own = unsafe {
+
+    // SAFETY: each call fills a value of the size that it is given, or fails and leaves it unchanged.
+    let process = unsafe {
         RtlGetVersion(&raw mut version);
         GlobalMemoryStatusEx(&raw mut memory);
         GetProcessHandleCount(GetCurrentProcess(), &raw mut handles);
         ffi::process_memory(GetCurrentProcess())
     };
+
     let kilobytes = |bytes: u64| format!("{} kB", bytes >> 10);
     SystemInfo {
         kernel: format!("{}.{}.{}", version.dwMajorVersion, version.dwMinorVersion, version.dwBuildNumber),
@@ -28,19 +30,14 @@ pub fn describe() -> SystemInfo {
             .unwrap_or_default(),
         memory: kilobytes(memory.ullTotalPhys),
         memory_available: kilobytes(memory.ullAvailPhys),
-        process_memory: own.map(|own| kilobytes(own.WorkingSetSize as u64)).unwrap_or_default(),
+        process_memory: process.map(|counters| kilobytes(counters.WorkingSetSize as u64)).unwrap_or_default(),
         files: handles as usize,
         ..SystemInfo::default()
     }
 }
 
-/// The spooler's queues whose printers are attached to this machine and online; none if the spooler does not run.
+/// The spooler's queues whose printers are attached to this machine and online; empty if the spooler is not running.
 pub async fn spooler_queues() -> Option<Vec<SpoolerQueue>> {
-    Some(
-        tokio::task::spawn_blocking(super::spooler::attached_queues)
-            .await
-            .ok()
-            .and_then(Result::ok)
-            .unwrap_or_default(),
-    )
+    let listed = tokio::task::spawn_blocking(super::spooler::attached_queues).await;
+    Some(listed.ok().and_then(Result::ok).unwrap_or_default())
 }

@@ -7,7 +7,8 @@ use socket2::SockRef;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use windows_sys::Win32::Networking::WinSock::{SIO_TCP_INITIAL_RTO, TCP_INITIAL_RTO_PARAMETERS};
 
-/// Windows repeats a SYN even after a reset, half a second apart. Its usual four repeats outlast the callers' timeouts.
+/// Windows retransmits a SYN even after a reset, half a second apart. Its default of four retransmissions outlasts the
+/// callers' timeouts.
 const SYN_RETRANSMISSIONS: u8 = 2;
 const BACKLOG: u32 = 1024;
 
@@ -15,22 +16,25 @@ fn socket_for(address: SocketAddr) -> io::Result<TcpSocket> {
     if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }
 }
 
-/// Connects. A closed port is reported within about a second. Windows has no option for the segment size.
+/// Connects to `address`. A closed port is reported within about a second. Windows has no option for the segment size.
 pub async fn connect(address: SocketAddr, _max_segment: Option<u32>) -> io::Result<TcpStream> {
     let socket = socket_for(address)?;
-    // The largest round-trip time means the system's own.
-    let repeats = TCP_INITIAL_RTO_PARAMETERS { Rtt: u16::MAX, MaxSynRetransmissions: SYN_RETRANSMISSIONS };
-    // SAFETY: the operation takes these parameters, and gives nothing.
-    drop(unsafe { super::udp::ioctl(&SockRef::from(&socket), SIO_TCP_INITIAL_RTO, &repeats, &mut 0_u32) });
+
+    // The largest round-trip time selects the system's default.
+    let parameters = TCP_INITIAL_RTO_PARAMETERS { Rtt: u16::MAX, MaxSynRetransmissions: SYN_RETRANSMISSIONS };
+    // SAFETY: the operation takes these parameters, and has no output.
+    drop(unsafe { super::udp::ioctl(&SockRef::from(&socket), SIO_TCP_INITIAL_RTO, &parameters, &mut 0_u32) });
+
     socket.connect(address).await
 }
 
-/// Listens. `[::]` includes IPv4.
+/// Listens on `address`. `[::]` includes IPv4.
 pub async fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = socket_for(address)?;
     if address.is_ipv6() {
         SockRef::from(&socket).set_only_v6(false)?;
     }
+
     socket.bind(address)?;
     socket.listen(BACKLOG)
 }

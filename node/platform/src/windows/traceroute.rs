@@ -29,13 +29,14 @@ pub struct HopProber {
 }
 
 impl HopProber {
-    /// Prepares the packets to `to`, whose replies may take `timeout`.
+    /// Opens an ICMP handle for probing `to`. Each reply may take up to `timeout`.
     pub fn open(to: Ipv4Addr, timeout: Duration) -> io::Result<HopProber> {
         // SAFETY: the call has no precondition.
         let icmp = unsafe { IcmpCreateFile() };
         if icmp == INVALID_HANDLE_VALUE {
             return Err(io::Error::last_os_error());
         }
+
         Ok(HopProber { icmp, to, timeout_ms: u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX) })
     }
 
@@ -43,19 +44,20 @@ impl HopProber {
     pub fn probe(&self, ttl: u32) -> io::Result<HopReply> {
         let options =
             IP_OPTION_INFORMATION { Ttl: u8::try_from(ttl).unwrap_or(u8::MAX), ..Default::default() };
-        let (to, data, mut buffer) =
-            (u32::from_ne_bytes(self.to.octets()), [0_u8; 8], ReplyBuffer::default());
-        // SAFETY: the handle is open, and both buffers have the sizes that are given.
+        let to = u32::from_ne_bytes(self.to.octets());
+        let data = [0_u8; 8];
+        let mut buffer = ReplyBuffer::default();
+
+        // SAFETY: the handle is open, and the sizes passed are those of the two buffers.
         let replies = unsafe {
-            let (out, size) = ((&raw mut buffer).cast(), size_u32::<ReplyBuffer>());
             IcmpSendEcho(
                 self.icmp,
                 to,
                 data.as_ptr().cast(),
                 8,
                 &raw const options,
-                out,
-                size,
+                (&raw mut buffer).cast(),
+                size_u32::<ReplyBuffer>(),
                 self.timeout_ms,
             )
         };
@@ -63,6 +65,7 @@ impl HopProber {
             let timed_out = ffi::is(&io::Error::last_os_error(), IP_REQ_TIMED_OUT);
             return Ok(if timed_out { HopReply::Silence } else { HopReply::Refused });
         }
+
         let from = Ipv4Addr::from(buffer.reply.Address.to_ne_bytes());
         Ok(match buffer.reply.Status {
             IP_SUCCESS if from == self.to => HopReply::Arrived { ttl },

@@ -1,7 +1,8 @@
-//! UDP sockets that very many peers share.
+//! UDP sockets that are shared by very many peers.
 //!
-//! Windows reports an ICMP error for one peer as the failure of a later receive, and does not reliably say which peer it
-//! concerns. These reports are switched off, and one that still comes is skipped. A closed port thus looks like silence.
+//! Windows reports an ICMP error for one peer as the failure of a later receive, and does not reliably say which peer
+//! it concerns. These reports are switched off, and any that still arrives is skipped. A closed port therefore looks
+//! like a timeout.
 
 use std::net::SocketAddr;
 use std::os::windows::io::AsRawSocket as _;
@@ -18,10 +19,10 @@ use windows_sys::Win32::Networking::WinSock::{
 use super::ffi::size_u32;
 use crate::{IcmpError, MAX_DATAGRAM_BYTES, RECEIVE_BATCH};
 
-/// `WSARecvMsg`, the only call that gives a datagram's time to live. It has to be looked up.
+/// `WSARecvMsg`, the only call that returns a datagram's time to live. Its address has to be looked up at run time.
 static RECEIVE_MESSAGE: OnceLock<LPFN_WSARECVMSG> = OnceLock::new();
 
-/// The first control message of a datagram, which is the only one that was asked for.
+/// The first control message of a datagram, which is the only one that was requested.
 #[derive(Default)]
 #[repr(C)]
 struct TtlMessage {
@@ -39,10 +40,13 @@ fn check(result: i32) -> io::Result<()> {
 }
 
 /// # Safety
-/// `I` and `O` are the types of the operation `code`.
+/// `I` and `O` are the input and output types of the operation `code`.
 pub(super) unsafe fn ioctl<I, O>(socket: &Socket, code: u32, input: &I, output: &mut O) -> io::Result<()> {
-    let (input, output, mut written) = (ptr::from_ref(input).cast(), ptr::from_mut(output).cast(), 0);
-    // SAFETY: both buffers have the sizes that are given.
+    let input = ptr::from_ref(input).cast();
+    let output = ptr::from_mut(output).cast();
+    let mut written = 0;
+
+    // SAFETY: the sizes passed are those of the two buffers.
     check(unsafe {
         WSAIoctl(
             raw(socket),
@@ -62,7 +66,8 @@ pub(super) unsafe fn ioctl<I, O>(socket: &Socket, code: u32, input: &I, output: 
 pub fn configure(socket: &Socket, is_ipv6: bool, receive_buffer: usize) -> io::Result<()> {
     let mut receive_message: LPFN_WSARECVMSG = None;
     let (level, option) = if is_ipv6 { (IPPROTO_IPV6, IPV6_HOPLIMIT) } else { (IPPROTO_IP, IP_RECVTTL) };
-    // SAFETY: the operations take a GUID and give a function pointer, or take a BOOL; the option is a DWORD.
+
+    // SAFETY: the operations take a GUID and return a function pointer, or take a BOOL; the option is a DWORD.
     unsafe {
         ioctl(socket, SIO_GET_EXTENSION_FUNCTION_POINTER, &WSAID_WSARECVMSG, &mut receive_message)?;
         // The socket works without any of these.
@@ -72,7 +77,8 @@ pub fn configure(socket: &Socket, is_ipv6: bool, receive_buffer: usize) -> io::R
         setsockopt(raw(socket), level, option, 1_u32.to_ne_bytes().as_ptr(), 4);
     }
     RECEIVE_MESSAGE.get_or_init(|| receive_message);
-    // Linux doubles the size that it is given, and the callers count on that.
+
+    // Linux doubles the size that it is given, and the callers rely on that.
     drop(socket.set_recv_buffer_size(2 * receive_buffer));
     Ok(())
 }
@@ -83,7 +89,7 @@ pub fn granted_receive_buffer(socket: &Socket, wanted: usize) -> io::Result<usiz
     socket.recv_buffer_size()
 }
 
-/// Sends packets of one address family, and returns how many the system took. An error is about the first of them.
+/// Sends the first of the packets, and returns how many the system accepted. An error concerns that packet.
 pub fn send(socket: &Socket, packets: &[(SocketAddr, Vec<u8>)]) -> io::Result<usize> {
     let Some((peer, packet)) = packets.first() else { return Ok(0) };
     socket.send_to(packet, &(*peer).into()).map(|_| 1)
@@ -95,13 +101,14 @@ pub fn may_concern_earlier_packet(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(WSAECONNRESET | WSAENETRESET))
 }
 
-/// Whether an error of [`send`] says that a queue is full.
+/// Whether an error of [`send`] means that a queue is full.
 #[must_use]
 pub fn is_queue_full(error: &io::Error) -> bool {
     error.raw_os_error() == Some(WSAENOBUFS)
 }
 
-/// Passes waiting datagrams to `take`, each with its sender and its remaining time to live. True if none is left.
+/// Passes waiting datagrams to `take`, each with its sender and its remaining time to live. Returns true if none is
+/// left.
 pub fn receive(
     socket: &Socket,
     _is_ipv6: bool,
@@ -111,7 +118,7 @@ pub fn receive(
     let buffer = &mut buffer[..MAX_DATAGRAM_BYTES];
     for _ in 0..RECEIVE_BATCH {
         match receive_one(socket, buffer) {
-            Ok((Some(from), ttl, bytes)) => take(from, ttl, &buffer[..bytes]),
+            Ok(Received { from: Some(from), ttl, length }) => take(from, ttl, &buffer[..length]),
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => return true,
             Ok(_) | Err(_) => {}
         }
@@ -119,11 +126,20 @@ pub fn receive(
     false
 }
 
-fn receive_one(socket: &Socket, buffer: &mut [u8]) -> io::Result<(Option<SocketAddr>, Option<u8>, usize)> {
+/// A datagram that was received into a buffer.
+struct Received {
+    from: Option<SocketAddr>,
+    ttl: Option<u8>,
+    length: usize,
+}
+
+fn receive_one(socket: &Socket, buffer: &mut [u8]) -> io::Result<Received> {
     let receive_message = RECEIVE_MESSAGE.get().copied().flatten().ok_or(io::ErrorKind::WouldBlock)?;
-    let (mut control, mut bytes) = (TtlMessage::default(), 0);
+    let mut control = TtlMessage::default();
+    let mut bytes = 0;
     let mut data = WSABUF { len: buffer.len() as u32, buf: buffer.as_mut_ptr() };
-    // SAFETY: each buffer of the message has the length that it is given, and the call sets that of the address.
+
+    // SAFETY: the message has the true length of each of its buffers, and the call sets the length of the address.
     let (control_bytes, from) = unsafe {
         SockAddr::try_init(|address, length| {
             let mut message = WSAMSG {
@@ -139,13 +155,15 @@ fn receive_one(socket: &Socket, buffer: &mut [u8]) -> io::Result<(Option<SocketA
             Ok(message.Control.len)
         })
     }?;
+
     let kind = (control.header.cmsg_level, control.header.cmsg_type);
     let has_ttl = control_bytes > size_u32::<CMSGHDR>()
         && matches!(kind, (IPPROTO_IP, IP_TTL | IP_HOPLIMIT) | (IPPROTO_IPV6, IPV6_HOPLIMIT));
-    Ok((from.as_socket(), u8::try_from(control.value).ok().filter(|_| has_ttl), bytes as usize))
+    let ttl = if has_ttl { u8::try_from(control.value).ok() } else { None };
+    Ok(Received { from: from.as_socket(), ttl, length: bytes as usize })
 }
 
-/// Takes one ICMP error, with the peer that it concerns. There is never one.
+/// Would take one ICMP error with the peer that it concerns, but Windows never queues one.
 pub fn take_error(_socket: &Socket, _is_ipv6: bool) -> io::Result<Option<(SocketAddr, IcmpError)>> {
     Err(io::ErrorKind::WouldBlock.into())
 }

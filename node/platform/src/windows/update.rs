@@ -29,11 +29,11 @@ use super::scm::{self, NODE_SERVICE, NODE_SERVICE_KEY, OwnServiceState, UPDATER_
 use super::service::{self, WindowsService};
 use crate::ServiceManager as _;
 
-/// A node that has not ended by then is killed. Its own time limit is shorter.
+/// A node that has not exited by then is killed. Its own timeout is shorter.
 const KILL_AFTER: Duration = Duration::from_secs(30);
 const GIVE_UP_AFTER: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// Of a replaced program that was still running. The installer removes these files, too.
+/// The extension of a replaced program that was still running. The installer removes these files, too.
 const REPLACED_EXTENSION: &str = "replaced";
 
 /// The updater's directory. It inherits the access rights of Program Files, where only administrators can write.
@@ -50,7 +50,7 @@ pub fn node_data_dir() -> PathBuf {
     WindowsService.paths().map_or_else(|_| r"C:\ProgramData\Quire\data".into(), |paths| paths.data)
 }
 
-/// Creates the updater's directory. Fails if it is a link, or an ordinary user's.
+/// Creates the updater's directory. Fails if it is a link, or belongs to an ordinary user.
 pub fn prepare_updater_dir(path: &Path) -> io::Result<()> {
     fs::create_dir_all(path)?;
     service::check_origin(path)
@@ -60,10 +60,12 @@ pub fn prepare_updater_dir(path: &Path) -> io::Result<()> {
 pub fn open_untrusted(directory: &Path, name: &str) -> io::Result<File> {
     let mut options = OpenOptions::new();
     options.read(true).custom_flags(FILE_FLAG_OPEN_REPARSE_POINT | FILE_FLAG_BACKUP_SEMANTICS);
-    // The server of a pipe behind a junction must not act as this process.
+    // A pipe server behind a junction must not be able to impersonate this process.
     options.security_qos_flags(SECURITY_ANONYMOUS);
-    let (parent, file) = (options.open(directory)?, options.open(directory.join(name))?);
-    // The handles are compared, because the node can change what the paths name at any moment.
+    let parent = options.open(directory)?;
+    let file = options.open(directory.join(name))?;
+
+    // The paths of the open handles are compared, because the node can change what a path refers to at any moment.
     let is_regular = file.metadata()?.is_file() && final_path(&file)? == final_path(&parent)?.join(name);
     if is_regular { Ok(file) } else { Err(io::Error::other("not a regular file")) }
 }
@@ -71,7 +73,7 @@ pub fn open_untrusted(directory: &Path, name: &str) -> io::Result<File> {
 fn final_path(file: &File) -> io::Result<PathBuf> {
     const CAPACITY: u32 = 1024;
     let mut buffer = [0; CAPACITY as usize];
-    // SAFETY: the handle is open, and the buffer has the length that is given.
+    // SAFETY: the handle is open, and the length passed is the buffer's.
     match unsafe { GetFinalPathNameByHandleW(file.as_raw_handle(), buffer.as_mut_ptr(), CAPACITY, 0) } {
         0 => Err(io::Error::last_os_error()),
         CAPACITY.. => Err(io::ErrorKind::InvalidFilename.into()),
@@ -84,7 +86,7 @@ pub fn create_program(path: &Path) -> io::Result<File> {
     File::create_new(path)
 }
 
-/// Lets all users run a verified program, which its inherited access rights do already.
+/// Does nothing, because the inherited access rights already let all users run the program.
 pub fn make_executable(_path: &Path) -> io::Result<()> {
     Ok(())
 }
@@ -93,10 +95,11 @@ pub fn make_executable(_path: &Path) -> io::Result<()> {
 pub fn replace_program(from: &Path, to: &Path) -> io::Result<()> {
     for entry in fs::read_dir(to.parent().ok_or(io::ErrorKind::InvalidInput)?)?.flatten() {
         if entry.path().extension().is_some_and(|extension| extension == REPLACED_EXTENSION) {
-            // One that still runs waits for the next update.
+            // A file that is still running is removed by the next update.
             drop(fs::remove_file(entry.path()));
         }
     }
+
     files::rename(from, to).or_else(|error| {
         let aside = to.with_extension(format!("{}.{REPLACED_EXTENSION}", ffi::random_hex()?));
         files::rename(to, &aside).map_err(|_| error)?;
@@ -104,13 +107,15 @@ pub fn replace_program(from: &Path, to: &Path) -> io::Result<()> {
     })
 }
 
-/// Notes the version that has passed its trial. The MSI of an older one then refuses to install or repair.
+/// Records the version that has passed its trial. The MSI of an older version then refuses to install or repair.
 pub fn record_version(major: u64, minor: u64, patch: u64) -> io::Result<()> {
     // Conditions of Windows Installer compare 32-bit integers. `msi.sh` computes the same number.
     let number = wide((major.min(0x7f) << 24 | minor.min(0xff) << 16 | patch.min(0xffff)).to_string());
-    let (key, name, bytes) =
-        (wide(NODE_SERVICE_KEY), wide("UpdatedVersion"), size_of_val(number.as_slice()) as u32);
-    // SAFETY: the strings outlive the call, and the value has the size that is given.
+    let bytes = size_of_val(number.as_slice()) as u32;
+    let key = wide(NODE_SERVICE_KEY);
+    let name = wide("UpdatedVersion");
+
+    // SAFETY: the strings outlive the call, and the size passed is the value's.
     ffi::check_code(unsafe {
         RegSetKeyValueW(
             HKEY_LOCAL_MACHINE,
@@ -123,14 +128,16 @@ pub fn record_version(major: u64, minor: u64, patch: u64) -> io::Result<()> {
     })
 }
 
-/// Stops the node's service, if it runs, and waits for its process to end.
+/// Stops the node's service if it is running, and waits for its process to exit.
 pub fn stop_node() -> io::Result<()> {
     stop_service(NODE_SERVICE)
 }
 
 fn stop_service(name: &str) -> io::Result<()> {
     let service = scm::open(name, ServiceAccess::STOP | ServiceAccess::QUERY_STATUS)?;
-    let (began, mut process) = (Instant::now(), None);
+    let began = Instant::now();
+    let mut process = None;
+
     while began.elapsed() < GIVE_UP_AFTER {
         let status = service.query_status().map_err(scm::io_error)?;
         if let Some(id) = status.process_id.filter(|_| status.current_state == ServiceState::Running) {
@@ -142,6 +149,7 @@ fn stop_service(name: &str) -> io::Result<()> {
             // The next status shows whether this has worked.
             drop(service.stop());
         }
+
         // SAFETY: the handle is open.
         let has_ended = process.as_ref().is_none_or(|process| unsafe {
             if began.elapsed() > KILL_AFTER {
@@ -154,6 +162,7 @@ fn stop_service(name: &str) -> io::Result<()> {
         }
         std::thread::sleep(POLL_INTERVAL);
     }
+
     Err(io::Error::new(io::ErrorKind::TimedOut, format!("the service {name} does not stop")))
 }
 
@@ -198,16 +207,19 @@ pub fn start_updater() -> io::Result<()> {
 pub(super) fn remove_updater() -> io::Result<()> {
     // The service may not exist.
     drop(stop_service(UPDATER_SERVICE));
-    let (unregistered, directory) = (scm::unregister_updater(), updater_dir());
+    let unregistered = scm::unregister_updater();
+
+    let directory = updater_dir();
     if directory.exists() { fs::remove_dir_all(directory).and(unregistered) } else { unregistered }
 }
 
-/// Runs the updater's service. A stop ends the process at once, which the updater's journal allows.
+/// Runs the updater's service. A stop ends the process at once, which is safe because of the updater's journal.
 pub fn run_updater_service(body: fn() -> io::Result<()>) -> io::Result<()> {
     static BODY: OnceLock<fn() -> io::Result<()>> = OnceLock::new();
     extern "system" fn service_main(_count: u32, _arguments: *mut *mut u16) {
         drop(BODY.get().map(|body| serve(*body).inspect_err(log_failure)));
     }
+
     BODY.get_or_init(|| body);
     windows_service::service_dispatcher::start(UPDATER_SERVICE, service_main).map_err(|error| {
         io::Error::other(format!(
@@ -219,8 +231,8 @@ pub fn run_updater_service(body: fn() -> io::Result<()>) -> io::Result<()> {
 
 fn serve(body: fn() -> io::Result<()>) -> io::Result<()> {
     // The first outcome ends the service, and a second one is dropped.
-    let (end, ended) = mpsc::sync_channel(1);
-    let stop = end.clone();
+    let (send_outcome, outcomes) = mpsc::sync_channel(1);
+    let stop = send_outcome.clone();
     let handler = move |control| match control {
         ServiceControl::Stop | ServiceControl::Preshutdown => {
             drop(stop.try_send(Ok(())));
@@ -230,17 +242,17 @@ fn serve(body: fn() -> io::Result<()>) -> io::Result<()> {
         _ => ServiceControlHandlerResult::NotImplemented,
     };
     let status = service_control_handler::register(UPDATER_SERVICE, handler).map_err(scm::io_error)?;
+
     // At a shutdown the updater stops as early as the node, so that it begins no step that it cannot finish.
-    scm::report(
-        status,
-        OwnServiceState::Running(ServiceControlAccept::STOP | ServiceControlAccept::PRESHUTDOWN),
-    )?;
+    let accepted = ServiceControlAccept::STOP | ServiceControlAccept::PRESHUTDOWN;
+    scm::report(status, OwnServiceState::Running(accepted))?;
+
     std::thread::spawn(move || {
-        drop(end.try_send(
-            std::panic::catch_unwind(body).unwrap_or_else(|_| Err(io::Error::other("it panicked"))),
-        ));
+        let outcome = std::panic::catch_unwind(body).unwrap_or_else(|_| Err(io::Error::other("it panicked")));
+        drop(send_outcome.try_send(outcome));
     });
-    let succeeded = ended.recv().is_ok_and(|outcome| outcome.inspect_err(log_failure).is_ok());
+
+    let succeeded = outcomes.recv().is_ok_and(|outcome| outcome.inspect_err(log_failure).is_ok());
     scm::report(status, OwnServiceState::Stopped { succeeded })
 }
 

@@ -22,7 +22,7 @@ use super::BrowserError;
 /// DevTools traffic allowed while one page is open. About sixteen other pages may open and close during a slow one, and their
 /// traffic counts, too.
 const MAX_BYTES_PER_PAGE: usize = 16 << 20;
-/// Unhandled events of one session. One more counts as too much traffic.
+/// Limit on the unhandled events of one session. Exceeding it counts as too much traffic.
 const MAX_QUEUED_EVENTS: usize = 4096;
 /// When the queue is full, the caller waits.
 const MAX_QUEUED_COMMANDS: usize = 8;
@@ -68,7 +68,7 @@ impl DevToolsMessage {
     }
 }
 
-/// The events of a session. They end when the pipe closes.
+/// The events of a session. The channel closes with the pipe.
 pub(super) type DevToolsEvents = mpsc::Receiver<DevToolsMessage>;
 
 /// Sends commands to the browser itself, or to one of its pages.
@@ -81,20 +81,28 @@ pub(super) struct DevToolsSession {
 }
 
 impl DevToolsSession {
-    /// The browser's session. The reader ends with the browser, and the writer with the last session.
+    /// Opens the browser's own session. The reader thread exits with the browser, and the writer thread when the last
+    /// session is dropped.
     pub(super) fn connect(pipes: DevToolsPipes) -> io::Result<(DevToolsSession, DevToolsEvents)> {
         let DevToolsPipes { commands: mut writer, messages } = pipes;
         let (commands, mut queue) = mpsc::channel::<String>(MAX_QUEUED_COMMANDS);
         let dispatcher = Arc::<Dispatcher>::default();
-        let (events, reader) = (dispatcher.subscribe(None), Arc::clone(&dispatcher));
+        let events = dispatcher.subscribe(None);
+        let reader = Arc::clone(&dispatcher);
+
         std::thread::Builder::new().name("devtools-write".to_owned()).spawn(move || {
-            while queue.blocking_recv().is_some_and(|command| writer.write_all(command.as_bytes()).is_ok()) {}
+            while let Some(command) = queue.blocking_recv() {
+                if writer.write_all(command.as_bytes()).is_err() {
+                    break;
+                }
+            }
         })?;
         std::thread::Builder::new().name("devtools-read".to_owned()).spawn(move || reader.run(messages))?;
+
         Ok((DevToolsSession { id: None, commands, dispatcher }, events))
     }
 
-    /// The session of a page.
+    /// Opens a session with a page.
     pub(super) async fn attach(
         &self,
         page: TargetId,
@@ -102,11 +110,12 @@ impl DevToolsSession {
         let mut attach = AttachToTargetParams::new(page);
         attach.flatten = Some(true);
         let id = Some(self.execute(attach).await?.session_id.inner().clone());
+
         let events = self.dispatcher.subscribe(id.clone());
         Ok((DevToolsSession { id, ..self.clone() }, events))
     }
 
-    /// Waits for the reply without a time limit.
+    /// Sends a command and waits for the reply, without a timeout.
     pub(super) async fn execute<C: Command>(&self, command: C) -> Result<C::Response, DevToolsError> {
         let (id, reply) = self.dispatcher.expect_reply();
         let mut message =
@@ -114,24 +123,21 @@ impl DevToolsSession {
         if let Some(session) = &self.id {
             message["sessionId"] = session.as_str().into();
         }
+
         let exchange = async {
             self.commands.send(format!("{message}\0")).await.ok()?;
             reply.await.ok()
         };
-        let reply = self
-            .dispatcher
-            .closed
-            .run_until_cancelled(exchange)
-            .await
-            .flatten()
-            .ok_or(DevToolsError::Closed)?;
+        let exchanged = self.dispatcher.closed.run_until_cancelled(exchange).await;
+        let reply = exchanged.flatten().ok_or(DevToolsError::Closed)?;
+
         match reply.error {
             Some(error) => Err(DevToolsError::Refused(error["message"].to_string())),
             None => Ok(C::response_from_value(reply.params)?),
         }
     }
 
-    /// Starts counting for one more page, until the returned counter is dropped.
+    /// Counts the DevTools traffic for a newly opened page, until the returned counter is dropped.
     pub(super) fn track_page(&self) -> Arc<AtomicUsize> {
         let bytes = Arc::default();
         self.dispatcher.routes().page_bytes.push(Arc::downgrade(&bytes));
@@ -161,7 +167,7 @@ struct Routes {
     last_id: u64,
     replies: HashMap<u64, oneshot::Sender<DevToolsMessage>>,
     sessions: HashMap<Option<String>, mpsc::Sender<DevToolsMessage>>,
-    /// The traffic since each of the open pages began.
+    /// For each open page, the bytes received since it was opened.
     page_bytes: Vec<Weak<AtomicUsize>>,
 }
 
@@ -171,7 +177,9 @@ impl Dispatcher {
     }
 
     fn expect_reply(&self) -> (u64, oneshot::Receiver<DevToolsMessage>) {
-        let ((sender, reply), mut routes) = (oneshot::channel(), self.routes());
+        let (sender, reply) = oneshot::channel();
+
+        let mut routes = self.routes();
         routes.last_id += 1;
         let id = routes.last_id;
         routes.replies.retain(|_, caller| !caller.is_closed());
@@ -180,7 +188,9 @@ impl Dispatcher {
     }
 
     fn subscribe(&self, session: Option<String>) -> DevToolsEvents {
-        let ((sender, events), mut routes) = (mpsc::channel(MAX_QUEUED_EVENTS), self.routes());
+        let (sender, events) = mpsc::channel(MAX_QUEUED_EVENTS);
+
+        let mut routes = self.routes();
         routes.sessions.retain(|_, listener| !listener.is_closed());
         routes.sessions.insert(session, sender);
         events
@@ -190,31 +200,36 @@ impl Dispatcher {
         let mut pipe = BufReader::new(pipe);
         loop {
             let mut bytes = Vec::new();
-            let Ok(length @ 1..) = pipe.by_ref().take(MAX_BYTES_PER_PAGE as u64).read_until(0, &mut bytes)
-            else {
-                break;
-            };
-            if length == MAX_BYTES_PER_PAGE || !self.count(length) || !self.deliver(&bytes[..length - 1]) {
+            let read = pipe.by_ref().take(MAX_BYTES_PER_PAGE as u64).read_until(0, &mut bytes);
+            let Ok(length @ 1..) = read else { break };
+
+            if length == MAX_BYTES_PER_PAGE
+                || !self.count_traffic(length)
+                || !self.deliver(&bytes[..length - 1])
+            {
                 self.exceeded.store(true, Ordering::Release);
                 break;
             }
         }
+
         self.closed.cancel();
         self.routes().sessions.clear();
     }
 
-    /// False if an open page has had too much traffic.
-    fn count(&self, bytes: usize) -> bool {
+    /// Adds `bytes` to the traffic of the open pages. Returns false if one of them exceeds its limit.
+    fn count_traffic(&self, bytes: usize) -> bool {
         let mut routes = self.routes();
         routes.page_bytes.retain(|page| page.strong_count() > 0);
+
         let mut open = routes.page_bytes.iter().filter_map(Weak::upgrade);
         open.all(|page| page.fetch_add(bytes, Ordering::Relaxed) + bytes <= MAX_BYTES_PER_PAGE)
     }
 
-    /// False if the receiver's queue is full.
+    /// Passes a message to its receiver. Returns false if the receiver's queue is full.
     fn deliver(&self, json: &[u8]) -> bool {
         // A page can put an unpaired surrogate into a message. That page then times out, and the others continue.
         let Ok(message) = serde_json::from_slice::<DevToolsMessage>(json) else { return true };
+
         let mut routes = self.routes();
         if let Some(id) = message.id {
             if let Some(caller) = routes.replies.remove(&id) {
@@ -222,6 +237,7 @@ impl Dispatcher {
             }
             return true;
         }
+
         let Some(listener) = routes.sessions.get(&message.session_id) else { return true };
         !matches!(listener.try_send(message), Err(mpsc::error::TrySendError::Full(_)))
     }

@@ -31,7 +31,7 @@ const SETTLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// A page that never finishes loading (one of its frames waits for a refused request) is extracted when it
 /// has made no request for this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(3);
-/// How often the extraction is repeated because the page navigated during it.
+/// How many times the extraction is retried if the page navigates during it.
 const EXTRACT_RETRIES: usize = 2;
 
 /// Removes APIs that no printer page needs and that would bypass any proxy.
@@ -59,29 +59,32 @@ const EXTRACT_SCRIPT: &str = "(most => {
 /// Renders a page in a context of its own.
 pub(super) async fn render(
     context: &PageContext,
-    visit: &mut HttpSession,
-    first: &HttpResponse,
-    most: usize,
+    session: &mut HttpSession,
+    document: &HttpResponse,
+    max_bytes: usize,
 ) -> Result<BrowserOutput, BrowserError> {
     let (page, events) = context.new_page().await?;
     page.execute(inspector::EnableParams::default()).await?;
     page.execute(page::EnableParams::default()).await?;
     page.execute(fetch::EnableParams::default()).await?;
     page.execute(AddScriptToEvaluateOnNewDocumentParams::new(PRELOAD_SCRIPT)).await?;
-    let requests = RequestHandler { visit, first: Some(first), refused: 0 };
+
+    let requests = RequestHandler { session, document: Some(document), refused: 0 };
     let mut open =
         OpenPage { page, events, requests, navigations: 0, loaded_at: None, active_at: Instant::now() };
-    open.execute(NavigateParams::new(first.url.as_str())).await?;
-    let extracted = open.extract(most.saturating_add(1)).await?;
+    open.execute(NavigateParams::new(document.url.as_str())).await?;
+    let extracted = open.extract(max_bytes.saturating_add(1)).await?;
     let (url, html, text): (String, String, String) = serde_json::from_value(extracted)
         .map_err(|error| BrowserError::Broken(format!("take the page: {error}")))?;
-    // A page that leads somewhere else ends on a page of Chromium's own.
-    open.requests.visit.permits(&url).map_err(|_| BrowserError::LeftDevice)?;
-    if html.len() + text.len() > most {
+
+    // A page that navigates away from the device ends up on one of Chromium's own pages.
+    open.requests.session.permits(&url).map_err(|_| BrowserError::LeftDevice)?;
+    if html.len() + text.len() > max_bytes {
         return Err(BrowserError::TooBig);
     }
-    let elsewhere = u32::try_from(context.proxy.refused()).unwrap_or(u32::MAX);
-    Ok(BrowserOutput { html, text, refused: open.requests.refused.saturating_add(elsewhere) })
+
+    let refused_by_proxy = u32::try_from(context.proxy.refused()).unwrap_or(u32::MAX);
+    Ok(BrowserOutput { html, text, refused: open.requests.refused.saturating_add(refused_by_proxy) })
 }
 
 /// A page with its events, and how far it has loaded.
@@ -89,17 +92,19 @@ struct OpenPage<'a> {
     page: DevToolsSession,
     events: DevToolsEvents,
     requests: RequestHandler<'a>,
-    /// Of all its frames. A load event before the first one is that of the blank page.
+    /// Navigations in all frames. A load event before the first one belongs to the blank page.
     navigations: u32,
     loaded_at: Option<Instant>,
     active_at: Instant,
 }
 
 impl OpenPage<'_> {
-    /// Handles events while it waits: Chromium holds commands back during a navigation, which waits for its request.
+    /// Executes a command and handles events while it waits, because Chromium holds commands back during a navigation,
+    /// and the navigation waits for its request to be answered.
     async fn execute<C: Command>(&mut self, command: C) -> Result<C::Response, BrowserError> {
         let page = self.page.clone();
         let mut reply = std::pin::pin!(page.execute(command));
+
         loop {
             let message = tokio::select! {
                 biased;
@@ -110,33 +115,36 @@ impl OpenPage<'_> {
         }
     }
 
-    /// The result of [`EXTRACT_SCRIPT`], once the page has settled.
-    async fn extract(&mut self, most: usize) -> Result<serde_json::Value, BrowserError> {
-        let mut script = EvaluateParams::new(format!("{EXTRACT_SCRIPT}({most})"));
+    /// Returns the result of [`EXTRACT_SCRIPT`], once the page has settled.
+    async fn extract(&mut self, max_length: usize) -> Result<serde_json::Value, BrowserError> {
+        let mut script = EvaluateParams::new(format!("{EXTRACT_SCRIPT}({max_length})"));
         script.return_by_value = Some(true);
+
         let mut retries = 0..EXTRACT_RETRIES;
         loop {
             self.settle().await?;
-            let before = self.navigations;
+            let navigations_before = self.navigations;
             let reply = self.execute(script.clone()).await;
             let is_interrupted = match &reply {
-                Ok(_) => self.navigations != before,
+                Ok(_) => self.navigations != navigations_before,
                 Err(error) => matches!(error, BrowserError::Broken(_)),
             };
+
             if !is_interrupted || retries.next().is_none() {
                 return Ok(reply?.result.value.unwrap_or_default());
             }
         }
     }
 
+    /// Handles events until the page is quiet or has stalled.
     async fn settle(&mut self) -> Result<(), BrowserError> {
         self.active_at = Instant::now();
         loop {
-            let settled = match self.loaded_at {
+            let deadline = match self.loaded_at {
                 Some(loaded_at) => (self.active_at + QUIET_PERIOD).min(loaded_at + SETTLE_TIMEOUT),
                 None => self.active_at + STALL_TIMEOUT,
             };
-            let Ok(message) = tokio::time::timeout_at(settled, self.events.recv()).await else {
+            let Ok(message) = tokio::time::timeout_at(deadline, self.events.recv()).await else {
                 return Ok(());
             };
             self.handle(message).await?;
@@ -145,6 +153,7 @@ impl OpenPage<'_> {
 
     async fn handle(&mut self, message: Option<DevToolsMessage>) -> Result<(), BrowserError> {
         let message = message.ok_or(DevToolsError::Closed)?;
+
         if let Some(paused) = message.event::<EventRequestPaused>() {
             self.requests.answer(&self.page, &paused).await?;
             self.active_at = Instant::now();
@@ -152,7 +161,7 @@ impl OpenPage<'_> {
             return Err(BrowserError::TooBig);
         } else if message.is::<EventJavascriptDialogOpening>() {
             ignore_withdrawn(self.page.execute(HandleJavaScriptDialogParams::new(false)).await.map(drop))?;
-        } else if message.is::<EventFrameNavigated>() && self.requests.first.is_none() {
+        } else if message.is::<EventFrameNavigated>() && self.requests.document.is_none() {
             self.navigations += 1;
         } else if message.is::<EventLoadEventFired>() && self.navigations > 0 {
             self.active_at = Instant::now();
@@ -164,9 +173,9 @@ impl OpenPage<'_> {
 
 /// Answers the page's requests.
 struct RequestHandler<'a> {
-    visit: &'a mut HttpSession,
-    /// The page itself, which was fetched already.
-    first: Option<&'a HttpResponse>,
+    session: &'a mut HttpSession,
+    /// The page itself, which was already fetched. The first request for a document takes it.
+    document: Option<&'a HttpResponse>,
     refused: u32,
 }
 
@@ -178,13 +187,17 @@ impl RequestHandler<'_> {
     ) -> Result<(), BrowserError> {
         let id = event.request_id.clone();
         let url = event.request.url.as_str();
-        // What the page carries in itself.
+
+        // These URLs are served from the page itself.
         if ["data:", "blob:", "about:"].iter().any(|scheme| url.starts_with(scheme)) {
             return ignore_withdrawn(page.execute(ContinueRequestParams::new(id)).await.map(drop));
         }
+
         let failed = |reason| FailRequestParams::new(id.clone(), reason);
         match self.fetch(event).await {
-            Ok(Some(fetched)) => ignore_withdrawn(page.execute(fulfilled(event, &fetched)).await.map(drop)),
+            Ok(Some(fetched)) => {
+                ignore_withdrawn(page.execute(fulfill_params(event, &fetched)).await.map(drop))
+            }
             Ok(None) => ignore_withdrawn(page.execute(failed(ErrorReason::Aborted)).await.map(drop)),
             Err(WebError::OffDevice) => {
                 self.refused += 1;
@@ -195,15 +208,17 @@ impl RequestHandler<'_> {
         }
     }
 
-    /// What the device has there; `None` for what nobody reads.
+    /// Fetches a resource from the device. Returns `None` for images, media and fonts, which no script reads.
     async fn fetch(&mut self, event: &EventRequestPaused) -> Result<Option<HttpResponse>, WebError> {
         let request = &event.request;
         if request.method != "GET" {
             return Err(WebError::OffDevice);
         }
-        if let Some(first) = self.first.take_if(|_| event.resource_type == ResourceType::Document) {
-            return Ok(Some(first.clone()));
+
+        if let Some(document) = self.document.take_if(|_| event.resource_type == ResourceType::Document) {
+            return Ok(Some(document.clone()));
         }
+
         let header = |name: &str| {
             let headers = request.headers.inner().as_object();
             let found = headers.and_then(|all| all.iter().find(|(key, _)| key.eq_ignore_ascii_case(name)));
@@ -211,23 +226,27 @@ impl RequestHandler<'_> {
         };
         for cookie in header("cookie").unwrap_or_default().split(';') {
             if let Some((name, value)) = cookie.split_once('=') {
-                self.visit.set_cookie(name.trim(), value.trim());
+                self.session.set_cookie(name.trim(), value.trim());
             }
         }
-        let picture = [ResourceType::Image, ResourceType::Media, ResourceType::Font, ResourceType::TextTrack];
-        if picture.contains(&event.resource_type) {
-            return self.visit.permits(&request.url).map(|()| None);
+
+        let skipped_types =
+            [ResourceType::Image, ResourceType::Media, ResourceType::Font, ResourceType::TextTrack];
+        if skipped_types.contains(&event.resource_type) {
+            return self.session.permits(&request.url).map(|()| None);
         }
-        self.visit.load(&request.url, header("referer")).await.map(Some)
+        self.session.load(&request.url, header("referer")).await.map(Some)
     }
 }
 
-fn fulfilled(event: &EventRequestPaused, fetched: &HttpResponse) -> FulfillRequestParams {
-    let mut params = FulfillRequestParams::new(event.request_id.clone(), i64::from(fetched.status));
-    let kind = fetched.content_type.iter().map(|kind| HeaderEntry::new("Content-Type", kind.as_str()));
-    let to = fetched.location.iter().map(|to| HeaderEntry::new("Location", to.as_str()));
+fn fulfill_params(event: &EventRequestPaused, fetched: &HttpResponse) -> FulfillRequestParams {
+    let content_type =
+        fetched.content_type.iter().map(|value| HeaderEntry::new("Content-Type", value.as_str()));
+    let location = fetched.location.iter().map(|value| HeaderEntry::new("Location", value.as_str()));
     let cookies = fetched.cookies.iter().map(|cookie| HeaderEntry::new("Set-Cookie", cookie.as_str()));
-    params.response_headers = Some(kind.chain(to).chain(cookies).collect());
+
+    let mut params = FulfillRequestParams::new(event.request_id.clone(), i64::from(fetched.status));
+    params.response_headers = Some(content_type.chain(location).chain(cookies).collect());
     params.body = Some(BASE64.encode(&fetched.bytes).into());
     params
 }

@@ -1,7 +1,7 @@
 //! The Chromium process: confined start, memory measurement, killing its process group, removing its profile.
 //!
-//! The browser ends with this node, however that ends (`quire_platform::browser`). On Linux that is tied to the thread that
-//! started the process, so a dedicated thread starts it and waits.
+//! The browser exits with this node, however the node ends (`quire_platform::browser`). On Linux that is tied to the
+//! thread that started the process, so a dedicated thread starts the browser and waits for it.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -28,14 +28,14 @@ use super::{BrowserError, CLOSE_TIMEOUT, MEMORY_POLL_INTERVAL};
 
 /// Time limit for Chromium to answer its first command. A first start on a busy machine was seen to take 9 s.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// JavaScript heap limit of a page, in megabytes. A page that needs more loses its process.
+const REMOVE_RETRY_INTERVAL: Duration = Duration::from_millis(50);
+/// JavaScript heap limit of a page, in megabytes. The process of a page that needs more is terminated.
 const MAX_HEAP_MB: u32 = 128;
 
 /// Proxy bypass list that exempts no host. Without it, loopback would bypass the proxy.
 const NO_PROXY_BYPASS: &str = "<-loopback>";
 
-/// Flags that do not depend on anything. Chromium has neither a network nor a reason to look for one.
+/// The fixed command-line flags. They leave Chromium no network, and turn off the features that would look for one.
 const FLAGS: &[&str] = &[
     "--headless",
     "--remote-debugging-pipe",
@@ -79,13 +79,10 @@ pub(super) async fn connect_devtools(
     let (devtools, events) =
         DevToolsSession::connect(pipes).map_err(|error| format!("talk to it: {error}"))?;
     tokio::spawn(refuse_requests(devtools.clone(), events));
+
     let files = RequestPattern::builder().url_pattern("file:*").build();
-    match tokio::time::timeout(
-        timeout,
-        devtools.execute(fetch::EnableParams::builder().pattern(files).build()),
-    )
-    .await
-    {
+    let intercept_files = fetch::EnableParams::builder().pattern(files).build();
+    match tokio::time::timeout(timeout, devtools.execute(intercept_files)).await {
         Ok(Ok(_)) => Ok(devtools),
         Ok(Err(DevToolsError::Closed)) => Err("it ended".to_owned()),
         Ok(Err(error)) => Err(error.to_string()),
@@ -93,36 +90,33 @@ pub(super) async fn connect_devtools(
     }
 }
 
-/// Fails every request that the session pauses, until the browser ends.
+/// Fails every request that the session pauses, until the browser exits.
 async fn refuse_requests(devtools: DevToolsSession, mut events: DevToolsEvents) {
     while let Some(message) = events.recv().await {
         if let Some(paused) = message.event::<EventRequestPaused>() {
             metrics::counter!("quire_browser_refused_total").increment(1);
-            drop(
-                devtools
-                    .execute(FailRequestParams::new(paused.request_id, ErrorReason::BlockedByClient))
-                    .await,
-            );
+            let refusal = FailRequestParams::new(paused.request_id, ErrorReason::BlockedByClient);
+            drop(devtools.execute(refusal).await);
         }
     }
 }
 
-/// A running browser.
 pub(super) struct RunningBrowser {
     pub(super) devtools: DevToolsSession,
     process: Process,
-    /// Of the browser itself; pages have proxies of their own.
+    /// The proxy of the browser itself. Each page has its own.
     _proxy: RefusingProxy,
 }
 
 impl RunningBrowser {
-    /// Starts one, with a profile of its own below `place`.
-    pub(super) async fn start(place: &Path) -> Result<RunningBrowser, BrowserError> {
+    /// Starts a browser with a new profile directory under `parent_dir`.
+    pub(super) async fn start(parent_dir: &Path) -> Result<RunningBrowser, BrowserError> {
         let program = BrowserProgram::find().ok_or(BrowserError::Missing)?;
         let broken =
             |what: &str, reason: &dyn std::fmt::Display| BrowserError::Broken(format!("{what}: {reason}"));
         let proxy = RefusingProxy::open(None).await.map_err(|error| broken("open its proxy", &error))?;
-        let profile = ProfileDir::create(place).map_err(|error| broken("make a profile", &error))?;
+        let profile = ProfileDir::create(parent_dir).map_err(|error| broken("make a profile", &error))?;
+
         let mut command = program.command(&profile.path).map_err(|error| broken("find its user", &error))?;
         command.args(FLAGS);
         command
@@ -133,27 +127,29 @@ impl RunningBrowser {
         let log = std::fs::File::create(profile.path.join("log"))
             .map_err(|error| broken("open its log", &error))?;
         command.stderr(log);
+
         let (process, pipes) =
             Process::start(command, profile).await.map_err(|error| broken("start it", &error))?;
         let devtools = connect_devtools(pipes, START_TIMEOUT)
             .await
             .map_err(|what| broken(&what, &process.last_log_line()))?;
+
         tracing::info!(pid = process.pid, "Chromium runs for pages that need JavaScript");
         Ok(RunningBrowser { devtools, process, _proxy: proxy })
     }
 
     pub(super) fn is_alive(&self) -> bool {
-        !self.process.gone.is_cancelled() && !self.devtools.is_closed()
+        !self.process.exited.is_cancelled() && !self.devtools.is_closed()
     }
 
-    /// Kills it and waits until it is gone.
+    /// Kills the browser and waits until it has exited.
     pub(super) async fn terminate(&self) {
         self.process.terminate().await;
     }
 
-    /// Resolves when the browser's processes use more than `most` bytes.
-    pub(super) async fn memory_exceeded(&self, most: u64) {
-        while self.process.group.memory_bytes() <= most {
+    /// Resolves when the browser's processes use more than `max_bytes` bytes.
+    pub(super) async fn memory_exceeded(&self, max_bytes: u64) {
+        while self.process.group.memory_bytes() <= max_bytes {
             tokio::time::sleep(MEMORY_POLL_INTERVAL).await;
         }
     }
@@ -161,7 +157,7 @@ impl RunningBrowser {
 
 #[cfg(test)]
 impl RunningBrowser {
-    /// The ids of its processes.
+    /// The IDs of the browser's processes.
     pub(super) fn processes(&self) -> Vec<u32> {
         self.process.group.members()
     }
@@ -179,33 +175,33 @@ impl RunningBrowser {
 pub(super) struct PageContext {
     running: Arc<RunningBrowser>,
     id: BrowserContextId,
-    /// Where everything ends that its pages ask for past Fetch.
+    /// Receives the page's requests that the Fetch domain does not intercept.
     pub(super) proxy: RefusingProxy,
     /// Bytes of DevTools traffic since the context was opened.
     traffic: Arc<AtomicUsize>,
-    open: bool,
+    is_open: bool,
 }
 
 impl PageContext {
-    /// A context for the pages of one device, which is at `own` (host and port).
+    /// Opens a context for the pages of the device at `device_authority` (host and port).
     pub(super) async fn open(
         running: &Arc<RunningBrowser>,
-        own: String,
+        device_authority: String,
     ) -> Result<PageContext, BrowserError> {
-        let told = running.devtools.track_page();
-        let proxy = RefusingProxy::open(Some(own))
+        let traffic = running.devtools.track_page();
+        let proxy = RefusingProxy::open(Some(device_authority))
             .await
             .map_err(|error| BrowserError::Broken(format!("open a proxy: {error}")))?;
+
         let params = CreateBrowserContextParams::builder()
             .dispose_on_detach(true)
             .proxy_server(format!("http://{}", proxy.address))
             .proxy_bypass_list(NO_PROXY_BYPASS)
             .build();
-        let made = tokio::time::timeout(CLOSE_TIMEOUT, running.devtools.execute(params)).await;
-        match made {
+        match tokio::time::timeout(CLOSE_TIMEOUT, running.devtools.execute(params)).await {
             Ok(Ok(created)) => {
                 let id = created.browser_context_id;
-                Ok(PageContext { running: Arc::clone(running), id, proxy, traffic: told, open: true })
+                Ok(PageContext { running: Arc::clone(running), id, proxy, traffic, is_open: true })
             }
             Ok(Err(error)) => Err(BrowserError::Broken(format!("open a context: {error}"))),
             Err(_) => Err(BrowserError::Broken("it does not answer".to_owned())),
@@ -220,25 +216,30 @@ impl PageContext {
         self.running.devtools.attach(created.target_id).await
     }
 
-    /// Ends its pages; true when the browser says that they are gone.
+    /// Closes the context's pages. Returns true if the browser confirms it.
     pub(super) async fn close(mut self) -> bool {
-        self.open = false;
+        self.is_open = false;
         dispose(&self.running, self.id.clone()).await
     }
 }
 
 impl Drop for PageContext {
-    /// Whoever waited for the page went away.
+    /// Closes the context in the background, if the task that rendered the page was cancelled.
     fn drop(&mut self) {
-        if self.open {
-            let (running, id, told) = (Arc::clone(&self.running), self.id.clone(), Arc::clone(&self.traffic));
-            tokio::spawn(async move {
-                if !dispose(&running, id).await {
-                    running.terminate().await;
-                }
-                drop(told);
-            });
+        if !self.is_open {
+            return;
         }
+
+        let running = Arc::clone(&self.running);
+        let id = self.id.clone();
+        let traffic = Arc::clone(&self.traffic);
+        tokio::spawn(async move {
+            if !dispose(&running, id).await {
+                running.terminate().await;
+            }
+            // The traffic limit applies until the page is closed.
+            drop(traffic);
+        });
     }
 }
 
@@ -247,32 +248,35 @@ async fn dispose(running: &RunningBrowser, id: BrowserContextId) -> bool {
     matches!(tokio::time::timeout(CLOSE_TIMEOUT, disposed).await, Ok(Ok(_)))
 }
 
-/// Chromium's processes: a group of their own.
+/// Chromium's processes, which form a process group of their own.
 struct Process {
     pid: u32,
     group: ProcessGroup,
-    /// Cancelled when the first of them has ended.
-    gone: CancellationToken,
+    /// Cancelled when the main process has exited.
+    exited: CancellationToken,
     profile: ProfileDir,
 }
 
 impl Process {
     async fn start(command: Command, profile: ProfileDir) -> std::io::Result<(Process, DevToolsPipes)> {
-        let gone = CancellationToken::new();
-        let (ended, (tell, told)) = (gone.clone(), oneshot::channel());
+        let exited = CancellationToken::new();
+        let signal_exit = exited.clone();
+        let (send_started, started) = oneshot::channel();
+
         std::thread::Builder::new().name("browser".to_owned()).spawn(move || {
             match ProcessGroup::spawn(command) {
                 Ok((mut child, group, pipes)) => {
-                    drop(tell.send(Ok((child.id(), group, pipes))));
+                    drop(send_started.send(Ok((child.id(), group, pipes))));
                     // This thread lives exactly as long as Chromium.
                     drop(child.wait());
                 }
-                Err(error) => drop(tell.send(Err(error))),
+                Err(error) => drop(send_started.send(Err(error))),
             }
-            ended.cancel();
+            signal_exit.cancel();
         })?;
-        let (pid, group, pipes) = told.await.map_err(|_| std::io::Error::other("the thread ended"))??;
-        Ok((Process { pid, group, gone, profile }, pipes))
+
+        let (pid, group, pipes) = started.await.map_err(|_| std::io::Error::other("the thread ended"))??;
+        Ok((Process { pid, group, exited, profile }, pipes))
     }
 
     fn last_log_line(&self) -> String {
@@ -283,25 +287,26 @@ impl Process {
     }
 
     fn kill(&self) {
-        if !self.gone.is_cancelled() {
+        if !self.exited.is_cancelled() {
             self.group.kill();
         }
     }
 
     async fn terminate(&self) {
         self.kill();
-        if tokio::time::timeout(CLOSE_TIMEOUT, self.gone.cancelled()).await.is_err() {
+        if tokio::time::timeout(CLOSE_TIMEOUT, self.exited.cancelled()).await.is_err() {
             tracing::warn!(pid = self.pid, "Chromium does not end");
         }
+
         let path = self.profile.path.clone();
-        drop(tokio::task::spawn_blocking(move || remove(&path)).await);
+        drop(tokio::task::spawn_blocking(move || remove_profile(&path)).await);
     }
 }
 
 impl Drop for Process {
     fn drop(&mut self) {
         self.kill();
-        remove(&self.profile.path);
+        remove_profile(&self.profile.path);
     }
 }
 
@@ -310,42 +315,46 @@ struct ProfileDir {
     path: PathBuf,
 }
 
-const PREFIX: &str = "quire-browser-";
+const PROFILE_PREFIX: &str = "quire-browser-";
 
 impl ProfileDir {
     /// Creates a new directory, and removes those that killed nodes left behind.
-    fn create(place: &Path) -> std::io::Result<ProfileDir> {
+    fn create(parent_dir: &Path) -> std::io::Result<ProfileDir> {
         static COUNT: AtomicU32 = AtomicU32::new(0);
-        let place = browser::homes_dir(place)?;
-        std::fs::create_dir_all(&place)?;
-        remove_stale_profiles(&place);
+
+        let parent_dir = browser::homes_dir(parent_dir)?;
+        std::fs::create_dir_all(&parent_dir)?;
+        remove_stale_profiles(&parent_dir);
+
         let count = COUNT.fetch_add(1, Ordering::Relaxed);
-        let path = place.join(format!("{PREFIX}{}-{count}", std::process::id()));
+        let path = parent_dir.join(format!("{PROFILE_PREFIX}{}-{count}", std::process::id()));
         browser::create_home(&path)?;
         Ok(ProfileDir { path })
     }
 }
 
 /// Removes the profiles of processes that are gone.
-fn remove_stale_profiles(place: &Path) {
-    for entry in std::fs::read_dir(place).into_iter().flatten().flatten() {
+fn remove_stale_profiles(parent_dir: &Path) {
+    for entry in std::fs::read_dir(parent_dir).into_iter().flatten().flatten() {
         let name = entry.file_name();
-        let pid =
-            name.to_str().and_then(|name| name.strip_prefix(PREFIX)?.split('-').next()?.parse::<u32>().ok());
+        let pid = name
+            .to_str()
+            .and_then(|name| name.strip_prefix(PROFILE_PREFIX)?.split('-').next()?.parse::<u32>().ok());
         if pid.is_some_and(|pid| !browser::process_exists(pid)) {
-            remove(&entry.path());
+            remove_profile(&entry.path());
         }
     }
 }
 
-/// Chromium's last processes may still write while they die.
-fn remove(path: &Path) {
+/// Removes a profile directory, with retries, because Chromium's last processes may still write while they exit.
+fn remove_profile(path: &Path) {
     for _ in 0..20 {
         match std::fs::remove_dir_all(path) {
             Ok(()) => return,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return,
-            Err(_) => std::thread::sleep(POLL_INTERVAL),
+            Err(_) => std::thread::sleep(REMOVE_RETRY_INTERVAL),
         }
     }
+
     tracing::warn!(path = %path.display(), "a profile of Chromium is left");
 }

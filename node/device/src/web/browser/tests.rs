@@ -25,32 +25,33 @@ use crate::script::{Profile, ProfileRegistry, apply_profiles};
 const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 const MAX_PAGE_BYTES: usize = 256 << 10;
 
-/// A browser with smaller bounds and its directory; `None` where this machine has no Chromium.
+/// A browser with these limits, and its directory. `None` if this machine has no Chromium.
 fn browser(memory: u64, page: Duration) -> Option<(Browser, tempfile::TempDir)> {
     if !Browser::is_installed() {
         skip(Need::Tool, "Chromium is not installed");
         return None;
     }
+
     let dir = tempfile::tempdir().unwrap();
     Some((Browser::with_limits(dir.path(), BrowserLimits { memory, page, idle: IDLE_TIMEOUT }), dir))
 }
 
-fn visit(port: u16) -> HttpSession {
+fn new_session(port: u16) -> HttpSession {
     let access = HttpAccess { ip: Ipv4Addr::LOCALHOST.into(), ports: vec![port], login: None, pin: None };
     HttpSession::new(access, port).unwrap()
 }
 
-async fn show(browser: &Browser, port: u16, path: &str) -> Result<BrowserOutput, BrowserError> {
-    let mut visit = visit(port);
-    let page = visit.fetch(path).await.unwrap();
-    browser.render(&mut visit, &page, MAX_PAGE_BYTES, &watch::Sender::default()).await
+async fn render_page(browser: &Browser, port: u16, path: &str) -> Result<BrowserOutput, BrowserError> {
+    let mut session = new_session(port);
+    let page = session.fetch(path).await.unwrap();
+    browser.render(&mut session, &page, MAX_PAGE_BYTES, &watch::Sender::default()).await
 }
 
 fn page(body: &str) -> Response {
     Html(format!("<!DOCTYPE html><title>x</title><body>{body}")).into_response()
 }
 
-/// A device whose counters are nowhere but in what its scripts make of its own XML and JSON.
+/// Serves a device whose counters appear only after its scripts have loaded them from its API.
 async fn device() -> u16 {
     serve(|request: Request| match request.uri().path() {
         "/" => Redirect::to("/ui/start").into_response(),
@@ -86,13 +87,18 @@ async fn device() -> u16 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn counters_that_scripts_build_are_read() {
+async fn counters_built_by_javascript_are_read() {
     let Some((browser, _dir)) = browser(MAX_MEMORY_BYTES, TEST_TIMEOUT) else { return };
     let port = device().await;
-    let shown = show(&browser, port, "/").await.unwrap();
-    assert!(shown.html.contains("<div id=\"total\">Total 1234</div>"), "{}", shown.html);
-    assert!(shown.text.contains("Total 1234") && shown.text.contains("Black 80 %"), "{}", shown.text);
-    assert_eq!(shown.refused, 0, "{shown:?}");
+
+    let rendered = render_page(&browser, port, "/").await.unwrap();
+    assert!(rendered.html.contains("<div id=\"total\">Total 1234</div>"), "{}", rendered.html);
+    assert!(
+        rendered.text.contains("Total 1234") && rendered.text.contains("Black 80 %"),
+        "{}",
+        rendered.text
+    );
+    assert_eq!(rendered.refused, 0, "{rendered:?}");
 
     // The same through a profile, as the collector runs it.
     let source = "//! name: shown\n//! version: 1\n//! match: family brother\n\
@@ -101,16 +107,19 @@ async fn counters_that_scripts_build_are_read() {
         meter(`total`, parse_int(cell), `/#total`);";
     let scripts = ProfileRegistry::built_in();
     scripts.set_overrides(vec![Profile::parse(source).unwrap()]);
+
     let printer = "1.3.6.1.2.1.1.2.0|6|1.3.6.1.4.1.2435.2.3.9.1\n1.3.6.1.2.1.25.3.2.1.2.1|6|1.3.6.1.2.1.25.3.1.5\n\
         1.3.6.1.2.1.43.10.2.1.4.1.1|65|900\n";
     let (mut finished, _) = MemoryResponder::parse(printer).read(Via::SnmpV2c, None);
     let snmp = Snmp::bind(SnmpOptions::default()).await.unwrap();
     let public = Arc::new(Credential::v2c("public").unwrap());
-    let asking =
+    let options =
         WebReadOptions { ports: vec![port], browser: Some(browser.clone()), ..WebReadOptions::default() };
-    // Nobody answers SNMP there: the built-in profiles have all that they need, or fail without harm.
+    // No SNMP agent is at this address. The built-in profiles either need none, or fail harmlessly.
     let peer = "127.0.0.1:9".parse().unwrap();
-    apply_profiles(&scripts, &snmp, peer, &public, &asking, &mut finished).await;
+
+    apply_profiles(&scripts, &snmp, peer, &public, &options, &mut finished).await;
+
     let reading = finished.reading.unwrap();
     assert_eq!(reading.counters.total, Some(1234));
     let source = format!("http://127.0.0.1:{port}/ui/start#total");
@@ -121,7 +130,7 @@ async fn counters_that_scripts_build_are_read() {
 
 /// The script blocks the page beyond its quiet period, so the extraction is pending when the request comes.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_request_during_the_extraction_is_answered() {
+async fn request_during_extraction_is_answered() {
     let Some((browser, _dir)) = browser(MAX_MEMORY_BYTES, TEST_TIMEOUT) else { return };
     let port = serve(|request: Request| match request.uri().path() {
         "/late" => "1234".into_response(),
@@ -131,7 +140,8 @@ async fn a_request_during_the_extraction_is_answered() {
         ),
     })
     .await;
-    assert_eq!(show(&browser, port, "/").await.unwrap().text.trim(), "1234");
+
+    assert_eq!(render_page(&browser, port, "/").await.unwrap().text.trim(), "1234");
     browser.close().await;
 }
 
@@ -141,6 +151,7 @@ async fn counting_listener(ip: Ipv4Addr) -> (u16, Arc<AtomicUsize>) {
     let port = listener.local_addr().unwrap().port();
     let hits = Arc::new(AtomicUsize::new(0));
     let counted = Arc::clone(&hits);
+
     tokio::spawn(async move {
         while listener.accept().await.is_ok() {
             counted.fetch_add(1, Ordering::SeqCst);
@@ -149,7 +160,7 @@ async fn counting_listener(ip: Ipv4Addr) -> (u16, Arc<AtomicUsize>) {
     (port, hits)
 }
 
-/// All that a page may try to reach somebody else, or to write.
+/// Every way in which a page might reach another host, or write to the device.
 const ATTEMPTS: &str = "
         const others = ['http://127.0.0.1:NEAR', 'http://127.0.0.2:FAR', 'https://127.0.0.2:FAR', 'http://localhost:NEAR'];
         const make = (name, fields) => document.body.append(Object.assign(document.createElement(name), fields));
@@ -192,13 +203,14 @@ const ATTEMPTS: &str = "
     ";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_page_reaches_nobody_else_and_writes_nothing() {
+async fn page_reaches_no_other_host_and_writes_nothing() {
     let Some((browser, _dir)) = browser(MAX_MEMORY_BYTES, TEST_TIMEOUT) else { return };
     let (near, near_hits) = counting_listener(Ipv4Addr::LOCALHOST).await;
     let (far, far_hits) = counting_listener(Ipv4Addr::new(127, 0, 0, 2)).await;
     let udp = UdpSocket::bind("127.0.0.2:0").unwrap();
     udp.set_nonblocking(true).unwrap();
     let stun = udp.local_addr().unwrap();
+
     let writes = Arc::new(AtomicUsize::new(0));
     let counted = Arc::clone(&writes);
     let attempts = ATTEMPTS.replace("NEAR", &near.to_string()).replace("FAR", &far.to_string());
@@ -209,7 +221,7 @@ async fn a_page_reaches_nobody_else_and_writes_nothing() {
         }
         match request.uri().path() {
             "/" => page(&format!("<p>here</p><script>{attempts}</script>")),
-            // A page that leads away as a whole, by itself and by the server.
+            // Pages that navigate away from the device, by themselves or through a redirect.
             "/meta" => {
                 page(&format!("<meta http-equiv=refresh content='0;url=http://127.0.0.2:{far}/'>here"))
             }
@@ -219,15 +231,18 @@ async fn a_page_reaches_nobody_else_and_writes_nothing() {
         }
     })
     .await;
-    let shown = show(&browser, port, "/").await.unwrap();
-    assert!(shown.text.contains("here") && shown.text.contains("tried 63"), "{}", shown.text);
-    assert!(!shown.html.contains("root:"), "a file was read");
-    assert!(shown.refused >= 40, "{} refused", shown.refused);
-    // A page that goes away as a whole is none; where a frame does, the rest is left.
-    assert_eq!(show(&browser, port, "/meta").await, Err(BrowserError::LeftDevice));
-    let framed = show(&browser, port, "/frame").await.unwrap();
+
+    let rendered = render_page(&browser, port, "/").await.unwrap();
+    assert!(rendered.text.contains("here") && rendered.text.contains("tried 63"), "{}", rendered.text);
+    assert!(!rendered.html.contains("root:"), "a file was read");
+    assert!(rendered.refused >= 40, "{} refused", rendered.refused);
+
+    // A page that leaves the device is an error. If only a frame leaves, the rest is rendered.
+    assert_eq!(render_page(&browser, port, "/meta").await, Err(BrowserError::LeftDevice));
+    let framed = render_page(&browser, port, "/frame").await.unwrap();
     assert!(framed.text.contains("here") && framed.refused == 1, "{framed:?}");
-    assert!(visit(port).fetch("/away").await.is_err());
+    assert!(new_session(port).fetch("/away").await.is_err());
+
     browser.close().await;
     assert_eq!((near_hits.load(Ordering::SeqCst), far_hits.load(Ordering::SeqCst)), (0, 0));
     assert_eq!(writes.load(Ordering::SeqCst), 0, "something was written");
@@ -235,14 +250,14 @@ async fn a_page_reaches_nobody_else_and_writes_nothing() {
     assert!(udp.recv(&mut datagram).is_err(), "a datagram came: {datagram:?}");
 }
 
-/// Waits until `done`, and fails where that never happens.
-async fn eventually(what: &str, done: impl Fn() -> bool) {
+/// Waits until `done` returns true, and fails with `failure` on timeout.
+async fn eventually(failure: &str, done: impl Fn() -> bool) {
     let waiting = async {
         while !done() {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    assert!(tokio::time::timeout(TEST_TIMEOUT, waiting).await.is_ok(), "{what}");
+    assert!(tokio::time::timeout(TEST_TIMEOUT, waiting).await.is_ok(), "{failure}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -256,47 +271,50 @@ async fn endless_and_huge_pages_are_ended_and_others_go_on() {
         "/asks" => page("<p>settled<script>setInterval(() => fetch('/good'), 100)</script>"),
         "/long" => page("<script>document.body.append('x'.repeat(1 << 20))</script>"),
         "/heap" => page("<script>const a = []; for (;;) a.push(new Array(1e5).fill(0.5));</script>"),
-        // It never rests: a page that pauses may be taken for finished before it is heavy.
+        // This page never idles, because one that pauses might count as finished before it has used the memory.
         _ => page(
             "<script>const a = []; while (a.length < 32) a.push(new Uint8Array(1 << 25).fill(7)); while (true) { }\
              </script>",
         ),
     })
     .await;
+
     let running = browser.0.as_ref().unwrap().ensure_running().await.unwrap();
-    assert_eq!(show(&browser, port, "/good").await.unwrap().text.trim(), "good");
-    let before = running.processes().len();
+    assert_eq!(render_page(&browser, port, "/good").await.unwrap().text.trim(), "good");
+    let processes_before = running.processes().len();
+
     // Only the endless pages get a short timeout, in the same Chromium. On a busy machine a good page takes longer too.
     let limits = BrowserLimits { memory: MAX_MEMORY_BYTES, page: Duration::from_secs(6), idle: IDLE_TIMEOUT };
     let limited = Browser::with_limits(dir.path(), limits);
     let slot = &limited.0.as_ref().unwrap().running;
     *slot.lock().await = Some(Arc::clone(&running));
     for path in ["/loop", "/later", "/dialogs"] {
-        assert_eq!(show(&limited, port, path).await, Err(BrowserError::TooSlow), "{path}");
+        assert_eq!(render_page(&limited, port, path).await, Err(BrowserError::TooSlow), "{path}");
     }
     *browser.0.as_ref().unwrap().running.lock().await = slot.lock().await.take();
-    // Its process is ended, not left to turn in circles.
-    eventually("a renderer is left", || running.processes().len() <= before).await;
-    assert_eq!(show(&browser, port, "/good").await.unwrap().text.trim(), "good");
 
-    // These pages end by another limit.
-    assert_eq!(show(&browser, port, "/asks").await.unwrap().text.trim(), "settled");
-    assert_eq!(show(&browser, port, "/long").await, Err(BrowserError::TooBig));
-    let heap = show(&browser, port, "/heap").await;
+    // The endless page's process is killed, not left spinning.
+    eventually("a renderer is left", || running.processes().len() <= processes_before).await;
+    assert_eq!(render_page(&browser, port, "/good").await.unwrap().text.trim(), "good");
+
+    // These pages hit other limits.
+    assert_eq!(render_page(&browser, port, "/asks").await.unwrap().text.trim(), "settled");
+    assert_eq!(render_page(&browser, port, "/long").await, Err(BrowserError::TooBig));
+    let heap = render_page(&browser, port, "/heap").await;
     assert!(matches!(heap, Err(BrowserError::TooBig | BrowserError::OutOfMemory)), "{heap:?}");
-    assert_eq!(show(&browser, port, "/good").await.unwrap().text.trim(), "good");
+    assert_eq!(render_page(&browser, port, "/good").await.unwrap().text.trim(), "good");
     browser.close().await;
 
-    // Memory that no heap counts.
+    // Memory outside the JavaScript heap.
     let Some((browser, _dir)) = self::browser(600 << 20, TEST_TIMEOUT) else { return };
-    assert_eq!(show(&browser, port, "/buffers").await, Err(BrowserError::OutOfMemory));
-    assert_eq!(show(&browser, port, "/good").await.unwrap().text.trim(), "good");
+    assert_eq!(render_page(&browser, port, "/buffers").await, Err(BrowserError::OutOfMemory));
+    assert_eq!(render_page(&browser, port, "/good").await.unwrap().text.trim(), "good");
     browser.close().await;
 }
 
 /// DevTools sends this node every request of a page in full, but not its log.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_page_cannot_fill_the_node() {
+async fn excessive_devtools_traffic_fails_the_page_but_console_logs_do_not() {
     // How much the browser itself holds does not matter here.
     let Some((browser, _dir)) = browser(u64::MAX, TEST_TIMEOUT) else { return };
     let port = serve(|request: Request| match request.uri().path() {
@@ -308,41 +326,46 @@ async fn a_page_cannot_fill_the_node() {
         ),
     })
     .await;
-    assert_eq!(show(&browser, port, "/logs").await.unwrap().text.trim(), "x");
-    assert_eq!(show(&browser, port, "/").await, Err(BrowserError::OutOfMemory));
-    assert_eq!(show(&browser, port, "/good").await.unwrap().text.trim(), "good");
+
+    assert_eq!(render_page(&browser, port, "/logs").await.unwrap().text.trim(), "x");
+    assert_eq!(render_page(&browser, port, "/").await, Err(BrowserError::OutOfMemory));
+    assert_eq!(render_page(&browser, port, "/good").await.unwrap().text.trim(), "good");
     browser.close().await;
 }
 
-/// Whoever waits for a page goes away when its time is up.
+/// The caller of `render` drops the future when its own timeout expires.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_page_that_was_given_up_leaves_no_browser() {
+async fn browser_exits_after_a_cancelled_render() {
     let Some((_, dir)) = browser(MAX_MEMORY_BYTES, TEST_TIMEOUT) else { return };
-    let bounds =
+    let limits =
         BrowserLimits { memory: MAX_MEMORY_BYTES, page: TEST_TIMEOUT, idle: Duration::from_millis(1) };
-    let browser = Browser::with_limits(dir.path(), bounds);
-    let asked = Arc::new(tokio::sync::Notify::new());
-    let tell = Arc::clone(&asked);
+    let browser = Browser::with_limits(dir.path(), limits);
+
+    let requested = Arc::new(tokio::sync::Notify::new());
+    let notify = Arc::clone(&requested);
     let port = serve(move |request: Request| {
         if request.uri().path() == "/asked" {
-            tell.notify_one();
+            notify.notify_one();
         }
         page("<script>fetch('/asked').then(() => { while (true) { } })</script>")
     })
     .await;
+
     tokio::select! {
-        shown = show(&browser, port, "/") => panic!("{shown:?}"),
-        () = asked.notified() => {}
+        rendered = render_page(&browser, port, "/") => panic!("{rendered:?}"),
+        () = requested.notified() => {}
     }
+
     let inner = browser.0.clone().unwrap();
     eventually("Chromium is left", || inner.running.try_lock().is_ok_and(|slot| slot.is_none())).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_browser_listens_on_no_port_and_loads_no_file() {
+async fn browser_listens_on_no_port_and_loads_no_file() {
     let Some((browser, _dir)) = browser(MAX_MEMORY_BYTES, TEST_TIMEOUT) else { return };
     let running = browser.0.as_ref().unwrap().ensure_running().await.unwrap();
     let context = PageContext::open(&running, String::new()).await.unwrap();
+
     // The browser's user can read this directory. Unlike a page's own navigation, one by DevTools passes Chromium's checks.
     let file = running.profile().join("key.txt");
     std::fs::write(&file, "secret").unwrap();
@@ -355,6 +378,7 @@ async fn the_browser_listens_on_no_port_and_loads_no_file() {
             "{navigated:?}"
         );
     }
+
     assert!(listens_on_tcp(std::process::id()), "the check misses this process's proxy");
     assert!(running.processes().len() > 1 && !running.processes().into_iter().any(listens_on_tcp));
     assert!(context.close().await);
@@ -365,6 +389,7 @@ fn listens_on_tcp(process: u32) -> bool {
     const LISTEN: &str = "0A";
     let descriptors = std::fs::read_dir(format!("/proc/{process}/fd")).into_iter().flatten().flatten();
     let open: Vec<PathBuf> = descriptors.filter_map(|entry| entry.path().read_link().ok()).collect();
+
     let tables =
         ["/proc/net/tcp", "/proc/net/tcp6"].map(|table| std::fs::read_to_string(table).unwrap_or_default());
     let mut sockets =
@@ -374,54 +399,59 @@ fn listens_on_tcp(process: u32) -> bool {
 
 /// The node's ends of the pipes, and those of a browser.
 fn pipes() -> (DevToolsPipes, std::io::PipeReader, std::io::PipeWriter) {
-    let ((input, commands), (messages, output)) = (std::io::pipe().unwrap(), std::io::pipe().unwrap());
+    let (input, commands) = std::io::pipe().unwrap();
+    let (messages, output) = std::io::pipe().unwrap();
     (DevToolsPipes { commands, messages }, input, output)
 }
 
 #[tokio::test]
-async fn a_browser_that_is_silent_or_ends_is_an_error() {
+async fn connecting_to_a_silent_or_exited_browser_fails() {
     let (silent, _input, _output) = pipes();
     let error = process::connect_devtools(silent, Duration::from_millis(1)).await.err();
     assert_eq!(error.as_deref(), Some("it does not start"));
+
     let (ended, ..) = pipes();
     assert_eq!(process::connect_devtools(ended, TEST_TIMEOUT).await.err().as_deref(), Some("it ended"));
 }
 
 #[tokio::test]
-async fn an_oversized_message_closes_the_pipe() {
+async fn oversized_message_closes_the_pipe() {
     let (node, _input, mut output) = pipes();
     let (session, mut events) = devtools::DevToolsSession::connect(node).unwrap();
+
     assert!(std::io::Write::write_all(&mut output, &vec![b' '; 20 << 20]).is_err());
     assert!(events.recv().await.is_none() && session.has_exceeded_limit());
 }
 
-/// Needs no Chromium: nobody's turn comes.
+/// Needs no Chromium, because all page slots are taken.
 #[tokio::test]
-async fn who_waits_for_a_browser_says_so() {
+async fn queued_page_reports_waiting_until_it_is_cancelled() {
     let dir = tempfile::tempdir().unwrap();
     let browser = Browser::new(dir.path());
     let inner = browser.0.clone().unwrap();
     let _others = (inner.pages.acquire().await.unwrap(), inner.pages.acquire().await.unwrap());
     let port = serve(|_| page("x")).await;
-    let mut visit = visit(port);
-    let page = visit.fetch("/").await.unwrap();
-    let turn = watch::Sender::new(BrowserWait::default());
-    let mut seen = turn.subscribe();
+    let mut session = new_session(port);
+    let page = session.fetch("/").await.unwrap();
+
+    let wait_state = watch::Sender::new(BrowserWait::default());
+    let mut changes = wait_state.subscribe();
     tokio::select! {
-        shown = browser.render(&mut visit, &page, MAX_PAGE_BYTES, &turn) => panic!("{shown:?}"),
-        () = async { drop(seen.wait_for(|turn| *turn == BrowserWait::Waiting).await.unwrap()) } => {}
+        rendered = browser.render(&mut session, &page, MAX_PAGE_BYTES, &wait_state) => panic!("{rendered:?}"),
+        () = async { drop(changes.wait_for(|state| *state == BrowserWait::Waiting).await.unwrap()) } => {}
     }
-    assert_eq!(*turn.borrow(), BrowserWait::NotWaiting, "it was given up");
+
+    assert_eq!(*wait_state.borrow(), BrowserWait::NotWaiting, "the render was cancelled");
 }
 
 #[tokio::test]
-async fn without_a_browser_a_page_says_so() {
+async fn disabled_browser_fails_with_off() {
     let port = serve(|_| page("x")).await;
-    assert_eq!(show(&Browser::off(), port, "/").await, Err(BrowserError::Off));
+    assert_eq!(render_page(&Browser::off(), port, "/").await, Err(BrowserError::Off));
 }
 
-/// Processes of a group that still run.
-fn alive(group: i32) -> usize {
+/// Counts the processes of a group that are still running.
+fn count_running(group: i32) -> usize {
     let all = std::fs::read_dir("/proc").unwrap().flatten();
     all.filter(|entry| {
         let stat = std::fs::read_to_string(entry.path().join("stat")).unwrap_or_default();
@@ -432,6 +462,24 @@ fn alive(group: i32) -> usize {
     .count()
 }
 
+/// Starts a browser, writes its process group and profile directory to `file` with the extension `done`, and renders a
+/// page. Never returns.
+async fn run_as_node(file: &Path, port: u16) {
+    let limits = BrowserLimits { memory: MAX_MEMORY_BYTES, page: TEST_TIMEOUT, idle: IDLE_TIMEOUT };
+    let browser = Browser::with_limits(file.parent().unwrap(), limits);
+    let mut session = new_session(port);
+    let page = session.fetch("/").await.unwrap();
+    let inner = browser.0.clone().unwrap();
+    let running = inner.ensure_running().await.unwrap();
+
+    let profile = running.profile();
+    std::fs::write(file, format!("{}\n{}", running.group(), profile.display())).unwrap();
+    std::fs::rename(file, file.with_extension("done")).unwrap();
+
+    drop(browser.render(&mut session, &page, MAX_PAGE_BYTES, &watch::Sender::default()).await);
+    std::future::pending::<()>().await;
+}
+
 /// This test starts itself again as a node that is then killed without a chance to clean up.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_killed_node_leaves_no_browser() {
@@ -440,40 +488,31 @@ async fn a_killed_node_leaves_no_browser() {
     let port =
         serve(|_| page("<p>x<script>setInterval(() => { for (let n = 0; n < 1e8; n++) { } }, 0)</script>"))
             .await;
+
     if let Some(file) = std::env::var_os(NODE) {
-        let data_dir = Path::new(&file).parent().unwrap();
-        let browser = Browser::with_limits(
-            data_dir,
-            BrowserLimits { memory: MAX_MEMORY_BYTES, page: TEST_TIMEOUT, idle: IDLE_TIMEOUT },
-        );
-        let mut visit = visit(port);
-        let page = visit.fetch("/").await.unwrap();
-        let inner = browser.0.clone().unwrap();
-        let running = inner.ensure_running().await.unwrap();
-        let profile = running.profile();
-        std::fs::write(&file, format!("{}\n{}", running.group(), profile.display())).unwrap();
-        std::fs::rename(&file, Path::new(&file).with_extension("done")).unwrap();
-        drop(browser.render(&mut visit, &page, MAX_PAGE_BYTES, &watch::Sender::default()).await);
-        std::future::pending::<()>().await;
+        run_as_node(Path::new(&file), port).await;
     }
+
     let file = dir.path().join("node");
     let mut node = Command::new(std::env::current_exe().unwrap())
         .args(["--exact", "--nocapture", "web::browser::tests::a_killed_node_leaves_no_browser"])
         .env(NODE, &file)
         .spawn()
         .unwrap();
-    let told = file.with_extension("done");
-    eventually("the node does not start a browser", || told.exists()).await;
-    let text = std::fs::read_to_string(&told).unwrap();
+    let report = file.with_extension("done");
+    eventually("the node does not start a browser", || report.exists()).await;
+    let text = std::fs::read_to_string(&report).unwrap();
     let (group, profile) = text.split_once('\n').unwrap();
     let group = group.parse().unwrap();
-    assert!(alive(group) > 1 && Path::new(profile).exists());
+    assert!(count_running(group) > 1 && Path::new(profile).exists());
+
     node.kill().unwrap();
     node.wait().unwrap();
-    eventually("Chromium outlives its node", || alive(group) == 0).await;
-    // What it wrote is removed by the next node that starts one, which may be another test.
+    eventually("Chromium outlives its node", || count_running(group) == 0).await;
+
+    // The next node that starts a browser removes the stale profile. That node may be another test.
     let port = serve(|_| page("good")).await;
-    assert_eq!(show(&browser, port, "/").await.unwrap().text.trim(), "good");
+    assert_eq!(render_page(&browser, port, "/").await.unwrap().text.trim(), "good");
     let own = browser.0.as_ref().unwrap().ensure_running().await.unwrap().profile();
     browser.close().await;
     assert!(!own.exists() && !Path::new(profile).exists(), "a profile is left");

@@ -28,8 +28,8 @@ pub(super) static PRODUCT_INFORMATION: EwsParser = EwsParser {
     parse: read_product_information,
 };
 
-/// Direct children of this local name: what lies deeper belongs to somebody else. A consumable has a
-/// TotalImpressions of its own.
+/// The direct children with this local name. Deeper elements describe something else: a consumable has a
+/// `TotalImpressions` of its own.
 fn children<'a, 'd: 'a>(node: Node<'a, 'd>, name: &'a str) -> impl Iterator<Item = Node<'a, 'd>> {
     node.children().filter(move |child| child.is_element() && child.tag_name().name() == name)
 }
@@ -42,17 +42,17 @@ fn child_text<'a, 'd: 'a>(node: Node<'a, 'd>, path: &[&'a str]) -> Option<&'a st
     child(node, path)?.text().map(str::trim).filter(|text| !text.is_empty())
 }
 
-fn read_ledm(sheets: &[EwsPage], draft: &mut ReadingBuilder) {
-    for sheet in sheets {
-        let Ok(document) = markup::xml(&sheet.text) else { continue };
+fn read_ledm(pages: &[EwsPage], builder: &mut ReadingBuilder) {
+    for page in pages {
+        let Ok(document) = markup::xml(&page.text) else { continue };
         let root = document.root_element();
-        draft.set_source(&sheet.path);
+        builder.set_source(&page.path);
         match root.tag_name().name() {
-            "ProductConfigDyn" => read_config(root, draft),
-            "ProductUsageDyn" => read_usage(root, draft),
+            "ProductConfigDyn" => read_config(root, builder),
+            "ProductUsageDyn" => read_usage(root, builder),
             "ConsumableConfigDyn" => {
                 for info in children(root, "ConsumableInfo") {
-                    read_consumable(info, draft);
+                    read_consumable(info, builder);
                 }
             }
             _ => {}
@@ -60,42 +60,45 @@ fn read_ledm(sheets: &[EwsPage], draft: &mut ReadingBuilder) {
     }
 }
 
-fn read_config(root: Node<'_, '_>, draft: &mut ReadingBuilder) {
+fn read_config(root: Node<'_, '_>, builder: &mut ReadingBuilder) {
     let Some(product) = child(root, &["ProductInformation"]) else { return };
     let settings = child(root, &["ProductSettings"]);
-    draft.model(child_text(product, &["MakeAndModel"]).unwrap_or_default());
-    draft.serial(child_text(product, &["SerialNumber"]).unwrap_or_default());
-    draft.firmware(child_text(product, &["Version", "Revision"]).unwrap_or_default());
+
+    builder.model(child_text(product, &["MakeAndModel"]).unwrap_or_default());
+    builder.serial(child_text(product, &["SerialNumber"]).unwrap_or_default());
+    builder.firmware(child_text(product, &["Version", "Revision"]).unwrap_or_default());
     if let Some(settings) = settings {
-        draft.asset(child_text(settings, &["AssetNumber"]).unwrap_or_default());
-        draft.location(child_text(settings, &["DeviceInformation", "DeviceLocation"]).unwrap_or_default());
+        builder.asset(child_text(settings, &["AssetNumber"]).unwrap_or_default());
+        builder.location(child_text(settings, &["DeviceInformation", "DeviceLocation"]).unwrap_or_default());
     }
 }
 
-fn read_usage(root: Node<'_, '_>, draft: &mut ReadingBuilder) {
+fn read_usage(root: Node<'_, '_>, builder: &mut ReadingBuilder) {
     if let Some(printer) = child(root, &["PrinterSubunit"]) {
         let count = |name| child_text(printer, &[name]).and_then(number);
-        draft.count(TOTAL, count("TotalImpressions"));
-        draft.count(MONO, count("MonochromeImpressions"));
-        draft.count(COLOR, count("ColorImpressions"));
-        draft.count(DUPLEX, count("DuplexSheets"));
+        builder.count(TOTAL, count("TotalImpressions"));
+        builder.count(MONO, count("MonochromeImpressions"));
+        builder.count(COLOR, count("ColorImpressions"));
+        builder.count(DUPLEX, count("DuplexSheets"));
     }
+
     for (counter, unit) in [
         (PRINTS, "PrintApplicationSubunit"),
         (COPIES, "CopyApplicationSubunit"),
         (FAXES, "FaxApplicationSubunit"),
     ] {
-        draft.count(counter, child_text(root, &[unit, "TotalImpressions"]).and_then(number));
+        builder.count(counter, child_text(root, &[unit, "TotalImpressions"]).and_then(number));
     }
+
     if let Some(scanner) = child(root, &["ScannerEngineSubunit"]) {
         let count = |name| child_text(scanner, &[name]).and_then(number);
         let parts = [count("AdfImages"), count("FlatbedImages")];
         let sum = parts.iter().any(Option::is_some).then(|| parts.iter().flatten().sum());
-        draft.count(SCANS, count("ScanImages").or(sum));
+        builder.count(SCANS, count("ScanImages").or(sum));
     }
 }
 
-fn read_consumable(info: Node<'_, '_>, draft: &mut ReadingBuilder) {
+fn read_consumable(info: Node<'_, '_>, builder: &mut ReadingBuilder) {
     let code = child_text(info, &["ConsumableLabelCode"]).unwrap_or_default();
     let kind = match child_text(info, &["ConsumableTypeEnum"]).unwrap_or_default() {
         "toner" | "tonerCartridge" => SupplyKind::Toner,
@@ -107,6 +110,7 @@ fn read_consumable(info: Node<'_, '_>, draft: &mut ReadingBuilder) {
         "wasteToner" | "tonerCollectionUnit" => SupplyKind::WasteToner,
         _ => SupplyKind::Other,
     };
+
     let state = match child_text(info, &["ConsumableLifeState", "ConsumableState"]).unwrap_or_default() {
         "ok" | "newGenuineHP" | "used" => Some(SupplyState::Ok),
         "low" | "veryLow" => Some(SupplyState::Low),
@@ -115,15 +119,16 @@ fn read_consumable(info: Node<'_, '_>, draft: &mut ReadingBuilder) {
     };
     let percent =
         child_text(info, &["ConsumablePercentageLevelRemaining"]).and_then(|text| text.parse().ok());
+
     let color = color_of_code(code);
-    let what = match (kind, color) {
+    let label = match (kind, color) {
         (SupplyKind::Toner, Some(color)) => format!("Toner {}", capitalize(color)),
         (SupplyKind::Ink, Some(color)) => format!("Ink {}", capitalize(color)),
         (SupplyKind::Drum, _) => "Imaging drum".to_owned(),
         _ => child_text(info, &["ConsumableFamilyName"]).unwrap_or(code).to_owned(),
     };
-    let part = child_text(info, &["ProductNumber"]).unwrap_or_default();
-    draft.supply(PageSupply { name: &format!("{what} {part}"), kind, color, percent, state });
+    let part_number = child_text(info, &["ProductNumber"]).unwrap_or_default();
+    builder.supply(PageSupply { name: &format!("{label} {part_number}"), kind, color, percent, state });
 }
 
 fn capitalize(word: &str) -> String {
@@ -131,17 +136,18 @@ fn capitalize(word: &str) -> String {
     letters.next().map(|first| first.to_ascii_uppercase().to_string() + letters.as_str()).unwrap_or_default()
 }
 
-fn read_product_information(sheets: &[EwsPage], draft: &mut ReadingBuilder) {
-    for sheet in sheets {
-        let Ok(document) = markup::xml(&sheet.text) else { continue };
+fn read_product_information(pages: &[EwsPage], builder: &mut ReadingBuilder) {
+    for page in pages {
+        let Ok(document) = markup::xml(&page.text) else { continue };
         let root = document.root_element();
         if root.tag_name().name() != "ProductInformation" {
             continue;
         }
-        draft.set_source(&sheet.path);
-        draft.model(child_text(root, &["ProductName"]).unwrap_or_default());
-        draft.serial(child_text(root, &["ProductSerialNumber"]).unwrap_or_default());
-        draft.firmware(child_text(root, &["FirmwareDatecode"]).unwrap_or_default());
-        draft.mac(child_text(root, &["HardwareAddress"]).unwrap_or_default());
+
+        builder.set_source(&page.path);
+        builder.model(child_text(root, &["ProductName"]).unwrap_or_default());
+        builder.serial(child_text(root, &["ProductSerialNumber"]).unwrap_or_default());
+        builder.firmware(child_text(root, &["FirmwareDatecode"]).unwrap_or_default());
+        builder.mac(child_text(root, &["HardwareAddress"]).unwrap_or_default());
     }
 }

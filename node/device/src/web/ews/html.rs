@@ -6,18 +6,19 @@ use super::super::markup;
 
 /// Maximum nesting depth of a page, because parsers search below nested elements. Captured pages reach 27.
 const MAX_DEPTH: usize = 128;
-/// Characters read below one element, whitespace included: four times what is kept of a text.
+/// Limit on the characters read below one element, whitespace included. It is four times the length that is kept of a
+/// text.
 const MAX_TEXT_CHARS: usize = 4_096;
 
-/// The document of a page; an empty one where it is larger or nests deeper than any page needs.
+/// Parses a page. Returns an empty document if the page is too large or too deeply nested.
 pub(super) fn document(page: &str) -> Html {
     let document = markup::html(page);
-    let deep = document.tree.nodes().any(|node| node.ancestors().nth(MAX_DEPTH).is_some());
-    if deep { Html::new_document() } else { document }
+    let is_too_deep = document.tree.nodes().any(|node| node.ancestors().nth(MAX_DEPTH).is_some());
+    if is_too_deep { Html::new_document() } else { document }
 }
 
-/// The text below an element, runs of blanks as one. The same text lies below all that is around it, so each gets only
-/// its beginning.
+/// The text below an element, with whitespace collapsed. Only its beginning is read, because every enclosing element
+/// contains the same text again.
 pub(super) fn text(element: ElementRef<'_>) -> String {
     let letters = element.text().flat_map(str::chars).take(MAX_TEXT_CHARS);
     super::clean(&letters.collect::<String>()).unwrap_or_default()
@@ -38,7 +39,7 @@ pub(super) fn first_text(document: &Html, selector: &str) -> Option<String> {
     select_all(document, selector).first().map(|element| text(*element)).filter(|text| !text.is_empty())
 }
 
-/// Labels and values of `dt`/`dd` lists, the colon behind a label taken off.
+/// The labels and values of `dt`/`dd` lists, without the colon after a label.
 pub(super) fn pairs(document: &Html) -> Vec<(String, String)> {
     let mut pairs = Vec::new();
     let mut label = None;
@@ -61,11 +62,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pages_that_wear_readers_out_are_empty() {
+    fn too_deep_or_too_large_pages_parse_as_empty() {
         let nested = |depth: usize| format!("{}<dt>a<dd>b", "<ul>".repeat(depth));
         assert_eq!(pairs(&document(&nested(30))), [("a".to_owned(), "b".to_owned())]);
         assert!(pairs(&document(&nested(MAX_DEPTH))).is_empty());
         assert!(pairs(&document(&format!("<dt>a<dd>b{}", "<br>".repeat(markup::MAX_TAGS)))).is_empty());
+
         // The parser makes 100 elements of each paragraph.
         let open: String = (0..100).map(|n| format!("<b id={n}>")).collect();
         let repeated = format!("<dt>a<dd>b<p>{open}{}", "<p>x".repeat(2_000));
@@ -73,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn a_text_without_end_is_cut_short() {
+    fn very_long_text_is_truncated() {
         let page = document(&format!("<title>{}", "x y ".repeat(50_000)));
         let title = first_text(&page, "title").unwrap();
         assert!(title.starts_with("x y x") && title.len() < MAX_TEXT_CHARS, "{}", title.len());

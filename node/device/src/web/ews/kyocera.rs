@@ -12,9 +12,9 @@ use super::{
 
 const REFERER: Option<&str> = Some("/startwlm/Start_Wlm.htm");
 const COOKIES: &[(&str, &str)] = &[("rtl", "0"), ("css", "0")];
-/// The pages of the older generation, which has its values in arrays.
-const PRINTED: &str = "/dvcinfo/dvccounter/DvcInfo_Counter_PrnCounter.htm";
-const SCANNED: &str = "/dvcinfo/dvccounter/DvcInfo_Counter_ScanCounter.htm";
+/// The counter pages of the older generation, which keeps its values in arrays.
+const OLD_PRINT_PAGE: &str = "/dvcinfo/dvccounter/DvcInfo_Counter_PrnCounter.htm";
+const OLD_SCAN_PAGE: &str = "/dvcinfo/dvccounter/DvcInfo_Counter_ScanCounter.htm";
 
 const fn page_spec(paths: &'static [&'static str]) -> EwsPageSpec {
     EwsPageSpec { paths, referer: REFERER, cookies: COOKIES, retry_with_cookies: false }
@@ -28,38 +28,53 @@ pub(super) static COMMAND_CENTER: EwsParser = EwsParser {
             "/js/jssrc/model/startwlm/Start_Wlm.model.htm?arg1=&arg2=&arg3=&arg4=&arg5=&arg6=&arg8=&arg9=&arg10=0&arg11=",
         ]),
         page_spec(&["/js/jssrc/model/dvcinfo/dvcconfig/DvcConfig_Config.model.htm?arg1=0"]),
-        page_spec(&["/js/jssrc/model/dvcinfo/dvccounter/DvcInfo_Counter_PrnCounter.model.htm", PRINTED]),
-        page_spec(&["/js/jssrc/model/dvcinfo/dvccounter/DvcInfo_Counter_ScanCounter.model.htm", SCANNED]),
+        page_spec(&[
+            "/js/jssrc/model/dvcinfo/dvccounter/DvcInfo_Counter_PrnCounter.model.htm",
+            OLD_PRINT_PAGE,
+        ]),
+        page_spec(&[
+            "/js/jssrc/model/dvcinfo/dvccounter/DvcInfo_Counter_ScanCounter.model.htm",
+            OLD_SCAN_PAGE,
+        ]),
         page_spec(&["/js/jssrc/model/startwlm/Hme_Toner.model.htm", "/startwlm/Hme_Toner.htm"]),
     ],
     parse: read,
 };
 
-/// `_pp.name = 'value';`, `_pp.name = ('12').toString();`, `_pp.name.push(parseInt('61',10));`: the name and the
-/// first text in quotes.
-fn assignments(text: &str) -> Vec<(&str, &str)> {
-    let statements = text.split("_pp.").skip(1);
-    let found = statements.filter_map(|statement| {
-        let end = statement.find(|c: char| !c.is_ascii_alphanumeric() && c != '_')?;
-        let (name, rest) = statement.split_at(end);
-        let set = rest.trim_start();
-        if !set.starts_with('=') && !set.starts_with(".push(") {
-            return None;
-        }
-        let quote = set.find(['\'', '"'])?;
-        // A statement that ends before a quote assigns no text.
-        if set[..quote].contains(';') {
-            return None;
-        }
-        let mark = set[quote..].chars().next()?;
-        let value = &set[quote + 1..];
-        Some((name, &value[..value.find(mark)?]))
-    });
-    found.collect()
+/// A statement such as `_pp.name = 'value';`, `_pp.name = ('12').toString();` or `_pp.name.push(parseInt('61',10));`.
+struct Assignment<'a> {
+    name: &'a str,
+    /// The first text in quotes.
+    value: &'a str,
+}
+
+/// Parses the text that follows `_pp.`.
+fn parse_assignment(statement: &str) -> Option<Assignment<'_>> {
+    let name_end = statement.find(|c: char| !c.is_ascii_alphanumeric() && c != '_')?;
+    let (name, rest) = statement.split_at(name_end);
+    let rest = rest.trim_start();
+    if !rest.starts_with('=') && !rest.starts_with(".push(") {
+        return None;
+    }
+
+    let quote_at = rest.find(['\'', '"'])?;
+    // A statement that ends before a quote assigns no text.
+    if rest[..quote_at].contains(';') {
+        return None;
+    }
+
+    let quote = rest[quote_at..].chars().next()?;
+    let quoted = &rest[quote_at + 1..];
+    Some(Assignment { name, value: &quoted[..quoted.find(quote)?] })
+}
+
+/// The first value assigned to `name`; empty if there is none.
+fn value_of<'a>(assignments: &[Assignment<'a>], name: &str) -> &'a str {
+    assignments.iter().find(|assignment| assignment.name == name).map_or("", |assignment| assignment.value)
 }
 
 /// The number in `name[index] = 12;`.
-fn element(text: &str, name: &str, index: usize) -> Option<u64> {
+fn array_element(text: &str, name: &str, index: usize) -> Option<u64> {
     let target = format!("{name}[{index}]");
     let value = |rest: &str| {
         number(rest.trim_start().strip_prefix('=')?.split(';').next()?.trim_matches([' ', '"', '\'']))
@@ -67,83 +82,100 @@ fn element(text: &str, name: &str, index: usize) -> Option<u64> {
     text.split(&target).skip(1).filter_map(value).last()
 }
 
+fn read(pages: &[EwsPage], builder: &mut ReadingBuilder) {
+    for page in pages {
+        builder.set_source(&page.path);
+        read_counter_arrays(page, builder);
+
+        let assignments: Vec<Assignment<'_>> =
+            page.text.split("_pp.").skip(1).filter_map(parse_assignment).collect();
+        read_identity(&assignments, builder);
+        read_counters(&assignments, builder);
+        read_toners(&page.text, &assignments, builder);
+    }
+}
+
 /// The older counter pages have an array for each colour mode, with an element for each function.
-fn read_arrays(sheet: &EwsPage, draft: &mut ReadingBuilder) {
+fn read_counter_arrays(page: &EwsPage, builder: &mut ReadingBuilder) {
     const MODES: [&str; 3] = ["counterBlackWhite", "counterFullColor", "counterSingleColor"];
     let sum = |modes: &[&str], functions: &[usize]| {
-        let cells =
-            modes.iter().flat_map(|mode| functions.iter().filter_map(|at| element(&sheet.text, mode, *at)));
+        let cells = modes
+            .iter()
+            .flat_map(|mode| functions.iter().filter_map(|at| array_element(&page.text, mode, *at)));
         cells.reduce(u64::saturating_add)
     };
-    let all = &[0, 1, 2];
-    if sheet.path == SCANNED {
-        draft.count(SCANS, sum(&MODES, all));
-    } else if sheet.path == PRINTED {
-        draft.count(TOTAL, sum(&MODES, all));
-        draft.count(MONO, sum(&MODES[..1], all));
-        draft.count(COLOR, sum(&MODES[1..], all));
-        for (at, counter) in [COPIES, PRINTS, FAXES].into_iter().enumerate() {
-            draft.count(counter, sum(&MODES, &[at]));
+    let all_functions = &[0, 1, 2];
+
+    if page.path == OLD_SCAN_PAGE {
+        builder.count(SCANS, sum(&MODES, all_functions));
+    } else if page.path == OLD_PRINT_PAGE {
+        builder.count(TOTAL, sum(&MODES, all_functions));
+        builder.count(MONO, sum(&MODES[..1], all_functions));
+        builder.count(COLOR, sum(&MODES[1..], all_functions));
+        for (function, counter) in [COPIES, PRINTS, FAXES].into_iter().enumerate() {
+            builder.count(counter, sum(&MODES, &[function]));
         }
     }
 }
 
-fn read(sheets: &[EwsPage], draft: &mut ReadingBuilder) {
-    for sheet in sheets {
-        draft.set_source(&sheet.path);
-        read_arrays(sheet, draft);
-        let found = assignments(&sheet.text);
-        let value =
-            |name: &str| found.iter().find(|(known, _)| *known == name).map_or("", |(_, value)| *value);
-        let model = value("f_getPrinterModel");
-        draft.model(model);
-        if ["ECOSYS", "TASKalfa", "FS-"].iter().any(|line| model.starts_with(line)) {
-            draft.vendor("Kyocera");
-        }
-        draft.name(value("f_getHostName"));
-        draft.location(value("f_getSNMPSysLocation"));
-        draft.name(value("hostName"));
-        draft.serial(value("serialNumber"));
-        draft.mac(value("macAddress"));
-        let count = |name: &str| number(value(name));
-        // Originals scanned for copies, for faxes and for everything else.
-        let scanned = ["scanCopy", "scanBlackWhite", "scanOther"].into_iter().filter_map(count);
-        draft.count(SCANS, scanned.reduce(u64::saturating_add));
-        if let Some(prints) = count("printertotal") {
-            let (copies, faxes) = (count("copytotal"), count("faxtotal").or(count("faxBlackWhite")));
-            draft.count(PRINTS, Some(prints));
-            draft.count(COPIES, copies);
-            draft.count(FAXES, faxes);
-            let total = prints + copies.unwrap_or(0) + faxes.unwrap_or(0);
-            draft.count(TOTAL, Some(total));
-            let copied = count("copyBlackWhite").or(copies.is_none().then_some(0));
-            let faxed = count("faxBlackWhite").or(faxes).unwrap_or(0);
-            let mono =
-                count("printerBlackWhite").zip(copied).map(|(printed, copied)| printed + copied + faxed);
-            if let Some(mono) = mono.filter(|mono| *mono <= total) {
-                draft.count(MONO, Some(mono));
-                draft.count(COLOR, Some(total - mono).filter(|color| *color > 0));
-            }
-        }
-        let level = |at| ["tonerRemain", "TLevel"].iter().find_map(|name| element(&sheet.text, name, at));
-        let toners: Vec<Option<u8>> = found
-            .iter()
-            .filter(|(name, _)| *name == "Renaming")
-            .map(|(_, value)| value.parse().ok())
-            .chain((0..4).map_while(level).map(|percent| percent.try_into().ok()))
-            .collect();
-        for (n, percent) in toners.iter().enumerate() {
-            // The order of four is not known: their colours are not said.
-            let color = (toners.len() == 1).then_some("black");
-            let name = format!("Toner {}", n + 1);
-            draft.supply(PageSupply {
-                name: &name,
-                kind: SupplyKind::Toner,
-                color,
-                percent: *percent,
-                state: None,
-            });
-        }
+fn read_identity(assignments: &[Assignment<'_>], builder: &mut ReadingBuilder) {
+    let model = value_of(assignments, "f_getPrinterModel");
+    builder.model(model);
+    if ["ECOSYS", "TASKalfa", "FS-"].iter().any(|line| model.starts_with(line)) {
+        builder.vendor("Kyocera");
+    }
+
+    builder.name(value_of(assignments, "f_getHostName"));
+    builder.location(value_of(assignments, "f_getSNMPSysLocation"));
+    builder.name(value_of(assignments, "hostName"));
+    builder.serial(value_of(assignments, "serialNumber"));
+    builder.mac(value_of(assignments, "macAddress"));
+}
+
+fn read_counters(assignments: &[Assignment<'_>], builder: &mut ReadingBuilder) {
+    let count = |name: &str| number(value_of(assignments, name));
+
+    // Originals scanned for copies, for faxes and for everything else.
+    let scanned = ["scanCopy", "scanBlackWhite", "scanOther"].into_iter().filter_map(count);
+    builder.count(SCANS, scanned.reduce(u64::saturating_add));
+
+    let Some(prints) = count("printertotal") else { return };
+    let copies = count("copytotal");
+    let faxes = count("faxtotal").or(count("faxBlackWhite"));
+    let total = prints + copies.unwrap_or(0) + faxes.unwrap_or(0);
+    builder.count(PRINTS, Some(prints));
+    builder.count(COPIES, copies);
+    builder.count(FAXES, faxes);
+    builder.count(TOTAL, Some(total));
+
+    let Some(mono_prints) = count("printerBlackWhite") else { return };
+    let mono_copies = match count("copyBlackWhite") {
+        Some(mono_copies) => mono_copies,
+        None if copies.is_none() => 0,
+        None => return,
+    };
+    let mono_faxes = count("faxBlackWhite").or(faxes).unwrap_or(0);
+    let mono = mono_prints + mono_copies + mono_faxes;
+    if mono <= total {
+        builder.count(MONO, Some(mono));
+        builder.count(COLOR, Some(total - mono).filter(|color| *color > 0));
+    }
+}
+
+fn read_toners(text: &str, assignments: &[Assignment<'_>], builder: &mut ReadingBuilder) {
+    let array_level = |at| ["tonerRemain", "TLevel"].iter().find_map(|name| array_element(text, name, at));
+    let levels: Vec<Option<u8>> = assignments
+        .iter()
+        .filter(|assignment| assignment.name == "Renaming")
+        .map(|assignment| assignment.value.parse().ok())
+        .chain((0..4).map_while(array_level).map(|percent| percent.try_into().ok()))
+        .collect();
+
+    // The order of four toners is unknown, so only a single one gets a colour.
+    let color = (levels.len() == 1).then_some("black");
+    for (index, percent) in levels.into_iter().enumerate() {
+        let name = format!("Toner {}", index + 1);
+        builder.supply(PageSupply { name: &name, kind: SupplyKind::Toner, color, percent, state: None });
     }
 }
 
@@ -152,18 +184,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn counters_and_toner_as_public_software_knows_them() {
-        let sheet =
-            |ask, text: &str| EwsPage { spec_index: ask, path: format!("/{ask}"), text: text.to_owned() };
+    fn counters_and_toner_are_read_from_javascript_assignments() {
+        let page = |index, text: &str| EwsPage {
+            spec_index: index,
+            path: format!("/{index}"),
+            text: text.to_owned(),
+        };
         let counters = "_pp.printertotal = ('1234').toString();_pp.copytotal = ('12').toString();_pp.n = 7;";
         let toner = "_pp.Renaming = new Array();_pp.Renaming.push(parseInt('61',10));";
-        let mut draft = ReadingBuilder::default();
-        read(&[sheet(2, counters), sheet(3, toner)], &mut draft);
-        let counters = &draft.reading.counters;
+
+        let mut builder = ReadingBuilder::default();
+        read(&[page(2, counters), page(3, toner)], &mut builder);
+
+        let counters = &builder.reading.counters;
         assert_eq!((counters.total, counters.prints, counters.copies), (Some(1246), Some(1234), Some(12)));
         assert_eq!(counters.faxes, None);
-        let [toner] = draft.reading.supplies.as_slice() else { panic!("{:?}", draft.reading.supplies) };
+        let [toner] = builder.reading.supplies.as_slice() else { panic!("{:?}", builder.reading.supplies) };
         assert_eq!((toner.percent, toner.color.as_deref()), (Some(61), Some("black")));
-        assert_eq!(draft.reading.sources["counters.total"], "/2");
+        assert_eq!(builder.reading.sources["counters.total"], "/2");
     }
 }

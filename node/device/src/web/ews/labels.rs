@@ -1,6 +1,6 @@
-//! Parts of the words by which pages label their counters, in the languages of printers' panels.
+//! Fragments of the words with which pages label their counters, in the languages of printers' panels.
 //!
-//! Labels are compared in small letters.
+//! Labels are compared in lower case.
 
 pub(super) const TOTAL_WORDS: &[&str] = &[
     "total",
@@ -175,7 +175,7 @@ pub(super) const TWO_SIDED: &[&str] = &[
 ];
 
 /// Whether a label contains one of the words.
-pub(super) fn says(label: &str, words: &[&str]) -> bool {
+pub(super) fn contains_any(label: &str, words: &[&str]) -> bool {
     let label = label.to_lowercase();
     words.iter().any(|word| label.contains(word))
 }

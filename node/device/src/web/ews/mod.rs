@@ -30,9 +30,9 @@ use crate::mib::{supply, text};
 
 /// The parser for one family of web servers.
 pub(crate) struct EwsParser {
-    /// What logs call it.
+    /// The parser's name in logs.
     pub(crate) id: &'static str,
-    /// The brands that are known to have it.
+    /// The brands that are known to have this web server.
     pub(crate) brands: &'static [&'static str],
     /// The pages to fetch, in order.
     pub(crate) pages: &'static [EwsPageSpec],
@@ -41,25 +41,26 @@ pub(crate) struct EwsParser {
 }
 
 impl EwsParser {
-    /// The reading that a parser made. Pages that name no model are taken for those of the family's own brand.
-    pub(crate) fn finish(&self, draft: ReadingBuilder) -> Reading {
-        let mut reading = draft.reading;
-        let is_own = self.brands.len() == 1 || reading.facts.model.is_none();
+    /// Returns the parsed reading. If the pages name no model, the vendor is the family's first brand.
+    pub(crate) fn finish(&self, builder: ReadingBuilder) -> Reading {
+        let mut reading = builder.reading;
         if has_data(&reading) {
-            name_vendor(&mut reading, self.brands.first().copied().filter(|_| is_own));
+            let assumes_brand = self.brands.len() == 1 || reading.facts.model.is_none();
+            let default_brand = if assumes_brand { self.brands.first().copied() } else { None };
+            name_vendor(&mut reading, default_brand);
         }
         reading
     }
 }
 
-/// True if pages said anything about a printer.
+/// True if the reading has a model, a serial number, a counter or a supply.
 pub(crate) fn has_data(reading: &Reading) -> bool {
     let facts = &reading.facts;
-    let named = facts.model.is_some() || facts.serial.is_some();
-    named || !reading.counters.is_empty() || !reading.supplies.is_empty()
+    let has_identity = facts.model.is_some() || facts.serial.is_some();
+    has_identity || !reading.counters.is_empty() || !reading.supplies.is_empty()
 }
 
-/// Beginnings of model names that belong to one brand.
+/// Prefixes of model names that belong to one brand.
 const PRODUCT_LINES: [(&str, &[&str]); 7] = [
     ("Kyocera", &["ECOSYS", "TASKalfa"]),
     ("Fuji Xerox", &["FX ", "DocuCentre", "ApeosPort"]),
@@ -70,19 +71,22 @@ const PRODUCT_LINES: [(&str, &[&str]); 7] = [
     ("Konica Minolta", &["bizhub"]),
 ];
 
-/// The brand that a model names, in so many words or by its product line.
+/// The brand of a model name that begins with the brand, or with one of its product lines.
 pub(crate) fn brand_of_model(model: &str) -> Option<&'static str> {
-    let begins = |line: &&str| model.get(..line.len()).is_some_and(|head| head.eq_ignore_ascii_case(line));
+    let is_prefix = |line: &&str| model.get(..line.len()).is_some_and(|head| head.eq_ignore_ascii_case(line));
     let by_line =
-        || PRODUCT_LINES.iter().find(|(_, lines)| lines.iter().any(begins)).map(|(brand, _)| *brand);
+        || PRODUCT_LINES.iter().find(|(_, lines)| lines.iter().any(is_prefix)).map(|(brand, _)| *brand);
     VENDORS.brand_by_prefix(model).map(|brand| brand.name.as_str()).or_else(by_line)
 }
 
-/// Gives a reading from pages the vendor that its model names, else `default`, if it has none.
+/// If the reading has no vendor, sets it to the brand of its model, or else to `default`.
 pub(crate) fn name_vendor(reading: &mut Reading, default: Option<&str>) {
     let brand = reading.facts.model.as_deref().and_then(brand_of_model).or(default);
     let source = reading.sources.get("model").or_else(|| reading.sources.values().next()).cloned();
-    if let (None, Some(brand), Some(source)) = (&reading.facts.vendor, brand, source) {
+    if reading.facts.vendor.is_none()
+        && let Some(brand) = brand
+        && let Some(source) = source
+    {
         reading.facts.vendor = Some(brand.to_owned());
         reading.sources.insert("vendor".to_owned(), source);
     }
@@ -90,7 +94,7 @@ pub(crate) fn name_vendor(reading: &mut Reading, default: Option<&str>) {
 
 /// One page to fetch.
 pub(crate) struct EwsPageSpec {
-    /// The first of these that is there.
+    /// Alternative paths. The first one that exists is used.
     pub(crate) paths: &'static [&'static str],
     /// The page that a browser would have come from.
     pub(crate) referer: Option<&'static str>,
@@ -128,10 +132,10 @@ pub(crate) static PARSERS: [&EwsParser; 9] = [
 
 /// The families that a brand is known to have.
 pub(crate) fn parsers_for(brand: &str) -> impl Iterator<Item = &'static EwsParser> {
-    PARSERS.iter().copied().filter(move |reader| reader.brands.contains(&brand))
+    PARSERS.iter().copied().filter(move |parser| parser.brands.contains(&brand))
 }
 
-/// The most supplies of one device; more are left out. Captured pages have up to 7.
+/// Supplies of one device beyond this number are left out. Captured pages have up to 7.
 const MAX_SUPPLIES: usize = 64;
 
 /// The largest plausible count. No device prints more, and the sum of a page's numbers stays far below 2^64.
@@ -144,7 +148,7 @@ pub(crate) struct ReadingBuilder {
     path: String,
 }
 
-/// A counter's name, and its place.
+/// A counter's name in `Reading::sources`, and the accessor of its field.
 type Counter = (&'static str, fn(&mut Counters) -> &mut Option<u64>);
 
 const TOTAL: Counter = ("counters.total", |counters| &mut counters.total);
@@ -165,16 +169,16 @@ impl ReadingBuilder {
         path.clone_into(&mut self.path);
     }
 
-    /// Keeps the first value that a field gets.
-    fn set_once<T>(&mut self, field: &str, place: fn(&mut Reading) -> &mut Option<T>, value: Option<T>) {
-        let place = place(&mut self.reading);
-        if let (None, Some(value)) = (&place, value) {
-            *place = Some(value);
+    /// Sets a field and records its source, unless the field already has a value.
+    fn set_once<T>(&mut self, field: &str, accessor: fn(&mut Reading) -> &mut Option<T>, value: Option<T>) {
+        let slot = accessor(&mut self.reading);
+        if slot.is_none() && value.is_some() {
+            *slot = value;
             self.reading.sources.insert(field.to_owned(), self.path.clone());
         }
     }
 
-    /// The model; where it begins with a brand, that too.
+    /// Sets the model, and also the vendor if the model name shows the brand.
     fn model(&mut self, model: &str) {
         let Some(model) = clean(model) else { return };
         let brand = brand_of_model(&model).map(str::to_owned);
@@ -211,29 +215,30 @@ impl ReadingBuilder {
     }
 
     fn display(&mut self, display: &str) {
-        self.set_once(
-            "display",
-            |reading| &mut reading.display,
-            clean(display).filter(|text| is_message(text)),
-        );
+        let message = clean(display).filter(|text| is_message(text));
+        self.set_once("display", |reading| &mut reading.display, message);
     }
 
-    fn count(&mut self, (field, place): Counter, value: Option<u64>) {
-        let place = place(&mut self.reading.counters);
-        if let (None, Some(value)) = (&place, value) {
-            *place = Some(value);
+    fn count(&mut self, counter: Counter, value: Option<u64>) {
+        let (field, accessor) = counter;
+        let slot = accessor(&mut self.reading.counters);
+        if slot.is_none() && value.is_some() {
+            *slot = value;
             self.reading.sources.insert(field.to_owned(), self.path.clone());
         }
     }
 
-    /// A supply whose level is a percentage or unknown; `state` is the device's own word.
+    /// Adds a supply whose level is a percentage or unknown. A state that the device reports takes precedence over the
+    /// percentage.
     fn supply(&mut self, part: PageSupply<'_>) {
         if self.reading.supplies.len() >= MAX_SUPPLIES {
             return;
         }
+
         let index = u32::try_from(self.reading.supplies.len() + 1).unwrap_or(u32::MAX);
         let percent = part.percent.filter(|percent| *percent <= 100);
         let state = part.state.or(percent.map(supply::state_of_percent)).unwrap_or(SupplyState::Unknown);
+
         let field = if percent.is_some() { "percent" } else { "name" };
         self.reading.sources.insert(format!("supplies.{index}.{field}"), self.path.clone());
         self.reading.supplies.push(Supply {
@@ -259,30 +264,34 @@ struct PageSupply<'a> {
     state: Option<SupplyState>,
 }
 
-/// Text without padding, runs of blanks as one, cut where SNMP's texts are; `None` where nothing is left.
+/// Trims the text, collapses whitespace, and truncates it like SNMP texts. Returns `None` if nothing is left.
 fn clean(text: &str) -> Option<String> {
     let words = text.split(|c: char| c.is_whitespace() || c.is_control()).filter(|word| !word.is_empty());
     text::clean(words.collect::<Vec<_>>().join(" ").as_bytes(), None)
 }
 
-/// False for the word by which a device says that it has no message.
+/// False for `none`, which a device shows when it has no message.
 pub(crate) fn is_message(text: &str) -> bool {
     !text.eq_ignore_ascii_case("none")
 }
 
-/// A whole number, with or without thousands separators; anything else is none, and so is more than [`MAX_COUNT`].
+/// Parses a whole number, with or without thousands separators. Returns `None` for anything else, and above [`MAX_COUNT`].
 pub(crate) fn number(text: &str) -> Option<u64> {
-    let text = text.trim();
-    let groups: Vec<&str> = text.split([',', '.', ' ', '\u{a0}', '\'']).collect();
-    let grouped = groups.len() > 1;
-    let sound = groups.iter().enumerate().all(|(n, group)| {
-        let digits = !group.is_empty() && group.bytes().all(|b| b.is_ascii_digit());
-        digits && (!grouped || if n == 0 { group.len() <= 3 } else { group.len() == 3 })
+    let groups: Vec<&str> = text.trim().split([',', '.', ' ', '\u{a0}', '\'']).collect();
+    let has_separators = groups.len() > 1;
+    let is_well_formed = groups.iter().enumerate().all(|(index, group)| {
+        let is_digits = !group.is_empty() && group.bytes().all(|byte| byte.is_ascii_digit());
+        let has_group_length = if index == 0 { group.len() <= 3 } else { group.len() == 3 };
+        is_digits && (!has_separators || has_group_length)
     });
-    sound.then(|| groups.concat().parse::<u64>().ok()).flatten().filter(|count| *count <= MAX_COUNT)
+    if !is_well_formed {
+        return None;
+    }
+
+    groups.concat().parse::<u64>().ok().filter(|count| *count <= MAX_COUNT)
 }
 
-/// The letter codes that makers print on ink and toner.
+/// The colour for a letter code that makers print on ink and toner.
 pub(crate) fn color_of_code(code: &str) -> Option<&'static str> {
     Some(match code.trim().to_ascii_uppercase().as_str() {
         "K" | "BK" => "black",

@@ -3,9 +3,9 @@
 //! Without cookies, every page is an error page with status 200. That error page was captured. The layout of
 //! the counter rows (blank, label, colon, value) is known from public software.
 
-use scraper::{Html, Node};
+use scraper::{ElementRef, Html, Node};
 
-use super::labels::{self, says};
+use super::labels::{self, contains_any};
 use super::{
     COLOR, COPIES, DUPLEX, EwsPage, EwsPageSpec, EwsParser, FAXES, LARGE, MONO, PRINTS, ReadingBuilder,
     SCANS, TOTAL, html, number,
@@ -45,7 +45,7 @@ pub(super) static WEB_IMAGE_MONITOR: EwsParser = EwsParser {
     parse: read,
 };
 
-/// What rows count, by the heading above them.
+/// What a group of rows counts, according to the heading above it.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Section {
     Copier,
@@ -56,7 +56,7 @@ enum Section {
     Sent,
 }
 
-fn section(heading: &str) -> Option<Section> {
+fn section_of_heading(heading: &str) -> Option<Section> {
     // `Scanner Send` is scanning, `Fax Transmission` is sending, and `Télécopieur` is no copier.
     [
         (labels::SCAN, Section::Scanner),
@@ -66,141 +66,167 @@ fn section(heading: &str) -> Option<Section> {
         (labels::PRINTER, Section::Printer),
     ]
     .into_iter()
-    .find_map(|(words, section)| says(heading, words).then_some(section))
+    .find_map(|(words, section)| contains_any(heading, words).then_some(section))
 }
 
-/// The rows between two headings: label and value.
-struct PageSection {
+/// The rows between two headings.
+struct RowGroup {
     section: Option<Section>,
+    /// Labels and values.
     rows: Vec<(String, String)>,
 }
 
-impl PageSection {
+impl RowGroup {
     fn sum(&self) -> Option<u64> {
         self.rows.iter().map(|(_, value)| number(value)).sum()
     }
 }
 
-fn groups(document: &Html) -> Vec<PageSection> {
-    let mut groups: Vec<PageSection> = Vec::new();
-    let (mut current, mut has_heading, mut inside) = (None, true, None);
+/// Splits the rows of the page into groups. Any text between two rows counts as a heading.
+fn row_groups(document: &Html) -> Vec<RowGroup> {
+    let mut groups: Vec<RowGroup> = Vec::new();
+    let mut next_section = None;
+    let mut is_after_heading = true;
+    let mut last_row = None;
+
     for node in document.tree.nodes() {
         match node.value() {
             Node::Element(element)
                 if element.name() == "tr" && element.classes().any(|c| c == "staticProp") =>
             {
-                let Some(row) = scraper::ElementRef::wrap(node) else { continue };
-                let cells: Vec<String> = html::select_below(row, "td").into_iter().map(html::text).collect();
-                let colon = cells.iter().position(|cell| cell == ":").filter(|at| *at > 0);
-                if let Some((label, value)) = colon.and_then(|at| Some((&cells[at - 1], cells.get(at + 1)?)))
-                {
-                    let row = (label.clone(), value.clone());
-                    match groups.last_mut().filter(|_| !has_heading) {
-                        Some(group) => group.rows.push(row),
-                        None => groups.push(PageSection { section: current.take(), rows: vec![row] }),
-                    }
-                    (has_heading, inside) = (false, Some(node.id()));
+                let Some(row) = ElementRef::wrap(node).and_then(label_and_value) else { continue };
+                match groups.last_mut() {
+                    Some(group) if !is_after_heading => group.rows.push(row),
+                    _ => groups.push(RowGroup { section: next_section.take(), rows: vec![row] }),
                 }
+                is_after_heading = false;
+                last_row = Some(node.id());
             }
             Node::Text(text)
-                if !text.trim().is_empty() && !node.ancestors().any(|above| Some(above.id()) == inside) =>
+                if !text.trim().is_empty() && !node.ancestors().any(|above| Some(above.id()) == last_row) =>
             {
-                (current, has_heading) = (section(text).or(current), true);
+                next_section = section_of_heading(text).or(next_section);
+                is_after_heading = true;
             }
             _ => {}
         }
     }
+
     groups
 }
 
-fn read(sheets: &[EwsPage], draft: &mut ReadingBuilder) {
-    for sheet in sheets {
-        draft.set_source(&sheet.path);
-        let document = html::document(&sheet.text);
+/// The texts of the cells before and after the cell with the colon.
+fn label_and_value(row: ElementRef<'_>) -> Option<(String, String)> {
+    let cells: Vec<String> = html::select_below(row, "td").into_iter().map(html::text).collect();
+    let colon = cells.iter().position(|cell| cell == ":").filter(|at| *at > 0)?;
+    let value = cells.get(colon + 1)?;
+    Some((cells[colon - 1].clone(), value.clone()))
+}
+
+fn read(pages: &[EwsPage], builder: &mut ReadingBuilder) {
+    for page in pages {
+        builder.set_source(&page.path);
+        let document = html::document(&page.text);
+
         let logo = html::select_all(&document, "#logo img[alt]");
         let brand = logo.first().and_then(|logo| VENDORS.brand_by_prefix(logo.value().attr("alt")?));
         if let Some(brand) = brand {
-            draft.model(&html::first_text(&document, "h2#modelName").unwrap_or_default());
-            draft.vendor(&brand.name);
+            builder.model(&html::first_text(&document, "h2#modelName").unwrap_or_default());
+            builder.vendor(&brand.name);
         }
-        let groups = groups(&document);
-        match sheet.spec_index {
-            0 => read_counters(&groups, draft),
-            _ => read_identity(&groups, draft),
+
+        let groups = row_groups(&document);
+        match page.spec_index {
+            0 => read_counters(&groups, builder),
+            _ => read_identity(&groups, builder),
         }
     }
 }
 
-fn read_identity(groups: &[PageSection], draft: &mut ReadingBuilder) {
+fn read_identity(groups: &[RowGroup], builder: &mut ReadingBuilder) {
     for (label, value) in groups.iter().flat_map(|group| &group.rows) {
         match label.as_str() {
-            "Machine ID" | "Serial Number" | "Serial No." => draft.serial(value),
-            "System" | "System Version" => draft.firmware(value),
+            "Machine ID" | "Serial Number" | "Serial No." => builder.serial(value),
+            "System" | "System Version" => builder.firmware(value),
             _ => {}
         }
     }
 }
 
 /// The page has the total, the functions that print, those that send, and last the large and two-sided pages.
-fn read_counters(groups: &[PageSection], draft: &mut ReadingBuilder) {
+fn read_counters(groups: &[RowGroup], builder: &mut ReadingBuilder) {
     let Some((first, rest)) = groups.split_first() else { return };
     let Some((label, value)) = first.rows.first() else { return };
     let Some(total) = number(value) else { return };
-    let parts = printed_parts(rest, total);
-    if parts.is_empty() && !says(label, labels::TOTAL_WORDS) {
+    let printing = printing_groups(rest, total);
+    if printing.is_empty() && !contains_any(label, labels::TOTAL_WORDS) {
         return;
     }
-    draft.count(TOTAL, Some(total));
-    read_parts(parts, total, draft);
-    let later = &rest[parts.len()..];
-    draft.count(SCANS, scans(later));
+
+    builder.count(TOTAL, Some(total));
+    read_printing_groups(printing, total, builder);
+
+    let later = &rest[printing.len()..];
+    builder.count(SCANS, scans(later));
+
     // Paper sizes have the same names in every language, and two-sided pages are the only other row beside them.
-    let is_large = |label: &str| says(label, &["a3", "dlt"]);
+    let is_large = |label: &str| contains_any(label, &["a3", "dlt"]);
     let rows = || later.iter().flat_map(|group| &group.rows);
-    draft.count(LARGE, rows().find(|(label, _)| is_large(label)).and_then(|(_, value)| number(value)));
+    builder.count(LARGE, rows().find(|(label, _)| is_large(label)).and_then(|(_, value)| number(value)));
+
     let beside_large = later.iter().find_map(|group| match &group.rows[..] {
         [(size, _), other] if is_large(size) => Some(other),
         _ => None,
     });
-    let two_sided = rows().find(|(label, _)| says(label, labels::TWO_SIDED)).or(beside_large);
-    draft.count(DUPLEX, two_sided.and_then(|(_, value)| number(value)));
+    let two_sided = rows().find(|(label, _)| contains_any(label, labels::TWO_SIDED)).or(beside_large);
+    builder.count(DUPLEX, two_sided.and_then(|(_, value)| number(value)));
 }
 
-/// The first groups, if they add up to the total. A function that has printed nothing is one of them.
-fn printed_parts(groups: &[PageSection], total: u64) -> &[PageSection] {
-    let (mut sum, mut length) = (0, 0);
+/// The leading groups that add up to the total, or none. They include a function that has printed nothing.
+fn printing_groups(groups: &[RowGroup], total: u64) -> &[RowGroup] {
+    let mut sum = 0;
+    let mut length = 0;
     for group in groups {
         let prints = matches!(group.section, Some(Section::Copier | Section::Printer | Section::Fax));
         match group.sum() {
-            Some(pages) if sum < total || (prints && pages == 0) => (sum, length) = (sum + pages, length + 1),
+            Some(pages) if sum < total || (prints && pages == 0) => {
+                sum += pages;
+                length += 1;
+            }
             Some(_) | None => break,
         }
     }
+
     if sum == total { &groups[..length] } else { &[] }
 }
 
-fn read_parts(parts: &[PageSection], total: u64, draft: &mut ReadingBuilder) {
+fn read_printing_groups(groups: &[RowGroup], total: u64, builder: &mut ReadingBuilder) {
     for (counter, section) in [(COPIES, Section::Copier), (PRINTS, Section::Printer), (FAXES, Section::Fax)] {
-        let of_section = parts.iter().filter(|group| group.section == Some(section));
-        draft.count(counter, of_section.filter_map(PageSection::sum).reduce(u64::saturating_add));
+        let of_section = groups.iter().filter(|group| group.section == Some(section));
+        builder.count(counter, of_section.filter_map(RowGroup::sum).reduce(u64::saturating_add));
     }
-    let rows = parts.iter().flat_map(|group| &group.rows);
-    let black = rows.filter(|(label, _)| says(label, labels::BLACK)).filter_map(|(_, value)| number(value));
+
+    let rows = groups.iter().flat_map(|group| &group.rows);
+    let black =
+        rows.filter(|(label, _)| contains_any(label, labels::BLACK)).filter_map(|(_, value)| number(value));
     if let Some(mono) = black.reduce(u64::saturating_add) {
-        draft.count(MONO, Some(mono));
-        draft.count(COLOR, total.checked_sub(mono).filter(|color| *color > 0));
+        builder.count(MONO, Some(mono));
+        builder.count(COLOR, total.checked_sub(mono).filter(|color| *color > 0));
     }
 }
 
-/// The scanner's group. Under unknown headings, it is the one that makes up everything sent, alone or with the faxes
-/// sent, which stand between the two.
-fn scans(groups: &[PageSection]) -> Option<u64> {
+/// The sum of the scanner's group. If the headings are in an unknown language, that is the group that equals
+/// everything sent, either alone or together with the faxes sent, which are listed between the two.
+fn scans(groups: &[RowGroup]) -> Option<u64> {
     if let Some(scanner) = groups.iter().find(|group| group.section == Some(Section::Scanner)) {
         return scanner.sum();
     }
+
     (0..groups.len()).find_map(|at| {
         let sum = |offset: usize| groups.get(at + offset)?.sum();
-        let (sent, next) = (sum(0).filter(|sent| *sent > 0)?, sum(1)?);
+        let sent = sum(0).filter(|sent| *sent > 0)?;
+        let next = sum(1)?;
+
         let has_colors = groups[at + 1].rows.len() > 1;
         if has_colors {
             Some(next).filter(|next| *next == sent)
@@ -214,13 +240,13 @@ fn scans(groups: &[PageSection]) -> Option<u64> {
 mod tests {
     use super::*;
 
-    fn page(rows: &str) -> ReadingBuilder {
+    fn read_counter_page(rows: &str) -> ReadingBuilder {
         let text = format!(
             "<div id=logo><h1><img alt=RICOH></h1><h2 id=modelName>MP C300</h2></div><table>{rows}</table>"
         );
-        let mut draft = ReadingBuilder::default();
-        read(&[EwsPage { spec_index: 0, path: "/c".into(), text }], &mut draft);
-        draft
+        let mut builder = ReadingBuilder::default();
+        read(&[EwsPage { spec_index: 0, path: "/c".into(), text }], &mut builder);
+        builder
     }
 
     fn row(label: &str, value: u32) -> String {
@@ -228,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn sections_that_make_the_whole_are_counted() {
+    fn sections_that_add_up_to_the_total_are_read() {
         let rows = [
             row("Total", 150),
             "<tr><td>Copier</td></tr>".into(),
@@ -242,7 +268,8 @@ mod tests {
             "<tr><td>Send/TX Total</td></tr>".into(),
             row("Black &amp; White", 900),
         ];
-        let reading = page(&rows.concat()).reading;
+
+        let reading = read_counter_page(&rows.concat()).reading;
         let counters = reading.counters;
         assert_eq!((counters.total, counters.mono, counters.color), (Some(150), Some(85), Some(65)));
         assert_eq!((counters.copies, counters.prints, counters.faxes), (Some(50), Some(95), Some(5)));
@@ -266,16 +293,17 @@ mod tests {
                 [heading(scanned), row("K", 40), row("C", 30)].concat(),
                 [heading("…"), row("A3/DLT", 11), row(two_sided, 60)].concat(),
             ];
-            let counters = page(&rows.concat()).reading.counters;
+
+            let counters = read_counter_page(&rows.concat()).reading.counters;
             let found = [counters.total, counters.scans, counters.large, counters.duplex];
             assert_eq!(found, [150, 70, 11, 60].map(Some), "{total}");
         }
     }
 
     #[test]
-    fn parts_that_do_not_make_the_whole_are_left() {
+    fn sections_that_do_not_add_up_to_the_total_are_left_out() {
         let rows = [row("Total", 150), "<tr><td>Copier</td></tr>".into(), row("Black", 20)];
-        let counters = page(&rows.concat()).reading.counters;
+        let counters = read_counter_page(&rows.concat()).reading.counters;
         assert_eq!((counters.total, counters.copies, counters.mono), (Some(150), None, None));
     }
 }

@@ -6,26 +6,27 @@ use proptest::prelude::*;
 
 use super::*;
 
-fn read(reader: &EwsParser, ask: usize, page: &str) -> Reading {
-    let mut draft = ReadingBuilder::default();
-    (reader.parse)(&[EwsPage { spec_index: ask, path: "/page".into(), text: page.to_owned() }], &mut draft);
-    draft.reading
+/// Parses one page as the one that the parser requests at `spec_index`.
+fn read(parser: &EwsParser, spec_index: usize, page: &str) -> Reading {
+    let mut builder = ReadingBuilder::default();
+    (parser.parse)(&[EwsPage { spec_index, path: "/page".into(), text: page.to_owned() }], &mut builder);
+    builder.reading
 }
 
 #[test]
-fn numbers_are_whole_or_none() {
+fn only_whole_numbers_of_plausible_size_are_parsed() {
     assert_eq!(number(" 1,234,567 "), Some(1_234_567));
     assert_eq!(number("1.234"), Some(1_234));
     assert_eq!(number("798"), Some(798));
+
     let huge = ["99999999999999999999999", "9999999999999999999"];
     for text in ["", "-3", "12.5", "1,23", "12 pages", "1,,234"].into_iter().chain(huge) {
         assert_eq!(number(text), None, "{text}");
     }
 }
 
-/// An error page, a login page and another device's page say nothing, whoever reads them.
 #[test]
-fn pages_of_others_say_nothing() {
+fn error_login_and_unrelated_pages_give_no_data() {
     let pages = [
         "",
         "<html><body><h1>404 Not Found</h1></body></html>",
@@ -37,37 +38,40 @@ fn pages_of_others_say_nothing() {
         "<meta name=Author content='SEIKO EPSON CORP.'><title>Login</title><form><input type=password></form>",
         "<h1 id=productName>Chair</h1><h2 id=modelName>Oak</h2><div id=modelName><h1>PaperCut MF</h1></div>",
     ];
-    for reader in PARSERS {
+
+    for parser in PARSERS {
         for page in pages {
-            for ask in 0..reader.pages.len() {
-                let reading = read(reader, ask, page);
-                assert!(reading.counters.is_empty() && reading.supplies.is_empty(), "{}: {page}", reader.id);
+            for index in 0..parser.pages.len() {
+                let reading = read(parser, index, page);
+                assert!(reading.counters.is_empty() && reading.supplies.is_empty(), "{}: {page}", parser.id);
                 let facts = &reading.facts;
-                assert_eq!((&facts.serial, &facts.model), (&None, &None), "{}: {page}", reader.id);
+                assert_eq!((&facts.serial, &facts.model), (&None, &None), "{}: {page}", parser.id);
             }
         }
     }
 }
 
 #[test]
-fn entities_that_grow_are_refused() {
+fn xml_entity_bomb_is_refused() {
     let bomb = "<!DOCTYPE x [<!ENTITY a 'aaaaaaaaaa'><!ENTITY b '&a;&a;&a;&a;'>]><ProductConfigDyn>&b;</ProductConfigDyn>";
     assert_eq!(read(&hp::LEDM, 0, bomb), Reading::default());
 }
 
-/// What does not fit into an entry of the log would never leave the node.
+/// A reading that does not fit into a log entry would never leave the node.
 #[test]
-fn a_page_that_says_too_much_makes_a_small_reading() {
+fn oversized_page_gives_a_bounded_reading() {
     let word = "x".repeat(2_000);
     let supply = format!(
         "<ConsumableInfo><ConsumableTypeEnum>fuser</ConsumableTypeEnum><ProductNumber>{word}</ProductNumber></ConsumableInfo>"
     );
     let supplies = format!("<ConsumableConfigDyn>{}</ConsumableConfigDyn>", supply.repeat(100));
+
     let reading = read(&hp::LEDM, 2, &supplies);
     assert_eq!(reading.supplies.len(), MAX_SUPPLIES);
     assert!(
         reading.supplies.iter().all(|supply| supply.name.starts_with("xxx") && supply.name.len() < 1_024)
     );
+
     let inks = "<ul class=inksection><li class=tank></ul>";
     let page = format!("<title>EPSON {word}</title><div id=PRT_STATUS><li>{word}</div>{inks}");
     let reading = read(&epson::PRESENTATION, 0, &page);
@@ -77,7 +81,7 @@ fn a_page_that_says_too_much_makes_a_small_reading() {
 }
 
 #[test]
-fn syncthru_splits_a_total_that_its_parts_make() {
+fn syncthru_splits_the_total_only_if_the_parts_add_up() {
     let counters = |total: u32| {
         let page = format!(
             "{{ GXI_BILLING_TOTAL_IMP_CNT: {total}, GXI_BILLING_SIMPLEX_BW_TOTAL_CNT: 50, \
@@ -87,6 +91,7 @@ fn syncthru_splits_a_total_that_its_parts_make() {
         let counters = read(&samsung::SYNCTHRU, 1, &page).counters;
         (counters.mono, counters.color, counters.duplex)
     };
+
     assert_eq!(counters(100), (Some(70), Some(30), Some(26)));
     assert_eq!(counters(130), (None, None, None));
 }
@@ -121,12 +126,16 @@ fn colour_and_large_pages_are_read_where_a_page_has_them() {
 }
 
 #[test]
-fn the_vendor_is_the_models_or_else_the_familys() {
-    let vendor = |reader: &EwsParser, page: &str| {
-        let mut draft = ReadingBuilder::default();
-        (reader.parse)(&[EwsPage { spec_index: 0, path: "/page".into(), text: page.to_owned() }], &mut draft);
-        reader.finish(draft).facts.vendor.clone()
+fn vendor_comes_from_the_model_or_else_from_the_page_family() {
+    let vendor = |parser: &EwsParser, page: &str| {
+        let mut builder = ReadingBuilder::default();
+        (parser.parse)(
+            &[EwsPage { spec_index: 0, path: "/page".into(), text: page.to_owned() }],
+            &mut builder,
+        );
+        parser.finish(builder).facts.vendor.clone()
     };
+
     assert_eq!(vendor(&samsung::SYNCTHRU, "{ GXI_BILLING_TOTAL_IMP_CNT: 7 }").as_deref(), Some("Samsung"));
     assert_eq!(
         vendor(&samsung::SYNCTHRU, "{ identity: { model_name: 'Phaser 3020' } }").as_deref(),
@@ -137,24 +146,24 @@ fn the_vendor_is_the_models_or_else_the_familys() {
 }
 
 #[test]
-fn a_table_of_another_kind_is_no_usage() {
+fn unrelated_table_gives_no_xerox_counters() {
     let table = "<table class=tableDiv><tbody><tr><td>Since power-on</td><td>5</td></tr><tr><td>&nbsp;&nbsp;&nbsp;Black</td><td>798</td></tr></tbody></table>";
     assert!(read(&xerox::USAGE, 0, table).counters.is_empty());
 }
 
 #[test]
-fn every_brand_of_a_reader_is_a_brand() {
-    for reader in PARSERS {
-        for brand in reader.brands {
-            assert!(VENDORS.brand.iter().any(|known| known.name == *brand), "{}: {brand}", reader.id);
+fn every_brand_of_a_parser_is_in_the_vendor_table() {
+    for parser in PARSERS {
+        for brand in parser.brands {
+            assert!(VENDORS.brand.iter().any(|known| known.name == *brand), "{}: {brand}", parser.id);
         }
     }
 }
 
 proptest! {
-    /// Noise made of the pages' own words.
+    /// The input is made of fragments of real pages.
     #[test]
-    fn readers_survive_anything(parts in proptest::collection::vec(
+    fn parsers_do_not_panic_on_random_pages(parts in proptest::collection::vec(
         prop::sample::select(vec![
             "<li class='tank'>", "height='99'", "<img class='color' ", ">", "{", "}", "[", ":", "'", "\"", "opt", ",",
             "toner_black", "_pp.printertotal", "=", "('1", ");", "<tr class=staticProp>", "<td>", ":</td>", "é", "\u{0}",
@@ -162,21 +171,23 @@ proptest! {
             "\"Page Counter\"", "\"Model Name\"", "&nbsp;", "EPSON", "table class=tableDiv",
         ]), 0..60)) {
         let page = parts.concat();
-        for reader in PARSERS {
-            for ask in 0..reader.pages.len() {
-                let _reading = read(reader, ask, &page);
+        for parser in PARSERS {
+            for index in 0..parser.pages.len() {
+                let _reading = read(parser, index, &page);
             }
         }
     }
 }
 
 #[test]
-fn older_kyocera_pages_count_by_colour_and_function() {
+fn older_kyocera_pages_give_counters_by_colour_and_function() {
     let text = "counterBlackWhite[0] = 10; counterBlackWhite[1] = 200; counterFullColor[1] = 3;".to_owned();
     let path = "/dvcinfo/dvccounter/DvcInfo_Counter_PrnCounter.htm".to_owned();
-    let mut draft = ReadingBuilder::default();
-    (kyocera::COMMAND_CENTER.parse)(&[EwsPage { spec_index: 2, path, text }], &mut draft);
-    let Counters { total, mono, color, prints, copies, .. } = draft.reading.counters;
+
+    let mut builder = ReadingBuilder::default();
+    (kyocera::COMMAND_CENTER.parse)(&[EwsPage { spec_index: 2, path, text }], &mut builder);
+
+    let Counters { total, mono, color, prints, copies, .. } = builder.reading.counters;
     assert_eq!([total, mono, color, prints, copies], [213, 210, 3, 203, 10].map(Some));
 }
 
@@ -191,11 +202,13 @@ fn syncthru_has_one_drum_for_all_colours() {
 }
 
 #[test]
-fn scans_and_two_sided_pages_are_read_from_the_pages_of_other_makes() {
+fn scans_and_two_sided_pages_are_read_from_kyocera_epson_and_xerox() {
     let scans = "_pp.scanCopy = parseInt('30', 10);_pp.scanBlackWhite = parseInt('2', 10);_pp.scanOther = parseInt('9', 10);";
     assert_eq!(read(&kyocera::COMMAND_CENTER, 3, scans).counters.scans, Some(41));
+
     let list = "<meta name=Author content=EPSON><dl><dt>Anzahl 2-seitig gedruckter Seiten :<dd>12</dl>";
     assert_eq!(read(&epson::PRESENTATION, 2, list).counters.duplex, Some(12));
+
     let rows = [
         ("Total des impressions", "90"),
         ("", ""),

@@ -4,7 +4,7 @@
 
 use scraper::Html;
 
-use super::labels::{self, says};
+use super::labels::{self, contains_any};
 use super::{
     COLOR, COPIES, DUPLEX, EwsPage, EwsPageSpec, EwsParser, FAXES, LARGE, LARGE_COLOR, LARGE_MONO, MONO,
     PRINTS, ReadingBuilder, SCANS, TOTAL, html, number,
@@ -17,11 +17,11 @@ pub(super) static USAGE: EwsParser = EwsParser {
     parse: read,
 };
 
-/// Blanks that one level of the table is indented by.
+/// The number of spaces by which each level of the table is indented.
 const INDENT: usize = 3;
 
-/// A row: how deep, what, how many.
 struct Row {
+    /// The level of indentation.
     depth: usize,
     label: String,
     value: u64,
@@ -41,30 +41,32 @@ fn impressions(document: &Html) -> Vec<Row> {
     rows
 }
 
-fn read(sheets: &[EwsPage], draft: &mut ReadingBuilder) {
-    for sheet in sheets {
-        let document = html::document(&sheet.text);
+fn read(pages: &[EwsPage], builder: &mut ReadingBuilder) {
+    for page in pages {
+        let document = html::document(&page.text);
         let rows = impressions(&document);
-        // A shop's page names a product, too.
+        // A shop's page names a product, too, so the name is read only from a page with counters.
         if rows.is_empty() {
             continue;
         }
-        draft.set_source(&sheet.path);
+
+        builder.set_source(&page.path);
         let name = html::first_text(&document, "#productName").unwrap_or_default();
-        draft.model(&name.replace(['®', '™'], ""));
-        if says(&name, &["versalink", "altalink", "workcentre", "phaser"]) {
-            draft.vendor("Xerox");
+        builder.model(&name.replace(['®', '™'], ""));
+        if contains_any(&name, &["versalink", "altalink", "workcentre", "phaser"]) {
+            builder.vendor("Xerox");
         }
-        read_counters(&rows, draft);
-        if draft.reading.counters.total.is_some() {
-            read_sheets_and_images(&document, rows.len(), draft);
+
+        read_counters(&rows, builder);
+        if builder.reading.counters.total.is_some() {
+            read_sheets_and_images(&document, rows.len(), builder);
         }
     }
 }
 
-/// Adds up the two-sided sheets and the scanned images below the first rows, as SNMP counts them. An indented row is a
-/// part of the one above it.
-fn read_sheets_and_images(document: &Html, impression_rows: usize, draft: &mut ReadingBuilder) {
+/// Adds up the two-sided sheets and the scanned images that follow the impressions, as SNMP counts them. An indented
+/// row is a part of the one above it.
+fn read_sheets_and_images(document: &Html, impression_rows: usize, builder: &mut ReadingBuilder) {
     let parse = |row| {
         let cells = html::select_below(row, "td");
         let [label, value] = cells.as_slice() else { return None };
@@ -74,62 +76,80 @@ fn read_sheets_and_images(document: &Html, impression_rows: usize, draft: &mut R
     };
     let later = html::select_all(document, "table.tableDiv tbody tr").into_iter().skip(impression_rows);
     let rows: Vec<(String, u64)> = later.filter_map(parse).collect();
+
     let sum = |is_wanted: fn(&str) -> bool| {
         rows.iter().filter(|(label, _)| is_wanted(label)).map(|(_, value)| *value).reduce(u64::saturating_add)
     };
-    draft.count(DUPLEX, sum(|label| says(label, labels::TWO_SIDED) && !says(label, labels::SCAN)));
-    draft.count(
-        SCANS,
-        sum(|label| {
-            (says(label, labels::SCAN) || says(label, labels::EMAIL)) && !says(label, labels::TWO_SIDED)
-        }),
-    );
+    builder.count(DUPLEX, sum(counts_two_sided_sheets));
+    builder.count(SCANS, sum(counts_scanned_images));
 }
 
-fn read_counters(rows: &[Row], draft: &mut ReadingBuilder) {
-    let Some((whole, parts)) = rows.split_first().filter(|(whole, _)| whole.depth == 0) else { return };
-    // A row that is larger than the whole, or that stands beside it: this is another table.
-    if parts.iter().any(|row| row.depth == 0 || row.value > whole.value) {
+fn counts_two_sided_sheets(label: &str) -> bool {
+    contains_any(label, labels::TWO_SIDED) && !contains_any(label, labels::SCAN)
+}
+
+fn counts_scanned_images(label: &str) -> bool {
+    (contains_any(label, labels::SCAN) || contains_any(label, labels::EMAIL))
+        && !contains_any(label, labels::TWO_SIDED)
+}
+
+/// A row of the first level, and the rows indented below it.
+struct Group<'a> {
+    value: u64,
+    below: Vec<&'a Row>,
+}
+
+impl<'a> Group<'a> {
+    /// The first group whose label contains one of `words`.
+    fn find(rows: &'a [Row], words: &[&str]) -> Option<Group<'a>> {
+        let at = rows.iter().position(|row| row.depth == 1 && contains_any(&row.label, words))?;
+        let below = rows[at + 1..].iter().take_while(|row| row.depth > 1).collect();
+        Some(Group { value: rows[at].value, below })
+    }
+
+    /// Returns `None` unless the group has exactly two rows, one of which counts copies.
+    fn copies_and_prints(&self) -> Option<(u64, u64)> {
+        let [one, other] = self.below.as_slice() else { return None };
+        match (contains_any(&one.label, labels::COPY), contains_any(&other.label, labels::COPY)) {
+            (true, false) => Some((one.value, other.value)),
+            (false, true) => Some((other.value, one.value)),
+            _ => None,
+        }
+    }
+}
+
+fn read_counters(rows: &[Row], builder: &mut ReadingBuilder) {
+    let Some((total, parts)) = rows.split_first().filter(|(total, _)| total.depth == 0) else { return };
+    // A row that is larger than the total, or on the same level, shows that this is another kind of table.
+    if parts.iter().any(|row| row.depth == 0 || row.value > total.value) {
         return;
     }
-    draft.count(TOTAL, Some(whole.value));
-    // A group: its own row and those below it.
-    let group = |words: &[&str]| {
-        let at = parts.iter().position(|row| row.depth == 1 && says(&row.label, words))?;
-        let below = parts[at + 1..].iter().take_while(|row| row.depth > 1).collect::<Vec<_>>();
-        Some((parts[at].value, below))
-    };
-    let mut groups = Vec::new();
+
+    builder.count(TOTAL, Some(total.value));
+    let mut by_color = Vec::new();
     for (counter, words) in [(MONO, labels::BLACK), (COLOR, labels::COLOURED)] {
-        if let Some((value, below)) = group(words) {
-            draft.count(counter, Some(value));
-            groups.push((value, below));
+        if let Some(group) = Group::find(parts, words) {
+            builder.count(counter, Some(group.value));
+            by_color.push(group);
         }
     }
-    if let Some((faxes, _)) = group(labels::FAX) {
-        draft.count(FAXES, Some(faxes));
+
+    if let Some(faxes) = Group::find(parts, labels::FAX) {
+        builder.count(FAXES, Some(faxes.value));
     }
-    if let Some((large, below)) = group(labels::LARGE_SIZE) {
-        draft.count(LARGE, Some(large));
+
+    if let Some(large) = Group::find(parts, labels::LARGE_SIZE) {
+        builder.count(LARGE, Some(large.value));
         for (counter, words) in [(LARGE_MONO, labels::BLACK), (LARGE_COLOR, labels::COLOURED)] {
-            let row = below.iter().find(|row| row.depth == 2 && says(&row.label, words));
-            draft.count(counter, row.map(|row| row.value));
+            let row = large.below.iter().find(|row| row.depth == 2 && contains_any(&row.label, words));
+            builder.count(counter, row.map(|row| row.value));
         }
     }
-    // Copied and printed, of every colour: only where both stand there and no third.
-    let split: Option<Vec<(u64, u64)>> = groups
-        .iter()
-        .map(|(_, below)| {
-            let [one, other] = below.as_slice() else { return None };
-            match (says(&one.label, labels::COPY), says(&other.label, labels::COPY)) {
-                (true, false) => Some((one.value, other.value)),
-                (false, true) => Some((other.value, one.value)),
-                _ => None,
-            }
-        })
-        .collect();
+
+    // Copies and prints are summed only if the group of every colour splits into exactly those two.
+    let split: Option<Vec<(u64, u64)>> = by_color.iter().map(Group::copies_and_prints).collect();
     if let Some(split) = split.filter(|split| !split.is_empty()) {
-        draft.count(COPIES, Some(split.iter().map(|(copies, _)| copies).sum()));
-        draft.count(PRINTS, Some(split.iter().map(|(_, prints)| prints).sum()));
+        builder.count(COPIES, Some(split.iter().map(|(copies, _)| copies).sum()));
+        builder.count(PRINTS, Some(split.iter().map(|(_, prints)| prints).sum()));
     }
 }

@@ -1,4 +1,4 @@
-//! The set-up of the HTTP library for devices, and the meaning of its errors.
+//! Configuration of the HTTP library for devices, and classification of its errors.
 
 use std::error::Error;
 use std::io;
@@ -9,13 +9,16 @@ use reqwest::{Response, Url, header};
 
 use super::{Fingerprint, WebError, is_secure, tls};
 
-/// How long one answer may take. A sleeping LaserJet needs 2 to 5 seconds to wake.
+/// Timeout of one response. A sleeping LaserJet needs 2 to 5 seconds to wake.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Speaks TLS with anybody, or with the owner of one certificate alone.
-pub(super) fn build(seen: &tls::NewCertSlot, only: Option<Fingerprint>) -> Result<reqwest::Client, WebError> {
-    let tls = tls::config(seen, only).map_err(|_| WebError::Garbled)?;
+/// Builds a client that accepts any certificate, or only `required_cert` if that is set.
+pub(super) fn build(
+    new_cert: &tls::NewCertSlot,
+    required_cert: Option<Fingerprint>,
+) -> Result<reqwest::Client, WebError> {
+    let tls = tls::config(new_cert, required_cert).map_err(|_| WebError::Garbled)?;
     reqwest::Client::builder()
         .tls_backend_preconfigured(tls)
         .tls_info(true)
@@ -35,14 +38,15 @@ pub(super) fn build(seen: &tls::NewCertSlot, only: Option<Fingerprint>) -> Resul
         .map_err(|_| WebError::Garbled)
 }
 
-/// The next part of a body. One without a length ends with its connection (RFC 9112 section 6.3), and many
-/// devices close that without TLS' close_notify.
+/// The next chunk of a body. A body without a length ends with its connection (RFC 9112 section 6.3), which many
+/// devices close without TLS's close_notify.
 pub(super) async fn next_chunk(response: &mut Response) -> Result<Option<Bytes>, WebError> {
     let framing = [header::CONTENT_LENGTH, header::TRANSFER_ENCODING];
     let has_length = framing.iter().any(|name| response.headers().contains_key(name));
+
     match response.chunk().await {
         Err(error) if !has_length && has_io_kind(&error, &[io::ErrorKind::UnexpectedEof]) => Ok(None),
-        chunk => chunk.map_err(|error| failure(&error)),
+        chunk => chunk.map_err(|error| classify_error(&error)),
     }
 }
 
@@ -60,9 +64,9 @@ pub(super) fn has_io_kind(error: &reqwest::Error, kinds: &[io::ErrorKind]) -> bo
     causes(error).filter_map(|cause| cause.downcast_ref::<io::Error>()).any(|io| kinds.contains(&io.kind()))
 }
 
-pub(super) fn failure(error: &reqwest::Error) -> WebError {
+pub(super) fn classify_error(error: &reqwest::Error) -> WebError {
     use io::ErrorKind::{ConnectionRefused, HostUnreachable, NetworkUnreachable, TimedOut};
-    // A handshake that fails is reported as a connection that fails, but somebody was there.
+    // A failed handshake is also reported as a failed connection, but there a server exists.
     let absent = [ConnectionRefused, HostUnreachable, NetworkUnreachable, TimedOut];
     if error.is_timeout() || has_io_kind(error, &absent) { WebError::NoAnswer } else { WebError::Garbled }
 }
@@ -75,15 +79,17 @@ pub(super) fn is_refused_handshake(error: &reqwest::Error, url: &Url) -> bool {
 
     match causes(error).find_map(|cause| cause.downcast_ref::<rustls::Error>()) {
         Some(AlertReceived(_) | PeerIncompatible(_) | PeerMisbehaved(_)) => true,
-        // The other reason is a certificate that is not the pinned one.
-        Some(InvalidCertificate(why)) => *why != rustls::CertificateError::ApplicationVerificationFailure,
+        // `ApplicationVerificationFailure` means that the certificate is not the pinned one.
+        Some(InvalidCertificate(reason)) => {
+            *reason != rustls::CertificateError::ApplicationVerificationFailure
+        }
         Some(_) => false,
         // On other ports, this is how a server without TLS answers a handshake.
         None => error.is_connect() && is_secure(port) && has_io_kind(error, &closed),
     }
 }
 
-/// A sentence for the device's administrator about TLS that is too old for this `reason`.
+/// A message for the device's administrator about TLS that is too old for this `reason`.
 pub(super) fn tls_problem(reason: &str, port: u16) -> String {
     format!(
         "Quire cannot read this device on port {port}: it {reason}. In the device's security settings, enable \

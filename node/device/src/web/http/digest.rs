@@ -7,22 +7,23 @@ use md5::{Digest as _, Md5};
 use reqwest::header::{HeaderMap, WWW_AUTHENTICATE};
 use sha2::Sha256;
 
-/// A challenge that can be answered.
+/// A challenge of a supported kind.
 #[derive(Clone, Debug)]
 pub(super) enum AuthChallenge {
     Basic,
     Digest(DigestChallenge),
 }
 
-/// A digest challenge, and how often it was answered.
+/// A digest challenge, and the number of requests that have answered it.
 #[derive(Clone, Debug, Default)]
 pub(super) struct DigestChallenge {
     realm: String,
     nonce: String,
     opaque: Option<String>,
     algorithm: Algorithm,
+    /// The algorithm is a `-sess` variant.
     session: bool,
-    /// `qop=auth` was offered; without it the older form of RFC 2069 is answered.
+    /// `qop=auth` was offered. Without it, the response has the older form of RFC 2069.
     auth: bool,
     stale: bool,
     count: u32,
@@ -53,46 +54,68 @@ impl Algorithm {
     }
 }
 
-/// The strongest challenge of an answer that can be met.
+/// The strongest supported challenge of a response.
 pub(super) fn challenge(headers: &HeaderMap) -> Option<AuthChallenge> {
-    let texts: Vec<&str> =
-        headers.get_all(WWW_AUTHENTICATE).iter().filter_map(|value| value.to_str().ok()).collect();
-    let all: Vec<(String, Vec<(String, String)>)> = texts.iter().flat_map(|text| parse(text)).collect();
-    let digests =
-        all.iter().filter(|(scheme, _)| scheme == "digest").filter_map(|(_, fields)| digest(fields));
-    let basic = all.iter().any(|(scheme, _)| scheme == "basic").then_some(AuthChallenge::Basic);
-    digests.max_by_key(|digest| digest.algorithm).map(AuthChallenge::Digest).or(basic)
+    let texts = headers.get_all(WWW_AUTHENTICATE).iter().filter_map(|value| value.to_str().ok());
+    let offers: Vec<Offer> = texts.flat_map(parse_offers).collect();
+
+    let digests = offers.iter().filter(|offer| offer.scheme == "digest").filter_map(parse_digest);
+    if let Some(strongest) = digests.max_by_key(|digest| digest.algorithm) {
+        return Some(AuthChallenge::Digest(strongest));
+    }
+
+    offers.iter().any(|offer| offer.scheme == "basic").then_some(AuthChallenge::Basic)
 }
 
-/// Schemes with their fields; several may share one header (RFC 9110 section 11.6.1).
-fn parse(text: &str) -> Vec<(String, Vec<(String, String)>)> {
-    let mut found: Vec<(String, Vec<(String, String)>)> = Vec::new();
-    for part in parts(text) {
-        let (head, value) = part.split_once('=').map_or((part, None), |(head, value)| (head, Some(value)));
-        let mut words = head.split_whitespace();
-        let (first, second) = (words.next().unwrap_or_default(), words.next());
-        let field = match (second, value) {
-            // `Digest realm="x"` opens a scheme and gives its first field.
-            (Some(field), Some(_)) => {
-                found.push((first.to_ascii_lowercase(), Vec::new()));
-                field
-            }
-            (None, Some(_)) => first,
-            (_, None) => {
-                found.push((first.to_ascii_lowercase(), Vec::new()));
-                continue;
-            }
+/// An authentication scheme that a server offers. The scheme and the field names are in lower case.
+struct Offer {
+    scheme: String,
+    fields: Vec<(String, String)>,
+}
+
+impl Offer {
+    fn new(scheme: &str) -> Offer {
+        Offer { scheme: scheme.to_ascii_lowercase(), fields: Vec::new() }
+    }
+
+    fn field(&self, name: &str) -> Option<&str> {
+        self.fields.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
+    }
+}
+
+/// Parses a `WWW-Authenticate` header, which may offer several schemes (RFC 9110 section 11.6.1).
+fn parse_offers(text: &str) -> Vec<Offer> {
+    let mut offers = Vec::new();
+    for part in split_at_commas(text) {
+        let (head, value) = match part.split_once('=') {
+            Some((head, value)) => (head, Some(value)),
+            None => (part, None),
         };
-        let value = value.unwrap_or_default().trim().trim_matches('"').replace("\\\"", "\"");
-        if let Some((_, fields)) = found.last_mut() {
-            fields.push((field.to_ascii_lowercase(), value));
+        let mut words = head.split_whitespace();
+        let first = words.next().unwrap_or_default();
+        let Some(value) = value else {
+            offers.push(Offer::new(first));
+            continue;
+        };
+
+        let name = match words.next() {
+            // `Digest realm="x"` starts a scheme and has its first field.
+            Some(second) => {
+                offers.push(Offer::new(first));
+                second
+            }
+            None => first,
+        };
+        let value = value.trim().trim_matches('"').replace("\\\"", "\"");
+        if let Some(offer) = offers.last_mut() {
+            offer.fields.push((name.to_ascii_lowercase(), value));
         }
     }
-    found
+    offers
 }
 
-/// Split at the commas that stand outside quotes.
-fn parts(text: &str) -> Vec<&str> {
+/// Splits at the commas outside quotes.
+fn split_at_commas(text: &str) -> Vec<&str> {
     let mut quoted = false;
     let split = text.split(move |c| {
         quoted ^= c == '"';
@@ -101,40 +124,41 @@ fn parts(text: &str) -> Vec<&str> {
     split.map(str::trim).filter(|part| !part.is_empty()).collect()
 }
 
-fn digest(fields: &[(String, String)]) -> Option<DigestChallenge> {
-    let field = |name: &str| fields.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str());
-    let named = field("algorithm").unwrap_or("MD5").to_ascii_lowercase();
-    let (name, session) = named.strip_suffix("-sess").map_or((named.as_str(), false), |name| (name, true));
-    let algorithm = match name {
+fn parse_digest(offer: &Offer) -> Option<DigestChallenge> {
+    let full_name = offer.field("algorithm").unwrap_or("MD5").to_ascii_lowercase();
+    let session = full_name.ends_with("-sess");
+    let algorithm = match full_name.strip_suffix("-sess").unwrap_or(full_name.as_str()) {
         "md5" => Algorithm::Md5,
         "sha-256" => Algorithm::Sha256,
         _ => return None,
     };
-    let qop = field("qop");
+
+    let qop = offer.field("qop");
     let auth = qop.is_some_and(|qop| qop.split(',').any(|word| word.trim().eq_ignore_ascii_case("auth")));
-    // Only auth-int on offer: it cannot be met.
+    // Only auth-int is offered, which is not supported.
     if qop.is_some() && !auth {
         return None;
     }
+
     Some(DigestChallenge {
-        realm: field("realm")?.to_owned(),
-        nonce: field("nonce")?.to_owned(),
-        opaque: field("opaque").map(str::to_owned),
+        realm: offer.field("realm")?.to_owned(),
+        nonce: offer.field("nonce")?.to_owned(),
+        opaque: offer.field("opaque").map(str::to_owned),
         algorithm,
         session,
         auth,
-        stale: field("stale").is_some_and(|stale| stale.eq_ignore_ascii_case("true")),
+        stale: offer.field("stale").is_some_and(|stale| stale.eq_ignore_ascii_case("true")),
         count: 0,
     })
 }
 
 impl AuthChallenge {
-    /// True when the login was right and only the nonce too old.
-    pub(super) fn stale(&self) -> bool {
+    /// True if the login was right and only the nonce had expired.
+    pub(super) fn is_stale(&self) -> bool {
         matches!(self, AuthChallenge::Digest(digest) if digest.stale)
     }
 
-    /// The Authorization header of one request; `None` when the system has no randomness.
+    /// The `Authorization` header of one request. Returns `None` if the system's random number generator fails.
     pub(super) fn answer(&mut self, user: &str, password: &str, method: &str, uri: &str) -> Option<String> {
         match self {
             AuthChallenge::Basic => {
@@ -157,6 +181,7 @@ impl DigestChallenge {
     fn answer(&self, user: &str, password: &str, method: &str, uri: &str, cnonce: &str) -> String {
         let hash = |text: String| self.algorithm.hash(&text);
         let DigestChallenge { realm, nonce, .. } = self;
+
         let mut a1 = hash(format!("{user}:{realm}:{password}"));
         if self.session {
             a1 = hash(format!("{a1}:{nonce}:{cnonce}"));
@@ -167,6 +192,7 @@ impl DigestChallenge {
             true => hash(format!("{a1}:{nonce}:{count}:{cnonce}:auth:{a2}")),
             false => hash(format!("{a1}:{nonce}:{a2}")),
         };
+
         let quote = |text: &str| text.replace('"', "\\\"");
         let mut header = format!(
             "Digest username=\"{}\", realm=\"{}\", nonce=\"{nonce}\", uri=\"{uri}\", response=\"{response}\", algorithm={}",
@@ -199,10 +225,11 @@ mod tests {
 
     /// RFC 7616 section 3.9.1.
     #[test]
-    fn the_standards_own_example() {
+    fn digest_response_matches_the_rfc_7616_example() {
         let md5 = "Digest realm=\"http-auth@example.org\", qop=\"auth, auth-int\", algorithm=MD5, nonce=\"7ypf/xlj9XXwfDPEoM4URrv/xwf94BcCAzFZH4GiTo0v\", opaque=\"FQhe/qaU925kfnzjCev0ciny7QMkPqMAFRtzCUYo5tdS\"";
         let sha = "Digest realm=\"http-auth@example.org\", qop=\"auth, auth-int\", algorithm=SHA-256, nonce=\"7ypf/xlj9XXwfDPEoM4URrv/xwf94BcCAzFZH4GiTo0v\", opaque=\"FQhe/qaU925kfnzjCev0ciny7QMkPqMAFRtzCUYo5tdS\"";
         let cnonce = "f2/wE4q74E6zIJEtWaHKaf5wv/H5QzzpXusqGemxURZJ";
+
         for (offer, response) in [
             (&[md5][..], "8ca523f5e9506fed4657c9700eebdbec"),
             (&[md5, sha][..], "753927fa0e85d155564e2e272a28d1802ca10daf4496794697cf8db5856cb6c1"),
@@ -217,10 +244,11 @@ mod tests {
     }
 
     #[test]
-    fn the_strongest_challenge_is_taken_and_unknown_ones_are_not() {
+    fn strongest_supported_challenge_is_chosen() {
         let both = headers(&["Basic realm=\"a, b\", Digest realm=\"c\", nonce=\"n\", stale=TRUE"]);
-        let taken = challenge(&both).unwrap();
-        assert!(matches!(&taken, AuthChallenge::Digest(digest) if digest.realm == "c") && taken.stale());
+        let chosen = challenge(&both).unwrap();
+        assert!(matches!(&chosen, AuthChallenge::Digest(digest) if digest.realm == "c") && chosen.is_stale());
+
         assert!(matches!(challenge(&headers(&["Basic realm=x"])), Some(AuthChallenge::Basic)));
         assert!(challenge(&headers(&["Negotiate"])).is_none());
         assert!(challenge(&headers(&["Digest realm=\"x\", nonce=\"n\", qop=\"auth-int\""])).is_none());

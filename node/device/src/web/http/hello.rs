@@ -1,7 +1,7 @@
-//! The probe of a port's TLS by bare ClientHello messages (RFC 5246 section 7.4.1.2, RFC 8446 section 4.1.2).
+//! Probing of a port's TLS support with bare ClientHello messages (RFC 5246 section 7.4.1.2, RFC 8446 section 4.1.2).
 //!
-//! rustls offers neither old versions and cipher suites nor every kind of key, so a handshake that it fails proves
-//! nothing. A server's choice among these offers does. No handshake is completed, and no data is sent.
+//! rustls supports neither old versions and cipher suites nor every kind of key, so a failed handshake proves nothing.
+//! The server's choice among these offers does. No handshake is completed, and no data is sent.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -18,6 +18,13 @@ const HANDSHAKE_RECORD: u8 = 22;
 const CLIENT_HELLO: u8 = 1;
 const SERVER_HELLO: u8 = 2;
 const CERTIFICATE: u8 = 11;
+
+// Extension types.
+const SUPPORTED_GROUPS: u16 = 10;
+const EC_POINT_FORMATS: u16 = 11;
+const SIGNATURE_ALGORITHMS: u16 = 13;
+const SUPPORTED_VERSIONS: u16 = 43;
+const KEY_SHARE: u16 = 51;
 
 const TLS_1_3_SUITES: &[u16] = &[0x1301, 0x1302, 0x1303, 0x1304];
 /// ECDHE or DHE, with AES-GCM, ChaCha20 or AES-CCM.
@@ -40,8 +47,8 @@ const SIGNATURES: &[u16] = &[
     0x0601, 0x0203, 0x0201,
 ];
 
-/// The offers in their order. TLS 1.2 comes before 1.3, which encrypts the certificate. Some old servers refuse a hello
-/// of a later version than their own.
+/// The offers, in the order in which they are made. TLS 1.2 comes before 1.3, which encrypts the certificate. Some old
+/// servers refuse a hello of a later version than their own.
 const OFFERS: [(u16, &[u16]); 4] =
     [(TLS_1_2, CURRENT_SUITES), (TLS_1_2, TLS_1_3_SUITES), (TLS_1_2, OLD_SUITES), (TLS_1_0, OLD_SUITES)];
 
@@ -50,12 +57,12 @@ const OFFER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Limit on the handshake messages that are read. A chain of certificates has a few kilobytes.
 const MAX_ANSWER_BYTES: usize = 64 << 10;
 
-/// The best TLS that a server has.
+/// The best TLS that a server supports.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct ServerTls {
     /// Why it is too old, if it is. The text continues a sentence about the port.
     pub(super) old: Option<&'static str>,
-    /// In DER. `None` with TLS 1.3.
+    /// DER-encoded. `None` with TLS 1.3.
     pub(super) certificate: Option<Vec<u8>>,
 }
 
@@ -69,14 +76,14 @@ pub(super) async fn probe(peer: SocketAddr, pacer: Option<&dyn RequestPacer>) ->
 
         let answer =
             tokio::time::timeout(OFFER_TIMEOUT, exchange(peer, &client_hello(version, suites))).await;
-        if let Some(accepted) = judge(&answer.ok()??) {
+        if let Some(accepted) = accepted_tls(&answer.ok()??) {
             return Some(accepted);
         }
     }
     None
 }
 
-/// Bytes with their length before them, in `width` bytes.
+/// Prefixes `body` with its length, which takes `width` bytes.
 fn with_length(width: usize, body: &[u8]) -> Vec<u8> {
     [&(body.len() as u32).to_be_bytes()[4 - width..], body].concat()
 }
@@ -87,16 +94,19 @@ fn number_list(numbers: &[u16]) -> Vec<u8> {
 
 fn client_hello(version: u16, suites: &[u16]) -> Vec<u8> {
     let extension = |kind: u16, body: &[u8]| [&kind.to_be_bytes()[..], &with_length(2, body)].concat();
-    let mut extensions = [extension(10, &number_list(GROUPS)), extension(11, &[1, 0])].concat();
+    let mut extensions =
+        [extension(SUPPORTED_GROUPS, &number_list(GROUPS)), extension(EC_POINT_FORMATS, &[1, 0])].concat();
     if version == TLS_1_2 {
-        extensions.extend(extension(13, &number_list(SIGNATURES)));
+        extensions.extend(extension(SIGNATURE_ALGORITHMS, &number_list(SIGNATURES)));
     }
     if suites == TLS_1_3_SUITES {
         // Without a key share, the server answers with a HelloRetryRequest, which has the form of a ServerHello.
-        extensions.extend([extension(43, &[2, 3, 4]), extension(51, &[0, 0])].concat());
+        extensions
+            .extend([extension(SUPPORTED_VERSIONS, &[2, 3, 4]), extension(KEY_SHARE, &[0, 0])].concat());
     }
 
-    // No key is derived from the random bytes. The session id is empty, and there is no compression.
+    // The random bytes can be constant, because no key is derived. The session id is empty, and there is no
+    // compression.
     let suites = number_list(&[suites, &[RENEGOTIATION_SIGNAL]].concat());
     let body =
         [&version.to_be_bytes()[..], &[0x51; 32], &[0], &suites, &[1, 0], &with_length(2, &extensions)]
@@ -114,14 +124,14 @@ async fn exchange(peer: SocketAddr, hello: &[u8]) -> Option<Vec<u8>> {
         return Some(messages);
     }
 
-    while messages.len() < MAX_ANSWER_BYTES && !is_enough(&messages) {
+    while messages.len() < MAX_ANSWER_BYTES && !has_enough_messages(&messages) {
         let Some(record) = read_handshake_record(&mut stream).await else { break };
         messages.extend(record);
     }
     Some(messages)
 }
 
-/// `None` at an alert, at the end of the connection, and at anything that is not TLS.
+/// Returns `None` for an alert, the end of the connection, and anything that is not TLS.
 async fn read_handshake_record(stream: &mut TcpStream) -> Option<Vec<u8>> {
     let mut header = [0; 5];
     stream.read_exact(&mut header).await.ok()?;
@@ -138,25 +148,31 @@ fn split_part(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     rest.split_at_checked(u32::from_be_bytes([0, high, middle, low]) as usize)
 }
 
-/// The version and the cipher suite of a ServerHello, and the messages after it.
-fn server_hello(messages: &[u8]) -> Option<(u16, u16, &[u8])> {
+struct ServerHello<'a> {
+    version: u16,
+    suite: u16,
+    /// The handshake messages that follow it.
+    rest: &'a [u8],
+}
+
+fn parse_server_hello(messages: &[u8]) -> Option<ServerHello<'_>> {
     let (body, rest) = split_part(messages.strip_prefix(&[SERVER_HELLO])?)?;
     let number_at = |at: usize| Some(u16::from_be_bytes(*body.get(at..)?.first_chunk()?));
 
     let session_id_bytes = usize::from(*body.get(34)?);
-    Some((number_at(0)?, number_at(35 + session_id_bytes)?, rest))
+    Some(ServerHello { version: number_at(0)?, suite: number_at(35 + session_id_bytes)?, rest })
 }
 
 /// Whether the ServerHello and, before TLS 1.3, the message after it are complete.
-fn is_enough(messages: &[u8]) -> bool {
-    server_hello(messages).is_some_and(|(_, suite, rest)| {
-        TLS_1_3_SUITES.contains(&suite) || rest.get(1..).and_then(split_part).is_some()
+fn has_enough_messages(messages: &[u8]) -> bool {
+    parse_server_hello(messages).is_some_and(|hello| {
+        TLS_1_3_SUITES.contains(&hello.suite) || hello.rest.get(1..).and_then(split_part).is_some()
     })
 }
 
-/// `None` unless the server accepted the offer.
-fn judge(messages: &[u8]) -> Option<ServerTls> {
-    let (version, suite, rest) = server_hello(messages)?;
+/// The TLS that the server chose, or `None` if it did not accept the offer.
+fn accepted_tls(messages: &[u8]) -> Option<ServerTls> {
+    let ServerHello { version, suite, rest } = parse_server_hello(messages)?;
     let old = match version {
         ..TLS_1_2 => Some("offers only TLS 1.1 or older"),
         _ if OLD_SUITES.contains(&suite) => Some("offers only old cipher suites (RSA key exchange or CBC)"),
@@ -179,9 +195,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_short_server_hello_is_no_acceptance(body in prop::collection::vec(any::<u8>(), 0..37), rest: Vec<u8>) {
+        fn truncated_server_hello_does_not_count_as_accepted(body in prop::collection::vec(any::<u8>(), 0..37), rest: Vec<u8>) {
             let messages = [&[SERVER_HELLO][..], &with_length(3, &body), &rest].concat();
-            prop_assert_eq!(judge(&messages), None);
+            prop_assert_eq!(accepted_tls(&messages), None);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! What a session's requests show about the security of a device's ports, and the check of one port.
+//! What a session's requests reveal about the security of a device's ports, and an explicit check of one port.
 
 use std::fmt;
 use std::io::ErrorKind;
@@ -11,31 +11,30 @@ use reqwest::{Response, StatusCode, Url};
 use super::{HttpAccess, HttpSession, WebError, client, is_secure};
 use crate::web::RequestPacer;
 
-/// What one request showed of a port.
+/// What one request revealed about a port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PortOutcome<'a> {
-    /// It is closed, or redirects a request without TLS.
+    /// The port is closed, or redirects requests without TLS.
     WithoutTls,
-    /// It refuses a request without TLS, as a port with TLS may.
+    /// The port refuses requests without TLS, as a TLS port may.
     NoPlainPages,
-    /// It serves pages without TLS.
+    /// The port serves pages without TLS.
     Plain,
-    /// It speaks TLS.
+    /// The port speaks TLS.
     Tls {
         /// Why its TLS is too old, if it is. The text continues a sentence about the port.
         old: Option<&'static str>,
-        /// In DER, if the handshake showed it.
+        /// DER-encoded, if the handshake showed it.
         certificate: Option<&'a [u8]>,
     },
 }
 
 /// The receiver of [`PortOutcome`]s.
 pub trait PortObserver: fmt::Debug + Send + Sync {
-    /// Takes the outcome of one request.
     fn observe(&self, ip: IpAddr, port: u16, outcome: PortOutcome<'_>);
 }
 
-/// `None` if the request shows nothing: it timed out, the server failed, or it was IPP without TLS.
+/// Returns `None` if the request reveals nothing: it timed out, the server failed, or it was IPP without TLS.
 pub(super) fn outcome<'a>(
     url: &Url,
     is_page: bool,
@@ -64,11 +63,11 @@ fn plain_outcome(status: StatusCode) -> Option<PortOutcome<'static>> {
     }
 }
 
-/// Asks a port for its start page, with and without TLS, and tells `observer` what that shows. It offers no login, and
+/// Requests a port's start page with and without TLS, and reports the outcomes to `observer`. It sends no login, and
 /// follows a redirect only to another plain page on the same port.
 pub async fn check_port(peer: SocketAddr, pacer: Arc<dyn RequestPacer>, observer: Arc<dyn PortObserver>) {
-    /// Redirects that are followed.
     const MAX_REDIRECTS: usize = 3;
+
     let access = HttpAccess { ip: peer.ip(), ports: vec![peer.port()], login: None, pin: None };
     let Ok(mut session) = HttpSession::new(access, peer.port()) else { return };
     session.set_pacer(Some(pacer));
@@ -85,7 +84,7 @@ pub async fn check_port(peer: SocketAddr, pacer: Arc<dyn RequestPacer>, observer
         }
 
         match loaded {
-            // How a port with TLS answers plain HTTP.
+            // A TLS port responds to plain HTTP with one of these.
             Ok(page) if scheme == "http" && [400, 403, 426].contains(&page.status) => {}
             Err(WebError::Garbled) if scheme == "https" => session.probe_tls(peer.port()).await,
             Err(WebError::Garbled) => {}

@@ -3,13 +3,13 @@
 //! Nearly all device certificates are self-signed or expired, so the issuer proves nothing. A certificate is
 //! recorded once the handshake has proven that the device owns its key, and the caller pins the first one.
 //!
-//! Invariant: once a device has shown a certificate, its login goes only to the owner of that certificate,
-//! and never without TLS. The login is sent by a client that aborts every other handshake, because checking
-//! the connection that brought the challenge says nothing about the one that carries the login.
+//! Invariant: once a device has presented a certificate, its login is sent only to the owner of that certificate, and
+//! never without TLS. The login is sent by a client that aborts every other handshake, because checking the connection
+//! that brought the challenge says nothing about the one that carries the login.
 //!
-//! The pin is a field of the device's row, and arrives there with the observation that saw it. It therefore
-//! survives restarts and fail-over, follows the device to another address, needs no table and no cleanup, and
-//! takes 32 bytes per device.
+//! The pin is a field of the device's row, and is stored with the observation that saw it. It therefore survives
+//! restarts and fail-over, follows the device to another address, needs no table and no cleanup, and takes 32 bytes
+//! per device.
 //!
 //! Many devices have an RSA key of 1024 bits. `ring` verifies its PKCS #1 signatures but not its PSS signatures,
 //! which TLS 1.3 requires. A handshake that fails for that reason is repeated with TLS 1.2 and PKCS #1 alone.
@@ -55,7 +55,7 @@ impl fmt::Debug for Fingerprint {
 pub(super) struct NewCertSlot {
     pin: Option<Fingerprint>,
     new: Arc<Mutex<Option<Fingerprint>>>,
-    /// A handshake failed at a signature of an RSA key below 2048 bits.
+    /// A handshake failed on the signature of an RSA key below 2048 bits.
     short_key: Arc<AtomicBool>,
 }
 
@@ -79,7 +79,7 @@ impl NewCertSlot {
     }
 }
 
-/// The length of an RSA signature is that of its key: from 1024 bits to below 2048.
+/// An RSA signature is as long as its key. This range is from 1024 bits to below 2048.
 const SHORT_RSA_SIGNATURE_BYTES: std::ops::Range<usize> = 128..256;
 
 /// PKCS #1 signatures of RSA keys from 1024 bits on.
@@ -112,21 +112,23 @@ static SHORT_RSA: WebPkiSupportedAlgorithms = WebPkiSupportedAlgorithms {
     ],
 };
 
-/// TLS 1.2 and 1.3 that note in `seen` which certificate the device has, and end every handshake with anybody but the
-/// owner of `only`, where that is given. Sessions that are resumed were begun under the same configuration.
-///
-/// # Errors
-/// Never with `ring`, which has both versions.
-pub(super) fn config(seen: &NewCertSlot, only: Option<Fingerprint>) -> Result<ClientConfig, Error> {
+/// A configuration for TLS 1.2 and 1.3 that records the device's certificate in `new_cert`. If `required_cert` is set,
+/// it aborts the handshake with any server that does not own that certificate. A resumed session was started under the
+/// same configuration. It cannot fail with `ring`, which supports both versions.
+pub(super) fn config(
+    new_cert: &NewCertSlot,
+    required_cert: Option<Fingerprint>,
+) -> Result<ClientConfig, Error> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let (algorithms, versions) = match seen.has_short_key() {
+    let (algorithms, versions) = match new_cert.has_short_key() {
         true => (SHORT_RSA, vec![&rustls::version::TLS12]),
         false => (
             provider.signature_verification_algorithms,
             vec![&rustls::version::TLS13, &rustls::version::TLS12],
         ),
     };
-    let recorder = Arc::new(RecordingVerifier { seen: seen.clone(), only, algorithms });
+
+    let recorder = Arc::new(RecordingVerifier { new_cert: new_cert.clone(), required_cert, algorithms });
     let config = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&versions)?
         .dangerous()
@@ -137,15 +139,15 @@ pub(super) fn config(seen: &NewCertSlot, only: Option<Fingerprint>) -> Result<Cl
 
 #[derive(Debug)]
 struct RecordingVerifier {
-    seen: NewCertSlot,
-    only: Option<Fingerprint>,
+    new_cert: NewCertSlot,
+    required_cert: Option<Fingerprint>,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
 impl RecordingVerifier {
-    /// Judges a certificate by what became of the signature with its key. Old devices have certificates of X.509
-    /// version 1, which the verifier cannot read: those pass unproven, and count as none. A signature that is wrong
-    /// never passes.
+    /// Accepts or rejects a certificate, given the `verdict` on the handshake signature. Old devices have X.509
+    /// version 1 certificates, which the verifier cannot parse: those pass unverified, and count as no certificate. A
+    /// wrong signature never passes.
     fn check_certificate(
         &self,
         cert: &CertificateDer<'_>,
@@ -153,26 +155,27 @@ impl RecordingVerifier {
     ) -> Result<HandshakeSignatureValid, Error> {
         use CertificateError::{ApplicationVerificationFailure, BadEncoding, Other};
         let valid = match verdict {
-            Err(Error::InvalidCertificate(BadEncoding | Other(_))) if self.only.is_none() => {
+            Err(Error::InvalidCertificate(BadEncoding | Other(_))) if self.required_cert.is_none() => {
                 return Ok(HandshakeSignatureValid::assertion());
             }
             other => other?,
         };
-        let met = Fingerprint::of(cert);
-        self.seen.record(met);
-        if self.only.is_some_and(|only| only != met) {
+
+        let presented = Fingerprint::of(cert);
+        self.new_cert.record(presented);
+        if self.required_cert.is_some_and(|required| required != presented) {
             return Err(Error::InvalidCertificate(ApplicationVerificationFailure));
         }
         Ok(valid)
     }
 
-    /// Notes a signature that may have failed only because its key is short.
+    /// Records that a signature may have failed only because its key is short.
     fn note_failure(&self, dss: &DigitallySignedStruct, error: &Error) {
         use SignatureScheme::{ECDSA_NISTP521_SHA512, ED448};
         let is_short = SHORT_RSA_SIGNATURE_BYTES.contains(&dss.signature().len())
             && !matches!(dss.scheme, ECDSA_NISTP521_SHA512 | ED448);
         if is_short && matches!(error, Error::InvalidCertificate(_)) {
-            self.seen.short_key.store(true, Ordering::Relaxed);
+            self.new_cert.short_key.store(true, Ordering::Relaxed);
         }
     }
 }
@@ -186,7 +189,7 @@ impl ServerCertVerifier for RecordingVerifier {
         _ocsp_response: &[u8],
         _now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        // Anybody can show it: whose it is turns out with the signature.
+        // Any server can present a certificate. Only the handshake signature proves that it owns the key.
         Ok(ServerCertVerified::assertion())
     }
 
@@ -219,17 +222,19 @@ impl ServerCertVerifier for RecordingVerifier {
 mod tests {
     use super::*;
 
-    /// Else whoever has seen such a certificate could pose as its owner.
+    /// Otherwise anyone who has seen such a certificate could pose as its owner.
     #[test]
-    fn a_certificate_that_proves_nothing_counts_as_none() {
+    fn unparsable_certificate_is_not_recorded_and_never_matches_a_pin() {
         let cert = CertificateDer::from(vec![1, 2, 3]);
-        let judge = |only| {
+        let check = |required_cert| {
             let algorithms = rustls::crypto::ring::default_provider().signature_verification_algorithms;
-            let recorder = RecordingVerifier { seen: NewCertSlot::with_pin(None), only, algorithms };
-            let unread = Err(Error::InvalidCertificate(CertificateError::BadEncoding));
-            (recorder.check_certificate(&cert, unread).is_ok(), recorder.seen.get())
+            let recorder =
+                RecordingVerifier { new_cert: NewCertSlot::with_pin(None), required_cert, algorithms };
+            let unparsable = Err(Error::InvalidCertificate(CertificateError::BadEncoding));
+            (recorder.check_certificate(&cert, unparsable).is_ok(), recorder.new_cert.get())
         };
-        assert_eq!(judge(None), (true, None));
-        assert_eq!(judge(Some(Fingerprint::of(&cert))), (false, None));
+
+        assert_eq!(check(None), (true, None));
+        assert_eq!(check(Some(Fingerprint::of(&cert))), (false, None));
     }
 }

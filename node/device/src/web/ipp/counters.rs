@@ -3,28 +3,30 @@
 use ipp::prelude::IppValue;
 use quire_proto::reading::Reading;
 
-use super::{BEGIN_COLLECTION, PrinterAttrs, push_attribute, split_length_prefixed};
+use super::{
+    BEGIN_COLLECTION, END_COLLECTION, INTEGER, MEMBER_NAME, PrinterAttrs, push_attribute,
+    split_length_prefixed,
+};
 use crate::mib::color_split;
 
 pub(super) const IMPRESSIONS: &str = "printer-impressions-completed";
 pub(super) const IMPRESSIONS_BY_COLOR: &str = "printer-impressions-completed-col";
 
-/// The members of the collection. Each has a twin whose name ends in `-two-sided`.
+/// The members of the collection. Each also exists with the suffix `-two-sided`.
 const KINDS: [&str; 4] = ["monochrome", "full-color", "highlight-color", "blank"];
 
-/// Tags of RFC 8010 section 3.5.2.
-const INTEGER: u8 = 0x21;
-const END_COLLECTION: u8 = 0x37;
-const MEMBER_NAME: u8 = 0x4a;
-
-/// Appends the integers of the collection (RFC 8010 section 3.1.6) to `kept`, as attributes named
-/// `COLLECTION.MEMBER`. Returns the bytes behind the collection. One that ends early gives nothing.
+/// Appends the integers of the collection (RFC 8010 section 3.1.6) to `kept`, as attributes named `COLLECTION.MEMBER`.
+/// Returns the bytes after the collection. A truncated collection appends nothing.
 pub(super) fn flatten_collection<'a>(mut rest: &'a [u8], kept: &mut Vec<u8>) -> Option<&'a [u8]> {
-    let (mut members, mut member, mut depth) = (Vec::new(), None, 1_usize);
+    let mut members = Vec::new();
+    let mut member = None;
+    let mut depth = 1_usize;
+
     while let Some((tag, after)) = rest.split_first() {
         let value = split_length_prefixed(after).and_then(|(_, after)| split_length_prefixed(after));
         let Some((value, after)) = value else { break };
         rest = after;
+
         match (*tag, member.take()) {
             (BEGIN_COLLECTION, _) => depth += 1,
             (END_COLLECTION, _) if depth == 1 => {
@@ -43,6 +45,7 @@ pub(super) fn flatten_collection<'a>(mut rest: &'a [u8], kept: &mut Vec<u8>) -> 
             _ => {}
         }
     }
+
     Some(&[])
 }
 
@@ -51,33 +54,44 @@ impl PrinterAttrs<'_> {
         self.integers(name).first().and_then(|count| u64::try_from(*count).ok())
     }
 
-    /// The sum of those members that are there, for each of `kinds` with each of `suffixes`.
-    fn members(&self, kinds: &[&str], suffixes: &[&str]) -> Option<u64> {
+    /// The sum of the members that exist, for each of `kinds` with each of `suffixes`.
+    fn sum_members(&self, kinds: &[&str], suffixes: &[&str]) -> Option<u64> {
         let names = kinds.iter().flat_map(|kind| {
             suffixes.iter().map(move |suffix| format!("{IMPRESSIONS_BY_COLOR}.{kind}{suffix}"))
         });
         names.filter_map(|name| self.count(&name)).reduce(|one, other| one + other)
     }
 
-    pub(super) fn counters(&self, reading: &mut Reading) {
+    pub(super) fn read_counters(&self, reading: &mut Reading) {
         if matches!(self.values("color-supported").as_slice(), [IppValue::Boolean(false)]) {
             self.set_source(reading, color_split::BLACK_ONLY, "color-supported");
         }
+
         let total = self.count(IMPRESSIONS);
-        // The two-sided members count beside the others, unless those make the total alone.
-        let is_included = total.is_some() && self.members(&KINDS, &[""]) == total;
-        let suffixes: &[&str] = if is_included { &[""] } else { &["", "-two-sided"] };
-        let sum = self.members(&KINDS, suffixes);
-        let mut set = |field: &str, value: Option<u64>, attribute: &str| {
-            value.inspect(|_| self.set_source(reading, &format!("counters.{field}"), attribute))
-        };
-        let fits = total.is_none() || sum <= total;
-        let mut part = |field, value: Option<u64>| set(field, value.filter(|_| fits), IMPRESSIONS_BY_COLOR);
-        let mono = part("mono", self.members(&["monochrome"], suffixes));
-        let color = part("color", self.members(&["full-color", "highlight-color"], suffixes));
-        let duplex = part("duplex", self.members(&KINDS, &["-two-sided"]));
-        let total = set("total", total, IMPRESSIONS).or_else(|| set("total", sum, IMPRESSIONS_BY_COLOR));
+        // The two-sided members are added to the others, unless those alone add up to the total.
+        let includes_two_sided = total.is_some() && self.sum_members(&KINDS, &[""]) == total;
+        let suffixes: &[&str] = if includes_two_sided { &[""] } else { &["", "-two-sided"] };
+        let sum = self.sum_members(&KINDS, suffixes);
+
         let counters = &mut reading.counters;
-        (counters.total, counters.mono, counters.color, counters.duplex) = (total, mono, color, duplex);
+        counters.total = total.or(sum);
+        if total.is_none() || sum <= total {
+            counters.mono = self.sum_members(&["monochrome"], suffixes);
+            counters.color = self.sum_members(&["full-color", "highlight-color"], suffixes);
+            counters.duplex = self.sum_members(&KINDS, &["-two-sided"]);
+        }
+
+        let total_source = if total.is_some() { IMPRESSIONS } else { IMPRESSIONS_BY_COLOR };
+        let sources = [
+            ("mono", counters.mono, IMPRESSIONS_BY_COLOR),
+            ("color", counters.color, IMPRESSIONS_BY_COLOR),
+            ("duplex", counters.duplex, IMPRESSIONS_BY_COLOR),
+            ("total", counters.total, total_source),
+        ];
+        for (field, value, attribute) in sources {
+            if value.is_some() {
+                self.set_source(reading, &format!("counters.{field}"), attribute);
+            }
+        }
     }
 }

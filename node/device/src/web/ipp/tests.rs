@@ -4,8 +4,8 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// An answer with these attributes of a printer: tag, name, value.
-fn answer(status: u16, attributes: &[(u8, &str, &[u8])]) -> Vec<u8> {
+/// Encodes a response with these printer attributes, each a tag, a name and a value.
+fn response(status: u16, attributes: &[(u8, &str, &[u8])]) -> Vec<u8> {
     let mut bytes = vec![1, 1];
     bytes.extend(status.to_be_bytes());
     bytes.extend([0, 0, 0, 1, PRINTER]);
@@ -20,15 +20,10 @@ fn answer(status: u16, attributes: &[(u8, &str, &[u8])]) -> Vec<u8> {
     bytes
 }
 
-const TEXT: u8 = 0x41;
-const NAME: u8 = 0x42;
-const KEYWORD: u8 = 0x44;
-const INTEGER: u8 = 0x21;
-const ENUM: u8 = 0x23;
 const MODEL: (u8, &str, &[u8]) = (TEXT, "printer-make-and-model", b"HP LaserJet M605");
 
 #[test]
-fn the_question_is_get_printer_attributes() {
+fn request_is_get_printer_attributes_in_ipp_1_1() {
     let bytes = attributes_request("ipp://127.0.0.1:631/ipp/print").unwrap();
     // Version 1.1, operation 0x000b (RFC 8011 section 5.4.15).
     assert_eq!(bytes[..4], [1, 1, 0, 0x0b]);
@@ -36,8 +31,8 @@ fn the_question_is_get_printer_attributes() {
 }
 
 #[test]
-fn state_reasons_and_levels_become_words() {
-    let bytes = answer(
+fn state_reasons_and_marker_levels_are_parsed() {
+    let bytes = response(
         0x0001,
         &[
             MODEL,
@@ -58,11 +53,14 @@ fn state_reasons_and_levels_become_words() {
             (INTEGER, "", &[0, 0, 0, 95]),
         ],
     );
+
     let reading = read(&bytes, "ipp:/x").unwrap();
+
     assert_eq!(reading.status, Some(Status::Stopped));
     assert_eq!(reading.conditions, [Condition::LowToner, Condition::Jammed, Condition::WasteNearFull]);
     assert_eq!(reading.facts.serial.as_deref(), Some("CNDCJ9P3Q1"));
     assert_eq!(reading.sources["serial"], "ipp:/x#printer-device-id");
+
     let [black, waste] = reading.supplies.as_slice() else { panic!("{:?}", reading.supplies) };
     assert_eq!(
         (black.percent, black.state, black.color.as_deref()),
@@ -71,17 +69,18 @@ fn state_reasons_and_levels_become_words() {
     assert_eq!((waste.kind, waste.percent, waste.state), (SupplyKind::WasteToner, None, SupplyState::Low));
 }
 
-/// The counters of an answer with this total and these members of the collection: total, mono, colour, duplex.
-fn counted(total: Option<i32>, members: &[(&str, i32)]) -> [Option<u64>; 4] {
+/// The total, mono, colour and duplex counters of a response with this total and these members of the collection.
+fn counters_of(total: Option<i32>, members: &[(&str, i32)]) -> [Option<u64>; 4] {
     let values: Vec<[u8; 4]> = members.iter().map(|(_, count)| count.to_be_bytes()).collect();
-    let mut attributes = vec![MODEL, (0x34, "printer-impressions-completed-col", &b""[..])];
+    let mut attributes = vec![MODEL, (BEGIN_COLLECTION, "printer-impressions-completed-col", &b""[..])];
     for ((name, _), value) in members.iter().zip(&values) {
-        attributes.extend([(0x4a, "", name.as_bytes()), (INTEGER, "", &value[..])]);
+        attributes.extend([(MEMBER_NAME, "", name.as_bytes()), (INTEGER, "", &value[..])]);
     }
-    attributes.push((0x37, "", b""));
+    attributes.push((END_COLLECTION, "", b""));
     let total = total.map(i32::to_be_bytes);
     attributes.extend(total.as_ref().map(|total| (INTEGER, "printer-impressions-completed", &total[..])));
-    let reading = read(&answer(0, &attributes), "ipp:/x").unwrap();
+
+    let reading = read(&response(0, &attributes), "ipp:/x").unwrap();
     let counters = &reading.counters;
     assert_eq!(reading.sources.contains_key("counters.mono"), counters.mono.is_some());
     [counters.total, counters.mono, counters.color, counters.duplex]
@@ -91,24 +90,29 @@ fn counted(total: Option<i32>, members: &[(&str, i32)]) -> [Option<u64>; 4] {
 fn impressions_are_read_with_their_colours() {
     let request = attributes_request("ipp://127.0.0.1:631/ipp/print").unwrap();
     assert!(String::from_utf8_lossy(&request).contains("printer-impressions-completed-col"));
-    assert_eq!(counted(Some(100), &[]), [Some(100), None, None, None]);
-    assert_eq!(counted(Some(-1), &[]), [None; 4]);
+
+    assert_eq!(counters_of(Some(100), &[]), [Some(100), None, None, None]);
+    assert_eq!(counters_of(Some(-1), &[]), [None; 4]);
+
     let plain = [("monochrome", 70), ("full-color", 25), ("highlight-color", 5)];
-    assert_eq!(counted(Some(100), &plain), [Some(100), Some(70), Some(30), None]);
-    assert_eq!(counted(None, &plain), [Some(100), Some(70), Some(30), None]);
-    assert_eq!(counted(Some(90), &plain), [Some(90), None, None, None], "parts larger than the total");
+    assert_eq!(counters_of(Some(100), &plain), [Some(100), Some(70), Some(30), None]);
+    assert_eq!(counters_of(None, &plain), [Some(100), Some(70), Some(30), None]);
+    assert_eq!(counters_of(Some(90), &plain), [Some(90), None, None, None], "parts larger than the total");
+
     let sided = [("monochrome", 70), ("monochrome-two-sided", 20), ("full-color", 30)];
-    assert_eq!(counted(Some(120), &sided), [Some(120), Some(90), Some(30), Some(20)]);
-    assert_eq!(counted(Some(100), &sided), [Some(100), Some(70), Some(30), Some(20)]);
+    assert_eq!(counters_of(Some(120), &sided), [Some(120), Some(90), Some(30), Some(20)]);
+    assert_eq!(counters_of(Some(100), &sided), [Some(100), Some(70), Some(30), Some(20)]);
 }
 
 #[test]
-fn a_printer_without_colour_counts_mono() {
+fn total_of_a_printer_without_colour_counts_as_mono() {
     let mono = |color_supported: &[u8]| {
         let total = (INTEGER, "printer-impressions-completed", &[0, 0, 0, 9][..]);
-        let reading = read(&answer(0, &[MODEL, total, (0x22, "color-supported", color_supported)]), "ipp:/x");
+        let reading =
+            read(&response(0, &[MODEL, total, (BOOLEAN, "color-supported", color_supported)]), "ipp:/x");
         crate::merge(Reading::default(), Reading::default(), reading.unwrap()).counters.mono
     };
+
     assert_eq!([mono(&[0]), mono(&[1])], [Some(9), None]);
 }
 
@@ -123,42 +127,44 @@ fn marker_levels_become_states() {
             (INTEGER, "marker-levels", &level.to_be_bytes()),
             (INTEGER, "marker-high-levels", &[0, 0, 0, 95]),
         ];
-        read(&answer(0, &attributes), "").unwrap().supplies[0].state
+        read(&response(0, &attributes), "").unwrap().supplies[0].state
     };
+
     assert_eq!(state(b"waste-toner", 100, b"none"), SupplyState::Empty);
     assert_eq!(state(b"waste-toner", 0, b"none"), SupplyState::Ok);
     assert_eq!(state(b"waste-toner", -2, b"marker-waste-full-error"), SupplyState::Empty);
-    for (level, wanted) in [
+
+    for (level, expected) in [
         (-1, SupplyState::Unknown),
         (-3, SupplyState::Some),
         (0, SupplyState::Empty),
         (254, SupplyState::Unknown),
     ] {
-        assert_eq!(state(b"toner", level, b"none"), wanted, "{level}");
+        assert_eq!(state(b"toner", level, b"none"), expected, "{level}");
     }
 }
 
 #[test]
-fn rows_of_printer_supply_count_what_is_left() {
+fn printer_supply_level_means_what_is_left() {
     let supply = |row: &str| {
-        let supply =
-            read(&answer(0, &[MODEL, (0x30, "printer-supply", row.as_bytes())]), "").unwrap().supplies[0]
-                .clone();
+        let bytes = response(0, &[MODEL, (OCTET_STRING, "printer-supply", row.as_bytes())]);
+        let supply = read(&bytes, "").unwrap().supplies[0].clone();
         (supply.percent, supply.state)
     };
+
     assert_eq!(supply("type=wasteToner;maxcapacity=100;level=0;"), (Some(0), SupplyState::Empty));
     assert_eq!(supply("type=wasteToner;maxcapacity=100;level=80;"), (Some(80), SupplyState::Ok));
     assert_eq!(supply("type=toner;maxcapacity=100;level=9000;"), (None, SupplyState::Unknown));
 }
 
 #[test]
-fn epsons_serial_is_eight_characters_in_hex_and_two_digits() {
+fn hex_encoded_epson_serial_is_decoded() {
     assert_eq!(serial_in("MFG:SEIKO EPSON;SN:565A56503031333488;").as_deref(), Some("VZVP013488"));
     assert_eq!(serial_in("MFG:EPSON;SN:565A52503332363264;").as_deref(), Some("VZRP326264"));
 }
 
 #[test]
-fn only_an_error_means_no_paper() {
+fn empty_tray_means_no_paper_only_as_an_error() {
     for reason in ["media-empty", "media-empty-error", "media-needed-error"] {
         assert_eq!(condition(reason), Some(Condition::NoPaper), "{reason}");
     }
@@ -168,50 +174,55 @@ fn only_an_error_means_no_paper() {
 }
 
 #[test]
-fn the_vendor_is_the_product_lines_or_the_devices_own_word() {
+fn vendor_comes_from_the_product_line_or_the_device_id() {
     let vendor = |attribute: &str, text: &[u8]| {
-        let attributes = [(TEXT, attribute, text), (0x30, "printer-supply", b"level=1;")];
-        read(&answer(0, &attributes), "").unwrap().facts.vendor.clone()
+        let attributes = [(TEXT, attribute, text), (OCTET_STRING, "printer-supply", b"level=1;")];
+        read(&response(0, &attributes), "").unwrap().facts.vendor.clone()
     };
+
     assert_eq!(vendor("printer-make-and-model", b"ECOSYS M2040dn").as_deref(), Some("Kyocera"));
     assert_eq!(vendor("printer-device-id", b"MFG:Acme;MDL:One;").as_deref(), Some("Acme"));
 }
 
 #[test]
-fn errors_queues_and_lists_of_printers_are_no_device() {
-    assert!(read(&answer(0x0503, &[MODEL]), "").is_none());
-    assert!(read(&answer(0, &[MODEL, (ENUM, "printer-type", &[0, 0, 0, 4])]), "").is_none());
-    let mut two = answer(0, &[MODEL]);
+fn errors_queues_and_printer_lists_give_no_reading() {
+    assert!(read(&response(0x0503, &[MODEL]), "").is_none());
+    assert!(read(&response(0, &[MODEL, (ENUM, "printer-type", &[0, 0, 0, 4])]), "").is_none());
+
+    let mut two = response(0, &[MODEL]);
     two.pop();
-    two.extend_from_slice(&answer(0, &[MODEL])[8..]);
+    two.extend_from_slice(&response(0, &[MODEL])[8..]);
     assert!(read(&two, "").is_none());
+
     assert!(read(b"", "").is_none() && read(&[1, 1, 0, 0, 0, 0, 0, 1], "").is_none());
 }
 
 #[test]
-fn values_that_the_codec_chokes_on_cost_themselves_only() {
+fn malformed_values_are_skipped_and_the_rest_is_read() {
     let long = vec![b'x'; 5_000];
-    let bytes = answer(
+    let bytes = response(
         0,
         &[
             MODEL,
-            (0x36, "printer-name", &[0, 2, b'e', b'n', 0, 2, b'P', b'1']),
-            // A language of 255 octets in a value of three.
-            (0x35, "printer-location", &[0, 255, b'e']),
+            (NAME_WITH_LANGUAGE, "printer-name", &[0, 2, b'e', b'n', 0, 2, b'P', b'1']),
+            // A language of 255 bytes in a value of three.
+            (TEXT_WITH_LANGUAGE, "printer-location", &[0, 255, b'e']),
             (TEXT, "printer-state-message", &long),
             (ENUM, "printer-state", &[3]),
-            (0x34, "media-col-ready", b"x"),
+            (BEGIN_COLLECTION, "media-col-ready", b"x"),
         ],
     );
+
     let reading = read(&bytes, "").unwrap();
+
     assert_eq!(reading.facts.model.as_deref(), Some("HP LaserJet M605"));
     assert_eq!(reading.facts.name.as_deref(), Some("P1"));
     assert_eq!((reading.status, &reading.facts.location, reading.display), (None, &None, None));
 }
 
 #[test]
-fn lists_of_different_lengths_are_nobodys() {
-    let bytes = answer(
+fn marker_lists_of_different_lengths_give_no_supplies() {
+    let bytes = response(
         0,
         &[MODEL, (NAME, "marker-names", b"A"), (NAME, "", b"B"), (INTEGER, "marker-levels", &[0, 0, 0, 9])],
     );
@@ -220,22 +231,24 @@ fn lists_of_different_lengths_are_nobodys() {
 
 proptest! {
     #[test]
-    fn noise_is_survived(bytes in proptest::collection::vec(any::<u8>(), 0..400)) {
+    fn random_bytes_do_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..400)) {
         let _reading = read(&bytes, "");
     }
 
     #[test]
-    fn broken_answers_are_survived(at in 0_usize..200, octet in any::<u8>(), cut in 0_usize..250) {
-        let mut bytes = answer(0, &[
+    fn corrupted_responses_do_not_panic(at in 0_usize..200, byte in any::<u8>(), cut in 0_usize..250) {
+        let mut bytes = response(0, &[
             MODEL,
             (TEXT, "printer-device-id", b"MFG:EPSON;SN:565A52503332363264;"),
-            (0x30, "printer-supply", b"type=toner;maxcapacity=100;level=70;colorantname=black;"),
+            (OCTET_STRING, "printer-supply", b"type=toner;maxcapacity=100;level=70;colorantname=black;"),
             (NAME, "marker-names", b"Black"),
             (INTEGER, "marker-levels", &[0, 0, 0, 9]),
         ]);
+
         let at = at % bytes.len();
-        bytes[at] = octet;
+        bytes[at] = byte;
         bytes.truncate(cut.max(8));
+
         let _reading = read(&bytes, "");
     }
 }
@@ -251,7 +264,8 @@ fn a_waste_box_that_warns_at_a_low_level_reports_the_room_left() {
             (INTEGER, "marker-low-levels", &[0, 0, 0, 5]),
             (INTEGER, "marker-high-levels", &[0, 0, 0, 100]),
         ];
-        let supply = read(&answer(0, &attributes), "").unwrap().supplies.remove(0);
+
+        let supply = read(&response(0, &attributes), "").unwrap().supplies.remove(0);
         assert_eq!((supply.percent, supply.state), (Some(level), state));
     }
 }
@@ -259,9 +273,10 @@ fn a_waste_box_that_warns_at_a_low_level_reports_the_room_left() {
 #[test]
 fn a_uuid_is_kept_unless_it_is_a_placeholder() {
     let uuid = |text: &str| {
-        let reading = read(&answer(0, &[MODEL, (0x45, "printer-uuid", text.as_bytes())]), "ipp:/x").unwrap();
+        let reading = read(&response(0, &[MODEL, (URI, "printer-uuid", text.as_bytes())]), "ipp:/x").unwrap();
         crate::merge(Reading::default(), Reading::default(), reading).facts.uuid.clone()
     };
+
     let own = "cfe92100-67c4-11d4-a45f-020000002630";
     assert_eq!(uuid(&format!("urn:uuid:{}", own.to_uppercase())).as_deref(), Some(own));
     for text in ["urn:uuid:cfe92100-67c4-11d4-a45f-000000000000", "urn:uuid:", "urn:uuid:printer"] {
@@ -270,12 +285,13 @@ fn a_uuid_is_kept_unless_it_is_a_placeholder() {
 }
 
 #[test]
-fn a_state_message_of_none_is_no_display_text() {
+fn state_message_none_is_not_used_as_display_text() {
     let display = |text: &str| {
         let reading =
-            read(&answer(0, &[MODEL, (TEXT, "printer-state-message", text.as_bytes())]), "ipp:/x").unwrap();
+            read(&response(0, &[MODEL, (TEXT, "printer-state-message", text.as_bytes())]), "ipp:/x").unwrap();
         assert_eq!(reading.sources.contains_key("display"), reading.display.is_some());
         reading.display
     };
+
     assert_eq!(["none", "None", "Ready"].map(display), [None, None, Some("Ready".to_owned())]);
 }

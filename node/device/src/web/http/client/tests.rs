@@ -23,7 +23,7 @@ struct OpensslServer {
 }
 
 impl OpensslServer {
-    /// `None` where this machine has no `openssl`.
+    /// Returns `None` if this machine has no `openssl`.
     fn start(key: &str, options: &[&str]) -> Option<OpensslServer> {
         let dir = tempfile::tempdir().unwrap();
         let openssl = |arguments: &str| {
@@ -31,16 +31,19 @@ impl OpensslServer {
             command.args(arguments.split(' ')).current_dir(dir.path()).stderr(Stdio::null());
             command
         };
+
         let request =
             format!("req -x509 -newkey {key} -nodes -keyout key.pem -out cert.pem -subj /CN=printer");
-        let Ok(made) = openssl(&request).status() else {
+        let Ok(status) = openssl(&request).status() else {
             skip(Need::Tool, "openssl is not installed");
             return None;
         };
-        assert!(made.success());
+        assert!(status.success());
+
         std::fs::create_dir(dir.path().join("etc")).unwrap();
         std::fs::write(dir.path().join("etc/mnt_info.csv"), "Model Name,Page Counter,\nHL-1210W,798,\n")
             .unwrap();
+
         let mut server = openssl("s_server -accept 127.0.0.1:0 -key key.pem -cert cert.pem -WWW");
         let mut child = server.args(options).stdin(Stdio::null()).stdout(Stdio::piped()).spawn().unwrap();
         let lines = BufReader::new(child.stdout.as_mut().unwrap()).lines();
@@ -64,18 +67,23 @@ impl Drop for OpensslServer {
 }
 
 #[tokio::test]
-async fn a_key_of_1024_bits_is_accepted_and_proven() {
+async fn server_with_a_1024_bit_key_is_read_and_fingerprinted() {
     for version in [&[][..], &["-tls1_2"], &["-tls1_2", "-sigalgs", "RSA+SHA256"]] {
         let options = [&["-cipher", "DEFAULT:@SECLEVEL=0"][..], version].concat();
         let Some(server) = OpensslServer::start("rsa:1024", &options) else { return };
-        let (reading, learnt) = server.read().await;
+
+        let (reading, findings) = server.read().await;
+
         assert_eq!((reading.counters.total, reading.via), (Some(798), vec![Via::Https]), "{version:?}");
-        assert!(learnt.fingerprint.is_some() && learnt.tls_problem.is_none(), "{version:?}: {learnt:?}");
+        assert!(
+            findings.fingerprint.is_some() && findings.tls_problem.is_none(),
+            "{version:?}: {findings:?}"
+        );
     }
 }
 
 #[tokio::test]
-async fn tls_that_is_too_old_is_named() {
+async fn outdated_tls_is_reported_with_its_reason_and_port() {
     let cases = [
         ("-tls1", "DEFAULT:@SECLEVEL=0", "TLS 1.1 or older"),
         ("-tls1_2", "AES128-GCM-SHA256", "RSA key exchange"),
@@ -83,21 +91,30 @@ async fn tls_that_is_too_old_is_named() {
     ];
     for (version, ciphers, reason) in cases {
         let Some(server) = OpensslServer::start("rsa:2048", &[version, "-cipher", ciphers]) else { return };
-        let (reading, learnt) = server.read().await;
-        let problem = learnt.tls_problem.unwrap_or_default();
+
+        let (reading, findings) = server.read().await;
+
+        let problem = findings.tls_problem.unwrap_or_default();
         assert!(problem.contains(reason) && problem.contains("enable TLS 1.2"), "{ciphers}: {problem}");
         assert!(problem.contains(&format!("port {}", server.port)) && reading.counters.is_empty());
     }
 }
 
-/// For each handshake that a check saw: whether its TLS is old, and whether it showed a certificate.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Handshake {
+    is_old: bool,
+    has_certificate: bool,
+}
+
+/// Records the handshakes that a port check observes.
 #[derive(Debug, Default)]
-struct SeenHandshakes(Mutex<Vec<(bool, bool)>>);
+struct SeenHandshakes(Mutex<Vec<Handshake>>);
 
 impl PortObserver for SeenHandshakes {
     fn observe(&self, _: IpAddr, _: u16, outcome: PortOutcome<'_>) {
         if let PortOutcome::Tls { old, certificate } = outcome {
-            self.0.lock().unwrap().push((old.is_some(), certificate.is_some()));
+            let handshake = Handshake { is_old: old.is_some(), has_certificate: certificate.is_some() };
+            self.0.lock().unwrap().push(handshake);
         }
     }
 }
@@ -108,32 +125,33 @@ impl RequestPacer for SeenHandshakes {
     }
 }
 
-async fn checked_handshakes(port: u16) -> Vec<(bool, bool)> {
+async fn checked_handshakes(port: u16) -> Vec<Handshake> {
     let seen = Arc::new(SeenHandshakes::default());
     check_port((HOST, port).into(), seen.clone(), seen.clone()).await;
     seen.0.lock().unwrap().clone()
 }
 
 #[tokio::test]
-async fn only_a_server_that_chooses_old_tls_is_accused_of_it() {
+async fn tls_is_reported_as_old_only_if_the_server_chooses_old_tls() {
     let p521 = "ec -pkeyopt ec_paramgen_curve:P-521";
-    let cases: [(&str, &[&str], (bool, bool)); 5] = [
-        (p521, &["-tls1_3"], (false, false)),
-        (p521, &[], (false, true)),
-        ("rsa:2048", &["-tls1_2", "-Verify", "1"], (false, true)),
-        ("rsa:2048", &["-Verify", "1"], (false, true)),
-        ("rsa:2048", &["-tls1", "-cipher", "DEFAULT:@SECLEVEL=0"], (true, true)),
+    let modern = Handshake { is_old: false, has_certificate: true };
+    let cases: [(&str, &[&str], Handshake); 5] = [
+        (p521, &["-tls1_3"], Handshake { has_certificate: false, ..modern }),
+        (p521, &[], modern),
+        ("rsa:2048", &["-tls1_2", "-Verify", "1"], modern),
+        ("rsa:2048", &["-Verify", "1"], modern),
+        ("rsa:2048", &["-tls1", "-cipher", "DEFAULT:@SECLEVEL=0"], Handshake { is_old: true, ..modern }),
     ];
 
-    for (key, options, wanted) in cases {
+    for (key, options, expected) in cases {
         let Some(server) = OpensslServer::start(key, options) else { return };
-        assert_eq!(checked_handshakes(server.port).await, [wanted], "{key} {options:?}");
-        assert_eq!(server.read().await.1.tls_problem.is_some(), wanted.0, "{key} {options:?}");
+        assert_eq!(checked_handshakes(server.port).await, [expected], "{key} {options:?}");
+        assert_eq!(server.read().await.1.tls_problem.is_some(), expected.is_old, "{key} {options:?}");
     }
 }
 
 #[tokio::test]
-async fn a_port_that_only_closes_shows_nothing() {
+async fn port_that_closes_every_connection_reports_no_handshake() {
     let listener = TcpListener::bind((HOST, 0)).await.unwrap();
     let port = listener.local_addr().unwrap().port();
     tokio::spawn(async move { while listener.accept().await.is_ok() {} });
@@ -143,16 +161,17 @@ async fn a_port_that_only_closes_shows_nothing() {
 
 /// Answers every request over TLS with `response`, and closes the socket without close_notify.
 async fn closing_abruptly(response: &'static str) -> HttpSession {
-    let made = rcgen::generate_simple_self_signed(["printer".to_owned()]).unwrap();
-    let key = rustls_pki_types::PrivateKeyDer::Pkcs8(made.signing_key.serialize_der().into());
+    let certified = rcgen::generate_simple_self_signed(["printer".to_owned()]).unwrap();
+    let key = rustls_pki_types::PrivateKeyDer::Pkcs8(certified.signing_key.serialize_der().into());
     let config =
         rustls::ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
             .with_safe_default_protocol_versions()
             .unwrap()
             .with_no_client_auth()
-            .with_single_cert(vec![made.cert.der().clone()], key)
+            .with_single_cert(vec![certified.cert.der().clone()], key)
             .unwrap();
     let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(config));
+
     let listener = TcpListener::bind((HOST, 0)).await.unwrap();
     let port = listener.local_addr().unwrap().port();
     tokio::spawn(async move {
@@ -163,6 +182,7 @@ async fn closing_abruptly(response: &'static str) -> HttpSession {
             drop(stream.flush().await);
         }
     });
+
     HttpSession::new(HttpAccess { ip: HOST, ports: vec![port], login: None, pin: None }, port).unwrap()
 }
 
@@ -170,11 +190,12 @@ async fn closing_abruptly(response: &'static str) -> HttpSession {
 async fn a_body_may_end_without_close_notify_but_not_before_its_length() {
     let mut session = closing_abruptly("HTTP/1.0 200 OK\r\n\r\n1234").await;
     assert_eq!(session.get("/", None).await.unwrap().text, "1234");
-    for cut in [
+
+    for truncated in [
         "HTTP/1.0 200 OK\r\nContent-Length: 9\r\n\r\n1234",
         "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\n12\r\n",
     ] {
-        let mut session = closing_abruptly(cut).await;
+        let mut session = closing_abruptly(truncated).await;
         assert_eq!(session.get("/", None).await.unwrap_err(), WebError::Garbled);
         assert_eq!(session.tls_problem(), None);
     }
