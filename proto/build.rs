@@ -7,15 +7,19 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         ["reading.proto", "store.proto", "cluster.proto", "upstream.proto", "report.proto"],
         ["schema"],
     )?;
+
     let mut builder = tonic_prost_build::configure().bytes(".");
-    // Two packages use it, and generated paths between packages do not fit this crate's modules.
+    // Two packages use this message, and the paths that prost generates between packages do not fit this crate's
+    // modules.
     builder = builder.extern_path(".quire.store.v1.CodedMessage", "crate::message::CodedMessage");
+
     // The Web Admin's HTTP API serves the site report as it is.
     let report = files.file.iter().filter(|file| file.name() == "report.proto");
     for message in report.flat_map(|file| &file.message_type) {
         let path = format!(".quire.upstream.v1.{}", message.name());
         builder = builder.message_attribute(path, "#[derive(serde::Serialize, utoipa::ToSchema)]");
     }
+
     let grpc = std::env::var_os("CARGO_FEATURE_GRPC").is_some();
     builder = builder.build_client(grpc).build_server(grpc);
     builder.compile_fds(files)?;

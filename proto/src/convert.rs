@@ -12,11 +12,11 @@ use crate::reading::{
 use crate::reading_wire as wire;
 use crate::shared::{Shared, SharedStr};
 
-/// The stored octets of a reading; the same reading always gives the same octets.
+/// Encodes a reading for storage. The same reading always gives the same bytes.
 pub fn encode(reading: &Reading) -> Bytes {
     let counters = &reading.counters;
     wire::Reading {
-        facts: Some(to_wire(&reading.facts)),
+        facts: Some(facts_to_wire(&reading.facts)),
         counters: Some(wire::Counters {
             total: counters.total,
             mono: counters.mono,
@@ -32,7 +32,7 @@ pub fn encode(reading: &Reading) -> Bytes {
             unit: counters.unit.clone(),
         }),
         supplies: reading.supplies.iter().map(encode_supply).collect(),
-        status: reading.status.map_or(0, |status| number(Status::ALL, status) + 1),
+        status: reading.status.map_or(0, |status| index_of(Status::ALL, status) + 1),
         conditions: to_bitmask(Condition::ALL, &reading.conditions),
         display: reading.display.clone(),
         sources: reading.sources.iter().map(|(field, from)| origin::encode(field, from)).collect(),
@@ -43,17 +43,14 @@ pub fn encode(reading: &Reading) -> Bytes {
     .into()
 }
 
-/// Reads stored octets; what a later version added and this one does not know is skipped.
-///
-/// # Errors
-/// When the octets are no reading at all.
+/// Decodes a stored reading. Unknown fields, which a later version may have added, are skipped.
 pub fn decode(stored: &[u8]) -> Result<Reading, prost::DecodeError> {
     let reading = wire::Reading::decode(stored)?;
     Ok(Reading {
-        facts: Shared::from(from_wire(reading.facts.unwrap_or_default())),
+        facts: Shared::from(facts_from_wire(reading.facts.unwrap_or_default())),
         counters: reading.counters.unwrap_or_default().into(),
         supplies: reading.supplies.into_iter().map(decode_supply).collect(),
-        status: reading.status.checked_sub(1).and_then(|n| value(Status::ALL, n)),
+        status: reading.status.checked_sub(1).and_then(|n| variant_at(Status::ALL, n)),
         conditions: from_bitmask(Condition::ALL, reading.conditions),
         display: reading.display,
         sources: reading.sources.iter().map(decode_source).collect(),
@@ -88,28 +85,22 @@ struct FactsOnly {
     facts: Option<wire::Facts>,
 }
 
-/// The facts of a stored reading, as [`decode`] gives them.
-///
-/// # Errors
-/// When the octets are no reading at all.
+/// Decodes only the facts of a stored reading.
 pub fn facts_of(stored: &[u8]) -> Result<Facts, prost::DecodeError> {
-    Ok(from_wire(FactsOnly::decode(stored)?.facts.unwrap_or_default()))
+    Ok(facts_from_wire(FactsOnly::decode(stored)?.facts.unwrap_or_default()))
 }
 
-/// The stored octets of facts alone.
+/// Encodes facts without a reading around them.
 pub fn encode_facts(facts: &Facts) -> Vec<u8> {
-    to_wire(facts).encode_to_vec()
+    facts_to_wire(facts).encode_to_vec()
 }
 
-/// Reads what [`encode_facts`] gave.
-///
-/// # Errors
-/// When the octets are no facts at all.
+/// The inverse of [`encode_facts`].
 pub fn decode_facts(stored: &[u8]) -> Result<Facts, prost::DecodeError> {
-    wire::Facts::decode(stored).map(from_wire)
+    wire::Facts::decode(stored).map(facts_from_wire)
 }
 
-fn to_wire(facts: &Facts) -> wire::Facts {
+fn facts_to_wire(facts: &Facts) -> wire::Facts {
     wire::Facts {
         vendor: facts.vendor.clone(),
         model: facts.model.clone(),
@@ -126,7 +117,7 @@ fn to_wire(facts: &Facts) -> wire::Facts {
     }
 }
 
-fn from_wire(facts: wire::Facts) -> Facts {
+fn facts_from_wire(facts: wire::Facts) -> Facts {
     Facts {
         vendor: facts.vendor,
         model: facts.model,
@@ -160,13 +151,13 @@ fn encode_supply(supply: &Supply) -> wire::Supply {
     wire::Supply {
         index: supply.index,
         name: supply.name.to_string(),
-        kind: number(SupplyKind::ALL, supply.kind),
+        kind: index_of(SupplyKind::ALL, supply.kind),
         color: supply.color.clone().map(String::from),
         level: supply.level,
         max: supply.max,
         unit: supply.unit.clone().map(String::from),
         percent: supply.percent.map(u32::from),
-        state: number(SupplyState::ALL, supply.state),
+        state: index_of(SupplyState::ALL, supply.state),
     }
 }
 
@@ -174,26 +165,27 @@ fn decode_supply(supply: wire::Supply) -> Supply {
     Supply {
         index: supply.index,
         name: supply.name.into(),
-        kind: value(SupplyKind::ALL, supply.kind).unwrap_or(SupplyKind::Other),
+        kind: variant_at(SupplyKind::ALL, supply.kind).unwrap_or(SupplyKind::Other),
         color: supply.color.map(SharedStr::from),
         level: supply.level,
         max: supply.max,
         unit: supply.unit.map(SharedStr::from),
         percent: supply.percent.and_then(|percent| u8::try_from(percent).ok()),
-        state: value(SupplyState::ALL, supply.state).unwrap_or(SupplyState::Unknown),
+        state: variant_at(SupplyState::ALL, supply.state).unwrap_or(SupplyState::Unknown),
     }
 }
 
-fn number<T: Copy + PartialEq>(all: &[T], value: T) -> u32 {
+/// The wire number of an enum variant, which is its position in the enum's `ALL`.
+fn index_of<T: Copy + PartialEq>(all: &[T], value: T) -> u32 {
     all.iter().position(|other| *other == value).and_then(|n| u32::try_from(n).ok()).unwrap_or(0)
 }
 
-fn value<T: Copy>(all: &[T], number: u32) -> Option<T> {
-    usize::try_from(number).ok().and_then(|n| all.get(n).copied())
+fn variant_at<T: Copy>(all: &[T], index: u32) -> Option<T> {
+    usize::try_from(index).ok().and_then(|n| all.get(n).copied())
 }
 
 fn to_bitmask<T: Copy + PartialEq>(all: &[T], values: &[T]) -> u64 {
-    values.iter().fold(0, |bits, value| bits | 1 << number(all, *value))
+    values.iter().fold(0, |bits, value| bits | 1 << index_of(all, *value))
 }
 
 fn from_bitmask<T: Copy>(all: &[T], bits: u64) -> Vec<T> {
@@ -210,15 +202,16 @@ mod tests {
             |(index, name, kind, level, state)| Supply {
                 index,
                 name: name.into(),
-                kind: value(SupplyKind::ALL, kind).unwrap(),
+                kind: variant_at(SupplyKind::ALL, kind).unwrap(),
                 color: Some("black".into()),
                 level,
                 max: level.map(|level| level / 2),
                 unit: None,
                 percent: Some(7),
-                state: value(SupplyState::ALL, state).unwrap(),
+                state: variant_at(SupplyState::ALL, state).unwrap(),
             },
         );
+
         let facts = (any::<Option<String>>(), any::<[u8; 6]>(), any::<Option<Vec<u8>>>()).prop_map(
             |(text, mac, engine_id)| Facts {
                 vendor: text.clone(),
@@ -229,6 +222,7 @@ mod tests {
                 ..Facts::default()
             },
         );
+
         (
             facts,
             proptest::collection::vec(supply, 0..4),
@@ -245,7 +239,7 @@ mod tests {
                     ..Counters::default()
                 },
                 supplies,
-                status: status.and_then(|n| value(Status::ALL, n)),
+                status: status.and_then(|n| variant_at(Status::ALL, n)),
                 conditions: from_bitmask(Condition::ALL, conditions),
                 display: None,
                 sources: [("serial".to_owned(), "1.3".to_owned())].into_iter().collect(),
@@ -261,7 +255,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_stored_is_what_was_read(reading in reading()) {
+        fn reading_and_facts_round_trip(reading in reading()) {
             let facts = decode_facts(&encode_facts(&reading.facts)).unwrap();
             prop_assert_eq!(&facts, &*reading.facts);
             prop_assert_eq!(&facts_of(&encode(&reading)).unwrap(), &facts);
@@ -269,7 +263,7 @@ mod tests {
         }
 
         #[test]
-        fn hostile_octets_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
+        fn decoding_arbitrary_bytes_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
             let _ = decode(&bytes);
         }
     }

@@ -4,7 +4,7 @@
 //! Admin from its database. If the device has an earlier reading in the same batch, that one is the base.
 //!
 //! Invariant: [`decode`] returns the site's batch byte for byte, or nothing. The two bases can differ, for example
-//! after a merge; the checksum shows that, and the site then sends the batch whole.
+//! after a merge. The checksum detects that, and the site then sends the batch without delta encoding.
 
 use std::collections::{HashMap, HashSet};
 
@@ -22,7 +22,7 @@ pub const MAX_DELTA_ENTRIES: usize = 1_000;
 pub const MAX_BASE_BYTES: usize = 16 << 10;
 const CHECKSUM_BYTES: usize = 8;
 
-/// The values of the last delta entry in a batch, from which the next one counts.
+/// The values of the previous delta entry in a batch, to which the next entry's values are relative.
 #[derive(Clone, Copy)]
 struct Cursor {
     next_seq: u64,
@@ -53,28 +53,35 @@ pub fn encode(
     if batch.entries.len() > MAX_DELTA_ENTRIES {
         return None;
     }
-    let (mut bases, mut cursor) = (HashMap::new(), Cursor::start(batch.first_seq));
+
+    let mut bases = HashMap::new();
+    let mut cursor = Cursor::start(batch.first_seq);
     let mut entries = Vec::with_capacity(batch.entries.len());
     for encoded in &batch.entries {
         let entry = OutboxEntry::decode(encoded.clone()).ok()?;
         let delta = entry.row.as_ref().and_then(|row| {
             let base = bases.insert(row.device.clone(), row.clone()).or_else(|| stored_base(row))?;
             let delta = subtract(&entry, &base, cursor)?;
-            // Whatever a delta cannot express makes the entry go whole.
+            // An entry that the delta does not restore exactly is sent whole.
             (apply(&delta, &base, cursor)?.encode_to_vec() == *encoded).then_some(delta)
         });
+
         if let Some(delta) = &delta {
             cursor = cursor.after(delta);
         }
         entries.push(delta.unwrap_or_else(|| DeltaEntry { whole: encoded.clone(), ..DeltaEntry::default() }));
     }
+
     let has_delta = entries.iter().any(|entry| entry.whole.is_empty());
     has_delta.then(|| DeltaBatch { first_seq: batch.first_seq, entries, checksum: checksum(&batch.entries) })
 }
 
-/// The bases that [`decode`] needs: for each device, its last reading before this time.
+/// The bases that [`decode`] needs, as pairs of device and time. The base is the device's last reading before that
+/// time.
 pub fn wanted_bases(batch: &DeltaBatch) -> Vec<(&str, u64)> {
-    let (mut seen, mut cursor) = (HashSet::new(), Cursor::start(batch.first_seq));
+    let mut seen = HashSet::new();
+    let mut cursor = Cursor::start(batch.first_seq);
+
     let deltas = batch.entries.iter().filter(|entry| entry.whole.is_empty());
     deltas
         .filter_map(|delta| {
@@ -84,11 +91,13 @@ pub fn wanted_bases(batch: &DeltaBatch) -> Vec<(&str, u64)> {
         .collect()
 }
 
-/// Restores a batch from the stored bases, by device. `None` if one is missing or is not the site's.
+/// Restores a batch from the stored bases, keyed by device. Returns `None` if a base is missing or differs from the
+/// site's.
 pub fn decode(batch: &DeltaBatch, mut bases: HashMap<String, ReadingRow>) -> Option<Batch> {
     if batch.entries.len() > MAX_DELTA_ENTRIES {
         return None;
     }
+
     let mut cursor = Cursor::start(batch.first_seq);
     let mut entries = Vec::with_capacity(batch.entries.len());
     for delta in &batch.entries {
@@ -99,11 +108,13 @@ pub fn decode(batch: &DeltaBatch, mut bases: HashMap<String, ReadingRow>) -> Opt
         } else {
             (delta.whole.clone(), OutboxEntry::decode(delta.whole.clone()).ok()?)
         };
+
         entries.push(encoded);
         if let Some(row) = entry.row {
             bases.insert(row.device.clone(), row);
         }
     }
+
     (checksum(&entries) == batch.checksum).then_some(Batch { first_seq: batch.first_seq, entries })
 }
 
@@ -137,7 +148,7 @@ fn numbers(reading: &mut Reading) -> Vec<&mut u64> {
     counters.chain(levels).flatten().collect()
 }
 
-/// The base's encoded reading with these steps added to its [`numbers`].
+/// Adds the steps to the base's [`numbers`], and returns the encoded reading.
 fn advance(base: &ReadingRow, steps: &[i64]) -> Option<Vec<u8>> {
     let mut reading = Reading::decode(base.reading.clone()).ok()?;
     for (number, step) in numbers(&mut reading).into_iter().zip(steps) {
@@ -154,6 +165,7 @@ fn common_length<T: PartialEq>(a: impl Iterator<Item = T>, b: impl Iterator<Item
     a.zip(b).take_while(|(a, b)| a == b).count()
 }
 
+/// The delta that turns `base` into the entry's reading: steps for the numbers, and one patch for all other bytes.
 fn subtract(entry: &OutboxEntry, base: &ReadingRow, cursor: Cursor) -> Option<DeltaEntry> {
     let row = entry.row.as_ref()?;
     let mut before = Reading::decode(base.reading.clone()).ok()?;
@@ -164,7 +176,8 @@ fn subtract(entry: &OutboxEntry, base: &ReadingRow, cursor: Cursor) -> Option<De
 
     let advanced = advance(base, &steps)?;
     let tail = common_length(advanced.iter().rev(), row.reading.iter().rev());
-    let (old, new) = (&advanced[..advanced.len() - tail], &row.reading[..row.reading.len() - tail]);
+    let old = &advanced[..advanced.len() - tail];
+    let new = &row.reading[..row.reading.len() - tail];
     let head = common_length(old.iter(), new.iter());
 
     let id = row.id.strip_suffix(&format!("-{:x}", row.at_ms))?;
@@ -187,14 +200,17 @@ fn subtract(entry: &OutboxEntry, base: &ReadingRow, cursor: Cursor) -> Option<De
     })
 }
 
+/// The inverse of [`subtract`].
 fn apply(delta: &DeltaEntry, base: &ReadingRow, cursor: Cursor) -> Option<OutboxEntry> {
     if base.encoded_len() > MAX_BASE_BYTES {
         return None;
     }
+
     let index = |number: u64| usize::try_from(number).ok();
     let advanced = advance(base, &delta.steps)?;
     let (head, rest) = advanced.split_at_checked(index(delta.patch_at)?)?;
     let tail = rest.get(index(delta.patch_removes)?..)?;
+
     let Cursor { next_seq, at_ms, first_seen_ms } = cursor.after(delta);
     let row = ReadingRow {
         id: format!("{}{}-{at_ms:x}", base.id.get(..index(delta.id_shared)?)?, delta.id_rest),
@@ -208,8 +224,13 @@ fn apply(delta: &DeltaEntry, base: &ReadingRow, cursor: Cursor) -> Option<Outbox
         reading: [head, &delta.patch[..], tail].concat().into(),
         ..ReadingRow::default()
     };
-    let (seq, zone) = (next_seq.wrapping_sub(1), delta.zone.clone());
-    Some(OutboxEntry { seq, row: Some(row), zone, first_seen_ms, ..OutboxEntry::default() })
+    Some(OutboxEntry {
+        seq: next_seq.wrapping_sub(1),
+        row: Some(row),
+        zone: delta.zone.clone(),
+        first_seen_ms,
+        ..OutboxEntry::default()
+    })
 }
 
 #[cfg(test)]
@@ -245,25 +266,28 @@ mod tests {
         Batch { first_seq: 7, entries }
     }
 
-    fn only(base: &ReadingRow) -> HashMap<String, ReadingRow> {
+    fn bases_of(base: &ReadingRow) -> HashMap<String, ReadingRow> {
         HashMap::from([(base.device.clone(), base.clone())])
     }
 
     #[test]
     fn changed_counters_are_sent_as_steps() {
-        let (base, next) = (row(1, 0, Some(120), "Ready"), row(1, 2, Some(150), "Ready"));
+        let base = row(1, 0, Some(120), "Ready");
+        let next = row(1, 2, Some(150), "Ready");
         let sent = batch([next.clone()]);
+
         let delta = encode(&sent, |_| Some(base.clone())).unwrap();
         assert_eq!((&delta.entries[0].steps[..], delta.entries[0].patch.len()), (&[30, 2, -2][..], 0));
         assert_eq!(wanted_bases(&delta), [("d1", next.at_ms)]);
-        assert_eq!(decode(&delta, only(&base)), Some(sent.clone()));
-        assert_eq!(decode(&delta, only(&row(1, 0, Some(121), "Ready"))), None, "another base");
+        assert_eq!(decode(&delta, bases_of(&base)), Some(sent.clone()));
+
+        assert_eq!(decode(&delta, bases_of(&row(1, 0, Some(121), "Ready"))), None, "another base");
         assert_eq!(decode(&delta, HashMap::new()), None, "no base");
         assert_eq!(encode(&sent, |_| None), None);
     }
 
     #[test]
-    fn a_large_reading_is_no_base() {
+    fn oversized_reading_is_not_used_as_a_base() {
         let text = "x".repeat(MAX_BASE_BYTES);
         assert_eq!(encode(&batch([row(1, 1, None, &text), row(1, 2, None, &text)]), |_| None), None);
     }
@@ -278,8 +302,9 @@ mod tests {
                 ReadingRow { late, ..row(device, hour, total, &display) }
             });
             let sent = batch(others.chain([row(1, 1, Some(6), "Ready")]));
+
             let delta = encode(&sent, |row| (row.device == base.device).then(|| base.clone())).unwrap();
-            prop_assert_eq!(decode(&delta, only(&base)), Some(sent));
+            prop_assert_eq!(decode(&delta, bases_of(&base)), Some(sent));
         }
 
         #[test]
@@ -288,7 +313,7 @@ mod tests {
             let device = "d1".to_owned();
             let entry = DeltaEntry { device, skipped, id_shared, patch_at, patch_removes, ..Default::default() };
             let delta = DeltaBatch { first_seq: u64::MAX, entries: vec![entry], checksum: Bytes::new() };
-            prop_assert_eq!(decode(&delta, only(&row(1, 0, None, "Ready"))), None);
+            prop_assert_eq!(decode(&delta, bases_of(&row(1, 0, None, "Ready"))), None);
         }
     }
 }

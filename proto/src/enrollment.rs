@@ -4,8 +4,8 @@
 //! "quireconnect1"  base32( length: u16 | pin: 32 bytes | code | " " | address | FNV-1a of all before: u32 )
 //! ```
 //!
-//! It has only letters and digits and carries its own length, so it is found in a mail that wrapped, quoted
-//! or capitalised it. The checksum detects accidents only; the string is as secret as the code.
+//! It has only letters and digits and carries its own length, so it can be found in an email that wrapped, quoted or
+//! capitalised it. The checksum detects only accidental damage. The string is as secret as the code.
 
 use std::fmt;
 use std::str::FromStr;
@@ -33,7 +33,6 @@ pub struct EnrollmentString {
 /// Why a text holds no enrolment string. The messages never quote the text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EnrollmentStringError {
-    /// The prefix is missing.
     #[error(
         "this is not a connection string: the Web Admin shows one when a site is added, and it begins with `{PREFIX}`"
     )]
@@ -55,12 +54,14 @@ impl EnrollmentString {
         let length = usize::from(u16::from_be_bytes(*head.first_chunk()?));
         let groups = (LENGTH_BYTES + length + CHECKSUM_BYTES).div_ceil(GROUP_BYTES);
         let bytes = BASE32_NOPAD.decode(text.get(..groups * GROUP_CHARS)?).ok()?;
+
         let (checked, rest) = bytes.split_at_checked(LENGTH_BYTES + length)?;
         if rest.first_chunk() != Some(&checksum(checked)) {
             return None;
         }
-        let (pin, words) = checked.get(LENGTH_BYTES..)?.split_first_chunk()?;
-        let (code, upstream) = str::from_utf8(words).ok()?.split_once(' ')?;
+
+        let (pin, code_and_upstream) = checked.get(LENGTH_BYTES..)?.split_first_chunk()?;
+        let (code, upstream) = str::from_utf8(code_and_upstream).ok()?.split_once(' ')?;
         Some(EnrollmentString { upstream: upstream.to_owned(), code: code.to_owned(), pin: *pin })
     }
 }
@@ -74,6 +75,7 @@ impl fmt::Display for EnrollmentString {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let body = [&self.pin[..], self.code.as_bytes(), b" ", self.upstream.as_bytes()].concat();
         let length = u16::try_from(body.len()).unwrap_or(u16::MAX);
+
         let mut bytes = [&length.to_be_bytes()[..], &body].concat();
         bytes.extend(checksum(&bytes));
         bytes.resize(bytes.len().next_multiple_of(GROUP_BYTES), 0);
@@ -94,8 +96,11 @@ impl FromStr for EnrollmentString {
         let text: String =
             text.chars().filter(char::is_ascii_alphanumeric).map(|c| c.to_ascii_uppercase()).collect();
         let prefix = PREFIX.to_ascii_uppercase();
+
         let mut candidates = text.split(&prefix).skip(1).peekable();
-        candidates.peek().ok_or(EnrollmentStringError::Missing)?;
+        if candidates.peek().is_none() {
+            return Err(EnrollmentStringError::Missing);
+        }
         candidates.find_map(|rest| Self::decode(rest.as_bytes())).ok_or(EnrollmentStringError::Damaged)
     }
 }
@@ -109,10 +114,11 @@ mod tests {
     }
 
     #[test]
-    fn it_is_one_word_and_survives_a_quoted_mail() {
+    fn enrollment_string_is_one_word_and_survives_a_quoted_mail() {
         for host in ["a", "ab", "abc", "abcd", "abcde", "[2001:db8::1]"] {
             let word = example(host).to_string();
             assert!(word.chars().all(|c| c.is_ascii_alphanumeric()), "{word}");
+
             let lines: Vec<_> = word.as_bytes().chunks(9).map(String::from_utf8_lossy).collect();
             let mail = format!("\u{feff}Paste this:\r\n> {}.\r\n> Regards", lines.join("=\r\n> "));
             for text in [&word, &mail, &mail.to_uppercase()] {
@@ -127,9 +133,11 @@ mod tests {
         for end in PREFIX.len()..word.len() {
             assert_eq!(word[..end].parse::<EnrollmentString>(), Err(EnrollmentStringError::Damaged));
         }
+
         let mut changed = word.clone();
         changed.replace_range(40..41, if &word[40..41] == "a" { "b" } else { "a" });
         assert_eq!(changed.parse::<EnrollmentString>(), Err(EnrollmentStringError::Damaged));
+
         assert_eq!("abcd-efgh".parse::<EnrollmentString>(), Err(EnrollmentStringError::Missing));
         assert!(!format!("{:?}", example("a")).contains("abcd"));
     }

@@ -4,9 +4,9 @@ use serde::Serialize;
 
 use crate::reading::words;
 
-/// The kind of the event of a finding that opened.
+/// The event kind for a finding that was opened.
 pub const EXPOSURE_OPENED: &str = "exposure-opened";
-/// The kind of the event of a finding that closed.
+/// The event kind for a finding that was closed.
 pub const EXPOSURE_CLOSED: &str = "exposure-closed";
 
 words! {
@@ -32,7 +32,7 @@ words! {
 }
 
 impl ExposureKind {
-    /// The finding in words.
+    /// The title under which the finding is shown.
     pub fn title(self) -> &'static str {
         match self {
             Self::SnmpPublic => "Answers to the community public",

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::shared::SharedStr;
 
-/// A cluster member: the log index of the entry that admitted it, therefore never reused. 0 is nobody.
+/// A cluster member: the log index of the entry that admitted it, and therefore never reused. 0 means no node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct NodeId(pub u64);
@@ -52,8 +52,8 @@ impl Millis {
         format!("{at:.3}")
     }
 
-    /// Whether what began then has lasted for `period_ms` by `now`. A beginning that lies further ahead than that was told
-    /// by a clock that was wrong, and counts as long ago: nothing waits for the wrong time to come.
+    /// Whether at least `period_ms` have passed between this time and `now`. A time more than `period_ms` in the
+    /// future must come from a wrong clock, and also counts as passed, so that nothing waits for it.
     pub fn has_lasted(self, period_ms: u64, now: Millis) -> bool {
         self.0.saturating_add(period_ms) <= now.0 || self.0 > now.0.saturating_add(period_ms)
     }
@@ -68,7 +68,7 @@ impl FromStr for Millis {
     }
 }
 
-/// The zone of a segment that names none: whichever zone reaches it best.
+/// The zone of a network that names none. The zone that reaches the network best is used.
 pub const ANY_ZONE: &str = "any";
 
 /// One piece of work: `zone:prefix`, for example `hq:10.1.4.0/24`.
@@ -82,17 +82,14 @@ impl UnitId {
         UnitId(format!("{zone}:{prefix}"))
     }
 
-    /// As listings print it.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// The zone before the colon.
     pub fn zone(&self) -> &str {
         self.0.split_once(':').map_or(ANY_ZONE, |(zone, _)| zone)
     }
 
-    /// The prefix behind the colon.
     pub fn prefix(&self) -> Option<IpNet> {
         self.0.split_once(':').and_then(|(_, prefix)| prefix.parse().ok())
     }
@@ -104,7 +101,7 @@ impl fmt::Display for UnitId {
     }
 }
 
-/// What is wrong with the text of an id.
+/// A text that is not a valid unit id.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 #[error("`{0}` is not a unit: expected ZONE:PREFIX, for example hq:10.1.4.0/24")]
 pub struct BadUnit(String);
@@ -122,9 +119,9 @@ impl FromStr for UnitId {
     }
 }
 
-/// A device, whatever addresses and cards it has had: 13 characters, minted once.
+/// The id of a device: 13 characters, minted once and kept when its address or network card changes.
 ///
-/// Kept without an allocation, because a node has one in hand for every device that it knows, twice.
+/// Stored inline, without an allocation, because a node holds two copies for every device that it knows.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(from = "String", into = "String")]
 pub struct DeviceId(IdRepr);
@@ -132,7 +129,7 @@ pub struct DeviceId(IdRepr);
 #[derive(Clone)]
 enum IdRepr {
     Minted([u8; ID_LEN]),
-    /// What is no id of ours, as a person may type it; behind a pointer, or it would make all of them larger.
+    /// A text that is not a minted id, as a person may type it. Boxed, so that it does not make every id larger.
     Other(Box<SharedStr>),
 }
 
@@ -140,11 +137,11 @@ enum IdRepr {
 const ID_LEN: usize = 13;
 
 impl DeviceId {
-    /// The `ordinal`-th device minted by the log entry at `index`, of the time `at_ms`, in the cluster that `salt` names: a
-    /// log that is put back to an earlier day uses its indices again.
+    /// The id of the `ordinal`-th device that the log entry at `index` and time `at_ms` creates, in the cluster that
+    /// `salt` identifies. The time is included because a log that is restored to an earlier state reuses its indices.
     ///
-    /// The mixing is a bijection on 64 bits, so entries of one time never mint the same id. Of two times they do in one
-    /// of 2^64 cases.
+    /// The mixing is a bijection on 64 bits, so entries with the same time never mint the same id. Entries with
+    /// different times collide with a probability of 2^-64.
     pub fn mint(salt: u64, index: u64, ordinal: u16, at_ms: u64) -> Self {
         let x = (index << 16 | u64::from(ordinal)) ^ salt ^ mix(at_ms);
         DeviceId(IdRepr::Minted(base32(mix(x))))
@@ -155,10 +152,9 @@ impl DeviceId {
         DeviceId(IdRepr::Minted(base32(fnv1a(evidence.bytes()))))
     }
 
-    /// The 13 characters.
     pub fn as_str(&self) -> &str {
         match &self.0 {
-            // They are ASCII: nothing else is put there.
+            // Cannot fail: `Minted` only ever holds ASCII.
             IdRepr::Minted(letters) => std::str::from_utf8(letters).unwrap_or_default(),
             IdRepr::Other(text) => text,
         }
@@ -218,11 +214,11 @@ impl fmt::Display for DeviceId {
     }
 }
 
-/// FNV-1a, 64 bits: the same on every node and in every release, and no secret.
+/// 64-bit FNV-1a. It is the same on every node and in every release, and is not cryptographic.
 pub fn fnv1a(bytes: impl IntoIterator<Item = u8>) -> u64 {
-    bytes.into_iter().fold(0xcbf2_9ce4_8422_2325_u64, |hash, octet| {
-        (hash ^ u64::from(octet)).wrapping_mul(0x0100_0000_01b3)
-    })
+    bytes
+        .into_iter()
+        .fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3))
 }
 
 /// SplitMix64's finaliser.
@@ -232,7 +228,7 @@ fn mix(mut x: u64) -> u64 {
     x ^ (x >> 31)
 }
 
-/// Crockford's alphabet without the letters that people misread.
+/// Base32 in Crockford's alphabet, which omits the letters that people misread.
 fn base32(mut x: u64) -> [u8; ID_LEN] {
     const ALPHABET: &[u8; 32] = b"0123456789abcdefghjkmnpqrstvwxyz";
     let mut out = [0u8; ID_LEN];
@@ -243,14 +239,15 @@ fn base32(mut x: u64) -> [u8; ID_LEN] {
     out
 }
 
-/// A reading's name for ever: the node that made it, that node's own number, and when: a machine that is put back to an
-/// earlier day uses its numbers again.
+/// The permanent id of a reading: the cluster, the node that took it, that node's sequence number, and the time. The
+/// time is included because a node that is restored to an earlier state reuses its sequence numbers.
 pub fn reading_id(cluster: &[u8], node: NodeId, seq: u64, at_ms: u64) -> String {
     let cluster = cluster.first_chunk::<4>().map_or(0, |bytes| u32::from_be_bytes(*bytes));
     format!("{cluster:08x}-{node}-{seq}-{at_ms:x}")
 }
 
-/// A node's weight for a piece of work, in rendezvous hashing: nodes agree without a message that the highest weight has it.
+/// A node's weight for a piece of work in rendezvous hashing. The node with the highest weight does the work, so nodes
+/// agree on it without a message.
 #[must_use]
 pub fn rendezvous_weight(work: &str, node: NodeId) -> u64 {
     // FNV alone mixes the last bytes too little.
@@ -272,20 +269,21 @@ mod tests {
     }
 
     #[test]
-    fn device_ids_are_their_text() {
+    fn device_id_round_trips_any_text_and_fits_16_bytes() {
         for text in ["", "0123456789abc", "0123456789abé", "something else"] {
             let id = DeviceId::from(text.to_owned());
             assert_eq!((id.as_str(), id.to_string()), (text, text.to_owned()));
             assert_eq!(serde_json::to_string(&id).unwrap(), format!("{text:?}"));
             assert_eq!(serde_json::from_str::<DeviceId>(&format!("{text:?}")).unwrap(), id);
         }
+
         let minted = DeviceId::mint(7, 1043, 0, 9);
         assert_eq!(DeviceId::from(minted.to_string()), minted);
         assert_eq!(size_of::<DeviceId>(), 16);
     }
 
     #[test]
-    fn units_are_parsed_at_the_door() {
+    fn unit_id_needs_a_zone_and_a_prefix() {
         let unit: UnitId = "hq:10.1.4.0/24".parse().unwrap();
         assert_eq!(unit.zone(), "hq");
         assert_eq!(unit.prefix(), "10.1.4.0/24".parse().ok());
@@ -300,12 +298,12 @@ mod tests {
     }
 
     #[test]
-    fn what_began_in_a_far_future_has_lasted() {
+    fn has_lasted_counts_a_start_in_the_far_future_as_passed() {
         let now = Millis(1_000);
-        for (began, has) in
+        for (began, expected) in
             [(0, true), (900, true), (901, false), (1_100, false), (1_101, true), (u64::MAX, true)]
         {
-            assert_eq!(Millis(began).has_lasted(100, now), has, "{began}");
+            assert_eq!(Millis(began).has_lasted(100, now), expected, "{began}");
         }
         assert!(!Millis(7).has_lasted(u64::MAX, now));
     }

@@ -35,6 +35,7 @@ pub fn encrypt(public_key: &[u8], job: &str, text: &str) -> Option<Vec<u8>> {
 pub fn decrypt(seed: &[u8], job: &str, ciphertext: &[u8]) -> Option<String> {
     let (key, body) = ciphertext.split_at_checked(ENCAPSULATED_KEY_BYTES)?;
     let key = <Dhkem as Kem>::EncappedKey::from_bytes(key).ok()?;
+
     let text = hpke::single_shot_open::<ChaCha20Poly1305, HkdfSha256, Dhkem>(
         &OpModeR::Base,
         &Dhkem::derive_keypair(seed).0,

@@ -37,22 +37,22 @@ pub mod store {
     include!(concat!(env!("OUT_DIR"), "/quire.store.v1.rs"));
 }
 
-/// Between nodes (`schema/cluster.proto`).
+/// The protocol between nodes (`schema/cluster.proto`).
 #[allow(clippy::all)]
 pub mod cluster {
     include!(concat!(env!("OUT_DIR"), "/quire.cluster.v1.rs"));
 }
 
-/// Between a site and the Web Admin (`schema/upstream.proto`).
+/// The protocol between a site and the Web Admin (`schema/upstream.proto`).
 #[allow(clippy::all)]
 pub mod upstream {
     include!(concat!(env!("OUT_DIR"), "/quire.upstream.v1.rs"));
 }
 
-/// The version of everything that crosses a wire between Quire programs. A later one is refused, so it rises only where nothing of
-/// before can be understood; what nodes are upgraded across one by one goes by [`CLUSTER_VERSION`].
+/// The version of all messages between Quire programs. A peer with a later version is refused, so it is raised only
+/// for a completely incompatible change. Changes that must allow a rolling upgrade raise [`CLUSTER_VERSION`] instead.
 pub const WIRE_VERSION: u32 = 1;
 
-/// The latest cluster version that this program knows: it rises with every release that adds commands, fields of the log
-/// or rules of `apply`. A cluster goes to it when all members know it (`quire_coordinator::raft::upgrade`).
+/// The latest cluster version that this program knows. It is raised by every release that adds commands, log fields or
+/// rules of `apply`. A cluster switches to it once all members know it (`quire_coordinator::raft::upgrade`).
 pub const CLUSTER_VERSION: u32 = 12;

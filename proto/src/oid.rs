@@ -11,8 +11,9 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 #[derive(Clone)]
 pub struct Oid(Arcs);
 
-/// Every OID of the standard printer and host MIBs fits in 64 bytes together with its length and tag, which
-/// is what a vector would take on the heap. A response with 25 objects then needs no allocation for its OIDs.
+/// With this many arcs, the length and the enum tag, an `Oid` is 64 bytes, which is what a vector would take on the
+/// heap. Every OID of the standard printer and host MIBs fits, so a response with 25 objects needs no allocation for
+/// its OIDs.
 const MAX_INLINE_ARCS: usize = 15;
 
 #[derive(Clone)]
@@ -25,24 +26,24 @@ enum Arcs {
 pub const MAX_ARCS: usize = 128;
 
 impl Oid {
-    /// The OID of these arcs; longer than [`MAX_ARCS`] is cut off by the decoder before it gets here.
+    /// Does not check [`MAX_ARCS`]: the decoder truncates longer OIDs before they get here.
     pub fn new(arcs: &[u32]) -> Self {
         Oid::joined(arcs, &[])
     }
 
     fn joined(head: &[u32], tail: &[u32]) -> Oid {
-        let (mut inline, len) = ([0; MAX_INLINE_ARCS], head.len() + tail.len());
+        let len = head.len() + tail.len();
+        let mut inline = [0; MAX_INLINE_ARCS];
         match inline.get_mut(..len) {
-            Some(room) => {
-                room[..head.len()].copy_from_slice(head);
-                room[head.len()..].copy_from_slice(tail);
+            Some(used) => {
+                used[..head.len()].copy_from_slice(head);
+                used[head.len()..].copy_from_slice(tail);
                 Oid(Arcs::Inline(len as u8, inline))
             }
             None => Oid(Arcs::Long([head, tail].concat().into())),
         }
     }
 
-    /// The arcs, first to last.
     pub fn arcs(&self) -> &[u32] {
         match &self.0 {
             Arcs::Inline(len, arcs) => &arcs[..usize::from(*len)],
@@ -55,12 +56,12 @@ impl Oid {
         self.arcs().starts_with(root.arcs())
     }
 
-    /// The arcs behind `root`, where `self` lies in its subtree.
+    /// The arcs after `root`, if `self` lies in its subtree.
     pub fn suffix(&self, root: &Oid) -> Option<&[u32]> {
         self.arcs().strip_prefix(root.arcs())
     }
 
-    /// `self` with further arcs behind it.
+    /// `self` with `arcs` appended.
     pub fn child(&self, arcs: &[u32]) -> Oid {
         Oid::joined(self.arcs(), arcs)
     }
@@ -99,24 +100,28 @@ impl Hash for Oid {
 }
 
 impl fmt::Display for Oid {
-    /// Writes many arcs at once: a reading names a hundred OIDs.
+    /// Formats the arcs in chunks, with one write each, for speed: a reading names about a hundred OIDs.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        /// Arcs, and octets for a dot and the digits of the largest.
-        const PIECE: (usize, usize) = (24, 11);
-        for (n, piece) in self.arcs().chunks(PIECE.0).enumerate() {
-            let mut text = [0; PIECE.0 * PIECE.1];
-            let mut from = text.len();
-            let mut put = |octet| {
-                from -= 1;
-                text[from] = octet;
+        const ARCS_PER_CHUNK: usize = 24;
+        /// A dot and the ten digits of `u32::MAX`.
+        const MAX_BYTES_PER_ARC: usize = 11;
+
+        for (n, chunk) in self.arcs().chunks(ARCS_PER_CHUNK).enumerate() {
+            // The buffer is filled from its end.
+            let mut text = [0; ARCS_PER_CHUNK * MAX_BYTES_PER_ARC];
+            let mut start = text.len();
+            let mut prepend = |byte| {
+                start -= 1;
+                text[start] = byte;
             };
-            for arc in piece.iter().rev() {
+            for arc in chunk.iter().rev() {
                 let digits = std::iter::successors(Some(*arc), |rest| (*rest > 9).then_some(rest / 10));
-                digits.for_each(|rest| put(b'0' + (rest % 10) as u8));
-                put(b'.');
+                digits.for_each(|rest| prepend(b'0' + (rest % 10) as u8));
+                prepend(b'.');
             }
-            // Before the first arc of all there is no dot.
-            let text = &text[from + usize::from(n == 0)..];
+
+            // The very first arc has no dot before it.
+            let text = &text[start + usize::from(n == 0)..];
             f.write_str(std::str::from_utf8(text).unwrap_or_default())?;
         }
         Ok(())
@@ -129,7 +134,7 @@ impl fmt::Debug for Oid {
     }
 }
 
-/// What is wrong with the text of an OID.
+/// A text that is not a valid OID.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 #[error("`{0}` is not an object identifier: expected numbers joined by dots")]
 pub struct BadOid(String);
@@ -146,13 +151,16 @@ impl FromStr for Oid {
 }
 
 impl FromIterator<u32> for Oid {
-    /// What is longer than [`MAX_ARCS`] is cut off behind one more, by which it is known.
+    /// Takes at most [`MAX_ARCS`] + 1 arcs, so that the caller can still tell that the input was too long.
     fn from_iter<I: IntoIterator<Item = u32>>(arcs: I) -> Self {
-        let (mut inline, mut len, mut arcs) = ([0; MAX_INLINE_ARCS], 0, arcs.into_iter().fuse());
-        for (room, arc) in inline.iter_mut().zip(&mut arcs) {
-            *room = arc;
+        let mut arcs = arcs.into_iter().fuse();
+        let mut inline = [0; MAX_INLINE_ARCS];
+        let mut len = 0;
+        for (slot, arc) in inline.iter_mut().zip(&mut arcs) {
+            *slot = arc;
             len += 1;
         }
+
         let Some(next) = arcs.next() else { return Oid(Arcs::Inline(len, inline)) };
         let all = inline.into_iter().chain([next]).chain(arcs).take(MAX_ARCS + 1);
         Oid(Arcs::Long(all.collect()))
@@ -177,22 +185,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_and_arcs_agree() {
+    fn oid_text_round_trips_and_invalid_text_is_refused() {
         let oid: Oid = ".1.3.6.1.2.1.43.10.2.1.4.1.1".parse().unwrap();
         assert_eq!(oid.to_string(), "1.3.6.1.2.1.43.10.2.1.4.1.1");
+
         let column: Oid = "1.3.6.1.2.1.43.10.2.1.4".parse().unwrap();
         assert!(oid.starts_with(&column));
         assert_eq!(oid.suffix(&column), Some(&[1, 1][..]));
+
         let large = Oid::new(&[u32::MAX; MAX_ARCS]);
         assert_eq!(large.to_string(), [u32::MAX.to_string().as_str(); MAX_ARCS].join("."));
         assert_eq!(large.to_string().parse::<Oid>(), Ok(large));
+
         assert!("1..3".parse::<Oid>().is_err());
         assert!("".parse::<Oid>().is_err());
         assert!("1.4294967296".parse::<Oid>().is_err());
     }
 
     #[test]
-    fn long_and_short_are_alike() {
+    fn inline_and_heap_oids_behave_alike() {
         for len in [0, 1, MAX_INLINE_ARCS - 1, MAX_INLINE_ARCS, MAX_INLINE_ARCS + 1, MAX_ARCS] {
             let arcs: Vec<u32> = (0..len as u32).collect();
             let oid = Oid::new(&arcs);
@@ -201,6 +212,7 @@ mod tests {
             assert_eq!((next.suffix(&oid), next > oid, next == oid), (Some(&[7][..]), true, false));
             assert_eq!(arcs.iter().copied().collect::<Oid>(), oid);
         }
+
         assert_eq!(size_of::<Oid>(), 64);
     }
 }

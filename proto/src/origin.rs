@@ -9,8 +9,8 @@ use bytes::Bytes;
 
 use crate::reading_wire::Source;
 
-/// Fields by their stored numbers, which begin with 1. Later fields are stored as text: a node or a Web Admin
-/// of an earlier release could not name them by a number.
+/// The fields that are stored as numbers, counted from 1. Fields that were added later are stored as text, because a
+/// node or Web Admin of an earlier release would not know their numbers.
 const FIELDS: [&str; 20] = [
     "vendor",
     "model",
@@ -34,8 +34,8 @@ const FIELDS: [&str; 20] = [
     "counters.large",
 ];
 
-/// The prefixes of most OIDs, mib-2 and enterprises (RFC 2578 section 2), and their codes, which follow those
-/// of the digits, `.` and `+`.
+/// The prefixes of most OIDs, mib-2 and enterprises (RFC 2578 section 2), with their four-bit codes. Codes 0 to 9 are
+/// the digits.
 const OID_PREFIXES: [(&str, u8); 2] = [("1.3.6.1.2.1.", 12), ("1.3.6.1.4.1.", 13)];
 const DOT: u8 = 10;
 const PLUS: u8 = 11;
@@ -47,11 +47,12 @@ pub(crate) fn encode(field: &str, from: &str) -> Source {
     let mut source = Source::default();
     match FIELDS.iter().position(|known| *known == field).and_then(|n| u32::try_from(n + 1).ok()) {
         Some(known) => source.known = known,
-        None => match supply_of(field) {
+        None => match supply_index(field) {
             Some(supply) => source.supply = Some(supply),
             None => field.clone_into(&mut source.field),
         },
     }
+
     match pack(from) {
         Some(oids) => source.oids = oids,
         None => from.clone_into(&mut source.from),
@@ -59,7 +60,7 @@ pub(crate) fn encode(field: &str, from: &str) -> Source {
     source
 }
 
-/// The field that a stored origin is of.
+/// The name of the field that a stored source belongs to.
 pub fn field(source: &Source) -> Cow<'_, str> {
     let known = usize::try_from(source.known).ok().and_then(|n| FIELDS.get(n.checked_sub(1)?).copied());
     match (known, source.supply) {
@@ -69,7 +70,7 @@ pub fn field(source: &Source) -> Cow<'_, str> {
     }
 }
 
-/// A stored origin in words.
+/// The text of a stored source: its OIDs or URL.
 pub fn text(source: &Source) -> Cow<'_, str> {
     match source.oids.is_empty() {
         true => Cow::Borrowed(source.from.as_str()),
@@ -77,30 +78,34 @@ pub fn text(source: &Source) -> Cow<'_, str> {
     }
 }
 
-/// The supply whose level the field is, where it is written as it is here.
-fn supply_of(field: &str) -> Option<u32> {
+/// The index in `supplies.INDEX.level`. Returns `None` for a sign or a leading zero, which would not round-trip.
+fn supply_index(field: &str) -> Option<u32> {
     let index = field.strip_prefix("supplies.")?.strip_suffix(".level")?;
-    let is_plain = index == "0" || index.starts_with(|first: char| ('1'..='9').contains(&first));
-    index.parse().ok().filter(|_| is_plain)
+    let is_canonical = index == "0" || index.starts_with(|first: char| ('1'..='9').contains(&first));
+    if is_canonical { index.parse().ok() } else { None }
 }
 
-/// OIDs in numbers, joined by `+`, with two characters in an octet; `None` for what is something else.
+/// Packs numeric OIDs that are joined by `+`, with two characters in each byte. Returns `None` for any other text.
 fn pack(text: &str) -> Option<Bytes> {
     let mut codes = Vec::with_capacity(text.len() + 1);
     for (n, oid) in text.split('+').enumerate() {
         if n > 0 {
             codes.push(PLUS);
         }
-        let start = OID_PREFIXES.iter().find_map(|(start, code)| Some((*code, oid.strip_prefix(*start)?)));
-        codes.extend(start.map(|(code, _)| code));
-        for octet in start.map_or(oid, |(_, behind)| behind).bytes() {
-            codes.push(match octet {
-                b'0'..=b'9' => octet - b'0',
+
+        let prefixed =
+            OID_PREFIXES.iter().find_map(|(prefix, code)| Some((*code, oid.strip_prefix(*prefix)?)));
+        codes.extend(prefixed.map(|(code, _)| code));
+        let rest = prefixed.map_or(oid, |(_, rest)| rest);
+        for byte in rest.bytes() {
+            codes.push(match byte {
+                b'0'..=b'9' => byte - b'0',
                 b'.' => DOT,
                 _ => return None,
             });
         }
     }
+
     if codes.len() % 2 == 1 {
         codes.push(PADDING);
     }
@@ -114,9 +119,8 @@ fn unpack(oids: &[u8]) -> String {
             0..=9 => text.push(char::from(b'0' + code)),
             DOT => text.push('.'),
             PLUS => text.push('+'),
-            _ => {
-                text.extend(OID_PREFIXES.iter().filter(|(_, known)| *known == code).map(|(start, _)| *start))
-            }
+            _ => text
+                .extend(OID_PREFIXES.iter().filter(|(_, known)| *known == code).map(|(prefix, _)| *prefix)),
         }
     }
     text
@@ -127,13 +131,13 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn told(field_name: &str, from: &str) -> (String, String) {
+    fn round_trip(field_name: &str, from: &str) -> (String, String) {
         let source = encode(field_name, from);
         (field(&source).into_owned(), text(&source).into_owned())
     }
 
     #[test]
-    fn what_most_readings_say_is_short() {
+    fn common_sources_are_stored_in_few_bytes() {
         use prost::Message as _;
         for (field, from, bytes) in [
             ("counters.total", "1.3.6.1.2.1.43.10.2.1.4.1.1", 12),
@@ -141,7 +145,7 @@ mod tests {
             ("status", "1.3.6.1.2.1.25.3.5.1.1.1+1.3.6.1.2.1.25.3.2.1.5.1", 18),
             ("serial", "http://device/status", 24),
         ] {
-            assert_eq!(told(field, from), (field.to_owned(), from.to_owned()));
+            assert_eq!(round_trip(field, from), (field.to_owned(), from.to_owned()));
             assert_eq!(encode(field, from).encoded_len(), bytes, "{field}");
         }
     }
@@ -149,23 +153,24 @@ mod tests {
     #[test]
     fn fields_keep_their_numbers() {
         let numbers =
-            ["vendor", "conditions", "counters.total", "counters.large"].map(|it| encode(it, "").known);
+            ["vendor", "conditions", "counters.total", "counters.large"].map(|name| encode(name, "").known);
         assert_eq!(numbers, [1, 11, 12, 20]);
+
         let later = encode("counters.large_mono", "");
         assert_eq!((later.known, later.field.as_str()), (0, "counters.large_mono"));
     }
 
     proptest! {
         #[test]
-        fn every_origin_is_told_as_it_was(
+        fn any_field_and_source_round_trip(
             field in "(supplies\\.[+0]?[0-9]{1,12}\\.level|[a-z.]{0,12}|counters\\.total)",
             from in "([0-9.+]{0,30}|(1\\.3\\.6\\.1\\.[24]\\.1\\.[0-9.]{0,9}\\+?){0,3}|.{0,20})",
         ) {
-            prop_assert_eq!(told(&field, &from), (field, from));
+            prop_assert_eq!(round_trip(&field, &from), (field, from));
         }
 
         #[test]
-        fn hostile_octets_never_panic(known in any::<u32>(), bytes in proptest::collection::vec(any::<u8>(), 0..20)) {
+        fn decoding_an_arbitrary_source_never_panics(known in any::<u32>(), bytes in proptest::collection::vec(any::<u8>(), 0..20)) {
             let source = Source { known, oids: bytes.into(), ..Source::default() };
             let _ = (field(&source), text(&source));
         }

@@ -8,30 +8,29 @@ use crate::address::Mac;
 use crate::oid::Oid;
 use crate::shared::{Shared, SharedStr, Sources};
 
-/// The key in a reading's sources that names where the device shows that its totals count a large page twice.
+/// The key in a reading's `sources` for the evidence that the device's totals count a large page twice.
 pub const LARGE_TWICE: &str = "large_twice";
-/// The same for a device that counts it once. With neither key, the device does not say.
+/// Like [`LARGE_TWICE`], for a device that counts it once. If neither key is present, the weight is unknown.
 pub const LARGE_ONCE: &str = "large_once";
 
 /// Why prtMarkerLifeCount outranks a vendor's total that nothing confirms.
 pub const LIFE_COUNT_STANDS: &str =
     "prtMarkerLifeCount stands: it counts what the marker made, jobs or not (RFC 3805)";
-/// Why the total of SNMP outranks that of a page or of IPP.
+/// Why the SNMP total outranks one from a web page or from IPP.
 pub const SNMP_TOTAL_STANDS: &str =
     "SNMP's total stands: a page or a job's attributes may round, or count jobs alone";
 
 /// What one read of one device found.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Reading {
-    /// Who the device says it is.
+    /// The identity that the device reports.
     pub facts: Shared<Facts>,
     /// Lifetime totals.
     pub counters: Counters,
     /// Toner, drums, waste boxes and so on, by row.
     pub supplies: Vec<Supply>,
-    /// What it is doing.
     pub status: Option<Status>,
-    /// What ails it, in the order of [`Condition`].
+    /// Its error conditions, in the order of [`Condition`].
     pub conditions: Vec<Condition>,
     /// The text on its panel.
     pub display: Option<String>,
@@ -39,7 +38,7 @@ pub struct Reading {
     pub sources: Sources,
     /// The protocols that contributed, in the order of [`Via`].
     pub via: Vec<Via>,
-    /// Values that disagree with one that stands above, and the extra counters: see [`split_extra_counters`].
+    /// Values that disagree with the one chosen for their field, and the extra counters: see [`split_extra_counters`].
     pub others: Vec<AlternativeValue>,
 }
 
@@ -56,7 +55,7 @@ pub struct AlternativeValue {
     pub why: String,
 }
 
-/// The names and labels of the extra counters: those that some contracts bill, beside [`Counters`].
+/// The names and labels of the extra counters, which some contracts bill in addition to [`Counters`].
 pub const EXTRA_COUNTERS: [(&str, &str); 11] = [
     ("color_tier_1", "Colour tier 1"),
     ("color_tier_2", "Colour tier 2"),
@@ -71,8 +70,8 @@ pub const EXTRA_COUNTERS: [(&str, &str); 11] = [
     ("contract_2", "Contract counter 2"),
 ];
 
-/// An extra counter is stored among a reading's `others`, which every release passes on: with this before its name, and
-/// with one of these reasons.
+/// An extra counter is stored in a reading's `others`, which every release forwards. Its `field` has this prefix, and
+/// its `why` is one of the two reasons below.
 const EXTRA_PREFIX: &str = "extra.";
 const CONFIRMED: &str = "contract counter";
 const UNCONFIRMED: &str = "unconfirmed contract counter";
@@ -99,7 +98,8 @@ impl From<ExtraCounter> for AlternativeValue {
 
 /// Divides a reading's `others` into the values that were not chosen and the extra counters.
 pub fn split_extra_counters(others: Vec<AlternativeValue>) -> (Vec<AlternativeValue>, Vec<ExtraCounter>) {
-    let (mut alternatives, mut extras) = (Vec::new(), Vec::new());
+    let mut alternatives = Vec::new();
+    let mut extras = Vec::new();
     for other in others {
         match other.field.strip_prefix(EXTRA_PREFIX).map(str::to_owned) {
             Some(name) => {
@@ -121,13 +121,12 @@ pub struct Facts {
     pub model: Option<String>,
     /// Serial number of the device (never of a print server's card).
     pub serial: Option<String>,
-    /// Hardware address of the interface that was asked, else of the first real one.
+    /// Hardware address of the interface that was queried, or else of the first physical one.
     pub mac: Option<Mac>,
     /// sysName.
     pub name: Option<String>,
     /// sysLocation.
     pub location: Option<String>,
-    /// Firmware version.
     pub firmware: Option<String>,
     /// Asset number that the owner gave it.
     pub asset: Option<String>,
@@ -137,7 +136,7 @@ pub struct Facts {
     pub sys_descr: Option<String>,
     /// snmpEngineID (RFC 3411 section 5).
     pub engine_id: Option<Vec<u8>>,
-    /// IPP's printer-uuid, in small letters and without `urn:uuid:`.
+    /// IPP's printer-uuid, in lower case and without `urn:uuid:`.
     pub uuid: Option<String>,
 }
 
@@ -206,6 +205,7 @@ pub struct Supply {
     pub state: SupplyState,
 }
 
+/// Defines an enum whose variants each have a keyword, which is used in JSON, in the OpenAPI schema and in listings.
 macro_rules! words {
     ($(#[$meta:meta])* $name:ident { $($(#[$doc:meta])* $variant:ident = $word:literal,)* }) => {
         $(#[$meta])*
@@ -233,7 +233,7 @@ macro_rules! words {
                 match self { $($name::$variant => $word,)* }
             }
 
-            /// From the word that listings print.
+            /// The inverse of `word`.
             pub fn from_word(word: &str) -> Option<Self> {
                 Self::ALL.iter().copied().find(|value| value.word() == word)
             }
@@ -243,7 +243,7 @@ macro_rules! words {
 pub(crate) use words;
 
 words! {
-    /// What a supply is (prtMarkerSuppliesType, RFC 3805, folded to what operators order).
+    /// The kind of a supply (prtMarkerSuppliesType, RFC 3805), reduced to the categories that operators order.
     SupplyKind {
         /// Toner and toner cartridges.
         Toner = "toner",
@@ -259,15 +259,13 @@ words! {
         Transfer = "transfer",
         /// Kits that are exchanged as a whole.
         MaintenanceKit = "maintenance-kit",
-        /// Staples.
         Staples = "staples",
-        /// Everything else.
         Other = "other",
     }
 }
 
 words! {
-    /// How a supply is doing.
+    /// A supply's level as a keyword.
     SupplyState {
         /// There is enough.
         Ok = "ok",
@@ -295,16 +293,16 @@ words! {
         Warmup = "warmup",
         /// hrDeviceStatus 5, or an error that stops printing.
         Stopped = "stopped",
-        /// Did not answer, the patient last retry included.
+        /// The device did not answer, not even the extra retry for a sleeping device.
         Offline = "offline",
-        /// The device says that it does not know, or nobody knows where the device is.
+        /// The device reports an unknown status, or its address is not known.
         Unknown = "unknown",
     }
 }
 
 words! {
-    /// What ails a device: the bits of hrPrinterDetectedErrorState (RFC 2790) in their order, then what only
-    /// prtAlertTable (RFC 3805) has a code for.
+    /// An error condition of a device. First come the bits of hrPrinterDetectedErrorState (RFC 2790) in their order,
+    /// then the conditions that only prtAlertTable (RFC 3805) has a code for.
     Condition {
         /// Bit 0.
         LowPaper = "low-paper",
@@ -336,9 +334,9 @@ words! {
         InputTrayEmpty = "input-tray-empty",
         /// Bit 14.
         OverduePreventMaintenance = "overdue-maintenance",
-        /// markerWasteTonerReceptacleAlmostFull, and the same of ink.
+        /// markerWasteTonerReceptacleAlmostFull, or its equivalent for ink.
         WasteNearFull = "waste-near-full",
-        /// markerWasteTonerReceptacleFull, and the same of ink.
+        /// markerWasteTonerReceptacleFull, or its equivalent for ink.
         WasteFull = "waste-full",
         /// markerOpcLifeAlmostOver.
         DrumNearEnd = "drum-near-end",
@@ -350,15 +348,12 @@ words! {
 words! {
     /// The protocols that a reading was made with.
     Via {
-        /// SNMPv1.
         SnmpV1 = "snmpv1",
-        /// SNMPv2c.
         SnmpV2c = "snmpv2c",
-        /// SNMPv3.
         SnmpV3 = "snmpv3",
-        /// The device's own pages.
+        /// The device's web pages.
         Http = "http",
-        /// The same, encrypted.
+        /// The device's web pages, over TLS.
         Https = "https",
         /// Internet Printing Protocol.
         Ipp = "ipp",
@@ -374,7 +369,8 @@ pub fn serial_without_suffix(serial: &str) -> Option<&str> {
 
     let (base, suffix) = serial.split_once('-')?;
     let (first, second) = suffix.split_once('-')?;
-    let is_number = |part: &str| (1..=3).contains(&part.len()) && part.bytes().all(|it| it.is_ascii_digit());
+    let is_number =
+        |part: &str| (1..=3).contains(&part.len()) && part.bytes().all(|byte| byte.is_ascii_digit());
 
     (base.len() >= MIN_SERIAL_LEN && is_number(first) && is_number(second)).then_some(base)
 }
@@ -383,7 +379,13 @@ pub fn serial_without_suffix(serial: &str) -> Option<&str> {
 ///
 /// `None` where `max` is 0: a device with a refilled cartridge reports that.
 pub fn percent(level: u64, max: u64) -> Option<u8> {
-    (max > 0).then(|| u8::try_from((level.saturating_mul(200) / max).div_ceil(2).min(100)).unwrap_or(100))
+    if max == 0 {
+        return None;
+    }
+
+    let half_percents = level.saturating_mul(200) / max;
+    let rounded = half_percents.div_ceil(2).min(100);
+    Some(u8::try_from(rounded).unwrap_or(100))
 }
 
 #[cfg(test)]
@@ -401,14 +403,14 @@ mod tests {
     }
 
     #[test]
-    fn words_round_trip() {
+    fn condition_keywords_round_trip() {
         for condition in Condition::ALL {
             assert_eq!(Condition::from_word(condition.word()), Some(*condition));
         }
     }
 
     #[test]
-    fn unknown_values_are_left_out() {
+    fn unknown_counters_are_left_out_of_json() {
         let counters = Counters { total: Some(0), ..Counters::default() };
         assert_eq!(serde_json::to_string(&counters).unwrap(), r#"{"total":0}"#);
     }

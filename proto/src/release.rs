@@ -1,5 +1,5 @@
-//! The release behind a program's version. The programs of releases 0.1.0 and 0.2.0 both report "0.1.0", and differ
-//! in what they support.
+//! Derives a program's release from the version that it reports. Releases 0.1.0 and 0.2.0 both report "0.1.0", so they
+//! are told apart by the features that they support.
 
 use crate::store::Member;
 use crate::upstream::{Hello, SiteReport};
@@ -26,8 +26,8 @@ impl Hello {
 }
 
 impl SiteReport {
-    /// The report with releases in place of versions. Release 0.1.0 sends no report. Below cluster version 9, a leader of
-    /// 0.2.0 does not say which other nodes are upgraded, so they keep "0.1.0".
+    /// Replaces the versions in the report with releases. Release 0.1.0 sends no report, so the leader is at least
+    /// 0.2.0. Below cluster version 9, that leader does not say which other nodes are upgraded, so they keep "0.1.0".
     pub fn with_releases(mut self) -> Self {
         self.version = release(&self.version, true).to_owned();
         for node in &mut self.nodes {
@@ -44,7 +44,7 @@ mod tests {
     use crate::upstream::{JobSupport, ReportedNode};
 
     #[test]
-    fn a_member_is_named_by_the_cluster_version_that_it_knows() {
+    fn member_release_is_derived_from_its_cluster_version() {
         for (version, cluster_version, release) in
             [("0.1.0", 8, "0.1.0"), ("0.1.0", 9, "0.2.0"), ("0.3.0", 10, "0.3.0")]
         {
@@ -54,19 +54,20 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_is_named_by_its_job_support() {
+    fn hello_release_is_derived_from_its_job_support() {
         let first = Hello { version: "0.1.0".to_owned(), ..Hello::default() };
         assert_eq!(first.release(), "0.1.0");
         assert_eq!(Hello { jobs: Some(JobSupport::default()), ..first }.release(), "0.2.0");
     }
 
     #[test]
-    fn a_report_names_the_nodes_that_are_known_to_be_upgraded() {
+    fn report_shows_the_later_release_only_for_nodes_known_to_be_upgraded() {
         let node = |version: &str, leader| ReportedNode {
             version: version.to_owned(),
             leader,
             ..ReportedNode::default()
         };
+
         for (cluster_version, follower) in [(8, "0.1.0"), (9, "0.2.0")] {
             let nodes = vec![node("0.1.0", true), node("0.1.0", false), node("0.3.0", false)];
             let report =

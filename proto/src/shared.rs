@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use serde::{Serialize, Serializer};
 
-/// A value that readings share until one of them changes it: what a device says of itself is the same from read to read,
-/// and copying it was a third of what a repeated read cost.
+/// A copy-on-write value that readings share. A device's facts rarely change between reads, and copying them would be
+/// a third of the cost of a repeated read.
 #[derive(Clone, Default, PartialEq, Eq, Hash)]
 pub struct Shared<T>(Arc<T>);
 
@@ -37,7 +37,7 @@ impl<T> From<T> for Shared<T> {
 }
 
 impl<T: Clone> Shared<T> {
-    /// The value itself, copied where others have it, too.
+    /// Unwraps the value, and clones it if it is still shared.
     pub fn into_inner(self) -> T {
         Arc::unwrap_or_clone(self.0)
     }
@@ -145,7 +145,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_change_is_ones_own() {
+    fn changing_a_shared_value_does_not_affect_its_clones() {
         let first: Sources = [("serial".to_owned(), "1.3".to_owned())].into_iter().collect();
         let mut second = first.clone();
         second.insert("model".to_owned(), "1.4".to_owned());
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn a_text_is_one_in_listings() {
+    fn shared_str_serialises_formats_and_compares_like_a_string() {
         let text = SharedStr::from("Black Toner");
         assert_eq!(serde_json::to_string(&Some(text.clone())).unwrap(), r#""Black Toner""#);
         assert_eq!(

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-/// Characters that are kept: enough for a sentence or two.
+/// The length to which [`sanitize`] truncates: enough for a sentence or two.
 const MAX_CHARS: usize = 300;
 
 /// Makes text from the Web Admin or a script safe to log, store and show: one line of bounded length.
@@ -30,7 +30,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_others_say_is_one_short_line() {
+    fn sanitize_gives_one_line_of_bounded_length() {
         assert_eq!(sanitize("gone:\n\u{1b}[31mrevoked"), "gone:  [31mrevoked");
         assert_eq!(sanitize(&"ä".repeat(4 << 20)).chars().count(), MAX_CHARS);
     }

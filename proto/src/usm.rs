@@ -38,7 +38,8 @@ words! {
 }
 
 words! {
-    /// How a localized key that is too short for AES-192 or AES-256 is lengthened: no RFC settled it, and devices differ.
+    /// How a localized key that is too short for AES-192 or AES-256 is extended. No RFC specifies this, and devices
+    /// differ.
     #[derive(Default)]
     KeyExtension {
         /// draft-blumenthal-aes-usm-04 section 3.1.2.1, as net-snmp does.

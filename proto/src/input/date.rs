@@ -28,16 +28,16 @@ const MONTH_NAMES: [&str; 12] = [
 pub enum DateInput {
     /// A time with an offset from UTC.
     Instant(Millis),
-    /// A time without an offset, or a day by its midnight.
+    /// A time without an offset. A day alone means its midnight.
     Local(DateTime),
-    /// A month, by its first day.
+    /// A month, represented by its first day.
     Month(Date),
     /// `today` is 0, `yesterday` 1.
     DaysAgo(u8),
 }
 
 impl DateInput {
-    /// Its first moment in a time zone.
+    /// The first moment of this input in a time zone.
     pub fn start(self, zone: &TimeZone, now: Millis) -> Millis {
         let local = match self {
             DateInput::Instant(at) => return at,
@@ -45,12 +45,13 @@ impl DateInput {
             DateInput::Month(first) => first.into(),
             DateInput::DaysAgo(days) => {
                 let now = i64::try_from(now.0).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
-                zone.to_datetime(now.unwrap_or_default()).date().saturating_sub(i32::from(days).days()).into()
+                let today = zone.to_datetime(now.unwrap_or_default()).date();
+                today.saturating_sub(i32::from(days).days()).into()
             }
         };
-        Millis(
-            zone.to_timestamp(local).ok().and_then(|at| u64::try_from(at.as_millisecond()).ok()).unwrap_or(0),
-        )
+
+        let start = zone.to_timestamp(local).ok();
+        Millis(start.and_then(|at| u64::try_from(at.as_millisecond()).ok()).unwrap_or(0))
     }
 }
 
@@ -60,6 +61,7 @@ impl DateInput {
 /// A message with the form to use. `01/02/2026` is refused: day and month may be in either order.
 pub fn parse_date(text: &str) -> Result<DateInput, String> {
     let typed = plain(text).to_uppercase();
+    // A trailing zone name that means UTC becomes `Z`.
     let typed = [" UTC", " GMT"]
         .iter()
         .find_map(|zone| Some(format!("{}Z", typed.strip_suffix(zone)?)))
@@ -67,10 +69,12 @@ pub fn parse_date(text: &str) -> Result<DateInput, String> {
     if let Ok(at) = text.parse().or_else(|_| typed.parse()) {
         return Ok(DateInput::Instant(at));
     }
-    let bad = || format!("`{text}` is no time: expected 2026-12-01, 2026-12 or 2026-12-01T08:00:00Z");
-    let (is_utc, typed) = typed.strip_suffix('Z').map_or((false, typed.as_str()), |local| (true, local));
-    let (day, time) = split_time(typed).ok_or_else(bad)?;
-    let parsed = match (calendar_date(&day.to_lowercase()), time) {
+
+    let invalid = || format!("`{text}` is no time: expected 2026-12-01, 2026-12 or 2026-12-01T08:00:00Z");
+    let is_utc = typed.ends_with('Z');
+    let local = typed.strip_suffix('Z').unwrap_or(&typed);
+    let (day, time) = split_time(local).ok_or_else(invalid)?;
+    let parsed = match (parse_calendar_date(&day.to_lowercase()), time) {
         (Err(DateProblem::Order), _) => {
             return Err(format!(
                 "`{text}` may have the day or the month first: write year-month-day, such as 2026-12-01"
@@ -78,48 +82,66 @@ pub fn parse_date(text: &str) -> Result<DateInput, String> {
         }
         (Ok(DateInput::Local(day)), Some(time)) => DateInput::Local(day.date().to_datetime(time)),
         (Ok(day), None) => day,
-        (Ok(_) | Err(DateProblem::Form), _) => return Err(bad()),
+        (Ok(_) | Err(DateProblem::Form), _) => return Err(invalid()),
     };
+
     match parsed {
-        DateInput::DaysAgo(_) if is_utc => Err(bad()),
+        DateInput::DaysAgo(_) if is_utc => Err(invalid()),
         _ if is_utc => Ok(DateInput::Instant(parsed.start(&TimeZone::UTC, Millis(0)))),
         _ => Ok(parsed),
     }
 }
 
-/// Splits off the time of day, which starts at the hour before the first colon. `None` if that is no time.
+/// Splits off the time of day, which starts at the hour before the first colon. Returns `None` if that part is not a
+/// valid time.
 fn split_time(text: &str) -> Option<(&str, Option<Time>)> {
     let Some((before, _)) = text.split_once(':') else { return Some((text, None)) };
     let (day, clock) = text.split_at(before.trim_end_matches(|c: char| c.is_ascii_digit()).len());
-    let by_minutes = || {
-        let minutes = parse_time_of_day(clock)?;
-        Time::new(i8::try_from(minutes / 60).ok()?, i8::try_from(minutes % 60).ok()?, 0, 0).ok()
-    };
-    // jiff would ignore an offset.
-    let is_bare = clock.chars().all(|c| matches!(c, '0'..='9' | ':' | '.'));
-    let exact =
-        is_bare.then(|| format!("{:0>1$}", clock, clock.len() + 2 - clock.find(':').unwrap_or(2).min(2)));
-    let time = exact.and_then(|clock| clock.parse().ok()).or_else(by_minutes)?;
+
+    let time = parse_bare_time(clock).or_else(|| parse_hours_and_minutes(clock))?;
     Some((day.trim_end_matches([' ', ',', 'T']), Some(time)))
 }
 
+/// Parses a time that has only digits, colons and dots, such as `8:00:15.5`.
+fn parse_bare_time(clock: &str) -> Option<Time> {
+    // jiff would accept an offset and ignore it.
+    if !clock.chars().all(|c| matches!(c, '0'..='9' | ':' | '.')) {
+        return None;
+    }
+
+    // Pads the hour to two digits.
+    let hour_digits = clock.find(':').unwrap_or(2).min(2);
+    let width = clock.len() + 2 - hour_digits;
+    format!("{clock:0>width$}").parse().ok()
+}
+
+/// Parses the other spellings of a time of day, such as `8:00 AM`.
+fn parse_hours_and_minutes(clock: &str) -> Option<Time> {
+    let minutes = parse_time_of_day(clock)?;
+    Time::new(i8::try_from(minutes / 60).ok()?, i8::try_from(minutes % 60).ok()?, 0, 0).ok()
+}
+
 enum DateProblem {
+    /// Not a known form of a date.
     Form,
     /// Day and month could be either way round.
     Order,
 }
 
-/// A day or a month, in lower case.
-fn calendar_date(text: &str) -> Result<DateInput, DateProblem> {
+/// Parses a day or a month from lower-case text.
+fn parse_calendar_date(text: &str) -> Result<DateInput, DateProblem> {
     let mut parts: Vec<&str> =
         text.split([' ', '-', '/', '.', ',']).filter(|part| !part.is_empty()).collect();
+
+    // A month name is taken out of the parts and converted to its number.
     let month_of = |part: &str| MONTH_NAMES.iter().position(|name| part.len() >= 3 && name.starts_with(part));
     let named = parts.iter().enumerate().find_map(|(at, part)| Some((at, (month_of(part)? + 1).to_string())));
     if let Some((at, _)) = &named {
         parts.remove(*at);
     }
-    let is_year = |part: &str| part.len() == 4 && part.bytes().all(|byte| byte.is_ascii_digit());
-    let (year, month, day) = match (named.as_ref().map(|(_, month)| month.as_str()), &parts[..]) {
+    let named_month = named.as_ref().map(|(_, month)| month.as_str());
+
+    let (year, month, day) = match (named_month, &parts[..]) {
         (None, ["today"]) => return Ok(DateInput::DaysAgo(0)),
         (None, ["yesterday"]) => return Ok(DateInput::DaysAgo(1)),
         (Some(month), &[year]) => (year, month, None),
@@ -132,9 +154,7 @@ fn calendar_date(text: &str) -> Result<DateInput, DateProblem> {
         (None, &[first, second, year]) if is_year(year) => {
             match (first.parse::<u8>(), second.parse::<u8>()) {
                 // Where dots are used, the day comes first.
-                (Ok(one), Ok(two)) if text.contains('.') || one > 12 || one == two => {
-                    (year, second, Some(first))
-                }
+                (Ok(a), Ok(b)) if text.contains('.') || a > 12 || a == b => (year, second, Some(first)),
                 (Ok(_), Ok(13..)) => (year, first, Some(second)),
                 (Ok(_), Ok(_)) => return Err(DateProblem::Order),
                 _ => return Err(DateProblem::Form),
@@ -142,14 +162,23 @@ fn calendar_date(text: &str) -> Result<DateInput, DateProblem> {
         }
         _ => return Err(DateProblem::Form),
     };
-    let ordinal = day.unwrap_or("1");
-    let number = ["st", "nd", "rd", "th"].iter().find_map(|end| ordinal.strip_suffix(end)).unwrap_or(ordinal);
-    let date = || {
-        Date::new(year.parse().ok().filter(|_| is_year(year))?, month.parse().ok()?, number.parse().ok()?)
-            .ok()
-    };
-    let date = date().ok_or(DateProblem::Form)?;
+
+    let date = build_date(year, month, day.unwrap_or("1")).ok_or(DateProblem::Form)?;
     Ok(if day.is_some() { DateInput::Local(date.into()) } else { DateInput::Month(date) })
+}
+
+fn is_year(part: &str) -> bool {
+    part.len() == 4 && part.bytes().all(|byte| byte.is_ascii_digit())
+}
+
+/// Builds a date from its parts. The day may be an ordinal, such as `18th`.
+fn build_date(year: &str, month: &str, day: &str) -> Option<Date> {
+    if !is_year(year) {
+        return None;
+    }
+
+    let day = ["st", "nd", "rd", "th"].iter().find_map(|suffix| day.strip_suffix(suffix)).unwrap_or(day);
+    Date::new(year.parse().ok()?, month.parse().ok()?, day.parse().ok()?).ok()
 }
 
 #[cfg(test)]
@@ -157,9 +186,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn dates_are_read_as_people_write_them() {
-        let (zone, now) = (TimeZone::fixed(jiff::tz::offset(1)), "2026-12-18T23:30:00Z".parse().unwrap());
-        for (wanted, texts) in [
+    fn common_date_spellings_are_accepted() {
+        let zone = TimeZone::fixed(jiff::tz::offset(1));
+        let now: Millis = "2026-12-18T23:30:00Z".parse().unwrap();
+
+        for (expected, texts) in [
             (
                 "2026-11-30T23:00:00.000Z",
                 &["2026-12", "12/2026", "Dec 2026", "2026-12-1", "1.12.2026", "20261201"][..],
@@ -177,7 +208,7 @@ mod tests {
             for text in texts {
                 assert_eq!(
                     parse_date(text).map(|date| date.start(&zone, now).rfc3339()).as_deref(),
-                    Ok(wanted),
+                    Ok(expected),
                     "{text}"
                 );
             }

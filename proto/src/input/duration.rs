@@ -25,7 +25,8 @@ fn unit_ms(unit: &str) -> Option<u64> {
     })
 }
 
-/// Whether a duration is written as whole numbers with short units and no spaces. Every release reads this form.
+/// Whether a duration is written as whole numbers with short units and no spaces. Every release of Quire can parse
+/// this form.
 pub fn is_compact_duration(text: &str) -> bool {
     let mut units = text.split(|c: char| c.is_ascii_digit()).filter(|unit| !unit.is_empty());
     text.starts_with(|c: char| c.is_ascii_digit())
@@ -36,70 +37,87 @@ pub fn is_compact_duration(text: &str) -> bool {
 /// Parses a duration into milliseconds.
 ///
 /// # Errors
-/// A message with the form to use. Months, years, a number alone, `5M` and `1:30` have no single meaning.
+/// A message with the form to use. Months, years, a number without a unit, `5M` and `1:30` are ambiguous and refused.
 pub fn parse_duration_ms(text: &str) -> Result<u64, String> {
     let typed = plain(text);
     let lower = typed.to_lowercase();
-    let bad = |fix: &str| format!("`{text}` is not a duration: {fix}");
+    let invalid = |fix: &str| format!("`{text}` is not a duration: {fix}");
+
     if lower.contains("mo") || lower.contains("year") {
-        return Err(bad("months and years differ in length, so write days, such as 30d"));
+        return Err(invalid("months and years differ in length, so write days, such as 30d"));
     }
     // In ISO 8601 an M before the T is a month.
     if typed.ends_with('M') && !lower.contains(['t', 'h']) {
-        return Err(bad("M may mean minutes or months, so write one such as 5m or 30d"));
+        return Err(invalid("M may mean minutes or months, so write one such as 5m or 30d"));
     }
+
     let words = lower.strip_prefix("every ").unwrap_or(&lower).trim_start();
     let ms = match words {
         "hourly" => Some(HOUR_MS),
         "daily" => Some(DAY_MS),
         "weekly" => Some(7 * DAY_MS),
         "half an hour" => Some(HOUR_MS / 2),
-        _ if words.contains(':') => clock_form(words),
-        _ if words.starts_with('p') => iso_8601(words),
-        _ => single_unit(words).or_else(|| sum_of_terms(words)),
+        _ if words.contains(':') => parse_clock_form(words),
+        _ if words.starts_with('p') => parse_iso_8601(words),
+        _ => parse_single_unit(words).or_else(|| parse_terms(words)),
     };
-    ms.ok_or_else(|| bad("write one such as 10s, 5m, 1h or 42d"))
+    ms.ok_or_else(|| invalid("write one such as 10s, 5m, 1h or 42d"))
 }
 
 /// Parses a positive duration for a command-line option, where a number alone means seconds.
-///
-/// # Errors
-/// A message with the form to use.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
-    match scale(text.trim(), SECOND_MS).map_or_else(|| parse_duration_ms(text), Ok)? {
+    let ms = match scale(text.trim(), SECOND_MS) {
+        Some(ms) => ms,
+        None => parse_duration_ms(text)?,
+    };
+
+    match ms {
         0 => Err("it must be longer than 0".to_owned()),
         ms => Ok(Duration::from_millis(ms)),
     }
 }
 
 /// `hour`, `an hour`, `one day`.
-fn single_unit(text: &str) -> Option<u64> {
+fn parse_single_unit(text: &str) -> Option<u64> {
     let unit = ["a ", "an ", "one "].iter().find_map(|article| text.strip_prefix(article)).unwrap_or(text);
-    ["second", "minute", "hour", "day", "week"].contains(&unit).then(|| unit_ms(unit))?
+    if !["second", "minute", "hour", "day", "week"].contains(&unit) {
+        return None;
+    }
+    unit_ms(unit)
 }
 
 /// `HH:MM:SS`.
-fn clock_form(text: &str) -> Option<u64> {
+fn parse_clock_form(text: &str) -> Option<u64> {
     let parts: Vec<u32> = text.split(':').map(|part| part.parse().ok()).collect::<Option<_>>()?;
     let [hours, minutes @ 0..60, seconds @ 0..60] = parts[..] else { return None };
     Some(u64::from(hours) * HOUR_MS + u64::from(minutes) * MINUTE_MS + u64::from(seconds) * SECOND_MS)
 }
 
-fn iso_8601(text: &str) -> Option<u64> {
+fn parse_iso_8601(text: &str) -> Option<u64> {
     let body = text.strip_prefix('p')?;
     let (days, time) = body.split_once('t').unwrap_or((body, ""));
-    (!days.contains('m')).then(|| sum_of_terms(&format!("{days}{time}")))?
+    // An `m` before the `t` means months.
+    if days.contains('m') {
+        return None;
+    }
+    parse_terms(&format!("{days}{time}"))
 }
 
-/// Numbers with units: `1h30m`, `1 hour and 30 minutes`.
-fn sum_of_terms(text: &str) -> Option<u64> {
-    let (mut rest, mut total) = (text, None);
+/// Sums numbers with units: `1h30m`, `1 hour and 30 minutes`.
+fn parse_terms(text: &str) -> Option<u64> {
+    let mut rest = text;
+    let mut total = None;
     while !rest.is_empty() {
-        let (number, behind) = rest.split_at(rest.find(|c: char| !matches!(c, '0'..='9' | '.' | ','))?);
-        let behind = behind.trim_start();
-        let (unit, next) = behind.split_at(behind.find(|c: char| !c.is_alphabetic()).unwrap_or(behind.len()));
-        total = Some(scale(number, unit_ms(unit)?)?.checked_add(total.unwrap_or(0))?);
-        let next = next.trim_start_matches([' ', ',', '.']);
+        let number_len = rest.find(|c: char| !matches!(c, '0'..='9' | '.' | ','))?;
+        let (number, after_number) = rest.split_at(number_len);
+        let after_number = after_number.trim_start();
+        let unit_len = after_number.find(|c: char| !c.is_alphabetic()).unwrap_or(after_number.len());
+        let (unit, after_unit) = after_number.split_at(unit_len);
+
+        let term_ms = scale(number, unit_ms(unit)?)?;
+        total = Some(term_ms.checked_add(total.unwrap_or(0))?);
+
+        let next = after_unit.trim_start_matches([' ', ',', '.']);
         rest = next.strip_prefix("and ").unwrap_or(next).trim_start();
     }
     total
@@ -112,8 +130,10 @@ fn scale(number: &str, unit_ms: u64) -> Option<u64> {
     if !digits.bytes().all(|byte| byte.is_ascii_digit()) || (number.contains(',') && fraction.len() > 2) {
         return None;
     }
+
     let divisor = 10u128.checked_pow(u32::try_from(fraction.len()).ok()?)?;
-    u64::try_from(digits.parse::<u128>().ok()?.checked_mul(unit_ms.into())? / divisor).ok()
+    let scaled = digits.parse::<u128>().ok()?.checked_mul(unit_ms.into())?;
+    u64::try_from(scaled / divisor).ok()
 }
 
 /// Formats a duration in its shortest compact form, such as `1h30m`.
@@ -133,8 +153,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_are_read_as_people_write_them() {
-        for (wanted, texts) in [
+    fn common_duration_spellings_are_accepted() {
+        for (expected, texts) in [
             (
                 "1h",
                 &["1 hour", "1H", " 60\u{a0}min. ", "hourly", "every hour", "an hour", "PT1H", "3600 s"][..],
@@ -147,7 +167,11 @@ mod tests {
             ("250ms", &["0.25s", ".25 sec", "250ms"]),
         ] {
             for text in texts {
-                assert_eq!(parse_duration_ms(text).map(format_duration_ms).as_deref(), Ok(wanted), "{text}");
+                assert_eq!(
+                    parse_duration_ms(text).map(format_duration_ms).as_deref(),
+                    Ok(expected),
+                    "{text}"
+                );
             }
         }
     }
@@ -173,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn an_option_takes_seconds_and_no_zero() {
+    fn duration_option_accepts_bare_seconds_and_refuses_zero() {
         assert_eq!(parse_duration("30"), Ok(Duration::from_secs(30)));
         assert_eq!(parse_duration("0.5"), Ok(Duration::from_millis(500)));
         assert!(
@@ -182,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn the_compact_form_is_recognised() {
+    fn compact_duration_has_only_whole_numbers_and_short_units() {
         assert!(["1h30m", "90m", "250ms"].into_iter().all(is_compact_duration));
         assert!(!["1 h", "1.5h", "2w", "1H", "h", "5", "1hour"].into_iter().any(is_compact_duration));
     }

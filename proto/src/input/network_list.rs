@@ -24,7 +24,7 @@ pub struct NetworkList {
     pub networks: Vec<ListedNetwork>,
     /// The rows of a table that give no network to search.
     pub skipped: Vec<SkippedRow>,
-    /// Which columns were used, as a sentence. `None` for a plain list.
+    /// A sentence that tells the user which columns were used. `None` for a plain list.
     pub columns: Option<String>,
     /// Why a plain list may not mean what its author intends.
     pub warning: Option<String>,
@@ -50,15 +50,12 @@ pub struct SkippedRow {
     pub line: usize,
     /// The row's network if it is left out on purpose, such as a container. `None` for an unusable row.
     pub network: Option<String>,
-    /// The reason, which names the row's content.
+    /// The reason, which quotes the row's content.
     pub why: String,
 }
 
-/// Parses a list of targets or a table of networks. `is_host` says whether a word is the name of a host; a text whose
-/// words are all targets or such names is a list.
-///
-/// # Errors
-/// The first mistake, if the text is neither.
+/// Parses a list of targets or a table of networks. `is_host` says whether a word is a host name; a text whose words
+/// are all targets or host names is a list. If the text is neither, returns its first mistake as a list.
 pub fn parse_network_list(text: &str, is_host: impl Fn(&str) -> bool) -> Result<NetworkList, BadTargetList> {
     let list = parse_targets(text);
     let names: Vec<(usize, &str)> = list.iter().flatten().filter_map(host_name).collect();
@@ -67,7 +64,7 @@ pub fn parse_network_list(text: &str, is_host: impl Fn(&str) -> bool) -> Result<
     }
 
     let Some(table) = table::read(text) else { return list.map(plain_list) };
-    // The words of a heading are not sent to a name server.
+    // `is_host` may query a name server, so it is not called for the words of a heading.
     let is_heading = |line: usize| table.known_heading_line.is_some_and(|heading| line <= heading);
     let is_list = list.is_ok() && names.iter().all(|(line, name)| !is_heading(*line) && is_host(name));
 

@@ -9,7 +9,7 @@ fn bare_name(text: &str) -> String {
     fillers.iter().fold(fold_word(text), |name, filler| name.replace(filler, ""))
 }
 
-fn unknown<T: Copy>(text: &str, all: &[T], word: fn(T) -> &'static str) -> String {
+fn unknown_name_error<T: Copy>(text: &str, all: &[T], word: fn(T) -> &'static str) -> String {
     let words: Vec<&str> = all.iter().copied().map(word).collect();
     format!("`{text}` is unknown: write one of {}", words.join(", "))
 }
@@ -17,7 +17,7 @@ fn unknown<T: Copy>(text: &str, all: &[T], word: fn(T) -> &'static str) -> Strin
 /// Parses an authentication protocol: `sha256`, `SHA-256`, `SHA2-256`, `HMAC-192-SHA-256`.
 ///
 /// # Errors
-/// Lists the names. `SHA-2` is refused: it is four algorithms.
+/// Lists the valid names. `SHA-2` is refused, because it stands for four algorithms.
 pub fn parse_auth_protocol(text: &str) -> Result<AuthProtocol, String> {
     Ok(match bare_name(text).as_str() {
         "md5" | "md596" => AuthProtocol::Md5,
@@ -26,14 +26,11 @@ pub fn parse_auth_protocol(text: &str) -> Result<AuthProtocol, String> {
         "sha256" | "sha2256" | "192sha256" => AuthProtocol::Sha256,
         "sha384" | "sha2384" | "256sha384" => AuthProtocol::Sha384,
         "sha512" | "sha2512" | "384sha512" => AuthProtocol::Sha512,
-        _ => return Err(unknown(text, AuthProtocol::ALL, AuthProtocol::word)),
+        _ => return Err(unknown_name_error(text, AuthProtocol::ALL, AuthProtocol::word)),
     })
 }
 
 /// Parses a privacy protocol: `aes`, `AES128`, `AES-256`, `CBC-DES`.
-///
-/// # Errors
-/// Lists the names.
 pub fn parse_priv_protocol(text: &str) -> Result<PrivProtocol, String> {
     Ok(match bare_name(text).as_str() {
         "des" | "des56" => PrivProtocol::Des,
@@ -45,30 +42,24 @@ pub fn parse_priv_protocol(text: &str) -> Result<PrivProtocol, String> {
                 "`{text}` is two settings: write aes192 or aes256, and the key extension reeder"
             ));
         }
-        _ => return Err(unknown(text, PrivProtocol::ALL, PrivProtocol::word)),
+        _ => return Err(unknown_name_error(text, PrivProtocol::ALL, PrivProtocol::word)),
     })
 }
 
 /// Parses a key extension. Cisco's is `reeder`.
-///
-/// # Errors
-/// Lists the names.
 pub fn parse_key_extension(text: &str) -> Result<KeyExtension, String> {
     match fold_word(text).as_str() {
         "cisco" => Ok(KeyExtension::Reeder),
-        word => {
-            KeyExtension::from_word(word).ok_or_else(|| unknown(text, KeyExtension::ALL, KeyExtension::word))
-        }
+        word => KeyExtension::from_word(word)
+            .ok_or_else(|| unknown_name_error(text, KeyExtension::ALL, KeyExtension::word)),
     }
 }
 
 /// Parses `2`, `v2c` or `SNMPv3` into `1`, `2c` or `3`.
-///
-/// # Errors
-/// Lists the versions.
 pub fn parse_snmp_version(text: &str) -> Result<&'static str, String> {
     let word = fold_word(text.strip_suffix(".0").unwrap_or(text));
     let word = word.strip_prefix("snmp").unwrap_or(&word);
+
     match word.strip_prefix("version").or(word.strip_prefix('v')).unwrap_or(word) {
         "1" => Ok("1"),
         "2" | "2c" => Ok("2c"),
@@ -82,16 +73,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_read_in_every_common_spelling() {
+    fn algorithms_and_versions_are_accepted_in_common_spellings() {
         for text in ["SHA-256", "sha 256", "SHA2-256", "HMAC-SHA-256", "usmHMAC192SHA256AuthProtocol"] {
             assert_eq!(parse_auth_protocol(text), Ok(AuthProtocol::Sha256), "{text}");
         }
         for text in ["AES128", "aes-128", "CFB128-AES-128", "usmAesCfb128Protocol", "AES 128 bit"] {
             assert_eq!(parse_priv_protocol(text), Ok(PrivProtocol::Aes128), "{text}");
         }
+
         assert_eq!(["2", "v2c", "SNMPv2", "2C"].map(|text| parse_snmp_version(text).unwrap()), ["2c"; 4]);
-        assert!(AuthProtocol::ALL.iter().all(|one| parse_auth_protocol(one.word()) == Ok(*one)));
-        assert!(PrivProtocol::ALL.iter().all(|one| parse_priv_protocol(one.word()) == Ok(*one)));
+        assert!(
+            AuthProtocol::ALL.iter().all(|protocol| parse_auth_protocol(protocol.word()) == Ok(*protocol))
+        );
+        assert!(
+            PrivProtocol::ALL.iter().all(|protocol| parse_priv_protocol(protocol.word()) == Ok(*protocol))
+        );
     }
 
     #[test]

@@ -3,8 +3,8 @@
 //! This file splits a text into targets. `notation` rewrites each into the form that
 //! [`ScanTarget`](crate::address::ScanTarget) reads, which every release understands.
 //!
-//! Invariant: a word that is no comment or column heading is never skipped, so an exclusion cannot silently
-//! become smaller. A netmask belongs to the address before it, or the list is refused.
+//! Invariant: only comments and column headings are skipped, so an exclusion cannot silently become smaller. A netmask
+//! must belong to the address before it; otherwise the list is refused.
 
 mod notation;
 
@@ -42,7 +42,6 @@ const HEADINGS: [&str; 21] = [
 pub struct TypedTarget {
     /// Counted from 1.
     pub line: usize,
-    /// What it names.
     pub kind: TargetKind,
 }
 
@@ -61,34 +60,32 @@ pub enum TargetKind {
 pub struct BadTargetList {
     /// Counted from 1.
     pub line: usize,
-    /// What is wrong there.
     pub cause: BadTarget,
 }
 
 /// Parses targets that are separated by lines, spaces, commas or semicolons. `#` and `//` start a comment.
-///
-/// # Errors
-/// The first word that is no target.
 pub fn parse_targets(text: &str) -> Result<Vec<TypedTarget>, BadTargetList> {
     let mut targets = Vec::new();
     for (line, content) in (1..).zip(text.lines()) {
-        let bad = |cause| BadTargetList { line, cause };
-        let words = split_line(content).map_err(bad)?;
+        let at_line = |cause| BadTargetList { line, cause };
+        let words = split_line(content).map_err(at_line)?;
+
         let is_heading = words.iter().all(|word| HEADINGS.contains(&word.to_lowercase().as_str()));
         if is_heading && targets.is_empty() {
             continue;
         }
+
         for word in join_words(words) {
-            targets.extend(read_word(&word).map_err(bad)?.into_iter().map(|kind| TypedTarget { line, kind }));
+            targets.extend(
+                read_word(&word).map_err(at_line)?.into_iter().map(|kind| TypedTarget { line, kind }),
+            );
         }
     }
     Ok(targets)
 }
 
-/// Parses exactly one address, prefix or range into the form that `ScanTarget` reads.
-///
-/// # Errors
-/// Also for a host name or a list.
+/// Parses exactly one address, prefix or range into the form that `ScanTarget` reads. A host name or a list is an
+/// error.
 pub fn canonical_target(text: &str) -> Result<String, String> {
     match &parse_targets(text).map_err(|error| error.cause.to_string())?[..] {
         [TypedTarget { kind: TargetKind::Addresses(target), .. }] => Ok(target.clone()),
@@ -100,9 +97,11 @@ pub fn canonical_target(text: &str) -> Result<String, String> {
 
 /// Whether a command-line argument is a part of the target or list before it, which the shell split at a space.
 pub fn continues_target(before: &str, next: &str) -> bool {
-    let (before, next) = (plain(before), plain(next));
+    let before = plain(before);
+    let next = plain(next);
     let last = before.rsplit(' ').next().unwrap_or_default();
     let first = next.split([' ', ',', ';']).next().unwrap_or_default();
+
     before.ends_with([',', ';'])
         || next.starts_with([',', ';', '-', '/'])
         || is_open(last)
@@ -118,6 +117,7 @@ fn split_line(line: &str) -> Result<Vec<String>, BadTarget> {
     if line.starts_with("//") || line.to_lowercase().starts_with("sep=") {
         return Ok(Vec::new());
     }
+
     // A leading semicolon starts a comment in INI files, and follows an empty cell in CSV.
     if let Some(rest) = line.strip_prefix(';').map(|rest| rest.trim_start_matches([';', ' '])) {
         return match rest.starts_with(|c: char| c.is_ascii_digit()) {
@@ -125,14 +125,15 @@ fn split_line(line: &str) -> Result<Vec<String>, BadTarget> {
             false => Ok(Vec::new()),
         };
     }
+
     let line = ["- ", "* ", "• "].iter().find_map(|marker| line.strip_prefix(marker)).unwrap_or(line);
     let is_quote = |c: char| matches!(c, '"' | '\'' | '`' | '\u{2018}'..='\u{201f}' | '«' | '»');
     let words = line.split(|c: char| matches!(c, ' ' | ',' | ';') || is_quote(c));
-    // Brackets that stand alone are those of a pasted TOML or JSON list.
+    // Lone brackets come from a pasted TOML or JSON list.
     Ok(words.filter(|word| !matches!(*word, "" | "[" | "]")).map(str::to_owned).collect())
 }
 
-/// The sign that a word between two addresses stands for.
+/// The operator that a word between two addresses stands for.
 fn connector(word: &str) -> Option<&'static str> {
     match word.to_lowercase().as_str() {
         "to" | "through" | ".." | "~" => Some("-"),

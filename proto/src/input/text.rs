@@ -14,7 +14,7 @@ const CTRL_Z: &[u8] = b"\x1a";
 /// Why the bytes of a file are not the text that was expected. Never quotes the file.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum BadText {
-    /// A NUL byte, in this line.
+    /// A NUL byte in the line with this number.
     #[error("line {0}: this is not plain text: save the file as text in UTF-8")]
     Binary(usize),
     /// UTF-16 with an odd length or an unpaired surrogate, or UTF-32.
@@ -29,7 +29,8 @@ fn count_word(count: usize) -> String {
     if count == 2 { "two".to_owned() } else { count.to_string() }
 }
 
-/// Converts UTF-16 to UTF-8. Without a byte order mark it is recognised by the zero bytes of ASCII characters.
+/// Converts UTF-16 to UTF-8, and leaves other bytes unchanged. Without a byte order mark, UTF-16 is recognised by the
+/// zero bytes of its ASCII characters.
 fn without_utf16(bytes: &[u8]) -> Result<Cow<'_, [u8]>, BadText> {
     let zeros = |first: usize| bytes.iter().skip(first).step_by(2).filter(|byte| **byte == 0).count();
     let dominates = |these: usize, others: usize| these * 4 > bytes.len() && others * 8 < these;
@@ -41,6 +42,7 @@ fn without_utf16(bytes: &[u8]) -> Result<Cow<'_, [u8]>, BadText> {
         _ if dominates(zeros(0), zeros(1)) => (UTF_16BE, bytes),
         _ => return Ok(Cow::Borrowed(bytes)),
     };
+
     let text = encoding.decode_without_bom_handling_and_without_replacement(body);
     Ok(Cow::Owned(text.ok_or(BadText::Encoding)?.into_owned().into_bytes()))
 }
@@ -53,15 +55,18 @@ fn without_utf16(bytes: &[u8]) -> Result<Cow<'_, [u8]>, BadText> {
 pub fn text_lines(bytes: &[u8]) -> Result<Vec<Vec<u8>>, BadText> {
     let bytes = without_utf16(bytes)?;
     let bytes = bytes.strip_suffix(CTRL_Z).unwrap_or(&bytes);
+
     let mut lines = Vec::new();
     let mut pieces = bytes.split(|byte| *byte == b'\n').peekable();
     while let Some(mut piece) = pieces.next() {
         // CRLF that was converted a second time has two CRs.
-        while let (Some(shorter), Some(_)) = (piece.strip_suffix(b"\r"), pieces.peek()) {
+        while pieces.peek().is_some()
+            && let Some(shorter) = piece.strip_suffix(b"\r")
+        {
             piece = shorter;
         }
         for mut line in piece.split(|byte| *byte == b'\r') {
-            // Concatenated files have a mark at the start of each part.
+            // Concatenated files have a byte order mark at the start of each part.
             while let Some(shorter) = line.strip_prefix(UTF8_BOM) {
                 line = shorter;
             }
@@ -72,9 +77,6 @@ pub fn text_lines(bytes: &[u8]) -> Result<Vec<Vec<u8>>, BadText> {
 }
 
 /// The text of a file, with LF line ends. A line that is not UTF-8 is read as Windows-1252.
-///
-/// # Errors
-/// When the file is not text.
 pub fn decode_text(bytes: &[u8]) -> Result<String, BadText> {
     let decode = |(index, line): (usize, Vec<u8>)| match String::from_utf8(line) {
         Ok(line) if line.contains('\0') => Err(BadText::Binary(index + 1)),
@@ -82,6 +84,7 @@ pub fn decode_text(bytes: &[u8]) -> Result<String, BadText> {
         Err(error) if error.as_bytes().contains(&0) => Err(BadText::Binary(index + 1)),
         Err(error) => Ok(WINDOWS_1252.decode_without_bom_handling(error.as_bytes()).0.into_owned()),
     };
+
     let lines = text_lines(bytes)?.into_iter().enumerate().map(decode);
     Ok(lines.collect::<Result<Vec<_>, _>>()?.join("\n"))
 }
@@ -110,7 +113,8 @@ fn trim(text: &str) -> &str {
     text.trim_matches(|c: char| c.is_whitespace() || is_invisible(c))
 }
 
-/// A typed value with ASCII spaces, digits and dashes in place of typographic and full-width ones.
+/// Normalises typed input: trims it, and replaces typographic and full-width spaces, digits and dashes with ASCII
+/// ones.
 pub(super) fn plain(text: &str) -> String {
     let simplify = |c: char| match c {
         '\u{2010}'..='\u{2015}' | '\u{2212}' => '-',
@@ -126,7 +130,7 @@ pub fn normalize_name(name: &str) -> String {
     trim(name).chars().filter(|c| !is_invisible(*c)).map(space).nfc().collect()
 }
 
-/// Whether two names are equal but for letter case and what [`normalize_name`] changes.
+/// Whether two names are equal, ignoring letter case and the differences that [`normalize_name`] removes.
 pub fn same_name(one: &str, other: &str) -> bool {
     if one.is_ascii() && other.is_ascii() {
         return one.trim().eq_ignore_ascii_case(other.trim());
@@ -134,7 +138,7 @@ pub fn same_name(one: &str, other: &str) -> bool {
     normalize_name(one).to_lowercase() == normalize_name(other).to_lowercase()
 }
 
-/// The letters and digits of a keyword in lower case, without accents: `SHA-256` and `sha256` give the same.
+/// The letters and digits of a keyword in lower case, without accents, so that `SHA-256` and `sha256` are equal.
 pub fn fold_word(word: &str) -> String {
     word.nfkd().filter(|c| c.is_alphanumeric()).flat_map(char::to_lowercase).collect()
 }
@@ -143,7 +147,7 @@ pub fn fold_word(word: &str) -> String {
 /// then does not recognise the file's quotes.
 const CELL_BREAKS: [char; 5] = [',', ';', '\t', '\r', '\n'];
 
-/// Whether a spreadsheet may evaluate this part of a cell. Some trim and unquote it first.
+/// Whether a spreadsheet may evaluate this part of a cell. Some spreadsheets trim and unquote it first.
 fn is_formula(part: &str) -> bool {
     let part = part.trim_end_matches(CELL_BREAKS).trim_start_matches(|c: char| c.is_whitespace() || c == '"');
     let is_digits = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
@@ -151,14 +155,16 @@ fn is_formula(part: &str) -> bool {
     part.starts_with(['=', '+', '-', '@']) && !is_number
 }
 
-/// A CSV cell that spreadsheets do not evaluate: text that could start a formula gets a leading `'`, at the start of the
-/// cell and after each separator in it. Negative numbers are unchanged, and bidirectional controls are removed.
+/// Escapes a CSV cell so that spreadsheets do not evaluate it. Text that could start a formula gets a leading `'`, at
+/// the start of the cell and after each separator in it. Negative numbers are unchanged, and bidirectional controls
+/// are removed.
 pub fn csv_text(cell: &str) -> Cow<'_, str> {
     let cell = strip_bidi(cell);
     let guards_start = cell.starts_with(['\t', '\r']) || is_formula(&cell);
     if !guards_start && !cell.split(CELL_BREAKS).any(is_formula) {
         return cell;
     }
+
     let mut guarded = String::new();
     for part in cell.split_inclusive(CELL_BREAKS) {
         if is_formula(part) || guarded.is_empty() && guards_start {
@@ -181,9 +187,9 @@ mod tests {
 
     #[test]
     fn every_encoding_and_line_end_gives_the_same_text() {
-        let wanted = "a = \"Büro – 2\"\n\nb = 1\n";
+        let expected = "a = \"Büro – 2\"\n\nb = 1\n";
         for end in ["\n", "\r\n", "\r", "\r\r\n"] {
-            let text = wanted.replace('\n', end);
+            let text = expected.replace('\n', end);
             let marked = format!("\u{feff}{text}");
             let mut files =
                 vec![WINDOWS_1252.encode(&text).0.into_owned(), format!("{text}\x1a").into_bytes()];
@@ -192,10 +198,12 @@ mod tests {
                 files.push(text.encode_utf16().flat_map(u16::to_le_bytes).collect());
                 files.push(text.encode_utf16().flat_map(u16::to_be_bytes).collect());
             }
+
             for file in files {
-                assert_eq!(decode_text(&file).as_deref(), Ok(wanted), "{file:?}");
+                assert_eq!(decode_text(&file).as_deref(), Ok(expected), "{file:?}");
             }
         }
+
         assert_eq!(decode_text(b"\xc3\xbc\n\xfc").as_deref(), Ok("ü\nü"), "edited in two encodings");
     }
 
@@ -221,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn no_separator_begins_a_formula() {
+    fn formula_after_a_separator_in_a_cell_is_escaped() {
         for (cell, guarded) in [
             ("a;=1+1;b", "a;'=1+1;b"),
             ("a, @x\t+y\n-z", "a,' @x\t'+y\n'-z"),
@@ -231,6 +239,7 @@ mod tests {
             assert_eq!(csv_text(cell), guarded);
             assert_eq!(csv_unguarded(guarded), cell);
         }
+
         assert_eq!(csv_text("-1,5+A1"), "'-1,5+A1");
         assert_eq!(csv_text("\u{202e}=1;\u{2067}=2"), "'=1;'=2");
     }

@@ -10,19 +10,19 @@ pub const MAX_ITEMS: usize = 100_000;
 /// Limit on tables and lists. Each dot in a key opens a table.
 const MAX_TABLES: usize = 50_000;
 
-/// Checks the limits in linear time.
-///
-/// # Errors
-/// With the limit that is exceeded.
+/// Checks the limits in linear time. The error names the limit that is exceeded.
 pub fn check(text: &str) -> Result<(), String> {
     if text.len() > MAX_BYTES {
         return Err(format!("settings of {} octets: {MAX_BYTES} at the most", text.len()));
     }
-    let (mut items, mut tables) = (0, 0);
+
+    let mut items = 0;
+    let mut tables = 0;
     for token in Source::new(text).lex() {
         items += usize::from(matches!(token.kind(), Comma | Equals));
         tables += usize::from(matches!(token.kind(), Dot | LeftCurlyBracket | LeftSquareBracket));
     }
+
     for (count, limit, what) in
         [(items, MAX_ITEMS, "keys and list items"), (tables, MAX_TABLES, "tables and lists")]
     {

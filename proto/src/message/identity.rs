@@ -1,4 +1,4 @@
-//! Possible duplicates, and the decisions on them.
+//! Messages about possible duplicates, and about the decisions on them.
 
 use super::DealerText::Text;
 

@@ -1,4 +1,4 @@
-//! Findings about a node's machine. A `detail` is worded for the operating system, by `quire-platform`.
+//! Findings about the computer that a node runs on. `quire-platform` words each `detail` for the operating system.
 
 use super::DealerText::{self, Finding};
 use super::FindingRemedy::{Customer, Dealer, Optional};

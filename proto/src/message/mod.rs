@@ -1,12 +1,14 @@
 //! The catalogue of the messages that sites send to the Web Admin.
 //!
-//! Each entry has a code, named arguments, the text for the site's admin and the text for the dealer. It defines a function,
-//! named like the code, which the site calls where the message arises. The site sends the text, the code and the arguments.
-//! The Web Admin's API serves all three, and its pages show the dealer's text. An error that reads the same for both has no code.
+//! Each entry has a code, named arguments, the text for the site's admin and the text for the dealer. It defines a
+//! function, named like the code, which the site calls where the message arises. The site sends the text, the code
+//! and the arguments. The Web Admin's API serves all three, and its pages show the dealer's text. An error that
+//! reads the same for the admin and the dealer has no code.
 //!
 //! Invariant: a released code keeps its name, its meaning and its arguments. Both texts may change.
 //!
-//! Invariant: every argument is a part of the site's text, also after [`redact`]. So it reveals nothing that the text does not.
+//! Invariant: every argument is a substring of the site's text, also after [`redact`], so the arguments reveal nothing
+//! that the text does not.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -77,8 +79,8 @@ fn entries() -> impl Iterator<Item = &'static Entry> {
     .flatten()
 }
 
-/// A message on a dealer's page. `{name}` stands for an argument, `{name:time}` for it as a date, `{name:sentence}` as a
-/// sentence, and `{name:actor}` as a user's name.
+/// The template of a message on a dealer's page. `{name}` inserts an argument as it is; `{name:time}` formats it as a
+/// date, `{name:sentence}` as a sentence, and `{name:actor}` as a user's name.
 #[derive(Clone, Copy, Debug)]
 pub enum DealerText {
     /// One or more sentences.
@@ -122,7 +124,7 @@ pub struct CodedMessage {
 }
 
 impl CodedMessage {
-    /// `None` for a code of a later release.
+    /// The dealer's text for this code, or `None` for a code of a later release.
     pub fn dealer_text(&self) -> Option<DealerText> {
         entries().find(|entry| entry.code == self.code).map(|entry| entry.dealer)
     }
@@ -131,9 +133,7 @@ impl CodedMessage {
 /// A text for the site's admin, with its code if it is from the catalogue.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SiteMessage {
-    /// The text.
     pub text: String,
-    /// Its code and arguments.
     pub coded: Option<CodedMessage>,
 }
 
@@ -185,19 +185,21 @@ impl fmt::Display for SiteMessage {
     }
 }
 
-/// Replaces each `{name}` or `{name:form}` with `value(name, form)`. `None` if a value is missing.
+/// Replaces each `{name}` or `{name:form}` with `value(name, form)`. Returns `None` if a value is missing.
 pub fn fill(template: &str, value: &dyn Fn(&str, &str) -> Option<String>) -> Option<String> {
-    let piece = |(at, piece): (usize, &str)| {
-        if at % 2 == 0 {
+    // After a split at the braces, text and placeholders alternate.
+    let expand = |(index, piece): (usize, &str)| {
+        if index % 2 == 0 {
             return Some(piece.to_owned());
         }
         let (name, form) = piece.split_once(':').unwrap_or((piece, ""));
         value(name, form)
     };
-    template.split(['{', '}']).enumerate().map(piece).collect()
+    template.split(['{', '}']).enumerate().map(expand).collect()
 }
 
-/// Applies a mask to a text and its arguments. An argument that is masked only in the context of the text is withheld whole.
+/// Masks a text and its arguments. If a masked argument no longer occurs in the masked text, because the mask needed
+/// the surrounding text to recognise it, the whole argument is replaced with `…`.
 pub fn redact(text: &mut String, coded: Option<&mut CodedMessage>, mask: &dyn Fn(&str) -> String) {
     *text = mask(text);
     for argument in coded.into_iter().flat_map(|coded| coded.arguments.values_mut()) {

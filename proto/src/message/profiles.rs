@@ -1,4 +1,4 @@
-//! Results of jobs on profiles, and the reasons why a version was taken back.
+//! Results of jobs on profiles, and the reasons why a version was rolled back.
 
 use super::DealerText::Text;
 

@@ -1,4 +1,4 @@
-//! Rules for every entry of the catalogue, and the masking of arguments.
+//! Tests of the rules that every catalogue entry must follow, and of the masking of arguments.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +9,7 @@ fn placeholders(template: &str) -> impl Iterator<Item = &str> {
 }
 
 #[test]
-fn codes_are_unique() {
+fn catalogue_codes_are_unique() {
     let mut codes = BTreeSet::new();
     for entry in entries() {
         assert!(codes.insert(entry.code), "{}", entry.code);
@@ -37,14 +37,16 @@ fn words(text: &str) -> Vec<String> {
 }
 
 #[test]
-fn each_thing_has_one_word() {
+fn catalogue_texts_use_the_agreed_terms_and_no_cluster_jargon_for_dealers() {
     use FindingRemedy::{Customer, Dealer, Optional};
     for Entry { code, dealer, site, .. } in entries() {
         let mut texts = dealer.templates();
         if let DealerText::Finding(_, _, Customer(action) | Dealer(action) | Optional(action)) = *dealer {
             texts.push(action);
         }
-        let (site, dealer) = (words(site), words(&texts.join(" ")));
+        let site = words(site);
+        let dealer = words(&texts.join(" "));
+
         for (wrong, right) in
             [("segment", "network"), ("subnet", "network"), ("unit", "address range"), ("script", "profile")]
         {

@@ -1,4 +1,4 @@
-//! The state of a site's update. The Web Admin itself notes the messages that begin with `rollout_`.
+//! Messages about the state of a site's update. Those that begin with `rollout_` are created by the Web Admin itself.
 
 use super::DealerText::{self, Text};
 

@@ -12,27 +12,27 @@ use super::sandbox::{self, ScriptBudget, ScriptFailure, ScriptLimits, ScriptRun}
 use super::{PriorAnswers, Profile, Recording, ScriptDevice, ScriptPage, ScriptPageError, WebPath};
 use crate::RequestMiss;
 
-const HEAD: &str = "//! name: try\n//! version: 1\n//! match: family brother\n";
+const HEADER: &str = "//! name: try\n//! version: 1\n//! match: family brother\n";
 
 /// A recording that counts the requests that actually reach it.
 struct CountingDevice {
     recording: Recording,
-    asked: Arc<AtomicUsize>,
-    page: usize,
+    requests: Arc<AtomicUsize>,
+    page_bytes: usize,
 }
 
 impl ScriptDevice for CountingDevice {
     fn ask(&mut self, request: &SnmpRequest) -> Result<SnmpResponse, RequestMiss> {
-        self.asked.fetch_add(1, Ordering::SeqCst);
+        self.requests.fetch_add(1, Ordering::SeqCst);
         self.recording.ask(request)
     }
 
-    fn fetch(&mut self, path: &WebPath, most: usize) -> Result<ScriptPage, ScriptPageError> {
-        self.asked.fetch_add(1, Ordering::SeqCst);
-        if self.page > most {
+    fn fetch(&mut self, path: &WebPath, max_bytes: usize) -> Result<ScriptPage, ScriptPageError> {
+        self.requests.fetch_add(1, Ordering::SeqCst);
+        if self.page_bytes > max_bytes {
             return Err(ScriptPageError::TooLong);
         }
-        let body = "x".repeat(self.page);
+        let body = "x".repeat(self.page_bytes);
         Ok(ScriptPage { url: format!("http://device{}", path.as_str()), status: 200, body, via: Via::Http })
     }
 
@@ -43,7 +43,7 @@ impl ScriptDevice for CountingDevice {
 
 struct Attempt {
     run: ScriptRun,
-    asked: usize,
+    requests: usize,
 }
 
 fn limits() -> ScriptLimits {
@@ -54,33 +54,35 @@ fn reading() -> Reading {
     Reading { counters: Counters { total: Some(7), ..Counters::default() }, ..Reading::default() }
 }
 
-fn attempt(body: &str, page: usize, stop: &CancellationToken) -> Attempt {
-    let profile = Profile::parse(&format!("{HEAD}{body}")).unwrap_or_else(|error| panic!("{error}: {body}"));
-    let asked = Arc::new(AtomicUsize::new(0));
+fn attempt(body: &str, page_bytes: usize, stop: &CancellationToken) -> Attempt {
+    let profile =
+        Profile::parse(&format!("{HEADER}{body}")).unwrap_or_else(|error| panic!("{error}: {body}"));
+    let requests = Arc::new(AtomicUsize::new(0));
     let recording = Recording::parse("1.3.6.1.2.1.1.5.0|4|hello\n1.3.6.1.4.1.1.1|2|-2\n1.3.6.1.4.1.1.2|2|9");
-    let device = Box::new(CountingDevice { recording, asked: Arc::clone(&asked), page });
+    let device = Box::new(CountingDevice { recording, requests: Arc::clone(&requests), page_bytes });
+
     let run = sandbox::run(&profile, &reading(), PriorAnswers::default(), device, limits(), stop);
-    Attempt { run, asked: asked.load(Ordering::SeqCst) }
+    Attempt { run, requests: requests.load(Ordering::SeqCst) }
 }
 
 fn run(body: &str) -> Attempt {
     attempt(body, 100, &CancellationToken::new())
 }
 
-fn spent(tried: &Attempt) -> ScriptBudget {
-    match &tried.run.result {
+fn exhausted_budget_of(outcome: &Attempt) -> ScriptBudget {
+    match &outcome.run.result {
         Err(ScriptFailure::Budget(budget, _)) => *budget,
         other => panic!("{other:?}"),
     }
 }
 
-fn budget(body: &str) -> ScriptBudget {
-    spent(&run(body))
+fn exhausted_budget(body: &str) -> ScriptBudget {
+    exhausted_budget_of(&run(body))
 }
 
-/// What the script's author is told; also where the source is refused before it ever runs.
-fn refusal(body: &str) -> String {
-    match Profile::parse(&format!("{HEAD}{body}")) {
+/// The error that the script's author sees, whether the script fails to parse or fails at run time.
+fn error_message(body: &str) -> String {
+    match Profile::parse(&format!("{HEADER}{body}")) {
         Err(error) => error.to_string(),
         Ok(_) => match run(body).run.result {
             Err(ScriptFailure::Script(text)) => text,
@@ -90,54 +92,57 @@ fn refusal(body: &str) -> String {
 }
 
 #[test]
-fn endless_loops_end() {
+fn endless_loops_exhaust_the_operations_budget() {
     for body in [
         "loop { }",
         "while true { }",
         "let i = 0; do { i += 1; } until false;",
         "for i in 0..9223372036854775807 { let x = i; }",
     ] {
-        assert_eq!(budget(body), ScriptBudget::Operations, "{body}");
+        assert_eq!(exhausted_budget(body), ScriptBudget::Operations, "{body}");
     }
 }
 
 #[test]
-fn a_budget_that_is_used_up_names_the_line() {
+fn exhausted_budget_error_names_the_line() {
     for body in ["loop { let y = x; }", "let i = 0; loop { i += 1; get(`1.3.6.1.4.1.1.${i}`); }"] {
-        let why = run(&format!("let x = 1;\n{body}")).run.result.unwrap_err().to_string();
-        assert!(why.ends_with("is used up in line 5"), "{body}: {why}");
+        let message = run(&format!("let x = 1;\n{body}")).run.result.unwrap_err().to_string();
+        assert!(message.ends_with("is used up in line 5"), "{body}: {message}");
     }
 }
 
 #[test]
-fn a_loop_cannot_catch_its_end() {
-    assert_eq!(budget("loop { try { loop { } } catch { } }"), ScriptBudget::Operations);
+fn script_cannot_catch_the_operations_limit() {
+    assert_eq!(exhausted_budget("loop { try { loop { } } catch { } }"), ScriptBudget::Operations);
 }
 
 #[test]
-fn recursion_ends() {
-    assert_eq!(budget("fn f(n) { f(n + 1) } f(0);"), ScriptBudget::Depth);
-    assert_eq!(budget("fn f(n) { g(n) } fn g(n) { 1 + f(n) } f(0);"), ScriptBudget::Depth);
+fn endless_recursion_exhausts_the_depth_budget() {
+    assert_eq!(exhausted_budget("fn f(n) { f(n + 1) } f(0);"), ScriptBudget::Depth);
+    assert_eq!(exhausted_budget("fn f(n) { g(n) } fn g(n) { 1 + f(n) } f(0);"), ScriptBudget::Depth);
     let closure = "let f = |me, n| me.call(me, n + 1); f.call(f, 0);";
-    assert_eq!(budget(closure), ScriptBudget::Depth);
+    assert_eq!(exhausted_budget(closure), ScriptBudget::Depth);
 }
 
 #[test]
-fn expressions_have_a_depth() {
+fn deeply_nested_expressions_are_refused() {
     let deep = format!("let x = {}1{};", "(1+".repeat(5_000), ")".repeat(5_000));
-    assert!(refusal(&deep).contains("complexity"), "{}", refusal(&deep));
+    assert!(error_message(&deep).contains("complexity"), "{}", error_message(&deep));
+
     let blocks = format!("{}{}", "if true {".repeat(5_000), "}".repeat(5_000));
-    assert!(refusal(&blocks).contains("complexity"));
+    assert!(error_message(&blocks).contains("complexity"));
+
     let arrays = format!("let x = {}{};", "[".repeat(5_000), "]".repeat(5_000));
-    assert!(refusal(&arrays).contains("complexity"));
+    assert!(error_message(&arrays).contains("complexity"));
 }
 
 #[test]
-fn memory_does_not_grow() {
-    assert_eq!(budget("let a = []; loop { a.push(1); }"), ScriptBudget::Memory);
-    assert_eq!(budget("let a = [1]; loop { a += a; }"), ScriptBudget::Memory);
+fn growing_collections_exhaust_the_memory_budget() {
+    assert_eq!(exhausted_budget("let a = []; loop { a.push(1); }"), ScriptBudget::Memory);
+    assert_eq!(exhausted_budget("let a = [1]; loop { a += a; }"), ScriptBudget::Memory);
+
     let big = "let s = \"x\"; s.pad(100000, 'x'); let i = 0;";
-    for put_in in [
+    for fill in [
         "let m = #{}; loop { i += 1; m[`k${i}`] = s + i; }",
         "let a = []; a.pad(8000, 0); loop { i += 1; a[i] = s + i; }",
         "let a = [#{}, []]; loop { i += 1; a[0][`k${i}`] = s + i; }",
@@ -145,52 +150,55 @@ fn memory_does_not_grow() {
         "let f = |s| s; loop { i += 1; f = f.curry(s + i); }",
         "let m = #{}; let f = || { i += 1; m[`k${i}`] = s + i; }; loop { f.call(); }",
     ] {
-        assert_eq!(budget(&format!("{big} {put_in}")), ScriptBudget::Memory, "{put_in}");
+        assert_eq!(exhausted_budget(&format!("{big} {fill}")), ScriptBudget::Memory, "{fill}");
     }
-    assert!(refusal("fn f() { this[`x`] = 1; } let m = #{}; m.f();").contains("this"));
-    assert_eq!(budget("let b = blob(); loop { b.push(1); b += b; }"), ScriptBudget::Memory);
-    assert_eq!(budget("let a = []; a.pad(1000000000, 0);"), ScriptBudget::Memory);
-    assert_eq!(budget("let b = blob(1000000000, 0);"), ScriptBudget::Memory);
+    assert!(error_message("fn f() { this[`x`] = 1; } let m = #{}; m.f();").contains("this"));
+
+    assert_eq!(exhausted_budget("let b = blob(); loop { b.push(1); b += b; }"), ScriptBudget::Memory);
+    assert_eq!(exhausted_budget("let a = []; a.pad(1000000000, 0);"), ScriptBudget::Memory);
+    assert_eq!(exhausted_budget("let b = blob(1000000000, 0);"), ScriptBudget::Memory);
 }
 
 #[test]
-fn values_do_not_nest_for_ever() {
+fn endlessly_nested_values_exhaust_the_memory_budget() {
     for body in [
         "let a = []; loop { a = [a]; }",
         "let m = #{}; loop { m = #{ m: m }; }",
         "let f = |x| x; loop { f = f.curry(f); }",
         "let a = []; let f = || { a = [a]; }; loop { f.call(); }",
     ] {
-        assert_eq!(budget(body), ScriptBudget::Memory, "{body}");
+        assert_eq!(exhausted_budget(body), ScriptBudget::Memory, "{body}");
     }
 }
 
 #[test]
-fn strings_do_not_explode() {
-    assert_eq!(budget("let s = \"x\"; loop { s += s; }"), ScriptBudget::Memory);
-    assert_eq!(budget("let s = \"x\"; loop { s = `${s}${s}`; }"), ScriptBudget::Memory);
-    assert_eq!(budget("let s = \"x\"; s.pad(1000000000, 'x');"), ScriptBudget::Memory);
+fn growing_strings_exhaust_the_memory_budget() {
+    assert_eq!(exhausted_budget("let s = \"x\"; loop { s += s; }"), ScriptBudget::Memory);
+    assert_eq!(exhausted_budget("let s = \"x\"; loop { s = `${s}${s}`; }"), ScriptBudget::Memory);
+    assert_eq!(exhausted_budget("let s = \"x\"; s.pad(1000000000, 'x');"), ScriptBudget::Memory);
     assert_eq!(
-        budget("let s = \"xxxxxxxx\"; loop { s.replace(\"x\", \"xxxxxxxx\"); }"),
+        exhausted_budget("let s = \"xxxxxxxx\"; loop { s.replace(\"x\", \"xxxxxxxx\"); }"),
         ScriptBudget::Memory
     );
+
     let nested = "let s = \"x\"; s.pad(100000, 'x'); let a = []; loop { a.push(s); }";
-    assert_eq!(budget(nested), ScriptBudget::Memory);
+    assert_eq!(exhausted_budget(nested), ScriptBudget::Memory);
 }
 
 #[test]
-fn nothing_is_evaluated_or_imported() {
+fn eval_import_and_export_are_refused() {
     for body in ["eval(\"1\");", "let f = Fn(\"eval\"); f.call(\"1\");", "import \"os\" as os;", "export x;"]
     {
-        let text = refusal(body);
+        let text = error_message(body);
         assert!(!text.is_empty(), "{body}");
     }
-    assert!(refusal("eval(\"1\");").contains("eval"));
-    assert!(refusal("import \"os\" as os;").contains("import"));
+
+    assert!(error_message("eval(\"1\");").contains("eval"));
+    assert!(error_message("import \"os\" as os;").contains("import"));
 }
 
 #[test]
-fn files_processes_and_sockets_have_no_names() {
+fn file_process_and_socket_functions_do_not_exist() {
     for name in [
         "open_file",
         "open",
@@ -209,14 +217,15 @@ fn files_processes_and_sockets_have_no_names() {
         "http_post",
         "exit",
     ] {
-        let text = refusal(&format!("{name}(\"/etc/passwd\");"));
+        let text = error_message(&format!("{name}(\"/etc/passwd\");"));
         assert!(text.contains("Function not found") || text.contains("reserved"), "{name}: {text}");
     }
-    assert!(refusal("let x = std::fs::read(\"/etc/passwd\");").len() > 3);
+
+    assert!(error_message("let x = std::fs::read(\"/etc/passwd\");").len() > 3);
 }
 
 #[test]
-fn there_is_no_time() {
+fn sleep_and_clock_functions_are_refused() {
     for body in [
         "sleep(100);",
         "sleep(0.5);",
@@ -224,18 +233,18 @@ fn there_is_no_time() {
         "let f = Fn(\"sleep\"); f.call(100);",
         "call(\"sleep\", 1);",
     ] {
-        assert!(!refusal(body).is_empty(), "{body}");
+        assert!(!error_message(body).is_empty(), "{body}");
     }
 }
 
 #[test]
-fn nothing_is_printed() {
-    assert!(refusal("print(\"x\");").contains("print"));
-    assert!(refusal("debug(\"x\");").contains("debug"));
+fn print_and_debug_are_refused() {
+    assert!(error_message("print(\"x\");").contains("print"));
+    assert!(error_message("debug(\"x\");").contains("debug"));
 }
 
 #[test]
-fn no_other_host_is_asked() {
+fn http_get_refuses_paths_that_could_name_another_host() {
     for path in [
         "http://10.0.0.9/",
         "https://10.0.0.9/x",
@@ -258,16 +267,18 @@ fn no_other_host_is_asked() {
         "javascript:1",
         "/é",
     ] {
-        let text = refusal(&format!("http_get(\"{}\");", path.replace("\\\\", "\\\\\\\\")));
+        let text = error_message(&format!("http_get(\"{}\");", path.replace("\\\\", "\\\\\\\\")));
         assert!(text.contains("no path") || text.contains("escape"), "{path}: {text}");
-        let tried = run(&format!("try {{ http_get(`{}`); }} catch {{ }}", path.replace("\\\\", "\\")));
-        assert_eq!(tried.asked, 0, "{path} reached the device");
+
+        let outcome = run(&format!("try {{ http_get(`{}`); }} catch {{ }}", path.replace("\\\\", "\\")));
+        assert_eq!(outcome.requests, 0, "{path} reached the device");
     }
-    assert_eq!(run("http_get(\"/general/status.html?page=1&x=%20\");").asked, 1);
+
+    assert_eq!(run("http_get(\"/general/status.html?page=1&x=%20\");").requests, 1);
 }
 
 #[test]
-fn a_path_never_leaves_its_host() {
+fn valid_web_path_never_changes_host_port_or_scheme() {
     let base = reqwest::Url::parse("http://127.0.0.1:8080/").unwrap();
     proptest!(|(text in "[/\\\\.@:a-z0-9%?#&=\\-]{0,24}")| {
         if let Some(path) = WebPath::new(&text) {
@@ -278,40 +289,44 @@ fn a_path_never_leaves_its_host() {
 }
 
 #[test]
-fn requests_are_counted() {
-    let ask = "let i = 0; loop { i += 1; try { get(`1.3.6.1.4.1.1.${i}`); } catch { } }";
-    let tried = run(ask);
-    assert_eq!(spent(&tried), ScriptBudget::Requests);
-    assert_eq!((tried.asked, tried.run.cost.requests), (8, 8));
-    assert_eq!(budget("loop { http_get(\"/\"); }"), ScriptBudget::Requests);
-    let known = run("for i in 0..100 { get(\"1.3.6.1.2.1.1.5.0\"); get(\"1.3.6.1.2.1.1.99.0\"); }");
-    assert_eq!(known.asked, 2, "what was asked once is known, absence included");
+fn requests_count_against_the_budget_unless_cached() {
+    let endless_gets = "let i = 0; loop { i += 1; try { get(`1.3.6.1.4.1.1.${i}`); } catch { } }";
+    let outcome = run(endless_gets);
+    assert_eq!(exhausted_budget_of(&outcome), ScriptBudget::Requests);
+    assert_eq!((outcome.requests, outcome.run.cost.requests), (8, 8));
+    assert_eq!(exhausted_budget("loop { http_get(\"/\"); }"), ScriptBudget::Requests);
+
+    let repeated = run("for i in 0..100 { get(\"1.3.6.1.2.1.1.5.0\"); get(\"1.3.6.1.2.1.1.99.0\"); }");
+    assert_eq!(repeated.requests, 2, "responses are cached, also for absent objects");
 }
 
 #[test]
-fn bytes_are_counted() {
+fn fetched_and_parsed_bytes_count_against_the_budget() {
     let stop = CancellationToken::new();
     let two_pages = attempt("http_get(\"/a\"); http_get(\"/b\");", 40 << 10, &stop);
-    assert_eq!(spent(&two_pages), ScriptBudget::Bytes);
+    assert_eq!(exhausted_budget_of(&two_pages), ScriptBudget::Bytes);
+
     let caught = attempt("try { http_get(\"/a\"); http_get(\"/b\"); } catch { }", 40 << 10, &stop);
-    assert_eq!(spent(&caught), ScriptBudget::Bytes, "a script cannot catch it");
-    let chewing = "let p = html(http_get(\"/a\").body); loop { p.select(\"a\"); }";
-    assert_eq!(spent(&attempt(chewing, 10 << 10, &stop)), ScriptBudget::Bytes);
+    assert_eq!(exhausted_budget_of(&caught), ScriptBudget::Bytes, "a script cannot catch it");
+
+    let endless_selects = "let p = html(http_get(\"/a\").body); loop { p.select(\"a\"); }";
+    assert_eq!(exhausted_budget_of(&attempt(endless_selects, 10 << 10, &stop)), ScriptBudget::Bytes);
 }
 
 #[test]
-fn time_is_up_when_the_shell_says_so() {
+fn cancelled_script_ends_as_timed_out_and_sends_nothing() {
     let stop = CancellationToken::new();
     stop.cancel();
-    assert_eq!(spent(&attempt("loop { }", 1, &stop)), ScriptBudget::Seconds);
-    let tried = attempt("get(\"1.3.6.1.2.1.1.5.0\");", 1, &stop);
-    assert_eq!(spent(&tried), ScriptBudget::Seconds);
-    assert_eq!(tried.asked, 0);
+
+    assert_eq!(exhausted_budget_of(&attempt("loop { }", 1, &stop)), ScriptBudget::Seconds);
+    let outcome = attempt("get(\"1.3.6.1.2.1.1.5.0\");", 1, &stop);
+    assert_eq!(exhausted_budget_of(&outcome), ScriptBudget::Seconds);
+    assert_eq!(outcome.requests, 0);
 }
 
 #[test]
-fn sentinels_stop_at_the_door() {
-    for (body, why) in [
+fn setters_refuse_sentinels_and_invalid_values() {
+    for (body, expected) in [
         ("meter(\"total\", -2, \"1.3.6.1.4.1.1.1\");", "is no count"),
         (
             "meter(\"total\", \"12\", \"1.3.6.1.4.1.1.1\");",
@@ -331,42 +346,44 @@ fn sentinels_stop_at_the_door() {
         ("fact(\"serial\", \"N/A\", \"1.3.6.1.4.1.1.1\");", "is no serial"),
         ("fact(\"maker\", \"X\", \"1.3.6.1.4.1.1.1\");", "is no fact"),
     ] {
-        let text = refusal(&format!("get(\"1.3.6.1.4.1.1.1\"); {body}"));
-        assert!(text.contains(why), "{body}: {text}");
+        let text = error_message(&format!("get(\"1.3.6.1.4.1.1.1\"); {body}"));
+        assert!(text.contains(expected), "{body}: {text}");
     }
 }
 
 #[test]
-fn a_value_names_where_it_was_heard() {
+fn value_with_a_source_that_was_not_queried_is_refused() {
     for source in ["", "1.3.6.1.4.1.1.9", "somewhere", "/page", "1.3.6.1.4.1.1.1+1.3.6.1.4.1.1.9"] {
-        let text = refusal(&format!("get(\"1.3.6.1.4.1.1.1\"); meter(\"total\", 1, \"{source}\");"));
+        let text = error_message(&format!("get(\"1.3.6.1.4.1.1.1\"); meter(\"total\", 1, \"{source}\");"));
         assert!(text.contains("source"), "{source}: {text}");
     }
 }
 
 #[test]
-fn a_script_that_fails_leaves_no_trace() {
+fn failed_script_returns_no_changed_reading() {
     let body = "get(\"1.3.6.1.4.1.1.2\"); meter(\"total\", 9, \"1.3.6.1.4.1.1.2\"); throw \"no\";";
     assert!(matches!(run(body).run.result, Err(ScriptFailure::Script(_))));
+
     let good = run(body.strip_suffix("throw \"no\";").unwrap()).run.result.unwrap();
     assert_eq!(good.counters.total, Some(9));
 }
 
 #[test]
-fn a_script_cannot_change_what_it_was_given() {
-    assert!(!refusal("reading = 1;").is_empty());
-    let tried = run("try { reading.counters.total = 1; } catch { }");
-    assert_eq!(tried.run.result.unwrap(), reading());
+fn script_cannot_modify_the_reading_constant() {
+    assert!(!error_message("reading = 1;").is_empty());
+
+    let outcome = run("try { reading.counters.total = 1; } catch { }");
+    assert_eq!(outcome.run.result.unwrap(), reading());
 }
 
 #[test]
-fn logs_are_short() {
-    let tried = run("for i in 0..1000 { log(\"\\u001b[2J\" + i); }");
-    assert_eq!(tried.run.log.len(), 50);
-    assert!(tried.run.log.iter().all(|line| !line.contains('\u{1b}')));
+fn log_is_capped_and_stripped_of_control_characters() {
+    let outcome = run("for i in 0..1000 { log(\"\\u001b[2J\" + i); }");
+    assert_eq!(outcome.run.log.len(), 50);
+    assert!(outcome.run.log.iter().all(|line| !line.contains('\u{1b}')));
 }
 
-/// Scripts out of pieces that loop, grow, call and ask.
+/// Random scripts made of statements that loop, allocate, recurse and send requests.
 fn scripts() -> impl Strategy<Value = String> {
     let leaf = prop_oneof![
         Just("x += 1;".to_owned()),
@@ -382,6 +399,7 @@ fn scripts() -> impl Strategy<Value = String> {
         Just("throw x;".to_owned()),
         Just("meter(\"total\", x, \"1.3.6.1.4.1.1.2\");".to_owned()),
     ];
+
     let body = leaf.prop_recursive(4, 24, 4, |inner| {
         let block = proptest::collection::vec(inner, 1..4).prop_map(|lines| lines.concat());
         prop_oneof![
@@ -392,6 +410,7 @@ fn scripts() -> impl Strategy<Value = String> {
             block.prop_map(|b| format!("if x % 2 == 0 {{ {b} }}")),
         ]
     });
+
     body.prop_map(|b| {
         format!("fn f(n) {{ f(n + 1) }} let x = 0; let s = \"y\"; let a = [1]; let m = #{{}}; {b}")
     })
@@ -401,10 +420,10 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
     #[test]
     fn every_script_ends_within_its_budget(body in scripts()) {
-        let tried = run(&body);
-        let cost = tried.run.cost;
+        let outcome = run(&body);
+        let cost = outcome.run.cost;
         prop_assert!(cost.operations <= limits().operations + 1);
         prop_assert!(cost.requests <= limits().requests);
-        prop_assert_eq!(tried.asked, cost.requests as usize);
+        prop_assert_eq!(outcome.requests, cost.requests as usize);
     }
 }

@@ -12,11 +12,12 @@ use super::{PriorAnswers, Profile, Recording, WebPath};
 const LIMITS: ScriptLimits = ScriptLimits { operations: 20_000, requests: 8, bytes: 64 << 10, seconds: 5 };
 const DEVICE: &str = "1.3.6.1.2.1.1.5.0|4|hello\n1.3.6.1.4.1.1.1|2|-2\n1.3.6.1.4.1.1.2|65|9";
 
-/// Documents as a script takes them apart: a selector, and JSON, XML and HTML in one text.
+/// Parses one text as JSON, XML and HTML, and queries it with a selector, as a script would.
 pub fn documents(data: &[u8]) {
-    let mut dice = FuzzInput::new(data);
-    let selector = String::from_utf8_lossy(dice.chunk()).into_owned();
-    let text = String::from_utf8_lossy(dice.rest()).into_owned();
+    let mut input = FuzzInput::new(data);
+    let selector = String::from_utf8_lossy(input.chunk()).into_owned();
+    let text = String::from_utf8_lossy(input.rest()).into_owned();
+
     drop(pages::json(&text));
     if let Ok(xml) = Xml::parse(&text) {
         xml.find(&selector);
@@ -26,23 +27,26 @@ pub fn documents(data: &[u8]) {
     pages::text_of(&text);
 }
 
-/// A script of somebody's: it ends, within its budgets, and does not take the thread with it.
+/// Checks that an arbitrary script ends within its budgets and does not crash the thread.
 pub fn script(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
     let source = format!("//! name: try\n//! version: 1\n//! match: family brother\n{text}");
     drop(Profile::parse(&text));
     let Ok(profile) = Profile::parse(&source) else { return };
+
     let device = Box::new(Recording::parse(DEVICE));
     let stop = CancellationToken::new();
     let run = sandbox::run(&profile, &Reading::default(), PriorAnswers::default(), device, LIMITS, &stop);
+
     assert!(run.cost.operations <= LIMITS.operations + 1);
     assert!(run.cost.requests <= LIMITS.requests);
 }
 
-/// A path that a script may ask for never leaves its device.
+/// Checks that a valid `WebPath` never leads to another host.
 pub fn path(data: &[u8]) {
     let Some(path) = std::str::from_utf8(data).ok().and_then(WebPath::new) else { return };
     let Ok(base) = Url::parse("http://192.0.2.7:8080/") else { return };
+
     for url in [base.join(path.as_str()), Url::parse(&format!("http://192.0.2.7:8080{}", path.as_str()))] {
         let Ok(url) = url else { panic!("{} is a path and no URL", path.as_str()) };
         assert_eq!(

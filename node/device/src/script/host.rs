@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::pages::{self, Html, Xml};
 use super::sandbox::{ScriptBudget, ScriptCost, ScriptLimits};
-use super::supply_map::{integer, string, supply_from_map};
+use super::supply_map::{integer_field, string_field, supply_from_map};
 use super::{PriorAnswers, RenderedScriptPage, ScriptDevice, ScriptPage, ScriptPageError, WebPath};
 use crate::mib::family::{COUNTERS, counter_mut};
 use crate::mib::oids;
@@ -27,16 +27,15 @@ use crate::read::recovery::{MAX_IGNORED, Recovery, RecoveryOutcome};
 use crate::read::walk::Walk;
 use crate::{DeviceListingInfo, MAX_REQUESTS, RequestMiss, device_json};
 
-/// Instances in one GET, columns in one walk.
+/// Maximum number of OIDs in one GET, and of columns in one walk.
 const MAX_OIDS_PER_REQUEST: usize = 24;
-/// Rows of one walk, and at a time.
 const MAX_WALK_ROWS: u16 = 512;
+/// The rows that one GETBULK of a walk requests.
 const REPETITIONS: u8 = 20;
-/// Supplies of one device.
 const MAX_SUPPLIES: usize = 64;
-/// Lines that a script may log, characters of each.
-const LOG_LIMITS: (usize, usize) = (50, 200);
-/// Longest name, source or other text that a script may set, characters.
+const MAX_LOG_LINES: usize = 50;
+const MAX_LOG_LINE_CHARS: usize = 200;
+/// Maximum length of a name, source or other text that a script sets.
 pub(super) const MAX_TEXT_CHARS: usize = 400;
 
 type RhaiError = Box<EvalAltResult>;
@@ -45,10 +44,11 @@ pub(super) type RhaiResult<T> = Result<T, RhaiError>;
 /// The state of one script run.
 pub(super) struct ScriptHost {
     draft: Reading,
-    /// What the read and the script asked so far: asked once, answered for the rest of the run.
+    /// The values that the read and the script have received so far, cached for the rest of the run.
     answers: SnmpAnswers,
-    asked: BTreeSet<Oid>,
-    /// Every instance that it wanted, known before or not.
+    /// The OIDs that were requested or are known to be absent. They are not requested again.
+    already_asked: BTreeSet<Oid>,
+    /// Every OID that the script wanted to GET, whether it was cached or not.
     wanted: BTreeSet<Oid>,
     device: Box<dyn ScriptDevice>,
     limits: ScriptLimits,
@@ -60,27 +60,35 @@ pub(super) struct ScriptHost {
     unanswered: Option<RequestMiss>,
     /// See [`Recovery::ignored`].
     ignored: u8,
-    /// An unanswered GETBULK is not recovered. It is still tried, because GETNEXTs may use up the script's requests.
+    /// If set, an unanswered GETBULK starts no recovery. GETBULK is still tried first, because GETNEXTs may use up the
+    /// script's request budget.
     no_bulk: bool,
-    /// The requests that recoveries may still send. They are not charged to the script, or loss could make it fail.
+    /// Counts the requests that recoveries may still send. They are not charged to the script, because packet loss
+    /// could then make it fail.
     recovery_requests: Range<usize>,
-    /// URLs of pages by the path that was asked for.
-    pages: Vec<(String, String)>,
+    pages: Vec<FetchedPage>,
     log: Vec<String>,
+}
+
+/// A page that the script has loaded, and may therefore name as a source.
+struct FetchedPage {
+    /// The path that the script requested.
+    path: String,
+    url: String,
 }
 
 impl ScriptHost {
     pub(super) fn new(
         reading: &Reading,
-        known: PriorAnswers,
+        prior: PriorAnswers,
         device: Box<dyn ScriptDevice>,
         limits: ScriptLimits,
         stop: CancellationToken,
     ) -> ScriptHost {
         ScriptHost {
             draft: reading.clone(),
-            answers: known.answers,
-            asked: known.absent,
+            answers: prior.answers,
+            already_asked: prior.absent,
             wanted: BTreeSet::new(),
             device,
             limits,
@@ -90,7 +98,7 @@ impl ScriptHost {
             exhausted: None,
             unanswered: None,
             ignored: 0,
-            no_bulk: known.no_bulk,
+            no_bulk: prior.no_bulk,
             recovery_requests: 0..MAX_REQUESTS,
             pages: Vec::new(),
             log: Vec::new(),
@@ -134,7 +142,7 @@ impl ScriptHost {
         Box::new(EvalAltResult::ErrorTerminated(Dynamic::UNIT, Position::NONE))
     }
 
-    /// Likewise, because the device stopped answering.
+    /// Like `abort`, for a device that has stopped answering.
     fn cut_short(&mut self, miss: RequestMiss) -> RhaiError {
         self.unanswered = Some(miss);
         Box::new(EvalAltResult::ErrorTerminated(Dynamic::UNIT, Position::NONE))
@@ -147,6 +155,7 @@ impl ScriptHost {
         if self.requests >= self.limits.requests {
             return Err(self.abort(ScriptBudget::Requests));
         }
+
         self.requests += 1;
         Ok(())
     }
@@ -156,25 +165,36 @@ impl ScriptHost {
         if self.bytes > self.limits.bytes { Err(self.abort(ScriptBudget::Bytes)) } else { Ok(()) }
     }
 
-    /// The response to a request, or `None` if the device is there and ignores it.
+    /// Charges and sends a request, with recovery if it times out. Returns `None` if the device is reachable but
+    /// ignores the request.
     fn ask(&mut self, request: &SnmpRequest) -> RhaiResult<Option<SnmpResponse>> {
         self.charge_request()?;
         if self.ignored > MAX_IGNORED {
-            return Err(ignores_too_much());
+            return Err(ignored_requests_error());
         }
+
         let response = match self.send(request)? {
             Some(response) => Some(response),
             None if self.no_bulk && matches!(request, SnmpRequest::GetBulk { .. }) => None,
             None => self.recover(request)?,
         };
-        self.charge_bytes(response.iter().flat_map(|response| &response.varbinds).map(size).sum())?;
+
+        let bytes = response.iter().flat_map(|response| &response.varbinds).map(varbind_size).sum();
+        self.charge_bytes(bytes)?;
         Ok(response)
     }
 
-    /// Sends one request; `None` stands for silence.
+    /// Sends one request. Returns `None` on a timeout.
     fn send(&mut self, request: &SnmpRequest) -> RhaiResult<Option<SnmpResponse>> {
-        match self.unanswered.map_or_else(|| self.device.ask(request), Err) {
-            _ if self.stop.is_cancelled() => Err(self.abort(ScriptBudget::Seconds)),
+        let result = match self.unanswered {
+            Some(miss) => Err(miss),
+            None => self.device.ask(request),
+        };
+        if self.stop.is_cancelled() {
+            return Err(self.abort(ScriptBudget::Seconds));
+        }
+
+        match result {
             Ok(response) => Ok(Some(response)),
             Err(RequestMiss::Silent) => Ok(None),
             Err(miss) => Err(self.cut_short(miss)),
@@ -184,8 +204,10 @@ impl ScriptHost {
     fn recover(&mut self, missed: &SnmpRequest) -> RhaiResult<Option<SnmpResponse>> {
         let mut recovery = Recovery::by_name(missed.clone(), self.ignored);
         while self.recovery_requests.next().is_some() {
-            let outcome = recovery.handle(self.send(&recovery.request())?.as_ref());
+            let response = self.send(&recovery.request())?;
+            let outcome = recovery.handle(response.as_ref());
             self.ignored = recovery.ignored();
+
             match outcome {
                 Some(RecoveryOutcome::Answered(response)) => return Ok(Some(response)),
                 Some(RecoveryOutcome::Ignored) => return Ok(None),
@@ -193,21 +215,24 @@ impl ScriptHost {
                 None => {}
             }
         }
+
         Err(self.cut_short(RequestMiss::Silent))
     }
 
-    /// GETs those that are not known yet. SNMPv1 fails a whole GET for one missing name, so there they go alone.
+    /// GETs the OIDs that are not cached. SNMPv1 fails a whole GET for one missing OID, so it gets one at a time.
     fn fetch(&mut self, oids: &[Oid]) -> RhaiResult<()> {
-        let open = |oid: &&Oid| self.answers.get(oid).is_none() && !self.asked.contains(*oid);
-        let missing: Vec<Oid> = oids.iter().filter(open).cloned().collect();
+        let is_uncached = |oid: &&Oid| self.answers.get(oid).is_none() && !self.already_asked.contains(*oid);
+        let uncached: Vec<Oid> = oids.iter().filter(is_uncached).cloned().collect();
         self.wanted.extend(oids.iter().cloned());
-        let width = if self.device.via() == Via::SnmpV1 { 1 } else { MAX_OIDS_PER_REQUEST };
-        for part in missing.chunks(width) {
-            let response = self.ask(&SnmpRequest::Get(part.to_vec()))?.ok_or_else(ignores_too_much)?;
-            self.asked.extend(part.iter().cloned());
+
+        let oids_per_request = if self.device.via() == Via::SnmpV1 { 1 } else { MAX_OIDS_PER_REQUEST };
+        for chunk in uncached.chunks(oids_per_request) {
+            let response = self.ask(&SnmpRequest::Get(chunk.to_vec()))?.ok_or_else(ignored_requests_error)?;
+            self.already_asked.extend(chunk.iter().cloned());
             if response.error_status == 0 {
-                let wanted = |oid: &Oid| part.contains(oid);
-                response.varbinds.iter().filter(|v| wanted(&v.oid)).for_each(|v| self.answers.insert(v));
+                for varbind in response.varbinds.iter().filter(|varbind| chunk.contains(&varbind.oid)) {
+                    self.answers.insert(varbind);
+                }
             }
         }
         Ok(())
@@ -216,6 +241,7 @@ impl ScriptHost {
     fn walk(&mut self, columns: &[Oid]) -> RhaiResult<()> {
         let bulk = self.device.via() != Via::SnmpV1;
         let mut walk = Walk::new(&[], columns, MAX_WALK_ROWS, REPETITIONS, bulk);
+
         while let Some(request) = walk.request() {
             match self.ask(&request)? {
                 Some(response) => walk.handle(&response, &mut self.answers),
@@ -223,15 +249,16 @@ impl ScriptHost {
                     walk.disable_bulk();
                     self.no_bulk = true;
                 }
-                None => return Err(ignores_too_much()),
+                None => return Err(ignored_requests_error()),
             }
         }
         Ok(())
     }
 
-    /// A source as it will be kept: OIDs that have an answer, pages that were read, or a source of the reading.
-    fn source(&self, text: &str) -> RhaiResult<String> {
-        // A sum of many rows has a source longer than what a script may write.
+    /// Validates a source that the script names, and returns it in its stored form. Valid are OIDs that have a
+    /// value, pages that were loaded, and the sources that the reading already has.
+    fn resolve_source(&self, text: &str) -> RhaiResult<String> {
+        // Checked before the length: the source of a sum of many rows is longer than `MAX_TEXT_CHARS`.
         if self.draft.sources.values().any(|known| known == text) {
             return Ok(text.to_owned());
         }
@@ -240,34 +267,41 @@ impl ScriptHost {
                 "a value needs a source: the OIDs joined by `+`, or the path of a page",
             ));
         }
-        let (path, mark) = text.split_once('#').map_or((text, String::new()), |(p, m)| (p, format!("#{m}")));
-        if let Some((_, url)) = self.pages.iter().find(|(asked, _)| asked == path) {
-            return Ok(format!("{url}{mark}"));
+
+        let (path, fragment) = match text.split_once('#') {
+            Some((path, fragment)) => (path, format!("#{fragment}")),
+            None => (text, String::new()),
+        };
+        if let Some(FetchedPage { url, .. }) = self.pages.iter().find(|page| page.path == path) {
+            return Ok(format!("{url}{fragment}"));
         }
-        // Who it is was asked in the first read and is known ever since.
+
+        // These two were requested in the device's first read, so they are valid even if this read skipped them.
         let identity = [oids::scalar(oids::SYS_DESCR), oids::scalar(oids::SYS_OBJECT_ID)];
-        let heard = |part: &str| {
+        let has_value = |part: &str| {
             part.parse::<Oid>().is_ok_and(|oid| self.answers.get(&oid).is_some() || identity.contains(&oid))
         };
-        if text.split('+').all(heard) {
+        if text.split('+').all(has_value) {
             return Ok(text.trim_start_matches('.').to_owned());
         }
+
         Err(script_error(&format!("`{text}` is no source: nothing was heard from there")))
     }
 
-    fn meter(&mut self, name: &str, value: &Dynamic, source: &str) -> RhaiResult<()> {
-        // -1, -2 and -3 of RFC 3805 are words, not counts.
+    fn set_meter(&mut self, name: &str, value: &Dynamic, source: &str) -> RhaiResult<()> {
+        // Negative values are refused: -1, -2 and -3 are sentinels in RFC 3805, not counts.
         let count = value.as_int().ok().and_then(|n| u64::try_from(n).ok());
-        let wrong = || match value {
+        let problem = || match value {
             value if value.is_unit() => "there is no value".to_owned(),
             value if value.is_string() => format!("`{value}` is a text: make a number of it with parse_int"),
             value => format!("`{value}` is no count"),
         };
-        let count = count.ok_or_else(|| script_error(&format!("meter {name}: {}", wrong())))?;
-        let source = self.source(source)?;
+        let count = count.ok_or_else(|| script_error(&format!("meter {name}: {}", problem())))?;
+        let source = self.resolve_source(source)?;
         let slot = counter_mut(&mut self.draft.counters, name).ok_or_else(|| {
             script_error(&format!("`{name}` is no meter: there are {}", COUNTERS.join(", ")))
         })?;
+
         *slot = Some(count);
         if name == "total" {
             self.draft.counters.unit = None;
@@ -276,19 +310,21 @@ impl ScriptHost {
         Ok(())
     }
 
-    fn supply(&mut self, said: &Map) -> RhaiResult<()> {
-        let source = self.source(&string(said, "source")?.unwrap_or_default())?;
-        let next = self.draft.supplies.iter().map(|supply| supply.index).max().unwrap_or(0) + 1;
-        let index = match integer(said, "index")? {
+    fn set_supply(&mut self, fields: &Map) -> RhaiResult<()> {
+        let source = self.resolve_source(&string_field(fields, "source")?.unwrap_or_default())?;
+        let next_index = self.draft.supplies.iter().map(|supply| supply.index).max().unwrap_or(0) + 1;
+        let index = match integer_field(fields, "index")? {
             Some(n) => u32::try_from(n).map_err(|_| script_error("supply: an index is 1 or more"))?,
-            None => next,
+            None => next_index,
         };
-        let before = self.draft.supplies.iter().position(|supply| supply.index == index);
-        let supply = supply_from_map(said, index, before.map(|at| &self.draft.supplies[at]))?;
-        let by_level =
+
+        let position = self.draft.supplies.iter().position(|supply| supply.index == index);
+        let supply = supply_from_map(fields, index, position.map(|at| &self.draft.supplies[at]))?;
+        let has_level =
             supply.level.is_some() || self.draft.sources.contains_key(&format!("supplies.{index}.level"));
-        let field = if by_level { "level" } else { "percent" };
-        match before {
+        let field = if has_level { "level" } else { "percent" };
+
+        match position {
             Some(at) => self.draft.supplies[at] = supply,
             None if self.draft.supplies.len() >= MAX_SUPPLIES => {
                 return Err(script_error("supply: too many of them"));
@@ -299,36 +335,40 @@ impl ScriptHost {
         Ok(())
     }
 
-    fn status(&mut self, word: &str, source: &str) -> RhaiResult<()> {
+    fn set_status(&mut self, word: &str, source: &str) -> RhaiResult<()> {
         let status =
             Status::from_word(word).ok_or_else(|| script_error(&format!("`{word}` is no status")))?;
-        let source = self.source(source)?;
+        let source = self.resolve_source(source)?;
+
         self.draft.status = Some(status);
         self.draft.sources.insert("status".to_owned(), source);
         Ok(())
     }
 
-    fn condition(&mut self, word: &str, source: &str) -> RhaiResult<()> {
-        let known =
+    fn add_condition(&mut self, word: &str, source: &str) -> RhaiResult<()> {
+        let condition =
             Condition::from_word(word).ok_or_else(|| script_error(&format!("`{word}` is no condition")))?;
-        let source = self.source(source)?;
+        let source = self.resolve_source(source)?;
+
         let draft = &mut self.draft;
-        // Whoever said that nothing ails it is not where this comes from.
+        // A source that reported no conditions is replaced, because this condition does not come from it.
         if draft.conditions.is_empty() || !draft.sources.contains_key("conditions") {
             draft.sources.insert("conditions".to_owned(), source);
         }
-        if !draft.conditions.contains(&known) {
-            draft.conditions.push(known);
+        if !draft.conditions.contains(&condition) {
+            draft.conditions.push(condition);
             draft.conditions.sort_unstable();
         }
         Ok(())
     }
 
-    /// Takes back what an earlier profile or the standard said, because this family means something else by it.
+    /// Removes a value that an earlier profile or the standard MIBs set, because it has another meaning in this device
+    /// family.
     fn forget(&mut self, field: &str) -> RhaiResult<()> {
         let draft = &mut self.draft;
         let counter = field.strip_prefix("counters.");
         let row = field.strip_prefix("supplies.").and_then(|row| row.parse::<u32>().ok());
+
         match field {
             "vendor" => draft.facts.vendor = None,
             "model" => draft.facts.model = None,
@@ -351,16 +391,18 @@ impl ScriptHost {
         if field == "counters.total" {
             draft.counters.unit = None;
         }
-        let below = format!("{field}.");
-        draft.sources.retain(|known, _| known != field && !known.starts_with(&below));
+
+        let prefix = format!("{field}.");
+        draft.sources.retain(|known, _| known != field && !known.starts_with(&prefix));
         Ok(())
     }
 
-    fn fact(&mut self, name: &str, value: &str, source: &str) -> RhaiResult<()> {
+    fn set_fact(&mut self, name: &str, value: &str, source: &str) -> RhaiResult<()> {
         let clean = text::clean(value.as_bytes(), None).filter(|text| text.chars().count() <= MAX_TEXT_CHARS);
         let clean = if name == "serial" { clean.and_then(|s| text::serial(&s)) } else { clean };
         let value = clean.ok_or_else(|| script_error(&format!("`{value}` is no {name}")))?;
-        let source = self.source(source)?;
+        let source = self.resolve_source(source)?;
+
         let facts = &mut self.draft.facts;
         match name {
             "model" => facts.model = Some(value),
@@ -376,60 +418,65 @@ impl ScriptHost {
                 return Err(script_error(&format!("`{name}` is no fact: there are {known}")));
             }
         }
+
         self.draft.sources.insert(name.to_owned(), source);
         Ok(())
     }
 
     fn http_get(&mut self, path: &str) -> RhaiResult<Map> {
-        let page = self.web(path, ScriptDevice::fetch)?;
+        let page = self.load_page(path, ScriptDevice::fetch)?;
         self.charge_bytes(page.body.len())?;
+
         let status = ("status".into(), Dynamic::from_int(i64::from(page.status)));
         let body = ("body".into(), page.body.clone().into());
         self.record_page(path, page);
         Ok([status, body].into_iter().collect())
     }
 
-    fn page(&mut self, path: &str) -> RhaiResult<Map> {
-        let RenderedScriptPage { page, text } = self.web(path, ScriptDevice::render)?;
+    fn render_page(&mut self, path: &str) -> RhaiResult<Map> {
+        let RenderedScriptPage { page, text } = self.load_page(path, ScriptDevice::render)?;
         self.charge_bytes(page.body.len() + text.len())?;
+
         let status = ("status".into(), Dynamic::from_int(i64::from(page.status)));
         let html = ("html".into(), page.body.clone().into());
         self.record_page(path, page);
         Ok([status, html, ("text".into(), text.into())].into_iter().collect())
     }
 
-    /// One page by `how`, counted before it is asked for.
-    fn web<T>(
+    /// Validates the path, charges a request, and then loads the page with `load`.
+    fn load_page<T>(
         &mut self,
         path: &str,
-        how: fn(&mut (dyn ScriptDevice + 'static), &WebPath, usize) -> Result<T, ScriptPageError>,
+        load: fn(&mut (dyn ScriptDevice + 'static), &WebPath, usize) -> Result<T, ScriptPageError>,
     ) -> RhaiResult<T> {
         let Some(path) = WebPath::new(path) else {
             return Err(script_error(&format!("`{path}` is no path on the device: write `/path?query`")));
         };
         self.charge_request()?;
-        let left = self.limits.bytes.saturating_sub(self.bytes);
-        let page = how(&mut *self.device, &path, left);
+
+        let bytes_left = self.limits.bytes.saturating_sub(self.bytes);
+        let page = load(&mut *self.device, &path, bytes_left);
         if self.stop.is_cancelled() {
             return Err(self.abort(ScriptBudget::Seconds));
         }
+
         match page {
             Err(ScriptPageError::TooLong) => Err(self.abort(ScriptBudget::Bytes)),
-            other => other.map_err(|miss| script_error(&miss.to_string())),
+            other => other.map_err(|error| script_error(&error.to_string())),
         }
     }
 
-    /// From now on the page may be named as a source.
+    /// Records a loaded page, so that the script may name it as a source.
     fn record_page(&mut self, path: &str, page: ScriptPage) {
         if !self.draft.via.contains(&page.via) {
             self.draft.via.push(page.via);
         }
-        self.pages.push((path.to_owned(), page.url));
+        self.pages.push(FetchedPage { path: path.to_owned(), url: page.url });
     }
 
     fn log_line(&mut self, line: &str) {
-        if self.log.len() < LOG_LIMITS.0 {
-            self.log.push(line.chars().filter(|c| !c.is_control()).take(LOG_LIMITS.1).collect());
+        if self.log.len() < MAX_LOG_LINES {
+            self.log.push(line.chars().filter(|c| !c.is_control()).take(MAX_LOG_LINE_CHARS).collect());
         }
     }
 }
@@ -438,15 +485,15 @@ pub(super) fn script_error(text: &str) -> RhaiError {
     text.into()
 }
 
-fn ignores_too_much() -> RhaiError {
+fn ignored_requests_error() -> RhaiError {
     script_error("the device does not answer requests for these objects")
 }
 
-fn size(varbind: &quire_snmp::VarBind) -> usize {
+fn varbind_size(varbind: &quire_snmp::VarBind) -> usize {
     varbind.oid.arcs().len() + octets(&varbind.value).map_or(8, <[u8]>::len)
 }
 
-/// The reading so far as a script sees it: the object that listings print.
+/// The reading as a script sees it: the JSON object of device listings, plus `object_id` and `descr`.
 pub(super) fn reading_map(reading: &Reading) -> Dynamic {
     let mut json = device_json(&DeviceListingInfo::default(), reading);
     if let Some(object) = json.as_object_mut() {
@@ -460,10 +507,11 @@ pub(super) fn reading_map(reading: &Reading) -> Dynamic {
             object.entry(key).or_insert_with(|| serde_json::json!([]));
         }
     }
+
     pages::from_json(&json)
 }
 
-fn dynamic(value: ValueRef<'_>) -> Dynamic {
+fn to_dynamic(value: ValueRef<'_>) -> Dynamic {
     if let Some(n) = number(value) {
         return Dynamic::from_int(n);
     }
@@ -477,17 +525,17 @@ fn dynamic(value: ValueRef<'_>) -> Dynamic {
     }
 }
 
-fn oid(text: &str) -> RhaiResult<Oid> {
+fn parse_oid(text: &str) -> RhaiResult<Oid> {
     let oid: Option<Oid> = text.parse().ok();
     oid.filter(|oid| oid.arcs().len() > 2)
         .ok_or_else(|| script_error(&format!("`{text}` is no object identifier")))
 }
 
-fn oids(list: &Array, most: usize) -> RhaiResult<Vec<Oid>> {
-    if list.len() > most {
-        return Err(script_error(&format!("more than {most} object identifiers")));
+fn parse_oids(list: &Array, limit: usize) -> RhaiResult<Vec<Oid>> {
+    if list.len() > limit {
+        return Err(script_error(&format!("more than {limit} object identifiers")));
     }
-    list.iter().map(|item| oid(&item.clone().into_string().unwrap_or_default())).collect()
+    list.iter().map(|item| parse_oid(&item.clone().into_string().unwrap_or_default())).collect()
 }
 
 type Shared = Arc<Mutex<ScriptHost>>;
@@ -496,7 +544,7 @@ fn lock(host: &Shared) -> MutexGuard<'_, ScriptHost> {
     host.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Teaches an engine the words. `ImmutableString` and `&str` are the same to Rhai.
+/// Registers the script API with an engine. Rhai treats `ImmutableString` and `&str` parameters alike.
 pub(super) fn register(engine: &mut Engine, host: &Shared) {
     register_queries(engine, host);
     register_setters(engine, host);
@@ -506,76 +554,95 @@ pub(super) fn register(engine: &mut Engine, host: &Shared) {
 fn register_queries(engine: &mut Engine, host: &Shared) {
     let h = Arc::clone(host);
     engine.register_fn("get", move |name: &str| -> RhaiResult<Dynamic> {
-        let (mut host, oid) = (lock(&h), oid(name)?);
+        let mut host = lock(&h);
+        let oid = parse_oid(name)?;
         host.fetch(std::slice::from_ref(&oid))?;
-        Ok(host.answers.get(&oid).map_or(Dynamic::UNIT, dynamic))
+        Ok(host.answers.get(&oid).map_or(Dynamic::UNIT, to_dynamic))
     });
+
     let h = Arc::clone(host);
     engine.register_fn("get", move |names: Array| -> RhaiResult<Array> {
-        let (mut host, oids) = (lock(&h), oids(&names, 256)?);
+        let mut host = lock(&h);
+        let oids = parse_oids(&names, 256)?;
         host.fetch(&oids)?;
-        Ok(oids.iter().map(|oid| host.answers.get(oid).map_or(Dynamic::UNIT, dynamic)).collect())
+        Ok(oids.iter().map(|oid| host.answers.get(oid).map_or(Dynamic::UNIT, to_dynamic)).collect())
     });
+
     let h = Arc::clone(host);
     engine.register_fn("octets", move |name: &str| -> RhaiResult<Dynamic> {
-        let (mut host, oid) = (lock(&h), oid(name)?);
+        let mut host = lock(&h);
+        let oid = parse_oid(name)?;
         host.fetch(std::slice::from_ref(&oid))?;
         let found = host.answers.get(&oid).and_then(octets);
         Ok(found.map_or(Dynamic::UNIT, |bytes| Dynamic::from_blob(Blob::from(bytes.to_vec()))))
     });
+
     let h = Arc::clone(host);
     engine.register_fn("walk", move |name: &str| -> RhaiResult<Array> {
-        let (mut host, root) = (lock(&h), oid(name)?);
+        let mut host = lock(&h);
+        let root = parse_oid(name)?;
         host.walk(std::slice::from_ref(&root))?;
+
         let row = |(index, value): (Oid, ValueRef<'_>)| {
             let oid = root.child(index.arcs()).to_string();
             let cells: [(&str, Dynamic); 3] =
-                [("index", index.to_string().into()), ("oid", oid.into()), ("value", dynamic(value))];
+                [("index", index.to_string().into()), ("oid", oid.into()), ("value", to_dynamic(value))];
             Dynamic::from_map(cells.into_iter().map(|(key, value)| (key.into(), value)).collect())
         };
         Ok(host.answers.rows(root.arcs()).map(row).collect())
     });
-    // Several columns side by side cost as many packets as one; their cells are then had with `get` for nothing.
+
+    // Walking several columns together takes no more packets than walking one. The script then reads the cached cells
+    // with `get`, which sends nothing.
     let h = Arc::clone(host);
     engine.register_fn("walk", move |names: Array| -> RhaiResult<()> {
-        let columns = oids(&names, MAX_OIDS_PER_REQUEST)?;
+        let columns = parse_oids(&names, MAX_OIDS_PER_REQUEST)?;
         lock(&h).walk(&columns)
     });
+
     let h = Arc::clone(host);
     engine.register_fn("http_get", move |path: &str| lock(&h).http_get(path));
+
     let h = Arc::clone(host);
-    engine.register_fn("page", move |path: &str| lock(&h).page(path));
+    engine.register_fn("page", move |path: &str| lock(&h).render_page(path));
 }
 
 fn register_setters(engine: &mut Engine, host: &Shared) {
     let h = Arc::clone(host);
     engine.register_fn("meter", move |name: &str, value: Dynamic, source: &str| {
-        lock(&h).meter(name, &value, source)
+        lock(&h).set_meter(name, &value, source)
     });
+
     let h = Arc::clone(host);
     engine.register_fn("meter", move |name: &str, value: Dynamic, source: &str, unit: &str| {
-        if name != "total"
-            || !(1..=20).contains(&unit.len())
-            || !unit.bytes().all(|byte| byte.is_ascii_graphic())
-        {
+        let is_one_word = (1..=20).contains(&unit.len()) && unit.bytes().all(|byte| byte.is_ascii_graphic());
+        if name != "total" || !is_one_word {
             return Err(script_error("meter: only the total has a unit, which is one word such as `labels`"));
         }
+
         let mut host = lock(&h);
-        host.meter(name, &value, source)?;
+        host.set_meter(name, &value, source)?;
         host.draft.counters.unit = (unit != "impressions").then(|| unit.to_owned());
         Ok(())
     });
+
     let h = Arc::clone(host);
-    engine.register_fn("supply", move |said: Map| lock(&h).supply(&said));
+    engine.register_fn("supply", move |fields: Map| lock(&h).set_supply(&fields));
+
     let h = Arc::clone(host);
-    engine.register_fn("status", move |word: &str, source: &str| lock(&h).status(word, source));
+    engine.register_fn("status", move |word: &str, source: &str| lock(&h).set_status(word, source));
+
     let h = Arc::clone(host);
-    engine
-        .register_fn("fact", move |name: &str, value: &str, source: &str| lock(&h).fact(name, value, source));
+    engine.register_fn("fact", move |name: &str, value: &str, source: &str| {
+        lock(&h).set_fact(name, value, source)
+    });
+
     let h = Arc::clone(host);
-    engine.register_fn("condition", move |word: &str, source: &str| lock(&h).condition(word, source));
+    engine.register_fn("condition", move |word: &str, source: &str| lock(&h).add_condition(word, source));
+
     let h = Arc::clone(host);
     engine.register_fn("forget", move |field: &str| lock(&h).forget(field));
+
     let h = Arc::clone(host);
     engine.register_fn("log", move |line: &str| lock(&h).log_line(line));
 }
@@ -586,23 +653,28 @@ fn register_documents(engine: &mut Engine, host: &Shared) {
         lock(&h).charge_bytes(text.len())?;
         pages::json(text).map_err(|error| script_error(&error))
     });
+
     let h = Arc::clone(host);
     engine.register_fn("xml", move |text: &str| -> RhaiResult<Xml> {
         lock(&h).charge_bytes(text.len())?;
         Xml::parse(text).map_err(|error| script_error(&error))
     });
+
     engine.register_fn("html", |text: &str| Html::new(text));
     engine.register_fn("count", pages::count);
+
     let h = Arc::clone(host);
     engine.register_fn("rows", move |page: &mut Html, selector: &str| -> RhaiResult<Array> {
         lock(&h).charge_bytes(page.len())?;
         page.rows(selector).map_err(|error| script_error(&error))
     });
+
     let h = Arc::clone(host);
     engine.register_fn("find", move |page: &mut Xml, name: &str| -> RhaiResult<Array> {
         lock(&h).charge_bytes(page.len())?;
         Ok(page.find(name))
     });
+
     let h = Arc::clone(host);
     engine.register_fn("select", move |page: &mut Html, selector: &str| -> RhaiResult<Array> {
         lock(&h).charge_bytes(page.len())?;

@@ -1,8 +1,8 @@
 //! Execution of profiles against a live device.
 //!
-//! Bridges the blocking sandbox to the async SNMP engine and the device's pages. This module opens no socket.
-//! SNMP requests go through the engine, and pages through the confined client (`web::http`) and the browser
-//! that it feeds, all to the one address that the run was started for.
+//! Bridges the blocking sandbox to the async SNMP engine and the device's pages. This module opens no socket. SNMP
+//! requests go through the engine. Pages go through the confined HTTP client (`web::http`), which also loads them for
+//! the browser. All requests go to the one address that the run was started for.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -30,82 +30,97 @@ use crate::web::request_log::AttemptVerdict;
 use crate::web::{DevicePages, PageRenderError, WebFindings, WebReadOptions};
 use crate::{ReadInterruption, ReadOutcome, RequestMiss};
 
-/// Size limit of a page for a script without SNMP, which meets web servers of any kind. A longer page could not
-/// be held in a script's string.
+/// Page size limit for a script that runs without SNMP, and may therefore hit any kind of web server. A longer page
+/// would not fit into a script's string.
 const MAX_PAGE_BYTES_WITHOUT_SNMP: usize = 250 * 1024;
 
-/// Runs the matching profiles over a complete reading, each on the result of the one before. A failure is
-/// counted, and logged once per version and device family; the reading stays as it was before that profile,
-/// and the outcome is marked. If the device stops answering or a script runs out of time, the outcome becomes
-/// incomplete, except as [`WebReadOptions::skips_stalled_profiles`] says. Returns what was learnt about the device's web server, for the caller to keep.
+/// Runs the matching profiles over a complete reading, each on the result of the one before.
+///
+/// A failure is counted, and logged once per version and device family. The reading then stays as it was before
+/// that profile, and `profile_failed` is set. If the device stops answering or a script runs out of time, the
+/// outcome becomes incomplete, unless [`WebReadOptions::skips_stalled_profiles`] applies.
+///
+/// Returns the findings about the device's web server, which the caller stores.
 pub async fn apply_profiles(
-    scripts: &ProfileRegistry,
+    registry: &ProfileRegistry,
     snmp: &Snmp,
     peer: SocketAddr,
     credential: &Arc<Credential>,
-    asking: &WebReadOptions,
+    options: &WebReadOptions,
     finished: &mut ReadOutcome,
 ) -> WebFindings {
-    let mut learnt = WebFindings::default();
-    // Half a reading is no reading: nothing is built on it.
-    let Some(mut reading) = finished.reading.take_if(|_| finished.complete) else { return learnt };
+    let mut findings = WebFindings::default();
+    // Profiles do not run on an incomplete reading.
+    let Some(mut reading) = finished.reading.take_if(|_| finished.complete) else { return findings };
+
     let credential = driver::credential_for_context(credential, &finished.plan);
-    for profile in scripts.matching(&finished.subject) {
+    for profile in registry.matching(&finished.subject) {
         if !profile.has_code {
-            // What its header names was asked with the standard.
-            scripts.count_run(&profile, None);
+            // The standard read has already requested the OIDs in this profile's header.
+            registry.count_run(&profile, None);
             continue;
         }
-        let agent = ScriptAgent { snmp: snmp.clone(), peer, credential: Arc::clone(&credential) };
-        let device = (agent, PriorAnswers::of(finished));
-        let live = Box::pin(run_to_verdict(scripts, &profile, &reading, device, asking, &mut learnt));
-        let (live, stall) = live.await;
+
+        let access = ScriptSnmpAccess {
+            agent: ScriptAgent { snmp: snmp.clone(), peer, credential: Arc::clone(&credential) },
+            prior: PriorAnswers::of(finished),
+        };
+        let attempt = Box::pin(run_with_retry(registry, &profile, &reading, access, options, &mut findings));
+        let (live, stall) = attempt.await;
+
         match &live.run.result {
             _ if matches!(stall, Some(ReadInterruption::WebServer | ReadInterruption::Browser)) => {}
-            Ok(_) => scripts.count_run(&profile, None),
-            // No fault of the profile's.
+            Ok(_) => registry.count_run(&profile, None),
+            // Not the profile's fault, so it is not counted.
             Err(why) if live.browser_busy || matches!(why, ScriptFailure::Unanswered(_)) => {
                 tracing::debug!(profile = %profile.name, device = %peer, %why, "a profile got no answer");
             }
-            Err(why) => report_failure(scripts, &profile, finished.subject.family(), &peer, why),
+            Err(why) => report_failure(registry, &profile, finished.subject.family(), &peer, why),
         }
+
         if stall.is_some() {
             finished.interruption = stall;
-            if !asking.skips_stalled_profiles {
+            if !options.skips_stalled_profiles {
                 finished.complete = false;
                 break;
             }
             finished.profile_failed = true;
-            learnt.unread_counters.extend(counters_of(&profile));
+            findings.unread_counters.extend(counters_of(&profile));
             continue;
         }
-        // The script may have gone on without the page.
+
+        // A script may succeed although a page did not load. The read is marked all the same.
         finished.profile_failed |= live.web.miss.is_some();
         apply_run(finished, &mut reading, live.run);
         if !finished.complete {
             break;
         }
     }
+
     color_split::complete(&mut reading);
     finished.reading = Some(reading);
-    learnt
+    findings
 }
 
-/// Runs a profile, and once more if a page got no response. Also returns what stalled it, if that was not SNMP.
-async fn run_to_verdict(
-    scripts: &ProfileRegistry,
+/// Runs a profile, and retries once if a page request got no response. Also returns what stalled the run, unless
+/// that was SNMP.
+async fn run_with_retry(
+    registry: &ProfileRegistry,
     profile: &Arc<Profile>,
     reading: &Reading,
-    device: (ScriptAgent, PriorAnswers),
-    asking: &WebReadOptions,
-    learnt: &mut WebFindings,
+    access: ScriptSnmpAccess,
+    options: &WebReadOptions,
+    findings: &mut WebFindings,
 ) -> (LiveRun, Option<ReadInterruption>) {
-    let (ip, (asking, log)) = (device.0.peer.ip(), asking.with_new_log());
-    // The log asks for one repeat at most.
+    let ip = access.agent.peer.ip();
+    let (options, log) = options.with_new_log();
+
+    // The request log returns `Repeat` at most once.
     loop {
-        let pages = DevicePages::new(ip, &asking.after(learnt));
-        let live = run_live(scripts, profile, reading, Some(device.clone()), pages).await;
-        learnt.add(&live.web.findings);
+        let pages = DevicePages::new(ip, &options.after(findings));
+        let live = run_live(registry, profile, reading, Some(access.clone()), pages).await;
+        findings.add(&live.web.findings);
+
         match live.run.result {
             Err(ScriptFailure::Unanswered(_)) => return (live, None),
             Err(ScriptFailure::Budget(ScriptBudget::Seconds, _)) => {
@@ -114,9 +129,10 @@ async fn run_to_verdict(
             _ if log.is_out_of_time() => return (live, Some(ReadInterruption::Browser)),
             _ => {}
         }
+
         if log.is_silent() {
-            // The liveness request of a web server. Any response will do, and the log records it.
-            let mut pages = DevicePages::new(ip, &WebReadOptions { login: None, ..asking.clone() });
+            // Checks whether the web server is alive. Any response will do, and the log records it.
+            let mut pages = DevicePages::new(ip, &WebReadOptions { login: None, ..options.clone() });
             drop(pages.fetch("/", MAX_PAGE_BYTES_WITHOUT_SNMP).await);
         }
         match log.end_attempt() {
@@ -131,17 +147,24 @@ async fn run_to_verdict(
 
 /// The SNMP agent that a script may query.
 #[derive(Clone)]
-pub(super) struct ScriptAgent {
+struct ScriptAgent {
     snmp: Snmp,
     peer: SocketAddr,
     credential: Arc<Credential>,
+}
+
+/// What a script needs to use SNMP: the agent, and the answers of the read before it.
+#[derive(Clone)]
+pub(super) struct ScriptSnmpAccess {
+    agent: ScriptAgent,
+    prior: PriorAnswers,
 }
 
 /// What a run learnt about the device's web server.
 #[derive(Clone, Default)]
 pub(super) struct ScriptWebLog {
     pub(super) findings: WebFindings,
-    /// Why the last page that did not arrive is missing.
+    /// The error of the last page that failed to load.
     pub(super) miss: Option<ScriptPageError>,
 }
 
@@ -149,103 +172,115 @@ pub(super) struct ScriptWebLog {
 pub(super) struct LiveRun {
     pub(super) run: ScriptRun,
     pub(super) web: ScriptWebLog,
-    /// No browser had time for a page.
+    /// A page was not rendered because all browsers were busy.
     pub(super) browser_busy: bool,
 }
 
-/// Runs one profile on `reading`, once the node has a free slot. Without an agent, every SNMP object is absent.
+/// Runs one profile on `reading`, once the node has a free slot. Without `access`, every SNMP object is absent.
 pub(super) async fn run_live(
-    scripts: &ProfileRegistry,
+    registry: &ProfileRegistry,
     profile: &Arc<Profile>,
     reading: &Reading,
-    agent: Option<(ScriptAgent, PriorAnswers)>,
+    access: Option<ScriptSnmpAccess>,
     pages: DevicePages,
 ) -> LiveRun {
     // The semaphore is never closed.
-    let mut place = scripts.run_slots().acquire_owned().await.ok();
+    let mut slot = registry.run_slots().acquire_owned().await.ok();
     let stop = CancellationToken::new();
-    // Whoever waited for the reading may go away: the script then ends, too.
-    let _ends = stop.clone().drop_guard();
-    let mut turn = pages.watch_browser_wait();
+    // Stops the script if the caller drops this future.
+    let _stop_on_drop = stop.clone().drop_guard();
+
+    let mut browser_wait = pages.watch_browser_wait();
     let log = Arc::new(Mutex::new(ScriptWebLog::default()));
-    let (agent, known) = agent.unzip();
-    let (awaits_snmp, mut snmp_waits) = watch::channel(false);
+    let (agent, prior) = access.map(|access| (access.agent, access.prior)).unzip();
+    let (awaits_snmp, mut snmp_wait) = watch::channel(false);
     let handle = Handle::current();
     let device = LiveDevice { agent, handle, stop: stop.clone(), awaits_snmp, pages, log: Arc::clone(&log) };
-    let limits = scripts.limits();
-    let (work, before, token) = (Arc::clone(profile), reading.clone(), stop.clone());
-    let run = tokio::task::spawn_blocking(move || {
-        sandbox::run(&work, &before, known.unwrap_or_default(), Box::new(device), limits, &token)
-    });
-    let seconds = Duration::from_secs(u64::from(limits.seconds));
-    let run =
-        with_deadline(run, run_time_elapsed(seconds, &mut turn, &mut snmp_waits, &mut place), &stop).await;
-    let browser_busy = *turn.borrow() == BrowserWait::GaveUp;
+
+    let limits = registry.limits();
+    let task = {
+        let profile = Arc::clone(profile);
+        let reading = reading.clone();
+        let stop = stop.clone();
+        tokio::task::spawn_blocking(move || {
+            sandbox::run(&profile, &reading, prior.unwrap_or_default(), Box::new(device), limits, &stop)
+        })
+    };
+    let time_limit = Duration::from_secs(u64::from(limits.seconds));
+    let deadline = run_time_elapsed(time_limit, &mut browser_wait, &mut snmp_wait, &mut slot);
+    let run = with_deadline(task, deadline, &stop).await;
+
+    let browser_busy = *browser_wait.borrow() == BrowserWait::GaveUp;
     let web = log.lock().unwrap_or_else(PoisonError::into_inner).clone();
     LiveRun { run, web, browser_busy }
 }
 
+/// Waits for the script's task. If `deadline` resolves first, stops the script and waits for it to end.
 async fn with_deadline(
-    mut run: tokio::task::JoinHandle<ScriptRun>,
-    elapsed: impl Future<Output = ()>,
+    mut task: tokio::task::JoinHandle<ScriptRun>,
+    deadline: impl Future<Output = ()>,
     stop: &CancellationToken,
 ) -> ScriptRun {
-    let ended = tokio::select! {
+    let joined = tokio::select! {
         biased;
-        ended = &mut run => ended,
-        () = elapsed => {
+        joined = &mut task => joined,
+        () = deadline => {
             stop.cancel();
-            run.await
+            task.await
         }
     };
-    ended.unwrap_or_else(|_| {
+    joined.unwrap_or_else(|_| {
         ScriptRun::failed(ScriptFailure::Script("the script's thread broke off".to_owned()))
     })
 }
 
-/// Resolves when a script has used up its time. Waits for SNMP do not count: the engine's timeouts bound them,
-/// and they grow with the node's load. Nor do waits for a browser. A script that waits for one also gives up
-/// its slot for good, so that other scripts are not held up, and a few more may run than there are slots.
+/// Resolves when a script has used up its time. Time spent waiting for SNMP does not count: the engine's timeouts
+/// bound it, and it grows with the node's load. Nor does time spent waiting for a browser. A script that waits for a
+/// browser also releases its slot and never takes it back, so that other scripts are not held up. A few more scripts
+/// than there are slots may then run.
 async fn run_time_elapsed(
-    mut left: Duration,
-    turn: &mut watch::Receiver<BrowserWait>,
-    awaits_snmp: &mut watch::Receiver<bool>,
-    place: &mut Option<OwnedSemaphorePermit>,
+    mut remaining: Duration,
+    browser_wait: &mut watch::Receiver<BrowserWait>,
+    snmp_wait: &mut watch::Receiver<bool>,
+    slot: &mut Option<OwnedSemaphorePermit>,
 ) {
     loop {
-        let awaits_browser = *turn.borrow_and_update() == BrowserWait::Waiting;
+        let awaits_browser = *browser_wait.borrow_and_update() == BrowserWait::Waiting;
         if awaits_browser {
-            drop(place.take());
+            drop(slot.take());
         }
-        let (waits, since) = (*awaits_snmp.borrow_and_update() || awaits_browser, Instant::now());
+
+        let is_paused = *snmp_wait.borrow_and_update() || awaits_browser;
+        let since = Instant::now();
         let changed = tokio::select! {
             biased;
-            changed = turn.changed() => changed,
-            changed = awaits_snmp.changed() => changed,
-            () = tokio::time::sleep(left), if !waits => return,
+            changed = browser_wait.changed() => changed,
+            changed = snmp_wait.changed() => changed,
+            () = tokio::time::sleep(remaining), if !is_paused => return,
         };
-        if !waits {
-            left = left.saturating_sub(since.elapsed());
+
+        if !is_paused {
+            remaining = remaining.saturating_sub(since.elapsed());
         }
         if changed.is_err() {
-            // It has ended, and waits for nothing any more.
-            return tokio::time::sleep(left).await;
+            // A sender was dropped, so the script has ended and the clock cannot pause again.
+            return tokio::time::sleep(remaining).await;
         }
     }
 }
 
 pub(super) fn report_failure(
-    scripts: &ProfileRegistry,
+    registry: &ProfileRegistry,
     profile: &Profile,
     family: &str,
     peer: &dyn fmt::Display,
     why: &ScriptFailure,
 ) {
-    scripts.count_run(profile, Some(why));
+    registry.count_run(profile, Some(why));
     metrics::counter!("quire_script_failures_total", "profile" => profile.name.clone()).increment(1);
-    if scripts.count_failure(profile, family) {
-        let (name, version) = (&profile.name, &profile.version);
-        tracing::warn!(profile = %name, version = %version, family, device = %peer, %why,
+
+    if registry.count_failure(profile, family) {
+        tracing::warn!(profile = %profile.name, version = %profile.version, family, device = %peer, %why,
             "a profile failed; further failures are only counted");
     }
 }
@@ -261,7 +296,7 @@ struct LiveDevice {
 }
 
 impl LiveDevice {
-    /// Waits for the web, but no longer than the script may run.
+    /// Blocks on a web request until it ends or the script is stopped.
     fn wait<T>(
         handle: &Handle,
         stop: &CancellationToken,
@@ -281,13 +316,13 @@ impl LiveDevice {
         log.miss = miss.cloned().or(log.miss.take());
     }
 
-    fn page_limit(&self, most: usize) -> usize {
-        if self.agent.is_some() { most } else { most.min(MAX_PAGE_BYTES_WITHOUT_SNMP) }
+    fn page_limit(&self, max_bytes: usize) -> usize {
+        if self.agent.is_some() { max_bytes } else { max_bytes.min(MAX_PAGE_BYTES_WITHOUT_SNMP) }
     }
 
-    /// Without SNMP a source is the path alone, as with `web::ews`: a counter then keeps its source when the
-    /// device changes its address or port.
-    fn name_source(&self, mut page: ScriptPage, path: &WebPath) -> ScriptPage {
+    /// Without SNMP, a source is the path alone, as in `web::ews`. A counter then keeps its source when the device
+    /// changes its address or port.
+    fn with_source_url(&self, mut page: ScriptPage, path: &WebPath) -> ScriptPage {
         if self.agent.is_none() {
             path.as_str().clone_into(&mut page.url);
         }
@@ -300,6 +335,7 @@ impl ScriptDevice for LiveDevice {
         let Some(ScriptAgent { snmp, peer, credential }) = &self.agent else {
             return Ok(Recording::default().answer(request));
         };
+
         self.awaits_snmp.send_replace(true);
         let answer = self.handle.block_on(async {
             tokio::select! {
@@ -309,31 +345,33 @@ impl ScriptDevice for LiveDevice {
                 }
             }
         });
+
         self.awaits_snmp.send_replace(false);
         answer
     }
 
-    fn fetch(&mut self, path: &WebPath, most: usize) -> Result<ScriptPage, ScriptPageError> {
-        let most = self.page_limit(most);
+    fn fetch(&mut self, path: &WebPath, max_bytes: usize) -> Result<ScriptPage, ScriptPageError> {
+        let max_bytes = self.page_limit(max_bytes);
         let pages = &mut self.pages;
         let page = Self::wait(&self.handle, &self.stop, async {
             pages
-                .fetch(path.as_str(), most)
+                .fetch(path.as_str(), max_bytes)
                 .await
                 .map_or_else(|error| page_for_error(&error, path), |page| Ok(to_script_page(&page)))
         });
+
         self.save_findings(page.as_ref().err());
-        page.map(|page| self.name_source(page, path))
+        page.map(|page| self.with_source_url(page, path))
     }
 
-    fn render(&mut self, path: &WebPath, most: usize) -> Result<RenderedScriptPage, ScriptPageError> {
-        let most = self.page_limit(most);
+    fn render(&mut self, path: &WebPath, max_bytes: usize) -> Result<RenderedScriptPage, ScriptPageError> {
+        let max_bytes = self.page_limit(max_bytes);
         let pages = &mut self.pages;
         let page = Self::wait(&self.handle, &self.stop, async {
-            match pages.render(path.as_str(), most).await {
-                Ok((fetched, shown)) => Ok(RenderedScriptPage {
-                    page: ScriptPage { body: shown.html, ..to_script_page(&fetched) },
-                    text: shown.text,
+            match pages.render(path.as_str(), max_bytes).await {
+                Ok((fetched, rendered)) => Ok(RenderedScriptPage {
+                    page: ScriptPage { body: rendered.html, ..to_script_page(&fetched) },
+                    text: rendered.text,
                 }),
                 Err(PageRenderError::Web(error)) => {
                     page_for_error(&error, path).map(|page| RenderedScriptPage { page, text: String::new() })
@@ -341,8 +379,12 @@ impl ScriptDevice for LiveDevice {
                 Err(PageRenderError::Browser(miss)) => Err(ScriptPageError::Browser(miss.to_string())),
             }
         });
+
         self.save_findings(page.as_ref().err());
-        page.map(|shown| RenderedScriptPage { page: self.name_source(shown.page, path), text: shown.text })
+        page.map(|rendered| RenderedScriptPage {
+            page: self.with_source_url(rendered.page, path),
+            text: rendered.text,
+        })
     }
 
     fn via(&self) -> Via {
@@ -355,8 +397,8 @@ fn to_script_page(fetched: &HttpResponse) -> ScriptPage {
     ScriptPage { url: fetched.url.to_string(), status: fetched.status, body: fetched.text(), via }
 }
 
-/// What a script gets if there is no page. A missing or wrong login is for the operator to fix, so the script
-/// sees the status that a browser without a login would.
+/// Maps a web error to what the script gets. A missing or wrong login is for the operator to fix, so the script sees
+/// status 401, as a browser without a login would.
 fn page_for_error(error: &WebError, path: &WebPath) -> Result<ScriptPage, ScriptPageError> {
     match error {
         WebError::WantsLogin | WebError::LoginRefused => {
@@ -376,33 +418,41 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn what_a_script_waits_for_a_browser_is_not_its_time() {
-        let (turn, mut seen) = watch::channel(BrowserWait::Waiting);
-        let (_awaits_snmp, mut snmp_waits) = watch::channel(false);
-        let places = Arc::new(Semaphore::new(1));
-        let mut place = places.clone().try_acquire_owned().ok();
-        let waiting = run_time_elapsed(Duration::ZERO, &mut seen, &mut snmp_waits, &mut place).now_or_never();
-        assert!(waiting.is_none(), "others have their turn");
-        assert_eq!(places.available_permits(), 1, "and its place");
-        turn.send_replace(BrowserWait::NotWaiting);
-        run_time_elapsed(Duration::ZERO, &mut seen, &mut snmp_waits, &mut place).await;
-        turn.send_replace(BrowserWait::Waiting);
-        drop(turn);
-        run_time_elapsed(Duration::ZERO, &mut seen, &mut snmp_waits, &mut place).await;
+    async fn waiting_for_a_browser_pauses_the_clock_and_releases_the_slot() {
+        let (browser_sender, mut browser_wait) = watch::channel(BrowserWait::Waiting);
+        let (_awaits_snmp, mut snmp_wait) = watch::channel(false);
+        let slots = Arc::new(Semaphore::new(1));
+        let mut slot = slots.clone().try_acquire_owned().ok();
+
+        let waiting =
+            run_time_elapsed(Duration::ZERO, &mut browser_wait, &mut snmp_wait, &mut slot).now_or_never();
+        assert!(waiting.is_none(), "the clock is paused");
+        assert_eq!(slots.available_permits(), 1, "the slot is released");
+
+        browser_sender.send_replace(BrowserWait::NotWaiting);
+        run_time_elapsed(Duration::ZERO, &mut browser_wait, &mut snmp_wait, &mut slot).await;
+
+        browser_sender.send_replace(BrowserWait::Waiting);
+        drop(browser_sender);
+        run_time_elapsed(Duration::ZERO, &mut browser_wait, &mut snmp_wait, &mut slot).await;
     }
 
     #[tokio::test]
-    async fn what_a_script_waits_for_snmp_is_not_its_time() {
-        let (_turn, mut seen) = watch::channel(BrowserWait::NotWaiting);
-        let (awaits_snmp, mut snmp_waits) = watch::channel(true);
-        let mut place = Arc::new(Semaphore::new(1)).try_acquire_owned().ok();
+    async fn waiting_for_snmp_pauses_the_clock_and_keeps_the_slot() {
+        let (_browser_sender, mut browser_wait) = watch::channel(BrowserWait::NotWaiting);
+        let (awaits_snmp, mut snmp_wait) = watch::channel(true);
+        let mut slot = Arc::new(Semaphore::new(1)).try_acquire_owned().ok();
+
         tokio::select! {
             biased;
-            () = run_time_elapsed(Duration::ZERO, &mut seen, &mut snmp_waits, &mut place) => panic!("time is up"),
+            () = run_time_elapsed(Duration::ZERO, &mut browser_wait, &mut snmp_wait, &mut slot) => {
+                panic!("time is up")
+            }
             () = tokio::time::sleep(Duration::from_millis(20)) => {}
         }
-        assert!(place.is_some(), "it keeps its slot, which bounds the threads");
+        assert!(slot.is_some(), "it keeps its slot, which bounds the threads");
+
         awaits_snmp.send_replace(false);
-        run_time_elapsed(Duration::ZERO, &mut seen, &mut snmp_waits, &mut place).await;
+        run_time_elapsed(Duration::ZERO, &mut browser_wait, &mut snmp_wait, &mut slot).await;
     }
 }

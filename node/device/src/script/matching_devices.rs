@@ -1,4 +1,4 @@
-//! Counts the known devices that a profile is for, so that its trial runs on a node that reads some.
+//! Counts the known devices that a profile matches, so that its trial runs on a node that reads some of them.
 
 use std::collections::BTreeMap;
 
@@ -10,10 +10,8 @@ use quire_proto::store::{DeviceRow, ProfileMatches};
 
 use super::Profile;
 
-/// How many answering devices of each node the profile in `source` is for. Reads every device, on a blocking thread.
-///
-/// # Errors
-/// When the store fails or a row is damaged.
+/// Counts, for each node, the answering devices that the profile in `source` matches. Reads every device row, on a
+/// blocking thread.
 pub async fn matching_devices(
     tables: impl TableRead + Send + 'static,
     source: &str,
@@ -25,6 +23,7 @@ pub async fn matching_devices(
 fn count(tables: &impl TableRead, profile: &Profile) -> Result<Vec<ProfileMatches>, TableError> {
     let owners: BTreeMap<String, u64> =
         rows::units(tables)?.into_iter().map(|unit| (unit.unit, unit.node)).collect();
+
     let mut counts = BTreeMap::<u64, u64>::new();
     tables.each(Table::Devices, &[], |_, device: DeviceRow| {
         let is_answering = device.expired_at_ms == 0 && rows::status(&device, None) != Some(Status::Offline);
@@ -35,6 +34,7 @@ fn count(tables: &impl TableRead, profile: &Profile) -> Result<Vec<ProfileMatche
         }
         true
     })?;
+
     Ok(counts.into_iter().map(|(node, devices)| ProfileMatches { node, devices }).collect())
 }
 
@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn devices_count_for_the_owner_of_their_unit_by_every_kind_of_rule() {
+    fn every_kind_of_match_rule_counts_devices_for_their_units_owner() {
         let mut tables = MemoryTables::default();
         tables.change(|tables| {
             for (node, vendor, model, enterprise) in
@@ -60,6 +60,7 @@ mod tests {
                     sys_descr: Some(format!("{vendor} network card")),
                     ..Facts::default()
                 };
+
                 let reading = convert::encode(&Reading { facts: facts.into(), ..Reading::default() });
                 let unit = UnitRow { unit: vendor.into(), node, ..UnitRow::default() };
                 tables.put(Table::Units, vendor.as_bytes(), &unit);
@@ -70,10 +71,12 @@ mod tests {
                 );
             }
         });
+
         let nodes = |rule: &str| {
             let profile = Profile::parse(&format!("//! name: a\n//! version: 1\n//! {rule}\n")).unwrap();
             count(&tables, &profile).unwrap().iter().map(|matches| matches.node).collect::<Vec<_>>()
         };
+
         for rule in [
             "match: object-id E.2435",
             "match: family brother",
@@ -82,6 +85,7 @@ mod tests {
         ] {
             assert_eq!(nodes(rule), [2], "{rule}");
         }
+
         assert_eq!((nodes("match: descr network card"), nodes("match: descr Zebra")), (vec![1, 2], vec![]));
     }
 }

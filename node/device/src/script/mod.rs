@@ -8,13 +8,12 @@
 //!
 //! `page_readers` has the profiles that `web` runs, with or without SNMP.
 //!
-//! Invariant: a script holds a budget, never a socket. The sandbox has no clock, files or network, and is
-//! stopped from outside. Through `host` it queries the one `ScriptDevice` that it was started for: every
-//! request is read-only and counted, and every value is validated as if the device had reported it. If a
-//! script fails in any way, all of its changes are dropped and the reading stays as it was. No other source
-//! then stands in for the counters that it usually gives; the coordinator's `metering::meters` enforces that. If
-//! the device stops answering or the script runs out of time, the read is incomplete, unless the caller lets
-//! it skip a stalled profile (`unread_counters`).
+//! Invariant: a script holds a budget, never a socket. The sandbox has no clock, files or network, and is stopped from
+//! outside. Through `host` it queries the one `ScriptDevice` that it was started for: every request is read-only and
+//! counted, and every value is validated as if the device had reported it. If a script fails in any way, all of its
+//! changes are dropped and the reading stays as it was. The counters that it usually sets are then not taken from any
+//! other source; the coordinator's `metering::meters` enforces that. If the device stops answering or the script runs
+//! out of time, the read is incomplete, unless the caller allows it to skip a stalled profile (`unread_counters`).
 
 pub(super) mod fuzz;
 mod host;
@@ -53,30 +52,31 @@ pub use sandbox::{ScriptBudget, ScriptCost, ScriptFailure, ScriptLimits};
 pub use scripts::{ProfileRegistry, ProfileRunStats, ProfileSet};
 pub use unread_counters::omit_unread_counters;
 
-/// Runs a profile with nobody to stop it but its own limits.
+/// Runs a profile with the default limits and without a timeout.
 #[cfg(any(test, feature = "test-support"))]
 pub(crate) fn run(
     profile: &Profile,
     reading: &Reading,
-    known: PriorAnswers,
+    prior: PriorAnswers,
     device: Box<dyn ScriptDevice>,
 ) -> sandbox::ScriptRun {
     let stop = tokio_util::sync::CancellationToken::new();
-    sandbox::run(profile, reading, known, device, ScriptLimits::default(), &stop)
+    sandbox::run(profile, reading, prior, device, ScriptLimits::default(), &stop)
 }
 
-/// Applies a script's run to the read that it followed, whose reading is held apart.
+/// Applies the result of a script run to the read before it. The caller has taken `reading` out of `finished`.
 pub(crate) fn apply_run(finished: &mut ReadOutcome, reading: &mut Reading, run: sandbox::ScriptRun) {
     finished.plan.ignores_objects |= run.has_ignored;
     finished.profile_failed |= run.has_ignored || run.result.is_err();
+
     match run.result {
-        Ok(better) => {
-            *reading = better;
+        Ok(improved) => {
+            *reading = improved;
             finished.plan.add_script_oids(run.asked);
         }
-        Err(why) => {
-            finished.complete &= !why.cuts_read_short();
-            if let ScriptFailure::Unanswered(miss) = why {
+        Err(failure) => {
+            finished.complete &= !failure.cuts_read_short();
+            if let ScriptFailure::Unanswered(miss) = failure {
                 finished.usm_rejection = (miss != RequestMiss::Silent).then_some(miss);
             }
         }
@@ -88,9 +88,9 @@ pub(crate) fn apply_run(finished: &mut ReadOutcome, reading: &mut Reading, run: 
 pub(crate) struct PriorAnswers {
     /// The values that the read just received.
     pub(crate) answers: SnmpAnswers,
-    /// What is known not to be there.
+    /// The OIDs that the device is known not to have.
     pub(crate) absent: BTreeSet<Oid>,
-    /// GETBULK brought the read nothing.
+    /// GETBULK returned nothing during the read.
     pub(crate) no_bulk: bool,
 }
 
@@ -106,32 +106,31 @@ impl PriorAnswers {
 
 /// The one device that a script may query. Calls block, and return at once when the script is stopped.
 pub(crate) trait ScriptDevice: Send {
-    /// One SNMP question.
+    /// Sends one SNMP request and waits for the response.
     fn ask(&mut self, request: &SnmpRequest) -> Result<SnmpResponse, RequestMiss>;
 
-    /// The device's own page at `path`, at most `most` octets of it.
-    fn fetch(&mut self, path: &WebPath, most: usize) -> Result<ScriptPage, ScriptPageError>;
+    /// Fetches the device's page at `path`, which may be at most `max_bytes` long.
+    fn fetch(&mut self, path: &WebPath, max_bytes: usize) -> Result<ScriptPage, ScriptPageError>;
 
-    /// The same page as a browser shows it once its own scripts have run.
-    fn render(&mut self, path: &WebPath, most: usize) -> Result<RenderedScriptPage, ScriptPageError> {
-        let _ = (path, most);
+    /// Like `fetch`, but returns the page as a browser shows it after the page's JavaScript has run.
+    fn render(&mut self, path: &WebPath, max_bytes: usize) -> Result<RenderedScriptPage, ScriptPageError> {
+        let _ = (path, max_bytes);
         Err(ScriptPageError::Browser("there is no browser here".to_owned()))
     }
 
-    /// The SNMP version it speaks: SNMPv1 has no GETBULK.
+    /// The SNMP version in use. It matters because SNMPv1 has no GETBULK.
     fn via(&self) -> Via;
 }
 
-/// A page of the device.
+/// A web page of the device.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ScriptPage {
-    /// Where it was in the end, for `sources`.
+    /// The final URL after redirects, for the reading's `sources`.
     pub(crate) url: String,
     /// HTTP status.
     pub(crate) status: u16,
-    /// Its text.
     pub(crate) body: String,
-    /// With or without encryption.
+    /// HTTP or HTTPS.
     pub(crate) via: Via,
 }
 
@@ -139,28 +138,27 @@ pub(crate) struct ScriptPage {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct RenderedScriptPage {
     pub(crate) page: ScriptPage,
-    /// What a reader would see of it.
+    /// The visible text.
     pub(crate) text: String,
 }
 
-/// Why there is no page.
+/// Why a page could not be loaded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ScriptPageError {
     /// No port answered.
     #[error("no answer over HTTP")]
     NoAnswer,
-    /// It is longer than what is left of the budget.
+    /// The page is longer than the rest of the byte budget.
     #[error("the page is too long")]
     TooLong,
-    /// The device redirects to another host.
     #[error("the device redirects to another host")]
     OffDevice,
-    /// The page is there, the browser is not, or not for this page.
+    /// The page exists, but the browser is not available or could not render it.
     #[error("the page is not shown: {0}")]
     Browser(String),
 }
 
-/// A path on the device, with its query: nothing that could name another host.
+/// A path on the device, with its query. It is validated so that it cannot name another host.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct WebPath(String);
 
@@ -170,19 +168,19 @@ impl WebPath {
 
     /// `/path?query` in plain ASCII. Everything else is refused: schemes, `//host`, `..`, backslashes, `@`, controls.
     pub fn new(text: &str) -> Option<WebPath> {
-        let plain = |b: u8| b.is_ascii_alphanumeric() || b"/._-~!$&'()*+,;=:?%[]".contains(&b);
+        let is_allowed = |b: u8| b.is_ascii_alphanumeric() || b"/._-~!$&'()*+,;=:?%[]".contains(&b);
         let path = text.split('?').next().unwrap_or_default();
         let decoded = path.to_ascii_lowercase().replace("%2e", ".").replace("%2f", "/").replace("%5c", "\\");
-        let good = text.starts_with('/')
+
+        let is_valid = text.starts_with('/')
             && text.len() <= Self::MAX_PATH_BYTES
-            && text.bytes().all(plain)
+            && text.bytes().all(is_allowed)
             && !decoded.contains("//")
             && !decoded.contains('\\')
-            && !decoded.split('/').any(|step| step == "..");
-        good.then(|| WebPath(text.to_owned()))
+            && !decoded.split('/').any(|segment| segment == "..");
+        is_valid.then(|| WebPath(text.to_owned()))
     }
 
-    /// The text.
     pub fn as_str(&self) -> &str {
         &self.0
     }

@@ -4,8 +4,8 @@
 //! empty reading, and its result only fills those gaps. Where the brand is unknown, every page reader may be
 //! tried on a web server, so each must first recognise its own pages.
 //!
-//! A profile with `match` lines also runs for a device without SNMP, if it requests pages. It then has the last
-//! word, as it has after an SNMP read.
+//! A profile with `match` lines also runs for a device without SNMP, if it requests pages. Its values then override
+//! all others, as they do after an SNMP read.
 
 use std::net::IpAddr;
 use std::sync::{Arc, LazyLock};
@@ -24,17 +24,17 @@ static BUILT_IN: LazyLock<ProfileRegistry> = LazyLock::new(ProfileRegistry::buil
 pub(crate) enum PageReaderMiss {
     /// The web server did not answer.
     NoAnswer,
-    /// The pages are not the profile's, or it failed.
+    /// The pages are not those that the profile reads, or the script failed.
     NoData,
 }
 
-fn registry(asking: &WebReadOptions) -> &ProfileRegistry {
-    asking.profiles.as_ref().unwrap_or(&BUILT_IN)
+fn registry(options: &WebReadOptions) -> &ProfileRegistry {
+    options.profiles.as_ref().unwrap_or(&BUILT_IN)
 }
 
-/// The page readers in force, the highest priority first.
-pub(crate) fn in_force(asking: &WebReadOptions) -> Vec<Arc<Profile>> {
-    let mut readers = registry(asking).active();
+/// The active page readers, highest priority first.
+pub(crate) fn in_force(options: &WebReadOptions) -> Vec<Arc<Profile>> {
+    let mut readers = registry(options).active();
     readers.retain(|profile| !profile.pages.is_empty());
     readers.sort_by_key(|profile| std::cmp::Reverse(profile.priority));
     readers
@@ -46,12 +46,13 @@ pub(crate) fn is_for(reader: &Profile, vendor: &str) -> bool {
     reader.pages.iter().any(|name| name.eq_ignore_ascii_case(family.unwrap_or(vendor)))
 }
 
-/// A page reader's result, if it says anything. The vendor is the script's, else the model's, else that of the
-/// first family in the header.
+/// Returns a page reader's reading if it has any data, with the vendor filled in. The vendor is the one that the
+/// script set, else the one that the model implies, else that of the first family in the header.
 pub(super) fn accept(reader: &Profile, mut reading: Reading) -> Option<Reading> {
     if !ews::has_data(&reading) {
         return None;
     }
+
     let default = reader.pages.first().and_then(|family| VENDORS.default_brand(family));
     ews::name_vendor(&mut reading, default.map(|brand| brand.name.as_str()));
     Some(reading)
@@ -61,10 +62,10 @@ pub(super) fn accept(reader: &Profile, mut reading: Reading) -> Option<Reading> 
 pub(crate) async fn read(
     reader: &Arc<Profile>,
     ip: IpAddr,
-    asking: &WebReadOptions,
-    learnt: &mut WebFindings,
+    options: &WebReadOptions,
+    findings: &mut WebFindings,
 ) -> Result<Reading, PageReaderMiss> {
-    let reading = run(reader, &Reading::default(), ip, asking, learnt).await?;
+    let reading = run(reader, &Reading::default(), ip, options, findings).await?;
     accept(reader, reading).ok_or(PageReaderMiss::NoData)
 }
 
@@ -72,14 +73,14 @@ pub(crate) async fn read(
 pub(crate) async fn apply_matching(
     reading: &mut Reading,
     ip: IpAddr,
-    asking: &WebReadOptions,
-    learnt: &mut WebFindings,
+    options: &WebReadOptions,
+    findings: &mut WebFindings,
 ) {
-    let matching = registry(asking).matching(&MatchSubject::of_facts(&reading.facts));
+    let matching = registry(options).matching(&MatchSubject::of_facts(&reading.facts));
     for profile in matching.iter().filter(|profile| requests_pages(profile)) {
-        match run(profile, reading, ip, &asking.after(learnt), learnt).await {
-            Ok(better) => *reading = better,
-            Err(_) => learnt.profile_failed = true,
+        match run(profile, reading, ip, &options.after(findings), findings).await {
+            Ok(improved) => *reading = improved,
+            Err(_) => findings.profile_failed = true,
         }
     }
 }
@@ -89,42 +90,41 @@ fn requests_pages(profile: &Profile) -> bool {
     code.any(|line| line.contains("http_get(") || line.contains("page("))
 }
 
-/// One run, counted for the profile's trial unless the web server or a busy browser made it fail.
+/// Runs a profile once. The run counts towards the profile's trial, unless the web server or a busy browser made it
+/// fail.
 async fn run(
     profile: &Arc<Profile>,
     reading: &Reading,
     ip: IpAddr,
-    asking: &WebReadOptions,
-    learnt: &mut WebFindings,
+    options: &WebReadOptions,
+    findings: &mut WebFindings,
 ) -> Result<Reading, PageReaderMiss> {
-    let scripts = registry(asking);
-    let live = run_live(scripts, profile, reading, None, DevicePages::new(ip, asking)).await;
-    learnt.add(&live.web.findings);
+    let profiles = registry(options);
+    let live = run_live(profiles, profile, reading, None, DevicePages::new(ip, options)).await;
+    findings.add(&live.web.findings);
+
     let is_out_of_time = live.run.result.as_ref().is_err_and(ScriptFailure::cuts_read_short);
-    if let Some(log) = asking.log.as_ref().filter(|_| is_out_of_time) {
+    if is_out_of_time && let Some(log) = &options.log {
         log.record_out_of_time();
     }
-    // A page reader is also run on devices that lack its pages, so it says nothing of their counters.
+    // Page readers are exempt: they also run on devices that lack their pages, so the counters that they name may not
+    // exist there.
     if (is_out_of_time || live.browser_busy) && profile.pages.is_empty() {
-        learnt.unread_counters.extend(super::unread_counters::counters_of(profile));
+        findings.unread_counters.extend(super::unread_counters::counters_of(profile));
     }
+
     match (live.run.result, live.web.miss) {
         (Ok(reading), _) => {
-            scripts.count_run(profile, None);
+            profiles.count_run(profile, None);
             Ok(reading)
         }
         (Err(_), Some(ScriptPageError::NoAnswer)) => Err(PageReaderMiss::NoAnswer),
         (Err(_), Some(ScriptPageError::OffDevice | ScriptPageError::TooLong)) => Err(PageReaderMiss::NoData),
-        (Err(why), None | Some(ScriptPageError::Browser(_))) => {
-            learnt.profile_failed = true;
+        (Err(failure), None | Some(ScriptPageError::Browser(_))) => {
+            findings.profile_failed = true;
             if !live.browser_busy {
-                report_failure(
-                    scripts,
-                    profile,
-                    profile.pages.first().map_or("other", String::as_str),
-                    &ip,
-                    &why,
-                );
+                let family = profile.pages.first().map_or("other", String::as_str);
+                report_failure(profiles, profile, family, &ip, &failure);
             }
             Err(PageReaderMiss::NoData)
         }

@@ -12,23 +12,24 @@ use crate::web::markup;
 
 /// Maximum number of elements that one query returns. A page of counters has a few hundred cells.
 const MAX_ELEMENTS: usize = 1000;
-/// Characters of the text of one element.
+/// Maximum length of one element's text.
 const MAX_TEXT_CHARS: usize = 4096;
-/// Cells that one query for rows returns, and characters of each.
+/// Maximum number of cells that one `rows` query returns.
 const MAX_CELLS: usize = 2000;
 const MAX_CELL_CHARS: usize = 120;
 
-/// JSON as Rhai values.
+/// Parses JSON into Rhai values.
 pub(super) fn json(text: &str) -> Result<Dynamic, String> {
     let json: Json = serde_json::from_str(text).map_err(|error| format!("this is no JSON: {error}"))?;
     Ok(from_json(&json))
 }
 
-/// The same value in Rhai's types; numbers that are no integers become floats. serde_json stops at 128 levels.
+/// Converts JSON to Rhai's types; numbers that are not integers become floats. The recursion is bounded, because
+/// serde_json parses at most 128 levels.
 pub(super) fn from_json(json: &Json) -> Dynamic {
     match json {
         Json::Null => Dynamic::UNIT,
-        Json::Bool(yes) => Dynamic::from_bool(*yes),
+        Json::Bool(value) => Dynamic::from_bool(*value),
         Json::Number(n) => match n.as_i64() {
             Some(n) => Dynamic::from_int(n),
             None => Dynamic::from_float(n.as_f64().unwrap_or(f64::NAN)),
@@ -46,26 +47,28 @@ fn collapse_whitespace(text: impl Iterator<Item = char>) -> String {
     text.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
-/// The text of a whole page.
+/// The visible text of a whole page, with whitespace collapsed.
 pub(super) fn text_of(page: &str) -> String {
     let tree = markup::html(page);
-    let shown = tree.tree.nodes().filter(|node| {
-        let hidden = |name: &str| matches!(name, "script" | "style" | "template" | "title");
-        let above = node.parent().and_then(|above| above.value().as_element().map(|e| e.name().to_owned()));
-        !above.is_some_and(|name| hidden(&name))
+    let visible = tree.tree.nodes().filter(|node| {
+        let is_hidden = |name: &str| matches!(name, "script" | "style" | "template" | "title");
+        let parent =
+            node.parent().and_then(|parent| parent.value().as_element().map(|e| e.name().to_owned()));
+        !parent.is_some_and(|name| is_hidden(&name))
     });
-    let texts = shown.filter_map(|node| node.value().as_text().map(|text| text.text.to_string()));
+
+    let texts = visible.filter_map(|node| node.value().as_text().map(|text| text.text.to_string()));
     texts.collect::<Vec<_>>().join(" ").split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
 fn element<'a>(name: &str, text: String, attributes: impl Iterator<Item = (&'a str, &'a str)>) -> Dynamic {
     let attributes: Map = attributes.take(64).map(|(key, value)| (key.into(), value.into())).collect();
-    let cells: [(&str, Dynamic); 3] =
+    let fields: [(&str, Dynamic); 3] =
         [("name", name.into()), ("text", text.into()), ("attributes", Dynamic::from_map(attributes))];
-    Dynamic::from_map(cells.into_iter().map(|(key, value)| (key.into(), value)).collect())
+    Dynamic::from_map(fields.into_iter().map(|(key, value)| (key.into(), value)).collect())
 }
 
-/// An XML document, kept as text: parsed at every question, so that nothing borrowed lives in a script.
+/// An XML document. It is kept as text and parsed for every query, so that a script holds no borrowed data.
 #[derive(Clone)]
 pub(super) struct Xml(Arc<str>);
 
@@ -79,21 +82,26 @@ impl Xml {
         self.0.len()
     }
 
-    /// Elements by local name, or by the last names of their path (`Usage/Total`), in document order.
+    /// Finds elements by local name, or by the last names of their path (`Usage/Total`), in document order.
     pub(super) fn find(&self, path: &str) -> Array {
         let text = self.0.trim_start_matches('\u{feff}').trim_start();
         let Ok(document) = markup::xml(text) else { return Array::new() };
+
         let steps: Vec<&str> = path.split('/').filter(|step| !step.is_empty()).collect();
-        let is_there = |node: &roxmltree::Node<'_, '_>| {
-            let mut above = node.ancestors().filter(roxmltree::Node::is_element);
+        let matches_path = |node: &roxmltree::Node<'_, '_>| {
+            let mut ancestors = node.ancestors().filter(roxmltree::Node::is_element);
             !steps.is_empty()
                 && steps
                     .iter()
                     .rev()
-                    .all(|step| above.next().is_some_and(|node| node.tag_name().name() == *step))
+                    .all(|step| ancestors.next().is_some_and(|node| node.tag_name().name() == *step))
         };
-        let found =
-            document.descendants().filter(roxmltree::Node::is_element).filter(is_there).take(MAX_ELEMENTS);
+
+        let found = document
+            .descendants()
+            .filter(roxmltree::Node::is_element)
+            .filter(matches_path)
+            .take(MAX_ELEMENTS);
         found
             .map(|node| {
                 let texts =
@@ -105,7 +113,7 @@ impl Xml {
     }
 }
 
-/// An HTML page, kept as text; whatever a browser could read can be read.
+/// An HTML page, kept as text. The parser is as tolerant as a browser's, so `new` cannot fail.
 #[derive(Clone)]
 pub(super) struct Html(Arc<str>);
 
@@ -118,10 +126,11 @@ impl Html {
         self.0.len()
     }
 
-    /// Elements by CSS selector, in document order.
+    /// Finds elements by CSS selector, in document order.
     pub(super) fn select(&self, selector: &str) -> Result<Array, String> {
         let selector = Selector::parse(selector).map_err(|_| format!("`{selector}` is no CSS selector"))?;
         let tree = markup::html(&self.0);
+
         let found = tree.select(&selector).take(MAX_ELEMENTS);
         Ok(found
             .map(|node| {
@@ -136,6 +145,7 @@ impl Html {
     pub(super) fn rows(&self, selector: &str) -> Result<Array, String> {
         let selector = Selector::parse(selector).map_err(|_| format!("`{selector}` is no CSS selector"))?;
         let tree = markup::html(&self.0);
+
         let mut cells_left = MAX_CELLS;
         let rows = tree.select(&selector).take(MAX_ELEMENTS).map(|row| {
             let texts = row.child_elements().take(cells_left).map(|cell| {
@@ -151,7 +161,7 @@ impl Html {
     }
 }
 
-/// A count as pages write it (`1,234`, `1 234`), or `()` for any other text.
+/// Parses a count as pages write it (`1,234`, `1 234`). Returns `()` for any other text.
 pub(super) fn count(text: &str) -> Dynamic {
     let count = crate::web::ews::number(text).and_then(|count| i64::try_from(count).ok());
     count.map_or(Dynamic::UNIT, Dynamic::from_int)
@@ -176,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn xml_is_read_by_paths_without_prefixes() {
+    fn xml_elements_are_found_by_path_ignoring_namespace_prefixes() {
         let page =
             Xml::parse("<?xml version='1.0'?><a xmlns:p='u'><p:b id='7'><c>1</c></p:b><c>2</c></a>").unwrap();
         assert_eq!(texts(page.find("c")), ["1", "2"]);
@@ -186,14 +196,14 @@ mod tests {
     }
 
     #[test]
-    fn entities_do_not_explode() {
+    fn xml_with_entity_definitions_is_refused() {
         let bomb =
             "<!DOCTYPE a [<!ENTITY x 'xxxxxxxxxx'><!ENTITY y '&x;&x;&x;&x;&x;&x;&x;&x;&x;'>]><a>&y;</a>";
         assert!(Xml::parse(bomb).is_err(), "documents with their own entities are refused");
     }
 
     #[test]
-    fn a_page_of_many_levels_does_no_harm() {
+    fn deeply_nested_documents_do_not_overflow_the_stack() {
         let deep = "<div>".repeat(20_000);
         assert_eq!(Html::new(&deep).select("p").unwrap().len(), 0);
         assert!(Xml::parse(&"<a>".repeat(20_000)).is_err());

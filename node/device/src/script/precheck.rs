@@ -1,7 +1,7 @@
 //! Check of a new profile version against the node's recordings, before the version is committed.
 //!
-//! A version that fails on a recording on which the version in force succeeds never reaches the log. This is
-//! the only module of `script` that reads the disk, and it reads one directory.
+//! A version is refused before it reaches the log if it fails on a recording on which the active version succeeds.
+//! This is the only module of `script` that reads the disk, and it reads one directory.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -25,19 +25,16 @@ const PRECHECK_TIMEOUT: Duration = Duration::from_secs(60);
 /// Why a new profile version is rejected.
 #[derive(Debug, thiserror::Error)]
 pub enum PrecheckError {
-    /// The source is not a valid profile.
     #[error(transparent)]
     Invalid(#[from] ProfileParseError),
-    /// It fails where the one in force does not.
+    /// The new version fails on a recording on which the active one does not.
     #[error("it fails on {failed} of {tried} recordings of this node, first on {first}: {why}")]
     Fails {
-        /// How many.
         failed: usize,
-        /// Of how many.
         tried: usize,
-        /// The first file's name.
+        /// The file name of the first recording that it fails on.
         first: String,
-        /// What happened there.
+        /// The error on that recording.
         why: String,
     },
     /// The check took too long, or its thread panicked.
@@ -45,14 +42,11 @@ pub enum PrecheckError {
     TimedOut(Duration),
 }
 
-/// Compiles a source and runs it on this node's recordings, together with the versions of `committed` that
-/// are in force, whether or not this node runs them yet. Returns the command that puts it, and the number of
-/// recordings that it matched.
-///
-/// # Errors
-/// If the version must not be put.
+/// Compiles a source and runs it on this node's recordings, together with the active versions in `committed`, whether
+/// or not this node runs them yet. Returns the command that stores the new version, and the number of recordings that
+/// it matched.
 pub async fn precheck_profile(
-    scripts: &ProfileRegistry,
+    registry: &ProfileRegistry,
     committed: &[ScriptRow],
     source: String,
     by: &str,
@@ -68,29 +62,31 @@ pub async fn precheck_profile(
         now,
         matches: Vec::new(),
     };
-    let Some(folder) = scripts.recordings() else { return Ok((command, 0)) };
+
+    let Some(folder) = registry.recordings() else { return Ok((command, 0)) };
     let sources: Vec<String> =
         committed.iter().filter_map(active_version).map(|version| version.source).collect();
+
     let stop = CancellationToken::new();
     let token = stop.clone();
-    let mut work = tokio::task::spawn_blocking(move || {
-        // A source that this version cannot compile does not run here either.
+    let mut task = tokio::task::spawn_blocking(move || {
+        // A source that this version of Quire cannot compile does not run on this node either.
         let active = override_built_in(sources.iter().filter_map(|source| Profile::parse(source).ok()));
         run_on_recordings(&folder, &profile, &active, &token)
     });
-    let done = match tokio::time::timeout(PRECHECK_TIMEOUT, &mut work).await {
-        Ok(done) => done,
-        Err(_) => {
-            stop.cancel();
-            // It ends at the next step of a script.
-            drop(work.await);
-            return Err(PrecheckError::TimedOut(PRECHECK_TIMEOUT));
-        }
+
+    let Ok(joined) = tokio::time::timeout(PRECHECK_TIMEOUT, &mut task).await else {
+        stop.cancel();
+        // The task ends at the script's next operation.
+        drop(task.await);
+        return Err(PrecheckError::TimedOut(PRECHECK_TIMEOUT));
     };
-    Ok((command, done.map_err(|_| PrecheckError::TimedOut(PRECHECK_TIMEOUT))??))
+    let matched = joined.map_err(|_| PrecheckError::TimedOut(PRECHECK_TIMEOUT))??;
+    Ok((command, matched))
 }
 
-/// Runs the new version, and those in force without it, on every recording of the folder.
+/// Runs every recording in the folder twice: with the new version, and with the active one. Returns the number of
+/// recordings that the new version matched.
 fn run_on_recordings(
     folder: &Path,
     profile: &Arc<Profile>,
@@ -98,39 +94,47 @@ fn run_on_recordings(
     stop: &CancellationToken,
 ) -> Result<usize, PrecheckError> {
     let others = active.iter().filter(|other| other.name != profile.name);
-    let with: Vec<Arc<Profile>> = others.chain([profile]).cloned().collect();
-    let (mut tried, mut failures) = (0, Vec::new());
+    let with_new_version: Vec<Arc<Profile>> = others.chain([profile]).cloned().collect();
+
+    let mut tried = 0;
+    let mut failures = Vec::new();
     for (name, recording) in load_recordings(folder) {
-        let fails = |profiles: &[Arc<Profile>]| {
-            let done = dry_run(&recording, profiles, ScriptLimits::default(), stop);
-            done.runs.into_iter().find(|(name, ..)| *name == profile.name).map(|(_, ended, ..)| ended.err())
+        // `None` if the profile did not run on this recording.
+        let result_with = |profiles: &[Arc<Profile>]| {
+            let report = dry_run(&recording, profiles, ScriptLimits::default(), stop);
+            report.runs.into_iter().find(|(name, ..)| *name == profile.name).map(|(_, result, ..)| result)
         };
-        let Some(after) = fails(&with) else { continue };
+        let Some(new_result) = result_with(&with_new_version) else { continue };
         tried += 1;
-        let before = fails(active).flatten();
-        if let (Some(why), None) = (after, before) {
-            failures.push((name, why.to_string()));
+
+        let active_fails = result_with(active).is_some_and(|result| result.is_err());
+        if !active_fails && let Err(failure) = new_result {
+            failures.push((name, failure.to_string()));
         }
     }
+
     match failures.first() {
         None => Ok(tried),
-        Some((first, why)) => {
-            let (first, why) = (first.clone(), why.clone());
-            Err(PrecheckError::Fails { failed: failures.len(), tried, first, why })
-        }
+        Some((first, why)) => Err(PrecheckError::Fails {
+            failed: failures.len(),
+            tried,
+            first: first.clone(),
+            why: why.clone(),
+        }),
     }
 }
 
-/// The recordings of a folder by name, in order; none where there is no folder.
+/// Loads a folder's recordings with their file names, sorted by name. A missing folder has none.
 fn load_recordings(folder: &Path) -> Vec<(String, Recording)> {
     let entries = std::fs::read_dir(folder).into_iter().flatten().filter_map(Result::ok);
     let mut paths: Vec<_> = entries.map(|entry| entry.path()).collect();
-    paths.retain(|path| path.extension().is_some_and(|end| end == "snmprec"));
+    paths.retain(|path| path.extension().is_some_and(|extension| extension == "snmprec"));
     paths.retain(|path| {
         path.metadata().is_ok_and(|meta| meta.is_file() && meta.len() <= MAX_RECORDING_BYTES as u64)
     });
     paths.sort();
     paths.truncate(MAX_RECORDINGS);
+
     let read = |path: std::path::PathBuf| {
         let bytes = std::fs::read(&path).ok()?;
         let name = path.file_name()?.to_string_lossy().into_owned();
@@ -150,18 +154,21 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_fails_on_a_recording_is_not_put() {
+    async fn version_that_newly_fails_on_a_recording_is_refused() {
         let folder = tempfile::tempdir().unwrap();
         std::fs::write(folder.path().join("one.snmprec"), PRINTER).unwrap();
         std::fs::write(folder.path().join("other.snmprec"), "1.3.6.1.2.1.1.2.0|6|1.3.6.1.4.1.9.1\n").unwrap();
-        let scripts = ProfileRegistry::with_recordings(folder.path().to_owned());
+        let registry = ProfileRegistry::with_recordings(folder.path().to_owned());
+
         let (command, tried) =
-            precheck_profile(&scripts, &[], source(1, "log(`fine`);"), "me", false).await.unwrap();
+            precheck_profile(&registry, &[], source(1, "log(`fine`);"), "me", false).await.unwrap();
         assert_eq!((command.name.as_str(), command.version.as_str(), tried), ("acme", "1", 1));
+
         let refused =
-            precheck_profile(&scripts, &[], source(2, "throw `no`;"), "me", false).await.unwrap_err();
+            precheck_profile(&registry, &[], source(2, "throw `no`;"), "me", false).await.unwrap_err();
         assert!(matches!(refused, PrecheckError::Fails { failed: 1, tried: 1, .. }), "{refused}");
-        // One that fails no more than the one in force may go on.
+
+        // A version is accepted if the active one fails on the same recording.
         let row = |source: String| ScriptRow {
             name: "acme".to_owned(),
             sha256: vec![2; 32].into(),
@@ -170,23 +177,25 @@ mod tests {
         };
         let bad = [row(source(2, "throw `no`;"))];
         assert_eq!(
-            precheck_profile(&scripts, &bad, source(3, "throw `no`;"), "me", false).await.unwrap().1,
+            precheck_profile(&registry, &bad, source(3, "throw `no`;"), "me", false).await.unwrap().1,
             1
         );
-        // What is committed counts, not what this node happens to run still.
-        scripts.set_overrides(vec![Profile::parse(&source(2, "throw `no`;")).unwrap()]);
+
+        // The comparison is with the committed version, not with the one that this node still runs.
+        registry.set_overrides(vec![Profile::parse(&source(2, "throw `no`;")).unwrap()]);
         let good = [row(source(1, "log(`fine`);"))];
         let refused =
-            precheck_profile(&scripts, &good, source(3, "throw `no`;"), "me", false).await.unwrap_err();
+            precheck_profile(&registry, &good, source(3, "throw `no`;"), "me", false).await.unwrap_err();
         assert!(matches!(refused, PrecheckError::Fails { failed: 1, tried: 1, .. }), "{refused}");
+
         assert!(matches!(
-            precheck_profile(&scripts, &[], "let".to_owned(), "me", false).await,
+            precheck_profile(&registry, &[], "let".to_owned(), "me", false).await,
             Err(PrecheckError::Invalid(_))
         ));
     }
 
     #[tokio::test]
-    async fn without_recordings_nothing_is_tried() {
+    async fn version_is_accepted_untried_without_recordings() {
         let accepted =
             precheck_profile(&ProfileRegistry::built_in(), &[], source(1, ""), "me", true).await.unwrap();
         assert_eq!((accepted.0.now, accepted.1), (true, 0));

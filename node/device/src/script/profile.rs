@@ -14,7 +14,7 @@
 //! joined by ` and `, must hold. A line that names a fact or a counter lists its objects (see `mib::family`),
 //! which are requested along with the standard ones. A profile is compiled once and shared.
 //!
-//! A page reader has `pages: FAMILY | FAMILY` in the place of `match` lines (see `page_readers`).
+//! A page reader has `pages: FAMILY | FAMILY` instead of `match` lines (see `page_readers`).
 
 use std::sync::Arc;
 
@@ -38,18 +38,17 @@ pub enum ProfileParseError {
     /// More than [`MAX_SOURCE_BYTES`].
     #[error("the script has {0} octets, {MAX_SOURCE_BYTES} are allowed")]
     TooLong(usize),
-    /// A header line that says nothing known.
+    /// An invalid header line.
     #[error("line {line}: {reason}")]
     Header {
-        /// From 1.
+        /// Counted from 1.
         line: usize,
-        /// For a human.
         reason: String,
     },
-    /// The header lacks something.
+    /// A required header line is missing.
     #[error("the header has no `//! {0}: ...` line")]
     Missing(&'static str),
-    /// It does not compile, or needs what the sandbox does not have.
+    /// The script does not compile, or uses something that the sandbox forbids.
     #[error("{0}")]
     Syntax(String),
 }
@@ -74,9 +73,10 @@ impl MatchSubject {
         }
     }
 
-    /// The identity of a device without SNMP: its model stands for both descriptions.
+    /// The identity of a device without SNMP: its model replaces both descriptions.
     pub(super) fn of_facts(facts: &Facts) -> MatchSubject {
-        let (vendor, model) = (facts.vendor.as_deref(), facts.model.as_deref().unwrap_or_default());
+        let vendor = facts.vendor.as_deref();
+        let model = facts.model.as_deref().unwrap_or_default();
         let brand = vendor.and_then(|vendor| crate::mib::vendor::VENDORS.brand_by_prefix(vendor));
         MatchSubject {
             descr: format!("{} {model}", vendor.unwrap_or_default()).to_lowercase(),
@@ -86,7 +86,7 @@ impl MatchSubject {
         }
     }
 
-    /// The device family, for counting what fails where.
+    /// The device family under which failures are counted.
     pub(crate) fn family(&self) -> &str {
         self.families.first().copied().unwrap_or("other")
     }
@@ -107,6 +107,7 @@ impl MatchTerm {
         if value.is_empty() {
             return Err(format!("`{key}` has no value"));
         }
+
         match key {
             "object-id" => {
                 let full = value.strip_prefix("E.").map(|rest| format!("1.3.6.1.4.1.{rest}"));
@@ -133,19 +134,19 @@ impl MatchTerm {
     }
 }
 
-/// A script with what its header says.
+/// A compiled script with its parsed header.
 #[derive(Clone, Debug)]
 pub struct Profile {
-    /// One of its kind: a profile that is put replaces the one of its name, built in or not.
+    /// Unique: an uploaded profile replaces the one with the same name, built in or not.
     pub name: String,
-    /// The author's own.
+    /// Chosen by the author.
     pub version: String,
-    /// Of several that match, the higher runs later and has the last word.
+    /// If several profiles match, the one with the higher priority runs later, so its values win.
     pub priority: i64,
-    /// As written.
     pub source: Arc<str>,
     /// SHA-256 of the source.
     pub sha256: [u8; 32],
+    /// One entry for each `match` line.
     rules: Vec<Vec<MatchTerm>>,
     /// The families whose web pages it reads; empty unless it is a page reader.
     pub(crate) pages: Vec<String>,
@@ -157,48 +158,51 @@ pub struct Profile {
 }
 
 impl Profile {
-    /// Reads the header and compiles the rest.
-    ///
-    /// # Errors
-    /// When the header lacks something or the script does not compile.
+    /// Parses the header and compiles the script.
     pub fn parse(source: &str) -> Result<Profile, ProfileParseError> {
         if source.len() > MAX_SOURCE_BYTES {
             return Err(ProfileParseError::TooLong(source.len()));
         }
         // Some editors begin a file with a byte order mark.
         let text = source.strip_prefix('\u{feff}').unwrap_or(source);
-        let (mut name, mut version, mut priority, mut rules) = (None, None, 0, Vec::new());
+
+        let mut name = None;
+        let mut version = None;
+        let mut priority = 0;
+        let mut rules = Vec::new();
         let mut family = FamilyObjects::default();
         let mut pages = Vec::new();
-        for (line, key, value) in header(text)? {
-            let wrong = |reason: String| ProfileParseError::Header { line, reason };
+        for HeaderLine { line, key, value } in parse_header(text)? {
+            let invalid = |reason: String| ProfileParseError::Header { line, reason };
             match key {
-                "name" => name = Some(name_of(value).map_err(wrong)?),
+                "name" => name = Some(parse_name(value).map_err(invalid)?),
                 "version" if value.is_empty() || value.len() > MAX_NAME_LEN => {
-                    return Err(wrong("a version has 1 to 40 characters".to_owned()));
+                    return Err(invalid("a version has 1 to 40 characters".to_owned()));
                 }
                 "version" => version = Some(value.to_owned()),
                 "priority" => {
-                    priority = value.parse().map_err(|_| wrong(format!("`{value}` is no number")))?;
+                    priority = value.parse().map_err(|_| invalid(format!("`{value}` is no number")))?;
                 }
                 "match" => rules.push(
-                    value.split(" and ").map(MatchTerm::parse).collect::<Result<_, _>>().map_err(wrong)?,
+                    value.split(" and ").map(MatchTerm::parse).collect::<Result<_, _>>().map_err(invalid)?,
                 ),
                 "pages" => pages.extend(value.split('|').map(|family| family.trim().to_owned())),
                 "about" => {}
-                _ if family.parse_line(key, value).map_err(wrong)? => {}
+                _ if family.parse_line(key, value).map_err(invalid)? => {}
                 _ => {
                     let known = "expected name, version, priority, match, pages, about, a fact or a counter";
-                    return Err(wrong(format!("`{key}` is unknown: {known}")));
+                    return Err(invalid(format!("`{key}` is unknown: {known}")));
                 }
             }
         }
         if rules.is_empty() && pages.is_empty() {
             return Err(ProfileParseError::Missing("match"));
         }
+
         let program = sandbox::compile(text).map_err(ProfileParseError::Syntax)?;
         let mut sha256 = [0; 32];
         sha256.copy_from_slice(digest(&SHA256, source.as_bytes()).as_ref());
+
         Ok(Profile {
             name: name.ok_or(ProfileParseError::Missing("name"))?,
             version: version.ok_or(ProfileParseError::Missing("version"))?,
@@ -213,12 +217,13 @@ impl Profile {
         })
     }
 
-    /// True when the profile is for this device.
+    /// Whether any `match` line holds for this device.
     pub fn matches(&self, subject: &MatchSubject) -> bool {
         self.rules.iter().any(|terms| terms.iter().all(|term| term.holds(subject)))
     }
 
-    /// Whether the profile is probably for a known device. A reading lacks hrDeviceDescr, so its model stands for that.
+    /// Whether the profile probably matches a known device. A stored reading lacks hrDeviceDescr, so its model is used
+    /// instead.
     pub fn matches_facts(&self, facts: &Facts) -> bool {
         let mut subject = MatchSubject::of_facts(facts);
         subject.device_descr.clone_from(&subject.descr);
@@ -228,36 +233,48 @@ impl Profile {
         }
         let enterprise = facts.sys_object_id.as_ref().and_then(crate::mib::oids::enterprise);
         subject.families.extend(enterprise.and_then(|number| crate::mib::vendor::VENDORS.family_of(number)));
+
         self.matches(&subject)
             || facts.vendor.as_deref().is_some_and(|vendor| super::page_readers::is_for(self, vendor))
     }
 
     /// The rank of this profile among the device's families; the family of its enterprise number comes first.
     pub(super) fn family_rank(&self, subject: &MatchSubject) -> usize {
-        let named = |id: &&'static str| {
+        let is_named = |id: &&'static str| {
             let term = MatchTerm::Family((*id).to_owned());
             self.rules.iter().any(|terms| terms.contains(&term))
         };
-        subject.families.iter().position(named).unwrap_or(usize::MAX)
+        subject.families.iter().position(is_named).unwrap_or(usize::MAX)
     }
 }
 
-/// The lines of the header: their numbers, keys and values. One that stands elsewhere would be taken for a comment.
-fn header(text: &str) -> Result<Vec<(usize, &str, &str)>, ProfileParseError> {
+/// One `//! KEY: VALUE` line.
+struct HeaderLine<'a> {
+    /// Counted from 1.
+    line: usize,
+    key: &'a str,
+    value: &'a str,
+}
+
+/// Splits the header into its lines. A `//!` line after the header is an error, because it would otherwise be
+/// ignored as a comment.
+fn parse_header(text: &str) -> Result<Vec<HeaderLine<'_>>, ProfileParseError> {
     let lines = || (1..).zip(text.lines());
     let end = lines().find(|(_, line)| header_text(line).is_none()).map_or(usize::MAX, |(line, _)| line);
-    let found = lines().filter_map(|(line, text)| Some((line, header_text(text)?)));
-    found
+
+    let header_lines = lines().filter_map(|(line, text)| Some((line, header_text(text)?)));
+    header_lines
         .map(|(line, text)| {
-            let wrong = |reason: String| ProfileParseError::Header { line, reason };
+            let invalid = |reason: String| ProfileParseError::Header { line, reason };
             if line > end {
-                return Err(wrong(format!(
+                return Err(invalid(format!(
                     "the header ends above line {end}, which has no `//!`: move this line there"
                 )));
             }
-            let missing = || wrong(format!("`{}` has no colon: write `//! KEY: VALUE`", text.trim()));
-            let (key, value) = text.split_once(':').ok_or_else(missing)?;
-            Ok((line, key.trim(), value.trim()))
+
+            let no_colon = || invalid(format!("`{}` has no colon: write `//! KEY: VALUE`", text.trim()));
+            let (key, value) = text.split_once(':').ok_or_else(no_colon)?;
+            Ok(HeaderLine { line, key: key.trim(), value: value.trim() })
         })
         .collect()
 }
@@ -271,9 +288,9 @@ fn is_code(line: &str) -> bool {
     !line.is_empty() && !line.starts_with("//")
 }
 
-fn name_of(text: &str) -> Result<String, String> {
-    let plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
-    if text.is_empty() || text.len() > MAX_NAME_LEN || !text.chars().all(plain) {
+fn parse_name(text: &str) -> Result<String, String> {
+    let is_allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
+    if text.is_empty() || text.len() > MAX_NAME_LEN || !text.chars().all(is_allowed) {
         return Err(format!("`{text}` is no name: 1 to {MAX_NAME_LEN} of a-z, 0-9 and -"));
     }
     Ok(text.to_owned())

@@ -22,7 +22,7 @@ use super::{
 use crate::mib::color_split;
 use crate::{DeviceRead, RequestMiss, has_gaps, merge};
 
-/// A device as it once answered.
+/// The recorded SNMP objects and web pages of a device.
 #[derive(Clone, Debug, Default)]
 pub struct Recording {
     objects: Arc<BTreeMap<Oid, SnmpValue>>,
@@ -31,8 +31,8 @@ pub struct Recording {
 }
 
 impl Recording {
-    /// Of the lines of an `.snmprec` file (`OID|TAG|VALUE`), or of `snmpwalk -m '' -Onx --hexOutputLength=0`; lines that are
-    /// none are skipped.
+    /// Parses the lines of an `.snmprec` file (`OID|TAG|VALUE`), or the output of `snmpwalk -m '' -Onx
+    /// --hexOutputLength=0`. Other lines are skipped.
     pub fn parse(text: &str) -> Recording {
         let objects = text.lines().filter_map(parse_line).collect();
         Recording { objects: Arc::new(objects), pages: Arc::default() }
@@ -47,11 +47,12 @@ impl Recording {
         let mut objects = BTreeMap::new();
         for (number, line) in (1..).zip(text_lines(bytes).map_err(|why| why.to_string())?) {
             let text = String::from_utf8_lossy(&line);
-            // The last is what snmpwalk says at the end.
+            // snmpwalk ends its output with "No more variables".
             if text.trim().is_empty() || text.trim().starts_with('#') || text.contains(" = No more variables")
             {
                 continue;
             }
+
             let (oid, mut value) = parse_line(&text).ok_or_else(|| {
                 format!("line {number} is not OID|TAG|VALUE, nor what `snmpwalk -m '' -Onx --hexOutputLength=0` prints")
             })?;
@@ -62,10 +63,11 @@ impl Recording {
             }
             objects.insert(oid, value);
         }
+
         Ok(Recording { objects: Arc::new(objects), pages: Arc::default() })
     }
 
-    /// With its pages by path (`/status.html`).
+    /// Adds web pages, keyed by path (`/status.html`).
     pub fn with_pages(self, pages: BTreeMap<String, String>) -> Recording {
         Recording { pages: Arc::new(pages), ..self }
     }
@@ -85,7 +87,7 @@ impl Recording {
         }
     }
 
-    /// What a device of good manners answers.
+    /// Answers as a conforming agent would.
     pub(crate) fn answer(&self, request: &SnmpRequest) -> SnmpResponse {
         let varbinds = match request {
             SnmpRequest::Get(oids) => oids.iter().map(|oid| self.get(oid)).collect(),
@@ -98,9 +100,10 @@ impl Recording {
     }
 
     fn bulk(&self, non_repeaters: usize, repetitions: usize, oids: &[Oid]) -> Vec<VarBind> {
-        let (once, many) = oids.split_at(non_repeaters.min(oids.len()));
-        let mut varbinds: Vec<VarBind> = once.iter().map(|oid| self.next(oid)).collect();
-        let mut cursors = many.to_vec();
+        let (single, repeating) = oids.split_at(non_repeaters.min(oids.len()));
+        let mut varbinds: Vec<VarBind> = single.iter().map(|oid| self.next(oid)).collect();
+
+        let mut cursors = repeating.to_vec();
         for _ in 0..repetitions {
             for cursor in &mut cursors {
                 let varbind = self.next(cursor);
@@ -108,6 +111,7 @@ impl Recording {
                 varbinds.push(varbind);
             }
         }
+
         varbinds
     }
 }
@@ -117,18 +121,18 @@ impl ScriptDevice for Recording {
         Ok(self.answer(request))
     }
 
-    fn fetch(&mut self, path: &WebPath, most: usize) -> Result<ScriptPage, ScriptPageError> {
+    fn fetch(&mut self, path: &WebPath, max_bytes: usize) -> Result<ScriptPage, ScriptPageError> {
         let body = self.pages.get(path.as_str());
         let (status, body) = body.map_or((404, String::new()), |body| (200, body.clone()));
-        if body.len() > most {
+        if body.len() > max_bytes {
             return Err(ScriptPageError::TooLong);
         }
         Ok(ScriptPage { url: format!("http://device{}", path.as_str()), status, body, via: Via::Http })
     }
 
-    /// On paper no script of the page runs: the page is as it was recorded.
-    fn render(&mut self, path: &WebPath, most: usize) -> Result<RenderedScriptPage, ScriptPageError> {
-        let page = self.fetch(path, most)?;
+    /// Returns the page as it was recorded, without running its JavaScript.
+    fn render(&mut self, path: &WebPath, max_bytes: usize) -> Result<RenderedScriptPage, ScriptPageError> {
+        let page = self.fetch(path, max_bytes)?;
         let text = super::pages::text_of(&page.body);
         Ok(RenderedScriptPage { page, text })
     }
@@ -143,14 +147,18 @@ fn parse_line(line: &str) -> Option<(Oid, SnmpValue)> {
         Some((oid, value)) => value.split_once('|').map(|(tag, text)| (oid, tag, text.to_owned()))?,
         None => parse_snmpwalk_line(line)?,
     };
-    let (oid, tag): (Oid, &str) = (oid.trim().parse().ok()?, tag.trim());
-    // Spaces belong only to a text value.
+    let oid: Oid = oid.trim().parse().ok()?;
+    let tag = tag.trim();
+
+    // Surrounding spaces are significant only in a text value.
     let text = if tag == "4" { text.as_str() } else { text.trim() };
     let bytes = match tag.strip_suffix('x') {
         Some(_) => data_encoding::HEXLOWER_PERMISSIVE.decode(text.get(..text.len() & !1)?.as_bytes()).ok()?,
         None => text.as_bytes().to_vec(),
     };
-    let narrow = |text: &str| text.parse::<u64>().ok().map(|n| u32::try_from(n & 0xffff_ffff).unwrap_or(0));
+
+    let low_32_bits =
+        |text: &str| text.parse::<u64>().ok().map(|n| u32::try_from(n & 0xffff_ffff).unwrap_or(0));
     let value = match tag.trim_end_matches('x') {
         "2" => SnmpValue::Integer(text.parse().ok()?),
         "4" => SnmpValue::OctetString(bytes.into()),
@@ -160,9 +168,9 @@ fn parse_line(line: &str) -> Option<(Oid, SnmpValue)> {
         }),
         "5" => SnmpValue::Null,
         "6" => SnmpValue::ObjectId(text.parse().ok()?),
-        "65" => SnmpValue::Counter32(narrow(text)?),
-        "66" => SnmpValue::Gauge32(narrow(text)?),
-        "67" => SnmpValue::TimeTicks(narrow(text)?),
+        "65" => SnmpValue::Counter32(low_32_bits(text)?),
+        "66" => SnmpValue::Gauge32(low_32_bits(text)?),
+        "67" => SnmpValue::TimeTicks(low_32_bits(text)?),
         "70" => SnmpValue::Counter64(text.parse().ok()?),
         other if other.starts_with(|c: char| c.is_ascii_digit()) => SnmpValue::Opaque(bytes.into()),
         _ => return None,
@@ -170,7 +178,7 @@ fn parse_line(line: &str) -> Option<(Oid, SnmpValue)> {
     Some((oid, value))
 }
 
-/// The parts of a line that `snmpwalk` printed.
+/// Converts a line of `snmpwalk` output to the OID, tag and value of an `.snmprec` line.
 fn parse_snmpwalk_line(line: &str) -> Option<(&str, &str, String)> {
     let (oid, value) = line.split_once(" = ")?;
     let (kind, text) = value.split_once(':').unwrap_or((value, ""));
@@ -188,7 +196,8 @@ fn parse_snmpwalk_line(line: &str) -> Option<(&str, &str, String)> {
         "Counter64" => "70",
         _ => return None,
     };
-    // Octets stand apart; ticks stand in brackets, and in words behind them.
+
+    // Hex bytes are separated by spaces. Ticks are in parentheses, followed by the same duration in words.
     let words = if tag == "4x" { usize::MAX } else { 1 };
     let text: String = text.split_whitespace().take(words).collect();
     Some((oid, tag, text.trim_matches(['(', ')']).to_owned()))
@@ -200,15 +209,16 @@ pub type DryRunEntry = (String, Result<(), ScriptFailure>, ScriptCost, Vec<Strin
 /// The result of running profiles on a recording.
 #[derive(Clone, Debug)]
 pub struct DryRunReport {
-    /// The reading in the end; `None` when this is no printer.
+    /// The final reading; `None` if the device is not a printer.
     pub reading: Option<Reading>,
-    /// How each matching profile went, in order: its name, its end, what it took and logged.
+    /// One entry for each profile that ran, in order.
     pub runs: Vec<DryRunEntry>,
-    /// SNMP questions of the standard read.
+    /// The number of SNMP requests of the standard read.
     pub read_requests: usize,
 }
 
-/// Reads a recording with these profiles, in their order, as a node would. Blocks; `stop` ends the script that runs.
+/// Reads a recording with these profiles, in their order, as a node would. Blocks. Cancelling `stop` ends the running
+/// script.
 pub fn dry_run(
     recording: &Recording,
     profiles: &[Arc<Profile>],
@@ -222,23 +232,26 @@ pub fn dry_run(
         read.handle(Ok(recording.answer(&request)));
     }
     let finished = read.finish();
-    let known = PriorAnswers::of(&finished);
+
+    let prior = PriorAnswers::of(&finished);
     let mut reading = finished.reading.map(|reading| *reading);
     let mut runs = Vec::new();
-    let mut run = |profile: &Profile, before: &Reading, known: PriorAnswers| {
-        let run = sandbox::run(profile, before, known, Box::new(recording.clone()), limits, stop);
-        let ended = run.result.as_ref().map(drop).map_err(Clone::clone);
-        runs.push((profile.name.clone(), ended, run.cost, run.log));
+    let mut run = |profile: &Profile, before: &Reading, prior: PriorAnswers| {
+        let run = sandbox::run(profile, before, prior, Box::new(recording.clone()), limits, stop);
+        let result = run.result.as_ref().map(drop).map_err(Clone::clone);
+        runs.push((profile.name.clone(), result, run.cost, run.log));
         run.result.ok()
     };
+
     if let Some(reading) = &mut reading {
         for profile in profiles.iter().filter(|profile| profile.matches(&finished.subject)) {
-            if let Some(better) = run(profile, reading, known.clone()) {
-                *reading = better;
+            if let Some(improved) = run(profile, reading, prior.clone()) {
+                *reading = improved;
             }
         }
         color_split::complete(reading);
     }
+
     for reader in profiles.iter().rev().filter(|profile| !profile.pages.is_empty()) {
         let vendor = reading.as_ref().and_then(|reading| reading.facts.vendor.as_deref());
         let is_due = reading.as_ref().is_none_or(has_gaps)
@@ -246,10 +259,12 @@ pub fn dry_run(
         if recording.pages.is_empty() || !is_due {
             continue;
         }
+
         let found = run(reader, &Reading::default(), PriorAnswers::default());
         if let Some(found) = found.and_then(|found| page_readers::accept(reader, found)) {
             reading = Some(merge(reading.unwrap_or_default(), found, Reading::default()));
         }
     }
+
     DryRunReport { reading, runs, read_requests }
 }

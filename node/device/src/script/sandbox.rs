@@ -30,34 +30,34 @@ use crate::RequestMiss;
 
 /// Size limit of one string. The longest page of a known printer has about 100 KB.
 const MAX_STRING_BYTES: usize = 256 * 1024;
-/// Elements of one array: a table of counters has some hundred rows.
+/// Maximum length of one array. A table of counters has a few hundred rows.
 const MAX_ARRAY_LEN: usize = 8 * 1024;
-/// Entries of one map.
 const MAX_MAP_LEN: usize = 1024;
-/// Variables alive at a time.
+/// Maximum number of variables in scope at a time.
 const MAX_VARIABLES: usize = 256;
-/// Size limit for all variables of one call together. The limits above do not see values inserted by index
-/// (`m[k] = s`), so everything is added up at every `MEASURE_EVERY`th use of a variable. A script can hold at
-/// most `MAX_CALL_DEPTH` times this, plus `MEASURE_EVERY` strings: about 150 MB if it tries, 1 MB otherwise.
+/// Size limit for all variables of one call together. The limits above do not see values inserted by index (`m[k] =
+/// s`), so everything is added up at every `MEASURE_EVERY`th use of a variable. A script can hold at most
+/// `MAX_CALL_DEPTH` times this, plus `MEASURE_EVERY` strings: about 150 MB for a hostile script, 1 MB for a normal
+/// one.
 const MAX_SCOPE_BYTES: usize = 8 << 20;
 const MEASURE_EVERY: usize = 64;
-/// Calls inside calls. In an unoptimised build a level takes some 20 KB of stack, a blocking thread has 2 MB.
+/// In an unoptimised build one call level takes about 20 KB of stack, and a blocking thread has 2 MB.
 const MAX_CALL_DEPTH: usize = 16;
-/// Expressions inside expressions, outside and inside of functions.
-const MAX_EXPR_DEPTHS: (usize, usize) = (32, 24);
-/// Functions of one script.
+/// Maximum nesting of expressions outside functions.
+const MAX_EXPR_DEPTH: usize = 32;
+const MAX_FUNCTION_EXPR_DEPTH: usize = 24;
 const MAX_FUNCTIONS: usize = 64;
 
-/// What one run may use. Reaching any of them ends it.
+/// The limits of one run. Reaching any of them ends it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ScriptLimits {
     /// Steps of the interpreter; a million takes about 50 ms.
     pub operations: u64,
-    /// SNMP questions and pages.
+    /// SNMP and page requests.
     pub requests: u32,
-    /// Octets received; what `html` and `xml` take apart counts as well.
+    /// Bytes received, plus those that the `html` and `xml` functions parse.
     pub bytes: usize,
-    /// Wall clock, without waits for SNMP and for a browser; kept by the shell.
+    /// Wall-clock time, without waits for SNMP and for a browser. The caller enforces it.
     pub seconds: u32,
 }
 
@@ -70,17 +70,13 @@ impl Default for ScriptLimits {
 /// What a script ran out of.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ScriptBudget {
-    /// Steps.
     Operations,
-    /// Calls inside calls.
+    /// Call depth.
     Depth,
-    /// Text, arrays, maps.
+    /// The size of strings, arrays and maps.
     Memory,
-    /// Questions.
     Requests,
-    /// Octets.
     Bytes,
-    /// Wall clock.
     Seconds,
 }
 
@@ -100,16 +96,16 @@ impl fmt::Display for ScriptBudget {
 /// Why a script run failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ScriptFailure {
-    /// A budget was exceeded, in this line where the interpreter tells.
+    /// A budget was exceeded. Includes the line number if the interpreter reports one.
     Budget(ScriptBudget, Option<usize>),
-    /// The script itself failed, or said what cannot be.
+    /// The script raised an error, or set an invalid value.
     Script(String),
     /// The device stopped answering SNMP.
     Unanswered(RequestMiss),
 }
 
 impl ScriptFailure {
-    /// True if the same run may succeed a moment later, so that nothing may stand in for its values.
+    /// True if the same run may succeed a moment later. No other source may then replace the script's values.
     pub(crate) fn cuts_read_short(&self) -> bool {
         matches!(self, ScriptFailure::Unanswered(_) | ScriptFailure::Budget(ScriptBudget::Seconds, _))
     }
@@ -135,9 +131,9 @@ impl std::error::Error for ScriptFailure {}
 pub struct ScriptCost {
     /// Steps of the interpreter.
     pub operations: u64,
-    /// SNMP questions and pages.
+    /// SNMP and page requests.
     pub requests: u32,
-    /// Octets received and taken apart.
+    /// Bytes received and parsed.
     pub bytes: usize,
 }
 
@@ -147,64 +143,76 @@ pub(crate) struct ScriptRun {
     /// The reading with what the script added.
     pub(crate) result: Result<Reading, ScriptFailure>,
     pub(crate) cost: ScriptCost,
-    /// The instances that it asked for, and whether they were there.
+    /// The instances that the script requested, and whether each existed.
     pub(crate) asked: Vec<(Oid, bool)>,
     /// The device ignored a request for an object, which the script then saw as absent.
     pub(crate) has_ignored: bool,
-    /// What it logged.
     pub(crate) log: Vec<String>,
 }
 
 impl ScriptRun {
     /// A run that failed outside the script.
-    pub(super) fn failed(why: ScriptFailure) -> ScriptRun {
-        let (cost, asked, log) = Default::default();
-        ScriptRun { result: Err(why), cost, asked, has_ignored: false, log }
+    pub(super) fn failed(failure: ScriptFailure) -> ScriptRun {
+        ScriptRun {
+            result: Err(failure),
+            cost: ScriptCost::default(),
+            asked: Vec::new(),
+            has_ignored: false,
+            log: Vec::new(),
+        }
     }
 }
 
-/// Compiles a source; the text of an error is for its author.
+/// Compiles a source. The error message is meant for the script's author.
 pub(super) fn compile(source: &str) -> Result<AST, String> {
-    // A variable to the compiler, so that it is known and its value is not built in; a constant when it runs.
+    // `reading` is declared as a variable, so that the compiler knows it but does not inline its value. At run time it
+    // is a constant.
     let mut scope = Scope::new();
     scope.push("reading", Dynamic::UNIT);
     base_engine().compile_with_scope(&scope, source).map_err(|error| error.to_string())
 }
 
-/// Runs a profile on what is known of a device so far. Blocks; ends when a limit is reached or `stop` is cancelled.
+/// Runs a profile on a device's reading so far. Blocks until the script ends, a limit is reached or `stop` is
+/// cancelled.
 pub(crate) fn run(
     profile: &Profile,
     reading: &Reading,
-    known: PriorAnswers,
+    prior: PriorAnswers,
     device: Box<dyn ScriptDevice>,
     limits: ScriptLimits,
     stop: &CancellationToken,
 ) -> ScriptRun {
-    let host = Arc::new(Mutex::new(ScriptHost::new(reading, known, device, limits, stop.clone())));
+    let host = Arc::new(Mutex::new(ScriptHost::new(reading, prior, device, limits, stop.clone())));
     let operations = Arc::new(AtomicU64::new(0));
+
     let mut engine = base_engine();
     engine.set_max_operations(limits.operations);
     host::register(&mut engine, &host);
-    let (counted, token) = (Arc::clone(&operations), stop.clone());
+    let counter = Arc::clone(&operations);
+    let token = stop.clone();
     engine.on_progress(move |count| {
-        counted.store(count, Ordering::Relaxed);
+        counter.store(count, Ordering::Relaxed);
         token.is_cancelled().then_some(Dynamic::UNIT)
     });
     limit_memory(&mut engine);
+
     let mut scope = Scope::new();
     scope.push_constant("reading", host::reading_map(reading));
-    let ended = engine.run_ast_with_scope(&mut scope, &profile.program);
+    let outcome = engine.run_ast_with_scope(&mut scope, &profile.program);
     drop(scope);
     drop(engine);
+
     let mut host = host.lock().unwrap_or_else(PoisonError::into_inner);
-    let result = match (host.unanswered(), ended) {
+    let result = match (host.unanswered(), outcome) {
         (Some(miss), _) => Err(ScriptFailure::Unanswered(miss)),
-        // A budget that a script caught and went on from stays exceeded.
-        (None, Ok(())) => host
-            .exhausted()
-            .map_or_else(|| Ok(host.take_draft()), |budget| Err(ScriptFailure::Budget(budget, None))),
+        // An exceeded budget fails the run even if the script caught the error and went on.
+        (None, Ok(())) => match host.exhausted() {
+            Some(budget) => Err(ScriptFailure::Budget(budget, None)),
+            None => Ok(host.take_draft()),
+        },
         (None, Err(error)) => Err(to_failure(&error, host.exhausted(), stop)),
     };
+
     let cost = ScriptCost { operations: operations.load(Ordering::Relaxed), ..host.cost() };
     ScriptRun {
         result,
@@ -230,13 +238,14 @@ fn to_failure(
         }
         _ => None,
     });
+
     match exceeded {
         Some(budget) => ScriptFailure::Budget(budget, cause.position().line()),
         None => ScriptFailure::Script(error.to_string()),
     }
 }
 
-/// Built once: a package is some hundred functions, which take longer to register than most profiles to run.
+/// Built once: a package has a few hundred functions, and registering them takes longer than most profiles run.
 static PACKAGES: LazyLock<[Arc<Module>; 11]> = LazyLock::new(|| {
     [
         LogicPackage::new().as_shared_module(),
@@ -253,20 +262,23 @@ static PACKAGES: LazyLock<[Arc<Module>; 11]> = LazyLock::new(|| {
     ]
 });
 
-/// The language without the host: no time, no modules, no `eval`, no printing.
+/// An engine without the script API, and without time, modules, `eval` or printing.
 fn base_engine() -> Engine {
     let mut engine = Engine::new_raw();
     for package in PACKAGES.iter() {
         engine.register_global_module(package.clone());
     }
-    // The core package stays out: its `sleep` is there even without `no_time`, and nothing here could wake it. `this`
-    // is no variable, so that what a method puts into it could not be weighed.
+
+    // The core package is left out: it has `sleep` even with the `no_time` feature, and nothing here could interrupt
+    // that. `this` is disabled because it is not a variable, so `limit_memory` could not measure what a method stores
+    // in it.
     for word in ["eval", "print", "debug", "sleep", "timestamp", "import", "export", "this"] {
         engine.disable_symbol(word);
     }
+
     engine
         .set_max_call_levels(MAX_CALL_DEPTH)
-        .set_max_expr_depths(MAX_EXPR_DEPTHS.0, MAX_EXPR_DEPTHS.1)
+        .set_max_expr_depths(MAX_EXPR_DEPTH, MAX_FUNCTION_EXPR_DEPTH)
         .set_max_string_size(MAX_STRING_BYTES)
         .set_max_array_size(MAX_ARRAY_LEN)
         .set_max_map_size(MAX_MAP_LEN)
@@ -284,8 +296,9 @@ fn limit_memory(engine: &mut Engine) {
     let uses = AtomicUsize::new(0);
     engine.on_var(move |_, _, context| {
         if uses.fetch_add(1, Ordering::Relaxed) % MEASURE_EVERY == MEASURE_EVERY - 1 {
-            let mut left = MAX_SCOPE_BYTES;
-            let fits = context.scope().iter_raw().all(|(_, _, value)| charge_value(value, &mut left, 0));
+            let mut bytes_left = MAX_SCOPE_BYTES;
+            let fits =
+                context.scope().iter_raw().all(|(_, _, value)| charge_value(value, &mut bytes_left, 0));
             if !fits {
                 return Err(Box::new(EvalAltResult::ErrorDataTooLarge("memory".to_owned(), Position::NONE)));
             }
@@ -294,25 +307,27 @@ fn limit_memory(engine: &mut Engine) {
     });
 }
 
-/// Subtracts a value's size from `left`. Returns false if too little is left, or if the value nests too
+/// Subtracts a value's size from `bytes_left`. Returns false if too little is left, or if the value nests too
 /// deeply: dropping it could then overflow the stack.
-fn charge_value(value: &Dynamic, left: &mut usize, depth: usize) -> bool {
+fn charge_value(value: &Dynamic, bytes_left: &mut usize, depth: usize) -> bool {
     const OVERHEAD_BYTES: usize = 32;
     const MAX_VALUE_DEPTH: usize = 64;
-    let own = match value.read_lock::<ImmutableString>() {
+
+    let own_bytes = match value.read_lock::<ImmutableString>() {
         Some(text) => text.len(),
         None => value.read_lock::<Blob>().map_or(0, |blob| blob.len()),
     };
-    match left.checked_sub(own + OVERHEAD_BYTES) {
-        Some(rest) if depth < MAX_VALUE_DEPTH => *left = rest,
+    match bytes_left.checked_sub(own_bytes + OVERHEAD_BYTES) {
+        Some(rest) if depth < MAX_VALUE_DEPTH => *bytes_left = rest,
         Some(_) | None => return false,
     }
+
     if let Some(items) = value.read_lock::<Array>() {
-        return items.iter().all(|item| charge_value(item, left, depth + 1));
+        return items.iter().all(|item| charge_value(item, bytes_left, depth + 1));
     }
     if let Some(entries) = value.read_lock::<Map>() {
-        return entries.values().all(|entry| charge_value(entry, left, depth + 1));
+        return entries.values().all(|entry| charge_value(entry, bytes_left, depth + 1));
     }
     let closure = value.read_lock::<FnPtr>();
-    closure.is_none_or(|closure| closure.iter_curry().all(|held| charge_value(held, left, depth + 1)))
+    closure.is_none_or(|closure| closure.iter_curry().all(|held| charge_value(held, bytes_left, depth + 1)))
 }

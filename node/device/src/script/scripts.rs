@@ -1,4 +1,4 @@
-//! The profiles in force on this node: the built-in ones, overridden by those that the cluster has committed.
+//! The active profiles of this node: the built-in ones, overridden by those that the cluster has committed.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -15,7 +15,7 @@ use crate::ReadPlan;
 use crate::mib::family::FamilyObjects;
 use crate::prefetch::ModelHints;
 
-/// Sources that ship with the program. A test holds that each is a profile and that no file is left out.
+/// The sources of the built-in profiles. Tests check that each compiles and that no file is left out.
 pub(super) const BUILT_IN: &[&str] = &[
     include_str!("../../../profiles/brother.rhai"),
     include_str!("../../../profiles/canon.rhai"),
@@ -59,13 +59,13 @@ static SHIPPED: LazyLock<ProfileSet> = LazyLock::new(|| ProfileSet::of(PARSED.cl
 pub struct ProfileSet(Arc<Vec<Arc<Profile>>>);
 
 impl Default for ProfileSet {
-    /// Those that ship.
+    /// The built-in profiles.
     fn default() -> Self {
         SHIPPED.clone()
     }
 }
 
-/// The same set, not an equal one.
+/// Compares by identity, not by content.
 impl PartialEq for ProfileSet {
     fn eq(&self, other: &ProfileSet) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
@@ -84,13 +84,13 @@ impl ProfileSet {
         ProfileSet(Arc::new(profiles))
     }
 
-    /// What every header names.
+    /// The objects that the headers of all profiles name.
     pub(crate) fn families(&self) -> impl Iterator<Item = &FamilyObjects> {
         self.0.iter().map(|profile| &*profile.family)
     }
 
-    /// What the headers name that are for this device, the best word first: the highest priority, then the family of
-    /// the device's own number before that of the brand on its front.
+    /// The objects that the headers of the matching profiles name, in order of precedence: highest priority first,
+    /// then the family of the device's enterprise number before the family of the brand that it is sold under.
     pub(crate) fn families_of(&self, subject: &MatchSubject) -> Vec<Arc<FamilyObjects>> {
         let mut matching: Vec<&Arc<Profile>> =
             self.0.iter().filter(|profile| profile.matches(subject)).collect();
@@ -103,7 +103,7 @@ impl ProfileSet {
 /// tokio's 512 blocking threads.
 const MAX_RUNNING_SCRIPTS: usize = 32;
 
-/// The profiles in force, and their run statistics. Cheap to clone; all clones share the same state.
+/// The active profiles and their run statistics. Cheap to clone; all clones share the same state.
 #[derive(Clone)]
 pub struct ProfileRegistry(Arc<Inner>);
 
@@ -115,38 +115,43 @@ type VersionKey = (String, [u8; 32]);
 
 struct Inner {
     active: RwLock<ProfileSet>,
-    /// How often each version failed in each device family. At most profiles by families, both bounded.
+    /// How often each version failed in each device family. Its size is bounded by profiles times families.
     failures: Mutex<BTreeMap<FailureKey, u64>>,
     running: Arc<Semaphore>,
     limits: ScriptLimits,
-    /// Runs, failures and what the last one said, by name and hash, since somebody asked last.
-    runs: Mutex<BTreeMap<VersionKey, (u64, u64, String)>>,
-    /// Where this node holds recordings to try new versions on.
+    /// The runs of each version since the last `take_runs`.
+    runs: Mutex<BTreeMap<VersionKey, RunCounts>>,
+    /// The folder of recordings on which new versions are prechecked.
     recordings: Option<PathBuf>,
-    /// Replaced with the profiles, whose objects the hints ask for.
+    /// Reset whenever the profiles change, because the hints request the profiles' objects.
     model_hints: RwLock<ModelHints>,
+}
+
+#[derive(Default)]
+struct RunCounts {
+    runs: u64,
+    failures: u64,
+    last_error: String,
 }
 
 /// Run statistics of one profile version.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProfileRunStats {
-    /// Of the profile.
     pub name: String,
-    /// Of its source.
+    /// The hash of the profile's source.
     pub sha256: [u8; 32],
-    /// All.
     pub runs: u64,
-    /// Of these, the failed ones.
+    /// How many of the runs failed.
     pub failures: u64,
-    /// Why the last of those failed.
+    /// The error of the last failed run.
     pub error: String,
 }
 
-/// The built-in profiles with `profiles` in the place of those of the same names.
+/// The built-in profiles, with `profiles` added or replacing those of the same names.
 pub(super) fn override_built_in(profiles: impl IntoIterator<Item = Profile>) -> Vec<Arc<Profile>> {
     let shipped = PARSED.iter().map(|profile| (profile.name.clone(), Arc::clone(profile)));
-    let put = profiles.into_iter().map(|profile| (profile.name.clone(), Arc::new(profile)));
-    shipped.chain(put).collect::<BTreeMap<String, Arc<Profile>>>().into_values().collect()
+    let overrides = profiles.into_iter().map(|profile| (profile.name.clone(), Arc::new(profile)));
+    shipped.chain(overrides).collect::<BTreeMap<String, Arc<Profile>>>().into_values().collect()
 }
 
 impl fmt::Debug for ProfileRegistry {
@@ -156,12 +161,12 @@ impl fmt::Debug for ProfileRegistry {
 }
 
 impl ProfileRegistry {
-    /// The built-in profiles.
+    /// A registry with the built-in profiles.
     pub fn built_in() -> ProfileRegistry {
         ProfileRegistry::new(None, ScriptLimits::default())
     }
 
-    /// The built-in profiles, on a node that may hold recordings in this folder.
+    /// Like `built_in`, for a node that may have recordings in this folder.
     pub fn with_recordings(folder: PathBuf) -> ProfileRegistry {
         ProfileRegistry::new(Some(folder), ScriptLimits::default())
     }
@@ -179,81 +184,82 @@ impl ProfileRegistry {
         ProfileRegistry(Arc::new(inner))
     }
 
-    /// Names of the profiles that ship with the program, and what they are.
+    /// The profiles that ship with the program.
     pub fn shipped() -> &'static [Arc<Profile>] {
         &PARSED
     }
 
-    /// Puts `profiles` over the built-in ones of the same names.
+    /// Activates `profiles` in addition to the built-in ones, replacing those of the same names.
     pub fn set_overrides(&self, profiles: Vec<Profile>) {
         let active = ProfileSet::of(override_built_in(profiles));
         *self.0.active.write().unwrap_or_else(PoisonError::into_inner) = active;
         *self.0.model_hints.write().unwrap_or_else(PoisonError::into_inner) = ModelHints::default();
     }
 
-    /// A plan for the first read of a device that has just answered a probe. The read uses what earlier ones have learnt of
-    /// its model.
+    /// Plans the first read of a device that has just answered a probe. The read uses what earlier reads have learnt
+    /// about the same model.
     pub fn first_read_plan(&self, probe: &[VarBind]) -> ReadPlan {
         let mut plan = ReadPlan::from_probe(probe);
         plan.model_hints = Some(self.0.model_hints.read().unwrap_or_else(PoisonError::into_inner).clone());
         plan
     }
 
-    /// All in force.
+    /// All active profiles.
     pub fn active(&self) -> Vec<Arc<Profile>> {
         self.profiles().0.to_vec()
     }
 
-    /// All in force, for reads.
+    /// All active profiles, as the shared set that reads use.
     pub fn profiles(&self) -> ProfileSet {
         self.0.active.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Those for this device, the one with the last word last.
+    /// The profiles that match this device, in the order in which they run. The last one takes precedence.
     pub fn matching(&self, subject: &MatchSubject) -> Vec<Arc<Profile>> {
         self.active().into_iter().filter(|profile| profile.matches(subject)).collect()
     }
 
-    /// Counts one run, and keeps why it failed.
-    pub(super) fn count_run(&self, profile: &Profile, failed: Option<&ScriptFailure>) {
+    /// Counts one run, and stores its error if it failed.
+    pub(super) fn count_run(&self, profile: &Profile, failure: Option<&ScriptFailure>) {
         let mut runs = self.0.runs.lock().unwrap_or_else(PoisonError::into_inner);
-        let entry = runs.entry((profile.name.clone(), profile.sha256)).or_default();
-        entry.0 += 1;
-        if let Some(why) = failed {
-            entry.1 += 1;
-            entry.2 = sanitize(&why.to_string());
+        let counts = runs.entry((profile.name.clone(), profile.sha256)).or_default();
+        counts.runs += 1;
+        if let Some(failure) = failure {
+            counts.failures += 1;
+            counts.last_error = sanitize(&failure.to_string());
         }
     }
 
-    /// How versions went since this was asked last.
+    /// Returns the statistics of each version since the last call, and resets them.
     pub fn take_runs(&self) -> Vec<ProfileRunStats> {
         let runs = std::mem::take(&mut *self.0.runs.lock().unwrap_or_else(PoisonError::into_inner));
-        let one = |((name, sha256), (runs, failures, error))| ProfileRunStats {
-            name,
-            sha256,
-            runs,
-            failures,
-            error,
-        };
-        runs.into_iter().map(one).collect()
+        runs.into_iter()
+            .map(|((name, sha256), counts)| ProfileRunStats {
+                name,
+                sha256,
+                runs: counts.runs,
+                failures: counts.failures,
+                error: counts.last_error,
+            })
+            .collect()
     }
 
-    /// The folder of recordings.
     pub(super) fn recordings(&self) -> Option<PathBuf> {
         self.0.recordings.clone()
     }
 
-    /// Counts a failure; true when it is the first of this version in this family.
+    /// Counts a failure. Returns true if it is the first of this version in this family.
     pub(super) fn count_failure(&self, profile: &Profile, family: &str) -> bool {
         let mut failures = self.0.failures.lock().unwrap_or_else(PoisonError::into_inner);
         let active = self.active();
         failures.retain(|(_, sha256, _), _| active.iter().any(|profile| profile.sha256 == *sha256));
+
         let count = failures.entry((profile.name.clone(), profile.sha256, family.to_owned())).or_insert(0);
         *count += 1;
         *count == 1
     }
 
-    /// How often the version of this name that is in force has failed on this node.
+    /// How often this profile version has failed on this node.
     pub fn failures(&self, profile: &Profile) -> u64 {
         let failures = self.0.failures.lock().unwrap_or_else(PoisonError::into_inner);
         failures.iter().filter(|((_, sha256, _), _)| *sha256 == profile.sha256).map(|(_, n)| n).sum()

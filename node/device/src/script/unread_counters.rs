@@ -5,7 +5,8 @@ use quire_proto::reading::{AlternativeValue, Reading};
 use super::Profile;
 use crate::mib::family::{COUNTERS, counter_mut};
 
-/// The counters that a profile's code may set or forget. A computed name stands for all that begin like it.
+/// The counters that a profile's code may set or forget, found by searching its source. If a name is computed, every
+/// counter that starts with its literal prefix is included.
 pub(super) fn counters_of(profile: &Profile) -> impl Iterator<Item = &'static str> {
     let may_name = |call: &str, field: &str| {
         let code = profile.source.lines().filter(|line| !line.trim_start().starts_with("//"));
@@ -14,23 +15,28 @@ pub(super) fn counters_of(profile: &Profile) -> impl Iterator<Item = &'static st
             field.starts_with(literal.split(['"', '`', '$']).next().unwrap_or_default())
         })
     };
+
     COUNTERS
         .into_iter()
         .filter(move |name| may_name("meter(", name) || may_name("forget(", &format!("counters.{name}")))
 }
 
-/// Moves the `unread` counters, and those derived from them, to `others`, except those that have a meter.
+/// Moves the `unread` counters, and those derived from the same sources, to `others`. Counters that already have a
+/// meter stay.
 pub fn omit_unread_counters(reading: &mut Reading, unread: &[&str], has_meter: impl Fn(&str) -> bool) {
     let field_of = |name: &str| format!("counters.{name}");
-    let sources = unread.iter().filter(|name| !has_meter(name));
-    let sources: Vec<String> =
-        sources.filter_map(|name| reading.sources.get(&field_of(name)).cloned()).collect();
-    if sources.is_empty() {
+    let unread_sources: Vec<String> = unread
+        .iter()
+        .filter(|name| !has_meter(name))
+        .filter_map(|name| reading.sources.get(&field_of(name)).cloned())
+        .collect();
+    if unread_sources.is_empty() {
         return;
     }
+
     for name in COUNTERS.into_iter().filter(|name| !has_meter(name)) {
         let field = field_of(name);
-        let is_substitute = |source: &String| sources.iter().any(|part| source.contains(part));
+        let is_substitute = |source: &String| unread_sources.iter().any(|part| source.contains(part));
         if reading.sources.get(&field).is_some_and(is_substitute)
             && let Some(value) = counter_mut(&mut reading.counters, name).and_then(Option::take)
         {
@@ -39,6 +45,7 @@ pub fn omit_unread_counters(reading: &mut Reading, unread: &[&str], has_meter: i
             reading.others.push(AlternativeValue { field, value, source, why });
         }
     }
+
     if reading.counters.total.is_none() {
         reading.counters.unit = None;
     }
@@ -49,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_profile_names_the_counters_that_it_may_change() {
+    fn counters_of_finds_the_counters_that_a_script_may_change() {
         let of = |code: &str| {
             let source = format!("//! name: mine\n//! version: 1\n//! match: family hp\n{code}");
             counters_of(&Profile::parse(&source).unwrap()).collect::<Vec<_>>()
@@ -60,15 +67,18 @@ mod tests {
     }
 
     #[test]
-    fn only_a_counter_with_a_meter_outlasts_its_skipped_profile() {
+    fn unread_counters_are_omitted_unless_they_have_a_meter() {
         let mut standard = Reading::default();
         for (name, source) in [("total", "1.3.6.1"), ("mono", "1.3.6.1"), ("scans", "1.3.6.2")] {
             *counter_mut(&mut standard.counters, name).unwrap() = Some(9);
             standard.sources.insert(format!("counters.{name}"), source.to_owned());
         }
-        let (mut known, mut new) = (standard.clone(), standard.clone());
+
+        let mut known = standard.clone();
         omit_unread_counters(&mut known, &["total"], |name| name == "total");
         assert_eq!(known, standard);
+
+        let mut new = standard.clone();
         omit_unread_counters(&mut new, &["total"], |_| false);
         assert_eq!((new.counters.total, new.counters.mono, new.counters.scans), (None, None, Some(9)));
         assert_eq!(new.others.len(), 2);

@@ -40,8 +40,9 @@ fn state(supplies: usize) -> impl Strategy<Value = DeviceState> {
     let serial = prop_oneof![9 => Just(Some(1u8)), 1 => Just(Some(2)), 1 => Just(None)];
     let card = prop_oneof![9 => Just(Some(1u8)), 1 => Just(Some(2)), 3 => Just(None)];
     let alerts = prop::sample::subsequence(vec![1u32, 2, 9], 0..=3);
-    let plain = (0u32..9_000, 3u8..6, 2u8..6, prop_oneof![3 => Just(0u8), 1 => any::<u8>()], 0u8..3);
-    (plain, levels, serial, card, alerts, prop::option::of(0u32..3_000)).prop_map(
+    let scalars = (0u32..9_000, 3u8..6, 2u8..6, prop_oneof![3 => Just(0u8), 1 => any::<u8>()], 0u8..3);
+
+    (scalars, levels, serial, card, alerts, prop::option::of(0u32..3_000)).prop_map(
         |((total, status, device, errors, display), levels, serial, card, alerts, color)| DeviceState {
             total,
             color,
@@ -58,7 +59,7 @@ fn state(supplies: usize) -> impl Strategy<Value = DeviceState> {
 }
 
 impl DeviceState {
-    /// The device's objects as an `.snmprec` file has them.
+    /// The device's objects in `.snmprec` format.
     fn text(&self) -> String {
         let DeviceState { total, status, device, errors, display, .. } = self;
         let mut lines: Vec<String> = IDENTITY.lines().map(str::to_owned).collect();
@@ -72,18 +73,21 @@ impl DeviceState {
         lines.push(format!("1.3.6.1.2.1.43.10.2.1.6.1.1|2|{}", if self.color.is_some() { 4 } else { 1 }));
         lines.extend(self.color.map(|n| format!("1.3.6.1.4.1.11.2.3.9.4.2.1.4.1.2.7.0|2|{n}")));
         lines.push(format!("1.3.6.1.2.1.43.16.5.1.2.1.1|4|Line {display}"));
+
         for (row, level) in (1..).zip(&self.levels) {
             let cells = [(5, "2|3".to_owned()), (6, format!("4|Part {row}")), (7, "2|19".to_owned())];
             let cells = cells.into_iter().chain([(8, "2|100".to_owned()), (9, format!("2|{level}"))]);
             lines
                 .extend(cells.map(|(column, cell)| format!("1.3.6.1.2.1.43.11.1.1.{column}.1.{row}|{cell}")));
         }
+
         for (column, row) in
             [2, 4, 5, 7].into_iter().flat_map(|column| self.alerts.iter().map(move |row| (column, row)))
         {
             let value = [5, 0, 6, 1, 0, 3][column - 2];
             lines.push(format!("1.3.6.1.2.1.43.18.1.1.{column}.1.{row}|2|{value}"));
         }
+
         lines.sort_by_key(|line| line.split('|').next().unwrap().parse::<Oid>().unwrap());
         lines.join("\n") + "\n"
     }
@@ -101,7 +105,7 @@ enum Corruption {
     Longer,
 }
 
-fn broken() -> impl Strategy<Value = Corruption> {
+fn corruption() -> impl Strategy<Value = Corruption> {
     let value = prop_oneof![
         Just(SnmpValue::NoSuchInstance),
         Just(SnmpValue::Null),
@@ -115,6 +119,7 @@ fn broken() -> impl Strategy<Value = Corruption> {
         any::<u32>().prop_map(SnmpValue::TimeTicks),
         any::<u32>().prop_map(|n| SnmpValue::IpAddress(n.into())),
     ];
+
     prop_oneof![
         12 => Just(Corruption::No),
         1 => Just(Corruption::Lost),
@@ -147,19 +152,24 @@ impl Corruption {
     }
 }
 
-/// Reads by both ways in step; gives what they found, and how many answers the quick one left undecoded.
+/// Runs a read on the general and the fast path in lockstep. Returns both outcomes, and how many responses the fast
+/// path handled without decoding.
 fn read_both(
     responder: &MemoryResponder,
     plans: [Option<ReadPlan>; 2],
-    broken: &[Corruption],
+    corruptions: &[Corruption],
 ) -> ([ReadOutcome; 2], usize) {
-    let [slow, quick] = plans;
-    let (mut slow, mut quick) = (DeviceRead::new(Via::SnmpV2c, slow), DeviceRead::new(Via::SnmpV2c, quick));
-    let (mut undecoded, mut asked) = (0, 0);
-    while let Some(request) = slow.poll_request() {
-        let question = quick.poll_question().expect("the general way asks more");
-        let answer = broken.get(asked).unwrap_or(&Corruption::No).apply(responder.answer(&request));
-        asked += 1;
+    let [general_plan, fast_plan] = plans;
+    let mut general = DeviceRead::new(Via::SnmpV2c, general_plan);
+    let mut fast = DeviceRead::new(Via::SnmpV2c, fast_plan);
+
+    let mut undecoded = 0;
+    let mut requests = 0;
+    while let Some(request) = general.poll_request() {
+        let question = fast.poll_question().expect("the general path sends more requests");
+        let answer = corruptions.get(requests).unwrap_or(&Corruption::No).apply(responder.answer(&request));
+        requests += 1;
+
         let prepared = match &question {
             AnyRequest::Plain(plain) => {
                 assert_eq!(*plain, request);
@@ -170,45 +180,51 @@ fn read_both(
                 Some(prepared)
             }
         };
-        let whole = |prepared: &std::sync::Arc<PreparedRequest>| {
+
+        let match_varbinds = |prepared: &std::sync::Arc<PreparedRequest>| {
             MatchedVarBinds::from_response(prepared, answer.as_ref().ok()?)
         };
-        match prepared.and_then(whole) {
+        match prepared.and_then(match_varbinds) {
             Some(expected) => {
                 undecoded += 1;
-                quick.handle_expected(expected);
+                fast.handle_expected(expected);
             }
-            None => quick.handle(answer.clone()),
+            None => fast.handle(answer.clone()),
         }
-        slow.handle(answer);
+        general.handle(answer);
     }
-    assert!(quick.poll_question().is_none(), "the quick way asks more");
-    ([slow.finish(), quick.finish()], undecoded)
+
+    assert!(fast.poll_question().is_none(), "the fast path sends more requests");
+    ([general.finish(), fast.finish()], undecoded)
 }
 
 proptest! {
     #[test]
-    fn both_ways_ask_find_and_learn_the_same(
+    fn fast_and_general_paths_give_the_same_requests_reading_and_plan(
         states in (0usize..7).prop_flat_map(|supplies| prop::collection::vec(state(supplies), 1..9)),
-        steady in any::<bool>(),
-        beside in any::<bool>(),
-        faults in prop::collection::vec(prop::collection::vec(broken(), 0..3), 9),
+        is_steady in any::<bool>(),
+        with_script_oid in any::<bool>(),
+        faults in prop::collection::vec(prop::collection::vec(corruption(), 0..3), 9),
     ) {
         let mut plans = [None, None];
-        for (round, (changed, broken)) in states.iter().zip(&faults).enumerate() {
-            let state = if steady { DeviceState { total: changed.total, ..states[0].clone() } } else { changed.clone() };
+        for (round, (changed, corruptions)) in states.iter().zip(&faults).enumerate() {
+            let state =
+                if is_steady { DeviceState { total: changed.total, ..states[0].clone() } } else { changed.clone() };
             let responder = MemoryResponder::parse(&state.text());
-            let broken: &[Corruption] = if round == 0 { &[] } else { broken };
-            let ([slow, mut quick], _) = read_both(&responder, plans, broken);
-            // As it does in a node between two reads.
-            quick.plan.compact();
-            prop_assert_eq!(&slow.reading, &quick.reading);
-            prop_assert_eq!(slow.complete, quick.complete);
-            prop_assert_eq!(slow.answers.decode(), quick.answers.decode());
-            plans = [slow.plan, quick.plan].map(|mut plan| {
+            let corruptions: &[Corruption] = if round == 0 { &[] } else { corruptions };
+
+            let ([general, mut fast], _) = read_both(&responder, plans, corruptions);
+            // A node compacts the plan between two reads.
+            fast.plan.compact();
+
+            prop_assert_eq!(&general.reading, &fast.reading);
+            prop_assert_eq!(general.complete, fast.complete);
+            prop_assert_eq!(general.answers.decode(), fast.answers.decode());
+
+            plans = [general.plan, fast.plan].map(|mut plan| {
                 // As if a profile had asked for it.
                 let name: Oid = "1.3.6.1.2.1.1.5.0".parse().unwrap();
-                plan.add_script_oids(beside.then_some((name, true)));
+                plan.add_script_oids(with_script_oid.then_some((name, true)));
                 Some(plan)
             });
         }
@@ -216,7 +232,7 @@ proptest! {
 }
 
 #[test]
-fn a_steady_device_is_read_without_decoding() {
+fn unchanged_device_is_read_on_the_fast_path_without_decoding() {
     let state = DeviceState {
         total: 7,
         color: Some(2),
@@ -231,8 +247,10 @@ fn a_steady_device_is_read_without_decoding() {
     };
     let responder = MemoryResponder::parse(&state.text());
     let (first, _) = responder.read(Via::SnmpV2c, None);
-    let ([slow, quick], undecoded) = read_both(&responder, [Some(first.plan.clone()), Some(first.plan)], &[]);
+
+    let ([general, fast], undecoded) =
+        read_both(&responder, [Some(first.plan.clone()), Some(first.plan)], &[]);
     assert_eq!(first.reading.as_ref().unwrap().counters.mono, Some(5));
-    assert_eq!((undecoded, &quick.reading), (1, &first.reading));
-    assert_eq!(slow.answers.decode(), quick.answers.decode());
+    assert_eq!((undecoded, &fast.reading), (1, &first.reading));
+    assert_eq!(general.answers.decode(), fast.answers.decode());
 }

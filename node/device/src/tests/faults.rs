@@ -35,7 +35,7 @@ pub(crate) const PRINTER: &str = "\
 1.3.6.1.2.1.43.16.5.1.2.1.2|4|Tray 2
 ";
 
-/// What a second printer adds to the first one's responder.
+/// The objects of a second printer behind the same agent.
 pub(crate) const SECOND: &str = "\
 1.3.6.1.2.1.25.3.2.1.2.2|6|1.3.6.1.2.1.25.3.1.5
 1.3.6.1.2.1.25.3.2.1.3.2|4|HP LaserJet 4000
@@ -49,28 +49,30 @@ pub(crate) const SECOND: &str = "\
 1.3.6.1.2.1.43.16.5.1.2.2.1|4|Paper jam
 ";
 
-/// Reads with the answers numbered in `lost` (from 0) lost.
+/// Runs a read in which `lost` decides by a request's number (from 0) whether it fails. Also returns the number of
+/// requests.
 fn read_losing(
     responder: &MemoryResponder,
     plan: Option<ReadPlan>,
     lost: impl Fn(usize) -> Option<RequestMiss>,
 ) -> (ReadOutcome, usize) {
     let mut read = DeviceRead::new(Via::SnmpV2c, plan);
-    let mut asked = 0;
+    let mut requests = 0;
     while let Some(request) = read.poll_request() {
-        read.handle(lost(asked).map_or_else(|| Ok(responder.answer(&request)), Err));
-        asked += 1;
+        read.handle(lost(requests).map_or_else(|| Ok(responder.answer(&request)), Err));
+        requests += 1;
     }
-    (read.finish(), asked)
+    (read.finish(), requests)
 }
 
-fn whole(text: &str) -> Box<Reading> {
+/// The reading of a first read without a plan or faults.
+fn full_read(text: &str) -> Box<Reading> {
     MemoryResponder::parse(text).read(Via::SnmpV2c, None).0.reading.unwrap()
 }
 
 #[test]
-fn a_standard_device_needs_no_vendor() {
-    let reading = whole(PRINTER);
+fn device_of_an_unknown_vendor_is_read_from_the_standard_mibs() {
+    let reading = full_read(PRINTER);
     assert_eq!(reading.facts.model.as_deref(), Some("Test 100"));
     assert_eq!(reading.facts.vendor, None);
     assert_eq!(reading.counters.total, Some(1000));
@@ -84,50 +86,55 @@ fn a_standard_device_needs_no_vendor() {
 }
 
 #[test]
-fn silence_from_the_start_ends_after_one_smaller_question() {
-    let (finished, asked) =
+fn first_read_gives_up_after_two_timeouts_or_one_refusal() {
+    let (finished, requests) =
         read_losing(&MemoryResponder::parse(PRINTER), None, |_| Some(RequestMiss::Silent));
     assert!(finished.reading.is_none() && !finished.complete);
-    assert_eq!(asked, 2);
-    let (finished, asked) =
+    assert_eq!(requests, 2);
+
+    let (finished, requests) =
         read_losing(&MemoryResponder::parse(PRINTER), None, |_| Some(RequestMiss::Refused));
     assert!(finished.reading.is_none() && !finished.complete);
-    assert_eq!(asked, 1);
+    assert_eq!(requests, 1);
 }
 
 #[test]
-fn a_lost_packet_in_the_middle_keeps_what_is_known() {
+fn timeout_during_a_read_keeps_the_values_already_received() {
     let responder = MemoryResponder::parse(PRINTER);
     let (finished, _) = read_losing(&responder, None, |n| (n >= 1).then_some(RequestMiss::Silent));
     let reading = finished.reading.unwrap();
     assert!(!finished.complete);
     assert_eq!(reading.counters.total, Some(1000));
-    assert_eq!(reading.supplies.len(), 1, "as far as the first question went");
-    // The second chance heals one lost GETBULK.
+    assert_eq!(reading.supplies.len(), 1, "as many as the first response had");
+
+    // The retry recovers from one lost GETBULK.
     let (finished, _) = read_losing(&responder, None, |n| (n == 1).then_some(RequestMiss::Silent));
     assert!(finished.complete);
-    assert_eq!(finished.reading.unwrap(), whole(PRINTER));
+    assert_eq!(finished.reading.unwrap(), full_read(PRINTER));
 }
 
 #[test]
-fn a_planned_read_of_a_silent_device_asks_once_and_shows_nothing_stale() {
+fn planned_read_of_a_silent_device_sends_one_request_and_gives_no_reading() {
     let responder = MemoryResponder::parse(PRINTER);
     let plan = responder.read(Via::SnmpV2c, None).0.plan;
-    let (finished, asked) = read_losing(&responder, Some(plan), |_| Some(RequestMiss::Silent));
+
+    let (finished, requests) = read_losing(&responder, Some(plan), |_| Some(RequestMiss::Silent));
     assert!(finished.reading.is_none() && !finished.complete);
-    assert_eq!(asked, 1);
+    assert_eq!(requests, 1);
+
     // The plan survives the silence.
     let (again, cost) = responder.read(Via::SnmpV2c, Some(finished.plan));
-    assert_eq!((again.reading, cost.packets), (Some(whole(PRINTER)), 1));
+    assert_eq!((again.reading, cost.packets), (Some(full_read(PRINTER)), 1));
 }
 
 #[test]
-fn a_planned_read_brings_new_values() {
+fn planned_read_returns_changed_values() {
     let plan = MemoryResponder::parse(PRINTER).read(Via::SnmpV2c, None).0.plan;
     let later = PRINTER.replace("|65|1000", "|65|1007").replace("1.9.1.1|2|40", "1.9.1.1|2|39");
     let (finished, cost) = MemoryResponder::parse(&later).read(Via::SnmpV2c, Some(plan.clone()));
-    assert_eq!((finished.reading.unwrap(), cost.packets), (whole(&later), 1));
-    // Another state or another kind of level asks for the rest, too.
+    assert_eq!((finished.reading.unwrap(), cost.packets), (full_read(&later), 1));
+
+    // A changed state, or a level that became a sentinel, makes the read request the other values too.
     let later = PRINTER
         .replace("|65|1000", "|65|1007")
         .replace("1.9.1.1|2|40", "1.9.1.1|2|-3")
@@ -136,20 +143,22 @@ fn a_planned_read_brings_new_values() {
     let (finished, cost) = MemoryResponder::parse(&later).read(Via::SnmpV2c, Some(plan));
     let reading = finished.reading.unwrap();
     assert_eq!(cost.packets, 2);
-    assert_eq!(reading, whole(&later));
+    assert_eq!(reading, full_read(&later));
     assert_eq!(reading.counters.total, Some(1007));
     assert_eq!(reading.supplies[0].state, SupplyState::Some);
     assert_eq!(reading.display.as_deref(), Some("Asleep Tray 2"));
     assert!(reading.conditions.is_empty());
 }
 
-/// An alert of what ailed it ends by that; of a device that never says, nobody knows.
+/// A source for `conditions` lets an earlier alert end. If the device lacks the object, its conditions are unknown.
 #[test]
-fn a_device_that_nothing_ails_says_so() {
-    let well = MemoryResponder::parse(&PRINTER.replace("|4x|40", "|4x|00"));
-    let mute = PRINTER.lines().filter(|line| !line.starts_with("1.3.6.1.2.1.25.3.5.1.2."));
-    let mute = MemoryResponder::parse(&mute.map(|line| format!("{line}\n")).collect::<String>());
-    for (responder, source) in [(well, Some("1.3.6.1.2.1.25.3.5.1.2.1")), (mute, None)] {
+fn empty_conditions_have_a_source_only_if_the_device_reports_them() {
+    let healthy = MemoryResponder::parse(&PRINTER.replace("|4x|40", "|4x|00"));
+    let unreporting = PRINTER.lines().filter(|line| !line.starts_with("1.3.6.1.2.1.25.3.5.1.2."));
+    let unreporting =
+        MemoryResponder::parse(&unreporting.map(|line| format!("{line}\n")).collect::<String>());
+
+    for (responder, source) in [(healthy, Some("1.3.6.1.2.1.25.3.5.1.2.1")), (unreporting, None)] {
         let mut plan = None;
         for packets in [None, Some(1)] {
             let (finished, cost) = responder.read(Via::SnmpV2c, plan);
@@ -162,17 +171,20 @@ fn a_device_that_nothing_ails_says_so() {
 }
 
 #[test]
-fn a_stopped_device_is_asked_for_its_device_status_every_time() {
+fn stopped_device_has_its_device_status_read_every_time() {
     let plan = MemoryResponder::parse(PRINTER).read(Via::SnmpV2c, None).0.plan;
     let stopped =
         PRINTER.replace("25.3.2.1.5.1|2|2", "25.3.2.1.5.1|2|5").replace("3.5.1.1.1|2|3", "3.5.1.1.1|2|1");
+
     let (finished, cost) = MemoryResponder::parse(&stopped).read(Via::SnmpV2c, Some(plan));
-    assert_eq!(finished.reading.unwrap(), whole(&stopped));
-    assert!(cost.packets > 2, "read anew");
+    assert_eq!(finished.reading.unwrap(), full_read(&stopped));
+    assert!(cost.packets > 2, "read in full");
+
     let (finished, cost) = MemoryResponder::parse(&stopped).read(Via::SnmpV2c, Some(finished.plan));
-    assert_eq!((finished.reading.unwrap(), cost.packets), (whole(&stopped), 1));
+    assert_eq!((finished.reading.unwrap(), cost.packets), (full_read(&stopped), 1));
+
     let (finished, _) = MemoryResponder::parse(PRINTER).read(Via::SnmpV2c, Some(finished.plan));
-    assert_eq!(finished.reading.unwrap(), whole(PRINTER));
+    assert_eq!(finished.reading.unwrap(), full_read(PRINTER));
 }
 
 /// The printer with eight supplies and a serial number of ten letters.
@@ -190,20 +202,24 @@ pub(super) fn eight_supplies() -> String {
         ];
         cells.map(|(column, value)| format!("1.3.6.1.2.1.43.11.1.1.{column}.1.{}|{value}", n + 1))
     };
+
     let mut lines: Vec<String> = rest.chain((0..8).flat_map(row)).collect();
     lines.sort_by_key(|line| line.split('|').next().unwrap().parse::<Oid>().unwrap());
     lines.join("\n").replace("SER12345", "SER1234567") + "\n"
 }
 
-/// The goals of octets, UDP payload both ways: 400 for a repeated read. The first one says what it takes.
+/// The target for a repeated read is 400 bytes of UDP payload, in both directions together. The limit for the first
+/// read is what that read currently takes.
 #[test]
-fn a_repeated_read_of_eight_supplies_takes_few_octets() {
+fn reads_of_eight_supplies_stay_within_their_byte_limits() {
     let text = eight_supplies();
     let responder = MemoryResponder::parse(&text);
     let probe: Vec<VarBind> = crate::probe_oids().iter().map(|oid| responder.get(oid)).collect();
+
     let (first, cost) = responder.read(Via::SnmpV2c, Some(ReadPlan::from_probe(&probe)));
     assert_eq!(first.reading.as_ref().unwrap().supplies.len(), 8);
     assert!(cost.bytes <= FIRST_READ_BYTES, "{} octets in {} packets", cost.bytes, cost.packets);
+
     let (again, cost) = responder.read(Via::SnmpV2c, Some(first.plan));
     assert_eq!(again.reading, first.reading);
     assert!(cost.bytes <= 400 && cost.packets == 1, "{} octets in {} packets", cost.bytes, cost.packets);
@@ -220,44 +236,49 @@ pub(super) fn with_alerts(printer: &str, rows: &[(u32, u32, u32, u32)]) -> Strin
 }
 
 #[test]
-fn alerts_are_watched_in_the_one_packet_of_a_repeated_read() {
+fn repeated_read_detects_alert_changes_with_its_single_packet() {
     let rows = [(4, 8, 2, 808), (9, 6, 1, 3)];
     let text = with_alerts(&eight_supplies(), &rows);
     let responder = MemoryResponder::parse(&text);
+
     let (first, _) = responder.read(Via::SnmpV2c, None);
     let (again, cost) = responder.read(Via::SnmpV2c, Some(first.plan));
     assert_eq!(again.reading, first.reading);
     assert!(cost.packets == 1 && cost.bytes < 500, "{} octets in {} packets", cost.bytes, cost.packets);
-    // Another row, one less, another code under another index: seen by the very next read.
+
+    // The very next read sees an added row, a removed row, and a new code under a new index.
     let mut plan = again.plan;
     for rows in
         [&[(4, 8, 2, 808), (9, 6, 1, 3), (10, 13, 1, 8)][..], &[(9, 6, 1, 3)], &[(12, 11, 1, 1104)], &[]]
     {
         let text = with_alerts(&eight_supplies(), rows);
         let (next, cost) = MemoryResponder::parse(&text).read(Via::SnmpV2c, Some(plan));
-        assert_eq!(next.reading, Some(whole(&text)), "{rows:?}");
+        assert_eq!(next.reading, Some(full_read(&text)), "{rows:?}");
         assert!(cost.packets <= 3, "{} packets", cost.packets);
         plan = next.plan;
     }
 }
 
 #[test]
-fn the_first_alert_of_a_device_is_seen_soon() {
-    let (text, quiet) = (with_alerts(&eight_supplies(), &[(1, 13, 1, 8)]), eight_supplies());
-    // That the state says nothing of it costs two reads at the most.
+fn first_alert_of_a_device_is_seen_within_three_reads() {
+    let alerting = with_alerts(&eight_supplies(), &[(1, 13, 1, 8)]);
+    let quiet = eight_supplies();
+
+    // If the error state does not change, at most two reads miss the alert.
     let mut plan = MemoryResponder::parse(&quiet).read(Via::SnmpV2c, None).0.plan;
     let mut seen = Vec::new();
     for _ in 0..4 {
-        let (next, _) = MemoryResponder::parse(&text).read(Via::SnmpV2c, Some(plan));
-        seen.push(next.reading == Some(whole(&text)));
+        let (next, _) = MemoryResponder::parse(&alerting).read(Via::SnmpV2c, Some(plan));
+        seen.push(next.reading == Some(full_read(&alerting)));
         plan = next.plan;
     }
     assert_eq!(seen, [false, false, true, true]);
-    // Where it does, the alert is there at once.
+
+    // If the error state changes too, the alert is seen at once.
     let plan = MemoryResponder::parse(&quiet).read(Via::SnmpV2c, None).0.plan;
-    let jammed = text.replace("|4x|40", "|4x|44");
+    let jammed = alerting.replace("|4x|40", "|4x|44");
     let (next, cost) = MemoryResponder::parse(&jammed).read(Via::SnmpV2c, Some(plan));
-    assert_eq!((next.reading, cost.packets), (Some(whole(&jammed)), 3));
+    assert_eq!((next.reading, cost.packets), (Some(full_read(&jammed)), 3));
 }
 
 pub(super) fn asks_alerts(request: &SnmpRequest) -> bool {
@@ -266,9 +287,10 @@ pub(super) fn asks_alerts(request: &SnmpRequest) -> bool {
 }
 
 #[test]
-fn silence_ends_no_alert_and_hides_no_end() {
+fn alert_timeout_keeps_the_alert_and_the_next_read_sees_it_end() {
     let responder = MemoryResponder::parse(&with_alerts(PRINTER, &[(1, 11, 2, 1109)]));
     let first = responder.read(Via::SnmpV1, None).0;
+
     let mut read = DeviceRead::new(Via::SnmpV1, Some(first.plan));
     while let Some(request) = read.poll_request() {
         read.handle(if asks_alerts(&request) {
@@ -279,26 +301,30 @@ fn silence_ends_no_alert_and_hides_no_end() {
     }
     let silent = read.finish();
     assert_eq!(silent.reading, first.reading);
-    let mended = MemoryResponder::parse(PRINTER);
+
+    let repaired = MemoryResponder::parse(PRINTER);
     assert_eq!(
-        mended.read(Via::SnmpV1, Some(silent.plan)).0.reading,
-        mended.read(Via::SnmpV1, None).0.reading
+        repaired.read(Via::SnmpV1, Some(silent.plan)).0.reading,
+        repaired.read(Via::SnmpV1, None).0.reading
     );
 }
 
 #[test]
-fn a_device_that_is_silent_about_its_alerts_keeps_its_counters() {
+fn device_that_ignores_alert_requests_still_gives_its_counters() {
     let text = with_alerts(PRINTER, &[(1, 13, 1, 8)]);
     let responder = MemoryResponder::parse(&text);
-    // One answer that is lost is asked for again, otherwise.
-    let mut times = 0;
+
+    // After one lost response, the alerts are requested again in another way.
+    let mut alert_requests = 0;
     let mut read = DeviceRead::new(Via::SnmpV2c, None);
     while let Some(request) = read.poll_request() {
-        times += usize::from(asks_alerts(&request));
-        let lost = asks_alerts(&request) && times == 1;
+        alert_requests += usize::from(asks_alerts(&request));
+        let lost = asks_alerts(&request) && alert_requests == 1;
         read.handle(if lost { Err(RequestMiss::Silent) } else { Ok(responder.answer(&request)) });
     }
-    assert_eq!(read.finish().reading, Some(whole(&text)));
+    assert_eq!(read.finish().reading, Some(full_read(&text)));
+
+    // The device never answers alert requests.
     let mut plan = None;
     for _ in 0..3 {
         let mut read = DeviceRead::new(Via::SnmpV2c, plan.take());
@@ -313,44 +339,50 @@ fn a_device_that_is_silent_about_its_alerts_keeps_its_counters() {
     }
 }
 
-/// A print server with two printers behind one address, by hrDeviceIndex; the second has what the first has not.
+/// A print server has two printers behind one address, told apart by hrDeviceIndex. Values that the first one lacks
+/// must not be taken from the second.
 #[test]
 fn printers_behind_one_responder_are_never_mixed() {
     let both = format!("{PRINTER}{SECOND}1.3.6.1.2.1.43.18.1.1.7.2.1|2|8\n");
-    assert_eq!(whole(&both), whole(PRINTER));
-    let own = ["1.3.6.1.2.1.43.5.1.1.17.1|", "1.3.6.1.2.1.43.10.2.1.4.1.", "1.3.6.1.2.1.43.11.1.1."];
-    for lacks in own {
-        let less: Vec<&str> =
-            both.lines().filter(|line| !line.starts_with(lacks) || line.contains(".2.1|")).collect();
-        let reading = whole(&less.join("\n"));
-        assert_ne!(reading.facts.serial.as_deref(), Some("OTHER999"), "without {lacks}");
-        assert_ne!(reading.counters.total, Some(77), "without {lacks}");
-        assert!(reading.supplies.iter().all(|supply| supply.name != "Cyan Toner"), "without {lacks}");
+    assert_eq!(full_read(&both), full_read(PRINTER));
+
+    let prefixes = ["1.3.6.1.2.1.43.5.1.1.17.1|", "1.3.6.1.2.1.43.10.2.1.4.1.", "1.3.6.1.2.1.43.11.1.1."];
+    for missing in prefixes {
+        let remaining: Vec<&str> =
+            both.lines().filter(|line| !line.starts_with(missing) || line.contains(".2.1|")).collect();
+        let reading = full_read(&remaining.join("\n"));
+        assert_ne!(reading.facts.serial.as_deref(), Some("OTHER999"), "without {missing}");
+        assert_ne!(reading.counters.total, Some(77), "without {missing}");
+        assert!(reading.supplies.iter().all(|supply| supply.name != "Cyan Toner"), "without {missing}");
     }
+
     let (finished, _) = MemoryResponder::parse(&both).read(Via::SnmpV2c, None);
     let (again, cost) = MemoryResponder::parse(&both).read(Via::SnmpV2c, Some(finished.plan));
-    assert_eq!((again.reading, cost.packets), (Some(whole(PRINTER)), 1));
+    assert_eq!((again.reading, cost.packets), (Some(full_read(PRINTER)), 1));
 }
 
 #[test]
-fn a_bulk_answer_of_another_form_is_replaced_by_exact_questions() {
+fn malformed_getbulk_response_makes_the_read_fall_back_to_get() {
     let responder = MemoryResponder::parse(PRINTER);
     let plan = responder.read(Via::SnmpV2c, None).0.plan;
+
     let mut read = DeviceRead::new(Via::SnmpV2c, Some(plan));
-    let mut asked = Vec::new();
+    let mut requests = Vec::new();
     while let Some(request) = read.poll_request() {
         let mut response = responder.answer(&request);
         if let SnmpRequest::GetBulk { .. } = request {
-            // Some devices leave out what they should repeat.
+            // Some devices omit varbinds that they should repeat.
             response.varbinds.pop();
         }
-        asked.push(request);
+        requests.push(request);
         read.handle(Ok(response));
     }
+
     let finished = read.finish();
-    assert_eq!(finished.reading.unwrap(), whole(PRINTER));
-    assert!(matches!(asked[..], [SnmpRequest::GetBulk { .. }, SnmpRequest::Get(_)]), "{asked:?}");
-    // And this is remembered.
+    assert_eq!(finished.reading.unwrap(), full_read(PRINTER));
+    assert!(matches!(requests[..], [SnmpRequest::GetBulk { .. }, SnmpRequest::Get(_)]), "{requests:?}");
+
+    // The plan remembers the fallback.
     let mut read = DeviceRead::new(Via::SnmpV2c, Some(finished.plan));
     assert!(matches!(read.poll_request(), Some(SnmpRequest::Get(_))));
 }
@@ -362,22 +394,24 @@ fn another_device_at_the_address_is_read_in_full() {
     for other in [PRINTER.replace("SER12345", "SER99999"), cartridge] {
         let other = other.replace("Test 100", "Test 200");
         let (finished, cost) = MemoryResponder::parse(&other).read(Via::SnmpV2c, Some(plan.clone()));
-        assert_eq!(finished.reading.unwrap(), whole(&other));
+        assert_eq!(finished.reading.unwrap(), full_read(&other));
         assert!(cost.packets > 1);
     }
+
     let switch = "1.3.6.1.2.1.1.1.0|4|Ethernet Switch\n1.3.6.1.2.1.1.2.0|6|1.3.6.1.4.1.9.1.1";
     let (finished, _) = MemoryResponder::parse(switch).read(Via::SnmpV2c, Some(plan));
     assert!(finished.reading.is_none() && finished.complete);
 }
 
 #[test]
-fn poor_responders_are_read_in_full() {
+fn quirky_agents_give_the_same_full_reading() {
     for text in [PRINTER.to_owned(), eight_supplies()] {
         let mut responder = MemoryResponder::parse(&text);
         // noSuchName, genErr and noAccess.
         let refusing = [(8, 2), (8, 5), (99, 2), (99, 5), (99, 6)];
-        let refusing = refusing.map(|(most, error)| (ResponderQuirk::Refusing(most, error), Via::SnmpV2c));
-        for (manner, via) in [
+        let refusing = refusing.map(|(limit, error)| (ResponderQuirk::Refusing(limit, error), Via::SnmpV2c));
+
+        for (quirk, via) in [
             (ResponderQuirk::V1, Via::SnmpV1),
             (ResponderQuirk::NoBulk, Via::SnmpV2c),
             (ResponderQuirk::Small(9), Via::SnmpV2c),
@@ -385,22 +419,25 @@ fn poor_responders_are_read_in_full() {
         .into_iter()
         .chain(refusing)
         {
-            responder.quirk = manner;
+            responder.quirk = quirk;
             let (first, cost) = responder.read(via, None);
-            assert!(first.complete && cost.packets <= MAX_REQUESTS, "{manner:?}");
-            let mut wanted = whole(&text);
-            wanted.via = vec![via];
-            assert_eq!(first.reading.as_ref(), Some(&wanted), "{manner:?}");
+            assert!(first.complete && cost.packets <= MAX_REQUESTS, "{quirk:?}");
+            let mut expected = full_read(&text);
+            expected.via = vec![via];
+            assert_eq!(first.reading.as_ref(), Some(&expected), "{quirk:?}");
+
             let (again, _) = responder.read(via, Some(first.plan));
-            assert_eq!(again.reading, Some(wanted), "{manner:?}");
+            assert_eq!(again.reading, Some(expected), "{quirk:?}");
         }
     }
 }
 
 #[test]
-fn a_device_that_drops_getbulk_is_asked_so_once_in_a_plans_life() {
+fn dropped_getbulk_is_retried_only_when_the_plan_expires() {
     let responder = MemoryResponder::parse(PRINTER);
-    let (mut plan, mut dropped) = (None, Vec::new());
+    let mut plan = None;
+    let mut dropped = Vec::new();
+
     for _ in 0..30 {
         let mut read = DeviceRead::new(Via::SnmpV2c, plan.take());
         let mut drops = 0;
@@ -409,29 +446,31 @@ fn a_device_that_drops_getbulk_is_asked_so_once_in_a_plans_life() {
             drops += usize::from(bulk);
             read.handle(if bulk { Err(RequestMiss::Silent) } else { Ok(responder.answer(&request)) });
         }
+
         let finished = read.finish();
-        assert_eq!((finished.complete, finished.reading), (true, Some(whole(PRINTER))), "{dropped:?}");
+        assert_eq!((finished.complete, finished.reading), (true, Some(full_read(PRINTER))), "{dropped:?}");
         dropped.push(drops);
         plan = Some(finished.plan);
     }
+
     assert_eq!((dropped[0], dropped.iter().sum::<usize>()), (1, 2), "{dropped:?}");
 }
 
 #[test]
-fn values_of_other_types_are_read_as_what_they_mean_or_not_at_all() {
+fn values_of_unexpected_types_are_converted_or_left_out() {
     // A counter as text, a level as Gauge32, a serial number as an integer, a status as text.
     let text = PRINTER
         .replace("|65|1000", "|4|1000")
         .replace("9.1.1|2|40", "9.1.1|66|40")
         .replace("|4|SER12345", "|2|12345")
         .replace("3.5.1.1.1|2|3", "3.5.1.1.1|4|idle");
-    let reading = whole(&text);
+    let reading = full_read(&text);
     assert_eq!((reading.counters.total, reading.supplies[0].percent), (Some(1000), Some(40)));
     assert_eq!((&reading.facts.serial, reading.status), (&None, None));
 }
 
 #[test]
-fn a_counter_that_wrapped_or_was_reset_is_what_it_says() {
+fn wrapped_or_reset_counter_is_reported_as_it_is() {
     let full = PRINTER.replace("|65|1000", "|65|4294967290");
     let plan = MemoryResponder::parse(&full).read(Via::SnmpV2c, None).0.plan;
     let (finished, cost) =
@@ -440,7 +479,7 @@ fn a_counter_that_wrapped_or_was_reset_is_what_it_says() {
 }
 
 #[test]
-fn what_a_probe_brought_is_not_asked_again() {
+fn values_from_the_probe_are_not_requested_again() {
     let responder = MemoryResponder::parse(PRINTER);
     let probe: Vec<VarBind> = crate::probe_oids().iter().map(|oid| responder.get(oid)).collect();
     let (bare, bare_cost) = responder.read(Via::SnmpV2c, None);
@@ -450,35 +489,37 @@ fn what_a_probe_brought_is_not_asked_again() {
 }
 
 #[test]
-fn a_plan_wears_out() {
+fn plan_expires_and_is_relearnt_once_in_thirty_reads() {
     let responder = MemoryResponder::parse(PRINTER);
     let (mut finished, _) = responder.read(Via::SnmpV2c, None);
+
     let mut packets = Vec::new();
     for _ in 0..30 {
         let (next, cost) = responder.read(Via::SnmpV2c, Some(finished.plan));
         packets.push(cost.packets);
         finished = next;
     }
+
     assert_eq!(packets.iter().filter(|packets| **packets > 2).count(), 1, "{packets:?}");
     assert_eq!(packets.iter().filter(|packets| **packets == 2).count(), 4, "{packets:?}");
 }
 
 #[test]
-fn rows_by_one_number_and_device_index_zero_are_rows() {
+fn supply_rows_with_a_short_index_or_device_index_zero_are_read() {
     for row in ["0.1", "1"] {
         let text = PRINTER.replace(".1.1|4|Black", &format!(".{row}|4|Black"));
         let text = ["7", "8", "9"].iter().fold(text, |text, column| {
             text.replace(&format!("43.11.1.1.{column}.1.1|"), &format!("43.11.1.1.{column}.{row}|"))
         });
-        let reading = whole(&text);
+        let reading = full_read(&text);
         assert_eq!((reading.supplies.len(), reading.supplies[0].percent), (1, Some(40)), "{row}");
     }
 }
 
 #[test]
-fn a_responder_that_turns_in_circles_is_left() {
+fn read_gives_up_on_an_agent_whose_oids_do_not_increase() {
     let mut read = DeviceRead::new(Via::SnmpV2c, None);
-    let mut asked = 0;
+    let mut requests = 0;
     while let Some(request) = read.poll_request() {
         let (SnmpRequest::Get(oids) | SnmpRequest::GetNext(oids) | SnmpRequest::GetBulk { oids, .. }) =
             request;
@@ -488,16 +529,17 @@ fn a_responder_that_turns_in_circles_is_left() {
             error_status: 0,
             error_index: 0,
         }));
-        asked += 1;
+        requests += 1;
     }
-    assert!(asked <= 3);
+
+    assert!(requests <= 3);
     assert!(read.finish().reading.is_none());
 }
 
 #[test]
-fn a_table_without_end_is_cut_off() {
+fn endless_table_is_cut_off_at_the_request_limit() {
     let mut read = DeviceRead::new(Via::SnmpV2c, None);
-    let mut asked = 0;
+    let mut requests = 0;
     while let Some(request) = read.poll_request() {
         let (SnmpRequest::Get(oids) | SnmpRequest::GetNext(oids) | SnmpRequest::GetBulk { oids, .. }) =
             request;
@@ -507,9 +549,10 @@ fn a_table_without_end_is_cut_off() {
             error_status: 0,
             error_index: 0,
         }));
-        asked += 1;
+        requests += 1;
     }
-    assert!(asked <= MAX_REQUESTS);
+
+    assert!(requests <= MAX_REQUESTS);
 }
 
 fn any_oid() -> impl Strategy<Value = Oid> {
@@ -552,27 +595,34 @@ fn any_answer() -> impl Strategy<Value = Result<SnmpResponse, RequestMiss>> {
 }
 
 proptest! {
-    /// Whatever changes between two reads: the second says what a reading in full would.
     #[test]
-    fn a_planned_read_says_what_a_whole_one_would(
-        total in 1u32..5000, level in -4i64..120, status in 1u8..6, device in 1u8..6, errors in any::<u8>(), fixed in any::<bool>(),
+    fn planned_read_equals_a_full_read_whatever_changed(
+        total in 1u32..5000,
+        level in -4i64..120,
+        status in 1u8..6,
+        device in 1u8..6,
+        errors in any::<u8>(),
+        keeps_state in any::<bool>(),
     ) {
         let changed = |text: &str| {
             let text = text.replace("|65|1000", &format!("|65|{total}")).replace("1.9.1.1|2|40", &format!("1.9.1.1|2|{level}"));
-            if fixed {
+            if keeps_state {
                 return text;
             }
             let text = text.replace("25.3.2.1.5.1|2|2", &format!("25.3.2.1.5.1|2|{device}"));
             text.replace("3.5.1.1.1|2|3", &format!("3.5.1.1.1|2|{status}")).replace("|4x|40", &format!("|4x|{errors:02x}"))
         };
+
         let plan = MemoryResponder::parse(PRINTER).read(Via::SnmpV2c, None).0.plan;
         let later = changed(PRINTER);
-        // A device that is down and says that it idles is caught by the next read in full, not before.
+        // If a device is down but reports that it is idle, only the next full read notices.
         prop_assume!(device != 5 || status != 3);
+
         let (second, _) = MemoryResponder::parse(&later).read(Via::SnmpV2c, Some(plan));
-        prop_assert_eq!(second.reading, Some(whole(&later)));
+        prop_assert_eq!(second.reading, Some(full_read(&later)));
+
         let (third, _) = MemoryResponder::parse(PRINTER).read(Via::SnmpV2c, Some(second.plan));
-        prop_assert_eq!(third.reading, Some(whole(PRINTER)));
+        prop_assert_eq!(third.reading, Some(full_read(PRINTER)));
     }
 
     #[test]
@@ -584,19 +634,20 @@ proptest! {
         let mut plan = None;
         for _ in 0..3 {
             let mut read = DeviceRead::new(via, plan.take());
-            let mut asked = 0;
+            let mut requests = 0;
             while let Some(request) = read.poll_request() {
-                let mut answer = answers[asked % answers.len()].clone();
-                if let (true, Ok(response)) = (echo, &mut answer) {
+                let mut answer = answers[requests % answers.len()].clone();
+                if echo && let Ok(response) = &mut answer {
                     let (SnmpRequest::Get(oids) | SnmpRequest::GetNext(oids) | SnmpRequest::GetBulk { oids, .. }) = request;
                     for (varbind, oid) in response.varbinds.iter_mut().zip(oids.iter().cycle()) {
-                        varbind.oid = oid.child(&[u32::try_from(asked).unwrap()]);
+                        varbind.oid = oid.child(&[u32::try_from(requests).unwrap()]);
                     }
                 }
                 read.handle(answer);
-                asked += 1;
-                prop_assert!(asked <= MAX_REQUESTS);
+                requests += 1;
+                prop_assert!(requests <= MAX_REQUESTS);
             }
+
             let finished = read.finish();
             prop_assert!(finished.reading.iter().all(|reading| reading.supplies.len() < 5_000));
             plan = Some(finished.plan);

@@ -4,7 +4,7 @@
 //! general path of repeated reads. `recordings` checks the readings of recorded real devices. `source_table`
 //! generates `docs/devices.md` and checks that it is current. `field_cases` reads devices from public bug
 //! reports. `vendor_counters` and `brother` check the rules of the built-in profiles on made-up devices.
-//! `cut_short` lets the answers stop at every point of a read.
+//! `cut_short` makes the device stop answering at every point of a read.
 
 mod brother;
 mod cut_short;

@@ -1,9 +1,8 @@
 //! Tests that read every recorded device through an in-memory responder and compare each field with its
 //! expected value.
 //!
-//! The recordings are outside the repository: in `QUIRE_DEVICES`, else in `../shared/devices` next to the
-//! workspace. If they are missing, the tests report that and are skipped. No test may know a recording by
-//! name.
+//! The recordings are outside the repository: in `QUIRE_DEVICES`, else in `../shared/devices` next to the workspace.
+//! If they are missing, the tests report that and are skipped. No test may refer to a recording by name.
 
 #![expect(clippy::print_stderr, reason = "the tables are read by people, with --nocapture")]
 
@@ -20,6 +19,7 @@ use crate::{DeviceClass, probe_oids};
 /// Share of expected fields that must come out right, in tenths of a percent.
 const MIN_CORRECT_PER_MILLE: usize = 995;
 
+/// The `.snmprec` files of a folder, sorted.
 pub(crate) fn files(folder: &Path) -> Vec<PathBuf> {
     let mut files: Vec<PathBuf> =
         std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()).collect();
@@ -32,23 +32,25 @@ pub(crate) fn files(folder: &Path) -> Vec<PathBuf> {
 struct Score {
     right: usize,
     wrong: Vec<String>,
+    /// Expected, but not read.
     missing: Vec<String>,
+    /// Read, but not expected.
     invented: Vec<String>,
 }
 
 impl Score {
-    fn compare(&mut self, field: &str, wanted: Option<String>, found: Option<String>) {
-        match (wanted, found) {
-            (Some(wanted), Some(found)) if wanted == found => self.right += 1,
-            (Some(wanted), Some(found)) => self.wrong.push(format!("{field}: {found:?}, not {wanted:?}")),
-            (Some(wanted), None) => self.missing.push(format!("{field}: {wanted:?}")),
+    fn compare(&mut self, field: &str, expected: Option<String>, found: Option<String>) {
+        match (expected, found) {
+            (Some(expected), Some(found)) if expected == found => self.right += 1,
+            (Some(expected), Some(found)) => self.wrong.push(format!("{field}: {found:?}, not {expected:?}")),
+            (Some(expected), None) => self.missing.push(format!("{field}: {expected:?}")),
             (None, Some(found)) => self.invented.push(format!("{field}: {found:?}")),
             (None, None) => {}
         }
     }
 }
 
-/// Models without brand, case and the word «series», as the recordings' own rules say.
+/// A model name in lower case, without its brand and the word "series", as the recordings' own rules prescribe.
 fn bare_model(model: &str, vendor: &str) -> String {
     let brands = [vendor, "HP", "Hewlett-Packard", "Develop", "KONICA MINOLTA"];
     let mut model = model.to_lowercase();
@@ -58,23 +60,25 @@ fn bare_model(model: &str, vendor: &str) -> String {
     model.split_whitespace().filter(|word| *word != "series").collect::<Vec<_>>().join(" ")
 }
 
-fn text(row: &Json, key: &str) -> Option<String> {
+fn text_field(row: &Json, key: &str) -> Option<String> {
     row.get(key)
         .and_then(|value| value.as_str().map(str::to_owned).or_else(|| value.as_u64().map(|n| n.to_string())))
 }
 
 fn compare(row: &Json, reading: &Reading) -> Score {
-    let mut tally = Score::default();
+    let mut score = Score::default();
     let scrubbed: Vec<&str> = row["scrubbed"]
         .as_array()
         .map(|list| list.iter().filter_map(Json::as_str).collect())
         .unwrap_or_default();
     let facts = &reading.facts;
-    let vendor = text(row, "vendor").unwrap_or_default();
-    tally.compare("vendor", Some(vendor.clone()), facts.vendor.clone());
-    compare_model(row, &vendor, facts.model.as_deref(), &mut tally);
+
+    let vendor = text_field(row, "vendor").unwrap_or_default();
+    score.compare("vendor", Some(vendor.clone()), facts.vendor.clone());
+    compare_model(row, &vendor, facts.model.as_deref(), &mut score);
+
     // Some rows have the raw serial number, with the firmware's suffix.
-    let raw = text(row, "serial").filter(|raw| {
+    let raw = text_field(row, "serial").filter(|raw| {
         quire_proto::reading::serial_without_suffix(raw).is_some_and(|it| facts.serial.as_deref() == Some(it))
     });
     for (key, found) in [
@@ -86,54 +90,61 @@ fn compare(row: &Json, reading: &Reading) -> Score {
         ("sysdescr", facts.sys_descr.clone()),
     ] {
         if !scrubbed.contains(&key) && found.as_deref() != Some("<private>") {
-            tally.compare(key, text(row, key), found);
+            score.compare(key, text_field(row, key), found);
         }
     }
-    // Rows of another project name no firmware though the device says it: only what is expected is compared.
+
+    // Rows that come from another project have no firmware even if the device reports one, so it is compared only
+    // where it is expected.
     if row.get("firmware").is_some() {
-        tally.compare("firmware", text(row, "firmware"), facts.firmware.clone());
+        score.compare("firmware", text_field(row, "firmware"), facts.firmware.clone());
     }
-    compare_counters(row, reading, &mut tally);
-    let words = |key: &str| text(row, key).map(|word| word.to_lowercase());
-    tally.compare("status", words("status"), reading.status.map(|status| status.word().to_owned()));
-    tally.compare("display", words("display"), reading.display.as_ref().map(|text| text.to_lowercase()));
-    compare_conditions(row, reading, &mut tally);
-    compare_supplies(row, &reading.supplies, &mut tally);
-    tally
+
+    compare_counters(row, reading, &mut score);
+    let words = |key: &str| text_field(row, key).map(|word| word.to_lowercase());
+    score.compare("status", words("status"), reading.status.map(|status| status.word().to_owned()));
+    score.compare("display", words("display"), reading.display.as_ref().map(|text| text.to_lowercase()));
+
+    compare_conditions(row, reading, &mut score);
+    compare_supplies(row, &reading.supplies, &mut score);
+    score
 }
 
-fn compare_model(row: &Json, vendor: &str, found: Option<&str>, tally: &mut Score) {
+fn compare_model(row: &Json, vendor: &str, found: Option<&str>, score: &mut Score) {
     let found = found.map(|model| bare_model(model, vendor));
-    let wanted: Vec<String> = ["model", "model_derived"]
+    let expected: Vec<String> = ["model", "model_derived"]
         .iter()
-        .filter_map(|key| text(row, key))
+        .filter_map(|key| text_field(row, key))
         .map(|m| bare_model(&m, vendor))
         .collect();
-    let hit = found.as_ref().filter(|found| wanted.contains(found)).cloned();
-    tally.compare("model", hit.clone().or_else(|| wanted.first().cloned()), hit.or(found));
+
+    // Any of the expected names is right.
+    let closest = expected.iter().find(|model| found.as_ref() == Some(*model)).or(expected.first());
+    score.compare("model", closest.cloned(), found);
 }
 
 /// Whether the expected values show a colour device. On any other, mono may be the total.
 fn shows_color(row: &Json) -> bool {
     let is_colored = |supply: &Json| {
-        let said = format!("{} {}", supply["color"], supply["name"]).to_lowercase();
-        ["cyan", "magenta", "yellow"].iter().any(|color| said.contains(color))
+        let description = format!("{} {}", supply["color"], supply["name"]).to_lowercase();
+        ["cyan", "magenta", "yellow"].iter().any(|color| description.contains(color))
     };
     row.get("color_pages").is_some()
         || row["supplies"].as_array().is_some_and(|all| all.iter().any(is_colored))
 }
 
-fn compare_counters(row: &Json, reading: &Reading, tally: &mut Score) {
+fn compare_counters(row: &Json, reading: &Reading, score: &mut Score) {
     let counters = &reading.counters;
-    let is_billed = row["vendor_total"].is_u64() && row["sysobjectid"] == "1.3.6.1.4.1.1347.41";
-    // Where a row is silent, what another project counted under the same object is as good.
-    let by_peer = |field: &str| {
+    let uses_vendor_total = row["vendor_total"].is_u64() && row["sysobjectid"] == "1.3.6.1.4.1.1347.41";
+    // If a row lacks a counter, the value that another project recorded for the same OID is expected instead.
+    let peer_value = |field: &str| {
         let source = reading.sources.get(format!("counters.{field}").as_str())?;
         let value = &row["peer_counters"][source.split('+').next()?]["value"];
         value.as_u64().map(|n| n.to_string())
     };
+
     for (key, field, found) in [
-        (if is_billed { "vendor_total" } else { "total_pages" }, "total", counters.total),
+        (if uses_vendor_total { "vendor_total" } else { "total_pages" }, "total", counters.total),
         ("mono_pages", "mono", counters.mono),
         ("color_pages", "color", counters.color),
         ("prints", "prints", counters.prints),
@@ -142,128 +153,146 @@ fn compare_counters(row: &Json, reading: &Reading, tally: &mut Score) {
         ("scans", "scans", counters.scans),
         ("duplex_pages", "duplex", counters.duplex),
     ] {
-        let wanted = text(row, key).or_else(|| by_peer(field));
-        if field == "mono" && wanted.is_none() && found == counters.total && !shows_color(row) {
+        let expected = text_field(row, key).or_else(|| peer_value(field));
+        if field == "mono" && expected.is_none() && found == counters.total && !shows_color(row) {
             continue;
         }
-        // Not every row says how many pages were two-sided where the recording does: they are some of all.
-        if field != "duplex" || wanted.is_some() || found > counters.total {
-            tally.compare(key, wanted, found.map(|n| n.to_string()));
+
+        // Some rows lack a duplex count that the recording has. It then only must not exceed the total.
+        if field != "duplex" || expected.is_some() || found > counters.total {
+            score.compare(key, expected, found.map(|n| n.to_string()));
         }
     }
 }
 
-fn compare_conditions(row: &Json, reading: &Reading, tally: &mut Score) {
+fn compare_conditions(row: &Json, reading: &Reading, score: &mut Score) {
     let Some(bits) = row.get("error_bits").and_then(Json::as_array) else { return };
-    let plain = |word: &str| word.chars().filter(|c| c.is_alphanumeric()).collect::<String>().to_lowercase();
-    let wanted: Vec<String> = bits.iter().filter_map(Json::as_str).map(plain).collect();
-    let found: Vec<String> = reading.conditions.iter().map(|condition| plain(condition.word())).collect();
-    tally.compare("conditions", Some(wanted.join(" ")), Some(found.join(" ")));
+    let normalize =
+        |word: &str| word.chars().filter(|c| c.is_alphanumeric()).collect::<String>().to_lowercase();
+    let expected: Vec<String> = bits.iter().filter_map(Json::as_str).map(normalize).collect();
+    let found: Vec<String> = reading.conditions.iter().map(|condition| normalize(condition.word())).collect();
+    score.compare("conditions", Some(expected.join(" ")), Some(found.join(" ")));
 }
 
-fn compare_supplies(row: &Json, found: &[Supply], tally: &mut Score) {
-    let wanted = row["supplies"].as_array().cloned().unwrap_or_default();
-    let mut left: Vec<&Supply> = found.iter().collect();
-    for supply in &wanted {
+fn compare_supplies(row: &Json, found: &[Supply], score: &mut Score) {
+    let expected = row["supplies"].as_array().cloned().unwrap_or_default();
+    let mut unmatched: Vec<&Supply> = found.iter().collect();
+    for supply in &expected {
         let name = supply["name"].as_str().unwrap_or_default();
         let index: Option<u32> =
             supply["index"].as_str().and_then(|index| index.rsplit('.').next()?.parse().ok());
-        let at = left.iter().position(|found| match index {
+        let at = unmatched.iter().position(|found| match index {
             Some(index) => found.index == index,
             None => found.name.eq_ignore_ascii_case(name),
         });
         match at {
-            Some(at) => compare_supply(supply, left.remove(at), tally),
-            None => tally.missing.push(format!("supply {name}")),
+            Some(at) => compare_supply(supply, unmatched.remove(at), score),
+            None => score.missing.push(format!("supply {name}")),
         }
     }
-    tally.invented.extend(left.iter().map(|supply| format!("supply {} {}", supply.index, supply.name)));
+
+    score.invented.extend(unmatched.iter().map(|supply| format!("supply {} {}", supply.index, supply.name)));
 }
 
-fn compare_supply(wanted: &Json, found: &Supply, tally: &mut Score) {
-    let name = wanted["name"].as_str().unwrap_or_default();
+fn compare_supply(expected: &Json, found: &Supply, score: &mut Score) {
+    let name = expected["name"].as_str().unwrap_or_default();
     let field = |key: &str| format!("{name} {key}");
-    tally.compare(&field("name"), Some(name.to_lowercase()), Some(found.name.to_lowercase()));
-    let number = |key: &str| wanted[key].as_i64().filter(|n| *n >= 0).map(|n| n.to_string());
+    score.compare(&field("name"), Some(name.to_lowercase()), Some(found.name.to_lowercase()));
+
+    let number = |key: &str| expected[key].as_i64().filter(|n| *n >= 0).map(|n| n.to_string());
     let percent = number("percent");
-    tally.compare(&field("percent"), percent, found.percent.map(|p| p.to_string()));
-    if wanted.get("level").is_some() || found.level.is_some() {
-        tally.compare(&field("level"), number("level"), found.level.map(|n| n.to_string()));
+    score.compare(&field("percent"), percent, found.percent.map(|p| p.to_string()));
+    if expected.get("level").is_some() || found.level.is_some() {
+        score.compare(&field("level"), number("level"), found.level.map(|n| n.to_string()));
     }
-    tally.compare(&field("max"), number("max"), found.max.map(|n| n.to_string()));
-    // A part number or a foreign word tells more than the rows expect: only a contradiction is wrong.
-    if wanted.get("color").is_some() {
-        tally.compare(&field("color"), text(wanted, "color"), found.color.clone().map(String::from));
+    score.compare(&field("max"), number("max"), found.max.map(|n| n.to_string()));
+
+    // A part number or a foreign word can reveal a colour that the row lacks, so only a contradiction is wrong.
+    if expected.get("color").is_some() {
+        score.compare(&field("color"), text_field(expected, "color"), found.color.clone().map(String::from));
     }
-    let state = match wanted["level"].as_i64() {
+
+    let state = match expected["level"].as_i64() {
         Some(-1) => Some(SupplyState::Unlimited),
         Some(-2) => Some(SupplyState::Unknown),
         Some(-3) => Some(SupplyState::Some),
         _ => None,
     };
     if let Some(state) = state {
-        tally.compare(&field("state"), Some(state.word().to_owned()), Some(found.state.word().to_owned()));
+        score.compare(&field("state"), Some(state.word().to_owned()), Some(found.state.word().to_owned()));
     }
-    let kind = match wanted["type"].as_str() {
+
+    let kind = match expected["type"].as_str() {
         Some("toner") => Some(SupplyKind::Toner),
         Some("ink") => Some(SupplyKind::Ink),
         Some("drum") => Some(SupplyKind::Drum),
         Some("waste") => Some(SupplyKind::WasteToner),
         Some("fuser") => Some(SupplyKind::Fuser),
         Some("transferUnit") => Some(SupplyKind::Transfer),
-        // `other` is the standard's word for what only the name tells.
+        // With the type `other`, only the name reveals the kind, so nothing is compared.
         _ => None,
     };
     if let Some(kind) = kind {
-        tally.compare(&field("kind"), Some(kind.word().to_owned()), Some(found.kind.word().to_owned()));
+        score.compare(&field("kind"), Some(kind.word().to_owned()), Some(found.kind.word().to_owned()));
+    }
+}
+
+fn print_score(name: &str, score: &Score, packets: usize, bytes: usize) {
+    let right = score.right;
+    let wrong = score.wrong.len();
+    let missing = score.missing.len();
+    let invented = score.invented.len();
+    eprintln!(
+        "{right:4} right {wrong:2} wrong {missing:2} missing {invented:2} invented {packets:3} packets {bytes:6} octets  {name}"
+    );
+
+    for (what, list) in [("wrong", &score.wrong), ("missing", &score.missing), ("invented", &score.invented)]
+    {
+        list.iter().for_each(|line| eprintln!("        {what:8} {line}"));
     }
 }
 
 #[test]
-fn every_recorded_printer_is_read_right() {
+fn recorded_printers_give_their_expected_values() {
     let Some(folder) = quire_test_support::recordings() else { return };
     let expected: Json =
         serde_json::from_slice(&std::fs::read(folder.join("expected.json")).unwrap()).unwrap();
+
     let mut all = Score::default();
     for path in files(&folder.join("recordings")) {
         let name = path.file_name().unwrap().to_string_lossy().into_owned();
         let (finished, cost) = MemoryResponder::load(&path).read(Via::SnmpV2c, None);
         assert!(finished.complete && finished.plan.additional_indices().is_empty(), "{name}");
-        let tally = match &finished.reading {
+        let score = match &finished.reading {
             Some(reading) => compare(&expected[&name], reading),
             None => Score { missing: vec!["everything".to_owned(); 5], ..Score::default() },
         };
-        let (right, wrong) = (tally.right, tally.wrong.len());
-        let (missing, invented) = (tally.missing.len(), tally.invented.len());
-        let (packets, bytes) = (cost.packets, cost.bytes);
-        eprintln!(
-            "{right:4} right {wrong:2} wrong {missing:2} missing {invented:2} invented {packets:3} packets {bytes:6} octets  {name}"
-        );
-        for (what, list) in
-            [("wrong", &tally.wrong), ("missing", &tally.missing), ("invented", &tally.invented)]
-        {
-            list.iter().for_each(|line| eprintln!("        {what:8} {line}"));
-        }
-        all.right += tally.right;
-        all.wrong.extend(tally.wrong);
-        all.missing.extend(tally.missing);
-        all.invented.extend(tally.invented);
+
+        print_score(&name, &score, cost.packets, cost.bytes);
+        all.right += score.right;
+        all.wrong.extend(score.wrong);
+        all.missing.extend(score.missing);
+        all.invented.extend(score.invented);
     }
-    let fields = all.right + all.wrong.len() + all.missing.len();
-    let (wrong, missing, invented) = (all.wrong.len(), all.missing.len(), all.invented.len());
+
+    let wrong = all.wrong.len();
+    let missing = all.missing.len();
+    let invented = all.invented.len();
+    let fields = all.right + wrong + missing;
     eprintln!("{} of {fields} right, {wrong} wrong, {missing} missing, {invented} invented", all.right);
     assert!(all.wrong.is_empty() && all.invented.is_empty());
     assert!(all.right * 1000 >= fields * MIN_CORRECT_PER_MILLE);
 }
 
 #[test]
-fn nothing_else_is_taken_for_a_printer() {
+fn recorded_non_printers_are_not_taken_for_printers() {
     let Some(folder) = quire_test_support::recordings() else { return };
     for path in files(&folder.join("not-printers")).into_iter().chain(files(&folder.join("routers"))) {
         let responder = MemoryResponder::load(&path);
         let probe: Vec<VarBind> = probe_oids().iter().map(|oid| responder.get(oid)).collect();
         let verdict = classify_probe(&probe);
         let (finished, cost) = responder.read(Via::SnmpV2c, None);
+
         eprintln!("{verdict:?} after the probe, {} packets more: {}", cost.packets, path.display());
         assert_ne!(verdict, DeviceClass::Printer, "{}", path.display());
         assert!(finished.reading.is_none(), "{}", path.display());
@@ -272,14 +301,15 @@ fn nothing_else_is_taken_for_a_printer() {
 }
 
 #[test]
-fn a_repeated_read_is_short_and_says_the_same() {
+fn repeated_read_of_a_recording_is_short_and_gives_the_same_reading() {
     let Some(folder) = quire_test_support::recordings() else { return };
     for path in files(&folder.join("recordings")) {
         let responder = MemoryResponder::load(&path);
         let (first, _) = responder.read(Via::SnmpV2c, None);
-        // In full where something is missing that nearly every printer has.
+        // The second read is a full one if the device lacks an object that nearly every printer has.
         let (second, _) = responder.read(Via::SnmpV2c, Some(first.plan));
         let (third, cost) = responder.read(Via::SnmpV2c, Some(second.plan));
+
         assert_eq!(first.reading, second.reading, "{}", path.display());
         assert_eq!(first.reading, third.reading, "{}", path.display());
         eprintln!("{} packets, {} octets again: {}", cost.packets, cost.bytes, path.display());
@@ -288,21 +318,22 @@ fn a_repeated_read_is_short_and_says_the_same() {
 }
 
 #[test]
-fn a_poor_responder_gives_the_same_reading() {
+fn recordings_give_the_same_reading_through_quirky_agents() {
     let Some(folder) = quire_test_support::recordings() else { return };
     for path in files(&folder.join("recordings")) {
         let mut responder = MemoryResponder::load(&path);
         let (good, _) = responder.read(Via::SnmpV2c, None);
-        for (manner, via) in [
+        for (quirk, via) in [
             (ResponderQuirk::V1, Via::SnmpV1),
             (ResponderQuirk::NoBulk, Via::SnmpV2c),
             (ResponderQuirk::Small(9), Via::SnmpV2c),
         ] {
-            responder.quirk = manner;
-            let (poor, cost) = responder.read(via, None);
+            responder.quirk = quirk;
+            let (quirky, cost) = responder.read(via, None);
+
             let name = path.display();
-            assert!(poor.complete, "{name}: {} packets", cost.packets);
-            let mut same = poor.reading;
+            assert!(quirky.complete, "{name}: {} packets", cost.packets);
+            let mut same = quirky.reading;
             same.iter_mut().for_each(|reading| reading.via = vec![Via::SnmpV2c]);
             assert_eq!(good.reading, same, "{name}");
         }
@@ -310,10 +341,13 @@ fn a_poor_responder_gives_the_same_reading() {
 }
 
 #[test]
-fn system_descriptions_are_judged() {
+fn classification_by_sys_descr_is_accurate_and_has_no_false_positives() {
     let Some(folder) = quire_test_support::recordings() else { return };
     let mut rows = csv::Reader::from_path(folder.join("fingerprints.csv")).unwrap();
-    let (mut right, mut all, mut taken) = (0, 0, 0);
+
+    let mut right = 0;
+    let mut all = 0;
+    let mut false_positives = 0;
     for row in rows.records().map(|row| row.unwrap()).filter(|row| &row[0] == "sysDescr") {
         let value = SnmpValue::OctetString(bytes::Bytes::copy_from_slice(row[1].as_bytes()));
         let verdict = classify_probe(&[VarBind { oid: "1.3.6.1.2.1.1.1.0".parse().unwrap(), value }]);
@@ -323,15 +357,16 @@ fn system_descriptions_are_judged() {
             right += 1;
         } else {
             eprintln!("{verdict:?} but printer {printer}: {}", &row[1]);
-            taken += usize::from(!printer);
+            false_positives += usize::from(!printer);
         }
     }
-    eprintln!("{right} of {all} system descriptions right, {taken} taken for printers");
+
+    eprintln!("{right} of {all} system descriptions right, {false_positives} taken for printers");
     assert!(right * 100 >= all * 97);
-    assert_eq!(taken, 0);
+    assert_eq!(false_positives, 0);
 }
 
-/// Parts that a device may lack; what is left must not turn into something wrong.
+/// Subtrees that a device may lack.
 const PARTS: [&str; 12] = [
     "1.3.6.1.2.1.1.1.",
     "1.3.6.1.2.1.1.2.",
@@ -348,10 +383,11 @@ const PARTS: [&str; 12] = [
 ];
 
 #[test]
-fn a_device_that_lacks_a_part_is_never_read_wrong() {
+fn missing_subtree_never_causes_a_wrong_value() {
     let Some(folder) = quire_test_support::recordings() else { return };
     let expected: Json =
         serde_json::from_slice(&std::fs::read(folder.join("expected.json")).unwrap()).unwrap();
+
     for path in files(&folder.join("recordings")) {
         let name = path.file_name().unwrap().to_string_lossy().into_owned();
         let text = String::from_utf8_lossy(&std::fs::read(&path).unwrap()).into_owned();
@@ -359,11 +395,12 @@ fn a_device_that_lacks_a_part_is_never_read_wrong() {
             let rest: Vec<&str> = text.lines().filter(|line| !line.starts_with(part)).collect();
             let (finished, _) = MemoryResponder::parse(&rest.join("\n")).read(Via::SnmpV2c, None);
             let Some(reading) = finished.reading else { continue };
-            let tally = compare(&expected[&name], &reading);
-            // Brand, model and total have second sources that may say it otherwise; nothing else has.
-            let open = ["vendor:", "model:", "total_pages:", "vendor_total:", "conditions:"];
-            let mut wrong = tally.wrong.iter().chain(&tally.invented);
-            let wrong = wrong.find(|line| !open.iter().any(|field| line.starts_with(field)));
+
+            let score = compare(&expected[&name], &reading);
+            // Only these fields have fallback sources, which may give a different value.
+            let may_differ = ["vendor:", "model:", "total_pages:", "vendor_total:", "conditions:"];
+            let mut wrong = score.wrong.iter().chain(&score.invented);
+            let wrong = wrong.find(|line| !may_differ.iter().any(|field| line.starts_with(field)));
             assert_eq!(wrong, None, "{name} without {part}");
         }
     }

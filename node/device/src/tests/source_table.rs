@@ -14,7 +14,7 @@ use crate::mib::vendor::VENDORS;
 use crate::script::{Profile, ProfileRegistry};
 use crate::web::ews::PARSERS;
 
-/// The written part of the page, above the generated lists.
+/// The fixed text of the page, above the generated lists.
 const HEAD: &str = include_str!("source_table_head.txt");
 
 fn header(profile: &Profile) -> Vec<(&str, &str)> {
@@ -24,12 +24,13 @@ fn header(profile: &Profile) -> Vec<(&str, &str)> {
 
 /// The brands whose devices a profile is for.
 fn brands(profile: &Profile) -> Vec<&'static str> {
-    let family = |key: &str, value: &str| key == "match" && value == format!("family {}", profile.name);
-    let matched = header(profile).iter().any(|(key, value)| family(key, value));
-    let of = |brand: &&crate::mib::vendor::Brand| {
-        matched && brand.family.as_deref() == Some(profile.name.as_str())
-    };
-    VENDORS.brand.iter().filter(of).map(|brand| brand.name.as_str()).collect()
+    let family_rule = format!("family {}", profile.name);
+    if !header(profile).iter().any(|(key, value)| *key == "match" && *value == family_rule) {
+        return Vec::new();
+    }
+
+    let brands = VENDORS.brand.iter().filter(|brand| brand.family.as_deref() == Some(profile.name.as_str()));
+    brands.map(|brand| brand.name.as_str()).collect()
 }
 
 /// The sources of the page readers that are written in Rust, by family. They are searched for counter names.
@@ -43,18 +44,20 @@ const PAGES: [(&str, &str); 7] = [
     ("xerox", include_str!("../web/ews/xerox.rs")),
 ];
 
-fn on_pages(profile: &Profile, counter: &str) -> bool {
+/// Whether a page reader of the profile's family, in Rhai or in Rust, reads the counter.
+fn is_on_pages(profile: &Profile, counter: &str) -> bool {
     let mut readers = ProfileRegistry::shipped().iter().filter(|reader| reader.pages.contains(&profile.name));
-    if readers.any(|reader| sets(reader, counter)) {
+    if readers.any(|reader| script_sets(reader, counter)) {
         return true;
     }
+
     let text = PAGES.iter().find(|(family, _)| *family == profile.name).map_or("", |(_, text)| *text);
     let code = text.split("#[cfg(test)]").next().unwrap_or_default();
     code.split(|c: char| !c.is_alphanumeric()).any(|word| word == counter.to_uppercase())
 }
 
 /// Whether a profile's script sets the counter.
-fn sets(profile: &Profile, counter: &str) -> bool {
+fn script_sets(profile: &Profile, counter: &str) -> bool {
     let code: String = profile.source.lines().filter(|line| !line.trim_start().starts_with("//")).collect();
     code.contains("meter(") && code.contains(&format!("\"{counter}\""))
 }
@@ -64,19 +67,19 @@ fn snmp_profiles() -> impl Iterator<Item = &'static Profile> {
 }
 
 /// Whether the profile's header lists objects for the counter.
-fn in_header(profile: &Profile, counter: &str) -> bool {
+fn is_in_header(profile: &Profile, counter: &str) -> bool {
     header(profile).iter().any(|(key, _)| {
-        *key == counter || key.split_once(' ').is_some_and(|(kind, of)| kind != "column" && of == counter)
+        *key == counter || key.split_once(' ').is_some_and(|(kind, name)| kind != "column" && name == counter)
     })
 }
 
 /// The counters that a profile adds to the standard MIBs. A dagger marks those that only web pages give.
 fn counters(profile: &Profile) -> Vec<String> {
     let label = |counter: &str| {
-        if in_header(profile, counter) || sets(profile, counter) {
+        if is_in_header(profile, counter) || script_sets(profile, counter) {
             return Some(counter.to_owned());
         }
-        on_pages(profile, counter).then(|| format!("{counter}†"))
+        is_on_pages(profile, counter).then(|| format!("{counter}†"))
     };
     COUNTERS.into_iter().filter_map(label).collect()
 }
@@ -85,7 +88,7 @@ fn join(names: &BTreeSet<&str>) -> String {
     names.iter().copied().collect::<Vec<_>>().join(", ")
 }
 
-fn makes(out: &mut String) {
+fn write_makes(out: &mut String) {
     for profile in snmp_profiles() {
         let mut others = brands(profile);
         others.retain(|brand| !brand.to_lowercase().starts_with(&profile.name));
@@ -94,6 +97,7 @@ fn makes(out: &mut String) {
         let counters = if counters.is_empty() { "none" } else { &counters };
         writeln!(out, "- **{}**{others}: {counters}", profile.name).unwrap();
     }
+
     let in_rust = PARSERS.iter().filter_map(|reader| reader.brands.first().copied()).collect();
     let families = ProfileRegistry::shipped().iter().flat_map(|profile| &profile.pages);
     writeln!(
@@ -106,19 +110,23 @@ fn makes(out: &mut String) {
     .unwrap();
 }
 
-/// The brands of which `folder` has full SNMP recordings, web pages and IPP responses.
-fn tested(folder: &Path) -> String {
+/// The section that lists the brands of which `folder` has full SNMP recordings, web pages and IPP responses.
+fn tested_section(folder: &Path) -> String {
     let expected: Json =
         serde_json::from_slice(&std::fs::read(folder.join("expected.json")).unwrap()).unwrap();
     let full = expected.as_object().unwrap().values().filter(|row| row["identification_only"] != true);
     let snmp = join(&full.filter_map(|row| row["vendor"].as_str()).collect());
-    let [web, ipp] = ["web", "ipp"].map(|protocol| {
+
+    let brands_in = |protocol: &str| {
         let brands = std::fs::read_dir(folder.join(protocol)).unwrap().filter_map(|entry| {
             let name = entry.unwrap().file_name().to_string_lossy().replace(['-', '_'], " ");
             VENDORS.brand_by_prefix(&name).map(|brand| brand.name.as_str())
         });
         join(&brands.collect())
-    });
+    };
+    let web = brands_in("web");
+    let ipp = brands_in("ipp");
+
     format!(
         "\n## Tested on\n\nThe tests read recordings of real devices of these makes. The counters of other makes \
          were tested only on made-up devices.\n\n- SNMP: {snmp}\n- Web pages: {web}\n- IPP: {ipp}\n"
@@ -126,19 +134,21 @@ fn tested(folder: &Path) -> String {
 }
 
 #[test]
-fn the_documentation_says_what_the_code_does() {
+fn devices_doc_matches_the_built_in_profiles() {
     let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../docs/devices.md");
-    let mut wanted = HEAD.to_owned();
-    makes(&mut wanted);
-    let recorded = quire_test_support::recordings().map(|folder| tested(&folder));
+    let mut expected = HEAD.to_owned();
+    write_makes(&mut expected);
+    let recorded = quire_test_support::recordings().map(|folder| tested_section(&folder));
+
     if std::env::var_os("QUIRE_WRITE_DOCS").is_some() {
-        let all = wanted.clone() + recorded.as_deref().unwrap_or_default();
+        let all = expected.clone() + recorded.as_deref().unwrap_or_default();
         std::fs::write(&path, all).unwrap();
     }
+
     let written = std::fs::read_to_string(&path).unwrap();
-    let how = "docs/devices.md is behind the code: run this test with QUIRE_WRITE_DOCS=1";
-    assert!(written.starts_with(&wanted), "{how}");
+    let hint = "docs/devices.md is behind the code: run this test with QUIRE_WRITE_DOCS=1";
+    assert!(written.starts_with(&expected), "{hint}");
     if let Some(recorded) = recorded {
-        assert_eq!(written[wanted.len()..], recorded, "{how}");
+        assert_eq!(written[expected.len()..], recorded, "{hint}");
     }
 }

@@ -18,25 +18,27 @@ fn printer(object_id: &str, objects: &str) -> MemoryResponder {
     ))
 }
 
-/// The reading of such a printer. A repeated read and SNMPv1 must give the same counters.
+/// Reads such a printer, and asserts that a repeated read and SNMPv1 give the same counters.
 pub(super) fn read(object_id: &str, objects: &str) -> Reading {
     let mut responder = printer(object_id, objects);
     let (first, _) = responder.read(Via::SnmpV2c, None);
     let (again, _) = responder.read(Via::SnmpV2c, Some(first.plan));
     assert_eq!(again.reading, first.reading);
+
     responder.quirk = ResponderQuirk::V1;
-    let (old, _) = responder.read(Via::SnmpV1, None);
+    let (v1, _) = responder.read(Via::SnmpV1, None);
     let reading = *first.reading.unwrap();
-    assert!(first.complete && old.complete);
-    assert_eq!(old.reading.unwrap().counters, reading.counters);
+    assert!(first.complete && v1.complete);
+    assert_eq!(v1.reading.unwrap().counters, reading.counters);
     reading
 }
 
+/// Recording lines with integer cells below the enterprise OID `root`.
 fn numbers(root: &str, cells: &[(&str, i64)]) -> String {
     cells.iter().map(|(index, value)| format!("1.3.6.1.4.1.{root}.{index}|2|{value}\n")).collect()
 }
 
-/// Rows of index, name and value in these two columns.
+/// Recording lines for rows of index, name and value, in the columns `names` and `values`.
 fn named(names: &str, values: &str, rows: &[(&str, &str, i64)]) -> String {
     let row = |(index, name, value): &(&str, &str, i64)| {
         format!("1.3.6.1.4.1.{names}.{index}|4|{name}\n1.3.6.1.4.1.{values}.{index}|2|{value}\n")
@@ -69,8 +71,9 @@ fn canon_is_read_by_the_names_of_its_counters() {
     let canon = |rows: &[(&str, &str, i64)]| {
         read("1602.4.7", &named("1602.1.11.2.1.1.2", "1602.1.11.2.1.1.3", rows)).counters
     };
-    let (black, color) =
-        (("7", "Total (Black/Small)", 500), ("3", "Total (Full Color + Single Color/Small)", 370));
+    let black = ("7", "Total (Black/Small)", 500);
+    let color = ("3", "Total (Full Color + Single Color/Small)", 370);
+
     let counters = canon(&[
         ("1", "Total 2", 930),
         ("2", "Total (Full Color + Single Color/Large)", 10),
@@ -83,8 +86,10 @@ fn canon_is_read_by_the_names_of_its_counters() {
     ]);
     assert_eq!((colors(&counters), large(&counters)), ([520, 380].map(Some), [30, 20, 10].map(Some)));
     assert_eq!(functions(&counters), [None, None, Some(3), None, Some(44)]);
+
     let small = canon(&[("1", "Total 1", 870), black, color]);
     assert_eq!((colors(&small), large(&small)), ([500, 370].map(Some), [None; 3]));
+
     // 30 large pages have no row.
     let total = ("1", "Total 1", 900);
     assert_eq!(colors(&canon(&[total, black, color])), [None; 2]);
@@ -94,7 +99,7 @@ fn canon_is_read_by_the_names_of_its_counters() {
 }
 
 #[test]
-fn xerox_is_read_in_whichever_groups_it_counts() {
+fn xerox_counters_are_read_from_every_group_in_any_language() {
     let rows = [
         ("5.20.7", "Black Printed Impressions", 400),
         ("5.20.29", "Color Printed Impressions", 300),
@@ -113,6 +118,7 @@ fn xerox_is_read_in_whichever_groups_it_counts() {
         ("139.20.14", "Server Fax Impressions", 2),
     ];
     let foreign = rows.map(|(index, _, value)| (index, "Compteur", value));
+
     for rows in [rows, foreign] {
         let counters = read("253.8.62.1.1", &named("253.8.53.13.2.1.8", "253.8.53.13.2.1.6", &rows)).counters;
         assert_eq!((colors(&counters), large(&counters)), ([570, 330].map(Some), [12, 7, 5].map(Some)));
@@ -121,7 +127,7 @@ fn xerox_is_read_in_whichever_groups_it_counts() {
 }
 
 #[test]
-fn samsungs_table_is_read_under_every_name() {
+fn samsung_counter_table_is_read_on_samsung_hp_xerox_and_dell() {
     // Job type, size, unit, sides, colour and value.
     let rows = [
         [1, 5, 7, 1, 3, 500],
@@ -138,6 +144,7 @@ fn samsungs_table_is_read_under_every_name() {
         [1, 3, 7, 1, 3, -1],
     ];
     let objects = table("236.11.5.11.53.11.2.1", [2, 3, 4, 5, 6, 7], &rows) + SHEETS;
+
     for make in ["236.11.5.1", "11.2.3.9.1", "253.8.62.1.1", "674.10898.1"] {
         let counters = read(make, &objects).counters;
         assert_eq!((counters.total, &counters.unit), (Some(1000), &None), "{make}");
@@ -147,7 +154,7 @@ fn samsungs_table_is_read_under_every_name() {
 }
 
 #[test]
-fn samsungs_table_need_not_begin_with_its_first_row() {
+fn samsung_counter_table_is_read_without_its_first_row() {
     let rows = numbers("236.11.5.11.53.11.2.1", &[("2.1.7", 2), ("7.1.7", 41)]);
     let objects = format!("1.3.6.1.2.1.1.1.0|4|HP Laser MFP 137; V3.82; Engine V1.00.11; NIC 31.03\n{rows}");
     assert_eq!(read("11.2.3.9.1", &objects).counters.copies, Some(41));
@@ -162,6 +169,7 @@ fn sharp_is_read_by_name_where_its_rows_have_other_numbers() {
         ("3.4.64", "Two Colour Total Count", 10),
         ("9.4.2", "Fax Receive", 4),
     ];
+
     let counters = read("2385.3.1.1", &named("2385.1.1.19.2.1.4", "2385.1.1.19.2.1.3", &rows)).counters;
     assert_eq!(
         (colors(&counters), counters.prints, counters.faxes),
@@ -170,7 +178,7 @@ fn sharp_is_read_by_name_where_its_rows_have_other_numbers() {
 }
 
 #[test]
-fn kyocera_counts_large_pages_in_the_rows_of_those_sizes() {
+fn kyocera_large_pages_are_summed_from_the_a3_and_ledger_rows() {
     let sizes = |rows: &[(&str, &str, i64)]| named("1347.42.2.1.1.1.2.1", "1347.42.2.1.1.1.6.1", rows);
     let kyocera = |objects: &str| large(&read("1347.41", objects).counters);
     let all = sizes(&[("1", "A3", 30), ("2", "B4", 1), ("3", "A4", 800), ("7", "Ledger", 12)]);
@@ -184,10 +192,12 @@ fn kyocera_counts_large_pages_in_the_rows_of_those_sizes() {
         ("9.1.1", 3),
     ];
     assert_eq!(kyocera(&(numbers("1347.42.2.1.1.1", &by_size) + all.as_str())), [42, 28, 14].map(Some));
+
     // By colour, function and size.
     let by_function =
         [("2.1.1", 15), ("2.1.3", 500), ("2.2.1", 5), ("2.4.7", 8), ("3.1.1", 14), ("3.2.3", 9)];
     assert_eq!(kyocera(&(numbers("1347.42.3.1.6.1", &by_function) + all.as_str())), [42, 28, 14].map(Some));
+
     let small =
         sizes(&[("1", "A4", 800), ("7", "Statement", 100)]) + numbers("1347.42.2.1.1.1", &by_size).as_str();
     assert_eq!(kyocera(&small), [None; 3]);
@@ -198,19 +208,21 @@ fn ricoh_counts_large_pages_and_adds_up_its_functions() {
     let ricoh = |rows: &[[i64; 2]]| read("367.1.1", &table("367.3.2.1.2.19.5.1", [2, 9], rows)).counters;
     let counters = ricoh(&[[201, 100], [203, 50], [301, 5], [401, 500], [402, 15], [403, 230], [701, 66]]);
     assert_eq!((colors(&counters), counters.duplex), ([605, 295].map(Some), Some(66)));
+
     assert_eq!(large(&ricoh(&[[671, 10], [672, 30], [700, 40]])), [40, 30, 10].map(Some));
     assert_eq!(
         large(&ricoh(&[[671, 0], [672, 0], [840, 40]])),
         [Some(40), None, None],
         "rows that never count"
     );
+
     let by_name =
         named("367.3.2.1.2.19.5.1.5", "367.3.2.1.2.19.5.1.9", &[("4", "Large Paper Prints: >=A3,DLT", 9)]);
     assert_eq!(read("367.1.1", &by_name).counters.large, Some(9));
 }
 
 #[test]
-fn other_makes_count_large_pages_by_colour() {
+fn large_pages_by_colour_are_read_on_the_remaining_makes() {
     let sides = [[68, 600, 200], [67, 15, 10], [67, 3, 0], [14, 2, 0]];
     let hp =
         [("1.1.1.27.0", 12), ("1.1.3.27.0", 3), ("1.1.1.11.0", 2), ("1.1.1.26.0", 600), ("3.1.3.27.0", 5)];
@@ -220,6 +232,7 @@ fn other_makes_count_large_pages_by_colour() {
         "1248.1.2.2.6.1.1.4",
         &[("1.1", "A3/Ledger", 30), ("1.2", "A4/Letter", 870)],
     ) + numbers("1248.1.2.2.6.1.1.5", &[("1.1", 10), ("1.2", 300)]).as_str();
+
     for (make, objects) in [
         ("641.2.1", table("641.6.4.2.2.1", [2, 6, 7], &sides)),
         ("674.10898.1", table("674.10898.100.6.4.2.2.1", [2, 6, 7], &sides)),
@@ -259,34 +272,40 @@ fn a_total_in_impressions_outranks_one_in_sheets() {
             "{make}, in impressions"
         );
     }
+
     let counters = read("367.1.1", SHEETS).counters;
     assert_eq!((counters.total, counters.unit.as_deref()), (Some(900), Some("sheets")));
 }
 
 #[test]
-fn a_repeated_read_follows_the_rows_of_a_sum() {
+fn repeated_read_updates_a_counter_summed_from_rows() {
     let samsung = |a3: i64| {
         let rows = [[2, 5, 3, 100], [2, 20, 3, a3], [2, 20, 1, 5]];
         printer("236.11.5.1", &table("236.11.5.11.53.11.2.1", [2, 3, 6, 7], &rows))
     };
+
     let (first, _) = samsung(10).read(Via::SnmpV2c, None);
     let (second, _) = samsung(10).read(Via::SnmpV2c, Some(first.plan));
     let (later, cost) = samsung(17).read(Via::SnmpV2c, Some(second.plan));
+
     let counters = later.reading.unwrap().counters;
     assert_eq!((counters.copies, large(&counters)), (Some(122), [22, 17, 5].map(Some)));
     assert!(cost.packets <= 2, "{} packets", cost.packets);
 }
 
 #[test]
-fn a_canon_bills_counter_101_and_loses_no_page_when_it_changes_to_it() {
+fn canon_total_switches_to_counter_101_without_losing_usage() {
     use quire_coordinator::metering::meters;
     let panel = numbers("1602.1.11.1.3.1.4", &[("101", 913)]);
     let without_total = named("1602.1.11.2.1.1.2", "1602.1.11.2.1.1.3", &[("1", "Scan (Total 1)", 5)]);
+
     for objects in [panel.clone(), panel + without_total.as_str()] {
         let reading = read("1602.4.7", &objects);
         assert_eq!((reading.counters.total, reading.others[0].value), (Some(913), 900));
-        let (mut before, mut counted) = (read("1602.4.7", ""), Vec::new());
+
+        let mut before = read("1602.4.7", "");
         before.counters.total = Some(880);
+        let mut counted = Vec::new();
         meters::advance(&mut counted, &before, 1_000);
         meters::advance(&mut counted, &reading, 3_600_000);
         assert_eq!((counted[0].value, meters::usage(&counted[0])), (913, 20));
@@ -294,7 +313,7 @@ fn a_canon_bills_counter_101_and_loses_no_page_when_it_changes_to_it() {
 }
 
 #[test]
-fn a_page_that_is_printed_during_a_read_does_not_change_the_source_of_the_total() {
+fn page_printed_during_a_read_does_not_change_the_source_of_the_total() {
     const LIFE_COUNT: &str = "1.3.6.1.2.1.43.10.2.1.4.1.1";
     for (make, own) in [("1347.41", "1347.43.10.1.1.12.1.1"), ("1602.4.7", "1602.1.11.1.4.1.4.101")] {
         let device = |total: u64| {
@@ -304,16 +323,18 @@ fn a_page_that_is_printed_during_a_read_does_not_change_the_source_of_the_total(
                 .replace("|65|1000", &format!("|65|{total}"));
             MemoryResponder::parse(&format!("{text}1.3.6.1.4.1.{own}|2|{total}\n"))
         };
-        let scripts = ProfileRegistry::built_in();
+        let registry = ProfileRegistry::built_in();
+
         // The later reads use the model's hint.
         for via in [Via::SnmpV1, Via::SnmpV2c, Via::SnmpV2c, Via::SnmpV2c] {
             let mut total = 1_000;
             let probe = device(total).answer(&SnmpRequest::Get(probe_oids())).varbinds;
-            let mut read = DeviceRead::new(via, Some(scripts.first_read_plan(&probe)));
+            let mut read = DeviceRead::new(via, Some(registry.first_read_plan(&probe)));
             while let Some(request) = read.poll_request() {
                 total += 1;
                 read.handle(Ok(device(total).answer(&request)));
             }
+
             let reading = read.finish().reading.unwrap();
             assert_eq!(reading.sources["counters.total"], LIFE_COUNT, "{make}, {via:?}");
             assert_eq!((reading.counters.total, reading.others.len()), (Some(total), 0), "{make}, {via:?}");
@@ -325,17 +346,21 @@ fn a_page_that_is_printed_during_a_read_does_not_change_the_source_of_the_total(
 fn colour_tiers_and_contract_counters_are_extra_counters() {
     let extras = |reading: Reading| {
         let (_, extras) = quire_proto::reading::split_extra_counters(reading.others);
-        Vec::from_iter(extras.into_iter().map(|it| format!("{} {} {}", it.name, it.value, it.confirmed)))
+        Vec::from_iter(
+            extras.into_iter().map(|extra| format!("{} {} {}", extra.name, extra.value, extra.confirmed)),
+        )
     };
     let xerox = [("1.20.81", "Color Level 2 Impressions", 40)];
-    for (make, objects, wanted) in [
+
+    for (make, objects, expected) in [
         ("253.8.62.1.1", named("253.8.53.13.2.1.8", "253.8.53.13.2.1.6", &xerox), "color_tier_2 40 false"),
         ("641.2.1", table("641.6.4.2.1.1", [2, 3, 4], &[[92, 4, 7]]), "color_tier_3 7 false"),
         ("1129.2.3.1", numbers("1129.2.3.50.1.3.21.6.1.2.1", &[("5", 9)]), "color_tier_1 9 false"),
         ("1602.4.7", numbers("1602.1.11.1.4.1.4", &[("102", 950)]), "double_total 950 true"),
     ] {
-        assert_eq!(extras(read(make, &objects)), [wanted]);
+        assert_eq!(extras(read(make, &objects)), [expected]);
     }
+
     let canon = |count: i64| printer("1602.4.7", &numbers("1602.1.11.1.4.1.4", &[("102", count)]));
     let (first, _) = canon(950).read(Via::SnmpV2c, None);
     let (second, _) = canon(950).read(Via::SnmpV2c, Some(first.plan));
@@ -343,7 +368,8 @@ fn colour_tiers_and_contract_counters_are_extra_counters() {
     assert_eq!(extras(*later.reading.unwrap()), ["double_total 960 true"], "a repeated read follows it");
 }
 
-/// An Epson with one ink, whose 900 pages by prtMarkerLifeCount are these by size: all, colour and one-sided.
+/// Reads an Epson with one ink and a prtMarkerLifeCount of 900. `a3` and `a4` are its counts for those sizes: all
+/// pages, colour pages and one-sided pages.
 fn epson(a3: [i64; 3], a4: [i64; 3], more: &str) -> Reading {
     let sizes = "1248.1.2.2.6.1.1";
     let mut objects = named(
@@ -368,7 +394,7 @@ fn an_epson_gives_mono_duplex_and_scans_from_its_tables() {
 }
 
 #[test]
-fn an_epson_shows_how_its_total_counts_a3() {
+fn epson_tables_reveal_whether_a3_counts_once_or_twice() {
     let two_sided = numbers("1248.1.2.2.27.1.1.30", &[("1.1", 300)]);
 
     assert!(epson([100, 0, 0], [700, 0, 0], "").sources.contains_key("large_twice"));
@@ -377,7 +403,7 @@ fn an_epson_shows_how_its_total_counts_a3() {
 }
 
 #[test]
-fn a_serial_loses_its_suffix_only_if_the_description_confirms_that() {
+fn serial_suffix_is_removed_only_if_the_description_confirms_it() {
     let serial = |descr: &str| {
         let objects = format!(
             "1.3.6.1.2.1.25.3.2.1.2.1|6|1.3.6.1.2.1.25.3.1.5\n1.3.6.1.2.1.25.3.2.1.3.1|4|{descr}\n\

@@ -1,8 +1,8 @@
-//! The splitting of an exported table into rows and cells, in each layout that it may have.
+//! Splits an exported table into rows and cells, once for each layout that it may have.
 
 use crate::input::text::{csv_unguarded, normalize_name};
 
-/// The lines that one quoted cell may span.
+/// Maximum number of lines that one quoted cell may span.
 const MAX_CELL_LINES: usize = 20;
 
 /// One row with at least one cell that is not empty.
@@ -14,6 +14,7 @@ pub(super) struct TextRow {
 }
 
 impl TextRow {
+    /// Returns `None` for an empty row or a horizontal rule.
     fn new<'c>(line: usize, cells: impl Iterator<Item = &'c str>) -> Option<TextRow> {
         let cells: Vec<String> = cells.map(clean_cell).collect();
         let is_rule = |cell: &String| cell.chars().all(|c| "-=+:_ ".contains(c));
@@ -40,7 +41,7 @@ fn clean_cell(cell: &str) -> String {
     }
 }
 
-/// The text with ordinary line ends and spaces, and without the colour codes that PowerShell writes.
+/// Normalises line ends and spaces, and removes the colour codes that PowerShell writes.
 pub(super) fn plain_text(text: &str) -> String {
     let text = text.replace("\r\n", "\n").replace('\r', "\n").replace(['\u{a0}', '\u{202f}'], " ");
     let mut parts = text.split("\u{1b}[");
@@ -63,11 +64,13 @@ pub(super) fn layouts(text: &str) -> impl Iterator<Item = Vec<TextRow>> {
         // `netsh dhcp server show scope`
         layouts.push(split_lines(&lines, |line| line.split(" -").collect()));
     }
-    layouts.push(split_lines(&lines, |line| line.split("  ").filter(|it| !it.trim().is_empty()).collect()));
+    layouts
+        .push(split_lines(&lines, |line| line.split("  ").filter(|cell| !cell.trim().is_empty()).collect()));
     layouts.into_iter()
 }
 
-/// Empty for a comment, PowerShell's `#TYPE` line and Excel's `sep=` line. `#` alone heads a column of row numbers.
+/// Blanks a comment line, PowerShell's `#TYPE` line and Excel's `sep=` line. A lone `#` is not a comment: it is the
+/// heading of a column of row numbers.
 fn without_comment(line: &str) -> &str {
     let start = line.trim_start().trim_start_matches('"');
     let is_comment = start.strip_prefix('#').is_some_and(|rest| !rest.starts_with([',', ';', '\t', '"']));
@@ -79,7 +82,7 @@ fn split_lines(lines: &[&str], split: impl Fn(&str) -> Vec<&str>) -> Vec<TextRow
     (1..).zip(lines).filter_map(|(number, line)| TextRow::new(number, split(line).into_iter())).collect()
 }
 
-/// CSV. A quote that is never closed is dropped, so that it does not take in the rows after it.
+/// Reads the lines as CSV. A quote that is never closed is dropped, so that it does not swallow the rows after it.
 fn delimited(lines: &[&str], delimiter: char) -> Vec<TextRow> {
     let mut text = String::new();
     let mut quoted_through = None;
@@ -91,7 +94,7 @@ fn delimited(lines: &[&str], delimiter: char) -> Vec<TextRow> {
         }
 
         match *line {
-            // The reader would skip an empty line without counting it.
+            // The CSV reader would skip an empty line without counting it.
             "" if !is_inside => text.push(delimiter),
             line if opens_quote && quoted_through.is_none() => text.push_str(&line.replace('"', "")),
             line => text.push_str(&without_space_before_quotes(line, is_inside)),
@@ -105,7 +108,8 @@ fn delimited(lines: &[&str], delimiter: char) -> Vec<TextRow> {
     reader.from_reader(text.as_bytes()).into_records().flatten().filter_map(row).collect()
 }
 
-/// The reader takes a quote after a space for text. `is_inside` says that the line begins within a quoted cell.
+/// Removes spaces before opening quotes, because the CSV reader treats a quote after a space as text. `is_inside` says
+/// that the line begins within a quoted cell.
 fn without_space_before_quotes(line: &str, is_inside: bool) -> String {
     let parts = (usize::from(is_inside)..).zip(line.split('"'));
     let parts = parts.map(|(quotes, part)| if quotes % 2 == 0 { part.trim_end_matches(' ') } else { part });
@@ -144,20 +148,23 @@ fn underlined(lines: &[&str]) -> Vec<TextRow> {
     lines.iter().enumerate().skip(at - 1).filter_map(row).collect()
 }
 
-/// Gives each word to the last column that starts at or before its end. A number is aligned to the right, so it may begin
-/// before its heading.
+/// Assigns each word to the last column that starts at or before the word's end. The end decides because numbers are
+/// right-aligned, and may begin before their heading.
 fn cut_at(line: &str, starts: &[usize]) -> Vec<String> {
     let mut cells = vec![String::new(); starts.len()];
     let mut end = 0;
     for word in line.split(' ') {
         end += word.chars().count();
         let column = starts.partition_point(|start| *start < end).saturating_sub(1);
-        if let Some(cell) = cells.get_mut(column).filter(|_| !word.is_empty()) {
+        if !word.is_empty()
+            && let Some(cell) = cells.get_mut(column)
+        {
             cell.push(' ');
             cell.push_str(word);
         }
         end += 1;
     }
+
     cells
 }
 

@@ -1,4 +1,4 @@
-//! The meaning of a table's columns, by their headings and their content.
+//! Finds the meaning of a table's columns from their headings and their content.
 
 use std::cmp::Reverse;
 use std::net::{IpAddr, Ipv4Addr};
@@ -7,12 +7,12 @@ use super::cells::TextRow;
 use crate::input::targets::canonical_target;
 use crate::input::text::fold_word;
 
-/// The rows whose content decides what a column holds.
+/// The number of rows whose content decides what a column holds.
 const SAMPLE_ROWS: usize = 200;
 /// Further columns are ignored.
 const MAX_COLUMNS: usize = 200;
 
-/// What a heading says of its column.
+/// The meaning of a column according to its heading.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Role {
     Network,
@@ -25,12 +25,13 @@ pub(super) enum Role {
     Location,
     /// May say that the row is a container.
     Kind,
-    /// A routing table of its own, in which prefixes may repeat.
+    /// A VRF or network view: a separate address space, so the same prefix may occur in several.
     Realm,
     Unknown,
 }
 
-/// Whole headings after [`fold_word`]. Names are in the order of preference, and locations from the widest to the narrowest.
+/// Known headings, as [`fold_word`] normalises them. Name headings are in order of preference, and location headings
+/// from the widest to the narrowest.
 const HEADINGS: [(Role, &str); 8] = [
     (
         Role::Network,
@@ -59,7 +60,7 @@ const HEADINGS: [(Role, &str); 8] = [
     (Role::Realm, "vrf networkview"),
 ];
 
-/// Parts of headings, tried in this order after the whole ones.
+/// Substrings of headings, tried in this order if no whole heading matches.
 const HEADING_PARTS: [(Role, &str); 4] = [
     (
         Role::Gateway,
@@ -82,7 +83,7 @@ pub(super) fn role_of(heading: &str) -> (Role, usize) {
     match word.as_str() {
         "end" => (Role::End, 0),
         "gw" => (Role::Gateway, 0),
-        // Infoblox names the kind of each row below `header-network`.
+        // In an Infoblox export, the column with a heading such as `header-network` holds each row's kind.
         _ if word.starts_with("header") => (Role::Kind, 0),
         _ => whole.or_else(|| by_part().map(|(role, _)| (*role, 0))).unwrap_or((Role::Unknown, 0)),
     }
@@ -141,7 +142,7 @@ struct SampledColumn {
 }
 
 impl SampledColumn {
-    /// Whether at least half of its filled cells hold this.
+    /// Whether at least half of the column's non-empty cells have the wanted content.
     fn holds(&self, is_wanted: impl Fn(Content) -> bool) -> bool {
         let wanted = self.contents.iter().filter(|content| is_wanted(**content)).count();
         let filled = self.contents.iter().filter(|content| **content != Content::Empty).count();
@@ -151,7 +152,9 @@ impl SampledColumn {
     fn has_addresses(&self) -> bool {
         match self.role {
             Role::Gateway | Role::Mask => false,
-            Role::Network | Role::Start | Role::End => self.contents.iter().any(|it| it.is_addresses()),
+            Role::Network | Role::Start | Role::End => {
+                self.contents.iter().any(|content| content.is_addresses())
+            }
             _ => self.holds(Content::is_addresses),
         }
     }
@@ -174,18 +177,18 @@ pub(super) enum AddressColumns {
 #[derive(Clone, Debug)]
 pub(super) struct TableColumns {
     pub(super) addresses: AddressColumns,
-    /// A row's first filled one is its name.
+    /// The first of these cells that is not empty is a row's name.
     pub(super) names: Vec<usize>,
-    /// Together they are the location.
+    /// These cells are joined to form the location.
     pub(super) locations: Vec<usize>,
     pub(super) kinds: Vec<usize>,
     pub(super) realm: Option<usize>,
-    /// The columns with addresses, the unused ones included.
+    /// The number of columns with addresses, including unused ones.
     pub(super) address_count: usize,
 }
 
 impl TableColumns {
-    /// `None` if no column has addresses. `heading` may be empty.
+    /// Chooses the columns to use. Returns `None` if no column has addresses. `heading` may be empty.
     pub(super) fn find(heading: &[String], rows: &[&TextRow]) -> Option<TableColumns> {
         let sample = &rows[..rows.len().min(SAMPLE_ROWS)];
         let width = sample.iter().map(|row| row.cells.len()).max()?.min(MAX_COLUMNS);
@@ -197,7 +200,8 @@ impl TableColumns {
         let columns: Vec<SampledColumn> = (0..width).map(sampled).collect();
 
         let with_role = |role: Role| {
-            let mut found: Vec<&SampledColumn> = columns.iter().filter(|it| it.role == role).collect();
+            let mut found: Vec<&SampledColumn> =
+                columns.iter().filter(|column| column.role == role).collect();
             found.retain(|column| !column.has_addresses());
             found.sort_by_key(|column| column.rank);
             found.into_iter().map(|column| column.index).collect::<Vec<_>>()
@@ -246,14 +250,16 @@ impl TableColumns {
     }
 }
 
-/// A whole network is preferred to a range in the same row: printers often have fixed addresses outside a DHCP pool.
+/// Chooses the columns that hold the addresses. A whole network is preferred to a range in the same row, because
+/// printers often have fixed addresses outside a DHCP pool.
 fn address_columns(columns: &[SampledColumn]) -> Option<AddressColumns> {
-    let (ends, others): (Vec<&SampledColumn>, Vec<&SampledColumn>) = columns
+    let (bounds, others): (Vec<&SampledColumn>, Vec<&SampledColumn>) = columns
         .iter()
         .filter(|column| column.has_addresses())
         .partition(|column| matches!(column.role, Role::Start | Role::End));
-    let end_of = |role: Role| ends.iter().find(|column| column.role == role).map(|column| column.index);
-    let range = end_of(Role::Start).zip(end_of(Role::End));
+    let bound_column =
+        |role: Role| bounds.iter().find(|column| column.role == role).map(|column| column.index);
+    let range = bound_column(Role::Start).zip(bound_column(Role::End));
     let range = range.map(|(start, end)| AddressColumns::Range { start, end });
     let mask = columns.iter().find(|column| column.has_masks()).map(|column| column.index);
 
@@ -263,7 +269,7 @@ fn address_columns(columns: &[SampledColumn]) -> Option<AddressColumns> {
         (is_prefix, !is_range, column.role == Role::Network, Reverse(column.index))
     };
     let Some(best) = others.iter().max_by_key(preference) else {
-        let with_mask = end_of(Role::Start).zip(mask);
+        let with_mask = bound_column(Role::Start).zip(mask);
         return range.or(with_mask.map(|(address, mask)| AddressColumns::WithMask { address, mask }));
     };
 
@@ -278,7 +284,9 @@ fn address_columns(columns: &[SampledColumn]) -> Option<AddressColumns> {
     let has_ranges = |column: &&&SampledColumn| column.holds(|content| content == Content::Range);
     let whole_range = others.iter().find(has_ranges).map(|column| AddressColumns::One(column.index));
     let unnamed_pair = match others[..] {
-        [start, end] if [start, end].iter().all(|it| it.role == Role::Unknown && is_single(it)) => {
+        [start, end]
+            if [start, end].iter().all(|column| column.role == Role::Unknown && is_single(column)) =>
+        {
             Some(AddressColumns::Range { start: start.index, end: end.index })
         }
         _ => None,

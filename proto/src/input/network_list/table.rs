@@ -1,4 +1,5 @@
-//! The reading of a table's rows: sections with their headings, the network of each row, and the rows that are left out.
+//! Reads a table's rows: splits them into sections by heading, finds the network of each row, and lists the rows that
+//! are left out.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -12,7 +13,7 @@ use crate::address::{BadTarget, ScanTarget, has_hosts};
 use crate::input::targets::TargetKind;
 use crate::input::text::fold_word;
 
-/// The rows within which a table has its first address.
+/// A table must have its first address within this many rows.
 const MAX_TITLE_ROWS: usize = 50;
 
 /// A text that was read as a table.
@@ -38,7 +39,7 @@ struct NetworkRow {
     is_container: bool,
 }
 
-/// Reads the text in the layout that fits it best. `None` if it is no table.
+/// Reads the text in the layout that fits it best. Returns `None` if it is not a table.
 pub(super) fn read(text: &str) -> Option<ParsedTable> {
     let text = &plain_text(text);
     let mut best: Option<(usize, Vec<TextRow>)> = None;
@@ -60,19 +61,19 @@ fn layout_score(rows: &[TextRow]) -> usize {
         return 0;
     }
 
-    let counts = |cell: &&String| match Content::of(cell) {
+    let is_recognised = |cell: &&String| match Content::of(cell) {
         Content::Text => !cell.contains([',', ';', '\t', '|']) && role_of(cell).0 != Role::Unknown,
         Content::Empty | Content::Length => false,
         Content::Prefix | Content::Range | Content::Address | Content::Mask => true,
     };
-    first_rows.iter().flat_map(|row| &row.cells).filter(counts).count()
+    first_rows.iter().flat_map(|row| &row.cells).filter(is_recognised).count()
 }
 
 fn has_addresses(row: &TextRow) -> bool {
     row.cells.iter().any(|cell| Content::of(cell).is_addresses())
 }
 
-/// The number of a row's cells that are known headings. 0 for a row with something like an address.
+/// The number of a row's cells that are known headings, or 0 if any cell looks like an address.
 fn known_headings(row: &TextRow) -> usize {
     let is_numeric =
         |cell: &String| cell.starts_with(|c: char| c.is_ascii_digit()) && cell.contains(['.', ':']);
@@ -94,23 +95,24 @@ fn find_heading(before: &[TextRow]) -> Option<usize> {
     let is_about_networks = |cell: &str| {
         let word = fold_word(cell);
         !cell.contains('.')
-            && ["net", "prefix", "range", "addr", "adres", "vlan"].iter().any(|it| word.contains(it))
+            && ["net", "prefix", "range", "addr", "adres", "vlan"].iter().any(|part| word.contains(part))
     };
     let last = before.last()?;
-    let is_words = last.cells.iter().all(|cell| !cell.starts_with(|c: char| c.is_ascii_digit()));
-    (is_words && (last.cells.len() > 1 || is_about_networks(last.cell(0)))).then_some(before.len() - 1)
+    let has_no_numbers = last.cells.iter().all(|cell| !cell.starts_with(|c: char| c.is_ascii_digit()));
+    let is_heading = has_no_numbers && (last.cells.len() > 1 || is_about_networks(last.cell(0)));
+    is_heading.then_some(before.len() - 1)
 }
 
 fn read_rows(rows: &[TextRow], has_comments: bool) -> Option<ParsedTable> {
     let first_data = rows.iter().position(has_addresses)?;
     let heading = find_heading(&rows[..first_data]);
-    let sections = sections(rows, heading);
+    let sections = split_sections(rows, heading);
 
     let mut list = NetworkList::default();
     let mut usable = Vec::new();
     for Section { heading, rows } in sections {
         let Some(columns) = TableColumns::find(heading, &rows) else {
-            let skipped = |row: &&TextRow| unusable(row, format!("“{}” has no network", quoted(row)));
+            let skipped = |row: &&TextRow| unusable(row, format!("“{}” has no network", row_text(row)));
             list.skipped.extend(rows.iter().map(skipped));
             continue;
         };
@@ -127,6 +129,7 @@ fn read_rows(rows: &[TextRow], has_comments: bool) -> Option<ParsedTable> {
         }
     }
 
+    // If no section had addresses, the text is not a table.
     list.columns.as_ref()?;
     keep_leaves(usable, &mut list);
     list.skipped.sort_by_key(|row| row.line);
@@ -135,7 +138,8 @@ fn read_rows(rows: &[TextRow], has_comments: bool) -> Option<ParsedTable> {
     Some(ParsedTable { list, known_heading_line: known_heading.map(|row| row.line) })
 }
 
-/// Without a heading, only rows with names and without further addresses are a table. Anything else is a list with a mistake.
+/// Rows without a heading are a table only if they have names and no unused address columns. Otherwise they are a list
+/// with a mistake.
 fn is_table_without_heading(columns: &TableColumns, rows: &[&TextRow]) -> bool {
     let used = if matches!(columns.addresses, AddressColumns::Range { .. }) { 2 } else { 1 };
     let is_name = |cell: &str| cell.contains(char::is_alphabetic) && !Content::of(cell).is_addresses();
@@ -144,7 +148,8 @@ fn is_table_without_heading(columns: &TableColumns, rows: &[&TextRow]) -> bool {
     columns.address_count == used && rows.iter().filter(has_name).count() > 1
 }
 
-fn sections(rows: &[TextRow], heading: Option<usize>) -> Vec<Section<'_>> {
+/// Splits the rows at each heading. In an Infoblox export, a row's first cell names the heading that it belongs to.
+fn split_sections(rows: &[TextRow], heading: Option<usize>) -> Vec<Section<'_>> {
     let Some(first) = heading else { return vec![Section { heading: &[], rows: rows.iter().collect() }] };
     let kind_of = |heading: &[String]| Some(fold_word(heading.first()?).strip_prefix("header")?.to_owned());
     let infoblox_start = rows[..first].iter().position(|row| kind_of(&row.cells).is_some());
@@ -167,7 +172,7 @@ fn sections(rows: &[TextRow], heading: Option<usize>) -> Vec<Section<'_>> {
     sections
 }
 
-/// Whether a row begins a second table: most of its cells are headings, and one is that of addresses.
+/// Whether a row begins a second table: most of its cells are known headings, including one for addresses.
 fn is_other_heading(row: &TextRow) -> bool {
     let known = known_headings(row);
     let names_addresses =
@@ -176,7 +181,7 @@ fn is_other_heading(row: &TextRow) -> bool {
     known > 1 && 2 * known > row.cells.len() && names_addresses()
 }
 
-fn quoted(row: &TextRow) -> String {
+fn row_text(row: &TextRow) -> String {
     let filled: Vec<&str> = row.cells.iter().map(String::as_str).filter(|cell| !cell.is_empty()).collect();
     clean_label(&filled.join(", "))
 }
@@ -188,7 +193,7 @@ fn unusable(row: &TextRow, why: String) -> SkippedRow {
 fn read_row(row: &TextRow, columns: &TableColumns) -> Result<NetworkRow, String> {
     let target = row_target(row, columns.addresses)?;
     let label =
-        |column: &usize| Some(clean_label(common_name(row.cell(*column)))).filter(|it| !it.is_empty());
+        |column: &usize| Some(clean_label(common_name(row.cell(*column)))).filter(|text| !text.is_empty());
 
     let mut places: Vec<String> = columns.locations.iter().filter_map(label).collect();
     places.dedup();
@@ -216,7 +221,7 @@ fn common_name(text: &str) -> &str {
 /// A row's addresses, as a prefix without host bits, a range or one address.
 fn row_target(row: &TextRow, columns: AddressColumns) -> Result<String, String> {
     let filled = |column: usize, what: &str| match row.cell(column) {
-        "" => Err(format!("“{}” has no {what}", quoted(row))),
+        "" => Err(format!("“{}” has no {what}", row_text(row))),
         cell => Ok(cell),
     };
     let typed = match columns {
@@ -253,10 +258,14 @@ fn subnet(row: &NetworkRow) -> Option<IpNet> {
     row.target.parse().ok().filter(|prefix: &IpNet| prefix.prefix_len() < prefix.max_prefix_len())
 }
 
-/// Moves the rows into the list, except containers, the parents of other rows, and repetitions.
+/// Adds the rows to the list's networks, except containers, parents of other rows, and duplicates, which are listed as
+/// skipped.
 fn keep_leaves(mut rows: Vec<NetworkRow>, list: &mut NetworkList) {
     rows.sort_by_key(|row| row.line);
-    let subnets: BTreeMap<(&str, IpNet), usize> = (rows.iter().rev().filter(|row| !row.is_container))
+    let subnets: BTreeMap<(&str, IpNet), usize> = rows
+        .iter()
+        .rev()
+        .filter(|row| !row.is_container)
         .filter_map(|row| Some(((row.realm.as_str(), subnet(row)?), row.line)))
         .collect();
     // A prefix sorts right before those inside it.

@@ -44,7 +44,7 @@ fn every_layout_gives_the_networks_with_their_names() {
 }
 
 #[test]
-fn sites_ranges_and_one_column_are_read() {
+fn site_columns_ranges_and_single_column_tables_are_read() {
     let directory =
         "#TYPE Subnet\n\"Name\",\"Site\",\"Location\"\n\"10.7.1.0/24\",\"CN=Oslo,CN=Sites,DC=test\",\"Hall\"";
     assert_eq!(networks(directory), ["10.7.1.0/24||Oslo, Hall"]);
@@ -54,12 +54,12 @@ fn sites_ranges_and_one_column_are_read() {
 }
 
 #[test]
-fn a_row_that_is_left_out_is_named_and_costs_no_other() {
+fn skipped_row_is_reported_and_does_not_affect_other_rows() {
     let text = "Network,Mask,Name\n10.7.0.0,255.255.0.0,All\n10.7.1.0,255.255.255.0,\"Sales\n10.7.300.0,255.255.255.0,\n\n\
                 10.7.2.0,,\n10.7.1.0,24,Again\nfd00::,64,\n10.7.3.0,24,Last";
     assert_eq!(networks(text), ["10.7.1.0/24|Sales", "10.7.3.0/24|Last"]);
 
-    let wanted = [
+    let expected = [
         "2: 10.7.0.0/16 is the parent of 10.7.1.0/24",
         "4: `10.7.300.0/255.255.255.0` is not a target",
         "6: “10.7.2.0” has no netmask",
@@ -67,17 +67,17 @@ fn a_row_that_is_left_out_is_named_and_costs_no_other() {
         "8: ",
     ];
     let found = skipped(text);
-    assert_eq!(found.len(), wanted.len(), "{found:?}");
-    assert!(found.iter().zip(wanted).all(|(found, wanted)| found.starts_with(wanted)), "{found:?}");
+    assert_eq!(found.len(), expected.len(), "{found:?}");
+    assert!(found.iter().zip(expected).all(|(found, expected)| found.starts_with(expected)), "{found:?}");
 }
 
 #[test]
-fn a_prefix_in_another_vrf_is_no_child() {
+fn prefix_in_another_vrf_is_not_treated_as_a_child() {
     assert_eq!(networks("Prefix,VRF\n10.7.0.0/22,red\n10.7.1.0/24,blue"), ["10.7.0.0/22", "10.7.1.0/24"]);
 }
 
 #[test]
-fn a_plain_list_keeps_its_meaning_and_its_mistakes() {
+fn plain_list_is_not_reinterpreted_as_a_table() {
     assert_eq!(networks("10.7.0.0/16\n10.7.1.0/24"), ["10.7.0.0/16", "10.7.1.0/24"]);
     assert_eq!(networks("host\nlobby\n10.7.1.5"), ["lobby", "10.7.1.5"]);
     assert_eq!(parse_network_list("10.7.1.0/24\n10.7.300.0/24", |_| false).unwrap_err().line, 2);

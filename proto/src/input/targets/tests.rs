@@ -43,7 +43,7 @@ fn every_notation_of_a_network_gives_its_prefix() {
 
 #[test]
 fn ranges_lists_urls_and_names_are_read() {
-    for (text, wanted) in [
+    for (text, expected) in [
         ("10.1.*.*, 10.2.*", "10.1.0.0/16 10.2.0.0/16"),
         ("10.1.1-2.*:1161", "10.1.1.0/24:1161 10.1.2.0/24:1161"),
         ("10.1.2.1 - 10.1.2.50", "10.1.2.1-10.1.2.50"),
@@ -56,13 +56,13 @@ fn ranges_lists_urls_and_names_are_read() {
         ("fd00::/64 [fd00::7]:161", "fd00::/64 [fd00::7]:161"),
         ("mfp-2.example.org:1161 ipp://lobby:631/ipp/print", "<mfp-2.example.org 1161> <lobby 0>"),
     ] {
-        assert_eq!(read(text), wanted, "{text}");
+        assert_eq!(read(text), expected, "{text}");
     }
 }
 
 #[test]
 fn ambiguous_notations_are_refused_with_their_line() {
-    for (text, wanted) in [
+    for (text, expected) in [
         ("10.1.2.0\n255.255.255.0", "line 2: `255.255.255.0` is a netmask"),
         ("10.1.2.0/24 255.255.0.0", "line 1: `255.255.0.0` is a netmask"),
         ("10.1.2.0 255.0.255.0", "line 1: `10.1.2.0/255.0.255.0` has no clear netmask"),
@@ -70,8 +70,9 @@ fn ambiguous_notations_are_refused_with_their_line() {
         ("10.1.2.9 - 10.1.2.3", "line 1: `10.1.2.9-10.1.2.3` is an empty range"),
         ("; 10.1.2.9", "line 1: `; 10.1.2.9` may be a comment"),
     ] {
-        assert!(read(text).starts_with(wanted), "{text}: {}", read(text));
+        assert!(read(text).starts_with(expected), "{text}: {}", read(text));
     }
+
     for text in [
         "10.1.2.0 24",
         "10.1.2.5,6",

@@ -27,7 +27,7 @@ const HOST: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 const HP_USAGE: &str = "/hp/device/InternalPages/Index?id=UsagePage";
 const HP_SUPPLIES: &str = "/hp/device/InternalPages/Index?id=SuppliesStatus";
 
-fn options(port: u16) -> WebReadOptions {
+fn options_for_port(port: u16) -> WebReadOptions {
     WebReadOptions {
         ports: vec![port],
         profiles: Some(ProfileRegistry::built_in()),
@@ -35,21 +35,21 @@ fn options(port: u16) -> WebReadOptions {
     }
 }
 
-/// Serves pages by path and query.
-async fn device(pages: &[(&str, &str)]) -> WebReadOptions {
+/// Serves pages by path and query, and returns the options that read them.
+async fn serve_pages(pages: &[(&str, &str)]) -> WebReadOptions {
     let pages: BTreeMap<String, String> =
         pages.iter().map(|(path, page)| ((*path).to_owned(), (*page).to_owned())).collect();
     let port = serve(move |request: Request| match pages.get(&request.uri().to_string()) {
         Some(page) => Html(page.clone()).into_response(),
         None => StatusCode::NOT_FOUND.into_response(),
     });
-    options(port.await)
+    options_for_port(port.await)
 }
 
-/// The reading of a device without SNMP; no profile may fail.
-async fn read_device(asking: &WebReadOptions) -> Option<Reading> {
-    let (reading, _) = read_without_snmp(HOST, asking).await;
-    let runs = registry(asking).take_runs();
+/// Reads the device without SNMP, and asserts that no profile failed.
+async fn read_device(options: &WebReadOptions) -> Option<Reading> {
+    let (reading, _) = read_without_snmp(HOST, options).await;
+    let runs = registry(options).take_runs();
     assert!(runs.iter().all(|run| run.failures == 0), "{runs:?}");
     reading
 }
@@ -62,7 +62,7 @@ fn summary(reading: &Reading) -> Value {
 }
 
 async fn summary_of(pages: &[(&str, &str)]) -> Value {
-    summary(&read_device(&device(pages).await).await.unwrap())
+    summary(&read_device(&serve_pages(pages).await).await.unwrap())
 }
 
 fn hp_usage(cells: &[(&str, &str)]) -> String {
@@ -91,6 +91,7 @@ async fn futuresmart_counts_impressions_not_equivalents() {
         json!(["HP", "HP LaserJet E1", "CNB1234567", {"total": 1234, "mono": 1234, "prints": 1234},
             [["toner", "black", 78], ["maintenance-kit", null, null]]])
     );
+
     let equivalents = hp_usage(&[("EquivalentImpressionsTable.Total.Total", "1,234.0")]);
     assert_eq!(summary_of(&[(HP_USAGE, &equivalents)]).await[3], json!({}));
 }
@@ -121,7 +122,7 @@ async fn futuresmart_splits_by_colour_size_and_function() {
 }
 
 #[tokio::test]
-async fn brothers_information_page_is_read_by_label() {
+async fn brother_information_page_is_read_by_label() {
     let page = "<div class=contentsGroup><dl class=items><dt>Model&#32;Name<dd>FX DocuPrint M1<dt>Serial&#32;no.<dd>AB1-234567</dl>\
         <dl><dt>Page&#32;Counter<dd>900<dt>Drum&#32;Count<dd>77</dl>\
         <dl><dt>Drum&#32;Unit*<dd>6230<span class=unit>pages</span><dt>(%&#32;of&#32;Life&#32;Remaining)<dd>(63.00%)\
@@ -136,12 +137,13 @@ async fn brothers_information_page_is_read_by_label() {
 }
 
 #[tokio::test]
-async fn brother_and_centreware_give_scans_large_and_two_sided_pages_in_other_languages() {
+async fn brother_and_centreware_counters_are_read_in_other_languages() {
     let german = "<div class=contentsGroup><dl><dt>Modellname<dd>Brother MFC-1<dt>Seitenzähler<dd>900</dl>\
         <dl><dt>Gesamt<dd>900 Seiten<dt>Duplexdruck<dd>60 Seiten<dt>Kopie<dd>94<dt>Duplexdruck<dd>4</dl>\
         <dl><dt>ADF<dd>20<dt>Vorlagenglas<dd>101</dl></div>";
     let brother = summary_of(&[("/general/information.html?kind=item", german)]).await;
     assert_eq!(brother[3], json!({"total": 900, "scans": 121, "duplex": 60}));
+
     let french = "<script>var info=['Grandes impressions couleur',4,'Grandes impressions noir',8,\
         'Feuilles recto verso',30,'Total images numérisées',55,'Images numérisées couleur',5];</script>";
     let centreware = summary_of(&[("/prcnt.htm", french)]).await;
@@ -157,8 +159,9 @@ async fn both_generations_of_lexmark_are_read() {
         ("/cgi-bin/dynamic/printer/config/reports/deviceinfo.html", info),
         ("/cgi-bin/dynamic/printer/PrinterStatus.html", "<b>Toner Status</b><b>Black Cartridge ~60%</b>"),
     ];
-    let wanted = json!(["Lexmark", "Lexmark T1", "7901ABC", {"total": 4711}, [["toner", "black", 60]]]);
-    assert_eq!(summary_of(&old).await, wanted);
+    let expected = json!(["Lexmark", "Lexmark T1", "7901ABC", {"total": 4711}, [["toner", "black", 60]]]);
+    assert_eq!(summary_of(&old).await, expected);
+
     let status = json!({"nodes": {
         "nodes": {"DeviceFirmwareLevel": {"text": {"text": "CX.1"}}, "DeviceSerialNumberUnq": {"text": {"text": "7502XYZ"}}},
         "supplies": {"Cyan Toner": {"curlevel": 35}, "Toner Bottle": {"curlevel": 100}}}});
@@ -169,7 +172,7 @@ async fn both_generations_of_lexmark_are_read() {
 }
 
 #[tokio::test]
-async fn samsungs_and_konicas_counter_tables_are_read() {
+async fn samsung_and_konica_counter_tables_are_read() {
     let tables = "<table id=swstable_counterTotalList_contentTB><tr><td>Simplex<td>1<td>1<td>0<td>0<td>2\
         <tr><td>Totales<td>1,000<td>200<td>30<td>4<td>1,234</table>\
         <table id=swstable_counterSendList_contentTB><tr><td>Pages<td>5<td>6<td>11</table>";
@@ -182,6 +185,7 @@ async fn samsungs_and_konicas_counter_tables_are_read() {
         summary_of(&samsung).await,
         json!(["Samsung", "SL-M1", "Z1234567", {"total": 1234, "prints": 1000, "copies": 200, "faxes": 30, "scans": 11}, []])
     );
+
     let counters = [("Total", 900), ("Document", 50), ("TotalLarge", 12)]
         .map(|(kind, n)| format!("<TotalCounter><Type>{kind}</Type><Count>{n}</Count></TotalCounter>"));
     assert_eq!(
@@ -190,8 +194,8 @@ async fn samsungs_and_konicas_counter_tables_are_read() {
     );
 }
 
-/// CentreWare's pages hold arrays, and a script writes nested tables from them.
-async fn centreware() -> WebReadOptions {
+/// Serves CentreWare pages, which hold arrays from which JavaScript writes nested tables.
+async fn serve_centreware() -> WebReadOptions {
     let page = |array: &str, rows: &str| {
         format!(
             "<script>{array}</script><body><script>\
@@ -215,7 +219,8 @@ async fn centreware() -> WebReadOptions {
         "info.forEach(part => row([part[0], ['OK', 'Reorder'][part[1]], part[2] + '%']));",
     );
     let general = page("var spcs=['DocuCentre-V C1',['a'],'','Ready'];", "row([spcs[0]]);");
-    device(&[
+
+    serve_pages(&[
         ("/prcnt.htm", &counters),
         ("/prdsc.htm", &description),
         ("/stsply.htm", &supplies),
@@ -235,11 +240,14 @@ async fn centreware_is_read_in_chromium() {
         return skip(Need::Tool, "Chromium is not installed");
     }
     let dir = tempfile::tempdir().unwrap();
-    let asking = WebReadOptions { browser: Some(Browser::new(dir.path())), ..centreware().await };
-    // Without the time limit of a visit, which a first start of Chromium on a busy machine can use up.
-    let reader = in_force(&asking).into_iter().find(|reader| reader.name == "xerox-centreware").unwrap();
-    let reading = read(&reader, HOST, &asking, &mut WebFindings::default()).await;
-    let reading = reading.unwrap_or_else(|miss| panic!("{miss:?}: {:?}", registry(&asking).take_runs()));
+    let options = WebReadOptions { browser: Some(Browser::new(dir.path())), ..serve_centreware().await };
+
+    // Calls `read` directly to avoid the time limit of a visit, which Chromium's first start can use up on a busy
+    // machine.
+    let reader = in_force(&options).into_iter().find(|reader| reader.name == "xerox-centreware").unwrap();
+    let reading = read(&reader, HOST, &options, &mut WebFindings::default()).await;
+    let reading = reading.unwrap_or_else(|miss| panic!("{miss:?}: {:?}", registry(&options).take_runs()));
+
     assert_eq!(
         summary(&reading),
         json!([
@@ -255,7 +263,7 @@ async fn centreware_is_read_in_chromium() {
 
 #[tokio::test]
 async fn centreware_gives_its_counters_without_a_browser() {
-    let reading = read_device(&centreware().await).await.unwrap();
+    let reading = read_device(&serve_centreware().await).await.unwrap();
     assert_eq!(summary(&reading), json!(["Fuji Xerox", "DocuCentre-V C1", null, centreware_counters(), []]));
 }
 
@@ -267,8 +275,8 @@ impl ScriptDevice for FailingBrowser {
         self.0.ask(request)
     }
 
-    fn fetch(&mut self, path: &WebPath, most: usize) -> Result<ScriptPage, ScriptPageError> {
-        self.0.fetch(path, most)
+    fn fetch(&mut self, path: &WebPath, max_bytes: usize) -> Result<ScriptPage, ScriptPageError> {
+        self.0.fetch(path, max_bytes)
     }
 
     fn render(&mut self, _: &WebPath, _: usize) -> Result<RenderedScriptPage, ScriptPageError> {
@@ -282,7 +290,7 @@ impl ScriptDevice for FailingBrowser {
 
 #[test]
 fn centreware_gives_its_counters_when_chromium_does_not_start() {
-    let readers = in_force(&options(80));
+    let readers = in_force(&options_for_port(80));
     let reader = readers.iter().find(|reader| reader.name == "xerox-centreware").unwrap();
     let total = |error: BrowserError| {
         let page = "<script>var info=['Total Printed Impressions',900];</script>";
@@ -292,68 +300,73 @@ fn centreware_gives_its_counters_when_chromium_does_not_start() {
         let run = crate::script::run(reader, &Reading::default(), PriorAnswers::default(), device);
         run.result.ok().and_then(|reading| reading.counters.total)
     };
+
     assert_eq!(total(BrowserError::Broken("it does not start".to_owned())), Some(900));
     assert_eq!(total(BrowserError::Missing), Some(900));
     assert_eq!(total(BrowserError::Busy), None, "the next read may have the serial number too");
 }
 
 #[tokio::test]
-async fn another_web_server_is_no_printer_and_no_failure() {
+async fn non_printer_web_server_gives_no_reading_and_no_profile_failure() {
     let large = "x".repeat(300_000);
     let bodies =
         ["<title>Router</title><table><tr><td>Serial Number<td>12345</table>", "{}", "", large.as_str()];
     for body in bodies.map(str::to_owned) {
         let port = serve(move |_| Html(body.clone()).into_response()).await;
-        assert_eq!(read_device(&options(port)).await, None);
+        assert_eq!(read_device(&options_for_port(port)).await, None);
     }
-    let away =
+
+    let redirecting =
         serve(|_| (StatusCode::FOUND, [(header::LOCATION, "http://127.0.0.2/")]).into_response()).await;
-    assert_eq!(read_device(&options(away)).await, None);
+    assert_eq!(read_device(&options_for_port(redirecting)).await, None);
 }
 
 #[tokio::test]
-async fn a_page_reader_only_fills_what_snmp_left_open() {
-    let asking = device(&[(HP_USAGE, &hp_mono_usage())]).await;
-    let known = |vendor: &str| {
+async fn page_reader_only_fills_gaps_in_the_snmp_reading() {
+    let options = serve_pages(&[(HP_USAGE, &hp_mono_usage())]).await;
+    let snmp_reading = |vendor: &str| {
         let mut reading = Reading { via: vec![Via::SnmpV2c], ..Reading::default() };
-        (reading.facts.vendor, reading.counters.total) = (Some(vendor.to_owned()), Some(1300));
+        reading.facts.vendor = Some(vendor.to_owned());
+        reading.counters.total = Some(1300);
         reading
     };
-    let (hp, learnt) = fill_gaps(known("HP"), HOST, &asking).await;
+
+    let (hp, findings) = fill_gaps(snmp_reading("HP"), HOST, &options).await;
     assert_eq!((hp.counters.total, hp.facts.serial.as_deref()), (Some(1300), Some("CNB1234567")));
-    assert_eq!((hp.sources["serial"].as_str(), learnt.found), (HP_USAGE, true));
-    assert_eq!(fill_gaps(known("Canon"), HOST, &asking).await.0, known("Canon"));
+    assert_eq!((hp.sources["serial"].as_str(), findings.found), (HP_USAGE, true));
+    assert_eq!(fill_gaps(snmp_reading("Canon"), HOST, &options).await.0, snmp_reading("Canon"));
 }
 
 #[tokio::test]
-async fn a_dealers_profiles_run_without_snmp() {
-    let asking = device(&[("/acme", "7"), (HP_USAGE, &hp_mono_usage())]).await;
-    let put = |header: &str, code: &str| {
+async fn custom_profiles_run_without_snmp() {
+    let options = serve_pages(&[("/acme", "7"), (HP_USAGE, &hp_mono_usage())]).await;
+    let set_profile = |header: &str, code: &str| {
         let source = format!("//! name: mine\n//! version: 1\n//! {header}\n{code}");
-        registry(&asking).set_overrides(vec![Profile::parse(&source).unwrap()]);
+        registry(&options).set_overrides(vec![Profile::parse(&source).unwrap()]);
     };
     let total = "meter(`total`, count(http_get(`/acme`).body), `/acme`);";
-    put("match: family hp and device-descr laserjet e1", total);
-    let corrected = read_device(&asking).await.unwrap();
+
+    set_profile("match: family hp and device-descr laserjet e1", total);
+    let corrected = read_device(&options).await.unwrap();
     assert_eq!((corrected.counters.total, corrected.facts.serial.as_deref()), (Some(7), Some("CNB1234567")));
 
-    put("match: family hp", "http_get(`/acme`); throw `broken`;");
-    let (reading, learnt) = read_without_snmp(HOST, &asking).await;
-    assert_eq!((reading.unwrap().counters.total, learnt.profile_failed), (Some(1234), true));
-    assert_eq!(registry(&asking).take_runs().iter().map(|run| run.failures).sum::<u64>(), 1);
+    set_profile("match: family hp", "http_get(`/acme`); throw `broken`;");
+    let (reading, findings) = read_without_snmp(HOST, &options).await;
+    assert_eq!((reading.unwrap().counters.total, findings.profile_failed), (Some(1234), true));
+    assert_eq!(registry(&options).take_runs().iter().map(|run| run.failures).sum::<u64>(), 1);
 
-    put("pages: acme", &format!("{total} fact(`vendor`, `Acme`, `/acme`);"));
-    let acme = WebReadOptions { profiles: asking.profiles.clone(), ..device(&[("/acme", "7")]).await };
+    set_profile("pages: acme", &format!("{total} fact(`vendor`, `Acme`, `/acme`);"));
+    let acme = WebReadOptions { profiles: options.profiles.clone(), ..serve_pages(&[("/acme", "7")]).await };
     assert_eq!(summary(&read_device(&acme).await.unwrap()), json!(["Acme", null, null, {"total": 7}, []]));
 }
 
 #[test]
-fn a_page_reader_is_tried_on_saved_pages() {
+fn dry_run_runs_page_readers_on_recorded_pages() {
     let recording = Recording::default().with_pages(BTreeMap::from([(HP_USAGE.to_owned(), hp_mono_usage())]));
-    let done =
+    let report =
         dry_run(&recording, ProfileRegistry::shipped(), ScriptLimits::default(), &CancellationToken::new());
-    assert!(done.runs.iter().all(|(_, ended, ..)| ended.is_ok()), "{:?}", done.runs);
-    assert_eq!(done.reading.unwrap().counters.total, Some(1234));
+    assert!(report.runs.iter().all(|(_, result, ..)| result.is_ok()), "{:?}", report.runs);
+    assert_eq!(report.reading.unwrap().counters.total, Some(1234));
 }
 
 #[derive(Debug, Default)]
@@ -368,13 +381,16 @@ impl RequestPacer for CountingPacer {
 
 #[tokio::test]
 async fn every_request_waits_for_the_pacer() {
-    let (pacer, requests) = (Arc::new(CountingPacer::default()), Arc::new(AtomicUsize::new(0)));
+    let pacer = Arc::new(CountingPacer::default());
+    let requests = Arc::new(AtomicUsize::new(0));
     let counted = Arc::clone(&requests);
     let port = serve(move |_| {
         counted.fetch_add(1, Ordering::SeqCst);
         StatusCode::NOT_FOUND.into_response()
     });
-    read_device(&WebReadOptions { pacer: Some(pacer.clone()), ..options(port.await) }).await;
+
+    read_device(&WebReadOptions { pacer: Some(pacer.clone()), ..options_for_port(port.await) }).await;
+
     let requests = requests.load(Ordering::SeqCst);
     assert!((20..50).contains(&requests), "{requests}");
     assert_eq!(pacer.0.load(Ordering::SeqCst), requests);
