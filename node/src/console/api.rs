@@ -39,7 +39,7 @@ use super::segments::{self, SegmentObject};
 use super::{ConsoleState, device_metrics, devices, why};
 use crate::cluster::{AlertTargets, DiskSpace};
 
-/// Routes with the declarations of their handlers.
+/// A router that also collects the OpenAPI declarations of its handlers.
 pub(super) type DocumentedRoutes = OpenApiRouter<Arc<ConsoleState>>;
 
 const DESCRIPTION: ApiDescription = ApiDescription {
@@ -51,9 +51,10 @@ const DESCRIPTION: ApiDescription = ApiDescription {
 };
 
 /// The API's routes. Listings need a token; the control socket mounts [`listing_routes`] without one.
-pub(super) fn routes(site: &Arc<ConsoleState>) -> Router<Arc<ConsoleState>> {
-    let token_check = || middleware::from_fn_with_state(Arc::clone(site), require_token);
+pub(super) fn routes(state: &Arc<ConsoleState>) -> Router<Arc<ConsoleState>> {
+    let token_check = || middleware::from_fn_with_state(Arc::clone(state), require_token);
     let guarded = listing_routes().layer(token_check());
+
     Router::new()
         .route("/livez", get(|| async { "ok\n" }))
         .route("/readyz", get(readyz))
@@ -104,13 +105,13 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequestParts<S> for StrictQuery<T>
     type Rejection = ApiError;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, ApiError> {
-        let Query(asked) = Query::try_from_uri(&parts.uri).map_err(|error| bad_request(error.body_text()))?;
-        Ok(StrictQuery(asked))
+        let Query(query) = Query::try_from_uri(&parts.uri).map_err(|error| bad_request(error.body_text()))?;
+        Ok(StrictQuery(query))
     }
 }
 
-async fn require_token(State(site): State<Arc<ConsoleState>>, request: Request, next: Next) -> Response {
-    match site.authenticate(request.headers()) {
+async fn require_token(State(state): State<Arc<ConsoleState>>, request: Request, next: Next) -> Response {
+    match state.authenticate(request.headers()) {
         Some(_) => next.run(request).await,
         None => {
             let why = "a token is needed: `quire api-token create --role viewer`, then `Authorization: Bearer TOKEN`";
@@ -127,14 +128,15 @@ async fn unknown_path(uri: Uri) -> Response {
     )
 }
 
-/// An error as JSON.
+/// Returns an error response with a JSON body.
 pub(super) fn error_response(status: StatusCode, why: impl Into<String>) -> Response {
     (status, Json(ApiErrorBody { error: why.into() })).into_response()
 }
 
-async fn readyz(State(site): State<Arc<ConsoleState>>) -> Response {
-    let quorum = site.cluster.watch_status().borrow().quorum;
-    let space = *site.cluster.disk_space().borrow();
+async fn readyz(State(state): State<Arc<ConsoleState>>) -> Response {
+    let quorum = state.cluster.watch_status().borrow().quorum;
+    let space = *state.cluster.disk_space().borrow();
+
     match (quorum, space) {
         (true, DiskSpace::Enough) => "ok\n".into_response(),
         (false, _) => (StatusCode::SERVICE_UNAVAILABLE, "no quorum\n").into_response(),
@@ -144,47 +146,47 @@ async fn readyz(State(site): State<Arc<ConsoleState>>) -> Response {
     }
 }
 
-async fn metrics(State(site): State<Arc<ConsoleState>>) -> String {
-    site.update_metrics();
-    site.metrics.render()
+async fn metrics(State(state): State<Arc<ConsoleState>>) -> String {
+    state.update_metrics();
+    state.metrics.render()
 }
 
 /// Get the cluster's status.
 #[utoipa::path(get, path = "/api/v1/status", tag = "cluster", operation_id = "get_status",
     responses((status = 200, description = "The status", body = StatusObject)))]
-async fn status(State(site): State<Arc<ConsoleState>>) -> JsonResult<StatusObject> {
-    Ok(Json(StatusObject::of(&site.cluster)?))
+async fn status(State(state): State<Arc<ConsoleState>>) -> JsonResult<StatusObject> {
+    Ok(Json(StatusObject::of(&state.cluster)?))
 }
 
 /// List the nodes.
 #[utoipa::path(get, path = "/api/v1/members", tag = "cluster", operation_id = "list_members",
     responses((status = 200, description = "The nodes", body = [MemberObject])))]
-async fn members(State(site): State<Arc<ConsoleState>>, headers: HeaderMap) -> Result<Response, ApiError> {
-    Ok(list_response(&headers, StatusObject::of(&site.cluster)?.members))
+async fn members(State(state): State<Arc<ConsoleState>>, headers: HeaderMap) -> Result<Response, ApiError> {
+    Ok(list_response(&headers, StatusObject::of(&state.cluster)?.members))
 }
 
 /// List the latest changes of the leader and of the owners of address ranges.
 #[utoipa::path(get, path = "/api/v1/timeline", tag = "cluster",
     responses((status = 200, description = "Changes, newest first", body = [ReportedTakeover])))]
 async fn list_timeline(
-    State(site): State<Arc<ConsoleState>>,
+    State(state): State<Arc<ConsoleState>>,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    Ok(list_response(&headers, timeline::takeovers(&site.cluster.view(), &[])?))
+    Ok(list_response(&headers, timeline::takeovers(&state.cluster.view(), &[])?))
 }
 
 /// List the searched networks with what their last sweeps found.
 #[utoipa::path(get, path = "/api/v1/networks", tag = "networks", operation_id = "list_networks",
     responses((status = 200, description = "Networks, those with failures first", body = [NetworkObject])))]
-async fn networks(State(site): State<Arc<ConsoleState>>, headers: HeaderMap) -> Result<Response, ApiError> {
-    Ok(list_response(&headers, NetworkObject::list(&site.cluster, usize::MAX)?.0))
+async fn networks(State(state): State<Arc<ConsoleState>>, headers: HeaderMap) -> Result<Response, ApiError> {
+    Ok(list_response(&headers, NetworkObject::list(&state.cluster, usize::MAX)?.0))
 }
 
 /// List the address ranges with the progress of their sweeps.
 #[utoipa::path(get, path = "/api/v1/units", tag = "networks", operation_id = "list_units",
     responses((status = 200, description = "Address ranges, by zone and address", body = [UnitObject])))]
-async fn units(State(site): State<Arc<ConsoleState>>, headers: HeaderMap) -> Response {
-    TableListing::new(&site.cluster, Table::Units, &headers, |_, row, names| {
+async fn units(State(state): State<Arc<ConsoleState>>, headers: HeaderMap) -> Response {
+    TableListing::new(&state.cluster, Table::Units, &headers, |_, row, names| {
         Some(UnitObject::new(row, names))
     })
     .respond_sorted(|view, _| Ok((order::unit_keys(view)?, None)))
@@ -193,8 +195,8 @@ async fn units(State(site): State<Arc<ConsoleState>>, headers: HeaderMap) -> Res
 /// List the address ranges with their owners.
 #[utoipa::path(get, path = "/api/v1/plan", tag = "networks", operation_id = "list_plan",
     responses((status = 200, description = "The same as `/api/v1/units`", body = [UnitObject])))]
-async fn plan(site: State<Arc<ConsoleState>>, headers: HeaderMap) -> Response {
-    units(site, headers).await
+async fn plan(state: State<Arc<ConsoleState>>, headers: HeaderMap) -> Response {
+    units(state, headers).await
 }
 
 #[derive(Deserialize, IntoParams)]
@@ -211,13 +213,14 @@ struct DevicesQuery {
     params(DevicesQuery),
     responses((status = 200, description = "Devices, by zone and address", body = [DeviceObject])))]
 async fn list_devices(
-    State(site): State<Arc<ConsoleState>>,
-    StrictQuery(which): StrictQuery<DevicesQuery>,
+    State(state): State<Arc<ConsoleState>>,
+    StrictQuery(query): StrictQuery<DevicesQuery>,
     headers: HeaderMap,
 ) -> Response {
-    let settings = site.cluster.settings().ok().flatten().unwrap_or_default();
-    TableListing::new(&site.cluster, Table::Devices, &headers, move |_, row: DeviceRow, names| {
-        (which.all || row.expired_at_ms == 0)
+    let settings = state.cluster.settings().ok().flatten().unwrap_or_default();
+
+    TableListing::new(&state.cluster, Table::Devices, &headers, move |_, row: DeviceRow, names| {
+        (query.all || row.expired_at_ms == 0)
             .then(|| DeviceObject::new(&row, names).labelled(&row, &settings))
     })
     .respond_sorted(|view, _| Ok((order::device_keys(view)?, None)))
@@ -240,32 +243,38 @@ struct ReadingsQuery {
     responses((status = 200, description = "Readings, oldest first", body = [ReadingObject]),
               (status = 404, description = "No such device, or several", body = ApiErrorBody)))]
 async fn readings(
-    State(site): State<Arc<ConsoleState>>,
+    State(state): State<Arc<ConsoleState>>,
     StrictQuery(query): StrictQuery<ReadingsQuery>,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    let since = query.since.as_deref().map(str::parse::<Millis>).transpose();
-    let since =
-        since.map_err(|_| bad_request("since: expected RFC 3339, for example 2026-11-22T00:00:00Z"))?;
-    let since = since.unwrap_or_default();
+    let since = match &query.since {
+        Some(text) => text
+            .parse::<Millis>()
+            .map_err(|_| bad_request("since: expected RFC 3339, for example 2026-11-22T00:00:00Z"))?,
+        None => Millis::default(),
+    };
+
     let Some(device) = query.device else {
-        let listing = TableListing::new(&site.cluster, Table::Readings, &headers, |_, row, names| {
+        let listing = TableListing::new(&state.cluster, Table::Readings, &headers, |_, row, names| {
             Some(ReadingObject::new(row, names))
         });
         return Ok(listing.starting_at(since.0.to_be_bytes().to_vec()).respond());
     };
-    Ok(list_response(&headers, devices::readings(&site.cluster.view(), &device, since)?))
+
+    Ok(list_response(&headers, devices::readings(&state.cluster.view(), &device, since)?))
 }
 
 /// List which node reaches which network.
 #[utoipa::path(get, path = "/api/v1/reachability", tag = "networks", operation_id = "list_reachability",
     responses((status = 200, description = "One object for each node and network", body = [ReachabilityObject])))]
 async fn reachability(
-    State(site): State<Arc<ConsoleState>>,
+    State(state): State<Arc<ConsoleState>>,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    let (cluster, meta) = (site.cluster.clone(), rows::meta(&site.cluster.view())?);
-    let listing = TableListing::new(&site.cluster, Table::Reach, &headers, move |_, row, names| {
+    let cluster = state.cluster.clone();
+    let meta = rows::meta(&state.cluster.view())?;
+
+    let listing = TableListing::new(&state.cluster, Table::Reach, &headers, move |_, row, names| {
         ReachabilityObject::new(row, names, |node| cluster.is_alive(&meta, node))
     });
     Ok(listing.respond_sorted(order::reach_keys))
@@ -275,20 +284,20 @@ async fn reachability(
 #[utoipa::path(get, path = "/api/v1/segments", tag = "networks",
     responses((status = 200, description = "Networks, by zone and address", body = [SegmentObject])))]
 async fn list_segments(
-    State(site): State<Arc<ConsoleState>>,
+    State(state): State<Arc<ConsoleState>>,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    // Settings that this version cannot read accept nothing.
-    let settings = site.cluster.settings().ok().flatten();
-    Ok(list_response(&headers, segments::list(&site.cluster.view(), settings.as_deref())?))
+    // If this release cannot read the settings, they count as accepting no network.
+    let settings = state.cluster.settings().ok().flatten();
+    Ok(list_response(&headers, segments::list(&state.cluster.view(), settings.as_deref())?))
 }
 
 /// List alerts.
 #[utoipa::path(get, path = "/api/v1/alerts", tag = "alerts",
     responses((status = 200, description = "Open alerts, then those cleared in the last week", body = [AlertObject])))]
-async fn list_alerts(State(site): State<Arc<ConsoleState>>, headers: HeaderMap) -> Response {
-    let targets = AlertTargets::in_force(&site.cluster);
-    TableListing::new(&site.cluster, Table::Alerts, &headers, move |_, row, _| {
+async fn list_alerts(State(state): State<Arc<ConsoleState>>, headers: HeaderMap) -> Response {
+    let targets = AlertTargets::in_force(&state.cluster);
+    TableListing::new(&state.cluster, Table::Alerts, &headers, move |_, row, _| {
         AlertObject::listed(&row, &targets)
     })
     .respond()
@@ -297,8 +306,8 @@ async fn list_alerts(State(site): State<Arc<ConsoleState>>, headers: HeaderMap) 
 /// List the audit log.
 #[utoipa::path(get, path = "/api/v1/audit", tag = "cluster", operation_id = "list_audit",
     responses((status = 200, description = "Entries, oldest first", body = [AuditEntryObject])))]
-async fn audit(State(site): State<Arc<ConsoleState>>, headers: HeaderMap) -> Response {
-    TableListing::new(&site.cluster, Table::Audit, &headers, |key, row, _| {
+async fn audit(State(state): State<Arc<ConsoleState>>, headers: HeaderMap) -> Response {
+    TableListing::new(&state.cluster, Table::Audit, &headers, |key, row, _| {
         Some(AuditEntryObject::new(key, row))
     })
     .respond()
@@ -312,18 +321,20 @@ async fn get_openapi() -> Response {
     Json(&*DOCUMENT).into_response()
 }
 
-/// The OpenAPI document that the handlers declare.
+/// Builds the OpenAPI document from the handlers' declarations.
 pub(super) fn openapi() -> Value {
     let public = public_routes().into_openapi();
     let declared = documented_listings().merge(public_routes()).into_openapi();
     let role = |_: &str, path: &str| (!public.paths.paths.contains_key(path)).then(|| "viewer".to_owned());
     let mut document = DESCRIPTION.document(&declared, role);
-    // Every array is also served as one object a line.
+
+    // Every array is also served as NDJSON, one object per line.
     for item in document["paths"].as_object_mut().into_iter().flat_map(|paths| paths.values_mut()) {
         let Some(content) = item.pointer_mut("/get/responses/200/content") else { continue };
         if let Some(line) = content["application/json"]["schema"].get("items").cloned() {
             content["application/x-ndjson"] = json!({ "schema": line });
         }
     }
+
     document
 }

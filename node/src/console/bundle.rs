@@ -44,10 +44,10 @@ use mask::Scrubber;
 /// Selects what a bundle includes.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
 pub(crate) struct BundleOptions {
-    /// What identifies devices: addresses, serial numbers, names.
+    /// Includes the data that identifies devices: addresses, serial numbers and names.
     #[serde(default)]
     pub(crate) with_devices: bool,
-    /// It leaves the site: what is hidden stays.
+    /// The bundle goes to the Web Admin, so hidden data is left out.
     #[serde(skip)]
     pub(crate) upstream: bool,
 }
@@ -58,11 +58,11 @@ pub(crate) struct BundleInput {
     /// The node's name.
     pub(crate) node: String,
     pub(crate) doctor: Vec<DoctorFinding>,
-    /// The tables, where they can be read.
+    /// A view of the tables, if they can be read.
     pub(crate) view: Option<DbView>,
-    /// Opens what the settings keep sealed, so that it can be kept out.
+    /// The keys to the sealed settings, so that their secrets can be found and removed.
     pub(crate) keys: Option<ClusterKeys>,
-    /// Of a node that runs.
+    /// Only present if the node is running.
     pub(crate) status: Option<StatusObject>,
     pub(crate) metrics: Option<String>,
     pub(crate) log: Vec<String>,
@@ -71,45 +71,52 @@ pub(crate) struct BundleInput {
 }
 
 /// Writes a bundle. Blocks on the disk, and on `out`.
-pub(crate) fn write(known: &BundleInput, out: impl io::Write) -> io::Result<()> {
-    let meta = match &known.view {
+pub(crate) fn write(input: &BundleInput, out: impl io::Write) -> io::Result<()> {
+    let meta = match &input.view {
         Some(view) => rows::meta(view).map_err(io::Error::other)?,
         None => quire_proto::store::Meta::default(),
     };
-    let secrets = match &known.keys {
+
+    let secrets = match &input.keys {
         Some(keys) => crate::cluster::settings_secrets(keys, &meta.settings_toml),
         None => Vec::new(),
     };
-    let hide: &[String] = if known.wanted.upstream { &meta.hide } else { &[] };
+    let hide: &[String] = if input.wanted.upstream { &meta.hide } else { &[] };
     let mut scrubber = Scrubber::new(&secrets, &meta.settings_toml, hide);
-    if let Some(view) = known.view.as_ref().filter(|_| known.wanted.upstream) {
+    if input.wanted.upstream
+        && let Some(view) = &input.view
+    {
         scrubber.privacy = SiteMasker::load(view, &meta).map_err(io::Error::other)?;
     }
-    content::write(known, &meta, &scrubber, out)
+
+    content::write(input, &meta, &scrubber, out)
 }
 
 /// Runs the doctor's checks and streams a bundle through [`write_chunked`].
-pub(crate) fn stream(site: &Arc<ConsoleState>, wanted: BundleOptions) -> mpsc::Receiver<io::Result<Bytes>> {
-    let (pieces, taken) = mpsc::channel(MAX_QUEUED_CHUNKS);
-    let site = Arc::clone(site);
+pub(crate) fn stream(state: &Arc<ConsoleState>, options: BundleOptions) -> mpsc::Receiver<io::Result<Bytes>> {
+    let (sender, receiver) = mpsc::channel(MAX_QUEUED_CHUNKS);
+    let state = Arc::clone(state);
     tokio::spawn(async move {
         let (doctor, other_logs) =
-            tokio::join!(site.doctor.run_checks_for_bundle(wanted.upstream), fetch_logs(&site.cluster));
-        site.update_metrics();
-        let known = BundleInput {
-            wanted,
-            node: site.cluster.me().name.clone(),
+            tokio::join!(state.doctor.run_checks_for_bundle(options.upstream), fetch_logs(&state.cluster));
+
+        state.update_metrics();
+        let input = BundleInput {
+            wanted: options,
+            node: state.cluster.me().name.clone(),
             doctor,
-            view: Some(site.cluster.view()),
-            keys: Some(site.cluster.keys()),
-            status: StatusObject::of(&site.cluster).ok(),
-            metrics: Some(site.metrics.render()),
+            view: Some(state.cluster.view()),
+            keys: Some(state.cluster.keys()),
+            status: StatusObject::of(&state.cluster).ok(),
+            metrics: Some(state.metrics.render()),
             log: telemetry::last_lines(),
             other_logs,
         };
-        write_chunked(pieces, move |out| write(&known, out)).await;
+
+        write_chunked(sender, move |out| write(&input, out)).await;
     });
-    taken
+
+    receiver
 }
 
 async fn fetch_logs(cluster: &Cluster) -> Vec<(String, Result<Vec<String>, String>)> {
@@ -121,13 +128,14 @@ async fn fetch_logs(cluster: &Cluster) -> Vec<(String, Result<Vec<String>, Strin
         });
         (member.name, log)
     });
+
     futures::future::join_all(fetches).await
 }
 
-/// Over the control socket.
+/// The control socket's handler that streams a bundle.
 pub(super) async fn serve(
-    State(site): State<Arc<ConsoleState>>,
-    Json(wanted): Json<BundleOptions>,
+    State(state): State<Arc<ConsoleState>>,
+    Json(options): Json<BundleOptions>,
 ) -> Response {
-    Body::from_stream(ReceiverStream::new(stream(&site, wanted))).into_response()
+    Body::from_stream(ReceiverStream::new(stream(&state, options))).into_response()
 }

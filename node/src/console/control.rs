@@ -84,25 +84,25 @@ impl From<ProposeError> for ApiError {
 }
 
 impl ApiError {
-    /// The text for the user.
+    /// Returns the message for the user.
     pub(super) fn message(&self) -> &str {
         &self.1
     }
 
-    /// A failure of the node itself.
+    /// Creates a 500 error, for a failure of the node itself.
     pub(super) fn internal(error: impl std::fmt::Display) -> ApiError {
         ApiError(StatusCode::INTERNAL_SERVER_ERROR, error.to_string())
     }
 
-    /// Of what was asked for by its address.
+    /// Changes the status to 404, for an object that the request's URL names.
     pub(super) fn not_found(self) -> ApiError {
         ApiError(StatusCode::NOT_FOUND, self.1)
     }
 }
 
 impl From<quire_coordinator::store::tables::TableError> for ApiError {
-    fn from(fault: quire_coordinator::store::tables::TableError) -> Self {
-        ApiError(StatusCode::INTERNAL_SERVER_ERROR, fault.to_string())
+    fn from(error: quire_coordinator::store::tables::TableError) -> Self {
+        ApiError(StatusCode::INTERNAL_SERVER_ERROR, error.to_string())
     }
 }
 
@@ -117,55 +117,60 @@ pub(super) fn changes_response(changes: impl Into<String>) -> JsonResult {
     Ok(Json(ChangesReply { changes: changes.into() }))
 }
 
-/// What is wrong here; as many seconds as the slowest of what is looked at.
-async fn doctor(State(site): State<Arc<ConsoleState>>) -> Json<Vec<DoctorFinding>> {
-    Json(site.doctor.run_checks().await)
+/// Runs the doctor's checks. Takes as long as the slowest check.
+async fn doctor(State(state): State<Arc<ConsoleState>>) -> Json<Vec<DoctorFinding>> {
+    Json(state.doctor.run_checks().await)
 }
 
 async fn enroll(
-    State(site): State<Arc<ConsoleState>>,
+    State(state): State<Arc<ConsoleState>>,
     Json(request): Json<EnrollRequest>,
 ) -> JsonResult<EnrollReply> {
-    let registered = (site.enroll)(EnrollRequest { by: AUDIT_ACTOR.to_owned(), ..request }).await;
+    let registered = (state.enroll)(EnrollRequest { by: AUDIT_ACTOR.to_owned(), ..request }).await;
     let name = registered.map_err(|error| bad_request(format!("{error:#}")))?;
-    let proxy = rows::meta(&site.cluster.view())?.upstream_proxy.map(|proxy| proxy.url);
+
+    let proxy = rows::meta(&state.cluster.view())?.upstream_proxy.map(|proxy| proxy.url);
     Ok(Json(EnrollReply { site: name, proxy }))
 }
 
-async fn sweep(State(site): State<Arc<ConsoleState>>, Json(options): Json<SweepOptions>) -> JsonResult {
-    changes_response(request_sweep(&site, &options.segment.unwrap_or_default(), AUDIT_ACTOR).await?)
+async fn sweep(State(state): State<Arc<ConsoleState>>, Json(options): Json<SweepOptions>) -> JsonResult {
+    changes_response(request_sweep(&state, &options.segment.unwrap_or_default(), AUDIT_ACTOR).await?)
 }
 
 /// Asks for a sweep of a segment, or of all if `segment` is empty. Returns a message that gives its size.
-pub(super) async fn request_sweep(site: &ConsoleState, segment: &str, by: &str) -> Result<String, ApiError> {
-    let units = rows::units(&site.cluster.view())?;
-    let settings = site.cluster.settings().ok().flatten().unwrap_or_default();
+pub(super) async fn request_sweep(state: &ConsoleState, segment: &str, by: &str) -> Result<String, ApiError> {
+    let units = rows::units(&state.cluster.view())?;
+    let settings = state.cluster.settings().ok().flatten().unwrap_or_default();
     let exclude = &settings.discovery.exclude;
-    let (names, asked) = lookup::sweep_targets(&units, exclude, segment);
+    let (names, summary) = lookup::sweep_targets(&units, exclude, segment);
+
     for name in names {
-        commit(site, Kind::Ask(Ask { by: by.to_owned(), what: Some(AskWhat::SweepSegment(name)) })).await?;
+        commit(state, Kind::Ask(Ask { by: by.to_owned(), what: Some(AskWhat::SweepSegment(name)) })).await?;
     }
-    Ok(asked.text)
+    Ok(summary.text)
 }
 
-/// How far the sweep is that was asked for last.
+/// Responds with the progress of the most recently requested sweep.
 async fn sweep_progress(
-    State(site): State<Arc<ConsoleState>>,
+    State(state): State<Arc<ConsoleState>>,
     Query(options): Query<SweepOptions>,
 ) -> JsonResult<SweepReply> {
     let segment = lookup::canonical_segment(&options.segment.unwrap_or_default());
-    let mut units = rows::units(&site.cluster.view())?;
+    let mut units = rows::units(&state.cluster.view())?;
     units.retain(|unit| lookup::unit_matches(unit, &segment));
-    let settings = site.cluster.settings().ok().flatten().unwrap_or_default();
-    let quorum = site.cluster.watch_status().borrow().quorum;
-    Ok(Json(progress(&units, &settings.discovery, quorum)))
+
+    let settings = state.cluster.settings().ok().flatten().unwrap_or_default();
+    let quorum = state.cluster.watch_status().borrow().quorum;
+    Ok(Json(count_progress(&units, &settings.discovery, quorum)))
 }
 
-/// Of these units those that were not swept since that was asked. Nobody sweeps a unit that no node has.
-fn progress(units: &[UnitRow], discovery: &DiscoverySettings, quorum: bool) -> SweepReply {
+/// Counts the units by whether they were swept since the request. Units without an owner are counted separately,
+/// because no node will sweep them.
+fn count_progress(units: &[UnitRow], discovery: &DiscoverySettings, quorum: bool) -> SweepReply {
     let finished = |unit: &&UnitRow| quire_coordinator::schedule::progress::is_done(unit);
-    let (given, unassigned): (Vec<&UnitRow>, Vec<&UnitRow>) = units.iter().partition(|unit| unit.node > 0);
-    let (swept, due): (Vec<&UnitRow>, Vec<&UnitRow>) = given.into_iter().partition(finished);
+    let (assigned, unassigned): (Vec<&UnitRow>, Vec<&UnitRow>) = units.iter().partition(|unit| unit.node > 0);
+    let (swept, due): (Vec<&UnitRow>, Vec<&UnitRow>) = assigned.into_iter().partition(finished);
+
     SweepReply {
         due: SweepsObject::new(due, discovery, quorum),
         swept: swept.len(),
@@ -173,46 +178,46 @@ fn progress(units: &[UnitRow], discovery: &DiscoverySettings, quorum: bool) -> S
     }
 }
 
-fn readable_device(site: &ConsoleState, text: &str) -> Result<String, ApiError> {
-    let settings = site.cluster.settings().ok().flatten().unwrap_or_default();
-    lookup::find_readable_device(&site.cluster.view(), &settings, text, false)?.map_err(bad_request)
+fn find_readable_device_id(state: &ConsoleState, text: &str) -> Result<String, ApiError> {
+    let settings = state.cluster.settings().ok().flatten().unwrap_or_default();
+    lookup::find_readable_device(&state.cluster.view(), &settings, text, false)?.map_err(bad_request)
 }
 
-async fn read(State(site): State<Arc<ConsoleState>>, Json(options): Json<ReadOptions>) -> JsonResult {
-    propose_ask(&site, AskWhat::ReadDevice(readable_device(&site, &options.device)?)).await
+async fn read(State(state): State<Arc<ConsoleState>>, Json(options): Json<ReadOptions>) -> JsonResult {
+    propose_ask(&state, AskWhat::ReadDevice(find_readable_device_id(&state, &options.device)?)).await
 }
 
 /// Reads a device, and responds with it as `quire devices` lists it.
 async fn read_and_wait(
-    State(site): State<Arc<ConsoleState>>,
+    State(state): State<Arc<ConsoleState>>,
     Json(options): Json<ReadOptions>,
 ) -> JsonResult<DeviceObject> {
-    let device = readable_device(&site, &options.device)?;
-    let outcome = site.cluster.read_and_wait(&device, AUDIT_ACTOR, READ_TIMEOUT).await?;
+    let device = find_readable_device_id(&state, &options.device)?;
+    let outcome = state.cluster.read_and_wait(&device, AUDIT_ACTOR, READ_TIMEOUT).await?;
     let row = outcome.into_result().map_err(bad_request)?;
-    Ok(Json(DeviceObject::new(&row, &objects::node_names(&site.cluster.view())?)))
+    Ok(Json(DeviceObject::new(&row, &objects::node_names(&state.cluster.view())?)))
 }
 
-pub(super) async fn propose_ask(site: &ConsoleState, what: AskWhat) -> JsonResult {
+pub(super) async fn propose_ask(state: &ConsoleState, what: AskWhat) -> JsonResult {
     let command = Ask { by: AUDIT_ACTOR.to_owned(), what: Some(what) };
-    changes_response(commit(site, Kind::Ask(command)).await?)
+    changes_response(commit(state, Kind::Ask(command)).await?)
 }
 
 /// Commits a command and waits until this node has applied it. Returns what changed, in words.
-pub(super) async fn commit(site: &ConsoleState, kind: Kind) -> Result<String, ApiError> {
-    let (changes, index) = propose(site, kind).await?;
-    wait_applied(site, index).await;
+pub(super) async fn commit(state: &ConsoleState, kind: Kind) -> Result<String, ApiError> {
+    let (changes, index) = propose(state, kind).await?;
+    wait_applied(state, index).await;
     Ok(changes)
 }
 
-/// Commits a command and says what changed.
-pub(super) async fn propose_change(site: &ConsoleState, kind: Kind) -> JsonResult {
-    changes_response(propose(site, kind).await?.0)
+/// Commits a command and responds with what changed, without waiting for this node to apply it.
+pub(super) async fn propose_change(state: &ConsoleState, kind: Kind) -> JsonResult {
+    changes_response(propose(state, kind).await?.0)
 }
 
-/// Commits a command; what changed, in words, and the index of its entry.
-pub(super) async fn propose(site: &ConsoleState, kind: Kind) -> Result<(String, u64), ApiError> {
-    let outcome = site.cluster.propose(kind, COMMAND_TIMEOUT).await?;
+/// Commits a command. Returns what changed, in words, and the index of its log entry.
+pub(super) async fn propose(state: &ConsoleState, kind: Kind) -> Result<(String, u64), ApiError> {
+    let outcome = state.cluster.propose(kind, COMMAND_TIMEOUT).await?;
     let changes = match outcome.result {
         Some(Answer::Changes(changes)) => changes,
         _ => "done".to_owned(),
@@ -221,9 +226,9 @@ pub(super) async fn propose(site: &ConsoleState, kind: Kind) -> Result<(String, 
 }
 
 /// Waits until this node has applied an entry, so that the next request sees it. False on timeout.
-pub(super) async fn wait_applied(site: &ConsoleState, index: u64) -> bool {
-    let mut standing = site.cluster.watch_status();
-    let applied = standing.wait_for(|now| now.applied >= index);
+pub(super) async fn wait_applied(state: &ConsoleState, index: u64) -> bool {
+    let mut status_watch = state.cluster.watch_status();
+    let applied = status_watch.wait_for(|status| status.applied >= index);
     tokio::time::timeout(COMMAND_TIMEOUT, applied).await.is_ok()
 }
 
@@ -234,18 +239,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_sweep_ends_though_some_units_have_no_node() {
+    fn sweep_progress_does_not_count_unassigned_units_as_due() {
         let unit = |node, started_at_ms| UnitRow {
             node,
             asked_at_ms: 5,
             sweep: Some(SweepMark { started_at_ms, finished: true, ..SweepMark::default() }),
             ..UnitRow::default()
         };
-        let told = |units: &[UnitRow]| {
-            let progress = progress(units, &quire_coordinator::settings::Settings::default().discovery, true);
+        let counts = |units: &[UnitRow]| {
+            let progress =
+                count_progress(units, &quire_coordinator::settings::Settings::default().discovery, true);
             (progress.due.units, progress.swept, progress.unassigned)
         };
-        assert_eq!(told(&[unit(1, 7), unit(2, 3), unit(0, 3)]), (1, 1, 1));
-        assert_eq!(told(&[unit(1, 7), unit(2, 8), unit(0, 3)]), (0, 2, 1));
+
+        assert_eq!(counts(&[unit(1, 7), unit(2, 3), unit(0, 3)]), (1, 1, 1));
+        assert_eq!(counts(&[unit(1, 7), unit(2, 8), unit(0, 3)]), (0, 2, 1));
     }
 }

@@ -14,17 +14,16 @@ pub(crate) const CONTROL_SOCKET: &str = "control.sock";
 /// The pause after a failed `accept`, such as for lack of descriptors.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Refuses a data directory whose path is too long to hold the control socket.
-///
-/// # Errors
-/// When it is too long. The message gives the limit.
+/// Refuses a data directory whose path is too long to hold the control socket. The error gives the limit.
 pub(crate) fn check_socket_path(data_dir: &Path) -> anyhow::Result<()> {
     if data_dir.join(CONTROL_SOCKET).as_os_str().len() <= MAX_PATH_BYTES {
         return Ok(());
     }
-    let (length, most) = (data_dir.as_os_str().len(), MAX_PATH_BYTES - 1 - CONTROL_SOCKET.len());
+
+    let length = data_dir.as_os_str().len();
+    let max_length = MAX_PATH_BYTES - 1 - CONTROL_SOCKET.len();
     bail!(
-        "the path of the data directory has {length} bytes, and may have {most}, because it contains the control socket: \
+        "the path of the data directory has {length} bytes, and may have {max_length}, because it contains the control socket: \
          choose a shorter one for --data-dir"
     )
 }
@@ -32,13 +31,14 @@ pub(crate) fn check_socket_path(data_dir: &Path) -> anyhow::Result<()> {
 pub(super) struct ControlListener(IpcListener);
 
 impl ControlListener {
-    /// Listens at `path`, replacing what a dead process left.
+    /// Listens at `path`, replacing any socket file that a dead process left there.
     pub(super) fn bind(path: &Path) -> anyhow::Result<ControlListener> {
         match std::fs::remove_file(path) {
             Ok(()) => {}
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(error).with_context(|| format!("remove the old {}", path.display())),
         }
+
         IpcListener::bind(path).map(ControlListener).with_context(|| format!("listen on {}", path.display()))
     }
 }
@@ -67,15 +67,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_data_directory_is_refused_where_its_socket_would_be() {
+    fn data_dir_is_refused_exactly_when_its_socket_path_is_too_long() {
         for (length, end, fits) in [(94, "", true), (94, "/", true), (95, "", false)] {
             let dir = format!("/{}{end}", "x".repeat(length - 1));
             let dir = Path::new(&dir);
             let address = std::os::unix::net::SocketAddr::from_pathname(dir.join(CONTROL_SOCKET));
+
             assert_eq!(
                 (address.is_ok(), check_socket_path(dir).is_ok()),
                 (fits, fits),
-                "{length} octets and {end:?}"
+                "{length} bytes and {end:?}"
             );
         }
     }

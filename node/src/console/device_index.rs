@@ -23,7 +23,7 @@ use super::control::ApiError;
 use super::objects::{DeviceObject, NodeNames, apply_overrides};
 use crate::cluster::{ChangeSet, ChangeSubscriber, Cluster};
 
-/// The time without a request after which the memory is freed.
+/// The cache is freed after this long without a request.
 const IDLE_AFTER: Duration = Duration::from_secs(15 * 60);
 
 /// A device without its history.
@@ -33,7 +33,7 @@ pub(super) struct DeviceSummary {
     pub(super) ip: Option<IpAddr>,
     /// All its texts are empty if the device is in no searched network.
     pub(super) network: Arc<NetworkLabel>,
-    /// With the values that an operator set, and without sources.
+    /// The latest reading, with the operator's overrides applied and without sources.
     pub(super) reading: Reading,
     pub(super) status: Option<Status>,
     pub(super) metered_at_ms: u64,
@@ -63,12 +63,12 @@ impl DeviceSummary {
         }
     }
 
-    /// The text in which it is searched, made at the first search.
+    /// Returns the text that searches match against. It is built at the first search.
     pub(super) fn search_text(&self) -> &str {
-        self.search_text.get_or_init(|| self.words())
+        self.search_text.get_or_init(|| self.build_search_text())
     }
 
-    fn words(&self) -> String {
+    fn build_search_text(&self) -> String {
         let facts = &self.reading.facts;
         let mut text = DeviceSearchText::default();
 
@@ -96,23 +96,23 @@ impl DeviceSummary {
         text.finish()
     }
 
-    /// Its make, or an empty text.
+    /// Returns the vendor, or an empty string.
     pub(super) fn vendor(&self) -> &str {
         self.reading.facts.vendor.as_deref().unwrap_or_default()
     }
 
-    /// Its make and model, for sorting.
+    /// Returns the vendor and model, for sorting.
     pub(super) fn title(&self) -> String {
         let model = self.reading.facts.model.as_deref().unwrap_or_default();
         if model.starts_with(self.vendor()) { model.to_owned() } else { format!("{} {model}", self.vendor()) }
     }
 
-    /// Its own location, or else that of its network.
+    /// Returns the device's own location, or else that of its network.
     pub(super) fn location(&self) -> &str {
         self.reading.facts.location.as_deref().unwrap_or(&self.network.location)
     }
 
-    /// The device as the API shows it, with its network. `None` if it was merged meanwhile.
+    /// Returns the device as the API shows it, with its network. `None` if it has been merged since it was cached.
     pub(super) fn to_json(
         &self,
         tables: &impl TableRead,
@@ -130,27 +130,27 @@ impl DeviceSummary {
 /// The summaries, by the key that sorts them by zone and address.
 #[derive(Default)]
 struct Summaries {
-    by_place: BTreeMap<Vec<u8>, Arc<DeviceSummary>>,
-    /// The keys of `by_place` by device id.
-    places: HashMap<Vec<u8>, Vec<u8>>,
-    /// The networks that are not in the settings, by unit.
-    found: HashMap<String, Arc<NetworkLabel>>,
+    by_address: BTreeMap<Vec<u8>, Arc<DeviceSummary>>,
+    /// The keys of `by_address` by device id.
+    address_keys: HashMap<Vec<u8>, Vec<u8>>,
+    /// Labels for the networks that are not in the settings, by unit.
+    found_networks: HashMap<String, Arc<NetworkLabel>>,
     settings: Arc<Settings>,
 }
 
 impl Summaries {
-    /// Reads the devices that `changed` names, or all if the settings are others than before.
+    /// Reloads the devices that `changed` names, or all devices if the network labels have changed.
     fn update(
         &mut self,
         tables: &impl TableRead,
         settings: Arc<Settings>,
         changed: &ChangeSet,
     ) -> Result<(), TableError> {
-        let is_same = Arc::ptr_eq(&settings, &self.settings)
+        let same_labels = Arc::ptr_eq(&settings, &self.settings)
             || settings.discovery.labels == self.settings.discovery.labels;
         self.settings = settings;
 
-        if changed.everything || !is_same {
+        if changed.everything || !same_labels {
             *self = Summaries { settings: Arc::clone(&self.settings), ..Summaries::default() };
             let mut added = Ok(());
             tables.each(Table::Devices, &[], |_, row| {
@@ -161,8 +161,8 @@ impl Summaries {
         }
 
         for (_, id) in changed.rows.iter().filter(|(table, _)| *table == Table::Devices) {
-            if let Some(place) = self.places.remove(id.as_ref()) {
-                self.by_place.remove(&place);
+            if let Some(address_key) = self.address_keys.remove(id.as_ref()) {
+                self.by_address.remove(&address_key);
             }
             if let Some(row) = tables.row(Table::Devices, id)? {
                 self.add(tables, row)?;
@@ -176,10 +176,10 @@ impl Summaries {
             Some(label) => Arc::clone(label),
             None => self.found_network(tables, &row.unit)?,
         };
-        let place = rows::address_index_key(&row.zone, &row.address, &row.id);
+        let address_key = rows::address_index_key(&row.zone, &row.address, &row.id);
 
-        self.places.insert(row.id.clone().into_bytes(), place.clone());
-        self.by_place.insert(place, Arc::new(DeviceSummary::new(row, network)));
+        self.address_keys.insert(row.id.clone().into_bytes(), address_key.clone());
+        self.by_address.insert(address_key, Arc::new(DeviceSummary::new(row, network)));
         Ok(())
     }
 
@@ -188,19 +188,19 @@ impl Summaries {
         tables: &impl TableRead,
         unit: &str,
     ) -> Result<Arc<NetworkLabel>, TableError> {
-        if let Some(known) = self.found.get(unit) {
-            return Ok(Arc::clone(known));
+        if let Some(label) = self.found_networks.get(unit) {
+            return Ok(Arc::clone(label));
         }
 
         let row: UnitRow = tables.row(Table::Units, unit.as_bytes())?.unwrap_or_default();
         let label =
             Arc::new(NetworkLabel { network: row.segment, zone: row.zone, ..NetworkLabel::default() });
-        self.found.insert(unit.to_owned(), Arc::clone(&label));
+        self.found_networks.insert(unit.to_owned(), Arc::clone(&label));
         Ok(label)
     }
 }
 
-struct FollowedSummaries {
+struct CachedSummaries {
     summaries: Summaries,
     changes: ChangeSubscriber,
     used_at: Instant,
@@ -208,10 +208,10 @@ struct FollowedSummaries {
 
 /// The summaries of all devices. Clones share them.
 #[derive(Clone, Default)]
-pub(crate) struct DeviceIndex(Arc<Mutex<Option<FollowedSummaries>>>);
+pub(crate) struct DeviceIndex(Arc<Mutex<Option<CachedSummaries>>>);
 
 impl DeviceIndex {
-    /// Runs `work` on a blocking thread with the current devices, expired ones included, by zone and address.
+    /// Runs `work` on a blocking thread with all current devices, expired ones included, sorted by zone and address.
     pub(super) async fn with_all<T: Send + 'static>(
         &self,
         cluster: &Cluster,
@@ -224,7 +224,7 @@ impl DeviceIndex {
         done.map_err(ApiError::internal)?
     }
 
-    /// The same without expired devices.
+    /// Like [`Self::with_all`], but without expired devices.
     pub(super) async fn with_active<T: Send + 'static>(
         &self,
         cluster: &Cluster,
@@ -241,19 +241,19 @@ impl DeviceIndex {
         let mut slot = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let was_empty = slot.is_none();
         // After an error the slot stays empty, so that no change is missed.
-        let mut followed = slot.take().unwrap_or_else(|| FollowedSummaries {
+        let mut cached = slot.take().unwrap_or_else(|| CachedSummaries {
             summaries: Summaries::default(),
             changes: cluster.changes(),
             used_at: Instant::now(),
         });
 
-        let changed = followed.changes.take();
+        let changed = cached.changes.take();
         let settings = cluster.settings().ok().flatten().unwrap_or_default();
-        followed.summaries.update(&cluster.view(), settings, &changed)?;
-        followed.used_at = Instant::now();
+        cached.summaries.update(&cluster.view(), settings, &changed)?;
+        cached.used_at = Instant::now();
 
-        let devices = followed.summaries.by_place.values().cloned().collect();
-        *slot = Some(followed);
+        let devices = cached.summaries.by_address.values().cloned().collect();
+        *slot = Some(cached);
         if was_empty {
             tokio::spawn(self.clone().free_when_idle());
         }
@@ -265,7 +265,7 @@ impl DeviceIndex {
             tokio::time::sleep(IDLE_AFTER / 3).await;
             let Ok(mut slot) = self.0.try_lock() else { continue };
 
-            slot.take_if(|followed| followed.used_at.elapsed() >= IDLE_AFTER);
+            slot.take_if(|cached| cached.used_at.elapsed() >= IDLE_AFTER);
             if slot.is_none() {
                 return;
             }
@@ -292,7 +292,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn the_summaries_follow_moves_merges_and_renamed_networks() {
+    fn summaries_follow_moves_merges_and_renamed_networks() {
         let settings = |name: &str| {
             let text =
                 format!("[discovery]\nsegments = [{{ prefix = \"10.1.0.0/24\", name = \"{name}\" }}]\n");
@@ -309,7 +309,7 @@ pub(super) mod tests {
         };
         let listed = |summaries: &Summaries| {
             Vec::from_iter(
-                summaries.by_place.values().map(|device| format!("{} {}", device.id, device.network.name)),
+                summaries.by_address.values().map(|device| format!("{} {}", device.id, device.network.name)),
             )
         };
 

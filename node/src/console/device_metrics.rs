@@ -20,26 +20,31 @@ use super::control::ApiError;
 use super::device_index::DeviceSummary;
 use crate::clock;
 
-/// Devices whose samples are written at a time.
+/// The number of devices whose samples go into one chunk of the response.
 const CHUNK_DEVICES: usize = 512;
 
 /// Writes the samples of one device.
 type WriteSamples = fn(&mut Samples<'_>, &DeviceSummary);
 
-/// The name, type and description of each metric.
+/// The name, type, description and writer of each metric.
 const FAMILIES: [(&str, &str, &str, WriteSamples); 7] = [
-    ("quire_device_info", "gauge", "Always 1; the labels describe the device", info),
-    ("quire_device_meter_total", "counter", "A meter as the device shows it", meters),
-    ("quire_device_supply_level_ratio", "gauge", "What is left of a supply, from 0 to 1", supply_levels),
+    ("quire_device_info", "gauge", "Always 1; the labels describe the device", write_info),
+    ("quire_device_meter_total", "counter", "A meter as the device shows it", write_meters),
+    (
+        "quire_device_supply_level_ratio",
+        "gauge",
+        "What is left of a supply, from 0 to 1",
+        write_supply_levels,
+    ),
     (
         "quire_device_supply_low",
         "gauge",
         "1 if the device reports a supply as low or empty, else 0",
-        low_supplies,
+        write_low_supplies,
     ),
-    ("quire_device_status", "gauge", "1 for the device's current status", status),
-    ("quire_device_condition", "gauge", "1 for each condition that the device reports", conditions),
-    ("quire_device_reading_age_seconds", "gauge", "Time since the meters were last read", reading_age),
+    ("quire_device_status", "gauge", "1 for the device's current status", write_status),
+    ("quire_device_condition", "gauge", "1 for each condition that the device reports", write_conditions),
+    ("quire_device_reading_age_seconds", "gauge", "Time since the meters were last read", write_reading_age),
 ];
 
 /// The samples of one metric.
@@ -50,7 +55,7 @@ struct Samples<'t> {
 }
 
 impl Samples<'_> {
-    /// Leaves out empty labels, which Prometheus treats as absent.
+    /// Writes one sample. Leaves out empty labels, which Prometheus treats as absent.
     fn add(&mut self, device: &DeviceSummary, labels: &[(&str, &str)], value: impl Display) {
         self.text.push_str(self.name);
 
@@ -84,16 +89,16 @@ fn push_escaped(out: &mut String, text: &str) {
         return out.push_str(text);
     }
 
-    for letter in text.chars() {
-        match letter {
-            '\\' | '"' => out.extend(['\\', letter]),
+    for c in text.chars() {
+        match c {
+            '\\' | '"' => out.extend(['\\', c]),
             ..' ' => out.push(' '),
-            _ => out.push(letter),
+            _ => out.push(c),
         }
     }
 }
 
-fn info(samples: &mut Samples<'_>, device: &DeviceSummary) {
+fn write_info(samples: &mut Samples<'_>, device: &DeviceSummary) {
     let facts = &device.reading.facts;
     let address = device.ip.map(|ip| ip.to_string()).unwrap_or_default();
 
@@ -112,7 +117,7 @@ fn info(samples: &mut Samples<'_>, device: &DeviceSummary) {
     samples.add(device, &labels, 1);
 }
 
-fn meters(samples: &mut Samples<'_>, device: &DeviceSummary) {
+fn write_meters(samples: &mut Samples<'_>, device: &DeviceSummary) {
     let counters = &device.reading.counters;
     let unit = counters.unit.as_deref().unwrap_or_default();
     let meters = [
@@ -134,7 +139,7 @@ fn meters(samples: &mut Samples<'_>, device: &DeviceSummary) {
     }
 }
 
-/// Two samples with the same labels would make Prometheus reject one of them.
+/// Returns the first supply of each index. Prometheus would reject the second of two samples with the same labels.
 fn distinct_supplies(device: &DeviceSummary) -> impl Iterator<Item = &Supply> {
     let supplies = &device.reading.supplies;
     let is_first =
@@ -143,7 +148,7 @@ fn distinct_supplies(device: &DeviceSummary) -> impl Iterator<Item = &Supply> {
     supplies.iter().enumerate().filter(is_first).map(|(_, supply)| supply)
 }
 
-fn supply_levels(samples: &mut Samples<'_>, device: &DeviceSummary) {
+fn write_supply_levels(samples: &mut Samples<'_>, device: &DeviceSummary) {
     for supply in distinct_supplies(device) {
         if let Some(percent) = supply.percent {
             samples.add_supply(device, supply, f64::from(percent) / 100.0);
@@ -151,31 +156,31 @@ fn supply_levels(samples: &mut Samples<'_>, device: &DeviceSummary) {
     }
 }
 
-fn low_supplies(samples: &mut Samples<'_>, device: &DeviceSummary) {
+fn write_low_supplies(samples: &mut Samples<'_>, device: &DeviceSummary) {
     for supply in distinct_supplies(device).filter(|supply| supply.state != SupplyState::Unknown) {
         let is_low = matches!(supply.state, SupplyState::Low | SupplyState::Empty);
         samples.add_supply(device, supply, u8::from(is_low));
     }
 }
 
-fn status(samples: &mut Samples<'_>, device: &DeviceSummary) {
+fn write_status(samples: &mut Samples<'_>, device: &DeviceSummary) {
     samples.add(device, &[("status", device.status.unwrap_or(Status::Unknown).word())], 1);
 }
 
-fn conditions(samples: &mut Samples<'_>, device: &DeviceSummary) {
+fn write_conditions(samples: &mut Samples<'_>, device: &DeviceSummary) {
     for condition in std::collections::BTreeSet::from_iter(&device.reading.conditions) {
         samples.add(device, &[("condition", condition.word())], 1);
     }
 }
 
-fn reading_age(samples: &mut Samples<'_>, device: &DeviceSummary) {
+fn write_reading_age(samples: &mut Samples<'_>, device: &DeviceSummary) {
     if device.metered_at_ms > 0 {
         samples.add(device, &[], samples.now.0.saturating_sub(device.metered_at_ms) / 1_000);
     }
 }
 
-/// The text in pieces, one metric after the other.
-fn pieces(devices: Arc<[Arc<DeviceSummary>]>, now: Millis) -> impl Iterator<Item = String> {
+/// Renders the response body in chunks, one metric after the other.
+fn render_chunks(devices: Arc<[Arc<DeviceSummary>]>, now: Millis) -> impl Iterator<Item = String> {
     FAMILIES.into_iter().flat_map(move |(name, kind, help, write)| {
         let devices = Arc::clone(&devices);
         let chunks = (0..devices.len()).step_by(CHUNK_DEVICES).map(move |start| {
@@ -186,13 +191,13 @@ fn pieces(devices: Arc<[Arc<DeviceSummary>]>, now: Millis) -> impl Iterator<Item
         });
 
         let heading = format!("# HELP {name} {help}\n# TYPE {name} {kind}\n");
-        std::iter::once(heading).chain(chunks).filter(|piece| !piece.is_empty())
+        std::iter::once(heading).chain(chunks).filter(|chunk| !chunk.is_empty())
     })
 }
 
-pub(super) async fn scrape(State(site): State<Arc<ConsoleState>>) -> Result<Response, ApiError> {
-    let devices = site.devices.with_active(&site.cluster, |_, devices| Ok(devices)).await?;
-    let body = futures::stream::iter(pieces(devices.into(), clock::now()).map(Ok::<_, Infallible>));
+pub(super) async fn scrape(State(state): State<Arc<ConsoleState>>) -> Result<Response, ApiError> {
+    let devices = state.devices.with_active(&state.cluster, |_, devices| Ok(devices)).await?;
+    let body = futures::stream::iter(render_chunks(devices.into(), clock::now()).map(Ok::<_, Infallible>));
 
     Ok(([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], Body::from_stream(body))
         .into_response())
@@ -207,14 +212,14 @@ mod tests {
     use crate::console::device_index::tests::summary;
 
     #[test]
-    fn a_label_stays_one_value_and_unknown_values_have_no_sample() {
+    fn labels_are_escaped_and_unknown_values_have_no_sample() {
         let facts = Facts { serial: Some("CNB1234567".into()), ..Facts::default() };
         let counters = Counters { total: Some(7), ..Counters::default() };
         let reading = Reading { facts: facts.into(), counters, ..Reading::default() };
         let row = DeviceRow { id: "d1".into(), metered_at_ms: 1_000, ..DeviceRow::default() };
         let device = summary(row, &reading, "a\"} 1\nup{b=\\");
 
-        let text: String = pieces([device].into(), Millis(61_000)).collect();
+        let text: String = render_chunks([device].into(), Millis(61_000)).collect();
         let samples: Vec<&str> = text.lines().filter(|line| !line.starts_with('#')).collect();
         let expected = [
             r#"quire_device_info{device="d1",serial="CNB1234567",address="10.1.0.5",network="10.1.0.0/24",network_name="a\"} 1 up{b=\\"} 1"#,

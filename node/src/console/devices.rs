@@ -52,10 +52,10 @@ pub(super) fn control_routes() -> Router<Arc<ConsoleState>> {
 #[utoipa::path(get, path = "/api/v1/review", tag = "devices",
     responses((status = 200, description = "The open cases", body = [ReviewCaseObject])))]
 async fn list_review(
-    State(site): State<Arc<ConsoleState>>,
+    State(state): State<Arc<ConsoleState>>,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    let rows: Vec<ReviewRow> = site.cluster.view().all(Table::Review, &[])?;
+    let rows: Vec<ReviewRow> = state.cluster.view().all(Table::Review, &[])?;
     Ok(list_response(&headers, rows.into_iter().map(ReviewCaseObject::from)))
 }
 
@@ -63,10 +63,10 @@ async fn list_review(
 #[utoipa::path(get, path = "/api/v1/decisions", tag = "devices",
     responses((status = 200, description = "Decisions, oldest first", body = [DecisionObject])))]
 async fn list_decisions(
-    State(site): State<Arc<ConsoleState>>,
+    State(state): State<Arc<ConsoleState>>,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    let rows: Vec<DecisionRow> = site.cluster.view().all(Table::Decisions, &[])?;
+    let rows: Vec<DecisionRow> = state.cluster.view().all(Table::Decisions, &[])?;
     Ok(list_response(&headers, rows.into_iter().map(DecisionObject::from)))
 }
 
@@ -84,48 +84,54 @@ pub(super) struct EventsQuery {
     responses((status = 200, description = "Events, oldest first", body = [EventObject]),
               (status = 404, description = "No such device, or several", body = ApiErrorBody)))]
 pub(super) async fn list_events(
-    State(site): State<Arc<ConsoleState>>,
-    StrictQuery(of): StrictQuery<EventsQuery>,
+    State(state): State<Arc<ConsoleState>>,
+    StrictQuery(query): StrictQuery<EventsQuery>,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    events(&site.cluster, of.device.as_deref(), &headers)
+    events_response(&state.cluster, query.device.as_deref(), &headers)
 }
 
-fn events(cluster: &Cluster, of: Option<&str>, headers: &HeaderMap) -> Result<Response, ApiError> {
-    let Some(device) = of else {
+fn events_response(
+    cluster: &Cluster,
+    device: Option<&str>,
+    headers: &HeaderMap,
+) -> Result<Response, ApiError> {
+    let Some(device) = device else {
         let listing = TableListing::new(cluster, Table::Events, headers, |_, row, names| {
             Some(EventObject::new(row, names))
         });
         return Ok(listing.respond());
     };
+
     let tables = cluster.view();
     let id = resolve_device(&tables, device).map_err(ApiError::not_found)?;
     Ok(list_response(headers, events_of(&tables, &id)?))
 }
 
-/// The readings since a time of the device that somebody means, oldest first. Of one device they are few: all of two days
-/// and one a day before.
+/// Returns a device's readings since a time, oldest first. They need no paging: a device has all readings of the last
+/// two days, and one a day before that.
 pub(super) fn readings(
     tables: &crate::cluster::DbView,
     device: &str,
     since: Millis,
 ) -> Result<Vec<ReadingObject>, ApiError> {
     let id = resolve_device(tables, device).map_err(ApiError::not_found)?;
-    let (names, rows) =
-        (objects::node_names(tables)?, reading_index::device_readings(tables, &id, usize::MAX)?);
+    let names = objects::node_names(tables)?;
+    let rows = reading_index::device_readings(tables, &id, usize::MAX)?;
+
     let rows = rows.into_iter().rev().filter(|row| row.at_ms >= since.0);
     Ok(rows.map(|row| ReadingObject::new(row, &names)).collect())
 }
 
-/// The first devices by zone and address, without expired ones.
-pub(super) fn first_devices(tables: &impl TableRead, most: usize) -> Result<Vec<DeviceObject>, TableError> {
+/// Returns the first `limit` devices by zone and address, without expired ones.
+pub(super) fn first_devices(tables: &impl TableRead, limit: usize) -> Result<Vec<DeviceObject>, TableError> {
     let names = objects::node_names(tables)?;
     let mut devices = Vec::new();
 
-    for (_, id) in tables.range(Table::Places, &[], most * 10)? {
+    for (_, id) in tables.range(Table::Places, &[], limit * 10)? {
         let row = tables.row::<DeviceRow>(Table::Devices, &id)?.filter(|row| row.expired_at_ms == 0);
         devices.extend(row.map(|row| DeviceObject::new(&row, &names)));
-        if devices.len() == most {
+        if devices.len() == limit {
             break;
         }
     }
@@ -142,77 +148,82 @@ fn resolve_device(tables: &crate::cluster::DbView, text: &str) -> Result<String,
     params(("id" = String, Path, description = "A device's id, address, serial number or MAC address")),
     responses((status = 200, description = "The device", body = DeviceObject),
               (status = 404, description = "No such device, or several", body = ApiErrorBody)))]
-async fn show(State(site): State<Arc<ConsoleState>>, Path(id): Path<String>) -> JsonResult<DeviceObject> {
-    let tables = site.cluster.view();
+async fn show(State(state): State<Arc<ConsoleState>>, Path(id): Path<String>) -> JsonResult<DeviceObject> {
+    let tables = state.cluster.view();
     let id = resolve_device(&tables, &id).map_err(ApiError::not_found)?;
     let row = tables.row(Table::Devices, id.as_bytes())?;
     let row = row.ok_or_else(|| bad_request(format!("no device `{id}`")).not_found())?;
-    let settings = site.cluster.settings().ok().flatten().unwrap_or_default();
+
+    let settings = state.cluster.settings().ok().flatten().unwrap_or_default();
     Ok(Json(DeviceObject::with_details(&tables, &row)?.labelled(&row, &settings)))
 }
 
 /// Commits an operator's decision on identity, and returns it in words.
-pub(super) async fn decide(site: &ConsoleState, what: What, by: &str) -> Result<String, ApiError> {
-    commit(site, Kind::DecideIdentity(DecideIdentity { by: by.to_owned(), what: Some(what) })).await
+pub(super) async fn decide(state: &ConsoleState, what: What, by: &str) -> Result<String, ApiError> {
+    commit(state, Kind::DecideIdentity(DecideIdentity { by: by.to_owned(), what: Some(what) })).await
 }
 
-async fn merge(State(site): State<Arc<ConsoleState>>, Json(it): Json<MergeOptions>) -> JsonResult {
-    changes_response(merge_devices(&site, &it.into, &it.from, AUDIT_ACTOR).await?)
+async fn merge(State(state): State<Arc<ConsoleState>>, Json(options): Json<MergeOptions>) -> JsonResult {
+    changes_response(merge_devices(&state, &options.into, &options.from, AUDIT_ACTOR).await?)
 }
 
-/// Makes one device of two, each named by its id, address or serial number.
+/// Merges two devices, each named by its id, address or serial number.
 pub(super) async fn merge_devices(
-    site: &ConsoleState,
+    state: &ConsoleState,
     into: &str,
     from: &str,
     by: &str,
 ) -> Result<String, ApiError> {
-    let (into, from) =
-        (resolve_device(&site.cluster.view(), into)?, resolve_device(&site.cluster.view(), from)?);
+    let into = resolve_device(&state.cluster.view(), into)?;
+    let from = resolve_device(&state.cluster.view(), from)?;
+
     let what = Some(What::Merge(Merge { into: into.clone(), from: from.clone() }));
-    let decided = Kind::DecideIdentity(DecideIdentity { by: by.to_owned(), what });
-    let (mut changes, index) = propose(site, decided).await?;
-    if wait_applied(site, index).await {
-        // The device has the older of both ids, whichever was named first.
-        let first = rows::device(&site.cluster.view(), &DeviceId::from(into.clone()))?.is_some();
-        let (stays, goes) = if first { (into, from) } else { (from, into) };
-        changes.push_str(&format!(": the device is {stays} now, and {goes} means it, too"));
+    let command = Kind::DecideIdentity(DecideIdentity { by: by.to_owned(), what });
+    let (mut changes, index) = propose(state, command).await?;
+
+    if wait_applied(state, index).await {
+        // The merged device keeps the older id, which may be either of the two.
+        let into_exists = rows::device(&state.cluster.view(), &DeviceId::from(into.clone()))?.is_some();
+        let (kept, alias) = if into_exists { (into, from) } else { (from, into) };
+        changes.push_str(&format!(": the device is {kept} now, and {alias} means it, too"));
     }
     Ok(changes)
 }
 
-async fn split(State(site): State<Arc<ConsoleState>>, Json(it): Json<SplitOptions>) -> JsonResult {
-    let device = resolve_device(&site.cluster.view(), &it.device)?;
-    changes_response(decide(&site, What::Split(Split { device, evidence: it.evidence }), AUDIT_ACTOR).await?)
+async fn split(State(state): State<Arc<ConsoleState>>, Json(options): Json<SplitOptions>) -> JsonResult {
+    let device = resolve_device(&state.cluster.view(), &options.device)?;
+    changes_response(
+        decide(&state, What::Split(Split { device, evidence: options.evidence }), AUDIT_ACTOR).await?,
+    )
 }
 
-async fn settle(State(site): State<Arc<ConsoleState>>, Json(it): Json<SettleOptions>) -> JsonResult {
-    changes_response(decide(&site, What::Settle(it.case), AUDIT_ACTOR).await?)
+async fn settle(State(state): State<Arc<ConsoleState>>, Json(options): Json<SettleOptions>) -> JsonResult {
+    changes_response(decide(&state, What::Settle(options.case), AUDIT_ACTOR).await?)
 }
 
-async fn undo(State(site): State<Arc<ConsoleState>>, Json(it): Json<UndoOptions>) -> JsonResult {
-    changes_response(decide(&site, What::Undo(it.decision), AUDIT_ACTOR).await?)
+async fn undo(State(state): State<Arc<ConsoleState>>, Json(options): Json<UndoOptions>) -> JsonResult {
+    changes_response(decide(&state, What::Undo(options.decision), AUDIT_ACTOR).await?)
 }
 
 async fn set(
-    State(site): State<Arc<ConsoleState>>,
+    State(state): State<Arc<ConsoleState>>,
     Path(device): Path<String>,
     Json(values): Json<BTreeMap<String, String>>,
 ) -> JsonResult {
-    changes_response(set_values(&site, &device, values, AUDIT_ACTOR).await?)
+    changes_response(set_values(&state, &device, values, AUDIT_ACTOR).await?)
 }
 
-/// Overrides fields of a device. An empty value gives the field back to the readings.
+/// Overrides fields of a device. An empty value removes the override, so that readings set the field again.
 pub(super) async fn set_values(
-    site: &ConsoleState,
+    state: &ConsoleState,
     device: &str,
     values: BTreeMap<String, String>,
     by: &str,
 ) -> Result<String, ApiError> {
-    let device = resolve_device(&site.cluster.view(), device)?;
+    let device = resolve_device(&state.cluster.view(), device)?;
     let typed = |(field, value)| Typed { field, value, ..Typed::default() };
     let values = values.into_iter().map(typed).collect();
-    commit(site, Kind::SetDevice(SetDevice { device, by: by.to_owned(), values })).await
+    commit(state, Kind::SetDevice(SetDevice { device, by: by.to_owned(), values })).await
 }
 
 #[cfg(test)]
@@ -240,8 +251,8 @@ mod tests {
         cluster.propose(kind, Duration::from_secs(20)).await.unwrap().result
     }
 
-    /// Reads a device that shows this serial number; answers its id.
-    async fn read(cluster: &Cluster, seq: u64, serial: &str, at_ms: u64) -> String {
+    /// Commits a reading of a device with this serial number. Returns the device's id.
+    async fn record_reading(cluster: &Cluster, seq: u64, serial: &str, at_ms: u64) -> String {
         let reading = Reading {
             facts: Facts { serial: Some(serial.into()), ..Facts::default() }.into(),
             ..Reading::default()
@@ -255,18 +266,19 @@ mod tests {
             what: Some(Seen::Reading(convert::encode(&reading))),
             ..Observation::default()
         };
+
         let observations = vec![observation.encode_to_vec().into()];
         propose(cluster, Kind::Record(Record { node: 1, observations })).await;
         lookup::find_device(&cluster.view(), serial, false).unwrap().unwrap()
     }
 
-    /// Counts the events that are looked through.
-    struct Watched {
+    /// A view of the tables that counts the event rows that are scanned.
+    struct EventScanCounter {
         tables: crate::cluster::DbView,
-        seen: Cell<usize>,
+        scanned: Cell<usize>,
     }
 
-    impl TableRead for Watched {
+    impl TableRead for EventScanCounter {
         fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, TableError> {
             self.tables.get(table, key)
         }
@@ -279,26 +291,27 @@ mod tests {
             limit: usize,
         ) -> Result<Vec<RawRow>, TableError> {
             let rows = self.tables.between(table, from, to, limit)?;
-            self.seen.set(self.seen.get() + if table == Table::Events { rows.len() } else { 0 });
+            self.scanned.set(self.scanned.get() + if table == Table::Events { rows.len() } else { 0 });
             Ok(rows)
         }
     }
 
-    /// What the listing holds, and in how many pieces it came.
-    async fn listed(cluster: &Cluster, of: Option<&str>) -> (Vec<Value>, usize) {
-        let body = events(cluster, of, &HeaderMap::new()).into_response().into_body();
-        let pieces: Vec<Vec<u8>> =
-            body.into_data_stream().map(|piece| piece.unwrap().to_vec()).collect().await;
-        (serde_json::from_slice(&pieces.concat()).unwrap(), pieces.len())
+    /// Returns the listed events and the number of chunks in the response.
+    async fn listed(cluster: &Cluster, device: Option<&str>) -> (Vec<Value>, usize) {
+        let body = events_response(cluster, device, &HeaderMap::new()).into_response().into_body();
+        let chunks: Vec<Vec<u8>> =
+            body.into_data_stream().map(|chunk| chunk.unwrap().to_vec()).collect().await;
+        (serde_json::from_slice(&chunks.concat()).unwrap(), chunks.len())
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn events_come_in_pieces_and_those_of_a_device_are_of_all_that_it_was() {
+    async fn events_are_streamed_in_chunks_and_a_merged_device_has_the_history_of_both() {
         let dir = tempfile::TempDir::new().unwrap();
         let cluster = init(&dir, "n1").await;
         let at_ms = crate::clock::now().0;
-        let into = read(&cluster, 1, "CNB1234567", at_ms).await;
-        let from = read(&cluster, 2, "CNB7654321", at_ms).await;
+        let into = record_reading(&cluster, 1, "CNB1234567", at_ms).await;
+        let from = record_reading(&cluster, 2, "CNB7654321", at_ms).await;
+
         let raise = |device: &String, rule: usize| AlertChange {
             rule: rule.to_string(),
             subject: format!("device/{device}"),
@@ -311,24 +324,29 @@ mod tests {
         let claim = propose(&cluster, Kind::Claim(Claim { node: 1, ..Claim::default() })).await;
         let Some(Answer::Epoch(claim)) = claim else { panic!("{claim:?}") };
         propose(&cluster, Kind::Alert(Alert { claim, settings_index: 0, changes })).await;
-        let (all, pieces) = listed(&cluster, None).await;
-        assert!(all.len() == 300 && pieces > 1, "{} in {pieces}", all.len());
+
+        let (all, chunks) = listed(&cluster, None).await;
+        assert!(all.len() == 300 && chunks > 1, "{} in {chunks}", all.len());
         assert_eq!(listed(&cluster, Some("CNB7654321")).await.0.len(), 1);
-        let watched = Watched { tables: cluster.view(), seen: Cell::new(0) };
-        assert_eq!((events_of(&watched, &from).unwrap().len(), watched.seen.get()), (1, 0));
-        drop(watched);
-        let read_of = |device: &str| readings(&cluster.view(), device, Millis(0)).map(|found| found.len());
+
+        let counter = EventScanCounter { tables: cluster.view(), scanned: Cell::new(0) };
+        assert_eq!((events_of(&counter, &from).unwrap().len(), counter.scanned.get()), (1, 0));
+        drop(counter);
+
+        let count_readings =
+            |device: &str| readings(&cluster.view(), device, Millis(0)).map(|found| found.len());
         for device in [from.as_str(), "127.0.0.2", "CNB7654321"] {
-            assert_eq!(read_of(device).unwrap_or(0), 1, "{device}");
+            assert_eq!(count_readings(device).unwrap_or(0), 1, "{device}");
         }
 
         let merge = Some(What::Merge(Merge { into, from: from.clone() }));
         propose(&cluster, Kind::DecideIdentity(DecideIdentity { by: AUDIT_ACTOR.into(), what: merge })).await;
-        assert!(listed(&cluster, Some(&from)).await.0.len() >= 300, "of both");
-        assert_eq!(read_of(&from).unwrap_or(0), 2, "of both");
-        let nobody = read_of("nobody").err().map(|why| why.into_response().status());
+        assert!(listed(&cluster, Some(&from)).await.0.len() >= 300, "the events of both devices");
+        assert_eq!(count_readings(&from).unwrap_or(0), 2, "the readings of both devices");
+
+        let nobody = count_readings("nobody").err().map(|why| why.into_response().status());
         assert_eq!(nobody, Some(StatusCode::NOT_FOUND));
-        let nobody = events(&cluster, Some("nobody"), &HeaderMap::new()).into_response();
+        let nobody = events_response(&cluster, Some("nobody"), &HeaderMap::new()).into_response();
         assert_eq!(nobody.status(), StatusCode::NOT_FOUND);
         cluster.shutdown().await;
     }

@@ -20,17 +20,18 @@ use super::control::{JsonResult, bad_request};
 use super::{ConsoleState, objects};
 use crate::clock;
 
-/// The unit that holds an address, who has it, and what the planner thinks of every node. Where several zones have the
-/// address, the units of the others are in `others`.
+/// Responds with the unit that holds an address, its owner, and the planner's verdict on every node. If several zones
+/// have the address, the units of the other zones are in `others`.
 pub(super) async fn explain(
-    State(site): State<Arc<ConsoleState>>,
+    State(state): State<Arc<ConsoleState>>,
     Path(address): Path<IpAddr>,
 ) -> JsonResult<ExplainedUnit> {
     let address = address.to_canonical();
     let settings =
-        site.cluster.settings().map_err(|error| bad_request(error.to_string()))?.unwrap_or_default();
+        state.cluster.settings().map_err(|error| bad_request(error.to_string()))?.unwrap_or_default();
     let excluded = settings.discovery.exclude.iter().find(|prefix| prefix.contains(&address));
-    let mut units = units(&site.cluster.view(), &settings, address)?.into_iter();
+
+    let mut units = explain_units(&state.cluster.view(), &settings, address)?.into_iter();
     let Some(first) = units.next() else {
         return Err(bad_request(match excluded {
             Some(prefix) => format!("{address} is never asked: [discovery] exclude has {prefix}"),
@@ -40,25 +41,28 @@ pub(super) async fn explain(
     Ok(Json(ExplainedUnit { others: units.collect(), excluded: excluded.copied(), ..first }))
 }
 
-/// What there is to say of each unit that holds the address, by zone.
-fn units(
+/// Explains each unit that holds the address, sorted by zone.
+fn explain_units(
     tables: &impl TableRead,
     settings: &Settings,
     address: IpAddr,
 ) -> Result<Vec<ExplainedUnit>, TableError> {
-    let (meta, names) = (rows::meta(tables)?, objects::node_names(tables)?);
-    let node =
+    let meta = rows::meta(tables)?;
+    let names = objects::node_names(tables)?;
+    let node_view =
         |member: &Member| NodeView::of(member, rows::node_liveness(&meta, member.id).is_some(), Millis(0));
-    let nodes = rows::members(tables)?.iter().map(node).collect();
+    let nodes = rows::members(tables)?.iter().map(node_view).collect();
     let view = PlanView::read(tables, settings, nodes, clock::now())?;
-    let said = |unit: &UnitExplanation| {
+
+    let explain_unit = |unit: &UnitExplanation| {
         let mut candidates = Vec::with_capacity(unit.candidates.len());
-        for node in &unit.candidates {
-            let key = rows::reach_key(node.node, &unit.spec.segment.to_string());
-            let way: Option<ReachRow> = tables.row(Table::Reach, &key)?;
-            let way = way.and_then(|row| row.reach).unwrap_or_default();
-            candidates.push(candidate(&view, unit, (node, &way), &names));
+        for candidate in &unit.candidates {
+            let key = rows::reach_key(candidate.node, &unit.spec.segment.to_string());
+            let row: Option<ReachRow> = tables.row(Table::Reach, &key)?;
+            let reported = row.and_then(|row| row.reach).unwrap_or_default();
+            candidates.push(explain_candidate(&view, unit, candidate, &reported, &names));
         }
+
         Ok(ExplainedUnit {
             address,
             unit: unit.unit.to_string(),
@@ -70,7 +74,7 @@ fn units(
             excluded: None,
         })
     };
-    planner::explain(&view, address).units.iter().map(said).collect()
+    planner::explain(&view, address).units.iter().map(explain_unit).collect()
 }
 
 /// Runs the planner for `nodes`. Returns how many units would have no node, and how many there are in all.
@@ -80,6 +84,7 @@ pub(super) fn count_unassigned(
     nodes: Vec<NodeView>,
 ) -> Result<(usize, usize), TableError> {
     let view = PlanView::read(tables, settings, nodes, clock::now())?;
+
     let mut owners: BTreeMap<_, _> =
         view.current.iter().map(|(unit, row)| (unit.clone(), row.owner)).collect();
     for change in planner::plan(&view) {
@@ -88,29 +93,32 @@ pub(super) fn count_unassigned(
             PlanChange::Drop { unit } => owners.remove(&unit),
         };
     }
+
     Ok((owners.values().filter(|owner| **owner == NodeId::UNASSIGNED).count(), owners.len()))
 }
 
-/// What the planner thinks of a node, and what that reported of its way to the unit's segment.
-fn candidate(
+/// Describes the planner's verdict on a node, and what the node `reported` about its path to the unit's network.
+fn explain_candidate(
     view: &PlanView,
     unit: &UnitExplanation,
-    (said, way): (&OwnerCandidate, &Reach),
+    candidate: &OwnerCandidate,
+    reported: &Reach,
     names: &objects::NodeNames,
 ) -> ExplainedNode {
-    let node = view.nodes.iter().find(|node| node.id == said.node);
-    let reach = view.reach.get(&unit.spec.segment).and_then(|ways| ways.get(&said.node));
-    let (_, reaches_any) = topology::reach_of_unit(way, &unit.spec.prefix.to_string());
+    let node = view.nodes.iter().find(|node| node.id == candidate.node);
+    let reach = view.reach.get(&unit.spec.segment).and_then(|by_node| by_node.get(&candidate.node));
+    let (_, reaches_any) = topology::reach_of_unit(reported, &unit.spec.prefix.to_string());
+
     ExplainedNode {
-        node: names.get(&said.node.0).cloned(),
-        verdict: said.verdict.to_string(),
+        node: names.get(&candidate.node.0).cloned(),
+        verdict: candidate.verdict.to_string(),
         alive: node.is_some_and(|node| node.alive),
         draining: node.is_some_and(|node| node.draining),
         reachable: reach.map(|reach| reach.reachable || reaches_any),
-        hops: view.distance(said.node, &unit.spec).hops(),
-        rtt_ms: objects::rtt_ms(way),
-        lost_percent: objects::lost_percent(way),
-        units: view.current.values().filter(|row| row.owner == said.node).count(),
+        hops: view.distance(candidate.node, &unit.spec).hops(),
+        rtt_ms: objects::rtt_ms(reported),
+        lost_percent: objects::lost_percent(reported),
+        units: view.current.values().filter(|row| row.owner == candidate.node).count(),
     }
 }
 
@@ -132,31 +140,38 @@ mod tests {
             (Table::Members, rows::number_key(id).to_vec(), row.encode_to_vec())
         };
         let unit = |zone: &str, node: u64| {
-            let (unit, segment, epoch) = (format!("{zone}:{NET}"), NET.to_owned(), 30 + node);
-            let row = UnitRow { unit: unit.clone(), segment, node, epoch, ..UnitRow::default() };
+            let unit = format!("{zone}:{NET}");
+            let row = UnitRow {
+                unit: unit.clone(),
+                segment: NET.to_owned(),
+                node,
+                epoch: 30 + node,
+                ..UnitRow::default()
+            };
             (Table::Units, unit.into_bytes(), row.encode_to_vec())
         };
-        let way = Reach { segment: NET.into(), reachable: true, rtt_us: Some(12_000), ..Reach::default() };
-        let way = ReachRow { node: 1, reach: Some(way) };
-        let way = (Table::Reach, rows::reach_key(NodeId(1), NET), way.encode_to_vec());
-        let stored = [member(1, "a"), member(2, "b"), unit("a", 1), unit("b", 2), way];
+        let reach = Reach { segment: NET.into(), reachable: true, rtt_us: Some(12_000), ..Reach::default() };
+        let reach = ReachRow { node: 1, reach: Some(reach) };
+        let reach = (Table::Reach, rows::reach_key(NodeId(1), NET), reach.encode_to_vec());
+        let stored = [member(1, "a"), member(2, "b"), unit("a", 1), unit("b", 2), reach];
         let mut tables = MemoryTables::default();
         tables.commit(stored.into_iter().map(|(table, key, row)| (table, key.into(), Some(row.into()))));
+
         let segment = |zone: &str| format!("{{ prefix = \"{NET}\", zone = \"{zone}\" }}");
         let text = format!("[discovery]\nsegments = [{}, {}]", segment("a"), segment("b"));
         let settings = Settings::parse(&text).unwrap();
 
-        let said = units(&tables, &settings, "10.1.0.7".parse().unwrap()).unwrap();
-        let said: Vec<Value> = said.iter().map(|unit| json!(unit)).collect();
+        let explained = explain_units(&tables, &settings, "10.1.0.7".parse().unwrap()).unwrap();
+        let explained: Vec<Value> = explained.iter().map(|unit| json!(unit)).collect();
         let owners: Vec<Value> =
-            said.iter().map(|unit| json!([unit["unit"], unit["node"], unit["epoch"]])).collect();
+            explained.iter().map(|unit| json!([unit["unit"], unit["node"], unit["epoch"]])).collect();
         assert_eq!(owners, [json!(["a:10.1.0.0/24", "n1", 31]), json!(["b:10.1.0.0/24", "n2", 32])]);
-        assert_eq!(said[1]["candidates"][0]["verdict"], "is in another zone");
-        let times = [0_usize, 1].map(|node| said[0]["candidates"][node]["rtt_ms"].clone());
-        assert_eq!(times, [json!(12.0), Value::Null]);
-        assert!(units(&tables, &settings, "10.2.0.7".parse().unwrap()).unwrap().is_empty());
+        assert_eq!(explained[1]["candidates"][0]["verdict"], "is in another zone");
+        let rtts = [0_usize, 1].map(|node| explained[0]["candidates"][node]["rtt_ms"].clone());
+        assert_eq!(rtts, [json!(12.0), Value::Null]);
+        assert!(explain_units(&tables, &settings, "10.2.0.7".parse().unwrap()).unwrap().is_empty());
 
-        let left = |drained: &[u64]| {
+        let unassigned = |drained: &[u64]| {
             let node = |member: &Member| {
                 let draining = drained.contains(&member.id);
                 NodeView { draining, ..NodeView::of(member, true, Millis(0)) }
@@ -164,6 +179,6 @@ mod tests {
             let nodes = rows::members(&tables).unwrap().iter().map(node).collect();
             count_unassigned(&tables, &settings, nodes).unwrap()
         };
-        assert_eq!([left(&[]), left(&[1]), left(&[1, 2])], [(0, 2), (1, 2), (2, 2)]);
+        assert_eq!([unassigned(&[]), unassigned(&[1]), unassigned(&[1, 2])], [(0, 2), (1, 2), (2, 2)]);
     }
 }

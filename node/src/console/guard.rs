@@ -47,7 +47,7 @@ impl TokenRole {
 pub(super) enum LoginKind {
     None,
     Token,
-    /// With the session's id.
+    /// A session, with its id.
     Session(String),
 }
 
@@ -55,10 +55,10 @@ pub(super) enum LoginKind {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Caller {
     pub(super) role: TokenRole,
-    /// Its name in the audit log.
+    /// The caller's name in the audit log.
     pub(super) by: String,
     pub(super) login: LoginKind,
-    /// It is on the node's own machine.
+    /// The caller is on the node's own machine.
     pub(super) local: bool,
 }
 
@@ -68,29 +68,35 @@ impl Caller {
         Caller { role: TokenRole::Viewer, by: "console".to_owned(), login: LoginKind::None, local: true }
     }
 
-    /// Whether it may accept and refuse found segments. That is the one action that a local user needs no login for.
+    /// Whether the caller may accept and refuse found networks. This is the only action that a local user needs no
+    /// login for.
     pub(super) fn may_decide_segments(&self) -> bool {
         self.local || self.role >= TokenRole::Operator
     }
 }
 
 impl ConsoleState {
-    /// Returns the holder of the request's session or token, if that is valid.
+    /// Returns the caller that the request's session or token identifies, if that is valid.
     pub(super) fn authenticate(&self, headers: &HeaderMap) -> Option<Caller> {
-        let secret = cookie(headers, self.sessions.cookie_name()).filter(|_| bearer(headers).is_none());
-        let Some(session) = secret.and_then(|secret| self.sessions.find(secret, clock::now())) else {
-            return authenticate(&self.cluster.view(), headers);
+        // A bearer token takes precedence over a session cookie.
+        let secret = match bearer(headers) {
+            Some(_) => None,
+            None => cookie(headers, self.sessions.cookie_name()),
         };
+        let Some(session) = secret.and_then(|secret| self.sessions.find(secret, clock::now())) else {
+            return authenticate_token(&self.cluster.view(), headers);
+        };
+
         let login = LoginKind::Session(session.id().to_owned());
         Some(Caller { role: session.role, by: format!("console, {}", session.name), login, local: false })
     }
 }
 
-/// The cookie that a login leaves.
+/// The cookie that holds the token after a login with a token.
 pub(crate) const LOGIN_COOKIE: &str = "quire_token";
 
-/// Returns the holder of the request's token, if the token is valid.
-fn authenticate(tables: &impl TableRead, headers: &HeaderMap) -> Option<Caller> {
+/// Returns the caller that the request's token identifies, if the token is valid.
+fn authenticate_token(tables: &impl TableRead, headers: &HeaderMap) -> Option<Caller> {
     let token = bearer(headers).or_else(|| cookie(headers, LOGIN_COOKIE))?;
     let id = token.split_once('.').map_or("", |(id, _)| id);
     role_of(tables, token).map(|role| Caller {
@@ -101,13 +107,16 @@ fn authenticate(tables: &impl TableRead, headers: &HeaderMap) -> Option<Caller> 
     })
 }
 
-/// The role of a token, where it is a good one.
+/// Returns the role of a token, or `None` if the token is not valid.
 pub(super) fn role_of(tables: &impl TableRead, token: &str) -> Option<TokenRole> {
     let (id, secret) = token.split_once('.')?;
     let row: ApiTokenRow = tables.row(Table::ApiTokens, id.as_bytes()).ok()??;
-    // Digests are compared, so the time it takes tells nothing about the secret.
-    let good = digest(&SHA256, secret.as_bytes()).as_ref() == row.secret_sha256.as_ref();
-    good.then(|| TokenRole::from_word(&row.role)).flatten()
+
+    // Digests are compared, so the timing reveals nothing about the secret.
+    if digest(&SHA256, secret.as_bytes()).as_ref() != row.secret_sha256.as_ref() {
+        return None;
+    }
+    TokenRole::from_word(&row.role)
 }
 
 fn bearer(headers: &HeaderMap) -> Option<&str> {
@@ -119,7 +128,6 @@ fn cookie<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h str> {
     lines.flat_map(|line| line.split(';')).find_map(|pair| pair.trim().strip_prefix(name)?.strip_prefix('='))
 }
 
-/// A header's text.
 pub(super) fn header_text<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h str> {
     headers.get(name).and_then(|value| value.to_str().ok())
 }
@@ -137,29 +145,34 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_audit_can_name_a_token_and_not_its_secret() {
+    fn only_a_valid_bearer_token_authenticates_and_its_audit_name_has_no_secret() {
         let secret_sha256 = digest(&SHA256, b"hush").as_ref().to_vec().into();
         let row = ApiTokenRow { secret_sha256, role: "operator".into(), ..ApiTokenRow::default() };
         let mut tables = MemoryTables::default();
         tables.change(|tables| tables.put(Table::ApiTokens, b"abc", &row));
-        let with = |token: &'static str| {
+        let caller_for = |token: &'static str| {
             let headers = HeaderMap::from_iter([(header::AUTHORIZATION, HeaderValue::from_static(token))]);
-            authenticate(&tables, &headers)
+            authenticate_token(&tables, &headers)
         };
-        let known = Caller {
+
+        let expected = Caller {
             role: TokenRole::Operator,
             by: "console, token abc".to_owned(),
             login: LoginKind::Token,
             local: false,
         };
-        assert_eq!(with("Bearer abc.hush"), Some(known));
-        assert_eq!((with("Bearer abc.other"), with("Bearer abc"), with("abc.hush")), (None, None, None));
+        assert_eq!(caller_for("Bearer abc.hush"), Some(expected));
+        assert_eq!(
+            (caller_for("Bearer abc.other"), caller_for("Bearer abc"), caller_for("abc.hush")),
+            (None, None, None)
+        );
     }
 
     #[test]
-    fn names_that_merely_point_here_are_foreign() {
+    fn only_localhost_and_loopback_addresses_count_as_loopback_hosts() {
         let host =
             |text: &'static str| HeaderMap::from_iter([(header::HOST, HeaderValue::from_static(text))]);
+
         for good in ["127.0.0.1:7480", "localhost:7480", "127.0.0.1", "[::1]:7480"] {
             assert!(is_loopback_host(&host(good)), "{good}");
         }

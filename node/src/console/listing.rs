@@ -1,4 +1,4 @@
-//! Responses that list objects, as one JSON array or one object a line.
+//! Responses that list objects, as one JSON array or as NDJSON (one object per line).
 //!
 //! A table is read page by page while it is sent, so only its keys are ever all in memory, and only if it is sorted. Each
 //! page comes from a new view of the tables, so a slow client does not keep an old view open.
@@ -30,6 +30,7 @@ pub(super) fn list_response(headers: &HeaderMap, objects: impl IntoIterator<Item
     if !wants_ndjson(headers) {
         return Json(Vec::from_iter(objects)).into_response();
     }
+
     let lines = objects.into_iter().map(|object| serde_json::to_string(&object).map(|line| line + "\n"));
     match lines.collect::<Result<String, _>>() {
         Ok(lines) => ([(header::CONTENT_TYPE, NDJSON)], lines).into_response(),
@@ -37,12 +38,15 @@ pub(super) fn list_response(headers: &HeaderMap, objects: impl IntoIterator<Item
     }
 }
 
-/// Whether one object a line is wanted instead of one array.
+/// Whether the client accepts NDJSON.
 fn wants_ndjson(headers: &HeaderMap) -> bool {
-    headers.get(header::ACCEPT).and_then(|value| value.to_str().ok()).is_some_and(|it| it.contains(NDJSON))
+    headers
+        .get(header::ACCEPT)
+        .and_then(|value| value.to_str().ok())
+        .is_some_and(|accept| accept.contains(NDJSON))
 }
 
-/// Makes JSON text of a key and its stored row, or leaves the row out.
+/// Renders a key and its stored row as JSON text, or returns `None` to leave the row out.
 type RowToText = Box<dyn Fn(&[u8], &Bytes, &NodeNames) -> anyhow::Result<Option<String>> + Send>;
 
 /// A listing that is streamed from a table.
@@ -52,22 +56,24 @@ pub(super) struct TableListing {
     /// The key to begin with.
     from: Vec<u8>,
     render: RowToText,
-    /// One object a line instead of one array.
+    /// Whether to send NDJSON instead of one array.
     ndjson: bool,
 }
 
 impl TableListing {
-    /// A listing of what `object` makes of each key and row. It leaves out the rows for which that is `None`.
+    /// Creates a listing that converts each key and row with `to_object`. Rows for which that returns `None` are left
+    /// out.
     pub(super) fn new<M: Message + Default, T: Serialize>(
         cluster: &Cluster,
         table: Table,
         headers: &HeaderMap,
-        object: impl Fn(&[u8], M, &NodeNames) -> Option<T> + Send + 'static,
+        to_object: impl Fn(&[u8], M, &NodeNames) -> Option<T> + Send + 'static,
     ) -> Self {
         let render: RowToText = Box::new(move |key, stored, names| {
-            let object = object(key, objects::decode(table, stored)?, names);
+            let object = to_object(key, objects::decode(table, stored)?, names);
             Ok(object.as_ref().map(serde_json::to_string).transpose()?)
         });
+
         TableListing {
             cluster: cluster.clone(),
             table,
@@ -82,7 +88,7 @@ impl TableListing {
         TableListing { from, ..self }
     }
 
-    /// The answer, which is read while it is sent.
+    /// Returns a response that reads the table page by page while it is sent.
     pub(super) fn respond(self) -> Response {
         self.stream(None)
     }
@@ -93,17 +99,17 @@ impl TableListing {
     }
 
     fn stream(self, sorted: Option<SortedKeys>) -> Response {
-        let kind = if self.ndjson { NDJSON } else { "application/json" };
-        let started = Some(ListingCursor { listing: self, sorted, opened: false });
-        let stream = futures::stream::unfold(started, |rest| async move {
-            let rest = rest?;
-            match rest.page() {
+        let content_type = if self.ndjson { NDJSON } else { "application/json" };
+        let cursor = ListingCursor { listing: self, sorted, has_sent_row: false };
+
+        let stream = futures::stream::unfold(Some(cursor), |cursor| async move {
+            match cursor?.next_page() {
                 Ok((text, rest)) => Some((Ok(text), rest)),
-                // The reader sees that the answer broke off.
-                Err(fault) => Some((Err(io::Error::other(fault.to_string())), None)),
+                // The error aborts the response, so the client sees that it is incomplete.
+                Err(error) => Some((Err(io::Error::other(error.to_string())), None)),
             }
         });
-        ([(header::CONTENT_TYPE, kind)], Body::from_stream(stream)).into_response()
+        ([(header::CONTENT_TYPE, content_type)], Body::from_stream(stream)).into_response()
     }
 }
 
@@ -118,16 +124,21 @@ struct SortedKeys {
 }
 
 impl SortedKeys {
-    /// The next rows, and whether they are the last. A row that was deleted meanwhile is left out.
+    /// Returns the next rows, and whether they are the last. A row that was deleted meanwhile is left out.
     fn next_rows(&mut self, view: &DbView, table: Table) -> Result<(Vec<RawRow>, bool), TableError> {
-        if let Some(group) = self.next_group.filter(|_| self.pending.len() == 0) {
+        if self.pending.len() == 0
+            && let Some(group) = self.next_group
+        {
             let (keys, next_group) = (self.load)(view, group)?;
-            (self.pending, self.next_group) = (keys.into_iter(), next_group);
+            self.pending = keys.into_iter();
+            self.next_group = next_group;
         }
+
         let mut rows = Vec::new();
         for key in self.pending.by_ref().take(PAGE_ROWS) {
             rows.extend(view.get(table, &key)?.map(|stored| (Bytes::from(key), stored)));
         }
+
         Ok((rows, self.pending.len() == 0 && self.next_group.is_none()))
     }
 }
@@ -137,42 +148,43 @@ struct ListingCursor {
     listing: TableListing,
     /// `None` for the order of the table.
     sorted: Option<SortedKeys>,
-    /// A row was sent.
-    opened: bool,
+    has_sent_row: bool,
 }
 
 impl ListingCursor {
-    /// The next piece of text, and what comes behind it.
-    fn page(mut self) -> anyhow::Result<(String, Option<Self>)> {
+    /// Returns the text of the next page, and the cursor for the rest, if there is any.
+    fn next_page(mut self) -> anyhow::Result<(String, Option<Self>)> {
         let view = self.listing.cluster.view();
         let names = objects::node_names(&view)?;
-        let (rows, last) = match &mut self.sorted {
+        let (rows, is_last) = match &mut self.sorted {
             Some(sorted) => sorted.next_rows(&view, self.listing.table)?,
             None => {
                 let rows = view.range(self.listing.table, &self.listing.from, PAGE_ROWS)?;
-                let last = rows.len() < PAGE_ROWS;
-                (rows, last)
+                let is_last = rows.len() < PAGE_ROWS;
+                (rows, is_last)
             }
         };
-        let lines = self.listing.ndjson;
+
+        let ndjson = self.listing.ndjson;
         let mut text = String::new();
         for (key, stored) in rows {
             if let Some(object) = (self.listing.render)(&key, &stored, &names)? {
-                if !lines {
-                    text.push(if self.opened { ',' } else { '[' });
+                if !ndjson {
+                    text.push(if self.has_sent_row { ',' } else { '[' });
                 }
-                self.opened = true;
+                self.has_sent_row = true;
                 text.push_str(&object);
-                if lines {
+                if ndjson {
                     text.push('\n');
                 }
             }
             self.listing.from = key_after(&key);
         }
-        if last && !lines {
-            text.push_str(if self.opened { "]" } else { "[]" });
+
+        if is_last && !ndjson {
+            text.push_str(if self.has_sent_row { "]" } else { "[]" });
         }
-        Ok((text, (!last).then_some(self)))
+        Ok((text, (!is_last).then_some(self)))
     }
 }
 
@@ -185,9 +197,9 @@ mod tests {
     use super::*;
     use crate::cluster::tests::init;
 
-    /// The audit of a node, which commands lengthen.
-    async fn read(cluster: &Cluster, lines: bool) -> String {
-        let headers = HeaderMap::from_iter(lines.then(|| (header::ACCEPT, NDJSON.parse().unwrap())));
+    /// Returns the body of the audit log's listing. Tests make it longer by committing commands.
+    async fn list_audit(cluster: &Cluster, ndjson: bool) -> String {
+        let headers = HeaderMap::from_iter(ndjson.then(|| (header::ACCEPT, NDJSON.parse().unwrap())));
         let object = |key: &[u8], row, _: &_| Some(objects::AuditEntryObject::new(key, row));
         let listing = TableListing::new(cluster, Table::Audit, &headers, object);
         let body = axum::body::to_bytes(listing.respond().into_body(), usize::MAX).await.unwrap();
@@ -195,25 +207,27 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_listing_is_whole_however_many_pages_it_has() {
+    async fn empty_and_multi_page_listings_are_complete_as_array_and_as_ndjson() {
         let dir = tempfile::TempDir::new().unwrap();
         let cluster = init(&dir, "n1").await;
         assert_eq!(
-            (read(&cluster, false).await, read(&cluster, true).await),
+            (list_audit(&cluster, false).await, list_audit(&cluster, true).await),
             ("[]".to_owned(), String::new())
         );
+
         for n in 0..PAGE_ROWS + 1 {
             let token =
                 CreateApiToken { id: n.to_string(), role: "viewer".into(), ..CreateApiToken::default() };
             cluster.propose(Kind::CreateApiToken(token), std::time::Duration::from_secs(20)).await.unwrap();
             if n + 2 > PAGE_ROWS {
-                let array: Vec<Value> = serde_json::from_str(&read(&cluster, false).await).unwrap();
-                let lines = read(&cluster, true).await;
+                let array: Vec<Value> = serde_json::from_str(&list_audit(&cluster, false).await).unwrap();
+                let lines = list_audit(&cluster, true).await;
                 let lines: Vec<Value> =
                     lines.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
                 assert_eq!((array.len(), &array), (n + 1, &lines));
             }
         }
+
         cluster.shutdown().await;
     }
 }

@@ -22,39 +22,40 @@ use crate::cluster::{ProposeError, RaftStatus};
 const REMOVAL_ADVICE: &str = "If someone else may have its disk: check `quire token list`, then `quire rotate key`, \
     then `quire rotate ca`, and make no join token before that; then other credentials on the devices and in the settings.";
 
-/// The handler of the control socket.
+/// The control socket's handler for an action on a node.
 pub(super) async fn act(
-    State(site): State<Arc<ConsoleState>>,
+    State(state): State<Arc<ConsoleState>>,
     Path((name, verb)): Path<(String, String)>,
 ) -> JsonResult {
     match verb.as_str() {
         "drain" => {
-            let unread = match drain(&site, &name, AUDIT_ACTOR).await? {
+            let warning = match drain(&state, &name, AUDIT_ACTOR).await? {
                 (0, _) => String::new(),
-                (left, all) => format!(
-                    ". No node can take {left} of {all} address ranges now, so their devices are not read: `quire doctor` says why"
+                (unassigned, all) => format!(
+                    ". No node can take {unassigned} of {all} address ranges now, so their devices are not read: `quire doctor` says why"
                 ),
             };
-            changes_response(format!("{name} is drained: it gets no work{unread}"))
+            changes_response(format!("{name} is drained: it gets no work{warning}"))
         }
         "resume" => {
-            resume(&site, &name, AUDIT_ACTOR).await?;
+            resume(&state, &name, AUDIT_ACTOR).await?;
             changes_response(format!("{name} gets work again"))
         }
         "remove" => {
-            remove(&site, &name, AUDIT_ACTOR).await?;
+            remove(&state, &name, AUDIT_ACTOR).await?;
             changes_response(format!("{name} is removed, and shuts down. {REMOVAL_ADVICE}"))
         }
-        "lead" => transfer_leader(&site, &name, find(&site, &name)?).await,
+        "lead" => transfer_leader(&state, &name, find_member_id(&state, &name)?).await,
         other => Err(bad_request(format!("`{other}` cannot be done to a node"))),
     }
 }
 
-/// The one member with this name.
-fn find(site: &ConsoleState, name: &str) -> Result<NodeId, ApiError> {
-    let members = rows::members(&site.cluster.view())?;
+/// Returns the id of the member with this name, if there is exactly one.
+fn find_member_id(state: &ConsoleState, name: &str) -> Result<NodeId, ApiError> {
+    let members = rows::members(&state.cluster.view())?;
     let named: Vec<u64> =
         members.iter().filter(|member| member.name == name).map(|member| member.id).collect();
+
     match named[..] {
         [id] => Ok(NodeId(id)),
         [] => {
@@ -68,116 +69,134 @@ fn find(site: &ConsoleState, name: &str) -> Result<NodeId, ApiError> {
 }
 
 /// Takes all work from a node. Returns how many units no node can take now, and the number of all units.
-pub(super) async fn drain(site: &ConsoleState, name: &str, by: &str) -> Result<(usize, usize), ApiError> {
-    set_draining(site, find(site, name)?, true, by).await?;
-    let (view, settings) = (site.cluster.view(), site.cluster.settings().ok().flatten().unwrap_or_default());
+pub(super) async fn drain(state: &ConsoleState, name: &str, by: &str) -> Result<(usize, usize), ApiError> {
+    set_draining(state, find_member_id(state, name)?, true, by).await?;
+
+    let view = state.cluster.view();
+    let settings = state.cluster.settings().ok().flatten().unwrap_or_default();
     let meta = rows::meta(&view)?;
-    let lives = |member: &Member| site.cluster.is_alive(&meta, NodeId(member.id));
-    let node = |member: &Member| NodeView::of(member, lives(member), Millis(0));
-    let nodes = rows::members(&view)?.iter().map(node).collect();
+    let is_alive = |member: &Member| state.cluster.is_alive(&meta, NodeId(member.id));
+    let node_view = |member: &Member| NodeView::of(member, is_alive(member), Millis(0));
+    let nodes = rows::members(&view)?.iter().map(node_view).collect();
     Ok(explain::count_unassigned(&view, &settings, nodes)?)
 }
 
 /// Gives a drained node work again.
-pub(super) async fn resume(site: &ConsoleState, name: &str, by: &str) -> Result<(), ApiError> {
-    set_draining(site, find(site, name)?, false, by).await
+pub(super) async fn resume(state: &ConsoleState, name: &str, by: &str) -> Result<(), ApiError> {
+    set_draining(state, find_member_id(state, name)?, false, by).await
 }
 
 /// Removes a node, unless that would cost the quorum.
-pub(super) async fn remove(site: &ConsoleState, name: &str, by: &str) -> Result<(), ApiError> {
-    let id = find(site, name)?;
-    let mut standing = site.cluster.watch_status();
-    let now = standing.borrow().clone();
-    let view = site.cluster.view();
+pub(super) async fn remove(state: &ConsoleState, name: &str, by: &str) -> Result<(), ApiError> {
+    let id = find_member_id(state, name)?;
+    let mut status_watch = state.cluster.watch_status();
+    let status = status_watch.borrow().clone();
+    let view = state.cluster.view();
     let meta = rows::meta(&view)?;
-    // Who was removed a moment ago may still be heard, and votes until the others have agreed on that.
-    let mut living = rows::members(&view)?;
-    if living.len() == 1 {
+
+    // Only current members count as alive. A node that was just removed may still send heartbeats, and it remains a voter
+    // until the others have agreed on its removal.
+    let mut live_members = rows::members(&view)?;
+    if live_members.len() == 1 {
         return Err(bad_request("the last node cannot be removed"));
     }
-    living.retain(|member| rows::node_liveness(&meta, member.id).is_some());
-    let alive = living.iter().map(|member| NodeId(member.id)).collect();
-    if !majority_without(id, &now.voters, &alive) {
-        return Err(bad_request(match now.voters.len() {
-            _ if votes_are_moving(id, &now, &living) => format!(
-                "without {name} no majority of the voters would be left yet, but votes are moving to other nodes, which \
-                 takes a minute at the most: wait some seconds, and try again"
-            ),
-            1 => format!(
-                "{name} is the only voter: `quire drain {name}` gives its vote to another online node, within seconds; then \
-                 remove it"
-            ),
-            _ => format!(
-                "without {name} no majority of the voters would be left: first bring others back, or join new ones"
-            ),
-        }));
+    live_members.retain(|member| rows::node_liveness(&meta, member.id).is_some());
+    let alive = live_members.iter().map(|member| NodeId(member.id)).collect();
+    if !majority_without(id, &status.voters, &alive) {
+        return Err(bad_request(explain_refused_removal(name, id, &status, &live_members)));
     }
+
     let command = RemoveMember { id: id.0, by: by.to_owned() };
-    let outcome = site.cluster.propose(Kind::RemoveMember(command), COMMAND_TIMEOUT).await?;
-    // So that a script's next removal is judged by those who vote then; this node itself has little time left to answer.
-    if id != site.cluster.me().id {
-        wait_applied(site, outcome.index).await;
-        let _ =
-            tokio::time::timeout(COMMAND_TIMEOUT, standing.wait_for(|now| !now.voters.contains(&id))).await;
+    let outcome = state.cluster.propose(Kind::RemoveMember(command), COMMAND_TIMEOUT).await?;
+
+    // Wait for the new set of voters, so that a script's next removal is checked against it. A node that removes itself
+    // does not wait, because it has little time left to respond.
+    if id != state.cluster.me().id {
+        wait_applied(state, outcome.index).await;
+        let lost_vote = status_watch.wait_for(|status| !status.voters.contains(&id));
+        let _ = tokio::time::timeout(COMMAND_TIMEOUT, lost_vote).await;
     }
     Ok(())
 }
 
-async fn transfer_leader(site: &ConsoleState, name: &str, id: NodeId) -> JsonResult {
-    let (mut standing, meta) = (site.cluster.watch_status(), rows::meta(&site.cluster.view())?);
-    let lives = site.cluster.is_alive(&meta, id);
-    if let Some(answer) = check_transfer(&standing.borrow(), (name, id), lives)? {
-        return changes_response(answer);
+/// Tells the operator what to do when removing a node would cost the quorum.
+fn explain_refused_removal(name: &str, id: NodeId, status: &RaftStatus, live_members: &[Member]) -> String {
+    if votes_are_moving(id, status, live_members) {
+        format!(
+            "without {name} no majority of the voters would be left yet, but votes are moving to other nodes, which \
+             takes a minute at the most: wait some seconds, and try again"
+        )
+    } else if status.voters.len() == 1 {
+        format!(
+            "{name} is the only voter: `quire drain {name}` gives its vote to another online node, within seconds; then \
+             remove it"
+        )
+    } else {
+        format!(
+            "without {name} no majority of the voters would be left: first bring others back, or join new ones"
+        )
     }
-    drop(propose_ask(site, AskWhat::Lead(id.0)).await?);
-    site.cluster.request_leader_transfer(id).await.map_err(|error| bad_request(error.to_string()))?;
-    let led = tokio::time::timeout(COMMAND_TIMEOUT, standing.wait_for(|now| now.leader == Some(id))).await;
-    match led.is_ok() {
-        true => changes_response(format!("{name} leads now")),
-        false => Err(bad_request(format!("{name} was asked to lead, and does not yet: see `quire status`"))),
+}
+
+async fn transfer_leader(state: &ConsoleState, name: &str, id: NodeId) -> JsonResult {
+    let mut status_watch = state.cluster.watch_status();
+    let meta = rows::meta(&state.cluster.view())?;
+    let is_alive = state.cluster.is_alive(&meta, id);
+    if let Some(message) = check_transfer(&status_watch.borrow(), name, id, is_alive)? {
+        return changes_response(message);
     }
+
+    drop(propose_ask(state, AskWhat::Lead(id.0)).await?);
+    state.cluster.request_leader_transfer(id).await.map_err(|error| bad_request(error.to_string()))?;
+
+    let became_leader = status_watch.wait_for(|status| status.leader == Some(id));
+    if tokio::time::timeout(COMMAND_TIMEOUT, became_leader).await.is_err() {
+        return Err(bad_request(format!("{name} was asked to lead, and does not yet: see `quire status`")));
+    }
+    changes_response(format!("{name} leads now"))
 }
 
 /// Returns a message if the node leads already, an error if it cannot lead, and `None` if it may be asked to.
 fn check_transfer(
-    now: &RaftStatus,
-    (name, id): (&str, NodeId),
-    lives: bool,
+    status: &RaftStatus,
+    name: &str,
+    id: NodeId,
+    is_alive: bool,
 ) -> Result<Option<String>, ApiError> {
     // Raft names the last leader that it heard, also long after that one died.
-    match now.leader.filter(|_| now.quorum) {
+    match status.leader.filter(|_| status.quorum) {
         None => Err(ProposeError::NoQuorum.into()),
         Some(leader) if leader == id => Ok(Some(format!("{name} leads already"))),
-        Some(_) if !now.voters.contains(&id) => Err(bad_request(format!(
+        Some(_) if !status.voters.contains(&id) => Err(bad_request(format!(
             "{name} does not vote, so it cannot lead: `quire members` shows who does"
         ))),
-        // The leader would wait for it in silence, until the others vote.
-        Some(_) if !lives => Err(bad_request(format!("{name} does not answer, so it cannot lead"))),
+        // The leader would go silent while it waits for that node, until the others hold an election.
+        Some(_) if !is_alive => Err(bad_request(format!("{name} does not answer, so it cannot lead"))),
         Some(_) => Ok(None),
     }
 }
 
-/// Whether the voters that live are still a majority once `gone` is shut out. A node that does not vote
-/// can always go.
-fn majority_without(gone: NodeId, voters: &BTreeSet<NodeId>, alive: &BTreeSet<NodeId>) -> bool {
-    let left = voters.intersection(alive).filter(|voter| **voter != gone).count();
-    !voters.contains(&gone) || left * 2 > voters.len()
+/// Whether the live voters other than `removed` are a majority of all voters. A node that does not vote can always be
+/// removed.
+fn majority_without(removed: NodeId, voters: &BTreeSet<NodeId>, alive: &BTreeSet<NodeId>) -> bool {
+    let left = voters.intersection(alive).filter(|voter| **voter != removed).count();
+    !voters.contains(&removed) || left * 2 > voters.len()
 }
 
-/// Whether other nodes get the votes that are missing without `gone`, as `membership::next_change` has it.
-fn votes_are_moving(gone: NodeId, now: &RaftStatus, living: &[Member]) -> bool {
-    let heirs = living.iter().filter(|member| member.id != gone.0 && !member.draining).count();
-    let drained = living.iter().any(|member| member.id == gone.0 && member.draining);
-    // Of two nodes one votes, and keeps its vote until it is drained.
-    let passes_on = if now.voters.len() == 1 { drained } else { now.changing };
-    now.quorum && (heirs > 1 || (heirs == 1 && passes_on))
+/// Whether `membership::next_change` is giving other nodes the votes that are missing without `removed`.
+fn votes_are_moving(removed: NodeId, status: &RaftStatus, live_members: &[Member]) -> bool {
+    let successors = live_members.iter().filter(|member| member.id != removed.0 && !member.draining).count();
+    let drained = live_members.iter().any(|member| member.id == removed.0 && member.draining);
+    // In a cluster of two nodes only one votes, and it keeps its vote until it is drained.
+    let vote_moves = if status.voters.len() == 1 { drained } else { status.changing };
+    status.quorum && (successors > 1 || (successors == 1 && vote_moves))
 }
 
-async fn set_draining(site: &ConsoleState, id: NodeId, draining: bool, by: &str) -> Result<(), ApiError> {
-    let (draining, by) = (Some(draining), by.to_owned());
-    let update = UpdateMember { id: id.0, draining, by, ..UpdateMember::default() };
-    let outcome = site.cluster.propose(Kind::UpdateMember(update), COMMAND_TIMEOUT).await?;
-    wait_applied(site, outcome.index).await;
+async fn set_draining(state: &ConsoleState, id: NodeId, draining: bool, by: &str) -> Result<(), ApiError> {
+    let update =
+        UpdateMember { id: id.0, draining: Some(draining), by: by.to_owned(), ..UpdateMember::default() };
+    let outcome = state.cluster.propose(Kind::UpdateMember(update), COMMAND_TIMEOUT).await?;
+    wait_applied(state, outcome.index).await;
     Ok(())
 }
 
@@ -186,32 +205,35 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_can_lead_is_said_by_name_and_nobody_dead_leads() {
+    fn leader_transfer_needs_a_quorum_and_a_live_voter() {
         let voters = [1, 2, 3].map(NodeId).into();
-        let good = RaftStatus { leader: Some(NodeId(1)), quorum: true, voters, ..RaftStatus::default() };
-        let asked = |now: &RaftStatus, id| match check_transfer(now, ("n9", NodeId(id)), id != 3) {
+        let healthy = RaftStatus { leader: Some(NodeId(1)), quorum: true, voters, ..RaftStatus::default() };
+        let check = |status: &RaftStatus, id| match check_transfer(status, "n9", NodeId(id), id != 3) {
             Ok(answer) => answer.unwrap_or_default(),
             Err(why) => why.message().to_owned(),
         };
-        assert_eq!((asked(&good, 2).as_str(), asked(&good, 1).as_str()), ("", "n9 leads already"));
-        assert!(asked(&good, 9).starts_with("n9 does not vote"));
-        assert!(asked(&good, 3).starts_with("n9 does not answer"));
-        let lost = RaftStatus { quorum: false, ..good };
-        assert!(asked(&lost, 1).starts_with("no quorum") && asked(&lost, 2).starts_with("no quorum"));
+
+        assert_eq!((check(&healthy, 2).as_str(), check(&healthy, 1).as_str()), ("", "n9 leads already"));
+        assert!(check(&healthy, 9).starts_with("n9 does not vote"));
+        assert!(check(&healthy, 3).starts_with("n9 does not answer"));
+
+        let lost = RaftStatus { quorum: false, ..healthy };
+        assert!(check(&lost, 1).starts_with("no quorum") && check(&lost, 2).starts_with("no quorum"));
     }
 
     #[test]
-    fn whoever_removes_a_node_while_votes_move_is_told_to_wait() {
-        let moves = |voters: &[u64], changing, living: &[(u64, bool)]| {
+    fn votes_count_as_moving_only_with_a_quorum_and_a_node_to_take_them() {
+        let moves = |voters: &[u64], changing, live_members: &[(u64, bool)]| {
             let voters = voters.iter().copied().map(NodeId).collect();
-            let now = RaftStatus { quorum: true, voters, changing, ..RaftStatus::default() };
+            let status = RaftStatus { quorum: true, voters, changing, ..RaftStatus::default() };
             let member =
                 |(id, draining): &(u64, bool)| Member { id: *id, draining: *draining, ..Member::default() };
-            let living: Vec<Member> = living.iter().map(member).collect();
-            let lost = RaftStatus { quorum: false, ..now.clone() };
-            assert!(!votes_are_moving(NodeId(1), &lost, &living), "nobody can agree to it");
-            votes_are_moving(NodeId(1), &now, &living)
+            let live_members: Vec<Member> = live_members.iter().map(member).collect();
+            let lost = RaftStatus { quorum: false, ..status.clone() };
+            assert!(!votes_are_moving(NodeId(1), &lost, &live_members), "nobody can agree to it");
+            votes_are_moving(NodeId(1), &status, &live_members)
         };
+
         assert!(moves(&[1], false, &[(1, true), (2, false)]), "a sole voter that is drained");
         assert!(!moves(&[1], false, &[(1, false), (2, false)]), "one that is not");
         assert!(moves(&[1, 2], true, &[(1, true), (2, false)]), "halfway");
@@ -220,9 +242,10 @@ mod tests {
     }
 
     #[test]
-    fn no_removal_may_cost_the_quorum() {
+    fn removal_is_allowed_only_if_a_live_majority_remains() {
         let ids = |ids: &[u64]| ids.iter().copied().map(NodeId).collect::<BTreeSet<_>>();
         let three = ids(&[1, 2, 3]);
+
         assert!(majority_without(NodeId(2), &three, &three));
         assert!(majority_without(NodeId(3), &three, &ids(&[1, 2])), "a dead one");
         assert!(!majority_without(NodeId(2), &three, &ids(&[1, 2])), "a living one while another is dead");

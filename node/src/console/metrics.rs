@@ -6,7 +6,7 @@ use quire_proto::id::NodeId;
 use super::ConsoleState;
 use crate::cluster::{DiskSpace, RaftRole};
 
-/// What `/metrics` says of each metric.
+/// The name and help text of each metric.
 const METRICS: [(&str, &str); 24] = [
     ("quire_quorum", "1 with quorum, else 0"),
     ("quire_leader", "1 on the leader, else 0"),
@@ -37,7 +37,7 @@ const METRICS: [(&str, &str); 24] = [
     ("quire_pages_handed_over_total", "Pages that another node rendered for this one"),
 ];
 
-/// Describes every metric; call once the recorder is there.
+/// Registers the help text of every metric. Call it after the metrics recorder is installed.
 pub(crate) fn describe_metrics() {
     for (name, text) in METRICS {
         match name.ends_with("_total") {
@@ -45,6 +45,7 @@ pub(crate) fn describe_metrics() {
             false => metrics::describe_gauge!(name, text),
         }
     }
+
     // Present from the start, so that `increase()` sees the first failure.
     metrics::counter!("quire_browser_failures_total").increment(0);
     for target in ["mail", "webhook"] {
@@ -58,17 +59,20 @@ pub(crate) fn describe_metrics() {
 impl ConsoleState {
     /// Brings the gauges up to date.
     pub(super) fn update_metrics(&self) {
-        let standing = self.cluster.watch_status().borrow().clone();
+        let status = self.cluster.watch_status().borrow().clone();
         let stats = self.snmp.stats();
-        metrics::gauge!("quire_term").set(standing.term as f64);
-        metrics::gauge!("quire_applied_index").set(standing.applied as f64);
+
+        metrics::gauge!("quire_term").set(status.term as f64);
+        metrics::gauge!("quire_applied_index").set(status.applied as f64);
         let timing = self.cluster.timing();
         metrics::gauge!("quire_heartbeat_seconds").set(timing.heartbeat.beat_ms() as f64 / 1e3);
         metrics::gauge!("quire_fsync_p99_seconds").set(timing.own_measurements().fsync_us as f64 / 1e6);
-        metrics::gauge!("quire_quorum").set(u8::from(standing.quorum));
-        metrics::gauge!("quire_leader").set(u8::from(standing.quorum && standing.role == RaftRole::Leader));
+
+        metrics::gauge!("quire_quorum").set(u8::from(status.quorum));
+        metrics::gauge!("quire_leader").set(u8::from(status.quorum && status.role == RaftRole::Leader));
         let is_low = *self.cluster.disk_space().borrow() == DiskSpace::Short;
         metrics::gauge!("quire_disk_low").set(u8::from(is_low));
+
         metrics::counter!("quire_upstream_sent_bytes_total").absolute(crate::net::traffic::sent_by_process());
         metrics::counter!("quire_snmp_packets_sent_total").absolute(stats.packets_sent);
         metrics::counter!("quire_snmp_packets_received_total").absolute(stats.packets_received);
@@ -84,8 +88,11 @@ impl ConsoleState {
         for (reason, count) in ignored {
             metrics::counter!("quire_snmp_ignored_total", "reason" => reason).absolute(count);
         }
+
         let tables = self.cluster.view();
-        if let (Ok(meta), Ok(members)) = (rows::meta(&tables), rows::members(&tables)) {
+        if let Ok(meta) = rows::meta(&tables)
+            && let Ok(members) = rows::members(&tables)
+        {
             let down = members.iter().filter(|member| !self.cluster.is_alive(&meta, NodeId(member.id)));
             metrics::gauge!("quire_members_down").set(down.count() as f64);
             metrics::gauge!("quire_enrolled").set(u8::from(meta.upstream.is_some()));

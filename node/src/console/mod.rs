@@ -71,37 +71,31 @@ pub(crate) struct ConsoleState {
     /// True where the console listens on loopback without `--login`, so that viewing pages needs no login.
     pub(crate) is_open: bool,
     pub(crate) stop: CancellationToken,
-    /// Cancelled when an operator wants this node to go on alone.
+    /// Cancelled when an operator asks this node to recover, that is, to continue as the only member.
     pub(crate) recover: CancellationToken,
 }
 
-/// All that the console answers.
-fn router(site: Arc<ConsoleState>) -> Router {
+/// Builds the router for the console's port: the API, the pages and their middleware.
+fn router(state: Arc<ConsoleState>) -> Router {
     Router::new()
-        .merge(api::routes(&site))
-        .merge(pages::routes(&site))
+        .merge(api::routes(&state))
+        .merge(pages::routes(&state))
         .layer(middleware::from_fn(quire_web::notice::show))
         .layer(middleware::from_fn(quire_web::csrf::reject_cross_site))
         .layer(middleware::map_response(pages::add_security_headers))
-        .with_state(site)
+        .with_state(state)
 }
 
-/// Takes the console's port.
-///
-/// # Errors
-/// When the address cannot be listened on.
+/// Binds the console's port.
 pub(crate) async fn listen(address: SocketAddr) -> anyhow::Result<TcpListener> {
     quire_platform::tcp::listen(address).await.with_context(|| {
         format!("listen on {address} ({LIST_PORTS} shows who has the port; --console names another one)")
     })
 }
 
-/// Serves console and API until told to stop, on the set-up page's socket if there is one.
-///
-/// # Errors
-/// When the address cannot be listened on.
+/// Serves the console and the API until `stop` is cancelled. `inherited` is the set-up page's listener, if any.
 pub(crate) async fn serve(
-    site: Arc<ConsoleState>,
+    state: Arc<ConsoleState>,
     address: SocketAddr,
     inherited: Option<TcpListener>,
 ) -> anyhow::Result<()> {
@@ -109,29 +103,29 @@ pub(crate) async fn serve(
         Some(listener) => listener,
         None => listen(address).await?,
     };
+
     tracing::info!(%address, "console");
-    let stop = site.stop.clone();
-    if site.is_open {
+    if state.is_open {
         tracing::warn!(
             "the console can be read without a login by local users and through a reverse proxy: start with --login"
         );
     }
-    quire_web::serve(LimitedListener::new(listener, MAX_CONSOLE_CONNECTIONS), router(site), stop).await;
+
+    let stop = state.stop.clone();
+    quire_web::serve(LimitedListener::new(listener, MAX_CONSOLE_CONNECTIONS), router(state), stop).await;
     Ok(())
 }
 
-/// Serves the control socket in the data directory until told to stop.
-///
-/// # Errors
-/// When the socket cannot be made.
+/// Serves the control socket in the data directory until `stop` is cancelled.
 pub(crate) async fn serve_control(
-    site: Arc<ConsoleState>,
+    state: Arc<ConsoleState>,
     data_dir: std::path::PathBuf,
 ) -> anyhow::Result<()> {
     let listener = ControlListener::bind(&data_dir.join(CONTROL_SOCKET))?;
     let router = api::listing_routes().merge(control::routes());
-    let stop = site.stop.clone();
-    axum::serve(listener, router.with_state(site))
+    let stop = state.stop.clone();
+
+    axum::serve(listener, router.with_state(state))
         .with_graceful_shutdown(async move { stop.cancelled().await })
         .await
         .context("serve the control socket")

@@ -15,19 +15,22 @@ use crate::net::route;
 use crate::tls::{Connector, TrustStore};
 
 pub(super) async fn change(
-    State(site): State<Arc<ConsoleState>>,
-    Json(change): Json<ProxyOptions>,
+    State(state): State<Arc<ConsoleState>>,
+    Json(options): Json<ProxyOptions>,
 ) -> JsonResult {
-    changes_response(apply(&site.cluster, change).await.map_err(|error| bad_request(format!("{error:#}")))?)
+    changes_response(apply(&state.cluster, options).await.map_err(|error| bad_request(format!("{error:#}")))?)
 }
 
-async fn apply(cluster: &Cluster, change: ProxyOptions) -> anyhow::Result<String> {
-    let proxy = change.proxy.as_deref().map(HttpProxy::parse).transpose().map_err(anyhow::Error::msg)?;
+async fn apply(cluster: &Cluster, options: ProxyOptions) -> anyhow::Result<String> {
+    let proxy = options.proxy.as_deref().map(HttpProxy::parse).transpose().map_err(anyhow::Error::msg)?;
     let meta = rows::meta(&cluster.view())?;
     if proxy.is_none() && meta.upstream_proxy.is_none() {
         return Ok("the cluster has no proxy".to_owned());
     }
-    if let Some(enroll) = meta.upstream.filter(|_| !change.force) {
+
+    if !options.force
+        && let Some(enroll) = meta.upstream
+    {
         let connector = Connector::new(None, TrustStore::new(&[&enroll.ca_certificate_der])?);
         if let Err(why) = route::open(&enroll.url, &connector, proxy.as_ref()).await {
             anyhow::bail!(
@@ -36,6 +39,7 @@ async fn apply(cluster: &Cluster, change: ProxyOptions) -> anyhow::Result<String
             );
         }
     }
+
     cluster.set_upstream_proxy(proxy.as_ref(), AUDIT_ACTOR).await?;
     Ok(match proxy {
         Some(proxy) => format!("the cluster reaches the Web Admin through {proxy}"),

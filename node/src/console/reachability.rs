@@ -14,7 +14,7 @@ use super::listing::order;
 
 /// One page of the matrix.
 pub(super) struct ReachMatrix {
-    /// Its columns: the nodes that collect.
+    /// The columns: all nodes except witnesses.
     pub(super) nodes: Vec<Member>,
     pub(super) segments: Vec<MatrixRow>,
 }
@@ -22,30 +22,33 @@ pub(super) struct ReachMatrix {
 /// One segment, with a cell for each node.
 pub(super) struct MatrixRow {
     pub(super) prefix: String,
-    /// What each node said; empty where it said nothing.
-    pub(super) ways: Vec<MatrixCell>,
+    /// In the order of the columns. A cell is empty if its node reported nothing.
+    pub(super) cells: Vec<MatrixCell>,
 }
 
 /// What one node reported about one segment.
 #[derive(Clone, Default)]
 pub(super) struct MatrixCell {
     /// `down` for a node that is not alive; otherwise see [`reach_label`].
-    pub(super) word: String,
-    /// How long answers take, and how much is lost where that is one packet in a hundred or more.
-    pub(super) line: String,
+    pub(super) label: String,
+    /// The round-trip time, and the packet loss if that is at least 1 %.
+    pub(super) detail: String,
 }
 
 impl ReachMatrix {
-    /// The segments whose text begins with `start`: those from a place on, and the place of the next page.
+    /// Reads one page of the segments whose text begins with `start`, from the segment `from` on. Also returns the first
+    /// segment of the next page.
     pub(super) fn read(
         tables: &impl TableRead,
         start: &str,
         from: &[u8],
-        most: usize,
-        lives: impl Fn(&Member) -> bool,
+        limit: usize,
+        is_alive: impl Fn(&Member) -> bool,
     ) -> Result<(ReachMatrix, Option<Vec<u8>>), TableError> {
         let mut nodes = rows::members(tables)?;
         nodes.retain(|node| !node.witness);
+
+        // Keep the first `limit` segments in address order, and one more that starts the next page.
         let first = order::prefix_order("", &String::from_utf8_lossy(from));
         let mut found: BTreeMap<Vec<u8>, String> = BTreeMap::new();
         for node in &nodes {
@@ -55,28 +58,30 @@ impl ReachMatrix {
                 if from.is_empty() || position >= first {
                     found.insert(position, segment.into_owned());
                 }
-                if found.len() > most + 1 {
+                if found.len() > limit + 1 {
                     found.pop_last();
                 }
             })?;
         }
-        let next = found.values().nth(most).map(|prefix| prefix.clone().into_bytes());
+        let next = found.values().nth(limit).map(|prefix| prefix.clone().into_bytes());
+
         let mut segments = Vec::new();
-        for prefix in found.into_values().take(most) {
+        for prefix in found.into_values().take(limit) {
             let cell = |node: &Member| -> Result<MatrixCell, TableError> {
                 let row: Option<ReachRow> =
                     tables.row(Table::Reach, &rows::reach_key(NodeId(node.id), &prefix))?;
                 Ok(match row.and_then(|row| row.reach) {
                     None => MatrixCell::default(),
-                    Some(reach) if lives(node) => {
-                        MatrixCell { word: reach_label(&reach), line: rtt_and_loss(&reach) }
+                    Some(reach) if is_alive(node) => {
+                        MatrixCell { label: reach_label(&reach), detail: rtt_and_loss(&reach) }
                     }
-                    Some(_) => MatrixCell { word: "down".to_owned(), line: String::new() },
+                    Some(_) => MatrixCell { label: "down".to_owned(), detail: String::new() },
                 })
             };
-            let ways = nodes.iter().map(cell).collect::<Result<_, _>>()?;
-            segments.push(MatrixRow { prefix, ways });
+            let cells = nodes.iter().map(cell).collect::<Result<_, _>>()?;
+            segments.push(MatrixRow { prefix, cells });
         }
+
         Ok((ReachMatrix { nodes, segments }, next))
     }
 }
@@ -115,14 +120,15 @@ mod tests {
                 let member = Member { id, name: format!("n{id}"), witness, ..Member::default() };
                 tables.put(Table::Members, &rows::number_key(id), &member);
             }
-            let ways = [
+
+            let routes = [
                 (1, "10.1.0.0/24", Some(0), true),
                 (1, "10.2.0.0/24", None, true),
                 (1, "10.3.0.0/24", Some(2), false),
                 (3, "10.2.0.0/24", Some(12), true),
                 (3, "192.168.0.0/24", None, false),
             ];
-            for (node, segment, hops, reachable) in ways {
+            for (node, segment, hops, reachable) in routes {
                 let reach =
                     Reach { segment: segment.into(), hops, reachable, measured_at_ms: 1, ..Reach::default() };
                 let row = ReachRow { node, reach: Some(reach) };
@@ -132,40 +138,43 @@ mod tests {
         tables
     }
 
-    /// Each row as a line, and where the next page begins.
-    fn shown(start: &str, from: &str, most: usize) -> (Vec<String>, Option<String>) {
-        let (matrix, next) = ReachMatrix::read(&tables(), start, from.as_bytes(), most, |_| true).unwrap();
+    /// Returns each row of a page as a line of text, and the first segment of the next page.
+    fn read_page(start: &str, from: &str, limit: usize) -> (Vec<String>, Option<String>) {
+        let (matrix, next) = ReachMatrix::read(&tables(), start, from.as_bytes(), limit, |_| true).unwrap();
         let line = |segment: &MatrixRow| {
-            let words: Vec<&str> = segment.ways.iter().map(|way| way.word.as_str()).collect();
-            format!("{} {}", segment.prefix, words.join("|"))
+            let labels: Vec<&str> = segment.cells.iter().map(|cell| cell.label.as_str()).collect();
+            format!("{} {}", segment.prefix, labels.join("|"))
         };
         (matrix.segments.iter().map(line).collect(), next.map(|next| String::from_utf8(next).unwrap()))
     }
 
     #[test]
-    fn every_node_that_collects_has_a_column() {
+    fn every_node_but_a_witness_has_a_column_and_a_dead_node_shows_as_down() {
         let all = ["10.1.0.0/24 0|", "10.2.0.0/24 yes|12", "10.3.0.0/24 no|", "192.168.0.0/24 |no"];
-        assert_eq!(shown("", "", 4), (all.map(str::to_owned).to_vec(), None));
+        assert_eq!(read_page("", "", 4), (all.map(str::to_owned).to_vec(), None));
+
         let (matrix, _) = ReachMatrix::read(&tables(), "", &[], 4, |node| node.id == 3).unwrap();
         let names: Vec<&str> = matrix.nodes.iter().map(|node| node.name.as_str()).collect();
         assert_eq!(names, ["n1", "n3"]);
-        let words = matrix.segments[1].ways.iter().map(|way| way.word.as_str());
-        assert!(words.eq(["down", "12"]), "what a node said before it went down counts no longer");
+        let labels = matrix.segments[1].cells.iter().map(|cell| cell.label.as_str());
+        assert!(labels.eq(["down", "12"]), "what a node said before it went down counts no longer");
     }
 
     #[test]
-    fn times_and_losses_are_told_where_they_are_known() {
-        let of = |rtt_us, loss_per_mille| rtt_and_loss(&Reach { rtt_us, loss_per_mille, ..Reach::default() });
-        assert_eq!(of(Some(11_400), Some(25)), "12 ms, 2 % lost");
-        assert_eq!(of(Some(300), Some(9)), "1 ms");
-        assert_eq!(of(None, None), "");
+    fn rtt_and_loss_are_shown_only_if_known_and_loss_only_from_one_percent() {
+        let text =
+            |rtt_us, loss_per_mille| rtt_and_loss(&Reach { rtt_us, loss_per_mille, ..Reach::default() });
+        assert_eq!(text(Some(11_400), Some(25)), "12 ms, 2 % lost");
+        assert_eq!(text(Some(300), Some(9)), "1 ms");
+        assert_eq!(text(None, None), "");
     }
 
     #[test]
-    fn pages_follow_each_other_whichever_node_knows_a_segment() {
-        let (mut lines, mut from) = (Vec::new(), String::new());
+    fn paging_and_search_cover_the_segments_of_all_nodes() {
+        let mut lines = Vec::new();
+        let mut from = String::new();
         loop {
-            let (page, next) = shown("", &from, 1);
+            let (page, next) = read_page("", &from, 1);
             assert_eq!(page.len(), 1);
             lines.extend(page);
             match next {
@@ -173,9 +182,13 @@ mod tests {
                 None => break,
             }
         }
-        assert_eq!(lines, shown("", "", 4).0);
-        assert_eq!(shown("10.", "10.2.0.0/24", 1), (lines[1..2].to_vec(), Some("10.3.0.0/24".to_owned())));
-        assert_eq!(shown("10.", "10.3.0.0/24", 1), (lines[2..3].to_vec(), None));
-        assert_eq!(shown("172.", "", 4), (Vec::new(), None));
+
+        assert_eq!(lines, read_page("", "", 4).0);
+        assert_eq!(
+            read_page("10.", "10.2.0.0/24", 1),
+            (lines[1..2].to_vec(), Some("10.3.0.0/24".to_owned()))
+        );
+        assert_eq!(read_page("10.", "10.3.0.0/24", 1), (lines[2..3].to_vec(), None));
+        assert_eq!(read_page("172.", "", 4), (Vec::new(), None));
     }
 }

@@ -23,51 +23,53 @@ pub(super) const MAX_QUEUED_CHUNKS: usize = 4;
 const CHUNK_BYTES: usize = 1 << 20;
 
 /// Tells this node to start again as the only member of its cluster.
-pub(super) async fn recover(State(site): State<Arc<ConsoleState>>) -> JsonResult {
-    let standing = site.cluster.watch_status().borrow().clone();
-    if standing.quorum {
+pub(super) async fn recover(State(state): State<Arc<ConsoleState>>) -> JsonResult {
+    let status = state.cluster.watch_status().borrow().clone();
+    if status.quorum {
         return Err(bad_request("this node has quorum: there is nothing to recover"));
     }
-    site.cluster.check_quorum_lost().await.map_err(|why| bad_request(why.to_string()))?;
+    state.cluster.check_quorum_lost().await.map_err(|why| bad_request(why.to_string()))?;
+
     tracing::warn!("told to go on alone: starting again");
-    site.recover.cancel();
+    state.recover.cancel();
     changes_response("starting again")
 }
 
-/// Streams a backup of the tables of this moment.
+/// Streams a backup of the tables as they are now.
 pub(super) async fn backup(
-    State(site): State<Arc<ConsoleState>>,
+    State(state): State<Arc<ConsoleState>>,
     Json(options): Json<BackupOptions>,
 ) -> Response {
-    let (pieces, taken) = mpsc::channel(MAX_QUEUED_CHUNKS);
-    tokio::spawn(write_chunked(pieces, move |out| {
+    let (sender, receiver) = mpsc::channel(MAX_QUEUED_CHUNKS);
+    tokio::spawn(write_chunked(sender, move |out| {
         let passphrase = options.passphrase.as_ref().map(|text| text.as_str());
-        site.cluster.backup(passphrase, out)
+        state.cluster.backup(passphrase, out)
     }));
-    Body::from_stream(ReceiverStream::new(taken)).into_response()
+    Body::from_stream(ReceiverStream::new(receiver)).into_response()
 }
 
 /// Runs `write` on a blocking thread and sends its output in chunks. A failure is sent, too, so that the
 /// receiver does not take truncated output for complete.
 pub(super) async fn write_chunked(
-    pieces: mpsc::Sender<io::Result<Bytes>>,
+    sender: mpsc::Sender<io::Result<Bytes>>,
     write: impl FnOnce(&mut dyn io::Write) -> io::Result<()> + Send + 'static,
 ) {
-    let mut out = ChunkWriter { pieces: pieces.clone(), buffer: Vec::with_capacity(CHUNK_BYTES) };
+    let mut out = ChunkWriter { sender: sender.clone(), buffer: Vec::with_capacity(CHUNK_BYTES) };
     let written = tokio::task::spawn_blocking(move || {
         write(&mut out)?;
         io::Write::flush(&mut out)
     });
+
     if let Err(error) = written.await.unwrap_or_else(|panicked| Err(io::Error::other(panicked))) {
         tracing::warn!(%error, "a backup or a bundle breaks off");
-        // Nobody may be left to hear it.
-        let _ = pieces.send(Err(error)).await;
+        // The receiver may be gone already.
+        let _ = sender.send(Err(error)).await;
     }
 }
 
 /// A writer that collects its input into chunks for a stream.
 struct ChunkWriter {
-    pieces: mpsc::Sender<io::Result<Bytes>>,
+    sender: mpsc::Sender<io::Result<Bytes>>,
     buffer: Vec<u8>,
 }
 
@@ -81,10 +83,10 @@ impl io::Write for ChunkWriter {
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        let piece = Bytes::from(std::mem::take(&mut self.buffer));
-        if piece.is_empty() {
+        let chunk = Bytes::from(std::mem::take(&mut self.buffer));
+        if chunk.is_empty() {
             return Ok(());
         }
-        self.pieces.blocking_send(Ok(piece)).map_err(|_| io::Error::other("nobody takes it any more"))
+        self.sender.blocking_send(Ok(chunk)).map_err(|_| io::Error::other("nobody takes it any more"))
     }
 }

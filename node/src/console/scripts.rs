@@ -27,7 +27,7 @@ pub(super) struct ProfileObject {
     version: String,
     state: &'static str,
     origin: &'static str,
-    /// A built-in profile has its priority at this place among the keys, and the others at the end.
+    /// `priority` appears here in the key order for a built-in profile, and at the end for the others.
     #[serde(rename = "priority")]
     built_in_priority: Option<i64>,
     runs: Option<u64>,
@@ -42,41 +42,46 @@ pub(super) struct ProfileObject {
     priority: Option<i64>,
 }
 
-/// One object a version: those that were put, with their source, and the built-in ones that are in force.
-pub(super) async fn list(State(site): State<Arc<ConsoleState>>) -> JsonResult<Vec<ProfileObject>> {
-    let tables = site.cluster.view();
+/// Lists one object per version: the versions that were put, with their source, and the built-in profiles that are in
+/// force.
+pub(super) async fn list(State(state): State<Arc<ConsoleState>>) -> JsonResult<Vec<ProfileObject>> {
+    let tables = state.cluster.view();
     let names = objects::node_names(&tables)?;
-    let mut listed = Vec::new();
     let rows = rows::scripts(&tables)?;
-    let replaced =
+
+    let mut listed = Vec::new();
+    let is_replaced =
         |name: &str| rows.iter().any(|row| row.name == name && profile::active_version(row).is_some());
-    for profile in ProfileRegistry::shipped().iter().filter(|profile| !replaced(&profile.name)) {
+    for profile in ProfileRegistry::shipped().iter().filter(|profile| !is_replaced(&profile.name)) {
         listed.push(ProfileObject {
             name: profile.name.clone(),
             version: profile.version.clone(),
             state: "active",
             origin: "built-in",
             built_in_priority: Some(profile.priority),
-            failures: site.scripts.failures(profile),
+            failures: state.scripts.failures(profile),
             sha256: HEXLOWER.encode(&profile.sha256),
             source: Some(profile.source.to_string()),
             ..ProfileObject::default()
         });
     }
+
     for row in &rows {
         listed.extend(
-            profile::list_versions(row).iter().map(|version| put_version(&row.name, version, &names)),
+            profile::list_versions(row).iter().map(|version| version_object(&row.name, version, &names)),
         );
     }
+
     listed.sort_by(|one, other| one.name.cmp(&other.name));
     Ok(Json(listed))
 }
 
-fn put_version(name: &str, listed: &ListedVersion, nodes: &NodeNames) -> ProfileObject {
+fn version_object(name: &str, listed: &ListedVersion, nodes: &NodeNames) -> ProfileObject {
     let version = &listed.version;
     let has_source = !version.source.is_empty();
     // A source that this node cannot compile has no priority here.
     let profile = has_source.then(|| Profile::parse(&version.source).ok()).flatten();
+
     ProfileObject {
         name: name.to_owned(),
         version: version.version.clone(),
@@ -98,45 +103,50 @@ fn put_version(name: &str, listed: &ListedVersion, nodes: &NodeNames) -> Profile
 
 #[derive(Deserialize)]
 pub(super) struct PutOptions {
-    /// Without a trial.
+    /// Activates the profile at once, without a trial.
     #[serde(default)]
     now: bool,
 }
 
-/// Compiles the source and tries it on this node's recordings, so that what fails never reaches the log; then commits.
+/// Compiles the source, tries it on this node's recordings, and then commits it. So a profile that fails never reaches
+/// the Raft log.
 pub(super) async fn put(
-    State(site): State<Arc<ConsoleState>>,
+    State(state): State<Arc<ConsoleState>>,
     Query(options): Query<PutOptions>,
     source: String,
 ) -> JsonResult {
-    let committed = rows::scripts(&site.cluster.view())?;
+    let committed = rows::scripts(&state.cluster.view())?;
     let accepted =
-        script_runs::precheck_profile(&site.scripts, &committed, source, AUDIT_ACTOR, options.now).await;
+        script_runs::precheck_profile(&state.scripts, &committed, source, AUDIT_ACTOR, options.now).await;
     let (mut command, tried) = accepted.map_err(|refused| bad_request(refused.to_string()))?;
-    command.matches = script_runs::matching_devices(site.cluster.view(), &command.source).await?;
-    let Json(mut done) = propose_change(&site, Kind::PutScript(command)).await?;
+
+    command.matches = script_runs::matching_devices(state.cluster.view(), &command.source).await?;
+    let Json(mut reply) = propose_change(&state, Kind::PutScript(command)).await?;
+
     if tried > 0 {
-        done.changes += &format!("; tried on {tried} recordings of this node before");
+        reply.changes += &format!("; tried on {tried} recordings of this node before");
     }
-    Ok(Json(done))
+    Ok(Json(reply))
 }
 
-pub(super) async fn remove(State(site): State<Arc<ConsoleState>>, Path(name): Path<String>) -> JsonResult {
-    let put = rows::scripts(&site.cluster.view())?.iter().any(|row| row.name == name);
-    if !put && ProfileRegistry::shipped().iter().any(|profile| profile.name == name) {
+pub(super) async fn remove(State(state): State<Arc<ConsoleState>>, Path(name): Path<String>) -> JsonResult {
+    let was_put = rows::scripts(&state.cluster.view())?.iter().any(|row| row.name == name);
+    if !was_put && ProfileRegistry::shipped().iter().any(|profile| profile.name == name) {
         return Err(bad_request(format!("`{name}` is built in: put another of its name instead")));
     }
+
     let remove = RemoveScript { name, by: AUDIT_ACTOR.to_owned(), trial_only: false };
-    propose_change(&site, Kind::RemoveScript(remove)).await
+    propose_change(&state, Kind::RemoveScript(remove)).await
 }
 
-pub(super) async fn stop(State(site): State<Arc<ConsoleState>>, Path(name): Path<String>) -> JsonResult {
+pub(super) async fn stop(State(state): State<Arc<ConsoleState>>, Path(name): Path<String>) -> JsonResult {
     // An earlier release would remove the whole profile.
-    if rows::meta(&site.cluster.view())?.cluster_version < VERSION_11 {
+    if rows::meta(&state.cluster.view())?.cluster_version < VERSION_11 {
         return Err(bad_request(
             "some nodes run an earlier release: upgrade them first, or put the active version again",
         ));
     }
+
     let stop = RemoveScript { name, by: AUDIT_ACTOR.to_owned(), trial_only: true };
-    propose_change(&site, Kind::RemoveScript(stop)).await
+    propose_change(&state, Kind::RemoveScript(stop)).await
 }

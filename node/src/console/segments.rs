@@ -5,9 +5,7 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::State;
 use quire_coordinator::discovery::routers::SegmentVerdict;
-use quire_coordinator::discovery::segments::{
-    self, ACCEPTED, EvaluatedSegment, REFUSED, SegmentState as Found,
-};
+use quire_coordinator::discovery::segments::{self, ACCEPTED, EvaluatedSegment, REFUSED, SegmentState};
 use quire_coordinator::settings::Settings;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{TableError, TableRead};
@@ -61,7 +59,7 @@ struct SegmentRouteObject {
     via: Vec<String>,
 }
 
-/// `segments`: found ones, by zone and address.
+/// Lists all discovered segments, by zone and address.
 pub(super) fn list(
     tables: &impl TableRead,
     settings: Option<&Settings>,
@@ -69,12 +67,13 @@ pub(super) fn list(
     Ok(page(tables, settings, &[], usize::MAX)?.0)
 }
 
-/// Those from a key on, and the key of the next page. All are judged, because what is said of one counts for those inside it.
+/// Returns one page of segments from the key `from` on, and the key of the next page. All segments are evaluated,
+/// because a decision on one also applies to those inside it.
 pub(super) fn page(
     tables: &impl TableRead,
     settings: Option<&Settings>,
     from: &[u8],
-    most: usize,
+    limit: usize,
 ) -> Result<(Vec<SegmentObject>, Option<Vec<u8>>), TableError> {
     let default = Settings::default();
     let discovery = &settings.unwrap_or(&default).discovery;
@@ -82,22 +81,24 @@ pub(super) fn page(
     let (reach, _) = rows::reach_map(tables)?;
     let zones = segments::zones(&rows::members(tables)?);
     let rows = rows::segments(tables)?;
-    let mut judged = segments::evaluate(&rows, discovery, &reach, &zones);
+    let mut evaluated = segments::evaluate(&rows, discovery, &reach, &zones);
+
     let key = |row: &SegmentRow| order::prefix_order(&row.zone, &row.prefix);
-    judged.sort_by_cached_key(|(row, _)| key(row));
-    let mut rest = judged.iter().skip_while(|(row, _)| key(row).as_slice() < from);
-    let shown = rest.by_ref().take(most).map(|(row, judged)| segment(row, judged, &names)).collect();
+    evaluated.sort_by_cached_key(|(row, _)| key(row));
+    let mut rest = evaluated.iter().skip_while(|(row, _)| key(row).as_slice() < from);
+    let shown =
+        rest.by_ref().take(limit).map(|(row, evaluated)| segment_object(row, evaluated, &names)).collect();
     Ok((shown, rest.next().map(|(row, _)| key(row))))
 }
 
-/// Why a segment is searched, or not.
-fn why(row: &SegmentRow, judged: &EvaluatedSegment) -> String {
-    match (judged.state, judged.verdict, judged.at_least) {
-        // Whatever was decided.
-        (Found::Accepted, verdict @ (SegmentVerdict::Excluded | SegmentVerdict::Refused), _) => {
+/// Explains why a segment is searched, or why not.
+fn explain_state(row: &SegmentRow, evaluated: &EvaluatedSegment) -> String {
+    match (evaluated.state, evaluated.verdict, evaluated.at_least) {
+        // These verdicts override the decision to accept it.
+        (SegmentState::Accepted, verdict @ (SegmentVerdict::Excluded | SegmentVerdict::Refused), _) => {
             verdict.to_string()
         }
-        (Found::Accepted | Found::Refused, ..) => format!("decided by {}", row.decided_by),
+        (SegmentState::Accepted | SegmentState::Refused, ..) => format!("decided by {}", row.decided_by),
         (_, verdict @ SegmentVerdict::DistanceUnknown, Some(hops)) => {
             format!("{verdict}, so it is {hops} or more hops away")
         }
@@ -111,26 +112,28 @@ fn why(row: &SegmentRow, judged: &EvaluatedSegment) -> String {
     }
 }
 
-fn segment(row: &SegmentRow, judged: &EvaluatedSegment, names: &NodeNames) -> SegmentObject {
-    let ways: Vec<_> = row.ways.iter().filter_map(|way| Some((way.node, way.found.as_ref()?))).collect();
-    let nearest = ways.iter().min_by_key(|(node, found)| (found.hops, found.at_least, *node));
-    let last_seen = ways.iter().map(|(_, found)| found.seen_at_ms).max().unwrap_or(0);
-    let route = |(node, found): &(u64, &FoundSegment)| SegmentRouteObject {
+fn segment_object(row: &SegmentRow, evaluated: &EvaluatedSegment, names: &NodeNames) -> SegmentObject {
+    let routes: Vec<_> =
+        row.ways.iter().filter_map(|route| Some((route.node, route.found.as_ref()?))).collect();
+    let nearest = routes.iter().min_by_key(|(node, found)| (found.hops, found.at_least, *node));
+    let last_seen = routes.iter().map(|(_, found)| found.seen_at_ms).max().unwrap_or(0);
+    let route_object = |(node, found): &(u64, &FoundSegment)| SegmentRouteObject {
         node: names.get(node).cloned(),
         hops: found.hops,
         at_least: found.at_least,
         via: found.chain.clone(),
     };
     let decided = !row.decision.is_empty();
+
     SegmentObject {
         segment: row.prefix.clone(),
         zone: row.zone.clone(),
-        state: judged.state.as_str(),
-        why: why(row, judged),
+        state: evaluated.state.as_str(),
+        why: explain_state(row, evaluated),
         first_seen: ApiTime(row.first_seen_ms),
-        nodes: ways.iter().map(route).collect(),
-        hops: judged.hops,
-        hops_at_least: judged.at_least,
+        nodes: routes.iter().map(route_object).collect(),
+        hops: evaluated.hops,
+        hops_at_least: evaluated.at_least,
         node: nearest.and_then(|(node, _)| names.get(node).cloned()),
         via: nearest.map(|(_, found)| found.chain.clone()),
         last_seen: ApiTime::known(last_seen),
@@ -140,19 +143,19 @@ fn segment(row: &SegmentRow, judged: &EvaluatedSegment, names: &NodeNames) -> Se
 }
 
 pub(super) async fn decide(
-    State(site): State<Arc<ConsoleState>>,
+    State(state): State<Arc<ConsoleState>>,
     Json(decision): Json<SegmentDecisionRequest>,
 ) -> JsonResult {
-    changes_response(commit(&site, decision, AUDIT_ACTOR).await?)
+    changes_response(commit(&state, decision, AUDIT_ACTOR).await?)
 }
 
-pub(super) async fn explore(State(site): State<Arc<ConsoleState>>) -> JsonResult {
-    propose_ask(&site, AskWhat::Explore(true)).await
+pub(super) async fn explore(State(state): State<Arc<ConsoleState>>) -> JsonResult {
+    propose_ask(&state, AskWhat::Explore(true)).await
 }
 
 /// Commits a decision, and returns it in words.
 pub(super) async fn commit(
-    site: &ConsoleState,
+    state: &ConsoleState,
     decision: SegmentDecisionRequest,
     by: &str,
 ) -> Result<String, ApiError> {
@@ -162,6 +165,7 @@ pub(super) async fn commit(
         "reset" => "",
         other => return Err(bad_request(format!("`{other}` cannot be decided: accept, refuse or reset"))),
     };
+
     let command = DecideSegment {
         prefix: quire_proto::input::canonical_target(&decision.segment).unwrap_or(decision.segment),
         zone: decision.zone,
@@ -170,7 +174,7 @@ pub(super) async fn commit(
         confirm_large: decision.confirm_large,
         from_web_admin: false,
     };
-    super::control::commit(site, Kind::DecideSegment(command)).await
+    super::control::commit(state, Kind::DecideSegment(command)).await
 }
 
 #[cfg(test)]
@@ -178,18 +182,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_reason_is_that_which_counts() {
+    fn explanation_names_the_decision_or_verdict_that_takes_effect() {
         let row = SegmentRow { decided_by: "operator".into(), ..SegmentRow::default() };
-        let said = |state, verdict, at_least| {
+        let explain = |state, verdict, at_least| {
             let prefix = "10.1.0.0/24".parse().unwrap();
-            why(&row, &EvaluatedSegment { prefix, state, verdict, hops: None, at_least })
+            explain_state(&row, &EvaluatedSegment { prefix, state, verdict, hops: None, at_least })
         };
-        assert_eq!(said(Found::Accepted, SegmentVerdict::Excluded, None), "not swept: excluded");
-        assert_eq!(said(Found::Accepted, SegmentVerdict::TooFar, None), "decided by operator");
-        assert_eq!(said(Found::Refused, SegmentVerdict::Refused, None), "decided by operator");
-        assert_eq!(said(Found::Automatic, SegmentVerdict::Named, None), "swept: the settings name it");
+
+        assert_eq!(explain(SegmentState::Accepted, SegmentVerdict::Excluded, None), "not swept: excluded");
+        assert_eq!(explain(SegmentState::Accepted, SegmentVerdict::TooFar, None), "decided by operator");
+        assert_eq!(explain(SegmentState::Refused, SegmentVerdict::Refused, None), "decided by operator");
+        assert_eq!(
+            explain(SegmentState::Automatic, SegmentVerdict::Named, None),
+            "swept: the settings name it"
+        );
         assert!(
-            said(Found::Proposed, SegmentVerdict::DistanceUnknown, Some(3)).ends_with("3 or more hops away")
+            explain(SegmentState::Proposed, SegmentVerdict::DistanceUnknown, Some(3))
+                .ends_with("3 or more hops away")
         );
     }
 }

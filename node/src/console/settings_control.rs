@@ -43,24 +43,24 @@ impl ApplyFlags {
     }
 }
 
-async fn show(State(site): State<Arc<ConsoleState>>) -> Result<String, ApiError> {
-    Ok(settings::show(&rows::meta(&site.cluster.view())?))
+async fn show(State(state): State<Arc<ConsoleState>>) -> Result<String, ApiError> {
+    Ok(settings::show(&rows::meta(&state.cluster.view())?))
 }
 
 async fn apply(
-    State(site): State<Arc<ConsoleState>>,
+    State(state): State<Arc<ConsoleState>>,
     Query(flags): Query<ApplyFlags>,
     text: String,
 ) -> JsonResult<SettingsOutcome> {
-    respond(site.cluster.change_settings(flags.change(&text, false), COMMAND_TIMEOUT).await)
+    respond(state.cluster.change_settings(flags.change(&text, false), COMMAND_TIMEOUT).await)
 }
 
 async fn validate(
-    State(site): State<Arc<ConsoleState>>,
+    State(state): State<Arc<ConsoleState>>,
     Query(flags): Query<ApplyFlags>,
     text: String,
 ) -> JsonResult<SettingsOutcome> {
-    respond(site.cluster.change_settings(flags.change(&text, true), COMMAND_TIMEOUT).await)
+    respond(state.cluster.change_settings(flags.change(&text, true), COMMAND_TIMEOUT).await)
 }
 
 #[derive(Serialize)]
@@ -71,26 +71,26 @@ struct VersionObject {
     what: String,
 }
 
-async fn history(State(site): State<Arc<ConsoleState>>) -> JsonResult<Vec<VersionObject>> {
-    let versions = site.cluster.settings_history().map_err(|error| bad_request(error.to_string()))?;
-    let line = |row: SettingsVersion| VersionObject {
+async fn history(State(state): State<Arc<ConsoleState>>) -> JsonResult<Vec<VersionObject>> {
+    let versions = state.cluster.settings_history().map_err(|error| bad_request(error.to_string()))?;
+    let to_object = |row: SettingsVersion| VersionObject {
         version: row.version,
         at: ApiTime(row.at_ms),
         by: row.by,
         what: row.what,
     };
-    Ok(Json(versions.into_iter().map(line).collect()))
+    Ok(Json(versions.into_iter().map(to_object).collect()))
 }
 
 async fn rollback(
-    State(site): State<Arc<ConsoleState>>,
+    State(state): State<Arc<ConsoleState>>,
     Path(version): Path<u64>,
 ) -> JsonResult<SettingsOutcome> {
-    respond(site.cluster.rollback_settings(version, AUDIT_ACTOR, COMMAND_TIMEOUT).await)
+    respond(state.cluster.rollback_settings(version, AUDIT_ACTOR, COMMAND_TIMEOUT).await)
 }
 
-async fn adopt(State(site): State<Arc<ConsoleState>>) -> JsonResult<SettingsOutcome> {
-    respond(site.cluster.adopt_settings(AUDIT_ACTOR, COMMAND_TIMEOUT).await)
+async fn adopt(State(state): State<Arc<ConsoleState>>) -> JsonResult<SettingsOutcome> {
+    respond(state.cluster.adopt_settings(AUDIT_ACTOR, COMMAND_TIMEOUT).await)
 }
 
 fn respond(result: Result<SettingsOutcome, PutSettingsError>) -> JsonResult<SettingsOutcome> {

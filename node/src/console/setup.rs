@@ -45,7 +45,7 @@ pub(crate) const SETUP_LINK_FILE: &str = "setup-link";
 /// How long open connections may delay the start of the node.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A set-up page that listens, but does not answer yet.
+/// A set-up page that is bound to its port, but does not serve yet.
 pub(crate) struct SetupServer {
     listener: std::net::TcpListener,
     socket: ControlListener,
@@ -92,7 +92,8 @@ impl Progress {
 }
 
 impl SetupState {
-    /// Ends the set-up, unless the attempt failed before it wrote a node.
+    /// Ends the set-up. If the attempt failed before it wrote a node, it instead locks the data directory again for
+    /// another attempt.
     fn conclude(&self, progress: &mut Progress, started: Result<Cluster, OpenError>) {
         if started.is_err() && !holds_node(&self.start.data_dir) {
             progress.directory = DataDir::lock(&self.start.data_dir, true).ok();
@@ -104,15 +105,13 @@ impl SetupState {
 }
 
 impl SetupServer {
-    /// Takes the data directory and the console's port, and writes the link to [`SETUP_LINK_FILE`].
-    ///
-    /// # Errors
-    /// When either is in use.
+    /// Locks the data directory, binds the console's port, and writes the link to [`SETUP_LINK_FILE`].
     pub(crate) async fn bind(start: StartOptions, console: SocketAddr) -> anyhow::Result<SetupServer> {
         let directory = DataDir::lock(&start.data_dir, true)?;
         let listener = super::listen(console).await?.into_std().context("take the console's socket")?;
         let bound = listener.local_addr().context("find the console's address")?;
         let socket = ControlListener::bind(&start.data_dir.join(SETUP_SOCKET))?;
+
         let advertised = start.advertise.clone().or_else(|| detect_address(bound.port()).ok());
         let code = sessions::random_secret()?;
         let link =
@@ -120,6 +119,7 @@ impl SetupServer {
         write_file_atomically(&start.data_dir, SETUP_LINK_FILE, format!("{link}\n").as_bytes())
             .with_context(|| format!("write {}", start.data_dir.join(SETUP_LINK_FILE).display()))?;
         let files = SetupFiles(start.data_dir.clone());
+
         let state = SetupState {
             start,
             code_sha256: sessions::hash(&code),
@@ -129,7 +129,6 @@ impl SetupServer {
         Ok(SetupServer { listener, socket, link, state: Arc::new(state), _files: files })
     }
 
-    /// The link to print.
     pub(crate) fn link(&self) -> &str {
         &self.link
     }
@@ -143,20 +142,23 @@ impl SetupServer {
         let share = || {
             self.listener.try_clone().and_then(TcpListener::from_std).context("share the console's socket")
         };
+
         let finished = self.state.finished.clone();
         let listener = LimitedListener::new(share()?, MAX_CONSOLE_CONNECTIONS);
         let serving = quire_web::serve(listener, router(Arc::clone(&self.state)), finished.clone());
         let commands = axum::serve(self.socket, socket::router(Arc::clone(&self.state)))
             .with_graceful_shutdown(finished.clone().cancelled_owned());
         let serving = futures::future::join(serving, commands.into_future());
-        let overdue = async {
+
+        let shutdown_timeout = async {
             finished.cancelled().await;
             tokio::time::sleep(SHUTDOWN_TIMEOUT).await;
         };
         tokio::select! {
             ((), served) = serving => served.context("serve the set-up page")?,
-            () = overdue => {}
+            () = shutdown_timeout => {}
         }
+
         let outcome = self.state.progress.lock().await.outcome.take();
         Ok((outcome.context("the set-up page ended early")??, share()?))
     }
@@ -168,7 +170,7 @@ impl Drop for SetupFiles {
     }
 }
 
-/// Removes the link's file and the socket. If that fails, neither works any longer.
+/// Removes the link's file and the socket. Errors are ignored, because neither works any longer.
 pub(crate) fn remove_setup_link(data_dir: &Path) {
     let _ = std::fs::remove_file(data_dir.join(SETUP_LINK_FILE));
     let _ = std::fs::remove_file(data_dir.join(SETUP_SOCKET));
@@ -227,7 +229,7 @@ fn wrong_code() -> Response {
 
 async fn other_path(State(state): State<Arc<SetupState>>, uri: Uri) -> Response {
     if state.finished.is_cancelled() && !uri.path().starts_with("//") {
-        // A new connection reaches the console.
+        // The set-up is over. Close this connection, so that the browser's next one reaches the console.
         return ([(header::CONNECTION, "close")], Redirect::temporary(uri.path())).into_response();
     }
     (StatusCode::SERVICE_UNAVAILABLE, render_page(&LinkNeededPage { wrong_code: false })).into_response()
@@ -237,6 +239,7 @@ async fn show(State(state): State<Arc<SetupState>>, Query(link): Query<SetupForm
     if sessions::hash(&link.code) != state.code_sha256 {
         return wrong_code();
     }
+
     let start = &state.start;
     let fields = SetupForm {
         code: link.code,
@@ -257,8 +260,9 @@ async fn submit(
     if sessions::hash(&fields.code) != state.code_sha256 {
         return wrong_code();
     }
+
     let proto = guard::header_text(&headers, "x-forwarded-proto").map(str::to_owned);
-    // A task of its own: a browser that disconnects must not interrupt a half-written data directory.
+    // This runs in its own task, so that a browser that disconnects cannot leave the data directory half written.
     let attempted = tokio::spawn(attempt(state, fields.clone(), proto)).await;
     match attempted.unwrap_or_else(|error| Err(error.to_string())) {
         Ok(cookie) => {
@@ -275,17 +279,19 @@ async fn attempt(state: Arc<SetupState>, fields: SetupForm, proto: Option<String
     if state.finished.is_cancelled() {
         return progress.cookie.clone().ok_or_else(|| "The set-up has ended. See the node's log.".to_owned());
     }
+
     let cluster = match fields.joins() {
         true => ClusterChoice::Existing(JoinLine::parse(&fields.line)?),
         false => ClusterChoice::New(fields.cluster.clone()),
     };
-    let typed = |text: &str| Some(text.trim().to_owned()).filter(|text| !text.is_empty());
+    let non_blank = |text: &str| Some(text.trim().to_owned()).filter(|text| !text.is_empty());
     let start = StartOptions {
-        name: typed(&fields.name),
-        zone: typed(&fields.zone),
-        advertise: typed(&fields.advertise),
+        name: non_blank(&fields.name),
+        zone: non_blank(&fields.zone),
+        advertise: non_blank(&fields.advertise),
         ..state.start.clone()
     };
+
     let data_dir = &state.start.data_dir;
     let started = progress.start_node(start, &cluster).await;
     let result = match &started {
@@ -294,16 +300,18 @@ async fn attempt(state: Arc<SetupState>, fields: SetupForm, proto: Option<String
             let secret = logins.start(&fields.person, TokenRole::Admin, clock::now());
             secret.map(|secret| logins.cookie(&secret, proto.as_deref())).map_err(|error| error.to_string())
         }
-        Err(error) => Err(describe(error)),
+        Err(error) => Err(describe_open_error(error)),
     };
+
     progress.cookie = result.clone().ok();
     state.conclude(&mut progress, started);
     result
 }
 
-/// The error in the words of the page, which has fields where the command line has options.
-fn describe(error: &OpenError) -> String {
+/// Rewords an error for the page, which has fields where the command line has options.
+fn describe_open_error(error: &OpenError) -> String {
     const NEW_LINE: &str = "Get a new line from “Add a node” in the console of a cluster member.";
+
     match error {
         OpenError::Token(_) => "The line is cut off or mistyped. Copy all of it again.".to_owned(),
         OpenError::WrongAuthority(member) => {
@@ -329,9 +337,8 @@ fn describe(error: &OpenError) -> String {
                 ("with --advertise HOST:PORT", "under “More options”"),
                 ("--advertise", "the address for other nodes"),
             ];
-            sentence(
-                &fields.iter().fold(other.to_string(), |text, (option, field)| text.replace(option, field)),
-            )
+            let text = fields.iter().fold(other.to_string(), |text, (option, field)| text.replace(option, field));
+            sentence(&text)
         }
     }
 }

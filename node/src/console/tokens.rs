@@ -28,30 +28,30 @@ use crate::clock;
 
 pub(super) fn routes() -> Router<Arc<ConsoleState>> {
     Router::new()
-        .route("/control/token", get(list).merge(post(create)))
+        .route("/control/token", get(list_join_tokens).merge(post(create_join_token)))
         .route("/control/token/revoke", post(revoke))
-        .route("/control/api-token", get(list_api).merge(post(create_api)))
+        .route("/control/api-token", get(list_api_tokens).merge(post(handle_create_api_token)))
         .route("/control/login-link", post(create_login_link))
 }
 
-async fn create(
-    State(site): State<Arc<ConsoleState>>,
+async fn create_join_token(
+    State(state): State<Arc<ConsoleState>>,
     Json(options): Json<JoinTokenOptions>,
 ) -> JsonResult<JoinTokenReply> {
-    let token = site.cluster.create_token(Duration::from_millis(options.ttl_ms), AUDIT_ACTOR).await?;
-    Ok(Json(JoinTokenReply { token, member: site.cluster.me().address.clone() }))
+    let token = state.cluster.create_token(Duration::from_millis(options.ttl_ms), AUDIT_ACTOR).await?;
+    Ok(Json(JoinTokenReply { token, member: state.cluster.me().address.clone() }))
 }
 
-async fn create_api(
-    State(site): State<Arc<ConsoleState>>,
+async fn handle_create_api_token(
+    State(state): State<Arc<ConsoleState>>,
     Json(options): Json<ApiTokenOptions>,
 ) -> JsonResult<ApiTokenReply> {
-    Ok(Json(ApiTokenReply { token: create_api_token(&site, options.role, AUDIT_ACTOR).await? }))
+    Ok(Json(ApiTokenReply { token: create_api_token(&state, options.role, AUDIT_ACTOR).await? }))
 }
 
 /// Commits a new API token and returns its text.
 pub(super) async fn create_api_token(
-    site: &ConsoleState,
+    state: &ConsoleState,
     role: String,
     by: &str,
 ) -> Result<String, ApiError> {
@@ -59,28 +59,31 @@ pub(super) async fn create_api_token(
     getrandom::fill(&mut random).map_err(|error| bad_request(format!("draw random numbers: {error}")))?;
     let id = data_encoding::BASE32_NOPAD.encode(&random[..6]).to_lowercase();
     let secret = data_encoding::BASE64URL_NOPAD.encode(&random[6..]);
+
     let command = CreateApiToken {
         id: id.clone(),
         secret_sha256: digest(&SHA256, secret.as_bytes()).as_ref().to_vec().into(),
         role,
         by: by.to_owned(),
     };
-    commit(site, Kind::CreateApiToken(command)).await?;
+    commit(state, Kind::CreateApiToken(command)).await?;
     Ok(format!("{id}.{secret}"))
 }
 
 async fn create_login_link(
-    State(site): State<Arc<ConsoleState>>,
+    State(state): State<Arc<ConsoleState>>,
     Json(options): Json<LoginLinkOptions>,
 ) -> JsonResult<LoginLinkReply> {
     if options.log_out_all {
-        site.sessions.end_all().map_err(|error| bad_request(format!("end the sessions: {error}")))?;
+        state.sessions.end_all().map_err(|error| bad_request(format!("end the sessions: {error}")))?;
     }
-    let code = site.sessions.create_link(&options.name, options.role, clock::now());
+
+    let code = state.sessions.create_link(&options.name, options.role, clock::now());
     let code = code.map_err(|error| bad_request(error.to_string()))?;
-    let console = sessions::console_url(site.doctor.console, &site.cluster.me().address);
+
+    let url = sessions::console_url(state.doctor.console, &state.cluster.me().address);
     Ok(Json(LoginLinkReply {
-        link: format!("{console}/login/link?code={code}"),
+        link: format!("{url}/login/link?code={code}"),
         minutes: sessions::LINK_LIFETIME_MINUTES,
     }))
 }
@@ -94,19 +97,23 @@ struct JoinTokenObject {
     used_by: Option<String>,
 }
 
-async fn list(State(site): State<Arc<ConsoleState>>) -> JsonResult<Vec<JoinTokenObject>> {
-    let tables = site.cluster.view();
-    let (names, now) = (objects::node_names(&tables)?, clock::now());
+async fn list_join_tokens(State(state): State<Arc<ConsoleState>>) -> JsonResult<Vec<JoinTokenObject>> {
+    let tables = state.cluster.view();
+    let names = objects::node_names(&tables)?;
+    let now = clock::now();
     let rows: Vec<TokenRow> = tables.all(Table::Tokens, &[])?;
-    Ok(Json(rows.iter().map(|row| token(row, &names, now)).collect()))
+    Ok(Json(rows.iter().map(|row| join_token_object(row, &names, now)).collect()))
 }
 
-fn token(row: &TokenRow, names: &NodeNames, now: Millis) -> JoinTokenObject {
-    let state = match () {
-        () if row.used_by > 0 => "used",
-        () if row.expires_at_ms <= now.0 => "expired",
-        () => "open",
+fn join_token_object(row: &TokenRow, names: &NodeNames, now: Millis) -> JoinTokenObject {
+    let state = if row.used_by > 0 {
+        "used"
+    } else if row.expires_at_ms <= now.0 {
+        "expired"
+    } else {
+        "open"
     };
+
     let used_by = objects::node_name(names, row.used_by);
     JoinTokenObject { id: row.id.clone(), state, expires_at: ApiTime(row.expires_at_ms), used_by }
 }
@@ -117,13 +124,14 @@ struct ApiTokenObject {
     role: String,
 }
 
-async fn list_api(State(site): State<Arc<ConsoleState>>) -> JsonResult<Vec<ApiTokenObject>> {
-    let rows: Vec<ApiTokenRow> = site.cluster.view().all(Table::ApiTokens, &[])?;
+async fn list_api_tokens(State(state): State<Arc<ConsoleState>>) -> JsonResult<Vec<ApiTokenObject>> {
+    let rows: Vec<ApiTokenRow> = state.cluster.view().all(Table::ApiTokens, &[])?;
     Ok(Json(rows.into_iter().map(|row| ApiTokenObject { id: row.id, role: row.role }).collect()))
 }
 
-async fn revoke(State(site): State<Arc<ConsoleState>>, Json(options): Json<RevokeOptions>) -> JsonResult {
-    propose_change(&site, Kind::RevokeToken(RevokeToken { id: options.id, by: AUDIT_ACTOR.to_owned() })).await
+async fn revoke(State(state): State<Arc<ConsoleState>>, Json(options): Json<RevokeOptions>) -> JsonResult {
+    propose_change(&state, Kind::RevokeToken(RevokeToken { id: options.id, by: AUDIT_ACTOR.to_owned() }))
+        .await
 }
 
 #[cfg(test)]
@@ -131,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_is_open_used_or_expired() {
+    fn join_token_is_listed_as_open_used_or_expired() {
         let names = NodeNames::from([(3, "n3".to_owned())]);
         let row = |used_by, expires_at_ms| TokenRow {
             id: "t".into(),
@@ -139,11 +147,12 @@ mod tests {
             expires_at_ms,
             ..TokenRow::default()
         };
-        let line = |row: &TokenRow| token(row, &names, Millis(1_000));
-        assert_eq!(line(&row(0, 2_000)).state, "open");
-        assert_eq!(line(&row(0, 1_000)).state, "expired");
-        let used = line(&row(3, 500));
+        let listed = |row: &TokenRow| join_token_object(row, &names, Millis(1_000));
+
+        assert_eq!(listed(&row(0, 2_000)).state, "open");
+        assert_eq!(listed(&row(0, 1_000)).state, "expired");
+        let used = listed(&row(3, 500));
         assert_eq!((used.state, used.used_by.as_deref()), ("used", Some("n3")));
-        assert_eq!(line(&row(9, 500)).used_by.unwrap(), "(9)");
+        assert_eq!(listed(&row(9, 500)).used_by.unwrap(), "(9)");
     }
 }

@@ -34,18 +34,18 @@ pub(super) fn listing_routes() -> DocumentedRoutes {
     responses((status = 200, description = "What is known about the address", body = AddressAnswer),
               (status = 400, description = "It is not an IP address", body = ApiErrorBody)))]
 async fn explain_address(
-    State(site): State<Arc<ConsoleState>>,
+    State(state): State<Arc<ConsoleState>>,
     Path(text): Path<String>,
 ) -> JsonResult<AddressAnswer> {
     let ip = searched_address(&text);
     let ip =
         ip.ok_or_else(|| bad_request(format!("`{text}` is not an IP address: write it like 10.1.0.5")))?;
-    let settings = site.cluster.settings().ok().flatten().unwrap_or_default();
+    let settings = state.cluster.settings().ok().flatten().unwrap_or_default();
 
-    Ok(Json(answer(&site.cluster.view(), &settings, ip)?))
+    Ok(Json(answer(&state.cluster.view(), &settings, ip)?))
 }
 
-/// What is known about an address.
+/// Collects what the tables know about an address.
 pub(super) fn answer(
     tables: &impl TableRead,
     settings: &Settings,
@@ -59,10 +59,9 @@ pub(super) fn answer(
         return Ok(with_network(excluded, settings, ANY_ZONE, ip));
     }
 
+    let holds_address = |unit: &&UnitRow| unit.prefix.parse().is_ok_and(|prefix: IpNet| prefix.contains(&ip));
     let mut answers = Vec::new();
-    for unit in
-        rows::units(tables)?.iter().filter(|unit| unit.prefix.parse().is_ok_and(|it: IpNet| it.contains(&ip)))
-    {
+    for unit in rows::units(tables)?.iter().filter(holds_address) {
         answers.push(with_network(answer_in(tables, unit, ip)?, settings, &unit.zone, ip));
     }
     if answers.is_empty() {
@@ -73,7 +72,7 @@ pub(super) fn answer(
     Ok(AddressAnswer { others: answers, ..first })
 }
 
-/// Adds the network that the settings have around the address, if any.
+/// Adds the network in the settings that contains the address, if there is one.
 fn with_network(answer: AddressAnswer, settings: &Settings, zone: &str, ip: IpAddr) -> AddressAnswer {
     let Some(label) = settings.discovery.labels.at(zone, ip) else { return answer };
 
@@ -84,7 +83,7 @@ fn with_network(answer: AddressAnswer, settings: &Settings, zone: &str, ip: IpAd
     }
 }
 
-/// The answer for an address of a unit.
+/// Builds the answer for an address that `unit` contains.
 fn answer_in(tables: &impl TableRead, unit: &UnitRow, ip: IpAddr) -> Result<AddressAnswer, TableError> {
     let swept = sweep_result::outcome_at(unit, ip);
     let device = device_at(tables, &unit.zone, ip)?;
@@ -113,7 +112,9 @@ fn answer_in(tables: &impl TableRead, unit: &UnitRow, ip: IpAddr) -> Result<Addr
         device: device.map(|device| device.id),
         ..AddressAnswer::new(ip, outcome)
     };
-    if let Some((_, reason)) = swept.filter(|_| outcome == "rejected") {
+    if outcome == "rejected"
+        && let Some((_, reason)) = swept
+    {
         answer.reason = non_empty(reason);
         answer.remedy = networks::outcome_remedy(AddressOutcome::Rejected, reason, false).to_owned();
     }
@@ -123,7 +124,7 @@ fn answer_in(tables: &impl TableRead, unit: &UnitRow, ip: IpAddr) -> Result<Addr
     Ok(answer)
 }
 
-/// The device that was seen last at an address. A unit without a zone may have devices of every zone.
+/// Returns the device that was seen last at an address. A unit without a zone may have devices of every zone.
 fn device_at(tables: &impl TableRead, zone: &str, ip: IpAddr) -> Result<Option<DeviceRow>, TableError> {
     let zones = if zone == ANY_ZONE { rows::zones_in(tables, Table::Places)? } else { vec![zone.to_owned()] };
 
@@ -137,7 +138,7 @@ fn device_at(tables: &impl TableRead, zone: &str, ip: IpAddr) -> Result<Option<D
     Ok(devices.into_iter().max_by_key(|device| device.last_seen_ms))
 }
 
-/// The answer for an address that no unit has.
+/// Builds the answer for an address that no unit contains.
 fn answer_outside(
     tables: &impl TableRead,
     settings: &Settings,
@@ -153,7 +154,7 @@ fn answer_outside(
     let is_configured = settings.discovery.segments.iter().any(|segment| segment.prefix.contains(&ip));
     let outcome = match smallest.as_ref().map(|(_, segment)| segment.state) {
         Some(SegmentState::Refused) => "refused",
-        // The plan does not have it yet.
+        // The settings name it, but the planner has not made its unit yet.
         _ if is_configured => "not-swept",
         Some(SegmentState::Accepted | SegmentState::Automatic) => "not-swept",
         Some(SegmentState::Proposed) => "proposed",

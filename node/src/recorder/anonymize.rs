@@ -1,8 +1,9 @@
 //! Decides what a recording shows of each object.
 //!
-//! Identifiers are replaced in all of them. Numbers stay. A text stays if a standard MIB says that it describes the
-//! product, or if it is a label (`vocabulary`). Every other text is removed, and so is an object whose index looks
-//! like a text or an address. Dry runs then find out which of those the reading depends on, and only these come back.
+//! Identifiers are replaced in all objects. Numbers are kept. A text is kept if a standard MIB says that it describes
+//! the product, or if it is a label (`vocabulary`). Every other text is removed, and so is an object whose index looks
+//! like a text or an address. Dry runs then find the removed values that the reading depends on, and only those are
+//! restored.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
@@ -48,7 +49,8 @@ const PRODUCT_TEXTS: &[&[u32]] = &[
     &[1, 3, 6, 1, 4, 1, 2699, 1, 2, 1, 2, 1, 1, 3], // ppmPrinterIEEE1284DeviceId
 ];
 
-/// What stands before a serial number in sysDescr and in IEEE 1284 ids. HP adds its formatter's and a service id.
+/// The keys that precede a serial number in sysDescr and in IEEE 1284 ids. HP also gives its formatter's serial number
+/// and a service id.
 const SERIAL_KEYS: &[&str] = &[
     "SN:",
     "SN=",
@@ -64,13 +66,14 @@ const SERIAL_KEYS: &[&str] = &[
     "UUID:",
 ];
 
-/// The first arc that may belong to an index: behind the enterprise number come at least table, entry and column.
+/// The first arc that may belong to an index. The enterprise number is followed by at least table, entry and column.
 const FIRST_INDEX_ARC: usize = 10;
 
-/// Stands for a text that may be private.
+/// The replacement for a text that may be private.
 const REMOVED: &[u8] = b"removed";
 
-/// Dry runs to find the texts that the reading depends on. At the bound, the undecided ones stay removed.
+/// Limit on the dry runs that find the texts that the reading depends on. At the limit, the undecided texts stay
+/// removed.
 const MAX_DRY_RUNS: usize = 500;
 
 /// Anonymises the objects of the device at `address`.
@@ -80,34 +83,37 @@ pub(super) fn run(
     secrets: &[Zeroizing<String>],
     keep: &[Oid],
 ) -> RecordOutcome {
-    let original = read(objects);
+    let original = dry_read(objects);
     let mut warnings = Vec::new();
     if original.is_none() {
         warnings.push("Quire does not take this device for a printer".to_owned());
     }
     let original = original.unwrap_or_default();
+
     let mut anonymizer = Anonymizer::new(&original, keep);
     anonymizer.learn(objects, address, secrets);
-    let entries: Vec<Entry> = objects.iter().map(|(oid, value)| anonymizer.entry(oid, value)).collect();
+    let entries: Vec<Entry> = objects.iter().map(|(oid, value)| anonymizer.build_entry(oid, value)).collect();
     let restored = find_needed(&entries);
     let written = select(&entries, &restored);
-    let result = read(&written).unwrap_or_default();
+
+    let result = dry_read(&written).unwrap_or_default();
     if result.counters != original.counters || supply_values(&result) != supply_values(&original) {
         warnings.push(
             "counters or supplies differ from the device's, because they contain a replaced name".to_owned(),
         );
     }
-    let removed = entries.iter().filter(|entry| entry.is_doubtful()).count() - restored.len();
+
+    let removed = entries.iter().filter(|entry| entry.may_be_private()).count() - restored.len();
     RecordOutcome { text: snmprec::format(&written), objects: written.len(), removed, warnings }
 }
 
-/// The supplies without their names, in which serial numbers are replaced.
+/// Returns the supplies without their names, because serial numbers in those are replaced.
 fn supply_values(reading: &Reading) -> Vec<Supply> {
     reading.supplies.iter().map(|supply| Supply { name: "".into(), ..supply.clone() }).collect()
 }
 
-/// What `script test` reads from these objects with the built-in profiles.
-fn read(objects: &Objects) -> Option<Reading> {
+/// Returns what `script test` reads from these objects with the built-in profiles.
+fn dry_read(objects: &Objects) -> Option<Reading> {
     let recording = Recording::parse(&snmprec::format(objects));
     dry_run(&recording, ProfileRegistry::shipped(), ScriptLimits::default(), &CancellationToken::new())
         .reading
@@ -122,41 +128,44 @@ struct Entry {
 }
 
 impl Entry {
-    fn is_doubtful(&self) -> bool {
+    fn may_be_private(&self) -> bool {
         self.safe.as_ref() != Some(&self.scrubbed)
     }
 }
 
-/// The safe form of all entries but the `restored` ones.
+/// Returns the objects to write: the scrubbed form of the `restored` entries, and the safe form of all others.
 fn select(entries: &[Entry], restored: &BTreeSet<usize>) -> Objects {
-    let form = |(n, entry): (usize, &Entry)| match restored.contains(&n) {
-        true => Some(entry.scrubbed.clone()),
-        false => entry.safe.clone(),
+    let form = |(index, entry): (usize, &Entry)| {
+        if restored.contains(&index) { Some(entry.scrubbed.clone()) } else { entry.safe.clone() }
     };
     entries.iter().enumerate().filter_map(form).collect()
 }
 
-/// The doubtful entries whose safe form would change the reading, found by bisection. Panel text and status are not
-/// compared, because a panel may show the name of a job.
+/// Finds, by bisection, the possibly private entries whose safe form would change the reading. Panel text and status
+/// are not compared, because a panel may show the name of a job.
 fn find_needed(entries: &[Entry]) -> BTreeSet<usize> {
     let essentials = |restored: &BTreeSet<usize>| {
-        let Reading { facts, counters, supplies, .. } = read(&select(entries, restored))?;
+        let Reading { facts, counters, supplies, .. } = dry_read(&select(entries, restored))?;
         let facts = [&facts.vendor, &facts.model, &facts.serial, &facts.firmware].map(Clone::clone);
         Some((facts, counters, supplies))
     };
-    let doubtful: Vec<usize> = (0..entries.len()).filter(|n| entries[*n].is_doubtful()).collect();
-    let mut restored: BTreeSet<usize> = doubtful.iter().copied().collect();
-    let wanted = essentials(&restored);
-    let mut undecided = vec![doubtful.as_slice()];
+
+    let candidates: Vec<usize> = (0..entries.len()).filter(|n| entries[*n].may_be_private()).collect();
+    let mut restored: BTreeSet<usize> = candidates.iter().copied().collect();
+    let expected = essentials(&restored);
+    let mut undecided = vec![candidates.as_slice()];
+
     for _ in 0..MAX_DRY_RUNS {
         let Some(group) = undecided.pop() else { break };
         let without = &restored - &group.iter().copied().collect();
-        if essentials(&without) == wanted {
+        if essentials(&without) == expected {
             restored = without;
         } else if group.len() > 1 {
-            undecided.extend(<[&[usize]; 2]>::from(group.split_at(group.len() / 2)));
+            let (first_half, second_half) = group.split_at(group.len() / 2);
+            undecided.extend([first_half, second_half]);
         }
     }
+
     &restored - &undecided.into_iter().flatten().copied().collect()
 }
 
@@ -164,18 +173,19 @@ struct Anonymizer<'a> {
     reading: &'a Reading,
     identifiers: Identifiers,
     vocabulary: Vocabulary,
-    /// Subtrees whose texts stay.
+    /// Subtrees whose texts are kept.
     trusted: Vec<Oid>,
 }
 
 impl<'a> Anonymizer<'a> {
     fn new(reading: &'a Reading, keep: &[Oid]) -> Anonymizer<'a> {
-        let is_of_product = |field: &str| {
+        let describes_product = |field: &str| {
             matches!(field, "vendor" | "model" | "firmware")
                 || field.starts_with("counters.")
                 || field.starts_with("supplies.")
         };
-        let mut trusted = source_oids(reading, is_of_product);
+
+        let mut trusted = source_oids(reading, describes_product);
         trusted.extend(PRODUCT_TEXTS.iter().copied().map(Oid::new).chain(keep.iter().cloned()));
         Anonymizer { reading, identifiers: Identifiers::default(), vocabulary: Vocabulary::new(), trusted }
     }
@@ -191,6 +201,7 @@ impl<'a> Anonymizer<'a> {
             IpAddr::V4(ip) => drop(self.identifiers.ipv4(ip)),
             IpAddr::V6(ip) => drop(self.identifiers.ipv6(ip)),
         }
+
         secrets.iter().for_each(|secret| self.identifiers.add_text(secret.as_bytes(), b"secret"));
         facts.serial.iter().for_each(|serial| self.learn_serial(serial.as_bytes()));
         if let Some(mac) = facts.mac {
@@ -199,12 +210,15 @@ impl<'a> Anonymizer<'a> {
         for (oid, value) in objects {
             self.learn_object(oid, value);
         }
+
         for (text, pseudonym) in
             [(&facts.name, "name"), (&facts.location, "location"), (&facts.asset, "asset")]
         {
             text.iter().for_each(|text| self.learn_name(text.as_bytes(), pseudonym));
         }
-        // After the names, which must not count as harmless because a supply is called the same.
+
+        // This comes after the names, so that a name does not count as harmless just because a supply has the same
+        // one.
         let supplies = self.reading.supplies.iter().map(|supply| &*supply.name);
         for text in facts.vendor.iter().chain(&facts.model).map(String::as_str).chain(supplies) {
             let rest = self.identifiers.scrub(text.as_bytes(), self.firmware()).rest;
@@ -217,6 +231,7 @@ impl<'a> Anonymizer<'a> {
         if let Some(ip) = address_in_index(arcs) {
             self.identifiers.ipv4(ip);
         }
+
         let bytes: &[u8] = match value {
             SnmpValue::OctetString(bytes) => bytes,
             SnmpValue::IpAddress(ip) => {
@@ -225,7 +240,10 @@ impl<'a> Anonymizer<'a> {
             }
             _ => return,
         };
-        if let Some(mac) = <[u8; 6]>::try_from(bytes).ok().filter(|_| arcs.starts_with(IF_PHYS_ADDRESS)) {
+
+        if arcs.starts_with(IF_PHYS_ADDRESS)
+            && let Ok(mac) = <[u8; 6]>::try_from(bytes)
+        {
             self.identifiers.mac(mac);
         } else if arcs.starts_with(PRT_SERIAL_NUMBER) {
             self.learn_serial(trim(bytes));
@@ -235,7 +253,8 @@ impl<'a> Anonymizer<'a> {
             cartridge_serials(bytes).into_iter().for_each(|serial| self.learn_serial(serial));
         } else {
             labelled_serials(bytes).into_iter().for_each(|serial| self.learn_serial(serial));
-            // Finds addresses by their form, so that their other spellings are known everywhere.
+            // The result is not needed. Scrubbing learns addresses by their form, so that their other spellings are
+            // known everywhere.
             self.identifiers.scrub(bytes, self.firmware());
         }
     }
@@ -261,30 +280,36 @@ impl<'a> Anonymizer<'a> {
     /// Whether a name only repeats the make or the model, as factory settings do. A model that was itself taken from
     /// a name proves nothing.
     fn is_model(&self, name: &[u8]) -> bool {
-        let plain = |text: &[u8]| -> Vec<u8> {
+        let normalize = |text: &[u8]| -> Vec<u8> {
             text.iter().filter(|byte| byte.is_ascii_alphanumeric()).map(u8::to_ascii_lowercase).collect()
         };
-        let fact = |fact: &Option<String>| plain(fact.as_deref().unwrap_or_default().as_bytes());
-        let (vendor, model) = (fact(&self.reading.facts.vendor), fact(&self.reading.facts.model));
-        let bare = |text: &[u8]| text.strip_prefix(vendor.as_slice()).unwrap_or(text).to_vec();
+        let normalize_fact =
+            |fact: &Option<String>| normalize(fact.as_deref().unwrap_or_default().as_bytes());
+        let vendor = normalize_fact(&self.reading.facts.vendor);
+        let model = normalize_fact(&self.reading.facts.model);
+        let name = if name.is_ascii() { normalize(name) } else { Vec::new() };
+
         let sources = source_oids(self.reading, |field| field == "model");
-        let is_from_name = sources.iter().any(|oid| owner_pseudonym(oid.arcs()).is_some());
-        let name = if name.is_ascii() { plain(name) } else { Vec::new() };
-        !name.is_empty() && (name == vendor || !is_from_name && bare(&name) == bare(&model))
+        let model_is_from_name = sources.iter().any(|oid| owner_pseudonym(oid.arcs()).is_some());
+
+        let without_vendor = |text: &[u8]| text.strip_prefix(vendor.as_slice()).unwrap_or(text).to_vec();
+        let repeats_model = !model_is_from_name && without_vendor(&name) == without_vendor(&model);
+        !name.is_empty() && (name == vendor || repeats_model)
     }
 
-    fn entry(&mut self, oid: &Oid, value: &SnmpValue) -> Entry {
+    fn build_entry(&mut self, oid: &Oid, value: &SnmpValue) -> Entry {
         let is_trusted = self.trusted.iter().any(|root| oid.starts_with(root));
         let (scrubbed, safe_value) = self.value_forms(oid, value, is_trusted);
         if oid.arcs().starts_with(IP_ADDR_TABLE) {
             let oid = self.scrub_oid(oid);
             return Entry { safe: safe_value.map(|value| (oid.clone(), value)), scrubbed: (oid, scrubbed) };
         }
+
         let safe_oid = if is_trusted { Some(oid.clone()) } else { self.safe_oid(oid) };
         Entry { scrubbed: (oid.clone(), scrubbed), safe: safe_oid.zip(safe_value) }
     }
 
-    /// A value with its identifiers replaced, and its safe form.
+    /// Returns a value with its identifiers replaced, and its safe form, which is `None` if the object is left out.
     fn value_forms(
         &mut self,
         oid: &Oid,
@@ -292,30 +317,36 @@ impl<'a> Anonymizer<'a> {
         is_trusted: bool,
     ) -> (SnmpValue, Option<SnmpValue>) {
         let text = |bytes: &[u8]| SnmpValue::OctetString(bytes.to_vec().into());
-        let same = |value: SnmpValue| (value.clone(), Some(value));
+        let harmless = |value: SnmpValue| (value.clone(), Some(value));
         let number = |number: u64| {
-            (value.clone(), Some(value.clone()).filter(|_| is_trusted || !self.is_identifier(number)))
+            let is_safe = is_trusted || !self.is_identifier(number);
+            (value.clone(), is_safe.then(|| value.clone()))
         };
+
         match value {
             SnmpValue::OctetString(bytes)
                 if trim(bytes).is_empty() && bytes.iter().all(|byte| matches!(byte, 0 | b' ')) =>
             {
-                same(value.clone())
+                harmless(value.clone())
             }
             SnmpValue::OctetString(bytes) => {
-                if let Some(pseudonym) = owner_pseudonym(oid.arcs()).filter(|_| !self.is_model(trim(bytes))) {
-                    return same(text(pseudonym.as_bytes()));
+                if let Some(pseudonym) = owner_pseudonym(oid.arcs())
+                    && !self.is_model(trim(bytes))
+                {
+                    return harmless(text(pseudonym.as_bytes()));
                 }
+
                 let scrubbed = self.identifiers.scrub(bytes, self.firmware());
-                match is_trusted || self.vocabulary.is_label(strip_framing(&scrubbed.rest)) {
-                    true => same(text(&scrubbed.bytes)),
-                    false => (text(&scrubbed.bytes), Some(text(REMOVED))),
+                if is_trusted || self.vocabulary.is_label(strip_framing(&scrubbed.rest)) {
+                    harmless(text(&scrubbed.bytes))
+                } else {
+                    (text(&scrubbed.bytes), Some(text(REMOVED)))
                 }
             }
             SnmpValue::Opaque(bytes) => {
                 (SnmpValue::Opaque(self.identifiers.scrub(bytes, "").bytes.into()), None)
             }
-            SnmpValue::IpAddress(ip) => same(SnmpValue::IpAddress(self.identifiers.ipv4(*ip))),
+            SnmpValue::IpAddress(ip) => harmless(SnmpValue::IpAddress(self.identifiers.ipv4(*ip))),
             SnmpValue::ObjectId(named) if !is_trusted => {
                 (value.clone(), self.safe_oid(named).map(SnmpValue::ObjectId))
             }
@@ -323,15 +354,15 @@ impl<'a> Anonymizer<'a> {
             SnmpValue::Integer(signed) => number(u64::try_from(*signed).unwrap_or(u64::from(*signed as u32))),
             SnmpValue::Counter32(unsigned) | SnmpValue::Gauge32(unsigned) => number(u64::from(*unsigned)),
             SnmpValue::Counter64(unsigned) => number(*unsigned),
-            _ => same(value.clone()),
+            _ => harmless(value.clone()),
         }
     }
 
-    /// Whether a number spells a serial number, or has the octets of an IPv4 or MAC address.
+    /// Whether a number spells a serial number, or has the bytes of an IPv4 or MAC address.
     fn is_identifier(&self, number: u64) -> bool {
         const MIN_IDENTIFYING: u64 = 100_000;
-        let octets = number.to_be_bytes();
-        let address = if number >> 32 == 0 { &octets[4..] } else { &octets[2..] };
+        let bytes = number.to_be_bytes();
+        let address = if number >> 32 == 0 { &bytes[4..] } else { &bytes[2..] };
         number >= MIN_IDENTIFYING
             && (self.identifiers.knows(number.to_string().as_bytes()) || self.identifiers.knows(address))
     }
@@ -343,18 +374,23 @@ impl<'a> Anonymizer<'a> {
         Oid::new(&arcs)
     }
 
-    /// A vendor's OID with the identifiers in its index replaced; `None` if the index may hold others.
+    /// Returns a vendor's OID with the known identifiers in its index replaced; `None` if the index may hold unknown
+    /// ones.
     fn safe_oid(&mut self, oid: &Oid) -> Option<Oid> {
         if !oid.arcs().starts_with(ENTERPRISES) {
             return Some(oid.clone());
         }
+
         let scrubbed = self.scrub_oid(oid);
         let index = oid.arcs().get(FIRST_INDEX_ARC..).unwrap_or_default();
-        let is_letter = |arc: &u32| u8::try_from(*arc).is_ok_and(|octet| octet.is_ascii_alphanumeric());
-        let has_text = index.windows(4).any(|arcs| arcs.iter().all(is_letter));
-        // Row and group numbers are small. Of the octets of a MAC or IPv6 address, most are not.
-        let large = index.iter().filter(|arc| (64..256).contains(*arc)).count();
-        (!has_text && large < if scrubbed == *oid { 4 } else { 5 }).then_some(scrubbed)
+        let is_alphanumeric = |arc: &u32| u8::try_from(*arc).is_ok_and(|byte| byte.is_ascii_alphanumeric());
+        let has_text = index.windows(4).any(|arcs| arcs.iter().all(is_alphanumeric));
+
+        // Row and group numbers are small, but most bytes of a MAC or IPv6 address are not.
+        let large_arcs = index.iter().filter(|arc| (64..256).contains(*arc)).count();
+        let large_arcs_limit = if scrubbed == *oid { 4 } else { 5 };
+
+        (!has_text && large_arcs < large_arcs_limit).then_some(scrubbed)
     }
 }
 
@@ -362,11 +398,13 @@ fn owner_pseudonym(arcs: &[u32]) -> Option<&'static str> {
     OWNER_TEXTS.iter().find(|(root, _)| arcs.starts_with(root)).map(|(_, pseudonym)| *pseudonym)
 }
 
-/// The IPv4 address that ends an OID: any in ipAddrTable, and a private one behind a vendor's entry and column.
+/// Returns the IPv4 address that ends an OID: any address in ipAddrTable, or a private one after a vendor's entry and
+/// column.
 fn address_in_index(arcs: &[u32]) -> Option<Ipv4Addr> {
     let (head, [a, b, c, d]) = arcs.split_last_chunk().filter(|(head, _)| head.len() >= FIRST_INDEX_ARC)?;
-    let octet = |arc: &u32| u8::try_from(*arc).ok();
-    let ip = Ipv4Addr::new(octet(a)?, octet(b)?, octet(c)?, octet(d)?);
+    let to_byte = |arc: &u32| u8::try_from(*arc).ok();
+    let ip = Ipv4Addr::new(to_byte(a)?, to_byte(b)?, to_byte(c)?, to_byte(d)?);
+
     // `10.0` ends a scalar, and `10.1.COLUMN.ROW` a cell of table 10.
     let is_object = *d == 0 || *b == 1 && *c < 32 && *d < 32;
     let follows_column = matches!(head, [.., 1, _]) && !is_object;
@@ -374,47 +412,56 @@ fn address_in_index(arcs: &[u32]) -> Option<Ipv4Addr> {
     (arcs.starts_with(IP_ADDR_TABLE) || arcs.starts_with(ENTERPRISES) && is_private).then_some(ip)
 }
 
-/// A text without the blanks and control characters around it.
+/// Strips blanks and control characters from both ends of a text.
 fn trim(bytes: &[u8]) -> &[u8] {
     let start = bytes.iter().position(|byte| *byte > b' ').unwrap_or(bytes.len());
     let end = bytes.iter().rposition(|byte| *byte > b' ').map_or(start, |last| last + 1);
     &bytes[start..end]
 }
 
-/// A text without the two octets by which HP names the character set, and without padding.
+/// Strips the two leading bytes by which HP names the character set, and trailing zeros.
 fn strip_framing(bytes: &[u8]) -> &[u8] {
     let bytes = bytes.strip_prefix(&[0x01, 0x15]).or(bytes.strip_prefix(&[0xfd, 0xe8])).unwrap_or(bytes);
     &bytes[..bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1)]
 }
 
-/// The values behind [`SERIAL_KEYS`] in a text.
+/// Returns the values that follow one of the [`SERIAL_KEYS`] in a text.
 fn labelled_serials(text: &[u8]) -> Vec<&[u8]> {
     const MIN_CHARS: usize = 4;
+
     let mut found = Vec::new();
-    for at in (0..text.len()).filter(|at| *at == 0 || !text[at - 1].is_ascii_alphanumeric()) {
+    let word_starts = (0..text.len()).filter(|at| *at == 0 || !text[at - 1].is_ascii_alphanumeric());
+    for at in word_starts {
         for key in SERIAL_KEYS {
             let Some((head, rest)) = text[at..].split_at_checked(key.len()) else { continue };
-            if head.eq_ignore_ascii_case(key.as_bytes()) {
-                let rest = &rest[rest.iter().take_while(|byte| b" :.=".contains(byte)).count()..];
-                let value = &rest
-                    [..rest.iter().take_while(|byte| byte.is_ascii_alphanumeric() || **byte == b'-').count()];
-                found.extend(Some(value).filter(|value| value.len() >= MIN_CHARS));
+            if !head.eq_ignore_ascii_case(key.as_bytes()) {
+                continue;
+            }
+
+            let separators = rest.iter().take_while(|byte| b" :.=".contains(byte)).count();
+            let rest = &rest[separators..];
+            let length =
+                rest.iter().take_while(|byte| byte.is_ascii_alphanumeric() || **byte == b'-').count();
+            if length >= MIN_CHARS {
+                found.push(&rest[..length]);
             }
         }
     }
     found
 }
 
-/// The serial numbers in the name of a supply: `S/N:CRUM-210418C7D21`, and `;SN48178080E0000481` with no separator.
-/// A prefix such as `CRUM-` stays. A value without a digit is a placeholder.
+/// Returns the serial numbers in the name of a supply, as in `S/N:CRUM-210418C7D21`, or in `;SN48178080E0000481` with
+/// no separator. A prefix such as `CRUM-` is not part of the result. A value without a digit is a placeholder.
 fn cartridge_serials(name: &[u8]) -> Vec<&[u8]> {
     const MIN_CHARS: usize = 6;
     let has_digit = |text: &[u8]| text.iter().any(u8::is_ascii_digit);
+
     let labelled = labelled_serials(name).into_iter().map(|value| {
         let letters = value.iter().take_while(|byte| byte.is_ascii_alphabetic()).count();
         value[letters..].strip_prefix(b"-").unwrap_or(value)
     });
     let joined = name.split(|byte| !byte.is_ascii_alphanumeric()).filter_map(|word| word.strip_prefix(b"SN"));
+
     labelled.chain(joined).filter(|serial| serial.len() >= MIN_CHARS && has_digit(serial)).collect()
 }
 

@@ -1,8 +1,8 @@
 //! The SNMP requests of a recording: a read as a node makes it, then a bounded walk.
 //!
 //! The read comes first because some agents hide objects from a walk, and because the walk may end at a bound.
-//! The walk covers the subtrees that describe a printer. It jumps over those known to hold jobs, logs or secrets:
-//! no request names an object in them, and what a response carries over from them is dropped.
+//! The walk covers the subtrees that describe a printer. It jumps over those known to hold jobs, logs or secrets: no
+//! request names an object in them, and objects from them that a response includes anyway are dropped.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use crate::snmp::{Credential, RetryPolicy, Snmp, SnmpError, SnmpRequest, SnmpRes
 
 pub(super) const ENTERPRISES: &[u32] = &[1, 3, 6, 1, 4, 1];
 
-/// What is walked. Routing, ARP, connection, process and SNMP user tables lie outside.
+/// The subtrees that are walked. The routing, ARP, connection, process and SNMP user tables lie outside them.
 const WALKED: &[&[u32]] = &[
     &[1, 3, 6, 1, 2, 1, 1],     // system
     &[1, 3, 6, 1, 2, 1, 2],     // interfaces
@@ -53,17 +53,17 @@ const SKIPPED: &[&[u32]] = &[
     &[10642, 30],                   // Zebra: job log
 ];
 
-/// Bounds of the walk. At each, it ends with a warning.
+/// Limits of the walk. When it reaches one, it ends with a warning.
 const MAX_OBJECTS: usize = 20_000;
 const MAX_WALK_REQUESTS: usize = 25_000;
 const MAX_WALK_TIME: Duration = Duration::from_secs(600);
-/// Octets of names and values. Written as text, they stay below what `script test` accepts.
+/// Limit on the bytes of OIDs and values. Written as text, they stay below the size that `script test` accepts.
 const MAX_BYTES: usize = 2 << 20;
-/// Subtrees in a row in which the device may fall silent.
+/// The walk ends when the device stops answering in this many subtrees in a row.
 const MAX_SILENT_SUBTREES: usize = 2;
 
-/// Objects that share their first [`BRANCH_ARCS`] arcs. The rest of such a branch is skipped, so that one endless
-/// table does not crowd out what follows it.
+/// Limit on the objects that share their first [`BRANCH_ARCS`] arcs. The rest of such a branch is skipped, so that one
+/// endless table does not crowd out what follows it.
 const MAX_BRANCH_OBJECTS: usize = 5_000;
 const BRANCH_ARCS: usize = 11;
 
@@ -90,6 +90,7 @@ pub(super) async fn run(
         bytes: 0,
         deadline: clock::monotonic() + MAX_WALK_TIME,
     };
+
     capture.read().await?;
     capture.walk_all().await;
     Ok((capture.objects, capture.warnings))
@@ -115,7 +116,7 @@ enum WalkEnd {
 }
 
 impl Capture<'_> {
-    async fn ask(&mut self, request: SnmpRequest) -> Result<SnmpResponse, RequestMiss> {
+    async fn send(&mut self, request: SnmpRequest) -> Result<SnmpResponse, RequestMiss> {
         self.requests += 1;
         match self.snmp.request(self.peer, self.credential, request, RetryPolicy::Normal).await {
             Ok(answer) => Ok(answer.response),
@@ -124,41 +125,49 @@ impl Capture<'_> {
         }
     }
 
-    /// Keeps the first value of each object, so that counters that belong together are of one moment.
+    /// Stores an object. Only its first value is kept, so that counters that belong together are from the same moment.
     fn keep(&mut self, VarBind { oid, value }: VarBind) {
         let size = match &value {
             SnmpValue::NoSuchObject | SnmpValue::NoSuchInstance | SnmpValue::EndOfMibView => return,
             SnmpValue::OctetString(bytes) | SnmpValue::Opaque(bytes) => bytes.len(),
             _ => 8,
         };
+
         self.bytes += size + 2 * oid.arcs().len();
         self.objects.entry(oid).or_insert(value);
     }
 
-    /// Keeps what the standard read and the profiles use.
+    /// Reads the device as a node does, and keeps the objects that the standard read and the profiles use.
     async fn read(&mut self) -> anyhow::Result<()> {
         let scripts = ProfileRegistry::built_in();
         let mut read =
             DeviceRead::with_profiles(device::protocol_of(self.credential), None, scripts.profiles());
         while let Some(request) = read.poll_request() {
-            let is_named = matches!(request, SnmpRequest::Get(_));
-            let answer = self.ask(request).await;
-            for varbind in answer.iter().filter(|it| it.error_status == 0).flat_map(|it| &it.varbinds) {
-                if is_named || is_walked(&varbind.oid) {
+            let is_get = matches!(request, SnmpRequest::Get(_));
+            let answer = self.send(request).await;
+            for varbind in answer
+                .iter()
+                .filter(|response| response.error_status == 0)
+                .flat_map(|response| &response.varbinds)
+            {
+                if is_get || is_walked(&varbind.oid) {
                     self.keep(varbind.clone());
                 }
             }
             read.handle(answer);
         }
+
         let mut outcome = read.finish();
         let no_pages = WebReadOptions::default();
         script::apply_profiles(&scripts, self.snmp, self.peer, self.credential, &no_pages, &mut outcome)
             .await;
         ensure!(outcome.complete, "{} stopped answering: try again, or with a longer --timeout", self.peer);
+
+        // Fetch the reading's sources that were not kept yet.
         for oid in outcome.reading.iter().flat_map(|reading| source_oids(reading, |_| true)) {
             if !self.objects.contains_key(&oid)
                 && let Ok(SnmpResponse { varbinds, error_status: 0, .. }) =
-                    self.ask(SnmpRequest::Get(vec![oid])).await
+                    self.send(SnmpRequest::Get(vec![oid])).await
             {
                 varbinds.into_iter().for_each(|varbind| self.keep(varbind));
             }
@@ -167,22 +176,23 @@ impl Capture<'_> {
     }
 
     async fn walk_all(&mut self) {
-        let mut silent = 0;
+        let mut silent_in_a_row = 0;
         for root in WALKED.iter().copied().map(Oid::new) {
             match self.walk(&root).await {
-                WalkEnd::Complete => silent = 0,
+                WalkEnd::Complete => silent_in_a_row = 0,
                 WalkEnd::Silent => {
                     self.warnings
                         .push(format!("the device stopped answering below {root}: objects are missing"));
-                    silent += 1;
+                    silent_in_a_row += 1;
                 }
                 WalkEnd::AtBound => {
-                    return self
-                        .warnings
+                    self.warnings
                         .push(format!("the walk reached its limit below {root}: objects are missing"));
+                    return;
                 }
             }
-            if silent == MAX_SILENT_SUBTREES {
+
+            if silent_in_a_row == MAX_SILENT_SUBTREES {
                 return;
             }
         }
@@ -201,12 +211,14 @@ impl Capture<'_> {
             if self.is_at_bound() {
                 return WalkEnd::AtBound;
             }
+
             let oids = vec![cursor.at.clone()];
             let request = match self.uses_bulk {
                 true => SnmpRequest::GetBulk { non_repeaters: 0, max_repetitions: REPETITIONS, oids },
                 false => SnmpRequest::GetNext(oids),
             };
-            match self.ask(request).await {
+
+            match self.send(request).await {
                 Ok(SnmpResponse { varbinds, error_status: 0, .. }) if !varbinds.is_empty() => {
                     for varbind in varbinds {
                         if varbind.value == SnmpValue::EndOfMibView || !varbind.oid.starts_with(root) {
@@ -218,7 +230,7 @@ impl Capture<'_> {
                         self.keep(varbind);
                     }
                 }
-                // Some agents fail at GETBULK alone.
+                // Some agents fail only at GETBULK, so retry with GETNEXT.
                 Ok(_) | Err(_) if self.uses_bulk => self.uses_bulk = false,
                 Ok(response) if response.error_status == NO_SUCH_NAME => return WalkEnd::Complete,
                 Ok(_) => cursor.leave_parent(),
@@ -232,7 +244,7 @@ impl Capture<'_> {
 /// The position of a walk. It only moves forward, whatever the agent answers.
 struct WalkCursor {
     at: Oid,
-    /// Objects in a row of the branch that `at` is in.
+    /// The number of consecutive objects in the branch that `at` is in.
     branch_objects: usize,
 }
 
@@ -241,13 +253,14 @@ impl WalkCursor {
         WalkCursor { at: root.clone(), branch_objects: 0 }
     }
 
-    /// Moves to an object that the agent returned. False if the object is not to be kept: the cursor has then jumped,
-    /// and the rest of the response is void.
+    /// Moves to an object that the agent returned. Returns false if the object must not be kept. The cursor has then
+    /// jumped, and the rest of the response must be ignored.
     fn advance(&mut self, oid: &Oid) -> bool {
         if *oid <= self.at {
             self.leave_parent();
             return false;
         }
+
         let branch = oid.arcs().get(..BRANCH_ARCS).unwrap_or(oid.arcs());
         self.branch_objects = if self.at.arcs().starts_with(branch) { self.branch_objects + 1 } else { 1 };
         match skipped_subtree(oid) {
@@ -261,7 +274,7 @@ impl WalkCursor {
         false
     }
 
-    /// Gives up the column or group in which the agent fails.
+    /// Skips the rest of the column or group in which the agent fails.
     fn leave_parent(&mut self) {
         let at = self.at.clone();
         self.jump_past(at.arcs().split_last().map_or(&[], |(_, parent)| parent));
@@ -275,11 +288,13 @@ impl WalkCursor {
                 break;
             }
         }
-        (self.at, self.branch_objects) = (Oid::new(&arcs), 0);
+
+        self.at = Oid::new(&arcs);
+        self.branch_objects = 0;
     }
 }
 
-/// The subtree of [`SKIPPED`] that contains an object.
+/// Returns the subtree of [`SKIPPED`] that contains an object.
 fn skipped_subtree(oid: &Oid) -> Option<&[u32]> {
     let rest = oid.arcs().strip_prefix(ENTERPRISES)?;
     let skipped = SKIPPED.iter().find(|skipped| rest.starts_with(skipped))?;
@@ -307,16 +322,20 @@ mod tests {
     }
 
     #[test]
-    fn an_agent_that_repeats_itself_does_not_hold_the_cursor() {
-        let (root, same) = (Oid::new(ENTERPRISES), oid("1.3.6.1.4.1.9999.1.4294967295.0"));
+    fn cursor_moves_on_when_an_agent_repeats_an_oid() {
+        let root = Oid::new(ENTERPRISES);
+        let same = oid("1.3.6.1.4.1.9999.1.4294967295.0");
         let mut cursor = WalkCursor::new(&root);
+
         let kept = (0..5).filter(|_| cursor.advance(&same)).count();
         assert!(kept == 1 && !cursor.at.starts_with(&root), "{}", cursor.at);
     }
 
     #[test]
-    fn an_endless_table_is_left() {
-        let (mut cursor, column) = (WalkCursor::new(&Oid::new(ENTERPRISES)), oid("1.3.6.1.4.1.9999.1.2.1.5"));
+    fn cursor_leaves_an_endless_table_at_the_branch_limit() {
+        let mut cursor = WalkCursor::new(&Oid::new(ENTERPRISES));
+        let column = oid("1.3.6.1.4.1.9999.1.2.1.5");
+
         let kept = (1..100_000).take_while(|row| cursor.advance(&column.child(&[*row, 1]))).count();
         assert_eq!((kept, cursor.at), (MAX_BRANCH_OBJECTS, oid("1.3.6.1.4.1.9999.1.2.1.6")));
     }

@@ -44,32 +44,33 @@ pub(crate) struct RecordOutcome {
     /// The lines of the `.snmprec` file.
     pub(crate) text: String,
     pub(crate) objects: usize,
-    /// Values that were removed or left out because they may be private.
+    /// The number of values that were removed or left out because they may be private.
     pub(crate) removed: usize,
-    /// What the operator should know about gaps in it.
+    /// Gaps in the recording that the operator should know about.
     pub(crate) warnings: Vec<String>,
 }
 
-/// Records one device.
-///
-/// # Errors
-/// When the device does not answer, refuses the credentials or falls silent during the read.
+/// Records one device. Fails if it does not answer, refuses the credentials, or stops answering during the read.
 pub(crate) async fn run(options: RecordOptions) -> anyhow::Result<RecordOutcome> {
     let snmp = Snmp::bind(options.snmp.clone()).await.context("open the SNMP sockets")?;
     let credential = find_credential(&snmp, &options).await?;
     let (objects, mut warnings) = capture::run(&snmp, options.peer, &credential).await?;
-    // Profiles run in it, and they block.
+
+    // The anonymiser runs profiles, which block.
     let anonymize = move || anonymize::run(&objects, options.peer.ip(), &options.secrets, &options.keep);
     let mut outcome = tokio::task::spawn_blocking(anonymize).await.context("anonymise the recording")?;
+
     warnings.append(&mut outcome.warnings);
     Ok(RecordOutcome { warnings, ..outcome })
 }
 
-/// The first credential that the device accepts, tried as in a sweep.
+/// Returns the first credential that the device accepts. They are tried as in a sweep.
 async fn find_credential(snmp: &Snmp, options: &RecordOptions) -> anyhow::Result<Arc<Credential>> {
-    let (peer, credentials) = (options.peer, options.credentials.clone());
+    let peer = options.peer;
+    let credentials = options.credentials.clone();
     let peers = Box::new(std::iter::once(peer));
     let mut events = snmp.sweep(Sweep { peers, credentials, oids: device::probe_oids() });
+
     while let Some(event) = events.recv().await {
         match event {
             SweepEvent::Answered { credential, .. } => return Ok(credential),
@@ -78,6 +79,7 @@ async fn find_credential(snmp: &Snmp, options: &RecordOptions) -> anyhow::Result
                 users.retain(|credential| credential.user().is_some());
                 let guard = LockoutGuard::default();
                 let login = guard.try_users(snmp, UsmRound::default(), peer, &engine_id, &users).await;
+
                 if let Some((credential, _)) = login.accepted {
                     return Ok(credential);
                 }
@@ -91,13 +93,14 @@ async fn find_credential(snmp: &Snmp, options: &RecordOptions) -> anyhow::Result
             SweepEvent::Progress { .. } | SweepEvent::Done(_) => {}
         }
     }
+
     bail!(
         "no answer from {peer}. Check the community (--community) or the SNMPv3 user, that SNMP is on in the device, \
          and its port"
     )
 }
 
-/// The objects that a reading names as the sources of the fields that `is_wanted` selects.
+/// Returns the OIDs that a reading names as the sources of the fields that `is_wanted` selects.
 fn source_oids(reading: &Reading, is_wanted: impl Fn(&str) -> bool) -> Vec<Oid> {
     let sources = reading.sources.iter().filter(|(field, _)| is_wanted(field));
     let words = sources.flat_map(|(_, source)| source.split(|c: char| !c.is_ascii_digit() && c != '.'));

@@ -5,12 +5,12 @@ use data_encoding::HEXLOWER;
 use super::Objects;
 use crate::snmp::SnmpValue;
 
-/// The lines of these objects.
+/// Formats these objects, one per line.
 pub(super) fn format(objects: &Objects) -> String {
     objects.iter().filter_map(|(oid, value)| Some(format!("{oid}|{}\n", format_value(value)?))).collect()
 }
 
-/// `TAG|VALUE`; `None` for the exceptions, which are no values.
+/// Formats a value as `TAG|VALUE`. `None` for SNMP exceptions, which are not values.
 fn format_value(value: &SnmpValue) -> Option<String> {
     Some(match value {
         SnmpValue::Integer(number) => format!("2|{number}"),
@@ -28,7 +28,7 @@ fn format_value(value: &SnmpValue) -> Option<String> {
     })
 }
 
-/// Whether octets survive as text: snmpsim trims blanks at the ends of a line.
+/// Whether the bytes can be written as text instead of hex. snmpsim trims blanks at the ends of a line.
 fn is_plain(bytes: &[u8]) -> bool {
     bytes.iter().all(|byte| (b' '..=b'~').contains(byte) && *byte != b'|') && bytes.trim_ascii() == bytes
 }

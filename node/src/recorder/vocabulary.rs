@@ -1,6 +1,6 @@
-//! The test for harmless text: labels such as `Total (Black/Large)` that consist of printing terms alone.
+//! The check for harmless text: labels such as `Total (Black/Large)` that consist only of printing terms.
 //!
-//! Whoever writes a profile needs the labels beside a vendor's counters. Names, job titles and passwords have other
+//! The author of a profile needs the labels beside a vendor's counters. Names, job titles and passwords contain other
 //! words.
 
 use std::collections::BTreeSet;
@@ -26,10 +26,10 @@ const TERMS: &str = "\
     supply system tabloid thick thin to toner top total totals transfer transmission transparency tray twin \
     two unit unknown up upper usage usb used violet w wait warming warning waste white wireless y yellow";
 
-/// What may stand between the words of a label.
+/// The characters that may occur between the words of a label.
 const SEPARATORS: &[u8] = b" ,.:;/()&+-%";
 
-/// Numbers in a label, and digits in each. More could be a telephone number or a PIN.
+/// Limits on the numbers in a label, and on the digits of each. More could be a telephone number or a PIN.
 const MAX_NUMBERS: usize = 2;
 const MAX_DIGITS: usize = 3;
 
@@ -37,7 +37,7 @@ const MAX_DIGITS: usize = 3;
 pub(super) struct Vocabulary(BTreeSet<Vec<u8>>);
 
 impl Vocabulary {
-    /// The printing terms.
+    /// Creates the vocabulary of printing terms.
     pub(super) fn new() -> Vocabulary {
         Vocabulary(TERMS.split_whitespace().map(|term| term.as_bytes().to_vec()).collect())
     }
@@ -50,13 +50,15 @@ impl Vocabulary {
     /// Whether a text has known words, a few short numbers and nothing else.
     pub(super) fn covers(&self, text: &[u8]) -> bool {
         let (numbers, others): (Vec<&[u8]>, Vec<&[u8]>) = words(text).partition(|word| is_number(word));
+        let max_numbers = if others.is_empty() { 0 } else { MAX_NUMBERS };
+
         text.iter().all(|byte| byte.is_ascii_alphanumeric() || SEPARATORS.contains(byte))
             && others.iter().all(|word| self.0.contains(&word.to_ascii_lowercase()))
-            && numbers.len() <= if others.is_empty() { 0 } else { MAX_NUMBERS }
+            && numbers.len() <= max_numbers
             && numbers.iter().all(|number| number.len() <= MAX_DIGITS)
     }
 
-    /// Whether a text is a label. One word in lower case is none: `printer` and `scan` are common logins.
+    /// Whether a text is a label. A single lower-case word is not, because `printer` and `scan` are common logins.
     pub(super) fn is_label(&self, text: &[u8]) -> bool {
         self.covers(text) && (text.is_empty() || !text.iter().all(u8::is_ascii_lowercase))
     }
@@ -75,13 +77,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn labels_pass_and_names_do_not() {
+    fn only_printing_terms_with_a_few_short_numbers_count_as_labels() {
         let vocabulary = Vocabulary::new();
+
         for label in
             ["", "Total 1", "Copy (Full Color + Single Color/Large)", "Counter:Print:Black & White", "A3"]
         {
             assert!(vocabulary.is_label(label.as_bytes()), "{label}");
         }
+
         for other in [
             "Printing salaries.xlsx",
             "scan",

@@ -24,53 +24,57 @@ use crate::console::segments;
 use crate::doctor::DoctorFinding;
 use crate::{clock, cluster};
 
-/// Rows in one listing: at 1 KB each, 20 MB before compression. The manifest says how many were left out.
+/// Row limit of one listing: at 1 KB each, 20 MB before compression. The manifest says how many were left out.
 const MAX_ROWS: usize = 20_000;
 /// Rows fetched at a time.
 const FETCH_ROWS: usize = 256;
 
-/// Writes all of it.
+/// Writes every file of the bundle to `out`, and then the manifest.
 pub(super) fn write<W: Write>(
-    known: &BundleInput,
+    input: &BundleInput,
     meta: &Meta,
     scrubber: &Scrubber,
     out: W,
 ) -> io::Result<()> {
     let now = clock::now();
     let mut bundle =
-        BundleWriter { known, scrubber, out: BundleArchive::new(out, now.0)?, left_out: Vec::new() };
-    bundle.object("version.json", "program, kernel and machine", version())?;
-    let findings = known.doctor.iter().cloned().map(|finding| match known.wanted.with_devices {
+        BundleWriter { input, scrubber, archive: BundleArchive::new(out, now.0)?, left_out: Vec::new() };
+
+    bundle.add_json("version.json", "program, kernel and machine", describe_system())?;
+    let findings = input.doctor.iter().cloned().map(|finding| match input.wanted.with_devices {
         true => finding,
         false => DoctorFinding { addresses: String::new(), ..finding },
     });
-    bundle.lines("doctor.jsonl", "what `quire doctor` says", findings)?;
-    if let Some(status) = &known.status {
-        bundle.object("status.json", "`quire status` on this node", status)?;
+    bundle.add_jsonl("doctor.jsonl", "what `quire doctor` says", findings)?;
+    if let Some(status) = &input.status {
+        bundle.add_json("status.json", "`quire status` on this node", status)?;
     }
-    if let Some(metrics) = &known.metrics {
-        bundle.text("metrics.txt", "the counters of /metrics", metrics)?;
+    if let Some(metrics) = &input.metrics {
+        bundle.add_text("metrics.txt", "the counters of /metrics", metrics)?;
     }
-    bundle.text("log.txt", "the last lines of this process' log", &(known.log.join("\n") + "\n"))?;
-    bundle.other_logs()?;
+
+    bundle.add_text("log.txt", "the last lines of this process' log", &(input.log.join("\n") + "\n"))?;
+    bundle.add_other_logs()?;
+
     let settings = mask::settings(&meta.settings_toml);
-    bundle.text("settings.toml", "the settings, without comments and secrets", &settings)?;
-    if let Some(view) = &known.view {
-        bundle.tables(view, meta)?;
+    bundle.add_text("settings.toml", "the settings, without comments and secrets", &settings)?;
+    if let Some(view) = &input.view {
+        bundle.add_tables(view, meta)?;
     }
-    let head = json!({
-        "bundle": 1, "made_at": now.rfc3339(), "node": known.node, "cluster": meta.cluster_name,
-        "version": env!("CARGO_PKG_VERSION"), "with_devices": known.wanted.with_devices,
+
+    let manifest = json!({
+        "bundle": 1, "made_at": now.rfc3339(), "node": input.node, "cluster": meta.cluster_name,
+        "version": env!("CARGO_PKG_VERSION"), "with_devices": input.wanted.with_devices,
         "left_out": bundle.left_out,
     });
-    bundle.out.finish(head)
+    bundle.archive.finish(manifest)
 }
 
 struct BundleWriter<'a, W: Write> {
-    known: &'a BundleInput,
+    input: &'a BundleInput,
     scrubber: &'a Scrubber,
-    out: BundleArchive<W>,
-    /// What there was too much of, in words.
+    archive: BundleArchive<W>,
+    /// A note for the manifest about each listing that was cut off at [`MAX_ROWS`].
     left_out: Vec<String>,
 }
 
@@ -82,21 +86,26 @@ struct RowRenderer<'a> {
     view: &'a DbView,
     names: NodeNames,
     scrubber: &'a Scrubber,
-    wanted: BundleOptions,
+    options: BundleOptions,
 }
 
 impl<W: Write> BundleWriter<'_, W> {
-    fn text(&mut self, name: &str, what: &str, text: &str) -> io::Result<()> {
-        self.out.add(name, what, self.scrubber.scrub_text(text).as_bytes())
+    fn add_text(&mut self, name: &str, description: &str, text: &str) -> io::Result<()> {
+        self.archive.add(name, description, self.scrubber.scrub_text(text).as_bytes())
     }
 
-    fn object(&mut self, name: &str, what: &str, object: impl Serialize) -> io::Result<()> {
+    fn add_json(&mut self, name: &str, description: &str, object: impl Serialize) -> io::Result<()> {
         let mut value = serde_json::to_value(object)?;
         self.scrubber.scrub_json(&mut value);
-        self.out.add(name, what, &serde_json::to_vec_pretty(&value)?)
+        self.archive.add(name, description, &serde_json::to_vec_pretty(&value)?)
     }
 
-    fn lines(&mut self, name: &str, what: &str, rows: impl IntoIterator<Item: Serialize>) -> io::Result<()> {
+    fn add_jsonl(
+        &mut self,
+        name: &str,
+        description: &str,
+        rows: impl IntoIterator<Item: Serialize>,
+    ) -> io::Result<()> {
         let mut text = Vec::new();
         for row in rows {
             let mut row = serde_json::to_value(row)?;
@@ -104,16 +113,18 @@ impl<W: Write> BundleWriter<'_, W> {
             serde_json::to_writer(&mut text, &row)?;
             text.push(b'\n');
         }
-        self.out.add(name, what, &text)
+
+        self.archive.add(name, description, &text)
     }
 
-    fn other_logs(&mut self) -> io::Result<()> {
+    /// Adds the logs of the other nodes, and a file that explains the missing ones.
+    fn add_other_logs(&mut self) -> io::Result<()> {
         let mut missing = Vec::new();
-        for (node, log) in &self.known.other_logs {
+        for (node, log) in &self.input.other_logs {
             match log {
                 Ok(lines) => {
-                    let what = format!("the last lines of node {node}'s log");
-                    self.text(&format!("logs/{node}.txt"), &what, &(lines.join("\n") + "\n"))?;
+                    let description = format!("the last lines of node {node}'s log");
+                    self.add_text(&format!("logs/{node}.txt"), &description, &(lines.join("\n") + "\n"))?;
                 }
                 Err(why) => missing.push((node.as_str(), why)),
             }
@@ -121,69 +132,80 @@ impl<W: Write> BundleWriter<'_, W> {
         if missing.is_empty() {
             return Ok(());
         }
+
         let names: Vec<&str> = missing.iter().map(|(node, _)| *node).collect();
         let text: String = missing.iter().map(|(node, why)| format!("{node}: {why}\n")).collect();
-        self.text("missing-logs.txt", &format!("why there is no log of {}", names.join(", ")), &text)
+        self.add_text("missing-logs.txt", &format!("why there is no log of {}", names.join(", ")), &text)
     }
 
-    /// A listing of a table: of too many rows the last ones, by key.
-    fn table<'r, T: Serialize>(
+    /// Adds a listing of a table's last [`MAX_ROWS`] rows, in key order.
+    fn add_table<'r, T: Serialize>(
         &mut self,
-        rows: &RowRenderer<'r>,
-        (name, what): (&str, &str),
+        renderer: &RowRenderer<'r>,
+        name: &str,
+        description: &str,
         table: Table,
         render: fn(&RowRenderer<'r>, &[u8], &Bytes) -> RenderedRow<T>,
     ) -> io::Result<()> {
-        let count = count(rows.view, table).map_err(io::Error::other)?;
+        let count = count_rows(renderer.view, table).map_err(io::Error::other)?;
         let mut skip = count.saturating_sub(MAX_ROWS);
         if skip > 0 {
             self.left_out.push(format!("{name}: {skip} of {count} rows"));
         }
-        let (mut lines, mut from) = (Vec::new(), Vec::new());
+
+        let mut lines = Vec::new();
+        let mut from = Vec::new();
         loop {
-            let page = rows.view.range(table, &from, FETCH_ROWS).map_err(io::Error::other)?;
-            let last = page.len() < FETCH_ROWS;
+            let page = renderer.view.range(table, &from, FETCH_ROWS).map_err(io::Error::other)?;
+            let is_last_page = page.len() < FETCH_ROWS;
             for (key, stored) in page {
                 if skip > 0 {
                     skip -= 1;
                 } else {
-                    lines.extend(render(rows, &key, &stored).map_err(io::Error::other)?);
+                    lines.extend(render(renderer, &key, &stored).map_err(io::Error::other)?);
                 }
                 from = key_after(&key);
             }
-            if last {
-                return self.lines(name, what, lines);
+            if is_last_page {
+                return self.add_jsonl(name, description, lines);
             }
         }
     }
 
-    fn tables(&mut self, view: &DbView, meta: &Meta) -> io::Result<()> {
+    fn add_tables(&mut self, view: &DbView, meta: &Meta) -> io::Result<()> {
         let names = objects::node_names(view).map_err(io::Error::other)?;
-        let rows = RowRenderer { view, names, scrubber: self.scrubber, wanted: self.known.wanted };
+        let renderer = RowRenderer { view, names, scrubber: self.scrubber, options: self.input.wanted };
+
         let members = rows::members(view).map_err(io::Error::other)?;
-        self.lines("members.jsonl", "the nodes", members.iter().map(member))?;
-        let units = ("units.jsonl", "address ranges with their owners and sweep progress");
-        self.table(&rows, units, Table::Units, RowRenderer::unit)?;
-        let heard = |node: NodeId| rows::node_liveness(meta, node.0).is_some();
+        self.add_jsonl("members.jsonl", "the nodes", members.iter().map(render_member))?;
+        let description = "address ranges with their owners and sweep progress";
+        self.add_table(&renderer, "units.jsonl", description, Table::Units, RowRenderer::unit)?;
+
+        let is_alive = |node: NodeId| rows::node_liveness(meta, node.0).is_some();
         let reach = rows::reaches(view).map_err(io::Error::other)?;
-        let reach = reach.into_iter().filter_map(|row| ReachabilityObject::new(row, &rows.names, heard));
-        self.lines("reachability.jsonl", "which node reaches which network", reach)?;
-        let keys = self.known.keys.as_ref();
+        let reach =
+            reach.into_iter().filter_map(|row| ReachabilityObject::new(row, &renderer.names, is_alive));
+        self.add_jsonl("reachability.jsonl", "which node reaches which network", reach)?;
+
+        let keys = self.input.keys.as_ref();
         let settings = keys.and_then(|keys| cluster::open_settings(keys, &meta.settings_toml));
         let found = segments::list(view, settings.as_ref()).map_err(io::Error::other)?;
-        self.lines("segments.jsonl", "networks found through interfaces and routers", found)?;
-        let audit = ("audit.jsonl", "what operators and the Web Admin did");
-        self.table(&rows, audit, Table::Audit, RowRenderer::audit)?;
-        self.table(&rows, ("events.jsonl", "what happened to devices"), Table::Events, RowRenderer::event)?;
-        let review = ("review.jsonl", "possible duplicates");
-        self.table(&rows, review, Table::Review, RowRenderer::review)?;
-        self.scripts(view)?;
-        let what = if rows.wanted.with_devices { "devices" } else { "devices, without what identifies them" };
-        self.table(&rows, ("devices.jsonl", what), Table::Devices, RowRenderer::device)?;
-        self.object("counts.json", "row counts and sequence numbers", counts(view, meta)?)
+        self.add_jsonl("segments.jsonl", "networks found through interfaces and routers", found)?;
+
+        let description = "what operators and the Web Admin did";
+        self.add_table(&renderer, "audit.jsonl", description, Table::Audit, RowRenderer::audit)?;
+        let description = "what happened to devices";
+        self.add_table(&renderer, "events.jsonl", description, Table::Events, RowRenderer::event)?;
+        self.add_table(&renderer, "review.jsonl", "possible duplicates", Table::Review, RowRenderer::review)?;
+        self.add_scripts(view)?;
+
+        let description =
+            if renderer.options.with_devices { "devices" } else { "devices, without what identifies them" };
+        self.add_table(&renderer, "devices.jsonl", description, Table::Devices, RowRenderer::device)?;
+        self.add_json("counts.json", "row counts and sequence numbers", render_counts(view, meta)?)
     }
 
-    fn scripts(&mut self, view: &DbView) -> io::Result<()> {
+    fn add_scripts(&mut self, view: &DbView) -> io::Result<()> {
         let rows = rows::scripts(view).map_err(io::Error::other)?;
         let lines = rows.iter().flat_map(|row| {
             profile::list_versions(row).into_iter().map(|listed| {
@@ -192,12 +214,13 @@ impl<W: Write> BundleWriter<'_, W> {
                     "sha256": data_encoding::HEXLOWER.encode(&listed.version.sha256) })
             })
         });
-        self.lines("scripts.jsonl", "added profiles: versions and hashes, no sources", lines)
+        self.add_jsonl("scripts.jsonl", "added profiles: versions and hashes, no sources", lines)
     }
 }
 
-fn count(view: &DbView, table: Table) -> Result<usize, TableError> {
-    let (mut count, mut from) = (0, Vec::new());
+fn count_rows(view: &DbView, table: Table) -> Result<usize, TableError> {
+    let mut count = 0;
+    let mut from = Vec::new();
     loop {
         let page = view.range(table, &from, FETCH_ROWS)?;
         count += page.len();
@@ -208,23 +231,23 @@ fn count(view: &DbView, table: Table) -> Result<usize, TableError> {
     }
 }
 
-fn member(member: &Member) -> Value {
+fn render_member(member: &Member) -> Value {
     json!({ "id": member.id, "name": member.name, "zone": member.zone, "address": member.address,
         "version": member.release(), "witness": member.witness, "draining": member.draining,
         "capabilities": member.capabilities, "enrolled": !member.upstream_certificate_der.is_empty() })
 }
 
 impl RowRenderer<'_> {
-    /// Upstream a unit that is hidden as a whole is left out.
+    /// A bundle for the Web Admin leaves out a unit whose whole range is hidden.
     fn unit(&self, _: &[u8], stored: &Bytes) -> RenderedRow<UnitObject> {
         let row: UnitRow = decode(Table::Units, stored)?;
-        let hidden = self.wanted.upstream && self.scrubber.hides_prefix(&row.prefix);
+        let hidden = self.options.upstream && self.scrubber.hides_prefix(&row.prefix);
         Ok((!hidden).then(|| UnitObject::new(row, &self.names)))
     }
 
-    /// Upstream those are that the Web Admin is told nothing of, or that the settings hide since.
+    /// Whether the bundle goes to the Web Admin and the device is hidden, by its row or by the current settings.
     fn is_hidden(&self, device: &DeviceRow) -> bool {
-        self.wanted.upstream && (device.hidden || self.scrubber.hides_device(device))
+        self.options.upstream && (device.hidden || self.scrubber.hides_device(device))
     }
 
     fn device(&self, _: &[u8], stored: &Bytes) -> RenderedRow {
@@ -232,53 +255,57 @@ impl RowRenderer<'_> {
         if self.is_hidden(&row) {
             return Ok(None);
         }
-        let shown = json!(DeviceObject::new(&row, &self.names));
-        Ok(Some(if self.wanted.with_devices { shown } else { mask::anonymize_device(shown) }))
+
+        let object = json!(DeviceObject::new(&row, &self.names));
+        Ok(Some(if self.options.with_devices { object } else { mask::anonymize_device(object) }))
     }
 
     fn event(&self, _: &[u8], stored: &Bytes) -> RenderedRow {
         let row: EventRow = decode(Table::Events, stored)?;
-        if self.wanted.upstream {
+        if self.options.upstream {
             let device: Option<DeviceRow> = self.view.row(Table::Devices, row.device.as_bytes())?;
-            // Findings leave the site only in its report, and only by consent.
+            // Exposure findings leave the site only in the exposure report, and only with consent.
             let is_finding = [EXPOSURE_OPENED, EXPOSURE_CLOSED].contains(&row.kind.as_str());
             if is_finding || device.is_none_or(|device| self.is_hidden(&device)) {
                 return Ok(None);
             }
         }
-        let shown = json!(EventObject::new(row, &self.names));
-        let plain = ["at", "device", "kind", "field", "before", "after", "node"];
-        Ok(Some(if self.wanted.with_devices { shown } else { mask::keep_keys(shown, &plain) }))
+
+        let object = json!(EventObject::new(row, &self.names));
+        let anonymous_keys = ["at", "device", "kind", "field", "before", "after", "node"];
+        Ok(Some(if self.options.with_devices { object } else { mask::keep_keys(object, &anonymous_keys) }))
     }
 
-    /// The key and the words of a case name serial numbers and addresses.
+    /// A review case's key and text contain serial numbers and addresses, so they need `with_devices`.
     fn review(&self, _: &[u8], stored: &Bytes) -> RenderedRow {
         let row: ReviewRow = decode(Table::Review, stored)?;
-        if self.wanted.upstream {
+        if self.options.upstream {
             return Ok(None);
         }
-        if self.wanted.with_devices {
+        if self.options.with_devices {
             return Ok(Some(json!(ReviewCaseObject::from(row))));
         }
+
         let kind = row.id.split(':').next().unwrap_or_default();
         Ok(Some(json!({ "kind": kind, "devices": row.devices, "since": Millis(row.since_ms).rfc3339() })))
     }
 
     fn audit(&self, key: &[u8], stored: &Bytes) -> RenderedRow<AuditEntryObject> {
         let mut entry = AuditEntryObject::new(key, decode(Table::Audit, stored)?);
-        if !self.wanted.with_devices {
+        if !self.options.with_devices {
             entry.what = mask::redact_quoted(&entry.what);
         }
         Ok(Some(entry))
     }
 }
 
-fn counts(view: &DbView, meta: &Meta) -> io::Result<Value> {
+fn render_counts(view: &DbView, meta: &Meta) -> io::Result<Value> {
     let mut counts = serde_json::Map::new();
     for table in Table::ALL {
-        let rows = count(view, table).map_err(io::Error::other)?;
+        let rows = count_rows(view, table).map_err(io::Error::other)?;
         counts.insert(format!("{table:?}"), json!(rows));
     }
+
     Ok(json!({
         "rows": counts, "devices": meta.devices, "expired": meta.expired, "plan_epoch": meta.plan_epoch,
         "claim_epoch": meta.claim_epoch, "claim_node": meta.claim_node, "outbox_next": meta.outbox_next,
@@ -288,8 +315,8 @@ fn counts(view: &DbView, meta: &Meta) -> io::Result<Value> {
     }))
 }
 
-/// Program, kernel and machine.
-fn version() -> Value {
+/// Describes the program, the kernel and the machine.
+fn describe_system() -> Value {
     let machine = quire_platform::system::describe();
     json!({
         "quire": env!("CARGO_PKG_VERSION"), "wire": quire_proto::WIRE_VERSION,

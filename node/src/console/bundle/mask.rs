@@ -25,19 +25,17 @@ const SECRET_KEY_WORDS: [&str; 7] =
 /// A secret of at least this length is also searched for inside words.
 const MIN_SUBSTRING_CHARS: usize = 8;
 
-/// The settings as an outsider may see them.
+/// Returns the settings without comments and secrets, so that an outsider may see them.
 pub(super) fn settings(text: &str) -> String {
-    let redacted = settings::redact(text);
-    match redacted.parse::<Table>() {
-        Ok(mut table) => {
-            for (_, value) in table.iter_mut() {
-                redact_value(value);
-            }
-            redact_secret_keys(&mut table);
-            toml::to_string_pretty(&table).unwrap_or_else(|_| format!("# {PLACEHOLDER}\n"))
-        }
-        Err(_) => "# these settings are not readable as TOML\n".to_owned(),
+    let Ok(mut table) = settings::redact(text).parse::<Table>() else {
+        return "# these settings are not readable as TOML\n".to_owned();
+    };
+
+    for (_, value) in table.iter_mut() {
+        redact_value(value);
     }
+    redact_secret_keys(&mut table);
+    toml::to_string_pretty(&table).unwrap_or_else(|_| format!("# {PLACEHOLDER}\n"))
 }
 
 fn redact_secret_keys(table: &mut Table) {
@@ -61,12 +59,14 @@ fn redact_value(value: &mut Toml) {
     }
 }
 
-/// `webhook:https://user:pw@host/path?x` becomes `webhook:https://host/…`: such addresses are secrets in themselves.
+/// Cuts a URL down to its scheme and host, because the rest can be a secret: `webhook:https://user:pw@host/path?x`
+/// becomes `webhook:https://host/…`.
 fn host_only(text: &str) -> String {
     let Some((scheme, rest)) = text.split_once("://") else { return text.to_owned() };
     let end = rest.find(['/', '?', '#']).unwrap_or(rest.len());
     let (authority, path) = rest.split_at(end);
     let host = authority.rsplit('@').next().unwrap_or_default();
+
     match path {
         "" => format!("{scheme}://{host}"),
         _ => format!("{scheme}://{host}/{PLACEHOLDER}"),
@@ -77,10 +77,12 @@ fn host_only(text: &str) -> String {
 fn collect_secret_urls(value: &Toml, found: &mut Vec<String>) {
     match value {
         Toml::String(text) if text.contains("://") && host_only(text) != *text => {
-            // As it is written, and as whoever calls it would log it.
-            found.extend(
-                text.split_once(':').map(|(_, url)| url.to_owned()).filter(|url| url.contains("://")),
-            );
+            // Both the bare URL, as an HTTP client logs it, and the whole text with a prefix such as `webhook:`.
+            if let Some((_, url)) = text.split_once(':')
+                && url.contains("://")
+            {
+                found.push(url.to_owned());
+            }
             found.push(text.clone());
         }
         Toml::Array(items) => items.iter().for_each(|item| collect_secret_urls(item, found)),
@@ -89,9 +91,9 @@ fn collect_secret_urls(value: &Toml, found: &mut Vec<String>) {
     }
 }
 
-/// Takes known secrets, and hidden addresses, out of text.
+/// Removes known secrets and hidden addresses from text.
 pub(super) struct Scrubber {
-    /// The longest first, so that none is left in part.
+    /// Sorted longest first, so that a secret that contains another one is removed as a whole.
     secrets: Vec<Zeroizing<String>>,
     hide: Vec<IpNet>,
     /// The site's privacy mask, in a bundle for the Web Admin.
@@ -99,16 +101,19 @@ pub(super) struct Scrubber {
 }
 
 impl Scrubber {
-    /// Of these secrets, of the addresses in `toml`, and of addresses in `hide`.
+    /// Creates a scrubber for `secrets`, the secret URLs in the settings `toml`, and the addresses in the networks
+    /// `hide`.
     pub(super) fn new(secrets: &[Zeroizing<String>], toml: &str, hide: &[String]) -> Scrubber {
         let mut all: Vec<String> = secrets.iter().map(|secret| secret.to_string()).collect();
         if let Ok(table) = toml.parse::<Table>() {
             collect_secret_urls(&Toml::Table(table), &mut all);
         }
-        // What everybody knows is no secret, and a word that stands everywhere.
+
+        // The default community is no secret, and the word "public" occurs in ordinary text.
         all.retain(|secret| !matches!(secret.as_str(), "" | "public"));
         all.sort_by(|a, b| (b.len(), a).cmp(&(a.len(), b)));
         all.dedup();
+
         let secrets = all.into_iter().map(Zeroizing::new).collect();
         Scrubber {
             secrets,
@@ -125,10 +130,15 @@ impl Scrubber {
                 text = redact_secret(&text, secret);
             }
         }
+
         if !self.hide.is_empty() {
-            text = self.without_hidden(&text);
+            text = self.redact_hidden_addresses(&text);
         }
-        self.privacy.as_ref().map(|privacy| privacy.text(&text)).unwrap_or(text)
+
+        match &self.privacy {
+            Some(privacy) => privacy.text(&text),
+            None => text,
+        }
     }
 
     /// Scrubs every string in `value`, but not its keys.
@@ -146,42 +156,47 @@ impl Scrubber {
         prefix.parse::<IpNet>().is_ok_and(|prefix| self.hide.iter().any(|hide| hide.contains(&prefix)))
     }
 
-    /// Whether a device is hidden now.
+    /// Whether the current settings hide the device's last address.
     pub(super) fn hides_device(&self, device: &DeviceRow) -> bool {
-        let at = address::socket(rows::last_address(device));
-        at.is_some_and(|at| self.hide.iter().any(|hide| hide.contains(&at.ip())))
+        let socket = address::socket(rows::last_address(device));
+        socket.is_some_and(|socket| self.hide.iter().any(|hide| hide.contains(&socket.ip())))
     }
 
-    fn without_hidden(&self, text: &str) -> String {
-        let part = |c: char| c.is_ascii_hexdigit() || matches!(c, '.' | ':');
+    fn redact_hidden_addresses(&self, text: &str) -> String {
+        let is_address_char = |c: char| c.is_ascii_hexdigit() || matches!(c, '.' | ':');
         let mut out = String::with_capacity(text.len());
         let mut rest = text;
-        while let Some(start) = rest.find(part) {
-            let (before, from) = rest.split_at(start);
+        while let Some(start) = rest.find(is_address_char) {
+            let (before, tail) = rest.split_at(start);
             out.push_str(before);
-            let end = from.find(|c| !part(c)).unwrap_or(from.len());
-            let (word, behind) = from.split_at(end);
+
+            let end = tail.find(|c| !is_address_char(c)).unwrap_or(tail.len());
+            let (word, after) = tail.split_at(end);
             match self.find_hidden_address(word) {
                 Some(address) => out.push_str(&word.replacen(address, PLACEHOLDER, 1)),
                 None => out.push_str(word),
             }
-            rest = behind;
+            rest = after;
         }
+
         out.push_str(rest);
         out
     }
 
     /// The part of a word that is a hidden address, its port included.
     fn find_hidden_address<'a>(&self, word: &'a str) -> Option<&'a str> {
-        let ip = |text: &str| {
-            text.parse::<IpAddr>().ok().or_else(|| text.parse::<SocketAddr>().ok().map(|at| at.ip()))
+        let parse_ip = |text: &str| {
+            text.parse::<IpAddr>().ok().or_else(|| text.parse::<SocketAddr>().ok().map(|socket| socket.ip()))
         };
-        // `::1` begins with what stands beside an address elsewhere.
-        let bare = word.trim_matches(|c| matches!(c, '.' | ':'));
-        // Of `warehouse:10.1.9.7` the last letter of the zone is a hexadecimal digit.
-        let behind = bare.match_indices(':').map(|(at, _)| &bare[at + 1..]);
-        let found = [bare, word].into_iter().chain(behind).find_map(|text| ip(text).map(|ip| (text, ip)));
-        found.filter(|(_, ip)| self.hide.iter().any(|prefix| prefix.contains(ip))).map(|(text, _)| text)
+
+        // Dots and colons around an address are usually punctuation. The whole word is tried too, for `::1`.
+        let trimmed = word.trim_matches(|c| matches!(c, '.' | ':'));
+        // In `warehouse:10.1.9.7` the word is `e:10.1.9.7`, because the zone's last letter is a hexadecimal digit.
+        let after_colons = trimmed.match_indices(':').map(|(at, _)| &trimmed[at + 1..]);
+        let mut candidates = [trimmed, word].into_iter().chain(after_colons);
+
+        let (text, ip) = candidates.find_map(|text| parse_ip(text).map(|ip| (text, ip)))?;
+        self.hide.iter().any(|prefix| prefix.contains(&ip)).then_some(text)
     }
 }
 
@@ -190,19 +205,24 @@ fn redact_secret(text: &str, secret: &str) -> String {
     if secret.chars().count() >= MIN_SUBSTRING_CHARS {
         return text.replace(secret, PLACEHOLDER);
     }
-    let inside = |c: Option<char>| c.is_some_and(|c| c.is_alphanumeric());
+
+    let is_word_char = |c: Option<char>| c.is_some_and(|c| c.is_alphanumeric());
     let mut out = String::with_capacity(text.len());
-    let mut done = 0;
+    let mut copied = 0;
     for (at, _) in text.match_indices(secret) {
         let end = at + secret.len();
-        if at < done || inside(text[..at].chars().next_back()) || inside(text[end..].chars().next()) {
+        if at < copied
+            || is_word_char(text[..at].chars().next_back())
+            || is_word_char(text[end..].chars().next())
+        {
             continue;
         }
-        out.push_str(&text[done..at]);
+        out.push_str(&text[copied..at]);
         out.push_str(PLACEHOLDER);
-        done = end;
+        copied = end;
     }
-    out.push_str(&text[done..]);
+
+    out.push_str(&text[copied..]);
     out
 }
 
@@ -226,10 +246,11 @@ const ANONYMOUS_FIELDS: [&str; 16] = [
     "expired_at",
 ];
 
-/// A device's row without what identifies it.
+/// Removes the fields that identify a device from its JSON object.
 pub(super) fn anonymize_device(row: Value) -> Value {
     let mut kept = keep_keys(row, &ANONYMOUS_FIELDS);
-    // A supply's serial number, should a device put it into the name, is told by no other field.
+
+    // A device may put a supply's serial number into the supply's name. No other field of a supply reveals it.
     let supplies = kept.get_mut("supplies").and_then(Value::as_array_mut);
     for supply in supplies.into_iter().flatten() {
         if let Some(supply) = supply.as_object_mut() {
@@ -239,7 +260,7 @@ pub(super) fn anonymize_device(row: Value) -> Value {
     kept
 }
 
-/// These keys of an object, in their order.
+/// Keeps only these keys of an object, in the object's order.
 pub(super) fn keep_keys(row: Value, keys: &[&str]) -> Value {
     let Value::Object(row) = row else { return Value::Null };
     Value::Object(row.into_iter().filter(|(key, _)| keys.contains(&key.as_str())).collect::<Map<_, _>>())
@@ -260,56 +281,63 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn settings_keep_their_sense_and_lose_their_secrets() {
+    fn settings_lose_secrets_and_comments_and_keep_other_values() {
         let text = "# old community: comment-secret\n[discovery]\nsegments = [\"10.1.0.0/16\"]\n\
             [[snmp]]\nversion = \"2c\"\ncommunity = \"hidden-1\" # hidden-2\n\
             [[alert]]\nname = \"low\"\nwhen = 'x < 1'\nnotify = [\"webhook:https://u:hidden-3@hooks.example/hidden-4?t=hidden-5\", \"mailto:it@example.org\"]\n\
             [mail]\nserver = \"smtp.example\"\npassword = \"hidden-6\"\n[other]\napi_key = \"hidden-7\"\n";
+
         let shown = settings(text);
         assert!(!shown.contains("hidden") && !shown.contains("comment-secret"), "{shown}");
         for kept in ["10.1.0.0/16", "hooks.example", "mailto:it@example.org", "x < 1", "smtp.example"] {
             assert!(shown.contains(kept), "{kept} is gone:\n{shown}");
         }
         assert!(shown.parse::<Table>().is_ok());
+
         assert!(!settings("[[snmp]\ncommunity = 'hidden'").contains("hidden"));
         assert_eq!(host_only("mailto:it@example.org"), "mailto:it@example.org");
         assert_eq!(host_only("webhook:https://h.example"), "webhook:https://h.example");
     }
 
     #[test]
-    fn secrets_are_found_in_any_text() {
+    fn scrubber_removes_secrets_from_text_and_json_values() {
         let secrets =
             ["hunter22", "abc", "public", "hunter22-and-more"].map(|text| Zeroizing::new(text.to_owned()));
         let toml = "[[alert]]\nnotify = [\"webhook:https://hooks.example/T0K3N\"]\n";
         let scrubber = Scrubber::new(&secrets, toml, &[]);
         let clean = |text: &str| scrubber.scrub_text(text);
+
         assert_eq!(clean("pw=hunter22xx, abc; abcd public"), "pw=…xx, …; abcd public");
         assert_eq!(clean("hunter22-and-more"), PLACEHOLDER, "none is left in part");
         assert_eq!(clean("POST https://hooks.example/T0K3N failed"), "POST … failed");
+
         let mut value = json!({"abc": ["x abc", {"k": "hunter22"}], "n": 3});
         scrubber.scrub_json(&mut value);
         assert_eq!(value, json!({"abc": ["x …", {"k": "…"}], "n": 3}));
     }
 
     #[test]
-    fn hidden_addresses_do_not_travel() {
+    fn scrubber_removes_hidden_addresses_and_recognizes_hidden_devices() {
         let scrubber = Scrubber::new(&[], "", &["10.1.9.0/24".to_owned(), "fd00:9::/64".to_owned()]);
         let clean = |text: &str| scrubber.scrub_text(text);
+
         assert_eq!(clean("10.1.9.7:161: no answer; 10.1.8.7:161"), "…: no answer; 10.1.8.7:161");
         assert_eq!(clean("unit any:10.1.9.0/24 of 10.1.9.255."), "unit any:…/24 of ….");
         assert_eq!(clean("warehouse:10.1.9.7, e:10.1.9.8:161"), "warehouse:…, e:…");
         assert_eq!(clean("[fd00:9::5]:161 fd00:8::5 at 12:30:10"), "[…]:161 fd00:8::5 at 12:30:10");
+
         let lost = DeviceRow { addresses: vec!["10.1.9.7:161".to_owned()], ..DeviceRow::default() };
         assert!(scrubber.hides_device(&lost), "another device has its address now");
         assert!(!scrubber.hides_device(&DeviceRow { address: "10.1.8.7:161".to_owned(), ..lost }));
     }
 
     #[test]
-    fn what_identifies_a_device_is_left_out() {
+    fn device_identity_and_quoted_audit_text_are_redacted() {
         let row = json!({"id": "d1", "address": "10.0.0.1", "addresses": ["10.0.0.1"], "serial": "S1", "mac": "m",
             "name": "n", "location": "l", "asset": "a", "display": "Hello Bob", "model": "M", "sources": {"serial": "x"},
             "counters": {"total": 1}, "supplies": [{"index": 1, "name": "Black SN:1", "percent": 3}]});
         let expected = json!({"id": "d1", "model": "M", "counters": {"total": 1}, "supplies": [{"index": 1, "percent": 3}]});
+
         assert_eq!(anonymize_device(row), expected);
         assert_eq!(
             redact_quoted("set location to `Room 7`, cleared name"),

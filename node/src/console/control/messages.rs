@@ -40,7 +40,7 @@ pub(crate) struct SweepOptions {
     pub(crate) segment: Option<String>,
 }
 
-/// The progress of the sweep that was asked for last.
+/// The progress of the most recently requested sweep.
 #[derive(Deserialize, Serialize)]
 pub(crate) struct SweepReply {
     #[serde(flatten)]

@@ -38,7 +38,7 @@ pub(in crate::console) struct ConsoleLogin {
 }
 
 impl ConsoleLogin {
-    /// The public name of this login.
+    /// Returns the start of the secret's hash, which identifies this login and is safe to show.
     pub(in crate::console) fn id(&self) -> &str {
         self.secret_sha256.get(..8).unwrap_or_default()
     }
@@ -78,7 +78,7 @@ impl ConsoleSessions {
         &self.cookie_name
     }
 
-    /// The `Set-Cookie` value for a session's secret. An empty secret deletes the cookie.
+    /// Returns the `Set-Cookie` value for a session's secret. An empty secret deletes the cookie.
     pub(in crate::console) fn cookie(&self, secret: &str, forwarded_proto: Option<&str>) -> String {
         let seconds = if secret.is_empty() { 0 } else { SESSION_LIFETIME_SECONDS };
         format!("{}; Max-Age={seconds}", quire_web::login_cookie(&self.cookie_name, secret, forwarded_proto))
@@ -91,26 +91,28 @@ impl ConsoleSessions {
         role: TokenRole,
         now: Millis,
     ) -> io::Result<String> {
-        add(&mut lock(&self.links), name, role, now, LINK_LIFETIME_MINUTES * 60)
+        add_login(&mut lock(&self.links), name, role, now, LINK_LIFETIME_MINUTES * 60)
     }
 
-    /// The link with this code, if it still works.
+    /// Returns the link with this code, if it is still valid.
     pub(in crate::console) fn find_link(&self, code: &str, now: Millis) -> Option<ConsoleLogin> {
         lock(&self.links).iter().find(|link| link.accepts(code, now)).cloned()
     }
 
-    /// Uses a link up, and returns the secret of the new session. `None` if the link does not work.
+    /// Consumes a link and returns the secret of the new session. `None` if the link is not valid.
     pub(in crate::console) fn redeem_link(&self, code: &str, now: Millis) -> io::Result<Option<String>> {
         let mut links = lock(&self.links);
-        let Some(at) = links.iter().position(|link| link.accepts(code, now)) else { return Ok(None) };
-        let link = links.remove(at);
+        let Some(index) = links.iter().position(|link| link.accepts(code, now)) else { return Ok(None) };
+
+        let link = links.remove(index);
         self.start(&link.name, link.role, now).map(Some)
     }
 
     /// Starts a session and returns its secret.
     pub(in crate::console) fn start(&self, name: &str, role: TokenRole, now: Millis) -> io::Result<String> {
         let mut sessions = lock(&self.sessions);
-        let secret = add(&mut sessions, name, role, now, SESSION_LIFETIME_SECONDS)?;
+        let secret = add_login(&mut sessions, name, role, now, SESSION_LIFETIME_SECONDS)?;
+
         // A full disk must not keep the operator from the page that diagnoses it.
         if let Err(error) = self.store(&sessions) {
             tracing::warn!(%error, "a console session cannot be stored, so it ends with this process");
@@ -153,7 +155,7 @@ fn lock(logins: &Mutex<Vec<ConsoleLogin>>) -> MutexGuard<'_, Vec<ConsoleLogin>> 
 }
 
 /// Adds a login and returns its secret.
-fn add(
+fn add_login(
     logins: &mut Vec<ConsoleLogin>,
     name: &str,
     role: TokenRole,
@@ -161,10 +163,12 @@ fn add(
     lifetime_seconds: u64,
 ) -> io::Result<String> {
     let secret = random_secret()?;
+
     logins.retain(|login| now.0 < login.expires_at_ms);
     if logins.len() >= MAX_LOGINS {
         logins.remove(0);
     }
+
     let name: String = name.trim().chars().filter(|c| !c.is_control()).take(MAX_NAME_CHARS).collect();
     logins.push(ConsoleLogin {
         secret_sha256: hash(&secret),
@@ -175,7 +179,7 @@ fn add(
     Ok(secret)
 }
 
-/// 192 random bits that a URL or a cookie can carry.
+/// Returns 192 random bits, encoded for use in a URL or a cookie.
 pub(in crate::console) fn random_secret() -> io::Result<String> {
     let mut random = [0u8; 24];
     getrandom::fill(&mut random)
@@ -188,11 +192,12 @@ pub(in crate::console) fn hash(secret: &str) -> String {
     HEXLOWER.encode(&crate::tls::pin(secret.as_bytes()))
 }
 
-/// The console's URL. If it listens on all addresses, the host is that of the node's `advertised` address.
+/// Returns the console's URL. If it listens on all addresses, the host is that of the node's `advertised` address.
 pub(in crate::console) fn console_url(console: SocketAddr, advertised: &str) -> String {
     if !console.ip().is_unspecified() {
         return format!("http://{console}");
     }
+
     let host = advertised.rsplit_once(':').map_or("localhost", |(host, _)| host);
     format!("http://{host}:{}", console.port())
 }
@@ -209,8 +214,10 @@ mod tests {
         let logins = ConsoleSessions::with_cookie(dir.path(), "c".into());
         let code = logins.create_link("ann", TokenRole::Operator, NOW).unwrap();
         let late = Millis(NOW.0 + LINK_LIFETIME_MINUTES * 60_000);
+
         assert_eq!(logins.redeem_link(&code, late).unwrap(), None);
         let secret = logins.redeem_link(&code, Millis(late.0 - 1)).unwrap().unwrap();
+
         assert!(logins.find(&code, NOW).is_none(), "a link's code is no session");
         assert!(logins.find(&secret, late).is_some());
         assert!(logins.find(&secret, Millis(late.0 + SESSION_LIFETIME_SECONDS * 1000)).is_none());
@@ -222,14 +229,16 @@ mod tests {
         let open = || ConsoleSessions::with_cookie(dir.path(), "c".into());
         let secret = open().start(" ann\n", TokenRole::Viewer, NOW).unwrap();
         assert!(!std::fs::read_to_string(dir.path().join(SESSIONS_FILE)).unwrap().contains(&secret));
+
         let session = open().find(&secret, NOW).unwrap();
         assert_eq!((session.name.as_str(), session.role), ("ann", TokenRole::Viewer));
+
         open().end(session.id()).unwrap();
         assert!(open().find(&secret, NOW).is_none());
     }
 
     #[test]
-    fn a_console_on_all_addresses_is_named_by_the_advertised_host() {
+    fn console_url_uses_the_advertised_host_when_listening_on_all_addresses() {
         let url = |console: &str| console_url(console.parse().unwrap(), "vm1.example:7440");
         assert_eq!(url("0.0.0.0:7480"), "http://vm1.example:7480");
         assert_eq!(url("[::1]:7480"), "http://[::1]:7480");

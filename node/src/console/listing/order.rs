@@ -11,7 +11,8 @@ use quire_coordinator::store::tables::{Table, TableError, TableRead, key_after, 
 /// The key of one row.
 pub(in crate::console) type ListedKey = Box<[u8]>;
 
-/// Bytes that sort by zone, then IPv4 before IPv6, then by address and prefix length. Other text sorts last.
+/// Returns a key that sorts by zone, then IPv4 before IPv6, then by address and prefix length. Text that is not a
+/// prefix sorts last.
 pub(in crate::console) fn prefix_order(zone: &str, prefix: &str) -> Vec<u8> {
     let address = match prefix.parse::<IpNet>() {
         Ok(net) => match net.addr() {
@@ -38,7 +39,9 @@ pub(in crate::console) fn scan(
     mut visit: impl FnMut(&[u8], &[u8]),
 ) -> Result<(), TableError> {
     const BATCH_ROWS: usize = 1024;
-    let (mut from, end) = (prefix.to_vec(), prefix_end(prefix));
+
+    let mut from = prefix.to_vec();
+    let end = prefix_end(prefix);
     loop {
         let rows = tables.between(table, &from, &end, BATCH_ROWS)?;
         rows.iter().for_each(|(key, value)| visit(key, value));
@@ -64,7 +67,8 @@ pub(in crate::console) fn device_keys(tables: &impl TableRead) -> Result<Vec<Lis
     Ok(keys)
 }
 
-/// The reachability keys of the first node from `from_node` on, by address, and the id of the next node that has any.
+/// Returns the reachability keys of the first node with an id of at least `from_node`, sorted by address, and the id
+/// of the next node that has any.
 pub(in crate::console) fn reach_keys(
     tables: &impl TableRead,
     from_node: u64,
@@ -73,8 +77,10 @@ pub(in crate::console) fn reach_keys(
         let rows = tables.range(Table::Reach, &from.to_be_bytes(), 1)?;
         Ok(rows.first().and_then(|(key, _)| key.first_chunk().copied()).map(u64::from_be_bytes))
     };
+
     let mut keys: Vec<ListedKey> = Vec::new();
     let Some(node) = first_node(from_node)? else { return Ok((keys, None)) };
+
     scan(tables, Table::Reach, &node.to_be_bytes(), |key, _| keys.push(key.into()))?;
     keys.sort_by_cached_key(|key| prefix_order("", &String::from_utf8_lossy(&key[size_of::<u64>()..])));
     Ok((keys, first_node(node + 1)?))
@@ -95,9 +101,11 @@ mod tests {
             "any:fd00::10/128",
             "hq:1.0.0.0/24",
         ];
+
         let mut units = sorted;
         units.sort_unstable();
         assert_ne!(units, sorted);
+
         units.sort_by_key(|unit| unit_order(unit.as_bytes()));
         assert_eq!(units, sorted);
     }

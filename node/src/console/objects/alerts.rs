@@ -59,10 +59,10 @@ struct NotificationObject {
 }
 
 impl AlertObject {
-    /// The alert, with those of `targets` that are still to be notified. `None` if it was cleared too long ago; its
+    /// Returns the alert, with the `targets` that are still to be notified. `None` if it was cleared too long ago; its
     /// row is deleted when the next alert is raised or cleared.
     pub(crate) fn listed(row: &AlertRow, targets: &AlertTargets) -> Option<Self> {
-        is_shown(row, clock::now()).then(|| alert(row, targets))
+        is_shown(row, clock::now()).then(|| alert_object(row, targets))
     }
 
     /// All alerts: open ones first, then faults of the cluster before those of devices, then by rule, newest first.
@@ -85,18 +85,19 @@ impl AlertObject {
         Ok(groups.into_values().flatten().collect())
     }
 
-    /// The first open alerts, faults of the cluster before those of devices.
-    pub(crate) fn most_urgent(cluster: &Cluster, most: usize) -> Result<Vec<Self>, TableError> {
+    /// Returns the first `limit` open alerts, faults of the cluster before those of devices.
+    pub(crate) fn most_urgent(cluster: &Cluster, limit: usize) -> Result<Vec<Self>, TableError> {
         let tables = cluster.view();
         let targets = AlertTargets::in_force(cluster);
 
         let mut alerts = Vec::new();
         for prefix in alert_keys::open_prefixes() {
-            for (_, stored) in tables.between(Table::Alerts, &prefix, &prefix_end(&prefix), most)? {
-                alerts.push(alert(&decode(Table::Alerts, &stored)?, &targets));
+            for (_, stored) in tables.between(Table::Alerts, &prefix, &prefix_end(&prefix), limit)? {
+                alerts.push(alert_object(&decode(Table::Alerts, &stored)?, &targets));
             }
         }
-        alerts.truncate(most);
+
+        alerts.truncate(limit);
         Ok(alerts)
     }
 }
@@ -105,13 +106,14 @@ fn is_shown(row: &AlertRow, now: Millis) -> bool {
     row.open || now.0.saturating_sub(row.cleared_at_ms) <= CLEARED_RETENTION_MS
 }
 
-fn alert(row: &AlertRow, targets: &AlertTargets) -> AlertObject {
-    let sent = row.deliveries.iter().filter(|delivery| delivery.serial > 0).map(sent);
-    let owed = targets.pending(row).map(|(target, _)| pending(row, target, targets));
+fn alert_object(row: &AlertRow, targets: &AlertTargets) -> AlertObject {
+    let sent = row.deliveries.iter().filter(|delivery| delivery.serial > 0).map(sent_notification);
+    let owed = targets.pending(row).map(|(target, _)| pending_notification(row, target, targets));
+
     AlertObject {
         id: row.id.clone(),
         name: row.rule.clone(),
-        state: state(row.open),
+        state: state_word(row.open),
         subject: row.subject.clone(),
         what: row.what.clone(),
         raised_at: ApiTime(row.raised_at_ms),
@@ -126,20 +128,20 @@ fn alert(row: &AlertRow, targets: &AlertTargets) -> AlertObject {
 }
 
 /// A target that is still to be notified, with the reason for the failure if that is known.
-fn pending(row: &AlertRow, target: &str, targets: &AlertTargets) -> NotificationObject {
+fn pending_notification(row: &AlertRow, target: &str, targets: &AlertTargets) -> NotificationObject {
     let last = row.deliveries.iter().find(|delivery| delivery.target == target && delivery.serial == 0);
     let failed = targets.undeliverable_reason(target).map(str::to_owned).or_else(|| non_empty(&last?.failed));
     NotificationObject { target: target.to_owned(), state: None, at: None, failed }
 }
 
-fn state(open: bool) -> &'static str {
+fn state_word(open: bool) -> &'static str {
     if open { "open" } else { "cleared" }
 }
 
-fn sent(delivery: &AlertDelivery) -> NotificationObject {
+fn sent_notification(delivery: &AlertDelivery) -> NotificationObject {
     NotificationObject {
         target: delivery.target.clone(),
-        state: Some(state(delivery.raised)),
+        state: Some(state_word(delivery.raised)),
         at: Some(ApiTime(delivery.at_ms)),
         failed: non_empty(&delivery.failed),
     }
@@ -153,21 +155,22 @@ mod tests {
     use super::*;
 
     fn alert_json(row: &AlertRow, targets: &AlertTargets) -> Value {
-        json!(alert(row, targets))
+        json!(alert_object(row, targets))
     }
 
     #[test]
-    fn what_was_cleared_is_shown_for_a_week() {
+    fn cleared_alert_is_listed_for_a_week() {
         const DAY_MS: u64 = 24 * 3_600_000;
         let now = Millis(100 * DAY_MS);
         let cleared = |days| AlertRow { cleared_at_ms: now.0 - days * DAY_MS, ..AlertRow::default() };
+
         assert!(is_shown(&cleared(6), now) && !is_shown(&cleared(8), now));
         assert!(is_shown(&AlertRow { open: true, ..AlertRow::default() }, now), "however long it is open");
     }
 
     #[test]
-    fn an_alert_says_what_it_is_and_who_was_told() {
-        let told = AlertDelivery {
+    fn alert_json_has_its_state_and_its_sent_and_pending_notifications() {
+        let sent = AlertDelivery {
             target: "webhook:h#1".into(),
             serial: 7,
             raised: true,
@@ -182,17 +185,19 @@ mod tests {
             id: "07070707-7-1".into(),
             rule: "low toner".into(),
             open: true,
-            deliveries: vec![told, owed],
+            deliveries: vec![sent, owed],
             ..AlertRow::default()
         };
         let rule = "[[alert]]\nname = \"low toner\"\nwhen = 'supply.percent < 15'\nnotify = [\"mailto:it@example.org\"]";
         let relay = "\n[mail]\nrelay = \"smtps://mail.example.org\"\nfrom = \"quire@example.org\"";
         let targets = |text: &str| AlertTargets::from_settings(&Settings::parse(text).unwrap());
-        let nowhere = alert_json(&row, &targets(rule));
-        assert_eq!(nowhere["owed"][0]["failed"], "the settings have no [mail]");
+
+        let without_relay = alert_json(&row, &targets(rule));
+        assert_eq!(without_relay["owed"][0]["failed"], "the settings have no [mail]");
+
         let targets = targets(&[rule, relay].concat());
-        let one = |row: &AlertRow| alert_json(row, &targets);
-        let shown = one(&row);
+        let to_json = |row: &AlertRow| alert_json(row, &targets);
+        let shown = to_json(&row);
         assert_eq!(shown["owed"], json!([{"target": "mailto:it@example.org", "failed": "refused"}]));
         assert_eq!((&shown["state"], &shown["name"]), (&json!("open"), &json!("low toner")));
         assert_eq!(shown["notified"].as_array().unwrap().len(), 1);
@@ -200,10 +205,21 @@ mod tests {
             ["device", "cleared_at", "why", "hidden"].iter().all(|key| shown.get(key).is_none()),
             "{shown}"
         );
-        let cleared =
-            one(&AlertRow { open: false, cleared_at_ms: 1, why: "full again".into(), hidden: true, ..row });
+
+        let cleared = to_json(&AlertRow {
+            open: false,
+            cleared_at_ms: 1,
+            why: "full again".into(),
+            hidden: true,
+            ..row
+        });
         assert_eq!((&cleared["why"], &cleared["hidden"]), (&json!("full again"), &json!(true)));
-        let nobody = alert_json(&AlertRow { open: true, ..AlertRow::default() }, &AlertTargets::default());
-        assert!(nobody.get("owed").is_none() && nobody.get("notified").is_none(), "{nobody}");
+
+        let without_targets =
+            alert_json(&AlertRow { open: true, ..AlertRow::default() }, &AlertTargets::default());
+        assert!(
+            without_targets.get("owed").is_none() && without_targets.get("notified").is_none(),
+            "{without_targets}"
+        );
     }
 }

@@ -87,12 +87,13 @@ pub(crate) struct DeviceObject {
     events: Option<Vec<EventObject>>,
 }
 
-/// How a device's address was found, as listings name it.
+/// Returns the name that listings give to the source of a device's address.
 fn found_by(row: &DeviceRow) -> &'static str {
     let is_local = || {
         convert::decode(&row.reading)
             .is_ok_and(|reading| reading.via.contains(&quire_proto::reading::Via::Usb))
     };
+
     match row.found_by() {
         quire_proto::store::FoundBy::NotTold if is_local() => "local",
         source => quire_coordinator::hints::source_name(source),
@@ -100,19 +101,21 @@ fn found_by(row: &DeviceRow) -> &'static str {
 }
 
 impl DeviceObject {
-    /// The device as listings have it.
+    /// Builds the device as listings show it, without the details.
     pub(crate) fn new(row: &DeviceRow, names: &NodeNames) -> Self {
         let mut reading = convert::decode(&row.reading).unwrap_or_default();
         apply_overrides(row, &mut reading);
         let (others, extra_counters) = split_extra_counters(reading.others);
         let facts = &reading.facts;
-        let ip = |address: &String| address::socket(address).map(|at| at.ip().to_string());
-        let supply = |supply: Supply| {
+
+        let ip = |address: &String| address::socket(address).map(|socket| socket.ip().to_string());
+        let supply_object = |supply: Supply| {
             let parts = row.parts.iter().filter(|part| part.index == supply.index);
             let replaced_at = parts.filter_map(|part| ApiTime::known(part.replaced_at_ms)).next();
             DeviceSupplyObject { supply, replaced_at }
         };
         let restarted = row.meters.iter().filter(|meter| meter.epoch > 1 || meter.wraps > 0);
+
         DeviceObject {
             id: row.id.clone(),
             address: ip(&row.address),
@@ -138,7 +141,7 @@ impl DeviceObject {
             conditions: non_empty_list(reading.conditions),
             display: reading.display,
             counters: Some(reading.counters).filter(|counters| !counters.is_empty()),
-            supplies: non_empty_list(reading.supplies.into_iter().map(supply).collect()),
+            supplies: non_empty_list(reading.supplies.into_iter().map(supply_object).collect()),
             sources: Some(reading.sources).filter(|sources| !sources.is_empty()),
             others: non_empty_list(others),
             extra_counters: non_empty_list(extra_counters),
@@ -156,7 +159,7 @@ impl DeviceObject {
         }
     }
 
-    /// The device with the name and the location of its network.
+    /// Adds the name and location of the device's network.
     pub(crate) fn in_network(self, network: &NetworkLabel) -> Self {
         DeviceObject {
             network_name: non_empty(&network.name),
@@ -165,7 +168,7 @@ impl DeviceObject {
         }
     }
 
-    /// The same for the network that the settings have around the device of `row`.
+    /// Like [`Self::in_network`], for the network in the settings that contains the device of `row`.
     pub(crate) fn labelled(self, row: &DeviceRow, settings: &Settings) -> Self {
         match settings.discovery.labels.of_device(row) {
             Some(network) => self.in_network(network),
@@ -173,20 +176,20 @@ impl DeviceObject {
         }
     }
 
-    /// The device with all its meters.
+    /// Builds the device with all its meters.
     pub(crate) fn with_meters(row: &DeviceRow, names: &NodeNames) -> Self {
         DeviceObject { meters: Some(MetersByCounter(row.meters.clone())), ..DeviceObject::new(row, names) }
     }
 
-    /// The device with its meters, certificate, evidence and events.
+    /// Builds the device with its meters, certificate, evidence and events.
     pub(crate) fn with_details(tables: &impl TableRead, row: &DeviceRow) -> Result<Self, TableError> {
         let names = node_names(tables)?;
+        let faces = lookup::faces_of(tables, row)?;
+
         Ok(DeviceObject {
             certificate: (!row.certificate.is_empty())
                 .then(|| format!("sha256:{}", HEXLOWER.encode(&row.certificate))),
-            evidence: Some(
-                lookup::faces_of(tables, row)?.into_iter().map(|face| evidence(face, &names)).collect(),
-            ),
+            evidence: Some(faces.into_iter().map(|face| evidence_object(face, &names)).collect()),
             events: Some(events_of(tables, &row.id)?),
             ..DeviceObject::with_meters(row, &names)
         })
@@ -196,13 +199,13 @@ impl DeviceObject {
 /// Replaces values that were read with those that an operator set.
 pub(crate) fn apply_overrides(row: &DeviceRow, reading: &mut Reading) {
     for typed in &row.typed {
-        let place = match typed.field.as_str() {
+        let fact = match typed.field.as_str() {
             "name" => &mut reading.facts.name,
             "location" => &mut reading.facts.location,
             "asset" => &mut reading.facts.asset,
             _ => continue,
         };
-        *place = Some(typed.value.clone());
+        *fact = Some(typed.value.clone());
         reading.sources.insert(typed.field.clone(), OVERRIDE_SOURCE.to_owned());
     }
 }
@@ -213,7 +216,8 @@ struct MetersByCounter(Vec<Meter>);
 impl Serialize for MetersByCounter {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_map(self.0.iter().map(|meter| {
-            let (since, used) = (Millis(meter.since_ms).rfc3339(), meters::usage(meter));
+            let since = Millis(meter.since_ms).rfc3339();
+            let used = meters::usage(meter);
             (&meter.field, MeterSchema { epoch: meter.epoch.into(), since, wraps: meter.wraps.into(), used })
         }))
     }
@@ -249,11 +253,14 @@ struct EvidenceObject {
     name: Option<String>,
 }
 
-fn evidence(face: FaceRow, names: &NodeNames) -> EvidenceObject {
-    let from = |field: &str| face.provenance.iter().find(|it| it.field == field).map(|it| it.from.clone());
+fn evidence_object(face: FaceRow, names: &NodeNames) -> EvidenceObject {
+    let source_of = |field: &str| {
+        face.provenance.iter().find(|entry| entry.field == field).map(|entry| entry.from.clone())
+    };
+
     EvidenceObject {
-        serial_from: from("serial"),
-        mac_from: from("mac"),
+        serial_from: source_of("serial"),
+        mac_from: source_of("mac"),
         face: face.key,
         shows: [face.serial, face.mac, face.engine].into_iter().flatten().collect(),
         address: face.address,
@@ -296,15 +303,17 @@ impl EventObject {
     }
 }
 
-/// What happened to a device, under its own id and under those that parts of it had before a merge.
+/// Returns a device's events, including those under the ids that its faces had before a merge.
 pub(crate) fn events_of(tables: &impl TableRead, id: &str) -> Result<Vec<EventObject>, TableError> {
     let names = node_names(tables)?;
+
     let mut ids = BTreeSet::from([id.to_owned()]);
     let row: DeviceRow = tables.row(Table::Devices, id.as_bytes())?.unwrap_or_default();
     for face in row.faces {
         let face: Option<FaceRow> = tables.row(Table::Faces, face.as_bytes())?;
         ids.extend(face.map(|face| face.born).filter(|born| !born.is_empty()));
     }
+
     let mut events = BTreeMap::new();
     for id in ids {
         events.extend(rows::events_of(tables, &id)?);
@@ -394,32 +403,45 @@ mod tests {
     use crate::device::{DeviceListingInfo, device_json};
 
     fn supply(index: u32) -> Supply {
-        let (name, kind, state) = ("Black".into(), SupplyKind::Toner, SupplyState::Ok);
-        Supply { index, name, kind, color: None, level: None, max: None, unit: None, percent: Some(9), state }
+        Supply {
+            index,
+            name: "Black".into(),
+            kind: SupplyKind::Toner,
+            color: None,
+            level: None,
+            max: None,
+            unit: None,
+            percent: Some(9),
+            state: SupplyState::Ok,
+        }
     }
 
     #[test]
-    fn what_was_typed_stands_over_what_was_read() {
+    fn override_replaces_only_its_own_field_and_names_the_operator_as_source() {
         let typed = Typed { field: "location".into(), value: "Room 7".into(), ..Typed::default() };
         let row = DeviceRow { typed: vec![typed], ..DeviceRow::default() };
         let mut reading = Reading::default();
         reading.facts.location = Some("unset".into());
         reading.facts.name = Some("npi1".into());
+
         apply_overrides(&row, &mut reading);
+
         assert_eq!(reading.facts.location.as_deref(), Some("Room 7"));
         assert_eq!(reading.facts.name.as_deref(), Some("npi1"));
         assert_eq!(reading.sources["location"], "operator");
     }
 
     #[test]
-    fn history_stands_beside_the_latest_reading() {
+    fn device_json_shows_supply_replacements_meter_restarts_and_expiry() {
         let part = Part { index: 2, replaced_at_ms: 1_700_000_000_000, ..Part::default() };
         let meter = |field: &str, epoch| Meter { field: field.into(), epoch, ..Meter::default() };
         let meters = vec![meter("total", 2), meter("mono", 1), meter("color", 3)];
         let reading =
             convert::encode(&Reading { supplies: vec![supply(1), supply(2)], ..Reading::default() });
         let row = DeviceRow { reading, parts: vec![part], meters, expired_at_ms: 1, ..DeviceRow::default() };
+
         let device = serde_json::to_value(DeviceObject::new(&row, &NodeNames::new())).unwrap();
+
         assert_eq!(device["supplies"][0].get("replaced_at"), None);
         assert_eq!(device["supplies"][1]["replaced_at"], "2023-11-14T22:13:20.000Z");
         assert_eq!(device["counter_epochs"]["total"]["epoch"], 2);
@@ -428,7 +450,7 @@ mod tests {
     }
 
     #[test]
-    fn a_device_has_the_keys_of_discover_in_their_order() {
+    fn device_json_has_the_same_keys_and_order_as_the_discover_command() {
         let text = |text: &str| Some(text.to_owned());
         let facts = Facts {
             vendor: text("Acme"),
@@ -458,18 +480,29 @@ mod tests {
             via: vec![Via::SnmpV2c],
             others: vec![other],
         };
-        let (never, address) = (Millis(0).rfc3339(), "10.0.0.9".parse().ok());
-        let (id, zone, seen) = (Some("d1"), Some("hq"), Some(never.as_str()));
-        let place =
-            DeviceListingInfo { id, address, zone, first_seen: seen, last_seen: seen, ..Default::default() };
+
+        let unix_epoch = Millis(0).rfc3339();
+        let info = DeviceListingInfo {
+            id: Some("d1"),
+            address: "10.0.0.9".parse().ok(),
+            zone: Some("hq"),
+            first_seen: Some(unix_epoch.as_str()),
+            last_seen: Some(unix_epoch.as_str()),
+            ..Default::default()
+        };
+
         for reading in [full, Reading::default()] {
-            let (id, address, zone) = ("d1".into(), "10.0.0.9:161".into(), "hq".into());
-            let row =
-                DeviceRow { id, address, zone, reading: convert::encode(&reading), ..DeviceRow::default() };
+            let row = DeviceRow {
+                id: "d1".into(),
+                address: "10.0.0.9:161".into(),
+                zone: "hq".into(),
+                reading: convert::encode(&reading),
+                ..DeviceRow::default()
+            };
             let listed = serde_json::to_string(&DeviceObject::new(&row, &NodeNames::new())).unwrap();
             assert_eq!(
                 listed.replace(r#","found_by":"sweep""#, ""),
-                device_json(&place, &reading).to_string()
+                device_json(&info, &reading).to_string()
             );
         }
     }

@@ -34,10 +34,11 @@ pub(crate) use status::{StatusObject, SweepsObject, UpstreamObject};
 /// Names by node id.
 pub(super) type NodeNames = BTreeMap<u64, String>;
 
-/// The names of all members, and of those that were removed and once read devices.
+/// Returns the names of all members, and of removed nodes that once read devices.
 pub(super) fn node_names(tables: &impl TableRead) -> Result<NodeNames, TableError> {
     let mut names: NodeNames =
         rows::members(tables)?.into_iter().map(|member| (member.id, member.name)).collect();
+
     for (key, _) in tables.range(Table::Recorded, &[], usize::MAX)? {
         let id = key.as_ref().try_into().map_or(0, u64::from_be_bytes);
         if !names.contains_key(&id)
@@ -49,17 +50,18 @@ pub(super) fn node_names(tables: &impl TableRead) -> Result<NodeNames, TableErro
     Ok(names)
 }
 
-/// A node's name, or its id in parentheses if the name is no longer known. `None` for no node.
+/// Returns a node's name, or its id in parentheses if the name is no longer known. `None` for id 0, which means no
+/// node.
 pub(super) fn node_name(names: &NodeNames, id: u64) -> Option<String> {
     names.get(&id).cloned().or_else(|| (id > 0).then(|| format!("({id})")))
 }
 
-/// A row as it is stored.
+/// Decodes a stored row.
 pub(super) fn decode<M: Message + Default>(table: Table, stored: &Bytes) -> Result<M, TableError> {
     M::decode(stored.clone()).map_err(|reason| TableError::Damaged { table, reason })
 }
 
-/// With a tenth; nothing where it is not known.
+/// Converts microseconds to milliseconds, rounded up to a tenth. `None` for 0, which means unknown.
 fn milliseconds(us: u64) -> Option<f64> {
     (us > 0).then(|| us.div_ceil(100) as f64 / 10.0)
 }

@@ -1,4 +1,4 @@
-//! Units, and the nodes' routes to segments.
+//! The JSON objects for units and for the nodes' routes to networks.
 
 use quire_coordinator::schedule::progress;
 use quire_proto::id::NodeId;
@@ -41,18 +41,22 @@ pub(crate) struct UnitObject {
 impl UnitObject {
     pub(crate) fn new(row: UnitRow, names: &NodeNames) -> Self {
         let sweep = row.sweep.clone().unwrap_or_default();
-        let state = match () {
-            () if row.node == 0 => "unassigned",
-            () if sweep.total > 0 && !sweep.finished => "sweeping",
-            () if row.swept_at_ms > 0 => "swept",
-            () => "waiting",
+        let state = if row.node == 0 {
+            "unassigned"
+        } else if sweep.total > 0 && !sweep.finished {
+            "sweeping"
+        } else if row.swept_at_ms > 0 {
+            "swept"
+        } else {
+            "waiting"
         };
         let coverage = match sweep.total {
-            // Nobody but routers, which were asked before.
+            // The unit has no addresses to sweep except those of routers, which were asked earlier.
             0 if sweep.finished => 1.0,
             0 => 0.0,
             total => f64::from(sweep.done) / f64::from(total),
         };
+
         UnitObject {
             seconds_left: progress::seconds_left(&row, clock::now()),
             unit: row.unit,
@@ -93,8 +97,10 @@ pub(crate) struct ReachabilityObject {
 
 impl ReachabilityObject {
     /// `None` for a row without a measurement. A node that is down reaches nothing.
-    pub(crate) fn new(row: ReachRow, names: &NodeNames, lives: impl Fn(NodeId) -> bool) -> Option<Self> {
-        let (reach, alive) = (row.reach?, lives(NodeId(row.node)));
+    pub(crate) fn new(row: ReachRow, names: &NodeNames, is_alive: impl Fn(NodeId) -> bool) -> Option<Self> {
+        let reach = row.reach?;
+        let alive = is_alive(NodeId(row.node));
+
         Some(ReachabilityObject {
             node: node_name(names, row.node)?,
             alive,
@@ -110,12 +116,12 @@ impl ReachabilityObject {
     }
 }
 
-/// How long answers take on a way.
+/// Returns the round-trip time of a route.
 pub(crate) fn rtt_ms(reach: &Reach) -> Option<f64> {
     reach.rtt_us.and_then(|us| milliseconds(us.into()))
 }
 
-/// How many packets are lost on a way.
+/// Returns the packet loss of a route.
 pub(crate) fn lost_percent(reach: &Reach) -> Option<f64> {
     reach.loss_per_mille.map(|loss| f64::from(loss) / 10.0)
 }
@@ -127,22 +133,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_sweep_of_a_unit_without_hosts_is_complete_when_it_has_ended() {
+    fn finished_sweep_of_a_unit_without_hosts_has_full_coverage() {
         let coverage = |finished, total, done| {
             let sweep = Some(SweepMark { finished, total, done, ..SweepMark::default() });
             let row = UnitRow { sweep, ..UnitRow::default() };
             UnitObject::new(row, &NodeNames::new()).coverage
         };
+
         assert_eq!((coverage(false, 0, 0), coverage(true, 0, 0)), (0.0, 1.0));
         assert_eq!(coverage(false, 4, 1), 0.25);
     }
 
     #[test]
     fn a_node_that_is_down_reaches_nothing() {
-        for (node, lives) in [(1, true), (2, false)] {
+        for (node, alive) in [(1, true), (2, false)] {
             let row = ReachRow { node, reach: Some(Reach { reachable: true, ..Reach::default() }) };
-            let way = ReachabilityObject::new(row, &NodeNames::new(), |node| node == NodeId(1)).unwrap();
-            assert_eq!((way.alive, way.reachable), (lives, lives));
+            let route = ReachabilityObject::new(row, &NodeNames::new(), |node| node == NodeId(1)).unwrap();
+            assert_eq!((route.alive, route.reachable), (alive, alive));
         }
     }
 }

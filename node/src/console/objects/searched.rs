@@ -38,10 +38,11 @@ pub(crate) struct NetworkObject {
 }
 
 impl NetworkObject {
-    /// The first `most` networks by zone and address, those with failures before the others. Also the number of all.
-    pub(crate) fn list(cluster: &Cluster, most: usize) -> Result<(Vec<Self>, usize), TableError> {
-        let (units, settings) =
-            (rows::units(&cluster.view())?, cluster.settings().ok().flatten().unwrap_or_default());
+    /// Returns the first `limit` networks and the number of all. Those with failures come first, then they are sorted
+    /// by zone and address.
+    pub(crate) fn list(cluster: &Cluster, limit: usize) -> Result<(Vec<Self>, usize), TableError> {
+        let units = rows::units(&cluster.view())?;
+        let settings = cluster.settings().ok().flatten().unwrap_or_default();
         let mut searched = networks::searched(&units, &settings.discovery, &[]);
         searched.sort_by_cached_key(|network| !network.may_have_failures());
         let labels = settings.discovery.labels.by_network();
@@ -50,7 +51,7 @@ impl NetworkObject {
             let label = labels.get(&(network.name.as_str(), network.zone)).copied();
             NetworkObject::new(network, label, &settings.discovery)
         };
-        Ok((searched.iter().take(most).map(object).collect(), searched.len()))
+        Ok((searched.iter().take(limit).map(object).collect(), searched.len()))
     }
 
     /// One network, with its label if the settings name it.
@@ -60,10 +61,12 @@ impl NetworkObject {
         discovery: &DiscoverySettings,
     ) -> Self {
         let last_sweep = network.outcomes(&discovery.exclude, AddressScope::All);
-        let state = match () {
-            () if network.units.iter().any(|unit| unit.node == 0) => "unassigned",
-            () if network.units.iter().all(|unit| progress::is_done(unit)) => "swept",
-            () => "sweeping",
+        let state = if network.units.iter().any(|unit| unit.node == 0) {
+            "unassigned"
+        } else if network.units.iter().all(|unit| progress::is_done(unit)) {
+            "swept"
+        } else {
+            "sweeping"
         };
 
         NetworkObject {
@@ -79,7 +82,7 @@ impl NetworkObject {
         }
     }
 
-    /// Empty if a part of it was never swept.
+    /// Returns `swept_at` in RFC 3339, or an empty string if a part of the network was never swept.
     pub(crate) fn swept_at_text(&self) -> String {
         self.swept_at.as_ref().map(|at| quire_proto::id::Millis(at.0).rfc3339()).unwrap_or_default()
     }

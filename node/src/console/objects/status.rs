@@ -144,35 +144,41 @@ pub(crate) struct MemberObject {
 impl StatusObject {
     pub(crate) fn of(cluster: &Cluster) -> Result<Self, TableError> {
         let tables = cluster.view();
-        let standing = cluster.watch_status().borrow().clone();
+        let raft = cluster.watch_status().borrow().clone();
         let meta = rows::meta(&tables)?;
         let members = rows::members(&tables)?;
         let names: NodeNames = members.iter().map(|member| (member.id, member.name.clone())).collect();
         let units = rows::units(&tables)?;
+
         let me = cluster.me();
         let witness = members.iter().any(|member| member.id == me.id.0 && member.witness);
-        // Raft names the last one that it heard, also long after that one died.
-        let leader = standing.leader.filter(|_| standing.quorum);
+        // Raft names the last leader that it heard, even long after that one died.
+        let leader = raft.leader.filter(|_| raft.quorum);
+
         let unassigned = units.iter().filter(|unit| unit.node == 0).count() as u64;
         let settings = cluster.settings().ok().flatten().unwrap_or_default();
-        let (discovery, now) = (&settings.discovery, clock::now());
+        let discovery = &settings.discovery;
+        let now = clock::now();
         let due =
             units.iter().filter(|unit| unit.node > 0 && progress::is_due(unit, &discovery.schedule, now));
-        // What the last leader said is old news.
-        let clocks = if standing.quorum { wrong_clocks(&meta, &members) } else { Vec::new() };
-        let members = members.iter().map(|m| member(cluster, m, &meta, &standing, &units)).collect();
-        let stale_reason = stale_link_reason(standing.quorum, cluster.health().is_claim_stale());
+
+        // Without a quorum, what the last leader reported is stale.
+        let clocks = if raft.quorum { wrong_clocks(&meta, &members) } else { Vec::new() };
+        let members =
+            members.iter().map(|member| member_object(cluster, member, &meta, &raft, &units)).collect();
+        let stale_reason = stale_link_reason(raft.quorum, cluster.health().is_claim_stale());
+
         Ok(StatusObject {
             cluster: meta.cluster_name.clone(),
             node: me.name.clone(),
-            role: role_word(standing.role, witness).to_owned(),
+            role: role_word(raft.role, witness).to_owned(),
             leader: leader.and_then(|leader| node_name(&names, leader.0)),
-            term: standing.term,
-            applied: standing.applied,
-            quorum: standing.quorum,
-            timing: timing(cluster),
+            term: raft.term,
+            applied: raft.applied,
+            quorum: raft.quorum,
+            timing: timing_object(cluster),
             wrong_clocks: non_empty_list(clocks),
-            overdue: meta.overdue.as_ref().filter(|_| standing.quorum).map(|overdue| overdue.what.clone()),
+            overdue: meta.overdue.as_ref().filter(|_| raft.quorum).map(|overdue| overdue.what.clone()),
             members,
             units: units.len() as u64,
             unassigned,
@@ -181,8 +187,8 @@ impl StatusObject {
             alerts: meta.alerts_open,
             plan_epoch: meta.plan_epoch,
             cluster_version: meta.cluster_version,
-            sweeps: SweepsObject::new(due, discovery, standing.quorum),
-            upstream: upstream(&meta, &names, stale_reason),
+            sweeps: SweepsObject::new(due, discovery, raft.quorum),
+            upstream: upstream_object(&meta, &names, stale_reason),
             update: crate::update::status(cluster)?
                 .filter(|_| meta.upstream.is_some())
                 .map(UpdateObject::from),
@@ -191,7 +197,7 @@ impl StatusObject {
 }
 
 impl SweepsObject {
-    /// How far the sweeps of these units are. Without quorum none goes on, so nobody knows how long they take.
+    /// Sums up the sweep progress of these units. Without a quorum no sweep continues, so the time left is unknown.
     pub(crate) fn new<'a>(
         due: impl IntoIterator<Item = &'a UnitRow>,
         discovery: &DiscoverySettings,
@@ -207,14 +213,15 @@ impl SweepsObject {
     }
 }
 
-/// How long Raft waits, and what was measured here.
-fn timing(cluster: &Cluster) -> TimingObject {
-    let (beat, own) = (cluster.timing().heartbeat.beat_ms(), cluster.timing().own_measurements());
+fn timing_object(cluster: &Cluster) -> TimingObject {
+    let beat_ms = cluster.timing().heartbeat.beat_ms();
+    let latency = cluster.timing().own_measurements();
+
     TimingObject {
-        heartbeat_ms: beat,
-        election_ms: vec![beat * ELECTION_BEATS.0, beat * ELECTION_BEATS.1],
-        silence_ms: max_silence_ms(beat),
-        fsync_p99_ms: milliseconds(own.fsync_us),
+        heartbeat_ms: beat_ms,
+        election_ms: vec![beat_ms * ELECTION_BEATS.0, beat_ms * ELECTION_BEATS.1],
+        silence_ms: max_silence_ms(beat_ms),
+        fsync_p99_ms: milliseconds(latency.fsync_us),
     }
 }
 
@@ -227,7 +234,7 @@ fn role_word(role: RaftRole, witness: bool) -> &'static str {
     }
 }
 
-/// Why the state of the link in the tables is out of date, if it is.
+/// Returns why the link state in the tables is out of date, if it is.
 fn stale_link_reason(has_quorum: bool, is_claim_stale: bool) -> Option<&'static str> {
     match (has_quorum, is_claim_stale) {
         (false, _) => Some("no quorum"),
@@ -236,7 +243,7 @@ fn stale_link_reason(has_quorum: bool, is_claim_stale: bool) -> Option<&'static 
     }
 }
 
-fn upstream(meta: &Meta, names: &NodeNames, stale_reason: Option<&str>) -> UpstreamObject {
+fn upstream_object(meta: &Meta, names: &NodeNames, stale_reason: Option<&str>) -> UpstreamObject {
     let mut link = meta.link.clone().unwrap_or_default();
     if let Some(reason) = stale_reason {
         link.detail = reason.to_owned();
@@ -244,11 +251,13 @@ fn upstream(meta: &Meta, names: &NodeNames, stale_reason: Option<&str>) -> Upstr
             link.state = "connecting".to_owned();
         }
     }
+
     let state = match (&meta.upstream, link.state.as_str()) {
         (None, _) => "disabled",
         (Some(_), "") => "connecting",
         (Some(_), state) => state,
     };
+
     UpstreamObject {
         state: state.to_owned(),
         mode: non_empty(&link.mode).unwrap_or_else(|| "service".to_owned()),
@@ -262,26 +271,28 @@ fn upstream(meta: &Meta, names: &NodeNames, stale_reason: Option<&str>) -> Upstr
     }
 }
 
-fn member(
+fn member_object(
     cluster: &Cluster,
     member: &Member,
     meta: &Meta,
-    standing: &RaftStatus,
+    raft: &RaftStatus,
     units: &[UnitRow],
 ) -> MemberObject {
     let id = NodeId(member.id);
     let heard = rows::node_liveness(meta, member.id);
-    let own = units.iter().filter(|unit| unit.node == member.id);
-    // The leader tells the others with its claim; what a node measured itself, it knows.
-    let told = heard.map_or_else(NodeLatency::default, |heard| NodeLatency {
+    let owned_units = units.iter().filter(|unit| unit.node == member.id);
+
+    // The leader's claim carries the members' latencies. If it has none, this node's own measurements are used.
+    let reported = heard.map_or_else(NodeLatency::default, |heard| NodeLatency {
         fsync_us: heard.fsync_us,
         rtt_us: heard.rtt_us,
     });
-    let measured = if told == NodeLatency::default() {
+    let measured = if reported == NodeLatency::default() {
         cluster.timing().measurements_of(id, cluster.me().id)
     } else {
-        told
+        reported
     };
+
     MemberObject {
         name: member.name.clone(),
         id: member.id,
@@ -289,10 +300,10 @@ fn member(
         zone: member.zone.clone(),
         role: cluster.role_of(member).to_owned(),
         alive: cluster.is_alive(meta, id),
-        units: own.clone().count() as u64,
-        devices: own.map(|unit| u64::from(unit.devices)).sum::<u64>(),
-        // What the last leader said is old news.
-        lag: heard.filter(|_| standing.quorum).map(|heard| heard.lag),
+        units: owned_units.clone().count() as u64,
+        devices: owned_units.map(|unit| u64::from(unit.devices)).sum::<u64>(),
+        // Without a quorum, what the last leader reported is stale.
+        lag: heard.filter(|_| raft.quorum).map(|heard| heard.lag),
         version: member.release().to_owned(),
         draining: member.draining,
         capabilities: member.capabilities.clone(),
@@ -320,8 +331,8 @@ mod tests {
         cluster.propose(kind, Duration::from_secs(20)).await.unwrap().result
     }
 
-    /// Lets `n2` in, and answers its id.
-    async fn let_in(cluster: &Cluster) -> u64 {
+    /// Adds the node `n2` to the members, and returns its id.
+    async fn add_member(cluster: &Cluster) -> u64 {
         let secret = Bytes::from(vec![7; 32]);
         let token = CreateToken {
             id: "t".into(),
@@ -330,6 +341,7 @@ mod tests {
             ..CreateToken::default()
         };
         propose(cluster, Kind::CreateToken(token)).await;
+
         let member = Member {
             name: "n2".into(),
             address: "127.0.0.2:1".into(),
@@ -342,29 +354,35 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn what_a_removed_node_read_keeps_its_name() {
+    async fn removed_node_that_recorded_readings_keeps_its_name() {
         let dir = tempfile::TempDir::new().unwrap();
         let cluster = init(&dir, "n1").await;
-        let node = let_in(&cluster).await;
+        let node = add_member(&cluster).await;
+
         propose(&cluster, Kind::Record(Record { node, ..Record::default() })).await;
         propose(&cluster, Kind::RemoveMember(RemoveMember { id: node, by: "operator".into() })).await;
+
         assert_eq!(rows::members(&cluster.view()).unwrap().len(), 1);
         let names = node_names(&cluster.view()).unwrap();
         assert_eq!([1, node, 99].map(|id| node_name(&names, id).unwrap()), ["n1", "n2", "(99)"]);
+
         cluster.shutdown().await;
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn how_far_a_member_lags_is_known_only_while_it_is_heard() {
+    async fn member_lag_is_unknown_until_the_leader_reports_it() {
         let dir = tempfile::TempDir::new().unwrap();
         let cluster = init(&dir, "n1").await;
-        let node = let_in(&cluster).await;
-        cluster.watch_status().wait_for(|now| now.quorum).await.map(drop).unwrap();
+        let node = add_member(&cluster).await;
+        cluster.watch_status().wait_for(|status| status.quorum).await.map(drop).unwrap();
+
         let lag = || StatusObject::of(&cluster).unwrap().members[1].lag;
         assert_eq!(lag(), None, "nobody has heard of it");
+
         let heard = vec![Heard { node, lag: 7, ..Heard::default() }];
         propose(&cluster, Kind::Claim(Claim { node: 1, heard, ..Claim::default() })).await;
         assert_eq!(lag(), Some(7));
+
         cluster.shutdown().await;
     }
 }

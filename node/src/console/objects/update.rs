@@ -32,6 +32,7 @@ impl From<ReportedUpdate> for UpdateObject {
         let ReportedUpdate { enabled, version, state, detail, window, nodes, .. } = update;
         let disabled: Vec<String> =
             nodes.into_iter().filter(|node| !node.enabled).map(|node| node.name).collect();
+
         let consent = match enabled {
             true => format!("on (window: {window})"),
             false if disabled.is_empty() => "off: the settings deny them".to_owned(),
@@ -43,14 +44,14 @@ impl From<ReportedUpdate> for UpdateObject {
             _ if detail.is_empty() => format!("{consent}; release {version}: {state}"),
             _ => format!("{consent}; release {version}: {state} ({detail})"),
         };
-        let (version, detail) = (non_empty(&version), non_empty(&detail));
+
         UpdateObject {
             enabled,
             disabled_nodes: non_empty_list(disabled),
             window,
-            version,
+            version: non_empty(&version),
             state,
-            detail,
+            detail: non_empty(&detail),
             summary,
         }
     }

@@ -36,7 +36,7 @@ struct AccessPage {
     now: Millis,
     /// Pages can be read without a login.
     is_open: bool,
-    /// Shown once, after it was created.
+    /// A token that was just created. It is shown only this once.
     new_token: String,
     tokens: Vec<ApiTokenRow>,
     sessions: Vec<SessionLine>,
@@ -47,23 +47,25 @@ struct SessionLine {
     name: String,
     role: &'static str,
     expires_at: String,
+    /// This is the caller's own session.
     own: bool,
 }
 
-fn page(site: &ConsoleState, head: PageHeader, caller: &Caller, new_token: String) -> PageResult {
+fn render(state: &ConsoleState, head: PageHeader, caller: &Caller, new_token: String) -> PageResult {
     let now = clock::now();
-    let sessions = site.sessions.list(now).into_iter().map(|session| SessionLine {
+    let sessions = state.sessions.list(now).into_iter().map(|session| SessionLine {
         id: session.id().to_owned(),
         own: caller.login == LoginKind::Session(session.id().to_owned()),
         role: session.role.word(),
         expires_at: Millis(session.expires_at_ms).rfc3339(),
         name: session.name,
     });
-    let tokens = site.cluster.view().all(Table::ApiTokens, &[])?;
+    let tokens = state.cluster.view().all(Table::ApiTokens, &[])?;
+
     Ok(render_page(&AccessPage {
         head,
         now,
-        is_open: site.is_open,
+        is_open: state.is_open,
         new_token,
         tokens,
         sessions: sessions.collect(),
@@ -71,11 +73,11 @@ fn page(site: &ConsoleState, head: PageHeader, caller: &Caller, new_token: Strin
 }
 
 async fn show(
-    State(site): State<Arc<ConsoleState>>,
+    State(state): State<Arc<ConsoleState>>,
     Operator(caller): Operator,
     head: PageHeader,
 ) -> PageResult {
-    page(&site, head, &caller, String::new())
+    render(&state, head, &caller, String::new())
 }
 
 #[derive(Deserialize)]
@@ -84,17 +86,17 @@ struct RoleForm {
 }
 
 async fn create_token(
-    State(site): State<Arc<ConsoleState>>,
+    State(state): State<Arc<ConsoleState>>,
     Operator(caller): Operator,
     head: PageHeader,
     Form(form): Form<RoleForm>,
 ) -> PageResult {
-    let created = match ROLES.iter().any(|(role, _)| *role == form.role) {
-        true => tokens::create_api_token(&site, form.role, &caller.by).await,
-        false => Err(bad_request("choose the role operator or viewer")),
-    };
-    match created {
-        Ok(token) => page(&site, head, &caller, token),
+    if !ROLES.iter().any(|(role, _)| *role == form.role) {
+        return Ok(show_result("/access", Err(bad_request("choose the role operator or viewer"))));
+    }
+
+    match tokens::create_api_token(&state, form.role, &caller.by).await {
+        Ok(token) => render(&state, head, &caller, token),
         Err(error) => Ok(show_result("/access", Err(error))),
     }
 }
@@ -105,20 +107,20 @@ struct IdForm {
 }
 
 async fn revoke_token(
-    State(site): State<Arc<ConsoleState>>,
+    State(state): State<Arc<ConsoleState>>,
     Operator(caller): Operator,
     Form(IdForm { id }): Form<IdForm>,
 ) -> Response {
-    let revoked = commit(&site, Kind::RevokeToken(RevokeToken { id: id.clone(), by: caller.by })).await;
+    let revoked = commit(&state, Kind::RevokeToken(RevokeToken { id: id.clone(), by: caller.by })).await;
     show_result("/access", revoked.map(|_| format!("Token {id} is revoked.")))
 }
 
 async fn end_session(
-    State(site): State<Arc<ConsoleState>>,
+    State(state): State<Arc<ConsoleState>>,
     _: Operator,
     Form(IdForm { id }): Form<IdForm>,
 ) -> Response {
-    let ended = site
+    let ended = state
         .sessions
         .end(&id)
         .map_err(|error| bad_request(format!("the sessions cannot be stored: {error}")));

@@ -20,7 +20,7 @@ use crate::console::ConsoleState;
 use crate::console::control::ApiError;
 use crate::console::objects::AlertObject;
 
-/// The alerts of each rule that are shown while no rule is chosen.
+/// The number of alerts shown for each rule while the list is not filtered.
 const ALERTS_PER_GROUP: usize = 5;
 
 const CSV_COLUMNS: [Column; 7] = [
@@ -45,17 +45,17 @@ struct AlertGroup {
     shown: Vec<JsonRow>,
 }
 
-/// Groups alerts that are in the order of [`AlertObject::all`], and keeps the first `most` of each group.
-fn group(alerts: &[AlertObject], most: usize) -> Vec<AlertGroup> {
-    let groups = alerts.chunk_by(|one, other| one.name == other.name && one.state == other.state);
+/// Groups alerts that are in the order of [`AlertObject::all`], and keeps the first `limit` of each group.
+fn group_alerts(alerts: &[AlertObject], limit: usize) -> Vec<AlertGroup> {
+    let chunks = alerts.chunk_by(|one, other| one.name == other.name && one.state == other.state);
 
-    let group = |alike: &[AlertObject]| AlertGroup {
-        rule: alike[0].name.clone(),
-        state: alike[0].state,
-        count: alike.len() as u64,
-        shown: alike.iter().take(most).map(JsonRow::of).collect(),
+    let to_group = |chunk: &[AlertObject]| AlertGroup {
+        rule: chunk[0].name.clone(),
+        state: chunk[0].state,
+        count: chunk.len() as u64,
+        shown: chunk.iter().take(limit).map(JsonRow::of).collect(),
     };
-    groups.map(group).collect()
+    chunks.map(to_group).collect()
 }
 
 #[derive(Default, Template)]
@@ -65,18 +65,18 @@ struct AlertsPage {
     now: Millis,
     table: ListTable<AlertObject>,
     groups: Vec<AlertGroup>,
-    /// The page lists every match, and not the first of each rule.
+    /// The page lists every match, instead of the first few of each rule.
     is_filtered: bool,
     open: u64,
     rules: usize,
 }
 
 async fn list_alerts(
-    State(site): State<Arc<ConsoleState>>,
+    State(state): State<Arc<ConsoleState>>,
     head: PageHeader,
     ListQuery(address): ListQuery,
 ) -> PageResult {
-    let page = tokio::task::spawn_blocking(move || respond(&site.cluster, head, address)).await;
+    let page = tokio::task::spawn_blocking(move || respond(&state.cluster, head, address)).await;
     page.map_err(ApiError::internal)?
 }
 
@@ -92,8 +92,11 @@ fn respond(cluster: &Cluster, head: PageHeader, address: ListAddress) -> PageRes
     }
 
     let is_filtered = table.address.has_any(["q", "rule"]);
-    let groups =
-        if is_filtered { group(table.rows(), usize::MAX) } else { group(table.all_rows(), ALERTS_PER_GROUP) };
+    let groups = if is_filtered {
+        group_alerts(table.rows(), usize::MAX)
+    } else {
+        group_alerts(table.all_rows(), ALERTS_PER_GROUP)
+    };
     let meta = rows::meta(&cluster.view())?;
     let settings = cluster.settings().ok().flatten().unwrap_or_default();
     let rules = alert::rules_in_force(&settings, meta.cluster_version).len();

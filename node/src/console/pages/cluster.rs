@@ -28,7 +28,7 @@ use crate::console::objects::{AlertObject, StatusObject};
 use crate::console::setup::join_line::JoinLine;
 use crate::console::{ConsoleState, members};
 
-/// Alerts shown beside the cluster.
+/// The number of alerts that the cluster page shows.
 const MAX_ALERTS: usize = 5;
 
 const JOIN_LINE_LIFETIME: Duration = Duration::from_secs(24 * 3600);
@@ -36,7 +36,7 @@ const JOIN_LINE_LIFETIME: Duration = Duration::from_secs(24 * 3600);
 pub(super) fn routes() -> Router<Arc<ConsoleState>> {
     Router::new()
         .route("/", get(show))
-        .route("/nodes/add", get(explain_adding).merge(post(add)))
+        .route("/nodes/add", get(show_add_node).merge(post(add)))
         .route("/nodes/drain", post(drain))
         .route("/nodes/resume", post(resume))
         .route("/nodes/remove", post(remove))
@@ -54,19 +54,24 @@ struct ClusterPage {
     now: Millis,
 }
 
-async fn show(State(site): State<Arc<ConsoleState>>, head: PageHeader) -> PageResult {
-    let status = StatusObject::of(&site.cluster)?;
-    let (diagram, status) = (diagram(&site.cluster, &status)?, JsonRow::of(&status));
-    let alerts = AlertObject::most_urgent(&site.cluster, MAX_ALERTS)?.iter().map(JsonRow::of).collect();
-    let takeovers = timeline::takeovers(&site.cluster.view(), &[])?;
+async fn show(State(state): State<Arc<ConsoleState>>, head: PageHeader) -> PageResult {
+    let status = StatusObject::of(&state.cluster)?;
+    let diagram = build_diagram(&state.cluster, &status)?;
+    let status = JsonRow::of(&status);
+    let alerts = AlertObject::most_urgent(&state.cluster, MAX_ALERTS)?.iter().map(JsonRow::of).collect();
+    let takeovers = timeline::takeovers(&state.cluster.view(), &[])?;
+
     Ok(render_page(&ClusterPage { head, status, diagram, alerts, takeovers, now: clock::now() }))
 }
 
-fn diagram(cluster: &Cluster, status: &StatusObject) -> Result<TopologyDiagram, TableError> {
+fn build_diagram(cluster: &Cluster, status: &StatusObject) -> Result<TopologyDiagram, TableError> {
     let tables = cluster.view();
-    let (meta, members, units) = (rows::meta(&tables)?, rows::members(&tables)?, rows::units(&tables)?);
+    let meta = rows::meta(&tables)?;
+    let members = rows::members(&tables)?;
+    let units = rows::units(&tables)?;
     let settings = cluster.settings_of(&meta).ok().flatten().unwrap_or_default();
-    let node = |member: &Member| ReportedNode {
+
+    let reported_node = |member: &Member| ReportedNode {
         name: member.name.clone(),
         zone: member.zone.clone(),
         role: cluster.role_of(member).to_owned(),
@@ -76,6 +81,7 @@ fn diagram(cluster: &Cluster, status: &StatusObject) -> Result<TopologyDiagram, 
         trouble: health::trouble_of(member, &meta).to_owned(),
         ..ReportedNode::default()
     };
+
     let uplink = match status.upstream.state.as_str() {
         "disabled" => None,
         // Until a new leader commits its claim, the state is that of its predecessor's link.
@@ -84,8 +90,9 @@ fn diagram(cluster: &Cluster, status: &StatusObject) -> Result<TopologyDiagram, 
         "connected" => Some(UplinkCondition::Connected),
         _ => Some(UplinkCondition::Down),
     };
+
     Ok(TopologyDiagram::new(TopologyFacts {
-        nodes: &members.iter().map(node).collect::<Vec<_>>(),
+        nodes: &members.iter().map(reported_node).collect::<Vec<_>>(),
         activity: &cluster.activity(&meta, &members, &units, &settings.discovery, &[]),
         uplink,
         is_stale: false,
@@ -102,17 +109,17 @@ struct AddNodePage {
     line: Option<JoinLine>,
 }
 
-async fn explain_adding(State(site): State<Arc<ConsoleState>>, _: Operator, head: PageHeader) -> Response {
-    render_page(&AddNodePage { head, address: site.cluster.me().address.clone(), line: None })
+async fn show_add_node(State(state): State<Arc<ConsoleState>>, _: Operator, head: PageHeader) -> Response {
+    render_page(&AddNodePage { head, address: state.cluster.me().address.clone(), line: None })
 }
 
 async fn add(
-    State(site): State<Arc<ConsoleState>>,
+    State(state): State<Arc<ConsoleState>>,
     Operator(caller): Operator,
     head: PageHeader,
 ) -> Response {
-    let address = site.cluster.me().address.clone();
-    match site.cluster.create_token(JOIN_LINE_LIFETIME, &caller.by).await {
+    let address = state.cluster.me().address.clone();
+    match state.cluster.create_token(JOIN_LINE_LIFETIME, &caller.by).await {
         Ok(token) => {
             let line = Some(JoinLine { member: address.clone(), token: token.into() });
             render_page(&AddNodePage { head, address, line })
@@ -127,11 +134,11 @@ struct NodeForm {
 }
 
 async fn drain(
-    State(site): State<Arc<ConsoleState>>,
+    State(state): State<Arc<ConsoleState>>,
     Operator(caller): Operator,
     Form(NodeForm { node }): Form<NodeForm>,
 ) -> Response {
-    match members::drain(&site, &node, &caller.by).await {
+    match members::drain(&state, &node, &caller.by).await {
         Ok((0, _)) => Notice::success(format!("Node {node} is drained. Its work goes to other nodes.")).redirect("/"),
         Ok((unassigned, all)) => Notice::warning(format!(
             "Node {node} is drained. No other node can take {unassigned} of {all} address ranges, so their devices are not read."
@@ -142,32 +149,41 @@ async fn drain(
 }
 
 async fn resume(
-    State(site): State<Arc<ConsoleState>>,
+    State(state): State<Arc<ConsoleState>>,
     Operator(caller): Operator,
     Form(NodeForm { node }): Form<NodeForm>,
 ) -> Response {
-    let resumed = members::resume(&site, &node, &caller.by).await;
+    let resumed = members::resume(&state, &node, &caller.by).await;
     show_result("/", resumed.map(|()| format!("Node {node} gets work again.")))
 }
 
 async fn remove(
-    State(site): State<Arc<ConsoleState>>,
+    State(state): State<Arc<ConsoleState>>,
     Operator(caller): Operator,
     Form(NodeForm { node }): Form<NodeForm>,
 ) -> Response {
-    let removed = members::remove(&site, &node, &caller.by).await;
+    let removed = members::remove(&state, &node, &caller.by).await;
     let text = format!(
         "Node {node} is removed and stops by itself. If somebody else may get its disk, rotate the cluster key and the \
          CA, and change the device credentials."
     );
-    if removed.is_ok() && node == site.cluster.me().name {
+
+    if removed.is_ok() && node == state.cluster.me().name {
         // This console is about to stop, so it could not answer a redirect.
-        let (head, title) = (PageHeader::default(), "This node is removed");
         let text = format!("{text} Use the console of another node from now on.");
-        return MessagePage { head, title, text: &text, href: "", button: "" }.respond(StatusCode::OK);
+        let page = MessagePage {
+            head: PageHeader::default(),
+            title: "This node is removed",
+            text: &text,
+            href: "",
+            button: "",
+        };
+        return page.respond(StatusCode::OK);
     }
-    let in_page_words = |message: &str| message.replace(&format!("`quire drain {node}`"), "“Drain”");
-    show_result("/", removed.map(|()| text).map_err(|error| bad_request(in_page_words(error.message()))))
+
+    // The error is worded for the command line, so name the page's button instead of the command.
+    let reword = |message: &str| message.replace(&format!("`quire drain {node}`"), "“Drain”");
+    show_result("/", removed.map(|()| text).map_err(|error| bad_request(reword(error.message()))))
 }
 
 #[cfg(test)]
@@ -177,7 +193,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn open_alerts_are_listed_in_part_and_counted_as_a_whole() {
+    fn cluster_page_shows_unassigned_ranges_and_links_to_all_alerts() {
         let status =
             JsonRow(json!({"cluster": "hq", "quorum": true, "alerts": 7, "units": 1, "unassigned": 1}));
         let alerts = vec![JsonRow(json!({"what": "toner, 4 % left", "state": "open"}))];
@@ -192,6 +208,7 @@ mod tests {
         }
         .render()
         .unwrap();
+
         for text in
             ["No node reaches 1 of 1 address range.", ">Open alerts</h2>", r#"<a href="/alerts">All 7</a>"#]
         {

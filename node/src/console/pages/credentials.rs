@@ -66,15 +66,16 @@ struct TestPage {
     result: Option<Result<String, String>>,
 }
 
-fn page(
-    site: &ConsoleState,
+fn render(
+    state: &ConsoleState,
     head: PageHeader,
     fields: TestForm,
     result: Option<Result<String, String>>,
 ) -> Response {
-    let typed = [("2c", "A community, SNMPv2c"), ("1", "A community, SNMPv1"), ("3", "An SNMPv3 user")];
-    let mut choices: Vec<_> = typed.map(|(value, label)| (value.to_owned(), label.to_owned())).into();
-    let settings = site.cluster.settings().ok().flatten().unwrap_or_default();
+    let manual = [("2c", "A community, SNMPv2c"), ("1", "A community, SNMPv1"), ("3", "An SNMPv3 user")];
+    let mut choices: Vec<_> = manual.map(|(value, label)| (value.to_owned(), label.to_owned())).into();
+
+    let settings = state.cluster.settings().ok().flatten().unwrap_or_default();
     for (number, credential) in (1..).zip(&settings.snmp) {
         let what = match credential {
             SnmpCredential::V1(_) => "SNMPv1 community".to_owned(),
@@ -83,32 +84,34 @@ fn page(
         };
         choices.push((format!("saved-{number}"), format!("Saved credential {number}: {what}")));
     }
+
     render_page(&TestPage { head, fields, choices, result })
 }
 
-async fn show(State(site): State<Arc<ConsoleState>>, _: Operator, head: PageHeader) -> Response {
-    page(&site, head, TestForm::default(), None)
+async fn show(State(state): State<Arc<ConsoleState>>, _: Operator, head: PageHeader) -> Response {
+    render(&state, head, TestForm::default(), None)
 }
 
 async fn test(
-    State(site): State<Arc<ConsoleState>>,
+    State(state): State<Arc<ConsoleState>>,
     Operator(caller): Operator,
     head: PageHeader,
     Form(fields): Form<TestForm>,
 ) -> Response {
-    let result = run(&site, &fields, &caller.by).await;
-    page(&site, head, fields, Some(result))
+    let result = run_test(&state, &fields, &caller.by).await;
+    render(&state, head, fields, Some(result))
 }
 
-async fn run(site: &ConsoleState, fields: &TestForm, by: &str) -> Result<String, String> {
-    let settings = probe::current_settings(site).await?;
+async fn run_test(state: &ConsoleState, fields: &TestForm, by: &str) -> Result<String, String> {
+    let settings = probe::current_settings(state).await?;
     let peer = parse_peer(&fields.address, settings.discovery.port)?;
     let credential = match fields.credential.strip_prefix("saved-") {
-        Some(number) => saved_credential(site, &settings, number, peer)?,
+        Some(number) => saved_credential(state, &settings, number, peer)?,
         None => typed_credential(fields).map_err(|error| sentence(&error))?,
     };
+
     tracing::info!(by, %peer, version = credential.version(), "credential test");
-    probe::run(site, &settings, peer, credential).await
+    probe::run(state, &settings, peer, credential).await
 }
 
 fn parse_peer(text: &str, default_port: u16) -> Result<SocketAddr, String> {
@@ -116,13 +119,15 @@ fn parse_peer(text: &str, default_port: u16) -> Result<SocketAddr, String> {
     let bare = text.trim_matches(['[', ']']).parse::<IpAddr>().map(|ip| SocketAddr::new(ip, default_port));
     let peer = text.parse::<SocketAddr>().or(bare);
     let peer = peer.map_err(|_| format!("“{text}” is not an IP address. Write it like 10.1.0.25."))?;
+
     // An IPv4 address in IPv6 notation must meet the same exclusions.
     Ok(SocketAddr::new(peer.ip().to_canonical(), peer.port()))
 }
 
-/// A credential of the settings. It goes only where a sweep could send it, so the test reveals no stored secret.
+/// Returns a credential of the settings, but only for a `peer` that a sweep could send it to. Otherwise a test could
+/// reveal a stored secret.
 fn saved_credential(
-    site: &ConsoleState,
+    state: &ConsoleState,
     settings: &Settings,
     number: &str,
     peer: SocketAddr,
@@ -130,7 +135,9 @@ fn saved_credential(
     let index = number.parse::<usize>().ok().and_then(|number| number.checked_sub(1));
     let index = index.filter(|index| *index < settings.snmp.len());
     let index = index.ok_or("This credential is no longer in the settings. Choose another one.")?;
-    let (tables, zone) = (site.cluster.view(), site.cluster.me().zone.as_str());
+
+    let tables = state.cluster.view();
+    let zone = state.cluster.me().zone.as_str();
     let units = rows::units(&tables).map_err(|error| error.to_string())?;
     let own_zone =
         units.iter().filter(|unit| [quire_proto::id::ANY_ZONE, zone].contains(&unit.zone.as_str()));
@@ -142,6 +149,7 @@ fn saved_credential(
              among them. Add its network, or enter the credential here."
         ));
     }
+
     let scope = CredentialScope::read(&tables, settings, zone).map_err(|error| error.to_string())?;
     if settings.is_site_credential(index) && !scope.allows(peer) {
         return Err(format!(
@@ -149,37 +157,46 @@ fn saved_credential(
              credential here to test it anyway."
         ));
     }
+
     probe::from_settings(&settings.snmp[index]).map_err(|error| sentence(&error.to_string()))
 }
 
+/// Builds the credential that the operator entered in the form.
 fn typed_credential(fields: &TestForm) -> Result<Credential, String> {
     let community = fields.community.trim();
     let credential = match fields.credential.as_str() {
         "1" | "2c" if community.is_empty() => return Err("enter the community".to_owned()),
         "1" => Credential::v1(community),
         "2c" => Credential::v2c(community),
-        "3" if fields.user.trim().is_empty() => return Err("enter the SNMPv3 user".to_owned()),
-        "3" => {
-            let auth = (!fields.auth.is_empty()).then(|| parse_auth_protocol(&fields.auth)).transpose()?;
-            let privacy =
-                (!fields.privacy.is_empty()).then(|| parse_priv_protocol(&fields.privacy)).transpose()?;
-            // Without its protocol a password would be left out, and the device would count a failure.
-            if auth.is_none() && !fields.auth_password.is_empty()
-                || privacy.is_none() && !fields.priv_password.is_empty()
-            {
-                return Err("choose the protocol for each password".to_owned());
-            }
-            let extension =
-                (!fields.extension.is_empty()).then(|| parse_key_extension(&fields.extension)).transpose()?;
-            Credential::v3(UsmConfig {
-                user: fields.user.trim(),
-                auth: auth.map(|protocol| (protocol, fields.auth_password.as_str())),
-                privacy: privacy.map(|protocol| (protocol, fields.priv_password.as_str())),
-                extension: extension.unwrap_or(KeyExtension::Blumenthal),
-                context: fields.context.trim(),
-            })
-        }
+        "3" => return typed_v3_credential(fields),
         _ => return Err("choose a credential".to_owned()),
     };
     credential.map_err(|error| error.to_string())
+}
+
+fn typed_v3_credential(fields: &TestForm) -> Result<Credential, String> {
+    let user = fields.user.trim();
+    if user.is_empty() {
+        return Err("enter the SNMPv3 user".to_owned());
+    }
+
+    let auth = (!fields.auth.is_empty()).then(|| parse_auth_protocol(&fields.auth)).transpose()?;
+    let privacy = (!fields.privacy.is_empty()).then(|| parse_priv_protocol(&fields.privacy)).transpose()?;
+    // Without its protocol a password would be left out, and the device would count a failed login.
+    if auth.is_none() && !fields.auth_password.is_empty()
+        || privacy.is_none() && !fields.priv_password.is_empty()
+    {
+        return Err("choose the protocol for each password".to_owned());
+    }
+    let extension =
+        (!fields.extension.is_empty()).then(|| parse_key_extension(&fields.extension)).transpose()?;
+
+    let config = UsmConfig {
+        user,
+        auth: auth.map(|protocol| (protocol, fields.auth_password.as_str())),
+        privacy: privacy.map(|protocol| (protocol, fields.priv_password.as_str())),
+        extension: extension.unwrap_or(KeyExtension::Blumenthal),
+        context: fields.context.trim(),
+    };
+    Credential::v3(config).map_err(|error| error.to_string())
 }

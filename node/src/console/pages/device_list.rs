@@ -1,4 +1,4 @@
-//! The list of devices with its filters and its download, and the answer for an address that is searched for.
+//! The device list with its filters and CSV download. A search for an address also explains what was found there.
 
 use std::io;
 use std::net::IpAddr;
@@ -40,7 +40,7 @@ pub(super) fn routes() -> Router<Arc<ConsoleState>> {
     Router::new().route("/devices", get(list)).route("/segments/ask", post(ask))
 }
 
-/// A filter by one value of a device: its parameter, its label and the value.
+/// A filter on one value of a device: the query parameter, the label, and the function that gets the value.
 type DeviceFilter = (&'static str, &'static str, fn(&DeviceSummary) -> &str);
 
 const FILTERS: [DeviceFilter; 4] = [
@@ -57,7 +57,8 @@ pub(super) struct FilterChoice {
     pub(super) options: Vec<(String, String)>,
 }
 
-/// Keeps the devices that the filters of `address` choose. Each filter offers what the ones before it have left.
+/// Keeps the devices that match the filters in `address`. Each filter offers the values that the earlier ones have
+/// left.
 pub(super) fn apply_filters(
     devices: &mut Vec<Arc<DeviceSummary>>,
     address: &ListAddress,
@@ -80,7 +81,7 @@ pub(super) fn apply_filters(
     choices
 }
 
-/// What a device is ordered by in a column.
+/// Returns a device's sort key for a column.
 pub(super) fn sort_key(device: &DeviceSummary, column: &str) -> SortKey {
     let reading = &device.reading;
 
@@ -92,7 +93,7 @@ pub(super) fn sort_key(device: &DeviceSummary, column: &str) -> SortKey {
         "status" => SortKey::text(device.status.map_or("", Status::word)),
         // Devices without levels come last, so that the first click shows the emptiest.
         "supplies" => SortKey::Number(
-            reading.supplies.iter().filter_map(|it| it.percent).min().unwrap_or(u8::MAX).into(),
+            reading.supplies.iter().filter_map(|supply| supply.percent).min().unwrap_or(u8::MAX).into(),
         ),
         "total" => SortKey::number(reading.counters.total),
         _ => SortKey::Number(device.metered_at_ms.into()),
@@ -110,21 +111,22 @@ struct DevicesPage {
     choices: Vec<FilterChoice>,
     all: usize,
     has_networks: bool,
-    /// Possible duplicates.
+    /// The number of cases of possible duplicates.
     to_review: usize,
     /// One for each zone, if the search is for an address.
     answers: Vec<AddressAnswer>,
 }
 
 async fn list(
-    State(site): State<Arc<ConsoleState>>,
+    State(state): State<Arc<ConsoleState>>,
     head: PageHeader,
     ListQuery(address): ListQuery,
 ) -> PageResult {
-    let has_networks = super::networks::has_networks(&site);
+    let has_networks = super::networks::has_networks(&state);
 
-    site.devices
-        .with_active(&site.cluster, move |cluster, devices| {
+    state
+        .devices
+        .with_active(&state.cluster, move |cluster, devices| {
             respond(cluster, devices, head, address, has_networks)
         })
         .await
@@ -139,6 +141,7 @@ fn respond(
 ) -> PageResult {
     let all = devices.len();
     let choices = apply_filters(&mut devices, &address);
+
     let ip = searched_address(address.value("q"));
     let terms = search::device_terms(address.value("q"));
     let matches = search::matcher(&terms);
@@ -175,6 +178,7 @@ fn respond(
 
     let mut to_review = 0;
     order::scan(&tables, Table::Review, &[], |_, _| to_review += 1)?;
+
     let now = clock::now();
     Ok(render_page(&DevicesPage {
         head,
@@ -194,13 +198,13 @@ struct AskForm {
     address: IpAddr,
 }
 
-/// Sweeps the address range around an address, and returns to the answer, which follows the sweep.
+/// Sweeps the address range around an address, and redirects to the search for it, which updates as the sweep goes on.
 async fn ask(
-    State(site): State<Arc<ConsoleState>>,
+    State(state): State<Arc<ConsoleState>>,
     Operator(caller): Operator,
     Form(AskForm { address }): Form<AskForm>,
 ) -> Response {
-    let asked = control::request_sweep(&site, &address.to_string(), &caller.by).await;
+    let asked = control::request_sweep(&state, &address.to_string(), &caller.by).await;
 
     show_result(
         &format!("/devices?q={address}"),

@@ -32,18 +32,21 @@ pub(super) fn routes() -> Router<Arc<ConsoleState>> {
         .route("/devices/{id}/edit", get(edit).merge(post(save)))
 }
 
-/// The row of the device that `text` names, as the API finds it: a merge may have retired an id.
-pub(super) fn find(site: &ConsoleState, text: &str) -> Result<Option<DeviceRow>, ApiError> {
-    let tables = site.cluster.view();
+/// Returns the row of the device that `text` names. The lookup is the API's, so an id that a merge retired still
+/// works.
+pub(super) fn find(state: &ConsoleState, text: &str) -> Result<Option<DeviceRow>, ApiError> {
+    let tables = state.cluster.view();
     let Ok(id) = lookup::find_device(&tables, text, false)? else { return Ok(None) };
     Ok(tables.row(Table::Devices, id.as_bytes())?)
 }
 
-/// The device as the API shows it.
-pub(super) fn as_json(site: &ConsoleState, id: &str) -> Result<JsonRow, ApiError> {
-    let tables = site.cluster.view();
-    let (row, names) = (tables.row(Table::Devices, id.as_bytes())?, objects::node_names(&tables)?);
-    let settings = site.cluster.settings().ok().flatten().unwrap_or_default();
+/// Returns the device as the API shows it, or JSON null if there is none with this id.
+pub(super) fn as_json(state: &ConsoleState, id: &str) -> Result<JsonRow, ApiError> {
+    let tables = state.cluster.view();
+    let row = tables.row(Table::Devices, id.as_bytes())?;
+    let names = objects::node_names(&tables)?;
+    let settings = state.cluster.settings().ok().flatten().unwrap_or_default();
+
     Ok(JsonRow::of(&row.map(|row| DeviceObject::with_meters(&row, &names).labelled(&row, &settings))))
 }
 
@@ -71,41 +74,46 @@ struct ReadingPageQuery {
 }
 
 async fn show(
-    State(site): State<Arc<ConsoleState>>,
+    State(state): State<Arc<ConsoleState>>,
     head: PageHeader,
     Path(id): Path<String>,
     Query(query): Query<ReadingPageQuery>,
 ) -> PageResult {
-    let Some(row) = find(&site, &id)? else { return Ok(not_found(head)) };
+    let Some(row) = find(&state, &id)? else { return Ok(not_found(head)) };
     if row.id != id {
         return Ok(Redirect::to(&format!("/devices/{}", row.id)).into_response());
     }
-    let tables = site.cluster.view();
-    let (names, mut pager) = (objects::node_names(&tables)?, ReadingPager::new(&query.page, "?".to_owned()));
-    let rows =
-        reading_index::device_readings(&tables, &id, pager.offset().saturating_add(pager.limit()) as usize)?;
+
+    let tables = state.cluster.view();
+    let names = objects::node_names(&tables)?;
+    let mut pager = ReadingPager::new(&query.page, "?".to_owned());
+    let page_end = pager.offset().saturating_add(pager.limit()) as usize;
+    let rows = reading_index::device_readings(&tables, &id, page_end)?;
     let rows = rows.into_iter().skip(pager.offset() as usize);
     let mut readings: Vec<JsonRow> = rows.map(|row| JsonRow::of(&ReadingObject::new(row, &names))).collect();
     pager.cut(&mut readings);
-    let (device, chart) = (as_json(&site, &id)?, Chart::from_readings(&readings));
+
+    let device = as_json(&state, &id)?;
+    let chart = Chart::from_readings(&readings);
     Ok(render_page(&DevicePage { head, now: clock::now(), device, chart, readings, pager }))
 }
 
 async fn read_now(
-    State(site): State<Arc<ConsoleState>>,
+    State(state): State<Arc<ConsoleState>>,
     Operator(caller): Operator,
     head: PageHeader,
     Path(id): Path<String>,
 ) -> PageResult {
-    let Some(row) = find(&site, &id)? else { return Ok(not_found(head)) };
-    Ok(show_result(&format!("/devices/{}", row.id), read(&site, &row.id, &caller.by).await))
+    let Some(row) = find(&state, &id)? else { return Ok(not_found(head)) };
+    Ok(show_result(&format!("/devices/{}", row.id), read_device(&state, &row.id, &caller.by).await))
 }
 
-async fn read(site: &ConsoleState, id: &str, by: &str) -> Result<String, ApiError> {
-    let settings = site.cluster.settings().ok().flatten().unwrap_or_default();
+async fn read_device(state: &ConsoleState, id: &str, by: &str) -> Result<String, ApiError> {
+    let settings = state.cluster.settings().ok().flatten().unwrap_or_default();
     let id =
-        lookup::find_readable_device(&site.cluster.view(), &settings, id, false)?.map_err(bad_request)?;
-    let row = site.cluster.read_and_wait(&id, by, READ_TIMEOUT).await?.into_result().map_err(bad_request)?;
+        lookup::find_readable_device(&state.cluster.view(), &settings, id, false)?.map_err(bad_request)?;
+    let row = state.cluster.read_and_wait(&id, by, READ_TIMEOUT).await?.into_result().map_err(bad_request)?;
+
     Ok(match convert::decode(&row.reading).unwrap_or_default().counters.total {
         Some(total) => format!("The device was read just now. Its total is {}.", quire_web::grouped(&total)),
         None => "The device was read just now.".to_owned(),
@@ -128,19 +136,19 @@ struct EditPage {
     head: PageHeader,
     device: JsonRow,
     fields: EditForm,
-    /// What the device itself says: name, location and asset number.
+    /// The hints below the fields for name, location and asset number. They show what the device reports.
     hints: [String; 3],
     has_certificate: bool,
     error: String,
 }
 
-/// The value that an operator set for `field`, or an empty text.
+/// Returns the value that an operator set for `field`, or an empty string.
 fn override_of(row: &DeviceRow, field: &str) -> String {
     row.typed.iter().find(|typed| typed.field == field).map(|typed| typed.value.clone()).unwrap_or_default()
 }
 
-fn edit_page(
-    site: &ConsoleState,
+fn render_edit_page(
+    state: &ConsoleState,
     head: PageHeader,
     row: &DeviceRow,
     fields: EditForm,
@@ -151,45 +159,57 @@ fn edit_page(
         Some(value) => format!("Leave empty to use what the device reports: {value}"),
         None => "Not reported by the device".to_owned(),
     });
-    let (device, has_certificate) = (as_json(site, &row.id)?, !row.certificate.is_empty());
+
+    let device = as_json(state, &row.id)?;
+    let has_certificate = !row.certificate.is_empty();
+
     let status = if error.is_empty() { StatusCode::OK } else { StatusCode::BAD_REQUEST };
     Ok((status, render_page(&EditPage { head, device, fields, hints, has_certificate, error }))
         .into_response())
 }
 
 async fn edit(
-    State(site): State<Arc<ConsoleState>>,
+    State(state): State<Arc<ConsoleState>>,
     _: Operator,
     head: PageHeader,
     Path(id): Path<String>,
 ) -> PageResult {
-    let Some(row) = find(&site, &id)? else { return Ok(not_found(head)) };
+    let Some(row) = find(&state, &id)? else { return Ok(not_found(head)) };
     let [name, location, asset] = ["name", "location", "asset"].map(|field| override_of(&row, field));
-    edit_page(&site, head, &row, EditForm { name, location, asset, ..EditForm::default() }, String::new())
+    render_edit_page(
+        &state,
+        head,
+        &row,
+        EditForm { name, location, asset, ..EditForm::default() },
+        String::new(),
+    )
 }
 
 async fn save(
-    State(site): State<Arc<ConsoleState>>,
+    State(state): State<Arc<ConsoleState>>,
     Operator(caller): Operator,
     head: PageHeader,
     Path(id): Path<String>,
     Form(fields): Form<EditForm>,
 ) -> PageResult {
-    let Some(row) = find(&site, &id)? else { return Ok(not_found(head)) };
-    let typed = [("name", &fields.name), ("location", &fields.location), ("asset", &fields.asset)];
-    let changed = typed.into_iter().filter(|(field, value)| value.trim() != override_of(&row, field));
+    let Some(row) = find(&state, &id)? else { return Ok(not_found(head)) };
+
+    let entered = [("name", &fields.name), ("location", &fields.location), ("asset", &fields.asset)];
+    let changed = entered.into_iter().filter(|(field, value)| value.trim() != override_of(&row, field));
     let mut values: BTreeMap<String, String> =
         changed.map(|(field, value)| (field.into(), value.clone())).collect();
     if !fields.certificate.is_empty() {
         values.insert("certificate".to_owned(), String::new());
     }
+
     let path = format!("/devices/{}", row.id);
     if values.is_empty() {
         return Ok(show_result(&path, Ok("Nothing was changed.".to_owned())));
     }
-    match devices::set_values(&site, &row.id, values, &caller.by).await {
+
+    match devices::set_values(&state, &row.id, values, &caller.by).await {
         Ok(_) => Ok(show_result(&path, Ok("The changes are saved.".to_owned()))),
-        Err(error) => edit_page(&site, head, &row, fields, sentence(error.message())),
+        Err(error) => render_edit_page(&state, head, &row, fields, sentence(error.message())),
     }
 }
 
@@ -200,7 +220,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_device_shows_its_age_and_what_it_says_of_its_supplies() {
+    fn device_page_shows_reading_age_total_supplies_and_sources() {
         let now = Millis(1_700_000_000_000);
         let read_at = Millis(now.0 - 8_000).rfc3339();
         let supply =
@@ -216,6 +236,7 @@ mod tests {
             pager: ReadingPager::default(),
             chart: None,
         };
+
         let html = page.render().unwrap();
         let shown = [
             r#"title="14 Nov 2023, 22:13 UTC">8 s ago</time>"#,
@@ -224,6 +245,7 @@ mod tests {
             "Yellow &#60;b&#62;",
             "from 1.3.6.1",
         ];
+
         for text in shown {
             assert!(html.contains(text), "{text} is not in {html}");
         }
@@ -231,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn the_command_for_a_device_without_counters_is_one() {
+    fn command_suggested_for_a_device_without_counters_parses() {
         let device = JsonRow(json!({"id": "d1", "address": "10.1.0.5"}));
         let page = DevicePage {
             head: PageHeader::default(),
@@ -241,6 +263,7 @@ mod tests {
             pager: ReadingPager::default(),
             chart: None,
         };
+
         let html = page.render().unwrap();
         let command = html.split("<code>").nth(1).and_then(|rest| rest.split("</code>").next()).unwrap();
         let parsed = <crate::cli::args::Arguments as clap::Parser>::try_parse_from(command.split(' '));

@@ -20,13 +20,14 @@ use serde::Deserialize;
 use super::devices::{as_json, find, not_found};
 use super::{Operator, PageHeader, PageResult, field_values, render_page, sentence, show_result};
 use crate::clock;
+use crate::cluster::DbView;
 use crate::console::control::{ApiError, bad_request};
 use crate::console::{ConsoleState, devices};
 
-/// Cases, and separately decisions, on one page.
+/// The number of cases on one page, and also that of decisions.
 const PAGE_ITEMS: usize = 50;
 
-/// Devices shown of one case. A placeholder serial number can be shared by hundreds.
+/// The most devices shown for one case. A placeholder serial number can be shared by hundreds.
 const MAX_CASE_DEVICES: usize = 20;
 
 pub(super) fn routes() -> Router<Arc<ConsoleState>> {
@@ -57,14 +58,15 @@ struct CaseView {
     what: String,
     why: String,
     devices: Vec<JsonRow>,
-    /// Devices that are not shown.
+    /// The number of devices that are not shown.
     more: usize,
 }
 
-/// The heading of a case, and what to do about it.
+/// Returns the heading of a case, and what to do about it.
 fn describe(case: &ReviewRow) -> (String, String) {
     let (kind, key) = case.id.split_once('/').unwrap_or_default();
     let value = key.split_once(':').map_or(key, |(_, value)| value);
+
     let (what, why) = match kind {
         "shared" => (
             format!("Several devices report the serial number {value}"),
@@ -99,69 +101,69 @@ struct PageQuery {
 }
 
 async fn list(
-    State(site): State<Arc<ConsoleState>>,
+    State(state): State<Arc<ConsoleState>>,
     _: Operator,
     head: PageHeader,
     Query(query): Query<PageQuery>,
 ) -> PageResult {
-    let (tables, page) = (site.cluster.view(), usize::from(query.page));
+    let tables = state.cluster.view();
     let cases: Vec<ReviewRow> = tables.all(Table::Review, &[])?;
     let decisions: Vec<DecisionRow> = tables.all(Table::Decisions, &[])?;
-    let has_next = cases.len().max(decisions.len()) > (page + 1) * PAGE_ITEMS;
-    let case = |row: ReviewRow| -> Result<CaseView, ApiError> {
-        let (what, why) = describe(&row);
-        let shown = row.devices.iter().take(MAX_CASE_DEVICES);
-        let mut devices: Vec<JsonRow> = shown.map(|id| as_json(&site, id)).collect::<Result<_, _>>()?;
-        devices.sort_by_key(|device| device.text("address").parse::<IpAddr>().ok());
-        Ok(CaseView {
-            devices,
-            more: row.devices.len().saturating_sub(MAX_CASE_DEVICES),
-            what,
-            why,
-            id: row.id,
-        })
-    };
-    let decision = |row: DecisionRow| -> Result<DecisionView, ApiError> {
-        let face: Option<FaceRow> = tables.row(Table::Faces, row.one.as_bytes())?;
-        Ok(DecisionView {
-            number: row.index.to_string(),
-            at: Millis(row.at_ms).rfc3339(),
-            what: sentence(&row.what.replace('`', "")),
-            device: as_json(&site, &face.unwrap_or_default().device)?,
-            by: row.by,
-        })
-    };
-    let cases =
-        cases.into_iter().skip(page * PAGE_ITEMS).take(PAGE_ITEMS).map(case).collect::<Result<_, _>>()?;
-    let decisions = decisions
-        .into_iter()
-        .rev()
-        .skip(page * PAGE_ITEMS)
-        .take(PAGE_ITEMS)
-        .map(decision)
-        .collect::<Result<_, _>>()?;
+
+    let page = usize::from(query.page);
+    let offset = page * PAGE_ITEMS;
+    let has_next = cases.len().max(decisions.len()) > offset + PAGE_ITEMS;
+
+    let cases = cases.into_iter().skip(offset).take(PAGE_ITEMS);
+    let cases = cases.map(|row| case_view(&state, row)).collect::<Result<_, _>>()?;
+    let decisions = decisions.into_iter().rev().skip(offset).take(PAGE_ITEMS);
+    let decisions = decisions.map(|row| decision_view(&state, &tables, row)).collect::<Result<_, _>>()?;
+
     Ok(render_page(&DuplicatesPage { head, now: clock::now(), cases, decisions, page, has_next }))
 }
 
-const MERGED: &str = "The devices are merged. You can undo this under Duplicates.";
+fn case_view(state: &ConsoleState, row: ReviewRow) -> Result<CaseView, ApiError> {
+    let (what, why) = describe(&row);
+
+    let shown = row.devices.iter().take(MAX_CASE_DEVICES);
+    let mut devices: Vec<JsonRow> = shown.map(|id| as_json(state, id)).collect::<Result<_, _>>()?;
+    devices.sort_by_key(|device| device.text("address").parse::<IpAddr>().ok());
+
+    Ok(CaseView { devices, more: row.devices.len().saturating_sub(MAX_CASE_DEVICES), what, why, id: row.id })
+}
+
+fn decision_view(state: &ConsoleState, tables: &DbView, row: DecisionRow) -> Result<DecisionView, ApiError> {
+    let face: Option<FaceRow> = tables.row(Table::Faces, row.one.as_bytes())?;
+
+    Ok(DecisionView {
+        number: row.index.to_string(),
+        at: Millis(row.at_ms).rfc3339(),
+        what: sentence(&row.what.replace('`', "")),
+        device: as_json(state, &face.unwrap_or_default().device)?,
+        by: row.by,
+    })
+}
+
+const MERGED_NOTICE: &str = "The devices are merged. You can undo this under Duplicates.";
 
 async fn merge_selected(
-    State(site): State<Arc<ConsoleState>>,
+    State(state): State<Arc<ConsoleState>>,
     Operator(caller): Operator,
     Form(fields): Form<Vec<(String, String)>>,
 ) -> Response {
     let selected: Vec<&str> = field_values(&fields, "device").take(MAX_CASE_DEVICES).collect();
-    show_result("/duplicates", merge_all(&site, &selected, &caller.by).await)
+    show_result("/duplicates", merge_all(&state, &selected, &caller.by).await)
 }
 
-async fn merge_all(site: &ConsoleState, selected: &[&str], by: &str) -> Result<String, ApiError> {
+async fn merge_all(state: &ConsoleState, selected: &[&str], by: &str) -> Result<String, ApiError> {
     let Some((first, others)) = selected.split_first().filter(|(_, others)| !others.is_empty()) else {
         return Err(bad_request("select at least two devices to merge"));
     };
+
     for other in others {
-        devices::merge_devices(site, first, other, by).await?;
+        devices::merge_devices(state, first, other, by).await?;
     }
-    Ok(MERGED.to_owned())
+    Ok(MERGED_NOTICE.to_owned())
 }
 
 #[derive(Deserialize)]
@@ -170,11 +172,11 @@ struct CaseForm {
 }
 
 async fn settle(
-    State(site): State<Arc<ConsoleState>>,
+    State(state): State<Arc<ConsoleState>>,
     Operator(caller): Operator,
     Form(form): Form<CaseForm>,
 ) -> Response {
-    let settled = devices::decide(&site, What::Settle(form.case), &caller.by).await;
+    let settled = devices::decide(&state, What::Settle(form.case), &caller.by).await;
     show_result(
         "/duplicates",
         settled.map(|_| "The case is closed, and the devices stay as they are.".to_owned()),
@@ -187,11 +189,11 @@ struct DecisionForm {
 }
 
 async fn undo(
-    State(site): State<Arc<ConsoleState>>,
+    State(state): State<Arc<ConsoleState>>,
     Operator(caller): Operator,
     Form(form): Form<DecisionForm>,
 ) -> Response {
-    let undone = devices::decide(&site, What::Undo(form.decision), &caller.by).await;
+    let undone = devices::decide(&state, What::Undo(form.decision), &caller.by).await;
     show_result("/duplicates", undone.map(|_| "The decision is undone.".to_owned()))
 }
 
@@ -205,17 +207,18 @@ struct IdentityPage {
 }
 
 async fn identity(
-    State(site): State<Arc<ConsoleState>>,
+    State(state): State<Arc<ConsoleState>>,
     _: Operator,
     head: PageHeader,
     Path(id): Path<String>,
 ) -> PageResult {
-    let Some(row) = find(&site, &id)? else { return Ok(not_found(head)) };
-    let evidence = distinguishing_evidence(&lookup::faces_of(&site.cluster.view(), &row)?);
-    Ok(render_page(&IdentityPage { head, device: as_json(&site, &row.id)?, evidence }))
+    let Some(row) = find(&state, &id)? else { return Ok(not_found(head)) };
+    let evidence = distinguishing_evidence(&lookup::faces_of(&state.cluster.view(), &row)?);
+    Ok(render_page(&IdentityPage { head, device: as_json(&state, &row.id)?, evidence }))
 }
 
-/// The serial numbers, MAC addresses and engine IDs that some of the faces have, but not all.
+/// Returns the serial numbers, MAC addresses and engine IDs that some of the faces have, but not all, each with its
+/// label.
 fn distinguishing_evidence(faces: &[FaceRow]) -> Vec<(String, String)> {
     let mut addresses: BTreeMap<&String, Vec<&str>> = BTreeMap::new();
     for face in faces {
@@ -224,6 +227,7 @@ fn distinguishing_evidence(faces: &[FaceRow]) -> Vec<(String, String)> {
         }
     }
     addresses.retain(|_, seen_at| seen_at.len() < faces.len());
+
     let labelled = |(key, seen_at): (&String, Vec<&str>)| {
         let name = match key.split_once(':') {
             Some(("serial", value)) => format!("Serial number {value}"),
@@ -231,8 +235,9 @@ fn distinguishing_evidence(faces: &[FaceRow]) -> Vec<(String, String)> {
             Some(("engine", value)) => format!("SNMP engine ID {value}"),
             _ => key.clone(),
         };
+
         let ips = seen_at.iter().filter_map(|address| quire_proto::address::socket(address));
-        let ips: Vec<String> = ips.map(|at| at.ip().to_string()).collect();
+        let ips: Vec<String> = ips.map(|socket_addr| socket_addr.ip().to_string()).collect();
         (key.clone(), if ips.is_empty() { name } else { format!("{name}, seen at {}", ips.join(", ")) })
     };
     addresses.into_iter().map(labelled).collect()
@@ -244,43 +249,45 @@ struct MergeForm {
 }
 
 async fn merge(
-    State(site): State<Arc<ConsoleState>>,
+    State(state): State<Arc<ConsoleState>>,
     Operator(caller): Operator,
     head: PageHeader,
     Path(id): Path<String>,
     Form(MergeForm { other }): Form<MergeForm>,
 ) -> PageResult {
-    let Some(row) = find(&site, &id)? else { return Ok(not_found(head)) };
-    let merged = match lookup::matching_devices(&site.cluster.view(), &other)?.is_empty() {
-        true => {
-            Err(bad_request(format!("no device has the address, serial number or id “{}”", other.trim())))
-        }
-        false => devices::merge_devices(&site, &row.id, &other, &caller.by).await,
+    let Some(row) = find(&state, &id)? else { return Ok(not_found(head)) };
+
+    let merged = if lookup::matching_devices(&state.cluster.view(), &other)?.is_empty() {
+        Err(bad_request(format!("no device has the address, serial number or id “{}”", other.trim())))
+    } else {
+        devices::merge_devices(&state, &row.id, &other, &caller.by).await
     };
+
     Ok(match merged {
         Ok(_) => {
-            let kept = find(&site, &row.id)?.map_or(row.id, |kept| kept.id);
-            show_result(&format!("/devices/{kept}"), Ok(MERGED.to_owned()))
+            let kept = find(&state, &row.id)?.map_or(row.id, |kept| kept.id);
+            show_result(&format!("/devices/{kept}"), Ok(MERGED_NOTICE.to_owned()))
         }
         Err(error) => show_result(&format!("/devices/{}/identity", row.id), Err(error)),
     })
 }
 
 async fn split(
-    State(site): State<Arc<ConsoleState>>,
+    State(state): State<Arc<ConsoleState>>,
     Operator(caller): Operator,
     head: PageHeader,
     Path(id): Path<String>,
     Form(fields): Form<Vec<(String, String)>>,
 ) -> PageResult {
-    let Some(row) = find(&site, &id)? else { return Ok(not_found(head)) };
+    let Some(row) = find(&state, &id)? else { return Ok(not_found(head)) };
+
     let evidence: Vec<String> = field_values(&fields, "evidence").map(str::to_owned).collect();
-    let decided = match evidence.is_empty() {
-        true => Err(bad_request("select what belongs to the other device")),
-        false => {
-            devices::decide(&site, What::Split(Split { device: row.id.clone(), evidence }), &caller.by).await
-        }
+    let decided = if evidence.is_empty() {
+        Err(bad_request("select what belongs to the other device"))
+    } else {
+        devices::decide(&state, What::Split(Split { device: row.id.clone(), evidence }), &caller.by).await
     };
+
     Ok(match decided {
         Ok(_) => show_result("/duplicates", Ok("The device is split in two.".to_owned())),
         Err(error) => show_result(&format!("/devices/{}/identity", row.id), Err(error)),

@@ -39,7 +39,7 @@ pub(in crate::console) fn listing_routes() -> DocumentedRoutes {
     DocumentedRoutes::new().routes(routes!(list_exposure))
 }
 
-/// The findings about all devices, hidden ones included.
+/// Evaluates the findings for all devices, hidden ones included.
 fn evaluate(cluster: &Cluster, devices: &[Arc<DeviceSummary>]) -> Result<ReportedExposure, TableError> {
     let settings = cluster.settings().ok().flatten().unwrap_or_default();
     let mut evaluator = ExposureEvaluator::new(&rows::meta(&cluster.view())?, &settings, clock::now());
@@ -51,7 +51,7 @@ fn evaluate(cluster: &Cluster, devices: &[Arc<DeviceSummary>]) -> Result<Reporte
 /// One finding about one device.
 type FindingRow<'r> = (&'r DeviceSummary, DeviceFinding<'r>);
 
-/// The findings about these devices, by kind and then in the order of the devices.
+/// Returns the findings about these devices, sorted by kind and then in the order of the devices.
 fn finding_rows<'r>(report: &'r ReportedExposure, devices: &'r [Arc<DeviceSummary>]) -> Vec<FindingRow<'r>> {
     let findings = FindingsByDevice::new(report);
 
@@ -63,7 +63,7 @@ fn finding_rows<'r>(report: &'r ReportedExposure, devices: &'r [Arc<DeviceSummar
     rows
 }
 
-fn line((device, finding): &FindingRow<'_>) -> ExposureLine {
+fn exposure_line((device, finding): &FindingRow<'_>) -> ExposureLine {
     let facts = &device.reading.facts;
 
     finding.line(&JsonRow(json!({
@@ -81,15 +81,15 @@ fn line((device, finding): &FindingRow<'_>) -> ExposureLine {
 #[utoipa::path(get, path = "/api/v1/exposure", tag = "devices",
     responses((status = 200, description = "Findings, by kind, zone and address", body = [ExposureLine])))]
 async fn list_exposure(
-    State(site): State<Arc<ConsoleState>>,
+    State(state): State<Arc<ConsoleState>>,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     let all_lines = |cluster: &Cluster, devices: Vec<Arc<DeviceSummary>>| {
         let report = evaluate(cluster, &devices)?;
-        Ok(Vec::from_iter(finding_rows(&report, &devices).iter().map(line)))
+        Ok(Vec::from_iter(finding_rows(&report, &devices).iter().map(exposure_line)))
     };
 
-    Ok(list_response(&headers, site.devices.with_active(&site.cluster, all_lines).await?))
+    Ok(list_response(&headers, state.devices.with_active(&state.cluster, all_lines).await?))
 }
 
 #[derive(Template)]
@@ -110,11 +110,14 @@ struct ExposurePage<'r> {
 }
 
 async fn show(
-    State(site): State<Arc<ConsoleState>>,
+    State(state): State<Arc<ConsoleState>>,
     head: PageHeader,
     ListQuery(address): ListQuery,
 ) -> PageResult {
-    site.devices.with_active(&site.cluster, |cluster, devices| respond(cluster, devices, head, address)).await
+    state
+        .devices
+        .with_active(&state.cluster, |cluster, devices| respond(cluster, devices, head, address))
+        .await
 }
 
 fn respond(
@@ -132,6 +135,7 @@ fn respond(
     let report = evaluate(cluster, &devices)?;
     let mut choices = apply_filters(&mut devices, &address);
     choices.retain(|choice| choice.name != "status");
+
     let mut rows = finding_rows(&report, &devices);
     for term in search::terms(address.value("q")) {
         rows.retain(|(device, finding)| {
@@ -148,7 +152,7 @@ fn respond(
     };
     let table = ListTable::sorted(rows, address, COLUMNS, key);
     if table.address.is_csv() {
-        let lines = Vec::from_iter(table.all_rows().iter().map(line));
+        let lines = Vec::from_iter(table.all_rows().iter().map(exposure_line));
         return Ok(csv_response("exposure", EXPOSURE.csv, lines.into_iter().map(|line| Ok(json!(line)))));
     }
 
@@ -162,7 +166,7 @@ fn respond(
         head,
         made_at: quire_web::exact(&clock::now().rfc3339()),
         summary: ExposureSummary::new(kinds, unchecked.len(), report.devices, report.web_checked),
-        lines: shown.iter().map(line).collect(),
+        lines: shown.iter().map(exposure_line).collect(),
         table,
         choices,
         has_devices: report.devices > 0,

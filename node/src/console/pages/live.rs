@@ -1,8 +1,8 @@
 //! Server-sent events for live pages.
 //!
-//! A page reloads on an event, which is sent only if rows that the page shows were touched, and at most once a second.
-//! The cluster page also gets events while nothing is applied.
-//! The stream ends with the login, and `/login/check` tells every open page of that.
+//! A page reloads on an event. An event is sent only if rows that the page shows have changed, and at most once a
+//! second. The cluster page also gets events while nothing is applied. The stream ends when the login ends, which an
+//! open page learns from `/login/check`.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -19,8 +19,9 @@ use quire_web::routing::get;
 use quire_web::stream_limit::{EventStreamLimit, EventStreamPermit};
 use serde::Deserialize;
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
-use crate::cluster::ChangeSet;
+use crate::cluster::{ChangeSet, ChangeSubscriber};
 use crate::console::ConsoleState;
 use crate::console::guard::{Caller, LoginKind};
 
@@ -39,12 +40,13 @@ pub(super) fn routes() -> Router<Arc<ConsoleState>> {
         .route("/login/check", get(check_login))
 }
 
-/// Answers a page that was rendered for a login. After 205 or a redirect, `app.js` empties the page.
+/// Tells a page that was rendered for a login whether that is still valid. After 205 or a redirect, `app.js` empties
+/// the page.
 async fn check_login(Extension(caller): Extension<Caller>) -> StatusCode {
     if caller.login == LoginKind::None { StatusCode::RESET_CONTENT } else { StatusCode::NO_CONTENT }
 }
 
-/// Whether the page at `path` follows changes.
+/// Whether the page at `path` is updated live.
 pub(super) fn is_live(path: &str) -> bool {
     const LISTS: [&str; 9] = [
         "/",
@@ -62,18 +64,19 @@ pub(super) fn is_live(path: &str) -> bool {
 
 #[derive(Deserialize)]
 struct LiveQuery {
-    /// The path of the page that waits.
+    /// The path of the page that listens for events.
     #[serde(default)]
     of: String,
 }
 
 /// True if the applied changes may alter the page at `path`.
-fn affects_page(path: &str, seen: &ChangeSet, reach_changed: bool) -> bool {
-    let touched = |table: Table| seen.everything || seen.rows.iter().any(|(other, _)| *other == table);
+fn affects_page(path: &str, changes: &ChangeSet, reach_changed: bool) -> bool {
+    let touched = |table: Table| changes.everything || changes.rows.iter().any(|(other, _)| *other == table);
+
     match path {
         "/units" => touched(Table::Units),
         "/duplicates" => touched(Table::Devices) || touched(Table::Audit),
-        // The answer for an address follows the sweep.
+        // The explanation for a searched address changes as the sweep goes on.
         "/devices" => [Table::Devices, Table::Units, Table::Audit].into_iter().any(touched),
         "/alerts" => touched(Table::Alerts),
         "/reachability" => reach_changed,
@@ -83,7 +86,7 @@ fn affects_page(path: &str, seen: &ChangeSet, reach_changed: bool) -> bool {
         }
         _ => match path.strip_prefix("/devices/") {
             Some(id) => {
-                seen.everything || seen.rows.contains(&(Table::Devices, id.as_bytes().to_vec().into()))
+                changes.everything || changes.rows.contains(&(Table::Devices, id.as_bytes().to_vec().into()))
             }
             None => true,
         },
@@ -91,7 +94,7 @@ fn affects_page(path: &str, seen: &ChangeSet, reach_changed: bool) -> bool {
 }
 
 async fn events(
-    State(site): State<Arc<ConsoleState>>,
+    State(state): State<Arc<ConsoleState>>,
     Extension(streams): Extension<EventStreamLimit>,
     Extension(caller): Extension<Caller>,
     headers: HeaderMap,
@@ -101,44 +104,75 @@ async fn events(
         Ok(permit) => permit,
         Err(refusal) => return refusal.into_response(),
     };
-    let events = change_events(&site, query.of, permit);
-    let has_access = move || caller.login == LoginKind::None || site.authenticate(&headers).is_some();
+
+    let events = change_events(&state, query.of, permit);
+    let has_access = move || caller.login == LoginKind::None || state.authenticate(&headers).is_some();
     Sse::new(events.take_while(move |_| std::future::ready(has_access())))
         .keep_alive(KeepAlive::default())
         .into_response()
 }
 
 fn change_events(
-    site: &ConsoleState,
+    state: &ConsoleState,
     path: String,
     permit: EventStreamPermit,
 ) -> impl Stream<Item = Result<Event, Infallible>> + use<> {
-    let mut changes = site.cluster.changes();
+    let mut changes = state.cluster.changes();
     let _ = changes.take();
-    let (stop, reach) = (site.stop.clone(), changes.reach_version());
-    let started = (changes, path, stop, reach, Instant::now(), permit);
-    futures::stream::unfold(started, |(mut changes, path, stop, mut reach, not_before, permit)| async move {
+    let watcher = PageWatcher {
+        stop: state.stop.clone(),
+        reach_version: changes.reach_version(),
+        not_before: Instant::now(),
+        changes,
+        path,
+        _permit: permit,
+    };
+
+    futures::stream::unfold(watcher, |mut watcher| async move {
+        let event = watcher.next_event().await?;
+        Some((Ok(event), watcher))
+    })
+}
+
+/// The state of one page's event stream.
+struct PageWatcher {
+    changes: ChangeSubscriber,
+    path: String,
+    stop: CancellationToken,
+    /// The version of the reachability table at the last check.
+    reach_version: u64,
+    /// The earliest time at which a change causes the next event.
+    not_before: Instant,
+    /// Counts against the limit on event streams until the stream ends.
+    _permit: EventStreamPermit,
+}
+
+impl PageWatcher {
+    /// Waits for a change that affects the page. `None` when the node stops.
+    async fn next_event(&mut self) -> Option<Event> {
+        let not_before = self.not_before;
+        let is_cluster_page = self.path == "/";
+
         loop {
-            let next = async {
-                changes.changed().await;
+            let subscriber = &self.changes;
+            let batch_ready = async move {
+                subscriber.changed().await;
                 tokio::time::sleep_until(not_before.max(Instant::now() + BATCH_DELAY)).await;
             };
             tokio::select! {
-                () = stop.cancelled() => return None,
-                () = next => {}
-                () = tokio::time::sleep(CLUSTER_PAGE_INTERVAL), if path == "/" => {}
+                () = self.stop.cancelled() => return None,
+                () = batch_ready => {}
+                () = tokio::time::sleep(CLUSTER_PAGE_INTERVAL), if is_cluster_page => {}
             }
-            let seen = changes.take();
-            let before = std::mem::replace(&mut reach, changes.reach_version());
-            if affects_page(&path, &seen, reach != before) {
-                let event = Event::default().event("change").data("1");
-                return Some((
-                    Ok(event),
-                    (changes, path, stop, reach, Instant::now() + MIN_EVENT_INTERVAL, permit),
-                ));
+
+            let changes = self.changes.take();
+            let previous = std::mem::replace(&mut self.reach_version, self.changes.reach_version());
+            if affects_page(&self.path, &changes, self.reach_version != previous) {
+                self.not_before = Instant::now() + MIN_EVENT_INTERVAL;
+                return Some(Event::default().event("change").data("1"));
             }
         }
-    })
+    }
 }
 
 #[cfg(test)]
@@ -146,24 +180,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_page_is_told_of_what_it_shows() {
-        let seen =
+    fn page_is_affected_only_by_changes_to_the_tables_it_shows() {
+        let changed =
             |table, key: &'static str| ChangeSet { everything: false, rows: vec![(table, key.into())] };
-        let device = seen(Table::Devices, "d1");
+        let device = changed(Table::Devices, "d1");
         assert!(
             affects_page("/reachability", &device, true) && !affects_page("/reachability", &device, false)
         );
-        let concerns = |path: &str, seen: &ChangeSet| affects_page(path, seen, false);
-        assert!(concerns("/devices/d1", &device) && !concerns("/devices/d2", &device));
-        assert!(concerns("/devices", &device) && !concerns("/units", &device) && concerns("/", &device));
-        assert!(concerns("/units", &seen(Table::Units, "any:10.0.0.0/24")));
-        assert!(concerns("/segments", &seen(Table::Segments, "any")) && !concerns("/segments", &device));
+
+        let affects = |path: &str, changes: &ChangeSet| affects_page(path, changes, false);
+        assert!(affects("/devices/d1", &device) && !affects("/devices/d2", &device));
+        assert!(affects("/devices", &device) && !affects("/units", &device) && affects("/", &device));
+        assert!(affects("/units", &changed(Table::Units, "any:10.0.0.0/24")));
+        assert!(affects("/segments", &changed(Table::Segments, "any")) && !affects("/segments", &device));
+        assert!(affects("/alerts", &changed(Table::Alerts, "0cluster")) && !affects("/alerts", &device));
+
         let everything = ChangeSet { everything: true, rows: Vec::new() };
-        assert!(concerns("/alerts", &seen(Table::Alerts, "0cluster")) && !concerns("/alerts", &device));
         assert!(
             ["/", "/units", "/alerts", "/devices", "/devices/d1"]
                 .iter()
-                .all(|path| concerns(path, &everything))
+                .all(|path| affects(path, &everything))
         );
     }
 }

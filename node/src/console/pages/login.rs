@@ -37,26 +37,27 @@ pub(super) struct ForeignHost;
 
 /// Finds out who sent a request. A local user is a viewer even without a login, but not through a proxy.
 pub(super) fn identify(
-    site: &ConsoleState,
+    state: &ConsoleState,
     version: Version,
     headers: &HeaderMap,
 ) -> Result<Option<Caller>, ForeignHost> {
     let names = headers.keys().map(header::HeaderName::as_str);
-    let local = site.is_open && !quire_web::is_proxied(version == Version::HTTP_10, names);
+    let local = state.is_open && !quire_web::is_proxied(version == Version::HTTP_10, names);
     if local && !guard::is_loopback_host(headers) {
         return Err(ForeignHost);
     }
-    let caller = site.authenticate(headers).or_else(|| local.then(Caller::local));
+
+    let caller = state.authenticate(headers).or_else(|| local.then(Caller::local));
     Ok(caller.map(|caller| Caller { local, ..caller }))
 }
 
 /// Lets viewers see pages, and only operators send forms.
 pub(super) async fn require_login(
-    State(site): State<Arc<ConsoleState>>,
+    State(state): State<Arc<ConsoleState>>,
     mut request: Request,
     next: Next,
 ) -> Response {
-    let caller = match identify(&site, request.version(), request.headers()) {
+    let caller = match identify(&state, request.version(), request.headers()) {
         Ok(Some(caller)) => caller,
         Ok(None) => return Redirect::to("/login").into_response(),
         Err(ForeignHost) => {
@@ -64,12 +65,14 @@ pub(super) async fn require_login(
                 .into_response();
         }
     };
+
     let path = request.uri().path();
     let may_send =
         if path == LOCAL_FORM { caller.may_decide_segments() } else { caller.role >= TokenRole::Operator };
     if !request.method().is_safe() && !may_send {
-        return operator_needed(PageHeader::new(&site, Some(&caller), path));
+        return operator_needed(PageHeader::new(&state, Some(&caller), path));
     }
+
     request.extensions_mut().insert(caller);
     next.run(request).await
 }
@@ -80,10 +83,10 @@ pub(super) struct Operator(pub(super) Caller);
 impl FromRequestParts<Arc<ConsoleState>> for Operator {
     type Rejection = Response;
 
-    async fn from_request_parts(parts: &mut Parts, site: &Arc<ConsoleState>) -> Result<Self, Response> {
+    async fn from_request_parts(parts: &mut Parts, state: &Arc<ConsoleState>) -> Result<Self, Response> {
         match parts.extensions.get::<Caller>() {
             Some(caller) if caller.role >= TokenRole::Operator => Ok(Operator(caller.clone())),
-            caller => Err(operator_needed(PageHeader::new(site, caller, parts.uri.path()))),
+            caller => Err(operator_needed(PageHeader::new(state, caller, parts.uri.path()))),
         }
     }
 }
@@ -104,39 +107,43 @@ struct LoginPage {
     error: &'static str,
 }
 
-fn login_form(site: &ConsoleState, error: &'static str) -> Response {
-    // The path helps a local user to type the command, and is nothing for strangers.
-    let data_dir = if site.doctor.console.ip().is_loopback() {
-        site.doctor.data_dir.display().to_string()
+fn login_form(state: &ConsoleState, error: &'static str) -> Response {
+    // The path helps a local user to type the command. Remote clients must not learn it.
+    let data_dir = if state.doctor.console.ip().is_loopback() {
+        state.doctor.data_dir.display().to_string()
     } else {
         "DIR".to_owned()
     };
+
     let status = if error.is_empty() { StatusCode::OK } else { StatusCode::FORBIDDEN };
     (status, render_page(&LoginPage { data_dir, error })).into_response()
 }
 
-async fn login_page(State(site): State<Arc<ConsoleState>>) -> Response {
-    login_form(&site, "")
+async fn login_page(State(state): State<Arc<ConsoleState>>) -> Response {
+    login_form(&state, "")
 }
 
-async fn used_setup_link(State(site): State<Arc<ConsoleState>>) -> Response {
-    login_form(&site, "This node is set up already, so its set-up link no longer works.")
+async fn used_setup_link(State(state): State<Arc<ConsoleState>>) -> Response {
+    login_form(&state, "This node is set up already, so its set-up link no longer works.")
 }
 
-/// Redirects to the start page with the given login, and ends the browser's previous one. An empty text is no login.
-fn replace_login(site: &ConsoleState, headers: &HeaderMap, token: &str, session: &str) -> Response {
-    if let Some(Caller { login: LoginKind::Session(id), .. }) = site.authenticate(headers)
-        && let Err(error) = site.sessions.end(&id)
+/// Sets the cookies for `token` and `session`, ends the browser's previous session, and redirects to the start page.
+/// An empty string deletes its cookie.
+fn replace_login(state: &ConsoleState, headers: &HeaderMap, token: &str, session: &str) -> Response {
+    if let Some(Caller { login: LoginKind::Session(id), .. }) = state.authenticate(headers)
+        && let Err(error) = state.sessions.end(&id)
     {
         tracing::warn!(%error, "the end of a console session cannot be stored");
     }
+
     let proto = guard::header_text(headers, "x-forwarded-proto");
     let token_cookie = quire_web::login_cookie(guard::LOGIN_COOKIE, token, proto);
     let token_cookie = if token.is_empty() { format!("{token_cookie}; Max-Age=0") } else { token_cookie };
-    let mut cookies = [token_cookie, site.sessions.cookie(session, proto)];
+    let mut cookies = [token_cookie, state.sessions.cookie(session, proto)];
     if !session.is_empty() {
         cookies.reverse();
     }
+
     (AppendHeaders(cookies.map(|cookie| (header::SET_COOKIE, cookie))), Redirect::to("/")).into_response()
 }
 
@@ -146,14 +153,14 @@ struct TokenForm {
 }
 
 async fn log_in_by_token(
-    State(site): State<Arc<ConsoleState>>,
+    State(state): State<Arc<ConsoleState>>,
     headers: HeaderMap,
     Form(form): Form<TokenForm>,
 ) -> Response {
     let token = form.token.trim();
-    match guard::role_of(&site.cluster.view(), token) {
-        Some(_) => replace_login(&site, &headers, token, ""),
-        None => login_form(&site, "This token is not valid. It may be cut off, or revoked."),
+    match guard::role_of(&state.cluster.view(), token) {
+        Some(_) => replace_login(&state, &headers, token, ""),
+        None => login_form(&state, "This token is not valid. It may be cut off, or revoked."),
     }
 }
 
@@ -175,30 +182,30 @@ struct LinkPage {
 
 /// Shows a button instead of logging in, because mail and chat programs open links to preview them.
 async fn link_page(
-    State(site): State<Arc<ConsoleState>>,
+    State(state): State<Arc<ConsoleState>>,
     Query(LinkCode { code }): Query<LinkCode>,
 ) -> Response {
-    match site.sessions.find_link(&code, clock::now()) {
+    match state.sessions.find_link(&code, clock::now()) {
         Some(link) => {
-            render_page(&LinkPage { cluster: site.cluster.me().cluster_name.clone(), name: link.name, code })
+            render_page(&LinkPage { cluster: state.cluster.me().cluster_name.clone(), name: link.name, code })
         }
-        None => login_form(&site, LINK_REFUSED),
+        None => login_form(&state, LINK_REFUSED),
     }
 }
 
 async fn log_in_by_link(
-    State(site): State<Arc<ConsoleState>>,
+    State(state): State<Arc<ConsoleState>>,
     headers: HeaderMap,
     Form(LinkCode { code }): Form<LinkCode>,
 ) -> Response {
-    match site.sessions.redeem_link(&code, clock::now()) {
-        Ok(Some(secret)) => replace_login(&site, &headers, "", &secret),
-        Ok(None) => login_form(&site, LINK_REFUSED),
+    match state.sessions.redeem_link(&code, clock::now()) {
+        Ok(Some(secret)) => replace_login(&state, &headers, "", &secret),
+        Ok(None) => login_form(&state, LINK_REFUSED),
         Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into_response(),
     }
 }
 
-/// Ends a session. A token stays valid, and the browser forgets it.
-async fn log_out(State(site): State<Arc<ConsoleState>>, headers: HeaderMap) -> Response {
-    replace_login(&site, &headers, "", "")
+/// Ends a session. A token stays valid, but its cookie is deleted.
+async fn log_out(State(state): State<Arc<ConsoleState>>, headers: HeaderMap) -> Response {
+    replace_login(&state, &headers, "", "")
 }

@@ -67,7 +67,7 @@ const TABS: &[NavigationLink] = &[
     ("/access", "Access", "M3.5 7h9v7h-9zM5.5 7V4.5a2.5 2.5 0 0 1 5 0V7M8 9.8v1.4"),
 ];
 
-pub(super) fn routes(site: &Arc<ConsoleState>) -> Router<Arc<ConsoleState>> {
+pub(super) fn routes(state: &Arc<ConsoleState>) -> Router<Arc<ConsoleState>> {
     let guarded = Router::new()
         .merge(access::routes())
         .merge(alerts::routes())
@@ -86,7 +86,8 @@ pub(super) fn routes(site: &Arc<ConsoleState>) -> Router<Arc<ConsoleState>> {
         .merge(support::routes())
         .merge(usage::routes())
         .merge(web_admin::routes())
-        .route_layer(middleware::from_fn_with_state(Arc::clone(site), login::require_login));
+        .route_layer(middleware::from_fn_with_state(Arc::clone(state), login::require_login));
+
     login::routes()
         .merge(asset_routes())
         .merge(guarded)
@@ -96,11 +97,12 @@ pub(super) fn routes(site: &Arc<ConsoleState>) -> Router<Arc<ConsoleState>> {
 
 /// The stylesheet, the script and the icon. Browsers cache them briefly, because an upgrade changes them.
 pub(super) fn asset_routes<S: Clone + Send + Sync + 'static>() -> Router<S> {
-    let asset = |kind: &'static str, text: &'static str| {
-        get(
-            move || async move { ([(header::CONTENT_TYPE, kind), (header::CACHE_CONTROL, "max-age=300")], text) },
-        )
+    let asset = |content_type: &'static str, text: &'static str| {
+        get(move || async move {
+            ([(header::CONTENT_TYPE, content_type), (header::CACHE_CONTROL, "max-age=300")], text)
+        })
     };
+
     Router::new()
         .route("/assets/style.css", asset("text/css", quire_web::STYLE))
         .route("/assets/app.js", asset("text/javascript", quire_web::SCRIPT))
@@ -128,15 +130,16 @@ struct PageHeader {
     login: bool,
     /// The caller may act, so pages show their buttons.
     operator: bool,
-    /// The page follows changes.
+    /// The page is updated live when the cluster's state changes.
     live: bool,
 }
 
 impl PageHeader {
-    fn new(site: &ConsoleState, caller: Option<&Caller>, path: &str) -> PageHeader {
+    fn new(state: &ConsoleState, caller: Option<&Caller>, path: &str) -> PageHeader {
         let Some(caller) = caller else { return PageHeader::default() };
+
         PageHeader {
-            cluster: site.cluster.me().cluster_name.clone(),
+            cluster: state.cluster.me().cluster_name.clone(),
             tab: tab_of(path),
             login: caller.login != LoginKind::None,
             operator: caller.role >= TokenRole::Operator,
@@ -168,10 +171,10 @@ fn tab_of(path: &str) -> &'static str {
 impl FromRequestParts<Arc<ConsoleState>> for PageHeader {
     type Rejection = Infallible;
 
-    async fn from_request_parts(parts: &mut Parts, site: &Arc<ConsoleState>) -> Result<Self, Infallible> {
+    async fn from_request_parts(parts: &mut Parts, state: &Arc<ConsoleState>) -> Result<Self, Infallible> {
         let path = parts.uri.path();
         let live = parts.method == Method::GET && live::is_live(path);
-        Ok(PageHeader { live, ..PageHeader::new(site, parts.extensions.get(), path) })
+        Ok(PageHeader { live, ..PageHeader::new(state, parts.extensions.get(), path) })
     }
 }
 
@@ -182,7 +185,7 @@ impl<S: Send + Sync> FromRequestParts<S> for ListQuery {
     type Rejection = ApiError;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, ApiError> {
-        ListAddress::of(&parts.uri).map(ListQuery).map_err(|bad| bad_request(bad.0))
+        ListAddress::of(&parts.uri).map(ListQuery).map_err(|error| bad_request(error.0))
     }
 }
 
@@ -213,9 +216,9 @@ impl MessagePage<'_> {
     }
 }
 
-async fn unknown_path(State(site): State<Arc<ConsoleState>>, request: Request) -> Response {
-    let caller = login::identify(&site, request.version(), request.headers()).ok().flatten();
-    let head = PageHeader { tab: "", ..PageHeader::new(&site, caller.as_ref(), "") };
+async fn unknown_path(State(state): State<Arc<ConsoleState>>, request: Request) -> Response {
+    let caller = login::identify(&state, request.version(), request.headers()).ok().flatten();
+    let head = PageHeader { tab: "", ..PageHeader::new(&state, caller.as_ref(), "") };
     let text = "This console has no page at this address. Check the link.";
     MessagePage { head, title: "Page not found", text, href: "/", button: "Go to the start page" }
         .respond(StatusCode::NOT_FOUND)
@@ -229,28 +232,30 @@ fn show_result(path: &str, result: Result<String, ApiError>) -> Response {
     }
 }
 
-/// A message of the command line as a sentence: with a capital letter and a full stop.
+/// Turns a command-line message into a sentence, with a capital letter and a full stop.
 pub(super) fn sentence(message: &str) -> String {
     let first_word = message.split([' ', ',']).next().unwrap_or_default().trim_end_matches(':');
     let mut text = message.to_owned();
+
     // A node's name or an address keeps its spelling.
     if first_word.chars().all(|c| c.is_ascii_lowercase())
         && let Some(first) = text.get_mut(..1)
     {
         first.make_ascii_uppercase();
     }
+
     if !text.ends_with(['.', '?', '!']) {
         text.push('.');
     }
     text
 }
 
-/// The values of a form's field that may occur several times, such as a group of checkboxes.
+/// Returns the values of a form field that may occur several times, such as a group of checkboxes.
 fn field_values<'f>(fields: &'f [(String, String)], name: &'f str) -> impl Iterator<Item = &'f str> {
     fields.iter().filter(move |(field, _)| field == name).map(|(_, value)| value.as_str())
 }
 
-/// A table key as a URL can carry it.
+/// Encodes a table key for a URL. `None` becomes an empty string.
 fn cursor(key: Option<Vec<u8>>) -> String {
     key.map(|key| BASE64URL_NOPAD.encode(&key)).unwrap_or_default()
 }
@@ -265,7 +270,8 @@ struct SearchQuery {
 }
 
 impl SearchQuery {
-    fn from(&self) -> Vec<u8> {
+    /// Decodes `from`. An invalid cursor starts at the beginning.
+    fn start_key(&self) -> Vec<u8> {
         BASE64URL_NOPAD.decode(self.from.as_bytes()).unwrap_or_default()
     }
 }

@@ -44,20 +44,20 @@ pub(super) fn routes() -> Router<Arc<ConsoleState>> {
 }
 
 /// Whether the settings name anything to search.
-pub(super) fn has_networks(site: &ConsoleState) -> bool {
-    let settings = site.cluster.settings().ok().flatten();
+pub(super) fn has_networks(state: &ConsoleState) -> bool {
+    let settings = state.cluster.settings().ok().flatten();
     settings
         .is_some_and(|settings| !settings.discovery.segments.is_empty() || settings.discovery.hops.is_some())
 }
 
 impl PageHeader {
-    /// Where the caller can edit the SNMP credentials; empty for a viewer.
+    /// Returns the link to the SNMP credentials in the settings, or an empty string for a viewer.
     pub(super) fn credentials_href(&self) -> &'static str {
         if self.operator { "/settings#snmp" } else { "" }
     }
 }
 
-/// Whether rows in these zones need their zone to be told apart.
+/// Whether there are several distinct zones, so that rows have to show theirs.
 fn has_several_zones<'z>(zones: impl Iterator<Item = &'z str>) -> bool {
     zones.collect::<BTreeSet<_>>().len() > 1
 }
@@ -73,11 +73,13 @@ struct NetworksPage<'u> {
     segments: Vec<JsonRow>,
     show_zones: bool,
     exploring: bool,
-    /// The labels of the sources of hints that are on.
+    /// The labels of the enabled sources of hints.
     hint_sources: Vec<&'static str>,
     /// The caller may accept and refuse found networks.
     decides: bool,
+    /// The cursor of the next page; empty on the last page.
     next: String,
+    /// This is not the first page.
     later: bool,
 }
 
@@ -87,31 +89,33 @@ fn hint_labels(sources: &[&str]) -> Vec<&'static str> {
 }
 
 async fn list(
-    State(site): State<Arc<ConsoleState>>,
+    State(state): State<Arc<ConsoleState>>,
     head: PageHeader,
     Extension(caller): Extension<Caller>,
     Query(search): Query<SearchQuery>,
     ListQuery(address): ListQuery,
 ) -> PageResult {
-    let settings = site.cluster.settings().ok().flatten().unwrap_or_default();
-    let tables = site.cluster.view();
+    let settings = state.cluster.settings().ok().flatten().unwrap_or_default();
+    let tables = state.cluster.view();
     let units = rows::units(&tables)?;
     let searched = SearchedList::new(&units, &settings.discovery, address);
     if searched.table.address.is_csv() {
         return Ok(searched.download());
     }
 
-    let from = search.from();
+    let from = search.start_key();
     let (segments, next) = segments::page(&tables, Some(&settings), &from, PAGE_ROWS)?;
+
     let members = rows::members(&tables)?;
     let zones = members.iter().map(|member| member.zone.as_str());
     let zones = zones.chain(units.iter().map(|unit| unit.zone.as_str()).filter(|zone| *zone != ANY_ZONE));
     let show_zones = has_several_zones(zones);
+
     Ok(render_page(&NetworksPage {
         head,
         now: clock::now(),
         searched,
-        has_networks: has_networks(&site),
+        has_networks: has_networks(&state),
         segments: segments.iter().map(JsonRow::of).collect(),
         show_zones,
         exploring: settings.discovery.hops.is_some(),
@@ -123,15 +127,15 @@ async fn list(
 }
 
 async fn decide(
-    State(site): State<Arc<ConsoleState>>,
+    State(state): State<Arc<ConsoleState>>,
     Extension(caller): Extension<Caller>,
     head: PageHeader,
     uri: Uri,
     Form(decision): Form<SegmentDecisionRequest>,
 ) -> Response {
-    // The query keeps the place in a long list.
+    // The query string keeps the position in a long list.
     let href = uri.path_and_query().map_or("/segments", PathAndQuery::as_str);
-    match segments::commit(&site, decision, &caller.by).await {
+    match segments::commit(&state, decision, &caller.by).await {
         Ok(change) => show_result(href, Ok(sentence(&change))),
         Err(error) => {
             let text = sentence(error.message());
@@ -149,11 +153,11 @@ struct SweepForm {
 }
 
 async fn sweep(
-    State(site): State<Arc<ConsoleState>>,
+    State(state): State<Arc<ConsoleState>>,
     Operator(caller): Operator,
     Form(SweepForm { segment }): Form<SweepForm>,
 ) -> Response {
-    let asked = control::request_sweep(&site, &segment, &caller.by).await;
+    let asked = control::request_sweep(&state, &segment, &caller.by).await;
     let what = if segment.is_empty() { "all networks" } else { &segment };
     show_result("/segments", asked.map(|_| format!("The sweep of {what} has started.")))
 }
@@ -165,19 +169,22 @@ struct UnitsPage {
     now: Millis,
     units: Vec<JsonRow>,
     show_zones: bool,
-    /// Where the next page begins, and whether this is not the first.
+    /// The cursor of the next page; empty on the last page.
     next: String,
+    /// This is not the first page.
     later: bool,
 }
 
 async fn units(
-    State(site): State<Arc<ConsoleState>>,
+    State(state): State<Arc<ConsoleState>>,
     head: PageHeader,
     Query(search): Query<SearchQuery>,
 ) -> PageResult {
-    let (tables, from) = (site.cluster.view(), search.from());
-    let (keys, names) = (order::unit_keys(&tables)?, objects::node_names(&tables)?);
-    let zones = keys.iter().filter_map(|key| std::str::from_utf8(key).ok()?.split(':').next());
+    let tables = state.cluster.view();
+    let keys = order::unit_keys(&tables)?;
+    let names = objects::node_names(&tables)?;
+
+    let from = search.start_key();
     let rest = &keys[keys.partition_point(|key| order::unit_order(key) < from)..];
     let mut units = Vec::new();
     for key in rest.iter().take(PAGE_ROWS) {
@@ -185,8 +192,11 @@ async fn units(
             units.push(JsonRow::of(&UnitObject::new(row, &names)));
         }
     }
+
+    let zones = keys.iter().filter_map(|key| std::str::from_utf8(key).ok()?.split(':').next());
+    let show_zones = has_several_zones(zones);
     let next = cursor(rest.get(PAGE_ROWS).map(|key| order::unit_order(key)));
-    let (show_zones, later) = (has_several_zones(zones), !from.is_empty());
+    let later = !from.is_empty();
     Ok(render_page(&UnitsPage { head, now: clock::now(), units, show_zones, next, later }))
 }
 
@@ -202,26 +212,37 @@ struct ReachabilityPage {
 }
 
 async fn reachability(
-    State(site): State<Arc<ConsoleState>>,
+    State(state): State<Arc<ConsoleState>>,
     head: PageHeader,
     Query(search): Query<SearchQuery>,
 ) -> PageResult {
-    let (query, from) = (search.q.trim().to_owned(), search.from());
-    let (later, cluster, start) = (!from.is_empty(), site.cluster.clone(), query.clone());
+    let query = search.q.trim().to_owned();
+    let from = search.start_key();
+    let later = !from.is_empty();
+
+    let cluster = state.cluster.clone();
+    let prefix_start = query.clone();
     let read = tokio::task::spawn_blocking(move || {
         let view = cluster.view();
         let meta = rows::meta(&view)?;
         let is_alive = |node: &Member| cluster.is_alive(&meta, NodeId(node.id));
-        ReachMatrix::read(&view, &start, &from, MATRIX_ROWS, is_alive)
+        ReachMatrix::read(&view, &prefix_start, &from, MATRIX_ROWS, is_alive)
     });
     let (matrix, next) = read.await.map_err(|error| bad_request(error.to_string()))??;
-    let has_networks = has_networks(&site);
+
+    let has_networks = has_networks(&state);
     Ok(render_page(&ReachabilityPage { head, matrix, query, has_networks, next: cursor(next), later }))
 }
 
-/// What a cell of the reachability matrix says.
-fn route_in_words(word: &str) -> String {
-    match word {
+/// Returns the text that the page shows for a cell of the reachability matrix.
+fn route_in_words(label: &str) -> String {
+    if let Ok(hops) = label.parse::<u64>()
+        && label != "0"
+    {
+        return quire_web::counted(&hops, "router hop");
+    }
+
+    let text = match label {
         "0" => "Directly connected",
         "yes" => "Reachable",
         "no" => "No route",
@@ -229,14 +250,9 @@ fn route_in_words(word: &str) -> String {
         "inside" => "Connected to part of it",
         "own links" => "Reaches only its own part",
         "down" => "Node offline",
-        hops => {
-            return hops
-                .parse::<u64>()
-                .map(|hops| quire_web::counted(&hops, "router hop"))
-                .unwrap_or_default();
-        }
-    }
-    .to_owned()
+        _ => "",
+    };
+    text.to_owned()
 }
 
 #[cfg(test)]
@@ -247,31 +263,40 @@ mod tests {
     use crate::console::reachability::{MatrixCell, MatrixRow};
 
     #[test]
-    fn reachability_has_a_row_for_each_network_or_says_what_to_do() {
+    fn reachability_page_has_a_row_for_each_network_or_explains_why_it_is_empty() {
         let page = |cells: &[&str], has_networks, query: &str| {
             let node = Member { name: "vm1".into(), ..Member::default() };
             let row = |cell: &&str| {
-                let (word, line) = cell.split_once(' ').unwrap_or((*cell, ""));
-                let cell = MatrixCell { word: word.to_owned(), line: line.to_owned() };
-                MatrixRow { prefix: "10.1.0.0/24".into(), ways: vec![cell] }
+                let (label, detail) = cell.split_once(' ').unwrap_or((*cell, ""));
+                let cell = MatrixCell { label: label.to_owned(), detail: detail.to_owned() };
+                MatrixRow { prefix: "10.1.0.0/24".into(), cells: vec![cell] }
             };
             let matrix = ReachMatrix { nodes: vec![node], segments: cells.iter().map(row).collect() };
-            let (head, query, next) = (PageHeader::default(), query.to_owned(), String::new());
-            ReachabilityPage { head, matrix, query, has_networks, next, later: false }.render().unwrap()
+            let page = ReachabilityPage {
+                head: PageHeader::default(),
+                matrix,
+                query: query.to_owned(),
+                has_networks,
+                next: String::new(),
+                later: false,
+            };
+            page.render().unwrap()
         };
+
         let html = page(&["3", "no", "1 9 ms"], true, "");
-        let (far, none) =
-            (">10.1.0.0/24</th><td>3 router hops</td>", r#"<td><span class="bad">No route</span></td>"#);
-        for text in [">vm1<", far, none, "<td>1 router hop<small>9 ms</small></td>"] {
+        let three_hops = ">10.1.0.0/24</th><td>3 router hops</td>";
+        let no_route = r#"<td><span class="bad">No route</span></td>"#;
+        for text in [">vm1<", three_hops, no_route, "<td>1 router hop<small>9 ms</small></td>"] {
             assert!(html.contains(text), "{text} is not in {html}");
         }
+
         assert!(page(&[], false, "").contains("Add a network"));
         assert!(page(&[], true, "").contains("No node has reported"));
         assert!(page(&[], true, "<10.").contains("begins with “&#60;10.”"));
     }
 
     #[test]
-    fn only_callers_who_may_decide_see_the_buttons() {
+    fn accept_and_refuse_buttons_are_shown_only_to_callers_who_may_decide() {
         let page = |decides| {
             let segments =
                 vec![JsonRow(json!({"segment": "10.1.0.0/24", "zone": "any", "state": "proposed"}))];

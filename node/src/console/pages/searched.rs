@@ -33,33 +33,38 @@ const CSV_COLUMNS: [Column; 8] = [
 ];
 
 /// A network with its label, if the settings name it.
-pub(super) struct LabelledNetwork<'u>(SearchedNetwork<'u>, Option<&'u NetworkLabel>);
+pub(super) struct LabelledNetwork<'u> {
+    network: SearchedNetwork<'u>,
+    label: Option<&'u NetworkLabel>,
+}
 
 impl LabelledNetwork<'_> {
     fn location(&self) -> &str {
-        self.1.map_or("", |label| &label.location)
+        self.label.map_or("", |label| &label.location)
     }
 
     fn prefixes(&self) -> impl Iterator<Item = IpNet> {
-        self.0.units.iter().filter_map(|unit| unit.prefix.parse().ok())
+        self.network.units.iter().filter_map(|unit| unit.prefix.parse().ok())
     }
 
     fn search_text(&self) -> String {
-        let description = self.1.map(NetworkLabel::description).unwrap_or_default();
-        format!("{} {description}", self.0.label()).to_lowercase()
+        let description = self.label.map(NetworkLabel::description).unwrap_or_default();
+        format!("{} {description}", self.network.label()).to_lowercase()
     }
 
     fn sort_key(&self, column: &str) -> SortKey {
         match column {
             "network" => SortKey::address(self.prefixes().next().map(|prefix| prefix.addr())),
-            "name" => SortKey::text(self.1.map_or("", |label| &label.name)),
-            "devices" => SortKey::Number(self.0.units.iter().map(|unit| i128::from(unit.devices)).sum()),
-            _ => SortKey::Number(self.0.swept_at_ms().into()),
+            "name" => SortKey::text(self.label.map_or("", |label| &label.name)),
+            "devices" => {
+                SortKey::Number(self.network.units.iter().map(|unit| i128::from(unit.devices)).sum())
+            }
+            _ => SortKey::Number(self.network.swept_at_ms().into()),
         }
     }
 }
 
-/// The searched networks that a request chooses, those with failures first.
+/// The searched networks that match a request's filters, those with failures first.
 #[derive(Default)]
 pub(super) struct SearchedList<'u> {
     pub(super) table: ListTable<LabelledNetwork<'u>>,
@@ -76,10 +81,10 @@ impl<'u> SearchedList<'u> {
         let labels = discovery.labels.by_network();
         let labelled = |network: SearchedNetwork<'u>| {
             let label = labels.get(&(network.name.as_str(), network.zone)).copied();
-            LabelledNetwork(network, label)
+            LabelledNetwork { network, label }
         };
         let mut rows = Vec::from_iter(networks::searched(units, discovery, &[]).into_iter().map(labelled));
-        rows.sort_by_cached_key(|row| !row.0.may_have_failures());
+        rows.sort_by_cached_key(|row| !row.network.may_have_failures());
 
         let location = address.value("location");
         let locations = filter_options(rows.iter().map(LabelledNetwork::location), location);
@@ -94,7 +99,7 @@ impl<'u> SearchedList<'u> {
 
         let table = ListTable::sorted(rows, address, COLUMNS, LabelledNetwork::sort_key);
         let rows = if table.address.is_csv() { table.all_rows() } else { table.rows() };
-        let shown = rows.iter().map(|row| NetworkObject::new(&row.0, row.1, discovery)).collect();
+        let shown = rows.iter().map(|row| NetworkObject::new(&row.network, row.label, discovery)).collect();
         SearchedList { table, shown, locations, has_any: !units.is_empty() }
     }
 

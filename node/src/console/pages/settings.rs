@@ -47,13 +47,13 @@ pub(super) fn routes() -> Router<Arc<ConsoleState>> {
 #[template(path = "settings.html")]
 struct SettingsPage {
     head: PageHeader,
-    /// Where the site's credentials are not offered, because the Web Admin chose the place.
+    /// Warnings about addresses that the site's credentials are not sent to, because only the Web Admin chose them.
     withheld: Vec<String>,
     version: u64,
     editor: String,
 }
 
-fn editor<'a>(by: &'a str, current: &'a str, version: u64) -> SettingsEditor<'a> {
+fn new_editor<'a>(by: &'a str, current: &'a str, version: u64) -> SettingsEditor<'a> {
     SettingsEditor {
         action: EDITOR_PATH,
         owner: by,
@@ -65,13 +65,15 @@ fn editor<'a>(by: &'a str, current: &'a str, version: u64) -> SettingsEditor<'a>
     }
 }
 
-/// The settings for the forms. What an upgraded site allows without `[remote]` is written out, so that they show it.
-fn editable_text(site: &ConsoleState, meta: &Meta) -> Result<String, TableError> {
+/// Returns the settings text for the editor. If an upgraded site has no `[remote]` section, what it allows by default
+/// is appended, so that the forms show it.
+fn editable_text(state: &ConsoleState, meta: &Meta) -> Result<String, TableError> {
     let mut text = settings::show(meta);
-    let has_not_chosen = matches!(site.cluster.settings_of(meta), Ok(Some(stored)) if !stored.remote.is_set);
-    if has_not_chosen
+
+    let lacks_remote = matches!(state.cluster.settings_of(meta), Ok(Some(stored)) if !stored.remote.is_set);
+    if lacks_remote
         && meta.cluster_version >= VERSION_9
-        && history::is_upgraded_site(&site.cluster.view(), meta)?
+        && history::is_upgraded_site(&state.cluster.view(), meta)?
     {
         text.push_str("\n[remote]\nmay_lift = [\"exclude\", \"hide\"]\n");
     }
@@ -79,37 +81,42 @@ fn editable_text(site: &ConsoleState, meta: &Meta) -> Result<String, TableError>
 }
 
 async fn show(
-    State(site): State<Arc<ConsoleState>>,
+    State(state): State<Arc<ConsoleState>>,
     Operator(caller): Operator,
     head: PageHeader,
     Query(query): Query<EditorQuery>,
 ) -> PageResult {
-    let tables = site.cluster.view();
+    let tables = state.cluster.view();
     let meta = rows::meta(&tables)?;
-    let withheld = match site.cluster.settings() {
+
+    let withheld = match state.cluster.settings() {
         Ok(Some(settings)) => credential_scope::credential_warnings(&tables, &settings)?,
         _ => Vec::new(),
     };
-    // The second sentence names the command for which the page has a button.
+    // Keep only the first sentence. The second names a command, for which the page has a button.
     let withheld = withheld.iter().filter_map(|warning| warning.split(". ").next()).map(sentence).collect();
+
     let version = history::current_version(&meta);
-    let editor = editor(&caller.by, &editable_text(&site, &meta)?, version).show(&query);
+    let editor = new_editor(&caller.by, &editable_text(&state, &meta)?, version).show(&query);
     Ok(render_page(&SettingsPage { head, withheld, version, editor }))
 }
 
 async fn submit(
-    State(site): State<Arc<ConsoleState>>,
+    State(state): State<Arc<ConsoleState>>,
     Operator(caller): Operator,
     head: PageHeader,
     Form(fields): Form<Vec<(String, String)>>,
 ) -> PageResult {
-    let meta = rows::meta(&site.cluster.view())?;
-    let (current, version) = (editable_text(&site, &meta)?, history::current_version(&meta));
-    let editor = editor(&caller.by, &current, version);
-    let reject = |draft, error| (StatusCode::UNPROCESSABLE_ENTITY, editor.reject(draft, &problems(error)));
-    let (status, editor) = match editor.submit(fields) {
+    let meta = rows::meta(&state.cluster.view())?;
+    let current = editable_text(&state, &meta)?;
+    let version = history::current_version(&meta);
+    let editor = new_editor(&caller.by, &current, version);
+
+    let reject =
+        |draft, error| (StatusCode::UNPROCESSABLE_ENTITY, editor.reject(draft, &form_problems(error)));
+    let (status, html) = match editor.submit(fields) {
         EditorStep::Page(status, html) => (status, html),
-        EditorStep::Check(draft) => match change(&site, &draft, &caller.by, true).await {
+        EditorStep::Check(draft) => match submit_draft(&state, &draft, &caller.by, true).await {
             Ok(outcome) => {
                 let notes = ReviewNotes {
                     warnings: warnings(&outcome),
@@ -120,16 +127,18 @@ async fn submit(
             }
             Err(error) => reject(draft, error),
         },
-        EditorStep::Save(draft) => match change(&site, &draft, &caller.by, false).await {
-            Ok(outcome) => return Ok(saved("Settings saved", &outcome).redirect(EDITOR_PATH)),
+        EditorStep::Save(draft) => match submit_draft(&state, &draft, &caller.by, false).await {
+            Ok(outcome) => return Ok(saved_notice("Settings saved", &outcome).redirect(EDITOR_PATH)),
             Err(error) => reject(draft, error),
         },
     };
-    Ok((status, render_page(&SettingsPage { head, withheld: Vec::new(), version, editor })).into_response())
+
+    let page = SettingsPage { head, withheld: Vec::new(), version, editor: html };
+    Ok((status, render_page(&page)).into_response())
 }
 
-async fn change(
-    site: &ConsoleState,
+async fn submit_draft(
+    state: &ConsoleState,
     draft: &SettingsDraft,
     by: &str,
     dry_run: bool,
@@ -141,32 +150,37 @@ async fn change(
         base_version: Some(draft.version()),
         ..SettingsChange::new(draft.text(), by, SettingsOrigin::Site)
     };
-    site.cluster.change_settings(change, COMMAND_TIMEOUT).await
+    state.cluster.change_settings(change, COMMAND_TIMEOUT).await
 }
 
-fn problems(error: PutSettingsError) -> Vec<FormProblem> {
+fn form_problems(error: PutSettingsError) -> Vec<FormProblem> {
     match error {
         PutSettingsError::Settings(SettingsError::Bad(bad)) => {
             let problems = bad.problems.into_iter();
             problems
-                .map(|found| FormProblem { line: Some(found.line), key: found.key, reason: found.reason })
+                .map(|problem| FormProblem {
+                    line: Some(problem.line),
+                    key: problem.key,
+                    reason: problem.reason,
+                })
                 .collect()
         }
         other => vec![FormProblem::general(sentence(&other.to_string()))],
     }
 }
 
+/// Rewords a summary of changes from the command line's wording to the page's.
 fn in_words(summary: &str) -> String {
     settings_form::outcome_in_words(summary, EditorMode::Site).join(" ")
 }
 
-/// What the node says of a change beyond the values, which the review lists itself.
+/// Returns the side effects of a change. The review lists the changed values itself.
 fn effects(outcome: &SettingsOutcome) -> Vec<String> {
     let is_effect = |line: &&String| line.starts_with("note: ") || line.starts_with("adopted ");
     outcome.changes.iter().filter(is_effect).map(|line| in_words(line)).collect()
 }
 
-/// The warnings without those about `--merge`, which the review gives in its own words.
+/// Returns the warnings, except those about `--merge`, which the review gives in its own words.
 fn warnings(outcome: &SettingsOutcome) -> Vec<String> {
     outcome
         .warnings
@@ -176,7 +190,7 @@ fn warnings(outcome: &SettingsOutcome) -> Vec<String> {
         .collect()
 }
 
-fn saved(what: &str, outcome: &SettingsOutcome) -> Notice {
+fn saved_notice(what: &str, outcome: &SettingsOutcome) -> Notice {
     let text = format!("{what}. Version {} is in effect.", outcome.version);
     match warnings(outcome).as_slice() {
         [] => Notice::success(text),
@@ -191,27 +205,28 @@ struct ShownVersion {
 }
 
 impl ShownVersion {
-    fn is_outdated(&self, site: &ConsoleState) -> bool {
-        rows::meta(&site.cluster.view()).is_ok_and(|meta| history::current_version(&meta) != self.current)
+    fn is_outdated(&self, state: &ConsoleState) -> bool {
+        rows::meta(&state.cluster.view()).is_ok_and(|meta| history::current_version(&meta) != self.current)
     }
 }
 
-const OUTDATED: &str =
+const OUTDATED_NOTICE: &str =
     "The settings were changed meanwhile, so nothing was done. Check the page and try again.";
 
 async fn adopt(
-    State(site): State<Arc<ConsoleState>>,
+    State(state): State<Arc<ConsoleState>>,
     Operator(caller): Operator,
     Form(shown): Form<ShownVersion>,
 ) -> Response {
-    if shown.is_outdated(&site) {
-        return Notice::error(OUTDATED).redirect(EDITOR_PATH);
+    if shown.is_outdated(&state) {
+        return Notice::error(OUTDATED_NOTICE).redirect(EDITOR_PATH);
     }
-    match site.cluster.adopt_settings(&caller.by, COMMAND_TIMEOUT).await {
-        Ok(outcome) => saved("The site's credentials are now used there, too", &outcome),
+
+    let notice = match state.cluster.adopt_settings(&caller.by, COMMAND_TIMEOUT).await {
+        Ok(outcome) => saved_notice("The site's credentials are now used there, too", &outcome),
         Err(error) => Notice::error(sentence(&error.to_string())),
-    }
-    .redirect(EDITOR_PATH)
+    };
+    notice.redirect(EDITOR_PATH)
 }
 
 #[derive(Template)]
@@ -230,8 +245,8 @@ fn saved_at(version: &SettingsVersion) -> String {
     }
 }
 
-async fn list_versions(State(site): State<Arc<ConsoleState>>, _: Operator, head: PageHeader) -> PageResult {
-    let tables = site.cluster.view();
+async fn list_versions(State(state): State<Arc<ConsoleState>>, _: Operator, head: PageHeader) -> PageResult {
+    let tables = state.cluster.view();
     let all = history::versions(&tables, &rows::meta(&tables)?)?;
     let versions = all.into_iter().rev().map(|row| (saved_at(&row), row)).collect();
     Ok(render_page(&HistoryPage { head, versions }))
@@ -245,19 +260,19 @@ struct VersionPage<'a> {
     at: String,
     action: String,
     current: u64,
-    /// From the version before it, if that is kept.
+    /// The diff from the previous version, if that is still in the history.
     own_diff: Option<String>,
-    /// From the settings in effect.
+    /// The diff from the settings in effect.
     rollback_diff: String,
 }
 
 async fn show_version(
-    State(site): State<Arc<ConsoleState>>,
+    State(state): State<Arc<ConsoleState>>,
     _: Operator,
     head: PageHeader,
     Path(version): Path<String>,
 ) -> PageResult {
-    let tables = site.cluster.view();
+    let tables = state.cluster.view();
     let meta = rows::meta(&tables)?;
     let all = history::versions(&tables, &meta)?;
     let Some(row) = all.iter().find(|row| row.version.to_string() == version) else {
@@ -271,35 +286,36 @@ async fn show_version(
         };
         return Ok(page.respond(StatusCode::NOT_FOUND));
     };
+
     let diff_from = |old: &str| {
         settings_form::diff(&settings::redact(old), &settings::redact(&row.toml), EditorMode::Site)
     };
+
+    let previous = all.iter().rfind(|other| other.version < row.version);
     Ok(render_page(&VersionPage {
         head,
         row,
         at: saved_at(row),
         action: format!("{HISTORY_PATH}/{version}"),
         current: history::current_version(&meta),
-        own_diff: all
-            .iter()
-            .rfind(|other| other.version < row.version)
-            .map(|earlier| diff_from(&earlier.toml)),
+        own_diff: previous.map(|previous| diff_from(&previous.toml)),
         rollback_diff: diff_from(&meta.settings_toml),
     }))
 }
 
 async fn roll_back(
-    State(site): State<Arc<ConsoleState>>,
+    State(state): State<Arc<ConsoleState>>,
     Operator(caller): Operator,
     Path(version): Path<u64>,
     Form(shown): Form<ShownVersion>,
 ) -> Response {
-    if shown.is_outdated(&site) {
-        return Notice::error(OUTDATED).redirect(&format!("{HISTORY_PATH}/{version}"));
+    if shown.is_outdated(&state) {
+        return Notice::error(OUTDATED_NOTICE).redirect(&format!("{HISTORY_PATH}/{version}"));
     }
-    match site.cluster.rollback_settings(version, &caller.by, COMMAND_TIMEOUT).await {
-        Ok(outcome) => saved(&format!("The settings of version {version} are restored"), &outcome),
+
+    let notice = match state.cluster.rollback_settings(version, &caller.by, COMMAND_TIMEOUT).await {
+        Ok(outcome) => saved_notice(&format!("The settings of version {version} are restored"), &outcome),
         Err(error) => Notice::error(sentence(&error.to_string())),
-    }
-    .redirect(HISTORY_PATH)
+    };
+    notice.redirect(HISTORY_PATH)
 }

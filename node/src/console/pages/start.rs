@@ -1,6 +1,7 @@
 //! The short form that adds networks and a community, alone and as the first step of "Get started".
 //!
-//! A table of networks is shown in a preview first. The form only adds to the settings, or renames. Everything else is changed on the settings page.
+//! A pasted table of networks is shown in a preview first. The form only adds to the settings, or renames networks.
+//! Everything else is changed on the settings page.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -25,8 +26,9 @@ use crate::console::objects::{NetworkObject, StatusObject};
 use crate::console::{ConsoleState, devices};
 use crate::{clock, routes};
 
-/// Devices, and networks with rejected logins, shown on "Get started".
+/// The most devices that "Get started" shows.
 const MAX_DEVICES: usize = 10;
+/// The most networks with rejected logins that "Get started" shows.
 const MAX_NETWORKS: usize = 3;
 
 pub(super) fn routes() -> Router<Arc<ConsoleState>> {
@@ -42,6 +44,7 @@ pub(super) fn routes() -> Router<Arc<ConsoleState>> {
 struct NetworkForm {
     /// The selected networks of this node.
     selected: Vec<String>,
+    /// The text of the field "Other networks".
     typed: String,
     community: Zeroizing<String>,
     port: String,
@@ -76,7 +79,7 @@ struct OwnNetwork {
 struct StartPage {
     head: PageHeader,
     now: Millis,
-    /// With the steps after the form.
+    /// This is "Get started", which has further steps after the form.
     guided: bool,
     own: Vec<OwnNetwork>,
     /// The sources of hints that are off, as values and labels.
@@ -91,23 +94,32 @@ struct StartPage {
     rejecting: Vec<NetworkObject>,
 }
 
-/// The IPv4 networks among `links` that can hold printers, in numeric order. IPv6 links are too large to sweep.
+/// Returns the IPv4 networks among `links` that can hold printers, in numeric order. IPv6 links are too large to
+/// sweep.
 fn own_networks(links: Vec<IpNet>, selected: &[String]) -> Vec<OwnNetwork> {
     let usable = |link: &IpNet| matches!(link, IpNet::V4(net) if net.prefix_len() <= 30 && !net.addr().is_link_local());
     let offer = |link: IpNet| {
-        let (prefix, hosts) = (link.to_string(), (1u64 << (32 - link.prefix_len())) - 2);
+        let prefix = link.to_string();
+        let hosts = (1u64 << (32 - link.prefix_len())) - 2;
         let label = format!("{prefix} ({} addresses)", quire_web::grouped(&hosts));
         OwnNetwork { selected: selected.contains(&prefix), prefix, label }
     };
+
     links.into_iter().filter(usable).collect::<BTreeSet<_>>().into_iter().map(offer).collect()
 }
 
-fn page(site: &ConsoleState, head: PageHeader, uri: &Uri, fields: NetworkForm, error: String) -> PageResult {
-    let devices = devices::first_devices(&site.cluster.view(), MAX_DEVICES)?;
-    let settings = site.cluster.settings().ok().flatten();
+fn render(
+    state: &ConsoleState,
+    head: PageHeader,
+    uri: &Uri,
+    fields: NetworkForm,
+    error: String,
+) -> PageResult {
+    let devices = devices::first_devices(&state.cluster.view(), MAX_DEVICES)?;
+    let settings = state.cluster.settings().ok().flatten();
     let status = if error.is_empty() { StatusCode::OK } else { StatusCode::BAD_REQUEST };
-    let (mut rejecting, _) = NetworkObject::list(&site.cluster, MAX_NETWORKS)?;
-    rejecting.retain(|network| network.last_sweep.iter().any(|it| it.outcome == "rejected"));
+    let (mut rejecting, _) = NetworkObject::list(&state.cluster, MAX_NETWORKS)?;
+    rejecting.retain(|network| network.last_sweep.iter().any(|reported| reported.outcome == "rejected"));
 
     let sources = settings.as_ref().map(|settings| settings.discovery.hints.words()).unwrap_or_default();
     let mut hint_offers = settings_form::HINT_SOURCES.to_vec();
@@ -121,9 +133,9 @@ fn page(site: &ConsoleState, head: PageHeader, uri: &Uri, fields: NetworkForm, e
         own: own_networks(routes::lans(), &fields.selected),
         fields,
         error,
-        has_networks: networks::has_networks(site),
+        has_networks: networks::has_networks(state),
         has_credentials: settings.is_some(),
-        status: JsonRow::of(&StatusObject::of(&site.cluster)?),
+        status: JsonRow::of(&StatusObject::of(&state.cluster)?),
         devices: devices.iter().map(JsonRow::of).collect(),
         rejecting,
     };
@@ -131,76 +143,78 @@ fn page(site: &ConsoleState, head: PageHeader, uri: &Uri, fields: NetworkForm, e
 }
 
 async fn show(
-    State(site): State<Arc<ConsoleState>>,
+    State(state): State<Arc<ConsoleState>>,
     _: Operator,
     head: PageHeader,
     uri: Uri,
     ListQuery(query): ListQuery,
 ) -> PageResult {
     let fields = NetworkForm { typed: query.value("networks").to_owned(), ..NetworkForm::default() };
-    page(&site, head, &uri, fields, String::new())
+    render(&state, head, &uri, fields, String::new())
 }
 
 async fn add(
-    State(site): State<Arc<ConsoleState>>,
+    State(state): State<Arc<ConsoleState>>,
     Operator(caller): Operator,
     head: PageHeader,
     uri: Uri,
     Form(posted): Form<Vec<(String, String)>>,
 ) -> PageResult {
-    let raw = |name| field_values(&posted, name).next().unwrap_or_default();
+    let first_value = |name| field_values(&posted, name).next().unwrap_or_default();
     let mut fields = NetworkForm {
         selected: field_values(&posted, "own").map(str::to_owned).collect(),
         // A table may begin with an empty cell.
-        typed: raw("networks").trim_matches(['\r', '\n', ' ']).to_owned(),
-        community: raw("community").trim().to_owned().into(),
-        port: raw("port").trim().to_owned(),
+        typed: first_value("networks").trim_matches(['\r', '\n', ' ']).to_owned(),
+        community: first_value("community").trim().to_owned().into(),
+        port: first_value("port").trim().to_owned(),
         hints: field_values(&posted, "hints").map(str::to_owned).collect(),
         ..NetworkForm::default()
     };
 
-    let meta = rows::meta(&site.cluster.view())?;
+    let meta = rows::meta(&state.cluster.view())?;
     let import = match NetworkImport::of_text(&fields.typed, &meta.settings_toml, meta.cluster_version) {
         Ok(import) => import,
-        Err(why) => return page(&site, head, &uri, fields, format!("Other networks: {why}.")),
+        Err(why) => return render(&state, head, &uri, fields, format!("Other networks: {why}.")),
     };
-    if import.needs_preview() && raw("previewed") != import.fingerprint() {
-        let saved = save_options(&site, &fields, &caller.by).await;
+    if import.needs_preview() && first_value("previewed") != import.fingerprint() {
+        let saved = save_options(&state, &fields, &caller.by).await;
         fields.has_saved_options = saved == Ok(true);
         fields.preview = Some(import);
-        return page(&site, head, &uri, fields, saved.err().unwrap_or_default());
+        return render(&state, head, &uri, fields, saved.err().unwrap_or_default());
     }
 
     let selected = fields.selected.iter().map(|prefix| quoted(prefix));
     let segments = Vec::from_iter(selected.chain(import.segment_items()));
-    if segments.is_empty() && !(fields.has_options() && networks::has_networks(&site)) {
-        return page(&site, head, &uri, fields, "Select or enter at least one network.".to_owned());
+    if segments.is_empty() && !(fields.has_options() && networks::has_networks(&state)) {
+        return render(&state, head, &uri, fields, "Select or enter at least one network.".to_owned());
     }
 
-    match apply(&site, &fields, &segments, &caller.by).await {
+    match apply(&state, &fields, &segments, &caller.by).await {
         Ok(notice) => Ok(notice.redirect(if uri.path() == "/start" { "/start" } else { "/segments" })),
-        Err(error) => page(&site, head, &uri, fields, error),
+        Err(error) => render(&state, head, &uri, fields, error),
     }
 }
 
-/// Saves the options, if one is given. A preview cannot carry them on, because no page holds a secret.
-async fn save_options(site: &ConsoleState, fields: &NetworkForm, by: &str) -> Result<bool, String> {
+/// Saves the options, and returns whether there were any. The preview's form cannot pass them on, because no page may
+/// contain a secret.
+async fn save_options(state: &ConsoleState, fields: &NetworkForm, by: &str) -> Result<bool, String> {
     if !fields.has_options() {
         return Ok(false);
     }
-    apply(site, fields, &[], by).await.map(|_| true)
+    apply(state, fields, &[], by).await.map(|_| true)
 }
 
 async fn apply(
-    site: &ConsoleState,
+    state: &ConsoleState,
     fields: &NetworkForm,
     segments: &[String],
     by: &str,
 ) -> Result<Notice, String> {
-    let current = site.cluster.settings().map_err(|error| sentence(&error.to_string()))?;
-    let text = addition(fields, segments, current.as_deref(), networks::has_networks(site))?;
+    let current = state.cluster.settings().map_err(|error| sentence(&error.to_string()))?;
+    let text = settings_to_merge(fields, segments, current.as_deref(), networks::has_networks(state))?;
     let change = SettingsChange { merge: true, ..SettingsChange::new(&text, by, SettingsOrigin::Site) };
-    match site.cluster.change_settings(change, COMMAND_TIMEOUT).await {
+
+    match state.cluster.change_settings(change, COMMAND_TIMEOUT).await {
         Ok(outcome) if !outcome.warnings.is_empty() => {
             let warnings: Vec<String> = outcome.warnings.iter().map(|warning| sentence(warning)).collect();
             Ok(Notice::warning(format!("Saved. {}", warnings.join(" "))))
@@ -210,30 +224,31 @@ async fn apply(
         }
         Ok(_) => Ok(Notice::success("Saved. Printers appear as they answer.")),
         // Line numbers would refer to a text that the admin never saw.
-        Err(PutSettingsError::Settings(SettingsError::Bad(bad))) => Err(bad
-            .problems
-            .iter()
-            .map(|problem| in_page_words(&problem.reason))
-            .collect::<Vec<_>>()
-            .join(" ")),
+        Err(PutSettingsError::Settings(SettingsError::Bad(bad))) => {
+            let reasons: Vec<String> =
+                bad.problems.iter().map(|problem| in_page_words(&problem.reason)).collect();
+            Err(reasons.join(" "))
+        }
         Err(error) => Err(sentence(&error.to_string())),
     }
 }
 
-/// The reason why the settings were refused, without advice that only fits a settings file.
+/// Rewords why the settings were refused, without the advice that only fits a settings file.
 fn in_page_words(reason: &str) -> String {
-    match reason.split_once(": write {").filter(|_| reason.contains("confirm_large")) {
-        Some((size, _)) => format!("{size}. Enter a smaller network, or confirm its size under Settings."),
-        None => sentence(reason),
+    if reason.contains("confirm_large")
+        && let Some((size, _)) = reason.split_once(": write {")
+    {
+        return format!("{size}. Enter a smaller network, or confirm its size under Settings.");
     }
+    sentence(reason)
 }
 
 fn quoted(text: &str) -> String {
     toml::Value::from(text).to_string()
 }
 
-/// The settings to merge into the `current` ones. `segments` are TOML values.
-fn addition(
+/// Builds the TOML text to merge into the `current` settings. `segments` are TOML values.
+fn settings_to_merge(
     fields: &NetworkForm,
     segments: &[String],
     current: Option<&Settings>,
@@ -251,13 +266,16 @@ fn addition(
         let sources: Vec<String> = fields.hints.iter().map(|source| quoted(source)).collect();
         text.push_str(&format!("hints = [{}]\n", sources.join(", ")));
     }
+
     if fields.community.is_empty() {
         return Ok(text);
     }
+
     // Known printers may depend on the default community, which applies only while the settings name no other.
     let defaults = Settings::default().snmp;
     let keeps_default = has_networks && current.is_some_and(|settings| settings.snmp == defaults);
     let default = (keeps_default && *fields.community != "public").then_some("public");
+
     for community in default.into_iter().chain([fields.community.as_str()]) {
         // Older printers speak only version 1.
         for version in ["2c", "1"] {
@@ -280,21 +298,24 @@ mod tests {
             ["10.1.10.0/24", "fd00::/64", "169.254.0.0/16", "10.1.2.0/23", "10.9.9.9/32", "10.1.10.0/24"];
         let offered =
             own_networks(links.map(|link| link.parse().unwrap()).into(), &["10.1.10.0/24".to_owned()]);
+
         let offered: Vec<_> = offered.iter().map(|own| (own.label.as_str(), own.selected)).collect();
         assert_eq!(offered, [("10.1.2.0/23 (510 addresses)", false), ("10.1.10.0/24 (254 addresses)", true)]);
     }
 
     #[test]
-    fn a_first_community_does_not_displace_the_default_that_is_in_use() {
+    fn first_community_is_added_after_the_default_if_that_is_in_use() {
         let community = "a\"b\\\n[http]";
         let fields = NetworkForm { community: community.to_owned().into(), ..NetworkForm::default() };
         let communities = |current: Option<&Settings>| {
-            let text = addition(&fields, &[quoted("10.2.0.0/24")], current, current.is_some()).unwrap();
+            let text =
+                settings_to_merge(&fields, &[quoted("10.2.0.0/24")], current, current.is_some()).unwrap();
             assert!(text.contains("10.2.0.0/24"), "{}", *text);
             let parsed: toml::Table = text.parse().unwrap();
             let entries = parsed["snmp"].as_array().unwrap().iter();
             entries.map(|entry| entry["community"].as_str().unwrap().to_owned()).collect::<Vec<_>>()
         };
+
         assert_eq!(communities(None), [community; 2]);
         let in_use = Settings::parse("[discovery]\nsegments = [\"10.1.0.0/24\"]\n").unwrap();
         assert_eq!(communities(Some(&in_use)), ["public", "public", community, community]);

@@ -19,7 +19,7 @@ use crate::clock;
 use crate::console::ConsoleState;
 use crate::console::device_index::DeviceSummary;
 
-/// The level in percent up to which a supply is listed, whatever its device says of it.
+/// The default level in percent up to which a supply is listed, whatever state its device reports.
 const DEFAULT_LEVEL: u8 = 10;
 
 const LEVELS: [(&str, &str); 4] =
@@ -53,22 +53,26 @@ pub(super) fn routes() -> Router<Arc<ConsoleState>> {
     Router::new().route("/supplies", get(list))
 }
 
-/// One supply of a device, by its position.
-struct LowSupply(Arc<DeviceSummary>, usize);
+/// One supply of a device.
+struct LowSupply {
+    device: Arc<DeviceSummary>,
+    /// The index into the supplies of the device's reading.
+    position: usize,
+}
 
 impl LowSupply {
     fn supply(&self) -> &Supply {
-        &self.0.reading.supplies[self.1]
+        &self.device.reading.supplies[self.position]
     }
 
-    /// A supply without a level sorts by what its device says of it.
+    /// Returns the level to sort by. For a supply without one, it is derived from the reported state.
     fn level(&self) -> u8 {
         let by_state = if self.supply().state == SupplyState::Empty { 0 } else { DEFAULT_LEVEL };
         self.supply().percent.unwrap_or(by_state)
     }
 
     fn to_json(&self) -> Value {
-        let device = &self.0;
+        let device = &self.device;
         let facts = &device.reading.facts;
 
         json!({
@@ -87,7 +91,7 @@ impl LowSupply {
     }
 }
 
-/// The supplies that are low or at the chosen level, the emptiest first.
+/// Returns the supplies that are reported as low or are at most at the chosen level, the emptiest first.
 fn low_supplies(devices: &[Arc<DeviceSummary>], address: &ListAddress) -> Vec<LowSupply> {
     let level = address.value("level").parse().unwrap_or(DEFAULT_LEVEL);
     let is_low = |supply: &Supply| {
@@ -99,16 +103,19 @@ fn low_supplies(devices: &[Arc<DeviceSummary>], address: &ListAddress) -> Vec<Lo
     let mut rows = Vec::new();
     for device in devices {
         let supplies = &device.reading.supplies;
-        // A word that names a supply of the device chooses among its supplies.
-        let is_in = |supply: &Supply, term: &str| search::contains(&supply.name.to_lowercase(), term);
-        let matches = |supply: &Supply, term: &str| match supplies.iter().any(|other| is_in(other, term)) {
-            true => is_in(supply, term),
-            false => search::contains(device.search_text(), term),
+        // A term that occurs in the name of one of the device's supplies filters those. Any other term filters devices.
+        let name_contains = |supply: &Supply, term: &str| search::contains(&supply.name.to_lowercase(), term);
+        let matches = |supply: &Supply, term: &str| {
+            if supplies.iter().any(|other| name_contains(other, term)) {
+                name_contains(supply, term)
+            } else {
+                search::contains(device.search_text(), term)
+            }
         };
 
         for (position, supply) in supplies.iter().enumerate() {
             if is_low(supply) && terms.iter().all(|term| matches(supply, term)) {
-                rows.push(LowSupply(Arc::clone(device), position));
+                rows.push(LowSupply { device: Arc::clone(device), position });
             }
         }
     }
@@ -129,11 +136,11 @@ struct SuppliesPage {
 }
 
 async fn list(
-    State(site): State<Arc<ConsoleState>>,
+    State(state): State<Arc<ConsoleState>>,
     head: PageHeader,
     ListQuery(address): ListQuery,
 ) -> PageResult {
-    site.devices.with_active(&site.cluster, |_, devices| respond(devices, head, address)).await
+    state.devices.with_active(&state.cluster, |_, devices| respond(devices, head, address)).await
 }
 
 fn respond(mut devices: Vec<Arc<DeviceSummary>>, head: PageHeader, address: ListAddress) -> PageResult {
@@ -141,7 +148,7 @@ fn respond(mut devices: Vec<Arc<DeviceSummary>>, head: PageHeader, address: List
     let key = |row: &LowSupply, column: &str| match column {
         "supply" => SortKey::text(&row.supply().name),
         "level" => SortKey::Number(row.level().into()),
-        _ => sort_key(&row.0, column),
+        _ => sort_key(&row.device, column),
     };
     let table = ListTable::sorted(low_supplies(&devices, &address), address, COLUMNS, key);
 
@@ -167,7 +174,7 @@ mod tests {
     use crate::console::device_index::tests::summary;
 
     #[test]
-    fn a_supply_is_low_by_its_level_or_by_what_its_device_says() {
+    fn supply_is_listed_if_its_level_or_its_reported_state_is_low() {
         let levels = [
             ("Black", Some(25), SupplyState::Low),
             ("Cyan", Some(4), SupplyState::Ok),

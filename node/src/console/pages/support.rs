@@ -34,7 +34,7 @@ struct SupportPage {
     passed: Vec<DoctorFinding>,
 }
 
-/// The subject of a check, where its key does not name it.
+/// Returns the title of a check. That is its key, unless the key would be unclear to the user.
 fn check_title(finding: &DoctorFinding) -> &str {
     match finding.check {
         "upstream" => "Web Admin connection",
@@ -46,11 +46,11 @@ fn check_title(finding: &DoctorFinding) -> &str {
     }
 }
 
-async fn show(State(site): State<Arc<ConsoleState>>, _: Operator, head: PageHeader) -> Response {
-    let all = site.doctor.run_checks().await;
+async fn show(State(state): State<Arc<ConsoleState>>, _: Operator, head: PageHeader) -> Response {
+    let all = state.doctor.run_checks().await;
     let problems = all.iter().filter(|finding| finding.state == FindingState::Problem).count() as u64;
     let (passed, findings) = all.into_iter().partition(|finding| finding.state == FindingState::Ok);
-    render_page(&SupportPage { head, node: site.cluster.me().name.clone(), problems, findings, passed })
+    render_page(&SupportPage { head, node: state.cluster.me().name.clone(), problems, findings, passed })
 }
 
 #[derive(Deserialize)]
@@ -60,17 +60,19 @@ struct BundleQuery {
 }
 
 async fn download(
-    State(site): State<Arc<ConsoleState>>,
+    State(state): State<Arc<ConsoleState>>,
     Operator(caller): Operator,
     Query(BundleQuery { with_devices }): Query<BundleQuery>,
 ) -> Response {
     tracing::info!(by = caller.by, with_devices, "support bundle downloaded");
-    let cluster = rows::meta(&site.cluster.view()).unwrap_or_default().cluster_name;
+
+    let cluster = rows::meta(&state.cluster.view()).unwrap_or_default().cluster_name;
     let name = quire_web::bundle_download_name(&cluster, clock::now());
     let headers = [
         (header::CONTENT_TYPE, "application/zstd".to_owned()),
         (header::CONTENT_DISPOSITION, format!("attachment; filename=\"{name}\"")),
     ];
-    let pieces = bundle::stream(&site, BundleOptions { with_devices, ..BundleOptions::default() });
-    (headers, Body::from_stream(ReceiverStream::new(pieces))).into_response()
+
+    let chunks = bundle::stream(&state, BundleOptions { with_devices, ..BundleOptions::default() });
+    (headers, Body::from_stream(ReceiverStream::new(chunks))).into_response()
 }

@@ -1,4 +1,4 @@
-//! The pages that were printed, by month and network.
+//! The usage page, which shows the printed pages by month and network.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -50,7 +50,7 @@ struct MonthSum {
 }
 
 impl MonthSum {
-    /// `2026-12`.
+    /// Returns the month in the form `2026-12`.
     fn name(&self) -> String {
         format!("{}-{:02}", self.month / 100, self.month % 100)
     }
@@ -105,8 +105,8 @@ impl UsageRow {
     }
 }
 
-/// The sums of all months, and the rows by month and network, the busiest first. A device counts in the network that it is
-/// in now.
+/// Returns the totals by month, and the rows by month and network, the busiest network first. A device counts in the
+/// network that it is in now.
 fn sum_up(devices: &[Arc<DeviceSummary>]) -> (Vec<MonthSum>, Vec<UsageRow>) {
     let mut months = MonthSums::default();
     let mut networks: BTreeMap<&Arc<NetworkLabel>, MonthSums> = BTreeMap::new();
@@ -137,12 +137,12 @@ struct UsagePage {
 }
 
 async fn list(
-    State(site): State<Arc<ConsoleState>>,
+    State(state): State<Arc<ConsoleState>>,
     head: PageHeader,
     ListQuery(address): ListQuery,
 ) -> PageResult {
-    // An expired device's pages were printed all the same.
-    site.devices.with_all(&site.cluster, |_, devices| respond(devices, head, address)).await
+    // Expired devices are included, because their pages were still printed.
+    state.devices.with_all(&state.cluster, |_, devices| respond(devices, head, address)).await
 }
 
 fn respond(mut devices: Vec<Arc<DeviceSummary>>, head: PageHeader, address: ListAddress) -> PageResult {

@@ -42,45 +42,48 @@ struct WebAdminPage {
     error: String,
 }
 
-fn page(site: &ConsoleState, head: PageHeader, fields: ConnectForm, error: String) -> PageResult {
-    let upstream = rows::meta(&site.cluster.view())?.upstream.unwrap_or_default();
+fn render(state: &ConsoleState, head: PageHeader, fields: ConnectForm, error: String) -> PageResult {
+    let upstream = rows::meta(&state.cluster.view())?.upstream.unwrap_or_default();
+
     let code = if error.is_empty() { StatusCode::OK } else { StatusCode::BAD_REQUEST };
-    let status = JsonRow::of(&StatusObject::of(&site.cluster)?);
+    let status = JsonRow::of(&StatusObject::of(&state.cluster)?);
     let page = WebAdminPage { head, status, url: upstream.url, site: upstream.site, fields, error };
     Ok((code, render_page(&page)).into_response())
 }
 
-async fn show(State(site): State<Arc<ConsoleState>>, head: PageHeader) -> PageResult {
-    page(&site, head, ConnectForm::default(), String::new())
+async fn show(State(state): State<Arc<ConsoleState>>, head: PageHeader) -> PageResult {
+    render(&state, head, ConnectForm::default(), String::new())
 }
 
 async fn connect(
-    State(site): State<Arc<ConsoleState>>,
+    State(state): State<Arc<ConsoleState>>,
     Operator(caller): Operator,
     head: PageHeader,
     Form(mut fields): Form<ConnectForm>,
 ) -> PageResult {
-    match enroll(&site, &fields, caller.by).await {
+    match enroll(&state, &fields, caller.by).await {
         Ok(name) => Ok(show_result("/web-admin", Ok(format!("This site is registered as {name}.")))),
         Err(error) => {
             // The proxy's password is not sent back.
             if fields.proxy.contains('@') {
                 fields.proxy.clear();
             }
-            page(&site, head, fields, sentence(&in_page_words(&error)))
+            render(&state, head, fields, sentence(&in_page_words(&error)))
         }
     }
 }
 
-async fn enroll(site: &ConsoleState, fields: &ConnectForm, by: String) -> Result<String, String> {
+async fn enroll(state: &ConsoleState, fields: &ConnectForm, by: String) -> Result<String, String> {
     let request = EnrollRequest {
         proxy: Some(fields.proxy.trim().to_owned()).filter(|proxy| !proxy.is_empty()),
         replace: !fields.replace.is_empty(),
         by,
         ..EnrollRequest::from_connect_string(&fields.connect)?
     };
-    // A task of its own: the code works once, so a browser that disconnects must not interrupt the enrolment.
-    let enrolled = tokio::spawn((site.enroll)(request)).await.map_err(|error| error.to_string())?;
+
+    // This runs in its own task. The code works only once, so a browser that disconnects must not interrupt the
+    // enrolment.
+    let enrolled = tokio::spawn((state.enroll)(request)).await.map_err(|error| error.to_string())?;
     enrolled.map_err(|error| format!("{error:#}"))
 }
 

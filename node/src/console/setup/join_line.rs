@@ -6,7 +6,7 @@ use zeroize::Zeroizing;
 
 const TOKEN_PREFIX: &str = "quire1.";
 
-/// A parsed line.
+/// A member's address and a token for joining its cluster.
 #[derive(Deserialize, Serialize)]
 pub(crate) struct JoinLine {
     /// `host:port` of a member.
@@ -25,7 +25,7 @@ impl JoinLine {
         self.text_with("")
     }
 
-    /// The text with `sudo` before its command.
+    /// Returns the text with the prefix `sudo`, which may be empty, before its command.
     pub(crate) fn text_with(&self, sudo: &str) -> String {
         format!("echo {} | {sudo}{}", *self.token, self.command())
     }
@@ -37,7 +37,8 @@ impl JoinLine {
         format!("quire join {quote}{}{quote}", self.member)
     }
 
-    /// Reads a pasted line. It may be part of a whole command, lack the option names, or be wrapped by a mail program.
+    /// Parses a pasted line. It may be part of a whole command, lack the option names, or be wrapped by a mail
+    /// program.
     pub(in crate::console) fn parse(text: &str) -> Result<JoinLine, String> {
         let missing = |what: &str| {
             format!(
@@ -46,12 +47,15 @@ impl JoinLine {
         };
         let is_separator = |c: char| c.is_whitespace() || "=\"'`<>\\“”\u{200b}\u{feff}".contains(c);
         let words: Vec<&str> = text.split(is_separator).filter(|word| !word.is_empty()).collect();
+
         let start = words.iter().position(|word| word.starts_with(TOKEN_PREFIX) && !is_address(word));
         let start = start.ok_or_else(|| missing("join token"))?;
         let token = words[start..].iter().flat_map(|word| word.chars()).take(JOIN_TOKEN_CHARS).collect();
+
         let named = words.windows(2).find(|pair| pair[0] == "--join").map(|pair| pair[1]);
         let member = named.or_else(|| words.iter().copied().find(|word| is_address(word)));
         let member = member.filter(|word| is_address(word)).ok_or_else(|| missing("address with a port"))?;
+
         Ok(JoinLine { member: member.to_owned(), token: Zeroizing::new(token) })
     }
 }
@@ -68,10 +72,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_is_read_as_people_paste_it() {
+    fn join_line_is_parsed_from_wrapped_quoted_or_embedded_text() {
         let token = format!("quire1.{}", "a-_9".repeat(23))[..JOIN_TOKEN_CHARS].to_owned();
         let (head, tail) = token.split_at(40);
         let shown = JoinLine { member: "quire1.example:7440".into(), token: token.clone().into() }.text();
+
         for pasted in [
             format!("  {shown}\r\n"),
             format!("quire1.example:7440 {token}"),
@@ -81,9 +86,11 @@ mod tests {
             let line = JoinLine::parse(&pasted).unwrap();
             assert_eq!((line.member.as_str(), &*line.token), ("quire1.example:7440", &token), "{pasted}");
         }
+
         let shown = JoinLine { member: "[fd00::1]:7440".into(), token: token.clone().into() }.text();
         assert!(shown.ends_with(" '[fd00::1]:7440'"), "{shown}");
         assert_eq!(JoinLine::parse(&shown).unwrap().member, "[fd00::1]:7440");
+
         let error = |text: &str| JoinLine::parse(text).err().unwrap();
         assert!(error("--join 10.0.0.1:7440").contains("no join token"));
         assert!(error(&token).contains("no address") && !error(&token).contains(&token));

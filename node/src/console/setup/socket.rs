@@ -41,7 +41,7 @@ pub(super) fn router(state: Arc<SetupState>) -> Router {
 }
 
 async fn submit(State(state): State<Arc<SetupState>>, Json(request): Json<SetupRequest>) -> JsonResult {
-    // A task of its own: Ctrl-C in the client must not interrupt a half-written data directory.
+    // This runs in its own task, so that Ctrl-C in the client cannot leave the data directory half written.
     let attempted = tokio::spawn(attempt(state, request)).await;
     attempted.unwrap_or_else(|error| Err(error.to_string())).map_err(bad_request)?;
     changes_response("set up")
@@ -52,15 +52,17 @@ async fn attempt(state: Arc<SetupState>, request: SetupRequest) -> Result<(), St
     if state.finished.is_cancelled() {
         return Err("this node was set up a moment ago: `quire status` shows its cluster".to_owned());
     }
-    let given = state.start.clone();
+
+    let defaults = state.start.clone();
     let start = StartOptions {
-        name: request.name.or(given.name),
-        zone: request.zone.or(given.zone),
-        advertise: request.advertise.or(given.advertise),
-        witness: request.witness || given.witness,
-        vote: request.vote.or(given.vote),
-        ..given
+        name: request.name.or(defaults.name),
+        zone: request.zone.or(defaults.zone),
+        advertise: request.advertise.or(defaults.advertise),
+        witness: request.witness || defaults.witness,
+        vote: request.vote.or(defaults.vote),
+        ..defaults
     };
+
     let started = progress.start_node(start, &request.cluster).await;
     let result = started.as_ref().map(drop).map_err(ToString::to_string);
     state.conclude(&mut progress, started);

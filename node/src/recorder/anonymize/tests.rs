@@ -6,9 +6,11 @@ use super::*;
 use crate::device::responder::MemoryResponder;
 use crate::snmp::SnmpRequest;
 
-/// All objects of a recording.
+/// Returns all objects of a recording, by walking it.
 fn objects(text: &str) -> Objects {
-    let (device, mut objects) = (MemoryResponder::parse(text), Objects::new());
+    let device = MemoryResponder::parse(text);
+    let mut objects = Objects::new();
+
     let mut at = Oid::new(&[1, 3]);
     for _ in text.lines() {
         let next = device.answer(&SnmpRequest::GetNext(vec![at])).varbinds.remove(0);
@@ -18,6 +20,7 @@ fn objects(text: &str) -> Objects {
         at = next.oid.clone();
         objects.insert(next.oid, next.value);
     }
+
     objects
 }
 
@@ -29,13 +32,13 @@ const PRINTER: &str = "1.3.6.1.2.1.1.1.0|4|Brother NC-8300w\n1.3.6.1.2.1.1.2.0|6
                        1.3.6.1.2.1.25.3.2.1.3.1|4|Brother HL-L2340D\n1.3.6.1.2.1.43.10.2.1.4.1.1|65|900\n";
 
 #[test]
-fn an_address_that_is_also_part_of_a_standard_oid_changes_no_counter() {
+fn device_address_that_occurs_in_a_standard_oid_leaves_it_unchanged() {
     let outcome = anonymized(PRINTER, &[]);
     assert_eq!((outcome.text.as_str(), outcome.removed, outcome.warnings.len()), (PRINTER, 0, 0));
 }
 
 #[test]
-fn a_name_that_repeats_the_model_or_a_supply_changes_neither() {
+fn name_that_repeats_the_model_or_a_supply_leaves_those_unchanged() {
     let more = "1.3.6.1.2.1.1.5.0|4|HL-L2340D\n1.3.6.1.2.1.1.6.0|4|Black\n1.3.6.1.2.1.43.11.1.1.6.1.1|4|Black Toner\n";
     let text = anonymized(&format!("{PRINTER}{more}"), &[]).text;
     for line in ["3.1|4|Brother HL-L2340D\n", "1.6.0|4|location\n", "|4|Black Toner\n"] {
@@ -48,6 +51,7 @@ fn serial_numbers_of_cartridges_are_replaced_wherever_they_occur() {
     let more = "1.3.6.1.2.1.43.11.1.1.6.1.1|4|Black Toner S/N:CRUM-190507A1B22\n\
                 1.3.6.1.2.1.43.11.1.1.6.1.2|4|Drum, PN 013R00662;SN77AB0080E0000123\n\
                 1.3.6.1.2.1.43.11.1.1.6.1.3|4|Fuser, PN unknown;SNunknown\n1.3.6.1.4.1.9999.1.0|4|190507A1B22\n";
+
     let outcome = anonymized(&format!("{PRINTER}{more}"), &[]);
     let wanted = more.replace("190507A1B22", "SN000000001").replace("77AB0080E0000123", "SN00000000000002");
     assert_eq!(outcome.text, format!("{PRINTER}{wanted}"));
@@ -55,7 +59,7 @@ fn serial_numbers_of_cartridges_are_replaced_wherever_they_occur() {
 }
 
 #[test]
-fn an_address_in_a_vendors_index_is_told_from_a_table_number() {
+fn address_in_a_vendor_index_is_replaced_but_a_table_number_is_not() {
     let device =
         format!("{PRINTER}1.3.6.1.4.1.683.6.3.1.4.10.1.2.1|2|5\n1.3.6.1.4.1.9999.6.1.1.2.10.8.77.31|2|1\n");
     let text = anonymized(&device, &[]).text;
@@ -63,7 +67,7 @@ fn an_address_in_a_vendors_index_is_told_from_a_table_number() {
 }
 
 #[test]
-fn unknown_texts_are_removed_unless_they_are_asked_for() {
+fn unknown_texts_are_removed_unless_their_subtree_is_kept() {
     let device = format!("{PRINTER}1.3.6.1.4.1.9999.1.0|4|Seiten gesamt 10.2.1.4\n");
     assert!(anonymized(&device, &[]).text.ends_with("9999.1.0|4|removed\n"));
     let kept = anonymized(&device, &["1.3.6.1.4.1.9999".parse().unwrap()]).text;
@@ -71,17 +75,19 @@ fn unknown_texts_are_removed_unless_they_are_asked_for() {
 }
 
 #[test]
-fn only_the_texts_that_the_reading_depends_on_come_back() {
+fn only_texts_that_the_reading_depends_on_are_restored() {
     let entry = |oid: &str, value: &str| {
         let form = |text: &[u8]| (oid.parse().unwrap(), SnmpValue::OctetString(text.to_vec().into()));
         Entry { scrubbed: form(value.as_bytes()), safe: Some(form(REMOVED)) }
     };
+
     let mut entries: Vec<Entry> =
         (1..20).map(|n| entry(&format!("1.3.6.1.4.1.9999.{n}.0"), "hunter2")).collect();
     entries.insert(7, entry("1.3.6.1.2.1.43.11.1.1.6.1.1", "Tonerkassette"));
     entries.extend(
         objects(PRINTER).into_iter().map(|object| Entry { scrubbed: object.clone(), safe: Some(object) }),
     );
+
     assert_eq!(find_needed(&entries), BTreeSet::from([7]));
 }
 
@@ -89,12 +95,15 @@ fn only_the_texts_that_the_reading_depends_on_come_back() {
 fn recorded_printers_keep_their_values_and_lose_their_identity() {
     let Some(dir) = quire_test_support::recordings() else { return };
     let mut checked = 0;
+
     for file in std::fs::read_dir(dir.join("recordings")).unwrap().map(|entry| entry.unwrap().path()) {
         let text = String::from_utf8_lossy(&std::fs::read(&file).unwrap()).into_owned();
-        let Some(before) = read(&objects(&text)) else { continue };
+        let Some(before) = dry_read(&objects(&text)) else { continue };
+
         let written = anonymized(&text, &[]).text;
         assert_eq!(Recording::from_file(written.as_bytes()).err(), None, "{file:?}");
-        let after = read(&objects(&written)).unwrap();
+        let after = dry_read(&objects(&written)).unwrap();
+
         assert_eq!(after.counters, before.counters, "{file:?}");
         assert_eq!(supply_values(&after), supply_values(&before), "{file:?}");
         for (new, old) in after.supplies.iter().zip(&before.supplies) {
@@ -102,6 +111,7 @@ fn recorded_printers_keep_their_values_and_lose_their_identity() {
             assert_eq!(new.name != old.name, has_serial, "{file:?}: {}", &*old.name);
         }
         assert_eq!(after.facts.vendor, before.facts.vendor, "{file:?}");
+
         let mac = before.facts.mac.map(|mac| HEXLOWER.encode(&mac.octets()));
         let written = written.to_lowercase();
         for secret in before.facts.serial.iter().chain(&mac).filter(|secret| secret.len() > 5) {
@@ -110,5 +120,6 @@ fn recorded_printers_keep_their_values_and_lose_their_identity() {
         }
         checked += 1;
     }
+
     assert!(checked >= 60, "{checked}");
 }

@@ -16,16 +16,17 @@ use crate::snmp::{BadCredential, Credential, RetryPolicy, SnmpAnswer, SnmpError,
 /// How long a node that has just started may take to learn the current exclusions.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The settings that a test has to obey, or why this node cannot test.
-pub(super) async fn current_settings(site: &ConsoleState) -> Result<Arc<Settings>, String> {
-    if site.cluster.me().witness {
+/// Returns the settings that a test has to obey, or why this node cannot test.
+pub(super) async fn current_settings(state: &ConsoleState) -> Result<Arc<Settings>, String> {
+    if state.cluster.me().witness {
         return Err("This node is a witness and contacts no devices. Use another node's console.".to_owned());
     }
-    if tokio::time::timeout(CATCH_UP_TIMEOUT, site.cluster.wait_caught_up()).await.is_err() {
+    if tokio::time::timeout(CATCH_UP_TIMEOUT, state.cluster.wait_caught_up()).await.is_err() {
         return Err("This node does not have the current settings yet. Try again when it has reached the other nodes."
             .to_owned());
     }
-    let settings = site.cluster.settings();
+
+    let settings = state.cluster.settings();
     settings.map(Option::unwrap_or_default).map_err(|error| format!("The settings cannot be read: {error}."))
 }
 
@@ -46,7 +47,7 @@ pub(super) fn from_settings(credential: &SnmpCredential) -> Result<Credential, B
 
 /// Sends the request. `Ok` if the device accepted the credential.
 pub(super) async fn run(
-    site: &ConsoleState,
+    state: &ConsoleState,
     settings: &Settings,
     peer: SocketAddr,
     credential: Credential,
@@ -58,9 +59,10 @@ pub(super) async fn run(
     if ip.is_multicast() || ip.is_unspecified() || ip == std::net::Ipv4Addr::BROADCAST {
         return Err(format!("Nothing was sent: {ip} is not the address of one device."));
     }
+
     let credential = Arc::new(credential);
     let request = SnmpRequest::Get(device::probe_oids());
-    match site.snmp.request(peer, &credential, request, RetryPolicy::Normal).await {
+    match state.snmp.request(peer, &credential, request, RetryPolicy::Normal).await {
         Ok(answer) => describe_answer(peer, &credential, &answer),
         Err(error) => Err(describe_error(peer, &credential, &error)),
     }
@@ -71,6 +73,7 @@ fn describe_answer(peer: SocketAddr, credential: &Credential, answer: &SnmpAnswe
     if let Some(hint) = credential.access_denied_hint(answer) {
         return Err(format!("{ip} knows this user, but lets it read nothing ({hint})."));
     }
+
     let varbinds = &answer.response.varbinds;
     let kind = match device::classify_probe(varbinds) {
         DeviceClass::Printer => {
@@ -87,12 +90,14 @@ fn describe_answer(peer: SocketAddr, credential: &Credential, answer: &SnmpAnswe
 }
 
 fn describe_error(peer: SocketAddr, credential: &Credential, error: &SnmpError) -> String {
-    let (ip, port) = (peer.ip(), peer.port());
+    let ip = peer.ip();
+    let port = peer.port();
     let refused = |why: &str| {
         format!(
             "{ip} refused the user: {why}. Check it before you try again: devices lock users after several failures."
         )
     };
+
     match error {
         SnmpError::Timeout if credential.user().is_none() => format!(
             "No answer from {ip}. A device does not answer a wrong community. It may also be switched off, have this SNMP \
