@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::billing::calendar::{SiteBilling, SitePeriod, lock_billing, site_billing};
 use crate::billing::contracts::archive_ended;
-use crate::billing::ledger::rows::{LedgerRow, all_rows};
+use crate::billing::ledger::rows::{DeviceLabels, LedgerRow, all_rows};
 use crate::billing::ledger::{accounts, marks, sums};
 use crate::billing::machine::refresh::{begin_due_terms, refresh_and_record};
 use crate::billing::prices::bill::{LineToPrice, store_final};
@@ -36,7 +36,7 @@ const FINALIZE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// How long a period that was due before a restore waits for an admin. Then it becomes final without being sent.
 const REVIEW_MS: u64 = 14 * DAY_MS;
-/// The periods of earlier releases whose statements are stored in one interval.
+/// How many periods billed by earlier releases get their statements stored in one interval.
 const OLD_STATEMENTS: usize = 20;
 
 /// Stores the bills of periods that become final. It can be cancelled at any point: each step is a transaction.
@@ -44,56 +44,66 @@ pub(crate) async fn run_finalizing(
     store: AdminStore,
     stop: CancellationToken,
 ) -> (&'static str, anyhow::Result<()>) {
-    let mut started = recovery::ServerUptime::start();
+    let mut uptime = recovery::ServerUptime::start();
     let finalizing = async {
-        // The first pass leaves the database to the sites that connect.
-        let mut is_first = true;
+        let mut is_first_pass = true;
         loop {
-            let may_finalize = started.elapsed() >= CATCH_UP_PERIOD;
-            let step = async {
-                let more = match may_finalize {
-                    true => finalize_month(&store, clock::now()).await?,
-                    false => update_machines(&store, clock::now()).await.map(|()| false)?,
-                };
-                if !more && !is_first {
-                    Box::pin(store_recent_sums(&store, clock::now())).await?;
-                    store_missing_statements(&store, OLD_STATEMENTS).await?;
-                }
-                Ok::<bool, AdminStoreError>(more)
-            };
-            let step = step.await;
-            is_first = false;
-            let more = step.unwrap_or_else(|error| {
+            let may_finalize = uptime.elapsed() >= CATCH_UP_PERIOD;
+            let outcome = run_pass(&store, may_finalize, is_first_pass).await;
+            is_first_pass = false;
+
+            let more_may_be_due = outcome.unwrap_or_else(|error| {
                 tracing::warn!(%error, "cannot store the bills of a final period: trying again in a minute");
                 false
             });
-            if !more {
+            if !more_may_be_due {
                 tokio::time::sleep(FINALIZE_INTERVAL).await;
             }
         }
     };
+
     stop.run_until_cancelled(finalizing).await;
     ("billing", Ok(()))
 }
 
-/// Stores the sums that have changed, of the periods that end from last month to the next. It deletes older ones.
+/// One pass of [`run_finalizing`]. Returns whether it stored a bill, in which case further periods may be due.
+async fn run_pass(
+    store: &AdminStore,
+    may_finalize: bool,
+    is_first_pass: bool,
+) -> Result<bool, AdminStoreError> {
+    if !may_finalize {
+        update_machines(store, clock::now()).await?;
+    } else if finalize_month(store, clock::now()).await? {
+        return Ok(true);
+    }
+
+    // The first pass leaves the database to the sites that are connecting.
+    if !is_first_pass {
+        Box::pin(store_recent_sums(store, clock::now())).await?;
+        store_missing_statements(store, OLD_STATEMENTS).await?;
+    }
+    Ok(false)
+}
+
+/// Stores the changed sums of the periods that end last month, this month or next month. Deletes older sums.
 pub(crate) async fn store_recent_sums(store: &AdminStore, now: Millis) -> Result<(), AdminStoreError> {
     let zone = store.zone();
-    let last = Month::last_complete(&zone, now);
+    let last_month = Month::last_complete(&zone, now);
 
-    for month in (0..3).map(|later| last.add_months(later)) {
+    for month in (0..3).map(|later| last_month.add_months(later)) {
         let query = UsageQuery::new(UsagePeriod::Month(month));
-        // The snapshot ends here, because a long one holds up the database's own cleaning.
+        // Dropping the report ends its snapshot. A long-lived snapshot holds up the database's own cleanup.
         let periods = match usage_report(store, &query, now).await.map(|report| report.sites) {
             Ok(periods) => periods,
             Err(ActionError::Store(error)) => return Err(error),
-            // It has not begun.
+            // The month has not begun.
             Err(_) => continue,
         };
         sums::store_outdated(store, &periods, now).await?;
     }
 
-    sums::delete_before(store, last.period(&zone).from).await
+    sums::delete_before(store, last_month.period(&zone).from).await
 }
 
 async fn update_machines(store: &AdminStore, now: Millis) -> Result<(), AdminStoreError> {
@@ -101,41 +111,42 @@ async fn update_machines(store: &AdminStore, now: Millis) -> Result<(), AdminSto
     begin_due_terms(store, now).await
 }
 
-/// Stores the bills of each customer's next period, if that has become final; false if none has. Several
+/// Stores the bills of each customer's next period, if that has become final. Returns false if none has. Several
 /// periods of a customer are due if no server ran for that long.
-///
-/// # Errors
-/// [`AdminStoreError`] when the store fails.
 pub async fn finalize_month(store: &AdminStore, now: Millis) -> Result<bool, AdminStoreError> {
     update_machines(store, now).await?;
     archive_ended(store, now).await?;
+
     let mut sites = site_billing(store, &mut *store.read.acquire().await?, None).await?;
     let holds = BillingHolds::load(&mut *store.read.acquire().await?).await?;
-    sites.retain(|site| holds.due_period(site, (now, u64::MAX)).is_some());
+    sites.retain(|site| holds.due_period(site, now, u64::MAX).is_some());
     if sites.is_empty() {
         return Ok(false);
     }
-    let read: Option<i64> = sqlx::query_scalar(
+
+    let last_read_ms: Option<i64> = sqlx::query_scalar(
         "SELECT max(at_ms) FROM (SELECT max(metered_at_ms) AS at_ms FROM devices
                                  UNION ALL SELECT max(at_ms) FROM typed_meters) latest",
     )
     .fetch_one(&store.read)
     .await?;
-    let times = (now, uint(read.unwrap_or(0)));
-    let due = sites.iter().filter_map(|site| holds.due_period(site, times));
-    let customers: BTreeSet<i64> = due.map(|of| of.customer_key).collect();
-    let mut any = false;
+    let last_read_ms = uint(last_read_ms.unwrap_or(0));
+    let due = sites.iter().filter_map(|site| holds.due_period(site, now, last_read_ms));
+    let customers: BTreeSet<i64> = due.map(|due| due.customer_key).collect();
+
+    let mut has_stored = false;
     for customer in customers {
-        if Box::pin(store_bills(store, customer, times)).await? {
+        if Box::pin(store_bills(store, customer, now, last_read_ms)).await? {
             store.bill_queued.notify_one();
-            any = true;
+            has_stored = true;
         }
     }
+
     store_missing_statements(store, 0).await?;
-    Ok(any)
+    Ok(has_stored)
 }
 
-/// What a restore keeps from becoming final.
+/// The holds that keep periods from becoming final after a restore from a backup.
 struct BillingHolds {
     /// Sites that wait for readings.
     sites: BTreeSet<i64>,
@@ -151,17 +162,26 @@ impl BillingHolds {
     }
 
     /// Whether a period may have been final and sent before the restore.
-    fn needs_review(&self, of: &SitePeriod) -> bool {
-        of.final_at.is_some_and(|at| Some(at) <= self.restored_at)
+    fn needs_review(&self, site_period: &SitePeriod) -> bool {
+        site_period.final_at.is_some_and(|at| Some(at) <= self.restored_at)
     }
 
-    /// A site's open period, if its time has come and any device was read since it began. So if this clock is
-    /// months ahead, no more than one period is final too early.
-    fn due_period(&self, site: &SiteBilling, (now, last_read_ms): (Millis, u64)) -> Option<SitePeriod> {
-        let open = site.open_period().filter(|_| !self.sites.contains(&site.key))?;
-        let waits = self.needs_review(&open) && self.restored_at.is_some_and(|at| now.0 < at.0 + REVIEW_MS);
-        (open.final_at.is_some_and(|at| at <= now) && open.period.from.0 < last_read_ms && !waits)
-            .then_some(open)
+    /// A site's open period, if it is due to become final and is not held.
+    ///
+    /// Some device must have been read since the period began: `last_read_ms` is the latest meter of any site. So if this
+    /// server's clock is months ahead, no more than one period becomes final too early.
+    fn due_period(&self, site: &SiteBilling, now: Millis, last_read_ms: u64) -> Option<SitePeriod> {
+        if self.sites.contains(&site.key) {
+            return None;
+        }
+
+        let open = site.open_period()?;
+        let is_due = open.final_at.is_some_and(|at| at <= now);
+        let was_read = open.period.from.0 < last_read_ms;
+        let awaits_review =
+            self.needs_review(&open) && self.restored_at.is_some_and(|at| now.0 < at.0 + REVIEW_MS);
+
+        (is_due && was_read && !awaits_review).then_some(open)
     }
 }
 
@@ -173,51 +193,63 @@ pub(crate) async fn customers_to_review(store: &AdminStore) -> Result<Vec<String
     if holds.restored_at.is_none() {
         return Ok(Vec::new());
     }
+
     let open = site_billing(store, &mut db, None).await?.into_iter().filter_map(|site| site.open_period());
     let customers: BTreeSet<String> =
-        open.filter(|of| holds.needs_review(of)).filter_map(|of| of.customer).collect();
+        open.filter(|open| holds.needs_review(open)).filter_map(|open| open.customer).collect();
     Ok(customers.into_iter().collect())
 }
 
-/// Stores the bills of a customer's earliest due period, and queues their delivery. False if it has none.
+/// Stores the bills of a customer's earliest due period, and queues their delivery. Returns false if none is due.
 async fn store_bills(
     store: &AdminStore,
     customer: i64,
-    times: (Millis, u64),
+    now: Millis,
+    last_read_ms: u64,
 ) -> Result<bool, AdminStoreError> {
     let mut tx = store.begin().await?;
     lock_billing(&mut tx).await?;
     for site in site_billing(store, &mut tx, Some(customer)).await? {
         lock_site(&mut tx, site.key).await?;
     }
+
     // Another server may have been quicker, or the schedule may have changed.
     let sites = site_billing(store, &mut tx, Some(customer)).await?;
     let holds = BillingHolds::load(&mut tx).await?;
-    let mut due: Vec<SitePeriod> = sites.iter().filter_map(|site| holds.due_period(site, times)).collect();
-    due.retain(|of| of.customer_key == customer);
-    let Some(first) = due.iter().map(|of| of.period).min_by_key(|period| (period.to, period.from)) else {
+    let mut due: Vec<SitePeriod> =
+        sites.iter().filter_map(|site| holds.due_period(site, now, last_read_ms)).collect();
+    due.retain(|open| open.customer_key == customer);
+    let Some(earliest) = due.iter().map(|open| open.period).min_by_key(|period| (period.to, period.from))
+    else {
         return Ok(false);
     };
-    due.retain(|of| of.period.to == first.to);
+    due.retain(|open| open.period.to == earliest.to);
+
     // A site that the customer bought belongs on this bill, but its former customer's closing bill comes first.
-    let is_waiting =
-        |site: &SiteBilling| site.open_period_of(customer).is_some_and(|of| of.period.to == first.to);
-    if sites.iter().filter(|site| is_waiting(site)).count() > due.len() {
+    let belongs_on_bill =
+        |site: &SiteBilling| site.open_period_of(customer).is_some_and(|open| open.period.to == earliest.to);
+    if sites.iter().filter(|site| belongs_on_bill(site)).count() > due.len() {
         return Ok(false);
     }
-    let is_held = due.iter().any(|of| holds.needs_review(of));
-    let (bill, mut has_lines) = (QueuedBill { customer, period: first, sold_site: None, is_held }, false);
+
+    let is_held = due.iter().any(|open| holds.needs_review(open));
+    let bill = QueuedBill { customer, period: earliest, sold_site: None, is_held };
+    let mut has_lines = false;
     let mut to_price = Vec::new();
-    for of in &due {
-        let own_zone = of.zone.iana_name().filter(|_| of.zone != store.zone());
-        let rows = store_site_bills(&mut tx, of, own_zone, &mut to_price, times.0).await?;
-        has_lines |= rows.iter().any(|row| row.0.is_none());
-        let sellers: BTreeSet<i64> =
-            rows.iter().filter(|row| row.1 == ContractState::Managed).filter_map(|row| row.0).collect();
-        for customer in sellers {
-            queue_bill(&mut tx, QueuedBill { customer, sold_site: Some(of.site.key), ..bill }).await?;
+    for site_period in &due {
+        let own_zone = site_period.zone.iana_name().filter(|_| site_period.zone != store.zone());
+        let recipients = store_site_bills(&mut tx, site_period, own_zone, &mut to_price, now).await?;
+
+        has_lines |= recipients.has_own_lines;
+        for seller in recipients.sellers {
+            queue_bill(
+                &mut tx,
+                QueuedBill { customer: seller, sold_site: Some(site_period.site.key), ..bill },
+            )
+            .await?;
         }
     }
+
     Box::pin(store_final(&mut tx, to_price)).await?;
     if has_lines {
         queue_bill(&mut tx, bill).await?;
@@ -226,67 +258,111 @@ async fn store_bills(
     Ok(true)
 }
 
-/// Stores a site's entries since its last final period as its bills, and adds the managed ones to `to_price`.
-/// Returns the late customer and the state of each.
+/// Who gets a bill for the final lines of one site.
+struct BillRecipients {
+    /// Whether the period's own customer has any line.
+    has_own_lines: bool,
+    /// The former customers that have managed lines of late pages.
+    sellers: BTreeSet<i64>,
+}
+
+impl BillRecipients {
+    fn from_rows(rows: &[LedgerRow]) -> Self {
+        let managed = rows.iter().filter(|row| row.entry.state == ContractState::Managed);
+
+        BillRecipients {
+            has_own_lines: rows.iter().any(|row| row.entry.late_customer.is_none()),
+            sellers: managed.filter_map(|row| row.entry.late_customer).collect(),
+        }
+    }
+}
+
+/// Sorts rows by device and time, and numbers each device's rows from 0.
+fn number_parts(rows: &mut [LedgerRow]) {
+    rows.sort_by(|one, other| {
+        (&one.labels.id, one.entry.end.tally.at_ms).cmp(&(&other.labels.id, other.entry.end.tally.at_ms))
+    });
+
+    for device_rows in rows.chunk_by_mut(|one, next| one.labels.id == next.labels.id) {
+        for (part, row) in (0..).zip(device_rows) {
+            row.part = part;
+        }
+    }
+}
+
+/// Stores a site's entries since its last final period as final lines, and adds the managed ones to `to_price`.
 async fn store_site_bills(
     tx: &mut Transaction<'_, Any>,
-    of: &SitePeriod,
+    site_period: &SitePeriod,
     own_zone: Option<&str>,
     to_price: &mut Vec<LineToPrice>,
     now: Millis,
-) -> Result<Vec<(Option<i64>, ContractState)>, AdminStoreError> {
-    let (site, from_ms, until_ms) = (of.site.key, int(of.period.from.0)?, int(of.period.to.0)?);
-    let sellers: BTreeSet<i64> = of.site.closed_sales().into_iter().map(|sale| sale.1).collect();
-    let (late, mut rows): (Vec<SitePeriod>, _) =
-        (sellers.into_iter().filter_map(|seller| of.late_for(seller)).collect(), Vec::new());
-    for of in late.iter().chain([of]) {
-        rows.append(&mut all_rows(tx, of).await?);
+) -> Result<BillRecipients, AdminStoreError> {
+    let site = site_period.site.key;
+    let from_ms = int(site_period.period.from.0)?;
+    let until_ms = int(site_period.period.to.0)?;
+
+    let sellers: BTreeSet<i64> =
+        site_period.site.closed_sales().into_iter().map(|sale| sale.seller).collect();
+    let late_periods: Vec<SitePeriod> =
+        sellers.into_iter().filter_map(|seller| site_period.late_for(seller)).collect();
+    let mut rows: Vec<LedgerRow> = Vec::new();
+    for billed in late_periods.iter().chain([site_period]) {
+        rows.append(&mut all_rows(tx, billed).await?);
     }
-    rows.sort_by(|one, other| {
-        (&one.labels.id, one.entry.end.0.at_ms).cmp(&(&other.labels.id, other.entry.end.0.at_ms))
-    });
-    for device in rows.chunk_by_mut(|one, next| one.labels.id == next.labels.id) {
-        (0..).zip(device).for_each(|(part, row)| row.part = part);
-    }
-    insert_lines(tx, [until_ms, from_ms, site], &rows).await?;
+    number_parts(&mut rows);
+
+    insert_lines(tx, site, from_ms, until_ms, &rows).await?;
     marks::advance(tx, site, until_ms, &rows).await?;
-    let stored = rows.iter().map(|row| (row.entry.late_customer, row.entry.state)).collect();
+
+    let recipients = BillRecipients::from_rows(&rows);
     let lines = rows.into_iter().map(|row| {
-        let of = late.iter().find(|late| late.late_customer() == row.entry.late_customer).unwrap_or(of);
-        let line = UsageLine::of(row, of);
-        to_price.extend(LineToPrice::of(&line, of));
+        let billed = late_periods
+            .iter()
+            .find(|late| late.late_customer() == row.entry.late_customer)
+            .unwrap_or(site_period);
+        let line = UsageLine::from_row(row, billed);
+        to_price.extend(LineToPrice::from_line(&line, billed));
         line
     });
     accounts::add(tx, site, lines).await?;
+
     let record = sqlx::query(
         "INSERT INTO bill_periods (site, month, from_ms, until_ms, customer, time_zone, final_ms, reading_key)
          VALUES ($1, $2, $3, $4, $5, $6, $7, (SELECT coalesce(max(key), 0) FROM readings)) ON CONFLICT DO NOTHING",
     );
-    let record = record.bind(site).bind(of.month().short()).bind(from_ms).bind(until_ms);
-    record.bind(of.customer_key).bind(own_zone).bind(int(now.0)?).execute(&mut **tx).await?;
+    let record = record.bind(site).bind(site_period.month().short()).bind(from_ms).bind(until_ms);
+    record.bind(site_period.customer_key).bind(own_zone).bind(int(now.0)?).execute(&mut **tx).await?;
+
     let end = sqlx::query("UPDATE sites SET ended_ms = $1, ended_zone = $2 WHERE key = $3");
     end.bind(until_ms).bind(own_zone).bind(site).execute(&mut **tx).await?;
     typed_meters::lock_through(tx, site, until_ms).await?;
     checks::clear_accepted(tx, site).await?;
-    Ok(stored)
+    Ok(recipients)
 }
 
-/// Inserts lines of a period, which is given by its end, its beginning and its site.
 async fn insert_lines(
     db: &mut AnyConnection,
-    period: [i64; 3],
+    site: i64,
+    from_ms: i64,
+    until_ms: i64,
     rows: &[LedgerRow],
 ) -> Result<(), sqlx::Error> {
     let into = "bills (until_ms, from_ms, site, device, serial, vendor, model, name, location, asset, equipment_id, start_tally, end_tally,
         adjusted, managed, start_typed, end_typed, billing_meters, part, late_customer, unclassified_before)";
-    insert_all(db, (into, ""), rows, |insert, LedgerRow { labels: it, part, entry, .. }| {
-        let mut insert = period.into_iter().fold(insert, |insert, number| insert.bind(number)).bind(&it.id);
-        for text in [&it.serial, &it.vendor, &it.model, &it.name, &it.location, &it.asset, &it.equipment_id] {
+
+    insert_all(db, (into, ""), rows, |insert, LedgerRow { labels, part, entry, .. }| {
+        let mut insert = insert.bind(until_ms).bind(from_ms).bind(site).bind(&labels.id);
+        let DeviceLabels { serial, vendor, model, name, location, asset, equipment_id, .. } = labels;
+        for text in [serial, vendor, model, name, location, asset, equipment_id] {
             insert = insert.bind(text.as_deref());
         }
-        insert = insert.bind(entry.start.0.encode_to_vec()).bind(entry.end.0.encode_to_vec());
+
+        insert = insert.bind(entry.start.tally.encode_to_vec()).bind(entry.end.tally.encode_to_vec());
         insert = insert.bind(entry.adjusted.as_ref().and_then(|sum| serde_json::to_string(sum).ok()));
-        let flags = [entry.state == ContractState::Managed, entry.start.1, entry.end.1].map(i64::from);
+
+        let flags =
+            [entry.state == ContractState::Managed, entry.start.is_typed, entry.end.is_typed].map(i64::from);
         let numbers =
             [entry.meters.stored(), *part, entry.late_customer.unwrap_or(0), entry.unclassified_before];
         flags.into_iter().chain(numbers).fold(insert, |insert, number| insert.bind(number))
@@ -294,15 +370,19 @@ async fn insert_lines(
     .await
 }
 
-/// Stores the statements that final periods lack: of all that this release has billed, and of the latest `older` ones of earlier releases.
-/// It is apart from their bills, because all sites wait while those are stored.
-async fn store_missing_statements(store: &AdminStore, older: usize) -> Result<(), AdminStoreError> {
+/// Stores the missing statements of final periods: of all that this release billed, and of the latest `max_old` that earlier
+/// releases billed.
+///
+/// This runs outside the transaction that stores the bills, because all sites wait for that one.
+async fn store_missing_statements(store: &AdminStore, max_old: usize) -> Result<(), AdminStoreError> {
     let missing = sqlx::query_as(
         "SELECT site, until_ms, reading_key FROM bill_periods WHERE has_statements = 0 ORDER BY until_ms DESC",
     );
     let missing: Vec<(i64, i64, Option<i64>)> = missing.fetch_all(&store.read).await?;
-    let (own, old): (Vec<_>, Vec<_>) = missing.into_iter().partition(|period| period.2.is_some());
-    for (site, until_ms, _) in own.into_iter().chain(old.into_iter().take(older)) {
+    let (recent, old): (Vec<_>, Vec<_>) =
+        missing.into_iter().partition(|(_, _, reading_key)| reading_key.is_some());
+
+    for (site, until_ms, _) in recent.into_iter().chain(old.into_iter().take(max_old)) {
         Box::pin(store_statements(store, site, Millis(uint(until_ms)))).await?;
         let done =
             sqlx::query("UPDATE bill_periods SET has_statements = 1 WHERE until_ms = $1 AND site = $2");
@@ -311,7 +391,7 @@ async fn store_missing_statements(store: &AdminStore, older: usize) -> Result<()
     Ok(())
 }
 
-/// Lets final periods keep the Web Admin's time zone, unless that is `next_zone`.
+/// Copies the Web Admin's time zone to the final periods that used it, unless it equals `next_zone`.
 pub(super) async fn keep_time_zone(db: &mut AnyConnection, next_zone: &str) -> Result<(), sqlx::Error> {
     let keep = sqlx::query(
         "UPDATE bill_periods SET time_zone = (SELECT time_zone FROM history) WHERE time_zone IS NULL AND (SELECT time_zone FROM history) <> $1",
@@ -324,12 +404,13 @@ mod tests {
     use super::*;
     use crate::sites::add_site;
 
-    /// They hold whole readings, and all sites wait meanwhile.
+    /// Device rows hold whole readings, and all sites wait while a bill is stored.
     #[tokio::test]
-    async fn a_month_ends_without_writing_the_rows_of_devices() {
+    async fn finalizing_a_month_does_not_update_device_rows() {
         let dir = tempfile::tempdir().unwrap();
         let store = AdminStore::open(dir.path(), None).await.unwrap();
         add_site(&store, "acme", Millis(1)).await.unwrap();
+
         for statement in [
             "UPDATE sites SET cluster_id = x'01', enrolled_at_ms = 1, ended_ms = 0",
             "INSERT INTO devices (site, id, zone, unit, address, node, search, first_seen_ms, metered_at_ms, tally,
@@ -340,7 +421,9 @@ mod tests {
         ] {
             store.execute(sqlx::query(statement)).await.unwrap();
         }
+
         assert!(finalize_month(&store, "1970-02-05T00:00:00Z".parse().unwrap()).await.unwrap());
+
         let billed: Vec<u8> =
             sqlx::query_scalar("SELECT tally FROM billed").fetch_one(&store.read).await.unwrap();
         assert_eq!(billed, [0x08, 0x05]);

@@ -18,7 +18,7 @@ use crate::model::ActionError;
 use crate::model::period::{self, Month, Period};
 use crate::store::AdminStore;
 
-/// The periods after a site's last final one that are looked at: a century of months.
+/// How many periods after a site's last final one are considered: a century of months.
 const MAX_UPCOMING: usize = 1_200;
 
 /// A customer's billing day and period length.
@@ -35,12 +35,15 @@ impl BillingSchedule {
         month.day_or_last(i8::try_from(self.billing_day).unwrap_or(1))
     }
 
-    /// The regular period whose last day lies in `month`. Two of three months have no quarter.
+    /// The regular period whose last day lies in `month`. With quarterly billing, two of three months have none.
     fn period_in(self, month: Month, zone: &TimeZone) -> Option<Period> {
-        let next = month.add_months(i32::from(self.billing_day == 1));
+        // A period's end is exclusive, so with billing day 1 it lies in the next month.
+        let end_month = month.add_months(i32::from(self.billing_day == 1));
         let months = i32::try_from(self.billing_months).unwrap_or(1).max(1);
-        let is_due = (i64::from(next.number()) - self.billing_first_month) % i64::from(months) == 0;
-        let [from, to] = [next.add_months(-months), next].map(|at| period::midnight(self.day_in(at), zone));
+        let is_due = (i64::from(end_month.number()) - self.billing_first_month) % i64::from(months) == 0;
+
+        let from = period::midnight(self.day_in(end_month.add_months(-months)), zone);
+        let to = period::midnight(self.day_in(end_month), zone);
         is_due.then_some(Period { from, to })
     }
 
@@ -48,6 +51,7 @@ impl BillingSchedule {
     pub(super) fn first_not_final(self, month: Option<Month>, now: Millis, zone: &TimeZone) -> Period {
         let earliest = Month::last_complete(zone, now);
         let first = month.map_or(earliest, |month| month.max(earliest));
+
         let mut periods = (0..6).filter_map(|later| self.period_in(first.add_months(later), zone));
         periods.find(|period| now < period.final_at(zone)).unwrap_or_else(|| first.period(zone))
     }
@@ -66,7 +70,7 @@ pub(super) struct PayerRow {
     end_entered_ms: Option<i64>,
 }
 
-/// A customer, for the time in which it has a site.
+/// A customer as the payer of one site, for the time in which it has that site.
 #[derive(Clone, Debug)]
 pub(crate) struct SitePayer {
     pub(super) key: i64,
@@ -78,8 +82,9 @@ pub(crate) struct SitePayer {
     pub(crate) meters: BillingMeters,
     /// When the site's schedule last changed. No period ends on a day that would have been final by then.
     pub(super) rescheduled_ms: i64,
-    /// The end of that time, and when a user entered it.
+    /// When the customer stops paying for the site, because the site moves or the contract ends.
     pub(super) until: Option<Millis>,
+    /// When a user entered `until`.
     entered_at: Millis,
     /// False if the site took its open period along when it left this customer.
     is_dated: bool,
@@ -94,7 +99,7 @@ pub(super) fn stored_zone(store: &AdminStore, name: Option<&str>) -> TimeZone {
 }
 
 impl PayerRow {
-    pub(super) fn payer(self, store: &AdminStore) -> SitePayer {
+    pub(super) fn into_payer(self, store: &AdminStore) -> SitePayer {
         SitePayer {
             key: self.key,
             name: store.sees_customer(self.key).then_some(self.name),
@@ -112,14 +117,14 @@ impl PayerRow {
     }
 }
 
-pub(super) async fn payer(
+pub(super) async fn load_payer(
     store: &AdminStore,
     db: &mut AnyConnection,
     customer: i64,
 ) -> Result<SitePayer, sqlx::Error> {
     let row: PayerRow =
         sqlx::query_as("SELECT * FROM customers WHERE key = $1").bind(customer).fetch_one(db).await?;
-    Ok(row.payer(store))
+    Ok(row.into_payer(store))
 }
 
 /// The billing state of a site.
@@ -134,18 +139,27 @@ pub(crate) struct SiteBilling {
     pub(crate) ended_ms: Option<i64>,
     pub(crate) revoked_at_ms: Option<i64>,
     pub(crate) payer: SitePayer,
-    /// Those of its dated moves, in time order.
+    /// The customers from which the site has moved, in time order.
     former_payers: Vec<SitePayer>,
     ended_zone: TimeZone,
-    /// See the column `sites.devices_from_ms`.
+    /// Where the open period began when the collector was last replaced. The new collector's devices are billed from
+    /// then on.
     devices_from_ms: i64,
-    /// It rises with every change of the site's entries, except for further readings of its devices.
+    /// Rises with every change of the site's entries, except for further readings of its devices.
     pub(crate) revision: i64,
-    /// It rises with those.
+    /// Rises with further readings of its devices.
     pub(crate) intake_revision: i64,
 }
 
-/// The period for which a report lists a site.
+/// The move of a site away from a customer.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ClosedSale {
+    pub(crate) at_ms: u64,
+    /// The key of the customer that had the site until then.
+    pub(crate) seller: i64,
+}
+
+/// One period of a site, with the customer that pays it.
 #[derive(Clone, Debug)]
 pub(crate) struct SitePeriod {
     pub(crate) site: SiteBilling,
@@ -153,14 +167,15 @@ pub(crate) struct SitePeriod {
     pub(crate) customer: Option<String>,
     pub(crate) customer_key: i64,
     pub(crate) period: Period,
-    /// The day after the last one of the period before, which may have had another time zone.
+    /// The day after the last day of the previous period, which may have had another time zone.
     pub(crate) first_day: Date,
     pub(crate) zone: TimeZone,
     /// Its customer has price plans.
     pub(crate) has_plans: bool,
     pub(crate) meters: BillingMeters,
     pub(crate) gaps: Vec<Period>,
-    /// Its customer has sold the site. It has only the pages from before the sale that arrived after the closing bill.
+    /// Its customer has sold the site. The period then holds only pages from before the sale that arrived after the
+    /// closing bill.
     pub(crate) is_late: bool,
     pub(crate) is_final: bool,
     /// `None` unless it will become final.
@@ -186,13 +201,13 @@ impl SitePeriod {
     /// The same period for the late pages of a former customer.
     pub(super) fn late_for(&self, seller: i64) -> Option<SitePeriod> {
         let payer = self.site.former_payers.iter().find(|payer| payer.key == seller)?;
-        let SitePeriod { is_final, final_at, .. } = *self;
+
         Some(SitePeriod {
             is_late: true,
-            is_final,
-            final_at,
+            is_final: self.is_final,
+            final_at: self.final_at,
             zone: self.zone.clone(),
-            ..self.site.period(payer, self.period)
+            ..self.site.unbilled_period(payer, self.period)
         })
     }
 
@@ -200,7 +215,7 @@ impl SitePeriod {
         Month::of_period_end(self.period.to, &self.zone)
     }
 
-    /// Its days, and whether it is final or when it will be.
+    /// Describes the period's days, and whether it is final or when it will be.
     pub(crate) fn standing(&self, now: Millis) -> String {
         let finality = match self.final_at {
             _ if self.is_final => "final".to_owned(),
@@ -216,17 +231,21 @@ impl SitePeriod {
 }
 
 impl SiteBilling {
-    /// That of its present customer.
+    /// The time zone of the site's present customer.
     pub(crate) fn zone(&self) -> &TimeZone {
         &self.payer.zone
     }
 
-    /// The time and the seller of each sale whose closing bill is final, unless the seller has the site again.
-    pub(crate) fn closed_sales(&self) -> Vec<(u64, i64)> {
+    /// The sales whose closing bill is final, in time order. Those of a seller that has the site again are left out.
+    pub(crate) fn closed_sales(&self) -> Vec<ClosedSale> {
         let ended_ms = self.ended_ms.map_or(0, uint);
         let buyer = self.payer_after(Millis(ended_ms)).key;
-        let sales = self.former_payers.iter().filter_map(|payer| Some((payer.until?.0, payer.key)));
-        sales.filter(|(until_ms, seller)| *until_ms <= ended_ms && *seller != buyer).collect()
+
+        let sales = self
+            .former_payers
+            .iter()
+            .filter_map(|payer| Some(ClosedSale { at_ms: payer.until?.0, seller: payer.key }));
+        sales.filter(|sale| sale.at_ms <= ended_ms && sale.seller != buyer).collect()
     }
 
     /// The customer that had the site right after a time.
@@ -243,21 +262,20 @@ impl SiteBilling {
         self.former_payers.iter().chain([&self.payer])
     }
 
-    /// Whether a customer has or had it.
+    /// Whether a customer has or had the site.
     pub(super) fn is_paid_by(&self, customer: i64) -> bool {
         self.payers().any(|payer| payer.key == customer)
     }
 
-    /// A period that is not billed.
-    pub(super) fn period(&self, payer: &SitePayer, period: Period) -> SitePeriod {
-        let (customer, zone) = (payer.name.clone(), payer.zone.clone());
+    /// A period that is not final and will not become final.
+    pub(super) fn unbilled_period(&self, payer: &SitePayer, period: Period) -> SitePeriod {
         SitePeriod {
             site: self.clone(),
-            customer,
+            customer: payer.name.clone(),
             customer_key: payer.key,
             period,
-            first_day: period::local(period.from, &zone).date(),
-            zone,
+            first_day: period::local(period.from, &payer.zone).date(),
+            zone: payer.zone.clone(),
             has_plans: payer.has_plans,
             meters: payer.meters,
             gaps: payer.gaps.clone(),
@@ -267,28 +285,29 @@ impl SiteBilling {
         }
     }
 
-    /// The period after one that ended at a midnight of `zone`.
+    /// The period that follows one that ended at `from`, which is a midnight in `zone`.
     fn period_after(&self, from: Millis, zone: &TimeZone) -> Option<SitePeriod> {
         let payer = self.payers().find(|payer| payer.until.is_none_or(|until| until > from))?;
-        let regular = |later| {
-            let month = Month::of_period_end(from, zone).add_months(later);
+        let first_day = period::local(from, zone).date();
+        let regular_period = |months_later| {
+            let month = Month::of_period_end(from, zone).add_months(months_later);
             payer.schedule.first_not_final(Some(month), Millis(uint(payer.rescheduled_ms)), &payer.zone)
         };
+
         // Only a site that has just moved can have a second period in a month.
         let has_moved = self.former_payers.iter().any(|former| former.is_dated && former.until == Some(from));
-        let same_month = has_moved
-            .then(|| regular(0))
-            .filter(|it| it.last_day(&payer.zone) >= period::local(from, zone).date());
-        let regular = same_month.unwrap_or_else(|| regular(1));
+        let regular = match has_moved.then(|| regular_period(0)) {
+            Some(same_month) if same_month.last_day(&payer.zone) >= first_day => same_month,
+            _ => regular_period(1),
+        };
         let period = Period { from, to: payer.until.map_or(regular.to, |until| until.min(regular.to)) };
+
         // A closing bill waits for the end of the day on which it was entered, so that it can be corrected.
-        let earliest =
-            if period.to < regular.to { period::day_of(payer.entered_at, &payer.zone).to } else { Millis(0) };
-        Some(SitePeriod {
-            final_at: Some(period.final_at(&payer.zone).max(earliest)),
-            first_day: period::local(from, zone).date(),
-            ..self.period(payer, period)
-        })
+        let is_closing = period.to < regular.to;
+        let earliest = if is_closing { period::day_of(payer.entered_at, &payer.zone).to } else { Millis(0) };
+        let final_at = period.final_at(&payer.zone).max(earliest);
+
+        Some(SitePeriod { final_at: Some(final_at), first_day, ..self.unbilled_period(payer, period) })
     }
 
     /// The first period that is not final. `None` before billing began, and after it ended.
@@ -296,45 +315,56 @@ impl SiteBilling {
         self.period_after(Millis(uint(self.ended_ms?)), &self.ended_zone)
     }
 
-    /// That period, and those after it.
+    /// The open period, and those after it.
     pub(super) fn upcoming(&self) -> impl Iterator<Item = SitePeriod> {
         std::iter::successors(self.open_period(), |last| self.period_after(last.period.to, &last.zone))
             .take(MAX_UPCOMING)
     }
 
-    /// The first of them that a customer pays.
+    /// The first upcoming period that a customer pays.
     pub(super) fn open_period_of(&self, customer: i64) -> Option<SitePeriod> {
         self.upcoming()
-            .take_while(|of| of.period.from <= self.own_since())
-            .find(|of| of.customer_key == customer)
+            .take_while(|open| open.period.from <= self.own_since())
+            .find(|open| open.customer_key == customer)
     }
 
     /// The periods that end in a month and are not final.
     pub(super) fn periods_in(&self, month: Month) -> Vec<SitePeriod> {
-        let first = self.former_payers.first().unwrap_or(&self.payer);
-        let regular = first.schedule.period_in(month, &first.zone);
+        let first_payer = self.former_payers.first().unwrap_or(&self.payer);
+        let regular = first_payer.schedule.period_in(month, &first_payer.zone);
         let Some(began) = self.billed_from_ms.map(|began| Millis(uint(began))) else {
-            return regular.map(|period| self.period(first, period)).into_iter().collect();
+            return regular.map(|period| self.unbilled_period(first_payer, period)).into_iter().collect();
         };
-        let mut periods: Vec<_> =
-            self.upcoming().take_while(|of| of.month() <= month).filter(|of| of.month() == month).collect();
-        if periods.is_empty() && month <= Month::of_period_end(began, &first.zone) {
-            periods.extend(
-                regular.map(|period| self.period(first, Period { to: period.to.min(began), ..period })),
-            );
+
+        let mut periods: Vec<_> = self
+            .upcoming()
+            .take_while(|open| open.month() <= month)
+            .filter(|open| open.month() == month)
+            .collect();
+
+        // A month before billing began gets its regular period, cut off where billing began.
+        if periods.is_empty()
+            && month <= Month::of_period_end(began, &first_payer.zone)
+            && let Some(regular) = regular
+        {
+            periods.push(self.unbilled_period(first_payer, Period { to: regular.to.min(began), ..regular }));
         }
         periods
     }
 
-    /// Any period, divided at the site's dated moves.
+    /// Divides any time range at the site's moves. A part that equals an upcoming period is returned as that period.
     pub(super) fn parts_of(&self, whole: Period) -> Vec<SitePeriod> {
-        let (mut parts, mut from) = (Vec::new(), whole.from);
+        let mut parts = Vec::new();
+        let mut from = whole.from;
+
         for payer in self.payers() {
             let period = Period { from, to: payer.until.map_or(whole.to, |until| until.min(whole.to)) };
             if from < period.to {
-                let billed =
-                    self.upcoming().take_while(|of| of.period.from <= from).find(|of| of.period == period);
-                parts.push(billed.unwrap_or_else(|| self.period(payer, period)));
+                let billed = self
+                    .upcoming()
+                    .take_while(|open| open.period.from <= from)
+                    .find(|open| open.period == period);
+                parts.push(billed.unwrap_or_else(|| self.unbilled_period(payer, period)));
                 from = period.to;
             }
         }
@@ -356,22 +386,24 @@ impl SiteBilling {
             .unwrap_or(Millis(0))
     }
 
-    /// The beginning of a day from which the caller may change what is billed.
+    /// The time from which a change dated `day` applies. Refuses a day in a final period, or in a period that a
+    /// customer outside the caller's scope pays.
     pub(super) fn open_midnight(&self, day: Date) -> Result<Millis, ActionError> {
         self.midnight_from(day, self.foreign_until())
     }
 
-    /// The same within the periods of the present customer.
+    /// Like [`Self::open_midnight`], but refuses a day in a period of any former customer.
     pub(super) fn own_midnight(&self, day: Date) -> Result<Millis, ActionError> {
-        self.midnight_from(
-            day,
-            self.former_payers.last().and_then(|former| former.until).unwrap_or(Millis(0)),
-        )
+        let moved_at = self.former_payers.last().and_then(|former| former.until);
+        self.midnight_from(day, moved_at.unwrap_or(Millis(0)))
     }
 
     fn midnight_from(&self, day: Date, earliest: Millis) -> Result<Millis, ActionError> {
-        let billed = self.ended_ms.filter(|ended| Some(*ended) > self.billed_from_ms).map_or(0, uint);
-        let (earliest, day) = (earliest.max(Millis(billed)), period::whole_day(day, self.zone()));
+        let billed_until_ms =
+            self.ended_ms.filter(|ended| Some(*ended) > self.billed_from_ms).map_or(0, uint);
+        let earliest = earliest.max(Millis(billed_until_ms));
+
+        let day = period::whole_day(day, self.zone());
         if day.to <= earliest {
             return Err(ActionError::Invalid(format!(
                 "the bills of `{}` are closed before {}: choose a later day, and correct a final bill with an adjustment",
@@ -379,6 +411,7 @@ impl SiteBilling {
                 period::long_day(earliest, self.zone())
             )));
         }
+
         Ok(day.from.max(earliest))
     }
 
@@ -423,7 +456,7 @@ const SITES_SQL: &str =
      FROM sites s JOIN customers c ON c.key = s.customer
      WHERE $1 = 0 OR c.key = $1 OR s.key IN (SELECT site FROM site_moves WHERE customer = $1) ORDER BY s.key";
 
-/// All sites in scope by key, or those that one customer has or had.
+/// The sites in scope, ordered by key: all of them, or those that one customer has or had.
 pub(crate) async fn site_billing(
     store: &AdminStore,
     db: &mut AnyConnection,
@@ -434,8 +467,8 @@ pub(crate) async fn site_billing(
     with_payers(store, db, rows).await
 }
 
-/// All sites by key, also those outside the caller's scope, for the bills of their former customers. Such a site has the name under
-/// which the caller knew it.
+/// All sites, ordered by key. It includes those outside the caller's scope, for the bills of their former customers.
+/// Such a site has the name under which the caller knew it.
 pub(super) async fn every_site(
     store: &AdminStore,
     db: &mut AnyConnection,
@@ -453,36 +486,39 @@ async fn with_payers(
     let gaps: Vec<(i64, i64, i64)> = gaps.fetch_all(&mut *db).await?;
     let priced = sqlx::query_scalar("SELECT DISTINCT customer FROM price_plans");
     let priced: BTreeSet<i64> = priced.fetch_all(&mut *db).await?.into_iter().collect();
-    let payer = |row: PayerRow| SitePayer {
+    let to_payer = |row: PayerRow| SitePayer {
         has_plans: priced.contains(&row.key),
         gaps: gaps
             .iter()
-            .filter(|gap| gap.0 == row.key)
-            .map(|gap| Period { from: Millis(uint(gap.1)), to: Millis(uint(gap.2)) })
+            .filter(|(customer, _, _)| *customer == row.key)
+            .map(|&(_, from_ms, until_ms)| Period { from: Millis(uint(from_ms)), to: Millis(uint(until_ms)) })
             .collect(),
-        ..row.payer(store)
+        ..row.into_payer(store)
     };
-    // A former customer's schedule applies in every caller's scope. `PayerRow::payer` hides its name.
+
+    // A former customer's schedule applies in every caller's scope. `PayerRow::into_payer` hides its name.
     let moves = sqlx::query_as::<_, MoveRow>(
         "SELECT * FROM site_moves m JOIN customers c ON c.key = m.customer ORDER BY m.until_ms",
     );
-    let (mut former, mut former_names) = (BTreeMap::<i64, Vec<SitePayer>>::new(), BTreeMap::new());
+    let mut former_payers = BTreeMap::<i64, Vec<SitePayer>>::new();
+    let mut former_names = BTreeMap::<i64, String>::new();
     for row in moves.fetch_all(db).await? {
-        let (until, entered_at) = (Some(Millis(uint(row.until_ms))), Millis(uint(row.entered_ms)));
-        former_names.extend(
-            row.site_name.filter(|_| store.sees_customer(row.payer.key)).map(|name| (row.site, name)),
-        );
-        let (rescheduled_ms, is_dated) = (row.rescheduled_ms, row.is_dated == 1);
-        former.entry(row.site).or_default().push(SitePayer {
-            until,
-            entered_at,
-            rescheduled_ms,
-            is_dated,
-            ..payer(row.payer)
+        if let Some(name) = row.site_name
+            && store.sees_customer(row.payer.key)
+        {
+            former_names.insert(row.site, name);
+        }
+        former_payers.entry(row.site).or_default().push(SitePayer {
+            until: Some(Millis(uint(row.until_ms))),
+            entered_at: Millis(uint(row.entered_ms)),
+            rescheduled_ms: row.rescheduled_ms,
+            is_dated: row.is_dated == 1,
+            ..to_payer(row.payer)
         });
     }
+
     let site = |row: SiteRow| {
-        let payer = SitePayer { rescheduled_ms: row.rescheduled_ms, ..payer(row.payer) };
+        let payer = SitePayer { rescheduled_ms: row.rescheduled_ms, ..to_payer(row.payer) };
         let former_name = former_names.remove(&row.site).filter(|_| payer.name.is_none());
         SiteBilling {
             key: row.site,
@@ -494,7 +530,7 @@ async fn with_payers(
             ended_ms: row.ended_ms,
             revoked_at_ms: row.revoked_at_ms,
             payer,
-            former_payers: former.remove(&row.site).unwrap_or_default(),
+            former_payers: former_payers.remove(&row.site).unwrap_or_default(),
             ended_zone: stored_zone(store, row.ended_zone.as_deref()),
             devices_from_ms: row.devices_from_ms,
             revision: row.revision,
@@ -509,7 +545,7 @@ pub(crate) async fn lock_billing(db: &mut AnyConnection) -> Result<(), sqlx::Err
     sqlx::query("UPDATE history SET ended_ms = ended_ms").execute(db).await.map(drop)
 }
 
-/// Begins the billing of a site with its customer's first period that is not final, unless it has begun.
+/// Starts billing a site, from its customer's first period that is not final. Does nothing if its billing has begun.
 pub(crate) async fn begin_billing(
     store: &AdminStore,
     db: &mut AnyConnection,
@@ -523,13 +559,15 @@ pub(crate) async fn begin_billing(
          FROM sites s WHERE s.key = $1",
     );
     let (customer, billed_ms): (i64, Option<i64>) = billed.bind(site).fetch_one(&mut *db).await?;
-    let payer = payer(store, db, customer).await?;
-    let begins = payer.schedule.first_not_final(None, now, &payer.zone).from;
-    let begins = i64::try_from(begins.0).unwrap_or(i64::MAX).max(billed_ms.unwrap_or(0));
+
+    let payer = load_payer(store, db, customer).await?;
+    let first_open = payer.schedule.first_not_final(None, now, &payer.zone);
+    let begins_ms = i64::try_from(first_open.from.0).unwrap_or(i64::MAX).max(billed_ms.unwrap_or(0));
+
     let begin = sqlx::query(
         "UPDATE sites SET billed_from_ms = $1, ended_ms = $1, ended_zone = $3 WHERE key = $2 AND ended_ms IS NULL",
     );
-    begin.bind(begins).bind(site).bind(payer.own_zone).execute(db).await.map(drop)
+    begin.bind(begins_ms).bind(site).bind(payer.own_zone).execute(db).await.map(drop)
 }
 
 #[cfg(test)]
@@ -565,7 +603,7 @@ mod tests {
     }
 
     #[test]
-    fn the_open_period_ends_on_a_billing_day_that_was_not_final_at_the_change() {
+    fn schedule_change_ends_the_open_period_on_the_first_billing_day_not_yet_final() {
         for (ended, changed, (day, months), wanted) in [
             ("2026-12-01", "2026-12-10", (15, 1), "1 to 14 December 2026"),
             ("2026-12-01", "2026-12-20", (10, 1), "1 December 2026 to 9 January 2027"),
@@ -603,7 +641,8 @@ mod tests {
                 revision: 0,
                 intake_revision: 0,
             };
-            assert_eq!(days(site.open_period().map(|of| of.period)), wanted);
+
+            assert_eq!(days(site.open_period().map(|open| open.period)), wanted);
         }
     }
 }

@@ -100,8 +100,8 @@ pub struct MachineChange {
     pub preview: bool,
 }
 
-/// A change while it is written.
-struct Writer<'a> {
+/// Writes one change of a machine in a transaction.
+struct ChangeWriter<'a> {
     store: &'a AdminStore,
     tx: &'a mut Transaction<'static, Any>,
     change: &'a MachineChange,
@@ -116,8 +116,8 @@ fn invalid<T>(why: &str) -> Result<T, ActionError> {
 /// Records a change of a machine.
 ///
 /// # Errors
-/// [`ActionError::Conflict`] for a meter that looks like a typo; others for an unknown device or site, a missing value, and
-/// a day in a final period.
+/// [`ActionError::Conflict`] for a meter that looks like a typo. Other errors for an unknown device or site, a missing
+/// value, or a day in a final period.
 pub async fn change_machine(
     store: &AdminStore,
     change: &MachineChange,
@@ -130,20 +130,22 @@ pub async fn change_machine(
     };
     let day = period::parse_day(change.date.as_deref().unwrap_or("today"), device.site.zone(), now)
         .map_err(ActionError::Invalid)?;
+
     let sources = machine_sources(store, device.site.key, &device.id).await?;
-    let concerns = |site: &SiteBilling| {
+    let is_affected = |site: &SiteBilling| {
         [&device.site.folded, &target.folded].contains(&&site.folded)
-            || sources.iter().any(|it| it.site_key == site.key)
+            || sources.iter().any(|source| source.site_key == site.key)
     };
-    let mut bills = BillChange::begin(store, &concerns, now).await?;
+    let mut bills = BillChange::begin(store, &is_affected, now).await?;
     for site in bills.sites.iter().filter(|site| [device.site.key, target.key].contains(&site.key)) {
+        // Refuses a day that is closed at either site.
         site.open_midnight(day)?;
     }
-    let mut writer = Writer { store, tx: &mut bills.tx, change, day, now };
+
+    let mut writer = ChangeWriter { store, tx: &mut bills.tx, change, day, now };
     let what = match change.kind {
         MachineChangeKind::Managed => {
-            links::link_return(writer.tx, device.site.customer_key, (device.site.key, &device.id), day)
-                .await?;
+            links::link_return(writer.tx, device.site.customer_key, device.site.key, &device.id, day).await?;
             writer.set_state(&device, ContractState::Managed, "Managed").await?
         }
         MachineChangeKind::Unmanaged => {
@@ -154,40 +156,38 @@ pub async fn change_machine(
         MachineChangeKind::Replaced => Box::pin(writer.replace(&device, &target)).await?,
         MachineChangeKind::Meters => writer.set_billing_meters(&device).await?,
     };
-    store
-        .audit_site_in(
-            &mut bills.tx,
-            device.site.key,
-            "machine.change",
-            &format!("device {} on {day}: {what}", device.id),
-        )
-        .await?;
+
+    let detail = format!("device {} on {day}: {what}", device.id);
+    store.audit_site_in(&mut bills.tx, device.site.key, "machine.change", &detail).await?;
     Ok(bills.finish(change.preview).await?)
 }
 
-impl Writer<'_> {
-    /// The moment of the change: that at which the device showed the typed total. Without one, a contract begins or ends at
-    /// midnight, and a machine leaves after its last reading of the day.
-    async fn moment(
+impl ChangeWriter<'_> {
+    /// The time of the change: when the device showed the typed total. Without a total, a contract begins or ends at midnight,
+    /// and a machine that leaves does so after its last reading of the day.
+    async fn change_time(
         &mut self,
         device: &MeteredDevice,
         total: Option<u64>,
-        leaves: bool,
+        is_leaving: bool,
     ) -> Result<u64, ActionError> {
-        let day = period::whole_day(self.day, device.site.zone());
+        let zone = device.site.zone();
+        let day = period::whole_day(self.day, zone);
         let read =
-            shown_meters(self.tx, device.site.key, &device.id, (int(day.from.0)?, int(day.to.0)?)).await?;
-        Ok(match total {
-            Some(total) => typed_time::when_shown(
-                &read,
-                day,
-                total,
-                typed_time::usual(self.day, device.site.zone(), self.now)?,
-            ),
-            None => read.last().filter(|_| leaves).map_or(0, |last| last.at_ms).max(day.from.0),
-        })
+            shown_meters(self.tx, device.site.key, &device.id, int(day.from.0)?, int(day.to.0)?).await?;
+
+        if let Some(total) = total {
+            let default_ms = typed_time::default_time(self.day, zone, self.now)?;
+            return Ok(typed_time::when_shown(&read, day, total, default_ms));
+        }
+
+        match read.last() {
+            Some(last) if is_leaving => Ok(last.at_ms.max(day.from.0)),
+            _ => Ok(day.from.0),
+        }
     }
 
+    /// Stores the typed meter of a change, if it has one. Returns the completed counts.
     async fn type_meter(
         &mut self,
         device: &MeteredDevice,
@@ -197,9 +197,10 @@ impl Writer<'_> {
         if total.or(color).is_none() {
             return Ok([None; 3]);
         }
+
         let new =
             NewTypedMeter { total, mono, color, confirm: self.change.confirm, ..NewTypedMeter::default() };
-        Box::pin(put_meter(self.store, self.tx, (device, &new), (self.day, at_ms), self.now)).await
+        Box::pin(put_meter(self.store, self.tx, device, &new, self.day, at_ms, self.now)).await
     }
 
     async fn set_state(
@@ -208,8 +209,9 @@ impl Writer<'_> {
         state: ContractState,
         note: &str,
     ) -> Result<String, ActionError> {
-        let from_ms = self.moment(device, self.change.total, state == ContractState::Removed).await?;
+        let from_ms = self.change_time(device, self.change.total, state == ContractState::Removed).await?;
         self.type_meter(device, [self.change.total, None, self.change.color], from_ms).await?;
+
         // The contract is the machine's, so it also holds at the customer's other sites that read it.
         let readers = sqlx::query_as(
             "SELECT o.site, o.device FROM machine_sources m JOIN machine_sources o ON o.machine = m.machine
@@ -222,14 +224,15 @@ impl Writer<'_> {
             .bind(device.site.customer_key)
             .fetch_all(&mut **self.tx)
             .await?;
+
         for (site, device) in readers {
             put_site_term(self.tx, site, &device, NewTerm { from_ms, state, note }).await?;
         }
         Ok(note.to_owned())
     }
 
-    /// The site's device with a serial number. A manual one is added if the site has not found it yet.
-    async fn device_at(
+    /// Finds a site's device by its serial number, or adds a manual device if the site has not found it yet.
+    async fn find_or_add_device(
         &mut self,
         site: &SiteBilling,
         serial: &str,
@@ -262,7 +265,28 @@ impl Writer<'_> {
         if self.change.total.is_none() {
             return invalid("type in the total meter with which the machine left");
         }
-        let mut moved = RecordedMove::departing_at(self.moment(device, self.change.total, true).await?);
+
+        let moved = self.move_times(device).await?;
+        let from_ms = moved.departure_ms;
+        let counts = self.type_meter(device, [self.change.total, None, self.change.color], from_ms).await?;
+        let term = NewTerm { from_ms, state: ContractState::Removed, note: "Moved away" };
+        put_site_term(self.tx, device.site.key, &device.id, term).await?;
+
+        let model: String = device.title.chars().take(64).collect();
+        let arrived = self.find_or_add_device(site, serial, Some(model)).await?;
+        // The meter was already checked for typos at the former site.
+        let [total, mono, color] = counts;
+        let new = NewTypedMeter { total, mono, color, confirm: true, ..NewTypedMeter::default() };
+        put_meter(self.store, self.tx, &arrived, &new, self.day, moved.arrival_ms, self.now).await?;
+        mark_arrival(self.tx, &arrived, self.day).await?;
+        Ok(term.note.to_owned())
+    }
+
+    /// When a moved machine left the site of `device`, and when it arrived at the new one.
+    async fn move_times(&mut self, device: &MeteredDevice) -> Result<RecordedMove, ActionError> {
+        let departure_ms = self.change_time(device, self.change.total, true).await?;
+        let mut moved = RecordedMove::departing_at(departure_ms);
+
         let latest = sqlx::query_as(
             "SELECT p.from_ms, p.role FROM placements p JOIN machine_sources m ON m.key = p.source
              WHERE m.site = $1 AND m.device = $2 AND p.from_ms <= $3 ORDER BY p.from_ms DESC LIMIT 1",
@@ -273,45 +297,35 @@ impl Writer<'_> {
             .bind(int(moved.arrival_ms)?)
             .fetch_optional(&mut **self.tx)
             .await?;
-        // The readings of another site have taken the machine over already, so the move precedes them.
-        if let Some((taken_ms, _)) = latest.filter(|(_, role)| *role != SourceRole::Holder as i64) {
-            moved = RecordedMove::before(uint(taken_ms));
+
+        // If another site's readings have already taken the machine over, the move must precede them.
+        if let Some((taken_over_ms, role)) = latest
+            && role != SourceRole::Holder as i64
+        {
+            moved = RecordedMove::before(uint(taken_over_ms));
             if moved.departure_ms <= period::midnight(self.day, device.site.zone()).0 {
                 return invalid("the machine was not billed at this site on that day: choose an earlier day");
             }
         }
-        let from_ms = moved.departure_ms;
-        let counts = self.type_meter(device, [self.change.total, None, self.change.color], from_ms).await?;
-        let term = NewTerm { from_ms, state: ContractState::Removed, note: "Moved away" };
-        put_site_term(self.tx, device.site.key, &device.id, term).await?;
-        let arrived = self.device_at(site, serial, Some(device.title.chars().take(64).collect())).await?;
-        // The former site has checked the meter.
-        let new = NewTypedMeter {
-            total: counts[0],
-            mono: counts[1],
-            color: counts[2],
-            confirm: true,
-            ..NewTypedMeter::default()
-        };
-        put_meter(self.store, self.tx, (&arrived, &new), (self.day, moved.arrival_ms), self.now).await?;
-        mark_arrival(self.tx, &arrived, self.day).await?;
-        Ok(term.note.to_owned())
+        Ok(moved)
     }
 
     async fn replace(&mut self, device: &MeteredDevice, site: &SiteBilling) -> Result<String, ActionError> {
         let change = self.change;
         let serial = change.new_serial.as_deref().unwrap_or_default();
-        let new = self.device_at(site, serial, change.new_model.clone()).await?;
+        let new = self.find_or_add_device(site, serial, change.new_model.clone()).await?;
         if new.id == device.id {
             return invalid("that is this machine's own serial number: type in that of the new one");
         }
+
         let equipment_id = equipment::checked_id(change.new_equipment_id.as_deref().unwrap_or_default())
             .map_err(ActionError::Invalid)?;
         if !equipment_id.is_empty() {
             equipment::put_ids(self.tx, &[(site.key, new.id.as_str(), equipment_id.as_str())]).await?;
         }
+
         let name = |device: &MeteredDevice| device.serial.clone().unwrap_or_else(|| device.title.clone());
-        let from_ms = self.moment(&new, self.change.new_total, false).await?;
+        let from_ms = self.change_time(&new, self.change.new_total, false).await?;
         self.type_meter(&new, [self.change.new_total, None, self.change.new_color], from_ms).await?;
         let note = &format!("Replaces {}", name(device));
         put_site_term(self.tx, site.key, &new.id, NewTerm { from_ms, state: ContractState::Managed, note })
@@ -324,41 +338,43 @@ impl Writer<'_> {
             machine.bind(site.key).bind(&new.id).fetch_optional(&mut **self.tx).await?;
         own_meters::remove_copy(self.tx, site.customer_key, &machine.unwrap_or_default()).await?;
 
-        let replaced = (device.site.key, device.id.as_str());
-        own_meters::copy(self.tx, site.customer_key, replaced, (site.key, &new.id)).await?;
-        links::link_replacement(self.tx, site.customer_key, replaced, (site.key, &new.id), self.day).await?;
+        let customer = site.customer_key;
+        let old_site = device.site.key;
+        own_meters::copy(self.tx, customer, old_site, &device.id, site.key, &new.id).await?;
+        links::link_replacement(self.tx, customer, old_site, &device.id, site.key, &new.id, self.day).await?;
 
         self.set_state(device, ContractState::Removed, &format!("Replaced by {}", name(&new))).await
     }
 
     async fn set_billing_meters(&mut self, device: &MeteredDevice) -> Result<String, ActionError> {
-        let (site, MachineChange { large_twice, unclassified_as_mono, .. }) = (&device.site, self.change);
-        let own = own_meters::take(self.tx, site.customer_key, (site.key, &device.id)).await?;
-        if large_twice.or(*unclassified_as_mono).is_none() {
+        let site = &device.site;
+        let large_twice = self.change.large_twice;
+        let unclassified_as_mono = self.change.unclassified_as_mono;
+
+        let own = own_meters::take(self.tx, site.customer_key, site.key, &device.id).await?;
+        if large_twice.is_none() && unclassified_as_mono.is_none() {
             return Ok("the customer's billing meters".to_owned());
         }
+
         let meters =
-            own.map_or(site.payer.meters, BillingMeters::from).with(*large_twice, *unclassified_as_mono);
-        own_meters::put(self.tx, site.customer_key, (site.key, &device.id), meters.stored()).await?;
+            own.map_or(site.payer.meters, BillingMeters::from).with(large_twice, unclassified_as_mono);
+        own_meters::put(self.tx, site.customer_key, site.key, &device.id, meters.stored()).await?;
         Ok(meters.describe())
     }
 }
 
-/// When a change takes effect, and whether it is only tried.
+/// When a change takes effect, and whether it is only a preview.
 #[derive(Clone, Copy, Debug)]
 pub struct ChangeDate<'a> {
     /// Its first day; `None` for the beginning of the open period.
     pub from: Option<&'a str>,
     /// Only its effect is computed.
     pub preview: bool,
-    /// The present time.
     pub now: Millis,
 }
 
-/// Like [`equipment::set_equipment`], with a day from which the managed flag holds, and with the effect on the bills.
-///
-/// # Errors
-/// [`ActionError`] for an unknown device, an invalid edit, and a day in a final period.
+/// Like [`equipment::set_equipment`], but with a day from which the managed flag applies, which must not lie in a
+/// final period. Also returns the effect on the bills.
 pub async fn change_equipment(
     store: &AdminStore,
     devices: &[(String, String)],
@@ -369,42 +385,45 @@ pub async fn change_equipment(
     if date.from.is_some() && edit.managed.is_none() {
         return invalid("a day is for the managed flag: say whether the device is managed from then on");
     }
-    let mut names: Vec<String> = lines.iter().map(|line| fold_case(&line.site)).collect();
+
+    let mut site_names: Vec<String> = lines.iter().map(|line| fold_case(&line.site)).collect();
     if let [line] = &lines[..] {
-        names.extend(
-            machine_sources(store, line.site_key, &line.device).await?.iter().map(|it| fold_case(&it.site)),
+        site_names.extend(
+            machine_sources(store, line.site_key, &line.device)
+                .await?
+                .iter()
+                .map(|source| fold_case(&source.site)),
         );
     }
-    names.dedup();
-    let mut bills = BillChange::begin(store, &|site| names.contains(&site.folded), date.now).await?;
-    if let Some((from, managed)) = date.from.and_then(|from| Some((from, edit.managed.take()?))) {
+    site_names.dedup();
+
+    let mut bills = BillChange::begin(store, &|site| site_names.contains(&site.folded), date.now).await?;
+    if let Some(from) = date.from
+        && let Some(managed) = edit.managed.take()
+    {
         for line in &lines {
-            let site = bills
-                .sites
-                .iter()
-                .find(|site| site.key == line.site_key)
-                .ok_or_else(|| ActionError::no_site(&line.site))?;
+            let site = bills.sites.iter().find(|site| site.key == line.site_key);
+            let site = site.ok_or_else(|| ActionError::no_site(&line.site))?;
             let day = period::parse_day(from, site.zone(), date.now).map_err(ActionError::Invalid)?;
+
             let term = NewTerm {
                 from_ms: site.open_midnight(day)?.0,
                 state: ContractState::of(managed.into()),
                 note: "",
             };
             put_site_term(&mut bills.tx, site.key, &line.device, term).await?;
-            let (name, not) =
-                (line.serial.as_ref().unwrap_or(&line.device), if managed { "" } else { "not " });
-            store
-                .audit_site_in(
-                    &mut bills.tx,
-                    site.key,
-                    "equipment.set",
-                    &format!("{name}: {not}managed from {day}"),
-                )
-                .await?;
+
+            let name = line.serial.as_ref().unwrap_or(&line.device);
+            let not = if managed { "" } else { "not " };
+            let detail = format!("{name}: {not}managed from {day}");
+            store.audit_site_in(&mut bills.tx, site.key, "equipment.set", &detail).await?;
         }
     }
+
     let edits: Vec<_> = lines.iter().map(|line| (line, edit.differences(line))).collect();
     equipment::write_edits(store, &mut bills.tx, &edits, "equipment.set").await?;
     let effects = bills.finish(date.preview).await?;
-    Ok((equipment::checked_edit(store, devices, &edit).await?.0, effects))
+
+    let (edited_lines, _) = equipment::checked_edit(store, devices, &edit).await?;
+    Ok((edited_lines, effects))
 }

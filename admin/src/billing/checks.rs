@@ -1,6 +1,7 @@
 //! Checks of the open period: what a user should settle before it becomes final. Only managed devices are checked.
 //!
-//! Findings are computed on request. Only a user's acceptance is stored: until the period is final, and for good about large pages.
+//! Findings are computed on request. Only a user's acceptance is stored. It lasts until the period is final, except
+//! that an acceptance about large pages is permanent.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -175,13 +176,17 @@ impl MissingRow {
     }
 
     fn last_ms(&self) -> Option<i64> {
-        Some(self.read_ms.max(self.typed_ms.unwrap_or(0))).filter(|last_ms| *last_ms > 0)
+        let last_ms = self.read_ms.max(self.typed_ms.unwrap_or(0));
+        (last_ms > 0).then_some(last_ms)
     }
 }
 
-/// Follows a table `p` of sites with their periods' beginnings and cut-off times. `$1` is the greatest age of a reading, `$2` that of a
-/// typed meter, `$3` the present time, and `$4` 1 to include accepted ones. `$5` is [`REPLACEMENT_MS`], `$6` [`TYPED_LISTING_MS`], and
-/// `$7` the limit. `SILENT` stands for the condition that a device has not been heard for that long.
+/// The devices with a missing meter. It continues a `WITH` clause whose table `p` has each site with the beginning of its
+/// period and its cut-off time.
+///
+/// `$1` is the maximum age of a reading, `$2` that of a typed meter, `$3` the present time, and `$4` 1 to include accepted findings.
+/// `$5` is [`REPLACEMENT_MS`], `$6` [`TYPED_LISTING_MS`], and `$7` the limit. `SILENT` is replaced by the condition that a device has
+/// not been heard for `$1`.
 const MISSING_SQL: &str = "unread AS (
          SELECT l.site, l.id, l.metered_at_ms AS read_ms, p.cutoff FROM p JOIN device_list l ON l.site = p.site
          WHERE SILENT AND l.managed = 1 AND l.metered_at_ms < p.cutoff - $1
@@ -215,20 +220,16 @@ const SHARED_SERIALS_SQL: &str = "SELECT x.serial FROM (
      JOIN machine_sources m ON m.site = x.site AND m.device = x.id AND m.role = 0
      JOIN sites s ON s.key = x.site WHERE s.revoked_at_ms IS NULL GROUP BY x.serial HAVING min(x.site) < max(x.site)";
 
-/// The devices that lack a meter for their next bill, without those for which a user accepted that.
-///
-/// # Errors
-/// [`AdminStoreError`] when the store fails.
+/// The devices that lack a meter for their next bill, except those for which a user has accepted that.
 pub async fn meters_missing(store: &AdminStore, now: Millis) -> Result<MissingMeters, AdminStoreError> {
     let sites = site_billing(store, &mut *store.read.acquire().await?, None).await?;
     let sites: Vec<SitePeriod> = sites.iter().filter_map(SiteBilling::open_period).collect();
-    let rows = missing_rows(store, &sites, now, (false, SUMMARY_ROWS.into())).await?;
+    let rows = missing_rows(store, &sites, now, false, SUMMARY_ROWS.into()).await?;
+
+    let site_name =
+        |key: i64| sites.iter().find(|open| open.site.key == key).map(|open| open.site.name.clone());
     let meter = |row: &MissingRow| MissingMeter {
-        site: sites
-            .iter()
-            .find(|of| of.site.key == row.site)
-            .map(|of| of.site.name.clone())
-            .unwrap_or_default(),
+        site: site_name(row.site).unwrap_or_default(),
         id: row.id.clone(),
         title: row.title(),
         serial: row.serial.clone(),
@@ -240,14 +241,14 @@ pub async fn meters_missing(store: &AdminStore, now: Millis) -> Result<MissingMe
     })
 }
 
-/// The ids of the same devices in some open periods, by the key of their site.
+/// The ids of the devices that [`meters_missing`] counts, in the given open periods, by site key.
 pub(crate) async fn devices_without_meter(
     store: &AdminStore,
     sites: &[SitePeriod],
     now: Millis,
 ) -> Result<BTreeMap<i64, Vec<String>>, AdminStoreError> {
     let mut by_site = BTreeMap::<i64, Vec<String>>::new();
-    for row in missing_rows(store, sites, now, (false, i64::MAX)).await? {
+    for row in missing_rows(store, sites, now, false, i64::MAX).await? {
         by_site.entry(row.site).or_default().push(row.id);
     }
     Ok(by_site)
@@ -257,18 +258,21 @@ async fn missing_rows(
     store: &AdminStore,
     sites: &[SitePeriod],
     now: Millis,
-    (with_accepted, limit): (bool, i64),
+    with_accepted: bool,
+    limit: i64,
 ) -> Result<Vec<MissingRow>, AdminStoreError> {
-    let active = sites.iter().filter(|of| of.site.revoked_at_ms.is_none());
+    let active = sites.iter().filter(|open| open.site.revoked_at_ms.is_none());
     let values: Vec<String> = active
-        .map(|of| format!("({}, {}, {})", of.site.key, of.period.from.0, of.period.to.min(now).0))
+        .map(|open| format!("({}, {}, {})", open.site.key, open.period.from.0, open.period.to.min(now).0))
         .collect();
     if values.is_empty() {
         return Ok(Vec::new());
     }
+
     let missing = MISSING_SQL.replace("SILENT", &store.kind.heard_before_sql("l", "$3 - $1"));
     let sql = format!("WITH p (site, from_ms, cutoff) AS (VALUES {}), {missing}", values.join(", "));
-    // The text has the present time, so it is never used again.
+
+    // The statement's text contains the present time, so caching it is useless.
     let mut query = sqlx::query_as(AssertSqlSafe(sql)).persistent(false);
     for number in [
         MAX_READING_AGE_MS,
@@ -283,7 +287,23 @@ async fn missing_rows(
     Ok(query.bind(limit).fetch_all(&store.read).await?)
 }
 
-/// All findings in the open periods of the sites in scope, or of one site or customer; accepted ones last.
+/// The user who accepted each finding, by site, device and kind.
+async fn load_acceptances(
+    store: &AdminStore,
+) -> Result<BTreeMap<(i64, String, String), String>, sqlx::Error> {
+    let rows: Vec<(i64, String, String, String)> = sqlx::query_as(store.scoped(
+        "SELECT a.site, a.device, a.kind, a.accepted_by FROM accepted_checks a JOIN sites s ON s.key = a.site",
+    ))
+    .fetch_all(&store.read)
+    .await?;
+
+    Ok(rows
+        .into_iter()
+        .map(|(site, device, kind, by)| ((site, device, kind), store.shown_author(by)))
+        .collect())
+}
+
+/// All findings in the open periods of the sites in scope, or of one site or customer. Accepted ones come last.
 ///
 /// # Errors
 /// [`ActionError::NotFound`] for an unknown site or customer.
@@ -294,42 +314,38 @@ pub async fn billing_checks(
 ) -> Result<Vec<CheckLine>, ActionError> {
     let query = UsageQuery { site, customer, ..UsageQuery::new(UsagePeriod::Open) };
     let mut report = usage_report(store, &query, now).await?;
-    let sites: BTreeMap<i64, SitePeriod> = report.sites.iter().map(|of| (of.site.key, of.clone())).collect();
-    report.sites.retain(|of| of.site.revoked_at_ms.is_none());
-    let accepted: Vec<(i64, String, String, String)> = sqlx::query_as(store.scoped(
-        "SELECT a.site, a.device, a.kind, a.accepted_by FROM accepted_checks a JOIN sites s ON s.key = a.site",
-    ))
-    .fetch_all(&store.read)
-    .await?;
-    let accepted: BTreeMap<_, _> = accepted
-        .into_iter()
-        .map(|(site, device, kind, by)| ((site, device, kind), store.shown_author(by)))
-        .collect();
-    let mut found = usage_findings(store, &report).await?;
-    let missing = missing_rows(store, &report.sites, now, (true, i64::MAX)).await?;
-    found.extend(missing.into_iter().map(|row| missing_finding(store, row)));
+    let sites: BTreeMap<i64, SitePeriod> =
+        report.sites.iter().map(|open| (open.site.key, open.clone())).collect();
+    report.sites.retain(|open| open.site.revoked_at_ms.is_none());
+    let accepted = load_acceptances(store).await?;
+
+    let mut findings = usage_findings(store, &report).await?;
+    let missing = missing_rows(store, &report.sites, now, true, i64::MAX).await?;
+    findings.extend(missing.into_iter().map(|row| missing_finding(store, row)));
     let placements = unread::open_placements(store, &mut *store.read.acquire().await?).await?;
-    found.extend(placements.into_iter().map(|open| placement_finding(store, open)));
+    findings.extend(placements.into_iter().map(|open| placement_finding(store, open)));
+
     let line = |finding: BillingFinding| {
         let BillingFinding { site, device, kind, .. } = &finding;
-        let of = sites.get(site)?;
+        let open = sites.get(site)?;
         Some(CheckLine {
             accepted_by: accepted.get(&(*site, device.clone(), kind.word().to_owned())).cloned(),
             kind: finding.kind,
-            customer: of.customer.clone()?,
-            site: of.site.name.clone(),
+            customer: open.customer.clone()?,
+            site: open.site.name.clone(),
             device: finding.device,
             title: finding.title,
             serial: finding.serial,
             equipment_id: finding.equipment_id,
             what: finding.what,
-            month: of.month().short(),
-            final_at: of.final_at?.rfc3339(),
+            month: open.month().short(),
+            final_at: open.final_at?.rfc3339(),
             is_site_case: finding.is_site_case,
             other_site: finding.other_site,
         })
     };
-    let mut lines: Vec<CheckLine> = found.into_iter().filter_map(line).collect();
+
+    let mut lines: Vec<CheckLine> = findings.into_iter().filter_map(line).collect();
     lines.sort_by_cached_key(|line| {
         (line.accepted_by.is_some(), line.final_at.clone(), fold_case(&line.site), line.kind)
     });
@@ -344,6 +360,7 @@ fn missing_finding(store: &AdminStore, row: MissingRow) -> BillingFinding {
         }
         None => "No meter was typed in yet. Pages count from the first one on.".to_owned(),
     };
+
     BillingFinding {
         title: row.title(),
         site: row.site,
@@ -358,10 +375,9 @@ fn missing_finding(store: &AdminStore, row: MissingRow) -> BillingFinding {
 }
 
 fn placement_finding(store: &AdminStore, open: OpenPlacement) -> BillingFinding {
-    let (other, day) = (
-        format!("{} ({})", open.other_site, open.other_customer),
-        period::local(Millis(uint(open.from_ms)), &store.zone()).strftime("%-d %B %Y").to_string(),
-    );
+    let other = format!("{} ({})", open.other_site, open.other_customer);
+    let day = period::local(Millis(uint(open.from_ms)), &store.zone()).strftime("%-d %B %Y").to_string();
+
     let (kind, what) = match open.unread_pages() {
         Some(pages) => (
             CheckKind::Unread,
@@ -381,6 +397,7 @@ fn placement_finding(store: &AdminStore, open: OpenPlacement) -> BillingFinding 
             ),
         ),
     };
+
     BillingFinding {
         title: device_title(
             open.vendor.as_deref(),
@@ -398,51 +415,69 @@ fn placement_finding(store: &AdminStore, open: OpenPlacement) -> BillingFinding 
     }
 }
 
-/// Resets, jumps and duplicates.
+/// The ids of the devices that each site of a report lists as possible duplicates, by site key.
+async fn site_duplicates(
+    store: &AdminStore,
+    report: &UsageReport,
+) -> Result<BTreeMap<i64, BTreeSet<String>>, AdminStoreError> {
+    let mut by_site = BTreeMap::<i64, BTreeSet<String>>::new();
+    for open in &report.sites {
+        let reported = site_status(store, open.site.key).await?.and_then(|status| status.report);
+        let devices = reported.into_iter().flat_map(|report| report.duplicates).flat_map(|case| case.devices);
+        by_site.insert(open.site.key, devices.collect());
+    }
+    Ok(by_site)
+}
+
+/// Reports a printer that may be billed twice. `shared_serials` are the folded serial numbers that occur at several sites.
+fn duplicate_finding(
+    line: &UsageLine,
+    is_site_case: bool,
+    shared_serials: &BTreeSet<String>,
+) -> Option<(CheckKind, String)> {
+    let has_shared_serial = !shared_serials.is_empty()
+        && line.serial.as_ref().is_some_and(|serial| shared_serials.contains(&fold_case(serial)));
+
+    let what = if is_site_case {
+        "Its site cannot tell whether this is one printer or two. Its pages may be billed twice."
+    } else if has_shared_serial {
+        "A device at another site has the same serial number and other meters. Both are billed."
+    } else {
+        return None;
+    };
+    Some((CheckKind::Duplicate, what.to_owned()))
+}
+
+/// The findings that follow from the lines of a report, such as resets, jumps and duplicates.
 async fn usage_findings(
     store: &AdminStore,
     report: &UsageReport,
 ) -> Result<Vec<BillingFinding>, AdminStoreError> {
-    let shared: Vec<String> =
+    let shared_serials: Vec<String> =
         sqlx::query_scalar(store.scoped(SHARED_SERIALS_SQL)).fetch_all(&store.read).await?;
-    let shared: BTreeSet<String> = shared.iter().map(|serial| fold_case(serial)).collect();
-    let mut cases = BTreeMap::<i64, BTreeSet<String>>::new();
-    for of in &report.sites {
-        let reported = site_status(store, of.site.key).await?.and_then(|status| status.report);
-        let devices = reported.into_iter().flat_map(|report| report.duplicates).flat_map(|case| case.devices);
-        cases.insert(of.site.key, devices.collect());
-    }
+    let shared_serials: BTreeSet<String> = shared_serials.iter().map(|serial| fold_case(serial)).collect();
+    let duplicates = site_duplicates(store, report).await?;
     let prices = PriceBook::load(report).await?;
-    let mut found = Vec::<BillingFinding>::new();
-    let each = |line: UsageLine| {
+
+    let mut findings = Vec::<BillingFinding>::new();
+    let check_line = |line: UsageLine| {
         if !line.managed && !line.is_removed {
             return Ok(());
         }
-        let is_case = cases.get(&line.key).is_some_and(|devices| devices.contains(&line.id));
-        let is_shared =
-            !shared.is_empty() && line.serial.as_ref().is_some_and(|it| shared.contains(&fold_case(it)));
-        let duplicate = match (is_case, is_shared) {
-            (true, _) => Some(
-                "Its site cannot tell whether this is one printer or two. Its pages may be billed twice.",
-            ),
-            (false, true) => {
-                Some("A device at another site has the same serial number and other meters. Both are billed.")
-            }
-            (false, false) => None,
-        };
-        let duplicate = duplicate.map(|what| (CheckKind::Duplicate, what.to_owned()));
-        // A machine with several lines has each of these once.
+
+        let is_site_case = duplicates.get(&line.key).is_some_and(|devices| devices.contains(&line.id));
+        let duplicate = duplicate_finding(&line, is_site_case, &shared_serials);
+
+        // A machine with several lines gets each machine or price finding only once.
         let is_known = |kind| {
-            found
-                .iter()
-                .rev()
-                .take_while(|it| it.device == line.id)
-                .any(|it| it.kind == kind && it.site == line.key)
+            let mut of_device = findings.iter().rev().take_while(|finding| finding.device == line.id);
+            of_device.any(|finding| finding.kind == kind && finding.site == line.key)
         };
-        let own = machine_findings(&line).chain(price_finding(&line, &prices));
-        let own: Vec<_> = own.filter(|(kind, _)| !is_known(*kind)).collect();
-        found.extend(counter_finding(&line).into_iter().chain(duplicate).chain(own).map(|(kind, what)| {
-            BillingFinding {
+        let of_machine = machine_findings(&line).chain(price_finding(&line, &prices));
+        let of_machine: Vec<_> = of_machine.filter(|(kind, _)| !is_known(*kind)).collect();
+
+        for (kind, what) in counter_finding(&line).into_iter().chain(duplicate).chain(of_machine) {
+            findings.push(BillingFinding {
                 site: line.key,
                 device: line.id.clone(),
                 title: line.title(),
@@ -450,17 +485,18 @@ async fn usage_findings(
                 equipment_id: line.equipment_id.clone(),
                 kind,
                 what,
-                is_site_case: is_case,
+                is_site_case,
                 other_site: None,
-            }
-        }));
+            });
+        }
         Ok::<(), AdminStoreError>(())
     };
-    report.each(each).await?;
-    Ok(found)
+
+    report.each(check_line).await?;
+    Ok(findings)
 }
 
-/// Records that a user has seen a finding, and that the device is billed as it stands; or takes that back.
+/// Records that a user has seen a finding and accepts the device's line as it is, or undoes that.
 ///
 /// # Errors
 /// [`ActionError::NotFound`] for an unknown site or device.
@@ -471,9 +507,11 @@ pub async fn accept_check(store: &AdminStore, acceptance: &CheckAcceptance) -> R
             if acceptance.undo { GapPayer::Undecided } else { acceptance.payer.unwrap_or(GapPayer::Neither) };
         return unread::settle(store, &device, payer).await;
     }
+
     let kind = acceptance.kind.word();
     let mut tx = store.begin().await?;
     lock_billed_site(&mut tx, &device.site).await?;
+
     let delete = sqlx::query("DELETE FROM accepted_checks WHERE site = $1 AND device = $2 AND kind = $3");
     delete.bind(device.site.key).bind(&device.id).bind(kind).execute(&mut *tx).await?;
     if !acceptance.undo {
@@ -488,6 +526,7 @@ pub async fn accept_check(store: &AdminStore, acceptance: &CheckAcceptance) -> R
             .execute(&mut *tx)
             .await?;
     }
+
     let action = if acceptance.undo { "check.reopen" } else { "check.accept" };
     store.audit_site_in(&mut tx, device.site.key, action, &format!("device {}: {kind}", device.id)).await?;
     tx.commit().await?;
@@ -495,7 +534,7 @@ pub async fn accept_check(store: &AdminStore, acceptance: &CheckAcceptance) -> R
     Ok(())
 }
 
-/// A [`CheckLine`] without what its site's period adds.
+/// A [`CheckLine`] without the fields that come from its site's period.
 struct BillingFinding {
     site: i64,
     device: String,
@@ -508,30 +547,39 @@ struct BillingFinding {
     other_site: Option<String>,
 }
 
-/// What a user must decide about a line's machine.
+/// The findings that concern a line's machine as a whole: withheld pages, and an unknown count of large pages.
 fn machine_findings(line: &UsageLine) -> impl Iterator<Item = (CheckKind, String)> {
     let withheld = line.basis.withheld.filter(|_| line.managed).map(|withheld| {
-        let (day, pages) = (period::long_day(Millis(withheld.at_ms), &line.zone), grouped(&withheld.pages));
+        let day = period::long_day(Millis(withheld.at_ms), &line.zone);
+        let pages = grouped(&withheld.pages);
         let what = format!(
             "The next meter is {pages} pages above the one typed or imported for {day}, which may lack a digit. They are not billed \
              until you correct that meter or decide."
         );
         (CheckKind::Unread, what)
     });
+
     let large = (line.basis.may_count_large_twice && line.managed).then(|| {
         let what = format!(
             "{} A3 pages are added, but the machine does not say whether it counts them twice already. Print one, and compare its total.",
-            quire_web::grouped_signed(&line.basis.extra[0][0])
+            quire_web::grouped_signed(&line.basis.extra.large[0])
         );
         (CheckKind::Large, what)
     });
+
     withheld.into_iter().chain(large)
 }
 
-/// The pages of a line that its amount lacks, although its customer has plans.
+/// Reports the pages of a line that have no price, although its customer has plans.
 fn price_finding(line: &UsageLine, prices: &PriceBook) -> Option<(CheckKind, String)> {
-    line.basis.days.filter(|_| line.managed)?;
+    if !line.managed || line.basis.days.is_none() {
+        return None;
+    }
+
     let pages = prices.find(line).map_or(line.used.total.unwrap_or(0), |price| price.unpriced_pages());
+    if pages <= 0 {
+        return None;
+    }
 
     let remedy = if line.used.unclassified >= Some(pages) {
         "They are unclassified: bill those as monochrome, or type in the meters."
@@ -542,10 +590,10 @@ fn price_finding(line: &UsageLine, prices: &PriceBook) -> Option<(CheckKind, Str
         "{} pages have no price, so the amount lacks them. {remedy}",
         quire_web::grouped_signed(&pages)
     );
-    (pages > 0).then_some((CheckKind::Unpriced, what))
+    Some((CheckKind::Unpriced, what))
 }
 
-/// Forgets what was accepted for a site's period that becomes final.
+/// Deletes a site's acceptances when its period becomes final. Those about large pages stay.
 pub(super) async fn clear_accepted(db: &mut AnyConnection, site: i64) -> Result<(), sqlx::Error> {
     sqlx::query("DELETE FROM accepted_checks WHERE site = $1 AND kind <> 'large'")
         .bind(site)
@@ -554,41 +602,45 @@ pub(super) async fn clear_accepted(db: &mut AnyConnection, site: i64) -> Result<
         .map(drop)
 }
 
-/// What is unusual about a line's counters.
+/// Reports the first anomaly of a line's counters, if any.
 fn counter_finding(line: &UsageLine) -> Option<(CheckKind, String)> {
-    let (start, end, used) = (line.start.counters.total?, line.end.counters.total?, line.counted.total?);
+    let start = line.start.counters.total?;
+    let end = line.end.counters.total?;
+    let used = line.counted.total?;
     let unbilled = end.saturating_sub(start).saturating_sub(used);
-    let (from, to, billed) = (grouped(&start), grouped(&end), grouped(&used));
     let is_same_unit = line.start.counters.unit == line.end.counters.unit;
-    Some(match line.expected_total {
-        _ if line.is_removed => (
-            CheckKind::Removed,
-            format!(
-                "It was recorded as removed, but {billed} more pages were read here. They are not billed."
-            ),
-        ),
-        _ if line.resets > 0 && unbilled > 0 && is_same_unit => (
-            CheckKind::Jump,
-            format!(
-                "The total went from {from} to {to}. {} of these pages are not billed: the device is unlikely to \
-                 have printed them.",
-                grouped(&unbilled)
-            ),
-        ),
-        _ if line.resets > 0 => (
-            CheckKind::Reset,
-            format!(
-                "A counter started over. The total went from {from} to {to}, and {billed} pages are billed."
-            ),
-        ),
-        _ if line.start.typed && end < start => (
-            CheckKind::Jump,
-            format!("The total is {to}, below the typed {from}. Nothing is billed until it has passed that."),
-        ),
-        Some(expected) if is_unusual(used, expected) => (
-            CheckKind::Jump,
-            format!("{billed} pages are billed, where about {} would be usual.", grouped(&expected)),
-        ),
-        _ => return None,
-    })
+
+    let from = grouped(&start);
+    let to = grouped(&end);
+    let billed = grouped(&used);
+
+    if line.is_removed {
+        let what = format!(
+            "It was recorded as removed, but {billed} more pages were read here. They are not billed."
+        );
+        return Some((CheckKind::Removed, what));
+    }
+    if line.resets > 0 && unbilled > 0 && is_same_unit {
+        let what = format!(
+            "The total went from {from} to {to}. {} of these pages are not billed: the device is unlikely to \
+             have printed them.",
+            grouped(&unbilled)
+        );
+        return Some((CheckKind::Jump, what));
+    }
+    if line.resets > 0 {
+        let what = format!(
+            "A counter started over. The total went from {from} to {to}, and {billed} pages are billed."
+        );
+        return Some((CheckKind::Reset, what));
+    }
+    if line.start.typed && end < start {
+        let what =
+            format!("The total is {to}, below the typed {from}. Nothing is billed until it has passed that.");
+        return Some((CheckKind::Jump, what));
+    }
+
+    let expected = line.expected_total.filter(|expected| is_unusual(used, *expected))?;
+    let what = format!("{billed} pages are billed, where about {} would be usual.", grouped(&expected));
+    Some((CheckKind::Jump, what))
 }

@@ -9,7 +9,7 @@ use serde::Deserialize;
 use sqlx::{Any, AnyConnection, Transaction};
 use utoipa::ToSchema;
 
-use crate::billing::calendar::{SiteBilling, lock_billing, payer};
+use crate::billing::calendar::{SiteBilling, load_payer, lock_billing};
 use crate::billing::effect::{BillChange, BillEffect};
 use crate::billing::machine::notes;
 use crate::database::{AdminStoreError, int};
@@ -36,7 +36,8 @@ pub struct ContractEnd {
     pub preview: bool,
 }
 
-/// A bill is sent once, so no period may end with one that is final.
+/// Refuses to end a period at `until` if the customer already has a final bill that ends then. A bill is sent only
+/// once.
 async fn refuse_sent_bill(
     db: &mut AnyConnection,
     site: &SiteBilling,
@@ -66,8 +67,10 @@ pub(crate) async fn require_contract(db: &mut AnyConnection, customer: i64) -> R
     }
 }
 
-/// Records that a site, as it was before, belongs to the customer `to` from a day on. Without a day, it takes its
-/// open period along; unless it has bills of a customer that a user added, that only corrects an assignment, and all goes along.
+/// Records that a site moves to the customer `to` on the day `from`. `site` is its state before the move.
+///
+/// Without a day, the site takes its open period along. Such a move only corrects the assignment and takes everything along, unless
+/// the site has bills of a customer that a user added.
 pub(crate) async fn record_move(
     store: &AdminStore,
     tx: &mut Transaction<'_, Any>,
@@ -76,11 +79,15 @@ pub(crate) async fn record_move(
     now: Millis,
 ) -> Result<(), ActionError> {
     require_contract(tx, to).await?;
+
     let day =
         from.map(|day| period::parse_day(day, site.zone(), now)).transpose().map_err(ActionError::Invalid)?;
-    let (until, began) = (day.map(|day| site.own_midnight(day)).transpose()?, site.own_since());
+    let until = day.map(|day| site.own_midnight(day)).transpose()?;
+    let began = site.own_since();
+
     let mut rescheduled_ms = site.payer.rescheduled_ms;
     if let Some(until) = until.filter(|until| *until > began && site.ended_ms.is_some()) {
+        // The seller gets a closing bill up to the day of the move.
         if site.payer.until.is_some_and(|ends| ends < until) {
             return Err(ActionError::Invalid(format!(
                 "the contract of `{}` ends before that day: choose an earlier one",
@@ -88,28 +95,22 @@ pub(crate) async fn record_move(
             )));
         }
         refuse_sent_bill(tx, site, until).await?;
-        record_sale(tx, site, (until, true), now).await?;
+
+        record_sale(tx, site, until, true, now).await?;
         rescheduled_ms = int(now.0)?;
     } else {
-        let has_bills = sqlx::query(
-            "SELECT 1 FROM bill_periods p JOIN bills b ON b.until_ms = p.until_ms AND b.site = p.site
-             WHERE p.site = $1 AND p.customer = $2 AND p.until_ms = $3 LIMIT 1",
-        );
-        let has_bills = has_bills
-            .bind(site.key)
-            .bind(site.customer_key)
-            .bind(int(began.0)?)
-            .fetch_optional(&mut **tx)
-            .await?
-            .is_some();
+        // The whole open period goes to the new customer.
+        let has_bills = has_bill_ending_at(tx, site, began).await?;
         if has_bills && (until.is_some() || site.customer_key != DEFAULT_CUSTOMER) {
-            record_sale(tx, site, (began, false), now).await?;
+            record_sale(tx, site, began, false, now).await?;
         }
-        let new = payer(store, tx, to).await?;
+
+        let new = load_payer(store, tx, to).await?;
         if new.schedule != site.payer.schedule || new.zone != site.payer.zone || site.payer.until.is_some() {
             rescheduled_ms = int(now.0)?;
         }
     }
+
     sqlx::query("UPDATE sites SET rescheduled_ms = $1 WHERE key = $2")
         .bind(rescheduled_ms)
         .bind(site.key)
@@ -118,11 +119,27 @@ pub(crate) async fn record_move(
     return_to(tx, site, to, until.unwrap_or(began).max(began)).await
 }
 
-/// Records that a site leaves its customer at a time, and takes that customer's details off it.
+/// Whether a site's present customer has final lines of the site in the period that ends at `until`.
+async fn has_bill_ending_at(
+    db: &mut AnyConnection,
+    site: &SiteBilling,
+    until: Millis,
+) -> Result<bool, ActionError> {
+    let line = sqlx::query(
+        "SELECT 1 FROM bill_periods p JOIN bills b ON b.until_ms = p.until_ms AND b.site = p.site
+             WHERE p.site = $1 AND p.customer = $2 AND p.until_ms = $3 LIMIT 1",
+    );
+    let line = line.bind(site.key).bind(site.customer_key).bind(int(until.0)?);
+
+    Ok(line.fetch_optional(db).await?.is_some())
+}
+
+/// Records that a site leaves its customer at `until`, and removes that customer's details from it.
 async fn record_sale(
     db: &mut AnyConnection,
     site: &SiteBilling,
-    (until, is_dated): (Millis, bool),
+    until: Millis,
+    is_dated: bool,
     now: Millis,
 ) -> Result<(), AdminStoreError> {
     let insert = sqlx::query(
@@ -137,6 +154,7 @@ async fn record_sale(
         .bind(i64::from(is_dated))
         .execute(&mut *db)
         .await?;
+
     let clear =
         sqlx::query("UPDATE sites SET account_number = NULL, contacts = NULL, notes = NULL WHERE key = $1");
     clear.bind(site.key).execute(&mut *db).await?;
@@ -144,8 +162,8 @@ async fn record_sale(
     Ok(equipment::leave_ids_with_seller(db, site.key, site.customer_key).await?)
 }
 
-/// Gives a former customer that gets a site back its details. Moving it back for the time of its sale undoes that, unless it ended a
-/// period that is final.
+/// Restores a former customer's details when a site returns to it. If the site returns at the time of its sale, the
+/// sale is deleted, unless it ended a period that is final.
 async fn return_to(
     db: &mut AnyConnection,
     site: &SiteBilling,
@@ -155,6 +173,7 @@ async fn return_to(
     if !site.is_paid_by(customer) {
         return Ok(());
     }
+
     let details = sqlx::query(
         "UPDATE sites SET (account_number, contacts, notes) =
              (SELECT coalesce(site_account_number, sites.account_number), coalesce(site_contacts, sites.contacts),
@@ -163,6 +182,7 @@ async fn return_to(
     );
     details.bind(site.key).bind(customer).execute(&mut *db).await?;
     equipment::return_ids(db, site.key, customer).await?;
+
     let undo = sqlx::query(
         "DELETE FROM site_moves WHERE site = $1 AND customer = $2 AND until_ms = $3 AND (until_ms > $4 OR is_dated = 0)",
     );
@@ -176,7 +196,7 @@ async fn return_to(
 }
 
 /// Records when a customer's schedule changed, for the sites that it has or had.
-pub(super) async fn note_rescheduled(
+pub(super) async fn record_rescheduled(
     db: &mut AnyConnection,
     customer: i64,
     now: Millis,
@@ -190,8 +210,8 @@ pub(super) async fn note_rescheduled(
     Ok(())
 }
 
-/// Ends a customer's contract, or takes that back. Once its last bill is final, it is archived and its sites are revoked.
-/// If it is resumed after that, nothing is billed for the time in between.
+/// Ends a customer's contract, or undoes that. Once its last bill is final, the customer is archived and its sites are
+/// revoked. If it is resumed after that, nothing is billed for the time in between.
 ///
 /// # Errors
 /// [`ActionError`] for an unknown customer, and for a day in a final period.
@@ -205,40 +225,39 @@ pub async fn end_contract(
     if customer.archived {
         store.require_all_customers("change the contract of an archived customer")?;
     }
+
     let mut bills = BillChange::begin(store, &|site| site.customer_key == customer.key, now).await?;
-    let (mut ends_ms, mut detail) = (None, "resumed".to_owned());
-    if !end.undo {
-        let zone = payer(store, &mut bills.tx, customer.key).await?.zone;
+    let (ends_ms, detail) = if end.undo {
+        let gap = sqlx::query(
+            "INSERT INTO contract_gaps (customer, from_ms, until_ms) SELECT key, ends_ms, $2 FROM customers
+         WHERE key = $1 AND archived_ms IS NOT NULL AND ends_ms < $2 ON CONFLICT (customer, from_ms) DO UPDATE SET until_ms = excluded.until_ms",
+        );
+        gap.bind(customer.key).bind(int(now.0)?).execute(&mut *bills.tx).await?;
+        (None, "resumed".to_owned())
+    } else {
+        let zone = load_payer(store, &mut bills.tx, customer.key).await?.zone;
         let last_day = period::parse_day(end.last_day.as_deref().unwrap_or("today"), &zone, now)
             .map_err(ActionError::Invalid)?;
         let next_day = last_day.saturating_add(1.days());
         for site in &bills.sites {
             refuse_sent_bill(&mut bills.tx, site, site.own_midnight(next_day)?).await?;
         }
-        (ends_ms, detail) = (Some(int(period::midnight(next_day, &zone).0)?), format!("last day {last_day}"));
-    }
-    let gap = sqlx::query(
-        "INSERT INTO contract_gaps (customer, from_ms, until_ms) SELECT key, ends_ms, $2 FROM customers
-         WHERE key = $1 AND archived_ms IS NOT NULL AND ends_ms < $2 ON CONFLICT (customer, from_ms) DO UPDATE SET until_ms = excluded.until_ms",
-    );
-    if end.undo {
-        gap.bind(customer.key).bind(int(now.0)?).execute(&mut *bills.tx).await?;
-    }
+        (Some(int(period::midnight(next_day, &zone).0)?), format!("last day {last_day}"))
+    };
+
     let update = sqlx::query(
         "UPDATE customers SET ends_ms = $1, end_entered_ms = $2, archived_ms = NULL WHERE key = $3",
     );
     update.bind(ends_ms).bind(int(now.0)?).bind(customer.key).execute(&mut *bills.tx).await?;
-    let (target, concerns) = (&customer.name, &CustomerScope::one(customer.key));
-    store
-        .audit_in(
-            &mut bills.tx,
-            AuditEvent { action: "customer.contract", target, detail: &detail, concerns },
-        )
-        .await?;
+
+    let concerns = &CustomerScope::one(customer.key);
+    let event = AuditEvent { action: "customer.contract", target: &customer.name, detail: &detail, concerns };
+    store.audit_in(&mut bills.tx, event).await?;
     Ok(bills.finish(end.preview).await?)
 }
 
-/// Customers whose contract ended, and was entered, over a day before `$1`, and whose last bill is final.
+/// The customers whose last bill is final, and whose contract end both occurred and was entered over a day before
+/// `$1`.
 const ENDED_SQL: &str = "SELECT c.key, c.name FROM customers c
      WHERE c.archived_ms IS NULL AND c.ends_ms < $1 - 86400000 AND c.end_entered_ms < $1 - 86400000 AND NOT EXISTS
          (SELECT 1 FROM sites s WHERE s.customer = c.key AND s.revoked_at_ms IS NULL AND s.ended_ms < c.ends_ms)";
@@ -248,8 +267,11 @@ pub(super) async fn archive_ended(store: &AdminStore, now: Millis) -> Result<(),
     if sqlx::query(ENDED_SQL).bind(int(now.0)?).fetch_optional(&store.read).await?.is_none() {
         return Ok(());
     }
-    let (mut tx, store) = (store.begin().await?, store.acting_as("Web Admin"));
+
+    let mut tx = store.begin().await?;
+    let store = store.acting_as("Web Admin");
     lock_billing(&mut tx).await?;
+
     let ended: Vec<(i64, String)> = sqlx::query_as(ENDED_SQL).bind(int(now.0)?).fetch_all(&mut *tx).await?;
     for (key, name) in ended {
         let sites = sqlx::query_scalar(
@@ -260,16 +282,17 @@ pub(super) async fn archive_ended(store: &AdminStore, now: Millis) -> Result<(),
             end_site(&mut tx, site, now).await?;
             store.audit_site_in(&mut tx, site, "site.revoke", "the contract ended").await?;
         }
+
         sqlx::query("UPDATE customers SET archived_ms = $1 WHERE key = $2")
             .bind(int(now.0)?)
             .bind(key)
             .execute(&mut *tx)
             .await?;
         let concerns = &CustomerScope::one(key);
-        store
-            .audit_in(&mut tx, AuditEvent { action: "customer.archive", target: &name, detail: "", concerns })
-            .await?;
+        let event = AuditEvent { action: "customer.archive", target: &name, detail: "", concerns };
+        store.audit_in(&mut tx, event).await?;
     }
+
     tx.commit().await?;
     store.notify_changed();
     Ok(())

@@ -9,7 +9,7 @@ use sqlx::{Any, AnyConnection, Transaction};
 use utoipa::ToSchema;
 
 use crate::billing::calendar::{SiteBilling, SitePeriod, every_site, lock_billing, site_billing};
-use crate::billing::ledger::rows::site_rows;
+use crate::billing::ledger::rows::{DeviceRange, site_rows};
 use crate::billing::machine::refresh::{refresh_in, refresh_machines};
 use crate::billing::money::Money;
 use crate::billing::prices::book::PriceBook;
@@ -20,7 +20,7 @@ use crate::equipment::terms::apply_due_terms;
 use crate::store::AdminStore;
 use crate::store::sites::lock_site;
 
-/// The open periods of a site that are compared. More exist only if no server ran for months.
+/// How many open periods of a site are compared. More exist only if no server ran for months.
 const MAX_PERIODS: usize = 6;
 
 /// The managed pages of one site and period.
@@ -69,7 +69,7 @@ struct OpenBill {
     days: String,
     pages: BilledPages,
     amount: Option<BilledAmount>,
-    /// Its site does not change, but has a part of a shared plan.
+    /// The change does not concern its site, but the site has a part of a shared plan.
     is_sharing: bool,
 }
 
@@ -79,7 +79,7 @@ type OpenBills = BTreeMap<(String, String, Millis), OpenBill>;
 /// A transaction that changes the bills of some sites, which it has locked.
 pub(crate) struct BillChange {
     pub(crate) tx: Transaction<'static, Any>,
-    /// As they were when they were locked.
+    /// The sites as they were when they were locked.
     pub(crate) sites: Vec<SiteBilling>,
     store: AdminStore,
     now: Millis,
@@ -87,20 +87,22 @@ pub(crate) struct BillChange {
 }
 
 impl BillChange {
-    /// Begins a change of the sites in scope that `concerns` selects.
+    /// Begins a change of the sites in scope that `is_affected` selects.
     pub(crate) async fn begin(
         store: &AdminStore,
-        concerns: &(dyn Fn(&SiteBilling) -> bool + Sync),
+        is_affected: &(dyn Fn(&SiteBilling) -> bool + Sync),
         now: Millis,
     ) -> Result<Self, AdminStoreError> {
         Box::pin(refresh_machines(store)).await?;
+
         let mut tx = store.begin_account_change().await?;
         lock_billing(&mut tx).await?;
         let mut sites = site_billing(store, &mut tx, None).await?;
-        sites.retain(|site| concerns(site));
+        sites.retain(|site| is_affected(site));
         for site in &sites {
             lock_site(&mut tx, site.key).await?;
         }
+
         let before = Box::pin(open_bills(store, &mut tx, &sites, now)).await?;
         Ok(BillChange { tx, sites, store: store.clone(), now, before })
     }
@@ -113,6 +115,7 @@ impl BillChange {
         for site in &sites {
             apply_due_terms(&mut self.tx, site.key, self.now).await?;
         }
+
         let after = Box::pin(open_bills(&self.store, &mut self.tx, &sites, self.now)).await?;
         if is_preview {
             self.tx.rollback().await?;
@@ -120,6 +123,7 @@ impl BillChange {
             self.tx.commit().await?;
             self.store.notify_changed();
         }
+
         let keys: BTreeSet<_> = self.before.keys().chain(after.keys()).cloned().collect();
         let effects = keys.into_iter().filter_map(|key| {
             let before = self.before.get(&key);
@@ -129,9 +133,10 @@ impl BillChange {
                 return None;
             }
 
+            let (customer, site, _) = key;
             Some(BillEffect {
-                customer: key.0,
-                site: key.1,
+                customer,
+                site,
                 days: bill.days.clone(),
                 days_before: before.map(|old| old.days.clone()).filter(|old| *old != bill.days),
                 before: before.map(|bill| bill.pages),
@@ -156,14 +161,14 @@ impl BilledPages {
     }
 }
 
-/// The open periods of some sites that have begun, of the customers in scope.
+/// The open periods of these sites that have begun and whose customer is in scope.
 fn begun_periods<'a>(sites: impl Iterator<Item = &'a SiteBilling>, now: Millis) -> Vec<SitePeriod> {
     let upcoming = sites.flat_map(|site| site.upcoming().take(MAX_PERIODS));
 
-    upcoming.filter(|of| of.customer.is_some() && of.period.has_begun(now)).collect()
+    upcoming.filter(|open| open.customer.is_some() && open.period.has_begun(now)).collect()
 }
 
-/// The prices of these periods. It adds those of other sites that share a plan with them.
+/// Prices these periods. It appends to `periods` those of other sites that share a plan with them.
 async fn price_periods(
     store: &AdminStore,
     db: &mut AnyConnection,
@@ -171,9 +176,9 @@ async fn price_periods(
     now: Millis,
 ) -> Result<PriceBook, AdminStoreError> {
     let mut book = PriceBook::default();
-    let changed: BTreeSet<i64> = periods.iter().map(|of| of.site.key).collect();
+    let changed: BTreeSet<i64> = periods.iter().map(|open| open.site.key).collect();
     let customers: BTreeSet<i64> =
-        periods.iter().filter(|of| of.is_priced()).map(|of| of.customer_key).collect();
+        periods.iter().filter(|open| open.is_priced()).map(|open| open.customer_key).collect();
     if customers.is_empty() {
         return Ok(book);
     }
@@ -186,8 +191,8 @@ async fn price_periods(
         sites.retain(|site| plans.has_shared() || changed.contains(&site.key));
 
         let sharing = begun_periods(sites.iter().filter(|site| !changed.contains(&site.key)), now);
-        periods.extend(sharing.into_iter().filter(|of| of.customer_key == customer));
-        let wanted: Vec<&SitePeriod> = periods.iter().filter(|of| of.customer_key == customer).collect();
+        periods.extend(sharing.into_iter().filter(|open| open.customer_key == customer));
+        let wanted: Vec<&SitePeriod> = periods.iter().filter(|open| open.customer_key == customer).collect();
         book.add_open(db, &plans, &sites, &wanted).await?;
     }
     Ok(book)
@@ -200,19 +205,26 @@ async fn open_bills(
     now: Millis,
 ) -> Result<OpenBills, AdminStoreError> {
     let mut periods = begun_periods(sites.iter(), now);
-    let changed = periods.len();
+    let changed_count = periods.len();
     let prices = Box::pin(price_periods(store, db, &mut periods, now)).await?;
 
     let mut bills = OpenBills::new();
-    for (n, of) in periods.iter().enumerate() {
-        let key = (of.customer.clone().unwrap_or_default(), of.site.name.clone(), of.period.from);
-        let empty =
-            OpenBill { days: of.period.days(&of.zone), is_sharing: n >= changed, ..OpenBill::default() };
+    for (n, site_period) in periods.iter().enumerate() {
+        let key = (
+            site_period.customer.clone().unwrap_or_default(),
+            site_period.site.name.clone(),
+            site_period.period.from,
+        );
+        let empty = OpenBill {
+            days: site_period.period.days(&site_period.zone),
+            is_sharing: n >= changed_count,
+            ..OpenBill::default()
+        };
         let bill = bills.entry(key).or_insert(empty);
 
         let mut sum = SiteUsage::default();
-        let mut each = |row| {
-            let line = UsageLine::of(row, of);
+        let mut add_row = |row| {
+            let line = UsageLine::from_row(row, site_period);
             if line.managed {
                 sum.add(&line);
             }
@@ -224,7 +236,7 @@ async fn open_bills(
             }
             Ok::<(), AdminStoreError>(())
         };
-        site_rows(db, of, ("", i64::MAX), &mut each).await?;
+        site_rows(db, site_period, DeviceRange::ALL, &mut add_row).await?;
         bill.pages.add(&sum);
     }
     Ok(bills)

@@ -1,7 +1,7 @@
 //! Manual devices: those that no site reports, which a user adds by serial number and types meters for.
 //!
-//! When the site later reports a device with that serial number, it adopts the manual one's typed meters, billed
-//! usage and equipment record. Until then each is billed from its own first meter, so no page counts twice.
+//! When the site later reports a device with that serial number, that device adopts the manual one's typed meters,
+//! billed usage and equipment record. Until then each is billed from its own first meter, so no page counts twice.
 
 use quire_proto::id::Millis;
 use quire_proto::input::normalize_name;
@@ -62,9 +62,6 @@ fn checked_text(what: &str, text: Option<&str>) -> Result<Option<String>, Action
 }
 
 /// The manual devices in scope that are not removed: all, or those of one site.
-///
-/// # Errors
-/// [`AdminStoreError`] when the store fails.
 pub async fn manual_devices(
     store: &AdminStore,
     site: Option<&str>,
@@ -80,8 +77,8 @@ pub async fn manual_devices(
     Ok(rows.bind(site.map(fold_case)).fetch_all(&store.read).await?)
 }
 
-/// Adds a device by its serial number. For a serial number that was added before, it updates that device, and
-/// takes back its removal. The site need not be enrolled.
+/// Adds a device by its serial number. For a serial number that was added before, it updates that device, and undoes
+/// its removal. The site need not be enrolled.
 ///
 /// # Errors
 /// [`ActionError::Conflict`] if the site reports a device with that serial number.
@@ -91,10 +88,12 @@ pub async fn add_manual_device(
     now: Millis,
 ) -> Result<ManualDeviceLine, ActionError> {
     let site = billed_site(store, &new.site).await?;
+
     let mut tx = store.begin().await?;
     let id = put_manual_device(store, &mut tx, &site, new, now).await?;
     tx.commit().await?;
     store.notify_changed();
+
     let added = manual_devices(store, Some(&site.name)).await?.into_iter().find(|line| line.device == id);
     added.ok_or_else(|| ActionError::NotFound("the device was removed meanwhile".to_owned()))
 }
@@ -112,6 +111,7 @@ pub(super) async fn put_manual_device(
         serial.ok_or_else(|| ActionError::Invalid("type in the device's serial number".to_owned()))?;
     let model = checked_text("a model", new.model.as_deref())?;
     let equipment_id = checked_text("an equipment ID", new.equipment_id.as_deref())?;
+
     lock_billed_site(tx, site).await?;
     let known = sqlx::query_scalar(
         "SELECT id FROM device_list WHERE site = $1 AND serial = $2
@@ -123,6 +123,7 @@ pub(super) async fn put_manual_device(
             format!("`{}` already reports a device `{serial}`: type in the meters of that one", site.name);
         return Err(ActionError::Conflict(why));
     }
+
     let fresh = format!("{MANUAL_ID_PREFIX}{}", secret::random_word(10).map_err(AdminStoreError::Random)?);
     let id = known.pop().unwrap_or(fresh);
     let put = sqlx::query(
@@ -140,6 +141,7 @@ pub(super) async fn put_manual_device(
     if let Some(equipment_id) = equipment_id {
         equipment::put_ids(tx, &[(site.key, &id, &equipment_id)]).await?;
     }
+
     begin_billing(store, tx, site.key, now).await?;
     store.audit_site_in(tx, site.key, "device.add", &format!("device {id}, serial {serial}")).await?;
     Ok(id)
@@ -160,10 +162,12 @@ pub async fn remove_manual_device(
         let why = "its site reports this device: mark it as not managed instead";
         return Err(ActionError::Invalid(why.to_owned()));
     }
+
     let mut tx = store.begin().await?;
     lock_billed_site(&mut tx, &device.site).await?;
     let retire = sqlx::query("UPDATE manual_devices SET retired_at_ms = $1 WHERE site = $2 AND id = $3");
     retire.bind(int(now.0)?).bind(device.site.key).bind(&device.id).execute(&mut *tx).await?;
+
     store.audit_site_in(&mut tx, device.site.key, "device.remove", &format!("device {}", device.id)).await?;
     tx.commit().await?;
     store.notify_changed();
@@ -174,7 +178,8 @@ pub async fn remove_manual_device(
 pub(super) async fn delete_adopted(
     tx: &mut Transaction<'_, Any>,
     site: i64,
-    (manual, reported): (&str, &str),
+    manual: &str,
+    reported: &str,
 ) -> Result<bool, sqlx::Error> {
     let delete = sqlx::query(
         "DELETE FROM manual_devices WHERE site = $1 AND id = $2 AND EXISTS (SELECT 1 FROM devices WHERE site = $1 AND id = $3)",
@@ -207,7 +212,7 @@ mod tests {
     use crate::sites::revoke_site;
 
     #[tokio::test]
-    async fn a_site_enrols_again_after_its_manual_device_was_added_again() {
+    async fn manual_device_added_again_keeps_its_id_when_the_site_enrols_again() {
         let dir = tempfile::tempdir().unwrap();
         let store = AdminStore::open(dir.path(), None).await.unwrap();
         let new = NewManualDevice {
@@ -215,6 +220,7 @@ mod tests {
             serial: "A1".to_owned(),
             ..NewManualDevice::default()
         };
+
         for now in [Millis(1_700_000_000_000), Millis(1_700_000_001_000)] {
             let code = add_site(&store, "acme", now).await.unwrap();
             let added = add_manual_device(&store, &new, now).await.unwrap();
@@ -226,6 +232,7 @@ mod tests {
                 nodes: &[],
             };
             register(&store, &registration, now).await.unwrap();
+
             let listed = manual_devices(&store, None).await.unwrap();
             assert!(matches!(&listed[..], [one] if one.device == added.device), "{listed:?}");
             assert!(revoke_site(&store, "acme", now).await.unwrap());

@@ -1,5 +1,5 @@
-//! What follows a device that is merged into another one of its site: typed meters, adjustments, notes and the machine.
-//! A manual device is merged in the same way into the device that reports its serial number.
+//! Moves a device's records when it is merged into another device of its site: typed meters, adjustments, notes and
+//! the machine. A manual device is merged in the same way into the device that reports its serial number.
 
 use sqlx::{Any, Transaction};
 
@@ -13,8 +13,8 @@ use crate::equipment;
 use crate::store::AdminStore;
 use crate::store::sites::lock_site;
 
-/// Joins each manual device that is not removed with the one device of its site that reports its serial number. Once both
-/// are registered as sources, spaces and punctuation in it do not matter.
+/// Merges each manual device that is not removed into the one device of its site that reports its serial number. Once
+/// both are registered as sources, spaces and punctuation in the serial number do not matter.
 pub(super) async fn adopt_manual_devices(store: &AdminStore) -> Result<(), AdminStoreError> {
     let found: Vec<(i64, String, String)> = sqlx::query_as(
         "SELECT m.site, m.id, min(l.id) FROM manual_devices m JOIN sites s ON s.key = m.site
@@ -28,9 +28,10 @@ pub(super) async fn adopt_manual_devices(store: &AdminStore) -> Result<(), Admin
     )
     .fetch_all(&store.read)
     .await?;
+
     for (site, manual, reported) in found {
         let mut tx = store.begin().await?;
-        if adopt(&mut tx, site, (&manual, &reported)).await? {
+        if adopt(&mut tx, site, &manual, &reported).await? {
             let detail = format!("device {manual} is reported as device {reported}");
             store.acting_as("Web Admin").audit_site_in(&mut tx, site, "device.adopt", &detail).await?;
             tx.commit().await?;
@@ -39,23 +40,26 @@ pub(super) async fn adopt_manual_devices(store: &AdminStore) -> Result<(), Admin
     Ok(())
 }
 
-/// False if either device is gone meanwhile.
+/// Merges a manual device into a reported one. Returns false if either is gone by now.
 async fn adopt(
     tx: &mut Transaction<'_, Any>,
     site: i64,
-    (manual, reported): (&str, &str),
+    manual: &str,
+    reported: &str,
 ) -> Result<bool, sqlx::Error> {
     lock_site(tx, site).await?;
-    if !manual_devices::delete_adopted(tx, site, (manual, reported)).await? {
+    if !manual_devices::delete_adopted(tx, site, manual, reported).await? {
         return Ok(false);
     }
+
     hand_over(tx, site, (manual, reported)).await?;
-    marks::adopt(tx, site, (manual, reported)).await?;
+    marks::adopt(tx, site, manual, reported).await?;
     equipment::follow_readings(tx, site, (manual, None), (reported, None)).await?;
     Ok(true)
 }
 
-/// Gives what users entered for a device that no longer exists to the one that took its place. If it still exists, it was split.
+/// Moves what users entered for the device `from` to `to`, which took its place. If `from` still exists, it was split
+/// instead, and only the two machines are separated.
 pub(crate) async fn hand_over(
     tx: &mut Transaction<'_, Any>,
     site: i64,
@@ -63,10 +67,11 @@ pub(crate) async fn hand_over(
 ) -> Result<(), sqlx::Error> {
     let remains = sqlx::query("SELECT 1 FROM devices WHERE site = $1 AND id = $2").bind(site).bind(from);
     if remains.fetch_optional(&mut **tx).await?.is_some() {
-        return separate_sources(tx, site, (from, to)).await;
+        return separate_sources(tx, site, from, to).await;
     }
-    typed_meters::hand_over(tx, site, (from, to)).await?;
-    notes::hand_over(tx, site, (from, to)).await?;
-    adjustment_rows::hand_over(tx, site, (from, to)).await?;
-    join_sources(tx, site, (from, to)).await
+
+    typed_meters::hand_over(tx, site, from, to).await?;
+    notes::hand_over(tx, site, from, to).await?;
+    adjustment_rows::hand_over(tx, site, from, to).await?;
+    join_sources(tx, site, from, to).await
 }

@@ -1,14 +1,14 @@
 //! Billing: the pages that each machine printed in a period, and the bills of final periods.
 //!
-//! - `machine/`: which devices are one machine, and where it is billed when.
-//! - `ledger/`: the entries of pages that follow from that, and what is stored of them.
+//! - `machine/`: which devices are one machine, and at which site it is billed at each time.
+//! - `ledger/`: the entries of pages that follow from meters and placements, and what is stored about them.
 //! - `calendar`: each site's periods and who pays them. `schedule` and `contracts` change them.
-//! - `usage`, `pages`, `report`: an entry as a line of a bill, and the selection of a report.
-//! - `bills`, `statement`, `feed`: the lines of final periods, the meters behind a line, and the meters for an accounting system.
+//! - `usage`, `pages`: a ledger entry as a line of a bill. `report` selects periods and lines.
+//! - `bills`: the lines of final periods. `statement`: the meters behind a line. `feed`: the meters for an accounting system.
 //! - `prices/`: price plans, and what the lines of a bill cost, in the exact amounts of `money`.
-//! - `typed_*`, `manual_devices`: meters that users type in, and devices that no site reports. `merges` lets them follow a merge.
+//! - `typed_*`, `manual_devices`: meters that users type in, and devices that no site reports. `merges` moves them when devices merge.
 //! - `changes`, `adjustments`: what users record about a machine. `effect` previews any change.
-//! - `checks`, `unread`, `month_end`: what users look at before and after a period becomes final.
+//! - `checks`, `unread`, `month_end`: what users review before and after a period becomes final.
 //!
 //! Invariant: the months of a year add up to the year. Each reading is stored with its tally, computed by
 //! the site's own rules (`quire_coordinator::metering::meters`). Usage is the difference between the tallies

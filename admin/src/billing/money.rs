@@ -18,7 +18,7 @@ const MILLI_CURRENCIES: &str = "BHD IQD JOD KWD LYD OMR TND";
 #[schema(value_type = String)]
 pub struct Money(pub(super) i64);
 
-/// Refuses a number in which one of `marks` may separate either thousands or decimals.
+/// Refuses a number in which one of `marks` could separate either thousands or decimals.
 fn require_unambiguous(text: &str, marks: &[char]) -> Result<(), String> {
     let (whole, rest) = text.split_once(marks).unwrap_or_default();
     let is_group = rest.len() == 3 && rest.bytes().all(|byte| byte.is_ascii_digit());
@@ -29,17 +29,25 @@ fn require_unambiguous(text: &str, marks: &[char]) -> Result<(), String> {
     Ok(())
 }
 
-fn no_amount(text: &str) -> String {
+fn not_an_amount(text: &str) -> String {
     format!("`{text}` is no amount: type it as in 1250.00 or 0.0085, with at most six decimals")
 }
 
-/// An amount without a currency's sign or code, and with zeros for the dash of `49,-`.
+/// Strips a currency sign or code from an amount, and replaces the dash of `49,-` with zeros.
 fn without_currency(text: &str) -> String {
     let is_code = |word: &str| word.len() == 3 && word.bytes().all(|byte| byte.is_ascii_uppercase());
-    let text = text.trim();
-    let text = text.split_at_checked(3).filter(|parts| is_code(parts.0)).map_or(text, |parts| parts.1);
-    let end = text.split_at_checked(text.len().saturating_sub(3));
-    let text = end.filter(|parts| is_code(parts.1)).map_or(text, |parts| parts.0);
+
+    let mut text = text.trim();
+    if let Some((code, rest)) = text.split_at_checked(3)
+        && is_code(code)
+    {
+        text = rest;
+    }
+    if let Some((rest, code)) = text.split_at_checked(text.len().saturating_sub(3))
+        && is_code(code)
+    {
+        text = rest;
+    }
     let text = text.trim_matches(|letter: char| letter.is_whitespace() || "€$£¥".contains(letter));
 
     match text.strip_suffix(['-', '–']).filter(|rest| rest.ends_with(['.', ','])) {
@@ -57,7 +65,7 @@ fn split_decimals(digits: &str) -> (&str, &str) {
     if whole.contains(mark) { (digits, "0") } else { (whole, decimals) }
 }
 
-/// A whole number without what separates its thousands; `None` if that stands elsewhere.
+/// A whole number without its thousands separators; `None` if they are in the wrong places.
 fn without_groups(whole: &str) -> Option<String> {
     let is_separator = |letter: char| letter.is_whitespace() || ".,'’".contains(letter);
     let Some(separator) = whole.chars().find(|letter| is_separator(*letter)) else {
@@ -65,12 +73,13 @@ fn without_groups(whole: &str) -> Option<String> {
     };
 
     let groups: Vec<&str> = whole.split(separator).collect();
-    let begins_well = (1..=3).contains(&groups[0].len()) && !groups[0].starts_with('0');
-    (begins_well && groups[1..].iter().all(|group| group.len() == 3)).then(|| groups.concat())
+    let has_valid_first_group = (1..=3).contains(&groups[0].len()) && !groups[0].starts_with('0');
+    (has_valid_first_group && groups[1..].iter().all(|group| group.len() == 3)).then(|| groups.concat())
 }
 
 impl Money {
-    /// As a person writes it: perhaps with a currency and with its thousands apart. Unlike in JSON, a point may separate those.
+    /// Parses an amount as a person writes it, perhaps with a currency and thousands separators. Unlike in JSON, a
+    /// point may separate thousands.
     pub(crate) fn parse_typed(text: &str) -> Result<Self, String> {
         let number = without_currency(text);
         require_unambiguous(&number, &['.', ','])?;
@@ -82,10 +91,10 @@ impl Money {
         plain
             .filter(|_| !digits.is_empty())
             .and_then(|plain| plain.parse().ok())
-            .ok_or_else(|| no_amount(text.trim()))
+            .ok_or_else(|| not_an_amount(text.trim()))
     }
 
-    /// As [`Self::parse_typed`] reads it.
+    /// Formats the amount so that [`Self::parse_typed`] reads it back. A trailing zero resolves an ambiguous one.
     pub(crate) fn typed(self) -> String {
         let text = self.to_string();
         if Self::parse_typed(&text).is_ok() { text } else { text + "0" }
@@ -103,26 +112,26 @@ impl Money {
         Money(self.0.saturating_add(other.0))
     }
 
-    /// The decimal mark and at least `least` digits, or as many as it needs.
-    fn fraction(self, least: usize) -> String {
+    /// The decimal mark and the decimals: at least `min_decimals`, and more if the amount has them.
+    fn fraction(self, min_decimals: usize) -> String {
         let digits = format!("{:06}", self.0.unsigned_abs() % MILLION);
-        let digits = format!("{:0<least$}", digits.trim_end_matches('0'));
+        let digits = format!("{:0<min_decimals$}", digits.trim_end_matches('0'));
 
         if digits.is_empty() { digits } else { format!(".{digits}") }
     }
 
-    fn plain(self, least_decimals: usize) -> String {
+    fn plain(self, min_decimals: usize) -> String {
         let sign = if self.0 < 0 { "-" } else { "" };
 
-        format!("{sign}{}{}", self.0.unsigned_abs() / MILLION, self.fraction(least_decimals))
+        format!("{sign}{}{}", self.0.unsigned_abs() / MILLION, self.fraction(min_decimals))
     }
 
-    /// With the decimals of a currency, as files have it.
+    /// Formats the amount for files, with the decimals of a currency.
     pub(crate) fn in_currency(self, currency: &str) -> String {
         self.plain(decimals_of(currency))
     }
 
-    /// The same with its thousands apart, as pages have it.
+    /// Formats the amount for web pages, with the decimals of a currency and thousands separators.
     pub(crate) fn shown(self, currency: impl AsRef<str>) -> String {
         let sign = if self.0 < 0 { "−" } else { "" };
         let whole = quire_web::grouped(&(self.0.unsigned_abs() / MILLION));
@@ -144,13 +153,15 @@ impl FromStr for Money {
     fn from_str(text: &str) -> Result<Self, String> {
         let text = text.trim();
         require_unambiguous(text, &[','])?;
+
         let (sign, digits) = text.strip_prefix('-').map_or((1, text), |rest| (-1, rest));
         let (whole, decimals) = digits.split_once(['.', ',']).unwrap_or((digits, "0"));
         let is_number = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
-        let is_clear = is_number(whole) && is_number(decimals) && decimals.len() <= 6;
+        let is_valid = is_number(whole) && is_number(decimals) && decimals.len() <= 6;
+
         match format!("{whole}{decimals:0<6}").parse::<i64>() {
-            Ok(millionths) if is_clear => Ok(Money(sign * millionths)),
-            _ => Err(no_amount(text)),
+            Ok(millionths) if is_valid => Ok(Money(sign * millionths)),
+            _ => Err(not_an_amount(text)),
         }
     }
 }
@@ -185,19 +196,23 @@ pub(super) fn minor_unit(currency: &str) -> i128 {
     (decimals_of(currency)..6).map(|_| 10).product()
 }
 
-/// The nearest whole quotient, with halves away from zero; 0 if the divisor is.
+/// Divides and rounds to the nearest integer, with halves away from zero. Returns 0 if the divisor is 0.
 pub(super) fn divide(dividend: i128, divisor: i128) -> i128 {
     let size = dividend.saturating_abs().saturating_add(divisor.abs() / 2).checked_div(divisor.abs());
     size.unwrap_or(0) * dividend.signum() * divisor.signum()
 }
 
-/// Whole parts of `total` in proportion to the weights, which may be negative. The parts add up to it unless the weights add up to 0.
+/// Splits `total` into whole parts in proportion to the weights, which may be negative. The parts add up to it unless the weights add
+/// up to 0.
 pub(super) fn split(total: i128, weights: &[i128]) -> Vec<i128> {
-    let all: i128 = weights.iter().sum();
-    let (mut weight_so_far, mut given) = (0_i128, 0_i128);
+    let weight_sum: i128 = weights.iter().sum();
+    let mut weight_so_far = 0_i128;
+    let mut given = 0_i128;
+
+    // Rounding the running total, and not each part, keeps the rounding errors from adding up.
     let part = |weight: &i128| {
         weight_so_far += *weight;
-        let due = divide(total.saturating_mul(weight_so_far), all);
+        let due = divide(total.saturating_mul(weight_so_far), weight_sum);
         due - std::mem::replace(&mut given, due)
     };
     weights.iter().map(part).collect()

@@ -10,7 +10,7 @@ use crate::billing::calendar::SitePeriod;
 use crate::billing::checks::billing_checks;
 use crate::billing::effect::BilledPages;
 use crate::billing::money::Money;
-use crate::billing::prices::book::{AmountGroup, PriceBook};
+use crate::billing::prices::book::{AmountGroup, AmountSum, PriceBook};
 use crate::billing::report::{UsagePeriod, UsageQuery, UsageReport, usage_report};
 use crate::billing::usage::{SiteUsage, UsageLine};
 use crate::database::{AdminStoreError, fold_case};
@@ -94,22 +94,31 @@ pub(crate) async fn undelivered_bills(store: &AdminStore) -> Result<Vec<Undelive
     sqlx::query_as(store.scoped(sql)).fetch_all(&store.read).await
 }
 
-/// Each customer's pages, and its machines without an equipment ID.
-async fn sum_by_customer(
-    report: &UsageReport,
-) -> Result<BTreeMap<String, (BilledPages, u64)>, AdminStoreError> {
+/// The sum of one customer's lines.
+#[derive(Clone, Copy, Default)]
+struct CustomerSum {
+    pages: BilledPages,
+    missing_equipment_ids: u64,
+}
+
+type LinesByCustomer = BTreeMap<String, MonthEndLine>;
+
+async fn sum_by_customer(report: &UsageReport) -> Result<BTreeMap<String, CustomerSum>, AdminStoreError> {
     let mut sums = BTreeMap::<String, (SiteUsage, BTreeSet<String>)>::new();
-    let each = |line: UsageLine| {
+    let add_line = |line: UsageLine| {
         let (sum, without_id) = sums.entry(line.customer.clone().unwrap_or_default()).or_default();
         sum.add(&line);
-        without_id.extend(line.equipment_id.is_none().then(|| line.serial.unwrap_or(line.id)));
+        if line.equipment_id.is_none() {
+            without_id.insert(line.serial.unwrap_or(line.id));
+        }
         Ok::<(), AdminStoreError>(())
     };
-    report.each(each).await?;
+    report.each(add_line).await?;
+
     let sums = sums.into_iter().map(|(customer, (sum, without_id))| {
         let mut pages = BilledPages::default();
         pages.add(&sum);
-        (customer, (pages, without_id.len() as u64))
+        (customer, CustomerSum { pages, missing_equipment_ids: without_id.len() as u64 })
     });
     Ok(sums.collect())
 }
@@ -124,32 +133,13 @@ pub async fn month_end(
     filter: &ListFilter,
     now: Millis,
 ) -> Result<Vec<MonthEndLine>, ActionError> {
-    let managed = filter.managed.unwrap_or(ManagedFilter::Yes);
-    let query = |back: i32| UsageQuery {
-        managed,
-        ..UsageQuery::of(UsagePeriod::Month(month.add_months(-back)), filter)
-    };
-    let report = usage_report(store, &query(0), now).await?;
+    let report = usage_report(store, &month_query(month, filter), now).await?;
     let store = &report.store;
-    let (sums, mut lines) = (sum_by_customer(&report).await?, BTreeMap::<String, MonthEndLine>::new());
-    for of in report.billed_sites() {
-        let Some(customer) = &of.customer else { continue };
-        let (line, days) = (lines.entry(customer.clone()).or_default(), of.period.days(&of.zone));
-        (line.pages, line.missing_equipment_ids) = sums.get(customer).copied().unwrap_or_default();
-        line.days =
-            if line.days.is_empty() || line.days == days { days } else { "Several periods".to_owned() };
-        line.bill = line.bill.max(if of.is_final { BillState::Final } else { BillState::Open });
-    }
-    // The period before a quarter ends three months earlier.
-    for back in 1..=3 {
-        let Ok(mut earlier) = usage_report(store, &query(back), now).await else { continue };
-        earlier.sites.retain(|of| {
-            of.customer.as_ref().and_then(|it| lines.get(it)).is_some_and(|it| it.previous_total.is_none())
-        });
-        for (customer, (pages, _)) in sum_by_customer(&earlier).await? {
-            lines.entry(customer).and_modify(|line| line.previous_total = Some(pages.total));
-        }
-    }
+
+    let sums = sum_by_customer(&report).await?;
+    let mut lines = customer_lines(&report, &sums);
+    add_previous_totals(store, &mut lines, month, filter, now).await?;
+
     for check in billing_checks(store, (filter.site.clone(), filter.customer.clone()), now).await? {
         let is_open = check.accepted_by.is_none() && check.month == month.short();
         lines.entry(check.customer).and_modify(|line| line.open_checks += u64::from(is_open));
@@ -157,11 +147,84 @@ pub async fn month_end(
     for site in store.current_sites(now).await? {
         lines.entry(site.customer).and_modify(|line| line.overdue_sites += u64::from(site.overdue));
     }
+
+    add_delivery_states(store, &mut lines, month).await?;
+    for customer in done_customers(store, &report, month).await? {
+        if let Some(line) = lines.get_mut(&customer).filter(|line| line.bill == BillState::Final) {
+            line.bill = BillState::Done;
+        }
+    }
+
+    let amounts = PriceBook::load(&report).await?.sums(&report, AmountGroup::Customer).await?;
+    add_amounts(&mut lines, &amounts);
+
+    let mut lines: Vec<_> =
+        lines.into_iter().map(|(customer, line)| MonthEndLine { customer, ..line }).collect();
+    lines.sort_by_cached_key(|line| fold_case(&line.customer));
+    Ok(lines)
+}
+
+/// Selects a month's lines. Unless the filter says otherwise, those are the managed ones.
+fn month_query(month: Month, filter: &ListFilter) -> UsageQuery {
+    let managed = filter.managed.unwrap_or(ManagedFilter::Yes);
+
+    UsageQuery { managed, ..UsageQuery::of(UsagePeriod::Month(month), filter) }
+}
+
+/// A line for each customer of a report, with its days, its pages, and whether its bill is final.
+fn customer_lines(report: &UsageReport, sums: &BTreeMap<String, CustomerSum>) -> LinesByCustomer {
+    let mut lines = LinesByCustomer::new();
+    for site_period in report.billed_sites() {
+        let Some(customer) = &site_period.customer else { continue };
+        let sum = sums.get(customer).copied().unwrap_or_default();
+        let days = site_period.period.days(&site_period.zone);
+
+        let line = lines.entry(customer.clone()).or_default();
+        line.pages = sum.pages;
+        line.missing_equipment_ids = sum.missing_equipment_ids;
+        line.days =
+            if line.days.is_empty() || line.days == days { days } else { "Several periods".to_owned() };
+        line.bill = line.bill.max(if site_period.is_final { BillState::Final } else { BillState::Open });
+    }
+    lines
+}
+
+/// Gives each line the total of its customer's latest period before `month`.
+async fn add_previous_totals(
+    store: &AdminStore,
+    lines: &mut LinesByCustomer,
+    month: Month,
+    filter: &ListFilter,
+    now: Millis,
+) -> Result<(), AdminStoreError> {
+    // The period before a quarter ends three months earlier.
+    for months_back in 1..=3_i32 {
+        let query = month_query(month.add_months(-months_back), filter);
+        let Ok(mut earlier) = usage_report(store, &query, now).await else { continue };
+        earlier.sites.retain(|site_period| {
+            let line = site_period.customer.as_ref().and_then(|customer| lines.get(customer));
+            line.is_some_and(|line| line.previous_total.is_none())
+        });
+
+        for (customer, sum) in sum_by_customer(&earlier).await? {
+            lines.entry(customer).and_modify(|line| line.previous_total = Some(sum.pages.total));
+        }
+    }
+    Ok(())
+}
+
+/// Raises each line's state to the worst state among its bill's deliveries.
+async fn add_delivery_states(
+    store: &AdminStore,
+    lines: &mut LinesByCustomer,
+    month: Month,
+) -> Result<(), sqlx::Error> {
     let deliveries = store.scoped(format!(
         "SELECT DISTINCT c.name, d.state, d.last_error {BILL_DELIVERIES_SQL} AND p.month = $1"
     ));
     let deliveries: Vec<(String, String, Option<String>)> =
         sqlx::query_as(deliveries).bind(month.short()).fetch_all(&mut *store.reader().await?).await?;
+
     for (customer, state, error) in deliveries {
         let state = match (state.as_str(), error) {
             ("sent", _) => BillState::Sent,
@@ -170,36 +233,33 @@ pub async fn month_end(
         };
         lines.entry(customer).and_modify(|line| line.bill = line.bill.max(state));
     }
-    for customer in done_customers(store, &report, month).await? {
-        if let Some(line) = lines.get_mut(&customer).filter(|line| line.bill == BillState::Final) {
-            line.bill = BillState::Done;
-        }
-    }
-    let amounts = PriceBook::load(&report).await?.sums(&report, AmountGroup::Customer).await?;
+    Ok(())
+}
+
+/// Gives each line its amount. A customer with amounts in several currencies gets none.
+fn add_amounts(lines: &mut LinesByCustomer, amounts: &[AmountSum]) {
     for of_customer in amounts.chunk_by(|one, next| one.customer == next.customer) {
         if let [sum] = of_customer
             && let Some(line) = lines.get_mut(&sum.customer)
         {
-            (line.amount, line.currency) = (Some(sum.amount), Some(sum.currency.clone()));
+            line.amount = Some(sum.amount);
+            line.currency = Some(sum.currency.clone());
             line.unpriced_pages = Some(sum.unpriced_pages).filter(|pages| *pages != 0);
         }
     }
-    let mut lines: Vec<_> =
-        lines.into_iter().map(|(customer, line)| MonthEndLine { customer, ..line }).collect();
-    lines.sort_by_cached_key(|line| fold_case(&line.customer));
-    Ok(lines)
 }
 
 /// The billed periods of a report, by customer.
 fn periods_by_customer(report: &UsageReport) -> BTreeMap<String, Vec<&SitePeriod>> {
     let mut periods = BTreeMap::<String, Vec<&SitePeriod>>::new();
-    for of in report.billed_sites() {
-        periods.entry(of.customer.clone().unwrap_or_default()).or_default().push(of);
+    for site_period in report.billed_sites() {
+        periods.entry(site_period.customer.clone().unwrap_or_default()).or_default().push(site_period);
     }
     periods
 }
 
-/// The customers all of whose periods are marked. So a further bill in the month, such as a late one, is still to do.
+/// The customers whose periods are all marked as done. So a further bill in the month, such as a late one, must be
+/// marked again.
 async fn done_customers(
     store: &AdminStore,
     report: &UsageReport,
@@ -208,24 +268,34 @@ async fn done_customers(
     let marks = sqlx::query_as("SELECT customer, site, until_ms FROM done_bills WHERE month = $1");
     let marks: Vec<(i64, i64, i64)> =
         marks.bind(month.short()).fetch_all(&mut *store.reader().await?).await?;
-    let (marks, mut periods) = (BTreeSet::from_iter(marks), periods_by_customer(report));
+    let marks = BTreeSet::from_iter(marks);
+
+    let mut periods = periods_by_customer(report);
     periods.retain(|_, all| {
-        all.iter().all(|of| marks.contains(&(of.customer_key, of.site.key, of.period.to.0.cast_signed())))
+        all.iter().all(|site_period| {
+            marks.contains(&(
+                site_period.customer_key,
+                site_period.site.key,
+                site_period.period.to.0.cast_signed(),
+            ))
+        })
     });
     Ok(periods.into_keys().collect())
 }
 
-/// Marks the final bills of a month as done, or takes that back.
+/// Marks the final bills of a month as done, or undoes that.
 pub(crate) async fn mark_done(store: &AdminStore, mark: &DoneMark, now: Millis) -> Result<(), ActionError> {
     let month: Month = mark.month.parse().map_err(ActionError::Invalid)?;
     let query = UsageQuery { customer: mark.customer.clone(), ..UsageQuery::new(UsagePeriod::Month(month)) };
     let report = usage_report(store, &query, now).await?;
+
     let mut periods = periods_by_customer(&report);
-    periods.retain(|_, all| all.iter().all(|of| of.is_final));
+    periods.retain(|_, all| all.iter().all(|site_period| site_period.is_final));
     if periods.is_empty() && !mark.undo {
         let why = format!("only a final bill can be marked as done: wait until {} is final", month.long());
         return Err(ActionError::Conflict(why));
     }
+
     let (action, sql) = if mark.undo {
         (
             "billing.reopen",
@@ -237,13 +307,20 @@ pub(crate) async fn mark_done(store: &AdminStore, mark: &DoneMark, now: Millis) 
             "INSERT INTO done_bills (month, customer, site, until_ms) VALUES ($1, $2, $3, $4) ON CONFLICT DO NOTHING",
         )
     };
+
     let mut tx = store.begin().await?;
     for (customer, all) in periods {
-        let (concerns, mut changed) = (&CustomerScope::one(all[0].customer_key), 0);
-        for of in all {
-            let write = sqlx::query(sql).bind(month.short()).bind(of.customer_key).bind(of.site.key);
-            changed += write.bind(of.period.to.0.cast_signed()).execute(&mut *tx).await?.rows_affected();
+        let concerns = &CustomerScope::one(all[0].customer_key);
+        let mut changed = 0;
+        for site_period in all {
+            let write = sqlx::query(sql)
+                .bind(month.short())
+                .bind(site_period.customer_key)
+                .bind(site_period.site.key);
+            changed +=
+                write.bind(site_period.period.to.0.cast_signed()).execute(&mut *tx).await?.rows_affected();
         }
+
         if changed > 0 {
             let detail = &month.long();
             store.audit_in(&mut tx, AuditEvent { action, target: &customer, detail, concerns }).await?;

@@ -30,7 +30,7 @@ pub struct UsedCounters {
     pub unclassified: Option<i64>,
 }
 
-/// `None` if none of the three is known.
+/// The total less mono and colour. `None` if none of the three is known.
 pub(crate) fn unclassified([total, mono, color]: [Option<i64>; 3]) -> Option<i64> {
     total.or(mono).or(color)?;
     Some(total.unwrap_or(0).saturating_sub(mono.unwrap_or(0)).saturating_sub(color.unwrap_or(0)))
@@ -52,8 +52,12 @@ impl From<Counters> for UsedCounters {
             large_color,
             unit,
         } = counters;
-        let [total, mono, color] = [total, mono, color].map(|count| count.map(units::signed));
+
+        let total = total.map(units::signed);
+        let mono = mono.map(units::signed);
+        let color = color.map(units::signed);
         let unclassified = unclassified([total, mono, color]);
+
         UsedCounters {
             total,
             mono,
@@ -137,7 +141,7 @@ impl BillingMeters {
         i64::from(self.large_twice) + 2 * i64::from(self.unclassified_as_mono)
     }
 
-    /// With the values that are given.
+    /// Replaces the options that are given.
     pub(super) fn with(self, large_twice: Option<bool>, unclassified_as_mono: Option<bool>) -> Self {
         BillingMeters {
             large_twice: large_twice.unwrap_or(self.large_twice),
@@ -150,21 +154,39 @@ impl BillingMeters {
         format!("A3 counts {}{rest}", if self.large_twice { "twice" } else { "as on the machine" })
     }
 
-    /// What they add to total, mono and colour: for large pages, and for unclassified ones. Totals that are not impressions stay as
-    /// they are. Of the pages that were unclassified `before`, those that the machine classifies now are taken off mono again.
-    pub(super) fn extra_pages(self, used: &UsedCounters, before: i64) -> [[i64; 3]; 2] {
-        let [mut total, mut mono, mut color, mut as_mono] = [0_i64; 4];
-        if self.large_twice && used.unit.is_none() {
+    /// What these billing meters add to counted pages. Totals that are not impressions stay as they are.
+    ///
+    /// If the machine now classifies pages that were among the `unclassified_before`, they are taken off mono again.
+    pub(super) fn extra_pages(self, used: &UsedCounters, unclassified_before: i64) -> ExtraPages {
+        let mut extra = ExtraPages::default();
+        if used.unit.is_some() {
+            return extra;
+        }
+
+        if self.large_twice {
             let is_black_only = used.color.is_none() && used.mono == used.total;
-            mono = used.large_mono.or(used.large.filter(|_| is_black_only)).map_or(0, units::signed);
-            color = used.large_color.map_or(0, units::signed);
-            total = used.large.map_or(0, units::signed).max(mono.saturating_add(color));
+            let mono = used.large_mono.or(used.large.filter(|_| is_black_only)).map_or(0, units::signed);
+            let color = used.large_color.map_or(0, units::signed);
+            let total = used.large.map_or(0, units::signed).max(mono.saturating_add(color));
+            extra.large = [total, mono, color];
         }
-        if self.unclassified_as_mono && used.unit.is_none() {
-            as_mono = used.unclassified.unwrap_or(0).saturating_add(total - mono - color).max(-before);
+
+        if self.unclassified_as_mono {
+            let [total, mono, color] = extra.large;
+            let unclassified = used.unclassified.unwrap_or(0).saturating_add(total - mono - color);
+            extra.as_mono = [0, unclassified.max(-unclassified_before), 0];
         }
-        [[total, mono, color], [0, as_mono, 0]]
+        extra
     }
+}
+
+/// What billing meters add to total, mono and colour.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct ExtraPages {
+    /// For large pages that count twice.
+    pub(crate) large: [i64; 3],
+    /// For unclassified pages that count as mono.
+    pub(crate) as_mono: [i64; 3],
 }
 
 #[cfg(test)]
@@ -183,11 +205,13 @@ mod tests {
         };
         let extra = |counters: &Counters| {
             [0, 1, 2, 3].map(|stored| {
-                let [large, rest] = BillingMeters::from(stored).extra_pages(&counters.clone().into(), 0);
-                [0, 1, 2].map(|n| large[n] + rest[n])
+                let extra = BillingMeters::from(stored).extra_pages(&counters.clone().into(), 0);
+                [0, 1, 2].map(|n| extra.large[n] + extra.as_mono[n])
             })
         };
+
         assert_eq!(extra(&color), [[0, 0, 0], [12, 0, 5], [0, 10, 0], [12, 17, 5]]);
+
         let black = Counters { mono: Some(100), color: None, large_color: None, ..color.clone() };
         assert_eq!(extra(&black), [[0, 0, 0], [12, 12, 0], [0, 0, 0], [12, 12, 0]]);
         assert_eq!(extra(&Counters { unit: Some("feet".to_owned()), ..color }), [[0; 3]; 4]);

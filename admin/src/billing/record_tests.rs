@@ -1,4 +1,5 @@
-//! What becomes of each record about a device, a source or a machine. A new table of that kind must be declared here.
+//! What happens to each record about a device, a source or a machine in a merge, a move and a sale. A new table with
+//! such records must be declared here.
 
 use crate::store::AdminStore;
 
@@ -68,6 +69,6 @@ async fn each_table_keyed_by_device_source_or_machine_has_a_rule_for_merge_move_
     );
     let keyed: Vec<String> = keyed.fetch_all(&store.read).await.unwrap();
 
-    assert_eq!(keyed, Vec::from_iter(RULES.iter().map(|rule| rule.0)));
+    assert_eq!(keyed, Vec::from_iter(RULES.iter().map(|(table, _)| *table)));
     store.close().await;
 }

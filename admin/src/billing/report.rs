@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use quire_proto::id::Millis;
 
 use crate::billing::calendar::{SiteBilling, SitePeriod, every_site, stored_zone};
-use crate::billing::ledger::rows::{LedgerRow, all_rows, late_candidates, site_rows};
+use crate::billing::ledger::rows::{DeviceRange, LedgerRow, all_rows, late_candidates, site_rows};
 use crate::billing::ledger::sums::{self, PeriodSums};
 use crate::billing::machine::refresh::try_refresh_machines;
 use crate::billing::usage::{SiteUsage, UsageLine, UsageTotals};
@@ -24,7 +24,7 @@ use crate::store::AdminStore;
 pub enum UsagePeriod {
     /// Each site's billing period whose last day lies in this month.
     Month(Month),
-    /// The same for all sites. It is final for those that were billed for exactly this period.
+    /// The same range for all sites. It is final for those that were billed for exactly this period.
     Exact(Period),
     /// The final periods that end at this time.
     Billed(Millis),
@@ -61,13 +61,14 @@ pub struct UsageQuery {
 }
 
 impl UsageQuery {
-    /// The devices of a list's filter. Unlike in other lists, its customer is the one that is billed.
+    /// Selects the devices of a list's filter. Unlike in other lists, the filter's customer means the one that is
+    /// billed.
     pub(crate) fn of(period: UsagePeriod, filter: &ListFilter) -> Self {
         let ListFilter { site, customer, managed } = filter.clone();
         UsageQuery { site, customer, managed: managed.unwrap_or_default(), ..UsageQuery::new(period) }
     }
 
-    /// All devices.
+    /// Selects all devices.
     pub fn new(period: UsagePeriod) -> Self {
         UsageQuery {
             period,
@@ -81,7 +82,7 @@ impl UsageQuery {
     }
 }
 
-/// The lines that [`UsageReport::summarize`] hands over.
+/// Which lines [`UsageReport::summarize`] passes to its caller.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum WantedLines {
     None,
@@ -96,12 +97,44 @@ const LONGEST_PERIOD_MS: u64 = 190 * DAY_MS;
 /// Devices fetched by one query of a page.
 const DEVICES_PER_QUERY: i64 = 1_000;
 
-/// A line's position has the key of its site in the lowest bits. The number of the site's period and the line's part follow.
+/// A line's position packs three numbers. From the lowest bits up: the site's key, the index of the period among the
+/// site's, and the line's part.
 const PERIOD_SHIFT: u32 = 32;
 const PART_SHIFT: u32 = 44;
 
 /// The id and [`UsageLine::position`] of the line after which a listing continues.
 pub type UsageCursor = (String, i64);
+
+/// The order of lines in a listing: by site, period, device and part.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct LineOrder {
+    site: i64,
+    /// The position without the line's part.
+    period_position: i64,
+    id: String,
+    position: i64,
+}
+
+impl LineOrder {
+    fn new(id: &str, position: i64) -> Self {
+        LineOrder {
+            site: position % (1 << PERIOD_SHIFT),
+            period_position: position % (1 << PART_SHIFT),
+            id: id.to_owned(),
+            position,
+        }
+    }
+}
+
+/// A line that stored sums list among their highest. It sorts by its total.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct HighLine {
+    total: i64,
+    position: i64,
+    id: String,
+    /// The index of its period in [`UsageReport::sites`].
+    period_index: usize,
+}
 
 /// A row of `bill_periods`, or the late lines of a former customer in it.
 #[derive(sqlx::FromRow)]
@@ -119,16 +152,17 @@ struct FinalPeriodRow {
 /// A selection whose periods are resolved.
 #[derive(Debug)]
 pub struct UsageReport {
-    /// It has the snapshot.
+    /// Reads from the report's snapshot.
     pub(super) store: AdminStore,
     query: UsageQuery,
+    /// The words of the query's text.
     terms: Vec<String>,
     now: Millis,
-    /// By the key of the site.
+    /// The selected periods, ordered by site key. A site may have several.
     pub(crate) sites: Vec<SitePeriod>,
 }
 
-/// Resolves a selection.
+/// Resolves a selection to the periods that it means.
 ///
 /// # Errors
 /// [`ActionError::NotFound`] for an unknown site or customer, and [`ActionError::Invalid`] for a period that has
@@ -149,6 +183,47 @@ pub async fn usage_report(
     let store = &store.with_snapshot().await?;
     let mut sites = every_site(store, &mut *store.reader().await?).await?;
     let mut billed = final_periods(store, query.period).await?;
+    retain_selected_sites(store, query, &billed, &mut sites)?;
+
+    let resolve = |site: SiteBilling| {
+        resolve_periods(store, billed.remove(&site.key).unwrap_or_default(), &site, query.period, now)
+    };
+    let mut periods: Vec<SitePeriod> = sites.into_iter().flat_map(resolve).collect();
+    if periods.iter().any(|site_period| !site_period.is_final) && query.period != UsagePeriod::Open {
+        Box::pin(add_late_periods(store, &mut periods)).await?;
+    }
+
+    periods.retain(|site_period| {
+        site_period.period.has_begun(now)
+            && site_period.customer.is_some()
+            && (customer.is_none() || site_period.customer == customer)
+    });
+    if query.site.is_none() && periods.iter().any(|site_period| site_period.is_final) {
+        // A final report stays as it was sent: without the sites whose billing began later.
+        periods.retain(|site_period| {
+            site_period.is_final
+                || site_period.site.billed_from_ms.is_none_or(|began| uint(began) < site_period.period.to.0)
+        });
+    }
+
+    if let UsagePeriod::Month(month) = query.period
+        && periods.is_empty()
+        && !month.period(&store.zone()).has_begun(now)
+    {
+        return Err(ActionError::Invalid(format!("the period of {} has not begun", month.long())));
+    }
+
+    let terms = quire_web::search::terms(&query.text);
+    Ok(UsageReport { store: store.clone(), query: query.clone(), terms, now, sites: periods })
+}
+
+/// Keeps the sites that the caller may see and the query selects. `billed` are the final periods by site.
+fn retain_selected_sites(
+    store: &AdminStore,
+    query: &UsageQuery,
+    billed: &BTreeMap<i64, Vec<FinalPeriodRow>>,
+    sites: &mut Vec<SiteBilling>,
+) -> Result<(), ActionError> {
     // A customer that has sold a site keeps its bills, but has nothing to check there.
     sites.retain(|site| match query.period {
         UsagePeriod::Open => store.sees_customer(site.customer_key),
@@ -157,38 +232,18 @@ pub async fn usage_report(
                 || billed.get(&site.key).is_some_and(|rows| rows.iter().any(|row| row.customer.is_some()))
         }
     });
+
     if let Some(name) = &query.site {
         let folded = fold_case(name);
         sites.retain(|site| site.folded == folded);
-        sites.first().ok_or_else(|| ActionError::no_site(name))?;
+        if sites.is_empty() {
+            return Err(ActionError::no_site(name));
+        }
     }
-    sites.retain(|site| {
-        query.devices.as_ref().is_none_or(|devices| devices.iter().any(|it| it.0 == site.name))
-    });
-    let resolve = |site: SiteBilling| {
-        resolve(store, billed.remove(&site.key).unwrap_or_default(), &site, (query.period, now))
-    };
-    let mut sites: Vec<SitePeriod> = sites.into_iter().flat_map(resolve).collect();
-    if sites.iter().any(|of| !of.is_final) && query.period != UsagePeriod::Open {
-        Box::pin(add_late_periods(store, &mut sites)).await?;
+    if let Some(devices) = &query.devices {
+        sites.retain(|site| devices.iter().any(|(site_name, _)| *site_name == site.name));
     }
-    sites.retain(|of| {
-        of.period.has_begun(now) && of.customer.is_some() && (customer.is_none() || of.customer == customer)
-    });
-    if query.site.is_none() && sites.iter().any(|of| of.is_final) {
-        // A final report stays as it was sent: without the sites whose billing began later.
-        sites.retain(|of| {
-            of.is_final || of.site.billed_from_ms.is_none_or(|began| uint(began) < of.period.to.0)
-        });
-    }
-    if let UsagePeriod::Month(month) = query.period
-        && sites.is_empty()
-        && !month.period(&store.zone()).has_begun(now)
-    {
-        return Err(ActionError::Invalid(format!("the period of {} has not begun", month.long())));
-    }
-    let terms = quire_web::search::terms(&query.text);
-    Ok(UsageReport { store: store.clone(), query: query.clone(), terms, now, sites })
+    Ok(())
 }
 
 /// The final periods that a selection may mean, by site.
@@ -209,6 +264,7 @@ async fn final_periods(
             conditions.and_if("p.until_ms = ?", Some(int(period.to.0)?));
         }
     }
+
     let sql = store.scoped(format!(
         "SELECT p.site, p.from_ms, p.until_ms, p.time_zone, p.customer AS customer_key, c.name AS customer, p.is_late
          FROM (SELECT site, month, from_ms, until_ms, time_zone, customer, CAST(0 AS BIGINT) AS is_late FROM bill_periods
@@ -219,63 +275,71 @@ async fn final_periods(
         conditions.sql()
     ));
     let rows: Vec<FinalPeriodRow> = conditions.query(sql).fetch_all(&mut *store.reader().await?).await?;
+
     let mut periods = BTreeMap::<i64, Vec<_>>::new();
-    rows.into_iter().for_each(|row| periods.entry(row.site).or_default().push(row));
+    for row in rows {
+        periods.entry(row.site).or_default().push(row);
+    }
     Ok(periods)
 }
 
 /// A site's periods in a selection, in time order.
-fn resolve(
+fn resolve_periods(
     store: &AdminStore,
     billed: Vec<FinalPeriodRow>,
     site: &SiteBilling,
-    (asked, now): (UsagePeriod, Millis),
+    asked: UsagePeriod,
+    now: Millis,
 ) -> Vec<SitePeriod> {
     let stored = |row: FinalPeriodRow| {
         let period = Period { from: Millis(uint(row.from_ms)), to: Millis(uint(row.until_ms)) };
-        let mut of = SitePeriod {
+        let mut final_period = SitePeriod {
             zone: stored_zone(store, row.time_zone.as_deref()),
             is_final: true,
             is_late: row.is_late == 1,
-            ..site.period(site.payer_after(period.from), period)
+            ..site.unbilled_period(site.payer_after(period.from), period)
         };
         // The lines of the first release have neither a customer nor a managed flag, and follow their site.
         if let Some(key) = row.customer_key {
-            of.customer_key = key;
-            of.customer = row.customer;
-            of.site.revision = 0;
-            of.site.intake_revision = 0;
+            final_period.customer_key = key;
+            final_period.customer = row.customer;
+            final_period.site.revision = 0;
+            final_period.site.intake_revision = 0;
         }
-        of
+        final_period
     };
     let mut periods: Vec<SitePeriod> = billed.into_iter().map(stored).collect();
+
     let mut open = match asked {
         UsagePeriod::Billed(_) => Vec::new(),
         UsagePeriod::Exact(period) => site.parts_of(period),
         UsagePeriod::Month(month) => site.periods_in(month),
         UsagePeriod::Open => site.open_period().into_iter().collect(),
         UsagePeriod::Since(since) => {
-            let first = periods.iter().map(|of| of.period.to).filter(|to| *to <= since).max();
-            periods.retain(|of| Some(of.period.to) >= first);
-            site.upcoming().take_while(|of| of.period.has_begun(now)).collect()
+            let last_before = periods.iter().map(|billed| billed.period.to).filter(|to| *to <= since).max();
+            periods.retain(|billed| Some(billed.period.to) >= last_before);
+            site.upcoming().take_while(|open| open.period.has_begun(now)).collect()
         }
     };
-    open.retain(|of| periods.is_empty() || of.final_at.is_some());
+
+    // A site with final periods in the selection gets no range that is not a billing period.
+    open.retain(|open| periods.is_empty() || open.final_at.is_some());
     periods.append(&mut open);
     periods
 }
 
 /// Adds, after each site's first open period, one for each former customer that has late pages in it.
 async fn add_late_periods(store: &AdminStore, periods: &mut Vec<SitePeriod>) -> Result<(), AdminStoreError> {
-    if periods.iter().all(|of| of.site.closed_sales().is_empty()) {
+    if periods.iter().all(|site_period| site_period.site.closed_sales().is_empty()) {
         return Ok(());
     }
+
     let mut db = store.reader().await?;
     for (site, seller) in late_candidates(&mut db).await? {
-        let is_next = |of: &SitePeriod| {
-            of.site.key == site
-                && of.final_at.is_some()
-                && of.site.ended_ms.map(uint) == Some(of.period.from.0)
+        let is_next = |site_period: &SitePeriod| {
+            site_period.site.key == site
+                && site_period.final_at.is_some()
+                && site_period.site.ended_ms.map(uint) == Some(site_period.period.from.0)
         };
         let Some(n) = periods.iter().position(is_next) else { continue };
         if let Some(late) = periods[n].late_for(seller).filter(|late| late.customer.is_some())
@@ -287,10 +351,8 @@ async fn add_late_periods(store: &AdminStore, periods: &mut Vec<SitePeriod>) -> 
     Ok(())
 }
 
-/// What devices used in exactly this period, by site and id, those behind `after`.
-///
-/// # Errors
-/// [`ActionError`] for an unknown site, and when the store fails.
+/// Up to `limit` lines after the cursor `after`, ordered by site and id, with what each device used in exactly this
+/// period.
 pub async fn usage(
     store: &AdminStore,
     site: Option<&str>,
@@ -302,10 +364,7 @@ pub async fn usage(
     Ok(usage_report(store, &query, period.to).await?.page(after, limit).await?)
 }
 
-/// What the devices of each site used together in exactly this period. Below several sites follows their sum.
-///
-/// # Errors
-/// As [`usage`].
+/// The usage of each site in exactly this period. If there are several sites, their sum comes last.
 pub async fn usage_sums(
     store: &AdminStore,
     site: Option<&str>,
@@ -316,88 +375,88 @@ pub async fn usage_sums(
 }
 
 impl UsageReport {
-    /// The sites whose billing has begun, or else all.
+    /// The periods of the sites whose billing has begun, or all periods if there is no such site.
     pub(crate) fn billed_sites(&self) -> impl Iterator<Item = &SitePeriod> {
-        let any = self.sites.iter().any(|of| of.site.ended_ms.is_some());
-        self.sites.iter().filter(move |of| !any || of.site.ended_ms.is_some())
+        let any_began = self.sites.iter().any(|site_period| site_period.site.ended_ms.is_some());
+        self.sites.iter().filter(move |site_period| !any_began || site_period.site.ended_ms.is_some())
     }
 
     /// Whether no line can change any more.
     pub fn is_final(&self) -> bool {
-        !self.sites.is_empty() && self.billed_sites().all(|of| of.is_final)
+        !self.sites.is_empty() && self.billed_sites().all(|site_period| site_period.is_final)
     }
 
-    /// The days of its periods, and whether they are final. `None` without sites.
+    /// Describes the days of its periods, and whether they are final. `None` without sites.
     pub(crate) fn standing(&self, now: Millis) -> Option<String> {
-        let each: BTreeSet<String> = self.billed_sites().map(|of| of.standing(now)).collect();
-        let (sites, done) =
-            (self.billed_sites().count(), self.billed_sites().filter(|of| of.is_final).count());
-        match (each.len(), done) {
-            (0 | 1, _) => each.into_iter().next(),
+        let texts: BTreeSet<String> =
+            self.billed_sites().map(|site_period| site_period.standing(now)).collect();
+        let sites = self.billed_sites().count();
+        let done = self.billed_sites().filter(|site_period| site_period.is_final).count();
+
+        match (texts.len(), done) {
+            (0 | 1, _) => texts.into_iter().next(),
             (_, 0) => Some("Several periods, none of them final".to_owned()),
             _ if done == sites => Some("Several periods, all final".to_owned()),
             _ => Some(format!("Several periods, final for {done} of {sites} sites")),
         }
     }
 
-    /// Hands every line to `each`, by site and id, without holding them all.
-    ///
-    /// # Errors
-    /// That of `each`, or [`AdminStoreError`] when the store fails.
+    /// Passes every line to `each`, ordered by site and id, without keeping them in memory.
     pub async fn each<E: From<AdminStoreError>>(
         &self,
         mut each: impl FnMut(UsageLine) -> Result<(), E>,
     ) -> Result<(), E> {
         for n in 0..self.sites.len() {
-            self.site_lines(n, ("", i64::MAX), &mut each).await?;
+            self.site_lines(n, DeviceRange::ALL, &mut each).await?;
         }
         Ok(())
     }
 
-    /// Up to `limit` lines behind `after`.
-    ///
-    /// # Errors
-    /// [`AdminStoreError`] when the store fails.
+    /// Up to `limit` lines after the cursor `after`.
     pub async fn page(
         &self,
         after: Option<UsageCursor>,
         limit: u32,
     ) -> Result<Vec<UsageLine>, AdminStoreError> {
-        let order = |id: &str, at: i64| (at % (1 << PERIOD_SHIFT), at % (1 << PART_SHIFT), id.to_owned(), at);
+        let limit = limit as usize;
         let (id, position) = after.unwrap_or_default();
-        let (mut lines, mut last, limit) = (Vec::new(), order(&id, position), limit as usize);
+        let mut last = LineOrder::new(&id, position);
+
+        let mut lines = Vec::new();
         for n in 0..self.sites.len() {
-            let mut next = match (self.sites[n].site.key, self.position(n)).cmp(&(last.0, last.1)) {
-                std::cmp::Ordering::Less => None,
-                std::cmp::Ordering::Equal => Some(id.clone()),
-                std::cmp::Ordering::Greater => Some(String::new()),
-            };
-            while let Some(first) = next.filter(|_| lines.len() < limit) {
-                // A query begins with the last device of the one before, which may have further parts.
+            let mut next_id =
+                match (self.sites[n].site.key, self.position(n)).cmp(&(last.site, last.period_position)) {
+                    std::cmp::Ordering::Less => None,
+                    std::cmp::Ordering::Equal => Some(id.clone()),
+                    std::cmp::Ordering::Greater => Some(String::new()),
+                };
+
+            while let Some(first_id) = next_id.filter(|_| lines.len() < limit) {
+                // A query begins with the last device of the previous one, which may have further parts.
                 let mut keep = |line: UsageLine| {
-                    let place = order(&line.id, line.position);
-                    if place > last {
-                        last = place;
+                    let order = LineOrder::new(&line.id, line.position);
+                    if order > last {
+                        last = order;
                         lines.push(line);
                     }
                     Ok::<(), AdminStoreError>(())
                 };
-                next = self.site_lines(n, (&first, DEVICES_PER_QUERY), &mut keep).await?;
+                let range = DeviceRange { first_id: &first_id, limit: DEVICES_PER_QUERY };
+                next_id = self.site_lines(n, range, &mut keep).await?;
             }
         }
+
         lines.truncate(limit);
         Ok(lines)
     }
 
-    /// What the devices of each site used together. Below several sites follows their sum.
-    ///
-    /// # Errors
-    /// [`AdminStoreError`] when the store fails.
+    /// The usage of each site. If there are several sites, their sum comes last.
     pub async fn sums(&self) -> Result<Vec<SiteUsage>, AdminStoreError> {
         Ok(self.summarize(WantedLines::None, drop).await?.lines())
     }
 
-    /// The sums of all lines. It hands the `wanted` lines to `each`, and perhaps more.
+    /// The sums of all lines, from stored sums where possible. It passes the `wanted` lines to `each`, and perhaps
+    /// more.
     pub(crate) async fn summarize(
         &self,
         wanted: WantedLines,
@@ -411,30 +470,54 @@ impl UsageReport {
         } else {
             Vec::new()
         };
-        let (mut stored, mut totals, mut highest) = (stored.into_iter(), UsageTotals::default(), Vec::new());
-        for (n, of) in self.sites.iter().enumerate() {
-            let (known, mut computed) = (stored.next().flatten(), PeriodSums::default());
+
+        let mut stored = stored.into_iter();
+        let mut totals = UsageTotals::default();
+        let mut highest = Vec::new();
+        for (n, site_period) in self.sites.iter().enumerate() {
+            let known = stored.next().flatten();
+            let mut computed = PeriodSums::default();
             if known.is_none() {
                 let mut add = |line| {
                     computed.add(&line);
                     each(line);
                     Ok::<(), AdminStoreError>(())
                 };
-                self.site_lines(n, ("", i64::MAX), &mut add).await?;
+                self.site_lines(n, DeviceRange::ALL, &mut add).await?;
             }
-            let (sums, first) = (known.unwrap_or(computed), self.position(n));
-            sums.add_to(&mut totals, of);
-            highest.extend(
-                sums.highest
-                    .into_iter()
-                    .map(|(total, part, id)| (total, first + (part << PART_SHIFT), id, n)),
-            );
+
+            let sums = known.unwrap_or(computed);
+            sums.add_to(&mut totals, site_period);
+            let first_position = self.position(n);
+            for (total, part, id) in sums.highest {
+                highest.push(HighLine {
+                    total,
+                    position: first_position + (part << PART_SHIFT),
+                    id,
+                    period_index: n,
+                });
+            }
         }
-        let count = if wanted == WantedLines::Highest { PAGE_ROWS as usize } else { 0 };
-        if highest.len() > count {
-            highest.select_nth_unstable_by(count, |one, other| other.cmp(one));
+
+        if wanted == WantedLines::Highest {
+            self.load_highest(highest, &mut each).await?;
         }
-        for (_, position, id, n) in highest.into_iter().take(count) {
+        Ok(totals)
+    }
+
+    /// Loads one page of the candidates with the highest totals, and passes their lines to `each`.
+    async fn load_highest(
+        &self,
+        mut candidates: Vec<HighLine>,
+        each: &mut impl FnMut(UsageLine),
+    ) -> Result<(), AdminStoreError> {
+        let count = PAGE_ROWS as usize;
+        if candidates.len() > count {
+            candidates.select_nth_unstable_by(count, |one, other| other.cmp(one));
+            candidates.truncate(count);
+        }
+
+        for HighLine { position, id, period_index, .. } in candidates {
             let mut pick = |line: UsageLine| {
                 if line.position == position && line.id == id {
                     each(line);
@@ -442,32 +525,40 @@ impl UsageReport {
                 Ok::<(), AdminStoreError>(())
             };
             // In a final period, the limit counts lines.
-            self.site_lines(n, (&id, (position >> PART_SHIFT) + 1), &mut pick).await?;
+            let range = DeviceRange { first_id: &id, limit: (position >> PART_SHIFT) + 1 };
+            self.site_lines(period_index, range, &mut pick).await?;
         }
-        Ok(totals)
+        Ok(())
     }
 
     /// The position of the first line of period `n`.
     fn position(&self, n: usize) -> i64 {
         let key = self.sites[n].site.key;
-        key + ((self.sites[..n].iter().rev().take_while(|of| of.site.key == key).count() as i64)
-            << PERIOD_SHIFT)
+        let earlier_periods =
+            self.sites[..n].iter().rev().take_while(|site_period| site_period.site.key == key).count();
+
+        key + ((earlier_periods as i64) << PERIOD_SHIFT)
     }
 
     /// Like [`site_rows`], for the selected lines of period `n`.
     pub(super) async fn site_lines<E: From<AdminStoreError>>(
         &self,
         n: usize,
-        range: (&str, i64),
+        range: DeviceRange<'_>,
         each: &mut impl FnMut(UsageLine) -> Result<(), E>,
     ) -> Result<Option<String>, E> {
-        let (of, first) = (&self.sites[n], self.position(n));
+        let site_period = &self.sites[n];
+        let first = self.position(n);
         let mut emit = |row: LedgerRow| {
-            let line = UsageLine { position: first + (row.part << PART_SHIFT), ..UsageLine::of(row, of) };
+            let line = UsageLine {
+                position: first + (row.part << PART_SHIFT),
+                ..UsageLine::from_row(row, site_period)
+            };
             if self.selects(&line) { each(line) } else { Ok(()) }
         };
+
         let mut db = self.store.reader().await.map_err(AdminStoreError::from)?;
-        site_rows(&mut db, of, range, &mut emit).await
+        site_rows(&mut db, site_period, range, &mut emit).await
     }
 
     fn selects(&self, line: &UsageLine) -> bool {
@@ -481,14 +572,16 @@ impl UsageReport {
             .query
             .devices
             .as_ref()
-            .is_none_or(|all| all.iter().any(|it| it.0 == line.site && it.1 == line.id));
-        is_kind && is_chosen && self.query.managed.admits(line.managed) && self.finds(line)
+            .is_none_or(|devices| devices.iter().any(|(site, id)| *site == line.site && *id == line.id));
+
+        is_kind && is_chosen && self.query.managed.admits(line.managed) && self.matches_text(line)
     }
 
-    fn finds(&self, line: &UsageLine) -> bool {
+    fn matches_text(&self, line: &UsageLine) -> bool {
         if self.terms.is_empty() {
             return true;
         }
+
         let UsageLine { serial, vendor, model, name, location, asset, equipment_id, customer, .. } = line;
         let texts =
             [serial, vendor, model, name, location, asset, equipment_id, customer].map(Option::as_deref);
@@ -504,12 +597,14 @@ mod tests {
     use crate::sites::add_site;
 
     #[tokio::test]
-    async fn a_report_looks_up_tallies_and_walks_no_readings() {
+    async fn devices_query_looks_up_tallies_by_index_and_scans_no_readings() {
         let dir = tempfile::tempdir().unwrap();
         let store = AdminStore::open(dir.path(), None).await.unwrap();
+
         let sql = sqlx::AssertSqlSafe(format!("EXPLAIN QUERY PLAN {DEVICES_SQL}"));
         let plan: Vec<(i64, i64, i64, String)> = sqlx::query_as(sql).fetch_all(&store.read).await.unwrap();
         let steps: Vec<&str> = plan.iter().map(|step| step.3.as_str()).collect();
+
         let looked_up = steps.iter().filter(|step| step.contains("(series=? AND at_ms"));
         assert_eq!(looked_up.count(), 3, "{steps:?}");
         let kept =
@@ -519,9 +614,9 @@ mod tests {
         store.close().await;
     }
 
-    /// What a device used is billed once, also where it is joined with another one meanwhile.
+    /// So a device's usage is billed once, even if the device is merged with another one meanwhile.
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_report_is_of_one_moment() {
+    async fn report_keeps_its_lines_when_devices_are_deleted_meanwhile() {
         let dir = tempfile::tempdir().unwrap();
         let store = AdminStore::open(dir.path(), None).await.unwrap();
         add_site(&store, "acme", Millis(1)).await.unwrap();
@@ -534,17 +629,19 @@ mod tests {
             store.execute(sqlx::query(statement)).await.unwrap();
         }
         store.insert_test_readings("SELECT site, id AS device FROM devices").await;
+
         let mut lines = 0;
         let each = |_| {
             if lines == 0 {
-                let leave = store.execute(sqlx::query("DELETE FROM devices"));
-                tokio::task::block_in_place(|| tokio::runtime::Handle::current().block_on(leave)).unwrap();
+                let delete = store.execute(sqlx::query("DELETE FROM devices"));
+                tokio::task::block_in_place(|| tokio::runtime::Handle::current().block_on(delete)).unwrap();
             }
             lines += 1;
             Ok::<(), AdminStoreError>(())
         };
         let query = UsageQuery::new(UsagePeriod::Exact(Period { from: Millis(0), to: Millis(2) }));
         usage_report(&store, &query, Millis(3)).await.unwrap().each(each).await.unwrap();
+
         assert_eq!(lines, 2000);
         store.close().await;
     }

@@ -6,8 +6,10 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::billing::bills;
-use crate::billing::calendar::{BillingSchedule, PayerRow, SitePayer, lock_billing, payer, site_billing};
-use crate::billing::contracts::note_rescheduled;
+use crate::billing::calendar::{
+    BillingSchedule, PayerRow, SitePayer, load_payer, lock_billing, site_billing,
+};
+use crate::billing::contracts::record_rescheduled;
 use crate::billing::effect::{BillChange, BillEffect};
 use crate::billing::pages::BillingMeters;
 use crate::database::AdminStoreError;
@@ -88,23 +90,26 @@ pub struct ScheduleLine {
 
 impl BillingSchedule {
     fn changed(self, change: &ScheduleChange) -> Result<Self, ActionError> {
-        let within = |value: Option<u32>, most: u32, what: &str| match value {
-            Some(value) if !(1..=most).contains(&value) => {
-                Err(ActionError::Invalid(format!("{what} is a number from 1 to {most}, not {value}")))
+        let within = |value: Option<u32>, max: u32, what: &str| match value {
+            Some(value) if !(1..=max).contains(&value) => {
+                Err(ActionError::Invalid(format!("{what} is a number from 1 to {max}, not {value}")))
             }
             value => Ok(value.map(i64::from)),
         };
+
         let billing_day = within(change.day, 31, "the billing day")?.unwrap_or(self.billing_day);
-        let first = within(change.first_month, 12, "the first month")?.unwrap_or(self.billing_first_month);
+        let first_month =
+            within(change.first_month, 12, "the first month")?.unwrap_or(self.billing_first_month);
         let billing_months = match change.period {
             Some(PeriodLength::Monthly) => 1,
             Some(PeriodLength::Quarterly) => 3,
             None => self.billing_months,
         };
+
         Ok(BillingSchedule {
             billing_day,
             billing_months,
-            billing_first_month: (first - 1) % billing_months + 1,
+            billing_first_month: (first_month - 1) % billing_months + 1,
         })
     }
 
@@ -117,9 +122,6 @@ impl BillingSchedule {
 }
 
 /// The schedules of the customers in scope, by name.
-///
-/// # Errors
-/// [`AdminStoreError`] when the store fails.
 pub async fn billing_schedules(
     store: &AdminStore,
     now: Millis,
@@ -127,12 +129,16 @@ pub async fn billing_schedules(
     let rows = store.scoped("SELECT * FROM customers WHERE archived_ms IS NULL ORDER BY folded");
     let rows: Vec<PayerRow> = sqlx::query_as(rows).fetch_all(&store.read).await?;
     let sites = site_billing(store, &mut *store.read.acquire().await?, None).await?;
+
     let line = |row: PayerRow| {
-        let SitePayer { key, name, schedule, zone, own_zone, meters, .. } = row.payer(store);
+        let SitePayer { key, name, schedule, zone, own_zone, meters, .. } = row.into_payer(store);
         let own =
             sites.iter().filter(|site| site.is_paid_by(key)).filter_map(|site| site.open_period_of(key));
-        let own = own.min_by_key(|of| (of.period.to, of.period.from));
-        let open = own.as_ref().map_or_else(|| schedule.first_not_final(None, now, &zone), |of| of.period);
+        let earliest = own.min_by_key(|open| (open.period.to, open.period.from));
+        let open = earliest
+            .as_ref()
+            .map_or_else(|| schedule.first_not_final(None, now, &zone), |earliest| earliest.period);
+
         ScheduleLine {
             customer: name.unwrap_or_default(),
             day: schedule.billing_day,
@@ -145,7 +151,10 @@ pub async fn billing_schedules(
             month: Month::of_period_end(open.to, &zone).short(),
             from: open.from.rfc3339(),
             to: open.to.rfc3339(),
-            final_at: own.and_then(|of| of.final_at).unwrap_or_else(|| open.final_at(&zone)).rfc3339(),
+            final_at: earliest
+                .and_then(|earliest| earliest.final_at)
+                .unwrap_or_else(|| open.final_at(&zone))
+                .rfc3339(),
             own_time_zone: own_zone,
             billing_meters: meters,
             open,
@@ -191,7 +200,8 @@ pub(crate) async fn change_schedule(
     let customer = store.customer(customer).await?;
     let mut bills = BillChange::begin(store, &|site| site.is_paid_by(customer.key), now).await?;
     let tx = &mut bills.tx;
-    let before = payer(store, tx, customer.key).await?;
+
+    let before = load_payer(store, tx, customer.key).await?;
     let schedule = before.schedule.changed(change)?;
     let meters = before.meters.with(change.large_twice, change.unclassified_as_mono);
     let zone = match change.own_time_zone.as_deref().map(str::trim) {
@@ -201,6 +211,7 @@ pub(crate) async fn change_schedule(
             period::parse_time_zone(name).map_err(ActionError::Invalid)?.iana_name().map(str::to_owned)
         }
     };
+
     let update = sqlx::query(
         "UPDATE customers SET billing_day = $1, billing_months = $2, billing_first_month = $3, billing_meters = $4, time_zone = $5
          WHERE key = $6",
@@ -209,8 +220,9 @@ pub(crate) async fn change_schedule(
         update.bind(schedule.billing_day).bind(schedule.billing_months).bind(schedule.billing_first_month);
     update.bind(meters.stored()).bind(zone.clone()).bind(customer.key).execute(&mut **tx).await?;
     if schedule != before.schedule {
-        note_rescheduled(tx, customer.key, now).await?;
+        record_rescheduled(tx, customer.key, now).await?;
     }
+
     let zone_text = |zone: Option<String>| zone.unwrap_or_else(|| "the Web Admin's time zone".to_owned());
     for (is, was) in [
         (schedule.describe(), before.schedule.describe()),
@@ -218,9 +230,10 @@ pub(crate) async fn change_schedule(
         (zone_text(zone), zone_text(before.own_zone)),
     ] {
         if is != was {
-            let (target, detail, concerns) =
-                (&customer.name, &format!("{is}, was {was}"), &CustomerScope::one(customer.key));
-            store.audit_in(tx, AuditEvent { action: "billing.schedule", target, detail, concerns }).await?;
+            let detail = &format!("{is}, was {was}");
+            let concerns = &CustomerScope::one(customer.key);
+            let event = AuditEvent { action: "billing.schedule", target: &customer.name, detail, concerns };
+            store.audit_in(tx, event).await?;
         }
     }
     Ok(bills.finish(is_preview).await?)
@@ -238,6 +251,7 @@ pub(crate) async fn set_time_zone(store: &AdminStore, zone: &TimeZone) -> Result
     ] {
         sqlx::query(statement).bind(zone.iana_name().unwrap_or("UTC")).execute(&mut *tx).await?;
     }
+
     tx.commit().await?;
     store.reload_zone().await
 }

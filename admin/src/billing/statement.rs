@@ -10,13 +10,14 @@ use jiff::civil::Date;
 use quire_coordinator::metering::meters;
 use quire_proto::id::Millis;
 use quire_proto::reading::Counters;
+use quire_proto::store::Tally;
 use serde::{Deserialize, Serialize};
 use sqlx::{AnyConnection, AssertSqlSafe};
 use utoipa::ToSchema;
 
 use crate::billing::ledger::history::MeterHistory;
 use crate::billing::ledger::load;
-use crate::billing::pages::UsedCounters;
+use crate::billing::pages::{ExtraPages, UsedCounters};
 use crate::billing::prices::book::priced_page;
 use crate::billing::report::{UsageCursor, UsagePeriod, UsageQuery, UsageReport, usage_report};
 use crate::billing::usage::UsageLine;
@@ -26,7 +27,7 @@ use crate::model::{ActionError, period, tally};
 use crate::store::AdminStore;
 use crate::store::tallies::tally_sql;
 
-/// A longer line shows the meters of its last days.
+/// A line that spans more days shows only the meters of its last ones.
 const MAX_DAYS: usize = 370;
 /// Lines whose statements one transaction stores.
 const LINES_PER_TRANSACTION: u32 = 500;
@@ -78,7 +79,7 @@ pub enum StatementEntryKind {
 }
 
 impl StatementEntryKind {
-    /// The cause in the words of a page.
+    /// The text that users see for this cause.
     pub fn explain(self) -> &'static str {
         match self {
             Self::Meters => "Last meter less first meter",
@@ -111,9 +112,12 @@ fn subtract(one: [i64; 3], other: [i64; 3]) -> [i64; 3] {
     [0, 1, 2].map(|n| one[n].saturating_sub(other[n]))
 }
 
-/// By how much total, mono and colour rose, as far as both meters have them.
+/// By how much total, mono and colour rose between two meters, as far as both have them.
 fn rise(pair: &[StatementMeter]) -> [i64; 3] {
-    let [from, to] = [&pair[0].counters, &pair[1].counters].map(|it| [it.total, it.mono, it.color]);
+    let counts = |meter: &StatementMeter| [meter.counters.total, meter.counters.mono, meter.counters.color];
+    let from = counts(&pair[0]);
+    let to = counts(&pair[1]);
+
     [0, 1, 2].map(|n| from[n].zip(to[n]).map_or(0, |(from, to)| signed(to) - signed(from)))
 }
 
@@ -121,41 +125,123 @@ fn total_rise(meters: &[StatementMeter]) -> [i64; 3] {
     meters.windows(2).map(rise).fold([0; 3], add)
 }
 
-/// The steps between a line's meters at which other pages count than the meters show. No I/O.
+/// Appends a correction, unless it has no pages. Consecutive ones of one kind are merged, except for resets.
+fn push_correction(entries: &mut Vec<StatementEntry>, kind: StatementEntryKind, at: &str, pages: [i64; 3]) {
+    if pages == [0; 3] {
+        return;
+    }
+
+    match entries.last_mut() {
+        Some(last) if last.kind == kind && kind != StatementEntryKind::Reset => {
+            *last = StatementEntry::new(kind, at, add(last.pages(), pages));
+        }
+        _ => entries.push(StatementEntry::new(kind, at, pages)),
+    }
+}
+
+/// Explains each step between a line's meters at which the counted pages differ from the rise of the meters. No I/O.
 fn corrections(line: &UsageLine, meters: &[StatementMeter], history: &MeterHistory) -> Vec<StatementEntry> {
     let start = line.basis.start_usage;
     let end = add(start, UsedCounters::from(line.counted.clone()).pages());
     let counted_at = |meter: &StatementMeter| {
         let counted = meter.at.parse().ok().and_then(|at: Millis| history.counted(at.0));
-        counted.map_or(start, |counted| tally::main_usage(&counted.0))
+        counted.map_or(start, |counted| tally::main_usage(&counted.tally))
     };
-    let (mut found, mut before) = (Vec::<StatementEntry>::new(), start);
-    let mut note = |kind, at: &str, pages: [i64; 3]| match found.last_mut() {
-        _ if pages == [0; 3] => {}
-        Some(last) if last.kind == kind && kind != StatementEntryKind::Reset => {
-            *last = StatementEntry::new(kind, at, add(last.pages(), pages))
-        }
-        _ => found.push(StatementEntry::new(kind, at, pages)),
-    };
+
+    let mut entries = Vec::<StatementEntry>::new();
+    let mut before = start;
     for pair in meters.windows(2) {
-        let (counted, shown) = (counted_at(&pair[1]), rise(pair));
+        let shown = rise(pair);
+        let counted = counted_at(&pair[1]);
         let counted = [0, 1, 2].map(|n| counted[n].min(end[n]).max(before[n]));
-        let pages = subtract(subtract(counted, std::mem::replace(&mut before, counted)), shown);
-        let is_less = pages.iter().find(|pages| **pages != 0).is_some_and(|pages| *pages < 0);
-        let kind = match () {
-            () if pair[1].source == "restarted" || line.resets > 0 => StatementEntryKind::Reset,
-            () if shown[0] < 0 && counted == start || is_less && counted_at(&pair[0])[0] < start[0] => {
-                StatementEntryKind::Credit
-            }
-            () if shown[0] < 0 => StatementEntryKind::Reset,
-            () if is_less => StatementEntryKind::Withheld,
-            () => StatementEntryKind::Carried,
+        let difference = subtract(subtract(counted, before), shown);
+        before = counted;
+
+        let total_fell = shown[0] < 0;
+        let counts_less = difference.iter().find(|pages| **pages != 0).is_some_and(|pages| *pages < 0);
+        let kind = if pair[1].source == "restarted" || line.resets > 0 {
+            StatementEntryKind::Reset
+        } else if (total_fell && counted == start) || (counts_less && counted_at(&pair[0])[0] < start[0]) {
+            StatementEntryKind::Credit
+        } else if total_fell {
+            StatementEntryKind::Reset
+        } else if counts_less {
+            StatementEntryKind::Withheld
+        } else {
+            StatementEntryKind::Carried
         };
-        note(kind, &pair[1].at, pages);
+        push_correction(&mut entries, kind, &pair[1].at, difference);
     }
-    note(StatementEntryKind::Carried, &line.end.at, subtract(end, before));
-    found.retain(|entry| entry.pages() != [0; 3]);
-    found
+
+    push_correction(&mut entries, StatementEntryKind::Carried, &line.end.at, subtract(end, before));
+    entries.retain(|entry| entry.pages() != [0; 3]);
+    entries
+}
+
+/// The tally of a device's last reading up to `start`, up to each midnight after it, and up to `end`. Only readings with a key up to
+/// `last_key` count.
+async fn daily_tallies(
+    db: &mut AnyConnection,
+    line: &UsageLine,
+    start: Millis,
+    end: Millis,
+    last_key: i64,
+) -> Result<Vec<Tally>, AdminStoreError> {
+    let ends = std::iter::successors(Some(end), |end| {
+        Some(period::day_of(*end, &line.zone).from).filter(|midnight| *midnight > start)
+    });
+    let ends: Vec<String> = ends.take(MAX_DAYS).chain([start]).map(|end| format!("({})", end.0)).collect();
+
+    let sql = format!(
+        "WITH days (end_ms) AS (VALUES {}) SELECT {} FROM days",
+        ends.join(", "),
+        tally_sql!("<= days.end_ms AND key + 0 <= $3", "DESC", "$2", "$1")
+    );
+    let read =
+        sqlx::query_scalar(AssertSqlSafe(sql)).persistent(false).bind(line.key).bind(&line.id).bind(last_key);
+    let read: Vec<Option<Vec<u8>>> = read.fetch_all(db).await?;
+
+    Ok(read.iter().flatten().map(|stored| tally::decode(stored)).collect())
+}
+
+/// A line's meters in time order: its start and end, the tallies `read` after its start, and its typed meters.
+async fn line_meters(
+    db: &mut AnyConnection,
+    line: &UsageLine,
+    start: Millis,
+    end: Millis,
+    read: &[Tally],
+) -> Result<Vec<StatementMeter>, AdminStoreError> {
+    let typed = sqlx::query_as::<_, (i64, Option<i64>, Option<i64>, Option<i64>, i64)>(
+        "SELECT at_ms, total, mono, color, restarted FROM typed_meters WHERE site = $1 AND device = $2 AND at_ms BETWEEN $3 AND $4",
+    );
+    let typed = typed.bind(line.key).bind(&line.id).bind(int(start.0)?).bind(int(end.0)?);
+    let typed = typed.fetch_all(db).await?;
+
+    // A meter replaces one of the same time that was inserted before it.
+    let mut meters = BTreeMap::<Millis, (Counters, &str)>::new();
+    for read in read.iter().filter(|read| read.at_ms > start.0) {
+        meters.insert(Millis(read.at_ms), (tally::lifetime_totals(read), "read"));
+    }
+    for (at, shown) in [(start, &line.start), (end, &line.end)] {
+        meters.insert(at, (shown.counters.clone(), if shown.typed { "typed" } else { "read" }));
+    }
+    for (at_ms, total, mono, color, restarted) in typed {
+        let counters = Counters {
+            total: total.map(uint),
+            mono: mono.map(uint),
+            color: color.map(uint),
+            ..Counters::default()
+        };
+        meters.insert(Millis(uint(at_ms)), (counters, if restarted == 1 { "restarted" } else { "typed" }));
+    }
+
+    let meter = |(at, (counters, source)): (Millis, (Counters, &str))| StatementMeter {
+        at: at.rfc3339(),
+        counters,
+        source: source.to_owned(),
+    };
+    Ok(meters.into_iter().map(meter).collect())
 }
 
 /// The part of a statement's line that depends on readings.
@@ -165,59 +251,22 @@ struct StatementBasis {
     corrections: Vec<StatementEntry>,
 }
 
-/// The same as it is stored. Each meter has its time, its source, its unit and its counters.
+/// The stored form of a [`StatementBasis`]. Each meter has its time, its source, its unit and its counters.
 type StoredBasis = (Vec<(String, String, Option<String>, Vec<Option<u64>>)>, Vec<StatementEntry>);
 
 impl StatementBasis {
-    /// From the readings up to the key `last_key`.
+    /// Computes it from the readings with a key up to `last_key`.
     async fn compute(
         db: &mut AnyConnection,
         line: &UsageLine,
         last_key: i64,
     ) -> Result<Self, AdminStoreError> {
-        let [start, end] = [&line.start, &line.end].map(|it| it.at.parse().unwrap_or(Millis(0)));
-        let ends = std::iter::successors(Some(end), |end| {
-            Some(period::day_of(*end, &line.zone).from).filter(|it| *it > start)
-        });
-        let ends: Vec<String> =
-            ends.take(MAX_DAYS).chain([start]).map(|end| format!("({})", end.0)).collect();
-        let read = format!(
-            "WITH days (end_ms) AS (VALUES {}) SELECT {} FROM days",
-            ends.join(", "),
-            tally_sql!("<= days.end_ms AND key + 0 <= $3", "DESC", "$2", "$1")
-        );
-        let read = sqlx::query_scalar(AssertSqlSafe(read))
-            .persistent(false)
-            .bind(line.key)
-            .bind(&line.id)
-            .bind(last_key);
-        let read: Vec<Option<Vec<u8>>> = read.fetch_all(&mut *db).await?;
-        let read: Vec<_> = read.iter().flatten().map(|stored| tally::decode(stored)).collect();
-        let mut meters: BTreeMap<_, _> = read
-            .iter()
-            .filter(|it| it.at_ms > start.0)
-            .map(|it| (Millis(it.at_ms), (tally::lifetime_totals(it), "read")))
-            .collect();
-        let typed = sqlx::query_as::<_, (i64, Option<i64>, Option<i64>, Option<i64>, i64)>(
-            "SELECT at_ms, total, mono, color, restarted FROM typed_meters WHERE site = $1 AND device = $2 AND at_ms BETWEEN $3 AND $4",
-        );
-        for (at, shown) in [(start, &line.start), (end, &line.end)] {
-            meters.insert(at, (shown.counters.clone(), if shown.typed { "typed" } else { "read" }));
-        }
-        let typed = typed.bind(line.key).bind(&line.id).bind(int(start.0)?).bind(int(end.0)?);
-        for (at_ms, total, mono, color, restarted) in typed.fetch_all(&mut *db).await? {
-            let [total, mono, color] = [total, mono, color].map(|count| count.map(uint));
-            let counters = Counters { total, mono, color, ..Counters::default() };
-            meters
-                .insert(Millis(uint(at_ms)), (counters, if restarted == 1 { "restarted" } else { "typed" }));
-        }
-        let meter = |(at, (counters, source)): (Millis, (Counters, &str))| StatementMeter {
-            at: at.rfc3339(),
-            counters,
-            source: source.to_owned(),
-        };
-        let mut basis =
-            StatementBasis { meters: meters.into_iter().map(meter).collect(), corrections: Vec::new() };
+        let start = line.start.at.parse().unwrap_or(Millis(0));
+        let end = line.end.at.parse().unwrap_or(Millis(0));
+        let read = daily_tallies(db, line, start, end, last_key).await?;
+        let meters = line_meters(db, line, start, end, &read).await?;
+
+        let mut basis = StatementBasis { meters, corrections: Vec::new() };
         if total_rise(&basis.meters) != UsedCounters::from(line.counted.clone()).pages() {
             let mut history = load::history(db, line.key, &line.id).await?;
             history.read.extend(read);
@@ -227,14 +276,15 @@ impl StatementBasis {
     }
 
     fn encode(self) -> std::io::Result<Vec<u8>> {
-        let meter = |it: StatementMeter| {
+        let meter = |meter: StatementMeter| {
             (
-                it.at,
-                it.source,
-                it.counters.unit.clone(),
-                meters::fields(&it.counters).map(|field| field.1).into(),
+                meter.at,
+                meter.source,
+                meter.counters.unit.clone(),
+                meters::fields(&meter.counters).map(|field| field.1).into(),
             )
         };
+
         let stored: StoredBasis = (self.meters.into_iter().map(meter).collect(), self.corrections);
         zstd::bulk::compress(&serde_json::to_vec(&stored)?, 1)
     }
@@ -242,22 +292,23 @@ impl StatementBasis {
     fn decode(content: &[u8]) -> Option<Self> {
         let (stored, corrections): StoredBasis =
             serde_json::from_slice(&zstd::decode_all(content).ok()?).ok()?;
+
         let meters = stored.into_iter().map(|(at, source, unit, values)| {
             let mut counters = Counters { unit, ..Counters::default() };
-            meters::fields_mut(&mut counters)
-                .into_iter()
-                .zip(values)
-                .for_each(|(field, value)| *field = value);
+            for (field, value) in meters::fields_mut(&mut counters).into_iter().zip(values) {
+                *field = value;
+            }
             StatementMeter { at, counters, source }
         });
         Some(StatementBasis { meters: meters.collect(), corrections })
     }
 
-    /// The stored one of a final line, or else a computed one.
-    async fn of(db: &mut AnyConnection, line: &UsageLine) -> Result<Self, AdminStoreError> {
+    /// Loads the stored basis of a final line, or else computes one.
+    async fn load(db: &mut AnyConnection, line: &UsageLine) -> Result<Self, AdminStoreError> {
         if !line.is_final {
             return Self::compute(db, line, i64::MAX).await;
         }
+
         let stored = sqlx::query_as(
             "SELECT p.reading_key, s.content FROM bill_periods p
              LEFT JOIN statements s ON s.until_ms = p.until_ms AND s.site = p.site AND s.device = $3 AND s.part = $4
@@ -267,35 +318,36 @@ impl StatementBasis {
             stored.bind(int(line.basis.until.0)?).bind(line.key).bind(&line.id).bind(line.basis.part);
         let (last_key, content): (Option<i64>, Option<Vec<u8>>) =
             stored.fetch_optional(&mut *db).await?.unwrap_or_default();
+
         match content.as_deref().and_then(Self::decode) {
             Some(basis) => Ok(basis),
             None => Self::compute(db, line, last_key.unwrap_or(i64::MAX)).await,
         }
     }
 
-    fn line(self, usage: UsageLine) -> StatementLine {
+    fn into_line(self, usage: UsageLine) -> StatementLine {
         let entry = |kind, pages| StatementEntry::new(kind, &usage.end.at, pages);
         let mut entries = vec![entry(StatementEntryKind::Meters, total_rise(&self.meters))];
         entries.extend(self.corrections);
-        let [large, as_mono] = usage.basis.extra;
+
+        let ExtraPages { large, as_mono } = usage.basis.extra;
         let extra =
             [entry(StatementEntryKind::Large, large), entry(StatementEntryKind::Unclassified, as_mono)];
         entries.extend(extra.into_iter().filter(|entry| entry.pages() != [0; 3]));
-        entries.extend(
-            usage
-                .adjusted
-                .iter()
-                .filter(|it| it.mono != 0 || it.color != 0 || it.amount.is_none())
-                .map(|it| entry(StatementEntryKind::Adjustment, [it.total, it.mono, it.color])),
-        );
+
+        // An adjustment that has only money is no entry of pages.
+        if let Some(adjusted) = &usage.adjusted
+            && (adjusted.mono != 0 || adjusted.color != 0 || adjusted.amount.is_none())
+        {
+            entries
+                .push(entry(StatementEntryKind::Adjustment, [adjusted.total, adjusted.mono, adjusted.color]));
+        }
+
         StatementLine { usage, meters: self.meters, entries }
     }
 }
 
-/// Up to `limit` lines of a report behind `after`, with their meters and prices.
-///
-/// # Errors
-/// [`AdminStoreError`] when the store fails.
+/// Up to `limit` lines of a report after the cursor `after`, with their meters and prices.
 pub async fn statement(
     report: &UsageReport,
     after: Option<UsageCursor>,
@@ -307,19 +359,22 @@ pub async fn statement(
 /// The day on which the last period of a report became final; `None` while one is open. Earlier releases did not record it, so
 /// their periods have the day on which they were due.
 pub(crate) async fn final_day(report: &UsageReport) -> Result<Option<Date>, AdminStoreError> {
-    let Some(first) = report.billed_sites().map(|of| of.period.to).min().filter(|_| report.is_final()) else {
+    if !report.is_final() {
         return Ok(None);
-    };
+    }
+    let Some(first_end) = report.billed_sites().map(|billed| billed.period.to).min() else { return Ok(None) };
+
     let rows = sqlx::query_as(
         "SELECT site, until_ms, final_ms FROM bill_periods WHERE until_ms >= $1 AND final_ms IS NOT NULL",
     );
     let rows: Vec<(i64, i64, i64)> =
-        rows.bind(int(first.0)?).fetch_all(&mut *report.store.reader().await?).await?;
+        rows.bind(int(first_end.0)?).fetch_all(&mut *report.store.reader().await?).await?;
     let stored: BTreeMap<_, _> =
         rows.into_iter().map(|(site, until, at)| ((site, uint(until)), Millis(uint(at)))).collect();
-    let days = report.billed_sites().map(|of| {
-        let at = stored.get(&(of.site.key, of.period.to.0)).copied();
-        period::local(at.unwrap_or_else(|| of.period.final_at(&of.zone)), &of.zone).date()
+
+    let days = report.billed_sites().map(|billed| {
+        let at = stored.get(&(billed.site.key, billed.period.to.0)).copied();
+        period::local(at.unwrap_or_else(|| billed.period.final_at(&billed.zone)), &billed.zone).date()
     });
     Ok(days.max())
 }
@@ -332,7 +387,7 @@ pub(crate) async fn with_meters(
     let mut db = report.store.reader().await?;
     let mut lines = Vec::new();
     for usage in page {
-        lines.push(StatementBasis::of(&mut db, &usage).await?.line(usage));
+        lines.push(StatementBasis::load(&mut db, &usage).await?.into_line(usage));
     }
     Ok(lines)
 }
@@ -348,14 +403,16 @@ pub(super) async fn store_statements(
         Err(_) => return Ok(()),
         Ok(report) => report,
     };
-    report.sites.retain(|of| of.site.key == site);
+    report.sites.retain(|site_period| site_period.site.key == site);
+
     let mut lines = report.page(None, LINES_PER_TRANSACTION).await?;
     while let Some(last) = lines.last() {
         let mut contents = Vec::new();
         for line in &lines {
-            let basis = StatementBasis::of(&mut *report.store.reader().await?, line).await?;
+            let basis = StatementBasis::load(&mut *report.store.reader().await?, line).await?;
             contents.push(basis.encode().map_err(sqlx::Error::Io)?);
         }
+
         let mut tx = store.begin().await?;
         for (line, content) in lines.iter().zip(contents) {
             let put = sqlx::query(
@@ -370,6 +427,7 @@ pub(super) async fn store_statements(
                 .await?;
         }
         tx.commit().await?;
+
         lines = report.page(Some((last.id.clone(), last.position)), LINES_PER_TRANSACTION).await?;
     }
     Ok(())

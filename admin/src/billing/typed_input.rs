@@ -6,7 +6,7 @@ use quire_web::grouped;
 use crate::billing::pages;
 use crate::model::{ActionError, units};
 
-/// The pages a day that are expected of a device whose rate is not known.
+/// The pages a day that are expected of a device whose own rate is unknown.
 pub(super) const DEFAULT_PAGES_PER_DAY: u64 = 300;
 /// No device has counted this much.
 const MAX_COUNT: u64 = 999_999_999_999;
@@ -31,8 +31,12 @@ pub(crate) fn parse_count(text: &str) -> Result<u64, String> {
     let is_digits = |group: &&str| !group.is_empty() && group.bytes().all(|byte| byte.is_ascii_digit());
     let is_grouped =
         groups.len() == 1 || (groups[0].len() <= 3 && groups[1..].iter().all(|group| group.len() == 3));
-    let count = groups.concat().parse().ok().filter(|_| is_grouped && groups.iter().all(is_digits));
-    count.ok_or_else(|| format!("`{}` is not a whole number: type the meter as in 48210", text.trim()))
+    let is_valid = is_grouped && groups.iter().all(is_digits);
+
+    match groups.concat().parse() {
+        Ok(count) if is_valid => Ok(count),
+        _ => Err(format!("`{}` is not a whole number: type the meter as in 48210", text.trim())),
+    }
 }
 
 /// Whether usage is too far above what the device's history leads one to expect.
@@ -40,35 +44,38 @@ pub(super) fn is_unusual(pages: u64, expected: u64) -> bool {
     pages > expected.saturating_mul(3).saturating_add(1_000)
 }
 
-/// Derives the counter that was left out. A device that counts mono and colour needs enough to tell them apart:
-/// pages that are billed as unclassified would otherwise be classified again by its next reading.
+/// Derives the counter that was left out, given the `previous` meter. A device that counts mono and colour needs
+/// enough values to tell them apart: its next reading would otherwise classify pages again that were billed as
+/// unclassified.
 pub(super) fn complete(typed: TypedCounts, previous: TypedCounts) -> Result<TypedCounts, ActionError> {
     let invalid = |why: &str| ActionError::Invalid(why.to_owned());
     if typed.iter().flatten().any(|count| *count > MAX_COUNT) {
         return Err(invalid("a meter has at most 12 digits"));
     }
-    let [_, had_mono, had_color] = previous.map(|count| count.is_some());
-    // Pages of the past that are in the total alone.
-    let rest = if had_mono || had_color { unclassified(previous) } else { None };
-    let rest = rest.filter(|_| previous[0].is_some()).unwrap_or(0);
-    let other = |total: u64, part: u64| {
+
+    let [had_total, had_mono, had_color] = previous.map(|count| count.is_some());
+    // The earlier pages that only the total has counted.
+    let rest = if had_total && (had_mono || had_color) { unclassified(previous).unwrap_or(0) } else { 0 };
+    let other_part = |total: u64, part: u64| {
         let left = total.checked_sub(part).and_then(|left| left.checked_add_signed(rest.saturating_neg()));
         left.ok_or_else(|| invalid("monochrome and colour cannot be more than the total: check the numbers"))
     };
     let sum = |mono: u64, color: u64| (mono + color).saturating_add_signed(rest);
+
     let counts = match typed {
         [None, Some(mono), Some(color)] => [Some(sum(mono, color)), Some(mono), Some(color)],
         [None, Some(mono), None] if !had_color => [Some(sum(mono, 0)), Some(mono), None],
         [None, ..] => return Err(invalid("type in the total, or both monochrome and colour")),
         [Some(total), None, None] if had_mono && !had_color && rest == 0 => [Some(total), Some(total), None],
         [Some(total), None, Some(color)] if had_mono == had_color => {
-            [Some(total), Some(other(total, color)?), Some(color)]
+            [Some(total), Some(other_part(total, color)?), Some(color)]
         }
         [Some(total), Some(mono), None] if had_mono == had_color && (had_color || mono != total) => {
-            [Some(total), Some(mono), Some(other(total, mono)?)]
+            [Some(total), Some(mono), Some(other_part(total, mono)?)]
         }
         typed => typed,
     };
+
     match (1..3).rfind(|n| previous[*n].is_some() && counts[*n].is_none()) {
         Some(n) => {
             Err(invalid(&format!("this device counts {0} pages: type in its {0} meter too", NAMES[n])))
@@ -82,38 +89,42 @@ pub(super) fn complete(typed: TypedCounts, previous: TypedCounts) -> Result<Type
 pub(super) struct TypedNeighbours {
     pub(super) previous: TypedCounts,
     pub(super) next: TypedCounts,
-    /// The usage since the previous one that would be usual.
+    /// The usual number of pages since the previous meter.
     pub(super) expected: u64,
 }
 
 impl TypedNeighbours {
-    /// What looks like a typo in complete counts.
-    pub(super) fn doubt(&self, counts: TypedCounts) -> Option<String> {
+    /// Describes what looks like a typo in complete counts, if anything does.
+    pub(super) fn find_typo(&self, counts: TypedCounts) -> Option<String> {
         for (n, name) in NAMES.iter().enumerate() {
             let Some(count) = counts[n] else { continue };
-            let (shown, previous, next) = (grouped(&count), self.previous[n], self.next[n]);
-            if let Some(previous) = previous.filter(|previous| count < *previous) {
+            let shown = grouped(&count);
+            if let Some(previous) = self.previous[n].filter(|previous| count < *previous) {
                 return Some(format!(
                     "the {name} meter {shown} is lower than the one before, {}",
                     grouped(&previous)
                 ));
             }
-            if let Some(next) = next.filter(|next| count > *next) {
+            if let Some(next) = self.next[n].filter(|next| count > *next) {
                 return Some(format!(
                     "the {name} meter {shown} is higher than a later one, {}",
                     grouped(&next)
                 ));
             }
         }
-        let rest =
-            |counts: TypedCounts| counts.iter().all(Option::is_some).then(|| unclassified(counts)).flatten();
+
+        let rest = |counts: TypedCounts| {
+            if counts.iter().all(Option::is_some) { unclassified(counts) } else { None }
+        };
         let off = rest(counts).map_or(0, |now| now.abs_diff(rest(self.previous).unwrap_or(0)));
         if off > SUM_TOLERANCE {
             return Some(format!("monochrome and colour differ from the total by {} pages", grouped(&off)));
         }
+
         let pages = counts[0]?.saturating_sub(self.previous[0]?);
         is_unusual(pages, self.expected).then(|| {
-            let (pages, usual) = (grouped(&pages), grouped(&self.expected));
+            let pages = grouped(&pages);
+            let usual = grouped(&self.expected);
             format!("that makes {pages} pages since the meter before, where about {usual} would be usual")
         })
     }
@@ -124,7 +135,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn counts_are_read_with_any_thousands_separator_and_never_as_fractions() {
+    fn counts_are_parsed_with_any_thousands_separator_and_never_as_fractions() {
         for text in ["48210", " 48 210 ", "48,210", "48.210", "48'210", "48\u{202f}210", "0048210"] {
             assert_eq!(parse_count(text), Ok(48_210), "{text}");
         }
@@ -134,37 +145,40 @@ mod tests {
     }
 
     #[test]
-    fn two_counters_give_the_third() {
-        let (color, black, all) =
-            ([Some(100), Some(60), Some(30)], [Some(100), Some(100), None], [Some(150), Some(90), Some(50)]);
+    fn missing_counter_is_derived_from_the_other_two() {
+        let color = [Some(100), Some(60), Some(30)];
+        let black = [Some(100), Some(100), None];
+        let all = [Some(150), Some(90), Some(50)];
+
         for typed in [[None, all[1], all[2]], [all[0], None, all[2]], [all[0], all[1], None]] {
             assert_eq!(complete(typed, color).unwrap(), all);
         }
-        assert!(
-            complete([Some(150), None, None], color).is_err()
-                && complete([None, Some(90), None], color).is_err()
-        );
+
+        assert!(complete([Some(150), None, None], color).is_err());
+        assert!(complete([None, Some(90), None], color).is_err());
         assert!(complete([Some(150), None, Some(500)], color).is_err());
+
         assert_eq!(complete([Some(150), None, None], black).unwrap(), [Some(150), Some(150), None]);
         assert_eq!(complete([Some(150), None, None], [None; 3]).unwrap(), [Some(150), None, None]);
     }
 
     #[test]
-    fn typos_are_doubted() {
+    fn implausible_counts_are_reported_as_typos() {
         let around = TypedNeighbours {
             previous: [Some(48_000), Some(40_000), Some(8_000)],
             next: [None, None, Some(9_000)],
             expected: 500,
         };
-        for (counts, doubt) in [
+
+        for (counts, wanted) in [
             ([48_600, 40_500, 8_100], ""),
             ([4_860, 4_050, 810], "lower"),
             ([50_000, 40_500, 9_500], "higher"),
             ([49_600, 40_500, 8_100], "differ"),
             ([413_100, 405_000, 8_100], "usual"),
         ] {
-            let said = around.doubt(counts.map(Some)).unwrap_or_default();
-            assert!(said.contains(doubt) && said.is_empty() == doubt.is_empty(), "{counts:?}: {said}");
+            let typo = around.find_typo(counts.map(Some)).unwrap_or_default();
+            assert!(typo.contains(wanted) && typo.is_empty() == wanted.is_empty(), "{counts:?}: {typo}");
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Pages that wait for a user's decision: unread ones between two placements, of which only a user who sees both sites learns, and
-//! implausibly many after a typed meter.
+//! Pages that wait for a user's decision: unread ones between two placements, and implausibly many after a typed
+//! meter. Only a user who sees both sites learns of the former.
 
 use sqlx::AnyConnection;
 
@@ -13,7 +13,8 @@ use crate::model::{ActionError, tally};
 use crate::store::AdminStore;
 use crate::store::sites::lock_site;
 
-/// A placement that needs a look: it begins with unread pages or a lower meter, or it observes a machine of another customer.
+/// A placement that a user should review: it begins with unread pages or a lower meter, or it observes a machine of
+/// another customer.
 #[derive(sqlx::FromRow)]
 pub(super) struct OpenPlacement {
     pub(super) site: i64,
@@ -38,7 +39,7 @@ impl OpenPlacement {
         self.role != 0
     }
 
-    /// `None` if none wait.
+    /// The pages before this placement that wait for a decision; `None` if their payer is decided.
     pub(super) fn unread_pages(&self) -> Option<u64> {
         (self.payer == GapPayer::Undecided as i64)
             .then(|| pages_between(&tally::decode(&self.previous), &tally::decode(&self.meter)))
@@ -65,6 +66,7 @@ pub(super) async fn open_placements(
          ORDER BY p.source, p.payer, p.from_ms",
     ));
     let mut rows: Vec<OpenPlacement> = rows.fetch_all(db).await?;
+
     rows.retain(|row| {
         row.is_observer()
             || row.unread_pages().is_some()
@@ -82,36 +84,41 @@ pub(super) async fn settle(
 ) -> Result<(), ActionError> {
     let mut tx = store.begin().await?;
     lock_billing(&mut tx).await?;
+
     let open = open_placements(store, &mut tx)
         .await?
         .into_iter()
-        .find(|it| it.site == device.site.key && it.device == device.id);
+        .find(|candidate| candidate.site == device.site.key && candidate.device == device.id);
     lock_site(&mut tx, device.site.key).await?;
     let withheld = load::history(&mut tx, device.site.key, &device.id).await?.typed.withheld;
-    let (site, pages) = match (open.and_then(|open| Some((open.unread_pages()?, open))), withheld) {
-        (Some(_), _) | (_, Some(_)) if payer == GapPayer::Undecided => return Ok(()),
-        (Some((pages, open)), _) => {
-            let site = if payer == GapPayer::Earlier { open.other_site_key } else { open.site };
-            lock_site(&mut tx, open.other_site_key).await?;
-            set_payer(&mut tx, [open.source, open.other], open.from_ms, payer).await?;
-            (site, pages)
-        }
-        (None, Some(withheld)) => {
-            let payer = if payer == GapPayer::Neither { payer } else { GapPayer::Later };
-            set_next_payer(&mut tx, device, int(withheld.at_ms)?, payer).await?;
-            (device.site.key, withheld.pages)
-        }
-        (None, None) => {
-            let why = "the device has no unread pages to decide: an adjustment corrects an earlier decision";
-            return Err(ActionError::Invalid(why.to_owned()));
-        }
+    let unread = open.and_then(|open| Some((open.unread_pages()?, open)));
+    if payer == GapPayer::Undecided && (unread.is_some() || withheld.is_some()) {
+        return Ok(());
+    }
+
+    let (site, pages) = if let Some((pages, open)) = unread {
+        let site = if payer == GapPayer::Earlier { open.other_site_key } else { open.site };
+        lock_site(&mut tx, open.other_site_key).await?;
+        set_payer(&mut tx, open.source, open.other, open.from_ms, payer).await?;
+        (site, pages)
+    } else if let Some(withheld) = withheld {
+        let payer = if payer == GapPayer::Neither { payer } else { GapPayer::Later };
+        set_next_payer(&mut tx, device, int(withheld.at_ms)?, payer).await?;
+        (device.site.key, withheld.pages)
+    } else {
+        let why = "the device has no unread pages to decide: an adjustment corrects an earlier decision";
+        return Err(ActionError::Invalid(why.to_owned()));
     };
+
     let sites = site_billing(store, &mut tx, None).await?;
-    if payer != GapPayer::Neither && !sites.iter().any(|it| it.key == site && it.open_period().is_some()) {
+    if payer != GapPayer::Neither
+        && !sites.iter().any(|candidate| candidate.key == site && candidate.open_period().is_some())
+    {
         return Err(ActionError::Invalid(
             "that site gets no further bill, because its contract has ended".to_owned(),
         ));
     }
+
     let what = if payer == GapPayer::Neither { "not billed" } else { "billed" };
     let detail = format!("{}: {pages} unread pages are {what}", device.serial.as_deref().unwrap_or_default());
     store.audit_site_in(&mut tx, site, "check.accept", &detail).await?;

@@ -19,8 +19,8 @@ use crate::billing::calendar::SitePeriod;
 use crate::billing::ledger::days::{LineDays, entry_days, unbilled_days};
 use crate::billing::ledger::entries::LedgerEntry;
 use crate::billing::ledger::rows::LedgerRow;
-use crate::billing::ledger::typed_chain::WithheldPages;
-use crate::billing::pages::{AdjustedPages, BillingMeters, UsedCounters, unclassified};
+use crate::billing::ledger::typed_chain::{LedgerMeter, WithheldPages};
+use crate::billing::pages::{AdjustedPages, BillingMeters, ExtraPages, UsedCounters, unclassified};
 use crate::billing::prices::rating::LinePrice;
 use crate::database::fold_case;
 use crate::equipment::terms::ContractState;
@@ -43,7 +43,7 @@ pub enum UnclassifiedReason {
 }
 
 impl UnclassifiedReason {
-    /// The reason in the words of a page.
+    /// The text that users see for this reason.
     pub fn explain(self) -> &'static str {
         match self {
             Self::TotalOnly => "Only a total is reported",
@@ -58,20 +58,21 @@ impl UnclassifiedReason {
     }
 
     fn of(line: &UsageLine) -> Option<Self> {
-        let (used, start, end) = (&line.used, &line.start.counters, &line.end.counters);
+        let used = &line.used;
         if used.unclassified? == 0 && line.unclassified_impressions() == 0 {
             return None;
         }
+
+        let start = &line.start.counters;
+        let end = &line.end.counters;
         let is_new = |before: Option<u64>, after: Option<u64>| before.is_none() && after.is_some();
+        let has_new_counter =
+            is_new(start.total, end.total) || is_new(start.mono, end.mono) || is_new(start.color, end.color);
+
         Some(match (line.counted.total, line.counted.mono, line.counted.color) {
             (None, ..) => Self::NoTotal,
             (_, None, None) => Self::TotalOnly,
-            _ if is_new(start.total, end.total)
-                || is_new(start.mono, end.mono)
-                || is_new(start.color, end.color) =>
-            {
-                Self::NewCounter
-            }
+            _ if has_new_counter => Self::NewCounter,
             _ if used.unit.is_some() || start.unit.is_some() => Self::OtherUnit,
             _ if used.unclassified < Some(0) => Self::TotalLower,
             (_, _, None) => Self::NoColorCounter,
@@ -168,16 +169,15 @@ pub(crate) struct LineBasis {
     pub(crate) customer_key: i64,
     pub(crate) until: Millis,
     pub(crate) part: i64,
-    /// The time in which the machine stands there under this contract; empty in a final period.
+    /// The time in which the machine is placed at this device under this contract; empty in a final period.
     pub(crate) span: Period,
     /// What total, mono and colour had counted at its start.
     pub(crate) start_usage: [i64; 3],
-    /// What the billing meters add for large pages, and for unclassified ones.
-    pub(crate) extra: [[i64; 3]; 2],
+    pub(crate) extra: ExtraPages,
     /// Large pages count twice by the customer's setting, and the machine does not say whether it does that itself.
     pub(crate) may_count_large_twice: bool,
     pub(crate) withheld: Option<WithheldPages>,
-    /// `None` unless the present plans price it.
+    /// The days for which a base fee is due. `None` unless the present plans price the line.
     pub(crate) days: Option<LineDays>,
     pub(crate) late: Vec<LatePages>,
 }
@@ -187,41 +187,46 @@ pub(crate) struct LineBasis {
 pub(crate) struct LatePages {
     pub(crate) period: Period,
     pub(crate) last_day: Date,
-    /// The days that the bill lacked, too.
+    /// The days of that period that its bill also lacked.
     pub(crate) days: LineDays,
     /// Mono and colour.
     pub(crate) pages: [i64; 2],
 }
 
 /// What the billing meters add to an entry's counted pages.
-fn extra_pages(entry: &LedgerEntry, used: &UsedCounters) -> [[i64; 3]; 2] {
-    let is_doubled = tally::counts_large_twice(&entry.end.0) == Some(true);
+fn extra_pages(entry: &LedgerEntry, used: &UsedCounters) -> ExtraPages {
+    let mut meters = entry.meters;
+    // A machine that counts large pages twice itself gets none added.
+    if tally::counts_large_twice(&entry.end.tally) == Some(true) {
+        meters.large_twice = false;
+    }
 
-    entry.meters.with(is_doubled.then_some(false), None).extra_pages(used, entry.unclassified_before)
+    meters.extra_pages(used, entry.unclassified_before)
 }
 
 /// An entry's billed mono and colour pages up to a tally.
 fn pages_until(entry: &LedgerEntry, until: &Tally) -> [i64; 2] {
-    let used = UsedCounters::from(tally::used(&entry.start.0, until));
-    let [large, as_mono] = extra_pages(entry, &used);
+    let used = UsedCounters::from(tally::used(&entry.start.tally, until));
+    let ExtraPages { large, as_mono } = extra_pages(entry, &used);
 
     [1, 2].map(|n| used.pages()[n].saturating_add(large[n]).saturating_add(as_mono[n]))
 }
 
-fn late_pages(entry: &LedgerEntry, of: &SitePeriod) -> Vec<LatePages> {
+/// The part of an entry's pages that belongs to each of its customer's final periods.
+fn late_pages(entry: &LedgerEntry, site_period: &SitePeriod) -> Vec<LatePages> {
     let mut found = Vec::new();
     let mut before = [0; 2];
 
     for (closed, counted) in &entry.timing.late {
-        let all = pages_until(entry, &entry.end.0);
+        let all = pages_until(entry, &entry.end.tally);
         let until = pages_until(entry, counted);
         let pages = [0, 1].map(|n| until[n].min(all[n]).saturating_sub(before[n]).max(0));
         before = [0, 1].map(|n| before[n].saturating_add(pages[n]));
 
         let period = closed.period;
-        let days = unbilled_days(entry, period, of);
-        if closed.customer == of.customer_key && (pages != [0; 2] || days.count > 0) {
-            found.push(LatePages { period, last_day: period.last_day(&of.zone), days, pages });
+        let days = unbilled_days(entry, period, site_period);
+        if closed.customer == site_period.customer_key && (pages != [0; 2] || days.count > 0) {
+            found.push(LatePages { period, last_day: period.last_day(&site_period.zone), days, pages });
         }
     }
     found
@@ -242,16 +247,19 @@ pub struct CounterSnapshot {
 }
 
 impl UsageLine {
-    pub(super) fn of(LedgerRow { labels: row, part, entry, open }: LedgerRow, of: &SitePeriod) -> UsageLine {
-        let counted = tally::used(&entry.start.0, &entry.end.0);
+    pub(super) fn from_row(
+        LedgerRow { labels, part, entry, open }: LedgerRow,
+        site_period: &SitePeriod,
+    ) -> UsageLine {
+        let counted = tally::used(&entry.start.tally, &entry.end.tally);
         let used = UsedCounters::from(counted.clone());
         let extra = extra_pages(&entry, &used);
-        let days = of.is_priced().then(|| entry_days(&entry, of));
-        let late = late_pages(&entry, of);
+        let days = site_period.is_priced().then(|| entry_days(&entry, site_period));
+        let late = late_pages(&entry, site_period);
 
         let meters = entry.meters;
-        let (start, start_typed) = entry.start;
-        let (end, end_typed) = entry.end;
+        let LedgerMeter { tally: start, is_typed: start_typed } = entry.start;
+        let LedgerMeter { tally: end, is_typed: end_typed } = entry.end;
         let is_twice = tally::counts_large_twice(&end);
         let shown = |tally: &Tally, counters, typed| CounterSnapshot {
             at: Millis(tally.at_ms).rfc3339(),
@@ -260,46 +268,46 @@ impl UsageLine {
         };
 
         let mut line = UsageLine {
-            site: of.site.name.clone(),
+            site: site_period.site.name.clone(),
             adjusted: entry.adjusted,
             billing_meters: (meters != BillingMeters::default()).then_some(meters),
             price: None,
             is_removed: entry.state == ContractState::Removed,
-            zone: of.zone.clone(),
-            position: of.site.key,
-            id: row.id,
-            serial: row.serial,
-            vendor: row.vendor,
-            model: row.model,
-            name: row.name,
-            location: row.location,
-            asset: row.asset,
-            from: of.period.from.rfc3339(),
-            to: of.period.to.rfc3339(),
-            is_final: of.is_final,
+            zone: site_period.zone.clone(),
+            position: site_period.site.key,
+            id: labels.id,
+            serial: labels.serial,
+            vendor: labels.vendor,
+            model: labels.model,
+            name: labels.name,
+            location: labels.location,
+            asset: labels.asset,
+            from: site_period.period.from.rfc3339(),
+            to: site_period.period.to.rfc3339(),
+            is_final: site_period.is_final,
             used,
             counted,
             by_unit: UsageByUnit::between(&start, &end),
             mono_sheets: units::mono_sheets(&start, &end),
             resets: tally::resets(&start, &end),
-            silent: end.at_ms <= of.period.from.0,
+            silent: end.at_ms <= site_period.period.from.0,
             start: shown(&start, tally::start_totals(&start, &end), start_typed),
             end: shown(&end, tally::lifetime_totals(&end), end_typed),
-            customer: of.customer.clone(),
+            customer: site_period.customer.clone(),
             managed: entry.state == ContractState::Managed,
-            equipment_id: row.equipment_id,
+            equipment_id: labels.equipment_id,
             typed: start_typed || end_typed,
             unclassified_reason: None,
             expected_total: open.and_then(|open| tally::expected_pages(&start, open.first_ms?, end.at_ms)),
-            key: of.site.key,
+            key: site_period.site.key,
             basis: LineBasis {
-                customer_key: of.customer_key,
-                until: of.period.to,
+                customer_key: site_period.customer_key,
+                until: site_period.period.to,
                 part,
                 span: entry.span,
                 start_usage: tally::main_usage(&start),
                 extra,
-                may_count_large_twice: extra[0][0] > 0
+                may_count_large_twice: extra.large[0] > 0
                     && is_twice.is_none()
                     && open.is_some_and(|open| !open.has_own_meters),
                 withheld: open.and_then(|open| open.withheld),
@@ -307,14 +315,23 @@ impl UsageLine {
                 late,
             },
         };
-        let adjusted = line.adjusted.as_ref().map_or([0; 3], |it| [it.total, it.mono, it.color]);
-        for more in [extra[0], extra[1], adjusted].map(|more| more.map(|pages| (pages != 0).then_some(pages)))
-        {
-            line.used.add_pages(more);
-            line.by_unit.impressions = units::signed_sum(line.by_unit.impressions, more[0]);
-        }
+
+        line.add_uncounted_pages();
         line.unclassified_reason = UnclassifiedReason::of(&line);
         line
+    }
+
+    /// Adds the pages of billing meters and adjustments to those that the device counted.
+    fn add_uncounted_pages(&mut self) {
+        let ExtraPages { large, as_mono } = self.basis.extra;
+        let adjusted = self.adjusted.as_ref().map_or([0; 3], |sum| [sum.total, sum.mono, sum.color]);
+
+        for pages in [large, as_mono, adjusted] {
+            // Adding 0 must not make an absent counter known.
+            let more = pages.map(|pages| (pages != 0).then_some(pages));
+            self.used.add_pages(more);
+            self.by_unit.impressions = units::signed_sum(self.by_unit.impressions, more[0]);
+        }
     }
 
     /// Its mono count without the part that was counted in sheets.
@@ -383,8 +400,10 @@ impl SiteUsage {
 
     fn add_counts(&mut self, customer: &Option<String>, is_final: bool, [devices, silent, typed]: [u64; 3]) {
         if self.devices == 0 {
-            (self.customer, self.is_final) = (customer.clone(), true);
+            self.customer.clone_from(customer);
+            self.is_final = true;
         }
+
         self.customer.take_if(|own| customer.as_ref() != Some(own));
         self.is_final &= is_final;
         self.devices += devices;
@@ -408,7 +427,7 @@ pub(crate) struct UsageTotals {
     pub(crate) all: SiteUsage,
     /// Devices and their unclassified pages.
     pub(crate) reasons: BTreeMap<UnclassifiedReason, (u64, i64)>,
-    /// The time since which some of them lack readings.
+    /// If some stored sums lack the latest readings, when the oldest of those was computed.
     pub(crate) as_of: Option<Millis>,
 }
 
@@ -424,7 +443,7 @@ impl UsageTotals {
         self.site(&line.site).add(line);
     }
 
-    /// Each site, and below several what they come to.
+    /// The usage of each site. If there are several sites, their sum comes last.
     pub(crate) fn lines(self) -> Vec<SiteUsage> {
         let mut lines: Vec<SiteUsage> = self.sites.into_values().collect();
         if lines.len() > 1 {

@@ -11,7 +11,7 @@ use crate::billing::effect::{BillChange, BillEffect};
 use crate::billing::money::{Money, minor_unit};
 use crate::billing::prices::lookup::CustomerPlans;
 use crate::billing::prices::terms::PRICE_LIMIT;
-use crate::billing::typed_meters::{metered_device, surroundings};
+use crate::billing::typed_meters::{metered_device, surrounding_meters};
 use crate::database::int;
 use crate::model::ActionError;
 use crate::store::AdminStore;
@@ -48,7 +48,7 @@ pub struct NewAdjustment {
 /// Adds an adjustment to the first period that is not final and has a meter of the device.
 ///
 /// # Errors
-/// [`ActionError`] for an unknown device, without pages or a reason, and if no such period will be billed.
+/// [`ActionError`] if the device is unknown, the pages or the reason are missing, or no such period will be billed.
 pub async fn adjust(
     store: &AdminStore,
     new: &NewAdjustment,
@@ -61,7 +61,9 @@ pub async fn adjust(
     let reason = normalize_name(&new.reason);
 
     let pages = mono.unsigned_abs().max(color.unsigned_abs());
-    if pages > MAX_PAGES || amount.max(amount.negated()) >= PRICE_LIMIT || (pages == 0 && amount.0 == 0) {
+    let is_too_large = pages > MAX_PAGES || amount.max(amount.negated()) >= PRICE_LIMIT;
+    let is_empty = pages == 0 && amount.0 == 0;
+    if is_too_large || is_empty {
         return Err(ActionError::Invalid(
             "give the monochrome or colour pages, or an amount, with at most 9 digits".to_owned(),
         ));
@@ -71,14 +73,16 @@ pub async fn adjust(
             "give a reason: one line of at most {MAX_REASON_CHARS} characters"
         )));
     }
+
     let mut change = BillChange::begin(store, &|site| site.key == device.site.key, now).await?;
-    let Some((first, _)) = surroundings(&mut change.tx, &device, 0).await?.1 else {
+    let Some(first_meter) = surrounding_meters(&mut change.tx, &device, 0).await?.next else {
         return Err(ActionError::Invalid("the device is on no bill yet: type in a meter first".to_owned()));
     };
-    let open = change
-        .sites
-        .iter()
-        .find_map(|site| site.upcoming().find(|of| of.customer.is_some() && first.at_ms <= of.period.to.0));
+
+    let first_meter_ms = first_meter.tally.at_ms;
+    let open = change.sites.iter().find_map(|site| {
+        site.upcoming().find(|open| open.customer.is_some() && first_meter_ms <= open.period.to.0)
+    });
     let ended = || ActionError::Invalid(format!("the site `{}` gets no further bill", device.site.name));
     let open = open.ok_or_else(ended)?;
     let period_ms = int(open.period.from.0)?;
@@ -99,12 +103,13 @@ pub async fn adjust(
         .bind(amount.0)
         .execute(&mut *change.tx)
         .await?;
+
     let detail = format!("device {}: mono {mono:+}, colour {color:+}, {money}{reason}", device.id);
     store.audit_site_in(&mut change.tx, device.site.key, "billing.adjust", &detail).await?;
     Ok(change.finish(new.preview).await?)
 }
 
-/// An amount for the audit log. One that no bill can have is refused.
+/// Formats an amount for the audit log. Refuses it if the customer has no currency, or if it has too many decimals.
 fn describe_amount(amount: Money, currency: &str) -> Result<String, ActionError> {
     if amount.0 == 0 {
         return Ok(String::new());

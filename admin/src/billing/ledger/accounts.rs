@@ -24,10 +24,12 @@ pub(crate) struct MeterAccount {
     pub(crate) last_total: i64,
 }
 
-/// Total, mono and colour as billing meters begin. The total is at least the other two.
+/// The total, mono and colour at which billing meters begin. The total is at least the sum of the other two.
 pub(crate) fn opening_meters(meter: &CounterSnapshot) -> [i64; 3] {
-    let [total, mono, color] =
-        [meter.counters.total, meter.counters.mono, meter.counters.color].map(|it| it.map_or(0, signed));
+    let total = meter.counters.total.map_or(0, signed);
+    let mono = meter.counters.mono.map_or(0, signed);
+    let color = meter.counters.color.map_or(0, signed);
+
     [total.max(mono.saturating_add(color)), mono, color]
 }
 
@@ -41,7 +43,15 @@ impl MeterAccount {
     }
 }
 
-/// Adds the lines of a site that become final, each device's in time order.
+/// What one bill adds to an account. Its opening values count only if the account is new.
+struct AccountUpdate {
+    opening_ms: i64,
+    opening: [i64; 3],
+    billed: [i64; 3],
+    last_total: i64,
+}
+
+/// Adds a site's lines that become final to their accounts. Each device's lines must be in time order.
 pub(crate) async fn add(
     db: &mut AnyConnection,
     site: i64,
@@ -50,47 +60,54 @@ pub(crate) async fn add(
     let sources =
         sqlx::query_as::<_, (String, i64)>("SELECT device, key FROM machine_sources WHERE site = $1");
     let sources = BTreeMap::from_iter(sources.bind(site).fetch_all(&mut *db).await?);
-    let mut accounts = BTreeMap::<(i64, i64), [i64; 8]>::new();
+
+    let mut updates = BTreeMap::<(i64, i64), AccountUpdate>::new();
     for line in lines.filter(|line| line.managed) {
         let Some(&source) = sources.get(&line.id) else { continue };
-        let (at_ms, [total, mono, color]) =
-            (line.start.at.parse().map_or(0, |at: Millis| signed(at.0)), opening_meters(&line.start));
-        let account = accounts
-            .entry((source, line.basis.customer_key))
-            .or_insert([at_ms, total, mono, color, 0, 0, 0, 0]);
-        account[4..]
-            .iter_mut()
-            .zip(line.used.pages())
-            .for_each(|(sum, pages)| *sum = sum.saturating_add(pages));
-        account[7] = line.end.counters.total.map_or(0, signed);
+        let update = updates.entry((source, line.basis.customer_key)).or_insert_with(|| AccountUpdate {
+            opening_ms: line.start.at.parse().map_or(0, |at: Millis| signed(at.0)),
+            opening: opening_meters(&line.start),
+            billed: [0; 3],
+            last_total: 0,
+        });
+
+        for (sum, pages) in update.billed.iter_mut().zip(line.used.pages()) {
+            *sum = sum.saturating_add(pages);
+        }
+        update.last_total = line.end.counters.total.map_or(0, signed);
     }
+
     let into = (
         "meter_accounts (source, customer, opening_ms, opening_total, opening_mono, opening_color, total, mono, color, last_total)",
         "ON CONFLICT (source, customer) DO UPDATE SET total = meter_accounts.total + excluded.total,
              mono = meter_accounts.mono + excluded.mono, color = meter_accounts.color + excluded.color, last_total = excluded.last_total",
     );
-    insert_all(db, into, &Vec::from_iter(accounts), |insert, ((source, customer), numbers)| {
+    insert_all(db, into, &Vec::from_iter(updates), |insert, ((source, customer), update)| {
+        let numbers = [update.opening_ms]
+            .into_iter()
+            .chain(update.opening)
+            .chain(update.billed)
+            .chain([update.last_total]);
         // No meter is near this bound. It keeps a device's wrong value from overflowing the sums.
-        let numbers = numbers.map(|number| number.clamp(-(1 << 50), 1 << 50));
-        numbers.into_iter().fold(insert.bind(*source).bind(*customer), |insert, number| insert.bind(number))
+        let numbers = numbers.map(|number: i64| number.clamp(-(1 << 50), 1 << 50));
+        numbers.fold(insert.bind(*source).bind(*customer), |insert, number| insert.bind(number))
     })
     .await
 }
 
-/// Gives the accounts of a source that is dropped to the one that stays. Where both have one, the higher meter goes on, so that
-/// a feed's meter does not fall.
-pub(crate) async fn hand_over(
-    db: &mut AnyConnection,
-    (dropped, stays): (i64, i64),
-) -> Result<(), sqlx::Error> {
+/// Moves the accounts of the source `dropped` to the source `kept`. Where both have one for a customer, the account
+/// with the higher meter survives, so that a feed's meter does not fall.
+pub(crate) async fn hand_over(db: &mut AnyConnection, dropped: i64, kept: i64) -> Result<(), sqlx::Error> {
     let lower = sqlx::query(
         "DELETE FROM meter_accounts WHERE source = $2 AND opening_total + total <
              (SELECT d.opening_total + d.total FROM meter_accounts d WHERE d.source = $1 AND d.customer = meter_accounts.customer)",
     );
-    lower.bind(dropped).bind(stays).execute(&mut *db).await?;
+    lower.bind(dropped).bind(kept).execute(&mut *db).await?;
+
     let update = sqlx::query(
         "UPDATE meter_accounts SET source = $2 WHERE source = $1 AND customer NOT IN (SELECT k.customer FROM meter_accounts k WHERE k.source = $2)",
     );
-    update.bind(dropped).bind(stays).execute(&mut *db).await?;
+    update.bind(dropped).bind(kept).execute(&mut *db).await?;
+
     sqlx::query("DELETE FROM meter_accounts WHERE source = $1").bind(dropped).execute(db).await.map(drop)
 }

@@ -12,10 +12,10 @@ use crate::billing::calendar::SitePeriod;
 use crate::billing::ledger::entries::LedgerEntry;
 use crate::model::period::{self, Period};
 
-/// A placement begins a millisecond before its first meter. A time so close to midnight counts as that midnight.
+/// A placement begins a millisecond before its first meter. A time this close to midnight counts as that midnight.
 const MIDNIGHT_MARGIN_MS: u64 = 1_000;
 
-/// Consecutive days. Without any, `first` is the day whose prices apply.
+/// A run of consecutive days. If it is empty, `first` is the day whose prices apply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LineDays {
     pub(crate) first: Date,
@@ -41,51 +41,54 @@ impl LineDays {
     }
 }
 
-fn local_day(at: Millis, of: &SitePeriod) -> Date {
-    period::local(Millis(at.0.saturating_add(MIDNIGHT_MARGIN_MS)), &of.zone).date()
+fn local_day(at: Millis, site_period: &SitePeriod) -> Date {
+    period::local(Millis(at.0.saturating_add(MIDNIGHT_MARGIN_MS)), &site_period.zone).date()
 }
 
-/// The day of a time. A period that begins at the midnight of another time zone begins on that zone's day.
-fn billed_day(at: Millis, of: &SitePeriod) -> Date {
-    let day = local_day(at, of);
+/// The day on which a time is billed. A period that begins at the midnight of another time zone begins on that zone's
+/// day.
+fn billed_day(at: Millis, site_period: &SitePeriod) -> Date {
+    let day = local_day(at, site_period);
 
-    if at.0.abs_diff(of.period.from.0) <= MIDNIGHT_MARGIN_MS {
-        of.first_day
-    } else if at < of.period.from {
-        day.min(of.first_day)
+    if at.0.abs_diff(site_period.period.from.0) <= MIDNIGHT_MARGIN_MS {
+        site_period.first_day
+    } else if at < site_period.period.from {
+        day.min(site_period.first_day)
     } else {
-        day.max(of.first_day)
+        day.max(site_period.first_day)
     }
 }
 
 /// The days of an entry. Those of a first bill begin after the imported meter, and so may precede the period.
-pub(crate) fn entry_days(entry: &LedgerEntry, of: &SitePeriod) -> LineDays {
-    if of.is_late {
-        let sale = of.site.closed_sales().into_iter().rfind(|sale| sale.1 == of.customer_key);
-        let to = sale.map_or(of.period.from, |sale| Millis(sale.0));
-        return LineDays::none_on(Period { to, ..of.period }.last_day(&of.zone));
+pub(crate) fn entry_days(entry: &LedgerEntry, site_period: &SitePeriod) -> LineDays {
+    if site_period.is_late {
+        let sale =
+            site_period.site.closed_sales().into_iter().rfind(|sale| sale.seller == site_period.customer_key);
+        let to = sale.map_or(site_period.period.from, |sale| Millis(sale.at_ms));
+        return LineDays::none_on(Period { to, ..site_period.period }.last_day(&site_period.zone));
     }
 
-    let last_day = of.period.last_day(&of.zone);
+    let last_day = site_period.period.last_day(&site_period.zone);
     let Some(held) = entry.timing.held else { return LineDays::none_on(last_day) };
 
     let earliest = match entry.timing.opening_day {
-        Some(day) => day.saturating_add(1.days()).min(of.first_day),
-        None => billed_day(Millis(entry.start.0.at_ms), of).max(of.first_day),
+        Some(day) => day.saturating_add(1.days()).min(site_period.first_day),
+        None => billed_day(Millis(entry.start.tally.at_ms), site_period).max(site_period.first_day),
     };
-    let first = billed_day(held.from, of).max(earliest);
-    let days = LineDays::between(first, billed_day(held.to, of));
+    let first = billed_day(held.from, site_period).max(earliest);
+    let days = LineDays::between(first, billed_day(held.to, site_period));
 
     if days.count == 0 { LineDays::none_on(first.min(last_day)) } else { days }
 }
 
-/// The days of a final period for which a source is due that the period's bill lacked.
-pub(crate) fn unbilled_days(entry: &LedgerEntry, closed: Period, of: &SitePeriod) -> LineDays {
-    let none = LineDays::none_on(closed.last_day(&of.zone));
+/// The days of the final period `closed` for which a source is due, if that period's bill lacked the source.
+pub(crate) fn unbilled_days(entry: &LedgerEntry, closed: Period, site_period: &SitePeriod) -> LineDays {
+    let none = LineDays::none_on(closed.last_day(&site_period.zone));
     let Some(held) = entry.timing.held.filter(|_| !entry.timing.was_billed) else { return none };
 
-    let from = closed.from.max(held.from).max(Millis(entry.start.0.at_ms));
-    let days = LineDays::between(local_day(from, of), local_day(closed.to.min(held.to), of));
+    let from = closed.from.max(held.from).max(Millis(entry.start.tally.at_ms));
+    let days =
+        LineDays::between(local_day(from, site_period), local_day(closed.to.min(held.to), site_period));
 
     if days.count == 0 { none } else { days }
 }

@@ -4,22 +4,23 @@ use jiff::civil::Date;
 use quire_proto::id::Millis;
 use quire_proto::store::Tally;
 
+use crate::billing::calendar::ClosedSale;
 use crate::billing::ledger::history::{MeterHistory, show_values, with_usage};
-use crate::billing::ledger::typed_chain::MarkedTally;
+use crate::billing::ledger::typed_chain::LedgerMeter;
 use crate::billing::machine::placement::{GapPayer, MachinePlacement, SourceRole};
 use crate::billing::pages::{AdjustedPages, BillingMeters, UsedCounters};
 use crate::equipment::terms::{ContractState, ContractTerms};
 use crate::model::period::{DAY_MS, Period};
 use crate::model::tally::{self, stand_of};
 
-/// An older meter does not tell what a machine showed when a contract was resumed.
+/// A meter older than this is no evidence of what a machine showed when a contract was resumed.
 const MAX_METER_AGE_MS: u64 = 3 * DAY_MS;
 
 /// The pages between two meters of one source, under one placement, contract and customer.
 #[derive(Clone, Debug)]
 pub(crate) struct LedgerEntry {
-    pub(crate) start: MarkedTally,
-    pub(crate) end: MarkedTally,
+    pub(crate) start: LedgerMeter,
+    pub(crate) end: LedgerMeter,
     /// The part of the period in which this placement and this contract hold.
     pub(crate) span: Period,
     pub(crate) state: ContractState,
@@ -32,10 +33,10 @@ pub(crate) struct LedgerEntry {
     pub(crate) timing: EntryTiming,
 }
 
-/// What decides the days of an open entry, and the periods of its pages.
+/// The facts that decide the days of an open entry, and the periods to which its pages belong.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct EntryTiming {
-    /// The time in which the machine stands there under this contract, also before the period.
+    /// The time in which the machine is placed at this source under this contract. It may begin before the period.
     pub(crate) held: Option<Period>,
     /// The day of an imported meter from before the period, if no bill has followed it.
     pub(crate) opening_day: Option<Date>,
@@ -52,7 +53,7 @@ pub(crate) struct ClosedPeriod {
     pub(crate) customer: i64,
 }
 
-/// A period of a site.
+/// The period for which entries are computed.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LedgerPeriod {
     pub(crate) period: Period,
@@ -66,26 +67,26 @@ pub(crate) struct LedgerPeriod {
     pub(crate) customer_since_ms: u64,
 }
 
-/// All that decides a source's entries. Its history has the readings around each time that is named here.
+/// All input for a source's entries. `history` must have the readings around each time that the other fields name.
 #[derive(Debug, Default)]
 pub(crate) struct LedgerSource {
     pub(crate) history: MeterHistory,
     /// Where its last final entry ended, if the period is the next one.
-    pub(crate) mark: Option<MarkedTally>,
+    pub(crate) mark: Option<LedgerMeter>,
     /// It is listed even without pages.
     pub(crate) is_expected: bool,
     pub(crate) meters: BillingMeters,
     pub(crate) adjusted: Option<AdjustedPages>,
-    /// The earlier sales of its site in time order, each with the seller.
-    pub(crate) sales: Vec<(u64, i64)>,
+    /// The earlier sales of its site, in time order.
+    pub(crate) sales: Vec<ClosedSale>,
     /// The times in which its customer had no contract.
     pub(crate) gaps: Vec<Period>,
     /// The final periods in which it has readings that are on no bill, in time order.
     pub(crate) late: Vec<ClosedPeriod>,
 }
 
-/// A holder's first meter belongs to its own placement.
-fn begins(placement: &MachinePlacement) -> u64 {
+/// The exclusive start of a placement. A holder's is just before its first meter, so that this meter belongs to the placement.
+fn begins_ms(placement: &MachinePlacement) -> u64 {
     placement.meter.at_ms.saturating_sub(u64::from(placement.role == SourceRole::Holder))
 }
 
@@ -93,39 +94,60 @@ fn has_pages(from: &Tally, to: &Tally) -> bool {
     to.stands.iter().any(|stand| stand.used > stand_of(from, stand.counter).map_or(0, |before| before.used))
 }
 
+/// The start meter of an entry with which a holder's placement begins. It shows the placement's values, and carries the usage of
+/// `counted`. `first` is the source's first meter in the placement.
+fn placement_start(placement: &MachinePlacement, first: &LedgerMeter, counted: &Tally) -> LedgerMeter {
+    // A holder that pays the pages since the previous placement starts at that placement's last meter.
+    let pays_gap = placement.payer == GapPayer::Later;
+
+    let mut tally = with_usage(&first.tally, counted);
+    show_values(&mut tally, if pays_gap { &placement.previous } else { &placement.meter });
+    LedgerMeter { tally, is_typed: first.is_typed && !pays_gap }
+}
+
 impl LedgerSource {
     /// The meter from which the period counts.
-    fn start(&self, of: &LedgerPeriod) -> Option<MarkedTally> {
-        let (history, mut since_ms) = (&self.history, of.since_ms);
+    fn start(&self, ledger_period: &LedgerPeriod) -> Option<LedgerMeter> {
+        let LedgerPeriod { period, is_next, is_billed, mut since_ms, customer_since_ms } = *ledger_period;
+        let placements = &self.history.placements;
+
         // A machine that came from another collector of the customer is due from then on, even if that is before this one's
         // billing began.
-        if let Some(came) =
-            history.placements.iter().find(|it| it.payer == GapPayer::Later && it.role == SourceRole::Holder)
-            && of.is_next
-            && came.meter.at_ms > of.customer_since_ms
-            && history.placements[0].role != SourceRole::Former
+        let arrival = placements
+            .iter()
+            .find(|placement| placement.payer == GapPayer::Later && placement.role == SourceRole::Holder);
+        if let Some(arrival) = arrival
+            && is_next
+            && arrival.meter.at_ms > customer_since_ms
+            && placements[0].role != SourceRole::Former
         {
-            since_ms = since_ms.min(begins(came));
+            since_ms = since_ms.min(begins_ms(arrival));
         }
-        let start = self.mark.clone().or_else(|| history.start(since_ms))?;
+        let start = self.mark.clone().or_else(|| self.history.start(since_ms))?;
+
         // Another tool has billed all pages up to an opening meter, and none after it.
-        Some(match history.opening().filter(|opening| of.is_billed || opening.at_ms <= of.period.to.0) {
-            Some(opening) if self.mark.is_none() && of.is_next => (opening.clone(), true),
-            Some(opening) if start.0.at_ms <= opening.at_ms => (tally::at_least(opening, &start.0), true),
-            Some(opening) => (tally::at_least(&start.0, opening), start.1),
+        Some(match self.history.opening().filter(|opening| is_billed || opening.at_ms <= period.to.0) {
+            Some(opening) if self.mark.is_none() && is_next => LedgerMeter::typed(opening.clone()),
+            Some(opening) if start.tally.at_ms <= opening.at_ms => {
+                LedgerMeter::typed(tally::at_least(opening, &start.tally))
+            }
+            Some(opening) => {
+                LedgerMeter { tally: tally::at_least(&start.tally, opening), is_typed: start.is_typed }
+            }
             None => start,
         })
     }
 
-    /// Its terms, not managed while the customer had no contract. Without a recent meter, that time lasts until the next one.
+    /// The source's terms, with "not managed" for each time in which the customer had no contract. If there is no
+    /// recent meter when the contract resumes, that time lasts until the next meter.
     fn terms(&self) -> ContractTerms {
         let mut terms = self.history.terms.clone();
         for &Period { from, to } in &self.gaps {
-            let came = self.history.placements.first().filter(|first| first.role == SourceRole::Holder);
-            let last_ms = self.history.last_until(to.0).map(|last| last.0.at_ms);
-            let until_ms = match last_ms.or(came.map(|came| came.previous.at_ms)) {
+            let arrival = self.history.placements.first().filter(|first| first.role == SourceRole::Holder);
+            let last_ms = self.history.last_until(to.0).map(|last| last.tally.at_ms);
+            let until_ms = match last_ms.or(arrival.map(|arrival| arrival.previous.at_ms)) {
                 Some(last_ms) if last_ms + MAX_METER_AGE_MS < to.0 => {
-                    self.history.first_after(to.0).map_or(u64::MAX, |first| first.0.at_ms)
+                    self.history.first_after(to.0).map_or(u64::MAX, |first| first.tally.at_ms)
                 }
                 _ => to.0,
             };
@@ -134,86 +156,124 @@ impl LedgerSource {
         terms
     }
 
-    /// Its entries in time order. Those without pages are kept only if it is expected, and held the machine in the period.
-    pub(crate) fn entries(&self, of: &LedgerPeriod) -> Vec<LedgerEntry> {
-        let (history, period, terms) = (&self.history, of.period, self.terms());
-        let Some(mut start) = self.start(of) else { return Vec::new() };
-        let changes = terms.0.windows(2).filter(|pair| pair[0].1 != pair[1].1).map(|pair| pair[1].0);
-        let ends =
-            history.placements.iter().map(begins).chain(changes).chain(self.sales.iter().map(|sale| sale.0));
-        let mut ends: Vec<u64> = ends.filter(|end| *end < period.to.0).chain([period.to.0]).collect();
+    /// The times at which entries end, in order: each change of placement, contract or customer, and the period's end.
+    fn entry_ends(&self, ledger_period: &LedgerPeriod, terms: &ContractTerms) -> Vec<u64> {
+        let until_ms = ledger_period.period.to.0;
+        // Another tool has billed the periods before an opening meter.
+        if ledger_period.is_billed && self.history.opening().is_some_and(|opening| until_ms < opening.at_ms) {
+            return Vec::new();
+        }
+
+        let placements = self.history.placements.iter().map(begins_ms);
+        let contract_changes = terms.0.windows(2).filter(|pair| pair[0].1 != pair[1].1).map(|pair| pair[1].0);
+        let sales = self.sales.iter().map(|sale| sale.at_ms);
+        let changes = placements.chain(contract_changes).chain(sales);
+
+        let mut ends: Vec<u64> = changes.filter(|at_ms| *at_ms < until_ms).chain([until_ms]).collect();
         ends.sort_unstable();
         ends.dedup();
-        if of.is_billed && history.opening().is_some_and(|opening| period.to.0 < opening.at_ms) {
-            ends.clear();
-        }
-        let (mut entries, mut from_ms, first) =
-            (Vec::new(), 0, self.adjusted.is_some().then(|| start.clone()));
-        for end_ms in ends {
-            let from_ms = std::mem::replace(&mut from_ms, end_ms);
-            let Some((end, is_typed)) = history.counted(end_ms) else { continue };
-            let placement = history.placements.iter().rfind(|it| begins(it) < end_ms);
+        ends
+    }
+
+    /// The source's entries in time order. One without pages is kept only if the source is expected, and held the machine in
+    /// the period.
+    pub(crate) fn entries(&self, ledger_period: &LedgerPeriod) -> Vec<LedgerEntry> {
+        let period = ledger_period.period;
+        let placements = &self.history.placements;
+        let terms = self.terms();
+        let Some(mut start) = self.start(ledger_period) else { return Vec::new() };
+        let adjustment_meter = self.adjusted.is_some().then(|| start.clone());
+
+        let mut entries = Vec::new();
+        let mut previous_end_ms = 0;
+        for end_ms in self.entry_ends(ledger_period, &terms) {
+            let from_ms = std::mem::replace(&mut previous_end_ms, end_ms);
+            let Some(counted) = self.history.counted(end_ms) else { continue };
+
+            let placement = placements.iter().rfind(|placement| begins_ms(placement) < end_ms);
             let is_holder = match placement {
                 Some(placement) => placement.role == SourceRole::Holder,
-                None => history.placements.first().is_none_or(|first| first.role == SourceRole::Former),
+                None => placements.first().is_none_or(|first| first.role == SourceRole::Former),
             };
             let state = terms.at(end_ms);
             let is_held = self.is_expected && is_holder && state != ContractState::Removed;
             let is_listed = is_held && end_ms > period.from.0;
-            if !is_listed && !has_pages(&start.0, &end) {
+            if !is_listed && !has_pages(&start.tally, &counted.tally) {
                 continue;
             }
-            let is_new = |it: &&MachinePlacement| {
-                is_holder
-                    && begins(it) == from_ms
-                    && (start.0.at_ms < it.meter.at_ms || from_ms >= period.from.0)
-            };
-            if let Some((placement, (first, is_typed))) =
-                placement.filter(is_new).zip(history.first_after(from_ms))
+
+            if let Some(placement) = placement
+                && is_holder
+                && begins_ms(placement) == from_ms
+                && (start.tally.at_ms < placement.meter.at_ms || from_ms >= period.from.0)
+                && let Some(first) = self.history.first_after(from_ms)
             {
-                let has_gap = placement.payer == GapPayer::Later;
-                start = (with_usage(&first, &start.0), is_typed && !has_gap);
-                show_values(&mut start.0, if has_gap { &placement.previous } else { &placement.meter });
+                start = placement_start(placement, &first, &start.tally);
             }
             // What was billed too much is a credit, which later pages use up.
-            let end = (tally::at_least(&end, &start.0), is_typed);
+            let end = LedgerMeter {
+                tally: tally::at_least(&counted.tally, &start.tally),
+                is_typed: counted.is_typed,
+            };
+
             let from = Millis(from_ms).max(period.from);
+            let held = is_held.then_some(Period { from: Millis(from_ms), to: Millis(end_ms) });
+            let entry_start = std::mem::replace(&mut start, end.clone());
             entries.push(LedgerEntry {
                 span: Period { from, to: if is_listed { Millis(end_ms) } else { from } },
-                late_customer: self.sales.iter().find(|sale| end_ms <= sale.0).map(|sale| sale.1),
-                timing: self
-                    .timing(of, is_held.then_some(Period { from: Millis(from_ms), to: Millis(end_ms) })),
-                ..self.entry(std::mem::replace(&mut start, end.clone()), end, state)
+                late_customer: self.sales.iter().find(|sale| end_ms <= sale.at_ms).map(|sale| sale.seller),
+                timing: self.timing(ledger_period, held),
+                ..self.entry(entry_start, end, state)
             });
         }
-        if let Some(first) = first {
-            let own = |it: &LedgerEntry| it.state == ContractState::Managed && it.late_customer.is_none();
-            let last = entries.iter().rposition(own).unwrap_or_else(|| {
-                // At the period's first meter, which later readings do not move.
-                entries.insert(0, self.entry(first.clone(), first, ContractState::Managed));
-                0
-            });
-            entries[last].adjusted.clone_from(&self.adjusted);
+
+        if let Some(first_meter) = adjustment_meter {
+            self.attach_adjustment(&mut entries, first_meter);
         }
         entries
     }
 
-    fn timing(&self, of: &LedgerPeriod, held: Option<Period>) -> EntryTiming {
-        let was_billed = self.mark.is_some();
-        let opening = self.history.opening().filter(|opening| opening.at_ms <= of.period.from.0);
-        let opening_day = opening.and(self.history.typed.opening_day).filter(|_| of.is_next && !was_billed);
+    /// Puts the adjustments on the last managed entry of the period's own customer. If there is none, it adds an entry without
+    /// pages at the period's first meter, which later readings do not move.
+    fn attach_adjustment(&self, entries: &mut Vec<LedgerEntry>, first_meter: LedgerMeter) {
+        let is_own =
+            |entry: &LedgerEntry| entry.state == ContractState::Managed && entry.late_customer.is_none();
+        let position = entries.iter().rposition(is_own);
+        if position.is_none() {
+            entries.insert(0, self.entry(first_meter.clone(), first_meter, ContractState::Managed));
+        }
 
-        let counted = |closed: &ClosedPeriod| Some((*closed, self.history.counted(closed.period.to.0)?.0));
+        entries[position.unwrap_or(0)].adjusted.clone_from(&self.adjusted);
+    }
+
+    fn timing(&self, ledger_period: &LedgerPeriod, held: Option<Period>) -> EntryTiming {
+        let was_billed = self.mark.is_some();
+        let is_first_bill = ledger_period.is_next && !was_billed;
+        let has_opening =
+            self.history.opening().is_some_and(|opening| opening.at_ms <= ledger_period.period.from.0);
+        let opening_day = if is_first_bill && has_opening { self.history.typed.opening_day } else { None };
+
+        let with_counted =
+            |closed: &ClosedPeriod| Some((*closed, self.history.counted(closed.period.to.0)?.tally));
         // The days after an imported meter belong to the first bill.
-        let late = self.late.iter().filter(|_| opening_day.is_none()).filter_map(counted).collect();
+        let late = if opening_day.is_some() {
+            Vec::new()
+        } else {
+            self.late.iter().filter_map(with_counted).collect()
+        };
 
         EntryTiming { held, opening_day, was_billed, late }
     }
 
-    fn entry(&self, start: MarkedTally, end: MarkedTally, state: ContractState) -> LedgerEntry {
-        let before = || UsedCounters::from(tally::used(&Tally::default(), &start.0)).unclassified;
+    fn entry(&self, start: LedgerMeter, end: LedgerMeter, state: ContractState) -> LedgerEntry {
+        let unclassified_before = if self.meters.unclassified_as_mono {
+            UsedCounters::from(tally::used(&Tally::default(), &start.tally)).unclassified.unwrap_or(0).max(0)
+        } else {
+            0
+        };
+
         LedgerEntry {
-            unclassified_before: self.meters.unclassified_as_mono.then(before).flatten().unwrap_or(0).max(0),
+            unclassified_before,
             start,
             end,
             span: Period { from: Millis(0), to: Millis(0) },

@@ -27,7 +27,7 @@ const PLACEMENTS_SQL: &str = concat!(
      WHERE m.site = $1 AND m.device >= $2 AND ($2 = '' OR m.device = $2) ORDER BY p.from_ms"
 );
 
-/// The same for contract terms.
+/// Like [`PLACEMENTS_SQL`], for contract terms.
 const TERMS_SQL: &str = concat!(
     "SELECT t.device, t.from_ms, t.state, ",
     tally_sql!("<= t.from_ms", "DESC", "t.device", "$1"),
@@ -81,7 +81,8 @@ impl From<PlacementRow> for MachinePlacement {
             [SourceRole::Former, SourceRole::Observer].into_iter().find(|role| *role as i64 == row.role);
         let payer = [GapPayer::Earlier, GapPayer::Later, GapPayer::Neither]
             .into_iter()
-            .find(|it| *it as i64 == row.payer);
+            .find(|payer| *payer as i64 == row.payer);
+
         MachinePlacement {
             machine: row.machine,
             role: role.unwrap_or(SourceRole::Holder),
@@ -109,27 +110,30 @@ pub(crate) async fn histories(
     site: i64,
     device: Option<&str>,
 ) -> Result<BTreeMap<String, MeterHistory>, sqlx::Error> {
-    let mut all = BTreeMap::<String, MeterHistory>::new();
+    let mut by_device = BTreeMap::<String, MeterHistory>::new();
     let device = device.unwrap_or_default();
+
     let typed: Vec<TypedMeterFacts> =
         sqlx::query_as(TYPED_SQL).bind(site).bind(device).fetch_all(&mut *db).await?;
     for gap in typed.chunk_by(|one, next| one.device == next.device && one.earlier == next.earlier) {
-        all.entry(gap[0].device.clone()).or_default().typed.add_gap(gap);
+        by_device.entry(gap[0].device.clone()).or_default().typed.add_gap(gap);
     }
+
     let rows: Vec<PlacementWithTallies> =
         sqlx::query_as(PLACEMENTS_SQL).bind(site).bind(device).fetch_all(&mut *db).await?;
     for row in rows {
-        let history = all.entry(row.device).or_default();
+        let history = by_device.entry(row.device).or_default();
         history.read.extend(row.earlier.iter().chain(&row.later).map(|stored| tally::decode(stored)));
         history.placements.push(row.placement.into());
     }
+
     let terms = sqlx::query_as::<_, (String, i64, i64, Option<Vec<u8>>)>(TERMS_SQL).bind(site).bind(device);
     for (device, from_ms, state, earlier) in terms.fetch_all(db).await? {
-        let history = all.entry(device).or_default();
+        let history = by_device.entry(device).or_default();
         history.read.extend(earlier.as_deref().map(tally::decode));
         history.terms.0.push((uint(from_ms), ContractState::of(state)));
     }
-    Ok(all)
+    Ok(by_device)
 }
 
 /// The history of one device.
@@ -147,14 +151,17 @@ pub(crate) async fn shown_meters(
     db: &mut AnyConnection,
     site: i64,
     device: &str,
-    (since_ms, until_ms): (i64, i64),
+    since_ms: i64,
+    until_ms: i64,
 ) -> Result<Vec<Tally>, sqlx::Error> {
     let rows = sqlx::query_as::<_, (i64, Vec<u8>)>(READINGS_SQL)
         .bind(site)
         .bind(device)
         .bind(since_ms)
         .bind(until_ms);
-    let (mut rows, mut meters) = (rows.fetch(db), Vec::new());
+    let mut rows = rows.fetch(db);
+
+    let mut meters = Vec::new();
     while let Some((at_ms, stored)) = rows.try_next().await? {
         let reading = decode_reading(&unpack(stored));
         if reading.counters.total > Some(0) {

@@ -27,29 +27,27 @@ pub(crate) async fn advance(
     until_ms: i64,
     rows: &[LedgerRow],
 ) -> Result<(), sqlx::Error> {
-    let last: BTreeMap<&str, &LedgerRow> = rows.iter().map(|row| (row.labels.id.as_str(), row)).collect();
+    let last_rows: BTreeMap<&str, &LedgerRow> =
+        rows.iter().map(|row| (row.labels.id.as_str(), row)).collect();
+    let last_rows = Vec::from_iter(last_rows.into_values());
+
     let into = (
         "billed (site, device, tally, through_ms, typed)",
         "ON CONFLICT (site, device) DO UPDATE SET tally = excluded.tally, through_ms = excluded.through_ms, typed = excluded.typed",
     );
-    insert_all(
-        tx,
-        into,
-        &Vec::from_iter(last.into_values()),
-        |insert, LedgerRow { labels, entry, open, .. }| {
-            // A device that was read again only after the period is billed up to its last meter, not up to the period's end.
-            let through_ms = match open.and_then(|open| open.read_ms) {
-                Some(read_ms) if read_ms > until_ms => entry.end.0.at_ms.cast_signed().min(until_ms),
-                read_ms => read_ms.unwrap_or(until_ms),
-            };
-            insert
-                .bind(site)
-                .bind(&labels.id)
-                .bind(entry.end.0.encode_to_vec())
-                .bind(through_ms)
-                .bind(i64::from(entry.end.1))
-        },
-    )
+    insert_all(tx, into, &last_rows, |insert, LedgerRow { labels, entry, open, .. }| {
+        // A device that was read again only after the period is billed up to its last meter, not up to the period's end.
+        let through_ms = match open.and_then(|open| open.read_ms) {
+            Some(read_ms) if read_ms > until_ms => entry.end.tally.at_ms.cast_signed().min(until_ms),
+            read_ms => read_ms.unwrap_or(until_ms),
+        };
+        insert
+            .bind(site)
+            .bind(&labels.id)
+            .bind(entry.end.tally.encode_to_vec())
+            .bind(through_ms)
+            .bind(i64::from(entry.end.is_typed))
+    })
     .await
 }
 
@@ -59,11 +57,13 @@ async fn get(tx: Tx<'_, '_>, site: i64, device: &str) -> Result<Option<Tally>, s
     Ok(mark.as_deref().map(tally::decode))
 }
 
+/// Stores a device's mark. `is_typed` is stored only if the device has no mark yet.
 async fn put(
     tx: Tx<'_, '_>,
     site: i64,
     device: &str,
-    (mark, is_typed): (&Tally, bool),
+    mark: &Tally,
+    is_typed: bool,
 ) -> Result<(), sqlx::Error> {
     let put = sqlx::query(
         "INSERT INTO billed (site, device, tally, typed) VALUES ($1, $2, $3, $4) ON CONFLICT (site, device) DO UPDATE SET tally = excluded.tally",
@@ -104,7 +104,7 @@ async fn before_billing(tx: Tx<'_, '_>, site: i64, device: &str) -> Result<Tally
 pub(crate) struct TakenMarks {
     /// The pages on their final lines.
     sum: Tally,
-    /// The latest mark of those that are managed, and whether any other is not.
+    /// The time of the latest mark among the managed devices.
     managed_ms: Option<u64>,
     has_unmanaged: bool,
 }
@@ -119,10 +119,12 @@ pub(crate) async fn take(
     for device in devices {
         let Some(mut mark) = remove(tx, site, device).await? else { continue };
         let taken = taken.get_or_insert_default();
+
         match ContractTerms::load(tx, site, device).await?.at(mark.at_ms) {
             ContractState::Managed => taken.managed_ms = taken.managed_ms.max(Some(mark.at_ms)),
             _ => taken.has_unmanaged = true,
         }
+
         tally::deduct_from(&mut before_billing(tx, site, device).await?, &mut mark);
         tally::add_used(&mut taken.sum, &mark);
     }
@@ -140,19 +142,24 @@ pub(crate) async fn redistribute(
     let Some(TakenMarks { sum: mut left, managed_ms, has_unmanaged }) = taken else { return Ok(()) };
     let (_, ended_ms) = billed_times(tx, site).await?;
     let through_ms = managed_ms.filter(|_| has_unmanaged).map_or(ended_ms, u64::cast_signed);
+
     for (n, device) in devices.iter().enumerate() {
         let (before, after) = tallies::neighbours(tx, site, device, through_ms).await?;
         // A device without readings is gone.
         let Some(mut counted) = before.or(after) else { continue };
+
         tally::add_used(&mut left, &before_billing(tx, site, device).await?);
         tally::deduct_from(&mut counted, &mut left);
         if n + 1 == devices.len() {
-            for merged in if n > 0 { devices } else { &[] } {
-                deduct_unmanaged(tx, site, merged, &mut left).await?;
+            if devices.len() > 1 {
+                for merged in devices {
+                    deduct_unmanaged(tx, site, merged, &mut left).await?;
+                }
             }
             tally::add_used(&mut counted, &left);
         }
-        put(tx, site, device, (&counted, false)).await?;
+
+        put(tx, site, device, &counted, false).await?;
     }
     Ok(())
 }
@@ -180,16 +187,19 @@ async fn deduct_unmanaged(
 pub(crate) async fn adopt(
     tx: Tx<'_, '_>,
     site: i64,
-    (manual, reported): (&str, &str),
+    manual: &str,
+    reported: &str,
 ) -> Result<(), sqlx::Error> {
     let Some(mut sum) = remove(tx, site, manual).await? else { return Ok(()) };
     tally::add_used(&mut sum, &get(tx, site, reported).await?.unwrap_or_default());
-    put(tx, site, reported, (&sum, true)).await
+    put(tx, site, reported, &sum, true).await
 }
 
+/// A device's history, with the readings around one time.
 async fn history_at(
     tx: Tx<'_, '_>,
-    (site, device): (i64, &str),
+    site: i64,
+    device: &str,
     at_ms: i64,
 ) -> Result<MeterHistory, sqlx::Error> {
     let mut history = load::history(tx, site, device).await?;
@@ -198,24 +208,34 @@ async fn history_at(
     Ok(history)
 }
 
-/// Moves what a source with these terms was billed beyond its pages to the machine's holder. Both are given by site and id.
+/// Moves a source's credit, which is what it was billed beyond its pages, to the machine's holder. `terms` are the source's.
 pub(crate) async fn move_credit(
     tx: Tx<'_, '_>,
-    from: (i64, &str),
+    site: i64,
+    device: &str,
     terms: &ContractTerms,
-    to: (i64, &str),
+    holder_site: i64,
+    holder_device: &str,
 ) -> Result<(), sqlx::Error> {
-    let mark = get(tx, from.0, from.1).await?.filter(|mark| terms.at(mark.at_ms) == ContractState::Managed);
+    let mark = get(tx, site, device).await?.filter(|mark| terms.at(mark.at_ms) == ContractState::Managed);
     let Some(mut credit) = mark else { return Ok(()) };
-    let Some((mut due, _)) = history_at(tx, from, i64::MAX).await?.counted(u64::MAX) else { return Ok(()) };
+    let Some(counted) = history_at(tx, site, device, i64::MAX).await?.counted(u64::MAX) else {
+        return Ok(());
+    };
+
+    let mut due = counted.tally;
     tally::deduct_from(&mut due, &mut credit);
     if credit.stands.iter().all(|stand| stand.used == 0) {
         return Ok(());
     }
-    let (since_ms, _) = billed_times(tx, to.0).await?;
-    let unbilled = history_at(tx, to, since_ms).await?.start(uint(since_ms)).map(|start| start.0);
-    let Some(mut raised) = get(tx, to.0, to.1).await?.or(unbilled) else { return Ok(()) };
-    tally::add_used(&mut raised, &credit);
-    put(tx, from.0, from.1, (&due, false)).await?;
-    put(tx, to.0, to.1, (&raised, false)).await
+
+    // A holder without a mark gets the credit on top of the meter at which its billing starts.
+    let (since_ms, _) = billed_times(tx, holder_site).await?;
+    let start = history_at(tx, holder_site, holder_device, since_ms).await?.start(uint(since_ms));
+    let start = start.map(|start| start.tally);
+    let Some(mut holder_mark) = get(tx, holder_site, holder_device).await?.or(start) else { return Ok(()) };
+    tally::add_used(&mut holder_mark, &credit);
+
+    put(tx, site, device, &due, false).await?;
+    put(tx, holder_site, holder_device, &holder_mark, false).await
 }

@@ -9,7 +9,7 @@ use sqlx::AnyConnection;
 use crate::billing::calendar::SitePeriod;
 use crate::billing::ledger::entries::{ClosedPeriod, EntryTiming, LedgerEntry, LedgerPeriod, LedgerSource};
 use crate::billing::ledger::load;
-use crate::billing::ledger::typed_chain::WithheldPages;
+use crate::billing::ledger::typed_chain::{LedgerMeter, WithheldPages};
 use crate::billing::money::Money;
 use crate::billing::pages::{AdjustedPages, BillingMeters};
 use crate::database::{AdminStoreError, int, uint};
@@ -21,6 +21,19 @@ use crate::store::tallies::{kept_sql, tally_sql};
 
 /// How long the devices of a replaced collector are expected to be found by the new one.
 pub(crate) const REPLACEMENT_MS: u64 = 35 * DAY_MS;
+
+/// A page of a site's devices, ordered by id.
+#[derive(Clone, Copy)]
+pub(crate) struct DeviceRange<'a> {
+    /// The lowest id that is included.
+    pub(crate) first_id: &'a str,
+    /// The number of reported devices in an open period, and of lines in a final one.
+    pub(crate) limit: i64,
+}
+
+impl DeviceRange<'static> {
+    pub(crate) const ALL: Self = DeviceRange { first_id: "", limit: i64::MAX };
+}
 
 /// How a bill names a device.
 #[derive(Clone, Debug, sqlx::FromRow)]
@@ -49,6 +62,7 @@ pub(crate) struct LedgerRow {
 /// What checks and final bills need to know about a source.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct OpenSource {
+    /// When it was first seen, or its first typed meter if that is earlier.
     pub(crate) first_ms: Option<u64>,
     /// The time of its latest reading.
     pub(crate) read_ms: Option<i64>,
@@ -92,7 +106,8 @@ pub(crate) const DEVICES_SQL: &str = concat!(
      WHERE d.site = $3 AND d.id >= $4 ORDER BY d.id LIMIT $5 + 0"
 );
 
-/// The same for the manual devices of site `$1`, in descending order, with their marks if `$2` is 1.
+/// Like [`DEVICES_SQL`], for the manual devices of site `$1`. They are in descending order, with their marks if `$2`
+/// is 1.
 const MANUAL_SQL: &str = "SELECT m.id, m.serial, CAST(NULL AS TEXT) AS vendor, m.model, CAST(NULL AS TEXT) AS name,
         CAST(NULL AS TEXT) AS location, CAST(NULL AS TEXT) AS asset, e.equipment_id, coalesce(e.managed, 1) AS managed,
         CAST(NULL AS BIGINT) AS first_seen_ms, CAST(NULL AS BIGINT) AS metered_at_ms, m.retired_at_ms AS left_ms,
@@ -125,11 +140,11 @@ const STILL_PRICED_SQL: &str =
     "SELECT d.id FROM device_list d WHERE d.site = $1 AND d.expired_at_ms > 0 AND (d.expired_at_ms > $2
      OR EXISTS (SELECT 1 FROM bill_prices b WHERE b.until_ms = $2 AND b.site = $1 AND b.device = d.id))";
 
-/// The input of a site's entries in an open period, beside the rows of its devices.
+/// The input for a site's entries in an open period, apart from the rows of its devices.
 struct SiteLedger<'a> {
-    of: &'a SitePeriod,
+    site_period: &'a SitePeriod,
     period: LedgerPeriod,
-    /// Only the sources that have more than readings.
+    /// Only the sources that need more input than their row has.
     sources: BTreeMap<String, LedgerSource>,
     own_meters: BTreeMap<String, i64>,
     manual: Vec<OpenDbRow>,
@@ -138,45 +153,54 @@ struct SiteLedger<'a> {
 }
 
 impl<'a> SiteLedger<'a> {
-    async fn load(db: &mut AnyConnection, of: &'a SitePeriod) -> Result<Self, AdminStoreError> {
-        let (site, is_next) = (of.site.key, of.site.ended_ms == Some(int(of.period.from.0)?));
-        let since_ms =
-            if is_next { of.site.unbilled_since().min(of.period.from.0) } else { of.period.from.0 };
+    async fn load(db: &mut AnyConnection, site_period: &'a SitePeriod) -> Result<Self, AdminStoreError> {
+        let is_next = site_period.site.ended_ms == Some(int(site_period.period.from.0)?);
+        let since_ms = if is_next {
+            site_period.site.unbilled_since().min(site_period.period.from.0)
+        } else {
+            site_period.period.from.0
+        };
         let period = LedgerPeriod {
-            period: of.period,
+            period: site_period.period,
             is_next,
-            is_billed: of.final_at.is_some(),
+            is_billed: site_period.final_at.is_some(),
             since_ms,
             customer_since_ms: 0,
         };
-        let mut all = SiteLedger {
-            of,
+        let mut ledger = SiteLedger {
+            site_period,
             period,
             sources: BTreeMap::new(),
             own_meters: BTreeMap::new(),
             manual: Vec::new(),
             still_priced: BTreeSet::new(),
         };
-        let any = sqlx::query("SELECT 1 FROM devices_with_history WHERE site = $1 LIMIT 1").bind(site);
-        if any.fetch_optional(&mut *db).await?.is_some() {
-            all.load_records(db).await?;
+
+        let with_history = sqlx::query("SELECT 1 FROM devices_with_history WHERE site = $1 LIMIT 1")
+            .bind(site_period.site.key);
+        if with_history.fetch_optional(&mut *db).await?.is_some() {
+            ledger.load_records(db).await?;
         }
-        for (until_ms, seller) in of.site.closed_sales().into_iter().filter(|_| is_next) {
-            all.add_boundary(db, until_ms, |source| source.sales.push((until_ms, seller))).await?;
+
+        if is_next {
+            for sale in site_period.site.closed_sales() {
+                ledger.add_boundary(db, sale.at_ms, |source| source.sales.push(sale)).await?;
+            }
         }
-        for gap in of.gaps.iter().filter(|gap| gap.from < of.period.to) {
-            all.add_boundary(db, gap.from.0, |_| {}).await?;
-            all.add_boundary(db, gap.to.0, |source| source.gaps.push(*gap)).await?;
+        for gap in site_period.gaps.iter().filter(|gap| gap.from < site_period.period.to) {
+            ledger.add_boundary(db, gap.from.0, |_| {}).await?;
+            ledger.add_boundary(db, gap.to.0, |source| source.gaps.push(*gap)).await?;
         }
-        if of.is_priced() {
-            all.load_price_basis(db).await?;
+
+        if site_period.is_priced() {
+            ledger.load_price_basis(db).await?;
         }
-        Ok(all)
+        Ok(ledger)
     }
 
-    /// Loads what only prices depend on.
+    /// Loads the input that only prices need.
     async fn load_price_basis(&mut self, db: &mut AnyConnection) -> Result<(), AdminStoreError> {
-        let site = &self.of.site;
+        let site = &self.site_period.site;
         let expired = sqlx::query_scalar(STILL_PRICED_SQL).bind(site.key).bind(site.ended_ms.unwrap_or(0));
         self.still_priced = expired.fetch_all(&mut *db).await?.into_iter().collect();
         if !self.period.is_next {
@@ -196,16 +220,19 @@ impl<'a> SiteLedger<'a> {
 
     /// Loads what users have entered, and the placements.
     async fn load_records(&mut self, db: &mut AnyConnection) -> Result<(), AdminStoreError> {
-        let (site, Period { from, to }) = (self.of.site.key, self.of.period);
+        let site = self.site_period.site.key;
+        let Period { from, to } = self.site_period.period;
+
         for (device, history) in load::histories(db, site, None).await? {
             self.sources.entry(device).or_default().history = history;
         }
+
         let adjustments = sqlx::query_as::<_, (String, i64, i64, i64, String)>(
             "SELECT device, mono, color, amount, reason FROM adjustments WHERE site = $1 AND period_ms >= $2 AND period_ms < $3 ORDER BY key",
         );
-        for (device, mono, color, amount, reason) in
-            adjustments.bind(site).bind(int(from.0)?).bind(int(to.0)?).fetch_all(&mut *db).await?
-        {
+        let adjustments =
+            adjustments.bind(site).bind(int(from.0)?).bind(int(to.0)?).fetch_all(&mut *db).await?;
+        for (device, mono, color, amount, reason) in adjustments {
             let sum = self.sources.entry(device).or_default().adjusted.get_or_insert_default();
             let reason = if sum.reason.is_empty() { reason } else { format!("{}; {reason}", sum.reason) };
             *sum = AdjustedPages {
@@ -216,24 +243,33 @@ impl<'a> SiteLedger<'a> {
                 reason,
             };
         }
+
         let own = sqlx::query_as::<_, (String, i64)>(
             "SELECT m.device, r.billing_meters FROM machine_meters r JOIN machine_sources m ON m.machine = r.machine
              WHERE m.site = $1 AND r.customer = $2",
         );
-        self.own_meters =
-            own.bind(site).bind(self.of.customer_key).fetch_all(&mut *db).await?.into_iter().collect();
+        self.own_meters = own
+            .bind(site)
+            .bind(self.site_period.customer_key)
+            .fetch_all(&mut *db)
+            .await?
+            .into_iter()
+            .collect();
+
         self.manual = sqlx::query_as(MANUAL_SQL)
             .bind(site)
             .bind(i64::from(self.period.is_next))
             .fetch_all(&mut *db)
             .await?;
+
         let since =
             sqlx::query_scalar("SELECT coalesce(min(billed_from_ms), 0) FROM sites WHERE customer = $1");
-        self.period.customer_since_ms = uint(since.bind(self.of.site.customer_key).fetch_one(db).await?);
+        self.period.customer_since_ms =
+            uint(since.bind(self.site_period.site.customer_key).fetch_one(db).await?);
         Ok(())
     }
 
-    /// Adds the readings around a time to the sources that it concerns, and hands those to `each`.
+    /// Adds the readings around a time to the sources that it concerns, and calls `each` for those sources.
     async fn add_boundary(
         &mut self,
         db: &mut AnyConnection,
@@ -241,10 +277,10 @@ impl<'a> SiteLedger<'a> {
         each: impl Fn(&mut LedgerSource),
     ) -> Result<(), AdminStoreError> {
         let rows = sqlx::query_as::<_, (String, Option<Vec<u8>>, Option<Vec<u8>>)>(BOUNDARY_SQL)
-            .bind(self.of.site.key);
-        for (device, before, after) in
-            rows.bind(int(at_ms)?).bind(i64::from(self.period.is_next)).fetch_all(db).await?
-        {
+            .bind(self.site_period.site.key);
+        let rows = rows.bind(int(at_ms)?).bind(i64::from(self.period.is_next)).fetch_all(db).await?;
+
+        for (device, before, after) in rows {
             let source = self.sources.entry(device).or_default();
             source.history.read.extend(before.iter().chain(&after).map(|stored| tally::decode(stored)));
             each(source);
@@ -255,56 +291,59 @@ impl<'a> SiteLedger<'a> {
     /// Whether a device is listed even without pages: it has a reading that is not billed, or its site should have read it, or users
     /// type its meters, or it has a base fee.
     fn is_expected(&self, row: &OpenDbRow, source: &LedgerSource) -> bool {
-        let (from_ms, left_ms) = (self.of.period.from.0, uint(row.left_ms));
-        let more_ms = if row.replaced_at_ms == row.left_ms { REPLACEMENT_MS } else { 0 };
+        let from_ms = self.site_period.period.from.0;
+        let billed_through_ms = row.through_ms.map_or(self.period.since_ms, uint);
+        if row.metered_at_ms.is_some_and(|read_ms| uint(read_ms) > billed_through_ms) {
+            return true;
+        }
+        if self.site_period.site.revoked_at_ms.is_some_and(|revoked_ms| uint(revoked_ms) <= from_ms) {
+            return false;
+        }
+
+        let left_ms = uint(row.left_ms);
+        let grace_ms = if row.replaced_at_ms == row.left_ms { REPLACEMENT_MS } else { 0 };
+        let should_be_read = left_ms == 0 || left_ms.saturating_add(grace_ms) > from_ms;
+        let last_typed = source.history.typed.tallies.last();
         let is_typed = row.metered_at_ms.is_some()
-            && source
-                .history
-                .typed
-                .tallies
-                .last()
-                .is_some_and(|last| last.at_ms + TYPED_LISTING_MS > from_ms);
-        row.metered_at_ms
-            .is_some_and(|read_ms| uint(read_ms) > row.through_ms.map_or(self.period.since_ms, uint))
-            || self.of.site.revoked_at_ms.is_none_or(|revoked_ms| uint(revoked_ms) > from_ms)
-                && (left_ms == 0
-                    || left_ms.saturating_add(more_ms) > from_ms
-                    || is_typed
-                    || self.still_priced.contains(&row.labels.id))
+            && last_typed.is_some_and(|last| last.at_ms + TYPED_LISTING_MS > from_ms);
+
+        should_be_read || is_typed || self.still_priced.contains(&row.labels.id)
     }
 
     fn rows(&mut self, row: OpenDbRow) -> impl Iterator<Item = LedgerRow> + use<> {
         let mut source = self.sources.remove(&row.labels.id).unwrap_or_default();
         let own_meters = self.own_meters.get(&row.labels.id).copied();
         source.is_expected = self.is_expected(&row, &source);
-        source.meters = own_meters.map_or(self.of.meters, BillingMeters::from);
-        source.mark = row.mark.map(|mark| (tally::decode(&mark), row.mark_typed == Some(1)));
-        let history = &mut source.history;
-        let [mut start, mut end] =
-            [row.start_tally, row.end_tally].map(|stored| stored.as_deref().map(tally::decode));
-        // A reading that was moved back after a wrong clock has its first time in its tally.
+        source.meters = own_meters.map_or(self.site_period.meters, BillingMeters::from);
+        source.mark = row.mark.map(|mark| LedgerMeter::decode(&mark, row.mark_typed == Some(1)));
+
+        let mut start = row.start_tally.as_deref().map(tally::decode);
+        let mut end = row.end_tally.as_deref().map(tally::decode);
+        // A reading that was moved back after a wrong clock still has its original time in its tally.
         if let Some(end) = &mut end {
-            end.at_ms = end.at_ms.min(self.of.period.to.0);
-            start.iter_mut().for_each(|start| start.at_ms = start.at_ms.min(end.at_ms));
+            end.at_ms = end.at_ms.min(self.site_period.period.to.0);
+            if let Some(start) = &mut start {
+                start.at_ms = start.at_ms.min(end.at_ms);
+            }
         }
+
+        let history = &mut source.history;
         history.read.extend(start.into_iter().chain(end));
         if history.terms.0.is_empty() {
             history.terms.0.push((0, ContractState::of(row.managed)));
         }
+
+        let first_typed_ms = history.typed.tallies.first().map(|first| first.at_ms);
         let open = Some(OpenSource {
-            first_ms: row
-                .first_seen_ms
-                .map(uint)
-                .into_iter()
-                .chain(history.typed.tallies.first().map(|first| first.at_ms))
-                .min(),
+            first_ms: row.first_seen_ms.map(uint).into_iter().chain(first_typed_ms).min(),
             read_ms: row.metered_at_ms,
             has_own_meters: own_meters.is_some(),
             withheld: history.typed.withheld,
         });
-        let (mut entries, labels) = (source.entries(&self.period), row.labels);
-        entries.retain(|entry| entry.late_customer == self.of.late_customer());
-        let labels = std::iter::repeat_n(labels, entries.len());
+
+        let mut entries = source.entries(&self.period);
+        entries.retain(|entry| entry.late_customer == self.site_period.late_customer());
+        let labels = std::iter::repeat_n(row.labels, entries.len());
         (0..).zip(entries).zip(labels).map(move |((part, entry), labels)| LedgerRow {
             labels,
             part,
@@ -338,13 +377,13 @@ const BILLS_SQL: &str = "SELECT b.device AS id, b.serial, b.vendor, b.model, b.n
      WHERE b.until_ms = $2 AND b.site = $3 AND b.device >= $4 AND b.late_customer = $1 ORDER BY b.device, b.part LIMIT $5";
 
 impl FinalDbRow {
-    fn row(self, of: &SitePeriod) -> LedgerRow {
+    fn into_row(self, site_period: &SitePeriod) -> LedgerRow {
         let entry = LedgerEntry {
-            start: (tally::decode(&self.start_tally), self.start_typed == 1),
-            end: (tally::decode(&self.end_tally), self.end_typed == 1),
-            span: Period { to: of.period.from, ..of.period },
+            start: LedgerMeter::decode(&self.start_tally, self.start_typed == 1),
+            end: LedgerMeter::decode(&self.end_tally, self.end_typed == 1),
+            span: Period { to: site_period.period.from, ..site_period.period },
             state: ContractState::of(self.managed),
-            late_customer: of.late_customer(),
+            late_customer: site_period.late_customer(),
             meters: self.billing_meters.into(),
             unclassified_before: self.unclassified_before,
             adjusted: self.adjusted.and_then(|json| serde_json::from_str(&json).ok()),
@@ -354,78 +393,133 @@ impl FinalDbRow {
     }
 }
 
-/// Hands the rows of about `limit` devices of a site to `each`, by id from `first` on. Returns the last id if there may be more.
-pub(crate) async fn site_rows<E: From<AdminStoreError>>(
-    db: &mut AnyConnection,
-    of: &SitePeriod,
-    (first, limit): (&str, i64),
-    each: &mut impl FnMut(LedgerRow) -> Result<(), E>,
-) -> Result<Option<String>, E> {
-    let failed = |error: sqlx::Error| E::from(error.into());
-    let (site, until_ms, mut former_ids) = (of.site.key, int(of.period.to.0)?, None);
-    if of.is_sold() {
+/// The equipment IDs that a period's customer gave to the devices of a site that it has since sold. `None` if it still has the site.
+struct SellerEquipmentIds(Option<BTreeMap<String, String>>);
+
+impl SellerEquipmentIds {
+    async fn load(db: &mut AnyConnection, site_period: &SitePeriod) -> Result<Self, AdminStoreError> {
+        if !site_period.is_sold() {
+            return Ok(SellerEquipmentIds(None));
+        }
+
         let ids = sqlx::query_as(
             "SELECT device, equipment_id FROM former_equipment_ids WHERE site = $1 AND customer = $2",
         );
         let ids: Vec<(String, String)> =
-            ids.bind(site).bind(of.customer_key).fetch_all(&mut *db).await.map_err(failed)?;
-        former_ids = Some(BTreeMap::from_iter(ids));
+            ids.bind(site_period.site.key).bind(site_period.customer_key).fetch_all(db).await?;
+        Ok(SellerEquipmentIds(Some(BTreeMap::from_iter(ids))))
     }
-    let equipment_id = |device: &str, present: Option<String>| {
-        former_ids.as_ref().map_or(present, |ids| ids.get(device).cloned())
-    };
-    let (mut count, mut last) = (0, None);
-    if of.is_final {
-        let rows =
-            sqlx::query_as::<_, FinalDbRow>(BILLS_SQL).bind(of.late_customer().unwrap_or(0)).bind(until_ms);
-        let mut rows = rows.bind(site).bind(first.to_owned()).bind(limit).fetch(db);
-        while let Some(mut row) = rows.try_next().await.map_err(failed)? {
-            count += 1;
-            last = (count == limit).then(|| row.labels.id.clone());
-            if row.labels.equipment_id.is_none() {
-                row.labels.equipment_id = equipment_id(&row.labels.id, row.present_equipment_id.take());
-            }
-            each(row.row(of))?;
+
+    /// A device's equipment ID on this customer's bill, given the `present` one.
+    fn resolve(&self, device: &str, present: Option<String>) -> Option<String> {
+        match &self.0 {
+            Some(ids) => ids.get(device).cloned(),
+            None => present,
         }
-        return Ok(last);
     }
-    let mut ledger = Box::pin(SiteLedger::load(db, of)).await?;
+}
+
+/// Passes the rows of a range of a site's devices to `each`, ordered by id. Returns the last id if there may be more.
+pub(crate) async fn site_rows<E: From<AdminStoreError>>(
+    db: &mut AnyConnection,
+    site_period: &SitePeriod,
+    range: DeviceRange<'_>,
+    each: &mut impl FnMut(LedgerRow) -> Result<(), E>,
+) -> Result<Option<String>, E> {
+    let seller_ids = SellerEquipmentIds::load(db, site_period).await?;
+
+    if site_period.is_final {
+        final_rows(db, site_period, range, &seller_ids, each).await
+    } else {
+        open_rows(db, site_period, range, &seller_ids, each).await
+    }
+}
+
+/// [`site_rows`] for a final period: reads the stored lines.
+async fn final_rows<E: From<AdminStoreError>>(
+    db: &mut AnyConnection,
+    site_period: &SitePeriod,
+    range: DeviceRange<'_>,
+    seller_ids: &SellerEquipmentIds,
+    each: &mut impl FnMut(LedgerRow) -> Result<(), E>,
+) -> Result<Option<String>, E> {
+    let until_ms = int(site_period.period.to.0)?;
+    let rows = sqlx::query_as::<_, FinalDbRow>(BILLS_SQL)
+        .bind(site_period.late_customer().unwrap_or(0))
+        .bind(until_ms);
+    let mut rows =
+        rows.bind(site_period.site.key).bind(range.first_id.to_owned()).bind(range.limit).fetch(db);
+
+    let mut count = 0;
+    let mut last_id = None;
+    while let Some(mut row) = rows.try_next().await.map_err(AdminStoreError::from)? {
+        count += 1;
+        last_id = (count == range.limit).then(|| row.labels.id.clone());
+
+        if row.labels.equipment_id.is_none() {
+            row.labels.equipment_id = seller_ids.resolve(&row.labels.id, row.present_equipment_id.take());
+        }
+        each(row.into_row(site_period))?;
+    }
+    Ok(last_id)
+}
+
+/// [`site_rows`] for an open period: computes the entries, and merges the manual devices into the reported ones by id.
+async fn open_rows<E: From<AdminStoreError>>(
+    db: &mut AnyConnection,
+    site_period: &SitePeriod,
+    range: DeviceRange<'_>,
+    seller_ids: &SellerEquipmentIds,
+    each: &mut impl FnMut(LedgerRow) -> Result<(), E>,
+) -> Result<Option<String>, E> {
+    let until_ms = int(site_period.period.to.0)?;
+    let mut ledger = Box::pin(SiteLedger::load(db, site_period)).await?;
     let mut manual = std::mem::take(&mut ledger.manual);
-    manual.retain(|row| row.labels.id.as_str() >= first);
+    manual.retain(|row| row.labels.id.as_str() >= range.first_id);
+
     let rows = sqlx::query_as::<_, OpenDbRow>(DEVICES_SQL)
         .bind(int(ledger.period.since_ms)?)
         .bind(until_ms)
-        .bind(site);
-    let mut rows = rows.bind(first.to_owned()).bind(limit).bind(i64::from(ledger.period.is_next)).fetch(db);
+        .bind(site_period.site.key);
+    let mut rows = rows
+        .bind(range.first_id.to_owned())
+        .bind(range.limit)
+        .bind(i64::from(ledger.period.is_next))
+        .fetch(db);
     let mut emit = |mut row: OpenDbRow| {
-        row.labels.equipment_id = equipment_id(&row.labels.id, row.labels.equipment_id.take());
+        row.labels.equipment_id = seller_ids.resolve(&row.labels.id, row.labels.equipment_id.take());
         ledger.rows(row).try_for_each(&mut *each)
     };
-    while let Some(row) = rows.try_next().await.map_err(failed)? {
+
+    let mut count = 0;
+    let mut last_id = None;
+    while let Some(row) = rows.try_next().await.map_err(AdminStoreError::from)? {
         while let Some(earlier) = manual.pop_if(|manual| manual.labels.id < row.labels.id) {
             emit(earlier)?;
         }
         count += 1;
-        last = (count == limit).then(|| row.labels.id.clone());
+        last_id = (count == range.limit).then(|| row.labels.id.clone());
         emit(row)?;
     }
-    if last.is_none() {
+
+    if last_id.is_none() {
         manual.into_iter().rev().try_for_each(emit)?;
     }
-    Ok(last)
+    Ok(last_id)
 }
 
 /// All rows of a period.
 pub(crate) async fn all_rows(
     db: &mut AnyConnection,
-    of: &SitePeriod,
+    site_period: &SitePeriod,
 ) -> Result<Vec<LedgerRow>, AdminStoreError> {
     let mut rows = Vec::new();
     let mut keep = |row| {
         rows.push(row);
         Ok::<(), AdminStoreError>(())
     };
-    site_rows(db, of, ("", i64::MAX), &mut keep).await?;
+
+    site_rows(db, site_period, DeviceRange::ALL, &mut keep).await?;
     Ok(rows)
 }
 

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use sqlx::AssertSqlSafe;
 
 use crate::billing::calendar::SitePeriod;
-use crate::billing::ledger::rows::site_rows;
+use crate::billing::ledger::rows::{DeviceRange, site_rows};
 use crate::billing::usage::{SiteUsage, UnclassifiedReason, UsageLine, UsageTotals};
 use crate::database::{AdminStoreError, int, uint};
 use crate::list::PAGE_ROWS;
@@ -19,7 +19,7 @@ use crate::store::AdminStore;
 /// Periods whose sums one transaction stores.
 const PERIODS_PER_TRANSACTION: usize = 20;
 
-/// A page computes so many lines rather than showing outdated sums.
+/// A page recomputes outdated sums instead of showing them, if they have at most this many lines in all.
 const MAX_COMPUTED_LINES: u64 = 2_000;
 /// Sums that lack readings are stored again after this time, and are not shown after three times that.
 const REFRESH_MS: u64 = 5 * 60_000;
@@ -28,8 +28,9 @@ const REFRESH_MS: u64 = 5 * 60_000;
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct PeriodSums {
     usage: SiteUsage,
+    /// The number of devices and their unclassified pages, by reason.
     reasons: BTreeMap<UnclassifiedReason, (u64, i64)>,
-    /// Total, part and id of the lines with the most pages, the highest first.
+    /// Total, part and id of the lines with the most pages, the highest first. The tuples are part of the stored JSON.
     pub(crate) highest: Vec<(i64, i64, String)>,
     /// When they were computed, if readings have arrived since.
     #[serde(skip)]
@@ -40,19 +41,19 @@ impl PeriodSums {
     pub(crate) fn add(&mut self, line: &UsageLine) {
         self.usage.add(line);
         if let Some(reason) = line.unclassified_reason {
-            add_reason(&mut self.reasons, reason, (1, line.unclassified_impressions()));
+            add_reason(&mut self.reasons, reason, 1, line.unclassified_impressions());
         }
     }
 
-    pub(crate) fn add_to(&self, totals: &mut UsageTotals, of: &SitePeriod) {
+    pub(crate) fn add_to(&self, totals: &mut UsageTotals, site_period: &SitePeriod) {
         totals.as_of = totals.as_of.into_iter().chain(self.outdated_since).min();
         if self.usage.devices > 0 {
-            let usage = SiteUsage { customer: of.customer.clone(), ..self.usage.clone() };
+            let usage = SiteUsage { customer: site_period.customer.clone(), ..self.usage.clone() };
             totals.all.add_sum(&usage);
-            totals.site(&of.site.name).add_sum(&usage);
-            self.reasons
-                .iter()
-                .for_each(|(reason, counts)| add_reason(&mut totals.reasons, *reason, *counts));
+            totals.site(&site_period.site.name).add_sum(&usage);
+            for (reason, (devices, pages)) in &self.reasons {
+                add_reason(&mut totals.reasons, *reason, *devices, *pages);
+            }
         }
     }
 }
@@ -60,20 +61,33 @@ impl PeriodSums {
 fn add_reason(
     sums: &mut BTreeMap<UnclassifiedReason, (u64, i64)>,
     reason: UnclassifiedReason,
-    (devices, pages): (u64, i64),
+    devices: u64,
+    pages: i64,
 ) {
-    let sum = sums.entry(reason).or_default();
-    *sum = (sum.0 + devices, sum.1.saturating_add(pages));
+    let (device_sum, page_sum) = sums.entry(reason).or_default();
+    *device_sum += devices;
+    *page_sum = page_sum.saturating_add(pages);
 }
 
 /// The primary key of a period's row.
-fn key_of(of: &SitePeriod) -> (i64, i64, i64) {
-    (of.period.to.0.cast_signed(), of.site.key, of.customer_key)
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct SumsKey {
+    until_ms: i64,
+    site: i64,
+    customer: i64,
 }
 
-/// All that a period's sums depend on beside their key.
-fn stamp_of(of: &SitePeriod) -> String {
-    let SitePeriod { site, period, meters, is_final, final_at, .. } = of;
+fn key_of(site_period: &SitePeriod) -> SumsKey {
+    SumsKey {
+        until_ms: site_period.period.to.0.cast_signed(),
+        site: site_period.site.key,
+        customer: site_period.customer_key,
+    }
+}
+
+/// A text of all that a period's sums depend on, apart from their key. A row with another stamp is invalid.
+fn stamp_of(site_period: &SitePeriod) -> String {
+    let SitePeriod { site, period, meters, is_final, final_at, .. } = site_period;
     let version = env!("CARGO_PKG_VERSION");
     format!(
         "{version} {} {} {} {is_final} {} {}",
@@ -81,7 +95,7 @@ fn stamp_of(of: &SitePeriod) -> String {
         period.from.0,
         meters.stored(),
         final_at.is_some(),
-        of.is_priced()
+        site_period.is_priced()
     )
 }
 
@@ -98,32 +112,39 @@ struct SumsRow {
 }
 
 impl SumsRow {
-    fn outdated_since(&self, of: &SitePeriod) -> Option<Millis> {
-        (self.intake_revision != of.site.intake_revision).then_some(Millis(uint(self.computed_ms)))
+    fn key(&self) -> SumsKey {
+        SumsKey { until_ms: self.until_ms, site: self.site, customer: self.customer }
+    }
+
+    fn outdated_since(&self, site_period: &SitePeriod) -> Option<Millis> {
+        (self.intake_revision != site_period.site.intake_revision).then_some(Millis(uint(self.computed_ms)))
     }
 }
 
-/// Each period's row, unless that is missing or from before an edit. `sums` is the expression for that column.
+/// Each period's row, unless that is missing or from before an edit. `sums` is the SQL expression to select for that
+/// column.
 async fn load_rows(
     store: &AdminStore,
     periods: &[SitePeriod],
     sums: &str,
 ) -> Result<Vec<Option<SumsRow>>, sqlx::Error> {
-    let range = |of: fn((i64, i64, i64)) -> i64| {
-        let keys = periods.iter().map(key_of).map(of);
-        [keys.clone().min().unwrap_or(0), keys.max().unwrap_or(0)]
+    let range = |field: fn(SumsKey) -> i64| {
+        let values = periods.iter().map(key_of).map(field);
+        [values.clone().min().unwrap_or(0), values.max().unwrap_or(0)]
     };
     let sql = format!(
         "SELECT until_ms, site, customer, stamp, intake_revision, computed_ms, {sums} AS sums FROM ledger_sums
          WHERE until_ms BETWEEN $1 AND $2 AND site BETWEEN $3 AND $4"
     );
-    let bounds = range(|key| key.0).into_iter().chain(range(|key| key.1));
+    let bounds = range(|key| key.until_ms).into_iter().chain(range(|key| key.site));
     let rows = bounds.fold(sqlx::query_as(AssertSqlSafe(sql)), |rows, bound| rows.bind(bound));
     let rows: Vec<SumsRow> = rows.fetch_all(&mut *store.reader().await?).await?;
 
-    let mut rows: BTreeMap<_, _> =
-        rows.into_iter().map(|row| ((row.until_ms, row.site, row.customer), row)).collect();
-    Ok(periods.iter().map(|of| rows.remove(&key_of(of)).filter(|row| row.stamp == stamp_of(of))).collect())
+    let mut rows: BTreeMap<SumsKey, SumsRow> = rows.into_iter().map(|row| (row.key(), row)).collect();
+    Ok(periods
+        .iter()
+        .map(|site_period| rows.remove(&key_of(site_period)).filter(|row| row.stamp == stamp_of(site_period)))
+        .collect())
 }
 
 /// The valid sums of these periods. For a page that is shown at `shown_at`, they include recent ones that only lack readings.
@@ -133,31 +154,40 @@ pub(crate) async fn load(
     shown_at: Option<Millis>,
 ) -> Result<Vec<Option<PeriodSums>>, sqlx::Error> {
     let is_recent = |since: Millis| shown_at.is_some_and(|now| now.0.abs_diff(since.0) < 3 * REFRESH_MS);
-    let decode = |(of, row): (&SitePeriod, Option<SumsRow>)| {
-        let row = row.filter(|row| row.outdated_since(of).is_none_or(is_recent))?;
-        Some(PeriodSums { outdated_since: row.outdated_since(of), ..serde_json::from_str(&row.sums).ok()? })
+    let decode = |(site_period, row): (&SitePeriod, Option<SumsRow>)| {
+        let row = row.filter(|row| row.outdated_since(site_period).is_none_or(is_recent))?;
+        Some(PeriodSums {
+            outdated_since: row.outdated_since(site_period),
+            ..serde_json::from_str(&row.sums).ok()?
+        })
     };
     let mut all: Vec<Option<PeriodSums>> =
         periods.iter().zip(load_rows(store, periods, "sums").await?).map(decode).collect();
 
+    // Few outdated lines are cheap to compute, so their sums are dropped.
     let outdated = all.iter().flatten().filter(|sums| sums.outdated_since.is_some());
     if outdated.map(|sums| sums.usage.devices).sum::<u64>() <= MAX_COMPUTED_LINES {
-        all.iter_mut().for_each(|sums| drop(sums.take_if(|sums| sums.outdated_since.is_some())));
+        for sums in &mut all {
+            if sums.as_ref().is_some_and(|sums| sums.outdated_since.is_some()) {
+                *sums = None;
+            }
+        }
     }
     Ok(all)
 }
 
-async fn compute(store: &AdminStore, of: &SitePeriod) -> Result<PeriodSums, AdminStoreError> {
+async fn compute(store: &AdminStore, site_period: &SitePeriod) -> Result<PeriodSums, AdminStoreError> {
     let mut sums = PeriodSums::default();
-    let mut each = |row| {
-        let line = UsageLine::of(row, of);
+    let mut add_row = |row| {
+        let line = UsageLine::from_row(row, site_period);
         if line.managed {
             sums.add(&line);
             sums.highest.push((line.used.total.unwrap_or(-1), line.basis.part, line.id));
         }
         Ok::<(), AdminStoreError>(())
     };
-    site_rows(&mut *store.read.acquire().await?, of, ("", i64::MAX), &mut each).await?;
+    site_rows(&mut *store.read.acquire().await?, site_period, DeviceRange::ALL, &mut add_row).await?;
+
     sums.highest.sort_unstable_by(|one, other| other.cmp(one));
     sums.highest.truncate(PAGE_ROWS as usize);
     Ok(sums)
@@ -170,29 +200,31 @@ pub(crate) async fn store_outdated(
     now: Millis,
 ) -> Result<(), AdminStoreError> {
     let mut outdated = Vec::new();
-    for (of, row) in periods.iter().zip(load_rows(store, periods, "''").await?) {
+    for (site_period, row) in periods.iter().zip(load_rows(store, periods, "''").await?) {
         let is_old = |since: Millis| now.0.abs_diff(since.0) >= REFRESH_MS;
-        if row.is_none_or(|row| row.outdated_since(of).is_some_and(is_old)) && of.site.ended_ms.is_some() {
-            outdated.push(of);
+        if row.is_none_or(|row| row.outdated_since(site_period).is_some_and(is_old))
+            && site_period.site.ended_ms.is_some()
+        {
+            outdated.push(site_period);
         }
     }
 
     for periods in outdated.chunks(PERIODS_PER_TRANSACTION) {
         let mut computed = Vec::new();
-        for of in periods {
-            computed.push(serde_json::to_string(&compute(store, of).await?).unwrap_or_default());
+        for site_period in periods {
+            computed.push(serde_json::to_string(&compute(store, site_period).await?).unwrap_or_default());
         }
 
         let mut tx = store.begin().await?;
-        for (of, sums) in periods.iter().zip(computed) {
-            let (until_ms, site, customer) = key_of(of);
+        for (site_period, sums) in periods.iter().zip(computed) {
+            let SumsKey { until_ms, site, customer } = key_of(site_period);
             let put = sqlx::query(
                 "INSERT INTO ledger_sums (until_ms, site, customer, stamp, sums, intake_revision, computed_ms) VALUES ($1, $2, $3, $4, $5, $6, $7)
                  ON CONFLICT (until_ms, site, customer) DO UPDATE SET stamp = excluded.stamp, sums = excluded.sums,
                      intake_revision = excluded.intake_revision, computed_ms = excluded.computed_ms",
             );
-            let put = put.bind(until_ms).bind(site).bind(customer).bind(stamp_of(of)).bind(sums);
-            put.bind(of.site.intake_revision).bind(int(now.0)?).execute(&mut *tx).await?;
+            let put = put.bind(until_ms).bind(site).bind(customer).bind(stamp_of(site_period)).bind(sums);
+            put.bind(site_period.site.intake_revision).bind(int(now.0)?).execute(&mut *tx).await?;
         }
         tx.commit().await?;
     }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use jiff::civil::Date;
 use sqlx::AnyConnection;
 
-/// Machines that one lookup visits.
+/// The most machines that one lookup visits.
 const MAX_CHAIN: usize = 64;
 
 #[derive(Debug)]
@@ -22,7 +22,7 @@ struct MachineLink {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LinkedMachine<'a> {
     pub(crate) id: &'a str,
-    /// The day since which it stands in for the next one.
+    /// The day on which it replaced the next machine in the chain.
     pub(crate) linked_since: Option<Date>,
 }
 
@@ -45,20 +45,29 @@ impl MachineLinks {
         Ok(links)
     }
 
-    /// A machine and its predecessors on a day, the nearest first. Of a predecessor, only the links count that it had when it was replaced.
-    pub(crate) fn chain<'a>(&'a self, machine: &'a str, day: Date) -> Vec<LinkedMachine<'a>> {
+    /// A machine and its predecessors on a day, the nearest first. Only those links of a predecessor count that it had when it was
+    /// replaced.
+    pub(crate) fn chain<'a>(&'a self, mut machine: &'a str, day: Date) -> Vec<LinkedMachine<'a>> {
         let mut chain = Vec::new();
-        let mut next = Some((machine, (day, i64::MAX)));
+        // Replacements are ordered by their day, and then by their key.
+        let mut before = (day, i64::MAX);
 
-        while let Some((machine, before)) = next.take().filter(|_| chain.len() < MAX_CHAIN) {
+        while chain.len() < MAX_CHAIN {
             let merged = self.merged(machine);
             let links = merged.iter().flat_map(|id| self.0.get(*id)).flatten();
-            let dated = links.filter_map(|link| Some(((link.first_day?, link.key), &*link.predecessor)));
-            let latest = dated.filter(|link| link.0 < before).max();
+            let replacements =
+                links.filter_map(|link| Some(((link.first_day?, link.key), &*link.predecessor)));
+            let latest = replacements.filter(|(order, _)| *order < before).max();
 
             let linked_since = latest.map(|((day, _), _)| day);
             chain.extend(merged.into_iter().map(|id| LinkedMachine { id, linked_since }));
-            next = latest.filter(|link| !link.1.is_empty()).map(|(order, predecessor)| (predecessor, order));
+
+            // An empty predecessor marks a return: see `link_return`.
+            let Some((order, predecessor)) = latest.filter(|(_, predecessor)| !predecessor.is_empty()) else {
+                break;
+            };
+            machine = predecessor;
+            before = order;
         }
         chain
     }
@@ -78,12 +87,14 @@ impl MachineLinks {
     }
 }
 
-/// Records that a machine replaces another from a day on. Each is named by its site and its device.
+/// Records that the new device's machine replaces the old device's from a day on.
 pub(crate) async fn link_replacement(
     db: &mut AnyConnection,
     customer: i64,
-    old: (i64, &str),
-    new: (i64, &str),
+    old_site: i64,
+    old_device: &str,
+    new_site: i64,
+    new_device: &str,
     day: Date,
 ) -> Result<(), sqlx::Error> {
     let insert = sqlx::query(
@@ -91,7 +102,7 @@ pub(crate) async fn link_replacement(
          SELECT $5, n.machine, o.machine, $6 FROM machine_sources n, machine_sources o
          WHERE n.site = $1 AND n.device = $2 AND o.site = $3 AND o.device = $4",
     );
-    let insert = insert.bind(new.0).bind(new.1).bind(old.0).bind(old.1);
+    let insert = insert.bind(new_site).bind(new_device).bind(old_site).bind(old_device);
 
     insert.bind(customer).bind(day.to_string()).execute(db).await.map(drop)
 }
@@ -100,7 +111,8 @@ pub(crate) async fn link_replacement(
 pub(crate) async fn link_return(
     db: &mut AnyConnection,
     customer: i64,
-    (site, device): (i64, &str),
+    site: i64,
+    device: &str,
     day: Date,
 ) -> Result<(), sqlx::Error> {
     let insert = sqlx::query(
@@ -113,11 +125,12 @@ pub(crate) async fn link_return(
     insert.bind(site).bind(device).bind(customer).bind(day.to_string()).execute(db).await.map(drop)
 }
 
-/// Records that the source with the key `dropped` is merged into that with the key `stays`, because the device `gone` is.
+/// Records that the source `dropped` is merged into the source `kept`, because a merge removed the device `gone`.
 pub(crate) async fn link_merge(
     db: &mut AnyConnection,
     customer: i64,
-    [dropped, stays]: [i64; 2],
+    dropped: i64,
+    kept: i64,
     gone: &str,
 ) -> Result<(), sqlx::Error> {
     let insert = sqlx::query(
@@ -125,7 +138,7 @@ pub(crate) async fn link_merge(
          SELECT $3, n.machine, o.machine, n.site, $4 FROM machine_sources n, machine_sources o WHERE n.key = $1 AND o.key = $2",
     );
 
-    insert.bind(stays).bind(dropped).bind(customer).bind(gone).execute(db).await.map(drop)
+    insert.bind(kept).bind(dropped).bind(customer).bind(gone).execute(db).await.map(drop)
 }
 
 /// Deletes the links of the merge that removed a device. Returns their customers and machines.
@@ -148,7 +161,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_loan_machine_has_only_the_predecessor_of_the_day() {
+    fn loan_machine_links_only_to_the_machine_it_replaces_on_that_day() {
         let mut links = MachineLinks::default();
         let swaps = [("loan", "small", 5), ("small", "loan", 10), ("loan", "large", 15), ("loan", "", 25)];
         for (key, (machine, predecessor, day)) in (1..).zip(swaps) {
@@ -157,7 +170,7 @@ mod tests {
             links.0.entry(machine.to_owned()).or_default().push(link);
         }
         let chain = |machine, day| {
-            Vec::from_iter(links.chain(machine, date(2027, 1, day)).iter().map(|it| it.id)).join(" ")
+            Vec::from_iter(links.chain(machine, date(2027, 1, day)).iter().map(|linked| linked.id)).join(" ")
         };
 
         assert_eq!(

@@ -30,13 +30,12 @@ pub struct MachineLine {
 }
 
 /// The machines of a list, by site and serial number. Those of archived customers are left out.
-///
-/// # Errors
-/// [`AdminStoreError`] when the store fails.
 pub async fn machines(scope: &ListScope) -> Result<Vec<MachineLine>, AdminStoreError> {
     type Text = Option<String>;
     type Row = (String, Text, Text, Text, Text, String, String, i64, String);
+
     try_refresh_machines(&scope.store).await;
+
     let conditions = scope.conditions("m.site", "coalesce(e.managed, 1)");
     let sql = scope.store.scoped(format!(
         "SELECT m.machine, d.vendor, coalesce(d.model, a.model), coalesce(d.serial, a.serial), e.equipment_id, c.name, s.name,
@@ -50,6 +49,7 @@ pub async fn machines(scope: &ListScope) -> Result<Vec<MachineLine>, AdminStoreE
         conditions.sql()
     ));
     let rows: Vec<Row> = conditions.query(sql).fetch_all(&scope.store.read).await?;
+
     let line = |(id, vendor, model, serial, equipment_id, customer, site, managed, device): Row| {
         let title = device_title(vendor.as_deref(), model.as_deref(), serial.as_ref().unwrap_or(&device));
         MachineLine { id, title, serial, equipment_id, customer, site, managed: managed == 1, device }
@@ -57,7 +57,7 @@ pub async fn machines(scope: &ListScope) -> Result<Vec<MachineLine>, AdminStoreE
     Ok(rows.into_iter().map(line).collect())
 }
 
-/// The id and the serial number, or else the model, of those of `ids` that are devices in scope.
+/// Looks up those of `ids` that are devices in scope. Returns each id with the serial number, or else the model.
 pub(crate) async fn device_names(
     store: &AdminStore,
     ids: &[&str],
@@ -65,6 +65,7 @@ pub(crate) async fn device_names(
     if ids.is_empty() {
         return Ok(Vec::new());
     }
+
     let mut conditions = crate::database::SqlConditions::new(store.kind);
     let ids: Vec<String> = ids.iter().map(|id| conditions.bind(*id)).collect();
     let wanted = format!("site IN (SELECT key FROM sites) AND id IN ({})", ids.join(", "));
@@ -75,7 +76,7 @@ pub(crate) async fn device_names(
     Ok(conditions.query(sql).persistent(false).fetch_all(&store.read).await?)
 }
 
-/// The ids of up to 10 devices in scope that have a serial number.
+/// The ids of up to 10 devices in scope with this serial number.
 pub(crate) async fn devices_with_serial(
     store: &AdminStore,
     serial: &str,
@@ -145,25 +146,28 @@ pub(crate) async fn machine_events(
 ) -> Result<Vec<MachineEvent>, sqlx::Error> {
     let mut events = Vec::new();
     for source in sources {
-        let sold = store.hidden_until(source.site_key, SaleCutoff::Handover).await?;
+        let hidden_until = store.hidden_until(source.site_key, SaleCutoff::Handover).await?;
         let mut add = |at_ms: i64, what: &str, total| {
-            if Some(Millis(uint(at_ms))) <= sold {
+            if Some(Millis(uint(at_ms))) <= hidden_until {
                 return;
             }
-            let (site, customer) = (source.site.clone(), source.customer.clone());
             events.push(MachineEvent {
                 at: format_time(at_ms),
-                site,
-                customer,
+                site: source.site.clone(),
+                customer: source.customer.clone(),
                 what: what.to_owned(),
                 total,
             });
         };
+
         let rows = sqlx::query_as(
             "SELECT role, CASE WHEN role = 1 THEN previous ELSE meter END FROM placements WHERE source = $1 ORDER BY from_ms",
         );
         let rows: Vec<(i64, Vec<u8>)> = rows.bind(source.key).fetch_all(&store.read).await?;
-        if let Some(first_ms) = source.first_ms.filter(|_| rows.first().is_none_or(|first| first.0 == 1)) {
+        // A source held the machine from the start if it has no placement, or if its first one is a departure.
+        if let Some(first_ms) = source.first_ms
+            && rows.first().is_none_or(|(role, _)| *role == SourceRole::Former as i64)
+        {
             add(first_ms, "First seen", None);
         }
         for (role, meter) in rows {
@@ -175,14 +179,14 @@ pub(crate) async fn machine_events(
             let meter = tally::decode(&meter);
             add(meter.at_ms.cast_signed(), what, tally::lifetime_totals(&meter).total);
         }
+
         let terms = sqlx::query_as::<_, (i64, i64, String, Option<i64>)>(
             "SELECT t.from_ms, t.state, t.note, m.total FROM contract_terms t
              LEFT JOIN typed_meters m ON m.site = t.site AND m.device = t.device AND m.at_ms = t.from_ms
              WHERE t.site = $1 AND t.device = $2 AND t.from_ms > 0",
         );
-        for (from_ms, state, note, total) in
-            terms.bind(source.site_key).bind(&source.device).fetch_all(&store.read).await?
-        {
+        let terms = terms.bind(source.site_key).bind(&source.device).fetch_all(&store.read).await?;
+        for (from_ms, state, note, total) in terms {
             let what = match state {
                 _ if !note.is_empty() => note.as_str(),
                 0 => "Not managed",
@@ -192,6 +196,7 @@ pub(crate) async fn machine_events(
             add(from_ms, what, total.map(i64::cast_unsigned));
         }
     }
+
     events.sort_by(|one, other| other.at.cmp(&one.at));
     Ok(events)
 }

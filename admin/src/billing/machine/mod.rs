@@ -1,8 +1,10 @@
 //! Machines: the dealer's printers, whichever site or cluster reads them.
 //!
-//! A *source* is a reported or manual device. `placement` decides which sources are one machine and where that is billed
-//! when. `sources` registers devices, `family` stores their placements, `refresh` runs both, and `list` reads the results.
-//! `notes` has the service notes, which follow a machine from source to source. `links` leads from a machine to its predecessors.
+//! A *source* is a reported or manual device. A *family* is the sources that may be one machine, such as those with one serial number.
+//!
+//! `placement` decides which sources are one machine, and at which source it is billed at each time. `sources` registers devices,
+//! `family` stores their placements, `refresh` runs both, and `list` reads the results. `notes` has the service notes, which follow a
+//! machine from source to source. `links` leads from a machine to its predecessors.
 //!
 //! Invariant: at any time, exactly one source of a machine is billed. So each page belongs to one placement.
 

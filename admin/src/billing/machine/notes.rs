@@ -15,7 +15,7 @@ use crate::secret;
 use crate::store::AdminStore;
 
 const MAX_NOTE_CHARS: usize = 2000;
-/// Notes of one device. Further ones are refused.
+/// The most notes of one device. Further ones are refused.
 const MAX_NOTES: i64 = 500;
 
 /// A service note to add.
@@ -46,7 +46,7 @@ pub(crate) struct ServiceNoteLine {
 }
 
 impl ServiceNoteLine {
-    /// Its day as pages show it.
+    /// Its day, formatted for users.
     pub(crate) fn day(&self) -> String {
         self.date.parse().map(quire_web::date::civil).unwrap_or_default()
     }
@@ -61,6 +61,7 @@ pub(crate) async fn service_notes(
     if store.customer_view.is_some() {
         return Ok(Vec::new());
     }
+
     // A new device may not be registered as a source yet.
     let rows = sqlx::query_as(store.scoped(
         "SELECT n.id, n.day, n.author, n.note, s.name AS site FROM service_notes n JOIN sites s ON s.key = n.site
@@ -82,7 +83,7 @@ fn checked_text(typed: &str) -> Result<String, String> {
     }
 }
 
-/// The audit log does not get the text, because a site's privacy settings could not remove anything from it there.
+/// The note's text is left out of the audit log, because a site's privacy settings cannot redact that log.
 fn audit_detail(device: &MeteredDevice, note: &ServiceNoteLine) -> String {
     let name = device.serial.as_ref().unwrap_or(&device.title);
     format!("{name}: note of {} by {}", note.day(), note.by)
@@ -106,6 +107,7 @@ pub(crate) async fn add_note(
             "the day is in the future: choose today or an earlier day".to_owned(),
         ));
     }
+
     let note = ServiceNoteLine {
         id: secret::random_word(12).map_err(AdminStoreError::Random)?,
         date: day.to_string(),
@@ -113,6 +115,7 @@ pub(crate) async fn add_note(
         text: checked_text(&new.text).map_err(ActionError::Invalid)?,
         site: site.name.clone(),
     };
+
     let mut tx = store.begin().await?;
     lock_billed_site(&mut tx, site).await?;
     let count =
@@ -122,11 +125,13 @@ pub(crate) async fn add_note(
             "this machine has {MAX_NOTES} notes: remove an old one first"
         )));
     }
+
     let insert = sqlx::query(
         "INSERT INTO service_notes (site, device, id, day, author, note) VALUES ($1, $2, $3, $4, $5, $6)",
     );
     let insert = insert.bind(site.key).bind(&device.id).bind(&note.id);
     insert.bind(&note.date).bind(&note.by).bind(&note.text).execute(&mut *tx).await?;
+
     store.audit_site_in(&mut tx, site.key, "machine.note", &audit_detail(device, &note)).await?;
     tx.commit().await?;
     store.notify_changed();
@@ -142,6 +147,7 @@ pub(crate) async fn remove_note(
     let missing = || ActionError::NotFound("this machine has no such note".to_owned());
     let notes = service_notes(store, device.site.key, &device.id).await?;
     let note = notes.iter().find(|note| note.id == id).ok_or_else(missing)?;
+
     let mut tx = store.begin().await?;
     let delete = sqlx::query_scalar("DELETE FROM service_notes WHERE id = $1 RETURNING site");
     let site: i64 = delete.bind(id).fetch_optional(&mut *tx).await?.ok_or_else(missing)?;
@@ -151,11 +157,12 @@ pub(crate) async fn remove_note(
     Ok(())
 }
 
-/// Gives the notes of a device that is gone to the one that took its place.
+/// Moves the notes of the deleted device `from` to `to`, which took its place.
 pub(crate) async fn hand_over(
     db: &mut AnyConnection,
     site: i64,
-    (from, to): (&str, &str),
+    from: &str,
+    to: &str,
 ) -> Result<(), sqlx::Error> {
     let update = sqlx::query("UPDATE service_notes SET device = $3 WHERE site = $1 AND device = $2");
     update.bind(site).bind(from).bind(to).execute(db).await.map(drop)

@@ -2,11 +2,12 @@
 
 use sqlx::AnyConnection;
 
-/// Removes and returns them.
+/// Deletes a machine's own billing meters, and returns them.
 pub(crate) async fn take(
     db: &mut AnyConnection,
     customer: i64,
-    (site, device): (i64, &str),
+    site: i64,
+    device: &str,
 ) -> Result<Option<i64>, sqlx::Error> {
     let delete = sqlx::query_scalar(
         "DELETE FROM machine_meters WHERE machine = (SELECT machine FROM machine_sources WHERE site = $1 AND device = $2)
@@ -18,7 +19,8 @@ pub(crate) async fn take(
 pub(crate) async fn put(
     db: &mut AnyConnection,
     customer: i64,
-    (site, device): (i64, &str),
+    site: i64,
+    device: &str,
     meters: i64,
 ) -> Result<(), sqlx::Error> {
     let insert = sqlx::query(
@@ -28,12 +30,14 @@ pub(crate) async fn put(
     insert.bind(site).bind(device).bind(customer).bind(meters).execute(db).await.map(drop)
 }
 
-/// Gives them to the machine that takes another's place, unless a user gave it its own.
+/// Copies the old machine's own billing meters to the one that takes its place, unless a user gave that one its own.
 pub(crate) async fn copy(
     db: &mut AnyConnection,
     customer: i64,
-    old: (i64, &str),
-    new: (i64, &str),
+    old_site: i64,
+    old_device: &str,
+    new_site: i64,
+    new_device: &str,
 ) -> Result<(), sqlx::Error> {
     let copy = sqlx::query(
         "INSERT INTO machine_meters (machine, customer, billing_meters, is_copy)
@@ -41,10 +45,12 @@ pub(crate) async fn copy(
          WHERE n.site = $1 AND n.device = $2 AND o.site = $3 AND o.device = $4 AND r.machine = o.machine AND r.customer = $5
          ON CONFLICT DO NOTHING",
     );
-    copy.bind(new.0).bind(new.1).bind(old.0).bind(old.1).bind(customer).execute(db).await.map(drop)
+    let copy = copy.bind(new_site).bind(new_device).bind(old_site).bind(old_device);
+
+    copy.bind(customer).execute(db).await.map(drop)
 }
 
-/// Removes those that a machine has from a predecessor.
+/// Deletes the billing meters that a machine has copied from a predecessor.
 pub(crate) async fn remove_copy(
     db: &mut AnyConnection,
     customer: i64,

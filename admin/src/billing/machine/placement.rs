@@ -1,10 +1,12 @@
-//! Placements: which sources are one machine, and at which of them it is billed when. No I/O.
+//! Placements: which sources are one machine, and at which of them it is billed at each time. No I/O.
 //!
-//! The *holder* is the source at which a machine is billed. It stays the holder while it reads the machine. Another source
-//! takes over with meters that fall into a silence of the holder and continue its meters. A source whose meters
-//! contradict the holder's is another machine.
+//! The *holder* is the source at which a machine is billed. It stays the holder while it reads the machine. A
+//! *silence* is the time between two of its meters, or after its last one. Another source takes over with meters that
+//! fall into a silence and continue the holder's meters. A source whose meters contradict the holder's is another
+//! machine.
 //!
-//! Invariant: a meter that a user of only some customers typed neither takes a managed machine from another customer, nor keeps it from one.
+//! Invariant: a meter typed by a user who has only some customers neither takes a managed machine from another
+//! customer, nor keeps it from one.
 //!
 //! Invariant: the result depends on the meters, and not on the order in which sites deliver them.
 
@@ -34,7 +36,7 @@ const OBSERVER_TIMEOUT_MS: u64 = 35 * DAY_MS;
 const MAX_PAGES: u64 = 10_000;
 const MAX_PAGES_PER_DAY: u64 = 5_000;
 
-/// What a source is to its machine.
+/// A source's role for its machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SourceRole {
     Holder,
@@ -65,7 +67,9 @@ pub(crate) struct MachinePlacement {
     pub(crate) role: SourceRole,
     /// The key of the source that the machine came from, went to, or is billed at.
     pub(crate) other: Option<i64>,
+    /// The meter with which the placement begins.
     pub(crate) meter: Tally,
+    /// The meter before that, from which the pages in between count.
     pub(crate) previous: Tally,
     pub(crate) payer: GapPayer,
 }
@@ -79,6 +83,13 @@ pub(super) enum MeterOrigin {
     Claim,
     /// The second meter of a [`RecordedMove`].
     Arrival,
+}
+
+/// The values that a source showed at one time.
+#[derive(Clone, Debug)]
+pub(super) struct SourceMeter {
+    pub(super) tally: Tally,
+    pub(super) origin: MeterOrigin,
 }
 
 /// A move that a user recorded: the same meter, typed at the site that the machine left and at the one that it came to.
@@ -106,7 +117,7 @@ impl RecordedMove {
     }
 }
 
-/// A source, and what is known about it.
+/// A source with all input for its placements.
 #[derive(Clone, Debug, Default)]
 pub(super) struct MachineSource {
     /// Lower for a source that the Web Admin knew earlier.
@@ -115,8 +126,9 @@ pub(super) struct MachineSource {
     pub(super) customer: i64,
     /// The site's folded name.
     pub(super) site: String,
-    /// The site's key, and when the source's cluster was replaced, if it was.
-    pub(super) collector: (i64, i64),
+    pub(super) site_key: i64,
+    /// When the source's cluster was replaced; 0 if it was not. With `site_key`, it identifies the cluster.
+    pub(super) replaced_at_ms: i64,
     /// Folded; empty if unknown.
     pub(super) make: String,
     pub(super) model: String,
@@ -128,8 +140,8 @@ pub(super) struct MachineSource {
     pub(super) is_billed: bool,
     /// If empty, it takes those of the machine that it joins.
     pub(super) terms: ContractTerms,
-    /// The values that it showed, in time order.
-    pub(super) meters: Vec<(Tally, MeterOrigin)>,
+    /// In time order.
+    pub(super) meters: Vec<SourceMeter>,
     pub(super) placements: Vec<MachinePlacement>,
 }
 
@@ -150,25 +162,28 @@ impl MachineSource {
         self.customer == other.customer && self.site == other.site
     }
 
-    /// Devices that one cluster listed at the same time are two machines, because it knows more about them.
-    fn may_be(&self, other: &Self) -> bool {
-        let fits = |one: &str, other: &str| one.ends_with(other) || other.ends_with(one);
-        fits(&self.make, &other.make)
-            && fits(&self.model, &other.model)
-            && (self.has_serial || self.is_same_site(other))
-            && (self.collector != other.collector
-                || other.expired_ms.is_some_and(|expired| self.until(expired).is_empty()))
+    /// Whether make, model and site allow two sources to be one machine. Devices that one cluster listed at the same time are two
+    /// machines, because the cluster knows more about them.
+    fn may_be_same_machine(&self, other: &Self) -> bool {
+        let matches = |one: &str, other: &str| one.ends_with(other) || other.ends_with(one);
+        let is_same_model = matches(&self.make, &other.make) && matches(&self.model, &other.model);
+        let is_recognisable = self.has_serial || self.is_same_site(other);
+
+        let is_same_cluster = self.site_key == other.site_key && self.replaced_at_ms == other.replaced_at_ms;
+        let appeared_later =
+            other.expired_ms.is_some_and(|expired_ms| self.meters_until(expired_ms).is_empty());
+
+        is_same_model && is_recognisable && (!is_same_cluster || appeared_later)
     }
 
-    /// Its meters up to a time.
-    fn until(&self, at_ms: u64) -> &[(Tally, MeterOrigin)] {
-        &self.meters[..self.meters.partition_point(|meter| meter.0.at_ms <= at_ms)]
+    fn meters_until(&self, at_ms: u64) -> &[SourceMeter] {
+        &self.meters[..self.meters.partition_point(|meter| meter.tally.at_ms <= at_ms)]
     }
 }
 
-/// An id that is the same whenever it is derived again.
-pub(super) fn derived_id(of: &str) -> String {
-    data_encoding::BASE32_DNSSEC.encode(&secret::sha256(of.as_bytes())[..10])
+/// An id that is the same whenever it is derived from the same text.
+pub(super) fn derived_id(text: &str) -> String {
+    data_encoding::BASE32_DNSSEC.encode(&secret::sha256(text.as_bytes())[..10])
 }
 
 /// By how much the total of a meter is above that of an earlier one.
@@ -185,6 +200,7 @@ pub(crate) fn rises(earlier: &Tally, later: &Tally) -> bool {
     both.all(|(from, to)| from.value <= to.value.saturating_add(slack) && from.unit == to.unit)
 }
 
+/// Whether no counter fell, and the total rose by no more than a machine can print in that time.
 fn continues(earlier: &Tally, later: &Tally) -> bool {
     let hours = later.at_ms.saturating_sub(earlier.at_ms) / HOUR_MS;
     rises(earlier, later) && pages_between(earlier, later) <= MAX_PAGES + hours * MAX_PAGES_PER_DAY / 24
@@ -194,6 +210,7 @@ fn continues(earlier: &Tally, later: &Tally) -> bool {
 struct Sighting<'a> {
     holder: &'a MachineSource,
     source: &'a MachineSource,
+    /// The position of `meter` among the source's meters.
     index: usize,
     meter: &'a Tally,
     /// The source's last meter in this silence.
@@ -206,28 +223,33 @@ struct Sighting<'a> {
 
 impl<'a> Sighting<'a> {
     fn new(holder: &'a MachineSource, source: &'a MachineSource, index: usize) -> Option<Self> {
-        let meter = &source.meters.get(index)?.0;
-        let earlier = holder.until(meter.at_ms);
-        let counts = |(own, origin): &&(Tally, MeterOrigin)| {
-            *origin != MeterOrigin::Claim
+        let meter = &source.meters.get(index)?.tally;
+
+        // The holder's claims do not count against a source of another customer, unless they precede that source's first meter or
+        // are part of a recorded move.
+        let counts = |held: &&SourceMeter| {
+            held.origin != MeterOrigin::Claim
                 || holder.customer == source.customer
-                || own.at_ms < source.meters[0].0.at_ms
-                || RecordedMove::is_pair(own, meter)
+                || held.tally.at_ms < source.meters[0].tally.at_ms
+                || RecordedMove::is_pair(&held.tally, meter)
         };
-        let (before, before_origin) =
-            earlier.iter().rfind(counts).map(|(before, origin)| (before, *origin))?;
-        let after = holder.meters[earlier.len()..].iter().find(counts).map(|after| &after.0);
+        let earlier = holder.meters_until(meter.at_ms);
+        let before = earlier.iter().rfind(counts)?;
+        let after = holder.meters[earlier.len()..].iter().find(counts).map(|after| &after.tally);
+
         let end_ms =
             after.map_or(u64::MAX, |after| after.at_ms.saturating_sub(MIN_TRAVEL_MS)).max(meter.at_ms);
+        let last = &source.meters_until(end_ms).last()?.tally;
+
         Some(Sighting {
             holder,
             source,
             index,
             meter,
-            last: &source.until(end_ms).last()?.0,
-            before,
+            last,
+            before: &before.tally,
             after,
-            before_origin,
+            before_origin: before.origin,
         })
     }
 
@@ -235,131 +257,177 @@ impl<'a> Sighting<'a> {
         self.holder.customer == self.source.customer
     }
 
-    fn own_previous(&self) -> Option<&'a Tally> {
-        self.source.meters[..self.index].last().map(|meter| &meter.0)
+    fn origin(&self) -> MeterOrigin {
+        self.source.meters[self.index].origin
     }
 
+    /// The source's meter before this one.
+    fn own_previous(&self) -> Option<&'a Tally> {
+        self.source.meters[..self.index].last().map(|meter| &meter.tally)
+    }
+
+    /// Whether the source is an observer that still reaches the machine.
     fn is_observer(&self) -> bool {
         self.source.role() == SourceRole::Observer
             && self.own_previous().is_some_and(|own| self.before.at_ms < own.at_ms + OBSERVER_TIMEOUT_MS)
     }
 
-    /// Whether the meter continues the holder's. Within a customer its last reading suffices: a typed meter may be too high.
-    fn arrives(&self) -> bool {
-        let read = self.holder.until(self.meter.at_ms).iter().rfind(|meter| meter.1 == MeterOrigin::Read);
+    /// Whether the meter continues the holder's. Within a customer, the holder's last reading suffices: a typed meter may be too high.
+    fn continues_holder(&self) -> bool {
+        let earlier = self.holder.meters_until(self.meter.at_ms);
+        let last_read = earlier.iter().rfind(|meter| meter.origin == MeterOrigin::Read);
+
         continues(self.before, self.meter)
-            || self.is_same_customer() && read.is_some_and(|read| continues(&read.0, self.meter))
+            || (self.is_same_customer() && last_read.is_some_and(|read| continues(&read.tally, self.meter)))
     }
 
     /// Whether the holder's next meter continues the source's, and the source does not go on counting below that.
-    fn returns(&self) -> bool {
+    fn is_continued_by_holder(&self) -> bool {
         let Some(after) = self.after else { return true };
-        let next = self.source.meters.get(self.source.until(after.at_ms).len());
-        rises(self.last, after) && next.is_none_or(|next| rises(after, &next.0) || !rises(self.last, &next.0))
+
+        let next = self.source.meters.get(self.source.meters_until(after.at_ms).len());
+        let counts_on_below =
+            next.is_some_and(|next| rises(self.last, &next.tally) && !rises(after, &next.tally));
+        rises(self.last, after) && !counts_on_below
     }
 
+    /// Whether the source's meters fit between the holder's meters around the silence.
     fn fits(&self) -> bool {
-        self.arrives() && self.returns()
+        self.continues_holder() && self.is_continued_by_holder()
     }
 
     fn is_same_machine(&self) -> bool {
-        let was_reset = self.after.is_some_and(|after| !rises(self.before, after));
-        if self.fits() || self.source.has_serial && self.source.is_same_site(self.holder) {
-            true
-        } else if self.is_observer() {
-            // One reading may be wrong.
-            was_reset
-                || Sighting::new(self.holder, self.source, self.index + 1).is_some_and(|next| next.fits())
-        } else {
-            // It got another board on its way back or, within a customer, on its way here.
-            self.meter.at_ms - self.before.at_ms >= FAILOVER_MS
-                && (was_reset && self.arrives()
-                    || self.is_same_customer() && (self.after.is_none() || was_reset && self.returns()))
+        if self.fits() || (self.source.has_serial && self.source.is_same_site(self.holder)) {
+            return true;
         }
+
+        let was_reset = self.after.is_some_and(|after| !rises(self.before, after));
+        if self.is_observer() {
+            // One reading may be wrong, so the next one decides.
+            return was_reset
+                || Sighting::new(self.holder, self.source, self.index + 1).is_some_and(|next| next.fits());
+        }
+
+        // The machine may have got another board on its way back or, within a customer, on its way here.
+        let was_reset_on_way_back = was_reset && self.continues_holder();
+        let was_reset_on_way_here =
+            self.is_same_customer() && (self.after.is_none() || (was_reset && self.is_continued_by_holder()));
+        self.meter.at_ms - self.before.at_ms >= FAILOVER_MS
+            && (was_reset_on_way_back || was_reset_on_way_here)
     }
 
     /// Whether the holder's silence shows that the machine is here now.
     fn has_moved(&self) -> bool {
         let silence_ms = self.last.at_ms - self.before.at_ms;
-        match (self.is_same_customer(), self.after) {
-            (_, None) if self.holder.is_revoked => true,
-            (true, after) => {
-                silence_ms >= if self.is_observer() { FAILOVER_MS } else { MIN_TRAVEL_MS }
-                    && after.is_none_or(|after| after.at_ms - self.meter.at_ms > MIN_STAY_MS)
-            }
-            (false, after) => {
-                !self.is_observer()
-                    && silence_ms >= CUSTOMER_CHANGE_MS
-                    && after.is_none_or(|after| {
-                        after.at_ms - self.last.at_ms >= MIN_TRAVEL_MS
-                            && (self.last.stands != self.meter.stands
-                                || pages_between(self.before, self.meter) > 0)
-                    })
-            }
+        if self.after.is_none() && self.holder.is_revoked {
+            return true;
         }
+
+        if self.is_same_customer() {
+            let min_silence_ms = if self.is_observer() { FAILOVER_MS } else { MIN_TRAVEL_MS };
+            return silence_ms >= min_silence_ms
+                && self.after.is_none_or(|after| after.at_ms - self.meter.at_ms > MIN_STAY_MS);
+        }
+
+        // If the holder reads the machine again later, this source's meters must also show pages.
+        let shows_pages = self.last.stands != self.meter.stands || pages_between(self.before, self.meter) > 0;
+        !self.is_observer()
+            && silence_ms >= CUSTOMER_CHANGE_MS
+            && self.after.is_none_or(|after| after.at_ms - self.last.at_ms >= MIN_TRAVEL_MS && shows_pages)
+    }
+
+    fn is_managed_at_holder(&self) -> bool {
+        self.holder.is_managed(self.meter.at_ms)
+    }
+
+    /// A source without terms inherits those of a holder of the same customer.
+    fn is_managed_at_source(&self) -> bool {
+        let inherits = self.source.terms.0.is_empty() && self.is_same_customer();
+        if inherits { self.is_managed_at_holder() } else { self.source.is_managed(self.meter.at_ms) }
+    }
+
+    /// Whether a user recorded the machine's arrival with this meter. From another customer, the departure must be recorded too.
+    fn is_arrival(&self) -> bool {
+        self.origin() == MeterOrigin::Arrival
+            && (self.is_same_customer() || RecordedMove::is_pair(self.before, self.meter))
+    }
+
+    /// Whether the source becomes the holder with this meter.
+    fn takes_over(&self) -> bool {
+        let was_managed = self.is_managed_at_holder();
+        let is_managed = self.is_managed_at_source();
+
+        let is_placed_now =
+            self.holder.placements.last().is_some_and(|last| last.meter.at_ms == self.meter.at_ms);
+        let is_claim = matches!(self.origin(), MeterOrigin::Claim | MeterOrigin::Arrival)
+            && !self.is_arrival()
+            && !self.is_same_customer()
+            && was_managed;
+        if is_placed_now || is_claim {
+            return false;
+        }
+
+        // A newer source cannot take a machine off the bill of a site that still reads it.
+        let wins_as_older =
+            self.source.key < self.holder.key && (self.index == 0 || !self.is_same_customer());
+        let has_priority = is_managed && (!was_managed || wins_as_older);
+        let has_moved = self.has_moved() && (is_managed || !was_managed || !self.is_observer());
+
+        self.is_arrival() || has_priority || has_moved
+    }
+
+    /// The later one of the holder's last managed meter and the source's previous meter.
+    fn last_billed_meter(&self) -> &'a Tally {
+        let held = self.holder.meters_until(self.meter.at_ms);
+        let billed = held.iter().map(|meter| &meter.tally).rfind(|meter| self.holder.is_managed(meter.at_ms));
+
+        billed.into_iter().chain(self.own_previous()).max_by_key(|meter| meter.at_ms).unwrap_or(self.before)
     }
 
     /// The source's placement with the holder's machine.
     fn placement(&self) -> MachinePlacement {
-        let (holder, source, at_ms) = (self.holder, self.source, self.meter.at_ms);
-        let was_managed = holder.is_managed(at_ms);
-        let inherits = source.terms.0.is_empty() && self.is_same_customer();
-        let is_managed = if inherits { was_managed } else { source.is_managed(at_ms) };
-        // A newer source cannot take a machine off the bill of a site that still reads it.
-        let has_priority = is_managed
-            && (!was_managed || source.key < holder.key && (self.index == 0 || !self.is_same_customer()));
-        let origin = source.meters[self.index].1;
-        let is_arrival = origin == MeterOrigin::Arrival
-            && (self.is_same_customer() || RecordedMove::is_pair(self.before, self.meter));
-        let is_claim = matches!(origin, MeterOrigin::Claim | MeterOrigin::Arrival)
-            && !is_arrival
-            && !self.is_same_customer()
-            && was_managed;
-        let is_placed_now = holder.placements.last().is_some_and(|last| last.meter.at_ms == at_ms);
-        let has_moved = self.has_moved() && (is_managed || !was_managed || !self.is_observer());
-        let mut previous = self.before;
-        let (role, payer) = if is_placed_now || is_claim || !(is_arrival || has_priority || has_moved) {
-            (SourceRole::Observer, GapPayer::Neither)
-        } else if source.is_billed && self.index == 0 {
-            (SourceRole::Holder, GapPayer::Neither)
-        } else if self.is_observer() && is_managed && !was_managed && !is_arrival {
-            // What the holder read since its contract ended is on no bill.
-            let billed = holder
-                .until(at_ms)
-                .iter()
-                .map(|meter| &meter.0)
-                .rfind(|meter| holder.is_managed(meter.at_ms));
-            previous = billed
-                .into_iter()
-                .chain(self.own_previous())
-                .max_by_key(|meter| meter.at_ms)
-                .unwrap_or(previous);
-            (
-                SourceRole::Holder,
-                if continues(previous, self.meter) { GapPayer::Later } else { GapPayer::Neither },
-            )
-        } else {
-            (SourceRole::Holder, self.gap_payer(is_managed))
-        };
-        let (machine, other) = (holder.machine().to_owned(), Some(holder.key));
-        MachinePlacement {
-            machine,
+        let placement = |role: SourceRole, previous: &Tally, payer: GapPayer| MachinePlacement {
+            machine: self.holder.machine().to_owned(),
             role,
-            other,
+            other: Some(self.holder.key),
             meter: self.meter.clone(),
             previous: previous.clone(),
             payer,
+        };
+
+        if !self.takes_over() {
+            return placement(SourceRole::Observer, self.before, GapPayer::Neither);
         }
+        if self.source.is_billed && self.index == 0 {
+            return placement(SourceRole::Holder, self.before, GapPayer::Neither);
+        }
+
+        let is_managed = self.is_managed_at_source();
+        if self.is_observer() && is_managed && !self.is_managed_at_holder() && !self.is_arrival() {
+            // What the holder read since its contract ended is on no bill.
+            let previous = self.last_billed_meter();
+            let payer = if continues(previous, self.meter) { GapPayer::Later } else { GapPayer::Neither };
+            return placement(SourceRole::Holder, previous, payer);
+        }
+
+        placement(SourceRole::Holder, self.before, self.gap_payer(is_managed))
     }
 
+    /// Who pays the pages between the holder's last meter and this one.
     fn gap_payer(&self, is_managed: bool) -> GapPayer {
         let state = self.holder.terms.at(self.meter.at_ms);
         let has_pages = rises(self.before, self.meter) && pages_between(self.before, self.meter) > 0;
+
         // A digit that a typed meter lacks would pass for printed pages.
         let usual = (self.meter.at_ms - self.before.at_ms).div_ceil(DAY_MS) * DEFAULT_PAGES_PER_DAY;
         let is_doubtful = self.before_origin != MeterOrigin::Read
             && is_unusual(pages_between(self.before, self.meter), usual);
-        if self.is_same_customer() && self.arrives() && state != ContractState::Removed && !is_doubtful {
+
+        if self.is_same_customer()
+            && self.continues_holder()
+            && state != ContractState::Removed
+            && !is_doubtful
+        {
             GapPayer::Later
         } else if has_pages && (is_managed || state != ContractState::Unmanaged) {
             GapPayer::Undecided
@@ -371,10 +439,13 @@ impl<'a> Sighting<'a> {
 
 /// The placement of a source that turns out to be a machine of its own. What it printed as an observer is billed now.
 fn separate(source: &MachineSource, index: usize) -> Option<MachinePlacement> {
-    let (last, meter) = (source.placements.last()?, &source.meters[index].0);
+    let last = source.placements.last()?;
+    let meter = &source.meters[index].tally;
+
     let is_recent = meter.at_ms - last.meter.at_ms < OBSERVER_TIMEOUT_MS;
-    let previous = if is_recent { &last.meter } else { &source.meters[index.saturating_sub(1)].0 };
+    let previous = if is_recent { &last.meter } else { &source.meters[index.saturating_sub(1)].tally };
     let is_unbilled = last.role == SourceRole::Observer && continues(previous, meter);
+
     Some(MachinePlacement {
         machine: derived_id(&format!("{} {}", source.own_machine, meter.at_ms)),
         role: SourceRole::Holder,
@@ -393,56 +464,82 @@ fn next_placement(
     index: usize,
 ) -> Option<MachinePlacement> {
     let source = &sources[n];
-    let others =
-        || sources.iter().zip(started).filter(|(other, is)| **is && other.key != source.key).map(|it| it.0);
+    let others = || {
+        let started_sources =
+            sources.iter().zip(started).filter(|(_, has_started)| **has_started).map(|(other, _)| other);
+        started_sources.filter(|other| other.key != source.key)
+    };
     let sightings = || {
         others()
             .filter(|other| other.role() == SourceRole::Holder)
             .filter_map(|holder| Sighting::new(holder, source, index))
     };
-    if source.meters[index].1 == MeterOrigin::Arrival
-        && let Some(moved) = sightings().find(|it| RecordedMove::is_pair(it.before, it.meter))
+
+    // A recorded move names the machine.
+    if source.meters[index].origin == MeterOrigin::Arrival
+        && let Some(moved) =
+            sightings().find(|sighting| RecordedMove::is_pair(sighting.before, sighting.meter))
     {
         return Some(moved.placement());
     }
+
+    // With its first meter, a source joins the machine that fits best.
     if !started[n] {
-        let may_join =
-            |machine: &str| others().all(|other| other.machine() != machine || source.may_be(other));
-        let candidates = sightings().filter(|it| may_join(it.holder.machine()) && it.is_same_machine());
-        let best = candidates
-            .min_by_key(|it| (!it.fits(), !it.is_same_customer(), pages_between(it.before, it.meter)));
-        return best.map(|it| it.placement());
+        let may_join = |machine: &str| {
+            others().all(|other| other.machine() != machine || source.may_be_same_machine(other))
+        };
+        let candidates =
+            sightings().filter(|sighting| may_join(sighting.holder.machine()) && sighting.is_same_machine());
+        let best = candidates.min_by_key(|sighting| {
+            (!sighting.fits(), !sighting.is_same_customer(), pages_between(sighting.before, sighting.meter))
+        });
+        return best.map(|sighting| sighting.placement());
     }
+
     if source.role() == SourceRole::Holder {
         return None;
     }
-    match sightings().find(|it| it.holder.machine() == source.machine()).filter(Sighting::is_same_machine) {
+    match sightings()
+        .find(|sighting| sighting.holder.machine() == source.machine())
+        .filter(Sighting::is_same_machine)
+    {
         Some(sighting) => Some(sighting.placement()).filter(|placement| placement.role != source.role()),
         None => separate(source, index),
     }
 }
 
-/// Derives the placements after `since_ms` again, for sources that may be one machine. Each source needs all its meters
-/// after that time, and its last one before. Decisions about unread pages stay.
+/// Derives the placements after `since_ms` again, for sources that may be one machine. Each source needs all its
+/// meters after that time, and its last one before. Users' decisions about unread pages are kept.
 pub(super) fn place(sources: &mut [MachineSource], since_ms: u64) {
-    let (mut replaced, mut events, mut started) = (Vec::new(), Vec::new(), Vec::new());
+    let mut replaced: Vec<MachinePlacement> = Vec::new();
+    let mut started = Vec::new();
+    // The meters to go through, each as its time, its source and its index there.
+    let mut events = Vec::new();
     for (n, source) in sources.iter_mut().enumerate() {
         let kept = source.placements.partition_point(|placement| placement.meter.at_ms <= since_ms);
-        replaced.extend(source.placements.drain(kept..).filter(|it| it.role == SourceRole::Holder));
-        let earlier = source.until(since_ms).len();
+        replaced
+            .extend(source.placements.drain(kept..).filter(|placement| placement.role == SourceRole::Holder));
+
+        let earlier = source.meters_until(since_ms).len();
         started.push(earlier > 0);
-        events.extend((earlier..source.meters.len()).map(|index| (source.meters[index].0.at_ms, n, index)));
+        events
+            .extend((earlier..source.meters.len()).map(|index| (source.meters[index].tally.at_ms, n, index)));
     }
     events.sort_unstable();
+
     for (at_ms, n, index) in events {
         let is_later = sources[n].placements.last().is_none_or(|last| last.meter.at_ms < at_ms);
-        let next = next_placement(sources, &started, n, index).filter(|_| is_later);
+        let next = if is_later { next_placement(sources, &started, n, index) } else { None };
         started[n] = true;
         let Some(mut next) = next else { continue };
+
         if let Some(holder) = sources.iter().position(|source| Some(source.key) == next.other) {
-            let decided = replaced.iter().find(|it| it.meter.at_ms == at_ms && it.other == next.other);
-            next.payer =
-                decided.filter(|_| next.payer == GapPayer::Undecided).map_or(next.payer, |it| it.payer);
+            if next.payer == GapPayer::Undecided
+                && let Some(decided) =
+                    replaced.iter().find(|old| old.meter.at_ms == at_ms && old.other == next.other)
+            {
+                next.payer = decided.payer;
+            }
             if sources[n].terms.0.is_empty() {
                 sources[n].terms = inherited_terms(&sources[holder], &sources[n]);
             }
@@ -462,6 +559,6 @@ pub(super) fn place(sources: &mut [MachineSource], since_ms: u64) {
 /// A contract follows the machine within its customer. A removal holds for one site.
 fn inherited_terms(holder: &MachineSource, source: &MachineSource) -> ContractTerms {
     let mut terms = if holder.customer == source.customer { holder.terms.0.clone() } else { Vec::new() };
-    terms.retain(|term| term.1 != ContractState::Removed || source.is_same_site(holder));
+    terms.retain(|(_, state)| *state != ContractState::Removed || source.is_same_site(holder));
     ContractTerms(if terms.is_empty() { vec![(0, ContractState::Managed)] } else { terms })
 }

@@ -1,5 +1,5 @@
-//! Bringing machines up to date with the readings. It runs every minute, and before each report and each final bill, so
-//! intake does no work for it. Without news it only reads.
+//! Brings machines up to date with the readings. It runs every minute, and before each report and each final bill, so
+//! the intake does no work for it. If nothing has changed, it only reads.
 
 use quire_proto::id::Millis;
 use sqlx::{Any, Transaction};
@@ -14,7 +14,7 @@ use crate::equipment::terms::{apply_due_terms, sites_with_due_terms};
 use crate::store::AdminStore;
 use crate::store::sites::lock_site;
 
-/// Transactions in which one refresh registers devices: enough for a million.
+/// The most transactions in which one refresh registers devices: enough for a million.
 const MAX_ROUNDS: usize = 100;
 /// Families that one transaction derives.
 const FAMILIES_PER_TRANSACTION: usize = 16;
@@ -28,6 +28,7 @@ const CHANGED_FAMILIES_SQL: &str = concat!(
 /// Registers new devices, and derives the placements that new meters change, for all customers.
 pub(crate) async fn refresh_machines(store: &AdminStore) -> Result<(), AdminStoreError> {
     adopt_manual_devices(store).await?;
+
     for round in 0..MAX_ROUNDS {
         let stale =
             sqlx::query("SELECT 1 FROM machine_sources WHERE stale_ms IS NOT NULL AND placed_ms = 0 LIMIT 1");
@@ -39,6 +40,7 @@ pub(crate) async fn refresh_machines(store: &AdminStore) -> Result<(), AdminStor
             sources::register(&mut tx).await?;
             tx.commit().await?;
         }
+
         if is_complete {
             if round > 0 {
                 adopt_manual_devices(store).await?;
@@ -46,6 +48,7 @@ pub(crate) async fn refresh_machines(store: &AdminStore) -> Result<(), AdminStor
             break;
         }
     }
+
     let changed: Vec<String> = sqlx::query_scalar(CHANGED_FAMILIES_SQL).fetch_all(&store.read).await?;
     for families in changed.chunks(FAMILIES_PER_TRANSACTION) {
         let mut tx = store.begin().await?;
@@ -58,17 +61,20 @@ pub(crate) async fn refresh_machines(store: &AdminStore) -> Result<(), AdminStor
     Ok(())
 }
 
-/// Like [`refresh_machines`], and records the sites' revisions, so that the next one need not look at their devices.
+/// Like [`refresh_machines`], but also records the sites' revisions, so that the next refresh can skip unchanged
+/// sites.
 pub(crate) async fn refresh_and_record(store: &AdminStore) -> Result<(), AdminStoreError> {
     let changed = sqlx::query_as(
         "SELECT s.key, s.revision FROM sites s LEFT JOIN machine_progress p ON p.site = s.key WHERE p.site IS NULL OR p.revision <> s.revision
          ORDER BY s.key",
     );
     let changed: Vec<(i64, i64)> = changed.fetch_all(&store.read).await?;
+
     refresh_machines(store).await?;
     if changed.is_empty() {
         return Ok(());
     }
+
     let mut tx = store.begin().await?;
     for (site, revision) in changed {
         let put = sqlx::query(
@@ -79,14 +85,14 @@ pub(crate) async fn refresh_and_record(store: &AdminStore) -> Result<(), AdminSt
     Ok(tx.commit().await?)
 }
 
-/// Like [`refresh_machines`], for a reader: a database that takes no writes must still show its bills.
+/// Like [`refresh_machines`], but only logs a failure: a database that accepts no writes must still show its bills.
 pub(crate) async fn try_refresh_machines(store: &AdminStore) {
     if let Err(error) = Box::pin(refresh_machines(store)).await {
         tracing::warn!(%error, "cannot update the machines: open periods may lack their latest moves");
     }
 }
 
-/// Derives what a transaction has changed. The caller holds the billing lock.
+/// Like [`refresh_machines`], for the changes of a transaction and inside it. The caller holds the billing lock.
 pub(crate) async fn refresh_in(tx: &mut Transaction<'_, Any>, now: Millis) -> Result<(), AdminStoreError> {
     for family in sources::register(tx).await? {
         Box::pin(family::derive(tx, &family, now)).await?;

@@ -33,16 +33,19 @@ pub(super) struct NewSource {
 }
 
 impl NewSource {
-    /// Without a serial number, a site's next collector finds the machine by its model and the end of its MAC address.
-    /// Two bytes of that identify nothing, so they stay if the site masks MAC addresses.
+    /// The family follows from the serial number. Without one, a site's next collector finds the machine by its model
+    /// and the last two bytes of its MAC address. Those identify nothing, so they remain if the site masks MAC
+    /// addresses.
     fn family(&self) -> Option<String> {
         if let Some(serial) =
             self.serial.as_deref().map(as_labelled).map(fold_word).filter(|serial| !serial.is_empty())
         {
             return Some(derived_id(&serial));
         }
+
         let reading = decode_reading(self.reading.as_deref()?);
-        let (model, mac) = (reading.facts.model.as_ref()?, reading.facts.mac?.to_string());
+        let model = reading.facts.model.as_ref()?;
+        let mac = reading.facts.mac?.to_string();
         Some(derived_id(&format!("{model} {}", mac.get(12..)?)))
     }
 }
@@ -67,38 +70,43 @@ pub(super) async fn register(db: &mut AnyConnection) -> Result<Vec<String>, sqlx
         rows.push(SourceRegistration { site, device, machine, family, serial_chars });
     }
     machine_sources::register(db, &rows).await?;
+
     sqlx::query_scalar("SELECT DISTINCT family FROM machine_sources WHERE stale_ms IS NOT NULL")
         .fetch_all(db)
         .await
 }
 
-/// Joins the source of a device that is gone with that of the device that took its place. The one with placements stays,
-/// or else the one with a serial number, or else the older one.
+/// Joins the source of the deleted device `gone` with that of `kept`, which took its place. The source with placements
+/// survives, or else the one with a serial number, or else the older one.
 pub(crate) async fn join_sources(
     db: &mut AnyConnection,
     site: i64,
-    (gone, kept): (&str, &str),
+    gone: &str,
+    kept: &str,
 ) -> Result<(), sqlx::Error> {
     let both = sqlx::query_as(
         "SELECT m.key, m.device, s.customer FROM machine_sources m JOIN sites s ON s.key = m.site
          WHERE m.site = $1 AND m.device IN ($2, $3) ORDER BY m.placed_ms = 0, m.serial_chars = 0, m.key",
     );
     let both: Vec<(i64, String, i64)> = both.bind(site).bind(gone).bind(kept).fetch_all(&mut *db).await?;
-    if let [(stays, new, customer), (dropped, old, _)] = &both[..] {
-        links::link_merge(db, *customer, [*dropped, *stays], gone).await?;
-        own_meters::copy(db, *customer, (site, old.as_str()), (site, new.as_str())).await?;
-        accounts::hand_over(db, (*dropped, *stays)).await?;
+
+    if let [(survivor, survivor_device, customer), (dropped, dropped_device, _)] = &both[..] {
+        links::link_merge(db, *customer, *dropped, *survivor, gone).await?;
+        own_meters::copy(db, *customer, site, dropped_device, site, survivor_device).await?;
+        accounts::hand_over(db, *dropped, *survivor).await?;
         sqlx::query("DELETE FROM placements WHERE source = $1").bind(*dropped).execute(&mut *db).await?;
         machine_sources::delete(db, *dropped).await?;
     }
     machine_sources::hand_over(db, site, (gone, kept)).await
 }
 
-/// Undoes [`join_sources`] for a device that has got readings back from `holder`. Each is its own machine again.
+/// Undoes [`join_sources`] when the device `returned` gets its readings back from the device `holder`. Each is its own
+/// machine again.
 pub(crate) async fn separate_sources(
     db: &mut AnyConnection,
     site: i64,
-    (holder, returned): (&str, &str),
+    holder: &str,
+    returned: &str,
 ) -> Result<(), sqlx::Error> {
     for (customer, machine) in links::unlink_merge(db, site, returned).await? {
         own_meters::remove_copy(db, customer, &machine).await?;
@@ -111,7 +119,7 @@ pub(crate) async fn separate_sources(
     let held: Option<(String, String)> =
         held.bind(site).bind(holder).bind(returned).fetch_optional(&mut *db).await?;
 
-    // The source that stayed was that of the returned device.
+    // If the source that survived the merge was that of the returned device, it goes back.
     if held.is_some_and(|(site_id, machine)| machine == own_machine(&site_id, returned)) {
         machine_sources::hand_over(db, site, (holder, returned)).await?;
     }

@@ -1,11 +1,11 @@
-//! Placements and usage against a ledger of what was printed.
+//! Tests of placements and usage against a model of what was printed.
 
 use proptest::prelude::*;
 use quire_proto::id::Millis;
 use quire_proto::reading::{Counters, Reading};
 use quire_proto::store::Tally;
 
-use super::placement::{GapPayer, MachineSource, MeterOrigin, SourceRole, pages_between, place};
+use super::placement::{GapPayer, MachineSource, MeterOrigin, SourceMeter, SourceRole, pages_between, place};
 use crate::billing::ledger::entries::{LedgerPeriod, LedgerSource};
 use crate::billing::ledger::history::MeterHistory;
 use crate::equipment::terms::{ContractState, ContractTerms};
@@ -30,19 +30,25 @@ fn placed(reads: &[Read], each_time: bool) -> Vec<MachineSource> {
         own_machine: site.to_string(),
         customer: CUSTOMERS[site] as i64,
         site: site.to_string(),
-        collector: (site as i64, 0),
+        site_key: site as i64,
         has_serial: true,
         ..MachineSource::default()
     };
     let mut sources: Vec<_> = (0..CUSTOMERS.len()).map(source).collect();
+
     for &(site, hour, total) in reads {
-        let since_ms =
-            sources[site].meters.last().map_or(hour * HOUR_MS, |last| last.0.at_ms).saturating_sub(DAY_MS);
-        sources[site].meters.push((tally::shown(&reading(total), hour * HOUR_MS), MeterOrigin::Read));
+        let since_ms = sources[site]
+            .meters
+            .last()
+            .map_or(hour * HOUR_MS, |last| last.tally.at_ms)
+            .saturating_sub(DAY_MS);
+        let shown = tally::shown(&reading(total), hour * HOUR_MS);
+        sources[site].meters.push(SourceMeter { tally: shown, origin: MeterOrigin::Read });
         if each_time {
             place(&mut sources, since_ms);
         }
     }
+
     if !each_time {
         place(&mut sources, 0);
     }
@@ -51,11 +57,13 @@ fn placed(reads: &[Read], each_time: bool) -> Vec<MachineSource> {
 
 /// The managed pages of each customer in bills of 30 days, and the pages that wait for a decision.
 fn billed(sources: &[MachineSource], terms: &ContractTerms) -> ([u64; 3], u64) {
-    let (mut pages, mut waiting) = ([0; 3], 0);
+    let mut pages = [0; 3];
+    let mut waiting = 0;
+
     for (source, customer) in sources.iter().zip(CUSTOMERS) {
         let mut meters = Vec::new();
-        let read = source.meters.iter().map(|(it, _)| {
-            tally::advance(&mut meters, &Tally::default(), &reading(it.stands[0].value), it.at_ms)
+        let read = source.meters.iter().map(|SourceMeter { tally: shown, .. }| {
+            tally::advance(&mut meters, &Tally::default(), &reading(shown.stands[0].value), shown.at_ms)
         });
         let history = MeterHistory {
             read: read.collect(),
@@ -64,61 +72,74 @@ fn billed(sources: &[MachineSource], terms: &ContractTerms) -> ([u64; 3], u64) {
             ..MeterHistory::default()
         };
         let mut ledger = LedgerSource { history, is_expected: true, ..LedgerSource::default() };
+
         for month in 0..12 {
-            let [from, to] = [month, month + 1].map(|month| Millis(month * 30 * DAY_MS));
-            let of = LedgerPeriod {
+            let from = Millis(month * 30 * DAY_MS);
+            let to = Millis((month + 1) * 30 * DAY_MS);
+            let ledger_period = LedgerPeriod {
                 period: Period { from, to },
                 is_next: true,
                 is_billed: true,
                 since_ms: 0,
                 customer_since_ms: 0,
             };
-            for part in ledger.entries(&of) {
-                let used = tally::used(&part.start.0, &part.end.0).total.unwrap();
-                pages[customer] += if part.state == ContractState::Managed { used } else { 0 };
-                ledger.mark = Some(part.end);
+            for entry in ledger.entries(&ledger_period) {
+                let used = tally::used(&entry.start.tally, &entry.end.tally).total.unwrap();
+                pages[customer] += if entry.state == ContractState::Managed { used } else { 0 };
+                ledger.mark = Some(entry.end);
             }
         }
-        let open = source
-            .placements
-            .iter()
-            .filter(|it| (it.role, it.payer) == (SourceRole::Holder, GapPayer::Undecided));
-        waiting += open.map(|it| pages_between(&it.previous, &it.meter)).sum::<u64>();
+
+        let open = source.placements.iter().filter(|placement| {
+            (placement.role, placement.payer) == (SourceRole::Holder, GapPayer::Undecided)
+        });
+        waiting += open.map(|placement| pages_between(&placement.previous, &placement.meter)).sum::<u64>();
     }
     (pages, waiting)
 }
 
 proptest! {
     #[test]
-    fn each_page_is_billed_where_it_was_printed_or_waits(
+    fn each_page_is_billed_where_it_was_printed_or_awaits_a_decision(
         stays in prop::collection::vec((0..4_usize, prop::collection::vec((48..120_u64, 1..900_u64), 3..6)), 1..10),
         unmanaged in (1..200_u64, 1..60_u64),
     ) {
-        let (from_ms, until_ms) = (unmanaged.0 * DAY_MS, (unmanaged.0 + unmanaged.1) * DAY_MS);
-        let terms = ContractTerms(vec![(0, ContractState::Managed), (from_ms, ContractState::Unmanaged), (until_ms, ContractState::Managed)]);
-        let (mut reads, mut ledger) = (Vec::<Read>::new(), ([0; 3], 0));
+        let (first_day, days) = unmanaged;
+        let from_ms = first_day * DAY_MS;
+        let until_ms = (first_day + days) * DAY_MS;
+        let terms = ContractTerms(vec![
+            (0, ContractState::Managed),
+            (from_ms, ContractState::Unmanaged),
+            (until_ms, ContractState::Managed),
+        ]);
+
+        let mut reads = Vec::<Read>::new();
+        let mut due = [0_u64; 3];
+        let mut waiting = 0_u64;
         for (site, steps) in stays {
             for (hours, pages) in steps {
-                let (was, hour, total) = reads.last().copied().unwrap_or((site, 0, 50_000));
-                if CUSTOMERS[was] != CUSTOMERS[site] {
-                    ledger.1 += pages;
+                let (previous_site, hour, total) = reads.last().copied().unwrap_or((site, 0, 50_000));
+                if CUSTOMERS[previous_site] != CUSTOMERS[site] {
+                    waiting += pages;
                 } else if !reads.is_empty() && !(from_ms + 1..=until_ms).contains(&((hour + hours) * HOUR_MS)) {
-                    ledger.0[CUSTOMERS[site]] += pages;
+                    due[CUSTOMERS[site]] += pages;
                 }
                 reads.push((site, hour + hours, total + pages));
             }
         }
+
         for each_time in [false, true] {
-            prop_assert_eq!(billed(&placed(&reads, each_time), &terms), ledger);
+            prop_assert_eq!(billed(&placed(&reads, each_time), &terms), (due, waiting));
         }
     }
 
     #[test]
-    fn another_customers_claims_change_nothing_while_the_machine_is_read(
+    fn another_customers_readings_do_not_change_the_bill_of_a_site_that_still_reads_the_machine(
         claims in prop::collection::btree_map(1..300_u64, 49_000..54_000_u64, 1..30),
     ) {
         let own = (10..=50).map(|n| (0, 6 * n, 50_000 + 60 * n));
         let reads: Vec<Read> = own.chain(claims.into_iter().map(|(hour, total)| (2, hour, total))).collect();
+
         prop_assert_eq!(billed(&placed(&reads, false), &ContractTerms::default()).0[0], 2_400);
     }
 }
@@ -141,9 +162,10 @@ fn two_sites_that_read_at_once_are_billed_once_unless_their_meters_differ() {
 }
 
 #[test]
-fn a_source_that_counts_on_after_the_machines_return_never_had_it() {
+fn source_that_keeps_counting_after_the_machine_returned_is_a_separate_machine() {
     let mut reads = vec![(0, 1, 50_000), (2, 100, 50_100), (2, 200, 50_400), (0, 300, 52_000)];
     assert_eq!(billed(&placed(&reads, false), &ContractTerms::default()), ([0, 300, 0], 1_700));
+
     reads.push((2, 301, 50_450));
     assert_eq!(billed(&placed(&reads, false), &ContractTerms::default()), ([2_000, 350, 0], 0));
 }

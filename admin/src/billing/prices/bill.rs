@@ -14,7 +14,7 @@ use crate::billing::ledger::days::LineDays;
 use crate::billing::money::Money;
 use crate::billing::prices::lookup::CustomerPlans;
 use crate::billing::prices::rating::{
-    ChargeKind, LinePrice, PriceCharge, RatedLine, charge, rate, rate_late,
+    ChargeKind, LinePrice, PriceCharge, RatedLine, new_charge, rate, rate_late,
 };
 use crate::billing::usage::{LatePages, UsageLine};
 use crate::database::{AdminStoreError, insert_all, int};
@@ -31,31 +31,31 @@ pub(crate) struct LineToPrice {
     period_first_day: Date,
     billing_day: i8,
     days: LineDays,
-    /// Mono, colour and unclassified, with the late ones.
+    /// Mono, colour and unclassified pages, including the late ones.
     pages: [i64; 3],
     late: Vec<LatePages>,
     adjusted: Option<Money>,
 }
 
 impl LineToPrice {
-    /// `None` unless it is managed, and its customer has plans.
-    pub(crate) fn of(line: &UsageLine, of: &SitePeriod) -> Option<Self> {
+    /// `None` unless the line is managed, and its customer has plans.
+    pub(crate) fn from_line(line: &UsageLine, site_period: &SitePeriod) -> Option<Self> {
         let days = line.basis.days.filter(|_| line.managed)?;
-        let billing_day = of.site.payer_after(of.period.from).schedule.billing_day;
+        let billing_day = site_period.site.payer_after(site_period.period.from).schedule.billing_day;
 
         Some(LineToPrice {
-            site: of.site.key,
+            site: site_period.site.key,
             device: line.id.clone(),
             part: line.basis.part,
-            customer: of.customer_key,
-            is_late: of.is_late,
-            period: of.period,
-            period_first_day: of.first_day,
+            customer: site_period.customer_key,
+            is_late: site_period.is_late,
+            period: site_period.period,
+            period_first_day: site_period.first_day,
             billing_day: i8::try_from(billing_day).unwrap_or(1),
             days,
-            pages: [line.used.mono, line.used.color, line.used.unclassified].map(|it| it.unwrap_or(0)),
+            pages: [line.used.mono, line.used.color, line.used.unclassified].map(|pages| pages.unwrap_or(0)),
             late: line.basis.late.clone(),
-            adjusted: line.adjusted.as_ref().and_then(|it| it.amount),
+            adjusted: line.adjusted.as_ref().and_then(|adjusted| adjusted.amount),
         })
     }
 }
@@ -83,11 +83,10 @@ impl BilledLine {
         let rows = sqlx::query_as::<_, (i64, i64, String, i64, String)>(
             "SELECT until_ms, site, device, late_customer, price FROM bill_prices WHERE customer = $1 AND until_ms > $2",
         );
+        let rows = rows.bind(customer).bind(int(after.0)?).fetch_all(db).await?;
 
         let mut lines = Vec::new();
-        for (until_ms, site, device, late_customer, json) in
-            rows.bind(customer).bind(int(after.0)?).fetch_all(db).await?
-        {
+        for (until_ms, site, device, late_customer, json) in rows {
             let until = Millis(until_ms.cast_unsigned());
             lines.push(BilledLine {
                 until,
@@ -100,11 +99,13 @@ impl BilledLine {
         Ok(lines)
     }
 
-    /// The priced pages of its own period, or its late ones of another.
+    /// The priced mono and colour pages of the line's own period or, with `late_period`, its late pages of that
+    /// period.
     fn pages(&self, late_period: Option<&str>) -> [i64; 3] {
-        let of_period = self.price.charges.iter().filter(|it| it.late_period.as_deref() == late_period);
+        let of_period =
+            self.price.charges.iter().filter(|charge| charge.late_period.as_deref() == late_period);
         let sum = |kinds: [ChargeKind; 2]| {
-            of_period.clone().filter(|it| kinds.contains(&it.kind)).map(|it| it.pages).sum()
+            of_period.clone().filter(|charge| kinds.contains(&charge.kind)).map(|charge| charge.pages).sum()
         };
 
         [
@@ -122,25 +123,25 @@ impl DeviceMachines {
     async fn load(db: &mut AnyConnection, sites: BTreeSet<i64>) -> Result<Self, sqlx::Error> {
         let mut machines = BTreeMap::new();
         for site in sites {
-            // The later row of a device counts.
+            // If a device has two rows, the later one wins, which is that of its own source.
             let rows = sqlx::query_as::<_, (String, String, i64)>(
                 "SELECT b.id, m.machine, CAST(0 AS BIGINT) FROM became b JOIN machine_sources m ON m.site = b.site AND m.device = b.device
                  WHERE b.site = $1 UNION ALL SELECT device, machine, 1 FROM machine_sources WHERE site = $1 ORDER BY 3",
             );
             let rows = rows.bind(site).fetch_all(&mut *db).await?;
-            machines.insert(site, rows.into_iter().map(|row| (row.0, row.1)).collect());
+            machines.insert(site, rows.into_iter().map(|(device, machine, _)| (device, machine)).collect());
         }
         Ok(DeviceMachines(machines))
     }
 
-    fn of(&self, site: i64, device: &str) -> String {
+    fn machine_of(&self, site: i64, device: &str) -> String {
         let machine = self.0.get(&site).and_then(|machines| machines.get(device));
 
         machine.map_or(device, String::as_str).to_owned()
     }
 }
 
-/// A bill while it is priced. No I/O.
+/// The input for pricing one bill. No I/O.
 struct BillPricing<'a> {
     plans: &'a CustomerPlans,
     billing_day: i8,
@@ -153,13 +154,16 @@ struct BillPricing<'a> {
 }
 
 impl BillPricing<'_> {
-    /// A line without the days before its period for which nothing is due: those without a plan, and those of a shared plan
-    /// that other machines were billed for.
-    fn rated(&self, line: &LineToPrice) -> RatedLine {
-        let machine = self.machines.of(line.site, &line.device);
+    /// Prepares a line for rating. It drops the leading days before the period for which nothing is due: those without a plan, and
+    /// those of a shared plan that other machines were billed for.
+    fn to_rated(&self, line: &LineToPrice) -> RatedLine {
+        let machine = self.machines.machine_of(line.site, &line.device);
         let is_due = |day: Date| {
             day >= line.period_first_day
-                || self.plans.plan_on(&machine, day).is_some_and(|plan| !(plan.1.shared && self.was_billed))
+                || self
+                    .plans
+                    .plan_on(&machine, day)
+                    .is_some_and(|(_, terms)| !(terms.shared && self.was_billed))
         };
 
         let mut days = line.days;
@@ -169,24 +173,28 @@ impl BillPricing<'_> {
         RatedLine { machine, days, pages: line.pages }
     }
 
-    /// All that was billed for the final period of some late pages. It is empty if that period had no prices.
+    /// All that was already billed for the final period of some late pages: its own lines, and its late pages on later bills. It is
+    /// empty if that period had no prices.
     fn billed_for(&self, late: &LatePages) -> Vec<RatedLine> {
-        let name = late.last_day.to_string();
+        let period_name = late.last_day.to_string();
         let mut own = Vec::new();
         let mut later = Vec::new();
 
         for line in self.billed.iter().filter(|line| line.until > late.period.from) {
-            let machine = self.machines.of(line.site, &line.device);
+            let machine = self.machines.machine_of(line.site, &line.device);
             if let Some(days) = line.price.billed_days().filter(|days| days.first <= late.last_day) {
                 own.push(RatedLine { machine: machine.clone(), days, pages: line.pages(None) });
             }
-            later.push((machine, line.pages(Some(&name))));
+            later.push((machine, line.pages(Some(&period_name))));
+        }
+        if own.is_empty() {
+            return own;
         }
 
-        later.retain(|(_, pages)| *pages != [0; 3] && !own.is_empty());
         let days = longest_days(&own);
         let later: Vec<RatedLine> = later
             .into_iter()
+            .filter(|(_, pages)| *pages != [0; 3])
             .map(|(machine, pages)| {
                 let days = days.get(machine.as_str()).copied().unwrap_or(LineDays::none_on(late.last_day));
                 RatedLine { machine, days, pages }
@@ -200,7 +208,9 @@ impl BillPricing<'_> {
     fn charge_late_pages(&self, rated: &mut [RatedLine]) -> Vec<Vec<PriceCharge>> {
         let mut by_period = BTreeMap::<Date, Vec<(usize, &LatePages)>>::new();
         for (n, line) in self.lines.iter().enumerate() {
-            line.late.iter().for_each(|late| by_period.entry(late.last_day).or_default().push((n, late)));
+            for late in &line.late {
+                by_period.entry(late.last_day).or_default().push((n, late));
+            }
         }
 
         let mut charges = vec![Vec::new(); rated.len()];
@@ -226,30 +236,31 @@ impl BillPricing<'_> {
                 });
             }
 
-            for ((n, _), found) in
-                members.iter().zip(rate_late(self.plans, self.billing_day, &lines, &billed))
-            {
-                let due = found.into_iter().filter(|it| it.pages != 0 || it.amount.0 != 0);
-                charges[*n]
-                    .extend(due.map(|it| PriceCharge { late_period: Some(last_day.to_string()), ..it }));
+            let late_charges = rate_late(self.plans, self.billing_day, &lines, &billed);
+            for ((n, _), of_line) in members.iter().zip(late_charges) {
+                let due = of_line.into_iter().filter(|charge| charge.pages != 0 || charge.amount.0 != 0);
+                charges[*n].extend(
+                    due.map(|charge| PriceCharge { late_period: Some(last_day.to_string()), ..charge }),
+                );
             }
         }
         charges
     }
 
     fn prices(&self, closing: &[LinePrice]) -> Vec<LinePrice> {
-        let mut rated: Vec<RatedLine> = self.lines.iter().map(|line| self.rated(line)).collect();
+        let mut rated: Vec<RatedLine> = self.lines.iter().map(|line| self.to_rated(line)).collect();
         let late = self.charge_late_pages(&mut rated);
         let mut charges = rate(self.plans, self.billing_day, &rated, closing);
 
         for ((charges, late), line) in charges.iter_mut().zip(late).zip(self.lines) {
             charges.extend(late);
-            charges
-                .extend(line.adjusted.map(|amount| charge(ChargeKind::Adjustment, 0, None, amount.0.into())));
+            if let Some(amount) = line.adjusted {
+                charges.push(new_charge(ChargeKind::Adjustment, 0, None, amount.0.into()));
+            }
         }
 
         let has_plan = rated.iter().any(|line| self.plans.plan_on(&line.machine, line.days.last()).is_some());
-        if !has_plan && charges.iter().flatten().all(|it| it.kind == ChargeKind::Unpriced) {
+        if !has_plan && charges.iter().flatten().all(|charge| charge.kind == ChargeKind::Unpriced) {
             return Vec::new();
         }
         rated.iter().zip(charges).map(|(line, charges)| LinePrice::new(self.plans, line, charges)).collect()
@@ -268,8 +279,8 @@ fn longest_days(lines: &[RatedLine]) -> BTreeMap<&str, LineDays> {
     longest
 }
 
-/// The price of each line of a bill; none if no line has a plan. `open` has those of the customer's earlier bills that are not
-/// final, each with its end.
+/// The price of each line of a bill; empty if no line has a plan. `open` has the line prices of the customer's earlier
+/// bills that are not final, each with its bill's end.
 pub(super) async fn price_bill(
     db: &mut AnyConnection,
     plans: &CustomerPlans,
@@ -282,6 +293,7 @@ pub(super) async fn price_bill(
     let any = sqlx::query("SELECT 1 FROM bill_prices WHERE customer = $1 LIMIT 1").bind(first.customer);
     let was_billed = any.fetch_optional(&mut *db).await?.is_some();
 
+    // The lines of the closing bills that end within this bill's period.
     let stored = billed.iter().filter(|line| !line.is_late).map(|line| (line.until, &line.price));
     let all = stored.chain(open.iter().map(|(until, price)| (*until, price)));
     let within =
@@ -291,8 +303,8 @@ pub(super) async fn price_bill(
     let sites = lines.iter().map(|line| line.site).chain(billed.iter().map(|line| line.site));
     let machines = DeviceMachines::load(db, sites.collect()).await?;
 
-    Ok(BillPricing { plans, billing_day: first.billing_day, lines, machines, billed, was_billed }
-        .prices(&closing))
+    let pricing = BillPricing { plans, billing_day: first.billing_day, lines, machines, billed, was_billed };
+    Ok(pricing.prices(&closing))
 }
 
 /// Stores the prices of the lines that become final together: a customer's bill, and the late bills of its sites.
@@ -304,10 +316,12 @@ pub(crate) async fn store_final(
     for line in lines {
         bills.entry((line.customer, line.is_late.then_some(line.site))).or_default().push(line);
     }
+
     for ((customer, _), lines) in bills {
         let plans = CustomerPlans::load(db, customer).await?;
         let prices = price_bill(db, &plans, &lines, &[]).await?;
         let rows: Vec<(LineToPrice, LinePrice)> = lines.into_iter().zip(prices).collect();
+
         let into = "bill_prices (until_ms, site, device, part, customer, late_customer, price)";
         insert_all(db, (into, ""), &rows, |insert, (line, price)| {
             let insert = insert.bind(line.period.to.0.cast_signed()).bind(line.site).bind(&line.device);

@@ -51,12 +51,13 @@ impl AmountSum {
         self.unpriced_pages = self.unpriced_pages.saturating_add(price.unpriced_pages());
 
         for charge in &price.charges {
-            let order = |it: &PriceCharge| (it.late_period.clone(), it.kind, Reverse(it.price));
+            let order =
+                |charge: &PriceCharge| (charge.late_period.clone(), charge.kind, Reverse(charge.price));
             match self.charges.binary_search_by_key(&order(charge), order) {
                 Ok(n) => {
                     let sum = &mut self.charges[n];
-                    (sum.pages, sum.amount) =
-                        (sum.pages.saturating_add(charge.pages), sum.amount.plus(charge.amount));
+                    sum.pages = sum.pages.saturating_add(charge.pages);
+                    sum.amount = sum.amount.plus(charge.amount);
                 }
                 Err(n) => self.charges.insert(n, PriceCharge { shared_plan: None, ..charge.clone() }),
             }
@@ -64,8 +65,16 @@ impl AmountSum {
     }
 }
 
-/// The end of a line's period, its site, its customer, its device and its part.
-type LineKey = (Millis, i64, i64, String, i64);
+/// Identifies a line of a bill.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct LineKey {
+    /// The end of its period.
+    until: Millis,
+    site: i64,
+    customer: i64,
+    device: String,
+    part: i64,
+}
 
 /// The prices of a report's lines.
 #[derive(Default)]
@@ -74,7 +83,7 @@ pub(crate) struct PriceBook {
 }
 
 impl PriceBook {
-    /// For all periods of a report.
+    /// Loads the prices of all periods of a report.
     pub(crate) async fn load(report: &UsageReport) -> Result<Self, AdminStoreError> {
         Box::pin(Self::load_sites(report, None)).await
     }
@@ -86,19 +95,20 @@ impl PriceBook {
             sqlx::query("SELECT 1 FROM bill_prices LIMIT 1").fetch_optional(&mut *db).await?.is_some();
 
         let mut open = BTreeMap::<i64, Vec<&SitePeriod>>::new();
-        for of in &report.sites {
-            if only.is_some_and(|sites| !sites.contains(&of.site.key)) {
+        for site_period in &report.sites {
+            if only.is_some_and(|sites| !sites.contains(&site_period.site.key)) {
                 continue;
             }
-            if of.is_final && any_final {
-                book.add_final(&mut db, of).await?;
-            } else if of.is_priced() {
-                open.entry(of.customer_key).or_default().push(of);
+            if site_period.is_final && any_final {
+                book.add_final(&mut db, site_period).await?;
+            } else if site_period.is_priced() {
+                open.entry(site_period.customer_key).or_default().push(site_period);
             }
         }
         if open.is_empty() {
             return Ok(book);
         }
+
         // A seller's closing bill has a site that is no longer in its scope.
         let sites = every_site(&report.store, &mut db).await?;
         for (customer, wanted) in open {
@@ -108,20 +118,35 @@ impl PriceBook {
         Ok(book)
     }
 
-    async fn add_final(&mut self, db: &mut AnyConnection, of: &SitePeriod) -> Result<(), AdminStoreError> {
+    async fn add_final(
+        &mut self,
+        db: &mut AnyConnection,
+        site_period: &SitePeriod,
+    ) -> Result<(), AdminStoreError> {
         let rows = sqlx::query_as(
             "SELECT device, part, price FROM bill_prices WHERE until_ms = $1 AND site = $2 AND late_customer = $3",
         );
-        let rows = rows.bind(int(of.period.to.0)?).bind(of.site.key).bind(of.late_customer().unwrap_or(0));
+        let rows = rows
+            .bind(int(site_period.period.to.0)?)
+            .bind(site_period.site.key)
+            .bind(site_period.late_customer().unwrap_or(0));
         let rows: Vec<(String, i64, String)> = rows.fetch_all(db).await?;
+
         for (device, part, json) in rows {
-            self.prices
-                .insert((of.period.to, of.site.key, of.customer_key, device, part), decode_price(&json)?);
+            let key = LineKey {
+                until: site_period.period.to,
+                site: site_period.site.key,
+                customer: site_period.customer_key,
+                device,
+                part,
+            };
+            self.prices.insert(key, decode_price(&json)?);
         }
         Ok(())
     }
 
-    /// Prices some open periods of one customer, with the bills that decide their prices. `sites` are all that it has or had.
+    /// Prices some open periods of one customer, and the earlier open bills on which their prices depend. `sites` are
+    /// all that the customer has or had.
     pub(crate) async fn add_open(
         &mut self,
         db: &mut AnyConnection,
@@ -134,17 +159,19 @@ impl PriceBook {
         let mut earlier = Vec::new();
         for periods in open_bills(sites, first.customer_key, wanted) {
             let mut lines = Vec::new();
-            for of in &periods {
-                for row in all_rows(db, of).await? {
-                    lines.extend(LineToPrice::of(&UsageLine::of(row, of), of));
+            for site_period in &periods {
+                for row in all_rows(db, site_period).await? {
+                    lines.extend(LineToPrice::from_line(&UsageLine::from_row(row, site_period), site_period));
                 }
             }
+
             let prices = price_bill(db, plans, &lines, &earlier).await?;
             for (line, price) in lines.into_iter().zip(prices) {
                 if !line.is_late {
                     earlier.push((line.period.to, price.clone()));
                 }
-                self.prices.insert((line.period.to, line.site, line.customer, line.device, line.part), price);
+                let LineToPrice { site, customer, device, part, period, .. } = line;
+                self.prices.insert(LineKey { until: period.to, site, customer, device, part }, price);
             }
         }
         Ok(())
@@ -155,13 +182,13 @@ impl PriceBook {
     }
 
     pub(crate) fn find(&self, line: &UsageLine) -> Option<&LinePrice> {
-        self.prices.get(&(
-            line.basis.until,
-            line.key,
-            line.basis.customer_key,
-            line.id.clone(),
-            line.basis.part,
-        ))
+        self.prices.get(&LineKey {
+            until: line.basis.until,
+            site: line.key,
+            customer: line.basis.customer_key,
+            device: line.id.clone(),
+            part: line.basis.part,
+        })
     }
 
     /// A line of the report, with its price if it has one.
@@ -178,12 +205,15 @@ impl PriceBook {
         if self.is_empty() {
             return Ok(Vec::new());
         }
+
         let mut sums = BTreeMap::<[String; 3], AmountSum>::new();
         let add = |line: UsageLine| {
             if let Some(price) = self.find(&line) {
-                let (customer, currency) = (line.customer.unwrap_or_default(), price.currency.clone());
+                let customer = line.customer.unwrap_or_default();
+                let currency = price.currency.clone();
                 let site = (by == AmountGroup::Site).then_some(line.site);
                 let cost_centre = price.cost_centre.clone().filter(|_| by == AmountGroup::CostCentre);
+
                 let name = site.as_deref().or(cost_centre.as_deref()).unwrap_or_default();
                 let key = [fold_case(&customer), fold_case(name), currency.clone()];
                 let empty = AmountSum { customer, site, cost_centre, currency, ..AmountSum::default() };
@@ -191,30 +221,42 @@ impl PriceBook {
             }
             Ok::<(), AdminStoreError>(())
         };
+
         report.each(add).await?;
         Ok(sums.into_values().collect())
     }
 }
 
-/// The periods of each open bill of a customer that decides the prices of the `wanted` ones, in the order of their ends.
+/// The open bills of a customer that decide the prices of the `wanted` periods, in the order of their ends. Each is a
+/// list of periods.
 fn open_bills(sites: &[SiteBilling], customer: i64, wanted: &[&SitePeriod]) -> Vec<Vec<SitePeriod>> {
     let mut bills = BTreeMap::<(Millis, Option<i64>), Vec<SitePeriod>>::new();
     let mut ends = BTreeSet::new();
-    for &of in wanted {
-        if of.is_late {
-            bills.insert((of.period.to, Some(of.site.key)), vec![of.clone()]);
+    for &site_period in wanted {
+        if site_period.is_late {
+            bills.insert((site_period.period.to, Some(site_period.site.key)), vec![site_period.clone()]);
         } else {
-            ends.insert(of.period.to);
+            ends.insert(site_period.period.to);
         }
     }
+
     let mut periods = Vec::new();
     for site in sites.iter().filter(|site| site.is_paid_by(customer)) {
-        let begun = site.upcoming().take_while(|of| ends.last().is_some_and(|last| of.period.to <= *last));
-        periods.extend(begun.filter(|of| of.customer_key == customer));
+        let begun = site
+            .upcoming()
+            .take_while(|site_period| ends.last().is_some_and(|last| site_period.period.to <= *last));
+        periods.extend(begun.filter(|site_period| site_period.customer_key == customer));
     }
-    let since = periods.iter().filter(|of| ends.contains(&of.period.to)).map(|of| of.period.from).min();
-    for of in periods.into_iter().filter(|of| since.is_some_and(|since| of.period.to > since)) {
-        bills.entry((of.period.to, None)).or_default().push(of);
+
+    let since = periods
+        .iter()
+        .filter(|site_period| ends.contains(&site_period.period.to))
+        .map(|site_period| site_period.period.from)
+        .min();
+    for site_period in
+        periods.into_iter().filter(|site_period| since.is_some_and(|since| site_period.period.to > since))
+    {
+        bills.entry((site_period.period.to, None)).or_default().push(site_period);
     }
     bills.into_values().collect()
 }

@@ -48,7 +48,7 @@ pub(crate) async fn cost_centres(scope: &ListScope) -> Result<Vec<CostCentreLine
     let mut lines = Vec::new();
     for MachineLine { id, title, serial, customer, site, .. } in machines(scope).await? {
         let cost_centre =
-            customers.get(&customer).and_then(|it| it.cost_centre_on(&id, jiff::civil::Date::MAX));
+            customers.get(&customer).and_then(|plans| plans.cost_centre_on(&id, jiff::civil::Date::MAX));
         lines.push(CostCentreLine { customer, site, machine: id, title, serial, cost_centre });
     }
     Ok(lines)

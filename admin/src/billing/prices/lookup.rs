@@ -8,20 +8,28 @@ use sqlx::AnyConnection;
 use crate::billing::machine::links::MachineLinks;
 use crate::billing::prices::terms::PlanTerms;
 
-/// All that decides a customer's prices. Plans are listed by their first day.
+/// A plan that was entered for one machine.
+#[derive(Debug)]
+pub(super) struct MachinePlan {
+    pub(super) terms: PlanTerms,
+    pub(super) last_day: Option<Date>,
+}
+
+/// All that decides a customer's prices. Plans are keyed by their first day.
 #[derive(Debug, Default)]
 pub(crate) struct CustomerPlans {
     /// Empty without a plan.
     pub(crate) currency: String,
+    /// The plans for machines that have none of their own.
     pub(super) general: BTreeMap<Date, PlanTerms>,
-    /// By machine, each with its last day if it has one.
-    pub(super) own: BTreeMap<String, BTreeMap<Date, (PlanTerms, Option<Date>)>>,
+    /// The machines' own plans, by machine.
+    pub(super) own: BTreeMap<String, BTreeMap<Date, MachinePlan>>,
     /// By machine. An empty name hides that of a predecessor.
     pub(super) cost_centres: BTreeMap<String, String>,
     pub(super) links: MachineLinks,
 }
 
-/// A plan among those of a customer.
+/// Identifies a plan among those of a customer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct PlanKey<'a> {
     pub(super) first_day: Date,
@@ -56,7 +64,7 @@ impl CustomerPlans {
             if machine.is_empty() {
                 plans.general.insert(first_day, terms);
             } else {
-                plans.own.entry(machine).or_default().insert(first_day, (terms, last_day));
+                plans.own.entry(machine).or_default().insert(first_day, MachinePlan { terms, last_day });
             }
         }
         Ok(plans)
@@ -81,11 +89,11 @@ impl CustomerPlans {
 
         for linked in self.links.chain(machine, day) {
             let latest = self.own.get(linked.id).and_then(|plans| plans.range(..=day).next_back());
-            let Some((first_day, (terms, last_day))) = latest else { continue };
+            let Some((first_day, MachinePlan { terms, last_day })) = latest else { continue };
 
             match last_day.filter(|last| *last < day) {
                 None => return Some((PlanKey { first_day: *first_day, owner: Some(linked.id) }, terms)),
-                // It ended before the machine took another's place.
+                // The plan ended before the machine took another's place, so the predecessor's applies.
                 Some(last) if linked.linked_since > Some(last) => {}
                 Some(_) => return None,
             }

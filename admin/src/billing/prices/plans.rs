@@ -1,6 +1,7 @@
 //! The price plans that users enter.
 //!
-//! Those of a machine belong to one customer. They follow it between that customer's sites, and no other customer has them.
+//! A machine's plans belong to one customer. They follow the machine between that customer's sites, and no other
+//! customer has them.
 
 use std::collections::BTreeMap;
 
@@ -91,10 +92,10 @@ pub(super) fn find_machine(
     wanted: &str,
 ) -> Result<MachineLine, ActionError> {
     let folded = fold_case(wanted);
-    let is_wanted = |it: &&MachineLine| {
-        it.id == wanted
-            || fold_case(&machine_name(it)) == folded
-            || it.equipment_id.as_deref().is_some_and(|id| fold_case(id) == folded)
+    let is_wanted = |machine: &&MachineLine| {
+        machine.id == wanted
+            || fold_case(&machine_name(machine)) == folded
+            || machine.equipment_id.as_deref().is_some_and(|id| fold_case(id) == folded)
     };
     let mut found: Vec<MachineLine> = machines.iter().filter(is_wanted).cloned().collect();
 
@@ -109,7 +110,8 @@ pub(super) fn find_machine(
     }
 }
 
-/// The day on which a plan without one begins. A month that has ended keeps its plan, even while its bill is open.
+/// The first day of a plan for which the user gave none. A month that has ended keeps its plan, even while its bill is
+/// open.
 async fn default_first_day(
     store: &AdminStore,
     customer: &CustomerLine,
@@ -120,10 +122,13 @@ async fn default_first_day(
     sites.retain(|site| site.is_paid_by(customer.key));
 
     let today = period::local(now, &customer.zone).date();
-    let begun = sites.iter().flat_map(|site| site.upcoming().take_while(|of| of.period.has_begun(now)));
-    let periods: Vec<_> = begun.filter(|of| of.customer_key == customer.key).collect();
-    let Some(first) = periods.iter().min_by_key(|of| of.first_day) else { return Ok(today.first_of_month()) };
+    let begun = sites.iter().flat_map(|site| site.upcoming().take_while(|open| open.period.has_begun(now)));
+    let periods: Vec<_> = begun.filter(|open| open.customer_key == customer.key).collect();
+    let Some(first) = periods.iter().min_by_key(|open| open.first_day) else {
+        return Ok(today.first_of_month());
+    };
 
+    // A customer's first plan begins with the first day that is not billed.
     if !first.has_plans {
         let imported = sqlx::query_scalar(
             "SELECT min(t.day) FROM typed_meters t JOIN sites s ON s.key = t.site WHERE s.customer = $1 AND t.opening = 1 AND t.locked = 0",
@@ -133,7 +138,8 @@ async fn default_first_day(
         return Ok(unbilled.map_or(first.first_day, |day| day.min(first.first_day)));
     }
 
-    let running = periods.iter().filter(|of| now <= of.period.to).map(|of| of.first_day).min();
+    // A later plan begins with the present month of the running period.
+    let running = periods.iter().filter(|open| now <= open.period.to).map(|open| open.first_day).min();
     let running = running.unwrap_or(today.first_of_month());
     let months = (0..MAX_PERIOD_MONTHS).map(|later| running.saturating_add(later.months()));
     Ok(months.take_while(|day| *day <= today).last().unwrap_or(running))
@@ -148,7 +154,8 @@ pub(crate) async fn has_prices(store: &AdminStore) -> Result<bool, AdminStoreErr
     Ok(any.fetch_optional(&store.read).await?.is_some())
 }
 
-/// The plans, cost centres and links of the customers in scope that have any for a machine, by name.
+/// The plans, cost centres and links of each customer in scope that has a machine's plan or a cost centre, by customer
+/// name.
 pub(super) async fn plans_by_customer(
     store: &AdminStore,
 ) -> Result<BTreeMap<String, CustomerPlans>, sqlx::Error> {
@@ -176,17 +183,18 @@ pub(crate) async fn price_plans(store: &AdminStore) -> Result<Vec<PricePlanLine>
 
     let mut names = BTreeMap::new();
     let mut successors = BTreeMap::<(String, String), Vec<String>>::new();
-    if rows.iter().any(|row| !row.2.is_empty()) {
+    let has_machine_plans = rows.iter().any(|(_, _, machine, ..)| !machine.is_empty());
+    if has_machine_plans {
         let customers = plans_by_customer(store).await?;
         for machine in machines(&ListScope::new(store, None)).await? {
-            let plan = customers.get(&machine.customer).and_then(|it| it.plan_on(&machine.id, Date::MAX));
-            if let Some(owner) =
-                plan.and_then(|plan| plan.0.owner).filter(|owner| machine.managed && *owner != machine.id)
+            let plan =
+                customers.get(&machine.customer).and_then(|plans| plans.plan_on(&machine.id, Date::MAX));
+            if let Some(owner) = plan.and_then(|(key, _)| key.owner)
+                && machine.managed
+                && owner != machine.id
             {
-                successors
-                    .entry((machine.customer.clone(), owner.to_owned()))
-                    .or_default()
-                    .push(machine_name(&machine));
+                let key = (machine.customer.clone(), owner.to_owned());
+                successors.entry(key).or_default().push(machine_name(&machine));
             }
             names.insert((machine.customer.clone(), machine.id.clone()), machine_name(&machine));
         }
@@ -233,6 +241,50 @@ async fn require_currency_of_adjustments(
     Ok(())
 }
 
+/// Refuses a plan in `currency` if the customer has plans in another one, apart from the plan that it replaces.
+async fn require_one_currency(
+    db: &mut AnyConnection,
+    customer: &CustomerLine,
+    machine_id: &str,
+    first_day: Date,
+    currency: &str,
+) -> Result<(), ActionError> {
+    let other = sqlx::query_scalar(
+        "SELECT terms FROM price_plans WHERE customer = $1 AND NOT (machine = $2 AND first_day = $3) LIMIT 1",
+    );
+    let other: Option<String> =
+        other.bind(customer.key).bind(machine_id).bind(first_day.to_string()).fetch_optional(db).await?;
+
+    if let Some(other) = other.as_deref().map(decode_terms).transpose()?
+        && other.currency != currency
+    {
+        return Err(ActionError::Conflict(format!(
+            "the plans of {} are in {}: use that currency, or remove them first",
+            customer.name, other.currency
+        )));
+    }
+    Ok(())
+}
+
+/// The last day of a new plan as it is stored, if it has one.
+fn checked_last_day(
+    new: &NewPricePlan,
+    customer: &CustomerLine,
+    first_day: Date,
+    now: Millis,
+) -> Result<Option<String>, ActionError> {
+    let Some(text) = &new.last_day else { return Ok(None) };
+    let last_day = period::parse_day(text, &customer.zone, now).map_err(ActionError::Invalid)?;
+
+    if new.machine.is_none() {
+        return invalid("only the plan of one machine has a last day: name it, or add the next plan");
+    }
+    if last_day < first_day {
+        return invalid("the last day is before the first: choose a later one");
+    }
+    Ok(Some(last_day.to_string()))
+}
+
 /// Saves a plan, which prices the open periods from its first day on.
 pub(crate) async fn save_plan(
     store: &AdminStore,
@@ -247,64 +299,47 @@ pub(crate) async fn save_plan(
         }
         None => None,
     };
-    let day = match &new.first_day {
+    let first_day = match &new.first_day {
         Some(text) => period::parse_day(text, &customer.zone, now).map_err(ActionError::Invalid)?,
         None => default_first_day(store, &customer, now).await?,
     };
-    let last_day = new.last_day.as_deref().map(|text| period::parse_day(text, &customer.zone, now));
-    let last_day = match last_day.transpose().map_err(ActionError::Invalid)? {
-        Some(_) if machine.is_none() => {
-            return invalid("only the plan of one machine has a last day: name it, or add the next plan");
-        }
-        Some(last) if last < day => return invalid("the last day is before the first: choose a later one"),
-        last => last.map(|last| last.to_string()),
-    };
-    let machine_id = machine.as_ref().map(|it| it.id.clone()).unwrap_or_default();
+    let last_day = checked_last_day(new, &customer, first_day, now)?;
+    let machine_id = machine.as_ref().map(|machine| machine.id.clone()).unwrap_or_default();
     let new_id = secret::random_word(12).map_err(AdminStoreError::Random)?;
 
     let mut bills = BillChange::begin(store, &|site| site.is_paid_by(customer.key), now).await?;
     let tx = &mut bills.tx;
-    let currency = CustomerPlans::load(tx, customer.key).await?.currency;
-    let other = sqlx::query_scalar(
-        "SELECT terms FROM price_plans WHERE customer = $1 AND NOT (machine = $2 AND first_day = $3) LIMIT 1",
-    );
-    let other: Option<String> =
-        other.bind(customer.key).bind(&machine_id).bind(day.to_string()).fetch_optional(&mut **tx).await?;
-    if let Some(other) = other.as_deref().map(decode_terms).transpose()?
-        && other.currency != terms.currency
-    {
-        return Err(ActionError::Conflict(format!(
-            "the plans of {} are in {}: use that currency, or remove them first",
-            customer.name, other.currency
-        )));
-    }
+    let old_currency = CustomerPlans::load(tx, customer.key).await?.currency;
+    require_one_currency(tx, &customer, &machine_id, first_day, &terms.currency).await?;
+
     let put = sqlx::query_scalar(
         "INSERT INTO price_plans (id, customer, machine, first_day, last_day, terms) VALUES ($1, $2, $3, $4, $5, $6)
          ON CONFLICT (customer, machine, first_day) DO UPDATE SET last_day = excluded.last_day, terms = excluded.terms RETURNING id",
     );
-    let put = put.bind(new_id).bind(customer.key).bind(&machine_id).bind(day.to_string());
+    let put = put.bind(new_id).bind(customer.key).bind(&machine_id).bind(first_day.to_string());
     let put = put.bind(last_day.as_deref());
     let id: String = put.bind(serde_json::json!(terms).to_string()).fetch_one(&mut **tx).await?;
-    require_currency_of_adjustments(tx, &customer, &currency).await?;
+    require_currency_of_adjustments(tx, &customer, &old_currency).await?;
 
     let line = PricePlanLine {
         id,
         customer: customer.name,
         machine_name: machine.as_ref().map(machine_name),
         successors: Vec::new(),
-        machine: machine.map(|it| it.id),
-        first_day: day.to_string(),
+        machine: machine.map(|machine| machine.id),
+        first_day: first_day.to_string(),
         last_day,
         terms,
     };
-    let (detail, concerns) = (&line.describe(), &CustomerScope::one(customer.key));
+    let detail = &line.describe();
+    let concerns = &CustomerScope::one(customer.key);
     store.audit_in(tx, AuditEvent { action: "price.set", target: &line.customer, detail, concerns }).await?;
 
     Ok(SavedPricePlan { plan: line, effects: bills.finish(new.preview).await? })
 }
 
 impl PricePlanLine {
-    /// What it is for, in the words of a page.
+    /// The machines that the plan is for, as a text for users.
     pub(crate) fn subject(&self) -> &str {
         match (&self.machine_name, &self.machine) {
             (Some(name), _) => name,
@@ -322,7 +357,10 @@ impl PricePlanLine {
 
     fn describe(&self) -> String {
         let PlanTerms { currency, base_fee, mono, color, .. } = &self.terms;
-        let (subject, mono, color) = (self.subject(), mono.describe(), color.describe());
+        let subject = self.subject();
+        let mono = mono.describe();
+        let color = color.describe();
+
         format!("{subject} from {}: base fee {base_fee} {currency}, mono {mono}, colour {color}", self.days())
     }
 }
@@ -330,16 +368,19 @@ impl PricePlanLine {
 /// Removes a plan. Final bills keep its prices.
 pub(crate) async fn remove_plan(store: &AdminStore, customer: &str, id: &str) -> Result<(), ActionError> {
     let customer = store.customer(customer).await?;
-    let line = price_plans(store).await?.into_iter().find(|it| it.id == id && it.customer == customer.name);
+    let line =
+        price_plans(store).await?.into_iter().find(|plan| plan.id == id && plan.customer == customer.name);
     let line =
         line.ok_or_else(|| ActionError::NotFound(format!("{} has no such price plan", customer.name)))?;
+
     let mut tx = store.begin().await?;
     lock_billing(&mut tx).await?;
     sqlx::query("DELETE FROM price_plans WHERE id = $1").bind(&line.id).execute(&mut *tx).await?;
     require_currency_of_adjustments(&mut tx, &customer, &line.terms.currency).await?;
-    let (detail, concerns) = (&line.describe(), &CustomerScope::one(customer.key));
-    store
-        .audit_in(&mut tx, AuditEvent { action: "price.remove", target: &line.customer, detail, concerns })
-        .await?;
+
+    let detail = &line.describe();
+    let concerns = &CustomerScope::one(customer.key);
+    let event = AuditEvent { action: "price.remove", target: &line.customer, detail, concerns };
+    store.audit_in(&mut tx, event).await?;
     Ok(tx.commit().await?)
 }

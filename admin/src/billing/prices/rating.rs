@@ -1,7 +1,7 @@
 //! The prices of a bill's lines, as a function of their pages, their days and the customer's plans. No I/O.
 //!
-//! A *pool* has the pages with one base fee and one allowance: those of a machine under one plan, or of all machines under a shared
-//! one. Each charge of a pool is rounded once, and then divided among its lines.
+//! A *pool* is the pages that share one base fee and one allowance: those of a machine under one plan, or of all
+//! machines under a shared plan. Each charge of a pool is rounded once, and then divided among its lines.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +15,8 @@ use crate::billing::money::{Money, divide, minor_unit, split};
 use crate::billing::prices::lookup::{CustomerPlans, PlanKey};
 use crate::billing::prices::terms::{PagePrices, PlanTerms};
 
-/// The parts of a month: a multiple of 28, 29, 30 and 31, so that each day is a whole number of them.
+/// Fractions of a month are counted in this many parts. It is a multiple of 28, 29, 30 and 31, so each day is a whole
+/// number of parts.
 const MONTH_PARTS: i128 = 377_580;
 
 /// What a charge is for.
@@ -32,7 +33,7 @@ pub enum ChargeKind {
 }
 
 impl ChargeKind {
-    /// The kind in the words of a page.
+    /// The text that users see for this kind.
     pub fn explain(self) -> &'static str {
         match self {
             Self::BaseFee => "Base fee",
@@ -87,7 +88,7 @@ impl LinePrice {
     pub(super) fn new(plans: &CustomerPlans, line: &RatedLine, charges: Vec<PriceCharge>) -> Self {
         LinePrice {
             currency: plans.currency.clone(),
-            amount: charges.iter().fold(Money::default(), |sum, it| sum.plus(it.amount)),
+            amount: charges.iter().fold(Money::default(), |sum, charge| sum.plus(charge.amount)),
             cost_centre: plans.cost_centre_on(&line.machine, line.days.last()),
             first_day: line.days.first.to_string(),
             days: line.days.count,
@@ -99,9 +100,13 @@ impl LinePrice {
         Some(LineDays { first: self.first_day.parse().ok()?, count: self.days })
     }
 
-    /// The pages that the amount lacks.
+    /// The pages that have no price, and so are not in the amount.
     pub(crate) fn unpriced_pages(&self) -> i64 {
-        self.charges.iter().filter(|it| it.kind == ChargeKind::Unpriced).map(|it| it.pages).sum()
+        self.charges
+            .iter()
+            .filter(|charge| charge.kind == ChargeKind::Unpriced)
+            .map(|charge| charge.pages)
+            .sum()
     }
 }
 
@@ -114,20 +119,31 @@ pub(super) struct RatedLine {
     pub(super) pages: [i64; 3],
 }
 
-/// A plan, and the machine unless the plan is shared.
-type PoolKey<'a> = (PlanKey<'a>, Option<&'a str>);
-
-/// The parts of its billing month that a day is.
-fn parts_of(day: Date, billing_day: i8) -> i128 {
-    let begins = |later: i32| {
-        let first = day.first_of_month().saturating_add(later.months());
-        first.with().day(billing_day).build().unwrap_or_else(|_| first.last_of_month())
-    };
-    let month = if day < begins(0) { -1 } else { 0 };
-    MONTH_PARTS / i128::from((begins(month + 1) - begins(month)).get_days().max(1))
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct PoolKey<'a> {
+    plan: PlanKey<'a>,
+    /// `None` if the plan is shared.
+    machine: Option<&'a str>,
 }
 
-pub(super) fn charge(kind: ChargeKind, pages: i128, price: Option<Money>, millionths: i128) -> PriceCharge {
+/// How many of the [`MONTH_PARTS`] of its billing month a day has.
+fn day_parts(day: Date, billing_day: i8) -> i128 {
+    let month_start = |months_later: i32| {
+        let first = day.first_of_month().saturating_add(months_later.months());
+        first.with().day(billing_day).build().unwrap_or_else(|_| first.last_of_month())
+    };
+
+    let month = if day < month_start(0) { -1 } else { 0 };
+    let month_days = (month_start(month + 1) - month_start(month)).get_days();
+    MONTH_PARTS / i128::from(month_days.max(1))
+}
+
+pub(super) fn new_charge(
+    kind: ChargeKind,
+    pages: i128,
+    price: Option<Money>,
+    millionths: i128,
+) -> PriceCharge {
     let pages = i64::try_from(pages).unwrap_or(i64::MAX);
     PriceCharge {
         kind,
@@ -139,85 +155,146 @@ pub(super) fn charge(kind: ChargeKind, pages: i128, price: Option<Money>, millio
     }
 }
 
+/// A line's days and pages under one plan.
+struct PoolMember {
+    /// The position of the line in the bill.
+    line: usize,
+    days: i128,
+    mono: i128,
+    color: i128,
+}
+
+/// Pages of a pool that have one price: the included ones, those of one step, or those without a price.
+struct PageTier {
+    kind: ChargeKind,
+    pages: i128,
+    price: Option<Money>,
+}
+
 struct Pool<'a> {
     terms: &'a PlanTerms,
     days: BTreeSet<Date>,
-    /// The position of each line in the bill, with its days, mono pages and colour pages under this plan.
-    members: Vec<(usize, [i128; 3])>,
+    members: Vec<PoolMember>,
     /// What other bills have charged for the same days.
     earlier: Vec<PriceCharge>,
 }
 
 impl Pool<'_> {
-    fn weights(&self, of: usize) -> Vec<i128> {
-        self.members.iter().map(|member| member.1[of]).collect()
+    fn earlier_pages(&self, kind: ChargeKind) -> i128 {
+        self.earlier.iter().filter(|charge| charge.kind == kind).map(|charge| i128::from(charge.pages)).sum()
     }
 
-    /// The pages and the millionths of the earlier charges of a kind.
-    fn charged(&self, kind: ChargeKind) -> (i128, i128) {
-        let of_kind = self.earlier.iter().filter(|it| it.kind == kind);
-        of_kind.fold((0, 0), |sum, it| (sum.0 + i128::from(it.pages), sum.1 + i128::from(it.amount.0)))
+    /// The base fees that other bills have charged, in millionths.
+    fn earlier_base_fee(&self) -> i128 {
+        let fees = self.earlier.iter().filter(|charge| charge.kind == ChargeKind::BaseFee);
+        fees.map(|charge| i128::from(charge.amount.0)).sum()
     }
 
-    /// What further pages at one price add to the rounded amount of the earlier ones, in the currency's smallest unit.
-    fn units_for(&self, kind: ChargeKind, pages: i128, price: Option<Money>, unit: i128) -> i128 {
-        let same = self.earlier.iter().filter(|it| it.kind == kind && it.price == price);
-        let before: i128 = same.map(|it| i128::from(it.pages)).sum();
-        let units = |pages: i128| divide(pages.saturating_mul(i128::from(price.unwrap_or_default().0)), unit);
+    /// What a tier adds to the rounded amount of the earlier pages at its price, in the currency's smallest unit.
+    fn units_for(&self, tier: &PageTier, unit: i128) -> i128 {
+        let same_price =
+            self.earlier.iter().filter(|charge| charge.kind == tier.kind && charge.price == tier.price);
+        let before: i128 = same_price.map(|charge| i128::from(charge.pages)).sum();
+        let price = i128::from(tier.price.unwrap_or_default().0);
+        let units = |pages: i128| divide(pages.saturating_mul(price), unit);
 
-        units(before + pages) - units(before)
+        units(before + tier.pages) - units(before)
     }
 
-    /// Divides pages into included ones and steps. A credit has the price of the first step.
-    fn graduate(
+    /// Divides pages into the allowance and the price steps, for a time of `parts`. A credit has the price of the first step.
+    fn tiers(
         &self,
         prices: &PagePrices,
-        [included, further]: [ChargeKind; 2],
+        included: ChargeKind,
+        further: ChargeKind,
         mut pages: i128,
         parts: i128,
-    ) -> Vec<(ChargeKind, i128, Option<Money>)> {
-        let allowance = divide(i128::from(prices.included) * parts, MONTH_PARTS) - self.charged(included).0;
-        let mut found = vec![(included, pages.min(allowance).max(0), None)];
-        pages -= found[0].1;
-        let (months, mut before) = (divide(parts, MONTH_PARTS).max(1), self.charged(further).0.max(0));
+    ) -> Vec<PageTier> {
+        let allowance =
+            divide(i128::from(prices.included) * parts, MONTH_PARTS) - self.earlier_pages(included);
+        let included_pages = pages.min(allowance).max(0);
+        let mut tiers = vec![PageTier { kind: included, pages: included_pages, price: None }];
+        pages -= included_pages;
+
+        // Steps grow with whole months, and do not shrink in a shorter period. Earlier pages fill them first.
+        let months = divide(parts, MONTH_PARTS).max(1);
+        let mut earlier_pages = self.earlier_pages(further).max(0);
         for step in &prices.steps {
             let size = step.pages.map_or(i128::MAX, |size| i128::from(size) * months);
-            let taken = pages.min((size - before).max(0));
-            found.push((further, taken, Some(step.price)));
+            let taken = pages.min((size - earlier_pages).max(0));
+            tiers.push(PageTier { kind: further, pages: taken, price: Some(step.price) });
             pages -= taken;
-            before = (before - size).max(0);
+            earlier_pages = (earlier_pages - size).max(0);
         }
-        found.push((ChargeKind::Unpriced, pages, None));
-        found.retain(|step| step.1 != 0);
-        found
+
+        tiers.push(PageTier { kind: ChargeKind::Unpriced, pages, price: None });
+        tiers.retain(|tier| tier.pages != 0);
+        tiers
     }
 
-    /// Each charge with the position of its line. `unit` is the currency's smallest amount.
+    /// Prorates the base fee to a time of `parts`, and divides it among the members by their days.
+    fn base_fee_charges(&self, parts: i128, unit: i128) -> Vec<(usize, PriceCharge)> {
+        let base_fee = self.terms.base_fee;
+        let due_units =
+            divide(i128::from(base_fee.0) * parts, MONTH_PARTS * unit) - self.earlier_base_fee() / unit;
+        let days: Vec<i128> = self.members.iter().map(|member| member.days).collect();
+
+        let mut charges = Vec::new();
+        for (member, units) in self.members.iter().zip(split(due_units.max(0), &days)) {
+            if base_fee.0 > 0 && member.days > 0 {
+                charges.push((member.line, new_charge(ChargeKind::BaseFee, 0, Some(base_fee), units * unit)));
+            }
+        }
+        charges
+    }
+
+    /// Divides each tier's pages and amount among the members. `pages_left` starts as the pages of each member.
+    fn page_charges(
+        &self,
+        tiers: &[PageTier],
+        mut pages_left: Vec<i128>,
+        unit: i128,
+    ) -> Vec<(usize, PriceCharge)> {
+        let mut charges = Vec::new();
+        for tier in tiers {
+            let shares = split(tier.pages, &pages_left);
+            let units = split(self.units_for(tier, unit), &shares);
+
+            for (n, member) in self.members.iter().enumerate().filter(|(n, _)| shares[*n] != 0) {
+                pages_left[n] -= shares[n];
+                let millionths = units[n].saturating_mul(unit);
+                charges.push((member.line, new_charge(tier.kind, shares[n], tier.price, millionths)));
+            }
+        }
+        charges
+    }
+
+    /// Each charge with the position of its line. `unit` is the currency's smallest amount, in millionths.
     fn charges(&self, billing_day: i8, unit: i128) -> Vec<(usize, PriceCharge)> {
-        let parts: i128 = self.days.iter().map(|day| parts_of(*day, billing_day)).sum();
-        let (base_fee, mut found) = (self.terms.base_fee, Vec::new());
-        let fee = divide(i128::from(base_fee.0) * parts, MONTH_PARTS * unit)
-            - self.charged(ChargeKind::BaseFee).1 / unit;
-        for (member, units) in self.members.iter().zip(split(fee.max(0), &self.weights(0))) {
-            if base_fee.0 > 0 && member.1[0] > 0 {
-                found.push((member.0, charge(ChargeKind::BaseFee, 0, Some(base_fee), units * unit)));
-            }
-        }
-        for (of, prices, kinds) in [
-            (1, &self.terms.mono, [ChargeKind::MonoIncluded, ChargeKind::Mono]),
-            (2, &self.terms.color, [ChargeKind::ColorIncluded, ChargeKind::Color]),
-        ] {
-            let mut left = self.weights(of);
-            for (kind, pages, price) in self.graduate(prices, kinds, left.iter().sum(), parts) {
-                let shares = split(pages, &left);
-                let amounts = split(self.units_for(kind, pages, price, unit), &shares);
-                for (n, member) in self.members.iter().enumerate().filter(|(n, _)| shares[*n] != 0) {
-                    left[n] -= shares[n];
-                    found.push((member.0, charge(kind, shares[n], price, amounts[n].saturating_mul(unit))));
-                }
-            }
-        }
-        found
+        let parts: i128 = self.days.iter().map(|day| day_parts(*day, billing_day)).sum();
+        let mut charges = self.base_fee_charges(parts, unit);
+
+        let mono: Vec<i128> = self.members.iter().map(|member| member.mono).collect();
+        let tiers = self.tiers(
+            &self.terms.mono,
+            ChargeKind::MonoIncluded,
+            ChargeKind::Mono,
+            mono.iter().sum(),
+            parts,
+        );
+        charges.extend(self.page_charges(&tiers, mono, unit));
+
+        let color: Vec<i128> = self.members.iter().map(|member| member.color).collect();
+        let tiers = self.tiers(
+            &self.terms.color,
+            ChargeKind::ColorIncluded,
+            ChargeKind::Color,
+            color.iter().sum(),
+            parts,
+        );
+        charges.extend(self.page_charges(&tiers, color, unit));
+
+        charges
     }
 }
 
@@ -230,7 +307,7 @@ struct Pools<'a> {
 }
 
 impl<'a> Pools<'a> {
-    fn of(plans: &'a CustomerPlans, lines: &'a [RatedLine]) -> Self {
+    fn new(plans: &'a CustomerPlans, lines: &'a [RatedLine]) -> Self {
         let unpriced = lines.iter().map(|line| i128::from(line.pages[2].max(0))).collect();
         let mut pools = Pools { plans, pools: BTreeMap::new(), unpriced };
 
@@ -242,9 +319,13 @@ impl<'a> Pools<'a> {
 
     /// Divides the pages of line `n` among its plans by their days.
     fn add(&mut self, n: usize, line: &'a RatedLine) {
+        // A line without days has the plan of its `first` day.
         let days = LineDays { count: line.days.count.max(1), ..line.days }.each();
         let days: Vec<_> = days.map(|day| (day, self.plans.plan_on(&line.machine, day))).collect();
-        let runs: Vec<_> = days.chunk_by(|one, next| one.1.map(|it| it.0) == next.1.map(|it| it.0)).collect();
+        let runs: Vec<_> = days
+            .chunk_by(|(_, one), (_, next)| one.map(|(key, _)| key) == next.map(|(key, _)| key))
+            .collect();
+
         let lengths: Vec<i128> = runs.iter().map(|run| run.len() as i128).collect();
         let mono = split(i128::from(line.pages[0]), &lengths);
         let color = split(i128::from(line.pages[1]), &lengths);
@@ -255,29 +336,38 @@ impl<'a> Pools<'a> {
                 continue;
             };
 
-            let key = (plan, (!terms.shared).then_some(line.machine.as_str()));
+            let key = PoolKey { plan, machine: (!terms.shared).then_some(line.machine.as_str()) };
             let empty = Pool { terms, days: BTreeSet::new(), members: Vec::new(), earlier: Vec::new() };
             let pool = self.pools.entry(key).or_insert(empty);
+
             let own_days = if line.days.count == 0 { &run[..0] } else { run };
-            pool.days.extend(own_days.iter().map(|day| day.0));
-            pool.members.push((n, [own_days.len() as i128, mono[at], color[at]]));
+            pool.days.extend(own_days.iter().map(|(day, _)| *day));
+            pool.members.push(PoolMember {
+                line: n,
+                days: own_days.len() as i128,
+                mono: mono[at],
+                color: color[at],
+            });
         }
     }
 
     /// Deducts what a line of a closing bill had of the shared plans.
     fn deduct_closing(&mut self, line: &LinePrice) {
         let general = &self.plans.general;
-        let begun = |day: Date| general.range(..=day).next_back().map(|plan| *plan.0);
+        let plan_start_on = |day: Date| general.range(..=day).next_back().map(|(first_day, _)| *first_day);
 
-        for ((plan, _), pool) in self.pools.iter_mut().filter(|(key, _)| key.1.is_none()) {
+        for (PoolKey { plan, .. }, pool) in self.pools.iter_mut().filter(|(key, _)| key.machine.is_none()) {
             let name = Some(plan.first_day.to_string());
-            let shares = line.charges.iter().filter(|it| it.shared_plan == name && it.late_period.is_none());
+            let shares = line
+                .charges
+                .iter()
+                .filter(|charge| charge.shared_plan == name && charge.late_period.is_none());
             let before = pool.earlier.len();
             pool.earlier.extend(shares.cloned());
 
             if pool.earlier.len() > before {
                 let days = line.billed_days().into_iter().flat_map(LineDays::each);
-                pool.days.extend(days.filter(|day| begun(*day) == Some(plan.first_day)));
+                pool.days.extend(days.filter(|day| plan_start_on(*day) == Some(plan.first_day)));
             }
         }
     }
@@ -285,29 +375,31 @@ impl<'a> Pools<'a> {
     /// The charges of each line.
     fn charges(self, billing_day: i8) -> Vec<Vec<PriceCharge>> {
         let mut charges = vec![Vec::new(); self.unpriced.len()];
-        for ((plan, machine), pool) in self.pools {
+        for (PoolKey { plan, machine }, pool) in self.pools {
             let shared_plan = machine.is_none().then(|| plan.first_day.to_string());
-            for (n, found) in pool.charges(billing_day, minor_unit(&self.plans.currency)) {
-                charges[n].push(PriceCharge { shared_plan: shared_plan.clone(), ..found });
+            for (n, charge) in pool.charges(billing_day, minor_unit(&self.plans.currency)) {
+                charges[n].push(PriceCharge { shared_plan: shared_plan.clone(), ..charge });
             }
         }
 
         for (charges, pages) in charges.iter_mut().zip(self.unpriced) {
-            charges.extend((pages != 0).then(|| charge(ChargeKind::Unpriced, pages, None, 0)));
+            if pages != 0 {
+                charges.push(new_charge(ChargeKind::Unpriced, pages, None, 0));
+            }
         }
         charges
     }
 }
 
-/// The charges of each line of one bill. `closing` are the lines of the customer's closing bills within its period: what they had of a
-/// shared base fee and allowance is not given again.
+/// The charges of each line of one bill. `closing` are the lines of the customer's closing bills within its period.
+/// Their part of a shared base fee and allowance is not charged or granted again.
 pub(super) fn rate(
     plans: &CustomerPlans,
     billing_day: i8,
     lines: &[RatedLine],
     closing: &[LinePrice],
 ) -> Vec<Vec<PriceCharge>> {
-    let mut pools = Pools::of(plans, lines);
+    let mut pools = Pools::new(plans, lines);
     for line in closing.iter().filter(|line| line.currency == plans.currency) {
         pools.deduct_closing(line);
     }
@@ -322,8 +414,8 @@ pub(super) fn rate_late(
     late: &[RatedLine],
     billed: &[RatedLine],
 ) -> Vec<Vec<PriceCharge>> {
-    let billed = Pools::of(plans, billed);
-    let mut late = Pools::of(plans, late);
+    let billed = Pools::new(plans, billed);
+    let mut late = Pools::new(plans, late);
 
     for (key, pool) in &mut late.pools {
         let Some(before) = billed.pools.get(key) else { continue };

@@ -8,7 +8,7 @@ use crate::billing::typed_input::parse_count;
 use crate::model::ActionError;
 
 const MAX_STEPS: usize = 10;
-/// The first price that is too high: a thousand million.
+/// The lowest price that is refused: a thousand million.
 pub(crate) const PRICE_LIMIT: Money = Money(1_000_000_000_000_000);
 
 /// The prices of a plan. Its base fee, included pages and steps are those of one month.
@@ -55,7 +55,7 @@ pub(super) fn invalid<T>(why: &str) -> Result<T, ActionError> {
 }
 
 impl PagePrices {
-    /// From the fields of a form. `steps` is a price, or a list such as `500 at 0.05; 0.02`.
+    /// Parses the fields of a form. `steps` is a price, or a list such as `500 at 0.05; 0.02`.
     pub(crate) fn parse(included: &str, steps: &str) -> Result<Self, ActionError> {
         let count = |text: &str| {
             let pages = parse_count(text).ok().and_then(|pages| u32::try_from(pages).ok());
@@ -63,6 +63,7 @@ impl PagePrices {
                 ActionError::Invalid(format!("`{}` is no number of pages: type it as in 1000", text.trim()))
             })
         };
+
         let mut prices = PagePrices::default();
         if !included.is_empty() {
             prices.included = count(included)?;
@@ -72,9 +73,8 @@ impl PagePrices {
                 Some((pages, price)) => (Some(count(pages)?), price),
                 None => (None, step),
             };
-            prices
-                .steps
-                .push(PriceStep { pages, price: Money::parse_typed(price).map_err(ActionError::Invalid)? });
+            let price = Money::parse_typed(price).map_err(ActionError::Invalid)?;
+            prices.steps.push(PriceStep { pages, price });
         }
         Ok(prices)
     }
@@ -97,6 +97,7 @@ impl PagePrices {
     }
 }
 
+/// Validates a plan's terms, and normalises its currency.
 pub(super) fn checked(terms: &PlanTerms, has_machine: bool) -> Result<PlanTerms, ActionError> {
     let currency = terms.currency.trim().to_ascii_uppercase();
     if currency.len() != 3 || !currency.bytes().all(|byte| byte.is_ascii_uppercase()) {
@@ -107,6 +108,7 @@ pub(super) fn checked(terms: &PlanTerms, has_machine: bool) -> Result<PlanTerms,
             "the plan of one machine cannot be shared: leave the machine out, or do not share it",
         );
     }
+
     let mut prices = vec![terms.base_fee];
     for steps in [&terms.mono.steps, &terms.color.steps] {
         let is_misplaced = |(n, step): (usize, &PriceStep)| {
@@ -119,8 +121,10 @@ pub(super) fn checked(terms: &PlanTerms, has_machine: bool) -> Result<PlanTerms,
         }
         prices.extend(steps.iter().map(|step| step.price));
     }
+
     if prices.iter().any(|price| price.0 < 0 || *price >= PRICE_LIMIT) {
         return invalid("a price is not negative, and has at most nine digits before its decimals");
     }
+
     Ok(PlanTerms { currency, ..terms.clone() })
 }

@@ -5,7 +5,7 @@ use proptest::prelude::*;
 
 use crate::billing::ledger::days::LineDays;
 use crate::billing::money::Money;
-use crate::billing::prices::lookup::CustomerPlans;
+use crate::billing::prices::lookup::{CustomerPlans, MachinePlan};
 use crate::billing::prices::rating::{self, ChargeKind, LinePrice, PriceCharge, RatedLine, rate_late};
 use crate::billing::prices::terms::{PagePrices, PlanTerms, PriceStep};
 
@@ -47,25 +47,28 @@ fn amounts(prices: &[LinePrice]) -> String {
 }
 
 #[test]
-fn an_amount_is_read_exactly_or_refused() {
+fn amount_is_parsed_exactly_or_refused() {
     for (typed, written) in
         [("35", "35.00"), ("0,008", "0.008"), (" 0.000001", "0.000001"), ("-1,5", "-1.50")]
     {
         assert_eq!(typed.parse::<Money>().unwrap().to_string(), written);
     }
+
     for typed in ["", "1,000", "1.250,00", "0.0000001", "1e3", "+1", "99999999999999"] {
         assert!(typed.parse::<Money>().is_err(), "{typed}");
     }
 }
 
 #[test]
-fn a_typed_amount_that_may_have_thousands_is_refused() {
+fn typed_amount_with_an_ambiguous_separator_is_refused() {
     for (typed, advice) in
         [("1.000", "1000 or 1.00"), (" 1,000", "1000 or 1.00"), ("12.125", "12125 or 12.1250")]
     {
         assert!(Money::parse_typed(typed).unwrap_err().ends_with(advice), "{typed}");
     }
+
     assert!(PagePrices::parse("", "500 at 1.000; 0.02").is_err());
+
     for stored in ["0.008", "12.125", "1000.00", "1250.125"] {
         let amount: Money = stored.parse().unwrap();
         assert_eq!(Money::parse_typed(&amount.typed()), Ok(amount));
@@ -73,7 +76,7 @@ fn a_typed_amount_that_may_have_thousands_is_refused() {
 }
 
 #[test]
-fn a_typed_amount_may_have_thousands_and_a_currency() {
+fn typed_amount_may_have_thousands_separators_and_a_currency() {
     for (amount, spellings) in [
         ("1234.50", &["1.234,50", "1,234.50", "1 234,50", "1'234.50", "EUR 1234,5"][..]),
         ("0.0085", &[".0085", ",0085"]),
@@ -85,6 +88,7 @@ fn a_typed_amount_may_have_thousands_and_a_currency() {
             assert_eq!(Money::parse_typed(typed).unwrap().to_string(), amount, "{typed}");
         }
     }
+
     for typed in ["", "€", "-", ".", "0,85 ct", "500 0.05", "1.23,50", "1.000 €", "1,234.567,8", "0.008.5"]
     {
         assert!(Money::parse_typed(typed).is_err(), "{typed}");
@@ -95,7 +99,10 @@ fn a_typed_amount_may_have_thousands_and_a_currency() {
 fn an_amount_has_the_decimals_of_its_currency() {
     let amount: Money = "5247".parse().unwrap();
 
-    assert_eq!(["JPY", "EUR", "KWD"].map(|it| amount.in_currency(it)), ["5247", "5247.00", "5247.000"]);
+    assert_eq!(
+        ["JPY", "EUR", "KWD"].map(|currency| amount.in_currency(currency)),
+        ["5247", "5247.00", "5247.000"]
+    );
 }
 
 #[test]
@@ -112,6 +119,7 @@ fn further_pages_are_priced_in_steps_after_a_prorated_allowance() {
     ] {
         assert_eq!(amounts(&rate(&plans(terms(base_fee, false)), billing_day, &[line], &[])), wanted);
     }
+
     let yen = CustomerPlans { currency: "JPY".to_owned(), ..plans(terms("100", false)) };
     assert_eq!(amounts(&rate(&yen, 1, &[line("a", 1, 10, 0)], &[])), "33.00");
 }
@@ -120,15 +128,18 @@ fn further_pages_are_priced_in_steps_after_a_prorated_allowance() {
 fn machines_share_an_allowance_unless_they_have_their_own_plan() {
     let lines = [line("a", 1, 30, 1_200), line("b", 1, 30, 800), line("c", 1, 30, 1_100)];
     let mut plans = plans(terms("20", true));
-    plans.own.insert("c".to_owned(), [(FIRST, (terms("1", false), None))].into());
+    let own_plan = MachinePlan { terms: terms("1", false), last_day: None };
+    plans.own.insert("c".to_owned(), [(FIRST, own_plan)].into());
+
     assert_eq!(amounts(&rate(&plans, 1, &lines, &[])), "31.00 24.00 6.00");
 }
 
 #[test]
-fn a_closing_bill_and_the_next_have_a_shared_fee_and_allowance_once() {
+fn closing_bill_and_next_bill_share_one_base_fee_and_allowance() {
     let plans = plans(terms("30", true));
     let closing = rate(&plans, 1, &[line("sold", 1, 15, 400)], &[]);
     let regular = rate(&plans, 1, &[line("kept", 1, 30, 1_600)], &closing);
+
     assert_eq!([amounts(&closing), amounts(&regular)], ["15.00", "50.00"]);
 }
 
@@ -136,7 +147,9 @@ fn a_closing_bill_and_the_next_have_a_shared_fee_and_allowance_once() {
 fn pages_before_the_first_plan_have_no_price() {
     let mut plans = plans(terms("30", false));
     plans.general = [(date(2026, 11, 16), terms("30", false))].into();
+
     assert_eq!(rate(&plans, 1, &[line("a", 1, 15, 10)], &[])[0].unpriced_pages(), 10);
+
     let prices = rate(&plans, 1, &[line("a", 1, 30, 1_200)], &[]);
     let last = prices[0].charges.last().unwrap();
     assert_eq!((amounts(&prices).as_str(), last.kind, last.pages), ("20.00", ChargeKind::Unpriced, 600));
@@ -160,9 +173,10 @@ proptest! {
         prop_assert_eq!(sum(rate(&plans, 1, &bill(0), &[])) + added, sum(rate(&plans, 1, &bill(late), &[])));
     }
 
-    /// However pages are spread over the machines of a shared plan, they cost what a count page by page gives.
+    /// However pages are spread over the machines of a shared plan, they cost the same as when they are counted page
+    /// by page.
     #[test]
-    fn amounts_add_up(
+    fn shared_plan_amounts_add_up_to_the_page_by_page_price(
         base_fee in 0..500_000_000_i64,
         included in 0..3_000_u32,
         steps in prop::collection::vec((1..1_500_u32, 0..200_000_i64), 1..4),
@@ -174,6 +188,7 @@ proptest! {
         };
         let mono = PagePrices { included, steps: steps.iter().enumerate().map(step).collect() };
         let terms = PlanTerms { base_fee: Money(base_fee), shared: true, mono, ..PlanTerms::default() };
+
         let mut lines = Vec::new();
         for (n, (first, pages)) in machines.iter().enumerate() {
             lines.push(line(&n.to_string(), *first, u32::try_from(31 - *first).unwrap(), *pages));
@@ -181,24 +196,26 @@ proptest! {
         let prices = rate(&plans(terms), 1, &lines, &[]);
 
         let days = i64::from(lines.iter().map(|line| line.days.count).max().unwrap());
-        let pages: i64 = machines.iter().map(|machine| machine.1).sum();
-        let (mut counts, mut at) = (vec![0_i64; steps.len()], 0);
+        let pages: i64 = machines.iter().map(|(_, pages)| pages).sum();
+        let mut counts = vec![0_i64; steps.len()];
+        let mut at = 0;
         counts[0] = pages.min(0);
         for _ in (i64::from(included) * days + 15) / 30..pages {
             at += usize::from(at + 1 < steps.len() && counts[at] == i64::from(steps[at].0));
             counts[at] += 1;
         }
+
         let cents = |millionths: i64| (millionths.abs() + 5_000) / 10_000 * millionths.signum();
         let further: i64 = counts.iter().zip(&steps).map(|(count, step)| cents(count * step.1)).sum();
         let wanted = (base_fee * days + 150_000) / 300_000 + further;
         prop_assert_eq!(prices.iter().map(|price| price.amount.0).sum::<i64>(), wanted * 10_000);
 
         for (line, price) in lines.iter().zip(&prices) {
-            prop_assert_eq!(price.charges.iter().map(|it| it.amount.0).sum::<i64>(), price.amount.0);
-            prop_assert!(price.charges.iter().all(|it| it.amount.0 % 10_000 == 0));
+            prop_assert_eq!(price.charges.iter().map(|charge| charge.amount.0).sum::<i64>(), price.amount.0);
+            prop_assert!(price.charges.iter().all(|charge| charge.amount.0 % 10_000 == 0));
             // Pages that a credit on another line cancels have no charge.
             let charged = if pages == 0 { 0 } else { line.pages[0] };
-            prop_assert_eq!(price.charges.iter().map(|it| it.pages).sum::<i64>(), charged);
+            prop_assert_eq!(price.charges.iter().map(|charge| charge.pages).sum::<i64>(), charged);
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Meters that users type in for devices that cannot be read: storing, correcting, removing and listing them.
 //!
-//! A device has one typed meter a day, so typing that day again corrects it. `typed_time` finds its time.
+//! A device has at most one typed meter a day, so typing that day again corrects it. `typed_time` finds the meter's
+//! time of day.
 //!
 //! Invariant: a typed meter never changes once a period that includes it is final.
 
@@ -14,7 +15,7 @@ use utoipa::ToSchema;
 
 use crate::billing::calendar::{SiteBilling, site_billing};
 use crate::billing::ledger::load::{self, shown_meters};
-use crate::billing::ledger::typed_chain::MarkedTally;
+use crate::billing::ledger::typed_chain::LedgerMeter;
 use crate::billing::machine::placement::GapPayer;
 pub(crate) use crate::billing::typed_input::parse_count;
 use crate::billing::typed_input::{DEFAULT_PAGES_PER_DAY, TypedCounts, TypedNeighbours, complete, counts_of};
@@ -27,7 +28,7 @@ use crate::model::{ActionError, format_time, tally};
 use crate::store::machine_sources::mark_stale;
 use crate::store::{AdminStore, tallies};
 
-/// The beginning of a manual device's id. The ids that sites give have no hyphen.
+/// The prefix of a manual device's id. The ids that sites assign have no hyphen.
 pub(crate) const MANUAL_ID_PREFIX: &str = "manual-";
 
 pub(crate) fn is_manual(id: &str) -> bool {
@@ -106,6 +107,19 @@ struct TypedMeterRow {
     typed_at_ms: i64,
 }
 
+/// A reported or manual device that matches a lookup.
+#[derive(sqlx::FromRow)]
+struct DeviceMatchRow {
+    id: String,
+    vendor: Option<String>,
+    model: Option<String>,
+    serial: Option<String>,
+    first_seen_ms: Option<i64>,
+    /// When it expired or, for a manual device, was removed; 0 if it is current.
+    expired_at_ms: i64,
+    replaced_at_ms: i64,
+}
+
 /// A device for which meters can be typed.
 #[derive(Debug)]
 pub(crate) struct MeteredDevice {
@@ -118,10 +132,11 @@ pub(crate) struct MeteredDevice {
     pub(super) removed_at: Option<Millis>,
 }
 
-/// The site in scope that has a name: the one that is not revoked, or else the latest.
+/// The site in scope with this name: the one that is not revoked, or else the latest.
 pub(crate) async fn billed_site(store: &AdminStore, name: &str) -> Result<SiteBilling, ActionError> {
-    let (sites, folded) =
-        (site_billing(store, &mut *store.read.acquire().await?, None).await?, fold_case(name));
+    let sites = site_billing(store, &mut *store.read.acquire().await?, None).await?;
+    let folded = fold_case(name);
+
     sites
         .into_iter()
         .filter(|site| site.folded == folded)
@@ -129,8 +144,8 @@ pub(crate) async fn billed_site(store: &AdminStore, name: &str) -> Result<SiteBi
         .ok_or_else(|| ActionError::no_site(name))
 }
 
-/// A reported or manual device of a site in scope, by its id or else by its serial number. A serial number
-/// means a current device before an expired or removed one.
+/// Finds a reported or manual device of a site in scope, by its id or else by its serial number. Among devices with
+/// that serial number, a current one is preferred to an expired or removed one.
 pub(crate) async fn metered_device(
     store: &AdminStore,
     site: &str,
@@ -144,6 +159,7 @@ pub(crate) async fn metered_device(
     {
         found = None;
     }
+
     found.ok_or_else(|| {
         ActionError::NotFound(format!(
             "`{}` has no device with the id or serial number `{device}`",
@@ -152,13 +168,13 @@ pub(crate) async fn metered_device(
     })
 }
 
-/// The same for a site that is known. Of its replaced collectors, the latest one counts.
+/// Like [`metered_device`], for a site that is already loaded. Among devices of replaced collectors, the latest
+/// collector's wins.
 pub(super) async fn find_metered_device(
     db: &mut AnyConnection,
     site: &SiteBilling,
     device: &str,
 ) -> Result<Option<MeteredDevice>, ActionError> {
-    type Row = (String, Option<String>, Option<String>, Option<String>, Option<i64>, i64, i64);
     let rows = sqlx::query_as(
         "SELECT id, vendor, model, serial, first_seen_ms, expired_at_ms, replaced_at_ms FROM devices
          WHERE site = $1 AND (id = $2 OR lower(serial) IN ($3, $4))
@@ -167,23 +183,30 @@ pub(super) async fn find_metered_device(
     );
     let rows = rows.bind(site.key).bind(strip_nul(device)).bind(fold_case(device.trim()));
     let rows = rows.bind(fold_case(as_labelled(device.trim())));
-    let mut rows: Vec<Row> = rows.fetch_all(db).await?;
-    if rows.iter().any(|row| row.0 == device) {
-        rows.retain(|row| row.0 == device);
+    let mut rows: Vec<DeviceMatchRow> = rows.fetch_all(db).await?;
+
+    if rows.iter().any(|row| row.id == device) {
+        rows.retain(|row| row.id == device);
     } else {
-        let rank = |row: &Row| (row.5 == 0, row.6 == 0, row.6);
+        let rank =
+            |row: &DeviceMatchRow| (row.expired_at_ms == 0, row.replaced_at_ms == 0, row.replaced_at_ms);
         let best = rows.iter().map(rank).max();
         rows.retain(|row| Some(rank(row)) == best);
     }
+
     let name = &site.name;
     if rows.len() > 1 {
         let why =
             format!("several devices of `{name}` have the serial number `{device}`: name one by its id");
         return Err(ActionError::Invalid(why));
     }
-    let Some((id, vendor, model, serial, first_seen_ms, left_ms, _)) = rows.pop() else { return Ok(None) };
+
+    let Some(DeviceMatchRow { id, vendor, model, serial, first_seen_ms, expired_at_ms, .. }) = rows.pop()
+    else {
+        return Ok(None);
+    };
     let title = device_title(vendor.as_deref(), model.as_deref(), serial.as_ref().unwrap_or(&id));
-    let removed_at = (left_ms > 0 && is_manual(&id)).then_some(Millis(uint(left_ms)));
+    let removed_at = (expired_at_ms > 0 && is_manual(&id)).then_some(Millis(uint(expired_at_ms)));
     Ok(Some(MeteredDevice { site: site.clone(), id, title, serial, first_seen_ms, removed_at }))
 }
 
@@ -202,11 +225,12 @@ pub(crate) async fn latest_meters(
     device: &MeteredDevice,
 ) -> Result<Option<CounterSnapshot>, AdminStoreError> {
     let mut tx = store.read.begin().await?;
-    let (previous, _, _) = surroundings(&mut tx, device, i64::MAX).await?;
-    Ok(previous.map(|(tally, typed)| CounterSnapshot {
-        at: Millis(tally.at_ms).rfc3339(),
-        counters: tally::lifetime_totals(&tally),
-        typed,
+    let latest = surrounding_meters(&mut tx, device, i64::MAX).await?.previous;
+
+    Ok(latest.map(|meter| CounterSnapshot {
+        at: Millis(meter.tally.at_ms).rfc3339(),
+        counters: tally::lifetime_totals(&meter.tally),
+        typed: meter.is_typed,
     }))
 }
 
@@ -236,12 +260,14 @@ pub(crate) async fn type_first_meter(
         Some(date) => period::parse_day(date, zone, now).map_err(ActionError::Invalid)?,
         None => default_meter_day(&device.site, now),
     };
+
     if device.removed_at.is_some_and(|at| period::local(at, zone).date() < day) {
         return Err(ActionError::Invalid(format!(
             "the device was removed before {day}: add it again, or choose an earlier day"
         )));
     }
-    let at_ms = typed_time::usual(day, zone, now)?;
+
+    let at_ms = typed_time::default_time(day, zone, now)?;
     let mut tx = store.begin().await?;
     if let Some(asked_at_ms) = asked_at_ms {
         lock_billed_site(&mut tx, &device.site).await?;
@@ -252,9 +278,11 @@ pub(crate) async fn type_first_meter(
             return Err(ActionError::Invalid("the meters of that machine were entered meanwhile".to_owned()));
         }
     }
-    put_meter(store, &mut tx, (&device, new), (day, at_ms), now).await?;
+
+    put_meter(store, &mut tx, &device, new, day, at_ms, now).await?;
     tx.commit().await?;
     store.notify_changed();
+
     let stored = typed_meters(store, Some(&device.site.name), Some(&device.id)).await?;
     let stored = stored.into_iter().find(|line| line.date == day.to_string());
     stored.ok_or_else(|| ActionError::NotFound("the meter was removed meanwhile".to_owned()))
@@ -264,8 +292,10 @@ pub(crate) async fn type_first_meter(
 pub(super) async fn put_meter(
     store: &AdminStore,
     tx: &mut Transaction<'_, Any>,
-    (device, new): (&MeteredDevice, &NewTypedMeter),
-    (day, mut at_ms): (Date, u64),
+    device: &MeteredDevice,
+    new: &NewTypedMeter,
+    day: Date,
+    mut at_ms: u64,
     now: Millis,
 ) -> Result<TypedCounts, ActionError> {
     let ended_ms = lock_billed_site(tx, &device.site).await?;
@@ -278,24 +308,20 @@ pub(super) async fn put_meter(
             quire_web::date::civil(day)
         )));
     }
+
     if new.restarted {
-        let (day, total) = (
-            period::whole_day(day, device.site.zone()),
-            complete([new.total, new.mono, new.color], [None; 3])?[0],
-        );
-        let times = (int(day.from.0.saturating_sub(typed_time::RESTART_LOOKBACK_MS))?, int(day.to.0)?);
-        let read = shown_meters(tx, device.site.key, &device.id, times).await?;
-        at_ms = typed_time::when_restarted(&read, day, total.unwrap_or(0), at_ms)
-            .max(device.site.foreign_until().0 + 1);
+        at_ms = restart_time(tx, device, new, day, at_ms).await?;
     }
+
     // The correction of an imported meter still opens the first bill.
     let opening = sqlx::query_scalar(
         "SELECT count(*) FROM typed_meters WHERE site = $1 AND device = $2 AND day = $3 AND opening = 1",
     );
     let opening: i64 =
         opening.bind(device.site.key).bind(&device.id).bind(day.to_string()).fetch_one(&mut **tx).await?;
-    let was = delete_meter(tx, device, day).await?;
+    let replaced_total = delete_meter(tx, device, day).await?;
     let counts = checked_counts(tx, device, new, at_ms).await?;
+
     let mut insert = sqlx::query(
         "INSERT INTO typed_meters (site, device, day, at_ms, total, mono, color, restarted, typed_by, typed_at_ms, opening, is_claim)
          VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12)",
@@ -310,16 +336,41 @@ pub(super) async fn put_meter(
         .bind(i64::from(!store.is_unrestricted()))
         .execute(&mut **tx)
         .await?;
-    let named = ["total", "mono", "colour"].into_iter().zip(counts);
-    let mut parts: Vec<String> =
-        named.filter_map(|(name, count)| Some(format!("{name} {}", count?))).collect();
-    parts.extend(new.restarted.then(|| "counters restarted".to_owned()));
-    parts.extend(new.confirm.then(|| "confirmed".to_owned()));
-    parts.extend(was.map(|total| format!("total was {total}")));
-    let detail = format!("device {} on {day}: {}", device.id, parts.join(", "));
+
+    let detail = format!("device {} on {day}: {}", device.id, describe_meter(new, counts, replaced_total));
     store.audit_site_in(tx, device.site.key, "meter.type", &detail).await?;
     mark_stale(tx, device.site.key, &device.id, int(at_ms)?).await?;
     Ok(counts)
+}
+
+/// The time of a meter from which the counters start over. It never lies in a period that a customer outside the caller's scope pays.
+async fn restart_time(
+    db: &mut AnyConnection,
+    device: &MeteredDevice,
+    new: &NewTypedMeter,
+    day: Date,
+    default_ms: u64,
+) -> Result<u64, ActionError> {
+    let day = period::whole_day(day, device.site.zone());
+    let [total, _, _] = complete([new.total, new.mono, new.color], [None; 3])?;
+
+    let since_ms = int(day.from.0.saturating_sub(typed_time::RESTART_LOOKBACK_MS))?;
+    let read = shown_meters(db, device.site.key, &device.id, since_ms, int(day.to.0)?).await?;
+
+    let at_ms = typed_time::when_restarted(&read, day, total.unwrap_or(0), default_ms);
+    Ok(at_ms.max(device.site.foreign_until().0 + 1))
+}
+
+/// Describes a typed meter for the audit log.
+fn describe_meter(new: &NewTypedMeter, counts: TypedCounts, replaced_total: Option<i64>) -> String {
+    let named = ["total", "mono", "colour"].into_iter().zip(counts);
+    let mut parts: Vec<String> =
+        named.filter_map(|(name, count)| Some(format!("{name} {}", count?))).collect();
+
+    parts.extend(new.restarted.then(|| "counters restarted".to_owned()));
+    parts.extend(new.confirm.then(|| "confirmed".to_owned()));
+    parts.extend(replaced_total.map(|total| format!("total was {total}")));
+    parts.join(", ")
 }
 
 /// Removes a typed meter whose period is not final.
@@ -335,11 +386,13 @@ pub async fn remove_typed_meter(
 ) -> Result<(), ActionError> {
     let device = metered_device(store, site, device).await?;
     let day = period::parse_day(date, device.site.zone(), now).map_err(ActionError::Invalid)?;
+
     let mut tx = store.begin().await?;
     lock_billed_site(&mut tx, &device.site).await?;
     let total = delete_meter(&mut tx, &device, day).await?;
     let total =
         total.ok_or_else(|| ActionError::NotFound(format!("the device has no typed meter of {day}")))?;
+
     let detail = format!("device {} on {day}: total was {total}", device.id);
     store.audit_site_in(&mut tx, device.site.key, "meter.remove", &detail).await?;
     tx.commit().await?;
@@ -348,9 +401,6 @@ pub async fn remove_typed_meter(
 }
 
 /// The typed meters in scope, latest first: all, or those of one site or of one device id.
-///
-/// # Errors
-/// [`AdminStoreError`] when the store fails.
 pub async fn typed_meters(
     store: &AdminStore,
     site: Option<&str>,
@@ -368,6 +418,7 @@ pub async fn typed_meters(
     ));
     let rows: Vec<TypedMeterRow> =
         rows.bind(site.map(fold_case)).bind(device.map(strip_nul)).fetch_all(&store.read).await?;
+
     let line = |row: TypedMeterRow| TypedMeterLine {
         title: device_title(
             row.vendor.as_deref(),
@@ -409,9 +460,11 @@ async fn delete_meter(
     day: Date,
 ) -> Result<Option<i64>, ActionError> {
     let whole_day = period::whole_day(day, device.site.zone());
+    // Refuses a day in a period that a customer outside the caller's scope pays.
     if whole_day.to <= device.site.foreign_until() {
         device.site.open_midnight(day)?;
     }
+
     mark_stale(tx, device.site.key, &device.id, int(whole_day.from.0)?).await?;
     let delete = sqlx::query_as(
         "DELETE FROM typed_meters WHERE site = $1 AND device = $2 AND day = $3 RETURNING total, locked",
@@ -425,17 +478,28 @@ async fn delete_meter(
     }
 }
 
-/// A device's meters before and after a time, and the time of its first one.
-pub(super) async fn surroundings(
+/// A device's meters around a time, read or typed.
+pub(super) struct SurroundingMeters {
+    previous: Option<LedgerMeter>,
+    pub(super) next: Option<LedgerMeter>,
+    /// When the device was first seen, or its first typed meter if that is earlier; 0 if there is neither.
+    first_ms: u64,
+}
+
+pub(super) async fn surrounding_meters(
     tx: &mut Transaction<'_, Any>,
     device: &MeteredDevice,
     at_ms: i64,
-) -> Result<(Option<MarkedTally>, Option<MarkedTally>, u64), sqlx::Error> {
+) -> Result<SurroundingMeters, sqlx::Error> {
     let (before, after) = tallies::neighbours(tx, device.site.key, &device.id, at_ms).await?;
     let chain = load::history(tx, device.site.key, &device.id).await?.typed;
-    let first =
-        chain.tallies.first().map(|first| first.at_ms).into_iter().chain(device.first_seen_ms.map(uint));
-    Ok((chain.at(uint(at_ms), before), chain.after(uint(at_ms), after), first.min().unwrap_or(0)))
+
+    let first_typed_ms = chain.tallies.first().map(|first| first.at_ms);
+    Ok(SurroundingMeters {
+        previous: chain.at(uint(at_ms), before),
+        next: chain.after(uint(at_ms), after),
+        first_ms: first_typed_ms.into_iter().chain(device.first_seen_ms.map(uint)).min().unwrap_or(0),
+    })
 }
 
 /// Completes the typed counts, and refuses what looks like a typo unless it is confirmed.
@@ -445,26 +509,28 @@ async fn checked_counts(
     new: &NewTypedMeter,
     at_ms: u64,
 ) -> Result<TypedCounts, ActionError> {
-    let (previous, next, first_ms) = surroundings(tx, device, int(at_ms)?).await?;
-    let previous = previous.filter(|_| !new.restarted);
-    let shown = |it: &Option<MarkedTally>| {
-        it.as_ref().map_or([None; 3], |it| counts_of(&tally::lifetime_totals(&it.0)))
+    let SurroundingMeters { previous, next, first_ms } = surrounding_meters(tx, device, int(at_ms)?).await?;
+    let previous = if new.restarted { None } else { previous };
+
+    let shown = |meter: &Option<LedgerMeter>| {
+        meter.as_ref().map_or([None; 3], |meter| counts_of(&tally::lifetime_totals(&meter.tally)))
     };
-    let expected = previous.as_ref().map_or(0, |(previous, _)| {
-        let days = at_ms.saturating_sub(previous.at_ms).div_ceil(DAY_MS);
-        tally::expected_pages(previous, first_ms, at_ms).unwrap_or(days * DEFAULT_PAGES_PER_DAY)
+    let expected = previous.as_ref().map_or(0, |previous| {
+        let days = at_ms.saturating_sub(previous.tally.at_ms).div_ceil(DAY_MS);
+        tally::expected_pages(&previous.tally, first_ms, at_ms).unwrap_or(days * DEFAULT_PAGES_PER_DAY)
     });
     let around = TypedNeighbours { previous: shown(&previous), next: shown(&next), expected };
+
     let counts = complete([new.total, new.mono, new.color], around.previous)?;
-    match around.doubt(counts).filter(|_| !new.confirm) {
-        Some(doubt) => {
-            Err(ActionError::Conflict(format!("{doubt}: correct it, or confirm that it is right")))
-        }
-        None => Ok(counts),
+    if !new.confirm
+        && let Some(typo) = around.find_typo(counts)
+    {
+        return Err(ActionError::Conflict(format!("{typo}: correct it, or confirm that it is right")));
     }
+    Ok(counts)
 }
 
-/// Marks a device's meter of a day as the one with which a user moved its machine there.
+/// Marks a device's meter of a day as the arrival of a move that a user recorded.
 pub(super) async fn mark_arrival(
     db: &mut AnyConnection,
     device: &MeteredDevice,
@@ -475,7 +541,7 @@ pub(super) async fn mark_arrival(
     mark.bind(device.site.key).bind(&device.id).bind(day.to_string()).execute(db).await.map(drop)
 }
 
-/// Stores whether the implausible pages after a device's meter of a time are billed.
+/// Stores whether the implausible pages after a device's meter at `at_ms` are billed.
 pub(super) async fn set_next_payer(
     db: &mut AnyConnection,
     device: &MeteredDevice,
@@ -498,11 +564,13 @@ pub(super) async fn lock_through(
     lock.bind(site).bind(until_ms).execute(db).await.map(drop)
 }
 
-/// Gives the meters of a device that is gone to the one that took its place. That one's own meter of the same day stays.
+/// Moves the meters of the deleted device `from` to `to`, which took its place. Where both have one for a day, that of
+/// `to` stays.
 pub(super) async fn hand_over(
     db: &mut AnyConnection,
     site: i64,
-    (from, to): (&str, &str),
+    from: &str,
+    to: &str,
 ) -> Result<(), sqlx::Error> {
     for statement in [
         "DELETE FROM typed_meters WHERE site = $1 AND device = $2

@@ -24,7 +24,7 @@ pub(crate) struct OpeningMeter {
 }
 
 impl OpeningMeter {
-    /// The time of day does not count: it depends on the time zone at the import.
+    /// Compares without the time of day, which depends on the time zone at the import.
     pub(crate) fn is_same(&self, other: &Self) -> bool {
         (self.day, self.total, self.mono, self.color) == (other.day, other.total, other.mono, other.color)
     }
@@ -54,8 +54,10 @@ pub(crate) async fn put_openings(
         "ON CONFLICT (site, device, day) DO UPDATE SET total = excluded.total, mono = excluded.mono, color = excluded.color, opening = 1,
              next_payer = 0, is_claim = excluded.is_claim",
     );
-    let (by, now_ms, is_claim) =
-        (format!("import by {}", strip_nul(store.actor())), int(now.0)?, !store.is_unrestricted());
+    let by = format!("import by {}", strip_nul(store.actor()));
+    let now_ms = int(now.0)?;
+    let is_claim = !store.is_unrestricted();
+
     let insert = insert_all(tx, into, meters, |insert, (meter, line)| {
         let insert =
             insert.bind(line.site_key).bind(&line.device).bind(meter.day.to_string()).bind(meter.at_ms);
