@@ -32,9 +32,8 @@ pub(crate) fn routes() -> RouteTable {
     params(ListFilter, PageParams),
     responses((status = 200, description = "Sites by name, revoked ones last", body = [SiteLine])))]
 async fn sites(list: ListRequest) -> ListResult {
-    list.respond_from(
-        &list.scope.keep(list.store().enrolments(list.scope.site.as_deref(), clock::now()).await?).await?,
-    )
+    let sites = list.store().enrolments(list.scope.site.as_deref(), clock::now()).await?;
+    list.respond_from(&list.scope.keep(sites).await?)
 }
 
 /// List the open connections of sites.
@@ -42,7 +41,8 @@ async fn sites(list: ListRequest) -> ListResult {
     params(ListFilter, PageParams),
     responses((status = 200, description = "Connections, by site", body = [LinkLine])))]
 async fn links(list: ListRequest) -> ListResult {
-    list.respond_from(&list.scope.keep(list.store().links(None).await?).await?)
+    let links = list.store().links(None).await?;
+    list.respond_from(&list.scope.keep(links).await?)
 }
 
 /// List jobs.
@@ -62,7 +62,8 @@ async fn jobs(list: ListRequest) -> ListResult {
     params(ListFilter, PageParams),
     responses((status = 200, description = "One page of bundles", body = [BundleLine])))]
 async fn bundles(list: ListRequest) -> ListResult {
-    list.respond_from(&list.scope.keep(crate::bundles::bundles(list.store(), None).await?).await?)
+    let bundles = crate::bundles::bundles(list.store(), None).await?;
+    list.respond_from(&list.scope.keep(bundles).await?)
 }
 
 /// Get one device.
@@ -88,7 +89,8 @@ async fn get_device(
 async fn readings(list: ListRequest) -> ListResult {
     let after = list.cursor(|after| after.parse().ok())?.unwrap_or(0);
     let (readings, cursor) = list.scope.readings(&list.address.parse()?, after, list.limit()?).await?;
-    // Not a `Link` on the last page: programs follow that header until it is absent.
+
+    // The cursor has a header of its own. The last page has no `Link`, because programs follow that until it is absent.
     let response = list.respond_with_cursor(&readings, |last| last.key.to_string())?;
     Ok(([("quire-cursor", cursor.to_string())], response).into_response())
 }

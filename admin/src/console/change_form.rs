@@ -17,7 +17,7 @@ use crate::model::ActionError;
 /// What a user typed into a [`ChangeForm`], or the query that opens it.
 pub(super) struct ChangeInput {
     values: Vec<(String, String)>,
-    /// The form is only shown.
+    /// The form was opened and not posted, so it is only shown.
     pub(super) is_new: bool,
     pub(super) is_preview: bool,
 }
@@ -28,7 +28,7 @@ impl<S: Send + Sync> FromRequest<S> for ChangeInput {
     async fn from_request(request: Request, state: &S) -> Result<Self, FormRejection> {
         let is_new = request.method() != Method::POST;
         let Form(mut values) = Form::<Vec<(String, String)>>::from_request(request, state).await?;
-        let is_preview = values.extract_if(.., |pair| pair.0 == "preview").count() > 0;
+        let is_preview = values.extract_if(.., |(name, _)| name == "preview").count() > 0;
         Ok(ChangeInput { values, is_new, is_preview })
     }
 }
@@ -36,10 +36,10 @@ impl<S: Send + Sync> FromRequest<S> for ChangeInput {
 impl ChangeInput {
     /// All values of a field, also empty ones.
     pub(super) fn all<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
-        self.values.iter().filter(move |pair| pair.0 == name).map(|pair| pair.1.trim())
+        self.values.iter().filter(move |(key, _)| key == name).map(|(_, value)| value.trim())
     }
 
-    /// `None` if the field is empty.
+    /// The first value of a field that is not empty.
     pub(super) fn text<'a>(&'a self, name: &'a str) -> Option<&'a str> {
         self.all(name).find(|value| !value.is_empty())
     }
@@ -52,12 +52,12 @@ impl ChangeInput {
         self.text(name).and_then(|value| value.parse().ok())
     }
 
-    /// The field `date`.
+    /// When the change takes effect, from the field `date`.
     pub(super) fn date(&self) -> ChangeDate<'_> {
         ChangeDate { from: self.text("date"), preview: self.is_preview, now: clock::now() }
     }
 
-    /// Fills a field in unless it was sent.
+    /// Gives a field a default value, unless it was sent.
     pub(super) fn suggest(&mut self, name: &str, value: impl ToString) {
         if self.all(name).next().is_none() {
             self.values.push((name.to_owned(), value.to_string()));
@@ -95,7 +95,7 @@ impl ChangeField {
     }
 }
 
-/// The texts and fields of a form. Values without a field are sent along unseen.
+/// The texts and fields of a form. Input values without a field are passed on as hidden inputs.
 #[derive(Default)]
 pub(super) struct ChangeForm {
     pub(super) title: String,
@@ -109,7 +109,7 @@ pub(super) struct ChangeForm {
     pub(super) back: String,
     /// The notice after the change.
     pub(super) done: String,
-    /// Where the confirmed form goes, if not to its own address.
+    /// The URL that the confirmed form is posted to, if not its own.
     pub(super) action: Option<String>,
     /// Why the effect cannot be shown.
     pub(super) unknown_effect: Option<&'static str>,
@@ -123,57 +123,62 @@ struct ChangePage {
     input: ChangeInput,
     effects: Option<Vec<BillEffect>>,
     problem: String,
-    /// A meter looks like a typo, and can be confirmed.
+    /// A meter looks like a typo, so the page offers to confirm it.
     is_doubted: bool,
 }
 
 impl ChangePage {
-    fn unseen(&self) -> Vec<&(String, String)> {
-        let is_seen =
+    /// The input values that no visible field holds.
+    fn hidden_values(&self) -> Vec<&(String, String)> {
+        let is_visible =
             |name: &str| name == "confirm" || self.change.fields.iter().any(|field| field.name == name);
-        self.input.values.iter().filter(|pair| !is_seen(&pair.0)).collect()
+        self.input.values.iter().filter(|(name, _)| !is_visible(name)).collect()
     }
 
     /// The label and the text of each field that was filled in.
     fn entered(&self) -> Vec<(&str, String)> {
         let entered = self.change.fields.iter().filter_map(|field| {
             let value = self.input.text(field.name)?;
-            let text = field.choices.iter().find(|it| it.0 == value).map_or(value, |it| it.1.as_str());
+            let choice = field.choices.iter().find(|(choice, _)| choice == value);
+            let text = choice.map_or(value, |(_, label)| label.as_str());
             Some((field.label, if field.is_day { typed_day(text) } else { text.to_owned() }))
         });
         entered.collect()
     }
 }
 
-/// A typed day in the format of pages. Words such as `today` stay.
+/// Formats a typed day as pages show days. Words such as `today` stay as they are.
 fn typed_day(text: &str) -> String {
     text.parse().map_or_else(|_| text.to_owned(), quire_web::date::civil)
 }
 
+/// The change of a bill's pages, with its sign.
 fn difference(effect: &BillEffect) -> String {
-    let [before, after] =
-        [effect.before, effect.after].map(|pages| pages.map_or(0, |pages: BilledPages| pages.total));
+    let total = |pages: Option<BilledPages>| pages.map_or(0, |pages| pages.total);
+    let before = total(effect.before);
+    let after = total(effect.after);
     format!("{}{}", if after > before { "+" } else { "" }, grouped_signed(&after.saturating_sub(before)))
 }
 
-/// Empty unless there are amounts in one currency.
+/// The change of a bill's amount, with its sign. Empty if there are no amounts, or if their currencies differ.
 fn amount_difference(effect: &BillEffect) -> String {
     let both = [&effect.amount_before, &effect.amount_after];
-    let Some(currency) = both.iter().find_map(|it| Some(&it.as_ref()?.currency)) else {
+    let Some(currency) = both.into_iter().flatten().next().map(|sum| &sum.currency) else {
         return String::new();
     };
-    if both.into_iter().flatten().any(|it| it.currency != *currency) {
+    if both.into_iter().flatten().any(|sum| sum.currency != *currency) {
         return String::new();
     }
 
-    let [before, after] = both.map(|it| it.as_ref().map(|it| it.amount).unwrap_or_default());
+    let before = effect.amount_before.as_ref().map(|sum| sum.amount).unwrap_or_default();
+    let after = effect.amount_after.as_ref().map(|sum| sum.amount).unwrap_or_default();
     let sign = if after > before { "+" } else { "" };
     format!("{sign}{} {currency}", after.plus(before.negated()).shown(currency))
 }
 
 impl ChangeForm {
-    /// Shows the form, the effect of the change or why it is refused; or returns once it is made. `outcome` is `None` for a
-    /// new form.
+    /// Redirects to `back` once the change is made. Otherwise shows the form, with the effect of the change or the
+    /// reason for refusing it. `outcome` is `None` for a new form.
     pub(super) fn respond(
         self,
         frame: PageFrame,
@@ -188,6 +193,7 @@ impl ChangeForm {
             problem: String::new(),
             is_doubted: false,
         };
+
         match outcome.transpose() {
             Ok(Some(_)) if !page.input.is_preview => {
                 Ok(Notice::success(page.change.done).redirect(&page.change.back))

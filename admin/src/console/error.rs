@@ -29,10 +29,10 @@ impl From<AdminStoreError> for AdminApiError {
 impl From<ActionError> for AdminApiError {
     fn from(error: ActionError) -> Self {
         match error {
-            ActionError::Invalid(why) => AdminApiError(StatusCode::BAD_REQUEST, why),
-            ActionError::Forbidden(why) => AdminApiError(StatusCode::FORBIDDEN, why),
-            ActionError::NotFound(why) => AdminApiError(StatusCode::NOT_FOUND, why),
-            ActionError::Conflict(why) => AdminApiError(StatusCode::CONFLICT, why),
+            ActionError::Invalid(message) => AdminApiError(StatusCode::BAD_REQUEST, message),
+            ActionError::Forbidden(message) => AdminApiError(StatusCode::FORBIDDEN, message),
+            ActionError::NotFound(message) => AdminApiError(StatusCode::NOT_FOUND, message),
+            ActionError::Conflict(message) => AdminApiError(StatusCode::CONFLICT, message),
             ActionError::Store(error) => error.into(),
         }
     }
@@ -46,7 +46,7 @@ impl From<BadListQuery> for AdminApiError {
 
 pub(super) type ManageResult<T> = Result<T, AdminApiError>;
 
-/// Why a handler has nothing to show.
+/// The error of a handler that renders a page or a file.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum PageError {
     #[error("there is no such page")]
@@ -99,8 +99,10 @@ impl axum::response::IntoResponse for PageError {
 /// An error message as pages show it: with a capital letter, a full stop, and quotation marks for backticks.
 pub(crate) fn sentence(message: &str) -> String {
     let parts = message.split('`').enumerate();
-    let quoted: String =
-        parts.map(|(at, part)| if at % 2 == 1 { format!("“{part}”") } else { part.to_owned() }).collect();
+    let quoted: String = parts
+        .map(|(index, part)| if index % 2 == 1 { format!("“{part}”") } else { part.to_owned() })
+        .collect();
+
     let mut letters = quoted.trim_end_matches('.').chars();
     letters.next().into_iter().flat_map(char::to_uppercase).chain(letters).chain(['.']).collect()
 }
@@ -109,7 +111,7 @@ pub(super) fn is_api(uri: &Uri) -> bool {
     uri.path().starts_with("/api/")
 }
 
-/// True where somebody follows a link: scripts do not ask for pages.
+/// Whether the request comes from a browser. Scripts do not ask for HTML.
 pub(crate) fn is_browser(headers: &HeaderMap) -> bool {
     let accept = headers.get(header::ACCEPT).and_then(|accept| accept.to_str().ok());
     accept.is_some_and(|accept| accept.contains("text/html"))
@@ -133,7 +135,7 @@ pub(crate) fn error_page(status: StatusCode, text: &str) -> Html<String> {
     Html(ErrorPage { title, text }.render().unwrap_or_default())
 }
 
-/// A refusal as JSON or as a page, whichever the request is for.
+/// The response for a refused request: JSON for the API, and otherwise a page.
 pub(super) fn refusal(uri: &Uri, error: ActionError) -> Response {
     if is_api(uri) {
         AdminApiError::from(error).into_response()

@@ -14,7 +14,7 @@ const BILL_ICON: &str = "M3.5 2h9v12l-2.2-1.2L8 14l-2.3-1.2L3.5 14zM6 5.5h4M6 8.
 const SUPPLIES: NavigationLink =
     ("/supplies", "Supplies", "M8 2c2 2.5 4.3 5 4.3 7.7a4.3 4.3 0 0 1-8.6 0C3.7 7 6 4.5 8 2z");
 
-/// Pages below no link's path belong to the first.
+/// The main links for staff. A page that is below no other link's path belongs to the first.
 const DAILY_LINKS: &[NavigationLink] = &[
     ("/", "Home", "M2.5 7 8 2l5.5 5v7H10V9.5H6V14H2.5z"),
     DEVICES,
@@ -34,7 +34,7 @@ const CUSTOMER_LINKS: &[NavigationLink] = &[
     ALERTS,
 ];
 
-/// The folded links: path, label, and whether only admins see it.
+/// The links in the folded part of the sidebar: path, label, and whether only admins see it.
 const ADMINISTRATION_LINKS: &[(&str, &str, bool)] = &[
     ("/jobs", "Jobs", false),
     ("/settings", "Settings", false),
@@ -47,7 +47,7 @@ const ADMINISTRATION_LINKS: &[(&str, &str, bool)] = &[
     ("/audit", "Audit log", true),
 ];
 
-/// Pages outside the path of their link: their own path, and the link's.
+/// Pages that are not below the path of their link: each page's path, and its link's.
 const OTHER_PAGES: &[(&str, &str)] = &[
     ("/account", "/account"),
     ("/sso", "/users"),
@@ -69,9 +69,9 @@ pub(crate) struct PageFrame {
     pub(crate) can_operate: bool,
     pub(crate) is_admin: bool,
     pub(crate) has_all_customers: bool,
-    /// Where the open page asks whether it may still be shown.
+    /// The URL that the open page polls to learn whether it may still be shown.
     pub(crate) check_href: String,
-    /// Of the request.
+    /// The path of the request.
     pub(crate) path: String,
     pub(crate) warnings: Vec<String>,
     /// Set for a customer's viewer.
@@ -84,6 +84,7 @@ impl PageFrame {
         if !store.is_unrestricted() {
             return Vec::new();
         }
+
         let disk = DataDiskSpace::of(&store.dir).filter(|disk| disk.is_low()).map(|disk| {
             let free = quire_web::grouped(&(disk.free_bytes >> 20));
             format!("The Web Admin's disk is nearly full: {free} MB left. Free some space on the server.")
@@ -91,6 +92,7 @@ impl PageFrame {
         let backup = backup::schedule::has_failed(&store.dir).then(|| {
             "The daily backup failed, and is tried again every hour. The server's log says why.".to_owned()
         });
+
         disk.into_iter().chain(backup).chain(super::acme::warning(&store.dir)).collect()
     }
 
@@ -117,9 +119,14 @@ impl PageFrame {
         if let ["", "sites", _, "devices", _, ..] = self.path.split('/').collect::<Vec<_>>()[..] {
             return if self.brand.is_some() { "/usage/machines" } else { "/devices" };
         }
-        let daily = self.daily_links().iter().map(|link| link.0);
-        let links = daily.chain(ADMINISTRATION_LINKS.iter().map(|link| link.0)).map(|path| (path, path));
-        let above = links.chain(OTHER_PAGES.iter().copied()).filter(|(path, _)| self.path.starts_with(path));
-        above.max_by_key(|(path, _)| path.len()).map_or("", |(_, link)| link)
+
+        let daily = self.daily_links().iter().map(|(path, ..)| *path);
+        let administration = ADMINISTRATION_LINKS.iter().map(|(path, ..)| *path);
+        let prefixes =
+            daily.chain(administration).map(|path| (path, path)).chain(OTHER_PAGES.iter().copied());
+
+        // The longest matching prefix wins.
+        let matching = prefixes.filter(|(prefix, _)| self.path.starts_with(prefix));
+        matching.max_by_key(|(prefix, _)| prefix.len()).map_or("", |(_, link)| link)
     }
 }

@@ -36,20 +36,25 @@ pub struct ConsoleTlsFiles {
 impl ConsoleTlsFiles {
     pub(super) fn load(&self) -> anyhow::Result<CertifiedKey> {
         let read = |path: &Path| std::fs::read(path).with_context(|| format!("read {}", path.display()));
-        let (chain_pem, key_pem) = (read(&self.certificate)?, read(&self.key)?);
-        let (certificate, key_file) = (self.certificate.display(), self.key.display());
-        // The parser's errors can quote a line of the file, which may be part of the key.
+        let chain_pem = read(&self.certificate)?;
+        let key_pem = read(&self.key)?;
+        let certificate = self.certificate.display();
+        let key_file = self.key.display();
+
+        // The parser's errors are dropped, because they can quote a line of the file, which may be part of the key.
         let chain: Vec<_> =
             CertificateDer::pem_slice_iter(&chain_pem).collect::<Result<_, _>>().unwrap_or_default();
         ensure!(!chain.is_empty(), "--tls-cert: {certificate} is not a complete PEM certificate");
+
         let key = PrivateKeyDer::from_pem_slice(&key_pem).ok();
         let key = key.with_context(|| format!("--tls-key: {key_file} has no unencrypted PEM private key"))?;
+
         CertifiedKey::from_der(chain, key, &rustls::crypto::ring::default_provider())
             .with_context(|| format!("the key in {key_file} does not fit the certificate in {certificate}"))
     }
 }
 
-/// The pair that new connections get.
+/// The certificate and key that new connections get.
 #[derive(Debug)]
 pub(super) struct ReloadingCertificate {
     files: ConsoleTlsFiles,
@@ -64,21 +69,27 @@ impl ReloadingCertificate {
         }))
     }
 
-    /// Follows the files, and never returns. Each problem is logged once.
+    /// Reloads the files periodically, and never returns. Each problem is logged once.
     pub(super) async fn follow_files(&self) {
-        let mut reported = String::new();
+        let mut last_logged = String::new();
         loop {
             tokio::time::sleep(RELOAD_INTERVAL).await;
             let files = self.files.clone();
             let loaded = tokio::task::spawn_blocking(move || files.load())
                 .await
                 .unwrap_or_else(|error| Err(error.into()));
-            let problem = loaded.map(|pair| self.replace(pair)).err().map(|error| format!("{error:#}"));
-            let problem = problem.unwrap_or_default();
-            if !problem.is_empty() && problem != reported {
+
+            let problem = match loaded {
+                Ok(pair) => {
+                    self.replace(pair);
+                    String::new()
+                }
+                Err(error) => format!("{error:#}"),
+            };
+            if !problem.is_empty() && problem != last_logged {
                 tracing::warn!(error = problem, "the console keeps its previous certificate");
             }
-            reported = problem;
+            last_logged = problem;
         }
     }
 

@@ -1,4 +1,4 @@
-//! A job in the words of a page, and the job whose state a page follows.
+//! Describes jobs for pages, and loads the job whose state a page follows.
 
 use std::collections::BTreeMap;
 
@@ -22,7 +22,7 @@ pub(super) struct FollowedJob {
     pub(super) job: String,
 }
 
-/// The address of a page that follows a job; the page itself for an empty id.
+/// Adds the id of the job to follow to a page's address. An empty id leaves the address as it is.
 pub(super) fn with_job(href: &str, id: &str) -> String {
     let separator = if href.contains('?') { '&' } else { '?' };
     if id.is_empty() { href.to_owned() } else { format!("{href}{separator}job={}", percent_encode(id)) }
@@ -34,10 +34,10 @@ pub(super) fn return_href(back: &str) -> Option<&str> {
     (is_local && back.bytes().all(|byte| byte.is_ascii_graphic())).then_some(back)
 }
 
-/// A job in the words of a page.
+/// A job with the texts that a page shows for it.
 pub(super) struct JobView {
     pub(super) job: JobLine,
-    /// With devices by model and serial number instead of their ids.
+    /// Names devices by model and serial number instead of by id.
     pub(super) title: String,
     /// The page of the job's device.
     pub(super) device_href: Option<String>,
@@ -71,31 +71,50 @@ pub(super) async fn followed(
     if query.job.is_empty() {
         return Ok(None);
     }
+
     let job = jobs::job(&caller.store, &query.job).await?;
     Ok(views(caller, job.into_iter().collect()).await?.pop())
 }
 
-/// Looks up the devices that jobs name, and the sites for which they wait.
+/// The job's title with the names of its devices, and the link to the last of them that is known.
+async fn title_and_device_href(
+    caller: &AdminCaller,
+    job: &JobLine,
+) -> Result<(String, Option<String>), PageError> {
+    let ids = named_devices(job);
+    let mut names = Vec::new();
+    let mut href = None;
+    for &id in &ids {
+        match find_device(caller, &job.site, id).await? {
+            Some(device) => {
+                names.push(device_name(&JsonRow::of(&device)));
+                href = Some(device_href(&job.site, id));
+            }
+            None if is_device_id(id) => names.push("an entry that is no longer listed".to_owned()),
+            None => names.push(id.to_owned()),
+        }
+    }
+
+    let mut title = job.title();
+    if let Some(verb) = title.strip_suffix(&ids.join(" and ")) {
+        title = format!("{verb}{}", names.join(" and "));
+    }
+    Ok((title, href))
+}
+
+/// A device's title, with its serial number or else its address.
+fn device_name(row: &JsonRow) -> String {
+    let detail = ["serial", "address"].into_iter().map(|key| row.text(key)).find(|text| !text.is_empty());
+    format!("{}{}", row.title(), detail.map(|detail| format!(" ({detail})")).unwrap_or_default())
+}
+
+/// Describes jobs. Looks up the devices that they name, and the sites for which they wait.
 pub(super) async fn views(caller: &AdminCaller, jobs: Vec<JobLine>) -> Result<Vec<JobView>, PageError> {
     let mut statuses: BTreeMap<String, Option<SiteStatus>> = BTreeMap::new();
     let mut views = Vec::with_capacity(jobs.len());
     for job in jobs {
-        let (mut names, mut href) = (Vec::new(), None);
-        for id in named_devices(&job) {
-            let Some(device) = find_device(caller, &job.site, id).await? else {
-                names
-                    .push(if is_device_id(id) { "an entry that is no longer listed" } else { id }.to_owned());
-                continue;
-            };
-            let row = JsonRow::of(&device);
-            let mark = ["serial", "address"].into_iter().map(|key| row.text(key)).find(|it| !it.is_empty());
-            names.push(format!("{}{}", row.title(), mark.map(|it| format!(" ({it})")).unwrap_or_default()));
-            href = Some(device_href(&job.site, id));
-        }
-        let mut title = job.title();
-        if let Some(verb) = title.strip_suffix(&named_devices(&job).join(" and ")) {
-            title = format!("{verb}{}", names.join(" and "));
-        }
+        let (title, href) = title_and_device_href(caller, &job).await?;
+
         if job.is_open() && !statuses.contains_key(&job.site) {
             let status = match caller.store.site_key(&job.site).await? {
                 Some(key) => site_status(&caller.store, key).await?,
@@ -103,6 +122,7 @@ pub(super) async fn views(caller: &AdminCaller, jobs: Vec<JobLine>) -> Result<Ve
             };
             statuses.insert(job.site.clone(), status);
         }
+
         let (text, due) = match statuses.get(&job.site) {
             Some(Some(status)) if job.is_open() => describe_wait(&job, status, clock::now()),
             _ => (describe_result(&job), String::new()),
@@ -131,12 +151,13 @@ fn is_device_id(text: &str) -> bool {
 /// What an open job waits for, and the time that completes the sentence.
 fn describe_wait(job: &JobLine, status: &SiteStatus, now: Millis) -> (String, String) {
     let check_in = status.next_check_in.as_deref().filter(|_| !status.connected);
-    let is_ahead = check_in.and_then(|at| at.parse::<Millis>().ok()).is_some_and(|at| at > now);
+    let is_in_future = check_in.and_then(|at| at.parse::<Millis>().ok()).is_some_and(|at| at > now);
+
     let text = match check_in {
         None if status.connected && job.kind == "read" => "The site is reading the device.",
         None if status.connected => "The site is working on it.",
         _ if !job.can_cancel() => "The site has the job, and reports the result when it connects again.",
-        Some(at) if is_ahead => {
+        Some(at) if is_in_future => {
             return ("The site picks it up at its next check-in,".to_owned(), at.to_owned());
         }
         Some(at) => {
@@ -157,6 +178,7 @@ pub(super) fn describe_result(job: &JobLine) -> String {
             meters.iter().map(|meter| format!("{} {}", meter.name, meter.value)).collect();
         return sentence(&named.join(", "));
     }
+
     match (job.kind.as_str(), job.state.as_str()) {
         ("settings", "done") => outcome_in_words(detail, EditorMode::Remote).join("\n"),
         ("bundle", "done") => "The bundle is ready.".to_owned(),

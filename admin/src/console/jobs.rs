@@ -42,29 +42,29 @@ struct JobsPage {
     pager: ListPager,
 }
 
-/// The filter of the list of jobs.
+/// Parses the filter of the job list, and checks its `state`.
 pub(super) fn job_filter(list: &ListRequest) -> Result<JobFilter, ActionError> {
     let filter: JobFilter = list.address.parse()?;
-    choose("state", filter.state.as_deref(), JOB_STATES.iter().map(|state| (*state, *state)))
-        .map(|state| JobFilter { state: state.map(str::to_owned), ..filter })
+    let state = choose("state", filter.state.as_deref(), JOB_STATES.iter().map(|state| (*state, *state)))?;
+    Ok(JobFilter { state: state.map(str::to_owned), ..filter })
 }
 
 /// The jobs of the site in the path or the query, or of all sites.
 async fn show(caller: AdminCaller, site: Option<Path<String>>, mut list: ListRequest) -> FormResult {
     let filter = job_filter(&list)?;
-    list.scope.site = site.map(|site| site.0).or(list.scope.site);
-    if list.address.is_csv() {
-        return CsvDownload::of(
-            list.store(),
-            "jobs",
-            JOBS,
-            &recent_jobs(&list.scope, &filter, ListPage::ALL).await?,
-        );
+    if let Some(Path(site)) = site {
+        list.scope.site = Some(site);
     }
+    if list.address.is_csv() {
+        let jobs = recent_jobs(&list.scope, &filter, ListPage::ALL).await?;
+        return CsvDownload::of(list.store(), "jobs", JOBS, &jobs);
+    }
+
     let site = match &list.scope.site {
         Some(name) => Some(SiteHeader::load(&caller, name, "/jobs", &FollowedJob::default()).await?),
         None => None,
     };
+
     let mut jobs = recent_jobs(&list.scope, &filter, list.address.page().with_next()).await?;
     let pager = list.address.cut(&mut jobs);
     let jobs = views(&caller, jobs).await?;

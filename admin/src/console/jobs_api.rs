@@ -112,7 +112,7 @@ struct JobRequest {
 }
 
 impl JobRequest {
-    /// Takes the fields of the kind, and refuses any that is left over.
+    /// Builds the job from the fields that belong to its kind, and refuses any field that is left over.
     fn into_kind(mut self) -> Result<JobKind, String> {
         let argument = self.argument.take().unwrap_or_default();
         let kind = match self.kind {
@@ -132,21 +132,7 @@ impl JobRequest {
                 force: self.force.take().unwrap_or_default(),
                 base_version: self.base_version.take(),
             }),
-            RequestedKind::Segment => JobKind::Segment(SegmentChoice {
-                segment: argument,
-                zone: self.zone.take().unwrap_or_default(),
-                decision: match self.action.take() {
-                    Some(RequestedAction::Accept) => SegmentVerb::Accept,
-                    Some(RequestedAction::Refuse) => SegmentVerb::Refuse,
-                    Some(RequestedAction::Reset) => SegmentVerb::Reset,
-                    _ => {
-                        return Err(
-                            "the `action` of a `segment` job is `accept`, `refuse` or `reset`".to_owned()
-                        );
-                    }
-                },
-                confirm_large: self.confirm_large.take().unwrap_or_default(),
-            }),
+            RequestedKind::Segment => JobKind::Segment(self.take_segment_choice(argument)?),
             RequestedKind::Device => JobKind::Device(DeviceEdit {
                 device: argument,
                 name: self.name.take(),
@@ -165,10 +151,27 @@ impl JobRequest {
             },
             RequestedKind::Identity => JobKind::Identity(self.take_identity_action(argument)?),
         };
+
         match self.leftover_field() {
             Some(field) => Err(format!("`{field}` does not belong to this `{}` job", kind.word())),
             None => Ok(kind),
         }
+    }
+
+    fn take_segment_choice(&mut self, segment: String) -> Result<SegmentChoice, String> {
+        let decision = match self.action.take() {
+            Some(RequestedAction::Accept) => SegmentVerb::Accept,
+            Some(RequestedAction::Refuse) => SegmentVerb::Refuse,
+            Some(RequestedAction::Reset) => SegmentVerb::Reset,
+            _ => return Err("the `action` of a `segment` job is `accept`, `refuse` or `reset`".to_owned()),
+        };
+
+        Ok(SegmentChoice {
+            segment,
+            zone: self.zone.take().unwrap_or_default(),
+            decision,
+            confirm_large: self.confirm_large.take().unwrap_or_default(),
+        })
     }
 
     fn take_identity_action(&mut self, argument: String) -> Result<IdentityAction, String> {
@@ -234,6 +237,7 @@ async fn create_job(caller: AdminCaller, Json(request): Json<JobRequest>) -> Res
     let site = site_key(&caller, &request.site).await?;
     let kind = request.into_kind().map_err(ActionError::Invalid)?;
     let id = add_job(&caller.store, site, &kind, clock::now()).await?;
+
     let job = jobs::job(&caller.store, &id).await?.ok_or_else(|| not_found("job", &id))?;
     Ok((StatusCode::ACCEPTED, [(header::LOCATION, format!("/api/v1/jobs/{id}"))], Json(job)).into_response())
 }
@@ -292,7 +296,8 @@ async fn get_site_report(
     caller: AdminCaller,
     Path(site): Path<String>,
 ) -> Result<Json<SiteStatus>, AdminApiError> {
-    let status = site_status(&caller.store, site_key(&caller, &site).await?).await?;
+    let key = site_key(&caller, &site).await?;
+    let status = site_status(&caller.store, key).await?;
     status.map(Json).ok_or_else(|| not_found("site named", &site))
 }
 
@@ -311,7 +316,8 @@ async fn list_device_parts(
     caller: AdminCaller,
     Path((site, device)): Path<(String, String)>,
 ) -> Result<Json<Vec<DevicePart>>, AdminApiError> {
-    Ok(Json(device_parts(&caller.store, site_key(&caller, &site).await?, &device).await?))
+    let key = site_key(&caller, &site).await?;
+    Ok(Json(device_parts(&caller.store, key, &device).await?))
 }
 
 /// Download a support bundle
@@ -325,22 +331,24 @@ async fn list_device_parts(
 )]
 async fn download_bundle(caller: AdminCaller, Path(id): Path<String>) -> Result<Response, AdminApiError> {
     let (file, name, bytes) = open_bundle(&caller.store, &id).await?;
+
     // The reader waits while the queue is full, and ends when the client leaves.
-    let (chunks, body) = mpsc::channel(2);
+    let (sender, receiver) = mpsc::channel(2);
     tokio::task::spawn_blocking(move || {
         loop {
             let mut chunk = Vec::new();
             let read = (&file).take(DOWNLOAD_CHUNK_BYTES).read_to_end(&mut chunk);
             let is_last = !matches!(read, Ok(1..));
-            if chunks.blocking_send(read.map(|_| chunk)).is_err() || is_last {
+            if sender.blocking_send(read.map(|_| chunk)).is_err() || is_last {
                 return;
             }
         }
     });
+
     let headers = [
         (header::CONTENT_TYPE, "application/zstd".to_owned()),
         (header::CONTENT_LENGTH, bytes.to_string()),
         (header::CONTENT_DISPOSITION, format!("attachment; filename=\"{name}\"")),
     ];
-    Ok((headers, Body::from_stream(ReceiverStream::new(body))).into_response())
+    Ok((headers, Body::from_stream(ReceiverStream::new(receiver))).into_response())
 }

@@ -22,13 +22,13 @@ use crate::store::AdminStore;
 const EVENT_INTERVAL: Duration = Duration::from_secs(1);
 /// Events that a page may get ahead of that rate. A job causes about five changes.
 const EVENT_BURST: u32 = 8;
-/// The same two for pages of the whole fleet, which some site changes all the time.
+/// The interval and the burst for pages of the whole fleet, where some site changes all the time.
 const FLEET_EVENT_INTERVAL: Duration = Duration::from_secs(10);
 const FLEET_EVENT_BURST: u32 = 2;
 const FLEET_PAGES: [&str; 6] = ["/", "/alerts", "/devices", "/sites", "/supplies", "/supplies/cartridges"];
 /// Changes within this time become one event.
 const COALESCE_DELAY: Duration = Duration::from_millis(20);
-/// The same where the change may be another customer's, which takes a query to find out.
+/// The delay for a caller with only some customers: finding out whether a change concerns them takes a query.
 const SCOPED_COALESCE_DELAY: Duration = Duration::from_millis(100);
 
 #[derive(Deserialize)]
@@ -47,15 +47,24 @@ pub(super) async fn events(
         Ok(permit) => permit,
         Err(refusal) => return Ok(refusal.into_response()),
     };
+
     let changes = caller.store.subscribe_changes();
-    let seen = fingerprint(&caller.store).await?;
+    let last_fingerprint = fingerprint(&caller.store).await?;
     let (interval, burst) = match FLEET_PAGES.contains(&query.of.as_str()) {
         true => (FLEET_EVENT_INTERVAL, FLEET_EVENT_BURST),
         false => (EVENT_INTERVAL, EVENT_BURST),
     };
 
-    let page =
-        LivePage { console, caller, changes, seen, interval, burst, due: Instant::now(), _permit: permit };
+    let page = LivePage {
+        console,
+        caller,
+        changes,
+        last_fingerprint,
+        interval,
+        burst,
+        due: Instant::now(),
+        _permit: permit,
+    };
     let stream = futures::stream::unfold(page, |mut page| async move {
         let stop = page.console.stop.clone();
         let event = stop.run_until_cancelled(page.next()).await.flatten()?;
@@ -64,7 +73,8 @@ pub(super) async fn events(
     Ok(Sse::new(stream).keep_alive(KeepAlive::default()).into_response())
 }
 
-/// `None` for a caller whom every change concerns.
+/// A value that changes with the data in the store's scope. `None` for an unrestricted store, which every change
+/// concerns.
 async fn fingerprint(store: &AdminStore) -> Result<Option<u64>, AdminStoreError> {
     if store.is_unrestricted() { Ok(None) } else { store.scope_fingerprint().await.map(Some) }
 }
@@ -75,7 +85,7 @@ struct LivePage {
     caller: AdminCaller,
     changes: watch::Receiver<u64>,
     /// The fingerprint at the last event.
-    seen: Option<u64>,
+    last_fingerprint: Option<u64>,
     interval: Duration,
     burst: u32,
     /// When the next event would be due at the sustained rate.
@@ -84,18 +94,22 @@ struct LivePage {
 }
 
 impl LivePage {
-    /// The next change in scope; `None` once the caller has no access any more.
+    /// Waits for the next change in scope. Returns `None` once the caller has lost access.
     async fn next(&mut self) -> Option<Event> {
         loop {
             self.changes.changed().await.ok()?;
-            let delay = if self.seen.is_some() { SCOPED_COALESCE_DELAY } else { COALESCE_DELAY };
+
+            // Wait to coalesce changes, and longer if the page has used up its burst.
+            let delay = if self.last_fingerprint.is_some() { SCOPED_COALESCE_DELAY } else { COALESCE_DELAY };
             let ahead = self.due.saturating_duration_since(Instant::now());
-            sleep_until(Instant::now() + delay.max(ahead.saturating_sub(self.interval * self.burst))).await;
+            let rate_delay = ahead.saturating_sub(self.interval * self.burst);
+            sleep_until(Instant::now() + delay.max(rate_delay)).await;
             self.changes.mark_unchanged();
+
             self.caller = self.console.refresh(&self.caller).await.ok()??;
             let current = fingerprint(&self.caller.store).await.ok()?;
-            if current.is_none() || current != self.seen {
-                self.seen = current;
+            if current.is_none() || current != self.last_fingerprint {
+                self.last_fingerprint = current;
                 self.due = self.due.max(Instant::now()) + self.interval;
                 return Some(Event::default().event("change").data("1"));
             }

@@ -14,7 +14,7 @@ use crate::releases::rollout::stopped_version;
 use crate::sites::billing_hold::billing_hold;
 use crate::store::delivery_queue::count_delivery_failures;
 
-/// What `/metrics` says of each metric.
+/// The name and the help text of each metric.
 const METRICS: [(&str, &str); 21] = [
     ("quire_admin_links", "Sites that are connected"),
     ("quire_admin_sites_overdue", "Sites that missed a check-in or lost their permanent connection"),
@@ -39,7 +39,7 @@ const METRICS: [(&str, &str); 21] = [
     ("quire_admin_billing_held", "1 while the recovery from a restore keeps bills back"),
 ];
 
-/// One recorder a process, whatever the number of servers in it (tests start several).
+/// The process's only recorder, which all its servers share (tests start several). The first call installs it.
 pub(crate) fn recorder() -> Option<&'static PrometheusHandle> {
     static RECORDER: OnceLock<Option<PrometheusHandle>> = OnceLock::new();
     let install = || {
@@ -50,6 +50,7 @@ pub(crate) fn recorder() -> Option<&'static PrometheusHandle> {
                 false => metrics::describe_gauge!(name, text),
             }
         }
+
         // Present from the start, so that an alert on zero links can fire and `rate()` sees the first increase.
         metrics::gauge!("quire_admin_links").set(0.0);
         for (name, _) in METRICS.into_iter().filter(|(name, _)| name.starts_with("quire_admin_readings_")) {
@@ -57,12 +58,15 @@ pub(crate) fn recorder() -> Option<&'static PrometheusHandle> {
         }
         Some(recorder)
     };
+
     RECORDER.get_or_init(install).as_ref()
 }
 
-/// A caller with some customers gets gauges of these alone, and no counters: they count all sites.
+/// A caller with only some customers gets the gauges of those customers, and no counters, because these count all
+/// sites.
 pub(super) async fn show(caller: AdminCaller) -> Result<Response, PageError> {
-    let (store, now) = (&caller.store, clock::now());
+    let store = &caller.store;
+    let now = clock::now();
     let sites = store.sites(now).await?;
     let (failing, given_up) = count_delivery_failures(store).await?;
     let gauges = [
@@ -74,25 +78,30 @@ pub(super) async fn show(caller: AdminCaller) -> Result<Response, PageError> {
         ("quire_admin_time_seconds", now.0 as f64 / 1000.0),
     ];
     let set_gauges = || gauges.iter().for_each(|(name, value)| metrics::gauge!(*name).set(*value));
+
     let text = if store.is_unrestricted() {
-        let (stopped, hold) = (stopped_version(store).await?, billing_hold(store).await?);
+        let stopped = stopped_version(store).await?;
+        let hold = billing_hold(store).await?;
+
         set_gauges();
         metrics::gauge!("quire_admin_rollout_stopped").set(u8::from(stopped.is_some()));
         metrics::gauge!("quire_admin_billing_held").set(u8::from(hold.is_some()));
+
         if let Some(disk) = DataDiskSpace::of(&store.dir) {
             metrics::gauge!("quire_admin_disk_free_bytes").set(disk.free_bytes as f64);
             metrics::gauge!("quire_admin_disk_low").set(u8::from(disk.is_low()));
         }
         recorder().map(PrometheusHandle::render).unwrap_or_default()
     } else {
-        let own = PrometheusBuilder::new().build_recorder();
-        metrics::with_local_recorder(&own, || {
+        let scoped = PrometheusBuilder::new().build_recorder();
+        metrics::with_local_recorder(&scoped, || {
             set_gauges();
             metrics::gauge!("quire_admin_links")
                 .set(sites.iter().filter(|site| site.connected).count() as f64);
             METRICS.iter().for_each(|(name, text)| metrics::describe_gauge!(*name, *text));
         });
-        own.handle().render()
+        scoped.handle().render()
     };
+
     Ok(([(header::CONTENT_TYPE, "text/plain; version=0.0.4")], text).into_response())
 }

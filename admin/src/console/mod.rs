@@ -1,9 +1,11 @@
 //! The Web Admin's HTTP console: all pages and API handlers.
 //!
-//! `server` has the list of all routes. `access` decides who may call one, and gives its handler a store that is restricted to
-//! the caller's customers. `error`, `pages`, `frame` and `list` are what handlers share. The other modules are named after their
-//! subject: `site` has a site's pages and their buttons, `jobs` the list of what they asked for, `manage` customers, sites, users,
-//! tokens and the audit log, and `live` the event stream.
+//! `server` lists all routes. `access` decides who may call a route, and gives its handler a store that is restricted
+//! to the caller's customers. `error`, `pages`, `frame` and `list` are shared by the handlers.
+//!
+//! The other modules are named after their subject. `site` has a site's pages and their buttons, and `jobs` lists the
+//! jobs that those buttons created. `manage` has customers, sites, users, tokens and the audit log. `live` is the event
+//! stream.
 
 mod access;
 mod acme;

@@ -19,21 +19,22 @@ pub(super) fn render(page: &impl Template) -> FormResult {
     Ok(Html(page.render()?).into_response())
 }
 
-/// Shows a form again with what was typed, if the user can correct the error there. `page` gets the message.
+/// Shows a form again with what was typed, if the user can correct the error there. `page` builds it from the error
+/// message.
 pub(super) fn render_again<T: Template>(error: ActionError, page: impl FnOnce(String) -> T) -> FormResult {
-    let (status, why) = match error {
-        ActionError::Invalid(why) => (StatusCode::BAD_REQUEST, why),
-        ActionError::Conflict(why) => (StatusCode::CONFLICT, why),
+    let (status, reason) = match error {
+        ActionError::Invalid(reason) => (StatusCode::BAD_REQUEST, reason),
+        ActionError::Conflict(reason) => (StatusCode::CONFLICT, reason),
         error => return Err(error.into()),
     };
-    Ok((status, render(&page(sentence(&why)))?).into_response())
+    Ok((status, render(&page(sentence(&reason)))?).into_response())
 }
 
-/// Returns to the page of a button, with the reason why it was refused.
+/// Redirects to the page of a button, with a notice that says why the action was refused.
 pub(super) fn refuse_at(href: &str, error: ActionError) -> FormResult {
     match error {
-        ActionError::Invalid(why) | ActionError::Conflict(why) => {
-            Ok(Notice::error(sentence(&why)).redirect(href))
+        ActionError::Invalid(reason) | ActionError::Conflict(reason) => {
+            Ok(Notice::error(sentence(&reason)).redirect(href))
         }
         error => Err(error.into()),
     }
@@ -41,7 +42,7 @@ pub(super) fn refuse_at(href: &str, error: ActionError) -> FormResult {
 
 pub(crate) type PageResult = Result<Html<String>, PageError>;
 
-/// A line about a device, with the address of its page.
+/// A device's row, with the link to its page.
 pub(super) struct DeviceOnPage {
     pub(super) row: JsonRow,
     pub(super) href: String,
@@ -64,6 +65,11 @@ pub(super) async fn find_device(
     site: &str,
     id: &str,
 ) -> Result<Option<DeviceLine>, PageError> {
-    let (site, id) = (Some(site.to_owned()), Some(id.to_owned()));
-    Ok(caller.store.devices(&DeviceQuery { site, id, limit: 1, ..DeviceQuery::default() }).await?.pop())
+    let query = DeviceQuery {
+        site: Some(site.to_owned()),
+        id: Some(id.to_owned()),
+        limit: 1,
+        ..DeviceQuery::default()
+    };
+    Ok(caller.store.devices(&query).await?.pop())
 }

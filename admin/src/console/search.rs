@@ -64,31 +64,41 @@ async fn find(store: &AdminStore, query: &str) -> Result<Vec<HitGroup>, PageErro
         hits.truncate(HITS_PER_GROUP as usize);
         HitGroup { title, list_path, total, first: hits }
     };
+
     let mut groups = Vec::new();
     if store.customer_view.is_none() {
         let customers = store.customers().await?.into_iter();
         let customers =
             customers.map(|line| Hit::new(customer_href(&line.name), line.name, [line.account_number]));
         groups.push(matching("Customers", "/customers", customers.collect()));
+
         let sites = store.current_sites(clock::now()).await?.into_iter();
         let sites = sites.map(|line| Hit::new(site_href(&line.name), line.name, [Some(line.customer)]));
         groups.push(matching("Sites", "/sites", sites.collect()));
     }
+
     groups.push(find_devices(store, query).await?);
+
     let manual = manual_devices(store, None).await?.into_iter().map(|line| {
         let href = format!("{}/machine", device_href(&line.site, &line.device));
         let site = store.shown_site(&line.site);
         Hit::new(href, line.serial, [line.model, line.equipment_id, Some(line.customer), Some(site)])
     });
     groups.push(matching("Machines that no collector reads", "/usage/machines", manual.collect()));
+
     groups.retain(|group| group.total > 0);
     Ok(groups)
 }
 
 async fn find_devices(store: &AdminStore, text: &str) -> Result<HitGroup, PageError> {
-    let (text, order) = (Some(text.to_owned()), DeviceOrder::Model);
-    let mut query = DeviceQuery { text, order, limit: HITS_PER_GROUP, ..DeviceQuery::default() };
+    let mut query = DeviceQuery {
+        text: Some(text.to_owned()),
+        order: DeviceOrder::Model,
+        limit: HITS_PER_GROUP,
+        ..DeviceQuery::default()
+    };
     let (lines, total) = store.device_page(&mut query).await?;
+
     let hits = lines.iter().map(DeviceOnPage::of).map(|DeviceOnPage { row, href }| {
         let details = ["serial", "equipment_id", "customer", "site", "location"];
         let text = |key: &str| if key == "site" { store.shown_site(&row.text(key)) } else { row.text(key) };

@@ -27,9 +27,10 @@ use crate::console::{
 use crate::list::writer;
 use crate::store::AdminStore;
 
-/// Loads the certificate, and prints the first admin's link if there is no admin. The future serves until `stop`.
-/// With `login`, a loopback address needs a login too. `link_port` is the port on which sites connect, if the host name under
-/// which they do is not known.
+/// Loads the certificate, and prints the first admin's link if there is no admin. The returned future serves until `stop`.
+///
+/// With `login`, a loopback address needs a login too. `link_port` is the port that sites connect to, and is set only if
+/// the host name that they use is not known.
 pub(crate) async fn start(
     listener: TcpListener,
     store: AdminStore,
@@ -42,22 +43,26 @@ pub(crate) async fn start(
     let certificate = options.tls.as_ref().map(ReloadingCertificate::load).transpose()?;
     let url = options.url.clone().unwrap_or_else(|| default_url(address, certificate.is_some()));
     store.set_console_url(&url).await?;
+
     if let Some(setup) = store.create_setup_link(clock::now()).await? {
         // The link is a secret, so it is not logged.
         let intro = "there is no admin yet; this link creates one, once and within a day";
         writer::print_line(std::io::stdout(), &format!("{intro}: {url}{}", setup.path));
         tracing::warn!("there is no admin: open the link on standard output, or run `quire-admin user add`");
     }
+
     let open = !login && options.trusted_proxies.is_empty() && address.ip().is_loopback();
     if open {
         tracing::warn!(
             "the console can be read without a login by local users and through a reverse proxy: start with --login"
         );
     }
+
     let mut console = AdminConsoleState::new(store, open, options.clone(), stop.clone());
     console.link_port = link_port;
     let router = router(console);
     let listener = LimitedListener::new(listener, MAX_CONSOLE_CONNECTIONS);
+
     Ok(async move {
         let Some(certificate) = certificate else {
             quire_web::serve(listener, router, stop).await;
@@ -143,19 +148,22 @@ async fn not_found(uri: Uri) -> Response {
     AdminApiError(StatusCode::NOT_FOUND, format!("{} is not served", uri.path())).into_response()
 }
 
-/// Refuses other host names than this machine's on the open loopback console, and adds the security headers.
+/// Middleware that adds the security headers. On the open loopback console, it also refuses any host name but this
+/// machine's.
 async fn check_host(State(console): State<AdminConsoleState>, mut request: Request, next: Next) -> Response {
     // HTTP/2 carries the host in the URI.
     if let Some(host) = request.uri().authority().and_then(|host| HeaderValue::from_str(host.as_str()).ok()) {
         request.headers_mut().insert(header::HOST, host);
     }
+
     let host = request.headers().get(header::HOST).and_then(|host| host.to_str().ok());
     let mut response = if console.is_open_to(&request) && !host.is_some_and(quire_web::is_loopback_host) {
-        let why = "this address is for the machine itself: `serve --login` admits other host names\n";
-        (StatusCode::MISDIRECTED_REQUEST, why).into_response()
+        let message = "this address is for the machine itself: `serve --login` admits other host names\n";
+        (StatusCode::MISDIRECTED_REQUEST, message).into_response()
     } else {
         next.run(request).await
     };
+
     let headers = response.headers_mut();
     for (name, value) in quire_web::SECURITY_HEADERS {
         headers.insert(name, HeaderValue::from_static(value));
@@ -164,8 +172,8 @@ async fn check_host(State(console): State<AdminConsoleState>, mut request: Reque
     response
 }
 
-async fn asset(kind: &'static str, text: &'static str) -> Response {
-    let headers = [(header::CONTENT_TYPE, kind), (header::CACHE_CONTROL, "max-age=300")];
+async fn asset(content_type: &'static str, text: &'static str) -> Response {
+    let headers = [(header::CONTENT_TYPE, content_type), (header::CACHE_CONTROL, "max-age=300")];
     (headers, text).into_response()
 }
 

@@ -29,20 +29,28 @@ async fn console(open: bool) -> (tempfile::TempDir, AdminStore, Router) {
     (dir, store, router(console))
 }
 
-async fn ask(router: &Router, path: &str, headers: &[(&str, &str)]) -> (StatusCode, HeaderMap, String) {
+/// A response with its body read.
+struct Reply {
+    status: StatusCode,
+    headers: HeaderMap,
+    body: String,
+}
+
+async fn get(router: &Router, path: &str, headers: &[(&str, &str)]) -> Reply {
     let mut request = axum::http::Request::builder().uri(path);
     for (name, value) in headers {
         request = request.header(*name, *value);
     }
     let request = request.body(axum::body::Body::empty()).unwrap();
+
     let response = tower::ServiceExt::oneshot(router.clone(), request).await.unwrap();
     let (parts, body) = response.into_parts();
     let body = axum::body::to_bytes(body, 1 << 20).await.unwrap();
-    (parts.status, parts.headers, String::from_utf8_lossy(&body).into_owned())
+    Reply { status: parts.status, headers: parts.headers, body: String::from_utf8_lossy(&body).into_owned() }
 }
 
 /// Gives every site a device that was read once, in January 1970.
-async fn put_devices(store: &AdminStore) {
+async fn insert_devices(store: &AdminStore) {
     for statement in [
         "UPDATE sites SET cluster_id = CAST(id AS BLOB), enrolled_at_ms = 1, device_count = 1",
         "INSERT INTO devices (site, id, zone, unit, address, node, search, first_seen_ms, metered_at_ms, reading, meters)
@@ -54,97 +62,121 @@ async fn put_devices(store: &AdminStore) {
 }
 
 #[tokio::test]
-async fn a_loopback_console_is_open_but_not_to_foreign_names() {
+async fn loopback_console_serves_pages_without_a_login_but_refuses_other_hosts_and_proxies() {
     let (_dir, store, router) = console(true).await;
     add_site(&store, "<b>acme</b>", Millis(1_700_000_000_000)).await.unwrap();
-    let here = [("host", "127.0.0.1:8480")];
-    let (status, headers, page) = ask(&router, "/", &here).await;
+    let local = [("host", "127.0.0.1:8480")];
+
+    let Reply { status, headers, body: page } = get(&router, "/", &local).await;
     assert_eq!(status, StatusCode::OK);
     assert!(page.contains("&#60;b&#62;acme") && !page.contains("<b>acme"), "{page}");
     assert!(page.contains("connection string expired") && !page.contains("valid until"), "{page}");
     assert!(!headers[header::CONTENT_SECURITY_POLICY].to_str().unwrap().contains("unsafe"));
-    assert_eq!(ask(&router, "/", &[("host", "evil.example")]).await.0, StatusCode::MISDIRECTED_REQUEST);
-    assert_eq!(ask(&router, "/", &[]).await.0, StatusCode::MISDIRECTED_REQUEST);
-    // Behind a proxy everybody would name this machine.
-    let passed_on = [here[0], ("x-forwarded-for", "192.0.2.7")];
-    assert_eq!(ask(&router, "/", &passed_on).await.0, StatusCode::UNAUTHORIZED);
+
+    assert_eq!(get(&router, "/", &[("host", "evil.example")]).await.status, StatusCode::MISDIRECTED_REQUEST);
+    assert_eq!(get(&router, "/", &[]).await.status, StatusCode::MISDIRECTED_REQUEST);
+
+    // Through a proxy, anybody's request would name this machine as its host.
+    let proxied = [local[0], ("x-forwarded-for", "192.0.2.7")];
+    assert_eq!(get(&router, "/", &proxied).await.status, StatusCode::UNAUTHORIZED);
+
     let token = viewer_token(&store).await;
     let cookie = format!("quire_admin={token}");
     for path in ["/", "/usage"] {
-        let logged_in = [passed_on[0], passed_on[1], ("cookie", cookie.as_str())];
-        assert!(ask(&router, path, &logged_in).await.2.contains(r#"action="/logout""#), "{path}");
-        assert!(!ask(&router, path, &here).await.2.contains("/logout"), "nobody logged in");
+        let logged_in = [proxied[0], proxied[1], ("cookie", cookie.as_str())];
+        assert!(get(&router, path, &logged_in).await.body.contains(r#"action="/logout""#), "{path}");
+        assert!(!get(&router, path, &local).await.body.contains("/logout"), "nobody logged in");
     }
-    assert_eq!(ask(&router, "/sites/%3Cb%3Eacme%3C%2Fb%3E", &here).await.0, StatusCode::OK);
-    assert_eq!(ask(&router, "/sites/%3CB%3EACME%3C%2FB%3E", &here).await.0, StatusCode::OK, "in any case");
-    assert_eq!(ask(&router, "/sites/nobody", &here).await.0, StatusCode::NOT_FOUND);
-    assert_eq!(ask(&router, "/alerts?site=nobody", &here).await.0, StatusCode::NOT_FOUND);
-    for (query, wanted) in [
+
+    assert_eq!(get(&router, "/sites/%3Cb%3Eacme%3C%2Fb%3E", &local).await.status, StatusCode::OK);
+    assert_eq!(
+        get(&router, "/sites/%3CB%3EACME%3C%2FB%3E", &local).await.status,
+        StatusCode::OK,
+        "in any case"
+    );
+    assert_eq!(get(&router, "/sites/nobody", &local).await.status, StatusCode::NOT_FOUND);
+    assert_eq!(get(&router, "/alerts?site=nobody", &local).await.status, StatusCode::NOT_FOUND);
+
+    for (query, expected) in [
         ("", StatusCode::OK),
         ("?month=2023-12&site=%3Cb%3Eacme%3C%2Fb%3E", StatusCode::OK),
         ("?month=December", StatusCode::BAD_REQUEST),
         ("?site=nobody", StatusCode::NOT_FOUND),
     ] {
         for page in ["/usage", "/usage.csv"] {
-            assert_eq!(ask(&router, &format!("{page}{query}"), &here).await.0, wanted, "{page}{query}");
+            assert_eq!(
+                get(&router, &format!("{page}{query}"), &local).await.status,
+                expected,
+                "{page}{query}"
+            );
         }
     }
-    assert_eq!(ask(&router, "/sites/x/devices/%00", &here).await.0, StatusCode::NOT_FOUND);
-    assert_eq!(ask(&router, "/api/v1/readings?limit=many", &here).await.0, StatusCode::BAD_REQUEST);
-    let (status, _, readings) = ask(&router, "/api/v1/readings?device=d1", &here).await;
+
+    assert_eq!(get(&router, "/sites/x/devices/%00", &local).await.status, StatusCode::NOT_FOUND);
+    assert_eq!(get(&router, "/api/v1/readings?limit=many", &local).await.status, StatusCode::BAD_REQUEST);
+    let Reply { status, body: readings, .. } = get(&router, "/api/v1/readings?device=d1", &local).await;
     assert_eq!((status, readings.trim()), (StatusCode::OK, "[]"));
+
     // An unknown site is an error, not an empty list.
-    let (status, _, why) = ask(&router, "/api/v1/devices?site=nobody", &here).await;
-    assert!(status == StatusCode::NOT_FOUND && why.contains("no site named"), "{why}");
-    assert_eq!(ask(&router, "/api/v1/devices?site=%3CB%3Eacme%3C%2Fb%3E", &here).await.0, StatusCode::OK);
+    let Reply { status, body, .. } = get(&router, "/api/v1/devices?site=nobody", &local).await;
+    assert!(status == StatusCode::NOT_FOUND && body.contains("no site named"), "{body}");
+    assert_eq!(
+        get(&router, "/api/v1/devices?site=%3CB%3Eacme%3C%2Fb%3E", &local).await.status,
+        StatusCode::OK
+    );
+
     for probe in ["/livez", "/readyz", "/metrics", "/assets/app.js", "/assets/style.css", "/assets/icon.svg"]
     {
-        assert_eq!(ask(&router, probe, &here).await.0, StatusCode::OK, "{probe}");
+        assert_eq!(get(&router, probe, &local).await.status, StatusCode::OK, "{probe}");
     }
 }
 
 #[tokio::test]
-async fn errors_of_the_api_are_json_and_no_listing_leaves_out_a_condition() {
+async fn api_errors_are_json_and_listings_refuse_unknown_or_invalid_parameters() {
     let (_dir, store, router) = console(true).await;
-    let here = [("host", "127.0.0.1:8480")];
-    let refused = async |path: &str, headers: &[(&str, &str)], wanted: StatusCode| {
-        let (status, headers, body) = ask(&router, path, headers).await;
-        assert_eq!(status, wanted, "{path}");
+    let local = [("host", "127.0.0.1:8480")];
+    let assert_refused = async |path: &str, headers: &[(&str, &str)], expected: StatusCode| {
+        let Reply { status, headers, body } = get(&router, path, headers).await;
+        assert_eq!(status, expected, "{path}");
         assert_eq!(headers[header::CONTENT_TYPE], "application/json", "{path}");
-        let said: serde_json::Value = serde_json::from_str(&body).unwrap();
-        assert!(said["error"].is_string(), "{path}: {said}");
+        let json: serde_json::Value = serde_json::from_str(&body).unwrap();
+        assert!(json["error"].is_string(), "{path}: {json}");
     };
-    let all = ["sites", "links", "devices", "readings", "usage", "alerts", "jobs", "bundles"];
-    for listing in all {
+
+    let listings = ["sites", "links", "devices", "readings", "usage", "alerts", "jobs", "bundles"];
+    for listing in listings {
         for query in ["printer=d1", "after=x.y", "limit=many", "offset=1"] {
-            refused(&format!("/api/v1/{listing}?{query}"), &here, StatusCode::BAD_REQUEST).await;
+            assert_refused(&format!("/api/v1/{listing}?{query}"), &local, StatusCode::BAD_REQUEST).await;
         }
-        refused(&format!("/api/v1/{listing}?site=nobody"), &here, StatusCode::NOT_FOUND).await;
+        assert_refused(&format!("/api/v1/{listing}?site=nobody"), &local, StatusCode::NOT_FOUND).await;
     }
-    let proxied = [here[0], ("via", "1.1 proxy")];
-    refused("/api/v1/sites", &proxied, StatusCode::UNAUTHORIZED).await;
+
+    let proxied = [local[0], ("via", "1.1 proxy")];
+    assert_refused("/api/v1/sites", &proxied, StatusCode::UNAUTHORIZED).await;
+
     store.close().await;
     let token = [proxied[0], proxied[1], ("authorization", "Bearer qa_a_b")];
-    refused("/api/v1/sites", &token, StatusCode::SERVICE_UNAVAILABLE).await;
-    for listing in all {
-        refused(&format!("/api/v1/{listing}"), &here, StatusCode::SERVICE_UNAVAILABLE).await;
+    assert_refused("/api/v1/sites", &token, StatusCode::SERVICE_UNAVAILABLE).await;
+    for listing in listings {
+        assert_refused(&format!("/api/v1/{listing}"), &local, StatusCode::SERVICE_UNAVAILABLE).await;
     }
 }
 
 #[tokio::test]
-async fn short_listings_have_pages_too() {
+async fn in_memory_listing_is_paged_with_a_link_header() {
     let (_dir, store, router) = console(true).await;
     for name in ["a", "b", "c"] {
         add_site(&store, name, Millis(1)).await.unwrap();
     }
     let page = async |query: &str| {
-        let (_, headers, body) =
-            ask(&router, &format!("/api/v1/sites{query}"), &[("host", "127.0.0.1")]).await;
+        let Reply { headers, body, .. } =
+            get(&router, &format!("/api/v1/sites{query}"), &[("host", "127.0.0.1")]).await;
         let sites: Vec<serde_json::Value> = serde_json::from_str(&body).unwrap();
         let names: Vec<String> = sites.iter().map(|site| site["site"].to_string()).collect();
         let next = headers.get(header::LINK).map(|link| link.to_str().unwrap().to_owned());
         (names.join(" "), next)
     };
+
     let next = "<?limit=2&after=2>; rel=\"next\"".to_owned();
     assert_eq!(page("?limit=2").await, ("\"a\" \"b\"".to_owned(), Some(next)));
     assert_eq!(page("?limit=2&after=2").await, ("\"c\"".to_owned(), None));
@@ -152,79 +184,88 @@ async fn short_listings_have_pages_too() {
 }
 
 #[tokio::test]
-async fn a_site_that_is_added_anew_goes_on_with_its_readings() {
+async fn revoked_site_that_is_added_again_keeps_its_reading_and_device_counts() {
     let (_dir, store, router) = console(true).await;
     add_site(&store, "acme", Millis(1)).await.unwrap();
     store.execute(sqlx::query("UPDATE sites SET reading_count = 7654, device_count = 4321")).await.unwrap();
     assert!(revoke_site(&store, "acme", Millis(2)).await.unwrap());
     add_site(&store, "acme", Millis(3)).await.unwrap();
-    let (_, _, page) = ask(&router, "/sites", &[("host", "localhost")]).await;
+
+    let page = get(&router, "/sites", &[("host", "localhost")]).await.body;
     for number in ["7\u{202f}654", "4\u{202f}321"] {
         assert_eq!(page.matches(number).count(), 2, "the site's, and the sum: {page}");
     }
 }
 
-/// Of a million, that takes a second each time that one of them was read.
+/// Counting a million devices takes a second, and the page would repeat it each time one of them is read.
 #[tokio::test]
-async fn the_devices_of_a_site_are_counted_for_a_search_alone() {
+async fn device_list_of_a_site_uses_the_stored_count_unless_it_is_searched() {
     let (_dir, store, router) = console(true).await;
     add_site(&store, "acme", Millis(1)).await.unwrap();
-    put_devices(&store).await;
+    insert_devices(&store).await;
     for statement in ["UPDATE devices SET search = 'c650'", "UPDATE sites SET device_count = 1000000"] {
         store.execute(sqlx::query(statement)).await.unwrap();
     }
+
     for (query, count) in [("", ">1 to 1 of 1\u{202f}000\u{202f}000 devices,"), ("?q=c650", ">1 device,")] {
-        let (_, _, page) =
-            ask(&router, &format!("/sites/acme/devices{query}"), &[("host", "localhost")]).await;
+        let page = get(&router, &format!("/sites/acme/devices{query}"), &[("host", "localhost")]).await.body;
         assert!(page.contains(count), "{count} is not in {page}");
     }
 }
 
 #[tokio::test]
-async fn metrics_are_described() {
+async fn every_metric_has_a_help_text() {
     let (_dir, _store, router) = console(true).await;
     assert!(recorder().is_some(), "as when the server starts");
-    let (_, _, text) = ask(&router, "/metrics", &[("host", "127.0.0.1:8480")]).await;
-    let named = |start| text.lines().filter_map(move |line| line.strip_prefix(start)?.split(' ').next());
-    let helped: Vec<&str> = named("# HELP ").collect();
-    let bare: Vec<&str> = named("# TYPE ").filter(|name| !helped.contains(name)).collect();
-    assert!(!helped.is_empty() && bare.is_empty(), "{bare:?} say nothing of themselves: {text}");
+
+    let text = get(&router, "/metrics", &[("host", "127.0.0.1:8480")]).await.body;
+    let names_after =
+        |start| text.lines().filter_map(move |line| line.strip_prefix(start)?.split(' ').next());
+    let described: Vec<&str> = names_after("# HELP ").collect();
+    let undescribed: Vec<&str> = names_after("# TYPE ").filter(|name| !described.contains(name)).collect();
+    assert!(!described.is_empty() && undescribed.is_empty(), "{undescribed:?} have no help text: {text}");
 }
 
 #[tokio::test]
-async fn elsewhere_a_token_is_needed() {
+async fn closed_console_needs_a_valid_token_except_for_probes_and_login() {
     let (_dir, store, router) = console(false).await;
     let token = viewer_token(&store).await;
+
     for path in ["/", "/sites/x", "/events", "/metrics", "/api/v1/sites", "/api/v1/readings"] {
-        assert_eq!(ask(&router, path, &[]).await.0, StatusCode::UNAUTHORIZED, "{path}");
+        assert_eq!(get(&router, path, &[]).await.status, StatusCode::UNAUTHORIZED, "{path}");
         let other = if token.ends_with('x') { 'y' } else { 'x' };
         let wrong = format!("Bearer {}{other}", &token[..token.len() - 1]);
         assert_eq!(
-            ask(&router, path, &[("authorization", &wrong)]).await.0,
+            get(&router, path, &[("authorization", &wrong)]).await.status,
             StatusCode::UNAUTHORIZED,
             "{path}"
         );
     }
-    let (status, headers, _) = ask(&router, "/usage?month=2026-12", &[("accept", "text/html")]).await;
+
+    let Reply { status, headers, .. } =
+        get(&router, "/usage?month=2026-12", &[("accept", "text/html")]).await;
     let form = "/login?to=%2Fusage%3Fmonth%3D2026-12";
     assert_eq!((status, headers[header::LOCATION].to_str().unwrap()), (StatusCode::SEE_OTHER, form));
-    let (_, _, page) = ask(&router, form, &[]).await;
+    let page = get(&router, form, &[]).await.body;
     assert!(page.contains(r#"name="to" value="/usage?month=2026-12""#), "{page}");
+
     for probe in ["/livez", "/readyz", "/login"] {
-        assert_eq!(ask(&router, probe, &[]).await.0, StatusCode::OK, "{probe}");
+        assert_eq!(get(&router, probe, &[]).await.status, StatusCode::OK, "{probe}");
     }
+
     let bearer = format!("Bearer {token}");
-    assert_eq!(ask(&router, "/api/v1/sites", &[("authorization", &bearer)]).await.0, StatusCode::OK);
+    assert_eq!(get(&router, "/api/v1/sites", &[("authorization", &bearer)]).await.status, StatusCode::OK);
     let cookie = format!("quire_admin={token}");
-    assert_eq!(ask(&router, "/", &[("cookie", &cookie)]).await.0, StatusCode::OK);
-    let known = store.api_tokens(Millis(1)).await.unwrap().remove(0);
-    assert!(token.contains(&known.id) && store.revoke_api_token("other", Millis(1)).await.is_err());
-    store.revoke_api_token(&known.id, Millis(1)).await.unwrap();
-    assert_eq!(ask(&router, "/", &[("cookie", &cookie)]).await.0, StatusCode::UNAUTHORIZED);
+    assert_eq!(get(&router, "/", &[("cookie", &cookie)]).await.status, StatusCode::OK);
+
+    let stored = store.api_tokens(Millis(1)).await.unwrap().remove(0);
+    assert!(token.contains(&stored.id) && store.revoke_api_token("other", Millis(1)).await.is_err());
+    store.revoke_api_token(&stored.id, Millis(1)).await.unwrap();
+    assert_eq!(get(&router, "/", &[("cookie", &cookie)]).await.status, StatusCode::UNAUTHORIZED);
 }
 
 #[tokio::test]
-async fn the_login_form_gives_a_cookie_to_a_token_alone() {
+async fn login_form_sets_a_cookie_only_for_a_valid_token_from_the_same_origin() {
     let (_dir, store, router) = console(false).await;
     let token = viewer_token(&store).await;
     let log_in = async |token: &str, site: &str| {
@@ -235,24 +276,29 @@ async fn the_login_form_gives_a_cookie_to_a_token_alone() {
             .unwrap();
         tower::ServiceExt::oneshot(router.clone(), request).await.unwrap()
     };
-    let welcome = log_in(&token, "same-origin").await;
-    let cookie = welcome.headers()[header::SET_COOKIE].to_str().unwrap();
+
+    let accepted = log_in(&token, "same-origin").await;
+    let cookie = accepted.headers()[header::SET_COOKIE].to_str().unwrap();
     assert!(cookie.contains("HttpOnly") && cookie.contains("SameSite=Lax"), "{cookie}");
+
     let refused = log_in("qa_no_such", "same-origin").await;
     assert_eq!(refused.status(), StatusCode::FORBIDDEN);
     assert!(!refused.headers().contains_key(header::SET_COOKIE));
+
     assert_eq!(log_in(&token, "cross-site").await.status(), StatusCode::FORBIDDEN);
-    let asked_for = log_in(&format!("{token}&to=%2Fusage%3Fmonth%3D2026-12"), "same-origin").await;
-    assert_eq!(asked_for.headers()[header::LOCATION], "/usage?month=2026-12");
+
+    let redirected = log_in(&format!("{token}&to=%2Fusage%3Fmonth%3D2026-12"), "same-origin").await;
+    assert_eq!(redirected.headers()[header::LOCATION], "/usage?month=2026-12");
 }
 
-/// One that checks in now and then is silent in between, and so is a dead one.
+/// A site in normal mode is silent between its check-ins, and so is a dead one.
 #[tokio::test]
-async fn a_site_that_did_not_come_when_it_should_is_overdue() {
+async fn site_that_misses_its_check_in_or_stays_disconnected_is_overdue() {
     let (_dir, store, router) = console(true).await;
     add_site(&store, "acme", Millis(1)).await.unwrap();
-    put_devices(&store).await;
-    let here = [("host", "localhost")];
+    insert_devices(&store).await;
+    let local = [("host", "localhost")];
+
     for (mode, check_in_ms, minutes, overdue, word) in [
         ("normal", 300_000_i64, 6, false, "checked in"),
         ("normal", 300_000, 8, true, "overdue"),
@@ -260,121 +306,137 @@ async fn a_site_that_did_not_come_when_it_should_is_overdue() {
         ("service", 0, 3, true, "overdue"),
     ] {
         let last_ms = i64::try_from(clock::now().0).unwrap() - minutes * 60_000;
-        let heard = "UPDATE sites SET enrolled_at_ms = $1, alive = 3, last_message_ms = $1, check_in_ms = $2";
-        store.execute(sqlx::query(heard).bind(last_ms).bind(check_in_ms)).await.unwrap();
-        let (_, _, body) = ask(&router, "/api/v1/sites", &here).await;
+        let update =
+            "UPDATE sites SET enrolled_at_ms = $1, alive = 3, last_message_ms = $1, check_in_ms = $2";
+        store.execute(sqlx::query(update).bind(last_ms).bind(check_in_ms)).await.unwrap();
+
+        let body = get(&router, "/api/v1/sites", &local).await.body;
         let sites: serde_json::Value = serde_json::from_str(&body).unwrap();
         assert_eq!((&sites[0]["mode"], &sites[0]["overdue"]), (&mode.into(), &overdue.into()), "{body}");
+
         for path in ["/sites", "/sites/acme"] {
-            let (_, _, page) = ask(&router, path, &here).await;
+            let page = get(&router, path, &local).await.body;
             let mode = if mode == "normal" { ">Normal mode<" } else { ">ServiceMode<" };
             assert!(page.contains(&format!(">{word}<")) && page.contains(mode), "{page}");
         }
-        // Nobody knows whether its devices are as they were.
+
+        // The devices of an overdue site are marked, because their state may have changed.
         for (path, mark) in
             [("/sites/acme", r#"class="card past""#), ("/sites/acme/devices/d", r#"class="past""#)]
         {
-            let (_, _, page) = ask(&router, path, &here).await;
+            let page = get(&router, path, &local).await.body;
             assert_eq!(page.contains(mark), overdue, "{page}");
         }
     }
 }
 
 #[tokio::test]
-async fn a_site_whose_clock_is_off_is_named() {
+async fn site_clock_offset_is_shown_only_if_it_is_large() {
     let (_dir, store, router) = console(true).await;
     add_site(&store, "acme", Millis(1)).await.unwrap();
-    let here = [("host", "localhost")];
-    for (off_ms, said) in [(-7_200_000_i64, Some("2 h behind")), (59_000, None)] {
-        let heard = "UPDATE sites SET enrolled_at_ms = 1, clock_off_ms = $1";
-        store.execute(sqlx::query(heard).bind(off_ms)).await.unwrap();
-        let (_, _, body) = ask(&router, "/api/v1/sites", &here).await;
+    let local = [("host", "localhost")];
+
+    for (off_ms, expected_text) in [(-7_200_000_i64, Some("2 h behind")), (59_000, None)] {
+        let update = "UPDATE sites SET enrolled_at_ms = 1, clock_off_ms = $1";
+        store.execute(sqlx::query(update).bind(off_ms)).await.unwrap();
+
+        let body = get(&router, "/api/v1/sites", &local).await.body;
         let sites: serde_json::Value = serde_json::from_str(&body).unwrap();
-        assert_eq!(sites[0].get("clock").and_then(serde_json::Value::as_str), said, "{body}");
+        assert_eq!(sites[0].get("clock").and_then(serde_json::Value::as_str), expected_text, "{body}");
+
         for path in ["/", "/sites", "/sites/acme"] {
-            let (_, _, page) = ask(&router, path, &here).await;
-            assert_eq!(page.contains("2 h behind"), said.is_some(), "{page}");
+            let page = get(&router, path, &local).await.body;
+            assert_eq!(page.contains("2 h behind"), expected_text.is_some(), "{page}");
         }
     }
 }
 
 #[tokio::test]
-async fn whose_token_is_taken_back_watches_no_longer() {
+async fn event_stream_ends_when_its_token_is_revoked() {
     let (_dir, store, router) = console(false).await;
     let token = viewer_token(&store).await;
     let request = axum::http::Request::get("/events").header("authorization", format!("Bearer {token}"));
     let request = request.body(axum::body::Body::empty()).unwrap();
-    let watching = tower::ServiceExt::oneshot(router, request).await.unwrap();
-    assert_eq!(watching.status(), StatusCode::OK);
-    let known = store.api_tokens(Millis(1)).await.unwrap().remove(0);
-    store.revoke_api_token(&known.id, Millis(1)).await.unwrap();
+    let response = tower::ServiceExt::oneshot(router, request).await.unwrap();
+    assert_eq!(response.status(), StatusCode::OK);
+
+    let stored = store.api_tokens(Millis(1)).await.unwrap().remove(0);
+    store.revoke_api_token(&stored.id, Millis(1)).await.unwrap();
     store.notify_changed();
-    let said = axum::body::to_bytes(watching.into_body(), 1 << 20).await.unwrap();
-    assert!(said.is_empty(), "it ends: {said:?}");
+
+    let events = axum::body::to_bytes(response.into_body(), 1 << 20).await.unwrap();
+    assert!(events.is_empty(), "it ends: {events:?}");
 }
 
 #[tokio::test]
-async fn a_month_is_listed_by_site_once_it_has_begun() {
+async fn usage_page_sorts_sites_by_name_and_says_if_the_month_has_not_begun() {
     let (_dir, store, router) = console(true).await;
     for name in ["beta", "Charlie", "alpha"] {
         add_site(&store, name, Millis(1)).await.unwrap();
     }
-    put_devices(&store).await;
-    let usage =
-        async |month: &str| ask(&router, &format!("/usage?month={month}"), &[("host", "localhost")]).await.2;
+    insert_devices(&store).await;
+
+    let usage = async |month: &str| {
+        get(&router, &format!("/usage?month={month}"), &[("host", "localhost")]).await.body
+    };
     let past = usage("1970-01").await;
     assert!(past.contains("1 to 31 Jan 1970, not final"), "{past}");
-    let places = ["alpha", "beta", "Charlie"].map(|name| past.find(&format!(">{name}<")));
-    assert!(places[0].is_some() && places.is_sorted(), "{places:?}: {past}");
+    let positions = ["alpha", "beta", "Charlie"].map(|name| past.find(&format!(">{name}<")));
+    assert!(positions[0].is_some() && positions.is_sorted(), "{positions:?}: {past}");
+
     let current = period::Month::last_complete(&TimeZone::UTC, clock::now()).add_months(1).short();
     let current = usage(&current).await;
     assert!(current.contains(", not final") && current.contains("not read"), "{current}");
+
     let future = usage("2999-12").await;
     assert!(future.contains("has not begun") && !future.contains("not read"), "{future}");
     for path in ["/usage.csv?month=2999-12", "/api/v1/usage?from=2999-12-01"] {
-        let (status, _, why) = ask(&router, path, &[("host", "localhost")]).await;
-        assert!(status == StatusCode::BAD_REQUEST && why.contains("has not begun"), "{path}: {why}");
+        let Reply { status, body, .. } = get(&router, path, &[("host", "localhost")]).await;
+        assert!(status == StatusCode::BAD_REQUEST && body.contains("has not begun"), "{path}: {body}");
     }
 }
 
 #[tokio::test]
-async fn a_csv_file_holds_no_formula() {
+async fn csv_download_escapes_formulas() {
     let (_dir, store, router) = console(true).await;
     add_site(&store, "acme", Millis(1)).await.unwrap();
-    put_devices(&store).await;
+    insert_devices(&store).await;
     store.execute(sqlx::query("UPDATE devices SET name = '=1+1'")).await.unwrap();
-    let here = ("host", "localhost");
+
+    let local = ("host", "localhost");
     for accept in ["text/html,*/*;q=0.8", "*/*"] {
-        let (_, _, file) = ask(&router, "/usage.csv?month=1970-01", &[here, ("accept", accept)]).await;
+        let file = get(&router, "/usage.csv?month=1970-01", &[local, ("accept", accept)]).await.body;
         assert!(file.contains(",'=1+1,"), "{accept}: {file}");
     }
 }
 
 #[tokio::test]
-async fn a_file_is_marked_as_utf_8_for_people_alone() {
+async fn csv_download_has_a_byte_order_mark_only_for_browsers() {
     let (_dir, _store, router) = console(true).await;
-    let here = ("host", "localhost");
+    let local = ("host", "localhost");
     for (accept, start) in [("text/html,*/*;q=0.8", "\u{feff}site,serial,"), ("*/*", "site,serial,")] {
-        let (_, _, file) = ask(&router, "/usage.csv", &[here, ("accept", accept)]).await;
+        let file = get(&router, "/usage.csv", &[local, ("accept", accept)]).await.body;
         assert!(file.starts_with(start), "{accept}: {file}");
     }
 }
 
-/// Of all devices of a large fleet it is larger than what this process should have in memory.
+/// The file of a large fleet is larger than this process should hold in memory.
 #[tokio::test]
-async fn a_file_is_read_while_it_is_sent() {
+async fn csv_download_is_streamed_in_chunks() {
     let (_dir, store, router) = console(true).await;
     let sites = "INSERT INTO sites (id, name, folded, created_at_ms, code_sha256, code_expires_ms)
         WITH RECURSIVE n (n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM n WHERE n < 1000)
         SELECT n, n, n, 1, x'', 1 FROM n";
     store.execute(sqlx::query(sites)).await.unwrap();
-    put_devices(&store).await;
+    insert_devices(&store).await;
+
     let request = axum::http::Request::get("/usage.csv?month=1970-01").header("host", "localhost");
     let request = request.body(axum::body::Body::empty()).unwrap();
-    let answer = tower::ServiceExt::oneshot(router, request).await.unwrap();
-    let announced: usize = answer.headers()[header::CONTENT_LENGTH].to_str().unwrap().parse().unwrap();
-    let pieces: Vec<bytes::Bytes> = answer.into_body().into_data_stream().try_collect().await.unwrap();
-    let lines = pieces.iter().flatten().filter(|octet| **octet == b'\n').count();
-    assert_eq!((lines, pieces.iter().map(bytes::Bytes::len).sum::<usize>()), (1001, announced));
-    assert!(pieces.len() > 1, "it was in memory as a whole");
+    let response = tower::ServiceExt::oneshot(router, request).await.unwrap();
+
+    let announced: usize = response.headers()[header::CONTENT_LENGTH].to_str().unwrap().parse().unwrap();
+    let chunks: Vec<bytes::Bytes> = response.into_body().into_data_stream().try_collect().await.unwrap();
+    let lines = chunks.iter().flatten().filter(|byte| **byte == b'\n').count();
+    assert_eq!((lines, chunks.iter().map(bytes::Bytes::len).sum::<usize>()), (1001, announced));
+    assert!(chunks.len() > 1, "it was in memory as a whole");
 }

@@ -1,4 +1,4 @@
-//! What a request says about its sender: address, credentials and cookies, also behind a reverse proxy.
+//! The sender of a request: its address, credentials and cookies, also behind a reverse proxy.
 
 use std::convert::Infallible;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -28,11 +28,12 @@ pub(super) struct HttpClient {
 }
 
 impl HttpClient {
-    /// The warning on the pages where admins manage access.
+    /// The warning that the console needs no login. Only the pages where admins manage access show it.
     pub(super) fn open_console_warning(&self) -> Option<String> {
         let text = "All customers can be read without a login on the server, and through a proxy on it. \
                     Ask whoever runs it to require a login: its log says how.";
-        (self.is_console_open && matches!(self.path.as_str(), "/users" | "/tokens")).then(|| text.to_owned())
+        let manages_access = matches!(self.path.as_str(), "/users" | "/tokens");
+        (self.is_console_open && manages_access).then(|| text.to_owned())
     }
 
     /// A `Set-Cookie` value. Over HTTPS the cookie is `Secure`.
@@ -48,21 +49,21 @@ impl FromRequestParts<AdminConsoleState> for HttpClient {
     type Rejection = Infallible;
 
     async fn from_request_parts(parts: &mut Parts, console: &AdminConsoleState) -> Result<Self, Infallible> {
-        let text = |name: &str| parts.headers.get(name).and_then(|value| value.to_str().ok());
+        let header_text = |name: &str| parts.headers.get(name).and_then(|value| value.to_str().ok());
+
         let peer = parts.extensions.get::<ConnectInfo<SocketAddr>>().map(|peer| peer.0.ip().to_canonical());
-        let host = text("x-forwarded-host").or(text("host")).unwrap_or("localhost");
-        let is_named = |url: &String| url.strip_prefix("https://") == Some(host);
+        let peer = peer.unwrap_or(Ipv4Addr::LOCALHOST.into());
+
+        let host = header_text("x-forwarded-host").or(header_text("host")).unwrap_or("localhost");
+        let is_https_url_of_host = |url: &String| url.strip_prefix("https://") == Some(host);
         let is_https = console.options.tls.is_some()
-            || text("x-forwarded-proto") == Some("https")
-            || console.options.url.as_ref().is_some_and(is_named);
+            || header_text("x-forwarded-proto") == Some("https")
+            || console.options.url.as_ref().is_some_and(is_https_url_of_host);
         let own_url = || format!("{}://{host}", if is_https { "https" } else { "http" });
+
         Ok(HttpClient {
-            address: client_address(
-                peer.unwrap_or(Ipv4Addr::LOCALHOST.into()),
-                &parts.headers,
-                &console.options.trusted_proxies,
-            ),
-            browser: text("user-agent").unwrap_or_default().to_owned(),
+            address: client_address(peer, &parts.headers, &console.options.trusted_proxies),
+            browser: header_text("user-agent").unwrap_or_default().to_owned(),
             console_url: console.options.url.clone().unwrap_or_else(own_url),
             path: parts.uri.path().to_owned(),
             is_https,
@@ -80,6 +81,7 @@ fn client_address(peer: IpAddr, headers: &HeaderMap, trusted: &[IpNet]) -> IpAdd
         // IIS appends the port.
         hop.parse().or_else(|_| hop.parse::<SocketAddr>().map(|at| at.ip())).ok()
     });
+
     let mut client = peer;
     while trusted.iter().any(|proxy| proxy.contains(&client))
         && let Some(hop) = hops.next()
@@ -102,12 +104,20 @@ pub(super) fn cookie<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h str> 
 /// `Basic` is ignored: it is the login of a proxy in front of the console.
 pub(super) fn presented_secret(headers: &HeaderMap) -> Option<String> {
     let authorization = headers.get(header::AUTHORIZATION);
-    let parts = authorization.and_then(|value| value.to_str().ok()?.split_once(' '));
-    let bearer =
-        parts.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer")).map(|(_, token)| token.trim());
-    let is_basic = parts.is_some_and(|(scheme, _)| scheme.eq_ignore_ascii_case("basic"));
-    let invalid = (authorization.is_some() && !is_basic).then_some("");
-    bearer.or_else(|| cookie(headers, SESSION_COOKIE)).or(invalid).map(str::to_owned)
+    let scheme_and_token = authorization.and_then(|value| value.to_str().ok()?.split_once(' '));
+    if let Some((scheme, token)) = scheme_and_token
+        && scheme.eq_ignore_ascii_case("bearer")
+    {
+        return Some(token.trim().to_owned());
+    }
+
+    if let Some(session) = cookie(headers, SESSION_COOKIE) {
+        return Some(session.to_owned());
+    }
+
+    let is_basic = scheme_and_token.is_some_and(|(scheme, _)| scheme.eq_ignore_ascii_case("basic"));
+    let is_malformed = authorization.is_some() && !is_basic;
+    is_malformed.then(String::new)
 }
 
 #[cfg(test)]
@@ -119,9 +129,10 @@ mod tests {
     }
 
     #[test]
-    fn the_secret_comes_from_header_or_cookie() {
+    fn secret_is_taken_from_the_bearer_header_before_the_cookie() {
         let secret = |lines: &[(&'static str, &str)]| presented_secret(&headers(lines));
         let cookies = [("cookie", "a=b"), ("cookie", "name=Jörg; quire_admin=qa_1_2")];
+
         assert_eq!(secret(&[("cookie", "quire_admin=")]), None);
         assert_eq!(secret(&cookies).unwrap(), "qa_1_2");
         assert_eq!(secret(&[cookies[1], ("authorization", "bearer qa_3_4")]).unwrap(), "qa_3_4");
@@ -130,10 +141,11 @@ mod tests {
     }
 
     #[test]
-    fn only_a_trusted_proxy_names_the_client() {
+    fn forwarded_for_header_counts_only_from_a_trusted_proxy() {
         let forwarded = headers(&[("x-forwarded-for", "198.51.100.1, 192.0.2.7:4711, 10.1.0.2")]);
         let trusted = ["10.1.0.0/24".parse().unwrap()];
         let address = |peer: &str| client_address(peer.parse().unwrap(), &forwarded, &trusted).to_string();
+
         assert_eq!([address("10.1.0.1"), address("127.0.0.1")], ["192.0.2.7", "127.0.0.1"]);
     }
 }

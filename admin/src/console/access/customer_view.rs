@@ -39,7 +39,8 @@ const PAGES: &[&str] = &[
     "/metrics",
 ];
 
-/// Marks the store of a customer's viewer, which then hides the addresses of staff.
+/// Switches the store to the customer's view if the caller is a viewer with only some customers. The store then hides
+/// the addresses of staff.
 pub(super) async fn mark(mut caller: AdminCaller) -> Result<AdminCaller, AdminStoreError> {
     if caller.role == AdminRole::Viewer && !caller.store.is_unrestricted() {
         let site_names = caller.store.short_site_names().await?;
@@ -56,14 +57,17 @@ impl PageFrame {
     }
 }
 
-/// The answer in place of a page for staff. The overview of a site or a customer leads to its machines.
+/// Keeps a customer's viewer off the pages for staff. Redirects the overview of a site or a customer to its machines,
+/// and refuses other such pages. Returns `None` if the request may proceed.
 pub(super) fn divert(caller: &AdminCaller, request: &Request) -> Option<Response> {
-    let (brand, uri) = (caller.store.customer_view.as_ref()?, request.uri());
+    let brand = caller.store.customer_view.as_ref()?;
+    let uri = request.uri();
     let route = request.extensions().get::<MatchedPath>().map_or("", MatchedPath::as_str);
     if is_api(uri) || PAGES.contains(&route) || route.split('/').nth(1) == Some("account") {
         return None;
     }
-    // The segment is still percent-encoded, but a path may have these two characters as they are.
+
+    // The segment is already percent-encoded, except for `&` and `+`, which are plain in a path but not in a query.
     let name = uri.path().split('/').nth(2).unwrap_or_default().replace('&', "%26").replace('+', "%2B");
     let target = match route {
         "/" | "/sites" | "/customers" => START_PAGE.to_owned(),

@@ -46,9 +46,12 @@ struct InstallPage {
     installers: Vec<OfferedInstaller>,
 }
 
-async fn valid_link(store: &AdminStore, hash: &[u8]) -> Result<(String, Millis), ActionError> {
-    let why = "this install link was used, has expired or was revoked. If Quire is not installed yet, ask your dealer for a new one";
-    install_link::find(store, hash, clock::now()).await?.ok_or_else(|| ActionError::NotFound(why.to_owned()))
+/// Returns the site and the expiry time of the install link whose code has this hash.
+async fn find_valid_link(store: &AdminStore, hash: &[u8]) -> Result<(String, Millis), ActionError> {
+    let message = "this install link was used, has expired or was revoked. If Quire is not installed yet, ask your dealer for a new one";
+    install_link::find(store, hash, clock::now())
+        .await?
+        .ok_or_else(|| ActionError::NotFound(message.to_owned()))
 }
 
 async fn show(
@@ -56,20 +59,23 @@ async fn show(
     client: HttpClient,
     Path(code): Path<String>,
 ) -> FormResult {
-    let (store, console_url) = (&console.store, client.console_url);
-    let (site, expires_at) = valid_link(store, &install_link::code_hash(&code)).await?;
+    let store = &console.store;
+    let console_url = client.console_url;
+    let (site, expires_at) = find_valid_link(store, &install_link::code_hash(&code)).await?;
+
     let address = public_address_at(&console, &store.dir, &console_url);
     let connect =
         EnrollmentString { upstream: address.to_string(), ..connect_string::for_code(&store.dir, &code)? };
     let downloads = install_link::downloads_url(&console_url, &code);
     let installers = offered_installers(store, &downloads, &connect, clock::now()).await?;
-    let (dealer, brand) = (store.dealer().await?, store.brand().await?);
-    let (company, reply_to) = (dealer.company.unwrap_or_else(|| "your dealer".to_owned()), dealer.reply_to);
+
+    let dealer = store.dealer().await?;
+    let brand = store.brand().await?;
     let page = render(&InstallPage {
         site,
-        company,
+        company: dealer.company.unwrap_or_else(|| "your dealer".to_owned()),
         brand,
-        reply_to,
+        reply_to: dealer.reply_to,
         expires_at,
         address,
         console_url,
@@ -84,12 +90,15 @@ async fn download(
     Path((hash, name)): Path<(String, String)>,
 ) -> FormResult {
     let store = &console.store;
-    valid_link(store, &HEXLOWER.decode(hash.as_bytes()).unwrap_or_default()).await?;
+    find_valid_link(store, &HEXLOWER.decode(hash.as_bytes()).unwrap_or_default()).await?;
+
     let releases = installable(store, clock::now()).await?;
-    let installer = releases.into_iter().filter_map(|it| it.manifest.installer).find(|it| it.name == name);
+    let mut installers = releases.into_iter().filter_map(|release| release.manifest.installer);
+    let installer = installers.find(|installer| installer.name == name);
     let installer = installer.ok_or_else(|| {
         ActionError::NotFound("this package is not offered any more: open the install link again".to_owned())
     })?;
+
     let file = std::fs::File::open(file_path(&store.dir, &installer)).context("open a release's package")?;
     let headers = [
         (header::CONTENT_TYPE, "application/octet-stream".to_owned()),

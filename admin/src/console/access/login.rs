@@ -28,7 +28,7 @@ const BROWSER_COOKIE: &str = "quire_admin_browser";
 const BROWSER_COOKIE_SECONDS: u64 = 365 * 86_400;
 /// Length limit of the redirect target. URL encoding in the login form can triple it.
 const MAX_REDIRECT_BYTES: usize = 1000;
-/// The longest address, password and redirect target, URL-encoded.
+/// Size limit of the login form. It fits the longest email address, password and redirect target, URL-encoded.
 const MAX_LOGIN_BYTES: usize = 8 << 10;
 /// Logins that wait for a password check. Further ones get 429, except from a browser in which the user has logged in before.
 pub(super) const MAX_WAITING_LOGINS: usize = 64;
@@ -47,8 +47,8 @@ pub(crate) fn routes() -> RouteTable {
         .post("/welcome/{code}", RouteAccess::Public, use_link)
 }
 
-/// Refuses cross-site requests. A proxy that rewrites `Host` and sets no `X-Forwarded-Host` leaves nothing to
-/// compare `Origin` with. Its users can still log in, read and log out, but not act over plain HTTP.
+/// Refuses cross-site requests. Behind a proxy that rewrites `Host` and sets no `X-Forwarded-Host`, there is nothing
+/// to compare `Origin` with. Over plain HTTP, its users can still log in, read and log out, but change nothing.
 pub(crate) async fn reject_cross_site(mut request: Request, next: Next) -> Response {
     let headers = request.headers();
     let host = headers.get(header::HOST).and_then(|host| host.to_str().ok());
@@ -58,6 +58,7 @@ pub(crate) async fn reject_cross_site(mut request: Request, next: Next) -> Respo
     if is_host_lost && matches!(request.uri().path(), "/login" | "/logout") {
         request.headers_mut().remove(header::ORIGIN);
     }
+
     quire_web::csrf::reject_cross_site(request, next).await
 }
 
@@ -67,7 +68,7 @@ pub(super) fn safe_redirect_target(to: &str) -> &str {
     let is_local = to.starts_with('/')
         && !to.starts_with("//")
         && to.len() <= MAX_REDIRECT_BYTES
-        && to.bytes().all(|octet| octet.is_ascii_graphic() && octet != b'\\');
+        && to.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'\\');
     if is_local { to } else { "/" }
 }
 
@@ -125,7 +126,7 @@ impl LoginAttempt {
         Ok((status, Html(page.render()?)).into_response())
     }
 
-    async fn throttled(&self, seconds: u64) -> LoginResult {
+    async fn throttled_page(&self, seconds: u64) -> LoginResult {
         let page = self.page(StatusCode::TOO_MANY_REQUESTS, &sentence(&wait_message(seconds))).await?;
         Ok(([(header::RETRY_AFTER, seconds.to_string())], page).into_response())
     }
@@ -135,11 +136,13 @@ impl LoginAttempt {
         let Some(principal) = self.store.token_principal(token, clock::now()).await? else {
             return self.page(StatusCode::FORBIDDEN, "This token is not valid.").await;
         };
+
         self.store.audit_token_login(&principal).await?;
-        // A valid token has only letters, digits and underscores.
+
+        // A valid token has only letters, digits and underscores, so it is safe in a cookie.
         let cookie = self.client.cookie(SESSION_COOKIE, token, SESSION_TTL_MS / 1000);
-        Ok(([(header::SET_COOKIE, cookie)], Redirect::to(safe_redirect_target(&self.form.to)))
-            .into_response())
+        let redirect = Redirect::to(safe_redirect_target(&self.form.to));
+        Ok(([(header::SET_COOKIE, cookie)], redirect).into_response())
     }
 
     async fn with_password(&mut self, browser_mark: &str) -> LoginResult {
@@ -152,42 +155,45 @@ impl LoginAttempt {
             true => AttemptSource::KnownBrowser,
             false => AttemptSource::Address(self.client.address),
         };
-        let place = self.console.waiting_logins.clone().try_acquire_owned();
-        if place.is_err() && source != AttemptSource::KnownBrowser {
+
+        let permit = self.console.waiting_logins.clone().try_acquire_owned();
+        if permit.is_err() && source != AttemptSource::KnownBrowser {
             let page = self
                 .page(StatusCode::TOO_MANY_REQUESTS, "Too many logins at once. Try again in a moment.")
                 .await?;
             return Ok(([(header::RETRY_AFTER, "5")], page).into_response());
         }
         if let Err(seconds) = self.console.throttle.attempt(&self.form.email, source, clock::now()) {
-            return self.throttled(seconds).await;
+            return self.throttled_page(seconds).await;
         }
-        let is_right = HashedPassword::verify(hash, &self.form.password).await?;
-        let Some(user) = user.as_ref().filter(|_| is_right) else {
+
+        let is_correct = HashedPassword::verify(hash, &self.form.password).await?;
+        let Some(user) = user.as_ref().filter(|_| is_correct) else {
             tracing::warn!(address = %self.client.address, "login refused");
             if let Some(user) = &user {
                 self.store.audit_failed_login(user, "wrong password").await?;
             }
             return self.page(StatusCode::FORBIDDEN, "The email address or the password is wrong.").await;
         };
+
         self.console.throttle.forgive(&self.form.email, source);
         self.after_first_factor(user).await
     }
 
-    /// Continues once the password or the provider has identified the user.
+    /// Continues once the password or the OpenID provider has identified the user.
     pub(super) async fn after_first_factor(&mut self, user: &UserLine) -> LoginResult {
         if user.is_disabled() {
             self.store.audit_failed_login(user, "the user is disabled").await?;
             return self.page(StatusCode::FORBIDDEN, "Your account is disabled. Ask your admin.").await;
         }
+
         if !user.totp {
-            return self
-                .complete(user, Redirect::to(safe_redirect_target(&self.form.to)).into_response())
-                .await;
+            let redirect = Redirect::to(safe_redirect_target(&self.form.to)).into_response();
+            return self.complete(user, redirect).await;
         }
-        let ticket =
-            self.store.open_session(user, LoginStage::AwaitsCode, &self.client.browser, clock::now());
-        self.form.ticket = ticket.await?;
+
+        self.form.ticket =
+            self.store.open_session(user, LoginStage::AwaitsCode, &self.client.browser, clock::now()).await?;
         if self.form.code.is_empty() { self.page(StatusCode::OK, "").await } else { self.with_code().await }
     }
 
@@ -198,10 +204,12 @@ impl LoginAttempt {
             self.form.ticket.clear();
             return self.page(StatusCode::FORBIDDEN, "The login took too long. Start again.").await;
         };
+
         let user = &session.user;
         if let Err(seconds) = self.console.throttle.attempt(&user.email, AttemptSource::CodePrompt, now) {
-            return self.throttled(seconds).await;
+            return self.throttled_page(seconds).await;
         }
+
         let to = safe_redirect_target(&self.form.to);
         let redirect = if self.store.accept_totp(user, &self.form.code, now).await? {
             Redirect::to(to).into_response()
@@ -217,6 +225,7 @@ impl LoginAttempt {
                 .page(StatusCode::FORBIDDEN, "This code is wrong or was used already. Enter the next one.")
                 .await;
         };
+
         self.console.throttle.forgive(&user.email, AttemptSource::CodePrompt);
         self.complete(user, redirect).await
     }
@@ -225,6 +234,7 @@ impl LoginAttempt {
     async fn complete(&self, user: &UserLine, redirect: Response) -> LoginResult {
         let session =
             self.store.open_session(user, LoginStage::Complete, &self.client.browser, clock::now()).await?;
+
         let mark = user.password.as_ref().map(HashedPassword::browser_mark).unwrap_or_default();
         let cookies = [
             (header::SET_COOKIE, self.client.cookie(SESSION_COOKIE, &session, SESSION_TTL_MS / 1000)),
@@ -241,9 +251,9 @@ fn wait_message(seconds: u64) -> String {
 async fn show_login(
     State(console): State<AdminConsoleState>,
     client: HttpClient,
-    Query(asked): Query<LoginForm>,
+    Query(query): Query<LoginForm>,
 ) -> LoginResult {
-    let form = LoginForm { to: asked.to, ..LoginForm::default() };
+    let form = LoginForm { to: query.to, ..LoginForm::default() };
     LoginAttempt::new(console, client, form).page(StatusCode::OK, "").await
 }
 
@@ -269,10 +279,12 @@ async fn log_out(
     headers: HeaderMap,
 ) -> LoginResult {
     let LoginAttempt { store, client, .. } = LoginAttempt::new(console, client, LoginForm::default());
+
     let secret = client::cookie(&headers, SESSION_COOKIE).unwrap_or_default();
     if let Some(session) = store.find_session(secret, LoginStage::Complete, clock::now()).await? {
         store.acting_as(&session.user.email).end_sessions(&session.user, Some(&session.id), "logout").await?;
     }
+
     Ok(([(header::SET_COOKIE, client.cookie(SESSION_COOKIE, "", 0))], Redirect::to("/")).into_response())
 }
 
@@ -284,11 +296,14 @@ impl AdminConsoleState {
         password: &str,
     ) -> Result<UserLine, ActionError> {
         let user = caller.store.user(caller.name()).await?;
-        let attempt = self.throttle.attempt(&user.email, AttemptSource::KnownBrowser, clock::now());
-        attempt.map_err(|seconds| ActionError::Invalid(wait_message(seconds)))?;
+        self.throttle
+            .attempt(&user.email, AttemptSource::KnownBrowser, clock::now())
+            .map_err(|seconds| ActionError::Invalid(wait_message(seconds)))?;
+
         if !HashedPassword::verify(user.password.as_ref(), password).await? {
             return Err(ActionError::Invalid("your current password is not right".to_owned()));
         }
+
         self.throttle.forgive(&user.email, AttemptSource::KnownBrowser);
         Ok(user)
     }
@@ -305,7 +320,7 @@ struct LinkForm {
 #[derive(Template)]
 #[template(path = "welcome.html")]
 struct WelcomePage {
-    /// `None` for the first admin.
+    /// The user whose password the link sets. `None` for the link that creates the first admin.
     owner: Option<UserLine>,
     email: String,
     problem: String,
@@ -333,11 +348,12 @@ async fn use_link(
 ) -> LoginResult {
     let attempt = LoginAttempt::new(console, client, LoginForm::default());
     let owner = attempt.store.link_owner(&code, clock::now()).await?;
-    let used = match form.password == form.repeated {
+    let outcome = match form.password == form.repeated {
         true => attempt.store.use_password_link(&code, &form.email, &form.password, clock::now()).await,
         false => Err(ActionError::Invalid("the two passwords differ".to_owned())),
     };
-    match used {
+
+    match outcome {
         // A link replaces the password, but not the second factor.
         Ok(user) if user.totp => {
             Ok(Notice::success("Your password is set. Log in with it.").redirect("/login"))
@@ -346,10 +362,10 @@ async fn use_link(
             let next = if owner.is_none() { "/company" } else { "/" };
             attempt.complete(&user, Notice::success("Your password is set.").redirect(next)).await
         }
-        Err(ActionError::Invalid(why) | ActionError::Conflict(why)) => {
+        Err(ActionError::Invalid(reason) | ActionError::Conflict(reason)) => {
             let page = WelcomePage {
                 email: form.email,
-                problem: sentence(&why),
+                problem: sentence(&reason),
                 ..WelcomePage::new(&attempt.store, code).await?
             };
             Ok((StatusCode::BAD_REQUEST, Html(page.render()?)).into_response())
@@ -363,10 +379,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_login_leads_to_no_other_server() {
+    fn redirect_after_login_never_leads_to_another_server() {
         for path in ["/", "/usage?month=2026-12&site=a%20b", "/sites/x//y"] {
             assert_eq!(safe_redirect_target(path), path);
         }
+
         let long = format!("/{}", "x".repeat(MAX_REDIRECT_BYTES));
         let hosts =
             ["evil.example", "https://evil.example", "//evil.example", "/\\evil.example", "/\t/evil.example"];

@@ -17,12 +17,13 @@ use crate::model::ActionError;
 use crate::store::brand::{DealerBrand, MAX_LOGO_BYTES, logo_type};
 
 const HREF: &str = "/company/logo";
-/// A photo is read whole, so that the browser gets the refusal and not a closed connection.
+/// Far above the size limit of a logo. Even a photo is read completely, so that the browser gets the refusal and not a
+/// closed connection.
 const MAX_UPLOAD_BYTES: usize = 16 << 20;
 
 pub(crate) fn routes() -> RouteTable {
     RouteTable::default()
-        .get("/logo", RouteAccess::Public, image)
+        .get("/logo", RouteAccess::Public, serve_logo)
         .get(HREF, RouteAccess::Admin, show)
         .post(HREF, RouteAccess::Admin, upload)
         .body_limit(MAX_UPLOAD_BYTES)
@@ -31,9 +32,10 @@ pub(crate) fn routes() -> RouteTable {
         .body_limit(2 * MAX_LOGO_BYTES)
 }
 
-async fn image(State(console): State<AdminConsoleState>) -> FormResult {
+async fn serve_logo(State(console): State<AdminConsoleState>) -> FormResult {
     let image = console.store.logo().await?.ok_or(PageError::NotFound)?;
-    Ok(([(header::CONTENT_TYPE, logo_type(&image).ok_or(PageError::NotFound)?)], image).into_response())
+    let content_type = logo_type(&image).ok_or(PageError::NotFound)?;
+    Ok(([(header::CONTENT_TYPE, content_type)], image).into_response())
 }
 
 #[derive(askama::Template)]
@@ -49,6 +51,7 @@ async fn show(caller: AdminCaller) -> FormResult {
 
 async fn upload(caller: AdminCaller, form: Result<Multipart, MultipartRejection>) -> FormResult {
     caller.store.require_all_customers("change the logo")?;
+
     let image = async { form.ok()?.next_field().await.ok()??.bytes().await.ok() }.await;
     match caller.store.set_logo(Some(image.unwrap_or_default().into())).await {
         Ok(()) => Ok(Notice::success("Saved the logo.").redirect(HREF)),
@@ -75,6 +78,7 @@ async fn set_logo(caller: AdminCaller, Json(mut body): Json<LogoFile>) -> Manage
     body.file.retain(|c| !c.is_ascii_whitespace());
     let image = data_encoding::BASE64.decode(body.file.as_bytes());
     let image = image.map_err(|error| ActionError::Invalid(format!("`file` is not in base64: {error}")))?;
+
     caller.store.set_logo(Some(image)).await?;
     Ok(StatusCode::NO_CONTENT)
 }

@@ -1,4 +1,4 @@
-//! The form behind the link of a meter request. The link's code stands in for a login, for that request's machines alone.
+//! The form behind the link of a meter request. The link's code replaces a login, for that request's machines only.
 
 use askama::Template;
 use axum::extract::{Form, Path, State};
@@ -27,7 +27,7 @@ pub(crate) fn routes() -> RouteTable {
     )
 }
 
-/// The meters of one machine. The contact can neither choose their day nor declare a reset.
+/// The meters of one machine. The contact can neither choose the date of the reading nor declare a meter reset.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct AnswerForm {
@@ -39,10 +39,14 @@ struct AnswerForm {
 }
 
 impl AnswerForm {
-    fn meter(&self, site: &str) -> Result<NewTypedMeter, ActionError> {
+    fn to_meter(&self, site: &str) -> Result<NewTypedMeter, ActionError> {
         let count = |text: &str| {
-            (!text.trim().is_empty()).then(|| parse_count(text)).transpose().map_err(ActionError::Invalid)
+            if text.trim().is_empty() {
+                return Ok(None);
+            }
+            parse_count(text).map(Some).map_err(ActionError::Invalid)
         };
+
         Ok(NewTypedMeter {
             site: site.to_owned(),
             device: self.device.clone(),
@@ -63,7 +67,7 @@ struct MeterLinkPage {
     request: OpenMeterRequest,
     typed: AnswerForm,
     problem: String,
-    /// The meter looks like a typo, and can be confirmed.
+    /// The meter looks like a typo, so the page offers to confirm it.
     is_doubted: bool,
 }
 
@@ -77,11 +81,12 @@ impl MeterLinkPage {
             ))
         };
         let request = open_request(store, code).await?.ok_or_else(expired)?;
+
         let reply_to = store.dealer().await?.reply_to;
         Ok(MeterLinkPage { brand, reply_to, request, typed, problem: String::new(), is_doubted: false })
     }
 
-    /// Whether the machine of the answer still waits for its meters.
+    /// Whether the machine named in the form still waits for its meters.
     fn needs_answer(&self) -> bool {
         self.request.machines.iter().any(|machine| machine.id == self.typed.device)
     }
@@ -99,16 +104,11 @@ impl MeterLinkPage {
 async fn show(
     State(console): State<AdminConsoleState>,
     Path(code): Path<String>,
-    Form(asked): Form<AnswerForm>,
+    Form(query): Form<AnswerForm>,
 ) -> FormResult {
-    render(
-        &MeterLinkPage::load(
-            &console.store,
-            &code,
-            AnswerForm { device: asked.device, ..AnswerForm::default() },
-        )
-        .await?,
-    )
+    let form = AnswerForm { device: query.device, ..AnswerForm::default() };
+    let page = MeterLinkPage::load(&console.store, &code, form).await?;
+    render(&page)
 }
 
 async fn save(
@@ -117,27 +117,30 @@ async fn save(
     Path(code): Path<String>,
     Form(typed): Form<AnswerForm>,
 ) -> FormResult {
-    let (page, href) = (MeterLinkPage::load(&console.store, &code, typed).await?, format!("/meters/{code}"));
+    let page = MeterLinkPage::load(&console.store, &code, typed).await?;
+    let href = format!("/meters/{code}");
     if !page.needs_answer() {
         return Ok(Notice::warning(NOT_NEEDED).redirect(&href));
     }
+
     let actor = AuditActor {
         name: format!("{} (meter request)", page.request.email),
         address: client.address.to_string(),
     };
     let store = console.store.restricted(CustomerScope::one(page.request.customer_key), actor);
-    let stored = match page.typed.meter(&page.request.site) {
+    let stored = match page.typed.to_meter(&page.request.site) {
         Ok(meter) => type_first_meter(&store, &meter, Some(page.request.created_at_ms), clock::now()).await,
         Err(error) => Err(error),
     };
+
     match stored {
         Ok(line) => {
-            let done = format!(
+            let message = format!(
                 "Saved the meters of {}: total {}.",
                 line.serial.unwrap_or(line.title),
                 quire_web::grouped(&line.total)
             );
-            Ok(Notice::success(done).redirect(&href))
+            Ok(Notice::success(message).redirect(&href))
         }
         Err(error) => {
             // Another answer may have been stored since the page was loaded.
@@ -145,6 +148,7 @@ async fn save(
             if !page.needs_answer() {
                 return Ok(Notice::warning(NOT_NEEDED).redirect(&href));
             }
+
             let is_doubted = matches!(error, ActionError::Conflict(_));
             render_again(error, |problem| MeterLinkPage { problem, is_doubted, ..page })
         }

@@ -1,4 +1,4 @@
-//! Access control of the console: who calls, and whether a route admits them.
+//! Access control of the console: identifies the caller, and checks that the route admits them.
 //!
 //! `routes` is the route table, which puts [`guard`] in front of every route that is not public. `login` has the
 //! public pages that open a session, `throttle` their rate limit, and `client` reads addresses and cookies.
@@ -62,7 +62,7 @@ pub(crate) struct AdminConsoleState {
     options: Arc<ConsoleOptions>,
     throttle: Arc<LoginThrottle>,
     bodies: Arc<BodyBudget>,
-    /// The port on which sites connect, if the host name under which they do is not known.
+    /// The port that sites connect to. Set only if the host name that they use is not known.
     pub(super) link_port: Option<u16>,
     waiting_logins: Arc<Semaphore>,
     pub(super) streams: EventStreamLimit,
@@ -97,31 +97,34 @@ impl AdminConsoleState {
         self.store.unready_reason().await
     }
 
-    /// Whether a request may read without credentials. One that a proxy forwards can name this machine as its
-    /// host, as a local user's does, and so may not.
+    /// Whether a request may read without credentials. A proxied request may not: its `Host` can name this machine,
+    /// just as a local user's does.
     pub(super) fn is_open_to(&self, request: &Request) -> bool {
         self.open && !is_proxied(request)
     }
 
-    /// The account behind a session's or a token's text.
-    async fn principal(&self, secret: &str) -> Result<Option<Principal>, AdminStoreError> {
+    /// Looks up the account that a session secret or an API token belongs to.
+    async fn find_principal(&self, secret: &str) -> Result<Option<Principal>, AdminStoreError> {
         match self.store.session_principal(secret, clock::now()).await? {
             Some(principal) => Ok(Some(principal)),
             None => self.store.token_principal(secret, clock::now()).await,
         }
     }
 
-    /// The caller with the rights that the account has now; `None` once its session or token has ended.
+    /// Reloads the caller with the account's current rights. Returns `None` once its session or token has ended.
     pub(super) async fn refresh(&self, caller: &AdminCaller) -> Result<Option<AdminCaller>, AdminStoreError> {
         let Some(secret) = &caller.secret else { return Ok(Some(caller.clone())) };
-        let principal = self.principal(secret).await?;
-        Ok(principal.map(|principal| self.caller(principal, caller.secret.clone(), caller.client.clone())))
+
+        let principal = self.find_principal(secret).await?;
+        Ok(principal
+            .map(|principal| self.make_caller(principal, caller.secret.clone(), caller.client.clone())))
     }
 
-    fn caller(&self, principal: Principal, secret: Option<String>, client: HttpClient) -> AdminCaller {
+    fn make_caller(&self, principal: Principal, secret: Option<String>, client: HttpClient) -> AdminCaller {
         let rights_digest = page_check::digest_rights(&principal);
         let actor = AuditActor { name: principal.name, address: client.address.to_string() };
         let store = self.store.restricted(principal.scope, actor).for_account(principal.account);
+
         AdminCaller {
             store,
             role: principal.role,
@@ -174,7 +177,7 @@ impl AdminCaller {
         &self.client.console_url
     }
 
-    /// What the frame of a page shows for this caller.
+    /// Builds the header, navigation and warnings that surround each page for this caller.
     pub(crate) fn frame(&self) -> PageFrame {
         PageFrame {
             name: self.secret.is_some().then(|| self.name().to_owned()),
@@ -199,12 +202,15 @@ impl AdminCaller {
                 "this needs a login with email address and password".to_owned(),
             ));
         }
+
         if self.role < access.role() {
-            let (needed, role) = (access.role(), self.role);
+            let needed = access.role();
+            let role = self.role;
             return Err(ActionError::Forbidden(format!(
                 "this needs the role {needed}, and you have the rights of the role {role}: ask your admin"
             )));
         }
+
         match &self.site {
             Some(site) if !self.store.knows_site(site).await? => Err(ActionError::no_site(site)),
             _ => Ok(()),
@@ -226,6 +232,17 @@ fn is_proxied(request: &Request) -> bool {
     quire_web::is_proxied(request.version() == Version::HTTP_10, headers)
 }
 
+/// The principal of a request without credentials on the open loopback console.
+fn local_reader() -> Principal {
+    Principal {
+        name: "local reader".to_owned(),
+        role: AdminRole::Viewer,
+        scope: CustomerScope::All,
+        account: ActingAccount::default(),
+        session: None,
+    }
+}
+
 /// Admits a request to a route that needs `access`, and attaches its [`AdminCaller`].
 async fn guard(
     State((console, access)): State<(AdminConsoleState, RouteAccess)>,
@@ -234,25 +251,21 @@ async fn guard(
 ) -> Response {
     let uri = request.uri().clone();
     let refuse = |error: ActionError| refusal(&uri, error);
+
     let Ok(client) = request.extract_parts_with_state::<HttpClient, _>(&console).await;
     let secret = client::presented_secret(request.headers());
     let may_read =
         access == RouteAccess::Viewer && request.method().is_safe() && console.is_open_to(&request);
     let principal = match &secret {
-        Some(secret) => console.principal(secret).await,
-        None => Ok(may_read.then(|| Principal {
-            name: "local reader".to_owned(),
-            role: AdminRole::Viewer,
-            scope: CustomerScope::All,
-            account: ActingAccount::default(),
-            session: None,
-        })),
+        Some(secret) => console.find_principal(secret).await,
+        None => Ok(may_read.then(local_reader)),
     };
     let mut caller = match principal {
-        Ok(Some(principal)) => console.caller(principal, secret, client),
+        Ok(Some(principal)) => console.make_caller(principal, secret, client),
         Ok(None) => return unauthenticated(&request, &client, secret.is_some()),
         Err(error) => return refuse(error.into()),
     };
+
     let Ok(params) = request.extract_parts::<RawPathParams>().await else {
         return refuse(ActionError::Invalid("the path is not valid UTF-8".to_owned()));
     };
@@ -260,6 +273,7 @@ async fn guard(
     if let Err(error) = caller.authorize(access).await {
         return refuse(error);
     }
+
     let caller = match customer_view::mark(caller).await {
         Ok(caller) => caller,
         Err(error) => return refuse(error.into()),
@@ -267,6 +281,7 @@ async fn guard(
     if let Some(response) = customer_view::divert(&caller, &request) {
         return response;
     }
+
     request.extensions_mut().insert(caller);
     quire_web::date::with_page_zone(console.store.zone(), next.run(request)).await
 }
@@ -274,15 +289,16 @@ async fn guard(
 /// Sends a browser to the login page, and answers a script with 401.
 fn unauthenticated(request: &Request, client: &HttpClient, had_secret: bool) -> Response {
     if is_browser(request.headers()) && !is_api(request.uri()) {
-        let asked = request.uri().path_and_query().filter(|_| request.method().is_safe());
-        let to = href::percent_encode(asked.map_or("/", PathAndQuery::as_str));
+        let requested = request.uri().path_and_query().filter(|_| request.method().is_safe());
+        let to = href::percent_encode(requested.map_or("/", PathAndQuery::as_str));
         let mut response = Redirect::to(&format!("/login?to={to}")).into_response();
         if had_secret && let Ok(cleared) = HeaderValue::try_from(client.cookie(SESSION_COOKIE, "", 0)) {
             response.headers_mut().insert(header::SET_COOKIE, cleared);
         }
         return response;
     }
-    let why = match had_secret {
+
+    let message = match had_secret {
         true => {
             "this token or session is unknown, revoked or expired, or its user has lost the rights for it"
         }
@@ -290,6 +306,6 @@ fn unauthenticated(request: &Request, client: &HttpClient, had_secret: bool) -> 
             "a token is needed: `quire-admin api-token create --role ROLE`, then `Authorization: Bearer TOKEN`"
         }
     };
-    let refused = AdminApiError(StatusCode::UNAUTHORIZED, why.to_owned());
+    let refused = AdminApiError(StatusCode::UNAUTHORIZED, message.to_owned());
     ([(header::WWW_AUTHENTICATE, "Bearer")], refused).into_response()
 }

@@ -1,4 +1,4 @@
-//! The check with which an open page learns that its user may no longer see it.
+//! The endpoint that an open page polls to learn that its user may no longer see it.
 //!
 //! Each page carries a URL that names the rights and the site that it was rendered for. `app.js` polls it, and empties the page
 //! after 401 or 205.
@@ -14,7 +14,7 @@ use crate::store::accounts::Principal;
 
 pub(super) const CHECK_PATH: &str = "/login/check";
 
-/// A text that changes with the account, its role and its customers.
+/// A short hash that changes whenever the account, its role or its customers do.
 pub(super) fn digest_rights(principal: &Principal) -> String {
     let Principal { name, role, scope, .. } = principal;
     data_encoding::HEXLOWER.encode(&secret::sha256(format!("{name} {role} {scope:?}").as_bytes())[..8])
@@ -27,6 +27,7 @@ pub(super) fn check_href(caller: &AdminCaller) -> String {
     format!("{CHECK_PATH}?rights={}{site}", caller.rights_digest)
 }
 
+/// The rights and the site that a page was rendered for.
 #[derive(Deserialize)]
 pub(super) struct RenderedFor {
     rights: Option<String>,

@@ -58,9 +58,8 @@ impl RouteAccess {
 pub struct RouteInfo {
     /// `GET` includes `HEAD`.
     pub method: Method,
-    /// With parameters in braces.
+    /// The route's pattern, with parameters in braces.
     pub path: String,
-    /// Who may call it.
     pub access: RouteAccess,
 }
 
@@ -72,11 +71,11 @@ struct TableEntry {
     body: BodyRule,
 }
 
-/// Routes that are not served yet.
+/// A collection of routes, from which the router is built.
 #[derive(Default)]
 pub(crate) struct RouteTable {
     entries: Vec<TableEntry>,
-    /// Of the routes that were added with [`RouteTable::api`].
+    /// The OpenAPI description of the routes that were added with [`RouteTable::api`].
     document: OpenApi,
 }
 
@@ -100,10 +99,9 @@ impl RouteTable {
         H: Handler<T, AdminConsoleState>,
         T: 'static,
     {
-        let methods = vec![Method::POST];
         self.with(TableEntry {
             path: path.to_owned(),
-            methods,
+            methods: vec![Method::POST],
             access,
             handler: post(handler),
             body: BodyRule::default(),
@@ -112,8 +110,10 @@ impl RouteTable {
 
     /// Adds the result of `quire_web::routes!`: the documented handlers of one path.
     pub(crate) fn api(mut self, access: RouteAccess, routes: UtoipaMethodRouter<AdminConsoleState>) -> Self {
-        assert_eq!(routes.1.paths.len(), 1, "the handlers of one `routes!` must share their path");
-        for (path, item) in &routes.1.paths {
+        let (_, documented, method_router) = &routes;
+        assert_eq!(documented.paths.len(), 1, "the handlers of one `routes!` must share their path");
+
+        for (path, item) in &documented.paths {
             let operations = [
                 (Method::GET, &item.get),
                 (Method::POST, &item.post),
@@ -121,19 +121,28 @@ impl RouteTable {
                 (Method::PATCH, &item.patch),
                 (Method::DELETE, &item.delete),
             ];
-            let mut handler = routes.2.clone();
+
+            let mut handler = method_router.clone();
             if access != RouteAccess::Public {
-                let documented = operations
+                let parameters = operations
                     .iter()
                     .flat_map(|(method, operation)| query_parameters(method, path, &json!(operation)));
                 handler =
-                    handler.route_layer(from_fn_with_state(documented.collect(), refuse_other_parameters));
+                    handler.route_layer(from_fn_with_state(parameters.collect(), refuse_other_parameters));
             }
-            if operations.iter().filter_map(|(_, is)| is.as_ref()).any(|it| it.request_body.is_some()) {
+            let takes_body = operations
+                .iter()
+                .filter_map(|(_, operation)| operation.as_ref())
+                .any(|operation| operation.request_body.is_some());
+            if takes_body {
                 handler = handler.route_layer(from_fn(refuse_array_body));
             }
-            let methods =
-                operations.into_iter().filter(|(_, is)| is.is_some()).map(|(method, _)| method).collect();
+
+            let methods = operations
+                .into_iter()
+                .filter(|(_, operation)| operation.is_some())
+                .map(|(method, _)| method)
+                .collect();
             self.entries.push(TableEntry {
                 path: path.clone(),
                 methods,
@@ -142,6 +151,7 @@ impl RouteTable {
                 body: BodyRule::default(),
             });
         }
+
         self.document = OpenApiRouter::with_openapi(self.document).routes(routes).into_openapi();
         self
     }
@@ -180,11 +190,12 @@ impl RouteTable {
     pub(crate) fn openapi(&self) -> Value {
         let routes = self.list();
         let mut document = DESCRIPTION.document(&self.document, |method, path| {
-            let is_it =
+            let is_match =
                 |route: &&RouteInfo| route.path == path && route.method.as_str().eq_ignore_ascii_case(method);
-            let access = routes.iter().find(is_it)?.access;
+            let access = routes.iter().find(is_match)?.access;
             (access != RouteAccess::Public).then(|| access.role().to_string())
         });
+
         let link = json!({
             "description": "`<?QUERY>; rel=\"next\"` with the query of the next page, if this one is full",
             "schema": { "type": "string" },
@@ -238,7 +249,7 @@ pub(super) const DESCRIPTION: ApiDescription = ApiDescription {
     failure: ("503", "The database failed"),
 };
 
-/// A query parameter in the document.
+/// A query parameter that the OpenAPI document declares.
 struct KnownParameter {
     method: Method,
     name: String,
@@ -251,8 +262,9 @@ const LENIENT_PATHS: [&str; 3] = ["/api/v1/alerts", "/api/v1/supplies", "/api/v1
 
 fn query_parameters(method: &Method, path: &str, operation: &Value) -> Vec<KnownParameter> {
     let is_lenient = LENIENT_PATHS.iter().any(|lenient| path.starts_with(lenient));
-    let known = |parameter: &Value| {
-        let (name, schema) = (parameter["name"].as_str().unwrap_or_default(), &parameter["schema"]);
+    let describe = |parameter: &Value| {
+        let name = parameter["name"].as_str().unwrap_or_default();
+        let schema = &parameter["schema"];
         let may_be_blank = match name {
             "after" => false,
             "site" | "customer" => is_lenient,
@@ -260,26 +272,28 @@ fn query_parameters(method: &Method, path: &str, operation: &Value) -> Vec<Known
         };
         KnownParameter { method: method.clone(), name: name.to_owned(), may_be_blank }
     };
+
     operation["parameters"]
         .as_array()
         .into_iter()
         .flatten()
-        .filter(|it| it["in"] == "query")
-        .map(known)
+        .filter(|parameter| parameter["in"] == "query")
+        .map(describe)
         .collect()
 }
 
 /// Refuses a parameter that the document does not name: ignoring a mistyped filter would give a wrong answer.
 async fn refuse_other_parameters(
-    State(all): State<Arc<[KnownParameter]>>,
+    State(declared): State<Arc<[KnownParameter]>>,
     request: Request,
     next: Next,
 ) -> Response {
     let method = if request.method() == Method::HEAD { Method::GET } else { request.method().clone() };
-    let known: Vec<&KnownParameter> = all.iter().filter(|known| known.method == method).collect();
+    let known: Vec<&KnownParameter> = declared.iter().filter(|known| known.method == method).collect();
     if known.is_empty() {
         return refuse_parameters(request, next).await;
     }
+
     let given = Query::<Vec<(String, String)>>::try_from_uri(request.uri()).unwrap_or_default();
     for (name, value) in given.0 {
         let error = match known.iter().find(|known| known.name == name) {

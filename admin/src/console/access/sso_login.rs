@@ -1,6 +1,7 @@
 //! The routes of a login with a company account.
 //!
-//! The state of a login is an encrypted cookie, so any server can finish it, and logins that are never finished cost no memory.
+//! The state of a login is kept in an encrypted cookie, so any server can finish it, and abandoned logins cost no
+//! memory.
 //! The callback is a GET that opens a session, as the protocol requires. It needs that cookie and its `state`.
 
 use askama::Template;
@@ -25,7 +26,7 @@ use crate::store::accounts::sessions::LoginStage;
 use crate::store::accounts::users::UserLine;
 
 const LOGIN_COOKIE: &str = "quire_admin_sso";
-/// The time that a user has at the provider.
+/// How long a user may take to log in at the provider.
 const LOGIN_SECONDS: u64 = 15 * 60;
 
 pub(super) fn routes() -> RouteTable {
@@ -38,9 +39,9 @@ pub(super) fn routes() -> RouteTable {
 #[derive(Serialize, Deserialize)]
 enum LoginPurpose {
     LogIn,
-    /// With the code of an invitation or reset link.
+    /// Connects a company account through an invitation or reset link, whose code this is.
     UseLink(String),
-    /// With the id of the session that has entered its password.
+    /// Connects a company account to a logged-in user. Holds the id of the session that confirmed its password.
     Connect(String),
 }
 
@@ -68,11 +69,13 @@ struct ForwardPage<'a> {
 }
 
 async fn require_provider(store: &AdminStore) -> Result<SsoProvider, ActionError> {
-    let off = || ActionError::Conflict("single sign-on is not set up: log in with your password".to_owned());
-    SsoProvider::load(store).await?.ok_or_else(off)
+    let not_set_up =
+        || ActionError::Conflict("single sign-on is not set up: log in with your password".to_owned());
+    SsoProvider::load(store).await?.ok_or_else(not_set_up)
 }
 
-/// Sends the browser to the provider with a `Refresh` header: `form-action 'self'` also blocks the redirects after a form.
+/// Sends the browser to the provider. It uses a `Refresh` header, because `form-action 'self'` also blocks a redirect
+/// that follows a form.
 async fn forward(store: &AdminStore, client: &HttpClient, purpose: LoginPurpose, to: &str) -> FormResult {
     let (url, secrets) = require_provider(store).await?.begin_login(&client.console_url).await?;
     let pending = PendingLogin {
@@ -81,6 +84,7 @@ async fn forward(store: &AdminStore, client: &HttpClient, purpose: LoginPurpose,
         to: safe_redirect_target(to).to_owned(),
         expires_at_ms: clock::now().0 + LOGIN_SECONDS * 1000,
     };
+
     let encrypted =
         AccountCipher::of(store)?.encrypt(LOGIN_COOKIE, serde_json::json!(pending).to_string().as_bytes())?;
     let cookie = client.cookie(LOGIN_COOKIE, &BASE64URL_NOPAD.encode(&encrypted), LOGIN_SECONDS);
@@ -110,8 +114,9 @@ async fn begin_connecting(
     if let Err(error) = console.confirm_password(&caller, &form.current).await {
         return refuse_at("/account", error);
     }
-    forward(&console.store, &caller.client, LoginPurpose::Connect(caller.session_id().to_owned()), "/account")
-        .await
+
+    let purpose = LoginPurpose::Connect(caller.session_id().to_owned());
+    forward(&console.store, &caller.client, purpose, "/account").await
 }
 
 #[derive(Default, Deserialize)]
@@ -123,13 +128,16 @@ struct CallbackQuery {
     error_description: String,
 }
 
-/// The user who has logged in at the provider, and the page to show next.
+/// Checks the provider's callback. Returns the user who logged in there, and the page to show next.
 async fn identify(
     store: &AdminStore,
     headers: &HeaderMap,
-    answer: CallbackQuery,
+    callback: CallbackQuery,
 ) -> Result<(UserLine, String), ActionError> {
-    let (provider, cipher, now) = (require_provider(store).await?, AccountCipher::of(store)?, clock::now());
+    let provider = require_provider(store).await?;
+    let cipher = AccountCipher::of(store)?;
+    let now = clock::now();
+
     let stale = || {
         ActionError::Forbidden("the login took too long, or began in another window: start again".to_owned())
     };
@@ -137,16 +145,18 @@ async fn identify(
         .and_then(|text| cipher.decrypt(LOGIN_COOKIE, &BASE64URL_NOPAD.decode(text.as_bytes()).ok()?))
         .and_then(|json| serde_json::from_slice::<PendingLogin>(&json).ok())
         .filter(|pending| {
-            now.0 < pending.expires_at_ms && pending.secrets.is_answered_by(&provider, &answer.state)
+            now.0 < pending.expires_at_ms && pending.secrets.is_answered_by(&provider, &callback.state)
         })
         .ok_or_else(stale)?;
-    if answer.code.is_empty() {
+
+    if callback.code.is_empty() {
         return Err(provider_error(
             "the provider refused the login",
-            &format!("{} {}", answer.error, answer.error_description),
+            &format!("{} {}", callback.error, callback.error_description),
         ));
     }
-    let identity = provider.finish_login(store, pending.secrets, answer.code).await?;
+
+    let identity = provider.finish_login(store, pending.secrets, callback.code).await?;
     let user = match pending.purpose {
         LoginPurpose::LogIn => store.user_of_identity(&identity, provider.settings.add_users, now).await?,
         LoginPurpose::UseLink(code) => store.connect_by_link(&code, &identity, now).await?,
@@ -164,15 +174,17 @@ async fn finish_login(
     State(console): State<AdminConsoleState>,
     client: HttpClient,
     headers: HeaderMap,
-    Query(answer): Query<CallbackQuery>,
+    Query(callback): Query<CallbackQuery>,
 ) -> FormResult {
-    let (address, cleared) = (client.address, client.cookie(LOGIN_COOKIE, "", 0));
+    let address = client.address;
+    let cleared_cookie = client.cookie(LOGIN_COOKIE, "", 0);
     let mut attempt = LoginAttempt::new(console, client, LoginForm::default());
-    match identify(&attempt.store, &headers, answer).await {
+
+    match identify(&attempt.store, &headers, callback).await {
         Ok((user, to)) => {
             attempt.form.to = to;
-            Ok((AppendHeaders([(header::SET_COOKIE, cleared)]), attempt.after_first_factor(&user).await?)
-                .into_response())
+            let response = attempt.after_first_factor(&user).await?;
+            Ok((AppendHeaders([(header::SET_COOKIE, cleared_cookie)]), response).into_response())
         }
         Err(ActionError::Store(error)) => Err(error.into()),
         Err(error) => {

@@ -3,8 +3,8 @@
 //! Key and certificate are one file in the data directory, which `https` reloads. Until the first order succeeds the file holds a
 //! self-signed certificate, so that a failing order never keeps the sites from reporting.
 //!
-//! Of the servers that share a database and a name, one orders. All answer its challenge, because the name may lead to any of
-//! them, and all take the certificate from the database.
+//! If several servers share a database and a host name, one of them orders. All answer its challenge, because the name
+//! may resolve to any of them, and all take the certificate from the database.
 
 mod orders;
 
@@ -49,7 +49,7 @@ pub struct AcmeOptions {
     pub directory: String,
     /// The PEM certificate that the ACME server is verified with, instead of the system's.
     pub ca: Option<PathBuf>,
-    /// Where challenges are answered, only during an order.
+    /// The address that answers challenges. It is open only during an order.
     pub listen: SocketAddr,
 }
 
@@ -64,30 +64,40 @@ pub(crate) struct AcmeRenewal {
 struct RenewalProgress {
     /// True until the certificate is found to be fresh, or this server orders.
     has_just_started: bool,
-    /// The answer to another server's challenge, and the task that serves it.
-    responder: Option<(String, AbortOnDropHandle<()>)>,
+    /// Set while this server answers the challenge of another server's order.
+    responder: Option<ChallengeResponder>,
 }
 
-/// After two thirds of a certificate's lifetime, in seconds since 1970. `None` for the self-signed one.
+/// The answer to a challenge, and the task that serves it.
+struct ChallengeResponder {
+    answer: String,
+    task: AbortOnDropHandle<()>,
+}
+
+/// When to renew, in seconds since 1970: after two thirds of the certificate's lifetime. `None` for the self-signed one.
 fn renewal_time(certificate: &CertificateDer<'_>) -> Option<u64> {
     let (_, certificate) = x509_parser::parse_x509_certificate(certificate).ok()?;
-    let (from, to) =
-        (certificate.validity().not_before.timestamp(), certificate.validity().not_after.timestamp());
-    u64::try_from(to - (to - from) / 3).ok().filter(|_| certificate.issuer() != certificate.subject())
+    if certificate.issuer() == certificate.subject() {
+        return None;
+    }
+
+    let not_before = certificate.validity().not_before.timestamp();
+    let not_after = certificate.validity().not_after.timestamp();
+    u64::try_from(not_after - (not_after - not_before) / 3).ok()
 }
 
 fn is_due(renewal_time: Option<u64>) -> bool {
     renewal_time.is_none_or(|due| clock::now().0 / 1000 >= due)
 }
 
-/// What pages show while the certificate cannot be obtained.
+/// The warning that pages show while the certificate cannot be obtained.
 pub(super) fn warning(data_dir: &Path) -> Option<String> {
     let text = "The HTTPS certificate could not be obtained or renewed. The log says why. The server tries again within a day, or within an hour of a restart.";
     data_dir.join(FOLDER).join(FAILURE_MARKER).exists().then(|| text.to_owned())
 }
 
 impl AcmeRenewal {
-    /// Makes sure that [`Self::files`] can be loaded. `None` without options.
+    /// Writes a self-signed certificate unless [`Self::files`] can be loaded already. Returns `None` without options.
     pub(crate) fn prepare(
         data_dir: &Path,
         options: Option<&AcmeOptions>,
@@ -96,16 +106,21 @@ impl AcmeRenewal {
         let folder = data_dir.join(FOLDER);
         let _ = fs::remove_file(folder.join(FAILURE_MARKER));
         let Some(options) = options else { return Ok(None) };
+
         let url = console_url
             .and_then(|url| url.parse::<Uri>().ok())
             .filter(|url| url.scheme_str() == Some("https"));
         let host =
             url.as_ref().and_then(Uri::host).context("--acme needs --console-url https://NAME[:PORT]")?;
+
         fs::create_dir_all(&folder).with_context(|| format!("create {}", folder.display()))?;
         let renewal = AcmeRenewal { options: options.clone(), host: host.to_ascii_lowercase(), folder };
         if renewal.files().load().is_err() {
-            let made = rcgen::generate_simple_self_signed([renewal.host.clone()])?;
-            write_private(&renewal.files().key, &(made.cert.pem() + &made.signing_key.serialize_pem()))?;
+            let self_signed = rcgen::generate_simple_self_signed([renewal.host.clone()])?;
+            write_private(
+                &renewal.files().key,
+                &(self_signed.cert.pem() + &self_signed.signing_key.serialize_pem()),
+            )?;
         }
         Ok(Some(renewal))
     }
@@ -115,13 +130,14 @@ impl AcmeRenewal {
         ConsoleTlsFiles { certificate: path.clone(), key: path }
     }
 
-    /// Each ACME server has its own files, so a staging server's certificate does not outlast a change of the option.
+    /// The path of a file in the ACME folder. Each ACME server has its own files, so a staging server's certificate is
+    /// dropped when the option changes.
     fn path(&self, name: &str) -> PathBuf {
         let server = data_encoding::HEXLOWER.encode(&secret::sha256(self.options.directory.as_bytes())[..4]);
         self.folder.join(format!("{server}-{name}"))
     }
 
-    /// The key of its row in `acme_orders`.
+    /// The key of this certificate's row in `acme_orders`.
     fn name(&self) -> String {
         format!("{} {}", self.host, self.options.directory)
     }
@@ -134,14 +150,14 @@ impl AcmeRenewal {
     ) -> (&'static str, anyhow::Result<()>) {
         let renewing = async {
             let mut progress = RenewalProgress { has_just_started: true, responder: None };
-            let mut reported = String::new();
+            let mut last_logged = String::new();
             loop {
                 let problem = self.poll(&store, &key, &mut progress).await.err();
                 let problem = problem.map(|error| format!("{error:#}")).unwrap_or_default();
-                if !problem.is_empty() && problem != reported {
+                if !problem.is_empty() && problem != last_logged {
                     tracing::warn!(error = problem, "cannot get a certificate by ACME");
                 }
-                reported = problem;
+                last_logged = problem;
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
@@ -153,50 +169,78 @@ impl AcmeRenewal {
         renewal_time(self.files().load().ok()?.cert.first()?)
     }
 
-    /// Follows another server's order, or orders if that is due and allowed.
+    /// Takes over another server's certificate and answers its challenge. Then orders, if that is due and allowed.
     async fn poll(
         &self,
         store: &AdminStore,
         key: &ServerJobKey,
         progress: &mut RenewalProgress,
     ) -> anyhow::Result<()> {
-        let (name, marker) = (self.name(), self.folder.join(FAILURE_MARKER));
+        let name = self.name();
+        let marker = self.folder.join(FAILURE_MARKER);
         let state = AcmeOrderState::load(store, &name).await?;
         let now = clock::now();
+
         if let Some(pem) = state.certificate.as_ref().and_then(|encrypted| key.decrypt(&name, encrypted))
             && let Ok(shared) = CertificateDer::from_pem_slice(pem.as_bytes())
             && renewal_time(&shared) > self.own_renewal_time()
         {
             write_private(&self.files().key, &pem)?;
         }
-        let answer = state.answer.as_ref().filter(|_| state.is_running(now));
-        if progress.responder.as_ref().map(|(served, _)| served) != answer {
-            if let Some((_, task)) = progress.responder.take() {
-                // The port is free only once the task has ended.
-                task.abort();
-                let _ = task.await;
-            }
-            if let Some(answer) = answer {
-                progress.responder = Some((answer.clone(), self.respond(answer).await?));
-            }
-        }
+
+        let answer = state.answer.as_deref().filter(|_| state.is_running(now));
+        self.update_responder(progress, answer).await?;
+
         if !is_due(self.own_renewal_time()) {
             progress.has_just_started = false;
             let _ = fs::remove_file(&marker);
         } else if state.allows_order(now, progress.has_just_started) {
             if state.begin_next(store, &name, now).await? {
                 progress.has_just_started = false;
-                let ordered = tokio::time::timeout(ORDER_TIMEOUT, self.order(store)).await;
-                if let Err(error) = ordered.context("the ACME server does not answer").flatten() {
-                    orders::record_failure(store, &name, state.failures + 1).await?;
-                    let minutes = orders::pause_after(state.failures + 1).as_secs() / 60;
-                    return Err(error.context(format!("the next order is in {minutes} minutes")));
-                }
+                self.order_or_record_failure(store, &name, state.failures).await?;
             }
         } else if state.failures > 0 && !state.is_running(now) && !marker.exists() {
             let _ = fs::write(&marker, "");
         }
         Ok(())
+    }
+
+    /// Starts, replaces or stops the responder, so that it serves `answer`.
+    async fn update_responder(
+        &self,
+        progress: &mut RenewalProgress,
+        answer: Option<&str>,
+    ) -> anyhow::Result<()> {
+        if progress.responder.as_ref().map(|responder| responder.answer.as_str()) == answer {
+            return Ok(());
+        }
+
+        if let Some(responder) = progress.responder.take() {
+            // The port is free only once the task has ended.
+            responder.task.abort();
+            let _ = responder.task.await;
+        }
+
+        if let Some(answer) = answer {
+            let task = self.respond(answer).await?;
+            progress.responder = Some(ChallengeResponder { answer: answer.to_owned(), task });
+        }
+        Ok(())
+    }
+
+    async fn order_or_record_failure(
+        &self,
+        store: &AdminStore,
+        name: &str,
+        earlier_failures: u64,
+    ) -> anyhow::Result<()> {
+        let ordered = tokio::time::timeout(ORDER_TIMEOUT, self.order(store)).await;
+        let Err(error) = ordered.context("the ACME server does not answer").flatten() else { return Ok(()) };
+
+        let failures = earlier_failures + 1;
+        orders::record_failure(store, name, failures).await?;
+        let minutes = orders::pause_after(failures).as_secs() / 60;
+        Err(error.context(format!("the next order is in {minutes} minutes")))
     }
 
     /// Serves the answer to a challenge, until the handle is dropped.
@@ -218,14 +262,17 @@ impl AcmeRenewal {
         self.prove_control(store, &mut order, &polling).await.with_context(|| {
             format!("port 80 of {} must lead to {} on this server", self.host, self.options.listen)
         })?;
+
         let key = order.finalize().await?;
         let chain = order.poll_certificate(&polling).await?;
-        let (name, pem) = (self.name(), format!("{chain}\n{key}"));
+        let name = self.name();
+        let pem = format!("{chain}\n{key}");
         let issued = CertificateDer::from_pem_slice(chain.as_bytes()).context("read the new certificate")?;
         ensure!(
             !is_due(renewal_time(&issued)),
             "the new certificate is due for renewal: check this server's clock"
         );
+
         let shared = match store.kind {
             DatabaseKind::Sqlite => None,
             DatabaseKind::Postgres => Some(encrypt_to_server(store, &name, &pem).await?),
@@ -234,6 +281,7 @@ impl AcmeRenewal {
         write_private(&self.files().key, &pem)
     }
 
+    /// Logs in with the stored ACME account, or creates and stores one.
     async fn account(&self) -> anyhow::Result<Account> {
         let builder = match &self.options.ca {
             Some(ca) => {
@@ -241,12 +289,16 @@ impl AcmeRenewal {
             }
             None => Account::builder()?,
         };
+
         let path = self.path("account.json");
         if let Some(stored) = fs::read(&path).ok().and_then(|json| serde_json::from_slice(&json).ok()) {
             return Ok(builder.from_credentials(stored).await?);
         }
-        let new = NewAccount { contact: &[], terms_of_service_agreed: true, only_return_existing: false };
-        let (account, credentials) = builder.create(&new, self.options.directory.clone(), None).await?;
+
+        let new_account =
+            NewAccount { contact: &[], terms_of_service_agreed: true, only_return_existing: false };
+        let (account, credentials) =
+            builder.create(&new_account, self.options.directory.clone(), None).await?;
         write_private(&path, &serde_json::to_string(&credentials)?)?;
         Ok(account)
     }
@@ -276,6 +328,7 @@ impl AcmeRenewal {
             }
             status => bail!("the authorization is {status:?}"),
         };
+
         ensure!(order.poll_ready(polling).await? == OrderStatus::Ready, "the challenge failed");
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! The row of `acme_orders` through which the servers of one database take turns, and the pauses between orders.
+//! The row of `acme_orders` that lets only one server of a database order at a time, and the backoff between orders.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use crate::store::AdminStore;
 
 pub(super) const ORDER_TIMEOUT: Duration = Duration::from_secs(300);
 const HOUR: Duration = Duration::from_secs(3600);
-/// Let's Encrypt forgives a name one failed validation a day, and pauses a name that keeps failing more often.
+/// Let's Encrypt tolerates one failed validation a day for a name, and pauses a name that keeps failing more often.
 const MAX_PAUSE: Duration = Duration::from_secs(24 * 3600);
 /// Below this many failures, a server orders as soon as it starts. Let's Encrypt allows five in an hour.
 const QUICK_RESTARTS: u64 = 3;
@@ -24,9 +24,10 @@ pub(super) struct AcmeOrderState {
     pub(super) certificate: Option<Vec<u8>>,
 }
 
+/// The columns `failures`, `began_ms`, `is_running`, `answer` and `certificate`.
 type OrderRow = (i64, i64, i64, Option<String>, Option<Vec<u8>>);
 
-/// The time from the beginning of one order to the next.
+/// The backoff from the start of one order to the start of the next.
 pub(super) fn pause_after(failures: u64) -> Duration {
     match failures {
         1 => Duration::from_secs(120),
@@ -43,6 +44,7 @@ impl AcmeOrderState {
             "SELECT failures, began_ms, is_running, answer, certificate FROM acme_orders WHERE name = $1",
         );
         let row: Option<OrderRow> = select.bind(name).fetch_optional(&store.read).await?;
+
         let (failures, began_ms, is_running, answer, certificate) = row.unwrap_or_default();
         Ok(AcmeOrderState {
             failures: uint(failures),
@@ -53,12 +55,12 @@ impl AcmeOrderState {
         })
     }
 
-    /// A time in the future, which a wrong clock wrote, counts like one in the past.
+    /// The time since the order began. A start in the future, written by a wrong clock, counts like one in the past.
     fn age(&self, now: Millis) -> Duration {
         Duration::from_millis(now.0.abs_diff(self.began_ms))
     }
 
-    /// The order of a server that was killed ends by its age.
+    /// An order counts as ended after the timeout, in case its server was killed.
     pub(super) fn is_running(&self, now: Millis) -> bool {
         self.is_running && self.age(now) < ORDER_TIMEOUT
     }
@@ -73,7 +75,8 @@ impl AcmeOrderState {
         !self.is_running(now) && self.age(now) >= pause
     }
 
-    /// Takes the turn. False if another server has begun an order since this state was loaded.
+    /// Claims the next order for this server. Returns false if another server has begun one since this state was
+    /// loaded.
     pub(super) async fn begin_next(
         &self,
         store: &AdminStore,
@@ -124,7 +127,8 @@ mod tests {
 
     /// The minutes at which orders begin within `days`, if each fails at once.
     fn failing_orders(days: u64, is_restarting: bool) -> Vec<u64> {
-        let (mut state, mut minutes) = (AcmeOrderState::default(), Vec::new());
+        let mut state = AcmeOrderState::default();
+        let mut minutes = Vec::new();
         for minute in 0..days * 24 * 60 {
             let now = Millis(START + minute * 60_000);
             if state.allows_order(now, is_restarting) {
@@ -143,17 +147,21 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_one_server_gets_the_turn() {
+    async fn only_one_server_can_begin_an_order() {
         let dir = tempfile::tempdir().unwrap();
         let store = AdminStore::open(dir.path(), None).await.unwrap();
+
         for (failures, now) in [(1, Millis(START)), (2, Millis(START + 300_000))] {
             let seen = AcmeOrderState::load(&store, "a").await.unwrap();
             assert!(seen.allows_order(now, false));
+
             assert!(seen.begin_next(&store, "a", now).await.unwrap());
             assert!(!seen.begin_next(&store, "a", now).await.unwrap());
+
             let running = AcmeOrderState::load(&store, "a").await.unwrap();
             assert!(running.failures == failures && !running.allows_order(now, true));
         }
+
         store.close().await;
     }
 }

@@ -12,7 +12,7 @@ use crate::console::list::{ListRequest, ListResult, PageParams};
 use crate::console::{AdminCaller, RouteAccess, RouteTable};
 use crate::list::ListFilter;
 
-/// Holds the most ids that an action may have.
+/// Size limit of an action's body. It fits the largest number of ids that an action may have.
 const MAX_ACTION_BYTES: usize = 512 << 10;
 
 pub(super) fn routes() -> RouteTable {
@@ -26,7 +26,9 @@ pub(super) fn routes() -> RouteTable {
 #[utoipa::path(get, path = "/api/v1/alerts", tag = "devices", params(ListFilter, AlertFilter, PageParams),
     responses((status = 200, description = "One page of alerts", body = [AlertLine])))]
 async fn list_alerts(list: ListRequest) -> ListResult {
-    list.respond(&filtered_alerts(&list.scope, &list.address.parse()?, list.page()?, clock::now()).await?)
+    let filter: AlertFilter = list.address.parse()?;
+    let alerts = filtered_alerts(&list.scope, &filter, list.page()?, clock::now()).await?;
+    list.respond(&alerts)
 }
 
 /// Acknowledge, snooze or reset alerts, or add a note to them.

@@ -24,7 +24,7 @@ use crate::model::href::{device_href, percent_encode, site_href};
 use crate::model::period::local_time;
 use crate::store::{AdminStore, ListScope};
 
-const ALERTS_OF_A_DEVICE: u32 = 10;
+const DEVICE_CARD_ALERTS: u32 = 10;
 
 const COLUMNS: [TableColumn; 7] = [
     ("rule", "Alert", ""),
@@ -47,7 +47,7 @@ pub(super) fn routes() -> RouteTable {
     )
 }
 
-/// The fields of a form or a query, of which several may have one name.
+/// The fields of a form or a query. A name may occur several times.
 #[derive(Debug, Default)]
 pub(super) struct AlertFields(pub(super) Vec<(String, String)>);
 
@@ -65,7 +65,7 @@ impl AlertFields {
     }
 }
 
-/// A link to one part of the list.
+/// A link to one view of the list, such as the snoozed alerts.
 struct ViewLink {
     label: String,
     href: String,
@@ -80,14 +80,14 @@ struct AlertListPage<'a> {
     zone: &'a TimeZone,
     address: ListAddress,
     view: AlertView,
-    /// To do, acknowledged and snoozed.
+    /// The numbers of alerts that are to do, acknowledged and snoozed.
     counts: [u64; 3],
     /// Value and label of each option.
     customers: Vec<(String, String)>,
     rules: Vec<(String, String)>,
     alerts: Vec<AlertLine>,
     pager: ListPager,
-    /// What was posted, if it was refused, and why.
+    /// The posted form, if it was refused. `problem` says why.
     typed: &'a AlertFields,
     problem: String,
 }
@@ -98,21 +98,22 @@ impl AlertListPage<'_> {
     }
 
     fn views(&self) -> Vec<ViewLink> {
-        let counted = |label, at: usize| format!("{label} ({})", quire_web::grouped(&self.counts[at]));
-        let views = [
-            (AlertView::Todo, "", counted("To do", 0)),
-            (AlertView::Acknowledged, "acknowledged", counted("Acknowledged", 1)),
-            (AlertView::Snoozed, "snoozed", counted("Snoozed", 2)),
-            (AlertView::Open, "open", "All open".to_owned()),
-            (AlertView::Cleared, "cleared", "Cleared".to_owned()),
-            (AlertView::All, "all", "All".to_owned()),
-        ];
-        let link = |(view, word, label): (AlertView, &str, String)| ViewLink {
+        let link = |view: AlertView, state: &str, label: String| ViewLink {
             label,
-            href: self.address.href(&[("state", word)]),
+            href: self.address.href(&[("state", state)]),
             is_current: view == self.view,
         };
-        views.into_iter().map(link).collect()
+        let counted = |label: &str, count: u64| format!("{label} ({})", quire_web::grouped(&count));
+
+        let [to_do, acknowledged, snoozed] = self.counts;
+        vec![
+            link(AlertView::Todo, "", counted("To do", to_do)),
+            link(AlertView::Acknowledged, "acknowledged", counted("Acknowledged", acknowledged)),
+            link(AlertView::Snoozed, "snoozed", counted("Snoozed", snoozed)),
+            link(AlertView::Open, "open", "All open".to_owned()),
+            link(AlertView::Cleared, "cleared", "Cleared".to_owned()),
+            link(AlertView::All, "all", "All".to_owned()),
+        ]
     }
 
     fn heads(&self) -> Vec<TableHead> {
@@ -129,31 +130,41 @@ impl AlertListPage<'_> {
             || self.pager.previous.is_some()
     }
 
-    /// The alerts of all pages, if there are several pages and they can be selected at once.
+    /// The number of alerts on all pages, if there are several pages and one action can take them all.
     fn selectable(&self) -> Option<u64> {
+        let [to_do, acknowledged, snoozed] = self.counts;
         let count = match self.view {
-            AlertView::Todo => self.counts[0],
-            AlertView::Acknowledged => self.counts[1],
-            AlertView::Snoozed => self.counts[2],
+            AlertView::Todo => to_do,
+            AlertView::Acknowledged => acknowledged,
+            AlertView::Snoozed => snoozed,
             AlertView::Open => self.counts.iter().sum(),
             AlertView::Cleared | AlertView::All => 0,
         };
-        Some(count).filter(|count| (self.alerts.len() as u64 + 1..=MAX_SELECTED as u64).contains(count))
+
+        let has_more_pages = count > self.alerts.len() as u64;
+        (has_more_pages && count <= MAX_SELECTED as u64).then_some(count)
     }
 }
 
-/// The filter of a page, whose default part is what is to do.
+/// The filter of the page, which defaults to the alerts that are to do.
 fn page_filter(list: &ListRequest) -> Result<AlertFilter, ActionError> {
     let mut filter: AlertFilter = list.address.parse()?;
     filter.state.get_or_insert(AlertView::Todo);
     Ok(filter)
 }
 
-/// The page lists what Home counts: the alerts of managed devices, unless others or one device are asked for.
+/// Makes the page list what Home counts: the alerts of managed devices, unless the request asks for others or for one
+/// device.
 fn narrow_to_managed(list: &mut ListRequest) {
     if !list.address.has_any(["device"]) {
         list.prefer_managed();
     }
+}
+
+/// Value and label of the option "All", and of each name.
+fn filter_options(names: Vec<String>, label: fn(&str) -> String) -> Vec<(String, String)> {
+    let options = names.into_iter().map(|name| (name.clone(), label(&name)));
+    [(String::new(), "All".to_owned())].into_iter().chain(options).collect()
 }
 
 async fn render(
@@ -162,17 +173,16 @@ async fn render(
     typed: &AlertFields,
     problem: String,
 ) -> Result<Html<String>, PageError> {
-    let (store, now) = (&caller.store, clock::now());
+    let store = &caller.store;
+    let now = clock::now();
     let filter = page_filter(list)?;
     let mut alerts = filtered_alerts(&list.scope, &filter, list.address.page().with_next(), now).await?;
     let pager = list.address.cut(&mut alerts);
+
     let customers = store.customers().await?.into_iter().map(|customer| customer.name).collect();
     let mut rules = rules_with_alerts(store).await?;
     rules.extend(filter.rule.clone().filter(|rule| !rules.contains(rule)));
-    let options = |names: Vec<String>, label: fn(&str) -> String| {
-        let options = names.into_iter().map(|name| (name.clone(), label(&name)));
-        [(String::new(), "All".to_owned())].into_iter().chain(options).collect()
-    };
+
     let page = AlertListPage {
         frame: caller.frame(),
         now,
@@ -180,8 +190,8 @@ async fn render(
         address: list.address.clone(),
         view: filter.state.unwrap_or(AlertView::Todo),
         counts: count_alert_work(&list.scope, &filter, now).await?,
-        customers: options(customers, str::to_owned),
-        rules: options(rules, rule_label),
+        customers: filter_options(customers, str::to_owned),
+        rules: filter_options(rules, rule_label),
         alerts,
         pager,
         typed,
@@ -195,6 +205,7 @@ async fn show(caller: AdminCaller, mut list: ListRequest) -> Result<Response, Pa
         let alerts = filtered_alerts(&list.scope, &page_filter(&list)?, ListPage::ALL, clock::now()).await?;
         return CsvDownload::of(list.store(), "alerts", ALERT_EXPORT, &alerts);
     }
+
     narrow_to_managed(&mut list);
     Ok(render(&caller, &list, &AlertFields::default(), String::new()).await?.into_response())
 }
@@ -205,7 +216,8 @@ async fn act(
     Form(fields): Form<Vec<(String, String)>>,
 ) -> Result<Response, PageError> {
     narrow_to_managed(&mut list);
-    let (fields, now) = (AlertFields(fields), clock::now());
+    let fields = AlertFields(fields);
+    let now = clock::now();
     let verb = match fields.get("action") {
         "acknowledge" => AlertVerb::Acknowledge,
         "snooze" => AlertVerb::Snooze,
@@ -213,28 +225,33 @@ async fn act(
         "note" => AlertVerb::Note,
         _ => return Err(PageError::BadRequest("the form names no action: use one of its buttons")),
     };
+
     let mut ids: Vec<String> = fields.all("id").map(str::to_owned).collect();
-    // The value is the time of the page, so an alert that the user has not seen stays on the list.
+    // The value of `all` is the time at which the page was rendered, so an alert that the user has not seen stays on
+    // the list.
     if let Ok(shown_at) = fields.get("all").parse::<Millis>() {
         let page = ListPage::first(MAX_SELECTED as u32).with_next();
         let all = filtered_alerts(&list.scope, &page_filter(&list)?, page, now).await?.into_iter();
         let was_shown = |alert: &AlertLine| alert.raised_at.parse::<Millis>().is_ok_and(|at| at <= shown_at);
         ids = all.filter(was_shown).map(|alert| alert.id).collect();
     }
+
     let duration = if verb == AlertVerb::Snooze { fields.get("for") } else { "" }.to_owned();
     let action = AlertAction { ids, action: verb, duration, note: fields.get("note").to_owned() };
     match act_on_alerts(&caller.store, &action, now).await {
-        Ok(result) => Ok(notice(verb, &result, &caller.store.zone()).redirect(&list.address.href(&[]))),
-        Err(ActionError::Invalid(why) | ActionError::Conflict(why)) => {
-            let why = if action.ids.is_empty() { "select at least one alert" } else { &why };
-            Ok((StatusCode::UNPROCESSABLE_ENTITY, render(&caller, &list, &fields, sentence(why)).await?)
-                .into_response())
+        Ok(result) => {
+            Ok(result_notice(verb, &result, &caller.store.zone()).redirect(&list.address.href(&[])))
+        }
+        Err(ActionError::Invalid(reason) | ActionError::Conflict(reason)) => {
+            let reason = if action.ids.is_empty() { "select at least one alert" } else { &reason };
+            let page = render(&caller, &list, &fields, sentence(reason)).await?;
+            Ok((StatusCode::UNPROCESSABLE_ENTITY, page).into_response())
         }
         Err(error) => Err(error.into()),
     }
 }
 
-fn notice(verb: AlertVerb, result: &AlertActionResult, zone: &TimeZone) -> Notice {
+fn result_notice(verb: AlertVerb, result: &AlertActionResult, zone: &TimeZone) -> Notice {
     let alerts = quire_web::counted(&result.changed, "alert");
     let until = result.until.as_ref().map(|at| local_time(at, zone));
     let text = match verb {
@@ -243,6 +260,7 @@ fn notice(verb: AlertVerb, result: &AlertActionResult, zone: &TimeZone) -> Notic
         AlertVerb::Reset => format!("Marked {alerts} as to do."),
         AlertVerb::Note => format!("Added the note to {alerts}."),
     };
+
     match result.cleared {
         0 => Notice::success(text),
         cleared => {
@@ -261,21 +279,16 @@ pub(crate) struct DeviceAlertsCard {
     href: String,
 }
 
-/// The alerts of one device, for its page.
 pub(crate) async fn device_alerts(
     store: &AdminStore,
     site: &str,
     device: &str,
     now: Millis,
 ) -> Result<DeviceAlertsCard, AdminStoreError> {
-    let href = format!("/alerts?site={}&device={}&state=all", percent_encode(site), percent_encode(device));
+    let scope = ListScope::new(store, Some(site));
     let filter = AlertFilter { device: Some(device.to_owned()), ..AlertFilter::default() };
-    let alerts = filtered_alerts(
-        &ListScope::new(store, Some(site)),
-        &filter,
-        ListPage::first(ALERTS_OF_A_DEVICE),
-        now,
-    )
-    .await?;
+    let alerts = filtered_alerts(&scope, &filter, ListPage::first(DEVICE_CARD_ALERTS), now).await?;
+
+    let href = format!("/alerts?site={}&device={}&state=all", percent_encode(site), percent_encode(device));
     Ok(DeviceAlertsCard { now, zone: store.zone(), alerts, href })
 }

@@ -33,9 +33,9 @@ const FORM_PATH: &str = "/alerts/rules/edit";
 /// How long a page waits for the answers of connected sites. After that, the list of changes shows them.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 const LISTED_CHANGES: u32 = 10;
-/// Sites that a row of the list names.
+/// How many of a rule's sites its row names.
 const NAMED_SITES: usize = 3;
-/// Holds the names of 2,000 sites.
+/// Size limit of the form. It fits the names of 2,000 sites.
 const MAX_FORM_BYTES: usize = 512 << 10;
 
 const COLUMNS: &[TableColumn] =
@@ -67,7 +67,7 @@ struct RuleListPage {
     changes: Vec<JobLine>,
 }
 
-/// One of a rule's sites tells it from other rules of its name.
+/// The link to a rule's form. It names one of the rule's sites, to distinguish it from other rules with the same name.
 fn edit_href(rule: &AlertRuleLine) -> String {
     let site = rule.sites.first().map_or("", String::as_str);
     format!("{FORM_PATH}?rule={}&site={}", percent_encode(&rule.name), percent_encode(site))
@@ -78,9 +78,10 @@ async fn list(caller: AdminCaller, list: ListRequest) -> Result<Response, PageEr
     if let Some(download) = table.export("alert-rules", ALERT_RULES)? {
         return Ok(download);
     }
+
     let changes = settings_jobs(&caller.store, None, LISTED_CHANGES).await?;
-    Ok(Html(RuleListPage { frame: caller.frame(), now: clock::now(), table, changes }.render()?)
-        .into_response())
+    let page = RuleListPage { frame: caller.frame(), now: clock::now(), table, changes };
+    Ok(Html(page.render()?).into_response())
 }
 
 #[derive(Template)]
@@ -88,14 +89,14 @@ async fn list(caller: AdminCaller, list: ListRequest) -> Result<Response, PageEr
 struct RuleFormPage<'a> {
     frame: PageFrame,
     fields: &'a AlertFields,
-    /// Not revoked, by customer.
+    /// The sites that are not revoked, sorted by customer.
     sites: Vec<SiteLine>,
     preview: Option<AlertRulePreview>,
     problem: String,
 }
 
 impl RuleFormPage<'_> {
-    /// Whether the form changes a rule that sites have. Its name is then fixed.
+    /// Whether the form edits an existing rule, whose name is then fixed.
     fn is_change(&self) -> bool {
         !self.fields.get("change").is_empty()
     }
@@ -126,10 +127,11 @@ async fn render(
     Ok(Html(RuleFormPage { frame: caller.frame(), fields, sites, preview, problem }.render()?))
 }
 
-/// The form's fields for a draft. What the draft leaves out gets a usual value.
+/// The form's fields for a draft, with defaults for what the draft leaves out.
 fn fields_of(draft: &AlertRuleDraft) -> Vec<(&'static str, String)> {
-    let or = |value: &Option<String>, usual: &str| value.clone().unwrap_or_else(|| usual.to_owned());
+    let or = |value: &Option<String>, default: &str| value.clone().unwrap_or_else(|| default.to_owned());
     let number = |value: Option<u64>| value.map(|number| number.to_string());
+
     vec![
         ("name", draft.name.clone()),
         ("kind", draft.kind.to_possible_value().map(|kind| kind.get_name().to_owned()).unwrap_or_default()),
@@ -149,6 +151,7 @@ fn draft_of(fields: &AlertFields) -> AlertRuleDraft {
     let text = |name| Some(fields.get(name).to_owned());
     // Thousands may be grouped.
     let pages = fields.get("pages").replace(|c: char| c == ',' || c.is_whitespace(), "").parse().ok();
+
     AlertRuleDraft {
         name: fields.get("name").to_owned(),
         kind: AlertRuleKind::from_str(fields.get("kind"), true).unwrap_or_default(),
@@ -164,6 +167,22 @@ fn draft_of(fields: &AlertFields) -> AlertRuleDraft {
     }
 }
 
+/// The form's fields for the rule that `site` has under `name`.
+async fn existing_rule_fields(
+    store: &AdminStore,
+    name: &str,
+    site: &str,
+) -> Result<Vec<(&'static str, String)>, PageError> {
+    let mut rules = alert_rules(store).await?.into_iter();
+    let has_site = |rule: &AlertRuleLine| rule.sites.iter().any(|rule_site| rule_site == site);
+    let rule = rules.find(|rule| !rule.builtin && rule.name == name && has_site(rule));
+    let rule = rule.ok_or(PageError::NotFound)?;
+
+    let draft = AlertRuleDraft::from_condition(name, &rule.when.unwrap_or_default(), rule.delay.as_deref());
+    let sites = rule.sites.into_iter().map(|site| ("site", site));
+    Ok(fields_of(&draft).into_iter().chain(sites).chain([("change", "1".to_owned())]).collect())
+}
+
 async fn edit(
     caller: AdminCaller,
     Query(query): Query<Vec<(String, String)>>,
@@ -171,17 +190,9 @@ async fn edit(
     let query = AlertFields(query);
     let fields = match query.get("rule") {
         "" => fields_of(&AlertRuleDraft { kind: AlertRuleKind::SupplyBelow, ..AlertRuleDraft::default() }),
-        name => {
-            let mut rules = alert_rules(&caller.store).await?.into_iter();
-            let has_site = |rule: &AlertRuleLine| rule.sites.iter().any(|site| site == query.get("site"));
-            let rule = rules.find(|rule| !rule.builtin && rule.name == name && has_site(rule));
-            let rule = rule.ok_or(PageError::NotFound)?;
-            let draft =
-                AlertRuleDraft::from_condition(name, &rule.when.unwrap_or_default(), rule.delay.as_deref());
-            let sites = rule.sites.into_iter().map(|site| ("site", site));
-            fields_of(&draft).into_iter().chain(sites).chain([("change", "1".to_owned())]).collect()
-        }
+        name => existing_rule_fields(&caller.store, name, query.get("site")).await?,
     };
+
     let fields = AlertFields(fields.into_iter().map(|(name, value)| (name.to_owned(), value)).collect());
     render(&caller, &fields, None, String::new()).await
 }
@@ -190,16 +201,17 @@ async fn submit(
     caller: AdminCaller,
     Form(fields): Form<Vec<(String, String)>>,
 ) -> Result<Response, PageError> {
-    let (fields, store, now) = (AlertFields(fields), &caller.store, clock::now());
+    let fields = AlertFields(fields);
+    let store = &caller.store;
+    let now = clock::now();
     let names = |name| fields.all(name).map(str::to_owned).collect();
     let choice =
         AlertRuleSites { names: names("site"), customers: names("customer"), all: fields.has("all", "1") };
     let draft = draft_of(&fields);
-    let sent = match fields.get("step") {
-        "save" => send_alert_rule(store, &draft, &choice, now).await.map(|sent| (sent, "saved at")),
-        "remove" => {
-            remove_alert_rule(store, &draft.name, &choice, now).await.map(|sent| (sent, "removed from"))
-        }
+
+    let outcome = match fields.get("step") {
+        "save" => save_rule(store, &draft, &choice, now).await,
+        "remove" => remove_rule(store, &draft.name, &choice, now).await,
         _ => match preview_alert_rule(store, &draft, &choice, now).await {
             Ok(preview) => {
                 return Ok(render(&caller, &fields, Some(preview), String::new()).await?.into_response());
@@ -207,28 +219,55 @@ async fn submit(
             Err(error) => Err(error),
         },
     };
-    let outcome = match sent {
-        Ok((sent, done)) => report(store, &sent, done).await,
-        Err(error) => Err(error),
-    };
-    let (status, why) = match outcome {
+
+    let (status, reason) = match outcome {
         Ok(notice) => return Ok(notice.redirect(LIST_PATH)),
         Err(ActionError::Store(error)) => return Err(error.into()),
-        Err(ActionError::NotFound(why)) => (StatusCode::NOT_FOUND, why),
+        Err(ActionError::NotFound(reason)) => (StatusCode::NOT_FOUND, reason),
         Err(error) => (StatusCode::UNPROCESSABLE_ENTITY, error.to_string()),
     };
-    Ok((status, render(&caller, &fields, None, sentence(&why)).await?).into_response())
+    Ok((status, render(&caller, &fields, None, sentence(&reason)).await?).into_response())
 }
 
-/// Describes the sites' answers. It is an error if every site refused, so that the form keeps its input.
-async fn report(store: &AdminStore, sent: &[AlertRuleDispatch], done: &str) -> Result<Notice, ActionError> {
-    let (links, deadline) = (store.links(None).await?, Instant::now() + ANSWER_TIMEOUT);
-    let (mut applied, mut waiting, mut refusals) = (0, 0, Vec::new());
-    for one in sent {
-        let is_connected = links.iter().any(|link| link.site == one.site);
+async fn save_rule(
+    store: &AdminStore,
+    draft: &AlertRuleDraft,
+    choice: &AlertRuleSites,
+    now: Millis,
+) -> Result<Notice, ActionError> {
+    let dispatches = send_alert_rule(store, draft, choice, now).await?;
+    await_answers(store, &dispatches, "saved at").await
+}
+
+async fn remove_rule(
+    store: &AdminStore,
+    name: &str,
+    choice: &AlertRuleSites,
+    now: Millis,
+) -> Result<Notice, ActionError> {
+    let dispatches = remove_alert_rule(store, name, choice, now).await?;
+    await_answers(store, &dispatches, "removed from").await
+}
+
+/// Waits for the sites' answers, and sums them up in a notice. `done` completes "The rule was ... 3 sites".
+///
+/// Returns an error if every site refused, so that the form keeps its input.
+async fn await_answers(
+    store: &AdminStore,
+    dispatches: &[AlertRuleDispatch],
+    done: &str,
+) -> Result<Notice, ActionError> {
+    let links = store.links(None).await?;
+    let deadline = Instant::now() + ANSWER_TIMEOUT;
+
+    let mut applied = 0;
+    let mut waiting = 0;
+    let mut refusals = Vec::new();
+    for dispatch in dispatches {
+        let is_connected = links.iter().any(|link| link.site == dispatch.site);
         let timeout =
             if is_connected { deadline.saturating_duration_since(Instant::now()) } else { Duration::ZERO };
-        let job = match &one.job {
+        let job = match &dispatch.job {
             Some(id) => wait_for_job(store, id, timeout).await?,
             None => None,
         };
@@ -236,20 +275,25 @@ async fn report(store: &AdminStore, sent: &[AlertRuleDispatch], done: &str) -> R
             Some(job) if job.is_open() => waiting += 1,
             Some(job) if job.state == "done" => applied += 1,
             job => {
-                let why = job.and_then(|job| job.detail).or_else(|| one.error.clone());
-                refusals.push(format!("{}: {}", one.site, why.unwrap_or_default()));
+                let reason = job.and_then(|job| job.detail).or_else(|| dispatch.error.clone());
+                refusals.push(format!("{}: {}", dispatch.site, reason.unwrap_or_default()));
             }
         }
     }
+
     if applied + waiting == 0 {
         return Err(ActionError::Conflict(format!("nothing was changed.\n{}", refusals.join("\n"))));
     }
+
     let sites = |count: u64| quire_web::counted(&count, "site");
     let mut lines = Vec::new();
-    lines.extend((applied > 0).then(|| format!("The rule was {done} {}.", sites(applied))));
-    lines.extend(
-        (waiting > 0).then(|| format!("The change waits for {}. The results appear below.", sites(waiting))),
-    );
+    if applied > 0 {
+        lines.push(format!("The rule was {done} {}.", sites(applied)));
+    }
+    if waiting > 0 {
+        lines.push(format!("The change waits for {}. The results appear below.", sites(waiting)));
+    }
+
     let is_complete = waiting == 0 && refusals.is_empty();
     let text = [lines, refusals].concat().join("\n");
     Ok(if is_complete { Notice::success(text) } else { Notice::warning(text) })

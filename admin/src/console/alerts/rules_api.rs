@@ -51,7 +51,7 @@ struct AlertRuleResults {
     results: Vec<AlertRuleDispatch>,
 }
 
-fn named(names: Vec<String>) -> AlertRuleSites {
+fn named_sites(names: Vec<String>) -> AlertRuleSites {
     AlertRuleSites { names, ..AlertRuleSites::default() }
 }
 
@@ -59,7 +59,8 @@ fn named(names: Vec<String>) -> AlertRuleSites {
 #[utoipa::path(get, path = "/api/v1/alert-rules", tag = "settings", params(CustomerParams),
     responses((status = 200, description = "The built-in rules, then the others by name", body = [AlertRuleLine])))]
 async fn list_alert_rules(list: ListRequest) -> Result<Json<Vec<AlertRuleLine>>, AdminApiError> {
-    Ok(Json(list.scope.keep(alert_rules(list.store()).await?).await?))
+    let rules = alert_rules(list.store()).await?;
+    Ok(Json(list.scope.keep(rules).await?))
 }
 
 /// Add a rule to sites, or replace their rule of that name.
@@ -73,7 +74,7 @@ async fn set_alert_rule(
     caller: AdminCaller,
     Json(body): Json<AlertRuleBody>,
 ) -> Result<(StatusCode, Json<AlertRuleResults>), AdminApiError> {
-    let results = send_alert_rule(&caller.store, &body.rule, &named(body.sites), clock::now()).await?;
+    let results = send_alert_rule(&caller.store, &body.rule, &named_sites(body.sites), clock::now()).await?;
     Ok((StatusCode::ACCEPTED, Json(AlertRuleResults { results })))
 }
 
@@ -88,10 +89,10 @@ async fn preview_alert_rule(
     caller: AdminCaller,
     Json(body): Json<AlertRuleBody>,
 ) -> Result<Json<AlertRulePreview>, AdminApiError> {
-    Ok(Json(
-        crate::alert_rules::preview_alert_rule(&caller.store, &body.rule, &named(body.sites), clock::now())
-            .await?,
-    ))
+    let sites = named_sites(body.sites);
+    let preview =
+        crate::alert_rules::preview_alert_rule(&caller.store, &body.rule, &sites, clock::now()).await?;
+    Ok(Json(preview))
 }
 
 /// Remove a rule from sites.
@@ -105,8 +106,8 @@ async fn remove_alert_rule(
     caller: AdminCaller,
     Json(body): Json<AlertRuleRemoval>,
 ) -> Result<(StatusCode, Json<AlertRuleResults>), AdminApiError> {
+    let sites = named_sites(body.sites);
     let results =
-        crate::alert_rules::remove_alert_rule(&caller.store, &body.name, &named(body.sites), clock::now())
-            .await?;
+        crate::alert_rules::remove_alert_rule(&caller.store, &body.name, &sites, clock::now()).await?;
     Ok((StatusCode::ACCEPTED, Json(AlertRuleResults { results })))
 }

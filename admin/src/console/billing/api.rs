@@ -59,7 +59,8 @@ async fn list_usage_sums(caller: AdminCaller, mut list: ListRequest) -> ListResu
 #[utoipa::path(get, path = "/api/v1/billing/periods", tag = "billing", params(CustomerParams),
     responses((status = 200, description = "By customer", body = [ScheduleLine])))]
 async fn list_billing_periods(list: ListRequest) -> BillingResult<Json<Vec<ScheduleLine>>> {
-    Ok(Json(list.scope.keep(billing_schedules(list.store(), clock::now()).await?).await?))
+    let schedules = billing_schedules(list.store(), clock::now()).await?;
+    Ok(Json(list.scope.keep(schedules).await?))
 }
 
 /// Change a customer's billing day, period, time zone or billing meters.
@@ -79,9 +80,8 @@ async fn change_billing_period(
     responses((status = 200, description = "Findings, accepted ones last", body = [CheckLine])))]
 async fn list_billing_checks(caller: AdminCaller, list: ListRequest) -> ListResult {
     let ListFilter { site, customer, .. } = list.filter.clone();
-    list.respond_from(
-        &list.scope.keep(billing_checks(&caller.store, (site, customer), clock::now()).await?).await?,
-    )
+    let checks = billing_checks(&caller.store, (site, customer), clock::now()).await?;
+    list.respond_from(&list.scope.keep(checks).await?)
 }
 
 /// Accept a finding, or take that back.
@@ -100,9 +100,8 @@ async fn accept_billing_check(
 #[utoipa::path(get, path = "/api/v1/billing/meters", tag = "billing", params(ListFilter, PageParams),
     responses((status = 200, description = "Latest first", body = [TypedMeterLine])))]
 async fn list_typed_meters(list: ListRequest) -> ListResult {
-    list.respond_from(
-        &list.scope.keep(typed_meters(list.store(), list.scope.site.as_deref(), None).await?).await?,
-    )
+    let meters = typed_meters(list.store(), list.scope.site.as_deref(), None).await?;
+    list.respond_from(&list.scope.keep(meters).await?)
 }
 
 /// Type in a device's meters, or correct those of the same day.
@@ -114,10 +113,8 @@ async fn type_meter(
     caller: AdminCaller,
     Json(new): Json<NewTypedMeter>,
 ) -> BillingResult<(StatusCode, Json<TypedMeterLine>)> {
-    Ok((
-        StatusCode::CREATED,
-        Json(billing::typed_meters::type_meter(&caller.store, &new, clock::now()).await?),
-    ))
+    let meter = billing::typed_meters::type_meter(&caller.store, &new, clock::now()).await?;
+    Ok((StatusCode::CREATED, Json(meter)))
 }
 
 /// Remove a typed meter whose period is not final.
@@ -139,9 +136,8 @@ async fn remove_typed_meter(
 #[utoipa::path(get, path = "/api/v1/billing/devices", tag = "billing", params(ListFilter, PageParams),
     responses((status = 200, description = "By site and serial number", body = [ManualDeviceLine])))]
 async fn list_manual_devices(list: ListRequest) -> ListResult {
-    list.respond_from(
-        &list.scope.keep(manual_devices(list.store(), list.scope.site.as_deref()).await?).await?,
-    )
+    let devices = manual_devices(list.store(), list.scope.site.as_deref()).await?;
+    list.respond_from(&list.scope.keep(devices).await?)
 }
 
 /// Add a device that no site reports.
@@ -153,10 +149,8 @@ async fn add_manual_device(
     caller: AdminCaller,
     Json(new): Json<NewManualDevice>,
 ) -> BillingResult<(StatusCode, Json<ManualDeviceLine>)> {
-    Ok((
-        StatusCode::CREATED,
-        Json(billing::manual_devices::add_manual_device(&caller.store, &new, clock::now()).await?),
-    ))
+    let device = billing::manual_devices::add_manual_device(&caller.store, &new, clock::now()).await?;
+    Ok((StatusCode::CREATED, Json(device)))
 }
 
 /// Remove a device that was added by serial number.

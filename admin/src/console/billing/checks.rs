@@ -23,7 +23,8 @@ use crate::model::choice::parse_choice;
 use crate::model::href::{percent_encode, site_href};
 use crate::model::period::shorten_months;
 
-/// The page searches and sorts in memory. It says so if there are more findings; the API and the command list all.
+/// The page searches and sorts in memory, so it shows at most this many findings, and says so. The API and the command
+/// line list all.
 const MAX_FINDINGS: usize = 20_000;
 
 const COLUMNS: &[TableColumn] = &[
@@ -48,10 +49,11 @@ struct ChecksPage {
     frame: PageFrame,
     zone: TimeZone,
     customers: Vec<(String, String)>,
-    /// Findings of each kind that are not accepted.
+    /// For each kind, the number of findings that are not accepted.
     open: Vec<(CheckKind, u64)>,
+    /// There are more than [`MAX_FINDINGS`].
     is_cut: bool,
-    /// The usage of the earliest open period.
+    /// The link to the usage of the earliest open period.
     usage_href: String,
     table: TableView<CheckLine>,
 }
@@ -71,25 +73,27 @@ impl ChecksPage {
 }
 
 async fn show(caller: AdminCaller, list: ListRequest) -> FormResult {
-    let (store, now) = (&caller.store, clock::now());
-    let (ListFilter { site, customer, .. }, kind) = (list.filter.clone(), list.address.value("kind"));
+    let store = &caller.store;
+    let now = clock::now();
+    let ListFilter { site, customer, .. } = list.filter.clone();
+
     let mut lines = billing_checks(store, (site, customer), now).await?;
-    let count =
+    let count_open =
         |kind| lines.iter().filter(|line| line.kind == kind && line.accepted_by.is_none()).count() as u64;
-    let open = CheckKind::ALL.map(|kind| (kind, count(kind))).into();
-    lines.retain(|line| kind.is_empty() || kind == line.kind.word());
+    let open = CheckKind::ALL.map(|kind| (kind, count_open(kind))).into();
+
+    let chosen_kind = list.address.value("kind");
+    lines.retain(|line| chosen_kind.is_empty() || chosen_kind == line.kind.word());
     let is_cut = lines.len() > MAX_FINDINGS;
     lines.truncate(MAX_FINDINGS);
+
     let table = TableView::new(lines, &list, COLUMNS).await?;
     if let Some(file) = table.export("checks", CHECK_COLUMNS)? {
         return Ok(file);
     }
-    let month = billing_schedules(list.store(), now)
-        .await?
-        .into_iter()
-        .map(|line| line.month)
-        .min()
-        .unwrap_or_default();
+
+    let schedules = billing_schedules(list.store(), now).await?;
+    let month = schedules.into_iter().map(|line| line.month).min().unwrap_or_default();
     let usage_href = list.address.at("/usage").href(&[
         ("month", month.as_str()),
         ("kind", ""),
@@ -97,6 +101,7 @@ async fn show(caller: AdminCaller, list: ListRequest) -> FormResult {
         ("sort", ""),
         ("desc", ""),
     ]);
+
     let customers = customer_choices(store).await?;
     render(&ChecksPage {
         frame: caller.frame(),
@@ -109,46 +114,54 @@ async fn show(caller: AdminCaller, list: ListRequest) -> FormResult {
     })
 }
 
-/// The findings that a form names: the selected rows, each as `kind/device/site`, or else the row of its button.
+/// The findings that a form names: the selected rows, each as `kind/device/site`, or else the row whose button was
+/// pressed.
 fn acceptances(fields: &PostedFields) -> Result<Vec<CheckAcceptance>, ActionError> {
-    let (undo, payer) = (field(fields, "undo") == "true", parse_choice("payer", field(fields, "payer"))?);
+    let undo = field(fields, "undo") == "true";
+    let payer = parse_choice("payer", field(fields, "payer"))?;
+
     let selected = fields.iter().filter(|(name, _)| name == "finding");
-    let mut named: Vec<Vec<&str>> = selected.map(|(_, value)| value.splitn(3, '/').collect()).collect();
-    if named.is_empty() {
-        named.push(["kind", "device", "site"].map(|name| field(fields, name)).into());
+    let mut findings: Vec<Vec<&str>> = selected.map(|(_, value)| value.splitn(3, '/').collect()).collect();
+    if findings.is_empty() {
+        findings.push(["kind", "device", "site"].map(|name| field(fields, name)).into());
     }
-    let none = || ActionError::Invalid("select at least one finding".to_owned());
+
+    let none_selected = || ActionError::Invalid("select at least one finding".to_owned());
     let parse = |parts: Vec<&str>| {
-        let [kind, device, site] = parts[..] else { return Err(none()) };
-        let kind = parse_choice("kind", kind)?.ok_or_else(none)?;
+        let [kind, device, site] = parts[..] else { return Err(none_selected()) };
+        let kind = parse_choice("kind", kind)?.ok_or_else(none_selected)?;
         Ok(CheckAcceptance { site: site.to_owned(), device: device.to_owned(), kind, undo, payer })
     };
-    named.into_iter().map(parse).collect()
+    findings.into_iter().map(parse).collect()
 }
 
 async fn accept(caller: AdminCaller, Form(fields): Form<PostedFields>) -> FormResult {
-    let (back, all) = (return_href(field(&fields, "back")).unwrap_or("/usage/checks"), acceptances(&fields)?);
-    for (done, acceptance) in (0..).zip(&all) {
+    let back = return_href(field(&fields, "back")).unwrap_or("/usage/checks");
+    let acceptances = acceptances(&fields)?;
+
+    for (accepted, acceptance) in (0..).zip(&acceptances) {
         match accept_check(&caller.store, acceptance).await {
             Ok(()) => {}
-            Err(ActionError::NotFound(why) | ActionError::Conflict(why)) if done > 0 => {
-                return refuse_at(
-                    back,
-                    ActionError::Conflict(format!("accepted only {}: {why}", counted(&done, "finding"))),
-                );
+            Err(ActionError::NotFound(why) | ActionError::Conflict(why)) if accepted > 0 => {
+                let message = format!("accepted only {}: {why}", counted(&accepted, "finding"));
+                return refuse_at(back, ActionError::Conflict(message));
             }
             Err(error) => return refuse_at(back, error),
         }
     }
-    let done = match &all[..] {
+
+    let message = match &acceptances[..] {
         [CheckAcceptance { undo: true, .. }, ..] => "The finding is open again.".to_owned(),
         [CheckAcceptance { payer: Some(GapPayer::Earlier | GapPayer::Later), .. }] => {
             "The pages go on that site's next bill.".to_owned()
         }
         [_] => "Accepted. The device is billed with the meters that it has.".to_owned(),
         _ => {
-            format!("Accepted {} findings. The devices are billed with the meters that they have.", all.len())
+            format!(
+                "Accepted {} findings. The devices are billed with the meters that they have.",
+                acceptances.len()
+            )
         }
     };
-    Ok(Notice::success(done).redirect(back))
+    Ok(Notice::success(message).redirect(back))
 }

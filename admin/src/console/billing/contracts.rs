@@ -15,22 +15,28 @@ pub(super) fn routes() -> RouteTable {
     RouteTable::default()
         .get("/sites/{site}/move", RouteAccess::Admin, move_site)
         .post("/sites/{site}/move", RouteAccess::Admin, move_site)
-        .get("/customers/{customer}/contract", RouteAccess::Admin, end)
-        .post("/customers/{customer}/contract", RouteAccess::Admin, end)
+        .get("/customers/{customer}/contract", RouteAccess::Admin, end_or_resume)
+        .post("/customers/{customer}/contract", RouteAccess::Admin, end_or_resume)
 }
 
 async fn move_site(caller: AdminCaller, Path(name): Path<String>, mut input: ChangeInput) -> FormResult {
-    let (store, site) = (&caller.store, find_site(&caller, &name).await?);
+    let store = &caller.store;
+    let site = find_site(&caller, &name).await?;
     input.suggest("date", period::local(clock::now(), &store.zone()).date());
-    let (customer, mut outcome) = (input.text("customer"), None);
-    if !input.is_new {
-        outcome = Some(change_site_on(store, &name, None, customer, input.date()).await.map(|moved| moved.1));
-    }
-    let others = store.customers().await?;
-    let others = others
+
+    let customer = input.text("customer");
+    let outcome = if input.is_new {
+        None
+    } else {
+        let moved = change_site_on(store, &name, None, customer, input.date()).await;
+        Some(moved.map(|(_, effects)| effects))
+    };
+
+    let customers = store.customers().await?;
+    let others = customers
         .iter()
-        .filter(|it| it.name != site.customer && it.ends_at.is_none())
-        .map(|it| (&*it.name, &*it.name));
+        .filter(|other| other.name != site.customer && other.ends_at.is_none())
+        .map(|other| (other.name.as_str(), other.name.as_str()));
     let form = ChangeForm {
         title: format!("Move {} to another customer", site.name),
         about: format!(
@@ -52,13 +58,16 @@ async fn move_site(caller: AdminCaller, Path(name): Path<String>, mut input: Cha
     form.respond(caller.frame(), input, outcome)
 }
 
-async fn end(caller: AdminCaller, Path(name): Path<String>, mut input: ChangeInput) -> FormResult {
-    let (customer, now) = (caller.store.customer(&name).await?, clock::now());
+async fn end_or_resume(caller: AdminCaller, Path(name): Path<String>, mut input: ChangeInput) -> FormResult {
+    let customer = caller.store.customer(&name).await?;
+    let now = clock::now();
     input.suggest("date", period::local(now, &customer.zone).date());
+
     let undo = input.flag("undo") == Some(true);
     let end =
         ContractEnd { last_day: input.text("date").map(str::to_owned), undo, preview: input.is_preview };
     let outcome = if input.is_new { None } else { Some(end_contract(&caller.store, &name, &end, now).await) };
+
     let (verb, about) = match undo {
         true if customer.archived => (
             "Resume",
@@ -70,13 +79,12 @@ async fn end(caller: AdminCaller, Path(name): Path<String>, mut input: ChangeInp
             "The last bill becomes final four days later. Then the customer is archived, and its sites are revoked.",
         ),
     };
+    let fields =
+        if undo { Vec::new() } else { vec![ChangeField::text("date", "Last day that is billed", "")] };
     let form = ChangeForm {
         title: format!("{verb} the contract of {}", customer.name),
         about: about.to_owned(),
-        fields: (!undo)
-            .then(|| ChangeField::text("date", "Last day that is billed", ""))
-            .into_iter()
-            .collect(),
+        fields,
         back: format!("/customers/{}", percent_encode(&customer.name)),
         done: format!("Saved. {about}"),
         ..ChangeForm::default()

@@ -3,6 +3,8 @@
 use std::collections::HashMap;
 
 use askama::Template;
+use jiff::tz::TimeZone;
+use quire_proto::id::Millis;
 use quire_web::{JsonRow, date};
 use serde::Serialize;
 use serde_json::json;
@@ -19,6 +21,7 @@ use crate::console::pages::{FormResult, render};
 use crate::console::{AdminCaller, PageError, PageFrame};
 use crate::fleet::history::PagesUsed;
 use crate::list::columns::MACHINE_COLUMNS;
+use crate::model::DeviceLine;
 use crate::model::href::device_href;
 use crate::model::period::{self, Month};
 use crate::store::ListScope;
@@ -33,7 +36,7 @@ const HEADS: &[TableColumn] = &[
     ("total", "Meter", "number extra"),
 ];
 
-/// A machine with what was last read or typed in.
+/// A machine with its latest reading or typed meter.
 #[derive(Serialize)]
 struct CustomerMachine {
     #[serde(flatten)]
@@ -61,11 +64,36 @@ struct CustomerHomePage {
     table: TableView<CustomerMachine>,
 }
 
+impl CustomerMachine {
+    /// Fills in the location, the status and the meter from the device's latest reading.
+    fn add_reading(&mut self, device: &DeviceLine, zone: &TimeZone) {
+        if let Some(location) = device.location.as_ref().filter(|location| !location.is_empty()) {
+            self.place = format!("{}, {location}", self.place);
+        }
+
+        let reading = JsonRow::of(
+            &json!({"status": device.status, "conditions": device.conditions, "supplies": device.supplies}),
+        );
+        self.status = if device.silent { "not answering".to_owned() } else { reading.text("status") };
+        self.is_silent = device.silent;
+        self.reading = Some(reading);
+
+        self.total = device.counters.total;
+        if self.total.is_some()
+            && let Ok(at) = device.metered_at.parse::<Millis>()
+        {
+            self.day = period::local(at, zone).date().to_string();
+        }
+    }
+}
+
 async fn customer_machines(scope: &ListScope) -> Result<Vec<CustomerMachine>, PageError> {
     let zone = scope.store.zone();
-    let (mut rows, mut index) = (Vec::new(), HashMap::new());
+
+    let mut rows = Vec::new();
+    let mut row_by_device = HashMap::new();
     for line in machines(scope).await? {
-        index.insert((line.site.clone(), line.device.clone()), rows.len());
+        row_by_device.insert((line.site.clone(), line.device.clone()), rows.len());
         rows.push(CustomerMachine {
             place: scope.caller.shown_site(&line.site),
             line,
@@ -76,6 +104,7 @@ async fn customer_machines(scope: &ListScope) -> Result<Vec<CustomerMachine>, Pa
             reading: None,
         });
     }
+
     let query = DeviceQuery {
         site: scope.site.clone(),
         customer: scope.customer,
@@ -85,40 +114,41 @@ async fn customer_machines(scope: &ListScope) -> Result<Vec<CustomerMachine>, Pa
     scope
         .caller
         .each_device(&query, |device| {
-            let Some(&n) = index.get(&(device.site.clone(), device.id.clone())) else { return Ok(()) };
-            let row: &mut CustomerMachine = &mut rows[n];
-            if let Some(location) = device.location.as_ref().filter(|location| !location.is_empty()) {
-                row.place = format!("{}, {location}", row.place);
-            }
-            let reading = JsonRow::of(&json!({"status": device.status, "conditions": device.conditions, "supplies": device.supplies}));
-            row.status = if device.silent { "not answering".to_owned() } else { reading.text("status") };
-            (row.total, row.is_silent, row.reading) = (device.counters.total, device.silent, Some(reading));
-            if let (Some(_), Ok(at)) = (row.total, device.metered_at.parse::<quire_proto::id::Millis>()) {
-                row.day = period::local(at, &zone).date().to_string();
+            if let Some(&index) = row_by_device.get(&(device.site.clone(), device.id.clone())) {
+                let row: &mut CustomerMachine = &mut rows[index];
+                row.add_reading(device, &zone);
             }
             Ok(())
         })
         .await?;
+
+    // A typed meter replaces an older reading.
     for typed in typed_meters(&scope.store, scope.site.as_deref(), None).await? {
-        let Some(&n) = index.get(&(typed.site, typed.device)) else { continue };
-        if typed.date > rows[n].day {
-            (rows[n].total, rows[n].day) = (Some(typed.total), typed.date);
+        let Some(&index) = row_by_device.get(&(typed.site, typed.device)) else { continue };
+        let row = &mut rows[index];
+        if typed.date > row.day {
+            row.total = Some(typed.total);
+            row.day = typed.date;
         }
     }
     Ok(rows)
 }
 
-/// The billed pages by the month in which their period ends, up to the present one. `None` if there are none.
+/// The chart of the billed pages, by the month in which their period ends, up to the current month. `None` if there
+/// are none.
 async fn monthly_pages(caller: &AdminCaller, list: &ListRequest) -> Result<Option<PagesChart>, PageError> {
-    let (now, mut months) = (clock::now(), Vec::new());
-    let present = Month::last_complete(&caller.store.zone(), now).add_months(1);
+    let now = clock::now();
+    let current = Month::last_complete(&caller.store.zone(), now).add_months(1);
+
+    let mut months = Vec::new();
     for back in (0..MONTHS).rev() {
-        let month = present.add_months(-back);
+        let month = current.add_months(-back);
         let query = UsageQuery::of(UsagePeriod::Month(month), &list.filter);
         let report = usage_report(&caller.store, &query, now).await?;
         let sum = report.sums().await?.pop().unwrap_or_default();
         let mut pages = BilledPages::default();
         pages.add(&sum);
+
         // A bar cannot show a credit.
         let known = |count: i64| (sum.devices > sum.silent).then(|| u64::try_from(count).unwrap_or(0));
         months.push(PagesUsed {
@@ -130,17 +160,19 @@ async fn monthly_pages(caller: &AdminCaller, list: &ListRequest) -> Result<Optio
             first_day: month.day_or_last(1),
         });
     }
+
     Ok(pages_chart("Pages in the last twelve months".to_owned(), &months, date::month, date::month))
 }
 
 pub(super) async fn show(caller: AdminCaller, mut list: ListRequest) -> FormResult {
     let rows = customer_machines(&list.scope).await?;
-    // The query has filtered them.
+    // The query has already applied this filter.
     list.scope.managed = None;
     let table = TableView::new(rows, &list, HEADS).await?;
     if let Some(file) = table.export("machines", MACHINE_COLUMNS)? {
         return Ok(file);
     }
+
     render(&CustomerHomePage {
         frame: caller.frame(),
         customers: customer_choices(&caller.store).await?,

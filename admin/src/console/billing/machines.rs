@@ -59,9 +59,11 @@ async fn list(caller: AdminCaller, mut list: ListRequest) -> FormResult {
     if caller.store.customer_view.is_some() {
         return Box::pin(super::customer_home::show(caller, list)).await;
     }
+
     let lines = machines(&list.scope).await?;
-    // The query has filtered them.
+    // The query has already applied this filter.
     list.scope.managed = None;
+
     let page = MachinesPage {
         customers: super::customer_choices(&caller.store).await?,
         frame: caller.frame(),
@@ -79,7 +81,7 @@ struct MachinePage {
     /// `None` for a device of a replaced collector.
     equipment: Option<EquipmentForm>,
     source: SourceLine,
-    /// Where it is billed, if that is another device in scope.
+    /// The device under which the machine is billed, if that is another one and in scope.
     holder: Option<SourceLine>,
     meters: BillingMeters,
     latest: Option<CounterSnapshot>,
@@ -97,13 +99,15 @@ async fn show(
     let device = metered_device(store, &site, &id).await?;
     let mut sources = machine_sources(store, device.site.key, &device.id).await.map_err(ActionError::from)?;
     let events = machine_events(store, &sources).await.map_err(ActionError::from)?;
-    let own = sources.iter().position(|it| it.site_key == device.site.key && it.device == device.id);
-    let gone = || {
-        ActionError::NotFound(
-            "this device has become another one: find its machine under Machines".to_owned(),
-        )
+
+    let is_this_device =
+        |source: &SourceLine| source.site_key == device.site.key && source.device == device.id;
+    let Some(index) = sources.iter().position(is_this_device) else {
+        let message = "this device has become another one: find its machine under Machines";
+        return Err(ActionError::NotFound(message.to_owned()).into());
     };
-    let source = sources.remove(own.ok_or_else(gone)?);
+    let source = sources.remove(index);
+
     render(&MachinePage {
         frame: caller.frame(),
         machine: MachineHeader::load(&caller, &device, MachineTab::Contract, &followed).await?,
@@ -122,18 +126,50 @@ async fn show(
 }
 
 fn form_of(device: &MeteredDevice, title: &str, about: &str, fields: Vec<ChangeField>) -> ChangeForm {
+    let serial = device.serial.as_deref().filter(|serial| **serial != device.title).unwrap_or_default();
     ChangeForm {
-        title: format!(
-            "{title}: {} {}",
-            device.title,
-            device.serial.as_deref().filter(|it| **it != device.title).unwrap_or_default()
-        ),
+        title: format!("{title}: {} {serial}", device.title),
         about: about.to_owned(),
         fields,
         back: machine_href(&device.site.name, &device.id),
         done: "Saved. The open bills include the change.".to_owned(),
         ..ChangeForm::default()
     }
+}
+
+/// The choice of the site that a machine has moved to.
+async fn new_site_field(
+    store: &AdminStore,
+    device: &MeteredDevice,
+    now: Millis,
+) -> Result<ChangeField, ActionError> {
+    let others = store.current_sites(now).await?.into_iter().filter(|site| site.folded != device.site.folded);
+    let sites = others.map(|site| (site.name.clone(), format!("{} ({})", site.name, site.customer)));
+    let choices = [(String::new(), "Choose a site".to_owned())].into_iter().chain(sites);
+    Ok(ChangeField::select("to_site", "New site", choices))
+}
+
+/// The fields that describe a machine's replacement.
+fn new_machine_fields() -> [ChangeField; 5] {
+    [
+        ChangeField::text("new_serial", "New machine's serial number", "It need not be on the network yet."),
+        ChangeField::text(
+            "new_model",
+            "New machine's model",
+            "Make and model. Not needed if Quire has found it.",
+        ),
+        ChangeField::text(
+            "new_equipment_id",
+            "New machine's equipment ID",
+            "Its number in your accounting system.",
+        ),
+        ChangeField::text(
+            "new_total",
+            "New machine's total",
+            "Without it, pages count from its first reading.",
+        ),
+        ChangeField::text("new_color", "New machine's colour count", ""),
+    ]
 }
 
 async fn change_form(
@@ -143,19 +179,18 @@ async fn change_form(
     now: Millis,
 ) -> Result<ChangeForm, ActionError> {
     let latest = latest_meters(store, device).await?;
-    let hint = |count: fn(&CounterSnapshot) -> Option<u64>| {
-        let known = latest.as_ref().filter(|it| count(it).is_some());
-        known
-            .map(|it| {
-                format!("{} on {}", count_text(&count(it)), local_time(&it.at, device.site.zone(), &true))
-            })
-            .unwrap_or_default()
+    let latest_hint = |count: fn(&CounterSnapshot) -> Option<u64>| match &latest {
+        Some(meters) if count(meters).is_some() => {
+            format!("{} on {}", count_text(&count(meters)), local_time(&meters.at, device.site.zone(), &true))
+        }
+        _ => String::new(),
     };
     let mut fields = vec![
         ChangeField::text("date", "Day", ""),
-        ChangeField::text("total", "Total meter", &hint(|it| it.counters.total)),
-        ChangeField::text("color", "Colour meter", &hint(|it| it.counters.color)),
+        ChangeField::text("total", "Total meter", &latest_hint(|meters| meters.counters.total)),
+        ChangeField::text("color", "Colour meter", &latest_hint(|meters| meters.counters.color)),
     ];
+
     let (title, about) = match kind {
         MachineChangeKind::Managed => (
             "Managed from",
@@ -169,43 +204,12 @@ async fn change_form(
             ("Removed", "Pages are billed up to this meter, or without one up to the day's last reading.")
         }
         MachineChangeKind::Moved => {
-            let others =
-                store.current_sites(now).await?.into_iter().filter(|site| site.folded != device.site.folded);
-            let sites = others.map(|site| (site.name.clone(), format!("{} ({})", site.name, site.customer)));
-            fields.insert(
-                0,
-                ChangeField::select(
-                    "to_site",
-                    "New site",
-                    [(String::new(), "Choose a site".to_owned())].into_iter().chain(sites),
-                ),
-            );
+            let field = new_site_field(store, device, now).await?;
+            fields.insert(0, field);
             ("Moved", "Pages up to this meter are billed here, and later ones at the new site.")
         }
         MachineChangeKind::Replaced => {
-            fields.extend([
-                ChangeField::text(
-                    "new_serial",
-                    "New machine's serial number",
-                    "It need not be on the network yet.",
-                ),
-                ChangeField::text(
-                    "new_model",
-                    "New machine's model",
-                    "Make and model. Not needed if Quire has found it.",
-                ),
-                ChangeField::text(
-                    "new_equipment_id",
-                    "New machine's equipment ID",
-                    "Its number in your accounting system.",
-                ),
-                ChangeField::text(
-                    "new_total",
-                    "New machine's total",
-                    "Without it, pages count from its first reading.",
-                ),
-                ChangeField::text("new_color", "New machine's colour count", ""),
-            ]);
+            fields.extend(new_machine_fields());
             ("Replaced", "This machine is billed up to its last meter, and the new one from its first.")
         }
         MachineChangeKind::Meters => {
@@ -216,26 +220,24 @@ async fn change_form(
     Ok(form_of(device, title, about, fields))
 }
 
-async fn apply(
+async fn apply_change(
     store: &AdminStore,
     device: &MeteredDevice,
     kind: MachineChangeKind,
     input: &ChangeInput,
 ) -> Result<Vec<BillEffect>, ActionError> {
-    let [date, to_site, new_serial, new_model, new_equipment_id] =
-        ["date", "to_site", "new_serial", "new_model", "new_equipment_id"]
-            .map(|name| input.text(name).map(str::to_owned));
+    let text = |name: &str| input.text(name).map(str::to_owned);
     let change = MachineChange {
         site: device.site.name.clone(),
         device: device.id.clone(),
         kind,
-        date,
+        date: text("date"),
         total: input.count("total")?,
         color: input.count("color")?,
-        to_site,
-        new_serial,
-        new_model,
-        new_equipment_id,
+        to_site: text("to_site"),
+        new_serial: text("new_serial"),
+        new_model: text("new_model"),
+        new_equipment_id: text("new_equipment_id"),
         new_total: input.count("new_total")?,
         new_color: input.count("new_color")?,
         large_twice: input.flag("large_twice"),
@@ -251,12 +253,36 @@ async fn change(
     Path((site, id)): Path<(String, String)>,
     mut input: ChangeInput,
 ) -> FormResult {
-    let (store, now) = (&caller.store, clock::now());
+    let store = &caller.store;
+    let now = clock::now();
     let device = metered_device(store, &site, &id).await?;
     let kind = parse_choice("kind", input.text("kind").unwrap_or_default())?.unwrap_or_default();
     input.suggest("date", period::local(now, device.site.zone()).date());
-    let outcome = if input.is_new { None } else { Some(Box::pin(apply(store, &device, kind, &input)).await) };
+
+    let outcome =
+        if input.is_new { None } else { Some(Box::pin(apply_change(store, &device, kind, &input)).await) };
     change_form(store, &device, kind, now).await?.respond(caller.frame(), input, outcome)
+}
+
+async fn apply_adjustment(
+    store: &AdminStore,
+    site: String,
+    device: String,
+    input: &ChangeInput,
+) -> Result<Vec<BillEffect>, ActionError> {
+    let sign = if input.text("way") == Some("add") { 1 } else { -1 };
+    let mono = input.count("mono")?.map(|pages| sign * units::signed(pages));
+    let color = input.count("color")?.map(|pages| sign * units::signed(pages));
+
+    let amount = input.text("amount").map(Money::parse_typed).transpose().map_err(ActionError::Invalid)?;
+    if amount.is_some_and(|amount| amount < Money::default()) {
+        return Err(ActionError::Invalid("type the amount without a sign, and choose Credit".to_owned()));
+    }
+    let amount = amount.map(|amount| if sign < 0 { amount.negated() } else { amount });
+
+    let reason = input.text("reason").unwrap_or_default().to_owned();
+    let adjustment = NewAdjustment { site, device, mono, color, amount, reason, preview: input.is_preview };
+    adjust(store, &adjustment, clock::now()).await
 }
 
 async fn adjust_pages(
@@ -265,25 +291,9 @@ async fn adjust_pages(
     input: ChangeInput,
 ) -> FormResult {
     let device = metered_device(&caller.store, &site, &id).await?;
-    let adjusting = async {
-        let sign = if input.text("way") == Some("add") { 1 } else { -1 };
-        let [mono, color] = [input.count("mono")?, input.count("color")?]
-            .map(|pages| pages.map(|it| sign * units::signed(it)));
-        let amount =
-            input.text("amount").map(Money::parse_typed).transpose().map_err(ActionError::Invalid)?;
-        if amount.is_some_and(|amount| amount < Money::default()) {
-            return Err(ActionError::Invalid("type the amount without a sign, and choose Credit".to_owned()));
-        }
-        let amount = amount.map(|amount| if sign < 0 { amount.negated() } else { amount });
-        let reason = input.text("reason").unwrap_or_default().to_owned();
-        adjust(
-            &caller.store,
-            &NewAdjustment { site, device: id, mono, color, amount, reason, preview: input.is_preview },
-            clock::now(),
-        )
-        .await
-    };
-    let outcome = futures::future::OptionFuture::from((!input.is_new).then_some(adjusting)).await;
+    let outcome =
+        if input.is_new { None } else { Some(apply_adjustment(&caller.store, site, id, &input).await) };
+
     let fields = vec![
         ChangeField::select("way", "Adjustment", [("credit", "Credit"), ("add", "Further charge")]),
         ChangeField::text("mono", "Monochrome pages", ""),
@@ -295,9 +305,6 @@ async fn adjust_pages(
         ),
         ChangeField::text("reason", "Reason", "The bill and the statement show it."),
     ];
-    form_of(&device, "Credit or charge", "The adjustment goes on the next bill.", fields).respond(
-        caller.frame(),
-        input,
-        outcome,
-    )
+    let form = form_of(&device, "Credit or charge", "The adjustment goes on the next bill.", fields);
+    form.respond(caller.frame(), input, outcome)
 }

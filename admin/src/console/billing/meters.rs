@@ -15,7 +15,7 @@ use crate::billing::typed_meters::{
 };
 use crate::billing::usage::CounterSnapshot;
 use crate::clock;
-use crate::console::billing::{count_text, day_text, given, local_time, meters_href};
+use crate::console::billing::{count_text, day_text, local_time, meters_href, non_empty};
 use crate::console::job_view::{FollowedJob, return_href};
 use crate::console::list::{ListRequest, TableColumn, TableView};
 use crate::console::machine::{MachineHeader, MachineTab};
@@ -84,6 +84,7 @@ async fn devices_page(caller: &AdminCaller, list: &ListRequest) -> Result<Manual
     let table = TableView::new(manual_devices(list.store(), None).await?, list, DEVICE_HEADS).await?;
     let sites = caller.store.sites(clock::now()).await?.into_iter().filter(|site| site.state != "revoked");
     let sites = sites.map(|site| (site.name.clone(), format!("{} ({})", site.name, site.customer))).collect();
+
     Ok(ManualDevicesPage {
         customers: super::customer_choices(&caller.store).await?,
         frame: caller.frame(),
@@ -106,8 +107,8 @@ async fn add_device(
 ) -> FormResult {
     match add_manual_device(&caller.store, &typed, clock::now()).await {
         Ok(line) => {
-            let done = format!("Added {}. Type in the meters from which its pages count.", line.serial);
-            Ok(Notice::success(done).redirect(&meters_href(&line.site, &line.device)))
+            let message = format!("Added {}. Type in the meters from which its pages count.", line.serial);
+            Ok(Notice::success(message).redirect(&meters_href(&line.site, &line.device)))
         }
         Err(error) => {
             let page = devices_page(&caller, &list).await?;
@@ -116,7 +117,7 @@ async fn add_device(
     }
 }
 
-/// The form as it was typed. As a query, `date` chooses a meter to correct.
+/// The meter form as it was typed. In the query of the page, `date` chooses a typed meter to correct.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct MeterForm {
@@ -128,6 +129,25 @@ struct MeterForm {
     confirm: bool,
     /// The page to return to.
     back: String,
+}
+
+impl MeterForm {
+    fn to_meter(&self, site: &str, device: &str) -> Result<NewTypedMeter, ActionError> {
+        let count = |text: &str| {
+            non_empty(text.trim()).map(|text| parse_count(&text)).transpose().map_err(ActionError::Invalid)
+        };
+
+        Ok(NewTypedMeter {
+            site: site.to_owned(),
+            device: device.to_owned(),
+            date: non_empty(&self.date),
+            total: count(&self.total)?,
+            mono: count(&self.mono)?,
+            color: count(&self.color)?,
+            restarted: self.restarted,
+            confirm: self.confirm,
+        })
+    }
 }
 
 #[derive(Template)]
@@ -142,13 +162,14 @@ struct MeterFormPage {
     meters: Vec<TypedMeterLine>,
     typed: MeterForm,
     problem: String,
-    /// The meter looks like a typo, and can be confirmed.
+    /// The meter looks like a typo, so the page offers to confirm it.
     is_doubted: bool,
 }
 
 async fn form_page(
     caller: &AdminCaller,
-    (site, device): &(String, String),
+    site: &str,
+    device: &str,
     typed: MeterForm,
     followed: &FollowedJob,
 ) -> Result<MeterFormPage, PageError> {
@@ -170,57 +191,48 @@ async fn form_page(
 
 async fn show(
     caller: AdminCaller,
-    Path(names): Path<(String, String)>,
-    Query(asked): Query<MeterForm>,
+    Path((site, device)): Path<(String, String)>,
+    Query(query): Query<MeterForm>,
     Query(followed): Query<FollowedJob>,
 ) -> FormResult {
-    let mut page =
-        form_page(&caller, &names, MeterForm { back: asked.back, ..MeterForm::default() }, &followed).await?;
+    let blank = MeterForm { back: query.back, ..MeterForm::default() };
+    let mut page = form_page(&caller, &site, &device, blank, &followed).await?;
+
     let form = &mut page.typed;
     form.date = default_meter_day(&page.device.site, clock::now()).to_string();
-    if let Some(line) = page.meters.iter().find(|line| line.date == asked.date) {
-        (form.date, form.restarted) = (asked.date, line.restarted);
-        [form.total, form.mono, form.color] =
-            [Some(line.total), line.mono, line.color].each_ref().map(count_text);
+    if let Some(line) = page.meters.iter().find(|line| line.date == query.date) {
+        form.date = query.date;
+        form.restarted = line.restarted;
+        form.total = count_text(&Some(line.total));
+        form.mono = count_text(&line.mono);
+        form.color = count_text(&line.color);
     }
+
     render(&page)
 }
 
 async fn save(
     caller: AdminCaller,
-    Path(names): Path<(String, String)>,
+    Path((site, device)): Path<(String, String)>,
     Form(typed): Form<MeterForm>,
 ) -> FormResult {
-    let count = |text: &str| {
-        given(text.trim()).map(|text| parse_count(&text)).transpose().map_err(ActionError::Invalid)
+    let stored = match typed.to_meter(&site, &device) {
+        Ok(meter) => type_meter(&caller.store, &meter, clock::now()).await,
+        Err(error) => Err(error),
     };
-    let stored = async {
-        let new = NewTypedMeter {
-            site: names.0.clone(),
-            device: names.1.clone(),
-            date: given(&typed.date),
-            total: count(&typed.total)?,
-            mono: count(&typed.mono)?,
-            color: count(&typed.color)?,
-            restarted: typed.restarted,
-            confirm: typed.confirm,
-        };
-        type_meter(&caller.store, &new, clock::now()).await
-    };
-    match stored.await {
+
+    match stored {
         Ok(line) => {
-            let (total, day, own) = (
-                quire_web::grouped(&line.total),
-                day_text(&line.date),
-                meters_href(&line.site, &line.device),
-            );
-            let done =
+            let total = quire_web::grouped(&line.total);
+            let day = day_text(&line.date);
+            let own_href = meters_href(&line.site, &line.device);
+            let message =
                 format!("Saved the meters of {}: total {total} on {day}.", line.serial.unwrap_or(line.title));
-            Ok(Notice::success(done).redirect(return_href(&typed.back).unwrap_or(&own)))
+            Ok(Notice::success(message).redirect(return_href(&typed.back).unwrap_or(&own_href)))
         }
         Err(error) => {
             let is_doubted = matches!(error, ActionError::Conflict(_));
-            let page = form_page(&caller, &names, typed, &FollowedJob::default()).await?;
+            let page = form_page(&caller, &site, &device, typed, &FollowedJob::default()).await?;
             render_again(error, |problem| MeterFormPage { problem, is_doubted, ..page })
         }
     }

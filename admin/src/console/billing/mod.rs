@@ -45,26 +45,45 @@ use crate::model::period::{Month, Period, PeriodBound};
 use crate::store::AdminStore;
 
 const MANAGED: [(&str, &str); 3] = [("yes", "Managed"), ("no", "Not managed"), ("all", "All")];
-/// The months that the month filter lists. Its arrows lead to all others.
+/// How many months the month filter lists. Its arrows lead to all others.
 const LISTED_MONTHS: i32 = 36;
 
-/// The sub-navigation: each page's path and label, and the filters that a link to it keeps. The last is for operators.
-const TABS: [(&str, &str, &[&str]); 9] = [
-    ("/usage", "Usage", &["customer", "month"]),
-    ("/usage/month-end", "Month end", &["month"]),
-    ("/usage/checks", "Checks", &["customer"]),
-    ("/usage/machines", "Machines", &["customer"]),
-    ("/usage/meters", "Typed meters", &["customer"]),
-    ("/usage/devices", "Manual devices", &["customer"]),
-    ("/usage/periods", "Periods", &[]),
-    ("/exports", "Export", &["customer", "site", "month", "from", "to"]),
-    ("/usage/requests", "Meter requests", &["customer"]),
+/// One page in the sub-navigation of billing.
+struct Tab {
+    path: &'static str,
+    label: &'static str,
+    /// The filters that a link to the page keeps.
+    kept_filters: &'static [&'static str],
+}
+
+/// The last tab is for operators only.
+const TABS: [Tab; 9] = [
+    Tab { path: "/usage", label: "Usage", kept_filters: &["customer", "month"] },
+    Tab { path: "/usage/month-end", label: "Month end", kept_filters: &["month"] },
+    Tab { path: "/usage/checks", label: "Checks", kept_filters: &["customer"] },
+    Tab { path: "/usage/machines", label: "Machines", kept_filters: &["customer"] },
+    Tab { path: "/usage/meters", label: "Typed meters", kept_filters: &["customer"] },
+    Tab { path: "/usage/devices", label: "Manual devices", kept_filters: &["customer"] },
+    Tab { path: "/usage/periods", label: "Periods", kept_filters: &[] },
+    Tab { path: "/exports", label: "Export", kept_filters: &["customer", "site", "month", "from", "to"] },
+    Tab { path: "/usage/requests", label: "Meter requests", kept_filters: &["customer"] },
 ];
 
-/// Address and label of each tab, and whether it is that of the page.
-pub(crate) fn tabs(frame: &PageFrame, address: &ListAddress) -> Vec<(String, &'static str, bool)> {
-    let visible = TABS.iter().take(TABS.len() - usize::from(!frame.can_operate));
-    visible.map(|(path, label, keys)| (address.at(path).only(keys), *label, *path == frame.path)).collect()
+pub(crate) struct BillingTabLink {
+    pub(crate) href: String,
+    pub(crate) label: &'static str,
+    pub(crate) is_current: bool,
+}
+
+/// The links of the sub-navigation that the caller may see.
+pub(crate) fn tabs(frame: &PageFrame, address: &ListAddress) -> Vec<BillingTabLink> {
+    let visible = if frame.can_operate { TABS.len() } else { TABS.len() - 1 };
+    let link = |tab: &Tab| BillingTabLink {
+        href: address.at(tab.path).only(tab.kept_filters),
+        label: tab.label,
+        is_current: tab.path == frame.path,
+    };
+    TABS.iter().take(visible).map(link).collect()
 }
 
 pub(super) fn routes() -> RouteTable {
@@ -102,8 +121,8 @@ pub(crate) struct UsageParams {
     only: String,
 }
 
-fn given(text: &str) -> Option<String> {
-    Some(text.to_owned()).filter(|text| !text.is_empty())
+fn non_empty(text: &str) -> Option<String> {
+    (!text.is_empty()).then(|| text.to_owned())
 }
 
 impl UsageParams {
@@ -116,12 +135,11 @@ impl UsageParams {
     }
 
     pub(crate) fn query(&self, store: &AdminStore, filter: &ListFilter) -> Result<UsageQuery, ActionError> {
-        let invalid = |why: &str| Err(ActionError::Invalid(why.to_owned()));
-        let bound = |text: &str| given(text).map(|text| text.parse::<PeriodBound>()).transpose();
-        let (from, to) = (
-            bound(&self.from).map_err(ActionError::Invalid)?,
-            bound(&self.to).map_err(ActionError::Invalid)?,
-        );
+        let invalid = |message: &str| Err(ActionError::Invalid(message.to_owned()));
+        let bound = |text: &str| non_empty(text).map(|text| text.parse::<PeriodBound>()).transpose();
+
+        let from = bound(&self.from).map_err(ActionError::Invalid)?;
+        let to = bound(&self.to).map_err(ActionError::Invalid)?;
         let period = match from.or(to) {
             None => UsagePeriod::Month(self.month(store)?),
             Some(_) if !self.month.is_empty() => return invalid("give either `month`, or `from` and `to`"),
@@ -130,9 +148,8 @@ impl UsageParams {
             ),
         };
 
-        let Ok(only) =
-            given(&self.only).map(|only| <UsageSubset as clap::ValueEnum>::from_str(&only, true)).transpose()
-        else {
+        let only = non_empty(&self.only).map(|only| <UsageSubset as clap::ValueEnum>::from_str(&only, true));
+        let Ok(only) = only.transpose() else {
             return invalid("`only` is `unclassified`, `typed` or `silent`");
         };
         Ok(UsageQuery { text: self.q.clone(), only, ..UsageQuery::of(period, filter) })
@@ -163,12 +180,12 @@ fn meters_href(site: &str, device: &str) -> String {
     format!("{}/meters", device_href(site, device))
 }
 
-/// A device's own page. That of a manual device is the one with its typed meters.
+/// The page of a device. For a manual device, that is the page of its typed meters.
 fn own_href(site: &str, device: &str) -> String {
     if is_manual(device) { meters_href(site, device) } else { device_href(site, device) }
 }
 
-/// An RFC 3339 time as a bill has it: `30 Nov 2026, 23:58`, or only its day.
+/// An RFC 3339 time as a bill shows it: `30 Nov 2026, 23:58`, or only its day.
 fn local_time(at: &str, zone: &TimeZone, only_day: &bool) -> String {
     if *only_day { date::day(at, zone) } else { date::time(at, zone) }
 }
@@ -178,12 +195,12 @@ fn day_text(day: &str) -> String {
     day.parse().map(date::civil).unwrap_or_default()
 }
 
-/// A count with its thousands apart; empty if it is not known.
+/// A count with thousands separators; empty if it is not known.
 fn count_text(count: &Option<u64>) -> String {
     count.as_ref().map(quire_web::grouped).unwrap_or_default()
 }
 
-/// The report. Its period is written into the list's address, so that the next page is of the same one.
+/// Builds the usage report, and pins its period in the list's address, so that the next page covers the same period.
 async fn pinned_report(store: &AdminStore, list: &mut ListRequest) -> Result<UsageReport, ActionError> {
     let mut query = list.address.parse::<UsageParams>()?.query(store, &list.filter)?;
     match query.period {
@@ -194,17 +211,19 @@ async fn pinned_report(store: &AdminStore, list: &mut ListRequest) -> Result<Usa
         UsagePeriod::Month(month) => list.address.set("month", &month.short()),
         UsagePeriod::Open | UsagePeriod::Billed(_) | UsagePeriod::Since(_) => {}
     }
-    if let Some(device) = given(list.address.value("device")) {
+
+    if let Some(device) = non_empty(list.address.value("device")) {
         let site =
             query.site.take().ok_or_else(|| ActionError::Invalid("`device` needs `site`".to_owned()))?;
         let device = metered_device(store, &site, &device).await?;
         let sources = machine_sources(store, device.site.key, &device.id).await?;
         query.devices = Some(sources.into_iter().map(|source| (source.site, source.device)).collect());
     }
+
     usage_report(store, &query, clock::now()).await
 }
 
-/// The value of `after` behind a line.
+/// The value of `after` that continues a listing after this line.
 fn cursor_of(line: &UsageLine) -> String {
     format!("{}.{}", line.id, line.position)
 }
@@ -219,7 +238,7 @@ fn machine_href(site: &str, device: &str) -> String {
     format!("{}/machine", device_href(site, device))
 }
 
-/// The fields of billing meters, with these choices first.
+/// The select fields for how meters are billed. `first` holds the choices that come before yes and no.
 fn meter_fields(first: &[(&str, &str)]) -> [ChangeField; 2] {
     let field = |name, label, no, yes| {
         ChangeField::select(name, label, [first, &[("false", no), ("true", yes)]].concat())

@@ -27,7 +27,7 @@ const COLUMNS: &[TableColumn] = &[
     ("", "", ""),
 ];
 
-/// The same with the amount.
+/// [`COLUMNS`] with the amount.
 const PRICED_COLUMNS: &[TableColumn] = &[
     COLUMNS[0],
     ("amount", "Amount", "number"),
@@ -59,7 +59,7 @@ struct MonthEndPage {
 }
 
 impl MonthEndPage {
-    /// Whether all customers are listed, and each bill was sent or is marked.
+    /// Whether all customers are listed, and each bill was sent or marked as done.
     fn is_done(&self) -> bool {
         let lines = self.table.all_rows();
         let is_finished = lines.iter().all(|line| matches!(line.bill, BillState::Sent | BillState::Done));
@@ -67,12 +67,12 @@ impl MonthEndPage {
     }
 
     fn can_mark_all(&self) -> bool {
-        let any = self.table.all_rows().iter().any(|line| line.bill == BillState::Final);
-        any && self.frame.can_operate && !self.table.is_filtered()
+        let has_final = self.table.all_rows().iter().any(|line| line.bill == BillState::Final);
+        has_final && self.frame.can_operate && !self.table.is_filtered()
     }
 }
 
-/// The CSS class and the words of a state.
+/// The CSS class and the label of a bill's state.
 fn state_words(state: &BillState) -> (&'static str, &'static str) {
     match state {
         BillState::Open => ("", "Not final"),
@@ -91,28 +91,31 @@ async fn show(caller: AdminCaller, mut list: ListRequest) -> FormResult {
         Err(ActionError::Invalid(_)) if !list.address.is_csv() => Vec::new(),
         lines => lines?,
     };
-    // It has chosen the machines that are summed.
+
+    // The filter has already chosen the machines that are summed.
     list.scope.managed = None;
     let has_amounts = lines.iter().any(|line| line.amount.is_some());
     let table = TableView::new(lines, &list, if has_amounts { PRICED_COLUMNS } else { COLUMNS }).await?;
-    let mut in_file = MONTH_END_COLUMNS.to_vec();
+
+    let mut csv_columns = MONTH_END_COLUMNS.to_vec();
     if has_amounts {
-        in_file.extend([
+        csv_columns.extend([
             ("AMOUNT", "amount"),
             ("CURRENCY", "currency"),
             ("UNPRICED PAGES", "unpriced_pages"),
         ]);
     }
+
     let page = MonthEndPage { frame: caller.frame(), month, has_amounts, table };
-    page.table.export("month-end", &in_file)?.map_or_else(|| render(&page), Ok)
+    page.table.export("month-end", &csv_columns)?.map_or_else(|| render(&page), Ok)
 }
 
 async fn mark(caller: AdminCaller, Form(form): Form<DoneMark>) -> FormResult {
     let back = format!("/usage/month-end?month={}", percent_encode(&form.month));
-    let done = match mark_done(&caller.store, &form, clock::now()).await {
+    let message = match mark_done(&caller.store, &form, clock::now()).await {
         Ok(()) if form.undo => "The mark is taken back.",
         Ok(()) => "Marked as done.",
         Err(error) => return refuse_at(&back, error),
     };
-    Ok(Notice::success(done.to_owned()).redirect(&back))
+    Ok(Notice::success(message.to_owned()).redirect(&back))
 }

@@ -43,7 +43,7 @@ fn form_href(customer: &str) -> String {
     format!("/usage/periods/{}", percent_encode(customer))
 }
 
-/// Value and label of a length.
+/// The form's value and label for a period length.
 fn length_choice(length: &PeriodLength) -> (&'static str, &'static str) {
     LENGTHS[*length as usize]
 }
@@ -76,11 +76,14 @@ fn schedule_change(input: &ChangeInput) -> Result<ScheduleChange, ActionError> {
 }
 
 async fn change(caller: AdminCaller, Path(customer): Path<String>, mut input: ChangeInput) -> FormResult {
-    let (store, now, mut outcome) = (&caller.store, clock::now(), None);
-    if !input.is_new {
-        outcome =
-            Some(change_schedule(store, &customer, &schedule_change(&input)?, input.is_preview, now).await);
-    }
+    let store = &caller.store;
+    let now = clock::now();
+    let outcome = if input.is_new {
+        None
+    } else {
+        Some(change_schedule(store, &customer, &schedule_change(&input)?, input.is_preview, now).await)
+    };
+
     let line = billing_schedule(store, &customer, now).await?;
     input.suggest("day", line.day);
     input.suggest("period", length_choice(&line.period).0);
@@ -88,6 +91,7 @@ async fn change(caller: AdminCaller, Path(customer): Path<String>, mut input: Ch
     input.suggest("own_time_zone", line.own_time_zone.unwrap_or_default());
     input.suggest("large_twice", line.billing_meters.large_twice);
     input.suggest("unclassified_as_mono", line.billing_meters.unclassified_as_mono);
+
     let zone_hint =
         format!("For example America/Denver. Empty for {}.", store.zone().iana_name().unwrap_or("UTC"));
     let mut fields = vec![
@@ -97,13 +101,17 @@ async fn change(caller: AdminCaller, Path(customer): Path<String>, mut input: Ch
         ChangeField::text("own_time_zone", "Time zone", &zone_hint),
     ];
     fields.extend(meter_fields(&[]));
-    let (days, final_on) = (line.open.shown_days(&line.zone), line.open.final_on(&line.zone));
+
+    let days = line.open.shown_days(&line.zone);
+    let final_on = line.open.final_on(&line.zone);
     let done = format!("The open period of {} is {days}. It becomes final on {final_on}.", line.customer);
-    let about = format!("{done} A period begins on the billing day, or on the last day of a shorter month.");
-    let (title, back) = (format!("Billing of {}", line.customer), "/usage/periods".to_owned());
-    ChangeForm { title, about, fields, back, done, ..ChangeForm::default() }.respond(
-        caller.frame(),
-        input,
-        outcome,
-    )
+    let form = ChangeForm {
+        title: format!("Billing of {}", line.customer),
+        about: format!("{done} A period begins on the billing day, or on the last day of a shorter month."),
+        fields,
+        back: "/usage/periods".to_owned(),
+        done,
+        ..ChangeForm::default()
+    };
+    form.respond(caller.frame(), input, outcome)
 }

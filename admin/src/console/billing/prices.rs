@@ -37,7 +37,7 @@ const PLAN_COLUMNS: &[TableColumn] = &[
     ("", "Pages", ""),
     ("", "", ""),
 ];
-const PLAN_FILE: &[Column] = &[
+const PLAN_CSV_COLUMNS: &[Column] = &[
     ("CUSTOMER", "customer"),
     ("MACHINE", "machine_name"),
     ("FIRST DAY", "first_day"),
@@ -52,18 +52,18 @@ const PLAN_FILE: &[Column] = &[
 ];
 const CENTRE_COLUMNS: &[TableColumn] =
     &[("title", "Machine", ""), ("customer", "Customer", "extra"), ("cost_centre", "Cost centre", "")];
-const CENTRE_FILE: &[Column] = &[
+const CENTRE_CSV_COLUMNS: &[Column] = &[
     ("CUSTOMER", "customer"),
     ("SITE", "site"),
     ("MODEL", "title"),
     ("SERIAL", "serial"),
     ("COST CENTRE", "cost_centre"),
 ];
-const SITE_AMOUNTS: &[TableColumn] =
+const SITE_AMOUNT_COLUMNS: &[TableColumn] =
     &[("customer", "Customer", ""), ("site", "Site", ""), ("amount", "Amount", "number")];
-const CENTRE_AMOUNTS: &[TableColumn] =
+const CENTRE_AMOUNT_COLUMNS: &[TableColumn] =
     &[("customer", "Customer", ""), ("cost_centre", "Cost centre", ""), ("amount", "Amount", "number")];
-const AMOUNT_FILE: &[Column] = &[
+const AMOUNT_CSV_COLUMNS: &[Column] = &[
     ("CUSTOMER", "customer"),
     ("SITE", "site"),
     ("COST CENTRE", "cost_centre"),
@@ -94,7 +94,7 @@ struct PlansPage {
 async fn list_plans(caller: AdminCaller, list: ListRequest) -> FormResult {
     let table = TableView::new(price_plans(list.store()).await?, &list, PLAN_COLUMNS).await?;
     let page = PlansPage { frame: caller.frame(), table };
-    page.table.export("prices", PLAN_FILE)?.map_or_else(|| render(&page), Ok)
+    page.table.export("prices", PLAN_CSV_COLUMNS)?.map_or_else(|| render(&page), Ok)
 }
 
 async fn plan_form(store: &AdminStore) -> Result<ChangeForm, PageError> {
@@ -157,10 +157,11 @@ fn suggest_plan(input: &mut ChangeInput, plan: &PricePlanLine) {
     input.suggest("color_steps", plan.terms.color.steps_text());
 }
 
-fn typed_plan(input: &ChangeInput) -> Result<NewPricePlan, ActionError> {
+fn parse_plan(input: &ChangeInput) -> Result<NewPricePlan, ActionError> {
     let text = |name: &'static str| input.text(name).unwrap_or_default();
     let customer =
         input.text("customer").ok_or_else(|| ActionError::Invalid("choose a customer".to_owned()))?;
+
     Ok(NewPricePlan {
         customer: customer.to_owned(),
         machine: input.text("machine").map(str::to_owned),
@@ -181,6 +182,7 @@ fn typed_plan(input: &ChangeInput) -> Result<NewPricePlan, ActionError> {
 async fn edit_plan(caller: AdminCaller, mut input: ChangeInput) -> FormResult {
     let store = &caller.store;
     let mut form = plan_form(store).await?;
+
     if input.is_new {
         let plans = price_plans(store).await?;
         if let Some(plan) = plans.iter().find(|plan| input.text("plan") == Some(plan.id.as_str())) {
@@ -191,7 +193,7 @@ async fn edit_plan(caller: AdminCaller, mut input: ChangeInput) -> FormResult {
         return form.respond(caller.frame(), input, None);
     }
 
-    let saved = match typed_plan(&input) {
+    let saved = match parse_plan(&input) {
         Ok(new) => Box::pin(save_plan(store, &new, clock::now())).await,
         Err(error) => Err(error),
     };
@@ -228,7 +230,7 @@ impl CentresPage {
     async fn load(caller: &AdminCaller, mut list: ListRequest) -> Result<Self, PageError> {
         list.prefer_managed();
         let lines = cost_centres(&list.scope).await?;
-        // The query has filtered them.
+        // The query has already applied this filter.
         list.scope.managed = None;
 
         Ok(CentresPage {
@@ -240,10 +242,12 @@ impl CentresPage {
         })
     }
 
+    /// The text of a machine's field: what was typed and not saved, or else the stored cost centre.
     fn typed<'a>(&'a self, line: &'a CostCentreLine) -> &'a str {
-        let is_own =
-            |it: &&CostCentreChange| it.machine == line.machine || line.serial.as_ref() == Some(&it.machine);
-        let unsaved = self.unsaved.iter().find(is_own).map(|it| &it.cost_centre);
+        let is_for_machine = |change: &&CostCentreChange| {
+            change.machine == line.machine || line.serial.as_ref() == Some(&change.machine)
+        };
+        let unsaved = self.unsaved.iter().find(is_for_machine).map(|change| &change.cost_centre);
 
         unsaved.or(line.cost_centre.as_ref()).map_or("", String::as_str)
     }
@@ -252,10 +256,10 @@ impl CentresPage {
 async fn list_centres(caller: AdminCaller, list: ListRequest) -> FormResult {
     let page = CentresPage::load(&caller, list).await?;
 
-    page.table.export("cost-centres", CENTRE_FILE)?.map_or_else(|| render(&page), Ok)
+    page.table.export("cost-centres", CENTRE_CSV_COLUMNS)?.map_or_else(|| render(&page), Ok)
 }
 
-/// The rows of the form in which the cost centre is no longer the one that was shown.
+/// The rows of the form whose cost centre differs from the one that the page showed.
 fn changed_centres(input: &ChangeInput) -> Vec<CostCentreChange> {
     let mut shown = input.all("shown");
     let rows = input.all("customer").zip(input.all("machine")).zip(input.all("cost_centre"));
@@ -290,7 +294,7 @@ struct AmountsPage {
     table: TableView<AmountSum>,
 }
 
-/// The amounts that a list's query selects, summed as its key `by` says.
+/// The amounts that a list's query selects, grouped by its parameter `by`.
 pub(super) async fn amounts(
     store: &AdminStore,
     list: &mut ListRequest,
@@ -304,7 +308,8 @@ async fn show_amounts(caller: AdminCaller, mut list: ListRequest) -> FormResult 
     let store = &caller.store;
     let month = list.address.parse::<UsageParams>()?.month(store)?;
     let by_centre = list.address.value("by") == GROUPS[1].0;
-    // The search is for sums, not for devices.
+
+    // The search applies to the sums, so it is hidden from the report, which would apply it to the devices.
     let search = list.address.value("q").to_owned();
     list.address.set("q", "");
     list.address.set("by", GROUPS[usize::from(by_centre)].0);
@@ -314,11 +319,17 @@ async fn show_amounts(caller: AdminCaller, mut list: ListRequest) -> FormResult 
     };
     list.address.set("q", &search);
     list.scope.managed = None;
+
     let page = AmountsPage {
         customers: customer_choices(store).await?,
-        table: TableView::new(sums, &list, if by_centre { CENTRE_AMOUNTS } else { SITE_AMOUNTS }).await?,
+        table: TableView::new(
+            sums,
+            &list,
+            if by_centre { CENTRE_AMOUNT_COLUMNS } else { SITE_AMOUNT_COLUMNS },
+        )
+        .await?,
         frame: caller.frame(),
         month,
     };
-    page.table.export("amounts", AMOUNT_FILE)?.map_or_else(|| render(&page), Ok)
+    page.table.export("amounts", AMOUNT_CSV_COLUMNS)?.map_or_else(|| render(&page), Ok)
 }

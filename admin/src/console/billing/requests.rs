@@ -15,7 +15,7 @@ use utoipa::IntoParams;
 use crate::billing::checks::devices_without_meter;
 use crate::billing::report::{UsagePeriod, UsageQuery, usage_report};
 use crate::clock;
-use crate::console::billing::{customer_choices, given, local_time};
+use crate::console::billing::{customer_choices, local_time, non_empty};
 use crate::console::error::ManageResult;
 use crate::console::list::{ListRequest, ListResult, PageParams, TableColumn, TableView};
 use crate::console::manage::rights::{PostedFields, field};
@@ -68,7 +68,9 @@ struct RequestsPage {
     table: TableView<MeterRequestLine>,
     /// Name and label of the sites that lack meters, after the entry for all.
     sites: Vec<(String, String)>,
+    /// The sites among them that have no contact with an email address.
     without_contact: Vec<String>,
+    /// How many days before the end of a period meters are requested; 0 for never.
     days: u8,
     customers: Vec<(String, String)>,
 }
@@ -79,27 +81,30 @@ fn day_choices() -> Vec<(u64, String)> {
 }
 
 async fn show(caller: AdminCaller, list: ListRequest) -> FormResult {
-    let (store, now) = (&caller.store, clock::now());
+    let store = &caller.store;
+    let now = clock::now();
     let table = TableView::new(meter_requests(list.store()).await?, &list, HEADS).await?;
+
     let open = usage_report(store, &UsageQuery::new(UsagePeriod::Open), now).await?.sites;
-    let (missing, details) =
-        (devices_without_meter(store, &open, now).await?, store.effective_site_details().await?);
-    let (mut sites, mut without_contact) =
-        (vec![(String::new(), "All sites that lack meters".to_owned())], Vec::new());
-    for site in open.iter().map(|of| &of.site) {
+    let missing = devices_without_meter(store, &open, now).await?;
+    let details = store.effective_site_details().await?;
+
+    let mut sites = vec![(String::new(), "All sites that lack meters".to_owned())];
+    let mut without_contact = Vec::new();
+    for site in open.iter().map(|period| &period.site) {
         let Some(devices) = missing.get(&site.key) else { continue };
-        sites.push((
-            site.name.clone(),
-            format!("{}: {}", site.name, counted(&(devices.len() as u64), "machine")),
-        ));
-        if details
+        let label = format!("{}: {}", site.name, counted(&(devices.len() as u64), "machine"));
+        sites.push((site.name.clone(), label));
+
+        let has_email = details
             .get(&site.key)
-            .is_none_or(|site| site.contacts.iter().all(|contact| contact.email.is_none()))
-        {
+            .is_some_and(|details| details.contacts.iter().any(|contact| contact.email.is_some()));
+        if !has_email {
             without_contact.push(site.name.clone());
         }
     }
     sites.sort();
+
     let days = request_schedule(store).await?.days_before_end;
     let page = RequestsPage {
         frame: caller.frame(),
@@ -113,7 +118,7 @@ async fn show(caller: AdminCaller, list: ListRequest) -> FormResult {
     page.table.export("meter-requests", COLUMNS)?.map_or_else(|| render(&page), Ok)
 }
 
-/// Who would get a mail. Its button posts the same form without `preview`.
+/// The preview of who would get a mail. Its button posts the same form without `preview`.
 #[derive(Template)]
 #[template(path = "billing/requests_preview.html")]
 struct RequestsPreviewPage {
@@ -123,20 +128,22 @@ struct RequestsPreviewPage {
 }
 
 async fn add(caller: AdminCaller, Form(mut fields): Form<PostedFields>) -> FormResult {
-    let [site, email] = ["site", "email"].map(|name| given(field(&fields, name).trim()));
-    let preview = fields.extract_if(.., |pair| pair.0 == "preview").count() > 0;
+    let site = non_empty(field(&fields, "site").trim());
+    let email = non_empty(field(&fields, "email").trim());
+    let preview = fields.extract_if(.., |(name, _)| name == "preview").count() > 0;
     let new = NewMeterRequests { site, email, customer: None, preview };
+
     let notice = match request_meters(&caller.store, new).await {
         Ok(mut planned) if preview && planned.requests > 0 => {
             planned.recipients.sort_by_key(|to| (to.customer.to_lowercase(), to.site.to_lowercase()));
             return render(&RequestsPreviewPage { frame: caller.frame(), planned, fields });
         }
-        Ok(done) if done.requests > 0 => Notice::success(format!(
+        Ok(requested) if requested.requests > 0 => Notice::success(format!(
             "Requested the meters of {} in {}.",
-            counted(&done.machines, "machine"),
-            counted(&done.requests, "mail")
+            counted(&requested.machines, "machine"),
+            counted(&requested.requests, "mail")
         )),
-        Ok(done) if done.sites_without_contact.is_empty() => {
+        Ok(requested) if requested.sites_without_contact.is_empty() => {
             Notice::warning("All missing meters are requested already. Withdraw a request to send it again.")
         }
         Ok(_) => Notice::warning(
@@ -176,7 +183,8 @@ async fn withdraw(
 #[utoipa::path(get, path = "/api/v1/meter-requests", tag = "billing", params(ListFilter, PageParams),
     responses((status = 200, description = "Requests, newest first", body = [MeterRequestLine])))]
 async fn list_meter_requests(list: ListRequest) -> ListResult {
-    list.respond_from(&list.scope.keep(meter_requests(list.store()).await?).await?)
+    let requests = meter_requests(list.store()).await?;
+    list.respond_from(&list.scope.keep(requests).await?)
 }
 
 /// Ask the contacts of sites for the missing meters by mail.
@@ -199,9 +207,9 @@ async fn add_meter_requests(
 async fn withdraw_meter_requests(
     caller: AdminCaller,
     Path(site): Path<String>,
-    Query(asked): Query<WithdrawParams>,
+    Query(query): Query<WithdrawParams>,
 ) -> ManageResult<StatusCode> {
-    withdraw_requests(&caller.store, &site, asked.id.as_deref()).await?;
+    withdraw_requests(&caller.store, &site, query.id.as_deref()).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 

@@ -2,6 +2,8 @@
 
 use askama::Template;
 use axum::extract::Form;
+use jiff::civil::Date;
+use quire_proto::id::Millis;
 use quire_web::Notice;
 use quire_web::columns::Column;
 use serde::{Deserialize, Serialize};
@@ -19,7 +21,7 @@ use crate::console::billing::{
 };
 use crate::console::list::{CsvDownload, ListAddress, ListRequest, parse_cursor};
 use crate::console::pages::{FormResult, refuse_at, render};
-use crate::console::{AdminCaller, PageFrame, RouteAccess, RouteTable};
+use crate::console::{AdminCaller, PageError, PageFrame, RouteAccess, RouteTable};
 use crate::database::AdminStoreError;
 use crate::delivery::statement::{is_subscribed, set_subscribed};
 use crate::list::PAGE_ROWS;
@@ -59,13 +61,14 @@ struct StatementPage {
     address: ListAddress,
     month: Month,
     customers: Vec<(String, String)>,
-    standing: String,
+    /// The days of the period, and whether it is final.
+    status: String,
     sum: SiteUsage,
     /// Empty for several customers.
     recipient: AccountDetails,
-    /// The day on which it became final, or else today.
+    /// The day on which the statement became final, or else today.
     date: String,
-    /// Of the customers that have lines on this page.
+    /// The amounts of the customers that have lines on this page.
     amounts: Vec<AmountSum>,
     lines: Vec<StatementLine>,
     next_href: Option<String>,
@@ -76,12 +79,14 @@ impl StatementPage {
         self.lines.iter().any(|line| line.usage.unclassified_reason.is_some())
     }
 
-    /// Why the lines on this page have adjustments in money on a customer's bill.
+    /// The reasons of this page's adjustments in money to a customer's bill.
     fn adjustment_reasons(&self, bill: &AmountSum) -> String {
         let lines = self.lines.iter().filter(|line| line.usage.customer.as_ref() == Some(&bill.customer));
-        let adjusted = lines.filter_map(|line| line.usage.adjusted.as_ref()).filter(|it| it.amount.is_some());
+        let adjusted = lines
+            .filter_map(|line| line.usage.adjusted.as_ref())
+            .filter(|adjustment| adjustment.amount.is_some());
 
-        adjusted.map(|it| it.reason.as_str()).collect::<Vec<_>>().join("; ")
+        adjusted.map(|adjustment| adjustment.reason.as_str()).collect::<Vec<_>>().join("; ")
     }
 
     /// The sum of a statement with one customer and currency.
@@ -91,9 +96,10 @@ impl StatementPage {
     }
 }
 
-/// Up to `limit` lines behind `after`, with their prices and meters.
-async fn statement(
-    (report, prices): (&UsageReport, &PriceBook),
+/// Up to `limit` lines that follow `after`, with their prices and meters.
+async fn load_lines(
+    report: &UsageReport,
+    prices: &PriceBook,
     after: Option<UsageCursor>,
     limit: u32,
 ) -> Result<Vec<StatementLine>, AdminStoreError> {
@@ -124,52 +130,89 @@ struct StatementRow<'a, T> {
     note: &'a str,
 }
 
-fn row<'a, T>(line: &'a UsageLine, [entry, at, note]: [&'a str; 3], pages: &'a T) -> StatementRow<'a, T> {
+fn row<'a, T>(
+    line: &'a UsageLine,
+    entry: &'a str,
+    at: &'a str,
+    pages: &'a T,
+    note: &'a str,
+) -> StatementRow<'a, T> {
     let UsageLine { customer, site, serial, equipment_id, .. } = line;
     StatementRow { customer, site, serial, equipment_id, entry, at, pages, note }
 }
 
+/// Writes one line of the statement: its meters, its corrections, its adjustment, and then what is billed.
+fn write_rows(file: &mut CsvDownload, line: &StatementLine) -> anyhow::Result<()> {
+    let StatementLine { usage, meters, entries } = line;
+    for meter in meters {
+        file.line(&row(usage, "meter", &meter.at, &meter.counters, &meter.source))?;
+    }
+
+    let corrections = entries
+        .iter()
+        .filter(|entry| !matches!(entry.kind, StatementEntryKind::Meters | StatementEntryKind::Adjustment));
+    for entry in corrections {
+        let pages = serde_json::json!({"total": entry.total, "mono": entry.mono, "color": entry.color});
+        file.line(&row(usage, "correction", &entry.at, &pages, entry.kind.explain()))?;
+    }
+
+    if let Some(adjusted) = &usage.adjusted {
+        // The row `billed` has the amount, so that the column adds up.
+        let pages = AdjustedPages { amount: None, ..adjusted.clone() };
+        file.line(&row(usage, "adjustment", &usage.to, &pages, &adjusted.reason))?;
+    }
+
+    let note = usage.billing_meters.map(|meters| meters.describe()).unwrap_or_default();
+    let mut billed = serde_json::json!(usage.used);
+    if let Some(price) = &usage.price {
+        billed["amount"] = serde_json::json!(price.amount.in_currency(&price.currency));
+        billed["currency"] = serde_json::json!(price.currency);
+    }
+    let entry = if usage.managed { "billed" } else { "not managed" };
+    file.line(&row(usage, entry, &usage.to, &billed, &note))
+}
+
 async fn download(store: &AdminStore, report: &UsageReport) -> FormResult {
-    let (prices, mut columns) = (PriceBook::load(report).await?, COLUMNS.to_vec());
+    let prices = PriceBook::load(report).await?;
+    let mut columns = COLUMNS.to_vec();
     if !prices.is_empty() {
         columns.extend([("AMOUNT", "amount"), ("CURRENCY", "currency")]);
     }
+
     let mut file = CsvDownload::new(store, &columns)?;
-    let mut lines = statement((report, &prices), None, PAGE_ROWS).await?;
+    let mut lines = load_lines(report, &prices, None, PAGE_ROWS).await?;
     while let Some(last) = lines.last() {
-        for StatementLine { usage, meters, entries } in &lines {
-            for meter in meters {
-                file.line(&row(usage, ["meter", &meter.at, &meter.source], &meter.counters))?;
-            }
-            for entry in entries
-                .iter()
-                .filter(|it| ![StatementEntryKind::Meters, StatementEntryKind::Adjustment].contains(&it.kind))
-            {
-                let pages =
-                    serde_json::json!({"total": entry.total, "mono": entry.mono, "color": entry.color});
-                file.line(&row(usage, ["correction", &entry.at, entry.kind.explain()], &pages))?;
-            }
-            if let Some(adjusted) = &usage.adjusted {
-                // The row `billed` has the amount, so that the column adds up.
-                let pages = AdjustedPages { amount: None, ..adjusted.clone() };
-                file.line(&row(usage, ["adjustment", &usage.to, &adjusted.reason], &pages))?;
-            }
-            let note = usage.billing_meters.map(|meters| meters.describe()).unwrap_or_default();
-            let mut billed = serde_json::json!(usage.used);
-            if let Some(price) = &usage.price {
-                billed["amount"] = serde_json::json!(price.amount.in_currency(&price.currency));
-                billed["currency"] = serde_json::json!(price.currency);
-            }
-            file.line(&row(
-                usage,
-                [if usage.managed { "billed" } else { "not managed" }, &usage.to, &note],
-                &billed,
-            ))?;
+        for line in &lines {
+            write_rows(&mut file, line)?;
         }
-        lines = statement((report, &prices), Some((last.usage.id.clone(), last.usage.position)), PAGE_ROWS)
-            .await?;
+        let after = (last.usage.id.clone(), last.usage.position);
+        lines = load_lines(report, &prices, Some(after), PAGE_ROWS).await?;
     }
     file.finish("statement")
+}
+
+/// The parts of the page that come from the usage report. The default is for a month that has not begun.
+#[derive(Default)]
+struct StatementContent {
+    /// One line more than a page holds, if there is a next page.
+    lines: Vec<StatementLine>,
+    status: Option<String>,
+    sum: Option<SiteUsage>,
+    amounts: Vec<AmountSum>,
+    final_day: Option<Date>,
+}
+
+impl StatementContent {
+    async fn load(report: &UsageReport, list: &ListRequest, now: Millis) -> Result<Self, PageError> {
+        let prices = PriceBook::load(report).await?;
+        Ok(StatementContent {
+            lines: load_lines(report, &prices, list.cursor(parse_cursor)?, PAGE_ROWS + 1).await?,
+            status: report.standing(now),
+            sum: report.sums().await?.pop(),
+            amounts: prices.sums(report, AmountGroup::Customer).await?,
+            final_day: final_day(report).await?,
+        })
+    }
 }
 
 async fn show(caller: AdminCaller, mut list: ListRequest) -> FormResult {
@@ -178,29 +221,30 @@ async fn show(caller: AdminCaller, mut list: ListRequest) -> FormResult {
     if list.address.is_csv() {
         return download(store, &pinned_report(store, &mut list).await?).await;
     }
-    let (month, now) = (list.address.parse::<UsageParams>()?.month(store)?, clock::now());
-    let (mut lines, standing, sum, mut amounts, day) = match pinned_report(store, &mut list).await {
+
+    let month = list.address.parse::<UsageParams>()?.month(store)?;
+    let now = clock::now();
+    let content = match pinned_report(store, &mut list).await {
+        Ok(report) => StatementContent::load(&report, &list, now).await?,
         Err(ActionError::Invalid(_)) if !month.period(&store.zone()).has_begun(now) => {
-            (Vec::new(), None, None, Vec::new(), None)
+            StatementContent::default()
         }
         Err(error) => return Err(error.into()),
-        Ok(report) => {
-            let prices = PriceBook::load(&report).await?;
-            (
-                statement((&report, &prices), list.cursor(parse_cursor)?, PAGE_ROWS + 1).await?,
-                report.standing(now),
-                report.sums().await?.pop(),
-                prices.sums(&report, AmountGroup::Customer).await?,
-                final_day(&report).await?,
-            )
-        }
     };
+    let StatementContent { mut lines, status, sum, mut amounts, final_day } = content;
+
     let has_next = list.address.cut(&mut lines).next.is_some();
+    let next_href = match lines.last() {
+        Some(last) if has_next => Some(list.address.href(&[("after", &cursor_of(&last.usage))])),
+        _ => None,
+    };
     amounts.retain(|sum| lines.iter().any(|line| line.usage.customer.as_ref() == Some(&sum.customer)));
+
     let sites = store.short_site_names().await?;
     for line in &mut lines {
         line.usage.site = sites.of(&line.usage.site);
     }
+
     let recipient = match sum.as_ref().and_then(|sum| sum.customer.as_deref()) {
         Some(customer) => store.customer_details(customer).await?,
         None => AccountDetails::default(),
@@ -213,14 +257,11 @@ async fn show(caller: AdminCaller, mut list: ListRequest) -> FormResult {
         is_subscribed: is_subscribed(store).await?,
         month,
         customers: customer_choices(store).await?,
-        standing: standing.unwrap_or_default(),
+        status: status.unwrap_or_default(),
         sum: sum.unwrap_or_default(),
-        date: day.map_or_else(|| long_day(now, &store.zone()), quire_web::date::civil),
+        date: final_day.map_or_else(|| long_day(now, &store.zone()), quire_web::date::civil),
         amounts,
-        next_href: lines
-            .last()
-            .filter(|_| has_next)
-            .map(|last| list.address.href(&[("after", &cursor_of(&last.usage))])),
+        next_href,
         lines,
         address: list.address,
     })
@@ -232,10 +273,10 @@ struct SubscriptionForm {
 }
 
 async fn subscribe(caller: AdminCaller, Form(form): Form<SubscriptionForm>) -> FormResult {
-    let done = match set_subscribed(&caller.store, form.by_mail).await {
+    let message = match set_subscribed(&caller.store, form.by_mail).await {
         Ok(()) if form.by_mail => format!("Each statement is sent to {} when it is final.", caller.name()),
         Ok(()) => "You get no more statements by mail.".to_owned(),
         Err(error) => return refuse_at("/usage/statement", error),
     };
-    Ok(Notice::success(done).redirect("/usage/statement"))
+    Ok(Notice::success(message).redirect("/usage/statement"))
 }

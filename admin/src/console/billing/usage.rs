@@ -1,15 +1,17 @@
 //! The usage page: a period's sums, its unclassified pages by reason, its sites, and one page of its devices.
 //!
-//! The first page takes the stored sums. Any other makes one pass over the report, and keeps only the devices next to its position.
+//! The first page comes from the stored sums. Any other page makes one pass over the report, and keeps only the
+//! devices next to its position.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use askama::Template;
 use jiff::tz::TimeZone;
+use quire_proto::id::Millis;
 use quire_web::JsonRow;
 use serde::{Deserialize, Serialize};
 
-use crate::billing::report::{UsagePeriod, WantedLines, usage_report};
+use crate::billing::report::{UsagePeriod, UsageQuery, UsageReport, WantedLines, usage_report};
 use crate::billing::schedule::{self, billing_schedules};
 use crate::billing::usage::{SiteUsage, UnclassifiedReason, UsageLine, UsageTotals};
 use crate::clock;
@@ -19,13 +21,14 @@ use crate::console::billing::{
 };
 use crate::console::list::{ListAddress, ListPager, ListRequest, TableColumn, TableHead, natural_key};
 use crate::console::pages::{FormResult, render};
-use crate::console::{AdminCaller, PageFrame, RouteAccess, RouteTable};
+use crate::console::{AdminCaller, PageError, PageFrame, RouteAccess, RouteTable};
 use crate::database::fold_case;
 use crate::list::PAGE_ROWS;
 use crate::model::ActionError;
 use crate::model::period::Month;
+use crate::store::AdminStore;
 
-/// A sort key travels in the links to other pages.
+/// Length limit of the text in a sort key, because the links to other pages carry the key.
 const MAX_KEY_CHARS: usize = 100;
 
 const COLUMNS: &[TableColumn] = &[
@@ -50,16 +53,23 @@ pub(super) fn routes() -> RouteTable {
     RouteTable::default().get("/usage", RouteAccess::Viewer, show)
 }
 
-/// A number or a text, then the line's position and the id, which make it unique.
+/// A line's sort key: the column's number or text, then the line's position and id, which make the key unique. Links
+/// carry it as a JSON array.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct UsageSortKey(i64, String, i64, String);
 
-/// A key in the form that is compared.
-type UsageOrder = (i64, Vec<u8>, i64, String);
+/// A [`UsageSortKey`] prepared for comparison. The fields are compared in this order.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct UsageOrder {
+    number: i64,
+    text: Vec<u8>,
+    position: i64,
+    id: String,
+}
 
 impl UsageSortKey {
     fn of(line: &UsageLine, column: &str) -> Self {
-        let number = |count: Option<u64>| count.map_or(-1, |count| i64::try_from(count).unwrap_or(i64::MAX));
+        let meter = |count: Option<u64>| count.map_or(-1, |count| i64::try_from(count).unwrap_or(i64::MAX));
         let (number, text) = match column {
             "title" => (0, line.title()),
             "customer" => (0, format!("{} {}", line.customer.as_deref().unwrap_or_default(), line.site)),
@@ -67,43 +77,69 @@ impl UsageSortKey {
             "mono" => (line.used.mono.unwrap_or(-1), String::new()),
             "color" => (line.used.color.unwrap_or(-1), String::new()),
             "unclassified" => (line.used.unclassified.unwrap_or(0), String::new()),
-            "start" => (number(line.start.counters.total), String::new()),
-            "end" => (number(line.end.counters.total), String::new()),
+            "start" => (meter(line.start.counters.total), String::new()),
+            "end" => (meter(line.end.counters.total), String::new()),
             _ => (line.used.total.unwrap_or(-1), String::new()),
         };
         UsageSortKey(number, text.chars().take(MAX_KEY_CHARS).collect(), line.position, line.id.clone())
     }
 
     fn order(self) -> UsageOrder {
-        (self.0, natural_key(&fold_case(&self.1)), self.2, self.3)
+        let UsageSortKey(number, text, position, id) = self;
+        UsageOrder { number, text: natural_key(&fold_case(&text)), position, id }
     }
 }
 
-/// The lines that are nearest to a position, on one side of it.
+/// Collects one page of lines: those that are nearest to a position in the sort order, on one side of it.
 struct UsageWindow {
     column: String,
     position: Option<UsageOrder>,
-    /// The lines are above the position.
+    /// Whether the window holds the lines above the position, or those below it.
     is_rising: bool,
     nearest: BTreeMap<UsageOrder, UsageLine>,
-    /// Lines on the other side, including that at the position.
+    /// The number of lines on the other side, including the one at the position.
     skipped: u64,
 }
 
 impl UsageWindow {
+    /// An empty window for the sort order and the position that `address` asks for.
+    fn new(address: &ListAddress, is_backwards: bool) -> Self {
+        let position = serde_json::from_str(address.value(if is_backwards { "before" } else { "after" }));
+        UsageWindow {
+            column: address.value("sort").to_owned(),
+            position: position.ok().map(UsageSortKey::order),
+            is_rising: address.is_descending() == is_backwards,
+            nearest: BTreeMap::new(),
+            skipped: 0,
+        }
+    }
+
+    /// The first page of the default order needs only the lines with the highest totals.
+    fn wanted_lines(&self) -> WantedLines {
+        let is_first_by_total = self.column == "total" && self.position.is_none() && !self.is_rising;
+        if is_first_by_total { WantedLines::Highest } else { WantedLines::All }
+    }
+
+    /// Keeps the line if it is among the nearest so far.
     fn offer(&mut self, line: UsageLine) {
         let order = UsageSortKey::of(&line, &self.column).order();
-        if self.position.as_ref().is_some_and(|at| order == *at || (order < *at) == self.is_rising) {
+        let is_on_other_side = self
+            .position
+            .as_ref()
+            .is_some_and(|position| if self.is_rising { order <= *position } else { order >= *position });
+        if is_on_other_side {
             self.skipped += 1;
             return;
         }
+
         let farthest =
             if self.is_rising { self.nearest.last_key_value() } else { self.nearest.first_key_value() };
         if self.nearest.len() == PAGE_ROWS as usize
-            && farthest.is_some_and(|(key, _)| (order > *key) == self.is_rising)
+            && farthest.is_some_and(|(key, _)| if self.is_rising { order > *key } else { order <= *key })
         {
             return;
         }
+
         self.nearest.insert(order, line);
         if self.nearest.len() > PAGE_ROWS as usize {
             let _ = if self.is_rising { self.nearest.pop_last() } else { self.nearest.pop_first() };
@@ -115,7 +151,8 @@ struct SiteUsageOnPage {
     row: JsonRow,
     unclassified: String,
     href: String,
-    standing: String,
+    /// The days of the site's period, and whether it is final.
+    status: String,
 }
 
 #[derive(Template)]
@@ -128,17 +165,17 @@ struct UsagePage {
     customers: Vec<(String, String)>,
     begun: bool,
     /// The days of the periods, and whether they are final.
-    standing: String,
-    /// Quarterly customers, and others without a period that ends in the month.
+    status: String,
+    /// Customers that are billed quarterly, and have no period that ends in the month.
     absent: Vec<String>,
     all: SiteUsage,
-    /// The time since which the sums lack readings.
+    /// If set, the sums lack the readings that arrived after this time.
     as_of: Option<String>,
-    /// Devices and their unclassified pages.
+    /// For each reason, the number of devices and their unclassified pages.
     reasons: BTreeMap<UnclassifiedReason, (u64, i64)>,
     sites: Vec<SiteUsageOnPage>,
     devices: Vec<UsageLine>,
-    /// Devices on earlier pages.
+    /// The number of devices on earlier pages.
     offset: u64,
 }
 
@@ -150,7 +187,7 @@ impl UsagePage {
     fn heads(&self) -> Vec<TableHead> {
         let head = |column: &TableColumn| {
             let mut head = self.address.head(column);
-            // Numbers begin with the highest.
+            // A column of numbers first sorts from the highest down.
             if head.sorted == "none" && head.class.starts_with("number") {
                 head.href = self.address.href(&[("sort", column.0), ("desc", "true")]);
             }
@@ -160,13 +197,15 @@ impl UsagePage {
         COLUMNS.iter().map(head).collect()
     }
 
-    /// `after` is the [`UsageSortKey`] of the last row of the page before, as JSON, and `before` that of the first of the next.
+    /// The links to the adjacent pages. `after` holds the [`UsageSortKey`] of this page's last row as JSON, and
+    /// `before` that of its first row.
     fn pager(&self) -> ListPager {
         let href = |side: &str, line: &UsageLine| {
             let key = serde_json::to_string(&UsageSortKey::of(line, self.address.value("sort")))
                 .unwrap_or_default();
             self.address.href(&[(side, &key)]) + "#devices"
         };
+
         let has_next = self.shown_through() < self.all.devices;
         ListPager {
             previous: self.devices.first().filter(|_| self.offset > 0).map(|line| href("before", line)),
@@ -174,16 +213,63 @@ impl UsagePage {
         }
     }
 
+    /// The row number of the last device on this page.
     fn shown_through(&self) -> u64 {
         self.offset + self.devices.len() as u64
     }
 }
 
+/// The rows of the table of sites.
+fn site_rows(
+    sums: &UsageTotals,
+    report: Option<&UsageReport>,
+    address: &ListAddress,
+    now: Millis,
+) -> Vec<SiteUsageOnPage> {
+    let periods = report.into_iter().flat_map(|report| &report.sites);
+    let statuses: BTreeMap<&str, String> =
+        periods.map(|period| (period.site.folded.as_str(), period.standing(now))).collect();
+
+    let row = |(folded, sum): (&String, &SiteUsage)| SiteUsageOnPage {
+        row: JsonRow::of(sum),
+        unclassified: signed_text(&sum.used.unclassified),
+        href: address.href(&[("site", &sum.site)]),
+        status: statuses.get(folded.as_str()).cloned().unwrap_or_default(),
+    };
+    sums.sites.iter().map(row).collect()
+}
+
+/// The quarterly customers that the query selects, but that have no period in the report.
+async fn absent_customers(
+    store: &AdminStore,
+    query: &UsageQuery,
+    report: Option<&UsageReport>,
+    now: Millis,
+) -> Result<Vec<String>, PageError> {
+    let mut schedules = billing_schedules(store, now).await?;
+    schedules.retain(|line| {
+        query.site.is_none()
+            && query.customer.as_ref().is_none_or(|customer| fold_case(customer) == fold_case(&line.customer))
+    });
+
+    let periods = report.into_iter().flat_map(|report| &report.sites);
+    let present: BTreeSet<&str> = periods.filter_map(|period| period.customer.as_deref()).collect();
+    schedules.retain(|line| {
+        line.period == schedule::PeriodLength::Quarterly && !present.contains(&*line.customer)
+    });
+    Ok(schedules.into_iter().map(|line| line.customer).collect())
+}
+
 async fn show(caller: AdminCaller, mut list: ListRequest) -> FormResult {
     list.prefer_managed();
-    let (store, now) = (&caller.store, clock::now());
-    let (params, mut address) = (list.address.parse::<UsageParams>()?, list.address);
-    let (query, zone) = (params.query(store, &list.filter)?, &store.zone());
+    let store = &caller.store;
+    let now = clock::now();
+    let params = list.address.parse::<UsageParams>()?;
+    let query = params.query(store, &list.filter)?;
+    let zone = &store.zone();
+
+    // The links of the page name the month and the order, also if the request did not.
+    let mut address = list.address;
     let (month, period) = match query.period {
         UsagePeriod::Exact(period) => (Month::of_period_end(period.to, zone), period),
         _ => {
@@ -196,67 +282,42 @@ async fn show(caller: AdminCaller, mut list: ListRequest) -> FormResult {
         address.set("sort", "total");
         address.set("desc", "true");
     }
-    let is_backwards = address.has_any(["before"]);
-    let position = serde_json::from_str(address.value(if is_backwards { "before" } else { "after" }));
-    let mut window = UsageWindow {
-        column: address.value("sort").to_owned(),
-        position: position.ok().map(UsageSortKey::order),
-        is_rising: address.is_descending() == is_backwards,
-        nearest: BTreeMap::new(),
-        skipped: 0,
-    };
+
     let report = match usage_report(store, &query, now).await {
         Err(ActionError::Invalid(_)) => None,
         report => Some(report?),
     };
-    let is_first = window.column == "total" && window.position.is_none() && !window.is_rising;
-    let wanted = if is_first { WantedLines::Highest } else { WantedLines::All };
+    let is_backwards = address.has_any(["before"]);
+    let mut window = UsageWindow::new(&address, is_backwards);
+    let wanted = window.wanted_lines();
     let sums = match &report {
         Some(report) => report.summarize(wanted, |line| window.offer(line)).await?,
         None => UsageTotals::default(),
     };
+
     let mut devices: Vec<UsageLine> = window.nearest.into_values().collect();
     if address.is_descending() {
         devices.reverse();
     }
-    let listed = report.iter().flat_map(|report| &report.sites);
-    let standings: BTreeMap<&str, String> =
-        listed.clone().map(|of| (of.site.folded.as_str(), of.standing(now))).collect();
-    let on_page = |(folded, sum): (&String, &SiteUsage)| SiteUsageOnPage {
-        row: JsonRow::of(sum),
-        unclassified: signed_text(&sum.used.unclassified),
-        href: address.href(&[("site", &sum.site)]),
-        standing: standings.get(folded.as_str()).cloned().unwrap_or_default(),
+    let offset =
+        if is_backwards { sums.all.devices - window.skipped - devices.len() as u64 } else { window.skipped };
+
+    let absent = absent_customers(store, &query, report.as_ref(), now).await?;
+    let shown_zone = match report.as_ref().and_then(|report| report.sites.first()) {
+        Some(first) if query.customer.is_some() => &first.zone,
+        _ => zone,
     };
-    let present: BTreeSet<&str> = listed.filter_map(|of| of.customer.as_deref()).collect();
-    let mut schedules = billing_schedules(store, now).await?;
-    schedules.retain(|line| {
-        query.site.is_none()
-            && query.customer.as_ref().is_none_or(|it| fold_case(it) == fold_case(&line.customer))
-    });
-    schedules.retain(|line| {
-        line.period == schedule::PeriodLength::Quarterly && !present.contains(&*line.customer)
-    });
-    let unlisted = format!("{}, not final", period.shown_days(zone));
+    let default_status = format!("{}, not final", period.shown_days(zone));
     render(&UsagePage {
         frame: caller.frame(),
         month,
-        zone: report
-            .iter()
-            .flat_map(|it| &it.sites)
-            .find(|_| query.customer.is_some())
-            .map_or(zone, |of| &of.zone)
-            .clone(),
+        zone: shown_zone.clone(),
         customers: customer_choices(store).await?,
         begun: report.is_some(),
-        standing: report.as_ref().and_then(|report| report.standing(now)).unwrap_or(unlisted),
-        absent: schedules.into_iter().map(|line| line.customer).collect(),
-        sites: sums.sites.iter().map(on_page).collect(),
-        offset: if is_backwards {
-            sums.all.devices - window.skipped - devices.len() as u64
-        } else {
-            window.skipped
-        },
+        status: report.as_ref().and_then(|report| report.standing(now)).unwrap_or(default_status),
+        absent,
+        sites: site_rows(&sums, report.as_ref(), &address, now),
+        offset,
         as_of: sums.as_of.map(|at| at.rfc3339()),
         all: sums.all,
         reasons: sums.reasons,

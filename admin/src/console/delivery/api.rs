@@ -56,7 +56,8 @@ async fn remove_mail_relay(caller: AdminCaller) -> ManageResult<StatusCode> {
 #[utoipa::path(get, path = "/api/v1/destinations", tag = "notifications", params(CustomerParams),
     responses((status = 200, description = "Destinations, by name", body = [DestinationLine])))]
 async fn list_destinations(list: ListRequest) -> ManageResult<Json<Vec<DestinationLine>>> {
-    Ok(Json(list.scope.keep(destinations(list.store(), None).await?).await?))
+    let destinations = destinations(list.store(), None).await?;
+    Ok(Json(list.scope.keep(destinations).await?))
 }
 
 /// Add a mailbox or a webhook that receives alerts or bills.
@@ -77,9 +78,9 @@ async fn add_destination(
     responses((status = 200, description = "The destination", body = DestinationLine)))]
 async fn get_destination(
     caller: AdminCaller,
-    Path(wanted): Path<String>,
+    Path(id_or_name): Path<String>,
 ) -> ManageResult<Json<DestinationLine>> {
-    Ok(Json(delivery::destinations::destination(&caller.store, &wanted).await?))
+    Ok(Json(delivery::destinations::destination(&caller.store, &id_or_name).await?))
 }
 
 /// Change a destination.
@@ -89,18 +90,18 @@ async fn get_destination(
               (status = 409, description = "The name is in use", body = ApiErrorBody)))]
 async fn change_destination(
     caller: AdminCaller,
-    Path(wanted): Path<String>,
+    Path(id_or_name): Path<String>,
     Json(body): Json<DestinationChange>,
 ) -> ManageResult<Json<DestinationLine>> {
-    Ok(Json(save_destination(&caller.store, Some(&wanted), &body).await?))
+    Ok(Json(save_destination(&caller.store, Some(&id_or_name), &body).await?))
 }
 
 /// Remove a destination with its queue and its log.
 #[utoipa::path(delete, path = "/api/v1/destinations/{destination}", tag = "notifications",
     params(("destination" = String, Path, description = "Its id or name")),
     responses((status = 204, description = "It is removed")))]
-async fn remove_destination(caller: AdminCaller, Path(wanted): Path<String>) -> ManageResult<StatusCode> {
-    delivery::destinations::remove_destination(&caller.store, &wanted).await?;
+async fn remove_destination(caller: AdminCaller, Path(id_or_name): Path<String>) -> ManageResult<StatusCode> {
+    delivery::destinations::remove_destination(&caller.store, &id_or_name).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -111,9 +112,9 @@ async fn remove_destination(caller: AdminCaller, Path(wanted): Path<String>) -> 
               (status = 409, description = "No mail relay is set", body = ApiErrorBody)))]
 async fn test_destination(
     caller: AdminCaller,
-    Path(wanted): Path<String>,
+    Path(id_or_name): Path<String>,
 ) -> ManageResult<Json<DeliveryLine>> {
-    Ok(Json(log::test_destination(&caller.store, &wanted).await?))
+    Ok(Json(log::test_destination(&caller.store, &id_or_name).await?))
 }
 
 #[derive(Deserialize, IntoParams)]
@@ -136,10 +137,12 @@ struct RetriedDeliveries {
     responses((status = 200, description = "Their number", body = RetriedDeliveries)))]
 async fn retry_destination(
     caller: AdminCaller,
-    Path(wanted): Path<String>,
-    Query(asked): Query<RetryParams>,
+    Path(id_or_name): Path<String>,
+    Query(query): Query<RetryParams>,
 ) -> ManageResult<Json<RetriedDeliveries>> {
-    Ok(Json(RetriedDeliveries { queued: retry_deliveries(&caller.store, &wanted, asked.delivery).await? }))
+    Ok(Json(RetriedDeliveries {
+        queued: retry_deliveries(&caller.store, &id_or_name, query.delivery).await?,
+    }))
 }
 
 /// List the delivery log, newest first.
@@ -151,6 +154,7 @@ async fn retry_destination(
 async fn list_deliveries(caller: AdminCaller, list: ListRequest) -> ListResult {
     let before = list.cursor(|after| after.parse().ok())?;
     let filter = DeliveryFilter { before, ..super::log_filter(&caller, &list).await? };
-    let lines = list.scope.keep(deliveries(list.store(), &filter, list.limit()?).await?).await?;
+    let lines = deliveries(list.store(), &filter, list.limit()?).await?;
+    let lines = list.scope.keep(lines).await?;
     list.respond_with_cursor(&lines, |last| last.id.to_string())
 }

@@ -36,11 +36,12 @@ pub(super) fn routes() -> RouteTable {
 #[template(path = "delivery/destination.html")]
 struct DestinationPage {
     frame: PageFrame,
-    /// `None` for a new one.
+    /// `None` for a new destination.
     existing: Option<DestinationLine>,
     fields: PostedFields,
     rights: RightsFields,
     layouts: Vec<(String, String)>,
+    /// The choices of when alerts are sent.
     times: Vec<(String, String)>,
     zone: String,
     problem: String,
@@ -88,12 +89,14 @@ impl DestinationPage {
         field(&self.fields, name)
     }
 
-    /// The form has the fields of all kinds and topics; only those of the chosen ones count.
+    /// The change that the form describes. The form has the fields of all kinds and topics; only those of the chosen
+    /// ones count.
     fn change(&self) -> Result<DestinationChange, ActionError> {
         let text = |name: &str| self.value(name).to_owned();
         // Empty fields keep the stored secrets.
         let secret = |name: &str| Some(text(name)).filter(|text| !text.is_empty() || self.existing.is_none());
         let customers = self.fields.iter().filter(|(key, _)| key == "customer").map(|(_, name)| name.clone());
+
         let mut change = DestinationChange {
             name: Some(text("name")),
             customers: Some(customers.collect()),
@@ -101,15 +104,17 @@ impl DestinationPage {
             sends: parse_choice("sends", self.value("sends"))?,
             ..DestinationChange::default()
         };
+
         match parse_choice("kind", self.value("kind"))?.unwrap_or_default() {
             DestinationKind::Folder => change.folder = Some(text("folder")),
             DestinationKind::Mail => change.mail = Some(vec![text("mail")]),
             DestinationKind::Webhook => {
-                (change.url, change.secret) =
-                    (secret("url"), secret("secret").filter(|text| !text.is_empty()));
+                change.url = secret("url");
+                change.secret = secret("secret").filter(|text| !text.is_empty());
                 change.payload = parse_choice("payload", self.value("payload"))?;
             }
         }
+
         if change.sends == Some(DeliveryTopic::Meters) {
             let max_age_days = Some(parse_max_age(self.value("max_age_days"))?);
             change.feed =
@@ -133,6 +138,7 @@ impl DestinationPage {
             Ok(change) => save_destination(&caller.store, id.as_deref(), &change).await,
             Err(error) => Err(error),
         };
+
         match saved {
             Ok(line) => {
                 let text = format!("Saved {}: {} to {}.", line.name, line.summary(), line.address);
@@ -143,7 +149,7 @@ impl DestinationPage {
     }
 }
 
-/// A destination as its form posts it.
+/// The form fields that describe a destination, as the form would post them.
 fn fields_of(line: &DestinationLine) -> PostedFields {
     let flag = |is_set: bool| if is_set { "true".to_owned() } else { String::new() };
     let feed = line.feed.clone().unwrap_or_default();
@@ -175,17 +181,19 @@ struct NewQuery {
     customer: String,
 }
 
-async fn show_new(caller: AdminCaller, Query(asked): Query<NewQuery>) -> FormResult {
-    let sends = parse_choice("sends", &asked.sends)?.unwrap_or_default();
+async fn show_new(caller: AdminCaller, Query(query): Query<NewQuery>) -> FormResult {
+    let sends = parse_choice("sends", &query.sends)?.unwrap_or_default();
     let mut line = DestinationLine::empty(sends);
     line.format = if sends == DeliveryTopic::Meters { ExportFormat::Csv } else { ExportFormat::Xlsx };
-    if !asked.customer.is_empty() {
-        line.granted.customers.push(caller.store.customer(&asked.customer).await?.name);
+
+    if !query.customer.is_empty() {
+        line.granted.customers.push(caller.store.customer(&query.customer).await?.name);
     } else if sends == DeliveryTopic::Meters && caller.store.is_unrestricted() {
         line.granted.all_customers = true;
     } else if let [only] = caller.store.customers().await?.as_slice() {
         line.granted.customers.push(only.name.clone());
     }
+
     render(&DestinationPage::new(&caller, None, fields_of(&line)).await?)
 }
 
@@ -193,26 +201,27 @@ async fn add(caller: AdminCaller, Form(fields): Form<PostedFields>) -> FormResul
     DestinationPage::new(&caller, None, fields).await?.save(&caller).await
 }
 
-async fn show(caller: AdminCaller, Path(wanted): Path<String>) -> FormResult {
-    let line = destination(&caller.store, &wanted).await?;
+async fn show(caller: AdminCaller, Path(id_or_name): Path<String>) -> FormResult {
+    let line = destination(&caller.store, &id_or_name).await?;
     let fields = fields_of(&line);
     render(&DestinationPage::new(&caller, Some(line), fields).await?)
 }
 
 async fn change(
     caller: AdminCaller,
-    Path(wanted): Path<String>,
+    Path(id_or_name): Path<String>,
     Form(fields): Form<PostedFields>,
 ) -> FormResult {
-    let line = destination(&caller.store, &wanted).await?;
+    let line = destination(&caller.store, &id_or_name).await?;
     DestinationPage::new(&caller, Some(line), fields).await?.save(&caller).await
 }
 
-async fn test(caller: AdminCaller, Path(wanted): Path<String>) -> FormResult {
-    let line = match test_destination(&caller.store, &wanted).await {
+async fn test(caller: AdminCaller, Path(id_or_name): Path<String>) -> FormResult {
+    let line = match test_destination(&caller.store, &id_or_name).await {
         Ok(line) => line,
         Err(error) => return refuse_at(LIST_HREF, error),
     };
+
     let notice = match line.state {
         DeliveryState::Sent => {
             Notice::success(format!("The test message to {} was accepted.", line.destination))
@@ -232,8 +241,12 @@ struct RetryForm {
     delivery: Option<i64>,
 }
 
-async fn retry(caller: AdminCaller, Path(wanted): Path<String>, Form(form): Form<RetryForm>) -> FormResult {
-    let notice = match retry_deliveries(&caller.store, &wanted, form.delivery).await? {
+async fn retry(
+    caller: AdminCaller,
+    Path(id_or_name): Path<String>,
+    Form(form): Form<RetryForm>,
+) -> FormResult {
+    let notice = match retry_deliveries(&caller.store, &id_or_name, form.delivery).await? {
         0 => Notice::warning("There is nothing to send again."),
         count => {
             Notice::success(format!("Queued {} to be sent at once.", quire_web::counted(&count, "message")))
@@ -242,7 +255,7 @@ async fn retry(caller: AdminCaller, Path(wanted): Path<String>, Form(form): Form
     Ok(notice.redirect("/notifications/log"))
 }
 
-async fn remove(caller: AdminCaller, Path(wanted): Path<String>) -> FormResult {
-    let name = remove_destination(&caller.store, &wanted).await?;
+async fn remove(caller: AdminCaller, Path(id_or_name): Path<String>) -> FormResult {
+    let name = remove_destination(&caller.store, &id_or_name).await?;
     Ok(Notice::success(format!("Removed the destination {name}.")).redirect(LIST_HREF))
 }

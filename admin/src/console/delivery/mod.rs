@@ -22,7 +22,7 @@ use crate::model::choice::parse_choice;
 use crate::model::period::local_time;
 
 const LIST_HREF: &str = "/notifications";
-/// The newest lines of the log that its page searches and sorts.
+/// How many of the newest log lines the page searches and sorts.
 const MAX_LOG_LINES: u32 = 5000;
 
 const DESTINATION_HEADS: &[TableColumn] = &[
@@ -77,9 +77,9 @@ struct DeliveryLogPage {
     frame: PageFrame,
     zone: TimeZone,
     table: TableView<DeliveryLine>,
-
-    /// Id and name, after the entry for all.
+    /// Id and name of each destination, after the entry for all.
     destinations: Vec<(String, String)>,
+    /// The page has reached [`MAX_LOG_LINES`].
     is_cut: bool,
 }
 
@@ -90,23 +90,25 @@ impl DeliveryLogPage {
 
 async fn log(caller: AdminCaller, list: ListRequest) -> FormResult {
     let store = &caller.store;
-    let lines = deliveries(list.store(), &log_filter(&caller, &list).await?, MAX_LOG_LINES).await?;
+    let filter = log_filter(&caller, &list).await?;
+    let lines = deliveries(list.store(), &filter, MAX_LOG_LINES).await?;
     let is_cut = lines.len() >= MAX_LOG_LINES as usize;
     let table = TableView::new(lines, &list, LOG_HEADS).await?;
 
     let mut destinations = vec![(String::new(), "All".to_owned())];
-    destinations
-        .extend(destinations::destinations(store, None).await?.into_iter().map(|line| (line.id, line.name)));
+    let all_destinations = destinations::destinations(store, None).await?;
+    destinations.extend(all_destinations.into_iter().map(|line| (line.id, line.name)));
+
     let page = DeliveryLogPage { frame: caller.frame(), zone: store.zone(), table, destinations, is_cut };
     page.table.export("deliveries", DELIVERY_COLUMNS)?.map_or_else(|| render(&page), Ok)
 }
 
-/// The parameters `destination` and `state` of the log.
+/// Parses the log's parameters `destination` and `state`.
 async fn log_filter(caller: &AdminCaller, list: &ListRequest) -> Result<DeliveryFilter, ActionError> {
     let state = parse_choice("state", list.address.value("state"))?;
     let destination = match list.address.value("destination") {
         "" => None,
-        wanted => Some(crate::delivery::destinations::destination(&caller.store, wanted).await?.id),
+        id_or_name => Some(crate::delivery::destinations::destination(&caller.store, id_or_name).await?.id),
     };
     Ok(DeliveryFilter { destination, state, before: None })
 }

@@ -46,7 +46,7 @@ struct RelayForm {
 }
 
 impl RelayForm {
-    fn showing(relay: RelayLine) -> Self {
+    fn from_relay(relay: RelayLine) -> Self {
         let login = if relay.oauth.is_some() { "oauth" } else { "password" }.to_owned();
         let RelayOAuth { token_url, client_id, scope } = relay.oauth.unwrap_or_default();
         RelayForm {
@@ -65,12 +65,15 @@ impl RelayForm {
 
     fn change(&self) -> Result<RelayChange, ActionError> {
         let is_oauth = self.login == "oauth";
+        let port = match self.port.trim() {
+            "" => None,
+            // An invalid port becomes 0, which the store refuses.
+            port => Some(port.parse().unwrap_or(0)),
+        };
+
         Ok(RelayChange {
             host: self.host.clone(),
-            // The store refuses port 0.
-            port: Some(self.port.trim())
-                .filter(|port| !port.is_empty())
-                .map(|port| port.parse().unwrap_or(0)),
+            port,
             security: parse_choice("security", &self.security)?.unwrap_or_default(),
             from: self.from.clone(),
             user: Some(self.user.clone()),
@@ -96,7 +99,7 @@ struct RelayPage {
     problem: String,
 }
 
-async fn page(caller: &AdminCaller) -> Result<RelayPage, PageError> {
+async fn load_page(caller: &AdminCaller) -> Result<RelayPage, PageError> {
     let status = mail_relay(&caller.store).await?;
     Ok(RelayPage {
         frame: caller.frame(),
@@ -106,24 +109,28 @@ async fn page(caller: &AdminCaller) -> Result<RelayPage, PageError> {
             .as_ref()
             .is_some_and(|relay| relay.user.is_some() && relay.oauth.is_none()),
         has_client_secret: status.relay.as_ref().is_some_and(|relay| relay.oauth.is_some()),
-        typed: status.relay.map(RelayForm::showing).unwrap_or_default(),
+        typed: status.relay.map(RelayForm::from_relay).unwrap_or_default(),
         problem: String::new(),
     })
 }
 
 async fn show(caller: AdminCaller) -> FormResult {
-    render(&page(&caller).await?)
+    render(&load_page(&caller).await?)
 }
 
 async fn save(caller: AdminCaller, Form(typed): Form<RelayForm>) -> FormResult {
-    let saved = async { set_mail_relay(&caller.store, &typed.change()?).await }.await;
+    let saved = match typed.change() {
+        Ok(change) => set_mail_relay(&caller.store, &change).await,
+        Err(error) => Err(error),
+    };
+
     match saved {
         Ok(()) => {
             let text = "Saved the mail relay. To try it, send a test to a mail destination.";
             Ok(Notice::success(text).redirect(delivery::LIST_HREF))
         }
         Err(error) => {
-            let page = page(&caller).await?;
+            let page = load_page(&caller).await?;
             render_again(error, |problem| RelayPage { typed, problem, ..page })
         }
     }

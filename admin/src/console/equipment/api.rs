@@ -12,7 +12,7 @@ use crate::clock;
 use crate::console::equipment::MAX_SELECTION_BYTES;
 use crate::console::error::AdminApiError;
 use crate::console::list::{ListRequest, ListResult, PageParams};
-use crate::console::upload::{ImportTurn, MAX_IMPORT_BYTES};
+use crate::console::upload::{ImportPermit, MAX_IMPORT_BYTES};
 use crate::console::{AdminCaller, RouteAccess, RouteTable};
 use crate::equipment::{
     EquipmentEdit, EquipmentLine, EquipmentQuery, equipment, equipment_of, set_equipment,
@@ -39,8 +39,8 @@ async fn list_equipment(list: ListRequest) -> ListResult {
     let after = list.cursor(|after| {
         after.split_once('.').and_then(|(key, id)| Some((key.parse().ok()?, id.to_owned())))
     })?;
-    let lines =
-        equipment(&list.scope, &EquipmentQuery { after, limit: Some(list.limit()?), device: None }).await?;
+    let query = EquipmentQuery { after, limit: Some(list.limit()?), device: None };
+    let lines = equipment(&list.scope, &query).await?;
     list.respond_with_cursor(&lines, |last| format!("{}.{}", last.site_key, last.device))
 }
 
@@ -64,8 +64,8 @@ async fn change_equipment(
     Path((site, device)): Path<(String, String)>,
     Json(EquipmentChange { managed, equipment_id }): Json<EquipmentChange>,
 ) -> Result<Json<EquipmentLine>, AdminApiError> {
-    set_equipment(&caller.store, &[(site.clone(), device.clone())], &EquipmentEdit { managed, equipment_id })
-        .await?;
+    let edit = EquipmentEdit { managed, equipment_id };
+    set_equipment(&caller.store, &[(site.clone(), device.clone())], &edit).await?;
     Ok(Json(equipment_of(&caller.store, &site, &device).await?))
 }
 
@@ -93,7 +93,9 @@ async fn mark_managed(
     let devices: Vec<_> = body.devices.into_iter().map(|device| (body.site.clone(), device)).collect();
     let edit = EquipmentEdit { managed: Some(body.managed), equipment_id: None };
     let date = ChangeDate { from: body.from.as_deref(), preview: false, now: clock::now() };
-    Ok(Json(changes::change_equipment(&caller.store, &devices, &edit, date).await?.0))
+
+    let (lines, _) = changes::change_equipment(&caller.store, &devices, &edit, date).await?;
+    Ok(Json(lines))
 }
 
 #[derive(Deserialize, ToSchema)]
@@ -112,9 +114,9 @@ struct EquipmentFile {
               (status = 409, description = "Another import is running", body = ApiErrorBody)))]
 async fn import_equipment(
     caller: AdminCaller,
-    turn: ImportTurn,
+    permit: ImportPermit,
     Json(body): Json<EquipmentFile>,
 ) -> Result<Json<FleetImport>, AdminApiError> {
-    let sheet = turn.read_base64(body.file, read_equipment).await?;
+    let sheet = permit.read_base64(body.file, read_equipment).await?;
     Ok(Json(import::equipment::import_equipment(&caller.store, sheet, !body.preview).await?))
 }

@@ -16,7 +16,7 @@ use crate::clock;
 use crate::console::change_form::{ChangeField, ChangeForm, ChangeInput};
 use crate::console::job_view::return_href;
 use crate::console::list::CsvDownload;
-use crate::console::upload::{ImportTurn, LISTED_ROWS, MAX_IMPORT_BYTES, UploadForm};
+use crate::console::upload::{ImportPermit, LISTED_ROWS, MAX_IMPORT_BYTES, UploadForm};
 use crate::console::{AdminCaller, PageError, PageFrame, RouteAccess, RouteTable, sentence};
 use crate::equipment::{EquipmentEdit, EquipmentLine, equipment_of, set_equipment};
 use crate::import::equipment::{import_equipment, read_equipment};
@@ -27,7 +27,7 @@ use crate::model::{ActionError, period};
 use crate::store::AdminStore;
 
 const IMPORT_PATH: &str = "/equipment/import";
-/// Room for 10,000 selected devices.
+/// Size limit of a selection. It fits 10,000 devices.
 const MAX_SELECTION_BYTES: usize = 1 << 20;
 
 pub(super) fn routes() -> RouteTable {
@@ -60,8 +60,12 @@ pub(crate) async fn equipment_form(
     can_edit: bool,
 ) -> Result<EquipmentForm, ActionError> {
     let line = equipment_of(store, site, device).await?;
-    let (href, equipment_id) = (device_href(site, device), line.equipment_id.unwrap_or_default());
-    Ok(EquipmentForm { href, managed: line.managed, equipment_id, can_edit })
+    Ok(EquipmentForm {
+        href: device_href(site, device),
+        managed: line.managed,
+        equipment_id: line.equipment_id.unwrap_or_default(),
+        can_edit,
+    })
 }
 
 /// The card on a page of its own, with what was typed and why it was refused.
@@ -76,7 +80,7 @@ struct RefusedPage {
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct TypedEquipment {
-    /// The managed flag is only shown.
+    /// The form only shows the managed flag, and does not change it.
     only_id: bool,
     managed: bool,
     equipment_id: String,
@@ -84,13 +88,14 @@ struct TypedEquipment {
 
 async fn save(
     caller: AdminCaller,
-    Path(device): Path<(String, String)>,
+    Path((site, device)): Path<(String, String)>,
     Form(TypedEquipment { only_id, managed, equipment_id }): Form<TypedEquipment>,
 ) -> Result<Response, PageError> {
-    let href = device_href(&device.0, &device.1);
+    let href = device_href(&site, &device);
     let edit =
         EquipmentEdit { managed: (!only_id).then_some(managed), equipment_id: Some(equipment_id.clone()) };
-    match set_equipment(&caller.store, &[device], &edit).await {
+
+    match set_equipment(&caller.store, &[(site, device)], &edit).await {
         Ok(lines) => {
             let state = if managed { "managed" } else { "not managed" };
             let id = lines.into_iter().find_map(|line| line.equipment_id);
@@ -98,9 +103,9 @@ async fn save(
             Ok(Notice::success(format!("Saved. The device is {state} and has {id}."))
                 .redirect(&format!("{href}/machine")))
         }
-        Err(ActionError::Invalid(why)) => {
+        Err(ActionError::Invalid(reason)) => {
             let card = EquipmentForm { href, managed, equipment_id, can_edit: true };
-            let page = RefusedPage { frame: caller.frame(), card, problem: sentence(&why) };
+            let page = RefusedPage { frame: caller.frame(), card, problem: sentence(&reason) };
             Ok((StatusCode::BAD_REQUEST, Html(page.render()?)).into_response())
         }
         Err(error) => Err(error.into()),
@@ -114,28 +119,31 @@ fn referring_list(headers: &HeaderMap) -> String {
     list.and_then(|uri| Some(uri.path_and_query()?.to_string())).unwrap_or_else(|| "/devices".to_owned())
 }
 
-/// The first of the devices that a form changes, and the number of the others.
+/// Name and details of the first devices that a form changes, then the number of the others.
 fn named_devices(lines: &[EquipmentLine]) -> Vec<(String, String)> {
     const MAX_NAMED: usize = 20;
+
     let name = |line: &EquipmentLine| {
-        let marks = [line.serial.as_deref(), line.equipment_id.as_deref(), Some(line.site.as_str())];
+        let details = [line.serial.as_deref(), line.equipment_id.as_deref(), Some(line.site.as_str())];
         let model = line.model.as_deref().unwrap_or("Unknown model");
-        (model.to_owned(), marks.into_iter().flatten().collect::<Vec<_>>().join(", "))
+        (model.to_owned(), details.into_iter().flatten().collect::<Vec<_>>().join(", "))
     };
+
     let more = lines.len().saturating_sub(MAX_NAMED) as u64;
     let rest = (more > 0).then(|| (counted(&more, "further device"), String::new()));
     lines.iter().take(MAX_NAMED).map(name).chain(rest).collect()
 }
 
-/// Each `device` field is a site's name, a slash and a device's id.
+/// Marks the selected devices as managed or not. Each `device` field is a site's name, a slash and a device's id.
 async fn mark_selected(
     caller: AdminCaller,
     headers: HeaderMap,
     mut input: ChangeInput,
 ) -> Result<Response, PageError> {
-    let managed = input.flag("managed");
-    let managed =
-        managed.ok_or(PageError::BadRequest("the form does not say whether the devices are managed"))?;
+    let Some(managed) = input.flag("managed") else {
+        return Err(PageError::BadRequest("the form does not say whether the devices are managed"));
+    };
+
     let devices = input.all("device").filter_map(|value| value.rsplit_once('/'));
     let devices: Vec<_> = devices.map(|(site, device)| (site.to_owned(), device.to_owned())).collect();
     let back =
@@ -145,14 +153,17 @@ async fn mark_selected(
             Notice::warning("No device was selected. Tick the devices to change first.").redirect(&back)
         );
     }
-    let edit = EquipmentEdit { managed: Some(managed), equipment_id: None };
+
     if input.is_preview {
         input.suggest("date", period::local(clock::now(), &caller.store.zone()).date());
         input.suggest("back", &back);
     }
+
+    let edit = EquipmentEdit { managed: Some(managed), equipment_id: None };
     let changed = change_equipment(&caller.store, &devices, &edit, input.date()).await;
     let subjects = changed.as_ref().map(|(lines, _)| named_devices(lines)).unwrap_or_default();
     let outcome = changed.map(|(_, effects)| effects);
+
     let what = format!(
         "{} as {}managed",
         counted(&(devices.len() as u64), "device"),
@@ -176,12 +187,12 @@ struct ImportPage {
     frame: PageFrame,
     /// `None` until a file is chosen.
     result: Option<FleetImport>,
-    /// The packed file.
+    /// The uploaded file, compressed and in base64, which the next form posts again.
     rows: String,
 }
 
 impl ImportPage {
-    /// The first rows that are not used, or the first that change a device.
+    /// The first rows that have a problem and are not used, or else the first rows that change a device.
     fn listed(&self, with_problem: bool) -> Vec<&FleetImportRow> {
         let rows = self.result.iter().flat_map(|result| &result.rows);
         rows.filter(|row| row.problem.is_some() == with_problem).take(LISTED_ROWS).collect()
@@ -198,21 +209,23 @@ async fn choose_file(caller: AdminCaller) -> Result<Html<String>, PageError> {
 
 async fn import(
     caller: AdminCaller,
-    turn: ImportTurn,
+    permit: ImportPermit,
     form: Result<Multipart, MultipartRejection>,
 ) -> Result<Response, PageError> {
     let reading = async {
         let mut form = UploadForm::receive(form.ok()).await?;
-        let (sheet, rows) = form.read(&turn, read_equipment).await?;
+        let (sheet, rows) = form.read(&permit, read_equipment).await?;
         Ok::<_, String>((sheet?, rows, form.one("action").to_owned()))
     };
     let (sheet, rows, action) = match reading.await {
         Ok(read) => read,
-        Err(why) => return Ok(Notice::error(sentence(&why)).redirect(IMPORT_PATH)),
+        Err(reason) => return Ok(Notice::error(sentence(&reason)).redirect(IMPORT_PATH)),
     };
+
     let result = import_equipment(&caller.store, sheet, action == "import").await?;
     if action == "download" {
         return CsvDownload::of(&caller.store, "import", IMPORTED_ROWS, &result.rows);
     }
+
     Ok(Html(ImportPage { frame: caller.frame(), result: Some(result), rows }.render()?).into_response())
 }

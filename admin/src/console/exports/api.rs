@@ -45,7 +45,8 @@ async fn list_export_columns(caller: AdminCaller) -> ManageResult<Json<Vec<Strin
 #[utoipa::path(get, path = "/api/v1/layouts", tag = "exports", params(CustomerParams),
     responses((status = 200, description = "Layouts, by name", body = [LayoutLine])))]
 async fn list_layouts(list: ListRequest) -> ManageResult<Json<Vec<LayoutLine>>> {
-    Ok(Json(list.scope.keep(layouts(list.store()).await?).await?))
+    let layouts = layouts(list.store()).await?;
+    Ok(Json(list.scope.keep(layouts).await?))
 }
 
 /// Add a layout. A shared one needs access to all customers.
@@ -64,8 +65,8 @@ async fn add_layout(
 #[utoipa::path(get, path = "/api/v1/layouts/{layout}", tag = "exports",
     params(("layout" = String, Path, description = "Its id or name")),
     responses((status = 200, description = "The layout", body = LayoutLine)))]
-async fn get_layout(caller: AdminCaller, Path(wanted): Path<String>) -> ManageResult<Json<LayoutLine>> {
-    Ok(Json(export::layouts::layout(&caller.store, &wanted).await?))
+async fn get_layout(caller: AdminCaller, Path(id_or_name): Path<String>) -> ManageResult<Json<LayoutLine>> {
+    Ok(Json(export::layouts::layout(&caller.store, &id_or_name).await?))
 }
 
 /// Change a layout.
@@ -75,10 +76,10 @@ async fn get_layout(caller: AdminCaller, Path(wanted): Path<String>) -> ManageRe
               (status = 409, description = "The name is in use", body = ApiErrorBody)))]
 async fn change_layout(
     caller: AdminCaller,
-    Path(wanted): Path<String>,
+    Path(id_or_name): Path<String>,
     Json(body): Json<LayoutChange>,
 ) -> ManageResult<Json<LayoutLine>> {
-    Ok(Json(save_layout(&caller.store, Some(&wanted), &body).await?))
+    Ok(Json(save_layout(&caller.store, Some(&id_or_name), &body).await?))
 }
 
 /// Remove a layout.
@@ -86,7 +87,7 @@ async fn change_layout(
     params(("layout" = String, Path, description = "Its id or name")),
     responses((status = 204, description = "It is removed"),
               (status = 409, description = "A destination uses it", body = ApiErrorBody)))]
-async fn remove_layout(caller: AdminCaller, Path(wanted): Path<String>) -> ManageResult<StatusCode> {
-    export::layouts::remove_layout(&caller.store, &wanted).await?;
+async fn remove_layout(caller: AdminCaller, Path(id_or_name): Path<String>) -> ManageResult<StatusCode> {
+    export::layouts::remove_layout(&caller.store, &id_or_name).await?;
     Ok(StatusCode::NO_CONTENT)
 }

@@ -27,14 +27,12 @@ pub(super) fn routes() -> RouteTable {
 }
 
 async fn feed_response(caller: &AdminCaller, list: &ListRequest, byte_order_mark: bool) -> FormResult {
-    let (now, max_age_days) = (clock::now(), parse_max_age(list.address.value("max_age_days"))?);
-    let style = list
-        .address
-        .parse::<FileParams>()?
-        .style(&caller.store, byte_order_mark)
-        .await?
-        .or_columns(FEED_COLUMNS);
+    let now = clock::now();
+    let max_age_days = parse_max_age(list.address.value("max_age_days"))?;
+    let file: FileParams = list.address.parse()?;
+    let style = file.style(&caller.store, byte_order_mark).await?.or_columns(FEED_COLUMNS);
     let format = style.format;
+
     let (export, _) = export_feed(list.store(), style, &FeedQuery { now, max_age_days, sent: None }).await?;
     let name = format!("meters-{}.{}", period::local(now, &caller.store.zone()).date(), word_of(&format));
     Ok(attachment(&name, format, export))
@@ -44,8 +42,8 @@ async fn download(caller: AdminCaller, headers: HeaderMap, list: ListRequest) ->
     feed_response(&caller, &list, is_browser(&headers)).await
 }
 
-async fn send(caller: AdminCaller, Path(wanted): Path<String>) -> FormResult {
-    match send_feed_now(&caller.store, &wanted).await {
+async fn send(caller: AdminCaller, Path(id_or_name): Path<String>) -> FormResult {
+    match send_feed_now(&caller.store, &id_or_name).await {
         Ok(name) => {
             Ok(Notice::success(format!("Queued the meters for {name}.")).redirect("/notifications/log"))
         }
@@ -69,7 +67,7 @@ async fn export_meter_feed(caller: AdminCaller, list: ListRequest) -> ListResult
     params(("destination" = String, Path, description = "Its id or name")),
     responses((status = 204, description = "It is queued"),
               (status = 409, description = "The destination does not receive meters", body = ApiErrorBody)))]
-async fn send_meter_feed(caller: AdminCaller, Path(wanted): Path<String>) -> ManageResult<StatusCode> {
-    send_feed_now(&caller.store, &wanted).await?;
+async fn send_meter_feed(caller: AdminCaller, Path(id_or_name): Path<String>) -> ManageResult<StatusCode> {
+    send_feed_now(&caller.store, &id_or_name).await?;
     Ok(StatusCode::NO_CONTENT)
 }

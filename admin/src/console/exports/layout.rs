@@ -27,9 +27,10 @@ const SUGGESTED: &[&str] = &[
     "billing color",
     "billing unclassified",
 ];
-/// The same for one row for each meter, and the codes of the meters that add up to the total.
+/// The columns with which a new layout begins that has one row for each meter.
 const SUGGESTED_BY_METER: &[&str] =
     &["account number", "equipment id", "serial", "reading day", "row", "meter code", "meter value"];
+/// The codes of such a layout, for the meters that add up to the total.
 const SUGGESTED_CODES: [(&str, &str); 3] =
     [("billing_mono", "BW"), ("billing_color", "COLOR"), ("billing_unclassified", "OTHER")];
 const DECIMALS: [(u8, &str); 5] = [(0, "None"), (1, "1"), (2, "2"), (3, "3"), (4, "4")];
@@ -50,11 +51,12 @@ pub(super) fn routes() -> RouteTable {
 #[template(path = "exports/layout.html")]
 struct LayoutPage {
     frame: PageFrame,
-    /// `None` for a new one.
+    /// `None` for a new layout.
     existing: Option<LayoutLine>,
     typed: LayoutChange,
-    /// Value and label of those that a new layout can belong to.
+    /// Value and label of the customers that a new layout can belong to.
     owners: Vec<(String, String)>,
+    /// The names of the columns that can be chosen.
     names: Vec<String>,
     problem: String,
 }
@@ -79,6 +81,7 @@ impl LayoutPage {
         })
     }
 
+    /// Whether the layout is shared, and the caller lacks the access to all customers that changing it needs.
     fn is_locked(&self) -> bool {
         !self.frame.has_all_customers && self.existing.as_ref().is_some_and(|line| line.customer.is_none())
     }
@@ -108,19 +111,18 @@ impl LayoutPage {
     }
 
     fn has_codes(&self) -> bool {
-        METERS.iter().any(|meter| !self.code(meter.0).is_empty())
+        METERS.iter().any(|(meter, _)| !self.code(meter).is_empty())
     }
 
-    /// Column, header and constant of each row of the form.
-    fn rows(&self) -> Vec<(String, String, String)> {
-        let chosen = self.typed.columns.iter().flatten().map(|row| {
-            (
-                row.column.clone(),
-                if row.header == row.column { String::new() } else { row.header.clone() },
-                row.value.clone(),
-            )
+    /// The rows of the form: the chosen columns, then some empty rows. A header that equals its column's name is left blank.
+    fn rows(&self) -> Vec<LayoutColumn> {
+        let chosen = self.typed.columns.iter().flatten().map(|row| LayoutColumn {
+            column: row.column.clone(),
+            header: if row.header == row.column { String::new() } else { row.header.clone() },
+            value: row.value.clone(),
         });
-        chosen.chain(std::iter::repeat_n(Default::default(), SPARE_ROWS)).collect()
+        let empty = LayoutColumn { column: String::new(), header: String::new(), value: String::new() };
+        chosen.chain(std::iter::repeat_n(empty, SPARE_ROWS)).collect()
     }
 }
 
@@ -129,19 +131,24 @@ fn posted_columns(fields: &PostedFields) -> Vec<LayoutColumn> {
     let all =
         |name: &'static str| fields.iter().filter(move |(key, _)| key == name).map(|(_, value)| value.trim());
     let mut values = all("value");
+    let posted = all("position").zip(all("column").zip(all("header")));
+
     let mut rows: Vec<((i64, i64), LayoutColumn)> = Vec::new();
-    for (row, (position, (column, header))) in
-        (1_i64..).zip(all("position").zip(all("column").zip(all("header"))))
-    {
-        let position: i64 = position.parse().unwrap_or(row);
+    for (row, (position, (column, header))) in (1_i64..).zip(posted) {
         // The form hides this field for other columns.
         let value = values.next().filter(|_| column == "constant").unwrap_or_default().to_owned();
+        if column.is_empty() {
+            continue;
+        }
+
+        // Of the rows with one number, a row that moved up sorts first, and one that moved down last.
+        let position: i64 = position.parse().unwrap_or(row);
+        let direction = position.saturating_sub(row).signum();
         let column = LayoutColumn { column: column.to_owned(), header: header.to_owned(), value };
-        rows.extend(
-            (!column.column.is_empty()).then(|| ((position, position.saturating_sub(row).signum()), column)),
-        );
+        rows.push(((position, direction), column));
     }
-    rows.sort_by_key(|row| row.0);
+
+    rows.sort_by_key(|(order, _)| *order);
     rows.into_iter().map(|(_, column)| column).collect()
 }
 
@@ -158,11 +165,13 @@ async fn save(caller: &AdminCaller, existing: Option<LayoutLine>, fields: &Poste
             METERS.map(|(meter, _)| (meter.to_owned(), field(fields, meter).to_owned())).into(),
         ),
     };
+
     let id = existing.as_ref().map(|line| line.id.clone());
     let page = LayoutPage::new(caller, existing, typed).await?;
     if !field(fields, "more").is_empty() {
         return render(&page);
     }
+
     match save_layout(&caller.store, id.as_deref(), &page.typed).await {
         Ok(line) => {
             let notice = Notice::success(format!("Saved the layout {}.", line.name));
@@ -173,8 +182,8 @@ async fn save(caller: &AdminCaller, existing: Option<LayoutLine>, fields: &Poste
     }
 }
 
-async fn show_new(caller: AdminCaller, Query(asked): Query<PostedFields>) -> FormResult {
-    let by_meter = field(&asked, "rows") == "meters";
+async fn show_new(caller: AdminCaller, Query(query): Query<PostedFields>) -> FormResult {
+    let by_meter = field(&query, "rows") == "meters";
     let names = if by_meter { SUGGESTED_BY_METER } else { SUGGESTED };
     let typed = LayoutChange {
         columns: Some(names.iter().copied().map(LayoutColumn::named).collect()),
@@ -189,8 +198,8 @@ async fn add(caller: AdminCaller, Form(fields): Form<PostedFields>) -> FormResul
     save(&caller, None, &fields).await
 }
 
-async fn show(caller: AdminCaller, Path(wanted): Path<String>) -> FormResult {
-    let line = layout(&caller.store, &wanted).await?;
+async fn show(caller: AdminCaller, Path(id_or_name): Path<String>) -> FormResult {
+    let line = layout(&caller.store, &id_or_name).await?;
     let LayoutLine { name, customer, columns, delimiter, cells, .. } = line.clone();
     let typed = LayoutChange {
         name: Some(name),
@@ -202,20 +211,21 @@ async fn show(caller: AdminCaller, Path(wanted): Path<String>) -> FormResult {
         decimal_mark: Some(cells.decimal_mark),
         meter_codes: Some(cells.meter_codes),
     };
+
     render(&LayoutPage::new(&caller, Some(line), typed).await?)
 }
 
 async fn change(
     caller: AdminCaller,
-    Path(wanted): Path<String>,
+    Path(id_or_name): Path<String>,
     Form(fields): Form<PostedFields>,
 ) -> FormResult {
-    let line = layout(&caller.store, &wanted).await?;
+    let line = layout(&caller.store, &id_or_name).await?;
     save(&caller, Some(line), &fields).await
 }
 
-async fn remove(caller: AdminCaller, Path(wanted): Path<String>) -> FormResult {
-    match remove_layout(&caller.store, &wanted).await {
+async fn remove(caller: AdminCaller, Path(id_or_name): Path<String>) -> FormResult {
+    match remove_layout(&caller.store, &id_or_name).await {
         Ok(name) => Ok(Notice::success(format!("Removed the layout {name}.")).redirect("/exports/layouts")),
         Err(error) => refuse_at("/exports/layouts", error),
     }

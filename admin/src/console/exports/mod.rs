@@ -18,9 +18,7 @@ use crate::billing::report::usage_report;
 use crate::clock;
 use crate::console::billing::UsageParams;
 use crate::console::error::is_browser;
-use crate::console::list::ListAddress;
-use crate::console::list::ListRequest;
-use crate::console::list::{TableColumn, TableView};
+use crate::console::list::{ListAddress, ListRequest, TableColumn, TableView};
 use crate::console::pages::{FormResult, render};
 use crate::console::{AdminCaller, PageError, PageFrame, RouteAccess, RouteTable};
 use crate::export::layouts::{self, LAYOUT_COLUMNS, LayoutLine, export_style};
@@ -76,6 +74,13 @@ pub(super) fn layout_choices(layouts: &[LayoutLine]) -> Vec<(String, String)> {
     [(String::new(), "Standard columns".to_owned())].into_iter().chain(saved).collect()
 }
 
+/// A filter of the usage page that the export form has no field for.
+struct KeptFilter<'a> {
+    key: &'static str,
+    label: &'static str,
+    value: &'a str,
+}
+
 #[derive(Template)]
 #[template(path = "exports/download.html")]
 struct ExportPage {
@@ -88,30 +93,36 @@ struct ExportPage {
 }
 
 impl ExportPage {
-    /// The form of a new destination for the chosen customer.
+    /// The link to the form of a new destination for the chosen customer.
     fn destination_href(&self, sends: &str) -> String {
         let mut address = self.address.at("/notifications/new");
         address.set("sends", sends);
         address.only(&["customer", "sends"])
     }
 
-    /// The filters of the usage page that this form has no field for: key, label and value.
-    fn kept_filters(&self) -> Vec<(&'static str, &'static str, &str)> {
-        let all = [("from", "From"), ("to", "To"), ("site", "Site"), ("q", "Search"), ("only", "Only")];
-        let all = all.into_iter().map(|(key, label)| (key, label, self.address.value(key)));
-        all.filter(|(.., value)| !value.is_empty()).collect()
+    /// The filters that are set.
+    fn kept_filters(&self) -> Vec<KeptFilter<'_>> {
+        [("from", "From"), ("to", "To"), ("site", "Site"), ("q", "Search"), ("only", "Only")]
+            .into_iter()
+            .map(|(key, label)| KeptFilter { key, label, value: self.address.value(key) })
+            .filter(|kept| !kept.value.is_empty())
+            .collect()
     }
 }
 
 async fn show(caller: AdminCaller, mut list: ListRequest, Query(file): Query<FileParams>) -> FormResult {
     list.prefer_managed();
-    let (store, usage, mut address) = (&caller.store, list.address.parse::<UsageParams>()?, list.address);
+    let store = &caller.store;
+    let usage: UsageParams = list.address.parse()?;
+    let mut address = list.address;
     if let Some(customer) = &list.filter.customer {
         address.set("customer", &store.customer(customer).await?.name);
     }
+
     let mut customers = vec![(String::new(), "All customers".to_owned())];
     customers.extend(store.customers().await?.into_iter().map(|line| (line.name.clone(), line.name)));
-    let (month, layouts) = (usage.month(store)?.short(), layout_choices(&layouts::layouts(store).await?));
+    let month = usage.month(store)?.short();
+    let layouts = layout_choices(&layouts::layouts(store).await?);
     render(&ExportPage { frame: caller.frame(), address, file, month, customers, layouts })
 }
 
@@ -137,7 +148,7 @@ async fn download(
     file_response(&caller, &list, &file, is_browser(&headers)).await
 }
 
-/// What `quire-admin usage --format csv` prints.
+/// The same file that `quire-admin usage --format csv` prints.
 async fn download_csv(caller: AdminCaller, headers: HeaderMap, list: ListRequest) -> FormResult {
     file_response(&caller, &list, &FileParams::default(), is_browser(&headers)).await
 }
@@ -151,10 +162,12 @@ async fn file_response(
     let store = &caller.store;
     let style = file.style(store, byte_order_mark).await?;
     let format = style.format;
+
     let usage: UsageParams = list.address.parse()?;
     let query = usage.query(store, &list.filter)?;
     let report = usage_report(store, &query, clock::now()).await?;
     let export = export_usage(store, &report, style).await?;
+
     let is_month = usage.from.is_empty() && usage.to.is_empty();
     let period =
         if is_month { usage.month(store)?.short() } else { format!("{} to {}", usage.from, usage.to) };

@@ -35,15 +35,18 @@ async fn get_home(caller: AdminCaller) -> Result<Json<HomeSummary>, AdminApiErro
 #[utoipa::path(get, path = "/api/v1/devices", tag = "devices", params(ListFilter, DeviceFilter, PageParams),
     responses((status = 200, description = "Devices with their latest reading, by id", body = [DeviceLine])))]
 async fn list_devices(list: ListRequest) -> ListResult {
-    let query =
-        DeviceQuery { limit: list.limit()?, ..list.address.parse::<DeviceFilter>()?.query(&list.scope)? };
+    let limit = list.limit()?;
+    let filter: DeviceFilter = list.address.parse()?;
+    let query = DeviceQuery { limit, ..filter.query(&list.scope)? };
+
+    // Only the default order is paged by a cursor; the others are paged by an offset.
     if query.order != DeviceOrder::Id || query.descending {
-        return list.respond(
-            &list.scope.caller.devices(&DeviceQuery { offset: list.page()?.offset, ..query }).await?,
-        );
+        let query = DeviceQuery { offset: list.page()?.offset, ..query };
+        return list.respond(&list.scope.caller.devices(&query).await?);
     }
-    let devices =
-        list.scope.caller.devices(&DeviceQuery { after: list.cursor(parse_cursor)?, ..query }).await?;
+
+    let query = DeviceQuery { after: list.cursor(parse_cursor)?, ..query };
+    let devices = list.scope.caller.devices(&query).await?;
     list.respond_with_cursor(&devices, |last| format!("{}.{}", last.id, last.key))
 }
 

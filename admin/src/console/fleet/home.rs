@@ -1,4 +1,4 @@
-//! The first page: what needs attention, with links to the lists in which it is worked off.
+//! The first page: what needs attention, with links to the lists where that work is done.
 
 use askama::Template;
 use axum::response::Html;
@@ -38,10 +38,10 @@ struct HomePage {
     frame: PageFrame,
     now: Millis,
     home: HomeSummary,
-    /// The length of the device list, which includes those of revoked sites.
+    /// The length of the device list, which includes the devices of revoked sites.
     devices: u64,
     conflicts: u64,
-    /// Empty for all but admins.
+    /// Empty unless the caller is an admin.
     recovery: RecoveryState,
     /// The version whose roll-out has stopped.
     stopped: Option<String>,
@@ -64,6 +64,7 @@ impl HomePage {
         ]
     }
 
+    /// Whether there is nothing to do. New devices do not count.
     fn is_calm(&self) -> bool {
         !self.recovery.is_open()
             && self.stopped.is_none()
@@ -71,15 +72,15 @@ impl HomePage {
             && self.home.undelivered_bills.is_empty()
     }
 
-    /// Those with problems, and then others while there is room.
+    /// The sites that the page lists: those with problems, and then others while there is room.
     fn first_sites(&self) -> &[SiteLine] {
         self.home.all_sites.chunks(SUMMARY_ROWS as usize).next().unwrap_or_default()
     }
 
     fn reporting(&self) -> String {
         let sites = &self.home.all_sites;
-        let (all, reporting) = (sites.len() as u64, sites.iter().filter(|site| site.is_reporting()).count());
-        format!("{reporting} of {} reporting", quire_web::counted(&all, "site"))
+        let reporting = sites.iter().filter(|site| site.is_reporting()).count();
+        format!("{reporting} of {} reporting", quire_web::counted(&(sites.len() as u64), "site"))
     }
 }
 
@@ -90,12 +91,14 @@ fn month_name(month: &str) -> String {
 
 pub(super) async fn show(caller: AdminCaller) -> PageResult {
     let now = clock::now();
-    let (home, conflicts) = (home::home(&caller.store, now).await?, caller.store.count_conflicts().await?);
+    let home = home::home(&caller.store, now).await?;
+    let conflicts = caller.store.count_conflicts().await?;
     let recovery = match caller.frame().is_admin {
         true => recovery::state(&caller.store, &home.all_sites, now).await?,
         false => RecoveryState::default(),
     };
     let stopped = stopped_version(&caller.store).await?;
     let devices = caller.store.count_devices(&DeviceQuery::default()).await?;
+
     Ok(Html(HomePage { stopped, frame: caller.frame(), now, home, devices, conflicts, recovery }.render()?))
 }

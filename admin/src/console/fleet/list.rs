@@ -34,11 +34,14 @@ struct FilterChoice {
 }
 
 impl FilterChoice {
-    /// The chosen value is always among the options.
+    /// Adds the chosen value to the options if it is not among them, ignoring case.
     fn new(name: &'static str, label: &'static str, mut values: Vec<String>, chosen: Option<&str>) -> Self {
         let typed = chosen.unwrap_or_default();
         let known = values.iter().find(|value| fold_case(value) == fold_case(typed)).cloned();
-        values.extend(chosen.filter(|_| known.is_none()).map(str::to_owned));
+        if known.is_none() {
+            values.extend(chosen.map(str::to_owned));
+        }
+
         let options = values.into_iter().map(|value| (value.clone(), value));
         let options = [(String::new(), "All".to_owned())].into_iter().chain(options).collect();
         FilterChoice { name, label, options, chosen: known.unwrap_or_else(|| typed.to_owned()) }
@@ -64,13 +67,17 @@ impl ListedDevice {
         absent_sites: &[(i64, String)],
     ) -> Self {
         let title = row.title().to_lowercase();
-        let is_part = |term: &&String| term.contains(|c: char| c.is_ascii_digit()) && !title.contains(*term);
-        let is_found =
-            |name: &String| terms.iter().filter(is_part).any(|term| name.to_lowercase().contains(term));
-        let names = line.supplies.iter().map(|supply| supply.name.to_string());
-        let site_absence = absent_sites.iter().find(|site| site.0 == line.key).map(|site| site.1.clone());
+        let is_part_number =
+            |term: &&String| term.contains(|c: char| c.is_ascii_digit()) && !title.contains(*term);
+        let is_found = |name: &String| {
+            terms.iter().filter(is_part_number).any(|term| name.to_lowercase().contains(term))
+        };
+        let supply_names = line.supplies.iter().map(|supply| supply.name.to_string());
+
+        let absent_site = absent_sites.iter().find(|(key, _)| *key == line.key);
+        let site_absence = absent_site.map(|(_, absence)| absence.clone());
         ListedDevice {
-            found_supplies: names.filter(is_found).take(2).collect(),
+            found_supplies: supply_names.filter(is_found).take(2).collect(),
             shown_site: store.shown_site(&line.site),
             site_absence,
             line,
@@ -78,7 +85,7 @@ impl ListedDevice {
         }
     }
 
-    /// The line below its status.
+    /// The text below the device's status.
     fn remarks(&self) -> String {
         let absence = self.site_absence.iter().map(|absence| format!("site {absence}"));
         let expired = self.line.expired_at.iter().map(|_| "expired".to_owned());
@@ -95,7 +102,7 @@ pub(crate) struct DeviceList {
     address: ListAddress,
     filter: DeviceFilter,
     shows_sites: bool,
-    /// True if the one site is overdue or revoked.
+    /// True if the list is of one site, and that site is overdue or revoked.
     is_past: bool,
     mask: PrivacyMask,
     choices: Vec<FilterChoice>,
@@ -113,29 +120,31 @@ impl DeviceList {
         networks: &SiteNetworks,
         mut list: ListRequest,
     ) -> Result<DeviceList, PageError> {
-        // Silent and new devices are those that Home counts, unless others are asked for.
+        // The lists of silent and of new devices default to the managed ones, which Home counts.
         let prefers_managed = ["silent", "new"].iter().any(|key| list.address.value(key) == "true");
         if prefers_managed {
             list.prefer_managed();
         }
-        let (store, (site, mask)) = (&caller.store, site.unzip());
-        let (list, filter, query) = parse(list, site, networks)?;
+
+        let store = &caller.store;
+        let (site, mask) = site.unzip();
+        let (filter, query) = prepare_query(&mut list, site, networks)?;
         let ListPage { limit, offset } = list.address.page();
         let mut query = DeviceQuery { limit, offset, ..query };
+
         let names = async { if site.is_some() { Ok(Vec::new()) } else { store.sites_with_devices().await } };
         let makes = store.device_makes(site.map(|site| site.key));
         let ((lines, total), names, makes) = tokio::try_join!(store.device_page(&mut query), names, makes)?;
+
         let mut choices = if site.is_some() { Vec::new() } else { place_choices(store, names, &list.filter) };
         choices.extend(network_choices(networks, &list.address));
         let statuses = Status::ALL.iter().map(|status| status.word().to_owned()).collect();
-        let managed = [(if prefers_managed { "all" } else { "" }, "All"), ("yes", "Yes"), ("no", "No")]
-            .map(|(value, label)| (value.to_owned(), label.to_owned()));
-        let chosen = list.address.value("managed").to_owned();
         choices.extend([
             FilterChoice::new("make", "Make", makes, filter.make.as_deref()),
             FilterChoice::new("status", "Status", statuses, filter.status.as_deref()),
-            FilterChoice { name: "managed", label: "Managed", options: managed.into(), chosen },
+            managed_choice(&list.address, prefers_managed),
         ]);
+
         let absent = if site.is_some() { Vec::new() } else { store.absent_sites(clock::now()).await? };
         let terms = quire_web::search::terms(filter.q.as_deref().unwrap_or_default());
         let answers = SiteAnswers::load(caller, &list.scope, list.address.value("q")).await?;
@@ -167,33 +176,54 @@ impl DeviceList {
 
     /// The heading of each column, and that of its second line.
     fn heads(&self) -> Vec<(TableHead, Option<TableHead>)> {
-        let columns = [
-            (true, ("model", "Device", ""), None),
-            (self.shows_sites, ("site", "Site", "extra"), Some(("customer", "Customer"))),
-            (true, ("serial", "Serial", "extra"), Some(("equipment_id", "Equipment ID"))),
-            (!self.mask.address, ("address", "Address", "extra"), None),
-            (!self.mask.location, ("location", "Location", "extra"), None),
-            (true, ("status", "Status", ""), None),
-            (true, ("supplies", "Supplies", ""), None),
-            (true, ("total", "Total", "number extra"), Some(("metered", "Last read"))),
-        ];
-        let shown = columns.into_iter().filter(|column| column.0);
-        let head = |column: TableColumn| self.address.head(&column);
-        shown
-            .map(|(_, first, second)| (head(first), second.map(|(key, label)| head((key, label, "")))))
-            .collect()
+        let single = |column: TableColumn| (self.address.head(&column), None);
+        let double = |first: TableColumn, second: TableColumn| {
+            (self.address.head(&first), Some(self.address.head(&second)))
+        };
+
+        let mut heads = vec![single(("model", "Device", ""))];
+        if self.shows_sites {
+            heads.push(double(("site", "Site", "extra"), ("customer", "Customer", "")));
+        }
+        heads.push(double(("serial", "Serial", "extra"), ("equipment_id", "Equipment ID", "")));
+        if !self.mask.address {
+            heads.push(single(("address", "Address", "extra")));
+        }
+        if !self.mask.location {
+            heads.push(single(("location", "Location", "extra")));
+        }
+        heads.push(single(("status", "Status", "")));
+        heads.push(single(("supplies", "Supplies", "")));
+        heads.push(double(("total", "Total", "number extra"), ("metered", "Last read", "")));
+        heads
     }
 
     fn pager(&self) -> ListPager {
-        self.address.pager(self.page, u64::from(self.page.offset) + u64::from(self.page.limit) < self.total)
+        let has_next = u64::from(self.page.offset) + u64::from(self.page.limit) < self.total;
+        self.address.pager(self.page, has_next)
     }
 
     fn summary(&self) -> String {
-        let (shown, from) = (self.devices.len() as u64, u64::from(self.page.offset));
+        let shown = self.devices.len() as u64;
         let all = quire_web::counted(&self.total, "device");
-        let [first, last] = [from + 1, from + shown].map(|number| quire_web::grouped(&number));
-        if shown == self.total { all } else { format!("{first} to {last} of {all}") }
+        if shown == self.total {
+            return all;
+        }
+
+        let offset = u64::from(self.page.offset);
+        let first = quire_web::grouped(&(offset + 1));
+        let last = quire_web::grouped(&(offset + shown));
+        format!("{first} to {last} of {all}")
     }
+}
+
+/// The filter by the managed flag. Where the list defaults to managed devices, "All" needs a value of its own.
+fn managed_choice(address: &ListAddress, prefers_managed: bool) -> FilterChoice {
+    let all = if prefers_managed { "all" } else { "" };
+    let options = [(all, "All"), ("yes", "Yes"), ("no", "No")]
+        .map(|(value, label)| (value.to_owned(), label.to_owned()));
+    let chosen = address.value("managed").to_owned();
+    FilterChoice { name: "managed", label: "Managed", options: options.into(), chosen }
 }
 
 /// The filters by customer and by site. With a chosen customer, only its sites are offered.
@@ -201,17 +231,19 @@ fn place_choices(store: &AdminStore, names: Vec<(String, String)>, filter: &List
     let mut customers: Vec<String> = names.iter().map(|(_, customer)| customer.clone()).collect();
     customers.sort_by_cached_key(|name| name.to_lowercase());
     customers.dedup();
+
     let chosen = filter.customer.as_deref();
     let sites =
         names.into_iter().filter(|(_, owner)| chosen.is_none_or(|name| fold_case(name) == fold_case(owner)));
     let mut sites =
         FilterChoice::new("site", "Site", sites.map(|(site, _)| site).collect(), filter.site.as_deref());
-    // Only their full names tell the sites of several customers apart.
+    // The sites of several customers keep their full names, because the short ones could be equal.
     if customers.len() <= 1 || chosen.is_some() {
         for (_, label) in &mut sites.options {
             *label = store.shown_site(label);
         }
     }
+
     vec![FilterChoice::new("customer", "Customer", customers, chosen), sites]
 }
 
@@ -222,45 +254,41 @@ fn network_choices(networks: &SiteNetworks, address: &ListAddress) -> Vec<Filter
     let at_location = networks.labels().filter(|label| location.is_empty() || label.location == location);
     let names = Vec::from_iter(at_location.map(|label| label.title()));
 
-    let choice = |(name, label, values): (&'static str, &'static str, Vec<&str>)| {
+    let choice = |name: &'static str, label: &'static str, values: Vec<&str>| {
         let chosen = address.value(name);
         let options = filter_options(values.into_iter(), chosen);
-        (options.len() > 2 || !chosen.is_empty()).then(|| FilterChoice {
-            name,
-            label,
-            options,
-            chosen: chosen.to_owned(),
-        })
+        let is_useful = options.len() > 2 || !chosen.is_empty();
+        is_useful.then(|| FilterChoice { name, label, options, chosen: chosen.to_owned() })
     };
-    [("location", "Location", locations), ("network", "Network", names)]
-        .into_iter()
-        .filter_map(choice)
-        .collect()
+    choice("location", "Location", locations).into_iter().chain(choice("network", "Network", names)).collect()
 }
 
-/// The request with the page's default order and its `site`, its filter, and its query.
-fn parse(
-    mut list: ListRequest,
+/// Gives the request the page's default order and its `site`. Returns its filter, and the query for the database.
+fn prepare_query(
+    list: &mut ListRequest,
     site: Option<&SiteLine>,
     networks: &SiteNetworks,
-) -> Result<(ListRequest, DeviceFilter, DeviceQuery), PageError> {
+) -> Result<(DeviceFilter, DeviceQuery), PageError> {
     if list.address.value("sort").is_empty() {
         list.address.set("sort", "model");
     }
-    list.scope.site = site.map(|site| site.name.clone()).or(list.scope.site);
+    if let Some(site) = site {
+        list.scope.site = Some(site.name.clone());
+    }
+
     let filter: DeviceFilter = list.address.parse()?;
     let addresses = networks.chosen(list.address.value("network"), list.address.value("location"));
     let query = DeviceQuery { addresses, ..filter.query(&list.scope)? };
-    Ok((list, filter, query))
+    Ok((filter, query))
 }
 
-/// All matching devices in the order of the page.
+/// The CSV file of all matching devices, in the order of the page.
 pub(crate) async fn download(
-    list: ListRequest,
+    mut list: ListRequest,
     site: Option<&SiteLine>,
     networks: &SiteNetworks,
 ) -> FormResult {
-    let (list, _, query) = parse(list, site, networks)?;
+    let (_, query) = prepare_query(&mut list, site, networks)?;
     let mut columns = device_columns(ListingFormat::Csv);
     let has_labels = networks.labels().any(|label| !label.description().is_empty());
     if has_labels {
@@ -286,6 +314,7 @@ pub(super) async fn show(caller: AdminCaller, list: ListRequest) -> FormResult {
     if list.address.is_csv() {
         return download(list, None, &networks).await;
     }
+
     render(&AllDevicesPage {
         frame: caller.frame(),
         list: DeviceList::load(&caller, None, &networks, list).await?,

@@ -31,9 +31,9 @@ const SITE_COLUMNS: &[TableColumn] = &[
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(super) struct SiteListFilter {
-    /// `problems` leaves out the sites without one, and `reporting` those whose readings do not arrive.
+    /// `problems` keeps only the sites with a problem, and `reporting` only those whose readings arrive.
     show: String,
-    /// Only the sites at which a node runs this.
+    /// Only the sites at which a node runs this version.
     version: String,
 }
 
@@ -44,7 +44,7 @@ struct SiteOnPage {
     customer: String,
     devices: u64,
     connection: Vec<String>,
-    /// Of its leader and its nodes, lowest first.
+    /// The versions of its leader and its nodes, lowest first.
     version: Vec<String>,
     last_message: Option<u64>,
     readings: u64,
@@ -58,14 +58,12 @@ impl SiteOnPage {
     fn new(line: SiteLine) -> SiteOnPage {
         let mut versions: BTreeSet<String> = line.node_versions.keys().cloned().collect();
         let note = if line.earlier_release { " (first release)" } else { "" };
-        versions.extend(
-            line.version
-                .iter()
-                .filter(|version| !version.is_empty())
-                .map(|version| format!("{version}{note}")),
-        );
+        if let Some(version) = line.version.as_ref().filter(|version| !version.is_empty()) {
+            versions.insert(format!("{version}{note}"));
+        }
         let mut version: Vec<String> = versions.into_iter().collect();
         version.sort_by_cached_key(|version| natural_key(version));
+
         let mode = line.mode.map(|_| if line.checks_in() { "Normal mode" } else { "ServiceMode" });
         let connection = std::iter::once(line.connection().0).chain(line.other_problems()).chain(mode);
         SiteOnPage {
@@ -82,7 +80,7 @@ impl SiteOnPage {
         }
     }
 
-    /// On how many nodes a version runs, where they differ.
+    /// The number of nodes that run a version, in words. Empty if the site has only one version.
     fn nodes_with(&self, version: &str) -> String {
         let nodes = self.line.node_versions.get(version).filter(|_| self.version.len() > 1);
         nodes.map(|nodes| quire_web::counted(nodes, "collector")).unwrap_or_default()
@@ -99,11 +97,11 @@ struct SitesPage {
     /// Each version, newest first, and the number of sites that run it.
     versions: Vec<(String, u64)>,
     all: u64,
-    troubled: u64,
+    with_problems: u64,
     alive: usize,
     /// The length of the device list.
     devices: u64,
-    /// Those of them that belong to no row.
+    /// How many of those devices are at revoked sites, which have no row.
     revoked_devices: u64,
     readings: u64,
     pending: u64,
@@ -126,6 +124,18 @@ impl SitesPage {
     }
 }
 
+/// Each version, newest first, and the number of sites that run it.
+fn count_versions(sites: &[SiteOnPage]) -> Vec<(String, u64)> {
+    let mut counts = BTreeMap::<String, u64>::new();
+    for version in sites.iter().flat_map(|site| &site.version) {
+        *counts.entry(version.clone()).or_default() += 1;
+    }
+
+    let mut versions: Vec<(String, u64)> = counts.into_iter().collect();
+    versions.sort_by_cached_key(|(version, _)| std::cmp::Reverse(natural_key(version)));
+    versions
+}
+
 pub(super) async fn show(
     caller: AdminCaller,
     list: ListRequest,
@@ -134,16 +144,10 @@ pub(super) async fn show(
     let now = clock::now();
     let sites: Vec<SiteOnPage> =
         list.store().current_sites(now).await?.into_iter().map(SiteOnPage::new).collect();
-    let devices = caller
-        .store
-        .count_devices(&DeviceQuery { customer: list.scope.customer, ..DeviceQuery::default() })
-        .await?;
-    let mut versions = BTreeMap::<String, u64>::new();
-    for version in sites.iter().flat_map(|site| &site.version) {
-        *versions.entry(version.clone()).or_default() += 1;
-    }
-    let mut versions: Vec<(String, u64)> = versions.into_iter().collect();
-    versions.sort_by_cached_key(|(version, _)| std::cmp::Reverse(natural_key(version)));
+
+    let device_query = DeviceQuery { customer: list.scope.customer, ..DeviceQuery::default() };
+    let devices = caller.store.count_devices(&device_query).await?;
+
     let is_shown = |site: &SiteOnPage| {
         (filter.show != "problems" || !site.line.problems.is_empty())
             && (filter.show != "reporting" || site.line.is_reporting())
@@ -152,9 +156,9 @@ pub(super) async fn show(
     let page = SitesPage {
         frame: caller.frame(),
         now,
-        versions,
+        versions: count_versions(&sites),
         all: sites.len() as u64,
-        troubled: sites.iter().filter(|site| !site.line.problems.is_empty()).count() as u64,
+        with_problems: sites.iter().filter(|site| !site.line.problems.is_empty()).count() as u64,
         alive: sites.iter().filter(|site| site.line.is_reporting()).count(),
         devices,
         revoked_devices: devices.saturating_sub(sites.iter().map(|site| site.devices).sum()),
@@ -163,6 +167,7 @@ pub(super) async fn show(
         table: TableView::new(sites.into_iter().filter(is_shown).collect(), &list, SITE_COLUMNS).await?,
         filter,
     };
+
     if list.address.is_csv() {
         let lines: Vec<&SiteLine> = page.table.all_rows().iter().map(|site| &site.line).collect();
         return CsvDownload::of(list.store(), "sites", SITES, &lines);

@@ -12,7 +12,7 @@ use utoipa::ToSchema;
 use crate::clock;
 use crate::console::error::ManageResult;
 use crate::console::list::{ListRequest, ListResult, PageParams};
-use crate::console::upload::{ImportTurn, MAX_IMPORT_BYTES};
+use crate::console::upload::{ImportPermit, MAX_IMPORT_BYTES};
 use crate::console::{AdminCaller, RouteAccess, RouteTable};
 use crate::import::report::{ImportComparison, ImportFinding, compare_import};
 use crate::import::{self, FleetImport, ImportDateOrder, read_fleet};
@@ -20,7 +20,7 @@ use crate::list::ListFilter;
 use crate::model::choice::parse_choice;
 use crate::sheet::SheetColumn;
 
-/// Limit on `columns`. The body has room for millions, which would take many times its size.
+/// Limit on the entries of `columns`. The body has room for millions, which would take many times its size in memory.
 const MAX_ASSIGNED: usize = 1_000;
 
 pub(super) fn routes() -> RouteTable {
@@ -30,6 +30,7 @@ pub(super) fn routes() -> RouteTable {
         .api(RouteAccess::Operator, routes!(list_import_report))
 }
 
+/// Deserializes `columns`, and fails at the first entry beyond the limit.
 struct BoundedColumns;
 
 impl<'de> de::Visitor<'de> for BoundedColumns {
@@ -74,12 +75,14 @@ struct FleetFile {
               (status = 409, description = "Another import is running", body = ApiErrorBody)))]
 async fn import_fleet(
     caller: AdminCaller,
-    turn: ImportTurn,
+    permit: ImportPermit,
     Json(body): Json<FleetFile>,
 ) -> ManageResult<Json<FleetImport>> {
     let FleetFile { file, preview, columns, date_order } = body;
-    let sheet =
-        turn.read_base64(file, move |file| read_fleet(file, &columns).map_err(|refusal| refusal.why)).await?;
+    let sheet = permit
+        .read_base64(file, move |file| read_fleet(file, &columns).map_err(|refusal| refusal.why))
+        .await?;
+
     let store = caller.store.with_past();
     Ok(Json(import::import_fleet(&store, sheet, date_order, !preview, clock::now()).await?))
 }

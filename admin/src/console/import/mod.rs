@@ -13,7 +13,7 @@ use quire_web::Notice;
 use crate::clock;
 use crate::console::list::{CsvDownload, ListRequest, TableColumn, TableView};
 use crate::console::pages::{FormResult, refuse_at, render};
-use crate::console::upload::{ImportTurn, LISTED_ROWS, MAX_IMPORT_BYTES, UploadForm};
+use crate::console::upload::{ImportPermit, LISTED_ROWS, MAX_IMPORT_BYTES, UploadForm};
 use crate::console::{AdminCaller, PageFrame, RouteAccess, RouteTable, sentence};
 use crate::import::report::{ImportComparison, ImportFinding, REPORT_COLUMNS, compare_import};
 use crate::import::{FleetImport, FleetImportRow, ROW_COLUMNS, import_fleet, read_fleet};
@@ -49,7 +49,7 @@ pub(super) fn routes() -> RouteTable {
 #[template(path = "import/file.html")]
 struct ImportPage {
     frame: PageFrame,
-    /// The packed file; empty until one is chosen.
+    /// The uploaded file, compressed and in base64; empty until one is chosen.
     rows: String,
     headings: Vec<SheetHeading>,
     /// The columns that the user has chosen, by heading.
@@ -59,31 +59,39 @@ struct ImportPage {
     problem: String,
 }
 
+/// An option in the choice of what a heading's column means.
+struct ColumnOption {
+    value: String,
+    label: String,
+    is_selected: bool,
+}
+
 fn column_label(column: SheetColumn) -> String {
     sentence(column.noun()).trim_end_matches('.').to_owned()
 }
 
 impl ImportPage {
-    /// The first rows that are not used, or the first that change something.
+    /// The first rows that have a problem and are not used, or else the first rows that change something.
     fn listed(&self, with_problem: bool) -> Vec<&FleetImportRow> {
         let rows = self.result.iter().flat_map(|result| &result.rows);
         rows.filter(|row| row.problem.is_some() == with_problem).take(LISTED_ROWS).collect()
     }
 
-    /// Value, label and selection of a heading's options. The one that was recognised has no value, so it stays automatic.
-    fn options(&self, heading: &SheetHeading) -> Vec<(String, String, bool)> {
+    /// The options of a heading. The one that was recognised automatically has no value, so that it stays automatic.
+    fn options(&self, heading: &SheetHeading) -> Vec<ColumnOption> {
         let option = |column: &SheetColumn| {
             let is_selected = *column == heading.column;
             let is_automatic = is_selected && !self.assigned.contains_key(&heading.heading);
-            (if is_automatic { String::new() } else { word_of(column) }, column_label(*column), is_selected)
+            let value = if is_automatic { String::new() } else { word_of(column) };
+            ColumnOption { value, label: column_label(*column), is_selected }
         };
         SheetColumn::value_variants().iter().map(option).collect()
     }
 
-    /// Identifies the choices that a preview was made with.
+    /// A hash of the choices that a preview was made with.
     fn choices(&self) -> String {
-        data_encoding::HEXLOWER
-            .encode(&crate::secret::sha256(format!("{:?} {}", self.assigned, self.date_order).as_bytes()))
+        let choices = format!("{:?} {}", self.assigned, self.date_order);
+        data_encoding::HEXLOWER.encode(&crate::secret::sha256(choices.as_bytes()))
     }
 
     fn is_applied(&self) -> bool {
@@ -97,25 +105,27 @@ async fn choose_file(caller: AdminCaller) -> FormResult {
 
 async fn submit(
     caller: AdminCaller,
-    turn: ImportTurn,
+    permit: ImportPermit,
     form: Result<Multipart, MultipartRejection>,
 ) -> FormResult {
     let mut form = match UploadForm::receive(form.ok()).await {
         Ok(form) => form,
-        Err(why) => return refuse_at(IMPORT_PATH, ActionError::Invalid(why)),
+        Err(reason) => return refuse_at(IMPORT_PATH, ActionError::Invalid(reason)),
     };
+
     let mut page = ImportPage {
         frame: caller.frame(),
         date_order: form.one("date_order").to_owned(),
         ..ImportPage::default()
     };
     for (heading, column) in form.all("heading").zip(form.all("column")) {
-        page.assigned.extend(
-            parse_choice::<SheetColumn>("column", column)?.map(|column| (heading.to_owned(), column)),
-        );
+        if let Some(column) = parse_choice::<SheetColumn>("column", column)? {
+            page.assigned.insert(heading.to_owned(), column);
+        }
     }
+
     let assigned = page.assigned.clone();
-    let (sheet, rows) = match form.read(&turn, move |file| read_fleet(file, &assigned)).await {
+    let (sheet, rows) = match form.read(&permit, move |file| read_fleet(file, &assigned)).await {
         Ok((Ok(sheet), rows)) => (sheet, rows),
         Ok((Err(refusal), _)) if refusal.headings.is_empty() => {
             return Ok(Notice::error(sentence(&refusal.why)).redirect(IMPORT_PATH));
@@ -128,51 +138,56 @@ async fn submit(
                 ..page
             });
         }
-        Err(why) => return refuse_at(IMPORT_PATH, ActionError::Invalid(why)),
+        Err(reason) => return refuse_at(IMPORT_PATH, ActionError::Invalid(reason)),
     };
+
     let mut apply = form.one("action") == "import";
     if apply && form.one("previewed") != page.choices() {
-        (apply, page.problem) =
-            (false, "You have changed the columns. Check this new preview, then import.".to_owned());
+        apply = false;
+        page.problem = "You have changed the columns. Check this new preview, then import.".to_owned();
     }
-    let mut result = import_fleet(
-        &caller.store.with_past(),
-        sheet,
-        parse_choice("date_order", &page.date_order)?,
-        apply,
-        clock::now(),
-    )
-    .await?;
+    let store = caller.store.with_past();
+    let date_order = parse_choice("date_order", &page.date_order)?;
+    let mut result = import_fleet(&store, sheet, date_order, apply, clock::now()).await?;
+
     if form.one("action") == "download" {
         return CsvDownload::of(&caller.store, "import", ROW_COLUMNS, &result.rows);
     }
     render(&ImportPage { rows, headings: std::mem::take(&mut result.columns), result: Some(result), ..page })
 }
 
+/// The link to the machines with one result.
+struct ReportTab {
+    href: String,
+    label: String,
+    is_current: bool,
+}
+
 #[derive(Template)]
 #[template(path = "import/report.html")]
 struct ReportPage {
     frame: PageFrame,
-    /// The address and the label of each state's list, and whether it is shown.
-    tabs: Vec<(String, String, bool)>,
+    tabs: Vec<ReportTab>,
     table: TableView<ImportComparison>,
 }
 
 async fn report(caller: AdminCaller, list: ListRequest) -> FormResult {
     let chosen: Option<ImportFinding> = parse_choice("state", list.address.value("state"))?;
     let mut lines = list.scope.keep(compare_import(list.store()).await?).await?;
+
     let tab = |state: Option<ImportFinding>| {
         let count = lines.iter().filter(|line| state.is_none_or(|state| state == line.state)).count() as u64;
         let label =
             format!("{} ({})", state.map_or("All", |state| state.look().0), quire_web::grouped(&count));
         let href = list.address.href(&[("state", state.as_ref().map(word_of).unwrap_or_default().as_str())]);
-        (count > 0).then_some((href, label, state == chosen))
+        (count > 0).then_some(ReportTab { href, label, is_current: state == chosen })
     };
     let tabs = [None]
         .into_iter()
         .chain(ImportFinding::value_variants().iter().copied().map(Some))
         .filter_map(tab)
         .collect();
+
     lines.retain(|line| chosen.is_none_or(|state| state == line.state));
     let page =
         ReportPage { frame: caller.frame(), tabs, table: TableView::new(lines, &list, REPORT_HEADS).await? };

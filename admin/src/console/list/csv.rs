@@ -1,4 +1,4 @@
-//! The CSV download of a list. A list may have a million rows, so it goes through an unnamed file.
+//! The CSV download of a list. A list may have a million rows, so it is written to a temporary file first.
 
 use std::fs::File;
 use std::io::{BufWriter, Seek as _, Write as _};
@@ -17,7 +17,7 @@ use crate::store::AdminStore;
 /// A download that is being written.
 pub(crate) struct CsvDownload {
     writer: ListingWriter<BufWriter<File>>,
-    /// Shares its position with the writer's.
+    /// The writer's file, through a second handle with the same position.
     file: File,
 }
 
@@ -25,6 +25,7 @@ impl CsvDownload {
     pub(crate) fn new(store: &AdminStore, columns: &[Column]) -> anyhow::Result<Self> {
         let mut file = tempfile::tempfile_in(&store.dir).context("make a file in the data directory")?;
         file.write_all(UTF8_BOM).context("begin the file")?;
+
         let writer = ListingWriter::new(ListingFormat::Csv, columns, BufWriter::new(file.try_clone()?))?;
         Ok(CsvDownload { writer, file })
     }
@@ -49,6 +50,7 @@ impl CsvDownload {
     pub(crate) fn finish(mut self, name: &str) -> FormResult {
         self.writer.finish()?;
         self.file.rewind().context("go back to the file's beginning")?;
+
         let headers = quire_web::list::csv_headers(name);
         Ok((headers, Body::from_stream(stream_file(self.file))).into_response())
     }

@@ -1,7 +1,7 @@
 //! The Web Admin's part of lists, for pages and for the API. `quire_web::list` has what both consoles share.
 //!
-//! A handler takes a [`ListRequest`], which has the filters of every list already resolved. `request` makes the API's
-//! links, `table` restricts a list that fits in memory to the caller's scope, and `csv` is the download.
+//! A handler takes a [`ListRequest`], in which the filters that all lists share are already resolved. `request` makes
+//! the API's links, `table` restricts a list that fits in memory to the caller's scope, and `csv` is the download.
 
 mod csv;
 mod request;

@@ -1,7 +1,7 @@
 //! The request for a list, and the API's paging.
 //!
-//! If a listing goes on, the `Link` header (RFC 8288) holds the query of the next page. It repeats every parameter, because a
-//! link that begins with `?` replaces the whole query (RFC 3986, section 5.2.2).
+//! If a listing has more pages, the `Link` header (RFC 8288) holds the query of the next one. It repeats every
+//! parameter, because a link that begins with `?` replaces the whole query (RFC 3986, section 5.2.2).
 
 use axum::Json;
 use axum::extract::FromRequestParts;
@@ -20,7 +20,7 @@ use crate::list::{ListFilter, ListPage, ManagedFilter};
 use crate::model::ActionError;
 use crate::store::{AdminStore, ListScope};
 
-/// Objects in a response by default, and at most. Each is about 2 KiB.
+/// The default and the maximum number of objects in a response. Each is about 2 KiB.
 const DEFAULT_LIMIT: u32 = 1000;
 const MAX_LIMIT: u32 = 10_000;
 
@@ -45,7 +45,7 @@ impl IntoParams for CustomerParams {
     }
 }
 
-/// A request for a list whose site and customer are known to the caller.
+/// A request for a list. The site and the customer that it names are in the caller's scope.
 pub(crate) struct ListRequest {
     pub(crate) address: ListAddress,
     pub(crate) filter: ListFilter,
@@ -58,10 +58,11 @@ impl<S: Sync> FromRequestParts<S> for ListRequest {
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Response> {
         let caller =
             AdminCaller::from_request_parts(parts, state).await.map_err(|status| status.into_response())?;
+
         let resolve = async {
             let mut address = ListAddress::of(&parts.uri)?;
             let filter: ListFilter = address.parse()?;
-            // Forms offer one spelling.
+            // Normalises the value to the one spelling that forms offer.
             address.set("managed", filter.managed.map_or("", |managed| managed.word()));
             Ok(ListRequest { scope: ListScope::of(&caller.store, &filter).await?, address, filter })
         };
@@ -70,7 +71,7 @@ impl<S: Sync> FromRequestParts<S> for ListRequest {
 }
 
 impl ListRequest {
-    /// Restricted to the chosen customer.
+    /// The caller's store, restricted to the chosen customer.
     pub(crate) fn store(&self) -> &AdminStore {
         &self.scope.store
     }
@@ -87,12 +88,12 @@ impl ListRequest {
         Ok(self.address.parse::<PageParams>()?.limit.unwrap_or(DEFAULT_LIMIT).clamp(1, MAX_LIMIT))
     }
 
-    /// Where a listing continues, as `parse` understands it; `None` is the beginning.
+    /// The parameter `after`, decoded by `parse`. `None` is the beginning of the listing.
     pub(crate) fn cursor<T>(&self, parse: impl FnOnce(&str) -> Option<T>) -> Result<Option<T>, ActionError> {
-        let wrong = || {
+        let invalid = || {
             ActionError::Invalid("`after` is not from the Link header of a page of this listing".to_owned())
         };
-        self.address.parse::<PageParams>()?.after.map(|after| parse(&after).ok_or_else(wrong)).transpose()
+        self.address.parse::<PageParams>()?.after.map(|after| parse(&after).ok_or_else(invalid)).transpose()
     }
 
     /// The rows that the API asks for, in a listing whose cursor is an offset.
@@ -112,8 +113,12 @@ impl ListRequest {
         lines: &[T],
         cursor: impl FnOnce(&T) -> String,
     ) -> ListResult {
-        let (mut response, limit) = (Json(lines).into_response(), self.limit()?);
-        if let Some(last) = lines.last().filter(|_| lines.len() >= limit as usize) {
+        let mut response = Json(lines).into_response();
+        let limit = self.limit()?;
+
+        if lines.len() >= limit as usize
+            && let Some(last) = lines.last()
+        {
             let next = self.address.query(&[("limit", limit.to_string().as_str()), ("after", &cursor(last))]);
             if let Ok(link) = format!("<?{next}>; rel=\"next\"").parse() {
                 response.headers_mut().insert(header::LINK, link);

@@ -12,7 +12,7 @@ use crate::console::list::csv::CsvDownload;
 use crate::console::list::request::ListRequest;
 use crate::store::AdminStore;
 
-/// A [`ListTable`] with the filters of every list applied.
+/// A [`ListTable`] with the filters applied that all lists share.
 pub(crate) struct TableView<T> {
     table: ListTable<T>,
     store: AdminStore,
@@ -35,10 +35,10 @@ impl<T: Serialize> TableView<T> {
 
     /// The download, if the query asks for it.
     pub(crate) fn export(&self, name: &str, columns: &[Column]) -> Result<Option<Response>, PageError> {
-        self.address
-            .is_csv()
-            .then(|| CsvDownload::of(&self.store, name, columns, self.all_rows()))
-            .transpose()
+        if !self.address.is_csv() {
+            return Ok(None);
+        }
+        CsvDownload::of(&self.store, name, columns, self.all_rows()).map(Some)
     }
 }
 

@@ -33,7 +33,7 @@ pub(super) enum MachineTab {
 }
 
 impl MachineTab {
-    /// What follows the device's address, and the label.
+    /// The suffix of the tab's URL after that of the device, and the tab's label.
     fn link(self) -> (&'static str, &'static str) {
         match self {
             MachineTab::Overview => ("", "Overview"),
@@ -53,11 +53,11 @@ impl MachineTab {
 
 /// What `machine/page.html` shows above every tab.
 pub(super) struct MachineHeader {
-    /// Its buttons lead back to the current tab.
+    /// The site's header. Its buttons lead back to the current tab.
     pub(super) head: SiteHeader,
     pub(super) tab: MachineTab,
     pub(super) id: String,
-    /// Of the first tab.
+    /// The link to the first tab.
     pub(super) href: String,
     /// Only the model and the serial number, unless the device is reported.
     pub(super) device: JsonRow,
@@ -67,7 +67,7 @@ pub(super) struct MachineHeader {
 }
 
 impl MachineHeader {
-    /// For a device that the site's present collectors report.
+    /// The header of a device that the site's current collectors report.
     pub(super) async fn reported(
         caller: &AdminCaller,
         head: SiteHeader,
@@ -75,11 +75,11 @@ impl MachineHeader {
         tab: MachineTab,
     ) -> Result<Self, PageError> {
         let why_silent = why_silent(device, &head.site, &caller.store.zone());
-        let header = Self::new(caller, head, (device.key, &device.id), tab).await?;
+        let header = Self::new(caller, head, device.key, &device.id, tab).await?;
         Ok(MachineHeader { device: JsonRow::of(device), is_reported: true, why_silent, ..header })
     }
 
-    /// For any device: also a manual one, or one that only a replaced collector reported.
+    /// The header of any device: also a manual one, or one that only a replaced collector reported.
     pub(super) async fn load(
         caller: &AdminCaller,
         device: &MeteredDevice,
@@ -90,10 +90,11 @@ impl MachineHeader {
         if let Some(line) = find_device(caller, &head.site.name, &device.id).await? {
             return Self::reported(caller, head, &line, tab).await;
         }
+
         if !caller.store.sees_device(device.site.key, &device.id).await? {
             return Err(PageError::NotFound);
         }
-        let header = Self::new(caller, head, (device.site.key, &device.id), tab).await?;
+        let header = Self::new(caller, head, device.site.key, &device.id, tab).await?;
         let model = Some(&device.title).filter(|title| **title != device.id);
         Ok(MachineHeader { device: JsonRow(json!({"model": model, "serial": device.serial})), ..header })
     }
@@ -101,13 +102,14 @@ impl MachineHeader {
     async fn new(
         caller: &AdminCaller,
         mut head: SiteHeader,
-        (site, id): (i64, &str),
+        site_key: i64,
+        id: &str,
         tab: MachineTab,
     ) -> Result<Self, PageError> {
         head.back = tab.href(&head.site.name, id);
         Ok(MachineHeader {
             href: device_href(&head.site.name, id),
-            notes: service_notes(&caller.store, site, id).await?,
+            notes: service_notes(&caller.store, site_key, id).await?,
             id: id.to_owned(),
             device: JsonRow::default(),
             is_reported: false,
@@ -121,7 +123,7 @@ impl MachineHeader {
         is_manual(&self.id)
     }
 
-    /// The tabs with forms refresh only while they follow a job.
+    /// Whether the page refreshes itself. The tabs with forms do so only while they follow a job.
     pub(super) fn is_live(&self) -> bool {
         self.head.followed.is_some()
             || !matches!(self.tab, MachineTab::Notes | MachineTab::Meters | MachineTab::Contract)
@@ -138,15 +140,16 @@ impl MachineHeader {
             (Notes, count @ 1..) => format!("Notes ({count})"),
             _ => tab.link().1.to_owned(),
         };
+
         let visible = all.iter().filter(|tab| **tab != Notes || frame.brand.is_none());
         visible.map(|tab| (tab.href(&self.head.site.name, &self.id), label(*tab), *tab == self.tab)).collect()
     }
 
-    /// Why buttons of the header are disabled.
+    /// The reasons why buttons of the header are disabled.
     pub(super) fn refusals(&self) -> Vec<String> {
-        let mut all: Vec<String> =
+        let mut reasons: Vec<String> =
             ["read", "device", "identity"].iter().filter_map(|kind| self.head.why_not(kind)).collect();
-        all.dedup();
-        all
+        reasons.dedup();
+        reasons
     }
 }

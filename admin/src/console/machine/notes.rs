@@ -33,8 +33,12 @@ pub(in crate::console) fn routes() -> RouteTable {
         .api(RouteAccess::Operator, routes!(remove_service_note))
 }
 
-/// The device, after the latest readings have decided which machine it is.
-async fn placed_device(caller: &AdminCaller, site: &str, device: &str) -> Result<MeteredDevice, ActionError> {
+/// Finds the device, after assigning the latest readings to machines.
+async fn refreshed_device(
+    caller: &AdminCaller,
+    site: &str,
+    device: &str,
+) -> Result<MeteredDevice, ActionError> {
     try_refresh_machines(&caller.store).await;
     metered_device(&caller.store, site, device).await
 }
@@ -67,7 +71,8 @@ async fn show(
     Path((site, id)): DevicePath,
     Query(followed): Query<FollowedJob>,
 ) -> FormResult {
-    render(&notes_page(&caller, &placed_device(&caller, &site, &id).await?, &followed).await?)
+    let device = refreshed_device(&caller, &site, &id).await?;
+    render(&notes_page(&caller, &device, &followed).await?)
 }
 
 async fn add(
@@ -114,7 +119,7 @@ async fn list_service_notes(
     caller: AdminCaller,
     Path((site, id)): DevicePath,
 ) -> ManageResult<Json<Vec<ServiceNoteLine>>> {
-    let device = placed_device(&caller, &site, &id).await?;
+    let device = refreshed_device(&caller, &site, &id).await?;
     Ok(Json(service_notes(&caller.store, device.site.key, &device.id).await?))
 }
 
@@ -144,6 +149,7 @@ async fn remove_service_note(
     caller: AdminCaller,
     Path((site, id, note)): Path<(String, String, String)>,
 ) -> ManageResult<StatusCode> {
-    remove_note(&caller.store, &metered_device(&caller.store, &site, &id).await?, &note).await?;
+    let device = metered_device(&caller.store, &site, &id).await?;
+    remove_note(&caller.store, &device, &note).await?;
     Ok(StatusCode::NO_CONTENT)
 }

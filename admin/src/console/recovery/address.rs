@@ -26,7 +26,7 @@ const COLUMNS: &[TableColumn] = &[
     ("web_admin_address", "Connects to", ""),
     ("next_web_admin_address", "Waits for", ""),
 ];
-const CSV: &[Column] = &[
+const CSV_COLUMNS: &[Column] = &[
     ("SITE", "site"),
     ("CUSTOMER", "customer"),
     ("ADDRESS", "web_admin_address"),
@@ -59,14 +59,16 @@ async fn show(caller: AdminCaller, list: ListRequest) -> FormResult {
     let mut sites = list.store().sites(clock::now()).await?;
     sites.retain(|site| site.state == "enrolled");
     let table = TableView::new(sites, &list, COLUMNS).await?;
-    if let Some(file) = table.export("addresses", CSV)? {
+    if let Some(file) = table.export("addresses", CSV_COLUMNS)? {
         return Ok(file);
     }
+
     render(&AddressPage { frame: caller.frame(), recorded: recorded_address(&caller.store.dir), table })
 }
 
 async fn announce(caller: &AdminCaller, new: &NewAddress) -> Result<Vec<AddressJobLine>, ActionError> {
-    let url = new.address.parse::<PublicAddress>().map_err(|why| ActionError::Invalid(why.to_owned()))?;
+    let url =
+        new.address.parse::<PublicAddress>().map_err(|reason| ActionError::Invalid(reason.to_owned()))?;
     address::announce(&caller.store, url.to_string(), clock::now()).await
 }
 
@@ -75,6 +77,7 @@ async fn submit(caller: AdminCaller, Form(new): Form<NewAddress>) -> FormResult 
         Ok(lines) => lines,
         Err(error) => return refuse_at(HREF, error),
     };
+
     let left_out = lines.iter().filter(|line| line.job.is_none()).count() as u64;
     let sent = format!("Sent the address to {}.", counted(&(lines.len() as u64 - left_out), "site"));
     let notice = match left_out {

@@ -19,7 +19,7 @@ use crate::model::href::site_href;
 use crate::sites::recovery::{self, RecoveryDecision, RecoveryState};
 
 const HREF: &str = "/recovery";
-/// The list of sites has the others.
+/// How many sites the page names. The list of sites has the others.
 const SITES_SHOWN: usize = 20;
 
 pub(super) fn routes() -> RouteTable {
@@ -40,7 +40,8 @@ struct RecoveryPage {
 
 async fn load(caller: &AdminCaller) -> Result<RecoveryState, ActionError> {
     let now = clock::now();
-    recovery::state(&caller.store, &caller.store.current_sites(now).await?, now).await
+    let sites = caller.store.current_sites(now).await?;
+    recovery::state(&caller.store, &sites, now).await
 }
 
 async fn show(caller: AdminCaller) -> FormResult {
