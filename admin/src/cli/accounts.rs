@@ -7,7 +7,7 @@ use axum::http::Uri;
 use clap::{Args, Subcommand};
 
 use crate::cli::sites::with_hint;
-use crate::cli::{StoreLocation, buffered, delivery, print};
+use crate::cli::{StoreLocation, buffered_stdout, delivery, print};
 use crate::clock;
 use crate::delivery::invitation::send_user_link;
 use crate::delivery::totp_notice::{TotpNotice, turn_off_totp};
@@ -175,82 +175,90 @@ pub(super) fn parse_console_url(text: &str) -> Result<String, &'static str> {
         matches!(uri.scheme_str(), Some("http" | "https"))
             && uri.authority().is_some_and(|host| url.ends_with(&format!("//{host}")) && !url.contains('@'))
     };
+
     match url.parse().is_ok_and(is_origin) {
         true => Ok(url.to_owned()),
         false => Err("expected a scheme and a host without a path, such as https://quire.example.com"),
     }
 }
 
-pub(super) async fn run_user(place: StoreLocation<'_>, command: &UserCommand) -> anyhow::Result<()> {
+pub(super) async fn run_user(location: StoreLocation<'_>, command: &UserCommand) -> anyhow::Result<()> {
     let hint = with_hint("user list");
+
     match command {
         UserCommand::Add { email, rights, password } => {
-            add_user(place, email, rights, password.as_deref()).await?
+            add_user(location, email, rights, password.as_deref()).await?
         }
-        UserCommand::List { format } => print(*format, USERS, &place.open().await?.users().await?)?,
+        UserCommand::List { format } => print(*format, USERS, &location.open().await?.users().await?)?,
         UserCommand::Change { email, role, customer, all_customers } => {
-            let store = place.open().await?;
+            let store = location.open().await?;
             let user = store.user(email).await.map_err(&hint)?;
-            let customers = match customer.is_empty() {
-                true => {
-                    Some(user.granted.customers).filter(|_| !all_customers && !user.granted.all_customers)
-                }
-                false => Some(customer.clone()),
+
+            // `None` grants all customers.
+            let customers = if !customer.is_empty() {
+                Some(customer.clone())
+            } else if *all_customers || user.granted.all_customers {
+                None
+            } else {
+                Some(user.granted.customers)
             };
             let rights = AccountRights { role: role.unwrap_or(user.role), customers };
+
             let user = store.set_user_rights(email, &rights).await.map_err(hint)?;
             print_line(io::stderr(), &format!("{} is {} for {}", user.email, user.role, user.granted));
         }
         UserCommand::Reset { email, remove_totp } => {
-            let store = place.open().await?;
+            let store = location.open().await?;
             let user = store.user(email).await.map_err(hint)?;
+
             if *remove_totp {
-                let said = match turn_off_totp(&store, &user).await? {
-                    TotpNotice::NotNeeded => "two-step login was off already".to_owned(),
-                    TotpNotice::Mailed => "two-step login is off, and the user was told by mail".to_owned(),
-                    TotpNotice::NotMailed(why) => {
-                        format!("two-step login is off, but the mail to the user failed: {why}")
-                    }
-                };
-                print_line(io::stderr(), &said);
+                remove_user_totp(&store, &user).await?;
             }
             print_link(&store, &user).await?;
         }
         UserCommand::Disable { email } | UserCommand::Enable { email } => {
             let disabled = matches!(command, UserCommand::Disable { .. });
-            let user =
-                place.open().await?.set_user_disabled(email, disabled, clock::now()).await.map_err(hint)?;
+            let user = location
+                .open()
+                .await?
+                .set_user_disabled(email, disabled, clock::now())
+                .await
+                .map_err(hint)?;
             print_line(io::stderr(), &format!("{} is {}", user.email, user.state));
         }
         UserCommand::Logout { email } => {
-            let store = place.open().await?;
-            store.end_sessions(&store.user(email).await.map_err(hint)?, None, "session.revoke").await?;
+            let store = location.open().await?;
+            let user = store.user(email).await.map_err(hint)?;
+            store.end_sessions(&user, None, "session.revoke").await?;
             print_line(io::stderr(), &format!("ended the sessions of {email}"));
         }
         UserCommand::Remove { email, force } => {
-            match place.open().await?.remove_user(email, *force).await {
+            match location.open().await?.remove_user(email, *force).await {
                 Err(ActionError::Conflict(why)) => bail!("{why}, or add --force"),
                 removed => removed.map_err(hint)?,
             }
             print_line(io::stderr(), &format!("removed {email}"));
         }
     }
+
     Ok(())
 }
 
 async fn add_user(
-    place: StoreLocation<'_>,
+    location: StoreLocation<'_>,
     email: &str,
     rights: &RightsOptions,
     password: Option<&str>,
 ) -> anyhow::Result<()> {
     let password = delivery::read_secret_option("password", password)?;
     let password = password.as_deref();
-    let store = place.initialize().await?;
+
+    let store = location.initialize().await?;
     let user = store
         .add_user(email, &rights.rights(), password, clock::now())
         .await
         .map_err(with_hint("user list"))?;
+
     print_line(io::stderr(), &format!("added {} as {} for {}", user.email, user.role, user.granted));
     if password.is_none() {
         print_link(&store, &user).await?;
@@ -258,8 +266,22 @@ async fn add_user(
     Ok(())
 }
 
+async fn remove_user_totp(store: &AdminStore, user: &UserLine) -> anyhow::Result<()> {
+    let message = match turn_off_totp(store, user).await? {
+        TotpNotice::NotNeeded => "two-step login was off already".to_owned(),
+        TotpNotice::Mailed => "two-step login is off, and the user was told by mail".to_owned(),
+        TotpNotice::NotMailed(why) => {
+            format!("two-step login is off, but the mail to the user failed: {why}")
+        }
+    };
+    print_line(io::stderr(), &message);
+    Ok(())
+}
+
+/// Creates a one-time link with which `user` sets a password, mails it if possible, and prints it.
 async fn print_link(store: &AdminStore, user: &UserLine) -> anyhow::Result<()> {
     let link = send_user_link(store, user, &store.console_url().await?).await?;
+
     let until = quire_web::exact(&link.expires_at);
     print_line(
         io::stderr(),
@@ -270,6 +292,7 @@ async fn print_link(store: &AdminStore, user: &UserLine) -> anyhow::Result<()> {
     } else if link.mailed {
         print_line(io::stderr(), "the link was also mailed to the user");
     }
+
     print_line(io::stdout(), &link.link);
     Ok(())
 }
@@ -280,6 +303,7 @@ pub(super) async fn run_sso(store: &AdminStore, command: &SsoCommand) -> anyhow:
             let client_secret =
                 delivery::read_secret_option("client-secret", settings.client_secret.as_deref())?;
             set_provider(store, &SsoSettings { client_secret, ..settings.clone() }).await?;
+
             let url = store.console_url().await?;
             print_line(
                 io::stderr(),
@@ -296,13 +320,18 @@ pub(super) async fn run_sso(store: &AdminStore, command: &SsoCommand) -> anyhow:
 }
 
 pub(super) async fn run_token(store: &AdminStore, command: &AdminTokenCommand) -> anyhow::Result<()> {
-    let (hint, now) = (with_hint("api-token list"), clock::now());
+    let hint = with_hint("api-token list");
+    let now = clock::now();
+
     match command {
         AdminTokenCommand::Create { rights, name, ttl } => {
             let new = NewApiToken { name: name.clone(), rights: rights.rights(), ttl: parse_ttl(ttl)? };
             let (token, secret) = store.create_api_token(&new, now).await.map_err(hint)?;
+
             print_line(io::stdout(), &secret);
-            if let Some(at) = token.expires_at.filter(|_| io::IsTerminal::is_terminal(&io::stderr())) {
+            if let Some(at) = token.expires_at
+                && io::IsTerminal::is_terminal(&io::stderr())
+            {
                 print_line(io::stderr(), &format!("valid until {}", quire_web::exact(&at)));
             }
         }
@@ -316,11 +345,12 @@ pub(super) async fn run_token(store: &AdminStore, command: &AdminTokenCommand) -
             print_line(io::stderr(), &format!("revoked {id}"));
         }
     }
+
     Ok(())
 }
 
 pub(super) async fn list_audit(store: &AdminStore, options: &AuditOptions) -> anyhow::Result<()> {
-    let mut printer = ListingWriter::new(options.format, AUDIT, buffered())?;
-    store.each_audit_line(options.search.as_deref().unwrap_or_default(), |line| printer.line(line)).await?;
-    printer.finish()
+    let mut writer = ListingWriter::new(options.format, AUDIT, buffered_stdout())?;
+    store.each_audit_line(options.search.as_deref().unwrap_or_default(), |line| writer.line(line)).await?;
+    writer.finish()
 }

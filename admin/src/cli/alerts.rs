@@ -69,18 +69,13 @@ struct SelectedAlerts {
 
 pub(super) async fn run_alerts(store: &AdminStore, args: &AlertsArgs) -> anyhow::Result<()> {
     let (action, alerts, duration) = match &args.command {
-        None => {
-            let (scope, format) =
-                (ListScope::of(store, &args.list.filter.without_blanks()).await?, args.list.format);
-            let alerts = filtered_alerts(&scope, &args.filter, ListPage::ALL, clock::now()).await?;
-            let columns = if format == ListingFormat::Csv { ALERT_EXPORT } else { ALERT_LIST };
-            return print(format, columns, &alerts);
-        }
+        None => return list_alerts(store, args).await,
         Some(AlertCommand::OverdueAfter { site, time }) => {
             let site = store.site(site, clock::now()).await?;
             if let Some(delay) = time {
                 set_overdue_delay(store, &site, *delay).await?;
             }
+
             print_line(io::stdout(), &overdue_delay(store, &site).await?.to_string());
             return Ok(());
         }
@@ -89,14 +84,33 @@ pub(super) async fn run_alerts(store: &AdminStore, args: &AlertsArgs) -> anyhow:
         Some(AlertCommand::Reset(alerts)) => (AlertVerb::Reset, alerts, ""),
         Some(AlertCommand::Note(alerts)) => (AlertVerb::Note, alerts, ""),
     };
-    let (ids, note) = (alerts.ids.clone(), alerts.note.clone().unwrap_or_default());
-    let action = AlertAction { ids, action, duration: duration.to_owned(), note };
+
+    let action = AlertAction {
+        ids: alerts.ids.clone(),
+        action,
+        duration: duration.to_owned(),
+        note: alerts.note.clone().unwrap_or_default(),
+    };
     let result = act_on_alerts(store, &action, clock::now()).await?;
+
     let mut text = format!("changed {}", quire_web::counted(&result.changed, "alert"));
-    text.extend(result.until.map(|at| format!(", snoozed until {at}")));
-    text.extend((result.cleared > 0).then(|| format!("; {} had already cleared", result.cleared)));
+    if let Some(at) = result.until {
+        text += &format!(", snoozed until {at}");
+    }
+    if result.cleared > 0 {
+        text += &format!("; {} had already cleared", result.cleared);
+    }
     print_line(io::stderr(), &text);
     Ok(())
+}
+
+async fn list_alerts(store: &AdminStore, args: &AlertsArgs) -> anyhow::Result<()> {
+    let scope = ListScope::of(store, &args.list.filter.without_blanks()).await?;
+    let alerts = filtered_alerts(&scope, &args.filter, ListPage::ALL, clock::now()).await?;
+
+    let format = args.list.format;
+    let columns = if format == ListingFormat::Csv { ALERT_EXPORT } else { ALERT_LIST };
+    print(format, columns, &alerts)
 }
 
 #[derive(Args, Debug)]
@@ -139,7 +153,10 @@ pub(super) async fn run_rule(store: &AdminStore, args: &AlertRuleArgs) -> anyhow
         AlertRuleCommand::List => return print(args.format, ALERT_RULES, &alert_rules(store).await?),
         AlertRuleCommand::Preview(RuleAtSites { rule, sites }) => {
             let preview = preview_alert_rule(store, rule, sites, now).await?;
-            preview.warnings.iter().for_each(|text| print_line(io::stderr(), &format!("warning: {text}")));
+
+            for text in &preview.warnings {
+                print_line(io::stderr(), &format!("warning: {text}"));
+            }
             let alerts = quire_web::counted(&preview.count, "alert");
             print_line(io::stderr(), &format!("{alerts} would open for `{}`", preview.when));
             return print(args.format, ALERT_PREVIEW, &preview.alerts);
@@ -149,6 +166,7 @@ pub(super) async fn run_rule(store: &AdminStore, args: &AlertRuleArgs) -> anyhow
         }
         AlertRuleCommand::Remove { name, sites } => remove_alert_rule(store, name, sites, now).await?,
     };
+
     print(args.format, ALERT_RULE_RESULTS, &results)?;
     match results.iter().filter(|result| result.error.is_some()).count() as u64 {
         0 => Ok(()),

@@ -42,21 +42,23 @@ fn read_passphrase(option: &str, value: Option<&str>) -> anyhow::Result<Option<B
 }
 
 impl DailyBackupArgs {
-    pub(super) fn schedule(&self, place: StoreLocation<'_>) -> anyhow::Result<BackupSchedule> {
+    pub(super) fn schedule(&self, location: StoreLocation<'_>) -> anyhow::Result<BackupSchedule> {
         Ok(BackupSchedule {
             dir: self.backup_dir.clone().filter(|_| self.backup_keep > 0),
             hour: self.backup_hour,
             keep: self.backup_keep,
             passphrase: read_passphrase("--backup-passphrase", self.backup_passphrase.as_deref())?,
-            skips_upgrade: place.skips_upgrade_backup,
+            skips_upgrade: location.skips_upgrade_backup,
         })
     }
 }
 
-/// The options that `serve` was given, as lines for `admin.env`. Global options are left out, and so is the database's password.
+/// The options that `serve` was given, as lines for `admin.env`. Global options are left out, and so is the database's
+/// password.
 pub(super) fn server_settings(matches: &ArgMatches) -> String {
     let Some(given) = matches.subcommand_matches("serve") else { return String::new() };
-    let line = |option: &clap::Arg| {
+
+    let env_line = |option: &clap::Arg| {
         let id = option.get_id().as_str();
         let value = given.get_raw(id)?.map(|value| value.to_string_lossy()).collect::<Vec<_>>().join(",");
         Some(format!("QUIRE_{}={value}\n", option.get_long()?.replace('-', "_").to_uppercase()))
@@ -65,23 +67,25 @@ pub(super) fn server_settings(matches: &ArgMatches) -> String {
         .find_subcommand("serve")
         .into_iter()
         .flat_map(clap::Command::get_arguments)
-        .filter_map(line)
+        .filter_map(env_line)
         .collect()
 }
 
 pub(super) async fn run_backup(
-    place: StoreLocation<'_>,
+    location: StoreLocation<'_>,
     args: &BackupFileArgs,
     force: bool,
 ) -> anyhow::Result<()> {
-    let (passphrase, name) =
-        (read_passphrase("--passphrase", args.passphrase.as_deref())?, args.file.display());
+    let passphrase = read_passphrase("--passphrase", args.passphrase.as_deref())?;
+    let name = args.file.display();
     if let Ok(existing) = as_caller(&args.file, || args.file.symlink_metadata()) {
         ensure!(existing.is_file(), "{name} is not a regular file: name the file to write");
         ensure!(force, "{name} exists: give another name, or --force to replace it");
     }
-    data_dir::check_database_location(place.dir, place.server)?;
-    let bytes = backup::back_up(place.dir, place.server, &args.file, passphrase.as_ref()).await?;
+    data_dir::check_database_location(location.dir, location.server)?;
+
+    let bytes = backup::back_up(location.dir, location.server, &args.file, passphrase.as_ref()).await?;
+
     if passphrase.is_none() {
         let warning = "warning: without --passphrase, whoever has the file has the Web Admin's keys and data";
         print_line(io::stderr(), warning);
@@ -90,15 +94,17 @@ pub(super) async fn run_backup(
     Ok(())
 }
 
-pub(super) async fn run_restore(place: StoreLocation<'_>, args: &BackupFileArgs) -> anyhow::Result<()> {
+pub(super) async fn run_restore(location: StoreLocation<'_>, args: &BackupFileArgs) -> anyhow::Result<()> {
     let passphrase = read_passphrase("--passphrase", args.passphrase.as_deref())?;
-    let restored = backup::restore(place.dir, place.server, &args.file, passphrase.as_ref()).await;
-    let at = restored.with_context(|| format!("restore {}", args.file.display()))?;
+    let restored = backup::restore(location.dir, location.server, &args.file, passphrase.as_ref()).await;
+    let backed_up_at = restored.with_context(|| format!("restore {}", args.file.display()))?;
+
     print_line(
         io::stdout(),
-        &format!("restored the backup of {} into {}", at.rfc3339(), place.dir.display()),
+        &format!("restored the backup of {} into {}", backed_up_at.rfc3339(), location.dir.display()),
     );
-    let path = place.dir.join(RESTORED_SETTINGS_FILE);
+
+    let path = location.dir.join(RESTORED_SETTINGS_FILE);
     if let Ok(settings) = std::fs::read_to_string(&path) {
         let advice = "Put them into /etc/quire/admin.env, then start the Web Admin.";
         print_line(

@@ -4,12 +4,13 @@ use std::io;
 
 use anyhow::anyhow;
 use clap::{Args, Subcommand};
+use quire_proto::id::Millis;
 
 use crate::billing::adjustments::{NewAdjustment, adjust};
 use crate::billing::changes::{MachineChange, change_machine};
 use crate::billing::checks::{CheckAcceptance, accept_check, billing_checks};
 use crate::billing::contracts::{ContractEnd, end_contract};
-use crate::billing::effect::{BillEffect, BilledPages};
+use crate::billing::effect::{BillEffect, BilledAmount, BilledPages};
 use crate::billing::machine::list::machines;
 use crate::billing::manual_devices::{
     NewManualDevice, add_manual_device, manual_devices, remove_manual_device,
@@ -106,23 +107,12 @@ enum BillingCommand {
 pub(super) async fn run(mut store: AdminStore, options: &BillingOptions) -> anyhow::Result<()> {
     store.override_zone(options.time_zone.clone());
     let now = clock::now();
-    let done = match &options.command {
+
+    let message = match &options.command {
         BillingCommand::Periods { format } => {
             return print(*format, SCHEDULE_COLUMNS, &billing_schedules(&store, now).await?);
         }
-        BillingCommand::Set { customer, change } => {
-            let line = set_billing_schedule(&store, customer, change, now)
-                .await
-                .map_err(with_hint("customer list"))?;
-            let (days, final_on) = (line.open.days(&line.zone), line.open.final_on(&line.zone));
-            let note = match change.large_twice.or(change.unclassified_as_mono) {
-                Some(_) => {
-                    "\nin the meter feed, only the columns `billing total`, `billing mono`, `billing color` and `billing unclassified` follow the billing meters"
-                }
-                None => "",
-            };
-            format!("the open period of {} is {days}, final on {final_on}{note}", line.customer)
-        }
+        BillingCommand::Set { customer, change } => set_schedule(&store, customer, change, now).await?,
         BillingCommand::Checks(list) => {
             let ListFilter { site, customer, .. } = list.filter.clone();
             let lines =
@@ -144,28 +134,16 @@ pub(super) async fn run(mut store: AdminStore, options: &BillingOptions) -> anyh
         }
         BillingCommand::MonthEnd { month, list } => {
             let month = month.unwrap_or_else(|| period::Month::last_complete(&store.zone(), now));
-            return print(
-                list.format,
-                MONTH_END_COLUMNS,
-                &month_end(&store, month, &list.filter, now).await?,
-            );
+            let lines = month_end(&store, month, &list.filter, now).await?;
+            return print(list.format, MONTH_END_COLUMNS, &lines);
         }
         BillingCommand::Meters(list) => {
             let scope = list.scope(&store).await?;
-            return print(
-                list.format,
-                TYPED_METER_COLUMNS,
-                &scope.keep(typed_meters(&scope.store, None, None).await?).await?,
-            );
+            let lines = typed_meters(&scope.store, None, None).await?;
+            return print(list.format, TYPED_METER_COLUMNS, &scope.keep(lines).await?);
         }
         BillingCommand::Type(new) => {
-            let line = type_meter(&store, new, now).await.map_err(|error| match error {
-                ActionError::Conflict(why) => anyhow!("{why} with --confirm; after a reset, use --restarted"),
-                ActionError::NotFound(why) if why.contains("no device") => {
-                    anyhow!("{why}: `billing add-device` adds one")
-                }
-                error => with_hint("site list")(error),
-            })?;
+            let line = type_meter(&store, new, now).await.map_err(explain_typed_meter_error)?;
             format!("typed for device {} on {}: total {}", line.device, line.date, line.total)
         }
         BillingCommand::RemoveMeter { site, device, date } => {
@@ -174,11 +152,8 @@ pub(super) async fn run(mut store: AdminStore, options: &BillingOptions) -> anyh
         }
         BillingCommand::Devices(list) => {
             let scope = list.scope(&store).await?;
-            return print(
-                list.format,
-                MANUAL_DEVICE_COLUMNS,
-                &scope.keep(manual_devices(&scope.store, None).await?).await?,
-            );
+            let lines = manual_devices(&scope.store, None).await?;
+            return print(list.format, MANUAL_DEVICE_COLUMNS, &scope.keep(lines).await?);
         }
         BillingCommand::AddDevice(new) => {
             let line = add_manual_device(&store, new, now).await.map_err(with_hint("site list"))?;
@@ -189,42 +164,78 @@ pub(super) async fn run(mut store: AdminStore, options: &BillingOptions) -> anyh
             "removed the device: its typed meters are still billed".to_owned()
         }
     };
-    print_line(io::stderr(), &done);
+
+    print_line(io::stderr(), &message);
     Ok(())
+}
+
+/// Changes a customer's billing schedule, and returns a message that describes the open period.
+async fn set_schedule(
+    store: &AdminStore,
+    customer: &str,
+    change: &ScheduleChange,
+    now: Millis,
+) -> anyhow::Result<String> {
+    let line =
+        set_billing_schedule(store, customer, change, now).await.map_err(with_hint("customer list"))?;
+
+    let days = line.open.days(&line.zone);
+    let final_on = line.open.final_on(&line.zone);
+    let changes_billing_meters = change.large_twice.is_some() || change.unclassified_as_mono.is_some();
+    let note = if changes_billing_meters {
+        "\nin the meter feed, only the columns `billing total`, `billing mono`, `billing color` and `billing unclassified` follow the billing meters"
+    } else {
+        ""
+    };
+    Ok(format!("the open period of {} is {days}, final on {final_on}{note}", line.customer))
+}
+
+/// Adds the option or command that resolves an error of `billing type`.
+fn explain_typed_meter_error(error: ActionError) -> anyhow::Error {
+    match error {
+        ActionError::Conflict(why) => anyhow!("{why} with --confirm; after a reset, use --restarted"),
+        ActionError::NotFound(why) if why.contains("no device") => {
+            anyhow!("{why}: `billing add-device` adds one")
+        }
+        error => with_hint("site list")(error),
+    }
 }
 
 pub(super) async fn list_machines(store: &AdminStore, list: &List) -> anyhow::Result<()> {
     print(list.format, MACHINE_COLUMNS, &machines(&list.scope(store).await?).await?)
 }
 
-/// Which pages a change moves, one line for each bill.
+/// Describes how a change affects the bills, in one line for each bill.
 pub(super) fn effect_text(effects: &[BillEffect]) -> String {
+    if effects.is_empty() {
+        return "the pages read so far are billed as before".to_owned();
+    }
+
+    effects.iter().map(effect_line).collect::<Vec<_>>().join("\n")
+}
+
+fn effect_line(effect: &BillEffect) -> String {
     let pages = |pages: Option<BilledPages>| {
-        pages.map_or_else(|| "no bill".to_owned(), |it| format!("{} pages", it.total))
+        pages.map_or_else(|| "no bill".to_owned(), |pages| format!("{} pages", pages.total))
     };
-    let amounts = |effect: &BillEffect| {
-        let both = [&effect.amount_after, &effect.amount_before];
-        let [after, before] =
-            both.map(|it| it.as_ref().map_or_else(|| "no amount".to_owned(), |it| it.shown()));
-        if both.iter().all(|it| it.is_none()) {
-            String::new()
-        } else {
-            format!(", {after} instead of {before}")
-        }
+    let amount =
+        |amount: Option<&BilledAmount>| amount.map_or_else(|| "no amount".to_owned(), BilledAmount::shown);
+
+    let amounts = if effect.amount_after.is_none() && effect.amount_before.is_none() {
+        String::new()
+    } else {
+        let after = amount(effect.amount_after.as_ref());
+        let before = amount(effect.amount_before.as_ref());
+        format!(", {after} instead of {before}")
     };
-    let lines: Vec<String> = effects
-        .iter()
-        .map(|it| {
-            format!(
-                "{}, {}, {}: {} instead of {}{}",
-                it.customer,
-                it.site,
-                it.days,
-                pages(it.after),
-                pages(it.before),
-                amounts(it)
-            )
-        })
-        .collect();
-    if lines.is_empty() { "the pages read so far are billed as before".to_owned() } else { lines.join("\n") }
+
+    format!(
+        "{}, {}, {}: {} instead of {}{}",
+        effect.customer,
+        effect.site,
+        effect.days,
+        pages(effect.after),
+        pages(effect.before),
+        amounts
+    )
 }

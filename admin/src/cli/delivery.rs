@@ -9,7 +9,7 @@ use quire_web::outgoing::chat::WebhookPayload;
 use quire_web::outgoing::mail::RelaySecurity;
 
 use crate::cli::sites::with_hint;
-use crate::cli::{buffered, print};
+use crate::cli::{buffered_stdout, print};
 use crate::delivery;
 use crate::delivery::destinations::{
     DESTINATION_COLUMNS, DeliveryTopic, DestinationChange, destinations, remove_destination, save_destination,
@@ -23,6 +23,8 @@ use crate::export::{CsvDelimiter, ExportFormat};
 use crate::list::writer::{ListingFormat, ListingWriter, print_line};
 use crate::model::ActionError;
 use crate::store::AdminStore;
+
+const DELIVERIES_PER_QUERY: u32 = 1000;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum RelayCommand {
@@ -181,12 +183,13 @@ pub(super) struct DeliveriesOptions {
     format: ListingFormat,
 }
 
-/// Reads the value of an option that takes a secret.
+/// Reads a secret from the file that an option's value names as `@FILE`. A literal secret is refused.
 pub(super) fn read_secret_option(option: &str, value: Option<&str>) -> anyhow::Result<Option<String>> {
     let Some(value) = value else { return Ok(None) };
     let Some(file) = value.strip_prefix('@') else {
         bail!("--{option} takes @FILE, or @- for standard input: other users can see a command's arguments");
     };
+
     let secret = quire_web::input_file::read_secret(Path::new(file));
     Ok(Some(secret.with_context(|| format!("read the {option} from {file}"))?.to_string()))
 }
@@ -206,6 +209,7 @@ pub(super) async fn run_relay(store: &AdminStore, command: &RelayCommand) -> any
                 }),
                 client_secret: read_secret_option("client-secret", oauth.client_secret.as_deref())?,
             };
+
             set_mail_relay(store, &change).await?;
             print_line(io::stderr(), "set the mail relay: `destination test` tries it");
         }
@@ -215,19 +219,20 @@ pub(super) async fn run_relay(store: &AdminStore, command: &RelayCommand) -> any
             print_line(io::stderr(), "removed the mail relay");
         }
     }
+
     Ok(())
 }
 
 impl DestinationOptions {
     fn change(&self) -> anyhow::Result<DestinationChange> {
-        let given = |values: &Vec<String>| Some(values.clone()).filter(|values| !values.is_empty());
+        let non_empty = |values: &Vec<String>| Some(values.clone()).filter(|values| !values.is_empty());
         Ok(DestinationChange {
-            mail: given(&self.mail),
+            mail: non_empty(&self.mail),
             folder: self.folder.clone(),
             feed: self.feed.clone(),
             url: read_secret_option("url", self.url.as_deref())?,
             secret: read_secret_option("secret", self.secret.as_deref())?,
-            customers: given(&self.customer),
+            customers: non_empty(&self.customer),
             all_customers: self.all_customers.then_some(true),
             payload: self.payload,
             cleared: self.cleared,
@@ -241,13 +246,14 @@ impl DestinationOptions {
     }
 }
 
+/// Adds to a "not found" error the command that lists the valid names.
 fn explain(error: ActionError) -> anyhow::Error {
     let is_layout = matches!(&error, ActionError::NotFound(why) if why.starts_with("no layout"));
     with_hint(if is_layout { "layout list" } else { "destination list" })(error)
 }
 
 pub(super) async fn run_destination(store: &AdminStore, command: &DestinationCommand) -> anyhow::Result<()> {
-    let done = match command {
+    let message = match command {
         DestinationCommand::Add { name, sends, options } => {
             let change = DestinationChange {
                 name: Some(name.clone()),
@@ -289,21 +295,23 @@ pub(super) async fn run_destination(store: &AdminStore, command: &DestinationCom
             format!("removed {}", remove_destination(store, destination).await.map_err(explain)?)
         }
     };
-    print_line(io::stderr(), &done);
+
+    print_line(io::stderr(), &message);
     Ok(())
 }
 
 pub(super) async fn list_deliveries(store: &AdminStore, options: &DeliveriesOptions) -> anyhow::Result<()> {
     let mut filter = DeliveryFilter { state: options.state, ..DeliveryFilter::default() };
     if let Some(wanted) = &options.destination {
-        filter.destination =
-            Some(delivery::destinations::destination(store, wanted).await.map_err(explain)?.id);
+        let destination = delivery::destinations::destination(store, wanted).await.map_err(explain)?;
+        filter.destination = Some(destination.id);
     }
-    let mut printer = ListingWriter::new(options.format, DELIVERY_COLUMNS, buffered())?;
+
+    let mut writer = ListingWriter::new(options.format, DELIVERY_COLUMNS, buffered_stdout())?;
     loop {
-        let lines = deliveries(store, &filter, 1000).await?;
-        let Some(last) = lines.last() else { return printer.finish() };
+        let lines = deliveries(store, &filter, DELIVERIES_PER_QUERY).await?;
+        let Some(last) = lines.last() else { return writer.finish() };
         filter.before = Some(last.id);
-        lines.iter().try_for_each(|line| printer.line(line))?;
+        lines.iter().try_for_each(|line| writer.line(line))?;
     }
 }

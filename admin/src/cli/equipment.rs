@@ -70,22 +70,23 @@ pub(super) enum EquipmentCommand {
 
 pub(super) async fn run(store: &AdminStore, command: &EquipmentCommand) -> anyhow::Result<()> {
     try_refresh_machines(store).await;
+
     match command {
-        EquipmentCommand::List(list) => print(
-            list.format,
-            EQUIPMENT,
-            &equipment(&list.scope(store).await?, &EquipmentQuery::default()).await?,
-        ),
+        EquipmentCommand::List(list) => {
+            let lines = equipment(&list.scope(store).await?, &EquipmentQuery::default()).await?;
+            print(list.format, EQUIPMENT, &lines)
+        }
         EquipmentCommand::Set { site, devices, managed, from, equipment_id } => {
-            let scope =
-                ListScope::of(store, &ListFilter { site: Some(site.clone()), ..ListFilter::default() })
-                    .await?;
+            let filter = ListFilter { site: Some(site.clone()), ..ListFilter::default() };
+            let scope = ListScope::of(store, &filter).await?;
             let lines = equipment(&scope, &EquipmentQuery::default()).await?;
             let devices = devices.iter().map(|typed| Ok((site.clone(), device_id(&lines, site, typed)?)));
             let devices = devices.collect::<anyhow::Result<Vec<_>>>()?;
+
             let edit = EquipmentEdit { managed: *managed, equipment_id: equipment_id.clone() };
             let date = ChangeDate { from: from.as_deref(), preview: false, now: clock::now() };
             let (lines, effects) = change_equipment(store, &devices, &edit, date).await?;
+
             if managed.is_some() {
                 print_line(io::stderr(), &effect_text(&effects));
             }
@@ -96,7 +97,9 @@ pub(super) async fn run(store: &AdminStore, command: &EquipmentCommand) -> anyho
                 read_equipment(&input_file::read_bytes(file, MAX_SHEET_BYTES)?).map_err(|why| anyhow!(why))
             };
             let sheet = read().with_context(|| format!("read {}", input_file::display_name(file)))?;
+
             let result = import_equipment(store, sheet, !preview).await?;
+
             print_result(*format, IMPORTED_ROWS, &result)?;
             ensure!(result.not_used == 0, "{}", result.equipment_summary());
             print_line(io::stderr(), &result.equipment_summary());
@@ -105,12 +108,13 @@ pub(super) async fn run(store: &AdminStore, command: &EquipmentCommand) -> anyho
     }
 }
 
-/// The id of the one device that has this id or serial number.
+/// The id of the one device whose id or serial number is `typed`.
 fn device_id(lines: &[EquipmentLine], site: &str, typed: &str) -> anyhow::Result<String> {
     let is_named = |line: &&EquipmentLine| {
         line.device == typed || line.serial.as_deref().is_some_and(|serial| same_name(serial, typed))
     };
     let ids: Vec<&str> = lines.iter().filter(is_named).map(|line| line.device.as_str()).collect();
+
     match ids[..] {
         [id] => Ok(id.to_owned()),
         [] => {

@@ -56,7 +56,7 @@ pub(super) enum UsageOutput {
 }
 
 impl UsageOutputOptions {
-    /// The error is one of usage.
+    /// Chooses the output that the options ask for or imply. An error means wrong usage of the command line.
     pub(super) fn choose(&self, sums: bool) -> Result<UsageOutput, &'static str> {
         let wants_file = self.output.is_some() || self.layout.is_some() || self.delimiter.is_some();
         let extension = self.output.as_ref().and_then(|path| path.extension());
@@ -65,6 +65,7 @@ impl UsageOutputOptions {
             _ if wants_file => UsageFormat::Csv,
             _ => UsageFormat::Table,
         };
+
         match self.format.unwrap_or(implied) {
             UsageFormat::Table | UsageFormat::Json if wants_file => {
                 Err("--output, --layout and --delimiter need --format csv or xlsx")
@@ -81,15 +82,18 @@ impl UsageOutputOptions {
         }
     }
 
-    /// Writes a report, and returns the number of its lines. The output file is opened only once the export is complete.
+    /// Writes a report, and returns its number of lines. The output file is opened only once the export is complete.
     pub(super) async fn write(
         &self,
         store: &AdminStore,
         report: &UsageReport,
         format: ExportFormat,
     ) -> anyhow::Result<u64> {
-        let style = export_style(store, format, self.layout.as_deref(), self.delimiter).await;
-        let mut export = export_usage(store, report, style.map_err(with_hint("layout list"))?).await?;
+        let style = export_style(store, format, self.layout.as_deref(), self.delimiter)
+            .await
+            .map_err(with_hint("layout list"))?;
+        let mut export = export_usage(store, report, style).await?;
+
         match self.output.as_ref().filter(|path| path.as_os_str() != "-") {
             Some(path) => {
                 let written = as_caller(path, || std::fs::File::create(path))
@@ -102,6 +106,7 @@ impl UsageOutputOptions {
                 io::Write::flush(&mut out)?;
             }
         }
+
         Ok(export.lines)
     }
 }
@@ -179,6 +184,7 @@ impl LayoutOptions {
             LayoutColumn { column: column.to_owned(), header: header.to_owned(), value: value.to_owned() }
         });
         let columns = (!self.column.is_empty()).then(|| columns.collect());
+
         LayoutChange {
             name: name.cloned(),
             customer: customer.cloned(),
@@ -194,14 +200,13 @@ impl LayoutOptions {
 
 pub(super) async fn run_layout(store: &AdminStore, command: &LayoutCommand) -> anyhow::Result<()> {
     let hint = with_hint("layout list");
-    let done = match command {
+    let message = match command {
         LayoutCommand::Add { options, .. } if options.column.is_empty() => {
             bail!("name at least one --column: `layout columns` lists them")
         }
         LayoutCommand::Add { name, customer, options } => {
-            let line = save_layout(store, None, &options.change(Some(name), customer.as_ref()))
-                .await
-                .map_err(hint)?;
+            let change = options.change(Some(name), customer.as_ref());
+            let line = save_layout(store, None, &change).await.map_err(hint)?;
             format!("added {}: {}", line.name, line.headers())
         }
         LayoutCommand::List { format } => return print(*format, LAYOUT_COLUMNS, &layouts(store).await?),
@@ -210,15 +215,15 @@ pub(super) async fn run_layout(store: &AdminStore, command: &LayoutCommand) -> a
             return Ok(());
         }
         LayoutCommand::Change { layout, rename, options } => {
-            let line = save_layout(store, Some(layout), &options.change(rename.as_ref(), None))
-                .await
-                .map_err(hint)?;
+            let change = options.change(rename.as_ref(), None);
+            let line = save_layout(store, Some(layout), &change).await.map_err(hint)?;
             format!("changed {}: {}", line.name, line.headers())
         }
         LayoutCommand::Remove { layout } => {
             format!("removed {}", remove_layout(store, layout).await.map_err(hint)?)
         }
     };
-    print_line(io::stderr(), &done);
+
+    print_line(io::stderr(), &message);
     Ok(())
 }

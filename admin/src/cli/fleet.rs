@@ -6,7 +6,7 @@ use clap::{Args, ValueEnum};
 use quire_web::columns::Column;
 use serde_json::{Value, json};
 
-use crate::cli::{List, Zone, buffered, print};
+use crate::cli::{List, Zone, buffered_stdout, print};
 use crate::clock;
 use crate::fleet::exposure::{exposure, exposure_columns};
 use crate::fleet::filter::DeviceFilter;
@@ -77,6 +77,7 @@ pub(super) async fn print_home(mut store: AdminStore, options: &HomeOptions) -> 
     store.override_zone(options.zone.time_zone.clone());
     refresh_supplies(&store, clock::now()).await?;
     let home = serde_json::to_value(home::home(&store, clock::now()).await?)?;
+
     let lines = [
         ("sites", "site list"),
         ("silent", "devices --silent --managed yes"),
@@ -87,22 +88,27 @@ pub(super) async fn print_home(mut store: AdminStore, options: &HomeOptions) -> 
     ]
     .map(|(kind, command)| {
         let mut line = home[kind].clone();
-        (line["kind"], line["command"]) = (kind.into(), format!("quire-admin {command}").into());
+        line["kind"] = kind.into();
+        line["command"] = format!("quire-admin {command}").into();
         line
     });
+
     print(options.format, HOME, &lines)
 }
 
 pub(super) async fn list_devices(store: &AdminStore, options: &DeviceListOptions) -> anyhow::Result<()> {
-    let (scope, format) = (options.list.scope(store).await?, options.list.format);
+    let scope = options.list.scope(store).await?;
     let query = options.filter.query(&scope)?;
-    let mut printer = ListingWriter::new(format, &columns::device_columns(format), buffered())?;
-    store.each_device(&query, |device| printer.line(device)).await?;
-    printer.finish()
+
+    let format = options.list.format;
+    let mut writer = ListingWriter::new(format, &columns::device_columns(format), buffered_stdout())?;
+    store.each_device(&query, |device| writer.line(device)).await?;
+    writer.finish()
 }
 
 pub(super) async fn list_exposure(store: &AdminStore, list: &List) -> anyhow::Result<()> {
     let fleet = exposure(&list.scope(store).await?).await?;
+
     if fleet.other_sites > 0 {
         let sites = quire_web::counted(&fleet.other_sites, "site");
         print_line(
@@ -116,13 +122,15 @@ pub(super) async fn list_exposure(store: &AdminStore, list: &List) -> anyhow::Re
             &format!("{site} has more findings than it can send: run `quire exposure` there"),
         );
     }
+
     print(list.format, &exposure_columns(list.format), &fleet.lines)
 }
 
 pub(super) async fn list_history(mut store: AdminStore, options: &HistoryOptions) -> anyhow::Result<()> {
     store.override_zone(options.zone.time_zone.clone());
-    let (device, days) =
-        ((options.site.as_str(), options.device.as_str()), period_days(Some(&options.period))?);
+    let device = (options.site.as_str(), options.device.as_str());
+    let days = period_days(Some(&options.period))?;
+
     if let Some(site) = store.site_key(&options.site).await? {
         refresh_supplies_of(&store, Some(site)).await?;
     }
@@ -130,19 +138,25 @@ pub(super) async fn list_history(mut store: AdminStore, options: &HistoryOptions
     if let Some(why) = &history.why_silent {
         print_line(io::stderr(), why);
     }
-    let levels = |supply: &LevelHistory| -> Vec<Value> {
-        let (index, name) = (supply.index, &supply.name);
-        let lines = supply.levels.iter();
-        lines
-            .map(|point| json!({"index": index, "name": name, "at": point.at, "percent": point.percent}))
-            .collect()
-    };
+
     match options.show {
         HistoryPart::Days => print(options.format, PAGES, &history.days),
         HistoryPart::Months => print(options.format, PAGES, &history.months),
         HistoryPart::Events => print(options.format, EVENTS, &history.events),
         HistoryPart::Supplies => {
-            print(options.format, LEVELS, &history.supplies.iter().flat_map(levels).collect::<Vec<_>>())
+            let lines: Vec<Value> = history.supplies.iter().flat_map(level_lines).collect();
+            print(options.format, LEVELS, &lines)
         }
     }
+}
+
+/// One line for each level in a supply's history.
+fn level_lines(supply: &LevelHistory) -> Vec<Value> {
+    supply
+        .levels
+        .iter()
+        .map(|point| {
+            json!({"index": supply.index, "name": supply.name, "at": point.at, "percent": point.percent})
+        })
+        .collect()
 }

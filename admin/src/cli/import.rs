@@ -37,12 +37,11 @@ pub(super) struct ImportArgs {
 }
 
 fn parse_assignment(text: &str) -> Result<(String, SheetColumn), String> {
-    let form = "write the heading and what its column holds, such as \"Cust. Name=customer\"";
-    let (heading, column) = text.rsplit_once('=').ok_or(form)?;
-    Ok((
-        heading.to_owned(),
-        parse_choice("COLUMN", column.trim()).map_err(|error| error.to_string())?.ok_or(form)?,
-    ))
+    let usage = "write the heading and what its column holds, such as \"Cust. Name=customer\"";
+    let (heading, column) = text.rsplit_once('=').ok_or(usage)?;
+    let column = parse_choice("COLUMN", column.trim()).map_err(|error| error.to_string())?.ok_or(usage)?;
+
+    Ok((heading.to_owned(), column))
 }
 
 /// Prints the rows and the notes of an import.
@@ -55,7 +54,10 @@ pub(super) fn print_result(
         ListingFormat::Table => rows.chunks(TABLE_ROWS).try_for_each(|rows| print(format, columns, rows))?,
         _ => print(format, columns, rows)?,
     }
-    notes.iter().for_each(|note| print_line(io::stderr(), &format!("quire-admin: {note}")));
+
+    for note in notes {
+        print_line(io::stderr(), &format!("quire-admin: {note}"));
+    }
     Ok(())
 }
 
@@ -66,7 +68,9 @@ pub(super) async fn run(store: &AdminStore, args: &ImportArgs) -> anyhow::Result
             .map_err(|refusal| anyhow!(refusal.why))
     };
     let sheet = read().with_context(|| format!("read {}", input_file::display_name(&args.file)))?;
+
     let result = import_fleet(store, sheet, args.date_order, !args.preview, clock::now()).await?;
+
     print_result(args.format, ROW_COLUMNS, &result)?;
     ensure!(result.not_used == 0, "{}", result.summary());
     print_line(io::stderr(), &result.summary());
@@ -75,5 +79,6 @@ pub(super) async fn run(store: &AdminStore, args: &ImportArgs) -> anyhow::Result
 
 pub(super) async fn report(store: &AdminStore, list: &List) -> anyhow::Result<()> {
     let scope = list.scope(store).await?;
-    print(list.format, REPORT_COLUMNS, &scope.keep(compare_import(&scope.store).await?).await?)
+    let lines = compare_import(&scope.store).await?;
+    print(list.format, REPORT_COLUMNS, &scope.keep(lines).await?)
 }

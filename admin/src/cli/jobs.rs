@@ -1,4 +1,4 @@
-//! The commands `job`, `settings` and `report`: what the Web Admin asks of a site, and what the site reports.
+//! The commands `job`, `settings` and `report`: the jobs that the Web Admin sends to a site, and the site's report.
 
 use std::io;
 use std::path::PathBuf;
@@ -18,7 +18,7 @@ use crate::link::connect_string::PublicAddress;
 use crate::list::writer::print_line;
 use crate::store::AdminStore;
 
-/// How long `--wait` is silent before it says that the site has not fetched the job.
+/// How long `--wait` waits before it reports that the site has not fetched the job.
 const QUIET_WAIT: Duration = Duration::from_secs(2);
 
 #[derive(Args, Debug)]
@@ -165,10 +165,11 @@ enum DeviceField {
 }
 
 fn parse_assignment(text: &str) -> Result<(DeviceField, String), String> {
-    let parsed = text
-        .split_once('=')
-        .and_then(|(field, value)| Some((DeviceField::from_str(field.trim(), true).ok()?, value.to_owned())));
-    parsed.ok_or_else(|| "write name=TEXT, location=TEXT or asset=TEXT".to_owned())
+    let usage = "write name=TEXT, location=TEXT or asset=TEXT";
+    let (field, value) = text.split_once('=').ok_or(usage)?;
+    let field = DeviceField::from_str(field.trim(), true).map_err(|_| usage)?;
+
+    Ok((field, value.to_owned()))
 }
 
 async fn site_key(store: &AdminStore, site: &str) -> anyhow::Result<i64> {
@@ -177,6 +178,7 @@ async fn site_key(store: &AdminStore, site: &str) -> anyhow::Result<i64> {
 
 pub(super) async fn run(store: &AdminStore, args: &JobArgs) -> anyhow::Result<()> {
     let site = site_key(store, &args.site).await?;
+
     let identity = JobKind::Identity;
     let kind = match &args.command {
         JobCommand::Cancel { id } => return cancel(store, site, id).await,
@@ -214,8 +216,10 @@ pub(super) async fn run(store: &AdminStore, args: &JobArgs) -> anyhow::Result<()
         JobCommand::KeepApart { case } => identity(IdentityAction::KeepApart { case: case.clone() }),
         JobCommand::Undo { decision } => identity(IdentityAction::Undo { decision: *decision }),
     };
+
     let id = add_job(store, site, &kind, clock::now()).await?;
     print_line(io::stdout(), &id);
+
     if args.wait {
         return wait(store, site, &id, args.timeout.unwrap_or(Duration::MAX)).await;
     }
@@ -228,26 +232,28 @@ pub(super) async fn run(store: &AdminStore, args: &JobArgs) -> anyhow::Result<()
 fn device_edit(device: &str, values: &[(DeviceField, String)]) -> DeviceEdit {
     let mut edit = DeviceEdit { device: device.to_owned(), ..DeviceEdit::default() };
     for (field, value) in values {
-        let place = match field {
+        let target = match field {
             DeviceField::Name => &mut edit.name,
             DeviceField::Location => &mut edit.location,
             DeviceField::Asset => &mut edit.asset,
         };
-        *place = Some(value.clone());
+        *target = Some(value.clone());
     }
     edit
 }
 
 async fn wait(store: &AdminStore, site: i64, id: &str, timeout: Duration) -> anyhow::Result<()> {
-    let first = wait_for_job(store, id, timeout.min(QUIET_WAIT)).await?;
-    if first.is_some_and(|job| job.can_cancel()) {
+    let job = wait_for_job(store, id, timeout.min(QUIET_WAIT)).await?;
+    if job.is_some_and(|job| job.can_cancel()) {
         let due = status(store, site).await?.next_check_in;
         let when = due.map_or("when it next connects".to_owned(), |at| format!("at its next check-in, {at}"));
         print_line(io::stderr(), &format!("quire-admin: waiting: the site fetches the job {when}"));
     }
+
     let job = wait_for_job(store, id, timeout.saturating_sub(QUIET_WAIT)).await?;
     let job = job.with_context(|| format!("no job `{id}`"))?;
-    // The text is the site's, and may have escape sequences.
+
+    // The site wrote this text, so it may contain terminal escape sequences.
     let detail = job.detail.unwrap_or_default().replace(|c: char| c.is_control() && c != '\n', " ");
     match job.state.as_str() {
         "done" if detail.is_empty() => print_line(io::stdout(), "done"),
@@ -263,6 +269,7 @@ async fn cancel(store: &AdminStore, site: i64, id: &str) -> anyhow::Result<()> {
     if jobs::job(store, id).await?.is_none_or(|job| job.site != name) {
         bail!("site `{name}` has no job `{id}`: `quire-admin jobs` lists them");
     }
+
     cancel_job(store, id, clock::now()).await?;
     print_line(io::stderr(), &format!("cancelled {id}"));
     Ok(())
@@ -277,6 +284,7 @@ pub(super) async fn print_settings(store: &AdminStore, site: &str) -> anyhow::Re
     let status = status(store, site_key(store, site).await?).await?;
     let Some(report) = &status.report else { bail!("{}", status.why_no_report()) };
     let settings = report.settings.as_ref().context("the site's settings are too long for it to report")?;
+
     let note = match settings.version {
         0 => "the site has no settings yet".to_owned(),
         version => format!("version {version}, as of {}", status.last_contact.as_deref().unwrap_or("now")),
@@ -290,6 +298,7 @@ pub(super) async fn print_settings(store: &AdminStore, site: &str) -> anyhow::Re
 pub(super) async fn print_report(store: &AdminStore, site: &str, is_served: bool) -> anyhow::Result<()> {
     let mut status = status(store, site_key(store, site).await?).await?;
     status.connected &= is_served;
+
     if status.report.is_none() {
         print_line(io::stderr(), status.why_no_report());
     }

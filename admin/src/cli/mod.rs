@@ -1,6 +1,7 @@
 //! The command line of `quire-admin`.
 //!
-//! This file defines the arguments and runs the commands. Commands use the database directly, whether or not a server is running on it.
+//! This file defines the arguments and runs the commands. Commands use the database directly, whether or not a server
+//! is running on it.
 //!
 //! Results go to stdout, everything else to stderr. The exit code is 0 for success, 1 for failure and 2 for
 //! wrong usage.
@@ -306,52 +307,57 @@ pub fn main() -> ExitCode {
     let program = quire_web::packaging::with_command_groups(Cli::command(), COMMAND_GROUPS);
     let matches = quire_web::with_environment(program).get_matches();
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+
     start_log(cli.log_format);
-    // Fails only when somebody else installed one, which is as good.
+    // This fails only if a provider is installed already, which serves as well.
     let _ = rustls::crypto::ring::default_provider().install_default();
+
     if let Command::Manual(manual) = &cli.command {
         return exit_code(manual.run(Cli::command()).map_err(Into::into));
     }
     if let Command::Release(releases::ReleaseCommand::Publisher(command)) = &cli.command {
         return exit_code(releases::run_publisher(command));
     }
-    // A server that is started by hand lacks the options of the service.
-    let service = service_data_dir().filter(|_| !matches!(cli.command, Command::Serve(_)));
-    let Some(dir) = cli.data_dir.as_ref().or(service.as_ref()) else {
+
+    // `serve` does not default to the service's directory: started by hand, it lacks the service's options.
+    let is_server = matches!(cli.command, Command::Serve(_));
+    let default_dir = service_data_dir().filter(|_| !is_server);
+    let Some(dir) = cli.data_dir.as_ref().or(default_dir.as_ref()) else {
         let missing = "the option --data-dir D (or QUIRE_DATA_DIR) is required";
         Cli::command().error(ErrorKind::MissingRequiredArgument, missing).exit();
     };
-    let is_server = matches!(cli.command, Command::Serve(_));
     if let Err(error) = quire_web::input_file::become_owner(dir, data_dir::LOCK_FILE, is_server) {
         return exit_code(Err(error.into()));
     }
-    let place =
+
+    let location =
         StoreLocation { dir, server: cli.database.as_ref(), skips_upgrade_backup: cli.no_upgrade_backup };
-    if place.server.is_some_and(DatabaseUrl::has_password) && is_literal_on_command_line(&matches, "database")
-    {
+    let has_password = location.server.is_some_and(DatabaseUrl::has_password);
+    if has_password && is_literal_on_command_line(&matches, "database") {
         let advice = "use --database @FILE or the environment";
         print_line(
             io::stderr(),
             &format!("quire-admin: the password is visible in the process list: {advice}"),
         );
     }
-    let done = tokio::runtime::Builder::new_multi_thread()
+
+    let result = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build()
         .context("start the runtime")
-        .and_then(|runtime| runtime.block_on(run(&cli.command, place, &matches)));
-    exit_code(done)
+        .and_then(|runtime| runtime.block_on(run(&cli.command, location, &matches)));
+    exit_code(result)
 }
 
-/// The service's data directory, if this process is the installed program. One that runs from a build directory therefore
-/// never reaches the machine's service by accident.
+/// The service's data directory, if this process is the installed program. A binary in a build directory therefore
+/// never uses the service's data by accident.
 fn service_data_dir() -> Option<PathBuf> {
     let is_installed = std::env::current_exe().is_ok_and(|path| path == Path::new("/usr/bin/quire-admin"));
     Some(PathBuf::from("/var/lib/quire-admin")).filter(|dir| is_installed && dir.is_dir())
 }
 
-fn exit_code(done: anyhow::Result<()>) -> ExitCode {
-    match done {
+fn exit_code(result: anyhow::Result<()>) -> ExitCode {
+    match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) if is_broken_pipe(&error) => ExitCode::SUCCESS,
         Err(error) => {
@@ -361,10 +367,11 @@ fn exit_code(done: anyhow::Result<()>) -> ExitCode {
     }
 }
 
+/// Whether the value of `option` is on the command line itself, and not in an `@FILE` or the environment.
 fn is_literal_on_command_line(matches: &ArgMatches, option: &str) -> bool {
-    let clear = |raw: &OsStr| !raw.as_encoded_bytes().starts_with(b"@");
+    let is_literal = |raw: &OsStr| !raw.as_encoded_bytes().starts_with(b"@");
     matches.value_source(option) == Some(ValueSource::CommandLine)
-        && matches.get_raw(option).into_iter().flatten().any(clear)
+        && matches.get_raw(option).into_iter().flatten().any(is_literal)
 }
 
 /// The log filter unless `RUST_LOG` is set. It keeps sqlx's slow-statement warnings out of listings.
@@ -388,96 +395,99 @@ struct StoreLocation<'a> {
 }
 
 impl StoreLocation<'_> {
-    /// Only where there is one: a mistyped directory must not become a new Web Admin.
+    /// Opens an existing store, so that a mistyped directory does not become a new Web Admin.
     async fn open(self) -> anyhow::Result<AdminStore> {
         if self.server.is_none() && !self.dir.join(data_dir::SQLITE_FILE).exists() {
             let dir = self.dir.display();
             bail!("{dir} is not a Web Admin's data directory: `serve` or `site add` makes one");
         }
+
         self.open_or_create().await
     }
 
     async fn open_or_create(self) -> anyhow::Result<AdminStore> {
         data_dir::check_database_location(self.dir, self.server)?;
         data_dir::check_no_data_is_left_behind(self.dir, self.server).await?;
+
         if !self.skips_upgrade_backup {
             back_up_before_migration(self.dir, self.server).await?;
         }
+
         let opened = AdminStore::open(self.dir, self.server).await;
         opened.with_context(|| format!("open the database of {}", self.dir.display()))
     }
 }
 
-async fn run(command: &Command, place: StoreLocation<'_>, matches: &ArgMatches) -> anyhow::Result<()> {
+async fn run(command: &Command, location: StoreLocation<'_>, matches: &ArgMatches) -> anyhow::Result<()> {
     match command {
         // `main` runs these without a data directory.
         Command::Manual(_) => Ok(()),
-        Command::Serve(options) => serve(place, options, backup::server_settings(matches)).await,
-        Command::Backup { file, force } => backup::run_backup(place, file, *force).await,
-        Command::Restore(file) => backup::run_restore(place, file).await,
-        Command::Customer { command } => sites::run_customer(place, command).await,
-        Command::Site { command } => sites::run_site(place, command).await,
-        Command::User { command } => accounts::run_user(place, command).await,
-        Command::Sso { command } => accounts::run_sso(&place.open().await?, command).await,
-        Command::MailRelay { command } => delivery::run_relay(&place.open().await?, command).await,
-        Command::Destination { command } => delivery::run_destination(&place.open().await?, command).await,
-        Command::Deliveries(options) => delivery::list_deliveries(&place.open().await?, options).await,
-        Command::Layout { command } => export::run_layout(&place.open().await?, command).await,
-        Command::Audit(options) => accounts::list_audit(&place.open().await?, options).await,
-        Command::Usage(options) => usage::run(place.open().await?, options).await,
-        Command::Billing(options) => billing::run(place.open().await?, options).await,
-        Command::Machines(list) => billing::list_machines(&place.open().await?, list).await,
-        Command::Home(options) => fleet::print_home(place.open().await?, options).await,
-        Command::Devices(options) => fleet::list_devices(&place.open().await?, options).await,
-        Command::Exposure(list) => fleet::list_exposure(&place.open().await?, list).await,
-        Command::History(options) => fleet::list_history(place.open().await?, options).await,
-        Command::Import(args) => import::run(&place.initialize().await?, args).await,
-        Command::ImportReport(list) => import::report(&place.open().await?, list).await,
-        Command::Equipment { command } => equipment::run(&place.open().await?, command).await,
-        Command::Supplies(args) => supplies::run(&place.open().await?, args).await,
+        Command::Serve(options) => serve(location, options, backup::server_settings(matches)).await,
+        Command::Backup { file, force } => backup::run_backup(location, file, *force).await,
+        Command::Restore(file) => backup::run_restore(location, file).await,
+        Command::Customer { command } => sites::run_customer(location, command).await,
+        Command::Site { command } => sites::run_site(location, command).await,
+        Command::User { command } => accounts::run_user(location, command).await,
+        Command::Sso { command } => accounts::run_sso(&location.open().await?, command).await,
+        Command::MailRelay { command } => delivery::run_relay(&location.open().await?, command).await,
+        Command::Destination { command } => delivery::run_destination(&location.open().await?, command).await,
+        Command::Deliveries(options) => delivery::list_deliveries(&location.open().await?, options).await,
+        Command::Layout { command } => export::run_layout(&location.open().await?, command).await,
+        Command::Audit(options) => accounts::list_audit(&location.open().await?, options).await,
+        Command::Usage(options) => usage::run(location.open().await?, options).await,
+        Command::Billing(options) => billing::run(location.open().await?, options).await,
+        Command::Machines(list) => billing::list_machines(&location.open().await?, list).await,
+        Command::Home(options) => fleet::print_home(location.open().await?, options).await,
+        Command::Devices(options) => fleet::list_devices(&location.open().await?, options).await,
+        Command::Exposure(list) => fleet::list_exposure(&location.open().await?, list).await,
+        Command::History(options) => fleet::list_history(location.open().await?, options).await,
+        Command::Import(args) => import::run(&location.initialize().await?, args).await,
+        Command::ImportReport(list) => import::report(&location.open().await?, list).await,
+        Command::Equipment { command } => equipment::run(&location.open().await?, command).await,
+        Command::Supplies(args) => supplies::run(&location.open().await?, args).await,
         Command::Readings { list, filter, zone } => {
-            let mut store = place.open().await?;
+            let mut store = location.open().await?;
             store.override_zone(zone.time_zone.clone());
             list_readings(&store, list, filter).await
         }
-        Command::Links(list) => list_links(place, list).await,
+        Command::Links(list) => list_links(location, list).await,
         Command::Jobs(list) => {
-            print(list.format, JOBS, &crate::jobs::jobs(&list.scope(&place.open().await?).await?).await?)
+            let scope = list.scope(&location.open().await?).await?;
+            print(list.format, JOBS, &crate::jobs::jobs(&scope).await?)
         }
-        Command::Alerts(args) => alerts::run_alerts(&place.open().await?, args).await,
-        Command::AlertRule(args) => alerts::run_rule(&place.open().await?, args).await,
+        Command::Alerts(args) => alerts::run_alerts(&location.open().await?, args).await,
+        Command::AlertRule(args) => alerts::run_rule(&location.open().await?, args).await,
         Command::Bundles { list, command: None } => {
-            let scope = list.scope(&place.open().await?).await?;
-            print(
-                list.format,
-                BUNDLES,
-                &scope.keep(crate::bundles::bundles(&scope.store, None).await?).await?,
-            )
+            let scope = list.scope(&location.open().await?).await?;
+            let bundles = crate::bundles::bundles(&scope.store, None).await?;
+            print(list.format, BUNDLES, &scope.keep(bundles).await?)
         }
         Command::Bundles { command: Some(BundleCommand::Get { id, file, force }), .. } => {
-            let bytes = get_bundle(&place.open().await?, id, file, *force).await?;
+            let bytes = get_bundle(&location.open().await?, id, file, *force).await?;
             print_line(io::stdout(), &format!("{}: {bytes} bytes", file.display()));
             Ok(())
         }
-        Command::Release(command) => releases::run_release(place, command).await,
-        Command::InstallLink(command) => releases::run_install_link(&place.open().await?, command).await,
-        Command::Rollout(command) => releases::run_rollout(&place.open().await?, command).await,
-        Command::Job(args) => jobs::run(&place.open().await?, args).await,
-        Command::Settings { site } => jobs::print_settings(&place.open().await?, site).await,
+        Command::Release(command) => releases::run_release(location, command).await,
+        Command::InstallLink(command) => releases::run_install_link(&location.open().await?, command).await,
+        Command::Rollout(command) => releases::run_rollout(&location.open().await?, command).await,
+        Command::Job(args) => jobs::run(&location.open().await?, args).await,
+        Command::Settings { site } => jobs::print_settings(&location.open().await?, site).await,
         Command::Report { site } => {
-            let store = place.open().await?;
-            jobs::print_report(&store, site, store.tracks_live_servers() || data_dir::is_served(place.dir))
-                .await
+            let store = location.open().await?;
+            let is_served = store.tracks_live_servers() || data_dir::is_served(location.dir);
+            jobs::print_report(&store, site, is_served).await
         }
-        Command::ApiToken { command } => accounts::run_token(&place.open().await?, command).await,
+        Command::ApiToken { command } => accounts::run_token(&location.open().await?, command).await,
     }
 }
 
-async fn serve(place: StoreLocation<'_>, options: &Serve, settings: String) -> anyhow::Result<()> {
+/// Returns a token that is cancelled on SIGTERM or Ctrl-C.
+fn stop_on_signal() -> anyhow::Result<CancellationToken> {
     let stop = CancellationToken::new();
     let signalled = stop.clone();
     let mut terminate = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())
         .context("listen for SIGTERM")?;
+
     tokio::spawn(async move {
         tokio::select! {
             _ = terminate.recv() => {}
@@ -486,6 +496,12 @@ async fn serve(place: StoreLocation<'_>, options: &Serve, settings: String) -> a
         tracing::info!("stopping");
         signalled.cancel();
     });
+    Ok(stop)
+}
+
+async fn serve(location: StoreLocation<'_>, options: &Serve, settings: String) -> anyhow::Result<()> {
+    let stop = stop_on_signal()?;
+
     let tls = options.tls_cert.clone().zip(options.tls_key.clone());
     let tls = tls.map(|(certificate, key)| ConsoleTlsFiles { certificate, key });
     if options.acme && tls.is_some() {
@@ -496,9 +512,10 @@ async fn serve(place: StoreLocation<'_>, options: &Serve, settings: String) -> a
         ca: options.acme_ca.clone(),
         listen: options.acme_listen,
     });
+
     let options = ServerOptions {
-        data_dir: place.dir.to_owned(),
-        database: place.server.cloned(),
+        data_dir: location.dir.to_owned(),
+        database: location.server.cloned(),
         listen: options.listen,
         public_address: options.public_address.clone(),
         console: options.console,
@@ -510,7 +527,7 @@ async fn serve(place: StoreLocation<'_>, options: &Serve, settings: String) -> a
             tls,
         },
         time_zone: options.zone.time_zone.clone(),
-        backups: options.backups.schedule(place)?,
+        backups: options.backups.schedule(location)?,
         feed_dir: options.feed_dir.clone(),
         settings,
     };
@@ -523,33 +540,38 @@ impl List {
     }
 }
 
-async fn list_links(place: StoreLocation<'_>, list: &List) -> anyhow::Result<()> {
-    let scope = list.scope(&place.open().await?).await?;
+async fn list_links(location: StoreLocation<'_>, list: &List) -> anyhow::Result<()> {
+    let scope = list.scope(&location.open().await?).await?;
     let mut links = scope.keep(scope.store.links(None).await?).await?;
-    // Rows that a killed server left behind are not live.
-    let served = scope.store.tracks_live_servers() || data_dir::is_served(place.dir);
-    links.retain(|_| served);
+
+    // A killed server leaves rows behind, but without a server no link is open.
+    let is_served = scope.store.tracks_live_servers() || data_dir::is_served(location.dir);
+    if !is_served {
+        links.clear();
+    }
+
     print(list.format, LINKS, &links)
 }
 
 async fn list_readings(store: &AdminStore, list: &List, filter: &ReadingFilter) -> anyhow::Result<()> {
     let scope = list.scope(store).await?;
-    let mut printer =
-        ListingWriter::new(list.format, &columns::with_site(READINGS, list.format), buffered())?;
-    scope.each_reading(filter, |reading| printer.line(reading)).await?;
-    printer.finish()
+
+    let mut writer =
+        ListingWriter::new(list.format, &columns::with_site(READINGS, list.format), buffered_stdout())?;
+    scope.each_reading(filter, |reading| writer.line(reading)).await?;
+    writer.finish()
 }
 
-fn buffered() -> io::BufWriter<io::Stdout> {
+fn buffered_stdout() -> io::BufWriter<io::Stdout> {
     io::BufWriter::new(io::stdout())
 }
 
 fn print<T: serde::Serialize>(format: ListingFormat, columns: &[Column], lines: &[T]) -> anyhow::Result<()> {
-    let mut printer = ListingWriter::new(format, columns, buffered())?;
+    let mut writer = ListingWriter::new(format, columns, buffered_stdout())?;
     for line in lines {
-        printer.line(line)?;
+        writer.line(line)?;
     }
-    printer.finish()
+    writer.finish()
 }
 
 #[cfg(test)]
@@ -557,12 +579,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_command_line_is_sound() {
+    fn command_line_definition_passes_claps_checks() {
         quire_web::with_environment(Cli::command()).debug_assert();
     }
 
     #[test]
-    fn the_help_names_values_and_defaults() {
+    fn help_shows_possible_values_and_defaults() {
         for (name, text) in [
             ("alerts", "[possible values: yes, no, all"),
             ("supplies", "[default: yes]"),
@@ -575,15 +597,17 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_statement_is_not_told_on_the_terminal() {
+    fn default_log_filter_hides_slow_statement_warnings() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let log =
             tracing_subscriber::fmt().with_env_filter(EnvFilter::new(DEFAULT_LOG_FILTER)).with_ansi(false);
+
         tracing::subscriber::with_default(log.with_writer(file.reopen().unwrap()).finish(), || {
             tracing::warn!(target: "sqlx::query", "slow statement");
             tracing::info!("serving");
         });
-        let said = std::fs::read_to_string(file.path()).unwrap();
-        assert!(said.contains("serving") && !said.contains("slow"), "{said}");
+
+        let logged = std::fs::read_to_string(file.path()).unwrap();
+        assert!(logged.contains("serving") && !logged.contains("slow"), "{logged}");
     }
 }

@@ -116,6 +116,7 @@ pub(super) fn run_publisher(command: &PublisherCommand) -> anyhow::Result<()> {
         PublisherCommand::Keygen { file, replaces } => {
             let replaced = replaces.as_deref().map(read_key).transpose()?;
             let [key, spare] = write_keys(file, replaced.as_ref())?;
+
             print_line(io::stdout(), &key.to_string());
             let path = spare_path(file);
             print_line(
@@ -131,6 +132,7 @@ pub(super) fn run_publisher(command: &PublisherCommand) -> anyhow::Result<()> {
             let expires = now.checked_add(SignedDuration::from_hours(24 * i64::from(*days)))?;
             let signed = sign_packages(directory, &read_key(key)?, upgrades_from, expires)
                 .with_context(|| format!("sign {}", directory.display()))?;
+
             for ReleaseManifest { version, platform, publisher, .. } in signed {
                 print_line(io::stderr(), &format!("signed {version} for {platform} with {publisher}"));
             }
@@ -139,16 +141,16 @@ pub(super) fn run_publisher(command: &PublisherCommand) -> anyhow::Result<()> {
     Ok(())
 }
 
-pub(super) async fn run_release(place: StoreLocation<'_>, command: &ReleaseCommand) -> anyhow::Result<()> {
+pub(super) async fn run_release(location: StoreLocation<'_>, command: &ReleaseCommand) -> anyhow::Result<()> {
     let now = clock::now();
     match command {
         ReleaseCommand::Publisher(command) => run_publisher(command),
-        ReleaseCommand::Add { directory } => add(&place.initialize().await?, directory).await,
+        ReleaseCommand::Add { directory } => add(&location.initialize().await?, directory).await,
         ReleaseCommand::List { format } => {
-            print(*format, RELEASE_COLUMNS, &release_lines(&place.open().await?, now).await?)
+            print(*format, RELEASE_COLUMNS, &release_lines(&location.open().await?, now).await?)
         }
         ReleaseCommand::Remove { release } => {
-            remove_release(&place.open().await?, release, now).await?;
+            remove_release(&location.open().await?, release, now).await?;
             print_line(io::stderr(), &format!("removed {release}"));
             Ok(())
         }
@@ -157,26 +159,31 @@ pub(super) async fn run_release(place: StoreLocation<'_>, command: &ReleaseComma
 
 async fn add(store: &AdminStore, directory: &Path) -> anyhow::Result<()> {
     let known = known_keys(store, clock::now()).await?;
+
     for added in add_release(store, directory, clock::now()).await? {
         let ReleaseManifest { version, platform, publisher, .. } = &added;
         print_line(io::stderr(), &format!("added {version} for {platform}, signed by {publisher}"));
         if !added.keys_after(&known).contains(publisher) {
-            let advice = if known.is_empty() {
-                "compare it with the one that `release keygen` printed".to_owned()
-            } else {
-                format!(
-                    "sites that trust an earlier key refuse the release. If it is not yours, run `release remove {version}`"
-                )
-            };
-            print_line(
-                io::stderr(),
-                &format!(
-                    "quire-admin: warning: this key is unknown here, and install links make new sites trust it; {advice}"
-                ),
-            );
+            warn_about_unknown_key(version, !known.is_empty());
         }
     }
     Ok(())
+}
+
+fn warn_about_unknown_key(version: &Version, has_known_keys: bool) {
+    let advice = if has_known_keys {
+        format!(
+            "sites that trust an earlier key refuse the release. If it is not yours, run `release remove {version}`"
+        )
+    } else {
+        "compare it with the one that `release keygen` printed".to_owned()
+    };
+    print_line(
+        io::stderr(),
+        &format!(
+            "quire-admin: warning: this key is unknown here, and install links make new sites trust it; {advice}"
+        ),
+    );
 }
 
 pub(super) async fn run_install_link(store: &AdminStore, command: &InstallLinkCommand) -> anyhow::Result<()> {
@@ -191,21 +198,24 @@ pub(super) async fn run_install_link(store: &AdminStore, command: &InstallLinkCo
 }
 
 async fn create_link(store: &AdminStore, site: &str, new: &NewInstallLink) -> anyhow::Result<()> {
-    let (console_url, now) = (store.console_url().await?, clock::now());
+    let console_url = store.console_url().await?;
+    let now = clock::now();
     store.check_authority(&AdminCa::open(&store.dir, now)?.pin()).await?;
+
     let link = install_link::create(store, site, new, now).await.map_err(with_hint("site list"))?;
     let url = install_link::page_url(&console_url, &link.code);
     print_line(io::stdout(), &format!("link: {url}\nexpires: {}", link.expires_at.rfc3339()));
+
     let connect = connect_string::for_code(&store.dir, &link.code)?;
-    let installers =
-        offered_installers(store, &install_link::downloads_url(&console_url, &link.code), &connect, now)
-            .await?;
+    let downloads_url = install_link::downloads_url(&console_url, &link.code);
+    let installers = offered_installers(store, &downloads_url, &connect, now).await?;
     for installer in &installers {
         print_line(io::stdout(), &format!("{}: {}", installer.system(), installer.command));
     }
     if installers.is_empty() {
         print_line(io::stderr(), "quire-admin: the page has no download until `release add` adds one");
     }
+
     if let Some(to) = new.recipient() {
         let (subject, text) = install_link::invitation(store, &link, &url).await?;
         mail_now(store, to, &subject, &text).await.context("the link is valid, but was not mailed")?;
@@ -222,15 +232,18 @@ pub(super) async fn run_rollout(store: &AdminStore, command: &RolloutCommand) ->
         RolloutCommand::Act(action) => act_on_rollout(store, *action, clock::now()).await?,
         RolloutCommand::Status(list) => return print_status(&list.scope(store).await?, list.format).await,
     }
+
     print_status(&ListScope::new(store, None), ListingFormat::Table).await
 }
 
 async fn print_status(scope: &ListScope, format: ListingFormat) -> anyhow::Result<()> {
     let mut status = rollout_status(&scope.store, clock::now()).await?;
     status.sites = scope.keep(status.sites).await?;
+
     if matches!(format, ListingFormat::Json) {
         return print(format, &[], &[status]);
     }
+
     let reason =
         status.reason.map(|why| format!(": {}", why.replace(char::is_control, " "))).unwrap_or_default();
     let summary = status
@@ -240,5 +253,6 @@ async fn print_status(scope: &ListScope, format: ListingFormat) -> anyhow::Resul
         io::stderr(),
         summary.as_deref().unwrap_or("no roll-out yet: `rollout start VERSION` begins one"),
     );
+
     print(format, ROLLOUT_COLUMNS, &status.sites)
 }

@@ -93,7 +93,8 @@ pub(super) enum SiteCommand {
 }
 
 impl StoreLocation<'_> {
-    /// For the commands that may be the first one: creates the data directory, the CA and the database.
+    /// Opens the store, and creates the data directory, the CA and the database if needed. For the commands that may
+    /// be the first to run.
     pub(super) async fn initialize(self) -> anyhow::Result<AdminStore> {
         let authority = AdminCa::open(self.dir, clock::now())?;
         let store = self.open_or_create().await?;
@@ -102,7 +103,7 @@ impl StoreLocation<'_> {
     }
 }
 
-/// Adds the command that helps to the refusal of an unknown name.
+/// Returns a function that adds to a "not found" error the command `hint`, which lists the valid names.
 pub(super) fn with_hint(hint: &'static str) -> impl Fn(ActionError) -> anyhow::Error {
     move |error| match error {
         ActionError::NotFound(why) if why.starts_with("no customer") => {
@@ -113,77 +114,87 @@ pub(super) fn with_hint(hint: &'static str) -> impl Fn(ActionError) -> anyhow::E
     }
 }
 
-pub(super) async fn run_customer(place: StoreLocation<'_>, command: &CustomerCommand) -> anyhow::Result<()> {
+pub(super) async fn run_customer(
+    location: StoreLocation<'_>,
+    command: &CustomerCommand,
+) -> anyhow::Result<()> {
     let hint = with_hint("customer list");
-    let done = match command {
+    let message = match command {
         CustomerCommand::List { format } => {
-            return print(*format, CUSTOMERS, &place.open().await?.customers().await?);
+            return print(*format, CUSTOMERS, &location.open().await?.customers().await?);
         }
         CustomerCommand::Add { name } => {
             let name = checked_name("customer", name)?;
-            place.initialize().await?.add_customer(&name, clock::now()).await?;
+            location.initialize().await?.add_customer(&name, clock::now()).await?;
             format!("added {name}")
         }
         CustomerCommand::Rename { name, new_name } => {
-            place.open().await?.rename_customer(name, new_name).await.map_err(hint)?;
+            location.open().await?.rename_customer(name, new_name).await.map_err(hint)?;
             format!("renamed {name} to {new_name}")
         }
         CustomerCommand::Remove { name } => {
-            place.open().await?.remove_customer(name).await.map_err(hint)?;
+            location.open().await?.remove_customer(name).await.map_err(hint)?;
             format!("removed {name}")
         }
     };
-    print_line(io::stderr(), &done);
+
+    print_line(io::stderr(), &message);
     Ok(())
 }
 
-pub(super) async fn run_site(place: StoreLocation<'_>, command: &SiteCommand) -> anyhow::Result<()> {
-    let (hint, now) = (with_hint("site list"), clock::now());
+pub(super) async fn run_site(location: StoreLocation<'_>, command: &SiteCommand) -> anyhow::Result<()> {
+    let hint = with_hint("site list");
+    let now = clock::now();
+
     match command {
-        SiteCommand::Add { name, customer } => add_site(place, name, customer.as_deref()).await?,
-        SiteCommand::List { format } => list_sites(place, *format).await?,
+        SiteCommand::Add { name, customer } => add_site(location, name, customer.as_deref()).await?,
+        SiteCommand::List { format } => list_sites(location, *format).await?,
         SiteCommand::Code { name } => {
-            let store = place.open().await?;
-            store.check_authority(&AdminCa::open(place.dir, now)?.pin()).await?;
+            let store = location.open().await?;
+            store.check_authority(&AdminCa::open(location.dir, now)?.pin()).await?;
+
             let code = renew_site_code(&store, name, now).await.map_err(hint)?.code;
-            print_code(&code, &connect_string::for_code(place.dir, &code)?);
+            print_code(&code, &connect_string::for_code(location.dir, &code)?);
         }
         SiteCommand::Rename { name, new_name } => {
-            let site =
-                change_site(&place.open().await?, name, Some(new_name), None, now).await.map_err(hint)?;
+            let store = location.open().await?;
+            let site = change_site(&store, name, Some(new_name), None, now).await.map_err(hint)?;
             print_line(io::stderr(), &format!("renamed {name} to {}", site.name));
         }
         SiteCommand::Move { name, customer, from } => {
             let date = ChangeDate { from: from.as_deref(), preview: false, now };
+            let store = location.open().await?;
             let (site, effects) =
-                change_site_on(&place.open().await?, name, None, Some(customer), date).await.map_err(hint)?;
+                change_site_on(&store, name, None, Some(customer), date).await.map_err(hint)?;
             print_line(
                 io::stderr(),
                 &format!("moved {} to {}\n{}", site.name, site.customer, effect_text(&effects)),
             );
         }
         SiteCommand::Revoke { name } => {
-            if !revoke_site(&place.open().await?, name, now).await? {
+            if !revoke_site(&location.open().await?, name, now).await? {
                 bail!("no site named `{name}` that is not revoked");
             }
             print_line(io::stderr(), &format!("revoked {name}"));
         }
     }
+
     Ok(())
 }
 
-async fn add_site(place: StoreLocation<'_>, name: &str, customer: Option<&str>) -> anyhow::Result<()> {
+async fn add_site(location: StoreLocation<'_>, name: &str, customer: Option<&str>) -> anyhow::Result<()> {
     let name = checked_name("site", name)?;
-    let store = place.initialize().await?;
+    let store = location.initialize().await?;
+
     let added = match add_site_to(&store, &name, customer, clock::now()).await {
         Err(ActionError::Conflict(why)) => {
-            bail!(
-                "{why}, or get a new code for it with `site code \"{}\"`",
-                why.split('`').nth(1).unwrap_or(&name)
-            )
+            // The error quotes the existing site's name in backticks.
+            let existing = why.split('`').nth(1).unwrap_or(&name);
+            bail!("{why}, or get a new code for it with `site code \"{existing}\"`")
         }
         added => added.map_err(with_hint("site list"))?,
     };
+
     if added.site != name {
         print_line(
             io::stderr(),
@@ -191,10 +202,11 @@ async fn add_site(place: StoreLocation<'_>, name: &str, customer: Option<&str>) 
         );
     }
     if store.keys_named(&added.site).await?.len() > 1 {
-        let before = "the readings of a revoked site of this name are listed with this site: check that it is the same customer";
-        print_line(io::stderr(), &format!("quire-admin: {before}"));
+        let warning = "the readings of a revoked site of this name are listed with this site: check that it is the same customer";
+        print_line(io::stderr(), &format!("quire-admin: {warning}"));
     }
-    print_code(&added.code, &connect_string::for_code(place.dir, &added.code)?);
+
+    print_code(&added.code, &connect_string::for_code(location.dir, &added.code)?);
     Ok(())
 }
 
@@ -202,12 +214,14 @@ fn print_code(code: &str, connect: &EnrollmentString) {
     print_line(io::stdout(), &format!("code: {code}\npin: {}\nconnect: {connect}", connect.pin_text()));
 }
 
-async fn list_sites(place: StoreLocation<'_>, format: ListingFormat) -> anyhow::Result<()> {
-    let store = place.open().await?;
+async fn list_sites(location: StoreLocation<'_>, format: ListingFormat) -> anyhow::Result<()> {
+    let store = location.open().await?;
     let mut sites = store.enrolments(None, clock::now()).await?;
-    let served = store.tracks_live_servers() || data_dir::is_served(place.dir);
+
+    let is_served = store.tracks_live_servers() || data_dir::is_served(location.dir);
     for site in &mut sites {
-        site.connected &= served;
+        site.connected &= is_served;
     }
+
     print(format, SITES, &sites)
 }

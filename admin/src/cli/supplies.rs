@@ -1,12 +1,12 @@
 //! The `supplies` commands: the forecasts, orders, and replaced cartridges.
 //!
-//! Each first applies the readings that no server has applied yet, so it needs no running server.
+//! Each command first applies the readings that no server has applied yet, so it needs no running server.
 
 use std::io;
 
 use clap::{Args, Subcommand};
 
-use crate::cli::{List, buffered};
+use crate::cli::{List, buffered_stdout};
 use crate::clock;
 use crate::list::ListPage;
 use crate::list::columns::{self, CARTRIDGES, SUPPLIES};
@@ -63,8 +63,9 @@ struct NamedSupplies {
 }
 
 pub(super) async fn run(store: &AdminStore, args: &SuppliesArgs) -> anyhow::Result<()> {
-    let writer =
-        |columns, format| ListingWriter::new(format, columns::for_format(columns, format), buffered());
+    let new_writer =
+        |columns, format| ListingWriter::new(format, columns::for_format(columns, format), buffered_stdout());
+
     match &args.command {
         Some(SuppliesCommand::Order(named)) => change(store, OrderAction::Order, named).await,
         Some(SuppliesCommand::UndoOrder(named)) => change(store, OrderAction::Undo, named).await,
@@ -72,7 +73,8 @@ pub(super) async fn run(store: &AdminStore, args: &SuppliesArgs) -> anyhow::Resu
             let query = SupplyFilter { early: *only_early, ..filter.clone() }.query(ListPage::ALL)?;
             let scope = ListScope::of(store, &list.filter.without_blanks()).await?;
             refresh(store, scope.site.as_deref()).await?;
-            let mut writer = writer(CARTRIDGES, list.format)?;
+
+            let mut writer = new_writer(CARTRIDGES, list.format)?;
             each_cartridge(&scope, &query, clock::now(), |line| writer.line(line)).await?;
             writer.finish()
         }
@@ -81,16 +83,19 @@ pub(super) async fn run(store: &AdminStore, args: &SuppliesArgs) -> anyhow::Resu
                 SupplyFilter { show: Some(args.stage), ..args.filter.clone() }.query(ListPage::ALL)?;
             let scope = ListScope::of(store, &args.list.filter.without_blanks()).await?;
             refresh(store, scope.site.as_deref()).await?;
-            let mut writer = writer(SUPPLIES, args.list.format)?;
+
+            let mut writer = new_writer(SUPPLIES, args.list.format)?;
             each_supply(&scope, &query, clock::now(), |line| writer.line(line)).await?;
             writer.finish()
         }
     }
 }
 
+/// Applies the pending readings of `site`, or of all sites, to their supplies.
 async fn refresh(store: &AdminStore, site: Option<&str>) -> anyhow::Result<()> {
     let Some(name) = site else { return Ok(refresh_supplies_of(store, None).await?) };
     anyhow::ensure!(store.knows_site(name).await?, "no site named `{name}`");
+
     if let Some(key) = store.site_key(name).await? {
         refresh_supplies_of(store, Some(key)).await?;
     }
@@ -99,10 +104,12 @@ async fn refresh(store: &AdminStore, site: Option<&str>) -> anyhow::Result<()> {
 
 async fn change(store: &AdminStore, action: OrderAction, named: &NamedSupplies) -> anyhow::Result<()> {
     refresh(store, Some(&named.site)).await?;
+
     let supply =
         |index: &u32| SupplyName { site: named.site.clone(), device: named.device.clone(), index: *index };
     let supplies: Vec<SupplyName> = named.indexes.iter().map(supply).collect();
     let count = change_orders(store, action, &supplies, clock::now()).await?;
+
     print_line(io::stdout(), &action.report(count));
     Ok(())
 }

@@ -9,7 +9,7 @@ use crate::billing::prices::book::PriceBook;
 use crate::billing::report::{UsagePeriod, UsageQuery, UsageReport, UsageSubset, usage_report};
 use crate::billing::usage::UsageTotals;
 use crate::cli::export::{UsageOutput, UsageOutputOptions};
-use crate::cli::{Cli, Zone, buffered, print};
+use crate::cli::{Cli, Zone, buffered_stdout, print};
 use crate::clock;
 use crate::list::ListFilter;
 use crate::list::columns::{self, SUMS, USAGE};
@@ -46,21 +46,23 @@ pub(super) struct UsageOptions {
     output: UsageOutputOptions,
 }
 
-/// Exits as for a wrong option.
-fn refuse(why: impl std::fmt::Display) -> ! {
+/// Exits with clap's error for an invalid option.
+fn exit_with_usage_error(why: impl std::fmt::Display) -> ! {
     Cli::command().error(ErrorKind::ValueValidation, why).exit()
 }
 
 pub(super) async fn run(mut store: AdminStore, options: &UsageOptions) -> anyhow::Result<()> {
     store.override_zone(options.zone.time_zone.clone());
-    let output = options.output.choose(options.sums).unwrap_or_else(|why| refuse(why));
-    let report = report(&store, options).await?;
-    let lines = match output {
+    let output = options.output.choose(options.sums).unwrap_or_else(|why| exit_with_usage_error(why));
+
+    let report = load_report(&store, options).await?;
+    let line_count = match output {
         UsageOutput::Listing(format) if options.sums => return print(format, SUMS, &report.sums().await?),
-        UsageOutput::Listing(format) => list(&report, format).await?,
+        UsageOutput::Listing(format) => print_lines(&report, format).await?,
         UsageOutput::File(format) => options.output.write(&store, &report, format).await?,
     };
-    if lines == 0 {
+
+    if line_count == 0 {
         print_line(
             io::stderr(),
             "no device had been read by then: pages count from a device's first reading on",
@@ -69,51 +71,67 @@ pub(super) async fn run(mut store: AdminStore, options: &UsageOptions) -> anyhow
     Ok(())
 }
 
-/// Resolves the options, and says on stderr which periods they mean and whether those are final.
-async fn report(store: &AdminStore, options: &UsageOptions) -> anyhow::Result<UsageReport> {
-    let (zone, now) = (&store.zone(), clock::now());
+/// Loads the report that the options select, and prints its periods to stderr.
+async fn load_report(store: &AdminStore, options: &UsageOptions) -> anyhow::Result<UsageReport> {
+    let zone = &store.zone();
+    let now = clock::now();
     let month = options.month.unwrap_or_else(|| Month::last_complete(zone, now));
-    let exact = options.from.or(options.to).map(|_| Period::between(options.from, options.to, zone, now));
-    let exact = exact.transpose().unwrap_or_else(|why| refuse(why));
+    let exact = if options.from.is_some() || options.to.is_some() {
+        let between = Period::between(options.from, options.to, zone, now);
+        Some(between.unwrap_or_else(|why| exit_with_usage_error(why)))
+    } else {
+        None
+    };
+
     let period = exact.map_or(UsagePeriod::Month(month), UsagePeriod::Exact);
     let text = options.search.clone().unwrap_or_default();
     let query = UsageQuery { text, only: options.only, ..UsageQuery::of(period, &options.filter) };
     let report = match usage_report(store, &query, now).await {
-        Err(ActionError::Invalid(why)) => refuse(why),
+        Err(ActionError::Invalid(why)) => exit_with_usage_error(why),
         report => report?,
     };
-    let mut periods: Vec<(Period, bool)> = report.billed_sites().map(|of| (of.period, of.is_final)).collect();
-    periods.sort_by_key(|(period, is_final)| (period.to, period.from, *is_final));
-    periods.dedup();
-    if periods.is_empty() {
-        periods.push((exact.unwrap_or_else(|| month.period(zone)), false));
-    }
-    for (period, is_final) in periods {
-        let standing = if is_final { "final" } else { "not final: this can still change" };
-        print_line(
-            io::stderr(),
-            &format!("from {} to {}, {standing}", period.from.rfc3339(), period.to.rfc3339()),
-        );
-    }
+
+    print_periods(&report, exact.unwrap_or_else(|| month.period(zone)));
     Ok(report)
 }
 
-/// Prints the lines, in a table followed by their sums. Returns how many there are.
-async fn list(report: &UsageReport, format: ListingFormat) -> anyhow::Result<u64> {
+/// Prints each period of `report` to stderr, and whether it is final. Prints `fallback` if no site is billed.
+fn print_periods(report: &UsageReport, fallback: Period) {
+    let mut periods: Vec<(Period, bool)> =
+        report.billed_sites().map(|site| (site.period, site.is_final)).collect();
+    periods.sort_by_key(|(period, is_final)| (period.to, period.from, *is_final));
+    periods.dedup();
+    if periods.is_empty() {
+        periods.push((fallback, false));
+    }
+
+    for (period, is_final) in periods {
+        let state = if is_final { "final" } else { "not final: this can still change" };
+        print_line(
+            io::stderr(),
+            &format!("from {} to {}, {state}", period.from.rfc3339(), period.to.rfc3339()),
+        );
+    }
+}
+
+/// Prints the report's lines and, below a table, their sums. Returns the number of lines.
+async fn print_lines(report: &UsageReport, format: ListingFormat) -> anyhow::Result<u64> {
     let prices =
         if format == ListingFormat::Json { PriceBook::load(report).await? } else { PriceBook::default() };
-    let mut printer = ListingWriter::new(format, columns::for_format(USAGE, format), buffered())?;
+
+    let mut writer = ListingWriter::new(format, columns::for_format(USAGE, format), buffered_stdout())?;
     let mut sums = UsageTotals::default();
-    let each = |line| {
+    let print_and_sum = |line| {
         sums.add(&line);
-        printer.line(&prices.priced(line))
+        writer.line(&prices.priced(line))
     };
-    report.each(each).await?;
-    printer.finish()?;
-    let lines = sums.all.devices;
-    if lines > 0 && format == ListingFormat::Table {
+    report.each(print_and_sum).await?;
+    writer.finish()?;
+
+    let line_count = sums.all.devices;
+    if line_count > 0 && format == ListingFormat::Table {
         print_line(io::stdout(), "");
         print(format, SUMS, &sums.lines())?;
     }
-    Ok(lines)
+    Ok(line_count)
 }

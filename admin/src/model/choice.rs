@@ -10,26 +10,33 @@ pub(crate) fn word_of(choice: &impl ValueEnum) -> String {
     choice.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
 }
 
-/// Parses such a word; `None` if it is empty.
+/// Parses a word of [`word_of`], in any case; `None` if it is empty.
 pub(crate) fn parse_choice<T: ValueEnum>(field: &str, word: &str) -> Result<Option<T>, ActionError> {
-    let wrong = |_| {
+    if word.is_empty() {
+        return Ok(None);
+    }
+
+    let invalid = |_| {
         let known: Vec<String> = T::value_variants().iter().map(word_of).collect();
         ActionError::Invalid(format!("`{field}` is one of {}", known.join(", ")))
     };
-    (!word.is_empty()).then(|| T::from_str(word, true).map_err(wrong)).transpose()
+    T::from_str(word, true).map(Some).map_err(invalid)
 }
 
-/// The choice that a parameter names, in any case.
+/// The one of `choices` that `word` names, in any case. `name` is the parameter's name, for the error.
 pub(crate) fn choose<T>(
     name: &str,
     word: Option<&str>,
     choices: impl Iterator<Item = (&'static str, T)> + Clone,
 ) -> Result<Option<T>, ActionError> {
     let Some(word) = word else { return Ok(None) };
-    let words: Vec<&str> = choices.clone().map(|choice| choice.0).collect();
-    let chosen = choices.into_iter().find(|choice| choice.0.eq_ignore_ascii_case(word));
-    let wrong = || ActionError::Invalid(format!("`{name}` is one of {}", words.join(", ")));
-    chosen.map(|choice| Some(choice.1)).ok_or_else(wrong)
+
+    if let Some((_, choice)) = choices.clone().find(|(known, _)| known.eq_ignore_ascii_case(word)) {
+        return Ok(Some(choice));
+    }
+
+    let words: Vec<&str> = choices.map(|(known, _)| known).collect();
+    Err(ActionError::Invalid(format!("`{name}` is one of {}", words.join(", "))))
 }
 
 const YES_WORDS: [&str; 17] = [
@@ -71,11 +78,13 @@ const NO_WORDS: [&str; 16] = [
     "onwaar",
 ];
 
-/// Yes or no in one of their usual spellings.
+/// Parses yes or no in one of their usual spellings.
 pub(crate) fn parse_managed(text: &str) -> Result<bool, String> {
-    // A format with decimals shows 1 as 1.00. Other numbers must not fold to 1 or 0.
+    // A spreadsheet format with decimals shows 1 as 1.00. Numbers bypass `fold_word`, so that no other number folds to
+    // 1 or 0.
     let number = text.trim().replace(',', ".").parse::<f64>().ok();
     let word = number.map_or_else(|| fold_word(text), |number| number.to_string());
+
     match text.trim() {
         "✓" | "✔" | "☑" => Ok(true),
         "☐" => Ok(false),

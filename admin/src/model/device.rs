@@ -108,7 +108,8 @@ pub struct ReadingLine {
     pub key: i64,
 }
 
-/// Decodes a stored reading. It was validated before it was stored; if the disk corrupted it, it is empty.
+/// Decodes a stored reading. It was validated before it was stored, so only disk corruption makes it undecodable; the
+/// result is then empty.
 pub(crate) fn decode_reading(bytes: &[u8]) -> Reading {
     convert::decode(bytes).unwrap_or_default()
 }
@@ -120,7 +121,7 @@ pub(crate) fn host_and_sort_key(address: &str) -> (String, Option<String>) {
     (host, key)
 }
 
-/// A text that sorts like the address.
+/// A text that sorts in the numeric order of addresses, with IPv4 first.
 pub(crate) fn address_sort_key(ip: IpAddr) -> String {
     match ip.to_canonical() {
         IpAddr::V4(ip) => format!("4{:08x}", ip.to_bits()),
@@ -130,7 +131,7 @@ pub(crate) fn address_sort_key(ip: IpAddr) -> String {
 
 /// The `search` column of a device: what its pages show of a reading.
 pub(crate) fn device_search_text(id: &str, zone: &str, reading: &reading::Reading) -> String {
-    let (facts, mut text) = (&reading.facts, DeviceSearchText::default());
+    let facts = &reading.facts;
     let mac = facts.mac.map(|mac| mac.to_string());
     let values = [
         &facts.vendor,
@@ -143,16 +144,18 @@ pub(crate) fn device_search_text(id: &str, zone: &str, reading: &reading::Readin
         &facts.firmware,
     ];
     let zone = Some(zone).filter(|zone| *zone != ANY_ZONE);
-    values
-        .into_iter()
-        .map(Option::as_deref)
-        .chain([Some(id), zone])
-        .flatten()
-        .for_each(|value| text.add(value));
-    reading.conditions.iter().for_each(|condition| text.add(condition.word()));
+
+    let mut text = DeviceSearchText::default();
+    for value in values.into_iter().map(Option::as_deref).chain([Some(id), zone]).flatten() {
+        text.add(value);
+    }
+    for condition in &reading.conditions {
+        text.add(condition.word());
+    }
     for supply in &reading.supplies {
         text.add_supply(&supply.name, supply.kind.word(), supply.state.word());
     }
+
     text.finish()
 }
 
@@ -176,12 +179,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_are_sorted_by_their_octets() {
-        let homes =
+    fn sort_key_orders_addresses_numerically_with_ipv4_first() {
+        let parsed =
             ["10.1.10.2:161", "10.1.10.100:161", "10.1.9.3", "[fd00::1]:161", ""].map(host_and_sort_key);
-        let hosts = homes.each_ref().map(|home| home.0.as_str());
+        let hosts = parsed.each_ref().map(|(host, _)| host.as_str());
+        let keys = parsed.each_ref().map(|(_, key)| key.as_deref());
+
         assert_eq!(hosts, ["10.1.10.2", "10.1.10.100", "10.1.9.3", "fd00::1", ""]);
-        assert!(homes[2].1 < homes[0].1 && homes[0].1 < homes[1].1 && homes[1].1 < homes[3].1);
-        assert_eq!(homes[4].1, None);
+        assert!(keys[2] < keys[0] && keys[0] < keys[1] && keys[1] < keys[3]);
+        assert_eq!(keys[4], None);
     }
 }

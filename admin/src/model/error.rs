@@ -17,13 +17,12 @@ pub enum ActionError {
     /// The caller's role or scope does not allow it.
     #[error("{0}")]
     Forbidden(String),
-    /// Also for what exists outside the caller's scope.
+    /// It does not exist, or is outside the caller's scope.
     #[error("{0}")]
     NotFound(String),
     /// The current state does not allow it.
     #[error("{0}")]
     Conflict(String),
-    /// The store failed.
     #[error(transparent)]
     Store(#[from] AdminStoreError),
 }
@@ -57,21 +56,19 @@ impl From<sqlx::Error> for ActionError {
 /// Why a registration is refused.
 #[derive(Debug, thiserror::Error)]
 pub enum RegisterError {
-    /// Also what an expired code of long ago gets.
+    /// The code is unknown. That includes a code that expired long ago.
     #[error("the code is wrong")]
     Wrong,
-    /// It was right once.
     #[error(
         "the code has expired or was cancelled: the site's Manage page in the Web Admin, or `quire-admin site code`, makes a new one"
     )]
     Expired,
-    /// By another cluster, or by this one with other keys.
+    /// Another cluster used the code, or this one did with other keys.
     #[error("the code has been used already")]
     Used,
-    /// One cluster is one site.
+    /// A cluster can belong to only one site.
     #[error("this cluster already belongs to the site `{0}`")]
     Enrolled(String),
-    /// The store failed.
     #[error(transparent)]
     Store(#[from] AdminStoreError),
 }
@@ -82,50 +79,49 @@ pub enum LinkRefusal {
     /// A higher epoch was accepted before.
     #[error("epoch: lower than {highest}, which was accepted before")]
     Epoch {
-        /// The highest that was ever accepted for the cluster.
+        /// The highest epoch that was ever accepted for the cluster.
         highest: u64,
     },
     /// A newer stream of the site took this one's place.
     #[error("replaced: another stream of the site is newer")]
     Replaced {
-        /// The highest that was ever accepted for the cluster.
+        /// The highest epoch that was ever accepted for the cluster.
         highest: u64,
     },
     /// A batch does not continue where the last one ended.
     #[error("gap: expected {expected}, got {got}")]
     Gap {
-        /// The number after the mark.
+        /// The sequence number after the last one that was stored.
         expected: u64,
-        /// The batch's first.
+        /// The batch's first sequence number.
         got: u64,
     },
-    /// The site's certificate in the hands of another cluster.
+    /// Another cluster presents the site's certificate.
     #[error("cluster: the site is enrolled by another cluster")]
     Cluster,
-    /// A node speaks with another node's certificate.
+    /// A node presents another node's certificate.
     #[error("node: the certificate is another node's")]
     Node,
-    /// Its cluster has no such member any more.
+    /// The node is no longer a member of its cluster.
     #[error("removed: the node was removed from its cluster")]
     Removed,
-    /// `site revoke`, or a site that this server does not know.
+    /// The site was revoked, or this server does not know it.
     #[error("revoked: this site may no longer connect")]
     Revoked,
-    /// The site speaks a newer language.
+    /// The site uses a newer wire version.
     #[error("version: this server speaks wire version {}", quire_proto::WIRE_VERSION)]
     Version,
-    /// What no honest site sends.
+    /// A message that no correct site sends.
     #[error("malformed: {0}")]
     Malformed(String),
 }
 
 impl LinkRefusal {
-    /// The epoch that stands against the caller's; 0 where epochs are not the matter.
+    /// The epoch that fences the caller; 0 if the refusal is not about epochs.
     pub(crate) fn highest(&self) -> u64 {
-        if let LinkRefusal::Epoch { highest } | LinkRefusal::Replaced { highest } = self {
-            *highest
-        } else {
-            0
+        match self {
+            LinkRefusal::Epoch { highest } | LinkRefusal::Replaced { highest } => *highest,
+            _ => 0,
         }
     }
 
@@ -148,10 +144,9 @@ impl LinkRefusal {
 /// Either the store failed, or the caller is refused.
 #[derive(Debug, thiserror::Error)]
 pub enum LinkError {
-    /// Not the caller's fault: it may come again.
+    /// Not the caller's fault, so it may retry.
     #[error(transparent)]
     Store(#[from] AdminStoreError),
-    /// The caller's fault.
     #[error(transparent)]
     Refused(#[from] LinkRefusal),
 }

@@ -1,4 +1,4 @@
-//! The addresses of pages, which mail and webhooks name too.
+//! The URL paths of pages, which mail and webhooks link to as well.
 
 pub(crate) use quire_web::list::percent_encode;
 
@@ -19,7 +19,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_are_encoded() {
+    fn percent_encode_escapes_spaces_slashes_and_non_ascii() {
         assert_eq!(percent_encode("a b/ü"), "a%20b%2F%C3%BC");
     }
 }

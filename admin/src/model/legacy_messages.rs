@@ -1,4 +1,4 @@
-//! Codes for the texts that releases up to 0.3.0 send or have stored, which come without one.
+//! Message codes for the texts that releases up to 0.3.0 send or have stored, which come without a code.
 //!
 //! Invariant: no pattern is added or changed. A new message gets a code in `quire_proto::message`.
 
@@ -6,20 +6,25 @@ use std::collections::BTreeMap;
 
 use quire_proto::message::CodedMessage;
 
-/// The code that came with a text, or else that of its pattern. `check` is empty unless the text is a finding.
+/// The code that was `sent` with a text, or else that of the first pattern that matches it. `check` is empty unless
+/// the text is a finding.
 pub(crate) fn code_of(check: &str, text: &str, sent: Option<&CodedMessage>) -> Option<CodedMessage> {
-    sent.cloned().or_else(|| {
-        PATTERNS.iter().filter(|(its_check, ..)| *its_check == check).find_map(|(_, pattern, code)| {
-            let arguments = capture(pattern, text)?;
-            Some(CodedMessage { code: (*code).to_owned(), arguments })
-        })
+    if let Some(sent) = sent {
+        return Some(sent.clone());
+    }
+
+    PATTERNS.iter().filter(|(pattern_check, ..)| *pattern_check == check).find_map(|(_, pattern, code)| {
+        let arguments = capture(pattern, text)?;
+        Some(CodedMessage { code: (*code).to_owned(), arguments })
     })
 }
 
-/// The parts of `text` at each `{name}` of a pattern that matches. A part, also at `*`, is as short as it can be.
+/// Matches `text` against `pattern`, and returns the part at each `{name}`. Both `{name}` and `*` match as little as
+/// they can.
 fn capture(pattern: &str, text: &str) -> Option<BTreeMap<String, String>> {
     let mut pieces = pattern.split(['*', '{']).peekable();
     let mut rest = text.strip_prefix(pieces.next()?)?;
+
     let mut arguments = BTreeMap::new();
     while let Some(piece) = pieces.next() {
         let (name, literal) = piece.split_once('}').unwrap_or(("", piece));
@@ -32,6 +37,7 @@ fn capture(pattern: &str, text: &str) -> Option<BTreeMap<String, String>> {
         }
         rest = after;
     }
+
     rest.is_empty().then_some(arguments)
 }
 
@@ -208,9 +214,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_patterns_do_not_change() {
+    fn legacy_patterns_are_frozen() {
         let lines: Vec<_> =
             PATTERNS.iter().map(|(check, pattern, _)| format!("{check}|{pattern}\n")).collect();
+
         assert_eq!(
             data_encoding::HEXLOWER.encode(digest(&SHA256, lines.concat().as_bytes()).as_ref()),
             "109ca45455a8ae9d18858384b8922e3d5ca3083a36d9a3cf2cb8abea41185158",
@@ -219,10 +226,11 @@ mod tests {
     }
 
     #[test]
-    fn every_pattern_is_reached_and_captures_what_the_dealers_text_needs() {
+    fn each_pattern_is_reachable_and_captures_the_arguments_of_its_dealer_text() {
         for (check, pattern, code) in PATTERNS {
             let coded = code_of(check, pattern, None).unwrap();
             assert_eq!(coded.code, *code, "an earlier pattern hides {pattern}");
+
             for template in coded.dealer_text().expect(code).templates() {
                 let filled = fill(template, &|name, _| match name {
                     "about" => Some(String::new()),

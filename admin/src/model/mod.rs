@@ -1,8 +1,12 @@
 //! The types that all features share. Nothing here does I/O.
 //!
-//! `site` and `device` have the lines of listings, `period` the calendar, `tally` and `units` the arithmetic of meters, `href` the
-//! addresses of pages, `choice` the words for enums, and `error` the reasons for refusing a user or a site.
-//! `legacy_messages` finds the codes of earlier releases' texts.
+//! - `site` and `device`: the lines of listings.
+//! - `period`: the calendar.
+//! - `tally` and `units`: the arithmetic of meters.
+//! - `href`: the URLs of pages.
+//! - `choice`: the words for enums.
+//! - `error`: the reasons for refusing a user or a site.
+//! - `legacy_messages`: the codes for the texts of earlier releases.
 
 pub(crate) mod choice;
 pub mod device;

@@ -12,15 +12,13 @@ use crate::database::uint;
 
 pub(crate) const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 
-/// How long before a period a typed meter keeps an expired device in it: a quarter.
+/// An expired device is still listed in a period if it has a typed meter at most this long before it: about a quarter.
 pub(crate) const TYPED_LISTING_MS: u64 = 8_000_000_000;
 
 /// A time range. A reading exactly at a boundary belongs to the earlier period.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Period {
-    /// Its beginning.
     pub from: Millis,
-    /// Its end.
     pub to: Millis,
 }
 
@@ -38,10 +36,11 @@ impl FromStr for PeriodBound {
 
 /// Looks up a time zone by name: `Europe/Berlin`.
 pub(crate) fn parse_time_zone(name: &str) -> Result<TimeZone, String> {
-    // Also on a machine that knows no other.
+    // UTC works even on a machine without a time zone database.
     if name.eq_ignore_ascii_case("UTC") {
         return Ok(TimeZone::UTC);
     }
+
     TimeZone::get(name).map_err(|error| format!("{error} (expected a name as in /usr/share/zoneinfo)"))
 }
 
@@ -69,12 +68,12 @@ pub(crate) fn month_start(at: Millis, zone: &TimeZone) -> Millis {
     midnight(local(just_before, zone).date().first_of_month(), zone)
 }
 
-/// The day in which something happened, by the same rule.
+/// The day that contains `at`. Midnight belongs to the day before, as in a [`Period`].
 pub(crate) fn day_of(at: Millis, zone: &TimeZone) -> Period {
     whole_day(local(Millis(at.0.saturating_sub(1)), zone).date(), zone)
 }
 
-/// A day as the user types it.
+/// Parses a day as the user types it.
 pub(crate) fn parse_day(text: &str, zone: &TimeZone, now: Millis) -> Result<Date, String> {
     match parse_date(text)? {
         DateInput::Month(_) => Err(format!("`{text}` is a month: name a day, as in 2026-12-31")),
@@ -92,25 +91,28 @@ pub(crate) fn whole_day(day: Date, zone: &TimeZone) -> Period {
 }
 
 impl Period {
-    /// Between two moments. Where one is not given, it lies a month from the other; without both it is the last whole month. One
-    /// that has not begun is refused: in its report every device would pass for one that could not be read.
+    /// The period between two bounds. A missing bound lies a month from the other; without both, the period is the
+    /// last whole month. A period that has not begun is refused, because its report would show every device as unread.
     pub(crate) fn between(
         from: Option<PeriodBound>,
         to: Option<PeriodBound>,
         zone: &TimeZone,
         now: Millis,
     ) -> Result<Period, String> {
-        let (from, to) = (from.map(|from| from.0.start(zone, now)), to.map(|to| to.0.start(zone, now)));
-        let later = |at: Millis, months: i32| {
-            local(at, zone).checked_add(months.months()).map_or(at, |later| millis(&later))
+        let from = from.map(|from| from.0.start(zone, now));
+        let to = to.map(|to| to.0.start(zone, now));
+        let add_months = |at: Millis, months: i32| {
+            local(at, zone).checked_add(months.months()).map_or(at, |shifted| millis(&shifted))
         };
         let period = match (from, to) {
             (None, None) => Month::last_complete(zone, now).period(zone),
-            (Some(from), None) => Period { from, to: later(from, 1) },
-            (None, Some(to)) => Period { from: later(to, -1), to },
+            (Some(from), None) => Period { from, to: add_months(from, 1) },
+            (None, Some(to)) => Period { from: add_months(to, -1), to },
             (Some(from), Some(to)) => Period { from, to },
         };
-        let (from, to) = (period.from.rfc3339(), period.to.rfc3339());
+
+        let from = period.from.rfc3339();
+        let to = period.to.rfc3339();
         if period.from >= period.to {
             return Err(format!("the end of the period, {to}, must be later than its beginning, {from}"));
         }
@@ -120,10 +122,10 @@ impl Period {
                 now.rfc3339()
             ));
         }
+
         Ok(period)
     }
 
-    /// Whether there can be readings of it.
     pub(crate) fn has_begun(self, now: Millis) -> bool {
         self.from < now
     }
@@ -143,20 +145,23 @@ impl Period {
         local(Millis(self.to.0.saturating_sub(1)), zone).date()
     }
 
-    /// `1 to 31 Dec 2026`, as pages have it.
+    /// `1 to 31 Dec 2026`, for pages.
     pub(crate) fn shown_days(self, zone: &TimeZone) -> String {
         quire_web::date::days(local(self.from, zone).date(), self.last_day(zone))
     }
 
-    /// `1 to 31 December 2026`, or `15 November to 14 December 2026`, as JSON and CSV have it.
+    /// `1 to 31 December 2026`, or `15 November to 14 December 2026`, for JSON and CSV.
     pub(crate) fn days(self, zone: &TimeZone) -> String {
-        let (first, last) = (local(self.from, zone).date(), self.last_day(zone));
-        let format = match (first.year() == last.year(), first.month() == last.month()) {
+        let first = local(self.from, zone).date();
+        let last = self.last_day(zone);
+
+        let first_format = match (first.year() == last.year(), first.month() == last.month()) {
             (true, true) => "%-d",
             (true, false) => "%-d %B",
             (false, _) => "%-d %B %Y",
         };
-        format!("{} to {}", first.strftime(format), last.strftime("%-d %B %Y"))
+
+        format!("{} to {}", first.strftime(first_format), last.strftime("%-d %B %Y"))
     }
 }
 
@@ -186,8 +191,8 @@ impl Month {
         Month(self.0.saturating_add(months.months()))
     }
 
-    /// The name of a period that ends at `end`, even if that is the midnight of another time zone: the month of
-    /// its last day.
+    /// The month that names a period which ends at `end`: the month of its last day. `end` may be the midnight of
+    /// another time zone.
     pub(crate) fn of_period_end(end: Millis, zone: &TimeZone) -> Month {
         Month(nearest_day(end, zone).saturating_sub(1.days()).first_of_month())
     }
@@ -197,7 +202,7 @@ impl Month {
         self.0.month()
     }
 
-    /// This day of it, or its last one if it is shorter.
+    /// The given day of this month, or its last day if the month is shorter.
     pub(crate) fn day_or_last(self, day: i8) -> Date {
         self.0.with().day(day).build().unwrap_or_else(|_| self.0.last_of_month())
     }
@@ -206,7 +211,7 @@ impl Month {
         Period { from: midnight(self.0, zone), to: midnight(self.add_months(1).0, zone) }
     }
 
-    /// `2026-12`, as forms and addresses have it.
+    /// `2026-12`, for forms and URLs.
     pub(crate) fn short(self) -> String {
         self.0.strftime("%Y-%m").to_string()
     }
@@ -226,15 +231,16 @@ pub(crate) fn local_time(at: &str, zone: &TimeZone) -> String {
     quire_web::date::time(at, zone)
 }
 
-/// A text of the API with its days as pages show them: `5 January 2027` becomes `5 Jan 2027`.
+/// Abbreviates the months in a text of the API, as pages show them: `5 January 2027` becomes `5 Jan 2027`.
 pub(crate) fn shorten_months(text: &str) -> String {
     let mut words: Vec<String> = text.split(' ').map(str::to_owned).collect();
-    for at in 1..words.len() {
+    for index in 1..words.len() {
         // In a leap year, so that 29 February exists.
-        if let Ok(day) = Date::strptime("%d %B %Y", format!("{} {} 2000", words[at - 1], words[at])) {
-            words[at] = day.strftime("%b").to_string();
+        if let Ok(day) = Date::strptime("%d %B %Y", format!("{} {} 2000", words[index - 1], words[index])) {
+            words[index] = day.strftime("%b").to_string();
         }
     }
+
     words.join(" ")
 }
 
@@ -242,7 +248,7 @@ pub(crate) fn shorten_months(text: &str) -> String {
 mod tests {
     use super::*;
 
-    /// Central Europe, whatever this machine knows.
+    /// Central European time, independent of this machine's time zone database.
     fn berlin() -> TimeZone {
         TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").unwrap()
     }
@@ -251,62 +257,67 @@ mod tests {
         let parsed =
             |text: Option<&str>| -> Result<Option<PeriodBound>, String> { text.map(str::parse).transpose() };
         let now = "2026-12-18T08:30:00Z".parse().unwrap();
+
         let period = Period::between(parsed(from)?, parsed(to)?, &berlin(), now)?;
         Ok((period.from.rfc3339(), period.to.rfc3339()))
     }
 
     #[test]
-    fn a_period_is_a_month_unless_both_ends_are_given() {
+    fn period_lasts_a_month_unless_both_bounds_are_given() {
         let november = ("2026-10-31T23:00:00.000Z".to_owned(), "2026-11-30T23:00:00.000Z".to_owned());
         assert_eq!(period(None, None), Ok(november.clone()));
         assert_eq!(period(Some("2026-11-01"), None), Ok(november.clone()));
         assert_eq!(period(Some("2026-11"), Some("2026-12-01 00:00")), Ok(november.clone()));
         assert_eq!(period(None, Some("2026-12-01")), Ok(november.clone()));
         assert_eq!(period(None, Some("2026-12-01T00:00:00+01:00")), Ok(november));
-        // Summer time begins in it: the month has an hour less.
+
+        // Summer time begins in March, so the month is an hour shorter.
         let march = ("2026-02-28T23:00:00.000Z".to_owned(), "2026-03-31T22:00:00.000Z".to_owned());
         assert_eq!(period(Some("2026-03-01"), Some("2026-04-01")), Ok(march));
     }
 
     #[test]
-    fn what_is_no_period_is_refused() {
+    fn empty_future_and_unparsable_periods_are_refused() {
         assert!(period(Some("2026-12-01"), Some("2026-12-01")).unwrap_err().contains("must be later"));
         assert!(period(Some("2026-12-19"), None).unwrap_err().contains("has not begun"));
         assert!(period(Some("2026-12-18"), None).is_ok(), "it is still running");
+
         for text in ["", "soon", "2026-13-01", "2026-12-01T25:00:00"] {
             assert!(period(Some(text), None).unwrap_err().contains("is no time: expected"), "{text}");
         }
     }
 
     #[test]
-    fn what_happens_at_midnight_belongs_to_the_month_before() {
-        let began = |at: &str| month_start(at.parse().unwrap(), &berlin()).rfc3339();
-        assert_eq!(began("2026-10-31T23:00:00Z"), "2026-09-30T22:00:00.000Z");
-        assert_eq!(began("2026-10-31T23:00:00.001Z"), "2026-10-31T23:00:00.000Z");
+    fn midnight_belongs_to_the_previous_month_and_day() {
+        let start_of_month = |at: &str| month_start(at.parse().unwrap(), &berlin()).rfc3339();
+        assert_eq!(start_of_month("2026-10-31T23:00:00Z"), "2026-09-30T22:00:00.000Z");
+        assert_eq!(start_of_month("2026-10-31T23:00:00.001Z"), "2026-10-31T23:00:00.000Z");
         assert_eq!(month_start(Millis(0), &TimeZone::UTC), Millis(0), "nothing is older");
+
         let day = |at: &str| {
             let day = day_of(at.parse().unwrap(), &berlin());
             [day.from, day.to].map(Millis::rfc3339)
         };
-        // It has 25 hours.
+        // Summer time ends on this day, so it has 25 hours.
         let longest = ["2026-10-24T22:00:00.000Z", "2026-10-25T23:00:00.000Z"];
         assert_eq!([day("2026-10-24T22:00:00.001Z"), day("2026-10-25T23:00:00Z")], [longest; 2]);
     }
 
     #[test]
-    fn a_month_is_final_when_the_fifth_day_of_the_next_one_begins() {
+    fn month_is_final_when_the_fifth_day_of_the_next_begins() {
         let month: Month = "2026-12".parse().unwrap();
         let period = month.period(&berlin());
         assert_eq!(period.final_at(&berlin()).rfc3339(), "2027-01-04T23:00:00.000Z");
         assert_eq!(period.final_on(&berlin()), "5 Jan 2027");
-        // A server whose zone was changed bills the same months on.
+
+        // A server whose time zone was changed keeps billing the same months.
         for zone in [berlin(), TimeZone::UTC, TimeZone::posix("<-11>11").unwrap()] {
             assert_eq!(Month::of_period_end(period.to, &zone), month);
         }
     }
 
     #[test]
-    fn months_have_names_and_neighbours() {
+    fn months_are_parsed_formatted_and_shifted() {
         let month: Month = "2026-12".parse().unwrap();
         assert_eq!((month.short().as_str(), month.long().as_str()), ("2026-12", "December 2026"));
         assert_eq!(
@@ -315,6 +326,7 @@ mod tests {
         );
         assert_eq!([month.add_months(1).short(), month.add_months(-12).short()], ["2027-01", "2025-12"]);
         assert_eq!(month.period(&berlin()).from.rfc3339(), "2026-11-30T23:00:00.000Z");
+
         assert!(["2026", "2026-13", "2026-12-01", ""].iter().all(|text| text.parse::<Month>().is_err()));
         assert!(parse_time_zone("utc").is_ok() && parse_time_zone("Nowhere/At_All").is_err());
     }

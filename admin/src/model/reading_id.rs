@@ -1,7 +1,8 @@
 //! The stored form of a reading's id: one number, by which it is also looked up.
 //!
-//! A node's ids are `CLUSTER-NODE-COUNT-TIME`. Their number is the count plus an offset for the node, so that a node's readings are
-//! neighbours in the index. Any other id is stored as text, beside its hash. Different ids can have one number.
+//! A node's ids are `CLUSTER-NODE-COUNT-TIME`. Their number is the count plus an offset for the node, so that a node's
+//! readings are neighbours in the index. Any other id is stored as text, with its hash as the number. Different ids
+//! can have the same number.
 
 use crate::secret::sha256;
 
@@ -27,19 +28,26 @@ fn hash(cluster_id: &[u8], text: &str) -> i64 {
         .cast_signed()
 }
 
-/// The prefix, the count and the time.
-fn parse(id: &str) -> Option<(&str, i64, &str)> {
+/// The parts of an id of the form `CLUSTER-NODE-COUNT-TIME`.
+struct NodeReadingId<'a> {
+    /// `CLUSTER-NODE-`.
+    prefix: &'a str,
+    count: i64,
+    time: &'a str,
+}
+
+fn parse(id: &str) -> Option<NodeReadingId<'_>> {
     let (rest, time) = id.rsplit_once('-')?;
     let (prefix, digits) = rest.split_at(rest.rfind('-')? + 1);
     let count =
         digits.parse().ok().filter(|count: &i64| *count < MAX_COUNT && count.to_string() == digits)?;
 
-    Some((prefix, count, time))
+    Some(NodeReadingId { prefix, count, time })
 }
 
 impl<'a> SplitReadingId<'a> {
     pub(crate) fn new(cluster_id: &[u8], whole: &'a str) -> Self {
-        let Some((prefix, count, time)) = parse(whole) else {
+        let Some(NodeReadingId { prefix, count, time }) = parse(whole) else {
             return SplitReadingId {
                 whole,
                 prefix: "",
@@ -53,7 +61,8 @@ impl<'a> SplitReadingId<'a> {
         SplitReadingId { whole, prefix, offset, number: offset + count, time: Some(time) }
     }
 
-    /// The column `id` of a reading that is stored with this time.
+    /// The column `id` of a reading that is stored with the time `at_ms`. `None` if the id can be rebuilt from its
+    /// number and that time.
     pub(crate) fn text_at(&self, at_ms: i64) -> Option<&'a str> {
         (self.time != Some(&format!("{at_ms:x}"))).then_some(self.whole)
     }
@@ -64,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_an_id_that_its_parts_restore_is_stored_without_text() {
+    fn id_is_stored_as_text_unless_its_parts_restore_it() {
         let id = SplitReadingId::new(b"cluster", "0a0b0c0d-3-41-18c");
         assert_eq!((id.prefix, id.number - id.offset), ("0a0b0c0d-3-", 41));
         assert_eq!([id.text_at(0x18c), id.text_at(0x18b)], [None, Some("0a0b0c0d-3-41-18c")]);

@@ -1,11 +1,12 @@
-//! Serial numbers as they stand on a machine's label.
+//! Serial numbers as they are printed on a machine's label.
 
 use quire_proto::reading::serial_without_suffix;
 
 /// The lengths of Dell's and of Lexmark's serial numbers.
 const LABEL_LENGTHS: [usize; 2] = [7, 13];
 
-/// A serial number without the suffix of Lexmark's firmware. Older sites and other tools' lists have it with the suffix.
+/// A serial number without the suffix that Lexmark's firmware appends. Older sites and other tools' lists include the
+/// suffix.
 pub(crate) fn as_labelled(serial: &str) -> &str {
     let is_label = |base: &&str| {
         LABEL_LENGTHS.contains(&base.len()) && base.bytes().all(|byte| byte.is_ascii_alphanumeric())

@@ -126,7 +126,7 @@ pub struct SiteLine {
 }
 
 impl SiteLine {
-    /// Whether what it said last still holds.
+    /// Whether the site is enrolled and not overdue, so that its last report still holds.
     pub(crate) fn is_alive(&self) -> bool {
         self.state == "enrolled" && !self.overdue
     }
@@ -136,7 +136,7 @@ impl SiteLine {
         self.is_alive() && self.fault.is_none() && !self.catching_up
     }
 
-    /// Its fault, unless that is only what an overdue site said of itself.
+    /// The site's fault. A fault that the site reported itself is out of date once the site is overdue.
     pub(crate) fn current_fault(&self) -> Option<SiteFault> {
         use SiteFault::{NoNetworks, NotCollecting, Stuck};
         self.fault.filter(|fault| !(self.overdue && matches!(fault, Stuck | NotCollecting | NoNetworks)))
@@ -148,12 +148,13 @@ impl SiteLine {
         if self.is_alive() { down } else { 0 }
     }
 
-    /// Its connection in the words of pages, and the CSS class for them. A site with a problem is never green.
+    /// The state of the site's connection as pages show it, and its CSS class. A site with a problem is never green.
     pub(crate) fn connection(&self) -> (&'static str, &'static str) {
-        let tone = if self.problems.is_empty() { "good" } else { "warn" };
         if let Some(fault) = self.current_fault() {
             return (fault.label(), "bad");
         }
+
+        let tone = if self.problems.is_empty() { "good" } else { "warn" };
         match self.state {
             "revoked" => ("revoked", "off"),
             "waiting" if self.problems.is_empty() => ("not yet connected", "warn"),
@@ -171,8 +172,13 @@ impl SiteLine {
     }
 
     pub(crate) fn find_problems(&self, is_code_expired: bool) -> Vec<String> {
+        if self.state == "revoked" {
+            return Vec::new();
+        }
+
         let of = |part: u64, whole: u64, thing| format!("{} of {}", grouped(&part), counted(&whole, thing));
-        let (down, members) = (self.nodes_down(), self.members.unwrap_or(0));
+        let down = self.nodes_down();
+        let members = self.members.unwrap_or(0);
         let problems = [
             (self.state == "waiting" && is_code_expired).then(|| "connection string expired".to_owned()),
             self.overdue.then(|| "overdue".to_owned()),
@@ -182,12 +188,13 @@ impl SiteLine {
             self.settings_lost_at.as_ref().map(|_| "lost settings".to_owned()),
             (down > 0).then(|| format!("{} offline", of(down, members, "collector"))),
             (self.silent > 0).then(|| format!("{} silent", of(self.silent, self.devices, "printer"))),
-            self.clock.as_ref().map(|off| format!("clock {off}")),
+            self.clock.as_ref().map(|offset| format!("clock {offset}")),
         ];
-        problems.into_iter().flatten().filter(|_| self.state != "revoked").collect()
+
+        problems.into_iter().flatten().collect()
     }
 
-    /// Whether it comes now and then, and has nothing to say in between.
+    /// Whether the site connects only for check-ins, and not permanently.
     pub(crate) fn checks_in(&self) -> bool {
         self.mode == Some("normal")
     }

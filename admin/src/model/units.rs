@@ -1,9 +1,10 @@
 //! Usage by unit: how much of a device's total was counted in impressions, in sheets or in something else.
 //!
-//! A total's meter counts on when its unit changes. So a tally also has an entry for each unit other than
+//! A total's meter keeps counting when its unit changes. So a tally also has an entry for each unit other than
 //! impressions, with the part of the total's usage that was counted in it. The rest is impressions.
 //!
-//! The mono count of a black-only printer is its total. One more entry has the part of mono that is sheets.
+//! The mono count of a black-only printer is its total. One more entry has the part of mono that was counted in
+//! sheets.
 //!
 //! Invariant: the units of a period add up to the total's usage, and the months of a year add up to the year
 //! in each unit.
@@ -18,8 +19,8 @@ use crate::model::tally::{MONO, TOTAL, stand_of, stand_or_insert};
 
 const SHEETS: &str = "sheets";
 
-/// The units by their stored numbers, from [`FIRST_UNIT`] on. New ones go to the end. The first one stands for
-/// every unit that a profile names and this list lacks.
+/// The units by their stored numbers, from [`FIRST_UNIT`] on. Add new ones at the end. The first one stands for every
+/// unit that a profile names and this list lacks.
 const UNITS: [&str; 14] = [
     "other units",
     SHEETS,
@@ -60,19 +61,24 @@ impl UsageByUnit {
     pub(crate) fn between(from: &Tally, to: &Tally) -> UsageByUnit {
         let mut used = UsageByUnit::default();
         let Some(total) = stand_of(to, TOTAL) else { return used };
+
         let mut left = increase(from, total);
         for (counter, unit) in (FIRST_UNIT..).zip(UNITS) {
             let amount = stand_of(to, counter).map_or(0, |stand| increase(from, stand)).min(left);
             left -= amount;
+
             if amount == 0 && counter_of(&total.unit) != Some(counter) {
                 continue;
             }
             match unit {
                 SHEETS => used.sheets = Some(amount),
-                _ => used.other.extend([(unit.to_owned(), amount)]),
+                _ => {
+                    used.other.insert(unit.to_owned(), amount);
+                }
             }
         }
-        used.impressions = (0 < left || total.unit.is_empty()).then_some(signed(left));
+
+        used.impressions = (left > 0 || total.unit.is_empty()).then_some(signed(left));
         used
     }
 
@@ -85,7 +91,7 @@ impl UsageByUnit {
         }
     }
 
-    /// Adds what another device used.
+    /// Adds another device's usage.
     pub(crate) fn add(&mut self, more: &UsageByUnit) {
         self.impressions = signed_sum(self.impressions, more.impressions);
         self.sheets = sum(self.sheets, more.sheets);
@@ -108,7 +114,7 @@ pub(crate) fn signed_sum(one: Option<i64>, other: Option<i64>) -> Option<i64> {
     one.into_iter().chain(other).reduce(i64::saturating_add)
 }
 
-/// The entry in which a tally books a counter's usage by unit, if that is not impressions.
+/// The `Stand::counter` of the entry in which a tally records the usage of `stand` by unit; `None` for impressions.
 pub(crate) fn unit_entry(tally: &Tally, stand: &Stand) -> Option<u32> {
     match stand.counter {
         TOTAL => counter_of(&stand.unit),
@@ -119,12 +125,16 @@ pub(crate) fn unit_entry(tally: &Tally, stand: &Stand) -> Option<u32> {
 
 /// The stored number of a total's unit; `None` for impressions.
 fn counter_of(unit: &str) -> Option<u32> {
+    if unit.is_empty() {
+        return None;
+    }
+
     let known = (FIRST_UNIT..).zip(UNITS).find(|(_, known)| *known == unit);
-    (!unit.is_empty()).then(|| known.map_or(FIRST_UNIT, |(counter, _)| counter))
+    Some(known.map_or(FIRST_UNIT, |(counter, _)| counter))
 }
 
 fn is_unit(stand: &Stand) -> bool {
-    FIRST_UNIT <= stand.counter
+    stand.counter >= FIRST_UNIT
 }
 
 /// The usage that an entry has beyond the same entry of an earlier tally.
@@ -140,16 +150,23 @@ fn add_to_unit(tally: &mut Tally, counter: u32, more: u64) {
 /// Completes a tally of the first release, which has no entries for units: all of its total's usage counts as
 /// being in the total's unit.
 pub(crate) fn complete(tally: &mut Tally) {
-    let Some(total) = stand_of(tally, TOTAL).filter(|_| !tally.stands.iter().any(is_unit)) else { return };
-    if let Some((counter, used)) = counter_of(&total.unit).zip(Some(total.used)) {
+    if tally.stands.iter().any(is_unit) {
+        return;
+    }
+
+    let Some(total) = stand_of(tally, TOTAL) else { return };
+    let used = total.used;
+    if let Some(counter) = counter_of(&total.unit) {
         add_to_unit(tally, counter, used);
     }
 }
 
-/// Gives a new tally the units of the one before it. Returns the unit of its total, and the usage since.
+/// Copies the unit entries of `before` into a new tally. Returns the stored number of its total's unit, and the
+/// total's usage since `before`.
 fn copy_units(tally: &mut Tally, before: &Tally) -> (Option<u32>, u64) {
     tally.stands.retain(|stand| !is_unit(stand));
     tally.stands.extend(before.stands.iter().filter(|stand| is_unit(stand)).cloned());
+
     stand_of(tally, TOTAL).map_or((None, 0), |total| (counter_of(&total.unit), increase(before, total)))
 }
 
@@ -160,49 +177,60 @@ pub(crate) fn book(tally: &mut Tally, before: &Tally) {
     }
 }
 
-/// Like [`book`] for the tally of a late reading. No unit gets beyond what the tally `after` it has.
+/// Like [`book`], for the tally of a late reading. No unit gets more usage than it has in the tally `after`.
 pub(crate) fn book_between(tally: &mut Tally, before: &Tally, after: &Tally) {
-    let (own, mut left) = copy_units(tally, before);
+    let (own_unit, mut left) = copy_units(tally, before);
     for stand in after.stands.iter().filter(|stand| is_unit(stand)) {
         let more = increase(before, stand).min(left);
         left -= more;
         add_to_unit(tally, stand.counter, more);
     }
-    // Else it would pass for a tally of the first release.
-    own.into_iter().for_each(|counter| add_to_unit(tally, counter, 0));
-    carry_mono_sheets(tally, before, stand_of(after, MONO_SHEETS).map(|after| increase(before, after)));
+
+    // The total's own unit needs an entry, or `complete` would take this for a tally of the first release.
+    if let Some(counter) = own_unit {
+        add_to_unit(tally, counter, 0);
+    }
+
+    let max_mono_sheets = stand_of(after, MONO_SHEETS).map(|after| increase(before, after));
+    carry_mono_sheets(tally, before, max_mono_sheets);
 }
 
 /// Books mono's usage since the tally `before` as sheets, if the reading's mono is its total in sheets. A mono
 /// count from another source counts impressions, whatever the total does.
 pub(crate) fn book_mono(tally: &mut Tally, before: &Tally, reading: &Reading) {
-    let [mono, total] = ["counters.mono", "counters.total"].map(|field| reading.sources.get(field));
-    let is_sheets = reading.counters.unit.as_deref() == Some(SHEETS) && mono.is_some() && mono == total;
+    let mono_source = reading.sources.get("counters.mono");
+    let total_source = reading.sources.get("counters.total");
+    let is_total = mono_source.is_some() && mono_source == total_source;
+    let is_sheets = reading.counters.unit.as_deref() == Some(SHEETS) && is_total;
+
     carry_mono_sheets(tally, before, is_sheets.then_some(u64::MAX));
 }
 
 /// Books the usage of a typed tally in the units of the tally `before` it.
 pub(crate) fn book_typed(tally: &mut Tally, before: &Tally) {
     book(tally, before);
-    let is_sheets =
-        stand_of(before, MONO_SHEETS).and(stand_of(before, TOTAL)).is_some_and(|it| it.unit == SHEETS);
+
+    let is_sheets = stand_of(before, MONO_SHEETS).is_some()
+        && stand_of(before, TOTAL).is_some_and(|total| total.unit == SHEETS);
     carry_mono_sheets(tally, before, is_sheets.then_some(u64::MAX));
 }
 
-/// Gives a tally the mono sheets of the one before it, plus at `most` so much of mono's usage since.
-fn carry_mono_sheets(tally: &mut Tally, before: &Tally, most: Option<u64>) {
+/// Copies the mono sheets of `before` into a tally, and adds mono's usage since then, up to `limit`. `None` adds nothing.
+fn carry_mono_sheets(tally: &mut Tally, before: &Tally, limit: Option<u64>) {
     tally.stands.retain(|stand| stand.counter != MONO_SHEETS);
     tally.stands.extend(stand_of(before, MONO_SHEETS).cloned());
-    if let Some((mono, most)) = stand_of(tally, MONO).zip(most) {
-        let more = increase(before, mono).min(most);
-        add_to_unit(tally, MONO_SHEETS, more);
-    }
+
+    let Some(limit) = limit else { return };
+    let Some(mono) = stand_of(tally, MONO) else { return };
+    let more = increase(before, mono).min(limit);
+    add_to_unit(tally, MONO_SHEETS, more);
 }
 
 /// The part of mono's usage from one tally to a later one that was counted in sheets.
 pub(crate) fn mono_sheets(from: &Tally, to: &Tally) -> Option<u64> {
     let sheets = increase(from, stand_of(to, MONO_SHEETS)?).min(increase(from, stand_of(to, MONO)?));
-    (0 < sheets || stand_of(to, TOTAL).is_some_and(|total| total.unit == SHEETS)).then_some(sheets)
+    let total_is_sheets = stand_of(to, TOTAL).is_some_and(|total| total.unit == SHEETS);
+    (sheets > 0 || total_is_sheets).then_some(sheets)
 }
 
 #[cfg(test)]
@@ -214,29 +242,34 @@ mod tests {
     use super::*;
     use crate::model::tally;
 
-    /// The stored tallies of totals with their units, one an hour.
+    /// The stored tallies of hourly readings with these totals and units.
     fn tallies(totals: &[(u64, &str)]) -> Vec<Tally> {
-        let (mut meters, mut last) = (Vec::new(), Tally::default());
-        let next = |(hour, (total, unit)): (u64, &(u64, &str))| {
+        let mut meters = Vec::new();
+        let mut last = Tally::default();
+        let mut tallies = Vec::new();
+        for (hour, (total, unit)) in (1_u64..).zip(totals) {
             let unit = Some((*unit).to_owned()).filter(|unit| !unit.is_empty());
             let counters = Counters { total: Some(*total), unit, ..Counters::default() };
             let reading = Reading { counters, ..Reading::default() };
+
             let next = tally::advance(&mut meters, &last, &reading, hour * 3_600_000);
             last = tally::decode(&next.encode_to_vec());
-            last.clone()
-        };
-        (1..).zip(totals).map(next).collect()
+            tallies.push(last.clone());
+        }
+
+        tallies
     }
 
-    /// `used.total` and `by_unit` of a line.
+    /// `used.total` and `by_unit`, as a line of usage has them.
     fn line(from: &Tally, to: &Tally) -> (Option<u64>, Value) {
         (tally::used(from, to).total, json!(UsageByUnit::between(from, to)))
     }
 
     #[test]
-    fn a_period_in_which_sheets_become_impressions_has_both() {
+    fn period_in_which_sheets_become_impressions_has_both_units() {
         let all =
             tallies(&[(500, SHEETS), (540, SHEETS), (600, SHEETS), (9_000, ""), (9_150, ""), (9_200, "")]);
+
         assert_eq!(line(&all[0], &all[1]), (Some(40), json!({"sheets": 40})));
         assert_eq!(line(&all[1], &all[4]), (Some(210), json!({"impressions": 150, "sheets": 60})));
         assert_eq!(line(&all[4], &all[5]), (Some(50), json!({"impressions": 50})));
@@ -244,12 +277,13 @@ mod tests {
     }
 
     #[test]
-    fn lines_are_not_billed_as_pages_when_the_unit_changes() {
+    fn non_page_units_are_not_added_to_pages_when_the_unit_changes() {
         let all = tallies(&[(1_000, "lines"), (61_000, "lines"), (700, ""), (730, "")]);
         assert_eq!(
             line(&all[0], &all[3]),
             (Some(30), json!({"impressions": 30, "other": {"lines": 60_000}}))
         );
+
         let all = tallies(&[(700, ""), (730, ""), (10, "tickets"), (15, "tickets")]);
         assert_eq!(
             line(&all[0], &all[3]),
@@ -258,11 +292,12 @@ mod tests {
     }
 
     #[test]
-    fn tallies_of_the_first_release_give_the_totals_that_it_billed() {
+    fn first_release_tallies_keep_their_billed_totals() {
         let stored = |used, unit: &str| {
             let stands = vec![Stand { used, unit: unit.to_owned(), ..Stand::default() }];
             tally::decode(&Tally { at_ms: 1, stands }.encode_to_vec())
         };
+
         for (from, to, by_unit) in [
             ("", "", json!({"impressions": 150})),
             (SHEETS, SHEETS, json!({"sheets": 150})),
@@ -272,16 +307,19 @@ mod tests {
         ] {
             assert_eq!(line(&stored(100, from), &stored(250, to)), (Some(150), by_unit), "{from} to {to}");
         }
+
         let mut next = Tally { at_ms: 2, stands: vec![Stand { used: 130, ..Stand::default() }] };
         book(&mut next, &stored(100, SHEETS));
         assert_eq!(line(&stored(40, SHEETS), &next), (Some(90), json!({"impressions": 30, "sheets": 60})));
     }
 
     #[test]
-    fn a_late_tally_divides_each_unit_between_its_neighbours() {
+    fn late_tally_divides_each_unit_between_its_neighbours() {
         let all = tallies(&[(500, SHEETS), (600, SHEETS), (9_000, ""), (9_150, "")]);
         let mut late = Tally { at_ms: 2, stands: vec![Stand { used: 120, ..Stand::default() }] };
+
         book_between(&mut late, &all[0], &all[3]);
+
         assert_eq!(line(&all[0], &late).1, json!({"impressions": 20, "sheets": 100}));
         assert_eq!(line(&late, &all[3]).1, json!({"impressions": 130}));
     }

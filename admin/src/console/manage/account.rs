@@ -55,8 +55,10 @@ struct AccountPage {
 }
 
 async fn show(caller: AdminCaller) -> FormResult {
-    let (user, now) = (caller.store.user(caller.name()).await?, clock::now());
+    let user = caller.store.user(caller.name()).await?;
+    let now = clock::now();
     let sessions = caller.store.sessions(&user, now).await?;
+
     render(&AccountPage {
         frame: caller.frame(),
         recovery_codes: caller.store.count_recovery_codes(&user).await?,
@@ -78,9 +80,11 @@ async fn change_password(
         if form.password != form.repeated {
             return Err(ActionError::Invalid("the two new passwords differ".to_owned()));
         }
+
         let password = HashedPassword::new(&form.password).await?;
         Ok(caller.store.change_password(&user, &password, caller.session_id()).await?)
     };
+
     match changed.await {
         Ok(()) => {
             Ok(Notice::success("Your password is changed. Your other sessions have ended.")
@@ -107,7 +111,7 @@ async fn begin_totp(
 struct TotpPage {
     frame: PageFrame,
     key: String,
-    /// Made of the code's squares alone, so it is safe as HTML.
+    /// Contains only the QR code's squares, so it is safe to insert as HTML.
     qr_svg: String,
 }
 
@@ -116,9 +120,11 @@ async fn show_totp(caller: AdminCaller) -> FormResult {
     let Some(pending) = caller.store.pending_totp(&user, caller.session_id()).await? else {
         return Ok(Redirect::to("/account").into_response());
     };
+
     let code = QrCode::new(&pending.url).map_err(|error| anyhow::anyhow!("make a QR code: {error}"))?;
     let document = code.render::<svg::Color<'_>>().build();
     let qr_svg = document[document.find("<svg").unwrap_or(0)..].to_owned();
+
     render(&TotpPage { frame: caller.frame(), key: pending.key, qr_svg })
 }
 
@@ -135,8 +141,10 @@ async fn renew_recovery_codes(
     Form(form): Form<AccountForm>,
 ) -> FormResult {
     let renewed = async {
-        caller.store.renew_recovery_codes(&console.confirm_password(&caller, &form.current).await?).await
+        let user = console.confirm_password(&caller, &form.current).await?;
+        caller.store.renew_recovery_codes(&user).await
     };
+
     match renewed.await {
         Ok(codes) => render(&RecoveryCodesPage { frame: caller.frame(), codes }),
         Err(error) => refuse_at("/account", error),
@@ -166,6 +174,7 @@ async fn remove_totp(
 async fn end_sessions(caller: AdminCaller, Form(form): Form<SessionChoice>) -> FormResult {
     let user = caller.store.user(caller.name()).await?;
     caller.store.end_sessions(&user, form.session.as_deref(), "session.revoke").await?;
+
     let ended = if form.session.is_some() { "The session has ended." } else { "All sessions have ended." };
     Ok(Notice::success(ended).redirect("/account"))
 }

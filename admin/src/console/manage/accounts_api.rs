@@ -34,7 +34,8 @@ pub(super) fn routes() -> RouteTable {
         .api(RouteAccess::Admin, routes!(take_over_token))
 }
 
-/// Access to all customers must be asked for by name, so that a forgotten key grants nothing.
+/// The rights that a request asks for. It must ask for all customers explicitly, so that a forgotten key grants
+/// nothing.
 fn requested_rights(
     role: AdminRole,
     all_customers: bool,
@@ -43,6 +44,7 @@ fn requested_rights(
     if all_customers != customers.is_empty() {
         return Err(ActionError::Invalid("give either `customers` or `\"all_customers\": true`".to_owned()));
     }
+
     Ok(AccountRights { role, customers: (!all_customers).then_some(customers) })
 }
 
@@ -102,6 +104,7 @@ async fn invite_user(
 ) -> ManageResult<(StatusCode, Json<UserLink>)> {
     let rights = requested_rights(body.role, body.all_customers, body.customers)?;
     let user = caller.store.add_user(&body.email, &rights, None, clock::now()).await?;
+
     Ok((StatusCode::CREATED, user_link(&caller, user).await?))
 }
 
@@ -135,15 +138,18 @@ async fn change_user(
     Json(body): Json<UserChange>,
 ) -> ManageResult<Json<UserLine>> {
     let user = caller.store.user(&email).await?;
+
     let all_customers = body.all_customers.unwrap_or(user.granted.all_customers && body.customers.is_none());
-    let kept = if all_customers { Vec::new() } else { user.granted.customers };
-    let rights =
-        requested_rights(body.role.unwrap_or(user.role), all_customers, body.customers.unwrap_or(kept))?;
-    let user = caller.store.set_user_rights(&email, &rights).await?;
-    Ok(Json(match body.disabled {
-        Some(disabled) => caller.store.set_user_disabled(&email, disabled, clock::now()).await?,
-        None => user,
-    }))
+    let current_customers = if all_customers { Vec::new() } else { user.granted.customers };
+    let customers = body.customers.unwrap_or(current_customers);
+    let rights = requested_rights(body.role.unwrap_or(user.role), all_customers, customers)?;
+
+    let mut user = caller.store.set_user_rights(&email, &rights).await?;
+    if let Some(disabled) = body.disabled {
+        user = caller.store.set_user_disabled(&email, disabled, clock::now()).await?;
+    }
+
+    Ok(Json(user))
 }
 
 /// Remove a user.
@@ -174,6 +180,7 @@ async fn remove_user_totp(caller: AdminCaller, Path(email): Path<String>) -> Man
     if let TotpNotice::NotMailed(why) = turn_off_totp(&caller.store, &user).await? {
         tracing::warn!(%why, "two-step login is off, but the mail to the user failed");
     }
+
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -185,7 +192,8 @@ async fn list_sessions(
     caller: AdminCaller,
     Path(email): Path<String>,
 ) -> ManageResult<Json<Vec<SessionLine>>> {
-    Ok(Json(caller.store.sessions(&caller.store.user(&email).await?, clock::now()).await?))
+    let user = caller.store.user(&email).await?;
+    Ok(Json(caller.store.sessions(&user, clock::now()).await?))
 }
 
 /// End all sessions of a user.
@@ -193,7 +201,8 @@ async fn list_sessions(
     params(("email" = String, Path, description = "The user's email address")),
     responses((status = 204, description = "Ended")))]
 async fn end_all_sessions(caller: AdminCaller, Path(email): Path<String>) -> ManageResult<StatusCode> {
-    caller.store.end_sessions(&caller.store.user(&email).await?, None, "session.revoke").await?;
+    let user = caller.store.user(&email).await?;
+    caller.store.end_sessions(&user, None, "session.revoke").await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -206,7 +215,8 @@ async fn end_session(
     caller: AdminCaller,
     Path((email, id)): Path<(String, String)>,
 ) -> ManageResult<StatusCode> {
-    caller.store.end_sessions(&caller.store.user(&email).await?, Some(&id), "session.revoke").await?;
+    let user = caller.store.user(&email).await?;
+    caller.store.end_sessions(&user, Some(&id), "session.revoke").await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -254,6 +264,7 @@ async fn create_token(
         rights,
         ttl: parse_ttl(body.ttl.as_deref().unwrap_or(DEFAULT_TTL))?,
     };
+
     let (line, token) = caller.store.create_api_token(&new, clock::now()).await?;
     Ok((StatusCode::CREATED, Json(CreatedToken { token, line })))
 }

@@ -17,7 +17,7 @@ use crate::list::columns::AUDIT;
 use crate::model::ActionError;
 use crate::store::audit::AuditLine;
 
-/// The entries of a download that are in memory at a time.
+/// How many entries a download loads at a time.
 const DOWNLOAD_BATCH: u32 = 1000;
 
 pub(super) fn routes() -> RouteTable {
@@ -33,31 +33,36 @@ struct AuditPage {
     frame: PageFrame,
     address: ListAddress,
     lines: Vec<AuditLine>,
-    /// Of the devices in `lines`, by id.
+    /// The names of the devices in `lines`, by id.
     names: BTreeMap<String, String>,
     customers: Vec<(String, String)>,
     pager: ListPager,
 }
 
-/// Up to `limit` entries from the cursor on. An offset would repeat entries, because the log grows at its beginning.
+/// Up to `limit` entries from the cursor on. An offset would repeat entries, because new ones are listed first.
 async fn entries(list: &ListRequest, limit: u32) -> Result<Vec<AuditLine>, ActionError> {
     let before = list.cursor(|after| after.parse().ok())?;
-    Ok(list.scope.keep(list.store().audit_log(list.address.value("q"), before, limit).await?).await?)
+    let lines = list.store().audit_log(list.address.value("q"), before, limit).await?;
+    Ok(list.scope.keep(lines).await?)
 }
 
-/// Like [`entries`], but a serial number also finds the entries that have its device's id: the page shows it in their place.
+/// Like [`entries`], but a search for a serial number also finds the entries that contain that device's id, because
+/// the page shows the serial number in place of the id.
 async fn shown_entries(
     list: &ListRequest,
     before: Option<i64>,
     limit: u32,
 ) -> Result<Vec<AuditLine>, ActionError> {
-    let (store, search) = (list.store(), list.address.value("q").trim());
+    let store = list.store();
+    let search = list.address.value("q").trim();
+
     let mut lines = store.audit_log(search, before, limit).await?;
     if !search.is_empty() {
         for id in devices_with_serial(store, search).await? {
             lines.extend(store.audit_log(&format!("device {id}"), before, limit).await?);
         }
     }
+
     lines.sort_by_key(|line| -line.id);
     lines.dedup_by_key(|line| line.id);
     lines.truncate(limit as usize);
@@ -66,15 +71,20 @@ async fn shown_entries(
 
 async fn show(caller: AdminCaller, list: ListRequest) -> FormResult {
     let before = list.cursor(|after| after.parse().ok())?;
-    let (mut lines, address) = (shown_entries(&list, before, PAGE_ROWS + 1).await?, list.address);
-    let last = address.cut(&mut lines).next.and(lines.last());
+    let mut lines = shown_entries(&list, before, PAGE_ROWS + 1).await?;
+
+    let address = list.address;
+    let has_next_page = address.cut(&mut lines).next.is_some();
+    let last = if has_next_page { lines.last() } else { None };
     let pager = ListPager {
         previous: address.has_any(["after"]).then(|| address.href(&[])),
         next: last.map(|last| address.href(&[("after", &last.id.to_string())])),
     };
+
     let ids: Vec<&str> = lines.iter().flat_map(device_ids).collect();
     let names = device_names(&caller.store, &ids).await?.into_iter().collect();
     let customers = customer_choices(&caller.store).await?;
+
     render(&AuditPage { frame: caller.frame(), address, lines, names, customers, pager })
 }
 
@@ -85,6 +95,7 @@ async fn download(list: ListRequest) -> FormResult {
         lines.iter().try_for_each(|line| file.line(line))?;
         lines = shown_entries(&list, Some(last.id), DOWNLOAD_BATCH).await?;
     }
+
     file.finish("audit")
 }
 

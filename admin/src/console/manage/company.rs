@@ -1,4 +1,4 @@
-//! The page and the API of the company's name, public address and time zone. The first admin starts on this page.
+//! The page and the API for the company's name, public address and time zone. The first admin starts on this page.
 
 use askama::Template;
 use axum::Json;
@@ -43,7 +43,7 @@ struct CompanySettings {
 }
 
 /// Whether the server was started with this option, which then takes precedence over the stored value.
-fn is_fixed(store: &AdminStore, option: &str) -> bool {
+fn is_set_by_option(store: &AdminStore, option: &str) -> bool {
     let options = std::fs::read_to_string(store.dir.join(SETTINGS_FILE)).unwrap_or_default();
     options.lines().any(|line| line.split_once('=').is_some_and(|(name, _)| name == option))
 }
@@ -51,7 +51,8 @@ fn is_fixed(store: &AdminStore, option: &str) -> bool {
 async fn load(console: &AdminConsoleState, caller: &AdminCaller) -> Result<CompanySettings, ActionError> {
     let store = &caller.store;
     let dealer = store.dealer().await?;
-    let stored = dealer.public_host.filter(|_| !is_fixed(store, "QUIRE_PUBLIC_ADDRESS"));
+    let stored = dealer.public_host.filter(|_| !is_set_by_option(store, "QUIRE_PUBLIC_ADDRESS"));
+
     Ok(CompanySettings {
         company: dealer.company.unwrap_or_default(),
         public_address: stored.unwrap_or_else(|| public_address(console, caller).authority().to_owned()),
@@ -60,30 +61,39 @@ async fn load(console: &AdminConsoleState, caller: &AdminCaller) -> Result<Compa
     })
 }
 
-/// Where new sites connect. If the server does not know that, it is the host under which the caller reached the console.
+/// The address to which new sites connect. If the server has none configured, its host is the one by which the caller
+/// reached the console.
 pub(in crate::console) fn public_address(console: &AdminConsoleState, caller: &AdminCaller) -> PublicAddress {
     public_address_at(console, &caller.store.dir, caller.console_url())
 }
 
-/// The same for a visitor without a login.
+/// Like [`public_address`], for a visitor without a login.
 pub(in crate::console) fn public_address_at(
     console: &AdminConsoleState,
     dir: &std::path::Path,
     console_url: &str,
 ) -> PublicAddress {
     let recorded = recorded_address(dir);
+
+    // Only an address that was derived from the listener is replaced, and never by a loopback host.
     let from_browser = || {
-        let port = console
-            .link_port
-            .filter(|port| recorded == PublicAddress::of_listener(([0; 4], *port).into()))?;
+        let port = console.link_port?;
+        if recorded != PublicAddress::of_listener(([0; 4], port).into()) {
+            return None;
+        }
+
         let url: axum::http::Uri = console_url.parse().ok()?;
-        format!("{}:{port}", url.host().filter(|host| !quire_web::is_loopback_host(host))?).parse().ok()
+        let host = url.host().filter(|host| !quire_web::is_loopback_host(host))?;
+        format!("{host}:{port}").parse().ok()
     };
+
     from_browser().unwrap_or(recorded)
 }
 
+/// Validates and stores the settings, and returns the new public address.
 async fn save(store: &AdminStore, new: &CompanySettings) -> Result<PublicAddress, ActionError> {
     store.require_all_customers("change the company's settings")?;
+
     let company = new.company.trim();
     if !(1..=MAX_NAME_CHARS).contains(&company.chars().count()) || company.contains(char::is_control) {
         return Err(ActionError::Invalid(format!(
@@ -98,19 +108,22 @@ async fn save(store: &AdminStore, new: &CompanySettings) -> Result<PublicAddress
         Some("") => None,
         Some(typed) => Some(checked_mailbox(typed)?.email.to_string()),
     };
+
     for (what, option, differs) in [
         ("public address", "QUIRE_PUBLIC_ADDRESS", address != recorded_address(&store.dir)),
         ("time zone", "QUIRE_TIME_ZONE", zone.iana_name() != store.zone().iana_name()),
     ] {
-        if differs && is_fixed(store, option) {
+        if differs && is_set_by_option(store, option) {
             return Err(ActionError::Invalid(format!(
                 "the {what} is set by the server's option {option}: change or remove it there"
             )));
         }
     }
+
     set_time_zone(store, &zone).await?;
     store.set_dealer(company, address.authority(), reply_to.as_deref()).await?;
-    // Other servers follow within a second.
+
+    // Other servers pick up the address within a second.
     if let Err(error) = address.record(&store.dir) {
         tracing::warn!(%error, "cannot record the public address");
     }
@@ -130,13 +143,16 @@ impl CompanyPage {
         self.typed.public_address.parse::<PublicAddress>().ok()?.warning()
     }
 
+    /// The value and the label of each option of the time zone field.
     fn zones(&self) -> Vec<(String, String)> {
         const AREAS: [&str; 8] =
             ["Africa/", "America/", "Asia/", "Atlantic/", "Australia/", "Europe/", "Indian/", "Pacific/"];
+
         let names = jiff::tz::db().available().map(|name| name.to_string());
         let names = names.filter(|name| AREAS.iter().any(|area| name.starts_with(area)));
         let names: std::collections::BTreeSet<_> =
             names.chain(["UTC".to_owned(), self.typed.time_zone.clone()]).collect();
+
         names.into_iter().map(|name| (name.clone(), name.replace('_', " "))).collect()
     }
 }

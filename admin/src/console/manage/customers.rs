@@ -8,7 +8,7 @@ use serde::Deserialize;
 use crate::clock;
 use crate::console::list::{ListRequest, TableColumn, TableView};
 use crate::console::manage::customer_href;
-use crate::console::manage::details::visible;
+use crate::console::manage::details::visible_details;
 use crate::console::pages::{FormResult, refuse_at, render, render_again};
 use crate::console::{AdminCaller, PageError, PageFrame, RouteAccess, RouteTable};
 use crate::list::columns::CUSTOMERS;
@@ -43,21 +43,26 @@ struct NameForm {
 struct CustomersPage {
     frame: PageFrame,
     table: TableView<CustomerLine>,
-    /// What was typed, and why it was refused.
+    /// The name in the form for a new customer.
     typed: String,
+    /// Why the name was refused.
     problem: String,
 }
 
 async fn list_page(caller: &AdminCaller, list: &ListRequest) -> Result<CustomersPage, PageError> {
     let mut customers = list.store().customers().await?;
     customers.sort_by_key(|customer| customer.archived);
+
     let table = TableView::new(customers, list, COLUMNS).await?;
     Ok(CustomersPage { frame: caller.frame(), table, typed: String::new(), problem: String::new() })
 }
 
 async fn list(caller: AdminCaller, list: ListRequest) -> FormResult {
     let page = list_page(&caller, &list).await?;
-    page.table.export("customers", CUSTOMERS)?.map_or_else(|| render(&page), Ok)
+    match page.table.export("customers", CUSTOMERS)? {
+        Some(download) => Ok(download),
+        None => render(&page),
+    }
 }
 
 async fn add(caller: AdminCaller, list: ListRequest, Form(form): Form<NameForm>) -> FormResult {
@@ -87,13 +92,14 @@ struct CustomerPage {
 
 async fn customer_page(caller: &AdminCaller, name: &str) -> Result<CustomerPage, PageError> {
     let customer = caller.store.customer(name).await?;
-    let mut all = caller.store.sites(clock::now()).await?;
-    all.retain(|site| site.customer == customer.name);
+    let mut sites = caller.store.sites(clock::now()).await?;
+    sites.retain(|site| site.customer == customer.name);
+
     Ok(CustomerPage {
         frame: caller.frame(),
         href: customer_href(&customer.name),
-        sites: all,
-        details: visible(caller, caller.store.customer_details(name).await?),
+        sites,
+        details: visible_details(caller, caller.store.customer_details(name).await?),
         typed: customer.name.clone(),
         problem: String::new(),
         customer,

@@ -28,29 +28,39 @@ pub(super) fn routes() -> RouteTable {
 }
 
 /// Leaves out the notes for a viewer, who may be the customer.
-pub(super) fn visible(caller: &AdminCaller, details: AccountDetails) -> AccountDetails {
+pub(super) fn visible_details(caller: &AdminCaller, details: AccountDetails) -> AccountDetails {
     AccountDetails { notes: details.notes.filter(|_| caller.can_operate()), ..details }
 }
 
-fn typed_details(fields: &[(String, String)]) -> AccountDetails {
-    let all = |name: &'static str| {
+/// Reads the posted form, in which the fields of a contact repeat. Empty contacts are dropped.
+fn posted_details(fields: &[(String, String)]) -> AccountDetails {
+    let values = |name: &'static str| {
         fields
             .iter()
             .filter(move |field| field.0 == name)
             .map(|field| Some(field.1.clone()).filter(|text| !text.is_empty()))
     };
-    let contacts = all("contact")
-        .zip(all("email"))
-        .zip(all("phone"))
+    let first_value = |name: &'static str| values(name).next().flatten();
+
+    let contacts = values("contact")
+        .zip(values("email"))
+        .zip(values("phone"))
         .map(|((name, email), phone)| ContactPerson { name, email, phone });
-    let [account_number, address, notes] =
-        ["account_number", "address", "notes"].map(|name| all(name).next().flatten());
+
     AccountDetails {
-        account_number,
-        address,
-        notes,
-        contacts: contacts.filter(|it| *it != ContactPerson::default()).collect(),
+        account_number: first_value("account_number"),
+        address: first_value("address"),
+        notes: first_value("notes"),
+        contacts: contacts.filter(|contact| *contact != ContactPerson::default()).collect(),
     }
+}
+
+/// One input of a contact in the form.
+struct ContactInput {
+    id: String,
+    name: &'static str,
+    label: String,
+    value: String,
 }
 
 #[derive(Template)]
@@ -67,12 +77,13 @@ struct DetailsPage {
 
 impl DetailsPage {
     async fn of_customer(caller: &AdminCaller, name: &str) -> Result<Self, PageError> {
-        let (name, details) =
-            (caller.store.customer(name).await?.name, caller.store.customer_details(name).await?);
+        let stored_name = caller.store.customer(name).await?.name;
+        let details = caller.store.customer_details(name).await?;
+
         Ok(DetailsPage {
             frame: caller.frame(),
-            href: customer_href(&name),
-            name,
+            href: customer_href(&stored_name),
+            name: stored_name,
             site: None,
             details,
             problem: String::new(),
@@ -80,10 +91,9 @@ impl DetailsPage {
     }
 
     async fn of_site(caller: &AdminCaller, name: &str) -> Result<Self, PageError> {
-        let (site, details) = (
-            find_site(caller, name).await?,
-            visible(caller, caller.store.site_details(name, clock::now()).await?),
-        );
+        let site = find_site(caller, name).await?;
+        let details = visible_details(caller, caller.store.site_details(name, clock::now()).await?);
+
         Ok(DetailsPage {
             frame: caller.frame(),
             href: site_href(&site.name),
@@ -94,18 +104,26 @@ impl DetailsPage {
         })
     }
 
-    /// Id, name, label and value of each contact's fields, and of one more.
-    fn contact_fields(&self) -> Vec<[(String, &'static str, String, String); 3]> {
+    /// The inputs of each contact, and empty ones for a further contact.
+    fn contact_fields(&self) -> Vec<[ContactInput; 3]> {
         let contacts = self.details.contacts.iter().cloned().chain([ContactPerson::default()]);
-        let fields = |(it, n): (ContactPerson, u32)| {
-            [("contact", "Contact", it.name), ("email", "Email", it.email), ("phone", "Phone", it.phone)].map(
-                |(name, label, value)| {
-                    (format!("{name}-{n}"), name, format!("{label} {n}"), value.unwrap_or_default())
-                },
-            )
-        };
-        contacts.zip(1..).map(fields).collect()
+        contacts.zip(1..).map(|(contact, number)| contact_inputs(contact, number)).collect()
     }
+}
+
+fn contact_inputs(contact: ContactPerson, number: u32) -> [ContactInput; 3] {
+    let input = |name: &'static str, label: &str, value: Option<String>| ContactInput {
+        id: format!("{name}-{number}"),
+        name,
+        label: format!("{label} {number}"),
+        value: value.unwrap_or_default(),
+    };
+
+    [
+        input("contact", "Contact", contact.name),
+        input("email", "Email", contact.email),
+        input("phone", "Phone", contact.phone),
+    ]
 }
 
 async fn show_customer(caller: AdminCaller, Path(name): Path<String>) -> FormResult {
@@ -121,7 +139,9 @@ async fn save_customer(
     Path(name): Path<String>,
     Form(fields): Form<Vec<(String, String)>>,
 ) -> FormResult {
-    let (page, details) = (DetailsPage::of_customer(&caller, &name).await?, typed_details(&fields));
+    let page = DetailsPage::of_customer(&caller, &name).await?;
+    let details = posted_details(&fields);
+
     match caller.store.set_customer_details(&name, details.clone()).await {
         Ok(()) => Ok(Notice::success("Saved the details.").redirect(&page.href)),
         Err(error) => render_again(error, |problem| DetailsPage { details, problem, ..page }),
@@ -133,7 +153,9 @@ async fn save_site(
     Path(name): Path<String>,
     Form(fields): Form<Vec<(String, String)>>,
 ) -> FormResult {
-    let (page, details) = (DetailsPage::of_site(&caller, &name).await?, typed_details(&fields));
+    let page = DetailsPage::of_site(&caller, &name).await?;
+    let details = posted_details(&fields);
+
     match caller.store.set_site_details(&name, details.clone(), clock::now()).await {
         Ok(()) => Ok(Notice::success("Saved the details.").redirect(&format!("{}/details", page.href))),
         Err(error) => render_again(error, |problem| DetailsPage { details, problem, ..page }),
@@ -148,7 +170,7 @@ async fn get_customer_details(
     caller: AdminCaller,
     Path(name): Path<String>,
 ) -> ManageResult<Json<AccountDetails>> {
-    Ok(Json(visible(&caller, caller.store.customer_details(&name).await?)))
+    Ok(Json(visible_details(&caller, caller.store.customer_details(&name).await?)))
 }
 
 /// Replace a customer's account number, address, contacts and notes.
@@ -172,7 +194,7 @@ async fn get_site_details(
     caller: AdminCaller,
     Path(name): Path<String>,
 ) -> ManageResult<Json<AccountDetails>> {
-    Ok(Json(visible(&caller, caller.store.site_details(&name, clock::now()).await?)))
+    Ok(Json(visible_details(&caller, caller.store.site_details(&name, clock::now()).await?)))
 }
 
 /// Replace a site's account number, address, contacts and notes.

@@ -1,8 +1,8 @@
 //! Pages and API with which admins manage customers, sites, users and tokens and read the audit log, and with which
 //! users manage their own account.
 //!
-//! The rules are in the store, which the command line calls too. A handler only translates a request and its
-//! result. A secret (a link, a token, a connection string) is shown once, in the response to the request that made it.
+//! The rules are in the store, which the command line calls too. A handler only translates a request and its result. A
+//! secret (a link, a token, a connection string) is shown once, in the response to the request that created it.
 
 mod account;
 mod accounts_api;

@@ -15,7 +15,7 @@ pub(crate) fn field<'f>(fields: &'f PostedFields, name: &str) -> &'f str {
     fields.iter().find(|(key, _)| key == name).map_or("", |(_, value)| value)
 }
 
-/// The state of the fields. `manage/parts.html` draws them.
+/// The state of the role and customer fields, which `manage/parts.html` renders.
 pub(crate) struct RightsFields {
     pub(crate) role: String,
     pub(crate) all_customers: bool,
@@ -26,25 +26,31 @@ pub(crate) struct RightsFields {
 }
 
 impl RightsFields {
-    /// With the posted values, which are none for a new form. If there is only one customer, it is chosen.
+    /// Fills the fields from a posted form; `fields` is empty for a new form. A new form preselects the only customer
+    /// of a caller who is restricted to one.
     pub(crate) async fn posted(caller: &AdminCaller, fields: &PostedFields) -> Result<Self, AdminStoreError> {
         let known: Vec<String> =
             caller.store.customers().await?.into_iter().map(|customer| customer.name).collect();
         let offers_all = caller.store.is_unrestricted();
-        let chosen = fields.iter().filter(|(key, _)| key == "customer").map(|(_, name)| name.clone());
+
         let chosen = if fields.is_empty() && !offers_all && known.len() == 1 {
             known.clone()
         } else {
-            chosen.collect()
+            fields.iter().filter(|(key, _)| key == "customer").map(|(_, name)| name.clone()).collect()
         };
         let all_customers = !field(fields, "all_customers").is_empty();
+
         Ok(RightsFields { role: field(fields, "role").to_owned(), all_customers, chosen, known, offers_all })
     }
 
-    /// With the rights that an account has.
-    pub(crate) fn showing(self, role: AdminRole, granted: &GrantedCustomers) -> Self {
-        let (all_customers, chosen) = (granted.all_customers, granted.customers.clone());
-        RightsFields { role: role.to_string(), all_customers, chosen, ..self }
+    /// Fills the fields with an account's current rights.
+    pub(crate) fn with_rights(self, role: AdminRole, granted: &GrantedCustomers) -> Self {
+        RightsFields {
+            role: role.to_string(),
+            all_customers: granted.all_customers,
+            chosen: granted.customers.clone(),
+            ..self
+        }
     }
 
     /// Each customer, and whether it is chosen.
@@ -66,6 +72,7 @@ impl RightsFields {
         if self.all_customers && !self.chosen.is_empty() {
             return Err(ActionError::Invalid("choose either all customers or single ones".to_owned()));
         }
+
         Ok(AccountRights { role, customers: (!self.all_customers).then(|| self.chosen.clone()) })
     }
 }

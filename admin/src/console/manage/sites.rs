@@ -26,7 +26,7 @@ pub(super) fn routes() -> RouteTable {
         .post("/sites/{site}/revoke", RouteAccess::Admin, revoke)
 }
 
-/// The connection string for a code.
+/// The connection string for `code`, with the company's public address.
 pub(super) fn connection_string(
     console: &AdminConsoleState,
     caller: &AdminCaller,
@@ -140,7 +140,7 @@ async fn show_manage(caller: AdminCaller, Path(name): Path<String>) -> FormResul
 }
 
 async fn change(caller: AdminCaller, Path(name): Path<String>, Form(form): Form<SiteForm>) -> FormResult {
-    let changing = async {
+    let apply = async {
         let delay: Option<OverdueDelay> = form.overdue_after.as_deref().map(str::parse).transpose()?;
         let site = change_site(&caller.store, &name, Some(&form.name), form.customer(), clock::now()).await?;
         if let Some(delay) = delay {
@@ -148,7 +148,8 @@ async fn change(caller: AdminCaller, Path(name): Path<String>, Form(form): Form<
         }
         Ok::<_, ActionError>(site)
     };
-    match changing.await {
+
+    match apply.await {
         Ok(site) => {
             let saved = format!("Saved. {} belongs to {}.", site.name, site.customer);
             Ok(Notice::success(saved).redirect(&manage_href(&site.name)))

@@ -149,6 +149,7 @@ impl SiteConnection {
                 "the server cannot read its CA certificate".to_owned(),
             )
         })?;
+
         Ok(SiteConnection {
             site: code.site,
             customer: code.customer,
@@ -194,12 +195,15 @@ async fn change_site(
     Json(body): Json<SiteChange>,
 ) -> ManageResult<Json<SiteDetails>> {
     let delay: Option<OverdueDelay> = body.overdue_after.as_deref().map(str::parse).transpose()?;
-    let (new_name, customer) = (body.site.as_deref(), body.customer.as_deref());
+
+    let new_name = body.site.as_deref();
+    let customer = body.customer.as_deref();
     let date = ChangeDate { from: body.from.as_deref(), preview: false, now: clock::now() };
     let (site, _) = sites::change_site_on(&caller.store, &name, new_name, customer, date).await?;
     if let Some(delay) = delay {
         set_overdue_delay(&caller.store, &site, delay).await?;
     }
+
     details(&caller, site).await
 }
 

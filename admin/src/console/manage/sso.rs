@@ -34,6 +34,7 @@ struct SsoPage {
 async fn page(caller: &AdminCaller) -> Result<SsoPage, PageError> {
     let SsoStatus { configured, provider } = sso_status(&caller.store).await?;
     let redirect_uri = format!("{}{CALLBACK_PATH}", caller.console_url());
+
     Ok(SsoPage {
         frame: caller.frame(),
         configured,
@@ -48,14 +49,17 @@ async fn show(caller: AdminCaller) -> FormResult {
 }
 
 async fn save(caller: AdminCaller, Form(typed): Form<SsoSettings>) -> FormResult {
-    let Err(error) = set_provider(&caller.store, &typed).await else {
-        return Ok(Notice::success(
-            "Single sign-on is on. To try it, connect your company account on your account page.",
-        )
-        .redirect("/sso"));
-    };
-    let page = page(&caller).await?;
-    render_again(error, |problem| SsoPage { typed, problem, ..page })
+    match set_provider(&caller.store, &typed).await {
+        Ok(_) => {
+            let message =
+                "Single sign-on is on. To try it, connect your company account on your account page.";
+            Ok(Notice::success(message).redirect("/sso"))
+        }
+        Err(error) => {
+            let page = page(&caller).await?;
+            render_again(error, |problem| SsoPage { typed, problem, ..page })
+        }
+    }
 }
 
 async fn remove(caller: AdminCaller) -> FormResult {

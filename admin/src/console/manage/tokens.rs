@@ -49,11 +49,16 @@ async fn list_page(
     fields: &PostedFields,
 ) -> Result<TokensPage, PageError> {
     let now = clock::now();
+    let ttl = match field(fields, "ttl") {
+        "" => DEFAULT_TTL,
+        ttl => ttl,
+    };
+
     Ok(TokensPage {
         frame: caller.frame(),
         table: TableView::new(list.store().api_tokens(now).await?, list, COLUMNS).await?,
         typed: field(fields, "name").to_owned(),
-        ttl: Some(field(fields, "ttl")).filter(|ttl| !ttl.is_empty()).unwrap_or(DEFAULT_TTL).to_owned(),
+        ttl: ttl.to_owned(),
         rights: RightsFields::posted(caller, fields).await?,
         problem: String::new(),
     })
@@ -61,7 +66,10 @@ async fn list_page(
 
 async fn list(caller: AdminCaller, list: ListRequest) -> FormResult {
     let page = list_page(&caller, &list, &Vec::new()).await?;
-    page.table.export("tokens", TOKENS)?.map_or_else(|| render(&page), Ok)
+    match page.table.export("tokens", TOKENS)? {
+        Some(download) => Ok(download),
+        None => render(&page),
+    }
 }
 
 #[derive(Template)]
@@ -75,14 +83,15 @@ struct NewTokenPage {
 
 async fn create(caller: AdminCaller, list: ListRequest, Form(fields): Form<PostedFields>) -> FormResult {
     let page = list_page(&caller, &list, &fields).await?;
+
     let created = async {
-        let (rights, ttl) = (page.rights.rights()?, parse_ttl(&page.ttl)?);
-        caller
-            .store
-            .create_api_token(&NewApiToken { name: Some(page.typed.clone()), rights, ttl }, clock::now())
-            .await
+        let rights = page.rights.rights()?;
+        let ttl = parse_ttl(&page.ttl)?;
+        let new = NewApiToken { name: Some(page.typed.clone()), rights, ttl };
+        caller.store.create_api_token(&new, clock::now()).await
     }
     .await;
+
     match created {
         Ok((token, secret)) => render(&NewTokenPage {
             frame: page.frame,

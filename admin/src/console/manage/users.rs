@@ -74,13 +74,21 @@ async fn list_page(
 
 async fn list(caller: AdminCaller, list: ListRequest) -> FormResult {
     let page = list_page(&caller, &list, &Vec::new()).await?;
-    page.table.export("users", USERS)?.map_or_else(|| render(&page), Ok)
+    match page.table.export("users", USERS)? {
+        Some(download) => Ok(download),
+        None => render(&page),
+    }
 }
 
 async fn invite(caller: AdminCaller, list: ListRequest, Form(fields): Form<PostedFields>) -> FormResult {
     let page = list_page(&caller, &list, &fields).await?;
-    let added =
-        async { caller.store.add_user(&page.typed, &page.rights.rights()?, None, clock::now()).await }.await;
+
+    let added = async {
+        let rights = page.rights.rights()?;
+        caller.store.add_user(&page.typed, &rights, None, clock::now()).await
+    }
+    .await;
+
     match added {
         Ok(user) => show_link(&caller, user).await,
         Err(error) => render_again(error, |problem| UsersPage { problem, ..page }),
@@ -111,24 +119,27 @@ struct UserPage {
     sessions: Vec<SessionLine>,
     own_session: String,
     is_own: bool,
-    /// Those that the user owns or has created.
+    /// The unexpired tokens that the user owns, and those without an owner that the user created.
     tokens: Vec<TokenLine>,
     problem: String,
 }
 
 async fn user_page(caller: &AdminCaller, email: &str) -> Result<UserPage, PageError> {
-    let (user, now) = (caller.store.user(email).await?, clock::now());
+    let user = caller.store.user(email).await?;
+    let now = clock::now();
+
     let mut tokens = caller.store.api_tokens(now).await?;
     tokens.retain(|token| {
         !token.expired && token.owner.as_ref().or(token.created_by.as_ref()) == Some(&user.email)
     });
+
     Ok(UserPage {
         tokens,
         is_own: user.email == caller.name(),
         frame: caller.frame(),
         now,
         href: user_href(&user.email),
-        rights: RightsFields::posted(caller, &Vec::new()).await?.showing(user.role, &user.granted),
+        rights: RightsFields::posted(caller, &Vec::new()).await?.with_rights(user.role, &user.granted),
         sessions: caller.store.sessions(&user, now).await?,
         own_session: caller.session.clone().unwrap_or_default(),
         problem: String::new(),
@@ -147,16 +158,14 @@ async fn change(
 ) -> FormResult {
     let rights = RightsFields::posted(&caller, &fields).await?;
     let changed = async { caller.store.set_user_rights(&email, &rights.rights()?).await }.await;
+
     match changed {
         Ok(user) => {
             let saved =
                 Notice::success(format!("Saved. {} is {} for {}.", user.email, user.role, user.granted));
             // Admins who change their own rights may not see this page any more.
-            Ok(saved.redirect(&if user.email == caller.name() {
-                "/account".to_owned()
-            } else {
-                user_href(&email)
-            }))
+            let next = if user.email == caller.name() { "/account".to_owned() } else { user_href(&email) };
+            Ok(saved.redirect(&next))
         }
         Err(error) => {
             let page = user_page(&caller, &email).await?;
@@ -170,8 +179,10 @@ async fn renew_link(caller: AdminCaller, Path(email): Path<String>) -> FormResul
 }
 
 async fn remove_totp(caller: AdminCaller, Path(email): Path<String>) -> FormResult {
+    let user = caller.store.user(&email).await?;
     let off = format!("Two-step login is off for {email}.");
-    let notice = match turn_off_totp(&caller.store, &caller.store.user(&email).await?).await? {
+
+    let notice = match turn_off_totp(&caller.store, &user).await? {
         TotpNotice::NotNeeded => Notice::success(off),
         TotpNotice::Mailed => Notice::success(format!("{off} The user was told by mail.")),
         TotpNotice::NotMailed(why) => {
@@ -181,7 +192,7 @@ async fn remove_totp(caller: AdminCaller, Path(email): Path<String>) -> FormResu
     Ok(notice.redirect(&user_href(&email)))
 }
 
-/// Names one session to end. Without it, all end.
+/// Names the session to end. Without one, all sessions end.
 #[derive(Deserialize)]
 pub(super) struct SessionChoice {
     pub(super) session: Option<String>,
@@ -194,14 +205,15 @@ async fn end_sessions(
 ) -> FormResult {
     let user = caller.store.user(&email).await?;
     caller.store.end_sessions(&user, form.session.as_deref(), "session.revoke").await?;
+
     let ended = if form.session.is_some() { "The session has ended." } else { "All sessions have ended." };
     Ok(Notice::success(ended).redirect(&user_href(&email)))
 }
 
 async fn set_disabled(caller: AdminCaller, Path(email): Path<String>, disabled: bool) -> FormResult {
-    let done = if disabled { "Disabled" } else { "Enabled" };
+    let verb = if disabled { "Disabled" } else { "Enabled" };
     match caller.store.set_user_disabled(&email, disabled, clock::now()).await {
-        Ok(user) => Ok(Notice::success(format!("{done} {}.", user.email)).redirect(&user_href(&email))),
+        Ok(user) => Ok(Notice::success(format!("{verb} {}.", user.email)).redirect(&user_href(&email))),
         Err(error) => refuse_at(&user_href(&email), error),
     }
 }

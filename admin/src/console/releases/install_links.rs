@@ -30,9 +30,9 @@ use crate::sites::install_link::{self, NewInstallLink};
 
 const LIFETIMES: [(&str, &str); 4] = [("1", "1 day"), ("7", "7 days"), ("14", "14 days"), ("30", "30 days")];
 const LIST_HREF: &str = "/install-links";
-const HEADS: &[TableColumn] =
+const TABLE_COLUMNS: &[TableColumn] =
     &[("site", "Site", ""), ("email", "Mail to", ""), ("link_expires_at", "Install link", "")];
-const COLUMNS: &[Column] =
+const EXPORT_COLUMNS: &[Column] =
     &[("CUSTOMER", "customer"), ("SITE", "site"), ("EMAIL", "email"), ("LINK EXPIRES", "link_expires_at")];
 
 pub(super) fn routes() -> RouteTable {
@@ -68,27 +68,31 @@ async fn create(
 ) -> Result<CreatedInstallLink, ActionError> {
     let link = install_link::create(&caller.store, site, new, clock::now()).await?;
     let url = install_link::page_url(caller.console_url(), &link.code);
+
     let (subject, text) = install_link::invitation(&caller.store, &link, &url).await?;
+    let mailto = format!(
+        "mailto:?subject={}&body={}",
+        percent_encode(&subject),
+        percent_encode(&text.replace('\n', "\r\n"))
+    );
+
     let mail_error = match new.recipient() {
         Some(to) => {
-            // The caller's URL may come from the request's headers.
+            // Mail uses the stored console URL, because the caller's may come from the request's headers.
             let url = install_link::page_url(&caller.store.console_url().await?, &link.code);
             let (subject, text) = install_link::invitation(&caller.store, &link, &url).await?;
             mail_now(&caller.store, to, &subject, &text).await.err().map(|error| error.to_string())
         }
         None => None,
     };
+
     Ok(CreatedInstallLink {
         site: link.site,
         url,
         expires_at: link.expires_at.rfc3339(),
         mailed_to: new.recipient().filter(|_| mail_error.is_none()).map(str::to_owned),
         mail_error,
-        mailto: format!(
-            "mailto:?subject={}&body={}",
-            percent_encode(&subject),
-            percent_encode(&text.replace('\n', "\r\n"))
-        ),
+        mailto,
     })
 }
 
@@ -108,32 +112,38 @@ fn href(site: &str) -> String {
     format!("{}/install-link", site_href(site))
 }
 
-/// Why a link under this URL is of no use to a customer, or not safe.
+/// A warning if customers cannot reach a link that begins with `url`, or if the link is not safe.
 fn url_warning(url: &str) -> Option<String> {
     let uri: Uri = url.parse().ok()?;
     let host = uri.host()?;
+
     if quire_web::is_loopback_host(host) || !host.contains(['.', ':']) {
         return Some(format!(
             "Links begin with {url}, which customers cannot reach. Open the Web Admin under its public name, or ask the server's admin to set that name."
         ));
     }
-    (uri.scheme_str() == Some("http")).then(|| "This console has no HTTPS, so others on the network could change the command that the customer runs. Set up HTTPS first.".to_owned())
+    if uri.scheme_str() == Some("http") {
+        let warning = "This console has no HTTPS, so others on the network could change the command that the customer runs. Set up HTTPS first.";
+        return Some(warning.to_owned());
+    }
+
+    None
 }
 
-/// What would keep a customer from installing with a link that begins with `url`.
+/// The problems that would keep a customer from installing with a link that begins with `url`.
 async fn link_warnings(
     console: &AdminConsoleState,
     caller: &AdminCaller,
     url: &str,
 ) -> Result<Vec<String>, PageError> {
-    let no_release = installable(&caller.store, clock::now())
-        .await?
-        .is_empty()
-        .then(|| "There is no release to download yet. The server's admin must add one.".to_owned());
-    Ok([no_release, url_warning(url), public_address(console, caller).warning()]
-        .into_iter()
-        .flatten()
-        .collect())
+    let mut warnings = Vec::new();
+    if installable(&caller.store, clock::now()).await?.is_empty() {
+        warnings.push("There is no release to download yet. The server's admin must add one.".to_owned());
+    }
+    warnings.extend(url_warning(url));
+    warnings.extend(public_address(console, caller).warning());
+
+    Ok(warnings)
 }
 
 async fn page(
@@ -142,15 +152,21 @@ async fn page(
     name: &str,
     created: Option<CreatedInstallLink>,
 ) -> FormResult {
-    let (store, site, now) = (&caller.store, find_site(caller, name).await?, clock::now());
+    let store = &caller.store;
+    let site = find_site(caller, name).await?;
+    let now = clock::now();
+
     let mut warnings = link_warnings(console, caller, caller.console_url()).await?;
-    let (valid_until, can_mail) =
-        (install_link::expiries(store, now).await?.remove(&site.key), has_relay(store).await?);
+    let valid_until = install_link::expiries(store, now).await?.remove(&site.key);
+    let can_mail = has_relay(store).await?;
+
     let mailed_url = store.console_url().await?;
-    let other_url = (can_mail && mailed_url != caller.console_url()).then(|| {
-        format!("Mailed links begin with {mailed_url}. If customers cannot reach that, ask the server's admin to set its public name.")
-    });
-    warnings.extend(other_url);
+    if can_mail && mailed_url != caller.console_url() {
+        warnings.push(format!(
+            "Mailed links begin with {mailed_url}. If customers cannot reach that, ask the server's admin to set its public name."
+        ));
+    }
+
     render(&InstallLinkPage {
         frame: caller.frame(),
         href: href(&site.name),
@@ -203,41 +219,48 @@ async fn list_unconnected(
     caller: AdminCaller,
     list: ListRequest,
 ) -> FormResult {
-    let (sites, mailed_url) =
-        (unconnected_sites(list.store(), clock::now()).await?, caller.store.console_url().await?);
+    let sites = unconnected_sites(list.store(), clock::now()).await?;
+    let mailed_url = caller.store.console_url().await?;
     let page = UnconnectedSitesPage {
         frame: caller.frame(),
-        table: TableView::new(sites, &list, HEADS).await?,
+        table: TableView::new(sites, &list, TABLE_COLUMNS).await?,
         can_mail: has_relay(&caller.store).await?,
         warnings: link_warnings(&console, &caller, &mailed_url).await?,
     };
-    page.table.export("unconnected-sites", COLUMNS)?.map_or_else(|| render(&page), Ok)
+
+    match page.table.export("unconnected-sites", EXPORT_COLUMNS)? {
+        Some(download) => Ok(download),
+        None => render(&page),
+    }
 }
 
 async fn mail_selected(caller: AdminCaller, Form(fields): Form<PostedFields>) -> FormResult {
     let names: Vec<&str> =
-        fields.iter().filter(|pair| pair.0 == "site").map(|pair| pair.1.as_str()).collect();
+        fields.iter().filter(|(key, _)| key == "site").map(|(_, name)| name.as_str()).collect();
     if names.is_empty() {
         return Ok(Notice::warning("No site was selected. Tick the sites first.").redirect(LIST_HREF));
     }
-    let done = match Box::pin(mail_install_links(&caller.store, &names)).await {
-        Ok(done) => done,
+
+    let result = match Box::pin(mail_install_links(&caller.store, &names)).await {
+        Ok(result) => result,
         Err(error) => return refuse_at(LIST_HREF, error),
     };
-    let mut text = format!("Mailed {}.", counted(&done.sent, "install link"));
-    for (site, why) in &done.failed {
+
+    let mut text = format!("Mailed {}.", counted(&result.sent, "install link"));
+    for (site, why) in &result.failed {
         text += &format!(" Not sent for {site}: {}", sentence(why));
     }
-    if done.skipped > 0 {
+    if result.skipped > 0 {
         text += &format!(
             " Skipped {}: connected already, or without an email address.",
-            counted(&done.skipped, "site")
+            counted(&result.skipped, "site")
         );
     }
-    if done.untried > 0 {
-        text += &format!(" Not tried yet: {}. Mail the rest again.", counted(&done.untried, "site"));
+    if result.untried > 0 {
+        text += &format!(" Not tried yet: {}. Mail the rest again.", counted(&result.untried, "site"));
     }
-    let is_complete = done.failed.is_empty() && done.skipped + done.untried == 0;
+
+    let is_complete = result.failed.is_empty() && result.skipped + result.untried == 0;
     let notice = if is_complete { Notice::success(text) } else { Notice::warning(text) };
     Ok(notice.redirect(LIST_HREF))
 }

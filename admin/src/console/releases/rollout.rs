@@ -33,7 +33,7 @@ const COLUMNS: &[TableColumn] = &[
     ("versions", "Version", "extra"),
     ("state", "State", ""),
 ];
-/// A site's row links to so many of its lost printers.
+/// How many of its lost printers a site's row links to.
 const MAX_LINKED_DEVICES: usize = 10;
 
 pub(super) fn routes() -> RouteTable {
@@ -60,13 +60,26 @@ struct UpdatesPage {
     problem: String,
 }
 
+/// How the page shows the state of the roll-out.
+struct RolloutStateText {
+    word: &'static str,
+    /// The CSS class of `word`.
+    tone: &'static str,
+    /// What happens next.
+    outlook: &'static str,
+}
+
 impl UpdatesPage {
     async fn load(caller: &AdminCaller, list: &ListRequest, typed: PostedFields) -> Result<Self, PageError> {
-        let (store, now) = (list.store(), clock::now());
-        let (status, releases) = (rollout_status(store, now).await?, release_lines(store, now).await?);
+        let store = list.store();
+        let now = clock::now();
+        let status = rollout_status(store, now).await?;
+        let releases = release_lines(store, now).await?;
         let table = TableView::new(status.sites.clone(), list, COLUMNS).await?;
+
         let mut sites = if status.state.is_replaceable() { store.sites(now).await? } else { Vec::new() };
         sites.retain(SiteLine::is_alive);
+
         Ok(UpdatesPage {
             frame: caller.frame(),
             status,
@@ -78,14 +91,16 @@ impl UpdatesPage {
         })
     }
 
-    /// Why the roll-out stopped. The reason ends with the detail of the site that stopped it.
+    /// Why the roll-out stopped. If the stored reason ends with the detail of the site that stopped it, that detail is
+    /// reworded.
     fn reason(&self) -> Option<String> {
         let reason = self.status.reason.as_deref()?;
         let reworded = self.status.sites.iter().find_map(|site| {
             let detail = site.detail.as_deref()?;
-            let what = reason.strip_suffix(detail)?.strip_suffix(": ")?;
-            Some(format!("{} {}", sentence(what), reword(detail, site.coded.as_ref())))
+            let summary = reason.strip_suffix(detail)?.strip_suffix(": ")?;
+            Some(format!("{} {}", sentence(summary), reword(detail, site.coded.as_ref())))
         });
+
         Some(reworded.unwrap_or_else(|| sentence(reason)))
     }
 
@@ -93,9 +108,8 @@ impl UpdatesPage {
         self.frame.is_admin && self.frame.has_all_customers
     }
 
-    /// The state's word, its CSS class, and what happens next.
-    fn state(&self) -> (&'static str, &'static str, &'static str) {
-        match self.status.state {
+    fn state(&self) -> RolloutStateText {
+        let (word, tone, outlook) = match self.status.state {
             RolloutState::Running => ("Running", "good", "Each site installs within its own update window."),
             RolloutState::Paused => {
                 ("Paused", "warn", "Sites stop installing as soon as they hear of the pause.")
@@ -111,17 +125,20 @@ impl UpdatesPage {
             RolloutState::Cancelled | RolloutState::None => {
                 ("Cancelled", "off", "Updated sites keep the release.")
             }
-        }
+        };
+        RolloutStateText { word, tone, outlook }
     }
 
+    /// The label and the number of sites of each tile.
     fn tiles(&self) -> [(&'static str, usize); 5] {
         use RolloutSiteState::{
             Cancelled, Current, Failed, Late, Observing, PrintersLost, RolledBack, Skipped, Updated,
             Updating, Waiting,
         };
         let count = |states: &[RolloutSiteState]| {
-            self.status.sites.iter().filter(|it| states.contains(&it.state)).count()
+            self.status.sites.iter().filter(|site| states.contains(&site.state)).count()
         };
+
         [
             ("Up to date", count(&[Updated, Current])),
             ("In progress", count(&[Updating, Late, Observing])),
@@ -134,24 +151,28 @@ impl UpdatesPage {
     /// The options of the release field.
     fn versions(&self) -> Vec<(&str, &str)> {
         let ready = self.releases.iter().filter(|release| release.state == "ready");
-        let mut versions: Vec<_> = ready.map(|it| (it.version.as_str(), it.version.as_str())).collect();
+        let mut versions: Vec<_> =
+            ready.map(|release| (release.version.as_str(), release.version.as_str())).collect();
         versions.dedup();
         versions
     }
 
     /// What was typed into a field, or else its default.
     fn value(&self, name: &str) -> String {
-        match (self.typed.iter().find(|field| field.0 == name), name) {
-            (Some((_, value)), _) => value.trim().to_owned(),
-            (None, "wave_size") => DEFAULT_WAVE_SIZE.to_string(),
-            (None, "observe") => DEFAULT_OBSERVE.to_owned(),
-            (None, "wait") => DEFAULT_WAIT.to_owned(),
-            (None, _) => String::new(),
+        if let Some((_, value)) = self.typed.iter().find(|(key, _)| key == name) {
+            return value.trim().to_owned();
+        }
+
+        match name {
+            "wave_size" => DEFAULT_WAVE_SIZE.to_string(),
+            "observe" => DEFAULT_OBSERVE.to_owned(),
+            "wait" => DEFAULT_WAIT.to_owned(),
+            _ => String::new(),
         }
     }
 
     fn canaries(&self) -> impl Iterator<Item = &String> {
-        self.typed.iter().filter(|field| field.0 == "canary").map(|field| &field.1)
+        self.typed.iter().filter(|(key, _)| key == "canary").map(|(_, site)| site)
     }
 
     fn is_canary(&self, site: &str) -> bool {
@@ -160,7 +181,11 @@ impl UpdatesPage {
 }
 
 fn wave_label(line: &RolloutSiteLine) -> String {
-    line.wave.map(|wave| if wave == 0 { "Canary".to_owned() } else { wave.to_string() }).unwrap_or_default()
+    match line.wave {
+        Some(0) => "Canary".to_owned(),
+        Some(wave) => wave.to_string(),
+        None => String::new(),
+    }
 }
 
 fn lost_device_hrefs(line: &RolloutSiteLine) -> Vec<String> {
@@ -169,7 +194,10 @@ fn lost_device_hrefs(line: &RolloutSiteLine) -> Vec<String> {
 
 async fn show(caller: AdminCaller, list: ListRequest) -> FormResult {
     let page = UpdatesPage::load(&caller, &list, Vec::new()).await?;
-    page.table.export("rollout", ROLLOUT_COLUMNS)?.map_or_else(|| render(&page), Ok)
+    match page.table.export("rollout", ROLLOUT_COLUMNS)? {
+        Some(download) => Ok(download),
+        None => render(&page),
+    }
 }
 
 async fn start(caller: AdminCaller, list: ListRequest, Form(fields): Form<PostedFields>) -> FormResult {
@@ -181,6 +209,7 @@ async fn start(caller: AdminCaller, list: ListRequest, Form(fields): Form<Posted
         observe: Some(page.value("observe")),
         wait: Some(page.value("wait")),
     };
+
     match rollout::start_rollout(&caller.store, &new, clock::now()).await {
         Ok(()) => Ok(Notice::success(format!("Started the roll-out of {}.", new.version)).redirect(HREF)),
         Err(error) => render_again(error, |problem| UpdatesPage { problem, ..page }),
@@ -194,13 +223,14 @@ struct RolloutChange {
 }
 
 async fn act(caller: AdminCaller, Form(change): Form<RolloutChange>) -> FormResult {
-    let done = match change.action {
+    let message = match change.action {
         RolloutAction::Pause => "The roll-out is paused.",
         RolloutAction::Resume => "The roll-out goes on.",
         RolloutAction::Cancel => "The roll-out is cancelled.",
     };
+
     match rollout::act_on_rollout(&caller.store, change.action, clock::now()).await {
-        Ok(()) => Ok(Notice::success(done).redirect(HREF)),
+        Ok(()) => Ok(Notice::success(message).redirect(HREF)),
         Err(error) => refuse_at(HREF, error),
     }
 }
@@ -221,7 +251,7 @@ async fn get_rollout(list: ListRequest) -> ManageResult<Json<RolloutStatus>> {
     Ok(Json(RolloutStatus { sites: list.scope.keep(status.sites).await?, ..status }))
 }
 
-async fn status_now(caller: &AdminCaller) -> Result<Json<RolloutStatus>, ActionError> {
+async fn current_status(caller: &AdminCaller) -> Result<Json<RolloutStatus>, ActionError> {
     Ok(Json(rollout_status(&caller.store, clock::now()).await?))
 }
 
@@ -235,7 +265,7 @@ async fn start_rollout(
     Json(new): Json<NewRollout>,
 ) -> ManageResult<(StatusCode, Json<RolloutStatus>)> {
     rollout::start_rollout(&caller.store, &new, clock::now()).await?;
-    Ok((StatusCode::CREATED, status_now(&caller).await?))
+    Ok((StatusCode::CREATED, current_status(&caller).await?))
 }
 
 /// Pause, resume or cancel the roll-out. Needs an admin of all customers.
@@ -247,5 +277,5 @@ async fn act_on_rollout(
     Json(change): Json<RolloutChange>,
 ) -> ManageResult<Json<RolloutStatus>> {
     rollout::act_on_rollout(&caller.store, change.action, clock::now()).await?;
-    Ok(status_now(&caller).await?)
+    Ok(current_status(&caller).await?)
 }

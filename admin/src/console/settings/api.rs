@@ -113,11 +113,13 @@ fn invalid(bad: BadSettings) -> ActionError {
     ActionError::Invalid(bad.to_string())
 }
 
-/// The sites of these names. Of several with one name, the last is the one that is not revoked.
+/// The sites with these names, without repeats. If several share a name, the one that is not revoked wins, or else the
+/// newest.
 async fn find_sites(store: &AdminStore, names: &[String]) -> Result<Vec<SiteLine>, ActionError> {
     if !(1..=MAX_SITES).contains(&names.len()) {
         return Err(ActionError::Invalid(format!("`sites` must name 1 to {MAX_SITES} sites")));
     }
+
     let mut found: Vec<SiteLine> = Vec::new();
     for name in names {
         let named = store.sites_named(Some(name), clock::now()).await?;
@@ -127,11 +129,13 @@ async fn find_sites(store: &AdminStore, names: &[String]) -> Result<Vec<SiteLine
             found.push(site);
         }
     }
+
     Ok(found)
 }
 
 async fn find_target(store: &AdminStore, name: String) -> Result<SettingsTarget, ActionError> {
-    SettingsTarget::load(store, find_sites(store, &[name]).await?.swap_remove(0)).await
+    let site = find_sites(store, &[name]).await?.swap_remove(0);
+    SettingsTarget::load(store, site).await
 }
 
 /// Returns a site's settings, with secrets masked.
@@ -148,6 +152,7 @@ async fn get_site_settings(
 ) -> Result<Json<SiteSettingsBody>, AdminApiError> {
     let target = find_target(&caller.store, site).await?;
     let reported = target.reported().ok_or_else(|| ActionError::Conflict(target.why_unknown().to_owned()))?;
+
     Ok(Json(SiteSettingsBody {
         site: target.site.name.clone(),
         version: reported.version,
@@ -172,19 +177,24 @@ async fn change_site_settings(
 ) -> Result<(StatusCode, Json<JobLine>), AdminApiError> {
     let SettingsChangeBody { toml: text, merge, force, base_version } = body;
     let target = find_target(&caller.store, site).await?;
+
     if let Some((base, reported)) = base_version.zip(target.reported())
         && base < reported.version
     {
-        let now = reported.version;
+        let current = reported.version;
         let why = format!(
-            "the settings were changed meanwhile, from version {base} to {now}: get them and edit them again"
+            "the settings were changed meanwhile, from version {base} to {current}: get them and edit them again"
         );
         return Err(ActionError::Conflict(why).into());
     }
-    if let Some(why) = target.status.jobs.why_no_merge().filter(|_| merge || base_version.is_some()) {
+    if (merge || base_version.is_some())
+        && let Some(why) = target.status.jobs.why_no_merge()
+    {
         return Err(ActionError::Conflict(why).into());
     }
+
     target.check(&text, merge).map_err(invalid)?;
+
     let id = target.send(&caller.store, SettingsUpdate { text, merge, force, base_version }).await?;
     let job = jobs::job(&caller.store, &id)
         .await?
@@ -209,14 +219,17 @@ async fn merge_settings(
         return Err(ActionError::Invalid("`toml` is empty, so there is nothing to merge".to_owned()).into());
     }
     check_for_sites(&body.toml, true, sites.len()).map_err(invalid)?;
+
     let sent = send_to_all(&caller.store, &sites, &body.toml).await?;
-    let result = |(site, sent): (SiteLine, Result<String, String>)| SiteSettingsResult {
-        site: site.name,
-        error: sent.as_ref().err().cloned(),
-        job: sent.ok(),
-        diff: None,
-    };
-    let results = sites.into_iter().zip(sent).map(result).collect();
+    let mut results = Vec::new();
+    for (site, outcome) in sites.into_iter().zip(sent) {
+        let (job, error) = match outcome {
+            Ok(job) => (Some(job), None),
+            Err(why) => (None, Some(why)),
+        };
+        results.push(SiteSettingsResult { site: site.name, job, diff: None, error });
+    }
+
     Ok((StatusCode::ACCEPTED, Json(SiteSettingsResults { results })))
 }
 
@@ -234,6 +247,7 @@ async fn preview_settings(
 ) -> Result<Json<SiteSettingsResults>, AdminApiError> {
     let sites = find_sites(&caller.store, &body.sites).await?;
     check_for_sites(&body.toml, body.merge, sites.len()).map_err(invalid)?;
+
     let mut results = Vec::new();
     for site in sites {
         let target = SettingsTarget::load(&caller.store, site).await?;
@@ -244,5 +258,6 @@ async fn preview_settings(
         let error = if body.merge { target.why_not_merged(&body.toml) } else { target.why_refused(false) };
         results.push(SiteSettingsResult { error, site: target.site.name, diff, job: None });
     }
+
     Ok(Json(SiteSettingsResults { results }))
 }

@@ -1,8 +1,8 @@
-//! A site's settings at the Web Admin: the editor for one site here, one change to several sites in `several`, and
-//! the same in `api`.
+//! A site's settings at the Web Admin. This file has the editor for one site, `several` sends one change to several
+//! sites, and `api` offers both as HTTP API.
 //!
 //! The editor works on the masked settings of the site's latest report. Its result goes to the site as a job that
-//! names the version which was edited, so the site refuses it if its settings have changed since.
+//! names the edited version, so the site refuses the job if its settings have changed since.
 
 mod api;
 mod networks;
@@ -43,7 +43,7 @@ use crate::store::AdminStore;
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Limit on the length of a change times the number of its sites.
 const MAX_BYTES_TO_ALL_SITES: usize = 8 << 20;
-/// Changes that a site's page lists.
+/// How many changes a site's page lists.
 const LISTED_CHANGES: u32 = 3;
 
 pub(crate) fn routes() -> RouteTable {
@@ -65,8 +65,8 @@ struct SettingsTarget {
 
 impl SettingsTarget {
     async fn load(store: &AdminStore, site: SiteLine) -> Result<SettingsTarget, ActionError> {
-        let gone = || ActionError::NotFound(format!("there is no site `{}`", site.name));
-        let status = site_status(store, site.key).await?.ok_or_else(gone)?;
+        let not_found = || ActionError::NotFound(format!("there is no site `{}`", site.name));
+        let status = site_status(store, site.key).await?.ok_or_else(not_found)?;
         Ok(SettingsTarget { site, status })
     }
 
@@ -82,15 +82,20 @@ impl SettingsTarget {
         }
     }
 
-    /// Why the site takes no settings job. `is_edit` is for a merge, or a change of the reported settings.
+    /// Why the site would refuse a settings job. `is_edit` means a merge or a change of the reported settings, both of
+    /// which need a site that can merge.
     fn why_refused(&self, is_edit: bool) -> Option<String> {
         if self.site.state == "revoked" {
             return Some("This site is revoked, and takes no jobs.".to_owned());
         }
-        self.status.jobs.why_not("settings").or_else(|| self.status.jobs.why_no_merge().filter(|_| is_edit))
+
+        match self.status.jobs.why_not("settings") {
+            None if is_edit => self.status.jobs.why_no_merge(),
+            why => why,
+        }
     }
 
-    /// Checks a text as far as that is possible without the site.
+    /// Validates settings as far as that is possible without the site.
     fn check(&self, text: &str, merge: bool) -> Result<(), BadSettings> {
         if self.status.jobs.merge {
             check_text(text, merge)
@@ -99,7 +104,8 @@ impl SettingsTarget {
         }
     }
 
-    /// Creates the job. The text is normalised here, because a site of the earlier release knows fewer spellings.
+    /// Creates the job, and returns its id. The text is normalised here, because a site on the earlier release knows
+    /// fewer spellings.
     async fn send(&self, store: &AdminStore, update: SettingsUpdate) -> Result<String, ActionError> {
         let update = SettingsUpdate { text: settings::normalize(&update.text).to_string(), ..update };
         add_job(store, self.site.key, &JobKind::Settings(update), clock::now()).await
@@ -128,33 +134,39 @@ fn owner(caller: &AdminCaller) -> &str {
     caller.session.as_deref().unwrap_or(caller.name())
 }
 
-/// Checks settings, or an addition to them. The site's own settings may supply what an addition lacks.
+/// Validates settings, or an addition to them. An addition may have incomplete mail settings, because the site's own
+/// may supply the rest.
 fn check_text(text: &str, is_addition: bool) -> Result<(), BadSettings> {
     let Err(mut bad) = check_settings(text) else { return Ok(()) };
+
     let depends_on_site = |problem: &SettingsProblem| {
         let is_incomplete = problem.reason.starts_with("is missing") || problem.reason.contains("both");
         problem.key.starts_with("mail") && is_incomplete
     };
     bad.problems.retain(|problem| !(is_addition && depends_on_site(problem)));
+
     if bad.problems.is_empty() { Ok(()) } else { Err(bad) }
 }
 
-/// [`check_text`] for a change to several sites, whose work and answer grow with both numbers.
+/// [`check_text`] for a change to several sites. Also limits the text's length times the number of sites, because the
+/// work and the response grow with both.
 fn check_for_sites(text: &str, is_addition: bool, sites: usize) -> Result<(), BadSettings> {
     check_text(text, is_addition)?;
+
     let allowed = MAX_BYTES_TO_ALL_SITES / text.len().max(1);
     if sites <= allowed {
         return Ok(());
     }
+
     let reason =
         format!("a change of this size goes to at most {allowed} sites at a time: choose fewer sites");
     Err(BadSettings { problems: vec![SettingsProblem { line: 1, key: String::new(), reason }] })
 }
 
 fn form_problems(bad: BadSettings) -> Vec<FormProblem> {
-    let problems = bad.problems.into_iter();
-    problems
-        .map(|found| FormProblem { line: Some(found.line), key: found.key, reason: found.reason })
+    bad.problems
+        .into_iter()
+        .map(|problem| FormProblem { line: Some(problem.line), key: problem.key, reason: problem.reason })
         .collect()
 }
 
@@ -177,10 +189,10 @@ async fn render(
 ) -> Result<Html<String>, PageError> {
     let changes = settings_jobs(&caller.store, Some(&target.site.name), LISTED_CHANGES).await?;
     let refusal = target.why_refused(target.reported().is_some());
-    Ok(Html(
-        SiteSettingsPage { frame: caller.frame(), now: clock::now(), target, refusal, changes, editor }
-            .render()?,
-    ))
+
+    let page =
+        SiteSettingsPage { frame: caller.frame(), now: clock::now(), target, refusal, changes, editor };
+    Ok(Html(page.render()?))
 }
 
 async fn show(
@@ -191,8 +203,10 @@ async fn show(
     let target = SettingsTarget::load(&caller.store, find_site(&caller, &site).await?).await?;
     let action = target.href();
     let editor = target.editor(&caller, &action);
+
     let is_shown = editor.mode == EditorMode::Remote || (query.view == "text" && !editor.read_only);
-    render(&caller, &target, if is_shown { editor.show(&query) } else { String::new() }).await
+    let html = if is_shown { editor.show(&query) } else { String::new() };
+    render(&caller, &target, html).await
 }
 
 async fn submit(
@@ -203,6 +217,7 @@ async fn submit(
     let target = SettingsTarget::load(&caller.store, find_site(&caller, &site).await?).await?;
     let action = target.href();
     let editor = target.editor(&caller, &action);
+
     let reject =
         |draft, problems: &[FormProblem]| (StatusCode::UNPROCESSABLE_ENTITY, editor.reject(draft, problems));
     let (status, html) = match editor.submit(fields) {
@@ -220,10 +235,11 @@ async fn submit(
             Err(refusal) => reject(draft, &[FormProblem::general(refusal)]),
         },
     };
+
     Ok((status, render(&caller, &target, html).await?).into_response())
 }
 
-/// What the sender should know before sending.
+/// The warnings that the review shows before a change is sent.
 async fn warnings(
     store: &AdminStore,
     target: &SettingsTarget,
@@ -234,16 +250,19 @@ async fn warnings(
             "This replaces all settings of the site. What the text leaves out is removed.".to_owned(),
         ]);
     };
+
     let mut warnings = Vec::new();
     if adds_networks_to_credentials(&reported.toml, draft.masked_text()) {
         warnings.push(CREDENTIALS_WARNING.to_owned());
     }
+
     let changes = settings_jobs(&store.with_past(), Some(&target.site.name), LISTED_CHANGES).await?;
     if changes.iter().any(JobLine::is_open) {
         let text =
             "An earlier change still waits for this site. If the site applies that one, it refuses this one.";
         warnings.push(text.to_owned());
     }
+
     Ok(warnings)
 }
 
@@ -252,15 +271,16 @@ const CREDENTIALS_WARNING: &str = "Credentials that were entered on site are not
 
 /// Whether a change adds a network to settings that list SNMP credentials.
 fn adds_networks_to_credentials(before: &str, after: &str) -> bool {
-    let (Ok(before), Ok(after)) = (before.parse::<toml::Table>(), after.parse::<toml::Table>()) else {
-        return false;
-    };
+    let Ok(before) = before.parse::<toml::Table>() else { return false };
+    let Ok(after) = after.parse::<toml::Table>() else { return false };
+
     let networks = |table: &toml::Table| {
         table
             .get("discovery")
             .and_then(|table| table.get("segments")?.as_array().cloned())
             .unwrap_or_default()
     };
+
     let known: BTreeSet<String> = networks(&before).iter().map(ToString::to_string).collect();
     before.contains_key("snmp")
         && networks(&after).iter().any(|network| !known.contains(&network.to_string()))
@@ -273,20 +293,19 @@ async fn send_and_wait(
     draft: &SettingsDraft,
 ) -> Result<Notice, ActionError> {
     let base_version = target.reported().map(|_| draft.version());
-    // The review has said what empty settings remove.
+    // `force` allows empty settings: the review has already shown what they remove.
     let update = SettingsUpdate { text: draft.text().to_owned(), merge: false, force: true, base_version };
     let id = target.send(store, update).await?;
+
     let timeout = if target.status.connected { ANSWER_TIMEOUT } else { Duration::ZERO };
     match wait_for_job(store, &id, timeout).await? {
-        Some(job) if job.state == "done" => {
-            Ok(match job.detail.filter(|detail| detail.contains("warning: ")) {
-                Some(detail) => {
-                    let lines = outcome_in_words(&detail, EditorMode::Remote);
-                    Notice::warning(format!("The site applied the change.\n{}", lines.join("\n")))
-                }
-                None => Notice::success("The site applied the change."),
-            })
-        }
+        Some(job) if job.state == "done" => match job.detail {
+            Some(detail) if detail.contains("warning: ") => {
+                let lines = outcome_in_words(&detail, EditorMode::Remote);
+                Ok(Notice::warning(format!("The site applied the change.\n{}", lines.join("\n"))))
+            }
+            _ => Ok(Notice::success("The site applied the change.")),
+        },
         Some(job) if !job.is_open() => Err(ActionError::Conflict(format!(
             "The site refused the change: {}",
             job.detail.unwrap_or_default()

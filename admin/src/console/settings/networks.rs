@@ -86,8 +86,10 @@ async fn submit(caller: AdminCaller, Path(site): Path<String>, Form(form): Form<
     let text = format!("[discovery]\nsegments = [{}]\n", import.segment_items().join(", "));
     let sent = send_to_all(&caller.store, std::slice::from_ref(&page.site), &text).await?;
     match sent.into_iter().collect::<Result<String, String>>() {
-        Ok(job) => Ok(Redirect::to(&with_job(&format!("{}/networks", site_href(&page.site.name)), &job))
-            .into_response()),
+        Ok(job) => {
+            let networks_href = format!("{}/networks", site_href(&page.site.name));
+            Ok(Redirect::to(&with_job(&networks_href, &job)).into_response())
+        }
         Err(why) => page.refuse(sentence(&why)),
     }
 }

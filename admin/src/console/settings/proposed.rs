@@ -28,23 +28,23 @@ async fn add(
 ) -> FormResult {
     let site = find_site(&caller, &site).await?;
     let back = format!("{}/networks", site_href(&site.name));
-    let chosen = fields.iter().filter(|field| field.0 == "network");
-    let networks: Vec<String> =
-        chosen.filter_map(|field| Some(format!("\"{}\"", field.1.parse::<IpNet>().ok()?))).collect();
+
+    let networks: Vec<String> = fields
+        .iter()
+        .filter(|(key, _)| key == "network")
+        .filter_map(|(_, value)| value.parse::<IpNet>().ok())
+        .map(|network| format!("\"{network}\""))
+        .collect();
     if networks.is_empty() {
         return Ok(Notice::warning("Tick the networks to search first.").redirect(&back));
     }
+
     let text = format!("[discovery]\nsegments = [{}]\n", networks.join(", "));
-    Ok(
-        match send_to_all(&caller.store, &[site], &text)
-            .await?
-            .into_iter()
-            .collect::<Result<String, String>>()
-        {
-            Ok(job) => Redirect::to(&with_job(&back, &job)).into_response(),
-            Err(why) => Notice::error(why).redirect(&back),
-        },
-    )
+    let sent = send_to_all(&caller.store, &[site], &text).await?;
+    match sent.into_iter().collect::<Result<String, String>>() {
+        Ok(job) => Ok(Redirect::to(&with_job(&back, &job)).into_response()),
+        Err(why) => Ok(Notice::error(why).redirect(&back)),
+    }
 }
 
 /// List the networks of a site's imported machines that it does not search yet.
@@ -55,5 +55,6 @@ async fn list_proposed_networks(
     caller: AdminCaller,
     Path(site): Path<String>,
 ) -> ManageResult<Json<Vec<ProposedNetwork>>> {
-    Ok(Json(proposed_networks(&caller.store, find_site(&caller, &site).await?.key).await?))
+    let site = find_site(&caller, &site).await?;
+    Ok(Json(proposed_networks(&caller.store, site.key).await?))
 }

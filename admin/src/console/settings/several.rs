@@ -30,7 +30,7 @@ use crate::store::AdminStore;
 
 const CHOICE_PATH: &str = "/settings";
 const EDITOR_PATH: &str = "/settings/merge";
-/// Sites with a checkbox, and sites whose diff the review shows. A search narrows the list down.
+/// The most sites that get a checkbox, or whose diff the review shows. A search narrows the list down.
 const MAX_LISTED_SITES: usize = 200;
 const LISTED_CHANGES: u32 = 50;
 
@@ -58,6 +58,7 @@ impl SiteChoice {
     async fn listed(&self, store: &AdminStore) -> Result<Vec<SiteLine>, AdminStoreError> {
         let search = fold_case(self.search());
         let mut sites = store.sites(clock::now()).await?;
+
         let matches = |site: &SiteLine| {
             contains(&site.folded, &search) || contains(&fold_case(&site.customer), &search)
         };
@@ -98,10 +99,10 @@ async fn choose(
     let choice = SiteChoice(query);
     let sites = choice.listed(&caller.store).await?;
     let changes = settings_jobs(&caller.store, None, LISTED_CHANGES).await?;
-    Ok(Html(
-        ChoicePage { frame: caller.frame(), now: clock::now(), search: choice.search(), sites, changes }
-            .render()?,
-    ))
+
+    let page =
+        ChoicePage { frame: caller.frame(), now: clock::now(), search: choice.search(), sites, changes };
+    Ok(Html(page.render()?))
 }
 
 #[derive(Template)]
@@ -137,6 +138,7 @@ async fn show(
     if sites.is_empty() {
         return Ok(none_chosen());
     }
+
     let view = choice.values("view").next().unwrap_or_default().to_owned();
     let editor = editor(&caller, &choice.action()).show(&EditorQuery { view });
     Ok(Html(MergePage { frame: caller.frame(), sites: &sites, editor }.render()?).into_response())
@@ -152,11 +154,13 @@ async fn submit(
     if sites.is_empty() {
         return Ok(none_chosen());
     }
+
     let action = choice.action();
     let editor = editor(&caller, &action);
+
     let reject =
         |draft, problems: &[FormProblem]| (StatusCode::UNPROCESSABLE_ENTITY, editor.reject(draft, problems));
-    let (status, editor) = match editor.submit(fields) {
+    let (status, html) = match editor.submit(fields) {
         EditorStep::Page(status, html) => (status, html),
         EditorStep::Check(draft) => match check_for_sites(draft.text(), true, sites.len()) {
             Ok(()) => {
@@ -167,22 +171,28 @@ async fn submit(
         },
         EditorStep::Save(draft) => {
             let results = send_to_all(&caller.store, &sites, draft.text()).await?;
-            let reason = |(site, result): (&SiteLine, Result<_, String>)| {
-                Some(format!("{}: {}", site.name, result.err()?))
-            };
-            let skipped: Vec<String> = sites.iter().zip(results).filter_map(reason).collect();
+            let skipped: Vec<String> = sites
+                .iter()
+                .zip(results)
+                .filter_map(|(site, result)| result.err().map(|why| format!("{}: {why}", site.name)))
+                .collect();
             if skipped.len() < sites.len() {
                 return Ok(sent_notice(sites.len() - skipped.len(), &skipped).redirect(CHOICE_PATH));
             }
-            reject(draft, &skipped.iter().map(FormProblem::general).collect::<Vec<_>>())
+
+            let problems: Vec<FormProblem> = skipped.iter().map(FormProblem::general).collect();
+            reject(draft, &problems)
         }
     };
-    Ok((status, Html(MergePage { frame: caller.frame(), sites: &sites, editor }.render()?)).into_response())
+
+    let page = MergePage { frame: caller.frame(), sites: &sites, editor: html };
+    Ok((status, Html(page.render()?)).into_response())
 }
 
 fn sent_notice(sent: usize, skipped: &[String]) -> Notice {
     let count = |sites: usize| quire_web::counted(&(sites as u64), "site");
     let text = format!("The change was sent to {}. The results appear below.", count(sent));
+
     match skipped {
         [] => Notice::success(text),
         _ => Notice::warning(format!(
@@ -193,7 +203,8 @@ fn sent_notice(sent: usize, skipped: &[String]) -> Notice {
     }
 }
 
-/// Sends a merge to each site that takes it. Returns, in their order, the job's id or why the site gets none.
+/// Sends a merge to each site that accepts it. Returns, in the order of `sites`, the job's id or why the site gets
+/// none.
 pub(super) async fn send_to_all(
     store: &AdminStore,
     sites: &[SiteLine],
@@ -209,25 +220,33 @@ pub(super) async fn send_to_all(
             None => target.send(store, update).await.map_err(|error| error.to_string()),
         });
     }
+
     Ok(results)
 }
 
 impl SettingsTarget {
-    /// Why the site would refuse a merge, as far as its report tells.
+    /// Why the site would refuse a merge, judging by its report.
     pub(super) fn why_not_merged(&self, addition: &str) -> Option<String> {
-        self.why_refused(true).or_else(|| {
-            let (before, after) = self.merged(addition)?;
-            let known = check_text(before, false).err().map(|bad| bad.problems).unwrap_or_default();
-            let mut found = check_text(&after, false).err()?.problems.into_iter();
-            let problem = found.find(|problem| known.iter().all(|other| other.reason != problem.reason))?;
-            Some(format!("Its settings would be invalid: {}: {}", problem.key, problem.reason))
-        })
+        if let Some(why) = self.why_refused(true) {
+            return Some(why);
+        }
+
+        // Only a problem that the merge introduces counts.
+        let (before, after) = self.merged(addition)?;
+        let old_problems = check_text(before, false).err().map(|bad| bad.problems).unwrap_or_default();
+        let problems = check_text(&after, false).err()?.problems;
+        let problem = problems
+            .into_iter()
+            .find(|problem| old_problems.iter().all(|old| old.reason != problem.reason))?;
+
+        Some(format!("Its settings would be invalid: {}: {}", problem.key, problem.reason))
     }
 
     /// The reported settings before and after a merge; `None` if they are not known.
     pub(super) fn merged(&self, addition: &str) -> Option<(&str, String)> {
         let before = &self.reported()?.toml;
-        Some((before, settings::merge(before, &settings::normalize(addition)).ok()?))
+        let after = settings::merge(before, &settings::normalize(addition)).ok()?;
+        Some((before, after))
     }
 }
 
@@ -247,7 +266,8 @@ struct PreviewView {
 }
 
 async fn preview(store: &AdminStore, sites: &[SiteLine], addition: &str) -> Result<ReviewNotes, PageError> {
-    let (mut previews, mut adds_networks) = (Vec::new(), false);
+    let mut previews = Vec::new();
+    let mut adds_networks = false;
     for site in sites.iter().take(MAX_LISTED_SITES) {
         let target = SettingsTarget::load(store, site.clone()).await?;
         let refusal = target.why_not_merged(addition);
@@ -264,7 +284,8 @@ async fn preview(store: &AdminStore, sites: &[SiteLine], addition: &str) -> Resu
         };
         previews.push(SitePreview { name: site.name.clone(), summary, is_skipped: refusal.is_some(), diff });
     }
+
     let html = PreviewView { unlisted: sites.len() - previews.len(), previews }.render()?;
-    let warnings = adds_networks.then(|| CREDENTIALS_WARNING.to_owned()).into_iter().collect();
+    let warnings = if adds_networks { vec![CREDENTIALS_WARNING.to_owned()] } else { Vec::new() };
     Ok(ReviewNotes { effects: Vec::new(), warnings, html })
 }

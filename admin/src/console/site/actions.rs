@@ -1,4 +1,4 @@
-//! The buttons of a site's pages: from the posted form to a job, and back to the page.
+//! Handles the buttons of a site's pages: turns the posted form into a job, and redirects back to the page.
 
 use std::time::Duration;
 
@@ -23,25 +23,27 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 struct ButtonForm(Vec<(String, String)>);
 
 impl ButtonForm {
-    fn all(&self, name: &str) -> Vec<String> {
+    fn values(&self, name: &str) -> Vec<String> {
         self.0.iter().filter(|(field, _)| field == name).map(|(_, value)| value.clone()).collect()
     }
 
-    fn one(&self, name: &str) -> String {
-        self.all(name).pop().unwrap_or_default()
+    /// The last value of a field; empty if it is missing.
+    fn value(&self, name: &str) -> String {
+        self.values(name).pop().unwrap_or_default()
     }
 
     fn job(&self) -> Result<JobKind, &'static str> {
-        let (action, target) = (self.one("action"), self.one("target").trim().to_owned());
+        let action = self.value("action");
+        let target = self.value("target").trim().to_owned();
         let decide = |decision| {
-            let (segment, zone) = (target.clone(), self.one("detail"));
             JobKind::Segment(SegmentChoice {
-                segment,
-                zone,
+                segment: target.clone(),
+                zone: self.value("detail"),
                 decision,
                 confirm_large: action == "accept-large",
             })
         };
+
         Ok(match action.as_str() {
             "sweep" => JobKind::Sweep(target),
             "read" => JobKind::Read(target),
@@ -56,12 +58,12 @@ impl ButtonForm {
             "refuse" => decide(SegmentVerb::Refuse),
             "reset" => decide(SegmentVerb::Reset),
             "merge" => {
-                let [into, from] = <[String; 2]>::try_from(self.all("target"))
+                let [into, from] = <[String; 2]>::try_from(self.values("target"))
                     .map_err(|_| "Choose the two devices that are the same printer.")?;
                 JobKind::Identity(IdentityAction::Merge { into, from })
             }
             "split" => {
-                JobKind::Identity(IdentityAction::Split { device: target, evidence: self.all("detail") })
+                JobKind::Identity(IdentityAction::Split { device: target, evidence: self.values("detail") })
             }
             "keep-apart" => JobKind::Identity(IdentityAction::KeepApart { case: target }),
             "undo" => JobKind::Identity(IdentityAction::Undo {
@@ -77,15 +79,17 @@ pub(super) async fn submit(
     Path(site): Path<String>,
     Form(fields): Form<Vec<(String, String)>>,
 ) -> SiteResult {
-    let (site, form) = (find_site(&caller, &site).await?, ButtonForm(fields));
-    let back = return_href(&form.one("back")).map_or_else(|| site_href(&site.name), str::to_owned);
+    let site = find_site(&caller, &site).await?;
+    let form = ButtonForm(fields);
+    let back = return_href(&form.value("back")).map_or_else(|| site_href(&site.name), str::to_owned);
+
     match form.job() {
         Ok(job) => start(&caller, &site, &job, &back).await,
         Err(why) => Ok(Notice::error(why).redirect(&back)),
     }
 }
 
-/// Creates a job and leads to the page `back`, which shows its state or why it was not created.
+/// Creates a job and redirects to the page `back`, which shows the job's state or why it was not created.
 pub(super) async fn start(caller: &AdminCaller, site: &SiteLine, job: &JobKind, back: &str) -> SiteResult {
     let id = match add_job(&caller.store, site.key, job, clock::now()).await {
         Ok(id) => id,
@@ -94,6 +98,7 @@ pub(super) async fn start(caller: &AdminCaller, site: &SiteLine, job: &JobKind, 
         }
         Err(error) => return Err(error.into()),
     };
+
     if site.connected {
         wait_for_job(&caller.store, &id, ANSWER_TIMEOUT).await?;
     }

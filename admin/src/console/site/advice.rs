@@ -1,4 +1,4 @@
-//! What a site's page says when readings do not arrive, and the dismissal of its notices.
+//! The advice that a site's page shows when readings do not arrive, and the dismissal of a site's notices.
 
 use axum::extract::Path;
 use axum::http::StatusCode;
@@ -22,10 +22,10 @@ pub(super) fn routes() -> RouteTable {
         .api(RouteAccess::Operator, routes!(dismiss_site_notices))
 }
 
-/// Why a site is red, and who must do what.
+/// Why a site's readings do not arrive, and who must do what.
 pub(super) struct SiteAdvice {
     pub(super) cause: &'static str,
-    /// The path below the site's and the label of a button, if the caller can do something there.
+    /// A button, if the caller can fix the fault: its path below the site's, and its label.
     pub(super) button: Option<(&'static str, &'static str)>,
     /// A message for the customer's IT; `None` if nothing can be done on site.
     pub(super) for_customer: Option<String>,
@@ -37,7 +37,8 @@ impl SiteAdvice {
         if fault.is_none() && !site.overdue {
             return None;
         }
-        let (cause, request) = wording(fault);
+
+        let (cause, request) = cause_and_request(fault);
         let button = match fault {
             Some(SiteFault::NoNetworks) if caller.can_operate() => {
                 Some(("/settings#networks", "Add a network"))
@@ -49,8 +50,9 @@ impl SiteAdvice {
             }
             _ => None,
         };
-        let reported = site.web_admin_address.as_ref().and_then(|url| url.parse().ok());
-        let address = reported.unwrap_or_else(|| recorded_address(&caller.store.dir));
+
+        let reported_address = site.web_admin_address.as_ref().and_then(|url| url.parse().ok());
+        let address = reported_address.unwrap_or_else(|| recorded_address(&caller.store.dir));
         let (host, port) = address.host_and_port();
         let machines = if nodes.is_empty() { String::new() } else { format!(" on {}", nodes.join(", ")) };
         let for_customer = request.map(|request| {
@@ -60,12 +62,13 @@ impl SiteAdvice {
                 site.name
             )
         });
+
         Some(SiteAdvice { cause, button, for_customer })
     }
 }
 
 /// The cause, and the request to the customer's IT. Without a fault, the site is overdue.
-fn wording(fault: Option<SiteFault>) -> (&'static str, Option<&'static str>) {
+fn cause_and_request(fault: Option<SiteFault>) -> (&'static str, Option<&'static str>) {
     match fault {
         None => (
             "The collector is switched off, or cannot reach the Web Admin.",

@@ -1,4 +1,5 @@
-//! The tabs of a machine's page with what its collector reports, and the form for its name, location and asset number.
+//! The tabs of a machine's page that show what its collector reports, and the form for its name, location and asset
+//! number.
 
 use askama::Template;
 use axum::extract::{Form, Path, Query};
@@ -28,17 +29,19 @@ use crate::store::ListScope;
 /// Length limit of a name, a location and an asset number, as the site enforces it.
 const MAX_VALUE_BYTES: usize = 255;
 
-/// The header of a page about a device, and the device. It has another id if it was merged since, and another
-/// site if its cluster was enrolled again under a new name.
+/// Loads a device and the header for its pages. The device has another id if it was merged since, and another site if
+/// its cluster was enrolled again under a new name.
 pub(super) async fn load(
     caller: &AdminCaller,
-    (site, id): (&str, &str),
+    site: &str,
+    id: &str,
     followed: &FollowedJob,
 ) -> Result<(SiteHeader, DeviceLine), PageError> {
     let mut head = SiteHeader::load(caller, site, "/devices", followed).await?;
     if let Some(successor) = head.successor.take() {
         head = SiteHeader::load(caller, &successor, "/devices", followed).await?;
     }
+
     let mut device = find_device(caller, &head.site.name, id).await?;
     if device.is_none()
         && let Some(id) = caller.store.merged_into(&head.site.name, id).await?
@@ -46,6 +49,7 @@ pub(super) async fn load(
         device = find_device(caller, &head.site.name, &id).await?;
     }
     let device = device.ok_or(PageError::NotFound)?;
+
     head.back = device_href(&head.site.name, &device.id);
     Ok((head, device))
 }
@@ -60,21 +64,21 @@ struct DevicePage {
     cards: Vec<String>,
     readings: Vec<JsonRow>,
     pager: ReadingPager,
-    /// Of the total in `readings`, while the history has too few days for its own charts.
+    /// A chart of the total in `readings`, while the history has too few days for its own charts.
     chart: Option<Chart>,
     jobs: Vec<JobView>,
 }
 
 #[derive(Deserialize)]
-pub(super) struct ChosenView {
+pub(super) struct DeviceViewQuery {
     tab: Option<String>,
     period: Option<String>,
-    /// Of the readings.
+    /// The page of the readings.
     #[serde(default)]
     page: String,
 }
 
-impl ChosenView {
+impl DeviceViewQuery {
     fn tab(&self) -> MachineTab {
         match (self.tab.as_deref(), &self.period) {
             (Some("supplies"), _) => MachineTab::Supplies,
@@ -93,27 +97,36 @@ impl DevicePage {
         device: &DeviceLine,
         days: i32,
     ) -> Result<(), PageError> {
-        let (store, site, id) = (&caller.store, device.site.as_str(), device.id.as_str());
-        let (now, tab, zone) = (self.now, self.machine.tab, store.zone());
+        let store = &caller.store;
+        let site = device.site.as_str();
+        let id = device.id.as_str();
+        let now = self.now;
+        let tab = self.machine.tab;
+        let zone = store.zone();
+
         let supplies = supplies_panel(store, site, id, caller.can_operate(), now).await?;
         let history = device_history(store, device, days, &supplies.cartridges, now).await?;
+
         match tab {
             MachineTab::Supplies => self.cards.push(supplies.render()?),
             MachineTab::Activity => {
                 self.cards.push(device_alerts(store, site, id, now).await?.render()?);
-                let of_device = JobFilter { device: Some(id.to_owned()), ..JobFilter::default() };
+
+                let filter = JobFilter { device: Some(id.to_owned()), ..JobFilter::default() };
                 let scope = ListScope::new(store, Some(site));
-                let jobs = recent_jobs(&scope, &of_device, ListPage::first(SUMMARY_ROWS)).await?;
+                let jobs = recent_jobs(&scope, &filter, ListPage::first(SUMMARY_ROWS)).await?;
                 self.jobs = job_view::views(caller, jobs).await?;
             }
             _ => {
                 let page = ListPage { limit: self.pager.limit(), offset: self.pager.offset() };
                 self.readings = store.history_page(site, id, page).await?.iter().map(JsonRow::of).collect();
                 self.pager.cut(&mut self.readings);
+
                 let days_read = history.days.iter().filter(|day| day.total.is_some()).count();
                 self.chart = Chart::from_readings(&self.readings).filter(|_| days_read < 2);
             }
         }
+
         let href = self.machine.head.back.clone();
         self.cards.push(DeviceCharts { history, zone, days, tab, href }.render()?);
         Ok(())
@@ -124,22 +137,23 @@ pub(super) async fn show(
     caller: AdminCaller,
     Path((site, id)): Path<(String, String)>,
     Query(followed): Query<FollowedJob>,
-    Query(chosen): Query<ChosenView>,
+    Query(view): Query<DeviceViewQuery>,
 ) -> SiteResult {
     if is_manual(&id) {
         return Ok(Redirect::to(&MachineTab::Meters.href(&site, &id)).into_response());
     }
-    let (head, device) = load(&caller, (&site, &id), &followed).await?;
-    let machine = MachineHeader::reported(&caller, head, &device, chosen.tab()).await?;
+
+    let (head, device) = load(&caller, &site, &id, &followed).await?;
+    let machine = MachineHeader::reported(&caller, head, &device, view.tab()).await?;
+    // Redirect to the current URL if the device was merged, or its site has a successor.
     if device.id != id || fold_case(&site) != machine.head.site.folded {
         return Ok(Redirect::to(&with_job(&machine.head.back, &followed.job)).into_response());
     }
-    let period = chosen.period.as_deref().map(|period| format!("&period={}", percent_encode(period)));
+
+    let period_param = view.period.as_deref().map(|period| format!("&period={}", percent_encode(period)));
+    let pager_href = format!("{}{}", machine.head.back, period_param.unwrap_or_default());
     let mut page = DevicePage {
-        pager: ReadingPager::new(
-            &chosen.page,
-            format!("{}{}", machine.head.back, period.unwrap_or_default()),
-        ),
+        pager: ReadingPager::new(&view.page, pager_href),
         frame: caller.frame(),
         now: machine.head.now,
         machine,
@@ -149,8 +163,9 @@ pub(super) async fn show(
         jobs: Vec::new(),
     };
     if page.machine.tab != MachineTab::Overview {
-        page.load_tab(&caller, &device, period_days(chosen.period.as_deref())?).await?;
+        page.load_tab(&caller, &device, period_days(view.period.as_deref())?).await?;
     }
+
     render(&page)
 }
 
@@ -174,12 +189,14 @@ impl DeviceEditForm {
             if typed == shown.trim().replace(char::is_control, " ") {
                 return Ok(None);
             }
+
             if typed.len() > MAX_VALUE_BYTES {
                 let fitting = typed[..typed.floor_char_boundary(MAX_VALUE_BYTES)].chars().count();
                 return Err(format!("The {label} is too long. Shorten it to {fitting} characters."));
             }
             Ok(Some(typed))
         };
+
         Ok(DeviceEdit {
             device: device.to_owned(),
             name: changed("name", &self.name, &self.shown_name)?,
@@ -208,7 +225,8 @@ impl DeviceEditPage {
 }
 
 pub(super) async fn show_edit(caller: AdminCaller, Path((site, id)): Path<(String, String)>) -> SiteResult {
-    let (head, device) = load(&caller, (&site, &id), &FollowedJob::default()).await?;
+    let (head, device) = load(&caller, &site, &id, &FollowedJob::default()).await?;
+
     let device = JsonRow::of(&device);
     let typed = DeviceEditForm {
         name: device.text("name"),
@@ -218,6 +236,7 @@ pub(super) async fn show_edit(caller: AdminCaller, Path((site, id)): Path<(Strin
         shown_location: device.text("location"),
         shown_asset: device.text("asset"),
     };
+
     render(&DeviceEditPage { frame: caller.frame(), head, device, typed, problem: String::new() })
 }
 
@@ -226,7 +245,8 @@ pub(super) async fn edit(
     Path((site, id)): Path<(String, String)>,
     Form(typed): Form<DeviceEditForm>,
 ) -> SiteResult {
-    let (head, device) = load(&caller, (&site, &id), &FollowedJob::default()).await?;
+    let (head, device) = load(&caller, &site, &id, &FollowedJob::default()).await?;
+
     match typed.edit(&device.id) {
         Ok(DeviceEdit { name: None, location: None, asset: None, .. }) => {
             Ok(Notice::warning("Nothing was changed.").redirect(&head.back))

@@ -28,6 +28,7 @@ pub(super) async fn show(
     if request.address.is_csv() {
         return list::download(request, Some(&head.site), &networks).await;
     }
+
     let list = DeviceList::load(&caller, Some((&head.site, head.privacy.mask)), &networks, request).await?;
     render(&DevicesPage { frame: caller.frame(), head, list })
 }

@@ -18,7 +18,7 @@ use crate::jobs::{DevicePart, device_parts};
 use crate::list::{ListPage, PAGE_ROWS};
 use crate::store::device_query::{DeviceOrder, DeviceQuery};
 
-/// Devices that are shown of one case or decision, and that are offered for a merge.
+/// The most devices that are shown for one case or decision, or offered for a merge.
 const DEVICES_SHOWN: usize = 10;
 
 const DECISION_COLUMNS: &[TableColumn] =
@@ -29,7 +29,7 @@ const DECISION_CSV: &[Column] =
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(super) struct CasePageQuery {
-    /// The page of the cases, from 0.
+    /// The page of the duplicate cases, from 0.
     cases: u32,
 }
 
@@ -44,6 +44,7 @@ struct DuplicatesPage {
     frame: PageFrame,
     head: SiteHeader,
     cases: Vec<CaseOnPage>,
+    /// The numbers of the previous and the next page of cases.
     earlier: Option<u32>,
     later: Option<u32>,
     table: TableView<ReportedDecision>,
@@ -51,7 +52,7 @@ struct DuplicatesPage {
     decided: Vec<Vec<DeviceOnPage>>,
 }
 
-/// The first of these devices that the Web Admin knows.
+/// Those of the first [`DEVICES_SHOWN`] devices that the Web Admin knows.
 async fn known_devices(
     caller: &AdminCaller,
     site: &str,
@@ -72,8 +73,9 @@ pub(super) async fn show_duplicates(
     list: ListRequest,
 ) -> SiteResult {
     let head = SiteHeader::load(&caller, &site, "/duplicates", &followed).await?;
-    let (all, mut decisions) =
-        head.report().map(|report| (report.duplicates.clone(), report.decisions.clone())).unwrap_or_default();
+    let duplicates = head.report().map(|report| report.duplicates.clone()).unwrap_or_default();
+    let mut decisions = head.report().map(|report| report.decisions.clone()).unwrap_or_default();
+
     if !list.address.is_csv() {
         for decision in &mut decisions {
             decision.what = reword(&decision.what, decision.coded.take().as_ref());
@@ -83,20 +85,24 @@ pub(super) async fn show_duplicates(
     if let Some(file) = table.export("decisions", DECISION_CSV)? {
         return Ok(file);
     }
-    let asked = ListPage { limit: PAGE_ROWS, offset: paging.cases.saturating_mul(PAGE_ROWS) };
-    let shown = asked.within(all.len() as u64);
-    let (mut cases, mut decided) = (Vec::new(), Vec::new());
-    for line in shown.of(&all).iter().cloned() {
-        cases.push(CaseOnPage {
-            devices: known_devices(&caller, &head.site.name, &line.devices).await?,
-            line,
-        });
+
+    let requested = ListPage { limit: PAGE_ROWS, offset: paging.cases.saturating_mul(PAGE_ROWS) };
+    let shown = requested.within(duplicates.len() as u64);
+    let mut cases = Vec::new();
+    for line in shown.of(&duplicates).iter().cloned() {
+        let devices = known_devices(&caller, &head.site.name, &line.devices).await?;
+        cases.push(CaseOnPage { line, devices });
     }
+
+    let mut decided = Vec::new();
     for decision in table.rows() {
         decided.push(known_devices(&caller, &head.site.name, &decision.devices).await?);
     }
-    let (page, has_next) = (shown.offset / PAGE_ROWS, all.len() > (shown.offset + PAGE_ROWS) as usize);
-    let (earlier, later) = (page.checked_sub(1), has_next.then_some(page + 1));
+
+    let page = shown.offset / PAGE_ROWS;
+    let has_next = duplicates.len() > (shown.offset + PAGE_ROWS) as usize;
+    let earlier = page.checked_sub(1);
+    let later = has_next.then_some(page + 1);
     render(&DuplicatesPage { frame: caller.frame(), head, cases, earlier, later, table, decided })
 }
 
@@ -120,21 +126,25 @@ pub(super) async fn show_device(
     Path((site, id)): Path<(String, String)>,
     list: ListRequest,
 ) -> SiteResult {
-    let (mut head, device) = device::load(&caller, (&site, &id), &FollowedJob::default()).await?;
-    // A merge may end this device's id, and that page has the button to undo it.
+    let (mut head, device) = device::load(&caller, &site, &id, &FollowedJob::default()).await?;
+
+    // Buttons lead back to the duplicates page: a merge may retire this device's id, and that page can undo it.
     let duplicates = head.link("/duplicates");
     let device_href = std::mem::replace(&mut head.back, duplicates);
+
     let matching = DeviceQuery {
         site: Some(head.site.name.clone()),
         text: Some(list.address.value("q").trim().to_owned()).filter(|text| !text.is_empty()),
-        // A printer that is listed twice has often left the list under its old address.
+        // A printer that is listed twice has often left the list under its old address, so include unlisted devices.
         all: true,
         order: DeviceOrder::Model,
+        // One extra for the device itself, and one to detect that there are more.
         limit: DEVICES_SHOWN as u32 + 2,
         ..DeviceQuery::default()
     };
     let mut others = caller.store.devices(&matching).await?;
     others.retain(|other| other.id != device.id);
+
     let parts = device_parts(&caller.store, device.key, &device.id).await?;
     render(&DeviceIdentityPage {
         frame: caller.frame(),

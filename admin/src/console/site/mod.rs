@@ -1,8 +1,15 @@
 //! The pages of one site. Their buttons create jobs.
 //!
-//! `overview` is the site's own page and its networks, `devices` the device list, `device` one device, `identity`
-//! duplicates, merges and splits, and `profiles` uploaded profiles. `actions` turns a button into a job.
-//! `networks` finds the network of an address, `why` explains a missing printer, `advice` says why readings do not arrive, and `wording` rewords what a site says.
+//! - `overview`: the site's own page and its networks.
+//! - `devices`: the device list.
+//! - `device`: one device.
+//! - `identity`: duplicates, merges and splits.
+//! - `profiles`: uploaded profiles.
+//! - `actions` turns a button into a job.
+//! - `networks` finds the network of an address.
+//! - `why` explains a missing printer.
+//! - `advice` explains why readings do not arrive.
+//! - `wording` rewords a site's messages.
 //!
 //! A button leads back to its page with `?job=ID`. The page shows that job's state, which live refresh keeps current.
 
@@ -66,10 +73,10 @@ pub(super) fn routes() -> RouteTable {
         .merge(advice::routes())
 }
 
-/// Address and label of each tab of a site, and whether it is the one at `here`.
+/// The URL and the label of each tab of a site, and whether its path is `here`.
 pub(crate) fn tabs(site: &SiteLine, frame: &PageFrame, here: &str) -> Vec<(String, &'static str, bool)> {
-    let visible = TABS.iter().filter(|(.., for_admins)| frame.is_admin || !for_admins);
-    visible
+    TABS.iter()
+        .filter(|(.., for_admins)| frame.is_admin || !for_admins)
         .map(|(path, label, _)| (format!("{}{path}", site_href(&site.name)), *label, *path == here))
         .collect()
 }
@@ -80,7 +87,7 @@ pub(super) struct SiteHeader {
     pub(super) status: SiteStatus,
     pub(super) privacy: SitePrivacy,
     pub(super) now: Millis,
-    /// Of the site's own page.
+    /// The URL of the site's own page.
     pub(super) href: String,
     /// The path of the current tab, as in `TABS`.
     pub(super) tab: &'static str,
@@ -88,7 +95,7 @@ pub(super) struct SiteHeader {
     pub(super) back: String,
     /// The name under which the cluster of a revoked site reports now.
     pub(super) successor: Option<String>,
-    /// The job of the button that led here.
+    /// The job that was created by the button that led here.
     pub(super) followed: Option<JobView>,
     pub(super) can_operate: bool,
     /// The networks of imported machines, on the pages that offer them.
@@ -104,6 +111,7 @@ impl SiteHeader {
     ) -> Result<SiteHeader, PageError> {
         let site = find_site(caller, name).await?;
         let href = site_href(&site.name);
+
         Ok(SiteHeader {
             // Loaded first: the page must not show a job as done beside the data from before it.
             followed: job_view::followed(caller, followed).await?.filter(|view| view.job.site == site.name),
@@ -125,11 +133,12 @@ impl SiteHeader {
         })
     }
 
-    /// Why the site takes no job of a kind.
+    /// Why the site would refuse a job of this kind.
     pub(super) fn why_not(&self, kind: &str) -> Option<String> {
         if self.site.state == "revoked" {
             return Some("This site is revoked, and takes no jobs.".to_owned());
         }
+
         self.status.jobs.why_not(kind).map(|why| sentence(&why))
     }
 
@@ -137,18 +146,18 @@ impl SiteHeader {
         self.status.report.as_ref()
     }
 
-    /// None if the site masks what devices would show of them.
+    /// The site's networks. Empty if the site masks the addresses or the locations of its devices.
     fn networks(&self) -> SiteNetworks {
         let mask = self.privacy.mask;
         SiteNetworks::of(self.report().filter(|_| !mask.address && !mask.location))
     }
 
-    /// Whether the site left out the end of a list of its report.
+    /// Whether the site cut off the end of this list in its report.
     fn is_truncated(&self, list: &str) -> bool {
         self.report().is_some_and(|report| report.truncated.iter().any(|name| name == list))
     }
 
-    /// The address of one of the site's pages.
+    /// The URL of one of the site's pages.
     fn link(&self, path: &str) -> String {
         format!("{}{path}", self.href)
     }

@@ -28,7 +28,7 @@ pub(super) fn span(text: &str) -> Option<AddressSpan> {
     }
 }
 
-/// Sorts a span that lies inside another before it.
+/// A sort key that puts a span before any span that contains it.
 pub(super) fn inner_first(span: &AddressSpan) -> impl Ord + use<> {
     (std::cmp::Reverse(*span.start()), *span.end())
 }
@@ -52,7 +52,7 @@ impl SiteNetworks {
         self.0.iter().map(|(_, label)| label)
     }
 
-    /// The smallest network around an address. [`ANY_ZONE`] looks in all zones.
+    /// The smallest network that contains an address. [`ANY_ZONE`] looks in all zones.
     pub(super) fn at(&self, zone: &str, ip: IpAddr) -> Option<&NetworkLabel> {
         let is_in_zone =
             |label: &NetworkLabel| zone == ANY_ZONE || label.zone == ANY_ZONE || label.zone == zone;
@@ -62,14 +62,15 @@ impl SiteNetworks {
     /// The addresses of the networks with this name and this location; an empty text matches all. `None` if both are
     /// empty.
     pub(crate) fn chosen(&self, name: &str, location: &str) -> Option<Vec<AddressSpan>> {
-        let has_name =
-            |label: &NetworkLabel| name.is_empty() || label.title() == name || label.network == name;
-        let chosen = self
-            .0
-            .iter()
-            .filter(|(_, label)| has_name(label) && (location.is_empty() || label.location == location));
+        if name.is_empty() && location.is_empty() {
+            return None;
+        }
 
-        (!name.is_empty() || !location.is_empty()).then(|| chosen.map(|(span, _)| span.clone()).collect())
+        let matches = |label: &NetworkLabel| {
+            let has_name = name.is_empty() || label.title() == name || label.network == name;
+            has_name && (location.is_empty() || label.location == location)
+        };
+        Some(self.0.iter().filter(|(_, label)| matches(label)).map(|(span, _)| span.clone()).collect())
     }
 
     /// A device as the API shows it, with its network.

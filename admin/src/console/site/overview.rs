@@ -23,7 +23,7 @@ use crate::model::href::site_href;
 use crate::store::ListScope;
 use crate::store::device_query::{DeviceOrder, DeviceQuery};
 
-/// Rows of the lists that have a tab of their own.
+/// How many rows the site's own page shows of the lists that have a tab of their own.
 const NETWORKS_SHOWN: usize = 10;
 const DEVICES_SHOWN: u32 = 10;
 
@@ -74,19 +74,22 @@ impl NetworkOnPage {
     fn all(head: &SiteHeader) -> Vec<NetworkOnPage> {
         let networks = head.report().map_or(&[][..], |report| &report.networks);
         let shows_zone = head.has_several_zones();
-        let on_page = |line: &ReportedNetwork| {
-            let (label, tone) = match line.state.as_str() {
-                "proposed" => ("To decide", "warn"),
-                "refused" => ("Refused", "off"),
-                "accepted" => ("Accepted", "good"),
-                "automatic" => ("Found", "good"),
-                _ => ("Configured", "good"),
-            };
-            let (label, tone) = quire_web::sweep::state(&line.last_sweep).unwrap_or((label, tone));
-            let summary = quire_web::sweep::summary(&line.last_sweep);
-            NetworkOnPage { line: line.clone(), label, tone, summary, shows_zone }
+        networks.iter().map(|line| NetworkOnPage::new(line, shows_zone)).collect()
+    }
+
+    fn new(line: &ReportedNetwork, shows_zone: bool) -> NetworkOnPage {
+        let by_state = match line.state.as_str() {
+            "proposed" => ("To decide", "warn"),
+            "refused" => ("Refused", "off"),
+            "accepted" => ("Accepted", "good"),
+            "automatic" => ("Found", "good"),
+            _ => ("Configured", "good"),
         };
-        networks.iter().map(on_page).collect()
+        // A problem in the last sweep takes precedence.
+        let (label, tone) = quire_web::sweep::state(&line.last_sweep).unwrap_or(by_state);
+
+        let summary = quire_web::sweep::summary(&line.last_sweep);
+        NetworkOnPage { line: line.clone(), label, tone, summary, shows_zone }
     }
 
     fn is_searched(&self) -> bool {
@@ -117,6 +120,7 @@ impl SiteHeader {
             true if self.site.checks_in() => UplinkCondition::CheckedIn,
             _ => UplinkCondition::Down,
         };
+
         TopologyDiagram::new(TopologyFacts {
             nodes: &report.nodes,
             activity: &report.activity,
@@ -146,13 +150,15 @@ impl SiteHeader {
     /// The progress of the sweep in words.
     fn sweep_text(&self) -> String {
         let Some(sweep) = self.sweep() else { return String::new() };
-        let (done, all) = (quire_web::grouped(&sweep.done), quire_web::grouped(&sweep.addresses));
+
+        let done = quire_web::grouped(&sweep.done);
+        let all = quire_web::grouped(&sweep.addresses);
         let left =
             sweep.seconds_left.map(|left| format!(", about {} left", quire_web::format_duration(left)));
         format!("Sweeping: {done} of {all} addresses{}", left.unwrap_or_default())
     }
 
-    /// What the site refuses, as the buttons call it.
+    /// The labels of the kinds of jobs that the site denies.
     fn denied(&self) -> Vec<&str> {
         self.status.jobs.denied.iter().map(|kind| job_label(kind)).collect()
     }
@@ -162,18 +168,32 @@ fn problem_count(findings: &[FindingOnPage]) -> u64 {
     findings.iter().filter(|finding| finding.is_problem).count() as u64
 }
 
-/// A collector's state, its CSS class, and a remark.
-fn collector_state(node: &ReportedNode) -> (&'static str, &'static str, &str) {
-    match (node.alive, node.draining) {
+/// How the page shows a collector's state.
+struct CollectorStateText<'a> {
+    word: &'static str,
+    /// The CSS class of `word`.
+    tone: &'static str,
+    remark: &'a str,
+}
+
+fn collector_state(node: &ReportedNode) -> CollectorStateText<'_> {
+    let (word, tone, remark) = match (node.alive, node.draining) {
         (false, true) => ("Offline", "bad", "Also drained"),
         (false, false) => ("Offline", "bad", ""),
-        _ if !node.trouble.is_empty() => ("Cannot read printers", "bad", &node.trouble),
+        _ if !node.trouble.is_empty() => ("Cannot read printers", "bad", node.trouble.as_str()),
         (true, true) => ("Drained", "warn", "Reads no printers until it is resumed"),
         _ if node.role == "witness" => {
             ("Online", "good", "Only helps the others to take over, and reads no printers")
         }
         _ => ("Online", "good", ""),
-    }
+    };
+    CollectorStateText { word, tone, remark }
+}
+
+/// The latest support bundle of a site.
+struct LatestBundle {
+    id: String,
+    received_at: String,
 }
 
 #[derive(Template)]
@@ -186,8 +206,7 @@ struct SiteOverviewPage {
     advice: Option<SiteAdvice>,
     devices: Vec<DeviceOnPage>,
     jobs: Vec<JobView>,
-    /// The id and the time of the latest support bundle.
-    bundle: Option<(String, String)>,
+    bundle: Option<LatestBundle>,
 }
 
 pub(super) async fn show(
@@ -201,26 +220,34 @@ pub(super) async fn show(
     if let Some(query) = query.filter(|query| query.is_ascii() && query.split('&').any(is_for_list)) {
         return Ok(Redirect::to(&format!("{}/devices?{query}", site_href(&site))).into_response());
     }
+
     let head = SiteHeader::load(&caller, &site, "", &followed).await?;
     let name = head.site.name.as_str();
+
+    let scope = ListScope::new(&caller.store, Some(name));
+    let latest_jobs = recent_jobs(&scope, &JobFilter::default(), ListPage::first(SUMMARY_ROWS)).await?;
+
+    let mut networks = NetworkOnPage::all(&head);
+    let network_count = networks.len();
+    networks.truncate(NETWORKS_SHOWN);
+
     let first_devices = DeviceQuery {
         site: Some(name.to_owned()),
         order: DeviceOrder::Model,
         limit: DEVICES_SHOWN,
         ..DeviceQuery::default()
     };
-    let scope = ListScope::new(&caller.store, Some(name));
-    let latest_jobs = recent_jobs(&scope, &JobFilter::default(), ListPage::first(SUMMARY_ROWS)).await?;
-    let mut networks = NetworkOnPage::all(&head);
-    let network_count = networks.len();
-    networks.truncate(NETWORKS_SHOWN);
     let devices = caller.store.devices(&first_devices).await?.iter().map(DeviceOnPage::of).collect();
     let jobs = job_view::views(&caller, latest_jobs).await?;
-    let bundle =
-        bundles(&caller.store, Some(name)).await?.pop().map(|bundle| (bundle.id, bundle.received_at));
+    let bundle = bundles(&caller.store, Some(name))
+        .await?
+        .pop()
+        .map(|bundle| LatestBundle { id: bundle.id, received_at: bundle.received_at });
+
     let nodes: Vec<&str> =
         head.report().iter().flat_map(|report| &report.nodes).map(|node| node.name.as_str()).collect();
     let advice = SiteAdvice::of(&caller, &head.site, &nodes);
+
     render(&SiteOverviewPage {
         frame: caller.frame(),
         head,
@@ -252,6 +279,7 @@ pub(super) async fn show_networks(
     if let Some(file) = table.export("networks", NETWORK_CSV)? {
         return Ok(file);
     }
+
     head.back = table.address.current_href();
     render(&SiteNetworksPage { frame: caller.frame(), head, table })
 }

@@ -63,6 +63,7 @@ pub(super) async fn show(
     let head = SiteHeader::load(&caller, &site, "/profiles", &followed).await?;
     let profiles = head.report().map(|report| report.profiles.clone()).unwrap_or_default();
     let table = TableView::new(profiles, &list, PROFILE_COLUMNS).await?;
+
     match table.export("profiles", PROFILE_CSV)? {
         Some(file) => Ok(file),
         None => render(&ProfilesPage { frame: caller.frame(), head, table }),
@@ -85,6 +86,7 @@ async fn read_source(mut form: Multipart) -> Result<String, String> {
         }
         _ => "the file did not arrive completely: upload it again".to_owned(),
     };
+
     let field = form.next_field().await.map_err(unreadable)?.ok_or("choose a profile file")?;
     let bytes = field.bytes().await.map_err(unreadable)?;
     decode_text(&bytes).map_err(|error| format!("this file is not a profile ({error}): choose a .rhai file"))

@@ -1,6 +1,6 @@
 //! The answer to "why is this printer not listed?", from a site's report.
 //!
-//! Invariant: it uses only what the site has sent. A hidden address therefore reads like one without a printer.
+//! Invariant: the answer uses only what the site has sent, so a hidden address looks like one without a printer.
 
 use std::net::IpAddr;
 
@@ -19,19 +19,20 @@ use crate::privacy::site_privacy_by_name;
 use crate::store::device_query::DeviceQuery;
 use crate::store::{AdminStore, ListScope};
 
-/// A search of all sites reads the reports of at most so many, and shows the answers of at most so many.
+/// The most sites whose reports one search reads.
 const MAX_SITES_READ: usize = 100;
+/// The most answers that one search shows.
 const MAX_ANSWERS: usize = 5;
 
 /// One site's answer. `templates/site/answers.html` shows it.
 pub(crate) struct SiteAnswer {
     pub(crate) site: String,
-    /// Of the site's own page.
+    /// The URL of the site's own page.
     pub(crate) href: String,
     pub(crate) answer: AddressAnswer,
     pub(crate) now: Millis,
     pub(crate) can_operate: bool,
-    /// The site takes a sweep job.
+    /// Whether the site accepts a sweep job.
     pub(crate) can_sweep: bool,
 }
 
@@ -39,7 +40,7 @@ pub(crate) struct SiteAnswer {
 #[derive(Default)]
 pub(crate) struct SiteAnswers {
     pub(crate) shown: Vec<SiteAnswer>,
-    /// Some sites were not asked, or their answers are left out.
+    /// Whether some sites were not searched, or their answers are left out.
     pub(crate) is_partial: bool,
 }
 
@@ -51,9 +52,11 @@ impl SiteAnswers {
         query: &str,
     ) -> Result<Self, PageError> {
         let store = &scope.store;
-        let Some(ip) = searched_address(query).filter(|_| store.customer_view.is_none()) else {
+        let Some(ip) = searched_address(query) else { return Ok(SiteAnswers::default()) };
+        if store.customer_view.is_some() {
             return Ok(SiteAnswers::default());
-        };
+        }
+
         let mut sites = store.current_sites(clock::now()).await?;
         sites.retain(|site| {
             site.state == "enrolled" && scope.site.as_ref().is_none_or(|name| *name == site.name)
@@ -64,11 +67,13 @@ impl SiteAnswers {
             shown.extend(site_answer(store, site, ip, caller.can_operate()).await?);
         }
 
+        // If some sites have a network that contains the address, show only their answers.
         let count = shown.len();
         if shown.iter().any(|site| site.answer.network.is_some()) {
             shown.retain(|site| site.answer.network.is_some());
         }
         shown.truncate(MAX_ANSWERS);
+
         Ok(SiteAnswers { is_partial: shown.len() < count || sites.len() > MAX_SITES_READ, shown })
     }
 }
@@ -85,20 +90,18 @@ async fn site_answer(
     let answer = if site_privacy_by_name(store, &site.name).await?.mask.address {
         AddressAnswer::new(ip, "masked")
     } else {
-        let site = Some(site.name.clone());
         let query = DeviceQuery {
-            site,
+            site: Some(site.name.clone()),
             addresses: Some(vec![ip..=ip]),
             all: true,
             limit: 10,
             ..DeviceQuery::default()
         };
         let devices = store.devices(&query).await?;
-        answer(
-            report,
-            devices.iter().min_by_key(|device| device.expired_at.is_some()).map(DeviceAtAddress::of),
-            ip,
-        )
+
+        // Prefer a device that has not expired.
+        let device = devices.iter().min_by_key(|device| device.expired_at.is_some());
+        answer_from_report(report, device.map(DeviceAtAddress::of), ip)
     };
 
     Ok(Some(SiteAnswer {
@@ -111,8 +114,12 @@ async fn site_answer(
     }))
 }
 
-/// The device that the Web Admin has at an address, and the outcome that its state suggests.
-struct DeviceAtAddress(String, &'static str);
+/// The device that the Web Admin knows at an address.
+struct DeviceAtAddress {
+    id: String,
+    /// The outcome that the device's state suggests.
+    outcome: &'static str,
+}
 
 impl DeviceAtAddress {
     fn of(line: &DeviceLine) -> Self {
@@ -121,20 +128,28 @@ impl DeviceAtAddress {
             None if line.silent => "silent",
             None => "printer",
         };
-        DeviceAtAddress(line.id.clone(), outcome)
+        DeviceAtAddress { id: line.id.clone(), outcome }
     }
 }
 
-fn answer(report: &SiteReport, device: Option<DeviceAtAddress>, ip: IpAddr) -> AddressAnswer {
+/// The smallest reported network that contains `ip`.
+fn network_containing(report: &SiteReport, ip: IpAddr) -> Option<&ReportedNetwork> {
+    report
+        .networks
+        .iter()
+        .filter_map(|network| Some((span(&network.network)?, network)))
+        .filter(|(span, _)| span.contains(&ip))
+        // Proposals come last: one inside a network of the settings does not stop that network's sweep.
+        .min_by_key(|(span, network)| (network.state == "proposed", inner_first(span)))
+        .map(|(_, network)| network)
+}
+
+fn answer_from_report(report: &SiteReport, device: Option<DeviceAtAddress>, ip: IpAddr) -> AddressAnswer {
     let labels = SiteNetworks::of(Some(report));
     let label = labels.at(ANY_ZONE, ip);
-    let around = report.networks.iter().filter_map(|network| Some((span(&network.network)?, network)));
-    let around = around.filter(|(span, _)| span.contains(&ip));
-    // A proposal inside a network of the settings does not stop its sweep.
-    let network = around
-        .min_by_key(|(span, it)| (it.state == "proposed", inner_first(span)))
-        .map(|(_, network)| network);
-    let listed = network.and_then(|network| network.last_sweep.iter().find(|outcome| lists(outcome, ip)));
+    let network = network_containing(report, ip);
+    let listed =
+        network.and_then(|network| network.last_sweep.iter().find(|outcome| lists_address(outcome, ip)));
     let rejection = listed.filter(|listed| listed.outcome == "rejected");
 
     let outcome = match (network, &device) {
@@ -145,7 +160,7 @@ fn answer(report: &SiteReport, device: Option<DeviceAtAddress>, ip: IpAddr) -> A
         (None, _) => "not-searched",
         (Some(network), _) if matches!(network.state.as_str(), "proposed" | "refused") => &network.state,
         _ if rejection.is_some() => "rejected",
-        (_, Some(DeviceAtAddress(_, outcome))) => outcome,
+        (_, Some(device)) => device.outcome,
         (Some(network), None) => swept_outcome(network, listed),
     };
 
@@ -156,17 +171,20 @@ fn answer(report: &SiteReport, device: Option<DeviceAtAddress>, ip: IpAddr) -> A
         zone: network.map(|network| network.zone.clone()),
         swept_at: network.and_then(|network| network.swept_at.parse().ok()).map(|at: Millis| ApiTime(at.0)),
         sweeping: network.is_some_and(|network| network.sweeping),
-        device: device.as_ref().map(|device| device.0.clone()),
+        device: device.as_ref().map(|device| device.id.clone()),
         ..AddressAnswer::new(ip, outcome)
     };
-    if let Some(rejection) = rejection.filter(|_| outcome == "rejected") {
+    if let Some(rejection) = rejection
+        && outcome == "rejected"
+    {
         answer.reason = non_empty(&rejection.reason);
         answer.remedy.clone_from(&rejection.fix);
     }
+
     answer
 }
 
-fn lists(outcome: &ReportedOutcome, ip: IpAddr) -> bool {
+fn lists_address(outcome: &ReportedOutcome, ip: IpAddr) -> bool {
     outcome.addresses.iter().filter_map(|text| span(text)).any(|span| span.contains(&ip))
 }
 
@@ -180,11 +198,12 @@ fn is_excluded(report: &SiteReport, ip: IpAddr) -> bool {
 
 /// The outcome at an address without a known device. A report lists only the first addresses of each outcome.
 fn swept_outcome<'r>(network: &'r ReportedNetwork, listed: Option<&'r ReportedOutcome>) -> &'r str {
-    let partly_listed = network.last_sweep.iter().filter(|it| it.unlisted > 0 && it.outcome != "printer");
-    let possible = Vec::from_iter(partly_listed.map(|it| it.outcome.as_str()));
+    let partly_listed =
+        network.last_sweep.iter().filter(|entry| entry.unlisted > 0 && entry.outcome != "printer");
+    let possible = Vec::from_iter(partly_listed.map(|entry| entry.outcome.as_str()));
 
-    match (listed.map(|it| it.outcome.as_str()), &possible[..]) {
-        // Its first reading is on its way, or it is listed under another address.
+    match (listed.map(|entry| entry.outcome.as_str()), &possible[..]) {
+        // The printer's first reading has not arrived yet, or the printer is listed under another address.
         (Some("printer"), _) => "not-reported",
         (Some(outcome), _) => outcome,
         _ if network.swept_at.is_empty() => "not-swept",
@@ -203,7 +222,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_gets_what_the_report_says_of_it() {
+    fn address_outcome_follows_from_the_report_and_the_known_device() {
         let outcome = |outcome: &str, addresses: &[&str], unlisted| ReportedOutcome {
             outcome: outcome.into(),
             addresses: addresses.iter().map(|&text| text.into()).collect(),
@@ -217,7 +236,8 @@ mod tests {
             last_sweep,
             ..ReportedNetwork::default()
         };
-        // As a site reports a network with hidden addresses.
+
+        // A sweep result with hidden addresses, as a site reports it: they are only counted.
         let found = vec![outcome("rejected", &["10.1.0.7-10.1.0.8"], 0), outcome("silent", &[], 250)];
         let toml = "[discovery]\nsegments = [{ prefix = \"10.1.0.0/24\", name = \"Shop\" }]\nexclude = [\"10.1.0.20-29\"]\n";
         let report = SiteReport {
@@ -237,12 +257,13 @@ mod tests {
             ("10.3.0.5", "not-searched"),
         ];
         for (address, outcome) in cases {
-            let found = answer(&report, None, address.parse().unwrap());
+            let found = answer_from_report(&report, None, address.parse().unwrap());
             assert_eq!(found.outcome, outcome, "{address}");
             assert_eq!(found.network_name.is_some(), address.starts_with("10.1."), "{address}");
         }
-        let known =
-            answer(&report, Some(DeviceAtAddress("d1".into(), "printer")), "10.1.0.9".parse().unwrap());
+
+        let device = DeviceAtAddress { id: "d1".into(), outcome: "printer" };
+        let known = answer_from_report(&report, Some(device), "10.1.0.9".parse().unwrap());
         assert_eq!((known.outcome.as_str(), known.device.as_deref()), ("printer", Some("d1")));
     }
 }

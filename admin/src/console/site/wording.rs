@@ -1,7 +1,8 @@
-//! What a site says, in the words of a dealer's pages.
+//! Rewords a site's messages for a dealer's pages.
 //!
-//! A site writes for its own admin, with commands, ids and cluster terms. The API serves those texts unchanged. Pages show
-//! the dealer's text of the message's code. Without a known code, they show the site's text without its advice for the command line.
+//! A site writes for its own admin, with commands, ids and cluster terms. The API serves those texts unchanged. Pages
+//! show the dealer's text for the message's code. If the code is unknown, they show the site's text without its
+//! command-line advice.
 
 use quire_proto::id::Millis;
 use quire_proto::message::{self, CodedMessage, DealerText, FindingRemedy};
@@ -43,7 +44,7 @@ pub(in crate::console) struct FindingOnPage {
 }
 
 impl FindingOnPage {
-    /// Findings with the same words appear once: two checks notice an offline collector.
+    /// Rewords findings. Those with the same text appear once, because two checks notice an offline collector.
     pub(in crate::console) fn all(findings: &[ReportedFinding]) -> Vec<Self> {
         let mut all = Vec::new();
         for finding in findings.iter().map(Self::of) {
@@ -57,6 +58,7 @@ impl FindingOnPage {
     fn of(finding: &ReportedFinding) -> Self {
         let about =
             if finding.about.is_empty() { "the site" } else { finding.about.trim_start_matches("mailto:") };
+
         let known = code_of(&finding.check, &finding.what, finding.coded.as_ref()).and_then(|mut coded| {
             let DealerText::Finding(title, meaning, remedy) = coded.dealer_text()? else { return None };
             coded.arguments.insert("about".to_owned(), about.to_owned());
@@ -67,6 +69,7 @@ impl FindingOnPage {
                 FindingRemedy::Customer("Follow the advice under Support in the collector's console.");
             (format!("A check of {about} has a finding"), without_commands(&finding.what), remedy)
         });
+
         let (who, action) = match remedy {
             FindingRemedy::Dealer(action) => ("You", action),
             FindingRemedy::Customer(action) => ("The customer's IT", action),
@@ -77,7 +80,7 @@ impl FindingOnPage {
     }
 }
 
-/// `None` if the site left out an argument.
+/// Fills a template with the message's arguments. `None` if the site left one out.
 fn fill(template: &str, coded: &CodedMessage) -> Option<String> {
     message::fill(template, &|name, form| {
         let value = coded.arguments.get(name)?.as_str();
@@ -96,15 +99,22 @@ fn fill(template: &str, coded: &CodedMessage) -> Option<String> {
 
 /// Ends each line before the first clause that names a command or a flag.
 fn without_commands(text: &str) -> String {
-    let lines = text.lines().filter_map(|line| {
-        let command = ["`quire", "`--", " --"].iter().filter_map(|sign| line.find(sign)).min();
-        let Some(command) = command else { return Some(line) };
-        let end = [": ", "; ", ". ", " ("].iter().filter_map(|mark| line[..command].rfind(mark)).max()?;
-        Some(&line[..end])
-    });
-    match lines.collect::<Vec<_>>().join("\n").as_str() {
+    let lines: Vec<&str> = text.lines().filter_map(before_first_command).collect();
+
+    match lines.join("\n").as_str() {
         "" if text.is_empty() => String::new(),
         "" => "The customer's IT can see the details in the collector's console.".to_owned(),
         kept => sentence(kept),
     }
+}
+
+/// The part of `line` before the first clause that names a command or a flag. `None` if that is its first clause.
+fn before_first_command(line: &str) -> Option<&str> {
+    let command_start = ["`quire", "`--", " --"].iter().filter_map(|marker| line.find(marker)).min();
+    let Some(command_start) = command_start else { return Some(line) };
+
+    let before = &line[..command_start];
+    let clause_start =
+        [": ", "; ", ". ", " ("].iter().filter_map(|separator| before.rfind(separator)).max()?;
+    Some(&line[..clause_start])
 }

@@ -37,7 +37,9 @@ async fn list_supplies(list: ListRequest) -> ListResult {
     if query.early {
         return Err(ActionError::Invalid("this listing does not know `early`".to_owned()).into());
     }
-    list.respond(&crate::supplies::supplies(&list.scope, &query, clock::now()).await?.0)
+
+    let (supplies, _) = crate::supplies::supplies(&list.scope, &query, clock::now()).await?;
+    list.respond(&supplies)
 }
 
 /// List replaced cartridges with the pages that they gave.
@@ -47,7 +49,8 @@ async fn list_supplies(list: ListRequest) -> ListResult {
     responses((status = 200, description = "Cartridges, the latest replacement first", body = [CartridgeLine])))]
 async fn list_cartridges(list: ListRequest) -> ListResult {
     let query = list.address.parse::<SupplyFilter>()?.query(list.page()?)?;
-    list.respond(&crate::supplies::cartridges(&list.scope, &query, clock::now()).await?.0)
+    let (cartridges, _) = crate::supplies::cartridges(&list.scope, &query, clock::now()).await?;
+    list.respond(&cartridges)
 }
 
 #[derive(Deserialize, ToSchema)]
@@ -68,9 +71,8 @@ async fn change(
     action: OrderAction,
     orders: &SupplyOrders,
 ) -> ApiResult<Json<ChangedOrders>> {
-    Ok(Json(ChangedOrders {
-        changed: change_orders(&caller.store, action, &orders.supplies, clock::now()).await?,
-    }))
+    let changed = change_orders(&caller.store, action, &orders.supplies, clock::now()).await?;
+    Ok(Json(ChangedOrders { changed }))
 }
 
 /// Mark supplies as ordered, until they are replaced.

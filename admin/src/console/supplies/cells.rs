@@ -9,7 +9,7 @@ use crate::store::AdminStore;
 use crate::supplies::forecast::DAY_MS;
 use crate::supplies::{self, CartridgeLine, SupplyLine};
 
-/// A level that is older is shown with its date.
+/// A level that is older than this is shown with its date.
 const STALE_MS: u64 = 3 * DAY_MS;
 
 /// The time and the time zone of a page.
@@ -24,12 +24,13 @@ impl PageClock {
         quire_web::date::day(at, &self.zone)
     }
 
-    /// `28 Nov to 4 Dec 2026`; empty if the range is one day.
+    /// The days on which the supply may run out, as in `28 Nov to 4 Dec 2026`; empty if the range is one day.
     pub(super) fn range(&self, line: &SupplyLine) -> String {
         let day = |at: &Option<String>| Some(self.zone.to_datetime(at.as_ref()?.parse().ok()?).date());
-        let days =
-            day(&line.empty_earliest).zip(day(&line.empty_latest)).filter(|(first, last)| first != last);
-        days.map(|(first, last)| quire_web::date::days(first, last)).unwrap_or_default()
+        match (day(&line.empty_earliest), day(&line.empty_latest)) {
+            (Some(first), Some(last)) if first != last => quire_web::date::days(first, last),
+            _ => String::new(),
+        }
     }
 
     pub(super) fn is_stale(&self, line: &SupplyLine) -> bool {

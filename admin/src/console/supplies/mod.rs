@@ -1,5 +1,5 @@
-//! The pages of supplies and of replaced cartridges, and the buttons that order. `api` offers the same, and `cells` has
-//! what the rows of these pages share with a device's page.
+//! The pages of supplies and of replaced cartridges, and the buttons that order supplies. `api` offers the same, and
+//! `cells` has what the rows of these pages share with a device's page.
 
 mod api;
 pub(super) mod cells;
@@ -48,7 +48,7 @@ pub(super) fn routes() -> RouteTable {
         .merge(parts::routes())
 }
 
-/// Either list: one of `supplies` and `cartridges` is empty.
+/// The page of either list, so at least one of `supplies` and `cartridges` is empty.
 #[derive(Template)]
 #[template(path = "supplies/list.html")]
 struct SuppliesPage {
@@ -69,7 +69,7 @@ struct SuppliesPage {
 type FilterChoice = (&'static str, &'static str, Vec<(String, String)>);
 
 impl SuppliesPage {
-    /// That of this page, to which a button returns.
+    /// The query string of this page, to which a button returns.
     fn query(&self) -> String {
         self.address.query(&[("page", self.address.value("page"))])
     }
@@ -94,7 +94,7 @@ impl SuppliesPage {
         self.address.without(filters.collect::<Vec<_>>())
     }
 
-    /// Address and label of each list, and whether it is this one. The filters stay.
+    /// The URL and the label of each list, and whether it is the current one. The URLs keep the filters.
     fn tabs(&self) -> Vec<(String, String, bool)> {
         let href = |path, show: &str, early| {
             self.address.at(path).href(&[
@@ -112,10 +112,12 @@ impl SuppliesPage {
             let is_here = self.lists_cartridges() && self.filter.early == early;
             (href(CARTRIDGES_PATH, "", if early { "true" } else { "" }), label.to_owned(), is_here)
         };
+
         let due = self
             .due
             .as_ref()
             .map(|due| format!("To order ({}{})", grouped(&due.count), if due.capped { "+" } else { "" }));
+
         vec![
             supplies(SupplyStage::Open, "Not ordered"),
             supplies(SupplyStage::Due, due.as_deref().unwrap_or("To order")),
@@ -129,29 +131,31 @@ impl SuppliesPage {
         let options = |pairs: &[(&str, &str)]| {
             pairs.iter().map(|(value, label)| ((*value).into(), (*label).into())).collect()
         };
+
         let all = || std::iter::once((String::new(), "All".to_owned()));
         let customers = self.customers.iter().map(|name| (name.clone(), name.clone()));
         let kinds =
             SupplyKind::ALL.iter().map(|kind| (kind.word().to_owned(), kind.word().replace('-', " ")));
         let times =
             [("", "Any time"), ("7d", "7 days"), ("14d", "14 days"), ("30d", "30 days"), ("90d", "90 days")];
+
+        let within_label = if self.lists_cartridges() { "Replaced within" } else { "Empty within" };
+
         let mut choices: Vec<FilterChoice> = vec![
             ("customer", "Customer", all().chain(customers).collect()),
             ("kind", "Kind", all().chain(kinds).collect()),
-            (
-                "within",
-                if self.lists_cartridges() { "Replaced within" } else { "Empty within" },
-                options(&times),
-            ),
+            ("within", within_label, options(&times)),
             ("managed", "Devices", options(&[("yes", "Managed"), ("no", "Not managed"), ("all", "All")])),
         ];
+
         for (name, _, options) in &mut choices {
-            // A value that was typed into the address stays selected.
+            // A value that was typed into the URL stays selected.
             let value = self.address.value(name).to_owned();
-            if !value.is_empty() && !options.iter().any(|option| option.0 == value) {
+            if !value.is_empty() && !options.iter().any(|(known, _)| *known == value) {
                 options.push((value.clone(), value));
             }
         }
+
         choices
     }
 
@@ -168,13 +172,19 @@ impl SuppliesPage {
             ("customer", "Customer", "extra"),
             ("location", "Location", "extra"),
         ];
+
         let mut address = self.address.clone();
         address.set("sort", &word_of(&self.filter.sort.unwrap_or_default()));
         let mut heads: Vec<TableHead> = shared.iter().chain(own).map(|column| address.head(column)).collect();
-        // Replacements begin with the latest.
-        if let Some(date) = heads.last_mut().filter(|date| self.lists_cartridges() && date.sorted != "none") {
+
+        // Replacements are listed latest first, so the direction of their date column is reversed.
+        if let Some(date) = heads.last_mut()
+            && self.lists_cartridges()
+            && date.sorted != "none"
+        {
             date.sorted = if self.filter.desc { "ascending" } else { "descending" };
         }
+
         heads
     }
 
@@ -187,8 +197,13 @@ impl SuppliesPage {
 
     fn summary(&self) -> String {
         let SupplyCount { count, capped } = self.count;
-        let (one, many) =
-            if self.lists_cartridges() { ("cartridge", "cartridges") } else { ("supply", "supplies") };
+        let noun = match (self.lists_cartridges(), count) {
+            (true, 1) => "cartridge",
+            (true, _) => "cartridges",
+            (false, 1) => "supply",
+            (false, _) => "supplies",
+        };
+
         let which = match (self.lists_cartridges(), self.filter.early, self.filter.show.unwrap_or_default()) {
             (true, true, _) => format!(" replaced with {EARLY_PERCENT} % or more left"),
             (true, false, _) => " replaced".to_owned(),
@@ -198,24 +213,29 @@ impl SuppliesPage {
             (false, _, SupplyStage::Ordered) => " ordered and not yet replaced".to_owned(),
             (false, _, SupplyStage::Open | SupplyStage::All) => String::new(),
         };
+
         let more = if capped { "More than " } else { "" };
-        format!("{more}{} {}{which}", grouped(&count), if count == 1 { one } else { many })
+        format!("{more}{} {noun}{which}", grouped(&count))
     }
 }
 
 async fn show(caller: AdminCaller, list: ListRequest) -> SupplyPageResult {
-    let (store, now, filter) = (&caller.store, clock::now(), list.address.parse::<SupplyFilter>()?);
+    let store = &caller.store;
+    let now = clock::now();
+    let filter = list.address.parse::<SupplyFilter>()?;
     if list.address.is_csv() {
         return download(&list, &filter.query(ListPage::ALL)?).await;
     }
-    let (query, mut supplies, mut cartridges) = (filter.query(list.address.page())?, Vec::new(), Vec::new());
-    let count;
-    match list.address.path.as_str() {
-        CARTRIDGES_PATH => {
-            (cartridges, count) = crate::supplies::cartridges(&list.scope, &query, now).await?
-        }
-        _ => (supplies, count) = crate::supplies::supplies(&list.scope, &query, now).await?,
-    }
+
+    let query = filter.query(list.address.page())?;
+    let (supplies, cartridges, count) = if list.address.path == CARTRIDGES_PATH {
+        let (cartridges, count) = crate::supplies::cartridges(&list.scope, &query, now).await?;
+        (Vec::new(), cartridges, count)
+    } else {
+        let (supplies, count) = crate::supplies::supplies(&list.scope, &query, now).await?;
+        (supplies, Vec::new(), count)
+    };
+
     let page = SuppliesPage {
         frame: caller.frame(),
         clock: PageClock { now, zone: store.zone() },
@@ -231,41 +251,51 @@ async fn show(caller: AdminCaller, list: ListRequest) -> SupplyPageResult {
     Ok(Html(page.render()?).into_response())
 }
 
-/// `None` during a search, which would take twice as long.
+/// Counts the supplies to order. Returns `None` during a search, which would otherwise take twice as long.
 async fn count_due(list: &ListRequest, filter: &SupplyFilter) -> Result<Option<SupplyCount>, ActionError> {
     if filter.q.is_some() {
         return Ok(None);
     }
-    let (device, kind) = (filter.device.clone(), filter.kind.clone());
-    let query = SupplyQuery { device, kind, view: SupplyStage::Due, ..SupplyQuery::new(ListPage::first(1)) };
-    Ok(Some(crate::supplies::supplies(&list.scope, &query, clock::now()).await?.1))
+
+    let query = SupplyQuery {
+        device: filter.device.clone(),
+        kind: filter.kind.clone(),
+        view: SupplyStage::Due,
+        ..SupplyQuery::new(ListPage::first(1))
+    };
+    let (_, count) = crate::supplies::supplies(&list.scope, &query, clock::now()).await?;
+    Ok(Some(count))
 }
 
 async fn download(list: &ListRequest, query: &SupplyQuery) -> SupplyPageResult {
-    let (scope, of_cartridges) = (&list.scope, list.address.path == CARTRIDGES_PATH);
+    let scope = &list.scope;
+    let of_cartridges = list.address.path == CARTRIDGES_PATH;
     let (name, columns) = if of_cartridges { ("cartridges", CARTRIDGES) } else { ("supplies", SUPPLIES) };
+
     let mut file = CsvDownload::new(list.store(), columns.csv)?;
     let written = match of_cartridges {
         true => each_cartridge(scope, query, clock::now(), |line| file.line(line)).await,
         false => each_supply(scope, query, clock::now(), |line| file.line(line)).await,
     };
     written.map_err(|error| error.downcast::<ActionError>().map_or_else(PageError::from, PageError::from))?;
+
     file.finish(name)
 }
 
-/// The value of a `supply` field: the site's name, the device's id and the index, with slashes between them.
+/// Parses the value of a `supply` field: `SITE/DEVICE/INDEX`.
 fn parse_supply(value: &str) -> Option<SupplyName> {
-    let (place, index) = value.rsplit_once('/')?;
-    let (site, device) = place.rsplit_once('/')?;
+    let (site_and_device, index) = value.rsplit_once('/')?;
+    let (site, device) = site_and_device.rsplit_once('/')?;
     Some(SupplyName { site: site.to_owned(), device: device.to_owned(), index: index.parse().ok()? })
 }
 
 fn posted_supplies(fields: &[(String, String)]) -> Result<Vec<SupplyName>, PageError> {
-    let named = fields.iter().filter(|field| field.0 == "supply").map(|field| parse_supply(&field.1));
+    let named = fields.iter().filter(|(key, _)| key == "supply").map(|(_, value)| parse_supply(value));
     named.collect::<Option<_>>().ok_or(PageError::BadRequest("the form names no supply"))
 }
 
-/// Returns to the list with these filters, or to the device's page if the form has the field `on_device`.
+/// Orders supplies or undoes their orders. Then redirects to the list with the same filters, or to the device's page
+/// if the form has the field `on_device`.
 async fn change(
     caller: AdminCaller,
     list: ListRequest,
@@ -273,11 +303,14 @@ async fn change(
     action: OrderAction,
 ) -> SupplyPageResult {
     let named = posted_supplies(&fields)?;
-    let device = named.first().filter(|_| fields.iter().any(|field| field.0 == "on_device"));
-    let back = device.map_or_else(
-        || list.address.at(SUPPLIES_PATH).current_href(),
-        |one| format!("{}?tab=supplies", device_href(&one.site, &one.device)),
-    );
+    let is_on_device_page = fields.iter().any(|(key, _)| key == "on_device");
+    let back = match named.first() {
+        Some(supply) if is_on_device_page => {
+            format!("{}?tab=supplies", device_href(&supply.site, &supply.device))
+        }
+        _ => list.address.at(SUPPLIES_PATH).current_href(),
+    };
+
     let notice = match change_orders(&caller.store, action, &named, clock::now()).await {
         Ok(count) => Notice::success(action.report(count)),
         Err(_) if named.is_empty() => Notice::error(NOTHING_SELECTED),

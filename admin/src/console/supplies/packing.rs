@@ -61,8 +61,9 @@ impl PackingPage {
     }
 
     fn unordered(&self) -> Vec<SupplyName> {
-        let places = self.supplies().filter(|line| line.ordered_at.is_none()).map(|line| line.place.clone());
-        places
+        self.supplies()
+            .filter(|line| line.ordered_at.is_none())
+            .map(|line| line.place.clone())
             .map(|place| SupplyName { site: place.site, device: place.device, index: place.index })
             .collect()
     }
@@ -98,14 +99,17 @@ fn download(store: &AdminStore, shipments: &[SupplyShipment]) -> FormResult {
             })?;
         }
     }
+
     file.finish("packing-list")
 }
 
+/// Mails the packing list, and records that in the audit log of each site on it.
 async fn send(store: &AdminStore, shipments: &[SupplyShipment], to: &str) -> Result<(), ActionError> {
     let dealer = store.brand().await?.name;
     let subject = format!("[{dealer}] Packing list of {}", period::long_day(clock::now(), &store.zone()));
     let text = shipments.iter().map(SupplyShipment::text).collect::<Vec<_>>().join("\n\n");
     mail_now(store, to, &subject, &format!("{text}\n-- \n{dealer}\n")).await?;
+
     let mut tx = store.begin().await?;
     for shipment in shipments {
         for site in &shipment.site_keys {
@@ -116,10 +120,13 @@ async fn send(store: &AdminStore, shipments: &[SupplyShipment], to: &str) -> Res
 }
 
 async fn show(caller: AdminCaller, list: ListRequest, Form(fields): PostedSupplies) -> FormResult {
-    let (store, named, now) = (&caller.store, posted_supplies(&fields)?, clock::now());
+    let store = &caller.store;
+    let named = posted_supplies(&fields)?;
+    let now = clock::now();
     if named.is_empty() {
         return Ok(Notice::error(NOTHING_SELECTED).redirect(&list.address.at(SUPPLIES_PATH).current_href()));
     }
+
     let mut page = PackingPage {
         frame: caller.frame(),
         brand: store.brand().await?,
@@ -129,7 +136,8 @@ async fn show(caller: AdminCaller, list: ListRequest, Form(fields): PostedSuppli
         done: String::new(),
         problem: String::new(),
     };
-    let done = match field(&fields, "do") {
+
+    let result = match field(&fields, "do") {
         "csv" => return download(store, &page.shipments),
         "send" => send(store, &page.shipments, &page.mail_to)
             .await
@@ -144,7 +152,8 @@ async fn show(caller: AdminCaller, list: ListRequest, Form(fields): PostedSuppli
         }
         _ => Ok(String::new()),
     };
-    match done {
+
+    match result {
         Ok(done) => render(&PackingPage { done, ..page }),
         Err(error) => render_again(error, |problem| PackingPage { problem, ..page }),
     }
@@ -172,5 +181,6 @@ async fn make_packing_list(
     if let Some(to) = &body.mail_to {
         send(&caller.store, &shipments, to).await?;
     }
+
     Ok(Json(shipments))
 }

@@ -16,13 +16,13 @@ use crate::console::{AdminCaller, PageFrame, RouteAccess, RouteTable};
 use crate::list::ListFilter;
 use crate::supplies::model_parts::{ModelPartChange, ModelPartLine, model_parts, set_model_part};
 
-const HEADS: &[TableColumn] = &[
+const TABLE_COLUMNS: &[TableColumn] = &[
     ("model", "Model and supply", ""),
     ("devices", "Devices", "number extra"),
     ("reported", "Reported", "extra"),
     ("part_number", "Your part number", ""),
 ];
-const COLUMNS: &[Column] = &[
+const EXPORT_COLUMNS: &[Column] = &[
     ("MODEL", "model"),
     ("INDEX", "index"),
     ("KIND", "kind"),
@@ -50,10 +50,14 @@ struct PartsPage {
 
 async fn show(caller: AdminCaller, mut list: ListRequest) -> FormResult {
     let lines = model_parts(&list.scope).await?;
-    // The query has applied this filter, and the lines name no device by which the table could.
+    // The query has already applied this filter. The table cannot, because its lines name no device.
     list.scope.managed = None;
-    let page = PartsPage { frame: caller.frame(), table: TableView::new(lines, &list, HEADS).await? };
-    page.table.export("part-numbers", COLUMNS)?.map_or_else(|| render(&page), Ok)
+    let page = PartsPage { frame: caller.frame(), table: TableView::new(lines, &list, TABLE_COLUMNS).await? };
+
+    match page.table.export("part-numbers", EXPORT_COLUMNS)? {
+        Some(download) => Ok(download),
+        None => render(&page),
+    }
 }
 
 async fn save(caller: AdminCaller, list: ListRequest, Form(change): Form<ModelPartChange>) -> FormResult {
