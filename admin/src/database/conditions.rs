@@ -1,7 +1,7 @@
 //! The one builder for the `WHERE` clause of a list.
 //!
-//! A statement has only the conditions that are set, because neither database uses an index for one of the form
-//! `$1 IS NULL OR …`. Conditions consist of literals: what users type is bound.
+//! A statement has only the conditions that are set, because neither database uses an index for one of the form `$1 IS
+//! NULL OR …`. The text of a condition comes from string literals; user input is always bound as a parameter.
 
 use quire_web::search;
 use sqlx::any::{AnyArguments, AnyRow};
@@ -61,58 +61,65 @@ impl SqlConditions {
         }
     }
 
-    /// [`search::contains`] as an expression. Its patterns are slow, so they run only on texts that are not ASCII.
+    /// [`search::contains`] as an SQL expression. The patterns for accented letters are slow, so they run only on
+    /// non-ASCII texts.
     pub(crate) fn contains(&mut self, text: &str, term: &str) -> String {
-        let characters = match self.kind {
+        let char_count = match self.kind {
             DatabaseKind::Sqlite => format!("length({text})"),
             // Only the form for bytes has a fast path for ASCII.
             DatabaseKind::Postgres => format!("length(textsend({text}), 'UTF8')"),
         };
-        let mut any = Vec::new();
+
+        let mut alternatives = Vec::new();
         for spelling in search::spellings(term) {
-            any.push(self.contains_exactly(text, &spelling));
+            alternatives.push(self.contains_exactly(text, &spelling));
             if spelling.chars().any(|letter| search::letter_forms(letter).is_some()) {
                 let matches = self.contains_any_form(text, &spelling);
-                any.push(format!("({characters} < octet_length({text}) AND {matches})"));
+                alternatives.push(format!("({char_count} < octet_length({text}) AND {matches})"));
             }
         }
-        format!("({})", any.join(" OR "))
+
+        format!("({})", alternatives.join(" OR "))
     }
 
-    /// The same for the search text of the row `list` of `device_list`, in the form that PostgreSQL's indexes answer.
+    /// Like [`Self::contains`], for the search text of the `device_list` row aliased `list`, in a form that
+    /// PostgreSQL's indexes can answer.
     pub(crate) fn contains_indexed(&mut self, list: &str, term: &str) -> String {
         let text = &format!("{list}.search");
         if self.kind == DatabaseKind::Sqlite {
             return self.contains(text, term);
         }
 
-        let mut any = Vec::new();
+        let mut alternatives = Vec::new();
         for spelling in search::spellings(term) {
-            any.push(format!("{text} LIKE {}", self.bind(&*escaped_pattern(&spelling))));
+            alternatives.push(format!("{text} LIKE {}", self.bind(&*escaped_pattern(&spelling))));
             if spelling.chars().any(|letter| search::letter_forms(letter).is_some()) {
-                // The empty text keeps the slow pattern out of the index of trigrams.
+                // Appending '' keeps PostgreSQL from using the trigram index for the slow pattern.
                 let matches = self.contains_any_form(&format!("{text} || ''"), &spelling);
-                any.push(format!("({list}.has_accents AND {matches})"));
+                alternatives.push(format!("({list}.has_accents AND {matches})"));
             }
         }
-        format!("({})", any.join(" OR "))
+
+        format!("({})", alternatives.join(" OR "))
     }
 
+    /// Matches `spelling` with each letter in any of its forms, by a pattern of character classes.
     fn contains_any_form(&mut self, text: &str, spelling: &str) -> String {
-        let class = |letter: char| match (search::letter_forms(letter), self.kind) {
+        let letter_pattern = |letter: char| match (search::letter_forms(letter), self.kind) {
             (Some(forms), _) => format!("[{forms}]"),
             (None, DatabaseKind::Sqlite) if matches!(letter, '*' | '?' | '[') => format!("[{letter}]"),
             (None, DatabaseKind::Postgres) if letter.is_ascii_punctuation() => format!("\\{letter}"),
             (None, _) => letter.to_string(),
         };
-        let pattern: String = spelling.chars().take(search::MAX_TERM_CHARS).map(class).collect();
+        let pattern: String = spelling.chars().take(search::MAX_TERM_CHARS).map(letter_pattern).collect();
+
         match self.kind {
             DatabaseKind::Sqlite => format!("({text}) GLOB {}", self.bind(&*format!("*{pattern}*"))),
             DatabaseKind::Postgres => format!("({text}) ~ {}", self.bind(&*pattern)),
         }
     }
 
-    /// In the form that the database evaluates fastest.
+    /// A plain substring test, in the form that the database evaluates fastest.
     fn contains_exactly(&mut self, text: &str, term: &str) -> String {
         match self.kind {
             DatabaseKind::Sqlite => {

@@ -11,10 +11,10 @@ pub enum AdminStoreError {
     /// `--database` cannot be used as it is.
     #[error("the address of the database: {0}")]
     Address(String),
-    /// Nobody there, or nobody who lets us in; with what may help.
+    /// The server does not answer, or refuses the connection. The fields are its address, the cause and a hint.
     #[error("connect to PostgreSQL at {0}: {1}{2}")]
     Unreachable(String, sqlx::Error, &'static str),
-    /// Sites know their Web Admin by its authority.
+    /// The database belongs to another certificate authority. Sites recognize their Web Admin by its authority.
     #[error(
         "this database belongs to the authority {0}: copy ca.pem from the data directory of the server that has it"
     )]
@@ -22,20 +22,15 @@ pub enum AdminStoreError {
     /// A newer version wrote it, or a migration failed.
     #[error("the database cannot be brought to this version{}", migration_hint(.0))]
     Migration(#[from] MigrateError),
-    /// The migration was not begun.
+    /// The disk is too full for the migration, which was not begun. Both sizes are in MiB.
     #[error(
         "the upgrade of the database needs {needed_mb} MB on its disk, which has {free_mb} MB: free some space. Nothing was changed"
     )]
-    Space {
-        /// In MiB.
-        needed_mb: u64,
-        /// In MiB.
-        free_mb: u64,
-    },
-    /// A number of the wire that the database cannot hold.
+    Space { needed_mb: u64, free_mb: u64 },
+    /// A received number is too large for the database.
     #[error("a number is out of range: {0}")]
     Range(u64),
-    /// The operating system gives no randomness.
+    /// The operating system's random number generator failed.
     #[error("draw a random number: {0}")]
     Random(getrandom::Error),
     /// Argon2 failed.
@@ -54,7 +49,8 @@ fn migration_hint(error: &MigrateError) -> &'static str {
     }
 }
 
-/// Advice for a standby, for a pooler in transaction mode, for `insufficient_privilege` and `invalid_schema_name`. Since PostgreSQL 15, only its owner creates tables in `public`.
+/// Advice for a standby, for a pooler in transaction mode, and for `insufficient_privilege` and `invalid_schema_name`.
+/// Since PostgreSQL 15, only the owner of `public` may create tables in it.
 fn privilege_hint(error: &sqlx::Error) -> &'static str {
     match error.as_database_error().and_then(|error| error.code()).as_deref() {
         Some("42501" | "3F000") => {
@@ -74,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_database_of_another_release_is_refused_with_what_helps() {
+    fn error_for_another_releases_database_suggests_a_restore() {
         let text = AdminStoreError::from(MigrateError::VersionMissing(10)).to_string();
         assert!(text.ends_with("restore a backup that this release made"), "{text}");
     }

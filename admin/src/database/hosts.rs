@@ -1,4 +1,5 @@
-//! The choice among the hosts of a URL, as libpq makes it: in their order, with `connect_timeout` for each, by `target_session_attrs`.
+//! Host selection for a PostgreSQL URL with several hosts. As in libpq, they are tried in order, each for
+//! `connect_timeout`, until one matches `target_session_attrs`.
 
 use std::io;
 use std::time::Duration;
@@ -11,10 +12,10 @@ use sqlx_core::Url;
 use crate::database::tls::connect_secured;
 use crate::database::url::{DRIVER_PARAMETERS, parameter, setting};
 
-/// Without `connect_timeout`, a host that does not answer must not keep the others from being tried.
+/// Timeout per host if the URL has several and no `connect_timeout`, so that a silent host does not block the others.
 const SEVERAL_HOSTS_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What a server is to a new session.
+/// The properties of a server that `target_session_attrs` tests.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PostgresRole {
     is_standby: bool,
@@ -31,7 +32,7 @@ impl PostgresRole {
         Ok(PostgresRole { is_standby: row.try_get(0)?, is_read_only: row.try_get(1)? })
     }
 
-    fn fits(self, wanted: &str) -> bool {
+    fn satisfies(self, wanted: &str) -> bool {
         match wanted {
             "read-write" => !self.is_read_only,
             "read-only" => self.is_read_only,
@@ -42,37 +43,46 @@ impl PostgresRole {
     }
 }
 
-/// Opens a session or a pool, and says what its server is.
+/// Opens a session or a pool, and returns it with the role of its server.
 pub(crate) type OpenPostgres<T> =
     fn(PgConnectOptions) -> BoxFuture<'static, Result<(T, PostgresRole), Error>>;
 
-/// A URL for each host of `url`. It has one port for all, or one for each.
+/// Splits `url` into one URL per host. It must give no port, one port for all hosts, or one for each.
 pub(super) fn each_host(url: &Url) -> Result<Vec<Url>, Error> {
     let names = ["host", "hostaddr", "port"];
-    let lists = names.map(|name| parameter(url, name).unwrap_or_default());
-    let lists = lists.each_ref().map(|list| Vec::from_iter(list.split(',').filter(|_| !list.is_empty())));
-    let count = lists[0].len().max(lists[1].len()).max(1);
-    if lists[..2].iter().any(|list| ![0, count].contains(&list.len()))
-        || ![0, 1, count].contains(&lists[2].len())
-    {
+    let values = names.map(|name| parameter(url, name).unwrap_or_default());
+    let lists = values.each_ref().map(|value| split_list(value));
+
+    let [hosts, addresses, ports] = &lists;
+    let count = hosts.len().max(addresses.len()).max(1);
+    let is_absent_or_complete = |length: usize| length == 0 || length == count;
+    let lengths_agree = is_absent_or_complete(hosts.len())
+        && is_absent_or_complete(addresses.len())
+        && (is_absent_or_complete(ports.len()) || ports.len() == 1);
+    if !lengths_agree {
         return Err(Error::Configuration(
             "give as many ports and addresses as hosts, or one port for all".into(),
         ));
     }
 
-    let one = |n: usize| {
+    let url_of_host = |index: usize| {
         let shared = url.query_pairs().filter(|(name, _)| !names.contains(&&**name));
-        let own =
-            names.iter().zip(&lists).filter_map(|(name, list)| Some((*name, *list.get(n).or(list.first())?)));
+        let own = names
+            .iter()
+            .zip(&lists)
+            .filter_map(|(name, list)| Some((*name, *list.get(index).or(list.first())?)))
+            .filter(|(_, value)| !value.is_empty());
 
-        let mut one = url.clone();
-        one.query_pairs_mut()
-            .clear()
-            .extend_pairs(shared)
-            .extend_pairs(own.filter(|pair| !pair.1.is_empty()));
-        one
+        let mut host_url = url.clone();
+        host_url.query_pairs_mut().clear().extend_pairs(shared).extend_pairs(own);
+        host_url
     };
-    Ok((0..count).map(one).collect())
+    Ok((0..count).map(url_of_host).collect())
+}
+
+/// The items of a comma-separated list. An empty text has none.
+fn split_list(list: &str) -> Vec<&str> {
+    if list.is_empty() { Vec::new() } else { list.split(',').collect() }
 }
 
 /// The options for one host, from the parameters that the driver knows.
@@ -87,17 +97,17 @@ fn driver_options(url: &Url) -> Result<PgConnectOptions, Error> {
     Ok(PgConnectOptions::from_url(&known)?.extra_float_digits(None))
 }
 
-/// Calls `open` for each host of `url`, until one is what `target_session_attrs` asks for.
+/// Calls `open` for each host of `url` until one matches `target_session_attrs`.
 pub(crate) async fn connect_postgres<T>(url: &Url, open: OpenPostgres<T>) -> Result<T, Error> {
     let hosts = each_host(url)?;
-    let limit = match setting(url, "connect_timeout").and_then(|seconds| seconds.parse::<i64>().ok()) {
+    let timeout = match setting(url, "connect_timeout").and_then(|seconds| seconds.parse::<i64>().ok()) {
         Some(seconds @ 1..) => Duration::from_secs(seconds.unsigned_abs()),
         None if hosts.len() > 1 => SEVERAL_HOSTS_TIMEOUT,
         _ => Duration::MAX,
     };
+
     let wanted = setting(url, "target_session_attrs").unwrap_or_default();
     let passes = if wanted == "prefer-standby" { vec!["standby", "any"] } else { vec![wanted.as_str()] };
-
     let attempts =
         Vec::from_iter(passes.iter().flat_map(|wanted| hosts.iter().map(move |host| (wanted, host))));
 
@@ -105,17 +115,17 @@ pub(crate) async fn connect_postgres<T>(url: &Url, open: OpenPostgres<T>) -> Res
     for (wanted, host) in attempts {
         let options = driver_options(host)?;
         let name = format!("{}:{}", options.get_host(), options.get_port());
-        let attempt = tokio::time::timeout(limit, Box::pin(connect_secured(host, options, open))).await;
+        let attempt = tokio::time::timeout(timeout, Box::pin(connect_secured(host, options, open))).await;
 
         let failure = match attempt {
-            Ok(Ok((opened, role))) if role.fits(wanted) => return Ok(opened),
+            Ok(Ok((opened, role))) if role.satisfies(wanted) => return Ok(opened),
             Ok(Ok(_)) => Error::Io(io::Error::other(format!(
                 "the server is not what `target_session_attrs={wanted}` asks for"
             ))),
             Ok(Err(error)) => error,
             Err(_) => Error::Io(io::Error::new(
                 io::ErrorKind::TimedOut,
-                format!("no answer within {} s", limit.as_secs()),
+                format!("no answer within {} s", timeout.as_secs()),
             )),
         };
         if hosts.len() * passes.len() == 1 {
@@ -124,6 +134,6 @@ pub(crate) async fn connect_postgres<T>(url: &Url, open: OpenPostgres<T>) -> Res
         failures.push(format!("{name}: {failure}"));
     }
 
-    // A pool tries again after this kind of error, as it must while a standby is being promoted.
+    // A pool retries after this kind of error, as it must while a standby is being promoted.
     Err(Error::Io(io::Error::new(io::ErrorKind::ConnectionRefused, failures.join("; "))))
 }

@@ -14,8 +14,9 @@ static POSTGRES_MIGRATIONS: Migrator = sqlx::migrate!("migrations/postgres");
 pub(crate) const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The migration after which all readings are moved into another table.
-const NARROW_READINGS: i64 = 33;
-/// What that move needs: for logs, and for each reading beyond the space of the indexes that are dropped first.
+const NARROW_READINGS_VERSION: i64 = 33;
+/// The disk space that this move needs: a fixed amount for logs, and an amount per reading beyond the space that is
+/// freed by dropping the indexes first.
 const MOVE_BYTES: u64 = 64 << 20;
 const MOVE_BYTES_PER_READING: u64 = 50;
 
@@ -36,14 +37,15 @@ pub(crate) async fn schema_version(
     kind: DatabaseKind,
     connection: &mut AnyConnection,
 ) -> Result<Option<i64>, sqlx::Error> {
-    let tables = sqlx::query_scalar(match kind {
+    let query = sqlx::query_scalar(match kind {
         DatabaseKind::Sqlite => "SELECT count(*) FROM sqlite_schema WHERE name = '_sqlx_migrations'",
         DatabaseKind::Postgres => "SELECT count(to_regclass('_sqlx_migrations'))",
     });
-    let tables: i64 = tables.fetch_one(&mut *connection).await?;
+    let tables: i64 = query.fetch_one(&mut *connection).await?;
     if tables == 0 {
         return Ok(None);
     }
+
     sqlx::query_scalar("SELECT max(version) FROM _sqlx_migrations").fetch_one(connection).await
 }
 
@@ -57,17 +59,18 @@ pub(crate) async fn migrate_to(
     Ok(migrator(kind).run_direct(Some(version), connection, false).await?)
 }
 
-/// The free bytes on the database's disk. PostgreSQL says where that is only to privileged users, and it may be on another machine.
+/// The free bytes on the database's disk, if known. PostgreSQL shows its data directory only to privileged users, and
+/// may run on another machine.
 async fn free_bytes(kind: DatabaseKind, connection: &mut AnyConnection) -> Result<Option<u64>, sqlx::Error> {
-    let place = sqlx::query_scalar(match kind {
+    let query = sqlx::query_scalar(match kind {
         DatabaseKind::Sqlite => "SELECT file FROM pragma_database_list WHERE name = 'main'",
         DatabaseKind::Postgres => {
             "SELECT setting FROM pg_settings WHERE name = 'data_directory' AND inet_server_addr() IS NOT DISTINCT FROM inet_client_addr()"
         }
     });
-    let place: Option<String> = place.fetch_optional(connection).await?;
+    let path: Option<String> = query.fetch_optional(connection).await?;
 
-    let disk = place.and_then(|place| nix::sys::statvfs::statvfs(place.as_str()).ok());
+    let disk = path.and_then(|path| nix::sys::statvfs::statvfs(path.as_str()).ok());
     Ok(disk.map(|disk| disk.blocks_available().saturating_mul(disk.fragment_size())))
 }
 
@@ -101,27 +104,30 @@ pub(super) async fn migrate(
     connection: &mut AnyConnection,
 ) -> Result<(), AdminStoreError> {
     let latest = latest_version();
-    let Some(found) = schema_version(kind, connection).await?.filter(|found| *found < latest) else {
+    let Some(current) = schema_version(kind, connection).await?.filter(|current| *current < latest) else {
         return migrate_to(kind, connection, latest).await;
     };
-    if found < NARROW_READINGS {
+
+    if current < NARROW_READINGS_VERSION {
         let free_bytes = free_bytes(kind, connection).await?;
         require_space(connection, free_bytes).await?;
     }
 
     let started = Instant::now();
-    let pending: Vec<_> = migrator(kind).iter().filter(|migration| migration.version > found).collect();
+    let pending: Vec<_> = migrator(kind).iter().filter(|migration| migration.version > current).collect();
     for migration in pending {
         let step = migration.version;
         tracing::info!(step, of = latest, subject = %migration.description, "migrating the database");
+
         let mut running = std::pin::pin!(migrate_to(kind, connection, step));
         loop {
             match tokio::time::timeout(PROGRESS_INTERVAL, &mut running).await {
-                Ok(done) => break done?,
+                Ok(result) => break result?,
                 Err(_) => tracing::info!(step, seconds = started.elapsed().as_secs(), "still migrating"),
             }
         }
     }
+
     tracing::info!(seconds = started.elapsed().as_secs(), "migrated the database");
     Ok(())
 }

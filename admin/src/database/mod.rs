@@ -27,17 +27,19 @@ pub(crate) use self::values::{
     fold_case, insert_all, int, search_text, strip_nul, uint, union_all, value_rows,
 };
 
-/// Another process (the command line) may hold the write lock for the length of one transaction. An acknowledged outbox
-/// number is on disk (`synchronous`), and what was blanked is not left in free pages.
+/// Settings of every SQLite connection. Another process (the command line) may hold the write lock for the length of
+/// one transaction (`busy_timeout`). An acknowledged outbox number is on disk (`synchronous`), and blanked data is not
+/// left in free pages (`secure_delete`).
 pub(crate) const SQLITE_SESSION: &str =
     "PRAGMA busy_timeout = 10000; PRAGMA journal_mode = WAL; PRAGMA synchronous = FULL;
     PRAGMA foreign_keys = ON; PRAGMA secure_delete = ON";
-/// The pages of a batch stay in the writer's cache (16 MB), and its statement journals in memory. A checkpoint follows 16 MB of
-/// WAL, so a page that several batches change is copied once.
+/// Settings of SQLite's write connection. The pages of a batch stay in its cache (16 MB), and its statement journals
+/// in memory. A checkpoint follows 16 MB of WAL, so a page that several batches change is copied once.
 pub(crate) const SQLITE_WRITER: &str =
     "PRAGMA cache_size = -16384; PRAGMA temp_store = MEMORY; PRAGMA wal_autocheckpoint = 4000";
-/// Whoever waits for a row sees what was committed meanwhile (`read committed`), so that nothing has to be tried again. A
-/// server that vanished lets go of its rows within a minute. To compile a report's statement takes longer than to answer it.
+/// Settings of every PostgreSQL connection. A transaction that waits for a row sees what was committed meanwhile
+/// (`read committed`), so nothing has to be retried. The locks of a Web Admin that vanished are released within a
+/// minute. JIT is off because compiling a report's statement takes longer than running it.
 const POSTGRES_SESSION: &str =
     "SET default_transaction_isolation = 'read committed'; SET lock_timeout = '30s'; SET jit = off;
     SET idle_in_transaction_session_timeout = '60s';
@@ -64,7 +66,7 @@ pub(crate) enum DatabaseKind {
     Postgres,
 }
 
-/// The connections of a process.
+/// The connection pools of a process.
 pub(crate) struct DatabasePools {
     pub(crate) kind: DatabaseKind,
     pub(crate) write: AnyPool,
@@ -75,33 +77,36 @@ pub(crate) struct DatabasePools {
     pub(crate) snapshots: AnyPool,
 }
 
-/// Connects to a server, or to the file, and brings the tables to this version.
+/// Connects to `server`, or to the SQLite `file` if there is none, and migrates the schema to this release.
 pub(crate) async fn open(
     file: &Path,
     server: Option<&DatabaseUrl>,
 ) -> Result<DatabasePools, AdminStoreError> {
     let (kind, options) = connect_options(file, server)?;
-    // Says at once what is wrong, where a pool tries until its time is over.
-    let mut first = connect_with(kind, &options).await?;
-    migrations::migrate(kind, &mut first).await?;
-    first.close().await?;
-    let write = match kind {
-        DatabaseKind::Sqlite => pool(kind, 1, Some(SQLITE_WRITER)),
-        DatabaseKind::Postgres => pool(kind, MAX_WRITE_CONNECTIONS, None),
+
+    // A single connection reports an error at once, whereas a pool would retry until its timeout.
+    let mut connection = connect_with(kind, &options).await?;
+    migrations::migrate(kind, &mut connection).await?;
+    connection.close().await?;
+
+    let write_options = match kind {
+        DatabaseKind::Sqlite => pool_options(kind, 1, Some(SQLITE_WRITER)),
+        DatabaseKind::Postgres => pool_options(kind, MAX_WRITE_CONNECTIONS, None),
     };
-    let write = write.connect_with(options.clone()).await?;
-    let read =
-        pool(kind, MAX_READ_CONNECTIONS, Some(kind.read_only_sql())).connect_with(options.clone()).await?;
-    // Commands have no streams, and need no connection for them.
-    let streams =
-        pool(kind, MAX_STREAM_CONNECTIONS, Some(kind.read_only_sql())).connect_lazy_with(options.clone());
+    let write = write_options.connect_with(options.clone()).await?;
+    let read = pool_options(kind, MAX_READ_CONNECTIONS, Some(kind.read_only_sql()))
+        .connect_with(options.clone())
+        .await?;
+    // Lazy, because CLI commands have no streams and need no connection for them.
+    let streams = pool_options(kind, MAX_STREAM_CONNECTIONS, Some(kind.read_only_sql()))
+        .connect_lazy_with(options.clone());
     let snapshots =
-        pool(kind, MAX_SNAPSHOT_CONNECTIONS, Some(kind.snapshot_sql())).connect_lazy_with(options);
+        pool_options(kind, MAX_SNAPSHOT_CONNECTIONS, Some(kind.snapshot_sql())).connect_lazy_with(options);
 
     Ok(DatabasePools { kind, write, read, streams, snapshots })
 }
 
-/// One connection to a server, or to the file. It migrates nothing.
+/// Opens one connection to `server`, or to the SQLite `file` if there is none, without migrating.
 pub(crate) async fn connect(
     file: &Path,
     server: Option<&DatabaseUrl>,
@@ -121,6 +126,7 @@ fn connect_options(
     server: Option<&DatabaseUrl>,
 ) -> Result<(DatabaseKind, AnyConnectOptions), AdminStoreError> {
     postgres_driver::install();
+
     Ok(match server {
         Some(url) => (DatabaseKind::Postgres, url.options()?),
         None => (DatabaseKind::Sqlite, file_options(file)?),
@@ -141,6 +147,7 @@ async fn connect_with(
     if kind == DatabaseKind::Postgres {
         connection.execute(POSTGRES_NO_TIME_LIMITS).await?;
     }
+
     Ok(connection)
 }
 
@@ -152,14 +159,15 @@ async fn require_own_session(
     const SESSION_SQL: &str = "SELECT pg_backend_pid() || ' ' || pg_postmaster_start_time()";
 
     let mut second = options.connect().await.map_err(|error| connect_error(options, error))?;
-    let own: String = first.fetch_one(SESSION_SQL).await?.try_get(0)?;
-    let other: String = second.fetch_one(SESSION_SQL).await?.try_get(0)?;
+    let first_session: String = first.fetch_one(SESSION_SQL).await?.try_get(0)?;
+    let second_session: String = second.fetch_one(SESSION_SQL).await?.try_get(0)?;
     second.close().await?;
 
-    if own == other {
+    if first_session == second_session {
         let why = "it is a pooler in transaction mode. In PgBouncer, set `pool_mode = session` for this database, or connect to PostgreSQL directly";
         return Err(AdminStoreError::Address(why.to_owned()));
     }
+
     Ok(())
 }
 
@@ -178,7 +186,8 @@ impl DatabaseKind {
         }
     }
 
-    /// A report may wait for a command's reader between two statements.
+    /// Settings of a report's connection. Between two statements, a report may wait for the reader of a command's
+    /// output.
     fn snapshot_sql(self) -> &'static str {
         match self {
             DatabaseKind::Sqlite => self.read_only_sql(),
@@ -189,7 +198,8 @@ impl DatabaseKind {
         }
     }
 
-    /// The condition that the row `list` of `device_list` was last heard before a time, in the form that an index has.
+    /// The condition that the `device_list` row aliased `list` was last heard before `at_ms`, in a form that an index
+    /// can answer.
     pub(crate) fn heard_before_sql(self, list: &str, at_ms: &str) -> String {
         match self {
             DatabaseKind::Sqlite => format!("{list}.heard_ms < {at_ms}"),
@@ -207,16 +217,18 @@ impl DatabaseKind {
     }
 }
 
-fn pool(kind: DatabaseKind, most: u32, then: Option<&'static str>) -> AnyPoolOptions {
+/// Options for a pool whose connections run the session settings and then `extra_sql`.
+fn pool_options(kind: DatabaseKind, max_connections: u32, extra_sql: Option<&'static str>) -> AnyPoolOptions {
     // On a full disk SQLite rolls a transaction back by itself. The driver's own rollback then fails, and it refuses to begin
     // another transaction on that connection. The pool replaces such a connection.
     let options = AnyPoolOptions::new()
         .before_acquire(|connection, _| Box::pin(async move { Ok(!connection.is_in_transaction()) }));
-    options.max_connections(most).after_connect(move |connection, _| {
+
+    options.max_connections(max_connections).after_connect(move |connection, _| {
         Box::pin(async move {
             connection.execute(kind.session_sql()).await?;
-            if let Some(then) = then {
-                connection.execute(then).await?;
+            if let Some(extra_sql) = extra_sql {
+                connection.execute(extra_sql).await?;
             }
             Ok(())
         })
@@ -228,6 +240,7 @@ fn file_options(file: &Path) -> Result<AnyConnectOptions, AdminStoreError> {
     let file = file.canonicalize().map_err(sqlx::Error::Io)?;
     let file =
         file.to_str().ok_or_else(|| AdminStoreError::Address(format!("{} is not UTF-8", file.display())))?;
+
     let options = SqliteConnectOptions::new().filename(file.replace('%', "%25"));
     Ok(AnyConnectOptions::from_url(&options.to_url_lossy())?)
 }
@@ -238,14 +251,14 @@ fn connect_error(options: &AnyConnectOptions, error: sqlx::Error) -> AdminStoreE
     let host = url::parameter(url, "host").or_else(|| url.host_str().map(str::to_owned));
     let Some(host) = host.filter(|host| !host.is_empty()) else { return error.into() };
     let port = url::parameter(url, "port").unwrap_or_else(|| url.port().unwrap_or(5432).to_string());
-    let place = if host.contains(',') { host } else { format!("{host}:{port}") };
+    let address = if host.contains(',') { host } else { format!("{host}:{port}") };
 
-    let help = if tls::is_tls_error(&error) {
+    let hint = if tls::is_tls_error(&error) {
         " (in the URL, `sslrootcert=FILE` names the server's authority, `sslmode=disable` does without TLS)"
     } else {
         ""
     };
-    AdminStoreError::Unreachable(place, error, help)
+    AdminStoreError::Unreachable(address, error, hint)
 }
 
 #[cfg(test)]
@@ -257,27 +270,30 @@ mod tests {
     use crate::store::AdminStore;
 
     #[tokio::test]
-    async fn no_site_waits_for_the_reports_of_people() {
+    async fn site_streams_do_not_wait_for_the_console_read_pool() {
         let dir = tempfile::tempdir().unwrap();
         let store = AdminStore::open(dir.path(), None).await.unwrap();
         let mut reports = Vec::new();
         for _ in 0..MAX_READ_CONNECTIONS {
             reports.push(store.read.acquire().await.unwrap());
         }
+
         assert!(store.authorized_site("nobody").await.unwrap().is_none());
-        let key =
-            crate::jobs::ServerJobKey::of(&crate::authority::AdminCa::open(dir.path(), Millis(1)).unwrap());
+        let authority = crate::authority::AdminCa::open(dir.path(), Millis(1)).unwrap();
+        let key = crate::jobs::ServerJobKey::of(&authority);
         assert!(take_jobs(&store, 1, &key, Millis(1)).await.unwrap().is_empty());
         assert!(store.idle_links().await.unwrap().is_empty());
+
         drop(reports);
         store.close().await;
     }
 
     #[tokio::test]
-    async fn a_data_directory_may_have_any_name() {
+    async fn data_directory_name_may_contain_url_characters() {
         let top = tempfile::tempdir().unwrap();
         let dir = top.path().join("50%25 of? #ü");
         std::fs::create_dir(&dir).unwrap();
+
         AdminStore::open(&dir, None).await.unwrap().close().await;
         assert!(dir.join("admin.db").metadata().unwrap().len() > 0);
     }

@@ -1,7 +1,8 @@
 //! sqlx's PostgreSQL driver, connected through `hosts` and `tls`.
 //!
-//! `sqlx::Any` builds its options from a URL, in which it knows one host and few of libpq's parameters. So this module registers its
-//! own driver for `postgres://`: [`PgOptions`] keeps the URL, and [`PgSession`] forwards everything to `PgConnection`.
+//! `sqlx::Any` builds its options from a URL, and supports only one host and few of libpq's parameters. So this module
+//! registers its own driver for `postgres://`: [`PgOptions`] keeps the URL, and [`PgSession`] forwards everything to
+//! `PgConnection`.
 
 use std::borrow::Cow;
 use std::str::FromStr;

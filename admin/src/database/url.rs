@@ -35,10 +35,11 @@ const BINDING_REMEDY: &str = "the driver has no channel binding. `sslmode=verify
 /// A parameter of libpq that the driver lacks.
 struct LibpqParameter {
     name: &'static str,
+    /// The environment variable with the same meaning.
     variable: &'static str,
-    /// The values that Quire can meet.
+    /// The values that Quire supports.
     accepted: &'static [&'static str],
-    /// For all others.
+    /// The advice for any other value.
     remedy: &'static str,
 }
 
@@ -51,7 +52,7 @@ const fn libpq(
     LibpqParameter { name, variable, accepted, remedy }
 }
 
-/// A demand for security in the environment counts as much as one in the URL.
+/// A security setting in the environment is as binding as one in the URL.
 const LIBPQ_PARAMETERS: [LibpqParameter; 9] = [
     libpq(
         "target_session_attrs",
@@ -104,7 +105,7 @@ const LIBPQ_PARAMETERS: [LibpqParameter; 9] = [
     ),
 ];
 
-/// The value of `--database`, `postgres://…` or `@FILE`. It can hold a password, and so shows itself to nobody.
+/// The value of `--database`: `postgres://…` or `@FILE`. It can hold a password, so `Debug` hides it.
 #[derive(Clone)]
 pub struct DatabaseUrl(String);
 
@@ -117,9 +118,11 @@ impl fmt::Debug for DatabaseUrl {
 impl FromStr for DatabaseUrl {
     type Err = String;
 
-    /// Fails only where a file cannot be read: whoever reports the error may repeat the value.
+    /// Fails only if the file cannot be read. Other checks come later, because the caller may quote the value in its
+    /// error.
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let Some(path) = text.strip_prefix('@') else { return Ok(DatabaseUrl(text.to_owned())) };
+
         let url = quire_web::input_file::read_secret(path.as_ref())
             .map_err(|error| format!("read {path}: {error}"))?;
         Ok(DatabaseUrl(url.to_string()))
@@ -127,7 +130,7 @@ impl FromStr for DatabaseUrl {
 }
 
 impl DatabaseUrl {
-    /// True where somebody who reads it learns a password.
+    /// Whether the URL contains a password.
     pub(crate) fn has_password(&self) -> bool {
         with_hosts_in_query(&self.0).parse::<AnyConnectOptions>().is_ok_and(|options| {
             let url = &options.database_url;
@@ -135,34 +138,38 @@ impl DatabaseUrl {
         })
     }
 
-    /// What is wrong is said without the URL.
+    /// Checks the URL and returns its connection options. Errors never quote the URL.
     pub(super) fn options(&self) -> Result<AnyConnectOptions, AdminStoreError> {
-        let wrong = |what: &str| AdminStoreError::Address(what.to_owned());
+        let invalid = |what: &str| AdminStoreError::Address(what.to_owned());
         let mut options: AnyConnectOptions =
-            with_hosts_in_query(&self.0).parse().map_err(|_| wrong("it is not a URL"))?;
+            with_hosts_in_query(&self.0).parse().map_err(|_| invalid("it is not a URL"))?;
         let url = &options.database_url;
         if !matches!(url.scheme(), "postgres" | "postgresql") {
-            return Err(wrong("it does not begin with postgres://"));
+            return Err(invalid("it does not begin with postgres://"));
         }
         check_parameters(url, |name| std::env::var(name).ok()).map_err(AdminStoreError::Address)?;
 
         let host = host(&options, |name| std::env::var(name).ok());
         let has_system_roots = setting(url, "sslrootcert").is_some_and(|roots| roots == SYSTEM_ROOTS);
-        let checked = parameter(url, "sslmode").is_none()
-            && (has_system_roots || host.is_some_and(|hosts| !hosts.split(',').all(is_local_host)));
-        // Each server has a name of its own, by which `live_links` knows whether it runs.
+        let has_remote_host = host.is_some_and(|hosts| !hosts.split(',').all(is_local_host));
+        let defaults_to_verify_full =
+            parameter(url, "sslmode").is_none() && (has_system_roots || has_remote_host);
+
+        // Each Web Admin process has its own application name, by which `live_links` sees whether it still runs.
         let name = secret::random_word(16).map_err(AdminStoreError::Random)?;
         let mut parameters = options.database_url.query_pairs_mut();
         parameters.append_pair("application_name", &format!("quire-admin-{name}"));
-        if checked {
+        if defaults_to_verify_full {
             parameters.append_pair("sslmode", "verify-full");
         }
         drop(parameters);
+
         Ok(options)
     }
 }
 
-/// A URL whose several hosts, which only libpq allows, are in the parameters `host` and `port`.
+/// Moves a list of several hosts, which only libpq accepts in a URL's authority, into the parameters `host` and
+/// `port`.
 fn with_hosts_in_query(url: &str) -> String {
     let Some((scheme, rest)) = url.split_once("://") else { return url.to_owned() };
     let (authority, tail) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
@@ -171,26 +178,27 @@ fn with_hosts_in_query(url: &str) -> String {
         return url.to_owned();
     }
 
-    let split = |host| match str::rsplit_once(host, ':') {
+    let split_port = |host| match str::rsplit_once(host, ':') {
         Some((name, port)) if !port.contains(']') => (name.trim_matches(['[', ']']), port),
         _ => (host.trim_matches(['[', ']']), ""),
     };
-    let (names, ports): (Vec<&str>, Vec<&str>) = hosts.split(',').map(split).unzip();
+    let (names, ports): (Vec<&str>, Vec<&str>) = hosts.split(',').map(split_port).unzip();
     let ports = if ports.concat().is_empty() { String::new() } else { format!("&port={}", ports.join(",")) };
 
-    // A URL with a user needs a host of its own.
+    // A URL with a user must have a host, so `localhost` is a placeholder.
     let (path, query) = tail.split_once('?').unwrap_or((tail, ""));
     format!("{scheme}://{login}localhost{path}?host={}{ports}&{query}", names.join(","))
 }
 
-/// Refuses an unknown parameter, and a demand that the driver cannot meet.
+/// Refuses an unknown parameter, and a setting that the driver cannot honour.
 fn check_parameters(url: &Url, variable: impl Fn(&str) -> Option<String>) -> Result<(), String> {
     let is_known = |name: &str| {
         name == "connect_timeout"
             || DRIVER_PARAMETERS.contains(&name)
-            || LIBPQ_PARAMETERS.iter().any(|it| it.name == name)
+            || LIBPQ_PARAMETERS.iter().any(|known| known.name == name)
     };
-    // Its value is left out, because it may be a mistyped `password`.
+
+    // The error omits the value, because the name may be a mistyped `password`.
     if let Some((name, _)) = url.query_pairs().find(|(name, _)| !is_known(name)) {
         return Err(format!("the parameter `{name}` is not known"));
     }
@@ -199,31 +207,33 @@ fn check_parameters(url: &Url, variable: impl Fn(&str) -> Option<String>) -> Res
     }
 
     for LibpqParameter { name, variable: variable_name, accepted, remedy } in LIBPQ_PARAMETERS {
-        let given = parameter(url, name).map(|value| (name, value));
-        let Some((source, value)) = given.or_else(|| Some((variable_name, variable(variable_name)?))) else {
-            continue;
-        };
+        let in_url = parameter(url, name).map(|value| (name, value));
+        let in_environment = || variable(variable_name).map(|value| (variable_name, value));
+        let Some((source, value)) = in_url.or_else(in_environment) else { continue };
+
         if !value.is_empty() && !accepted.contains(&value.as_str()) {
             return Err(format!("`{source}={value}` cannot be met: {remedy}"));
         }
     }
+
     Ok(())
 }
 
 /// A parameter of the URL, or else its environment variable.
 pub(super) fn setting(url: &Url, name: &str) -> Option<String> {
-    let known = LIBPQ_PARAMETERS.iter().find(|it| it.name == name);
-    let variable = known.map_or_else(|| format!("PG{}", name.to_uppercase()), |it| it.variable.to_owned());
+    let known = LIBPQ_PARAMETERS.iter().find(|libpq| libpq.name == name);
+    let variable =
+        known.map_or_else(|| format!("PG{}", name.to_uppercase()), |libpq| libpq.variable.to_owned());
 
     parameter(url, name).or_else(|| std::env::var(variable).ok()).filter(|value| !value.is_empty())
 }
 
-/// The last value counts, as it does for the driver.
+/// A query parameter of the URL. If it is repeated, the last value counts, as it does for the driver.
 pub(super) fn parameter(url: &Url, name: &str) -> Option<String> {
     url.query_pairs().filter(|pair| pair.0 == name).last().map(|pair| pair.1.into_owned())
 }
 
-/// Where the driver connects to; `None` is this machine.
+/// The host or hosts that the driver connects to. `None` means this machine.
 fn host(options: &AnyConnectOptions, variable: impl Fn(&str) -> Option<String>) -> Option<String> {
     parameter(&options.database_url, "hostaddr")
         .or_else(|| parameter(&options.database_url, "host"))
@@ -250,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn other_machines_are_spoken_to_over_tls_unless_the_url_says_otherwise() {
+    fn remote_hosts_default_to_verify_full() {
         for local in [
             "postgres://localhost/q",
             "postgres://[::1]/q",
@@ -259,38 +269,43 @@ mod tests {
         ] {
             assert!(!parameters(local).contains("sslmode"), "{local}");
         }
+
         for remote in
             ["postgres://db.example/q", "postgres://192.0.2.1/q", "postgres://localhost/q?host=db.example"]
         {
             assert!(parameters(remote).contains("sslmode=verify-full"), "{remote}");
         }
+
         assert!(!parameters("postgres://db.example/q?sslmode=disable").contains("verify-full"));
     }
 
     #[test]
-    fn a_url_without_a_host_means_that_of_the_environment() {
-        let with = |url: &str, set: &[(&str, &str)]| {
-            let variable = |name: &str| set.iter().find(|pair| pair.0 == name).map(|pair| pair.1.to_owned());
+    fn url_without_a_host_uses_the_host_of_the_environment() {
+        let host_of = |url: &str, environment: &[(&str, &str)]| {
+            let variable =
+                |name: &str| environment.iter().find(|pair| pair.0 == name).map(|pair| pair.1.to_owned());
             host(&url.parse().unwrap(), variable)
         };
         let both = [("PGHOST", "db.example"), ("PGHOSTADDR", "192.0.2.1")];
-        assert_eq!(with("postgres:///quire", &both).unwrap(), "192.0.2.1");
-        assert_eq!(with("postgres:///quire", &both[..1]).unwrap(), "db.example");
-        assert_eq!(with("postgres://localhost/quire", &both).unwrap(), "localhost");
-        assert_eq!(with("postgres:///quire", &[]), None);
+
+        assert_eq!(host_of("postgres:///quire", &both).unwrap(), "192.0.2.1");
+        assert_eq!(host_of("postgres:///quire", &both[..1]).unwrap(), "db.example");
+        assert_eq!(host_of("postgres://localhost/quire", &both).unwrap(), "localhost");
+        assert_eq!(host_of("postgres:///quire", &[]), None);
     }
 
     #[test]
-    fn what_is_wrong_with_a_url_is_said_without_its_password() {
-        let wrong = |url: &str| url.parse::<DatabaseUrl>().unwrap().options().unwrap_err().to_string();
-        for (url, why) in [
+    fn url_errors_and_debug_output_hide_the_password() {
+        let error_of = |url: &str| url.parse::<DatabaseUrl>().unwrap().options().unwrap_err().to_string();
+        for (url, expected) in [
             ("postgres://u:hunter2@db:port/q", "not a URL"),
             ("mysql://u:hunter2@db/q", "postgres://"),
             ("postgres://u@db/q?pasword=hunter2", "`pasword`"),
         ] {
-            let error = wrong(url);
-            assert!(error.contains(why) && !error.contains("hunter2"), "{error}");
+            let error = error_of(url);
+            assert!(error.contains(expected) && !error.contains("hunter2"), "{error}");
         }
+
         let url: DatabaseUrl = "postgres://u:hunter2@db/q".parse().unwrap();
         assert!(url.has_password() && !format!("{url:?}").contains("hunter2"));
     }
@@ -299,8 +314,12 @@ mod tests {
     fn each_of_several_hosts_gets_its_own_port() {
         let hosts = |url: &str| {
             let url = url.parse::<DatabaseUrl>().unwrap().options().unwrap().database_url;
-            let name = |one: &Url| {
-                format!("{} {}", parameter(one, "host").unwrap(), parameter(one, "port").unwrap_or_default())
+            let name = |host_url: &Url| {
+                format!(
+                    "{} {}",
+                    parameter(host_url, "host").unwrap(),
+                    parameter(host_url, "port").unwrap_or_default()
+                )
             };
             Vec::from_iter(crate::database::hosts::each_host(&url).unwrap().iter().map(name))
         };
@@ -312,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn a_demand_for_security_is_met_or_refused_with_its_remedy() {
+    fn unsupported_security_setting_is_refused_with_a_remedy() {
         let check = |query: &str, variable: &str| {
             let url = Url::parse(&format!("postgres://db/q?{query}")).unwrap();
             check_parameters(&url, |name| (name == variable).then(|| "require".to_owned()))
@@ -322,6 +341,7 @@ mod tests {
             check("channel_binding=prefer&connect_timeout=5&gssencmode=disable", "PGCHANNELBINDING"),
             Ok(())
         );
+
         for (query, variable) in [
             ("channel_binding=require", ""),
             ("", "PGCHANNELBINDING"),

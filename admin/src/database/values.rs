@@ -1,4 +1,4 @@
-//! Numbers and texts in the form that both databases store and compare, and the SQL that lists many of them.
+//! Conversion of numbers and texts to the form that both databases store and compare, and SQL for many rows at once.
 
 use std::fmt::Write as _;
 
@@ -31,21 +31,20 @@ const ROWS_PER_STATEMENT: usize = 32;
 
 type Insert = Query<'static, Any, AnyArguments>;
 
-/// Inserts rows in batches. `into` is a table with its columns, and `bind` binds those for one row.
+/// Inserts rows in batches. `into` is a table with its column list, and `bind` binds the values of one row.
 pub(crate) async fn insert_all<T: Sync>(
     db: &mut AnyConnection,
     (into, on_conflict): (&str, &str),
     rows: &[T],
     bind: impl Fn(Insert, &T) -> Insert,
 ) -> Result<(), sqlx::Error> {
-    // The rest is written singly, so that the connection caches two statements for a table.
-    let (whole, rest) = rows.split_at(rows.len() - rows.len() % ROWS_PER_STATEMENT);
-    for rows in whole.chunks(ROWS_PER_STATEMENT).chain(rest.chunks(1)) {
-        let sql = format!(
-            "INSERT INTO {into} VALUES {} {on_conflict}",
-            value_rows(rows.len(), 0, into.split(',').count())
-        );
-        let insert = rows.iter().fold(sqlx::query(AssertSqlSafe(sql)), &bind);
+    // The remainder is inserted row by row, so that the connection caches only two statements per table.
+    let (full_chunks, remainder) = rows.split_at(rows.len() - rows.len() % ROWS_PER_STATEMENT);
+    let columns = into.split(',').count();
+
+    for chunk in full_chunks.chunks(ROWS_PER_STATEMENT).chain(remainder.chunks(1)) {
+        let sql = format!("INSERT INTO {into} VALUES {} {on_conflict}", value_rows(chunk.len(), 0, columns));
+        let insert = chunk.iter().fold(sqlx::query(AssertSqlSafe(sql)), &bind);
         insert.execute(&mut *db).await?;
     }
     Ok(())
@@ -70,12 +69,12 @@ pub(crate) fn search_text<'t>(texts: impl IntoIterator<Item = Option<&'t str>>) 
     fold_case(&known.join(" "))
 }
 
-/// What the database can hold.
+/// Converts a number to the signed integer that the database stores.
 pub(crate) fn int(number: u64) -> Result<i64, AdminStoreError> {
     i64::try_from(number).map_err(|_| AdminStoreError::Range(number))
 }
 
-/// What [`int`] stored.
+/// The inverse of [`int`]. A negative number becomes 0.
 pub(crate) fn uint(number: i64) -> u64 {
     u64::try_from(number).unwrap_or(0)
 }

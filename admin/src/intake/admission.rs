@@ -17,7 +17,7 @@ use crate::store::sites::{AuthorizedSite, put_node};
 /// A cluster has at most a few hundred nodes. Potential leaders that are not included ask later, on the link.
 pub(crate) const MAX_CERT_REQUESTS: usize = 512;
 
-/// A site is stuck if its check-ins say for this long that readings wait, and none arrives.
+/// A site is stuck if its check-ins report pending readings for this long, and none arrives.
 const STUCK_AFTER_MS: u64 = 15 * 60_000;
 
 /// Marks the known nodes that are no longer among the cluster's members as removed.
@@ -27,13 +27,14 @@ async fn mark_removed_nodes(
     members: &[u64],
     now: Millis,
 ) -> Result<(), LinkError> {
-    // Older versions say none.
+    // Older releases send no member list.
     if members.is_empty() {
         return Ok(());
     }
     if members.len() > MAX_CERT_REQUESTS {
         return Err(malformed(format!("a cluster of {} members", members.len())));
     }
+
     let known: Vec<i64> =
         sqlx::query_scalar("SELECT node FROM nodes WHERE site = $1 AND removed_at_ms IS NULL")
             .bind(site)
@@ -47,10 +48,11 @@ async fn mark_removed_nodes(
             .execute(&mut **tx)
             .await?;
     }
+
     Ok(())
 }
 
-/// Admits a stream when no higher epoch was ever accepted, and makes it the site's only one.
+/// Admits a stream if no higher epoch was ever accepted, and makes it the site's only one.
 pub(crate) async fn admit(
     store: &AdminStore,
     site: &AuthorizedSite,
@@ -59,8 +61,69 @@ pub(crate) async fn admit(
     now: Millis,
 ) -> Result<(AdmittedLink, Welcome), LinkError> {
     copies::detect(store, site.key, hello, now).await?;
-    let (url, next_url) = hello.resume.as_ref().map_or(("", ""), |resume| (&resume.url, &resume.next_url));
+
     let mut tx = store.begin().await?;
+    record_hello(&mut tx, site.key, hello, now).await?;
+
+    let fence = load_fence(&mut tx, site.key, site.enrolment).await?;
+    refuse_removed_node(&mut tx, site.key, hello.node).await?;
+    let highest = uint(fence.epoch);
+    let is_stale =
+        epoch < highest || (epoch == highest && uint(fence.epoch_node) != hello.node) || epoch == 0;
+    if is_stale && !copies::take_over(&mut tx, site.key, &fence, hello.node, epoch, now).await? {
+        return Err(LinkRefusal::Epoch { highest }.into());
+    }
+
+    privacy::record_mask(&mut tx, site.key, hello.mask, now).await?;
+    let replay = resume::request_replay(store, &mut tx, site.key, &fence, hello, now).await?;
+    let may_skip =
+        hello.resume.is_none() && (fence.may_skip == 1 || resume::allow_skip(&mut tx, site.key).await?);
+
+    // A recovered cluster numbers its outbox from `outbox_base`. Readings that it resends are recognized by their ids.
+    let through = fence.through.map(|through| uint(through).max(hello.outbox_base.saturating_sub(1)));
+    sqlx::query("UPDATE clusters SET epoch = $1, epoch_node = $2, through = $3 WHERE cluster_id = $4")
+        .bind(int(epoch)?)
+        .bind(int(hello.node)?)
+        .bind(through.map(int).transpose()?)
+        .bind(&site.cluster_id)
+        .execute(&mut *tx)
+        .await?;
+
+    let connection = fence.connection.unwrap_or(0).wrapping_add(1).max(int(now.0)?);
+    let link = AdmittedLink { site: site.key, enrolment: site.enrolment, connection, epoch };
+    replace_link(&mut tx, link, hello, now).await?;
+
+    let report_sha256 = put_job_support(&mut tx, site.key, hello.jobs.as_ref()).await?.into();
+    let open_alerts = alerts::digest_of_open(&mut tx, site.key).await?.into();
+    put_node(&mut tx, site.key, hello.node, &hello.node_name).await?;
+    copies::record_instance(&mut tx, site.key, hello).await?;
+
+    tx.commit().await?;
+    store.notify_changed();
+
+    let welcome = Welcome {
+        through: if may_skip { 0 } else { through.unwrap_or(0) },
+        site: site.name.clone(),
+        open_alerts,
+        accepts_reports: true,
+        accepts_deltas: true,
+        serves_releases: true,
+        report_sha256,
+        replay,
+        ..Welcome::default()
+    };
+    Ok((link, welcome))
+}
+
+/// Stores the site's release, check-in interval and URLs. This also locks the site's row.
+async fn record_hello(
+    tx: &mut Transaction<'_, Any>,
+    site: i64,
+    hello: &Hello,
+    now: Millis,
+) -> Result<(), LinkError> {
+    let (url, next_url) = hello.resume.as_ref().map_or(("", ""), |resume| (&resume.url, &resume.next_url));
+
     // Either side may still refuse the stream, so the time of the last contact moves only with a stored message.
     sqlx::query(
         "UPDATE sites SET version = $1, check_in_ms = $3, link_url = nullif($5, ''),
@@ -71,82 +134,61 @@ pub(crate) async fn admit(
     .bind(hello.release())
     .bind(int(now.0)?)
     .bind(int(hello.check_in_ms)?)
-    .bind(site.key)
+    .bind(site)
     .bind(strip_nul(url))
     .bind(strip_nul(next_url))
-    .execute(&mut *tx)
+    .execute(&mut **tx)
     .await?;
-    let fence = load_fence(&mut tx, site.key, site.enrolment).await?;
-    let removed: Option<Option<i64>> =
+    Ok(())
+}
+
+async fn refuse_removed_node(tx: &mut Transaction<'_, Any>, site: i64, node: u64) -> Result<(), LinkError> {
+    let removed_at_ms: Option<Option<i64>> =
         sqlx::query_scalar("SELECT removed_at_ms FROM nodes WHERE site = $1 AND node = $2")
-            .bind(site.key)
-            .bind(int(hello.node)?)
-            .fetch_optional(&mut *tx)
+            .bind(site)
+            .bind(int(node)?)
+            .fetch_optional(&mut **tx)
             .await?;
-    if removed.flatten().is_some() {
+
+    if removed_at_ms.flatten().is_some() {
         return Err(LinkRefusal::Removed.into());
     }
-    let (highest, by) = (uint(fence.epoch), uint(fence.epoch_node));
-    let is_outbid = epoch < highest || (epoch == highest && by != hello.node) || epoch == 0;
-    if is_outbid && !copies::take_over(&mut tx, (site.key, &fence), (hello.node, epoch), now).await? {
-        return Err(LinkRefusal::Epoch { highest }.into());
-    }
-    privacy::record_mask(&mut tx, site.key, hello.mask, now).await?;
-    let replay = resume::request_replay(store, &mut tx, (site.key, &fence), hello, now).await?;
-    let may_skip =
-        hello.resume.is_none() && (fence.may_skip == 1 || resume::allow_skip(&mut tx, site.key).await?);
-    // After a recovery the cluster numbers from there; what it sends again is known by its reading's id.
-    let through = fence.through.map(|through| uint(through).max(hello.outbox_base.saturating_sub(1)));
-    sqlx::query("UPDATE clusters SET epoch = $1, epoch_node = $2, through = $3 WHERE cluster_id = $4")
-        .bind(int(epoch)?)
-        .bind(int(hello.node)?)
-        .bind(through.map(int).transpose()?)
-        .bind(&site.cluster_id)
-        .execute(&mut *tx)
-        .await?;
-    let connection = fence.connection.unwrap_or(0).wrapping_add(1).max(int(now.0)?);
-    // A new row, because it notes by itself which server holds the stream.
-    sqlx::query("DELETE FROM links WHERE site = $1").bind(site.key).execute(&mut *tx).await?;
+    Ok(())
+}
+
+/// Makes `link` the site's row in `links`. The row is replaced and not updated, because a new row records by itself
+/// which Web Admin holds the stream.
+async fn replace_link(
+    tx: &mut Transaction<'_, Any>,
+    link: AdmittedLink,
+    hello: &Hello,
+    now: Millis,
+) -> Result<(), LinkError> {
+    sqlx::query("DELETE FROM links WHERE site = $1").bind(link.site).execute(&mut **tx).await?;
+
     sqlx::query(
         "INSERT INTO links (site, connection, node, epoch, mode, since_ms, last_message_ms)
          VALUES ($1, $2, $3, $4, $5, $6, $6)",
     )
-    .bind(site.key)
-    .bind(connection)
+    .bind(link.site)
+    .bind(link.connection)
     .bind(int(hello.node)?)
-    .bind(int(epoch)?)
+    .bind(int(link.epoch)?)
     .bind(&hello.mode)
     .bind(int(now.0)?)
-    .execute(&mut *tx)
+    .execute(&mut **tx)
     .await?;
-    let report_sha256 = put_job_support(&mut tx, site.key, hello.jobs.as_ref()).await?.into();
-    let open_alerts = alerts::digest_of_open(&mut tx, site.key).await?.into();
-    put_node(&mut tx, site.key, hello.node, &hello.node_name).await?;
-    copies::record_instance(&mut tx, site.key, hello).await?;
-    tx.commit().await?;
-    store.notify_changed();
-    let welcome = Welcome {
-        through: through.filter(|_| !may_skip).unwrap_or(0),
-        site: site.name.clone(),
-        open_alerts,
-        accepts_reports: true,
-        accepts_deltas: true,
-        serves_releases: true,
-        report_sha256,
-        replay,
-        ..Welcome::default()
-    };
-    Ok((AdmittedLink { site: site.key, enrolment: site.enrolment, connection, epoch }, welcome))
+    Ok(())
 }
 
-/// Notes that the site is alive and what it counts.
+/// Records that the site is alive, and the counts that it reports.
 pub(crate) async fn check_in(
     store: &AdminStore,
-    holder: AdmittedLink,
+    link: AdmittedLink,
     check_in: &CheckIn,
     now: Millis,
 ) -> Result<(), LinkError> {
-    let (mut tx, fence) = store.begin_fenced(holder, now).await?;
+    let (mut tx, fence) = store.begin_fenced(link, now).await?;
     sqlx::query(
         "UPDATE sites SET members = $1, alive = $2, devices = $3, units = $4, pending = $5, clock_off_ms = $6,
              stuck = CASE WHEN $5 > 0 AND waiting_since_ms < $8 THEN 1 ELSE 0 END,
@@ -159,15 +201,16 @@ pub(crate) async fn check_in(
     .bind(int(check_in.units)?)
     .bind(int(check_in.pending)?)
     .bind(int(check_in.at_ms)?.saturating_sub(int(now.0)?))
-    .bind(holder.site)
+    .bind(link.site)
     .bind(int(now.0.saturating_sub(STUCK_AFTER_MS))?)
     .execute(&mut *tx)
     .await?;
-    if fence.is_behind == 1 {
-        resume::note_pending(&mut tx, (holder.site, &fence), check_in.pending).await?;
-    }
-    mark_removed_nodes(&mut tx, holder.site, &check_in.nodes, now).await?;
 
-    // Live pages learn of it with the next poll of the database.
+    if fence.is_behind == 1 {
+        resume::record_pending(&mut tx, link.site, &fence, check_in.pending).await?;
+    }
+    mark_removed_nodes(&mut tx, link.site, &check_in.nodes, now).await?;
+
+    // No notification: live pages see the check-in at their next poll of the database.
     Ok(tx.commit().await?)
 }

@@ -1,8 +1,8 @@
 //! Alerts reported by sites: one row per alert, holding its last reported state. `crate::alerts` lists them.
 //!
 //! Invariant: an outbox entry holds the whole alert, so receiving it twice is harmless. The last report
-//! wins whatever its sequence number, because a site that was rolled back reuses numbers. Sites report
-//! nothing about what they hide.
+//! wins whatever its sequence number, because a site that was rolled back reuses numbers. Sites report nothing about
+//! what they hide.
 //!
 //! Invariant: the alerts open here are those open at the site. The `Welcome` carries a digest of the ids
 //! open here. If the site's differ, it sends its list once, and `reconcile_alerts` opens and clears rows to
@@ -43,11 +43,11 @@ pub(crate) fn validate(seq: u64, alert: &AlertNews) -> Result<(), LinkError> {
     Ok(())
 }
 
-fn truncate(text: &str, most: usize) -> String {
-    strip_nul(&text[..text.floor_char_boundary(most)])
+fn truncate(text: &str, max_bytes: usize) -> String {
+    strip_nul(&text[..text.floor_char_boundary(max_bytes)])
 }
 
-/// Keeps an alert as it is now.
+/// Inserts or updates an alert's row, and passes the report on to `announce`.
 pub(crate) async fn put(
     tx: &mut Transaction<'_, Any>,
     site: i64,
@@ -76,6 +76,7 @@ pub(crate) async fn put(
     .bind(int(alert.cleared_at_ms)?)
     .fetch_one(&mut **tx)
     .await?;
+
     Ok(announce::handle_report(tx, site, (alert, seen_raises), now).await?)
 }
 
@@ -88,7 +89,7 @@ async fn open_ids(tx: &mut Transaction<'_, Any>, site: i64) -> Result<BTreeSet<S
     Ok(ids.into_iter().collect())
 }
 
-/// By what a site sees whether the alerts that are open here are those that are open there (`Welcome.open_alerts`).
+/// The digest for `Welcome.open_alerts`, by which a site checks that the same alerts are open on both sides.
 pub(crate) async fn digest_of_open(tx: &mut Transaction<'_, Any>, site: i64) -> Result<Vec<u8>, sqlx::Error> {
     let ids = open_ids(tx, site).await?;
     let lines: String = ids.iter().flat_map(|id| [id.as_str(), "\n"]).collect();
@@ -99,37 +100,41 @@ pub(crate) async fn digest_of_open(tx: &mut Transaction<'_, Any>, site: i64) -> 
 /// neither which alerts were raised in the lost days nor which were cleared.
 pub(crate) async fn reconcile_alerts(
     store: &AdminStore,
-    holder: AdmittedLink,
+    link: AdmittedLink,
     open: Vec<String>,
     now: Millis,
 ) -> Result<(), LinkError> {
-    let is_wrong = |id: &String| id.is_empty() || id.len() > MAX_NAME_BYTES || id.contains('\0');
-    if open.len() > MAX_OPEN_ALERTS || open.iter().any(is_wrong) {
+    let is_invalid = |id: &String| id.is_empty() || id.len() > MAX_NAME_BYTES || id.contains('\0');
+    if open.len() > MAX_OPEN_ALERTS || open.iter().any(is_invalid) {
         return Err(malformed("a list of open alerts that is too long or has a wrong id"));
     }
+
     let open: BTreeSet<String> = open.into_iter().collect();
-    let (mut tx, _) = store.begin_fenced(holder, now).await?;
-    let held = open_ids(&mut tx, holder.site).await?;
-    for id in held.symmetric_difference(&open) {
+    let (mut tx, _) = store.begin_fenced(link, now).await?;
+    let open_here = open_ids(&mut tx, link.site).await?;
+
+    for id in open_here.symmetric_difference(&open) {
         let is_open = open.contains(id);
         let (cleared_at_ms, why) = if is_open { (0, "") } else { (int(now.0)?, REASON_UNKNOWN_TO_SITE) };
         sqlx::query("UPDATE alerts SET open = $1, cleared_at_ms = $2, why = $3 WHERE site = $4 AND id = $5")
             .bind(i64::from(is_open))
             .bind(cleared_at_ms)
             .bind(why)
-            .bind(holder.site)
+            .bind(link.site)
             .bind(id)
             .execute(&mut *tx)
             .await?;
+
         if is_open {
-            // It is new work, and the site counts its openings from an earlier number.
+            // The alert needs handling again, and the site counts its raises from an earlier number.
             let reset = sqlx::query(
                 "UPDATE alerts SET seen_raises = 1, acknowledged_at_ms = 0, snoozed_until_ms = 0, handled_by = ''
                  WHERE site = $1 AND id = $2",
             );
-            reset.bind(holder.site).bind(id).execute(&mut *tx).await?;
+            reset.bind(link.site).bind(id).execute(&mut *tx).await?;
         }
     }
+
     tx.commit().await?;
     store.notify_changed();
     Ok(())

@@ -1,4 +1,4 @@
-//! Storing of a batch in one transaction, deduplicated by reading id.
+//! Storage of a batch in one transaction, deduplicated by reading id.
 //!
 //! The high-water mark says how far entries arrived without a gap, not that a given entry is stored: a site
 //! that was rolled back gives numbers below the mark to new readings.
@@ -25,11 +25,11 @@ pub(crate) const MAX_BATCH_ENTRIES: usize = 5000;
 pub(crate) struct BatchReceipt {
     pub(crate) through: u64,
     pub(crate) stored: u64,
-    /// At or below the mark, and stored before: sent again after a lost acknowledgement.
+    /// Readings at or below the mark that were stored before. The site resent them after a lost acknowledgement.
     pub(crate) skipped: u64,
-    /// Above the mark, and yet stored before under the same id with the same octets.
+    /// Readings above the mark that were stored before, with the same id and the same bytes.
     pub(crate) duplicates: u64,
-    /// Above the mark, with the id of something else: kept aside.
+    /// Readings above the mark whose id belongs to a different reading. They are stored apart.
     pub(crate) conflicts: u64,
 }
 
@@ -39,7 +39,7 @@ pub(super) enum BatchSource {
     Outbox {
         first_seq: u64,
     },
-    /// A page of a replay. The last one completes the numbers through this one.
+    /// A page of a replay. The last page has `completes`: the outbox number through which the replay fills the gap.
     History {
         completes: Option<u64>,
     },
@@ -48,7 +48,7 @@ pub(super) enum BatchSource {
 /// Stores the new entries of a batch and advances the high-water mark, in one transaction.
 pub(crate) async fn store_batch(
     store: &AdminStore,
-    holder: AdmittedLink,
+    link: AdmittedLink,
     first_seq: u64,
     entries: &[bytes::Bytes],
     now: Millis,
@@ -56,8 +56,9 @@ pub(crate) async fn store_batch(
     if entries.len() > MAX_BATCH_ENTRIES {
         return Err(malformed(format!("a batch of {} entries", entries.len())));
     }
-    store_decoded(store, holder, BatchSource::Outbox { first_seq }, &decode_batch(first_seq, entries)?, now)
-        .await
+
+    let entries = decode_batch(first_seq, entries)?;
+    store_decoded(store, link, BatchSource::Outbox { first_seq }, &entries, now).await
 }
 
 /// What the entries of a batch have changed.
@@ -65,85 +66,88 @@ pub(crate) async fn store_batch(
 struct BatchChanges {
     /// The change in the number of listed devices.
     devices: i64,
-    /// It had more than further readings of listed devices, so that the site's sums and machines are outdated.
+    /// The batch held more than further readings of listed devices, so the site's sums and machines are outdated.
     is_edit: bool,
 }
 
 pub(super) async fn store_decoded(
     store: &AdminStore,
-    holder: AdmittedLink,
+    link: AdmittedLink,
     source: BatchSource,
     entries: &[BatchEntry],
     now: Millis,
 ) -> Result<BatchReceipt, LinkError> {
     let readings = int(entries.iter().filter_map(BatchEntry::reading).count() as u64)?;
-    let (mut tx, fence) = store.begin_batch(holder, readings, now).await?;
+    let (mut tx, fence) = store.begin_batch(link, readings, now).await?;
 
-    let mark = uint(fence.through.unwrap_or(0));
-    let mut taken = BatchReceipt { through: mark, ..BatchReceipt::default() };
     let first_seq = if let BatchSource::Outbox { first_seq } = source { first_seq } else { 0 };
-    // A cluster that this server never heard of starts where its outbox starts.
+    // A cluster that this server has never heard from starts where its outbox starts.
     let expected = fence.through.map_or(first_seq, |through| uint(through).saturating_add(1));
     if first_seq > expected {
         if fence.may_skip == 0 {
             return Err(LinkRefusal::Gap { expected, got: first_seq }.into());
         }
-        notice_restore(store, &mut tx, RestoreSign::LostEntries(holder.site), now).await?;
+        notice_restore(store, &mut tx, RestoreSign::LostEntries(link.site), now).await?;
     }
-    let target = IntakeTarget { site: holder.site, cluster_id: &fence.cluster_id, now, zone: &store.zone() };
-    let changes = put_entries(&mut tx, target, entries, expected, &mut taken).await?;
-    advance(&mut tx, (holder.site, &fence), source, entries.last()).await?;
+
+    let mark = uint(fence.through.unwrap_or(0));
+    let mut receipt = BatchReceipt { through: mark, ..BatchReceipt::default() };
+    let target = IntakeTarget { site: link.site, cluster_id: &fence.cluster_id, now, zone: &store.zone() };
+    let changes = put_entries(&mut tx, target, entries, expected, &mut receipt).await?;
+    advance_mark(&mut tx, link.site, &fence, source, entries.last()).await?;
 
     if changes.is_edit {
-        let correct = sqlx::query(
+        // `begin_batch` has counted every reading as stored.
+        let update = sqlx::query(
             "UPDATE sites SET device_count = device_count + $1, reading_count = reading_count + $2, revision = revision + 1 WHERE key = $3",
         );
-        let correct = correct.bind(changes.devices).bind(int(taken.stored)? - readings);
-        correct.bind(holder.site).execute(&mut *tx).await?;
+        let update = update.bind(changes.devices).bind(int(receipt.stored)? - readings);
+        update.bind(link.site).execute(&mut *tx).await?;
     }
     tx.commit().await?;
 
     store.notify_readings();
-    Ok(taken)
+    Ok(receipt)
 }
 
-/// Stores entries, and counts them in `taken`. Those before the number `expected` have been acknowledged before.
+/// Stores entries, and counts them in `receipt`. Those numbered below `expected` were acknowledged earlier.
 async fn put_entries(
     tx: &mut Transaction<'_, Any>,
     target: IntakeTarget<'_>,
     entries: &[BatchEntry],
     expected: u64,
-    taken: &mut BatchReceipt,
+    receipt: &mut BatchReceipt,
 ) -> Result<BatchChanges, LinkError> {
     let mut changes = BatchChanges::default();
-    // The entries before `group_end` belong to a group that was tried, and `is_stored` says how that went.
+    // The entries before `group_end` were offered to `bulk` as a group. `is_group_stored` says whether it stored them.
     let mut group_end = 0;
-    let mut is_stored = false;
+    let mut is_group_stored = false;
 
     for (index, entry) in entries.iter().enumerate() {
         if index >= group_end {
             let group = bulk::next_group(entries[index..].iter().map_while(BatchEntry::reading));
             let stored = bulk::put_group(tx, target, &group).await?;
+
             group_end = index + group.len();
-            is_stored = stored.is_some();
+            is_group_stored = stored.is_some();
             changes.devices += stored.map_or(0, |stored| stored.listed);
             changes.is_edit |= stored.is_some_and(|stored| stored.listed > 0 || stored.has_new_serial);
         }
 
-        match &entry.what {
-            Payload::Reading(_) if is_stored => taken.stored += 1,
-            Payload::Reading(fact) => {
-                let (put, one_more) = put_reading(tx, target, (entry, fact)).await?;
-                changes.devices += i64::from(one_more);
+        match &entry.payload {
+            Payload::Reading(_) if is_group_stored => receipt.stored += 1,
+            Payload::Reading(incoming) => {
+                let (inserted, is_newly_listed) = put_reading(tx, target, entry, incoming).await?;
+                changes.devices += i64::from(is_newly_listed);
                 changes.is_edit = true;
-                match put {
-                    Inserted::New => taken.stored += 1,
-                    Inserted::Duplicate if entry.through < expected => taken.skipped += 1,
-                    Inserted::Duplicate => taken.duplicates += 1,
-                    Inserted::Conflict => taken.conflicts += 1,
+                match inserted {
+                    Inserted::New => receipt.stored += 1,
+                    Inserted::Duplicate if entry.through < expected => receipt.skipped += 1,
+                    Inserted::Duplicate => receipt.duplicates += 1,
+                    Inserted::Conflict => receipt.conflicts += 1,
                 }
             }
-            // They have no ids. Where they come again, so does all that came after them, and the last word stays.
+            // News and alerts have no ids. When one is resent, so are all later entries, and the last one wins.
             Payload::News(news) => {
                 changes.devices += identity::apply_news(tx, target.site, news, target.now).await?;
                 changes.is_edit = true;
@@ -151,37 +155,45 @@ async fn put_entries(
             Payload::Alert(alert) => alerts::put(tx, target.site, alert, target.now).await?,
             Payload::Superseded(_) => {}
         }
-        taken.through = entry.through;
+        receipt.through = entry.through;
     }
     Ok(changes)
 }
 
 /// Records how far the site's entries have arrived, after a batch that ends with `last`.
-async fn advance(
+async fn advance_mark(
     tx: &mut Transaction<'_, Any>,
-    (site, fence): (i64, &LinkFence),
+    site: i64,
+    fence: &LinkFence,
     source: BatchSource,
     last: Option<&BatchEntry>,
 ) -> Result<(), LinkError> {
     let through = match (source, last) {
         (BatchSource::Outbox { .. }, Some(last)) => {
-            // This very batch may have shown the restore.
+            // With `may_skip`, this batch itself may have revealed the restore, after `is_behind` was read.
             if fence.is_behind == 1 || fence.may_skip == 1 {
-                resume::note_progress(tx, site, last.through).await?;
+                resume::record_progress(tx, site, last.through).await?;
             }
             last.through
         }
         (BatchSource::History { completes: Some(through) }, _) => through,
-        (BatchSource::History { .. }, Some(BatchEntry { what: Payload::Reading(last), .. })) => {
-            let cursor = sqlx::query("UPDATE clusters SET replay_from_ms = $1 WHERE cluster_id = $2");
-            cursor.bind(int(last.row.at_ms)?).bind(&fence.cluster_id).execute(&mut **tx).await?;
+        (BatchSource::History { .. }, Some(BatchEntry { payload: Payload::Reading(last), .. })) => {
+            let update = sqlx::query("UPDATE clusters SET replay_from_ms = $1 WHERE cluster_id = $2");
+            update.bind(int(last.row.at_ms)?).bind(&fence.cluster_id).execute(&mut **tx).await?;
             return Ok(());
         }
         _ => return Ok(()),
     };
-    let marks = sqlx::query(
+
+    let through = int(through)?;
+    let mark = through.max(fence.through.unwrap_or(0));
+    sqlx::query(
         "UPDATE clusters SET through = $1, last_through = $2, replay_from_ms = NULL, may_skip = 0 WHERE cluster_id = $3",
-    );
-    let marks = marks.bind(int(through)?.max(fence.through.unwrap_or(0))).bind(int(through)?);
-    Ok(marks.bind(&fence.cluster_id).execute(&mut **tx).await.map(drop)?)
+    )
+    .bind(mark)
+    .bind(through)
+    .bind(&fence.cluster_id)
+    .execute(&mut **tx)
+    .await?;
+    Ok(())
 }

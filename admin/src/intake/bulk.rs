@@ -1,4 +1,4 @@
-//! Storing of a group of readings with four statements.
+//! Fast path that stores a group of readings with four statements.
 //!
 //! It covers the usual case only: each reading is the first or the next one of a different device. `reading` stores all
 //! other readings one at a time, with the same result.
@@ -19,7 +19,7 @@ use crate::store::reading_origins::{OriginKeys, ReadingOrigin, id_number_sql, pu
 
 /// Rows in one statement. More gain nothing, because SQLite looks up each named parameter in a list.
 pub(super) const GROUP_SIZE: usize = 16;
-/// The sizes of groups. Each takes eight of a connection's cached statements.
+/// The allowed group sizes. They are few, because each takes eight of a connection's cached statements.
 const GROUP_SIZES: [usize; 3] = [GROUP_SIZE, 4, 1];
 
 /// The site whose readings are stored.
@@ -34,10 +34,10 @@ pub(super) struct IntakeTarget<'a> {
 /// A reading with its outbox number.
 pub(super) type NumberedReading<'a> = (u64, &'a SiteReading);
 
-/// What a group has changed beside its meters.
+/// What a group has changed besides meters.
 #[derive(Clone, Copy, Default)]
 pub(super) struct StoredGroup {
-    /// Its devices that are new or had expired.
+    /// The number of its devices that are new or had expired.
     pub(super) listed: i64,
     pub(super) has_new_serial: bool,
 }
@@ -54,7 +54,7 @@ pub(super) struct StoredDevice {
     pub(super) reading: Vec<u8>,
 }
 
-/// Those of these devices that are known, in any order.
+/// Loads those of `devices` that exist, in any order.
 pub(super) async fn find_devices(
     tx: &mut Transaction<'_, Any>,
     site: i64,
@@ -66,6 +66,7 @@ pub(super) async fn find_devices(
             n + 2
         )
     });
+
     let mut query = sqlx::query_as(sql).bind(site);
     for device in devices {
         query = query.bind(*device);
@@ -73,7 +74,16 @@ pub(super) async fn find_devices(
     query.fetch_all(&mut **tx).await
 }
 
-/// A reading in its stored parts.
+/// A reading to insert, at the time of its tally.
+#[derive(Clone, Copy)]
+pub(super) struct TalliedReading<'a> {
+    /// The outbox number.
+    pub(super) seq: u64,
+    pub(super) row: &'a ReadingRow,
+    pub(super) tally: &'a Tally,
+}
+
+/// A reading, split into the parts in which it is stored.
 struct SplitReading<'a> {
     id: SplitReadingId<'a>,
     origin: ReadingOrigin,
@@ -103,7 +113,8 @@ impl<'a> SplitReading<'a> {
     }
 }
 
-/// The keys of the readings' origins, which are stored if they are new. `None`, with nothing stored, if the id of any is taken.
+/// Returns the keys of the readings' origins, and stores the origins that are new. If any reading's id is taken,
+/// stores nothing and returns `None`.
 async fn origins_unless_taken(
     tx: &mut Transaction<'_, Any>,
     target: IntakeTarget<'_>,
@@ -117,20 +128,24 @@ async fn origins_unless_taken(
             id_number_sql(&number)
         )
     });
+
     let mut lookup = sqlx::query_as(lookup).bind(target.site).bind(target.cluster_id);
     for (row, split) in readings {
         lookup = lookup.bind(split.origin.hash()).bind(split.id.number).bind(&row.id);
     }
 
+    // Per reading: its index, the keys of its origin and series, and the number of readings with its id.
     let mut found: Vec<(i64, Option<i64>, Option<i64>, i64)> = lookup.fetch_all(&mut **tx).await?;
-    if found.iter().any(|(.., taken)| *taken > 0) {
+    if found.iter().any(|(.., with_same_id)| *with_same_id > 0) {
         return Ok(None);
     }
 
     found.sort_unstable();
-    let known =
-        found.into_iter().map(|(_, origin, series, _)| Some(OriginKeys { origin: origin?, series: series? }));
-    match known.collect() {
+    let known_keys: Option<Vec<OriginKeys>> = found
+        .into_iter()
+        .map(|(_, origin, series, _)| Some(OriginKeys { origin: origin?, series: series? }))
+        .collect();
+    match known_keys {
         Some(keys) => Ok(Some(keys)),
         None => {
             let origins: Vec<&ReadingOrigin> = readings.iter().map(|(_, split)| &split.origin).collect();
@@ -139,31 +154,31 @@ async fn origins_unless_taken(
     }
 }
 
-/// Adds readings with different ids, each at the time of its tally. False, with nothing stored, if the id of any is taken.
+/// Inserts readings with different ids. If any id is taken, stores nothing and returns false.
 pub(super) async fn add_readings(
     tx: &mut Transaction<'_, Any>,
     target: IntakeTarget<'_>,
-    readings: &[(u64, &ReadingRow, &Tally)],
+    readings: &[TalliedReading<'_>],
 ) -> Result<bool, LinkError> {
-    let mut split = Vec::new();
-    for (_, row, _) in readings {
-        split.push((*row, SplitReading::new(target.cluster_id, row)?));
+    let mut splits = Vec::new();
+    for reading in readings {
+        splits.push((reading.row, SplitReading::new(target.cluster_id, reading.row)?));
     }
-    let Some(origins) = origins_unless_taken(tx, target, &split).await? else { return Ok(false) };
+    let Some(origins) = origins_unless_taken(tx, target, &splits).await? else { return Ok(false) };
 
     let sql = format!(
         "INSERT INTO readings (site, received_at_ms, at_ms, seq, id_number, origin, series, reading, tally, id) VALUES {}",
         value_rows(readings.len(), 2, 8)
     );
     let mut insert = sqlx::query(AssertSqlSafe(sql)).bind(target.site).bind(int(target.now.0)?);
-    for (((seq, _, tally), (_, split)), keys) in readings.iter().zip(split).zip(origins) {
-        let at_ms = int(tally.at_ms)?;
-        for number in [at_ms, int(*seq)?, split.id.number, keys.origin, keys.series] {
+    for ((reading, (_, split)), keys) in readings.iter().zip(splits).zip(origins) {
+        let at_ms = int(reading.tally.at_ms)?;
+        for number in [at_ms, int(reading.seq)?, split.id.number, keys.origin, keys.series] {
             insert = insert.bind(number);
         }
         insert = insert
             .bind(split.values)
-            .bind(tally.encode_to_vec())
+            .bind(reading.tally.encode_to_vec())
             .bind(split.id.text_at(at_ms).map(str::to_owned));
     }
 
@@ -171,55 +186,63 @@ pub(super) async fn add_readings(
     Ok(true)
 }
 
-/// The first of these readings as a group of different devices and ids.
+/// The leading readings that have different devices and ids, cut to one of the [`GROUP_SIZES`].
 pub(super) fn next_group<'a>(
     readings: impl Iterator<Item = NumberedReading<'a>>,
 ) -> Vec<NumberedReading<'a>> {
     let mut group: Vec<NumberedReading<'a>> = Vec::new();
-    for (seq, fact) in readings.take(GROUP_SIZE) {
-        if group.iter().any(|(_, other)| other.row.device == fact.row.device || other.row.id == fact.row.id) {
+    for (seq, incoming) in readings.take(GROUP_SIZE) {
+        let is_repeat = group
+            .iter()
+            .any(|(_, other)| other.row.device == incoming.row.device || other.row.id == incoming.row.id);
+        if is_repeat {
             break;
         }
-        group.push((seq, fact));
+        group.push((seq, incoming));
     }
+
     let size = GROUP_SIZES.into_iter().find(|size| *size <= group.len());
     group.truncate(size.unwrap_or(0));
     group
 }
 
-/// What a reading makes of its device.
-struct Advanced {
-    /// `None` for a new device.
-    last: Option<Tally>,
+/// A device's state after a reading.
+struct NextState {
+    /// The tally before the reading. `None` for a new device.
+    previous: Option<Tally>,
     tally: Tally,
     meters: Vec<u8>,
     was_unlisted: bool,
 }
 
-/// `None` unless the reading is its device's first, or simply follows the latest one.
-fn advance(known: &[StoredDevice], fact: &SiteReading, now: Millis) -> Option<Advanced> {
-    if history::may_be_thinned_out(fact, now) {
+/// Applies a reading to its device. `None` unless the reading is the device's first, or simply follows its latest one.
+fn next_state(known: &[StoredDevice], incoming: &SiteReading, now: Millis) -> Option<NextState> {
+    if history::may_be_thinned_out(incoming, now) {
         return None;
     }
+
     // A reading is billed no later than it arrived.
-    let at_ms = fact.row.at_ms.min(now.0);
-    let (last, mut meters, was_unlisted) = match known.iter().find(|device| device.id == fact.row.device) {
-        None => (None, Vec::new(), true),
-        Some(device) => {
-            let last = tally::decode(device.tally.as_deref()?);
-            if at_ms <= uint(device.metered_at_ms).max(last.at_ms)
-                || identity::is_other_agent(&device.reading, fact)
-            {
-                return None;
+    let at_ms = incoming.row.at_ms.min(now.0);
+    let (previous, mut meters, was_unlisted) =
+        match known.iter().find(|device| device.id == incoming.row.device) {
+            None => (None, Vec::new(), true),
+            Some(device) => {
+                let previous = tally::decode(device.tally.as_deref()?);
+                let is_out_of_order = at_ms <= uint(device.metered_at_ms).max(previous.at_ms);
+                if is_out_of_order || identity::is_other_agent(&device.reading, incoming) {
+                    return None;
+                }
+                (Some(previous), tally::decode_meters(&device.meters), device.expired_at_ms > 0)
             }
-            (Some(last), tally::decode_meters(&device.meters), device.expired_at_ms > 0)
-        }
-    };
-    let tally = tally::advance(&mut meters, last.as_ref().unwrap_or(&Tally::default()), &fact.reading, at_ms);
-    Some(Advanced { last, tally, meters: tally::encode_meters(meters), was_unlisted })
+        };
+
+    let tally =
+        tally::advance(&mut meters, previous.as_ref().unwrap_or(&Tally::default()), &incoming.reading, at_ms);
+    Some(NextState { previous, tally, meters: tally::encode_meters(meters), was_unlisted })
 }
 
-/// Stores a group that [`next_group`] made. `None`, with nothing stored, if it is empty or any of its readings is not the usual case.
+/// Stores a group from [`next_group`]. If it is empty or any of its readings is not the usual case, stores nothing and
+/// returns `None`.
 pub(super) async fn put_group(
     tx: &mut Transaction<'_, Any>,
     target: IntakeTarget<'_>,
@@ -229,31 +252,37 @@ pub(super) async fn put_group(
         return Ok(None);
     }
 
-    let ids: Vec<&str> = group.iter().map(|(_, fact)| fact.row.device.as_str()).collect();
+    let ids: Vec<&str> = group.iter().map(|(_, incoming)| incoming.row.device.as_str()).collect();
     let known = find_devices(tx, target.site, &ids).await?;
-    let advanced: Option<Vec<Advanced>> =
-        group.iter().map(|(_, fact)| advance(&known, fact, target.now)).collect();
-    let Some(advanced) = advanced else { return Ok(None) };
+    let next_states: Option<Vec<NextState>> =
+        group.iter().map(|(_, incoming)| next_state(&known, incoming, target.now)).collect();
+    let Some(next_states) = next_states else { return Ok(None) };
 
-    let readings: Vec<_> =
-        group.iter().zip(&advanced).map(|((seq, fact), next)| (*seq, &fact.row, &next.tally)).collect();
+    let readings: Vec<_> = group
+        .iter()
+        .zip(&next_states)
+        .map(|(&(seq, incoming), next)| TalliedReading { seq, row: &incoming.row, tally: &next.tally })
+        .collect();
     if !add_readings(tx, target, &readings).await? {
         return Ok(None);
     }
 
     let mut stored = StoredGroup::default();
     let mut devices = Vec::new();
-    for (&(_, fact), next) in group.iter().zip(&advanced) {
-        if let Some(last) = &next.last {
-            month_ends::record(tx, (target.site, &fact.row.device), (last, &next.tally), target.zone).await?;
+    for (&(_, incoming), next) in group.iter().zip(&next_states) {
+        if let Some(previous) = &next.previous {
+            month_ends::record(tx, target.site, &incoming.row.device, previous, &next.tally, target.zone)
+                .await?;
         }
 
-        let serial = &fact.reading.facts.serial;
-        let is_known = known.iter().any(|device| device.id == fact.row.device && device.serial == *serial);
-        stored.has_new_serial |= serial.is_some() && !is_known;
+        let serial = &incoming.reading.facts.serial;
+        let is_serial_known =
+            known.iter().any(|device| device.id == incoming.row.device && device.serial == *serial);
+        stored.has_new_serial |= serial.is_some() && !is_serial_known;
         stored.listed += i64::from(next.was_unlisted);
-        devices.push(DeviceUpdate { fact, meters: &next.meters, tally: Some(&next.tally) });
+        devices.push(DeviceUpdate { incoming, meters: &next.meters, tally: Some(&next.tally) });
     }
+
     put_devices(tx, target.site, &devices).await?;
     Ok(Some(stored))
 }

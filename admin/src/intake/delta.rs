@@ -14,7 +14,8 @@ use crate::model::error::malformed;
 use crate::model::packed_reading::unpack;
 use crate::store::AdminStore;
 
-/// The query cuts a packed reading off here. A condition on its length would make the view assemble it twice.
+/// The query truncates a packed reading to this length. A condition on its length would make the view assemble it
+/// twice.
 const MAX_PACKED_BYTES: usize = 2 * MAX_BASE_BYTES;
 
 #[derive(sqlx::FromRow)]
@@ -29,7 +30,7 @@ struct StoredBase {
     reading: Vec<u8>,
 }
 
-/// The bases of a batch, by device, as far as they are stored.
+/// Loads the bases of a batch, by device. Those that are not stored are left out.
 pub(crate) async fn delta_bases(
     store: &AdminStore,
     site: i64,
@@ -42,11 +43,13 @@ pub(crate) async fn delta_bases(
     if wanted.iter().any(|(device, _)| device.len() > MAX_TEXT_BYTES || device.contains('\0')) {
         return Err(malformed("a delta batch has a device id that is too long or has a NUL"));
     }
+
     let mut connection = store.streams.acquire().await?;
     let mut bases = HashMap::with_capacity(wanted.len());
     for group in wanted.chunks(GROUP_SIZE) {
         let mut query = sqlx::query_as(union_all(group.len(), |n| {
-            let (device, at_ms) = (2 * n + 2, 2 * n + 3);
+            let device = 2 * n + 2;
+            let at_ms = device + 1;
             format!(
                 "SELECT id, device, unit, address, face, node, epoch, coalesce(substr(reading, 1, {MAX_PACKED_BYTES}), reading) AS reading
                  FROM packed_readings WHERE length(face) <= {MAX_BASE_BYTES} AND key =
@@ -56,14 +59,24 @@ pub(crate) async fn delta_bases(
             )
         }))
         .bind(site);
+
         for (device, at_ms) in group {
             query = query.bind(*device).bind(int(*at_ms)?);
         }
+
         let mut found: Vec<StoredBase> = query.fetch_all(&mut *connection).await?;
         found.retain(|base| base.reading.len() < MAX_PACKED_BYTES);
         for StoredBase { id, device, unit, address, face, node, epoch, reading } in found {
-            let (node, epoch, reading) = (uint(node), uint(epoch), unpack(reading).into());
-            let row = ReadingRow { id, unit, address, face, node, epoch, reading, ..ReadingRow::default() };
+            let row = ReadingRow {
+                id,
+                unit,
+                address,
+                face,
+                node: uint(node),
+                epoch: uint(epoch),
+                reading: unpack(reading).into(),
+                ..ReadingRow::default()
+            };
             if row.reading.len() + row.face.len() <= MAX_BASE_BYTES {
                 bases.insert(device, row);
             }

@@ -1,6 +1,6 @@
 //! The `devices` row: a device's latest reading, and the columns by which lists are searched and sorted.
 //!
-//! Triggers copy these columns to `device_list`, from which lists are chosen.
+//! Triggers copy these columns to `device_list`, which the list queries read.
 
 use prost::Message as _;
 use quire_proto::reading;
@@ -15,24 +15,25 @@ use crate::model::device::{device_search_text, host_and_sort_key};
 pub(crate) struct SiteReading {
     pub(crate) row: ReadingRow,
     pub(crate) zone: String,
-    /// 0 where the reading is the first.
+    /// 0 if this is the device's first reading.
     pub(crate) first_seen_ms: u64,
     pub(crate) reading: reading::Reading,
 }
 
-/// Makes this reading the latest of its device, which has these encoded meters with it, and this tally where it is known.
+/// Makes `incoming` the latest reading of its device, with the encoded `meters` and, if known, the `tally` after it.
 pub(crate) async fn put_device(
     tx: &mut Transaction<'_, Any>,
     site: i64,
-    fact: &SiteReading,
-    (meters, tally): (&[u8], Option<&Tally>),
+    incoming: &SiteReading,
+    meters: &[u8],
+    tally: Option<&Tally>,
 ) -> Result<(), LinkError> {
-    put_devices(tx, site, &[DeviceUpdate { fact, meters, tally }]).await
+    put_devices(tx, site, &[DeviceUpdate { incoming, meters, tally }]).await
 }
 
 /// The arguments of [`put_device`] for one device.
 pub(crate) struct DeviceUpdate<'a> {
-    pub(crate) fact: &'a SiteReading,
+    pub(crate) incoming: &'a SiteReading,
     pub(crate) meters: &'a [u8],
     pub(crate) tally: Option<&'a Tally>,
 }
@@ -57,17 +58,23 @@ pub(crate) async fn put_devices(
              meters = excluded.meters, expired_at_ms = 0, replaced_at_ms = 0",
         value_rows(updates.len(), 1, 21)
     );
+
     let mut upsert = sqlx::query(sqlx::AssertSqlSafe(sql)).bind(site);
-    for &DeviceUpdate { fact, meters, tally } in updates {
-        let (row, reading, facts) = (&fact.row, &fact.reading, &fact.reading.facts);
+    for &DeviceUpdate { incoming, meters, tally } in updates {
+        let row = &incoming.row;
+        let reading = &incoming.reading;
+        let facts = &reading.facts;
+        let (address, sort_key) = host_and_sort_key(&row.address);
         let total = reading.counters.total.and_then(|total| i64::try_from(total).ok());
-        let (address, bytes) = host_and_sort_key(&row.address);
+        let lowest_supply = reading.supplies.iter().filter_map(|supply| supply.percent).min();
+        let first_seen_ms = if incoming.first_seen_ms == 0 { row.at_ms } else { incoming.first_seen_ms };
+
         upsert = upsert
             .bind(&row.device)
-            .bind(&fact.zone)
+            .bind(&incoming.zone)
             .bind(&row.unit)
             .bind(address)
-            .bind(bytes)
+            .bind(sort_key)
             .bind(int(row.node)?)
             .bind(facts.vendor.as_deref().map(strip_nul))
             .bind(facts.model.as_deref().map(strip_nul))
@@ -77,14 +84,15 @@ pub(crate) async fn put_devices(
             .bind(facts.asset.as_deref().map(strip_nul))
             .bind(reading.status.map(reading::Status::word))
             .bind(total)
-            .bind(reading.supplies.iter().filter_map(|supply| supply.percent).min().map(i64::from))
-            .bind(device_search_text(&row.device, &fact.zone, reading))
-            .bind(int(if fact.first_seen_ms == 0 { row.at_ms } else { fact.first_seen_ms })?)
+            .bind(lowest_supply.map(i64::from))
+            .bind(device_search_text(&row.device, &incoming.zone, reading))
+            .bind(int(first_seen_ms)?)
             .bind(int(row.at_ms)?)
             .bind(tally.map(|tally| tally.encode_to_vec()))
             .bind(row.reading.as_ref())
             .bind(meters);
     }
+
     upsert.execute(&mut **tx).await?;
     Ok(())
 }

@@ -15,15 +15,15 @@ pub(super) const MAX_TEXT_BYTES: usize = 256;
 /// A decoded and validated outbox entry.
 pub(super) struct BatchEntry {
     pub(super) seq: u64,
-    /// The last number that it stands for: its own, or that of a run of which later readings are left alone.
+    /// The last outbox number that it covers: its own, or the end of a run of superseded entries.
     pub(super) through: u64,
-    pub(super) what: Payload,
+    pub(super) payload: Payload,
     pub(super) encoded: bytes::Bytes,
 }
 
 impl BatchEntry {
     pub(super) fn reading(&self) -> Option<bulk::NumberedReading<'_>> {
-        if let Payload::Reading(fact) = &self.what { Some((self.seq, &**fact)) } else { None }
+        if let Payload::Reading(incoming) = &self.payload { Some((self.seq, &**incoming)) } else { None }
     }
 }
 
@@ -32,14 +32,15 @@ pub(super) enum Payload {
     Reading(Box<SiteReading>),
     News(DeviceNews),
     Alert(AlertNews),
-    /// Later readings stand for the numbers through this one.
+    /// Later readings replace the entries through this number.
     Superseded(u64),
 }
 
-/// Everything is understood before anything is stored.
+/// Decodes and validates the whole batch, before any of it is stored.
 pub(super) fn decode_batch(first_seq: u64, entries: &[bytes::Bytes]) -> Result<Vec<BatchEntry>, LinkError> {
-    let mut all = Vec::with_capacity(entries.len());
+    let mut decoded = Vec::with_capacity(entries.len());
     let mut next = Some(first_seq);
+
     for bytes in entries {
         let seq = next.ok_or_else(|| malformed("the numbers of a batch end before its entries"))?;
         let wire = OutboxEntry::decode(bytes.clone())
@@ -47,23 +48,30 @@ pub(super) fn decode_batch(first_seq: u64, entries: &[bytes::Bytes]) -> Result<V
         if wire.seq != seq {
             return Err(malformed(format!("entry {} stands at {seq}", wire.seq)));
         }
-        let what = parse_entry(wire)?;
-        let through = if let Payload::Superseded(through) = what { through } else { seq };
+
+        let payload = parse_entry(wire)?;
+        let through = if let Payload::Superseded(through) = payload { through } else { seq };
         if i64::try_from(through).is_err() {
             return Err(malformed(format!("entry {seq} has a number out of range")));
         }
+
         next = through.checked_add(1);
-        all.push(BatchEntry { seq, through, what, encoded: bytes.clone() });
+        decoded.push(BatchEntry { seq, through, payload, encoded: bytes.clone() });
     }
-    Ok(all)
+    Ok(decoded)
 }
 
-/// The entries of a replay: readings only, whose numbers have any order.
+/// Decodes the entries of a replay: only readings, with outbox numbers in any order.
 pub(super) fn decode_history(entries: &[bytes::Bytes]) -> Result<Vec<BatchEntry>, LinkError> {
     let decode = |bytes: &bytes::Bytes| {
         let wire = OutboxEntry::decode(bytes.clone()).ok().filter(|wire| wire.row.is_some());
         let wire = wire.ok_or_else(|| malformed("an entry of a replay is no reading"))?;
-        Ok(BatchEntry { seq: wire.seq, through: wire.seq, what: parse_entry(wire)?, encoded: bytes.clone() })
+        Ok(BatchEntry {
+            seq: wire.seq,
+            through: wire.seq,
+            payload: parse_entry(wire)?,
+            encoded: bytes.clone(),
+        })
     };
     entries.iter().map(decode).collect()
 }
@@ -85,6 +93,7 @@ fn parse_entry(wire: OutboxEntry) -> Result<Payload, LinkError> {
         }
         (None, None, None) => return Err(malformed(format!("entry {seq} holds no reading"))),
     };
+
     let texts = [&row.id, &row.device, &row.unit, &row.address, &wire.zone];
     if texts.iter().any(|text| text.len() > MAX_TEXT_BYTES) || row.id.is_empty() || row.device.is_empty() {
         return Err(malformed(format!("entry {seq} has a name that is empty or too long")));
@@ -96,8 +105,9 @@ fn parse_entry(wire: OutboxEntry) -> Result<Payload, LinkError> {
     if numbers.iter().any(|number| i64::try_from(*number).is_err()) {
         return Err(malformed(format!("entry {seq} has a number out of range")));
     }
+
     let reading = convert::decode(&row.reading)
         .map_err(|error| malformed(format!("the reading of entry {seq} cannot be decoded: {error}")))?;
-    let (zone, first_seen_ms) = (wire.zone, wire.first_seen_ms);
-    Ok(Payload::Reading(Box::new(SiteReading { row, zone, first_seen_ms, reading })))
+    let incoming = SiteReading { row, zone: wire.zone, first_seen_ms: wire.first_seen_ms, reading };
+    Ok(Payload::Reading(Box::new(incoming)))
 }

@@ -28,14 +28,15 @@ use crate::store::reading_origins::of_device_sql;
 
 /// How long every reading is kept.
 const FULL_HISTORY_MS: u64 = 90 * DAY_MS;
-/// Readings after the compaction mark that one step examines, each with its device's whole day. A million devices need 25 a second.
+/// The number of readings after the compaction mark that one step examines, each with its device's whole day. A
+/// million devices need 25 a second.
 const THINNING_BATCH: i64 = 200;
-/// The days of devices that one transaction thins out. With hourly reads, it deletes about 240 readings.
+/// The number of device-days that one transaction thins out. With hourly reads, it deletes about 240 readings.
 const DAYS_PER_TRANSACTION: usize = 10;
 /// How far back to look for the two readings before a day. It covers a weekend.
 const LOOKBACK_MS: u64 = 4 * DAY_MS;
-/// Readings of one device and day that are thinned together. The rest of a fuller day follows later: the
-/// last of these stays, and is examined again in its turn.
+/// The number of readings of one device and day that are thinned together. The rest of a fuller day follows later: the
+/// last of these is kept, and is examined again in its turn.
 const MAX_READINGS_PER_DAY: i64 = 300;
 
 /// The next `$1` readings after the compaction mark.
@@ -49,8 +50,8 @@ macro_rules! of_device {
     };
 }
 
-/// Of these, the last two from time `$3` to `$4`, and the first `$6` from there to `$5`. Only the keys are
-/// sorted, not whole readings.
+/// The device's last two readings between the times `$3` and `$4`, and its first `$6` between `$4` and `$5`. Only the
+/// keys are sorted, not whole readings.
 const DAY_READINGS_SQL: &str = concat!(
     "SELECT key, at_ms, face, reading FROM packed_readings WHERE key IN (SELECT key FROM (",
     of_device!(),
@@ -69,7 +70,7 @@ struct ThinningCandidate {
 }
 
 impl ThinningCandidate {
-    /// With the rest of its day.
+    /// Whether the reading and the rest of its day are older than the full history.
     fn is_old(&self, now: Millis) -> bool {
         Millis(uint(self.received_at_ms)).has_lasted(FULL_HISTORY_MS + DAY_MS, now)
     }
@@ -86,7 +87,8 @@ struct StoredReading {
 /// A device's readings of one day, preceded by the two before that day.
 async fn load_day(
     tx: &mut Transaction<'_, Any>,
-    (site, device): (i64, &str),
+    site: i64,
+    device: &str,
     day: Period,
 ) -> Result<Vec<StoredReading>, AdminStoreError> {
     let rows: Vec<(i64, i64, String, Vec<u8>)> = sqlx::query_as(DAY_READINGS_SQL)
@@ -98,76 +100,81 @@ async fn load_day(
         .bind(MAX_READINGS_PER_DAY)
         .fetch_all(&mut **tx)
         .await?;
-    let stored = |(key, at_ms, face, reading): (i64, i64, String, Vec<u8>)| StoredReading {
+
+    let decode = |(key, at_ms, face, reading): (i64, i64, String, Vec<u8>)| StoredReading {
         key,
         at_ms: uint(at_ms),
         face,
         reading: convert::decode(&unpack(reading)).unwrap_or_default(),
     };
-    Ok(rows.into_iter().map(stored).collect())
+    Ok(rows.into_iter().map(decode).collect())
 }
 
 /// The keys of the day's readings that can be deleted. The last one stays.
 fn redundant_keys(stored: &[StoredReading], day: Period) -> Vec<i64> {
-    let (mut kept, mut gone): (Vec<&StoredReading>, Vec<i64>) = (Vec::new(), Vec::new());
-    for (n, row) in stored.iter().enumerate() {
-        let can_go = match (&kept[..], stored.get(n + 1)) {
+    let mut kept: Vec<&StoredReading> = Vec::new();
+    let mut redundant = Vec::new();
+
+    for (index, row) in stored.iter().enumerate() {
+        let is_redundant = match (&kept[..], stored.get(index + 1)) {
             (&[.., first, before], Some(after)) => {
                 day.from.0 < row.at_ms && adds_nothing(&row.face, &row.reading, [first, before, after])
             }
             _ => false,
         };
-        if can_go { gone.push(row.key) } else { kept.push(row) }
+        if is_redundant { redundant.push(row.key) } else { kept.push(row) }
     }
-    gone
+    redundant
 }
 
-/// Whether a reading that a face made can go from between two before it and one after it.
+/// Whether a reading of `face` is redundant, given the two readings before it and the one after it.
 fn adds_nothing(face: &str, reading: &Reading, others: [&StoredReading; 3]) -> bool {
     let [first, before, after] = others.map(|other| &other.reading);
     others.iter().all(|other| other.face == face) && meters::is_redundant([first, before, reading, after])
 }
 
 /// Whether a reading is older than the history that is kept in full.
-pub(crate) fn may_be_thinned_out(fact: &SiteReading, now: Millis) -> bool {
-    Millis(fact.row.at_ms).has_lasted(FULL_HISTORY_MS, now)
+pub(crate) fn may_be_thinned_out(incoming: &SiteReading, now: Millis) -> bool {
+    Millis(incoming.row.at_ms).has_lasted(FULL_HISTORY_MS, now)
 }
 
-/// Whether a reading that comes now is one that was thinned out, or would be.
+/// Whether an arriving reading was thinned out earlier, or would be.
 pub(crate) async fn is_thinned_out(
     tx: &mut Transaction<'_, Any>,
     site: i64,
-    fact: &SiteReading,
-    (now, zone): (Millis, &TimeZone),
+    incoming: &SiteReading,
+    now: Millis,
+    zone: &TimeZone,
 ) -> Result<bool, LinkError> {
-    let (row, at) = (&fact.row, Millis(fact.row.at_ms));
-    if !may_be_thinned_out(fact, now) {
+    if !may_be_thinned_out(incoming, now) {
         return Ok(false);
     }
     let mark: i64 = sqlx::query_scalar("SELECT compacted_through FROM history").fetch_one(&mut **tx).await?;
     if mark == 0 {
         return Ok(false);
     }
+
+    let row = &incoming.row;
     let device = identity::face_owner(tx, site, row).await?;
-    let stored = load_day(tx, (site, &device), period::day_of(at, zone)).await?;
-    let (earlier, later) = stored.split_at(stored.partition_point(|other| other.at_ms <= at.0));
-    let ([.., first, before], [after, ..]) = (earlier, later) else { return Ok(false) };
-    Ok(adds_nothing(&row.face, &fact.reading, [first, before, after]))
+    let stored = load_day(tx, site, &device, period::day_of(Millis(row.at_ms), zone)).await?;
+
+    let (earlier, later) = stored.split_at(stored.partition_point(|other| other.at_ms <= row.at_ms));
+    let [.., first, before] = earlier else { return Ok(false) };
+    let Some(after) = later.first() else { return Ok(false) };
+    Ok(adds_nothing(&row.face, &incoming.reading, [first, before, after]))
 }
 
-/// Thins out the next days of devices; false if none is old enough. Readings are examined in the order of their arrival, each once.
-///
-/// # Errors
-/// [`AdminStoreError`] when the store fails.
+/// Thins out the next batch of device-days, and returns false if none is old enough. Each reading is examined once, in
+/// the order of arrival.
 pub async fn compact(store: &AdminStore, now: Millis) -> Result<bool, AdminStoreError> {
     let next: Vec<ThinningCandidate> =
         sqlx::query_as(NEXT_BATCH_SQL).bind(THINNING_BATCH).fetch_all(&store.read).await?;
     let old: Vec<ThinningCandidate> = next.into_iter().take_while(|row| row.is_old(now)).collect();
     let Some(last) = old.last() else { return Ok(false) };
 
-    let mark = sqlx::query("UPDATE history SET compacted_through = $1 WHERE compacted_through < $1");
-    if store.execute(mark.bind(last.key)).await?.rows_affected() == 0 {
-        // Another server was quicker.
+    let advance_mark = sqlx::query("UPDATE history SET compacted_through = $1 WHERE compacted_through < $1");
+    if store.execute(advance_mark.bind(last.key)).await?.rows_affected() == 0 {
+        // Another Web Admin has taken this batch.
         return Ok(true);
     }
 
@@ -191,18 +198,18 @@ pub async fn compact(store: &AdminStore, now: Millis) -> Result<bool, AdminStore
 /// Deletes the redundant readings of some days of a site's devices.
 async fn thin_out(store: &AdminStore, site: i64, days: &[(String, Period)]) -> Result<(), AdminStoreError> {
     let mut tx = store.begin().await?;
-    // A customer in another time zone can have a period that begins between the readings that go.
+    // The revision changes, because a period of a customer in another time zone can begin between deleted readings.
     let lock = sqlx::query("UPDATE sites SET intake_revision = intake_revision + 1 WHERE key = $1");
     lock.bind(site).execute(&mut *tx).await?;
 
     for (device, day) in days {
-        let stored = load_day(&mut tx, (site, device), *day).await?;
+        let stored = load_day(&mut tx, site, device, *day).await?;
         let keys: Vec<String> = redundant_keys(&stored, *day).iter().map(i64::to_string).collect();
         if keys.is_empty() {
             continue;
         }
 
-        // SQLite would reuse the highest key, and a paging client would miss the new reading.
+        // The highest key is kept: SQLite would reuse it, and a paging client would miss the new reading.
         let delete = format!(
             "DELETE FROM readings WHERE key IN ({}) AND key + 0 < (SELECT max(key) FROM readings)",
             keys.join(", ")
@@ -230,43 +237,46 @@ mod tests {
         (1..).zip(totals).map(stored).collect()
     }
 
-    /// What the device had counted by each of these.
+    /// The device's tally at each of these readings.
     fn tallies<'s>(stored: impl IntoIterator<Item = &'s StoredReading>) -> Vec<Tally> {
         let mut meters = Vec::new();
         stored
             .into_iter()
-            .map(|one| tally::advance(&mut meters, &Tally::default(), &one.reading, one.at_ms))
+            .map(|row| tally::advance(&mut meters, &Tally::default(), &row.reading, row.at_ms))
             .collect()
     }
 
     #[test]
-    fn a_device_that_is_counted_again_comes_to_the_same() {
-        for (totals, left) in [
+    fn thinning_keeps_the_readings_that_a_recount_needs() {
+        for (totals, expected_totals) in [
             (vec![5_000, 5_010, 5_020, 5_030, 5_040], vec![5_000, 5_010, 5_040]),
-            // Another board.
+            // The controller board was replaced.
             (vec![5_000, 5_010, 5_020, 5_030, 40, 50, 60, 70], vec![5_000, 5_010, 5_030, 40, 50, 70]),
-            // Without the second reading since, the first would pass for a wrong one.
+            // Without the second reading after the reset, the first would be taken for a wrong value.
             (vec![100, 110, 120, 40, 60, 130, 140], vec![100, 110, 120, 40, 60, 140]),
-            // It was starting.
+            // The device reported 0 while it was starting.
             (vec![700, 710, 720, 0, 730, 740, 750, 760], vec![700, 710, 720, 0, 730, 740, 760]),
-            // A press.
+            // A production press.
             (vec![1_000, 2_000, 8_000, 14_000, 20_000, 21_000], vec![1_000, 2_000, 8_000, 14_000, 21_000]),
         ] {
             let all = hourly(&totals);
-            let gone = redundant_keys(&all, Period { from: Millis(0), to: Millis(DAY_MS) });
-            let kept: Vec<&StoredReading> = all.iter().filter(|one| !gone.contains(&one.key)).collect();
-            let shown: Vec<u64> = kept.iter().filter_map(|one| one.reading.counters.total).collect();
-            assert_eq!(shown, left);
-            let mut whole = tallies(&all);
-            whole.retain(|tally| kept.iter().any(|one| one.at_ms == tally.at_ms));
-            assert_eq!(tallies(kept), whole);
+            let redundant = redundant_keys(&all, Period { from: Millis(0), to: Millis(DAY_MS) });
+            let kept: Vec<&StoredReading> = all.iter().filter(|row| !redundant.contains(&row.key)).collect();
+
+            let kept_totals: Vec<u64> = kept.iter().filter_map(|row| row.reading.counters.total).collect();
+            assert_eq!(kept_totals, expected_totals);
+
+            let mut expected_tallies = tallies(&all);
+            expected_tallies.retain(|tally| kept.iter().any(|row| row.at_ms == tally.at_ms));
+            assert_eq!(tallies(kept), expected_tallies);
         }
     }
 
     #[tokio::test]
-    async fn nobody_walks_the_readings_to_thin_them_out() {
+    async fn thinning_queries_do_not_scan_the_readings() {
         let dir = tempfile::tempdir().unwrap();
         let store = AdminStore::open(dir.path(), None).await.unwrap();
+
         for (statement, index) in [(NEXT_BATCH_SQL, "(rowid>?)"), (DAY_READINGS_SQL, "(series=? AND at_ms>?")]
         {
             let sql = sqlx::AssertSqlSafe(format!("EXPLAIN QUERY PLAN {statement}"));
@@ -275,6 +285,7 @@ mod tests {
             assert!(plan.iter().any(|step| step.3.contains(index)), "{plan:?}");
             assert!(!plan.iter().any(|step| step.3.contains("SCAN readings")), "{plan:?}");
         }
+
         store.close().await;
     }
 }

@@ -35,7 +35,7 @@ const MAX_FACES: usize = 512;
 const MAX_ANCHORS: usize = 8 * MAX_FACES;
 /// Length limit of a device's id or address.
 const MAX_ID_BYTES: usize = 255;
-/// The reading with key `$3`, and the time of the first one of device `$1` of site `$2`.
+/// The reading with key `$3`, and the time of the first reading of device `$1` of site `$2`.
 const LATEST_READING_SQL: &str = concat!(
     "SELECT id, unit, address, at_ms, node, epoch, reading, (SELECT min(at_ms) FROM readings WHERE ",
     of_device_sql!("$2", "$1"),
@@ -44,9 +44,9 @@ const LATEST_READING_SQL: &str = concat!(
 
 /// Rejects an update that no honest site sends. A face's length is not limited: it comes from the device.
 pub(crate) fn validate(seq: u64, news: &DeviceNews) -> Result<(), LinkError> {
-    let is_wrong = |text: &String| text.len() > MAX_ID_BYTES || text.contains('\0');
+    let is_invalid = |text: &String| text.len() > MAX_ID_BYTES || text.contains('\0');
     if news.device.is_empty()
-        || [&news.device, &news.address].into_iter().any(is_wrong)
+        || [&news.device, &news.address].into_iter().any(is_invalid)
         || news.faces.len() > MAX_FACES
         || news.anchors.len() > MAX_ANCHORS
     {
@@ -66,8 +66,8 @@ pub(crate) async fn face_owner(
     site: i64,
     row: &ReadingRow,
 ) -> Result<String, LinkError> {
-    let owner = sqlx::query_scalar(FACE_OWNER_SQL).bind(&row.device).bind(site).bind(&row.face);
-    Ok(owner.fetch_one(&mut **tx).await?)
+    let query = sqlx::query_scalar(FACE_OWNER_SQL).bind(&row.device).bind(site).bind(&row.face);
+    Ok(query.fetch_one(&mut **tx).await?)
 }
 
 /// Moves readings to the device of their face and updates the affected devices. Returns the change in the
@@ -78,24 +78,49 @@ pub(crate) async fn apply_news(
     news: &DeviceNews,
     now: Millis,
 ) -> Result<i64, LinkError> {
-    let before = listed_count(tx, site, &news.device).await?;
+    let listed_before = listed_count(tx, site, &news.device).await?;
     if news.gone {
         retire_device(tx, site, &news.device, now).await?;
-        return Ok(listed_count(tx, site, &news.device).await? - before);
+        return Ok(listed_count(tx, site, &news.device).await? - listed_before);
     }
+
     faces::apply_anchors(tx, site, news).await?;
+    let others = other_owners(tx, site, news).await?;
+    let others_change = if others.is_empty() { 0 } else { reassign_faces(tx, site, news, &others).await? };
+
+    put_typed_fields(tx, site, news).await?;
+    put_state(tx, site, news).await?;
+
+    Ok(others_change + listed_count(tx, site, &news.device).await? - listed_before)
+}
+
+/// The other devices that still hold readings of the faces in `news`.
+async fn other_owners(
+    tx: &mut Transaction<'_, Any>,
+    site: i64,
+    news: &DeviceNews,
+) -> Result<BTreeSet<String>, LinkError> {
     let mut others: BTreeSet<String> = BTreeSet::new();
     for face in &news.faces {
-        let found: Vec<String> = sqlx::query_scalar(OTHER_OWNERS_SQL)
+        let owners: Vec<String> = sqlx::query_scalar(OTHER_OWNERS_SQL)
             .bind(&news.device)
             .bind(site)
             .bind(face)
             .fetch_all(&mut **tx)
             .await?;
-        others.extend(found);
+        others.extend(owners);
     }
-    let more = if others.is_empty() { 0 } else { reassign_faces(tx, site, news, &others).await? };
+    Ok(others)
+}
+
+/// Stores the name, location and asset number that an operator typed in at the site.
+async fn put_typed_fields(
+    tx: &mut Transaction<'_, Any>,
+    site: i64,
+    news: &DeviceNews,
+) -> Result<(), LinkError> {
     let typed = |field: &str| news.typed.iter().find(|typed| typed.field == field).map(|typed| &typed.value);
+
     sqlx::query(
         "INSERT INTO typed (site, device, name, location, asset, search) VALUES ($1, $2, $3, $4, $5, $6)
          ON CONFLICT (site, device) DO UPDATE SET name = excluded.name, location = excluded.location,
@@ -109,24 +134,30 @@ pub(crate) async fn apply_news(
     .bind(search_text(news.typed.iter().map(|typed| Some(typed.value.as_str()))))
     .execute(&mut **tx)
     .await?;
-    // A site that says nothing of it takes back what it said before.
+    Ok(())
+}
+
+/// Stores the device's expiry, status and address.
+async fn put_state(tx: &mut Transaction<'_, Any>, site: i64, news: &DeviceNews) -> Result<(), LinkError> {
+    // An update without a status withdraws the earlier one, so the latest reading's status applies again.
     let status = match Status::from_word(&news.status) {
         Some(status) => Some(status),
         None => last_read_status(tx, site, &news.device).await?,
     };
-    let (address, bytes) = host_and_sort_key(&news.address);
+    let (address, sort_key) = host_and_sort_key(&news.address);
+
     sqlx::query(
         "UPDATE devices SET expired_at_ms = $1, replaced_at_ms = 0, status = $2, address = $3, octets = $4 WHERE site = $5 AND id = $6",
     )
     .bind(int(news.expired_at_ms)?)
     .bind(status.map(Status::word))
     .bind(address)
-    .bind(bytes)
+    .bind(sort_key)
     .bind(site)
     .bind(&news.device)
     .execute(&mut **tx)
     .await?;
-    Ok(more + listed_count(tx, site, &news.device).await? - before)
+    Ok(())
 }
 
 /// Moves the readings of a device's faces from `others` to it, and rebuilds the rows of all of them.
@@ -139,17 +170,21 @@ pub(super) async fn reassign_faces(
 ) -> Result<i64, LinkError> {
     let device = news.device.as_str();
     let all: Vec<&str> = others.iter().map(String::as_str).chain([device]).collect();
-    let (billed, first_seen) = (marks::take(tx, site, &all).await?, first_seen(tx, site, &all).await?);
-    // All faces first, because what is left to a device is counted again.
+    let billed = marks::take(tx, site, &all).await?;
+    let first_seen = first_seen(tx, site, &all).await?;
+    let device_seen = first_seen[others.len()];
+
+    // All faces move first, because each rebuild recounts the readings that its device has left.
     move_faces(tx, site, &news.faces, device).await?;
-    let mut more = 0;
+
+    let mut listed_change = 0;
     for (other, other_seen) in others.iter().zip(&first_seen) {
-        let known = listed_count(tx, site, other).await?;
+        let listed_before = listed_count(tx, site, other).await?;
         rebuild_device(tx, site, other).await?;
-        equipment::follow_readings(tx, site, (other, *other_seen), (device, first_seen[others.len()]))
-            .await?;
+        equipment::follow_readings(tx, site, (other, *other_seen), (device, device_seen)).await?;
         supplies::move_orders(tx, site, (other, device)).await?;
-        more += listed_count(tx, site, other).await? - known;
+        listed_change += listed_count(tx, site, other).await? - listed_before;
+
         sqlx::query(
             "INSERT INTO became (site, id, device) VALUES ($1, $2, $3)
              ON CONFLICT (site, id) DO UPDATE SET device = excluded.device",
@@ -160,18 +195,22 @@ pub(super) async fn reassign_faces(
         .execute(&mut **tx)
         .await?;
     }
+
     rebuild_device(tx, site, device).await?;
     for other in others {
         merges::hand_over(tx, site, (other, device)).await?;
     }
     marks::redistribute(tx, site, &all, billed).await?;
-    // It has readings of its own again: two devices that lead to each other would send a browser around for ever.
+
+    // The device has readings again, so its redirect goes. Two devices that redirect to each other would loop a
+    // browser.
     sqlx::query("DELETE FROM became WHERE site = $1 AND id = $2")
         .bind(site)
         .bind(device)
         .execute(&mut **tx)
         .await?;
-    Ok(more)
+
+    Ok(listed_change)
 }
 
 /// When each device was first read; `None` for one that is new.
@@ -182,30 +221,31 @@ async fn first_seen(
 ) -> Result<Vec<Option<i64>>, sqlx::Error> {
     let mut times = Vec::new();
     for device in devices {
-        let first = sqlx::query_scalar("SELECT first_seen_ms FROM devices WHERE site = $1 AND id = $2");
-        times.push(first.bind(site).bind(*device).fetch_optional(&mut **tx).await?);
+        let query = sqlx::query_scalar("SELECT first_seen_ms FROM devices WHERE site = $1 AND id = $2");
+        times.push(query.bind(site).bind(*device).fetch_optional(&mut **tx).await?);
     }
     Ok(times)
 }
 
-/// Whether only one of a device's `last` reading and its next one comes from a print controller.
-pub(crate) fn is_other_agent(last: &[u8], fact: &SiteReading) -> bool {
+/// Whether exactly one of a device's `last` reading and its `incoming` one comes from a print controller.
+pub(crate) fn is_other_agent(last: &[u8], incoming: &SiteReading) -> bool {
     let was_controller = is_controller(&convert::facts_of(last).unwrap_or_default());
-    !last.is_empty() && was_controller != is_controller(&fact.reading.facts)
+    !last.is_empty() && was_controller != is_controller(&incoming.reading.facts)
 }
 
-/// Recounts a device if the reading just stored [`is_other_agent`], so that one agent of the press is billed.
-/// What final months billed stays billed.
+/// Recounts a device if the reading just stored [`is_other_agent`], so that only one agent of the press is billed.
+/// Pages that final months have billed stay billed.
 pub(crate) async fn recount_if_other_agent(
     tx: &mut Transaction<'_, Any>,
     site: i64,
     last: &[u8],
-    fact: &SiteReading,
+    incoming: &SiteReading,
 ) -> Result<(), LinkError> {
-    if !is_other_agent(last, fact) {
+    if !is_other_agent(last, incoming) {
         return Ok(());
     }
-    let device = fact.row.device.as_str();
+
+    let device = incoming.row.device.as_str();
     let billed = marks::take(tx, site, &[device]).await?;
     rebuild_device(tx, site, device).await?;
     Ok(marks::redistribute(tx, site, &[device], billed).await?)
@@ -227,6 +267,7 @@ async fn retire_device(
         let statement = sqlx::query(statement).bind(int(now.0)?).bind(site).bind(device);
         statement.execute(&mut **tx).await?;
     }
+
     sqlx::query(
         "DELETE FROM typed WHERE site = $1 AND device = $2
              AND NOT EXISTS (SELECT 1 FROM devices WHERE site = $1 AND id = $2)",
@@ -240,9 +281,9 @@ async fn retire_device(
 
 /// 1 if the device is listed (it exists and has not expired), otherwise 0.
 async fn listed_count(tx: &mut Transaction<'_, Any>, site: i64, device: &str) -> Result<i64, LinkError> {
-    let count =
+    let query =
         sqlx::query_scalar("SELECT count(*) FROM devices WHERE site = $1 AND id = $2 AND expired_at_ms = 0");
-    Ok(count.bind(site).bind(device).fetch_one(&mut **tx).await?)
+    Ok(query.bind(site).bind(device).fetch_one(&mut **tx).await?)
 }
 
 /// The status in a device's latest reading.
@@ -274,22 +315,25 @@ struct LatestReadingRow {
 
 /// Rebuilds a device's row after it gained or lost readings. A device without readings is deleted.
 async fn rebuild_device(tx: &mut Transaction<'_, Any>, site: i64, device: &str) -> Result<(), LinkError> {
-    let expired: Option<i64> =
+    let expired_at_ms: Option<i64> =
         sqlx::query_scalar("SELECT expired_at_ms FROM devices WHERE site = $1 AND id = $2")
             .bind(site)
             .bind(device)
             .fetch_optional(&mut **tx)
             .await?;
+
     sqlx::query("DELETE FROM devices WHERE site = $1 AND id = $2")
         .bind(site)
         .bind(device)
         .execute(&mut **tx)
         .await?;
     supplies::request_rebuild(tx, site, device).await?;
-    let tallies::Recounted { meters, tally, latest, serial } = tallies::recount(tx, site, device).await?;
-    let Some(key) = latest else { return Ok(()) };
+
+    let tallies::Recounted { meters, tally, latest_key, serial } = tallies::recount(tx, site, device).await?;
+    let Some(key) = latest_key else { return Ok(()) };
     let latest: LatestReadingRow =
         sqlx::query_as(LATEST_READING_SQL).bind(device).bind(site).bind(key).fetch_one(&mut **tx).await?;
+
     let zone = latest.unit.split_once(':').map_or("", |(zone, _)| zone).to_owned();
     let row = ReadingRow {
         id: latest.id,
@@ -302,15 +346,15 @@ async fn rebuild_device(tx: &mut Transaction<'_, Any>, site: i64, device: &str) 
         address: latest.address,
         ..ReadingRow::default()
     };
-    // What was stored was understood before it was stored.
+    // Every stored reading was decoded once before it was stored.
     let reading = convert::decode(&row.reading).unwrap_or_default();
-    let first_seen_ms = uint(latest.first_ms);
-    let fact = SiteReading { row, zone, first_seen_ms, reading };
-    put_device(tx, site, &fact, (&tally::encode_meters(meters), Some(&tally))).await?;
+    let incoming = SiteReading { row, zone, first_seen_ms: uint(latest.first_ms), reading };
+
+    put_device(tx, site, &incoming, &tally::encode_meters(meters), Some(&tally)).await?;
     sqlx::query(
         "UPDATE devices SET expired_at_ms = $1, serial = coalesce(serial, $4) WHERE site = $2 AND id = $3",
     )
-    .bind(expired.unwrap_or(0))
+    .bind(expired_at_ms.unwrap_or(0))
     .bind(site)
     .bind(device)
     .bind(serial)
@@ -326,33 +370,37 @@ mod tests {
     use crate::store::AdminStore;
 
     #[tokio::test]
-    async fn a_device_lives_where_the_site_says_or_nowhere() {
+    async fn news_sets_or_clears_a_devices_address() {
         let dir = tempfile::tempdir().unwrap();
         let store = AdminStore::open(dir.path(), None).await.unwrap();
         add_site(&store, "acme", quire_proto::id::Millis(1)).await.unwrap();
         let site = store.site_key("acme").await.unwrap().unwrap();
+
         let row = ReadingRow { id: "r".into(), device: "d".into(), at_ms: 1, ..ReadingRow::default() };
         let reading = convert::decode(&row.reading).unwrap_or_default();
         let mut tx = store.begin().await.unwrap();
-        let fact = SiteReading { row, zone: "hq".into(), first_seen_ms: 1, reading };
-        put_device(&mut tx, site, &fact, (&[], None)).await.unwrap();
-        for (told, address) in [("10.0.0.5:161", "10.0.0.5"), ("", "")] {
-            let news = DeviceNews { device: "d".into(), address: told.into(), ..DeviceNews::default() };
+        let incoming = SiteReading { row, zone: "hq".into(), first_seen_ms: 1, reading };
+        put_device(&mut tx, site, &incoming, &[], None).await.unwrap();
+
+        for (reported, address) in [("10.0.0.5:161", "10.0.0.5"), ("", "")] {
+            let news = DeviceNews { device: "d".into(), address: reported.into(), ..DeviceNews::default() };
             apply_news(&mut tx, site, &news, Millis(2)).await.unwrap();
-            let shown: String =
+
+            let stored: String =
                 sqlx::query_scalar("SELECT address FROM devices WHERE site = $1 AND id = 'd'")
                     .bind(site)
                     .fetch_one(&mut *tx)
                     .await
                     .unwrap();
-            assert_eq!(shown, address);
+            assert_eq!(stored, address);
         }
+
         tx.commit().await.unwrap();
         store.close().await;
     }
 
     #[tokio::test]
-    async fn devices_that_are_parted_again_do_not_lead_to_each_other() {
+    async fn split_after_a_merge_removes_the_redirect() {
         let dir = tempfile::tempdir().unwrap();
         let store = AdminStore::open(dir.path(), None).await.unwrap();
         add_site(&store, "acme", Millis(1)).await.unwrap();
@@ -361,21 +409,25 @@ mod tests {
             .insert_test_readings("SELECT key AS site, column1 AS device FROM sites, (VALUES ('a'), ('b'))")
             .await;
         let site = store.site_key("acme").await.unwrap().unwrap();
-        for (device, faces, leads) in [("a", vec!["a", "b"], Some("a")), ("b", vec!["b"], None)] {
+
+        for (device, faces, redirect) in [("a", vec!["a", "b"], Some("a")), ("b", vec!["b"], None)] {
             let faces = faces.into_iter().map(str::to_owned).collect();
             let news = DeviceNews { device: device.into(), faces, ..DeviceNews::default() };
             let mut tx = store.begin().await.unwrap();
             apply_news(&mut tx, site, &news, Millis(2)).await.unwrap();
             tx.commit().await.unwrap();
-            assert_eq!(store.merged_into("acme", "b").await.unwrap().as_deref(), leads);
+
+            assert_eq!(store.merged_into("acme", "b").await.unwrap().as_deref(), redirect);
         }
+
         store.close().await;
     }
 
     #[tokio::test]
-    async fn the_readings_of_a_face_are_looked_up_by_it() {
+    async fn face_queries_use_indexes() {
         let dir = tempfile::tempdir().unwrap();
         let store = AdminStore::open(dir.path(), None).await.unwrap();
+
         for (statement, index) in [
             (OTHER_OWNERS_SQL, "(site=? AND face=?)"),
             (crate::store::faces::MOVE_READINGS_SQL, "readings_by_device (series=?)"),
@@ -388,6 +440,7 @@ mod tests {
             assert!(plan.iter().any(|step| step.3.contains(index)), "{plan:?}");
             assert!(!plan.iter().any(|step| step.3.contains("SCAN readings")), "{plan:?}");
         }
+
         store.close().await;
     }
 }

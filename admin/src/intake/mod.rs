@@ -1,9 +1,10 @@
-//! Storing of what sites report: the only code that writes readings.
+//! Storage of what sites report: the only code that writes readings.
 //!
-//! `admission` admits a stream and takes its check-ins. `entry` decodes a batch, `delta` loads the bases of a delta batch, and
-//! `batch` stores it. `reading` stores one reading and `bulk` a group, with their `tallies`, `month_ends` and the `device` row.
-//! `identity` moves readings between devices, which `preview` tries out. `alerts` stores alerts, and `history` thins out old readings.
-//! `resume` gets readings again after a restore, and `copies` handles a node that runs twice.
+//! `admission` admits a stream and records its check-ins. `entry` decodes a batch, `delta` loads the bases of a delta
+//! batch, and `batch` stores it. `reading` stores one reading and `bulk` a group, with their `tallies`, `month_ends`
+//! and the `device` row. `identity` moves readings between devices, and `preview` does a dry run of that. `alerts`
+//! stores alerts, and `history` thins out old readings. `resume` requests lost readings after a restore, and `copies`
+//! handles a node that runs twice.
 //!
 //! Invariant: an acknowledged outbox number is on disk, and the high-water mark moves in the same transaction
 //! as the readings that it covers. A transaction that writes for a site first updates the site's row, which

@@ -13,17 +13,20 @@ use sqlx::{Any, Transaction};
 use crate::database::int;
 use crate::model::{LinkError, period};
 
-/// Caches a device's tally at the end of a month, if `next` belongs to its first reading since then. `last`
+/// Caches a device's tally at the end of a month, if `next` is the tally of its first reading since then. `last`
 /// is the tally of the reading before.
 pub(crate) async fn record(
     tx: &mut Transaction<'_, Any>,
-    (site, device): (i64, &str),
-    (last, next): (&Tally, &Tally),
+    site: i64,
+    device: &str,
+    last: &Tally,
+    next: &Tally,
     zone: &TimeZone,
 ) -> Result<(), LinkError> {
     if last.at_ms > period::month_start(Millis(next.at_ms), zone).0 {
         return Ok(());
     }
+
     sqlx::query(
         "INSERT INTO month_ends (site, device, until_ms, from_ms, tally) VALUES ($1, $2, $3, $4, $5)
          ON CONFLICT (site, device, until_ms) DO NOTHING",
@@ -41,31 +44,36 @@ pub(crate) async fn record(
 /// Drops a device's cached tally for the time of a late reading. `last` is the tally of its latest reading.
 pub(crate) async fn invalidate_at(
     tx: &mut Transaction<'_, Any>,
-    (site, device): (i64, &str),
+    site: i64,
+    device: &str,
     at_ms: u64,
     last: Option<&Tally>,
 ) -> Result<(), LinkError> {
     let at = int(at_ms)?;
-    invalidate(tx, (site, device), (at, at)).await?;
+    invalidate(tx, site, device, at, at).await?;
+
     if last.is_some_and(|last| last.at_ms <= at_ms) {
-        // Late by its site's clock, and yet the last one by ours.
-        let unknown = sqlx::query("UPDATE devices SET tally = NULL WHERE site = $1 AND id = $2");
-        unknown.bind(site).bind(device).execute(&mut **tx).await?;
+        // The reading is late by its site's clock, but the latest by this server's. So the device's tally is no longer
+        // known.
+        let clear_tally = sqlx::query("UPDATE devices SET tally = NULL WHERE site = $1 AND id = $2");
+        clear_tally.bind(site).bind(device).execute(&mut **tx).await?;
     }
     Ok(())
 }
 
-/// Drops a device's cached tallies for all times in a range.
+/// Drops a device's cached tallies for all times from `from_ms` to `to_ms`.
 pub(crate) async fn invalidate(
     tx: &mut Transaction<'_, Any>,
-    (site, device): (i64, &str),
-    (from, to): (i64, i64),
+    site: i64,
+    device: &str,
+    from_ms: i64,
+    to_ms: i64,
 ) -> Result<(), LinkError> {
     sqlx::query("DELETE FROM month_ends WHERE site = $1 AND device = $2 AND until_ms > $3 AND from_ms <= $4")
         .bind(site)
         .bind(device)
-        .bind(from)
-        .bind(to)
+        .bind(from_ms)
+        .bind(to_ms)
         .execute(&mut **tx)
         .await?;
     Ok(())

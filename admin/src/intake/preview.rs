@@ -1,7 +1,9 @@
-//! The effect on the bills of a merge, a split or an undo, before the site is asked for it.
+//! The effect on the bills of a merge, a split or an undo, computed before the site is asked to do it.
 //!
-//! A preview predicts which faces the site will move to which device, moves their readings as the site's update would, and
-//! rolls that back. As on site, the device with the oldest face keeps its id.
+//! A preview predicts which faces the site will move to which device, moves their readings as the site's update would,
+//! and rolls that back. As at the site, the device with the oldest face keeps its id.
+
+use std::collections::BTreeSet;
 
 use quire_proto::id::Millis;
 use quire_proto::store::DeviceNews;
@@ -17,7 +19,7 @@ use crate::model::{ActionError, LinkError};
 use crate::store::AdminStore;
 use crate::store::reading_origins::of_device_sql;
 
-/// Stands for the id that the site will give a new device.
+/// Placeholder for the id that the site will give a new device.
 const NEW_DEVICE: &str = "(new device)";
 
 const LATER_DECISION: &str =
@@ -27,7 +29,7 @@ const UNKNOWN_READINGS: &str = "the Web Admin does not know which readings will 
 /// What a decision on identity would do to the bills.
 pub(crate) enum DecisionEffect {
     Known(Vec<BillEffect>),
-    /// Only the site can tell, for this reason.
+    /// The effect is known only once the site has acted, for this reason.
     Unknown(&'static str),
 }
 
@@ -42,13 +44,14 @@ struct StoredFace {
 
 /// The faces of a device, the oldest first.
 async fn faces_of(store: &AdminStore, device: &MeteredDevice) -> Result<Vec<StoredFace>, sqlx::Error> {
-    let rows = sqlx::query_as::<_, StoredFace>(concat!(
+    let query = sqlx::query_as::<_, StoredFace>(concat!(
         "SELECT face, min(at_ms) AS first_ms, coalesce(former_devices, '') AS former_devices FROM packed_readings WHERE ",
         of_device_sql!("$2", "$1"),
         " AND face <> '' GROUP BY 1, 3 ORDER BY 2, 1"
     ));
+
     let mut faces: Vec<StoredFace> = Vec::new();
-    for row in rows.bind(&device.id).bind(device.site.key).fetch_all(&store.read).await? {
+    for row in query.bind(&device.id).bind(device.site.key).fetch_all(&store.read).await? {
         if faces.iter().all(|known| known.face != row.face) {
             faces.push(row);
         }
@@ -57,7 +60,7 @@ async fn faces_of(store: &AdminStore, device: &MeteredDevice) -> Result<Vec<Stor
 }
 
 /// The reported device with this id, if the site has it.
-async fn existing(store: &AdminStore, site: &str, id: &str) -> Result<Option<MeteredDevice>, ActionError> {
+async fn find_device(store: &AdminStore, site: &str, id: &str) -> Result<Option<MeteredDevice>, ActionError> {
     match metered_device(store, site, id).await {
         Err(ActionError::NotFound(_)) => Ok(None),
         device => Ok(Some(device?).filter(|device| device.id == id)),
@@ -68,13 +71,16 @@ async fn existing(store: &AdminStore, site: &str, id: &str) -> Result<Option<Met
 async fn preview_move(
     store: &AdminStore,
     from: &MeteredDevice,
-    (faces, to): (Vec<StoredFace>, &str),
+    faces: Vec<StoredFace>,
+    to: &str,
     now: Millis,
 ) -> Result<DecisionEffect, ActionError> {
     let mut bills = BillChange::begin(store, &|site| site.folded == from.site.folded, now).await?;
-    let faces = faces.into_iter().map(|it| it.face).collect();
+    let faces = faces.into_iter().map(|stored| stored.face).collect();
     let news = DeviceNews { device: to.to_owned(), faces, ..DeviceNews::default() };
-    match Box::pin(reassign_faces(&mut bills.tx, from.site.key, &news, &[from.id.clone()].into())).await {
+
+    let sources = BTreeSet::from([from.id.clone()]);
+    match Box::pin(reassign_faces(&mut bills.tx, from.site.key, &news, &sources)).await {
         Ok(_) => Ok(DecisionEffect::Known(bills.finish(true).await?)),
         Err(LinkError::Store(error)) => Err(error.into()),
         Err(LinkError::Refused(why)) => Err(ActionError::Invalid(why.to_string())),
@@ -91,11 +97,13 @@ pub(crate) async fn preview_merge(
     let mut both =
         [metered_device(store, site, devices[0]).await?, metered_device(store, site, devices[1]).await?];
     both.sort_by_key(|device| device.first_seen_ms);
-    let [kept, gone] = both;
-    if kept.id == gone.id || kept.first_seen_ms.is_none() || kept.site.key != gone.site.key {
+    let [kept, merged] = both;
+    if kept.id == merged.id || kept.first_seen_ms.is_none() || kept.site.key != merged.site.key {
         return Err(ActionError::Invalid("choose two devices that the site reports".to_owned()));
     }
-    preview_move(store, &gone, (faces_of(store, &gone).await?, &kept.id), now).await
+
+    let faces = faces_of(store, &merged).await?;
+    preview_move(store, &merged, faces, &kept.id, now).await
 }
 
 /// The effect of splitting the `chosen` faces off a device.
@@ -107,80 +115,100 @@ pub(crate) async fn preview_split(
 ) -> Result<DecisionEffect, ActionError> {
     let device = metered_device(store, site, device).await?;
     let mut faces = faces_of(store, &device).await?;
-    let is_chosen = |it: &StoredFace| chosen.contains(&it.face.as_str());
+
+    // The side with the oldest face keeps the id, so the other side moves.
+    let is_chosen = |stored: &StoredFace| chosen.contains(&stored.face.as_str());
     let oldest_is_chosen = faces.first().is_some_and(is_chosen);
-    faces.retain(|it| is_chosen(it) != oldest_is_chosen);
+    faces.retain(|stored| is_chosen(stored) != oldest_is_chosen);
+
     let Some(oldest) = faces.first() else {
         return Err(ActionError::Invalid(
             "these readings cannot be split off any more: open the device and choose again".to_owned(),
         ));
     };
+
     // A face that began as a device of its own gets that id back, and with it the contract.
     let mut id = NEW_DEVICE.to_owned();
     for former in oldest.former_devices.split_whitespace().rev() {
-        if existing(store, site, former).await?.is_none() {
+        if find_device(store, site, former).await?.is_none() {
             former.clone_into(&mut id);
             break;
         }
     }
-    preview_move(store, &device, (faces, &id), now).await
+
+    preview_move(store, &device, faces, &id, now).await
 }
 
-/// The effect of undoing one of the `decisions` in a site's report. Only its text says what kind a decision is; every release
-/// words it alike.
+/// The effect of undoing one of the `decisions` in a site's report. Only a decision's text gives its kind, and every
+/// release uses the same wording.
 pub(crate) async fn preview_undo(
     store: &AdminStore,
     site: &str,
     (decision, decisions): (&ReportedDecision, &[ReportedDecision]),
     now: Millis,
 ) -> Result<DecisionEffect, ActionError> {
-    let code = |it: &ReportedDecision| code_of("", &it.what, it.coded.as_ref()).unwrap_or_default();
-    let is_settled = |it: &ReportedDecision| code(it).code == "case_settled";
+    let code = |reported: &ReportedDecision| {
+        code_of("", &reported.what, reported.coded.as_ref()).unwrap_or_default()
+    };
+    let is_settled = |reported: &ReportedDecision| code(reported).code == "case_settled";
     if is_settled(decision) {
         return Ok(DecisionEffect::Known(Vec::new()));
     }
+
     let coded = code(decision);
     let argument = |name: &str| coded.arguments.get(name).map(String::as_str);
     let merged = argument("into").zip(argument("from"));
     let mut devices = decision.devices.clone();
     if let Some(id) = argument("device") {
-        // The report may name only one part.
+        // The report may name only one of the two devices.
         for id in [Some(id.to_owned()), store.merged_into(site, id).await?].into_iter().flatten() {
             if devices.len() < 2 && !devices.contains(&id) {
                 devices.push(id);
             }
         }
     }
-    let is_later = |it: &&ReportedDecision| it.id > decision.id && !is_settled(it);
-    if decisions.iter().filter(is_later).any(|it| it.devices.iter().any(|id| devices.contains(id))) {
+
+    let is_later = |reported: &&ReportedDecision| reported.id > decision.id && !is_settled(reported);
+    if decisions
+        .iter()
+        .filter(is_later)
+        .any(|reported| reported.devices.iter().any(|id| devices.contains(id)))
+    {
         return Ok(DecisionEffect::Unknown(LATER_DECISION));
     }
+
     let mut found = Vec::new();
     for id in &devices {
-        found.push(existing(store, site, id).await?);
+        found.push(find_device(store, site, id).await?);
     }
     match (merged, &found[..]) {
-        (Some(ids), [Some(device)]) => preview_unmerge(store, device, (ids.into(), &decision.at), now).await,
+        (Some(ids), [Some(device)]) => preview_unmerge(store, device, ids.into(), &decision.at, now).await,
         (None, [Some(one), Some(other)]) => preview_merge(store, site, [&one.id, &other.id], now).await,
         _ => Ok(DecisionEffect::Unknown(UNKNOWN_READINGS)),
     }
 }
 
-/// The effect of parting a device that was merged from two `ids` at a time.
+/// The effect of undoing the merge of the two `ids` into `device`, which happened at `merged_at`.
 async fn preview_unmerge(
     store: &AdminStore,
     device: &MeteredDevice,
-    (ids, at): ([&str; 2], &str),
+    ids: [&str; 2],
+    merged_at: &str,
     now: Millis,
 ) -> Result<DecisionEffect, ActionError> {
-    let (Ok(at), true) = (at.parse::<Millis>(), ids.contains(&device.id.as_str())) else {
+    let Ok(merged_at) = merged_at.parse::<Millis>() else {
         return Ok(DecisionEffect::Unknown(UNKNOWN_READINGS));
     };
-    let gone = if ids[0] == device.id { ids[1] } else { ids[0] };
+    if !ids.contains(&device.id.as_str()) {
+        return Ok(DecisionEffect::Unknown(UNKNOWN_READINGS));
+    }
+    let merged_id = if ids[0] == device.id { ids[1] } else { ids[0] };
+
     let (earlier, later): (Vec<_>, Vec<_>) =
-        faces_of(store, device).await?.into_iter().partition(|it| uint(it.first_ms) <= at.0);
+        faces_of(store, device).await?.into_iter().partition(|face| uint(face.first_ms) <= merged_at.0);
     let (mut moved, mut kept): (Vec<_>, Vec<_>) =
-        earlier.into_iter().partition(|it| it.former_devices.split(' ').any(|id| id == gone));
+        earlier.into_iter().partition(|face| face.former_devices.split(' ').any(|id| id == merged_id));
+
     // Releases before migration 0023 did not record what they moved.
     if moved.is_empty() && kept.len() == 2 {
         moved.extend(kept.pop());
@@ -188,20 +216,22 @@ async fn preview_unmerge(
     if moved.is_empty() || kept.is_empty() {
         return Ok(DecisionEffect::Unknown(UNKNOWN_READINGS));
     }
-    // A face that appeared since goes with the side that alone shows its serial number or MAC address.
+
+    // A face that appeared after the merge goes to the only side that has its serial number or MAC address.
     let parts = device_parts(store, device.site.key, &device.id).await?;
     let part = |face: &StoredFace| parts.iter().find(|part| part.evidence == face.face);
     for face in later {
-        let fits = |side: &[StoredFace], key: fn(&DevicePart) -> &Option<String>| {
-            let own = part(&face).map(key).filter(|own| own.is_some());
-            own.is_some() && side.iter().any(|it| part(it).map(key) == own)
+        let shares_key = |side: &[StoredFace], key: fn(&DevicePart) -> &Option<String>| {
+            let value = part(&face).map(key).filter(|value| value.is_some());
+            value.is_some() && side.iter().any(|other| part(other).map(key) == value)
         };
         let keys: [fn(&DevicePart) -> &Option<String>; 2] = [|part| &part.serial, |part| &part.mac];
-        match keys.into_iter().find(|key| fits(&moved, *key) != fits(&kept, *key)) {
-            Some(key) if fits(&moved, key) => moved.push(face),
+        match keys.into_iter().find(|key| shares_key(&moved, *key) != shares_key(&kept, *key)) {
+            Some(key) if shares_key(&moved, key) => moved.push(face),
             Some(_) => kept.push(face),
             None => return Ok(DecisionEffect::Unknown(UNKNOWN_READINGS)),
         }
     }
-    preview_move(store, device, (moved, gone), now).await
+
+    preview_move(store, device, moved, merged_id, now).await
 }

@@ -1,7 +1,8 @@
-//! Resumption of a site after a restore of the database: the request for a replay, its pages, and the end of the wait.
+//! Catch-up of a site after a restore of the database: the request for a replay, its pages, and the end of the
+//! catch-up.
 //!
-//! Invariant: the high-water mark passes the lost numbers only with the last page. A replay that is interrupted is
-//! therefore asked for again, from the time of its last reading.
+//! Invariant: the high-water mark passes the lost numbers only with the last page. An interrupted replay is therefore
+//! requested again, from the time of its last reading.
 
 use quire_proto::id::Millis;
 use quire_proto::upstream::{Hello, HistoryPage, Replay};
@@ -16,56 +17,64 @@ use crate::store::AdminStore;
 use crate::store::links::{AdmittedLink, LinkFence};
 use crate::store::recovery::{RestoreSign, notice_restore};
 
-/// A site before release 0.3.0 leaves without a message if the mark is below its own. After so many such streams it
-/// is let continue without the lost readings.
+/// A site older than release 0.3.0 closes its stream without a message if the mark here is below its own. After this
+/// many such streams, it may continue without the lost readings.
 const MAX_EMPTY_STREAMS: i64 = 3;
 
-/// The replay that must precede the site's outbox, if it has confirmations of entries that are not here.
+/// The replay that must precede the site's outbox, if the site holds acknowledgements for entries that are missing
+/// here.
 pub(super) async fn request_replay(
     store: &AdminStore,
     tx: &mut Transaction<'_, Any>,
-    (site, fence): (i64, &LinkFence),
+    site: i64,
+    fence: &LinkFence,
     hello: &Hello,
     now: Millis,
 ) -> Result<Option<Replay>, LinkError> {
     let Some(resume) = &hello.resume else { return Ok(None) };
-    let target = sqlx::query("UPDATE sites SET catch_up_through = $1 WHERE key = $2");
-    target.bind(int(resume.last)?).bind(site).execute(&mut **tx).await?;
+    let set_target = sqlx::query("UPDATE sites SET catch_up_through = $1 WHERE key = $2");
+    set_target.bind(int(resume.last)?).bind(site).execute(&mut **tx).await?;
+
     let after = fence.last_through.or(fence.through).map(uint).max(resume.enrolled_after);
-    // A recovery of the cluster skips the numbers below its base.
-    let Some(after) = after.filter(|after| resume.acked > *after && resume.acked >= hello.outbox_base) else {
+    let Some(after) = after else { return Ok(None) };
+    // A recovered cluster skips the numbers below its base, so they are not missing.
+    let has_lost_entries = resume.acked > after && resume.acked >= hello.outbox_base;
+    if !has_lost_entries {
         return Ok(None);
-    };
+    }
     if let Some(from_ms) = fence.replay_from_ms {
         return Ok(Some(Replay { after, from_ms: uint(from_ms) }));
     }
-    // At or below the mark, a copy of the site has sent the latest batch.
+
+    // If `acked` is at or below the mark, there was no restore: a copy of the site has sent the latest batch.
     if fence.through.is_none_or(|through| uint(through) < resume.acked) {
         notice_restore(store, tx, RestoreSign::LostEntries(site), now).await?;
     }
-    // What the cluster read for another customer is not this one's.
-    let from_ms = sqlx::query_scalar(
+
+    // The replay leaves out what the cluster read while it was enrolled for another customer.
+    let query = sqlx::query_scalar(
         "UPDATE clusters SET replay_from_ms = (SELECT coalesce(max(o.revoked_at_ms), 0) FROM enrolments o
              JOIN sites s ON s.key = o.site WHERE o.cluster_id = $1 AND s.customer <> (SELECT customer FROM sites WHERE key = $2))
          WHERE cluster_id = $1 RETURNING replay_from_ms",
     );
-    let from_ms = from_ms.bind(&fence.cluster_id).bind(site).fetch_one(&mut **tx).await?;
+    let from_ms = query.bind(&fence.cluster_id).bind(site).fetch_one(&mut **tx).await?;
     Ok(Some(Replay { after, from_ms: uint(from_ms) }))
 }
 
-/// Whether a site that cannot replay is to continue wherever its outbox begins. If so, its next batch may leave a gap.
+/// Decides whether a site that cannot replay may continue wherever its outbox begins. If so, its next batch may leave
+/// a gap.
 pub(super) async fn allow_skip(tx: &mut Transaction<'_, Any>, site: i64) -> Result<bool, sqlx::Error> {
-    let allow = sqlx::query(
+    let update = sqlx::query(
         "UPDATE clusters SET may_skip = 1 WHERE cluster_id = (SELECT s.cluster_id FROM sites s
              WHERE s.key = $1 AND (s.empty_streams >= $2 OR s.caught_up < (SELECT number FROM recovery)))",
     );
-    Ok(allow.bind(site).bind(MAX_EMPTY_STREAMS).execute(&mut **tx).await?.rows_affected() > 0)
+    Ok(update.bind(site).bind(MAX_EMPTY_STREAMS).execute(&mut **tx).await?.rows_affected() > 0)
 }
 
 /// Stores a page of the replay of the entries through `acked`.
 pub(crate) async fn store_history(
     store: &AdminStore,
-    holder: AdmittedLink,
+    link: AdmittedLink,
     page: &HistoryPage,
     acked: u64,
     now: Millis,
@@ -73,12 +82,13 @@ pub(crate) async fn store_history(
     if page.entries.len() > MAX_BATCH_ENTRIES {
         return Err(malformed(format!("a page of {} readings", page.entries.len())));
     }
+
     let source = BatchSource::History { completes: page.last.then_some(acked) };
-    store_decoded(store, holder, source, &decode_history(&page.entries)?, now).await
+    store_decoded(store, link, source, &decode_history(&page.entries)?, now).await
 }
 
-/// Ends the wait for a site whose outbox has arrived as far as it reached when the site connected.
-pub(super) async fn note_progress(
+/// Marks a site as caught up once its entries have arrived up to where its outbox ended when it connected.
+pub(super) async fn record_progress(
     tx: &mut Transaction<'_, Any>,
     site: i64,
     through: u64,
@@ -87,20 +97,23 @@ pub(super) async fn note_progress(
         "UPDATE sites SET caught_up = (SELECT number FROM recovery), catch_up_through = NULL
          WHERE key = $1 AND caught_up < (SELECT number FROM recovery) AND catch_up_through <= $2",
     );
-    Ok(caught_up.bind(site).bind(int(through)?).execute(&mut **tx).await.map(drop)?)
+    caught_up.bind(site).bind(int(through)?).execute(&mut **tx).await?;
+    Ok(())
 }
 
-/// The same at a check-in, which also sets the number to reach if the hello did not.
-pub(super) async fn note_pending(
+/// [`record_progress`] for a check-in, which also sets the number to reach if the `Hello` did not.
+pub(super) async fn record_pending(
     tx: &mut Transaction<'_, Any>,
-    (site, fence): (i64, &LinkFence),
+    site: i64,
+    fence: &LinkFence,
     pending: u64,
 ) -> Result<(), LinkError> {
     let through = uint(fence.last_through.unwrap_or(0));
-    let target = sqlx::query(
+    let set_target = sqlx::query(
         "UPDATE sites SET catch_up_through = $2
          WHERE key = $1 AND caught_up < (SELECT number FROM recovery) AND coalesce(catch_up_through, $2) >= $2",
     );
-    target.bind(site).bind(int(through.saturating_add(pending))?).execute(&mut **tx).await?;
-    note_progress(tx, site, through).await
+    set_target.bind(site).bind(int(through.saturating_add(pending))?).execute(&mut **tx).await?;
+
+    record_progress(tx, site, through).await
 }

@@ -1,4 +1,4 @@
-//! Tallies of stored readings: of a late one, after a wrong clock, and the recount of a device.
+//! Tallies that depend on stored readings: for a late reading, after a wrong clock, and in the recount of a device.
 
 use prost::Message as _;
 use quire_coordinator::identity::billed_agent::AgentHistory;
@@ -33,28 +33,31 @@ pub(crate) const BACKDATE_SQL: &str = concat!(
     of_device_sql!("$2", "$1")
 );
 
-/// Like [`advance`], for a device whose row has no tally: that of its last stored reading is looked up.
+/// Like [`advance`], for a device whose row has no tally. It continues from the tally of the last stored reading.
 pub(crate) async fn advance_from_stored(
     tx: &mut Transaction<'_, Any>,
     site: i64,
     meters: &mut Vec<Meter>,
-    (fact, at_ms): (&SiteReading, u64),
+    incoming: &SiteReading,
+    at_ms: u64,
 ) -> Result<Tally, LinkError> {
-    let last = match meters.is_empty() {
-        true => None,
-        false => neighbours(tx, site, &fact.row.device, i64::MAX).await?.0,
-    };
-    Ok(advance(meters, &last.unwrap_or_default(), &fact.reading, at_ms))
+    let mut last = None;
+    if !meters.is_empty() {
+        last = neighbours(tx, site, &incoming.row.device, i64::MAX).await?.0;
+    }
+
+    Ok(advance(meters, &last.unwrap_or_default(), &incoming.reading, at_ms))
 }
 
 /// The tally of a late reading that is not stored yet.
 pub(crate) async fn for_late_reading(
     tx: &mut Transaction<'_, Any>,
     site: i64,
-    (fact, at_ms): (&SiteReading, u64),
+    incoming: &SiteReading,
+    at_ms: u64,
 ) -> Result<Tally, LinkError> {
-    let (before, after) = neighbours(tx, site, &fact.row.device, int(at_ms)?).await?;
-    Ok(interpolate(&before.unwrap_or_default(), &fact.reading, at_ms, &after.unwrap_or_default()))
+    let (before, after) = neighbours(tx, site, &incoming.row.device, int(at_ms)?).await?;
+    Ok(interpolate(&before.unwrap_or_default(), &incoming.reading, at_ms, &after.unwrap_or_default()))
 }
 
 /// Moves a device's later readings back to `at_ms`: their times were wrong, and the reading at `at_ms`
@@ -68,21 +71,29 @@ pub(crate) async fn backdate(
     let moved =
         sqlx::query(BACKDATE_SQL).bind(device).bind(site).bind(int(at_ms)?).execute(&mut **tx).await?;
     if moved.rows_affected() > 0 {
-        month_ends::invalidate(tx, (site, device), (int(at_ms)?, i64::MAX)).await?;
+        month_ends::invalidate(tx, site, device, int(at_ms)?, i64::MAX).await?;
     }
     Ok(())
 }
 
 /// A row of [`RECOUNT_BATCH_SQL`].
-type RecountRow = (i64, i64, i64, String, Vec<u8>, Vec<u8>);
+#[derive(sqlx::FromRow)]
+struct RecountRow {
+    key: i64,
+    at_ms: i64,
+    late: i64,
+    address: String,
+    reading: Vec<u8>,
+    tally: Vec<u8>,
+}
 
 /// A device after a recount.
 pub(crate) struct Recounted {
     pub(crate) meters: Vec<Meter>,
-    /// That of its last reading.
+    /// The tally of its last reading.
     pub(crate) tally: Tally,
-    /// The key of its last billed reading: of a press with a print controller, only one agent is billed.
-    pub(crate) latest: Option<i64>,
+    /// The key of its last billed reading. In a press with a print controller, only one agent is billed.
+    pub(crate) latest_key: Option<i64>,
     /// The last serial number that it showed. A second network card may show none.
     pub(crate) serial: Option<String>,
 }
@@ -93,36 +104,54 @@ pub(crate) async fn recount(
     site: i64,
     device: &str,
 ) -> Result<Recounted, LinkError> {
-    month_ends::invalidate(tx, (site, device), (0, i64::MAX)).await?;
-    let (mut meters, mut tally, mut last) = (Vec::new(), Tally::default(), (-1_i64, 0_i64));
-    let (mut agents, mut last_billed, mut serial) = (AgentHistory::default(), None, None);
+    month_ends::invalidate(tx, site, device, 0, i64::MAX).await?;
+
+    let mut meters = Vec::new();
+    let mut tally = Tally::default();
+    let mut agents = AgentHistory::default();
+    let mut latest_key = None;
+    let mut serial = None;
+    let mut after_ms = -1_i64;
+    let mut after_key = 0_i64;
+
     loop {
-        let readings: Vec<RecountRow> = sqlx::query_as(RECOUNT_BATCH_SQL)
+        let rows: Vec<RecountRow> = sqlx::query_as(RECOUNT_BATCH_SQL)
             .bind(device)
             .bind(site)
-            .bind(last.0)
-            .bind(last.1)
+            .bind(after_ms)
+            .bind(after_key)
             .bind(RECOUNT_BATCH)
             .fetch_all(&mut **tx)
             .await?;
-        let Some((key, at_ms, ..)) = readings.last() else {
-            return Ok(Recounted { meters, tally, latest: last_billed, serial });
+        let Some(last_row) = rows.last() else {
+            return Ok(Recounted { meters, tally, latest_key, serial });
         };
-        last = (*at_ms, *key);
-        for (key, at_ms, late, address, reading, before) in readings {
-            let reading = convert::decode(&unpack(reading)).unwrap_or_default();
-            let is_billed = agents.admit(&mut meters, &reading, &address, uint(at_ms));
-            last_billed = if is_billed { Some(key) } else { last_billed };
+        after_ms = last_row.at_ms;
+        after_key = last_row.key;
+
+        for row in rows {
+            let at_ms = uint(row.at_ms);
+            let reading = convert::decode(&unpack(row.reading)).unwrap_or_default();
             serial = reading.facts.serial.as_deref().map(strip_nul).or(serial);
-            // The time of one that came late may be a guess. Were it a reset, the next one that is not late would show that, too.
-            tally = match !is_billed || (late != 0 && meters::total_decreased(&meters, &reading)) {
-                true => Tally { at_ms: uint(at_ms), ..tally },
-                false => advance(&mut meters, &tally, &reading, uint(at_ms)),
+
+            let is_billed = agents.admit(&mut meters, &reading, &row.address, at_ms);
+            if is_billed {
+                latest_key = Some(row.key);
+            }
+
+            // A late reading with a lower total is skipped, because its time may be a guess. After a real reset, the
+            // next reading that is not late shows the lower total too.
+            let is_skipped = !is_billed || (row.late != 0 && meters::total_decreased(&meters, &reading));
+            tally = if is_skipped {
+                Tally { at_ms, ..tally }
+            } else {
+                advance(&mut meters, &tally, &reading, at_ms)
             };
+
             let encoded = tally.encode_to_vec();
-            if encoded != before {
-                let changed = sqlx::query("UPDATE readings SET tally = $1 WHERE key = $2");
-                changed.bind(encoded).bind(key).execute(&mut **tx).await?;
+            if encoded != row.tally {
+                let update = sqlx::query("UPDATE readings SET tally = $1 WHERE key = $2");
+                update.bind(encoded).bind(row.key).execute(&mut **tx).await?;
             }
         }
     }
@@ -138,6 +167,7 @@ mod tests {
     async fn tallies_are_looked_up_by_device_and_time() {
         let dir = tempfile::tempdir().unwrap();
         let store = AdminStore::open(dir.path(), None).await.unwrap();
+
         for statement in [NEIGHBOURS_SQL, RECOUNT_BATCH_SQL, BACKDATE_SQL] {
             let sql = sqlx::AssertSqlSafe(format!("EXPLAIN QUERY PLAN {statement}"));
             let plan: Vec<(i64, i64, i64, String)> =
@@ -145,6 +175,7 @@ mod tests {
             assert!(plan.iter().any(|step| step.3.contains("(series=? AND at_ms")), "{plan:?}");
             assert!(!plan.iter().any(|step| step.3.contains("SCAN readings")), "{plan:?}");
         }
+
         store.close().await;
     }
 }

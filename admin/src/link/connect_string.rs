@@ -29,11 +29,15 @@ impl FromStr for PublicAddress {
         let authority = text.strip_prefix("https://").unwrap_or(text);
         let parse = || {
             let uri: Uri = format!("https://{authority}").parse().ok()?;
-            let (host, port) = (uri.host()?, uri.port_u16().unwrap_or(DEFAULT_PORT));
+            let host = uri.host()?;
+            let port = uri.port_u16().unwrap_or(DEFAULT_PORT);
             let address = format!("{host}:{port}");
-            let usable = !matches!(host, "" | "0.0.0.0" | "[::]") && port != 0;
-            (usable && [host, &address].contains(&authority)).then_some(PublicAddress(address))
+
+            let is_reachable = !matches!(host, "" | "0.0.0.0" | "[::]") && port != 0;
+            let has_nothing_else = authority == host || authority == address;
+            (is_reachable && has_nothing_else).then_some(PublicAddress(address))
         };
+
         parse().ok_or("expected the HOST or HOST:PORT at which sites reach this Web Admin, such as admin.example.com:443")
     }
 }
@@ -50,7 +54,7 @@ impl PublicAddress {
         &self.0
     }
 
-    /// Makes this the address in connection strings.
+    /// Stores this address in the data directory, for later connection strings.
     pub(crate) fn record(&self, dir: &Path) -> anyhow::Result<()> {
         authority::write_private(&dir.join(ADDRESS_FILE), &format!("{self}\n"))
     }
@@ -72,6 +76,7 @@ impl PublicAddress {
         if !listen.ip().is_unspecified() {
             return PublicAddress(listen.to_string());
         }
+
         let host = fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_else(|_| "localhost".to_owned());
         PublicAddress(format!("{}:{}", host.trim(), listen.port()))
     }
@@ -106,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_public_address_is_a_host_with_an_optional_port() {
+    fn public_address_is_a_host_with_an_optional_port() {
         for (text, url) in [
             ("admin.example", "https://admin.example:443"),
             ("https://admin.example:8443/", "https://admin.example:8443"),
@@ -114,6 +119,7 @@ mod tests {
         ] {
             assert_eq!(text.parse::<PublicAddress>().unwrap().to_string(), url);
         }
+
         for bad in ["", "http://admin.example", "0.0.0.0:443", "a:99999", "a/path", "user@a", "a b"] {
             assert!(bad.parse::<PublicAddress>().is_err(), "{bad}");
         }

@@ -40,9 +40,9 @@ const MAX_CONCURRENT_REGISTRATIONS: usize = 3;
 pub(crate) struct EnrollmentService {
     authority: Arc<AdminCa>,
     store: AdminStore,
-    wrong: WrongCodeLimiter,
-    /// Registrations under way: they go on without their callers, who may be strangers.
-    turns: Arc<Semaphore>,
+    wrong_codes: WrongCodeLimiter,
+    /// Limits concurrent registrations, which continue after their unauthenticated callers disconnect.
+    permits: Arc<Semaphore>,
 }
 
 #[tonic::async_trait]
@@ -50,12 +50,13 @@ impl Enrollment for EnrollmentService {
     async fn register(&self, request: Request<RegisterRequest>) -> Result<Response<RegisterReply>, Status> {
         let peer = request.remote_addr().map(|address| address.ip());
         let now = clock::now();
-        if self.wrong.is_blocked(peer, now) {
+        if self.wrong_codes.is_blocked(peer, now) {
             return Err(Status::resource_exhausted("too many wrong codes: wait a minute"));
         }
+
         let reply = self.enroll(&request.into_inner(), now).await;
         if reply.as_ref().is_err_and(|status| status.code() == tonic::Code::PermissionDenied) {
-            self.wrong.record_failure(peer, now);
+            self.wrong_codes.record_failure(peer, now);
             tracing::warn!(?peer, "enrolment with a code that is not valid");
         }
         reply.map(Response::new)
@@ -64,9 +65,8 @@ impl Enrollment for EnrollmentService {
 
 impl EnrollmentService {
     pub(crate) fn new(authority: Arc<AdminCa>, store: AdminStore) -> Self {
-        let (wrong, turns) =
-            (WrongCodeLimiter::default(), Arc::new(Semaphore::new(MAX_CONCURRENT_REGISTRATIONS)));
-        EnrollmentService { authority, store, wrong, turns }
+        let permits = Arc::new(Semaphore::new(MAX_CONCURRENT_REGISTRATIONS));
+        EnrollmentService { authority, store, wrong_codes: WrongCodeLimiter::default(), permits }
     }
 
     async fn enroll(&self, request: &RegisterRequest, now: Millis) -> Result<RegisterReply, Status> {
@@ -79,38 +79,54 @@ impl EnrollmentService {
         if request.requests.is_empty() {
             return Err(Status::invalid_argument("no certificate request"));
         }
-        // Checked before the code is spent.
-        let checked =
+
+        // Verified before the code is spent.
+        let verified =
             verify_requests(&self.authority, &request.requests).map_err(Status::invalid_argument)?;
-        let hashed = RegisterRequest { code: String::new(), ..request.clone() }.encode_to_vec();
-        let turn = Arc::clone(&self.turns).acquire_owned().await;
-        let (store, asked) = (self.store.clone(), request.clone());
-        // It goes on when the site gives up: what a large one takes along may take longer, and it finds that done when it asks again.
-        let registered = tokio::spawn(async move {
-            let _turn = turn;
-            let registration = SiteRegistration {
-                code: &asked.code,
-                cluster_id: &asked.cluster_id,
-                cluster_name: &asked.cluster_name,
-                request_sha256: &secret::sha256(&hashed),
-                nodes: &node_names(&asked.requests),
-            };
-            register(&store, &registration, now).await
-        });
-        let registered = registered.await.map_err(|_| Status::internal("registering failed"))?;
-        let (site_id, site) = registered.map_err(refusal_status)?;
-        let mut certificates = Vec::with_capacity(checked.len());
-        for request in &checked {
-            let certificate_der = self.authority.sign(request, &site_id, now).map_err(|error| {
+        let (site_id, site) = self.register_site(request, now).await?;
+
+        let mut certificates = Vec::with_capacity(verified.len());
+        for csr in &verified {
+            let certificate_der = self.authority.sign(csr, &site_id, now).map_err(|error| {
                 tracing::error!(error = format!("{error:#}"), "sign a certificate");
                 Status::internal("signing failed")
             })?;
-            certificates
-                .push(IssuedCertificate { node: request.node, certificate_der: certificate_der.into() });
+            certificates.push(IssuedCertificate { node: csr.node, certificate_der: certificate_der.into() });
         }
+
         tracing::info!(site, cluster = request.cluster_name, nodes = certificates.len(), "site enrolled");
         let ca_certificate_der = self.authority.certificate().to_vec().into();
         Ok(RegisterReply { site, ca_certificate_der, certificates })
+    }
+
+    /// Spends the code, and returns the id and the name of its site.
+    ///
+    /// The work runs in its own task, which continues if the site times out. Moving a large site's data may take that
+    /// long, and the site's retry then finds it done.
+    async fn register_site(
+        &self,
+        request: &RegisterRequest,
+        now: Millis,
+    ) -> Result<(String, String), Status> {
+        let without_code = RegisterRequest { code: String::new(), ..request.clone() }.encode_to_vec();
+        let permit = Arc::clone(&self.permits).acquire_owned().await;
+        let store = self.store.clone();
+        let request = request.clone();
+
+        let task = tokio::spawn(async move {
+            let _permit = permit;
+            let registration = SiteRegistration {
+                code: &request.code,
+                cluster_id: &request.cluster_id,
+                cluster_name: &request.cluster_name,
+                request_sha256: &secret::sha256(&without_code),
+                nodes: &node_names(&request.requests),
+            };
+            register(&store, &registration, now).await
+        });
+
+        let registered = task.await.map_err(|_| Status::internal("registering failed"))?;
+        registered.map_err(refusal_status)
     }
 }
 
@@ -128,6 +144,7 @@ fn verify_requests(
     {
         return Err("a node's name is too long or its number out of range".to_owned());
     }
+
     let check = |request: &CertificateRequest| authority.verify_csr(request.node, &request.csr_der);
     requests.iter().map(check).collect::<Result<_, CsrError>>().map_err(|error| error.to_string())
 }
@@ -153,32 +170,44 @@ fn refusal_status(error: RegisterError) -> Status {
 /// Rate limit on wrong codes: each peer's count in the current minute.
 #[derive(Debug, Default)]
 pub(crate) struct WrongCodeLimiter {
-    peers: Mutex<HashMap<IpAddr, (u32, u64)>>,
+    peers: Mutex<HashMap<IpAddr, WrongCodeCount>>,
+}
+
+#[derive(Debug)]
+struct WrongCodeCount {
+    /// Minutes since the Unix epoch.
+    minute: u64,
+    count: u32,
 }
 
 impl WrongCodeLimiter {
     fn is_blocked(&self, peer: Option<IpAddr>, now: Millis) -> bool {
         let peers = self.peers.lock().unwrap_or_else(PoisonError::into_inner);
         peer.and_then(|peer| peers.get(&network(peer)))
-            .is_some_and(|(count, minute)| *count >= MAX_WRONG_CODES_PER_MINUTE && *minute == now.0 / 60_000)
+            .is_some_and(|wrong| wrong.count >= MAX_WRONG_CODES_PER_MINUTE && wrong.minute == now.0 / 60_000)
     }
 
     fn record_failure(&self, peer: Option<IpAddr>, now: Millis) {
         let Some(peer) = peer else { return };
         let minute = now.0 / 60_000;
+
         let mut peers = self.peers.lock().unwrap_or_else(PoisonError::into_inner);
         if peers.len() >= MAX_TRACKED_PEERS {
-            peers.retain(|_, (_, seen)| *seen == minute);
+            peers.retain(|_, wrong| wrong.minute == minute);
         }
         if peers.len() >= MAX_TRACKED_PEERS {
             peers.clear();
         }
-        let entry = peers.entry(network(peer)).or_insert((0, minute));
-        *entry = if entry.1 == minute { (entry.0 + 1, minute) } else { (1, minute) };
+
+        let wrong = peers.entry(network(peer)).or_insert(WrongCodeCount { minute, count: 0 });
+        if wrong.minute != minute {
+            *wrong = WrongCodeCount { minute, count: 0 };
+        }
+        wrong.count += 1;
     }
 }
 
-/// One subscriber is one IPv4 address or one IPv6 /64.
+/// The unit that rate limits count by: one IPv4 address, or one IPv6 /64, which is what one subscriber has.
 pub(crate) fn network(peer: IpAddr) -> IpAddr {
     match peer.to_canonical() {
         IpAddr::V4(address) => IpAddr::V4(address),
@@ -191,26 +220,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn five_wrong_codes_close_the_door_for_the_rest_of_the_minute() {
-        let (codes, peer) = (WrongCodeLimiter::default(), Some(IpAddr::from([192, 0, 2, 7])));
+    fn five_wrong_codes_block_a_peer_for_the_rest_of_the_minute() {
+        let limiter = WrongCodeLimiter::default();
+        let peer = Some(IpAddr::from([192, 0, 2, 7]));
         let now = Millis(600_000);
+
         for _ in 0..5 {
-            assert!(!codes.is_blocked(peer, now));
-            codes.record_failure(peer, now);
+            assert!(!limiter.is_blocked(peer, now));
+            limiter.record_failure(peer, now);
         }
-        assert!(codes.is_blocked(peer, now));
-        assert!(!codes.is_blocked(Some(IpAddr::from([192, 0, 2, 8])), now));
-        assert!(!codes.is_blocked(peer, Millis(660_000)));
-        codes.record_failure(peer, Millis(660_000));
-        assert!(!codes.is_blocked(peer, Millis(660_000)));
+        assert!(limiter.is_blocked(peer, now));
+        assert!(!limiter.is_blocked(Some(IpAddr::from([192, 0, 2, 8])), now));
+
+        assert!(!limiter.is_blocked(peer, Millis(660_000)));
+        limiter.record_failure(peer, Millis(660_000));
+        assert!(!limiter.is_blocked(peer, Millis(660_000)));
     }
 
     #[test]
-    fn the_memory_of_peers_is_bounded() {
-        let codes = WrongCodeLimiter::default();
+    fn number_of_tracked_peers_is_bounded() {
+        let limiter = WrongCodeLimiter::default();
         for n in 0..3 * MAX_TRACKED_PEERS {
-            codes.record_failure(Some(IpAddr::from((n as u32).to_be_bytes())), Millis(0));
+            limiter.record_failure(Some(IpAddr::from((n as u32).to_be_bytes())), Millis(0));
         }
-        assert!(codes.peers.lock().unwrap().len() <= MAX_TRACKED_PEERS);
+
+        assert!(limiter.peers.lock().unwrap().len() <= MAX_TRACKED_PEERS);
     }
 }

@@ -1,4 +1,4 @@
-//! The record of a site's failed attempts, from which pages say why its readings do not arrive.
+//! The record of a site's failed connection attempts, from which the console explains why its readings do not arrive.
 
 use quire_proto::id::Millis;
 
@@ -8,9 +8,10 @@ use crate::store::AdminStore;
 /// How an attempt failed. The words are those of `LinkRefusal::word`, or `database`.
 #[derive(Clone, Copy)]
 pub(super) enum FailedAttempt {
-    /// A caller that was not admitted may be a former leader or a copy, so it counts only once the site is due.
+    /// A caller that was not admitted may be a former leader or a copy, so its refusal counts only once the site's
+    /// check-in is overdue.
     Refused { word: &'static str, was_admitted: bool },
-    /// A site of an earlier release left right after the welcome.
+    /// A site of an earlier release closed the stream right after the `Welcome`.
     Empty,
 }
 
@@ -34,6 +35,7 @@ pub(super) async fn record(
             sqlx::query("UPDATE sites SET empty_streams = empty_streams + 1 WHERE key = $1").bind(site)
         }
     };
+
     if store.execute(update).await?.rows_affected() > 0 {
         store.notify_changed();
     }

@@ -25,46 +25,49 @@ const MAX_SITE_CONNECTIONS: usize = 4096;
 pub(crate) const MAX_UNAUTHENTICATED_CONNECTIONS: usize = 512;
 /// Completed handshakes that tonic has not taken yet. It takes them at once, so the queue never fills.
 const MAX_READY_CONNECTIONS: usize = 64;
-/// A handshake takes two round trips; whoever needs longer is not a node.
+/// A handshake takes two round trips. A peer that needs longer than this is not a node.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 type Connection = TlsStream<LimitedStream>;
 
-/// Accepts until `stop`.
+/// Accepts connections until `stop` is cancelled, and yields each after its TLS handshake.
 pub(crate) fn incoming(
-    entrance: LimitedListener,
+    listener: LimitedListener,
     config: Arc<ServerConfig>,
     stop: CancellationToken,
 ) -> ReceiverStream<io::Result<Connection>> {
     let (ready, stream) = mpsc::channel(MAX_READY_CONNECTIONS);
     tokio::spawn(async move {
-        let _ = stop.run_until_cancelled(accept(entrance, config, ready)).await;
+        let _ = stop.run_until_cancelled(accept(listener, config, ready)).await;
     });
     ReceiverStream::new(stream)
 }
 
 async fn accept(
-    mut entrance: LimitedListener,
+    mut listener: LimitedListener,
     config: Arc<ServerConfig>,
     ready: mpsc::Sender<io::Result<Connection>>,
 ) {
-    let (acceptor, sites) = (TlsAcceptor::from(config), ConnLimit::new(MAX_SITE_CONNECTIONS));
+    let acceptor = TlsAcceptor::from(config);
+    let site_limit = ConnLimit::new(MAX_SITE_CONNECTIONS);
+
     loop {
-        let caller = entrance.accept().await;
-        tokio::spawn(handshake(acceptor.clone(), caller, sites.clone(), ready.clone()));
+        let (tcp, peer) = listener.accept().await;
+        tokio::spawn(handshake(acceptor.clone(), tcp, peer, site_limit.clone(), ready.clone()));
     }
 }
 
 async fn handshake(
     acceptor: TlsAcceptor,
-    (guest, peer): (LimitedStream, SocketAddr),
-    sites: ConnLimit,
+    tcp: LimitedStream,
+    peer: SocketAddr,
+    site_limit: ConnLimit,
     ready: mpsc::Sender<io::Result<Connection>>,
 ) {
-    match tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(guest)).await {
+    match tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(tcp)).await {
         Ok(Ok(mut stream)) => {
             if stream.get_ref().1.peer_certificates().is_some() {
-                stream.get_mut().0.move_to(&sites);
+                stream.get_mut().0.move_to(&site_limit);
             }
             // Fails only when the server is stopping.
             let _ = ready.send(Ok(stream)).await;
@@ -98,7 +101,7 @@ mod tests {
             .with_root_certificates(roots)
     }
 
-    /// With the certificate of a node.
+    /// A client with the certificate of a node.
     fn site(authority: &AdminCa) -> ClientConfig {
         let key = KeyPair::generate().unwrap();
         let request = CertificateParams::default().serialize_request(&key).unwrap();
@@ -109,10 +112,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn strangers_cut_no_site_off() {
+    async fn unauthenticated_connections_do_not_evict_a_site() {
         let dir = tempfile::tempdir().unwrap();
         let authority = AdminCa::open(dir.path(), clock::now()).unwrap();
-        // However long ago the server was started.
+        // The server's certificate must be accepted however long ago the server was started.
         let config = authority.server_config(dir.path(), quire_proto::id::Millis(0)).unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
@@ -122,15 +125,17 @@ mod tests {
             let name = ServerName::try_from(SERVER_NAME).unwrap();
             TlsConnector::from(Arc::new(config)).connect(name, tcp).await.unwrap()
         };
+
         let mut site = connect(site(&authority)).await;
         let mut link = arrived.next().await.unwrap().unwrap();
-        let _stranger = connect(client(&authority).with_no_client_auth()).await;
+        let _unauthenticated = connect(client(&authority).with_no_client_auth()).await;
         let mut enrolment = arrived.next().await.unwrap().unwrap();
 
         let _silent =
             [TcpStream::connect(address).await.unwrap(), TcpStream::connect(address).await.unwrap()];
         let read = tokio::time::timeout(Duration::from_secs(60), enrolment.read_u8()).await;
-        assert!(read.expect("it still has a place").is_err());
+        assert!(read.expect("the enrolment was not evicted").is_err());
+
         site.write_all(b"x").await.unwrap();
         site.flush().await.unwrap();
         assert_eq!(link.read_u8().await.unwrap(), b'x');

@@ -1,8 +1,9 @@
 //! Connections from sites: one gRPC stream per site, opened by the leader that holds the highest claim.
 //!
 //! This file runs the streams. `listener` accepts connections, `enroll` issues a site's first certificates, and
-//! `connect_string` writes what a site needs for that. `crate::intake` stores the messages.
-//! `restore_signs`, `resume` and `notes` serve the recovery from a restore, and `failures` records failed attempts.
+//! `connect_string` builds the string that a site needs to enrol. `crate::intake` stores the messages.
+//! `restore_signs`, `resume` and `notes` handle the recovery from a database restore, and `failures` records failed
+//! attempts.
 //!
 //! The client certificate identifies the caller; the store authorises it, again for every message. A refusal
 //! is a message with the reason, after which the stream ends. Malformed bytes end the stream, too. Nothing
@@ -29,8 +30,8 @@ use std::time::Duration;
 use prost::bytes::Bytes;
 use quire_proto::WIRE_VERSION;
 use quire_proto::upstream::{
-    Batch, DeltaBatch, FromSite, Hello, IssuedCertificate, JobResult, Received, Refused, ReleaseChunk,
-    ReleaseRequest, Resend, SignRequest, Signed, ToSite, from_site, link_server, to_site,
+    Batch, CertificateRequest, DeltaBatch, FromSite, Hello, IssuedCertificate, JobResult, Received, Refused,
+    ReleaseChunk, ReleaseRequest, Resend, SignRequest, Signed, ToSite, from_site, link_server, to_site,
 };
 use tokio::sync::{Notify, OnceCell, Semaphore, mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
@@ -58,12 +59,13 @@ pub(crate) const MAX_LINK_MESSAGE_BYTES: usize = 16 << 20;
 /// Replies that the site has not read yet, a few bytes each except for jobs. When the queue is full, the
 /// stream reads no further message, which slows the site down.
 const MAX_QUEUED_REPLIES: usize = 32;
-/// Of these, parts of a release, of up to 256 KiB each.
+/// How many of the queued replies may be chunks of a release, of up to 256 KiB each.
 const MAX_QUEUED_CHUNKS: usize = 4;
-/// A leader says Hello with its first packet.
+/// Timeout for the `Hello`, which a leader sends with its first packet.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
-/// What a message asks of the database; a full batch takes seconds, some minutes where each question has a long way. A
-/// server that vanished without a word would be waited for for ever, and others for the connection.
+/// Timeout for the database work of one message. A full batch takes seconds, or minutes if the database is far away.
+/// Without it, a stream would wait for ever for a database server that vanished, and block others that need its
+/// connection.
 const STEP_TIMEOUT: Duration = Duration::from_secs(300);
 /// Length limit of the names and keywords in a `Hello`.
 const MAX_NAME_BYTES: usize = 256;
@@ -75,15 +77,16 @@ pub(crate) struct LinkRegistry {
     job_key: ServerJobKey,
     store: AdminStore,
     stop: CancellationToken,
-    /// By site key. The store's numbers say which stream is the newer one: nobody holds this while the database works, so
-    /// that one site's locked row keeps no other out.
+    /// The streams by site key. The connection numbers from the store decide which stream is newer, so this lock is
+    /// never held during a database call, and one site's locked row cannot block other sites.
     live: Mutex<HashMap<i64, LiveLink>>,
-    /// Batches wait here and not for a connection, so that a Hello or a person waits for one of them at most.
+    /// Batches queue here and not for a database connection, so that a `Hello` or a console user waits for at most one
+    /// batch.
     batches: Semaphore,
     /// The same for loading the bases of delta batches, which uses a connection of the streams' pool.
     base_loads: Semaphore,
     /// Set once the data directory was checked for signs of a restore.
-    checked: OnceCell<()>,
+    restore_checked: OnceCell<()>,
     /// The list of removals that sites should keep.
     removals: watch::Sender<Bytes>,
 }
@@ -91,7 +94,9 @@ pub(crate) struct LinkRegistry {
 #[derive(Debug)]
 struct LiveLink {
     connection: i64,
+    /// Cancelled when a newer stream replaces this one.
     end: CancellationToken,
+    /// Makes the stream look for jobs and check that it is still current.
     wake: Arc<Notify>,
 }
 
@@ -100,6 +105,7 @@ impl LinkRegistry {
         let writers = store.write.options().get_max_connections();
         let batches = Semaphore::new(writers.saturating_sub(1).max(1) as usize);
         let job_key = ServerJobKey::of(&authority);
+
         LinkRegistry {
             authority,
             job_key,
@@ -108,31 +114,34 @@ impl LinkRegistry {
             live: Mutex::default(),
             batches,
             base_loads: Semaphore::new(1),
-            checked: OnceCell::new(),
+            restore_checked: OnceCell::new(),
             removals: watch::Sender::default(),
         }
     }
 
-    /// Precedes the first stream, so that every site that catches up does so after the restore is recorded.
+    /// Runs before the first stream, so that a restore is recorded before any site catches up.
     async fn check_for_restore(&self) -> Result<(), AdminStoreError> {
-        self.checked.get_or_try_init(|| restore_signs::check(&self.store)).await.copied()
+        self.restore_checked.get_or_try_init(|| restore_signs::check(&self.store)).await.copied()
     }
 
-    /// Lets streams look for jobs, revocation and newer streams, which other processes may have written to the database.
+    /// Wakes the streams to look for jobs, revocation and newer streams, which other processes may have written to the
+    /// database.
     pub(crate) async fn wake(&self) -> Result<(), AdminStoreError> {
         self.check_for_restore().await?;
+
         let removals = notes::removals(&self.store, &self.authority).await?;
         self.removals.send_if_modified(|before| std::mem::replace(before, removals.clone()) != removals);
-        let quiet = self.store.idle_links().await?;
+
+        let idle = self.store.idle_links().await?;
         for (site, live) in self.live().iter() {
-            if !quiet.contains(&(*site, live.connection)) {
+            if !idle.contains(&(*site, live.connection)) {
                 live.wake.notify_one();
             }
         }
         Ok(())
     }
 
-    /// Lets a site's stream look for jobs, if this server holds it.
+    /// Wakes a site's stream to look for jobs, if this server holds it.
     pub(crate) fn wake_site(&self, site: i64) {
         if let Some(live) = self.live().get(&site) {
             live.wake.notify_one();
@@ -144,30 +153,32 @@ impl LinkRegistry {
     }
 
     /// Registers a stream and ends the one that it replaces. False if a newer one was registered first.
-    fn register(&self, site: i64, this: LiveLink) -> bool {
+    fn register(&self, site: i64, stream: LiveLink) -> bool {
         let mut live = self.live();
-        if live.get(&site).is_some_and(|other| other.connection > this.connection) {
+        if live.get(&site).is_some_and(|other| other.connection > stream.connection) {
             return false;
         }
-        if let Some(older) = live.insert(site, this) {
+
+        if let Some(older) = live.insert(site, stream) {
             older.end.cancel();
         }
         metrics::gauge!("quire_admin_links").set(live.len() as f64);
+
         true
     }
 
-    fn remove(&self, holder: AdmittedLink) {
+    fn remove(&self, link: AdmittedLink) {
         let mut live = self.live();
-        if live.get(&holder.site).is_some_and(|live| live.connection == holder.connection) {
-            live.remove(&holder.site);
+        if live.get(&link.site).is_some_and(|live| live.connection == link.connection) {
+            live.remove(&link.site);
             metrics::gauge!("quire_admin_links").set(live.len() as f64);
         }
     }
 
-    async fn unregister(&self, holder: AdmittedLink) {
-        self.remove(holder);
-        let left = async { Ok(self.store.remove_link(holder).await?) };
-        if let Err(StreamEnd::Failed(error)) = with_timeout(left).await {
+    async fn unregister(&self, link: AdmittedLink) {
+        self.remove(link);
+        let delete_row = async { Ok(self.store.remove_link(link).await?) };
+        if let Err(StreamEnd::Failed(error)) = with_timeout(delete_row).await {
             tracing::error!(%error, "note the end of a link");
         }
     }
@@ -191,28 +202,31 @@ impl link_server::Link for LinkService {
             .and_then(|certificates| certificates.first())
             .and_then(authority::identity)
             .ok_or_else(|| Status::unauthenticated("the link needs a site's certificate: enrol first"))?;
-        let failed = |error: AdminStoreError| {
+
+        let unavailable = |error: AdminStoreError| {
             tracing::error!(%error, "look up a site");
             Status::unavailable("the database failed")
         };
-        self.0.check_for_restore().await.map_err(failed)?;
-        let Some(site) = self.0.store.authorized_site(&identity.site).await.map_err(failed)? else {
-            return Err(resume::refuse_site(&self.0, &identity.site, request.into_inner())
-                .await
-                .unwrap_or_else(failed));
+
+        self.0.check_for_restore().await.map_err(unavailable)?;
+        let Some(site) = self.0.store.authorized_site(&identity.site).await.map_err(unavailable)? else {
+            let refusal = resume::refuse_site(&self.0, &identity.site, request.into_inner()).await;
+            return Err(refusal.unwrap_or_else(unavailable));
         };
-        let (answers, stream) = mpsc::channel(MAX_QUEUED_REPLIES);
+
+        let (replies, stream) = mpsc::channel(MAX_QUEUED_REPLIES);
         let session = LinkSession {
-            links: Arc::clone(&self.0),
+            registry: Arc::clone(&self.0),
             site,
             identity,
             input: request.into_inner(),
-            answers,
+            replies,
             removals: self.0.removals.subscribe(),
             kept_removals: None,
             replay_through: None,
             may_be_behind: false,
         };
+
         tokio::spawn(session.run());
         Ok(Response::new(ReceiverStream::new(stream)))
     }
@@ -246,33 +260,54 @@ impl From<AdminStoreError> for StreamEnd {
     }
 }
 
+/// A stream that was admitted and registered.
+struct RegisteredLink {
+    link: AdmittedLink,
+    /// See [`LiveLink`] for this and `wake`.
+    end: CancellationToken,
+    wake: Arc<Notify>,
+}
+
 /// One stream, from its first message to its end.
 struct LinkSession {
-    links: Arc<LinkRegistry>,
+    registry: Arc<LinkRegistry>,
     site: AuthorizedSite,
     identity: SiteIdentity,
     input: Streaming<FromSite>,
-    answers: mpsc::Sender<Result<ToSite, Status>>,
+    replies: mpsc::Sender<Result<ToSite, Status>>,
     removals: watch::Receiver<Bytes>,
     /// The site's list of removals, once it is known.
     kept_removals: Option<Bytes>,
     /// On a stream that carries a replay and nothing else: the last number that was lost.
     replay_through: Option<u64>,
-    /// The site cannot say that the database is behind it, and has sent only its hello.
+    /// The site's release cannot report that the database is behind it, and the site has sent nothing but its `Hello`.
     may_be_behind: bool,
 }
 
 impl LinkSession {
     async fn run(mut self) {
         let (end, was_admitted) = match self.admit().await {
-            Ok((holder, end, wake)) => {
-                let ended = self.serve(holder, &end, &wake).await;
-                self.links.unregister(holder).await;
-                (ended, true)
+            Ok(registered) => {
+                let end = self.serve(&registered).await;
+                self.registry.unregister(registered.link).await;
+                (end, true)
             }
             Err(end) => (end, false),
         };
-        let attempt = match &end {
+
+        if let Some(attempt) = self.failed_attempt(&end, was_admitted) {
+            let record = failures::record(&self.registry.store, self.site.key, attempt, clock::now());
+            if !matches!(tokio::time::timeout(QUICK_QUERY_TIMEOUT, record).await, Ok(Ok(()))) {
+                tracing::debug!(site = self.site.name, "a failed attempt was not recorded");
+            }
+        }
+
+        self.close(end).await;
+    }
+
+    /// The failure to record for a stream that ended with `end`, if it is one.
+    fn failed_attempt(&self, end: &StreamEnd, was_admitted: bool) -> Option<FailedAttempt> {
+        match end {
             StreamEnd::Stopping | StreamEnd::Refused(LinkRefusal::Replaced { .. } | LinkRefusal::Revoked) => {
                 None
             }
@@ -281,55 +316,63 @@ impl LinkSession {
             }
             StreamEnd::Failed(_) => Some(FailedAttempt::Refused { word: "database", was_admitted }),
             StreamEnd::Gone(_) => self.may_be_behind.then_some(FailedAttempt::Empty),
-        };
-        if let Some(attempt) = attempt {
-            let record = failures::record(&self.links.store, self.site.key, attempt, clock::now());
-            if !matches!(tokio::time::timeout(QUICK_QUERY_TIMEOUT, record).await, Ok(Ok(()))) {
-                tracing::debug!(site = self.site.name, "a failed attempt was not recorded");
-            }
         }
-        self.close(end).await;
     }
 
-    /// Waits for the Hello and takes the site's place.
-    async fn admit(&mut self) -> Result<(AdmittedLink, CancellationToken, Arc<Notify>), StreamEnd> {
-        let stop = self.links.stop.clone();
-        let first = tokio::select! {
-            () = stop.cancelled() => return Err(StreamEnd::Stopping),
-            first = tokio::time::timeout(HELLO_TIMEOUT, self.input.message()) => first,
-        };
-        let first = match first {
-            Ok(Ok(Some(first))) => first,
-            Ok(Ok(None)) => return Err(StreamEnd::Gone("left without a Hello".to_owned())),
-            Ok(Err(status)) => return Err(StreamEnd::Gone(status.message().to_owned())),
-            Err(_) => return Err(StreamEnd::Refused(LinkRefusal::Malformed("no Hello".to_owned()))),
-        };
+    /// Waits for the `Hello`, makes this the site's only stream, and sends the `Welcome`.
+    async fn admit(&mut self) -> Result<RegisteredLink, StreamEnd> {
+        let first = self.first_message().await?;
         let Some(from_site::What::Hello(hello)) = first.what else {
-            return Err(StreamEnd::Refused(LinkRefusal::Malformed(
-                "the first message is no Hello".to_owned(),
-            )));
+            return Err(malformed("the first message is no Hello"));
         };
         self.check_hello(&hello).map_err(StreamEnd::Refused)?;
-        let (end, wake) = (CancellationToken::new(), Arc::new(Notify::new()));
-        let admitted = admit(&self.links.store, &self.site, &hello, first.epoch, clock::now());
-        let (holder, mut welcome) = with_timeout(async { Ok(admitted.await?) }).await?;
+
+        let admitted = admit(&self.registry.store, &self.site, &hello, first.epoch, clock::now());
+        let (link, mut welcome) = with_timeout(async { Ok(admitted.await?) }).await?;
         self.may_be_behind = hello.resume.is_none() && welcome.through > 0;
+
         if let Some(resume) = &hello.resume
             && let Err(end) = with_timeout(self.compare_notes(resume, &mut welcome)).await
         {
-            self.links.unregister(holder).await;
+            self.registry.unregister(link).await;
             return Err(end);
         }
-        let this = LiveLink { connection: holder.connection, end: end.clone(), wake: Arc::clone(&wake) };
-        if !self.links.register(holder.site, this) {
-            self.links.unregister(holder).await;
-            return Err(StreamEnd::Refused(LinkRefusal::Replaced { highest: holder.epoch }));
+
+        let end = CancellationToken::new();
+        let wake = Arc::new(Notify::new());
+        let live = LiveLink { connection: link.connection, end: end.clone(), wake: Arc::clone(&wake) };
+        if !self.registry.register(link.site, live) {
+            self.registry.unregister(link).await;
+            return Err(StreamEnd::Refused(LinkRefusal::Replaced { highest: link.epoch }));
         }
-        let (site, epoch, through) = (&self.site.name, holder.epoch, welcome.through);
-        tracing::info!(site, node = hello.node, epoch, through, mode = hello.mode, "link opened");
-        // The channel is empty: this cannot wait.
-        let _ = self.answers.send(Ok(answer(to_site::What::Welcome(welcome)))).await;
-        Ok((holder, end, wake))
+
+        tracing::info!(
+            site = self.site.name,
+            node = hello.node,
+            epoch = link.epoch,
+            through = welcome.through,
+            mode = hello.mode,
+            "link opened"
+        );
+        // The channel is still empty, so this does not block.
+        let _ = self.replies.send(Ok(to_site_message(to_site::What::Welcome(welcome)))).await;
+        Ok(RegisteredLink { link, end, wake })
+    }
+
+    /// Waits up to [`HELLO_TIMEOUT`] for the site's first message.
+    async fn first_message(&mut self) -> Result<FromSite, StreamEnd> {
+        let stop = self.registry.stop.clone();
+        let received = tokio::select! {
+            () = stop.cancelled() => return Err(StreamEnd::Stopping),
+            received = tokio::time::timeout(HELLO_TIMEOUT, self.input.message()) => received,
+        };
+
+        match received {
+            Ok(Ok(Some(message))) => Ok(message),
+            Ok(Ok(None)) => Err(StreamEnd::Gone("left without a Hello".to_owned())),
+            Ok(Err(status)) => Err(StreamEnd::Gone(status.message().to_owned())),
+            Err(_) => Err(malformed("no Hello")),
+        }
     }
 
     fn check_hello(&self, hello: &Hello) -> Result<(), LinkRefusal> {
@@ -342,31 +385,40 @@ impl LinkSession {
         if hello.node != self.identity.node {
             return Err(LinkRefusal::Node);
         }
+
         if [&hello.node_name, &hello.mode, &hello.version].iter().any(|word| word.len() > MAX_NAME_BYTES) {
             return Err(LinkRefusal::Malformed("a name in the Hello is too long".to_owned()));
         }
-        if hello.resume.as_ref().is_some_and(|it| it.url.len().max(it.next_url.len()) > 2 * MAX_NAME_BYTES) {
+        if hello
+            .resume
+            .as_ref()
+            .is_some_and(|resume| resume.url.len().max(resume.next_url.len()) > 2 * MAX_NAME_BYTES)
+        {
             return Err(LinkRefusal::Malformed("an address in the Hello is too long".to_owned()));
         }
         Ok(())
     }
 
-    async fn serve(&mut self, holder: AdmittedLink, end: &CancellationToken, wake: &Notify) -> StreamEnd {
-        let stop = self.links.stop.clone();
+    /// Handles the site's messages and the registry's wake-ups until the stream ends.
+    async fn serve(&mut self, registered: &RegisteredLink) -> StreamEnd {
+        let link = registered.link;
+        let stop = self.registry.stop.clone();
+
         let work = async {
             let open = async {
-                reopen_jobs(&self.links.store, holder.site).await?;
-                self.send_jobs(holder).await
+                reopen_jobs(&self.registry.store, link.site).await?;
+                self.send_jobs(link).await
             };
             if let Err(end) = with_timeout(open).await {
                 return end;
             }
+
             loop {
                 let step = tokio::select! {
-                    () = wake.notified() => with_timeout(self.handle_wake_up(holder)).await,
+                    () = registered.wake.notified() => with_timeout(self.handle_wake_up(link)).await,
                     Ok(()) = self.removals.changed() => with_timeout(self.send_removals()).await,
                     message = self.input.message() => match message {
-                        Ok(Some(message)) => with_timeout(self.handle(holder, message)).await,
+                        Ok(Some(message)) => with_timeout(self.handle(link, message)).await,
                         Ok(None) => Err(StreamEnd::Gone("the site closed the stream".to_owned())),
                         Err(status) => Err(StreamEnd::Gone(status.message().to_owned())),
                     },
@@ -376,95 +428,89 @@ impl LinkSession {
                 }
             }
         };
+
         tokio::select! {
             biased;
             () = stop.cancelled() => StreamEnd::Stopping,
-            () = end.cancelled() => StreamEnd::Refused(LinkRefusal::Replaced { highest: holder.epoch }),
+            () = registered.end.cancelled() => StreamEnd::Refused(LinkRefusal::Replaced { highest: link.epoch }),
             end = work => end,
         }
     }
 
-    async fn handle(&mut self, holder: AdmittedLink, message: FromSite) -> Result<(), StreamEnd> {
-        if message.epoch != holder.epoch {
-            return Err(StreamEnd::Refused(LinkRefusal::Epoch { highest: holder.epoch }));
+    async fn handle(&mut self, link: AdmittedLink, message: FromSite) -> Result<(), StreamEnd> {
+        if message.epoch != link.epoch {
+            return Err(StreamEnd::Refused(LinkRefusal::Epoch { highest: link.epoch }));
         }
+
         let what = message.what.ok_or_else(|| malformed("a message without content"))?;
         self.may_be_behind = false;
+
         match what {
-            from_site::What::History(page) => self.receive_history(holder, &page).await,
+            from_site::What::History(page) => self.receive_history(link, &page).await,
             from_site::What::Removals(list) => self.receive_removals(list).await,
             from_site::What::Hello(_) => Err(malformed("a second Hello")),
-            from_site::What::Batch(batch) => self.receive_batch(holder, &batch).await,
-            from_site::What::DeltaBatch(batch) => self.receive_delta_batch(holder, &batch).await,
+            from_site::What::Batch(batch) => self.receive_batch(link, &batch).await,
+            from_site::What::DeltaBatch(batch) => self.receive_delta_batch(link, &batch).await,
             from_site::What::CheckIn(check_in) => {
-                Ok(intake::check_in(&self.links.store, holder, &check_in, clock::now()).await?)
+                Ok(intake::check_in(&self.registry.store, link, &check_in, clock::now()).await?)
             }
-            from_site::What::Sign(request) => self.sign(holder, &request).await,
+            from_site::What::Sign(request) => self.sign(link, &request).await,
             from_site::What::Bundle(part) => {
-                Ok(receive_bundle_part(&self.links.store, holder, part, clock::now()).await?)
+                Ok(receive_bundle_part(&self.registry.store, link, part, clock::now()).await?)
             }
             from_site::What::OpenAlerts(open) => {
-                Ok(reconcile_alerts(&self.links.store, holder, open.ids, clock::now()).await?)
+                Ok(reconcile_alerts(&self.registry.store, link, open.ids, clock::now()).await?)
             }
-            from_site::What::JobResult(result) => self.close_job(holder, &result).await,
+            from_site::What::JobResult(result) => self.close_job(link, &result).await,
             from_site::What::Status(status) => {
-                Ok(put_status(&self.links.store, holder, &status, clock::now()).await?)
+                Ok(put_status(&self.registry.store, link, &status, clock::now()).await?)
             }
             from_site::What::ReleaseRequest(request) => self.send_chunk(&request).await,
             from_site::What::Goodbye(_) => Err(StreamEnd::Gone("goodbye".to_owned())),
         }
     }
 
-    async fn receive_batch(&mut self, holder: AdmittedLink, batch: &Batch) -> Result<(), StreamEnd> {
-        let turn = self.links.batches.acquire().await;
-        let taken =
-            store_batch(&self.links.store, holder, batch.first_seq, &batch.entries, clock::now()).await?;
-        drop(turn);
-        metrics::counter!("quire_admin_readings_stored_total").increment(taken.stored);
-        metrics::counter!("quire_admin_readings_skipped_total").increment(taken.skipped);
-        metrics::counter!("quire_admin_readings_duplicate_total").increment(taken.duplicates);
-        metrics::counter!("quire_admin_readings_conflict_total").increment(taken.conflicts);
-        log_batch(&self.site.name, &taken);
-        self.answer(to_site::What::Received(Received { through: taken.through })).await
+    async fn receive_batch(&mut self, link: AdmittedLink, batch: &Batch) -> Result<(), StreamEnd> {
+        let permit = self.registry.batches.acquire().await;
+        let receipt =
+            store_batch(&self.registry.store, link, batch.first_seq, &batch.entries, clock::now()).await?;
+        drop(permit);
+
+        metrics::counter!("quire_admin_readings_stored_total").increment(receipt.stored);
+        metrics::counter!("quire_admin_readings_skipped_total").increment(receipt.skipped);
+        metrics::counter!("quire_admin_readings_duplicate_total").increment(receipt.duplicates);
+        metrics::counter!("quire_admin_readings_conflict_total").increment(receipt.conflicts);
+        log_batch(&self.site.name, &receipt);
+
+        self.reply(to_site::What::Received(Received { through: receipt.through })).await
     }
 
-    async fn receive_delta_batch(
-        &mut self,
-        holder: AdmittedLink,
-        delta: &DeltaBatch,
-    ) -> Result<(), StreamEnd> {
-        let turn = self.links.base_loads.acquire().await;
-        let bases = delta_bases(&self.links.store, holder.site, delta).await?;
-        drop(turn);
+    async fn receive_delta_batch(&mut self, link: AdmittedLink, delta: &DeltaBatch) -> Result<(), StreamEnd> {
+        let permit = self.registry.base_loads.acquire().await;
+        let bases = delta_bases(&self.registry.store, link.site, delta).await?;
+        drop(permit);
+
         let Some(batch) = quire_proto::delta::decode(delta, bases) else {
             metrics::counter!("quire_admin_delta_batches_resent_total").increment(1);
-            return self.answer(to_site::What::Resend(Resend { first_seq: delta.first_seq })).await;
+            return self.reply(to_site::What::Resend(Resend { first_seq: delta.first_seq })).await;
         };
+
         metrics::counter!("quire_admin_delta_batches_total").increment(1);
-        self.receive_batch(holder, &batch).await
+        self.receive_batch(link, &batch).await
     }
 
-    /// Signs for nodes of the site itself; one bad request does not cost the others their certificates.
-    async fn sign(&mut self, holder: AdmittedLink, request: &SignRequest) -> Result<(), StreamEnd> {
-        self.links.store.check_link(holder).await?;
+    /// Signs certificates for the site's own nodes. An invalid request is skipped, so that the other nodes still get
+    /// theirs.
+    async fn sign(&mut self, link: AdmittedLink, request: &SignRequest) -> Result<(), StreamEnd> {
+        self.registry.store.check_link(link).await?;
         if request.requests.len() > MAX_CERT_REQUESTS {
             return Err(malformed("too many certificate requests"));
         }
+
         let mut certificates = Vec::new();
         let mut signed = Vec::new();
         for csr in &request.requests {
-            let certificate = match self.links.authority.verify_csr(csr.node, &csr.csr_der) {
-                Ok(_) if csr.name.len() > MAX_NAME_BYTES || i64::try_from(csr.node).is_err() => {
-                    Err("name too long or number out of range".to_owned())
-                }
-                Ok(checked) => self
-                    .links
-                    .authority
-                    .sign(&checked, &self.identity.site, clock::now())
-                    .map_err(|error| format!("{error:#}")),
-                Err(error) => Err(error.to_string()),
-            };
-            match certificate {
+            match self.sign_request(csr) {
                 Ok(der) => {
                     certificates
                         .push(IssuedCertificate { node: csr.node, certificate_der: Bytes::from(der) });
@@ -480,13 +526,25 @@ impl LinkSession {
                 }
             }
         }
-        self.links.store.put_certified_nodes(holder.site, &node_names(&signed), clock::now()).await?;
-        self.answer(to_site::What::Signed(Signed { certificates })).await
+
+        self.registry.store.put_certified_nodes(link.site, &node_names(&signed), clock::now()).await?;
+        self.reply(to_site::What::Signed(Signed { certificates })).await
     }
 
-    async fn close_job(&mut self, holder: AdmittedLink, result: &JobResult) -> Result<(), StreamEnd> {
-        let known = close_job(&self.links.store, holder, result, clock::now()).await?;
-        if !known {
+    /// Returns the certificate in DER, or the reason for refusing it.
+    fn sign_request(&self, csr: &CertificateRequest) -> Result<Vec<u8>, String> {
+        let authority = &self.registry.authority;
+        let verified = authority.verify_csr(csr.node, &csr.csr_der).map_err(|error| error.to_string())?;
+        if csr.name.len() > MAX_NAME_BYTES || i64::try_from(csr.node).is_err() {
+            return Err("name too long or number out of range".to_owned());
+        }
+
+        authority.sign(&verified, &self.identity.site, clock::now()).map_err(|error| format!("{error:#}"))
+    }
+
+    async fn close_job(&mut self, link: AdmittedLink, result: &JobResult) -> Result<(), StreamEnd> {
+        let was_open = close_job(&self.registry.store, link, result, clock::now()).await?;
+        if !was_open {
             tracing::warn!(site = self.site.name, "the result of a job that is not open");
         }
         Ok(())
@@ -494,31 +552,35 @@ impl LinkSession {
 
     /// A site that does not read its replies gets empty chunks, so that its queue stays small.
     async fn send_chunk(&mut self, request: &ReleaseRequest) -> Result<(), StreamEnd> {
-        let chunk = match MAX_QUEUED_REPLIES - self.answers.capacity() < MAX_QUEUED_CHUNKS {
-            true => read_chunk(&self.links.store, request).await?,
-            false => ReleaseChunk { offset: request.offset, ..ReleaseChunk::default() },
+        let queued = MAX_QUEUED_REPLIES - self.replies.capacity();
+        let chunk = if queued < MAX_QUEUED_CHUNKS {
+            read_chunk(&self.registry.store, request).await?
+        } else {
+            ReleaseChunk { offset: request.offset, ..ReleaseChunk::default() }
         };
-        self.answer(to_site::What::ReleaseChunk(chunk)).await
+
+        self.reply(to_site::What::ReleaseChunk(chunk)).await
     }
 
-    async fn handle_wake_up(&mut self, holder: AdmittedLink) -> Result<(), StreamEnd> {
-        self.links.store.check_link(holder).await?;
-        self.send_jobs(holder).await
+    async fn handle_wake_up(&mut self, link: AdmittedLink) -> Result<(), StreamEnd> {
+        self.registry.store.check_link(link).await?;
+        self.send_jobs(link).await
     }
 
-    async fn send_jobs(&mut self, holder: AdmittedLink) -> Result<(), StreamEnd> {
+    async fn send_jobs(&mut self, link: AdmittedLink) -> Result<(), StreamEnd> {
         if self.replay_through.is_some() {
             return Ok(());
         }
-        for job in take_jobs(&self.links.store, holder.site, &self.links.job_key, clock::now()).await? {
+
+        for job in take_jobs(&self.registry.store, link.site, &self.registry.job_key, clock::now()).await? {
             tracing::info!(site = self.site.name, job = job.id, "job sent");
-            self.answer(to_site::What::Job(job)).await?;
+            self.reply(to_site::What::Job(job)).await?;
         }
         Ok(())
     }
 
-    async fn answer(&self, what: to_site::What) -> Result<(), StreamEnd> {
-        let sent = self.answers.send(Ok(answer(what))).await;
+    async fn reply(&self, what: to_site::What) -> Result<(), StreamEnd> {
+        let sent = self.replies.send(Ok(to_site_message(what))).await;
         sent.map_err(|_| StreamEnd::Gone("the connection is closed".to_owned()))
     }
 
@@ -534,28 +596,31 @@ impl LinkSession {
             StreamEnd::Refused(refusal) => {
                 tracing::warn!(site, node = self.identity.node, %refusal, "link refused");
                 metrics::counter!("quire_admin_refused_total", "reason" => refusal.word()).increment(1);
-                let (reason, epoch) = (refusal.to_string(), refusal.highest());
-                Ok(answer(to_site::What::Refused(Refused { reason, epoch })))
+                let refused = Refused { reason: refusal.to_string(), epoch: refusal.highest() };
+                Ok(to_site_message(to_site::What::Refused(refused)))
             }
             StreamEnd::Failed(error) => {
                 tracing::error!(site, %error, "link failed");
                 Err(Status::unavailable("the database failed"))
             }
         };
-        let _ = self.answers.try_send(last);
+
+        let _ = self.replies.try_send(last);
     }
 }
 
 async fn with_timeout<T>(step: impl Future<Output = Result<T, StreamEnd>>) -> Result<T, StreamEnd> {
-    let late = |late: tokio::time::error::Elapsed| AdminStoreError::from(sqlx::Error::Io(late.into()));
-    tokio::time::timeout(STEP_TIMEOUT, step).await.unwrap_or_else(|elapsed| Err(late(elapsed).into()))
+    match tokio::time::timeout(STEP_TIMEOUT, step).await {
+        Ok(result) => result,
+        Err(elapsed) => Err(StreamEnd::Failed(sqlx::Error::Io(elapsed.into()).into())),
+    }
 }
 
 fn malformed(what: &str) -> StreamEnd {
     StreamEnd::Refused(LinkRefusal::Malformed(what.to_owned()))
 }
 
-fn answer(what: to_site::What) -> ToSite {
+fn to_site_message(what: to_site::What) -> ToSite {
     ToSite { what: Some(what), at_ms: clock::now().0 }
 }
 
@@ -565,13 +630,14 @@ pub const LOG_CONFLICTS: &str = "readings with the ids of others are kept aside"
 pub const LOG_DUPLICATES: &str = "readings came again that are here already";
 
 /// Logs the conflicts and duplicates of a batch.
-fn log_batch(site: &str, taken: &BatchReceipt) {
-    let (duplicates, conflicts) = (taken.duplicates, taken.conflicts);
+fn log_batch(site: &str, receipt: &BatchReceipt) {
+    let BatchReceipt { duplicates, conflicts, .. } = *receipt;
+
     if conflicts > 0 {
         tracing::warn!(site, conflicts, "{LOG_CONFLICTS}");
     }
     if duplicates > 0 {
-        // So it is after each new registration: the site begins with all that waits there.
+        // Normal after each new registration: the site starts by sending its whole outbox.
         tracing::info!(site, duplicates, "{LOG_DUPLICATES}");
     }
 }
@@ -581,19 +647,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_new_registration_brings_again_is_no_warning() {
-        let said = |taken: BatchReceipt| {
+    fn duplicates_are_logged_as_info_and_conflicts_as_a_warning() {
+        let log_of = |receipt: BatchReceipt| {
             let file = tempfile::NamedTempFile::new().unwrap();
             let log = tracing_subscriber::fmt().with_ansi(false).with_writer(file.reopen().unwrap()).finish();
-            tracing::subscriber::with_default(log, || log_batch("acme", &taken));
+            tracing::subscriber::with_default(log, || log_batch("acme", &receipt));
             std::fs::read_to_string(file.path()).unwrap()
         };
-        let again = said(BatchReceipt { duplicates: 7, ..BatchReceipt::default() });
+
+        let duplicates_log = log_of(BatchReceipt { duplicates: 7, ..BatchReceipt::default() });
         assert!(
-            again.contains("INFO") && again.contains("duplicates=7") && !again.contains("WARN"),
-            "{again}"
+            duplicates_log.contains("INFO")
+                && duplicates_log.contains("duplicates=7")
+                && !duplicates_log.contains("WARN"),
+            "{duplicates_log}"
         );
-        assert!(said(BatchReceipt { conflicts: 1, ..BatchReceipt::default() }).contains("WARN"));
-        assert_eq!(said(BatchReceipt { stored: 9, ..BatchReceipt::default() }), "");
+
+        assert!(log_of(BatchReceipt { conflicts: 1, ..BatchReceipt::default() }).contains("WARN"));
+        assert_eq!(log_of(BatchReceipt { stored: 9, ..BatchReceipt::default() }), "");
     }
 }

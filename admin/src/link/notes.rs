@@ -1,7 +1,7 @@
-//! Encrypted notes that sites keep for the Web Admin, because a restore does not reach them there.
+//! Encrypted notes that sites keep for the Web Admin, where a restore of its database cannot undo them.
 //!
-//! A site's ticket has its name, customer and time of enrolment. The list of removals is the same for all sites. The
-//! keys are derived from `ca.pem`, so a site can neither read nor change a note.
+//! There are two kinds. A site's ticket holds its name, customer and time of enrolment. The list of removals is the
+//! same for all sites. The keys are derived from `ca.pem`, so a site can neither read nor change a note.
 
 use bytes::Bytes;
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
@@ -13,13 +13,13 @@ use crate::sites::unknown::SiteTicket;
 use crate::store::AdminStore;
 use crate::store::removals::put_removal;
 
-/// The latest removals that sites keep.
+/// How many of the latest removals the sites keep.
 const MAX_REMOVALS: i64 = 256;
-/// A fingerprint and a time.
+/// The size of one removal: a fingerprint and a time.
 const REMOVAL_BYTES: usize = 16;
-/// The list is padded to a multiple of this, so that its length does not count the removals.
+/// The list is padded to a multiple of this, so that its length does not reveal the number of removals.
 const PADDING_BYTES: usize = 64 * REMOVAL_BYTES;
-const REMOVALS: &str = "removals";
+const REMOVALS_PURPOSE: &str = "removals";
 
 fn key(authority: &AdminCa, purpose: &str) -> Option<LessSafeKey> {
     let secret = authority.derive_secret(&format!("site note key: {purpose}"));
@@ -31,6 +31,7 @@ fn seal(authority: &AdminCa, purpose: &str, mut content: Vec<u8>) -> Option<Byte
     let secret = authority.derive_secret(&format!("site note nonce: {purpose}"));
     let hash = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &secret), &content);
     let nonce = *hash.as_ref().first_chunk::<NONCE_LEN>()?;
+
     key(authority, purpose)?
         .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::empty(), &mut content)
         .ok()?;
@@ -39,7 +40,9 @@ fn seal(authority: &AdminCa, purpose: &str, mut content: Vec<u8>) -> Option<Byte
 
 fn open(authority: &AdminCa, purpose: &str, note: &[u8]) -> Option<Vec<u8>> {
     let (nonce, sealed) = note.split_first_chunk::<NONCE_LEN>()?;
-    let (nonce, mut sealed) = (Nonce::assume_unique_for_key(*nonce), sealed.to_vec());
+    let nonce = Nonce::assume_unique_for_key(*nonce);
+    let mut sealed = sealed.to_vec();
+
     Some(key(authority, purpose)?.open_in_place(nonce, Aad::empty(), &mut sealed).ok()?.to_vec())
 }
 
@@ -49,11 +52,12 @@ pub(super) async fn ticket(
     authority: &AdminCa,
     id: &str,
 ) -> Result<Bytes, AdminStoreError> {
-    let row = sqlx::query_as(
+    let query = sqlx::query_as(
         "SELECT s.name, c.name, s.cluster_name, s.enrolled_at_ms FROM sites s JOIN customers c ON c.key = s.customer
          WHERE s.id = $1",
     );
-    let row: (String, String, String, i64) = row.bind(id).fetch_one(&store.streams).await?;
+    let row: (String, String, String, i64) = query.bind(id).fetch_one(&store.streams).await?;
+
     let sealed =
         serde_json::to_vec(&row).ok().and_then(|json| seal(authority, &format!("ticket {id}"), json));
     Ok(sealed.unwrap_or_default())
@@ -67,10 +71,10 @@ pub(super) fn open_ticket(authority: &AdminCa, id: &str, note: &[u8]) -> Option<
 }
 
 async fn latest_removals(store: &AdminStore) -> Result<Vec<(i64, i64)>, sqlx::Error> {
-    let latest = sqlx::query_as(
+    let query = sqlx::query_as(
         "SELECT fingerprint, at_ms FROM removals ORDER BY at_ms DESC, fingerprint DESC LIMIT $1",
     );
-    latest.bind(MAX_REMOVALS).fetch_all(&store.streams).await
+    query.bind(MAX_REMOVALS).fetch_all(&store.streams).await
 }
 
 /// The list that sites should keep now; empty if nothing was ever removed.
@@ -80,31 +84,36 @@ pub(super) async fn removals(store: &AdminStore, authority: &AdminCa) -> Result<
     if content.is_empty() {
         return Ok(Bytes::new());
     }
+
     content.resize(content.len().next_multiple_of(PADDING_BYTES), 0);
-    Ok(seal(authority, REMOVALS, content).unwrap_or_default())
+    Ok(seal(authority, REMOVALS_PURPOSE, content).unwrap_or_default())
 }
 
-/// Stores the removals of a site's list that this database lacks. A list that is not authentic has none.
+/// Stores the removals from a site's list that this database lacks. A list that fails authentication counts as empty.
 pub(super) async fn merge_removals(
     store: &AdminStore,
     authority: &AdminCa,
     note: &[u8],
 ) -> Result<(), AdminStoreError> {
-    let (content, known) =
-        (open(authority, REMOVALS, note).unwrap_or_default(), latest_removals(store).await?);
+    let content = open(authority, REMOVALS_PURPOSE, note).unwrap_or_default();
+    let known = latest_removals(store).await?;
+
     let parse =
         |row: &[u8]| Some((i64::from_be_bytes(*row.first_chunk()?), i64::from_be_bytes(*row.last_chunk()?)));
     let mut missing: Vec<(i64, i64)> = content.chunks(REMOVAL_BYTES).filter_map(parse).collect();
-    missing.retain(|row| row.1 != 0 && !known.contains(row));
+    // A time of 0 is padding.
+    missing.retain(|&(fingerprint, at_ms)| at_ms != 0 && !known.contains(&(fingerprint, at_ms)));
     if missing.is_empty() {
         return Ok(());
     }
-    // Streams lock the rows in one order.
+
+    // Sorted, so that all streams lock the rows in the same order.
     missing.sort_unstable();
     let mut tx = store.begin().await?;
     for (fingerprint, at_ms) in missing {
         put_removal(&mut tx, fingerprint, at_ms).await?;
     }
+
     tx.commit().await?;
     store.notify_changed();
     Ok(())
@@ -115,14 +124,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_site_can_neither_read_nor_change_nor_borrow_a_ticket() {
+    fn ticket_is_encrypted_tamper_proof_and_bound_to_its_site() {
         let dir = tempfile::tempdir().unwrap();
         let authority = AdminCa::open(dir.path(), crate::clock::now()).unwrap();
         let mut note =
             seal(&authority, "ticket a", br#"["Berlin","Acme","hq",7]"#.to_vec()).unwrap().to_vec();
+
         assert_eq!(open_ticket(&authority, "a", &note).unwrap().customer.as_deref(), Some("Acme"));
         assert!(!String::from_utf8_lossy(&note).contains("Berlin"));
         assert!(open_ticket(&authority, "b", &note).is_none());
+
         note[NONCE_LEN + 3] ^= 1;
         assert!(open_ticket(&authority, "a", &note).is_none());
     }

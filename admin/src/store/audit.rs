@@ -15,7 +15,7 @@ use crate::model::format_time;
 use crate::store::AdminStore;
 use crate::store::scope::CustomerScope;
 
-/// Longer details are cut.
+/// Longer details are truncated.
 const MAX_DETAIL_BYTES: usize = 2000;
 
 /// Who acts through a store handle.
@@ -65,7 +65,7 @@ pub struct AuditLine {
     pub detail: Option<String>,
 }
 
-/// Actions in the words of the audit page.
+/// The label of each action on the audit page.
 const ACTION_LABELS: &[(&str, &str)] = &[
     ("login", "Logged in"),
     ("login.failed", "Login refused"),
@@ -180,6 +180,17 @@ impl AuditLine {
     }
 }
 
+#[derive(sqlx::FromRow)]
+struct AuditDbRow {
+    key: i64,
+    at_ms: i64,
+    actor: String,
+    address: String,
+    action: String,
+    target: String,
+    detail: String,
+}
+
 impl AdminStore {
     /// The name under which this handle's changes are recorded.
     pub(crate) fn actor(&self) -> &str {
@@ -200,6 +211,8 @@ impl AdminStore {
     ) -> Result<(), AdminStoreError> {
         let detail = &event.detail[..event.detail.floor_char_boundary(MAX_DETAIL_BYTES)];
         let texts = [self.actor(), &self.actor.address, event.action, event.target, detail];
+        let search = fold_case(&format!("{} {}", texts.join(" "), action_label(event.action)));
+
         let mut insert = sqlx::query_scalar(
             "INSERT INTO audit (actor, address, action, target, detail, search, at_ms, all_customers)
              VALUES ($1, $2, $3, $4, $5, $6, $7, $8) RETURNING key",
@@ -207,13 +220,12 @@ impl AdminStore {
         for text in texts {
             insert = insert.bind(strip_nul(text));
         }
-        let insert = insert
-            .bind(fold_case(&format!("{} {}", texts.join(" "), action_label(event.action))))
-            .bind(int(clock::now().0)?);
-        let key: i64 = insert.bind(event.concerns.flag()).fetch_one(&mut **tx).await?;
+        let insert = insert.bind(search).bind(int(clock::now().0)?).bind(event.concerns.flag());
+        let key: i64 = insert.fetch_one(&mut **tx).await?;
+
         for customer in event.concerns.keys() {
-            let row = sqlx::query("INSERT INTO audit_customers (owner, customer) VALUES ($1, $2)");
-            row.bind(key).bind(customer).execute(&mut **tx).await?;
+            let insert = sqlx::query("INSERT INTO audit_customers (owner, customer) VALUES ($1, $2)");
+            insert.bind(key).bind(customer).execute(&mut **tx).await?;
         }
         Ok(())
     }
@@ -226,16 +238,14 @@ impl AdminStore {
         action: &str,
         detail: &str,
     ) -> Result<(), AdminStoreError> {
-        let row = sqlx::query_as("SELECT name, customer FROM sites WHERE key = $1").bind(site);
-        let (target, customer): (String, i64) = row.fetch_one(&mut **tx).await?;
+        let query = sqlx::query_as("SELECT name, customer FROM sites WHERE key = $1").bind(site);
+        let (target, customer): (String, i64) = query.fetch_one(&mut **tx).await?;
+
         let concerns = &CustomerScope::one(customer);
         self.audit_in(tx, AuditEvent { action, target: &target, detail, concerns }).await
     }
 
     /// Writes an entry about a site, for an action that changes nothing else, such as a download.
-    ///
-    /// # Errors
-    /// [`AdminStoreError`] when the store fails.
     pub async fn audit_site(&self, site: i64, action: &str, detail: &str) -> Result<(), AdminStoreError> {
         let mut tx = self.begin().await?;
         self.audit_site_in(&mut tx, site, action, detail).await?;
@@ -243,35 +253,31 @@ impl AdminStore {
     }
 
     /// Up to `limit` entries that contain `search`, newest first, starting below the id `before`.
-    ///
-    /// # Errors
-    /// [`AdminStoreError`] when the store fails.
     pub async fn audit_log(
         &self,
         search: &str,
         before: Option<i64>,
         limit: u32,
     ) -> Result<Vec<AuditLine>, AdminStoreError> {
-        type Row = (i64, i64, String, String, String, String, String);
         let mut conditions = SqlConditions::new(self.kind);
         conditions.and_if("key < ?", before);
         conditions.and_contains("search", &fold_case(search.trim()));
-        let (page, select) = (
-            limit_sql(ListPage::first(limit), &mut conditions),
-            "SELECT key, at_ms, actor, address, action, target, detail",
-        );
+        let page = limit_sql(ListPage::first(limit), &mut conditions);
+
+        let select = "SELECT key, at_ms, actor, address, action, target, detail";
         let sql =
             self.scoped(format!("{select} FROM audit WHERE {} ORDER BY key DESC {page}", conditions.sql()));
-        let rows: Vec<Row> = conditions.query(sql).fetch_all(&self.read).await?;
-        let known = |text: String| Some(text).filter(|text| !text.is_empty());
-        let line = |(id, at_ms, by, address, action, target, detail): Row| AuditLine {
-            id,
-            at: format_time(at_ms),
-            by,
-            address: known(address),
-            action,
-            target,
-            detail: known(detail),
+        let rows: Vec<AuditDbRow> = conditions.query(sql).fetch_all(&self.read).await?;
+
+        let non_empty = |text: String| Some(text).filter(|text| !text.is_empty());
+        let line = |row: AuditDbRow| AuditLine {
+            id: row.key,
+            at: format_time(row.at_ms),
+            by: row.actor,
+            address: non_empty(row.address),
+            action: row.action,
+            target: row.target,
+            detail: non_empty(row.detail),
         };
         Ok(rows.into_iter().map(line).collect())
     }

@@ -1,4 +1,5 @@
-//! What a customer sees of the dealer: its name and logo, and neither the addresses of its staff nor its names for sites.
+//! The dealer's brand as customers see it: its name and logo. Customers see neither the email addresses of its staff
+//! nor its own names for sites.
 
 use crate::database::AdminStoreError;
 use crate::model::ActionError;
@@ -30,19 +31,19 @@ pub(crate) fn logo_type(image: &[u8]) -> Option<&'static str> {
 
 impl AdminStore {
     pub(crate) async fn brand(&self) -> Result<DealerBrand, AdminStoreError> {
-        let row = sqlx::query_as(
+        let query = sqlx::query_as(
             "SELECT coalesce(company, 'Quire'), (SELECT count(*) FROM dealer_logo) FROM console",
         );
-        let (name, logos): (String, i64) = row.fetch_one(&self.read).await?;
+        let (name, logos): (String, i64) = query.fetch_one(&self.read).await?;
         Ok(DealerBrand { name, has_logo: logos > 0, site_names: ShortSiteNames::default() })
     }
 
     /// The author of an action as this handle may see it. A customer's viewer gets the dealer's name in place of an address.
     pub(crate) fn shown_author(&self, author: String) -> String {
-        self.customer_view
-            .as_ref()
-            .filter(|_| author.contains('@'))
-            .map_or(author, |brand| brand.name.clone())
+        match &self.customer_view {
+            Some(brand) if author.contains('@') => brand.name.clone(),
+            _ => author,
+        }
     }
 
     /// A site's name for the text of a page. Links, forms and files need the full name.
@@ -57,6 +58,7 @@ impl AdminStore {
     /// Replaces or removes the logo.
     pub(crate) async fn set_logo(&self, image: Option<Vec<u8>>) -> Result<(), ActionError> {
         self.require_all_customers("change the logo")?;
+
         let (change, action) = match image {
             None => (sqlx::query("DELETE FROM dealer_logo"), "logo.remove"),
             Some(image) if image.len() <= MAX_LOGO_BYTES && logo_type(&image).is_some() => {
@@ -70,13 +72,11 @@ impl AdminStore {
                 )));
             }
         };
+
         let mut tx = self.begin().await?;
         change.execute(&mut *tx).await?;
-        self.audit_in(
-            &mut tx,
-            AuditEvent { action, target: "Logo", detail: "", concerns: &CustomerScope::All },
-        )
-        .await?;
+        let event = AuditEvent { action, target: "Logo", detail: "", concerns: &CustomerScope::All };
+        self.audit_in(&mut tx, event).await?;
         Ok(tx.commit().await?)
     }
 }

@@ -65,6 +65,7 @@ pub(crate) fn checked_name(what: &str, name: &str) -> Result<String, ActionError
     if fits && !name.contains(char::is_control) && !matches!(name.as_str(), "." | "..") {
         return Ok(name);
     }
+
     Err(ActionError::Invalid(format!(
         "a {what}'s name is one line of 1 to {MAX_NAME_CHARS} characters, other than . and .."
     )))
@@ -83,11 +84,9 @@ fn name_taken(name: &str) -> impl FnOnce(sqlx::Error) -> ActionError {
 
 impl AdminStore {
     /// The customers in scope, by name.
-    ///
-    /// # Errors
-    /// [`AdminStoreError`] when the store fails.
     pub async fn customers(&self) -> Result<Vec<CustomerLine>, AdminStoreError> {
         type Row = (i64, String, i64, i64, i64, Option<i64>, Option<i64>, Option<String>, Option<String>);
+
         let rows: Vec<Row> = sqlx::query_as(self.scoped(format!(
             "SELECT c.key, c.name, c.created_at_ms, coalesce(o.sites, 0), coalesce(o.devices, 0), c.ends_ms, c.archived_ms,
                     c.time_zone, c.account_number FROM customers c
@@ -98,21 +97,22 @@ impl AdminStore {
         )))
         .fetch_all(&self.read)
         .await?;
-        let line =
-            |(key, name, created_ms, sites, devices, ends_ms, archived_ms, zone, account_number): Row| {
-                CustomerLine {
-                    account_number,
-                    ends_at: ends_ms.map(format_time),
-                    archived: archived_ms.is_some(),
-                    zone: zone.and_then(|name| TimeZone::get(&name).ok()).unwrap_or_else(|| self.zone()),
-                    name,
-                    sites: uint(sites),
-                    devices: uint(devices),
-                    default: key == DEFAULT_CUSTOMER,
-                    created_at: format_time(created_ms),
-                    key,
-                }
-            };
+
+        let line = |row: Row| {
+            let (key, name, created_ms, sites, devices, ends_ms, archived_ms, zone, account_number) = row;
+            CustomerLine {
+                name,
+                sites: uint(sites),
+                devices: uint(devices),
+                default: key == DEFAULT_CUSTOMER,
+                created_at: format_time(created_ms),
+                ends_at: ends_ms.map(format_time),
+                archived: archived_ms.is_some(),
+                account_number,
+                zone: zone.and_then(|zone| TimeZone::get(&zone).ok()).unwrap_or_else(|| self.zone()),
+                key,
+            }
+        };
         Ok(rows.into_iter().map(line).collect())
     }
 
@@ -121,29 +121,29 @@ impl AdminStore {
         find(&self.customers().await?, name).cloned()
     }
 
-    /// Adds a customer, and returns its name as it is stored.
-    ///
-    /// # Errors
-    /// [`ActionError`] for a name that is invalid or in use, and for a restricted handle.
+    /// Adds a customer, and returns its name as it is stored. Fails for a name that is invalid or in use, and for a
+    /// restricted handle.
     pub async fn add_customer(&self, name: &str, now: Millis) -> Result<String, ActionError> {
         self.require_all_customers("add a customer")?;
         let name = &checked_name("customer", name)?;
+
         let mut tx = self.begin().await?;
         self.insert_customer(&mut tx, name, now).await?;
         tx.commit().await?;
         Ok(name.clone())
     }
 
-    /// The writes of [`Self::add_customer`] for a checked name. Returns the key.
+    /// Inserts a customer whose name is checked already, audits that, and returns its key.
     pub(crate) async fn insert_customer(
         &self,
         tx: &mut Transaction<'_, Any>,
         name: &str,
         now: Millis,
     ) -> Result<i64, ActionError> {
-        let insert = "INSERT INTO customers (name, folded, created_at_ms) VALUES ($1, $2, $3) RETURNING key";
-        let insert = sqlx::query_scalar(insert).bind(name).bind(fold_case(name)).bind(int(now.0)?);
+        let sql = "INSERT INTO customers (name, folded, created_at_ms) VALUES ($1, $2, $3) RETURNING key";
+        let insert = sqlx::query_scalar(sql).bind(name).bind(fold_case(name)).bind(int(now.0)?);
         let key = insert.fetch_one(&mut **tx).await.map_err(name_taken(name))?;
+
         let concerns = &CustomerScope::one(key);
         self.audit_in(tx, AuditEvent { action: "customer.add", target: name, detail: "", concerns }).await?;
         Ok(key)
@@ -154,11 +154,14 @@ impl AdminStore {
         let customer = self.customer(name).await?;
         self.require_all_customers("rename a customer")?;
         let new_name = &checked_name("customer", new_name)?;
+
         let mut tx = self.begin().await?;
         let update = sqlx::query("UPDATE customers SET name = $1, folded = $2 WHERE key = $3");
         let update = update.bind(new_name).bind(fold_case(new_name)).bind(customer.key);
         update.execute(&mut *tx).await.map_err(name_taken(new_name))?;
-        let (detail, concerns) = (&format!("was {}", customer.name), &CustomerScope::one(customer.key));
+
+        let detail = &format!("was {}", customer.name);
+        let concerns = &CustomerScope::one(customer.key);
         self.audit_in(&mut tx, AuditEvent { action: "customer.rename", target: new_name, detail, concerns })
             .await?;
         tx.commit().await?;
@@ -175,6 +178,7 @@ impl AdminStore {
                 "`{name}` is the default customer: rename it instead"
             )));
         }
+
         let mut tx = self.begin_account_change().await?;
         for (query, remedy) in [
             (
@@ -197,6 +201,7 @@ impl AdminStore {
                 return Err(ActionError::Conflict(format!("`{name}` still has {remedy}")));
             }
         }
+
         sqlx::query("DELETE FROM customers WHERE key = $1").bind(customer.key).execute(&mut *tx).await?;
         let concerns = &CustomerScope::All;
         self.audit_in(&mut tx, AuditEvent { action: "customer.remove", target: name, detail: "", concerns })

@@ -14,14 +14,14 @@ pub(crate) struct DealerProfile {
     pub(crate) company: Option<String>,
     /// Where sites connect, as `HOST:PORT`.
     pub(crate) public_host: Option<String>,
-    /// Where answers to mail go.
+    /// The Reply-To address of mail.
     pub(crate) reply_to: Option<String>,
 }
 
 impl AdminStore {
     pub(crate) async fn dealer(&self) -> Result<DealerProfile, AdminStoreError> {
-        let row = sqlx::query_as("SELECT company, public_address, reply_to FROM console");
-        let (company, public_host, reply_to) = row.fetch_one(&self.read).await?;
+        let query = sqlx::query_as("SELECT company, public_address, reply_to FROM console");
+        let (company, public_host, reply_to) = query.fetch_one(&self.read).await?;
         Ok(DealerProfile { company, public_host, reply_to })
     }
 
@@ -34,19 +34,19 @@ impl AdminStore {
         let mut tx = self.begin().await?;
         let update = sqlx::query("UPDATE console SET company = $1, public_address = $2, reply_to = $3");
         update.bind(company).bind(public_host).bind(reply_to).execute(&mut *tx).await?;
-        let replies = reply_to.map(|address| format!(", replies to {address}")).unwrap_or_default();
-        let detail = &format!("{public_host}, {}{replies}", self.zone().iana_name().unwrap_or("UTC"));
-        self.audit_in(
-            &mut tx,
-            AuditEvent { action: "company.set", target: company, detail, concerns: &CustomerScope::All },
-        )
-        .await?;
+
+        let reply_text = reply_to.map(|address| format!(", replies to {address}")).unwrap_or_default();
+        let detail = &format!("{public_host}, {}{reply_text}", self.zone().iana_name().unwrap_or("UTC"));
+        let event =
+            AuditEvent { action: "company.set", target: company, detail, concerns: &CustomerScope::All };
+        self.audit_in(&mut tx, event).await?;
+
         tx.commit().await?;
         self.notify_changed();
         Ok(())
     }
 
-    /// By whose midnight days and months begin.
+    /// The time zone in which days and months begin.
     pub(crate) fn zone(&self) -> TimeZone {
         self.zone.borrow().clone()
     }

@@ -23,26 +23,28 @@ macro_rules! covers_sql {
 }
 pub(crate) use covers_sql;
 
-/// The wall clock as the database holds it.
+/// The current time as the database stores it.
 pub(crate) fn now_ms() -> i64 {
     i64::try_from(clock::now().0).unwrap_or(i64::MAX)
 }
 
-/// How many destinations in scope have messages that wait after a failure, and how many messages were given up within a day.
+/// Counts the destinations in scope with messages that await a retry, and the messages that failed for good in the
+/// last day.
 pub(crate) async fn count_delivery_failures(store: &AdminStore) -> Result<(i64, i64), AdminStoreError> {
     const DAY_MS: i64 = 86_400_000;
-    let counts = sqlx::query_as(store.scoped(
+
+    let query = sqlx::query_as(store.scoped(
         "SELECT (SELECT count(*) FROM destinations d WHERE EXISTS
                     (SELECT 1 FROM deliveries m WHERE m.destination = d.id AND m.state = 'pending' AND m.last_error IS NOT NULL)),
                 (SELECT count(*) FROM destinations d JOIN deliveries m ON m.destination = d.id
                  WHERE m.state = 'failed' AND m.kind <> 'test' AND m.closed_at_ms > $1)",
     ));
-    Ok(counts.bind(now_ms() - DAY_MS).fetch_one(&store.read).await?)
+    Ok(query.bind(now_ms() - DAY_MS).fetch_one(&store.read).await?)
 }
 
-/// Queues the opening or clearing of an alert at `at_ms` for the destinations of the site's customer. `raises` counts its
-/// openings, of which two may arrive in one millisecond. A repeated call queues nothing. An alert about the Web Admin itself
-/// has the customer 0, which only destinations of all customers cover.
+/// Queues the opening or clearing of an alert at `at_ms` for the destinations of the site's customer. `raises` counts
+/// its openings, which tells two in the same millisecond apart. A repeated call queues nothing. An alert about the Web
+/// Admin itself has the customer 0, which only destinations for all customers cover.
 pub(crate) async fn queue_alert(
     tx: &mut Transaction<'_, Any>,
     site: i64,
@@ -51,6 +53,7 @@ pub(crate) async fn queue_alert(
     at_ms: i64,
 ) -> Result<(), sqlx::Error> {
     let kind = if open { "open" } else { "cleared" };
+
     let insert = sqlx::query(concat!(
         "INSERT INTO deliveries (destination, event, kind, site, alert, at_ms, queued_at_ms, due_ms)
          SELECT d.id, $1, $2, $3, $4, $5, $6, CASE WHEN d.digest_hour IS NULL THEN $6 END FROM destinations d
@@ -61,14 +64,23 @@ pub(crate) async fn queue_alert(
         ),
         " ON CONFLICT (destination, event) DO NOTHING"
     ));
-    let insert = insert.bind(format!("{kind} {site} {at_ms} {raises} {alert}")).bind(kind).bind(site);
-    insert.bind(alert.to_owned()).bind(at_ms).bind(now_ms()).execute(&mut **tx).await.map(drop)
+    let event = format!("{kind} {site} {at_ms} {raises} {alert}");
+    insert
+        .bind(event)
+        .bind(kind)
+        .bind(site)
+        .bind(alert.to_owned())
+        .bind(at_ms)
+        .bind(now_ms())
+        .execute(&mut **tx)
+        .await?;
+    Ok(())
 }
 
-/// Why a bill waits as failed until an admin sends it.
+/// The error of a bill that is held back: it stays in the state `failed` until an admin sends it.
 const HELD_AFTER_RESTORE: &str = "not sent, because it may have been sent with other figures before the restore: compare them, then finish the recovery";
 
-/// A customer's final period.
+/// The bill of a customer's period that has become final.
 #[derive(Clone, Copy)]
 pub(crate) struct QueuedBill {
     pub(crate) customer: i64,
@@ -84,7 +96,12 @@ pub(crate) async fn queue_bill(
     tx: &mut Transaction<'_, Any>,
     bill: QueuedBill,
 ) -> Result<(), AdminStoreError> {
-    let (from_ms, to_ms) = (int(bill.period.from.0)?, int(bill.period.to.0)?);
+    let from_ms = int(bill.period.from.0)?;
+    let to_ms = int(bill.period.to.0)?;
+    let site = bill.sold_site.map(|site| format!(" {site}")).unwrap_or_default();
+    let event = format!("bill {} {to_ms}{site}", bill.customer);
+    let last_error = if bill.is_held { HELD_AFTER_RESTORE } else { "" };
+
     let insert = sqlx::query(concat!(
         "INSERT INTO deliveries (destination, event, kind, customer, from_ms, at_ms, queued_at_ms, due_ms, site, last_error, state)
          SELECT d.id, $1, CASE WHEN d.sends = 'bills' THEN 'bill' ELSE 'statement' END, $2, $3, $4, $5, $5, $6, nullif($7, ''),
@@ -93,23 +110,29 @@ pub(crate) async fn queue_bill(
         covers_sql!("$2"),
         " ON CONFLICT (destination, event) DO NOTHING"
     ));
-    let site = bill.sold_site.map(|site| format!(" {site}")).unwrap_or_default();
-    let insert = insert.bind(format!("bill {} {to_ms}{site}", bill.customer)).bind(bill.customer);
-    let insert = insert.bind(from_ms).bind(to_ms).bind(now_ms()).bind(bill.sold_site);
-    insert.bind(if bill.is_held { HELD_AFTER_RESTORE } else { "" }).execute(&mut **tx).await?;
+    insert
+        .bind(event)
+        .bind(bill.customer)
+        .bind(from_ms)
+        .bind(to_ms)
+        .bind(now_ms())
+        .bind(bill.sold_site)
+        .bind(last_error)
+        .execute(&mut **tx)
+        .await?;
     Ok(())
 }
 
 /// Whether bills wait for [`send_held_bills`].
 pub(crate) async fn has_held_bills(store: &AdminStore) -> Result<bool, sqlx::Error> {
-    let held = sqlx::query("SELECT 1 FROM deliveries WHERE state = 'failed' AND last_error = $1 LIMIT 1");
-    Ok(held.bind(HELD_AFTER_RESTORE).fetch_optional(&store.read).await?.is_some())
+    let query = sqlx::query("SELECT 1 FROM deliveries WHERE state = 'failed' AND last_error = $1 LIMIT 1");
+    Ok(query.bind(HELD_AFTER_RESTORE).fetch_optional(&store.read).await?.is_some())
 }
 
 /// Sends the bills that have waited for an admin's decision.
 pub(crate) async fn send_held_bills(store: &AdminStore) -> Result<(), sqlx::Error> {
-    let send = sqlx::query(
+    let update = sqlx::query(
         "UPDATE deliveries SET state = 'pending', last_error = NULL, due_ms = $1 WHERE state = 'failed' AND last_error = $2",
     );
-    store.execute(send.bind(now_ms()).bind(HELD_AFTER_RESTORE)).await.map(drop)
+    store.execute(update.bind(now_ms()).bind(HELD_AFTER_RESTORE)).await.map(drop)
 }

@@ -56,6 +56,7 @@ fn checked_text(
         .map(|line| normalize_name(&line.replace('\t', " ")))
         .collect();
     let text = lines.join("\n");
+
     if lines.len() > max_lines
         || text.chars().count() > max_chars
         || lines.iter().any(|line| line.contains(char::is_control))
@@ -65,6 +66,7 @@ fn checked_text(
             "{what} can have at most {lines} and {max_chars} printable characters"
         )));
     }
+
     Ok(Some(text).filter(|text| !text.is_empty()))
 }
 
@@ -76,6 +78,7 @@ impl ContactPerson {
                 "`{email}` is not an email address: write one address, such as name@example.com"
             )));
         }
+
         let name = checked_text("a contact's name", self.name, 1, 100)?;
         Ok(ContactPerson { name, email, phone: checked_text("a phone number", self.phone, 1, 64)? })
     }
@@ -92,6 +95,7 @@ impl AccountDetails {
                 "a customer or a site can have at most {MAX_CONTACTS} contacts"
             )));
         }
+
         Ok(AccountDetails {
             account_number: checked_text("an account number", self.account_number, 1, 64)?,
             address: checked_text("an address", self.address, 8, 400)?,
@@ -123,15 +127,22 @@ impl DetailsOwner {
         key: i64,
         details: &AccountDetails,
     ) -> Result<(), sqlx::Error> {
-        let contacts = serde_json::to_string(&details.contacts).ok().filter(|_| !details.contacts.is_empty());
+        let contacts =
+            if details.contacts.is_empty() { None } else { serde_json::to_string(&details.contacts).ok() };
+
         let sql = format!(
             "UPDATE {} SET account_number = $1, address = $2, contacts = $3, notes = $4 WHERE key = $5",
             self.table()
         );
-        let update = sqlx::query(AssertSqlSafe(sql))
+        sqlx::query(AssertSqlSafe(sql))
             .bind(details.account_number.clone())
-            .bind(details.address.clone());
-        update.bind(contacts).bind(details.notes.clone()).bind(key).execute(&mut **tx).await.map(drop)
+            .bind(details.address.clone())
+            .bind(contacts)
+            .bind(details.notes.clone())
+            .bind(key)
+            .execute(&mut **tx)
+            .await?;
+        Ok(())
     }
 }
 
@@ -149,6 +160,7 @@ impl AdminStore {
         );
         let rows: Vec<Row> =
             sqlx::query_as(self.scoped(sql)).bind(key.unwrap_or(0)).fetch_all(&self.read).await?;
+
         let entry = |(key, account_number, address, contacts, notes): Row| {
             let contacts = contacts.and_then(|json| serde_json::from_str(&json).ok()).unwrap_or_default();
             (key, AccountDetails { account_number, address, contacts, notes })
@@ -158,16 +170,15 @@ impl AdminStore {
 
     /// The details of each site in scope by key, without notes. A site that has no account number, address or contacts
     /// gets those of its customer.
-    ///
-    /// # Errors
-    /// [`AdminStoreError`] when the store fails.
     pub async fn effective_site_details(&self) -> Result<BTreeMap<i64, AccountDetails>, AdminStoreError> {
         let customers = self.details(DetailsOwner::Customer, None).await?;
         let mut sites = self.details(DetailsOwner::Site, None).await?;
         let owners: Vec<(i64, i64)> =
             sqlx::query_as(self.scoped("SELECT key, customer FROM sites")).fetch_all(&self.read).await?;
+
         let effective = |(key, customer): (i64, i64)| {
-            let (site, customer) = (sites.remove(&key)?, customers.get(&customer)?.clone());
+            let site = sites.remove(&key)?;
+            let customer = customers.get(&customer)?.clone();
             let details = AccountDetails {
                 account_number: site.account_number.or(customer.account_number),
                 address: site.address.or(customer.address),
@@ -180,51 +191,40 @@ impl AdminStore {
     }
 
     /// The details of a customer in scope.
-    ///
-    /// # Errors
-    /// [`ActionError`] for an unknown customer.
     pub async fn customer_details(&self, name: &str) -> Result<AccountDetails, ActionError> {
         let key = self.customer(name).await?.key;
         Ok(self.details(DetailsOwner::Customer, Some(key)).await?.remove(&key).unwrap_or_default())
     }
 
     /// The details of a site in scope, without those of its customer.
-    ///
-    /// # Errors
-    /// [`ActionError`] for an unknown site.
     pub async fn site_details(&self, name: &str, now: Millis) -> Result<AccountDetails, ActionError> {
         let key = self.site(name, now).await?.key;
         Ok(self.details(DetailsOwner::Site, Some(key)).await?.remove(&key).unwrap_or_default())
     }
 
     /// Replaces the details of a customer in scope.
-    ///
-    /// # Errors
-    /// [`ActionError`] for an unknown customer and for invalid details.
     pub async fn set_customer_details(&self, name: &str, details: AccountDetails) -> Result<(), ActionError> {
-        let (customer, details) = (self.customer(name).await?, details.checked()?);
+        let customer = self.customer(name).await?;
+        let details = details.checked()?;
+
         let mut tx = self.begin().await?;
         DetailsOwner::Customer.write(&mut tx, customer.key, &details).await?;
         let concerns = &CustomerScope::one(customer.key);
-        self.audit_in(
-            &mut tx,
-            AuditEvent { action: "customer.details", target: &customer.name, detail: "", concerns },
-        )
-        .await?;
+        let event = AuditEvent { action: "customer.details", target: &customer.name, detail: "", concerns };
+        self.audit_in(&mut tx, event).await?;
         Ok(tx.commit().await?)
     }
 
     /// Replaces the details of a site in scope.
-    ///
-    /// # Errors
-    /// [`ActionError`] for an unknown site and for invalid details.
     pub async fn set_site_details(
         &self,
         name: &str,
         details: AccountDetails,
         now: Millis,
     ) -> Result<(), ActionError> {
-        let (key, details) = (self.site(name, now).await?.key, details.checked()?);
+        let key = self.site(name, now).await?.key;
+        let details = details.checked()?;
+
         let mut tx = self.begin().await?;
         DetailsOwner::Site.write(&mut tx, key, &details).await?;
         self.audit_site_in(&mut tx, key, "site.details", "").await?;

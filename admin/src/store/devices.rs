@@ -27,9 +27,9 @@ struct DeviceDbRow {
     node: String,
     first_seen_ms: i64,
     metered_at_ms: i64,
-    /// 0 while it is in the reports.
+    /// 0 while the device is listed.
     expired_at_ms: i64,
-    /// Of the reading, unless its site knows better since.
+    /// The status in the reading, unless the site has reported a newer one.
     status: Option<String>,
     reading: Vec<u8>,
     meters: Vec<u8>,
@@ -42,18 +42,25 @@ struct DeviceDbRow {
     equipment_id: Option<String>,
 }
 
-/// Counters through resets, as the nodes print them.
+/// Counters that continue across resets, in the JSON form that the nodes print.
 fn meters_json<'m>(meters: impl Iterator<Item = &'m Meter>) -> Map<String, Value> {
-    let one = |meter: &Meter| {
-        let (since, used) = (Millis(meter.since_ms).rfc3339(), meters::usage(meter));
+    let to_json = |meter: &Meter| {
+        let since = Millis(meter.since_ms).rfc3339();
+        let used = meters::usage(meter);
         json!({ "epoch": meter.epoch, "since": since, "wraps": meter.wraps, "used": used })
     };
-    meters.map(|meter| (meter.field.clone(), one(meter))).collect()
+    meters.map(|meter| (meter.field.clone(), to_json(meter))).collect()
 }
 
 fn device_line(row: DeviceDbRow, now: Millis) -> DeviceLine {
     let meters = tally::decode_meters(&row.meters);
-    let started_over = meters.iter().filter(|meter| meter.epoch > 1 || meter.wraps > 0);
+    let restarted = meters.iter().filter(|meter| meter.epoch > 1 || meter.wraps > 0);
+
+    let is_offline = row.status.as_deref() == Some(Status::Offline.word());
+    let silent = row.revoked_at_ms.is_none() && (is_offline || row.metered_at_ms < silent_before(now));
+    let addresses = if row.address.is_empty() { Vec::new() } else { vec![row.address.clone()] };
+
+    // Values that an operator typed in override those of the reading.
     let mut reading = decode_reading(&row.reading);
     let facts = &mut *reading.facts;
     let typed = [
@@ -61,17 +68,18 @@ fn device_line(row: DeviceDbRow, now: Millis) -> DeviceLine {
         ("location", row.typed_location, &mut facts.location),
         ("asset", row.typed_asset, &mut facts.asset),
     ];
-    for (field, value, place) in typed {
+    for (field, value, fact) in typed {
         if value.is_some() {
-            *place = value;
+            *fact = value;
             reading.sources.insert(field.to_owned(), "operator".to_owned());
         }
     }
+
     let facts = reading.facts.into_inner();
     let (others, extra_counters) = quire_proto::reading::split_extra_counters(reading.others);
     DeviceLine {
         id: row.id,
-        addresses: Some(row.address.clone()).filter(|address| !address.is_empty()).into_iter().collect(),
+        addresses,
         address: row.address,
         zone: row.zone,
         node: row.node,
@@ -89,7 +97,7 @@ fn device_line(row: DeviceDbRow, now: Millis) -> DeviceLine {
         display: reading.display,
         counters: reading.counters,
         supplies: reading.supplies,
-        counter_epochs: meters_json(started_over),
+        counter_epochs: meters_json(restarted),
         meters: meters_json(meters.iter()),
         sources: reading.sources.into_inner(),
         others,
@@ -101,9 +109,7 @@ fn device_line(row: DeviceDbRow, now: Millis) -> DeviceLine {
         customer: row.customer,
         managed: row.managed != 0,
         equipment_id: row.equipment_id,
-        silent: row.revoked_at_ms.is_none()
-            && (row.status.as_deref() == Some(Status::Offline.word())
-                || row.metered_at_ms < silent_before(now)),
+        silent,
         is_unpolled: row.status.as_deref() == Some(Status::Unknown.word())
             && reading.status != Some(Status::Unknown),
         new: row.first_seen_ms > new_after(now),
@@ -112,10 +118,10 @@ fn device_line(row: DeviceDbRow, now: Millis) -> DeviceLine {
     }
 }
 
-/// Makes that the filter offers, at most.
+/// Limit on the makes that the filter offers.
 const MAX_MAKES: i64 = 200;
 
-/// The makes in scope. It goes from one make to the next in the index, and so does not read every device.
+/// The makes in scope. The query skips from one make to the next in the index, so it does not read every device.
 const MAKES_SQL: &str = "SELECT m.make FROM (
         WITH RECURSIVE makes (make) AS (
             SELECT min(make) FROM device_list
@@ -128,9 +134,6 @@ const MAKES_SQL: &str = "SELECT m.make FROM (
 
 impl AdminStore {
     /// Devices with their latest reading.
-    ///
-    /// # Errors
-    /// [`AdminStoreError`] when the store fails.
     pub async fn devices(&self, query: &DeviceQuery) -> Result<Vec<DeviceLine>, AdminStoreError> {
         let now = clock::now();
         let (sql, conditions) = DeviceSql::new(query, self, now).list(false);
@@ -138,8 +141,8 @@ impl AdminStore {
         Ok(rows.into_iter().map(|row| device_line(row, now)).collect())
     }
 
-    /// The page of a query, and how many devices it matches in all. An offset behind the last device moves to the
-    /// last page: devices may have left the list since a link was made.
+    /// The page of a query, and the total number of devices that it matches. An offset past the last device moves to
+    /// the last page, because devices may have left the list since a link was made.
     pub(crate) async fn device_page(
         &self,
         query: &mut DeviceQuery,
@@ -148,14 +151,12 @@ impl AdminStore {
         if !lines.is_empty() || query.offset == 0 {
             return Ok((lines, total));
         }
+
         query.offset = ListPage { limit: query.limit, offset: query.offset }.within(total).offset;
         Ok((self.devices(query).await?, total))
     }
 
     /// How many devices a query matches, without its limit.
-    ///
-    /// # Errors
-    /// [`AdminStoreError`] when the store fails.
     pub async fn count_devices(&self, query: &DeviceQuery) -> Result<u64, AdminStoreError> {
         let (sql, conditions) = if query.all || query.is_narrowed() {
             DeviceSql::new(query, self, clock::now()).count()
@@ -165,11 +166,13 @@ impl AdminStore {
             let sum = "SELECT CAST(coalesce(sum(s.device_count), 0) AS BIGINT) FROM sites s";
             (format!("{sum} WHERE {CURRENT_SITES_SQL} AND {}", conditions.sql()), conditions)
         };
+
         let (count,) = conditions.query(self.scoped(sql)).fetch_one(&self.read).await?;
         Ok(uint(count))
     }
 
-    /// Hands every device of a query to `each`, whatever its limit, from one snapshot and without holding them all.
+    /// Passes every device of a query to `each`, ignoring its limit, from one snapshot and without holding them all in
+    /// memory.
     pub(crate) async fn each_device(
         &self,
         query: &DeviceQuery,
@@ -186,21 +189,18 @@ impl AdminStore {
 
     /// The makes of the devices in scope, or of one site's.
     pub(crate) async fn device_makes(&self, site: Option<i64>) -> Result<Vec<String>, AdminStoreError> {
-        let makes = sqlx::query_scalar(self.scoped(MAKES_SQL)).bind(site).bind(MAX_MAKES);
-        let mut makes: Vec<String> = makes.fetch_all(&self.read).await?;
+        let query = sqlx::query_scalar(self.scoped(MAKES_SQL)).bind(site).bind(MAX_MAKES);
+        let mut makes: Vec<String> = query.fetch_all(&self.read).await?;
         makes.dedup_by(|one, other| one.eq_ignore_ascii_case(other));
         Ok(makes)
     }
 
     /// The device of a site that took over the readings of the one that had this id.
-    ///
-    /// # Errors
-    /// [`AdminStoreError`] when the store fails.
     pub(crate) async fn merged_into(&self, site: &str, id: &str) -> Result<Option<String>, AdminStoreError> {
-        let device = sqlx::query_scalar(self.scoped(
+        let query = sqlx::query_scalar(self.scoped(
             "SELECT b.device FROM became b JOIN sites s ON s.key = b.site
              WHERE s.folded = $1 AND b.id = $2 ORDER BY b.site DESC LIMIT 1",
         ));
-        Ok(device.bind(fold_case(site)).bind(strip_nul(id)).fetch_optional(&self.read).await?)
+        Ok(query.bind(fold_case(site)).bind(strip_nul(id)).fetch_optional(&self.read).await?)
     }
 }

@@ -1,8 +1,9 @@
-//! The readings of one face: the device that has them, and their move to another.
+//! SQL for the readings of one face: finding the device that has them, and moving them to another.
 
 use sqlx::{Any, Transaction};
 
-/// The origins of face `$3` at site `$2`, without those of the site's earlier clusters. PostgreSQL's index has the beginning of a face.
+/// The origins of face `$3` at site `$2`, without those of the site's earlier clusters. The `substr` is there because
+/// PostgreSQL's index holds only the beginning of a face.
 macro_rules! of_face {
     () => {
         "site = $2 AND face = $3 AND substr(face, 1, 200) = substr($3, 1, 200) AND face <> ''
@@ -17,7 +18,7 @@ macro_rules! its_device {
     };
 }
 
-/// The devices other than `$1` that hold these readings: nearly always none.
+/// The devices other than `$1` that hold the face's readings: nearly always none.
 pub(crate) const OTHER_OWNERS_SQL: &str = concat!(
     "SELECT DISTINCT ",
     its_device!(),
@@ -27,10 +28,10 @@ pub(crate) const OTHER_OWNERS_SQL: &str = concat!(
     its_device!(),
     " <> $1"
 );
-/// Gives these readings the face `$1`.
+/// Renames the face to `$1`.
 pub(crate) const RENAME_FACE_SQL: &str =
     concat!("UPDATE reading_origins SET face = $1, hash = NULL WHERE ", of_face!());
-/// The device that holds these readings; `$1` if there are none.
+/// The device that holds the face's readings; `$1` if there are none.
 pub(crate) const FACE_OWNER_SQL: &str = concat!(
     "SELECT coalesce((SELECT ",
     its_device!(),
@@ -39,7 +40,7 @@ pub(crate) const FACE_OWNER_SQL: &str = concat!(
     " LIMIT 1), $1)"
 );
 
-/// Moves these readings to the series `$1`.
+/// Moves the face's readings to the series `$1`.
 pub(crate) const MOVE_READINGS_SQL: &str = concat!(
     "UPDATE readings SET series = $1 WHERE series IN (SELECT series FROM reading_origins WHERE series <> $1 AND ",
     of_face!(),
@@ -47,7 +48,7 @@ pub(crate) const MOVE_READINGS_SQL: &str = concat!(
     of_face!(),
     ")"
 );
-/// The same for their origins. Each remembers its last 20 devices or so.
+/// Moves the face's origins to the series `$1`. Each records about the last 20 devices that it belonged to.
 const MOVE_ORIGINS_SQL: &str = concat!(
     "UPDATE reading_origins SET series = $1, hash = NULL, former_devices = substr(",
     its_device!(),
@@ -62,10 +63,10 @@ pub(crate) async fn move_faces(
     faces: &[String],
     device: &str,
 ) -> Result<(), sqlx::Error> {
-    let series = sqlx::query_scalar(
+    let upsert = sqlx::query_scalar(
         "INSERT INTO reading_series (site, device) VALUES ($1, $2) ON CONFLICT (site, device) DO UPDATE SET device = $2 RETURNING key",
     );
-    let series: i64 = series.bind(site).bind(device).fetch_one(&mut **tx).await?;
+    let series: i64 = upsert.bind(site).bind(device).fetch_one(&mut **tx).await?;
 
     for face in faces {
         for statement in [MOVE_READINGS_SQL, MOVE_ORIGINS_SQL] {

@@ -21,16 +21,22 @@ pub(crate) struct AdmittedLink {
     pub(crate) epoch: u64,
 }
 
+/// The stored state of a site's link, against which a stream and its messages are checked.
 #[derive(sqlx::FromRow)]
 pub(crate) struct LinkFence {
     pub(crate) cluster_id: Vec<u8>,
     pub(crate) revoked_at_ms: Option<i64>,
     pub(crate) connection: Option<i64>,
+    /// The highest epoch that was ever accepted, and the node that had it.
     pub(crate) epoch: i64,
     pub(crate) epoch_node: i64,
+    /// The high-water mark of the site's outbox.
     pub(crate) through: Option<i64>,
+    /// The end of the latest batch. Unlike `through`, it falls when the site is rolled back.
     pub(crate) last_through: Option<i64>,
+    /// During a replay: the time of the last reading that it has delivered.
     pub(crate) replay_from_ms: Option<i64>,
+    /// 1 if the site's next batch may leave a gap.
     pub(crate) may_skip: i64,
     /// 1 if the site has not caught up with the latest restore.
     pub(crate) is_behind: i64,
@@ -54,11 +60,11 @@ macro_rules! message_sql {
 }
 
 const FENCE_SQL: &str = concat!("SELECT ", fence_sql!());
-/// The same with the lock for which [`AdminStore::last_stable_key`] waits.
+/// [`FENCE_SQL`] with the lock for which [`AdminStore::last_stable_key`] waits.
 const POSTGRES_BATCH_FENCE_SQL: &str =
     concat!("SELECT CAST(pg_advisory_xact_lock_shared(1) AS TEXT) AS locked, ", fence_sql!());
 
-/// Fails if the site's enrolment of this number has ended.
+/// Loads a site's fence. Fails if the enrolment with this number has ended.
 pub(crate) async fn load_fence(
     tx: &mut Transaction<'_, Any>,
     site: i64,
@@ -85,11 +91,11 @@ async fn query_fence(
 async fn check_fence(
     tx: &mut Transaction<'_, Any>,
     sql: &'static str,
-    holder: AdmittedLink,
+    link: AdmittedLink,
 ) -> Result<LinkFence, LinkError> {
-    let fence = query_fence(tx, sql, holder.site, holder.enrolment).await?;
+    let fence = query_fence(tx, sql, link.site, link.enrolment).await?;
     let highest = uint(fence.epoch);
-    if highest != holder.epoch || fence.connection != Some(holder.connection) {
+    if highest != link.epoch || fence.connection != Some(link.connection) {
         return Err(LinkRefusal::Replaced { highest }.into());
     }
     Ok(fence)
@@ -97,9 +103,6 @@ async fn check_fence(
 
 impl AdminStore {
     /// The live streams, as the server last wrote them.
-    ///
-    /// # Errors
-    /// [`AdminStoreError`] when the store fails.
     pub async fn links(&self, site: Option<&str>) -> Result<Vec<LinkLine>, AdminStoreError> {
         let rows: Vec<(String, String, i64, String, i64, i64)> = sqlx::query_as(self.scoped(
             "SELECT s.name, coalesce(n.name, CAST(l.node AS TEXT)), l.epoch, l.mode, l.since_ms,
@@ -111,13 +114,14 @@ impl AdminStore {
         .bind(site.map(fold_case))
         .fetch_all(&self.read)
         .await?;
-        let line = |(site, node, epoch, mode, since, last)| LinkLine {
+
+        let line = |(site, node, epoch, mode, since_ms, last_message_ms)| LinkLine {
             site,
             node,
             epoch: uint(epoch),
             mode,
-            since: format_time(since),
-            last_message: format_time(last),
+            since: format_time(since_ms),
+            last_message: format_time(last_message_ms),
         };
         Ok(rows.into_iter().map(line).collect())
     }
@@ -126,44 +130,44 @@ impl AdminStore {
     /// the time in the site's row, which locks out other writers for that site.
     pub(crate) async fn begin_fenced(
         &self,
-        holder: AdmittedLink,
+        link: AdmittedLink,
         now: Millis,
     ) -> Result<(Transaction<'static, Any>, LinkFence), LinkError> {
         let mut tx = self.begin().await?;
-        sqlx::query(message_sql!("")).bind(int(now.0)?).bind(holder.site).execute(&mut *tx).await?;
+        sqlx::query(message_sql!("")).bind(int(now.0)?).bind(link.site).execute(&mut *tx).await?;
 
-        let fence = check_fence(&mut tx, FENCE_SQL, holder).await?;
+        let fence = check_fence(&mut tx, FENCE_SQL, link).await?;
         Ok((tx, fence))
     }
 
-    /// The same for a batch. It counts the batch's `readings` as stored, which nearly all are.
+    /// [`Self::begin_fenced`] for a batch. It also counts the batch's `readings` as stored, which nearly all are.
     pub(crate) async fn begin_batch(
         &self,
-        holder: AdmittedLink,
+        link: AdmittedLink,
         readings: i64,
         now: Millis,
     ) -> Result<(Transaction<'static, Any>, LinkFence), LinkError> {
         let mut tx = self.begin().await?;
-        let count = sqlx::query(message_sql!(
+        let update = sqlx::query(message_sql!(
             ", reading_count = reading_count + $3, intake_revision = intake_revision + 1, waiting_since_ms = NULL, stuck = 0"
         ));
-        count.bind(int(now.0)?).bind(holder.site).bind(readings).execute(&mut *tx).await?;
+        update.bind(int(now.0)?).bind(link.site).bind(readings).execute(&mut *tx).await?;
 
         let sql = if self.kind == DatabaseKind::Postgres { POSTGRES_BATCH_FENCE_SQL } else { FENCE_SQL };
-        let fence = check_fence(&mut tx, sql, holder).await?;
+        let fence = check_fence(&mut tx, sql, link).await?;
         Ok((tx, fence))
     }
 
     /// Checks, without a message, that a stream may continue.
-    pub(crate) async fn check_link(&self, holder: AdmittedLink) -> Result<(), LinkError> {
+    pub(crate) async fn check_link(&self, link: AdmittedLink) -> Result<(), LinkError> {
         let mut tx = self.streams.begin().await?;
-        check_fence(&mut tx, FENCE_SQL, holder).await.map(|_| ())
+        check_fence(&mut tx, FENCE_SQL, link).await.map(|_| ())
     }
 
     /// Deletes the row of a stream that ended, unless a newer stream has replaced it.
-    pub(crate) async fn remove_link(&self, holder: AdmittedLink) -> Result<(), AdminStoreError> {
-        let ended = sqlx::query("DELETE FROM links WHERE site = $1 AND connection = $2");
-        self.execute(ended.bind(holder.site).bind(holder.connection)).await?;
+    pub(crate) async fn remove_link(&self, link: AdmittedLink) -> Result<(), AdminStoreError> {
+        let delete = sqlx::query("DELETE FROM links WHERE site = $1 AND connection = $2");
+        self.execute(delete.bind(link.site).bind(link.connection)).await?;
         self.notify_changed();
         Ok(())
     }
@@ -171,15 +175,15 @@ impl AdminStore {
     /// The streams, by site and connection, that need no wake-up: each is its site's current one, the site
     /// is not revoked, and no job is pending.
     pub(crate) async fn idle_links(&self) -> Result<HashSet<(i64, i64)>, AdminStoreError> {
-        let links = sqlx::query_as(
+        let query = sqlx::query_as(
             "SELECT l.site, l.connection FROM links l JOIN sites s ON s.key = l.site
              WHERE s.revoked_at_ms IS NULL
                  AND NOT EXISTS (SELECT 1 FROM jobs j WHERE j.site = l.site AND j.state = 'pending')",
         );
-        Ok(links.fetch_all(&self.streams).await?.into_iter().collect())
+        Ok(query.fetch_all(&self.streams).await?.into_iter().collect())
     }
 
-    /// Forgets the streams of a server that did not end well. Those of other servers stay.
+    /// Deletes the stream rows that a server left behind when it did not stop cleanly. Those of other servers stay.
     pub(crate) async fn clear_links(&self) -> Result<(), AdminStoreError> {
         if !self.tracks_live_servers() {
             self.execute(sqlx::query("DELETE FROM links")).await?;

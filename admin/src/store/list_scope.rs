@@ -1,7 +1,7 @@
-//! The filters of every list, resolved: what each query for a list starts from.
+//! The resolved filters from which every list query starts.
 //!
-//! The filter by customer is the customer scope. A list then has the rows that a user of that one customer would see, and also
-//! the past of its sold sites, as far as the caller may see that.
+//! The filter by customer works by narrowing the customer scope. A list then has the rows that a user of that one
+//! customer would see, and also the past of its sold sites, as far as the caller may see that.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -20,8 +20,9 @@ use crate::store::sites::CURRENT_SITES_SQL;
 pub struct ListScope {
     /// Restricted to the chosen customer.
     pub(crate) store: AdminStore,
-    /// The caller's own handle, and the key of the chosen customer, for a list that must see who has a site now.
+    /// The caller's own handle, for a list that must see who owns a site now.
     pub(crate) caller: AdminStore,
+    /// The key of the chosen customer.
     pub(crate) customer: Option<i64>,
     pub(crate) site: Option<String>,
     /// `None` leaves the choice to the list.
@@ -29,7 +30,7 @@ pub struct ListScope {
 }
 
 impl ListScope {
-    /// All that a handle sees, or that of one site.
+    /// Everything that a handle sees, or only one site's rows.
     pub fn new(store: &AdminStore, site: Option<&str>) -> Self {
         ListScope {
             store: store.clone(),
@@ -40,34 +41,34 @@ impl ListScope {
         }
     }
 
-    /// What a user asks for.
-    ///
-    /// # Errors
-    /// [`ActionError::NotFound`] for a site or a customer that the handle does not see.
+    /// Resolves a user's filter. Fails with [`ActionError::NotFound`] for a site or a customer that the handle does
+    /// not see.
     pub async fn of(store: &AdminStore, filter: &ListFilter) -> Result<Self, ActionError> {
         let site = filter.site.as_deref();
-        let mut scope = ListScope { managed: filter.managed, ..ListScope::new(store, site) };
         if let Some(site) = site
             && !store.knows_site(site).await?
         {
             return Err(ActionError::no_site(site));
         }
+
+        let mut scope = ListScope { managed: filter.managed, ..ListScope::new(store, site) };
         if let Some(name) = &filter.customer {
             let key = store.customer(name).await?.key;
-            (scope.store.scope, scope.customer) = (Arc::new(CustomerScope::one(key)), Some(key));
+            scope.store.scope = Arc::new(CustomerScope::one(key));
+            scope.customer = Some(key);
         }
         Ok(scope)
     }
 
-    /// The conditions for rows whose site's key is the expression `site`, and for whose device `managed` is 1 or 0. The
-    /// statement must pass [`AdminStore::scoped`] and join `sites`.
+    /// The conditions of this scope. `site` is the SQL expression for a row's site key, and `managed` the one that is
+    /// 1 for a managed device and 0 otherwise. The statement must go through [`AdminStore::scoped`] and join `sites`.
     pub(crate) fn conditions(&self, site: &str, managed: &str) -> SqlConditions {
         let mut conditions = self.site_conditions(site);
         self.managed.unwrap_or_default().narrow(&mut conditions, managed);
         conditions
     }
 
-    /// The same without `managed`, which the caller must apply.
+    /// [`Self::conditions`] without the filter on `managed`, which the caller must apply.
     pub(crate) fn site_conditions(&self, site: &str) -> SqlConditions {
         let mut conditions = SqlConditions::new(self.store.kind);
         // A subquery, so that an index that begins with the site is used.
@@ -78,21 +79,31 @@ impl ListScope {
 
     /// Filters lines that were loaded through [`Self::store`], by their JSON keys `site` and `device`.
     pub(crate) async fn keep<T: Serialize>(&self, mut lines: Vec<T>) -> Result<Vec<T>, AdminStoreError> {
-        let (managed, folded) = (self.managed.unwrap_or_default(), self.site.as_deref().map(fold_case));
-        if managed == ManagedFilter::All && folded.is_none() {
+        let managed = self.managed.unwrap_or_default();
+        let wanted_site = self.site.as_deref().map(fold_case);
+        if managed == ManagedFilter::All && wanted_site.is_none() {
             return Ok(lines);
         }
-        let unmanaged = sqlx::query_as(self.store.scoped(format!(
+
+        let query = sqlx::query_as(self.store.scoped(format!(
             "SELECT s.name, e.device FROM equipment e JOIN sites s ON s.key = e.site
              WHERE e.managed = 0 AND {CURRENT_SITES_SQL}"
         )));
         let unmanaged: HashSet<(String, String)> =
-            unmanaged.fetch_all(&self.store.read).await?.into_iter().collect();
+            query.fetch_all(&self.store.read).await?.into_iter().collect();
+
         lines.retain(|line| {
             let json = serde_json::to_value(line).unwrap_or_default();
             let [site, device] = ["site", "device"].map(|key| json[key].as_str().map(str::to_owned));
-            site.as_ref().zip(folded.as_ref()).is_none_or(|(site, wanted)| fold_case(site) == *wanted)
-                && managed.admits(site.zip(device).is_none_or(|device| !unmanaged.contains(&device)))
+            if let Some(site) = &site
+                && let Some(wanted) = &wanted_site
+                && fold_case(site) != *wanted
+            {
+                return false;
+            }
+
+            let is_managed = site.zip(device).is_none_or(|device| !unmanaged.contains(&device));
+            managed.admits(is_managed)
         });
         Ok(lines)
     }

@@ -5,7 +5,7 @@ use sqlx::AnyConnection;
 
 use crate::database::insert_all;
 
-/// A device as a machine of its own.
+/// A device that is registered as a machine of its own.
 pub(crate) struct SourceRegistration {
     pub(crate) site: i64,
     pub(crate) device: String,
@@ -14,7 +14,8 @@ pub(crate) struct SourceRegistration {
     pub(crate) serial_chars: i64,
 }
 
-/// Adds sources, or updates those whose serial number changed. One that is alone in its family has nothing to derive.
+/// Adds sources, or updates those whose serial number changed. A source that is alone in its family is not stale,
+/// because it has nothing to derive.
 pub(crate) async fn register(db: &mut AnyConnection, rows: &[SourceRegistration]) -> Result<(), sqlx::Error> {
     let into = (
         "machine_sources (site, device, own_machine, machine, family, serial_chars)",
@@ -26,22 +27,23 @@ pub(crate) async fn register(db: &mut AnyConnection, rows: &[SourceRegistration]
         insert.bind(&row.family).bind(row.serial_chars)
     })
     .await?;
-    let alone = "UPDATE machine_sources SET stale_ms = NULL WHERE stale_ms IS NOT NULL AND placed_ms = 0 AND NOT EXISTS
+
+    let unmark_alone = "UPDATE machine_sources SET stale_ms = NULL WHERE stale_ms IS NOT NULL AND placed_ms = 0 AND NOT EXISTS
          (SELECT 1 FROM machine_sources o WHERE o.family = machine_sources.family AND o.key <> machine_sources.key)";
-    sqlx::query(alone).execute(db).await.map(drop)
+    sqlx::query(unmark_alone).execute(db).await.map(drop)
 }
 
-/// Takes the sources after the oldest `limit` out of a family, unless they are placed.
+/// Removes all but the oldest `limit` sources from a family, except those that are placed.
 pub(crate) async fn limit_family(
     db: &mut AnyConnection,
     family: &str,
     limit: i64,
 ) -> Result<(), sqlx::Error> {
-    let surplus = sqlx::query(
+    let update = sqlx::query(
         "UPDATE machine_sources SET family = own_machine, stale_ms = NULL WHERE family = $1 AND placed_ms = 0
              AND key NOT IN (SELECT key FROM machine_sources WHERE family = $1 ORDER BY key LIMIT $2)",
     );
-    surplus.bind(family).bind(limit).execute(db).await.map(drop)
+    update.bind(family).bind(limit).execute(db).await.map(drop)
 }
 
 /// Stores a source's machine and role, as derived from its meters up to `placed_ms`.
@@ -57,7 +59,7 @@ pub(crate) async fn link(
     update.bind(machine).bind(role).bind(placed_ms).bind(key).execute(db).await.map(drop)
 }
 
-/// Has a device's placements derived again from a time on.
+/// Marks a device's placements as stale from `from_ms` on, so that they are derived again.
 pub(crate) async fn mark_stale(
     db: &mut AnyConnection,
     site: i64,
@@ -70,14 +72,14 @@ pub(crate) async fn mark_stale(
     update.bind(site).bind(device).bind(from_ms).execute(db).await.map(drop)
 }
 
-/// What a source can have from another source of its machine.
+/// A record that a source can copy from another source of its machine.
 #[derive(Clone, Copy)]
 pub(crate) enum CopiedRecord {
     EquipmentId,
     Contract,
 }
 
-/// Stores whether a device's record is a copy, which it loses if it turns out to be another machine.
+/// Stores whether a device's record is a copy. The device loses a copy if it turns out to be another machine.
 pub(crate) async fn mark_copied(
     db: &mut AnyConnection,
     (site, device): (i64, &str),

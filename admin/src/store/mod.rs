@@ -1,11 +1,12 @@
 //! The handle to the database, and the tables that several features share.
 //!
-//! `scope` restricts a handle to some customers, `audit` records who did what, and `transactions` has the locks. `customers` and
-//! `accounts` keep what admins manage. `sites`, `devices`, `readings` and `tallies` read what `crate::intake` wrote. `links` fences
-//! the writes of a stream, and `delivery_queue` queues messages. `list_scope` applies the filters of every list.
-//! `recovery` records a restore of the database, and `removals` what must not come back with one.
-//! `machine_sources` writes the links from devices to machines. `snapshot` gives a report one state of the database.
-//! `sold_sites` hides a site's past from its buyer. `upgrade` updates old rows.
+//! `scope` restricts a handle to some customers, `audit` records who did what, and `transactions` has the locks.
+//! `customers` and `accounts` store what admins manage. `sites`, `devices`, `readings` and `tallies` read what
+//! `crate::intake` wrote. `links` fences the writes of a stream, and `delivery_queue` queues messages. `list_scope`
+//! applies the filters of every list. `recovery` records a restore of the database, and `removals` the removals that a
+//! restore must not undo. `machine_sources` writes the links from devices to machines. `snapshot` gives a report a
+//! consistent view of the database. `sold_sites` hides a site's past from its buyer. `upgrade` converts rows of older
+//! releases.
 
 pub mod accounts;
 pub mod audit;
@@ -46,7 +47,7 @@ use crate::database::{self, AdminStoreError, DatabaseKind, DatabasePools, Databa
 use crate::store::audit::AuditActor;
 use crate::store::scope::CustomerScope;
 
-/// A batch of 5,000 readings takes about a second.
+/// How long the readiness check waits for a write transaction. A batch of 5,000 readings takes about a second.
 const READY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Handle to the Web Admin's database and data directory. Cheap to clone.
@@ -55,24 +56,25 @@ pub struct AdminStore {
     pub(crate) kind: DatabaseKind,
     pub(crate) write: AnyPool,
     pub(crate) read: AnyPool,
-    /// Reads, too, for the streams of sites alone.
+    /// A second read pool, reserved for the streams of sites.
     pub(crate) streams: AnyPool,
     snapshots: AnyPool,
     snapshot: Option<snapshot::SharedSnapshot>,
-    /// Where files are that one answer needs.
+    /// The data directory.
     pub(crate) dir: PathBuf,
-    /// Where support bundles are.
+    /// The directory of support bundles.
     pub(crate) bundles: PathBuf,
-    /// By whose midnight months begin.
+    /// The time zone in which months begin.
     zone: watch::Sender<TimeZone>,
     changes: watch::Sender<u64>,
     /// Rises with each batch that this process stores.
     batches: watch::Sender<u64>,
-    /// Tells the sender of this process that a bill is in its queue.
+    /// Wakes this process's sending task when a bill is queued.
     pub(crate) bill_queued: Arc<Notify>,
     /// The customers that this handle sees.
     scope: Arc<CustomerScope>,
-    /// The customers whose time at a sold site it sees. A list's filter narrows only `scope`.
+    /// The customers whose period of ownership of a sold site this handle sees. A list's filter narrows `scope`, but
+    /// not this.
     caller_scope: Arc<CustomerScope>,
     actor: Arc<AuditActor>,
     /// Set for a customer's viewer.
@@ -81,25 +83,23 @@ pub struct AdminStore {
 }
 
 impl AdminStore {
-    /// Opens `admin.db` in a data directory, or the tables of a server; makes what is missing, and brings
-    /// it to this version. Its months are those of the stored time zone.
-    ///
-    /// # Errors
-    /// [`AdminStoreError`] when it cannot be reached, is damaged or was written by a newer version.
+    /// Opens `admin.db` in the data directory, or the database on `server`. Creates what is missing, upgrades it to
+    /// this release, and loads the stored time zone. Fails if the database is unreachable, damaged or from a newer
+    /// release.
     pub async fn open(dir: &Path, server: Option<&DatabaseUrl>) -> Result<Self, AdminStoreError> {
         let file = dir.join("admin.db");
         if server.is_none() {
-            // SQLite makes its side files with the mode of the database itself.
-            let made = std::fs::OpenOptions::new().create(true).append(true).mode(0o600).open(&file);
-            made.map_err(sqlx::Error::Io)?;
+            // SQLite creates its side files with the permissions of the database file.
+            let created = std::fs::OpenOptions::new().create(true).append(true).mode(0o600).open(&file);
+            created.map_err(sqlx::Error::Io)?;
         }
+
         let DatabasePools { kind, write, read, streams, snapshots } = database::open(&file, server).await?;
-        let (dir, bundles) = (dir.to_owned(), dir.join("bundles"));
-        let (scope, actor) = (Arc::new(CustomerScope::All), Arc::new(AuditActor::command_line()));
+        let scope = Arc::new(CustomerScope::All);
         let store = AdminStore {
             caller_scope: Arc::clone(&scope),
             scope,
-            actor,
+            actor: Arc::new(AuditActor::command_line()),
             account: Arc::default(),
             kind,
             write,
@@ -107,26 +107,29 @@ impl AdminStore {
             streams,
             snapshots,
             snapshot: None,
-            dir,
-            bundles,
+            dir: dir.to_owned(),
+            bundles: dir.join("bundles"),
             zone: watch::Sender::new(TimeZone::UTC),
             customer_view: None,
             changes: watch::Sender::new(0),
             batches: watch::Sender::new(0),
             bill_queued: Arc::default(),
         };
+
         store.reload_zone().await?;
         store.move_former_readings().await?;
         store.refold_site_names().await?;
         store.backfill_search().await?;
+
         Ok(store)
     }
 
-    /// Closes the connections after what runs has ended.
+    /// Closes the connections, after waiting for those in use.
     pub async fn close(&self) {
         self.read.close().await;
         self.streams.close().await;
         self.snapshots.close().await;
+
         // The write-ahead log can still hold the settings of closed jobs. SQLite empties it only when the
         // last connection closes, and one of a cancelled query or of a command may still be open.
         if self.kind == DatabaseKind::Sqlite
@@ -134,6 +137,7 @@ impl AdminStore {
         {
             tracing::warn!(%error, "the database's write-ahead log could not be emptied");
         }
+
         self.write.close().await;
     }
 
@@ -157,9 +161,10 @@ impl AdminStore {
         self.notify_changed();
     }
 
-    /// Why the database takes no writes, if it does not. A writer must get its turn in time, which also needs a disk that takes the lock.
+    /// Why the database takes no writes, if it does not. A write transaction must begin in time, which also needs a
+    /// disk that grants the lock.
     pub(crate) async fn unready_reason(&self) -> Option<&'static str> {
-        let turn = async {
+        let is_read_only = async {
             let mut tx = self.begin().await?;
             let mut read_only = String::new();
             if self.kind == DatabaseKind::Postgres {
@@ -169,7 +174,7 @@ impl AdminStore {
             tx.rollback().await.map(|()| read_only == "on")
         };
 
-        match tokio::time::timeout(READY_TIMEOUT, turn).await {
+        match tokio::time::timeout(READY_TIMEOUT, is_read_only).await {
             Ok(Ok(false)) => None,
             Ok(Ok(true)) => Some("the database is read-only, as a standby is"),
             Ok(Err(_)) | Err(_) => Some("the database does not answer"),

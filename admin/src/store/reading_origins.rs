@@ -1,4 +1,5 @@
-//! What readings have in common, and a site stores once: the series of a device, the origins of its readings, and their bases.
+//! The parts that readings share, stored once per site: the series of a device, the origins of its readings, and their
+//! bases.
 //!
 //! Invariant: their writers hold the site's lock. A base never changes, and an origin that changes loses its hash.
 
@@ -53,7 +54,7 @@ pub(crate) struct ReadingOrigin {
     pub(crate) former_devices: Option<String>,
 }
 
-/// What a reading stores of its origin.
+/// The keys by which a reading refers to its origin and series.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct OriginKeys {
     pub(crate) origin: i64,
@@ -81,33 +82,33 @@ impl ReadingOrigin {
     }
 }
 
-/// Stores at least one origin, unless the site has it, and returns the keys of each. Each number of them takes four of the
-/// connection's cached statements.
+/// Stores those of `origins` that the site lacks, and returns the keys of each. `origins` must not be empty. Each
+/// distinct length of it takes four of the connection's cached statements.
 pub(crate) async fn put_origins(
     tx: &mut Transaction<'_, Any>,
     site: i64,
     origins: &[&ReadingOrigin],
 ) -> Result<Vec<OriginKeys>, sqlx::Error> {
     let count = origins.len();
-    let series = format!(
+    let series_sql = format!(
         "INSERT INTO reading_series (site, device) VALUES {} ON CONFLICT DO NOTHING",
         value_rows(count, 1, 1)
     );
-    let bases = format!(
+    let bases_sql = format!(
         "INSERT INTO reading_bases (site, hash, content) VALUES {} ON CONFLICT DO NOTHING",
         value_rows(count, 1, 2)
     );
-    let lookup = union_all(count, |n| {
+    let lookup_sql = union_all(count, |n| {
         format!(
             "SELECT CAST({n} AS BIGINT), key, series FROM reading_origins WHERE site = $1 AND hash = ${}",
             n + 2
         )
     });
 
-    let mut series = sqlx::query(AssertSqlSafe(series)).bind(site);
-    let mut bases = sqlx::query(AssertSqlSafe(bases)).bind(site);
+    let mut series = sqlx::query(AssertSqlSafe(series_sql)).bind(site);
+    let mut bases = sqlx::query(AssertSqlSafe(bases_sql)).bind(site);
     let mut insert = sqlx::query(AssertSqlSafe(insert_origins_sql(count))).bind(site);
-    let mut lookup = sqlx::query_as::<_, (i64, i64, i64)>(lookup).bind(site);
+    let mut lookup = sqlx::query_as::<_, (i64, i64, i64)>(lookup_sql).bind(site);
     for origin in origins {
         let base = hash_of(&origin.base);
         let hash = origin.hash();
@@ -128,6 +129,7 @@ pub(crate) async fn put_origins(
     for statement in [series, bases, insert] {
         statement.execute(&mut **tx).await?;
     }
+
     let mut found = lookup.fetch_all(&mut **tx).await?;
     found.sort_unstable();
     Ok(found.into_iter().map(|(_, origin, series)| OriginKeys { origin, series }).collect())
@@ -138,7 +140,8 @@ fn insert_origins_sql(count: usize) -> String {
 
     let row = |n: usize| {
         let device = 2 + n * PARAMETERS;
-        let others: Vec<String> = (device + 1..device + PARAMETERS).map(|it| format!("${it}")).collect();
+        let others: Vec<String> =
+            (device + 1..device + PARAMETERS).map(|parameter| format!("${parameter}")).collect();
         format!(
             "($1, (SELECT key FROM reading_series WHERE site = $1 AND device = ${device}), {})",
             others.join(", ")
@@ -158,12 +161,13 @@ pub(crate) async fn rewrite_reading(
     key: i64,
     row: &quire_proto::store::ReadingRow,
 ) -> Result<(), sqlx::Error> {
-    let stored = sqlx::query_as(
+    let query = sqlx::query_as(
         "SELECT s.device, o.cluster_id, o.id_prefix, o.id_offset, o.face, o.unit, o.address, o.node, o.epoch, o.late, r.reading AS base,
              o.former_devices
          FROM readings r JOIN reading_origins o ON o.key = r.origin JOIN reading_series s ON s.key = r.series WHERE r.key = $1",
     );
-    let stored: ReadingOrigin = stored.bind(key).fetch_one(&mut **tx).await?;
+    let stored: ReadingOrigin = query.bind(key).fetch_one(&mut **tx).await?;
+
     let packed = pack(&row.reading);
     let origin =
         ReadingOrigin { unit: row.unit.clone(), address: row.address.clone(), base: packed.base, ..stored };

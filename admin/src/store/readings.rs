@@ -39,12 +39,13 @@ const READINGS_SQL: &str =
 const MANAGED_SQL: &str =
     "coalesce((SELECT e.managed FROM equipment e WHERE e.site = r.site AND e.device = r.device), 1)";
 
-/// The first key of a reading from the time `?` on. No index begins with the time, so each device is looked up.
+/// The lowest key of a reading at or after the time `?`. No index begins with the time, so each device is looked up.
 const FIRST_KEY_SQL: &str =
     "(SELECT min(n.key + 0) FROM sites o CROSS JOIN reading_series l CROSS JOIN readings n
      WHERE l.site = o.key AND n.series = l.key AND n.at_ms >= ?)";
 
-/// `$3` readings of device `$2` of the site named `$1`, after its latest `$4`. Only the keys are sorted, not whole readings.
+/// `$3` readings of device `$2` of the site named `$1`, skipping its latest `$4`. Only the keys are sorted, not whole
+/// readings.
 const HISTORY_FILTER_SQL: &str = "WHERE r.key IN
         (SELECT key FROM readings WHERE series IN
              (SELECT key FROM reading_series WHERE device = $2 AND site IN (SELECT key FROM sites WHERE folded = $1))
@@ -71,10 +72,8 @@ fn reading_line(row: ReadingDbRow) -> ReadingLine {
 }
 
 impl AdminStore {
-    /// How many entries are kept aside because their reading's id was taken. More than 0 wants a human.
-    ///
-    /// # Errors
-    /// [`AdminStoreError`] when the store fails.
+    /// The number of entries that were stored apart because their reading's id was taken. Any such entry needs an
+    /// operator's attention.
     pub async fn count_conflicts(&self) -> Result<u64, AdminStoreError> {
         let sql = self.scoped("SELECT count(*) FROM conflicts c JOIN sites s ON s.key = c.site");
         let count: i64 = sqlx::query_scalar(sql).fetch_one(&self.read).await?;
@@ -82,9 +81,6 @@ impl AdminStore {
     }
 
     /// The latest readings of one device, newest first.
-    ///
-    /// # Errors
-    /// [`AdminStoreError`] when the store fails.
     pub async fn history(
         &self,
         site: &str,
@@ -113,9 +109,6 @@ impl AdminStore {
     }
 
     /// How many readings are stored.
-    ///
-    /// # Errors
-    /// [`AdminStoreError`] when the store fails.
     pub async fn count_readings(&self, site: Option<&str>) -> Result<u64, AdminStoreError> {
         let count: i64 = sqlx::query_scalar(
             self.scoped("SELECT count(*) FROM readings r JOIN sites s ON s.key = r.site WHERE $1 IS NULL OR s.folded = $1"),
@@ -140,78 +133,87 @@ pub struct ReadingFilter {
 }
 
 impl ReadingFilter {
-    /// The statement for the readings of one site, or of all, after key `after` and up to key `last`.
+    /// The statement for the readings of one site, or of all, with keys above `after` and up to `last`.
     fn select(
         &self,
         scope: &ListScope,
         site: Option<i64>,
-        (after, last): (i64, i64),
+        after: i64,
+        last: i64,
         page: ListPage,
     ) -> Result<(String, SqlConditions), ActionError> {
         let since = self.since.as_deref().map(parse_date).transpose();
         let since = since.map_err(|why| ActionError::Invalid(format!("`since`: {why}")))?;
         let since = since.map(|since| int(since.start(&scope.store.zone(), clock::now()).0)).transpose()?;
+
         let mut conditions = SqlConditions::new(scope.store.kind);
         conditions.and_if("r.site = ?", site);
-        // The index of a site's readings has blocks of keys. The sum keeps the database from using the keys instead.
+        // The index of a site's readings groups their keys into blocks. `+ 0` keeps the database from using the
+        // primary key instead.
         let (key, order) = if site.is_some() { ("r.key + 0", "r.block, r.key") } else { ("r.key", "r.key") };
-        conditions.and_if("r.block >= ? >> 13", site.and(Some(after)));
+        conditions.and_if("r.block >= ? >> 13", site.is_some().then_some(after));
         conditions.and_if(&format!("{key} > ?"), Some(after));
         conditions.and_if(&format!("{key} <= ?"), Some(last));
+
         conditions.and_if("r.at_ms >= ?", since);
         // Subqueries, because the order by key would make the database scan all readings.
         let of_device = "r.key IN (SELECT key FROM readings WHERE series IN
             (SELECT key FROM reading_series WHERE site IN (SELECT key FROM sites) AND device = ?))";
         conditions.and_if(of_device, self.device.as_deref());
-        conditions.and_if(
-            &format!("r.key >= {FIRST_KEY_SQL}"),
-            since.filter(|_| after == 0 && self.device.is_none()),
-        );
+        if after == 0 && self.device.is_none() {
+            conditions.and_if(&format!("r.key >= {FIRST_KEY_SQL}"), since);
+        }
         scope.managed.unwrap_or_default().narrow(&mut conditions, MANAGED_SQL);
-        let sql = format!(
-            "{READINGS_SQL} WHERE {} ORDER BY {order} {}",
-            conditions.sql(),
-            limit_sql(page, &mut conditions)
-        );
+
+        let filters = conditions.sql();
+        let limit = limit_sql(page, &mut conditions);
+        let sql = format!("{READINGS_SQL} WHERE {filters} ORDER BY {order} {limit}");
         Ok((sql, conditions))
     }
 }
 
 impl ListScope {
-    /// Up to `limit` readings after the key `after`, in the order in which they were stored. Also returns the key after which
-    /// a later call continues without a gap, even if there are no more readings now.
-    ///
-    /// # Errors
-    /// [`ActionError`] for a wrong time, and when the store fails.
+    /// Up to `limit` readings after the key `after`, in the order in which they were stored. Also returns the key
+    /// after which a later call continues without a gap, even if there are no more readings now. Fails for an invalid
+    /// time in `filter`.
     pub async fn readings(
         &self,
         filter: &ReadingFilter,
         after: i64,
         limit: u32,
     ) -> Result<(Vec<ReadingLine>, i64), ActionError> {
-        let (mut rows, mut last) = (Vec::<ReadingDbRow>::new(), self.store.last_stable_key().await?);
+        let mut last = self.store.last_stable_key().await?;
+        let mut rows = Vec::<ReadingDbRow>::new();
+
         for site in self.site_keys().await? {
-            let (sql, conditions) = filter.select(self, site, (after, last), ListPage::first(limit))?;
+            let (sql, conditions) = filter.select(self, site, after, last, ListPage::first(limit))?;
             rows.extend(conditions.query(self.store.scoped(sql)).fetch_all(&self.store.read).await?);
             rows.sort_unstable_by_key(|row| row.key);
             rows.truncate(limit as usize);
-            // What is behind a full page is not on it.
-            last = rows.last().filter(|_| rows.len() == limit as usize).map_or(last, |row| row.key);
+
+            // Once the page is full, no higher key can be on it.
+            if rows.len() == limit as usize
+                && let Some(row) = rows.last()
+            {
+                last = row.key;
+            }
         }
-        // The keys of other customers' readings would show how many those are.
+
+        // A restricted handle's cursor stays on its own readings, because other customers' keys would reveal how many
+        // they have.
         let cursor = rows.last().map_or(after, |row| row.key);
         let cursor = if self.store.is_unrestricted() { cursor.max(last) } else { cursor };
         Ok((rows.into_iter().map(reading_line).collect(), cursor))
     }
 
-    /// Hands every reading to `each`, in the order of arrival and without holding them all.
+    /// Passes every reading to `each`, in the order of arrival and without holding them all in memory.
     pub(crate) async fn each_reading(
         &self,
         filter: &ReadingFilter,
         mut each: impl FnMut(&ReadingLine) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
         for site in self.site_keys().await? {
-            let (sql, conditions) = filter.select(self, site, (0, i64::MAX), ListPage::ALL)?;
+            let (sql, conditions) = filter.select(self, site, 0, i64::MAX, ListPage::ALL)?;
             let mut rows = conditions.query(self.store.scoped(sql)).fetch(&self.store.read);
             while let Some(row) = rows.try_next().await.context("read readings")? {
                 each(&reading_line(row))?;
@@ -220,7 +222,8 @@ impl ListScope {
         Ok(())
     }
 
-    /// Those of the chosen site, of which an index has the readings in order; `None` for all sites.
+    /// The keys of the sites with the chosen name, to be queried one by one, because an index has each site's readings
+    /// in order. A single `None` stands for all sites.
     async fn site_keys(&self) -> Result<Vec<Option<i64>>, AdminStoreError> {
         let Some(name) = &self.site else { return Ok(vec![None]) };
         Ok(self.store.keys_named(name).await?.into_iter().map(Some).collect())
@@ -231,22 +234,26 @@ impl ListScope {
 mod tests {
     use super::*;
 
-    /// How SQLite carries out a statement.
-    async fn steps(statement: impl FnOnce(&ListScope) -> String) -> Vec<String> {
+    /// The steps of SQLite's query plan for a statement.
+    async fn query_plan(statement: impl FnOnce(&ListScope) -> String) -> Vec<String> {
         let dir = tempfile::tempdir().unwrap();
         let store = AdminStore::open(dir.path(), None).await.unwrap();
+
         let statement = statement(&ListScope::new(&store, None));
         let sql = sqlx::AssertSqlSafe(format!("EXPLAIN QUERY PLAN {statement}"));
         let plan: Vec<(i64, i64, i64, String)> = sqlx::query_as(sql).fetch_all(&store.read).await.unwrap();
+
         store.close().await;
         plan.into_iter().map(|step| step.3).collect()
     }
 
     #[tokio::test]
-    async fn a_page_of_one_site_is_looked_up_by_it() {
-        let steps =
-            steps(|scope| ReadingFilter::default().select(scope, Some(1), (0, 9), ListPage::ALL).unwrap().0)
-                .await;
+    async fn page_of_one_site_uses_the_site_index_without_sorting() {
+        let steps = query_plan(|scope| {
+            ReadingFilter::default().select(scope, Some(1), 0, 9, ListPage::ALL).unwrap().0
+        })
+        .await;
+
         assert!(
             steps.iter().any(|step| step.contains("readings_by_site (site=? AND <expr>>?)")),
             "{steps:?}"
@@ -255,20 +262,23 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_devices_history_is_looked_up_by_it() {
-        let steps = steps(|_| format!("{READINGS_SQL} {HISTORY_FILTER_SQL}")).await;
+    async fn device_history_uses_the_device_index() {
+        let steps = query_plan(|_| format!("{READINGS_SQL} {HISTORY_FILTER_SQL}")).await;
+
         assert!(steps.iter().any(|step| step.contains("readings_by_device (series=?)")), "{steps:?}");
         assert!(!steps.iter().any(|step| step.starts_with("SCAN r ")), "{steps:?}");
     }
 
     #[tokio::test]
-    async fn readings_of_a_device_or_since_a_time_are_looked_up() {
-        let (device, since) = (Some("d".to_owned()), Some("2026-12-01".to_owned()));
+    async fn device_and_since_filters_use_indexes() {
+        let device = Some("d".to_owned());
+        let since = Some("2026-12-01".to_owned());
+
         for (filter, index) in [
             (ReadingFilter { device, since: None }, "readings_by_device (series=?)"),
             (ReadingFilter { device: None, since }, "(series=? AND at_ms>?)"),
         ] {
-            let steps = steps(|scope| filter.select(scope, None, (0, 9), ListPage::ALL).unwrap().0).await;
+            let steps = query_plan(|scope| filter.select(scope, None, 0, 9, ListPage::ALL).unwrap().0).await;
             assert!(steps.iter().any(|step| step.contains(index)), "{steps:?}");
         }
     }

@@ -19,29 +19,30 @@ use crate::store::scope::CustomerScope;
 pub(crate) const AWAITED_SQL: &str = "(s.revoked_at_ms IS NULL AND s.cluster_id IS NOT NULL
     AND s.caught_up < (SELECT number FROM recovery WHERE closed = 0))";
 
-/// A longer step of the wall clock is taken for a machine that was resumed.
+/// A larger jump of the wall clock means that the machine was resumed.
 const MAX_CLOCK_STEP: Duration = Duration::from_secs(15 * 60);
 
-/// What shows that the database is an earlier one.
+/// Evidence that the database was restored to an earlier state.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum RestoreSign {
-    /// `quire-admin restore` says so, with the time of its backup.
+    /// The marker of `quire-admin restore`, with the time of its backup.
     Command(Option<i64>),
-    /// The database is another file than at the last start.
+    /// The database file is not the one of the last start.
     CopiedFile,
-    /// The site with this key has confirmations of entries that are not here.
+    /// The site with this key holds acknowledgements for entries that are missing here.
     LostEntries(i64),
+    /// A site with a valid certificate is missing here.
     UnknownSite,
 }
 
-/// Records a restore, unless the one on record explains the sign.
+/// Records a restore, unless the restore that is already recorded explains the sign.
 pub(crate) async fn notice_restore(
     store: &AdminStore,
     tx: &mut Transaction<'_, Any>,
     sign: RestoreSign,
     now: Millis,
 ) -> Result<(), AdminStoreError> {
-    let (is_new, detail) = match sign {
+    let (is_new_sql, detail) = match sign {
         RestoreSign::Command(_) => ("one = 1".to_owned(), "from a backup"),
         RestoreSign::CopiedFile => ("one = 1".to_owned(), "the data directory is a copy"),
         RestoreSign::UnknownSite => ("closed = 1".to_owned(), "a site is enrolled that the database lacks"),
@@ -53,31 +54,30 @@ pub(crate) async fn notice_restore(
             "this site had delivered readings that the database lacks",
         ),
     };
-    let notice = sqlx::query(AssertSqlSafe(format!(
+
+    let update = sqlx::query(AssertSqlSafe(format!(
         "UPDATE recovery SET number = number + 1, noticed_at_ms = $1, backup_at_ms = nullif($2, 0), released = 0, closed = 0
-         WHERE {is_new}"
+         WHERE {is_new_sql}"
     )));
     let backup_at_ms = if let RestoreSign::Command(Some(at_ms)) = sign { at_ms } else { 0 };
-    if notice.bind(int(now.0)?).bind(backup_at_ms).execute(&mut **tx).await?.rows_affected() == 0 {
+    let recorded = update.bind(int(now.0)?).bind(backup_at_ms).execute(&mut **tx).await?;
+    if recorded.rows_affected() == 0 {
         return Ok(());
     }
-    // The command has ended them itself, so links that were made between it and the server's start stay valid.
+
+    // The restore command has already ended the links, so those made between it and the server's start stay valid.
     if !matches!(sign, RestoreSign::Command(_)) {
         end_restored_links(tx, now).await?;
     }
+
     tracing::warn!(?sign, "the database was restored: billing periods wait until the sites have caught up");
-    let (server, action) = (store.acting_as("Web Admin"), "recovery.notice");
-    match sign {
-        RestoreSign::LostEntries(site) => server.audit_site_in(tx, site, action, detail).await,
-        _ => {
-            server
-                .audit_in(
-                    tx,
-                    AuditEvent { action, target: "Web Admin", detail, concerns: &CustomerScope::All },
-                )
-                .await
-        }
+    let server = store.acting_as("Web Admin");
+    let action = "recovery.notice";
+    if let RestoreSign::LostEntries(site) = sign {
+        return server.audit_site_in(tx, site, action, detail).await;
     }
+    let event = AuditEvent { action, target: "Web Admin", detail, concerns: &CustomerScope::All };
+    server.audit_in(tx, event).await
 }
 
 /// Ends invitations, reset links, meter links and enrolment codes: each may have been used or cancelled after the backup.
@@ -86,7 +86,7 @@ pub(crate) async fn end_restored_links(
     tx: &mut Transaction<'_, Any>,
     now: Millis,
 ) -> Result<(), AdminStoreError> {
-    // The clocks of several servers differ.
+    // A minute in the past, because the clocks of several servers differ.
     let past_ms = int(now.0)? - 60_000;
     for statement in [
         "UPDATE password_links SET expires_at_ms = $1 WHERE expires_at_ms > $1 AND owner IS NOT NULL",
@@ -101,42 +101,47 @@ pub(crate) async fn end_restored_links(
 /// The keys of the sites whose periods must not become final now. A customer gets one bill, so all its sites wait
 /// for any of them. A site that is not accepted yet may be any customer's.
 pub(crate) async fn held_sites(connection: &mut AnyConnection) -> Result<BTreeSet<i64>, sqlx::Error> {
-    let held = sqlx::query_scalar(AssertSqlSafe(format!(
+    let query = sqlx::query_scalar(AssertSqlSafe(format!(
         "SELECT key FROM sites WHERE (SELECT released FROM recovery) = 0
              AND (EXISTS (SELECT 1 FROM unknown_sites) OR customer IN (SELECT s.customer FROM sites s WHERE {AWAITED_SQL}))"
     )));
-    Ok(held.fetch_all(connection).await?.into_iter().collect())
+    Ok(query.fetch_all(connection).await?.into_iter().collect())
 }
 
-/// When a restore was noticed on whose billing no admin has decided yet.
+/// When the restore was noticed, if no admin has released billing since.
 pub(crate) async fn undecided_since(connection: &mut AnyConnection) -> Result<Option<Millis>, sqlx::Error> {
-    let noticed = sqlx::query_scalar("SELECT noticed_at_ms FROM recovery WHERE released = 0");
-    Ok(noticed.fetch_optional(connection).await?.map(|at_ms| Millis(uint(at_ms))))
+    let query = sqlx::query_scalar("SELECT noticed_at_ms FROM recovery WHERE released = 0");
+    Ok(query.fetch_optional(connection).await?.map(|at_ms| Millis(uint(at_ms))))
 }
 
-/// The time for which sites have been able to reach this process. A VM that is resumed from a snapshot with its
-/// memory starts no process, and only its wall clock jumps: that counts as a start too.
+/// The time for which sites have been able to reach this process. When a VM is resumed from a memory snapshot, the
+/// process does not restart and only the wall clock jumps. That counts as a start too.
 pub(crate) struct ServerUptime {
     since: Instant,
-    /// Both clocks at the last call.
-    last: (Instant, Millis),
+    /// The monotonic clock and the wall clock at the last call.
+    last_monotonic: Instant,
+    last_wall: Millis,
 }
 
 impl ServerUptime {
     pub(crate) fn start() -> Self {
-        ServerUptime { since: Instant::now(), last: (Instant::now(), clock::now()) }
+        ServerUptime { since: Instant::now(), last_monotonic: Instant::now(), last_wall: clock::now() }
     }
 
     pub(crate) fn elapsed(&mut self) -> Duration {
         self.elapsed_at(Instant::now(), clock::now())
     }
 
-    fn elapsed_at(&mut self, steady: Instant, wall: Millis) -> Duration {
-        let (last_steady, last_wall) = std::mem::replace(&mut self.last, (steady, wall));
-        if Duration::from_millis(wall.0.saturating_sub(last_wall.0)) > steady - last_steady + MAX_CLOCK_STEP {
-            self.since = steady;
+    fn elapsed_at(&mut self, monotonic: Instant, wall: Millis) -> Duration {
+        let monotonic_step = monotonic - self.last_monotonic;
+        let wall_step = Duration::from_millis(wall.0.saturating_sub(self.last_wall.0));
+        self.last_monotonic = monotonic;
+        self.last_wall = wall;
+
+        if wall_step > monotonic_step + MAX_CLOCK_STEP {
+            self.since = monotonic;
         }
-        steady - self.since
+        monotonic - self.since
     }
 }
 
@@ -145,11 +150,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_resumed_machine_counts_its_uptime_anew() {
-        let (since, hour) = (Instant::now(), Duration::from_secs(3_600));
-        let mut uptime = ServerUptime { since, last: (since, Millis(0)) };
-        for (steady, wall, right) in [(2, 2, 2), (3, 100, 0), (4, 101, 1)] {
-            assert_eq!(uptime.elapsed_at(since + hour * steady, Millis(wall * 3_600_000)), hour * right);
+    fn uptime_restarts_when_the_wall_clock_jumps() {
+        let since = Instant::now();
+        let hour = Duration::from_secs(3_600);
+        let mut uptime = ServerUptime { since, last_monotonic: since, last_wall: Millis(0) };
+
+        for (monotonic, wall, expected) in [(2, 2, 2), (3, 100, 0), (4, 101, 1)] {
+            assert_eq!(
+                uptime.elapsed_at(since + hour * monotonic, Millis(wall * 3_600_000)),
+                hour * expected
+            );
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Fingerprints of removed or disabled users, revoked tokens and revoked sites.
 //!
-//! A restore brings such things back, and loses the record of their removal. So the sites keep the latest
-//! fingerprints (`link::notes`). Whatever exists although its fingerprint is here has come back.
+//! A restore brings these back, and loses the record of their removal. So the sites keep the latest fingerprints
+//! (`link::notes`). Anything that exists although its fingerprint is recorded was brought back by a restore.
 
 use quire_proto::id::Millis;
 use sqlx::{Any, Transaction};
@@ -20,7 +20,7 @@ pub(crate) enum Removal<'a> {
 }
 
 impl Removal<'_> {
-    /// Never negative. A user who is added again has another one.
+    /// A non-negative hash. A user who is added again gets a different one.
     pub(crate) fn fingerprint(self) -> i64 {
         let name = match self {
             Removal::User(user) => format!("user {} {}", user.created_at, user.email),
@@ -45,9 +45,9 @@ pub(crate) async fn put_removal(
     fingerprint: i64,
     at_ms: i64,
 ) -> Result<(), sqlx::Error> {
-    let put = sqlx::query(
+    let upsert = sqlx::query(
         "INSERT INTO removals (fingerprint, at_ms) VALUES ($1, $2)
          ON CONFLICT (fingerprint) DO UPDATE SET at_ms = excluded.at_ms, kept = 0 WHERE removals.at_ms < excluded.at_ms",
     );
-    put.bind(fingerprint).bind(at_ms).execute(&mut **tx).await.map(drop)
+    upsert.bind(fingerprint).bind(at_ms).execute(&mut **tx).await.map(drop)
 }

@@ -70,15 +70,19 @@ const SHARED_TABLES: [(&str, &str, &str); 4] = [
     ("destinations", "id", "destination_customers"),
 ];
 
-/// What precedes a table's name within its shadow. In SQLite, the unqualified name would refer to the expression itself.
+/// The prefix that names the real table inside its shadow. In SQLite, the unqualified name would refer to the shadow
+/// itself.
 pub(super) fn table_prefix(kind: DatabaseKind) -> &'static str {
     if kind == DatabaseKind::Sqlite { "main." } else { "" }
 }
 
 /// Puts common table expressions before those of a statement.
 pub(super) fn prefix_tables(tables: &[String], sql: &str) -> AssertSqlSafe<String> {
+    if tables.is_empty() {
+        return AssertSqlSafe(sql.to_owned());
+    }
+
     AssertSqlSafe(match sql.trim_start().strip_prefix("WITH ") {
-        _ if tables.is_empty() => sql.to_owned(),
         Some(rest) => format!("WITH {}, {rest}", tables.join(", ")),
         None => format!("WITH {} {sql}", tables.join(", ")),
     })
@@ -98,15 +102,18 @@ impl AdminStore {
 
     /// Whether a customer is in this handle's scope.
     pub(crate) fn sees_customer(&self, customer: i64) -> bool {
-        !matches!(&*self.scope, CustomerScope::Only(keys) if !keys.contains(&customer))
+        match &*self.scope {
+            CustomerScope::All => true,
+            CustomerScope::Only(keys) => keys.contains(&customer),
+        }
     }
 
-    /// Refuses `what` to a handle that sees only some customers.
-    pub(crate) fn require_all_customers(&self, what: &str) -> Result<(), ActionError> {
-        match self.is_unrestricted() {
-            true => Ok(()),
-            false => Err(ActionError::Forbidden(format!("only an admin of all customers can {what}"))),
+    /// Fails, with an error that names `action`, if this handle sees only some customers.
+    pub(crate) fn require_all_customers(&self, action: &str) -> Result<(), ActionError> {
+        if !self.is_unrestricted() {
+            return Err(ActionError::Forbidden(format!("only an admin of all customers can {action}")));
         }
+        Ok(())
     }
 
     /// Restricts a `SELECT` to this handle's scope. It may begin with `WITH`, but not with `WITH RECURSIVE`.
@@ -114,6 +121,7 @@ impl AdminStore {
     pub(crate) fn scoped(&self, sql: impl AsRef<str>) -> AssertSqlSafe<String> {
         let sql = sql.as_ref();
         let Some(keys) = self.scope.sql_list() else { return AssertSqlSafe(sql.to_owned()) };
+
         let schema = table_prefix(self.kind);
         let shadow = |table: &str, condition: String| {
             format!("{table} AS NOT MATERIALIZED (SELECT * FROM {schema}{table} t WHERE {condition})")
@@ -128,6 +136,7 @@ impl AdminStore {
             shadow(table, format!("t.all_customers = 0 AND NOT EXISTS ({outside})"))
         }));
         tables.extend(self.past_shadows(sql));
+
         prefix_tables(&tables, sql)
     }
 
@@ -143,12 +152,13 @@ impl AdminStore {
         ))
         .fetch_all(&self.read)
         .await?;
-        let audited: Option<i64> =
+        let last_audit_key: Option<i64> =
             sqlx::query_scalar(self.scoped("SELECT key FROM audit ORDER BY key DESC LIMIT 1"))
                 .fetch_optional(&self.read)
                 .await?;
+
         let mut hasher = DefaultHasher::new();
-        (sites, audited).hash(&mut hasher);
+        (sites, last_audit_key).hash(&mut hasher);
         Ok(hasher.finish())
     }
 }

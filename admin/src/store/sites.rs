@@ -90,11 +90,17 @@ struct SiteRow {
 
 impl SiteRow {
     fn fault(&self, now: Millis) -> Option<SiteFault> {
-        let certified_ms =
-            self.certified_at_ms.or(self.enrolled_at_ms).filter(|_| self.revoked_at_ms.is_none())?;
+        if self.revoked_at_ms.is_some() {
+            return None;
+        }
+
+        let certified_ms = self.certified_at_ms.or(self.enrolled_at_ms)?;
         let is_expired = uint(certified_ms) / DAY_MS + uint(CERTIFICATE_DAYS) <= now.0 / DAY_MS;
+        if is_expired && self.link.is_none() {
+            return Some(SiteFault::CertificateExpired);
+        }
+
         Some(match self.refusal.as_deref() {
-            _ if is_expired && self.link.is_none() => SiteFault::CertificateExpired,
             Some("epoch") => SiteFault::Superseded,
             Some("version") => SiteFault::NewerRelease,
             Some("database") => SiteFault::NotStored,
@@ -115,10 +121,13 @@ fn site_line(row: SiteRow, now: Millis) -> SiteLine {
         (None, None) => "waiting",
     };
     let connected = row.link.is_some();
-    let (last_ms, check_in_ms) = (row.last_message_ms.or(row.enrolled_at_ms), row.check_in_ms.map(uint));
+
+    let last_ms = row.last_message_ms.or(row.enrolled_at_ms);
+    let check_in_ms = row.check_in_ms.map(uint);
     let due_ms = uint(last_ms.unwrap_or(0))
         .saturating_add(check_in_ms.unwrap_or(0))
         .saturating_add(uint(row.overdue_after_ms));
+
     let mut line = SiteLine {
         fault: row.fault(now),
         catching_up: row.awaited == 1,
@@ -126,7 +135,7 @@ fn site_line(row: SiteRow, now: Millis) -> SiteLine {
         settings_lost_at: row.settings_lost_at_ms.map(format_time),
         web_admin_address: row.link_url,
         next_web_admin_address: row.link_next_url,
-        silent: uint(row.silent.filter(|_| state != "revoked").unwrap_or(0)),
+        silent: if state == "revoked" { 0 } else { row.silent.map_or(0, uint) },
         node_versions: row
             .node_versions
             .and_then(|json| serde_json::from_str(&json).ok())
@@ -160,8 +169,9 @@ fn site_line(row: SiteRow, now: Millis) -> SiteLine {
         readings: uint(row.reading_count),
         customer: row.customer,
     };
-    line.problems =
-        line.find_problems(row.code_expires_ms.is_some_and(|expires_ms| uint(expires_ms) < now.0));
+
+    let is_code_expired = row.code_expires_ms.is_some_and(|expires_ms| uint(expires_ms) < now.0);
+    line.problems = line.find_problems(is_code_expired);
     line
 }
 
@@ -193,9 +203,8 @@ pub(crate) async fn put_node(
     Ok(())
 }
 
-/// Excludes revoked sites `s` whose name or cluster another site has now. The later one
-/// reports the same things, which must not be listed twice. Two joins, because one with `OR` would compare
-/// every pair of sites.
+/// Excludes the revoked sites `s` whose name or cluster another site has now. The later site reports the same things,
+/// which must not be listed twice. It uses two joins, because one with `OR` would compare every pair of sites.
 pub(crate) const CURRENT_SITES_SQL: &str = "s.key NOT IN (
     SELECT old.key FROM sites old JOIN sites later ON later.cluster_id = old.cluster_id
     WHERE old.revoked_at_ms IS NOT NULL AND later.enrolled_at_ms > old.enrolled_at_ms
@@ -209,14 +218,11 @@ const NO_NETWORKS_SQL: &str = "s.units = 0 AND (s.devices = 0 OR NOT EXISTS (SEL
 
 impl AdminStore {
     /// Every site, revoked ones last.
-    ///
-    /// # Errors
-    /// [`AdminStoreError`] when the store fails.
     pub async fn sites(&self, now: Millis) -> Result<Vec<SiteLine>, AdminStoreError> {
         self.sites_named(None, now).await
     }
 
-    /// The same of those that have this name, or had it.
+    /// [`Self::sites`], limited to those that have or had `name`.
     pub(crate) async fn sites_named(
         &self,
         name: Option<&str>,
@@ -226,6 +232,7 @@ impl AdminStore {
         let of_sites =
             if is_all { "" } else { "AND site IN (SELECT key FROM sites WHERE $1 IS NULL OR folded = $1)" };
         let is_silent = self.kind.heard_before_sql("x", "$2");
+
         let sql = format!(
             "SELECT s.key, s.id, s.name, s.folded, s.created_at_ms, s.cluster_name, s.enrolled_at_ms,
                     CASE WHEN length(s.code_sha256) > 0 THEN s.code_expires_ms END AS code_expires_ms,
@@ -246,34 +253,36 @@ impl AdminStore {
              WHERE $1 IS NULL OR s.folded = $1
              ORDER BY s.revoked_at_ms IS NOT NULL, s.folded, s.key",
         );
-        let rows = sqlx::query_as(self.scoped(sql)).bind(name.map(fold_case)).bind(silent_before(now));
-        let rows: Vec<SiteRow> = rows.fetch_all(&self.read).await?;
+
+        let query = sqlx::query_as(self.scoped(sql)).bind(name.map(fold_case)).bind(silent_before(now));
+        let rows: Vec<SiteRow> = query.fetch_all(&self.read).await?;
         Ok(rows.into_iter().map(|row| site_line(row, now)).collect())
     }
 
-    /// The key of each site in scope whose devices' statuses are out of date, with `overdue` or `revoked`.
+    /// The sites in scope whose devices' statuses are out of date: each one's key, and the reason, `overdue` or
+    /// `revoked`.
     pub(crate) async fn absent_sites(&self, now: Millis) -> Result<Vec<(i64, String)>, AdminStoreError> {
-        let sites = sqlx::query_as(self.scoped(
+        let query = sqlx::query_as(self.scoped(
             "SELECT s.key, CASE WHEN s.revoked_at_ms IS NULL THEN 'overdue' ELSE 'revoked' END
              FROM sites s LEFT JOIN live_links l ON l.site = s.key
              WHERE s.revoked_at_ms IS NOT NULL
                 OR (l.site IS NULL
                     AND coalesce(s.last_message_ms, s.enrolled_at_ms) < $1 - s.overdue_after_ms - coalesce(s.check_in_ms, 0))",
         ));
-        Ok(sites.bind(int(now.0)?).fetch_all(&self.read).await?)
+        Ok(query.bind(int(now.0)?).fetch_all(&self.read).await?)
     }
 
     /// The name of each site in scope that has devices, and of its customer.
     pub(crate) async fn sites_with_devices(&self) -> Result<Vec<(String, String)>, AdminStoreError> {
-        let names = sqlx::query_as(self.scoped(format!(
+        let query = sqlx::query_as(self.scoped(format!(
             "SELECT s.name, c.name FROM sites s JOIN customers c ON c.key = s.customer
              WHERE s.device_count > 0 AND {} ORDER BY s.folded",
             CURRENT_SITES_SQL
         )));
-        Ok(names.fetch_all(&self.read).await?)
+        Ok(query.fetch_all(&self.read).await?)
     }
 
-    /// For the sites that the customers in scope have or had.
+    /// The short names of the sites that the customers in scope have or had.
     pub(crate) async fn short_site_names(&self) -> Result<ShortSiteNames, AdminStoreError> {
         let sql = self.scoped(
             "SELECT name, short_name FROM sites WHERE short_name IS NOT NULL
@@ -290,55 +299,50 @@ impl AdminStore {
     }
 
     /// Like [`Self::sites_named`], followed by the sites' ended enrolments as revoked sites.
-    ///
-    /// # Errors
-    /// [`AdminStoreError`] when the store fails.
     pub async fn enrolments(
         &self,
         name: Option<&str>,
         now: Millis,
     ) -> Result<Vec<SiteLine>, AdminStoreError> {
-        let ended = sqlx::query_as(self.scoped(
+        let query = sqlx::query_as(self.scoped(
             "SELECT s.key, e.id, s.name, s.folded, e.created_at_ms, e.cluster_name, e.enrolled_at_ms, e.revoked_at_ms, c.name AS customer
              FROM former_enrolments e JOIN sites s ON s.key = e.site JOIN customers c ON c.key = s.customer
              WHERE $1 IS NULL OR s.folded = $1 ORDER BY s.folded, e.created_at_ms",
         ));
-        let ended: Vec<SiteRow> = ended.bind(name.map(fold_case)).fetch_all(&self.read).await?;
+        let ended: Vec<SiteRow> = query.bind(name.map(fold_case)).fetch_all(&self.read).await?;
+
         let mut lines = self.sites_named(name, now).await?;
         lines.extend(ended.into_iter().map(|row| site_line(row, now)));
         Ok(lines)
     }
 
     /// The key of a site in scope that is not revoked.
-    ///
-    /// # Errors
-    /// [`AdminStoreError`] when the store fails.
     pub async fn site_key(&self, name: &str) -> Result<Option<i64>, AdminStoreError> {
-        let key = sqlx::query_scalar(
+        let query = sqlx::query_scalar(
             self.scoped("SELECT key FROM sites WHERE folded = $1 AND revoked_at_ms IS NULL"),
         );
-        Ok(key.bind(fold_case(name)).fetch_optional(&self.read).await?)
+        Ok(query.bind(fold_case(name)).fetch_optional(&self.read).await?)
     }
 
     /// The name under which the cluster of a revoked site was enrolled since.
     pub(crate) async fn successor(&self, site: i64) -> Result<Option<String>, AdminStoreError> {
-        let name = sqlx::query_scalar(self.scoped(
+        let query = sqlx::query_scalar(self.scoped(
             "SELECT later.name FROM sites old JOIN sites later ON later.cluster_id = old.cluster_id
              WHERE old.key = $1 AND later.enrolled_at_ms > old.enrolled_at_ms
              ORDER BY later.enrolled_at_ms DESC LIMIT 1",
         ));
-        Ok(name.bind(site).fetch_optional(&self.read).await?)
+        Ok(query.bind(site).fetch_optional(&self.read).await?)
     }
 
     /// Looks up the site that a certificate names, if it is enrolled and not revoked.
     pub(crate) async fn authorized_site(&self, id: &str) -> Result<Option<AuthorizedSite>, AdminStoreError> {
-        let site = sqlx::query_as(
+        let query = sqlx::query_as(
             "SELECT key, name, cluster_id, enrolment FROM sites WHERE id = $1 AND revoked_at_ms IS NULL AND cluster_id IS NOT NULL",
         );
-        Ok(site.bind(id).fetch_optional(&self.streams).await?)
+        Ok(query.bind(id).fetch_optional(&self.streams).await?)
     }
 
-    /// Remembers the names of nodes that got certificates, and when they did.
+    /// Stores the names of nodes that got certificates, and the time of that.
     pub(crate) async fn put_certified_nodes(
         &self,
         site: i64,
@@ -348,9 +352,10 @@ impl AdminStore {
         if nodes.is_empty() {
             return Ok(());
         }
+
         let mut tx = self.begin().await?;
-        let certified = sqlx::query("UPDATE sites SET certified_at_ms = $1 WHERE key = $2");
-        certified.bind(int(now.0)?).bind(site).execute(&mut *tx).await?;
+        let update = sqlx::query("UPDATE sites SET certified_at_ms = $1 WHERE key = $2");
+        update.bind(int(now.0)?).bind(site).execute(&mut *tx).await?;
         for (node, name) in nodes {
             put_node(&mut tx, site, *node, name).await?;
         }
@@ -359,8 +364,8 @@ impl AdminStore {
 
     /// The keys of the sites with a name. Revoked sites of other customers may have it too.
     pub(crate) async fn keys_named(&self, name: &str) -> Result<Vec<i64>, AdminStoreError> {
-        let keys = sqlx::query_scalar(self.scoped("SELECT key FROM sites WHERE folded = $1 ORDER BY key"));
-        Ok(keys.bind(fold_case(name)).fetch_all(&self.read).await?)
+        let query = sqlx::query_scalar(self.scoped("SELECT key FROM sites WHERE folded = $1 ORDER BY key"));
+        Ok(query.bind(fold_case(name)).fetch_all(&self.read).await?)
     }
 
     /// Whether a site has this name, or had it.
@@ -378,7 +383,8 @@ impl AdminStore {
     }
 }
 
-/// Like [`end_enrolment`], for a site that no other collector continues. Its meter links end too, and stay so if it is added again.
+/// Like [`end_enrolment`], for a site that no other collector continues. Its meter links end too, and stay ended if
+/// the site is added again.
 pub(crate) async fn end_site(
     tx: &mut Transaction<'_, Any>,
     key: i64,
@@ -386,10 +392,10 @@ pub(crate) async fn end_site(
 ) -> Result<(), AdminStoreError> {
     end_enrolment(tx, key, now).await?;
 
-    let links = sqlx::query(
+    let end_links = sqlx::query(
         "UPDATE meter_requests SET expires_at_ms = created_at_ms, due_ms = NULL, code = NULL WHERE site = $1",
     );
-    links.bind(key).execute(&mut **tx).await?;
+    end_links.bind(key).execute(&mut **tx).await?;
     Ok(())
 }
 
@@ -403,10 +409,12 @@ pub(crate) async fn end_enrolment(
         "UPDATE sites SET revoked_at_ms = $1, revision = revision + 1 WHERE key = $2 AND revoked_at_ms IS NULL",
     );
     revoke.bind(int(now.0)?).bind(key).execute(&mut **tx).await?;
+
     let id: String =
         sqlx::query_scalar("SELECT id FROM sites WHERE key = $1").bind(key).fetch_one(&mut **tx).await?;
     Removal::Site(&id).record(tx, now).await?;
-    // What was never handed over is not kept: settings can carry passwords.
+
+    // The arguments of open jobs are erased, because settings can carry passwords.
     sqlx::query(
             "UPDATE jobs SET state = 'failed', argument = '', encrypted = NULL, detail = 'the site was revoked', closed_at_ms = $1
              WHERE closed_at_ms IS NULL AND site = $2",
@@ -415,6 +423,7 @@ pub(crate) async fn end_enrolment(
         .bind(key)
         .execute(&mut **tx)
         .await?;
+
     // A revoked site cannot report that its alerts have cleared.
     sqlx::query(
             "UPDATE alerts SET open = 0, why = 'the site was revoked', cleared_at_ms = $1 WHERE open = 1 AND site = $2",

@@ -1,6 +1,7 @@
 //! Reads from one snapshot of the database, for reports that need many statements.
 //!
-//! Invariant: a task holds one snapshot at most. They have a pool of their own, so its other reads never wait for a snapshot.
+//! Invariant: a task holds at most one snapshot. Snapshots have their own pool, so the task's other reads never wait
+//! for one.
 
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
@@ -55,7 +56,7 @@ impl AdminStore {
         self.snapshot.is_some()
     }
 
-    /// The handle's snapshot, or else any connection. The caller drops it before it asks again.
+    /// The handle's snapshot, or else any read connection. The caller must drop it before calling this again.
     pub(crate) async fn reader(&self) -> Result<ReadConnection<'_>, sqlx::Error> {
         Ok(match &self.snapshot {
             Some(snapshot) => ReadConnection::Snapshot(snapshot.lock().await),

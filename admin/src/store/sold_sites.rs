@@ -1,9 +1,9 @@
-//! The past of sold sites: what a caller must not see, because a customer outside its scope had the site then.
+//! Hiding of a sold site's past from callers whose scope does not include the customer that owned the site then.
 //!
 //! A sale is a row of `site_moves`. [`AdminStore::scoped`] shadows each dated table that a statement names with the rows and
 //! values from after the site's last such sale. What counts is the caller's own scope, not a list's filter by customer.
 //!
-//! Invariant: a read on which a write depends, and which is not shown, goes through [`AdminStore::with_past`].
+//! Invariant: a read that a write depends on, and whose result is not shown, goes through [`AdminStore::with_past`].
 
 use std::sync::Arc;
 
@@ -15,8 +15,8 @@ use crate::model::period::TYPED_LISTING_MS;
 use crate::store::AdminStore;
 use crate::store::scope::{CustomerScope, prefix_tables, table_prefix};
 
-/// The tables and views that lose their past. On PostgreSQL, a shadow applies to those after it, so `typed_meters` follows
-/// the devices, whose condition needs all its rows.
+/// The tables and views whose past is hidden. On PostgreSQL, a shadow also applies to the shadows after it. So
+/// `typed_meters` comes after the devices, whose condition needs all of its rows.
 const DATED_TABLES: [&str; 13] = [
     "readings",
     "packed_readings",
@@ -38,8 +38,8 @@ const DATED_TABLES: [&str; 13] = [
 pub(crate) enum SaleCutoff {
     /// The beginning of the buyer's first day: for meters, and for the history of devices.
     Handover,
-    /// The same, or the time at which the sale was entered if that is earlier: for actions and messages. The buyer's users
-    /// have the site from then on, and must see the results of what they do.
+    /// The handover, or the time at which the sale was entered if that is earlier: for actions and messages. The
+    /// buyer's users have access from then on, and must see the results of what they do.
     Access,
 }
 
@@ -63,7 +63,8 @@ struct PastFilter {
 impl PastFilter {
     /// The `FROM` and `WHERE` clauses for the sales `m` that hide the time `at`.
     fn sales(&self, cutoff: SaleCutoff, at: &str) -> String {
-        let (customers, cutoff) = (&self.customers, cutoff.sql());
+        let customers = &self.customers;
+        let cutoff = cutoff.sql();
         format!(
             "FROM site_moves m WHERE m.site = t.site AND m.customer NOT IN ({customers}) AND {cutoff} >= {at}"
         )
@@ -77,8 +78,10 @@ impl PastFilter {
     /// The query that replaces one of [`DATED_TABLES`].
     fn shadow(&self, table: &str) -> String {
         use SaleCutoff::{Access, Handover};
+
         let schema = table_prefix(self.kind);
         let all_after = |cutoff, at| ("*".to_owned(), format!("NOT {}", self.hides(cutoff, at)));
+
         let (columns, condition) = match table {
             "conflicts" => all_after(Handover, "t.received_at_ms"),
             "jobs" => all_after(Access, "t.created_at_ms"),
@@ -96,7 +99,7 @@ impl PastFilter {
                 "*".to_owned(),
                 format!("t.retired_at_ms = 0 OR NOT {}", self.hides(Handover, "t.retired_at_ms")),
             ),
-            // An alert about the Web Admin itself is no customer's at any time.
+            // An alert about the Web Admin itself never belongs to a customer.
             "alerts" => {
                 let is_past = self.hides(Access, "t.cleared_at_ms");
                 let condition =
@@ -116,20 +119,25 @@ impl PastFilter {
             }
             _ => all_after(Handover, "t.at_ms"),
         };
+
         format!("{table} AS NOT MATERIALIZED (SELECT {columns} FROM {schema}{table} t WHERE {condition})")
     }
 
-    /// A device that was there at the sale is first seen then, and has no usage since first seen: that includes the seller's.
+    /// The columns of a device. One that existed at the sale shows the sale as its first sighting, and no usage since
+    /// first seen, which would include the seller's.
     fn device_columns(&self, table: &str) -> String {
-        let (sales, sold) = (self.sales(SaleCutoff::Access, "t.first_seen_ms"), SaleCutoff::Access.sql());
+        let sales = self.sales(SaleCutoff::Access, "t.first_seen_ms");
+        let sold = SaleCutoff::Access.sql();
         let common = format!(
             "site, id, octets, serial, location, status, total, lowest, search, metered_at_ms, expired_at_ms,
              coalesce((SELECT max({sold}) {sales}), first_seen_ms) AS first_seen_ms"
         );
+
         if table == "device_list" {
             let indexed = if self.kind == DatabaseKind::Postgres { ", heard_day, has_accents" } else { "" };
             return format!("{common}, managed, heard_ms, make, title, equipment_id{indexed}");
         }
+
         let empty = if self.kind == DatabaseKind::Sqlite { "x''" } else { "BYTEA ''" };
         format!(
             "{common}, zone, unit, address, node, vendor, model, name, asset, tally, reading, replaced_at_ms,
@@ -138,8 +146,8 @@ impl PastFilter {
         )
     }
 
-    /// An alert without earlier notes and acknowledgements. A snooze stays, because it holds back mail. It has no date, so its
-    /// author is hidden on every alert from before the sale.
+    /// The columns of an alert, without notes and acknowledgements from before the sale. A snooze stays, because it
+    /// holds back mail. A snooze has no date, so its author is hidden on every alert from before the sale.
     fn alert_columns(&self) -> String {
         let hides = |at| self.hides(SaleCutoff::Access, at);
         format!(
@@ -154,8 +162,8 @@ impl PastFilter {
         )
     }
 
-    /// The lines of `alerts.notes` from after the sale. Each begins with its time in 24 characters. They are cut in SQL, so
-    /// that a search does not find the others.
+    /// The lines of `alerts.notes` from after the sale. Each line begins with a timestamp of 24 characters. They are
+    /// filtered in SQL, so that a search does not find the hidden ones.
     fn later_notes(&self) -> String {
         match self.kind {
             DatabaseKind::Sqlite => format!(
@@ -178,7 +186,8 @@ impl PastFilter {
         }
     }
 
-    /// A cartridge that was in use at the sale begins there, and has no pages: they include the seller's.
+    /// The columns of a cartridge. One that was in use at the sale begins at the sale, and shows no pages, which would
+    /// include the seller's.
     fn cartridge_columns(&self) -> String {
         let sales = self.sales(SaleCutoff::Handover, "t.first_read_ms");
         format!(
@@ -207,7 +216,7 @@ impl AdminStore {
             .collect()
     }
 
-    /// Like [`Self::scoped`], for a `SELECT` that has the keys of its sites already: it only hides their past.
+    /// Like [`Self::scoped`], for a `SELECT` whose site keys are known to be in scope: it only hides their past.
     pub(crate) fn without_past(&self, sql: &str) -> AssertSqlSafe<String> {
         prefix_tables(&self.past_shadows(sql), sql)
     }
@@ -217,7 +226,7 @@ impl AdminStore {
         AdminStore { caller_scope: Arc::new(CustomerScope::All), ..self.clone() }
     }
 
-    /// The time up to which a site's past is hidden from this handle, for what no shadow covers.
+    /// The time up to which a site's past is hidden from this handle, for data that no shadow covers.
     pub(crate) async fn hidden_until(
         &self,
         site: i64,
@@ -235,11 +244,11 @@ impl AdminStore {
 
     /// Whether a reported or manual device of a site in scope exists, and had not left before a sale.
     pub(crate) async fn sees_device(&self, site: i64, id: &str) -> Result<bool, AdminStoreError> {
-        let found = sqlx::query(self.without_past(
+        let query = sqlx::query(self.without_past(
             "SELECT id FROM device_list WHERE site = $1 AND id = $2
              UNION ALL SELECT id FROM manual_devices WHERE site = $1 AND id = $2",
         ));
-        Ok(found.bind(site).bind(id).fetch_optional(&self.read).await?.is_some())
+        Ok(query.bind(site).bind(id).fetch_optional(&self.read).await?.is_some())
     }
 }
 
@@ -249,24 +258,28 @@ mod tests {
     use crate::store::audit::AuditActor;
 
     #[tokio::test]
-    async fn only_a_limited_caller_gets_shadows_and_only_of_the_tables_that_it_names() {
+    async fn only_a_restricted_caller_gets_shadows_and_only_for_tables_in_the_statement() {
         let dir = tempfile::tempdir().unwrap();
         let store = AdminStore::open(dir.path(), None).await.unwrap();
         let limited = store.restricted(CustomerScope::one(1), AuditActor::command_line());
         let sql = "SELECT count(*) FROM manual_devices";
+
         assert_eq!(store.without_past(sql).0, sql);
         assert_eq!(limited.with_past().without_past(sql).0, sql);
         assert_eq!(limited.past_shadows(sql).len(), 1);
+
         for table in DATED_TABLES {
             let sql = limited.scoped(format!("SELECT * FROM {table}"));
             sqlx::query(sql).fetch_all(&store.read).await.unwrap();
         }
+
         for table in ["devices", "device_list"] {
             let columns = sqlx::query_scalar("SELECT group_concat(name) FROM pragma_table_info($1)");
             let columns: String = columns.bind(table).fetch_one(&store.read).await.unwrap();
             let sql = limited.scoped(format!("SELECT {columns} FROM {table}"));
             sqlx::query(sql).fetch_all(&store.read).await.expect("the shadow has every column");
         }
+
         store.close().await;
     }
 }

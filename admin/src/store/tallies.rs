@@ -5,8 +5,8 @@ use sqlx::{Any, Transaction};
 
 use crate::model::tally::decode;
 
-/// Selects the tally of device `d` at the time `$at`, of its latest reading or of one that is kept here. NULL where only the
-/// readings tell it, as where the device was met later.
+/// Selects the tally of device `d` at the time `$at`, from its latest reading or from the `month_ends` cache. NULL if
+/// only the readings have the answer, for example if the device was first seen later.
 macro_rules! kept_sql {
     ($at:literal) => {
         concat!(
@@ -23,7 +23,8 @@ macro_rules! kept_sql {
 }
 pub(crate) use kept_sql;
 
-/// Selects a tally of device `$device` of site `$site`: of the first reading in `$order` of those whose time is `$at`.
+/// Selects a tally of device `$device` of site `$site`: that of the first reading in `$order` whose time meets the
+/// comparison `$at`.
 macro_rules! tally_sql {
     ($at:expr, $order:literal, $device:literal, $site:literal) => {
         concat!(
@@ -52,7 +53,7 @@ pub(crate) async fn neighbours(
     device: &str,
     at_ms: i64,
 ) -> Result<(Option<Tally>, Option<Tally>), sqlx::Error> {
-    let around: (Option<Vec<u8>>, Option<Vec<u8>>) =
+    let (before, after): (Option<Vec<u8>>, Option<Vec<u8>>) =
         sqlx::query_as(NEIGHBOURS_SQL).bind(device).bind(site).bind(at_ms).fetch_one(&mut **tx).await?;
-    Ok((around.0.as_deref().map(decode), around.1.as_deref().map(decode)))
+    Ok((before.as_deref().map(decode), after.as_deref().map(decode)))
 }

@@ -7,15 +7,17 @@ use sqlx::{Any, AnyConnection, ConnectOptions as _, Executor as _, Transaction};
 use crate::database::{AdminStoreError, DatabaseKind, SQLITE_SESSION, SQLITE_WRITER};
 use crate::store::AdminStore;
 
-/// `secure_delete` leaves copies of rows that moved between pages, and only `VACUUM` removes them. It stops all
-/// writers, for a few seconds at this size.
+/// The largest database that is vacuumed. `secure_delete` leaves copies of rows that moved between pages, and only
+/// `VACUUM` removes them. It stops all writers, for a few seconds at this size.
 const MAX_VACUUM_BYTES: i64 = 256 << 20;
 
-/// Empties SQLite's WAL. Writers wait meanwhile, so it gives up on a long reader soon.
+/// Empties SQLite's WAL, and returns whether that worked. Writers are blocked meanwhile, so it waits only briefly for
+/// a reader.
 async fn truncate_wal(connection: &mut AnyConnection) -> Result<bool, sqlx::Error> {
     connection.execute("PRAGMA busy_timeout = 200").await?;
     let checkpoint = sqlx::query_scalar("PRAGMA wal_checkpoint(TRUNCATE)");
     let busy: Result<i64, _> = checkpoint.fetch_one(&mut *connection).await;
+
     connection.execute(SQLITE_SESSION).await?;
     Ok(busy? == 0)
 }
@@ -30,16 +32,16 @@ impl AdminStore {
         }
     }
 
-    /// One statement that writes. A connection may come with a transaction that a caller began and left: what runs on it
-    /// without a commit of its own is lost.
+    /// Runs one write statement in a transaction of its own. A pooled connection may still be in a transaction that an
+    /// earlier caller abandoned, and a statement without its own commit would be lost there.
     pub(crate) async fn execute(
         &self,
         query: Query<'_, Any, AnyArguments>,
     ) -> Result<AnyQueryResult, sqlx::Error> {
         let mut tx = self.begin().await?;
-        let done = query.execute(&mut *tx).await?;
+        let result = query.execute(&mut *tx).await?;
         tx.commit().await?;
-        Ok(done)
+        Ok(result)
     }
 
     /// The highest reading key below which no reading can still appear: with several writers, a reading can
@@ -50,24 +52,26 @@ impl AdminStore {
         if self.kind == DatabaseKind::Postgres {
             tx.execute("SELECT pg_advisory_xact_lock(1)").await?;
         }
+
         let last: Option<i64> =
             sqlx::query_scalar("SELECT max(key) FROM readings").fetch_one(&mut *tx).await?;
         tx.commit().await?;
         Ok(last.unwrap_or(0))
     }
 
-    /// A string that changes with every commit of any process. Uses a dedicated connection, which the
-    /// caller keeps, because SQLite's answer differs between connections.
+    /// A string that changes with every commit of any process. It uses a dedicated connection, which the caller keeps
+    /// in `kept_connection`, because SQLite's answer differs between connections.
     pub(crate) async fn change_marker(
         &self,
-        asked: &mut Option<AnyConnection>,
+        kept_connection: &mut Option<AnyConnection>,
     ) -> Result<String, AdminStoreError> {
-        let mut connection = match asked.take() {
+        let mut connection = match kept_connection.take() {
             Some(connection) => connection,
             None => self.read.connect_options().connect().await?,
         };
+
         let version = sqlx::query_scalar(self.kind.change_marker_sql()).fetch_one(&mut connection).await?;
-        *asked = Some(connection);
+        *kept_connection = Some(connection);
         Ok(version)
     }
 
@@ -77,10 +81,12 @@ impl AdminStore {
         if self.kind == DatabaseKind::Postgres {
             return Ok(true);
         }
+
         let mut connection = self.write.acquire().await?;
         if !truncate_wal(&mut connection).await? {
             return Ok(false);
         }
+
         let size =
             sqlx::query_scalar("SELECT page_count * page_size FROM pragma_page_count, pragma_page_size");
         let bytes: i64 = size.fetch_one(&mut *connection).await?;
@@ -89,6 +95,7 @@ impl AdminStore {
         {
             tracing::warn!(%error, "cannot rewrite the database file: unused parts of it may hold masked values");
         }
+
         connection.execute(SQLITE_WRITER).await?;
         truncate_wal(&mut connection).await
     }
@@ -98,17 +105,17 @@ impl AdminStore {
         self.kind == DatabaseKind::Postgres
     }
 
-    /// Sites know their Web Admin by its authority: servers that share a database share it, too.
-    ///
-    /// # Errors
-    /// [`AdminStoreError::Authority`] for another one than that of the first server.
+    /// Checks that all servers that share a database use the same authority, by which sites recognize their Web Admin.
+    /// Fails with [`AdminStoreError::Authority`] if `pin` is not that of the first server.
     pub(crate) async fn check_authority(&self, pin: &str) -> Result<(), AdminStoreError> {
         if self.kind == DatabaseKind::Sqlite {
             return Ok(());
         }
+
         let claim =
             sqlx::query("INSERT INTO authority (one, pin) VALUES (1, $1) ON CONFLICT (one) DO NOTHING");
         self.execute(claim.bind(pin)).await?;
+
         let first: String = sqlx::query_scalar("SELECT pin FROM authority").fetch_one(&self.write).await?;
         if first == pin { Ok(()) } else { Err(AdminStoreError::Authority(first)) }
     }

@@ -21,18 +21,22 @@ fn no_key() -> ActionError {
 impl AccountCipher {
     pub(crate) fn of(store: &AdminStore) -> Result<Self, ActionError> {
         // `AdminCa::open` would create a missing file.
-        let authority =
-            store.dir.join(CA_FILE).exists().then(|| AdminCa::open(&store.dir, clock::now()).ok());
-        let secret = authority.flatten().ok_or_else(no_key)?.derive_secret("quire account key");
-        Ok(AccountCipher(LessSafeKey::new(
-            UnboundKey::new(&CHACHA20_POLY1305, &secret).map_err(|_| no_key())?,
-        )))
+        if !store.dir.join(CA_FILE).exists() {
+            return Err(no_key());
+        }
+
+        let authority = AdminCa::open(&store.dir, clock::now()).map_err(|_| no_key())?;
+        let secret = authority.derive_secret("quire account key");
+        let key = UnboundKey::new(&CHACHA20_POLY1305, &secret).map_err(|_| no_key())?;
+        Ok(AccountCipher(LessSafeKey::new(key)))
     }
 
     /// The result can be decrypted only with the same `context`.
     pub(crate) fn encrypt(&self, context: &str, clear: &[u8]) -> Result<Vec<u8>, ActionError> {
-        let (mut nonce, mut content) = ([0; NONCE_LEN], clear.to_vec());
+        let mut nonce = [0; NONCE_LEN];
         getrandom::fill(&mut nonce).map_err(AdminStoreError::Random)?;
+
+        let mut content = clear.to_vec();
         self.0
             .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::from(context), &mut content)
             .map_err(|_| ActionError::Invalid("the secret is too long".to_owned()))?;
@@ -41,7 +45,9 @@ impl AccountCipher {
 
     pub(crate) fn decrypt(&self, context: &str, encrypted: &[u8]) -> Option<Vec<u8>> {
         let (nonce, content) = encrypted.split_first_chunk::<NONCE_LEN>()?;
-        let (nonce, mut content) = (Nonce::assume_unique_for_key(*nonce), content.to_vec());
+        let nonce = Nonce::assume_unique_for_key(*nonce);
+        let mut content = content.to_vec();
+
         Some(self.0.open_in_place(nonce, Aad::from(context), &mut content).ok()?.to_vec())
     }
 }

@@ -1,4 +1,5 @@
-//! The dependence of links, connection strings and waiting jobs on the user or token that made them.
+//! Links, connection strings and pending jobs are valid only while their grantor, the user or token that made them,
+//! keeps its rights.
 //!
 //! Such a row stores [`AdminStore::grantor`], and each use of it tests [`holds_sql`]. Every loss of rights also runs
 //! [`end_lapsed_grants`], so that a secret does not work again when the rights return.
@@ -10,9 +11,15 @@ use crate::database::{AdminStoreError, int};
 use crate::store::AdminStore;
 use crate::store::accounts::AdminRole;
 
-/// Grants that end by expiring: the table, and the column of the expiry.
-const SITE_CODES: (&str, &str) = ("sites", "code_expires_ms");
-const METER_LINKS: (&str, &str) = ("meter_requests", "expires_at_ms");
+/// A table of grants that are ended by making them expire.
+struct ExpiringGrants {
+    table: &'static str,
+    expiry_column: &'static str,
+}
+
+const SITE_CODES: ExpiringGrants = ExpiringGrants { table: "sites", expiry_column: "code_expires_ms" };
+const METER_LINKS: ExpiringGrants =
+    ExpiringGrants { table: "meter_requests", expiry_column: "expires_at_ms" };
 
 /// The account that acts through a store handle. Commands and background tasks have the default.
 #[derive(Clone, Debug, Default)]
@@ -51,14 +58,16 @@ pub(crate) fn code_holds_sql() -> String {
 
 /// Ends the links and connection strings that their grantors could no longer make.
 pub(super) async fn end_lapsed_grants(tx: &mut Transaction<'_, Any>) -> Result<(), AdminStoreError> {
-    let links = format!("DELETE FROM password_links WHERE {}", lapsed_link_sql());
-    sqlx::query(AssertSqlSafe(links)).execute(&mut **tx).await?;
+    let delete_links = format!("DELETE FROM password_links WHERE {}", lapsed_link_sql());
+    sqlx::query(AssertSqlSafe(delete_links)).execute(&mut **tx).await?;
+
     let request_holds = holds_sql("meter_requests.made_by", AdminRole::Operator, "meter_requests.customer");
     expire(tx, METER_LINKS, &format!("NOT {request_holds}")).await?;
+
     expire(tx, SITE_CODES, &format!("NOT {}", code_holds_sql())).await
 }
 
-/// Ends what was handed out for a site while it belonged to its previous customer.
+/// Ends the grants that were issued for a site while it belonged to its previous customer.
 pub(crate) async fn end_grants_of_moved_site(
     tx: &mut Transaction<'_, Any>,
     site: i64,
@@ -67,13 +76,16 @@ pub(crate) async fn end_grants_of_moved_site(
     expire(tx, SITE_CODES, &format!("key = {site}")).await
 }
 
-/// The expiry is set a minute back, because the clocks of several servers differ.
+/// Expires the rows that meet `condition`. The expiry is set a minute in the past, because the clocks of several
+/// servers differ.
 async fn expire(
     tx: &mut Transaction<'_, Any>,
-    (table, expiry): (&str, &str),
+    grants: ExpiringGrants,
     condition: &str,
 ) -> Result<(), AdminStoreError> {
-    let update = format!("UPDATE {table} SET {expiry} = $1 WHERE {expiry} > $1 AND {condition}");
+    let ExpiringGrants { table, expiry_column } = grants;
+    let update =
+        format!("UPDATE {table} SET {expiry_column} = $1 WHERE {expiry_column} > $1 AND {condition}");
     sqlx::query(AssertSqlSafe(update)).bind(int(clock::now().0)? - 60_000).execute(&mut **tx).await?;
     Ok(())
 }

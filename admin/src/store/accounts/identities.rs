@@ -1,4 +1,4 @@
-//! The users behind the accounts of an OpenID provider.
+//! The mapping from the accounts of an OpenID provider to users.
 //!
 //! Invariant: a user is found by issuer and subject. An email address never leads to a user who can log in already, because
 //! providers let people choose and reuse addresses.
@@ -51,14 +51,15 @@ impl AdminStore {
         adds_users: bool,
         now: Millis,
     ) -> Result<UserLine, ActionError> {
-        let known = sqlx::query_scalar::<_, String>(
+        let query = sqlx::query_scalar::<_, String>(
             "SELECT email FROM users WHERE sso_issuer = $1 AND sso_subject = $2",
         );
-        if let Some(email) =
-            known.bind(&identity.issuer).bind(&identity.subject).fetch_optional(&self.read).await?
-        {
+        let known_email =
+            query.bind(&identity.issuer).bind(&identity.subject).fetch_optional(&self.read).await?;
+        if let Some(email) = known_email {
             return self.apply_claimed_role(&email, identity).await;
         }
+
         identity.require_role()?;
         let not_connected = || {
             ActionError::Forbidden(
@@ -69,6 +70,7 @@ impl AdminStore {
         };
         let email = identity.email.as_deref().ok_or_else(not_connected)?;
         let existing = self.find_user(email).await?;
+
         let mut tx = self.begin_account_change().await?;
         match (existing, identity.role) {
             (Some(user), _) if user.state == "invited" && identity.is_email_verified => {
@@ -90,6 +92,7 @@ impl AdminStore {
             _ => return Err(not_connected()),
         }
         tx.commit().await?;
+
         self.apply_claimed_role(email, identity).await
     }
 
@@ -102,10 +105,12 @@ impl AdminStore {
     ) -> Result<UserLine, ActionError> {
         let first_admin = || ActionError::Conflict("the first admin needs a password".to_owned());
         let user = self.link_owner(code, now).await?.ok_or_else(first_admin)?;
+
         let mut tx = self.begin_account_change().await?;
         spend_link(&mut tx, code).await?;
         self.connect_in(&mut tx, &user, identity).await?;
         tx.commit().await?;
+
         self.apply_claimed_role(&user.email, identity).await
     }
 
@@ -121,11 +126,12 @@ impl AdminStore {
             self.acting_as(&user.email).remove_totp_in(&mut tx, user).await?;
         }
         tx.commit().await?;
+
         self.apply_claimed_role(&user.email, identity).await
     }
 
-    /// Makes the identity the user's only credential, so that the provider can lock the user out. Returns true for the last
-    /// admin with a password, who keeps it.
+    /// Makes the identity the user's only credential, so that the provider can lock the user out. The last admin with
+    /// a password keeps that password, and then the result is true.
     async fn connect_in(
         &self,
         tx: &mut Transaction<'_, Any>,
@@ -134,6 +140,7 @@ impl AdminStore {
     ) -> Result<bool, ActionError> {
         identity.require_role()?;
         put_identity(tx, user.key, identity).await?;
+
         let keeps_password = user.is_local_admin() && count_admins(tx).await? <= 1;
         if !keeps_password {
             sqlx::query("UPDATE users SET password_hash = NULL WHERE key = $1")
@@ -141,12 +148,14 @@ impl AdminStore {
                 .execute(&mut **tx)
                 .await?;
         }
+
         user.end_sessions_and_links(tx).await?;
         self.acting_as(&user.email).audit_user_in(tx, user, "user.sso-connect", &identity.issuer).await?;
         Ok(keeps_password)
     }
 
-    /// Stores the role of the claim. A user without one becomes a viewer, which ends the user's grants, and is logged out.
+    /// Stores the role from the claim. If the claim is missing, the user becomes a viewer, which ends the user's
+    /// grants, and is logged out and refused.
     async fn apply_claimed_role(
         &self,
         email: &str,
@@ -158,19 +167,25 @@ impl AdminStore {
             ClaimedRole::Missing => AdminRole::Viewer,
             ClaimedRole::Given(role) => role,
         };
+
         let customers = (!user.granted.all_customers).then_some(user.granted.customers);
         let provider = self.acting_as(PROVIDER_ACTOR);
-        let user = provider.set_user_rights(email, &AccountRights { role, customers }).await.map_err(|error| match error {
-            ActionError::Conflict(_) => ActionError::Conflict(
-                "your company account lacks the admin role, and you are the last admin with a password: log in with it".to_owned(),
-            ),
+        let why = "your company account lacks the admin role, and you are the last admin with a password: log in with it";
+        let explain_conflict = |error: ActionError| match error {
+            ActionError::Conflict(_) => ActionError::Conflict(why.to_owned()),
             error => error,
-        })?;
+        };
+        let user = provider
+            .set_user_rights(email, &AccountRights { role, customers })
+            .await
+            .map_err(explain_conflict)?;
+
         if identity.role == ClaimedRole::Missing {
             provider.end_sessions(&user, None, "session.revoke").await?;
             self.audit_failed_login(&user, "the provider gives no role").await?;
         }
-        identity.require_role().map(|()| user)
+        identity.require_role()?;
+        Ok(user)
     }
 }
 

@@ -15,9 +15,9 @@ use crate::store::accounts::password::HashedPassword;
 use crate::store::accounts::users::{COUNT_ADMINS_SQL, NewUserRow, UserLine, check_email, count_admins};
 use crate::store::accounts::{AdminRole, GrantedCustomers};
 
-/// Long enough for a colleague who is away for some days.
+/// How long an invitation is valid: long enough for a colleague who is away for some days.
 const INVITATION_TTL_MS: u64 = 7 * DAY_MS;
-/// Of the other links.
+/// How long a reset link or the first admin's link is valid.
 const RESET_TTL_MS: u64 = DAY_MS;
 
 /// A link that was just made.
@@ -42,12 +42,15 @@ async fn insert_link(
     expires_at: Millis,
 ) -> Result<String, AdminStoreError> {
     let code = secret::random_word(32).map_err(AdminStoreError::Random)?;
-    let earlier = sqlx::query("DELETE FROM password_links WHERE coalesce(owner, 0) = $1");
-    earlier.bind(owner.unwrap_or(0)).execute(&mut **tx).await?;
-    let link = sqlx::query(
+
+    let delete_earlier = sqlx::query("DELETE FROM password_links WHERE coalesce(owner, 0) = $1");
+    delete_earlier.bind(owner.unwrap_or(0)).execute(&mut **tx).await?;
+
+    let insert = sqlx::query(
         "INSERT INTO password_links (secret_sha256, owner, expires_at_ms, made_by) VALUES ($1, $2, $3, $4)",
     );
-    link.bind(secret::sha256(code.as_bytes()))
+    insert
+        .bind(secret::sha256(code.as_bytes()))
         .bind(owner)
         .bind(int(expires_at.0)?)
         .bind(grantor)
@@ -58,8 +61,8 @@ async fn insert_link(
 
 /// Deletes a link, and fails if another request has done so first.
 pub(super) async fn spend_link(tx: &mut Transaction<'_, Any>, code: &str) -> Result<(), ActionError> {
-    let link = sqlx::query("DELETE FROM password_links WHERE secret_sha256 = $1");
-    let deleted = link.bind(secret::sha256(code.as_bytes())).execute(&mut **tx).await?;
+    let delete = sqlx::query("DELETE FROM password_links WHERE secret_sha256 = $1");
+    let deleted = delete.bind(secret::sha256(code.as_bytes())).execute(&mut **tx).await?;
     if deleted.rows_affected() == 1 { Ok(()) } else { Err(invalid_link()) }
 }
 
@@ -89,6 +92,7 @@ impl AdminStore {
         if count_admins(&mut tx).await? > 0 {
             return Ok(None);
         }
+
         let expires_at = Millis(now.0 + RESET_TTL_MS);
         let code = insert_link(&mut tx, None, None, expires_at).await?;
         tx.commit().await?;
@@ -108,27 +112,31 @@ impl AdminStore {
                 user.email
             )));
         }
+
         let (action, ttl_ms) = match user.state {
             "invited" => ("user.invite", INVITATION_TTL_MS),
             _ => ("user.reset-link", RESET_TTL_MS),
         };
         let expires_at = Millis(now.0 + ttl_ms);
+
         let mut tx = self.begin_account_change().await?;
         let code = insert_link(&mut tx, Some(user.key), self.grantor(), expires_at).await?;
         self.audit_user_in(&mut tx, user, action, "").await?;
         tx.commit().await?;
+
         Ok(PasswordLink { path: format!("/welcome/{code}"), expires_at })
     }
 
     /// The user whose password a valid link sets; `None` for the first admin's link.
     pub(crate) async fn link_owner(&self, code: &str, now: Millis) -> Result<Option<UserLine>, ActionError> {
-        let link = sqlx::query_scalar(AssertSqlSafe(format!(
+        let query = sqlx::query_scalar(AssertSqlSafe(format!(
             "SELECT u.email FROM password_links LEFT JOIN users u ON u.key = owner
              WHERE secret_sha256 = $1 AND expires_at_ms > $2 AND u.disabled_at_ms IS NULL AND NOT {}",
             lapsed_link_sql()
         )));
-        let link = link.bind(secret::sha256(code.as_bytes())).bind(int(now.0)?);
-        let owner: Option<Option<String>> = link.fetch_optional(&self.read).await?;
+        let query = query.bind(secret::sha256(code.as_bytes())).bind(int(now.0)?);
+        let owner: Option<Option<String>> = query.fetch_optional(&self.read).await?;
+
         match owner.ok_or_else(invalid_link)? {
             Some(email) => Ok(Some(self.user(&email).await?)),
             None if self.has_admin().await? => Err(invalid_link()),
@@ -149,6 +157,7 @@ impl AdminStore {
         let email = owner.as_ref().map_or(email.trim(), |user| &user.email);
         check_email(email)?;
         let password = HashedPassword::new(password).await?;
+
         let store = self.acting_as(email);
         let mut tx = self.begin_account_change().await?;
         spend_link(&mut tx, code).await?;
@@ -167,6 +176,7 @@ impl AdminStore {
             }
         }
         tx.commit().await?;
+
         self.user(email).await
     }
 }

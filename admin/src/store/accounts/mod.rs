@@ -1,8 +1,8 @@
 //! Accounts: who may use the console and its API, in which role, and for which customers.
 //!
-//! `users` and `tokens` keep the two kinds of account. `sessions`, `password`, `totp`, `recovery_codes`, `identities` and
-//! `links` serve a user's login. `grantor` ends what an account handed out when it loses its rights.
-//! This file has what they share: roles, and the grant of customers.
+//! `users` and `tokens` store the two kinds of account. `sessions`, `password`, `totp`, `recovery_codes`, `identities`
+//! and `links` implement a user's login. `grantor` revokes what an account has issued when it loses its rights. This
+//! file has what they share: roles, and the grant of customers.
 //!
 //! Invariant: a handle grants only customers in its own scope. Secrets are stored as hashes, except for TOTP
 //! secrets, which the server needs to compute codes, and which `cipher` encrypts.
@@ -68,7 +68,6 @@ impl fmt::Display for AdminRole {
 /// The rights that are requested for a user or a token.
 #[derive(Clone, Debug)]
 pub struct AccountRights {
-    /// What it may do.
     pub role: AdminRole,
     /// Customer names; `None` for all customers, including later ones.
     pub customers: Option<Vec<String>>,
@@ -120,7 +119,8 @@ impl AdminStore {
         self.resolve_customers(rights.customers.as_deref(), "grant access to all customers").await
     }
 
-    /// The same for a list of names. `None` means all customers, and is the `action` that a scope forbids.
+    /// Resolves customer names within this handle's scope. `None` means all customers; a restricted handle refuses
+    /// that with an error that names `action`.
     pub(crate) async fn resolve_customers(
         &self,
         names: Option<&[String]>,
@@ -133,7 +133,9 @@ impl AdminStore {
         if names.is_empty() {
             return Err(ActionError::Invalid("choose at least one customer, or all customers".to_owned()));
         }
-        let (known, mut granted) = (self.customers().await?, GrantedCustomers::default());
+
+        let known = self.customers().await?;
+        let mut granted = GrantedCustomers::default();
         for name in names {
             let customer = customers::find(&known, name)?;
             if granted.keys.insert(customer.key) {
@@ -143,7 +145,8 @@ impl AdminStore {
         Ok(granted)
     }
 
-    /// The rows of a table such as `user_customers`, by the owner's key as text; of one owner, or of all.
+    /// The grants in a table such as `user_customers`, keyed by the owner's key as text. `owner` limits them to one
+    /// owner.
     pub(crate) async fn grants(
         &self,
         table: &'static str,
@@ -156,6 +159,7 @@ impl AdminStore {
         .bind(owner)
         .fetch_all(&self.read)
         .await?;
+
         let mut grants: HashMap<String, GrantedCustomers> = HashMap::new();
         for (owner, key, name) in rows {
             let granted = grants.entry(owner).or_default();
@@ -195,15 +199,20 @@ impl BearerSecret {
     /// Draws a secret of 160 bits, and returns it with the text for its holder.
     fn generate(prefix: &str) -> Result<(Self, String), AdminStoreError> {
         let random = |length| secret::random_word(length).map_err(AdminStoreError::Random);
-        let (id, word) = (random(8)?, random(32)?);
+        let id = random(8)?;
+        let word = random(32)?;
+
         let text = format!("{prefix}_{id}_{word}");
         Ok((BearerSecret { id, sha256: secret::sha256(word.as_bytes()) }, text))
     }
 
     fn parse(prefix: &str, text: &str) -> Option<Self> {
+        if text.len() > Self::MAX_BYTES {
+            return None;
+        }
+
         let (id, word) = text.strip_prefix(prefix)?.strip_prefix('_')?.split_once('_')?;
-        (text.len() <= Self::MAX_BYTES)
-            .then(|| BearerSecret { id: strip_nul(id), sha256: secret::sha256(word.as_bytes()) })
+        Some(BearerSecret { id: strip_nul(id), sha256: secret::sha256(word.as_bytes()) })
     }
 
     fn matches(&self, stored_sha256: &[u8]) -> bool {

@@ -12,7 +12,8 @@ use crate::model::ActionError;
 
 const MIN_CHARS: usize = 8;
 const MAX_CHARS: usize = 256;
-/// A hash takes 19 MiB and a core. Further requests wait in order; the login page bounds them.
+/// Limits concurrent hashes, each of which takes 19 MiB and a core. Further requests wait in order; the login page
+/// limits their number.
 static HASHING: Semaphore = Semaphore::const_new(2);
 /// The capacity that a hash reserves, in blocks of 1 KiB. glibc returns allocations above 32 MiB to the system. Smaller ones
 /// stay in the arena of each thread, where a flood of logins leaves hundreds of megabytes. Untouched pages take no memory.
@@ -36,21 +37,26 @@ impl HashedPassword {
             let why = format!("a password is one line of {MIN_CHARS} to {MAX_CHARS} characters");
             return Err(ActionError::Invalid(why));
         }
+
         let password = normalize(password);
         let mut salt = [0; SALT_BYTES];
         getrandom::fill(&mut salt).map_err(AdminStoreError::Random)?;
-        let hash = run(move || hash_password(&password, &salt, Params::default())).await?;
+
+        let hash = run_blocking(move || hash_password(&password, &salt, Params::default())).await?;
         Ok(HashedPassword(hash.map_err(|error| AdminStoreError::Hash(error.to_string()))?.to_string()))
     }
 
-    /// Whether `password` is that of `hash`. Without a hash it takes as long, so that the time does not reveal
+    /// Whether `password` matches `hash`. Without a hash it takes just as long, so that the timing does not reveal
     /// whether a user exists.
     pub(crate) async fn verify(hash: Option<&Self>, password: &str) -> Result<bool, AdminStoreError> {
-        let (hash, password) = (hash.cloned(), normalize(password));
-        run(move || {
+        let hash = hash.cloned();
+        let password = normalize(password);
+
+        run_blocking(move || {
             let stored = hash.and_then(|hash| PasswordHash::new(&hash.0).ok());
             let params = stored.as_ref().and_then(|stored| Params::try_from(stored).ok()).unwrap_or_default();
             let salt = stored.as_ref().and_then(|stored| stored.salt.as_deref()).unwrap_or(&[0; SALT_BYTES]);
+
             let computed = std::hint::black_box(hash_password(&password, salt, params));
             // `Output` compares in constant time.
             computed.is_ok_and(|computed| stored.is_some_and(|stored| stored.hash == computed.hash))
@@ -58,8 +64,8 @@ impl HashedPassword {
         .await
     }
 
-    /// The value of the cookie that marks a browser in which this password was entered before. It is derived
-    /// from the salted hash, so it reveals nothing about the password and ends with it.
+    /// The value of the cookie that marks a browser in which this password was entered before. It is derived from the
+    /// salted hash, so it reveals nothing about the password and becomes invalid when the password changes.
     pub(crate) fn browser_mark(&self) -> String {
         let key = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, self.0.as_bytes());
         data_encoding::HEXLOWER.encode(ring::hmac::sign(&key, b"known browser").as_ref())
@@ -67,36 +73,42 @@ impl HashedPassword {
 }
 
 fn hash_password(password: &str, salt: &[u8], params: Params) -> argon2::password_hash::Result<PasswordHash> {
-    let (algorithm, version) = (Algorithm::Argon2id, Version::V0x13);
+    let algorithm = Algorithm::Argon2id;
+    let version = Version::V0x13;
+    let encoded_params = ParamsString::try_from(&params)?;
+
     let mut memory = Vec::with_capacity(RESERVED_BLOCKS);
     memory.resize(params.block_count(), Block::default());
-    let (encoded, mut output) = (ParamsString::try_from(&params)?, [0; Params::DEFAULT_OUTPUT_LEN]);
+    let mut output = [0; Params::DEFAULT_OUTPUT_LEN];
     Argon2::new(algorithm, version, params).hash_password_into_with_memory(
         password.as_bytes(),
         salt,
         &mut output,
         memory,
     )?;
+
     Ok(PasswordHash {
         algorithm: algorithm.ident(),
         version: Some(version.into()),
-        params: encoded,
+        params: encoded_params,
         salt: Some(Salt::new(salt)?),
         hash: Some(Output::new(&output)?),
     })
 }
 
-/// Keyboards and files encode `ü` as one character or as two.
+/// Converts to NFC, because keyboards and files encode `ü` as one character or as two.
 fn normalize(password: &str) -> String {
     password.nfc().collect()
 }
 
-async fn run<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, AdminStoreError> {
+async fn run_blocking<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, AdminStoreError> {
     // The thread holds the permit, because it keeps working if the client disconnects.
     let permit = HASHING.acquire().await;
-    let done = tokio::task::spawn_blocking(move || {
+    let task = tokio::task::spawn_blocking(move || {
         let _permit = permit;
         work()
     });
-    done.await.map_err(|error| AdminStoreError::Hash(error.to_string()))
+    task.await.map_err(|error| AdminStoreError::Hash(error.to_string()))
 }

@@ -9,7 +9,7 @@ use crate::store::AdminStore;
 use crate::store::accounts::users::UserLine;
 
 const CODES_PER_USER: usize = 10;
-/// 100 bits, so that a fast hash protects them.
+/// 100 bits, enough for a fast hash to protect them.
 const CODE_CHARS: usize = 20;
 
 pub(super) async fn delete_codes(tx: &mut Transaction<'_, Any>, user: &UserLine) -> Result<(), sqlx::Error> {
@@ -26,6 +26,7 @@ pub(super) async fn replace_codes(
     user: &UserLine,
 ) -> Result<Vec<String>, AdminStoreError> {
     delete_codes(tx, user).await?;
+
     let mut codes = Vec::new();
     for _ in 0..CODES_PER_USER {
         let code = secret::random_word(CODE_CHARS).map_err(AdminStoreError::Random)?;
@@ -37,24 +38,26 @@ pub(super) async fn replace_codes(
 }
 
 impl AdminStore {
-    /// Makes new codes in place of the earlier ones.
+    /// Replaces a user's recovery codes, and returns the new ones.
     pub(crate) async fn renew_recovery_codes(&self, user: &UserLine) -> Result<Vec<String>, ActionError> {
         if !user.totp {
             return Err(ActionError::Conflict("set up two-step login first".to_owned()));
         }
+
         let mut tx = self.begin_account_change().await?;
         let codes = replace_codes(&mut tx, user).await?;
         self.audit_user_in(&mut tx, user, "user.recovery-codes", "").await?;
         tx.commit().await?;
+
         Ok(codes)
     }
 
     pub(crate) async fn count_recovery_codes(&self, user: &UserLine) -> Result<i64, AdminStoreError> {
-        let count = sqlx::query_scalar("SELECT count(*) FROM recovery_codes WHERE owner = $1");
-        Ok(count.bind(user.key).fetch_one(&self.read).await?)
+        let query = sqlx::query_scalar("SELECT count(*) FROM recovery_codes WHERE owner = $1");
+        Ok(query.bind(user.key).fetch_one(&self.read).await?)
     }
 
-    /// Whether `code` was one of the user's unused codes.
+    /// Deletes `code`, and returns whether it was one of the user's unused codes.
     pub(crate) async fn spend_recovery_code(
         &self,
         user: &UserLine,
@@ -64,10 +67,12 @@ impl AdminStore {
         let delete = sqlx::query("DELETE FROM recovery_codes WHERE owner = $1 AND code_sha256 = $2");
         let delete = delete.bind(user.key).bind(secret::sha256(secret::ungrouped(code).as_bytes()));
         let is_valid = delete.execute(&mut *tx).await?.rows_affected() == 1;
+
         if is_valid {
             self.acting_as(&user.email).audit_user_in(&mut tx, user, "login.recovery-code", "").await?;
         }
         tx.commit().await?;
+
         Ok(is_valid)
     }
 }

@@ -16,13 +16,13 @@ use crate::store::audit::AuditEvent;
 const PREFIX: &str = "qs";
 /// How long a login lasts.
 pub(crate) const SESSION_TTL_MS: u64 = 7 * 86_400_000;
-/// The same with single sign-on, where the provider can refuse a user only at a login.
+/// How long a login with single sign-on lasts. It is shorter, because the provider can refuse a user only at a login.
 const SSO_SESSION_TTL_MS: u64 = 12 * 3_600_000;
-/// Time between the password and the TOTP code.
+/// The time allowed between the password and the TOTP code.
 const CODE_TIMEOUT_MS: u64 = 5 * 60_000;
 /// `last_seen_ms` is written at most this often.
 const LAST_SEEN_INTERVAL_MS: u64 = 5 * 60_000;
-/// A further login ends the user's oldest session.
+/// At this limit, a new login ends the user's oldest session.
 const MAX_SESSIONS_PER_USER: i64 = 50;
 const MAX_BROWSER_BYTES: usize = 200;
 
@@ -46,7 +46,7 @@ pub struct SessionLine {
     pub expires_at: String,
 }
 
-/// How far a login has come.
+/// The progress of a login.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LoginStage {
     /// The password was right. The session grants only the attempt to enter a TOTP code.
@@ -61,6 +61,16 @@ pub(crate) struct UserSession {
     last_seen: Millis,
 }
 
+#[derive(sqlx::FromRow)]
+struct SessionListRow {
+    id: String,
+    address: String,
+    browser: String,
+    created_at_ms: i64,
+    last_seen_ms: i64,
+    expires_at_ms: i64,
+}
+
 impl AdminStore {
     /// Opens a session, and returns its secret for the browser.
     pub(crate) async fn open_session(
@@ -72,7 +82,12 @@ impl AdminStore {
     ) -> Result<String, AdminStoreError> {
         let (secret, text) = BearerSecret::generate(PREFIX)?;
         let awaits_code = stage == LoginStage::AwaitsCode;
-        let ttl_ms = if user.sso { SSO_SESSION_TTL_MS } else { SESSION_TTL_MS };
+        let ttl_ms = match stage {
+            LoginStage::AwaitsCode => CODE_TIMEOUT_MS,
+            LoginStage::Complete if user.sso => SSO_SESSION_TTL_MS,
+            LoginStage::Complete => SESSION_TTL_MS,
+        };
+
         let mut tx = self.begin().await?;
         sqlx::query(
             "DELETE FROM sessions WHERE expires_at_ms <= $1 OR (owner = $2 AND awaits_code = 1)
@@ -83,6 +98,7 @@ impl AdminStore {
         .bind(MAX_SESSIONS_PER_USER - 1)
         .execute(&mut *tx)
         .await?;
+
         sqlx::query(
             "INSERT INTO sessions (id, secret_sha256, owner, awaits_code, address, browser, created_at_ms, last_seen_ms,
                                    expires_at_ms)
@@ -95,14 +111,16 @@ impl AdminStore {
         .bind(&self.actor.address)
         .bind(strip_nul(&browser[..browser.floor_char_boundary(MAX_BROWSER_BYTES)]))
         .bind(int(now.0)?)
-        .bind(int(now.0 + if awaits_code { CODE_TIMEOUT_MS } else { ttl_ms })?)
+        .bind(int(now.0 + ttl_ms)?)
         .execute(&mut *tx)
         .await?;
+
         if !awaits_code {
-            let seen = sqlx::query("UPDATE users SET last_login_ms = $1 WHERE key = $2");
-            seen.bind(int(now.0)?).bind(user.key).execute(&mut *tx).await?;
+            let update = sqlx::query("UPDATE users SET last_login_ms = $1 WHERE key = $2");
+            update.bind(int(now.0)?).bind(user.key).execute(&mut *tx).await?;
             self.acting_as(&user.email).audit_user_in(&mut tx, user, "login", "").await?;
         }
+
         tx.commit().await?;
         Ok(text)
     }
@@ -130,6 +148,7 @@ impl AdminStore {
         now: Millis,
     ) -> Result<Option<UserSession>, AdminStoreError> {
         let Some(secret) = BearerSecret::parse(PREFIX, text) else { return Ok(None) };
+
         let row: Option<(Vec<u8>, String, i64)> = sqlx::query_as(
             "SELECT s.secret_sha256, u.email, s.last_seen_ms FROM sessions s JOIN users u ON u.key = s.owner
              WHERE s.id = $1 AND s.awaits_code = $2 AND s.expires_at_ms > $3 AND u.disabled_at_ms IS NULL",
@@ -139,9 +158,13 @@ impl AdminStore {
         .bind(int(now.0)?)
         .fetch_optional(&self.read)
         .await?;
-        let Some((_, email, seen_ms)) = row.filter(|row| secret.matches(&row.0)) else { return Ok(None) };
-        let session = |user| UserSession { id: secret.id, user, last_seen: Millis(uint(seen_ms)) };
-        Ok(self.find_user(&email).await?.map(session))
+        let Some((stored_sha256, email, last_seen_ms)) = row else { return Ok(None) };
+        if !secret.matches(&stored_sha256) {
+            return Ok(None);
+        }
+
+        let user = self.find_user(&email).await?;
+        Ok(user.map(|user| UserSession { id: secret.id, user, last_seen: Millis(uint(last_seen_ms)) }))
     }
 
     /// The account of a session; `None` if the session is unknown, incomplete or expired.
@@ -153,10 +176,12 @@ impl AdminStore {
         let Some(session) = self.find_session(text, LoginStage::Complete, now).await? else {
             return Ok(None);
         };
+
         if now.0.saturating_sub(session.last_seen.0) > LAST_SEEN_INTERVAL_MS {
-            let seen = sqlx::query("UPDATE sessions SET last_seen_ms = $1 WHERE id = $2");
-            self.execute(seen.bind(int(now.0)?).bind(&session.id)).await?;
+            let update = sqlx::query("UPDATE sessions SET last_seen_ms = $1 WHERE id = $2");
+            self.execute(update.bind(int(now.0)?).bind(&session.id)).await?;
         }
+
         let UserSession { id, user, .. } = session;
         Ok(Some(Principal {
             scope: user.granted.scope(),
@@ -173,7 +198,7 @@ impl AdminStore {
         user: &UserLine,
         now: Millis,
     ) -> Result<Vec<SessionLine>, AdminStoreError> {
-        let rows: Vec<(String, String, String, i64, i64, i64)> = sqlx::query_as(
+        let rows: Vec<SessionListRow> = sqlx::query_as(
             "SELECT id, address, browser, created_at_ms, last_seen_ms, expires_at_ms FROM sessions
              WHERE owner = $1 AND awaits_code = 0 AND expires_at_ms > $2 ORDER BY created_at_ms DESC",
         )
@@ -181,13 +206,14 @@ impl AdminStore {
         .bind(int(now.0)?)
         .fetch_all(&self.read)
         .await?;
-        let line = |(id, address, browser, created_ms, seen_ms, expires_ms)| SessionLine {
-            id,
-            address,
-            browser,
-            created_at: format_time(created_ms),
-            last_seen: format_time(seen_ms),
-            expires_at: format_time(expires_ms),
+
+        let line = |row: SessionListRow| SessionLine {
+            id: row.id,
+            address: row.address,
+            browser: row.browser,
+            created_at: format_time(row.created_at_ms),
+            last_seen: format_time(row.last_seen_ms),
+            expires_at: format_time(row.expires_at_ms),
         };
         Ok(rows.into_iter().map(line).collect())
     }
@@ -202,10 +228,14 @@ impl AdminStore {
         let mut tx = self.begin().await?;
         let delete = sqlx::query("DELETE FROM sessions WHERE owner = $1 AND ($2 IS NULL OR id = $2)");
         let ended = delete.bind(user.key).bind(id.map(strip_nul)).execute(&mut *tx).await?.rows_affected();
-        if let (Some(id), 0) = (id, ended) {
+        if let Some(id) = id
+            && ended == 0
+        {
             return Err(ActionError::NotFound(format!("no session `{id}`: it may have ended already")));
         }
-        self.audit_user_in(&mut tx, user, action, if id.is_some() { "" } else { "all sessions" }).await?;
+
+        let detail = if id.is_some() { "" } else { "all sessions" };
+        self.audit_user_in(&mut tx, user, action, detail).await?;
         tx.commit().await?;
         self.notify_changed();
         Ok(())

@@ -1,9 +1,11 @@
 //! API tokens, each with a name, a role, customers and an expiry.
 //!
-//! A token that a user made, directly or through another token, is suspended while that owner could not make it. A provider of
-//! single sign-on does not report who has left, so its users must have logged in within 30 days. See the view `suspended_tokens`.
+//! A token that a user made, directly or through another token, is suspended while that owner lacks the rights to make
+//! it. A single sign-on provider does not report who has left, so its users must have logged in within 30 days. See
+//! the view `suspended_tokens`.
 //!
-//! A token that was made before tokens could act is marked `read_only`, and counts as a viewer whatever its role.
+//! A token from a release in which tokens could only read is marked `read_only`, and counts as a viewer whatever its
+//! role.
 
 use std::time::Duration;
 
@@ -32,7 +34,6 @@ pub(crate) const DEFAULT_TTL: &str = "365d";
 pub struct NewApiToken {
     /// What it is for. Without one, it is named after its role.
     pub name: Option<String>,
-    /// Its role and customers.
     pub rights: AccountRights,
     /// `None` for a token that never expires.
     pub ttl: Option<Duration>,
@@ -94,6 +95,7 @@ pub(crate) fn parse_ttl(text: &str) -> Result<Option<Duration>, ActionError> {
     if text.trim().eq_ignore_ascii_case("never") {
         return Ok(None);
     }
+
     let invalid = |why: String| ActionError::Invalid(format!("the token's lifetime: {why}"));
     let ttl = quire_proto::input::parse_duration(text).map_err(invalid)?;
     if ttl.is_zero() || ttl > MAX_TTL {
@@ -119,10 +121,8 @@ struct TokenRow {
 }
 
 impl AdminStore {
-    /// Makes a token. Returns it as listed, and its text `qa_<id>_<secret>`, of which only a hash is stored.
-    ///
-    /// # Errors
-    /// [`ActionError`] for an invalid name, and for customers outside this handle's scope.
+    /// Makes a token. Returns it as listed, and its text `qa_<id>_<secret>`, of which only a hash is stored. Fails for
+    /// an invalid name, and for customers outside this handle's scope.
     pub async fn create_api_token(
         &self,
         new: &NewApiToken,
@@ -134,10 +134,13 @@ impl AdminStore {
             let why = format!("a token's name is one line of 1 to {MAX_NAME_CHARS} characters");
             return Err(ActionError::Invalid(why));
         }
+
         let granted = self.resolve_grant(&new.rights).await?;
-        let expires = new.ttl.map(|ttl| int(now.0 + ttl.min(MAX_TTL).as_millis() as u64)).transpose()?;
+        let expires_at_ms =
+            new.ttl.map(|ttl| int(now.0 + ttl.min(MAX_TTL).as_millis() as u64)).transpose()?;
         let (secret, text) = BearerSecret::generate(PREFIX)?;
         let concerns = &granted.scope();
+
         let mut tx = self.begin_account_change().await?;
         sqlx::query(
             "INSERT INTO api_tokens (id, secret_sha256, role, created_at_ms, read_only, all_customers, expires_at_ms,
@@ -149,28 +152,27 @@ impl AdminStore {
         .bind(role.word())
         .bind(int(now.0)?)
         .bind(concerns.flag())
-        .bind(expires)
+        .bind(expires_at_ms)
         .bind(name)
         .bind(self.actor())
         .bind(self.account.user)
         .execute(&mut *tx)
         .await?;
         for customer in concerns.keys() {
-            let row = sqlx::query("INSERT INTO token_customers (owner, customer) VALUES ($1, $2)");
-            row.bind(&secret.id).bind(customer).execute(&mut *tx).await?;
+            let insert = sqlx::query("INSERT INTO token_customers (owner, customer) VALUES ($1, $2)");
+            insert.bind(&secret.id).bind(customer).execute(&mut *tx).await?;
         }
-        let expiry = expires.map_or_else(|| "never".to_owned(), format_time);
-        let (target, detail) =
-            (&label(Some(name), &secret.id), &format!("{role} for {granted}, expires {expiry}"));
+
+        let expiry = expires_at_ms.map_or_else(|| "never".to_owned(), format_time);
+        let target = &label(Some(name), &secret.id);
+        let detail = &format!("{role} for {granted}, expires {expiry}");
         self.audit_in(&mut tx, AuditEvent { action: "token.create", target, detail, concerns }).await?;
         tx.commit().await?;
+
         Ok((self.api_token(&secret.id, now).await?, text))
     }
 
     /// The tokens in scope, oldest first.
-    ///
-    /// # Errors
-    /// [`AdminStoreError`] when the store fails.
     pub async fn api_tokens(&self, now: Millis) -> Result<Vec<TokenLine>, AdminStoreError> {
         self.find_tokens(None, now).await
     }
@@ -186,6 +188,7 @@ impl AdminStore {
              FROM api_tokens a WHERE $1 IS NULL OR id = $1 ORDER BY created_at_ms, id";
         let rows: Vec<TokenRow> = sqlx::query_as(self.scoped(sql)).bind(id).fetch_all(&self.read).await?;
         let mut grants = self.grants("token_customers", id).await?;
+
         let line = |row: TokenRow| TokenLine {
             granted: take_grant(&mut grants, &row.id, row.all_customers),
             id: row.id,
@@ -204,31 +207,35 @@ impl AdminStore {
         Ok(rows.into_iter().map(line).collect())
     }
 
-    /// Revokes a token, and with it every login that was made with it.
-    ///
-    /// # Errors
-    /// [`ActionError::NotFound`] if no token in scope has this id.
+    /// Revokes a token in scope, and with it every login that was made with it.
     pub async fn revoke_api_token(&self, id: &str, now: Millis) -> Result<(), ActionError> {
         let token = self.api_token(id, now).await?;
+
         let mut tx = self.begin_account_change().await?;
         sqlx::query("DELETE FROM api_tokens WHERE id = $1").bind(&token.id).execute(&mut *tx).await?;
         end_lapsed_grants(&mut tx).await?;
         Removal::Token(&token.id).record(&mut tx, now).await?;
-        let (target, concerns) = (&token.label(), &token.granted.scope());
+
+        let target = &token.label();
+        let concerns = &token.granted.scope();
         self.audit_in(&mut tx, AuditEvent { action: "token.revoke", target, detail: "", concerns }).await?;
         Ok(tx.commit().await?)
     }
 
-    /// Makes the acting user a token's owner. A command leaves it without one.
+    /// Makes the acting user a token's owner. From the command line, this leaves the token without an owner.
     pub(crate) async fn take_over_api_token(&self, id: &str, now: Millis) -> Result<TokenLine, ActionError> {
         let token = self.api_token(id, now).await?;
+
         let mut tx = self.begin_account_change().await?;
         let update = sqlx::query("UPDATE api_tokens SET owner = $1 WHERE id = $2");
         update.bind(self.account.user).bind(&token.id).execute(&mut *tx).await?;
-        let (target, concerns) = (&token.label(), &token.granted.scope());
+
+        let target = &token.label();
+        let concerns = &token.granted.scope();
         self.audit_in(&mut tx, AuditEvent { action: "token.take-over", target, detail: "", concerns })
             .await?;
         tx.commit().await?;
+
         self.api_token(id, now).await
     }
 
@@ -239,15 +246,17 @@ impl AdminStore {
         now: Millis,
     ) -> Result<Option<Principal>, AdminStoreError> {
         let Some(secret) = BearerSecret::parse(PREFIX, text) else { return Ok(None) };
-        let token = self.find_tokens(Some(&secret.id), now).await?.pop();
-        Ok(token
-            .filter(|token| secret.matches(&token.secret_sha256) && !token.expired && !token.suspended)
-            .map(|token| Principal {
-                name: token.label(),
-                role: if token.read_only { AdminRole::Viewer } else { token.role },
-                scope: token.granted.scope(),
-                account: ActingAccount { user: token.owner_key, token: Some(token.id) },
-                session: None,
-            }))
+        let Some(token) = self.find_tokens(Some(&secret.id), now).await?.pop() else { return Ok(None) };
+        if !secret.matches(&token.secret_sha256) || token.expired || token.suspended {
+            return Ok(None);
+        }
+
+        Ok(Some(Principal {
+            name: token.label(),
+            role: if token.read_only { AdminRole::Viewer } else { token.role },
+            scope: token.granted.scope(),
+            account: ActingAccount { user: token.owner_key, token: Some(token.id) },
+            session: None,
+        }))
     }
 }

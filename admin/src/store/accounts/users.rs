@@ -93,10 +93,14 @@ struct UserRow {
 /// Checks the form of an email address.
 pub(super) fn check_email(email: &str) -> Result<(), ActionError> {
     let is_plain = |c: char| !c.is_control() && !c.is_whitespace() && !"/\\?#<>,;:\"".contains(c);
-    let has_parts = matches!(email.split('@').collect::<Vec<_>>()[..], [name, host] if !name.is_empty() && !host.is_empty());
-    match has_parts && email.len() <= MAX_EMAIL_BYTES && email.chars().all(is_plain) {
-        true => Ok(()),
-        false => Err(ActionError::Invalid("an email address is written like ann@example.com".to_owned())),
+    let has_name_and_host = email
+        .split_once('@')
+        .is_some_and(|(name, host)| !name.is_empty() && !host.is_empty() && !host.contains('@'));
+
+    if has_name_and_host && email.len() <= MAX_EMAIL_BYTES && email.chars().all(is_plain) {
+        Ok(())
+    } else {
+        Err(ActionError::Invalid("an email address is written like ann@example.com".to_owned()))
     }
 }
 
@@ -109,7 +113,7 @@ pub(super) async fn count_admins(tx: &mut Transaction<'_, Any>) -> Result<i64, s
     sqlx::query_scalar(COUNT_ADMINS_SQL).fetch_one(&mut **tx).await
 }
 
-fn last_admin(user: &UserLine) -> ActionError {
+fn last_admin_error(user: &UserLine) -> ActionError {
     let email = &user.email;
     ActionError::Conflict(format!(
         "the last admin of all customers is {email}: make another user admin first, one who has a password"
@@ -123,8 +127,8 @@ async fn put_customers(
 ) -> Result<(), sqlx::Error> {
     sqlx::query("DELETE FROM user_customers WHERE owner = $1").bind(user).execute(&mut **tx).await?;
     for customer in scope.keys() {
-        let row = sqlx::query("INSERT INTO user_customers (owner, customer) VALUES ($1, $2)");
-        row.bind(user).bind(customer).execute(&mut **tx).await?;
+        let insert = sqlx::query("INSERT INTO user_customers (owner, customer) VALUES ($1, $2)");
+        insert.bind(user).bind(customer).execute(&mut **tx).await?;
     }
     Ok(())
 }
@@ -139,9 +143,6 @@ pub(super) struct NewUserRow<'a> {
 
 impl AdminStore {
     /// The users in scope, by email address.
-    ///
-    /// # Errors
-    /// [`AdminStoreError`] when the store fails.
     pub async fn users(&self) -> Result<Vec<UserLine>, AdminStoreError> {
         self.find_users(None).await
     }
@@ -159,8 +160,10 @@ impl AdminStore {
     async fn find_users(&self, folded: Option<String>) -> Result<Vec<UserLine>, AdminStoreError> {
         let sql = self.scoped("SELECT * FROM users WHERE $1 IS NULL OR folded = $1 ORDER BY folded");
         let rows: Vec<UserRow> = sqlx::query_as(sql).bind(&folded).fetch_all(&self.read).await?;
+
         let owner = folded.map(|_| rows.first().map_or(0, |row| row.key).to_string());
         let mut grants = self.grants("user_customers", owner.as_deref()).await?;
+
         let line = |row: UserRow| UserLine {
             email: row.email,
             role: AdminRole::from_column(&row.role),
@@ -180,10 +183,8 @@ impl AdminStore {
         Ok(rows.into_iter().map(line).collect())
     }
 
-    /// Adds a user. Without a password, the user needs a link from [`Self::create_password_link`].
-    ///
-    /// # Errors
-    /// [`ActionError`] for an invalid or used address, an invalid password, and customers outside the scope.
+    /// Adds a user. Without a password, the user needs a link from [`Self::create_password_link`]. Fails for an
+    /// invalid or used address, an invalid password, and customers outside the scope.
     pub async fn add_user(
         &self,
         email: &str,
@@ -198,10 +199,12 @@ impl AdminStore {
             Some(password) => Some(HashedPassword::new(password).await?),
             None => None,
         };
+
         let mut tx = self.begin_account_change().await?;
         let row = NewUserRow { email, role: rights.role, granted, password: password.as_ref() };
         self.insert_user(&mut tx, row, now).await?;
         tx.commit().await?;
+
         self.user(email).await
     }
 
@@ -211,7 +214,9 @@ impl AdminStore {
         user: NewUserRow<'_>,
         now: Millis,
     ) -> Result<i64, ActionError> {
-        let (target, concerns) = (user.email, &user.granted.scope());
+        let target = user.email;
+        let concerns = &user.granted.scope();
+
         let key: i64 = sqlx::query_scalar(
             "INSERT INTO users (email, folded, role, all_customers, password_hash, created_at_ms)
              VALUES ($1, $2, $3, $4, $5, $6) RETURNING key",
@@ -226,9 +231,11 @@ impl AdminStore {
         .await
         .map_err(ActionError::if_duplicate(format!("a user `{target}` exists already")))?;
         put_customers(tx, key, concerns).await?;
+
         if count_admins(tx).await? > 0 {
             sqlx::query("DELETE FROM password_links WHERE owner IS NULL").execute(&mut **tx).await?;
         }
+
         let detail = &format!("{} for {}", user.role, user.granted);
         self.audit_in(tx, AuditEvent { action: "user.add", target, detail, concerns }).await?;
         Ok(key)
@@ -242,25 +249,29 @@ impl AdminStore {
     ) -> Result<UserLine, ActionError> {
         let user = self.user(email).await?;
         let granted = self.resolve_grant(rights).await?;
-        if (user.role, user.granted.scope()) == (rights.role, granted.scope()) {
+        if user.role == rights.role && user.granted.scope() == granted.scope() {
             return Ok(user);
         }
+
         let mut tx = self.begin_account_change().await?;
         let admins = count_admins(&mut tx).await?;
         let update = sqlx::query("UPDATE users SET role = $1, all_customers = $2 WHERE key = $3");
         update.bind(rights.role.word()).bind(granted.scope().flag()).bind(user.key).execute(&mut *tx).await?;
         put_customers(&mut tx, user.key, &granted.scope()).await?;
         if admins > 0 && count_admins(&mut tx).await? == 0 {
-            return Err(last_admin(&user));
+            return Err(last_admin_error(&user));
         }
+
         end_lapsed_grants(&mut tx).await?;
         // An open password link would give the user's new rights to the admin who created it.
         sqlx::query("DELETE FROM password_links WHERE owner = $1").bind(user.key).execute(&mut *tx).await?;
+
         let detail = &format!("{} for {granted}; was {} for {}", rights.role, user.role, user.granted);
         let concerns = &granted.scope().union(&user.granted.scope());
         self.audit_in(&mut tx, AuditEvent { action: "user.change", target: &user.email, detail, concerns })
             .await?;
         tx.commit().await?;
+
         Ok(UserLine { role: rights.role, granted, ..user })
     }
 
@@ -275,13 +286,15 @@ impl AdminStore {
         if user.is_disabled() == disabled {
             return Ok(user);
         }
+
         let mut tx = self.begin_account_change().await?;
         let admins = count_admins(&mut tx).await?;
         let update = sqlx::query("UPDATE users SET disabled_at_ms = $1 WHERE key = $2");
         update.bind(disabled.then_some(int(now.0)?)).bind(user.key).execute(&mut *tx).await?;
         if admins > 0 && count_admins(&mut tx).await? == 0 {
-            return Err(last_admin(&user));
+            return Err(last_admin_error(&user));
         }
+
         user.end_sessions_and_links(&mut tx).await?;
         if disabled {
             end_lapsed_grants(&mut tx).await?;
@@ -290,61 +303,67 @@ impl AdminStore {
             let keep = sqlx::query("UPDATE removals SET kept = 1 WHERE fingerprint = $1");
             keep.bind(Removal::DisabledUser(&user).fingerprint()).execute(&mut *tx).await?;
         }
+
         self.audit_user_in(&mut tx, &user, if disabled { "user.disable" } else { "user.enable" }, "").await?;
         tx.commit().await?;
+
         self.user(email).await
     }
 
     /// Keeps admins, and their tokens, from resetting their own credentials without the password.
     pub(super) fn refuse_own_credentials(&self, user: &UserLine) -> Result<(), ActionError> {
-        match self.account.user == Some(user.key) {
-            true => Err(ActionError::Forbidden(
+        if self.account.user == Some(user.key) {
+            return Err(ActionError::Forbidden(
                 "change your own login on your account page, which asks for your password, or ask another admin".to_owned(),
-            )),
-            false => Ok(()),
+            ));
         }
+        Ok(())
     }
 
     /// Removes a user with all sessions and links. `force` also removes the last admin.
     pub(crate) async fn remove_user(&self, email: &str, force: bool) -> Result<(), ActionError> {
         let user = self.user(email).await?;
+
         let mut tx = self.begin_account_change().await?;
         let admins = count_admins(&mut tx).await?;
         sqlx::query("DELETE FROM users WHERE key = $1").bind(user.key).execute(&mut *tx).await?;
         if !force && admins > 0 && count_admins(&mut tx).await? == 0 {
-            return Err(last_admin(&user));
+            return Err(last_admin_error(&user));
         }
+
         end_lapsed_grants(&mut tx).await?;
         Removal::User(&user).record(&mut tx, crate::clock::now()).await?;
         self.audit_user_in(&mut tx, &user, "user.remove", "").await?;
         Ok(tx.commit().await?)
     }
 
-    /// Sets a password, and ends the user's links and all sessions except `keep`.
+    /// Sets a password, and ends the user's links and all sessions except `kept_session`.
     pub(super) async fn set_password_in(
         &self,
         tx: &mut Transaction<'_, Any>,
         user: &UserLine,
         password: &HashedPassword,
-        keep: &str,
+        kept_session: &str,
     ) -> Result<(), AdminStoreError> {
         let update = sqlx::query("UPDATE users SET password_hash = $1 WHERE key = $2");
         update.bind(&password.0).bind(user.key).execute(&mut **tx).await?;
+
         sqlx::query("DELETE FROM password_links WHERE owner = $1").bind(user.key).execute(&mut **tx).await?;
-        let others = sqlx::query("DELETE FROM sessions WHERE owner = $1 AND id <> $2");
-        others.bind(user.key).bind(keep).execute(&mut **tx).await?;
+        let delete_others = sqlx::query("DELETE FROM sessions WHERE owner = $1 AND id <> $2");
+        delete_others.bind(user.key).bind(kept_session).execute(&mut **tx).await?;
+
         self.audit_user_in(tx, user, "user.password", "").await
     }
 
-    /// Changes a user's own password. Only the session `keep` stays logged in.
+    /// Changes a user's own password. Only `kept_session` stays logged in.
     pub(crate) async fn change_password(
         &self,
         user: &UserLine,
         password: &HashedPassword,
-        keep: &str,
+        kept_session: &str,
     ) -> Result<(), AdminStoreError> {
         let mut tx = self.begin().await?;
-        self.set_password_in(&mut tx, user, password, keep).await?;
+        self.set_password_in(&mut tx, user, password, kept_session).await?;
         Ok(tx.commit().await?)
     }
 
@@ -365,7 +384,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_email_address_has_two_parts_and_fits_in_a_url() {
+    fn email_address_needs_two_parts_and_url_safe_characters() {
         for valid in ["ann@example.com", "o'hara+quire@localhost", "jörg@müller.example"] {
             assert!(check_email(valid).is_ok(), "{valid}");
         }

@@ -2,7 +2,8 @@
 //!
 //! Each step is one transaction, so a process that is killed loses nothing, and the next one continues.
 //!
-//! Invariant: a reading keeps its key and its id. No process stores new readings before all are moved, because each one opens the store.
+//! Invariant: a reading keeps its key and its id. No process stores new readings before all are moved, because every
+//! process completes the move when it opens the store.
 
 use std::collections::HashMap;
 use std::time::Instant;
@@ -43,8 +44,9 @@ struct FormerReading {
     late: i64,
     former_devices: Option<String>,
     tally: Vec<u8>,
-    /// Whole, unless there is a base.
+    /// The whole reading, or only its values if it has a base.
     reading: Vec<u8>,
+    /// The content of its base.
     content: Option<Vec<u8>>,
 }
 
@@ -52,7 +54,7 @@ struct FormerReading {
 type OriginCache = HashMap<(i64, i64), OriginKeys>;
 
 impl FormerReading {
-    /// Leaves only the values in `reading`, and returns the rest.
+    /// Returns the reading's origin, and leaves only its values in `reading`.
     fn take_origin(&mut self) -> ReadingOrigin {
         let base = self.content.take().unwrap_or_else(|| {
             let packed = pack(&unpack(std::mem::take(&mut self.reading)));
@@ -83,8 +85,9 @@ async fn move_step(
     tx: &mut Transaction<'_, Any>,
     cache: &mut OriginCache,
 ) -> Result<Option<i64>, sqlx::Error> {
-    // The row's lock makes several processes take turns.
+    // Locks a row, so that several processes take turns.
     tx.execute("UPDATE history SET ended_ms = ended_ms").await?;
+
     let after: i64 =
         sqlx::query_scalar("SELECT coalesce(max(key), 0) FROM readings").fetch_one(&mut **tx).await?;
     let former: Vec<FormerReading> =
@@ -94,12 +97,12 @@ async fn move_step(
     let mut rows = Vec::new();
     for mut row in former {
         let origin = row.take_origin();
-        let cached = (row.site, origin.hash());
-        let keys = match cache.get(&cached) {
+        let cache_key = (row.site, origin.hash());
+        let keys = match cache.get(&cache_key) {
             Some(keys) => *keys,
             None => put_origins(tx, row.site, &[&origin]).await?.pop().ok_or(sqlx::Error::RowNotFound)?,
         };
-        cache.insert(cached, keys);
+        cache.insert(cache_key, keys);
         rows.push((row, keys));
     }
 
@@ -114,8 +117,8 @@ async fn move_step(
     })
     .await?;
 
-    let moved = sqlx::query("DELETE FROM former_readings WHERE key > $1 AND key <= $2");
-    moved.bind(after).bind(last).execute(&mut **tx).await?;
+    let delete = sqlx::query("DELETE FROM former_readings WHERE key > $1 AND key <= $2");
+    delete.bind(after).bind(last).execute(&mut **tx).await?;
     Ok(Some(last))
 }
 
@@ -132,7 +135,7 @@ impl AdminStore {
             let mut tx = self.begin().await?;
             let Some(through) = move_step(&mut tx, &mut cache).await? else {
                 if self.kind == DatabaseKind::Postgres {
-                    // It gives the space back, and the planner its statistics.
+                    // Frees the old table's space, and gives the planner statistics for the new ones.
                     tx.execute("SET LOCAL statement_timeout = 0; TRUNCATE former_readings; ANALYZE readings, reading_origins, reading_series").await?;
                 }
                 tracing::info!("moved all readings");

@@ -7,12 +7,13 @@ use crate::database::{AdminStoreError, fold_case};
 use crate::store::AdminStore;
 
 impl AdminStore {
-    /// Brings every site's key into the form that lookups use. Sites whose names differ only in that form stay apart:
-    /// a number is appended to one name.
+    /// Converts every site's `folded` name to the form that lookups use. Sites whose names differ only in their normal
+    /// form stay distinct: a number is appended to one name.
     pub(in crate::store) async fn refold_site_names(&self) -> Result<(), AdminStoreError> {
-        let keys = sqlx::query_scalar("SELECT DISTINCT folded FROM sites");
-        let mut keys: BTreeSet<String> = keys.fetch_all(&self.read).await?.into_iter().collect();
+        let query = sqlx::query_scalar("SELECT DISTINCT folded FROM sites");
+        let mut keys: BTreeSet<String> = query.fetch_all(&self.read).await?.into_iter().collect();
         let outdated: Vec<String> = keys.iter().filter(|key| fold_case(key) != **key).cloned().collect();
+
         for old in outdated {
             let folded = fold_case(&old);
             let mut suffixes =
@@ -23,6 +24,7 @@ impl AdminStore {
             if !suffix.is_empty() {
                 tracing::warn!(site = %folded, %suffix, "two sites have this name in different Unicode forms: one gets a suffix");
             }
+
             let update = sqlx::query("UPDATE sites SET folded = $1, name = name || $2 WHERE folded = $3");
             self.execute(update.bind(format!("{folded}{suffix}")).bind(suffix).bind(old)).await?;
         }
@@ -38,7 +40,7 @@ mod tests {
     use crate::sites::add_site;
 
     #[tokio::test]
-    async fn a_name_stored_in_the_other_normal_form_is_found() {
+    async fn site_name_stored_in_another_normal_form_is_found_after_reopening() {
         let dir = tempfile::tempdir().unwrap();
         let store = AdminStore::open(dir.path(), None).await.unwrap();
         for (typed, stored) in [("a", "A\u{30a}rhus"), ("b", "Mu\u{308}ller"), ("c", "Müller")] {
@@ -47,6 +49,7 @@ mod tests {
             store.execute(rename.bind(stored).bind(stored.to_lowercase()).bind(typed)).await.unwrap();
         }
         store.close().await;
+
         let store = AdminStore::open(dir.path(), None).await.unwrap();
         for (name, key) in [("århus", 1), ("A\u{30a}rhus", 1), ("Müller (2)", 2), ("Mu\u{308}ller", 3)] {
             assert_eq!(store.site_key(name).await.unwrap(), Some(key), "{name}");
