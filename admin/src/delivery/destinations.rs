@@ -1,6 +1,6 @@
 //! Destinations: the mailboxes, webhooks and folders that receive the alerts, bills, meters or statements of some or all customers.
 //!
-//! A handle sees a destination only if all its customers are in the handle's scope.
+//! A store handle sees a destination only if all the destination's customers are in the handle's scope.
 
 use clap::ValueEnum;
 use quire_web::columns::Column;
@@ -26,7 +26,7 @@ use crate::store::audit::AuditEvent;
 use crate::store::customers::checked_name;
 use crate::store::scope::CustomerScope;
 
-/// A handle that sees this many destinations of one topic adds no more.
+/// A store handle that already sees this many destinations of one topic cannot add another.
 const MAX_DESTINATIONS: usize = 1000;
 const MAX_RECIPIENTS: usize = 20;
 const DEFAULT_DIGEST_HOUR: u8 = 7;
@@ -131,7 +131,7 @@ impl DestinationLine {
         DestinationLine { sends, cleared: true, ..DestinationLine::default() }
     }
 
-    /// What it receives and when, in words.
+    /// Describes what the destination receives and when.
     pub(crate) fn summary(&self) -> String {
         match (self.sends, self.digest_hour) {
             (DeliveryTopic::Meters, _) => self.feed.clone().unwrap_or_default().summary(),
@@ -142,14 +142,14 @@ impl DestinationLine {
         }
     }
 
-    /// How its files are written.
+    /// The format and layout of the files that the destination receives.
     pub(super) async fn style(&self, store: &AdminStore) -> Result<ExportStyle, ActionError> {
         let style = layouts::export_style(store, self.format, self.layout.as_deref(), self.delimiter).await?;
         Ok(ExportStyle { byte_order_mark: self.kind == DestinationKind::Mail, ..style })
     }
 
-    /// What the encrypted value of `field` is bound to.
-    pub(super) fn context(&self, field: &str) -> String {
+    /// The associated data that binds the encrypted value of `field` to this destination.
+    pub(super) fn encryption_context(&self, field: &str) -> String {
         format!("destination {} {field}", self.id)
     }
 }
@@ -218,29 +218,63 @@ impl DestinationRow {
     fn feed(&self) -> Option<FeedSettings> {
         serde_json::from_str(self.feed.as_deref()?).ok()
     }
+
+    fn into_line(self, granted: GrantedCustomers, store: &AdminStore) -> DestinationLine {
+        let feed = self.feed();
+        let next_feed_ms = feed.as_ref().and_then(|feed| feed.next_ms(self.feed_after_ms?, &store.zone()));
+
+        DestinationLine {
+            feed,
+            next_feed_at: next_feed_ms.map(format_time),
+            granted,
+            id: self.id,
+            name: self.name,
+            kind: stored_choice(&self.kind).unwrap_or_default(),
+            address: self.address,
+            payload: self.payload.as_deref().and_then(stored_choice),
+            sends: stored_choice(&self.sends).unwrap_or_default(),
+            cleared: self.send_cleared != 0,
+            digest_hour: self.digest_hour.and_then(|hour| u8::try_from(hour).ok()),
+            format: stored_choice(&self.format).unwrap_or_default(),
+            layout: self.layout,
+            delimiter: self.delimiter.as_deref().and_then(stored_choice),
+            pending: uint(self.pending),
+            last_sent_at: self.last_sent_ms.map(format_time),
+            last_error: self.last_error,
+            webhook: EncryptedWebhook {
+                url: self.url,
+                secret: self.secret,
+                allow_internal: self.allow_internal != 0,
+            },
+            failures: self.failures,
+            by_limited_user: self.by_limited_user != 0,
+        }
+    }
 }
 
-fn invalid<T>(why: &str) -> Result<T, ActionError> {
-    Err(ActionError::Invalid(why.to_owned()))
+fn invalid<T>(reason: &str) -> Result<T, ActionError> {
+    Err(ActionError::Invalid(reason.to_owned()))
 }
 
 fn stored_choice<T: ValueEnum>(word: &str) -> Option<T> {
     parse_choice("", word).ok().flatten()
 }
 
-/// Recipients as the `address` column holds them. One text may name several.
+/// Validates recipients and joins them for the `address` column. One text may name several.
 fn checked_recipients(texts: &[String]) -> Result<String, ActionError> {
     let parts =
         texts.iter().flat_map(|text| text.split([',', ';', '\n'])).filter(|part| !part.trim().is_empty());
     let addresses = parts.map(|part| Ok(checked_mailbox(part)?.email.to_string()));
     let addresses = addresses.collect::<Result<Vec<String>, ActionError>>()?;
+
     if !(1..=MAX_RECIPIENTS).contains(&addresses.len()) {
         return invalid(&format!("enter 1 to {MAX_RECIPIENTS} mail addresses"));
     }
+
     Ok(addresses.join(", "))
 }
 
-/// The destinations in scope, by name; only the one with `id`, if that is given.
+/// Lists the destinations in scope, sorted by name. With `id`, returns only that one.
 pub(crate) async fn destinations(
     store: &AdminStore,
     id: Option<&str>,
@@ -256,41 +290,17 @@ pub(crate) async fn destinations(
     .fetch_all(&store.read)
     .await?;
     let mut grants = store.grants("destination_customers", id).await?;
-    let line = |row: DestinationRow| DestinationLine {
-        feed: row.feed(),
-        next_feed_at: row
-            .feed()
-            .and_then(|feed| feed.next_ms(row.feed_after_ms?, &store.zone()))
-            .map(format_time),
-        granted: take_grant(&mut grants, &row.id, row.all_customers),
-        id: row.id,
-        name: row.name,
-        kind: stored_choice(&row.kind).unwrap_or_default(),
-        address: row.address,
-        payload: row.payload.as_deref().and_then(stored_choice),
-        sends: stored_choice(&row.sends).unwrap_or_default(),
-        cleared: row.send_cleared != 0,
-        digest_hour: row.digest_hour.and_then(|hour| u8::try_from(hour).ok()),
-        format: stored_choice(&row.format).unwrap_or_default(),
-        layout: row.layout,
-        delimiter: row.delimiter.as_deref().and_then(stored_choice),
-        pending: uint(row.pending),
-        last_sent_at: row.last_sent_ms.map(format_time),
-        last_error: row.last_error,
-        webhook: EncryptedWebhook {
-            url: row.url,
-            secret: row.secret,
-            allow_internal: row.allow_internal != 0,
-        },
-        failures: row.failures,
-        by_limited_user: row.by_limited_user != 0,
+
+    let to_line = |row: DestinationRow| {
+        let granted = take_grant(&mut grants, &row.id, row.all_customers);
+        row.into_line(granted, store)
     };
-    let mut lines: Vec<DestinationLine> = rows.into_iter().map(line).collect();
+    let mut lines: Vec<DestinationLine> = rows.into_iter().map(to_line).collect();
     lines.sort_by_cached_key(|line| (fold_case(&line.name), line.id.clone()));
     Ok(lines)
 }
 
-/// A destination in scope, by its id or name.
+/// Finds a destination in scope by its id or name.
 pub(crate) async fn destination(store: &AdminStore, wanted: &str) -> Result<DestinationLine, ActionError> {
     pick_by_id_or_name(destinations(store, None).await?, "destination", wanted, |line| (&line.id, &line.name))
 }
@@ -303,40 +313,19 @@ pub(crate) async fn save_destination(
 ) -> Result<DestinationLine, ActionError> {
     let mut line = match existing {
         Some(wanted) => destination(store, wanted).await?,
-        None => DestinationLine {
-            id: secret::random_word(12).map_err(AdminStoreError::Random)?,
-            kind: if change.url.is_some() {
-                DestinationKind::Webhook
-            } else if change.folder.is_some() {
-                DestinationKind::Folder
-            } else {
-                DestinationKind::Mail
-            },
-            ..DestinationLine::empty(change.sends.unwrap_or_default())
-        },
+        None => new_destination(change)?,
     };
-    let (scope_before, hour_before) = (line.granted.scope(), line.digest_hour);
+    let is_new = existing.is_none();
+    let scope_before = line.granted.scope();
+    let hour_before = line.digest_hour;
+
     line.by_limited_user = !store.is_unrestricted();
     apply_customers(store, &mut line, change).await?;
     line.name = checked_name("destination", change.name.as_ref().unwrap_or(&line.name))?;
     apply_address(store, &mut line, change).await?;
     apply_content(store, &mut line, change).await?;
-    let mut others = destinations(store, None).await?;
-    others.retain(|other| other.id != line.id);
-    if existing.is_none()
-        && others.iter().filter(|other| other.sends == line.sends).count() >= MAX_DESTINATIONS
-    {
-        return Err(ActionError::Conflict(format!(
-            "there are {MAX_DESTINATIONS} destinations: remove one first"
-        )));
-    }
-    let is_twin = |other: &DestinationLine| {
-        other.granted.scope() == line.granted.scope() && fold_case(&other.name) == fold_case(&line.name)
-    };
-    if others.iter().any(is_twin) {
-        let why = format!("a destination named `{}` exists already: choose another name", line.name);
-        return Err(ActionError::Conflict(why));
-    }
+    check_limit_and_name(store, &line, is_new).await?;
+
     let mut tx = store.begin().await?;
     write_destination(&mut tx, &line).await?;
     write_feed(&mut tx, &line).await?;
@@ -346,15 +335,57 @@ pub(crate) async fn save_destination(
         );
         reschedule.bind(&line.id).execute(&mut *tx).await?;
     }
+
     let mut detail = format!("{} to {}, for {}", line.summary(), line.address, line.granted);
-    for (given, words) in [(&change.url, "; new URL"), (&change.secret, "; new secret")] {
-        detail.push_str(if given.is_some() && existing.is_some() { words } else { "" });
+    if !is_new && change.url.is_some() {
+        detail.push_str("; new URL");
     }
-    let action = if existing.is_some() { "destination.change" } else { "destination.add" };
+    if !is_new && change.secret.is_some() {
+        detail.push_str("; new secret");
+    }
+    let action = if is_new { "destination.add" } else { "destination.change" };
     let concerns = &scope_before.union(&line.granted.scope());
     store.audit_in(&mut tx, AuditEvent { action, target: &line.name, detail: &detail, concerns }).await?;
     tx.commit().await?;
     Ok(line)
+}
+
+/// Creates a destination with a random id, and the kind and topic that `change` implies.
+fn new_destination(change: &DestinationChange) -> Result<DestinationLine, AdminStoreError> {
+    let id = secret::random_word(12).map_err(AdminStoreError::Random)?;
+    let kind = if change.url.is_some() {
+        DestinationKind::Webhook
+    } else if change.folder.is_some() {
+        DestinationKind::Folder
+    } else {
+        DestinationKind::Mail
+    };
+    Ok(DestinationLine { id, kind, ..DestinationLine::empty(change.sends.unwrap_or_default()) })
+}
+
+/// Rejects a new destination beyond `MAX_DESTINATIONS`, and a name that a destination of the same customers has.
+async fn check_limit_and_name(
+    store: &AdminStore,
+    line: &DestinationLine,
+    is_new: bool,
+) -> Result<(), ActionError> {
+    let mut others = destinations(store, None).await?;
+    others.retain(|other| other.id != line.id);
+
+    if is_new && others.iter().filter(|other| other.sends == line.sends).count() >= MAX_DESTINATIONS {
+        return Err(ActionError::Conflict(format!(
+            "there are {MAX_DESTINATIONS} destinations: remove one first"
+        )));
+    }
+
+    let is_duplicate = |other: &DestinationLine| {
+        other.granted.scope() == line.granted.scope() && fold_case(&other.name) == fold_case(&line.name)
+    };
+    if others.iter().any(is_duplicate) {
+        let reason = format!("a destination named `{}` exists already: choose another name", line.name);
+        return Err(ActionError::Conflict(reason));
+    }
+    Ok(())
 }
 
 async fn apply_customers(
@@ -363,6 +394,7 @@ async fn apply_customers(
     change: &DestinationChange,
 ) -> Result<(), ActionError> {
     let named = change.customers.as_deref().filter(|names| !names.is_empty());
+    // `None` stands for all customers.
     let names = match (change.all_customers, named) {
         (Some(true), Some(_)) => return invalid("choose either all customers or single ones"),
         (Some(true), None) => None,
@@ -371,6 +403,7 @@ async fn apply_customers(
         (None, None) if change.customers.is_none() => Some(line.granted.customers.as_slice()),
         (_, None) => Some([].as_slice()),
     };
+
     line.granted = store.resolve_customers(names, "add a destination for all customers").await?;
     Ok(())
 }
@@ -381,6 +414,7 @@ async fn apply_address(
     change: &DestinationChange,
 ) -> Result<(), ActionError> {
     let has_webhook_fields = change.url.is_some() || change.secret.is_some() || change.payload.is_some();
+
     if line.kind == DestinationKind::Folder || change.folder.is_some() {
         store.require_all_customers("send files into a folder of the server")?;
         if line.kind != DestinationKind::Folder || has_webhook_fields || change.mail.is_some() {
@@ -389,32 +423,50 @@ async fn apply_address(
         line.address = checked_folder(change.folder.as_ref().unwrap_or(&line.address))?;
         return Ok(());
     }
-    if if line.kind == DestinationKind::Mail { has_webhook_fields } else { change.mail.is_some() } {
+
+    let is_mail = line.kind == DestinationKind::Mail;
+    let has_fields_of_other_kind = if is_mail { has_webhook_fields } else { change.mail.is_some() };
+    if has_fields_of_other_kind {
         return invalid("a destination has either mail addresses, or a URL and a secret");
     }
-    if line.kind == DestinationKind::Mail {
+
+    if is_mail {
         line.address =
             checked_recipients(change.mail.as_deref().unwrap_or(std::slice::from_ref(&line.address)))?;
         return Ok(());
     }
+    apply_webhook(store, line, change).await
+}
+
+async fn apply_webhook(
+    store: &AdminStore,
+    line: &mut DestinationLine,
+    change: &DestinationChange,
+) -> Result<(), ActionError> {
     if let Some(url) = &change.url {
         let url = webhook_url::checked(url, store.is_unrestricted())?;
         if url.host_str() != Some(&line.address) && line.sends == DeliveryTopic::Alerts {
             line.payload = Some(WebhookPayload::of_url(url.as_str()));
         }
         line.address = url.host_str().unwrap_or_default().to_owned();
-        line.webhook.url = Some(encrypt_to_server(store, &line.context("url"), url.as_str()).await?);
+        line.webhook.url =
+            Some(encrypt_to_server(store, &line.encryption_context("url"), url.as_str()).await?);
         line.webhook.allow_internal = store.is_unrestricted();
     }
-    let is_chat =
-        *line.payload.insert(change.payload.or(line.payload).unwrap_or_default()) != WebhookPayload::Json;
+
+    let payload = change.payload.or(line.payload).unwrap_or_default();
+    line.payload = Some(payload);
+    let is_chat = payload != WebhookPayload::Json;
     if is_chat && line.sends != DeliveryTopic::Alerts {
         return invalid("the webhooks of Slack and Teams take no files: send them alerts, or choose mail");
     }
-    if change.secret.is_some() || line.webhook.secret.is_none() && !is_chat {
+
+    let lacks_secret = line.webhook.secret.is_none() && !is_chat;
+    if change.secret.is_some() || lacks_secret {
         let secret = change.secret.as_deref().unwrap_or_default().trim();
         webhook_url::signing_key(secret)?;
-        line.webhook.secret = Some(encrypt_to_server(store, &line.context("secret"), secret).await?);
+        line.webhook.secret =
+            Some(encrypt_to_server(store, &line.encryption_context("secret"), secret).await?);
     }
     Ok(())
 }
@@ -427,6 +479,7 @@ async fn apply_content(
     if change.sends.is_some_and(|sends| sends != line.sends) {
         return invalid("what a destination receives cannot be changed: add another destination");
     }
+
     line.cleared = change.cleared.unwrap_or(line.cleared);
     line.digest_hour = match (change.digest, change.digest_hour) {
         (_, Some(24..)) => return invalid("the hour of the digest is a number from 0 to 23"),
@@ -438,6 +491,7 @@ async fn apply_content(
         (Some(false), None) => None,
         (None, None) => line.digest_hour,
     };
+
     let has_file_options = change.format.is_some() || change.layout.is_some() || change.delimiter.is_some();
     match line.sends {
         DeliveryTopic::Alerts if has_file_options => {
@@ -459,8 +513,22 @@ async fn apply_content(
         }
         DeliveryTopic::Alerts | DeliveryTopic::Bills | DeliveryTopic::Statements => {}
     }
+
+    apply_file_options(store, line, change).await
+}
+
+/// Applies the format, the delimiter and the layout.
+async fn apply_file_options(
+    store: &AdminStore,
+    line: &mut DestinationLine,
+    change: &DestinationChange,
+) -> Result<(), ActionError> {
     line.format = change.format.unwrap_or(line.format);
-    line.delimiter = change.delimiter.or(line.delimiter.filter(|_| change.layout.is_none()));
+    // Choosing a layout resets the delimiter.
+    if change.delimiter.is_some() || change.layout.is_some() {
+        line.delimiter = change.delimiter;
+    }
+
     let layout_before = line.layout.take();
     let wanted = change.layout.clone().or(layout_before.clone()).filter(|layout| !layout.is_empty());
     if let Some(wanted) = wanted {
@@ -472,6 +540,7 @@ async fn apply_content(
         }
         line.layout = Some(layout.id);
     }
+
     if line.webhook.allow_internal && line.layout != layout_before {
         store.require_all_customers("change the layout of a webhook that such an admin has entered")?;
     }
@@ -484,6 +553,7 @@ pub(crate) async fn remove_destination(store: &AdminStore, wanted: &str) -> Resu
     if line.kind == DestinationKind::Folder {
         store.require_all_customers("remove the destination of a folder")?;
     }
+
     let mut tx = store.begin().await?;
     sqlx::query("DELETE FROM destinations WHERE id = $1").bind(&line.id).execute(&mut *tx).await?;
     audit_destination_in(store, &mut tx, &line, "destination.remove", "").await?;
@@ -537,6 +607,7 @@ pub(super) async fn write_destination(
     .bind(i64::from(line.by_limited_user))
     .execute(&mut **tx)
     .await?;
+
     sqlx::query("DELETE FROM destination_customers WHERE owner = $1")
         .bind(&line.id)
         .execute(&mut **tx)

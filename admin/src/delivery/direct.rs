@@ -14,12 +14,21 @@ use crate::model::ActionError;
 use crate::store::AdminStore;
 use crate::{clock, secret};
 
-/// A user waits for the result.
+/// Short, because a user waits for the result.
 const DIRECT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Whether a mail relay is set.
 pub(crate) async fn has_relay(store: &AdminStore) -> Result<bool, AdminStoreError> {
     Ok(stored_relay(store).await?.is_some())
+}
+
+/// Opens the server's CA, or returns `None` if it is missing or unreadable.
+fn open_existing_ca(store: &AdminStore) -> Option<AdminCa> {
+    // `AdminCa::open` would create a missing file.
+    if !store.dir.join("ca.pem").exists() {
+        return None;
+    }
+    AdminCa::open(&store.dir, clock::now()).ok()
 }
 
 /// Sends one mail to one address, once, and returns when the relay has accepted it. A wrong address is
@@ -30,21 +39,22 @@ pub(crate) async fn mail_now(
     subject: &str,
     text: &str,
 ) -> Result<(), ActionError> {
-    // A display name would be free text.
+    // Drops the display name, which would be free text.
     let to = checked_mailbox(to)?.email.to_string();
     let relay = stored_relay(store).await?.ok_or_else(|| ActionError::Conflict(NO_RELAY.to_owned()))?;
-    // `AdminCa::open` would create a missing file.
-    let authority = store.dir.join("ca.pem").exists().then(|| AdminCa::open(&store.dir, clock::now()).ok());
-    let authority = authority.flatten().ok_or_else(|| {
+    let authority = open_existing_ca(store).ok_or_else(|| {
         ActionError::Conflict("mail needs the server's ca.pem: give its directory as --data-dir".to_owned())
     })?;
+
     if !store.is_unrestricted() {
         let mut tx = store.begin().await?;
         take_manual(store, &mut tx, 1).await?;
         tx.commit().await?;
     }
+
     // Fails only if the process has installed a provider already.
     let _ = rustls::crypto::ring::default_provider().install_default();
+
     let id = secret::random_word(26).map_err(AdminStoreError::Random)?;
     let mail = OutgoingMail { to, id, subject: subject.to_owned(), text: text.to_owned() };
     let dealer = store.dealer().await?;

@@ -1,7 +1,10 @@
 //! Meter feeds: their schedule, their place in the queue, and their message.
 //!
-//! A feed has the meters of the moment at which it is sent. So at most one waits for a destination, and times that passed
-//! while no server ran give one file. It has the opening and closing rows that the destination's last feed lacked.
+//! A feed contains the meters as they are when it is sent. So at most one feed is pending per destination, and all the
+//! scheduled times that passed while no server ran result in one file. That file also has the opening and closing rows
+//! that the destination's previous feed lacked.
+
+use std::collections::BTreeSet;
 
 use jiff::ToSpan as _;
 use jiff::civil::{Date, Time};
@@ -15,7 +18,7 @@ use utoipa::ToSchema;
 use crate::billing::feed::FeedQuery;
 use crate::database::{AdminStoreError, uint};
 use crate::delivery::destinations::{DestinationKind, DestinationLine, audit_destination_in, destination};
-use crate::delivery::message::{BillFile, MAX_ATTACHMENT_BYTES, OutgoingMessage};
+use crate::delivery::message::{MAX_ATTACHMENT_BYTES, MessageFile, OutgoingMessage};
 use crate::delivery::quota::admit_sending;
 use crate::export::feed::{DEFAULT_MAX_AGE_DAYS, FEED_COLUMNS, export_feed, parse_max_age};
 use crate::model::choice::word_of;
@@ -69,27 +72,29 @@ impl FeedSettings {
     }
 
     fn day_label(&self) -> Option<String> {
-        Self::days().into_iter().find(|day| day.0 == self.day).map(|day| day.1)
+        Self::days().into_iter().find(|(value, _)| *value == self.day).map(|(_, label)| label)
     }
 
     pub(super) fn summary(&self) -> String {
         format!("Meters {} at {:02}:00", self.day_label().unwrap_or_default(), self.hour)
     }
 
+    /// Applies `change` and validates the result.
     pub(super) fn with(self, change: &FeedChange) -> Result<Self, ActionError> {
         let changed = FeedSettings {
             day: change.day.as_ref().map_or(self.day, |day| day.trim().to_lowercase()),
             hour: change.hour.unwrap_or(self.hour),
             max_age_days: parse_max_age(&change.max_age_days.unwrap_or(self.max_age_days).to_string())?,
         };
-        let why = match (changed.day_label(), changed.hour) {
+
+        let reason = match (changed.day_label(), changed.hour) {
             (None, _) => {
                 "the day of a feed is `daily`, a weekday such as `monday`, a number from 1 to 28, or `last`"
             }
             (_, 24..) => "the hour of a feed is a number from 0 to 23",
             _ => return Ok(changed),
         };
-        Err(ActionError::Invalid(why.to_owned()))
+        Err(ActionError::Invalid(reason.to_owned()))
     }
 
     fn is_due_on(&self, date: Date) -> bool {
@@ -111,14 +116,15 @@ impl FeedSettings {
     }
 }
 
-/// The caller has locked the destination's row.
+/// Queues a feed, or makes the pending one due now. The caller has locked the destination's row.
 async fn queue_feed(tx: &mut Transaction<'_, Any>, id: &str, now_ms: i64) -> Result<(), sqlx::Error> {
-    let hasten = sqlx::query(
+    let make_due = sqlx::query(
         "UPDATE deliveries SET due_ms = $2 WHERE destination = $1 AND state = 'pending' AND kind = 'meters'",
     );
-    if hasten.bind(id).bind(now_ms).execute(&mut **tx).await?.rows_affected() > 0 {
+    if make_due.bind(id).bind(now_ms).execute(&mut **tx).await?.rows_affected() > 0 {
         return Ok(());
     }
+
     let insert = sqlx::query(
         "INSERT INTO deliveries (destination, event, kind, at_ms, queued_at_ms, due_ms) VALUES ($1, $2, 'meters', $3, $3, $3)
          ON CONFLICT (destination, event) DO NOTHING",
@@ -126,12 +132,13 @@ async fn queue_feed(tx: &mut Transaction<'_, Any>, id: &str, now_ms: i64) -> Res
     insert.bind(id).bind(format!("meters {now_ms}")).bind(now_ms).execute(&mut **tx).await.map(drop)
 }
 
-/// Queues the feeds whose time has come. Of several servers, the one that advances `feed_after_ms` does so.
+/// Queues the feeds that are due. With several servers, only the one that advances `feed_after_ms` queues a feed.
 ///
-/// A time that passed before a restore waits for the admin's decision, because that feed may have been sent and invoiced.
+/// A feed that was due before a restore waits for the admin's decision, because it may have been sent and invoiced.
 pub(crate) async fn schedule_feeds(store: &AdminStore, now_ms: i64) -> Result<(), AdminStoreError> {
     let restored = recovery::undecided_since(&mut *store.read.acquire().await?).await?;
     let restored_ms = restored.map_or(0, |at| at.0.cast_signed());
+
     let feeds = sqlx::query_as::<_, (String, String, i64)>(
         "SELECT id, feed, feed_after_ms FROM destinations WHERE feed IS NOT NULL",
     );
@@ -142,6 +149,7 @@ pub(crate) async fn schedule_feeds(store: &AdminStore, now_ms: i64) -> Result<()
         if next_ms.is_none_or(|next_ms| next_ms > now_ms) {
             continue;
         }
+
         let mut tx = store.begin().await?;
         let advance =
             sqlx::query("UPDATE destinations SET feed_after_ms = $1 WHERE id = $2 AND feed_after_ms = $3");
@@ -153,12 +161,13 @@ pub(crate) async fn schedule_feeds(store: &AdminStore, now_ms: i64) -> Result<()
     Ok(())
 }
 
-/// Stores a feed's settings. Changed ones count from now on.
+/// Stores a feed's settings. If they changed, its schedule starts again from now.
 pub(super) async fn write_feed(
     tx: &mut Transaction<'_, Any>,
     line: &DestinationLine,
 ) -> Result<(), sqlx::Error> {
     let Some(feed) = &line.feed else { return Ok(()) };
+
     let update = sqlx::query(
         "UPDATE destinations SET feed = $1, feed_after_ms = $2 WHERE id = $3 AND coalesce(feed, '') <> $1",
     );
@@ -180,6 +189,7 @@ pub(crate) async fn send_feed_now(store: &AdminStore, wanted: &str) -> Result<St
             line.name
         )));
     }
+
     let mut tx = store.begin().await?;
     admit_sending(store, &mut tx, &line).await?;
     sqlx::query("UPDATE destinations SET not_before_ms = 0 WHERE id = $1")
@@ -192,42 +202,66 @@ pub(crate) async fn send_feed_now(store: &AdminStore, wanted: &str) -> Result<St
     Ok(line.name)
 }
 
-/// The message with the id `id`, for the delivery `key` that was queued at `queued_ms`. A repetition has the same file name.
+/// A feed that a destination has received.
+struct SentFeed {
+    /// The key of its row in `deliveries`.
+    key: i64,
+    at: Millis,
+    /// The opening and closing rows that the feed covered.
+    events: BTreeSet<u64>,
+}
+
+async fn last_sent_feed(store: &AdminStore, destination_id: &str) -> Result<Option<SentFeed>, sqlx::Error> {
+    let row: Option<(i64, i64, Vec<u8>)> = sqlx::query_as(
+        "SELECT key, at_ms, feed_events FROM deliveries WHERE destination = $1 AND state = 'sent' AND feed_events IS NOT NULL
+         ORDER BY key DESC LIMIT 1",
+    )
+    .bind(destination_id)
+    .fetch_optional(&store.read)
+    .await?;
+
+    Ok(row.map(|(key, at_ms, events)| SentFeed {
+        key,
+        at: Millis(uint(at_ms)),
+        events: events.as_chunks().0.iter().copied().map(u64::from_be_bytes).collect(),
+    }))
+}
+
+/// Composes the message `id` for the delivery `key`, which was queued at `queued_ms`. A retry has the same file name.
 pub(super) async fn feed_message(
     store: &AdminStore,
     destination: &DestinationLine,
     id: String,
-    (key, queued_ms): (i64, i64),
+    key: i64,
+    queued_ms: i64,
 ) -> anyhow::Result<OutgoingMessage> {
-    let (now, console) = (Millis(uint(now_ms())), store.console_url().await?);
+    let now = Millis(uint(now_ms()));
+    let console = store.console_url().await?;
     let store = &store.restricted(destination.granted.scope(), AuditActor::command_line());
     let max_age_days = destination.feed.clone().unwrap_or_default().max_age_days;
     let style = destination.style(store).await?.or_columns(FEED_COLUMNS);
-    let last = sqlx::query_as(
-        "SELECT key, at_ms, feed_events FROM deliveries WHERE destination = $1 AND state = 'sent' AND feed_events IS NOT NULL
-         ORDER BY key DESC LIMIT 1",
-    );
-    let last: Option<(i64, i64, Vec<u8>)> = last.bind(&destination.id).fetch_optional(&store.read).await?;
-    let sent = last.as_ref().map(|(_, at_ms, events)| {
-        (Millis(uint(*at_ms)), events.as_chunks().0.iter().copied().map(u64::from_be_bytes).collect())
-    });
+
+    let previous = last_sent_feed(store, &destination.id).await?;
+    let previous_key = previous.as_ref().map_or(0, |feed| feed.key);
+    let sent = previous.map(|feed| (feed.at, feed.events));
     let (export, outcome) =
         Box::pin(export_feed(store, style, &FeedQuery { now, max_age_days, sent })).await?;
+
     let fits = destination.kind != DestinationKind::Mail || export.bytes <= MAX_ATTACHMENT_BYTES;
-    let record = sqlx::query(
-        "UPDATE deliveries SET feed_events = CASE WHEN key = $2 THEN $3 END
-         WHERE destination = $1 AND (key = $2 OR feed_events IS NOT NULL AND key <> $4)",
-    );
-    let events: Vec<u8> = outcome.events.into_iter().flat_map(u64::to_be_bytes).collect();
     if fits {
-        store
-            .execute(record.bind(&destination.id).bind(key).bind(events).bind(last.map_or(0, |last| last.0)))
-            .await?;
+        // Stores this feed's events, and clears those of all other feeds except the previous one.
+        let record = sqlx::query(
+            "UPDATE deliveries SET feed_events = CASE WHEN key = $2 THEN $3 END
+         WHERE destination = $1 AND (key = $2 OR feed_events IS NOT NULL AND key <> $4)",
+        );
+        let events: Vec<u8> = outcome.events.into_iter().flat_map(u64::to_be_bytes).collect();
+        store.execute(record.bind(&destination.id).bind(key).bind(events).bind(previous_key)).await?;
     }
+
     let mut text = format!("The file has the lifetime meters of {}.\n", counted(&export.lines, "machine"));
     if export.left_out > 0 {
-        let (machines, days) =
-            (counted(&export.left_out, "machine"), counted(&u64::from(max_age_days), "day"));
+        let machines = counted(&export.left_out, "machine");
+        let days = counted(&u64::from(max_age_days), "day");
         text += &format!(
             "Left out: {machines} not read within {days}, or without a meter of the layout.\n{console}/usage/checks?kind=missing\n"
         );
@@ -235,6 +269,7 @@ pub(super) async fn feed_message(
     if !fits {
         text += &format!("The file is too large for a mail. Download it here:\n{console}/exports#meters\n");
     }
+
     let queued = period::local(Millis(uint(queued_ms)), &store.zone()).strftime("%Y%m%d-%H%M%S").to_string();
     let name = format!("meters-{queued}-{id:.8}.{}", word_of(&destination.format));
     let headers =
@@ -245,7 +280,7 @@ pub(super) async fn feed_message(
         subject: format!("Meters of {}", period::long_day(now, &store.zone())),
         text,
         json: serde_json::Value::Null,
-        file: fits.then(|| BillFile {
+        file: fits.then(|| MessageFile {
             name,
             content_type: destination.format.content_type(),
             export,

@@ -23,17 +23,17 @@ const MAX_NAME_BYTES: usize = 64;
 
 pub(super) fn checked_folder(name: &str) -> Result<String, ActionError> {
     let name = name.trim();
-    if (1..=MAX_NAME_BYTES).contains(&name.len())
-        && name.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c))
-    {
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_".contains(c);
+    if (1..=MAX_NAME_BYTES).contains(&name.len()) && name.chars().all(is_allowed) {
         return Ok(name.to_owned());
     }
+
     Err(ActionError::Invalid(format!(
         "a folder is a name within the server's feed directory, not a path: use 1 to {MAX_NAME_BYTES} letters, digits, `-` and `_`"
     )))
 }
 
-/// Writes the message's file. A test has none, and only proves that a file can be made.
+/// Writes the message's file into `folder`. A test message has no file, and only proves that one can be created.
 pub(super) async fn send_to_folder(
     root: Option<PathBuf>,
     folder: &str,
@@ -46,42 +46,46 @@ pub(super) async fn send_to_folder(
     };
     let root = root.ok_or_else(no_root)?;
     let name = checked_folder(folder).map_err(|error| SendFailure::Unreachable(error.to_string()))?;
-    let written = tokio::task::spawn_blocking(move || write(&open_folder(&root, &name)?, message)).await;
-    written.map_err(io::Error::other).and_then(|written| written).map_err(|error| {
+
+    let task = tokio::task::spawn_blocking(move || write_file(&open_folder(&root, &name)?, message));
+    let written = task.await.unwrap_or_else(|join_error| Err(io::Error::other(join_error)));
+    written.map_err(|error| {
         SendFailure::Unreachable(format!(
             "the folder `{folder}` in the server's feed directory cannot be written: {error}"
         ))
     })
 }
 
+/// Opens the folder `name` under `root`, and creates it first if it is missing.
 fn open_folder(root: &Path, name: &str) -> io::Result<File> {
     let root = File::open(root)?;
-    let made = mkdirat(&root, name, Mode::S_IRWXU);
-    if made != Err(Errno::EEXIST) {
-        made?;
-    }
-    let folder = File::from(openat(
-        &root,
-        name,
-        OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC,
-        Mode::empty(),
-    )?);
-    if made.is_ok() {
+    let is_new = match mkdirat(&root, name, Mode::S_IRWXU) {
+        Ok(()) => true,
+        Err(Errno::EEXIST) => false,
+        Err(errno) => return Err(errno.into()),
+    };
+
+    let flags = OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
+    let folder = File::from(openat(&root, name, flags, Mode::empty())?);
+    if is_new {
         share_with_group(&folder, 0o770);
     }
     Ok(folder)
 }
 
-/// The accounting system runs as another user. A network share may have fixed modes, so a failure is ignored.
+/// Gives the group access, because the accounting system runs as another user. A network share may have fixed modes,
+/// so a failure is ignored.
 fn share_with_group(file: &File, mode: u32) {
     drop(file.set_permissions(Permissions::from_mode(mode)));
 }
 
-fn write(folder: &File, message: OutgoingMessage) -> io::Result<()> {
+/// Writes the file under a temporary name, and renames it once it is complete.
+fn write_file(folder: &File, message: OutgoingMessage) -> io::Result<()> {
     let partial = format!(".{}.part", message.id);
     let remove_partial = || unlinkat(folder, partial.as_str(), UnlinkatFlags::NoRemoveDir);
     // A crash during an earlier attempt may have left it.
     let _ = remove_partial();
+
     let flags = OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_CLOEXEC;
     let mut out = File::from(openat(folder, partial.as_str(), flags, Mode::S_IRUSR | Mode::S_IWUSR)?);
     let written = message.file.map_or(Ok(()), |mut file| {
@@ -93,6 +97,7 @@ fn write(folder: &File, message: OutgoingMessage) -> io::Result<()> {
         drop(folder.sync_all());
         Ok(())
     });
+
     let _ = remove_partial();
     written
 }

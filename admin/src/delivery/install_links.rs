@@ -1,5 +1,6 @@
 //! The sites that are not connected yet, and the mailing of install links to their contacts.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quire_proto::id::Millis;
@@ -13,9 +14,10 @@ use crate::model::ActionError;
 use crate::sites::install_link::{self, NewInstallLink};
 use crate::store::AdminStore;
 
-/// A user waits for the result, perhaps behind a proxy that gives up after a minute. No further mail is begun after this time.
+/// No further mail is started after this time: a user waits for the result, perhaps behind a proxy that times out
+/// after a minute.
 const MAX_DURATION: Duration = Duration::from_secs(35);
-/// After so many failures the relay is the likely cause, and the other sites keep their links.
+/// After this many failures the relay is the likely cause, so the remaining sites are not tried and keep their links.
 const MAX_FAILURES: usize = 3;
 
 /// A site that waits for its first collector.
@@ -23,7 +25,7 @@ const MAX_FAILURES: usize = 3;
 pub(crate) struct UnconnectedSite {
     pub(crate) site: String,
     pub(crate) customer: String,
-    /// That of its first contact that has one.
+    /// The address of the site's first contact that has one.
     pub(crate) email: Option<String>,
     /// When its install link expires, if it has a valid one. RFC 3339.
     pub(crate) link_expires_at: Option<String>,
@@ -34,12 +36,14 @@ pub(crate) async fn unconnected_sites(
     store: &AdminStore,
     now: Millis,
 ) -> Result<Vec<UnconnectedSite>, ActionError> {
-    let (details, links) = (store.effective_site_details().await?, install_link::expiries(store, now).await?);
+    let details = store.effective_site_details().await?;
+    let links = install_link::expiries(store, now).await?;
     let waiting = store.sites(now).await?.into_iter().filter(|site| site.state == "waiting");
+
     let lines = waiting.map(|site| UnconnectedSite {
         email: details
             .get(&site.key)
-            .and_then(|it| it.contacts.iter().find_map(|contact| contact.email.clone())),
+            .and_then(|details| details.contacts.iter().find_map(|contact| contact.email.clone())),
         link_expires_at: links.get(&site.key).copied().map(|at| at.rfc3339()),
         site: site.name,
         customer: site.customer,
@@ -47,15 +51,15 @@ pub(crate) async fn unconnected_sites(
     Ok(lines.collect())
 }
 
-/// What became of the mails to several sites.
+/// The result of mailing install links to several sites.
 #[derive(Debug, Default)]
 pub(crate) struct MailedInstallLinks {
     pub(crate) sent: u64,
-    /// The site's name, and the reason.
+    /// The name of each site whose mail failed, and the reason.
     pub(crate) failed: Vec<(String, String)>,
     /// Sites that are connected, or have no contact with an email address.
     pub(crate) skipped: u64,
-    /// Sites that were left as they are, after too long a time or too many failures.
+    /// Sites that were not tried, because time ran out or too many mails had failed.
     pub(crate) untried: u64,
 }
 
@@ -64,20 +68,26 @@ pub(crate) async fn mail_install_links(
     store: &AdminStore,
     names: &[&str],
 ) -> Result<MailedInstallLinks, ActionError> {
-    let (now, deadline) = (clock::now(), Instant::now() + MAX_DURATION);
+    let now = clock::now();
+    let deadline = Instant::now() + MAX_DURATION;
     let waiting = unconnected_sites(store, now).await?;
-    let (mut done, mut recipients) = (MailedInstallLinks::default(), std::collections::BTreeMap::new());
+
+    let mut done = MailedInstallLinks::default();
+    let mut recipients = BTreeMap::new();
     for name in names {
         let site = store.site(name, now).await?.name;
         let email = waiting.iter().find(|line| line.site == site).and_then(|line| line.email.clone());
-        match email {
-            Some(email) => drop(recipients.insert(site, email)),
-            None => done.skipped += 1,
+        if let Some(email) = email {
+            recipients.insert(site, email);
+        } else {
+            done.skipped += 1;
         }
     }
+
     if !has_relay(store).await? {
         return Err(ActionError::Conflict(NO_RELAY.to_owned()));
     }
+
     for (site, email) in recipients {
         if done.failed.len() >= MAX_FAILURES || Instant::now() >= deadline {
             done.untried += 1;
@@ -97,6 +107,7 @@ async fn mail_link(store: &AdminStore, site: &str, email: &str) -> Result<(), Ac
     let link = install_link::create(store, site, &new, clock::now()).await?;
     let url = install_link::page_url(&store.console_url().await?, &link.code);
     let (subject, text) = install_link::invitation(store, &link, &url).await?;
+
     let sent = mail_now(store, email, &subject, &text).await;
     if sent.is_err() {
         install_link::revoke(store, site, clock::now()).await?;

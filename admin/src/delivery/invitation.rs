@@ -1,4 +1,4 @@
-//! Invitation and reset links, which are mailed to their user where there is a relay.
+//! Invitation and reset links, which are mailed to their user if a relay is configured.
 
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -24,19 +24,22 @@ pub(crate) struct UserLink {
     pub(crate) mail_error: Option<String>,
 }
 
-/// Makes a user's link and tries to mail it. The link is valid even if the mail fails.
+/// Creates a link for the user and tries to mail it. The link is valid even if the mail fails.
 ///
-/// `console_url` is for the link that the caller gets. It may come from a request's headers, so the mail has the server's own URL.
+/// `console_url` is used only for the returned link. It may come from a request's headers, so the mail uses the
+/// server's own URL.
 pub(crate) async fn send_user_link(
     store: &AdminStore,
     user: &UserLine,
     console_url: &str,
 ) -> Result<UserLink, ActionError> {
-    let made = store.create_password_link(user, clock::now()).await?;
-    let (link, expires_at) = (format!("{console_url}{}", made.path), made.expires_at.rfc3339());
+    let created = store.create_password_link(user, clock::now()).await?;
+    let link = format!("{console_url}{}", created.path);
+    let expires_at = created.expires_at.rfc3339();
+
     let mut sent = None;
     if has_relay(store).await? {
-        let link = format!("{}{}", store.console_url().await?, made.path);
+        let link = format!("{}{}", store.console_url().await?, created.path);
         let company = store.dealer().await?.company.map(|name| format!(" at {name}")).unwrap_or_default();
         let (subject, reason) = match user.state {
             "invited" => ("Your invitation to Quire", "You are invited to"),
@@ -50,7 +53,8 @@ pub(crate) async fn send_user_link(
         );
         sent = Some(mail_now(store, &user.email, subject, &text).await);
     }
-    let (mailed, mail_error) =
-        (matches!(sent, Some(Ok(()))), sent.and_then(Result::err).map(|error| error.to_string()));
+
+    let mailed = matches!(sent, Some(Ok(())));
+    let mail_error = sent.and_then(Result::err).map(|error| error.to_string());
     Ok(UserLink { email: user.email.clone(), link, expires_at, mailed, mail_error })
 }

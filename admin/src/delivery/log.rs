@@ -20,8 +20,8 @@ use crate::secret;
 use crate::store::AdminStore;
 use crate::store::delivery_queue::now_ms;
 
-/// How long a test waits for its result, and how often it looks.
-const TEST_WAIT: Duration = Duration::from_secs(15);
+/// How long a test waits for its result, and how often it polls for it.
+const TEST_TIMEOUT: Duration = Duration::from_secs(15);
 const TEST_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(crate) const DELIVERY_COLUMNS: &[Column] = &[
@@ -83,7 +83,7 @@ pub(crate) struct DeliveryFilter {
     /// A destination's id.
     pub(crate) destination: Option<String>,
     pub(crate) state: Option<DeliveryState>,
-    /// Only lower ids.
+    /// Lists only lines with a lower id.
     pub(crate) before: Option<i64>,
 }
 
@@ -108,7 +108,7 @@ struct LogRow {
     customer: Option<String>,
 }
 
-/// Up to `limit` lines of the destinations in scope, newest first.
+/// Lists up to `limit` deliveries to the destinations in scope, newest first.
 pub(crate) async fn deliveries(
     store: &AdminStore,
     filter: &DeliveryFilter,
@@ -147,9 +147,14 @@ fn delivery_line(store: &AdminStore, row: LogRow) -> DeliveryLine {
         _ => ("Alert cleared", [row.rule, row.site, row.serial]),
     };
     let parts = parts.into_iter().flatten().collect::<Vec<_>>().join(", ");
+
     let state = parse_choice("state", &row.state).ok().flatten().unwrap_or_default();
-    let next_ms =
-        row.due_ms.filter(|_| state == DeliveryState::Pending && row.not_before_ms != STOPPED_UNTIL_MS);
+    let will_be_tried = state == DeliveryState::Pending && row.not_before_ms != STOPPED_UNTIL_MS;
+    let next_attempt_ms = match row.due_ms {
+        Some(due_ms) if will_be_tried => Some(due_ms.max(row.not_before_ms).max(row.queued_at_ms)),
+        _ => None,
+    };
+
     DeliveryLine {
         id: row.key,
         destination: row.name,
@@ -159,23 +164,24 @@ fn delivery_line(store: &AdminStore, row: LogRow) -> DeliveryLine {
         state,
         attempts: uint(row.attempts),
         queued_at: format_time(row.queued_at_ms),
-        next_attempt_at: next_ms
-            .map(|due_ms| format_time(due_ms.max(row.not_before_ms).max(row.queued_at_ms))),
+        next_attempt_at: next_attempt_ms.map(format_time),
         closed_at: row.closed_at_ms.map(format_time),
         error: row.error,
     }
 }
 
-/// Queues a test message ahead of all others, and waits for a server to send it. The line is still pending if none
-/// has done so in time. A test that fails is not repeated.
+/// Queues a test message ahead of all others, and waits for a server to send it. The returned line is still pending if
+/// no server did so in time. A failed test is not retried.
 pub(crate) async fn test_destination(store: &AdminStore, wanted: &str) -> Result<DeliveryLine, ActionError> {
     let destination = destinations::destination(store, wanted).await?;
     if destination.kind == DestinationKind::Mail && stored_relay(store).await?.is_none() {
         return Err(ActionError::Conflict(NO_RELAY.to_owned()));
     }
+
     let key = queue_test(store, &destination).await?;
+
     let filter = DeliveryFilter { destination: Some(destination.id), state: None, before: Some(key + 1) };
-    let deadline = tokio::time::Instant::now() + TEST_WAIT;
+    let deadline = tokio::time::Instant::now() + TEST_TIMEOUT;
     loop {
         let removed = || ActionError::NotFound(format!("no destination named `{wanted}`"));
         let line = deliveries(store, &filter, 1).await?.pop().ok_or_else(removed)?;
@@ -186,17 +192,19 @@ pub(crate) async fn test_destination(store: &AdminStore, wanted: &str) -> Result
     }
 }
 
-/// A test that still waits is not queued twice.
+/// Queues a test message and returns its key. If one is already pending, returns that one's key instead.
 async fn queue_test(store: &AdminStore, destination: &DestinationLine) -> Result<i64, ActionError> {
     let event = format!("test {}", secret::random_word(16).map_err(AdminStoreError::Random)?);
     let mut tx = store.begin().await?;
     admit_sending(store, &mut tx, destination).await?;
     sqlx::query(RESUME_SQL).bind(&destination.id).execute(&mut *tx).await?;
+
     let waiting = "SELECT key FROM deliveries WHERE destination = $1 AND state = 'pending' AND due_ms = 0 AND kind = 'test'";
     if let Some(key) = sqlx::query_scalar(waiting).bind(&destination.id).fetch_optional(&mut *tx).await? {
         tx.commit().await?;
         return Ok(key);
     }
+
     let insert = sqlx::query_scalar(
         "INSERT INTO deliveries (destination, event, kind, at_ms, queued_at_ms, due_ms)
          VALUES ($1, $2, 'test', $3, $3, 0) RETURNING key",
@@ -218,6 +226,7 @@ pub(crate) async fn retry_deliveries(
     let mut tx = store.begin().await?;
     admit_sending(store, &mut tx, &destination).await?;
     sqlx::query(RESUME_SQL).bind(&destination.id).execute(&mut *tx).await?;
+
     let update = sqlx::query(
         "UPDATE deliveries SET state = 'pending', due_ms = $1, failing_ms = NULL, closed_at_ms = NULL
          WHERE destination = $2 AND kind <> 'test' AND state <> 'sent'
@@ -225,6 +234,7 @@ pub(crate) async fn retry_deliveries(
     );
     let count =
         update.bind(now_ms()).bind(&destination.id).bind(delivery).execute(&mut *tx).await?.rows_affected();
+
     let detail = quire_web::counted(&count, "message");
     audit_destination_in(store, &mut tx, &destination, "destination.retry", &detail).await?;
     tx.commit().await?;

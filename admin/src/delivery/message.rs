@@ -1,4 +1,4 @@
-//! The content of messages, which is read from the database at the moment of sending.
+//! The content of messages. It is read from the database when the message is sent.
 
 use std::fmt::Write as _;
 
@@ -30,7 +30,7 @@ const MAX_ALERTS_PER_MESSAGE: i64 = 500;
 /// A larger bill is not attached to a mail. Base64 makes it 20 MB, which most relays accept.
 pub(super) const MAX_ATTACHMENT_BYTES: u64 = 14 << 20;
 
-/// The condition that delivery `q` can be sent at `$1`. It waits while its site's masked fields are being forgotten.
+/// The SQL condition that delivery `q` can be sent at `$1`. It waits while its site's masked fields are being erased.
 macro_rules! due_sql {
     () => {
         "q.state = 'pending' AND q.due_ms <= $1 AND NOT EXISTS
@@ -71,7 +71,8 @@ pub(super) struct QueuedRow {
 }
 
 /// Up to `$3` deliveries of destination `$2` that are due at `$1`. Tests come first if `$4` is 1, and not at all otherwise.
-/// An opening or an end from before a sale has no alert, unless the destination is also the seller's.
+/// An alert that opened or cleared before its site was sold is not joined, unless the destination also covers the
+/// seller.
 const QUEUED_SQL: &str = concat!(
     "SELECT q.key, q.kind, q.attempts, q.event, q.at_ms, q.from_ms, c.name AS customer, s.name AS site,
             coalesce(s.short_name, s.name) AS short_site, s.cluster_name AS cluster, a.id AS alert, a.name AS rule, a.device, a.subject, a.what, a.why, a.open,
@@ -96,17 +97,17 @@ const QUEUED_SQL: &str = concat!(
 );
 
 /// The file of a bill, a statement or a meter feed.
-pub(super) struct BillFile {
+pub(super) struct MessageFile {
     pub(super) name: String,
     pub(super) content_type: &'static str,
     pub(super) export: ExportFile,
-    /// What a webhook's request says about the file.
+    /// Headers that describe the file in a webhook's request.
     pub(super) headers: Vec<(&'static str, String)>,
 }
 
-/// A message in the forms of both kinds of destination.
+/// A message in both forms: as text for mail, and as JSON for a webhook.
 pub(super) struct OutgoingMessage {
-    /// The same whenever the message is repeated. A bill with other figures has another one.
+    /// Stays the same when the message is retried. A bill with different figures gets a different id.
     pub(super) id: String,
     /// `alert`, `digest`, `bill`, `meters` or `test`.
     pub(super) event: &'static str,
@@ -114,7 +115,7 @@ pub(super) struct OutgoingMessage {
     pub(super) text: String,
     /// A webhook's body, unless there is a file.
     pub(super) json: Value,
-    pub(super) file: Option<BillFile>,
+    pub(super) file: Option<MessageFile>,
 }
 
 impl QueuedRow {
@@ -122,10 +123,12 @@ impl QueuedRow {
         matches!(self.kind.as_str(), "open" | "cleared")
     }
 
-    /// False once its alert is gone or from before a sale, or its site or customer is not the destination's.
+    /// False if the row's alert is gone or predates a sale, or if the destination does not cover its site or customer.
     pub(super) fn is_deliverable(&self) -> bool {
-        matches!(self.kind.as_str(), "test" | "meters")
-            || (self.customer.is_some() && (self.alert.is_some() || !self.is_alert()))
+        if matches!(self.kind.as_str(), "test" | "meters") {
+            return true;
+        }
+        self.customer.is_some() && (self.alert.is_some() || !self.is_alert())
     }
 
     fn link(&self, console: &str) -> String {
@@ -136,11 +139,13 @@ impl QueuedRow {
         }
     }
 
-    /// The keys of a node's webhook, followed by those that only the Web Admin knows.
+    /// The alert as a webhook's body: the keys that a node's webhook has, followed by those that only the Web Admin
+    /// knows.
     fn alert_json(&self, destination: &DestinationLine, console: &str) -> Value {
         let is_cleared = self.kind == "cleared";
         let raised_at_ms =
             self.raised_at_ms.filter(|at| is_cleared && *at < self.at_ms).unwrap_or(self.at_ms);
+
         let mut body = json!({
             "id": message_id(destination, std::slice::from_ref(self)),
             "event": "alert",
@@ -164,6 +169,7 @@ impl QueuedRow {
             "ordered_at": self.ordered_at_ms.map(format_time),
             "link": self.link(console),
         });
+
         if let Some(fields) = body.as_object_mut() {
             fields.retain(|_, value| !value.is_null() && *value != "");
         }
@@ -177,35 +183,37 @@ impl QueuedRow {
             (_, Some(0)) => "Opened and cleared",
             _ => "Open",
         };
-        let [rule, customer, site] = [&self.rule, &self.customer, &self.short_site].map(one_line);
+        let rule = one_line(&self.rule);
+        let customer = one_line(&self.customer);
+        let site = one_line(&self.short_site);
         format!("{state}: {rule} at {customer}, {site}")
     }
 
-    /// The alert in a card that has several.
+    /// The alert as one line of a Teams card that lists several.
     fn card_line(&self) -> String {
         let serial =
-            self.serial.as_ref().map(|_| format!(" ({})", one_line(&self.serial))).unwrap_or_default();
+            if self.serial.is_some() { format!(" ({})", one_line(&self.serial)) } else { String::new() };
         format!("{}: {}{serial}", self.headline(), one_line(&self.what))
     }
 
+    /// The alert as a paragraph of plain text.
     fn paragraph(&self, console: &str, zone: &TimeZone) -> String {
-        let mut text = format!("{}\n  {}\n", self.headline(), one_line(&self.what));
         let is_cleared = self.kind == "cleared";
-        for (label, value) in [
+        let ordered =
+            self.ordered_at_ms.map(|at_ms| date::day(&format_time(at_ms), zone)).unwrap_or_default();
+        let time_label = if is_cleared { "Cleared" } else { "Opened" };
+        let fields = [
             ("Model", one_line(&self.model)),
             ("Serial number", one_line(&self.serial)),
             ("Equipment ID", one_line(&self.equipment_id)),
             ("Location", one_line(&self.location)),
-            (
-                "Supply ordered",
-                self.ordered_at_ms.map(|at_ms| date::day(&format_time(at_ms), zone)).unwrap_or_default(),
-            ),
-            (
-                if is_cleared { "Cleared" } else { "Opened" },
-                date::time_and_zone(&format_time(self.at_ms), zone),
-            ),
+            ("Supply ordered", ordered),
+            (time_label, date::time_and_zone(&format_time(self.at_ms), zone)),
             ("Reason", if is_cleared { one_line(&self.why) } else { String::new() }),
-        ] {
+        ];
+
+        let mut text = format!("{}\n  {}\n", self.headline(), one_line(&self.what));
+        for (label, value) in fields {
             if !value.is_empty() {
                 let _ = writeln!(text, "  {label}: {value}");
             }
@@ -214,7 +222,7 @@ impl QueuedRow {
     }
 }
 
-/// A device's text cannot add lines to a mail.
+/// Replaces control characters with spaces, so that a device's text cannot add lines to a mail.
 fn one_line(text: &Option<String>) -> String {
     text.as_deref().unwrap_or_default().replace(char::is_control, " ")
 }
@@ -225,12 +233,12 @@ pub(super) fn period_words(from_ms: i64, to_ms: i64, zone: &TimeZone) -> String 
 }
 
 fn message_id(destination: &DestinationLine, rows: &[QueuedRow]) -> String {
-    let named = rows.iter().fold(destination.id.clone(), |named, row| named + "\n" + &row.event);
-    data_encoding::HEXLOWER.encode(&secret::sha256(named.as_bytes())[..16])
+    let hashed = rows.iter().fold(destination.id.clone(), |text, row| text + "\n" + &row.event);
+    data_encoding::HEXLOWER.encode(&secret::sha256(hashed.as_bytes())[..16])
 }
 
-/// After a restore, a period becomes final a second time. Its id covers what each device used, so a receiver drops
-/// the same bill as a repetition, and never one with other figures.
+/// The message id of a bill or statement. After a restore, a period becomes final a second time. The id covers each
+/// device's usage, so a receiver drops an identical bill as a duplicate, but never one with different figures.
 async fn bill_id(
     destination: &DestinationLine,
     row: &QueuedRow,
@@ -241,13 +249,16 @@ async fn bill_id(
             .first_chunk()
             .map_or(0, |first| u128::from_be_bytes(*first))
     };
-    // A sum, because the order of the lines depends on names and keys. So does the event: it has the customer's key.
+
+    // Sums the hashes, because the order of the lines depends on names and database keys. The event also depends on a
+    // key, the customer's, so it is used only if there are no figures.
     let mut sum = 0_u128;
     let add = |line: UsageLine| {
         sum = sum.wrapping_add(hash(json!([line.id, line.used, line.start.counters, line.end.counters])));
         anyhow::Ok(())
     };
     report.each(add).await?;
+
     let figures = if sum == 0 { row.event.clone() } else { sum.to_string() };
     Ok(format!("{:032x}", hash(json!([destination.id, row.at_ms, figures]))))
 }
@@ -262,50 +273,55 @@ fn is_teams(destination: &DestinationLine) -> bool {
     destination.payload == Some(WebhookPayload::Teams)
 }
 
-/// Whether a destination gets at most one message with alerts a minute. Teams posts 25 cards in 300 seconds, and accepts and
-/// drops the rest.
+/// Whether a destination gets its alerts in batches, at most one a minute. Teams posts 25 cards in 300 seconds, and
+/// silently drops the rest.
 pub(super) fn batches_alerts(destination: &DestinationLine) -> bool {
     destination.kind == DestinationKind::Mail || is_teams(destination)
 }
 
-/// The deliveries that make a destination's next message; none if nothing is due.
+/// The deliveries that form a destination's next message. Empty if nothing is due.
 pub(super) async fn next_message_rows(
     store: &AdminStore,
     destination: &DestinationLine,
     now_ms: i64,
 ) -> Result<Vec<QueuedRow>, AdminStoreError> {
-    let query = |limit: i64, with_tests: i64| {
+    let query = |limit: i64, with_tests: bool| {
         sqlx::query_as::<_, QueuedRow>(QUEUED_SQL)
             .bind(now_ms)
             .bind(destination.id.clone())
             .bind(limit)
-            .bind(with_tests)
+            .bind(i64::from(with_tests))
     };
-    let first = query(1, 1).fetch_all(&store.read).await?;
+
+    let first = query(1, true).fetch_all(&store.read).await?;
     let is_digest = destination.digest_hour.is_some();
-    if (is_digest || batches_alerts(destination)) && first.iter().any(QueuedRow::is_alert) {
-        let mut rows = query(MAX_ALERTS_PER_MESSAGE, 0).fetch_all(&store.read).await?;
-        if is_teams(destination) && !is_digest {
-            rows.truncate(entries_that_fit(rows.iter().map(|row| row.card_line().len())));
-        }
-        return Ok(rows);
+    let is_batch = (is_digest || batches_alerts(destination)) && first.iter().any(QueuedRow::is_alert);
+    if !is_batch {
+        return Ok(first);
     }
-    Ok(first)
+
+    let mut rows = query(MAX_ALERTS_PER_MESSAGE, false).fetch_all(&store.read).await?;
+    if is_teams(destination) && !is_digest {
+        rows.truncate(entries_that_fit(rows.iter().map(|row| row.card_line().len())));
+    }
+    Ok(rows)
 }
 
-/// Writes the message for the result of [`next_message_rows`].
-pub(super) async fn write_message(
+/// Composes the message for the result of [`next_message_rows`].
+pub(super) async fn compose_message(
     store: &AdminStore,
     destination: &DestinationLine,
     rows: &[QueuedRow],
     now_ms: i64,
 ) -> anyhow::Result<OutgoingMessage> {
-    let (id, console) = (message_id(destination, rows), store.console_url().await?);
+    let id = message_id(destination, rows);
+    let console = store.console_url().await?;
+
     let mut message = match rows {
         [row] if row.kind == "statement" => {
             return statement_message(store, destination, row, &console, now_ms).await;
         }
-        [row] if row.kind == "meters" => feed_message(store, destination, id, (row.key, row.at_ms)).await?,
+        [row] if row.kind == "meters" => feed_message(store, destination, id, row.key, row.at_ms).await?,
         [row] if row.kind == "bill" => bill_message(store, destination, row, &console, now_ms).await?,
         [row] if row.kind == "test" => OutgoingMessage {
             id: id.clone(),
@@ -320,12 +336,14 @@ pub(super) async fn write_message(
         },
         _ => alerts_message(destination, rows, &console, &store.zone()),
     };
+
     message.subject.insert_str(0, "[Quire] ");
     let _ = write!(message.text, "\n-- \nSent to “{}” by {console}/notifications\n", destination.name);
     Ok(message)
 }
 
-/// The managed devices of the final period that a row refers to. A row with a site is the bill of that sold site's late readings.
+/// The usage of managed devices in the final period that a row refers to. A row with a site stands for the bill of
+/// late readings from that site, which was sold.
 async fn final_report(store: &AdminStore, row: &QueuedRow, now_ms: i64) -> anyhow::Result<UsageReport> {
     let query = UsageQuery {
         customer: Some(one_line(&row.customer)),
@@ -333,7 +351,10 @@ async fn final_report(store: &AdminStore, row: &QueuedRow, now_ms: i64) -> anyho
         ..UsageQuery::new(UsagePeriod::Billed(Millis(uint(row.at_ms))))
     };
     let mut report = usage_report(store, &query, Millis(uint(now_ms))).await?;
-    report.sites.retain(|of| of.is_late.then_some(&of.site.name) == row.site.as_ref());
+    report.sites.retain(|usage| match &row.site {
+        Some(sold_site) => usage.is_late && usage.site.name == *sold_site,
+        None => !usage.is_late,
+    });
     Ok(report)
 }
 
@@ -344,23 +365,28 @@ async fn statement_message(
     console: &str,
     now_ms: i64,
 ) -> anyhow::Result<OutgoingMessage> {
-    let (customer, dealer) = (one_line(&row.customer), store.brand().await?.name);
+    let customer = one_line(&row.customer);
+    let dealer = store.brand().await?.name;
     let report = final_report(store, row, now_ms).await?;
-    let zone = &report.sites.first().map_or_else(|| store.zone(), |of| of.zone.clone());
+    let zone = &report.sites.first().map_or_else(|| store.zone(), |usage| usage.zone.clone());
     let month = Month::of_period_end(Millis(uint(row.at_ms)), zone).short();
     let title = format!(
         "Statement for {customer}, {}",
         period_words(row.from_ms.unwrap_or_default(), row.at_ms, zone)
     );
-    let (style, sites) = (destination.style(store).await?, store.short_site_names().await?);
-    // Programs read CSV files and layouts, and know a site by its full name.
+
+    let style = destination.style(store).await?;
+    let sites = store.short_site_names().await?;
+    // Only the standard spreadsheet has short site names. Programs read CSV files and layouts, and need the full names.
     let names = (style.format == ExportFormat::Xlsx && style.columns.is_empty()).then_some(&sites);
     let export = export_with_names(store, &report, style, STATEMENT_COLUMNS, names).await?;
-    let (figures, name) =
-        (statement_text(&report, &sites).await?, file_name(Some(&customer), &month, destination.format));
-    let link = format!("{console}/usage/statement?month={month}&customer={}", percent_encode(&customer));
+    let fits = export.bytes <= MAX_ATTACHMENT_BYTES;
+    let name = file_name(Some(&customer), &month, destination.format);
     let file =
-        BillFile { name, content_type: destination.format.content_type(), export, headers: Vec::new() };
+        MessageFile { name, content_type: destination.format.content_type(), export, headers: Vec::new() };
+
+    let figures = statement_text(&report, &sites).await?;
+    let link = format!("{console}/usage/statement?month={month}&customer={}", percent_encode(&customer));
     Ok(OutgoingMessage {
         id: bill_id(destination, row, &report).await?,
         event: "statement",
@@ -369,7 +395,7 @@ async fn statement_message(
             "{title}\n\n{figures}\nWith a login, you can see the meters of each day:\n{link}\n\n-- \n{dealer}\n"
         ),
         json: Value::Null,
-        file: Some(file).filter(|file| file.export.bytes <= MAX_ATTACHMENT_BYTES),
+        file: fits.then_some(file),
     })
 }
 
@@ -380,23 +406,26 @@ async fn bill_message(
     console: &str,
     now_ms: i64,
 ) -> anyhow::Result<OutgoingMessage> {
-    let (customer, from_ms) = (one_line(&row.customer), row.from_ms.unwrap_or_default());
-    let end = Millis(uint(row.at_ms));
+    let customer = one_line(&row.customer);
+    let from_ms = row.from_ms.unwrap_or_default();
     let report = final_report(store, row, now_ms).await?;
-    let zone = &report.sites.first().map_or_else(|| store.zone(), |of| of.zone.clone());
-    let month = Month::of_period_end(end, zone);
-    let (format, is_mail) = (destination.format, destination.kind == DestinationKind::Mail);
-    let export = export_usage(store, &report, destination.style(store).await?).await?;
-    let fits = !is_mail || export.bytes <= MAX_ATTACHMENT_BYTES;
+    let zone = &report.sites.first().map_or_else(|| store.zone(), |usage| usage.zone.clone());
+    let month = Month::of_period_end(Millis(uint(row.at_ms)), zone);
     let days = period_words(from_ms, row.at_ms, zone);
+
+    let format = destination.format;
+    let export = export_usage(store, &report, destination.style(store).await?).await?;
+    let fits = destination.kind != DestinationKind::Mail || export.bytes <= MAX_ATTACHMENT_BYTES;
+
+    let download_note = if fits {
+        "The file is attached, and can be downloaded here:"
+    } else {
+        "The file is too large for a mail. Download it here:"
+    };
     let mut text = format!(
         "The usage of {customer} from {days} is final: {}.\n{}\n{console}/exports?month={}&customer={}&managed=yes\n",
         quire_web::counted(&export.lines, "managed device"),
-        if fits {
-            "The file is attached, and can be downloaded here:"
-        } else {
-            "The file is too large for a mail. Download it here:"
-        },
+        download_note,
         month.short(),
         percent_encode(&customer),
     );
@@ -405,6 +434,7 @@ async fn bill_message(
         ("quire-period-from", format_time(from_ms)),
         ("quire-period-to", format_time(row.at_ms)),
     ];
+
     if export.left_out > 0 {
         let _ = writeln!(
             text,
@@ -421,6 +451,7 @@ async fn bill_message(
         text.push_str("\nThe Web Admin was restored from a backup. If you already have a bill for this period, this one replaces it.\n");
         headers.push(("quire-after-restore", "true".to_owned()));
     }
+
     let name = file_name(Some(&customer), &month.short(), format);
     Ok(OutgoingMessage {
         id: bill_id(destination, row, &report).await?,
@@ -428,7 +459,7 @@ async fn bill_message(
         subject: format!("Final usage of {customer}, {days}"),
         text,
         json: Value::Null,
-        file: fits.then(|| BillFile { name, content_type: format.content_type(), export, headers }),
+        file: fits.then(|| MessageFile { name, content_type: format.content_type(), export, headers }),
     })
 }
 
@@ -450,6 +481,7 @@ fn alerts_message(
             (subject, json!({"id": message_id(destination, rows), "event": "digest", "alerts": alerts}))
         }
     };
+
     let mut by_site: Vec<&QueuedRow> = rows.iter().collect();
     by_site.sort_by_key(|row| (row.customer.clone(), row.site.clone(), row.key));
     let is_card = is_teams(destination) && rows.len() > 1;
@@ -458,6 +490,7 @@ fn alerts_message(
     }
     let entry = |row: &QueuedRow| if is_card { row.card_line() } else { row.paragraph(console, zone) };
     let text = by_site.into_iter().map(entry).collect::<Vec<_>>().join("\n");
+
     let event = if is_digest || is_card { "digest" } else { "alert" };
     OutgoingMessage { id: message_id(destination, rows), event, subject, text, json, file: None }
 }

@@ -1,14 +1,16 @@
 //! Mail and webhooks that the Web Admin sends: alerts, at once or as a daily digest, and the bills of final periods.
 //!
-//! `relay` and `destinations` keep what admins configure. `store::delivery_queue` adds messages in the transaction
-//! of their cause, `sender` is the task that works off the queue, `attempts` records the results, and `log` lists them.
-//! `message` writes a message, `transport` sends it, and `webhook_url` decides where a webhook may lead.
-//! `feed` schedules meter feeds, `folder` writes them to disk, and `statement` and `meter_requests` are mail for customers.
-//! `direct` sends single mails without the queue, for `install_links`, `invitation` and `totp_notice`.
-//! `quota` bounds the mail of limited users.
+//! - `relay` and `destinations` store what admins configure.
+//! - `store::delivery_queue` adds a message in the same transaction as its cause. `sender` is the task that drains the
+//!   queue, `attempts` records the results, and `log` lists them.
+//! - `message` composes a message, `transport` sends it, and `webhook_url` decides which URLs a webhook may have.
+//! - `feed` schedules meter feeds, and `folder` writes them to disk.
+//! - `statement` and `meter_requests` are mail for customers.
+//! - `direct` sends single mails without the queue, for `install_links`, `invitation` and `totp_notice`.
+//! - `quota` limits the mail of users who see only some customers.
 //!
-//! Invariant: the queue holds references and no text. A message is written when it is sent, and not while its
-//! site's masked fields are being forgotten, so it honours a mask that was set after it was queued.
+//! Invariant: the queue holds references and no text. A message is composed when it is sent, and not while its site's
+//! masked fields are being erased, so it honours a mask that was set after it was queued.
 //!
 //! Invariant: only the server that holds a destination's lease sends to it. A message is repeated, under the same
 //! id, only if that server fails between sending it and recording that.

@@ -1,4 +1,4 @@
-//! The pace of mail through a relay that limits its rate. All servers of a database share it.
+//! Pacing of mail through a relay that has a rate limit. All servers that share a database also share the pace.
 
 use std::time::Duration;
 
@@ -11,17 +11,18 @@ use crate::store::delivery_queue::now_ms;
 
 /// Microsoft 365 accepts 30 mails a minute from one mailbox.
 const MICROSOFT_INTERVAL_MS: i64 = 2_100;
-/// A turn that is further ahead was taken by a clock that has since been set back.
+/// A turn that is further ahead than this was reserved before the clock was set back, and is ignored.
 const MAX_WAIT_MS: i64 = 60_000;
 
 fn is_microsoft(relay: &RelayLine) -> bool {
     let domains = [".office365.com", ".office365.us", "smtp-mail.outlook.com"];
+    let has_microsoft_host = domains.iter().any(|domain| relay.host.trim_end_matches('.').ends_with(domain));
+    let has_microsoft_login = relay
+        .oauth
+        .as_ref()
+        .is_some_and(|oauth| oauth.token_url.starts_with("https://login.microsoftonline."));
 
-    domains.iter().any(|domain| relay.host.trim_end_matches('.').ends_with(domain))
-        || relay
-            .oauth
-            .as_ref()
-            .is_some_and(|oauth| oauth.token_url.starts_with("https://login.microsoftonline."))
+    has_microsoft_host || has_microsoft_login
 }
 
 /// Reserves the next turn, and returns its time.
@@ -38,7 +39,7 @@ async fn take_turn(store: &AdminStore, now_ms: i64) -> Result<i64, sqlx::Error> 
     Ok(turn.unwrap_or(now_ms))
 }
 
-/// Returns when the next mail may be sent.
+/// Waits until the next mail may be sent.
 pub(super) async fn wait_for_turn(store: &AdminStore, relay: &RelayLine) -> Result<(), SendFailure> {
     if !is_microsoft(relay) {
         return Ok(());
@@ -69,7 +70,7 @@ mod tests {
 
         let mut turns = vec![1_000_000];
         for _ in 0..20 {
-            // Two senders ask when the last mail has left.
+            // Two senders each take a turn as soon as the last mail has been sent.
             let now_ms = turns[turns.len() - 1];
             turns
                 .extend([take_turn(&store, now_ms).await.unwrap(), take_turn(&store, now_ms).await.unwrap()]);

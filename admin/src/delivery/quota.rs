@@ -1,7 +1,8 @@
-//! Daily quotas on the mail that users of only some customers cause, which protect the reputation of the dealer's relay.
+//! Daily quotas on the mail caused by limited users, who see only some customers. The quotas protect the reputation of
+//! the dealer's relay.
 //!
-//! They belong to the customer, because its admin can add any number of users and tokens. Each recipient counts as one mail.
-//! A user with several customers is counted against the one with the fewest mails.
+//! A quota belongs to the customer, because its admin can add any number of users and tokens. Each recipient counts as
+//! one mail. The mail of a user with several customers is counted against the one with the fewest mails.
 
 use std::time::Duration;
 
@@ -24,7 +25,7 @@ pub(super) struct MailQuota {
 
 /// For mail that a user asks for. Beyond it, the request is refused.
 const MANUAL: MailQuota = MailQuota { name: "manual", per_day: 50 };
-/// For mail that the server sends by itself to addresses that such users can enter. Beyond it, the mail waits.
+/// For mail that the server sends by itself to addresses that limited users can enter. Beyond it, the mail waits.
 pub(super) const AUTOMATIC: MailQuota = MailQuota { name: "automatic", per_day: 500 };
 
 fn today() -> i64 {
@@ -32,7 +33,8 @@ fn today() -> i64 {
 }
 
 impl MailQuota {
-    /// Counts mails for one of `customers`, and returns its key; `None` if none has room.
+    /// Counts `mails` against the least used of `customers`, and returns that customer's key. Returns `None` if that
+    /// would exceed the quota.
     pub(super) async fn take(
         self,
         db: &mut AnyConnection,
@@ -40,23 +42,27 @@ impl MailQuota {
         mails: i64,
     ) -> Result<Option<i64>, sqlx::Error> {
         // No customer has key 0.
-        let (keys, day) =
-            (customers.iter().fold("0".to_owned(), |list, key| format!("{list}, {key}")), today());
+        let keys = customers.iter().fold("0".to_owned(), |list, key| format!("{list}, {key}"));
+        let day = today();
         let least_used = sqlx::query_scalar(AssertSqlSafe(format!(
             "SELECT c.key FROM customers c LEFT JOIN mail_counts m ON m.customer = c.key AND m.quota = $1 AND m.day = $2
              WHERE c.key IN ({keys}) ORDER BY coalesce(m.mails, 0), c.key LIMIT 1"
         )));
         let customer: Option<i64> = least_used.bind(self.name).bind(day).fetch_optional(&mut *db).await?;
         let Some(customer) = customer else { return Ok(None) };
-        let forget = sqlx::query("DELETE FROM mail_counts WHERE customer = $1 AND quota = $2 AND day < $3");
-        forget.bind(customer).bind(self.name).bind(day).execute(&mut *db).await?;
+
+        let delete_old =
+            sqlx::query("DELETE FROM mail_counts WHERE customer = $1 AND quota = $2 AND day < $3");
+        delete_old.bind(customer).bind(self.name).bind(day).execute(&mut *db).await?;
+
         let count = sqlx::query(
             "INSERT INTO mail_counts (customer, quota, day, mails) VALUES ($1, $2, $3, $4)
              ON CONFLICT (customer, quota, day) DO UPDATE SET mails = mail_counts.mails + excluded.mails
              WHERE mail_counts.mails + excluded.mails <= $5",
         );
         let count = count.bind(customer).bind(self.name).bind(day).bind(mails).bind(self.per_day);
-        Ok((count.execute(db).await?.rows_affected() > 0).then_some(customer))
+        let is_counted = count.execute(db).await?.rows_affected() > 0;
+        Ok(is_counted.then_some(customer))
     }
 }
 
@@ -69,6 +75,7 @@ pub(super) async fn take_manual(
     if store.is_unrestricted() {
         return Ok(());
     }
+
     let customers: Vec<i64> =
         sqlx::query_scalar(store.scoped("SELECT key FROM customers")).fetch_all(&mut *db).await?;
     match MANUAL.take(db, &customers, mails).await? {
@@ -84,7 +91,8 @@ fn count_recipients(destination: &DestinationLine) -> i64 {
     destination.address.split(',').map(|_| 1_i64).sum()
 }
 
-/// Admits a user's request to send something to a destination now. A folder is the dealer's alone.
+/// Checks that the user may send something to a destination now, and counts a mail against the quota. Only a user of
+/// all customers may send to a folder.
 pub(super) async fn admit_sending(
     store: &AdminStore,
     db: &mut AnyConnection,
@@ -97,7 +105,8 @@ pub(super) async fn admit_sending(
     }
 }
 
-/// Runs `send` for a queued mail, unless its destination is one of a limited user and has to wait for the next day.
+/// Runs `send` for a queued mail. If a limited user saved the destination and the quota is used up, the mail is
+/// throttled until the next day instead.
 pub(super) async fn send_within_quota(
     store: &AdminStore,
     destination: &DestinationLine,
@@ -106,16 +115,20 @@ pub(super) async fn send_within_quota(
     if !destination.by_limited_user {
         return send.await;
     }
-    let (customers, mails) = (destination.granted.scope().keys(), count_recipients(destination));
+
+    let customers = destination.granted.scope().keys();
+    let mails = count_recipients(destination);
     let Some(customer) = take_automatic(store, &customers, mails).await? else {
-        let why = format!(
+        let reason = format!(
             "the destinations that a customer's users have saved get {} mails a day: the rest is sent tomorrow",
             AUTOMATIC.per_day
         );
-        return Err(SendFailure::Throttled(why, Duration::from_millis(DAY_MS - uint(now_ms()) % DAY_MS)));
+        let until_tomorrow = Duration::from_millis(DAY_MS - uint(now_ms()) % DAY_MS);
+        return Err(SendFailure::Throttled(reason, until_tomorrow));
     };
+
     let sent = send.await;
-    // The retries during an outage of the relay must not use the quota up.
+    // Refunds the mails, so that retries during an outage of the relay do not use up the quota.
     if matches!(sent, Err(SendFailure::Unreachable(_))) {
         drop(take_automatic(store, &[customer], -mails).await);
     }

@@ -16,7 +16,7 @@ use crate::store::AdminStore;
 use crate::store::audit::AuditEvent;
 use crate::store::scope::CustomerScope;
 
-/// What the encrypted password is bound to.
+/// The associated data that binds the encrypted password to its purpose.
 pub(super) const PASSWORD_CONTEXT: &str = "mail relay password";
 const MAX_FIELD_BYTES: usize = 254;
 
@@ -52,7 +52,8 @@ pub(crate) struct RelayOAuth {
 
 impl RelayOAuth {
     fn checked(&self) -> Result<RelayOAuth, ActionError> {
-        let invalid = |why: &str| ActionError::Invalid(why.to_owned());
+        let invalid = |reason: &str| ActionError::Invalid(reason.to_owned());
+
         let typed = self.token_url.trim();
         let is_tenant =
             !typed.is_empty() && typed.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '.' | '-'));
@@ -65,13 +66,16 @@ impl RelayOAuth {
         let url = url.ok_or_else(|| {
             invalid("enter a Microsoft 365 tenant ID, or a token URL that begins with https://")
         })?;
-        let (client_id, scope) = (self.client_id.trim(), self.scope.as_deref().unwrap_or_default().trim());
+
+        let client_id = self.client_id.trim();
+        let scope = self.scope.as_deref().unwrap_or_default().trim();
         let is_line = |text: &str| text.len() <= MAX_FIELD_BYTES && !text.contains(char::is_control);
         if client_id.is_empty() || !is_line(client_id) || !is_line(scope) {
             return Err(invalid(
                 "enter the client ID; it and the scope are each one line of at most 254 characters",
             ));
         }
+
         let scope = (!scope.is_empty()).then(|| scope.to_owned());
         Ok(RelayOAuth { token_url: url.into(), client_id: client_id.to_owned(), scope })
     }
@@ -108,16 +112,18 @@ pub(crate) struct RelayChange {
 /// Checks a mail address, which may have a display name.
 pub(crate) fn checked_mailbox(text: &str) -> Result<Mailbox, ActionError> {
     let text = text.trim();
-    let parsed =
-        text.parse().ok().filter(|_| text.len() <= MAX_FIELD_BYTES && !text.contains(char::is_control));
-    parsed.ok_or_else(|| {
-        ActionError::Invalid(format!("`{text}` is not a mail address: write name@example.com"))
-    })
+    let invalid = || ActionError::Invalid(format!("`{text}` is not a mail address: write name@example.com"));
+    if text.len() > MAX_FIELD_BYTES || text.contains(char::is_control) {
+        return Err(invalid());
+    }
+
+    text.parse::<Mailbox>().map_err(|_| invalid())
 }
 
 impl RelayChange {
     fn checked(&self) -> Result<RelayLine, ActionError> {
-        let invalid = |why: &str| Err(ActionError::Invalid(why.to_owned()));
+        let invalid = |reason: &str| Err(ActionError::Invalid(reason.to_owned()));
+
         let host = self.host.trim().trim_matches(['[', ']']).to_ascii_lowercase();
         let address = host.parse::<IpAddr>().ok();
         let is_name = host.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_'));
@@ -126,6 +132,7 @@ impl RelayChange {
                 "the server is a host name or an address without a port, such as smtp.example.com",
             );
         }
+
         let port = match (self.port, self.security) {
             (Some(0), _) => return invalid("the port is a number from 1 to 65535"),
             (Some(port), _) => port,
@@ -133,27 +140,39 @@ impl RelayChange {
             (None, RelaySecurity::Tls) => 465,
             (None, RelaySecurity::None) => 25,
         };
+
         let user = self.user.as_deref().map(str::trim).filter(|user| !user.is_empty());
         let oauth = self.oauth.as_ref().map(RelayOAuth::checked).transpose()?;
         let sender = checked_mailbox(&self.from)?.email.to_string();
+        // With OAuth, the user name defaults to the sender.
         let user = user.or(oauth.is_some().then_some(sender.as_str()));
         if user.is_some_and(|user| user.len() > MAX_FIELD_BYTES || user.contains(char::is_control)) {
             return invalid("the user name is one line of at most 254 characters");
         }
+
         let is_local = host == "localhost" || address.is_some_and(|address| address.is_loopback());
         if user.is_some() && self.security == RelaySecurity::None && !is_local {
             return invalid(
                 "a password is never sent unencrypted: choose STARTTLS or TLS, or remove the user name",
             );
         }
-        let (from, user) = (self.from.trim().to_owned(), user.map(str::to_owned));
-        Ok(RelayLine { host, port, security: self.security, from, user, oauth, password: None })
+
+        Ok(RelayLine {
+            host,
+            port,
+            security: self.security,
+            from: self.from.trim().to_owned(),
+            user: user.map(str::to_owned),
+            oauth,
+            password: None,
+        })
     }
 
     /// The password or the client secret, if one was entered.
     fn secret(&self) -> Result<Option<&str>, ActionError> {
-        let [password, client_secret] =
-            [&self.password, &self.client_secret].map(|it| it.as_deref().filter(|it| !it.is_empty()));
+        let password = self.password.as_deref().filter(|text| !text.is_empty());
+        let client_secret = self.client_secret.as_deref().filter(|text| !text.is_empty());
+
         match (&self.oauth, password, client_secret) {
             (None, secret, None) => Ok(secret),
             (Some(_), None, secret) => Ok(secret.map(str::trim).filter(|secret| !secret.is_empty())),
@@ -166,27 +185,47 @@ impl RelayChange {
 
 pub(super) async fn stored_relay(store: &AdminStore) -> Result<Option<RelayLine>, AdminStoreError> {
     type Row = (String, i64, String, String, Option<String>, Option<Vec<u8>>, Option<String>);
-    let row = sqlx::query_as("SELECT host, port, security, sender, login, password, oauth FROM mail_relay");
-    Ok(row.fetch_optional(&store.read).await?.map(
-        |(host, port, security, from, user, password, oauth): Row| {
-            let oauth = oauth.map(|json| serde_json::from_str(&json).unwrap_or_default());
-            let security = parse_choice("security", &security).ok().flatten().unwrap_or_default();
-            RelayLine {
-                host,
-                port: u16::try_from(port).unwrap_or_default(),
-                security,
-                from,
-                user,
-                oauth,
-                password,
-            }
-        },
-    ))
+    let query = sqlx::query_as("SELECT host, port, security, sender, login, password, oauth FROM mail_relay");
+    let row: Option<Row> = query.fetch_optional(&store.read).await?;
+    let Some((host, port, security, from, user, password, oauth)) = row else { return Ok(None) };
+
+    Ok(Some(RelayLine {
+        host,
+        port: u16::try_from(port).unwrap_or_default(),
+        security: parse_choice("security", &security).ok().flatten().unwrap_or_default(),
+        from,
+        user,
+        oauth: oauth.map(|json| serde_json::from_str(&json).unwrap_or_default()),
+        password,
+    }))
 }
 
 pub(crate) async fn mail_relay(store: &AdminStore) -> Result<RelayStatus, AdminStoreError> {
     let relay = stored_relay(store).await?;
     Ok(RelayStatus { configured: relay.is_some(), relay: relay.filter(|_| store.is_unrestricted()) })
+}
+
+/// Returns the stored password or client secret, if `new` has the same server and login. Otherwise an admin could learn
+/// the stored password by having it sent to another server.
+async fn kept_password(store: &AdminStore, new: &RelayLine) -> Result<Vec<u8>, ActionError> {
+    let has_same_login = |old: &RelayLine| {
+        old.host == new.host
+            && old.port == new.port
+            && old.security == new.security
+            && old.user == new.user
+            && old.oauth == new.oauth
+    };
+    let kept = stored_relay(store).await?.filter(has_same_login);
+
+    let reason = match new.oauth {
+        Some(_) => {
+            "enter the client secret: a stored one is kept only for the same server, user and application"
+        }
+        None => {
+            "enter the password: a stored one is kept only for the same server, port, encryption and user"
+        }
+    };
+    kept.and_then(|old| old.password).ok_or_else(|| ActionError::Invalid(reason.to_owned()))
 }
 
 /// Replaces the relay. Mail that waits after a failure is tried at once.
@@ -197,23 +236,9 @@ pub(crate) async fn set_mail_relay(store: &AdminStore, change: &RelayChange) -> 
         (None, None) => None,
         (None, Some(_)) => return Err(ActionError::Invalid("a password needs a user name".to_owned())),
         (Some(_), Some(password)) => Some(encrypt_to_server(store, PASSWORD_CONTEXT, password).await?),
-        // Otherwise an admin could learn the stored password by sending it to another server.
-        (Some(_), None) => {
-            let login = |relay: &RelayLine| {
-                (relay.host.clone(), relay.port, relay.security, relay.user.clone(), relay.oauth.clone())
-            };
-            let kept = stored_relay(store).await?.filter(|old| login(old) == login(&line));
-            let why = match line.oauth {
-                Some(_) => {
-                    "enter the client secret: a stored one is kept only for the same server, user and application"
-                }
-                None => {
-                    "enter the password: a stored one is kept only for the same server, port, encryption and user"
-                }
-            };
-            Some(kept.and_then(|old| old.password).ok_or_else(|| ActionError::Invalid(why.to_owned()))?)
-        }
+        (Some(_), None) => Some(kept_password(store, &line).await?),
     };
+
     let mut tx = store.begin().await?;
     sqlx::query(
         "INSERT INTO mail_relay (one, host, port, security, sender, login, password, oauth)
@@ -230,9 +255,11 @@ pub(crate) async fn set_mail_relay(store: &AdminStore, change: &RelayChange) -> 
     .bind(line.oauth.as_ref().map(|oauth| serde_json::json!(oauth).to_string()))
     .execute(&mut *tx)
     .await?;
+
     let resume =
         sqlx::query("UPDATE destinations SET not_before_ms = 0 WHERE kind = 'mail' AND failures > 0");
     resume.execute(&mut *tx).await?;
+
     let login =
         line.oauth.as_ref().map(|oauth| format!(", OAuth client {}", oauth.client_id)).unwrap_or_default();
     let detail = &format!("port {}, {}, from {}{login}", line.port, word_of(&line.security), line.from);
@@ -243,6 +270,7 @@ pub(crate) async fn set_mail_relay(store: &AdminStore, change: &RelayChange) -> 
 
 pub(crate) async fn remove_mail_relay(store: &AdminStore) -> Result<(), ActionError> {
     store.require_all_customers("remove the mail relay")?;
+
     let mut tx = store.begin().await?;
     let delete = sqlx::query_scalar::<_, String>("DELETE FROM mail_relay RETURNING host");
     if let Some(target) = &delete.fetch_optional(&mut *tx).await? {

@@ -1,4 +1,4 @@
-//! The task that works off the queue. Every server runs it.
+//! The task that drains the queue. Every server runs it.
 //!
 //! It serves several destinations concurrently and each one in order, so a receiver that hangs delays no other.
 
@@ -19,7 +19,7 @@ use crate::delivery::attempts::{
 use crate::delivery::destinations::{DestinationKind, DestinationLine, destinations};
 use crate::delivery::feed::schedule_feeds;
 use crate::delivery::folder::send_to_folder;
-use crate::delivery::message::{QueuedRow, next_message_rows, write_message};
+use crate::delivery::message::{QueuedRow, compose_message, next_message_rows};
 use crate::delivery::meter_requests;
 use crate::delivery::quota::send_within_quota;
 use crate::delivery::relay::stored_relay;
@@ -34,11 +34,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 const TRIM_INTERVAL: Duration = Duration::from_secs(60);
 const MAX_CONCURRENT_DESTINATIONS: usize = 16;
-/// Messages to one destination before others get their turn.
+/// A destination gets at most this many messages before others get their turn.
 const MESSAGES_PER_TURN: usize = 200;
-/// Writing and sending a message ends well before its lease does.
+/// The timeout for composing and sending a message. It expires well before the lease does.
 const MESSAGE_TIMEOUT: Duration = Duration::from_millis(LEASE_MS as u64 * 3 / 4);
-/// How long a message that is being sent may take after a signal.
+/// How long a message that is being sent may still take after the stop signal.
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 /// Attempts to record a result. A message whose success is not recorded is sent again.
 const RECORD_ATTEMPTS: u32 = 3;
@@ -47,12 +47,12 @@ struct DeliverySender {
     store: AdminStore,
     key: ServerJobKey,
     feed_dir: Option<PathBuf>,
-    /// Marks this server's leases.
+    /// A random id that marks this server's leases.
     holder: String,
     stop: CancellationToken,
 }
 
-/// Sends what is due, until `stop`.
+/// Sends what is due until `stop` is cancelled. Returns the task's name and its result.
 pub(crate) async fn run(
     store: AdminStore,
     key: ServerJobKey,
@@ -61,12 +61,15 @@ pub(crate) async fn run(
 ) -> (&'static str, anyhow::Result<()>) {
     // Fails only if the process has installed a provider already.
     let _ = rustls::crypto::ring::default_provider().install_default();
+
     let holder = match secret::random_word(16) {
         Ok(holder) => holder,
         Err(error) => return ("delivery", Err(AdminStoreError::Random(error).into())),
     };
     let sender = Arc::new(DeliverySender { store, key, feed_dir, holder, stop: stop.clone() });
-    let (mut turns, mut next_trim) = (JoinSet::new(), Instant::now());
+
+    let mut turns = JoinSet::new();
+    let mut next_trim = Instant::now();
     let polling = async {
         loop {
             let polled = sender.start_turns(&mut turns, &mut next_trim).await;
@@ -80,27 +83,31 @@ pub(crate) async fn run(
     };
     stop.run_until_cancelled(futures::future::join(polling, meter_requests::run(&sender.store, &sender.key)))
         .await;
+
     drop(tokio::time::timeout(STOP_TIMEOUT, async { while turns.join_next().await.is_some() {} }).await);
     turns.shutdown().await;
     let release = release_leases(&sender.store, &sender.holder, None, now_ms());
-    // A lease that stays runs out by itself.
+    // A lease that is not released in time expires by itself.
     drop(tokio::time::timeout(POLL_INTERVAL, release).await);
     ("delivery", Ok(()))
 }
 
 impl DeliverySender {
+    /// Trims and schedules the queue, and spawns a task for each destination whose lease this server gets.
     async fn start_turns(
         self: &Arc<Self>,
         turns: &mut JoinSet<()>,
         next_trim: &mut Instant,
     ) -> Result<(), AdminStoreError> {
         while turns.try_join_next().is_some() {}
+
         if *next_trim <= Instant::now() {
             trim_deliveries(&self.store, now_ms()).await?;
             *next_trim = Instant::now() + TRIM_INTERVAL;
         }
         schedule_digests(&self.store, now_ms()).await?;
         schedule_feeds(&self.store, now_ms()).await?;
+
         let free = MAX_CONCURRENT_DESTINATIONS.saturating_sub(turns.len());
         for id in lease_destinations(&self.store, &self.holder, free, now_ms()).await? {
             let sender = Arc::clone(self);
@@ -118,31 +125,38 @@ impl DeliverySender {
     /// Sends a destination's due messages until one fails.
     async fn serve(&self, id: &str) -> Result<(), AdminStoreError> {
         let Some(mut destination) = destinations(&self.store, Some(id)).await?.pop() else { return Ok(()) };
+
         let mut webhook = None;
         for _ in 0..MESSAGES_PER_TURN {
             let rows = next_message_rows(&self.store, &destination, now_ms()).await?;
             if rows.is_empty() || self.stop.is_cancelled() {
                 break;
             }
+
             let (rows, undeliverable): (Vec<_>, Vec<_>) =
                 rows.into_iter().partition(QueuedRow::is_deliverable);
             if !undeliverable.is_empty() {
                 fail_undeliverable(&self.store, &undeliverable, now_ms()).await?;
                 continue;
             }
+
             let sent =
                 tokio::time::timeout(MESSAGE_TIMEOUT, self.send(&destination, &rows, &mut webhook)).await;
             let result =
                 sent.unwrap_or_else(|_| Err(SendFailure::Refused("sending took too long".to_owned())));
+
             let outcome = if result.is_ok() { "sent" } else { "failed" };
             metrics::counter!("quire_admin_delivery_attempts_total", "result" => outcome).increment(1);
-            if let (Err(failure), 0) = (&result, destination.failures) {
+            if let Err(failure) = &result
+                && destination.failures == 0
+            {
                 tracing::warn!(
                     destination = destination.name,
                     why = failure.reason(),
                     "a message was not delivered"
                 );
             }
+
             if !self.record(&destination, &rows, &result).await? {
                 break;
             }
@@ -151,6 +165,7 @@ impl DeliverySender {
         Ok(())
     }
 
+    /// Composes and sends one message. `webhook` caches the opened target for the destination's next message.
     async fn send(
         &self,
         destination: &DestinationLine,
@@ -158,23 +173,26 @@ impl DeliverySender {
         webhook: &mut Option<WebhookTarget>,
     ) -> Result<(), SendFailure> {
         // The cause may name files and tables, which a customer's admin must not read in the delivery log.
-        let unwritten = |error: anyhow::Error| {
+        let hide_cause = |error: anyhow::Error| {
             tracing::error!(error = format!("{error:#}"), "write a message");
             SendFailure::Refused(
                 "the message could not be written: the server's log has the cause".to_owned(),
             )
         };
-        let message = write_message(&self.store, destination, rows, now_ms()).await.map_err(unwritten)?;
+        let message = compose_message(&self.store, destination, rows, now_ms()).await.map_err(hide_cause)?;
+
         if destination.kind == DestinationKind::Folder {
             return send_to_folder(self.feed_dir.clone(), &destination.address, message).await;
         }
+
         if destination.kind == DestinationKind::Mail {
-            let relay = stored_relay(&self.store).await.map_err(|error| unwritten(error.into()))?;
-            let dealer = self.store.dealer().await.map_err(|error| unwritten(error.into()))?;
+            let relay = stored_relay(&self.store).await.map_err(|error| hide_cause(error.into()))?;
+            let dealer = self.store.dealer().await.map_err(|error| hide_cause(error.into()))?;
             let send =
                 Box::pin(send_mail(&self.store, &self.key, relay, &dealer, &destination.address, message));
             return send_within_quota(&self.store, destination, send).await;
         }
+
         let target = match webhook.take() {
             Some(target) => target,
             None => WebhookTarget::open(&self.key, destination).await?,
@@ -182,6 +200,7 @@ impl DeliverySender {
         webhook.insert(target).post(message).await
     }
 
+    /// Calls [`record_attempt`], and retries if the database fails.
     async fn record(
         &self,
         destination: &DestinationLine,
@@ -189,10 +208,10 @@ impl DeliverySender {
         result: &Result<(), SendFailure>,
     ) -> Result<bool, AdminStoreError> {
         for _ in 1..RECORD_ATTEMPTS {
-            if let Ok(more) =
+            if let Ok(may_continue) =
                 record_attempt(&self.store, &self.holder, destination, rows, result, now_ms()).await
             {
-                return Ok(more);
+                return Ok(may_continue);
             }
             tokio::time::sleep(RETRY_PAUSE).await;
         }

@@ -18,10 +18,10 @@ use crate::model::ActionError;
 use crate::store::AdminStore;
 use crate::store::sites::ShortSiteNames;
 
-/// The text lists so many machines; the attached file has all.
+/// The text lists at most this many machines; the attached file has all.
 const MAX_LISTED_MACHINES: u32 = 50;
 
-/// The columns of the attached file without a layout.
+/// The columns of the attached file if the destination has no layout.
 pub(super) const STATEMENT_COLUMNS: &[&str] = &[
     "site",
     "model",
@@ -48,17 +48,20 @@ fn machine_text(line: &UsageLine, sites: &ShortSiteNames) -> String {
         Some(total) => format!("{} {}", grouped_signed(&total), line.used.unit.as_deref().unwrap_or("pages")),
         None => "no total reported".to_owned(),
     };
-    let price = line.price.as_ref().map(|it| format!(", {} {}", it.amount.shown(&it.currency), it.currency));
+    let price = line
+        .price
+        .as_ref()
+        .map(|price| format!(", {} {}", price.amount.shown(&price.currency), price.currency));
 
     format!("{names}: {used}{}\n", price.unwrap_or_default())
 }
 
-/// The sums of a report, and its first machines.
+/// The text of a statement: the report's totals, followed by its first machines.
 pub(super) async fn statement_text(
     report: &UsageReport,
     sites: &ShortSiteNames,
 ) -> Result<String, AdminStoreError> {
-    let (sum, mut text) = (report.sums().await?.pop().unwrap_or_default(), String::new());
+    let sum = report.sums().await?.pop().unwrap_or_default();
     let unclassified = sum.used.unclassified.filter(|pages| *pages != 0);
     let counts = [
         ("Pages", sum.used.total.or(Some(0))),
@@ -66,21 +69,28 @@ pub(super) async fn statement_text(
         ("Colour", sum.used.color),
         ("Unclassified", unclassified),
     ];
-    text.extend(
-        counts
-            .into_iter()
-            .filter_map(|(label, pages)| Some(format!("{label}: {}\n", grouped_signed(&pages?)))),
-    );
-    text.extend(sum.by_unit.sheets.map(|sheets| format!("Sheets: {}\n", grouped(&sheets))));
+
+    let mut text = String::new();
+    for (label, pages) in counts {
+        if let Some(pages) = pages {
+            text += &format!("{label}: {}\n", grouped_signed(&pages));
+        }
+    }
+    if let Some(sheets) = sum.by_unit.sheets {
+        text += &format!("Sheets: {}\n", grouped(&sheets));
+    }
+
     let prices = PriceBook::load(report).await?;
     for bill in prices.sums(report, AmountGroup::Customer).await? {
         text += &format!("Amount before taxes: {} {}\n", bill.amount.shown(&bill.currency), bill.currency);
     }
+
     text.push('\n');
     for line in report.page(None, MAX_LISTED_MACHINES).await? {
         text += &machine_text(&prices.priced(line), sites);
     }
-    if let more @ 1.. = sum.devices.saturating_sub(MAX_LISTED_MACHINES.into()) {
+    let more = sum.devices.saturating_sub(MAX_LISTED_MACHINES.into());
+    if more > 0 {
         text += &format!("and {}\n", counted(&more, "further machine"));
     }
     Ok(text)
@@ -94,7 +104,7 @@ pub(crate) async fn is_subscribed(store: &AdminStore) -> Result<bool, AdminStore
     Ok(found.bind(store.actor()).fetch_optional(&store.read).await?.is_some())
 }
 
-/// Starts or ends the statements of the handle's user, for the customers that the user has now.
+/// Subscribes the handle's user to the statements of the customers that the user has now, or unsubscribes them.
 pub(crate) async fn set_subscribed(store: &AdminStore, wanted: bool) -> Result<(), ActionError> {
     if is_subscribed(store).await? == wanted {
         return Ok(());
@@ -109,6 +119,7 @@ pub(crate) async fn set_subscribed(store: &AdminStore, wanted: bool) -> Result<(
             "this server cannot send mail yet: ask your dealer to set that up".to_owned(),
         ));
     }
+
     let user: i64 = sqlx::query_scalar("SELECT key FROM users WHERE email = $1")
         .bind(store.actor())
         .fetch_one(&store.read)
@@ -124,6 +135,7 @@ pub(crate) async fn set_subscribed(store: &AdminStore, wanted: bool) -> Result<(
         by_limited_user: true,
         ..DestinationLine::empty(DeliveryTopic::Statements)
     };
+
     let mut tx = store.begin().await?;
     let (sql, action) = if wanted {
         write_destination(&mut tx, &line).await?;

@@ -6,12 +6,12 @@ use crate::model::ActionError;
 use crate::store::AdminStore;
 use crate::store::accounts::users::UserLine;
 
-/// What became of the mail.
+/// The result of trying to mail the notice.
 pub(crate) enum TotpNotice {
     /// Two-step login was not on.
     NotNeeded,
     Mailed,
-    /// With the reason.
+    /// Holds the reason.
     NotMailed(String),
 }
 
@@ -24,6 +24,7 @@ pub(crate) async fn turn_off_totp(store: &AdminStore, user: &UserLine) -> Result
     if !has_relay(store).await? {
         return Ok(TotpNotice::NotMailed("no mail relay is set".to_owned()));
     }
+
     let company = store.dealer().await?.company.map(|name| format!(" at {name}")).unwrap_or_default();
     // It does not name the admin: customers' users do not see the addresses of staff.
     let text = format!(
@@ -33,12 +34,10 @@ pub(crate) async fn turn_off_totp(store: &AdminStore, user: &UserLine) -> Result
         user.email,
         quire_web::exact(&clock::now().rfc3339())
     );
-    Ok(
-        match mail_now(store, &user.email, "Two-step login was turned off for your Quire account", &text)
-            .await
-        {
-            Ok(()) => TotpNotice::Mailed,
-            Err(error) => TotpNotice::NotMailed(error.to_string()),
-        },
-    )
+
+    let subject = "Two-step login was turned off for your Quire account";
+    match mail_now(store, &user.email, subject, &text).await {
+        Ok(()) => Ok(TotpNotice::Mailed),
+        Err(error) => Ok(TotpNotice::NotMailed(error.to_string())),
+    }
 }

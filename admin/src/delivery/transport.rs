@@ -1,4 +1,4 @@
-//! The sending of one message through the mail relay or to a webhook.
+//! Sends one message through the mail relay or to a webhook.
 //!
 //! Webhooks are signed by the Standard Webhooks scheme: HMAC-SHA256 of `ID.TIMESTAMP.BODY`.
 
@@ -11,11 +11,11 @@ use quire_web::outgoing::mail::{MailAttachment, OutgoingMail, SmtpRelay};
 use quire_web::outgoing::oauth::ClientCredentials;
 use quire_web::outgoing::{SendFailure, root_cause, webhook};
 use reqwest::header::{CONTENT_DISPOSITION, CONTENT_LENGTH, CONTENT_TYPE};
-use reqwest::{Body, Client, Url};
+use reqwest::{Body, Client, RequestBuilder, Url};
 use ring::hmac;
 
 use crate::delivery::destinations::DestinationLine;
-use crate::delivery::message::OutgoingMessage;
+use crate::delivery::message::{MessageFile, OutgoingMessage};
 use crate::delivery::pacing::wait_for_turn;
 use crate::delivery::relay::{PASSWORD_CONTEXT, RelayLine};
 use crate::delivery::webhook_url;
@@ -30,16 +30,17 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(120);
 pub(super) const NO_RELAY: &str =
     "no mail relay is set: an admin of all customers sets one under Notifications";
 
+/// Decrypts a stored secret. `what` names it in the error.
 fn decrypt(
     key: &ServerJobKey,
     context: &str,
     encrypted: Option<&[u8]>,
     what: &str,
 ) -> Result<String, SendFailure> {
-    let why = || format!("the stored {what} was encrypted with another ca.pem: enter it again");
+    let reason = || format!("the stored {what} was encrypted with another ca.pem: enter it again");
     encrypted
         .and_then(|encrypted| key.decrypt(context, encrypted))
-        .ok_or_else(|| SendFailure::Unreachable(why()))
+        .ok_or_else(|| SendFailure::Unreachable(reason()))
 }
 
 fn unreadable(error: io::Error) -> SendFailure {
@@ -55,12 +56,14 @@ pub(super) async fn send_mail(
     message: OutgoingMessage,
 ) -> Result<(), SendFailure> {
     let relay = relay.ok_or_else(|| SendFailure::Unreachable(NO_RELAY.to_owned()))?;
+
     let mut attachment = None;
-    if let Some(mut bill) = message.file {
+    if let Some(mut file) = message.file {
         let mut bytes = Vec::new();
-        bill.export.file.read_to_end(&mut bytes).map_err(unreadable)?;
-        attachment = Some(MailAttachment { name: bill.name, content_type: bill.content_type, bytes });
+        file.export.file.read_to_end(&mut bytes).map_err(unreadable)?;
+        attachment = Some(MailAttachment { name: file.name, content_type: file.content_type, bytes });
     }
+
     let mail =
         OutgoingMail { to: to.to_owned(), id: message.id, subject: message.subject, text: message.text };
     send_through_relay(store, key, &relay, dealer, mail, attachment, TRANSFER_TIMEOUT).await
@@ -76,10 +79,12 @@ pub(super) async fn send_through_relay(
     timeout: Duration,
 ) -> Result<(), SendFailure> {
     let password = login_secret(key, relay).await?;
-    let unknown =
+
+    let unresolved =
         |error| SendFailure::Unreachable(format!("the name of the mail relay cannot be resolved: {error}"));
     let addresses: Vec<SocketAddr> =
-        tokio::net::lookup_host((relay.host.as_str(), relay.port)).await.map_err(unknown)?.collect();
+        tokio::net::lookup_host((relay.host.as_str(), relay.port)).await.map_err(unresolved)?.collect();
+
     let smtp = SmtpRelay {
         host: &relay.host,
         addresses: &addresses,
@@ -103,8 +108,12 @@ pub(super) async fn send_through_relay(
 async fn login_secret(key: &ServerJobKey, relay: &RelayLine) -> Result<Option<String>, SendFailure> {
     let stored = |what| decrypt(key, PASSWORD_CONTEXT, relay.password.as_deref(), what);
     let Some(oauth) = &relay.oauth else {
-        return relay.user.as_ref().map(|_| stored("password")).transpose();
+        if relay.user.is_none() {
+            return Ok(None);
+        }
+        return stored("password").map(Some);
     };
+
     let url = Url::parse(&oauth.token_url)
         .map_err(|error| SendFailure::Unreachable(format!("the token URL: {error}")))?;
     let client = http_client(&url, true).await?;
@@ -117,6 +126,7 @@ async fn login_secret(key: &ServerJobKey, relay: &RelayLine) -> Result<Option<St
     Ok(Some(credentials.access_token(&client).await?.to_string()))
 }
 
+/// Builds a client for `url`. Unless `allow_internal` is set, it is pinned to addresses that were checked to be public.
 async fn http_client(url: &Url, allow_internal: bool) -> Result<Client, SendFailure> {
     let mut client = webhook::client_builder();
     if !allow_internal {
@@ -136,7 +146,7 @@ async fn http_client(url: &Url, allow_internal: bool) -> Result<Client, SendFail
 /// A webhook with its secrets decrypted.
 pub(super) struct WebhookTarget {
     url: Url,
-    /// Slack and Teams check no signature.
+    /// The signing key. A webhook of Slack or Teams may have none, because they check no signature.
     key: Option<hmac::Key>,
     payload: WebhookPayload,
     client: Client,
@@ -146,14 +156,17 @@ impl WebhookTarget {
     pub(super) async fn open(key: &ServerJobKey, destination: &DestinationLine) -> Result<Self, SendFailure> {
         let stored = &destination.webhook;
         let failed = |error: &dyn std::error::Error| SendFailure::Unreachable(root_cause(error));
-        let url = decrypt(key, &destination.context("url"), stored.url.as_deref(), "URL")?;
+
+        let url = decrypt(key, &destination.encryption_context("url"), stored.url.as_deref(), "URL")?;
         let url = webhook_url::checked(&url, stored.allow_internal).map_err(|error| failed(&error))?;
+
         let mut signing = None;
         if let Some(secret) = &stored.secret {
-            let secret = decrypt(key, &destination.context("secret"), Some(secret), "secret")?;
+            let secret = decrypt(key, &destination.encryption_context("secret"), Some(secret), "secret")?;
             let secret = webhook_url::signing_key(&secret).map_err(|error| failed(&error))?;
             signing = Some(hmac::Key::new(hmac::HMAC_SHA256, &secret));
         }
+
         let client = http_client(&url, stored.allow_internal).await?;
         Ok(WebhookTarget { url, key: signing, payload: destination.payload.unwrap_or_default(), client })
     }
@@ -163,41 +176,18 @@ impl WebhookTarget {
         let mut signature = self.key.as_ref().map(hmac::Context::with_key);
         let mut sign = |bytes: &[u8]| signature.iter_mut().for_each(|context| context.update(bytes));
         sign(format!("{}.{timestamp}.", message.id).as_bytes());
+
         let mut request = self.client.post(self.url.clone());
-        if let Some(bill) = message.file {
-            let mut file = bill.export.file;
-            let mut piece = vec![0; 64 << 10];
-            while let length @ 1.. = file.read(&mut piece).map_err(unreadable)? {
-                sign(&piece[..length]);
-            }
-            file.rewind().map_err(unreadable)?;
-            // A small file leaves together with the headers, so that a crash cannot deliver those alone.
-            let body = if bill.export.bytes <= piece.len() as u64 {
-                piece.clear();
-                file.read_to_end(&mut piece).map_err(unreadable)?;
-                Body::from(piece)
-            } else {
-                Body::wrap_stream(stream_file(file))
-            };
-            for (name, value) in bill.headers {
-                request = request.header(name, value);
-            }
-            request = request
-                .header(CONTENT_TYPE, bill.content_type)
-                .header(CONTENT_DISPOSITION, format!("attachment; filename=\"{}\"", bill.name))
-                .header(CONTENT_LENGTH, bill.export.bytes)
-                .timeout(TRANSFER_TIMEOUT)
-                .body(body);
+        if let Some(file) = message.file {
+            request = attach_file(request, file, &mut sign)?;
         } else {
-            // The text of one alert begins with its subject, and every text ends with the signature of a mail.
-            let text = message.text.rsplit_once("\n-- \n").map_or(message.text.as_str(), |(text, _)| text);
-            let text =
-                text.split_once('\n').filter(|_| message.event == "alert").map_or(text, |(_, rest)| rest);
+            let text = chat_text(&message.text, message.event);
             let chat = self.payload.chat_body(&message.subject, text, message.json["link"].as_str());
             let body = chat.unwrap_or(message.json).to_string();
             sign(body.as_bytes());
             request = request.header(CONTENT_TYPE, "application/json").body(body);
         }
+
         if let Some(signature) = signature {
             let signature = data_encoding::BASE64.encode(signature.sign().as_ref());
             request = request.header("webhook-signature", format!("v1,{signature}"));
@@ -206,9 +196,53 @@ impl WebhookTarget {
             .header("quire-event", message.event)
             .header("webhook-id", &message.id)
             .header("webhook-timestamp", timestamp);
+
         let sent = webhook::post(request, &message.id).await;
         sent.map_err(|failure| {
             failure.explained("the receiver answered ", "the receiver cannot be reached: ")
         })
+    }
+}
+
+/// Makes the file the request's body, and passes all its bytes to `sign`.
+fn attach_file(
+    mut request: RequestBuilder,
+    attached: MessageFile,
+    sign: &mut impl FnMut(&[u8]),
+) -> Result<RequestBuilder, SendFailure> {
+    let mut file = attached.export.file;
+    let mut buffer = vec![0; 64 << 10];
+    while let length @ 1.. = file.read(&mut buffer).map_err(unreadable)? {
+        sign(&buffer[..length]);
+    }
+    file.rewind().map_err(unreadable)?;
+
+    // A small file is sent together with the headers, so that a crash cannot deliver the headers alone.
+    let body = if attached.export.bytes <= buffer.len() as u64 {
+        buffer.clear();
+        file.read_to_end(&mut buffer).map_err(unreadable)?;
+        Body::from(buffer)
+    } else {
+        Body::wrap_stream(stream_file(file))
+    };
+
+    for (name, value) in attached.headers {
+        request = request.header(name, value);
+    }
+    Ok(request
+        .header(CONTENT_TYPE, attached.content_type)
+        .header(CONTENT_DISPOSITION, format!("attachment; filename=\"{}\"", attached.name))
+        .header(CONTENT_LENGTH, attached.export.bytes)
+        .timeout(TRANSFER_TIMEOUT)
+        .body(body))
+}
+
+/// Shortens a mail's text for a chat: drops the mail signature and, for a single alert, the first line, which repeats
+/// the subject.
+fn chat_text<'a>(mail_text: &'a str, event: &str) -> &'a str {
+    let text = mail_text.rsplit_once("\n-- \n").map_or(mail_text, |(text, _)| text);
+    match text.split_once('\n') {
+        Some((_, rest)) if event == "alert" => rest,
+        _ => text,
     }
 }

@@ -1,4 +1,4 @@
-//! Where a webhook may lead, and the key of its signature.
+//! Validation of a webhook's URL and of its signing secret.
 //!
 //! A URL that an admin of only some customers entered must not reach the Web Admin's own network. Its host is
 //! resolved before each request, and the request goes to the checked addresses.
@@ -22,17 +22,18 @@ fn literal_address(url: &Url) -> Option<IpAddr> {
     url.host_str()?.trim_matches(['[', ']']).parse().ok()
 }
 
-/// Parses a URL that an admin entered. No error repeats it.
+/// Parses and validates a URL that an admin entered. No error quotes the URL.
 pub(super) fn checked(text: &str, allow_internal: bool) -> Result<Url, ActionError> {
     let url = Url::parse(text.trim()).ok().filter(|url| text.len() <= MAX_URL_BYTES && url.has_host());
     let is_allowed = |url: &Url| url.scheme() == "https" || (url.scheme() == "http" && is_loopback(url));
     let Some(url) = url.filter(is_allowed) else {
-        let why = "a webhook's URL begins with https://, or with http:// for the Web Admin's own machine";
-        return Err(ActionError::Invalid(why.to_owned()));
+        let reason = "a webhook's URL begins with https://, or with http:// for the Web Admin's own machine";
+        return Err(ActionError::Invalid(reason.to_owned()));
     };
+
     if !allow_internal && (is_loopback(&url) || literal_address(&url).is_some_and(|ip| !is_public(ip))) {
-        let why = "this URL leads to an internal address, which only an admin of all customers can enter";
-        return Err(ActionError::Invalid(why.to_owned()));
+        let reason = "this URL leads to an internal address, which only an admin of all customers can enter";
+        return Err(ActionError::Invalid(reason.to_owned()));
     }
     Ok(url)
 }
@@ -43,6 +44,7 @@ pub(super) async fn public_addresses(url: &Url) -> Result<Vec<SocketAddr>, Strin
     let host = url.host_str().unwrap_or_default();
     let found = tokio::net::lookup_host((host.trim_matches(['[', ']']), 0)).await;
     let addresses: Vec<SocketAddr> = found.into_iter().flatten().collect();
+
     if addresses.is_empty() || !addresses.iter().all(|address| is_public(address.ip())) {
         return Err(format!(
             "{host} does not resolve to a public address: correct the URL, or ask an admin of all customers to enter it"
@@ -57,8 +59,10 @@ pub(super) fn signing_key(secret: &str) -> Result<Vec<u8>, ActionError> {
         Some(encoded) => data_encoding::BASE64_NOPAD.decode(encoded.trim_end_matches('=').as_bytes()).ok(),
         None => Some(secret.as_bytes().to_vec()),
     };
-    let why = "a webhook needs a signing secret of 16 to 256 characters; after whsec_ it is read as Base64";
-    key.filter(|key| SECRET_BYTES.contains(&key.len())).ok_or_else(|| ActionError::Invalid(why.to_owned()))
+
+    let reason =
+        "a webhook needs a signing secret of 16 to 256 characters; after whsec_ it is read as Base64";
+    key.filter(|key| SECRET_BYTES.contains(&key.len())).ok_or_else(|| ActionError::Invalid(reason.to_owned()))
 }
 
 #[cfg(test)]
@@ -88,9 +92,10 @@ mod tests {
         ] {
             let url = format!("https://{host}/token");
             assert!(checked(&url, true).is_ok(), "{host}");
-            let why = checked(&url, false).unwrap_err().to_string();
-            assert!(why.contains("internal") && !why.contains("token"), "{host}: {why}");
+            let error = checked(&url, false).unwrap_err().to_string();
+            assert!(error.contains("internal") && !error.contains("token"), "{host}: {error}");
         }
+
         for host in ["hooks.example.com", "100.128.0.1", "[2a00::1]"] {
             assert!(checked(&format!("https://{host}/"), false).is_ok(), "{host}");
             assert!(checked(&format!("http://{host}/"), true).is_err(), "{host}");
@@ -99,12 +104,12 @@ mod tests {
 
     #[tokio::test]
     async fn a_name_that_resolves_to_an_internal_address_is_refused() {
-        let why = public_addresses(&Url::parse("https://localhost/").unwrap()).await.unwrap_err();
-        assert!(why.contains("does not resolve to a public address"), "{why}");
+        let error = public_addresses(&Url::parse("https://localhost/").unwrap()).await.unwrap_err();
+        assert!(error.contains("does not resolve to a public address"), "{error}");
     }
 
     #[test]
-    fn a_secret_is_text_or_base64() {
+    fn signing_secret_is_read_as_text_or_base64() {
         assert_eq!(
             signing_key("whsec_MDEyMzQ1Njc4OWFiY2RlZg==").unwrap(),
             signing_key("0123456789abcdef").unwrap()

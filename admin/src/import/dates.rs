@@ -16,7 +16,7 @@ use crate::sheet::{SheetColumn, SheetRow};
 /// Tools write an earlier date, such as 1970, for a machine that they never read.
 const FIRST_YEAR: i16 = 2000;
 
-/// A date of three numbers that ends with its year, such as `03/11/2026 14:00`.
+/// A date that consists of three numbers and ends with its year, such as `03/11/2026 14:00`.
 struct NumericDate<'a> {
     numbers: [i16; 3],
     separator: char,
@@ -24,7 +24,7 @@ struct NumericDate<'a> {
 }
 
 impl<'a> NumericDate<'a> {
-    fn of(text: &'a str) -> Option<Self> {
+    fn parse(text: &'a str) -> Option<Self> {
         let (day, time) = text.split_once(' ').unwrap_or((text, ""));
         let separator = day.chars().find(|c| ['/', '-', '.'].contains(c))?;
         let parts = day.trim_end_matches(',').split(['/', '-', '.']).map(|part| part.parse().ok());
@@ -35,11 +35,12 @@ impl<'a> NumericDate<'a> {
     fn day(&self, order: ImportDateOrder) -> Option<Date> {
         let [first, second, year] = self.numbers;
         let (month, day) = if order == MonthFirst { (first, second) } else { (second, first) };
-        Date::new(if year < 100 { year + 2000 } else { year }, month.try_into().ok()?, day.try_into().ok()?)
-            .ok()
+        let year = if year < 100 { year + 2000 } else { year };
+        Date::new(year, month.try_into().ok()?, day.try_into().ok()?).ok()
     }
 
-    /// The order, if only one gives a day. A short year may also come first, as in `26/11/03`.
+    /// The order of day and month, if only one order gives a valid date. A short year may also come first, as in
+    /// `26/11/03`.
     fn only_order(&self, this_year: i16) -> Option<ImportDateOrder> {
         let may_begin_with_year = self.numbers[2] < 100 && 2000 + self.numbers[0] <= this_year;
         match (self.day(DayFirst), self.day(MonthFirst)) {
@@ -49,22 +50,25 @@ impl<'a> NumericDate<'a> {
         }
     }
 
-    /// Whether the two orders give two days.
+    /// Whether both orders give valid dates, and those differ.
     fn is_ambiguous(&self) -> bool {
         self.day(DayFirst).zip(self.day(MonthFirst)).is_some_and(|(one, other)| one != other)
     }
 }
 
-/// A date with a month's name and the year last, such as `31-May-26`, `31. Mai 26 14:00` or `31MAY26`, in the form that
-/// [`parse_date`] reads.
+/// Rewrites a date that has a month's name and ends with its year, such as `31-May-26`, `31. Mai 26 14:00` or
+/// `31MAY26`, in the form that [`parse_date`] reads.
 fn named_month_date(text: &str) -> Option<String> {
-    let (mut rest, mut parts) = (text, [""; 3]);
+    // Splits off three runs of digits or letters.
+    let mut rest = text;
+    let mut parts = [""; 3];
     for part in &mut parts {
         rest = rest.trim_start_matches([' ', '-', '/', '.', ',']);
         let is_number = rest.starts_with(|c: char| c.is_ascii_digit());
         let end = rest.find(|c: char| if is_number { !c.is_ascii_digit() } else { !c.is_alphabetic() });
         (*part, rest) = rest.split_at(end.unwrap_or(rest.len()));
     }
+
     let [first, second, year] = parts;
     let (day, month) = if first.starts_with(char::is_alphabetic) { (second, first) } else { (first, second) };
     // In `31 May 14:00`, the third part is the hour.
@@ -72,18 +76,20 @@ fn named_month_date(text: &str) -> Option<String> {
     if !is_whole || day.len() > 2 || !month.starts_with(char::is_alphabetic) {
         return None;
     }
+
     let century = if year.len() == 2 { "20" } else { "" };
     Some(format!("{day} {} {century}{year}{rest}", english_month(month).unwrap_or(month)))
 }
 
-/// The first date of a column that can only have the day first, and the first that can only have the month first, each with
-/// its row.
+/// What the dates of one column show about the order of day and month.
 #[derive(Default)]
 struct OrderEvidence {
+    /// The first date that can only have the day first, with its row.
     day_first: Option<String>,
+    /// The first date that can only have the month first, with its row.
     month_first: Option<String>,
     has_ambiguous: bool,
-    /// A date ends with a year of four digits, so a short year is last too.
+    /// Whether some date ends with a four-digit year. If so, a short year comes last too.
     has_long_year: bool,
 }
 
@@ -98,27 +104,30 @@ pub(super) struct DateFormats {
 }
 
 impl DateFormats {
-    pub(super) fn of(
+    pub(super) fn infer(
         rows: &[SheetRow],
         chosen: Option<ImportDateOrder>,
         has_1904_epoch: bool,
         now: Millis,
     ) -> Self {
         let this_year = period::local(now, &TimeZone::UTC).year();
+
         let mut evidence = BTreeMap::<_, OrderEvidence>::new();
         for row in rows.iter().filter(|row| chosen.is_none() && row.problem.is_none()) {
             let text = row.shown(SheetColumn::MeterDate);
-            let Some(numeric) = NumericDate::of(text) else { continue };
+            let Some(numeric) = NumericDate::parse(text) else { continue };
+
             let column = evidence.entry((row.sheet().to_owned(), numeric.separator)).or_default();
             column.has_ambiguous |= numeric.is_ambiguous();
             column.has_long_year |= numeric.numbers[2] >= FIRST_YEAR;
-            let first = match numeric.only_order(this_year) {
+            let example = match numeric.only_order(this_year) {
                 Some(DayFirst) => &mut column.day_first,
                 Some(MonthFirst) => &mut column.month_first,
                 None => continue,
             };
-            first.get_or_insert_with(|| format!("`{text}` in {}", row.place()));
+            example.get_or_insert_with(|| format!("`{text}` in {}", row.place()));
         }
+
         let epoch = if has_1904_epoch { date(1904, 1, 1) } else { date(1899, 12, 30) };
         DateFormats { chosen, evidence, epoch, this_year }
     }
@@ -135,40 +144,45 @@ impl DateFormats {
         })
     }
 
-    /// The order of a date. The error names two dates of its column that contradict each other.
+    /// Decides the order of day and month in a date. The error names two dates of its column that contradict each other.
     fn order(&self, sheet: &str, numeric: &NumericDate<'_>) -> Result<Option<ImportDateOrder>, String> {
-        let known = self.chosen.or(numeric.only_order(self.this_year));
-        let column = self.evidence.get(&(sheet.to_owned(), numeric.separator)).filter(|_| known.is_none());
+        if let Some(known) = self.chosen.or(numeric.only_order(self.this_year)) {
+            return Ok(Some(known));
+        }
+
+        let column = self.evidence.get(&(sheet.to_owned(), numeric.separator));
         match column.map(|column| (&column.day_first, &column.month_first)) {
             Some((Some(one), Some(other))) if numeric.is_ambiguous() => {
-                Err(format!("its column has both {one} and {other}"))
+                return Err(format!("its column has both {one} and {other}"));
             }
-            Some((Some(_), None)) => Ok(Some(DayFirst)),
-            Some((None, Some(_))) => Ok(Some(MonthFirst)),
-            _ => {
-                // Where dots are used, the day comes first.
-                let has_dots = numeric.separator == '.';
-                let is_recent = numeric.day(DayFirst).is_some_and(|day| day.year() >= self.this_year - 1);
-                let is_year_last = column.is_some_and(|column| column.has_long_year) || has_dots && is_recent;
-                Ok(known.or((is_year_last && (has_dots || !numeric.is_ambiguous())).then_some(DayFirst)))
-            }
+            Some((Some(_), None)) => return Ok(Some(DayFirst)),
+            Some((None, Some(_))) => return Ok(Some(MonthFirst)),
+            _ => {}
         }
+
+        // The column does not decide. Where dots are used, the day comes first.
+        let has_dots = numeric.separator == '.';
+        let is_recent = numeric.day(DayFirst).is_some_and(|day| day.year() >= self.this_year - 1);
+        let is_year_last = column.is_some_and(|column| column.has_long_year) || (has_dots && is_recent);
+        let is_day_first = is_year_last && (has_dots || !numeric.is_ambiguous());
+        Ok(is_day_first.then_some(DayFirst))
     }
 
-    /// The time that a spreadsheet stores as a number of days, such as `46356` or `46356.75`.
+    /// Parses a time that a spreadsheet stores as a number of days, such as `46356` or `46356.75`.
     fn serial_time(&self, text: &str) -> Option<DateTime> {
         let (days, fraction) = text.split_once(['.', ',']).unwrap_or((text, "0"));
         if days.len() != 5 || !days.bytes().chain(fraction.bytes()).all(|byte| byte.is_ascii_digit()) {
             return None;
         }
+
         let seconds = (format!("0.{fraction}").parse::<f64>().ok()? * 86_400.0).round().min(86_399.0);
-        let since = SignedDuration::from_hours(24 * days.parse::<i64>().ok()?)
+        let since_epoch = SignedDuration::from_hours(24 * days.parse::<i64>().ok()?)
             + SignedDuration::from_secs_f64(seconds);
-        DateTime::from(self.epoch).checked_add(since).ok()
+        DateTime::from(self.epoch).checked_add(since_epoch).ok()
     }
 }
 
-/// What a meter's date depends on.
+/// The context in which meter dates are parsed.
 pub(super) struct MeterDates<'a> {
     pub(super) formats: &'a DateFormats,
     pub(super) zone: &'a TimeZone,
@@ -180,23 +194,25 @@ impl MeterDates<'_> {
         if let Some(time) = self.formats.serial_time(text) {
             return Ok(Some(DateInput::Local(time)));
         }
-        if let Some(numeric) = NumericDate::of(text)
+
+        if let Some(numeric) = NumericDate::parse(text)
             && let Some(order) = self.formats.order(sheet, &numeric)?
         {
-            return Ok(numeric
-                .day(order)
-                .and_then(|day| parse_date(&format!("{day} {}", numeric.time)).ok()));
+            let Some(day) = numeric.day(order) else { return Ok(None) };
+            return Ok(parse_date(&format!("{day} {}", numeric.time)).ok());
         }
+
         Ok(parse_date(text).ok().or_else(|| parse_date(&named_month_date(text)?).ok()))
     }
 
-    /// The day and the time of a cell in a sheet. A day alone means its noon, as for typed meters.
+    /// Parses a cell into its day and its time. A day without a time means noon, as for typed meters.
     pub(super) fn parse(&self, sheet: &str, text: &str) -> Result<(Date, Millis), String> {
         let unclear = |why: &str| {
             format!(
                 "the meter date `{text}` is not a clear day{why}: write it as in 2026-06-01, or choose the date order"
             )
         };
+
         let at = match self.read(sheet, text).map_err(|why| unclear(&format!(", because {why}")))? {
             Some(DateInput::Local(local)) if local.time() == Time::midnight() => {
                 Millis(period::midnight(local.date(), self.zone).0 + DAY_MS / 2)
@@ -204,6 +220,7 @@ impl MeterDates<'_> {
             Some(exact @ (DateInput::Local(_) | DateInput::Instant(_))) => exact.start(self.zone, self.now),
             _ => return Err(unclear("")),
         };
+
         let day = period::local(at, self.zone).date();
         if day > period::local(self.now, self.zone).date() || day.year() < FIRST_YEAR {
             return Err(format!(
@@ -219,34 +236,37 @@ mod tests {
     use super::*;
     use crate::import::read_fleet;
 
-    /// The time of each cell of a column, or its problem.
+    /// Parses a column of dates, and returns each cell's time or error.
     fn times(cells: &[&str], chosen: Option<ImportDateOrder>, has_1904_epoch: bool) -> Vec<String> {
         let file = format!("Serial;Meter Date\nA;{}", cells.join("\nA;"));
         let rows = read_fleet(file.as_bytes(), &BTreeMap::new()).unwrap().rows;
         let now = "2026-12-28T12:00:00Z".parse().unwrap();
-        let formats = DateFormats::of(&rows, chosen, has_1904_epoch, now);
+        let formats = DateFormats::infer(&rows, chosen, has_1904_epoch, now);
         let dates = MeterDates { formats: &formats, zone: &TimeZone::UTC, now };
-        let time = |row: &SheetRow| dates.parse(row.sheet(), row.shown(SheetColumn::MeterDate));
-        rows.iter()
-            .map(|row| time(row).map_or_else(|why| why, |it| it.1.rfc3339()[..16].to_owned()))
-            .collect()
+
+        let parse = |row: &SheetRow| match dates.parse(row.sheet(), row.shown(SheetColumn::MeterDate)) {
+            Ok((_, at)) => at.rfc3339()[..16].to_owned(),
+            Err(error) => error,
+        };
+        rows.iter().map(parse).collect()
     }
 
     #[test]
-    fn a_serial_day_counts_from_the_epoch_of_its_workbook() {
+    fn serial_date_counts_from_the_epoch_of_its_workbook() {
         let noon = "2026-11-30T12:00";
         assert_eq!(
             times(&["46356", "46356.0", "4.6356E+04", "46356,75", "20261130"], None, false),
             [noon, noon, noon, "2026-11-30T18:00", noon]
         );
         assert_eq!(times(&["44894"], None, true), [noon]);
-        for why in times(&["25569", "48210"], None, false) {
-            assert!(why.contains("in the future or before 2000"), "{why}");
+
+        for error in times(&["25569", "48210"], None, false) {
+            assert!(error.contains("in the future or before 2000"), "{error}");
         }
     }
 
     #[test]
-    fn a_column_shows_its_order() {
+    fn day_month_order_is_inferred_from_the_column_unless_chosen() {
         for (cells, wanted) in [
             (&["03/11/2026", "30/11/2026"][..], "2026-11-03T12:00"),
             (&["03/11/2026 2:30 PM", "11/30/2026"], "2026-03-11T14:30"),
@@ -265,11 +285,12 @@ mod tests {
             let first = &times(cells, None, false)[0];
             assert!(first.contains(wanted), "{cells:?}: {first}");
         }
+
         assert_eq!(times(&["03/11/2026", "30/11/2026"], Some(MonthFirst), false)[0], "2026-03-11T12:00");
     }
 
     #[test]
-    fn a_short_year_is_last_beside_a_long_one_and_in_a_recent_date_with_dots() {
+    fn short_year_is_read_last_if_the_column_has_a_long_year_or_the_date_is_recent_and_dotted() {
         for (cells, wanted) in [
             (&["30.11.26", "30.11.2026"][..], "2026-11-30T12:00"),
             (&["03.11.24", "04.11.2026"], "2024-11-03T12:00"),
@@ -285,12 +306,13 @@ mod tests {
     }
 
     #[test]
-    fn a_named_month_may_have_a_short_year() {
+    fn date_with_a_month_name_may_have_a_short_year() {
         let cells = ["31-May-26", "31-MAY-26", "31MAY2026", "May 31, 26", "31. Mai 26", "31/mag/2026"];
         assert_eq!(times(&cells, None, false), ["2026-05-31T12:00"; 6]);
         assert_eq!(times(&["3 March 26 2:30 PM"], Some(MonthFirst), false), ["2026-03-03T14:30"]);
-        for why in times(&["May-26", "31-May", "31 May 14:00", "31-Jun-26", "31-May-6"], None, false) {
-            assert!(why.contains("is not a clear day"), "{why}");
+
+        for error in times(&["May-26", "31-May", "31 May 14:00", "31-Jun-26", "31-May-6"], None, false) {
+            assert!(error.contains("is not a clear day"), "{error}");
         }
     }
 }

@@ -19,7 +19,8 @@ use crate::store::AdminStore;
 /// A message for the user, if the file cannot be read or has no header.
 pub fn read_equipment(file: &[u8]) -> Result<Spreadsheet, String> {
     let rules = SheetRules {
-        // Here a user cannot assign columns. An asset ID may be the customer's own, and another word for a site may mean a room.
+        // This mode is stricter, because the user cannot assign columns. An "asset ID" may be the customer's own, and
+        // a synonym of "site" may mean a room.
         recognize: |heading| {
             sheet::column_of(heading).filter(|column| match column {
                 Site => fold_word(heading).contains("site"),
@@ -41,11 +42,8 @@ fn edit_of(row: &FleetImportRow) -> Option<(&EquipmentLine, EquipmentEdit)> {
     Some((before, EquipmentEdit { managed: row.managed, equipment_id: row.equipment_id.clone() }))
 }
 
-/// Compares a file with the devices in scope. With `apply`, it makes all changes in one transaction. No meter changes, so it
-/// locks only the sites that it writes to.
-///
-/// # Errors
-/// [`ActionError`] when the store fails.
+/// Compares a file with the devices in scope. With `apply`, it makes all changes in one transaction. It changes no
+/// meter, so it locks only the sites that it writes to.
 pub async fn import_equipment(
     store: &AdminStore,
     sheet: Spreadsheet,
@@ -56,17 +54,18 @@ pub async fn import_equipment(
         let edits: Vec<_> = result.rows.iter().filter_map(edit_of).collect();
         write_equipment(store, &edits, "equipment.import").await?;
     }
-    // The API has no word for the column `Device`.
+    // The API has no name for the column `Device`, so the columns are left out.
     Ok(FleetImport { applied: apply, columns: Vec::new(), ..result })
 }
 
 impl FleetImport {
-    /// The counts of this mode in two sentences.
+    /// Summarises the counts of this mode in two sentences.
     pub(crate) fn equipment_summary(&self) -> String {
         let devices = counted(&self.changed, "device");
         let changed =
             if self.applied { format!("Changed {devices}") } else { format!("{devices} would change") };
-        let [unchanged, not_used] = [self.unchanged, self.not_used].map(|rows| counted(&rows, "row"));
+        let unchanged = counted(&self.unchanged, "row");
+        let not_used = counted(&self.not_used, "row");
         format!("{changed}. {unchanged} without a change, {not_used} not used.")
     }
 }

@@ -12,28 +12,30 @@ struct IdClaim<'a> {
     row: Option<&'a SheetRow>,
 }
 
-/// The equipment IDs that machines would have after an import, in order. A machine is named by its serial number's key.
+/// The equipment IDs that machines would have after an import, sorted by ID. A machine is identified by the key of its
+/// serial number.
 pub(super) struct EquipmentIdClaims<'a>(Vec<IdClaim<'a>>);
 
 impl<'a> EquipmentIdClaims<'a> {
-    /// Takes the machine of each row, and each machine with its stored ID. A machine to which the file gives an ID gives up
-    /// its stored one, so two machines can swap theirs.
+    /// `rows` pairs each row with its machine, and `stored` pairs each machine with its stored ID. A machine that gets
+    /// an ID from the file gives up its stored one, so two machines can swap theirs.
     pub(super) fn new(
         rows: impl Iterator<Item = (&'a str, &'a SheetRow)>,
         stored: impl Iterator<Item = (&'a str, &'a str)>,
     ) -> Self {
         let claim = |id: &str, machine, row| IdClaim { id: id.to_lowercase().into(), machine, row };
-        let mut claims: Vec<_> = rows
-            .filter_map(|(machine, row)| {
-                Some(claim(row.value(SheetColumn::EquipmentId).ok()??, machine, Some(row)))
-            })
-            .collect();
+
+        let mut claims = Vec::new();
+        for (machine, row) in rows {
+            if let Ok(Some(id)) = row.value(SheetColumn::EquipmentId) {
+                claims.push(claim(id, machine, Some(row)));
+            }
+        }
+
         let given: HashSet<&str> = claims.iter().map(|claim| claim.machine).collect();
-        claims.extend(
-            stored
-                .filter(|(machine, _)| !given.contains(machine))
-                .map(|(machine, id)| claim(id, machine, None)),
-        );
+        let kept = stored.filter(|(machine, _)| !given.contains(machine));
+        claims.extend(kept.map(|(machine, id)| claim(id, machine, None)));
+
         claims.sort_by(|one, other| (&one.id, one.machine).cmp(&(&other.id, other.machine)));
         claims.dedup_by(|one, other| (&one.id, one.machine) == (&other.id, other.machine));
         EquipmentIdClaims(claims)
@@ -42,10 +44,10 @@ impl<'a> EquipmentIdClaims<'a> {
     /// Refuses an ID that another machine has or would get.
     pub(super) fn check(&self, id: &str, machine: &str) -> Result<(), String> {
         let folded = id.to_lowercase();
-        let mut same = self.0[self.0.partition_point(|claim| *claim.id < *folded)..]
-            .iter()
-            .take_while(|claim| *claim.id == *folded);
-        match same.find(|claim| claim.machine != machine) {
+        let start = self.0.partition_point(|claim| *claim.id < *folded);
+        let mut same_id = self.0[start..].iter().take_while(|claim| *claim.id == *folded);
+
+        match same_id.find(|claim| claim.machine != machine) {
             None => Ok(()),
             Some(IdClaim { row: Some(row), .. }) => {
                 Err(format!("the equipment ID `{id}` is given twice, also in {}: correct one", row.place()))

@@ -44,6 +44,7 @@ struct DeviceRow {
     placements: i64,
     closing_bills: i64,
 
+    // The opening meter, if there is one.
     day: Option<String>,
     at_ms: Option<i64>,
     total: Option<i64>,
@@ -61,19 +62,55 @@ impl DeviceRow {
             color: self.color,
         })
     }
+
+    fn into_device(self, is_limited_user: bool) -> KnownDevice {
+        let has_billed_pages = self
+            .billed
+            .as_deref()
+            .is_some_and(|billed| tally::decode(billed).stands.iter().any(|stand| stand.used > 0));
+        let is_billed =
+            has_billed_pages || self.placements > 0 || (self.closing_bills > 0 && is_limited_user);
+
+        KnownDevice {
+            opening: self.opening(),
+            key: self.serial.as_deref().map(serial_key).unwrap_or_default(),
+            line: EquipmentLine {
+                site: self.site_name,
+                device: self.id,
+                serial: self.serial,
+                model: self.model,
+                managed: self.managed == 1,
+                equipment_id: self.equipment_id,
+                site_key: self.site,
+                is_expired: self.away != 0,
+            },
+            away: self.away,
+            is_revoked: self.revoked_at_ms.is_some(),
+            is_billed,
+        }
+    }
+}
+
+/// A machine of an earlier import.
+#[derive(PartialEq, Eq, PartialOrd, Ord, sqlx::FromRow)]
+struct ImportedRow {
+    serial_key: String,
+    /// The site's registration.
+    site: i64,
+    address: Option<String>,
 }
 
 /// A reported or manual device.
 pub(super) struct KnownDevice {
-    /// Its serial number by [`serial_key`]; empty without one.
+    /// Its serial number, normalised by [`serial_key`]. Empty if it has none.
     pub(super) key: String,
-    /// It also counts as expired while its machine is billed elsewhere.
+    /// `is_expired` is also set while its machine is billed elsewhere.
     pub(super) line: EquipmentLine,
     /// Higher for a device that expired later; 0 for a current one.
     away: i64,
     /// Its site is revoked.
     pub(super) is_revoked: bool,
-    /// Pages of it are on a final bill, are divided between placements, or are due from a former customer.
+    /// Some of its pages are on a final bill, are divided between placements, or are due from a former customer.
     pub(super) is_billed: bool,
     pub(super) opening: Option<OpeningMeter>,
 }
@@ -83,78 +120,59 @@ impl KnownDevice {
         is_manual(&self.line.device)
     }
 
-    /// What names its machine: its key, or its id if it has no serial number.
+    /// Identifies its machine: by its key, or by its id if it has no serial number.
     pub(super) fn machine(&self) -> &str {
         if self.key.is_empty() { &self.line.device } else { &self.key }
     }
 
-    fn order(&self) -> (&str, bool, Reverse<(i64, i64)>) {
+    fn sort_key(&self) -> (&str, bool, Reverse<(i64, i64)>) {
         (self.key.as_str(), self.line.is_expired, Reverse((self.line.site_key, self.away)))
     }
 }
 
-/// What the plan of an import compares with.
+/// The stored state that an import is compared with.
 pub(super) struct KnownMachines {
-    /// By key; then the current ones first, and the latest first.
+    /// Sorted by key. Among equal keys, current devices come first, and then the latest ones.
     pub(super) devices: Vec<KnownDevice>,
-    /// Key, registration and address of the machines of earlier imports, in order.
-    imported: Vec<(String, i64, Option<String>)>,
+    /// Sorted by key and site.
+    imported: Vec<ImportedRow>,
     /// Registration, device and day of the meters that users typed in open periods.
     pub(super) typed_days: HashSet<(i64, String, String)>,
 }
 
 impl KnownMachines {
     pub(super) async fn load(store: &AdminStore) -> Result<Self, AdminStoreError> {
-        let (mut rows, mut devices) =
-            (sqlx::query_as::<_, DeviceRow>(store.scoped(DEVICES_SQL)).fetch(&store.read), Vec::new());
+        let mut devices = Vec::new();
+        let mut rows = sqlx::query_as::<_, DeviceRow>(store.scoped(DEVICES_SQL)).fetch(&store.read);
         while let Some(row) = rows.try_next().await? {
-            let has_pages = row
-                .billed
-                .as_deref()
-                .is_some_and(|billed| tally::decode(billed).stands.iter().any(|stand| stand.used > 0));
-            devices.push(KnownDevice {
-                opening: row.opening(),
-                key: row.serial.as_deref().map(serial_key).unwrap_or_default(),
-                line: EquipmentLine {
-                    site: row.site_name,
-                    device: row.id,
-                    serial: row.serial,
-                    model: row.model,
-                    managed: row.managed == 1,
-                    equipment_id: row.equipment_id,
-                    site_key: row.site,
-                    is_expired: row.away != 0,
-                },
-                away: row.away,
-                is_revoked: row.revoked_at_ms.is_some(),
-                is_billed: has_pages
-                    || row.placements > 0
-                    || row.closing_bills > 0 && !store.is_unrestricted(),
-            });
+            devices.push(row.into_device(!store.is_unrestricted()));
         }
         drop(rows);
-        devices.sort_unstable_by(|one, other| one.order().cmp(&other.order()));
+        devices.sort_unstable_by(|one, other| one.sort_key().cmp(&other.sort_key()));
+
         let imported = store.scoped(
             "SELECT i.serial_key, i.site, i.address FROM imported_machines i JOIN sites s ON s.key = i.site",
         );
-        let mut imported: Vec<(String, i64, Option<String>)> =
-            sqlx::query_as(imported).fetch(&store.read).try_collect().await?;
+        let mut imported: Vec<ImportedRow> =
+            sqlx::query_as::<_, ImportedRow>(imported).fetch(&store.read).try_collect().await?;
         imported.sort_unstable();
+
         let typed = store.scoped("SELECT t.site, t.device, t.day FROM typed_meters t JOIN sites s ON s.key = t.site WHERE t.opening = 0 AND t.locked = 0");
         let typed_days =
             sqlx::query_as::<_, (i64, String, String)>(typed).fetch(&store.read).try_collect().await?;
         Ok(KnownMachines { devices, imported, typed_days })
     }
 
-    /// The devices with a serial number.
+    /// The devices whose serial number has this key.
     pub(super) fn with_key(&self, key: &str) -> &[KnownDevice] {
         let from = &self.devices[self.devices.partition_point(|device| device.key.as_str() < key)..];
         &from[..from.partition_point(|device| device.key == key)]
     }
 
-    /// The address of a machine that was imported before, which may be empty.
+    /// The address of a machine that was imported before, or an empty text if it had none. `None` if it was not imported.
     pub(super) fn imported_address(&self, key: &str, site: i64) -> Option<&str> {
-        let at = self.imported.binary_search_by(|it| (it.0.as_str(), it.1).cmp(&(key, site))).ok()?;
-        Some(self.imported[at].2.as_deref().unwrap_or_default())
+        let found =
+            self.imported.binary_search_by(|row| (row.serial_key.as_str(), row.site).cmp(&(key, site)));
+        Some(self.imported[found.ok()?].address.as_deref().unwrap_or_default())
     }
 }

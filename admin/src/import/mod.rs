@@ -1,15 +1,17 @@
 //! The import of customers, sites, machines and their opening meters from another tool's spreadsheet.
 //!
-//! `known` loads what is stored, and `rows`, `contacts` and `dates` parse the file. `matching` finds a row's device, and `id_claims` an
-//! equipment ID that is given twice. `places` and `plan` decide what changes, without I/O, and `write` stores that. `equipment` is
-//! the mode that only edits stored devices. `report` compares the imported machines with what sites find, and `networks`
-//! proposes where to search.
+//! - `known` loads what is stored, and `rows`, `contacts` and `dates` parse the file.
+//! - `matching` finds a row's device, and `id_claims` detects an equipment ID that is given twice.
+//! - `places` and `plan` decide what changes, without I/O, and `write` stores those changes.
+//! - `equipment` is the mode that only edits stored devices.
+//! - `report` compares the imported machines with what sites find, and `networks` proposes where to search.
 //!
-//! A machine that its site does not report yet becomes a manual device. Its meter is a typed meter that is marked as the
-//! opening one, so both follow the machine as all manual devices and typed meters do.
+//! A machine that its site does not report yet becomes a manual device. Its meter is stored as a typed meter that is
+//! marked as the opening one. So both follow the machine, like any other manual device and typed meter.
 //!
-//! Invariant: every row is counted once, as changed, unchanged or not used. The rows of one machine are used together or not
-//! at all, except that `equipment` drops an invalid row alone. An empty cell changes nothing, nor does importing a file again.
+//! Invariant: every row is counted once, as changed, unchanged or not used. The rows of one machine are used together
+//! or not at all, except that `equipment` drops only the invalid row. An empty cell changes nothing, nor does
+//! importing a file again.
 
 mod contacts;
 mod dates;
@@ -140,10 +142,11 @@ fn shared_text<S: serde::Serializer>(text: &str, out: S) -> Result<S::Ok, S::Err
 }
 
 impl FleetImport {
-    /// The counts in two sentences.
+    /// Summarises the counts in two sentences.
     pub(crate) fn summary(&self) -> String {
-        let [changed, unchanged, not_used] =
-            [self.changed, self.unchanged, self.not_used].map(|rows| counted(&rows, "row"));
+        let changed = counted(&self.changed, "row");
+        let unchanged = counted(&self.unchanged, "row");
+        let not_used = counted(&self.not_used, "row");
         format!(
             "{} {}, {}, {} and {}. {changed} with a change, {unchanged} without, {not_used} not used.",
             if self.applied { "Added" } else { "Would add" },
@@ -155,12 +158,13 @@ impl FleetImport {
     }
 }
 
-/// Reads a file, with the columns that the user has assigned to headings.
+/// Reads a fleet file. `assigned` has the columns that the user has assigned to headings.
 pub(crate) fn read_fleet(
     file: &[u8],
     assigned: &BTreeMap<String, SheetColumn>,
 ) -> Result<Spreadsheet, SheetRefusal> {
     use SheetColumn::{Customer, Device, Serial, Site};
+
     let key = |heading: &str| normalize_name(heading).to_lowercase();
     let rules = SheetRules {
         recognize: |heading| sheet::column_of(heading).filter(|column| *column != Device),
@@ -170,13 +174,15 @@ pub(crate) fn read_fleet(
         needs: "a row with the heading `Customer`, `Site` or `Serial Number`, and one more known heading",
         assigned: &assigned.iter().map(|(heading, column)| (key(heading), *column)).collect(),
     };
+
     let sheet = match sheet::read(file, &rules) {
-        // A plain list of customers. Elsewhere, `Customer` alone is a label in a title.
+        // The file is a plain list of customers. In other files, `Customer` alone is a label in a title.
         Err(refusal) if matches!(&refusal.headings[..], [only] if only.column == Customer) => {
             sheet::read(file, &SheetRules { is_header: |columns| columns == [Customer], ..rules })?
         }
         outcome => outcome?,
     };
+
     let is_missing =
         |heading: &str| !sheet.headings.iter().any(|own| own.heading.to_lowercase() == key(heading));
     match assigned.keys().find(|heading| is_missing(heading)) {
@@ -195,7 +201,9 @@ async fn plan_import(
     mode: ImportMode,
     now: Millis,
 ) -> Result<ImportPlan, ActionError> {
-    let (places, known) = (ImportPlaces::load(store).await?, KnownMachines::load(store).await?);
+    let places = ImportPlaces::load(store).await?;
+    let known = KnownMachines::load(store).await?;
+
     let planning = tokio::task::spawn_blocking(move || plan::plan(sheet, places, &known, mode, now));
     planning
         .await
@@ -211,6 +219,7 @@ pub(crate) async fn import_fleet(
     now: Millis,
 ) -> Result<FleetImport, ActionError> {
     Box::pin(refresh_machines(store)).await?;
+
     let mut tx = None;
     if apply {
         // Between the plan and its commit, no period becomes final, no device is adopted and no other import runs.
@@ -223,6 +232,7 @@ pub(crate) async fn import_fleet(
             lock_site(tx, site).await?;
         }
     }
+
     let mut plan = Box::pin(plan_import(store, sheet, ImportMode::Fleet(date_order), now)).await?;
     if let Some(mut tx) = tx {
         Box::pin(write::write(store, &mut tx, &mut plan, now)).await?;

@@ -21,7 +21,8 @@ pub struct ProposedNetwork {
     pub machines: u64,
 }
 
-/// The /24 of a private IPv4 address. The neighbours of any other address may belong to strangers, so it stands alone.
+/// The network to propose for an address: the /24 of a private IPv4 address, or else only the address itself, because
+/// its neighbours may belong to strangers.
 fn network_of(address: IpAddr) -> Option<IpNet> {
     match address.to_canonical() {
         any if any.is_unspecified() || any.is_multicast() => None,
@@ -32,7 +33,7 @@ fn network_of(address: IpAddr) -> Option<IpNet> {
     }
 }
 
-/// A reported prefix, address or range as prefixes. None for a masked one.
+/// Converts a reported prefix, address or range to prefixes. A masked one gives none.
 fn prefixes_of(network: &str) -> Vec<IpNet> {
     match network.parse() {
         Ok(ScanTarget::Range(first, last, _)) => Ipv4Subnets::new(first, last, 0).map(IpNet::V4).collect(),
@@ -40,7 +41,7 @@ fn prefixes_of(network: &str) -> Vec<IpNet> {
     }
 }
 
-/// The networks of a site's imported addresses that it neither searches nor has refused.
+/// The networks of a site's imported addresses, without those that the site already searches or has refused.
 pub(crate) async fn proposed_networks(
     store: &AdminStore,
     site: i64,
@@ -51,6 +52,7 @@ pub(crate) async fn proposed_networks(
     if addresses.is_empty() {
         return Ok(Vec::new());
     }
+
     let reported = site_status(store, site)
         .await?
         .and_then(|status| status.report)
@@ -61,14 +63,16 @@ pub(crate) async fn proposed_networks(
         .filter(|line| line.state != "proposed")
         .flat_map(|line| prefixes_of(&line.network))
         .collect();
-    let addresses = addresses.iter().filter_map(|address| address.parse::<IpAddr>().ok());
+
+    let undecided = addresses
+        .iter()
+        .filter_map(|address| address.parse::<IpAddr>().ok())
+        .filter(|address| !decided.iter().any(|network| network.contains(address)));
     let mut networks = BTreeMap::<IpNet, u64>::new();
-    for network in addresses
-        .filter(|address| !decided.iter().any(|network| network.contains(address)))
-        .filter_map(network_of)
-    {
+    for network in undecided.filter_map(network_of) {
         *networks.entry(network).or_default() += 1;
     }
+
     Ok(networks
         .into_iter()
         .map(|(network, machines)| ProposedNetwork { network: network.to_string(), machines })

@@ -12,7 +12,7 @@ use crate::sheet::SheetColumn;
 use crate::sheet::values::check_identifier;
 use crate::store::AdminStore;
 use crate::store::customers::checked_name;
-use crate::store::details::{AccountDetails, DetailsOwner, MAX_CONTACTS};
+use crate::store::details::{AccountDetails, ContactPerson, DetailsOwner, MAX_CONTACTS};
 
 /// Limit on the customers and sites that one import adds. Further rows are not used.
 const MAX_NEW_PLACES: usize = 10_000;
@@ -20,7 +20,7 @@ const MAX_NEW_PLACES: usize = 10_000;
 /// A customer or a site.
 #[derive(Clone, Default)]
 pub(super) struct ImportPlace {
-    /// `None` until it is stored. For a site, that of its latest registration.
+    /// `None` until it is stored. For a site, the key of its latest registration.
     pub(super) key: Option<i64>,
     /// For a site, the name within its customer.
     pub(super) name: String,
@@ -35,9 +35,9 @@ pub(super) struct ImportPlace {
     given_in: [Option<String>; 3],
 }
 
-/// A copy of a place, which is kept only if the whole row can be used.
+/// An edited copy of a place. It is kept only if the whole row can be used.
 pub(super) struct PlaceDraft {
-    /// `None` for one that this row adds.
+    /// `None` for a place that this row adds.
     pub(super) index: Option<usize>,
     pub(super) place: ImportPlace,
     changes: Vec<String>,
@@ -57,66 +57,84 @@ impl PlaceDraft {
         })
     }
 
-    /// Takes the values that a row gives. Contacts are added; other values must agree with those of earlier rows. Returns
-    /// whether there was room for all contacts.
+    /// Merges the values that a row gives. Contacts are added; other values must agree with those of earlier rows.
+    /// Returns whether there was room for all contacts.
     fn merge(&mut self, account: Option<&str>, given: AccountDetails, row: &str) -> Result<bool, String> {
-        let (ImportPlace { name, details, given_in, .. }, before) = (&mut self.place, self.changes.len());
-        let stored = details.account_number.as_deref();
-        let account = account.map(|it| check_identifier("account number", it, stored).map(str::to_owned));
-        let fields = [
-            ("account number", &mut details.account_number, account.transpose()?),
-            ("address", &mut details.address, given.address),
-            ("notes", &mut details.notes, given.notes),
-        ];
-        for ((what, own, value), first) in fields.into_iter().zip(given_in) {
-            let Some(value) = value else { continue };
-            match first {
-                Some(first)
-                    if own
-                        .as_deref()
-                        .is_some_and(|own| own != value && fold_word(own) != fold_word(&value)) =>
-                {
-                    return Err(format!(
-                        "the row disagrees with {first} on the {what} of `{name}`: correct one"
-                    ));
-                }
-                Some(_) => continue,
-                None => *first = Some(row.to_owned()),
-            }
-            if own.as_ref() != Some(&value) {
-                self.changes.push(format!("{what} {}", value.replace('\n', ", ")));
-                *own = Some(value);
-            }
-        }
-        let mut has_room = true;
-        for contact in given.contacts {
-            let covers = |own: &Option<String>, given: &Option<String>| {
-                given.as_ref().is_none_or(|given| own.as_ref().is_some_and(|own| same_name(own, given)))
-            };
-            if !details.contacts.iter().any(|own| {
-                covers(&own.name, &contact.name)
-                    && covers(&own.email, &contact.email)
-                    && covers(&own.phone, &contact.phone)
-            }) {
-                if details.contacts.len() >= MAX_CONTACTS {
-                    has_room = false;
-                    continue;
-                }
-                let parts: Vec<&str> = [&contact.name, &contact.email, &contact.phone]
-                    .into_iter()
-                    .filter_map(Option::as_deref)
-                    .collect();
-                self.changes.push(format!("contact {}", parts.join(", ")));
-                details.contacts.push(contact);
-            }
-        }
-        if self.changes.len() > before {
-            *details = std::mem::take(details).checked().map_err(|error| error.to_string())?;
+        let changes_before = self.changes.len();
+        self.merge_fields(account, given.address, given.notes, row)?;
+        let has_room = self.merge_contacts(given.contacts);
+
+        if self.changes.len() > changes_before {
+            let details = std::mem::take(&mut self.place.details);
+            self.place.details = details.checked().map_err(|error| error.to_string())?;
             self.place.has_new_details = true;
         }
         Ok(has_room)
     }
 
+    /// The first row that gives a value sets it. A later row that gives a different one is an error.
+    fn merge_fields(
+        &mut self,
+        account: Option<&str>,
+        address: Option<String>,
+        notes: Option<String>,
+        row: &str,
+    ) -> Result<(), String> {
+        let ImportPlace { name, details, given_in, .. } = &mut self.place;
+        let stored = details.account_number.as_deref();
+        let account = account.map(|text| check_identifier("account number", text, stored).map(str::to_owned));
+        let fields = [
+            ("account number", &mut details.account_number, account.transpose()?),
+            ("address", &mut details.address, address),
+            ("notes", &mut details.notes, notes),
+        ];
+
+        for ((what, own, value), first_row) in fields.into_iter().zip(given_in) {
+            let Some(value) = value else { continue };
+            if let Some(first) = first_row.as_deref() {
+                let differs =
+                    own.as_deref().is_some_and(|own| own != value && fold_word(own) != fold_word(&value));
+                if differs {
+                    return Err(format!(
+                        "the row disagrees with {first} on the {what} of `{name}`: correct one"
+                    ));
+                }
+                continue;
+            }
+
+            *first_row = Some(row.to_owned());
+            if own.as_ref() != Some(&value) {
+                self.changes.push(format!("{what} {}", value.replace('\n', ", ")));
+                *own = Some(value);
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds the contacts that the place does not have yet. Returns whether there was room for all of them.
+    fn merge_contacts(&mut self, given: Vec<ContactPerson>) -> bool {
+        let contacts = &mut self.place.details.contacts;
+        let mut has_room = true;
+        for contact in given {
+            if contacts.iter().any(|own| covers_contact(own, &contact)) {
+                continue;
+            }
+            if contacts.len() >= MAX_CONTACTS {
+                has_room = false;
+                continue;
+            }
+
+            let parts: Vec<&str> = [&contact.name, &contact.email, &contact.phone]
+                .into_iter()
+                .filter_map(Option::as_deref)
+                .collect();
+            self.changes.push(format!("contact {}", parts.join(", ")));
+            contacts.push(contact);
+        }
+        has_room
+    }
+
+    /// Writes the draft into `places`, appends its changes to `changes`, and returns its index.
     fn keep(self, places: &mut Vec<ImportPlace>, changes: &mut Vec<String>) -> usize {
         changes.extend(self.changes);
         match self.index {
@@ -127,6 +145,14 @@ impl PlaceDraft {
     }
 }
 
+/// Whether the contact `own` already has every value of `given`.
+fn covers_contact(own: &ContactPerson, given: &ContactPerson) -> bool {
+    let covers = |own: &Option<String>, given: &Option<String>| {
+        given.as_ref().is_none_or(|given| own.as_ref().is_some_and(|own| same_name(own, given)))
+    };
+    covers(&own.name, &given.name) && covers(&own.email, &given.email) && covers(&own.phone, &given.phone)
+}
+
 /// The customer and the site of a row.
 pub(super) struct RowPlace {
     customer: PlaceDraft,
@@ -135,35 +161,37 @@ pub(super) struct RowPlace {
     pub(super) has_all_contacts: bool,
 }
 
-/// All customers and sites, with their indices by name in lower case.
+/// All customers and sites, indexed by their names in lower case.
 pub(super) struct ImportPlaces {
     pub(super) customers: Vec<ImportPlace>,
     pub(super) sites: Vec<ImportPlace>,
     customer_names: HashMap<String, usize>,
     site_names: HashMap<String, Vec<usize>>,
+    /// Maps the key of each registration to the index of its site.
     registrations: HashMap<i64, usize>,
     zone: TimeZone,
     may_add_customers: bool,
+    /// How many customers and sites the import has added so far.
     added: usize,
 }
 
 impl ImportPlaces {
     pub(super) async fn load(store: &AdminStore) -> Result<Self, AdminStoreError> {
-        let (mut details, mut customers) = (store.details(DetailsOwner::Customer, None).await?, Vec::new());
+        let mut details = store.details(DetailsOwner::Customer, None).await?;
+        let mut customers = Vec::new();
         for line in store.customers().await? {
-            let (details, is_closed) =
-                (details.remove(&line.key).unwrap_or_default(), line.ends_at.is_some());
             customers.push(ImportPlace {
                 key: Some(line.key),
                 name: line.name,
-                is_closed,
+                is_closed: line.ends_at.is_some(),
                 zone: Some(line.zone),
-                details,
+                details: details.remove(&line.key).unwrap_or_default(),
                 ..ImportPlace::default()
             });
         }
-        let mut all = ImportPlaces {
-            customer_names: customers.iter().map(|it| fold_case(&it.name)).zip(0..).collect(),
+
+        let mut places = ImportPlaces {
+            customer_names: customers.iter().map(|customer| fold_case(&customer.name)).zip(0..).collect(),
             customers,
             sites: Vec::new(),
             site_names: HashMap::new(),
@@ -172,32 +200,45 @@ impl ImportPlaces {
             may_add_customers: store.is_unrestricted(),
             added: 0,
         };
+        places.load_sites(store).await?;
+        Ok(places)
+    }
+
+    /// Loads the sites of `self.customers`. Registrations with the same customer and name are one site, which the latest
+    /// of them describes.
+    async fn load_sites(&mut self, store: &AdminStore) -> Result<(), AdminStoreError> {
         let mut details = store.details(DetailsOwner::Site, None).await?;
         let rows = store.scoped("SELECT key, customer, folded, coalesce(short_name, name), revoked_at_ms FROM sites ORDER BY key DESC");
         let rows: Vec<(i64, i64, String, String, Option<i64>)> =
             sqlx::query_as(rows).fetch_all(&store.read).await?;
+
         for (key, owner, folded, name, revoked) in rows {
-            let Some(customer) = all.customers.iter().position(|it| it.key == Some(owner)) else { continue };
-            let index = all.site_named(customer, &folded).unwrap_or(all.sites.len());
-            all.registrations.insert(key, index);
-            if index == all.sites.len() {
-                for name in
-                    Some(fold_case(&name)).filter(|short| *short != folded).into_iter().chain([folded])
-                {
-                    all.site_names.entry(name).or_default().push(index);
-                }
-                let details = details.remove(&key).unwrap_or_default();
-                all.sites.push(ImportPlace {
-                    key: Some(key),
-                    name,
-                    customer,
-                    is_closed: revoked.is_some(),
-                    details,
-                    ..ImportPlace::default()
-                });
+            let Some(customer) = self.customers.iter().position(|customer| customer.key == Some(owner))
+            else {
+                continue;
+            };
+            if let Some(index) = self.site_named(customer, &folded) {
+                self.registrations.insert(key, index);
+                continue;
             }
+
+            let index = self.sites.len();
+            self.registrations.insert(key, index);
+            let short = fold_case(&name);
+            if short != folded {
+                self.site_names.entry(short).or_default().push(index);
+            }
+            self.site_names.entry(folded).or_default().push(index);
+            self.sites.push(ImportPlace {
+                key: Some(key),
+                name,
+                customer,
+                is_closed: revoked.is_some(),
+                details: details.remove(&key).unwrap_or_default(),
+                ..ImportPlace::default()
+            });
         }
-        Ok(all)
+        Ok(())
     }
 
     /// The site to which a registration belongs.
@@ -223,6 +264,7 @@ impl ImportPlaces {
         self.sites_named(name).iter().copied().find(|site| self.sites[*site].customer == customer)
     }
 
+    /// The customer that the rows name, or else the owner of the site `current` or of the only site with the rows' site name.
     fn find_customer(&self, rows: RowGroup<'_>, current: Option<usize>) -> Result<PlaceDraft, String> {
         if let Some(name) = rows.value(SheetColumn::Customer)? {
             return match self.customer_names.get(&fold_case(name)) {
@@ -233,14 +275,19 @@ impl ImportPlaces {
                 )),
             };
         }
+
         let named = rows.value(SheetColumn::Site)?.map_or(&[][..], |name| self.sites_named(name));
-        // An empty cell in a list of customers may mean "as above", so the site's name decides nothing there.
-        let only = named.first().copied().filter(|_| named.len() == 1 && !rows.has(SheetColumn::Customer));
+        // If the file has a customer column, an empty cell may mean "as above", so the site's name must not decide.
+        let only = match named {
+            [only] if !rows.has(SheetColumn::Customer) => Some(*only),
+            _ => None,
+        };
         let site = current.or(only).ok_or("the row names no customer: enter it in a column `Customer`")?;
         Ok(PlaceDraft::of(&self.customers, self.sites[site].customer))
     }
 
-    /// The site of a machine whose row names none: where it is, the customer's only site, or a new one with the customer's name.
+    /// The site of a machine whose row names none: its current site, the customer's only site, or a new one with the
+    /// customer's name.
     fn implied_site(
         &self,
         rows: RowGroup<'_>,
@@ -251,6 +298,7 @@ impl ImportPlaces {
         if let Some(site) = current.filter(is_own) {
             return Ok(PlaceDraft::of(&self.sites, site));
         }
+
         let mut own = (0..self.sites.len()).filter(|site| is_own(site) && !self.sites[*site].is_closed);
         match (own.next(), own.next()) {
             (None, _) => self.named_site(customer, &customer.place.name),
@@ -269,20 +317,23 @@ impl ImportPlaces {
         }
     }
 
-    /// The place of some rows, with their details. `current` is the site at which their machine is known.
+    /// Drafts the customer and the site of some rows, with their details. `current` is the site at which their machine
+    /// is stored.
     pub(super) fn draft(
         &self,
         rows: RowGroup<'_>,
         is_machine: bool,
         current: Option<usize>,
     ) -> Result<RowPlace, String> {
-        let (mut customer, named) = (self.find_customer(rows, current)?, rows.value(SheetColumn::Site)?);
+        let mut customer = self.find_customer(rows, current)?;
+        let named = rows.value(SheetColumn::Site)?;
         if customer.place.is_closed {
             return Err(format!(
                 "the contract of `{}` is ended: resume it on the customer's page first",
                 customer.place.name
             ));
         }
+
         let site_account = rows.value(SheetColumn::SiteAccountNumber)?;
         let mut site = match named {
             Some(name) => Some(self.named_site(&customer, name)?),
@@ -296,38 +347,39 @@ impl ImportPlaces {
                 "one import adds at most {MAX_NEW_PLACES} customers and sites: check the columns, or import the file again"
             ));
         }
-        let (mut details, row) = (rows.details()?, rows.0[0].place());
+
+        let mut details = rows.details()?;
+        let row = rows.0[0].place();
         let mut has_all_contacts = true;
         for own in rows.0 {
             let (contacts, is_complete) = contacts_of(own);
             details.contacts.extend(contacts);
             has_all_contacts &= is_complete;
         }
+
         if let Some(site) = &mut site {
             if site.place.is_closed {
                 return Err(format!("the site `{}` is revoked: add it again first", site.place.name));
             }
-            has_all_contacts &= site.merge(
-                site_account,
-                if named.is_some() { std::mem::take(&mut details) } else { AccountDetails::default() },
-                &row,
-            )?;
+            // The details belong to the site if the rows name one, and to the customer otherwise.
+            let site_details =
+                if named.is_some() { std::mem::take(&mut details) } else { AccountDetails::default() };
+            has_all_contacts &= site.merge(site_account, site_details, &row)?;
         }
         has_all_contacts &= customer.merge(rows.value(SheetColumn::AccountNumber)?, details, &row)?;
         Ok(RowPlace { customer, site, has_all_contacts })
     }
 
     /// Keeps a draft, and adds its changes to `changes`. Returns the index of its site.
-    pub(super) fn keep(
-        &mut self,
-        RowPlace { customer, site, .. }: RowPlace,
-        changes: &mut Vec<String>,
-    ) -> Option<usize> {
+    pub(super) fn keep(&mut self, place: RowPlace, changes: &mut Vec<String>) -> Option<usize> {
+        let RowPlace { customer, site, .. } = place;
         if customer.index.is_none() {
             self.customer_names.insert(fold_case(&customer.place.name), self.customers.len());
             self.added += 1;
         }
-        let (customer, mut site) = (customer.keep(&mut self.customers, changes), site?);
+        let customer = customer.keep(&mut self.customers, changes);
+
+        let mut site = site?;
         if site.index.is_none() {
             self.site_names.entry(fold_case(&site.place.name)).or_default().push(self.sites.len());
             self.added += 1;
@@ -338,19 +390,22 @@ impl ImportPlaces {
 
     /// Notes on customers that share an account number or differ only in punctuation.
     pub(super) fn possible_duplicates(&self) -> Vec<String> {
-        let (mut owners, mut notes) = (HashMap::<&str, &ImportPlace>::new(), Vec::new());
-        let mut names = HashMap::new();
+        let mut by_name = HashMap::new();
+        let mut by_account = HashMap::<&str, &ImportPlace>::new();
+        let mut notes = Vec::new();
+
         for customer in &self.customers {
-            if let Some(other) =
-                names.insert(fold_word(&customer.name), &customer.name).filter(|_| customer.key.is_none())
+            if let Some(other) = by_name.insert(fold_word(&customer.name), &customer.name)
+                && customer.key.is_none()
             {
                 notes.push(format!(
                     "`{other}` and `{}` are nearly the same name: are they one customer?",
                     customer.name
                 ));
             }
+
             if let Some(number) = &customer.details.account_number
-                && let Some(other) = owners.insert(number, customer)
+                && let Some(other) = by_account.insert(number, customer)
                 && (customer.has_new_details || other.has_new_details)
             {
                 notes.push(format!(

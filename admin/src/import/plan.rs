@@ -19,9 +19,9 @@ use crate::import::{FleetImport, FleetImportRow, ImportMode};
 use crate::sheet::values::serial_key;
 use crate::sheet::{SheetColumn, SheetRow, Spreadsheet};
 
-/// Rows that a note names. It counts the others.
-const NAMED_ROWS: usize = 5;
-/// How far mono and colour may be off the total, because the device printed while it was read.
+/// A note names at most this many rows, and only counts the others.
+const MAX_NAMED_ROWS: usize = 5;
+/// How far mono plus colour may differ from the total, because the device printed while it was read.
 const SUM_TOLERANCE: i64 = 20;
 
 /// What changes about one machine. `None` keeps a value.
@@ -45,17 +45,19 @@ pub(super) struct ImportPlan {
     pub(super) result: FleetImport,
 }
 
-/// One copy of each text that many rows repeat.
+/// Interns the texts that many rows repeat.
 #[derive(Default)]
 struct SharedTexts(HashSet<Arc<str>>);
 
 impl SharedTexts {
     fn get(&mut self, text: &str) -> Arc<str> {
-        self.0.get(text).cloned().unwrap_or_else(|| {
-            let shared = Arc::<str>::from(text);
-            self.0.insert(Arc::clone(&shared));
-            shared
-        })
+        if let Some(shared) = self.0.get(text) {
+            return Arc::clone(shared);
+        }
+
+        let shared = Arc::<str>::from(text);
+        self.0.insert(Arc::clone(&shared));
+        shared
     }
 }
 
@@ -69,21 +71,29 @@ struct RowTarget<'a> {
 }
 
 impl RowTarget<'_> {
-    fn order(&self) -> (&str, Option<(i64, &str)>) {
-        (self.key.as_str(), self.device.map(|it| (it.line.site_key, it.line.device.as_str())))
+    fn sort_key(&self) -> (&str, Option<(i64, &str)>) {
+        (self.key.as_str(), self.device.map(|device| (device.line.site_key, device.line.device.as_str())))
     }
 }
 
 /// What the rows of one target change.
 #[derive(Clone)]
 struct RowChange {
-    /// Empty if they change nothing.
-    words: String,
-    /// The device and its new values, in [`ImportMode::Equipment`].
-    edit: Option<Box<(EquipmentLine, EquipmentEdit)>>,
+    /// The changes in words. Empty if the rows change nothing.
+    description: String,
+    /// Only in [`ImportMode::Equipment`].
+    edit: Option<Box<DeviceChange>>,
 }
 
-/// What needs a look in rows that are used. Notes have this order: what changes a bill most is first.
+/// A stored device and its new values.
+#[derive(Clone)]
+struct DeviceChange {
+    before: EquipmentLine,
+    edit: EquipmentEdit,
+}
+
+/// Something that the user should check in rows that are used. Notes appear in this order, with the greatest effect on
+/// a bill first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum RowRemark {
     NoMeterColumn,
@@ -94,6 +104,14 @@ enum RowRemark {
     SeveralMeters,
     InvalidAddress,
     OmittedContact,
+}
+
+/// The rows that one remark applies to.
+#[derive(Default)]
+struct RemarkedRows {
+    count: u64,
+    /// The positions of the first `MAX_NAMED_ROWS` of them.
+    named: Vec<String>,
 }
 
 impl RowRemark {
@@ -113,12 +131,14 @@ impl RowRemark {
                 "a contact, email address or phone number is not valid or one too many, and is left out"
             }
         };
+
         let rows = counted(&count, if self == Self::OmittedContact { "row" } else { "machine" });
         if self == Self::NoMeterColumn {
             return format!(
                 "no opening meters: for {rows}, {what}. If the file has meters, assign their columns"
             );
         }
+
         let more = if count > named.len() as u64 { " and others" } else { "" };
         format!("for {rows}, {what}: {}{more}", named.join(", "))
     }
@@ -133,25 +153,52 @@ struct Planner<'a> {
     dates: DateFormats,
     now: Millis,
     machines: Vec<PlannedMachine>,
-    /// The number of rows that each remark applies to, and the first ones.
-    remarks: BTreeMap<RowRemark, (u64, Vec<String>)>,
+    remarks: BTreeMap<RowRemark, RemarkedRows>,
 }
 
 impl Planner<'_> {
     fn remark(&mut self, rows: RowGroup<'_>, what: RowRemark) {
-        let (count, named) = self.remarks.entry(what).or_default();
-        *count += 1;
-        named.extend((named.len() < NAMED_ROWS).then(|| rows.0[0].place()));
+        let remarked = self.remarks.entry(what).or_default();
+        remarked.count += 1;
+        if remarked.named.len() < MAX_NAMED_ROWS {
+            remarked.named.push(rows.0[0].place());
+        }
     }
 
+    /// Plans all rows that have no outcome yet. A group's change is recorded for its first row, and its problem for
+    /// each of its rows.
+    fn add_all(&mut self, rows: &[SheetRow], targets: &[RowTarget<'_>], outcomes: &mut [RowOutcome]) {
+        let mut open: Vec<usize> = (0..rows.len()).filter(|n| outcomes[*n].is_none()).collect();
+        for group in groups(rows, targets, &mut open) {
+            let members: Vec<&SheetRow> = group.iter().map(|n| &rows[*n]).collect();
+            let members = RowGroup(&members);
+
+            match self.add(&targets[group[0]], members) {
+                Ok(change) if change.description.is_empty() => {}
+                Ok(change) => outcomes[group[0]] = Some(Ok(change)),
+                Err(problem) => {
+                    for &n in group {
+                        outcomes[n] = Some(Err(members.problem_in(&rows[n], &problem)));
+                    }
+                }
+            }
+        }
+    }
+
+    /// Plans the rows of one target.
     fn add(&mut self, target: &RowTarget<'_>, rows: RowGroup<'_>) -> Result<RowChange, String> {
         let Some(device) = target.device else {
-            return Ok(RowChange { words: self.add_to_fleet(&target.key, rows)?.join("; "), edit: None });
+            return Ok(RowChange {
+                description: self.add_to_fleet(&target.key, rows)?.join("; "),
+                edit: None,
+            });
         };
+
         let edit = self.edit(&target.key, Some(device), rows)?;
         let machine = PlannedMachine { edit, ..PlannedMachine::default() };
-        let words = machine.changes(Some(device), true).join("; ");
-        Ok(RowChange { words, edit: Some(Box::new((device.line.clone(), machine.edit))) })
+        let description = machine.changes(Some(device), true).join("; ");
+        let change = DeviceChange { before: device.line.clone(), edit: machine.edit };
+        Ok(RowChange { description, edit: Some(Box::new(change)) })
     }
 
     /// Plans the rows with one serial number, or a row without one. Returns the changes in words.
@@ -159,22 +206,29 @@ impl Planner<'_> {
         use SheetColumn::{
             Color, EquipmentId, IpAddress, Make, Managed, MeterDate, Model, Mono, Serial, Total,
         };
+
         rows.check()?;
-        if let Some(serial) = rows.value(Serial)?.filter(|_| !key.is_empty()) {
+        if let Some(serial) = rows.value(Serial)?
+            && !key.is_empty()
+        {
             return self.add_machine(key, serial, rows);
         }
-        let of_machine =
+
+        let machine_columns =
             [Serial, Make, Model, EquipmentId, IpAddress, Managed, MeterDate, Total, Mono, Color];
-        // A single cell among machines is a subtitle or a footer.
-        if of_machine.into_iter().any(|column| rows.value(column) != Ok(None))
-            || rows.has(Serial) && rows.0[0].filled() < 2
-        {
+        let has_machine_values = machine_columns.into_iter().any(|column| rows.value(column) != Ok(None));
+        // In a list of machines, a row with a single cell is a subtitle or a footer.
+        let is_caption = rows.has(Serial) && rows.0[0].filled() < 2;
+        if has_machine_values || is_caption {
             return Err("the row has no serial number".to_owned());
         }
-        let (place, mut changes) = (self.places.draft(rows, false, None)?, Vec::new());
+
+        let place = self.places.draft(rows, false, None)?;
         if !place.has_all_contacts {
             self.remark(rows, RowRemark::OmittedContact);
         }
+
+        let mut changes = Vec::new();
         self.places.keep(place, &mut changes);
         Ok(changes)
     }
@@ -186,28 +240,33 @@ impl Planner<'_> {
         device: Option<&KnownDevice>,
         rows: RowGroup<'_>,
     ) -> Result<EquipmentEdit, String> {
-        let edit = rows.edit(device.map(|it| &it.line))?;
-        edit.equipment_id.iter().try_for_each(|id| self.claims.check(id, key))?;
+        let edit = rows.edit(device.map(|device| &device.line))?;
+        if let Some(id) = &edit.equipment_id {
+            self.claims.check(id, key)?;
+        }
         Ok(edit)
     }
 
-    /// Refuses a new opening meter that would bill pages twice, or drop some.
+    /// Refuses a new opening meter that would bill pages twice, or drop some. `same_serial` has all stored devices
+    /// with the serial number of `device`.
     fn check_meter(
         &self,
         meter: &OpeningMeter,
         device: &KnownDevice,
-        same: &[&KnownDevice],
+        same_serial: &[&KnownDevice],
     ) -> Result<(), String> {
-        let customer = |it: &KnownDevice| {
-            self.places.site_of(it.line.site_key).map(|site| self.places.sites[site].customer)
+        let customer_of = |known: &KnownDevice| {
+            self.places.site_of(known.line.site_key).map(|site| self.places.sites[site].customer)
         };
-        if same.iter().any(|it| it.is_billed && customer(it) == customer(device)) {
+        if same_serial.iter().any(|other| other.is_billed && customer_of(other) == customer_of(device)) {
             return Err("Quire has begun to bill this machine, so its opening meter cannot change: empty the meter cells, and adjust the bill if needed".to_owned());
         }
+
         let day = (device.line.site_key, device.line.device.clone(), meter.day.to_string());
         if self.known.typed_days.contains(&day) {
             return Err(format!("the machine has a typed meter of {}: remove that first", meter.day));
         }
+
         match device.opening.filter(|stored| stored.day > meter.day) {
             Some(stored) => Err(format!(
                 "the machine has a later opening meter, {stored}: to go back, remove that under Typed meters"
@@ -216,101 +275,148 @@ impl Planner<'_> {
         }
     }
 
+    /// The site at which a serial number is stored. `None` if it is unknown, or current at several sites.
+    fn current_site(&self, same_serial: &[&KnownDevice]) -> Option<usize> {
+        let site = self.places.site_of(same_serial.first()?.line.site_key)?;
+        let is_only_site = same_serial
+            .iter()
+            .all(|device| device.line.is_expired || self.places.site_of(device.line.site_key) == Some(site));
+        is_only_site.then_some(site)
+    }
+
+    /// Plans the rows of the machine with this serial number. Returns the changes in words.
     fn add_machine(&mut self, key: &str, serial: &str, rows: RowGroup<'_>) -> Result<Vec<String>, String> {
-        let same = self.matcher.with_serial(key, serial)?;
-        if same.is_empty() {
+        let same_serial = self.matcher.with_serial(key, serial)?;
+        if same_serial.is_empty() {
             RowGroup::check_new_serial(serial)?;
         }
-        let site_of = |it: &KnownDevice| self.places.site_of(it.line.site_key);
-        let current = same.first().copied().and_then(site_of);
-        let current =
-            current.filter(|site| same.iter().all(|it| it.line.is_expired || site_of(it) == Some(*site)));
-        let place = self.places.draft(rows, true, current)?;
+        let place = self.places.draft(rows, true, self.current_site(&same_serial))?;
         let site = place.site.as_ref().and_then(|site| site.index);
-        let device = only_device(at_site(&same, &self.places, |it| site_of(it) == site)?)?;
+        let is_at_site = |device: &KnownDevice| self.places.site_of(device.line.site_key) == site;
+        let device = only_device(at_site(&same_serial, &self.places, is_at_site)?)?;
 
         let edit = self.edit(key, device, rows)?;
-        let title = rows
-            .title()?
-            .filter(|title| device.is_none_or(|it| it.is_manual() && it.line.model.as_ref() != Some(title)));
+        // Only a new or manual device takes its title from the file.
+        let title = rows.title()?.filter(|title| {
+            device.is_none_or(|device| device.is_manual() && device.line.model.as_ref() != Some(title))
+        });
+
         let (given, has_earlier) =
             rows.meter(&MeterDates { formats: &self.dates, zone: self.places.zone(&place), now: self.now })?;
-        let meter = given
-            .filter(|meter| !same.iter().any(|it| it.opening.is_some_and(|stored| stored.is_same(meter))));
-        if let Some((meter, device)) = meter.as_ref().zip(device) {
-            self.check_meter(meter, device, &same)?;
-        }
-        let address = rows.value(SheetColumn::IpAddress)?.map(str::parse::<IpAddr>);
-        let listed = place.site.as_ref().and_then(|site| self.known.imported_address(key, site.place.key?));
-
-        let is_off = |it: OpeningMeter| {
-            it.mono.zip(it.color).is_some_and(|(mono, color)| (mono + color - it.total).abs() > SUM_TOLERANCE)
+        let is_stored = |meter: &OpeningMeter| {
+            same_serial.iter().any(|device| device.opening.is_some_and(|stored| stored.is_same(meter)))
         };
-        let has_meters =
-            [SheetColumn::Total, SheetColumn::Mono, SheetColumn::Color].into_iter().any(|it| rows.has(it));
-        let no_meter = if has_meters { RowRemark::NoMeter } else { RowRemark::NoMeterColumn };
-        for (applies, what) in [
-            (given.is_none() && device.is_none(), no_meter),
-            (meter.is_some_and(|it| it.total == 0), RowRemark::ZeroMeter),
-            (meter.is_some() && device.is_some_and(|it| it.opening.is_some()), RowRemark::ReplacedMeter),
-            (meter.is_some_and(is_off), RowRemark::WrongSum),
-            (has_earlier, RowRemark::SeveralMeters),
-            (matches!(address, Some(Err(_))), RowRemark::InvalidAddress),
-            (!place.has_all_contacts, RowRemark::OmittedContact),
-        ] {
-            if applies {
-                self.remark(rows, what);
-            }
+        let meter = given.filter(|meter| !is_stored(meter));
+        if let Some((meter, device)) = meter.as_ref().zip(device) {
+            self.check_meter(meter, device, &same_serial)?;
         }
+
+        let address = rows.value(SheetColumn::IpAddress)?.map(str::parse::<IpAddr>);
+        let stored_address =
+            place.site.as_ref().and_then(|site| self.known.imported_address(key, site.place.key?));
+
+        if given.is_none() && device.is_none() {
+            self.remark_missing_meter(rows);
+        }
+        if let Some(meter) = meter {
+            self.remark_new_meter(rows, meter, device);
+        }
+        if has_earlier {
+            self.remark(rows, RowRemark::SeveralMeters);
+        }
+        if matches!(address, Some(Err(_))) {
+            self.remark(rows, RowRemark::InvalidAddress);
+        }
+        if !place.has_all_contacts {
+            self.remark(rows, RowRemark::OmittedContact);
+        }
+
         let mut changes = Vec::new();
         let machine = PlannedMachine {
             site: self.places.keep(place, &mut changes).ok_or("the row names no site")?,
-            device: device.map(|it| (it.line.site_key, it.line.device.clone())),
+            device: device.map(|device| (device.line.site_key, device.line.device.clone())),
             serial: serial.to_owned(),
             title: title.map(|title| self.texts.get(&title)),
             edit,
-            address: address.and_then(Result::ok).filter(|address| listed != Some(&address.to_string())),
+            address: address
+                .and_then(Result::ok)
+                .filter(|address| stored_address != Some(&address.to_string())),
             meter,
         };
-        let own = machine.changes(device, listed.is_some());
-        self.machines.extend((!own.is_empty()).then_some(machine));
-        changes.extend(own);
+        let machine_changes = machine.changes(device, stored_address.is_some());
+        if !machine_changes.is_empty() {
+            self.machines.push(machine);
+        }
+        changes.extend(machine_changes);
         Ok(changes)
+    }
+
+    fn remark_missing_meter(&mut self, rows: RowGroup<'_>) {
+        let meter_columns = [SheetColumn::Total, SheetColumn::Mono, SheetColumn::Color];
+        let has_meter_column = meter_columns.into_iter().any(|column| rows.has(column));
+        self.remark(rows, if has_meter_column { RowRemark::NoMeter } else { RowRemark::NoMeterColumn });
+    }
+
+    fn remark_new_meter(&mut self, rows: RowGroup<'_>, meter: OpeningMeter, device: Option<&KnownDevice>) {
+        if meter.total == 0 {
+            self.remark(rows, RowRemark::ZeroMeter);
+        }
+        if device.is_some_and(|device| device.opening.is_some()) {
+            self.remark(rows, RowRemark::ReplacedMeter);
+        }
+        if let Some((mono, color)) = meter.mono.zip(meter.color)
+            && (mono + color - meter.total).abs() > SUM_TOLERANCE
+        {
+            self.remark(rows, RowRemark::WrongSum);
+        }
     }
 }
 
 impl PlannedMachine {
+    /// Describes each change. `before` is the stored device, if there is one.
     fn changes(&self, before: Option<&KnownDevice>, was_imported: bool) -> Vec<String> {
         let was = |old: Option<String>| old.map(|old| format!(" (was {old})")).unwrap_or_default();
-        let changes = [
-            before
-                .map_or(Some("new machine"), |_| (!was_imported).then_some("known machine"))
-                .map(str::to_owned),
-            self.title.as_deref().map(str::to_owned),
-            self.edit.equipment_id.as_ref().map(|id| {
-                format!("equipment ID {id}{}", was(before.and_then(|it| it.line.equipment_id.clone())))
-            }),
-            self.edit.managed.map(|is| if is { "managed" } else { "not managed" }.to_owned()),
-            self.address.map(|address| format!("at {address}")),
-            self.meter.map(|meter| {
-                format!("opening meter {meter}{}", was(before.and_then(|it| Some(it.opening?.to_string()))))
-            }),
-        ];
-        changes.into_iter().flatten().collect()
+
+        let mut changes = Vec::new();
+        if before.is_none() {
+            changes.push("new machine".to_owned());
+        } else if !was_imported {
+            changes.push("known machine".to_owned());
+        }
+        if let Some(title) = self.title.as_deref() {
+            changes.push(title.to_owned());
+        }
+        if let Some(id) = &self.edit.equipment_id {
+            let old = before.and_then(|device| device.line.equipment_id.clone());
+            changes.push(format!("equipment ID {id}{}", was(old)));
+        }
+        if let Some(is_managed) = self.edit.managed {
+            let state = if is_managed { "managed" } else { "not managed" };
+            changes.push(state.to_owned());
+        }
+        if let Some(address) = self.address {
+            changes.push(format!("at {address}"));
+        }
+        if let Some(meter) = self.meter {
+            let old = before.and_then(|device| device.opening).map(|opening| opening.to_string());
+            changes.push(format!("opening meter {meter}{}", was(old)));
+        }
+        changes
     }
 }
 
 /// A row's change or its problem; `None` if it changes nothing.
 type RowOutcome = Option<Result<RowChange, String>>;
 
-/// The indices of each machine's rows, and of each other row. Those that name a customer and a site come first, because
-/// the others refer to them.
+/// Groups the row indices in `order`: one group for each machine, and one for each other row. Groups that name a
+/// customer and a site come first, because the others refer to them.
 fn groups<'o>(rows: &[SheetRow], targets: &[RowTarget<'_>], order: &'o mut [usize]) -> Vec<&'o [usize]> {
-    order.sort_by_key(|n| targets[*n].order());
+    order.sort_by_key(|n| targets[*n].sort_key());
     let is_machine = |n: usize| !targets[n].key.is_empty();
     let mut groups: Vec<&[usize]> = order
-        .chunk_by(|one, other| is_machine(*one) && targets[*one].order() == targets[*other].order())
+        .chunk_by(|one, other| is_machine(*one) && targets[*one].sort_key() == targets[*other].sort_key())
         .collect();
+
     groups.sort_by_cached_key(|group| {
         let lacks = |column| group.iter().all(|n| rows[*n].value(column) == Ok(None));
         (lacks(SheetColumn::Customer), is_machine(group[0]) && lacks(SheetColumn::Site), group[0])
@@ -318,7 +424,8 @@ fn groups<'o>(rows: &[SheetRow], targets: &[RowTarget<'_>], order: &'o mut [usiz
     groups
 }
 
-/// The target of a row. In [`ImportMode::Equipment`], a row with a problem of its own does not hold back the device's others.
+/// Finds the target of a row. In [`ImportMode::Equipment`], an invalid row fails here on its own, so that the device's
+/// other rows can still be used.
 fn target_of<'a>(
     row: &SheetRow,
     mode: ImportMode,
@@ -329,11 +436,32 @@ fn target_of<'a>(
         let key = row.value(SheetColumn::Serial).ok().flatten().map(serial_key).unwrap_or_default();
         return Ok(RowTarget { key, device: None });
     }
+
     let device = matcher.find(row, places)?;
     RowGroup(&[row]).edit(Some(&device.line))?;
     Ok(RowTarget { key: device.machine().to_owned(), device: Some(device) })
 }
 
+/// Collects the equipment IDs that the file gives, and those of the current devices of each site's latest registration.
+fn equipment_id_claims<'a>(
+    rows: &'a [SheetRow],
+    targets: &'a [RowTarget<'_>],
+    known: &'a KnownMachines,
+    places: &ImportPlaces,
+) -> EquipmentIdClaims<'a> {
+    let given = targets.iter().map(|target| target.key.as_str()).zip(rows).filter(|(key, _)| !key.is_empty());
+
+    let current = known.devices.iter().filter(|device| {
+        let site = places.site_of(device.line.site_key);
+        !device.line.is_expired
+            && site.is_some_and(|site| places.sites[site].key == Some(device.line.site_key))
+    });
+    let stored = current.filter_map(|device| Some((device.machine(), device.line.equipment_id.as_deref()?)));
+
+    EquipmentIdClaims::new(given, stored)
+}
+
+/// Compares a file with what is stored, and decides what each row changes.
 pub(super) fn plan(
     sheet: Spreadsheet,
     places: ImportPlaces,
@@ -346,24 +474,22 @@ pub(super) fn plan(
         ImportMode::Fleet(order) => order,
         ImportMode::Equipment => None,
     };
-    let dates = DateFormats::of(&rows, date_order, has_1904_epoch, now);
+    let dates = DateFormats::infer(&rows, date_order, has_1904_epoch, now);
     let matcher = DeviceMatcher::new(known);
+
     let mut outcomes: Vec<RowOutcome> = vec![None; rows.len()];
     let mut targets = Vec::with_capacity(rows.len());
     for (row, outcome) in rows.iter().zip(&mut outcomes) {
-        targets.push(target_of(row, mode, &matcher, &places).unwrap_or_else(|why| {
-            *outcome = Some(Err(why));
-            RowTarget::default()
-        }));
+        match target_of(row, mode, &matcher, &places) {
+            Ok(target) => targets.push(target),
+            Err(problem) => {
+                *outcome = Some(Err(problem));
+                targets.push(RowTarget::default());
+            }
+        }
     }
-    let stored = known.devices.iter().filter(|it| {
-        let site = places.site_of(it.line.site_key);
-        !it.line.is_expired && site.is_some_and(|site| places.sites[site].key == Some(it.line.site_key))
-    });
-    let claims = EquipmentIdClaims::new(
-        targets.iter().map(|it| it.key.as_str()).zip(&rows).filter(|it| !it.0.is_empty()),
-        stored.filter_map(|it| Some((it.machine(), it.line.equipment_id.as_deref()?))),
-    );
+
+    let claims = equipment_id_claims(&rows, &targets, known, &places);
     let mut planner = Planner {
         places,
         known,
@@ -375,65 +501,68 @@ pub(super) fn plan(
         texts: SharedTexts::default(),
         remarks: BTreeMap::new(),
     };
-    let mut open: Vec<usize> = (0..rows.len()).filter(|n| outcomes[*n].is_none()).collect();
-    for group in groups(&rows, &targets, &mut open) {
-        let members: Vec<&SheetRow> = group.iter().map(|n| &rows[*n]).collect();
-        let members = RowGroup(&members);
-        match planner.add(&targets[group[0]], members) {
-            Ok(change) if change.words.is_empty() => {}
-            Ok(change) => outcomes[group[0]] = Some(Ok(change)),
-            Err(why) => {
-                group.iter().for_each(|n| outcomes[*n] = Some(Err(members.problem_in(&rows[*n], &why))))
-            }
-        }
-    }
+    planner.add_all(&rows, &targets, &mut outcomes);
     let Planner { places, machines, remarks, claims, dates, mut texts, .. } = planner;
     drop(claims);
+
     let mut notes: Vec<String> =
-        remarks.iter().map(|(what, (count, named))| what.note(*count, named)).collect();
+        remarks.iter().map(|(remark, remarked)| remark.note(remarked.count, &remarked.named)).collect();
     notes.extend(dates.notes().chain(places.possible_duplicates()).chain(file_notes));
     let mut result = FleetImport {
-        customers: places.customers.iter().filter(|it| it.key.is_none()).count() as u64,
-        sites: places.sites.iter().filter(|it| it.key.is_none()).count() as u64,
-        machines: machines.iter().filter(|it| it.device.is_none()).count() as u64,
-        meters: machines.iter().filter(|it| it.meter.is_some()).count() as u64,
+        customers: places.customers.iter().filter(|customer| customer.key.is_none()).count() as u64,
+        sites: places.sites.iter().filter(|site| site.key.is_none()).count() as u64,
+        machines: machines.iter().filter(|machine| machine.device.is_none()).count() as u64,
+        meters: machines.iter().filter(|machine| machine.meter.is_some()).count() as u64,
         columns: headings,
         rows: Vec::with_capacity(outcomes.iter().flatten().count()),
         notes,
         ..FleetImport::default()
     };
-    drop((targets, open));
-    rows.into_iter().zip(outcomes).for_each(|(row, outcome)| result.add_row(&row, outcome, &mut texts));
+
+    drop(targets);
+    for (row, outcome) in rows.into_iter().zip(outcomes) {
+        result.add_row(&row, outcome, &mut texts);
+    }
     ImportPlan { places, machines, result }
 }
 
 impl FleetImport {
+    /// Counts a row, and lists it unless it is unchanged.
     fn add_row(&mut self, row: &SheetRow, outcome: RowOutcome, texts: &mut SharedTexts) {
-        let (count, change, edit, problem) = match outcome {
-            None => (&mut self.unchanged, None, None, None),
-            Some(Ok(RowChange { words, edit })) => (&mut self.changed, Some(words), edit, None),
-            Some(Err(why)) => (&mut self.not_used, None, None, Some(why)),
+        let Some(outcome) = outcome else {
+            self.unchanged += 1;
+            return;
         };
-        *count += 1;
-        if change.is_some() || problem.is_some() {
-            let [sheet, customer, site] =
-                [row.sheet(), row.shown(SheetColumn::Customer), row.shown(SheetColumn::Site)]
-                    .map(|text| texts.get(text));
-            let serial = row.shown(SheetColumn::Serial).to_owned();
-            let (before, edit) = edit.map(|both| *both).unzip();
-            let EquipmentEdit { managed, equipment_id } = edit.unwrap_or_default();
-            self.rows.push(FleetImportRow {
-                sheet,
-                row: row.number,
-                customer,
-                site,
-                serial,
-                change,
-                problem,
-                before: before.map(Box::new),
-                managed,
-                equipment_id,
-            });
+
+        let mut line = FleetImportRow {
+            sheet: texts.get(row.sheet()),
+            row: row.number,
+            customer: texts.get(row.shown(SheetColumn::Customer)),
+            site: texts.get(row.shown(SheetColumn::Site)),
+            serial: row.shown(SheetColumn::Serial).to_owned(),
+            change: None,
+            problem: None,
+            before: None,
+            managed: None,
+            equipment_id: None,
+        };
+
+        match outcome {
+            Ok(change) => {
+                self.changed += 1;
+                line.change = Some(change.description);
+                if let Some(device_change) = change.edit {
+                    let DeviceChange { before, edit } = *device_change;
+                    line.before = Some(Box::new(before));
+                    line.managed = edit.managed;
+                    line.equipment_id = edit.equipment_id;
+                }
+            }
+            Err(problem) => {
+                self.not_used += 1;
+                line.problem = Some(problem);
+            }
         }
+        self.rows.push(line);
     }
 }

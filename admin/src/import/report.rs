@@ -3,7 +3,6 @@
 use std::collections::{HashMap, HashSet};
 
 use futures::TryStreamExt as _;
-use quire_proto::store::Tally;
 use quire_web::columns::Column;
 use quire_web::grouped;
 use serde::{Deserialize, Serialize};
@@ -19,9 +18,10 @@ use crate::sheet::values::serial_key;
 use crate::store::AdminStore;
 use crate::store::sites::CURRENT_SITES_SQL;
 
-/// A meter differs if it rose by more than this, plus [`MAX_PAGES_PER_DAY`].
-const MAX_PAGES: u64 = 5_000;
-const MAX_PAGES_PER_DAY: u64 = 1_000;
+/// A meter differs from the imported one if it is off by more than `BASE_TOLERANCE`, plus `TOLERANCE_PER_DAY` for each
+/// day between the two.
+const BASE_TOLERANCE: u64 = 5_000;
+const TOLERANCE_PER_DAY: u64 = 1_000;
 
 /// The columns of [`ImportComparison`] in tables and CSV.
 pub(crate) const REPORT_COLUMNS: &[Column] = &[
@@ -59,7 +59,7 @@ pub enum ImportFinding {
 }
 
 impl ImportFinding {
-    /// Its words on pages, and their CSS class.
+    /// Its label on pages, and the label's CSS class.
     pub(crate) fn look(self) -> (&'static str, &'static str) {
         match self {
             Self::MeterDiffers => ("Meter differs", "bad"),
@@ -94,31 +94,56 @@ pub struct ImportComparison {
     pub detail: Option<String>,
 }
 
-/// A reported device with its latest total, mono and colour.
+/// A reported device with the meters of its latest reading.
 struct FoundDevice {
     site: i64,
     id: String,
     serial: Option<String>,
     at_ms: i64,
-    counts: [Option<u64>; 3],
+    total: Option<u64>,
+    mono: Option<u64>,
+    color: Option<u64>,
 }
 
-fn counts_of(latest: &Tally) -> [Option<u64>; 3] {
-    let shown = tally::lifetime_totals(latest);
-    [shown.total, shown.mono, shown.color]
+/// A machine of an earlier import.
+#[derive(sqlx::FromRow)]
+struct ImportedMachineRow {
+    site: i64,
+    serial_key: String,
+    serial: String,
+    address: Option<String>,
+    /// `None` while its site is not connected.
+    enrolled_at_ms: Option<i64>,
 }
 
-/// How a reading contradicts an opening meter.
+/// The names of a site and its customer. All registrations of one site have the same.
+#[derive(Clone, Default, PartialEq, Eq)]
+struct SiteLabel {
+    customer: String,
+    site: String,
+}
+
+/// Describes how a reading contradicts an opening meter. `None` if it does not.
 fn difference(opening: &OpeningMeter, found: &FoundDevice) -> Option<String> {
-    let most = MAX_PAGES + found.at_ms.abs_diff(opening.at_ms).div_ceil(DAY_MS) * MAX_PAGES_PER_DAY;
-    let imported = [("total", Some(opening.total)), ("monochrome", opening.mono), ("colour", opening.color)];
-    imported.into_iter().zip(found.counts).find_map(|((name, imported), read)| {
-        let (imported, read) = (uint(imported?), read?);
+    let days = found.at_ms.abs_diff(opening.at_ms).div_ceil(DAY_MS);
+    let tolerance = BASE_TOLERANCE + days * TOLERANCE_PER_DAY;
+    let meters = [
+        ("total", Some(opening.total), found.total),
+        ("monochrome", opening.mono, found.mono),
+        ("colour", opening.color, found.color),
+    ];
+
+    meters.into_iter().find_map(|(name, imported, read)| {
+        let imported = uint(imported?);
+        let read = read?;
+        let gap = read.abs_diff(imported);
+        let has_gone_back = read < imported && found.at_ms >= opening.at_ms;
+        if gap <= tolerance && !has_gone_back {
+            return None;
+        }
+
         let way = if read < imported { "lower" } else { "higher" };
-        let differs = read.abs_diff(imported) > most || read < imported && found.at_ms >= opening.at_ms;
-        differs.then(|| {
-            format!("the {name} meter is {} {way} than the imported one", grouped(&read.abs_diff(imported)))
-        })
+        Some(format!("the {name} meter is {} {way} than the imported one", grouped(&gap)))
     })
 }
 
@@ -130,103 +155,136 @@ async fn found_devices(store: &AdminStore) -> Result<HashMap<String, Vec<FoundDe
     ));
     let mut rows =
         sqlx::query_as::<_, (i64, String, Option<String>, i64, Option<Vec<u8>>)>(sql).fetch(&store.read);
+
     let mut found = HashMap::<String, Vec<FoundDevice>>::new();
     while let Some((site, id, serial, at_ms, latest)) = rows.try_next().await? {
-        let same = found
-            .entry(serial.as_deref().map(serial_key).unwrap_or_default())
-            .or_insert_with(|| Vec::with_capacity(1));
-        same.push(FoundDevice {
+        let latest = tally::decode(&latest.unwrap_or_default());
+        let meters = tally::lifetime_totals(&latest);
+        let key = serial.as_deref().map(serial_key).unwrap_or_default();
+        let device = FoundDevice {
             site,
             id,
             serial,
             at_ms,
-            counts: counts_of(&tally::decode(&latest.unwrap_or_default())),
-        });
+            total: meters.total,
+            mono: meters.mono,
+            color: meters.color,
+        };
+        found.entry(key).or_insert_with(|| Vec::with_capacity(1)).push(device);
     }
     Ok(found)
 }
 
-/// The imported machines in scope, and the other devices of their sites, by state, customer and site.
-///
-/// # Errors
-/// [`AdminStoreError`] when the store fails.
-pub async fn compare_import(store: &AdminStore) -> Result<Vec<ImportComparison>, AdminStoreError> {
-    try_refresh_machines(store).await;
-    let (known, found) = (KnownMachines::load(store).await?, found_devices(store).await?);
-    let sites =
+/// The names of the sites in scope, by the key of each registration.
+async fn site_labels(store: &AdminStore) -> Result<HashMap<i64, SiteLabel>, sqlx::Error> {
+    let sql =
         store.scoped("SELECT s.key, c.name, s.name FROM sites s JOIN customers c ON c.key = s.customer");
-    let sites: Vec<(i64, String, String)> = sqlx::query_as(sites).fetch_all(&store.read).await?;
-    let sites: HashMap<i64, (String, String)> =
-        sites.into_iter().map(|(key, customer, site)| (key, (customer, site))).collect();
-    let line = |site: i64, state, read: Option<&FoundDevice>| {
-        let (customer, site) = sites.get(&site).cloned().unwrap_or_default();
-        ImportComparison {
-            customer,
-            site,
-            state,
-            device: read.map(|it| it.id.clone()),
-            serial: read.and_then(|it| it.serial.clone()),
-            read_total: read.and_then(|it| it.counts[0]),
-            read_at: read.map(|it| format_time(it.at_ms)),
-            equipment_id: None,
-            address: None,
-            imported_total: None,
-            imported_date: None,
-            detail: None,
+    let rows: Vec<(i64, String, String)> = sqlx::query_as(sql).fetch_all(&store.read).await?;
+    Ok(rows.into_iter().map(|(key, customer, site)| (key, SiteLabel { customer, site })).collect())
+}
+
+/// A line with only the site, the state and what was read.
+fn reading_line(
+    label: Option<&SiteLabel>,
+    state: ImportFinding,
+    read: Option<&FoundDevice>,
+) -> ImportComparison {
+    let SiteLabel { customer, site } = label.cloned().unwrap_or_default();
+    ImportComparison {
+        customer,
+        site,
+        state,
+        device: read.map(|device| device.id.clone()),
+        serial: read.and_then(|device| device.serial.clone()),
+        read_total: read.and_then(|device| device.total),
+        read_at: read.map(|device| format_time(device.at_ms)),
+        equipment_id: None,
+        address: None,
+        imported_total: None,
+        imported_date: None,
+        detail: None,
+    }
+}
+
+/// Compares an imported machine with `read`, the reported device that has its serial number.
+fn compare_machine(
+    machine: ImportedMachineRow,
+    read: Option<&FoundDevice>,
+    known: &KnownMachines,
+    sites: &HashMap<i64, SiteLabel>,
+) -> ImportComparison {
+    let label = sites.get(&machine.site);
+    let same_serial = known.with_key(&machine.serial_key);
+    let stored_at_site = || same_serial.iter().filter(|device| sites.get(&device.line.site_key) == label);
+    let stored = stored_at_site().next();
+    let opening = stored_at_site().find_map(|device| device.opening);
+
+    let mismatch = opening.zip(read).and_then(|(opening, read)| difference(&opening, read));
+    let (state, detail) = match read {
+        None if machine.enrolled_at_ms.is_none() => (ImportFinding::Waiting, None),
+        None => (ImportFinding::NotFound, None),
+        Some(_) if mismatch.is_some() => (ImportFinding::MeterDiffers, mismatch),
+        Some(read) if read.site == machine.site => (ImportFinding::Found, None),
+        Some(read) => {
+            let other = sites.get(&read.site);
+            let detail =
+                other.map(|SiteLabel { customer, site }| format!("`{site}` of `{customer}` reports it"));
+            (ImportFinding::OtherSite, detail)
         }
     };
-    let imported = store.scoped(
+
+    ImportComparison {
+        device: stored.map(|device| device.line.device.clone()),
+        serial: Some(machine.serial),
+        equipment_id: stored.and_then(|device| device.line.equipment_id.clone()),
+        imported_total: opening.map(|meter| uint(meter.total)),
+        imported_date: opening.map(|meter| meter.day.to_string()),
+        address: machine.address,
+        detail,
+        ..reading_line(label, state, read)
+    }
+}
+
+/// Lists the imported machines in scope and the other devices of their sites, sorted by state, customer and site.
+pub async fn compare_import(store: &AdminStore) -> Result<Vec<ImportComparison>, AdminStoreError> {
+    try_refresh_machines(store).await;
+    let known = KnownMachines::load(store).await?;
+    let found = found_devices(store).await?;
+    let sites = site_labels(store).await?;
+
+    let sql = store.scoped(
         "SELECT i.site, i.serial_key, i.serial, i.address, s.enrolled_at_ms FROM imported_machines i
          JOIN sites s ON s.key = i.site WHERE s.revoked_at_ms IS NULL",
     );
-    let mut imported =
-        sqlx::query_as::<_, (i64, String, String, Option<String>, Option<i64>)>(imported).fetch(&store.read);
-    let (mut lines, mut keys, mut with_imports) = (Vec::new(), HashSet::new(), HashSet::new());
-    while let Some((site, key, serial, address, enrolled)) = imported.try_next().await? {
-        let read = found.get(&key).and_then(|same| same.iter().max_by_key(|it| (it.site == site, it.at_ms)));
-        let own =
-            || known.with_key(&key).iter().filter(|it| sites.get(&it.line.site_key) == sites.get(&site));
-        let (device, opening) = (own().next(), own().find_map(|it| it.opening));
-        let (state, detail) =
-            match (read, opening.zip(read).and_then(|(opening, read)| difference(&opening, read))) {
-                (None, _) if enrolled.is_none() => (ImportFinding::Waiting, None),
-                (None, _) => (ImportFinding::NotFound, None),
-                (_, Some(how)) => (ImportFinding::MeterDiffers, Some(how)),
-                (Some(read), None) if read.site == site => (ImportFinding::Found, None),
-                (Some(read), None) => (
-                    ImportFinding::OtherSite,
-                    sites
-                        .get(&read.site)
-                        .map(|(customer, site)| format!("`{site}` of `{customer}` reports it")),
-                ),
-            };
-        lines.push(ImportComparison {
-            device: device.map(|it| it.line.device.clone()),
-            serial: Some(serial),
-            equipment_id: device.and_then(|it| it.line.equipment_id.clone()),
-            imported_total: opening.map(|it| uint(it.total)),
-            imported_date: opening.map(|it| it.day.to_string()),
-            address,
-            detail,
-            ..line(site, state, read)
+    let mut imported = sqlx::query_as::<_, ImportedMachineRow>(sql).fetch(&store.read);
+    let mut lines = Vec::new();
+    let mut matched_keys = HashSet::new();
+    let mut sites_with_imports = HashSet::new();
+    while let Some(machine) = imported.try_next().await? {
+        // Prefers a device at the machine's own site, and then the latest reading.
+        let read = found.get(&machine.serial_key).and_then(|devices| {
+            devices.iter().max_by_key(|device| (device.site == machine.site, device.at_ms))
         });
-        with_imports.insert(site);
-        keys.extend(read.map(|_| key));
+        if read.is_some() {
+            matched_keys.insert(machine.serial_key.clone());
+        }
+        sites_with_imports.insert(machine.site);
+        lines.push(compare_machine(machine, read, &known, &sites));
     }
-    let others = found.iter().filter(|(key, _)| !keys.contains(*key)).flat_map(|(_, same)| same);
-    lines.extend(
-        others
-            .filter(|it| with_imports.contains(&it.site))
-            .map(|it| line(it.site, ImportFinding::NotImported, Some(it))),
-    );
-    lines.sort_unstable_by(|a, b| {
-        (a.state, &a.customer, &a.site, &a.serial, &a.device).cmp(&(
-            b.state,
-            &b.customer,
-            &b.site,
-            &b.serial,
-            &b.device,
-        ))
+
+    let not_imported = found
+        .iter()
+        .filter(|(key, _)| !matched_keys.contains(*key))
+        .flat_map(|(_, devices)| devices)
+        .filter(|device| sites_with_imports.contains(&device.site));
+    for device in not_imported {
+        lines.push(reading_line(sites.get(&device.site), ImportFinding::NotImported, Some(device)));
+    }
+
+    lines.sort_unstable_by(|one, other| {
+        let one_key = (one.state, &one.customer, &one.site, &one.serial, &one.device);
+        let other_key = (other.state, &other.customer, &other.site, &other.serial, &other.device);
+        one_key.cmp(&other_key)
     });
     Ok(lines)
 }

@@ -1,4 +1,4 @@
-//! Storing the plan of an import.
+//! Writes the plan of an import to the database.
 
 use quire_proto::id::Millis;
 use quire_web::counted;
@@ -19,10 +19,12 @@ use crate::store::details::DetailsOwner;
 use crate::store::scope::CustomerScope;
 use crate::{secret, sites};
 
-/// Machines of one site that are prepared at a time.
+/// The machines of one site are written in batches of this size.
 const MACHINES_PER_BATCH: usize = 4_096;
+/// The audit log names at most this many opening meters of a batch.
+const MAX_AUDITED_METERS: usize = 20;
 
-/// The caller holds the billing lock and those of the sites.
+/// Writes the customers, sites and machines of a plan. The caller holds the billing lock and the locks of the sites.
 pub(super) async fn write(
     store: &AdminStore,
     tx: &mut Transaction<'_, Any>,
@@ -37,39 +39,38 @@ pub(super) async fn write(
         };
         if customer.has_new_details {
             DetailsOwner::Customer.write(tx, key, &customer.details).await?;
-            let concerns = &CustomerScope::one(key);
-            store
-                .audit_in(
-                    tx,
-                    AuditEvent {
-                        action: "customer.details",
-                        target: &customer.name,
-                        detail: "imported",
-                        concerns,
-                    },
-                )
-                .await?;
+            let event = AuditEvent {
+                action: "customer.details",
+                target: &customer.name,
+                detail: "imported",
+                concerns: &CustomerScope::one(key),
+            };
+            store.audit_in(tx, event).await?;
         }
         customers.push((key, customer.name.as_str()));
     }
+
     plan.machines.sort_unstable_by_key(|machine| machine.site);
-    let mut left = &plan.machines[..];
+    let mut remaining = &plan.machines[..];
     for (index, site) in plan.places.sites.iter().enumerate() {
         let key = match site.key {
             Some(key) => key,
             None => {
-                sites::add_site_without_code(store, tx, &site.name, customers[site.customer], now).await?
+                let (customer_key, customer_name) = customers[site.customer];
+                sites::add_site_without_code(store, tx, &site.name, customer_key, customer_name, now).await?
             }
         };
         if site.has_new_details {
             DetailsOwner::Site.write(tx, key, &site.details).await?;
             store.audit_site_in(tx, key, "site.details", "imported").await?;
         }
-        let (machines, others) = left.split_at(left.partition_point(|machine| machine.site == index));
-        left = others;
-        for machines in machines.chunks(MACHINES_PER_BATCH) {
+
+        let (machines, others) =
+            remaining.split_at(remaining.partition_point(|machine| machine.site == index));
+        remaining = others;
+        for batch in machines.chunks(MACHINES_PER_BATCH) {
             begin_billing(store, tx, key, now).await?;
-            write_machines(store, tx, key, machines, now).await?;
+            write_machines(store, tx, key, batch, now).await?;
         }
     }
     Ok(())
@@ -86,28 +87,34 @@ async fn write_machines(
     for machine in machines {
         let (site_key, id) = match machine.device.clone() {
             Some(device) => device,
-            None => (
-                site,
-                format!("{MANUAL_ID_PREFIX}{}", secret::random_word(10).map_err(AdminStoreError::Random)?),
-            ),
+            None => {
+                let word = secret::random_word(10).map_err(AdminStoreError::Random)?;
+                (site, format!("{MANUAL_ID_PREFIX}{word}"))
+            }
         };
         lines.push(EquipmentLine::target(site_key, id, machine.serial.clone()));
     }
-    let (mut manual, mut edits, mut meters) = (Vec::new(), Vec::new(), Vec::new());
+
+    let mut manual = Vec::new();
+    let mut edits = Vec::new();
+    let mut meters = Vec::new();
     for (machine, line) in machines.iter().zip(&lines) {
-        manual.extend(
-            (machine.device.is_none() || machine.title.is_some()).then_some((line, machine.title.as_deref())),
-        );
+        if machine.device.is_none() || machine.title.is_some() {
+            manual.push((line, machine.title.as_deref()));
+        }
         edits.push((line, machine.edit.clone()));
+
         let Some(meter) = machine.meter else { continue };
         meters.push((meter, line));
         if machine.device.is_some() {
             clear_opening(tx, line.site_key, &line.device).await?;
         }
     }
+
     put_imported_devices(tx, &manual).await?;
     write_edits(store, tx, &edits, "equipment.import").await?;
     put_openings(store, tx, &meters, now).await?;
+
     let into = (
         "imported_machines (site, serial_key, serial, address)",
         "ON CONFLICT (site, serial_key) DO UPDATE SET address = coalesce(excluded.address, imported_machines.address)",
@@ -117,11 +124,12 @@ async fn write_machines(
             .bind(site)
             .bind(serial_key(&machine.serial))
             .bind(machine.serial.clone())
-            .bind(machine.address.map(|it| it.to_string()))
+            .bind(machine.address.map(|address| address.to_string()))
     })
     .await?;
+
     let mut detail = counted(&(machines.len() as u64), "machine");
-    for (meter, line) in meters.iter().take(20) {
+    for (meter, line) in meters.iter().take(MAX_AUDITED_METERS) {
         detail = format!("{detail}; {}: opening meter {meter}", line.serial.as_deref().unwrap_or_default());
     }
     store.audit_site_in(tx, site, "machine.import", &detail).await

@@ -1,4 +1,4 @@
-//! The link's side of jobs: taking the waiting ones for a stream, and storing their results.
+//! The link's side of jobs: taking the pending ones for a stream, and storing their results.
 
 use quire_proto::id::Millis;
 use quire_proto::upstream::{Job, JobResult, SettingsJob, job, settings_job};
@@ -8,7 +8,7 @@ use crate::jobs::encryption::{ServerJobKey, TO_SERVER};
 use crate::jobs::signal::commit_and_signal;
 use crate::jobs::status::job_availability;
 use crate::jobs::update::attach_manifests;
-use crate::jobs::{JobAvailability, JobKind, JobMeters};
+use crate::jobs::{JobAvailability, JobKind, JobMeters, SettingsUpdate};
 use crate::model::LinkError;
 use crate::privacy::jobs;
 use crate::store::AdminStore;
@@ -16,11 +16,12 @@ use crate::store::accounts::AdminRole;
 use crate::store::accounts::grantor::holds_sql;
 use crate::store::links::AdmittedLink;
 
-/// Jobs that one transaction takes.
+/// One transaction takes at most this many jobs.
 const MAX_JOBS_PER_SEND: i64 = 100;
 /// Size limit of a job's result text: enough for some hundred errors in a settings file.
 const MAX_DETAIL_BYTES: usize = 16 << 10;
-/// How `created_by` begins for a command. The name of a local account means nothing at a site.
+/// The prefix of `created_by` for a CLI command. Such a creator is not sent, because the name of a local account means
+/// nothing at a site.
 const COMMAND_LINE_ACTOR: &str = "command line";
 
 /// A job's result text as it is stored. Overlong text is cut after a whole word.
@@ -29,6 +30,7 @@ fn truncate_detail(detail: &str) -> String {
     if detail.len() <= MAX_DETAIL_BYTES {
         return detail;
     }
+
     let fits = &detail[..detail.floor_char_boundary(MAX_DETAIL_BYTES)];
     let words = fits.rfind(char::is_whitespace).map_or(fits, |end| &fits[..end]);
     format!("{} …", words.trim_end())
@@ -44,12 +46,12 @@ struct PendingJob {
     created_by: Option<String>,
     encrypted: Option<Vec<u8>>,
     encrypted_to: Option<String>,
-    /// 1 if no site has seen it, and its creator could no longer create it.
+    /// 1 if the job was never sent, and its creator has since lost the right to create it.
     lapsed: i64,
 }
 
 impl PendingJob {
-    /// The job as this site is to get it, or the reason why it cannot.
+    /// Converts the job to the message for this site, or returns the reason why it cannot be sent.
     fn into_wire(self, site: &JobAvailability, server_key: &ServerJobKey) -> Result<Job, String> {
         if self.lapsed != 0 {
             return Err(
@@ -58,9 +60,10 @@ impl PendingJob {
         }
         let kind = JobKind::from_row(&self.kind, self.argument, self.options.as_deref())
             .ok_or("this Web Admin does not know the job: a later release created it")?;
-        if let Some(why) = site.why_unknown(&kind) {
-            return Err(why);
+        if let Some(reason) = site.why_unknown(&kind) {
+            return Err(reason);
         }
+
         let force = matches!(&kind, JobKind::Settings(update) if update.force);
         let what = match (kind, self.encrypted) {
             (JobKind::Settings(update), Some(encrypted)) => {
@@ -71,33 +74,37 @@ impl PendingJob {
                 } else {
                     settings_job::Text::Encrypted(encrypted.into())
                 };
-                match text {
-                    settings_job::Text::Toml(toml) if !update.needs_options() => {
-                        job::What::SettingsToml(toml)
-                    }
-                    text => job::What::Settings(SettingsJob {
-                        text: Some(text),
-                        merge: update.merge,
-                        base_version: update.base_version,
-                    }),
-                }
+                settings_into_wire(&update, text)
             }
             (JobKind::Settings(_), None) if self.options.is_some() => {
                 return Err("the settings of this job are missing: send them again".to_owned());
             }
             (kind, _) => kind.into_wire(),
         };
+
         let by = self.created_by.filter(|by| !by.starts_with(COMMAND_LINE_ACTOR)).unwrap_or_default();
         Ok(Job { id: self.id, what: Some(what), by, force })
     }
 }
 
+/// Uses the plain `SettingsToml` message if the text is not encrypted and the update needs no options.
+fn settings_into_wire(update: &SettingsUpdate, text: settings_job::Text) -> job::What {
+    match text {
+        settings_job::Text::Toml(toml) if !update.needs_options() => job::What::SettingsToml(toml),
+        text => job::What::Settings(SettingsJob {
+            text: Some(text),
+            merge: update.merge,
+            base_version: update.base_version,
+        }),
+    }
+}
+
 /// Makes every open job of a site pending again, because the previous stream may have lost it.
 pub(crate) async fn reopen_jobs(store: &AdminStore, site: i64) -> Result<(), AdminStoreError> {
-    let any = sqlx::query("SELECT key FROM jobs WHERE site = $1 AND state = 'sent' LIMIT 1").bind(site);
-    if any.fetch_optional(&store.streams).await?.is_some() {
-        let sent = sqlx::query("UPDATE jobs SET state = 'pending' WHERE site = $1 AND state = 'sent'");
-        store.execute(sent.bind(site)).await?;
+    let any_sent = sqlx::query("SELECT key FROM jobs WHERE site = $1 AND state = 'sent' LIMIT 1").bind(site);
+    if any_sent.fetch_optional(&store.streams).await?.is_some() {
+        let reopen = sqlx::query("UPDATE jobs SET state = 'pending' WHERE site = $1 AND state = 'sent'");
+        store.execute(reopen.bind(site)).await?;
     }
     Ok(())
 }
@@ -122,55 +129,69 @@ pub(crate) async fn take_jobs(
     if rows.is_empty() {
         return Ok(Vec::new());
     }
-    let more = i64::try_from(rows.len()) == Ok(MAX_JOBS_PER_SEND);
+
+    let may_have_more = i64::try_from(rows.len()) == Ok(MAX_JOBS_PER_SEND);
     let available = job_availability(&store.streams, site).await?;
     let mut jobs = Vec::with_capacity(rows.len());
     let mut tx = store.begin().await?;
     for row in rows {
-        let (key, id) = (row.key, row.id.clone());
+        let key = row.key;
+        let id = row.id.clone();
         match row.into_wire(&available, server_key) {
             Ok(job) => {
                 let sent = sqlx::query(
                     "UPDATE jobs SET state = 'sent', sent_at_ms = $1 WHERE key = $2 AND closed_at_ms IS NULL",
                 );
-                // No row: it was cancelled a moment ago.
+                // If no row is updated, the job was cancelled a moment ago.
                 if sent.bind(int(now.0)?).bind(key).execute(&mut *tx).await?.rows_affected() > 0 {
                     jobs.push(job);
                 }
             }
-            Err(why) => {
+            Err(reason) => {
                 let failed = sqlx::query(
                     "UPDATE jobs SET state = 'failed', detail = $1, closed_at_ms = $2, encrypted = NULL
                      WHERE key = $3 AND closed_at_ms IS NULL",
                 );
-                failed.bind(why).bind(int(now.0)?).bind(key).execute(&mut *tx).await?;
+                failed.bind(reason).bind(int(now.0)?).bind(key).execute(&mut *tx).await?;
                 jobs::forget_closed(&mut tx, &id).await?;
             }
         }
     }
-    commit_and_signal(store, tx, more.then_some(site)).await?;
+
+    commit_and_signal(store, tx, may_have_more.then_some(site)).await?;
     attach_manifests(store, &mut jobs).await?;
     Ok(jobs)
 }
 
-/// Closes a job with the site's result. False when the site has no such open job.
+/// The meters of a successful read as JSON, and the device's id. `None` if there are none, or if they are too large.
+fn storable_meters(result: &JobResult, now: Millis) -> Option<(String, String)> {
+    if !result.ok {
+        return None;
+    }
+
+    let read = result.read.as_ref()?;
+    let meters = JobMeters {
+        device: strip_nul(&read.device),
+        at: Millis(read.at_ms.min(now.0)).rfc3339(),
+        counters: read.counters.iter().map(|(name, count)| (name.clone(), *count)).collect(),
+    };
+    let json = serde_json::to_string(&meters).ok()?;
+    (json.len() <= MAX_DETAIL_BYTES).then_some((json, meters.device))
+}
+
+/// Closes a job with the site's result. Returns false if the site has no such open job.
 pub(crate) async fn close_job(
     store: &AdminStore,
     holder: AdmittedLink,
     result: &JobResult,
     now: Millis,
 ) -> Result<bool, LinkError> {
-    let meters = result.read.as_ref().filter(|_| result.ok).map(|read| JobMeters {
-        device: strip_nul(&read.device),
-        at: Millis(read.at_ms.min(now.0)).rfc3339(),
-        counters: read.counters.iter().map(|(name, count)| (name.clone(), *count)).collect(),
-    });
-    let stored = meters.as_ref().and_then(|meters| serde_json::to_string(meters).ok());
-    let stored = stored.filter(|json| json.len() <= MAX_DETAIL_BYTES);
+    let (meters_json, device) = storable_meters(result, now).unwrap_or_default();
     let coded = result.coded.as_ref().and_then(|coded| serde_json::to_string(coded).ok());
-    let device = meters.filter(|_| stored.is_some()).map(|meters| meters.device);
+    let coded = coded.filter(|json| json.len() <= MAX_DETAIL_BYTES).unwrap_or_default();
+
     let (mut tx, _) = store.begin_fenced(holder, now).await?;
-    // A bundle is done when its file is there, whatever the site says.
+    // A bundle job is done only once its file has arrived, whatever the site reports.
     let closed = sqlx::query(
         "UPDATE jobs SET state = CASE kind WHEN 'bundle' THEN 'failed' ELSE $1 END, detail = $2, closed_at_ms = $3,
                 argument = CASE kind WHEN 'settings' THEN '' ELSE argument END, encrypted = NULL,
@@ -180,17 +201,20 @@ pub(crate) async fn close_job(
     .bind(if result.ok { "done" } else { "failed" })
     .bind(truncate_detail(&result.detail))
     .bind(int(now.0)?)
-    .bind(stored.unwrap_or_default())
-    .bind(device.unwrap_or_default())
+    .bind(meters_json)
+    .bind(device)
     .bind(strip_nul(&result.id))
-    .bind(holder.site).bind(coded.filter(|json| json.len() <= MAX_DETAIL_BYTES).unwrap_or_default())
+    .bind(holder.site)
+    .bind(coded)
     .execute(&mut *tx)
     .await?;
-    if closed.rows_affected() > 0 {
+
+    let was_open = closed.rows_affected() > 0;
+    if was_open {
         jobs::forget_closed(&mut tx, &strip_nul(&result.id)).await?;
     }
     commit_and_signal(store, tx, None).await?;
-    Ok(closed.rows_affected() > 0)
+    Ok(was_open)
 }
 
 #[cfg(test)]
@@ -201,6 +225,7 @@ mod tests {
     fn a_long_result_is_cut_after_a_whole_word() {
         let mistakes = vec!["line 7: [[alert]] when: höchstens so viel"; 100].join("\n");
         assert_eq!(truncate_detail(&mistakes), mistakes);
+
         let cut = truncate_detail(&mistakes.repeat(9));
         assert!(
             cut.len() <= MAX_DETAIL_BYTES + " …".len() && cut.len() > MAX_DETAIL_BYTES - 50,
@@ -209,6 +234,7 @@ mod tests {
         );
         let last = cut.strip_suffix(" …").and_then(|kept| kept.split_whitespace().last()).unwrap();
         assert!(mistakes.split_whitespace().any(|word| word == last), "{last}");
+
         assert!(truncate_detail(&"x".repeat(2 * MAX_DETAIL_BYTES)).ends_with("x …"));
     }
 }

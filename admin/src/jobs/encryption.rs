@@ -1,4 +1,4 @@
-//! Encryption of the settings in waiting jobs, so that neither the database nor its log holds a secret.
+//! Encryption of the settings in open jobs, so that neither the database nor its log holds a secret.
 //!
 //! Settings are encrypted to the site's public key. For a site that has reported none, they are encrypted to
 //! the Web Admin's own key and decrypted when they are sent. That key is derived from the private key in
@@ -19,7 +19,7 @@ use crate::store::AdminStore;
 const TO_SITE: &str = "site";
 pub(super) const TO_SERVER: &str = "server";
 
-/// The Web Admin's own key for waiting jobs, the mail relay's password and the secrets of webhooks.
+/// The Web Admin's own key, which protects open jobs, the mail relay's password and the secrets of webhooks.
 pub(crate) struct ServerJobKey(Vec<u8>);
 
 impl std::fmt::Debug for ServerJobKey {
@@ -37,8 +37,8 @@ impl ServerJobKey {
         job_cipher::public_key(&self.0)
     }
 
-    pub(crate) fn decrypt(&self, job: &str, encrypted: &[u8]) -> Option<String> {
-        job_cipher::decrypt(&self.0, job, encrypted)
+    pub(crate) fn decrypt(&self, context: &str, encrypted: &[u8]) -> Option<String> {
+        job_cipher::decrypt(&self.0, context, encrypted)
     }
 }
 
@@ -66,24 +66,27 @@ pub(crate) async fn encrypt_to_server(
         Some(key) => key,
         None => public_key_from_data_dir(store).await?,
     };
+
     job_cipher::encrypt(&key, context, text).ok_or_else(|| {
         ActionError::Conflict("the key for jobs is damaged: restart `quire-admin serve`".to_owned())
     })
 }
 
-/// The server's public key while no server of this release has stored it yet.
+/// Derives the server's public key from `ca.pem`. This is needed until a server of this release has stored the key.
 async fn public_key_from_data_dir(store: &AdminStore) -> Result<Vec<u8>, ActionError> {
+    // `AdminCa::open` would create a missing file.
     let exists = store.dir.join("ca.pem").exists();
-    let Some(authority) = exists.then(|| AdminCa::open(&store.dir, clock::now()).ok()).flatten() else {
-        let why = "there is no key to encrypt the settings with: start `quire-admin serve` once";
-        return Err(ActionError::Conflict(why.to_owned()));
+    let authority = if exists { AdminCa::open(&store.dir, clock::now()).ok() } else { None };
+    let Some(authority) = authority else {
+        let reason = "there is no key to encrypt the settings with: start `quire-admin serve` once";
+        return Err(ActionError::Conflict(reason.to_owned()));
     };
+
     store.check_authority(&authority.pin()).await?;
     Ok(ServerJobKey::of(&authority).public_key())
 }
 
-/// Stores the server's public key, and encrypts the open settings jobs that the first release stored in
-/// clear.
+/// Stores the server's public key, and encrypts the open settings jobs that the first release stored as plain text.
 pub(crate) async fn prepare_job_encryption(
     store: &AdminStore,
     key: &ServerJobKey,
@@ -97,13 +100,14 @@ pub(crate) async fn prepare_job_encryption(
     .bind(&public_key)
     .execute(&mut *tx)
     .await?;
-    let clear: Vec<(String, String)> = sqlx::query_as(
+
+    let unencrypted: Vec<(String, String)> = sqlx::query_as(
         "SELECT id, argument FROM jobs
          WHERE state IN ('pending', 'sent') AND kind = 'settings' AND options IS NULL",
     )
     .fetch_all(&mut *tx)
     .await?;
-    for (id, text) in &clear {
+    for (id, text) in &unencrypted {
         sqlx::query(
             "UPDATE jobs SET argument = $1, options = $2, encrypted = $3, encrypted_to = $4
              WHERE id = $5 AND closed_at_ms IS NULL",
@@ -117,8 +121,9 @@ pub(crate) async fn prepare_job_encryption(
         .await?;
     }
     tx.commit().await?;
-    if !clear.is_empty() {
-        tracing::info!(jobs = clear.len(), "encrypted the settings of waiting jobs");
+
+    if !unencrypted.is_empty() {
+        tracing::info!(jobs = unencrypted.len(), "encrypted the settings of waiting jobs");
         let erase = match store.kind {
             DatabaseKind::Sqlite => "PRAGMA wal_checkpoint(TRUNCATE)",
             DatabaseKind::Postgres => "VACUUM FULL jobs",

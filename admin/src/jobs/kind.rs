@@ -1,4 +1,4 @@
-//! The closed list of jobs: their arguments, their limits, and their stored and wire forms.
+//! All kinds of job: their arguments, their limits, and their stored and wire forms.
 
 use quire_coordinator::privacy::has_token;
 use quire_coordinator::profile::PROFILE_JOB;
@@ -31,7 +31,7 @@ pub enum JobKind {
     Read(String),
     /// Apply settings.
     Settings(SettingsUpdate),
-    /// Put a profile (its source), which the site tries before it is in force.
+    /// Upload a profile (its source). The site tries it out before it takes effect.
     Script(String),
     /// Stop the trial of the profile with this name.
     StopTrial(String),
@@ -47,9 +47,9 @@ pub enum JobKind {
     Device(DeviceEdit),
     /// Decide which readings belong to which device.
     Identity(IdentityAction),
-    /// Move to this address of the Web Admin, `https://HOST:PORT`, once it works.
+    /// Move to this address of the Web Admin, `https://HOST:PORT`, once the site can reach it.
     Address(String),
-    /// Update all nodes to this version, or without one cancel the update.
+    /// Update all nodes to this version. `None` cancels the update.
     Update(Option<String>),
     /// Move the work of the node with this name to the others.
     Drain(String),
@@ -63,11 +63,11 @@ pub struct SettingsUpdate {
     /// TOML. It is stored only in encrypted form.
     #[serde(skip)]
     pub text: String,
-    /// Add to the settings in force instead of replacing them.
+    /// Add to the current settings instead of replacing them.
     pub merge: bool,
     /// Apply the text even if it is empty.
     pub force: bool,
-    /// Fail if the settings in force have another version.
+    /// Fail if the current settings have another version.
     pub base_version: Option<u64>,
 }
 
@@ -78,7 +78,7 @@ impl std::fmt::Debug for SettingsUpdate {
 }
 
 impl SettingsUpdate {
-    /// Whether a site of the first release would do something other than what is meant.
+    /// Whether the update needs options that a site of the first release does not know.
     pub(super) fn needs_options(&self) -> bool {
         self.merge || self.base_version.is_some()
     }
@@ -89,9 +89,8 @@ impl SettingsUpdate {
 pub struct SegmentChoice {
     /// A prefix, or the id of a network in the site report.
     pub segment: String,
-    /// Empty for every zone in which it was found.
+    /// Empty means every zone in which the network was found.
     pub zone: String,
-    /// What becomes of it.
     pub decision: SegmentVerb,
     /// Accept it even if it is larger than a /12.
     pub confirm_large: bool,
@@ -122,13 +121,10 @@ impl SegmentVerb {
 /// The arguments of a device job. `None` keeps a value, and an empty one clears it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeviceEdit {
-    /// Its id, address or serial number.
+    /// The device's id, address or serial number.
     pub device: String,
-    /// Its name.
     pub name: Option<String>,
-    /// Where it stands.
     pub location: Option<String>,
-    /// Its asset number.
     pub asset: Option<String>,
 }
 
@@ -137,27 +133,21 @@ pub struct DeviceEdit {
 #[serde(rename_all = "kebab-case")]
 pub enum IdentityAction {
     /// Two devices are one.
-    Merge {
-        /// One device.
-        into: String,
-        /// The other.
-        from: String,
-    },
+    Merge { into: String, from: String },
     /// One device is two.
     Split {
-        /// The device.
         device: String,
-        /// What only one of the two shows.
+        /// Serial numbers or MAC addresses that only one of the two devices shows.
         evidence: Vec<String>,
     },
-    /// Take a decision back.
+    /// Undo a decision.
     Undo {
-        /// Its id in the site report.
+        /// The decision's id in the site report.
         decision: u64,
     },
     /// Possible duplicates are not the same device.
     KeepApart {
-        /// Its id in the site report.
+        /// The case's id in the site report.
         case: String,
     },
 }
@@ -259,7 +249,7 @@ impl JobKind {
         }
     }
 
-    /// The wire form. Settings get that of the first release, which has no options.
+    /// Converts to the wire form. Settings use the first release's form, which has no options.
     pub(super) fn into_wire(self) -> job::What {
         match self {
             JobKind::Sweep(segment) => job::What::SweepSegment(segment),
@@ -300,7 +290,7 @@ impl JobKind {
         }
     }
 
-    /// Finds the mistakes for which no site has to be asked.
+    /// Finds the mistakes that can be detected without asking the site.
     pub(super) fn validate(&self) -> Result<(), String> {
         let argument = self.argument();
         let (what, size, limit) = match self {
@@ -308,9 +298,14 @@ impl JobKind {
             JobKind::Script(source) => ("profile", source.len(), MAX_SCRIPT_BYTES),
             _ => ("argument", self.options().map_or(argument.len(), |text| text.len()), MAX_ARGUMENT_BYTES),
         };
+        if size > limit {
+            return Err(format!("the {what} has {size} bytes, and may have {limit}"));
+        }
+        if argument.contains('\0') {
+            return Err(format!("the {what} contains a NUL character"));
+        }
+
         let problem = match self {
-            _ if size > limit => return Err(format!("the {what} has {size} bytes, and may have {limit}")),
-            _ if argument.contains('\0') => return Err(format!("the {what} contains a NUL character")),
             _ if self.device().is_some_and(|device| device.trim().is_empty()) => {
                 "name the device by its id, address or serial number"
             }
@@ -352,6 +347,7 @@ impl JobKind {
 pub fn check_settings(text: &str) -> Result<(), BadSettings> {
     settings::check_size(text)?;
     let Err(mut bad) = settings::check_masked(text) else { return Ok(()) };
+
     let is_masked: Vec<bool> = text.lines().map(|line| line.contains("masked:") || has_token(line)).collect();
     bad.problems.retain(|problem| is_masked.get(problem.line.saturating_sub(1)) != Some(&true));
     if bad.problems.is_empty() { Ok(()) } else { Err(bad) }
@@ -362,10 +358,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_that_only_the_site_knows_pass_the_check_and_mistakes_do_not() {
+    fn settings_check_accepts_masked_values_but_reports_mistakes() {
         let text = "[discovery]\nsegments = [\"10.1.0.0/24\"]\nhide = [\"masked:0123456789ab\"]\n\
                     [[snmp]]\nversion = \"2c\"\ncommunity = \"…\"\n";
         assert!(check_settings(text).is_ok());
+
         let bad = check_settings(&text.replace("/24", "/44")).unwrap_err();
         assert_eq!(bad.problems.iter().map(|problem| problem.line).collect::<Vec<_>>(), [2]);
     }

@@ -1,8 +1,8 @@
 //! Jobs: requests from the Web Admin to a site, kept open until the site reports their result.
 //!
-//! This file creates, lists, cancels and waits for jobs. `kind` is the closed list, `delivery` sends jobs and
-//! stores results, `encryption` protects waiting settings, `signal` wakes a site's stream from any process,
-//! and `status` keeps what each site says about itself. `update` has the jobs of a roll-out.
+//! This file creates, lists, cancels and waits for jobs. `kind` lists all kinds of job, `delivery` sends jobs and
+//! stores results, `encryption` protects the settings in open jobs, `signal` wakes a site's stream from any process,
+//! and `status` stores what each site reports about itself. `update` has the jobs of a roll-out.
 //!
 //! A job is sent at most once per stream, and again on each new stream until it is closed. The site uses its
 //! id to run it only once. A job says what to do, never how.
@@ -105,7 +105,7 @@ impl JobLine {
         self.closed_at.is_none()
     }
 
-    /// Whether the job waits, and no site has seen it.
+    /// Whether the job is open and was never sent to its site.
     pub fn can_cancel(&self) -> bool {
         self.is_open() && self.sent_at.is_none()
     }
@@ -192,7 +192,7 @@ struct ListedJob {
     result: Option<String>,
 }
 
-/// A job with its authors as the handle may see them.
+/// Converts a row. The users who created or cancelled the job are named only as far as the handle may see them.
 fn shown_job(store: &AdminStore, mut row: ListedJob) -> JobLine {
     row.created_by = row.created_by.map(|by| store.shown_author(by));
     if let Some(by) = row.detail.as_deref().and_then(|detail| detail.strip_prefix("cancelled by ")) {
@@ -222,8 +222,8 @@ impl From<ListedJob> for JobLine {
     }
 }
 
-/// Adds a job for a site (by key) and returns its id. A job of a kind that the site denies is added too:
-/// the site decides, and records the refusal.
+/// Adds a job for a site (by key) and returns its id. The job is added even if the site denies its kind: the site
+/// decides, and records the refusal.
 ///
 /// # Errors
 /// When the job is invalid, the site is revoked or does not know the job, or the store fails.
@@ -235,25 +235,28 @@ pub async fn add_job(
 ) -> Result<String, ActionError> {
     kind.validate().map_err(ActionError::Invalid)?;
     let available = job_availability(&store.read, site).await?;
-    if let Some(why) = available.why_unknown(kind) {
-        return Err(ActionError::Conflict(why));
+    if let Some(reason) = available.why_unknown(kind) {
+        return Err(ActionError::Conflict(reason));
     }
+
     let id = secret::random_word(16).map_err(AdminStoreError::Random)?;
-    let (encrypted, encrypted_to) = match kind {
+    let settings = match kind {
         JobKind::Settings(update) => {
             // A site of an earlier release reads only the canonical spellings.
             let text = quire_coordinator::settings::normalize(&update.text);
             Some(encrypt_settings(store, &available, &id, &text).await?)
         }
         _ => None,
-    }
-    .unzip();
+    };
+    let (encrypted, encrypted_to) = settings.unzip();
+
     let mut tx = store.begin().await?;
     // Locks the site's row, so that a revocation either sees this job or prevents it.
     let active = sqlx::query("UPDATE sites SET name = name WHERE key = $1 AND revoked_at_ms IS NULL");
     if active.bind(site).execute(&mut *tx).await?.rows_affected() == 0 {
         return Err(ActionError::Conflict("the site is revoked, and takes no jobs".to_owned()));
     }
+
     sqlx::query(
         "INSERT INTO jobs (id, site, kind, argument, state, created_at_ms, created_by, options, device,
                            encrypted, encrypted_to, made_by)
@@ -272,6 +275,7 @@ pub async fn add_job(
     .bind(store.grantor())
     .execute(&mut *tx)
     .await?;
+
     let what = match kind {
         JobKind::Drain(_) | JobKind::Resume(_) => kind.argument(),
         _ => kind.word().to_owned(),
@@ -281,13 +285,14 @@ pub async fn add_job(
     Ok(id)
 }
 
-/// Ends a job that no site has seen as `failed`, and returns it.
+/// Cancels a job that was never sent, which closes it as `failed`, and returns it.
 ///
 /// # Errors
 /// When there is no such job, it was already sent or has ended, or the store fails.
 pub async fn cancel_job(store: &AdminStore, id: &str, now: Millis) -> Result<JobLine, ActionError> {
     let not_found = || ActionError::NotFound(format!("no job `{id}`"));
     let job = job(store, id).await?.ok_or_else(not_found)?;
+
     let mut tx = store.begin().await?;
     let site: Option<i64> = sqlx::query_scalar(
         "UPDATE jobs SET state = 'failed', detail = $1, closed_at_ms = $2, encrypted = NULL,
@@ -303,16 +308,14 @@ pub async fn cancel_job(store: &AdminStore, id: &str, now: Millis) -> Result<Job
         let why = if job.is_open() { "the site already has it" } else { "it has already ended" };
         return Err(ActionError::Conflict(format!("job {id} cannot be cancelled: {why}")));
     };
+
     jobs::forget_closed(&mut tx, &job.id).await?;
     store.audit_site_in(&mut tx, site, "job.cancel", &format!("{} ({id})", job.kind)).await?;
     commit_and_signal(store, tx, None).await?;
     self::job(store, id).await?.ok_or_else(not_found)
 }
 
-/// One job.
-///
-/// # Errors
-/// [`AdminStoreError`] when the store fails.
+/// Finds a job in scope by its id.
 pub async fn job(store: &AdminStore, id: &str) -> Result<Option<JobLine>, AdminStoreError> {
     let query = sqlx::query_as(store.scoped(format!("{SELECT_JOBS} WHERE j.id = $1")));
     let row: Option<ListedJob> = query.bind(strip_nul(id)).fetch_optional(&store.read).await?;
@@ -320,15 +323,14 @@ pub async fn job(store: &AdminStore, id: &str) -> Result<Option<JobLine>, AdminS
 }
 
 /// Waits until a job has ended and returns it. After `timeout` it returns the open job.
-///
-/// # Errors
-/// [`AdminStoreError`] when the store fails.
 pub async fn wait_for_job(
     store: &AdminStore,
     id: &str,
     timeout: Duration,
 ) -> Result<Option<JobLine>, AdminStoreError> {
-    let (started, mut changes) = (Instant::now(), store.subscribe_changes());
+    let started = Instant::now();
+    let mut changes = store.subscribe_changes();
+
     loop {
         changes.mark_unchanged();
         let job = job(store, id).await?;
@@ -336,25 +338,21 @@ pub async fn wait_for_job(
         if left.is_zero() || !job.as_ref().is_some_and(JobLine::is_open) {
             return Ok(job);
         }
-        // A command hears of no changes, so it polls; a busy server hears of too many.
+
+        // A CLI process gets no change notifications, so it has to poll. A busy server gets too many, so it always
+        // sleeps for a part of the interval.
         let poll = (started.elapsed() / 10).clamp(MIN_WAIT_PAUSE, MAX_WAIT_PAUSE).min(left);
         let changed = tokio::time::timeout(poll, changes.changed());
         let _ = tokio::join!(changed, tokio::time::sleep(poll / 5));
     }
 }
 
-/// Every job, oldest first.
-///
-/// # Errors
-/// [`AdminStoreError`] when the store fails.
+/// Lists every job, oldest first.
 pub async fn jobs(scope: &ListScope) -> Result<Vec<JobLine>, AdminStoreError> {
     select_jobs(&scope.store, scope.conditions("j.site", MANAGED_SQL), "ASC", ListPage::ALL).await
 }
 
-/// A page of jobs, newest first.
-///
-/// # Errors
-/// [`AdminStoreError`] when the store fails.
+/// Lists a page of jobs, newest first.
 pub async fn recent_jobs(
     scope: &ListScope,
     filter: &JobFilter,
@@ -370,6 +368,7 @@ pub async fn recent_jobs(
             || coalesce(j.created_by, '') || ' ' || coalesce(j.detail, ''))";
         conditions.and_contains(text, &fold_case(search.trim()));
     }
+
     select_jobs(&scope.store, conditions, "DESC", page).await
 }
 

@@ -23,7 +23,7 @@ const CHANNEL: &str = "quire_jobs";
 /// Pause before the server listens again after a failure.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 
-/// Commits a change of jobs and tells all servers. `waiting` is a site that has jobs to be sent.
+/// Commits a change to jobs and signals all servers. `waiting` is a site that has jobs to be sent.
 pub(crate) async fn commit_and_signal(
     store: &AdminStore,
     mut tx: Transaction<'_, Any>,
@@ -35,6 +35,7 @@ pub(crate) async fn commit_and_signal(
         notify.execute(&mut *tx).await?;
     }
     tx.commit().await?;
+
     store.notify_changed();
     if store.kind == DatabaseKind::Sqlite && waiting.is_some() {
         // Fails when no server runs, or its queue is full.
@@ -54,7 +55,7 @@ fn send_datagram(store: &AdminStore, payload: &str) -> io::Result<usize> {
     socket.send_to_addr(payload.as_bytes(), &signal_address(store)?)
 }
 
-/// Wakes streams and live pages at each signal, until `stop`.
+/// Wakes streams and live pages at each signal until `stop` is cancelled. Returns the task's name and its result.
 pub(crate) async fn listen(
     store: AdminStore,
     wake_site: impl Fn(i64) + Sync,
@@ -66,6 +67,7 @@ pub(crate) async fn listen(
         }
         store.notify_changed();
     };
+
     let listening = async {
         loop {
             let ended = match store.kind {
@@ -78,6 +80,7 @@ pub(crate) async fn listen(
             tokio::time::sleep(RETRY_PAUSE).await;
         }
     };
+
     stop.run_until_cancelled(listening).await;
     ("job signals", Ok(()))
 }
@@ -86,6 +89,7 @@ async fn listen_for_datagrams(store: &AdminStore, handle: &(impl Fn(&str) + Sync
     let socket = UnixDatagram::bind_addr(&signal_address(store)?)?;
     socket.set_nonblocking(true)?;
     let socket = tokio::net::UnixDatagram::from_std(socket)?;
+
     let mut payload = [0; 20];
     loop {
         let length = socket.recv(&mut payload).await?;
@@ -97,9 +101,10 @@ async fn listen_for_notifications(store: &AdminStore, handle: &(impl Fn(&str) + 
     let url = store.read.connect_options().database_url.clone();
     let pool = connect_postgres(&url, open_pool).await?;
     let mut listener = PgListener::connect_with(&pool).await?;
-    // The pool's options serve one connection, so the caller reconnects.
+    // The pool's options are valid for only one connection, so the caller reconnects.
     listener.eager_reconnect(false);
     listener.listen(CHANNEL).await?;
+
     while let Some(notification) = listener.try_recv().await? {
         handle(notification.payload());
     }
@@ -108,7 +113,8 @@ async fn listen_for_notifications(store: &AdminStore, handle: &(impl Fn(&str) + 
 
 fn open_pool(options: PgConnectOptions) -> BoxFuture<'static, Result<(PgPool, PostgresRole), sqlx::Error>> {
     Box::pin(async move {
-        // After a failed test the pool would connect again, to a relay's socket whose name any local process can take by then.
+        // Connections are not tested before use. After a failed test the pool would reconnect to a relay's socket,
+        // whose name any local process may have taken by then.
         let pool =
             PgPoolOptions::new().max_connections(1).test_before_acquire(false).connect_with(options).await?;
         let role = PostgresRole::of(&mut *pool.acquire().await?).await?;

@@ -1,4 +1,4 @@
-//! What each site says about itself: the jobs that it takes, and its latest report.
+//! What each site reports about itself: the jobs that it accepts, and its latest report.
 
 use prost::Message as _;
 use quire_proto::convert;
@@ -25,7 +25,7 @@ const FIRST_RELEASE_KINDS: [&str; 6] = ["sweep", "read", "settings", "script", "
 const MAX_SUPPORT_BYTES: usize = 4 << 10;
 /// Size limit of an encoded report: twice what a site sends.
 const MAX_REPORT_BYTES: usize = 2 << 20;
-/// The most parts of a device that are offered for a split.
+/// At most this many parts of a device are offered for a split.
 const MAX_DEVICE_PARTS: i64 = 50;
 
 /// Which jobs a site takes, as of its last contact.
@@ -45,18 +45,19 @@ pub struct JobAvailability {
 
 impl JobAvailability {
     fn new(has_connected: bool, support: Option<&[u8]>) -> Self {
-        let owned = |kinds: &[&str]| kinds.iter().map(|kind| (*kind).to_owned()).collect();
         let reported = support.and_then(|support| JobSupport::decode(support).ok());
         let earlier_release = has_connected && reported.is_none();
-        let support = reported.unwrap_or_else(|| JobSupport {
-            kinds: owned(if has_connected {
-                &FIRST_RELEASE_KINDS
-            } else {
-                &quire_coordinator::settings::JOB_KINDS
-            }),
-            settings_options: !has_connected,
-            ..JobSupport::default()
+
+        let support = reported.unwrap_or_else(|| {
+            let kinds: &[&str] =
+                if has_connected { &FIRST_RELEASE_KINDS } else { &quire_coordinator::settings::JOB_KINDS };
+            JobSupport {
+                kinds: kinds.iter().map(|kind| (*kind).to_owned()).collect(),
+                settings_options: !has_connected,
+                ..JobSupport::default()
+            }
         });
+
         JobAvailability {
             kinds: support.kinds,
             denied: support.denied,
@@ -71,6 +72,7 @@ impl JobAvailability {
         if !self.kinds.iter().any(|known| known == kind) {
             return Some(self.too_old(&format!("does not support {} from here", job_label(kind))));
         }
+
         let denied_as = if kind == quire_coordinator::profile::PROFILE_JOB { "script" } else { kind };
         self.denied.iter().any(|denied| denied == denied_as).then(|| {
             format!(
@@ -82,14 +84,19 @@ impl JobAvailability {
 
     /// Why a settings job with `merge` or `base_version` would fail.
     pub fn why_no_merge(&self) -> Option<String> {
-        (!self.merge)
-            .then(|| self.too_old("can only replace its settings, without a merge or a version check"))
+        if self.merge {
+            return None;
+        }
+        Some(self.too_old("can only replace its settings, without a merge or a version check"))
     }
 
     /// Why the site would not understand a job.
     pub(super) fn why_unknown(&self, job: &JobKind) -> Option<String> {
+        if !self.kinds.iter().any(|known| known == job.word()) {
+            return self.why_not(job.word());
+        }
+
         match job {
-            _ if !self.kinds.iter().any(|known| known == job.word()) => self.why_not(job.word()),
             JobKind::Settings(update) if update.needs_options() => self.why_no_merge(),
             _ => None,
         }
@@ -105,7 +112,7 @@ impl JobAvailability {
     }
 }
 
-/// A kind of job as the object of a sentence.
+/// Names a kind of job so that it fits as the object of a sentence.
 pub(crate) fn job_label(kind: &str) -> &str {
     match kind {
         "sweep" => "sweeps",
@@ -216,10 +223,26 @@ pub(super) async fn job_availability(pool: &AnyPool, site: i64) -> Result<JobAva
     Ok(JobAvailability::new(version.is_some(), support.as_deref()))
 }
 
+/// Removes the decisions from before a sale that the handle may not see, and shows the authors of the others only as
+/// far as it may see them.
+async fn restrict_decisions(
+    store: &AdminStore,
+    site: i64,
+    report: &mut SiteReport,
+) -> Result<(), AdminStoreError> {
+    if !report.decisions.is_empty()
+        && let Some(sold) = store.hidden_until(site, SaleCutoff::Access).await?
+    {
+        report.decisions.retain(|decision| decision.at.parse().is_ok_and(|at: Millis| at > sold));
+    }
+
+    for decision in &mut report.decisions {
+        decision.by = store.shown_author(std::mem::take(&mut decision.by));
+    }
+    Ok(())
+}
+
 /// The connection and the latest report of a site (by key).
-///
-/// # Errors
-/// [`AdminStoreError`] when the store fails.
 pub async fn site_status(store: &AdminStore, site: i64) -> Result<Option<SiteStatus>, AdminStoreError> {
     let row: Option<StatusRow> = sqlx::query_as(store.scoped(
         "SELECT s.name, s.version, s.last_message_ms, s.check_in_ms, l.mode AS link_mode,
@@ -231,18 +254,20 @@ pub async fn site_status(store: &AdminStore, site: i64) -> Result<Option<SiteSta
     .fetch_optional(&store.read)
     .await?;
     let Some(row) = row else { return Ok(None) };
+
     let interval = row.check_in_ms.filter(|interval| *interval > 0);
-    let last_mode = row.check_in_ms.map(|_| if interval.is_some() { "normal" } else { "service" });
+    let last_mode = match row.check_in_ms {
+        Some(1..) => Some("normal"),
+        Some(_) => Some("service"),
+        None => None,
+    };
     let due = interval.zip(row.last_message_ms).map(|(interval, last)| last.saturating_add(interval));
+
     let mut report = row.report.and_then(|report| SiteReport::decode(report.as_slice()).ok());
-    if let Some(report) = report.as_mut().filter(|report| !report.decisions.is_empty())
-        && let Some(sold) = store.hidden_until(site, SaleCutoff::Access).await?
-    {
-        report.decisions.retain(|decision| decision.at.parse().is_ok_and(|at: Millis| at > sold));
+    if let Some(report) = &mut report {
+        restrict_decisions(store, site, report).await?;
     }
-    for decision in report.iter_mut().flat_map(|report| &mut report.decisions) {
-        decision.by = store.shown_author(std::mem::take(&mut decision.by));
-    }
+
     Ok(Some(SiteStatus {
         site: row.name,
         connected: row.link_mode.is_some(),
@@ -257,9 +282,6 @@ pub async fn site_status(store: &AdminStore, site: i64) -> Result<Option<SiteSta
 }
 
 /// The parts of a device, latest first. A device with two or more can be split.
-///
-/// # Errors
-/// [`AdminStoreError`] when the store fails.
 pub async fn device_parts(
     store: &AdminStore,
     site: i64,
@@ -276,6 +298,7 @@ pub async fn device_parts(
     .bind(MAX_DEVICE_PARTS)
     .fetch_all(&store.read)
     .await?;
+
     let part = |(evidence, address, at_ms, reading): (String, String, i64, Vec<u8>)| {
         let facts = convert::decode(&unpack(reading)).unwrap_or_default().facts;
         DevicePart {
@@ -290,8 +313,8 @@ pub async fn device_parts(
     Ok(rows.into_iter().map(part).collect())
 }
 
-/// Stores the jobs that a site takes, and returns the hash of its stored report. A leader of the first
-/// release says nothing, and would leave the report stale, so both are deleted.
+/// Stores the jobs that a site accepts, and returns the hash of its stored report. A leader of the first release sends
+/// no `support` and would let the report go stale, so both are deleted in that case.
 pub(crate) async fn put_job_support(
     tx: &mut Transaction<'_, Any>,
     site: i64,
@@ -304,6 +327,7 @@ pub(crate) async fn put_job_support(
     if support.encoded_len() > MAX_SUPPORT_BYTES {
         return Err(malformed("the list of the site's jobs is too long"));
     }
+
     let hash: Option<Vec<u8>> = sqlx::query_scalar(
         "INSERT INTO site_reports (site, job_support) VALUES ($1, $2)
          ON CONFLICT (site) DO UPDATE SET job_support = excluded.job_support
@@ -316,13 +340,15 @@ pub(crate) async fn put_job_support(
     Ok(hash.unwrap_or_default())
 }
 
+/// Whether the site has live collectors, and each of them is draining or has a problem.
 fn is_not_collecting(report: &SiteReport) -> bool {
     let mut collectors = report.nodes.iter().filter(|node| node.alive && node.role != "witness").peekable();
     collectors.peek().is_some() && collectors.all(|node| node.draining || !node.trouble.is_empty())
 }
 
-/// Versions of settings only rise, so a lower one shows that the site went back to a snapshot or a backup.
-async fn note_settings_version(
+/// Stores the version of a site's settings. Versions only rise, so a lower one shows that the site went back to a
+/// snapshot or a backup, which is recorded too.
+async fn record_settings_version(
     tx: &mut Transaction<'_, Any>,
     site: i64,
     version: u64,
@@ -333,35 +359,37 @@ async fn note_settings_version(
          WHERE key = $1 AND $2 < (SELECT settings_version FROM site_reports WHERE site = $1)",
     );
     lost.bind(site).bind(int(version)?).bind(int(now.0)?).execute(&mut **tx).await?;
+
     let latest = sqlx::query("UPDATE site_reports SET settings_version = $2 WHERE site = $1");
     Ok(latest.bind(site).bind(int(version)?).execute(&mut **tx).await.map(drop)?)
 }
 
-/// Stores what a site says has changed.
+/// Stores the changes that a site reports.
 pub(crate) async fn put_status(
     store: &AdminStore,
     holder: AdmittedLink,
     status: &StatusUpdate,
     now: Millis,
 ) -> Result<(), LinkError> {
-    let report = status.report.as_ref().map(SiteReport::encode_to_vec);
-    if report.as_ref().is_some_and(|report| report.len() > MAX_REPORT_BYTES) {
+    let received = status.report.as_ref().map(SiteReport::encode_to_vec);
+    if received.as_ref().is_some_and(|bytes| bytes.len() > MAX_REPORT_BYTES) {
         return Err(malformed(format!("a report of more than {MAX_REPORT_BYTES} bytes")));
     }
+
     let (mut tx, _) = store.begin_fenced(holder, now).await?;
     if status.jobs.is_some() {
         put_job_support(&mut tx, holder.site, status.jobs.as_ref()).await?;
     }
-    if let Some((sent, report)) = report.zip(status.report.clone().map(SiteReport::with_releases)) {
+    if let Some((received, report)) = received.zip(status.report.clone().map(SiteReport::with_releases)) {
         if let Some(settings) = &report.settings {
-            note_settings_version(&mut tx, holder.site, settings.version, now).await?;
+            record_settings_version(&mut tx, holder.site, settings.version, now).await?;
         }
         sqlx::query(
             "UPDATE site_reports SET report_sha256 = $1, report = $2, reported_at_ms = $3, node_versions = $5,
                  not_collecting = $6
              WHERE site = $4",
         )
-        .bind(secret::sha256(&sent))
+        .bind(secret::sha256(&received))
         .bind(report.encode_to_vec())
         .bind(int(now.0)?)
         .bind(holder.site)
@@ -370,6 +398,7 @@ pub(crate) async fn put_status(
         .execute(&mut *tx)
         .await?;
     }
+
     tx.commit().await?;
     store.notify_changed();
     Ok(())

@@ -10,7 +10,7 @@ use crate::jobs::JobKind;
 use crate::secret;
 use crate::store::AdminStore;
 
-/// Adds a job that updates a site to `version`, or without one cancels its update. Returns its id.
+/// Adds a job that updates a site to `version`, or cancels its update if `version` is `None`. Returns the job's id.
 pub(crate) async fn queue_update(
     store: &AdminStore,
     tx: &mut Transaction<'_, Any>,
@@ -18,10 +18,9 @@ pub(crate) async fn queue_update(
     version: Option<&str>,
     now: Millis,
 ) -> Result<String, AdminStoreError> {
-    let (id, kind) = (
-        secret::random_word(16).map_err(AdminStoreError::Random)?,
-        JobKind::Update(version.map(str::to_owned)),
-    );
+    let id = secret::random_word(16).map_err(AdminStoreError::Random)?;
+    let kind = JobKind::Update(version.map(str::to_owned));
+
     sqlx::query(
         "INSERT INTO jobs (id, site, kind, argument, state, created_at_ms, created_by)
          SELECT $1, key, $2, $3, 'pending', $4, $5 FROM sites WHERE key = $6 AND revoked_at_ms IS NULL",
@@ -56,7 +55,8 @@ pub(crate) async fn withdraw_update(
     Ok(())
 }
 
-/// Gives update jobs the manifests that their releases have now, which may have been renewed since the job was created.
+/// Attaches the current manifests to update jobs. A release's manifests may have been renewed since the job was
+/// created.
 pub(super) async fn attach_manifests(store: &AdminStore, jobs: &mut [Job]) -> Result<(), AdminStoreError> {
     for job in jobs {
         let Some(job::What::Update(update)) = &mut job.what else { continue };
@@ -65,6 +65,7 @@ pub(super) async fn attach_manifests(store: &AdminStore, jobs: &mut [Job]) -> Re
         );
         let rows: Vec<(String, Vec<u8>, Vec<u8>)> =
             rows.bind(&update.version).fetch_all(&store.streams).await?;
+
         for (platform, manifest, signature) in rows {
             update.manifests.push(JobManifest {
                 platform,

@@ -20,18 +20,20 @@ pub(crate) struct AddressJobLine {
     pub(crate) error: Option<String>,
 }
 
-/// Adds an `address` job for every enrolled site that knows the kind.
+/// Adds an `address` job for every enrolled site that knows this kind of job.
 pub(crate) async fn announce(
     store: &AdminStore,
     url: String,
     now: Millis,
 ) -> Result<Vec<AddressJobLine>, ActionError> {
     store.require_all_customers("change the Web Admin's address")?;
-    let (kind, mut lines) = (JobKind::Address(url), Vec::new());
+
+    let kind = JobKind::Address(url);
+    let mut lines = Vec::new();
     for site in store.sites(now).await?.into_iter().filter(|site| site.state == "enrolled") {
         let (job, error) = match add_job(store, site.key, &kind, now).await {
             Ok(id) => (Some(id), None),
-            Err(ActionError::Conflict(why)) => (None, Some(why)),
+            Err(ActionError::Conflict(reason)) => (None, Some(reason)),
             Err(error) => return Err(error),
         };
         lines.push(AddressJobLine { site: site.name, job, error });

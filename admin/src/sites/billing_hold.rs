@@ -1,4 +1,4 @@
-//! The alert "billing on hold", which is open while the recovery from a restore keeps bills back.
+//! The alert "billing on hold", which is open while the recovery from a restore holds bills back.
 
 use std::time::Duration;
 
@@ -14,33 +14,31 @@ use crate::store::delivery_queue::has_held_bills;
 use crate::store::recovery::{held_sites, undecided_since};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
-const WHAT: &str = "The Web Admin was restored, and bills wait for sites to catch up or for an admin. Open Recovery from Home";
+const ALERT_TEXT: &str = "The Web Admin was restored, and bills wait for sites to catch up or for an admin. Open Recovery from Home";
 
-/// The hold, if periods wait for sites or for a review, or final bills are not sent.
+/// The alert to raise, if periods wait for sites or for a review, or if final bills are held back.
 pub(crate) async fn billing_hold(store: &AdminStore) -> Result<Option<DealerAlert>, AdminStoreError> {
     let mut connection = store.read.acquire().await?;
     let Some(since) = undecided_since(&mut connection).await? else { return Ok(None) };
     let site = held_sites(&mut connection).await?.first().copied();
     drop(connection);
+
     let is_held =
         site.is_some() || has_held_bills(store).await? || !customers_to_review(store).await?.is_empty();
     Ok(is_held.then(|| DealerAlert {
         cause: format!("recovery-{}", since.0),
         site: site.unwrap_or_default(),
-        what: WHAT.to_owned(),
+        what: ALERT_TEXT.to_owned(),
     }))
 }
 
 /// Raises or clears the alert.
-///
-/// # Errors
-/// [`AdminStoreError`] when the store fails.
 pub async fn check_billing_hold(store: &AdminStore, now: Millis) -> Result<(), AdminStoreError> {
     let hold = billing_hold(store).await?;
     set_dealer_alert(store, "billing on hold", hold, "billing goes on", now).await
 }
 
-/// Keeps the alert up to date until `stop`. Every server runs it.
+/// Keeps the alert up to date until `stop` is cancelled. Every server runs it.
 pub(crate) async fn run(store: AdminStore, stop: CancellationToken) -> (&'static str, anyhow::Result<()>) {
     let checking = async {
         loop {
@@ -50,6 +48,7 @@ pub(crate) async fn run(store: AdminStore, stop: CancellationToken) -> (&'static
             }
         }
     };
+
     stop.run_until_cancelled(checking).await;
     ("billing hold", Ok(()))
 }

@@ -1,4 +1,5 @@
-//! Enrolment: binds a cluster to the site of a one-time code. A site keeps its key, and so all its data, through any number of them.
+//! Enrolment, which binds a cluster to the site of a one-time code. A site keeps its key, and so all its data, through
+//! any number of enrolments.
 
 use quire_proto::id::Millis;
 use sqlx::{Any, AssertSqlSafe, Transaction};
@@ -18,31 +19,32 @@ pub(crate) struct SiteRegistration<'a> {
     pub(crate) code: &'a str,
     pub(crate) cluster_id: &'a [u8],
     pub(crate) cluster_name: &'a str,
-    /// Of the encoded certificate requests.
+    /// The hash of the encoded certificate requests.
     pub(crate) request_sha256: &'a [u8],
     pub(crate) nodes: &'a [(u64, String)],
 }
 
-/// Ends a site's enrolment, and lets it wait for the next one under a new id, which it returns. Certificates name the id, so those of
-/// the earlier cluster become invalid.
+/// Ends a site's enrolment, and lets it wait for the next one under a new id, which it returns. Certificates contain
+/// the id, so those of the earlier cluster become invalid.
 pub(super) async fn reopen(
     tx: &mut Transaction<'_, Any>,
     site: i64,
     now: Millis,
 ) -> Result<String, AdminStoreError> {
     end_enrolment(tx, site, now).await?;
-    let keep = sqlx::query(
+    let archive = sqlx::query(
         "INSERT INTO former_enrolments (id, site, created_at_ms, cluster_id, cluster_name, enrolled_at_ms, revoked_at_ms)
          SELECT id, key, created_at_ms, cluster_id, cluster_name, enrolled_at_ms, revoked_at_ms FROM sites WHERE key = $1
          ON CONFLICT DO NOTHING",
     );
-    keep.bind(site).execute(&mut **tx).await?;
+    archive.bind(site).execute(&mut **tx).await?;
+
     let id = random_word(SITE_ID_CHARS)?;
     clear_enrolment(tx, site, &id, now).await?;
     Ok(id)
 }
 
-/// Gives a revoked site another id, and forgets what it reported of its cluster.
+/// Reactivates a revoked site under another id, and erases what it reported about its cluster.
 async fn clear_enrolment(
     tx: &mut Transaction<'_, Any>,
     site: i64,
@@ -59,6 +61,7 @@ async fn clear_enrolment(
          WHERE key = $1",
     );
     clear.bind(site).bind(id).bind(int(now.0)?).execute(&mut **tx).await?;
+
     for table in ["links", "site_reports", "rollout_sites"] {
         sqlx::query(AssertSqlSafe(format!("DELETE FROM {table} WHERE site = $1")))
             .bind(site)
@@ -68,13 +71,14 @@ async fn clear_enrolment(
     Ok(())
 }
 
-/// What users gave a site, as opposed to what it has collected.
+/// The columns that users gave a site, as opposed to what it has collected.
 const LABELS_SQL: &str =
     "name, folded, short_name, created_at_ms, code_sha256, code_expires_ms, code_made_by, overdue_after_ms,
     account_number, address, contacts, notes, cluster_id, cluster_name, enrolled_at_ms";
 
-/// Lets a cluster keep its devices if it is enrolled under another name of its customer: the revoked site that has them and the new
-/// one, which has none, exchange their names and details. Returns the key of the site that is to be enrolled.
+/// Lets a cluster keep its devices when it is enrolled as another site of the same customer. The revoked site, which
+/// has the devices, and the new one, which has none, swap their names and details. Returns the key of the site to
+/// enrol.
 async fn take_over_revoked(
     tx: &mut Transaction<'_, Any>,
     new: &CodeRow,
@@ -88,7 +92,8 @@ async fn take_over_revoked(
     let revoked: Option<(i64, String)> =
         revoked.bind(new.key).bind(cluster_id).fetch_optional(&mut **tx).await?;
     let Some((key, old_id)) = revoked else { return Ok(new.key) };
-    // Both stay revoked meanwhile, because the names of other sites are unique.
+
+    // Swaps through a spare row. Both sites stay revoked meanwhile, because the names of unrevoked sites are unique.
     let spare = sqlx::query_scalar(AssertSqlSafe(format!(
         "INSERT INTO sites (id, revoked_at_ms, {LABELS_SQL}) SELECT $2, revoked_at_ms, {LABELS_SQL} FROM sites WHERE key = $1 RETURNING key"
     )));
@@ -101,6 +106,7 @@ async fn take_over_revoked(
         copy.bind(to).bind(from).bind(id).bind(spare).execute(&mut **tx).await?;
     }
     sqlx::query("DELETE FROM sites WHERE key = $1").bind(spare).execute(&mut **tx).await?;
+
     sqlx::query("UPDATE jobs SET site = $1 WHERE site = $2")
         .bind(key)
         .bind(new.key)
@@ -110,8 +116,9 @@ async fn take_over_revoked(
     Ok(key)
 }
 
-/// Takes the devices and nodes of a site's former cluster out of its lists, unless that cluster is the one that enrols. Its machines
-/// follow when the new cluster reads them. Node removals never stay: an unauthorised node may have reported them.
+/// Takes the devices and nodes of a site's former cluster out of its lists, unless that cluster is the one that
+/// enrols. The machines carry over when the new cluster reads them. Node removals are always undone, because an
+/// unauthorised node may have reported them.
 async fn retire_former_cluster(
     tx: &mut Transaction<'_, Any>,
     site: i64,
@@ -126,17 +133,19 @@ async fn retire_former_cluster(
         let admit = sqlx::query(
             "UPDATE nodes SET removed_at_ms = NULL, instance = NULL, former_instance = NULL WHERE site = $1",
         );
-        return Ok(admit.bind(site).execute(&mut **tx).await.map(drop)?);
+        admit.bind(site).execute(&mut **tx).await?;
+        return Ok(());
     }
+
     sqlx::query("DELETE FROM nodes WHERE site = $1").bind(site).execute(&mut **tx).await?;
     let retire = sqlx::query(
         "UPDATE devices SET replaced_at_ms = $2, expired_at_ms = coalesce(nullif(expired_at_ms, 0), $2) WHERE site = $1 AND replaced_at_ms = 0",
     );
     if retire.bind(site).bind(int(now.0)?).execute(&mut **tx).await?.rows_affected() > 0 {
-        let count = sqlx::query(
+        let reset_count = sqlx::query(
             "UPDATE sites SET device_count = 0, devices_from_ms = coalesce(ended_ms, 0) WHERE key = $1",
         );
-        count.bind(site).execute(&mut **tx).await?;
+        reset_count.bind(site).execute(&mut **tx).await?;
     }
     Ok(())
 }
@@ -150,7 +159,7 @@ struct CodeRow {
     request_sha256: Option<Vec<u8>>,
 }
 
-/// Compares with every code in the same time, so that a caller learns nothing from how long it took.
+/// Finds the site of a code. It compares with every site's code in constant time, so that timing reveals nothing.
 async fn find_code(tx: &mut Transaction<'_, Any>, code: &str) -> Result<Option<CodeRow>, sqlx::Error> {
     let hash = secret::sha256(secret::ungrouped(code).as_bytes());
     let rows: Vec<CodeRow> = sqlx::query_as(
@@ -158,12 +167,17 @@ async fn find_code(tx: &mut Transaction<'_, Any>, code: &str) -> Result<Option<C
     )
     .fetch_all(&mut **tx)
     .await?;
-    Ok(rows.into_iter().fold(None, |found, row| {
-        if secret::constant_time_eq(&row.code_sha256, &hash) { Some(row) } else { found }
-    }))
+
+    let mut found = None;
+    for row in rows {
+        if secret::constant_time_eq(&row.code_sha256, &hash) {
+            found = Some(row);
+        }
+    }
+    Ok(found)
 }
 
-/// Binds the site of a code to a cluster. Gives the site's id and name.
+/// Binds the site of a code to a cluster. Returns the site's id and name.
 pub(crate) async fn register(
     store: &AdminStore,
     registration: &SiteRegistration<'_>,
@@ -180,36 +194,21 @@ pub(super) async fn register_as(
     now: Millis,
 ) -> Result<(String, String), RegisterError> {
     let mut tx = store.begin().await?;
-    // With a new code come new certificates, which whoever spoke before does not have: its epoch counts no longer. So
-    // a node that claimed the highest of all numbers is got rid of; and so is a mark that the site does not believe,
-    // because this database is a backup or a node lied. What is sent again is known by its reading's id. It comes first
-    // (and is undone with a refusal), because whoever else registers this cluster waits for its row.
-    sqlx::query(
-        "INSERT INTO clusters (cluster_id) VALUES ($1)
-         ON CONFLICT (cluster_id) DO UPDATE SET epoch = 0, epoch_node = 0, through = NULL",
-    )
-    .bind(registration.cluster_id)
-    .execute(&mut *tx)
-    .await?;
+    // This comes first, because a concurrent registration of this cluster then waits for its row. A refusal rolls it back.
+    reset_cluster(&mut tx, registration.cluster_id).await?;
+
     let mut site = find_code(&mut tx, registration.code).await?.ok_or(RegisterError::Wrong)?;
     match &site.request_sha256 {
-        // The reply got lost and the same keys ask again.
+        // The reply was lost, and the cluster asks again with the same keys.
         Some(used) if secret::constant_time_eq(used, registration.request_sha256) => {
             return Ok((site.id, site.name));
         }
         Some(_) => return Err(RegisterError::Used),
         None => {}
     }
-    // The update locks the row, so a move of the site either cancels the code first or waits for the enrolment.
-    let valid = format!(
-        "UPDATE sites SET code_made_by = code_made_by WHERE key = $1 AND code_sha256 = $2 AND code_expires_ms >= $3 AND {}",
-        code_holds_sql()
-    );
-    let valid = sqlx::query(AssertSqlSafe(valid)).bind(site.key).bind(&site.code_sha256).bind(int(now.0)?);
-    if valid.execute(&mut *tx).await?.rows_affected() == 0 {
-        return Err(RegisterError::Expired);
-    }
-    // It matches nothing if another cluster has just used the same code.
+    lock_valid_code(&mut tx, &site, now).await?;
+
+    // An enrolled site is reopened. The query matches nothing if another cluster has just used the same code.
     let enrolled = sqlx::query(
         "SELECT key FROM sites WHERE key = $1 AND cluster_id IS NOT NULL AND request_sha256 IS NULL AND revoked_at_ms IS NULL",
     );
@@ -220,22 +219,9 @@ pub(super) async fn register_as(
     if let Some(name) = other.bind(registration.cluster_id).fetch_optional(&mut *tx).await? {
         return Err(RegisterError::Enrolled(name));
     }
+
     site.key = take_over_revoked(&mut tx, &site, registration.cluster_id, now).await?;
-    let bound = sqlx::query(
-        "UPDATE sites SET cluster_id = $1, cluster_name = $2, request_sha256 = $3, enrolled_at_ms = $4
-         WHERE key = $5 AND cluster_id IS NULL AND revoked_at_ms IS NULL",
-    )
-    .bind(registration.cluster_id)
-    .bind(registration.cluster_name)
-    .bind(registration.request_sha256)
-    .bind(int(now.0)?)
-    .bind(site.key)
-    .execute(&mut *tx)
-    .await?;
-    // Another cluster was quicker.
-    if bound.rows_affected() == 0 {
-        return Err(RegisterError::Used);
-    }
+    bind_cluster(&mut tx, site.key, registration, now).await?;
     if let Some(id) = lost_id {
         sqlx::query("UPDATE sites SET id = $1 WHERE key = $2")
             .bind(id)
@@ -244,16 +230,77 @@ pub(super) async fn register_as(
             .await?;
         site.id = id.to_owned();
     }
-    let known = sqlx::query("DELETE FROM unknown_sites WHERE cluster_id = $1");
-    known.bind(registration.cluster_id).execute(&mut *tx).await?;
+
+    let delete_unknown = sqlx::query("DELETE FROM unknown_sites WHERE cluster_id = $1");
+    delete_unknown.bind(registration.cluster_id).execute(&mut *tx).await?;
     retire_former_cluster(&mut tx, site.key, registration.cluster_id, now).await?;
     for (node, name) in registration.nodes {
         put_node(&mut tx, site.key, *node, name).await?;
     }
     begin_billing(store, &mut tx, site.key, now).await?;
+
     let cluster = store.acting_as(&format!("cluster {}", registration.cluster_name));
     cluster.audit_site_in(&mut tx, site.key, "site.enroll", "").await?;
     tx.commit().await?;
     store.notify_changed();
     Ok((site.id, site.name))
+}
+
+/// Resets a cluster's epoch and its `through` mark, and locks its row.
+///
+/// A new code comes with new certificates, which the previous sender does not have, so its epoch no longer counts. That
+/// removes a node that claimed the highest possible epoch. It also removes a mark that the site does not accept, because
+/// this database is a backup or a node lied. Readings that are sent again are recognised by their ids.
+async fn reset_cluster(tx: &mut Transaction<'_, Any>, cluster_id: &[u8]) -> Result<(), sqlx::Error> {
+    sqlx::query(
+        "INSERT INTO clusters (cluster_id) VALUES ($1)
+         ON CONFLICT (cluster_id) DO UPDATE SET epoch = 0, epoch_node = 0, through = NULL",
+    )
+    .bind(cluster_id)
+    .execute(&mut **tx)
+    .await?;
+    Ok(())
+}
+
+/// Checks that a site's code is still valid, and locks the site's row. A concurrent move of the site thus either
+/// cancels the code first, or waits for the enrolment.
+async fn lock_valid_code(
+    tx: &mut Transaction<'_, Any>,
+    site: &CodeRow,
+    now: Millis,
+) -> Result<(), RegisterError> {
+    let sql = format!(
+        "UPDATE sites SET code_made_by = code_made_by WHERE key = $1 AND code_sha256 = $2 AND code_expires_ms >= $3 AND {}",
+        code_holds_sql()
+    );
+    let valid = sqlx::query(AssertSqlSafe(sql)).bind(site.key).bind(&site.code_sha256).bind(int(now.0)?);
+    if valid.execute(&mut **tx).await?.rows_affected() == 0 {
+        return Err(RegisterError::Expired);
+    }
+    Ok(())
+}
+
+/// Stores the cluster in the site's row. Fails if another cluster was quicker.
+async fn bind_cluster(
+    tx: &mut Transaction<'_, Any>,
+    site: i64,
+    registration: &SiteRegistration<'_>,
+    now: Millis,
+) -> Result<(), RegisterError> {
+    let bound = sqlx::query(
+        "UPDATE sites SET cluster_id = $1, cluster_name = $2, request_sha256 = $3, enrolled_at_ms = $4
+         WHERE key = $5 AND cluster_id IS NULL AND revoked_at_ms IS NULL",
+    )
+    .bind(registration.cluster_id)
+    .bind(registration.cluster_name)
+    .bind(registration.request_sha256)
+    .bind(int(now.0)?)
+    .bind(site)
+    .execute(&mut **tx)
+    .await?;
+
+    if bound.rows_affected() == 0 {
+        return Err(RegisterError::Used);
+    }
+    Ok(())
 }

@@ -1,7 +1,8 @@
 //! Install links: a public page from which a customer's IT installs and connects a site.
 //!
-//! The link's secret is the site's one-time code, with a longer life. So opening the page uses nothing up, and whatever ends a
-//! code ends the link. Downloads take the code's hash instead, because their URL appears in process lists.
+//! The link's secret is the site's one-time code, with a longer lifetime. So opening the page does not use the link
+//! up, and whatever invalidates a code invalidates the link. Downloads use the code's hash instead, because their URL
+//! appears in process lists.
 //!
 //! Invariant: only a site without a cluster gets a link, so a link never replaces a cluster.
 
@@ -56,14 +57,15 @@ pub(crate) fn downloads_url(console_url: &str, code: &str) -> String {
     format!("{console_url}/download/{}", HEXLOWER.encode(&code_hash(code)))
 }
 
-/// Creates a site's link, in place of its earlier link or connection string. A revoked site is added again.
+/// Creates a site's link, which replaces its earlier link or connection string. A revoked site is added again.
 pub(crate) async fn create(
     store: &AdminStore,
     name: &str,
     new: &NewInstallLink,
     now: Millis,
 ) -> Result<SiteCode, ActionError> {
-    let (mut site, days) = (store.site(name, now).await?, new.days.unwrap_or(DEFAULT_DAYS));
+    let mut site = store.site(name, now).await?;
+    let days = new.days.unwrap_or(DEFAULT_DAYS);
     if !(1..=MAX_DAYS).contains(&days) {
         return Err(ActionError::Invalid(format!("an install link is valid for 1 to {MAX_DAYS} days")));
     }
@@ -71,49 +73,41 @@ pub(crate) async fn create(
         add_site_to(store, &site.name, Some(&site.customer), now).await?;
         site = store.site(name, now).await?;
     }
-    let (code, expires_at) = (random_word(CODE_CHARS)?, Millis(now.0.saturating_add(days * DAY_MS)));
+
+    let code = random_word(CODE_CHARS)?;
+    let expires_at = Millis(now.0.saturating_add(days * DAY_MS));
     let mut tx = store.begin().await?;
     let renew = sqlx::query(
         "UPDATE sites SET code_sha256 = $1, code_expires_ms = $2, request_sha256 = NULL
          WHERE key = $3 AND cluster_id IS NULL AND revoked_at_ms IS NULL",
     );
-    if renew
-        .bind(code_hash(&code))
-        .bind(int(expires_at.0)?)
-        .bind(site.key)
-        .execute(&mut *tx)
-        .await?
-        .rows_affected()
-        == 0
-    {
+    let renew = renew.bind(code_hash(&code)).bind(int(expires_at.0)?).bind(site.key);
+    if renew.execute(&mut *tx).await?.rows_affected() == 0 {
         return Err(ActionError::Conflict(format!(
             "`{}` is connected already: to replace its installation, make a new connection string",
             site.name
         )));
     }
+
     store.record_code_grantor(&mut tx, site.key).await?;
     let link = sqlx::query(
         "INSERT INTO install_links (site, code_sha256) VALUES ($1, $2)
          ON CONFLICT (site) DO UPDATE SET code_sha256 = excluded.code_sha256",
     );
     link.bind(site.key).bind(code_hash(&code)).execute(&mut *tx).await?;
+
     let recipient = new.recipient().map(|address| format!(", for {address}")).unwrap_or_default();
-    store
-        .audit_site_in(
-            &mut tx,
-            site.key,
-            "install-link.create",
-            &format!("until {}{recipient}", expires_at.rfc3339()),
-        )
-        .await?;
+    let detail = format!("until {}{recipient}", expires_at.rfc3339());
+    store.audit_site_in(&mut tx, site.key, "install-link.create", &detail).await?;
     tx.commit().await?;
     store.notify_changed();
     Ok(SiteCode { site: site.name, customer: site.customer, code, expires_at })
 }
 
-/// Ends a site's link, and with it the commands that were copied from its page.
+/// Invalidates a site's link, and with it the commands that were copied from its page.
 pub(crate) async fn revoke(store: &AdminStore, name: &str, now: Millis) -> Result<(), ActionError> {
     let site = store.site(name, now).await?;
+
     let mut tx = store.begin().await?;
     let end = sqlx::query(
         "UPDATE sites SET code_sha256 = $1, code_expires_ms = $2 - 1
@@ -123,6 +117,7 @@ pub(crate) async fn revoke(store: &AdminStore, name: &str, now: Millis) -> Resul
     if end.execute(&mut *tx).await?.rows_affected() == 0 {
         return Err(ActionError::Conflict(format!("`{}` has no unused install link", site.name)));
     }
+
     store.audit_site_in(&mut tx, site.key, "install-link.revoke", "").await?;
     tx.commit().await?;
     store.notify_changed();
@@ -138,7 +133,8 @@ fn valid_links_sql(condition: &str) -> String {
     )
 }
 
-/// The site's short name and the expiry of the valid link with this hash. `store` must be unrestricted.
+/// Finds the valid link with this hash, and returns its site's short name and its expiry. `store` must be
+/// unrestricted.
 pub(crate) async fn find(
     store: &AdminStore,
     hash: &[u8],
@@ -151,7 +147,7 @@ pub(crate) async fn find(
     Ok(row.map(|(_, site, expires_ms)| (site, Millis(uint(expires_ms)))))
 }
 
-/// Until when each valid link in scope lasts, by the key of its site.
+/// The expiry of each valid link in scope, by the key of its site.
 pub(crate) async fn expiries(
     store: &AdminStore,
     now: Millis,
@@ -170,6 +166,7 @@ pub(crate) async fn invitation(
     let company = store.dealer().await?.company.unwrap_or_else(|| "Your printer dealer".to_owned());
     let site = store.short_site_names().await?.of(&link.site);
     let until = quire_web::exact(&link.expires_at.rfc3339());
+
     let text = format!(
         "{company} asks you to install Quire at {site}. It reads the meters and supply levels of your printers.\n\n\
          This page has the download, the ports, and one command for Debian or Windows:\n\n{url}\n\n\

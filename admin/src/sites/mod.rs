@@ -1,7 +1,7 @@
 //! Management of sites: adding, new one-time codes, renaming, moving to another customer, and revoking.
 //! `recovery` and `unknown` have what an admin does after a restore, and `address` announces a new address.
 //!
-//! Invariant: a site's key is permanent. An enrolment, a new name and a move to another customer change its row, and copy nothing.
+//! Invariant: a site's key is permanent. Enrolling, renaming and moving a site change its row, and copy nothing.
 
 pub(crate) mod address;
 pub(crate) mod billing_hold;
@@ -38,12 +38,12 @@ pub(crate) const CODE_TTL_MS: u64 = 24 * 60 * 60 * 1000;
 pub(crate) struct SiteCode {
     pub(crate) site: String,
     pub(crate) customer: String,
-    /// In groups, for typing.
+    /// Split into groups, for easier typing.
     pub(crate) code: String,
     pub(crate) expires_at: Millis,
 }
 
-/// 120 bits: not to be guessed within a day, whatever the rate.
+/// 120 bits, which cannot be guessed within a day at any rate of attempts.
 const CODE_CHARS: usize = 24;
 const SITE_ID_CHARS: usize = 16;
 
@@ -55,7 +55,8 @@ fn name_taken(name: &str) -> String {
     format!("a site named `{name}` exists already: choose another name")
 }
 
-/// Names a site for the customer `to`, and returns the full name. A site that moves loses its former customer's name.
+/// Renames a site and assigns it to the customer `to`. Returns its full name. A site that moves loses its former
+/// customer's name as a suffix.
 async fn rename(
     tx: &mut Transaction<'_, Any>,
     site: &SiteLine,
@@ -66,7 +67,8 @@ async fn rename(
     let short: String = short.bind(site.key).fetch_one(&mut **tx).await?;
     let wanted = if new_name == site.name { &short } else { new_name };
     let SiteName { full, short } =
-        choose_name(tx, wanted, (to.key, &to.name), NamePurpose::Change(&site.folded)).await?;
+        choose_name(tx, wanted, to.key, &to.name, NamePurpose::Change(&site.folded)).await?;
+
     let update = sqlx::query(
         "UPDATE sites SET name = $1, folded = $2, short_name = $3, customer = $4 WHERE key = $5 AND customer = (SELECT key FROM customers WHERE name = $6)",
     );
@@ -82,7 +84,7 @@ async fn rename(
     Ok(full)
 }
 
-/// Its code's hash is empty, so no cluster can enrol until a code is made.
+/// Inserts a site and returns its key. Its code's hash is empty, so no cluster can enrol until a code is created.
 async fn insert_site(
     tx: &mut Transaction<'_, Any>,
     name: &str,
@@ -93,8 +95,11 @@ async fn insert_site(
         "INSERT INTO sites (id, name, folded, created_at_ms, code_sha256, code_expires_ms, customer) VALUES ($1, $2, $3, $4, $5, 0, $6)
          RETURNING key",
     );
-    let insert = insert.bind(random_word(SITE_ID_CHARS)?).bind(name).bind(fold_case(name)).bind(int(now.0)?);
     insert
+        .bind(random_word(SITE_ID_CHARS)?)
+        .bind(name)
+        .bind(fold_case(name))
+        .bind(int(now.0)?)
         .bind(Vec::<u8>::new())
         .bind(customer)
         .fetch_one(&mut **tx)
@@ -102,22 +107,25 @@ async fn insert_site(
         .map_err(ActionError::if_duplicate(name_taken(name)))
 }
 
-/// Adds a site without a code to a customer, given by key and name, and returns its key.
+/// Adds a site without a code to a customer, and returns the site's key.
 pub(crate) async fn add_site_without_code(
     store: &AdminStore,
     tx: &mut Transaction<'_, Any>,
     name: &str,
-    customer: (i64, &str),
+    customer_key: i64,
+    customer_name: &str,
     now: Millis,
 ) -> Result<i64, ActionError> {
-    let SiteName { full, short } = choose_name(tx, name, customer, NamePurpose::Import).await?;
-    let key = insert_site(tx, &full, customer.0, now).await?;
+    let SiteName { full, short } =
+        choose_name(tx, name, customer_key, customer_name, NamePurpose::Import).await?;
+
+    let key = insert_site(tx, &full, customer_key, now).await?;
     sqlx::query("UPDATE sites SET short_name = $1 WHERE key = $2")
         .bind(short)
         .bind(key)
         .execute(&mut **tx)
         .await?;
-    store.audit_site_in(tx, key, "site.add", &format!("of {}", customer.1)).await?;
+    store.audit_site_in(tx, key, "site.add", &format!("of {customer_name}")).await?;
     Ok(key)
 }
 
@@ -129,7 +137,7 @@ pub async fn add_site(store: &AdminStore, name: &str, now: Millis) -> Result<Str
     Ok(add_site_to(store, name, None, now).await?.code)
 }
 
-/// Adds a site to a customer in scope. A revoked site of that name and customer goes on.
+/// Adds a site to a customer in scope. If that customer has a revoked site of this name, that site is reopened.
 pub(crate) async fn add_site_to(
     store: &AdminStore,
     name: &str,
@@ -141,16 +149,27 @@ pub(crate) async fn add_site_to(
         Some(customer) => store.customer(customer).await?,
         None => implied_customer(store, &site, now).await?,
     };
-    let (code, expires_at) = (random_word(CODE_CHARS)?, Millis(now.0.saturating_add(CODE_TTL_MS)));
+    let code = random_word(CODE_CHARS)?;
+    let expires_at = Millis(now.0.saturating_add(CODE_TTL_MS));
+
     let mut tx = store.begin_account_change().await?;
     require_contract(&mut tx, customer.key).await?;
     let SiteName { full: site, short } =
-        choose_name(&mut tx, &site, (customer.key, &customer.name), NamePurpose::Add).await?;
-    let revoked = sqlx::query_scalar("SELECT max(key) FROM sites WHERE folded = $1 AND customer = $2");
-    let key = match revoked.bind(fold_case(&site)).bind(customer.key).fetch_one(&mut *tx).await? {
-        Some(key) => enrolment::reopen(&mut tx, key, now).await.map(|_| key)?,
+        choose_name(&mut tx, &site, customer.key, &customer.name, NamePurpose::Add).await?;
+    let revoked: Option<i64> =
+        sqlx::query_scalar("SELECT max(key) FROM sites WHERE folded = $1 AND customer = $2")
+            .bind(fold_case(&site))
+            .bind(customer.key)
+            .fetch_one(&mut *tx)
+            .await?;
+    let key = match revoked {
+        Some(key) => {
+            enrolment::reopen(&mut tx, key, now).await?;
+            key
+        }
         None => insert_site(&mut tx, &site, customer.key, now).await?,
     };
+
     let update = sqlx::query(
         "UPDATE sites SET name = $1, short_name = $2, code_sha256 = $3, code_expires_ms = $4 WHERE key = $5",
     );
@@ -159,6 +178,7 @@ pub(crate) async fn add_site_to(
     update.bind(key).execute(&mut *tx).await?;
     store.record_code_grantor(&mut tx, key).await?;
     store.audit_site_in(&mut tx, key, "site.add", &format!("of {}", customer.name)).await?;
+
     tx.commit().await?;
     store.notify_changed();
     Ok(SiteCode { site, customer: customer.name, code: secret::grouped(&code), expires_at })
@@ -170,21 +190,24 @@ async fn implied_customer(store: &AdminStore, site: &str, now: Millis) -> Result
     if let Some(former) = store.sites_named(Some(site), now).await?.into_iter().max_by_key(|site| site.key) {
         return store.customer(&former.customer).await;
     }
+
     let customers = store.customers().await?;
     let is_only = customers.len() == 1;
     let implied = customers.into_iter().find(|customer| customer.default || is_only);
     implied.ok_or_else(|| ActionError::Invalid("name the site's customer".to_owned()))
 }
 
-/// Makes a new one-time code for a site, in place of any earlier one. A cluster that is enrolled keeps
-/// reporting until the code is used. A revoked site is added again.
+/// Creates a new one-time code for a site, which replaces any earlier one. An enrolled cluster keeps reporting until
+/// the code is used. A revoked site is added again.
 pub(crate) async fn renew_site_code(
     store: &AdminStore,
     name: &str,
     now: Millis,
 ) -> Result<SiteCode, ActionError> {
     let site = store.site(name, now).await?;
-    let (code, expires_at) = (random_word(CODE_CHARS)?, Millis(now.0.saturating_add(CODE_TTL_MS)));
+    let code = random_word(CODE_CHARS)?;
+    let expires_at = Millis(now.0.saturating_add(CODE_TTL_MS));
+
     let mut tx = store.begin().await?;
     let renewed = sqlx::query(
         "UPDATE sites SET code_sha256 = $1, code_expires_ms = $2, request_sha256 = NULL
@@ -195,6 +218,7 @@ pub(crate) async fn renew_site_code(
         tx.rollback().await?;
         return add_site_to(store, &site.name, Some(&site.customer), now).await;
     }
+
     store.record_code_grantor(&mut tx, site.key).await?;
     store.audit_site_in(&mut tx, site.key, "site.code", "").await?;
     tx.commit().await?;
@@ -213,12 +237,12 @@ pub async fn change_site(
     new_customer: Option<&str>,
     now: Millis,
 ) -> Result<SiteLine, ActionError> {
-    Ok(change_site_on(store, name, new_name, new_customer, ChangeDate { from: None, preview: false, now })
-        .await?
-        .0)
+    let date = ChangeDate { from: None, preview: false, now };
+    let (site, _) = change_site_on(store, name, new_name, new_customer, date).await?;
+    Ok(site)
 }
 
-/// Like [`change_site`], with the day from which the other customer pays, and with the effect on the bills.
+/// Like [`change_site`], but takes the day from which the new customer pays, and also returns the effect on the bills.
 ///
 /// # Errors
 /// As [`change_site`], and for a day in a final period.
@@ -229,54 +253,61 @@ pub async fn change_site_on(
     new_customer: Option<&str>,
     date: ChangeDate<'_>,
 ) -> Result<(SiteLine, Vec<BillEffect>), ActionError> {
-    let (site, now) = (store.site(name, date.now).await?, date.now);
-    let mut new_name = new_name.map_or_else(|| Ok(site.name.clone()), |name| checked_name("site", name))?;
+    let now = date.now;
+    let site = store.site(name, now).await?;
+    let mut new_name = match new_name {
+        Some(new_name) => checked_name("site", new_name)?,
+        None => site.name.clone(),
+    };
     let from = store.customer(&site.customer).await?;
     let to = store.customer(new_customer.unwrap_or(&site.customer)).await?;
-    if to.key == from.key && date.from.is_some() {
+    let is_move = to.key != from.key;
+    if !is_move && date.from.is_some() {
         return Err(ActionError::Invalid(format!(
             "`{}` belongs to `{}` already: choose another customer",
             site.name, to.name
         )));
     }
-    let mut bills = BillChange::begin(store, &|it| to.key != from.key && it.key == site.key, now).await?;
+
+    let mut bills = BillChange::begin(store, &|other| is_move && other.key == site.key, now).await?;
     let tx = &mut bills.tx;
-    if to.key != from.key {
+    if is_move {
         let moved = bills
             .sites
             .first()
-            .filter(|it| it.customer_key == from.key)
+            .filter(|moved| moved.customer_key == from.key)
             .ok_or_else(|| ActionError::no_site(name))?;
         record_move(store, tx, (moved, to.key), date.from, now).await?;
     }
-    if new_name != site.name || to.key != from.key {
+    if new_name != site.name || is_move {
         new_name = rename(tx, &site, &to, &new_name).await?;
     }
+
     if new_name != site.name {
         store.audit_site_in(tx, site.key, "site.rename", &format!("was {}", site.name)).await?;
     }
-    if to.key != from.key {
+    if is_move {
         end_grants_of_moved_site(tx, site.key).await?;
         let day = date.from.map(|day| format!(" on {day}")).unwrap_or_default();
-        // One entry for each side, because neither may learn the other's name.
+        // Each customer gets an entry of its own, because neither may learn the other's name.
         for (customer, way) in [(&from, "from"), (&to, "to")] {
-            let (detail, concerns) =
-                (&format!("{way} {}{day}", customer.name), &CustomerScope::one(customer.key));
+            let detail = &format!("{way} {}{day}", customer.name);
+            let concerns = &CustomerScope::one(customer.key);
             store
                 .audit_in(tx, AuditEvent { action: "site.move", target: &new_name, detail, concerns })
                 .await?;
         }
     }
+
     let effects = bills.finish(date.preview).await?;
-    Ok((if date.preview { site } else { store.site(&new_name, now).await? }, effects))
+    let site = if date.preview { site } else { store.site(&new_name, now).await? };
+    Ok((site, effects))
 }
 
-/// Revokes a site by name; its stream is cut within a second. False when there is no such site in scope.
-///
-/// # Errors
-/// [`AdminStoreError`] when the store fails.
+/// Revokes a site by name; its stream is closed within a second. Returns false if there is no such site in scope.
 pub async fn revoke_site(store: &AdminStore, name: &str, now: Millis) -> Result<bool, AdminStoreError> {
     let Some(key) = store.site_key(name).await? else { return Ok(false) };
+
     let mut tx = store.begin().await?;
     end_site(&mut tx, key, now).await?;
     store.audit_site_in(&mut tx, key, "site.revoke", "").await?;
@@ -285,9 +316,10 @@ pub async fn revoke_site(store: &AdminStore, name: &str, now: Millis) -> Result<
     Ok(true)
 }
 
-/// Dismisses the notices of two copies and of lost settings.
+/// Dismisses a site's notices that two copies of it are running, and that it has lost its settings.
 pub(crate) async fn dismiss_notices(store: &AdminStore, name: &str, now: Millis) -> Result<(), ActionError> {
     let key = store.site(name, now).await?.key;
+
     let mut tx = store.begin().await?;
     let dismiss =
         sqlx::query("UPDATE sites SET copies_at_ms = NULL, settings_lost_at_ms = NULL WHERE key = $1");

@@ -86,7 +86,14 @@ impl RecoveryState {
     }
 }
 
-/// The state, given all sites that are not revoked.
+#[derive(Clone, Copy, sqlx::FromRow)]
+struct RecoveryRow {
+    noticed_at_ms: i64,
+    backup_at_ms: Option<i64>,
+    released: i64,
+}
+
+/// The state of the recovery. `sites` has all sites that are not revoked.
 pub(crate) async fn state(
     store: &AdminStore,
     sites: &[SiteLine],
@@ -95,15 +102,18 @@ pub(crate) async fn state(
     if !store.is_unrestricted() {
         return Ok(RecoveryState::default());
     }
+
     let open = sqlx::query_as("SELECT noticed_at_ms, backup_at_ms, released FROM recovery WHERE closed = 0");
-    let open: Option<(i64, Option<i64>, i64)> = open.fetch_optional(&store.read).await?;
+    let open: Option<RecoveryRow> = open.fetch_optional(&store.read).await?;
     let catching_up: Vec<String> =
         sites.iter().filter(|site| site.catching_up).map(|site| site.name.clone()).collect();
     let unknown_sites = unknown::list(store).await?;
+    let has_missing_sites = !catching_up.is_empty() || !unknown_sites.is_empty();
+
     Ok(RecoveryState {
-        noticed_at: open.map(|(at_ms, ..)| format_time(at_ms)),
-        backup_at: open.and_then(|(_, at_ms, _)| at_ms).map(format_time),
-        billing_held: matches!(open, Some((.., 0))) && !(catching_up.is_empty() && unknown_sites.is_empty()),
+        noticed_at: open.map(|row| format_time(row.noticed_at_ms)),
+        backup_at: open.and_then(|row| row.backup_at_ms).map(format_time),
+        billing_held: has_missing_sites && open.is_some_and(|row| row.released == 0),
         bills_to_review: customers_to_review(store).await?,
         catching_up,
         unknown_sites,
@@ -111,6 +121,7 @@ pub(crate) async fn state(
     })
 }
 
+/// The users, tokens and sites that were removed after the backup, and that the restore has brought back.
 async fn came_back(
     store: &AdminStore,
     sites: &[SiteLine],
@@ -118,28 +129,38 @@ async fn came_back(
 ) -> Result<Vec<ReturnedLine>, ActionError> {
     let removed = sqlx::query_as("SELECT fingerprint, at_ms FROM removals WHERE kept = 0");
     let removed: HashMap<i64, i64> = removed.fetch_all(&store.read).await?.into_iter().collect();
-    let (users, tokens) = (store.users().await?, store.api_tokens(now).await?);
-    let enabled = users
-        .iter()
-        .filter(|user| !user.is_disabled() && !removed.contains_key(&Removal::User(user).fingerprint()));
-    let existing = (users.iter().map(|user| ("user", Removal::User(user), &user.email, user.email.clone())))
-        .chain(
-            enabled
-                .map(|user| ("disabled user", Removal::DisabledUser(user), &user.email, user.email.clone())),
-        )
-        .chain(tokens.iter().map(|token| ("token", Removal::Token(&token.id), &token.id, token.label())))
-        .chain(sites.iter().map(|site| ("site", Removal::Site(&site.id), &site.id, site.name.clone())));
-    let lines = existing.filter_map(|(kind, removal, id, name)| {
-        let fingerprint = removal.fingerprint();
-        Some(ReturnedLine {
-            kind,
-            removed_at: format_time(*removed.get(&fingerprint)?),
-            id: id.clone(),
-            name,
-            fingerprint,
-        })
-    });
-    Ok(lines.collect())
+    let users = store.users().await?;
+    let tokens = store.api_tokens(now).await?;
+
+    let mut lines = Vec::new();
+    let mut add_if_removed = |kind: &'static str, fingerprint: i64, id: &str, name: String| {
+        if let Some(at_ms) = removed.get(&fingerprint) {
+            let removed_at = format_time(*at_ms);
+            lines.push(ReturnedLine { kind, id: id.to_owned(), name, removed_at, fingerprint });
+        }
+    };
+
+    for user in &users {
+        add_if_removed("user", Removal::User(user).fingerprint(), &user.email, user.email.clone());
+    }
+    for user in &users {
+        if !user.is_disabled() && !removed.contains_key(&Removal::User(user).fingerprint()) {
+            let fingerprint = Removal::DisabledUser(user).fingerprint();
+            add_if_removed("disabled user", fingerprint, &user.email, user.email.clone());
+        }
+    }
+    for token in &tokens {
+        add_if_removed("token", Removal::Token(&token.id).fingerprint(), &token.id, token.label());
+    }
+    for site in sites {
+        add_if_removed("site", Removal::Site(&site.id).fingerprint(), &site.id, site.name.clone());
+    }
+    Ok(lines)
+}
+
+/// The trimmed text of a field, unless that is empty.
+fn filled(text: Option<&str>) -> Option<&str> {
+    text.map(str::trim).filter(|text| !text.is_empty())
 }
 
 /// Carries out a decision, and returns its result in words.
@@ -149,48 +170,53 @@ pub(crate) async fn decide(
     now: Millis,
 ) -> Result<String, ActionError> {
     store.require_all_customers("decide on a recovery")?;
-    let [id, site, customer] = [&decision.id, &decision.site, &decision.customer]
-        .map(|text| text.as_deref().map(str::trim).filter(|text| !text.is_empty()));
+    let id = filled(decision.id.as_deref());
     let id = id.ok_or_else(|| ActionError::Invalid("this action needs an `id`".to_owned()));
+
     Ok(match decision.action {
         RecoveryAction::Accept => {
-            let name = unknown::accept(store, id?, (site, customer), now).await?;
+            let site = filled(decision.site.as_deref());
+            let customer = filled(decision.customer.as_deref());
+            let name = unknown::accept(store, id?, site, customer, now).await?;
             format!("Accepted {name}. It connects within a minute.")
         }
         RecoveryAction::Reject => format!("Rejected {}.", unknown::reject(store, id?, now).await?),
-        RecoveryAction::Remove => {
-            let line = find_returned(store, id?, now).await?;
-            match line.kind {
-                "user" => store.remove_user(&line.id, false).await?,
-                "disabled user" => {
-                    store.set_user_disabled(&line.id, true, now).await?;
-                    return Ok(format!("Disabled {} again.", line.name));
-                }
-                "token" => store.revoke_api_token(&line.id, now).await?,
-                _ => revoke_site(store, &line.name, now).await.map(drop)?,
-            }
-            format!("Removed {} again.", line.name)
-        }
+        RecoveryAction::Remove => remove_again(store, id?, now).await?,
         RecoveryAction::Keep => {
             let line = find_returned(store, id?, now).await?;
             let keep =
                 sqlx::query("UPDATE removals SET kept = 1 WHERE fingerprint = $1").bind(line.fingerprint);
-            update(store, keep, "recovery.keep", &line.name).await?;
+            execute_audited(store, keep, "recovery.keep", &line.name).await?;
             format!("Kept {}.", line.name)
         }
         RecoveryAction::Release => {
             let release = sqlx::query("UPDATE recovery SET released = 1 WHERE released = 0");
-            update(store, release, "recovery.release", "Web Admin").await?;
+            execute_audited(store, release, "recovery.release", "Web Admin").await?;
             send_held_bills(store).await?;
             "Billing no longer waits. Readings that arrive later go on the next bill.".to_owned()
         }
         RecoveryAction::Finish => {
             let finish = sqlx::query("UPDATE recovery SET released = 1, closed = 1 WHERE closed = 0");
-            update(store, finish, "recovery.close", "Web Admin").await?;
+            execute_audited(store, finish, "recovery.close", "Web Admin").await?;
             send_held_bills(store).await?;
             "The recovery is finished.".to_owned()
         }
     })
+}
+
+/// Repeats a removal that the restore has undone, and returns the result in words.
+async fn remove_again(store: &AdminStore, id: &str, now: Millis) -> Result<String, ActionError> {
+    let line = find_returned(store, id, now).await?;
+    match line.kind {
+        "user" => store.remove_user(&line.id, false).await?,
+        "disabled user" => {
+            store.set_user_disabled(&line.id, true, now).await?;
+            return Ok(format!("Disabled {} again.", line.name));
+        }
+        "token" => store.revoke_api_token(&line.id, now).await?,
+        _ => revoke_site(store, &line.name, now).await.map(drop)?,
+    }
+    Ok(format!("Removed {} again.", line.name))
 }
 
 async fn find_returned(store: &AdminStore, id: &str, now: Millis) -> Result<ReturnedLine, ActionError> {
@@ -202,7 +228,7 @@ async fn find_returned(store: &AdminStore, id: &str, now: Millis) -> Result<Retu
 }
 
 /// Runs a statement, and audits it if it changed anything.
-async fn update(
+async fn execute_audited(
     store: &AdminStore,
     statement: sqlx::query::Query<'_, sqlx::Any, sqlx::any::AnyArguments>,
     action: &str,

@@ -1,13 +1,14 @@
 //! Sites that were enrolled after the backup from which the database was restored.
 //!
-//! Their certificates are valid, but they may have been revoked since. So an admin of all customers decides.
+//! Their certificates are valid, but they may have been revoked since. So an admin of all customers decides whether to
+//! accept them.
 
 use quire_proto::id::Millis;
 use serde::Serialize;
 use utoipa::ToSchema;
 
 use crate::database::{AdminStoreError, fold_case, strip_nul, uint};
-use crate::model::{ActionError, RegisterError, format_time};
+use crate::model::{ActionError, RegisterError, SiteLine, format_time};
 use crate::secret;
 use crate::sites::enrolment::{SiteRegistration, register_as};
 use crate::sites::{add_site_to, name_taken, renew_site_code};
@@ -20,11 +21,11 @@ use crate::store::scope::CustomerScope;
 
 const FORGET_SQL: &str = "DELETE FROM unknown_sites WHERE id = $1";
 
-/// What is known of a lost enrolment.
+/// What is known about an enrolment that a restore has lost.
 #[derive(sqlx::FromRow)]
 pub(crate) struct SiteTicket {
     pub(crate) name: String,
-    /// `None` if the Web Admin did not write the ticket: then the rest is only what the site says.
+    /// `None` if the Web Admin did not write the ticket. The other fields are then only what the site claims.
     pub(crate) customer: Option<String>,
     pub(crate) cluster_name: String,
     pub(crate) enrolled_at_ms: i64,
@@ -58,25 +59,23 @@ async fn is_listed(store: &AdminStore, id: &str) -> Result<bool, sqlx::Error> {
     Ok(listed.fetch_optional(&store.streams).await?.is_some())
 }
 
-/// Whether the site with this id is known to be revoked. Another site may have told that after it was listed.
+/// Returns whether the site with this id is known to be revoked, and if so takes it off the list. Another site may
+/// have reported the revocation after this one was listed.
 pub(crate) async fn forget_if_revoked(store: &AdminStore, id: &str) -> Result<bool, AdminStoreError> {
     let revoked = sqlx::query(
         "SELECT site FROM enrolments WHERE id = $1 AND revoked_at_ms IS NOT NULL
          UNION ALL SELECT fingerprint FROM removals WHERE fingerprint = $2",
     );
-    let revoked = revoked
-        .bind(id)
-        .bind(Removal::Site(id).fingerprint())
-        .fetch_optional(&store.streams)
-        .await?
-        .is_some();
-    if revoked && is_listed(store, id).await? {
+    let revoked = revoked.bind(id).bind(Removal::Site(id).fingerprint());
+    let is_revoked = revoked.fetch_optional(&store.streams).await?.is_some();
+
+    if is_revoked && is_listed(store, id).await? {
         store.execute(sqlx::query(FORGET_SQL).bind(id)).await?;
     }
-    Ok(revoked)
+    Ok(is_revoked)
 }
 
-/// Lists a site. Each row needs a certificate of its own, which bounds their number.
+/// Adds a site to the list of unknown sites. Each row needs a certificate of its own, which bounds their number.
 pub(crate) async fn record(
     store: &AdminStore,
     (id, cluster_id): (&str, &[u8]),
@@ -86,6 +85,7 @@ pub(crate) async fn record(
     if is_listed(store, id).await? {
         return Ok(());
     }
+
     let mut tx = store.begin().await?;
     // The site may have been accepted, or enrolled again, while this attempt was under way.
     let insert = sqlx::query(
@@ -99,6 +99,7 @@ pub(crate) async fn record(
     if insert.execute(&mut *tx).await?.rows_affected() > 0 {
         notice_restore(store, &mut tx, RestoreSign::UnknownSite, now).await?;
     }
+
     tx.commit().await?;
     store.notify_changed();
     Ok(())
@@ -108,6 +109,7 @@ pub(super) async fn list(store: &AdminStore) -> Result<Vec<UnknownSiteLine>, sql
     let rows: Vec<UnknownRow> = sqlx::query_as("SELECT * FROM unknown_sites ORDER BY enrolled_at_ms, id")
         .fetch_all(&store.read)
         .await?;
+
     let line = |UnknownRow { id, ticket, .. }| UnknownSiteLine {
         id,
         site: ticket.name,
@@ -124,12 +126,13 @@ async fn find(store: &AdminStore, id: &str) -> Result<UnknownRow, ActionError> {
         .ok_or_else(|| ActionError::Conflict("no such site waits to be accepted".to_owned()))
 }
 
-/// Repeats a site's enrolment, and returns its name. Name and customer default to the ticket's. A customer that
+/// Repeats a site's lost enrolment, and returns its name. Name and customer default to the ticket's. A customer that
 /// does not exist is added.
 pub(super) async fn accept(
     store: &AdminStore,
     id: &str,
-    (name, customer): (Option<&str>, Option<&str>),
+    name: Option<&str>,
+    customer: Option<&str>,
     now: Millis,
 ) -> Result<String, ActionError> {
     let UnknownRow { id, cluster_id, ticket } = find(store, id).await?;
@@ -137,6 +140,7 @@ pub(super) async fn accept(
     let customer = customer
         .or(ticket.customer.as_deref())
         .ok_or_else(|| ActionError::Invalid("name the site's customer".to_owned()))?;
+
     let earlier = sqlx::query_scalar(
         "SELECT name FROM sites WHERE (id = $1 OR cluster_id = $2) AND revoked_at_ms IS NULL",
     );
@@ -146,21 +150,10 @@ pub(super) async fn accept(
             "the backup has this site as `{other}`: accept it under that name, and rename it afterwards"
         )));
     }
+
     let code = if store.site_key(&name).await?.is_some() {
         let site = store.site(&name, now).await?;
-        // Only the Web Admin's own ticket can say that this cluster has replaced the site's earlier one.
-        let is_successor = ticket.customer.is_some()
-            && ticket.name == name
-            && site.enrolled_at < Some(format_time(ticket.enrolled_at_ms));
-        if earlier.is_empty() && site.state != "waiting" && !is_successor {
-            return Err(ActionError::Conflict(name_taken(&name)));
-        }
-        if fold_case(&site.customer) != fold_case(customer) {
-            return Err(ActionError::Conflict(format!(
-                "the site `{name}` belongs to {}: accept it for that customer, and move it afterwards",
-                site.customer
-            )));
-        }
+        check_existing_site(&site, &ticket, &name, customer, !earlier.is_empty())?;
         renew_site_code(store, &name, now).await?
     } else {
         if matches!(store.customer(customer).await, Err(ActionError::NotFound(_))) {
@@ -168,6 +161,7 @@ pub(super) async fn accept(
         }
         add_site_to(store, &name, Some(customer), now).await?
     };
+
     let registration = SiteRegistration {
         code: &code.code,
         cluster_id: &cluster_id,
@@ -175,31 +169,51 @@ pub(super) async fn accept(
         request_sha256: &secret::sha256(id.as_bytes()),
         nodes: &[],
     };
-    // With the time of the lost enrolment, billing begins where it did.
-    match register_as(store, &registration, Some(&id), Millis(uint(ticket.enrolled_at_ms)).min(now)).await {
+    // Uses the time of the lost enrolment, so that billing begins when it did originally.
+    let enrolled_at = Millis(uint(ticket.enrolled_at_ms)).min(now);
+    match register_as(store, &registration, Some(&id), enrolled_at).await {
         Ok((_, name)) => Ok(name),
         Err(RegisterError::Store(error)) => Err(error.into()),
         Err(error) => Err(ActionError::Conflict(error.to_string())),
     }
 }
 
+/// Checks that a lost enrolment may be repeated for `site`, which already has the wanted name. `is_in_backup` says that
+/// the site also has the enrolment's id or cluster.
+fn check_existing_site(
+    site: &SiteLine,
+    ticket: &SiteTicket,
+    name: &str,
+    customer: &str,
+    is_in_backup: bool,
+) -> Result<(), ActionError> {
+    // Only the Web Admin's own ticket can prove that this cluster has replaced the site's earlier one.
+    let is_successor = ticket.customer.is_some()
+        && ticket.name == name
+        && site.enrolled_at < Some(format_time(ticket.enrolled_at_ms));
+    if !is_in_backup && site.state != "waiting" && !is_successor {
+        return Err(ActionError::Conflict(name_taken(name)));
+    }
+
+    if fold_case(&site.customer) != fold_case(customer) {
+        return Err(ActionError::Conflict(format!(
+            "the site `{name}` belongs to {}: accept it for that customer, and move it afterwards",
+            site.customer
+        )));
+    }
+    Ok(())
+}
+
 /// Treats a site as revoked, and returns its name.
 pub(super) async fn reject(store: &AdminStore, id: &str, now: Millis) -> Result<String, ActionError> {
     let name = find(store, id).await?.ticket.name;
+
     let mut tx = store.begin().await?;
     sqlx::query(FORGET_SQL).bind(id).execute(&mut *tx).await?;
     Removal::Site(id).record(&mut tx, now).await?;
-    store
-        .audit_in(
-            &mut tx,
-            AuditEvent {
-                action: "recovery.reject",
-                target: &name,
-                detail: "",
-                concerns: &CustomerScope::All,
-            },
-        )
-        .await?;
+    let event =
+        AuditEvent { action: "recovery.reject", target: &name, detail: "", concerns: &CustomerScope::All };
+    store.audit_in(&mut tx, event).await?;
     tx.commit().await?;
     store.notify_changed();
     Ok(name)

@@ -50,11 +50,11 @@ impl SupplyFilter {
     pub(crate) fn query(&self, page: ListPage) -> Result<SupplyQuery, ActionError> {
         let given = |text: &Option<String>| text.clone().filter(|text| !text.is_empty());
         let within = given(&self.within).map(|text| parse_duration_ms(&text)).transpose();
+
         Ok(SupplyQuery {
             device: given(&self.device),
             text: self.q.clone().unwrap_or_default(),
             kind: given(&self.kind),
-
             view: self.show.unwrap_or_default(),
             within_ms: within.map_err(|why| ActionError::Invalid(format!("`within`: {why}")))?,
             early: self.early,

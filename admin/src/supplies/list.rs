@@ -17,7 +17,7 @@ use crate::supplies::selection::{
     EARLY_PERCENT, ListedTable, OPEN_ORDER_SQL, SupplyCount, SupplyQuery, SupplyStage, select_supplies,
 };
 
-/// Rows of each table on a device's page.
+/// Each table on a device's page has at most this many rows.
 const DEVICE_ROWS: u32 = 200;
 
 /// A supply's place and description.
@@ -175,7 +175,7 @@ impl SupplyRow {
         coalesce((SELECT h.read_at_ms FROM supply_histories h WHERE h.site = p.site AND h.device = p.device), p.read_at_ms) AS read_at_ms,
         o.ordered_at_ms, o.ordered_by";
 
-    fn line(self, store: &AdminStore, now: Millis) -> SupplyLine {
+    fn into_line(self, store: &AdminStore, now: Millis) -> SupplyLine {
         SupplyLine {
             place: self.place,
             managed: self.managed != 0,
@@ -209,7 +209,7 @@ impl CartridgeRow {
     const JOIN: &str = "LEFT JOIN cartridges c
         ON c.site = k.of_site AND c.device = k.of_device AND c.slot = k.of_slot AND c.replaced_at_ms = k.sort_time";
 
-    fn line(self) -> CartridgeLine {
+    fn into_line(self) -> CartridgeLine {
         CartridgeLine {
             place: self.place,
             first_read_at: format_time(self.first_read_ms),
@@ -227,7 +227,7 @@ fn order_join() -> String {
     format!("LEFT JOIN supply_orders o ON {OPEN_ORDER_SQL}")
 }
 
-/// A page of supplies, and the length of their list.
+/// Returns a page of supplies, and the length of the whole list.
 pub(crate) async fn supplies(
     scope: &ListScope,
     query: &SupplyQuery,
@@ -235,13 +235,14 @@ pub(crate) async fn supplies(
 ) -> Result<(Vec<SupplyLine>, SupplyCount), ActionError> {
     let store = &scope.store;
     let selection = select_supplies(scope, query, ListedTable::Supplies, now).await?;
+
     let rows: Vec<SupplyRow> =
         selection.rows(store, SupplyRow::COLUMNS, &order_join()).fetch_all(&store.read).await?;
     let count = selection.count(store, rows.len()).await?;
-    Ok((rows.into_iter().map(|row| row.line(store, now)).collect(), count))
+    Ok((rows.into_iter().map(|row| row.into_line(store, now)).collect(), count))
 }
 
-/// A page of replaced cartridges, and the length of their list.
+/// Returns a page of replaced cartridges, and the length of the whole list.
 pub(crate) async fn cartridges(
     scope: &ListScope,
     query: &SupplyQuery,
@@ -249,13 +250,14 @@ pub(crate) async fn cartridges(
 ) -> Result<(Vec<CartridgeLine>, SupplyCount), ActionError> {
     let store = &scope.store;
     let selection = select_supplies(scope, query, ListedTable::Cartridges, now).await?;
+
     let rows: Vec<CartridgeRow> =
         selection.rows(store, CartridgeRow::COLUMNS, CartridgeRow::JOIN).fetch_all(&store.read).await?;
     let count = selection.count(store, rows.len()).await?;
-    Ok((rows.into_iter().map(CartridgeRow::line).collect(), count))
+    Ok((rows.into_iter().map(CartridgeRow::into_line).collect(), count))
 }
 
-/// Passes each supply to `each`, without holding them all.
+/// Streams the supplies to `each`, without holding them all in memory.
 pub(crate) async fn each_supply(
     scope: &ListScope,
     query: &SupplyQuery,
@@ -266,12 +268,12 @@ pub(crate) async fn each_supply(
     let selection = select_supplies(scope, query, ListedTable::Supplies, now).await?;
     let mut rows = selection.rows::<SupplyRow>(store, SupplyRow::COLUMNS, &order_join()).fetch(&store.read);
     while let Some(row) = rows.try_next().await? {
-        each(&row.line(store, now))?;
+        each(&row.into_line(store, now))?;
     }
     Ok(())
 }
 
-/// Passes each replaced cartridge to `each`, without holding them all.
+/// Streams the replaced cartridges to `each`, without holding them all in memory.
 pub(crate) async fn each_cartridge(
     scope: &ListScope,
     query: &SupplyQuery,
@@ -283,15 +285,12 @@ pub(crate) async fn each_cartridge(
     let mut rows =
         selection.rows::<CartridgeRow>(store, CartridgeRow::COLUMNS, CartridgeRow::JOIN).fetch(&store.read);
     while let Some(row) = rows.try_next().await? {
-        each(&row.line())?;
+        each(&row.into_line())?;
     }
     Ok(())
 }
 
-/// The supplies of managed devices that are to be ordered.
-///
-/// # Errors
-/// [`ActionError::Store`] when the store fails.
+/// The supplies of managed devices that are due to be ordered.
 pub async fn supplies_due(store: &AdminStore, now: Millis) -> Result<DueSupplies, ActionError> {
     let query = SupplyQuery { view: SupplyStage::Due, ..SupplyQuery::new(ListPage::first(SUMMARY_ROWS)) };
     let (first, SupplyCount { count, capped }) = supplies(&ListScope::new(store, None), &query, now).await?;
@@ -323,5 +322,8 @@ pub(crate) async fn device_supplies(
         view: SupplyStage::All,
         ..SupplyQuery::new(ListPage::first(DEVICE_ROWS))
     };
-    Ok((supplies(&scope, &query, now).await?.0, cartridges(&scope, &query, now).await?.0))
+
+    let (supply_lines, _) = supplies(&scope, &query, now).await?;
+    let (cartridge_lines, _) = cartridges(&scope, &query, now).await?;
+    Ok((supply_lines, cartridge_lines))
 }

@@ -1,10 +1,13 @@
 //! Supplies: forecasts, orders and replaced cartridges.
 //!
-//! `refresh` follows the readings in the background. It keeps a thinned `history` of each device, runs the pure `forecast` on
-//! it, and stores the `rows` of each supply and each replaced cartridge. `list` and `selection` query those rows by a `filter`, and `orders`
-//! marks supplies as ordered. `packing` groups them by address, and `model_parts` has the dealer's part numbers.
+//! - `refresh` follows the readings in the background. It keeps a thinned `history` of each device, runs the pure
+//!   `forecast` on it, and stores `rows` for each supply and each replaced cartridge.
+//! - `list` and `selection` query those rows by a `filter`.
+//! - `orders` marks supplies as ordered, and `packing` groups them by address.
+//! - `model_parts` has the dealer's part numbers.
 //!
-//! Invariant: all but the orders and those numbers can be computed again from the readings, and storing a reading costs nothing here.
+//! Invariant: everything except the orders and those part numbers can be recomputed from the readings. Storing a
+//! reading does no work in this module.
 
 mod filter;
 pub mod forecast;

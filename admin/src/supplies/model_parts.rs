@@ -1,6 +1,7 @@
 //! The dealer's part numbers, which replace those from the descriptions for all devices of a model.
 //!
-//! A supply is matched by index, kind and colour. Its description is no key, because it often has a serial number.
+//! A supply is matched by index, kind and colour. Its description cannot be the key, because it often contains a
+//! serial number.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -13,7 +14,7 @@ use crate::store::{AdminStore, ListScope};
 
 const MAX_PART_CHARS: usize = 64;
 
-/// The condition that the part number `n` is for the supply `p` of the device `d`.
+/// The SQL condition that the part number `n` is for the supply `p` of the device `d`.
 pub(super) const MODEL_PART_SQL: &str =
     "n.model = d.model AND n.slot = p.slot AND n.kind = p.kind AND n.color = coalesce(p.color, '')";
 
@@ -76,7 +77,8 @@ pub(crate) async fn set_model_part(store: &AdminStore, change: &ModelPartChange)
             "a part number is one line of at most {MAX_PART_CHARS} characters"
         )));
     }
-    let of_supply = |sql: &'static str| {
+
+    let supply_query = |sql: &'static str| {
         sqlx::query(sql)
             .bind(strip_nul(&change.model))
             .bind(i64::from(change.index))
@@ -85,17 +87,18 @@ pub(crate) async fn set_model_part(store: &AdminStore, change: &ModelPartChange)
     };
     let known = "SELECT p.slot FROM devices d JOIN supplies p ON p.site = d.site AND p.device = d.id
         WHERE d.model = $1 AND p.slot = $2 AND p.kind = $3 AND coalesce(p.color, '') = $4 LIMIT 1";
-    if of_supply(known).fetch_optional(&store.read).await?.is_none() {
+    if supply_query(known).fetch_optional(&store.read).await?.is_none() {
         return Err(ActionError::NotFound(format!(
             "no device of the model `{}` has a supply of this index, kind and colour",
             change.model
         )));
     }
+
     let write = match part {
-        "" => {
-            of_supply("DELETE FROM model_parts WHERE model = $1 AND slot = $2 AND kind = $3 AND color = $4")
-        }
-        _ => of_supply(
+        "" => supply_query(
+            "DELETE FROM model_parts WHERE model = $1 AND slot = $2 AND kind = $3 AND color = $4",
+        ),
+        _ => supply_query(
             "INSERT INTO model_parts (model, slot, kind, color, part) VALUES ($1, $2, $3, $4, $5)
              ON CONFLICT (model, slot, kind, color) DO UPDATE SET part = excluded.part",
         )
@@ -103,19 +106,16 @@ pub(crate) async fn set_model_part(store: &AdminStore, change: &ModelPartChange)
     };
     let mut tx = store.begin().await?;
     write.execute(&mut *tx).await?;
-    let detail =
-        format!("{} {}: {}", change.color, change.kind, if part.is_empty() { "removed" } else { part });
-    store
-        .audit_in(
-            &mut tx,
-            AuditEvent {
-                action: "supply.part",
-                target: &change.model,
-                detail: detail.trim(),
-                concerns: &CustomerScope::All,
-            },
-        )
-        .await?;
+
+    let shown_part = if part.is_empty() { "removed" } else { part };
+    let detail = format!("{} {}: {}", change.color, change.kind, shown_part);
+    let event = AuditEvent {
+        action: "supply.part",
+        target: &change.model,
+        detail: detail.trim(),
+        concerns: &CustomerScope::All,
+    };
+    store.audit_in(&mut tx, event).await?;
     tx.commit().await?;
     store.notify_changed();
     Ok(())

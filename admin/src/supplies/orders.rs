@@ -1,6 +1,6 @@
-//! Orders: the mark that takes a supply off the list until it is replaced.
+//! Orders. An order is a mark that takes a supply off the list until it is replaced.
 //!
-//! Invariant: a supply has at most one open order. A second attempt is refused, so two clerks cannot both ship it.
+//! Invariant: a supply has at most one open order. A second attempt is refused, so two operators cannot both ship it.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ use crate::model::ActionError;
 use crate::store::AdminStore;
 use crate::supplies::selection::OPEN_ORDER_SQL;
 
-/// Supplies in one request.
+/// One request names at most this many supplies.
 const MAX_SUPPLIES: usize = 500;
 
 /// One supply of one device.
@@ -37,7 +37,7 @@ pub(crate) enum OrderAction {
 }
 
 impl OrderAction {
-    /// The result in a sentence.
+    /// Describes the result for the user.
     pub(crate) fn report(self, count: usize) -> String {
         let (supplies, it) = if count == 1 { ("supply", "It is") } else { ("supplies", "They are") };
         match self {
@@ -47,6 +47,14 @@ impl OrderAction {
             OrderAction::Undo => format!("Undid the order of {count} {supplies}. {it} on the list again."),
         }
     }
+}
+
+/// The database key of a supply.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct SupplyKey {
+    pub(super) site: i64,
+    pub(super) device: String,
+    pub(super) index: u32,
 }
 
 #[derive(sqlx::FromRow)]
@@ -67,6 +75,7 @@ impl FoundSupply {
     }
 }
 
+/// Finds a supply in scope. The device is looked up by id first, and then by serial number.
 async fn find_supply(store: &AdminStore, named: &SupplyName) -> Result<FoundSupply, ActionError> {
     let SupplyName { site, device, index } = named;
     for condition in ["l.id = $2", "l.serial = lower($2) AND l.expired_at_ms = 0"] {
@@ -81,14 +90,16 @@ async fn find_supply(store: &AdminStore, named: &SupplyName) -> Result<FoundSupp
         .bind(i64::from(*index))
         .fetch_all(&store.read)
         .await?;
+
         if found.len() > 1 {
-            let why = format!("several devices have the serial number `{device}`: name one by its id");
-            return Err(ActionError::Conflict(why));
+            let reason = format!("several devices have the serial number `{device}`: name one by its id");
+            return Err(ActionError::Conflict(reason));
         }
         if let Some(found) = found.pop() {
             return Ok(found);
         }
     }
+
     if store.site_key(site).await?.is_none() {
         return Err(ActionError::no_site(site));
     }
@@ -97,24 +108,26 @@ async fn find_supply(store: &AdminStore, named: &SupplyName) -> Result<FoundSupp
     )))
 }
 
-/// Supplies in scope, by site, device and index.
+/// Finds supplies in scope. The result is sorted by key, so that two requests that write in this order cannot deadlock.
 pub(super) async fn find_supplies(
     store: &AdminStore,
     supplies: &[SupplyName],
-) -> Result<BTreeMap<(i64, String, u32), FoundSupply>, ActionError> {
+) -> Result<BTreeMap<SupplyKey, FoundSupply>, ActionError> {
     if !(1..=MAX_SUPPLIES).contains(&supplies.len()) {
         return Err(ActionError::Invalid(format!("select between 1 and {MAX_SUPPLIES} supplies")));
     }
-    // In the order of their keys, so that two requests cannot deadlock.
+
     let mut found = BTreeMap::new();
     for named in supplies {
         let supply = find_supply(store, named).await?;
-        found.insert((supply.site, supply.device.clone(), named.index), supply);
+        let key = SupplyKey { site: supply.site, device: supply.device.clone(), index: named.index };
+        found.insert(key, supply);
     }
     Ok(found)
 }
 
-/// Orders supplies or undoes their orders: all of them, or none. Returns how many different ones they are.
+/// Orders supplies or undoes their orders, either for all of them or for none. Returns the number of distinct
+/// supplies.
 pub(crate) async fn change_orders(
     store: &AdminStore,
     action: OrderAction,
@@ -122,9 +135,10 @@ pub(crate) async fn change_orders(
     now: Millis,
 ) -> Result<usize, ActionError> {
     let found = find_supplies(store, supplies).await?;
+
     let mut tx = store.begin().await?;
-    for ((site, device, index), supply) in &found {
-        let (sql, audited) = match action {
+    for (SupplyKey { site, device, index }, supply) in &found {
+        let (sql, audit_action) = match action {
             OrderAction::Order => (
                 "INSERT INTO supply_orders (site, device, slot, read_at_ms, ordered_at_ms, ordered_by)
                  VALUES ($1, $2, $3, $5, $6, $7) ON CONFLICT (site, device, slot) DO UPDATE
@@ -141,6 +155,7 @@ pub(crate) async fn change_orders(
         if action == OrderAction::Order {
             change = change.bind(supply.read_at_ms).bind(int(now.0)?).bind(strip_nul(store.actor()));
         }
+
         if change.execute(&mut *tx).await?.rows_affected() == 0 {
             let why = match (action, &supply.ordered_by) {
                 (OrderAction::Order, Some(by)) => format!("was already ordered by {by}"),
@@ -149,14 +164,15 @@ pub(crate) async fn change_orders(
             };
             return Err(ActionError::Conflict(format!("nothing was changed: {} {why}", supply.describe())));
         }
-        store.audit_site_in(&mut tx, *site, audited, &supply.describe().replace('`', "")).await?;
+        store.audit_site_in(&mut tx, *site, audit_action, &supply.describe().replace('`', "")).await?;
     }
+
     tx.commit().await?;
     store.notify_changed();
     Ok(found.len())
 }
 
-/// Hands the orders of a device that a merge has left without readings to the device that took them.
+/// Moves the orders of a device that a merge has left without readings to the device that got those readings.
 pub(crate) async fn move_orders(
     tx: &mut Transaction<'_, Any>,
     site: i64,
@@ -171,6 +187,7 @@ pub(crate) async fn move_orders(
          WHERE supply_orders.read_at_ms < excluded.read_at_ms"
     );
     sqlx::query(sqlx::AssertSqlSafe(copy)).bind(site).bind(from).bind(to).execute(&mut **tx).await?;
+
     let delete = sqlx::AssertSqlSafe(format!("DELETE FROM supply_orders WHERE {gone}"));
     sqlx::query(delete).bind(site).bind(from).execute(&mut **tx).await.map(drop)
 }

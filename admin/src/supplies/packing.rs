@@ -9,7 +9,7 @@ use utoipa::ToSchema;
 use crate::model::ActionError;
 use crate::store::AdminStore;
 use crate::store::details::{AccountDetails, ContactPerson};
-use crate::supplies::orders::find_supplies;
+use crate::supplies::orders::{SupplyKey, find_supplies};
 use crate::supplies::{SupplyLine, SupplyName, device_supplies};
 
 /// What goes to one address of one customer.
@@ -43,6 +43,7 @@ pub(crate) struct ShipmentItem {
     pub(crate) supplies: Vec<SupplyLine>,
 }
 
+/// Joins the texts that are present into one line.
 fn join_known<'t>(texts: impl IntoIterator<Item = &'t Option<String>>) -> String {
     texts
         .into_iter()
@@ -54,18 +55,22 @@ fn join_known<'t>(texts: impl IntoIterator<Item = &'t Option<String>>) -> String
 }
 
 impl ShipmentItem {
-    /// Kind and colour must agree, because some devices describe all their cartridges with the number of the series. Without a
-    /// part number, only the same supply of the same model is the same part.
+    /// Whether `line` needs the same part as this item. Kind and colour must agree too, because some devices describe all
+    /// their cartridges with the number of the series. Without a part number, only the same supply of the same model is
+    /// the same part.
     fn is_for(&self, line: &SupplyLine) -> bool {
-        self.supplies.first().is_some_and(|first| {
-            let (one, other) = (&first.place, &line.place);
-            (&one.part_number, &one.kind, &one.color) == (&other.part_number, &other.kind, &other.color)
-                && (one.part_number.is_some()
-                    || one.model.is_some() && (&one.model, &one.name) == (&other.model, &other.name))
-        })
+        let Some(first) = self.supplies.first() else { return false };
+        let one = &first.place;
+        let other = &line.place;
+        if one.part_number != other.part_number || one.kind != other.kind || one.color != other.color {
+            return false;
+        }
+
+        one.part_number.is_some()
+            || (one.model.is_some() && one.model == other.model && one.name == other.name)
     }
 
-    /// Each machine in one line.
+    /// One line for each machine that gets this part.
     pub(crate) fn machines(&self) -> Vec<String> {
         let places = self.supplies.iter().map(|line| &line.place);
         places
@@ -81,17 +86,22 @@ impl SupplyShipment {
         if !self.site_keys.contains(&site) {
             self.site_keys.push(site);
             self.sites.push(line.place.site.clone());
-            let contact =
-                details.contacts.into_iter().next().filter(|contact| !self.contacts.contains(contact));
-            self.contacts.extend(contact);
-            (self.customer, self.account_number, self.address) =
-                (line.place.customer.clone(), details.account_number, details.address);
+            if let Some(contact) = details.contacts.into_iter().next()
+                && !self.contacts.contains(&contact)
+            {
+                self.contacts.push(contact);
+            }
+            self.customer = line.place.customer.clone();
+            self.account_number = details.account_number;
+            self.address = details.address;
         }
+
         if let Some(item) = self.items.iter_mut().find(|item| item.is_for(&line)) {
             item.quantity += 1;
             item.supplies.push(line);
         } else {
-            let (part_number, name) = (line.place.part_number.clone(), line.place.name.clone());
+            let part_number = line.place.part_number.clone();
+            let name = line.place.name.clone();
             self.items.push(ShipmentItem { part_number, name, quantity: 1, supplies: vec![line] });
         }
     }
@@ -105,18 +115,20 @@ impl SupplyShipment {
             .join("; ")
     }
 
-    /// As a mail has it.
+    /// The shipment as plain text for a mail.
     pub(crate) fn text(&self) -> String {
         let address = self.address.as_deref().unwrap_or("No address is recorded");
         let mut text = format!("{} ({})\n{address}\n", self.customer, self.short_sites.join(", "));
-        text.extend(self.account_number.as_ref().map(|number| format!("Account: {number}\n")));
-        text.extend((!self.contacts.is_empty()).then(|| format!("Contact: {}\n", self.contact())));
+        if let Some(number) = &self.account_number {
+            text += &format!("Account: {number}\n");
+        }
+        if !self.contacts.is_empty() {
+            text += &format!("Contact: {}\n", self.contact());
+        }
+
         for item in &self.items {
-            text += &format!(
-                "\n  {} x {}\n",
-                item.quantity,
-                join_known([&item.part_number, &Some(item.name.clone())])
-            );
+            let part = join_known([&item.part_number, &Some(item.name.clone())]);
+            text += &format!("\n  {} x {}\n", item.quantity, part);
             text.extend(item.machines().iter().map(|machine| format!("      for {machine}\n")));
         }
         text
@@ -129,14 +141,18 @@ pub(crate) async fn packing_list(
     named: &[SupplyName],
     now: Millis,
 ) -> Result<Vec<SupplyShipment>, ActionError> {
-    let (found, details) = (find_supplies(store, named).await?, store.effective_site_details().await?);
+    let found = find_supplies(store, named).await?;
+    let details = store.effective_site_details().await?;
+
     let mut shipments = BTreeMap::<_, SupplyShipment>::new();
-    for ((site, device, index), supply) in found {
+    for (SupplyKey { site, device, index }, supply) in found {
         let (lines, _) = device_supplies(store, &supply.site_name, &device, now).await?;
         let gone = || ActionError::NotFound(format!("{} is no longer reported", supply.describe()));
         let line = lines.into_iter().find(|line| line.place.index == index).ok_or_else(gone)?;
+
         let details = details.get(&site).cloned().unwrap_or_default();
-        // Sites without an address are not known to be at the same place.
+        // A site without an address gets a shipment of its own, because it is not known to be at the same place as
+        // another.
         let place = (
             line.place.customer.clone(),
             details.address.clone().ok_or(site),
@@ -144,6 +160,7 @@ pub(crate) async fn packing_list(
         );
         shipments.entry(place).or_default().add(site, details, line);
     }
+
     let names = store.short_site_names().await?;
     for shipment in shipments.values_mut() {
         shipment.short_sites = shipment.sites.iter().map(|site| names.of(site)).collect();

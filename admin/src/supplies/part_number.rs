@@ -2,30 +2,41 @@
 
 /// The first word that looks like a part number, such as `CF400X`, `TK-8527C` or `006R01509`.
 pub(super) fn part_number(name: &str) -> Option<String> {
-    let serial = ["S/N", "SN:", ";SN"].iter().filter_map(|mark| name.find(mark)).min();
-    let words: Vec<&str> =
-        name[..serial.unwrap_or(name.len())].split([' ', ',', ';', ':', '(', ')']).collect();
-    let has_digit = |word: &str| word.contains(|letter: char| letter.is_ascii_digit());
-    let is_code = |word: &str| {
-        let is_allowed =
-            |letter: char| letter.is_ascii_uppercase() || letter.is_ascii_digit() || "-/".contains(letter);
-        (1..=24).contains(&word.len()) && word.chars().all(is_allowed)
-    };
-    words.iter().enumerate().find_map(|(at, word)| {
-        let before = at.checked_sub(1).map_or("", |before| words[before]);
-        match before {
-            _ if !is_code(word) || !has_digit(word) => None,
-            // Canon writes a space into these.
-            "C-EXV" | "GPR" | "NPG" | "CRG" => Some(format!("{before} {word}")),
-            // These name the printer.
-            "Phaser" | "WorkCentre" | "VersaLink" | "AltaLink" => None,
-            "Cartridge" | "PN" | "P/N" if word.len() >= 3 => Some((*word).to_owned()),
-            _ => {
-                let least = if word.contains(|letter: char| letter.is_ascii_uppercase()) { 4 } else { 6 };
-                (word.len() >= least).then(|| (*word).to_owned())
-            }
+    // Everything from the serial number on is ignored.
+    let serial_start = ["S/N", "SN:", ";SN"].iter().filter_map(|mark| name.find(mark)).min();
+    let description = &name[..serial_start.unwrap_or(name.len())];
+
+    let mut before = "";
+    for word in description.split([' ', ',', ';', ':', '(', ')']) {
+        if let Some(part) = word_as_part_number(before, word) {
+            return Some(part);
         }
-    })
+        before = word;
+    }
+    None
+}
+
+/// Reads `word` as a part number. `before` is the word that precedes it.
+fn word_as_part_number(before: &str, word: &str) -> Option<String> {
+    let is_allowed =
+        |letter: char| letter.is_ascii_uppercase() || letter.is_ascii_digit() || "-/".contains(letter);
+    let is_code = (1..=24).contains(&word.len()) && word.chars().all(is_allowed);
+    let has_digit = word.contains(|letter: char| letter.is_ascii_digit());
+    if !is_code || !has_digit {
+        return None;
+    }
+
+    match before {
+        // Canon's part numbers have a space after these prefixes.
+        "C-EXV" | "GPR" | "NPG" | "CRG" => Some(format!("{before} {word}")),
+        // The word after these is the printer's model.
+        "Phaser" | "WorkCentre" | "VersaLink" | "AltaLink" => None,
+        "Cartridge" | "PN" | "P/N" if word.len() >= 3 => Some(word.to_owned()),
+        _ => {
+            let min_length = if word.contains(|letter: char| letter.is_ascii_uppercase()) { 4 } else { 6 };
+            (word.len() >= min_length).then(|| word.to_owned())
+        }
+    }
 }
 
 #[cfg(test)]
@@ -33,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_part_number_is_told_from_serial_numbers_and_models() {
+    fn part_number_is_distinguished_from_serial_numbers_and_models() {
         for (name, part) in [
             ("Black Cartridge HP CF400X", Some("CF400X")),
             ("TK-8527C", Some("TK-8527C")),

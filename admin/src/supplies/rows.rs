@@ -1,4 +1,5 @@
-//! The rows that a device's history gives: its supplies and its replaced cartridges. Only those that changed are written.
+//! The rows that are derived from a device's history: its supplies and its replaced cartridges. Only those that
+//! changed are written.
 
 use quire_proto::reading::{Supply, SupplyKind, SupplyState, percent};
 use sqlx::any::AnyArguments;
@@ -11,9 +12,9 @@ use crate::supplies::forecast::{CleanLevels, DAY_MS, SupplyForecast, UsedCartrid
 use crate::supplies::history::SupplyHistory;
 use crate::supplies::part_number::part_number;
 
-/// Rows in one statement.
+/// One statement writes at most this many rows.
 const GROUP_ROWS: usize = 16;
-/// A replacement that is older is never withdrawn.
+/// A replacement that is older than this is never withdrawn.
 pub(super) const SETTLED_MS: u64 = 30 * DAY_MS;
 /// The `urgency` of a supply that has no forecast and is not low, before its level is added.
 const NOT_URGENT: i64 = 1 << 60;
@@ -50,18 +51,26 @@ impl ComputedSupply {
         let is_color = matches!(supply.color.as_deref(), Some("cyan" | "magenta" | "yellow"));
         let levels =
             CleanLevels::new(&history.samples(supply.index, is_color), supply.kind == SupplyKind::WasteToner);
+
         let mut cartridges = levels.replaced();
-        cartridges.iter_mut().for_each(|used| used.pages = used.pages.filter(|_| counts_pages));
+        if !counts_pages {
+            for used in &mut cartridges {
+                used.pages = None;
+            }
+        }
         ComputedSupply { fills: levels.fills, forecast: forecast(&levels), cartridges, supply }
     }
 
-    /// Without a forecast, a low supply is listed as if each point lasted half a day.
+    /// The key by which supplies are sorted: the time at which this one is empty. Without a forecast, a low supply is
+    /// listed as if each percentage point lasted half a day.
     fn urgency(&self, read_at_ms: u64) -> i64 {
         let left = self.supply.percent.map(|level| if self.fills { 100 - level.min(100) } else { level });
-        let is_low = match self.fills {
-            true => left.is_some_and(|left| left <= 10),
-            false => matches!(self.supply.state, SupplyState::Low | SupplyState::Empty),
+        let is_low = if self.fills {
+            left.is_some_and(|left| left <= 10)
+        } else {
+            matches!(self.supply.state, SupplyState::Low | SupplyState::Empty)
         };
+
         match self.forecast {
             Some(forecast) => signed(forecast.empty_at_ms),
             None if is_low => signed(read_at_ms + u64::from(left.unwrap_or(10).min(20)) * DAY_MS / 2),
@@ -77,21 +86,22 @@ pub(super) struct ComputedDevice {
     /// `None` for a deleted device.
     pub(super) history: Option<Vec<u8>>,
     pub(super) read_at_ms: u64,
-    /// `None` keeps the stored rows: the latest reading lacks supplies that earlier ones had.
+    /// `None` keeps the stored rows, because the latest reading lacks the supplies that earlier ones had.
     pub(super) supplies: Option<Vec<ComputedSupply>>,
     /// Stored cartridges from this time on are replaced.
     pub(super) changed_from_ms: u64,
-    /// That of the stored rows, unless they must be written anyway.
+    /// The hash of the stored rows. `None` if the rows must be written anyway.
     pub(super) stored_hash: Option<i64>,
 }
 
 impl ComputedDevice {
     /// A hash of its rows without the time of their reading; `None` if it keeps the stored ones.
     fn rows_hash(&self) -> Option<i64> {
-        let describe = |it: &ComputedSupply| {
-            let Supply { index, percent, state, kind, color, name, .. } = &it.supply;
-            let stored = (index, percent, state, kind, color, name, it.fills, it.urgency(self.read_at_ms));
-            format!("{stored:?} {:?} {:?}", it.forecast, it.cartridges)
+        let describe = |computed: &ComputedSupply| {
+            let Supply { index, percent, state, kind, color, name, .. } = &computed.supply;
+            let stored =
+                (index, percent, state, kind, color, name, computed.fills, computed.urgency(self.read_at_ms));
+            format!("{stored:?} {:?} {:?}", computed.forecast, computed.cartridges)
         };
         let rows: String = self.supplies.as_ref()?.iter().map(describe).collect();
 
@@ -103,16 +113,18 @@ pub(super) fn signed(number: u64) -> i64 {
     i64::try_from(number).unwrap_or(i64::MAX)
 }
 
-/// Runs a statement for groups of rows. `sql` gets the number of rows; `$1` is the site.
+/// Runs a statement for groups of rows. `sql` builds it for a number of rows; `$1` is the site.
 async fn for_groups<T: Sync>(
-    (tx, site): (&mut Transaction<'_, Any>, i64),
+    tx: &mut Transaction<'_, Any>,
+    site: i64,
     rows: &[T],
     sql: impl Fn(usize) -> String,
     bind: impl for<'q> Fn(Statement<'q>, &T) -> Statement<'q>,
 ) -> Result<(), sqlx::Error> {
-    // Each size of a group takes one of the connection's cached statements.
+    // Uses only three group sizes, because each size takes one of the connection's cached statements.
     let (full, rest) = rows.split_at(rows.len() / GROUP_ROWS * GROUP_ROWS);
     let (fours, rest) = rest.split_at(rest.len() / 4 * 4);
+
     for group in full.chunks(GROUP_ROWS).chain(fours.chunks(4)).chain(rest.chunks(1)) {
         let statement = sqlx::query(AssertSqlSafe(sql(group.len()))).bind(site);
         group.iter().fold(statement, &bind).execute(&mut **tx).await?;
@@ -125,7 +137,8 @@ pub(super) async fn store_devices(
     site: i64,
     devices: &[ComputedDevice],
 ) -> Result<(), sqlx::Error> {
-    let hashed: Vec<(&ComputedDevice, Option<i64>)> = devices.iter().map(|it| (it, it.rows_hash())).collect();
+    let hashed: Vec<(&ComputedDevice, Option<i64>)> =
+        devices.iter().map(|device| (device, device.rows_hash())).collect();
     store_histories(tx, site, &hashed).await?;
 
     let changed = hashed.iter().filter(|(device, hash)| hash.is_some() && *hash != device.stored_hash);
@@ -159,7 +172,7 @@ async fn store_histories(
             value_rows(rows, 1, 4)
         )
     };
-    for_groups((tx, site), &existing, put, |sql, (device, hash)| {
+    for_groups(tx, site, &existing, put, |sql, (device, hash)| {
         sql.bind(&device.id).bind(&device.history).bind(*hash).bind(hash.map(|_| signed(device.read_at_ms)))
     })
     .await
@@ -179,19 +192,21 @@ async fn store_supplies(
             ids.join(", ")
         )
     };
-    for_groups((tx, site), devices, delete_others, |sql, device| {
+    for_groups(tx, site, devices, delete_others, |sql, device| {
         let slots = device
             .supplies
             .iter()
             .flatten()
-            .fold(" ".to_owned(), |list, it| format!("{list}{} ", it.supply.index));
+            .fold(" ".to_owned(), |list, computed| format!("{list}{} ", computed.supply.index));
         sql.bind(&device.id).bind(slots)
     })
     .await?;
 
     let put = |rows| {
-        let [columns, stored, new] = ["", "supplies.", "excluded."]
-            .map(|table| VALUE_COLUMNS.map(|it| format!("{table}{it}")).join(", "));
+        let qualified = |table: &str| VALUE_COLUMNS.map(|column| format!("{table}{column}")).join(", ");
+        let columns = qualified("");
+        let stored = qualified("supplies.");
+        let new = qualified("excluded.");
         format!(
             "INSERT INTO supplies (site, device, slot, read_at_ms, {columns}) VALUES {}
              ON CONFLICT (site, device, slot) DO UPDATE SET (read_at_ms, {columns}) = (excluded.read_at_ms, {new})
@@ -199,9 +214,11 @@ async fn store_supplies(
             value_rows(rows, 1, 3 + VALUE_COLUMNS.len())
         )
     };
-    let supplies: Vec<_> =
-        devices.iter().flat_map(|device| device.supplies.iter().flatten().map(|it| (*device, it))).collect();
-    for_groups((tx, site), &supplies, put, |sql, (device, computed)| bind_supply(sql, device, computed)).await
+    let supplies: Vec<_> = devices
+        .iter()
+        .flat_map(|device| device.supplies.iter().flatten().map(|computed| (*device, computed)))
+        .collect();
+    for_groups(tx, site, &supplies, put, |sql, (device, computed)| bind_supply(sql, device, computed)).await
 }
 
 async fn store_cartridges(
@@ -227,10 +244,11 @@ async fn store_cartridges(
             "DELETE FROM cartridges WHERE site = $1 AND device IN ({ids}) AND replaced_at_ms >= CASE device{times} END"
         )
     };
-    for_groups((tx, site), changed, delete_recent, |sql, device| {
+    for_groups(tx, site, changed, delete_recent, |sql, device| {
         sql.bind(&device.id).bind(signed(device.changed_from_ms))
     })
     .await?;
+
     let insert = |rows| {
         format!(
             "INSERT INTO cartridges (site, device, slot, replaced_at_ms, first_read_ms, complete, pages, percent_left)
@@ -238,14 +256,14 @@ async fn store_cartridges(
             value_rows(rows, 1, 7)
         )
     };
-    for_groups((tx, site), &cartridges, insert, |sql, (device, slot, used)| {
+    for_groups(tx, site, &cartridges, insert, |sql, (device, slot, used)| {
         let sql = sql.bind(device.as_str()).bind(i64::from(*slot)).bind(signed(used.replaced_at_ms));
         let sql = sql.bind(signed(used.first_read_ms)).bind(i64::from(used.complete));
         sql.bind(used.pages.map(signed)).bind(used.percent_left.map(i64::from))
     })
     .await?;
 
-    // An order would open again when its replacement leaves the history.
+    // Deletes fulfilled orders, which would otherwise reopen when their replacement leaves the history.
     let fulfilled = "DELETE FROM supply_orders WHERE site = $1 AND EXISTS (
         SELECT 1 FROM supplies p WHERE p.site = $1 AND p.device = supply_orders.device AND p.slot = supply_orders.slot
             AND p.replaced_at_ms > supply_orders.read_at_ms AND p.read_at_ms - p.replaced_at_ms > $2)";
@@ -260,6 +278,7 @@ fn bind_supply<'q>(sql: Statement<'q>, device: &ComputedDevice, computed: &Compu
     let state = supply.state.word();
     let kind = supply.kind.word();
     let search = format!(" {state} {kind} {} {}", color.as_deref().unwrap_or_default(), fold_case(&name));
+
     sql.bind(&device.id)
         .bind(i64::from(supply.index))
         .bind(signed(device.read_at_ms))

@@ -1,9 +1,10 @@
 //! SQL for the lists of supplies and of replaced cartridges: filters, search and order.
 //!
-//! There are two plans. If many rows match, the index of the list's order is walked until the page is full. Otherwise the
-//! devices are scanned in the order of their keys, which is several times faster for each row, and the matches are sorted.
-//! A sample of the index decides. SQLite keeps the order of a `CROSS JOIN`; PostgreSQL decides by its statistics.
-//! Those cannot tell how many supplies a search finds, so there a lateral subquery fixes the order.
+//! There are two query plans. If many rows match, the index of the list's order is walked until the page is full.
+//! Otherwise the devices are scanned in key order, which is several times faster per row, and the matches are sorted.
+//! A sample of the index decides between the two. SQLite keeps the order of a `CROSS JOIN`, but PostgreSQL goes by its
+//! statistics. Those cannot predict how many supplies a search finds, so for a search a lateral subquery fixes the
+//! join order.
 
 use clap::ValueEnum;
 use quire_proto::id::Millis;
@@ -21,14 +22,15 @@ use crate::store::{AdminStore, ListScope};
 use crate::supplies::forecast::DAY_MS;
 use crate::supplies::model_parts::MODEL_PART_SQL;
 
-/// A supply is to be ordered if it is empty within this time.
+/// A supply is due to be ordered if it will be empty within this time.
 const DUE_WITHIN_MS: u64 = 14 * DAY_MS;
 /// A cartridge was replaced early if this percentage or more was left.
 pub(crate) const EARLY_PERCENT: u8 = 20;
 /// The index is walked if `SAMPLE_MATCHES` of its first `SAMPLE_ROWS` rows match.
 const SAMPLE_ROWS: u64 = 1_000;
 const SAMPLE_MATCHES: u64 = 40;
-/// Counting stops here, so that a page costs the same for any fleet. A search, and cartridges, stop at a tenth.
+/// Counting stops here, so that a page costs the same for any fleet. For a search, and for cartridges, it stops at a
+/// tenth.
 const MAX_COUNT: u64 = 10_000;
 
 /// The condition under which the order `o` of the supply `p` is open.
@@ -71,7 +73,7 @@ pub(crate) enum SupplySort {
     Pages,
 }
 
-/// The filters beside those of every list, the order and the page.
+/// The filters in addition to those that every list has, the order and the page.
 #[derive(Clone, Debug)]
 pub(crate) struct SupplyQuery {
     /// A device's id. Its supplies are listed even if it has left the reports.
@@ -79,8 +81,7 @@ pub(crate) struct SupplyQuery {
     /// Words that must all occur.
     pub(crate) text: String,
     pub(crate) kind: Option<String>,
-
-    /// Of supplies.
+    /// Applies only to supplies.
     pub(crate) view: SupplyStage,
     /// Supplies that are empty within this time, or cartridges that were replaced within it.
     pub(crate) within_ms: Option<u64>,
@@ -92,17 +93,16 @@ pub(crate) struct SupplyQuery {
 }
 
 impl SupplyQuery {
-    /// Without filters, by date.
+    /// A query without filters, sorted by date.
     pub(crate) fn new(page: ListPage) -> Self {
-        let (view, sort) = Default::default();
         SupplyQuery {
             device: None,
             text: String::new(),
             kind: None,
-            view,
+            view: SupplyStage::default(),
             within_ms: None,
             early: false,
-            sort,
+            sort: SupplySort::default(),
             descending: false,
             page,
         }
@@ -126,7 +126,7 @@ pub(super) enum ListedTable {
 /// The table with which a statement begins.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum ListPlan {
-    /// The start of the index.
+    /// Only the first `SAMPLE_ROWS` rows of the index.
     Sample,
     Index,
     Devices,
@@ -140,9 +140,9 @@ pub(super) struct SupplySelection<'q> {
     /// The keys of the sites, with commas between them.
     sites: String,
     managed: ManagedFilter,
-    /// Those that need `l` or the texts. Only texts are parameters.
+    /// The conditions that need `l` or the search texts. Only texts are bound as parameters.
     device_conditions: SqlConditions,
-    /// Those that the index of the list's order can answer.
+    /// The conditions that the index of the list's order can answer.
     row_conditions: Vec<String>,
     walks_index: bool,
     /// The dealer's part numbers in lower case, if the search or the order depends on them.
@@ -150,14 +150,18 @@ pub(super) struct SupplySelection<'q> {
 }
 
 /// A site's key, and its own and its customer's name in lower case.
-type SiteNames = (i64, String, String);
+struct SiteNames {
+    key: i64,
+    site: String,
+    customer: String,
+}
 
 fn key_list<'s>(sites: impl Iterator<Item = &'s SiteNames>) -> String {
     // No site has key 0. It keeps the list from being empty.
-    sites.fold("0".to_owned(), |list, site| format!("{list}, {}", site.0))
+    sites.fold("0".to_owned(), |list, site| format!("{list}, {}", site.key))
 }
 
-/// Whether a search term names a state, a kind or a colour, and so is not looked for in the device.
+/// Whether a search term names a state, a kind or a colour. Such a term is not searched for in the device's text.
 fn is_supply_keyword(term: &str) -> bool {
     SupplyState::from_word(term).is_some()
         || SupplyKind::from_word(term).is_some()
@@ -171,22 +175,26 @@ fn own_part_sql() -> String {
     )
 }
 
-/// The sites of a list. Revoked sites get no supplies.
+/// The sites that a list covers. Revoked sites get no supplies.
 async fn supplied_sites(scope: &ListScope) -> Result<Vec<SiteNames>, AdminStoreError> {
     let sites = sqlx::query_as(scope.store.scoped(
         "SELECT s.key, s.folded, c.folded FROM sites s JOIN customers c ON c.key = s.customer
          WHERE s.revoked_at_ms IS NULL AND ($1 IS NULL OR s.folded = $1) ORDER BY s.key",
     ));
-    Ok(sites.bind(scope.site.as_deref().map(fold_case)).fetch_all(&scope.store.read).await?)
+    let rows: Vec<(i64, String, String)> =
+        sites.bind(scope.site.as_deref().map(fold_case)).fetch_all(&scope.store.read).await?;
+    Ok(rows.into_iter().map(|(key, site, customer)| SiteNames { key, site, customer }).collect())
 }
 
+/// Builds the conditions of a list, and chooses its query plan.
 pub(super) async fn select_supplies<'q>(
     scope: &ListScope,
     query: &'q SupplyQuery,
     table: ListedTable,
     now: Millis,
 ) -> Result<SupplySelection<'q>, ActionError> {
-    let (store, sites) = (&scope.store, supplied_sites(scope).await?);
+    let store = &scope.store;
+    let sites = supplied_sites(scope).await?;
     let mut selection = SupplySelection {
         query,
         table,
@@ -198,56 +206,77 @@ pub(super) async fn select_supplies<'q>(
         walks_index: false,
         own_parts: Vec::new(),
     };
+
     if !query.text.is_empty() || query.sort == SupplySort::Part {
         selection.own_parts =
             sqlx::query_scalar("SELECT DISTINCT lower(part) FROM model_parts").fetch_all(&store.read).await?;
     }
     selection.narrow_devices(&sites);
     selection.narrow_kind()?;
+
     if query.sort == SupplySort::Date && query.page != ListPage::ALL && query.device.is_none() {
         let sample = selection.filtered(ListPlan::Sample);
         let matches = selection.count_up_to(store, &sample, SAMPLE_MATCHES).await?;
         selection.walks_index = matches == SAMPLE_MATCHES;
     }
-    // After the sample, because these conditions depend on the position in the index.
+
+    // These conditions are added after the sample, because they depend on the position in the index.
     selection.narrow_time_and_orders(now);
     Ok(selection)
 }
 
 impl SupplySelection<'_> {
     fn narrow_devices(&mut self, sites: &[SiteNames]) {
-        let (query, conditions) = (self.query, &mut self.device_conditions);
+        let query = self.query;
+        let conditions = &mut self.device_conditions;
         conditions.and_if("l.id = ?", query.device.as_deref());
         if query.device.is_none() {
             conditions.and("l.expired_at_ms = 0");
         }
         self.managed.narrow(conditions, "l.managed");
+
         for term in quire_web::search::terms(&query.text) {
             if is_supply_keyword(&term) {
-                // The space keeps "low" from finding "yellow".
-                let [supply, location] = ["p.search", "' ' || l.location"]
-                    .map(|text| conditions.contains(text, &format!(" {term}")));
-                conditions.and(format!("({supply} OR {location})"));
-                continue;
+                self.narrow_by_keyword(&term);
+            } else {
+                self.narrow_by_text(&term, sites);
             }
-            let named = key_list(sites.iter().filter(|site| {
-                quire_web::search::contains(&site.1, &term) || quire_web::search::contains(&site.2, &term)
-            }));
-            let [device, supply, title, location, other] =
-                ["l.search", "p.search", "l.title", "l.location", "q.search"]
-                    .map(|text| conditions.contains(text, &term));
-            let or_own_part = match self.own_parts.iter().any(|part| quire_web::search::contains(part, &term))
-            {
-                true => format!(" OR {}", conditions.contains(&format!("lower({})", own_part_sql()), &term)),
-                false => String::new(),
-            };
-            // A device's text has the names of all its supplies. A word from one of them does not find the others.
-            conditions.and(format!(
-                "(({device} OR l.site + 0 IN ({named}))
+        }
+    }
+
+    /// Searches for a state, a kind or a colour in the supply and in the device's location.
+    fn narrow_by_keyword(&mut self, term: &str) {
+        let conditions = &mut self.device_conditions;
+        // The space keeps "low" from finding "yellow".
+        let word = format!(" {term}");
+        let supply = conditions.contains("p.search", &word);
+        let location = conditions.contains("' ' || l.location", &word);
+        conditions.and(format!("({supply} OR {location})"));
+    }
+
+    /// Searches for any other term in the supply, its device, its site, its customer and the dealer's part number.
+    fn narrow_by_text(&mut self, term: &str, sites: &[SiteNames]) {
+        let has_term = |text: &str| quire_web::search::contains(text, term);
+        let named = key_list(sites.iter().filter(|names| has_term(&names.site) || has_term(&names.customer)));
+
+        let conditions = &mut self.device_conditions;
+        let device = conditions.contains("l.search", term);
+        let supply = conditions.contains("p.search", term);
+        let title = conditions.contains("l.title", term);
+        let location = conditions.contains("l.location", term);
+        let other = conditions.contains("q.search", term);
+        let or_own_part = if self.own_parts.iter().any(|part| has_term(part)) {
+            format!(" OR {}", conditions.contains(&format!("lower({})", own_part_sql()), term))
+        } else {
+            String::new()
+        };
+
+        // A device's text has the names of all its supplies. A word from one of them must not find the others.
+        conditions.and(format!(
+            "(({device} OR l.site + 0 IN ({named}))
                  AND ({supply} OR {title} OR {location} OR l.site + 0 IN ({named}) OR NOT EXISTS
                       (SELECT 1 FROM supplies q WHERE q.site = p.site AND q.device = p.device AND {other})){or_own_part})"
-            ));
-        }
+        ));
     }
 
     fn narrow_kind(&mut self) -> Result<(), ActionError> {
@@ -266,75 +295,99 @@ impl SupplySelection<'_> {
 
     fn narrow_time_and_orders(&mut self, now: Millis) {
         let query = self.query;
-        let ahead = |ms: u64| now.0.saturating_add(ms).min(i64::MAX.cast_unsigned());
-        let more = match self.table {
-            ListedTable::Cartridges => {
-                vec![query.within_ms.map(|ms| format!("c.replaced_at_ms >= {}", now.0.saturating_sub(ms)))]
+        let conditions = &mut self.row_conditions;
+        if self.table == ListedTable::Cartridges {
+            if let Some(ms) = query.within_ms {
+                conditions.push(format!("c.replaced_at_ms >= {}", now.0.saturating_sub(ms)));
             }
-            ListedTable::Supplies => vec![
-                query.within_ms.map(|ms| format!("p.urgency <= {} AND p.empty_at_ms IS NOT NULL", ahead(ms))),
-                (query.view == SupplyStage::Due).then(|| format!("p.urgency <= {}", ahead(DUE_WITHIN_MS))),
-                matches!(query.view, SupplyStage::Open | SupplyStage::Due)
-                    .then(|| format!("NOT EXISTS (SELECT 1 FROM supply_orders o WHERE {OPEN_ORDER_SQL})")),
-            ],
-        };
-        self.row_conditions.extend(more.into_iter().flatten());
+            return;
+        }
+
+        let ahead = |ms: u64| now.0.saturating_add(ms).min(i64::MAX.cast_unsigned());
+        if let Some(ms) = query.within_ms {
+            conditions.push(format!("p.urgency <= {} AND p.empty_at_ms IS NOT NULL", ahead(ms)));
+        }
+        if query.view == SupplyStage::Due {
+            conditions.push(format!("p.urgency <= {}", ahead(DUE_WITHIN_MS)));
+        }
+        if matches!(query.view, SupplyStage::Open | SupplyStage::Due) {
+            conditions.push(format!("NOT EXISTS (SELECT 1 FROM supply_orders o WHERE {OPEN_ORDER_SQL})"));
+        }
     }
 
     /// The `FROM` and `WHERE` clauses.
     fn filtered(&self, plan: ListPlan) -> String {
-        let of_orders = self.query.view == SupplyStage::Ordered && plan != ListPlan::Sample;
+        let starts_at_orders = self.query.view == SupplyStage::Ordered && plan != ListPlan::Sample;
         let start = |table: &str, order: &str| match plan {
             ListPlan::Sample => format!("(SELECT * FROM {table} ORDER BY {order} LIMIT {SAMPLE_ROWS})"),
             ListPlan::Index | ListPlan::Devices => table.to_owned(),
         };
         let same_device = "p.site = l.site AND p.device = l.id";
         let is_lateral = self.kind == DatabaseKind::Postgres && self.device_conditions.has_parameters();
-        let inner = |table: &str, alias: &str| match is_lateral {
-            true => format!(", LATERAL (SELECT * FROM {table} {alias} WHERE {same_device} OFFSET 0) {alias}"),
-            false => format!(", {table} {alias}"),
+        let inner = |table: &str, alias: &str| {
+            if is_lateral {
+                format!(", LATERAL (SELECT * FROM {table} {alias} WHERE {same_device} OFFSET 0) {alias}")
+            } else {
+                format!(", {table} {alias}")
+            }
         };
-        let of_cartridge = "c.site = p.site AND c.device = p.device AND c.slot = p.slot";
+
+        let same_supply = "c.site = p.site AND c.device = p.device AND c.slot = p.slot";
         let (tables, joined) = match (self.table, plan) {
             (ListedTable::Cartridges, ListPlan::Devices) => {
-                ("device_list l, supplies p, cartridges c".to_owned(), Some(of_cartridge))
+                ("device_list l, supplies p, cartridges c".to_owned(), Some(same_supply))
             }
             (ListedTable::Cartridges, _) => (
                 start("cartridges", "replaced_at_ms DESC") + " c, supplies p, device_list l",
-                Some(of_cartridge),
+                Some(same_supply),
             ),
-            _ if of_orders => ("supply_orders o, supplies p, device_list l".to_owned(), Some(OPEN_ORDER_SQL)),
+            _ if starts_at_orders => {
+                ("supply_orders o, supplies p, device_list l".to_owned(), Some(OPEN_ORDER_SQL))
+            }
             (_, ListPlan::Devices) => (format!("device_list l{}", inner("supplies", "p")), None),
             _ => (start("supplies", "urgency") + " p" + &inner("device_list", "l"), None),
         };
-        // The sum keeps SQLite from using the primary key in place of the index.
-        let site = if plan == ListPlan::Devices && !of_orders { "l.site" } else { "p.site + 0" };
+
+        // Adding 0 keeps SQLite from using the primary key instead of the index.
+        let site = if plan == ListPlan::Devices && !starts_at_orders { "l.site" } else { "p.site + 0" };
         let mut sites = format!("{site} IN ({})", self.sites);
-        // With the subquery's condition repeated, PostgreSQL expects one row, and scans whole tables for each.
+        // A lateral subquery has this condition already. If it is repeated, PostgreSQL expects one row, and scans
+        // whole tables for each.
         if !is_lateral || joined.is_some() {
             sites += &format!(" AND {same_device}");
         }
+
         let of_devices = self.device_conditions.sql();
         let conditions = self.row_conditions.iter().chain([&of_devices]).map(String::as_str);
         let conditions: Vec<&str> = [sites.as_str()].into_iter().chain(joined).chain(conditions).collect();
         format!("FROM {} WHERE {}", tables.replace(", ", " CROSS JOIN "), conditions.join(" AND "))
     }
 
-    /// The same clauses for supplies of managed devices, from the index and the few other devices alone.
-    fn filtered_in_index(&self) -> Option<String> {
-        let query = self.query;
-        let is_plain = self.table == ListedTable::Supplies && !self.device_conditions.has_parameters();
-        (self.walks_index && is_plain && self.managed == ManagedFilter::Yes && query.view != SupplyStage::Ordered).then(|| {
-            let more: String = self.row_conditions.iter().map(|condition| format!(" AND {condition}")).collect();
-            format!(
-                "FROM supplies p WHERE p.urgency >= 0 AND p.site + 0 IN ({}){more} AND NOT EXISTS (SELECT 1 FROM device_list l
-                     WHERE l.site + 0 = p.site + 0 AND l.id = p.device AND (l.managed = 0 OR l.expired_at_ms > 0))",
-                self.sites
-            )
-        })
+    /// Whether this is a list of supplies without a search.
+    fn is_plain(&self) -> bool {
+        self.table == ListedTable::Supplies && !self.device_conditions.has_parameters()
     }
 
-    /// A statement that holds the current time is not worth caching.
+    /// Like [`Self::filtered`] for the supplies of managed devices, but reads only the index and the few devices that are
+    /// unmanaged or expired. `None` if the list needs more than that.
+    fn filtered_in_index(&self) -> Option<String> {
+        let is_covered = self.walks_index
+            && self.is_plain()
+            && self.managed == ManagedFilter::Yes
+            && self.query.view != SupplyStage::Ordered;
+        if !is_covered {
+            return None;
+        }
+
+        let more: String = self.row_conditions.iter().map(|condition| format!(" AND {condition}")).collect();
+        Some(format!(
+            "FROM supplies p WHERE p.urgency >= 0 AND p.site + 0 IN ({}){more} AND NOT EXISTS (SELECT 1 FROM device_list l
+                     WHERE l.site + 0 = p.site + 0 AND l.id = p.device AND (l.managed = 0 OR l.expired_at_ms > 0))",
+            self.sites
+        ))
+    }
+
+    /// Prepares a statement without caching it, because its text contains the current time.
     fn statement<R: for<'r> FromRow<'r, AnyRow>>(
         &self,
         store: &AdminStore,
@@ -360,19 +413,60 @@ impl SupplySelection<'_> {
         store: &AdminStore,
         listed: usize,
     ) -> Result<SupplyCount, AdminStoreError> {
-        let (listed, offset) = (listed as u64, u64::from(self.query.page.offset));
-        if listed < u64::from(self.query.page.limit) && (listed > 0 || offset == 0) {
+        let listed = listed as u64;
+        let offset = u64::from(self.query.page.offset);
+        let is_last_page = listed < u64::from(self.query.page.limit) && (listed > 0 || offset == 0);
+        if is_last_page {
             return Ok(SupplyCount { count: offset + listed, capped: false });
         }
-        let is_plain = self.table == ListedTable::Supplies && !self.device_conditions.has_parameters();
-        let most = if is_plain { MAX_COUNT } else { MAX_COUNT / 10 };
+
+        let most = if self.is_plain() { MAX_COUNT } else { MAX_COUNT / 10 };
         let (store, filtered) = match self.filtered_in_index() {
-            // It leaves out the supplies of expired devices, so it must find those that a sale hides.
+            // This query excludes the supplies of expired devices, so it must also see the devices that a sale hides.
             Some(filtered) => (store.with_past(), filtered),
             None => (store.clone(), self.filtered(ListPlan::Devices)),
         };
         let count = self.count_up_to(&store, &filtered, most + 1).await?;
         Ok(SupplyCount { count: count.min(most), capped: count > most })
+    }
+
+    /// The expression by which the list is sorted first. `None` if it is sorted only by date.
+    fn sort_key_sql(&self) -> Option<String> {
+        let is_supplies = self.table == ListedTable::Supplies;
+        let key = match self.query.sort {
+            SupplySort::Customer => {
+                "(SELECT u.folded || ' ' || s.folded FROM sites s JOIN customers u ON u.key = s.customer WHERE s.key = l.site)"
+            }
+            SupplySort::Device => "l.title",
+            SupplySort::Location => "l.location",
+            SupplySort::Part if self.own_parts.is_empty() => "p.part",
+            SupplySort::Part => return Some(format!("coalesce({}, p.part)", own_part_sql())),
+            SupplySort::Level if is_supplies => {
+                "CASE WHEN p.fills = 1 THEN 100 - p.percent ELSE p.percent END"
+            }
+            SupplySort::Level => "c.percent_left",
+            SupplySort::Pages if !is_supplies => "c.pages",
+            SupplySort::Pages | SupplySort::Date => return None,
+        };
+        Some(key.to_owned())
+    }
+
+    /// The `ORDER BY` list: the sort key if there is one, then the date, then the primary key.
+    fn order_sql(&self, has_sort_key: bool) -> String {
+        let direction = |is_descending: bool| if is_descending { "DESC" } else { "ASC" };
+        let first = if has_sort_key {
+            format!("sort_key {} NULLS LAST, ", direction(self.query.descending))
+        } else {
+            String::new()
+        };
+
+        // Unless the date order is reversed, the most urgent supply or the latest replacement comes first.
+        let is_reversed = self.query.descending && !has_sort_key;
+        let then = match self.table {
+            ListedTable::Supplies => direction(is_reversed),
+            ListedTable::Cartridges => direction(!is_reversed),
+        };
+        format!("{first}sort_time {then}, of_site {then}, of_device {then}, of_slot {then}")
     }
 
     /// The rows of the requested page. Only these are joined with their devices, as `d`, and with the tables in `joins`.
@@ -382,33 +476,14 @@ impl SupplySelection<'_> {
         columns: &str,
         joins: &str,
     ) -> QueryAs<'static, Any, R, sqlx::any::AnyArguments> {
-        let (query, of_supplies) = (self.query, self.table == ListedTable::Supplies);
-        let (row, time) = if of_supplies { ("p", "p.urgency") } else { ("c", "c.replaced_at_ms") };
-        let part = if self.own_parts.is_empty() {
-            "p.part".to_owned()
-        } else {
-            format!("coalesce({}, p.part)", own_part_sql())
+        let (row, time) = match self.table {
+            ListedTable::Supplies => ("p", "p.urgency"),
+            ListedTable::Cartridges => ("c", "c.replaced_at_ms"),
         };
-        let key = match query.sort {
-            SupplySort::Customer => Some(
-                "(SELECT u.folded || ' ' || s.folded FROM sites s JOIN customers u ON u.key = s.customer WHERE s.key = l.site)",
-            ),
-            SupplySort::Device => Some("l.title"),
-            SupplySort::Location => Some("l.location"),
-            SupplySort::Part => Some(part.as_str()),
-            SupplySort::Level if of_supplies => {
-                Some("CASE WHEN p.fills = 1 THEN 100 - p.percent ELSE p.percent END")
-            }
-            SupplySort::Level => Some("c.percent_left"),
-            SupplySort::Pages if !of_supplies => Some("c.pages"),
-            SupplySort::Pages | SupplySort::Date => None,
-        };
-        let direction = |is_descending| if is_descending { "DESC" } else { "ASC" };
-        let first =
-            key.map(|_| format!("sort_key {} NULLS LAST, ", direction(query.descending))).unwrap_or_default();
-        let then = direction(of_supplies == (query.descending && key.is_none()));
-        let order = format!("{first}sort_time {then}, of_site {then}, of_device {then}, of_slot {then}");
-        let ListPage { limit, offset } = query.page;
+        let key = self.sort_key_sql();
+        let order = self.order_sql(key.is_some());
+        let ListPage { limit, offset } = self.query.page;
+
         let sql = format!(
             "SELECT u.name AS customer, s.name AS site, p.device, d.vendor, d.model, d.serial,
                     coalesce(t.location, d.location) AS location, e.equipment_id, coalesce(e.managed, 1) AS managed,
@@ -422,7 +497,7 @@ impl SupplySelection<'_> {
              LEFT JOIN equipment e ON e.site = k.of_site AND e.device = k.of_device
              LEFT JOIN sites s ON s.key = k.of_site LEFT JOIN customers u ON u.key = s.customer {joins}
              ORDER BY {order}",
-            key.unwrap_or("0"),
+            key.as_deref().unwrap_or("0"),
             self.filtered(if self.walks_index { ListPlan::Index } else { ListPlan::Devices })
         );
         self.statement(store, &sql)
@@ -443,6 +518,7 @@ mod tests {
                 .await
                 .unwrap();
         let selection = SupplySelection { walks_index: true, ..selection };
+
         for (filtered, device_lookup) in [
             (selection.filtered(ListPlan::Index), "SEARCH l USING PRIMARY KEY (site=? AND id=?)"),
             (selection.filtered_in_index().unwrap(), "device_list_not_supplied (<expr>=? AND id=?)"),

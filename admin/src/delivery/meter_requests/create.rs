@@ -1,7 +1,10 @@
 //! The creation of meter requests, by a user or before the end of each period.
 
+use std::collections::HashSet;
+
+use quire_proto::id::Millis;
 use serde::{Deserialize, Serialize};
-use sqlx::AssertSqlSafe;
+use sqlx::{AnyConnection, AssertSqlSafe};
 use utoipa::ToSchema;
 
 use super::{WAITING_SQL, code_context};
@@ -22,7 +25,7 @@ use crate::store::scope::CustomerScope;
 use crate::{clock, secret};
 
 const LINK_LIFETIME_MS: u64 = 14 * DAY_MS;
-/// An earlier answer would be too old for the checks at the period's end.
+/// A reading that is typed earlier than this would be too old for the checks at the period's end.
 const MAX_DAYS_BEFORE_END: u8 = 9;
 
 /// Whose missing meters to request. Without a site or a customer, those of all.
@@ -81,7 +84,7 @@ pub(crate) async fn request_schedule(store: &AdminStore) -> Result<MeterRequestS
     Ok(MeterRequestSchedule { days_before_end: u8::try_from(days).unwrap_or_default() })
 }
 
-/// Stores the schedule, and makes the requests that are due by it.
+/// Stores the schedule, and creates the requests that are due under it.
 pub(crate) async fn set_request_schedule(
     store: &AdminStore,
     schedule: &MeterRequestSchedule,
@@ -96,6 +99,7 @@ pub(crate) async fn set_request_schedule(
     if days > 0 && !has_relay(store).await? {
         return Err(ActionError::Conflict(NO_RELAY.to_owned()));
     }
+
     let mut tx = store.begin().await?;
     sqlx::query("UPDATE console SET meter_request_days = $1").bind(i64::from(days)).execute(&mut *tx).await?;
     let detail = if days == 0 { "never".to_owned() } else { format!("{days} days before a period ends") };
@@ -107,6 +111,7 @@ pub(crate) async fn set_request_schedule(
     };
     store.audit_in(&mut tx, event).await?;
     tx.commit().await?;
+
     request_scheduled(store).await
 }
 
@@ -122,47 +127,63 @@ pub(crate) async fn request_meters(
     }
     let email =
         new.email.as_deref().map(checked_mailbox).transpose()?.map(|mailbox| mailbox.email.to_string());
+
     let query = UsageQuery { site: new.site, customer: new.customer, ..UsageQuery::new(UsagePeriod::Open) };
     let sites = usage_report(store, &query, clock::now()).await?.sites;
     if !has_relay(store).await? {
         return Err(ActionError::Conflict(NO_RELAY.to_owned()));
     }
+
     let cause = if new.preview { RequestCause::Preview } else { RequestCause::User };
-    request_at(store, &sites, email.as_deref(), cause).await
+    request_for_sites(store, &sites, email.as_deref(), cause).await
 }
 
-/// Makes the requests of the schedule. It asks for a machine once in a period.
+/// Creates the requests that the schedule calls for. A machine is requested only once per period.
 pub(super) async fn request_scheduled(store: &AdminStore) -> Result<(), ActionError> {
-    let (days, now) = (u64::from(request_schedule(store).await?.days_before_end), clock::now());
+    let days = u64::from(request_schedule(store).await?.days_before_end);
+    let now = clock::now();
     if days == 0 {
         return Ok(());
     }
+
     let mut sites = usage_report(store, &UsageQuery::new(UsagePeriod::Open), now).await?.sites;
-    sites.retain(|of| of.period.to.0 <= now.0 + days * DAY_MS && of.final_at.is_some_and(|at| now < at));
-    request_at(store, &sites, None, RequestCause::Schedule).await.map(drop)
+    sites.retain(|site| {
+        let ends_soon = site.period.to.0 <= now.0 + days * DAY_MS;
+        ends_soon && site.final_at.is_some_and(|at| now < at)
+    });
+    request_for_sites(store, &sites, None, RequestCause::Schedule).await.map(drop)
 }
 
-async fn request_at(
+/// Creates a request for each site that lacks readings. It goes to `email`, or else to the site's contact.
+async fn request_for_sites(
     store: &AdminStore,
     sites: &[SitePeriod],
     email: Option<&str>,
     cause: RequestCause,
 ) -> Result<RequestedMeters, ActionError> {
     let mut missing = devices_without_meter(store, sites, clock::now()).await?;
-    let (details, mut done) = (store.effective_site_details().await?, RequestedMeters::default());
-    for of in sites {
-        let Some(devices) = missing.remove(&of.site.key) else { continue };
+    let details = store.effective_site_details().await?;
+
+    let mut done = RequestedMeters::default();
+    for site_period in sites {
+        let site = &site_period.site;
+        let Some(devices) = missing.remove(&site.key) else { continue };
         let contact = details
-            .get(&of.site.key)
-            .and_then(|site| site.contacts.iter().find_map(|contact| contact.email.as_deref()));
+            .get(&site.key)
+            .and_then(|details| details.contacts.iter().find_map(|contact| contact.email.as_deref()));
         let Some(email) = email.or(contact) else {
-            done.sites_without_contact.push(of.site.name.clone());
+            done.sites_without_contact.push(site.name.clone());
             continue;
         };
-        let machines = add_request(store, of, email, devices, cause).await?;
+
+        let machines = add_request(store, site_period, email, devices, cause).await?;
         if cause == RequestCause::Preview && machines > 0 {
-            let (customer, site) = (of.site.customer.clone(), of.site.name.clone());
-            done.recipients.push(MeterRecipient { customer, site, email: email.to_owned(), machines });
+            done.recipients.push(MeterRecipient {
+                customer: site.customer.clone(),
+                site: site.name.clone(),
+                email: email.to_owned(),
+                machines,
+            });
         }
         done.requests += u64::from(machines > 0);
         done.machines += machines;
@@ -170,60 +191,87 @@ async fn request_at(
     Ok(done)
 }
 
+/// The devices of a site that are waiting in an unexpired request. With `scheduled_end_ms`, also those that were
+/// requested shortly before that end of a period.
+async fn requested_devices(
+    db: &mut AnyConnection,
+    site: i64,
+    customer: i64,
+    scheduled_end_ms: Option<i64>,
+    now: Millis,
+) -> Result<HashSet<String>, ActionError> {
+    let devices: Vec<String> = sqlx::query_scalar(AssertSqlSafe(format!(
+        "SELECT x.device FROM meter_requests r JOIN meter_request_devices x ON x.request = r.id
+         WHERE r.site = $1 AND r.customer = $2 AND ((r.expires_at_ms > $3 AND {WAITING_SQL})
+             OR (r.period_end_ms = $4 AND r.created_at_ms >= $4 - $5))"
+    )))
+    .bind(site)
+    .bind(customer)
+    .bind(int(now.0)?)
+    .bind(scheduled_end_ms)
+    .bind(int(u64::from(MAX_DAYS_BEFORE_END) * DAY_MS)?)
+    .fetch_all(db)
+    .await?;
+    Ok(devices.into_iter().collect())
+}
+
 /// Adds a request for those of `devices` that are not requested yet, and returns their number.
 async fn add_request(
     store: &AdminStore,
-    of: &SitePeriod,
+    site_period: &SitePeriod,
     email: &str,
     mut devices: Vec<String>,
     cause: RequestCause,
 ) -> Result<u64, ActionError> {
     let is_scheduled = cause == RequestCause::Schedule;
     let random = |length| secret::random_word(length).map_err(AdminStoreError::Random);
-    let (id, code, now) = (random(12)?, random(32)?, clock::now());
+    let id = random(12)?;
+    let code = random(32)?;
+    let now = clock::now();
     let encrypted = encrypt_to_server(store, &code_context(&id), &code).await?;
-    let (site, customer, end_ms) = (of.site.key, of.site.customer_key, int(of.period.to.0)?);
+    let site = site_period.site.key;
+    let customer = site_period.site.customer_key;
+    let end_ms = int(site_period.period.to.0)?;
+
     let mut tx = store.begin().await?;
     // The row lock keeps two servers from asking for the same machine.
     sqlx::query("UPDATE sites SET reading_count = reading_count WHERE key = $1")
         .bind(site)
         .execute(&mut *tx)
         .await?;
-    let asked = sqlx::query_scalar(AssertSqlSafe(format!(
-        "SELECT x.device FROM meter_requests r JOIN meter_request_devices x ON x.request = r.id
-         WHERE r.site = $1 AND r.customer = $2 AND ((r.expires_at_ms > $3 AND {WAITING_SQL})
-             OR (r.period_end_ms = $4 AND r.created_at_ms >= $4 - $5))"
-    )));
-    let asked = asked.bind(site).bind(customer).bind(int(now.0)?).bind(is_scheduled.then_some(end_ms));
-    let asked: Vec<String> =
-        asked.bind(int(u64::from(MAX_DAYS_BEFORE_END) * DAY_MS)?).fetch_all(&mut *tx).await?;
-    let asked: std::collections::HashSet<String> = asked.into_iter().collect();
-    devices.retain(|device| !asked.contains(device));
+    let requested = requested_devices(&mut tx, site, customer, is_scheduled.then_some(end_ms), now).await?;
+    devices.retain(|device| !requested.contains(device));
     let count = devices.len() as u64;
+
     if cause == RequestCause::Preview {
         tx.rollback().await?;
         return Ok(count);
     }
-    // A scheduled request beyond the quota is made by a later run of the schedule.
+    // A scheduled request that exceeds the quota is created by a later run of the schedule.
     if devices.is_empty() || (is_scheduled && AUTOMATIC.take(&mut tx, &[customer], 1).await?.is_none()) {
         tx.rollback().await?;
         return Ok(0);
     }
     take_manual(store, &mut tx, 1).await?;
-    let insert = sqlx::query(
+
+    let made_by = if is_scheduled { None } else { store.grantor() };
+    sqlx::query(
         "INSERT INTO meter_requests (id, site, customer, period_end_ms, email, code_sha256, code, created_at_ms, expires_at_ms, due_ms,
              made_by)
          VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $8, $10)",
-    );
-    let insert = insert
-        .bind(&id)
-        .bind(site)
-        .bind(customer)
-        .bind(end_ms)
-        .bind(email)
-        .bind(secret::sha256(code.as_bytes()));
-    let insert = insert.bind(encrypted).bind(int(now.0)?).bind(int(now.0 + LINK_LIFETIME_MS)?);
-    insert.bind(store.grantor().filter(|_| !is_scheduled)).execute(&mut *tx).await?;
+    )
+    .bind(&id)
+    .bind(site)
+    .bind(customer)
+    .bind(end_ms)
+    .bind(email)
+    .bind(secret::sha256(code.as_bytes()))
+    .bind(encrypted)
+    .bind(int(now.0)?)
+    .bind(int(now.0 + LINK_LIFETIME_MS)?)
+    .bind(made_by)
+    .execute(&mut *tx)
+    .await?;
     for device in &devices {
         sqlx::query("INSERT INTO meter_request_devices (request, device) VALUES ($1, $2)")
             .bind(&id)
@@ -231,14 +279,9 @@ async fn add_request(
             .execute(&mut *tx)
             .await?;
     }
-    store
-        .audit_site_in(
-            &mut tx,
-            site,
-            "meter.request",
-            &format!("{}, from {email}", quire_web::counted(&count, "machine")),
-        )
-        .await?;
+
+    let detail = format!("{}, from {email}", quire_web::counted(&count, "machine"));
+    store.audit_site_in(&mut tx, site, "meter.request", &detail).await?;
     tx.commit().await?;
     Ok(count)
 }

@@ -1,10 +1,11 @@
-//! Meter requests: a site's contact gets a link to a form for the machines that lack a meter.
+//! Meter requests: a site's contact gets a link to a form for the machines that lack a meter reading.
 //!
-//! `create` makes requests, `mail` sends them and their reminders, and this file reads and withdraws them. The link's code is
-//! stored as a hash, and encrypted while a mail is still to be sent.
+//! `create` creates requests, `mail` sends them and their reminders, and this file reads and withdraws them. The
+//! link's code is stored as a hash, and also encrypted for as long as a mail remains to be sent.
 //!
-//! Invariant: a link shows and accepts only machines that still wait. That is derived, never stored: a machine stops waiting
-//! with any newer meter, read or typed, and when it leaves the site or the contract.
+//! Invariant: a link shows and accepts only machines that are still waiting for a reading. That state is derived,
+//! never stored: a machine stops waiting when it gets a newer reading, polled or typed, and when it leaves the site or
+//! the contract.
 
 mod create;
 mod mail;
@@ -26,7 +27,7 @@ use crate::store::accounts::AdminRole;
 use crate::store::accounts::grantor::holds_sql;
 use crate::store::delivery_queue::now_ms;
 
-/// The condition that device `x` of request `r` still waits for its meter.
+/// The SQL condition that device `x` of request `r` is still waiting for a reading.
 const WAITING_SQL: &str = "x.request = r.id
     AND (EXISTS (SELECT 1 FROM device_list l WHERE l.site = r.site AND l.id = x.device AND l.metered_at_ms < r.created_at_ms)
         OR EXISTS (SELECT 1 FROM manual_devices m WHERE m.site = r.site AND m.id = x.device AND m.retired_at_ms = 0))
@@ -34,7 +35,7 @@ const WAITING_SQL: &str = "x.request = r.id
     AND NOT EXISTS (SELECT 1 FROM equipment e WHERE e.site = r.site AND e.device = x.device AND e.managed = 0)
     AND NOT EXISTS (SELECT 1 FROM machine_sources m WHERE m.site = r.site AND m.device = x.device AND m.role <> 0)";
 
-/// Requests `r` whose site `s` is still in use by the customer `c` that was asked.
+/// Joins the requests `r` whose site `s` is not revoked and still belongs to the customer `c` that was asked.
 const REQUESTS_SQL: &str = "meter_requests r JOIN sites s ON s.key = r.site AND s.customer = r.customer
     AND s.revoked_at_ms IS NULL
     JOIN customers c ON c.key = r.customer";
@@ -60,41 +61,46 @@ pub(crate) struct MeterRequestLine {
     pub(crate) error: Option<String>,
 }
 
-/// The requests in scope, newest first.
+/// Lists the requests in scope, newest first.
 pub(crate) async fn meter_requests(store: &AdminStore) -> Result<Vec<MeterRequestLine>, AdminStoreError> {
-    type Row = (String, String, String, String, i64, i64, i64, Option<String>, i64, i64);
-    let rows = sqlx::query_as(store.scoped(format!(
+    let query = sqlx::query_as(store.scoped(format!(
         "SELECT r.id, c.name, s.name, r.email, r.created_at_ms, r.expires_at_ms, r.mails, r.last_error,
                 (SELECT count(*) FROM meter_request_devices x WHERE x.request = r.id),
                 (SELECT count(*) FROM meter_request_devices x WHERE {WAITING_SQL})
          FROM {REQUESTS_SQL} ORDER BY r.created_at_ms DESC, s.folded"
     )));
-    let line = |(id, customer, site, email, created_ms, expires_ms, mails, error, machines, waiting): Row| {
-        let state = match mails {
-            _ if waiting == 0 => "complete",
-            _ if expires_ms <= now_ms() => "expired",
-            0 => "queued",
-            1 => "sent",
-            _ => "reminded",
-        };
-        let (created_at, expires_at) = (format_time(created_ms), format_time(expires_ms));
-        MeterRequestLine {
-            id,
-            customer,
-            site,
-            email,
-            state,
-            machines: uint(machines),
-            waiting: uint(waiting),
-            created_at,
-            expires_at,
-            error,
-        }
-    };
-    Ok(rows.fetch_all(&store.read).await?.into_iter().map(line).collect())
+    let rows: Vec<RequestRow> = query.fetch_all(&store.read).await?;
+    Ok(rows.into_iter().map(request_line).collect())
 }
 
-/// Lets the links of a site's requests expire now: one of them, or all.
+/// The columns that [`meter_requests`] selects. [`request_line`] names them.
+type RequestRow = (String, String, String, String, i64, i64, i64, Option<String>, i64, i64);
+
+fn request_line(row: RequestRow) -> MeterRequestLine {
+    let (id, customer, site, email, created_ms, expires_ms, mails, error, machines, waiting) = row;
+    let state = match mails {
+        _ if waiting == 0 => "complete",
+        _ if expires_ms <= now_ms() => "expired",
+        0 => "queued",
+        1 => "sent",
+        _ => "reminded",
+    };
+
+    MeterRequestLine {
+        id,
+        customer,
+        site,
+        email,
+        state,
+        machines: uint(machines),
+        waiting: uint(waiting),
+        created_at: format_time(created_ms),
+        expires_at: format_time(expires_ms),
+        error,
+    }
+}
+
+/// Expires the link of the site's request `id` now, or the links of all its requests if `id` is `None`.
 pub(crate) async fn withdraw_requests(
     store: &AdminStore,
     site: &str,
@@ -108,6 +114,7 @@ pub(crate) async fn withdraw_requests(
     if open.is_empty() {
         return Err(ActionError::Conflict(format!("`{site}` has no such request, or it has expired")));
     }
+
     let mut tx = store.begin().await?;
     for (id, site) in open {
         let expire = sqlx::query(
@@ -139,7 +146,7 @@ impl RequestedMachine {
         }
     }
 
-    /// What helps the contact to find it.
+    /// The serial number, equipment ID and location, which help the contact to find the machine.
     pub(crate) fn marks(&self) -> String {
         let marks =
             [("serial number ", &self.serial), ("equipment ID ", &self.equipment_id), ("", &self.location)];
@@ -151,7 +158,7 @@ impl RequestedMachine {
     }
 }
 
-/// A request whose link works.
+/// A request whose link is still valid.
 #[derive(sqlx::FromRow)]
 pub(crate) struct OpenMeterRequest {
     id: String,
@@ -163,12 +170,12 @@ pub(crate) struct OpenMeterRequest {
     pub(crate) email: String,
     pub(crate) created_at_ms: i64,
     expires_at_ms: i64,
-    /// Those that still wait.
+    /// The machines that are still waiting for a reading.
     #[sqlx(skip)]
     pub(crate) machines: Vec<RequestedMachine>,
 }
 
-/// The request behind the code of a link; `None` if it is unknown or has expired.
+/// Finds the request for a link's code. Returns `None` if the code is unknown or has expired.
 pub(crate) async fn open_request(
     store: &AdminStore,
     code: &str,
@@ -181,6 +188,7 @@ pub(crate) async fn open_request(
     )));
     let request = request.bind(secret::sha256(code.as_bytes())).bind(now_ms());
     let Some(request) = request.fetch_optional(&store.read).await? else { return Ok(None) };
+
     let machines = sqlx::query_as(store.scoped(format!(
         "SELECT x.device AS id, d.vendor, coalesce(d.model, a.model) AS model, coalesce(d.serial, a.serial) AS serial,
                 q.equipment_id, nullif(coalesce(y.location, d.location), '') AS location
@@ -194,7 +202,7 @@ pub(crate) async fn open_request(
     Ok(Some(OpenMeterRequest { machines, ..request }))
 }
 
-/// What a request's encrypted code is bound to.
+/// The associated data that binds an encrypted code to its request.
 fn code_context(id: &str) -> String {
     format!("meter request {id}")
 }

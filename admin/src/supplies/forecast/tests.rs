@@ -13,16 +13,22 @@ fn daily(levels: &[u8]) -> Vec<LevelSample> {
     (0..).zip(levels).map(sample).collect()
 }
 
-/// The day on which the supply is empty.
+/// The day on which the supply is forecast to be empty.
 fn empty_on(samples: &[LevelSample]) -> Option<f64> {
-    let said = forecast(&CleanLevels::new(samples, false))?;
-    assert!(said.earliest_ms <= said.empty_at_ms && said.empty_at_ms <= said.latest_ms, "{said:?}");
-    Some(days(said.empty_at_ms))
+    let predicted = forecast(&CleanLevels::new(samples, false))?;
+    assert!(
+        predicted.earliest_ms <= predicted.empty_at_ms && predicted.empty_at_ms <= predicted.latest_ms,
+        "{predicted:?}"
+    );
+    Some(days(predicted.empty_at_ms))
 }
 
 #[track_caller]
-fn assert_near(said: Option<f64>, day: f64, tolerance: f64) {
-    assert!(said.is_some_and(|said| (said - day).abs() <= tolerance), "{said:?} is not {day}");
+fn assert_near(predicted: Option<f64>, day: f64, tolerance: f64) {
+    assert!(
+        predicted.is_some_and(|predicted| (predicted - day).abs() <= tolerance),
+        "{predicted:?} is not {day}"
+    );
 }
 
 fn replacement_days(levels: &[u8]) -> Vec<u64> {
@@ -38,12 +44,13 @@ fn too_little_history_or_use_gives_no_forecast() {
     for levels in [&[][..], &[50], &[50, 40, 30, 20], &[50; 30], &[50, 50, 50, 50, 40, 40, 40, 40]] {
         assert_eq!(empty_on(&daily(levels)), None, "{levels:?}");
     }
+
     assert_near(empty_on(&daily(&[51, 49, 47, 45, 43, 41, 39])), 25.5, 0.5);
     assert_eq!(empty_on(&daily(&[3, 0, 0])), Some(1.0), "an empty supply needs no history");
 }
 
 #[test]
-fn nothing_is_used_on_weekends() {
+fn forecast_skips_weekends_if_the_device_is_idle_then() {
     // Day 0 is a Monday, and the last reading is on a Saturday morning with four working days left.
     let worked = |day: u64| day / 7 * 5 + (day % 7).min(5);
     for has_counter in [true, false] {
@@ -58,7 +65,7 @@ fn nothing_is_used_on_weekends() {
 }
 
 #[test]
-fn a_gauge_with_steps_is_read_however_it_rounds() {
+fn forecast_from_a_stepped_gauge_is_right_however_it_rounds() {
     for step in [10.0, 25.0] {
         for round in [f64::ceil, f64::round, f64::floor] {
             // Replaced on day 10, and empty on day 90.
@@ -71,7 +78,7 @@ fn a_gauge_with_steps_is_read_however_it_rounds() {
 }
 
 #[test]
-fn a_new_cartridge_is_forecast_by_the_one_before() {
+fn new_cartridge_is_forecast_from_its_predecessor() {
     let levels: Vec<u8> = (0..20).map(|day| 43 - 2 * day).chain([100, 98]).collect();
     assert_near(empty_on(&daily(&levels)), 70.0, 1.0);
 }
@@ -86,7 +93,7 @@ fn false_readings_do_not_move_the_forecast() {
 }
 
 #[test]
-fn only_a_rise_that_remains_is_a_replacement() {
+fn only_a_lasting_rise_counts_as_a_replacement() {
     for (levels, replaced) in [
         (&[12, 8, 100, 99][..], &[2][..]),
         (&[12, 8, 100], &[]),
@@ -104,13 +111,14 @@ fn only_a_rise_that_remains_is_a_replacement() {
     ] {
         assert_eq!(replacement_days(levels), replaced, "{levels:?}");
     }
+
     let mut samples = daily(&[60, 59, 65, 64]);
     samples.iter_mut().zip([1, 1, 2, 2]).for_each(|(sample, serial)| sample.serial = Some(serial));
     assert_eq!(CleanLevels::new(&samples, false).replaced().len(), 1, "another serial number");
 }
 
 #[test]
-fn a_cartridge_has_its_pages_and_what_was_left() {
+fn replaced_cartridge_records_its_pages_and_remaining_level() {
     let replaced = CleanLevels::new(&daily(&[9, 5, 100, 80, 60, 41, 100, 90]), false).replaced();
     let figures: Vec<_> =
         replaced.iter().map(|used| (used.complete, used.pages, used.percent_left)).collect();
@@ -118,13 +126,13 @@ fn a_cartridge_has_its_pages_and_what_was_left() {
 }
 
 #[test]
-fn a_waste_box_may_count_up_or_down() {
+fn waste_box_is_forecast_whether_its_level_counts_up_or_down() {
     let filling: Vec<u8> = (0..10).map(|day| 71 + 3 * day).chain((0..10).map(|day| 3 * day)).collect();
     let room: Vec<u8> = filling.iter().map(|level| 100 - level).collect();
     for (levels, fills) in [(filling, true), (room, false)] {
         let levels = CleanLevels::new(&daily(&levels), true);
         assert_eq!((levels.fills, levels.replaced().len()), (fills, 1));
-        assert_near(forecast(&levels).map(|said| days(said.empty_at_ms)), 43.3, 1.0);
+        assert_near(forecast(&levels).map(|predicted| days(predicted.empty_at_ms)), 43.3, 1.0);
     }
 }
 
@@ -139,14 +147,16 @@ fn a_device_without_levels_is_forecast_by_its_earlier_cartridges() {
         };
         daily(&vec![0; days]).into_iter().enumerate().map(state).collect()
     };
+
     assert_eq!(empty_on(&states(50)), None, "no cartridge was seen from start to end");
     assert_near(empty_on(&states(75)), 90.0, 0.5);
     assert_near(empty_on(&states(58)), 60.0, 0.5);
 }
 
 #[test]
-fn a_level_that_stands_still_moves_the_date_away() {
+fn unchanged_level_postpones_the_forecast() {
     let mut samples = daily(&(0..20).map(|day| 51 - 2 * day).chain([13; 30]).collect::<Vec<u8>>());
     samples.iter_mut().for_each(|sample| sample.pages = None);
+
     assert!(empty_on(&samples).is_none_or(|day| day > 49.0 + 10.0), "{:?}", empty_on(&samples));
 }

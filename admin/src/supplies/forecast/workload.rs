@@ -4,17 +4,23 @@
 
 use crate::supplies::forecast::DAY_MS;
 
-/// Days from which the weekly pattern and the rate are learned.
+/// The weekly pattern and the rate are learned from this many days.
 const WINDOW_DAYS: usize = 56;
 /// The age at which a day has half its weight in the rate.
 const HALF_LIFE_DAYS: f64 = 21.0;
-/// The same after a change of pace.
+/// The half-life that is used after a change of pace.
 const SHORT_HALF_LIFE_DAYS: f64 = 4.0;
-/// Standard errors between the two rates that show a change of pace.
+/// The pace has changed if the long-term and the short-term rate differ by this many standard errors.
 const CHANGE_OF_PACE: f64 = 2.0;
 
-/// A point of a function: time in days, and the work done by then.
-pub(super) type WorkPoint = (f64, f64);
+/// A point on the curve of cumulative work.
+#[derive(Clone, Copy)]
+pub(super) struct WorkPoint {
+    /// In days.
+    pub(super) time: f64,
+    /// The work done by then.
+    pub(super) work: f64,
+}
 
 pub(super) fn days(ms: u64) -> f64 {
     ms as f64 / DAY_MS as f64
@@ -41,33 +47,30 @@ impl WeeklyWork {
         WeeklyWork { origin: 0.0, shares: [1.0; 7], rate: 1.0, scatter: 0.4, sample_days: 20.0 };
 
     /// Learns from cumulative work. `None` if there was no work in the window.
-    pub(super) fn learn(work: &[WorkPoint]) -> Option<WeeklyWork> {
-        let (first, last) = (work.first()?.0, work.last()?.0);
-        // Of older days only one reading is kept, so their time of day gives the edges.
-        let phase = work.iter().rfind(|point| point.0 <= last - 3.0).map_or(last, |point| point.0);
+    pub(super) fn learn(points: &[WorkPoint]) -> Option<WeeklyWork> {
+        let first = points.first()?.time;
+        let last = points.last()?.time;
+        // Only one reading is kept of each older day, so the time of day of those readings sets the days' edges.
+        let phase = points.iter().rfind(|point| point.time <= last - 3.0).map_or(last, |point| point.time);
         let origin = phase + (last - phase + 0.05).floor();
+
         let count = ((origin - first + 0.05) as usize).min(WINDOW_DAYS);
-        let edge = |age: usize| interpolate(work, origin - age as f64);
+        let edge = |age: usize| interpolate(points, origin - age as f64);
         let daily: Vec<f64> = (0..count).map(|age| edge(age) - edge(age + 1)).collect();
         let shares = weekday_shares(&daily)?;
-        let share = |age: usize| shares[6 - age % 7];
-        let rate_with = |half_life: f64| {
-            let (mut done, mut expected, mut squares, mut weight) = (0.0, 0.0, 0.0, 1.0_f64);
-            let decay = 0.5_f64.powf(1.0 / half_life);
-            for (age, amount) in daily.iter().enumerate() {
-                (done, expected) = (done + weight * amount, expected + weight * share(age));
-                (squares, weight) = (squares + (weight * share(age)).powi(2), weight * decay);
-            }
-            (done / expected, expected * expected / squares)
-        };
-        let (long, short) = (rate_with(HALF_LIFE_DAYS), rate_with(SHORT_HALF_LIFE_DAYS));
+
+        let long = weighted_rate(&daily, &shares, HALF_LIFE_DAYS);
+        let short = weighted_rate(&daily, &shares, SHORT_HALF_LIFE_DAYS);
         // Differences between a day and the same day a week before are not inflated by a change of pace.
         let changes = daily.iter().zip(daily.iter().skip(7)).map(|(one, other)| (one - other).powi(2) / 2.0);
-        let deviation = ((changes.sum::<f64>() + (0.4 * long.0).powi(2)) / (count.max(7) - 6) as f64).sqrt();
-        let noise = deviation * (1.0 / short.1 - 1.0 / long.1).max(0.0).sqrt();
-        let has_changed = (short.0 - long.0).abs() > CHANGE_OF_PACE * noise;
+        let deviation =
+            ((changes.sum::<f64>() + (0.4 * long.rate).powi(2)) / (count.max(7) - 6) as f64).sqrt();
+        let noise = deviation * (1.0 / short.sample_days - 1.0 / long.sample_days).max(0.0).sqrt();
+        let has_changed = (short.rate - long.rate).abs() > CHANGE_OF_PACE * noise;
+
         // A pause is more often a holiday than the new pace, so a fall is followed only halfway.
-        let (rate, sample_days) = if has_changed { (short.0.max(long.0 / 2.0), short.1) } else { long };
+        let RateEstimate { rate, sample_days } =
+            if has_changed { RateEstimate { rate: short.rate.max(long.rate / 2.0), ..short } } else { long };
         (rate > 0.0).then_some(WeeklyWork { origin, shares, rate, scatter: deviation / rate, sample_days })
     }
 
@@ -85,23 +88,52 @@ impl WeeklyWork {
         7.0 * weeks + done.sum::<f64>()
     }
 
-    /// The time at which so many mean days of work are done after `from`.
+    /// The time after `from` at which this many mean days of work are done.
     pub(super) fn time_after(&self, from: f64, mean_days: f64) -> f64 {
         let target = self.mean_days_at(from) + mean_days;
         let weeks = (target / 7.0).floor();
-        let (mut time, mut rest) = (self.origin + 7.0 * weeks, target - 7.0 * weeks);
+        let mut time = self.origin + 7.0 * weeks;
+        let mut rest = target - 7.0 * weeks;
+
         for share in self.shares {
             if rest < share {
                 return (time + rest / share).max(from);
             }
-            (time, rest) = (time + 1.0, rest - share);
+            time += 1.0;
+            rest -= share;
         }
         time.max(from)
     }
 }
 
-/// The share of each day of the week, from daily amounts with the latest first. The shares are drawn towards 1 as far
-/// as chance explains their differences.
+struct RateEstimate {
+    /// The work of a mean day.
+    rate: f64,
+    /// The effective number of days behind `rate`.
+    sample_days: f64,
+}
+
+/// The exponentially weighted rate of `daily`, which has the latest day first. It corrects for the weekly pattern.
+fn weighted_rate(daily: &[f64], shares: &[f64; 7], half_life: f64) -> RateEstimate {
+    let decay = 0.5_f64.powf(1.0 / half_life);
+    let mut weight = 1.0_f64;
+    let mut done = 0.0;
+    let mut expected = 0.0;
+    let mut squares = 0.0;
+
+    for (age, &amount) in daily.iter().enumerate() {
+        let weighted_share = weight * shares[6 - age % 7];
+        done += weight * amount;
+        expected += weighted_share;
+        squares += weighted_share.powi(2);
+        weight *= decay;
+    }
+
+    RateEstimate { rate: done / expected, sample_days: expected * expected / squares }
+}
+
+/// The share of each day of the week, from daily amounts with the latest first. The shares are shrunk towards 1 to the
+/// extent that chance explains their differences.
 fn weekday_shares(daily: &[f64]) -> Option<[f64; 7]> {
     let of_day = |day: usize| daily.iter().skip(6 - day).step_by(7);
     let overall = daily.iter().sum::<f64>() / daily.len() as f64;
@@ -113,6 +145,7 @@ fn weekday_shares(daily: &[f64]) -> Option<[f64; 7]> {
     if daily.is_empty() || mean <= 0.0 {
         return None;
     }
+
     let within: f64 = (0..7).flat_map(|day| of_day(day).map(move |x| (x - means[day]).powi(2))).sum();
     let noise = match daily.len() {
         ..10 => (0.4 * mean).powi(2),
@@ -120,16 +153,19 @@ fn weekday_shares(daily: &[f64]) -> Option<[f64; 7]> {
     };
     let between = means.iter().map(|day| (day - mean).powi(2)).sum::<f64>() / 6.0;
     let trust = if between > noise { 1.0 - noise / between } else { 0.0 };
+
     let shares = means.map(|day| (1.0 + trust * (day / mean - 1.0)).max(0.0));
     let sum: f64 = shares.iter().sum();
     Some(shares.map(|share| share * 7.0 / sum))
 }
 
 fn interpolate(points: &[WorkPoint], time: f64) -> f64 {
-    let next = points.partition_point(|point| point.0 < time);
+    let next = points.partition_point(|point| point.time < time);
     match (next.checked_sub(1).map(|before| points[before]), points.get(next)) {
-        (Some(from), Some(to)) => from.1 + (to.1 - from.1) * (time - from.0) / (to.0 - from.0),
-        (Some(only), None) | (None, Some(&only)) => only.1,
+        (Some(from), Some(to)) => {
+            from.work + (to.work - from.work) * (time - from.time) / (to.time - from.time)
+        }
+        (Some(only), None) | (None, Some(&only)) => only.work,
         (None, None) => 0.0,
     }
 }
