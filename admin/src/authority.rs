@@ -22,7 +22,7 @@ use rustls_pki_types::{CertificateDer, CertificateSigningRequestDer, PrivateKeyD
 
 use crate::secret;
 
-/// The name in the server's certificate: clients expect this one, whatever address they dial and send as SNI.
+/// The name in the server's certificate. Clients expect it, whatever address they connect to and send as SNI.
 pub const SERVER_NAME: &str = "quire-admin";
 
 /// How long a site's certificate is valid.
@@ -36,14 +36,12 @@ const MAX_CSR_BYTES: usize = 4096;
 pub struct SiteIdentity {
     /// The site's id, not its name.
     pub site: String,
-    /// The node within the site's cluster.
     pub node: u64,
 }
 
 /// Why a certificate request was rejected.
 #[derive(Debug, thiserror::Error)]
 pub enum CsrError {
-    /// Longer than any request of a sane key.
     #[error("the certificate request of node {0} is longer than {MAX_CSR_BYTES} octets")]
     TooLong(u64),
     /// Not PKCS#10, an unknown key type, or not signed by its own key.
@@ -67,23 +65,22 @@ impl std::fmt::Debug for AdminCa {
 }
 
 impl AdminCa {
-    /// Reads `ca.pem` of a data directory, making both on first use.
-    ///
-    /// # Errors
-    /// When the directory or the file cannot be made or read, or the file holds something else.
+    /// Loads `ca.pem` from a data directory. Creates the directory and the file on first use.
     pub fn open(dir: &Path, now: Millis) -> anyhow::Result<Self> {
         fs::DirBuilder::new()
             .recursive(true)
             .mode(0o700)
             .create(dir)
             .with_context(|| format!("create the data directory {}", dir.display()))?;
+
         let path = dir.join("ca.pem");
-        // Two first starts at once must end with one authority.
+        // The lock ensures that two processes that start for the first time at once create only one authority.
         let lock = open_private(&dir.join("setup.lock"))?;
         lock.lock().context("lock setup.lock")?;
         if !path.try_exists().with_context(|| format!("look for {}", path.display()))? {
-            write_private(&path, &new_authority(now).context("make a certificate authority")?)?;
+            write_private(&path, &generate_ca_pem(now).context("make a certificate authority")?)?;
         }
+
         let pem = fs::read(&path).with_context(|| format!("read {}", path.display()))?;
         Self::from_pem(&pem).with_context(|| format!("{} is damaged", path.display()))
     }
@@ -96,7 +93,7 @@ impl AdminCa {
         Ok(AdminCa { certificate, issuer })
     }
 
-    /// SHA-256 of the CA certificate in DER, as `sha256:<hex>`: what a site pins before its first call.
+    /// The SHA-256 of the CA certificate in DER, as `sha256:<hex>`. A site pins it before its first call.
     pub fn pin(&self) -> String {
         format!("sha256:{}", data_encoding::HEXLOWER.encode(&secret::sha256(&self.certificate)))
     }
@@ -107,16 +104,12 @@ impl AdminCa {
         ring::hmac::sign(&key, purpose.as_bytes()).as_ref().to_vec()
     }
 
-    /// The CA certificate.
     pub fn certificate(&self) -> &CertificateDer<'static> {
         &self.certificate
     }
 
     /// Checks that a request is signed by the key that it carries. Its subject and extensions are ignored:
     /// only the Web Admin decides what goes into a certificate.
-    ///
-    /// # Errors
-    /// [`CsrError`] names the node.
     pub fn verify_csr(&self, node: u64, csr: &[u8]) -> Result<VerifiedCsr, CsrError> {
         if node == 0 {
             return Err(CsrError::NoNode);
@@ -124,31 +117,30 @@ impl AdminCa {
         if csr.len() > MAX_CSR_BYTES {
             return Err(CsrError::TooLong(node));
         }
+
         let csr = CertificateSigningRequestDer::from(csr.to_vec());
         let parsed = CertificateSigningRequestParams::from_der(&csr)
             .map_err(|error| CsrError::Invalid(node, error))?;
         Ok(VerifiedCsr { node, key: parsed.public_key })
     }
 
-    /// A client certificate for one node of a site.
-    ///
-    /// # Errors
-    /// When signing fails, which means that this authority is broken.
+    /// Issues a client certificate for one node of a site. It fails only if this authority is broken.
     pub fn sign(&self, request: &VerifiedCsr, site: &str, now: Millis) -> anyhow::Result<Vec<u8>> {
         let node = request.node;
-        let mut params = leaf(now, &format!("site={site} node={node}"), ExtendedKeyUsagePurpose::ClientAuth);
+        let mut params =
+            leaf_params(now, &format!("site={site} node={node}"), ExtendedKeyUsagePurpose::ClientAuth);
         let uri = format!("quire://site/{site}/node/{node}");
         params.subject_alt_names = vec![SanType::URI(uri.try_into().context("write the site's URI")?)];
+
         let certificate = params.signed_by(&request.key, &self.issuer).context("sign a certificate")?;
         Ok(certificate.der().to_vec())
     }
 
-    /// TLS 1.3 and `h2`. A client certificate of this authority is optional: an enrolling site has none yet.
-    ///
-    /// # Errors
-    /// When `server.key` cannot be read or written, or rustls refuses what is in it.
+    /// The server's TLS configuration: TLS 1.3 and `h2`. A client certificate of this authority is optional, because
+    /// an enrolling site has none yet. Creates `server.key` in `dir` on first use.
     pub fn server_config(&self, dir: &Path, now: Millis) -> anyhow::Result<Arc<ServerConfig>> {
         let (chain, key) = self.server_certificate(dir, now).context("make the server certificate")?;
+
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let mut roots = RootCertStore::empty();
         roots.add(self.certificate.clone()).context("trust the own authority")?;
@@ -156,6 +148,7 @@ impl AdminCa {
             .allow_unauthenticated()
             .build()
             .context("build the verifier of client certificates")?;
+
         let mut config = ServerConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&rustls::version::TLS13])
             .context("choose TLS 1.3")?
@@ -169,7 +162,8 @@ impl AdminCa {
         Ok(Arc::new(config))
     }
 
-    /// The key stays, the certificate is new at every start, so that it never runs out while clients pin the CA.
+    /// Returns the server's chain and key. The key is kept on disk, and the certificate is issued anew at every start,
+    /// so it never expires while clients pin the CA.
     fn server_certificate(
         &self,
         dir: &Path,
@@ -181,12 +175,15 @@ impl AdminCa {
         }
         let pem = fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))?;
         let key = KeyPair::from_pem(&pem).with_context(|| format!("{} is damaged", path.display()))?;
-        let mut params = leaf(now, SERVER_NAME, ExtendedKeyUsagePurpose::ServerAuth);
+
+        let mut params = leaf_params(now, SERVER_NAME, ExtendedKeyUsagePurpose::ServerAuth);
         params.subject_alt_names = vec![SanType::DnsName(SERVER_NAME.try_into()?)];
-        // A site whose clock is behind reaches this server all the same, which says so.
+        // A site whose clock is behind can still connect, so that this server can report the wrong clock.
         params.not_before = rcgen::date_time_ymd(1970, 1, 1);
-        // It is made at the start alone, maybe by a clock that is not set yet, and its key stays (RFC 5280 section 4.1.2.5).
+        // No expiry (RFC 5280 section 4.1.2.5): the certificate is issued only at the start, when the clock may not be
+        // set yet, and its key never changes.
         params.not_after = rcgen::date_time_ymd(9999, 12, 31);
+
         let certificate = params.signed_by(&key, &self.issuer)?;
         let chain = vec![certificate.der().clone(), self.certificate.clone()];
         Ok((chain, PrivatePkcs8KeyDer::from(key.serialize_der()).into()))
@@ -196,12 +193,11 @@ impl AdminCa {
 /// A certificate request with a valid signature.
 #[derive(Debug)]
 pub struct VerifiedCsr {
-    /// For which node.
     pub node: u64,
     key: rcgen::PublicKey,
 }
 
-/// The site and node in the certificate that a caller proved to hold; rustls has checked its chain and dates.
+/// Reads the site and node from a caller's client certificate. rustls has already checked its chain and dates.
 pub fn identity(certificate: &CertificateDer<'_>) -> Option<SiteIdentity> {
     let (_, certificate) = x509_parser::parse_x509_certificate(certificate).ok()?;
     let names = certificate.subject_alternative_name().ok()??;
@@ -214,7 +210,7 @@ pub fn identity(certificate: &CertificateDer<'_>) -> Option<SiteIdentity> {
     })
 }
 
-fn new_authority(now: Millis) -> anyhow::Result<String> {
+fn generate_ca_pem(now: Millis) -> anyhow::Result<String> {
     let key = KeyPair::generate()?;
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
@@ -222,11 +218,12 @@ fn new_authority(now: Millis) -> anyhow::Result<String> {
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     set_validity(&mut params, now, 30 * 365);
+
     let certificate = params.self_signed(&key)?;
     Ok(format!("{}{}", certificate.pem(), key.serialize_pem()))
 }
 
-fn leaf(now: Millis, name: &str, usage: ExtendedKeyUsagePurpose) -> CertificateParams {
+fn leaf_params(now: Millis, name: &str, usage: ExtendedKeyUsagePurpose) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, name);
@@ -234,24 +231,26 @@ fn leaf(now: Millis, name: &str, usage: ExtendedKeyUsagePurpose) -> CertificateP
     params.use_authority_key_identifier_extension = true;
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages = vec![usage];
-    // A leader renews with a SignRequest long before the end.
+    // A site's leader renews the certificate with a SignRequest long before it expires.
     set_validity(&mut params, now, CERTIFICATE_DAYS);
     params
 }
 
-/// From yesterday, for clocks that run behind, until `days` from now.
+/// Makes a certificate valid from yesterday, for clocks that run behind, until `days` from now.
 fn set_validity(params: &mut CertificateParams, now: Millis, days: i64) {
-    let today = i64::try_from(now.0 / 1000).unwrap_or(0);
+    let now_s = i64::try_from(now.0 / 1000).unwrap_or(0);
     let date = |days: i64| {
-        let at = jiff::Timestamp::from_second(today.saturating_add(days * 86_400));
+        let at = jiff::Timestamp::from_second(now_s.saturating_add(days * 86_400));
         let date = at.unwrap_or(jiff::Timestamp::UNIX_EPOCH).to_zoned(jiff::tz::TimeZone::UTC).date();
         let part = |n: i8| u8::try_from(n).unwrap_or(1);
         rcgen::date_time_ymd(i32::from(date.year()), part(date.month()), part(date.day()))
     };
-    (params.not_before, params.not_after) = (date(-1), date(days));
+
+    params.not_before = date(-1);
+    params.not_after = date(days);
 }
 
-/// Opens or makes a file that only its owner may open.
+/// Opens a file for writing. If it is missing, creates it with access for its owner only.
 pub(crate) fn open_private(path: &Path) -> anyhow::Result<fs::File> {
     fs::OpenOptions::new()
         .create(true)
@@ -262,7 +261,7 @@ pub(crate) fn open_private(path: &Path) -> anyhow::Result<fs::File> {
         .with_context(|| format!("open {}", path.display()))
 }
 
-/// Whole or not at all, readable by the owner alone.
+/// Writes a file atomically, with access for its owner only.
 pub(crate) fn write_private(path: &Path, text: &str) -> anyhow::Result<()> {
     let draft = path.with_extension("draft");
     let write = || -> io::Result<()> {

@@ -65,55 +65,65 @@ fn partial_path(dir: &Path, id: &str) -> PathBuf {
 fn append_part(dir: &Path, id: &str, part: &BundlePart) -> io::Result<PartOutcome> {
     fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
     let path = partial_path(dir, id);
-    let first = part.offset == 0 && !part.data.is_empty();
-    let mut file =
-        OpenOptions::new().create(first).truncate(first).write(true).mode(0o600).open(&path).or_else(
-            |error| {
-                // Its beginning went with a server that was restarted; an empty one is nothing to keep.
-                if error.kind() == io::ErrorKind::NotFound { File::create_new(&path) } else { Err(error) }
-            },
-        )?;
-    let there = file.metadata()?.len();
-    if part.offset != there {
-        return Ok(PartOutcome::Invalid(format!("a part at {} came behind {there} octets", part.offset)));
+    let is_first = part.offset == 0 && !part.data.is_empty();
+    let opened = OpenOptions::new().create(is_first).truncate(is_first).write(true).mode(0o600).open(&path);
+    let mut file = match opened {
+        // A restart of the server has removed the earlier parts. Go on with an empty file: the offset check decides.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => File::create_new(&path)?,
+        opened => opened?,
+    };
+
+    let stored_bytes = file.metadata()?.len();
+    if part.offset != stored_bytes {
+        return Ok(PartOutcome::Invalid(format!(
+            "a part at {} came behind {stored_bytes} octets",
+            part.offset
+        )));
     }
-    if there + part.data.len() as u64 > MAX_BUNDLE_BYTES {
+    if stored_bytes + part.data.len() as u64 > MAX_BUNDLE_BYTES {
         return Ok(PartOutcome::Invalid(format!("the bundle is larger than {MAX_BUNDLE_BYTES} octets")));
     }
+
     io::Seek::seek(&mut file, io::SeekFrom::End(0))?;
     file.write_all(&part.data)?;
     if part.sha256.is_empty() {
         return Ok(PartOutcome::Incomplete);
     }
+
     file.sync_all()?;
-    let sha256 = digest(&path, io::sink())?;
+    let sha256 = hash_and_copy(&path, io::sink())?;
     if sha256 != part.sha256 {
         return Ok(PartOutcome::Invalid("the bundle is not what the site hashed".to_owned()));
     }
+
     fs::rename(&path, dir.join(bundle_file_name(id)))?;
     File::open(dir)?.sync_all()?;
-    Ok(PartOutcome::Complete { bytes: there + part.data.len() as u64, sha256 })
+    Ok(PartOutcome::Complete { bytes: stored_bytes + part.data.len() as u64, sha256 })
 }
 
-/// SHA-256 of a file that is copied meanwhile.
-fn digest(path: &Path, mut to: impl io::Write) -> io::Result<Vec<u8>> {
-    let (mut file, mut digest, mut piece) = (File::open(path)?, Context::new(&SHA256), vec![0; 1 << 16]);
+/// Copies a file to `to`, and returns its SHA-256.
+fn hash_and_copy(path: &Path, mut to: impl io::Write) -> io::Result<Vec<u8>> {
+    let mut file = File::open(path)?;
+    let mut hasher = Context::new(&SHA256);
+    let mut buffer = vec![0; 1 << 16];
+
     loop {
-        match file.read(&mut piece)? {
-            0 => return Ok(digest.finish().as_ref().to_vec()),
+        match file.read(&mut buffer)? {
+            0 => return Ok(hasher.finish().as_ref().to_vec()),
             length => {
-                digest.update(&piece[..length]);
-                to.write_all(&piece[..length])?;
+                hasher.update(&buffer[..length]);
+                to.write_all(&buffer[..length])?;
             }
         }
     }
 }
 
-fn copy(from: &Path, to: &Path) -> io::Result<Vec<u8>> {
-    // The mode counts for a new file alone.
+/// Copies a file so that only its owner can read the copy, and returns its SHA-256.
+fn copy_private(from: &Path, to: &Path) -> io::Result<Vec<u8>> {
+    // The mode applies only to a new file, so an existing one is removed first.
     drop(as_caller(to, || fs::remove_file(to)));
     let mut out = as_caller(to, || OpenOptions::new().write(true).create_new(true).mode(0o600).open(to))?;
-    let sha256 = digest(from, &mut out)?;
+    let sha256 = hash_and_copy(from, &mut out)?;
     out.sync_all()?;
     Ok(sha256)
 }
@@ -121,89 +131,91 @@ fn copy(from: &Path, to: &Path) -> io::Result<Vec<u8>> {
 /// Stores one part of a bundle. Parts of closed or unknown jobs are dropped.
 pub(crate) async fn receive_bundle_part(
     store: &AdminStore,
-    holder: AdmittedLink,
+    link: AdmittedLink,
     part: BundlePart,
     now: Millis,
 ) -> Result<(), LinkError> {
     if part.data.len() > MAX_PART_BYTES {
         return Err(malformed(format!("a part of a bundle of {} octets", part.data.len())));
     }
-    store.check_link(holder).await?;
-    let known: Option<String> = sqlx::query_scalar(
+    store.check_link(link).await?;
+
+    let open_job: Option<String> = sqlx::query_scalar(
         "SELECT id FROM jobs WHERE id = $1 AND site = $2 AND kind = 'bundle' AND closed_at_ms IS NULL",
     )
     .bind(&part.job)
-    .bind(holder.site)
+    .bind(link.site)
     .fetch_optional(&store.streams)
     .await?;
-    let Some(id) = known else { return Ok(()) };
+    let Some(id) = open_job else { return Ok(()) };
+
     let dir = store.bundles.clone();
-    let name = id.clone();
-    let written = tokio::task::spawn_blocking(move || append_part(&dir, &name, &part)).await;
-    let written = written.map_err(io::Error::other).and_then(|written| written);
+    let job_id = id.clone();
+    let joined = tokio::task::spawn_blocking(move || append_part(&dir, &job_id, &part)).await;
+    let written = joined.map_err(io::Error::other).and_then(|written| written);
+
     match written {
         Ok(PartOutcome::Incomplete) => Ok(()),
         Ok(PartOutcome::Complete { bytes, sha256 }) => {
-            complete_bundle(store, holder, &id, bytes, sha256, now).await
+            complete_bundle(store, link, &id, bytes, sha256, now).await
         }
-        Ok(PartOutcome::Invalid(why)) => fail_bundle(store, holder, &id, &why, now).await,
+        Ok(PartOutcome::Invalid(why)) => fail_bundle(store, link, &id, &why, now).await,
         Err(error) => {
             tracing::error!(%error, job = id, "store a part of a bundle");
             let why = format!("the Web Admin could not store the bundle: {error}");
-            fail_bundle(store, holder, &id, &why, now).await
+            fail_bundle(store, link, &id, &why, now).await
         }
     }
 }
 
 async fn complete_bundle(
     store: &AdminStore,
-    holder: AdmittedLink,
+    link: AdmittedLink,
     id: &str,
     bytes: u64,
     sha256: Vec<u8>,
     now: Millis,
 ) -> Result<(), LinkError> {
     let detail = format!("{bytes} octets, sha256:{}", HEXLOWER.encode(&sha256));
-    let (mut tx, _) = store.begin_fenced(holder, now).await?;
+    let (mut tx, _) = store.begin_fenced(link, now).await?;
     sqlx::query(
         "INSERT INTO bundles (id, site, octets, sha256, received_at_ms) VALUES ($1, $2, $3, $4, $5)
          ON CONFLICT (id) DO UPDATE SET
              octets = excluded.octets, sha256 = excluded.sha256, received_at_ms = excluded.received_at_ms",
     )
     .bind(id)
-    .bind(holder.site)
+    .bind(link.site)
     .bind(int(bytes)?)
     .bind(sha256)
     .bind(int(now.0)?)
     .execute(&mut *tx)
     .await?;
+
     sqlx::query("UPDATE jobs SET state = 'done', detail = $1, closed_at_ms = $2 WHERE id = $3 AND site = $4")
         .bind(detail)
         .bind(int(now.0)?)
         .bind(id)
-        .bind(holder.site)
+        .bind(link.site)
         .execute(&mut *tx)
         .await?;
+
     Ok(commit_and_signal(store, tx, None).await?)
 }
 
 async fn fail_bundle(
     store: &AdminStore,
-    holder: AdmittedLink,
+    link: AdmittedLink,
     id: &str,
     why: &str,
     now: Millis,
 ) -> Result<(), LinkError> {
-    // Not there where nothing came.
+    // The partial file does not exist if no part has arrived.
     drop(fs::remove_file(partial_path(&store.bundles, id)));
     let result = JobResult { id: id.to_owned(), ok: false, detail: why.to_owned(), ..JobResult::default() };
-    close_job(store, holder, &result, now).await.map(drop)
+    close_job(store, link, &result, now).await.map(drop)
 }
 
-/// Every bundle, oldest first.
-///
-/// # Errors
-/// [`AdminStoreError`] when the store fails.
+/// Lists the bundles of one site or of all sites, oldest first.
 pub async fn bundles(store: &AdminStore, site: Option<&str>) -> Result<Vec<BundleLine>, AdminStoreError> {
     let rows: Vec<(String, String, i64, Vec<u8>, i64)> = sqlx::query_as(store.scoped(
         "SELECT s.name, b.id, b.octets, b.sha256, b.received_at_ms FROM bundles b
@@ -212,6 +224,7 @@ pub async fn bundles(store: &AdminStore, site: Option<&str>) -> Result<Vec<Bundl
     .bind(site.map(fold_case))
     .fetch_all(&store.read)
     .await?;
+
     let line = |(site, id, bytes, sha256, received_at): (String, String, i64, Vec<u8>, i64)| BundleLine {
         site,
         name: bundle_file_name(&id),
@@ -223,10 +236,10 @@ pub async fn bundles(store: &AdminStore, site: Option<&str>) -> Result<Vec<Bundl
     Ok(rows.into_iter().map(line).collect())
 }
 
-/// Copies a bundle to `to`, readable to its owner alone, and checks that it is what came.
+/// Copies a bundle to `to`, readable only by its owner, checks its hash, and returns its size.
 ///
 /// # Errors
-/// When there is none of this id, `to` is there already without `force`, or the copy is not what came.
+/// When no bundle has this id, `to` exists and `force` is not set, or the stored file is damaged.
 pub async fn get_bundle(store: &AdminStore, id: &str, to: &Path, force: bool) -> anyhow::Result<u64> {
     let all = bundles(store, None).await?;
     let Some(bundle) = all.into_iter().find(|bundle| bundle.id == id) else {
@@ -235,15 +248,19 @@ pub async fn get_bundle(store: &AdminStore, id: &str, to: &Path, force: bool) ->
     if !force && as_caller(to, || fs::symlink_metadata(to)).is_ok() {
         bail!("{} is there already: name another file, or say --force", to.display());
     }
+
     let from = store.bundles.join(&bundle.name);
     let draft = PathBuf::from(format!("{}.unfinished", to.display()));
-    let copied =
-        copy(&from, &draft).with_context(|| format!("copy {} to {}", from.display(), draft.display()));
-    let whole = copied.and_then(|sha256| match HEXLOWER.encode(&sha256) == bundle.sha256 {
-        true => as_caller(to, || fs::rename(&draft, to)).with_context(|| format!("write {}", to.display())),
-        false => bail!("{} is damaged: it is not what the site sent", from.display()),
+    let copied = copy_private(&from, &draft)
+        .with_context(|| format!("copy {} to {}", from.display(), draft.display()));
+    let renamed = copied.and_then(|sha256| {
+        if HEXLOWER.encode(&sha256) != bundle.sha256 {
+            bail!("{} is damaged: it is not what the site sent", from.display());
+        }
+        as_caller(to, || fs::rename(&draft, to)).with_context(|| format!("write {}", to.display()))
     });
-    whole.inspect_err(|_| drop(as_caller(to, || fs::remove_file(&draft))))?;
+    renamed.inspect_err(|_| drop(as_caller(to, || fs::remove_file(&draft))))?;
+
     let site = sqlx::query_scalar("SELECT site FROM bundles WHERE id = $1").bind(id);
     store.audit_site(site.fetch_one(&store.read).await?, "bundle.download", id).await?;
     Ok(bundle.octets)
@@ -257,6 +274,7 @@ pub(crate) async fn open_bundle(store: &AdminStore, id: &str) -> Result<(File, S
         sqlx::query_as(sql).bind(database::strip_nul(id)).fetch_optional(&store.read).await?;
     let (id, site, site_name, received_at_ms) =
         row.ok_or_else(|| ActionError::NotFound(format!("no bundle `{id}`")))?;
+
     let opened = File::open(store.bundles.join(bundle_file_name(&id)))
         .and_then(|file| Ok((file.metadata()?.len(), file)));
     let (bytes, file) = opened.map_err(|error| {
@@ -264,14 +282,15 @@ pub(crate) async fn open_bundle(store: &AdminStore, id: &str) -> Result<(File, S
             "this server does not have the file of bundle `{id}` ({error}): ask the site for a new bundle"
         ))
     })?;
+
     store.audit_site(site, "bundle.download", &id).await?;
     Ok((file, quire_web::bundle_download_name(&site_name, Millis(uint(received_at_ms))), bytes))
 }
 
-/// Removes what broken streams left.
+/// Removes the partial files that interrupted transfers left.
 pub(crate) fn clear_bundle_parts(store: &AdminStore) {
     for entry in fs::read_dir(&store.bundles).into_iter().flatten().flatten() {
-        if entry.path().extension().is_some_and(|end| end == "part") {
+        if entry.path().extension().is_some_and(|extension| extension == "part") {
             drop(fs::remove_file(entry.path()));
         }
     }

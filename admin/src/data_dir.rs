@@ -25,17 +25,16 @@ const AMPLE_BYTES: u64 = 2 << 30;
 /// A disk with less free space than this is full, unless it is small. A batch of readings may not fit.
 const FULL_BYTES: u64 = 32 << 20;
 
-/// A command line holds the lock for microseconds; a server for as long as it runs.
+/// Retries are needed because a CLI command holds the lock for microseconds, to see whether a server runs.
 const LOCK_ATTEMPTS: u32 = 10;
 const LOCK_PAUSE: Duration = Duration::from_millis(20);
 
-/// One server a data directory; the operating system lets go of the lock when the process ends.
+/// Locks a data directory for one server. The operating system releases the lock when the process ends.
 pub(crate) async fn lock(dir: &Path) -> anyhow::Result<File> {
     let file = lock_file(dir)?;
     for _ in 0..LOCK_ATTEMPTS {
         match file.try_lock() {
             Ok(()) => return Ok(file),
-            // The command line looks for a server by holding the lock for a moment.
             Err(std::fs::TryLockError::WouldBlock) => tokio::time::sleep(LOCK_PAUSE).await,
             Err(std::fs::TryLockError::Error(error)) => return Err(error).context("lock the data directory"),
         }
@@ -59,11 +58,12 @@ pub(crate) fn check_database_location(dir: &Path, server: Option<&DatabaseUrl>) 
         "the restore into {} did not finish: run `quire-admin restore` again, with an empty directory and database",
         dir.display()
     );
+
     let marker = dir.join(EXTERNAL_DATABASE_MARKER);
     if server.is_none() && marker.exists() {
-        let place = dir.display();
+        let dir = dir.display();
         anyhow::bail!(
-            "the database of {place} is a PostgreSQL server: name it by --database, or QUIRE_DATABASE as the service \
+            "the database of {dir} is a PostgreSQL server: name it by --database, or QUIRE_DATABASE as the service \
              does (to use SQLite instead, delete {})",
             marker.display()
         );
@@ -80,6 +80,7 @@ pub(crate) async fn check_no_data_is_left_behind(
     if server.is_none() || !file.exists() || is_used(&file, server).await? {
         return Ok(());
     }
+
     anyhow::ensure!(
         !is_used(&file, None).await.with_context(|| format!("read {}", file.display()))?,
         "the PostgreSQL database is empty, but {} has sites or users. To move them, run `quire-admin backup FILE` without \
@@ -93,12 +94,13 @@ pub(crate) async fn check_no_data_is_left_behind(
 /// Whether a database of any release has a site or a user.
 async fn is_used(file: &Path, server: Option<&DatabaseUrl>) -> Result<bool, AdminStoreError> {
     let (kind, mut connection) = database::connect(file, server).await?;
-    let count = match migrations::schema_version(kind, &mut connection).await? {
+    let sql = match migrations::schema_version(kind, &mut connection).await? {
         None => "SELECT CAST(0 AS BIGINT)",
         Some(1) => "SELECT count(*) FROM sites",
         Some(_) => "SELECT count(*) + (SELECT count(*) FROM users) FROM sites",
     };
-    let count: i64 = sqlx::query_scalar(count).fetch_one(&mut connection).await?;
+
+    let count: i64 = sqlx::query_scalar(sql).fetch_one(&mut connection).await?;
     connection.close().await?;
     Ok(count > 0)
 }
@@ -111,7 +113,7 @@ pub(crate) struct DataDiskSpace {
 }
 
 impl DataDiskSpace {
-    /// `None` if the file system does not say.
+    /// `None` if the file system does not report its space.
     pub(crate) fn of(dir: &Path) -> Option<Self> {
         let disk = nix::sys::statvfs::statvfs(dir).ok()?;
         let bytes = |blocks: u64| blocks.saturating_mul(disk.fragment_size());
@@ -126,7 +128,7 @@ impl DataDiskSpace {
         self.free_bytes < self.low_bytes
     }
 
-    /// Whether the rest is kept for readings, and no backup may use it.
+    /// Whether the remaining space is reserved for readings, so that no backup may use it.
     pub(crate) fn is_exhausted(self) -> bool {
         self.free_bytes < self.low_bytes / 4
     }

@@ -8,24 +8,22 @@ pub(crate) fn sha256(bytes: &[u8]) -> Vec<u8> {
     digest(&SHA256, bytes).as_ref().to_vec()
 }
 
-/// So many letters and digits, without `0`, `1`, `i` and `o`: five bits of the operating system's randomness each.
-///
-/// # Errors
-/// When the operating system has no randomness to give.
+/// A random word of `length` letters and digits, without `0`, `1`, `i` and `o`. Each carries five bits of the
+/// operating system's randomness.
 pub(crate) fn random_word(length: usize) -> Result<String, getrandom::Error> {
     const ALPHABET: &[u8; 32] = b"abcdefghjklmnpqrstuvwxyz23456789";
     let mut bytes = vec![0; length];
     getrandom::fill(&mut bytes)?;
-    Ok(bytes.iter().map(|octet| char::from(ALPHABET[usize::from(octet % 32)])).collect())
+    Ok(bytes.iter().map(|byte| char::from(ALPHABET[usize::from(byte % 32)])).collect())
 }
 
-/// `abcde-fghjk-…`, for people who have to type it.
+/// Formats a word as `abcde-fghjk-…`, for people who have to type it.
 pub(crate) fn grouped(word: &str) -> String {
     let characters: Vec<char> = word.chars().collect();
     characters.chunks(5).map(|group| group.iter().collect::<String>()).collect::<Vec<_>>().join("-")
 }
 
-/// What people type back: without spaces and hyphens, lower case.
+/// The inverse of [`grouped`] for what people type: removes spaces and hyphens, and converts to lower case.
 pub(crate) fn ungrouped(code: &str) -> String {
     code.chars().filter(|c| c.is_ascii_alphanumeric()).map(|c| c.to_ascii_lowercase()).collect()
 }
@@ -41,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn codes_survive_being_typed() {
+    fn grouped_code_is_recovered_from_upper_case_and_spaces() {
         let word = random_word(24).unwrap();
         assert_eq!(word.len(), 24);
         assert_eq!(ungrouped(&format!(" {} ", grouped(&word).to_uppercase())), word);
@@ -49,7 +47,7 @@ mod tests {
     }
 
     #[test]
-    fn comparison_sees_every_difference() {
+    fn constant_time_eq_detects_different_bytes_and_lengths() {
         assert!(constant_time_eq(b"abc", b"abc"));
         assert!(!constant_time_eq(b"abc", b"abd"));
         assert!(!constant_time_eq(b"abc", b"ab"));

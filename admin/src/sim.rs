@@ -86,9 +86,6 @@ impl EnrolledSite {
     }
 
     /// Like [`Self::new`], for any customer.
-    ///
-    /// # Errors
-    /// As [`Self::new`].
     pub async fn of_customer(
         store: &AdminStore,
         customer: Option<&str>,
@@ -97,12 +94,13 @@ impl EnrolledSite {
         now: Millis,
     ) -> anyhow::Result<EnrolledSite> {
         let code = match store.site(name, now).await {
-            // An import has added it.
+            // An import has already added the site.
             Ok(site) if site.state == "waiting" => {
                 crate::sites::renew_site_code(store, name, now).await?.code
             }
             _ => add_site_to(store, name, customer, now).await?.code,
         };
+
         let registration = SiteRegistration {
             code: &code,
             cluster_id,
@@ -110,19 +108,20 @@ impl EnrolledSite {
             request_sha256: &secret::sha256(code.as_bytes()),
             nodes: &[],
         };
+
         let (id, _) = register(store, &registration, now).await?;
         let site = store.authorized_site(&id).await?.context("find the site that was just enrolled")?;
         Ok(EnrolledSite { store: store.clone(), site })
     }
 
-    /// Gives the site with its history and its bills to a real cluster. `enroll` enrols that with a new code.
-    ///
-    /// # Errors
-    /// When `enroll` or the store fails.
+    /// Hands the site, with its history and its bills, over to a real cluster. `enroll` enrols that cluster with a new
+    /// code.
     pub async fn hand_over(self, enroll: impl FnOnce() -> anyhow::Result<()>) -> anyhow::Result<()> {
-        let (store, key) = (&self.store, self.site.key);
+        let store = &self.store;
+        let key = self.site.key;
         store.execute(sqlx::query("UPDATE sites SET cluster_id = NULL WHERE key = $1").bind(key)).await?;
         enroll()?;
+
         // The real cluster has the same devices.
         for statement in [
             "UPDATE devices SET replaced_at_ms = 0, expired_at_ms = CASE WHEN expired_at_ms = replaced_at_ms THEN 0 ELSE expired_at_ms END
@@ -135,8 +134,9 @@ impl EnrolledSite {
         Ok(())
     }
 
-    /// Opens the stream of whoever holds a claim, and ends the one before. Entries are numbered from `outbox_base` on since the
-    /// last recovery. Answers also through which entry the Web Admin has them; 0 for none.
+    /// Opens the stream of the leader `node`, whose claim has this `epoch`, and ends the previous stream.
+    /// `outbox_base` is the number at which the outbox began after the last recovery. Also returns the number of the
+    /// last entry that the Web Admin has, or 0.
     ///
     /// # Errors
     /// When a higher claim was accepted before, the site was revoked, or the store fails.
@@ -152,17 +152,14 @@ impl EnrolledSite {
     }
 
     /// Like [`Self::open`], with any `Hello`.
-    ///
-    /// # Errors
-    /// As [`Self::open`].
     pub async fn open_with(
         &self,
         hello: &Hello,
         epoch: u64,
         now: Millis,
     ) -> Result<(SiteStream, u64), LinkError> {
-        let (holder, welcome) = admit(&self.store, &self.site, hello, epoch, now).await?;
-        Ok((SiteStream { store: self.store.clone(), holder }, welcome.through))
+        let (link, welcome) = admit(&self.store, &self.site, hello, epoch, now).await?;
+        Ok((SiteStream { store: self.store.clone(), link }, welcome.through))
     }
 }
 
@@ -170,7 +167,7 @@ impl EnrolledSite {
 #[derive(Clone, Debug)]
 pub struct SiteStream {
     store: AdminStore,
-    holder: AdmittedLink,
+    link: AdmittedLink,
 }
 
 impl SiteStream {
@@ -184,16 +181,16 @@ impl SiteStream {
         entries: &[Bytes],
         now: Millis,
     ) -> Result<u64, LinkError> {
-        Ok(store_batch(&self.store, self.holder, first_seq, entries, now).await?.through)
+        Ok(store_batch(&self.store, self.link, first_seq, entries, now).await?.through)
     }
 
-    /// Checks in at the time that `last` names, and ends the stream.
+    /// Checks in at the time given in `last`, and ends the stream.
     ///
     /// # Errors
     /// When another stream has replaced this one, or the store fails.
     pub async fn close(self, last: &CheckIn) -> Result<(), LinkError> {
-        check_in(&self.store, self.holder, last, Millis(last.at_ms)).await?;
-        Ok(self.store.remove_link(self.holder).await?)
+        check_in(&self.store, self.link, last, Millis(last.at_ms)).await?;
+        Ok(self.store.remove_link(self.link).await?)
     }
 }
 
@@ -212,17 +209,11 @@ pub async fn import_file(
 }
 
 /// Stores the sums of recent periods, as a server does every minute.
-///
-/// # Errors
-/// When the store fails.
 pub async fn store_sums(store: &AdminStore, now: Millis) -> anyhow::Result<()> {
     Ok(crate::billing::bills::store_recent_sums(store, now).await?)
 }
 
 /// Queues the meter feeds that are due, as a server does.
-///
-/// # Errors
-/// When the store fails.
 pub async fn schedule_feeds(store: &AdminStore, now: Millis) -> anyhow::Result<()> {
     Ok(crate::delivery::feed::schedule_feeds(store, now.0.cast_signed()).await?)
 }

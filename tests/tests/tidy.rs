@@ -1,7 +1,7 @@
 //! Source rules that a test can check: import layers, file and folder sizes, unique type names, no I/O in the
 //! coordinator, and the links of the docs. A rule that gets in the way is changed here, with its reason.
 
-#![allow(clippy::unwrap_used, reason = "a test may stop at what it did not expect")]
+#![allow(clippy::unwrap_used, reason = "a test may panic on an unexpected result")]
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -86,16 +86,16 @@ const COORDINATOR_LAYERS: &[&[&str]] = &[
 /// Imports from axum that any module of the Web Admin may have: the URI parser, and the trait with `LimitedListener::accept`.
 const NOT_HANDLERS: &[&str] = &["use axum::http::Uri;", "use axum::serve::Listener as _;"];
 
-const WINDOWS: &str = "node/platform/src/windows";
+const WINDOWS_SOURCES: &str = "node/platform/src/windows";
 
-/// Lines in one file, without blank lines, comments and tests.
+/// The most lines in one file, without blank lines, comments and tests.
 const MAX_LINES: usize = 600;
 
-/// Source files directly in one folder, without tests.
+/// The most source files directly in one folder, without tests.
 const MAX_FILES: usize = 24;
 
 /// What `coordinator/src` must not name: it does no I/O.
-const IMPURE: &[&str] = &[
+const IO_NAMES: &[&str] = &[
     "std::fs",
     "std::thread",
     "std::process",
@@ -128,15 +128,17 @@ fn sources(dir: &Path) -> Vec<PathBuf> {
 fn files_below(dir: &Path, extension: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
     let entries = fs::read_dir(dir).unwrap_or_else(|error| panic!("{}: {error}", dir.display()));
+
     for entry in entries {
         let path = entry.expect("list a directory").path();
         let is_hidden = path.file_name().unwrap().to_string_lossy().starts_with('.');
         if path.is_dir() && !path.ends_with("target") && !is_hidden {
             found.extend(files_below(&path, extension));
-        } else if path.extension().is_some_and(|end| end == extension) {
+        } else if path.extension().is_some_and(|actual| actual == extension) {
             found.push(path);
         }
     }
+
     found.sort();
     found
 }
@@ -147,23 +149,25 @@ fn all_sources() -> Vec<PathBuf> {
 
 /// Whether a file has only tests: it, or a folder above it within its crate, is named `tests` or `*_tests`.
 fn is_test_file(file: &Path) -> bool {
-    let inside = file.strip_prefix(workspace()).unwrap_or(file).with_extension("");
+    let relative = file.strip_prefix(workspace()).unwrap_or(file).with_extension("");
     // The first folder is the crate, which may be `tests/` itself.
-    inside.iter().skip(1).any(|part| part.to_string_lossy().ends_with("tests"))
+    relative.iter().skip(1).any(|part| part.to_string_lossy().ends_with("tests"))
 }
 
-/// The lines of the product in a file: no comments, nothing behind the first `#[cfg(test)]` module.
+/// The numbered lines of product code in a file: no comments, and nothing from the first inline `#[cfg(test)]` module
+/// on.
 fn product_lines(file: &Path) -> Vec<(usize, String)> {
     if is_test_file(file) {
         return Vec::new();
     }
+
     let text = fs::read_to_string(file).expect("read a source file");
     let mut lines = Vec::new();
     let mut rest = text.lines().enumerate().peekable();
     while let Some((n, line)) = rest.next() {
-        let next_opens =
+        let next_opens_module =
             rest.peek().is_some_and(|(_, next)| next.trim_start().starts_with("mod ") && next.ends_with('{'));
-        if line.trim() == "#[cfg(test)]" && next_opens {
+        if line.trim() == "#[cfg(test)]" && next_opens_module {
             break;
         }
         if !line.trim_start().starts_with("//") {
@@ -173,9 +177,10 @@ fn product_lines(file: &Path) -> Vec<(usize, String)> {
     lines
 }
 
-/// The modules that a line names behind `crate::`, braces included.
-fn named(line: &str) -> Vec<String> {
+/// The top-level modules that a line names after `crate::`, including those in a `{...}` group.
+fn crate_imports(line: &str) -> Vec<String> {
     let word = |text: &str| text.chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect::<String>();
+
     let mut found = Vec::new();
     for (at, _) in line.match_indices("crate::") {
         let rest = &line[at + "crate::".len()..];
@@ -203,27 +208,29 @@ fn module_of(src: &Path, file: &Path) -> String {
 /// The lines of a crate that import from their own layer or a higher one.
 fn upward_imports(src: &Path, layers: &[&[&str]]) -> Vec<String> {
     let layer_of = |module: &str| layers.iter().position(|layer| layer.contains(&module));
-    let mut broken = Vec::new();
+    let mut violations = Vec::new();
     for file in sources(src) {
-        let (module, inside) = (module_of(src, &file), file.strip_prefix(src).unwrap());
+        let module = module_of(src, &file);
+        let relative = file.strip_prefix(src).unwrap();
         let Some(layer) = layer_of(&module) else {
-            broken.push(format!("{}: its module is in no layer", inside.display()));
+            violations.push(format!("{}: its module is in no layer", relative.display()));
             continue;
         };
         // Fuzz targets share their input decoder, which is in `snmp`.
-        if layer == layers.len() - 1 || inside.ends_with("fuzz.rs") {
+        if layer == layers.len() - 1 || relative.ends_with("fuzz.rs") {
             continue;
         }
-        let to_root = "super::".repeat(inside.iter().count() - usize::from(inside.ends_with("mod.rs")));
+
+        let to_root = "super::".repeat(relative.iter().count() - usize::from(relative.ends_with("mod.rs")));
         for (n, line) in product_lines(&file) {
-            for other in named(&line.replace(&to_root, "crate::")) {
-                if other != module && layer_of(&other).is_some_and(|its| its >= layer) {
-                    broken.push(format!("{}:{n}: {module} must not import {other}", inside.display()));
+            for other in crate_imports(&line.replace(&to_root, "crate::")) {
+                if other != module && layer_of(&other).is_some_and(|other_layer| other_layer >= layer) {
+                    violations.push(format!("{}:{n}: {module} must not import {other}", relative.display()));
                 }
             }
         }
     }
-    broken
+    violations
 }
 
 #[test]
@@ -231,20 +238,20 @@ fn modules_import_only_from_lower_layers() {
     for (src, layers) in
         [("coordinator/src", COORDINATOR_LAYERS), ("node/src", NODE_LAYERS), ("admin/src", ADMIN_LAYERS)]
     {
-        let broken = upward_imports(&workspace().join(src), layers);
-        assert!(broken.is_empty(), "in {src}:\n{}", broken.join("\n"));
+        let violations = upward_imports(&workspace().join(src), layers);
+        assert!(violations.is_empty(), "in {src}:\n{}", violations.join("\n"));
     }
 }
 
 /// The layer of the file of `billing` that a path such as `ledger::rows::all_rows` names.
 fn billing_layer(path: &str) -> Option<usize> {
-    let steps: Vec<&str> = path.split("::").map(str::trim).collect();
+    let segments: Vec<&str> = path.split("::").map(str::trim).collect();
     let layer_of = |file: String| BILLING_LAYERS.iter().position(|layer| layer.contains(&file.as_str()));
 
-    (1..=steps.len().min(2)).rev().find_map(|length| layer_of(steps[..length].join("/")))
+    (1..=segments.len().min(2)).rev().find_map(|length| layer_of(segments[..length].join("/")))
 }
 
-/// The paths that a line names behind `crate::billing::`, one for each part of a group.
+/// The paths that a line names after `crate::billing::`, one for each part of a group.
 fn billing_imports(line: &str) -> Vec<String> {
     let Some((_, path)) = line.trim_end_matches([';', '}']).split_once("crate::billing::") else {
         return Vec::new();
@@ -258,23 +265,26 @@ fn billing_imports(line: &str) -> Vec<String> {
 }
 
 #[test]
-fn files_of_billing_import_only_from_lower_layers() {
+fn billing_files_import_only_from_lower_layers() {
     let src = workspace().join("admin/src/billing");
-    let mut broken = Vec::new();
+    let mut violations = Vec::new();
 
     for file in sources(&src).iter().filter(|file| !is_test_file(file)) {
-        let inside = file.strip_prefix(&src).unwrap().with_extension("");
-        let own = billing_layer(&inside.to_string_lossy().replace('/', "::"));
+        let relative = file.strip_prefix(&src).unwrap().with_extension("");
+        let own_layer = billing_layer(&relative.to_string_lossy().replace('/', "::"));
         for (n, line) in product_lines(file) {
             for import in billing_imports(&line) {
-                if own.zip(billing_layer(&import)).is_none_or(|(own, other)| other >= own) {
-                    broken.push(format!("{}:{n}: {import}", inside.display()));
+                if own_layer
+                    .zip(billing_layer(&import))
+                    .is_none_or(|(own_layer, other_layer)| other_layer >= own_layer)
+                {
+                    violations.push(format!("{}:{n}: {import}", relative.display()));
                 }
             }
         }
     }
 
-    assert!(broken.is_empty(), "these need a lower layer:\n{}", broken.join("\n"));
+    assert!(violations.is_empty(), "these need a lower layer:\n{}", violations.join("\n"));
     assert_eq!(
         billing_imports("use crate::billing::prices::{plans, book};"),
         ["prices::plans", "prices:: book"]
@@ -283,11 +293,12 @@ fn files_of_billing_import_only_from_lower_layers() {
 }
 
 #[test]
-fn the_layer_rule_fails_on_an_upward_import() {
+fn layer_rule_reports_an_upward_import() {
     let src = tempfile::tempdir().unwrap();
     fs::create_dir(src.path().join("store")).unwrap();
     let text = "use crate::model::SiteLine;\nuse crate::console::PageError;\nuse super::super::billing;\n";
     fs::write(src.path().join("store/sites.rs"), text).unwrap();
+
     assert_eq!(
         upward_imports(src.path(), ADMIN_LAYERS),
         [
@@ -299,9 +310,11 @@ fn the_layer_rule_fails_on_an_upward_import() {
 
 /// A method needs no import, so one that a higher layer adds could be called from a lower one.
 #[test]
-fn the_web_admins_types_get_their_methods_in_their_own_module() {
+fn web_admin_types_have_methods_only_in_their_own_module() {
     let src = workspace().join("admin/src");
-    let (mut defined, mut extended) = (BTreeMap::new(), Vec::new());
+    let mut defined = BTreeMap::new();
+    let mut extended = Vec::new();
+
     for file in sources(&src) {
         for (n, line) in product_lines(&file) {
             defined.extend(public_type(&line).map(|name| (name.to_owned(), module_of(&src, &file))));
@@ -310,24 +323,29 @@ fn the_web_admins_types_get_their_methods_in_their_own_module() {
             }
         }
     }
-    extended.retain(|(name, file, _)| defined.get(name).is_some_and(|home| *home != module_of(&src, file)));
+
+    extended.retain(|(name, file, _)| {
+        defined.get(name).is_some_and(|defining_module| *defining_module != module_of(&src, file))
+    });
     assert!(extended.is_empty(), "write functions instead: {extended:#?}");
 }
 
 #[test]
 fn only_the_console_has_handlers_and_only_the_intake_adds_readings() {
     let src = workspace().join("admin/src");
-    let mut broken = Vec::new();
-    for (text, home) in [("axum::", "console"), ("askama::", "console"), ("INTO readings", "intake")] {
-        for file in sources(&src).iter().filter(|file| module_of(&src, file) != home) {
+    let mut violations = Vec::new();
+
+    for (text, owner) in [("axum::", "console"), ("askama::", "console"), ("INTO readings", "intake")] {
+        for file in sources(&src).iter().filter(|file| module_of(&src, file) != owner) {
             let mut lines = product_lines(file);
             lines.retain(|(_, line)| line.contains(text) && !NOT_HANDLERS.contains(&line.as_str()));
-            broken.extend(
-                lines.iter().map(|(n, _)| format!("{}:{n}: `{text}` belongs in {home}", file.display())),
+            violations.extend(
+                lines.iter().map(|(n, _)| format!("{}:{n}: `{text}` belongs in {owner}", file.display())),
             );
         }
     }
-    assert!(broken.is_empty(), "{}", broken.join("\n"));
+
+    assert!(violations.is_empty(), "{}", violations.join("\n"));
 }
 
 /// The tables of billing, each with the one module that writes it.
@@ -360,29 +378,32 @@ const TABLE_WRITERS: &[(&str, &str)] = &[
 ];
 
 #[test]
-fn each_table_of_billing_has_one_writer() {
+fn each_billing_table_is_written_by_one_module() {
     let src = workspace().join("admin/src");
-    let (mut broken, mut written) = (Vec::new(), Vec::new());
+    let mut violations = Vec::new();
+    let mut written = Vec::new();
+
     // A privacy mask redacts texts in any table.
     for file in sources(&src).iter().filter(|file| module_of(&src, file) != "privacy") {
         for (n, line) in product_lines(file) {
-            for (table, home) in TABLE_WRITERS {
-                let writes = [
+            for (table, writer) in TABLE_WRITERS {
+                let write_patterns = [
                     format!("INTO {table} "),
                     format!("UPDATE {table} "),
                     format!("DELETE FROM {table} "),
                     format!("\"{table} ("),
                 ];
-                if writes.iter().any(|text| line.contains(text)) {
+                if write_patterns.iter().any(|text| line.contains(text)) {
                     written.push(table);
-                    if !file.with_extension("").starts_with(src.join(home)) {
-                        broken.push(format!("{}:{n}: only {home} writes `{table}`", file.display()));
+                    if !file.with_extension("").starts_with(src.join(writer)) {
+                        violations.push(format!("{}:{n}: only {writer} writes `{table}`", file.display()));
                     }
                 }
             }
         }
     }
-    assert!(broken.is_empty(), "{}", broken.join("\n"));
+
+    assert!(violations.is_empty(), "{}", violations.join("\n"));
     assert!(TABLE_WRITERS.iter().all(|(table, _)| written.contains(&table)), "a table has no writer");
 }
 
@@ -414,14 +435,16 @@ fn every_file_has_a_header() {
 #[test]
 fn no_two_public_types_share_a_name() {
     let mut defined: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    // The two systems' modules have the same names on purpose.
-    for file in all_sources().into_iter().filter(|file| !file.starts_with(workspace().join(WINDOWS))) {
+    // The Unix and Windows modules have the same type names on purpose.
+    for file in all_sources().into_iter().filter(|file| !file.starts_with(workspace().join(WINDOWS_SOURCES)))
+    {
         for (n, line) in product_lines(&file) {
             if let Some(name) = public_type(&line) {
                 defined.entry(name.to_owned()).or_default().push(format!("{}:{n}", file.display()));
             }
         }
     }
+
     defined.retain(|_, places| places.len() > 1);
     assert!(defined.is_empty(), "name each for its subject: {defined:#?}");
 }
@@ -429,7 +452,10 @@ fn no_two_public_types_share_a_name() {
 /// The name of the type or trait that a line defines, unless it is private.
 fn public_type(line: &str) -> Option<&str> {
     let mut words = line.split_whitespace();
-    let (visibility, keyword, rest) = (words.next()?, words.next()?, words.next()?);
+    let visibility = words.next()?;
+    let keyword = words.next()?;
+    let rest = words.next()?;
+
     let is_public = visibility == "pub" || visibility.starts_with("pub(");
     let name = rest.split(|c: char| !c.is_alphanumeric() && c != '_').next()?;
     // The name is empty where a macro supplies it.
@@ -437,30 +463,33 @@ fn public_type(line: &str) -> Option<&str> {
 }
 
 #[test]
-fn the_coordinator_only_decides() {
+fn coordinator_does_no_io() {
     let folder = workspace().join("coordinator");
-    let mut broken = Vec::new();
+    let mut violations = Vec::new();
+
     for file in sources(&folder.join("src")) {
         for (n, line) in product_lines(&file) {
-            for word in IMPURE.iter().filter(|word| has_word(&line, word)) {
-                broken.push(format!("{}:{n}: {word}", file.display()));
+            for word in IO_NAMES.iter().filter(|word| has_word(&line, word)) {
+                violations.push(format!("{}:{n}: {word}", file.display()));
             }
         }
     }
+
     let manifest: toml::Table = fs::read_to_string(folder.join("Cargo.toml")).unwrap().parse().unwrap();
     let dependencies = manifest.get("dependencies").and_then(toml::Value::as_table).unwrap();
-    broken.extend(
+    violations.extend(
         IO_CRATES
             .iter()
             .filter(|name| dependencies.contains_key(**name))
             .map(|name| format!("depends on {name}")),
     );
-    assert!(broken.is_empty(), "{}", broken.join("\n"));
+
+    assert!(violations.is_empty(), "{}", violations.join("\n"));
 }
 
 /// This holds on machines that cannot compile for Windows, too.
 #[test]
-fn only_the_platform_crate_names_a_system() {
+fn only_the_platform_crate_has_os_specific_code() {
     const NAMES: [&str; 9] = [
         "os::unix",
         "os::fd",
@@ -472,21 +501,23 @@ fn only_the_platform_crate_names_a_system() {
         "(unix)",
         "(windows)",
     ];
-    let mut broken = Vec::new();
+
+    let mut violations = Vec::new();
     for folder in ["proto", "coordinator", "node", "node/snmp", "node/device", "web"] {
         for file in sources(&workspace().join(folder).join("src")) {
-            let naming = product_lines(&file)
+            let os_specific = product_lines(&file)
                 .into_iter()
                 .filter(|(_, line)| NAMES.iter().any(|name| line.contains(name)));
-            broken.extend(naming.map(|(n, line)| format!("{}:{n}: {}", file.display(), line.trim())));
+            violations
+                .extend(os_specific.map(|(n, line)| format!("{}:{n}: {}", file.display(), line.trim())));
         }
     }
-    assert!(broken.is_empty(), "move these into node/platform:\n{}", broken.join("\n"));
+    assert!(violations.is_empty(), "move these into node/platform:\n{}", violations.join("\n"));
 }
 
 #[test]
-fn every_queue_has_a_bound() {
-    let mut broken = Vec::new();
+fn no_channel_is_unbounded() {
+    let mut violations = Vec::new();
     for folder in ["coordinator", "node", "node/platform", "node/snmp", "node/device", "web", "admin"] {
         for file in sources(&workspace().join(folder).join("src")) {
             for (n, line) in product_lines(&file) {
@@ -494,17 +525,18 @@ fn every_queue_has_a_bound() {
                     || line.contains("mpsc::channel()")
                     || line.contains("unbounded()")
                 {
-                    broken.push(format!("{}:{n}: {}", file.display(), line.trim()));
+                    violations.push(format!("{}:{n}: {}", file.display(), line.trim()));
                 }
             }
         }
     }
-    assert!(broken.is_empty(), "{}", broken.join("\n"));
+    assert!(violations.is_empty(), "{}", violations.join("\n"));
 }
 
 /// The numbered lines of a Markdown file outside its code blocks.
 fn prose_lines(file: &Path) -> Vec<(usize, String)> {
-    let (mut lines, mut in_code) = (Vec::new(), false);
+    let mut lines = Vec::new();
+    let mut in_code = false;
     for (n, line) in fs::read_to_string(file).unwrap().lines().enumerate() {
         if line.trim_start().starts_with("```") {
             in_code = !in_code;
@@ -521,7 +553,9 @@ fn anchors(file: &Path) -> Vec<String> {
     for (_, line) in prose_lines(file).iter().filter(|(_, line)| line.starts_with('#')) {
         let mut name = line.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
         name.retain(|c| c.is_alphanumeric() || c == '-' || c == '_');
-        let (mut anchor, mut repeats) = (name.clone(), 0);
+
+        let mut anchor = name.clone();
+        let mut repeats = 0;
         while found.contains(&anchor) {
             repeats += 1;
             anchor = format!("{name}-{repeats}");
@@ -561,32 +595,38 @@ fn every_link_in_the_docs_resolves() {
 }
 
 #[test]
-fn the_link_rule_fails_on_a_missing_file_or_heading() {
+fn link_rule_reports_a_missing_file_or_heading() {
     let root = tempfile::tempdir().unwrap();
     fs::create_dir(root.path().join("docs")).unwrap();
     let readme = "# A node's `[http_login]`\n## Twice\n## Twice\n```\n# Comment\n[code](none.md)\n```\n";
     fs::write(root.path().join("README.md"), readme).unwrap();
+
     let page = [
         "# Top",
         "[a](../README.md#a-nodes-http_login) [b](../README.md#twice-1) [c](#top) [d](https://example.com)",
         "[e](README.md) ![f](none.png) [g](../README.md#comment) [h](#twice)",
     ];
     fs::write(root.path().join("docs/page.md"), page.join("\n")).unwrap();
+
     let missing = ["README.md", "none.png", "../README.md#comment", "#twice"];
     assert_eq!(broken_links(root.path()), missing.map(|link| format!("docs/page.md:3: {link}")));
 }
 
-/// `word` in `line`, not as a part of a longer name.
+/// Whether `line` contains `word`, other than as a part of a longer name.
 fn has_word(line: &str, word: &str) -> bool {
-    let part = |c: Option<char>| c.is_some_and(|c| c.is_alphanumeric() || c == '_');
-    line.match_indices(word)
-        .any(|(at, _)| !part(line[..at].chars().next_back()) && !part(line[at + word.len()..].chars().next()))
+    let is_name_char = |c: Option<char>| c.is_some_and(|c| c.is_alphanumeric() || c == '_');
+    line.match_indices(word).any(|(at, _)| {
+        !is_name_char(line[..at].chars().next_back()) && !is_name_char(line[at + word.len()..].chars().next())
+    })
 }
 
 #[test]
-fn the_rules_see_what_they_should() {
-    assert_eq!(named("use crate::{snmp::{a, b}, device::x, tls};"), ["snmp", "device", "tls"]);
-    assert_eq!(named("    let x = crate::console::Guard::open(crate::clock::now());"), ["console", "clock"]);
+fn source_scanners_recognise_imports_words_types_and_test_files() {
+    assert_eq!(crate_imports("use crate::{snmp::{a, b}, device::x, tls};"), ["snmp", "device", "tls"]);
+    assert_eq!(
+        crate_imports("    let x = crate::console::Guard::open(crate::clock::now());"),
+        ["console", "clock"]
+    );
     assert!(has_word("use std::time::Instant;", "Instant") && !has_word("Instantly", "Instant"));
     assert_eq!(public_type("pub(super) struct Window<'a> {"), Some("Window"));
     assert_eq!(public_type("struct Window {").or(public_type("pub fn window() {")), None);

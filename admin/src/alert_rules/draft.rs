@@ -1,6 +1,6 @@
 //! A rule as the form, the API and the command describe it, and its translation to and from a condition.
 
-use quire_coordinator::settings::{AlertRule, Settings};
+use quire_coordinator::settings::{AlertRule, Settings, SettingsProblem};
 use quire_proto::input::{format_duration_ms, parse_duration_ms};
 use quire_proto::reading::{Condition, SupplyKind};
 use serde::Deserialize;
@@ -85,39 +85,44 @@ pub(crate) struct AlertRuleDraft {
     pub(crate) delay: Option<String>,
 }
 
-fn typed(text: &Option<String>) -> Option<&str> {
+/// The trimmed text of an optional field, unless it is blank.
+fn non_blank(text: &Option<String>) -> Option<&str> {
     text.as_deref().map(str::trim).filter(|text| !text.is_empty())
 }
 
 impl AlertRuleDraft {
-    /// The `when` of the rule.
-    pub(super) fn condition(&self) -> Result<String, String> {
-        let supply = || match typed(&self.supply).unwrap_or("toner-or-ink") {
+    /// The start of a condition that limits it to the chosen kind of supply, with a trailing `&&`.
+    fn supply_prefix(&self) -> Result<String, String> {
+        match non_blank(&self.supply).unwrap_or("toner-or-ink") {
             "any" => Ok(String::new()),
             "toner-or-ink" => Ok(format!("{TONER_OR_INK} && ")),
             kind if SupplyKind::from_word(kind).is_some() => Ok(format!("supply.kind == \"{kind}\" && ")),
             kind => Err(format!(
                 "`{kind}` is no supply: write one of {}",
-                SUPPLY_CHOICES.map(|it| it.0).join(", ")
+                SUPPLY_CHOICES.map(|(value, _)| value).join(", ")
             )),
-        };
+        }
+    }
+
+    /// Builds the rule's `when` expression.
+    pub(super) fn condition(&self) -> Result<String, String> {
         let mut when = match self.kind {
             AlertRuleKind::SupplyBelow => {
                 let percent = self.percent.filter(|percent| (1..=100).contains(percent));
                 let percent =
                     percent.ok_or("the percent is missing or wrong: write a number from 1 to 100")?;
-                format!("{}supply.percent < {percent}", supply()?)
+                format!("{}supply.percent < {percent}", self.supply_prefix()?)
             }
-            AlertRuleKind::SupplyEmpty => format!("{}{SUPPLY_EMPTY}", supply()?),
+            AlertRuleKind::SupplyEmpty => format!("{}{SUPPLY_EMPTY}", self.supply_prefix()?),
             AlertRuleKind::Problem => {
-                let problem = typed(&self.problem).and_then(Condition::from_word).ok_or_else(|| {
+                let problem = non_blank(&self.problem).and_then(Condition::from_word).ok_or_else(|| {
                     let words: Vec<&str> = Condition::ALL.iter().map(|problem| problem.word()).collect();
                     format!("the problem is missing or unknown: write one of {}", words.join(", "))
                 })?;
                 format!("conditions contains \"{}\"", problem.word())
             }
             AlertRuleKind::Silent => {
-                let time = typed(&self.silent_for)
+                let time = non_blank(&self.silent_for)
                     .ok_or("the time without an answer is missing: write one such as 2d")?;
                 let ms =
                     parse_duration_ms(time).map_err(|why| format!("the time without an answer: {why}"))?;
@@ -132,11 +137,12 @@ impl AlertRuleDraft {
             AlertRuleKind::Expression => {
                 let missing =
                     "the condition is missing: write one such as supply.percent < 15, or choose another kind";
-                return Ok(typed(&self.when).ok_or(missing)?.to_owned());
+                return Ok(non_blank(&self.when).ok_or(missing)?.to_owned());
             }
         };
+
         for (field, text) in [("model", &self.model), ("location", &self.location)] {
-            let Some(text) = typed(text) else { continue };
+            let Some(text) = non_blank(text) else { continue };
             if text.contains('"') {
                 return Err(format!("the {field} has a quotation mark: write the part before or after it"));
             }
@@ -145,15 +151,17 @@ impl AlertRuleDraft {
         Ok(when)
     }
 
-    /// The draft that has this condition. One that [`Self::condition`] did not write is an expression.
+    /// The inverse of [`Self::condition`]. A condition that it would not have written becomes a draft of the kind
+    /// `Expression`.
     pub(crate) fn from_condition(name: &str, when: &str, delay: Option<&str>) -> AlertRuleDraft {
         let base =
             AlertRuleDraft { name: name.to_owned(), delay: delay.map(str::to_owned), ..Self::default() };
+
         let after = |start: &str| when.split(" && ").find_map(|part| part.strip_prefix(start));
         let text = |start: &str| after(start).map(|text| text.trim_matches('"').to_owned());
-        let any = if after(TONER_OR_INK).is_some() { "toner-or-ink" } else { "any" };
+        let default_supply = if after(TONER_OR_INK).is_some() { "toner-or-ink" } else { "any" };
         let parts = AlertRuleDraft {
-            supply: Some(text("supply.kind == ").unwrap_or_else(|| any.to_owned())),
+            supply: Some(text("supply.kind == ").unwrap_or_else(|| default_supply.to_owned())),
             percent: after("supply.percent < ").and_then(|number| number.parse().ok()),
             problem: text("conditions contains "),
             silent_for: text("device.silent_for > "),
@@ -162,20 +170,23 @@ impl AlertRuleDraft {
             location: text("device.location contains "),
             ..base.clone()
         };
+
+        // The right kind is the one that writes the same condition again.
         let kinds = <AlertRuleKind as clap::ValueEnum>::value_variants().iter();
         let mut drafts = kinds.map(|kind| AlertRuleDraft { kind: *kind, ..parts.clone() });
         let found = drafts.find(|draft| draft.condition().is_ok_and(|written| written == when));
         found.unwrap_or(AlertRuleDraft { when: Some(when.to_owned()), ..base })
     }
 
-    /// The rule in words.
+    /// Describes the rule in words.
     pub(crate) fn description(&self) -> String {
-        let supply = typed(&self.supply).unwrap_or("toner-or-ink");
+        let supply = non_blank(&self.supply).unwrap_or("toner-or-ink");
         let supply =
-            SUPPLY_CHOICES.iter().find(|choice| choice.0 == supply).map_or(supply, |choice| choice.1);
-        let text = |text| typed(text).unwrap_or_default();
+            SUPPLY_CHOICES.iter().find(|(value, _)| *value == supply).map_or(supply, |(_, label)| *label);
+        let text = |text| non_blank(text).unwrap_or_default();
         let time =
             |text: &str| quire_web::settings_form::duration_in_words(text).unwrap_or_else(|| text.to_owned());
+
         let mut words = match self.kind {
             AlertRuleKind::SupplyBelow => {
                 format!("{supply} has less than {} % left", self.percent.unwrap_or(0))
@@ -191,34 +202,41 @@ impl AlertRuleDraft {
             AlertRuleKind::NodeDown => "A collector is offline".to_owned(),
             AlertRuleKind::Expression => text(&self.when).to_owned(),
         };
+
         for (label, value) in [("model has", &self.model), ("location has", &self.location)] {
-            words.extend(typed(value).map(|value| format!(", {label} “{value}”")));
+            words.extend(non_blank(value).map(|value| format!(", {label} “{value}”")));
         }
-        words.extend(typed(&self.delay).map(|delay| format!(", after {}", time(delay))));
+        words.extend(non_blank(&self.delay).map(|delay| format!(", after {}", time(delay))));
         words
     }
 
     /// The `[[alert]]` entry with these targets.
     pub(super) fn to_toml(&self, notify: &[String]) -> Result<String, String> {
         let quoted = |text: &str| toml::Value::from(text).to_string();
-        let (name, when) = (quoted(self.name.trim()), quoted(&self.condition()?));
-        let delay = typed(&self.delay).map(|delay| format!("for = {}\n", quoted(delay))).unwrap_or_default();
+        let name = quoted(self.name.trim());
+        let when = quoted(&self.condition()?);
+        let delay =
+            non_blank(&self.delay).map(|delay| format!("for = {}\n", quoted(delay))).unwrap_or_default();
         let notify = toml::Value::from(notify.to_vec());
+
         Ok(format!("[[alert]]\nname = {name}\nwhen = {when}\n{delay}notify = {notify}\n"))
     }
 
     /// The rule as a site would parse it.
     pub(super) fn parse(&self) -> Result<AlertRule, String> {
-        let mut settings = Settings::parse_new(&self.to_toml(&[])?).map_err(|bad| {
-            let problem =
-                |found: quire_coordinator::settings::SettingsProblem| match found.key.rsplit('.').next() {
-                    Some("name") => format!("the name {}", found.reason),
-                    Some("for") => format!("the delay: {}", found.reason),
-                    _ => format!("the condition: {}", found.reason),
-                };
-            bad.problems.into_iter().map(problem).collect::<Vec<_>>().join("; ")
+        let mut settings = Settings::parse_new(&self.to_toml(&[])?).map_err(|error| {
+            error.problems.into_iter().map(describe_problem).collect::<Vec<_>>().join("; ")
         })?;
         settings.alerts.pop().ok_or_else(|| "the rule is incomplete".to_owned())
+    }
+}
+
+/// Describes a problem of the generated TOML by the field of the form that caused it.
+fn describe_problem(problem: SettingsProblem) -> String {
+    match problem.key.rsplit('.').next() {
+        Some("name") => format!("the name {}", problem.reason),
+        Some("for") => format!("the delay: {}", problem.reason),
+        _ => format!("the condition: {}", problem.reason),
     }
 }
 
@@ -227,7 +245,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_rule_of_the_form_is_shown_in_the_form_again() {
+    fn condition_round_trips_through_a_draft_and_is_described() {
         for (when, description) in [
             (&*format!("{TONER_OR_INK} && supply.percent < 20"), "Toner or ink has less than 20 % left"),
             (r#"supply.kind == "drum" && supply.state == "empty""#, "Drum must be replaced"),
@@ -251,10 +269,11 @@ mod tests {
     }
 
     #[test]
-    fn a_mistake_names_its_field() {
+    fn parse_error_names_the_invalid_field() {
         let draft = AlertRuleDraft::from_condition("low", "supply.percent < 5", None);
         let some = |text: &str| Some(text.to_owned());
-        for (wrong, wanted) in [
+
+        for (invalid, expected) in [
             (AlertRuleDraft { name: " ".to_owned(), ..draft.clone() }, "the name is empty"),
             (AlertRuleDraft { percent: Some(101), ..draft.clone() }, "the percent is missing or wrong"),
             (AlertRuleDraft { supply: some("paper"), ..draft.clone() }, "`paper` is no supply"),
@@ -262,8 +281,8 @@ mod tests {
             (AlertRuleDraft { delay: some("9d"), ..draft.clone() }, "the delay: `9d` is too long"),
             (AlertRuleDraft::from_condition("low", "supply.precent < 5", None), "the condition: rule `low`"),
         ] {
-            let said = wrong.parse().unwrap_err();
-            assert!(said.starts_with(wanted), "{said}");
+            let error = invalid.parse().unwrap_err();
+            assert!(error.starts_with(expected), "{error}");
         }
     }
 }

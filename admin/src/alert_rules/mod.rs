@@ -1,4 +1,4 @@
-//! The alert rules of all sites: their list, and changes to them.
+//! Lists and changes the alert rules of all sites.
 //!
 //! The Web Admin stores no rules. It reads them from the sites' reports, and changes them with settings jobs, so
 //! `[remote] deny` and a site's history apply. `draft` translates the form, and `preview` evaluates a rule here.
@@ -26,10 +26,10 @@ use crate::store::AdminStore;
 
 pub(crate) use self::preview::preview_alert_rule;
 
-/// The target of the Web Admin in a rule's `notify`.
+/// The name that stands for the Web Admin in a rule's `notify` list.
 const UPSTREAM: &str = "upstream";
 
-/// The built-in rules in words, in the order of the list.
+/// Name and description of each built-in rule, in the order in which they are listed.
 const BUILTIN_DESCRIPTIONS: [(&str, &str); 12] = [
     ("low toner", "Toner or ink is low, by its level or as the printer reports"),
     ("toner empty", "Toner or ink is empty, by its level or as the printer reports"),
@@ -66,6 +66,22 @@ pub(crate) struct AlertRuleLine {
     pub(crate) site_count: u64,
 }
 
+impl AlertRuleLine {
+    /// A built-in rule that is not attributed to any site yet.
+    fn new(name: &str, description: &str) -> AlertRuleLine {
+        AlertRuleLine {
+            name: name.to_owned(),
+            description: description.to_owned(),
+            when: None,
+            delay: None,
+            builtin: true,
+            upstream: true,
+            sites: Vec::new(),
+            site_count: 0,
+        }
+    }
+}
+
 /// What one site got of a change.
 #[serde_with::skip_serializing_none]
 #[derive(Debug, Serialize, ToSchema)]
@@ -78,7 +94,7 @@ pub(crate) struct AlertRuleDispatch {
     pub(crate) error: Option<String>,
 }
 
-/// An `[[alert]]` of reported settings, whose webhooks are masked.
+/// An `[[alert]]` entry of the settings that a site reported. Its webhooks are masked.
 #[derive(Clone, Debug, Deserialize)]
 struct ReportedRule {
     name: String,
@@ -103,27 +119,28 @@ struct ReportedRules {
 }
 
 impl ReportedRules {
-    fn of(report: Option<&SiteReport>) -> ReportedRules {
+    fn from_report(report: Option<&SiteReport>) -> ReportedRules {
         let settings = report.and_then(|report| report.settings.as_ref());
         settings.and_then(|settings| toml::from_str(&settings.toml).ok()).unwrap_or_default()
     }
 
-    fn named(self, name: &str) -> Option<ReportedRule> {
+    fn find(self, name: &str) -> Option<ReportedRule> {
         self.alert.into_iter().find(|rule| rule.name.trim() == name.trim())
     }
 
-    /// The names of the built-in rules that are in force beside these.
+    /// The names of the built-in rules that are in force alongside the site's own rules.
     fn builtin_names(&self, cluster_version: u32) -> Vec<String> {
         let alerts = self.alert.iter().filter_map(|rule| rule.draft().parse().ok()).collect();
         let builtin_alerts = self.alerts.get("builtin") != Some(&false);
-        let rules =
-            rules_in_force(&Settings { alerts, builtin_alerts, ..Settings::default() }, cluster_version);
+        let settings = Settings { alerts, builtin_alerts, ..Settings::default() };
+
+        let rules = rules_in_force(&settings, cluster_version);
         rules.into_iter().filter(|rule| rule.builtin.is_some()).map(|rule| rule.name).collect()
     }
 }
 
-/// Why a site takes no change of a rule.
-fn why_refused(status: &SiteStatus) -> Option<String> {
+/// Why the site does not accept changes to its rules, or `None` if it does.
+fn refusal_reason(status: &SiteStatus) -> Option<String> {
     status.jobs.why_not("settings").or_else(|| status.jobs.why_no_merge())
 }
 
@@ -142,47 +159,45 @@ pub(crate) struct AlertRuleSites {
     pub(crate) all: bool,
 }
 
-/// The built-in rules and then the sites' own, by name, as the sites last reported them.
+/// Lists the built-in rules, then the sites' own rules sorted by name, as the sites last reported them.
 pub(crate) async fn alert_rules(store: &AdminStore) -> Result<Vec<AlertRuleLine>, AdminStoreError> {
     let reports = sqlx::query_as(store.scoped(
         "SELECT s.name, r.report FROM sites s LEFT JOIN site_reports r ON r.site = s.key
          WHERE s.revoked_at_ms IS NULL AND s.enrolled_at_ms IS NOT NULL ORDER BY s.folded",
     ));
     let reports: Vec<(String, Option<Vec<u8>>)> = reports.fetch_all(&store.read).await?;
-    let line = |name: &str, description: &str| AlertRuleLine {
-        name: name.to_owned(),
-        description: description.to_owned(),
-        when: None,
-        delay: None,
-        builtin: true,
-        upstream: true,
-        sites: Vec::new(),
-        site_count: 0,
-    };
-    let mut lines = BUILTIN_DESCRIPTIONS.map(|(name, description)| line(name, description)).to_vec();
-    let mut own = BTreeMap::new();
+
+    let mut lines =
+        BUILTIN_DESCRIPTIONS.map(|(name, description)| AlertRuleLine::new(name, description)).to_vec();
+    let mut custom_lines = BTreeMap::new();
     for (site, report) in reports {
         let report = report.and_then(|report| SiteReport::decode(report.as_slice()).ok());
-        let rules = ReportedRules::of(report.as_ref());
+        let rules = ReportedRules::from_report(report.as_ref());
+
         let in_force = rules.builtin_names(report.map_or(0, |report| report.cluster_version));
-        let has = |name: &str| name == SITE_OVERDUE || in_force.iter().any(|rule| rule.starts_with(name));
-        lines.iter_mut().filter(|line| has(&line.name)).for_each(|line| line.sites.push(site.clone()));
+        let is_in_force =
+            |name: &str| name == SITE_OVERDUE || in_force.iter().any(|rule| rule.starts_with(name));
+        for line in lines.iter_mut().filter(|line| is_in_force(&line.name)) {
+            line.sites.push(site.clone());
+        }
+
         for rule in rules.alert {
-            let (draft, upstream) = (rule.draft(), rule.notify.iter().any(|target| target == UPSTREAM));
+            let draft = rule.draft();
+            let upstream = rule.notify.iter().any(|target| target == UPSTREAM);
             let key =
                 (fold_case(&draft.name), draft.name.clone(), rule.when.clone(), rule.delay.clone(), upstream);
-            let (when, delay) = (Some(rule.when), rule.delay);
-            let new = AlertRuleLine {
-                when,
-                delay,
+            let line = AlertRuleLine {
+                when: Some(rule.when),
+                delay: rule.delay,
                 builtin: false,
                 upstream,
-                ..line(&draft.name, &draft.description())
+                ..AlertRuleLine::new(&draft.name, &draft.description())
             };
-            own.entry(key).or_insert(new).sites.push(site.clone());
+            custom_lines.entry(key).or_insert(line).sites.push(site.clone());
         }
     }
-    lines.extend(own.into_values());
+
+    lines.extend(custom_lines.into_values());
     lines.iter_mut().for_each(|line| line.site_count = line.sites.len() as u64);
     Ok(lines)
 }
@@ -195,6 +210,7 @@ async fn chosen_sites(
 ) -> Result<Vec<SiteLine>, ActionError> {
     let mut sites = store.sites(now).await?;
     sites.retain(|site| site.state != "revoked");
+
     let is_named = |site: &SiteLine, name: &String| site.folded == fold_case(name);
     let belongs_to = |site: &SiteLine, name: &String| fold_case(&site.customer) == fold_case(name);
     if let Some(name) = choice.names.iter().find(|name| !sites.iter().any(|site| is_named(site, name))) {
@@ -204,6 +220,7 @@ async fn chosen_sites(
     {
         return Err(ActionError::NotFound(format!("no customer named `{name}` has a site")));
     }
+
     sites.retain(|site| {
         choice.all
             || choice.names.iter().any(|name| is_named(site, name))
@@ -212,6 +229,7 @@ async fn chosen_sites(
     if sites.is_empty() {
         return Err(ActionError::Invalid("choose at least one site".to_owned()));
     }
+
     Ok(sites)
 }
 
@@ -219,7 +237,7 @@ async fn rule_site_status(store: &AdminStore, site: &SiteLine) -> Result<SiteSta
     site_status(store, site.key).await?.ok_or_else(|| ActionError::no_site(&site.name))
 }
 
-/// Creates one site's settings job, unless `update` says why it gets none.
+/// Creates the settings job of one site. If `update` is an error, that error is the site's result instead.
 async fn dispatch(
     store: &AdminStore,
     site: SiteLine,
@@ -233,10 +251,12 @@ async fn dispatch(
         }
         Err(why) => Err(why),
     };
+
     AlertRuleDispatch { site: site.name, error: sent.as_ref().err().cloned(), job: sent.ok() }
 }
 
-/// Sends a rule to sites. Where it replaces a rule of its name, it keeps that one's mailboxes and webhooks.
+/// Sends a rule to the chosen sites. If it replaces a rule of the same name, it keeps that rule's mailboxes and
+/// webhooks.
 pub(crate) async fn send_alert_rule(
     store: &AdminStore,
     draft: &AlertRuleDraft,
@@ -244,18 +264,24 @@ pub(crate) async fn send_alert_rule(
     now: Millis,
 ) -> Result<Vec<AlertRuleDispatch>, ActionError> {
     draft.parse().map_err(ActionError::Invalid)?;
+
     let mut results = Vec::new();
     for site in chosen_sites(store, choice, now).await? {
         let status = rule_site_status(store, &site).await?;
-        let before = ReportedRules::of(status.report.as_ref()).named(&draft.name);
-        let mut notify = before.map(|rule| rule.notify).unwrap_or_default();
+        let replaced = ReportedRules::from_report(status.report.as_ref()).find(&draft.name);
+        let mut notify = replaced.map(|rule| rule.notify).unwrap_or_default();
         if !notify.iter().any(|target| target == UPSTREAM) {
             notify.push(UPSTREAM.to_owned());
         }
-        let text = why_refused(&status).map_or_else(|| draft.to_toml(&notify), Err);
+
+        let text = match refusal_reason(&status) {
+            Some(reason) => Err(reason),
+            None => draft.to_toml(&notify),
+        };
         let update = text.map(|text| SettingsUpdate { text, merge: true, ..SettingsUpdate::default() });
         results.push(dispatch(store, site, update, now).await);
     }
+
     Ok(results)
 }
 
@@ -270,20 +296,28 @@ pub(crate) async fn remove_alert_rule(
     let mut results = Vec::new();
     for site in chosen_sites(store, choice, now).await? {
         let status = rule_site_status(store, &site).await?;
-        let has_rule = ReportedRules::of(status.report.as_ref()).named(name).is_some();
-        let reported = status.report.as_ref().and_then(|report| report.settings.as_ref());
-        let Some(reported) = reported.filter(|_| has_rule) else { continue };
-        let changes = settings_jobs(&store.with_past(), Some(&site.name), PAGE_ROWS).await?;
-        let is_busy = changes.iter().any(JobLine::is_open);
-        let busy = "An earlier change of its settings still waits. Remove the rule when that one is done.";
-        let text = match why_refused(&status).or(is_busy.then(|| busy.to_owned())) {
-            Some(why) => Err(why),
-            None => settings::without_alert_rule(&reported.toml, name.trim()).map_err(|bad| bad.to_string()),
+        if ReportedRules::from_report(status.report.as_ref()).find(name).is_none() {
+            continue;
+        }
+        let Some(reported) = status.report.as_ref().and_then(|report| report.settings.as_ref()) else {
+            continue;
         };
+
+        let jobs = settings_jobs(&store.with_past(), Some(&site.name), PAGE_ROWS).await?;
+        let text = if let Some(reason) = refusal_reason(&status) {
+            Err(reason)
+        } else if jobs.iter().any(JobLine::is_open) {
+            Err("An earlier change of its settings still waits. Remove the rule when that one is done."
+                .to_owned())
+        } else {
+            settings::without_alert_rule(&reported.toml, name.trim()).map_err(|error| error.to_string())
+        };
+
         let base_version = Some(reported.version);
         let update = text.map(|text| SettingsUpdate { text, merge: false, force: true, base_version });
         results.push(dispatch(store, site, update, now).await);
     }
+
     if results.is_empty() {
         return Err(ActionError::NotFound(format!(
             "none of these sites has its own rule `{name}`; the built-in rules are switched off in a site's settings"

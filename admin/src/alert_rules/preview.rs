@@ -1,4 +1,5 @@
-//! What a rule would open, by the sites' own evaluation code on the latest readings and reports.
+//! Previews the alerts that a rule would open, by running the sites' evaluation code on the latest readings and
+//! reports.
 
 use futures::TryStreamExt as _;
 use quire_coordinator::alert;
@@ -12,12 +13,12 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use crate::alert_rules::draft::AlertRuleDraft;
-use crate::alert_rules::{AlertRuleSites, ReportedRules, chosen_sites, rule_site_status, why_refused};
+use crate::alert_rules::{AlertRuleSites, ReportedRules, chosen_sites, refusal_reason, rule_site_status};
 use crate::database::uint;
 use crate::model::{ActionError, SiteLine};
 use crate::store::AdminStore;
 
-/// Alerts that a preview lists. It counts all.
+/// A preview lists at most this many alerts, but counts all of them.
 const MAX_LISTED: usize = 100;
 
 /// What a rule would open now, whatever its `for`.
@@ -65,6 +66,7 @@ impl AlertRulePreview {
             "node.draining" => FieldValue::Truth(node.draining),
             _ => FieldValue::Unknown,
         };
+
         self.checked += 1;
         if rule.condition.holds(&value) == Some(true) {
             let what = format!("node {}: {}", node.name, rule.condition.describe_values(&value));
@@ -89,12 +91,13 @@ struct PreviewRow {
 }
 
 impl PreviewRow {
-    /// The device as its site stores it, as far as conditions depend on that.
+    /// Rebuilds the device's row at its site, with the fields that conditions read.
     fn device(&mut self) -> DeviceRow {
         let typed = [("name", &self.typed_name), ("location", &self.location), ("asset", &self.typed_asset)];
         let typed = typed.into_iter().filter_map(|(field, value)| {
             Some(Typed { field: field.to_owned(), value: value.clone()?, ..Typed::default() })
         });
+
         DeviceRow {
             id: self.id.clone(),
             zone: self.zone.clone(),
@@ -119,34 +122,38 @@ pub(crate) async fn preview_alert_rule(
     choice: &AlertRuleSites,
     now: Millis,
 ) -> Result<AlertRulePreview, ActionError> {
-    let (rule, when) =
-        draft.parse().and_then(|rule| Ok((rule, draft.condition()?))).map_err(ActionError::Invalid)?;
+    let rule = draft.parse().map_err(ActionError::Invalid)?;
+    let when = draft.condition().map_err(ActionError::Invalid)?;
     let mut preview = AlertRulePreview { when, ..AlertRulePreview::default() };
     let scope = rule.condition.scope();
-    let is_unreported = ["device.hops", "node.lag"].iter().any(|field| preview.when.contains(field));
-    if is_unreported || matches!(scope, RuleScope::Unit | RuleScope::Network | RuleScope::Cluster) {
+
+    let uses_unreported_field = ["device.hops", "node.lag"].iter().any(|field| preview.when.contains(field));
+    if uses_unreported_field || matches!(scope, RuleScope::Unit | RuleScope::Network | RuleScope::Cluster) {
         let text = "The Web Admin lacks values that this condition uses, so a site may open more alerts.";
         preview.warnings.push(text.to_owned());
     }
     if alert::BUILTIN_RULE_NAMES.iter().any(|name| same_name(name, &rule.name)) {
         preview.warnings.push(format!("This replaces the built-in rule “{}”.", rule.name.to_lowercase()));
     }
-    // Sites with one message share a line.
+
+    // Sites with the same remark share one warning.
     let mut remarks = std::collections::BTreeMap::<String, Vec<String>>::new();
     for site in chosen_sites(store, choice, now).await? {
         let status = rule_site_status(store, &site).await?;
-        if let Some(why) = why_refused(&status) {
+        if let Some(why) = refusal_reason(&status) {
             remarks.entry(format!("Not sent. {why}")).or_default().push(site.name);
             continue;
         }
-        if let Some(before) = ReportedRules::of(status.report.as_ref()).named(&rule.name) {
+
+        if let Some(replaced) = ReportedRules::from_report(status.report.as_ref()).find(&rule.name) {
             let remark = format!(
                 "Replaces the rule of this name: {} → {}.",
-                before.draft().description(),
+                replaced.draft().description(),
                 draft.description()
             );
             remarks.entry(remark).or_default().push(site.name.clone());
         }
+
         match scope {
             RuleScope::Device | RuleScope::Supply => {
                 preview_devices(store, &rule, &site, &mut preview).await?
@@ -158,6 +165,7 @@ pub(crate) async fn preview_alert_rule(
             RuleScope::Unit | RuleScope::Network | RuleScope::Cluster => {}
         }
     }
+
     let line = |(remark, sites)| format!("{}: {remark}", quire_coordinator::settings::name_list(sites));
     preview.warnings.extend(remarks.into_iter().map(line));
     Ok(preview)
@@ -169,7 +177,7 @@ async fn preview_devices(
     site: &SiteLine,
     preview: &mut AlertRulePreview,
 ) -> Result<(), ActionError> {
-    // A device is not silent for the time in which its site has not reported.
+    // Time in which the site itself has not reported does not count as silence of a device.
     let rows = sqlx::query_as::<_, PreviewRow>(store.scoped(
         "SELECT d.id, d.zone, d.address, d.status, d.serial, coalesce(t.location, d.location) AS location,
                 t.name AS typed_name, t.asset AS typed_asset, n.name AS node,
@@ -180,16 +188,16 @@ async fn preview_devices(
          WHERE d.site = $1 AND d.expired_at_ms = 0 ORDER BY d.id",
     ));
     let mut rows = rows.bind(site.key).fetch(&store.read);
+
     while let Some(mut row) = rows.try_next().await? {
         preview.checked += 1;
         let device = row.device();
         for what in alert::preview_device(rule, &device, row.node.as_deref(), uint(row.silent_ms)) {
-            let (serial, location) = (row.serial.clone(), row.location.clone());
             preview.add(PreviewedAlert {
                 site: site.name.clone(),
                 device: Some(row.id.clone()),
-                serial,
-                location,
+                serial: row.serial.clone(),
+                location: row.location.clone(),
                 what,
             });
         }

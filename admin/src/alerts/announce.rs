@@ -1,7 +1,8 @@
-//! Which openings and ends of alerts are queued for mail and webhooks.
+//! Decides when the opening and the clearing of an alert are queued for mail and webhooks.
 //!
-//! The column `announced` records what is outstanding. Invariant: openings and ends of one alert alternate at a
-//! destination, and each opening that was queued gets its end. A snooze or a flapping alert only postpones both.
+//! The column `announced` records what is outstanding. Invariant: a destination gets the openings and clearings of one
+//! alert alternately, and each opening that was queued is followed by its clearing. A snooze or a flapping alert only
+//! postpones both.
 
 use quire_proto::id::Millis;
 use quire_proto::store::AlertNews;
@@ -21,32 +22,38 @@ const OPENING_SENT: i64 = 2;
 const MAX_DELAY_MS: i64 = 3_600_000;
 /// How long such an opening is held back. If the rest of the backlog clears the alert meanwhile, nothing is sent.
 const BACKLOG_PAUSE_MS: i64 = 120_000;
-/// A smaller offset of a site's clock is the latency of its check-in.
+/// A smaller offset of a site's clock is taken for the latency of its check-in, and ignored.
 const MIN_CLOCK_OFFSET_MS: i64 = 60_000;
-/// From this opening on, an alert is flapping, and is quiet for [`FLAPPING_PAUSE_MS`] after each one that is sent.
+/// An alert that has opened this many times is flapping. It stays quiet for [`FLAPPING_PAUSE_MS`] after each opening
+/// that is sent.
 const FLAPPING_RAISES: i64 = 3;
 const FLAPPING_PAUSE_MS: i64 = 3_600_000;
-/// Alerts of one pass of [`announce_due_alerts`]. The next pass takes the others.
+/// The most alerts that one call of [`announce_due_alerts`] handles. The next call takes the rest.
 const MAX_PER_PASS: i64 = 1_000;
 
-/// Handles a site's report of an alert, whose row is written and had `seen_raises`. A repeated report changes nothing.
+/// Handles a site's report of an alert. The caller has written the alert's row, in which `seen_raises` counts the
+/// openings that were handled before. A repeated report changes nothing.
 pub(crate) async fn handle_report(
     tx: &mut Transaction<'_, Any>,
     site: i64,
     (alert, seen_raises): (&AlertNews, i64),
     now: Millis,
 ) -> Result<(), AdminStoreError> {
-    let (raises, now_ms) = (i64::from(alert.raises.max(1)), int(now.0)?);
+    let raises = i64::from(alert.raises.max(1));
+    let now_ms = int(now.0)?;
     if raises < seen_raises {
         return Ok(());
     }
+
     if raises > seen_raises {
         // A site does not say when an alert opened again.
         let raised_at_ms = if seen_raises == 0 { Some(int(alert.raised_at_ms)?) } else { None };
-        let due_ms = match alert.open {
-            true => opening_due_ms(tx, site, (&alert.device, raised_at_ms), now_ms).await?,
-            false => None,
+        let due_ms = if alert.open {
+            opening_due_ms(tx, site, &alert.device, raised_at_ms, now_ms).await?
+        } else {
+            None
         };
+
         let update = sqlx::query(
             "UPDATE alerts SET seen_raises = $3, acknowledged_at_ms = 0, snoozed_until_ms = 0, handled_by = '',
                  announced = CASE WHEN announced = 0 THEN $4 ELSE announced END,
@@ -57,14 +64,17 @@ pub(crate) async fn handle_report(
         let update = update.bind(site).bind(&alert.id).bind(raises).bind(announced);
         update.bind(due_ms.filter(|due_ms| *due_ms > now_ms)).execute(&mut **tx).await?;
     }
+
     Ok(announce(tx, site, &alert.id, now_ms).await?)
 }
 
-/// When an opening is to be sent. `None` if its device is not managed, or if it is from before the site's enrolment.
+/// When an opening is to be sent. `None` if its device is not managed, or if the alert opened before the site
+/// enrolled.
 async fn opening_due_ms(
     tx: &mut Transaction<'_, Any>,
     site: i64,
-    (device, raised_at_ms): (&str, Option<i64>),
+    device: &str,
+    raised_at_ms: Option<i64>,
     now_ms: i64,
 ) -> Result<Option<i64>, sqlx::Error> {
     let row = sqlx::query_as(
@@ -74,14 +84,20 @@ async fn opening_due_ms(
     );
     let (enrolled_ms, check_in_ms, offset_ms, managed): (i64, i64, i64, i64) =
         row.bind(site).bind(device.replace('\0', "")).fetch_one(&mut **tx).await?;
+
     let offset_ms = if offset_ms.saturating_abs() < MIN_CLOCK_OFFSET_MS { 0 } else { offset_ms };
-    let is_before = |limit_ms| raised_at_ms.is_some_and(|at_ms| at_ms.saturating_sub(offset_ms) < limit_ms);
-    let is_backlog = is_before(now_ms.saturating_sub(check_in_ms).saturating_sub(MAX_DELAY_MS));
-    let due_ms = if is_backlog { now_ms + BACKLOG_PAUSE_MS } else { now_ms };
-    Ok((managed == 1 && !is_before(enrolled_ms)).then_some(due_ms))
+    let raised_before =
+        |limit_ms: i64| raised_at_ms.is_some_and(|at_ms| at_ms.saturating_sub(offset_ms) < limit_ms);
+    if managed != 1 || raised_before(enrolled_ms) {
+        return Ok(None);
+    }
+
+    let is_backlog = raised_before(now_ms.saturating_sub(check_in_ms).saturating_sub(MAX_DELAY_MS));
+    Ok(Some(if is_backlog { now_ms + BACKLOG_PAUSE_MS } else { now_ms }))
 }
 
-/// Queues what is outstanding of one alert, unless it is quiet. The caller has locked the site's row.
+/// Queues the outstanding message of one alert, unless the alert is in its quiet time. The caller has locked the
+/// site's row.
 pub(super) async fn announce(
     tx: &mut Transaction<'_, Any>,
     site: i64,
@@ -95,6 +111,7 @@ pub(super) async fn announce(
     let row: Option<(i64, i64, i64, i64, i64)> =
         row.bind(site).bind(id).bind(now_ms).fetch_optional(&mut **tx).await?;
     let Some((open, announced, raises, raised_at_ms, cleared_at_ms)) = row else { return Ok(()) };
+
     let (announced, quiet_until_ms) = match (open == 1, announced) {
         (true, OPENING_SENT) => return Ok(()),
         (true, _) => {
@@ -108,16 +125,14 @@ pub(super) async fn announce(
         }
         (false, _) => (NOTHING_OUTSTANDING, 0),
     };
+
     let update =
         sqlx::query("UPDATE alerts SET announced = $3, quiet_until_ms = $4 WHERE site = $1 AND id = $2");
     update.bind(site).bind(id).bind(announced).bind(quiet_until_ms).execute(&mut **tx).await.map(drop)
 }
 
-/// Queues the messages whose quiet time is over, and the ends of alerts that were cleared without a report,
-/// such as by a revocation.
-///
-/// # Errors
-/// [`AdminStoreError`] when the store fails.
+/// Queues the messages whose quiet time is over, and the clearings that came without a report, such as by a
+/// revocation.
 pub async fn announce_due_alerts(store: &AdminStore, now: Millis) -> Result<(), AdminStoreError> {
     let now_ms = int(now.0)?;
     let due = sqlx::query_as(
@@ -128,10 +143,11 @@ pub async fn announce_due_alerts(store: &AdminStore, now: Millis) -> Result<(), 
     );
     let mut due: Vec<(i64, String)> = due.bind(now_ms).bind(MAX_PER_PASS).fetch_all(&store.read).await?;
     due.sort();
-    for of_site in due.chunk_by(|one, other| one.0 == other.0) {
+
+    for site_alerts in due.chunk_by(|one, other| one.0 == other.0) {
         let mut tx = store.begin().await?;
-        lock_site_keeping_sums(&mut tx, of_site[0].0).await?;
-        for (site, id) in of_site {
+        lock_site_keeping_sums(&mut tx, site_alerts[0].0).await?;
+        for (site, id) in site_alerts {
             announce(&mut tx, *site, id, now_ms).await?;
         }
         tx.commit().await?;

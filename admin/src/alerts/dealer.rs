@@ -13,27 +13,29 @@ use crate::store::sites::lock_site_keeping_sums;
 
 /// A condition that waits for an admin.
 pub(crate) struct DealerAlert {
-    /// What tells it from the rule's earlier ones, such as `rollout-3-17`.
+    /// Distinguishes this alert from earlier ones of the same rule, such as `rollout-3-17`.
     pub(crate) cause: String,
-    /// The key of its site. Another one stands in for a site that is revoked, or for 0.
+    /// The key of the site under which it is listed. If that site is revoked or the key is 0, another site is used.
     pub(crate) site: i64,
     pub(crate) what: String,
 }
 
-/// Makes `present` the open alert of `rule`. Any other is cleared, for the reason `why`.
+/// Makes `current` the only open alert of `rule`. Any other open alert of the rule is cleared with the reason `why`.
 pub(crate) async fn set_dealer_alert(
     store: &AdminStore,
     rule: &str,
-    present: Option<DealerAlert>,
+    current: Option<DealerAlert>,
     why: &str,
     now: Millis,
 ) -> Result<(), AdminStoreError> {
     let now_ms = int(now.0)?;
     let open = sqlx::query_as("SELECT site, id FROM alerts WHERE own = 1 AND open = 1 AND name = $1");
     let open: Vec<(i64, String)> = open.bind(rule).fetch_all(&store.read).await?;
-    let prefix = present.as_ref().map(|alert| format!("{}-", alert.cause));
-    let kept =
-        open.iter().filter(|(_, id)| prefix.as_ref().is_some_and(|it| id.starts_with(it))).min().cloned();
+
+    let prefix = current.as_ref().map(|alert| format!("{}-", alert.cause));
+    let has_current_cause = |id: &str| prefix.as_ref().is_some_and(|prefix| id.starts_with(prefix));
+    let kept = open.iter().filter(|(_, id)| has_current_cause(id)).min().cloned();
+
     for (site, id) in open.iter().filter(|alert| Some(*alert) != kept.as_ref()) {
         let mut tx = store.begin().await?;
         lock_site_keeping_sums(&mut tx, *site).await?;
@@ -45,7 +47,8 @@ pub(crate) async fn set_dealer_alert(
         tx.commit().await?;
         store.notify_changed();
     }
-    match present {
+
+    match current {
         Some(alert) if kept.is_none() => raise(store, rule, &alert, now_ms).await,
         _ => Ok(()),
     }
@@ -62,9 +65,12 @@ async fn raise(
     );
     let site: Option<i64> = site.bind(alert.site).fetch_optional(&store.read).await?;
     let Some(site) = site else { return Ok(()) };
-    let (id, mut tx) = (format!("{}-{now_ms}", alert.cause), store.begin().await?);
+
+    let id = format!("{}-{now_ms}", alert.cause);
+    let mut tx = store.begin().await?;
     lock_site_keeping_sums(&mut tx, site).await?;
-    // Another server may have been quicker.
+
+    // Another server may have raised the alert in the meantime.
     let insert = sqlx::query(
         "INSERT INTO alerts (site, id, name, device, subject, what, why, open, raises, raised_at_ms, cleared_at_ms,
                              own, seen_raises, announced)
@@ -74,6 +80,7 @@ async fn raise(
     );
     let insert = insert.bind(site).bind(&id).bind(rule).bind(strip_nul(&alert.what));
     insert.bind(now_ms).bind(OPENING_DUE).execute(&mut *tx).await?;
+
     announce(&mut tx, site, &id, now_ms).await?;
     tx.commit().await?;
     store.notify_changed();

@@ -12,7 +12,7 @@ use crate::model::format_time;
 use crate::model::supply_level::{PresentLevel, level_text};
 use crate::store::{AdminStore, ListScope};
 
-/// When the supply of the open alert `a` was ordered, while that order is open.
+/// SQL for the time at which the supply of the open alert `a` was ordered. It is null once that order is closed.
 macro_rules! ordered_sql {
     () => {
         "(SELECT o.ordered_at_ms FROM supply_orders o JOIN supplies p ON p.site = o.site AND p.device = o.device
@@ -122,7 +122,7 @@ pub(crate) enum AlertView {
 }
 
 impl AlertView {
-    /// Its condition at the time `now`.
+    /// The SQL condition of this view. `now` is the placeholder of the current time.
     fn sql(self, now: &str) -> String {
         let condition = match self {
             AlertView::Todo => "a.open = 1 AND a.acknowledged_at_ms = 0 AND a.snoozed_until_ms <= ?",
@@ -177,8 +177,7 @@ pub(crate) struct AlertFilter {
     pub(crate) desc: bool,
 }
 
-/// A filter's text, unless it is empty.
-fn given(text: &Option<String>) -> Option<&str> {
+fn non_empty(text: &Option<String>) -> Option<&str> {
     text.as_deref().filter(|text| !text.is_empty())
 }
 
@@ -190,12 +189,13 @@ fn notes_sql(scope: &ListScope) -> &'static str {
 const JOINS: &str = "JOIN sites s ON s.key = a.site JOIN customers c ON c.key = s.customer
     LEFT JOIN device_list l ON l.site = a.site AND l.id = a.device";
 
-/// Whether the device of the alert `a` is not managed. Test it with `IS`: as a join, PostgreSQL expects almost no rows, and sorts all alerts.
+/// Whether the device of the alert `a` is not managed. Test it with `IS`: otherwise PostgreSQL plans it as a join,
+/// expects almost no rows, and sorts all alerts.
 const UNMANAGED_SQL: &str =
     "EXISTS (SELECT 1 FROM equipment u WHERE u.site = a.site AND u.device = a.device AND u.managed = 0)";
 
 impl AlertFilter {
-    /// The conditions without `state`, and the placeholder of the time.
+    /// Returns the filter's conditions, except `state`, and the placeholder to which `now_ms` is bound.
     fn conditions(&self, scope: &ListScope, now_ms: i64) -> (SqlConditions, String) {
         let mut conditions = scope.site_conditions("a.site");
         match scope.managed.unwrap_or_default() {
@@ -203,13 +203,16 @@ impl AlertFilter {
             ManagedFilter::Yes => conditions.and(format!("{UNMANAGED_SQL} IS FALSE")),
             ManagedFilter::No => conditions.and(UNMANAGED_SQL),
         }
-        conditions.and_if("a.device = ?", given(&self.device));
-        conditions.and_if("lower(a.name) = lower(?)", given(&self.rule));
-        for term in quire_web::search::terms(given(&self.q).unwrap_or_default()) {
-            let (notes, names) = (notes_sql(scope), "s.folded || ' ' || c.folded");
+        conditions.and_if("a.device = ?", non_empty(&self.device));
+        conditions.and_if("lower(a.name) = lower(?)", non_empty(&self.rule));
+
+        for term in quire_web::search::terms(non_empty(&self.q).unwrap_or_default()) {
+            let notes = notes_sql(scope);
+            let names = "s.folded || ' ' || c.folded";
             let text = format!("{names} || ' ' || lower(a.name || ' ' || a.what || ' ' || {notes})");
             conditions.and_contains(&format!("{text} || coalesce(l.search, '')"), &term);
         }
+
         let now = conditions.bind(now_ms);
         (conditions, now)
     }
@@ -224,6 +227,7 @@ impl AlertFilter {
             Some(AlertOrder::Location) => &["coalesce(l.location, '')"],
             Some(AlertOrder::Raised) => &["a.raised_at_ms"],
         };
+
         let direction = if self.desc { " DESC, " } else { ", " };
         let keys: String = keys.iter().flat_map(|key| [*key, direction]).collect();
         keys + "a.open DESC, a.raised_at_ms DESC, a.site, a.id"
@@ -231,11 +235,14 @@ impl AlertFilter {
 
     /// The query of one page. Only the page's rows are joined with `devices`, whose rows are large.
     fn page_sql(&self, scope: &ListScope, page: ListPage, now_ms: i64) -> (String, SqlConditions) {
-        let ((mut conditions, now), order) = (self.conditions(scope, now_ms), self.order());
-        let (state, condition) = (self.state.unwrap_or(AlertView::All).sql(&now), conditions.sql());
+        let (mut conditions, now) = self.conditions(scope, now_ms);
+        let order = self.order();
+        let state = self.state.unwrap_or(AlertView::All).sql(&now);
+        let condition = conditions.sql();
         let page = limit_sql(page, &mut conditions);
         let ordered = ordered_sql!();
         let notes = notes_sql(scope);
+
         let sql = format!(
             "SELECT s.name AS site, c.name AS customer, a.id, a.name, a.device, a.subject, a.what, a.why, a.open,
                     a.raises, a.raised_at_ms, a.cleared_at_ms, a.acknowledged_at_ms, a.snoozed_until_ms, a.handled_by,
@@ -296,17 +303,22 @@ impl AlertDbRow {
 }
 
 fn alert_line(store: &AdminStore, row: AlertDbRow, now_ms: i64) -> AlertLine {
-    let (open, is_acknowledged) = (row.open == 1, row.acknowledged_at_ms > 0);
+    let open = row.open == 1;
+    let is_acknowledged = row.acknowledged_at_ms > 0;
     let is_snoozed = open && row.snoozed_until_ms > now_ms;
-    let work = match () {
-        () if is_snoozed => "snoozed",
-        () if is_acknowledged => "acknowledged",
-        () => "todo",
+    let work = if is_snoozed {
+        "snoozed"
+    } else if is_acknowledged {
+        "acknowledged"
+    } else {
+        "todo"
     };
+
     let notes: Vec<AlertNote> = parse_notes(&row.notes)
         .into_iter()
         .map(|note| AlertNote { by: store.shown_author(note.by), ..note })
         .collect();
+
     AlertLine {
         level: row.level(),
         site: row.site,
@@ -337,10 +349,7 @@ fn alert_line(store: &AdminStore, row: AlertDbRow, now_ms: i64) -> AlertLine {
     }
 }
 
-/// Alerts, open ones first, of each the latest first; `limit` at most.
-///
-/// # Errors
-/// [`AdminStoreError`] when the store fails.
+/// Lists up to `limit` alerts: open ones before cleared ones, and the newest first in each group.
 pub async fn alerts(
     store: &AdminStore,
     site: Option<&str>,
@@ -363,13 +372,15 @@ pub(crate) async fn filtered_alerts(
     page: ListPage,
     now: Millis,
 ) -> Result<Vec<AlertLine>, AdminStoreError> {
-    let (store, now_ms) = (&scope.store, int(now.0)?);
+    let store = &scope.store;
+    let now_ms = int(now.0)?;
+
     let (sql, conditions) = filter.page_sql(scope, page, now_ms);
     let rows: Vec<AlertDbRow> = conditions.query(store.scoped(sql)).fetch_all(&store.read).await?;
     Ok(rows.into_iter().map(|row| alert_line(store, row, now_ms)).collect())
 }
 
-/// How many alerts that match a filter, whatever its `state`, are to do, acknowledged and snoozed.
+/// Counts the alerts that match a filter, ignoring its `state`, as `[to do, acknowledged, snoozed]`.
 pub(crate) async fn count_alert_work(
     scope: &ListScope,
     filter: &AlertFilter,
@@ -378,30 +389,31 @@ pub(crate) async fn count_alert_work(
     let (conditions, now) = filter.conditions(scope, int(now.0)?);
     let counts = [AlertView::Todo, AlertView::Acknowledged, AlertView::Snoozed]
         .map(|view| format!("count(CASE WHEN {} THEN 1 END)", view.sql(&now)));
+
     // In an aggregate, SQLite looks up each alert's device even if no condition needs it.
-    let joins = if given(&filter.q).is_some() { JOINS } else { "JOIN sites s ON s.key = a.site" };
+    let joins = if non_empty(&filter.q).is_some() { JOINS } else { "JOIN sites s ON s.key = a.site" };
     let sql = format!(
         "SELECT {} FROM alerts a {joins} WHERE a.open = 1 AND {}",
         counts.join(", "),
         conditions.sql()
     );
+
     let counts: (i64, i64, i64) =
         conditions.query(scope.store.scoped(sql)).fetch_one(&scope.store.read).await?;
     Ok(<[i64; 3]>::from(counts).map(uint))
 }
 
-/// The alerts that wait for a user.
-///
-/// # Errors
-/// [`AdminStoreError`] when the store fails.
+/// Counts the alerts that wait for a user, and lists the newest of them.
 pub async fn alerts_to_do(store: &AdminStore, now: Millis) -> Result<AlertsToDo, AdminStoreError> {
     let scope = ListScope { managed: Some(ManagedFilter::Yes), ..ListScope::new(store, None) };
     let filter = AlertFilter { state: Some(AlertView::Todo), ..AlertFilter::default() };
+
     let count = sqlx::query_scalar(store.scoped(format!(
         "SELECT count(*) FROM alerts a JOIN sites s ON s.key = a.site WHERE {} AND {UNMANAGED_SQL} IS FALSE",
         AlertView::Todo.sql("$1")
     )));
     let count: i64 = count.bind(int(now.0)?).fetch_one(&store.read).await?;
+
     Ok(AlertsToDo {
         count: uint(count),
         first: filtered_alerts(&scope, &filter, ListPage::first(SUMMARY_ROWS), now).await?,
@@ -415,10 +427,6 @@ pub(crate) async fn rules_with_alerts(store: &AdminStore) -> Result<Vec<String>,
     Ok(sqlx::query_scalar(store.scoped(rules)).fetch_all(&store.read).await?)
 }
 
-/// How many alerts are open.
-///
-/// # Errors
-/// [`AdminStoreError`] when the store fails.
 pub async fn count_open_alerts(store: &AdminStore) -> Result<u64, AdminStoreError> {
     let sql = store.scoped("SELECT count(*) FROM alerts a JOIN sites s ON s.key = a.site WHERE a.open = 1");
     let count: i64 = sqlx::query_scalar(sql).fetch_one(&store.read).await?;
@@ -430,12 +438,14 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_alerts_of_a_site_are_looked_up() {
+    async fn alerts_of_one_site_are_found_by_index() {
         let dir = tempfile::tempdir().unwrap();
         let store = AdminStore::open(dir.path(), None).await.unwrap();
         let (sql, _) = AlertFilter::default().page_sql(&ListScope::new(&store, Some("a")), ListPage::ALL, 1);
+
         let sql = sqlx::AssertSqlSafe(format!("EXPLAIN QUERY PLAN {sql}"));
         let plan: Vec<(i64, i64, i64, String)> = sqlx::query_as(sql).fetch_all(&store.read).await.unwrap();
+
         assert!(plan.iter().any(|step| step.3.starts_with("SEARCH a ")), "{plan:?}");
         store.close().await;
     }

@@ -33,18 +33,18 @@ use crate::clock;
 use crate::database::AdminStoreError;
 use crate::store::AdminStore;
 
-/// How often overdue sites and held-back messages are looked for.
+/// The interval between checks for overdue sites and postponed messages.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// The time that sites get to reconnect after this server or its database was down.
 const RECONNECT_GRACE: Duration = Duration::from_secs(120);
 
-/// Raises and clears "site overdue", and queues the messages that were held back. Every server runs it.
+/// Raises and clears "site overdue", and queues the messages that were postponed. Every server runs this task.
 pub(crate) async fn run(store: AdminStore, stop: CancellationToken) -> (&'static str, anyhow::Result<()>) {
-    let checking = async {
+    let check_loop = async {
         let mut up_since = Instant::now();
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
-            let checked = async {
+            let check = async {
                 clear_overdue_alerts(&store, clock::now()).await?;
                 if up_since.elapsed() >= RECONNECT_GRACE {
                     raise_overdue_alerts(&store, clock::now()).await?;
@@ -52,12 +52,13 @@ pub(crate) async fn run(store: AdminStore, stop: CancellationToken) -> (&'static
                 announce_due_alerts(&store, clock::now()).await?;
                 Ok::<_, AdminStoreError>(())
             };
-            if let Err(error) = checked.await {
+            if let Err(error) = check.await {
                 tracing::debug!(%error, "alerts cannot be checked: trying again");
                 up_since = Instant::now();
             }
         }
     };
-    stop.run_until_cancelled(checking).await;
+
+    stop.run_until_cancelled(check_loop).await;
     ("alerts", Ok(()))
 }

@@ -1,7 +1,7 @@
 //! The alert "site overdue", which the Web Admin raises because the site cannot.
 //!
-//! Invariant: one absence has one alert, with any number of servers. Its id has the time of the site's last message,
-//! and the alert is open until the site has sent a later one.
+//! Invariant: one absence raises one alert, however many servers run. The alert's id contains the time of the site's
+//! last message, and the alert stays open until the site sends a later one.
 
 use quire_proto::id::Millis;
 
@@ -13,7 +13,7 @@ use crate::store::sites::lock_site_keeping_sums;
 
 pub(crate) const SITE_OVERDUE: &str = "site overdue";
 
-/// The id of the alert for the current absence of site `s`.
+/// SQL for the id of the alert about the current absence of site `s`.
 macro_rules! current_id {
     () => {
         "'overdue-' || s.id || '-' || CAST(coalesce(s.last_message_ms, s.enrolled_at_ms) AS TEXT)"
@@ -21,19 +21,19 @@ macro_rules! current_id {
 }
 
 /// Raises the alert for each overdue site that has none.
-///
-/// # Errors
-/// [`AdminStoreError`] when the store fails.
 pub async fn raise_overdue_alerts(store: &AdminStore, now: Millis) -> Result<(), AdminStoreError> {
     let raised = sqlx::query_scalar("SELECT site FROM alerts WHERE own = 1 AND open = 1 AND name = $1");
     let raised: Vec<i64> = raised.bind(SITE_OVERDUE).fetch_all(&store.read).await?;
+
     for site in store.sites(now).await?.iter().filter(|site| site.overdue && !raised.contains(&site.key)) {
-        let last = site.last_message.as_ref().or(site.enrolled_at.as_ref());
-        let Some(last) = last.and_then(|at| at.parse::<Millis>().ok()) else { continue };
-        let since = period::local_time(&last.rfc3339(), &store.zone());
+        let last_contact = site.last_message.as_ref().or(site.enrolled_at.as_ref());
+        let Some(last_contact) = last_contact.and_then(|at| at.parse::<Millis>().ok()) else { continue };
+        let since = period::local_time(&last_contact.rfc3339(), &store.zone());
+
         let mut tx = store.begin().await?;
         lock_site_keeping_sums(&mut tx, site.key).await?;
-        // No row is selected within the site's delay, or if it has sent a message or was revoked since it was listed.
+        // The SELECT yields no row if the site's delay has not passed, or if the site has sent a message or was
+        // revoked since it was listed.
         let insert = sqlx::query_scalar(concat!(
             "INSERT INTO alerts (site, id, name, device, subject, what, why, open, raises, raised_at_ms,
                                  cleared_at_ms, own, seen_raises, announced)
@@ -44,31 +44,30 @@ pub async fn raise_overdue_alerts(store: &AdminStore, now: Millis) -> Result<(),
                AND $2 + s.overdue_after_ms < $5 - coalesce(s.check_in_ms, 0)
              ON CONFLICT (site, id) DO NOTHING RETURNING id"
         ));
-        let insert = insert.bind(site.key).bind(int(last.0)?).bind(SITE_OVERDUE);
+        let insert = insert.bind(site.key).bind(int(last_contact.0)?).bind(SITE_OVERDUE);
         let insert = insert.bind(format!("No contact with the site since {since}")).bind(int(now.0)?);
         let id: Option<String> = insert.bind(OPENING_DUE).fetch_optional(&mut *tx).await?;
         if let Some(id) = id {
             announce(&mut tx, site.key, &id, int(now.0)?).await?;
         }
+
         tx.commit().await?;
         store.notify_changed();
     }
     Ok(())
 }
 
-/// Clears the alerts of the sites that are back.
-///
-/// # Errors
-/// [`AdminStoreError`] when the store fails.
+/// Clears the alerts of the sites that have connected again.
 pub async fn clear_overdue_alerts(store: &AdminStore, now: Millis) -> Result<(), AdminStoreError> {
-    let back = sqlx::query_as(concat!(
+    let reconnected = sqlx::query_as(concat!(
         "SELECT a.site, a.id FROM alerts a JOIN sites s ON s.key = a.site
          WHERE a.own = 1 AND a.open = 1 AND a.name = $1 AND a.id <> (",
         current_id!(),
         ")"
     ));
-    let back: Vec<(i64, String)> = back.bind(SITE_OVERDUE).fetch_all(&store.read).await?;
-    for (site, id) in back {
+    let reconnected: Vec<(i64, String)> = reconnected.bind(SITE_OVERDUE).fetch_all(&store.read).await?;
+
+    for (site, id) in reconnected {
         let mut tx = store.begin().await?;
         lock_site_keeping_sums(&mut tx, site).await?;
         let clear = sqlx::query(
@@ -76,6 +75,7 @@ pub async fn clear_overdue_alerts(store: &AdminStore, now: Millis) -> Result<(),
              WHERE site = $1 AND id = $2 AND open = 1",
         );
         clear.bind(site).bind(&id).bind(int(now.0)?).execute(&mut *tx).await?;
+
         announce(&mut tx, site, &id, int(now.0)?).await?;
         tx.commit().await?;
         store.notify_changed();

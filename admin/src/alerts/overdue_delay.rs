@@ -19,7 +19,7 @@ pub(crate) struct OverdueDelay(u64);
 impl FromStr for OverdueDelay {
     type Err = ActionError;
 
-    /// An empty text is the default.
+    /// An empty text gives the default delay.
     fn from_str(text: &str) -> Result<Self, ActionError> {
         let invalid = |why: String| ActionError::Invalid(format!("the delay of `site overdue`: {why}"));
         match text.trim() {
@@ -46,7 +46,7 @@ pub(crate) async fn overdue_delay(
     Ok(OverdueDelay(uint(delay.fetch_one(&store.read).await?)))
 }
 
-/// Sets a site's delay. An alert that is open stays so until the site is back.
+/// Sets a site's delay. An alert that is already open stays open until the site connects again.
 pub(crate) async fn set_overdue_delay(
     store: &AdminStore,
     site: &SiteLine,
@@ -58,6 +58,7 @@ pub(crate) async fn set_overdue_delay(
     if update.bind(site.key).bind(int(delay.0)?).execute(&mut *tx).await?.rows_affected() > 0 {
         store.audit_site_in(&mut tx, site.key, "site.overdue-after", &delay.to_string()).await?;
     }
+
     tx.commit().await?;
     store.notify_changed();
     Ok(())

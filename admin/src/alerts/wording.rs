@@ -1,4 +1,4 @@
-//! An alert in the words of pages and messages.
+//! The wording of alerts on pages and in messages.
 
 use jiff::tz::TimeZone;
 use quire_proto::input::parse_duration_ms;
@@ -9,7 +9,7 @@ use crate::alerts::AlertLine;
 use crate::model::href::percent_encode;
 use crate::model::period::local_time;
 
-/// The beginnings of a site's texts about anything but a device, and a dealer's words for them.
+/// How a site's text begins when its subject is not a device, and the words that a dealer sees instead.
 const SUBJECT_WORDS: [(&str, &str); 4] = [
     ("node ", "Collector "),
     ("unit any:", "Address range "),
@@ -17,7 +17,7 @@ const SUBJECT_WORDS: [(&str, &str); 4] = [
     ("cluster ", "Site "),
 ];
 
-/// The same for the beginnings of values.
+/// How a value in a site's text begins, and the words that a dealer sees instead.
 const VALUE_WORDS: [(&str, &str); 4] = [
     ("a node reads", "a collector reads"),
     ("no node reads", "no collector reads"),
@@ -25,22 +25,24 @@ const VALUE_WORDS: [(&str, &str); 4] = [
     ("entries that wait for the Web Admin", "readings not yet uploaded"),
 ];
 
-fn replace_start(text: &str, words: &[(&str, &str)]) -> String {
+fn replace_prefix(text: &str, words: &[(&str, &str)]) -> String {
     let replaced =
         words.iter().find_map(|(start, word)| Some(format!("{word}{}", text.strip_prefix(start)?)));
     replaced.unwrap_or_else(|| text.to_owned())
 }
 
-/// One of the values in an alert's text, without the notation of rules.
+/// Rewrites one value of an alert's text from the notation of rules into plain words.
 fn value_in_words(value: &str) -> String {
     if let Some(ms) = value.strip_prefix("silent for ").and_then(|time| parse_duration_ms(time).ok()) {
         let units = [(86_400_000, "day"), (3_600_000, "hour"), (60_000, "minute")];
-        let (length, unit) = units.into_iter().find(|unit| ms >= unit.0).unwrap_or((1000, "second"));
+        let (length, unit) = units.into_iter().find(|(length, _)| ms >= *length).unwrap_or((1000, "second"));
         return format!("no answer for {} or more", quire_web::counted(&(ms / length), unit));
     }
-    match Condition::from_word(value).is_some() || SupplyKind::from_word(value).is_some() {
-        true => value.replace('-', " "),
-        false => replace_start(value, &VALUE_WORDS),
+
+    if Condition::from_word(value).is_some() || SupplyKind::from_word(value).is_some() {
+        value.replace('-', " ")
+    } else {
+        replace_prefix(value, &VALUE_WORDS)
     }
 }
 
@@ -78,8 +80,9 @@ impl AlertLine {
         if text.starts_with("what it was about is gone") {
             return "the rule no longer applies".to_owned();
         }
+
         let text = if self.device.is_empty() {
-            replace_start(text, &SUBJECT_WORDS)
+            replace_prefix(text, &SUBJECT_WORDS)
         } else {
             self.without_device(text)
         };
@@ -87,7 +90,8 @@ impl AlertLine {
         text.split(": ").map(values).collect::<Vec<_>>().join(": ")
     }
 
-    /// A site words an alert as `[SUPPLY of ]MODEL[ at ADDRESS]: VALUES`. The make or the id stands in for an unknown model.
+    /// Removes the device from a site's text, which has the form `[SUPPLY of ]MODEL[ at ADDRESS]: VALUES`. If the
+    /// model is unknown, the site writes the make or the id instead.
     fn without_device(&self, text: &str) -> String {
         let model = self.model.as_deref().or(self.vendor.as_deref()).unwrap_or(&self.device);
         let shortened = || {
@@ -100,7 +104,7 @@ impl AlertLine {
         shortened().unwrap_or_else(|| text.to_owned())
     }
 
-    /// The list of the open alerts of its device, or else of its site.
+    /// The link to the open alerts of the same device, or of the site if the alert has no device.
     pub fn href(&self) -> String {
         let device = if self.device.is_empty() {
             String::new()
@@ -112,13 +116,14 @@ impl AlertLine {
 
     /// The device's make and model.
     pub(crate) fn device_title(&self) -> String {
-        match self.model.is_some() || self.vendor.is_some() {
-            true => JsonRow::of(self).title(),
-            false => "Unknown model".to_owned(),
+        if self.model.is_some() || self.vendor.is_some() {
+            JsonRow::of(self).title()
+        } else {
+            "Unknown model".to_owned()
         }
     }
 
-    /// The CSS class and the words of its state.
+    /// The CSS class and the text that show the alert's state.
     pub(crate) fn standing(&self, zone: &TimeZone) -> (&'static str, String) {
         let by = self.handled_by.as_deref().unwrap_or_default();
         let date = |at: &String| local_time(at, zone);

@@ -6,6 +6,7 @@ use quire_coordinator::privacy::text::MaskedValues;
 use quire_proto::id::Millis;
 use quire_proto::input::parse_duration_ms;
 use serde::{Deserialize, Serialize};
+use sqlx::{Any, Transaction};
 use utoipa::ToSchema;
 
 use crate::database::{int, strip_nul, value_rows};
@@ -13,9 +14,8 @@ use crate::model::ActionError;
 use crate::store::AdminStore;
 use crate::store::sites::lock_site_keeping_sums;
 
-/// The most alerts of one action.
+/// The most alerts that one action may select.
 pub(crate) const MAX_SELECTED: usize = 5_000;
-/// Ids in one look-up.
 const IDS_PER_QUERY: usize = 500;
 const MAX_NOTE_CHARS: usize = 500;
 /// An alert takes no further note once its notes have this many characters.
@@ -48,7 +48,7 @@ fn note_line(at: &str, by: &str, text: &str) -> String {
     format!("{at}\t{}\t{}\n", one_line(by), one_line(text))
 }
 
-/// The column `notes` without the values that a site masks.
+/// Removes the values that a site masks from the text of the column `notes`.
 pub(crate) fn redact_notes(values: &MaskedValues, stored: &str) -> String {
     parse_notes(stored).iter().map(|note| note_line(&note.at, &note.by, &values.redact(&note.text))).collect()
 }
@@ -81,7 +81,7 @@ pub(crate) struct AlertAction {
 }
 
 impl AlertAction {
-    /// Checks the action, and returns the end of its snooze; 0 for another action.
+    /// Checks the action. Returns the end of its snooze, or 0 if it is not a snooze.
     fn validate(&self, now: Millis) -> Result<u64, String> {
         if !(1..=MAX_SELECTED).contains(&self.ids.len()) {
             return Err(format!("select at least one alert, and at most {MAX_SELECTED}"));
@@ -89,6 +89,7 @@ impl AlertAction {
         if self.note.chars().count() > MAX_NOTE_CHARS {
             return Err(format!("the note is too long: write at most {MAX_NOTE_CHARS} characters"));
         }
+
         match (self.action, self.duration.trim()) {
             (AlertVerb::Note, _) if self.note.trim().is_empty() => {
                 Err("the note is empty: write a text".to_owned())
@@ -119,69 +120,107 @@ pub(crate) struct AlertActionResult {
     pub(crate) until: Option<String>,
 }
 
+/// The values that acknowledging, snoozing or resetting writes to an alert.
+struct WorkState<'a> {
+    acknowledged_at_ms: u64,
+    snoozed_until_ms: u64,
+    handled_by: &'a str,
+}
+
 /// Applies an action to all of its alerts, or to none.
 pub(crate) async fn act_on_alerts(
     store: &AdminStore,
     action: &AlertAction,
     now: Millis,
 ) -> Result<AlertActionResult, ActionError> {
-    let until_ms = action.validate(now).map_err(ActionError::Invalid)?;
+    let snoozed_until_ms = action.validate(now).map_err(ActionError::Invalid)?;
     let alerts = find_alerts(store, &action.ids).await?;
-    let until = (until_ms > 0).then(|| Millis(until_ms).rfc3339());
-    let mut result = AlertActionResult { until, ..AlertActionResult::default() };
-    let (audited, acknowledged_ms, by) = match action.action {
+
+    let (audit_action, acknowledged_at_ms, handled_by) = match action.action {
         AlertVerb::Acknowledge => ("alert.acknowledge", now.0, store.actor()),
         AlertVerb::Snooze => ("alert.snooze", 0, store.actor()),
         AlertVerb::Reset => ("alert.reset", 0, ""),
         AlertVerb::Note => ("alert.note", 0, ""),
     };
-    let note = Some(action.note.trim()).filter(|note| !note.is_empty());
-    let note = note.map(|text| note_line(&now.rfc3339(), store.actor(), text));
+    let state = WorkState { acknowledged_at_ms, snoozed_until_ms, handled_by };
+    let is_note_only = action.action == AlertVerb::Note;
+    let note_text = action.note.trim();
+    let note = (!note_text.is_empty()).then(|| note_line(&now.rfc3339(), store.actor(), note_text));
+
+    let until = (snoozed_until_ms > 0).then(|| Millis(snoozed_until_ms).rfc3339());
+    let mut result = AlertActionResult { until, ..AlertActionResult::default() };
     let mut tx = store.begin().await?;
-    for of_site in alerts.chunk_by(|one, other| one.0 == other.0) {
-        let site = of_site[0].0;
+    for site_alerts in alerts.chunk_by(|one, other| one.0 == other.0) {
+        let site = site_alerts[0].0;
         lock_site_keeping_sums(&mut tx, site).await?;
+
         let mut changed = Vec::new();
-        for (_, id) in of_site {
-            let mut is_changed = false;
-            if action.action != AlertVerb::Note {
-                let update = sqlx::query(
-                    "UPDATE alerts SET acknowledged_at_ms = $3, snoozed_until_ms = $4, quiet_until_ms = $4,
-                         handled_by = $5
-                     WHERE site = $1 AND id = $2 AND open = 1",
-                );
-                let update = update.bind(site).bind(id).bind(int(acknowledged_ms)?).bind(int(until_ms)?);
-                is_changed = update.bind(strip_nul(by)).execute(&mut *tx).await?.rows_affected() > 0;
+        for (_, id) in site_alerts {
+            let is_updated = !is_note_only && set_work_state(&mut tx, site, id, &state).await?;
+            if is_updated || is_note_only {
+                result.changed += 1;
+            } else {
+                result.cleared += 1;
             }
-            match is_changed || action.action == AlertVerb::Note {
-                true => result.changed += 1,
-                false => result.cleared += 1,
-            }
+
             if let Some(note) = &note {
-                let append = sqlx::query(
-                    "UPDATE alerts SET notes = notes || $3 WHERE site = $1 AND id = $2 AND length(notes) < $4",
-                );
-                let append = append.bind(site).bind(id).bind(note).bind(MAX_NOTES_CHARS);
-                if append.execute(&mut *tx).await?.rows_affected() == 0 {
-                    let why = format!("the alert `{id}` has no room for another note: leave the note out");
-                    return Err(ActionError::Conflict(why));
-                }
+                append_note(&mut tx, site, id, note).await?;
             }
-            changed.extend((is_changed || note.is_some()).then_some(id.as_str()));
+            if is_updated || note.is_some() {
+                changed.push(id.as_str());
+            }
         }
+
         if !changed.is_empty() {
             let count = quire_web::counted(&(changed.len() as u64), "alert");
             let until = result.until.as_ref().map(|at| format!(" until {at}")).unwrap_or_default();
             let detail = format!("{count}{until}: {}", changed.join(", "));
-            store.audit_site_in(&mut tx, site, audited, &detail).await?;
+            store.audit_site_in(&mut tx, site, audit_action, &detail).await?;
         }
     }
+
     tx.commit().await?;
     store.notify_changed();
     Ok(result)
 }
 
-/// The site's key and the id of each of these alerts, by site.
+/// Writes `state` to an open alert. Returns false if the alert has cleared.
+async fn set_work_state(
+    tx: &mut Transaction<'_, Any>,
+    site: i64,
+    id: &str,
+    state: &WorkState<'_>,
+) -> Result<bool, ActionError> {
+    let update = sqlx::query(
+        "UPDATE alerts SET acknowledged_at_ms = $3, snoozed_until_ms = $4, quiet_until_ms = $4,
+                         handled_by = $5
+                     WHERE site = $1 AND id = $2 AND open = 1",
+    );
+    let update =
+        update.bind(site).bind(id).bind(int(state.acknowledged_at_ms)?).bind(int(state.snoozed_until_ms)?);
+    let updated = update.bind(strip_nul(state.handled_by)).execute(&mut **tx).await?;
+    Ok(updated.rows_affected() > 0)
+}
+
+/// Appends a line from [`note_line`] to an alert's notes. Fails if they have reached [`MAX_NOTES_CHARS`].
+async fn append_note(
+    tx: &mut Transaction<'_, Any>,
+    site: i64,
+    id: &str,
+    line: &str,
+) -> Result<(), ActionError> {
+    let append = sqlx::query(
+        "UPDATE alerts SET notes = notes || $3 WHERE site = $1 AND id = $2 AND length(notes) < $4",
+    );
+    let append = append.bind(site).bind(id).bind(line).bind(MAX_NOTES_CHARS);
+    if append.execute(&mut **tx).await?.rows_affected() == 0 {
+        let why = format!("the alert `{id}` has no room for another note: leave the note out");
+        return Err(ActionError::Conflict(why));
+    }
+    Ok(())
+}
+
+/// Looks up alerts by id, and returns `(site key, id)` pairs sorted by site. An unknown id is an error.
 async fn find_alerts(store: &AdminStore, ids: &[String]) -> Result<Vec<(i64, String)>, ActionError> {
     let mut found: BTreeSet<(i64, String)> = BTreeSet::new();
     for ids in ids.chunks(IDS_PER_QUERY) {
@@ -190,6 +229,7 @@ async fn find_alerts(store: &AdminStore, ids: &[String]) -> Result<Vec<(i64, Str
             format!("SELECT a.site, a.id FROM alerts a JOIN sites s ON s.key = a.site WHERE a.id IN {list}");
         let query = ids.iter().fold(sqlx::query_as(store.scoped(sql)), |query, id| query.bind(strip_nul(id)));
         let rows: Vec<(i64, String)> = query.fetch_all(&store.read).await?;
+
         if let Some(missing) = ids.iter().find(|id| rows.iter().all(|row| row.1 != **id)) {
             return Err(ActionError::NotFound(format!("there is no alert `{missing}`")));
         }

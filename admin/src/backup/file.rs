@@ -28,9 +28,10 @@ const MAGIC: &[u8] = b"quire-admin backup 1\n";
 const SALT_BYTES: usize = 16;
 /// Size limit of a frame, compressed or not. It is far above the largest row, which is one message of a site.
 const MAX_FRAME_BYTES: usize = 256 << 20;
-/// Argon2id's memory in KiB, and its passes. They are part of the format.
-const KEY_COST: (u32, u32) = (64 * 1024, 3);
-/// How the name of a file begins while it is being written.
+/// Argon2id's memory cost. Like the number of passes, it is part of the format.
+const ARGON2_MEMORY_KIB: u32 = 64 * 1024;
+const ARGON2_PASSES: u32 = 3;
+/// The prefix of a backup's file name while the file is being written.
 pub(super) const PARTIAL_PREFIX: &str = ".partial-backup-";
 
 /// The first frame.
@@ -46,7 +47,7 @@ pub(super) struct BackupManifest {
     /// Text files of the data directory, by name.
     #[prost(btree_map = "string, string", tag = "4")]
     pub(super) files: BTreeMap<String, String>,
-    /// The last key that each table generated. The key of a deleted row is not used again.
+    /// The last key that each table generated, so that a restored database does not reuse the key of a deleted row.
     #[prost(btree_map = "string, int64", tag = "5")]
     pub(super) last_keys: BTreeMap<String, i64>,
 }
@@ -88,11 +89,13 @@ impl fmt::Debug for BackupPassphrase {
 }
 
 impl BackupPassphrase {
-    /// Reads the file that `option` names as `@FILE`. No error repeats the value, which may be the passphrase itself.
+    /// Reads the passphrase from the file that `value` names as `@FILE`. Errors name `option` but never repeat
+    /// `value`, which may be the passphrase itself.
     pub(crate) fn read(option: &str, value: &str) -> anyhow::Result<Self> {
         let Some(path) = value.strip_prefix('@') else {
             bail!("{option} takes @FILE, or @- for standard input: other users can see a command line");
         };
+
         let text = quire_web::input_file::read_secret(path.as_ref())
             .with_context(|| format!("read the file of {option}"))?;
         ensure!(!text.is_empty(), "the file of {option} is empty: write the passphrase into it");
@@ -110,12 +113,13 @@ impl FrameCipher {
         let derive = move || {
             let mut key = Zeroizing::new([0; 32]);
             if let Some(BackupPassphrase(text)) = passphrase {
-                let params = Params::new(KEY_COST.0, KEY_COST.1, 1, None).ok()?;
+                let params = Params::new(ARGON2_MEMORY_KIB, ARGON2_PASSES, 1, None).ok()?;
                 let argon = Argon2::new(Algorithm::Argon2id, Version::V0x13, params);
                 argon.hash_password_into(text.as_bytes(), &salt, key.as_mut_slice()).ok()?;
             }
             UnboundKey::new(&CHACHA20_POLY1305, key.as_slice()).ok()
         };
+
         let key = tokio::task::spawn_blocking(derive).await?.context("derive a key from the passphrase")?;
         Ok(FrameCipher { key: LessSafeKey::new(key), frames: 0 })
     }
@@ -128,17 +132,17 @@ impl FrameCipher {
     }
 }
 
-/// The temporary name of a backup. Dropped, it removes the file, which may take the caller's rights.
+/// The temporary path of a backup. Dropping it removes the file, which may need the permissions of the calling user.
 struct PartialBackupFile(PathBuf);
 
 impl Drop for PartialBackupFile {
     fn drop(&mut self) {
-        // Not there once it has its name.
+        // This fails harmlessly if the file has been renamed to its final name.
         drop(as_caller(&self.0, || std::fs::remove_file(&self.0)));
     }
 }
 
-/// Writes a backup under a temporary name, readable to its owner alone. Dropped, it leaves nothing.
+/// Writes a backup under a temporary name, readable only by its owner. Dropping it unfinished removes the file.
 pub(super) struct BackupFileWriter {
     file: File,
     partial: PartialBackupFile,
@@ -147,28 +151,33 @@ pub(super) struct BackupFileWriter {
 }
 
 impl BackupFileWriter {
-    pub(super) async fn beside(path: &Path, passphrase: Option<&BackupPassphrase>) -> anyhow::Result<Self> {
+    /// Creates the temporary file in the directory of `path`, and writes the header.
+    pub(super) async fn create_beside(
+        path: &Path,
+        passphrase: Option<&BackupPassphrase>,
+    ) -> anyhow::Result<Self> {
         let dir = std::path::absolute(path)?.parent().context("name a file")?.to_owned();
         let created = as_caller(&dir, || tempfile::Builder::new().prefix(PARTIAL_PREFIX).tempfile_in(&dir))?;
         let (file, partial) = created.keep().map_err(|failed| failed.error)?;
         let partial = PartialBackupFile(partial);
-        let (mut file, mut salt) = (File::from_std(file), [0; SALT_BYTES]);
+        let mut file = File::from_std(file);
+
+        let mut salt = [0; SALT_BYTES];
         getrandom::fill(&mut salt).map_err(|error| anyhow!("draw a random number: {error}"))?;
         file.write_all(&[MAGIC, &[u8::from(passphrase.is_some())], &salt].concat()).await?;
-        Ok(BackupFileWriter {
-            file,
-            partial,
-            dir,
-            cipher: FrameCipher::new(passphrase.cloned(), salt).await?,
-        })
+
+        let cipher = FrameCipher::new(passphrase.cloned(), salt).await?;
+        Ok(BackupFileWriter { file, partial, dir, cipher })
     }
 
     pub(super) async fn write(&mut self, message: &impl Message) -> anyhow::Result<()> {
         // The database may be on the same disk.
+        let space = as_caller(&self.dir, || DataDiskSpace::of(&self.dir));
         ensure!(
-            !as_caller(&self.dir, || DataDiskSpace::of(&self.dir)).is_some_and(DataDiskSpace::is_exhausted),
+            !space.is_some_and(DataDiskSpace::is_exhausted),
             "its disk is nearly full: free some space, or use another disk"
         );
+
         let plain = message.encode_to_vec();
         ensure!(plain.len() <= MAX_FRAME_BYTES / 2, "a row is too large");
         let mut frame = zstd::bulk::compress(&plain, zstd::DEFAULT_COMPRESSION_LEVEL)?;
@@ -178,17 +187,19 @@ impl BackupFileWriter {
             .seal_in_place_append_tag(nonce, Aad::from(MAGIC), &mut frame)
             .ok()
             .context("encrypt")?;
+
         self.file.write_u32(u32::try_from(frame.len())?).await?;
         Ok(self.file.write_all(&frame).await?)
     }
 
-    /// Ends the file, gives it its name, and returns its size.
+    /// Writes the end frame, renames the file to `path`, and returns its size.
     pub(super) async fn finish(mut self, path: &Path) -> anyhow::Result<u64> {
         self.write(&BackupRows::default()).await?;
         self.file.flush().await?;
         self.file.sync_all().await?;
+
         as_caller(&self.dir, || std::fs::rename(&self.partial.0, path))?;
-        open_named(&self.dir)?.sync_all().await?;
+        open_as_caller(&self.dir)?.sync_all().await?;
         Ok(self.file.metadata().await?.len())
     }
 }
@@ -199,7 +210,7 @@ pub(super) struct BackupFileReader {
     is_encrypted: bool,
 }
 
-fn open_named(path: &Path) -> io::Result<File> {
+fn open_as_caller(path: &Path) -> io::Result<File> {
     as_caller(path, || std::fs::File::open(path)).map(File::from_std)
 }
 
@@ -215,11 +226,14 @@ impl BackupFileReader {
         path: &Path,
         passphrase: Option<&BackupPassphrase>,
     ) -> anyhow::Result<(Self, BackupManifest)> {
-        let (mut file, mut magic, mut salt) = (open_named(path)?, Vec::new(), [0; SALT_BYTES]);
+        let mut file = open_as_caller(path)?;
+        let mut magic = Vec::new();
         (&mut file).take(MAGIC.len() as u64).read_to_end(&mut magic).await?;
         ensure!(!magic.starts_with(b"quire backup"), "it is the backup of a site: use `quire restore`");
         ensure!(magic == MAGIC, "it is not a file of `quire-admin backup`, or a newer release wrote it");
+
         let is_encrypted = file.read_u8().await.map_err(read_error)? != 0;
+        let mut salt = [0; SALT_BYTES];
         file.read_exact(&mut salt).await.map_err(read_error)?;
         match (is_encrypted, passphrase) {
             (true, None) => bail!("it is encrypted: give --passphrase @FILE"),
@@ -227,6 +241,7 @@ impl BackupFileReader {
             (false, Some(_)) => bail!("it is not encrypted: if you expect that, leave out --passphrase"),
             _ => {}
         }
+
         let cipher = FrameCipher::new(passphrase.cloned(), salt).await?;
         let mut reader = BackupFileReader { file, cipher, is_encrypted };
         let manifest = reader.read().await?;
@@ -235,22 +250,31 @@ impl BackupFileReader {
 
     /// `None` at the end of a complete file.
     pub(super) async fn next_rows(&mut self) -> anyhow::Result<Option<BackupRows>> {
-        Ok(Some(self.read::<BackupRows>().await?).filter(|rows| !rows.cells.is_empty()))
+        let rows: BackupRows = self.read().await?;
+        Ok(if rows.cells.is_empty() { None } else { Some(rows) })
     }
 
     async fn read<M: Message + Default>(&mut self) -> anyhow::Result<M> {
         const DAMAGED: &str = "it is damaged: copy it again, or use another backup";
+
         let length = self.file.read_u32().await.map_err(read_error)? as usize;
         ensure!(length <= MAX_FRAME_BYTES, DAMAGED);
         let mut frame = vec![0; length];
         self.file.read_exact(&mut frame).await.map_err(read_error)?;
-        let refusal = match self.is_encrypted && self.cipher.frames == 0 {
-            true => "--passphrase is not the one that it was written with",
-            false => DAMAGED,
+
+        let failure_message = if self.is_encrypted && self.cipher.frames == 0 {
+            "--passphrase is not the one that it was written with"
+        } else {
+            DAMAGED
         };
         let nonce = self.cipher.next_nonce();
-        let opened =
-            self.cipher.key.open_in_place(nonce, Aad::from(MAGIC), &mut frame).ok().context(refusal)?;
+        let opened = self
+            .cipher
+            .key
+            .open_in_place(nonce, Aad::from(MAGIC), &mut frame)
+            .ok()
+            .context(failure_message)?;
+
         let mut plain = Vec::new();
         let mut limited = io::Read::take(zstd::Decoder::with_buffer(&*opened)?, MAX_FRAME_BYTES as u64);
         io::copy(&mut limited, &mut plain).context(DAMAGED)?;
@@ -258,15 +282,16 @@ impl BackupFileReader {
     }
 }
 
-/// Encrypts a backup that has no passphrase, and says whether it did. Any other file stays as it is.
+/// Encrypts a backup that has no passphrase, and returns whether it did. Any other file is left unchanged.
 pub(super) async fn encrypt_if_plain(path: &Path, passphrase: &BackupPassphrase) -> anyhow::Result<bool> {
     let mut head = Vec::new();
-    open_named(path)?.take(MAGIC.len() as u64 + 1).read_to_end(&mut head).await?;
+    open_as_caller(path)?.take(MAGIC.len() as u64 + 1).read_to_end(&mut head).await?;
     if !matches!(head.strip_prefix(MAGIC), Some([0])) {
         return Ok(false);
     }
+
     let (mut reader, manifest) = BackupFileReader::open(path, None).await?;
-    let mut writer = BackupFileWriter::beside(path, Some(passphrase)).await?;
+    let mut writer = BackupFileWriter::create_beside(path, Some(passphrase)).await?;
     writer.write(&manifest).await?;
     while let Some(rows) = reader.next_rows().await? {
         writer.write(&rows).await?;

@@ -1,7 +1,7 @@
 //! Loading the rows of a backup into an empty database, within the caller's transaction.
 //!
-//! Triggers are off meanwhile, because the backup has the rows that they wrote. Foreign keys are checked at the end, so the order
-//! of the tables does not matter. On PostgreSQL, owning the tables is enough for both.
+//! Triggers are disabled during the load, because the backup already has the rows that they wrote. Foreign keys are
+//! checked at the end, so the order of the tables does not matter. On PostgreSQL, both only require owning the tables.
 
 use std::time::Instant;
 
@@ -13,10 +13,11 @@ use crate::backup::schema::{self, BackupColumnType, BackupTable};
 use crate::database::migrations::{self, PROGRESS_INTERVAL};
 use crate::database::{DatabaseKind, value_rows};
 
-/// Rows of one `INSERT`. SQLite's time for numbered parameters grows with the square of their count.
+/// Rows per `INSERT`. SQLite's time for numbered parameters grows with the square of their count.
 const ROWS_PER_INSERT: usize = 32;
 
-/// For the table `$1`: pairs of a statement that suspends a trigger or a foreign key, and the one that brings it back.
+/// For the table `$1`, selects pairs of statements: one suspends a trigger or a foreign key, and the other restores
+/// it.
 const SQLITE_SUSPENSIONS: &str = "SELECT 'DROP TRIGGER \"' || name || '\"', sql FROM sqlite_schema
     WHERE type = 'trigger' AND tbl_name = $1 ORDER BY rowid";
 const POSTGRES_SUSPENSIONS: &str = "SELECT format('ALTER TABLE %I DROP CONSTRAINT %I', $1, conname),
@@ -34,12 +35,36 @@ pub(super) async fn load(
 ) -> anyhow::Result<()> {
     let tables = schema::tables_at(manifest.schema_version).await?;
     migrations::migrate_to(kind, connection, manifest.schema_version).await?;
-    let resumptions = suspend_rules(kind, connection, &tables).await?;
+    let resume_statements = suspend_triggers_and_foreign_keys(kind, connection, &tables).await?;
     for table in &tables {
         // Migrations add rows, such as the default customer.
         connection.execute(AssertSqlSafe(format!("DELETE FROM \"{}\"", table.name))).await?;
     }
-    let (mut rows, mut logged) = (0, Instant::now());
+
+    insert_frames(kind, connection, &tables, reader).await?;
+
+    for table in &tables {
+        let last_key = manifest.last_keys.get(&table.name).copied();
+        match kind {
+            DatabaseKind::Sqlite => finish_sqlite_table(connection, &table.name, last_key).await?,
+            DatabaseKind::Postgres => finish_postgres_table(connection, &table.name, last_key).await?,
+        }
+    }
+    for statement in resume_statements {
+        connection.execute(AssertSqlSafe(statement)).await?;
+    }
+    Ok(())
+}
+
+/// Inserts all remaining rows of the backup, and logs the progress.
+async fn insert_frames(
+    kind: DatabaseKind,
+    connection: &mut AnyConnection,
+    tables: &[BackupTable],
+    reader: &mut BackupFileReader,
+) -> anyhow::Result<()> {
+    let mut rows = 0;
+    let mut logged_at = Instant::now();
     while let Some(frame) = reader.next_rows().await? {
         let table = tables.iter().find(|table| table.name == frame.table);
         let table = table.with_context(|| format!("it has the unknown table {:?}", frame.table))?;
@@ -48,41 +73,32 @@ pub(super) async fn load(
                 .await
                 .with_context(|| format!("table {}", table.name))?;
         }
-        if logged.elapsed() >= PROGRESS_INTERVAL {
+
+        if logged_at.elapsed() >= PROGRESS_INTERVAL {
             tracing::info!(table = table.name, rows, "still restoring");
-            logged = Instant::now();
+            logged_at = Instant::now();
         }
-    }
-    for table in &tables {
-        let last_key = manifest.last_keys.get(&table.name).copied();
-        match kind {
-            DatabaseKind::Sqlite => finish_sqlite_table(connection, &table.name, last_key).await?,
-            DatabaseKind::Postgres => finish_postgres_table(connection, &table.name, last_key).await?,
-        }
-    }
-    for statement in resumptions {
-        connection.execute(AssertSqlSafe(statement)).await?;
     }
     Ok(())
 }
 
-/// Suspends triggers and foreign keys, and returns the statements that bring them back.
-async fn suspend_rules(
+/// Suspends triggers and foreign keys, and returns the statements that restore them.
+async fn suspend_triggers_and_foreign_keys(
     kind: DatabaseKind,
     connection: &mut AnyConnection,
     tables: &[BackupTable],
 ) -> Result<Vec<String>, sqlx::Error> {
     let sql = if kind == DatabaseKind::Sqlite { SQLITE_SUSPENSIONS } else { POSTGRES_SUSPENSIONS };
-    let mut resumptions = Vec::new();
+    let mut resume_statements = Vec::new();
     for table in tables {
         let pairs: Vec<(String, String)> =
             sqlx::query_as(sql).bind(&table.name).fetch_all(&mut *connection).await?;
         for (suspend, resume) in pairs {
             connection.execute(AssertSqlSafe(suspend)).await?;
-            resumptions.push(resume);
+            resume_statements.push(resume);
         }
     }
-    Ok(resumptions)
+    Ok(resume_statements)
 }
 
 /// Inserts rows, and returns their number.
@@ -94,10 +110,12 @@ async fn insert(
 ) -> anyhow::Result<u64> {
     let BackupTable { name, columns, types } = table;
     ensure!(cells.len().is_multiple_of(types.len()), "a row has the wrong number of columns");
-    let keys = if kind == DatabaseKind::Postgres { "OVERRIDING SYSTEM VALUE" } else { "" };
+
+    let overriding = if kind == DatabaseKind::Postgres { "OVERRIDING SYSTEM VALUE" } else { "" };
     let values = value_rows(cells.len() / types.len(), 0, types.len());
-    let mut insert =
-        sqlx::query(AssertSqlSafe(format!("INSERT INTO \"{name}\" ({columns}) {keys} VALUES {values}")));
+    let mut insert = sqlx::query(AssertSqlSafe(format!(
+        "INSERT INTO \"{name}\" ({columns}) {overriding} VALUES {values}"
+    )));
     for (cell, column) in cells.iter().zip(types.iter().cycle()) {
         insert = match (column, &cell.value) {
             (BackupColumnType::Integer, Some(BackupValue::Integer(number))) => insert.bind(*number),
@@ -109,6 +127,7 @@ async fn insert(
             _ => bail!("a value has the wrong type"),
         };
     }
+
     Ok(insert.execute(connection).await?.rows_affected())
 }
 
@@ -126,16 +145,18 @@ async fn finish_sqlite_table(
         let set = sqlx::query("INSERT INTO sqlite_sequence (name, seq) VALUES ($1, $2)");
         set.bind(table).bind(last_key).execute(&mut *connection).await?;
     }
+
     let orphans = sqlx::query_scalar("SELECT count(*) FROM pragma_foreign_key_check($1)").bind(table);
     let orphans: i64 = orphans.fetch_one(connection).await?;
-    // The `sqlite3` shell checks no foreign keys, so the original may have had them. They must not make its backups useless.
+    // The `sqlite3` shell checks no foreign keys, so the original database may have had orphans. They must not make
+    // its backups useless, so they only cause a warning.
     if orphans > 0 {
         tracing::warn!(table, rows = orphans, "restored rows refer to rows that the database did not have");
     }
     Ok(())
 }
 
-/// Sets the table's next key, and gives the planner its statistics.
+/// Sets the table's next key, and updates the query planner's statistics.
 async fn finish_postgres_table(
     connection: &mut AnyConnection,
     table: &str,
@@ -147,6 +168,7 @@ async fn finish_postgres_table(
         );
         sqlx::query(AssertSqlSafe(set)).bind(sequence).bind(last_key).execute(&mut *connection).await?;
     }
+
     connection.execute(AssertSqlSafe(format!("ANALYZE \"{table}\""))).await?;
     Ok(())
 }

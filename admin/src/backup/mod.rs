@@ -6,7 +6,7 @@
 //! Invariant: a backup holds the rows of one transaction, in a form that both databases load. It names its schema version, so a
 //! later release restores it by migrating to that version, loading the rows, and migrating on.
 //!
-//! Invariant: a file gets its name only when it is complete, and a damaged file restores nothing.
+//! Invariant: a file gets its final name only when it is complete, and nothing is restored from a damaged file.
 
 mod file;
 mod loader;

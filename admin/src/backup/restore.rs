@@ -1,4 +1,4 @@
-//! Making a Web Admin from a backup.
+//! Restores a Web Admin from a backup.
 //!
 //! Invariant: nothing is overwritten. Until the whole file has been read, a failure leaves the directory and the database ready
 //! for another attempt. After that, a marker keeps a server from starting until keys and rows are both in place.
@@ -26,7 +26,7 @@ use crate::store::recovery::end_restored_links;
 
 /// A copy of the old server's settings that the next server does not overwrite.
 pub(crate) const RESTORED_SETTINGS_FILE: &str = "restored-settings.env";
-/// Where the SQLite file is while it is loaded.
+/// The subdirectory that holds the SQLite file while it is loaded.
 const STAGING_DIR: &str = "restore-staging";
 
 /// Restores a backup into a directory and a database that have no Web Admin, and returns the backup's time.
@@ -43,17 +43,13 @@ pub(crate) async fn restore(
         manifest.release
     );
     ensure!(manifest.files.contains_key(CA_FILE), "it has no {CA_FILE}");
+
     let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(dir);
     created.with_context(|| format!("create the data directory {}", dir.display()))?;
     let _lock = data_dir::lock(dir).await?;
-    for name in [SQLITE_FILE, "admin.db-wal", CA_FILE, EXTERNAL_DATABASE_MARKER] {
-        ensure!(
-            !dir.join(name).exists(),
-            "{} has a Web Admin's {name}: move the directory aside, or give an empty --data-dir",
-            dir.display()
-        );
-    }
-    // A restore that was killed leaves it behind.
+    ensure_no_web_admin(dir)?;
+
+    // A restore that was killed leaves its staging directory behind.
     let _ = fs::remove_dir_all(dir.join(STAGING_DIR));
     let staging = tempfile::Builder::new().prefix(STAGING_DIR).rand_bytes(0).tempdir_in(dir)?;
     let staged = staging.path().join(SQLITE_FILE);
@@ -64,14 +60,15 @@ pub(crate) async fn restore(
         migrations::schema_version(kind, &mut connection).await?.is_none(),
         "the PostgreSQL database has a Web Admin's tables: make an empty one with `createdb`, and give it as --database"
     );
-    let session = match kind {
+
+    let session_setup = match kind {
         // A write-ahead log would hold all rows a second time.
         DatabaseKind::Sqlite => {
             "PRAGMA foreign_keys = OFF; PRAGMA journal_mode = DELETE; PRAGMA cache_size = -131072"
         }
         DatabaseKind::Postgres => "SET idle_in_transaction_session_timeout = 0; SET statement_timeout = 0",
     };
-    connection.execute(session).await?;
+    connection.execute(session_setup).await?;
     let mut tx = connection.begin().await?;
     loader::load(kind, &mut tx, &manifest, &mut reader).await?;
 
@@ -83,25 +80,47 @@ pub(crate) async fn restore(
         DatabaseKind::Sqlite => fs::rename(&staged, dir.join(SQLITE_FILE))?,
         DatabaseKind::Postgres => write_file(dir, EXTERNAL_DATABASE_MARKER, "")?,
     }
-    let store = AdminStore::open(dir, server).await?;
-    store.check_authority(&AdminCa::open(dir, clock::now())?.pin()).await?;
-    let mut tx = store.begin().await?;
-    end_restored_links(&mut tx, clock::now()).await?;
-    tx.commit().await?;
-    store.close().await;
+
+    expire_restored_codes(dir, server).await?;
     fs::remove_file(dir.join(UNFINISHED_RESTORE_MARKER))?;
     File::open(dir)?.sync_all()?;
     Ok(Millis(manifest.at_ms))
 }
 
+fn ensure_no_web_admin(dir: &Path) -> anyhow::Result<()> {
+    for name in [SQLITE_FILE, "admin.db-wal", CA_FILE, EXTERNAL_DATABASE_MARKER] {
+        ensure!(
+            !dir.join(name).exists(),
+            "{} has a Web Admin's {name}: move the directory aside, or give an empty --data-dir",
+            dir.display()
+        );
+    }
+    Ok(())
+}
+
+/// Opens the restored database, checks it against the restored authority, and expires the one-time links and
+/// enrolment codes in it.
+async fn expire_restored_codes(dir: &Path, server: Option<&DatabaseUrl>) -> anyhow::Result<()> {
+    let store = AdminStore::open(dir, server).await?;
+    store.check_authority(&AdminCa::open(dir, clock::now())?.pin()).await?;
+
+    let mut tx = store.begin().await?;
+    end_restored_links(&mut tx, clock::now()).await?;
+    tx.commit().await?;
+
+    store.close().await;
+    Ok(())
+}
+
 fn write_files(dir: &Path, manifest: &BackupManifest) -> anyhow::Result<()> {
     let names =
         SAVED_FILES.map(|name| (name, name)).into_iter().chain([(SETTINGS_FILE, RESTORED_SETTINGS_FILE)]);
-    for (saved, name) in names {
-        if let Some(text) = manifest.files.get(saved) {
-            write_file(dir, name, text)?;
+    for (saved_name, restored_name) in names {
+        if let Some(text) = manifest.files.get(saved_name) {
+            write_file(dir, restored_name, text)?;
         }
     }
+
     write_file(dir, RESTORED_MARKER, &manifest.at_ms.to_string())
 }
 

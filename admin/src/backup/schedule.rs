@@ -1,9 +1,10 @@
 //! Daily backups, and the removal of old ones.
 //!
-//! A backup is due while the day's file is missing, unless another server has that `turn`. Their names have the CA's fingerprint, so a
-//! server that was installed anew never removes the backups of the one that it replaces.
+//! A backup is due while the day's file is missing, unless another server has taken the day (see `turn`). The file
+//! names contain the CA's fingerprint, so a reinstalled server never removes the backups of the one that it replaces.
 //!
-//! A new passphrase takes effect at the start: plain backups are encrypted, and the day's is written again if it has another.
+//! A new passphrase takes effect when the server starts: plain backups are encrypted, and the day's backup is written
+//! again if it has another passphrase.
 
 use std::fs;
 use std::os::unix::fs::DirBuilderExt as _;
@@ -30,7 +31,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(3600);
 const MAX_PARTIAL_AGE: Duration = Duration::from_secs(3600);
 const MAX_UPGRADE_BACKUP_AGE: Duration = Duration::from_secs(30 * 86_400);
 const DAILY_PREFIX: &str = "daily-";
-/// In the data directory while the last daily backup has failed.
+/// A file that exists in the data directory while the latest daily backup has failed.
 const FAILURE_MARKER: &str = "backup-failed";
 
 /// Which backups a server makes by itself.
@@ -40,11 +41,11 @@ pub struct BackupSchedule {
     pub dir: Option<PathBuf>,
     /// The hour of the day, in the server's time zone.
     pub hour: i8,
-    /// How many are kept.
+    /// How many daily backups are kept.
     pub keep: usize,
-    /// Encrypts them.
+    /// Encrypts the daily backups.
     pub passphrase: Option<BackupPassphrase>,
-    /// Migrates the database without a backup.
+    /// Whether the database is migrated without a backup first.
     pub skips_upgrade: bool,
 }
 
@@ -59,21 +60,23 @@ pub(crate) async fn run(
     schedule: BackupSchedule,
     stop: CancellationToken,
 ) -> (&'static str, anyhow::Result<()>) {
-    let backing_up = async {
+    let backup_loop = async {
         let mut is_passphrase_applied = false;
         loop {
-            remove_older(&store.dir, UPGRADE_PREFIX, MAX_UPGRADE_BACKUP_AGE);
-            remove_older(&store.dir, PARTIAL_PREFIX, MAX_PARTIAL_AGE);
-            let done = back_up_if_due(&store, server.as_ref(), &schedule, is_passphrase_applied).await;
-            is_passphrase_applied |= done.is_ok();
-            metrics::gauge!("quire_admin_backup_failed").set(u8::from(done.is_err()));
+            remove_older_than(&store.dir, UPGRADE_PREFIX, MAX_UPGRADE_BACKUP_AGE);
+            remove_older_than(&store.dir, PARTIAL_PREFIX, MAX_PARTIAL_AGE);
+
+            let result = back_up_if_due(&store, server.as_ref(), &schedule, is_passphrase_applied).await;
+            is_passphrase_applied |= result.is_ok();
+            metrics::gauge!("quire_admin_backup_failed").set(u8::from(result.is_err()));
+
             let marker = store.dir.join(FAILURE_MARKER);
-            if let Err(error) = done {
+            if let Err(error) = result {
                 tracing::error!(
                     error = format!("{error:#}"),
                     "the daily backup failed: trying again in an hour"
                 );
-                // Only a full disk prevents this, and that has its own warning.
+                // Only a full disk makes this write fail, and that has its own warning.
                 let _ = fs::write(marker, "");
                 tokio::time::sleep(RETRY_INTERVAL).await;
             } else {
@@ -82,7 +85,8 @@ pub(crate) async fn run(
             }
         }
     };
-    stop.run_until_cancelled(backing_up).await;
+
+    stop.run_until_cancelled(backup_loop).await;
     ("backups", Ok(()))
 }
 
@@ -93,6 +97,7 @@ async fn back_up_if_due(
     is_passphrase_applied: bool,
 ) -> anyhow::Result<()> {
     let Some(dir) = &schedule.dir else { return Ok(()) };
+
     let now = clock::now();
     let day = backup_day(Timestamp::from_millisecond(int(now.0)?)?, &store.zone(), schedule.hour)?;
     let suffix =
@@ -100,17 +105,20 @@ async fn back_up_if_due(
     let path_of = |day: Date| dir.join(format!("{DAILY_PREFIX}{day}{suffix}"));
     let path = path_of(day);
     let day_of = |name: String| name.strip_prefix(DAILY_PREFIX)?.strip_suffix(&suffix)?.parse::<Date>().ok();
-    let (mut is_due, mut encrypted) = (!path.exists(), Ok(()));
-    if let Some(passphrase) = schedule.passphrase.as_ref().filter(|_| !is_passphrase_applied) {
+
+    let mut is_due = !path.exists();
+    let mut encryption_result = Ok(());
+    if !is_passphrase_applied && let Some(passphrase) = &schedule.passphrase {
         let files: Vec<PathBuf> = file_names(dir).filter_map(day_of).map(path_of).collect();
         // A failure prevents neither the day's backup nor the removal of old ones.
-        encrypted = encrypt_plain_backups(&files, passphrase).await;
+        encryption_result = encrypt_plain_backups(&files, passphrase).await;
         is_due = BackupFileReader::open(&path, Some(passphrase)).await.is_err();
     }
+
     let write = async {
         let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(dir);
         created.with_context(|| format!("create --backup-dir {}", dir.display()))?;
-        remove_older(dir, PARTIAL_PREFIX, MAX_PARTIAL_AGE);
+        remove_older_than(dir, PARTIAL_PREFIX, MAX_PARTIAL_AGE);
         let bytes = back_up(&store.dir, server, &path, schedule.passphrase.as_ref()).await?;
         tracing::info!(file = %path.display(), bytes, "wrote the daily backup");
         anyhow::Ok(())
@@ -122,15 +130,17 @@ async fn back_up_if_due(
     // Files of later days, which a wrong clock wrote, must not displace the real ones.
     let mut earlier: Vec<Date> = file_names(dir).filter_map(day_of).filter(|other| *other < day).collect();
     earlier.sort();
-    for old in earlier.into_iter().rev().skip(schedule.keep.saturating_sub(path.exists().into())) {
+    let keep_earlier = schedule.keep.saturating_sub(path.exists().into());
+    for old in earlier.into_iter().rev().skip(keep_earlier) {
         remove(&path_of(old));
     }
 
-    let own = path.metadata().ok().and_then(|file| file.modified().ok()?.duration_since(UNIX_EPOCH).ok());
-    if let Some(written) = own.or(turn::last_written(store).await?) {
+    let written_here =
+        path.metadata().ok().and_then(|file| file.modified().ok()?.duration_since(UNIX_EPOCH).ok());
+    if let Some(written) = written_here.or(turn::last_written(store).await?) {
         metrics::gauge!("quire_admin_backup_time_seconds").set(written.as_secs_f64());
     }
-    encrypted
+    encryption_result
 }
 
 /// Tries every file, and returns the last failure.
@@ -146,7 +156,7 @@ async fn encrypt_plain_backups(files: &[PathBuf], passphrase: &BackupPassphrase)
     outcome
 }
 
-/// The last day on which `hour` has begun.
+/// The latest day on which `hour` has begun.
 fn backup_day(now: Timestamp, zone: &TimeZone, hour: i8) -> Result<Date, jiff::Error> {
     let local = zone.to_datetime(now);
     if local.hour() >= hour { Ok(local.date()) } else { local.date().yesterday() }
@@ -156,7 +166,7 @@ fn file_names(dir: &Path) -> impl Iterator<Item = String> {
     fs::read_dir(dir).into_iter().flatten().filter_map(|entry| entry.ok()?.file_name().into_string().ok())
 }
 
-fn remove_older(dir: &Path, prefix: &str, max_age: Duration) {
+fn remove_older_than(dir: &Path, prefix: &str, max_age: Duration) {
     for path in file_names(dir).filter(|name| name.starts_with(prefix)).map(|name| dir.join(name)) {
         let changed = path.metadata().and_then(|metadata| metadata.modified());
         if changed.is_ok_and(|at| at.elapsed().is_ok_and(|age| age > max_age)) {
@@ -177,9 +187,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_backup_is_due_on_the_day_that_has_no_such_hour() {
+    fn backup_is_due_even_if_daylight_saving_skips_its_hour() {
         let berlin = TimeZone::get("Europe/Berlin").unwrap();
         let day = |at: &str| backup_day(at.parse().unwrap(), &berlin, 2).unwrap().to_string();
+
         assert_eq!(day("2027-03-28T00:59:00Z"), "2027-03-27");
         assert_eq!(day("2027-03-28T01:00:00Z"), "2027-03-28");
     }

@@ -1,7 +1,8 @@
 //! The tables and columns that a backup holds.
 //!
 //! They are read from an empty SQLite database in memory, so a new migration needs no change here, and tables that an operator
-//! added to the real database are left alone. What only PostgreSQL has (`authority`, `links.server`) is made again at a start.
+//! added to the real database are left alone. What only PostgreSQL has (`authority`, `links.server`) is rebuilt at the
+//! next start.
 
 use anyhow::bail;
 use sqlx::{AnyConnection, Connection as _};
@@ -24,18 +25,20 @@ pub(super) struct BackupTable {
 
 /// The tables of a schema version.
 pub(super) async fn tables_at(version: i64) -> anyhow::Result<Vec<BackupTable>> {
-    let mut model = database::connect_in_memory().await?;
-    migrations::migrate_to(DatabaseKind::Sqlite, &mut model, version).await?;
+    let mut scratch_db = database::connect_in_memory().await?;
+    migrations::migrate_to(DatabaseKind::Sqlite, &mut scratch_db, version).await?;
     let columns = sqlx::query_as(
         "SELECT t.name, c.name, c.type FROM sqlite_schema t, pragma_table_info(t.name) c
          WHERE t.type = 'table' AND t.name NOT LIKE 'sqlite%' AND t.name <> '_sqlx_migrations' ORDER BY t.name, c.cid",
     );
-    let columns: Vec<(String, String, String)> = columns.fetch_all(&mut model).await?;
-    model.close().await?;
+    let columns: Vec<(String, String, String)> = columns.fetch_all(&mut scratch_db).await?;
+    scratch_db.close().await?;
+
     let mut tables = Vec::new();
-    for of_table in columns.chunk_by(|one, other| one.0 == other.0) {
-        let (mut names, mut types) = (Vec::new(), Vec::new());
-        for (table, column, declared) in of_table {
+    for table_columns in columns.chunk_by(|one, other| one.0 == other.0) {
+        let mut names = Vec::new();
+        let mut types = Vec::new();
+        for (table, column, declared) in table_columns {
             names.push(format!("\"{column}\""));
             types.push(match declared.as_str() {
                 "INTEGER" | "BIGINT" => BackupColumnType::Integer,
@@ -44,7 +47,7 @@ pub(super) async fn tables_at(version: i64) -> anyhow::Result<Vec<BackupTable>> 
                 other => bail!("a backup cannot hold {table}.{column}, which has the type `{other}`"),
             });
         }
-        tables.push(BackupTable { name: of_table[0].0.clone(), columns: names.join(", "), types });
+        tables.push(BackupTable { name: table_columns[0].0.clone(), columns: names.join(", "), types });
     }
     Ok(tables)
 }

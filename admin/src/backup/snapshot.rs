@@ -1,4 +1,4 @@
-//! Writing a backup from one read transaction. It changes nothing in the database, and stops no writer.
+//! Writes a backup from one read transaction, which changes nothing in the database and blocks no writer.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -27,7 +27,7 @@ pub(super) const SAVED_FILES: [&str; 4] = [CA_FILE, "server.key", "public-addres
 /// A frame ends with the row that brings it to this size.
 const FRAME_BYTES: usize = 512 << 10;
 
-/// Writes a backup to `path`, in place of any file there, and returns its size.
+/// Writes a backup to `path`, replacing any file there, and returns its size.
 pub(crate) async fn back_up(
     dir: &Path,
     server: Option<&DatabaseUrl>,
@@ -58,6 +58,7 @@ impl DatabaseSnapshot {
         if server.is_none() && !file.exists() {
             return Ok(None);
         }
+
         let (kind, mut connection) = database::connect(&file, server).await?;
         let at = clock::now();
         let begin = match kind {
@@ -68,6 +69,7 @@ impl DatabaseSnapshot {
             }
         };
         connection.execute(begin).await?;
+
         let version = migrations::schema_version(kind, &mut connection).await?;
         let Some(schema_version) = version else {
             connection.close().await?;
@@ -91,11 +93,14 @@ impl DatabaseSnapshot {
             self.schema_version <= migrations::latest_version(),
             "a newer release made this database: back it up with that release"
         );
-        let (files, tables) = (read_files(dir)?, schema::tables_at(self.schema_version).await?);
+
+        let files = read_files(dir)?;
+        let tables = schema::tables_at(self.schema_version).await?;
         if self.kind == DatabaseKind::Postgres {
             self.lock_tables(&tables).await?;
             self.check_authority(dir).await?;
         }
+
         let manifest = BackupManifest {
             at_ms: self.at.0,
             release: env!("CARGO_PKG_VERSION").to_owned(),
@@ -103,11 +108,12 @@ impl DatabaseSnapshot {
             files,
             last_keys: self.last_keys(&tables).await?,
         };
+
         let writing = async {
-            let mut writer = BackupFileWriter::beside(path, passphrase).await?;
+            let mut writer = BackupFileWriter::create_beside(path, passphrase).await?;
             writer.write(&manifest).await?;
             for table in &tables {
-                self.copy(table, &mut writer).await.with_context(|| format!("table {}", table.name))?;
+                self.copy_table(table, &mut writer).await.with_context(|| format!("table {}", table.name))?;
             }
             self.close().await?;
             writer.finish(path).await
@@ -115,7 +121,7 @@ impl DatabaseSnapshot {
         writing.await.with_context(|| format!("write {}", path.display()))
     }
 
-    /// Makes another server's migration wait: a table that it rewrites would look empty to this transaction.
+    /// Blocks a migration by another server, because a table that it rewrites would look empty to this transaction.
     async fn lock_tables(&mut self, tables: &[BackupTable]) -> Result<(), sqlx::Error> {
         let names: Vec<String> = tables.iter().map(|table| format!("\"{}\"", table.name)).collect();
         let lock = format!("LOCK TABLE {} IN ACCESS SHARE MODE", names.join(", "));
@@ -137,6 +143,7 @@ impl DatabaseSnapshot {
             let keys = sqlx::query_as::<_, (String, i64)>("SELECT name, seq FROM sqlite_sequence");
             return Ok(keys.fetch_all(&mut self.connection).await?.into_iter().collect());
         }
+
         let mut keys = BTreeMap::new();
         for table in tables {
             if let Some((_, sequence)) = schema::identity_of(&mut self.connection, &table.name).await? {
@@ -149,11 +156,14 @@ impl DatabaseSnapshot {
         Ok(keys)
     }
 
-    async fn copy(&mut self, table: &BackupTable, writer: &mut BackupFileWriter) -> anyhow::Result<()> {
+    async fn copy_table(&mut self, table: &BackupTable, writer: &mut BackupFileWriter) -> anyhow::Result<()> {
         let select = AssertSqlSafe(format!("SELECT {} FROM \"{}\"", table.columns, table.name));
         let mut stream = sqlx::query(select).fetch(&mut self.connection);
         let mut frame = BackupRows { table: table.name.clone(), cells: Vec::new() };
-        let (mut bytes, mut rows, mut logged) = (0, 0_u64, Instant::now());
+        let mut bytes = 0;
+        let mut rows = 0_u64;
+        let mut logged_at = Instant::now();
+
         while let Some(row) = stream.try_next().await? {
             for (index, column) in table.types.iter().enumerate() {
                 let cell = read_cell(&row, index, *column)?;
@@ -161,16 +171,18 @@ impl DatabaseSnapshot {
                 frame.cells.push(cell);
             }
             rows += 1;
+
             if bytes >= FRAME_BYTES {
                 writer.write(&frame).await?;
                 frame.cells.clear();
                 bytes = 0;
-                if logged.elapsed() >= PROGRESS_INTERVAL {
+                if logged_at.elapsed() >= PROGRESS_INTERVAL {
                     tracing::info!(table = table.name, rows, "still backing up");
-                    logged = Instant::now();
+                    logged_at = Instant::now();
                 }
             }
         }
+
         if frame.cells.is_empty() { Ok(()) } else { writer.write(&frame).await }
     }
 }
@@ -195,6 +207,7 @@ fn read_files(dir: &Path) -> anyhow::Result<BTreeMap<String, String>> {
             }
         }
     }
+
     ensure!(files.contains_key(CA_FILE), "{} has no {CA_FILE}: give the server's --data-dir", dir.display());
     Ok(files)
 }

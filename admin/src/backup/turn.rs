@@ -1,4 +1,5 @@
-//! Which of the servers on one PostgreSQL database makes a day's backup: the first that asks, or another one if that fails.
+//! Chooses which of the servers on one PostgreSQL database makes a day's backup: the first that asks, or another if
+//! that one fails.
 
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use crate::database::{DatabaseKind, int};
 use crate::store::AdminStore;
 use crate::{clock, secret};
 
-/// In the data directory: the name by which a server knows its own turn after a restart.
+/// A file in the data directory with the random name by which a server recognises its own turn after a restart.
 const SERVER_NAME_FILE: &str = "server-name";
 /// How long a server that has stopped or is frozen keeps the turn.
 const LEASE_MS: i64 = 10 * 60_000;
@@ -24,8 +25,8 @@ fn server_name(store: &AdminStore) -> anyhow::Result<String> {
     Ok(std::fs::read_to_string(path)?)
 }
 
-/// Takes or keeps the turn of a day until a time. False if another server has it.
-async fn hold(store: &AdminStore, day: Date, until_ms: i64) -> anyhow::Result<bool> {
+/// Takes or renews the turn of `day` until `until_ms`. Returns false if another server has it.
+async fn take_turn(store: &AdminStore, day: Date, until_ms: i64) -> anyhow::Result<bool> {
     let take = sqlx::query(
         "UPDATE daily_backup SET day = $1, server = $2, until_ms = $3 WHERE day <> $1 OR server = $2 OR until_ms < $4",
     );
@@ -44,24 +45,24 @@ pub(super) async fn back_up_in_turn(
         return back_up.await;
     }
     let lease_end = || clock::now().0.cast_signed() + LEASE_MS;
-    if !hold(store, day, lease_end()).await? {
+    if !take_turn(store, day, lease_end()).await? {
         return Ok(());
     }
 
     let renewing = async {
         loop {
             tokio::time::sleep(RENEW_INTERVAL).await;
-            // At worst two servers make the backup.
-            drop(hold(store, day, lease_end()).await);
+            // If the renewal fails, at worst two servers make the backup.
+            drop(take_turn(store, day, lease_end()).await);
         }
     };
-    let done = tokio::select! {
-        done = back_up => done,
+    let result = tokio::select! {
+        result = back_up => result,
         never = renewing => never,
     };
 
-    hold(store, day, if done.is_ok() { i64::MAX } else { 0 }).await?;
-    done?;
+    take_turn(store, day, if result.is_ok() { i64::MAX } else { 0 }).await?;
+    result?;
     store.execute(sqlx::query("UPDATE daily_backup SET written_ms = $1").bind(int(clock::now().0)?)).await?;
     Ok(())
 }
@@ -73,8 +74,6 @@ pub(super) async fn last_written(store: &AdminStore) -> Result<Option<Duration>,
     }
 
     let written = sqlx::query_scalar("SELECT written_ms FROM daily_backup WHERE written_ms > 0");
-    Ok(written
-        .fetch_optional(&store.read)
-        .await?
-        .map(|at_ms: i64| Duration::from_millis(at_ms.cast_unsigned())))
+    let written_ms: Option<i64> = written.fetch_optional(&store.read).await?;
+    Ok(written_ms.map(|at_ms| Duration::from_millis(at_ms.cast_unsigned())))
 }

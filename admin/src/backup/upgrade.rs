@@ -21,6 +21,7 @@ pub(crate) async fn back_up_before_migration(dir: &Path, server: Option<&Databas
     if snapshot.schema_version >= migrations::latest_version() {
         return Ok(snapshot.close().await?);
     }
+
     let path = dir.join(format!("{UPGRADE_PREFIX}{}.backup", snapshot.schema_version));
     tracing::info!(file = %path.display(), "backing up the database before its migration");
     let bytes = snapshot.save(dir, &path, None).await.context(

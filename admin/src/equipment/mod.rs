@@ -1,6 +1,6 @@
 //! What the dealer records about a device: whether it is managed, and its equipment ID in the accounting system.
 //!
-//! This file lists and changes these records. `terms` dates the flag.
+//! This file lists and changes these records. `terms` records from when to when a device is managed.
 //!
 //! Invariant: a device without a row in `equipment` is managed and has no equipment ID.
 
@@ -25,7 +25,7 @@ use crate::store::{AdminStore, ListScope};
 /// Length limit of an equipment ID.
 const MAX_ID_CHARS: usize = 64;
 
-/// Devices of one site that an audit entry names. It counts the others.
+/// An audit entry names at most this many devices of a site, and only counts the others.
 const AUDITED_DEVICES: usize = 20;
 
 /// A device with the dealer's record of it.
@@ -52,7 +52,7 @@ pub struct EquipmentLine {
 }
 
 impl EquipmentLine {
-    /// A device for [`write_edits`], with no more than names it.
+    /// A minimal line that only identifies a device, for [`write_edits`].
     pub(crate) fn target(site_key: i64, device: String, serial: String) -> Self {
         EquipmentLine {
             site: String::new(),
@@ -73,7 +73,7 @@ pub struct EquipmentQuery {
     /// A device's id.
     pub device: Option<String>,
 
-    /// The site key and the id of the last device of the page before.
+    /// The site key and the id of the last device on the previous page.
     pub after: Option<(i64, String)>,
     /// All devices if `None`.
     pub limit: Option<u32>,
@@ -82,7 +82,6 @@ pub struct EquipmentQuery {
 /// New values for a device. `None` keeps a value.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct EquipmentEdit {
-    /// Whether the device is managed.
     pub managed: Option<bool>,
     /// An empty text removes the equipment ID.
     pub equipment_id: Option<String>,
@@ -104,18 +103,20 @@ impl EquipmentEdit {
 
     /// The edit in the words of the audit log.
     fn describe(&self, line: &EquipmentLine) -> String {
-        let managed = self.managed.map(|is| if is { "managed" } else { "not managed" }.to_owned());
+        let managed =
+            self.managed.map(|is_managed| if is_managed { "managed" } else { "not managed" }.to_owned());
         let was = line.equipment_id.as_ref().map(|id| format!(" (was {id})")).unwrap_or_default();
         let id = self.equipment_id.as_deref().map(|id| match id {
             "" => format!("no equipment ID{was}"),
             id => format!("equipment ID {id}{was}"),
         });
+
         let values: Vec<String> = managed.into_iter().chain(id).collect();
         format!("{}: {}", line.serial.as_ref().unwrap_or(&line.device), values.join(", "))
     }
 }
 
-/// An equipment ID as it is stored.
+/// Normalises an equipment ID that a user typed, and checks its length and characters.
 pub(crate) fn checked_id(typed: &str) -> Result<String, String> {
     let id = normalize_name(typed);
     if id.chars().count() > MAX_ID_CHARS || id.contains(char::is_control) {
@@ -124,22 +125,23 @@ pub(crate) fn checked_id(typed: &str) -> Result<String, String> {
     Ok(id)
 }
 
-/// Devices in scope by site and id, also those that left the reports or were added for typed meters.
-///
-/// # Errors
-/// [`AdminStoreError`] when the store fails.
+/// Lists the devices in scope, sorted by site and id. It includes those that left the reports and those that were
+/// added for manually entered meters.
 pub async fn equipment(
     scope: &ListScope,
     query: &EquipmentQuery,
 ) -> Result<Vec<EquipmentLine>, AdminStoreError> {
     type Row = (i64, String, String, Option<String>, Option<String>, i64, i64, Option<String>);
+
     let mut conditions = scope.conditions("d.site", "coalesce(e.managed, 1)");
     conditions.and_if("d.id = ?", query.device.as_deref());
     if let Some((site, id)) = &query.after {
-        let (site, id) = (conditions.bind(*site), conditions.bind(id.as_str()));
+        let site = conditions.bind(*site);
+        let id = conditions.bind(id.as_str());
         conditions.and(format!("(d.site, d.id) > ({site}, {id})"));
     }
     let page = limit_sql(query.limit.map_or(ListPage::ALL, ListPage::first), &mut conditions);
+
     let rows: Vec<Row> = conditions.query(scope.store.scoped(format!(
         "SELECT d.site, s.name, d.id, d.serial, d.model, d.expired_at_ms + (SELECT count(*) FROM machine_sources m
                     WHERE m.site = d.site AND m.device = d.id AND m.role = 1), coalesce(e.managed, 1), e.equipment_id
@@ -150,8 +152,10 @@ pub async fn equipment(
          LEFT JOIN equipment e ON e.site = d.site AND e.device = d.id
          WHERE {} AND {CURRENT_SITES_SQL} ORDER BY d.site, d.id {page}", conditions.sql()))).fetch_all(&scope.store.read)
     .await?;
+
     let line = |(site_key, site, device, serial, model, expired_ms, managed, equipment_id): Row| {
-        let (managed, is_expired) = (managed != 0, expired_ms != 0);
+        let managed = managed != 0;
+        let is_expired = expired_ms != 0;
         EquipmentLine { site, device, serial, model, managed, equipment_id, site_key, is_expired }
     };
     Ok(rows.into_iter().map(line).collect())
@@ -185,10 +189,12 @@ pub async fn set_equipment(
     let (lines, edit) = checked_edit(store, devices, edit).await?;
     let edits: Vec<_> = lines.iter().map(|line| (line, edit.differences(line))).collect();
     write_equipment(store, &edits, "equipment.set").await?;
-    Ok(checked_edit(store, devices, &edit).await?.0)
+
+    let (updated_lines, _) = checked_edit(store, devices, &edit).await?;
+    Ok(updated_lines)
 }
 
-/// The devices of an edit, and the edit as it is stored.
+/// Looks up the devices of an edit, and validates the edit. Returns the devices and the normalised edit.
 pub(crate) async fn checked_edit(
     store: &AdminStore,
     devices: &[(String, String)],
@@ -200,6 +206,7 @@ pub(crate) async fn checked_edit(
         found.insert((line.site_key, line.device.clone()), line);
     }
     let lines: Vec<EquipmentLine> = found.into_values().collect();
+
     let id = edit.equipment_id.as_deref().map(checked_id).transpose().map_err(ActionError::Invalid)?;
     if lines.len() > 1 && id.as_ref().is_some_and(|id| !id.is_empty()) {
         return Err(ActionError::Invalid("an equipment ID is for one device: name only one".to_owned()));
@@ -220,7 +227,8 @@ pub(crate) async fn write_equipment(
     Ok(())
 }
 
-/// Writes the edits of different devices, with one audit entry for each site. A managed flag holds for the whole open period.
+/// Writes one edit for each of several devices, with one audit entry for each site. A managed flag applies to the
+/// whole open billing period.
 pub(crate) async fn write_edits(
     store: &AdminStore,
     tx: &mut Transaction<'_, Any>,
@@ -231,10 +239,12 @@ pub(crate) async fn write_edits(
     for edit in edits.iter().filter(|(_, edit)| !edit.is_empty()) {
         sites.entry(edit.0.site_key).or_default().push(edit);
     }
+
     for (site, edits) in sites {
         lock_site(tx, site).await?;
         edit_machines(tx, site, &edits).await?;
         upsert(tx, site, &edits).await?;
+
         let mut detail: Vec<String> =
             edits.iter().take(AUDITED_DEVICES).map(|(line, edit)| edit.describe(line)).collect();
         if edits.len() > AUDITED_DEVICES {
@@ -245,26 +255,30 @@ pub(crate) async fn write_edits(
     Ok(())
 }
 
-/// Dates the managed flag where a device has a history or its site was sold, and gives an equipment ID to the customer's other devices that are the
-/// same machine.
+/// Handles the devices that have a history (contract terms or placements), and all devices of a site that was sold.
+/// Their managed flag is stored as a dated term, and their equipment ID is shared with the customer's other devices
+/// that are the same machine.
 async fn edit_machines(
     tx: &mut Transaction<'_, Any>,
     site: i64,
     edits: &[&(&EquipmentLine, EquipmentEdit)],
 ) -> Result<(), AdminStoreError> {
-    let open = sqlx::query_as(
+    let period_start = sqlx::query_as(
         "SELECT coalesce(ended_ms, 0), (SELECT max(until_ms) FROM site_moves WHERE site = $1)
          FROM sites WHERE key = $1",
     );
-    let (ended_ms, moved_ms): (i64, Option<i64>) = open.bind(site).fetch_one(&mut **tx).await?;
-    let dated = sqlx::query_scalar(
+    let (ended_ms, moved_ms): (i64, Option<i64>) = period_start.bind(site).fetch_one(&mut **tx).await?;
+    let with_history = sqlx::query_scalar(
         "SELECT device FROM contract_terms WHERE site = $1 UNION SELECT device FROM machine_sources WHERE site = $1 AND placed_ms > 0",
     );
-    let dated: BTreeSet<String> = dated.bind(site).fetch_all(&mut **tx).await?.into_iter().collect();
+    let with_history: BTreeSet<String> =
+        with_history.bind(site).fetch_all(&mut **tx).await?.into_iter().collect();
+
     for (line, edit) in edits.iter().copied() {
-        if moved_ms.is_none() && !dated.contains(&line.device) {
+        if moved_ms.is_none() && !with_history.contains(&line.device) {
             continue;
         }
+
         if let Some(managed) = edit.managed {
             let term = NewTerm {
                 from_ms: uint(moved_ms.unwrap_or(0).max(ended_ms)),
@@ -273,6 +287,7 @@ async fn edit_machines(
             };
             put_site_term(tx, site, &line.device, term).await?;
         }
+
         let Some(id) = &edit.equipment_id else { continue };
         let share = sqlx::query(
             "INSERT INTO equipment (site, device, equipment_id, search)
@@ -303,13 +318,14 @@ async fn upsert(
         insert.bind(site).bind(*device).bind(i64::from(*managed)).bind(now_ms)
     })
     .await?;
+
     let ids = edits
         .iter()
         .filter_map(|(line, edit)| Some((site, line.device.as_str(), edit.equipment_id.as_deref()?)));
     put_ids(tx, &ids.collect::<Vec<_>>()).await
 }
 
-/// Sets equipment IDs, each after the key of its site and the id of its device. An empty one is removed.
+/// Sets equipment IDs, given as `(site key, device id, equipment ID)`. An empty equipment ID removes the stored one.
 pub(crate) async fn put_ids(db: &mut AnyConnection, ids: &[(i64, &str, &str)]) -> Result<(), sqlx::Error> {
     let into = (
         "equipment (site, device, equipment_id, search)",
@@ -321,7 +337,8 @@ pub(crate) async fn put_ids(db: &mut AnyConnection, ids: &[(i64, &str, &str)]) -
     .await
 }
 
-/// Gives a device without an equipment ID that of another one. False if nothing changed.
+/// Copies the equipment ID of `from` to `to`, unless `to` has one. Both are `(site key, device id)`. Returns whether
+/// it copied.
 pub(crate) async fn copy_id(
     db: &mut AnyConnection,
     from: (i64, &str),
@@ -336,7 +353,7 @@ pub(crate) async fn copy_id(
     Ok(copy.bind(to.0).bind(to.1).bind(from.0).bind(from.1).execute(db).await?.rows_affected() > 0)
 }
 
-/// Leaves the equipment IDs of a site that is sold with the seller.
+/// Moves the equipment IDs of a site that is being sold into the seller's records, and clears them at the site.
 pub(crate) async fn leave_ids_with_seller(
     db: &mut AnyConnection,
     site: i64,
@@ -348,13 +365,14 @@ pub(crate) async fn leave_ids_with_seller(
          ON CONFLICT (site, customer, device) DO UPDATE SET equipment_id = excluded.equipment_id, search = excluded.search",
     );
     keep.bind(site).bind(seller).execute(&mut *db).await?;
+
     let clear = sqlx::query(
         "UPDATE equipment SET equipment_id = NULL, search = '' WHERE site = $1 AND equipment_id IS NOT NULL",
     );
     clear.bind(site).execute(db).await.map(drop)
 }
 
-/// Gives a customer that gets a site back the equipment IDs that it had there.
+/// Restores the equipment IDs that a customer had at a site, when the customer gets the site back.
 pub(crate) async fn return_ids(db: &mut AnyConnection, site: i64, customer: i64) -> Result<(), sqlx::Error> {
     for statement in [
         "INSERT INTO equipment (site, device, equipment_id, search)
@@ -367,13 +385,13 @@ pub(crate) async fn return_ids(db: &mut AnyConnection, site: i64, customer: i64)
     Ok(())
 }
 
-/// What decides whose contract a merged device has.
+/// The facts about one device that decide whose contract applies after a merge.
 #[derive(sqlx::FromRow)]
 struct MergedContract {
-    /// `None` without a record.
+    /// `None` if the device has no row in `equipment`.
     managed: Option<i64>,
     flagged_ms: Option<i64>,
-    /// 1 if a line of it on the last bill was managed, 0 if none was.
+    /// 1 if any of the device's lines on the last bill was managed, 0 if none was.
     billed: Option<i64>,
 }
 
@@ -391,19 +409,21 @@ impl MergedContract {
         self.managed != Some(0)
     }
 
-    /// Whether it is managed and `other` is a duplicate that a user took off the bills: it was billed, or was known by then.
-    /// Otherwise it is a further entry of a machine that is not managed.
+    /// Whether this device's contract wins a merge, because it is managed and `other` is a duplicate that a user took
+    /// off the bills. That requires that this device was billed, or was already known when the user did so. Otherwise
+    /// it is just one more entry of a machine that is not managed.
     fn prevails(&self, first_seen_ms: Option<i64>, other: &Self) -> bool {
         let was_known = first_seen_ms.is_some_and(|first_ms| Some(first_ms) <= other.flagged_ms);
         self.is_managed() && !other.is_managed() && (self.billed == Some(1) || was_known)
     }
 }
 
-/// Carries the record along after readings moved from the device `from` to the device `to`, each given with the time of its first
-/// reading. Call it when the row of `from` in `devices` is rebuilt, and that of `to` is not yet.
+/// Updates the dealer's records after readings moved from the device `from` to the device `to`, each given with the
+/// time of its first reading. Call it after the row of `from` in `devices` is rebuilt, and before that of `to` is.
 ///
-/// In a merge, `to` keeps its own values and takes those that it lacks, but a contract that prevails decides. The row of `from`
-/// stays, for an undo.
+/// In a merge, `to` keeps its own values and takes those that it lacks, unless one contract prevails (see
+/// [`MergedContract::prevails`]). The row of `from` stays, for an undo.
+///
 /// In a split, a new device is unmanaged if `from` is, and an equipment ID that both have stays with `to` alone.
 pub(crate) async fn follow_readings(
     tx: &mut Transaction<'_, Any>,
@@ -411,25 +431,17 @@ pub(crate) async fn follow_readings(
     (from, from_seen): (&str, Option<i64>),
     (to, to_seen): (&str, Option<i64>),
 ) -> Result<(), sqlx::Error> {
-    let remains = sqlx::query("SELECT 1 FROM devices WHERE site = $1 AND id = $2").bind(site).bind(from);
-    if remains.fetch_optional(&mut **tx).await?.is_some() {
-        for statement in [
-            "INSERT INTO equipment (site, device, managed)
-             SELECT site, $3, managed FROM equipment WHERE site = $1 AND device = $2 AND managed = 0
-                 AND NOT EXISTS (SELECT 1 FROM devices WHERE site = $1 AND id = $3)
-             ON CONFLICT (site, device) DO NOTHING",
-            "UPDATE equipment SET equipment_id = NULL, search = '' WHERE site = $1 AND device = $2
-                 AND equipment_id = (SELECT equipment_id FROM equipment WHERE site = $1 AND device = $3)",
-        ] {
-            sqlx::query(statement).bind(site).bind(from).bind(to).execute(&mut **tx).await?;
-        }
-        return Ok(());
+    let from_row = sqlx::query("SELECT 1 FROM devices WHERE site = $1 AND id = $2").bind(site).bind(from);
+    let is_split = from_row.fetch_optional(&mut **tx).await?.is_some();
+    if is_split {
+        return follow_split(tx, site, from, to).await;
     }
-    let (gone, kept) =
-        (MergedContract::load(tx, site, from).await?, MergedContract::load(tx, site, to).await?);
-    let lacks =
-        kept.managed.or(kept.billed).is_none() && gone.managed.is_some() && !kept.prevails(to_seen, &gone);
-    if lacks || gone.prevails(from_seen, &kept) {
+
+    let gone = MergedContract::load(tx, site, from).await?;
+    let kept = MergedContract::load(tx, site, to).await?;
+    let kept_has_no_contract = kept.managed.is_none() && kept.billed.is_none();
+    let inherits = kept_has_no_contract && gone.managed.is_some() && !kept.prevails(to_seen, &gone);
+    if inherits || gone.prevails(from_seen, &kept) {
         let flag = sqlx::query(
             "INSERT INTO equipment (site, device, managed, flagged_ms) VALUES ($1, $2, $3, $4)
              ON CONFLICT (site, device) DO UPDATE SET managed = excluded.managed, flagged_ms = excluded.flagged_ms",
@@ -440,7 +452,27 @@ pub(crate) async fn follow_readings(
             .bind(gone.flagged_ms)
             .execute(&mut **tx)
             .await?;
-        terms::replace_terms(tx, site, (from, to)).await?;
+        terms::replace_terms(tx, site, from, to).await?;
     }
+
     copy_id(tx, (site, from), (site, to)).await.map(drop)
+}
+
+async fn follow_split(
+    tx: &mut Transaction<'_, Any>,
+    site: i64,
+    from: &str,
+    to: &str,
+) -> Result<(), sqlx::Error> {
+    for statement in [
+        "INSERT INTO equipment (site, device, managed)
+             SELECT site, $3, managed FROM equipment WHERE site = $1 AND device = $2 AND managed = 0
+                 AND NOT EXISTS (SELECT 1 FROM devices WHERE site = $1 AND id = $3)
+             ON CONFLICT (site, device) DO NOTHING",
+        "UPDATE equipment SET equipment_id = NULL, search = '' WHERE site = $1 AND device = $2
+                 AND equipment_id = (SELECT equipment_id FROM equipment WHERE site = $1 AND device = $3)",
+    ] {
+        sqlx::query(statement).bind(site).bind(from).bind(to).execute(&mut **tx).await?;
+    }
+    Ok(())
 }

@@ -1,6 +1,6 @@
 //! Contract terms: from when to when a device is managed.
 //!
-//! Invariant: `equipment.managed`, which lists and alerts use, is the state at present. A device without terms has had
+//! Invariant: `equipment.managed`, which lists and alerts use, is the current state. A device without terms has had
 //! that state in all open periods.
 
 use quire_proto::id::Millis;
@@ -30,29 +30,31 @@ impl ContractState {
     }
 }
 
-/// Each state with its beginning, in time order.
+/// The states of one device's contract, each with the time at which it begins, in time order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ContractTerms(pub(crate) Vec<(u64, ContractState)>);
 
 impl ContractTerms {
-    /// The state of the pages that were read at a time. As with periods, a boundary belongs to the earlier side.
+    /// The state that applies to pages read at `at_ms`. As with periods, a boundary belongs to the earlier side.
     pub(crate) fn at(&self, at_ms: u64) -> ContractState {
-        let term = self.0.iter().rfind(|term| term.0 < at_ms).or(self.0.first());
-        term.map_or(ContractState::Managed, |term| term.1)
+        let term = self.0.iter().rfind(|(from_ms, _)| *from_ms < at_ms).or(self.0.first());
+        term.map_or(ContractState::Managed, |(_, state)| *state)
     }
 
-    /// Makes it unmanaged from one time until another, or until a term in between makes it managed.
+    /// Makes the device unmanaged from `from_ms` until `until_ms`, or until a term in between makes it managed.
     pub(crate) fn suspend(&mut self, from_ms: u64, until_ms: u64) {
-        let resumed = self
-            .0
-            .iter()
-            .find(|term| from_ms < term.0 && term.0 < until_ms && term.1 == ContractState::Managed);
-        let until_ms = resumed.map_or(until_ms, |term| term.0);
-        let [before, after] = [from_ms, until_ms.saturating_add(1)].map(|at_ms| self.at(at_ms));
-        self.0.retain(|term| !(from_ms..=until_ms).contains(&term.0));
+        let resumed = self.0.iter().find(|(start_ms, state)| {
+            from_ms < *start_ms && *start_ms < until_ms && *state == ContractState::Managed
+        });
+        let until_ms = resumed.map_or(until_ms, |(start_ms, _)| *start_ms);
+
+        let before = self.at(from_ms);
+        let after = self.at(until_ms.saturating_add(1));
         let during = if before == ContractState::Removed { before } else { ContractState::Unmanaged };
+
+        self.0.retain(|(start_ms, _)| !(from_ms..=until_ms).contains(start_ms));
         self.0.extend([(from_ms, during), (until_ms, after)]);
-        self.0.sort_by_key(|term| term.0);
+        self.0.sort_by_key(|(start_ms, _)| *start_ms);
     }
 
     /// Empty if nothing is recorded about the device.
@@ -69,7 +71,7 @@ impl ContractTerms {
     }
 }
 
-/// A state from a time on.
+/// A contract state that applies from `from_ms` on.
 #[derive(Clone, Copy)]
 pub(crate) struct NewTerm<'a> {
     pub(crate) from_ms: u64,
@@ -77,7 +79,7 @@ pub(crate) struct NewTerm<'a> {
     pub(crate) note: &'a str,
 }
 
-/// Stores a term in place of all that begin then or later.
+/// Stores a term, replacing all terms that begin at the same time or later.
 pub(crate) async fn put_term(
     db: &mut AnyConnection,
     site: i64,
@@ -91,13 +93,16 @@ pub(crate) async fn put_term(
     ] {
         sqlx::query(statement).bind(site).bind(device).execute(&mut *db).await?;
     }
+
     let from_ms = int(term.from_ms)?;
     let flag = sqlx::query("UPDATE equipment SET flagged_ms = $3 WHERE site = $1 AND device = $2");
     flag.bind(site).bind(device).bind(int(clock::now().0)?).execute(&mut *db).await?;
+
     let later = sqlx::query("DELETE FROM contract_terms WHERE site = $1 AND device = $2 AND from_ms >= $3");
     later.bind(site).bind(device).bind(from_ms).execute(&mut *db).await?;
     mark_copied(db, (site, device), CopiedRecord::Contract, false).await?;
     mark_stale(db, site, device, from_ms).await?;
+
     let insert = sqlx::query(
         "INSERT INTO contract_terms (site, device, from_ms, state, note) VALUES ($1, $2, $3, $4, $5)",
     );
@@ -105,7 +110,7 @@ pub(crate) async fn put_term(
     Ok(())
 }
 
-/// The rows of `equipment` whose flag is not the state at time `$1`.
+/// SQL condition for the rows of `equipment` whose managed flag differs from their contract state at the time `$1`.
 macro_rules! outdated_sql {
     () => {
         "(site, device, managed) IN (SELECT t.site, t.device, CASE WHEN t.state = 1 THEN 0 ELSE 1 END FROM contract_terms t
@@ -137,7 +142,8 @@ pub(crate) async fn apply_due_terms(
     Ok(())
 }
 
-/// Like [`put_term`], also for the devices as which other collectors of the same site reported the machine.
+/// Like [`put_term`], but also for the other devices of the same site that are the same machine, as other collectors
+/// reported it.
 pub(crate) async fn put_site_term(
     db: &mut AnyConnection,
     site: i64,
@@ -149,23 +155,26 @@ pub(crate) async fn put_site_term(
          WHERE m.site = $1 AND m.device = $2 AND +o.site = +m.site",
     );
     let others: Vec<(i64, String)> = others.bind(site).bind(device).fetch_all(&mut *db).await?;
+
     for (site, device) in others {
         put_term(db, site, &device, term).await?;
     }
     put_term(db, site, device, term).await
 }
 
-/// Gives a device the terms of another one of its site.
+/// Replaces the terms of the device `to` with those of the device `from` at the same site.
 pub(super) async fn replace_terms(
     db: &mut AnyConnection,
     site: i64,
-    (from, to): (&str, &str),
+    from: &str,
+    to: &str,
 ) -> Result<(), sqlx::Error> {
     sqlx::query("DELETE FROM contract_terms WHERE site = $1 AND device = $2")
         .bind(site)
         .bind(to)
         .execute(&mut *db)
         .await?;
+
     let copy = sqlx::query(
         "INSERT INTO contract_terms (site, device, from_ms, state, note) SELECT site, $3, from_ms, state, note FROM contract_terms
          WHERE site = $1 AND device = $2",

@@ -1,4 +1,4 @@
-//! What happened to a device, derived from the differences between its readings. Sites do not send their event logs.
+//! A device's events, derived from the differences between its readings. Sites do not send their event logs.
 
 use quire_proto::reading::{Condition, Status};
 use serde::Serialize;
@@ -18,10 +18,13 @@ pub(crate) struct DeviceEvent {
     pub(crate) what: String,
 }
 
-/// The events between two readings that follow each other.
+/// The events between two consecutive readings.
 pub(super) fn between(before: &DeviceSample, after: &DeviceSample) -> Vec<DeviceEvent> {
-    let (old, new, mut events) = (&before.reading, &after.reading, Vec::new());
+    let old = &before.reading;
+    let new = &after.reading;
+    let mut events = Vec::new();
     let mut add = |kind, what| events.push(DeviceEvent { at: after.at.rfc3339(), kind, what });
+
     let gap_ms = after.at.0.saturating_sub(before.at.0);
     if gap_ms > device::SILENT_AFTER_MS {
         add("gap", format!("Read again after {}", quire_web::format_duration(gap_ms / 1000)));
@@ -29,6 +32,7 @@ pub(super) fn between(before: &DeviceSample, after: &DeviceSample) -> Vec<Device
     if tally::resets(&before.tally, &after.tally) > 0 {
         add("counter-reset", "A counter was reset".to_owned());
     }
+
     let words = |condition: &Condition| condition.word().replace('-', " ");
     for condition in new.conditions.iter().filter(|condition| !old.conditions.contains(condition)) {
         add("condition", format!("Reports {}", words(condition)));
@@ -36,20 +40,26 @@ pub(super) fn between(before: &DeviceSample, after: &DeviceSample) -> Vec<Device
     for condition in old.conditions.iter().filter(|condition| !new.conditions.contains(condition)) {
         add("condition-ended", format!("Cleared: {}", words(condition)));
     }
+
     match [old.status, new.status].map(|status| status == Some(Status::Stopped)) {
         [false, true] => add("status", "Stopped".to_owned()),
         [true, false] => add("status", "Running again".to_owned()),
         _ => {}
     }
+
     for (name, from, to) in [
         ("Address", before.address.as_ref(), after.address.as_ref()),
         ("Location", old.facts.location.as_ref(), new.facts.location.as_ref()),
         ("Firmware", old.facts.firmware.as_ref(), new.facts.firmware.as_ref()),
         ("Serial number", old.facts.serial.as_ref(), new.facts.serial.as_ref()),
     ] {
-        if let Some((from, to)) = from.zip(to).filter(|(from, to)| from != to) {
+        if let Some(from) = from
+            && let Some(to) = to
+            && from != to
+        {
             add("changed", format!("{name} changed from {from} to {to}"));
         }
     }
+
     events
 }

@@ -17,13 +17,14 @@ use crate::store::device_query::{DeviceOrder, DeviceQuery};
 /// The findings of the sites in a scope.
 #[derive(Default)]
 pub(crate) struct FleetExposure {
-    /// By kind, then by site and address.
+    /// Sorted by kind of finding, then by site and address.
     pub(crate) lines: Vec<ExposureLine>,
-    /// The sums of `ReportedExposure`.
+    /// This and `web_checked` are the sums of the sites' `ReportedExposure`.
     pub(crate) devices: u64,
     pub(crate) web_checked: u64,
-    /// The number of sites that send their findings, and of those that do not.
+    /// The number of sites that send their findings.
     pub(crate) sending_sites: u64,
+    /// The number of sites that do not.
     pub(crate) other_sites: u64,
     /// The sites that have more findings than they can send.
     pub(crate) truncated_sites: Vec<String>,
@@ -45,6 +46,7 @@ pub(crate) async fn exposure(scope: &ListScope) -> anyhow::Result<FleetExposure>
     if let Some(wanted) = scope.site.as_deref().map(fold_case) {
         reports.retain(|(site, _)| fold_case(site) == wanted);
     }
+
     let mut fleet = FleetExposure::default();
     for (site, report) in reports {
         let report = report.and_then(|report| SiteReport::decode(report.as_slice()).ok()).unwrap_or_default();
@@ -52,25 +54,29 @@ pub(crate) async fn exposure(scope: &ListScope) -> anyhow::Result<FleetExposure>
             fleet.other_sites += 1;
             continue;
         };
+
         fleet.sending_sites += 1;
         fleet.devices = fleet.devices.saturating_add(sent.devices);
         fleet.web_checked = fleet.web_checked.saturating_add(sent.web_checked);
         if report.truncated.iter().any(|field| field == "exposure") {
             fleet.truncated_sites.push(site.clone());
         }
+
         let query = DeviceQuery {
             site: Some(site),
             managed: scope.managed.unwrap_or_default(),
             order: DeviceOrder::Address,
             ..DeviceQuery::default()
         };
-        let (findings, lines) = (FindingsByDevice::new(sent), &mut fleet.lines);
+        let findings = FindingsByDevice::new(sent);
+        let lines = &mut fleet.lines;
         let listed = store.each_device(&query, |device| {
             lines.extend(findings.lines(&device.id, || JsonRow::of(device)));
             Ok(())
         });
         listed.await?;
     }
+
     fleet.lines.sort_by_key(|line| line.finding);
     Ok(fleet)
 }

@@ -43,7 +43,7 @@ pub(crate) struct DeviceFilter {
 }
 
 impl DeviceFilter {
-    /// The query for [`ListScope::caller`], without a limit. It fails for an unknown word.
+    /// The query for [`ListScope::caller`], without a limit. It fails for an unknown status or sort key.
     pub(crate) fn query(&self, scope: &ListScope) -> Result<DeviceQuery, ActionError> {
         let statuses = Status::ALL.iter().map(|status| (status.word(), *status));
         Ok(DeviceQuery {

@@ -1,4 +1,4 @@
-//! What needs attention: for each kind of work, how much there is and its first rows.
+//! The home page's summary of what needs attention: for each kind of work, its count and its first rows.
 
 use std::cmp::Reverse;
 
@@ -53,7 +53,7 @@ pub(crate) struct HomeSummary {
     pub(crate) all_sites: Vec<SiteLine>,
 }
 
-/// What needs attention in this handle's scope.
+/// Sums up what needs attention in the scope of `store`.
 pub(crate) async fn home(store: &AdminStore, now: Millis) -> Result<HomeSummary, ActionError> {
     let managed = DeviceQuery {
         managed: ManagedFilter::Yes,
@@ -61,31 +61,33 @@ pub(crate) async fn home(store: &AdminStore, now: Millis) -> Result<HomeSummary,
         limit: SUMMARY_ROWS,
         ..DeviceQuery::default()
     };
-    let silent = DeviceQuery { silent: true, order: DeviceOrder::Metered, ..managed.clone() };
+    let silent_query = DeviceQuery { silent: true, order: DeviceOrder::Metered, ..managed.clone() };
     let (mut all_sites, silent, new, supplies, alerts, meters) = tokio::try_join!(
         store.current_sites(now),
-        async { Ok::<_, ActionError>(store.devices(&silent).await?) },
+        async { Ok::<_, ActionError>(store.devices(&silent_query).await?) },
         devices_to_check(store, DeviceQuery { new: true, order: DeviceOrder::FirstSeen, ..managed.clone() }),
         supplies_due(store, now),
         async { Ok::<_, ActionError>(alerts_to_do(store, now).await?) },
         async { Ok::<_, ActionError>(meters_missing(store, now).await?) },
     )?;
+
     all_sites.sort_by_key(|site| {
         Reverse((site.overdue || site.fault.is_some(), site.nodes_down(), site.silent, site.problems.len()))
     });
     let silent = DevicesToCheck { count: all_sites.iter().map(|site| site.silent).sum(), first: silent };
-    let troubled = all_sites.iter().filter(|site| !site.problems.is_empty());
+    let with_problems = all_sites.iter().filter(|site| !site.problems.is_empty());
     let sites = SitesToCheck {
-        count: troubled.clone().count() as u64,
-        first: troubled.take(SUMMARY_ROWS as usize).cloned().collect(),
+        count: with_problems.clone().count() as u64,
+        first: with_problems.take(SUMMARY_ROWS as usize).cloned().collect(),
     };
+
     let undelivered_bills = undelivered_bills(store).await?;
     Ok(HomeSummary { undelivered_bills, sites, silent, supplies, alerts, meters, new, all_sites })
 }
 
 async fn devices_to_check(store: &AdminStore, query: DeviceQuery) -> Result<DevicesToCheck, ActionError> {
     let first = store.devices(&query).await?;
-    let is_all = first.len() < query.limit as usize;
-    let count = if is_all { first.len() as u64 } else { store.count_devices(&query).await? };
+    let is_complete = first.len() < query.limit as usize;
+    let count = if is_complete { first.len() as u64 } else { store.count_devices(&query).await? };
     Ok(DevicesToCheck { count, first })
 }

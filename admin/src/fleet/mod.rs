@@ -1,4 +1,4 @@
-//! Views across the devices of all sites, as pages, API and commands share them.
+//! Views across the devices of all sites, shared by pages, API and commands.
 //!
 //! `home` sums up what needs attention, and `filter` has the parameters of the device list. `history` has one
 //! device's pages and supply levels over time, `events` what happened to it, and `silence` why it does not report.

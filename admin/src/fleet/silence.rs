@@ -1,4 +1,5 @@
-//! Why a device does not report, in words. The first cause on the way from the Web Admin to the device is named.
+//! Explains why a device does not report. Of the causes along the path from the Web Admin to the device, it names the
+//! first.
 
 use jiff::tz::TimeZone;
 use quire_proto::reading::Status;
@@ -16,6 +17,7 @@ fn site_cause(site: &SiteLine, zone: &TimeZone) -> Option<String> {
     if site.state != "enrolled" {
         return Some("Its site was revoked, and sends nothing until it is connected again.".to_owned());
     }
+
     let since = local_time(site.last_message.as_ref().or(site.enrolled_at.as_ref())?, zone);
     site.overdue.then(|| {
         format!(

@@ -13,14 +13,15 @@ use crate::model::reading_id::SplitReadingId;
 use crate::store::faces::RENAME_FACE_SQL;
 use crate::store::reading_origins::id_number_sql;
 
-/// Begins the local name of a face whose pseudonym is not known.
+/// The prefix of the local name of a face whose pseudonym is not known.
 const LOCAL_PREFIX: &str = "forgotten:";
 
-/// Gives the readings of one face of the site's cluster another face name, and returns the number of their origins.
+/// Renames one face in the readings of the site's cluster. Returns the number of reading origins that changed.
 async fn rename(tx: &mut Transaction<'_, Any>, site: i64, from: &str, to: &str) -> Result<u64, sqlx::Error> {
     if from == to || to.is_empty() {
         return Ok(0);
     }
+
     let renamed = sqlx::query(RENAME_FACE_SQL).bind(strip_nul(to)).bind(site).bind(from);
     Ok(renamed.execute(&mut **tx).await?.rows_affected())
 }
@@ -50,6 +51,7 @@ pub(crate) async fn apply_anchors(
     if news.anchors.is_empty() {
         return Ok(());
     }
+
     let cluster_id = sqlx::query_scalar("SELECT cluster_id FROM sites WHERE key = $1");
     let cluster_id: Vec<u8> = cluster_id.bind(site).fetch_one(&mut **tx).await?;
 
@@ -68,19 +70,20 @@ pub(crate) async fn apply_anchors(
     Ok(())
 }
 
-/// Whether a reading that arrives again is the stored one of its id under another mask. If so, its face takes
-/// the name that the site now uses.
+/// Whether a reading that arrives `again` is the stored reading with the same id, sent under another mask. If so,
+/// renames the stored face to the name that the site now uses.
 pub(crate) async fn match_remasked(
     tx: &mut Transaction<'_, Any>,
     site: i64,
     (face, reading): (&str, &[u8]),
     again: &ReadingRow,
 ) -> Result<bool, sqlx::Error> {
-    let measured = |stored: &[u8]| {
+    let measurements = |stored: &[u8]| {
         let reading = convert::decode(stored).unwrap_or_default();
         let levels: Vec<_> = reading.supplies.iter().map(|supply| (supply.index, supply.level)).collect();
         (reading.counters, reading.status, levels)
     };
+
     let masks: i64 = sqlx::query_scalar(
         "SELECT count(*) FROM privacy p JOIN sites s ON s.key = p.site
          WHERE s.cluster_id = (SELECT cluster_id FROM sites WHERE key = $1)",
@@ -90,9 +93,10 @@ pub(crate) async fn match_remasked(
     .await?;
     // A mask that was set and lifted between two connections shows only in the pseudonyms.
     let was_masked = masks > 0 || again.face.starts_with(FACE_PSEUDONYM_PREFIX);
-    if !was_masked || measured(reading) != measured(&again.reading) {
+    if !was_masked || measurements(reading) != measurements(&again.reading) {
         return Ok(false);
     }
+
     rename(tx, site, face, &again.face).await?;
     Ok(true)
 }

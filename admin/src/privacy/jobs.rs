@@ -5,7 +5,7 @@ use sqlx::{Any, Transaction};
 
 use crate::privacy::tables::STEPS;
 
-/// What remains of an argument: at most its verb.
+/// The part of a job's argument that is kept: at most its verb.
 pub(super) fn forgotten_argument(kind: &str, argument: &str) -> String {
     match (kind, argument.split_once(' ')) {
         _ if argument.is_empty() => String::new(),
@@ -28,6 +28,7 @@ pub(super) async fn forget_input(
          WHERE key = $1",
     );
     update.bind(key).execute(&mut **tx).await?;
+
     if let Some(argument) = argument {
         let update = sqlx::query("UPDATE jobs SET argument = $1 WHERE key = $2");
         update.bind(argument).bind(key).execute(&mut **tx).await?;
@@ -35,8 +36,9 @@ pub(super) async fn forget_input(
     Ok(())
 }
 
-/// Call when a job ends. At a site with a mask, its options go, such as a typed name. So does its argument if the
-/// job is older than the mask: the forgetting had to leave it while the job was open.
+/// Call this when a job ends. At a site with a mask, it removes the job's options, such as a name that a user typed.
+/// It also removes the argument if the job is older than the mask, because the forgetting had to skip the job while it
+/// was open.
 pub(crate) async fn forget_closed(tx: &mut Transaction<'_, Any>, id: &str) -> Result<(), sqlx::Error> {
     let row = sqlx::query_as(
         "SELECT j.key, j.site, j.kind, substr(j.argument, 1, 100), j.created_at_ms, p.since_ms
@@ -45,13 +47,16 @@ pub(crate) async fn forget_closed(tx: &mut Transaction<'_, Any>, id: &str) -> Re
     );
     let row: Option<(i64, i64, String, String, i64, i64)> = row.bind(id).fetch_optional(&mut **tx).await?;
     let Some((key, site, kind, argument, created_at_ms, since_ms)) = row else { return Ok(()) };
+
     if created_at_ms > since_ms {
         return forget_input(tx, key, None).await;
     }
+
     forget_input(tx, key, Some(&forgotten_argument(&kind, &argument))).await?;
-    // Repeats the erasing of old rows from the database's files. The new step keeps one that is under way from
-    // ending the forgetting.
-    let again =
+
+    // The old row must be erased from the database's files too, so the last step of the forgetting runs again.
+    // Incrementing `step` keeps an erasure that is already under way from ending the forgetting.
+    let repeat =
         sqlx::query("UPDATE privacy SET forget = mask, step = step + 1 WHERE site = $1 AND step >= $2");
-    again.bind(site).bind(i64::try_from(STEPS.len()).unwrap_or(i64::MAX)).execute(&mut **tx).await.map(drop)
+    repeat.bind(site).bind(i64::try_from(STEPS.len()).unwrap_or(i64::MAX)).execute(&mut **tx).await.map(drop)
 }

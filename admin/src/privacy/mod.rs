@@ -1,4 +1,5 @@
-//! Sites' privacy masks at the Web Admin: it forgets what it has of a field once the site masks it.
+//! The Web Admin's side of sites' privacy masks: once a site masks a field, the Web Admin forgets the values that it
+//! has stored.
 //!
 //! A site names its mask in each `Hello`. This file records it and runs the forgetting, `tables` rewrites the
 //! rows, `jobs` removes what was entered for jobs, and `faces` follows the renaming of faces to their pseudonyms.
@@ -33,12 +34,12 @@ const READER_PAUSE: Duration = Duration::from_secs(2);
 /// Pause after a failure of the database.
 const RETRY_PAUSE: Duration = Duration::from_secs(10);
 
-/// What a site keeps from the Web Admin.
+/// Which fields a site withholds from the Web Admin.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SitePrivacy {
     /// The fields that it does not send.
     pub mask: PrivacyMask,
-    /// Whether the Web Admin is still removing what it had of them.
+    /// Whether the Web Admin is still removing its stored values of those fields.
     pub forgetting: bool,
 }
 
@@ -67,8 +68,8 @@ fn stored_mask(bits: i64) -> PrivacyMask {
     PrivacyMask::from_bits(u32::try_from(bits).unwrap_or(0))
 }
 
-/// Records the mask of a `Hello` for every site at which its cluster is or was last enrolled. A newly masked field starts the
-/// forgetting anew, and a field that is no longer masked is not forgotten any further.
+/// Records the mask of a `Hello` for every site at which its cluster is or was last enrolled. A newly masked field
+/// restarts the forgetting, and forgetting stops for a field that is no longer masked.
 pub(crate) async fn record_mask(
     tx: &mut Transaction<'_, Any>,
     site: i64,
@@ -83,21 +84,20 @@ pub(crate) async fn record_mask(
     .bind(site)
     .fetch_all(&mut **tx)
     .await?;
-    for (key, before, forget) in known.into_iter().filter(|(_, before, _)| *before != mask) {
-        let added = mask & !before;
-        let statement = match added {
-            0 => sqlx::query("UPDATE privacy SET mask = $1, forget = $2 WHERE site = $3"),
-            _ => sqlx::query(
+
+    for (key, old_mask, old_forget) in known.into_iter().filter(|(_, old_mask, _)| *old_mask != mask) {
+        let added = mask & !old_mask;
+        let forget = (old_forget | added) & mask;
+        if added == 0 {
+            let update = sqlx::query("UPDATE privacy SET mask = $1, forget = $2 WHERE site = $3");
+            update.bind(mask).bind(forget).bind(key).execute(&mut **tx).await?;
+        } else {
+            let restart = sqlx::query(
                 "INSERT INTO privacy (mask, forget, site, since_ms) VALUES ($1, $2, $3, $4)
                  ON CONFLICT (site) DO UPDATE SET mask = excluded.mask, forget = excluded.forget,
                      since_ms = excluded.since_ms, step = 0, after_key = 0, after_id = ''",
-            ),
-        };
-        let statement = statement.bind(mask).bind((forget | added) & mask).bind(key);
-        if added == 0 {
-            statement.execute(&mut **tx).await?;
-        } else {
-            statement.bind(int(now.0)?).execute(&mut **tx).await?;
+            );
+            restart.bind(mask).bind(forget).bind(key).bind(int(now.0)?).execute(&mut **tx).await?;
             tables::drop_report(tx, key).await?;
         }
     }
@@ -105,19 +105,13 @@ pub(crate) async fn record_mask(
 }
 
 /// The mask of a site, by its key.
-///
-/// # Errors
-/// [`AdminStoreError`] when the store fails.
 pub async fn site_privacy(store: &AdminStore, site: i64) -> Result<SitePrivacy, AdminStoreError> {
     let row = sqlx::query_as("SELECT mask, forget FROM privacy WHERE site = $1").bind(site);
     let (mask, forget): (i64, i64) = row.fetch_optional(&store.read).await?.unwrap_or_default();
     Ok(SitePrivacy { mask: stored_mask(mask), forgetting: forget != 0 })
 }
 
-/// The same by name; no mask for a site that is revoked or unknown.
-///
-/// # Errors
-/// [`AdminStoreError`] when the store fails.
+/// The mask of a site, by its name. A site that is revoked or unknown has none.
 pub async fn site_privacy_by_name(store: &AdminStore, name: &str) -> Result<SitePrivacy, AdminStoreError> {
     match store.site_key(name).await? {
         Some(site) => site_privacy(store, site).await,
@@ -125,7 +119,7 @@ pub async fn site_privacy_by_name(store: &AdminStore, name: &str) -> Result<Site
     }
 }
 
-/// Forgets one batch of one site's rows. False when there is nothing to do now.
+/// Forgets one batch of one site's rows. Returns false when there is nothing to do now.
 async fn forget_batch(store: &AdminStore) -> Result<bool, AdminStoreError> {
     let next =
         sqlx::query_as("SELECT site, step FROM privacy WHERE forget <> 0 ORDER BY step, since_ms LIMIT 1");
@@ -134,23 +128,35 @@ async fn forget_batch(store: &AdminStore) -> Result<bool, AdminStoreError> {
     if usize::try_from(step).is_ok_and(|step| step >= STEPS.len()) {
         return finish_forgetting(store, site, step).await;
     }
+
     let mut tx = store.begin().await?;
-    // Locks out the site's batches, and other servers that forget.
+    // The lock excludes the site's uploads, and other servers that run the forgetting.
     lock_site(&mut tx, site).await?;
     let row: ProgressRow =
         sqlx::query_as("SELECT forget, since_ms, step, after_key, after_id FROM privacy WHERE site = $1")
             .bind(site)
             .fetch_one(&mut *tx)
             .await?;
-    let step = usize::try_from(row.step).ok().and_then(|step| STEPS.get(step));
-    let Some(step) = step.filter(|_| row.forget != 0) else { return Ok(true) };
-    let after = ForgetCursor { key: row.after_key, id: row.after_id };
-    let (mask, since_ms, bundles) = (stored_mask(row.forget), row.since_ms, store.bundles.as_path());
-    let next = Forgetting { tx: &mut tx, site, mask, since_ms, after, bundles }.run(*step).await?;
-    let step = row.step + i64::from(next.is_none());
-    let next = next.unwrap_or_default();
+    if row.forget == 0 {
+        return Ok(true);
+    }
+    let Some(step) = usize::try_from(row.step).ok().and_then(|step| STEPS.get(step)) else { return Ok(true) };
+
+    let forgetting = Forgetting {
+        tx: &mut tx,
+        site,
+        mask: stored_mask(row.forget),
+        since_ms: row.since_ms,
+        after: ForgetCursor { key: row.after_key, id: row.after_id },
+        bundles: store.bundles.as_path(),
+    };
+    let (next_step, next) = match forgetting.run(*step).await? {
+        Some(cursor) => (row.step, cursor),
+        None => (row.step + 1, ForgetCursor::default()),
+    };
+
     sqlx::query("UPDATE privacy SET step = $1, after_key = $2, after_id = $3 WHERE site = $4")
-        .bind(step)
+        .bind(next_step)
         .bind(next.key)
         .bind(next.id)
         .bind(site)
@@ -161,12 +167,14 @@ async fn forget_batch(store: &AdminStore) -> Result<bool, AdminStoreError> {
     Ok(true)
 }
 
-/// Removes the old rows from the database's files. False while a reader still needs them.
+/// Erases the old rows from the database's files, and ends the forgetting. Returns false while a reader still needs
+/// them.
 async fn finish_forgetting(store: &AdminStore, site: i64, step: i64) -> Result<bool, AdminStoreError> {
     if !store.erase_old_rows().await? {
         tokio::time::sleep(READER_PAUSE).await;
         return Ok(false);
     }
+
     let done = sqlx::query("UPDATE privacy SET forget = 0 WHERE site = $1 AND step = $2");
     store.execute(done.bind(site).bind(step)).await?;
     tracing::info!(site, "the fields that a site masks are forgotten");
@@ -179,7 +187,7 @@ pub(crate) async fn run_forgetting(
     store: AdminStore,
     stop: CancellationToken,
 ) -> (&'static str, anyhow::Result<()>) {
-    let forgetting = async {
+    let forget_loop = async {
         loop {
             let pause = match forget_batch(&store).await {
                 Ok(true) => BATCH_PAUSE,
@@ -192,6 +200,7 @@ pub(crate) async fn run_forgetting(
             tokio::time::sleep(pause).await;
         }
     };
-    stop.run_until_cancelled(forgetting).await;
+
+    stop.run_until_cancelled(forget_loop).await;
     ("privacy", Ok(()))
 }

@@ -1,4 +1,4 @@
-//! The steps of forgetting: for each table, the rewriting of one batch of a site's rows.
+//! The steps of forgetting. Each step rewrites a site's rows in one table, one batch per transaction.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -23,7 +23,7 @@ use crate::{alerts, supplies};
 
 /// Rows that one transaction examines.
 const BATCH_ROWS: i64 = 200;
-/// Origins of readings after which a transaction renames no further face.
+/// A transaction renames no further face once it has changed this many reading origins.
 const MAX_RENAMED_ORIGINS: u64 = 2_000;
 /// Replaces the result of a job that ended before the mask was set.
 pub(crate) const FORGOTTEN_RESULT: &str = "Removed by the site's privacy settings.";
@@ -42,9 +42,9 @@ pub(super) enum ForgetStep {
     Readings,
 }
 
-/// The order, whose positions are stored. Readings come late, because earlier steps take the values to search
-/// for from them. Devices and bills come again, because a merge or a month's end may have copied from a row that
-/// was not rewritten yet.
+/// The order of the steps. The database stores an index into it. Readings come late, because earlier steps take from
+/// them the values to search for. Devices and bills come twice, because a merge or a month's end may have copied from
+/// a row that was not rewritten yet.
 pub(super) const STEPS: [ForgetStep; 11] = [
     ForgetStep::Bundles,
     ForgetStep::Jobs,
@@ -59,7 +59,7 @@ pub(super) const STEPS: [ForgetStep; 11] = [
     ForgetStep::Bills,
 ];
 
-/// The last row that a step has done.
+/// The last row that a step has processed.
 #[derive(Debug, Default)]
 pub(super) struct ForgetCursor {
     pub(super) key: i64,
@@ -87,14 +87,19 @@ struct LabelRow {
 }
 
 impl LabelRow {
-    /// Name, location and asset number after masking.
+    /// Adds the labels to `values`, and returns the name, location and asset number after masking.
     fn masked(&self, values: &mut MaskedValues) -> [Option<String>; 3] {
         let labels = [("name", &self.name), ("location", &self.location), ("asset", &self.asset)];
         for (field, value) in labels {
             values.add_field(field, value.as_deref().unwrap_or_default());
         }
+
         labels.map(|(field, value)| {
-            value.as_deref().filter(|_| !values.mask().covers(field)).map(|value| values.redact(value))
+            if values.mask().covers(field) {
+                None
+            } else {
+                value.as_deref().map(|value| values.redact(value))
+            }
         })
     }
 }
@@ -122,7 +127,7 @@ pub(super) struct Forgetting<'t> {
     pub(super) tx: &'t mut Transaction<'static, Any>,
     pub(super) site: i64,
     pub(super) mask: PrivacyMask,
-    /// What arrived after this time was masked by the site.
+    /// The site itself has masked everything that arrived after this time.
     pub(super) since_ms: i64,
     pub(super) after: ForgetCursor,
     pub(super) bundles: &'t Path,
@@ -131,20 +136,21 @@ pub(super) struct Forgetting<'t> {
 impl Forgetting<'_> {
     pub(super) async fn run(mut self, step: ForgetStep) -> BatchEnd {
         match step {
-            ForgetStep::Bundles => self.bundles().await,
-            ForgetStep::Jobs => self.jobs().await,
-            ForgetStep::Devices => self.devices().await,
-            ForgetStep::Typed => self.typed().await,
-            ForgetStep::Alerts => self.alerts().await,
-            ForgetStep::Bills => self.bills().await,
-            ForgetStep::Conflicts => self.conflicts().await,
-            ForgetStep::Faces => self.faces().await,
-            ForgetStep::Readings => self.readings().await,
+            ForgetStep::Bundles => self.delete_bundles().await,
+            ForgetStep::Jobs => self.clear_jobs().await,
+            ForgetStep::Devices => self.mask_devices().await,
+            ForgetStep::Typed => self.mask_typed_labels().await,
+            ForgetStep::Alerts => self.mask_alerts().await,
+            ForgetStep::Bills => self.mask_bills().await,
+            ForgetStep::Conflicts => self.mask_conflicts().await,
+            ForgetStep::Faces => self.rename_faces().await,
+            ForgetStep::Readings => self.mask_readings().await,
         }
     }
 
-    /// The next rows after the cursor's key. The statement takes the site, that key and the limit.
-    async fn by_key<R>(&mut self, sql: &'static str) -> Result<Vec<R>, sqlx::Error>
+    /// Loads the next batch of rows after the cursor's key. The parameters of `sql` are the site, that key and the
+    /// limit.
+    async fn rows_after_key<R>(&mut self, sql: &'static str) -> Result<Vec<R>, sqlx::Error>
     where
         R: for<'r> sqlx::FromRow<'r, sqlx::any::AnyRow> + Send + Unpin,
     {
@@ -156,8 +162,8 @@ impl Forgetting<'_> {
             .await
     }
 
-    /// The same after the cursor's id.
-    async fn by_id<R>(&mut self, sql: &'static str) -> Result<Vec<R>, sqlx::Error>
+    /// Like [`Self::rows_after_key`], for tables that are ordered by a text id.
+    async fn rows_after_id<R>(&mut self, sql: &'static str) -> Result<Vec<R>, sqlx::Error>
     where
         R: for<'r> sqlx::FromRow<'r, sqlx::any::AnyRow> + Send + Unpin,
     {
@@ -165,8 +171,8 @@ impl Forgetting<'_> {
         sqlx::query_as(sql).bind(self.site).bind(after).bind(BATCH_ROWS).fetch_all(&mut **self.tx).await
     }
 
-    /// The masked values of a device, by its last reading from before the mask.
-    async fn values_of(&mut self, device: &str) -> Result<MaskedValues, sqlx::Error> {
+    /// The values of a device that must be masked, taken from its last reading before the mask was set.
+    async fn masked_values_of(&mut self, device: &str) -> Result<MaskedValues, sqlx::Error> {
         let last: Option<(String, Vec<u8>)> = sqlx::query_as(concat!(
             "SELECT address, reading FROM packed_readings WHERE ",
             of_device_sql!("$1", "$2"),
@@ -178,6 +184,7 @@ impl Forgetting<'_> {
         .fetch_optional(&mut **self.tx)
         .await?;
         let (address, reading) = last.unwrap_or_default();
+
         let mut values = MaskedValues::new(self.mask);
         values.add_address(&address);
         values.add_facts(&convert::facts_of(&unpack(reading)).unwrap_or_default());
@@ -185,47 +192,57 @@ impl Forgetting<'_> {
     }
 
     /// A bundle cannot be masked afterwards, so it is deleted.
-    async fn bundles(&mut self) -> BatchEnd {
+    async fn delete_bundles(&mut self) -> BatchEnd {
         let rows: Vec<(i64, String, i64)> = self
-            .by_key("SELECT key, id, received_at_ms FROM bundles WHERE site = $1 AND key > $2 ORDER BY key LIMIT $3")
+            .rows_after_key("SELECT key, id, received_at_ms FROM bundles WHERE site = $1 AND key > $2 ORDER BY key LIMIT $3")
             .await?;
+
         for (key, id, _) in rows.iter().filter(|(_, _, received_at_ms)| *received_at_ms <= self.since_ms) {
-            remove_file(&self.bundles.join(bundle_file_name(id)))?;
+            remove_if_exists(&self.bundles.join(bundle_file_name(id)))?;
             sqlx::query("DELETE FROM bundles WHERE key = $1").bind(*key).execute(&mut **self.tx).await?;
         }
+
         Ok(rows.last().map(|row| after_key(row.0)))
     }
 
-    /// Arguments and results are free text and may quote any device, so they are removed whole.
-    async fn jobs(&mut self) -> BatchEnd {
+    /// Arguments and results are free text and may quote any device, so they are removed entirely.
+    async fn clear_jobs(&mut self) -> BatchEnd {
         let rows: Vec<(i64, String, String, String, Option<i64>)> = self
-            .by_key(
+            .rows_after_key(
                 "SELECT key, id, kind, substr(argument, 1, 100), closed_at_ms FROM jobs
                  WHERE site = $1 AND key > $2 AND kind NOT IN ('update', 'service-mode', 'script', 'profile') ORDER BY key LIMIT $3",
             )
             .await?;
-        for (key, id, kind, argument, _) in
-            rows.iter().filter(|row| row.4.is_some_and(|at| at <= self.since_ms))
-        {
-            remove_file(&self.bundles.join(format!("{id}.part")))?;
+
+        for (key, id, kind, argument, closed_at_ms) in &rows {
+            if closed_at_ms.is_none_or(|at_ms| at_ms > self.since_ms) {
+                continue;
+            }
+
+            remove_if_exists(&self.bundles.join(format!("{id}.part")))?;
             jobs::forget_input(self.tx, *key, Some(&jobs::forgotten_argument(kind, argument))).await?;
             let update = sqlx::query("UPDATE jobs SET detail = $1, coded = NULL WHERE key = $2");
             update.bind(FORGOTTEN_RESULT).bind(*key).execute(&mut **self.tx).await?;
         }
+
         Ok(rows.last().map(|row| after_key(row.0)))
     }
 
-    async fn devices(&mut self) -> BatchEnd {
+    async fn mask_devices(&mut self) -> BatchEnd {
         let rows: Vec<(String, String, String, String, Vec<u8>)> = self
-            .by_id("SELECT id, zone, unit, address, reading FROM devices WHERE site = $1 AND id > $2 ORDER BY id LIMIT $3")
+            .rows_after_id("SELECT id, zone, unit, address, reading FROM devices WHERE site = $1 AND id > $2 ORDER BY id LIMIT $3")
             .await?;
         let last = rows.last().map(|row| after_id(&row.0));
-        self.service_notes(last.as_ref()).await?;
+
+        self.mask_service_notes(last.as_ref()).await?;
+
         for (id, zone, unit, address, reading) in rows {
             let Some(row) = self.masked_row(unit, address, reading) else { continue };
             let reading = convert::decode(&row.reading).unwrap_or_default();
-            let (facts, search) = (&reading.facts, device_search_text(&id, &zone, &reading));
-            let (address, octets) = host_and_sort_key(&row.address);
+            let facts = &reading.facts;
+            let search = device_search_text(&id, &zone, &reading);
+            let (address, sort_key) = host_and_sort_key(&row.address);
+
             let mut update = sqlx::query(
                 "UPDATE devices SET model = $1, serial = $2, name = $3, location = $4, asset = $5, unit = $6,
                      address = $7, octets = $8, search = $9, reading = $10
@@ -234,22 +251,25 @@ impl Forgetting<'_> {
             for text in [&facts.model, &facts.serial, &facts.name, &facts.location, &facts.asset] {
                 update = update.bind(text.as_deref().map(strip_nul));
             }
-            let update = update.bind(row.unit).bind(address).bind(octets).bind(search);
+            let update = update.bind(row.unit).bind(address).bind(sort_key).bind(search);
+
             supplies::forget_names(self.tx, self.site, &id).await?;
             update.bind(row.reading.to_vec()).bind(self.site).bind(id).execute(&mut **self.tx).await?;
         }
+
         Ok(last)
     }
 
-    /// The notes of the devices from the cursor up to `last`, manual ones included.
-    async fn service_notes(&mut self, last: Option<&ForgetCursor>) -> Result<(), sqlx::Error> {
+    /// Masks the service notes of the devices after the cursor up to `last`, including manually added devices.
+    async fn mask_service_notes(&mut self, last: Option<&ForgetCursor>) -> Result<(), sqlx::Error> {
         let rows = sqlx::query_as::<_, (i64, String, String)>(
             "SELECT key, device, note FROM service_notes WHERE site = $1 AND device > $2 AND ($3 = '' OR device <= $3)",
         );
         let rows =
             rows.bind(self.site).bind(self.after.id.clone()).bind(last.map_or("", |last| last.id.as_str()));
+
         for (key, device, note) in rows.fetch_all(&mut **self.tx).await? {
-            let note = self.values_of(&device).await?.redact(&note);
+            let note = self.masked_values_of(&device).await?.redact(&note);
             let update = sqlx::query("UPDATE service_notes SET note = $1 WHERE key = $2");
             update.bind(note).bind(key).execute(&mut **self.tx).await?;
         }
@@ -258,23 +278,24 @@ impl Forgetting<'_> {
 
     /// A reading with its unit and address after masking; `None` if that changes nothing.
     fn masked_row(&self, unit: String, address: String, reading: Vec<u8>) -> Option<ReadingRow> {
-        let clear = ReadingRow { unit, address, reading: reading.into(), ..ReadingRow::default() };
-        let mut row = clear.clone();
+        let unmasked = ReadingRow { unit, address, reading: reading.into(), ..ReadingRow::default() };
+        let mut row = unmasked.clone();
         mask_row(&MaskedValues::new(self.mask), &mut row);
-        (row != clear).then_some(row)
+        (row != unmasked).then_some(row)
     }
 
-    async fn typed(&mut self) -> BatchEnd {
+    async fn mask_typed_labels(&mut self) -> BatchEnd {
         let rows: Vec<LabelRow> = self
-            .by_id(
+            .rows_after_id(
                 "SELECT device, name, location, asset FROM typed WHERE site = $1 AND device > $2
                  ORDER BY device LIMIT $3",
             )
             .await?;
+
         for row in
             rows.iter().filter(|row| row.name.is_some() || row.location.is_some() || row.asset.is_some())
         {
-            let labels = row.masked(&mut self.values_of(&row.device).await?);
+            let labels = row.masked(&mut self.masked_values_of(&row.device).await?);
             let mut update = sqlx::query(
                 "UPDATE typed SET search = $1, name = $2, location = $3, asset = $4 WHERE site = $5 AND device = $6",
             );
@@ -284,20 +305,23 @@ impl Forgetting<'_> {
             }
             update.bind(self.site).bind(&row.device).execute(&mut **self.tx).await?;
         }
+
         Ok(rows.last().map(|row| after_id(&row.device)))
     }
 
-    async fn alerts(&mut self) -> BatchEnd {
+    async fn mask_alerts(&mut self) -> BatchEnd {
         let rows: Vec<(String, String, String, String, String, String)> = self
-            .by_id(
+            .rows_after_id(
                 "SELECT id, device, subject, what, why, notes FROM alerts WHERE site = $1 AND id > $2 ORDER BY id LIMIT $3",
             )
             .await?;
         let last = rows.last().map(|row| after_id(&row.0));
+
         for (id, device, subject, what, why, notes) in rows {
-            let values = self.values_of(&device).await?;
+            let values = self.masked_values_of(&device).await?;
             let mut alert = AlertNews { device, subject, what, why, ..AlertNews::default() };
             mask_alert(&values, &mut alert);
+
             let update = sqlx::query(
                 "UPDATE alerts SET subject = $1, what = $2, why = $3, notes = $4 WHERE site = $5 AND id = $6",
             );
@@ -305,10 +329,11 @@ impl Forgetting<'_> {
             let update = update.bind(alerts::redact_notes(&values, &notes));
             update.bind(self.site).bind(id).execute(&mut **self.tx).await?;
         }
+
         Ok(last)
     }
 
-    async fn bills(&mut self) -> BatchEnd {
+    async fn mask_bills(&mut self) -> BatchEnd {
         let rows: Vec<BillLabelRow> = sqlx::query_as(
             "SELECT until_ms, device, serial, model, name, location, asset FROM bills
              WHERE site = $1 AND until_ms >= $2 AND (until_ms > $2 OR device > $3) ORDER BY until_ms, device LIMIT $4",
@@ -319,10 +344,12 @@ impl Forgetting<'_> {
         .bind(BATCH_ROWS)
         .fetch_all(&mut **self.tx)
         .await?;
+
         for row in &rows {
-            let mut values = self.values_of(&row.labels.device).await?;
+            let mut values = self.masked_values_of(&row.labels.device).await?;
             let serial = row.serial.clone().filter(|serial| !values.is_masked_serial(serial));
             let model = row.model.as_deref().map(|model| values.redact_known(model));
+
             let mut update = sqlx::query(
                 "UPDATE bills SET serial = $1, model = $2, name = $3, location = $4, asset = $5
                  WHERE until_ms = $6 AND site = $7 AND device = $8",
@@ -337,40 +364,47 @@ impl Forgetting<'_> {
                 .execute(&mut **self.tx)
                 .await?;
         }
+
         Ok(rows.last().map(|row| ForgetCursor { key: row.until_ms, id: row.labels.device.clone() }))
     }
 
-    /// The table has no key, and several rows may have one number.
-    async fn conflicts(&mut self) -> BatchEnd {
+    /// The table has no key, and several rows may have the same sequence number.
+    async fn mask_conflicts(&mut self) -> BatchEnd {
         let rows: Vec<(i64, Vec<u8>)> = self
-            .by_key(
+            .rows_after_key(
                 "SELECT seq, entry FROM conflicts WHERE site = $1 AND seq IN
                      (SELECT seq FROM conflicts WHERE site = $1 AND seq > $2 ORDER BY seq LIMIT $3)
                  ORDER BY seq",
             )
             .await?;
+
         for (seq, stored) in &rows {
             let mut entry = OutboxEntry::decode(stored.as_slice()).unwrap_or_default();
             mask_entry(&MaskedValues::new(self.mask), &mut entry);
-            if let Some(row) = entry.row.as_mut().filter(|row| !faces::is_opaque(&row.face)) {
+            if let Some(row) = entry.row.as_mut()
+                && !faces::is_opaque(&row.face)
+            {
                 row.face.clear();
             }
+
             let update =
                 sqlx::query("UPDATE conflicts SET entry = $1 WHERE site = $2 AND seq = $3 AND entry = $4");
             let update = update.bind(entry.encode_to_vec()).bind(self.site).bind(*seq).bind(stored.clone());
             update.execute(&mut **self.tx).await?;
         }
+
         Ok(rows.last().map(|row| after_key(row.0)))
     }
 
-    async fn faces(&mut self) -> BatchEnd {
+    async fn rename_faces(&mut self) -> BatchEnd {
         let rows: Vec<(i64, String)> = self
-            .by_key(concat!(
+            .rows_after_key(concat!(
                 "SELECT key, face FROM packed_readings WHERE ",
                 site_after_key_sql!(),
                 " LIMIT $3"
             ))
             .await?;
+
         let mut renamed = 0;
         for (key, face) in &rows {
             renamed += faces::forget(self.tx, self.site, face, *key).await?;
@@ -378,22 +412,25 @@ impl Forgetting<'_> {
                 return Ok(Some(after_key(*key)));
             }
         }
+
         Ok(last_if_full(&rows).map(|row| after_key(row.0)))
     }
 
-    async fn readings(&mut self) -> BatchEnd {
+    async fn mask_readings(&mut self) -> BatchEnd {
         let rows: Vec<(i64, String, String, Vec<u8>)> = self
-            .by_key(concat!(
+            .rows_after_key(concat!(
                 "SELECT key, unit, address, reading FROM packed_readings WHERE ",
                 site_after_key_sql!(),
                 " LIMIT $3"
             ))
             .await?;
         let last = last_if_full(&rows).map(|row| after_key(row.0));
+
         for (key, unit, address, reading) in rows {
             let Some(row) = self.masked_row(unit, address, unpack(reading)) else { continue };
             rewrite_reading(self.tx, self.site, key, &row).await?;
         }
+
         if last.is_none() {
             delete_unused_origins(self.tx, self.site).await?;
         }
@@ -401,12 +438,14 @@ impl Forgetting<'_> {
     }
 }
 
-/// The last row of a full batch. A short batch ends the step, or a busy site would always have another reading.
+/// The last row of a full batch. A short batch ends the step: otherwise a busy site would always have one more
+/// reading, and the step would never end.
 fn last_if_full<R>(rows: &[R]) -> Option<&R> {
-    rows.last().filter(|_| usize::try_from(BATCH_ROWS).is_ok_and(|limit| rows.len() == limit))
+    let is_full = usize::try_from(BATCH_ROWS).is_ok_and(|limit| rows.len() == limit);
+    if is_full { rows.last() } else { None }
 }
 
-fn remove_file(path: &Path) -> Result<(), AdminStoreError> {
+fn remove_if_exists(path: &Path) -> Result<(), AdminStoreError> {
     match std::fs::remove_file(path) {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(sqlx::Error::Io(error).into()),
         _ => Ok(()),

@@ -56,7 +56,7 @@ pub struct ReleaseLine {
 pub(crate) struct StoredRelease {
     pub(crate) manifest: ReleaseManifest,
     pub(crate) is_expired: bool,
-    /// Whether this server has them.
+    /// Whether this server has the release's files.
     pub(crate) has_files: bool,
     added_at_ms: i64,
 }
@@ -105,13 +105,16 @@ pub(crate) async fn stored_releases(
         "SELECT manifest, signature, added_at_ms FROM releases WHERE $1 IS NULL OR version = $1 ORDER BY platform",
     );
     let rows: Vec<(Vec<u8>, Vec<u8>, i64)> = rows.bind(version.map(strip_nul)).fetch_all(&store.read).await?;
-    let is_there =
-        |file: &ReleaseFile| file_path(&store.dir, file).metadata().is_ok_and(|it| it.len() == file.length);
+
+    let is_on_disk = |file: &ReleaseFile| {
+        file_path(&store.dir, file).metadata().is_ok_and(|metadata| metadata.len() == file.length)
+    };
     let parse = |(manifest, signature, added_at_ms)| {
         let manifest = SignedManifest { manifest, signature }.parse().ok()?;
-        let has_files = manifest.files().all(is_there);
+        let has_files = manifest.files().all(is_on_disk);
         Some(StoredRelease { is_expired: is_expired(&manifest, now), has_files, manifest, added_at_ms })
     };
+
     let mut releases: Vec<StoredRelease> = rows.into_iter().filter_map(parse).collect();
     releases.sort_by(|one, other| other.manifest.version.cmp(&one.manifest.version));
     Ok(releases)
@@ -130,7 +133,9 @@ pub(crate) async fn known_keys(
     store: &AdminStore,
     now: Millis,
 ) -> Result<Vec<PublisherKey>, AdminStoreError> {
-    let (releases, mut keys) = (stored_releases(store, None, now).await?, Vec::new());
+    let releases = stored_releases(store, None, now).await?;
+
+    let mut keys = Vec::new();
     for StoredRelease { manifest, .. } in releases.iter().rev() {
         keys = manifest.keys_after(&keys);
         keys.push(manifest.publisher);
@@ -150,8 +155,8 @@ pub(super) async fn audit(
     store.audit_in(tx, AuditEvent { action, target: version, detail, concerns: &CustomerScope::All }).await
 }
 
-/// Adds all manifests of a directory with their files, and returns them. A known release may come again with another
-/// expiry or key, but not with other files: sites may have downloaded a part of them.
+/// Adds all manifests of a directory with their files, and returns them. A known release may be added again with
+/// another expiry or key, but not with other files: sites may have downloaded a part of them.
 ///
 /// # Errors
 /// For a manifest or file that is damaged, expired or differs from the stored one, and when the disk or the store fails.
@@ -162,24 +167,14 @@ pub async fn add_release(
 ) -> anyhow::Result<Vec<ReleaseManifest>> {
     let releases = as_caller(directory, || read_directory(directory))?;
     for DirectoryRelease { manifest, .. } in &releases {
-        let ReleaseManifest { version, platform, expires, .. } = manifest;
-        ensure!(
-            !is_expired(manifest, now),
-            "release {version} for {platform} expired at {expires}: get a new manifest from its publisher"
-        );
-        let known = stored_releases(store, Some(&version.to_string()), now).await?;
-        ensure!(
-            known
-                .iter()
-                .all(|known| known.manifest.platform != *platform
-                    || known.manifest.files().eq(manifest.files())),
-            "release {version} for {platform} is stored with other files: give the new build its own version, or run `release remove {version}` first"
-        );
+        check_addable(store, manifest, now).await?;
     }
+
     for file in releases.iter().flat_map(|release| release.manifest.files()) {
         copy_file(directory, &store.dir, file)
             .with_context(|| format!("copy {} to {}", file.name, store.dir.join(FOLDER).display()))?;
     }
+
     let mut tx = store.begin().await?;
     for DirectoryRelease { signed, manifest } in &releases {
         let version = manifest.version.to_string();
@@ -194,36 +189,52 @@ pub async fn add_release(
         .bind(int(now.0)?)
         .execute(&mut *tx)
         .await?;
-        audit(
-            store,
-            &mut tx,
-            "release.add",
-            &version,
-            &format!("{}, signed by {}", manifest.platform, manifest.publisher),
-        )
-        .await?;
+
+        let detail = format!("{}, signed by {}", manifest.platform, manifest.publisher);
+        audit(store, &mut tx, "release.add", &version, &detail).await?;
     }
+
     tx.commit().await?;
     store.notify_changed();
     Ok(releases.into_iter().map(|release| release.manifest).collect())
+}
+
+/// Fails if a release has expired, or is stored with other files.
+async fn check_addable(store: &AdminStore, manifest: &ReleaseManifest, now: Millis) -> anyhow::Result<()> {
+    let ReleaseManifest { version, platform, expires, .. } = manifest;
+    ensure!(
+        !is_expired(manifest, now),
+        "release {version} for {platform} expired at {expires}: get a new manifest from its publisher"
+    );
+
+    let stored = stored_releases(store, Some(&version.to_string()), now).await?;
+    let mut same_platform = stored.iter().filter(|release| release.manifest.platform == *platform);
+    ensure!(
+        same_platform.all(|release| release.manifest.files().eq(manifest.files())),
+        "release {version} for {platform} is stored with other files: give the new build its own version, or run `release remove {version}` first"
+    );
+    Ok(())
 }
 
 /// Copies a file atomically, so that no site reads a partial one.
 fn copy_file(from: &Path, dir: &Path, file: &ReleaseFile) -> anyhow::Result<()> {
     let folder = dir.join(FOLDER);
     fs::create_dir_all(&folder)?;
+
     let mut copy = tempfile::NamedTempFile::new_in(&folder)?;
     io::copy(&mut as_caller(from, || File::open(from.join(&file.name)))?, copy.as_file_mut())?;
     copy.as_file().sync_all()?;
     file.verify(copy.reopen()?)?;
+
     copy.persist(file_path(dir, file))?;
     Ok(File::open(&folder)?.sync_all()?)
 }
 
-/// Removes a version, and this server's files that no other version has.
+/// Removes a version, and those of its files on this server that no other version uses.
 pub(crate) async fn remove_release(store: &AdminStore, version: &str, now: Millis) -> anyhow::Result<()> {
     let removed = stored_releases(store, Some(version), now).await?;
     ensure!(!removed.is_empty(), "no release `{version}`: `release list` names them");
+
     let mut tx = store.begin().await?;
     let delete = sqlx::query(
         "DELETE FROM releases WHERE version = $1 AND NOT EXISTS
@@ -233,11 +244,13 @@ pub(crate) async fn remove_release(store: &AdminStore, version: &str, now: Milli
     ensure!(deleted > 0, "release {version} is being rolled out: run `rollout cancel` first");
     audit(store, &mut tx, "release.remove", version, "").await?;
     tx.commit().await?;
+
     let kept = stored_releases(store, None, now).await?;
     for file in removed.iter().flat_map(|release| release.manifest.files()) {
         let path = file_path(&store.dir, file);
-        if path.exists() && kept.iter().flat_map(|it| it.manifest.files()).all(|it| it.sha256 != file.sha256)
-        {
+        let is_shared =
+            kept.iter().flat_map(|release| release.manifest.files()).any(|other| other.sha256 == file.sha256);
+        if !is_shared && path.exists() {
             fs::remove_file(&path).with_context(|| format!("remove {}", path.display()))?;
         }
     }
@@ -249,8 +262,10 @@ pub(crate) async fn read_chunk(
     store: &AdminStore,
     request: &ReleaseRequest,
 ) -> Result<ReleaseChunk, AdminStoreError> {
-    let (offset, length) = (request.offset, request.length.min(MAX_CHUNK_BYTES));
+    let offset = request.offset;
+    let length = request.length.min(MAX_CHUNK_BYTES);
     let refuse = |why: &str| Ok(ReleaseChunk { offset, error: why.to_owned(), ..ReleaseChunk::default() });
+
     let row = sqlx::query_as("SELECT manifest, signature FROM releases WHERE version = $1 AND platform = $2");
     let row: Option<(Vec<u8>, Vec<u8>)> = row
         .bind(strip_nul(&request.version))
@@ -265,12 +280,15 @@ pub(crate) async fn read_chunk(
     if offset >= manifest.program.length {
         return refuse("the site asked for bytes beyond the end of the file");
     }
+
     let path = file_path(&store.dir, &manifest.program);
     let read = tokio::task::spawn_blocking(move || {
-        let (mut file, mut data) = (File::open(path)?, Vec::with_capacity(length as usize));
+        let mut file = File::open(path)?;
+        let mut data = Vec::with_capacity(length as usize);
         file.seek(SeekFrom::Start(offset))?;
         file.take(length.into()).read_to_end(&mut data).map(|_| data)
     });
+
     match read.await.unwrap_or_else(|error| Err(io::Error::other(error))) {
         Ok(data) => Ok(ReleaseChunk { offset, data: data.into(), ..ReleaseChunk::default() }),
         Err(error) => {

@@ -28,8 +28,8 @@ impl OfferedInstaller {
     }
 }
 
-/// The releases that may be installed, best first: a release whose roll-out is unfinished comes last, and one that stopped
-/// its roll-out is left out.
+/// The releases that may be installed, best first. A release whose roll-out is unfinished comes last, and one whose
+/// roll-out was stopped by a site is left out.
 pub(crate) async fn installable(
     store: &AdminStore,
     now: Millis,
@@ -39,17 +39,21 @@ pub(crate) async fn installable(
          WHERE state <> 'done' AND number IN (SELECT max(number) FROM rollouts GROUP BY version)",
     );
     let unfinished: Vec<(String, i64)> = unfinished.fetch_all(&store.read).await?;
+    // `None` if the release has no unfinished roll-out.
     let is_stopped = |release: &StoredRelease| {
         let version = release.manifest.version.to_string();
-        unfinished.iter().find(|it| it.0 == version).map(|it| it.1 != 0)
+        unfinished.iter().find(|(other, _)| *other == version).map(|(_, stopped_by)| *stopped_by != 0)
     };
+
     let mut releases = stored_releases(store, None, now).await?;
-    releases.retain(|it| it.is_ready() && it.manifest.installer.is_some() && is_stopped(it) != Some(true));
+    releases.retain(|release| {
+        release.is_ready() && release.manifest.installer.is_some() && is_stopped(release) != Some(true)
+    });
     releases.sort_by_key(is_stopped);
     Ok(releases)
 }
 
-/// The best package for each system. The files are served below `downloads`.
+/// The best package for each operating system. `downloads` is the URL under which the files are served.
 pub(crate) async fn offered_installers(
     store: &AdminStore,
     downloads: &str,
@@ -63,14 +67,18 @@ pub(crate) async fn offered_installers(
                 .to_owned(),
         ));
     }
+
     let releases = installable(store, now).await?;
     let offer = |(platform, is_windows): (&str, bool)| {
-        let manifest = &releases.iter().find(|it| it.manifest.platform == platform)?.manifest;
-        let (file, publisher) = (manifest.installer.clone()?, manifest.publisher);
+        let manifest = &releases.iter().find(|release| release.manifest.platform == platform)?.manifest;
+        let file = manifest.installer.clone()?;
+        let publisher = manifest.publisher;
         let url = format!("{downloads}/{}", file.name);
-        let write = if is_windows { powershell_command } else { shell_command };
+
+        let build_command = if is_windows { powershell_command } else { shell_command };
         let spare = manifest.spare.map(|key| format!(" --key {key}")).unwrap_or_default();
-        let command = write(&url, &file.sha256, &format!("--key {publisher}{spare}"), connect);
+        let command = build_command(&url, &file.sha256, &format!("--key {publisher}{spare}"), connect);
+
         Some(OfferedInstaller {
             is_windows,
             version: manifest.version.clone(),
@@ -84,7 +92,7 @@ pub(crate) async fn offered_installers(
     Ok([("x86_64-linux", false), ("x86_64-windows", true)].into_iter().filter_map(offer).collect())
 }
 
-/// For root or a user of sudo. It can be repeated after any failed step.
+/// The install command for Debian, to be run by root or a user with sudo. It can be repeated after any failed step.
 fn shell_command(url: &str, sha256: &str, key_options: &str, connect: &EnrollmentString) -> String {
     let steps: [&str; 8] = [
         r#"s=$([ "$(id -u)" = 0 ] || echo sudo)"#,
@@ -101,8 +109,9 @@ fn shell_command(url: &str, sha256: &str, key_options: &str, connect: &Enrollmen
     format!("({})", steps.join(" && "))
 }
 
-/// For Windows PowerShell 5.1 and later, with the same steps. The MSI gets no properties, because it ignores them when it is
-/// installed already. Some hosts of PowerShell take a program's notes on stderr for errors, so only exit codes count.
+/// The install command for Windows PowerShell 5.1 and later, with the same steps. The MSI gets no properties, because
+/// it ignores them when it is already installed. Some PowerShell hosts treat a program's output on stderr as an error,
+/// so only exit codes count.
 fn powershell_command(url: &str, sha256: &str, key_options: &str, connect: &EnrollmentString) -> String {
     let prepare = "$ErrorActionPreference = 'Stop'; $ProgressPreference = 'SilentlyContinue'; \
         [Net.ServicePointManager]::SecurityProtocol = 'Tls12'; \
@@ -111,6 +120,7 @@ fn powershell_command(url: &str, sha256: &str, key_options: &str, connect: &Enro
         function Invoke-Quire { $ErrorActionPreference = 'Continue'; $n, $a = $args; \
         & (Join-Path $env:ProgramW6432 Quire/$n.exe) @a; \
         if ($LASTEXITCODE) { throw 'Quire is installed, but not connected. See the error above.' } }";
+
     let steps: [&str; 10] = [
         &format!("Invoke-WebRequest -UseBasicParsing '{url}' -OutFile $m"),
         &format!(

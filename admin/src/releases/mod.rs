@@ -1,4 +1,4 @@
-//! Releases of the node, and their way to the sites.
+//! Releases of the node, and how they reach the sites.
 //!
 //! `publisher` makes keys and signs packages, `catalog` keeps the manifests and files, `installers` writes the commands of an
 //! install link, and `rollout` updates the sites in waves.

@@ -1,4 +1,5 @@
-//! The publisher's part: making keys, and signing the packages of a release. It needs no database and runs none of the programs.
+//! The publisher's tools: generating keys, and signing the packages of a release. They need no database and run none
+//! of the packaged programs.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};
@@ -35,6 +36,7 @@ pub(crate) fn write_keys(
     if let Some(taken) = paths.iter().find(|path| path.symlink_metadata().is_ok()) {
         bail!("{} exists, and a key is never overwritten: choose another name", taken.display());
     }
+
     let keys = PublisherKeyFile::generate(replaced)?.map(|(key, text)| (key, Zeroizing::new(text)));
     for (path, (_, text)) in paths.iter().zip(&keys) {
         let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
@@ -60,8 +62,8 @@ struct ReleasePackage {
 }
 
 impl ReleasePackage {
-    /// Recognises the names that `make dist` and `make windows` give.
-    fn named(name: &str) -> Option<Self> {
+    /// Parses the file names that `make dist` and `make windows` produce.
+    fn from_file_name(name: &str) -> Option<Self> {
         let (kind, version, platform) = if let Some(stem) = name.strip_suffix(".deb") {
             let (version, architecture) = stem.strip_prefix("quire_")?.split_once('_')?;
             let machine = match architecture {
@@ -80,7 +82,7 @@ impl ReleasePackage {
         Some(ReleasePackage { name: name.to_owned(), kind, version: version.parse().ok()?, platform })
     }
 
-    /// The path of its program, unpacked into `work`. `None` if this machine lacks the tool for that.
+    /// Unpacks the package into `work`, and returns the path of its program. `None` if this machine lacks the tool.
     fn unpack(&self, directory: &Path, work: &Path) -> anyhow::Result<Option<PathBuf>> {
         let ReleasePackage { name, version, platform, .. } = self;
         let (tool, verb, target_option, program) = match self.kind {
@@ -97,14 +99,16 @@ impl ReleasePackage {
                 return Ok(Some(program));
             }
         };
+
         let mut command = Command::new(tool);
         command.arg(verb).arg(directory.join(name)).args(target_option).arg(work);
         let output = match command.output() {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             output => output.with_context(|| format!("run {tool}"))?,
         };
-        let problem = String::from_utf8_lossy(&output.stderr);
-        ensure!(output.status.success(), "{tool} cannot unpack {name}: {}", problem.trim());
+
+        let stderr_text = String::from_utf8_lossy(&output.stderr);
+        ensure!(output.status.success(), "{tool} cannot unpack {name}: {}", stderr_text.trim());
         ensure!(
             program.symlink_metadata().is_ok_and(|found| found.is_file()),
             "{name} does not hold the program quire: get the package again"
@@ -113,13 +117,15 @@ impl ReleasePackage {
     }
 }
 
-/// The packages of a directory, at least one, by platform. An installer comes before a tarball.
+/// The packages of a directory, sorted by platform, with an installer before a tarball. Fails if there is none, or if
+/// their versions differ.
 fn find_packages(directory: &Path) -> anyhow::Result<Vec<ReleasePackage>> {
     let mut packages: Vec<ReleasePackage> = Vec::new();
     for entry in fs::read_dir(directory)? {
-        packages.extend(entry?.file_name().to_str().and_then(ReleasePackage::named));
+        packages.extend(entry?.file_name().to_str().and_then(ReleasePackage::from_file_name));
     }
     packages.sort_by_key(|package| (package.platform.clone(), package.kind == PackageKind::Tarball));
+
     let first = packages.first().context(
         "it has no package named quire_VERSION_ARCH.deb, quire-VERSION-x64.msi or quire-VERSION-ARCH-linux.tar.xz",
     )?;
@@ -157,11 +163,13 @@ pub(crate) fn sign_packages(
     upgrades_from: &Version,
     expires: Timestamp,
 ) -> anyhow::Result<Vec<ReleaseManifest>> {
-    // The tools would take a path that begins with a hyphen for an option.
+    // The tools would mistake a relative path that begins with a hyphen for an option.
     let directory = std::path::absolute(directory)?;
-    let (packages, mut manifests) = (find_packages(&directory)?, Vec::new());
-    for packages in packages.chunk_by(|one, other| one.platform == other.platform) {
-        let ReleasePackage { name, kind, version, platform } = &packages[0];
+    let packages = find_packages(&directory)?;
+
+    let mut manifests = Vec::new();
+    for platform_packages in packages.chunk_by(|one, other| one.platform == other.platform) {
+        let ReleasePackage { name, kind, version, platform } = &platform_packages[0];
         let is_installer = *kind != PackageKind::Tarball;
         manifests.push(ReleaseManifest {
             version: version.clone(),
@@ -171,10 +179,15 @@ pub(crate) fn sign_packages(
             publisher: key.pair.public(),
             spare: key.notes.spare,
             replacements: key.notes.replacements.clone(),
-            program: extract_program(&directory, packages, &format!("quire-{version}-{platform}.bin"))?,
+            program: extract_program(
+                &directory,
+                platform_packages,
+                &format!("quire-{version}-{platform}.bin"),
+            )?,
             installer: is_installer.then(|| describe(&directory, name)).transpose()?,
         });
     }
+
     for manifest in &manifests {
         write_manifest(&directory, &key.pair.sign(manifest)?)?;
     }

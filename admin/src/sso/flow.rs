@@ -19,7 +19,7 @@ use crate::sso::settings::SsoProvider;
 use crate::store::AdminStore;
 use crate::store::accounts::identities::ProviderIdentity;
 
-/// Of a provider's error, in pages and the log.
+/// Length limit of a provider's error text in pages and the log.
 const MAX_ERROR_CHARS: usize = 300;
 
 type ProviderClient = CoreClient<
@@ -66,21 +66,21 @@ impl SsoProvider {
         let redirect = RedirectUrl::new(format!("{console_url}{CALLBACK_PATH}")).map_err(|_| {
             ActionError::Invalid("the Web Admin's address is not a URL: set --console-url".to_owned())
         })?;
+
         // Providers disagree on the encoding of a secret in a Basic header.
         let methods = provider.metadata.token_endpoint_auth_methods_supported();
-        let takes_body =
+        let accepts_secret_in_body =
             methods.is_some_and(|methods| methods.contains(&CoreClientAuthMethod::ClientSecretPost));
-        let (id, secret) = (
-            ClientId::new(self.settings.client_id.clone()),
-            secret.map(|text| ClientSecret::new(text.to_owned())),
-        );
+
+        let id = ClientId::new(self.settings.client_id.clone());
+        let secret = secret.map(|text| ClientSecret::new(text.to_owned()));
         let client = CoreClient::from_provider_metadata(provider.metadata.clone(), id, secret)
             .set_redirect_uri(redirect)
-            .set_auth_type(if takes_body { AuthType::RequestBody } else { AuthType::BasicAuth });
+            .set_auth_type(if accepts_secret_in_body { AuthType::RequestBody } else { AuthType::BasicAuth });
         Ok((client, provider))
     }
 
-    /// Returns the provider's URL to which the browser goes.
+    /// Returns the provider's URL to which the browser is redirected, and the secrets that the callback needs.
     pub(crate) async fn begin_login(
         &self,
         console_url: &str,
@@ -95,10 +95,12 @@ impl SsoProvider {
             )
             .add_scopes(["email", "profile"].map(|scope| Scope::new(scope.to_owned())))
             .set_pkce_challenge(challenge);
-        // These two would take whichever account the browser is logged in to. Others may refuse the parameter.
+        // Google and Entra ID would otherwise use whichever account the browser is logged in to. Other providers may
+        // refuse the parameter.
         if self.settings.is_google() || self.settings.is_entra() {
             request = request.add_prompt(CoreAuthPrompt::SelectAccount);
         }
+
         let (url, state, nonce) = request.url();
         let secrets = AuthorizationSecrets {
             issuer: self.settings.issuer.clone(),
@@ -122,6 +124,7 @@ impl SsoProvider {
             self.client(Some(&secret), &secrets.console_url).await?;
         let http = TokenRequestHttp { http, id_token: OnceLock::new() };
         let invalid = |why: &str| provider_error("the provider's answer is not valid", why);
+
         let request = client
             .exchange_code(AuthorizationCode::new(code))
             .map_err(|error| invalid(&error.to_string()))?;
@@ -138,11 +141,13 @@ impl SsoProvider {
             RequestTokenError::Parse(error, _) => invalid(&format!("cannot parse {}", error.path())),
             RequestTokenError::Other(why) => invalid(&why),
         })?;
+
         let token = http.id_token.get().ok_or_else(|| invalid("no ID token"))?;
         let nonce = &Nonce::new(secrets.nonce);
         let check =
             IdTokenCheck { settings: &self.settings, metadata: &metadata, client_secret: &secret, nonce };
         let claims = check.verified_claims(token).map_err(|why| invalid(&why))?;
+
         check_overage(&self.settings, &claims)?;
         read_identity(&self.settings, &claims).ok_or_else(|| invalid("no subject"))
     }

@@ -40,29 +40,34 @@ fn is_local(url: &Url) -> bool {
 
 impl ProviderHttp {
     fn new(issuer: &Url) -> reqwest::Result<Self> {
-        // Fails only if the process has installed a provider already.
+        // This fails only if the process has already installed a crypto provider.
         let _ = rustls::crypto::ring::default_provider().install_default();
-        let (builder, is_local) = (webhook::client_builder(), is_local(issuer));
+
+        let is_local = is_local(issuer);
+        let builder = webhook::client_builder();
         let builder = if is_local { builder.no_proxy().tls_certs_only([]) } else { builder };
         Ok(ProviderHttp { client: builder.build()?, is_local })
     }
 
     fn check_scheme(&self, url: &Url) -> io::Result<()> {
-        match url.scheme() == "https" || (self.is_local && is_local(url)) {
-            true => Ok(()),
-            false => Err(io::Error::other("its addresses must begin with https://")),
+        if url.scheme() == "https" || (self.is_local && is_local(url)) {
+            Ok(())
+        } else {
+            Err(io::Error::other("its addresses must begin with https://"))
         }
     }
 
     async fn send(&self, request: HttpRequest) -> io::Result<HttpResponse> {
-        let failed = |error: reqwest::Error| io::Error::other(root_cause(&error.without_url()));
-        let request = reqwest::Request::try_from(request).map_err(failed)?;
+        let to_io_error = |error: reqwest::Error| io::Error::other(root_cause(&error.without_url()));
+        let request = reqwest::Request::try_from(request).map_err(to_io_error)?;
         self.check_scheme(request.url())?;
-        let mut answer = self.client.execute(request).await.map_err(failed)?;
+
+        let mut received = self.client.execute(request).await.map_err(to_io_error)?;
         let mut response = HttpResponse::default();
-        *response.status_mut() = answer.status();
-        response.headers_mut().clone_from(answer.headers());
-        while let Some(chunk) = answer.chunk().await.map_err(failed)? {
+        *response.status_mut() = received.status();
+        response.headers_mut().clone_from(received.headers());
+
+        while let Some(chunk) = received.chunk().await.map_err(to_io_error)? {
             if response.body().len() + chunk.len() > MAX_RESPONSE_BYTES {
                 return Err(io::Error::other(format!(
                     "its answer is larger than {} KB",
@@ -84,7 +89,8 @@ impl<'c> AsyncHttpClient<'c> for ProviderHttp {
     }
 }
 
-/// The client for one token request. It takes the ID token out of the answer, because the library may be unable to parse it.
+/// The client for one token request. It removes the ID token from the response and keeps it, because `openidconnect`
+/// may be unable to parse it.
 pub(super) struct TokenRequestHttp {
     pub(super) http: ProviderHttp,
     pub(super) id_token: OnceLock<String>,
@@ -102,8 +108,8 @@ impl<'c> AsyncHttpClient<'c> for TokenRequestHttp {
 impl TokenRequestHttp {
     async fn send(&self, request: HttpRequest) -> io::Result<HttpResponse> {
         let mut response = self.http.send(request).await?;
-        let answer = serde_json::from_slice::<Value>(response.body());
-        if let Ok(Value::Object(mut fields)) = answer
+        let body = serde_json::from_slice::<Value>(response.body());
+        if let Ok(Value::Object(mut fields)) = body
             && let Some(Value::String(token)) = fields.remove("id_token")
         {
             self.id_token.get_or_init(|| token);
@@ -122,6 +128,7 @@ pub(super) async fn discover(issuer: &str) -> Result<DiscoveredProvider, ActionE
     {
         return Ok(provider);
     }
+
     let unusable = |error: &dyn std::error::Error| {
         let why = root_cause(error);
         ActionError::Conflict(format!(
@@ -133,6 +140,7 @@ pub(super) async fn discover(issuer: &str) -> Result<DiscoveredProvider, ActionE
     let metadata =
         CoreProviderMetadata::discover_async(url, &http).await.map_err(|error| unusable(&error))?;
     http.check_scheme(metadata.authorization_endpoint().url()).map_err(|error| unusable(&error))?;
+
     let provider = DiscoveredProvider { metadata, http };
     *DISCOVERED.lock().unwrap_or_else(PoisonError::into_inner) = Some((Instant::now(), provider.clone()));
     Ok(provider)

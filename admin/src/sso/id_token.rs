@@ -1,8 +1,8 @@
 //! Verification of an ID token.
 //!
 //! `openidconnect` cannot parse a token in which any standard claim has an unexpected form, such as Auth0's `updated_at` or
-//! Google's short issuer. So the signature is checked on the token as it came, and the library then checks a copy that has only
-//! the claims of the protocol.
+//! Google's short issuer. So the signature is checked on the original token, and the library then checks a copy that
+//! has only the protocol's claims.
 
 use data_encoding::BASE64URL_NOPAD;
 use openidconnect::core::{
@@ -15,7 +15,7 @@ use serde_json::{Map, Value};
 use crate::sso::settings::SsoSettings;
 
 const PROTOCOL_CLAIMS: [&str; 6] = ["iss", "sub", "aud", "exp", "iat", "nonce"];
-/// Google documents this beside its issuer URL.
+/// Google documents this as an alternative to its issuer URL.
 const GOOGLE_SHORT_ISSUER: &str = "accounts.google.com";
 const MALFORMED: &str = "the ID token is malformed";
 
@@ -41,11 +41,13 @@ impl IdTokenCheck<'_> {
         let (signed, signature) = token.rsplit_once('.').ok_or(MALFORMED)?;
         let (header, payload) = signed.split_once('.').ok_or(MALFORMED)?;
         self.check_signature(&decode_json(header)?, signed, &decode(signature).ok_or(MALFORMED)?)?;
+
         let claims = decode_json(payload)?;
         let reduced = BASE64URL_NOPAD.encode(protocol_claims(self.settings, &claims).to_string().as_bytes());
         // The parser's own message can quote the token.
         let copy = format!("{header}.{reduced}.").parse::<CoreIdToken>();
         let copy = copy.map_err(|_| "the ID token lacks a usable iss, sub, aud, exp or iat")?;
+
         let verifier = CoreIdTokenVerifier::new_public_client(
             ClientId::new(self.settings.client_id.clone()),
             self.metadata.issuer().clone(),
@@ -56,18 +58,19 @@ impl IdTokenCheck<'_> {
         Ok(claims)
     }
 
-    /// A key refuses an algorithm of another key type, and `none`.
+    /// Verification with a key fails for an algorithm of another key type, and for `none`.
     fn check_signature(&self, header: &Value, signed: &str, signature: &[u8]) -> Result<(), &'static str> {
         let algorithm = serde_json::from_value::<CoreJwsSigningAlgorithm>(header["alg"].clone())
             .ok()
             .filter(|algorithm| self.metadata.id_token_signing_alg_values_supported().contains(algorithm))
             .ok_or("the ID token has an algorithm that the provider does not list")?;
-        let fits =
+
+        let verifies =
             |key: &CoreJsonWebKey| key.verify_signature(&algorithm, signed.as_bytes(), signature).is_ok();
         let is_valid = if algorithm.uses_shared_secret() {
-            fits(&CoreJsonWebKey::new_symmetric(self.client_secret.as_bytes().to_vec()))
+            verifies(&CoreJsonWebKey::new_symmetric(self.client_secret.as_bytes().to_vec()))
         } else {
-            self.metadata.jwks().keys().iter().any(fits)
+            self.metadata.jwks().keys().iter().any(verifies)
         };
         if is_valid { Ok(()) } else { Err("the ID token's signature fits no key of the provider") }
     }
@@ -98,14 +101,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_short_issuer_stands_only_for_google() {
+    fn short_google_issuer_is_expanded_only_if_the_provider_is_google() {
         let claims = json!({"iss": "accounts.google.com"});
-        for (issuer, read) in [
+        for (issuer, expected) in [
             ("https://accounts.google.com", "https://accounts.google.com"),
             ("https://login.example.com", "accounts.google.com"),
         ] {
             let settings = SsoSettings { issuer: issuer.to_owned(), ..SsoSettings::default() };
-            assert_eq!(protocol_claims(&settings, &claims)["iss"], read);
+            assert_eq!(protocol_claims(&settings, &claims)["iss"], expected);
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Single sign-on with OpenID Connect: the authorization code flow with PKCE, at one provider.
 //!
-//! `settings` keeps what an admin configures, `flow` speaks the protocol through `http`, `id_token` verifies the answer, and
-//! `claims` reads it. `store::accounts::identities` then finds the user.
+//! `settings` keeps what an admin configures, `flow` speaks the protocol through `http`, `id_token` verifies the
+//! provider's ID token, and `claims` reads it. `store::accounts::identities` then finds the user.
 //!
 //! Invariant: no token of the provider is stored or logged.
 

@@ -64,7 +64,7 @@ fn invalid(why: &str) -> ActionError {
     ActionError::Invalid(why.to_owned())
 }
 
-/// A field without the white space around it; `None` if it is blank.
+/// Checks a text field, and returns it trimmed. `None` if it is blank.
 fn checked_field(label: &str, text: Option<&str>) -> Result<Option<String>, ActionError> {
     let text = text.unwrap_or_default().trim();
     if text.len() > MAX_FIELD_BYTES || text.contains(char::is_control) {
@@ -92,6 +92,7 @@ impl SsoSettings {
         .map(|(role, value)| (role, value.as_deref().unwrap_or(role.word())))
     }
 
+    /// Validates the settings, and returns a normalised copy.
     fn checked(&self) -> Result<SsoSettings, ActionError> {
         let issuer = checked_field("issuer URL", Some(&self.issuer))?.unwrap_or_default();
         let settings = SsoSettings {
@@ -106,6 +107,7 @@ impl SsoSettings {
             viewer_value: checked_field("value for viewers", self.viewer_value.as_deref())?,
             add_users: self.add_users,
         };
+
         if !Url::parse(&issuer).is_ok_and(|url| url.has_host()) || issuer.contains(['@', '?', '#']) {
             return Err(invalid(&format!("the issuer URL is written like {GOOGLE_ISSUER}")));
         }
@@ -115,6 +117,7 @@ impl SsoSettings {
                 "the issuer URL must name your own tenant: {ENTRA_PREFIX}TENANT-ID/v2.0"
             )));
         }
+
         if settings.is_google() && settings.role_claim.as_deref().is_some_and(|claim| claim != "hd") {
             return Err(invalid("Google sends no roles: leave the role claim empty, and invite the users"));
         }
@@ -123,6 +126,7 @@ impl SsoSettings {
                 "adding users at their first login needs a role claim: enter one, or invite the users",
             ));
         }
+
         Ok(settings)
     }
 }
@@ -164,10 +168,12 @@ pub(crate) struct SsoStatus {
 
 pub(crate) async fn sso_status(store: &AdminStore) -> Result<SsoStatus, ActionError> {
     let settings = SsoProvider::load(store).await?.map(|provider| provider.settings);
-    Ok(SsoStatus { configured: settings.is_some(), provider: settings.filter(|_| store.is_unrestricted()) })
+    let configured = settings.is_some();
+    let provider = if store.is_unrestricted() { settings } else { None };
+    Ok(SsoStatus { configured, provider })
 }
 
-/// Stores the settings, if the provider answers discovery.
+/// Validates and stores the settings. Fails unless discovery at the provider succeeds.
 pub(crate) async fn set_provider(store: &AdminStore, settings: &SsoSettings) -> Result<(), ActionError> {
     store.require_all_customers("set up single sign-on")?;
     let mut settings = settings.checked()?;
@@ -176,17 +182,19 @@ pub(crate) async fn set_provider(store: &AdminStore, settings: &SsoSettings) -> 
             "first add an admin of all customers with a password, who can log in when the provider fails";
         return Err(ActionError::Conflict(why.to_owned()));
     }
+
     // The stored secret is never sent to another provider.
-    let is_same = |stored: &SsoProvider| {
+    let is_same_provider = |stored: &SsoProvider| {
         stored.settings.issuer == settings.issuer && stored.settings.client_id == settings.client_id
     };
-    let same = SsoProvider::load(store).await?.filter(is_same);
-    let secret = match (settings.client_secret.take(), &same) {
+    let same_provider = SsoProvider::load(store).await?.filter(is_same_provider);
+    let secret = match (settings.client_secret.take(), &same_provider) {
         (Some(secret), _) => AccountCipher::of(store)?.encrypt(SECRET_CONTEXT, secret.as_bytes())?,
         (None, Some(stored)) => stored.encrypted_secret.clone(),
         (None, None) => return Err(invalid("enter the client secret")),
     };
     discover(&settings.issuer).await?;
+
     let json = serde_json::json!(settings).to_string();
     let mut tx = store.begin_account_change().await?;
     let put = sqlx::query(
@@ -194,9 +202,10 @@ pub(crate) async fn set_provider(store: &AdminStore, settings: &SsoSettings) -> 
          ON CONFLICT (one) DO UPDATE SET settings = excluded.settings, client_secret = excluded.client_secret",
     );
     put.bind(&json).bind(secret).execute(&mut *tx).await?;
-    if same.is_none() {
+    if same_provider.is_none() {
         end_provider_sessions(&mut tx).await?;
     }
+
     let event = AuditEvent {
         action: "sso.set",
         target: &settings.issuer,
@@ -207,9 +216,11 @@ pub(crate) async fn set_provider(store: &AdminStore, settings: &SsoSettings) -> 
     Ok(tx.commit().await?)
 }
 
-/// Turns single sign-on off. Users stay connected, and can log in again once the same provider is set.
+/// Turns single sign-on off. Users stay linked to their identities at the provider, and can log in again once the same
+/// provider is set.
 pub(crate) async fn remove_provider(store: &AdminStore) -> Result<(), ActionError> {
     store.require_all_customers("turn off single sign-on")?;
+
     let mut tx = store.begin_account_change().await?;
     if sqlx::query("DELETE FROM sso_provider").execute(&mut *tx).await?.rows_affected() > 0 {
         end_provider_sessions(&mut tx).await?;

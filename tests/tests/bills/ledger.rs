@@ -19,8 +19,8 @@ pub(crate) const COUNTERS: [&str; 7] = ["total", "colour", "mono", "prints", "co
 /// One value for each of [`COUNTERS`].
 pub(crate) type PageCounts = [u64; COUNTERS.len()];
 
-/// Of each of [`COUNTERS`], as far as they are told.
-pub(crate) fn each(counters: &Counters) -> [Option<u64>; COUNTERS.len()] {
+/// The value of each of [`COUNTERS`], where `counters` has one.
+pub(crate) fn counter_values(counters: &Counters) -> [Option<u64>; COUNTERS.len()] {
     let Counters { total, color, mono, prints, copies, faxes, scans, .. } = counters;
     [*total, *color, *mono, *prints, *copies, *faxes, *scans]
 }
@@ -29,58 +29,59 @@ pub(crate) fn each(counters: &Counters) -> [Option<u64>; COUNTERS.len()] {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LedgerReading {
     pub(crate) at_ms: u64,
-    /// Its place among the nodes.
+    /// The index of the node that took it.
     pub(crate) node: usize,
     pub(crate) address: String,
-    /// By then, in all.
+    /// What the printer had really printed by then, since the run began.
     pub(crate) printed: PageCounts,
-    /// What it tells; 0 is what a printer tells that starts.
-    pub(crate) told: [Option<u64>; COUNTERS.len()],
-    /// Another source than usual tells the total: it counts on from the usual one's once that tells again.
-    pub(crate) elsewhere: bool,
-    /// Its node has handed it in.
-    pub(crate) recorded: bool,
+    /// The counters that the printer reported. A printer that is booting reports 0.
+    pub(crate) reported: [Option<u64>; COUNTERS.len()],
+    /// The total came from another source than usual. Counting goes on from the usual source once that is back.
+    pub(crate) is_other_source: bool,
+    /// The node has committed it to the cluster.
+    pub(crate) committed: bool,
     /// The Web Admin has it.
-    pub(crate) came: bool,
-    /// It need not get there: the printer was hidden, or the cluster lost the day.
+    pub(crate) arrived: bool,
+    /// It need not reach the Web Admin: the printer was hidden, or the cluster lost that day.
     pub(crate) excused: bool,
 }
 
 impl LedgerReading {
-    fn tells(&self, counter: usize) -> bool {
-        self.told[counter].is_some_and(|value| 0 < value)
+    fn has_value(&self, counter: usize) -> bool {
+        self.reported[counter].is_some_and(|value| 0 < value)
     }
 
-    /// A total of 0 leaves the others open until there is one again.
-    fn settles(&self, counter: usize) -> bool {
-        self.tells(counter) && (counter == 0 || self.told[0] != Some(0))
+    /// Whether a counter's value can be booked. A total of 0 defers the other counters until there is a total again.
+    fn is_bookable(&self, counter: usize) -> bool {
+        self.has_value(counter) && (counter == 0 || self.reported[0] != Some(0))
     }
 
-    /// Whether a story can say both in one line.
+    /// Whether [`Ledger::history`] can show both readings in one line.
     fn is_like(&self, next: &LedgerReading) -> bool {
-        let kind = |one: &LedgerReading| {
-            let tells = one.told.map(|value| value.is_some_and(|value| 0 < value));
-            (one.node, one.elsewhere, one.came, one.excused, tells)
+        let kind = |reading: &LedgerReading| {
+            let has_values = reading.reported.map(|value| value.is_some_and(|value| 0 < value));
+            (reading.node, reading.is_other_source, reading.arrived, reading.excused, has_values)
         };
         kind(self) == kind(next) && self.address == next.address
     }
 }
 
-/// A counter that started over.
+/// The counters were reset, or the board with the counters was replaced.
 #[derive(Clone, Copy, Debug)]
 struct CounterReset {
     at_ms: u64,
-    /// What a used board brought along, as far as nothing tells it from printed pages.
+    /// The counts that a used board brought along, as far as they cannot be distinguished from printed pages.
     brought: PageCounts,
 }
 
-/// All that is known of one printer.
+/// Everything that happened to one printer.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Ledger {
-    pub(crate) sightings: Vec<LedgerReading>,
-    /// Those that the Web Admin has, as they came.
-    came: Vec<usize>,
-    breaks: Vec<CounterReset>,
+    pub(crate) readings: Vec<LedgerReading>,
+    /// The indexes in `readings` of those that the Web Admin has, in the order of their arrival.
+    arrival_order: Vec<usize>,
+    resets: Vec<CounterReset>,
+    /// Time and description of each event, for failure messages.
     events: Vec<(u64, String)>,
 }
 
@@ -88,173 +89,216 @@ pub(crate) struct Ledger {
 struct DeliveredReading<'l> {
     at_ms: u64,
     printed: u64,
-    sighting: &'l LedgerReading,
-    /// Later ones were there before it.
-    late: bool,
-    /// What was printed by then may be booked with the next one.
-    waits: bool,
+    reading: &'l LedgerReading,
+    /// A later reading arrived before this one.
+    is_late: bool,
+    /// The pages printed up to this reading may be booked with the next one instead.
+    is_deferred: bool,
 }
 
-/// The readings around a counter that started over.
+/// The readings around a counter reset.
 struct ResetGap {
+    /// The time of the last reading before the reset.
     from_ms: u64,
+    /// The time of the first reading after it.
     to_ms: u64,
-    /// Of the one that confirms it, with what was printed by then.
-    settled: (u64, u64),
+    /// The time of the reading that confirms the reset.
+    confirmed_ms: u64,
+    /// What had been printed by that reading.
+    printed_when_confirmed: u64,
     brought: u64,
 }
 
 impl Ledger {
-    pub(crate) fn event(&mut self, at_ms: u64, what: impl Into<String>) {
+    pub(crate) fn note_event(&mut self, at_ms: u64, what: impl Into<String>) {
         self.events.push((at_ms, what.into()));
     }
 
     /// Records a counter reset. `brought` is the count that looks like printed pages although this printer
     /// did not print them.
     pub(crate) fn note_reset(&mut self, at_ms: u64, what: String, brought: PageCounts) {
-        self.breaks.push(CounterReset { at_ms, brought });
-        self.event(at_ms, what);
+        self.resets.push(CounterReset { at_ms, brought });
+        self.note_event(at_ms, what);
     }
 
-    /// Notes that the Web Admin has a reading; false where it had it before.
-    pub(crate) fn note_arrival(&mut self, n: usize) -> bool {
-        let is_new = !std::mem::replace(&mut self.sightings[n].came, true);
+    /// Notes that the Web Admin has the reading at `index`. Returns false if it had it already.
+    pub(crate) fn note_arrival(&mut self, index: usize) -> bool {
+        let is_new = !std::mem::replace(&mut self.readings[index].arrived, true);
         if is_new {
-            self.came.push(n);
+            self.arrival_order.push(index);
         }
         is_new
     }
 
-    /// Readings of this time need not get to the Web Admin.
+    /// Notes that the readings of this time need not reach the Web Admin.
     pub(crate) fn excuse(&mut self, from_ms: u64, to_ms: u64) {
-        let some = self.sightings.iter_mut().filter(|one| from_ms <= one.at_ms && one.at_ms <= to_ms);
-        some.for_each(|one| one.excused = true);
-    }
-
-    /// Nodes that are heard hand in what they read. Nothing of it gets to the Web Admin where the printer is hidden.
-    pub(crate) fn note_record(&mut self, is_heard: impl Fn(usize) -> bool, is_hidden: bool) {
-        for one in self.sightings.iter_mut().filter(|one| !one.recorded && is_heard(one.node)) {
-            (one.recorded, one.excused) = (true, one.excused || is_hidden);
+        for reading in self.readings.iter_mut().filter(|reading| (from_ms..=to_ms).contains(&reading.at_ms)) {
+            reading.excused = true;
         }
     }
 
-    /// The printer is hidden when that would be sent which waits.
-    pub(crate) fn hold_back(&mut self) {
-        let waiting = self.sightings.iter_mut().filter(|one| one.recorded && !one.came);
-        waiting.for_each(|one| one.excused = true);
-    }
-
-    /// A reading that should be with the Web Admin and is not.
-    pub(crate) fn lost(&self) -> Option<&LedgerReading> {
-        self.sightings.iter().find(|one| !one.came && !one.excused)
-    }
-
-    /// The readings that tell a counter, by time.
-    fn told(&self, counter: usize) -> Vec<DeliveredReading<'_>> {
-        let (mut latest, mut told) = (0, Vec::<DeliveredReading<'_>>::new());
-        for sighting in self.came.iter().map(|n| &self.sightings[*n]) {
-            let (at_ms, printed) = (sighting.at_ms, sighting.printed[counter]);
-            let late = at_ms < latest;
-            latest = latest.max(at_ms);
-            let place = told.partition_point(|other| other.at_ms <= at_ms);
-            // One that comes late is never beyond the next, which says here what was known before.
-            let is_held = late && told.get(place).is_some_and(|next| next.waits);
-            let waits = is_held || !sighting.settles(counter) || (counter == 0 && sighting.elsewhere);
-            told.insert(place, DeliveredReading { at_ms, printed, sighting, late, waits });
+    /// Notes that the connected nodes have committed their readings. Those of a hidden printer are excused.
+    pub(crate) fn note_commit(&mut self, is_connected: impl Fn(usize) -> bool, is_hidden: bool) {
+        for reading in
+            self.readings.iter_mut().filter(|reading| !reading.committed && is_connected(reading.node))
+        {
+            reading.committed = true;
+            reading.excused |= is_hidden;
         }
-        told.retain(|one| one.sighting.tells(counter));
-        told
+    }
+
+    /// Excuses the readings that wait in the outbox, because the printer was hidden when they were to be sent.
+    pub(crate) fn excuse_unsent(&mut self) {
+        for reading in self.readings.iter_mut().filter(|reading| reading.committed && !reading.arrived) {
+            reading.excused = true;
+        }
+    }
+
+    /// The first reading that should have reached the Web Admin and has not.
+    pub(crate) fn first_missing(&self) -> Option<&LedgerReading> {
+        self.readings.iter().find(|reading| !reading.arrived && !reading.excused)
+    }
+
+    /// The readings that the Web Admin has with a value for this counter, in time order.
+    fn delivered(&self, counter: usize) -> Vec<DeliveredReading<'_>> {
+        let mut latest_ms = 0;
+        let mut delivered = Vec::<DeliveredReading<'_>>::new();
+        for reading in self.arrival_order.iter().map(|index| &self.readings[*index]) {
+            let at_ms = reading.at_ms;
+            let is_late = at_ms < latest_ms;
+            latest_ms = latest_ms.max(at_ms);
+
+            let position = delivered.partition_point(|other| other.at_ms <= at_ms);
+            // A late reading is never booked beyond the next one in time. If that one is deferred, so is this.
+            let is_held_by_next = is_late && delivered.get(position).is_some_and(|next| next.is_deferred);
+            let is_deferred =
+                is_held_by_next || !reading.is_bookable(counter) || (counter == 0 && reading.is_other_source);
+
+            let printed = reading.printed[counter];
+            delivered.insert(position, DeliveredReading { at_ms, printed, reading, is_late, is_deferred });
+        }
+
+        delivered.retain(|delivered| delivered.reading.has_value(counter));
+        delivered
     }
 
     /// The minimum and maximum that a report may show for a counter, for each period between these times.
     pub(crate) fn expected_range(&self, counter: usize, ends: &[u64]) -> Vec<(u64, u64)> {
-        let told = self.told(counter);
-        let Some(met_ms) = told.iter().find(|one| !one.late).map(|one| one.at_ms) else {
+        let delivered = self.delivered(counter);
+        let Some(first_ms) = delivered.iter().find(|reading| !reading.is_late).map(|reading| reading.at_ms)
+        else {
             return vec![(0, 0); ends.len().saturating_sub(1)];
         };
-        let gaps: Vec<ResetGap> = self.breaks.iter().filter_map(|one| gap(&told, one, counter)).collect();
-        // What had been booked by a time, at the least and at the most.
-        let by = |end_ms: u64| {
-            let known = &told[..told.partition_point(|one| one.at_ms <= end_ms).max(1)];
-            let firm = known.iter().rev().find(|one| !one.waits).unwrap_or(&told[0]);
-            let open = gaps.iter().filter(|gap| gap.from_ms <= end_ms && end_ms < gap.settled.0);
-            (firm.printed, open.map(|gap| gap.settled.1).fold(known[known.len() - 1].printed, u64::max))
+        let gaps: Vec<ResetGap> =
+            self.resets.iter().filter_map(|reset| reset_gap(&delivered, reset, counter)).collect();
+
+        // Whether the pages between two consecutive readings may be missing from the bills.
+        let may_be_lost = |earlier: &DeliveredReading<'_>, later: &DeliveredReading<'_>| {
+            let is_within = |gap: &ResetGap| gap.from_ms <= earlier.at_ms && later.at_ms <= gap.to_ms;
+            // A device is billed only from the first reading that arrived.
+            later.at_ms <= first_ms || gaps.iter().any(is_within)
         };
-        let is_lost = |one: &DeliveredReading<'_>, next: &DeliveredReading<'_>| {
-            let within = |gap: &ResetGap| gap.from_ms <= one.at_ms && next.at_ms <= gap.to_ms;
-            // A device is billed from the first reading on that came.
-            next.at_ms <= met_ms || gaps.iter().any(within)
+
+        let range_of_period = |period: &[u64]| {
+            let from_ms = period[0];
+            let to_ms = period[1];
+            let (min_before, max_before) = booked_by(&delivered, &gaps, from_ms);
+            let (min_after, max_after) = booked_by(&delivered, &gaps, to_ms);
+
+            let lost: u64 = delivered
+                .windows(2)
+                .filter(|pair| from_ms < pair[1].at_ms && pair[1].at_ms <= to_ms)
+                .filter(|pair| may_be_lost(&pair[0], &pair[1]))
+                .map(|pair| pair[1].printed - pair[0].printed)
+                .sum();
+            let gaps_in_period = gaps.iter().filter(|gap| from_ms < gap.confirmed_ms && gap.from_ms < to_ms);
+            let brought: u64 = gaps_in_period.map(|gap| gap.brought).sum();
+
+            (min_after.saturating_sub(max_before + lost), max_after.saturating_sub(min_before) + brought)
         };
-        let period = |ends: &[u64]| {
-            let (from, to) = (by(ends[0]), by(ends[1]));
-            let is_here =
-                |pair: &&[DeliveredReading<'_>]| ends[0] < pair[1].at_ms && pair[1].at_ms <= ends[1];
-            let lost = told.windows(2).filter(is_here).filter(|pair| is_lost(&pair[0], &pair[1]));
-            let lost: u64 = lost.map(|pair| pair[1].printed - pair[0].printed).sum();
-            let brought = gaps.iter().filter(|gap| ends[0] < gap.settled.0 && gap.from_ms < ends[1]);
-            let brought: u64 = brought.map(|gap| gap.brought).sum();
-            (to.0.saturating_sub(from.1 + lost), to.1.saturating_sub(from.0) + brought)
-        };
-        ends.windows(2).map(period).collect()
+        ends.windows(2).map(range_of_period).collect()
     }
 
-    /// What happened and what was read, in order: the lines nearest to a period, as many as there is room for.
-    pub(crate) fn story(&self, (from_ms, to_ms): (u64, u64), room: usize) -> Vec<String> {
-        let mut sightings: Vec<&LedgerReading> = self.sightings.iter().collect();
-        sightings.sort_by_key(|one| one.at_ms);
-        let ends = [from_ms, to_ms].into_iter().chain(self.events.iter().map(|(at_ms, _)| *at_ms));
-        let ends: Vec<u64> = ends.collect();
-        let is_run = |one: &&LedgerReading, next: &&LedgerReading| {
-            one.is_like(next) && !ends.iter().any(|end| one.at_ms <= *end && *end < next.at_ms)
+    /// The printer's events and readings in time order, for a failure message. Returns the `max_lines` lines that are
+    /// nearest to the period from `from_ms` to `to_ms`.
+    pub(crate) fn history(&self, from_ms: u64, to_ms: u64, max_lines: usize) -> Vec<String> {
+        let mut readings: Vec<&LedgerReading> = self.readings.iter().collect();
+        readings.sort_by_key(|reading| reading.at_ms);
+
+        // Similar readings share a line, unless an event or an end of the period lies between them.
+        let event_times = self.events.iter().map(|(at_ms, _)| *at_ms);
+        let breaks: Vec<u64> = [from_ms, to_ms].into_iter().chain(event_times).collect();
+        let share_line = |earlier: &&LedgerReading, later: &&LedgerReading| {
+            earlier.is_like(later)
+                && !breaks.iter().any(|at_ms| earlier.at_ms <= *at_ms && *at_ms < later.at_ms)
         };
         let mut lines = self.events.clone();
-        lines.extend(sightings.chunk_by(is_run).map(|run| (run[0].at_ms, line(run))));
+        lines.extend(readings.chunk_by(share_line).map(|run| (run[0].at_ms, describe_run(run))));
         lines.sort_by_key(|(at_ms, _)| *at_ms);
-        let away = |at_ms: u64| from_ms.saturating_sub(at_ms).max(at_ms.saturating_sub(to_ms));
+
+        let distance = |at_ms: u64| from_ms.saturating_sub(at_ms).max(at_ms.saturating_sub(to_ms));
         let mut nearest: Vec<(u64, usize)> =
-            lines.iter().enumerate().map(|(n, (at_ms, _))| (away(*at_ms), n)).collect();
+            lines.iter().enumerate().map(|(n, (at_ms, _))| (distance(*at_ms), n)).collect();
         nearest.sort_unstable();
-        nearest.truncate(room);
+        nearest.truncate(max_lines);
+
         let mut shown: Vec<usize> = nearest.into_iter().map(|(_, n)| n).collect();
         shown.sort_unstable();
-        shown.into_iter().map(|n| format!("{} {}", short(lines[n].0), lines[n].1)).collect()
+        shown.into_iter().map(|n| format!("{} {}", format_minute(lines[n].0), lines[n].1)).collect()
     }
 }
 
-fn gap(told: &[DeliveredReading<'_>], one: &CounterReset, counter: usize) -> Option<ResetGap> {
-    let firm = told.iter().filter(|one| !one.late && one.sighting.settles(counter));
-    let firm: Vec<&DeliveredReading<'_>> = firm.collect();
-    let next = firm.partition_point(|other| other.at_ms <= one.at_ms);
-    // Nobody had met the printer yet.
-    let before = firm[..next].last()?;
-    let settles = firm.get(next + 1).copied().or(told.last())?;
+/// The minimum and maximum of the pages that had been booked by `end_ms`. `delivered` must not be empty.
+fn booked_by(delivered: &[DeliveredReading<'_>], gaps: &[ResetGap], end_ms: u64) -> (u64, u64) {
+    let known = &delivered[..delivered.partition_point(|reading| reading.at_ms <= end_ms).max(1)];
+    let last_booked = known.iter().rev().find(|reading| !reading.is_deferred).unwrap_or(&delivered[0]);
+
+    let open_gaps = gaps.iter().filter(|gap| gap.from_ms <= end_ms && end_ms < gap.confirmed_ms);
+    let max = open_gaps.map(|gap| gap.printed_when_confirmed).fold(known[known.len() - 1].printed, u64::max);
+    (last_booked.printed, max)
+}
+
+/// The readings around a reset. `None` if the printer had not been read before it.
+fn reset_gap(delivered: &[DeliveredReading<'_>], reset: &CounterReset, counter: usize) -> Option<ResetGap> {
+    let bookable: Vec<&DeliveredReading<'_>> =
+        delivered.iter().filter(|other| !other.is_late && other.reading.is_bookable(counter)).collect();
+    let next = bookable.partition_point(|other| other.at_ms <= reset.at_ms);
+    let before = bookable[..next].last()?;
+    let confirming = bookable.get(next + 1).copied().or(delivered.last())?;
+
     Some(ResetGap {
         from_ms: before.at_ms,
-        to_ms: firm.get(next).map_or(u64::MAX, |after| after.at_ms),
-        settled: (settles.at_ms, settles.printed),
-        brought: one.brought[counter],
+        to_ms: bookable.get(next).map_or(u64::MAX, |after| after.at_ms),
+        confirmed_ms: confirming.at_ms,
+        printed_when_confirmed: confirming.printed,
+        brought: reset.brought[counter],
     })
 }
 
-/// Without seconds.
-pub(crate) fn short(at_ms: u64) -> String {
+/// Formats a time without its seconds.
+pub(crate) fn format_minute(at_ms: u64) -> String {
     Millis(at_ms).rfc3339().chars().take("2024-01-01T00:00".len()).collect()
 }
 
-/// Readings that are alike, in a line.
-fn line(run: &[&LedgerReading]) -> String {
-    let (first, last) = (run[0], run[run.len() - 1]);
-    let range = |of: &dyn Fn(&LedgerReading) -> Option<u64>| {
-        let number = |one| of(one).map_or_else(|| "-".to_owned(), |value| value.to_string());
+/// Describes consecutive similar readings in one line.
+fn describe_run(run: &[&LedgerReading]) -> String {
+    let first = run[0];
+    let last = run[run.len() - 1];
+    let range = |value_of: &dyn Fn(&LedgerReading) -> Option<u64>| {
+        let number = |reading| value_of(reading).map_or_else(|| "-".to_owned(), |value| value.to_string());
         if run.len() == 1 { number(first) } else { format!("{}..{}", number(first), number(last)) }
     };
-    let [total, colour] = [0, 1].map(|counter| range(&|one| one.told[counter]));
-    let [printed, in_colour] = [0, 1].map(|counter| range(&|one| Some(one.printed[counter])));
-    let until = if run.len() == 1 { String::new() } else { format!(" until {}", short(last.at_ms)) };
-    let notes = [(first.elsewhere, ", from another source"), (!first.came, ", not at the Web Admin")];
-    let notes: String = notes.into_iter().filter(|(is_so, _)| *is_so).map(|(_, note)| note).collect();
+
+    let total = range(&|reading| reading.reported[0]);
+    let colour = range(&|reading| reading.reported[1]);
+    let printed = range(&|reading| Some(reading.printed[0]));
+    let in_colour = range(&|reading| Some(reading.printed[1]));
+
+    let until = if run.len() == 1 { String::new() } else { format!(" until {}", format_minute(last.at_ms)) };
+    let source_note = if first.is_other_source { ", from another source" } else { "" };
+    let arrival_note = if first.arrived { "" } else { ", not at the Web Admin" };
     format!(
-        "{} x n{} at {}{until}: tells {total} / {colour}, printed {printed} / {in_colour}{notes}",
+        "{} x n{} at {}{until}: reports {total} / {colour}, printed {printed} / {in_colour}{source_note}{arrival_note}",
         run.len(),
         first.node + 1,
         first.address
@@ -262,17 +306,19 @@ fn line(run: &[&LedgerReading]) -> String {
 }
 
 #[test]
-fn a_month_is_due_to_the_page_unless_a_counter_started_over() {
+fn expected_range_is_exact_except_around_a_counter_reset() {
     let mut ledger = Ledger::default();
     for (n, (at_ms, printed)) in [(10, 100), (20, 130), (30, 150), (40, 190)].into_iter().enumerate() {
-        let told = each(&Counters { total: Some(7_000 + printed), ..Counters::default() });
+        let reported = counter_values(&Counters { total: Some(7_000 + printed), ..Counters::default() });
         let printed = [printed, 0, 0, 0, 0, 0, 0];
-        ledger.sightings.push(LedgerReading { at_ms, printed, told, ..LedgerReading::default() });
+        ledger.readings.push(LedgerReading { at_ms, printed, reported, ..LedgerReading::default() });
         assert!(ledger.note_arrival(n) && !ledger.note_arrival(n));
     }
+
     let ends = [0, 25, 35, 50];
     assert_eq!(ledger.expected_range(0, &ends), [(30, 30), (20, 20), (40, 40)]);
-    assert_eq!(ledger.expected_range(1, &ends), [(0, 0); 3], "it tells no colour");
+    assert_eq!(ledger.expected_range(1, &ends), [(0, 0); 3], "it reports no colour");
+
     ledger.note_reset(33, "a used board".to_owned(), [5, 0, 0, 0, 0, 0, 0]);
     assert_eq!(ledger.expected_range(0, &ends), [(30, 30), (20, 65), (0, 45)]);
 }

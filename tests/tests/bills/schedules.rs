@@ -1,8 +1,8 @@
 //! Randomised test of billing schedules and typed meters: two years of two sites.
 //!
-//! Customers change their billing day and period, and sites move between customers. Printers fall silent, and a clerk
-//! types their meters in, sometimes too high. Some come back with another board, and some are known by typed meters
-//! before their site finds them. Each page must be on exactly one final bill of one customer.
+//! Customers change their billing day and period, and sites move between customers. Printers fall silent, and an
+//! operator types their meters in, sometimes too high. Some come back with another board, and some are known by typed
+//! meters before their site finds them. Each page must be on exactly one final bill of one customer.
 
 use std::collections::BTreeMap;
 
@@ -48,35 +48,47 @@ const REQUIRED_EVENTS: [(&str, u32); 7] = [
 struct ScheduledPrinter {
     serial: String,
     site: usize,
-    /// Mono and colour, as the machine shows them and as they were printed since its first meter.
+    /// Mono and colour, as its counters show them.
     shown: [u64; 2],
+    /// Mono and colour, as really printed since its first meter.
     printed: [u64; 2],
+    /// The step from which its site reads it again.
     silent_until: u64,
     /// It gets another board when its silence ends.
-    breaks: bool,
+    gets_new_board: bool,
     /// Readings for which a new board prints nothing: pages before its first reading cannot be known.
     idle_readings: u64,
 }
 
+/// A site's stream, with the outbox number of its next entry.
+struct NumberedStream {
+    stream: SiteStream,
+    next_seq: u64,
+}
+
 struct ScheduleRun {
     store: AdminStore,
-    streams: Vec<(SiteStream, u64)>,
+    streams: Vec<NumberedStream>,
     printers: Vec<ScheduledPrinter>,
-    chance: SeededRng,
-    /// Each site's final lines by month, as they were first seen.
-    sent: BTreeMap<(String, String), String>,
+    rng: SeededRng,
+    /// The final lines as text, by month and site, as they were first seen.
+    first_seen_bills: BTreeMap<(String, String), String>,
 }
 
 impl ScheduleRun {
     async fn new(store: AdminStore, seed: u64, now: Millis) -> ScheduleRun {
-        let (mut streams, mut printers) = (Vec::new(), Vec::new());
         for customer in &CUSTOMERS[1..] {
             store.add_customer(customer, now).await.unwrap();
         }
+
+        let mut streams = Vec::new();
+        let mut printers = Vec::new();
         for (site, name) in SITES.iter().enumerate() {
             let enrolled =
                 EnrolledSite::new(&store, name, &[u8::try_from(site).unwrap(); 16], now).await.unwrap();
-            streams.push((enrolled.open((1, 1), 0, now).await.unwrap().0, 1));
+            let (stream, _) = enrolled.open((1, 1), 0, now).await.unwrap();
+            streams.push(NumberedStream { stream, next_seq: 1 });
+
             let printer = |n| ScheduledPrinter {
                 serial: format!("{name}-{n}"),
                 site,
@@ -86,6 +98,7 @@ impl ScheduleRun {
                 ..ScheduledPrinter::default()
             };
             printers.extend((0..PRINTERS_PER_SITE).map(printer));
+
             let manual = NewManualDevice {
                 site: (*name).to_owned(),
                 serial: format!("{name}-0"),
@@ -93,59 +106,64 @@ impl ScheduleRun {
             };
             add_manual_device(&store, &manual, now).await.unwrap();
         }
-        ScheduleRun { store, streams, printers, chance: SeededRng::new(seed), sent: BTreeMap::new() }
+
+        ScheduleRun { store, streams, printers, rng: SeededRng::new(seed), first_seen_bills: BTreeMap::new() }
     }
 
-    async fn change_something(&mut self, now: Millis, happened: &mut EventCounts) {
-        let customer = self.chance.one_of(&CUSTOMERS);
-        match self.chance.within(0..12) {
+    async fn maybe_change_billing(&mut self, now: Millis, event_counts: &mut EventCounts) {
+        let customer = self.rng.one_of(&CUSTOMERS);
+        match self.rng.within(0..12) {
             0 | 1 => {
                 let change = ScheduleChange {
-                    day: Some(self.chance.one_of(&[1, 2, 10, 15, 28, 29, 30, 31])),
-                    period: Some(self.chance.one_of(&[
+                    day: Some(self.rng.one_of(&[1, 2, 10, 15, 28, 29, 30, 31])),
+                    period: Some(self.rng.one_of(&[
                         PeriodLength::Monthly,
                         PeriodLength::Monthly,
                         PeriodLength::Quarterly,
                     ])),
-                    first_month: Some(self.chance.one_of(&[1, 2, 3])),
+                    first_month: Some(self.rng.one_of(&[1, 2, 3])),
                     ..ScheduleChange::default()
                 };
                 set_billing_schedule(&self.store, customer, &change, now).await.unwrap();
-                happened.count("schedules changed");
+                event_counts.count("schedules changed");
             }
             2 => {
-                change_site(&self.store, self.chance.one_of(&SITES), None, Some(customer), now)
-                    .await
-                    .unwrap();
-                happened.count("sites moved");
+                change_site(&self.store, self.rng.one_of(&SITES), None, Some(customer), now).await.unwrap();
+                event_counts.count("sites moved");
             }
             _ => {}
         }
     }
 
-    /// A printer prints, and is read or perhaps typed in. Returns its reading.
+    /// Simulates one step of printer `n`: it prints, and then is read or perhaps has its meters typed in. Returns its
+    /// reading, unless it is silent.
     async fn advance(
         &mut self,
         n: usize,
-        (step, now): (u64, Millis),
-        happened: &mut EventCounts,
+        step: u64,
+        now: Millis,
+        event_counts: &mut EventCounts,
     ) -> Option<Reading> {
-        let (printer, chance) = (&mut self.printers[n], &mut self.chance);
+        let printer = &mut self.printers[n];
+        let rng = &mut self.rng;
+
         if step > 0 && printer.idle_readings == 0 {
-            for (counter, most) in [900, 300].into_iter().enumerate() {
-                let pages = chance.within(most / 3..most);
+            for (counter, max_pages) in [900, 300].into_iter().enumerate() {
+                let pages = rng.within(max_pages / 3..max_pages);
                 printer.shown[counter] += pages;
                 printer.printed[counter] += pages;
             }
         }
+
         let [mono, color] = printer.shown;
         if step >= printer.silent_until {
             printer.idle_readings = printer.idle_readings.saturating_sub(1);
-            let is_settled = step > printer.silent_until + 2 && step + 15 < STEPS - QUIET_STEPS;
-            if is_settled && chance.within(0..14) == 0 {
-                (printer.silent_until, printer.breaks) =
-                    (step + chance.within(3..15), chance.within(0..4) == 0);
+            let may_fall_silent = step > printer.silent_until + 2 && step + 15 < STEPS - QUIET_STEPS;
+            if may_fall_silent && rng.within(0..14) == 0 {
+                printer.silent_until = step + rng.within(3..15);
+                printer.gets_new_board = rng.within(0..4) == 0;
             }
+
             let facts = Facts { serial: Some(printer.serial.clone()), ..Facts::default() };
             let counters = Counters {
                 total: Some(mono + color),
@@ -155,9 +173,10 @@ impl ScheduleRun {
             };
             return Some(Reading { facts: facts.into(), counters, ..Reading::default() });
         }
-        let is_swapped = printer.breaks && step + 1 == printer.silent_until;
-        if step == 0 || is_swapped || chance.within(0..3) == 0 {
-            let excess = if step > 0 && !printer.breaks && chance.within(0..3) == 0 { 2_500 } else { 0 };
+
+        let is_swapped = printer.gets_new_board && step + 1 == printer.silent_until;
+        if step == 0 || is_swapped || rng.within(0..3) == 0 {
+            let excess = if step > 0 && !printer.gets_new_board && rng.within(0..3) == 0 { 2_500 } else { 0 };
             let typed = NewTypedMeter {
                 site: SITES[printer.site].to_owned(),
                 device: printer.serial.clone(),
@@ -169,45 +188,52 @@ impl ScheduleRun {
                 mono: None,
             };
             type_meter(&self.store, &typed, now).await.unwrap();
-            happened.count(if excess > 0 { "meters typed too high" } else { "meters typed" });
+            event_counts.count(if excess > 0 { "meters typed too high" } else { "meters typed" });
         }
+
         if is_swapped {
-            (printer.shown, printer.breaks, printer.idle_readings) = ([mono / 4, color / 4], false, 1);
-            happened.count("boards replaced while silent");
+            printer.shown = [mono / 4, color / 4];
+            printer.gets_new_board = false;
+            printer.idle_readings = 1;
+            event_counts.count("boards replaced while silent");
         }
         None
     }
 
-    async fn step(&mut self, step: u64, now: Millis, happened: &mut EventCounts) {
+    async fn step(&mut self, step: u64, now: Millis, event_counts: &mut EventCounts) {
         if step < STEPS - QUIET_STEPS {
-            self.change_something(now, happened).await;
+            self.maybe_change_billing(now, event_counts).await;
         }
+
         for site in 0..SITES.len() {
             let mut batch = Vec::new();
             for n in site * PRINTERS_PER_SITE..(site + 1) * PRINTERS_PER_SITE {
-                let Some(reading) = self.advance(n, (step, now), happened).await else { continue };
-                let (device, seq) = (format!("d{n}"), self.streams[site].1 + batch.len() as u64);
-                let (id, reading) = (format!("r{seq}"), convert::encode(&reading));
+                let Some(reading) = self.advance(n, step, now, event_counts).await else { continue };
+
+                let device = format!("d{n}");
+                let seq = self.streams[site].next_seq + batch.len() as u64;
                 let row = ReadingRow {
-                    id,
+                    id: format!("r{seq}"),
                     face: device.clone(),
                     device,
                     at_ms: now.0,
-                    reading,
+                    reading: convert::encode(&reading),
                     ..ReadingRow::default()
                 };
-                batch.push(
-                    OutboxEntry { seq, row: Some(row), ..OutboxEntry::default() }.encode_to_vec().into(),
-                );
+                let entry = OutboxEntry { seq, row: Some(row), ..OutboxEntry::default() };
+                batch.push(entry.encode_to_vec().into());
             }
-            let (stream, next) = &mut self.streams[site];
-            stream.store_batch(*next, &batch, now).await.unwrap();
-            *next += batch.len() as u64;
+
+            let NumberedStream { stream, next_seq } = &mut self.streams[site];
+            stream.store_batch(*next_seq, &batch, now).await.unwrap();
+            *next_seq += batch.len() as u64;
         }
+
         while finalize_month(&self.store, now).await.unwrap() {}
     }
 
-    /// The final lines of every customer and month, in time order. Those that were seen before must be the same.
+    /// Returns the final lines of every customer and month, in time order. Asserts that those seen before have not
+    /// changed.
     async fn final_lines(&mut self, now: Millis) -> Vec<UsageLine> {
         let mut all = Vec::new();
         let months = (2024..2027).flat_map(|year| (1..=12).map(move |month| format!("{year}-{month:02}")));
@@ -220,15 +246,14 @@ impl ScheduleRun {
                     usage_report(&self.store, &query, now).await.unwrap().page(None, 100).await.unwrap();
                 all.extend(lines.into_iter().filter(|line| line.is_final));
             }
+
             for site in SITES {
                 let lines: Vec<&UsageLine> = all[first..].iter().filter(|line| line.site == site).collect();
-                let (key, text) = ((month.clone(), site.to_owned()), format!("{lines:?}"));
-                if !lines.is_empty() || self.sent.contains_key(&key) {
-                    assert_eq!(
-                        *self.sent.entry(key).or_insert_with(|| text.clone()),
-                        text,
-                        "a final bill changed"
-                    );
+                let key = (month.clone(), site.to_owned());
+                let text = format!("{lines:?}");
+                if !lines.is_empty() || self.first_seen_bills.contains_key(&key) {
+                    let first_seen = self.first_seen_bills.entry(key).or_insert_with(|| text.clone());
+                    assert_eq!(*first_seen, text, "a final bill changed");
                 }
             }
         }
@@ -236,55 +261,71 @@ impl ScheduleRun {
     }
 }
 
+/// Asserts that a printer's final lines follow each other without a gap, and add up to what it printed.
+fn check_bills(printer: &ScheduledPrinter, lines: &[&UsageLine], seed: u64) {
+    let summary: Vec<_> = lines
+        .iter()
+        .map(|line| (&line.to[..10], line.used.total, line.end.counters.total, line.typed))
+        .collect();
+    let context = format!("QUIRE_SEED={seed}: {} has the bills {summary:?}", printer.serial);
+    assert!(lines.windows(2).all(|pair| pair[0].to == pair[1].from), "a gap or an overlap: {context}");
+
+    let sum = |count: fn(&UsageLine) -> Option<u64>| lines.iter().filter_map(|line| count(line)).sum::<u64>();
+    let billed =
+        [sum(|line| line.counted.mono), sum(|line| line.counted.color), sum(|line| line.counted.total)];
+    let [mono, color] = printer.printed;
+    assert_eq!(billed, [mono, color, mono + color], "{context}");
+    assert_eq!(lines.iter().filter_map(|line| line.used.unclassified).sum::<i64>(), 0, "{context}");
+}
+
+/// Counts the events of [`REQUIRED_EVENTS`] that a final line shows.
+fn count_line_events(line: &UsageLine, event_counts: &mut EventCounts) {
+    if line.typed {
+        event_counts.count("final lines with typed meters");
+    }
+
+    let days = (line.to.parse::<Millis>().unwrap().0 - line.from.parse::<Millis>().unwrap().0) / DAY;
+    if !(27..=31).contains(&days) {
+        event_counts.count("final periods that are no calendar month");
+    }
+}
+
 #[tokio::test]
-async fn no_change_of_schedule_and_no_typed_meter_loses_or_repeats_a_page() {
-    let (seed, rounds) = crate::seeds();
-    let (zone, mut happened) =
-        (TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").unwrap(), EventCounts::default());
+async fn each_page_is_billed_once_despite_schedule_changes_and_typed_meters() {
+    let (first_seed, rounds) = crate::seeds();
+    let zone = TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").unwrap();
     let at = |step: u64| Millis(midnight("2024-01-06", &zone) + step * DAYS_PER_STEP * DAY + 14 * HOUR);
-    for seed in seed..seed + rounds {
+    let mut event_counts = EventCounts::default();
+
+    for seed in first_seed..first_seed + rounds {
         eprintln!("two years of schedules and typed meters, QUIRE_SEED={seed}");
         let dir = tempfile::tempdir().unwrap();
         let store = with_time_zone(AdminStore::open(dir.path(), None).await.unwrap(), zone.clone());
         let mut run = ScheduleRun::new(store, seed, at(0)).await;
+
         for step in 0..STEPS {
-            run.step(step, at(step), &mut happened).await;
+            run.step(step, at(step), &mut event_counts).await;
             if step == STEPS / 2 {
                 run.final_lines(at(step)).await;
             }
         }
         while finalize_month(&run.store, at(STEPS + 40)).await.unwrap() {}
+
         let lines = run.final_lines(at(STEPS + 40)).await;
         for printer in &run.printers {
-            let own: Vec<&UsageLine> =
+            let printer_lines: Vec<&UsageLine> =
                 lines.iter().filter(|line| line.serial.as_ref() == Some(&printer.serial)).collect();
-            let story: Vec<_> =
-                own.iter().map(|it| (&it.to[..10], it.used.total, it.end.counters.total, it.typed)).collect();
-            let story = format!("QUIRE_SEED={seed}: {} has the bills {story:?}", printer.serial);
-            assert!(own.windows(2).all(|pair| pair[0].to == pair[1].from), "a gap or an overlap: {story}");
-            let sum =
-                |count: fn(&UsageLine) -> Option<u64>| own.iter().filter_map(|line| count(line)).sum::<u64>();
-            let billed = [
-                sum(|line| line.counted.mono),
-                sum(|line| line.counted.color),
-                sum(|line| line.counted.total),
-            ];
-            let [mono, color] = printer.printed;
-            assert_eq!(billed, [mono, color, mono + color], "{story}");
-            assert_eq!(own.iter().filter_map(|line| line.used.unclassified).sum::<i64>(), 0, "{story}");
-            for line in own {
-                let days =
-                    (line.to.parse::<Millis>().unwrap().0 - line.from.parse::<Millis>().unwrap().0) / DAY;
-                line.typed.then(|| happened.count("final lines with typed meters"));
-                (!(27..=31).contains(&days))
-                    .then(|| happened.count("final periods that are no calendar month"));
+            check_bills(printer, &printer_lines, seed);
+            for line in printer_lines {
+                count_line_events(line, &mut event_counts);
             }
         }
         run.store.close().await;
     }
-    let seldom: Vec<_> = REQUIRED_EVENTS
+
+    let too_rare: Vec<_> = REQUIRED_EVENTS
         .iter()
-        .filter(|(what, least)| happened.0.get(what).is_none_or(|times| times < least))
+        .filter(|(what, min)| event_counts.0.get(what).is_none_or(|times| times < min))
         .collect();
-    assert!(seldom.is_empty(), "this counts as not run: {seldom:?} of {happened:?}");
+    assert!(too_rare.is_empty(), "too few events for a valid run: {too_rare:?} of {event_counts:?}");
 }

@@ -1,11 +1,12 @@
 //! Billing across an upgrade from cluster version 8 to 9 in the middle of a month.
 //!
 //! The upgraded program reads more of the same printers: a vendor's total instead of sheets, a mono count of
-//! black-only printers, and large pages by colour. It also joins a press and its controller. The two nodes are
-//! upgraded days apart in February, so January shows the old bills, February the change, and March the new.
+//! black-only printers, and large pages by colour. It also recognises a press and its controller as one device. The
+//! two nodes are upgraded days apart in February, so January shows the old bills, February the change, and March the
+//! new.
 //!
-//! With a fail-over in between, old and new nodes read the same printers in turn and at once. February is then
-//! checked against bounds; every other figure is checked to the page.
+//! With a fail-over in between, old and new nodes read the same printers alternately and at the same time. February is
+//! then checked against bounds; every other figure is checked exactly.
 
 use std::collections::BTreeMap;
 
@@ -31,12 +32,12 @@ const JANUARY: usize = 0;
 const FEBRUARY: usize = 1;
 const MARCH: usize = 2;
 
-/// More copies than a press prints in a run. Version 8 takes its agents for two devices all the time; with
-/// fewer, only until the controller's total has passed the engine's first one.
+/// More copies than a press prints in a run. With this many, version 8 takes the press's two agents for two devices
+/// all the time; with fewer, only until the controller's total has passed the engine's first total.
 const MANY_COPIES: u64 = 50_000;
 
-const STANDARD: &str = "1.3.6.1.2.1.43.10.2.1.4.1.1";
-const VENDOR: &str = "1.3.6.1.4.1.99999.1";
+const STANDARD_TOTAL_OID: &str = "1.3.6.1.2.1.43.10.2.1.4.1.1";
+const VENDOR_TOTAL_OID: &str = "1.3.6.1.4.1.99999.1";
 
 /// What a machine has printed since the run began.
 #[derive(Clone, Copy, Debug, Default)]
@@ -49,12 +50,12 @@ struct Printed {
     large_color: u64,
 }
 
-/// One figure of what was printed.
+/// Selects one figure of [`Printed`].
 type PrintedCount = fn(Printed) -> u64;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum MachineKind {
-    /// Only a total in impressions, until the upgrade adds mono.
+    /// Reports only a total in impressions, until the upgrade adds mono.
     BlackOnly,
     /// The same, and it boots during its first read by an upgraded node.
     BootingBlackOnly,
@@ -66,7 +67,7 @@ enum MachineKind {
     Feet,
     /// The upgrade adds large pages by colour.
     Large,
-    /// A press with a controller at the next address. Each answers from this day of the run on.
+    /// A press with a controller at the next address. Each of them answers from its given day of the run on.
     Press {
         engine_day: u64,
         controller_day: u64,
@@ -116,46 +117,51 @@ impl Machine {
         [1, 2].map(|host| format!("10.0.1.{}:161", 2 * self.number + host))
     }
 
-    fn print(&mut self, chance: &mut SeededRng) {
-        let (one_sided, two_sided) = (chance.within(10..60), chance.within(10..60));
+    fn print(&mut self, rng: &mut SeededRng) {
+        let one_sided = rng.within(10..60);
+        let two_sided = rng.within(10..60);
+
         let printed = &mut self.printed;
         printed.impressions += one_sided + 2 * two_sided;
         printed.sheets += one_sided + two_sided;
         printed.color += two_sided;
-        printed.copies += chance.within(1..10);
-        printed.large_mono += chance.within(1..10);
-        printed.large_color += chance.within(1..10);
+        printed.copies += rng.within(1..10);
+        printed.large_mono += rng.within(1..10);
+        printed.large_color += rng.within(1..10);
     }
 
-    /// The counters that a node reads, each with its source, and the unit of the total.
+    /// The counters that a node reads, as `(field, value, source)`, and the unit of the total.
     fn counters(&self, is_upgraded: bool, is_controller: bool) -> (Vec<(&str, u64, &str)>, Option<&str>) {
         let Printed { impressions, sheets, color, copies, large_mono, large_color } = self.printed;
         let total = 400_000 + impressions;
         let by_color = |total: u64| {
             let color = 90_000 + color;
             vec![
-                ("total", total, STANDARD),
+                ("total", total, STANDARD_TOTAL_OID),
                 ("mono", total - color, "1.3.6.1.4.1.99999.2"),
                 ("color", color, "1.3.6.1.4.1.99999.3"),
             ]
         };
         let black = |total, source| vec![("total", total, source), ("mono", total, source)];
+
         match self.kind {
             MachineKind::BootingBlackOnly if is_upgraded && self.upgraded_reads().next().is_none() => {
-                (black(0, STANDARD), None)
+                (black(0, STANDARD_TOTAL_OID), None)
             }
             MachineKind::BlackOnly | MachineKind::BootingBlackOnly if is_upgraded => {
-                (black(total, STANDARD), None)
+                (black(total, STANDARD_TOTAL_OID), None)
             }
-            MachineKind::SheetsThenImpressions if is_upgraded => (black(total, VENDOR), None),
-            MachineKind::LowerVendorTotal if is_upgraded => (vec![("total", total - 700, VENDOR)], None),
+            MachineKind::SheetsThenImpressions if is_upgraded => (black(total, VENDOR_TOTAL_OID), None),
+            MachineKind::LowerVendorTotal if is_upgraded => {
+                (vec![("total", total - 700, VENDOR_TOTAL_OID)], None)
+            }
             MachineKind::BlackOnly | MachineKind::BootingBlackOnly | MachineKind::LowerVendorTotal => {
-                (vec![("total", total, STANDARD)], None)
+                (vec![("total", total, STANDARD_TOTAL_OID)], None)
             }
             MachineKind::SheetsThenImpressions | MachineKind::Sheets => {
-                (vec![("total", 250_000 + sheets, STANDARD)], Some("sheets"))
+                (vec![("total", 250_000 + sheets, STANDARD_TOTAL_OID)], Some("sheets"))
             }
-            MachineKind::Feet => (vec![("total", 8_000 + 3 * sheets, STANDARD)], Some("feet")),
+            MachineKind::Feet => (vec![("total", 8_000 + 3 * sheets, STANDARD_TOTAL_OID)], Some("feet")),
             MachineKind::Large if is_upgraded => {
                 let large = vec![
                     ("large_mono", 7_000 + large_mono, "1.3.6.1.4.1.99999.4"),
@@ -170,13 +176,8 @@ impl Machine {
         }
     }
 
-    /// What the engine or the controller answers on a day of the run, if it is there.
-    fn answer(
-        &mut self,
-        is_controller: bool,
-        (day, at_ms): (u64, u64),
-        is_upgraded: bool,
-    ) -> Option<Reading> {
+    /// What the engine or the controller answers on a day of the run. `None` if it does not exist, or not yet.
+    fn answer(&mut self, is_controller: bool, day: u64, at_ms: u64, is_upgraded: bool) -> Option<Reading> {
         let first_day = match (self.kind, is_controller) {
             (MachineKind::Press { controller_day, .. }, true) => controller_day,
             (MachineKind::Press { engine_day, .. }, false) => engine_day,
@@ -186,6 +187,7 @@ impl Machine {
         if day < first_day {
             return None;
         }
+
         let facts = Facts {
             vendor: Some("Konica Minolta".to_owned()),
             model: Some(format!(
@@ -197,19 +199,22 @@ impl Machine {
             ..Facts::default()
         };
         let mut reading = Reading { facts: facts.into(), via: vec![Via::SnmpV2c], ..Reading::default() };
+
         let (values, unit) = self.counters(is_upgraded, is_controller);
         reading.counters.unit = unit.map(str::to_owned);
         for (field, value, source) in values {
             let counters = &mut reading.counters;
-            *match field {
+            let counter = match field {
                 "total" => &mut counters.total,
                 "mono" => &mut counters.mono,
                 "color" => &mut counters.color,
                 "large_mono" => &mut counters.large_mono,
                 _ => &mut counters.large_color,
-            } = Some(value);
+            };
+            *counter = Some(value);
             reading.sources.insert(format!("counters.{field}"), source.to_owned());
         }
+
         if !is_controller {
             self.reads.push(EngineRead { at_ms, by_upgraded_node: is_upgraded, printed: self.printed });
         }
@@ -238,36 +243,41 @@ impl UpgradeRun {
     /// one is still old.
     async fn new(store: AdminStore, seed: u64, fails_over: bool) -> UpgradeRun {
         let ends = MONTHS.map(|day| midnight(day, &TimeZone::UTC));
-        let (mut chance, mut happened) = (SeededRng::new(seed), EventCounts::default());
+        let mut rng = SeededRng::new(seed);
+        let mut event_counts = EventCounts::default();
         let machine =
             |(number, kind)| Machine { number, kind, printed: Printed::default(), reads: Vec::new() };
         let mut run = UpgradeRun { machines: (0..).zip(MACHINES).map(machine).collect(), store, ends };
         let mut site = InMemorySite::at_version(run.store.clone(), ends[0], MIN_CLUSTER_VERSION).await;
-        let upgrade_days = [chance.within(39..44), chance.within(49..54)];
+        let upgrade_days = [rng.within(39..44), rng.within(49..54)];
         let mut january = None;
+
         for round in 0..(ends[3] - ends[0] + 6 * DAY) / READ_INTERVAL {
             let now_ms = ends[0] + round * READ_INTERVAL + 4 * HOUR;
             let day = (now_ms - ends[0]) / DAY;
             while finalize_month(&run.store, Millis(now_ms)).await.unwrap() {}
             site.renew(now_ms, Link::default());
+
             if round == 2 * upgrade_days[0] {
                 january = Some(format!("{:?}", run.lines(JANUARY).await));
             } else if fails_over && round == 2 * 45 {
-                site.cut(now_ms, 0);
+                site.cut_off(now_ms, 0);
             } else if fails_over && round == 2 * 47 {
                 site.reconnect(now_ms);
             } else if round == 2 * upgrade_days[1] {
                 assert!(!site.has_meter("large_mono"), "an old member would have no such meter");
                 site.upgrade(now_ms, VERSION_9);
             }
-            run.machines.iter_mut().for_each(|machine| machine.print(&mut chance));
+
+            run.machines.iter_mut().for_each(|machine| machine.print(&mut rng));
             let addresses: Vec<String> = run.machines.iter().flat_map(Machine::addresses).collect();
             site.poll(now_ms, &addresses, |node, n, at_ms| {
-                run.machines[n / 2].answer(n % 2 == 1, (day, at_ms), upgrade_days[node] <= day)
+                run.machines[n / 2].answer(n % 2 == 1, day, at_ms, upgrade_days[node] <= day)
             });
-            site.commit_spools(now_ms + HOUR, false, &mut happened);
-            site.upload(now_ms + HOUR, false, &mut happened).await;
+            site.commit_spools(now_ms + HOUR, false, &mut event_counts);
+            site.upload(now_ms + HOUR, false, &mut event_counts).await;
         }
+
         assert!(site.has_meter("large_mono") && site.has_meter("large_color"));
         assert_eq!(january, Some(format!("{:?}", run.lines(JANUARY).await)), "a final month changed");
         run
@@ -313,37 +323,59 @@ impl UpgradeRun {
     }
 
     async fn check_printer(&self, machine: &Machine, fails_over: bool) {
-        let (kind, bills) = (machine.kind, self.bills(machine).await);
+        let kind = machine.kind;
+        let bills = self.bills(machine).await;
         assert!(bills.iter().all(|lines| lines.len() == 1), "{kind:?}: {bills:?}");
-        let each = |figure: fn(&UsageLine) -> Option<u64>| [0, 1, 2].map(|month| figure(&bills[month][0]));
+
+        // Each of these gives one figure for January, February and March.
+        let billed = |figure: fn(&UsageLine) -> Option<u64>| [0, 1, 2].map(|month| figure(&bills[month][0]));
         let due = |count| [JANUARY, FEBRUARY, MARCH].map(|month| Some(self.due(machine, month, count)));
-        let appears = |n, count| [None, Some(self.due_since_upgrade(machine, n, count)), due(count)[MARCH]];
-        let (impressions, sheets) =
-            (each(|line| line.by_unit.impressions.map(i64::cast_unsigned)), each(|line| line.by_unit.sheets));
-        let (total, mono) = (each(|line| line.counted.total), each(|line| line.counted.mono));
-        let (sides, paper): (PrintedCount, PrintedCount) = (|it| it.impressions, |it| it.sheets);
+        // For a counter that is first known at the `n`-th read by an upgraded node.
+        let due_from_read =
+            |n, count| [None, Some(self.due_since_upgrade(machine, n, count)), due(count)[MARCH]];
+
+        let impressions = billed(|line| line.by_unit.impressions.map(i64::cast_unsigned));
+        let sheets = billed(|line| line.by_unit.sheets);
+        let total = billed(|line| line.counted.total);
+        let mono = billed(|line| line.counted.mono);
+        let sides: PrintedCount = |printed| printed.impressions;
+        let paper: PrintedCount = |printed| printed.sheets;
+
         match kind {
-            MachineKind::BlackOnly => assert_eq!((total, mono), (due(sides), appears(0, sides))),
-            MachineKind::BootingBlackOnly => assert_eq!((total, mono), (due(sides), appears(1, sides))),
+            MachineKind::BlackOnly => assert_eq!((total, mono), (due(sides), due_from_read(0, sides))),
+            MachineKind::BootingBlackOnly => assert_eq!((total, mono), (due(sides), due_from_read(1, sides))),
             MachineKind::Sheets => {
                 assert_eq!((total, sheets, impressions), (due(paper), due(paper), [None; 3]))
             }
             MachineKind::Feet => {
-                let feet = each(|line| line.by_unit.other.get("feet").copied());
-                assert_eq!((feet, sheets, impressions), (due(|it| 3 * it.sheets), [None; 3], [None; 3]));
+                let feet = billed(|line| line.by_unit.other.get("feet").copied());
+                assert_eq!(
+                    (feet, sheets, impressions),
+                    (due(|printed| 3 * printed.sheets), [None; 3], [None; 3])
+                );
             }
             MachineKind::Large => {
-                assert_eq!((total, each(|line| line.counted.color)), (due(sides), due(|it| it.color)));
-                assert_eq!(each(|line| line.used.large_mono), appears(0, |it| it.large_mono));
-                assert_eq!(each(|line| line.used.large_color), appears(0, |it| it.large_color));
+                assert_eq!(
+                    (total, billed(|line| line.counted.color)),
+                    (due(sides), due(|printed| printed.color))
+                );
+                assert_eq!(
+                    billed(|line| line.used.large_mono),
+                    due_from_read(0, |printed| printed.large_mono)
+                );
+                assert_eq!(
+                    billed(|line| line.used.large_color),
+                    due_from_read(0, |printed| printed.large_color)
+                );
             }
             MachineKind::SheetsThenImpressions => {
                 assert_eq!((sheets[JANUARY], sheets[MARCH]), (due(paper)[JANUARY], None));
                 assert_eq!((impressions[JANUARY], impressions[MARCH]), (None, due(sides)[MARCH]));
-                assert_eq!(mono, appears(0, sides));
-                let (before, after) =
-                    (self.due_until_upgrade(machine, paper), self.due_since_upgrade(machine, 0, sides));
-                // The vendor's total counts on over the days on which the old node read sheets again.
+                assert_eq!(mono, due_from_read(0, sides));
+
+                let before = self.due_until_upgrade(machine, paper);
+                let after = self.due_since_upgrade(machine, 0, sides);
+                // The vendor's total also covers the days on which the old node read sheets again.
                 assert_eq!(total[FEBRUARY], Some(before + after));
                 assert_eq!(sheets[FEBRUARY].unwrap() + impressions[FEBRUARY].unwrap(), before + after);
                 assert!(sheets[FEBRUARY] == Some(before) || fails_over && sheets[FEBRUARY] > Some(before));
@@ -351,31 +383,31 @@ impl UpgradeRun {
             MachineKind::LowerVendorTotal => {
                 assert_eq!((total[JANUARY], total[MARCH]), (due(sides)[JANUARY], due(sides)[MARCH]));
                 // A lower count from another source waits for a second reading.
-                let least =
-                    self.due_until_upgrade(machine, sides) + self.due_since_upgrade(machine, 1, sides);
-                let most = if fails_over { due(sides)[FEBRUARY] } else { Some(least) };
-                assert!(
-                    (Some(least)..=most).contains(&total[FEBRUARY]),
-                    "{total:?}, not {least} to {most:?}"
-                );
+                let min = self.due_until_upgrade(machine, sides) + self.due_since_upgrade(machine, 1, sides);
+                let max = if fails_over { due(sides)[FEBRUARY] } else { Some(min) };
+                assert!((Some(min)..=max).contains(&total[FEBRUARY]), "{total:?}, not {min} to {max:?}");
             }
             MachineKind::Press { .. } => unreachable!("a press has two agents"),
         }
     }
 
-    /// A press is one device from version 9 on, and over all months it is billed what its engine counted.
-    async fn check_press(&self, machine: &Machine, (engine_day, controller_day): (u64, u64)) {
-        let (kind, bills) = (machine.kind, self.bills(machine).await);
+    /// A press is one device from version 9 on, and over all months it is billed for what its engine counted.
+    async fn check_press(&self, machine: &Machine, engine_day: u64, controller_day: u64) {
+        let kind = machine.kind;
+        let bills = self.bills(machine).await;
+
         let lines: Vec<usize> = bills.iter().map(Vec::len).collect();
         let in_january = match kind {
             MachineKind::Press { earlier_copies: MANY_COPIES, .. } => 2,
             _ => usize::from(engine_day == 0),
         };
         assert_eq!(lines, [in_january, 1, 1], "{kind:?}");
+
         let billed =
             |month: usize| -> u64 { bills[month].iter().map(|line| line.counted.total.unwrap()).sum() };
-        let due = |month| self.due(machine, month, |it| it.impressions);
-        let (all_billed, all_due): (u64, u64) = ((0..3).map(billed).sum(), (0..3).map(due).sum());
+        let due = |month| self.due(machine, month, |printed| printed.impressions);
+        let all_billed: u64 = (0..3).map(billed).sum();
+        let all_due: u64 = (0..3).map(due).sum();
         if controller_day < engine_day {
             // The controller's own counters are billed until the engine is found, without the copies.
             let before_engine = machine.reads[0].printed.impressions;
@@ -392,16 +424,19 @@ impl UpgradeRun {
                 [0, 1, 2].map(|month| (billed(month), due(month)))
             );
         }
+
         let engine_total = 400_000 + machine.printed_by(self.ends[3]).impressions;
         assert_eq!(bills[MARCH][0].end.counters.total, Some(engine_total), "{kind:?}");
     }
 
-    /// Every device is in the sums, each unit apart.
+    /// The sums of a month include every device, and keep different units apart.
     async fn check_sums(&self, month: usize) {
         let lines: Vec<UsageLine> = self.lines(month).await.into_values().flatten().collect();
         let sums = usage_sums(&self.store, None, self.period(month)).await.unwrap();
         let [sum] = &sums[..] else { panic!("{sums:?}") };
-        let (sheets, feet) = (sum.by_unit.sheets.unwrap(), sum.by_unit.other["feet"]);
+
+        let sheets = sum.by_unit.sheets.unwrap();
+        let feet = sum.by_unit.other["feet"];
         let totals: u64 = lines.iter().filter_map(|line| line.counted.total).sum();
         assert_eq!(sum.used.total.unwrap().cast_unsigned() + sheets + feet, totals, "{sum:?}");
         assert_eq!(sheets, lines.iter().filter_map(|line| line.by_unit.sheets).sum::<u64>());
@@ -410,16 +445,18 @@ impl UpgradeRun {
 }
 
 #[tokio::test]
-async fn an_upgrade_in_mid_month_bills_no_page_twice_and_no_lifetime_count() {
-    let (first, rounds) = crate::seeds();
-    for (seed, fails_over) in (first..first + rounds).flat_map(|seed| [(seed, false), (seed, true)]) {
+async fn mid_month_upgrade_bills_no_page_twice_and_never_a_lifetime_count() {
+    let (first_seed, rounds) = crate::seeds();
+    for (seed, fails_over) in (first_seed..first_seed + rounds).flat_map(|seed| [(seed, false), (seed, true)])
+    {
         eprintln!("an upgrade in February, QUIRE_SEED={seed}, with a fail-over: {fails_over}");
         let dir = tempfile::tempdir().unwrap();
         let run = UpgradeRun::new(AdminStore::open(dir.path(), None).await.unwrap(), seed, fails_over).await;
+
         for machine in &run.machines {
             match machine.kind {
                 MachineKind::Press { engine_day, controller_day, .. } => {
-                    run.check_press(machine, (engine_day, controller_day)).await;
+                    run.check_press(machine, engine_day, controller_day).await;
                 }
                 _ => run.check_printer(machine, fails_over).await,
             }

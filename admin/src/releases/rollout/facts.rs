@@ -23,23 +23,26 @@ pub(super) async fn load(
 ) -> Result<RolloutSiteFacts, AdminStoreError> {
     let mut facts = RolloutSiteFacts { is_offline, ..RolloutSiteFacts::default() };
     if let Some(id) = &progress.job {
-        facts.refusal = jobs::job(store, id)
-            .await?
-            .filter(|job| job.state == "failed")
-            .map(|job| SiteMessage { text: job.detail.unwrap_or_default(), coded: job.coded });
+        let failed_job = jobs::job(store, id).await?.filter(|job| job.state == "failed");
+        facts.refusal =
+            failed_job.map(|job| SiteMessage { text: job.detail.unwrap_or_default(), coded: job.coded });
         facts.printers = printers(store, site).await?;
+
         let silent = sqlx::query_as(
             "SELECT id, metered_at_ms FROM device_list WHERE site = $1 AND heard_ms = 0 AND expired_at_ms = 0",
         );
         let silent: Vec<(String, i64)> = silent.bind(site).fetch_all(&store.read).await?;
         facts.silent = silent.into_iter().map(|(id, at_ms)| (id, uint(at_ms))).collect();
     }
+
     let Some(status) = site_status(store, site).await? else { return Ok(facts) };
     facts.obstacle = obstacle(&status, builds).or_else(|| is_offline.then(message::rollout_site_offline));
     if let Some(report) = status.report {
         facts.is_current =
             !report.nodes.is_empty() && report.nodes.iter().all(|node| has_release(&node.version, builds));
-        facts.read_interval_ms = progress.job.as_ref().and_then(|_| read_interval_ms(&report)).unwrap_or(0);
+        if progress.job.is_some() {
+            facts.read_interval_ms = read_interval_ms(&report).unwrap_or(0);
+        }
         facts.update = report.update.filter(|update| Some(&update.job) == progress.job.as_ref());
     }
     Ok(facts)
@@ -53,10 +56,12 @@ pub(super) async fn printers(
     let rows =
         sqlx::query_as("SELECT id, heard_ms, total FROM device_list WHERE site = $1 AND expired_at_ms = 0");
     let rows: Vec<(String, i64, Option<i64>)> = rows.bind(site).fetch_all(&store.read).await?;
-    Ok(rows
-        .into_iter()
-        .map(|(id, heard_ms, total)| (id, (heard_ms > 0 && total.is_some()).then(|| uint(heard_ms))))
-        .collect())
+
+    let last_reading = |(id, heard_ms, total): (String, i64, Option<i64>)| {
+        let has_meter = heard_ms > 0 && total.is_some();
+        (id, has_meter.then(|| uint(heard_ms)))
+    };
+    Ok(rows.into_iter().map(last_reading).collect())
 }
 
 fn read_interval_ms(report: &SiteReport) -> Option<u64> {
@@ -68,28 +73,35 @@ fn is_at_least(version: &str, other: &Version) -> bool {
     Version::parse(version).is_ok_and(|version| version.cmp_precedence(other).is_ge())
 }
 
+/// Whether a node of this version runs the release or a later one.
 fn has_release(version: &str, builds: &[StoredRelease]) -> bool {
     builds.iter().any(|build| is_at_least(version, &build.manifest.version))
 }
 
+/// Why a site cannot take the release, or `None` if it can.
 fn obstacle(status: &SiteStatus, builds: &[StoredRelease]) -> Option<SiteMessage> {
-    let lists = |kinds: &[String]| kinds.iter().any(|kind| kind == UPDATE_JOB);
-    let why = match status.report.as_ref().and_then(|report| report.update.as_ref()) {
-        _ if !lists(&status.jobs.kinds) => message::rollout_unsupported(),
-        _ if lists(&status.jobs.denied) => message::rollout_denied(),
-        None => "it has not sent its report yet".into(),
-        Some(update) => {
-            let mut outdated = update.nodes.iter().filter(|node| !has_release(&node.version, builds));
-            return outdated.find_map(|node| node_obstacle(node, builds));
-        }
+    let has_update_job = |kinds: &[String]| kinds.iter().any(|kind| kind == UPDATE_JOB);
+    if !has_update_job(&status.jobs.kinds) {
+        return Some(message::rollout_unsupported());
+    }
+    if has_update_job(&status.jobs.denied) {
+        return Some(message::rollout_denied());
+    }
+    let Some(update) = status.report.as_ref().and_then(|report| report.update.as_ref()) else {
+        return Some("it has not sent its report yet".into());
     };
-    Some(why)
+
+    let mut outdated = update.nodes.iter().filter(|node| !has_release(&node.version, builds));
+    outdated.find_map(|node| node_obstacle(node, builds))
 }
 
 fn node_obstacle(node: &ReportedNodeUpdate, builds: &[StoredRelease]) -> Option<SiteMessage> {
     let ReportedNodeUpdate { name, platform, version, .. } = node;
+    if !node.enabled {
+        return Some(message::rollout_not_enabled(name));
+    }
+
     match builds.iter().find(|build| build.manifest.platform == *platform) {
-        _ if !node.enabled => Some(message::rollout_not_enabled(name)),
         None => Some(format!("the release was not added for {platform}").into()),
         Some(build) if build.is_expired => {
             Some("the release has expired: add it again with a new manifest".into())

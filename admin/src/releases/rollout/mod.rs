@@ -1,8 +1,8 @@
 //! Roll-outs: one release goes to canary sites, then to the others in waves.
 //!
-//! This file has what an admin does. `waves` is the background task, `facts` loads what it knows of a site, `progress` decides
-//! on that, `record` stores the result, and `status` shows it. A wave is chosen when it begins, from the sites that can take
-//! the release then, so a site that was skipped joins a later one.
+//! This file has an admin's actions. `waves` is the background task, `facts` loads what is known of a site, `progress`
+//! decides the site's next state from that, `record` stores the result, and `status` shows it. A wave's sites are
+//! chosen when it begins, from those that can take the release then, so a site that was skipped joins a later wave.
 //!
 //! Invariant: a change of the roll-out and the jobs that follow from it are one transaction.
 
@@ -39,7 +39,7 @@ pub(crate) const DEFAULT_OBSERVE: &str = "2h";
 pub(crate) const DEFAULT_WAIT: &str = "3d";
 const MAX_WAVE_SIZE: u32 = 1000;
 const MAX_DAYS: u64 = 30;
-/// How often an admin's change is tried while the background task changes the roll-out too.
+/// The most attempts at an admin's change, which can collide with a change by the background task.
 const MAX_ATTEMPTS: usize = 5;
 
 /// A roll-out to start.
@@ -88,12 +88,14 @@ fn changed_meanwhile() -> ActionError {
     ActionError::Conflict("the roll-out has just changed: look at it, and try again".to_owned())
 }
 
-/// Checks a request, and returns the roll-out with its canaries.
+/// Checks a request, and returns the new roll-out with its canaries begun. Nothing is stored yet.
 async fn plan(store: &AdminStore, new: &NewRollout, now: Millis) -> Result<RolloutRecord, ActionError> {
-    let (version, wave_size) = (new.version.trim(), new.wave_size.unwrap_or(DEFAULT_WAVE_SIZE));
+    let version = new.version.trim();
+    let wave_size = new.wave_size.unwrap_or(DEFAULT_WAVE_SIZE);
     if !(1..=MAX_WAVE_SIZE).contains(&wave_size) {
         return Err(ActionError::Invalid(format!("a wave has 1 to {MAX_WAVE_SIZE} sites")));
     }
+
     let builds = stored_releases(store, Some(version), now).await?;
     if !builds.iter().any(StoredRelease::is_ready) {
         let why = if builds.is_empty() { "is not known" } else { "has expired or lacks its files" };
@@ -101,6 +103,7 @@ async fn plan(store: &AdminStore, new: &NewRollout, now: Millis) -> Result<Rollo
             "release `{version}` {why}: add it with `quire-admin release add`"
         )));
     }
+
     let mut record = RolloutRecord {
         version: version.to_owned(),
         state: RolloutState::Running,
@@ -111,6 +114,7 @@ async fn plan(store: &AdminStore, new: &NewRollout, now: Millis) -> Result<Rollo
         ..RolloutRecord::default()
     };
     let waiting = waves::follow_sites(store, &mut record, now).await?;
+
     for name in &new.canaries {
         let site = store.site_key(name).await?.ok_or_else(|| ActionError::no_site(name))?;
         if !waiting.contains(&site) {
@@ -125,20 +129,23 @@ async fn plan(store: &AdminStore, new: &NewRollout, now: Millis) -> Result<Rollo
         }
         waves::begin_site(store, &mut record, site, 0, now).await?;
     }
+
     waves::begin_due_wave(store, &mut record, &waiting, now).await?;
     Ok(record)
 }
 
-/// Starts a roll-out, in place of one that is done, stopped or cancelled.
+/// Starts a roll-out. It replaces one that is done, stopped or cancelled.
 pub(crate) async fn start_rollout(
     store: &AdminStore,
     new: &NewRollout,
     now: Millis,
 ) -> Result<(), ActionError> {
     store.require_all_customers("start a roll-out")?;
+
     let mut record = plan(store, new, now).await?;
     let earlier = RolloutRecord::load(store).await?;
     record.number = earlier.as_ref().map_or(1, |earlier| earlier.number + 1);
+
     let mut tx = store.begin().await?;
     if let Some(before) = earlier {
         if !before.state.is_replaceable() {
@@ -148,6 +155,7 @@ pub(crate) async fn start_rollout(
                 word_of(&before.state)
             )));
         }
+
         let state = if before.state == RolloutState::Done { before.state } else { RolloutState::Cancelled };
         let mut ended = RolloutRecord { state, ..before.clone() };
         if !ended.save(store, &mut tx, &before, now).await? {
@@ -155,9 +163,10 @@ pub(crate) async fn start_rollout(
         }
         ended.withdraw_jobs(store, &mut tx, now).await?;
     }
+
     record.insert(&mut tx).await.map_err(ActionError::if_duplicate(changed_meanwhile().to_string()))?;
-    audit(store, &mut tx, "rollout.start", &record.version, &format!("waves of {}", record.wave_size))
-        .await?;
+    let detail = format!("waves of {}", record.wave_size);
+    audit(store, &mut tx, "rollout.start", &record.version, &detail).await?;
     record.save(store, &mut tx, &RolloutRecord::default(), now).await?;
     Ok(commit_and_signal(store, tx, None).await?)
 }
@@ -169,6 +178,7 @@ pub(crate) async fn act_on_rollout(
     now: Millis,
 ) -> Result<(), ActionError> {
     store.require_all_customers("change a roll-out")?;
+
     for _ in 0..MAX_ATTEMPTS {
         let before = RolloutRecord::load(store)
             .await?
@@ -183,14 +193,16 @@ pub(crate) async fn act_on_rollout(
                 before.stopped_by,
             ),
         };
+
         if !is_allowed {
             return Err(ActionError::Conflict(format!(
                 "cannot {verb} the roll-out: it is {}",
                 word_of(&before.state)
             )));
         }
-        let (mut record, mut tx) =
-            (RolloutRecord { state, stopped_by, ..before.clone() }, store.begin().await?);
+
+        let mut record = RolloutRecord { state, stopped_by, ..before.clone() };
+        let mut tx = store.begin().await?;
         if record.save(store, &mut tx, &before, now).await? {
             audit(store, &mut tx, &format!("rollout.{verb}"), &record.version, "").await?;
             return Ok(commit_and_signal(store, tx, None).await?);

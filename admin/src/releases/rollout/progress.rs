@@ -10,11 +10,12 @@ use quire_web::counted;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// Size limit of a site's own words in a detail.
+/// Size limit of a detail text, which may come from the site.
 const MAX_DETAIL_BYTES: usize = 1000;
 /// An older reading does not show that a printer was switched on when the installation began.
 const MAX_EVIDENCE_AGE_MS: u64 = 15 * 60_000;
-/// So many silent printers, if they are most of a site's, must come back even if nothing shows that they were on.
+/// If at least this many printers are silent, and they are most of a site's printers, they must be read again even if
+/// nothing shows that they were switched on.
 const MIN_SUSPECT_PRINTERS: usize = 3;
 
 /// Where a site is in a roll-out. Only `updating` and `observing` hold the next wave back.
@@ -43,7 +44,7 @@ pub(crate) enum RolloutSiteState {
 }
 
 impl RolloutSiteState {
-    /// The words of pages, and the CSS class for them.
+    /// The state's label on pages, and its CSS class.
     pub(crate) fn label(self) -> (&'static str, &'static str) {
         match self {
             Self::Waiting => ("Waiting for a wave", "off"),
@@ -86,18 +87,19 @@ pub(super) struct SiteProgress {
     pub(super) coded: Option<CodedMessage>,
     /// 0 for a canary.
     pub(super) wave: Option<u32>,
-    /// The id of its update job. `None` while updating means that the job has to be created.
+    /// The id of the site's update job. `None` in the state `Updating` means that the job has yet to be created.
     pub(super) job: Option<String>,
-    /// The site was told to cancel that job.
+    /// Whether the site was told to cancel that job.
     pub(super) is_withdrawn: bool,
-    /// When it got its job, or began to be observed.
+    /// When the site got its job, or when its observation began.
     pub(super) since_ms: u64,
-    /// The printers that must be read again, each with the time of its last reading before. A later reading is recognised
-    /// by another time, so the site's clock does not matter.
+    /// The printers that must be read again, each with the time of its last reading before the update. Any other time
+    /// counts as a new reading, so the site's clock does not matter.
     pub(super) printers: BTreeMap<String, u64>,
-    /// When those times were last noted before the installation.
+    /// When the times in `printers` were last refreshed, before the installation.
     pub(super) noted_ms: u64,
-    /// The printers that gave no reading between then and the end of the installation. They may have been switched off.
+    /// The printers that gave no reading between `noted_ms` and the end of the installation. They may have been
+    /// switched off.
     pub(super) unconfirmed: BTreeSet<String>,
 }
 
@@ -109,9 +111,9 @@ pub(super) struct RolloutSiteFacts {
     pub(super) is_offline: bool,
     /// Why it cannot take the release.
     pub(super) obstacle: Option<SiteMessage>,
-    /// Its report on this roll-out's job.
+    /// The site's report on this roll-out's job.
     pub(super) update: Option<ReportedUpdate>,
-    /// Why that job failed.
+    /// Why that job failed, if it did.
     pub(super) refusal: Option<SiteMessage>,
     /// The time of each printer's last reading; `None` if it is offline or gave no meter.
     pub(super) printers: BTreeMap<String, Option<u64>>,
@@ -120,7 +122,7 @@ pub(super) struct RolloutSiteFacts {
     pub(super) read_interval_ms: u64,
 }
 
-/// The roll-out's part in a decision.
+/// The current time and the roll-out's time limits.
 #[derive(Clone, Copy)]
 pub(super) struct RolloutTiming {
     pub(super) now: Millis,
@@ -132,13 +134,16 @@ impl SiteProgress {
     pub(super) fn set(&mut self, state: RolloutSiteState, detail: impl Into<SiteMessage>) {
         let SiteMessage { mut text, coded } = detail.into();
         text.truncate(text.floor_char_boundary(MAX_DETAIL_BYTES));
-        (self.state, self.detail) = (state, text);
+        self.state = state;
+        self.detail = text;
         self.coded = coded.filter(|coded| coded.encoded_len() <= MAX_DETAIL_BYTES);
     }
 
-    /// Asks for a new job.
+    /// Starts or restarts the site's update. Saving the roll-out then creates a new job.
     pub(super) fn begin(&mut self, now: Millis) {
-        (self.job, self.is_withdrawn, self.since_ms) = (None, false, now.0);
+        self.job = None;
+        self.is_withdrawn = false;
+        self.since_ms = now.0;
         self.set(RolloutSiteState::Updating, "the site has not picked up the job yet");
     }
 
@@ -154,55 +159,44 @@ impl SiteProgress {
         }
     }
 
-    /// Follows the printers until the installation begins. One that is off by then says nothing about the release.
+    /// Keeps `printers` up to date until the installation begins. A printer that is offline by then is dropped,
+    /// because it says nothing about the release.
     fn note_printers(&mut self, facts: &RolloutSiteFacts, now: Millis) {
-        let is_due = now.0.saturating_sub(self.noted_ms) > MAX_EVIDENCE_AGE_MS;
+        let is_refresh_due = now.0.saturating_sub(self.noted_ms) > MAX_EVIDENCE_AGE_MS;
         self.printers.retain(|id, read_ms| {
-            let latest_ms = facts.printers.get(id).copied().flatten();
-            *read_ms = latest_ms.filter(|_| is_due).unwrap_or(*read_ms);
-            latest_ms.is_some()
+            let Some(latest_ms) = facts.printers.get(id).copied().flatten() else { return false };
+            if is_refresh_due {
+                *read_ms = latest_ms;
+            }
+            true
         });
-        if is_due {
+
+        if is_refresh_due {
             self.noted_ms = now.0;
         }
     }
 
+    /// Advances a site that has an update job.
     fn follow_update(&mut self, facts: &RolloutSiteFacts, timing: RolloutTiming) {
-        use RolloutSiteState::{Failed, Late, Observing, PrintersLost, RolledBack, Skipped};
+        use RolloutSiteState::{Failed, Late, PrintersLost, RolledBack};
         let is_late = timing.now.0.saturating_sub(self.since_ms) > timing.wait_ms;
         let Some(update) = &facts.update else {
             self.note_printers(facts, timing.now);
-            match (&facts.refusal, &facts.obstacle) {
-                _ if self.is_withdrawn => {}
-                (Some(_), Some(why)) if !facts.is_offline => self.set(Skipped, why.clone()),
-                (Some(why), _) => self.set(Failed, why.clone()),
-                (None, _) if is_late || facts.is_offline => self.state = Late,
-                (None, _) => {}
-            }
-            return;
+            return self.follow_unreported_update(facts, is_late);
         };
+
         let has_begun =
             update.nodes.iter().any(|node| matches!(node.state.as_str(), "installing" | "trial" | "updated"));
         if !has_begun && matches!(update.state.as_str(), "downloading" | "waiting") {
             self.note_printers(facts, timing.now);
         }
+
         let is_complete = update.state == "updated"
             || (update.state == "cancelled" && facts.is_current && !facts.is_on_trial());
         let detail = SiteMessage { text: update.detail.clone(), coded: update.coded.clone() };
         let pending = if is_late { Late } else { self.state };
         match update.state.as_str() {
-            _ if is_complete => {
-                for (id, read_ms) in &mut self.printers {
-                    let latest_ms = facts.printers.get(id).copied().flatten();
-                    if latest_ms.or_else(|| facts.silent.get(id).copied()) == Some(*read_ms) {
-                        self.unconfirmed.insert(id.clone());
-                    }
-                    *read_ms = latest_ms.unwrap_or(*read_ms);
-                }
-                self.since_ms = timing.now.0;
-                self.set(Observing, "");
-                self.observe(facts, timing);
-            }
+            _ if is_complete => self.begin_observing(facts, timing),
             "rolled-back" => self.set(RolledBack, detail),
             "failed" => self.set(Failed, detail),
             _ if is_late && facts.is_offline && has_begun => {
@@ -214,32 +208,69 @@ impl SiteProgress {
         }
     }
 
+    /// Advances a site that has not reported on its update job.
+    fn follow_unreported_update(&mut self, facts: &RolloutSiteFacts, is_late: bool) {
+        use RolloutSiteState::{Failed, Late, Skipped};
+        if self.is_withdrawn {
+            return;
+        }
+
+        match (&facts.refusal, &facts.obstacle) {
+            (Some(_), Some(why)) if !facts.is_offline => self.set(Skipped, why.clone()),
+            (Some(why), _) => self.set(Failed, why.clone()),
+            (None, _) if is_late || facts.is_offline => self.state = Late,
+            (None, _) => {}
+        }
+    }
+
+    /// Notes each printer's last reading at the end of the installation, and starts to wait for a newer one.
+    fn begin_observing(&mut self, facts: &RolloutSiteFacts, timing: RolloutTiming) {
+        for (id, read_ms) in &mut self.printers {
+            let latest_ms = facts.printers.get(id).copied().flatten();
+            if latest_ms.or_else(|| facts.silent.get(id).copied()) == Some(*read_ms) {
+                self.unconfirmed.insert(id.clone());
+            }
+            *read_ms = latest_ms.unwrap_or(*read_ms);
+        }
+
+        self.since_ms = timing.now.0;
+        self.set(RolloutSiteState::Observing, "");
+        self.observe(facts, timing);
+    }
+
+    /// Checks whether the printers of an updated site have been read again.
     fn observe(&mut self, facts: &RolloutSiteFacts, timing: RolloutTiming) {
         use RolloutSiteState::{Observing, PrintersLost, Updated};
         let elapsed_ms = timing.now.0.saturating_sub(self.since_ms);
+
         // A device that was merged or hidden is not listed any more, and does not count.
         let mut unread = self.printers.clone();
         unread.retain(|id, before| {
             facts.printers.get(id).is_some_and(|read| read.is_none_or(|at| at == *before))
         });
+
         // A site finds a printer offline only at its next reads, which may be hours after it was switched off.
-        let (off, mut unread): (BTreeMap<String, u64>, BTreeMap<String, u64>) = unread
+        let (maybe_off, mut unread): (BTreeMap<String, u64>, BTreeMap<String, u64>) = unread
             .into_iter()
             .partition(|(id, before)| self.unconfirmed.contains(id) && facts.silent.get(id) == Some(before));
-        let is_lost = |id: &String| facts.printers.get(id) == Some(&None) && !off.contains_key(id);
-        if off.len() >= MIN_SUSPECT_PRINTERS && off.len() > facts.printers.values().flatten().count() {
-            unread.extend(off.clone());
+        let is_lost = |id: &String| facts.printers.get(id) == Some(&None) && !maybe_off.contains_key(id);
+        if maybe_off.len() >= MIN_SUSPECT_PRINTERS
+            && maybe_off.len() > facts.printers.values().flatten().count()
+        {
+            unread.extend(maybe_off.clone());
         }
+
         let printers = |count: usize| counted(&(count as u64), "printer");
         let detail = match unread.len() {
             _ if facts.is_offline => message::rollout_site_lost(),
-            0 if off.is_empty() => SiteMessage::default(),
-            0 => format!("{} offline, perhaps since before the update", printers(off.len())).into(),
+            0 if maybe_off.is_empty() => SiteMessage::default(),
+            0 => format!("{} offline, perhaps since before the update", printers(maybe_off.len())).into(),
             count => format!("{} not read since the update", printers(count)).into(),
         };
         if elapsed_ms < timing.observe_ms {
             return self.set(Observing, detail);
         }
+
         self.printers = unread;
         if self.printers.keys().any(is_lost) {
             self.printers.retain(|id, _| is_lost(id));

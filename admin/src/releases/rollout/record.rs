@@ -48,7 +48,7 @@ impl RolloutState {
     }
 }
 
-/// A state that only a later release knows holds the roll-out.
+/// An unknown state, which a later release wrote, counts as paused.
 impl From<String> for RolloutState {
     fn from(word: String) -> Self {
         ValueEnum::from_str(&word, false).unwrap_or(Self::Paused)
@@ -62,6 +62,7 @@ pub(super) struct RolloutRecord {
     pub(super) version: String,
     #[sqlx(try_from = "String")]
     pub(super) state: RolloutState,
+    /// The key of the site whose failure stopped the roll-out, or 0.
     pub(super) stopped_by: i64,
     pub(super) wave_size: i64,
     pub(super) observe_ms: i64,
@@ -80,18 +81,18 @@ impl RolloutRecord {
              FROM rollouts ORDER BY number DESC LIMIT 1",
         );
         let Some(mut record): Option<Self> = row.fetch_optional(&store.read).await? else { return Ok(None) };
+
         let rows = sqlx::query_as(store.scoped("SELECT r.site, r.progress FROM rollout_sites r JOIN sites s ON s.key = r.site WHERE s.revoked_at_ms IS NULL"));
         let rows: Vec<(i64, String)> = rows.fetch_all(&store.read).await?;
         for (site, progress) in rows {
-            record.sites.insert(
-                site,
-                serde_json::from_str(&progress).map_err(|error| sqlx::Error::Decode(error.into()))?,
-            );
+            let progress =
+                serde_json::from_str(&progress).map_err(|error| sqlx::Error::Decode(error.into()))?;
+            record.sites.insert(site, progress);
         }
         Ok(Some(record))
     }
 
-    /// Adds a new roll-out's row, in place of the earlier one's sites.
+    /// Inserts a new roll-out's row, and deletes the sites' progress in the earlier one.
     pub(super) async fn insert(&self, tx: &mut Transaction<'_, Any>) -> Result<(), sqlx::Error> {
         sqlx::query(
             "INSERT INTO rollouts (number, version, state, wave_size, observe_ms, wait_ms, started_at_ms)
@@ -105,10 +106,11 @@ impl RolloutRecord {
         .bind(self.started_at_ms)
         .execute(&mut **tx)
         .await?;
+
         sqlx::query("DELETE FROM rollout_sites").execute(&mut **tx).await.map(drop)
     }
 
-    /// Writes what differs from `before`. False, with nothing written, if another writer came first.
+    /// Writes what differs from `before`. Returns false, and writes nothing, if another writer came first.
     pub(super) async fn save(
         &mut self,
         store: &AdminStore,
@@ -124,20 +126,23 @@ impl RolloutRecord {
         if update.execute(&mut **tx).await?.rows_affected() == 0 {
             return Ok(false);
         }
+
         if !self.state.is_active() {
             self.withdraw_jobs(store, tx, now).await?;
         }
+
         for (site, progress) in &mut self.sites {
             if self.state == RolloutState::Cancelled && !progress.state.is_final() {
                 let is_installed = progress.state == RolloutSiteState::Observing;
-                progress.set(
-                    if is_installed { RolloutSiteState::Updated } else { RolloutSiteState::Cancelled },
-                    "",
-                );
+                let state =
+                    if is_installed { RolloutSiteState::Updated } else { RolloutSiteState::Cancelled };
+                progress.set(state, "");
             }
+
             if progress.state.has_job() && progress.job.is_none() {
                 progress.job = Some(queue_update(store, tx, *site, Some(&self.version), now).await?);
             }
+
             if before.sites.get(site) != Some(&*progress) {
                 let upsert = sqlx::query(
                     "INSERT INTO rollout_sites (site, progress) VALUES ($1, $2)
@@ -149,7 +154,7 @@ impl RolloutRecord {
         Ok(true)
     }
 
-    /// Keeps every site that has a job from installing on further nodes.
+    /// Withdraws the sites' open update jobs, so that no further node installs the release.
     pub(super) async fn withdraw_jobs(
         &mut self,
         store: &AdminStore,
@@ -157,8 +162,9 @@ impl RolloutRecord {
         now: Millis,
     ) -> Result<(), AdminStoreError> {
         for (site, progress) in &mut self.sites {
-            if let Some(job) =
-                progress.job.as_ref().filter(|_| progress.state.has_job() && !progress.is_withdrawn)
+            if progress.state.has_job()
+                && !progress.is_withdrawn
+                && let Some(job) = &progress.job
             {
                 withdraw_update(store, tx, *site, job, now).await?;
                 progress.is_withdrawn = true;

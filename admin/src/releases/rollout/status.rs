@@ -63,36 +63,36 @@ pub(crate) async fn rollout_status(
     now: Millis,
 ) -> Result<RolloutStatus, AdminStoreError> {
     let Some(mut record) = RolloutRecord::load(store).await? else { return Ok(RolloutStatus::default()) };
-    // The site may be revoked, or outside the caller's scope.
+
+    // The general reason remains if the site that failed is revoked, or outside the caller's scope.
     let mut reason = (record.stopped_by != 0).then(|| "the update failed at a site".to_owned());
     let mut sites = Vec::new();
     for site in store.sites(now).await? {
         let Some(progress) = record.sites.remove(&site.key) else { continue };
         if site.key == record.stopped_by {
-            reason = Some(format!(
-                "{} at {}: {}",
-                progress.state.label().0.to_lowercase(),
-                site.name,
-                progress.detail
-            ));
+            let (label, _) = progress.state.label();
+            reason = Some(format!("{} at {}: {}", label.to_lowercase(), site.name, progress.detail));
         }
-        let leader = site.version.filter(|_| site.node_versions.is_empty());
+
+        let leader_version = if site.node_versions.is_empty() { site.version } else { None };
+        let has_lost_printers = progress.state == RolloutSiteState::PrintersLost;
         sites.push(RolloutSiteLine {
             site: site.name,
             customer: site.customer,
-            versions: site.node_versions.into_keys().chain(leader).collect(),
+            versions: site.node_versions.into_keys().chain(leader_version).collect(),
             wave: progress.wave,
             state: progress.state,
             detail: Some(progress.detail).filter(|detail| !detail.is_empty()),
             coded: progress.coded,
-            lost_devices: progress
-                .printers
-                .into_keys()
-                .filter(|_| progress.state == RolloutSiteState::PrintersLost)
-                .collect(),
+            lost_devices: if has_lost_printers {
+                progress.printers.into_keys().collect()
+            } else {
+                Vec::new()
+            },
         });
     }
     sites.sort_by_key(|site| (!site.state.is_failure(), site.wave.unwrap_or(u32::MAX)));
+
     Ok(RolloutStatus {
         state: record.state,
         version: Some(record.version),
@@ -105,8 +105,9 @@ pub(crate) async fn rollout_status(
     })
 }
 
-/// The version whose roll-out has stopped and waits for an admin.
+/// The version whose roll-out has stopped and waits for an admin. Only an unrestricted caller sees it.
 pub(crate) async fn stopped_version(store: &AdminStore) -> Result<Option<String>, AdminStoreError> {
     let version = sqlx::query_scalar("SELECT version FROM rollouts WHERE state = 'stopped'");
-    Ok(version.fetch_optional(&store.read).await?.filter(|_| store.is_unrestricted()))
+    let version: Option<String> = version.fetch_optional(&store.read).await?;
+    Ok(if store.is_unrestricted() { version } else { None })
 }

@@ -17,14 +17,15 @@ use crate::releases::rollout::progress::{RolloutSiteState, RolloutTiming};
 use crate::releases::rollout::record::{RolloutRecord, RolloutState};
 use crate::store::AdminStore;
 
-/// The pause after a step is this multiple of its duration, within the bounds, so many sites take little CPU.
+/// The pause after a step is this multiple of the step's duration, within the bounds below. This limits the CPU use
+/// with many sites.
 const PAUSE_FACTOR: u32 = 50;
 const MIN_PAUSE: Duration = Duration::from_secs(1);
 const MAX_PAUSE: Duration = Duration::from_secs(15);
 
 /// Advances the roll-out until `stop`. Every server runs it.
 pub(crate) async fn run(store: AdminStore, stop: CancellationToken) -> (&'static str, anyhow::Result<()>) {
-    let advancing = async {
+    let advance_loop = async {
         let mut pause = MIN_PAUSE;
         loop {
             tokio::time::sleep(pause).await;
@@ -38,37 +39,39 @@ pub(crate) async fn run(store: AdminStore, stop: CancellationToken) -> (&'static
             };
         }
     };
-    stop.run_until_cancelled(advancing).await;
+
+    stop.run_until_cancelled(advance_loop).await;
     ("rollout", Ok(()))
 }
 
-/// Takes one step, and raises or clears the alert of a stop.
-///
-/// # Errors
-/// [`AdminStoreError`] when the store fails.
+/// Advances the roll-out by one step, and raises or clears the alert "roll-out stopped".
 pub async fn advance_rollout(store: &AdminStore, now: Millis) -> Result<(), AdminStoreError> {
     let Some(before) = RolloutRecord::load(store).await? else { return Ok(()) };
     let Some(record) = step(store, before, now).await? else { return Ok(()) };
+
     let why = "the roll-out was resumed, cancelled or replaced";
     set_dealer_alert(store, "roll-out stopped", stop_alert(&record), why, now).await
 }
 
 fn stop_alert(record: &RolloutRecord) -> Option<DealerAlert> {
     let RolloutRecord { number, version, state, stopped_by, sites, .. } = record;
-    (*state == RolloutState::Stopped).then(|| {
-        let reason = sites.get(stopped_by).map(|site| format!(" {}: {}.", site.state.label().0, site.detail));
-        DealerAlert {
-            cause: format!("rollout-{number}-{stopped_by}"),
-            site: *stopped_by,
-            what: format!(
-                "The roll-out of {version} has stopped.{} Resume or cancel it under Administration > Updates",
-                reason.unwrap_or_default()
-            ),
-        }
+    if *state != RolloutState::Stopped {
+        return None;
+    }
+
+    let reason = sites.get(stopped_by).map(|site| format!(" {}: {}.", site.state.label().0, site.detail));
+    Some(DealerAlert {
+        cause: format!("rollout-{number}-{stopped_by}"),
+        site: *stopped_by,
+        what: format!(
+            "The roll-out of {version} has stopped.{} Resume or cancel it under Administration > Updates",
+            reason.unwrap_or_default()
+        ),
     })
 }
 
-/// Writes only if something has changed. Returns the stored roll-out; `None` if another writer came first.
+/// Updates the sites' progress, begins a due wave, and saves any change. Returns the stored roll-out, or `None` if
+/// another writer came first.
 async fn step(
     store: &AdminStore,
     before: RolloutRecord,
@@ -77,12 +80,15 @@ async fn step(
     if before.state == RolloutState::Cancelled {
         return Ok(Some(before));
     }
-    let (store, mut record) = (&store.acting_as("roll-out"), before.clone());
+
+    let store = &store.acting_as("roll-out");
+    let mut record = before.clone();
     let waiting = follow_sites(store, &mut record, now).await?;
     begin_due_wave(store, &mut record, &waiting, now).await?;
     if record == before {
         return Ok(Some(record));
     }
+
     let mut tx = store.begin().await?;
     if !record.save(store, &mut tx, &before, now).await? {
         return Ok(None);
@@ -90,12 +96,12 @@ async fn step(
     if record.state == RolloutState::Stopped && before.state != RolloutState::Stopped {
         let why = record.sites.get(&record.stopped_by).map_or("", |site| site.state.label().0);
         tracing::warn!(version = record.version, why, "the roll-out has stopped: see the Updates page");
-        store
-            .audit_site_in(&mut tx, record.stopped_by, "rollout.stop", &format!("{}: {why}", record.version))
-            .await?;
+        let detail = format!("{}: {why}", record.version);
+        store.audit_site_in(&mut tx, record.stopped_by, "rollout.stop", &detail).await?;
     } else if record.state == RolloutState::Done && before.state != RolloutState::Done {
         audit(store, &mut tx, "rollout.done", &record.version, "").await?;
     }
+
     commit_and_signal(store, tx, None).await?;
     Ok(Some(record))
 }
@@ -112,22 +118,29 @@ pub(super) async fn follow_sites(
          ORDER BY device_count = 0, device_count, folded",
     );
     let mut sites: Vec<i64> = sites.fetch_all(&store.read).await?;
-    let (absent, builds) =
-        (store.absent_sites(now).await?, stored_releases(store, Some(&record.version), now).await?);
+    let absent = store.absent_sites(now).await?;
+    let builds = stored_releases(store, Some(&record.version), now).await?;
     let timing = RolloutTiming { now, observe_ms: uint(record.observe_ms), wait_ms: uint(record.wait_ms) };
+
     let mut resumable = Vec::new();
     for &site in &sites {
         let progress = record.sites.entry(site).or_default();
         if progress.state.is_final() {
             continue;
         }
-        let facts = facts::load(store, site, absent.iter().any(|it| it.0 == site), progress, &builds).await?;
+
+        let is_offline = absent.iter().any(|absent_site| absent_site.0 == site);
+        let facts = facts::load(store, site, is_offline, progress, &builds).await?;
         progress.advance(&facts, timing);
-        // After the canaries, a site that cannot install has a problem of its own, such as a full disk.
-        let is_local = progress.state == RolloutSiteState::Failed && progress.wave != Some(0);
-        if progress.state.is_failure() && !is_local && record.state != RolloutState::Stopped {
-            (record.state, record.stopped_by) = (RolloutState::Stopped, site);
+
+        // After the canaries, a failed installation is taken for the site's own problem, such as a full disk, and does
+        // not stop the roll-out.
+        let is_local_problem = progress.state == RolloutSiteState::Failed && progress.wave != Some(0);
+        if progress.state.is_failure() && !is_local_problem && record.state != RolloutState::Stopped {
+            record.state = RolloutState::Stopped;
+            record.stopped_by = site;
         }
+
         // A new job would hide the outcome of a trial, so the site must first have reported the cancellation.
         let is_settled =
             facts.is_offline || facts.update.as_ref().is_none_or(|update| update.state == "cancelled");
@@ -135,14 +148,20 @@ pub(super) async fn follow_sites(
             resumable.push(site);
         }
     }
-    for site in resumable.into_iter().filter(|_| record.state.is_active()) {
-        record.sites.entry(site).or_default().begin(now);
+
+    if record.state.is_active() {
+        for site in resumable {
+            record.sites.entry(site).or_default().begin(now);
+        }
     }
-    sites.retain(|site| record.sites.get(site).is_some_and(|it| it.state == RolloutSiteState::Waiting));
+
+    sites.retain(|site| {
+        record.sites.get(site).is_some_and(|progress| progress.state == RolloutSiteState::Waiting)
+    });
     Ok(sites)
 }
 
-/// Begins the next wave once the one before has ended. Until a site has been updated, that is one more canary.
+/// Begins the next wave once the previous one has ended. Until a site has been updated, each wave is one more canary.
 pub(super) async fn begin_due_wave(
     store: &AdminStore,
     record: &mut RolloutRecord,
@@ -152,15 +171,17 @@ pub(super) async fn begin_due_wave(
     if !record.state.is_active() {
         return Ok(());
     }
+
     let is_busy = record.sites.values().any(|site| site.state.holds_wave());
     record.state = if is_busy || !waiting.is_empty() { RolloutState::Running } else { RolloutState::Done };
     if is_busy {
         return Ok(());
     }
-    let last = record.sites.values().filter_map(|site| site.wave).max().unwrap_or(0);
+
+    let last_wave = record.sites.values().filter_map(|site| site.wave).max().unwrap_or(0);
     let is_proven = record.sites.values().any(|site| site.state == RolloutSiteState::Updated);
     let (wave, size) =
-        if is_proven { (last + 1, usize::try_from(record.wave_size).unwrap_or(1)) } else { (0, 1) };
+        if is_proven { (last_wave + 1, usize::try_from(record.wave_size).unwrap_or(1)) } else { (0, 1) };
     for site in waiting.iter().take(size) {
         begin_site(store, record, *site, wave, now).await?;
     }
@@ -178,10 +199,12 @@ pub(super) async fn begin_site(
     let printers = facts::printers(store, site).await?;
     let oldest_ms =
         printers.values().flatten().max().map_or(0, |latest| now.0.min(*latest).saturating_sub(DAY_MS));
+
     let progress = record.sites.entry(site).or_default();
     progress.printers =
         printers.into_iter().filter_map(|(id, at)| Some((id, at.filter(|at| *at >= oldest_ms)?))).collect();
-    (progress.wave, progress.noted_ms) = (Some(wave), now.0);
+    progress.wave = Some(wave);
+    progress.noted_ms = now.0;
     progress.begin(now);
     Ok(())
 }
