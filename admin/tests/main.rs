@@ -1,4 +1,5 @@
-//! The Web Admin's tests, as one program. `suite` runs on both databases, `postgres` on that one, and the others on SQLite.
+//! The Web Admin's tests, as one program. `suite` runs on both databases, `postgres` on PostgreSQL, and the others on
+//! SQLite.
 
 #![allow(clippy::unwrap_used, reason = "a test may stop at what it did not expect")]
 

@@ -24,34 +24,41 @@ async fn second_server(first: &tempfile::TempDir) -> (tempfile::TempDir, AdminFi
     (dir, admin)
 }
 
-/// Each leader is replaced at the other server while its batch is being stored.
+/// While one server stores a leader's batch, a new leader connects to the other server.
 #[apply(test_on_postgres)]
 async fn two_servers_store_each_reading_once() {
     let (dir, first, cluster) = enrolled().await;
     let (_second_dir, second) = second_server(&dir).await;
     let (mut link, mut through) = cluster.welcomed(first.listen, 1, 5).await;
+
     for epoch in 5..15 {
         let entries = entries(through + 1, through + 100).into_iter().map(Into::into).collect();
         link.send(epoch, from_site::What::Batch(Batch { first_seq: through + 1, entries })).await;
-        let next = if epoch % 2 == 0 { &first } else { &second };
-        let before = through;
-        let (newer, mark) = cluster.welcomed(next.listen, 1, epoch + 1).await;
+
+        let next_server = if epoch % 2 == 0 { &first } else { &second };
+        let through_before = through;
+        let (new_link, new_through) = cluster.welcomed(next_server.listen, 1, epoch + 1).await;
         match link.next().await {
-            Some(to_site::What::Received(received)) => assert_eq!(received.through, mark),
+            Some(to_site::What::Received(received)) => assert_eq!(received.through, new_through),
             Some(to_site::What::Refused(refused)) => {
                 assert!(refused.reason.starts_with("replaced:"), "{}", refused.reason);
-                assert_eq!(mark, before);
+                assert_eq!(new_through, through_before);
             }
             other => panic!("neither taken nor refused but {other:?}"),
         }
-        (link, through) = (newer, mark);
+
+        link = new_link;
+        through = new_through;
     }
+
     assert_eq!(received(link.batch(15, through + 1, entries(through + 1, through + 10)).await), through + 10);
+
     let site = first.store.sites(site::now()).await.unwrap().remove(0);
     assert_eq!((site.readings, site.through), (through + 10, Some(through + 10)));
     assert_eq!(second.store.count_readings(None).await.unwrap(), through + 10);
     assert_eq!(second.store.count_conflicts().await.unwrap(), 0);
     assert_eq!(first.store.links(None).await.unwrap().len(), 1);
+
     first.stop().await;
     second.stop().await;
 }
@@ -65,6 +72,7 @@ async fn two_servers_send_each_alert_once() {
     for n in 0..DESTINATIONS {
         world.add(&world.hook.destination(&format!("Hook {n}"), r#""all_customers": true"#)).await;
     }
+
     // While the first answers are held back, both servers poll the queue several times.
     let held = world.hook.gate.clone().write_owned().await;
     for n in 0..ALERTS {
@@ -73,6 +81,7 @@ async fn two_servers_send_each_alert_once() {
     world.hook.requests.wait_for(DESTINATIONS).await;
     tokio::time::sleep(Duration::from_millis(1200)).await;
     drop(held);
+
     world.log_when("state=sent", |log| log.len() == DESTINATIONS * ALERTS).await;
     let requests = world.hook.requests.all();
     let ids: HashSet<&str> = requests.iter().map(|request| request.header("webhook-id")).collect();
@@ -96,6 +105,7 @@ async fn one_of_two_servers_makes_the_daily_backup() {
         options.backups.keep = 2;
         AdminFixture::start_with(&options).await
     };
+
     let backups = |dir: &tempfile::TempDir| {
         let files = std::fs::read_dir(dir.path().join("backups")).into_iter().flatten().flatten();
         files.filter(|file| file.file_name().to_string_lossy().starts_with("daily-")).count()
@@ -115,7 +125,7 @@ async fn one_of_two_servers_makes_the_daily_backup() {
     run_second().await;
     assert_eq!(backups(&dirs[1]), 0);
 
-    // As after a server that died during its backup.
+    // Simulates a server that died during its backup.
     first.stop().await;
     database::execute(dirs[0].path(), "UPDATE daily_backup SET until_ms = 1").await;
     run_second().await;
@@ -123,7 +133,7 @@ async fn one_of_two_servers_makes_the_daily_backup() {
 }
 
 #[apply(test_on_postgres)]
-async fn a_server_on_a_read_only_database_is_not_ready() {
+async fn server_on_a_read_only_database_is_not_ready() {
     let (dir, admin, _) = enrolled().await;
     assert!(admin.get("/readyz").await.starts_with("HTTP/1.1 200"));
 
@@ -142,13 +152,15 @@ async fn a_server_on_a_read_only_database_is_not_ready() {
     admin.stop().await;
 }
 
-/// Whoever reads page after page, while sites report at the same time, gets everything.
+/// A client that reads page after page gets every reading, although sites report at the same time.
 #[apply(test_on_postgres)]
-async fn pages_of_readings_leave_none_out() {
+async fn paging_skips_no_reading_while_sites_report() {
     const SITES: u8 = 4;
-    const EACH: u64 = 400;
+    const READINGS_PER_SITE: u64 = 400;
+
     let dir = tempfile::tempdir().unwrap();
     let admin = AdminFixture::start(dir.path()).await;
+
     let mut sending = tokio::task::JoinSet::new();
     for id in 1..=SITES {
         let code = admin.add_site(&format!("site {id}")).await;
@@ -156,17 +168,21 @@ async fn pages_of_readings_leave_none_out() {
         cluster.enroll(&admin, &code).await;
         let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
         sending.spawn(async move {
-            for first in (1..=EACH).step_by(20) {
+            for first in (1..=READINGS_PER_SITE).step_by(20) {
                 assert_eq!(received(link.batch(5, first, entries(first, first + 19)).await), first + 19);
             }
             link
         });
     }
-    let (mut seen, mut after, mut links) = (HashSet::new(), 0, Vec::new());
+
+    let mut seen = HashSet::new();
+    let mut after = 0;
+    let mut links = Vec::new();
     loop {
         while let Some(done) = sending.try_join_next() {
             links.push(done.unwrap());
         }
+
         let all_sent = sending.is_empty();
         let page =
             ListScope::new(&admin.store, None).readings(&Default::default(), after, 50).await.unwrap().0;
@@ -177,7 +193,8 @@ async fn pages_of_readings_leave_none_out() {
         }
         seen.extend(page.into_iter().map(|reading| (reading.site, reading.id)));
     }
-    assert_eq!(seen.len() as u64, u64::from(SITES) * EACH);
+
+    assert_eq!(seen.len() as u64, u64::from(SITES) * READINGS_PER_SITE);
     admin.stop().await;
 }
 
@@ -186,23 +203,28 @@ async fn wait_until_blocked(dir: &tempfile::TempDir, statement: &str) {
     wait_until_n_blocked(dir, statement, 1).await;
 }
 
-async fn wait_until_n_blocked(dir: &tempfile::TempDir, statement: &str, many: i64) {
+async fn wait_until_n_blocked(dir: &tempfile::TempDir, statement: &str, count: i64) {
     let mut watcher = database::connect(dir.path()).await;
-    let waits = "SELECT count(*) FROM pg_stat_activity
+    let count_blocked = "SELECT count(*) FROM pg_stat_activity
         WHERE datname = current_database() AND wait_event_type = 'Lock' AND query LIKE $1 || '%'";
-    let seen = async {
-        while sqlx::query_scalar::<_, i64>(waits).bind(statement).fetch_one(&mut watcher).await.unwrap()
-            < many
+    let enough_blocked = async {
+        while sqlx::query_scalar::<_, i64>(count_blocked)
+            .bind(statement)
+            .fetch_one(&mut watcher)
+            .await
+            .unwrap()
+            < count
         {}
     };
-    tokio::time::timeout(Duration::from_secs(30), seen).await.expect("it waits within 30 s");
+    tokio::time::timeout(Duration::from_secs(30), enough_blocked).await.expect("it waits within 30 s");
 }
 
 #[apply(test_on_postgres)]
-async fn a_page_that_takes_long_stops_no_site() {
+async fn slow_page_query_does_not_block_uploads() {
     let (dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     assert_eq!(received(link.batch(5, 1, entries(1, 10)).await), 10);
+
     let mut other = database::connect(dir.path()).await;
     other.execute("BEGIN; LOCK TABLE nodes").await.unwrap();
     let store = admin.store.clone();
@@ -210,39 +232,44 @@ async fn a_page_that_takes_long_stops_no_site() {
         ListScope::new(&store, None).readings(&Default::default(), 0, 100).await.unwrap().0
     });
     wait_until_blocked(&dir, "SELECT r.key").await;
+
     assert_eq!(received(link.batch(5, 11, entries(11, 20)).await), 20);
+
     other.execute("ROLLBACK").await.unwrap();
     assert_eq!(page.await.unwrap().len(), 10);
     admin.stop().await;
 }
 
 #[apply(test_on_postgres)]
-async fn a_site_that_is_locked_keeps_no_other_out() {
+async fn locked_rows_of_one_site_do_not_block_another_sites_hello() {
     let (dir, admin, cluster) = enrolled().await;
     let code = admin.add_site("other").await;
-    let mut free = MockSiteCluster::new(8, 1);
-    free.enroll(&admin, &code).await;
+    let mut other_site = MockSiteCluster::new(8, 1);
+    other_site.enroll(&admin, &code).await;
     let (leaving, _) = cluster.welcomed(admin.listen, 1, 5).await;
+
     let mut other = database::connect(dir.path()).await;
     other.execute("BEGIN; SELECT 1 FROM links FOR UPDATE").await.unwrap();
     drop(leaving);
     wait_until_blocked(&dir, "DELETE FROM links").await;
-    let (_first, _) = free.welcomed(admin.listen, 1, 5).await;
+    let (_first, _) = other_site.welcomed(admin.listen, 1, 5).await;
+
     other
         .execute("ROLLBACK; BEGIN; SELECT 1 FROM sites WHERE name = 'acme-berlin' FOR UPDATE")
         .await
         .unwrap();
-    let mut coming = cluster.link(admin.listen, 2).await;
-    coming.send(6, cluster.hello(2)).await;
+    let mut blocked_link = cluster.link(admin.listen, 2).await;
+    blocked_link.send(6, cluster.hello(2)).await;
     wait_until_blocked(&dir, "UPDATE sites SET version").await;
-    let (_second, _) = free.welcomed(admin.listen, 1, 6).await;
+    let (_second, _) = other_site.welcomed(admin.listen, 1, 6).await;
+
     other.execute("ROLLBACK").await.unwrap();
-    assert!(matches!(coming.next().await, Some(to_site::What::Welcome(_))));
+    assert!(matches!(blocked_link.next().await, Some(to_site::What::Welcome(_))));
     admin.stop().await;
 }
 
 #[apply(test_on_postgres)]
-async fn batches_of_more_sites_than_there_are_writers_keep_no_hello_out() {
+async fn hello_is_answered_while_more_batches_wait_than_there_are_writers() {
     let (dir, admin, cluster) = enrolled().await;
     let mut busy = Vec::new();
     for n in 10..20 {
@@ -250,19 +277,24 @@ async fn batches_of_more_sites_than_there_are_writers_keep_no_hello_out() {
         other.enroll(&admin, &admin.add_site(&format!("site-{n}")).await).await;
         busy.push(other.welcomed(admin.listen, 1, 5).await.0);
     }
+
     let mut other = database::connect(dir.path()).await;
-    // The supplies task visits each new site, and would wait for the lock with the last writer.
+    // The supplies task visits each new site. Let it finish, or it would hold the last writer while it waits for the
+    // lock.
     let visited = "SELECT count(*) FROM supply_progress";
     let idle =
         async { while sqlx::query_scalar::<_, i64>(visited).fetch_one(&mut other).await.unwrap() < 11 {} };
     tokio::time::timeout(Duration::from_secs(60), idle).await.expect("all sites are visited within 60 s");
+
     other.execute("BEGIN; LOCK TABLE readings IN EXCLUSIVE MODE").await.unwrap();
     for link in &mut busy {
         let entries = entries(1, 2).into_iter().map(Into::into).collect();
         link.send(5, from_site::What::Batch(Batch { first_seq: 1, entries })).await;
     }
     wait_until_n_blocked(&dir, "", 7).await;
+
     let (_link, _) = cluster.welcomed(admin.listen, 1, 5).await;
+
     other.execute("ROLLBACK").await.unwrap();
     for link in &mut busy {
         assert_eq!(received(link.next().await), 2);
@@ -271,21 +303,25 @@ async fn batches_of_more_sites_than_there_are_writers_keep_no_hello_out() {
 }
 
 #[apply(test_on_postgres)]
-async fn a_registration_completes_after_its_site_timed_out() {
+async fn enrollment_completes_after_the_site_gave_up_waiting() {
     let (dir, admin, bystander) = enrolled().await;
-    let (code, mut cluster) = (admin.add_site("large").await, MockSiteCluster::new(8, 1));
+    let code = admin.add_site("large").await;
+    let mut cluster = MockSiteCluster::new(8, 1);
+
     let mut other = database::connect(dir.path()).await;
     other.execute("BEGIN; LOCK TABLE audit").await.unwrap();
     tokio::select! {
         answer = cluster.try_enroll(&admin, &code) => panic!("{answer:?}"),
         () = wait_until_blocked(&dir, "INSERT INTO audit") => {}
     }
-    // Strangers who go at once leave no work behind that would take all writers.
+
+    // Clients with a wrong code that disconnect at once must leave no work behind that would occupy all writers.
     for _ in 0..20 {
         let mut stranger = MockSiteCluster::new(8, 1);
         let _ = tokio::time::timeout(Duration::from_millis(100), stranger.try_enroll(&admin, "guess")).await;
     }
     drop(bystander.welcomed(admin.listen, 1, 5).await);
+
     other.execute("ROLLBACK").await.unwrap();
     let bound = "SELECT count(*) FROM sites WHERE cluster_id IS NOT NULL";
     let done =
@@ -294,23 +330,25 @@ async fn a_registration_completes_after_its_site_timed_out() {
     admin.stop().await;
 }
 
-/// A caller that goes while its transaction begins leaves it open, on a connection that others get.
+/// A caller that is cancelled during `BEGIN` could leave the transaction open on a pooled connection.
 #[apply(test_on_postgres)]
-async fn a_cancelled_transaction_loses_no_later_write() {
+async fn cancelled_transaction_loses_no_later_write() {
     let (dir, admin, _) = enrolled().await;
     let other = site::open(dir.path()).await;
+
     let mut added = 0;
     for polls in 2..20 {
         {
-            let mut left = polls;
-            let mut gone = pin!(revoke_site(&admin.store, "nobody", site::now()));
+            let mut polls_left = polls;
+            let mut cancelled = pin!(revoke_site(&admin.store, "nobody", site::now()));
             poll_fn(|context| {
-                left -= 1;
-                if left == 0 { Poll::Ready(()) } else { gone.as_mut().poll(context).map(|_| ()) }
+                polls_left -= 1;
+                if polls_left == 0 { Poll::Ready(()) } else { cancelled.as_mut().poll(context).map(|_| ()) }
             })
             .await;
         }
-        // Each connection has its turn.
+
+        // Enough writes to use every connection of the pool.
         for _ in 0..8 {
             add_job(&admin.store, 1, &JobKind::Bundle, site::now()).await.unwrap();
             added += 1;
@@ -320,12 +358,14 @@ async fn a_cancelled_transaction_loses_no_later_write() {
     admin.stop().await;
 }
 
-/// No text of PostgreSQL has one, and anybody can type it, also whoever has no token.
+/// PostgreSQL's text cannot hold a NUL, but anybody can send one, even without a token.
 #[apply(test_on_postgres)]
-async fn a_typed_nul_causes_no_database_error() {
+async fn nul_in_user_input_causes_no_database_error() {
     let (_dir, admin, _) = enrolled().await;
+
     let revoked = admin.store.revoke_api_token("\0", site::now()).await;
     assert!(matches!(revoked, Err(quire_admin::model::ActionError::NotFound(_))), "{revoked:?}");
+
     for (path, status) in [
         ("/sites/acme-berlin/devices/%00", "404"),
         ("/api/v1/devices?after=%00.1", "200"),
@@ -338,54 +378,63 @@ async fn a_typed_nul_causes_no_database_error() {
 }
 
 #[apply(test_on_postgres)]
-async fn a_server_with_another_authority_is_refused() {
+async fn server_with_another_certificate_authority_refuses_to_start() {
     let (dir, admin, _) = enrolled().await;
+
     let other = tempfile::tempdir().unwrap();
     let options = site::options(other.path(), database::url_for(dir.path()).await);
     let refused =
         quire_admin::server::Server::start(&options, tokio_util::sync::CancellationToken::new()).await;
+
     let error = format!("{:#}", refused.unwrap_err());
     assert!(error.contains(&admin.pin) && error.contains("ca.pem"), "{error}");
     admin.stop().await;
 }
 
 #[apply(test_on_postgres)]
-async fn a_stream_of_a_killed_server_is_not_listed() {
+async fn link_of_a_killed_server_is_not_listed() {
     let (dir, admin, cluster) = enrolled().await;
     let (_link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     assert_eq!(admin.store.links(None).await.unwrap().len(), 1);
+
     let mut other = database::connect(dir.path()).await;
     other.execute("UPDATE links SET server = 'without a session'").await.unwrap();
+
     assert!(admin.store.links(None).await.unwrap().is_empty());
     assert!(!admin.store.sites(site::now()).await.unwrap()[0].connected);
     admin.stop().await;
 }
 
 #[apply(test_on_postgres)]
-async fn a_site_goes_on_after_every_connection_to_the_database_broke() {
+async fn site_resumes_after_all_database_connections_broke() {
     let (dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     assert_eq!(received(link.batch(5, 1, entries(1, 10)).await), 10);
+
     let mut other = database::connect(dir.path()).await;
-    let broken = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity
+    let terminate_all = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity
         WHERE datname = current_database() AND application_name LIKE 'quire-admin-%'";
-    assert!(other.execute(broken).await.unwrap().rows_affected() > 0);
-    // Should the stream have asked at that moment, it ended, and the site comes again.
+    assert!(other.execute(terminate_all).await.unwrap().rows_affected() > 0);
+
+    // If the stream was running a query at that moment, it has ended, so the site reconnects.
     let (mut link, through) = cluster.welcomed(admin.listen, 1, 6).await;
     assert_eq!(through, 10);
     assert_eq!(received(link.batch(6, 11, entries(11, 20)).await), 20);
-    // Revocation is seen on a connection of its own.
+
+    // The server watches for revocations on a separate connection.
     assert!(revoke_site(&site::open(dir.path()).await, "ACME-Berlin", site::now()).await.unwrap());
     assert!(link.refused().await.0.starts_with("revoked:"));
     admin.stop().await;
 }
 
 #[apply(test_on_postgres)]
-async fn a_start_without_the_database_option_is_refused() {
+async fn start_without_the_database_option_is_refused() {
     let (dir, admin, _) = enrolled().await;
     admin.stop().await;
+
     let stop = tokio_util::sync::CancellationToken::new();
     let refused = quire_admin::server::Server::start(&site::options(dir.path(), None), stop).await;
+
     let error = format!("{:#}", refused.unwrap_err());
     assert!(error.contains("--database") && !dir.path().join("admin.db").exists(), "{error}");
 }

@@ -1,4 +1,4 @@
-//! The memory of imports, in the real server under a cap.
+//! Tests that imports stay within a memory cap, on the real server.
 
 use std::io::{Cursor, Read as _, Write as _};
 use std::process::Stdio;
@@ -11,8 +11,8 @@ use rust_xlsxwriter::Workbook;
 use super::command;
 use crate::site::AdminFixture;
 
-/// A small workbook with `text` inserted before `before` in whichever part has that.
-fn inflated(before: &str, text: &str) -> Vec<u8> {
+/// Builds a small workbook, and inserts `text` before the tag `before` in each part that has the tag.
+fn inflated_workbook(before: &str, text: &str) -> Vec<u8> {
     let mut workbook = Workbook::new();
     workbook
         .add_worksheet()
@@ -20,11 +20,14 @@ fn inflated(before: &str, text: &str) -> Vec<u8> {
         .unwrap()
         .write_row(1, 0, ["A1", "no"])
         .unwrap();
+
     let mut from = zip::ZipArchive::new(Cursor::new(workbook.save_to_buffer().unwrap())).unwrap();
     let mut to = zip::ZipWriter::new(Cursor::new(Vec::new()));
     for index in 0..from.len() {
-        let (mut part, mut xml) = (from.by_index(index).unwrap(), String::new());
+        let mut part = from.by_index(index).unwrap();
+        let mut xml = String::new();
         part.read_to_string(&mut xml).unwrap();
+
         to.start_file(
             part.name().unwrap().to_string(),
             zip::write::SimpleFileOptions::default().compression_level(Some(1)),
@@ -35,20 +38,24 @@ fn inflated(before: &str, text: &str) -> Vec<u8> {
             to.write_all(piece.as_bytes()).unwrap();
         }
     }
+
     to.finish().unwrap().into_inner()
 }
 
 #[apply(test_on_sqlite)]
-async fn no_file_and_no_form_takes_an_import_beyond_its_memory() {
+async fn imports_of_hostile_or_large_files_stay_within_the_memory_cap() {
     let dir = tempfile::tempdir().unwrap();
     let admin = AdminFixture::start_on(dir.path(), None).await;
-    let (token, port) = (admin.add_token("root", AdminRole::Admin, &[]).await, admin.console.port());
+    let token = admin.add_token("root", AdminRole::Admin, &[]).await;
+    let port = admin.console.port();
     admin.stop().await;
+
     let base = format!("127.36.0.1:{port}");
     let server = command(dir.path(), &format!("serve --listen 127.0.0.1:0 --console {base}"))
         .stdout(Stdio::null())
         .spawn()
         .unwrap();
+
     let _ = rustls::crypto::ring::default_provider().install_default();
     let client = reqwest::Client::builder()
         .no_proxy()
@@ -64,8 +71,9 @@ async fn no_file_and_no_form_takes_an_import_beyond_its_memory() {
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    let post = |path: &str, kind: &str| {
-        client.post(format!("http://{base}{path}")).bearer_auth(&token).header("content-type", kind)
+
+    let post = |path: &str, content_type: &str| {
+        client.post(format!("http://{base}{path}")).bearer_auth(&token).header("content-type", content_type)
     };
     let upload = async |path: &str, file: &[u8]| {
         let body = format!(r#"{{"preview": true, "file": "{}"}}"#, data_encoding::BASE64.encode(file));
@@ -86,23 +94,24 @@ async fn no_file_and_no_form_takes_an_import_beyond_its_memory() {
             .status(),
         303
     );
+
     let cell = format!(
         "<row><c t=\"inlineStr\"><is>{}</is></c></row>",
         format!("<r><t>{}</t></r>", "x".repeat(1 << 20)).repeat(8)
     );
-    for (file, why) in [
-        (inflated("</sst>", &"<si/>".repeat(6 << 20)), "too many texts"),
-        (inflated("</cellXfs>", &"<xf/>".repeat(1 << 20)), "too many texts or formats"),
-        (inflated("</sheetData>", &cell), "too large a cell"),
+    for (file, reason) in [
+        (inflated_workbook("</sst>", &"<si/>".repeat(6 << 20)), "too many texts"),
+        (inflated_workbook("</cellXfs>", &"<xf/>".repeat(1 << 20)), "too many texts or formats"),
+        (inflated_workbook("</sheetData>", &cell), "too large a cell"),
         (vec![b'\n'; 8 << 20], "too many lines"),
         (vec![b','; 8 << 20], "is longer than"),
     ] {
         let answer = upload("/api/v1/equipment/import", &file).await;
-        assert!(answer.contains(why), "{answer}");
+        assert!(answer.contains(reason), "{answer}");
         cap.check();
     }
 
-    // A fifth of 100,000 rows, in a fifth of 200 MB.
+    // 100,000 rows must fit in 200 MB. The test uses a fifth of each.
     let cap = MemoryCap::set(server.id().unwrap(), 40);
     let rows: Vec<String> =
         (0..20_000).map(|n| format!("Customer {},CNB{n:07}X,EQ-{n},2023-06-01,{n}", n % 300)).collect();

@@ -15,8 +15,8 @@ use tokio_rustls::TlsAcceptor;
 use super::command;
 use crate::site::database;
 
-/// Whether a command succeeds, and its standard error. The system trusts the authority in `own.pem`.
-async fn outcome(dir: &Path, url: &str, line: &str) -> (bool, String) {
+/// Runs a command, and returns whether it succeeded and its standard error. The system's trust store is `own.pem`.
+async fn run_on(dir: &Path, url: &str, line: &str) -> (bool, String) {
     let mut command = command(dir, line);
     let output = command.env("QUIRE_DATABASE", url).env("SSL_CERT_FILE", "own.pem").output().await.unwrap();
     (output.status.success(), String::from_utf8(output.stderr).unwrap())
@@ -26,18 +26,21 @@ async fn outcome(dir: &Path, url: &str, line: &str) -> (bool, String) {
 async fn serve_tls(mut client: TcpStream, acceptor: TlsAcceptor, socket: PathBuf) -> std::io::Result<()> {
     let length = client.read_u32().await?;
     client.read_exact(&mut vec![0; length as usize - 4]).await?;
+
+    // An SSLRequest is 8 bytes long. A longer message is a startup without TLS.
     if length != 8 {
         let fields = b"SFATAL\0C28000\0Mno encryption\0\0";
         client.write_u8(b'E').await?;
         client.write_u32(fields.len() as u32 + 4).await?;
         return client.write_all(fields).await;
     }
+
     client.write_u8(b'S').await?;
     let mut client = acceptor.accept(client).await?;
     tokio::io::copy_bidirectional(&mut client, &mut UnixStream::connect(socket).await?).await.map(drop)
 }
 
-/// Returns the port, and the name of the test's database.
+/// Starts a TLS proxy for the test's database. Returns its port and the name of the database.
 async fn start_tls_server(
     dir: &Path,
     certificate: CertificateDer<'static>,
@@ -61,11 +64,12 @@ async fn start_tls_server(
             tokio::spawn(serve_tls(client, acceptor.clone(), socket.clone()));
         }
     });
+
     (port, real.get_database().unwrap().to_owned())
 }
 
 #[apply(test_on_postgres)]
-async fn a_certificate_of_version_1_is_accepted_where_no_name_is_checked() {
+async fn x509_v1_certificate_is_accepted_unless_the_host_name_is_verified() {
     let dir = tempfile::tempdir().unwrap();
     let openssl = |line: &str| {
         std::process::Command::new("openssl").args(line.split(' ')).current_dir(&dir).output().unwrap()
@@ -83,6 +87,7 @@ async fn a_certificate_of_version_1_is_accepted_where_no_name_is_checked() {
     let certificate = CertificateDer::from_pem_file(dir.path().join("server.pem")).unwrap();
     let key = PrivateKeyDer::from_pem_file(dir.path().join("server.key")).unwrap();
     let (port, name) = start_tls_server(dir.path(), certificate, key).await;
+
     for (query, refusal) in [
         ("sslmode=require", None),
         ("sslmode=verify-ca&sslrootcert=own.pem", None),
@@ -90,27 +95,32 @@ async fn a_certificate_of_version_1_is_accepted_where_no_name_is_checked() {
         ("sslmode=verify-full&sslrootcert=own.pem", Some("subjectAltName")),
         ("sslmode=require&channel_binding=require", Some("sslmode=verify-full")),
     ] {
-        let (is_done, said) =
-            outcome(dir.path(), &format!("postgres://quire@127.0.0.1:{port}/{name}?{query}"), "site list")
+        let (succeeded, stderr) =
+            run_on(dir.path(), &format!("postgres://quire@127.0.0.1:{port}/{name}?{query}"), "site list")
                 .await;
-        assert!(is_done == refusal.is_none() && said.contains(refusal.unwrap_or("")), "{query}: {said}");
+        assert!(
+            succeeded == refusal.is_none() && stderr.contains(refusal.unwrap_or("")),
+            "{query}: {stderr}"
+        );
     }
 }
 
 #[apply(test_on_postgres)]
-async fn the_first_host_that_answers_and_fits_is_used() {
+async fn first_host_that_answers_and_has_the_session_attrs_is_used() {
     let dir = tempfile::tempdir().unwrap();
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let hosts = format!("@{},", silent.local_addr().unwrap());
     let url = database::url(dir.path()).replace('@', &hosts) + "?connect_timeout=2&target_session_attrs=";
 
-    let (is_done, said) = outcome(dir.path(), &format!("{url}read-write"), "site list").await;
-    assert!(is_done, "{said}");
+    let (succeeded, stderr) = run_on(dir.path(), &format!("{url}read-write"), "site list").await;
+    assert!(succeeded, "{stderr}");
 
-    let (is_done, said) = outcome(dir.path(), &format!("{url}standby"), "site list").await;
+    let (succeeded, stderr) = run_on(dir.path(), &format!("{url}standby"), "site list").await;
     assert!(
-        !is_done && said.contains("no answer within 2 s") && said.contains("target_session_attrs=standby"),
-        "{said}"
+        !succeeded
+            && stderr.contains("no answer within 2 s")
+            && stderr.contains("target_session_attrs=standby"),
+        "{stderr}"
     );
 }
 
@@ -118,13 +128,16 @@ async fn the_first_host_that_answers_and_fits_is_used() {
 async fn each_sslmode_verifies_what_libpq_does() {
     let dir = tempfile::tempdir().unwrap();
     let authority = |name: &str| {
-        let (mut params, key) = (rcgen::CertificateParams::default(), rcgen::KeyPair::generate().unwrap());
+        let mut params = rcgen::CertificateParams::default();
+        let key = rcgen::KeyPair::generate().unwrap();
         params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
         params.distinguished_name.push(rcgen::DnType::CommonName, name);
         std::fs::write(dir.path().join(name), params.self_signed(&key).unwrap().pem()).unwrap();
         rcgen::Issuer::new(params, key)
     };
-    let (own, _, key) = (authority("own.pem"), authority("other.pem"), rcgen::KeyPair::generate().unwrap());
+    let own = authority("own.pem");
+    authority("other.pem");
+    let key = rcgen::KeyPair::generate().unwrap();
     let leaf =
         rcgen::CertificateParams::new(["localhost".to_owned()]).unwrap().signed_by(&key, &own).unwrap();
     let (port, name) = start_tls_server(
@@ -151,32 +164,40 @@ async fn each_sslmode_verifies_what_libpq_does() {
         ("localhost", "sslrootcert=system", None),
     ] {
         let url = format!("postgres://quire@{host}:{port}/{name}?{query}");
-        let (is_done, said) = outcome(dir.path(), &url, "site list").await;
-        assert!(is_done == refusal.is_none() && said.contains(refusal.unwrap_or("")), "{query}: {said}");
+        let (succeeded, stderr) = run_on(dir.path(), &url, "site list").await;
+        assert!(
+            succeeded == refusal.is_none() && stderr.contains(refusal.unwrap_or("")),
+            "{query}: {stderr}"
+        );
     }
+
     let by_socket = format!("{}?sslmode=require", database::url(dir.path()));
-    assert!(outcome(dir.path(), &by_socket, "site list").await.0, "a Unix socket has no TLS");
+    assert!(run_on(dir.path(), &by_socket, "site list").await.0, "a Unix socket has no TLS");
 }
 
 #[apply(test_on_postgres)]
-async fn a_user_who_cannot_create_tables_is_told_the_remedy() {
+async fn missing_create_privilege_is_reported_with_the_grant_that_fixes_it() {
     let dir = tempfile::tempdir().unwrap();
-    let (url, mut owner) = (database::url(dir.path()), database::connect(dir.path()).await);
+    let url = database::url(dir.path());
+    let mut owner = database::connect(dir.path()).await;
     // Roles belong to the whole server, and the database's name is unique there.
     let role = url.rsplit('/').next().unwrap();
     let create = format!("CREATE ROLE {role} LOGIN; REVOKE CREATE ON SCHEMA public FROM PUBLIC");
     owner.execute(AssertSqlSafe(create)).await.unwrap();
     let url = format!("{url}?user={role}");
-    let (is_done, said) = outcome(dir.path(), &url, "site list").await;
-    assert!(!is_done && said.contains("GRANT USAGE, CREATE ON SCHEMA public TO"), "{said}");
+
+    let (succeeded, stderr) = run_on(dir.path(), &url, "site list").await;
+    assert!(!succeeded && stderr.contains("GRANT USAGE, CREATE ON SCHEMA public TO"), "{stderr}");
+
     owner.execute(AssertSqlSafe(format!("GRANT USAGE, CREATE ON SCHEMA public TO {role}"))).await.unwrap();
-    let (is_done, said) = outcome(dir.path(), &url, "site list").await;
-    assert!(is_done, "{said}");
+    let (succeeded, stderr) = run_on(dir.path(), &url, "site list").await;
+    assert!(succeeded, "{stderr}");
 }
 
-/// Backups and restores get their connection as migrations do, and only a migration fires a trigger that can look at it.
+/// Backups and restores connect as migrations do. The test uses a migration, because only that fires a trigger that
+/// can inspect the connection.
 #[apply(test_on_postgres)]
-async fn long_work_is_exempt_from_the_time_limits_of_the_database() {
+async fn migrations_are_exempt_from_the_database_timeouts() {
     let dir = tempfile::tempdir().unwrap();
     let limits = "DO $$ DECLARE setting TEXT; BEGIN
             FOR setting IN SELECT name FROM pg_settings WHERE name IN ('statement_timeout', 'transaction_timeout') LOOP
@@ -189,6 +210,7 @@ async fn long_work_is_exempt_from_the_time_limits_of_the_database() {
         END $$;
         CREATE EVENT TRIGGER refuse_limits ON ddl_command_start EXECUTE FUNCTION refuse_limits()";
     database::execute(dir.path(), limits).await;
-    let (is_done, said) = outcome(dir.path(), &database::url(dir.path()), "site list").await;
-    assert!(is_done, "{said}");
+
+    let (succeeded, stderr) = run_on(dir.path(), &database::url(dir.path()), "site list").await;
+    assert!(succeeded, "{stderr}");
 }

@@ -95,18 +95,19 @@ pub async fn connect(data_dir: &Path) -> PgConnection {
     PgConnection::connect(&url(data_dir)).await.unwrap()
 }
 
-/// Carries out statements on the database of a data directory, beside its server.
+/// Executes statements on the database of a data directory, bypassing its server.
 pub async fn execute(data_dir: &Path, statements: &str) {
     if url_for(data_dir).await.is_some() {
         connect(data_dir).await.execute(AssertSqlSafe(statements)).await.unwrap();
         return;
     }
+
     let file = SqliteConnectOptions::new().filename(data_dir.join("admin.db"));
     let mut connection = SqliteConnection::connect_with(&file).await.unwrap();
     connection.execute(AssertSqlSafe(statements)).await.unwrap();
 }
 
-/// The URL of the PostgreSQL database of a data directory, which is created where it is missing.
+/// The URL of the PostgreSQL database of a data directory. Creates the database if it is missing.
 pub fn url(data_dir: &Path) -> String {
     server().url(&data_dir.display().to_string())
 }

@@ -38,7 +38,7 @@ pub struct ConsoleClient {
 }
 
 impl ConsoleClient {
-    /// Without credentials.
+    /// A client without credentials.
     pub fn new(admin: &AdminFixture) -> Self {
         let _ = rustls::crypto::ring::default_provider().install_default();
         let client = reqwest::Client::builder().no_proxy().redirect(reqwest::redirect::Policy::none());
@@ -67,29 +67,29 @@ impl ConsoleClient {
         let (method, path) = line.split_once(' ').unwrap();
         let mut request = self.client.request(method.parse().unwrap(), format!("{}{path}", self.base));
         if method != "GET" {
-            let kind =
+            let content_type =
                 if body.starts_with('{') { "application/json" } else { "application/x-www-form-urlencoded" };
-            request = request.header("content-type", kind).body(body.to_owned());
+            request = request.header("content-type", content_type).body(body.to_owned());
         }
         for (name, value) in &self.headers {
             request = request.header(*name, value);
         }
+
         request.send().await.unwrap()
     }
 
-    /// The same, and reads the body, unless it is an event stream.
+    /// Like [`Self::open`], and reads the body unless it is an event stream.
     pub async fn send(&self, line: &str, body: &str) -> ConsoleReply {
         let response = self.open(line, body).await;
-        let (status, headers) = (response.status().as_u16(), response.headers().clone());
+        let status = response.status().as_u16();
+        let headers = response.headers().clone();
+
         let is_stream = headers.get("content-type").is_some_and(|kind| kind == "text/event-stream");
-        ConsoleReply {
-            status,
-            headers,
-            text: if is_stream { String::new() } else { response.text().await.unwrap() },
-        }
+        let text = if is_stream { String::new() } else { response.text().await.unwrap() };
+        ConsoleReply { status, headers, text }
     }
 
-    /// The JSON of a response that must have this status; null for an empty one.
+    /// Sends a request and checks its status. Returns the JSON body, or null if there is none.
     pub async fn expect(&self, status: u16, line: &str, body: &str) -> Value {
         let reply = self.send(line, body).await;
         assert_eq!(reply.status, status, "{line} {body}: {}", reply.text);
@@ -97,7 +97,7 @@ impl ConsoleClient {
     }
 }
 
-/// No customers means all.
+/// An empty `customers` means all customers.
 pub fn rights(role: AdminRole, customers: &[&str]) -> AccountRights {
     let names: Vec<String> = customers.iter().map(|name| (*name).to_owned()).collect();
     AccountRights { role, customers: Some(names).filter(|names| !names.is_empty()) }

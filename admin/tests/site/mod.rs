@@ -62,7 +62,10 @@ impl AdminFixture {
     pub async fn start_with(options: &ServerOptions) -> AdminFixture {
         let stop = CancellationToken::new();
         let server = Server::start(options, stop.clone()).await.unwrap();
-        let (listen, console, pin) = (server.listen(), server.console(), server.pin().to_owned());
+
+        let listen = server.listen();
+        let console = server.console();
+        let pin = server.pin().to_owned();
         let store = server.store().clone();
         AdminFixture { listen, console, pin, store, stop, task: tokio::spawn(server.wait()) }
     }
@@ -76,36 +79,36 @@ impl AdminFixture {
         quire_admin::sites::add_site(&self.store, name, now()).await.unwrap()
     }
 
-    /// What the console answers, its head included.
+    /// Sends a `GET` to the console, and returns the raw response with its status line and headers.
     pub async fn get(&self, path: &str) -> String {
         let mut stream = TcpStream::connect(self.console).await.unwrap();
         let request = format!("GET {path} HTTP/1.1\r\nhost: 127.0.0.1\r\nconnection: close\r\n\r\n");
         stream.write_all(request.as_bytes()).await.unwrap();
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).await.unwrap();
-        answer
+
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await.unwrap();
+        response
     }
 }
 
 pub fn options(dir: &Path, database: Option<DatabaseUrl>) -> ServerOptions {
-    let free = SocketAddr::from(([127, 0, 0, 1], 0));
-    let time_zone = None;
+    let any_port = SocketAddr::from(([127, 0, 0, 1], 0));
     ServerOptions {
         data_dir: dir.to_owned(),
         database,
-        listen: free,
+        listen: any_port,
         public_address: None,
-        console: free,
+        console: any_port,
         login: false,
         web: Default::default(),
-        time_zone,
+        time_zone: None,
         backups: Default::default(),
         feed_dir: Some(dir.join("feeds")),
         settings: String::new(),
     }
 }
 
-/// A store of its own on the same database, as the command line has it.
+/// Opens a second store on the same database, as the command line does.
 pub async fn open(dir: &Path) -> AdminStore {
     AdminStore::open(dir, database::migrated_url_for(dir).await.as_ref()).await.unwrap()
 }
@@ -138,6 +141,7 @@ impl ServerCertVerifier for PinnedVerifier {
         if pin != self.0 {
             return Err(rustls::Error::General("the pin does not match".to_owned()));
         }
+
         let mut roots = RootCertStore::empty();
         roots.add(ca.clone().into_owned())?;
         let verifier = rustls::client::WebPkiServerVerifier::builder_with_provider(
@@ -172,7 +176,7 @@ impl ServerCertVerifier for PinnedVerifier {
     }
 }
 
-fn client(pin: &str) -> rustls::ConfigBuilder<ClientConfig, rustls::client::WantsClientCert> {
+fn client_config(pin: &str) -> rustls::ConfigBuilder<ClientConfig, rustls::client::WantsClientCert> {
     ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
         .with_protocol_versions(&[&rustls::version::TLS13])
         .unwrap()
@@ -197,9 +201,9 @@ pub async fn connect(
     Endpoint::from_static("http://quire-admin").connect_with_connector(dial).await
 }
 
-/// A channel without a certificate.
+/// Opens a channel without a client certificate.
 pub async fn anonymous(address: SocketAddr, pin: &str) -> Result<Channel, tonic::transport::Error> {
-    connect(address, client(pin).with_no_client_auth()).await
+    connect(address, client_config(pin).with_no_client_auth()).await
 }
 
 /// A mock cluster with the keys of its nodes, which are numbered from 1.
@@ -249,7 +253,8 @@ impl MockSiteCluster {
     ) -> Result<RegisterReply, tonic::Status> {
         let channel = anonymous(address, pin).await.unwrap();
         let reply = EnrollmentClient::new(channel).register(self.request(code)).await?.into_inner();
-        self.certificates = reply.certificates.iter().map(|one| one.certificate_der.to_vec()).collect();
+
+        self.certificates = reply.certificates.iter().map(|issued| issued.certificate_der.to_vec()).collect();
         pin.clone_into(&mut self.pin);
         self.site.clone_from(&reply.site);
         Ok(reply)
@@ -259,11 +264,11 @@ impl MockSiteCluster {
         self.try_enroll(admin, code).await.unwrap();
     }
 
-    /// A channel with the certificate of a node.
+    /// Opens a channel with the certificate of a node.
     pub async fn channel(&self, address: SocketAddr, node: usize) -> Channel {
         let certificate = CertificateDer::from(self.certificates[node - 1].clone());
         let key = PrivatePkcs8KeyDer::from(self.keys[node - 1].serialize_der());
-        let config = client(&self.pin).with_client_auth_cert(vec![certificate], key.into()).unwrap();
+        let config = client_config(&self.pin).with_client_auth_cert(vec![certificate], key.into()).unwrap();
         connect(address, config).await.unwrap()
     }
 
@@ -287,15 +292,15 @@ impl MockSiteCluster {
         })
     }
 
-    /// The Hello of a cluster that was recovered and numbers from `base` on.
-    pub fn recovered(&self, node: u64, base: u64) -> from_site::What {
+    /// The Hello of a recovered cluster, whose outbox numbering starts from `base`.
+    pub fn hello_after_recovery(&self, node: u64, base: u64) -> from_site::What {
         match self.hello(node) {
             from_site::What::Hello(hello) => from_site::What::Hello(Hello { outbox_base: base, ..hello }),
             other => other,
         }
     }
 
-    /// A link that was welcomed, and the mark.
+    /// Opens a link and sends a Hello. Returns the link and the last sequence number that the server has stored.
     pub async fn welcomed(&self, address: SocketAddr, node: usize, epoch: u64) -> (MockSiteLink, u64) {
         let mut link = self.link(address, node).await;
         link.send(epoch, self.hello(node as u64)).await;
@@ -316,19 +321,19 @@ pub fn csr(node: u64, key: &KeyPair) -> CertificateRequest {
 
 /// The client side of one stream.
 pub struct MockSiteLink {
-    to: mpsc::Sender<FromSite>,
-    from: Streaming<ToSite>,
+    sender: mpsc::Sender<FromSite>,
+    replies: Streaming<ToSite>,
 }
 
 impl MockSiteLink {
     pub async fn open(channel: Channel) -> Result<MockSiteLink, tonic::Status> {
-        let (to, outbound) = mpsc::channel(16);
-        let from = LinkClient::new(channel).stream(ReceiverStream::new(outbound)).await?.into_inner();
-        Ok(MockSiteLink { to, from })
+        let (sender, outbound) = mpsc::channel(16);
+        let replies = LinkClient::new(channel).stream(ReceiverStream::new(outbound)).await?.into_inner();
+        Ok(MockSiteLink { sender, replies })
     }
 
     pub async fn send(&self, epoch: u64, what: from_site::What) {
-        let _ = self.to.send(FromSite { epoch, what: Some(what) }).await;
+        let _ = self.sender.send(FromSite { epoch, what: Some(what) }).await;
     }
 
     /// The next answer; `None` at the end of the stream, however it ended.
@@ -337,11 +342,12 @@ impl MockSiteLink {
     }
 
     pub async fn answer(&mut self) -> Result<Option<to_site::What>, Code> {
-        let answer = tokio::time::timeout(std::time::Duration::from_secs(30), self.from.message());
+        let answer = tokio::time::timeout(std::time::Duration::from_secs(30), self.replies.message());
         let answer = answer.await.expect("an answer or the end within 30 s");
         answer.map(|answer| answer.and_then(|answer| answer.what)).map_err(|status| status.code())
     }
 
+    /// Sends a batch and returns the answer.
     pub async fn batch(
         &mut self,
         epoch: u64,
@@ -353,7 +359,7 @@ impl MockSiteLink {
         self.next().await
     }
 
-    /// Waits until the server says why it refuses, then for the end.
+    /// Expects a refusal and then the end of the stream. Returns the refusal's reason and epoch.
     pub async fn refused(&mut self) -> (String, u64) {
         match self.next().await {
             Some(to_site::What::Refused(refused)) => {
@@ -365,17 +371,18 @@ impl MockSiteLink {
     }
 
     pub async fn check_in(&self, epoch: u64) {
-        self.check_in_of(epoch, Vec::new()).await;
+        self.check_in_with_members(epoch, Vec::new()).await;
     }
 
-    /// With these members; none, as older versions say it.
-    pub async fn check_in_of(&self, epoch: u64, nodes: Vec<u64>) {
+    /// Sends a check-in that lists the cluster's members. Older versions send an empty list.
+    pub async fn check_in_with_members(&self, epoch: u64, nodes: Vec<u64>) {
         let check_in =
             CheckIn { at_ms: now().0, members: 3, alive: 3, devices: 340, units: 12, pending: 7, nodes };
         self.send(epoch, from_site::What::CheckIn(check_in)).await;
     }
 }
 
+/// Expects an acknowledgement, and returns the sequence number that it covers.
 pub fn received(answer: Option<to_site::What>) -> u64 {
     match answer {
         Some(to_site::What::Received(received)) => received.through,
@@ -407,6 +414,7 @@ pub fn entry(seq: u64) -> Vec<u8> {
         address: format!("127.2.0.{}", seq % 3),
         ..Default::default()
     };
+
     let first_seen_ms = 1_600_000_000_000;
     let zone = "hq".to_owned();
     wire::OutboxEntry { seq, row: Some(row), zone, first_seen_ms, ..Default::default() }.encode_to_vec()

@@ -20,10 +20,10 @@ pub const RELAY_PASSWORD: &str = "password-of-the-relay";
 pub const CLIENT_SECRET: &str = "client+secret&of=the~test";
 pub const ACCESS_TOKEN: &str = "access-token-of-the-test";
 
-/// Polls until `look` finds something.
-pub async fn eventually<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> T {
+/// Polls until `poll` returns a value, for at most a minute.
+pub async fn eventually<T>(what: &str, mut poll: impl AsyncFnMut() -> Option<T>) -> T {
     for _ in 0..600 {
-        if let Some(found) = look().await {
+        if let Some(found) = poll().await {
             return found;
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
@@ -64,6 +64,7 @@ impl ReceivedRequest {
             BASE64.decode(self.header("webhook-signature").strip_prefix("v1,").unwrap().as_bytes());
         let key = hmac::Key::new(hmac::HMAC_SHA256, WEBHOOK_SECRET.as_bytes());
         hmac::verify(&key, &[prefix.as_bytes(), &self.body].concat(), &signature.unwrap()).unwrap();
+
         assert_eq!(self.header("webhook-id"), self.header("idempotency-key"));
         &self.body
     }
@@ -75,7 +76,7 @@ impl ReceivedRequest {
 
 pub struct WebhookReceiver {
     pub url: String,
-    /// Also those that it refused.
+    /// All requests, including those that it refused.
     pub requests: Inbox<ReceivedRequest>,
     /// While a test holds it for writing, requests arrive and get no answer.
     pub gate: Arc<RwLock<()>>,
@@ -84,19 +85,24 @@ pub struct WebhookReceiver {
 
 impl WebhookReceiver {
     pub async fn start() -> Self {
-        let (requests, status) = (Inbox(Arc::default()), Arc::new(AtomicU16::new(200)));
+        let requests = Inbox(Arc::default());
+        let status = Arc::new(AtomicU16::new(200));
         let gate = Arc::new(RwLock::new(()));
-        let (inbox, answer, open) = (requests.clone(), Arc::clone(&status), Arc::clone(&gate));
-        let take = move |headers: HeaderMap, body: Bytes| async move {
-            let status = StatusCode::from_u16(answer.load(Ordering::SeqCst)).unwrap();
+
+        let inbox = requests.clone();
+        let handler_status = Arc::clone(&status);
+        let handler_gate = Arc::clone(&gate);
+        let handler = move |headers: HeaderMap, body: Bytes| async move {
+            let status = StatusCode::from_u16(handler_status.load(Ordering::SeqCst)).unwrap();
             inbox.0.lock().unwrap().push(ReceivedRequest { headers, body });
-            drop(open.read().await);
+            drop(handler_gate.read().await);
             let header = if status == 429 { ("retry-after", "7200") } else { ("location", "/moved") };
             (status, [header], "body of the response")
         };
+
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}/{WEBHOOK_TOKEN}", listener.local_addr().unwrap());
-        tokio::spawn(async move { axum::serve(listener, axum::Router::new().fallback(take)).await });
+        tokio::spawn(async move { axum::serve(listener, axum::Router::new().fallback(handler)).await });
         WebhookReceiver { url, requests, gate, status }
     }
 
@@ -152,6 +158,7 @@ impl MockTokenEndpoint {
                 );
                 return (StatusCode::UNAUTHORIZED, why);
             }
+
             inbox.0.lock().unwrap().push(form["scope"].clone());
             (
                 StatusCode::OK,
@@ -160,6 +167,7 @@ impl MockTokenEndpoint {
                 ),
             )
         };
+
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}/token", listener.local_addr().unwrap());
         tokio::spawn(async move { axum::serve(listener, axum::Router::new().fallback(grant)).await });
@@ -178,6 +186,7 @@ impl MockRelay {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let relay = MockRelay { port: listener.local_addr().unwrap().port(), mails: Inbox(Arc::default()) };
         let mails = relay.mails.clone();
+
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 tokio::spawn(smtp_session(stream, mails.clone()));
@@ -203,6 +212,7 @@ async fn smtp_session(stream: TcpStream, mails: Inbox<ReceivedMail>) -> std::io:
     let bearer = format!("user=quire@example.com\x01auth=Bearer {ACCESS_TOKEN}\x01\x01");
     let oauth_login = format!("AUTH XOAUTH2 {}", BASE64.encode(bearer.as_bytes()));
     let mut logged_in = false;
+
     write.write_all(b"220 relay\r\n").await?;
     while let Some(line) = lines.next_line().await? {
         logged_in |= line == login || line == oauth_login;
@@ -228,5 +238,6 @@ async fn smtp_session(stream: TcpStream, mails: Inbox<ReceivedMail>) -> std::io:
         };
         write.write_all(format!("{answer}\r\n").as_bytes()).await?;
     }
+
     Ok(())
 }

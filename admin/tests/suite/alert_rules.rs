@@ -1,4 +1,4 @@
-//! Test of alert rules at the Web Admin: their list, their preview, and the jobs that change them.
+//! Tests the list of alert rules, their preview, and the jobs that change them.
 
 use quire_admin::store::accounts::AdminRole;
 use quire_proto::job_cipher;
@@ -14,23 +14,31 @@ use crate::site::{MockSiteCluster, MockSiteLink, database, enrolled, entries, re
 const REPORTED: &str = "[metering]\nevery = \"4h\"\n\n[[alert]]\nname = \"node down\"\nwhen = '!node.alive'\n\
                         notify = [\"webhook:https://hooks.example/…\"]\n";
 
-/// The id, text and base version of the next job.
-async fn next_settings(link: &mut MockSiteLink) -> (String, String, Option<u64>) {
+/// A decrypted job that changes a site's settings.
+struct SentSettings {
+    id: String,
+    text: String,
+    base_version: Option<u64>,
+}
+
+async fn next_settings(link: &mut MockSiteLink) -> SentSettings {
     let sent = next_job(link).await;
     let Some(job::What::Settings(settings)) = sent.what else { panic!("no settings") };
     let Some(settings_job::Text::Encrypted(text)) = settings.text else { panic!("not encrypted") };
     assert_eq!(settings.merge, settings.base_version.is_none());
+
     let text = job_cipher::decrypt(&SITE_SEED, &sent.id, &text).unwrap();
-    (sent.id, text, settings.base_version)
+    SentSettings { id: sent.id, text, base_version: settings.base_version }
 }
 
 #[apply(test_on_both)]
-async fn a_rule_is_previewed_sent_listed_and_removed() {
+async fn alert_rule_is_previewed_sent_listed_and_removed() {
     let (dir, admin, cluster) = enrolled().await;
     let mut old = MockSiteCluster::new(8, 1);
     old.enroll(&admin, &admin.add_site("old").await).await;
     let _old_link = old.welcomed(admin.listen, 1, 5).await;
     let (mut link, _) = connect(&admin, &cluster, 5).await;
+
     let report = SiteReport {
         cluster_version: 9,
         nodes: vec![ReportedNode { name: "n2".to_owned(), ..ReportedNode::default() }],
@@ -43,6 +51,7 @@ async fn a_rule_is_previewed_sent_listed_and_removed() {
     let set_up = "INSERT INTO typed (site, device, location, search) VALUES (1, 'd1', 'Hall 2', 'hall 2');
                   UPDATE devices SET status = 'offline' WHERE id = 'd2'";
     database::execute(dir.path(), set_up).await;
+
     let client =
         ConsoleClient::new(&admin).with_token(&admin.add_token("ci", AdminRole::Operator, &[]).await);
     let body = |rule: Value| json!({"sites": ["acme-berlin", "old"], "rule": rule}).to_string();
@@ -72,17 +81,19 @@ async fn a_rule_is_previewed_sent_listed_and_removed() {
         assert_eq!(preview["count"], count, "{preview}");
         assert!(preview["warnings"][0].as_str().unwrap().starts_with("old: Not sent."), "{preview}");
     }
+
     client.expect(400, "POST /api/v1/alert-rules", &body(json!({"name": "r", "kind": "pages"}))).await;
     let refused =
         client.send("POST /alerts/rules/edit", "step=save&all=1&name=Mine&kind=pages&pages=many").await;
     assert!(refused.status == 422 && refused.text.contains("value=\"many\""), "{refused:?}");
+
     let form = client.send("GET /alerts/rules/edit?rule=node%20down&site=acme-berlin", "").await.text;
     assert!(form.contains("value=\"node-down\" selected"), "{form}");
 
     let changed = body(json!({"name": "node down", "kind": "node-down", "for": "5 minutes"}));
     let sent = client.expect(202, "POST /api/v1/alert-rules", &changed).await;
     assert!(sent["results"][1]["error"].as_str().unwrap().contains("earlier release"), "{sent}");
-    let (id, text, _) = next_settings(&mut link).await;
+    let SentSettings { id, text, .. } = next_settings(&mut link).await;
     assert!(
         text.contains("for = \"5m\"\nnotify = [\"webhook:https://hooks.example/…\", \"upstream\"]"),
         "{text}"
@@ -92,10 +103,11 @@ async fn a_rule_is_previewed_sent_listed_and_removed() {
     client.expect(404, "POST /api/v1/alert-rules/remove", &removal("low toner")).await;
     let early = client.expect(202, "POST /api/v1/alert-rules/remove", &removal("node down")).await;
     assert!(early["results"][0]["error"].as_str().unwrap().contains("still waits"), "{early}");
+
     link.send(5, from_site::What::JobResult(JobResult { id, ok: true, ..JobResult::default() })).await;
     assert_eq!(received(link.batch(5, 4, entries(4, 4)).await), 4);
     client.expect(202, "POST /api/v1/alert-rules/remove", &removal("node down")).await;
-    let (_, text, base_version) = next_settings(&mut link).await;
+    let SentSettings { text, base_version, .. } = next_settings(&mut link).await;
     assert_eq!((text.as_str(), base_version), ("[metering]\nevery = \"4h\"\n", Some(3)));
     admin.stop().await;
 }

@@ -13,7 +13,7 @@ use quire_proto::upstream::{OpenAlerts, from_site};
 use serde_json::{Value, json};
 use sqlx::Connection as _;
 
-use super::alerts::{alert, alert_entry, sha256, welcomed};
+use super::alerts::{alert, alert_entry, sha256, welcome_with_digest};
 use crate::site::http::ConsoleClient;
 use crate::site::{AdminFixture, MockSiteLink, database, enrolled, entries, now, received};
 
@@ -22,19 +22,19 @@ const HOUR_MS: u64 = 3_600_000;
 /// A site's stream, which numbers its entries.
 struct AlertSender {
     link: MockSiteLink,
-    next: u64,
+    next_seq: u64,
 }
 
 impl AlertSender {
     /// Sends one reading of each of the devices `d0`, `d1` and `d2`.
     async fn new(mut link: MockSiteLink) -> AlertSender {
         assert_eq!(received(link.batch(5, 1, entries(1, 3)).await), 3);
-        AlertSender { link, next: 4 }
+        AlertSender { link, next_seq: 4 }
     }
 
     async fn send(&mut self, alerts: &[AlertNews]) {
-        let batch = (self.next..).zip(alerts).map(|(seq, alert)| alert_entry(seq, alert.clone()));
-        self.next = received(self.link.batch(5, self.next, batch.collect()).await) + 1;
+        let batch = (self.next_seq..).zip(alerts).map(|(seq, alert)| alert_entry(seq, alert.clone()));
+        self.next_seq = received(self.link.batch(5, self.next_seq, batch.collect()).await) + 1;
     }
 }
 
@@ -52,13 +52,13 @@ async fn act(client: &ConsoleClient, status: u16, action: Value) -> Value {
     client.expect(status, "POST /api/v1/alerts/actions", &action.to_string()).await
 }
 
-/// The ids that a query lists, joined.
+/// The ids of the alerts that a query lists, concatenated.
 async fn listed(client: &ConsoleClient, query: &str) -> String {
     let alerts = client.expect(200, &format!("GET /api/v1/alerts?{query}"), "").await;
     alerts.as_array().unwrap().iter().map(|alert| alert["id"].as_str().unwrap()).collect()
 }
 
-/// Adds a destination to which nothing is sent, so that its queue stays.
+/// Adds a destination to which nothing is sent, so that its messages stay queued.
 async fn add_paused_destination(dir: &Path) {
     let insert = "INSERT INTO destinations (id, name, kind, address, allow_internal, all_customers, sends, send_cleared,
                                             format, not_before_ms, lease, lease_until_ms)
@@ -70,33 +70,41 @@ async fn add_paused_destination(dir: &Path) {
 async fn queued(dir: &Path) -> Vec<String> {
     let query = "SELECT d.kind || ' ' || CASE a.own WHEN 1 THEN a.name ELSE a.id END
                  FROM deliveries d JOIN alerts a ON a.site = d.site AND a.id = d.alert ORDER BY d.key";
+
     if database::url_for(dir).await.is_some() {
         return sqlx::query_scalar(query).fetch_all(&mut database::connect(dir).await).await.unwrap();
     }
+
     let url = format!("sqlite://{}", dir.join("admin.db").display());
     let mut connection = sqlx::SqliteConnection::connect(&url).await.unwrap();
     sqlx::query_scalar(query).fetch_all(&mut connection).await.unwrap()
 }
 
 #[apply(test_on_both)]
-async fn the_list_is_searched_sorted_paged_and_worked_off() {
+async fn alerts_are_searched_sorted_paged_acknowledged_and_snoozed() {
     let (dir, admin, cluster) = enrolled().await;
     let mut site = AlertSender::new(cluster.welcomed(admin.listen, 1, 5).await.0).await;
-    let of = |id: &str, device: &str, rule: &str| AlertNews {
+    let alert_of = |id: &str, device: &str, rule: &str| AlertNews {
         device: device.to_owned(),
         rule: rule.to_owned(),
         what: "Black of HP LaserJet M605 at 127.2.0.1: <b>low".to_owned(),
         ..alert(id, true)
     };
-    site.send(&[of("a", "d1", "low toner"), of("b", "d0", "low toner"), of("c", "d2", "service needed")])
-        .await;
+    site.send(&[
+        alert_of("a", "d1", "low toner"),
+        alert_of("b", "d0", "low toner"),
+        alert_of("c", "d2", "service needed"),
+    ])
+    .await;
     let set_up = "INSERT INTO typed (site, device, location, search) VALUES (1, 'd1', 'Küche', 'küche');
                   INSERT INTO equipment (site, device, managed, search) VALUES (1, 'd2', 0, '')";
     database::execute(dir.path(), set_up).await;
     let client = operator(&admin).await;
+
     let first = &client.expect(200, "GET /api/v1/alerts", "").await[0];
     let shown = ["customer", "model", "serial", "location", "work"].map(|key| first[key].as_str().unwrap());
     assert_eq!(shown, ["Default", "HP LaserJet M605", "SN1", "Küche", "todo"]);
+
     for (query, wanted) in [
         ("q=m605%20K%C3%9CCHE%20toner", "a"),
         ("q=%25", ""),
@@ -111,6 +119,7 @@ async fn the_list_is_searched_sorted_paged_and_worked_off() {
     ] {
         assert_eq!(listed(&client, query).await, wanted, "{query}");
     }
+
     let link = client.send("GET /api/v1/alerts?q=low&limit=2", "").await.headers["link"].clone();
     assert_eq!(link, "<?q=low&limit=2&after=2>; rel=\"next\"");
     for wrong in ["state=lost", "unknown=1", "after=x"] {
@@ -124,13 +133,14 @@ async fn the_list_is_searched_sorted_paged_and_worked_off() {
     assert_eq!(listed(&client, "state=todo").await, "abc");
     act(&client, 200, json!({"ids": ["a"], "action": "acknowledge", "note": "=called\n<Ann>"})).await;
     act(&client, 200, json!({"ids": ["b"], "action": "snooze", "for": "2 hours"})).await;
-    let parts = ["state=todo", "state=acknowledged", "state=snoozed", "q=called"];
-    for (query, wanted) in parts.into_iter().zip(["c", "a", "b", "a"]) {
+    let queries = ["state=todo", "state=acknowledged", "state=snoozed", "q=called"];
+    for (query, wanted) in queries.into_iter().zip(["c", "a", "b", "a"]) {
         assert_eq!(listed(&client, query).await, wanted, "{query}");
     }
     assert_eq!(alerts_to_do(&admin.store, now()).await.unwrap().count, 0);
     let later = alerts_to_do(&admin.store, Millis(now().0 + 3 * HOUR_MS)).await.unwrap();
     assert_eq!((later.count, later.first[0].detail().as_str()), (1, "Black: <b>low"));
+
     let page = client.send("GET /alerts?state=open", "").await.text;
     assert!(page.contains("Snoozed until") && page.contains("=called &#60;Ann"), "{page}");
     assert!(!page.contains("<b>"), "{page}");
@@ -147,7 +157,7 @@ async fn the_list_is_searched_sorted_paged_and_worked_off() {
     }
     assert!(customer.send("GET /alerts?state=open&q=called", "").await.text.contains("No alert matches"));
 
-    // A repeated report is not new work, but another opening is. The notes stay.
+    // A repeated report keeps the alert acknowledged, but raising it again makes it a to-do. The notes stay.
     site.send(&[alert("a", true)]).await;
     assert_eq!(listed(&client, "state=acknowledged").await, "a");
     site.send(&[alert("a", false), alert("b", false)]).await;
@@ -158,6 +168,7 @@ async fn the_list_is_searched_sorted_paged_and_worked_off() {
 
     let refused = client.send("POST /alerts", "action=acknowledge&note=keep+me").await;
     assert!(refused.status == 422 && refused.text.contains("value=\"keep me\""), "{refused:?}");
+
     let all = format!("action=snooze&for=1d&all={}", now().rfc3339());
     assert_eq!(client.send("POST /alerts?q=SN0", &all).await.status, 303);
     assert_eq!(listed(&client, "state=snoozed").await, "b");
@@ -166,13 +177,15 @@ async fn the_list_is_searched_sorted_paged_and_worked_off() {
 }
 
 #[apply(test_on_both)]
-async fn only_news_is_queued_and_each_change_once() {
+async fn only_recent_alert_changes_are_queued_and_each_only_once() {
     let (dir, admin, cluster) = enrolled().await;
-    let (dir, client) = (dir.path(), operator(&admin).await);
+    let dir = dir.path();
+    let client = operator(&admin).await;
     add_paused_destination(dir).await;
     database::execute(dir, "INSERT INTO equipment (site, device, managed, search) VALUES (1, 'd2', 0, '')")
         .await;
     let mut site = AlertSender::new(cluster.welcomed(admin.listen, 1, 5).await.0).await;
+
     let aged = |id, ms| AlertNews { raised_at_ms: now().0 - ms, ..alert(id, true) };
     site.send(&[aged("before enrolment", 600_000)]).await;
     database::execute(dir, "UPDATE sites SET enrolled_at_ms = 1").await;
@@ -183,7 +196,7 @@ async fn only_news_is_queued_and_each_change_once() {
 
     let history = [fresh("a", true, 1), fresh("a", false, 1), fresh("a", true, 2)];
     site.send(&history).await;
-    site.next -= 3;
+    site.next_seq -= 3;
     site.send(&history).await;
     assert_eq!(queued(dir).await, ["open a", "cleared a", "open a"]);
 
@@ -196,6 +209,7 @@ async fn only_news_is_queued_and_each_change_once() {
 
     site.send(&[fresh("a", true, 4), fresh("a", false, 4), fresh("a", true, 5), fresh("b", true, 1)]).await;
     assert_eq!(queued(dir).await[4..], ["open a", "open b"], "it is flapping");
+
     assert!(revoke_site(&admin.store, "acme-berlin", now()).await.unwrap());
     announce_due_alerts(&admin.store, now()).await.unwrap();
     assert_eq!(queued(dir).await[6..], ["cleared b"]);
@@ -203,33 +217,39 @@ async fn only_news_is_queued_and_each_change_once() {
 }
 
 #[apply(test_on_both)]
-async fn an_alert_from_a_backlog_is_sent_if_it_is_still_open() {
+async fn backlog_alert_is_sent_only_if_it_is_still_open() {
     let (dir, admin, cluster) = enrolled().await;
     add_paused_destination(dir.path()).await;
     database::execute(dir.path(), "UPDATE sites SET enrolled_at_ms = 1").await;
     let mut site = AlertSender::new(cluster.welcomed(admin.listen, 1, 5).await.0).await;
+
     let aged = |id| AlertNews { raised_at_ms: now().0 - 5 * HOUR_MS, ..alert(id, true) };
     site.send(&[aged("lasting"), aged("over")]).await;
     site.send(&[alert("over", false)]).await;
     announce_due_alerts(&admin.store, Millis(now().0 + HOUR_MS / 20)).await.unwrap();
     assert_eq!(queued(dir.path()).await, ["open lasting"]);
+
     site.send(&[alert("lasting", false)]).await;
     assert_eq!(queued(dir.path()).await, ["open lasting", "cleared lasting"]);
     admin.stop().await;
 }
 
 #[apply(test_on_both)]
-async fn a_site_is_overdue_after_its_own_delay() {
+async fn site_is_overdue_after_its_configured_delay() {
     let (_dir, admin, _) = enrolled().await;
     let root = ConsoleClient::new(&admin).with_token(&admin.add_token("root", AdminRole::Admin, &[]).await);
-    let (patch, post) = ("PATCH /api/v1/sites/acme-berlin", "POST /sites/acme-berlin/manage");
+    let patch = "PATCH /api/v1/sites/acme-berlin";
+    let post = "POST /sites/acme-berlin/manage";
+
     root.expect(400, patch, r#"{"site": "renamed", "overdue_after": "1s"}"#).await;
     assert_eq!(root.expect(200, patch, r#"{"overdue_after": "3d"}"#).await["overdue_after"], "3d");
     assert!(root.send("GET /sites/acme-berlin/manage", "").await.text.contains("value=\"3d\""));
+
     let refused = root.send(post, "name=renamed&overdue_after=soon").await;
     assert!(refused.status == 400 && refused.text.contains("value=\"soon\""), "{refused:?}");
     assert_eq!(root.send(post, "name=acme-berlin&overdue_after=16+hours").await.status, 303);
     assert_eq!(admin.store.audit_log("site.overdue-after", None, 10).await.unwrap().len(), 2);
+
     for (hours, open) in [(15, 0), (17, 1)] {
         raise_overdue_alerts(&admin.store, Millis(now().0 + hours * HOUR_MS)).await.unwrap();
         assert_eq!(count_open_alerts(&admin.store).await.unwrap(), open, "after {hours} hours");
@@ -238,10 +258,11 @@ async fn a_site_is_overdue_after_its_own_delay() {
 }
 
 #[apply(test_on_both)]
-async fn changes_within_one_millisecond_are_all_queued() {
+async fn alert_changes_within_one_millisecond_are_all_queued() {
     let (dir, admin, cluster) = enrolled().await;
     add_paused_destination(dir.path()).await;
     let mut site = AlertSender::new(cluster.welcomed(admin.listen, 1, 5).await.0).await;
+
     let cleared_at_ms = now().0;
     let cleared = |raises| AlertNews { cleared_at_ms, ..fresh("a", false, raises) };
     site.send(&[fresh("a", true, 1), cleared(1), fresh("a", true, 2), cleared(2), fresh("a", true, 3)]).await;
@@ -250,7 +271,7 @@ async fn changes_within_one_millisecond_are_all_queued() {
 }
 
 #[apply(test_on_both)]
-async fn an_overdue_site_has_one_alert_until_it_is_back() {
+async fn overdue_site_has_one_alert_until_it_reconnects() {
     let (dir, admin, cluster) = enrolled().await;
     add_paused_destination(dir.path()).await;
     admin.add_site("never enrolled").await;
@@ -269,11 +290,12 @@ async fn an_overdue_site_has_one_alert_until_it_is_back() {
         (1, "No contact with the site since 14 Nov 2023, 22:13")
     );
 
-    // The site is not asked about it, and its list of open alerts does not end it.
-    let (mut link, digest) = welcomed(&admin, &cluster, 5).await;
+    // The digest in the Welcome omits this alert, and the site's list of open alerts does not clear it.
+    let (mut link, digest) = welcome_with_digest(&admin, &cluster, 5).await;
     assert_eq!(digest, sha256(""));
     link.send(5, from_site::What::OpenAlerts(OpenAlerts::default())).await;
     assert_eq!(received(link.batch(5, 1, entries(1, 1)).await), 1);
+
     let cleared =
         tokio::join!(clear_overdue_alerts(&admin.store, now()), clear_overdue_alerts(&other_server, now()));
     cleared.0.and(cleared.1).unwrap();

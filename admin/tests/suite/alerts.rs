@@ -35,24 +35,27 @@ async fn states(admin: &AdminFixture) -> Vec<(String, &'static str)> {
 }
 
 #[apply(test_on_both)]
-async fn an_alert_is_there_once_as_it_was_said_last() {
+async fn alert_is_stored_once_in_its_last_reported_state() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     let batch = vec![entry(1), alert_entry(2, alert("a", true)), alert_entry(3, alert("b", true)), entry(4)];
     assert_eq!(received(link.batch(5, 1, batch.clone()).await), 4);
-    // The answer got lost, and a new leader says all of it again, and what happened since.
+
+    // The acknowledgement was lost, so a new leader resends the batch, and then sends what happened since.
     let (mut link, through) = cluster.welcomed(admin.listen, 2, 6).await;
     assert_eq!(through, 4);
     assert_eq!(received(link.batch(6, 1, batch).await), 4);
     assert_eq!(received(link.batch(6, 5, vec![alert_entry(5, alert("a", false))]).await), 5);
     assert_eq!(states(&admin).await, [("b".to_owned(), "open"), ("a".to_owned(), "cleared")]);
     assert_eq!(count_open_alerts(&admin.store).await.unwrap(), 1);
-    // What is said last counts, also of a site that was put back to an earlier day and gives numbers again.
+
+    // The last report wins, even from a site that was restored to an earlier day and reuses its numbers.
     assert_eq!(received(link.batch(6, 6, vec![alert_entry(6, alert("a", true))]).await), 6);
     assert_eq!(count_open_alerts(&admin.store).await.unwrap(), 2);
     assert_eq!(received(link.batch(6, 7, vec![alert_entry(7, alert("a", false))]).await), 7);
     assert_eq!(states(&admin).await.len(), 2);
     assert_eq!(count_open_alerts(&admin.store).await.unwrap(), 1);
+
     let cleared = quire_admin::alerts::alerts(&admin.store, None, 10, 1).await.unwrap().remove(0);
     assert_eq!(
         (cleared.site.as_str(), cleared.why.as_str()),
@@ -66,8 +69,8 @@ pub(super) fn sha256(text: &str) -> Vec<u8> {
     digest(&SHA256, text.as_bytes()).as_ref().to_vec()
 }
 
-/// A stream, and what the Web Admin says of the alerts that it holds open.
-pub(super) async fn welcomed(
+/// Opens a link. Returns it with the Welcome's digest of the alerts that the Web Admin has as open.
+pub(super) async fn welcome_with_digest(
     admin: &AdminFixture,
     cluster: &MockSiteCluster,
     epoch: u64,
@@ -80,9 +83,9 @@ pub(super) async fn welcomed(
     }
 }
 
-/// The site was put back to a day before `lost` was raised and `back` ended: it tells nothing of either.
+/// The site was restored to a day before `lost` was raised and `back` was cleared, so it reports neither change.
 #[apply(test_on_both)]
-async fn alerts_are_open_as_the_site_knows_them_after_it_lost_days() {
+async fn open_alerts_follow_the_sites_list_after_the_site_was_restored() {
     let (_dir, admin, cluster) = enrolled().await;
     let code = admin.add_site("another").await;
     let mut other = MockSiteCluster::new(8, 1);
@@ -90,17 +93,19 @@ async fn alerts_are_open_as_the_site_knows_them_after_it_lost_days() {
     let (mut link, _) = other.welcomed(admin.listen, 1, 5).await;
     assert_eq!(received(link.batch(5, 1, vec![alert_entry(1, alert("lost", true))]).await), 1);
 
-    let (mut link, open) = welcomed(&admin, &cluster, 5).await;
+    let (mut link, open) = welcome_with_digest(&admin, &cluster, 5).await;
     assert_eq!(open, sha256(""));
     let all = [("kept", true), ("lost", true), ("back", false)];
     let all = (1..).zip(all).map(|(seq, (id, open))| alert_entry(seq, alert(id, open)));
     assert_eq!(received(link.batch(5, 1, all.collect()).await), 3);
 
-    let (mut link, open) = welcomed(&admin, &cluster, 6).await;
+    let (mut link, open) = welcome_with_digest(&admin, &cluster, 6).await;
     assert_eq!(open, sha256("kept\nlost\n"));
     let ids = ["kept", "back", "never heard of"].map(str::to_owned).to_vec();
+
     link.send(6, from_site::What::OpenAlerts(OpenAlerts { ids })).await;
     assert_eq!(received(link.batch(6, 2, vec![entry(2)]).await), 2);
+
     let alerts = quire_admin::alerts::alerts(&admin.store, Some("acme-berlin"), 10, 0).await.unwrap();
     let alerts: Vec<_> =
         alerts.iter().map(|alert| (alert.id.as_str(), alert.state, alert.why.as_str())).collect();
@@ -109,25 +114,28 @@ async fn alerts_are_open_as_the_site_knows_them_after_it_lost_days() {
         [("back", "open", ""), ("kept", "open", ""), ("lost", "cleared", "no longer known to the site")]
     );
     assert_eq!(count_open_alerts(&admin.store).await.unwrap(), 3, "the other site's stays open");
-    let (mut link, open) = welcomed(&admin, &cluster, 7).await;
+
+    let (mut link, open) = welcome_with_digest(&admin, &cluster, 7).await;
     assert_eq!(open, sha256("back\nkept\n"));
     link.send(7, from_site::What::OpenAlerts(OpenAlerts { ids: vec![String::new()] })).await;
     assert!(link.refused().await.0.starts_with("malformed:"));
     admin.stop().await;
 }
 
-/// Their site cannot tell their end, and the listing has as many open ones as are counted.
+/// A revoked site cannot report that its alerts ended. The list must agree with the count of open alerts.
 #[apply(test_on_both)]
-async fn alerts_end_with_the_right_of_their_site_to_report() {
+async fn revoking_a_site_clears_its_alerts() {
     let (_dir, admin, mut cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     assert_eq!(received(link.batch(5, 1, vec![alert_entry(1, alert("a", true))]).await), 1);
     assert_eq!(count_open_alerts(&admin.store).await.unwrap(), 1);
+
     assert!(revoke_site(&admin.store, "acme-berlin", crate::site::now()).await.unwrap());
     assert_eq!(count_open_alerts(&admin.store).await.unwrap(), 0);
     let ended = quire_admin::alerts::alerts(&admin.store, None, 10, 0).await.unwrap().remove(0);
     assert_eq!((ended.state, ended.why.as_str()), ("cleared", "the site was revoked"));
-    // They stay listed when it comes back, each once, and it says anew which are open.
+
+    // When the site enrols again, each alert is still listed once, and the site reports which are open.
     let code = admin.add_site("acme-berlin").await;
     cluster.enroll(&admin, &code).await;
     assert_eq!(states(&admin).await, [("a".to_owned(), "cleared")]);
@@ -137,12 +145,13 @@ async fn alerts_end_with_the_right_of_their_site_to_report() {
     admin.stop().await;
 }
 
-/// A device may say of itself what it likes, and whoever refuses that gets it again for ever.
+/// A device can report any text, and the site would resend a refused batch forever.
 #[apply(test_on_both)]
-async fn texts_that_are_too_long_are_cut_and_hold_nothing_up() {
+async fn overlong_alert_texts_are_truncated_and_do_not_block_the_batch() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     let long = AlertNews { what: "ü".repeat(20_001), subject: "s".repeat(5_000), ..alert("a", true) };
+
     assert_eq!(received(link.batch(5, 1, vec![alert_entry(1, long), entry(2)]).await), 2);
     let kept = quire_admin::alerts::alerts(&admin.store, None, 10, 0).await.unwrap().remove(0);
     assert!(kept.what.len() <= 16 * 1024 && kept.what.ends_with('ü'), "{}", kept.what.len());
@@ -150,8 +159,9 @@ async fn texts_that_are_too_long_are_cut_and_hold_nothing_up() {
 }
 
 #[apply(test_on_both)]
-async fn an_alert_that_no_site_sends_is_refused_and_stores_nothing() {
+async fn malformed_alert_is_refused_and_not_stored() {
     let (_dir, admin, cluster) = enrolled().await;
+
     for bad in [
         AlertNews { id: String::new(), ..alert("a", true) },
         AlertNews { id: "x".repeat(20_000), ..alert("a", true) },

@@ -16,7 +16,7 @@ use crate::site::{self, AdminFixture, MockSiteCluster, database, enrolled, entri
 const PASSPHRASE: &str = "a long passphrase";
 const SERVE: &str = "serve --listen 127.0.0.1:0 --console 127.0.0.1:0";
 
-/// A value as each of the types that it may have.
+/// A column's value, decoded as each of the types that it may have.
 type Cell = (Option<i64>, Option<String>, Option<Vec<u8>>);
 
 /// The working directory of commands. Its file `secret` has the passphrase.
@@ -38,13 +38,17 @@ impl Installation {
         Installation { scratch: scratch.to_owned(), dir: scratch.join(dir), url: None }
     }
 
-    /// On the database of this test.
+    /// An installation on the database that this test runs on.
     async fn new(scratch: &Path, dir: impl AsRef<Path>) -> Self {
-        let place = Self::on_sqlite(scratch, dir);
-        Installation { url: database::url_for(&place.dir).await.map(|_| database::url(&place.dir)), ..place }
+        let installation = Self::on_sqlite(scratch, dir);
+        Installation {
+            url: database::url_for(&installation.dir).await.map(|_| database::url(&installation.dir)),
+            ..installation
+        }
     }
 
-    fn of_release(scratch: &Path, archive: &str) -> Self {
+    /// Unpacks the data directory of an earlier release from the fixtures.
+    fn from_release(scratch: &Path, archive: &str) -> Self {
         let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/fixtures").join(archive);
         let mut tar = std::process::Command::new("tar");
         assert!(tar.current_dir(scratch).arg("xf").arg(archive).arg("admin").status().unwrap().success());
@@ -62,23 +66,28 @@ impl Installation {
         command
     }
 
-    async fn expect(&self, line: &str, code: i32, text: &str) -> String {
+    /// Runs a command, checks its exit code and that it printed `text`, and returns all that it printed.
+    async fn expect(&self, line: &str, exit_code: i32, text: &str) -> String {
         let output = self.command(line).output().await.unwrap();
-        let said = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-        assert!(output.status.code() == Some(code) && said.contains(text), "{line}: no {text:?} in {said}");
-        said
+        let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert!(
+            output.status.code() == Some(exit_code) && printed.contains(text),
+            "{line}: no {text:?} in {printed}"
+        );
+        printed
     }
 
     async fn connect(&self) -> AnyConnection {
         // This also installs the drivers.
         let server = self.url.as_ref().map(|url| url.parse().unwrap());
         quire_admin::store::AdminStore::open(&self.dir, server.as_ref()).await.unwrap().close().await;
+
         let file = format!("sqlite://{}/admin.db", self.dir.display());
         AnyConnection::connect(self.url.as_ref().unwrap_or(&file)).await.unwrap()
     }
 
-    /// The sorted rows of each table that the database itself lists, under the query for them. So this also finds a table or a
-    /// column that only PostgreSQL has, and that a backup would leave out.
+    /// The sorted rows of each table, keyed by the query that selects them. The tables come from the database's own
+    /// catalog, so this also finds a table or a column that only PostgreSQL has and that a backup would leave out.
     async fn rows(&self) -> BTreeMap<String, Vec<String>> {
         let mut connection = self.connect().await;
         let tables = sqlx::query_as(match self.url {
@@ -94,6 +103,7 @@ impl Installation {
             }
         });
         let tables: Vec<(String, String)> = tables.fetch_all(&mut connection).await.unwrap();
+
         let mut all = BTreeMap::new();
         for (table, columns) in tables.iter().filter(|(table, _)| !table.contains("sql")) {
             let select = format!("SELECT {columns} FROM {table} t");
@@ -110,23 +120,25 @@ impl Installation {
     }
 
     /// The definitions of its triggers and constraints.
-    async fn rules(&self) -> Vec<String> {
-        let rules = sqlx::query_scalar(match self.url {
+    async fn constraints(&self) -> Vec<String> {
+        let constraints = sqlx::query_scalar(match self.url {
             None => "SELECT sql FROM sqlite_schema WHERE sql IS NOT NULL ORDER BY 1",
             Some(_) => {
                 "SELECT concat(conname, pg_get_constraintdef(oid)) FROM pg_constraint UNION ALL
                  SELECT concat(tgenabled, pg_get_triggerdef(oid)) FROM pg_trigger WHERE NOT tgisinternal ORDER BY 1"
             }
         });
-        rules.fetch_all(&mut self.connect().await).await.unwrap()
+        constraints.fetch_all(&mut self.connect().await).await.unwrap()
     }
 }
 
 #[apply(test_on_both)]
-async fn a_backup_during_intake_restores_a_server_that_its_site_reports_to() {
-    let (scratch, (dir, admin, cluster)) = (scratch(), enrolled().await);
-    let (old, new) =
-        (Installation::new(scratch.path(), dir.path()).await, Installation::new(scratch.path(), "new").await);
+async fn backup_during_uploads_is_consistent_and_the_site_resumes_after_the_restore() {
+    let scratch = scratch();
+    let (dir, admin, cluster) = enrolled().await;
+    let old = Installation::new(scratch.path(), dir.path()).await;
+    let new = Installation::new(scratch.path(), "new").await;
+
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     let mut sent = received(link.batch(5, 1, entries(1, 100)).await);
     old.expect("alerts overdue-after acme-berlin 72h", 0, "3d").await;
@@ -134,7 +146,9 @@ async fn a_backup_during_intake_restores_a_server_that_its_site_reports_to() {
     old.expect("customer remove Gone", 0, "").await;
     admin.add_user("ann@example.com", quire_admin::store::accounts::AdminRole::Admin, &[]).await;
     crate::site::http::ConsoleClient::new(&admin).log_in("ann@example.com").await;
-    let (before, file) = (now().0, scratch.path().join("file"));
+
+    let before = now().0;
+    let file = scratch.path().join("file");
     let sending = async {
         while !file.exists() && sent < 2000 {
             sent = received(link.batch(5, sent + 1, entries(sent + 1, sent + 1)).await);
@@ -147,7 +161,7 @@ async fn a_backup_during_intake_restores_a_server_that_its_site_reports_to() {
 
     new.expect("restore file --passphrase @secret", 0, "restored the backup of").await;
     assert!(during.contains(&fs::read_to_string(new.dir.join("restored")).unwrap().parse().unwrap()));
-    assert_eq!(new.rules().await, old.rules().await);
+    assert_eq!(new.constraints().await, old.constraints().await);
     new.expect("alerts overdue-after acme-berlin", 0, "3d").await;
     new.expect("customer add Next", 0, "").await;
     let key = sqlx::query_scalar::<_, i64>("SELECT max(key) FROM customers");
@@ -157,14 +171,15 @@ async fn a_backup_during_intake_restores_a_server_that_its_site_reports_to() {
         "a removed customer's key is not used again"
     );
 
-    let mark = sqlx::query_scalar::<_, i64>("SELECT through FROM clusters");
-    let through = mark.fetch_one(&mut new.connect().await).await.unwrap().cast_unsigned();
+    let select_through = sqlx::query_scalar::<_, i64>("SELECT through FROM clusters");
+    let through = select_through.fetch_one(&mut new.connect().await).await.unwrap().cast_unsigned();
     let sessions = || sqlx::query_scalar::<_, i64>("SELECT count(*) FROM sessions");
     assert_eq!(sessions().fetch_one(&mut new.connect().await).await.unwrap(), 1);
     let admin = AdminFixture::start(&new.dir).await;
     assert_eq!(sessions().fetch_one(&mut new.connect().await).await.unwrap(), 0, "a restore ends them");
-    let (mut link, told) = cluster.welcomed(admin.listen, 1, 6).await;
-    assert_eq!(told, 0, "a site that cannot replay continues where its outbox begins");
+
+    let (mut link, welcomed_through) = cluster.welcomed(admin.listen, 1, 6).await;
+    assert_eq!(welcomed_through, 0, "a site that cannot replay continues where its outbox begins");
     assert!(through >= 100);
     assert_eq!(admin.store.count_readings(None).await.unwrap(), through, "all tables are of one moment");
     assert_eq!(received(link.batch(6, through + 1, entries(through + 1, sent + 5)).await), sent + 5);
@@ -173,7 +188,7 @@ async fn a_backup_during_intake_restores_a_server_that_its_site_reports_to() {
 }
 
 #[apply(test_on_both)]
-async fn a_code_that_was_used_after_the_backup_enrols_no_second_cluster() {
+async fn code_used_after_the_backup_enrols_no_second_cluster_after_the_restore() {
     let scratch = scratch();
     let old = Installation::new(scratch.path(), "old").await;
     let admin = AdminFixture::start(&old.dir).await;
@@ -190,9 +205,9 @@ async fn a_code_that_was_used_after_the_backup_enrols_no_second_cluster() {
 }
 
 #[apply(test_on_both)]
-async fn every_row_of_a_dealer_survives_the_way_there_and_back() {
+async fn every_row_survives_a_restore_into_the_test_database_and_back_into_sqlite() {
     let scratch = scratch();
-    let first = Installation::of_release(scratch.path(), "v9/portal/data.tar.xz");
+    let first = Installation::from_release(scratch.path(), "v9/portal/data.tar.xz");
     // A restore changes the links that are still valid.
     for expire in [
         "UPDATE password_links SET expires_at_ms = 1",
@@ -205,14 +220,16 @@ async fn every_row_of_a_dealer_survives_the_way_there_and_back() {
     }
     let expected = first.rows().await;
     assert!(expected.values().filter(|rows| !rows.is_empty()).count() > 20);
-    let (second, third) =
-        (Installation::new(scratch.path(), "second").await, Installation::on_sqlite(scratch.path(), "third"));
+
+    let second = Installation::new(scratch.path(), "second").await;
+    let third = Installation::on_sqlite(scratch.path(), "third");
     if second.url.is_some() {
         let switched =
             Installation { url: second.url.clone(), ..Installation::on_sqlite(scratch.path(), "admin") };
         switched.expect(SERVE, 1, "quire-admin restore").await;
         switched.expect("site add Early", 1, "quire-admin restore").await;
     }
+
     for (from, to) in [(&first, &second), (&second, &third)] {
         from.expect("backup file --force", 0, "without --passphrase").await;
         to.expect("restore file", 0, "").await;
@@ -224,14 +241,16 @@ async fn every_row_of_a_dealer_survives_the_way_there_and_back() {
 }
 
 #[apply(test_on_both)]
-async fn the_backup_before_a_migration_restores_into_this_release() {
+async fn backup_made_before_a_migration_restores_into_this_release() {
     let scratch = scratch();
-    let old = Installation::of_release(scratch.path(), "v8/data.tar.gz");
+    let old = Installation::from_release(scratch.path(), "v8/data.tar.gz");
+
     let obstacle = old.dir.join("before-upgrade-1.backup");
     fs::create_dir(&obstacle).unwrap();
     old.expect(SERVE, 1, "--no-upgrade-backup").await;
     fs::remove_dir(obstacle).unwrap();
     old.expect("site list", 0, "migrating the database step=2").await;
+
     let new = Installation::new(scratch.path(), "new").await;
     new.expect("restore admin/before-upgrade-1.backup", 0, "migrated the database").await;
     for listing in ["readings --format json", "devices --format json"] {
@@ -240,10 +259,11 @@ async fn the_backup_before_a_migration_restores_into_this_release() {
 }
 
 #[apply(test_on_both)]
-async fn a_wrong_file_or_place_is_refused_and_nothing_is_lost() {
+async fn bad_backup_file_or_restore_target_is_refused_without_data_loss() {
     let scratch = scratch();
-    let (old, new) =
-        (Installation::new(scratch.path(), "old").await, Installation::new(scratch.path(), "new").await);
+    let old = Installation::new(scratch.path(), "old").await;
+    let new = Installation::new(scratch.path(), "new").await;
+
     old.expect("backup file", 1, "check --data-dir").await;
     old.expect("site add Berlin", 0, "").await;
     assert!(!old.expect("backup file --passphrase hunter2", 1, "@FILE").await.contains("hunter2"));
@@ -260,6 +280,7 @@ async fn a_wrong_file_or_place_is_refused_and_nothing_is_lost() {
         fs::write(scratch.path().join("bad"), bytes).unwrap();
         new.expect("restore bad", 1, text).await;
     }
+
     new.expect("restore sealed", 1, "give --passphrase").await;
     new.expect("restore sealed --passphrase @bad", 1, "is not the one").await;
     new.expect("restore file --passphrase @secret", 1, "not encrypted").await;
@@ -268,24 +289,29 @@ async fn a_wrong_file_or_place_is_refused_and_nothing_is_lost() {
         let beside = Installation { url: old.url.clone(), ..Installation::on_sqlite(scratch.path(), "new") };
         beside.expect("restore file", 1, "createdb").await;
     }
+
     new.expect("restore file", 0, "").await;
-    for place in [&old, &new] {
-        place.expect("site list", 0, "Berlin").await;
+    for installation in [&old, &new] {
+        installation.expect("site list", 0, "Berlin").await;
     }
+
     fs::write(new.dir.join("restore-unfinished"), "").unwrap();
     new.expect(SERVE, 1, "did not finish").await;
 }
 
 #[apply(test_on_both)]
-async fn the_daily_backup_has_the_settings_and_displaces_only_its_own_oldest() {
+async fn daily_backup_includes_the_settings_and_prunes_only_its_own_oldest_file() {
     let scratch = scratch();
-    let (old, backups) = (Installation::new(scratch.path(), "old").await, scratch.path().join("backups"));
+    let old = Installation::new(scratch.path(), "old").await;
+    let backups = scratch.path().join("backups");
     let added = old.expect("site add Berlin", 0, "").await;
     let pin = &added.split_once("sha256:").unwrap().1[..8];
+
     let names = [("2020-01-01", pin), ("2020-01-02", pin), ("2999-01-01", pin), ("2019-01-01", "00000000")];
     let files = names.map(|(day, pin)| backups.join(format!("daily-{day}-{pin}.backup")));
     fs::create_dir(&backups).unwrap();
     files.iter().for_each(|file| fs::write(file, "").unwrap());
+
     let mut serve =
         old.command(&format!("{SERVE} --backup-dir backups --backup-keep 2 --backup-passphrase @secret"));
     let mut server = serve.env("QUIRE_TIME_ZONE", "Europe/Berlin").stderr(Stdio::null()).spawn().unwrap();
@@ -296,21 +322,23 @@ async fn the_daily_backup_has_the_settings_and_displaces_only_its_own_oldest() {
     let mut written = fs::read_dir(&backups).unwrap().map(|entry| entry.unwrap().path());
     fs::rename(written.find(|path| !files.contains(path)).unwrap(), scratch.path().join("file")).unwrap();
     let new = Installation::new(scratch.path(), "new").await;
-    let said = new.expect("restore file --passphrase @secret", 0, "QUIRE_TIME_ZONE=Europe/Berlin\n").await;
-    assert!(!said.contains(PASSPHRASE) && !said.contains("QUIRE_DATABASE"), "{said}");
+    let printed = new.expect("restore file --passphrase @secret", 0, "QUIRE_TIME_ZONE=Europe/Berlin\n").await;
+    assert!(!printed.contains(PASSPHRASE) && !printed.contains("QUIRE_DATABASE"), "{printed}");
     new.expect("site list", 0, "Berlin").await;
 }
 
 #[apply(test_on_sqlite)]
-async fn a_new_passphrase_leaves_no_plain_daily_backup() {
+async fn setting_a_passphrase_encrypts_the_existing_daily_backups() {
     let scratch = scratch();
-    let (old, backups) = (Installation::new(scratch.path(), "old").await, scratch.path().join("backups"));
+    let old = Installation::new(scratch.path(), "old").await;
+    let backups = scratch.path().join("backups");
     old.expect("site add Berlin", 0, "").await;
     fs::write(scratch.path().join("changed"), "another passphrase").unwrap();
     let serve = |more: &str| {
         let mut command = old.command(&format!("{SERVE} --backup-dir backups{more}"));
         command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap()
     };
+
     let mut server = serve("");
     let name = eventually("a backup", async || {
         let mut names = fs::read_dir(&backups).ok()?.map(|entry| entry.unwrap().file_name());
@@ -335,11 +363,12 @@ async fn a_new_passphrase_leaves_no_plain_daily_backup() {
 }
 
 #[apply(test_on_both)]
-async fn a_failed_daily_backup_is_shown() {
+async fn failed_daily_backup_is_shown_on_the_overview_and_in_metrics() {
     let dir = scratch();
     let mut options = site::options(dir.path(), database::url_for(dir.path()).await);
     options.backups.dir = Some(dir.path().join("secret"));
     let admin = AdminFixture::start_with(&options).await;
+
     let client = ConsoleClient::new(&admin);
     for (line, text) in
         [("GET /", "The daily backup failed"), ("GET /metrics", "\nquire_admin_backup_failed 1")]

@@ -19,12 +19,15 @@ const ROUND_MS: u64 = 10 * 86_400_000;
 
 /// The reading with this outbox number. Device 18 moves to another address, and the counter of device 2 is reset.
 fn row(start_ms: u64, seq: u64) -> ReadingRow {
-    let (round, device) = ((seq - 1) / DEVICES, (seq - 1) % DEVICES);
+    let round = (seq - 1) / DEVICES;
+    let device = (seq - 1) % DEVICES;
     let at_ms = start_ms + round * ROUND_MS + device;
+
     let mut reading = reading(device);
     reading.counters.total =
         Some(if device == 2 && round > 2 { round } else { 9_000 + round * (device + 1) });
     reading.display = (round % 2 == 1).then(|| "Sleeping".to_owned());
+
     ReadingRow {
         id: format!("07070707-1-{seq}-{at_ms:x}"),
         device: format!("d{device}"),
@@ -50,7 +53,7 @@ async fn send(link: &mut MockSiteLink, what: from_site::What) -> Option<to_site:
     link.next().await
 }
 
-/// Everything that readings wrote for a site, as text and two blobs a row.
+/// Everything that the readings stored for a site. Each row is a text and two blobs.
 async fn stored(dir: &Path, site: &str) -> Vec<(String, Vec<u8>, Vec<u8>)> {
     const SQL: &str = "WITH s AS (SELECT key, device_count, reading_count FROM sites WHERE name = $1)
         SELECT 'reading ' || id || ' ' || seq || device || unit || address || ' ' || at_ms || ' ' || node || ' ' || epoch
@@ -61,6 +64,7 @@ async fn stored(dir: &Path, site: &str) -> Vec<(String, Vec<u8>, Vec<u8>)> {
             FROM devices JOIN s ON s.key = site
         UNION ALL SELECT 'month ' || device || ' ' || from_ms || ' ' || until_ms, tally, tally
             FROM month_ends WHERE site = (SELECT key FROM s)";
+
     let rows = if database::url_for(dir).await.is_some() {
         sqlx::query_as(SQL).bind(site).fetch_all(&mut database::connect(dir).await).await
     } else {
@@ -68,6 +72,7 @@ async fn stored(dir: &Path, site: &str) -> Vec<(String, Vec<u8>, Vec<u8>)> {
         let mut connection = SqliteConnection::connect_with(&file).await.unwrap();
         sqlx::query_as(SQL).bind(site).fetch_all(&mut connection).await
     };
+
     let mut rows: Vec<(String, Vec<u8>, Vec<u8>)> = rows.unwrap();
     rows.sort();
     rows
@@ -78,6 +83,7 @@ async fn delta_batches_store_the_same_bytes_as_whole_readings_sent_one_at_a_time
     let (dir, admin, cluster) = enrolled().await;
     let mut other = MockSiteCluster::new(8, 1);
     other.enroll(&admin, &admin.add_site("other").await).await;
+
     let start_ms = now().0 - ROUNDS * ROUND_MS;
     let row = |seq| row(start_ms, seq);
     let previous = |next: &ReadingRow| {
@@ -97,7 +103,7 @@ async fn delta_batches_store_the_same_bytes_as_whole_readings_sent_one_at_a_time
     assert_eq!(
         send(&mut link, as_delta(&rounds(1, 2))).await,
         resend(DEVICES + 1),
-        "another site's are no bases"
+        "another site's readings are no bases for a delta"
     );
     assert_eq!(received(send(&mut link, from_site::What::Batch(rounds(0, 1))).await), DEVICES);
     assert_eq!(send(&mut link, as_delta(&rounds(2, 3))).await, resend(2 * DEVICES + 1), "older bases");
@@ -114,13 +120,14 @@ async fn delta_batches_store_the_same_bytes_as_whole_readings_sent_one_at_a_time
 }
 
 #[apply(test_on_both)]
-async fn a_taken_id_among_many_readings_costs_only_that_reading() {
+async fn duplicate_reading_id_in_a_batch_drops_only_that_reading() {
     let (_dir, admin, cluster) = enrolled().await;
     let start_ms = now().0 - ROUNDS * ROUND_MS;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     let mut rows: Vec<ReadingRow> = (1..=2 * DEVICES).map(|seq| row(start_ms, seq)).collect();
     let mut second = rows.split_off(DEVICES as usize);
     second[17].id.clone_from(&rows[0].id);
+
     assert_eq!(received(send(&mut link, from_site::What::Batch(batch(1, rows))).await), DEVICES);
     assert_eq!(
         received(send(&mut link, from_site::What::Batch(batch(DEVICES + 1, second))).await),
@@ -131,7 +138,7 @@ async fn a_taken_id_among_many_readings_costs_only_that_reading() {
     admin.stop().await;
 }
 
-/// As after a migration that was killed: the later readings are still whole, and in the table of earlier releases.
+/// Simulates a migration that was killed: the later readings are still unpacked, in the table of earlier releases.
 const HALF_MOVED_SQL: &str = "INSERT INTO former_readings
         (key, cluster_id, id, site, seq, device, unit, address, at_ms, node, epoch, late, reading, received_at_ms, face, tally)
     OVERRIDING SYSTEM VALUE SELECT key, cluster_id, id, site, seq, device, unit, address, at_ms, node, epoch, late,
@@ -140,7 +147,7 @@ const HALF_MOVED_SQL: &str = "INSERT INTO former_readings
     DELETE FROM reading_origins WHERE key NOT IN (SELECT origin FROM readings)";
 
 #[apply(test_on_both)]
-async fn an_interrupted_move_of_readings_continues_and_keeps_ids_and_cursors() {
+async fn interrupted_readings_migration_resumes_and_keeps_ids_and_cursors() {
     let (dir, admin, cluster) = enrolled().await;
     let start_ms = now().0 - ROUNDS * ROUND_MS;
     let rows = || {
@@ -151,6 +158,7 @@ async fn an_interrupted_move_of_readings_continues_and_keeps_ids_and_cursors() {
             if seq % 3 == 0 { own } else { ReadingRow { id, ..own } }
         })
     };
+
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     assert_eq!(received(send(&mut link, from_site::What::Batch(batch(1, rows()))).await), DEVICES);
     let listing = async || admin.get("/api/v1/readings").await.split_once("\r\n\r\n").unwrap().1.to_owned();

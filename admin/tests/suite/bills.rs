@@ -22,7 +22,7 @@ const JANUARY: [&str; 2] = ["2024-01-01", "2024-02-01"];
 const FEBRUARY: [&str; 2] = ["2024-02-01", "2024-03-01"];
 const MARCH: [&str; 2] = ["2024-03-01", "2024-04-01"];
 
-/// Midnight, or the time behind a `T`.
+/// Parses a UTC time such as `2024-01-05T07:00`, or a date, which means midnight.
 pub(super) fn at(text: &str) -> Millis {
     let time = if text.contains('T') { format!("{text}:00Z") } else { format!("{text}T00:00:00Z") };
     time.parse().unwrap()
@@ -34,7 +34,7 @@ pub(super) struct BillingFixture {
     pub(super) store: AdminStore,
     site: EnrolledSite,
     pub(super) stream: SiteStream,
-    pub(super) next: u64,
+    pub(super) next_seq: u64,
 }
 
 impl BillingFixture {
@@ -45,7 +45,7 @@ impl BillingFixture {
         assert!(!finalize_month(&store, start).await.unwrap(), "no site is enrolled");
         let site = EnrolledSite::new(&store, "acme", &[7; 16], start).await.unwrap();
         let stream = site.open((1, 5), 0, start).await.unwrap().0;
-        BillingFixture { dir, store, site, stream, next: 1 }
+        BillingFixture { dir, store, site, stream, next_seq: 1 }
     }
 
     /// Starts a server on its database. That ends the site's stream, so it opens another.
@@ -55,44 +55,55 @@ impl BillingFixture {
         admin
     }
 
-    async fn take(&mut self, now: &str, entry: OutboxEntry) {
-        let entry = Bytes::from(OutboxEntry { seq: self.next, ..entry }.encode_to_vec());
-        assert_eq!(self.stream.store_batch(self.next, &[entry], at(now)).await.unwrap(), self.next);
-        self.next += 1;
+    async fn store_entry(&mut self, now: &str, entry: OutboxEntry) {
+        let entry = Bytes::from(OutboxEntry { seq: self.next_seq, ..entry }.encode_to_vec());
+        assert_eq!(self.stream.store_batch(self.next_seq, &[entry], at(now)).await.unwrap(), self.next_seq);
+        self.next_seq += 1;
     }
 
-    /// Readings come at this time: of which device, when it was read, and its total.
+    /// Sends readings that arrive at `now`. Each is a device, the time when it was read, and its total.
     async fn read(&mut self, now: &str, readings: &[(&str, &str, u64)]) {
         self.deliver(now, readings, false).await;
     }
 
-    /// The same; `late`: by a node that no longer owns their unit.
+    /// Like [`Self::read`]. `late` marks readings by a node that no longer owns their unit.
     async fn deliver(&mut self, now: &str, readings: &[(&str, &str, u64)], late: bool) {
         for (device, read, total) in readings {
             let counters = Counters { total: Some(*total), ..Counters::default() };
             let reading = Reading { counters, ..crate::site::reading(1) };
-            self.deliver_one(now, (device, device), (read, late), &reading).await;
+            self.deliver_one(now, device, device, read, late, &reading).await;
         }
     }
 
-    /// A reading of `device` by one of its agents. Each agent has its own face and address.
-    pub(super) async fn deliver_one(
-        &mut self,
-        now: &str,
-        (device, agent): (&str, &str),
-        (read, late): (&str, bool),
-        reading: &Reading,
-    ) {
-        let mut entry = OutboxEntry::decode(&crate::site::entry(self.next)[..]).unwrap();
-        let row = entry.row.as_mut().unwrap();
-        (row.device, row.face) = (device.to_owned(), format!("face of {agent}"));
-        (row.at_ms, row.late, row.reading) = (at(read).0, late, convert::encode(reading));
-        row.address = format!("127.2.0.{}", agent.bytes().next().unwrap());
-        self.take(now, entry).await;
+    /// Sends a reading that arrives at the time when it was read.
+    pub(super) async fn send_reading(&mut self, read: &str, device: &str, reading: &Reading) {
+        self.deliver_one(read, device, device, read, false, reading).await;
     }
 
-    /// A reading of a press by its "engine" or its "controller", with its mono and colour counts.
-    async fn read_press(&mut self, read: &str, (device, agent): (&str, &str), (mono, color): (u64, u64)) {
+    /// Sends a reading of `device` by one of its agents. Each agent has its own face and address.
+    async fn deliver_one(
+        &mut self,
+        now: &str,
+        device: &str,
+        agent: &str,
+        read: &str,
+        late: bool,
+        reading: &Reading,
+    ) {
+        let mut entry = OutboxEntry::decode(&crate::site::entry(self.next_seq)[..]).unwrap();
+        let row = entry.row.as_mut().unwrap();
+        row.device = device.to_owned();
+        row.face = format!("face of {agent}");
+        row.at_ms = at(read).0;
+        row.late = late;
+        row.reading = convert::encode(reading);
+        row.address = format!("127.2.0.{}", agent.bytes().next().unwrap());
+
+        self.store_entry(now, entry).await;
+    }
+
+    /// Sends a reading of a press by its "engine" or its "controller".
+    async fn read_press(&mut self, read: &str, device: &str, agent: &str, mono: u64, color: u64) {
         let model = format!("AccurioPrint C4065{}", if agent == "controller" { " IC-607" } else { "" });
         let facts = Facts { model: Some(model), serial: Some("ACC2011".to_owned()), ..Facts::default() };
         let counters = Counters {
@@ -102,23 +113,26 @@ impl BillingFixture {
             ..Counters::default()
         };
         let reading = Reading { facts: facts.into(), counters, ..Reading::default() };
-        self.deliver_one(read, (device, agent), (read, false), &reading).await;
+
+        self.deliver_one(read, device, agent, read, false, &reading).await;
     }
 
-    /// The site says that the faces of these devices are this one's.
-    pub(super) async fn send_news(&mut self, now: &str, device: &str, of: &[&str]) {
-        let faces = of.iter().map(|device| format!("face of {device}")).collect();
+    /// The site reports that `device` now has the faces of the devices in `faces_of`.
+    pub(super) async fn send_news(&mut self, now: &str, device: &str, faces_of: &[&str]) {
+        let faces = faces_of.iter().map(|device| format!("face of {device}")).collect();
         let news = DeviceNews { device: device.to_owned(), faces, ..DeviceNews::default() };
-        self.take(now, OutboxEntry { news: Some(news), ..OutboxEntry::default() }).await;
+        self.store_entry(now, OutboxEntry { news: Some(news), ..OutboxEntry::default() }).await;
     }
 
-    /// The site says that a device left the reports.
+    /// The site reports that a device has expired, and is no longer reported.
     async fn expire(&mut self, now: &str, device: &str, since: &str) {
-        let (faces, expired_at_ms) = (vec![format!("face of {device}")], at(since).0);
+        let faces = vec![format!("face of {device}")];
+        let expired_at_ms = at(since).0;
         let news = DeviceNews { device: device.to_owned(), faces, expired_at_ms, ..DeviceNews::default() };
-        self.take(now, OutboxEntry { news: Some(news), ..OutboxEntry::default() }).await;
+        self.store_entry(now, OutboxEntry { news: Some(news), ..OutboxEntry::default() }).await;
     }
 
+    /// Finalizes the next month that is due at `now`. Returns whether there was one.
     pub(super) async fn end_month(&self, now: &str) -> bool {
         finalize_month(&self.store, at(now)).await.unwrap()
     }
@@ -127,9 +141,9 @@ impl BillingFixture {
         report(&self.store, None, month).await
     }
 
-    /// Who used how much, and whether that is final.
-    async fn short(&self, month: [&str; 2]) -> Vec<(String, i64, bool)> {
-        short(self.report(month).await)
+    /// Each device's id, its usage, and whether that is final.
+    async fn totals(&self, month: [&str; 2]) -> Vec<(String, i64, bool)> {
+        totals(self.report(month).await)
     }
 }
 
@@ -137,7 +151,7 @@ async fn report(store: &AdminStore, site: Option<&str>, [from, to]: [&str; 2]) -
     usage(store, site, Period { from: at(from), to: at(to) }, None, 100).await.unwrap()
 }
 
-fn short(lines: Vec<UsageLine>) -> Vec<(String, i64, bool)> {
+fn totals(lines: Vec<UsageLine>) -> Vec<(String, i64, bool)> {
     lines.into_iter().map(|line| (line.id, line.used.total.unwrap(), line.is_final)).collect()
 }
 
@@ -151,15 +165,17 @@ fn line(id: &str, used: i64, is_final: bool) -> (String, i64, bool) {
 }
 
 #[apply(test_on_both)]
-async fn a_final_month_never_changes_and_what_comes_late_is_billed_with_the_next() {
+async fn final_month_never_changes_and_late_readings_are_billed_in_the_next() {
     let mut world = BillingFixture::new().await;
     world.read("2023-12-20T13:00", &[("d", "2023-12-02", 1_000), ("d", "2023-12-20", 1_500)]).await;
     assert!(!world.end_month("2024-01-04T23:59").await);
-    assert_eq!(world.short(DECEMBER).await, [line("d", 500, false)]);
+    assert_eq!(world.totals(DECEMBER).await, [line("d", 500, false)]);
+
     assert!(world.end_month("2024-01-05").await && !world.end_month("2024-01-05").await);
     let billed = world.report(DECEMBER).await;
     assert_eq!((billed.len(), billed[0].used.total, billed[0].is_final), (1, Some(500), true));
-    // Also where the site is enrolled again meanwhile.
+
+    // This also holds if the site is enrolled again in between.
     assert!(revoke_site(&world.store, "acme", at("2024-01-05T07:00")).await.unwrap());
     world.stream = enroll(&world.store, at("2024-01-05T08:00")).await;
     let spooled = [
@@ -170,9 +186,10 @@ async fn a_final_month_never_changes_and_what_comes_late_is_billed_with_the_next
         ("d", "2023-12-25", 1_600),
     ];
     world.read("2024-01-05T09:00", &spooled).await;
-    assert_eq!(world.short(JANUARY).await, [line("d", 300, false), line("new", 40, false)]);
+    assert_eq!(world.totals(JANUARY).await, [line("d", 300, false), line("new", 40, false)]);
     let start = world.report(JANUARY).await.remove(0).start;
     assert_eq!(start.counters.total, Some(1_500), "where the last bill ended");
+
     // The Web Admin's clock goes back.
     assert!(!world.end_month("2023-12-28").await);
     assert_eq!(format!("{:?}", world.report(DECEMBER).await), format!("{billed:?}"));
@@ -180,7 +197,7 @@ async fn a_final_month_never_changes_and_what_comes_late_is_billed_with_the_next
 }
 
 #[apply(test_on_both)]
-async fn what_a_node_spooled_is_no_reset_where_the_clock_of_its_site_is_ahead() {
+async fn spooled_readings_are_no_reset_when_the_sites_clock_is_ahead() {
     let mut world = BillingFixture::new().await;
     world.read("2023-12-10T10:00", &[("d", "2023-12-10T10:05", 10_000)]).await;
     world.read("2023-12-20T10:00", &[("d", "2023-12-20T10:05", 10_600)]).await;
@@ -188,63 +205,69 @@ async fn what_a_node_spooled_is_no_reset_where_the_clock_of_its_site_is_ahead() 
         .deliver("2023-12-20T10:01", &[("d", "2023-12-11", 10_000), ("d", "2023-12-12", 10_100)], true)
         .await;
     world.read("2023-12-20T11:00", &[("d", "2023-12-20T11:05", 10_650)]).await;
+
     let billed = world.report(DECEMBER).await.remove(0);
     assert_eq!((billed.used.total, billed.resets), (Some(650), 0));
     world.store.close().await;
 }
 
 #[apply(test_on_both)]
-async fn nor_where_its_time_is_a_guess_and_its_device_is_counted_again() {
+async fn spooled_readings_with_a_guessed_time_are_no_reset_when_a_merge_recounts_the_device() {
     let mut world = BillingFixture::new().await;
     let read = [("radio", "2023-12-09", 10_000), ("d", "2023-12-10", 10_000), ("d", "2023-12-19", 12_950)];
     world.read("2023-12-20T01:00", &[&read[..], &[("d", "2023-12-20", 13_000)]].concat()).await;
     let spooled = [("d", "2023-12-19T23:59", 10_100), ("d", "2023-12-19T23:59", 10_200)];
     world.deliver("2023-12-20T02:00", &spooled, true).await;
+
     world.send_news("2023-12-21", "d", &["d", "radio"]).await;
-    assert_eq!(world.short(DECEMBER).await, [line("d", 3_000, false)]);
+    assert_eq!(world.totals(DECEMBER).await, [line("d", 3_000, false)]);
     world.store.close().await;
 }
 
 #[apply(test_on_both)]
-async fn what_comes_late_of_a_device_that_has_left_since_is_billed_once() {
+async fn late_readings_of_an_expired_device_are_billed_once() {
     let mut world = BillingFixture::new().await;
     let before = [("d", "2023-12-02", 1_000), ("d", "2023-12-10", 1_500), ("gone", "2023-12-03", 7)];
     world.read("2023-12-10T13:00", &before).await;
     assert!(world.end_month("2024-01-05").await);
-    let waited = [("d", "2023-12-15", 1_700), ("new", "2023-12-12", 50), ("new", "2023-12-14", 90)];
-    world.read("2024-01-06", &waited).await;
+
+    let late = [("d", "2023-12-15", 1_700), ("new", "2023-12-12", 50), ("new", "2023-12-14", 90)];
+    world.read("2024-01-06", &late).await;
     for device in ["d", "gone", "new"] {
         world.expire("2024-01-06", device, "2023-12-29").await;
     }
     world.read("2024-01-20", &[("other", "2024-01-20", 1)]).await;
     assert!(world.end_month("2024-02-05").await);
+
     assert_eq!(
-        world.short(JANUARY).await,
+        world.totals(JANUARY).await,
         [line("d", 200, true), line("new", 40, true), line("other", 0, true)]
     );
-    assert_eq!(world.short(FEBRUARY).await, [line("other", 0, false)]);
+    assert_eq!(world.totals(FEBRUARY).await, [line("other", 0, false)]);
     world.store.close().await;
 }
 
 #[apply(test_on_both)]
-async fn months_become_final_one_after_the_other_where_nobody_served_for_long() {
+async fn months_are_finalized_one_by_one_after_a_long_downtime() {
     let mut world = BillingFixture::new().await;
     world.read("2023-12-20T13:00", &[("d", "2023-12-02", 1_000), ("d", "2023-12-20", 1_500)]).await;
     assert!(world.end_month("2024-03-10").await);
     assert!(!world.end_month("2024-03-10").await, "no device was read since: the clock may be wrong");
+
     world.read("2024-03-10T01:00", &[("d", "2024-01-15", 1_900), ("d", "2024-03-08", 2_500)]).await;
     assert!(world.end_month("2024-03-10T02:00").await && world.end_month("2024-03-10T02:00").await);
     assert!(!world.end_month("2024-03-10T02:00").await);
+
     for (month, used, is_final) in
         [(DECEMBER, 500, true), (JANUARY, 400, true), (FEBRUARY, 0, true), (MARCH, 600, false)]
     {
-        assert_eq!(world.short(month).await, [line("d", used, is_final)]);
+        assert_eq!(world.totals(month).await, [line("d", used, is_final)]);
     }
     world.store.close().await;
 }
 
 #[apply(test_on_both)]
-async fn what_was_billed_twice_is_set_off_against_what_is_printed_next() {
+async fn pages_billed_twice_are_set_off_against_later_usage() {
     let mut world = BillingFixture::new().await;
     let readings = [
         ("cable", "2023-12-02T01:00", 1_000),
@@ -255,43 +278,47 @@ async fn what_was_billed_twice_is_set_off_against_what_is_printed_next() {
     world.read("2023-12-20T13:00", &readings).await;
     assert!(world.end_month("2024-01-05").await);
     let december = [line("cable", 100, true), line("radio", 100, true)];
-    assert_eq!(world.short(DECEMBER).await, december);
+    assert_eq!(world.totals(DECEMBER).await, december);
+
     world.send_news("2024-01-10", "cable", &["cable", "radio"]).await;
     world.read("2024-01-20T13:00", &[("cable", "2024-01-20", 1_150)]).await;
     assert!(world.end_month("2024-02-05").await);
     world.read("2024-02-10T13:00", &[("cable", "2024-02-10", 1_230)]).await;
-    assert_eq!(world.short(DECEMBER).await, december);
-    assert_eq!(world.short(JANUARY).await, [line("cable", 0, true)]);
-    assert_eq!(world.short(FEBRUARY).await, [line("cable", 30, false)], "230 in all");
+
+    assert_eq!(world.totals(DECEMBER).await, december);
+    assert_eq!(world.totals(JANUARY).await, [line("cable", 0, true)]);
+    assert_eq!(world.totals(FEBRUARY).await, [line("cable", 30, false)], "230 in all");
     world.store.close().await;
 }
 
 #[apply(test_on_both)]
-async fn what_a_final_month_billed_for_a_print_controller_is_set_off_after_the_merge() {
-    // Either id may be the older one, and the engine's next reading may come before the news or after them.
+async fn pages_billed_for_a_print_controller_are_set_off_after_the_merge() {
+    // Either id may be the older one, and the engine's next reading may arrive before or after the merge.
     for (kept, is_read_first) in
         [("engine", false), ("engine", true), ("controller", false), ("controller", true)]
     {
         let mut world = BillingFixture::new().await;
-        for (read, agent, counts) in [
-            ("2023-12-06T01:00", "engine", (9_000, 5_000)),
-            ("2023-12-06T02:00", "controller", (2_000, 1_000)),
-            ("2023-12-20T01:00", "engine", (9_110, 5_050)),
-            ("2023-12-20T02:00", "controller", (2_100, 1_040)),
+        for (read, agent, mono, color) in [
+            ("2023-12-06T01:00", "engine", 9_000, 5_000),
+            ("2023-12-06T02:00", "controller", 2_000, 1_000),
+            ("2023-12-20T01:00", "engine", 9_110, 5_050),
+            ("2023-12-20T02:00", "controller", 2_100, 1_040),
         ] {
-            world.read_press(read, (agent, agent), counts).await;
+            world.read_press(read, agent, agent, mono, color).await;
         }
         assert!(world.end_month("2024-01-05").await);
-        assert_eq!(world.short(DECEMBER).await, [line("controller", 140, true), line("engine", 160, true)]);
+        assert_eq!(world.totals(DECEMBER).await, [line("controller", 140, true), line("engine", 160, true)]);
         let december = format!("{:?}", world.report(DECEMBER).await);
-        world.read_press("2024-01-08", ("controller", "controller"), (2_120, 1_050)).await;
+
+        world.read_press("2024-01-08", "controller", "controller", 2_120, 1_050).await;
         if is_read_first {
-            world.read_press("2024-01-10", (kept, "engine"), (9_140, 5_070)).await;
+            world.read_press("2024-01-10", kept, "engine", 9_140, 5_070).await;
         }
         world.send_news("2024-01-10", kept, &["engine", "controller"]).await;
-        world.read_press("2024-01-20", (kept, "engine"), (9_160, 5_080)).await;
+        world.read_press("2024-01-20", kept, "engine", 9_160, 5_080).await;
         assert!(world.end_month("2024-02-05").await);
-        world.read_press("2024-02-10", (kept, "engine"), (9_400, 5_200)).await;
+        world.read_press("2024-02-10", kept, "engine", 9_400, 5_200).await;
+
         assert_eq!(format!("{:?}", world.report(DECEMBER).await), december);
         // The engine counted 400 and 200 in all, of which December billed 210 and 90.
         for (month, wanted) in [(JANUARY, [0, 0, 0]), (FEBRUARY, [300, 190, 110])] {
@@ -316,13 +343,15 @@ async fn mono_is_summed_in_the_unit_in_which_it_was_counted() {
         ("2024-01-20", 9_150, None),
         ("2024-02-02", 9_200, None),
     ] {
-        let (count, source) = (Some(total), if unit.is_some() { "1.3.1" } else { "1.3.2" });
+        let count = Some(total);
+        let source = if unit.is_some() { "1.3.1" } else { "1.3.2" };
         let counters =
             Counters { total: count, mono: count, unit: unit.map(str::to_owned), ..Counters::default() };
         let sources = ["counters.total", "counters.mono"].map(|field| (field.to_owned(), source.to_owned()));
         let reading = Reading { counters, sources: sources.into_iter().collect(), ..Reading::default() };
-        world.deliver_one("2024-02-03", ("d", "d"), (read, false), &reading).await;
+        world.deliver_one("2024-02-03", "d", "d", read, false, &reading).await;
     }
+
     for (month, impressions, sheets) in
         [(DECEMBER, None, Some(40)), (JANUARY, Some(150), Some(60)), (FEBRUARY, Some(50), None)]
     {
@@ -335,23 +364,25 @@ async fn mono_is_summed_in_the_unit_in_which_it_was_counted() {
 }
 
 #[apply(test_on_both)]
-async fn what_was_in_no_bill_is_not_set_off() {
+async fn usage_from_before_the_first_bill_is_not_set_off() {
     let mut world = BillingFixture::new().await;
     // The bills of the site begin with December.
     for (day, total) in [("2023-11-10", 1_000), ("2023-11-29", 3_000), ("2023-12-04", 3_500)] {
-        let [one, other] = ["01:00", "02:00"].map(|time| format!("{day}T{time}"));
+        let one = format!("{day}T01:00");
+        let other = format!("{day}T02:00");
         world.read("2023-12-05T09:00", &[("cable", &one, total), ("radio", &other, total)]).await;
     }
     assert!(world.end_month("2024-01-05").await);
-    assert_eq!(world.short(DECEMBER).await, [line("cable", 500, true), line("radio", 500, true)]);
+    assert_eq!(world.totals(DECEMBER).await, [line("cable", 500, true), line("radio", 500, true)]);
+
     world.send_news("2024-01-10", "cable", &["cable", "radio"]).await;
     world.read("2024-01-20T13:00", &[("cable", "2024-01-20", 4_700)]).await;
-    assert_eq!(world.short(JANUARY).await, [line("cable", 700, false)], "1,700 since December began");
+    assert_eq!(world.totals(JANUARY).await, [line("cable", 700, false)], "1,700 since December began");
     world.store.close().await;
 }
 
 #[apply(test_on_both)]
-async fn devices_that_are_parted_after_their_bill_are_each_billed_on() {
+async fn devices_split_after_their_bill_are_billed_separately_from_then_on() {
     let mut world = BillingFixture::new().await;
     let readings = [
         ("d1", "2023-12-02T12:00", 5_000),
@@ -362,45 +393,50 @@ async fn devices_that_are_parted_after_their_bill_are_each_billed_on() {
     world.read("2023-12-05T13:00", &readings).await;
     world.send_news("2023-12-28", "d1", &["d1", "d2"]).await;
     assert!(world.end_month("2024-01-05").await);
-    assert_eq!(world.short(DECEMBER).await, [line("d1", 150, true)]);
+    assert_eq!(world.totals(DECEMBER).await, [line("d1", 150, true)]);
+
     world.send_news("2024-01-10", "d2", &["d2"]).await;
     world.read("2024-01-12T13:00", &[("d1", "2024-01-12", 5_130), ("d2", "2024-01-12", 85)]).await;
-    assert_eq!(world.short(JANUARY).await, [line("d1", 30, false), line("d2", 25, false)]);
-    assert_eq!(world.short(DECEMBER).await, [line("d1", 150, true)]);
+    assert_eq!(world.totals(JANUARY).await, [line("d1", 30, false), line("d2", 25, false)]);
+    assert_eq!(world.totals(DECEMBER).await, [line("d1", 150, true)]);
     world.store.close().await;
 }
 
-/// It may have collected for weeks before anybody enrolled it.
+/// A site may have collected readings for weeks before anybody enrolled it.
 #[apply(test_on_both)]
-async fn a_site_that_is_enrolled_later_says_what_it_used_before() {
+async fn late_enrolled_site_shows_earlier_usage_without_changing_final_bills() {
     let mut world = BillingFixture::new().await;
     world.read("2023-12-20T13:00", &[("d", "2023-12-06", 1_000), ("d", "2023-12-20", 1_500)]).await;
     assert!(world.end_month("2024-01-05").await);
+
     let now = at("2024-01-10");
     let later = EnrolledSite::new(&world.store, "later", &[8; 16], now).await.unwrap();
-    (world.stream, world.next) = (later.open((1, 5), 0, now).await.unwrap().0, 1);
-    let waited = [("e", "2023-12-27", 10), ("e", "2023-12-30", 40), ("e", "2024-01-09", 100)];
-    world.read("2024-01-10T01:00", &waited).await;
+    world.stream = later.open((1, 5), 0, now).await.unwrap().0;
+    world.next_seq = 1;
+    let backlog = [("e", "2023-12-27", 10), ("e", "2023-12-30", 40), ("e", "2024-01-09", 100)];
+    world.read("2024-01-10T01:00", &backlog).await;
     for (month, used) in [(DECEMBER, 30), (JANUARY, 60)] {
-        assert_eq!(short(report(&world.store, Some("later"), month).await), [line("e", used, false)]);
+        assert_eq!(totals(report(&world.store, Some("later"), month).await), [line("e", used, false)]);
     }
-    assert_eq!(world.short(DECEMBER).await, [line("d", 500, true)], "as it was sent");
+    assert_eq!(world.totals(DECEMBER).await, [line("d", 500, true)], "as it was sent");
+
     assert!(world.end_month("2024-02-05").await);
-    // Its bills begin with January: so they do for a device that is heard of too late for that.
+    // The site's bills begin with January. That also holds for a device that is first reported after January is final.
     let spooled =
         [("f", "2023-12-27", 5), ("f", "2023-12-30", 15), ("f", "2024-01-20", 45), ("f", "2024-02-05", 50)];
     world.read("2024-02-05T01:00", &spooled).await;
     let february = report(&world.store, Some("later"), FEBRUARY).await;
-    assert_eq!(short(february), [line("e", 0, false), line("f", 35, false)]);
+    assert_eq!(totals(february), [line("e", 0, false), line("f", 35, false)]);
     world.store.close().await;
 }
 
 #[apply(test_on_both)]
-async fn sites_are_heard_before_a_month_is_final_that_ended_while_nobody_served() {
+async fn month_that_ended_during_downtime_is_not_finalized_before_sites_can_report() {
     let mut world = BillingFixture::new().await;
     world.read("2023-12-20T13:00", &[("d", "2023-12-06", 1_000), ("d", "2023-12-20", 1_500)]).await;
     world.store.close().await;
+
     let admin = AdminFixture::start(world.dir.path()).await;
-    assert_eq!(short(report(&admin.store, None, DECEMBER).await), [line("d", 500, false)]);
+    assert_eq!(totals(report(&admin.store, None, DECEMBER).await), [line("d", 500, false)]);
     admin.stop().await;
 }

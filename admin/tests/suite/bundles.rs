@@ -11,23 +11,31 @@ use crate::site::{AdminFixture, MockSiteCluster, MockSiteLink, entries, received
 
 const EPOCH: u64 = 5;
 
-async fn linked() -> (tempfile::TempDir, AdminFixture, MockSiteCluster, MockSiteLink) {
+/// A server, and a site of two nodes whose first node is connected.
+struct BundleWorld {
+    dir: tempfile::TempDir,
+    admin: AdminFixture,
+    cluster: MockSiteCluster,
+    link: MockSiteLink,
+}
+
+async fn start_with_link() -> BundleWorld {
     let dir = tempfile::tempdir().unwrap();
     let admin = AdminFixture::start(dir.path()).await;
     let code = admin.add_site("acme").await;
     let mut cluster = MockSiteCluster::new(7, 2);
     cluster.enroll(&admin, &code).await;
     let (link, _) = cluster.welcomed(admin.listen, 1, EPOCH).await;
-    (dir, admin, cluster, link)
+    BundleWorld { dir, admin, cluster, link }
 }
 
 async fn request_bundle(admin: &AdminFixture, link: &mut MockSiteLink) -> String {
     let id = add_job(&admin.store, 1, &JobKind::Bundle, crate::site::now()).await.unwrap();
-    next_job(link, &id).await;
+    expect_bundle_job(link, &id).await;
     id
 }
 
-async fn next_job(link: &mut MockSiteLink, id: &str) {
+async fn expect_bundle_job(link: &mut MockSiteLink, id: &str) {
     match link.next().await {
         Some(to_site::What::Job(job)) => {
             assert_eq!((job.id.as_str(), job.what), (id, Some(job::What::Bundle(true))))
@@ -42,7 +50,8 @@ async fn wait_until_handled(link: &mut MockSiteLink, seq: u64, epoch: u64) {
 }
 
 fn part(job: &str, offset: u64, data: &[u8], sha256: &[u8]) -> from_site::What {
-    let (data, sha256) = (data.to_vec().into(), sha256.to_vec().into());
+    let data = data.to_vec().into();
+    let sha256 = sha256.to_vec().into();
     from_site::What::Bundle(BundlePart { job: job.to_owned(), offset, data, sha256 })
 }
 
@@ -65,24 +74,27 @@ async fn state(admin: &AdminFixture, id: &str) -> (String, String) {
 }
 
 #[apply(test_on_both)]
-async fn a_bundle_arrives_once_whatever_breaks() {
-    let (dir, admin, cluster, mut link) = linked().await;
+async fn bundle_is_stored_once_despite_a_leader_change_and_repeated_parts() {
+    let BundleWorld { dir, admin, cluster, mut link } = start_with_link().await;
     let id = request_bundle(&admin, &mut link).await;
     link.send(EPOCH, part(&id, 0, b"of a leader that dies", b"")).await;
     wait_until_handled(&mut link, 1, EPOCH).await;
-    // Another leader is asked again, and makes it anew.
+
+    // The new leader gets the job again, and builds the bundle from the start.
     let (mut link, _) = cluster.welcomed(admin.listen, 2, EPOCH + 1).await;
-    next_job(&mut link, &id).await;
+    expect_bundle_job(&mut link, &id).await;
     let whole = b"what the bundle holds";
     let sha256 = digest(&SHA256, whole);
     link.send(EPOCH + 1, part(&id, 0, &whole[..7], b"")).await;
     link.send(EPOCH + 1, part(&id, 7, &whole[7..], b"")).await;
     let end = part(&id, whole.len() as u64, b"", sha256.as_ref());
     link.send(EPOCH + 1, end.clone()).await;
-    // Again, and from the start again: the job is closed.
+
+    // The job is closed, so a repeated last part and a new first part are ignored.
     link.send(EPOCH + 1, end).await;
     link.send(EPOCH + 1, part(&id, 0, b"late", b"")).await;
     wait_until_handled(&mut link, 2, EPOCH + 1).await;
+
     assert_eq!(files(&dir), [format!("{id}.tar.zst")]);
     let listed = bundles(&admin.store, Some("acme")).await.unwrap();
     assert_eq!((listed.len(), listed[0].octets), (1, whole.len() as u64));
@@ -95,6 +107,7 @@ async fn a_bundle_arrives_once_whatever_breaks() {
     assert_eq!(std::fs::read(&to).unwrap(), whole);
     let mode = std::os::unix::fs::PermissionsExt::mode(&std::fs::metadata(&to).unwrap().permissions());
     assert_eq!(mode & 0o777, 0o600);
+
     assert!(get_bundle(&admin.store, &id, &to, false).await.unwrap_err().to_string().contains("--force"));
     std::fs::write(dir.path().join("bundles").join(&listed[0].name), b"other").unwrap();
     assert!(get_bundle(&admin.store, &id, &to, true).await.unwrap_err().to_string().contains("damaged"));
@@ -103,29 +116,33 @@ async fn a_bundle_arrives_once_whatever_breaks() {
 }
 
 #[apply(test_on_both)]
-async fn what_is_no_bundle_fails_its_job_and_leaves_no_file() {
-    let (dir, admin, _cluster, mut link) = linked().await;
+async fn invalid_bundle_fails_its_job_and_leaves_no_file() {
+    let BundleWorld { dir, admin, mut link, .. } = start_with_link().await;
     let wrong_hash = request_bundle(&admin, &mut link).await;
     link.send(EPOCH, part(&wrong_hash, 0, b"x", digest(&SHA256, b"y").as_ref())).await;
+
     let gap = request_bundle(&admin, &mut link).await;
     link.send(EPOCH, part(&gap, 0, b"abc", b"")).await;
     link.send(EPOCH, part(&gap, 9, b"x", b"")).await;
-    let mere_word = request_bundle(&admin, &mut link).await;
+
+    let without_file = request_bundle(&admin, &mut link).await;
     let result = JobResult {
-        id: mere_word.clone(),
+        id: without_file.clone(),
         ok: true,
         detail: "it is on its way".to_owned(),
         ..JobResult::default()
     };
     link.send(EPOCH, from_site::What::JobResult(result)).await;
-    // Nobody asked for these.
+
+    // Parts that belong to no bundle job.
     let sweep = add_job(&admin.store, 1, &JobKind::Sweep(String::new()), crate::site::now()).await.unwrap();
     assert!(matches!(link.next().await, Some(to_site::What::Job(_))));
     for foreign in [sweep.as_str(), "../../serve", "no-such-job"] {
         link.send(EPOCH, part(foreign, 0, b"x", digest(&SHA256, b"x").as_ref())).await;
     }
     wait_until_handled(&mut link, 1, EPOCH).await;
-    for id in [&wrong_hash, &gap, &mere_word] {
+
+    for id in [&wrong_hash, &gap, &without_file] {
         assert_eq!(state(&admin, id).await.0, "failed");
     }
     assert_eq!(state(&admin, &sweep).await.0, "sent");
@@ -134,7 +151,8 @@ async fn what_is_no_bundle_fails_its_job_and_leaves_no_file() {
         "{:?}",
         files(&dir)
     );
-    // Larger than a part may be: no honest site sends it.
+
+    // A part above the size limit, which no correct site sends.
     let id = request_bundle(&admin, &mut link).await;
     link.send(EPOCH, part(&id, 0, &vec![0; (1 << 20) + 1], b"")).await;
     assert!(link.refused().await.0.starts_with("malformed: a part of a bundle"));

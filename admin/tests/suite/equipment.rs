@@ -22,6 +22,7 @@ async fn add_site(store: &AdminStore, customer: &str, site: &str, devices: &[[&s
     let cluster_id = format!("{site:16}");
     let enrolled = EnrolledSite::of_customer(store, Some(customer), site, cluster_id.as_bytes(), now()).await;
     let (stream, _) = enrolled.unwrap().open((1, 1), 0, now()).await.unwrap();
+
     let entry = |(seq, [device, face, serial]): (u64, &[&str; 3])| {
         let facts = Facts {
             serial: Some((*serial).to_owned()).filter(|serial| !serial.is_empty()),
@@ -37,6 +38,7 @@ async fn add_site(store: &AdminStore, customer: &str, site: &str, devices: &[[&s
         };
         Bytes::from(OutboxEntry { seq, row: Some(row), ..OutboxEntry::default() }.encode_to_vec())
     };
+
     stream.store_batch(1, &(1..).zip(devices).map(entry).collect::<Vec<_>>(), now()).await.unwrap();
     stream
 }
@@ -49,10 +51,12 @@ async fn records(store: &AdminStore) -> Vec<String> {
     lines.iter().map(|line| format!("{} {} {}", line.device, line.managed, id(&line.equipment_id))).collect()
 }
 
-/// Two sites of the default customer and one of another, with an operator of the first.
-async fn dealer(dir: &std::path::Path) -> (AdminFixture, ConsoleClient) {
+/// Starts a server with two sites of the default customer and one of another. Returns it with an operator of the
+/// default customer.
+async fn start_dealer(dir: &std::path::Path) -> (AdminFixture, ConsoleClient) {
     let admin = AdminFixture::start(dir).await;
     admin.store.add_customer("Other", now()).await.unwrap();
+
     let north = [
         ["a", "a", "CNB-100"],
         ["b", "b", "004711"],
@@ -63,6 +67,7 @@ async fn dealer(dir: &std::path::Path) -> (AdminFixture, ConsoleClient) {
     add_site(&admin.store, "Default", "A/S", &north).await;
     add_site(&admin.store, "Default", "south", &[["f", "f", "TWIN1"]]).await;
     add_site(&admin.store, "Other", "theirs", &[["g", "g", "SECRET9"], ["h", "h", "CNB-100"]]).await;
+
     let token = admin.add_token("clerk", AdminRole::Operator, &["Default"]).await;
     let operator = ConsoleClient::new(&admin).with_token(&token);
     (admin, operator)
@@ -76,27 +81,30 @@ async fn import(client: &ConsoleClient, file: &str, preview: bool) -> Value {
 async fn audited(admin: &AdminFixture) -> Vec<String> {
     let root = ConsoleClient::new(admin).with_token(&admin.add_token("root", AdminRole::Admin, &[]).await);
     let entries = root.expect(200, "GET /api/v1/audit", "").await;
-    let ours = entries
+    let of_equipment = entries
         .as_array()
         .unwrap()
         .iter()
         .rev()
         .filter(|entry| entry["action"].to_string().contains("equipment"));
-    ours.map(|entry| ["action", "target", "detail"].map(|key| entry[key].as_str().unwrap()).join(" "))
+    of_equipment
+        .map(|entry| ["action", "target", "detail"].map(|key| entry[key].as_str().unwrap()).join(" "))
         .collect()
 }
 
 #[apply(test_on_both)]
-async fn an_import_previews_then_changes_and_names_each_row_that_it_does_not_use() {
+async fn equipment_import_previews_then_applies_and_explains_each_unused_row() {
     let dir = tempfile::tempdir().unwrap();
-    let (admin, operator) = dealer(dir.path()).await;
+    let (admin, operator) = start_dealer(dir.path()).await;
     let file = "Contracts\n\nS/N;Managed;Equipment No.;Site\n cnb 100;Nein;=7;\n4711;no;;\n1,23E+11;no;;\nTWIN1;no;;\n\
                 TWIN1;;EQ-2;South\nR4P2;;X;\nr4p2;;Y;\nSECRET9;no;;\n004711;perhaps;;\n;no;;\nCNB-100;no;;\n";
+
     let preview = import(&operator, file, true).await;
     assert_eq!(records(&admin.store).await, [""; 0]);
     let counts =
         |result: &Value| ["changed", "unchanged", "not_used"].map(|key| result[key].as_u64().unwrap());
     assert_eq!(counts(&preview), [2, 1, 8]);
+
     let wanted = [
         (4, ""),
         (5, "`004711` without its leading zeros"),
@@ -116,6 +124,7 @@ async fn an_import_previews_then_changes_and_names_each_row_that_it_does_not_use
             "{row}"
         );
     }
+
     assert_eq!(import(&operator, file, false).await["rows"], preview["rows"]);
     assert_eq!(records(&admin.store).await, ["a false =7", "f true EQ-2"]);
     assert_eq!(counts(&import(&operator, file, false).await), [0, 3, 8]);
@@ -128,16 +137,18 @@ async fn an_import_previews_then_changes_and_names_each_row_that_it_does_not_use
 }
 
 #[apply(test_on_both)]
-async fn the_device_export_can_be_edited_and_imported() {
+async fn device_export_can_be_edited_and_imported() {
     let dir = tempfile::tempdir().unwrap();
-    let (admin, operator) = dealer(dir.path()).await;
+    let (admin, operator) = start_dealer(dir.path()).await;
     for (device, id) in [("a", "=7"), ("b", "0042"), ("c", "old"), ("e", "old2")] {
         let line = format!("PATCH /api/v1/sites/A%2FS/devices/{device}/equipment");
         operator.expect(200, &line, &json!({ "equipment_id": id }).to_string()).await;
     }
+
     let export = operator.send("GET /devices?format=csv", "").await.text;
     assert!(export.contains("'=7"), "{export}");
     assert_eq!(import(&operator, &export, false).await["unchanged"], 6);
+
     let result = import(&operator, &export.replace("old", "new").replace("0042", "42"), false).await;
     assert!(
         result["not_used"] == 1 && result.to_string().contains("`0042` without its leading zeros"),
@@ -148,10 +159,11 @@ async fn the_device_export_can_be_edited_and_imported() {
 }
 
 #[apply(test_on_both)]
-async fn forms_and_api_change_devices_in_scope_or_nothing() {
+async fn equipment_edits_apply_only_if_all_devices_are_in_scope() {
     let dir = tempfile::tempdir().unwrap();
-    let (admin, operator) = dealer(dir.path()).await;
+    let (admin, operator) = start_dealer(dir.path()).await;
     let form = "POST /sites/A%2FS/devices/a/equipment";
+
     operator.expect(303, form, "equipment_id=+%3Cb%3E1%C2%A0").await;
     let long = "9".repeat(65);
     let refused = operator.send(form, &format!("managed=true&equipment_id={long}")).await;
@@ -163,7 +175,8 @@ async fn forms_and_api_change_devices_in_scope_or_nothing() {
     let marked = from_list.send("POST /equipment/managed", "managed=false&device=A/S/c&device=south/f").await;
     assert_eq!(marked.headers["location"], "/devices?q=twin");
 
-    let (mut query, mut listed) = ("?managed=false&limit=2".to_owned(), Vec::new());
+    let mut query = "?managed=false&limit=2".to_owned();
+    let mut listed = Vec::new();
     for _ in 0..2 {
         let page = operator.send(&format!("GET /api/v1/equipment{query}"), "").await;
         listed.extend(page.json().as_array().unwrap().iter().map(|line| line["device"].clone()));
@@ -191,13 +204,14 @@ async fn forms_and_api_change_devices_in_scope_or_nothing() {
 }
 
 #[apply(test_on_both)]
-async fn a_record_follows_merges_splits_and_a_new_enrolment() {
+async fn equipment_record_follows_merges_splits_and_a_new_enrolment() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path()).await;
     let devices = [["a", "a", "SN-A"], ["b", "b", "SN-B"], ["b", "c", "SN-C"]];
     let stream = add_site(&store, "Default", "acme", &devices).await;
     let edit = EquipmentEdit { managed: Some(false), equipment_id: Some("EQ-B".to_owned()) };
     set_equipment(&store, &[("acme".to_owned(), "b".to_owned())], &edit).await.unwrap();
+
     let steps: [(&str, &[&str], &[&str]); 3] = [
         ("new", &["c"], &["b false EQ-B", "new false "]),
         ("a", &["a", "b"], &["a true EQ-B", "new false "]),
@@ -210,6 +224,7 @@ async fn a_record_follows_merges_splits_and_a_new_enrolment() {
         stream.store_batch(seq, &[entry.into()], now()).await.unwrap();
         assert_eq!(records(&store).await, wanted, "after the news of {device}");
     }
+
     assert!(revoke_site(&store, "acme", now()).await.unwrap());
     let later = quire_proto::id::Millis(now().0 + 1);
     EnrolledSite::new(&store, "acme", format!("{:16}", "acme").as_bytes(), later).await.unwrap();

@@ -26,11 +26,12 @@ struct ReportingSite {
 }
 
 impl ReportingSite {
-    async fn new(admin: &AdminFixture, root: &ConsoleClient, [customer, site]: [&str; 2], id: u8) -> Self {
+    async fn new(admin: &AdminFixture, root: &ConsoleClient, customer: &str, site: &str, id: u8) -> Self {
         admin.store.add_customer(customer, now()).await.unwrap();
         let added = root
             .expect(201, "POST /api/v1/sites", &json!({"site": site, "customer": customer}).to_string())
             .await;
+
         let mut cluster = MockSiteCluster::new(id, 1);
         cluster.enroll(admin, added["code"].as_str().unwrap()).await;
         ReportingSite { link: cluster.welcomed(admin.listen, 1, EPOCH).await.0, seq: 0 }
@@ -44,20 +45,24 @@ impl ReportingSite {
             OutboxEntry { seq: self.seq, ..entry }.encode_to_vec()
         };
         let batch = entries.into_iter().map(numbered).collect();
+
         assert_eq!(received(self.link.batch(EPOCH, first, batch).await), self.seq);
     }
 }
 
 fn printer(vendor: &str, model: &str, supply: &str) -> Reading {
-    let (vendor, serial, model) =
-        (Some(vendor.to_owned()), Some(format!("SN-{model}")), Some(model.to_owned()));
-    let mut printer =
-        Reading { facts: Facts { vendor, model, serial, ..Facts::default() }.into(), ..reading(1) };
+    let facts = Facts {
+        vendor: Some(vendor.to_owned()),
+        model: Some(model.to_owned()),
+        serial: Some(format!("SN-{model}")),
+        ..Facts::default()
+    };
+    let mut printer = Reading { facts: facts.into(), ..reading(1) };
     printer.supplies[0].name = supply.into();
     printer
 }
 
-/// A reading of so many days ago, of a device that was first seen then or, with `is_old`, long before.
+/// A reading from `days_ago`. The device was first seen then or, with `is_old`, long before.
 fn read(device: &str, days_ago: u64, is_old: bool, reading: &Reading) -> OutboxEntry {
     let row = ReadingRow {
         device: device.to_owned(),
@@ -75,11 +80,14 @@ fn read(device: &str, days_ago: u64, is_old: bool, reading: &Reading) -> OutboxE
 }
 
 fn news(device: &str, status: &str, typed: Vec<Typed>) -> OutboxEntry {
-    let (device, status, address) = (device.to_owned(), status.to_owned(), "10.1.0.7:161".to_owned());
-    OutboxEntry {
-        news: Some(DeviceNews { device, status, address, typed, ..DeviceNews::default() }),
-        ..OutboxEntry::default()
-    }
+    let news = DeviceNews {
+        device: device.to_owned(),
+        status: status.to_owned(),
+        address: "10.1.0.7:161".to_owned(),
+        typed,
+        ..DeviceNews::default()
+    };
+    OutboxEntry { news: Some(news), ..OutboxEntry::default() }
 }
 
 /// Two customers with a site each, and five devices.
@@ -97,8 +105,9 @@ impl TwoSites {
         let admin = AdminFixture::start(dir.path()).await;
         let root =
             ConsoleClient::new(&admin).with_token(&admin.add_token("ann", AdminRole::Admin, &[]).await);
-        let mut berlin = ReportingSite::new(&admin, &root, ["Zenith", "Berlin"], 1).await;
-        let mut oslo = ReportingSite::new(&admin, &root, ["Ærø Ltd", "Oslo A/S"], 2).await;
+        let mut berlin = ReportingSite::new(&admin, &root, "Zenith", "Berlin", 1).await;
+        let mut oslo = ReportingSite::new(&admin, &root, "Ærø Ltd", "Oslo A/S", 2).await;
+
         let low = Reading {
             conditions: vec![Condition::LowToner],
             ..printer("HP", "LaserJet 4250", "Black Q5942X")
@@ -110,6 +119,7 @@ impl TwoSites {
                 read("oki", 5, true, &printer("OKI", "C650", "Yellow Toner")),
             ])
             .await;
+
         let room =
             Typed { field: "location".to_owned(), value: "Back office".to_owned(), ..Typed::default() };
         oslo.send(vec![
@@ -118,6 +128,7 @@ impl TwoSites {
             news("kyo", "offline", vec![room]),
         ])
         .await;
+
         TwoSites { dir, admin, root, berlin, oslo }
     }
 
@@ -151,9 +162,10 @@ const UNMANAGE_OKI: &str = "INSERT INTO equipment (site, device, managed, equipm
     SELECT site, id, 0, 'EQ-77', 'eq-77' FROM devices WHERE id = 'oki'";
 
 #[apply(test_on_both)]
-async fn the_list_is_searched_filtered_and_sorted_by_what_it_shows() {
+async fn device_list_is_searched_filtered_and_sorted_by_the_values_it_shows() {
     let mut fleet = TwoSites::new().await;
     database::execute(fleet.dir.path(), UNMANAGE_OKI).await;
+
     for (query, wanted) in [
         ("q=HP+M605", "m605"),
         ("q=m605+hp", "m605"),
@@ -182,12 +194,14 @@ async fn the_list_is_searched_filtered_and_sorted_by_what_it_shows() {
     ] {
         assert_eq!(fleet.ids(query).await, wanted, "{query}");
     }
+
     for (word, _) in quire_admin::store::device_query::DeviceOrder::ALL {
         assert_eq!(
             fleet.ids(&format!("sort={word}&desc=true&q=laserjet")).await.len(),
             "4250 m605 m607".len()
         );
     }
+
     for (query, status) in [("sort=colour", 400), ("status=on", 400), ("managed=2", 400), ("customer=x", 404)]
     {
         fleet.root.expect(status, &format!("GET /api/v1/devices?{query}"), "").await;
@@ -199,6 +213,7 @@ async fn the_list_is_searched_filtered_and_sorted_by_what_it_shows() {
     assert_shows(&page, &[">1 device<", ">Black Q5942X<", ">Kyocera</option>", ">Oslo A/S</option>"]);
     let page = fleet.page("/sites/Berlin/devices?q=M605+HP").await;
     assert!(page.contains(">1 device<") && !page.contains("Kyocera"), "{page}");
+
     let file = fleet.page("/devices?silent=true&sort=model&format=csv").await;
     let lines: Vec<&str> = file.lines().collect();
     assert!(
@@ -213,11 +228,12 @@ async fn the_list_is_searched_filtered_and_sorted_by_what_it_shows() {
 }
 
 #[apply(test_on_both)]
-async fn the_search_text_of_an_earlier_release_is_rewritten() {
+async fn search_text_of_an_earlier_release_is_rebuilt_when_the_store_opens() {
     let fleet = TwoSites::new().await;
     let earlier = "UPDATE devices SET search = id; INSERT INTO search_backfill SELECT key, '' FROM sites";
     database::execute(fleet.dir.path(), earlier).await;
     assert_eq!(fleet.ids("q=Q5942X").await, "");
+
     let store = open(fleet.dir.path()).await;
     let query = DeviceQuery { text: Some("black".to_owned()), ..DeviceQuery::default() };
     assert_eq!(
@@ -229,7 +245,7 @@ async fn the_search_text_of_an_earlier_release_is_rewritten() {
 }
 
 #[apply(test_on_both)]
-async fn home_and_the_sites_show_what_needs_attention() {
+async fn home_and_site_list_show_what_needs_attention() {
     let mut fleet = TwoSites::new().await;
     let node = |version: &str| ReportedNode { version: version.to_owned(), ..ReportedNode::default() };
     let report =
@@ -238,7 +254,7 @@ async fn home_and_the_sites_show_what_needs_attention() {
     fleet.berlin.link.send(EPOCH, from_site::What::Status(status)).await;
     let check_in = CheckIn { at_ms: now().0, members: 3, alive: 2, units: 1, ..CheckIn::default() };
     fleet.berlin.link.send(EPOCH, from_site::What::CheckIn(check_in)).await;
-    // Its acknowledgement says that both are stored.
+    // Once this batch is acknowledged, both messages are stored.
     fleet.berlin.send(vec![news("m605", "", Vec::new())]).await;
 
     let home = fleet.root.expect(200, "GET /api/v1/home", "").await;
@@ -248,6 +264,7 @@ async fn home_and_the_sites_show_what_needs_attention() {
     );
     assert_eq!([&home["sites"]["count"], &home["silent"]["count"], &home["new"]["count"]], [2, 2, 1]);
     assert_eq!([ids(&home["silent"]["first"]), ids(&home["new"]["first"])], ["kyo oki", "m607"]);
+
     for path in ["/", "/sites", "/sites/Oslo%20A%2FS", "/customers/%C3%86r%C3%B8%20Ltd"] {
         let page = fleet.page(path).await;
         assert!(
@@ -255,6 +272,7 @@ async fn home_and_the_sites_show_what_needs_attention() {
             "{path}: {page}"
         );
     }
+
     let sites = fleet.page("/sites").await;
     assert_shows(
         &sites,
@@ -275,9 +293,10 @@ async fn home_and_the_sites_show_what_needs_attention() {
 }
 
 #[apply(test_on_both)]
-async fn a_device_says_why_it_does_not_report() {
+async fn device_page_explains_why_it_has_no_recent_reading() {
     let mut fleet = TwoSites::new().await;
     fleet.berlin.send(vec![news("4250", "unknown", Vec::new())]).await;
+
     for (path, why) in [
         ("Oslo%20A%2FS/devices/kyo", "It does not answer, while its site is reporting."),
         ("Berlin/devices/4250", "Its site does not read it at 10.1.0.7 any more"),
@@ -287,6 +306,7 @@ async fn a_device_says_why_it_does_not_report() {
     }
     assert!(!fleet.page("/sites/Berlin/devices/m605").await.contains("No reading since"));
     assert!(!fleet.page("/devices").await.contains("class=\"past\""));
+
     database::execute(
         fleet.dir.path(),
         "DELETE FROM links; UPDATE sites SET last_message_ms = 1695996680000",
@@ -301,32 +321,36 @@ async fn a_device_says_why_it_does_not_report() {
 }
 
 #[apply(test_on_both)]
-async fn the_history_has_pages_levels_and_events() {
+async fn device_history_has_page_counts_supply_levels_and_events() {
     let mut fleet = TwoSites::new().await;
     // 100 pages a day, but 3 days ago it was not read. Its counters were reset, and its toner replaced, 10 days ago.
     let day = |days_ago: u64| {
         let count = if days_ago > 10 { 5_000 - days_ago } else { 11 - days_ago };
-        let (total, mono, color) = (Some(count * 100), Some(count * 60), Some(count * 30));
         let mut reading = printer("Canon", "iR C3226", "Cyan C-EXV54");
-        reading.counters = Counters { total, mono, color, ..Counters::default() };
+        reading.counters = Counters {
+            total: Some(count * 100),
+            mono: Some(count * 60),
+            color: Some(count * 30),
+            ..Counters::default()
+        };
+
         let percent = u8::try_from(if days_ago > 10 { days_ago - 5 } else { 90 + days_ago }).unwrap();
         let supply = &mut reading.supplies[0];
-        (supply.level, supply.percent, supply.state) =
-            (Some(u64::from(percent) * 10), Some(percent), SupplyState::Ok);
-        reading.conditions.extend((days_ago == 5).then_some(Condition::Jammed));
+        supply.level = Some(u64::from(percent) * 10);
+        supply.percent = Some(percent);
+        supply.state = SupplyState::Ok;
+
+        if days_ago == 5 {
+            reading.conditions.push(Condition::Jammed);
+        }
         read("canon", days_ago, false, &reading)
     };
     fleet.berlin.send((0..=40).rev().filter(|days_ago| *days_ago != 3).map(day).collect()).await;
     refresh_supplies(&fleet.admin.store, now()).await.unwrap();
+
     let get = async |period: &str| {
-        fleet
-            .root
-            .expect(
-                200,
-                &format!("GET /api/v1/sites/Berlin/devices/sn-ir%20c3226/history?period={period}"),
-                "",
-            )
-            .await
+        let line = format!("GET /api/v1/sites/Berlin/devices/sn-ir%20c3226/history?period={period}");
+        fleet.root.expect(200, &line, "").await
     };
     let week = get("7d").await;
     let column = |rows: &Value, key: &str| -> Vec<Value> {
@@ -347,6 +371,7 @@ async fn the_history_has_pages_levels_and_events() {
     let usage = fleet.root.expect(200, &usage, "").await;
     let billed = usage.as_array().unwrap().iter().find(|line| line["id"] == "canon").unwrap();
     assert_eq!(column(&all["months"], "total").last(), Some(&billed["used"]["total"]));
+
     let kinds = column(&all["events"], "kind");
     assert!(
         ["counter-reset", "supply-replaced", "first-seen"].iter().all(|kind| kinds.contains(&json!(kind))),

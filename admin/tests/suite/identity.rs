@@ -40,16 +40,18 @@ async fn devices(admin: &AdminFixture) -> Vec<DeviceLine> {
     admin.store.devices(&DeviceQuery { limit: 10, ..DeviceQuery::default() }).await.unwrap()
 }
 
+/// Each device's id, total and number of readings.
 async fn device_summary(admin: &AdminFixture) -> Vec<(String, Option<u64>, usize)> {
-    let mut picture = Vec::new();
     let devices = devices(admin).await;
     let counted = admin.store.sites(crate::site::now()).await.unwrap()[0].devices;
-    assert_eq!(counted, devices.len() as u64, "the site counts those that are listed");
+    assert_eq!(counted, devices.len() as u64, "the site's device count matches the list");
+
+    let mut summary = Vec::new();
     for device in devices {
         let history = admin.store.history("acme-berlin", &device.id, 100).await.unwrap();
-        picture.push((device.id, device.counters.total, history.len()));
+        summary.push((device.id, device.counters.total, history.len()));
     }
-    picture
+    summary
 }
 
 fn line(id: &str, total: u64, readings: usize) -> (String, Option<u64>, usize) {
@@ -57,7 +59,7 @@ fn line(id: &str, total: u64, readings: usize) -> (String, Option<u64>, usize) {
 }
 
 #[apply(test_on_both)]
-async fn the_last_word_stays_when_news_come_again_in_other_batches() {
+async fn latest_device_news_wins_when_entries_are_resent_in_other_batches() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     let expired = |seq, room: &str| {
@@ -65,9 +67,11 @@ async fn the_last_word_stays_when_news_come_again_in_other_batches() {
         let news = news(seq, "d1", &["f1"]);
         news_entry(seq, DeviceNews { expired_at_ms: 1_800_000_000_000, typed: vec![typed], ..news })
     };
-    // It comes back with its next reading.
+
+    // The expired device comes back with its next reading.
     let all =
         [reading_entry(1), expired(2, "Room 7"), expired(3, "Room 8"), reading_entry(4), reading_entry(5)];
+
     for size in [5, 5, 1, 2, 3] {
         for (n, part) in all.chunks(size).enumerate() {
             let before = (n * size) as u64;
@@ -81,54 +85,60 @@ async fn the_last_word_stays_when_news_come_again_in_other_batches() {
 }
 
 #[apply(test_on_both)]
-async fn a_device_is_offline_from_the_sites_word_on_until_its_next_reading() {
+async fn device_has_the_status_that_the_site_reports_until_its_next_reading() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
-    let says = |seq, status: &str| {
+    let status_news = |seq, status: &str| {
         news_entry(seq, DeviceNews { status: status.to_owned(), ..news(seq, "d1", &["f1"]) })
     };
+
     let batches = [
         (reading_entry(1), Status::Idle),
-        (says(2, "offline"), Status::Offline),
+        (status_news(2, "offline"), Status::Offline),
         (reading_entry(3), Status::Offline),
         (reading_entry(4), Status::Idle),
-        (says(5, "unknown"), Status::Unknown),
-        (says(6, ""), Status::Idle),
-        (says(7, "a word of a later release"), Status::Idle),
+        (status_news(5, "unknown"), Status::Unknown),
+        (status_news(6, ""), Status::Idle),
+        (status_news(7, "a word of a later release"), Status::Idle),
     ];
+
     for (seq, (entry, status)) in (1..).zip(batches) {
         assert_eq!(received(link.batch(5, seq, vec![entry]).await), seq);
         let device = devices(&admin).await.into_iter().find(|device| device.id == "d1").unwrap();
         assert_eq!(device.status, Some(status), "after {seq}");
         let text = Some(status.word().to_owned());
-        let found = DeviceQuery { text, id: Some(device.id), limit: 10, ..DeviceQuery::default() };
-        assert_eq!(admin.store.count_devices(&found).await.unwrap(), 1, "after {seq}");
+        let query = DeviceQuery { text, id: Some(device.id), limit: 10, ..DeviceQuery::default() };
+        assert_eq!(admin.store.count_devices(&query).await.unwrap(), 1, "after {seq}");
     }
     admin.stop().await;
 }
 
 #[apply(test_on_both)]
-async fn readings_follow_merges_and_splits_and_are_there_once() {
+async fn readings_follow_merges_and_splits_and_are_stored_once() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     assert_eq!(received(link.batch(5, 1, (1..=6).map(reading_entry).collect()).await), 6);
     let before = [line("d0", 1006, 2), line("d1", 1004, 2), line("d2", 1005, 2)];
     assert_eq!(device_summary(&admin).await, before);
-    // d2 is d1, as the site's operator said.
+
+    // The site's operator merges d2 into d1.
     let merge = vec![news_entry(7, news(7, "d1", &["f1", "f2"])), news_entry(8, news(8, "d2", &[]))];
     assert_eq!(received(link.batch(5, 7, merge.clone()).await), 8);
     let merged = [line("d0", 1006, 2), line("d1", 1005, 4)];
     assert_eq!(device_summary(&admin).await, merged);
-    // Alerts and bookmarks name it as it was.
+
+    // Alerts and bookmarks still use the old id.
     let page = admin.get("/sites/acme-berlin/devices/d2").await;
     assert!(page.contains("\r\nlocation: /sites/acme-berlin/devices/d1\r\n"), "{page}");
+
     // The acknowledgement got lost, and a new leader sends all of it again.
     let (mut link, through) = cluster.welcomed(admin.listen, 1, 6).await;
     assert_eq!(through, 8);
     let again: Vec<Vec<u8>> = (1..=6).map(reading_entry).chain(merge).collect();
     assert_eq!(received(link.batch(6, 1, again).await), 8);
     assert_eq!(device_summary(&admin).await, merged);
-    // Taken back.
+
+    // The merge is undone.
     assert_eq!(received(link.batch(6, 9, vec![news_entry(9, news(9, "d2", &["f2"]))]).await), 9);
     assert_eq!(device_summary(&admin).await, before);
     assert_eq!(admin.store.count_readings(None).await.unwrap(), 6);
@@ -138,20 +148,22 @@ async fn readings_follow_merges_and_splits_and_are_there_once() {
 }
 
 #[apply(test_on_both)]
-async fn a_merge_takes_along_what_came_before_the_site_was_enrolled_anew() {
+async fn merge_includes_readings_from_before_the_site_was_enrolled_again() {
     let (_dir, admin, mut cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     let typed = Typed { field: "location".to_owned(), value: "Room 7".to_owned(), ..Typed::default() };
     let typed = DeviceNews { typed: vec![typed], ..news(7, "d0", &["f0"]) };
     let batch = (1..=6).map(reading_entry).chain([news_entry(7, typed)]).collect();
     assert_eq!(received(link.batch(5, 1, batch).await), 7);
+
     assert!(revoke_site(&admin.store, "acme-berlin", crate::site::now()).await.unwrap());
     let code = admin.add_site("acme-berlin").await;
     cluster.enroll(&admin, &code).await;
-    // Devices that are switched off are still there, with what was typed.
+    // Devices that are switched off are still listed, with the values that were typed for them.
     let before = [line("d0", 1006, 2), line("d1", 1004, 2), line("d2", 1005, 2)];
     assert_eq!(device_summary(&admin).await, before);
     assert_eq!(devices(&admin).await[0].location.as_deref(), Some("Room 7"));
+
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 6).await;
     let merge = vec![
         reading_entry(8),
@@ -165,16 +177,18 @@ async fn a_merge_takes_along_what_came_before_the_site_was_enrolled_anew() {
 }
 
 #[apply(test_on_both)]
-async fn a_device_that_leaves_between_two_pages_takes_no_other_with_it() {
+async fn paging_skips_no_device_when_one_expires_between_two_pages() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     assert_eq!(received(link.batch(5, 1, (1..=3).map(reading_entry).collect()).await), 3);
+
     let page = async |after| {
         let query = DeviceQuery { limit: 1, after, ..DeviceQuery::default() };
         admin.store.devices(&query).await.unwrap().remove(0)
     };
     let first = page(None).await;
     assert_eq!(first.id, "d0");
+
     let expired = DeviceNews { expired_at_ms: 1_800_000_000_000, ..news(4, "d0", &["f0"]) };
     assert_eq!(received(link.batch(5, 4, vec![news_entry(4, expired)]).await), 4);
     assert_eq!(page(Some((first.id, first.key))).await.id, "d1");
@@ -182,7 +196,7 @@ async fn a_device_that_leaves_between_two_pages_takes_no_other_with_it() {
 }
 
 #[apply(test_on_both)]
-async fn a_device_that_is_hidden_since_leaves_with_its_alerts_and_may_come_back() {
+async fn hidden_device_leaves_the_list_with_its_alerts_and_can_come_back() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     let alert = AlertNews {
@@ -197,18 +211,20 @@ async fn a_device_that_is_hidden_since_leaves_with_its_alerts_and_may_come_back(
     let typed = news_entry(5, DeviceNews { typed: vec![typed], ..news(5, "d1", &["f1"]) });
     let batch = (1..=3).map(reading_entry).chain([alert, typed, news_entry(6, news(6, "d1", &[]))]).collect();
     assert_eq!(received(link.batch(5, 1, batch).await), 6);
+
     assert_eq!(device_summary(&admin).await, [line("d0", 1003, 1), line("d2", 1002, 1)]);
     assert_eq!(count_open_alerts(&admin.store).await.unwrap(), 0);
     let left = DeviceQuery { id: Some("d1".to_owned()), limit: 1, ..DeviceQuery::default() };
     let left = admin.store.devices(&left).await.unwrap().remove(0);
     assert!(left.expired_at.is_some() && left.location.as_deref() == Some("Room 7"), "{left:?}");
+
     assert_eq!(received(link.batch(5, 7, vec![reading_entry(7)]).await), 7);
     assert_eq!(device_summary(&admin).await.len(), 3);
     admin.stop().await;
 }
 
-/// A reading of a device that lives there and says this of itself.
-fn named(seq: u64, address: &str, facts: Facts) -> Vec<u8> {
+/// A reading of a device with this address and these facts.
+fn reading_entry_at(seq: u64, address: &str, facts: Facts) -> Vec<u8> {
     let mut entry = OutboxEntry::decode(&entry(seq)[..]).unwrap();
     let row = entry.row.as_mut().unwrap();
     address.clone_into(&mut row.address);
@@ -217,21 +233,22 @@ fn named(seq: u64, address: &str, facts: Facts) -> Vec<u8> {
 }
 
 #[apply(test_on_both)]
-async fn devices_are_found_by_what_people_see_and_sorted_by_their_addresses() {
+async fn devices_are_found_by_their_displayed_values_and_sorted_by_address() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     let name = Facts { name: Some("GRÖßE 161".to_owned()), ..Facts::default() };
     let card = Facts { mac: "3c:52:82:4c:00:01".parse().ok(), ..Facts::default() };
     let batch = vec![
-        named(1, "10.1.10.100:161", name),
-        named(2, "10.1.10.2:161", card),
-        named(3, "[fd00::1]:161", Facts::default()),
+        reading_entry_at(1, "10.1.10.100:161", name),
+        reading_entry_at(2, "10.1.10.2:161", card),
+        reading_entry_at(3, "[fd00::1]:161", Facts::default()),
         news_entry(4, DeviceNews { address: "10.1.9.200:161".to_owned(), ..news(4, "d0", &["f0"]) }),
     ];
     assert_eq!(received(link.batch(5, 1, batch).await), 4);
+
     let listed = async |text: Option<&str>| {
-        let (order, text) = (DeviceOrder::Address, text.map(str::to_owned));
-        let query = DeviceQuery { order, text, limit: 10, ..DeviceQuery::default() };
+        let text = text.map(str::to_owned);
+        let query = DeviceQuery { order: DeviceOrder::Address, text, limit: 10, ..DeviceQuery::default() };
         let found = admin.store.devices(&query).await.unwrap();
         found.into_iter().map(|device| device.id).collect::<Vec<_>>().join(" ")
     };
@@ -249,8 +266,9 @@ async fn devices_are_found_by_what_people_see_and_sorted_by_their_addresses() {
     ] {
         assert_eq!(listed(Some(text)).await, ids, "{text}");
     }
-    let nowhere = news_entry(5, news(5, "d0", &["f0"]));
-    assert_eq!(received(link.batch(5, 5, vec![nowhere]).await), 5);
+
+    let without_address = news_entry(5, news(5, "d0", &["f0"]));
+    assert_eq!(received(link.batch(5, 5, vec![without_address]).await), 5);
     assert_eq!(listed(None).await, "d2 d1 d0");
     let device = devices(&admin).await.remove(0);
     let shown = serde_json::to_value(&device).unwrap();
@@ -258,16 +276,17 @@ async fn devices_are_found_by_what_people_see_and_sorted_by_their_addresses() {
     admin.stop().await;
 }
 
-/// They are as long as what a device says of itself, which is more than an index takes.
+/// A face is as long as the values that the device reports, which can exceed the size limit of an index entry.
 #[apply(test_on_both)]
-async fn long_faces_that_begin_alike_are_not_one() {
+async fn long_faces_with_a_common_prefix_stay_distinct() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
-    // Octets that do not compress.
+    // Bytes that do not compress.
     let long: String = (1..3_000_u32).map(|n| format!("{:x}", n.wrapping_mul(2_654_435_761))).collect();
     let faces: Vec<String> = (0..3).map(|end| format!("{long}{end}")).collect();
     let batch = (1..=3).map(|seq| with_face(seq, &faces[seq as usize % 3])).collect();
     assert_eq!(received(link.batch(5, 1, batch).await), 3);
+
     let merge =
         vec![news_entry(4, news(4, "d1", &[&faces[1], &faces[2]])), news_entry(5, news(5, "d2", &[]))];
     assert_eq!(received(link.batch(5, 4, merge).await), 5);
@@ -276,10 +295,11 @@ async fn long_faces_that_begin_alike_are_not_one() {
 }
 
 #[apply(test_on_both)]
-async fn typed_values_stand_and_devices_leave_and_come_back() {
+async fn typed_values_survive_later_readings_and_the_devices_expiry_and_return() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     assert_eq!(received(link.batch(5, 1, (1..=3).map(reading_entry).collect()).await), 3);
+
     let typed = Typed { field: "location".to_owned(), value: "Room 7".to_owned(), ..Typed::default() };
     let typed = DeviceNews { typed: vec![typed], ..news(4, "d1", &["f1"]) };
     assert_eq!(received(link.batch(5, 4, vec![news_entry(4, typed.clone())]).await), 4);
@@ -289,17 +309,19 @@ async fn typed_values_stand_and_devices_leave_and_come_back() {
     );
     let found = DeviceQuery { text: Some("room 7".to_owned()), limit: 10, ..DeviceQuery::default() };
     let found = admin.store.devices(&found).await.unwrap();
-    assert_eq!(found.len(), 1, "a later reading takes nothing from it");
+    assert_eq!(found.len(), 1, "a later reading keeps the typed value");
     assert_eq!(
         (found[0].location.as_deref(), found[0].sources["location"].as_str()),
         (Some("Room 7"), "operator")
     );
+
     let expired = DeviceNews { expired_at_ms: 1_800_000_000_000, ..typed };
     assert_eq!(received(link.batch(5, 8, vec![news_entry(8, expired)]).await), 8);
     assert_eq!(device_summary(&admin).await.len(), 2);
     let left = DeviceQuery { id: Some("d1".to_owned()), limit: 1, ..DeviceQuery::default() };
     let left = admin.store.devices(&left).await.unwrap().remove(0);
     assert_eq!(left.expired_at.as_deref(), Some("2027-01-15T08:00:00.000Z"), "its own page says so");
+
     assert_eq!(received(link.batch(5, 9, vec![reading_entry(9), reading_entry(10)]).await), 10);
     assert_eq!(device_summary(&admin).await.len(), 3);
     let back = devices(&admin).await;
@@ -308,7 +330,7 @@ async fn typed_values_stand_and_devices_leave_and_come_back() {
 }
 
 #[apply(test_on_both)]
-async fn what_is_typed_of_a_device_stands_before_its_first_reading() {
+async fn value_typed_before_a_devices_first_reading_is_kept() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     let typed = Typed { field: "location".to_owned(), value: "Room 7".to_owned(), ..Typed::default() };
@@ -319,7 +341,7 @@ async fn what_is_typed_of_a_device_stands_before_its_first_reading() {
 }
 
 #[apply(test_on_both)]
-async fn a_site_whose_calendar_was_ahead_does_not_stand_still() {
+async fn reading_dated_in_the_future_does_not_block_later_readings() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     let at = |seq: u64, at_ms: u64| {
@@ -327,19 +349,25 @@ async fn a_site_whose_calendar_was_ahead_does_not_stand_still() {
         entry.row.as_mut().unwrap().at_ms = at_ms;
         entry.encode_to_vec()
     };
+
     let now = crate::site::now().0;
     let batch = vec![at(3, now + 2 * 86_400_000), at(6, now), at(9, now - 60_000)];
     let batch = batch
         .into_iter()
         .zip(1..)
         .map(|(entry, seq)| OutboxEntry { seq, ..OutboxEntry::decode(&entry[..]).unwrap() }.encode_to_vec());
+
     assert_eq!(received(link.batch(5, 1, batch.collect()).await), 3);
-    assert_eq!(device_summary(&admin).await, [line("d0", 1006, 3)], "and what came late is history");
+    assert_eq!(
+        device_summary(&admin).await,
+        [line("d0", 1006, 3)],
+        "the late reading is only in the history"
+    );
     admin.stop().await;
 }
 
 #[apply(test_on_both)]
-async fn news_that_no_site_sends_are_refused_and_store_nothing() {
+async fn malformed_device_news_is_refused_and_not_stored() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     let long = DeviceNews { device: "x".repeat(5_000), ..news(1, "d1", &["f1"]) };

@@ -11,9 +11,10 @@ use crate::site::{enrolled, entries, received};
 async fn jobs_reach_the_site_and_are_closed_by_it() {
     let (dir, admin, cluster) = enrolled().await;
     let other = crate::site::open(dir.path()).await;
-    let key = 1;
+    let site_key = 1;
     let kind = quire_admin::jobs::JobKind::Sweep("10.1.0.0/16".to_owned());
-    let id = add_job(&other, key, &kind, crate::site::now()).await.unwrap();
+    let id = add_job(&other, site_key, &kind, crate::site::now()).await.unwrap();
+
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     let job = |answer| match answer {
         Some(to_site::What::Job(job)) => job,
@@ -22,15 +23,18 @@ async fn jobs_reach_the_site_and_are_closed_by_it() {
     let first = job(link.next().await);
     assert_eq!(first.id, id);
     assert_eq!(first.what, Some(job::What::SweepSegment("10.1.0.0/16".to_owned())));
-    // Live, while the first one is still open; and only the new one.
+
+    // A new job is sent at once. The first one is still open, and is not repeated.
     let kind = quire_admin::jobs::JobKind::ServiceMode(true);
-    let second_id = add_job(&other, key, &kind, crate::site::now()).await.unwrap();
+    let second_id = add_job(&other, site_key, &kind, crate::site::now()).await.unwrap();
     assert_eq!(job(link.next().await).id, second_id);
+
     let source = "//! name: acme\n".to_owned();
     let kind = quire_admin::jobs::JobKind::Script(source.clone());
-    let script = add_job(&other, key, &kind, crate::site::now()).await.unwrap();
+    let script = add_job(&other, site_key, &kind, crate::site::now()).await.unwrap();
     let sent = job(link.next().await);
     assert_eq!((sent.id, sent.what), (script.clone(), Some(job::What::ScriptSource(source))));
+
     let tried = "put script `acme` version 1, on trial on node `n1`".to_owned();
     let result = JobResult { id: script, ok: true, detail: tried.clone(), ..JobResult::default() };
     link.send(5, from_site::What::JobResult(result)).await;
@@ -38,9 +42,11 @@ async fn jobs_reach_the_site_and_are_closed_by_it() {
         JobResult { id: id.clone(), ok: true, detail: "340 devices".to_owned(), ..JobResult::default() };
     link.send(5, from_site::What::JobResult(result)).await;
     assert_eq!(received(link.batch(5, 1, entries(1, 1)).await), 1);
+
     // What is still open is sent again on the next stream.
     let (mut link, _) = cluster.welcomed(admin.listen, 2, 6).await;
     assert_eq!(job(link.next().await).id, second_id);
+
     let jobs = quire_admin::jobs::jobs(&ListScope::new(&admin.store, None)).await.unwrap();
     assert_eq!((jobs[0].state.as_str(), jobs[1].state.as_str()), ("done", "sent"));
     let script = (jobs[2].kind.as_str(), jobs[2].argument.as_str(), jobs[2].detail.as_ref());
@@ -48,14 +54,15 @@ async fn jobs_reach_the_site_and_are_closed_by_it() {
     admin.stop().await;
 }
 
-/// More than are sent in one go, on a stream that breaks: the next one gets them all.
+/// There are more jobs than the server sends at once. After the first stream breaks, the next one gets them all.
 #[apply(test_on_both)]
-async fn jobs_beyond_the_first_hundred_are_not_forgotten() {
+async fn each_new_stream_gets_all_open_jobs_even_beyond_a_hundred() {
     let (_dir, admin, cluster) = enrolled().await;
     let kind = quire_admin::jobs::JobKind::ServiceMode(true);
     for _ in 0..130 {
         add_job(&admin.store, 1, &kind, crate::site::now()).await.unwrap();
     }
+
     for epoch in [5, 6] {
         let (mut link, _) = cluster.welcomed(admin.listen, 1, epoch).await;
         let mut ids = std::collections::BTreeSet::new();
@@ -70,7 +77,7 @@ async fn jobs_beyond_the_first_hundred_are_not_forgotten() {
 }
 
 #[apply(test_on_both)]
-async fn what_a_revoked_site_never_fetched_is_not_kept() {
+async fn revoking_a_site_erases_the_text_of_its_unsent_jobs_from_disk() {
     let (dir, admin, _cluster) = enrolled().await;
     let secret = "correct-horse-battery-staple";
     let kind = quire_admin::jobs::JobKind::Settings(quire_admin::jobs::SettingsUpdate {
@@ -78,9 +85,11 @@ async fn what_a_revoked_site_never_fetched_is_not_kept() {
         ..Default::default()
     });
     add_job(&admin.store, 1, &kind, crate::site::now()).await.unwrap();
+
     assert!(revoke_site(&admin.store, "acme-berlin", crate::site::now()).await.unwrap());
     let job = quire_admin::jobs::jobs(&ListScope::new(&admin.store, None)).await.unwrap().remove(0);
     assert_eq!((job.state.as_str(), job.detail.as_deref()), ("failed", Some("the site was revoked")));
+
     // While another connection is open, SQLite does not empty its write-ahead log by itself.
     let other = quire_admin::store::AdminStore::open(
         dir.path(),
@@ -90,6 +99,7 @@ async fn what_a_revoked_site_never_fetched_is_not_kept() {
     .unwrap();
     assert_eq!(jobs(&ListScope::new(&other, None)).await.unwrap().len(), 1);
     admin.stop().await;
+
     for file in std::fs::read_dir(dir.path()).unwrap() {
         let path = file.unwrap().path();
         let Ok(bytes) = std::fs::read(&path) else { continue };

@@ -17,7 +17,7 @@ use crate::site::{
 };
 
 #[apply(test_on_both)]
-async fn a_code_makes_a_site_of_a_cluster() {
+async fn cluster_enrolled_with_a_code_can_upload_as_its_site() {
     let (_dir, admin, cluster) = enrolled().await;
     assert_eq!(cluster.site, "acme-berlin");
     let (mut link, through) = cluster.welcomed(admin.listen, 2, 5).await;
@@ -27,33 +27,39 @@ async fn a_code_makes_a_site_of_a_cluster() {
 }
 
 #[apply(test_on_both)]
-async fn wrong_codes_are_refused_and_slowed_down() {
+async fn wrong_codes_are_refused_and_rate_limited() {
     let dir = tempfile::tempdir().unwrap();
     let admin = AdminFixture::start(dir.path()).await;
     let code = admin.add_site("acme").await;
     let mut cluster = MockSiteCluster::new(7, 1);
+
     let mut codes = Vec::new();
-    // Two windows of five, should the minute change meanwhile.
+    // Enough attempts to exceed the limit of five, even if they span two one-minute windows.
     for _ in 0..11 {
         codes.push(cluster.try_enroll(&admin, "abcde-fghjk").await.unwrap_err().code());
     }
+
     assert_eq!(codes[0], Code::PermissionDenied);
     assert!(codes.contains(&Code::ResourceExhausted));
-    assert_ne!(codes[0], cluster.try_enroll(&admin, &code).await.map_or_else(|e| e.code(), |_| Code::Ok));
+    let with_right_code =
+        cluster.try_enroll(&admin, &code).await.map_or_else(|error| error.code(), |_| Code::Ok);
+    assert_ne!(codes[0], with_right_code);
     admin.stop().await;
 }
 
 #[apply(test_on_both)]
-async fn a_code_works_once_but_a_lost_reply_may_be_asked_again() {
+async fn code_works_once_but_the_same_request_can_be_retried() {
     let dir = tempfile::tempdir().unwrap();
     let admin = AdminFixture::start(dir.path()).await;
     let code = admin.add_site("acme").await;
     let mut cluster = MockSiteCluster::new(7, 1);
+
     let channel = anonymous(admin.listen, &admin.pin).await.unwrap();
     let request = cluster.request(&code);
     let mut client = EnrollmentClient::new(channel);
     client.register(request.clone()).await.unwrap();
     client.register(request).await.unwrap();
+
     // Another cluster, and the same one with other keys.
     let other = MockSiteCluster::new(8, 1).try_enroll(&admin, &code).await.unwrap_err();
     assert_eq!((other.code(), other.message()), (Code::PermissionDenied, "the code has been used already"));
@@ -62,9 +68,10 @@ async fn a_code_works_once_but_a_lost_reply_may_be_asked_again() {
 }
 
 #[apply(test_on_both)]
-async fn a_cluster_belongs_to_one_site() {
+async fn cluster_cannot_enrol_as_a_second_site() {
     let (_dir, admin, _) = enrolled().await;
     let code = admin.add_site("acme-hamburg").await;
+
     let status = MockSiteCluster::new(7, 1).try_enroll(&admin, &code).await.unwrap_err();
     assert_eq!(status.code(), Code::AlreadyExists);
     assert!(status.message().contains("acme-berlin"), "{status}");
@@ -78,6 +85,7 @@ async fn certificate_requests_are_checked_before_the_code_is_spent() {
     let code = admin.add_site("acme").await;
     let mut cluster = MockSiteCluster::new(7, 1);
     let mut client = EnrollmentClient::new(anonymous(admin.listen, &admin.pin).await.unwrap());
+
     let good = cluster.request(&code);
     let mut forged = good.requests[0].csr_der.to_vec();
     let last = forged.len() - 1;
@@ -87,14 +95,16 @@ async fn certificate_requests_are_checked_before_the_code_is_spent() {
         request.requests[0].csr_der = bad.into();
         assert_eq!(client.register(request).await.unwrap_err().code(), Code::InvalidArgument);
     }
+
     cluster.enroll(&admin, &code).await;
     admin.stop().await;
 }
 
 #[apply(test_on_both)]
-async fn a_server_with_another_pin_is_not_spoken_to() {
+async fn client_rejects_a_server_that_does_not_match_the_pin() {
     let dir = tempfile::tempdir().unwrap();
     let admin = AdminFixture::start(dir.path()).await;
+
     let wrong = format!("sha256:{}", "0".repeat(64));
     assert!(anonymous(admin.listen, &wrong).await.is_err());
     assert!(anonymous(admin.listen, &admin.pin).await.is_ok());
@@ -102,7 +112,7 @@ async fn a_server_with_another_pin_is_not_spoken_to() {
 }
 
 #[apply(test_on_both)]
-async fn a_stream_needs_a_certificate() {
+async fn stream_without_a_client_certificate_is_refused() {
     let (_dir, admin, _) = enrolled().await;
     let channel = anonymous(admin.listen, &admin.pin).await.unwrap();
     assert_eq!(MockSiteLink::open(channel).await.err().unwrap().code(), Code::Unauthenticated);
@@ -110,7 +120,7 @@ async fn a_stream_needs_a_certificate() {
 }
 
 #[apply(test_on_both)]
-async fn a_stream_must_be_who_its_certificate_says() {
+async fn stream_must_begin_with_a_hello_that_matches_its_certificate() {
     let (_dir, admin, cluster) = enrolled().await;
     let mut link = cluster.link(admin.listen, 1).await;
     link.send(5, cluster.hello(2)).await;
@@ -131,12 +141,14 @@ async fn lower_epochs_are_refused() {
     let (_dir, admin, cluster) = enrolled().await;
     let (link, _) = cluster.welcomed(admin.listen, 1, 9).await;
     drop(link);
+
     let mut older = cluster.link(admin.listen, 2).await;
     older.send(8, cluster.hello(2)).await;
     let (reason, epoch) = older.refused().await;
     assert!(reason.starts_with("epoch:"), "{reason}");
     assert_eq!(epoch, 9);
-    // The same epoch is one node's alone, and that one may come again.
+
+    // An epoch belongs to one node, which may reconnect with it.
     let mut other = cluster.link(admin.listen, 2).await;
     other.send(9, cluster.hello(2)).await;
     assert!(other.refused().await.0.starts_with("epoch:"));
@@ -145,14 +157,16 @@ async fn lower_epochs_are_refused() {
 }
 
 #[apply(test_on_both)]
-async fn a_newer_epoch_ends_the_older_stream() {
+async fn newer_epoch_ends_the_older_stream() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut older, _) = cluster.welcomed(admin.listen, 1, 5).await;
     assert_eq!(received(older.batch(5, 1, entries(1, 3)).await), 3);
+
     let (mut newer, through) = cluster.welcomed(admin.listen, 2, 6).await;
     assert_eq!(through, 3);
     let (reason, _) = older.refused().await;
     assert!(reason.starts_with("replaced:"), "{reason}");
+
     assert_eq!(received(newer.batch(6, 4, entries(4, 6)).await), 6);
     assert_eq!(admin.store.links(None).await.unwrap().len(), 1);
     assert_eq!(admin.store.links(None).await.unwrap()[0].node, "n2");
@@ -160,7 +174,7 @@ async fn a_newer_epoch_ends_the_older_stream() {
 }
 
 #[apply(test_on_both)]
-async fn every_message_carries_the_epoch_of_its_stream() {
+async fn batch_with_another_epoch_than_its_stream_is_refused() {
     let (_dir, admin, cluster) = enrolled().await;
     for wrong in [4, 6] {
         let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
@@ -171,12 +185,13 @@ async fn every_message_carries_the_epoch_of_its_stream() {
 }
 
 #[apply(test_on_both)]
-async fn what_is_sent_again_is_stored_once() {
+async fn resent_entries_are_stored_once() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     assert_eq!(received(link.batch(5, 1, entries(1, 10)).await), 10);
     assert_eq!(received(link.batch(5, 1, entries(1, 10)).await), 10);
     assert_eq!(received(link.batch(5, 6, entries(6, 15)).await), 15);
+
     assert_eq!(admin.store.count_readings(None).await.unwrap(), 15);
     let site = &admin.store.sites(crate::site::now()).await.unwrap()[0];
     assert_eq!((site.devices, site.readings, site.through), (3, 15, Some(15)));
@@ -184,36 +199,42 @@ async fn what_is_sent_again_is_stored_once() {
 }
 
 #[apply(test_on_both)]
-async fn a_site_that_was_put_back_delivers_all_that_it_reads_from_then_on() {
+async fn restored_site_that_reuses_sequence_numbers_loses_no_reading() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     assert_eq!(received(link.batch(5, 1, entries(1, 10)).await), 10);
-    // It is back where it had made six entries and knew that four had arrived: what it reads now gets the numbers from 7 on.
-    let anew = |seq| {
+
+    // The site is restored to when it had six entries, four of them acknowledged. Its new readings are numbered from
+    // 7.
+    let new_reading = |seq| {
         let other = OutboxEntry::decode(&entry(seq + 100)[..]).unwrap();
         OutboxEntry { seq, ..other }.encode_to_vec()
     };
+
     let (mut link, through) = cluster.welcomed(admin.listen, 1, 6).await;
     assert_eq!(through, 10);
-    assert_eq!(received(link.batch(6, 5, vec![entry(5), entry(6), anew(7), anew(8)]).await), 8);
+    assert_eq!(received(link.batch(6, 5, vec![entry(5), entry(6), new_reading(7), new_reading(8)]).await), 8);
     assert_eq!(admin.store.count_readings(None).await.unwrap(), 12);
-    assert_eq!(received(link.batch(6, 9, (9..13).map(anew).collect()).await), 12);
+    assert_eq!(received(link.batch(6, 9, (9..13).map(new_reading).collect()).await), 12);
     assert_eq!(admin.store.count_readings(None).await.unwrap(), 16);
     assert_eq!(admin.store.count_conflicts().await.unwrap(), 0);
     admin.stop().await;
 }
 
 #[apply(test_on_both)]
-async fn a_late_reading_is_history_and_leaves_the_device_as_it_is() {
+async fn late_reading_goes_into_the_history_without_changing_the_device() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     assert_eq!(received(link.batch(5, 1, entries(1, 3)).await), 3);
-    let mut late: quire_proto::store::OutboxEntry = prost::Message::decode(&entry(6)[..]).unwrap();
+
+    let mut late = OutboxEntry::decode(&entry(6)[..]).unwrap();
     late.seq = 4;
     let row = late.row.as_mut().unwrap();
-    (row.late, row.at_ms) = (true, 1_699_999_999_000);
-    assert_eq!(received(link.batch(5, 4, vec![prost::Message::encode_to_vec(&late)]).await), 4);
-    let query = quire_admin::store::device_query::DeviceQuery { limit: 10, ..Default::default() };
+    row.late = true;
+    row.at_ms = 1_699_999_999_000;
+    assert_eq!(received(link.batch(5, 4, vec![late.encode_to_vec()]).await), 4);
+
+    let query = DeviceQuery { limit: 10, ..Default::default() };
     let devices = admin.store.devices(&query).await.unwrap();
     assert_eq!(devices.len(), 3);
     assert_eq!((devices[0].id.as_str(), devices[0].counters.total), ("d0", Some(1003)));
@@ -225,31 +246,35 @@ async fn a_late_reading_is_history_and_leaves_the_device_as_it_is() {
     admin.stop().await;
 }
 
-/// Whoever refused it would get it again for ever.
+/// The site would resend a refused batch forever.
 #[apply(test_on_both)]
-async fn a_nul_in_what_a_device_says_of_itself_holds_nothing_up() {
+async fn nul_in_a_devices_values_does_not_block_the_batch() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
+
     let mut odd = OutboxEntry::decode(&entry(1)[..]).unwrap();
     let mut reading = crate::site::reading(1);
     reading.facts =
         quire_proto::reading::Facts { model: Some("M\x00605".to_owned()), ..Default::default() }.into();
     odd.row.as_mut().unwrap().reading = quire_proto::convert::encode(&reading);
     assert_eq!(received(link.batch(5, 1, vec![odd.encode_to_vec()]).await), 1);
+
     let query = DeviceQuery { text: Some("m605".to_owned()), limit: 10, ..Default::default() };
     assert_eq!(admin.store.devices(&query).await.unwrap().len(), 1);
     admin.stop().await;
 }
 
 #[apply(test_on_both)]
-async fn gaps_are_refused_and_store_nothing() {
+async fn sequence_gaps_are_refused_and_store_nothing() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     assert_eq!(received(link.batch(5, 1, entries(1, 10)).await), 10);
+
     let answer = link.batch(5, 12, entries(12, 14)).await;
     assert!(matches!(answer, Some(to_site::What::Refused(_))), "{answer:?}");
     assert_eq!(admin.store.count_readings(None).await.unwrap(), 10);
-    // An entry that lies about its number, within a batch.
+
+    // A gap within a batch.
     let (mut link, through) = cluster.welcomed(admin.listen, 1, 5).await;
     assert_eq!(through, 10);
     let answer = link.batch(5, 11, vec![entry(11), entry(13)]).await;
@@ -259,22 +284,24 @@ async fn gaps_are_refused_and_store_nothing() {
 }
 
 #[apply(test_on_both)]
-async fn a_taken_id_is_kept_aside_and_the_link_goes_on() {
+async fn reading_with_a_duplicate_id_is_recorded_as_a_conflict_and_acknowledged() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     assert_eq!(received(link.batch(5, 1, entries(1, 2)).await), 2);
+
     // Number 3 under the id of number 2, as a cloned node would make it.
-    let mut clash: quire_proto::store::OutboxEntry = prost::Message::decode(&entry(2)[..]).unwrap();
+    let mut clash = OutboxEntry::decode(&entry(2)[..]).unwrap();
     clash.seq = 3;
     clash.row.as_mut().unwrap().device = "another".to_owned();
-    assert_eq!(received(link.batch(5, 3, vec![prost::Message::encode_to_vec(&clash)]).await), 3);
+    assert_eq!(received(link.batch(5, 3, vec![clash.encode_to_vec()]).await), 3);
+
     assert_eq!(admin.store.count_readings(None).await.unwrap(), 2);
     assert_eq!(admin.store.count_conflicts().await.unwrap(), 1);
     admin.stop().await;
 }
 
 #[apply(test_on_both)]
-async fn the_mark_and_the_epoch_outlive_the_server() {
+async fn acknowledged_position_and_epoch_survive_a_server_restart() {
     let (dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     assert_eq!(received(link.batch(5, 1, entries(1, 10)).await), 10);
@@ -287,6 +314,7 @@ async fn the_mark_and_the_epoch_outlive_the_server() {
     let mut older = cluster.link(admin.listen, 2).await;
     older.send(4, cluster.hello(2)).await;
     assert_eq!(older.refused().await.1, 5);
+
     let (mut link, through) = cluster.welcomed(admin.listen, 2, 6).await;
     assert_eq!(through, 10);
     assert_eq!(received(link.batch(6, 11, entries(11, 12)).await), 12);
@@ -295,15 +323,17 @@ async fn the_mark_and_the_epoch_outlive_the_server() {
 }
 
 #[apply(test_on_both)]
-async fn a_revoked_site_is_cut_off_by_another_process_and_at_once() {
+async fn site_revoked_by_another_process_is_disconnected_at_once() {
     let (dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
+
     let other = crate::site::open(dir.path()).await;
     assert!(revoke_site(&other, "acme-berlin", crate::site::now()).await.unwrap());
     let (reason, _) = link.refused().await;
     assert!(reason.starts_with("revoked:"), "{reason}");
     let refused = MockSiteLink::open(cluster.channel(admin.listen, 1).await).await.err().unwrap();
     assert_eq!(refused.code(), Code::PermissionDenied);
+
     // The name is free again, and the cluster may come back under it without sending anything twice.
     let code = admin.add_site("acme-berlin").await;
     let mut again = MockSiteCluster::new(7, 1);
@@ -313,75 +343,75 @@ async fn a_revoked_site_is_cut_off_by_another_process_and_at_once() {
 }
 
 #[apply(test_on_both)]
-async fn the_link_signs_for_nodes_that_joined_later() {
+async fn link_signs_certificates_for_nodes_that_joined_later() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
+
     let key = rcgen::KeyPair::generate().unwrap();
     let bad = quire_proto::upstream::CertificateRequest { node: 5, name: "n5".into(), csr_der: Bytes::new() };
     let requests = vec![bad, csr(4, &key)];
     link.send(5, from_site::What::Sign(SignRequest { requests })).await;
+
     let Some(to_site::What::Signed(signed)) = link.next().await else { panic!("not signed") };
-    assert_eq!(signed.certificates.iter().map(|one| one.node).collect::<Vec<_>>(), [4]);
+    assert_eq!(signed.certificates.iter().map(|issued| issued.node).collect::<Vec<_>>(), [4]);
     let certificate = rustls_pki_types::CertificateDer::from(signed.certificates[0].certificate_der.to_vec());
     assert_eq!(quire_admin::authority::identity(&certificate).unwrap().node, 4);
     admin.stop().await;
 }
 
 #[apply(test_on_both)]
-async fn hostile_messages_end_their_stream_and_nothing_else() {
+async fn malformed_messages_end_only_their_own_stream() {
     let (_dir, admin, cluster) = enrolled().await;
-    let (mut honest, _) = {
-        let code = admin.add_site("other").await;
-        let mut other = MockSiteCluster::new(9, 1);
-        other.enroll(&admin, &code).await;
-        other.welcomed(admin.listen, 1, 5).await
-    };
+    let code = admin.add_site("other").await;
+    let mut other = MockSiteCluster::new(9, 1);
+    other.enroll(&admin, &code).await;
+    let (mut honest, _) = other.welcomed(admin.listen, 1, 5).await;
+
+    let mut undecodable = OutboxEntry::decode(&entry(1)[..]).unwrap();
+    undecodable.row.as_mut().unwrap().reading = Bytes::from_static(&[0xff; 9]);
     let hostile: Vec<(u64, Vec<Vec<u8>>)> = vec![
         (1, vec![vec![0xff; 50]]),
         (1, vec![Vec::new()]),
         (u64::MAX, vec![entry(u64::MAX), entry(1)]),
         (u64::MAX, vec![entry(u64::MAX)]),
         (1, vec![Vec::new(); 6000]),
-        (
-            1,
-            vec![{
-                let mut entry: quire_proto::store::OutboxEntry =
-                    prost::Message::decode(&entry(1)[..]).unwrap();
-                entry.row.as_mut().unwrap().reading = Bytes::from_static(&[0xff; 9]);
-                prost::Message::encode_to_vec(&entry)
-            }],
-        ),
+        (1, vec![undecodable.encode_to_vec()]),
     ];
     for (first_seq, entries) in hostile {
         let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
         let answer = link.batch(5, first_seq, entries).await;
         assert!(matches!(answer, Some(to_site::What::Refused(_))), "{answer:?}");
     }
+
     let (link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     link.send(5, cluster.hello(1)).await;
     let (link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     link.send(u64::MAX, from_site::What::Goodbye(Goodbye {})).await;
+
     let mut link = cluster.link(admin.listen, 1).await;
     link.send(u64::MAX, cluster.hello(1)).await;
     assert!(link.next().await.is_none_or(|answer| matches!(answer, to_site::What::Refused(_))));
     let mut link = cluster.link(admin.listen, 1).await;
     link.send(0, cluster.hello(1)).await;
     assert!(matches!(link.next().await, Some(to_site::What::Refused(_))));
+
     let _ = FromSite::default();
     assert_eq!(received(honest.batch(5, 1, entries_of(9)).await), 1);
     assert_eq!(admin.store.count_readings(None).await.unwrap(), 1);
     admin.stop().await;
 }
 
+/// A batch of one reading whose id belongs to this cluster.
 fn entries_of(cluster: u8) -> Vec<Vec<u8>> {
-    let mut first: quire_proto::store::OutboxEntry = prost::Message::decode(&entry(1)[..]).unwrap();
+    let mut first = OutboxEntry::decode(&entry(1)[..]).unwrap();
     first.row.as_mut().unwrap().id = format!("{cluster}-1-1");
-    vec![prost::Message::encode_to_vec(&first)]
+    vec![first.encode_to_vec()]
 }
 
 #[apply(test_on_both)]
-async fn octets_that_are_no_tls_or_no_http_leave_the_server_standing() {
+async fn server_survives_bytes_that_are_not_tls() {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
     let (_dir, admin, cluster) = enrolled().await;
     for bytes in [&b"GET / HTTP/1.1\r\n\r\n"[..], &[0x16, 3, 1, 0xff, 0xff, 1][..], &[0; 4096][..]] {
         let mut tcp = tokio::net::TcpStream::connect(admin.listen).await.unwrap();
@@ -390,42 +420,48 @@ async fn octets_that_are_no_tls_or_no_http_leave_the_server_standing() {
         let mut rest = Vec::new();
         let _ = tcp.read_to_end(&mut rest).await;
     }
+
     cluster.welcomed(admin.listen, 1, 5).await;
     admin.stop().await;
 }
 
 #[apply(test_on_both)]
-async fn a_data_directory_has_one_server() {
+async fn second_server_on_the_same_data_directory_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let admin = AdminFixture::start(dir.path()).await;
+
     let options = crate::site::options(dir.path(), None);
     let second =
         quire_admin::server::Server::start(&options, tokio_util::sync::CancellationToken::new()).await;
     assert!(second.unwrap_err().to_string().contains("serves"));
+
     admin.stop().await;
     AdminFixture::start(dir.path()).await.stop().await;
 }
 
 #[apply(test_on_both)]
-async fn a_recovered_cluster_numbers_on_and_the_one_of_before_is_refused() {
+async fn recovered_cluster_continues_from_its_new_base_and_the_old_cluster_is_refused() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut before, _) = cluster.welcomed(admin.listen, 2, 5).await;
     assert_eq!(received(before.batch(5, 1, entries(1, 10)).await), 10);
+
     // Node 1 knew of eight entries, the last two of which it had not seen acknowledged.
     let base = 1 << 40;
     let mut link = cluster.link(admin.listen, 1).await;
-    link.send(base + 3, cluster.recovered(1, base)).await;
+    link.send(base + 3, cluster.hello_after_recovery(1, base)).await;
     match link.next().await {
         Some(to_site::What::Welcome(welcome)) => assert_eq!(welcome.through, base - 1),
         other => panic!("no welcome but {other:?}"),
     }
+
     let renumbered = |seq, number| {
-        let was: quire_proto::store::OutboxEntry = prost::Message::decode(&entry(seq)[..]).unwrap();
-        prost::Message::encode_to_vec(&quire_proto::store::OutboxEntry { seq: number, ..was })
+        let original = OutboxEntry::decode(&entry(seq)[..]).unwrap();
+        OutboxEntry { seq: number, ..original }.encode_to_vec()
     };
     let again = vec![renumbered(7, base), renumbered(8, base + 1), renumbered(11, base + 2)];
     assert_eq!(received(link.batch(base + 3, base, again).await), base + 2);
     assert_eq!(admin.store.count_readings(None).await.unwrap(), 11, "two of them were there already");
+
     let mut old = cluster.link(admin.listen, 2).await;
     old.send(90, cluster.hello(2)).await;
     assert!(matches!(old.next().await, Some(to_site::What::Refused(refused)) if refused.epoch == base + 3));
@@ -433,15 +469,16 @@ async fn a_recovered_cluster_numbers_on_and_the_one_of_before_is_refused() {
 }
 
 #[apply(test_on_both)]
-async fn numbers_that_later_readings_stand_for_are_passed_over() {
+async fn superseded_sequence_numbers_are_skipped() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     let gap = |seq, superseded_through| {
-        let entry = OutboxEntry { seq, superseded_through, ..OutboxEntry::default() };
-        prost::Message::encode_to_vec(&entry)
+        OutboxEntry { seq, superseded_through, ..OutboxEntry::default() }.encode_to_vec()
     };
+
     let batch = vec![entry(1), gap(2, 900), entry(901), gap(902, 902), entry(903)];
     assert_eq!(received(link.batch(5, 1, batch).await), 903);
+
     // Sent again by the next leader, which had thinned out more by then.
     let (mut link, through) = cluster.welcomed(admin.listen, 2, 6).await;
     assert_eq!(through, 903);
@@ -453,29 +490,34 @@ async fn numbers_that_later_readings_stand_for_are_passed_over() {
         .unwrap()
         .0;
     assert_eq!(stored.len(), 4);
-    // Nothing that goes backwards, and no hole that nobody accounts for.
+
+    // A superseded range must not end before it begins.
     assert!(matches!(link.batch(6, 905, vec![gap(905, 904)]).await, Some(to_site::What::Refused(_))));
     admin.stop().await;
 }
 
 #[apply(test_on_both)]
-async fn a_revoked_site_enrols_again_with_a_new_code_and_goes_on() {
+async fn revoked_site_enrols_again_with_a_new_code_and_keeps_its_readings() {
     let (_dir, admin, mut cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     assert_eq!(received(link.batch(5, 1, entries(1, 10)).await), 10);
+
     assert!(revoke_site(&admin.store, "acme-berlin", crate::site::now()).await.unwrap());
     let code = admin.add_site("acme-berlin").await;
     cluster.enroll(&admin, &code).await;
-    // It goes on wherever the site does: what it sends again is known by its id.
+
+    // The server accepts whichever number the site continues with, and recognizes resent readings by their ids.
     let (mut link, through) = cluster.welcomed(admin.listen, 1, 6).await;
     assert_eq!(through, 0);
     assert_eq!(received(link.batch(6, 9, entries(9, 12)).await), 12);
     assert_eq!(admin.store.count_readings(None).await.unwrap(), 12);
+
     let sites: Vec<_> = admin.store.enrolments(None, crate::site::now()).await.unwrap();
     let marks: Vec<_> = sites.iter().map(|site| (site.state, site.epoch, site.through)).collect();
-    assert_eq!(marks[1], ("revoked", None, None), "the mark is its successor's: {marks:?}");
+    assert_eq!(marks[1], ("revoked", None, None), "only the new enrolment has a position: {marks:?}");
     assert_eq!((marks[0].1, marks[0].2), (Some(6), Some(12)));
-    // Pages go through the readings of both in order.
+
+    // Paging goes through the readings of both enrolments in order.
     let mut after = 0;
     for numbers in [1..=4, 5..=8, 9..=12] {
         let page = ListScope::new(&admin.store, Some("acme-berlin"))
@@ -486,9 +528,10 @@ async fn a_revoked_site_enrols_again_with_a_new_code_and_goes_on() {
         assert!(page.iter().map(|reading| reading.seq).eq(numbers), "{page:?}");
         after = page[3].key;
     }
+
     // Each device is listed once, with its latest reading.
-    for query in [None, Some("acme-berlin".to_owned())] {
-        let query = DeviceQuery { site: query, limit: 10, ..DeviceQuery::default() };
+    for site in [None, Some("acme-berlin".to_owned())] {
+        let query = DeviceQuery { site, limit: 10, ..DeviceQuery::default() };
         let devices = admin.store.devices(&query).await.unwrap();
         let totals: Vec<_> = devices.iter().map(|device| device.counters.total).collect();
         assert_eq!(totals, [Some(1012), Some(1010), Some(1011)], "{devices:?}");
@@ -498,18 +541,21 @@ async fn a_revoked_site_enrols_again_with_a_new_code_and_goes_on() {
 }
 
 #[apply(test_on_both)]
-async fn a_cluster_that_took_the_code_of_another_site_is_listed_where_it_went_then() {
+async fn readings_follow_a_cluster_that_reenrols_after_using_the_wrong_sites_code() {
     let dir = tempfile::tempdir().unwrap();
     let admin = AdminFixture::start(dir.path()).await;
-    let (right, wrong) = (admin.add_site("right").await, admin.add_site("wrong").await);
+    let right = admin.add_site("right").await;
+    let wrong = admin.add_site("wrong").await;
     let mut cluster = MockSiteCluster::new(7, 1);
     cluster.enroll(&admin, &wrong).await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     assert_eq!(received(link.batch(5, 1, entries(1, 3)).await), 3);
+
     assert!(revoke_site(&admin.store, "wrong", crate::site::now()).await.unwrap());
     cluster.enroll(&admin, &right).await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 6).await;
     assert_eq!(received(link.batch(6, 4, entries(4, 6)).await), 6);
+
     let devices = admin.store.devices(&DeviceQuery { limit: 10, ..DeviceQuery::default() }).await.unwrap();
     let sites: Vec<_> = devices.iter().map(|device| device.site.as_str()).collect();
     assert_eq!(sites, ["right"; 3]);
@@ -520,16 +566,19 @@ async fn a_cluster_that_took_the_code_of_another_site_is_listed_where_it_went_th
     admin.stop().await;
 }
 
-/// Of a Web Admin that is a backup, or that was told of numbers that nobody can reach.
+/// The position can be wrong after the Web Admin was restored, or after it was sent numbers that no site can reach.
 #[apply(test_on_both)]
-async fn a_new_code_is_the_way_back_from_a_mark_that_the_site_does_not_believe() {
+async fn reenrolment_resets_an_acknowledged_position_that_the_site_cannot_accept() {
     let (_dir, admin, mut cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
-    let run = OutboxEntry { seq: 1, superseded_through: i64::MAX as u64 - 1, ..OutboxEntry::default() };
-    assert_eq!(received(link.batch(5, 1, vec![run.encode_to_vec()]).await), i64::MAX as u64 - 1);
+    let superseded =
+        OutboxEntry { seq: 1, superseded_through: i64::MAX as u64 - 1, ..OutboxEntry::default() };
+    assert_eq!(received(link.batch(5, 1, vec![superseded.encode_to_vec()]).await), i64::MAX as u64 - 1);
+
     assert!(revoke_site(&admin.store, "acme-berlin", crate::site::now()).await.unwrap());
     let code = admin.add_site("acme-berlin").await;
     cluster.enroll(&admin, &code).await;
+
     let (mut link, through) = cluster.welcomed(admin.listen, 1, 6).await;
     assert_eq!(through, 0);
     assert_eq!(received(link.batch(6, 2_001, entries(2_001, 2_002)).await), 2_002);
@@ -537,11 +586,12 @@ async fn a_new_code_is_the_way_back_from_a_mark_that_the_site_does_not_believe()
 }
 
 #[apply(test_on_both)]
-async fn a_reading_id_is_its_clusters_own() {
+async fn same_reading_id_in_two_clusters_is_no_conflict() {
     let (_dir, admin, cluster) = enrolled().await;
     let code = admin.add_site("other").await;
     let mut other = MockSiteCluster::new(8, 3);
     other.enroll(&admin, &code).await;
+
     let (mut link, _) = other.welcomed(admin.listen, 1, 5).await;
     let first = |at_ms| {
         let mut entry = OutboxEntry::decode(&entry(1)[..]).unwrap();
@@ -549,35 +599,41 @@ async fn a_reading_id_is_its_clusters_own() {
         vec![entry.encode_to_vec()]
     };
     assert_eq!(received(link.batch(5, 1, first(1_600_000_000_000)).await), 1);
+
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     assert_eq!(received(link.batch(5, 1, first(1_700_000_000_000)).await), 1);
+
     assert_eq!(admin.store.count_conflicts().await.unwrap(), 0);
     assert_eq!(admin.store.count_readings(Some("acme-berlin")).await.unwrap(), 1);
     admin.stop().await;
 }
 
 #[apply(test_on_both)]
-async fn a_removed_node_is_refused_for_ever_and_the_others_go_on() {
+async fn removed_node_is_refused_until_reenrolment_and_the_others_continue() {
     let (_dir, admin, mut cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
-    link.check_in_of(5, vec![1, 3]).await;
+    link.check_in_with_members(5, vec![1, 3]).await;
     assert_eq!(received(link.batch(5, 1, entries(1, 1)).await), 1);
+
     let mut removed = cluster.link(admin.listen, 2).await;
     removed.send(9, cluster.hello(2)).await;
     assert!(removed.refused().await.0.starts_with("removed:"));
-    // Nor when a list names it again: an id is never used a second time.
-    link.check_in_of(5, vec![1, 2, 3]).await;
+
+    // It stays refused when a check-in lists it again, because a node id is never reused.
+    link.check_in_with_members(5, vec![1, 2, 3]).await;
     assert_eq!(received(link.batch(5, 2, entries(2, 2)).await), 2);
     let mut removed = cluster.link(admin.listen, 2).await;
     removed.send(9, cluster.hello(2)).await;
     assert!(removed.refused().await.0.starts_with("removed:"));
+
     let (mut link, through) = cluster.welcomed(admin.listen, 3, 6).await;
     assert_eq!(through, 2);
-    // A version that says none removes none.
+    // A check-in without a member list, as older versions send it, removes no node.
     link.check_in(6).await;
     assert_eq!(received(link.batch(6, 3, entries(3, 3)).await), 3);
     cluster.welcomed(admin.listen, 1, 7).await;
-    // Unless its cluster, put back to when it was a member, brings a new code.
+
+    // The node is accepted again if its cluster, restored to when it was a member, enrols with a new code.
     assert!(revoke_site(&admin.store, "acme-berlin", crate::site::now()).await.unwrap());
     let code = admin.add_site("acme-berlin").await;
     cluster.enroll(&admin, &code).await;
@@ -586,21 +642,23 @@ async fn a_removed_node_is_refused_for_ever_and_the_others_go_on() {
 }
 
 #[apply(test_on_both)]
-async fn a_new_code_is_the_way_back_from_an_epoch_that_nobody_can_beat() {
+async fn reenrolment_resets_an_epoch_that_no_node_can_exceed() {
     let (_dir, admin, mut cluster) = enrolled().await;
     let highest = i64::MAX as u64;
     let (hostile, _) = cluster.welcomed(admin.listen, 2, highest).await;
     let mut honest = cluster.link(admin.listen, 1).await;
     honest.send(6, cluster.hello(1)).await;
     assert!(honest.refused().await.0.starts_with("epoch:"));
+
     assert!(revoke_site(&admin.store, "acme-berlin", crate::site::now()).await.unwrap());
     let code = admin.add_site("acme-berlin").await;
-    let before = cluster.channel(admin.listen, 2).await;
+    let old_channel = cluster.channel(admin.listen, 2).await;
     cluster.enroll(&admin, &code).await;
     drop(hostile);
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 6).await;
     assert_eq!(received(link.batch(6, 1, entries(1, 1)).await), 1);
-    // Its certificate is of the site that was revoked.
-    assert_eq!(MockSiteLink::open(before).await.err().unwrap().code(), Code::PermissionDenied);
+
+    // The old certificate belongs to the revoked enrolment.
+    assert_eq!(MockSiteLink::open(old_channel).await.err().unwrap().code(), Code::PermissionDenied);
     admin.stop().await;
 }

@@ -33,12 +33,19 @@ async fn report(stream: &SiteStream, seq: u64, device: &str, at: Millis) {
     stream.store_batch(seq, &[Bytes::from(entry.encode_to_vec())], now()).await.unwrap();
 }
 
-/// `North` of the default customer has the devices `kept` and `own`, which is not managed. `South` of `Other` has `far`. Each
-/// device has a reading of two hours ago, an alert, a typed meter and a job.
-async fn dealer(dir: &std::path::Path) -> (AdminFixture, ConsoleClient, Vec<SiteStream>) {
+/// A server with two sites. `North` of the default customer has the devices `kept` and `own`; the latter is not
+/// managed. `South` of `Other` has `far`. Each device has a reading of two hours ago, an alert, a typed meter and a job.
+struct ListWorld {
+    admin: AdminFixture,
+    client: ConsoleClient,
+    streams: Vec<SiteStream>,
+}
+
+async fn start_world(dir: &std::path::Path) -> ListWorld {
     let admin = AdminFixture::start(dir).await;
     admin.store.add_customer("Other", now()).await.unwrap();
     let client = ConsoleClient::new(&admin).with_token(&admin.add_token("root", AdminRole::Admin, &[]).await);
+
     let mut streams = Vec::new();
     for (customer, site, devices) in
         [("Default", "North", &["kept", "own"][..]), ("Other", "South", &["far"])]
@@ -47,12 +54,16 @@ async fn dealer(dir: &std::path::Path) -> (AdminFixture, ConsoleClient, Vec<Site
         let enrolled =
             EnrolledSite::of_customer(&admin.store, Some(customer), site, cluster_id.as_bytes(), now()).await;
         let (stream, _) = enrolled.unwrap().open((1, 1), 0, now()).await.unwrap();
+
         for (seq, device) in (1..).step_by(2).zip(devices) {
             report(&stream, seq, device, Millis(now().0 - 2 * HOUR_MS)).await;
-            let (id, rule) = ((*device).to_owned(), "jam".to_owned());
+
+            let id = (*device).to_owned();
+            let rule = "jam".to_owned();
             let alert = AlertNews { device: id.clone(), id, rule, open: true, ..AlertNews::default() };
             let entry = OutboxEntry { seq: seq + 1, alert: Some(alert), ..OutboxEntry::default() };
             stream.store_batch(seq + 1, &[Bytes::from(entry.encode_to_vec())], now()).await.unwrap();
+
             let meter = json!({"site": site, "device": device, "total": 90_000, "confirm": true});
             client.expect(201, "POST /api/v1/billing/meters", &meter.to_string()).await;
             let job = json!({"site": site, "kind": "read", "argument": device});
@@ -60,9 +71,10 @@ async fn dealer(dir: &std::path::Path) -> (AdminFixture, ConsoleClient, Vec<Site
         }
         streams.push(stream);
     }
+
     let edit = EquipmentEdit { managed: Some(false), equipment_id: None };
     set_equipment(&admin.store, &[("North".to_owned(), "own".to_owned())], &edit).await.unwrap();
-    (admin, client, streams)
+    ListWorld { admin, client, streams }
 }
 
 /// The sorted values of one key in a listing.
@@ -77,7 +89,8 @@ async fn values(client: &ConsoleClient, path: &str, key: &str) -> Vec<String> {
 #[apply(test_on_both)]
 async fn lists_are_filtered_by_managed_and_by_customer() {
     let dir = tempfile::tempdir().unwrap();
-    let (admin, client, _streams) = dealer(dir.path()).await;
+    let ListWorld { admin, client, streams: _streams } = start_world(dir.path()).await;
+
     let usage = format!("usage?from={}&", Millis(now().0 - 3 * HOUR_MS).rfc3339());
     for (path, key) in [
         ("devices?", "id"),
@@ -100,6 +113,7 @@ async fn lists_are_filtered_by_managed_and_by_customer() {
             assert_eq!(values(&client, &format!("{path}{query}"), key).await, wanted, "{path}{query}");
         }
     }
+
     assert_eq!(values(&client, "sites?customer=Other&managed=yes", "site").await, ["South"]);
     let file = client.send("GET /usage/meters?managed=false&format=csv", "").await.text;
     assert!(file.contains("own") && !file.contains("kept"), "{file}");
@@ -107,14 +121,17 @@ async fn lists_are_filtered_by_managed_and_by_customer() {
 }
 
 #[apply(test_on_both)]
-async fn the_devices_of_a_cluster_are_listed_only_for_its_present_customer() {
+async fn devices_of_a_cluster_are_listed_only_for_its_current_customer() {
     let dir = tempfile::tempdir().unwrap();
-    let (admin, client, _streams) = dealer(dir.path()).await;
+    let ListWorld { admin, client, streams: _streams } = start_world(dir.path()).await;
+
     revoke_site(&admin.store, "South", now()).await.unwrap();
-    let (cluster_id, later) = (format!("{:16}", "South"), Millis(now().0 + 1));
+    let cluster_id = format!("{:16}", "South");
+    let later = Millis(now().0 + 1);
     EnrolledSite::of_customer(&admin.store, Some("Default"), "West", cluster_id.as_bytes(), later)
         .await
         .unwrap();
+
     assert!(values(&client, "devices?customer=Other", "id").await.is_empty());
     admin.stop().await;
 }
@@ -122,26 +139,28 @@ async fn the_devices_of_a_cluster_are_listed_only_for_its_present_customer() {
 #[apply(test_on_both)]
 async fn every_list_takes_both_filters_and_refuses_wrong_ones() {
     let dir = tempfile::tempdir().unwrap();
-    let (admin, client, _streams) = dealer(dir.path()).await;
+    let ListWorld { admin, client, streams: _streams } = start_world(dir.path()).await;
     let document = quire_admin::console::openapi();
     let is_listing = |path: &str| {
         let schema =
             &document["paths"][path]["get"]["responses"]["200"]["content"]["application/json"]["schema"];
         schema["items"]["$ref"] != Value::Null
     };
+
     let mut lists = 0;
     for route in route_list().iter().filter(|route| route.method == "GET" && !route.path.contains('{')) {
-        let (path, is_api) = (&route.path, route.path.starts_with("/api/"));
-        let is_list = match is_api {
-            true => is_listing(path),
-            false => {
-                path != "/events"
-                    && client.send(&format!("GET {path}"), "").await.text.contains("Download as CSV")
-            }
+        let path = &route.path;
+        let is_api = path.starts_with("/api/");
+        let is_list = if is_api {
+            is_listing(path)
+        } else {
+            path != "/events"
+                && client.send(&format!("GET {path}"), "").await.text.contains("Download as CSV")
         };
         if !is_list {
             continue;
         }
+
         lists += 1;
         for (query, status) in [
             ("managed=yes&customer=Other", 200),
@@ -158,6 +177,7 @@ async fn every_list_takes_both_filters_and_refuses_wrong_ones() {
         }
     }
     assert!(lists >= 30, "{lists} lists");
+
     for (request, status) in [
         ("GET /api/v1/devices?customer=", 404),
         ("GET /api/v1/readings?site=", 404),
@@ -178,10 +198,11 @@ async fn every_list_takes_both_filters_and_refuses_wrong_ones() {
 }
 
 #[apply(test_on_both)]
-async fn readings_are_chosen_by_time_and_device_and_the_last_page_has_a_cursor() {
+async fn readings_are_filtered_by_time_and_device_and_the_last_page_has_a_cursor() {
     let dir = tempfile::tempdir().unwrap();
-    let (admin, client, streams) = dealer(dir.path()).await;
+    let ListWorld { admin, client, streams } = start_world(dir.path()).await;
     report(&streams[0], 5, "own", now()).await;
+
     let since = format!("since={}", Millis(now().0 - HOUR_MS).rfc3339());
     assert_eq!(values(&client, &format!("readings?{since}"), "id").await, ["r5"]);
     assert_eq!(values(&client, "readings?device=own", "id").await, ["r3", "r5"]);

@@ -1,4 +1,4 @@
-//! Tests of site names: case-insensitive lookup, and what the name of a revoked site leads to.
+//! Tests of site names: case-insensitive lookup, and the pages of a revoked site.
 
 use quire_admin::model::ActionError;
 use quire_admin::sites::{add_site, revoke_site};
@@ -6,31 +6,37 @@ use quire_admin::sites::{add_site, revoke_site};
 use crate::site::{AdminFixture, enrolled, entries, received};
 
 #[apply(test_on_both)]
-async fn a_name_is_the_same_in_any_case() {
+async fn site_names_are_case_insensitive() {
     let dir = tempfile::tempdir().unwrap();
     let admin = AdminFixture::start(dir.path()).await;
     admin.add_site("Müller & Söhne").await;
+
     let again = add_site(&admin.store, "müller & SÖHNE", crate::site::now()).await;
     assert!(matches!(again, Err(ActionError::Conflict(_))), "{again:?}");
+
     for page in ["/sites/m%C3%BCller%20%26%20S%C3%96HNE", "/usage?site=M%C3%9CLLER%20%26%20s%C3%B6hne"] {
         let page = admin.get(page).await;
         assert!(page.starts_with("HTTP/1.1 200 "), "{page}");
     }
+
     assert!(revoke_site(&admin.store, "MÜLLER & SÖHNE", crate::site::now()).await.unwrap());
     admin.add_site("müller & SÖHNE").await;
     admin.stop().await;
 }
 
 #[apply(test_on_both)]
-async fn a_revoked_site_says_so_and_leads_to_the_one_that_goes_on() {
+async fn revoked_site_is_marked_and_links_to_its_successor() {
     let (_dir, admin, mut cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     assert_eq!(received(link.batch(5, 1, entries(1, 3)).await), 3);
-    let (site, device) = ("/sites/acme-berlin", "/sites/acme-berlin/devices/d1");
+    let site = "/sites/acme-berlin";
+    let device = "/sites/acme-berlin/devices/d1";
     assert!(!admin.get(site).await.contains("revoked"));
+
     assert!(revoke_site(&admin.store, "acme-berlin", crate::site::now()).await.unwrap());
     let page = admin.get(site).await;
     assert!(page.contains(">revoked<") && page.contains("card past") && page.contains(device), "{page}");
+
     let code = admin.add_site("acme-hamburg").await;
     cluster.enroll(&admin, &code).await;
     let page = admin.get(site).await;

@@ -1,4 +1,4 @@
-//! Tests of forgetting: once a site masks a field, no table has it, and bills and identity are as before.
+//! Tests that the server forgets a field once a site masks it: no table has it, and bills and identity are unchanged.
 
 use std::path::Path;
 use std::time::Duration;
@@ -24,7 +24,7 @@ use quire_proto::upstream::Hello;
 use crate::site::{AdminFixture, database};
 
 const ALL: PrivacyMask = PrivacyMask { name: true, location: true, address: true, mac: true };
-/// More than one batch of forgetting.
+/// More readings than the server forgets in one batch.
 const READINGS: u64 = 230;
 const MASKED: [&[u8]; 7] = [
     b"prn-oncology",
@@ -42,12 +42,18 @@ fn at(day: &str) -> Millis {
 
 /// Reading `n` of device `d0` or `d1`, which have no serial number.
 fn reading(cluster: u8, n: u64) -> OutboxEntry {
-    let (card, text) = (n % 2, |text: &str| Some(text.to_owned()));
+    let card = n % 2;
     let mac = format!("00:17:c8:65:e2:0{card}");
-    let (name, location) = (text("prn-oncology"), text("Lindenstrasse 14"));
-    let facts = Facts { model: text("M404"), mac: mac.parse().ok(), name, location, ..Facts::default() };
+    let facts = Facts {
+        model: Some("M404".to_owned()),
+        mac: mac.parse().ok(),
+        name: Some("prn-oncology".to_owned()),
+        location: Some("Lindenstrasse 14".to_owned()),
+        ..Facts::default()
+    };
     let counters = Counters { total: Some(1_000 + n), ..Counters::default() };
     let sources = [("counters.total".to_owned(), "http://10.44.7.19/usage".to_owned())].into_iter().collect();
+
     let row = ReadingRow {
         id: format!("{cluster}-{n}"),
         device: format!("d{card}"),
@@ -61,7 +67,7 @@ fn reading(cluster: u8, n: u64) -> OutboxEntry {
     OutboxEntry { row: Some(row), zone: "hq".to_owned(), ..OutboxEntry::default() }
 }
 
-/// The same as a site with the full mask sends it.
+/// Reading `n` as a site with the full mask sends it.
 fn masked_reading(n: u64) -> OutboxEntry {
     let mut entry = reading(7, n);
     mask_entry(&MaskedValues::new(ALL), &mut entry);
@@ -73,6 +79,7 @@ fn update(news: DeviceNews) -> OutboxEntry {
     OutboxEntry { news: Some(news), ..OutboxEntry::default() }
 }
 
+/// Stores entries numbered from `first`, and returns the next number.
 async fn send(stream: &SiteStream, first: u64, entries: Vec<OutboxEntry>, day: &str) -> u64 {
     let encode = |(entry, seq)| Bytes::from(OutboxEntry { seq, ..entry }.encode_to_vec());
     let entries: Vec<Bytes> = entries.into_iter().zip(first..).map(encode).collect();
@@ -87,15 +94,8 @@ async fn open(site: &EnrolledSite, mask: PrivacyMask, day: &str) -> SiteStream {
 /// Device, pages and finality of each line.
 async fn usage(store: &AdminStore, from: &str, to: &str) -> Vec<(String, Option<u64>, bool)> {
     let start = |day: &str| Millis(at(day).0 - 12 * 3_600_000);
-    let lines = quire_admin::billing::report::usage(
-        store,
-        Some("acme"),
-        Period { from: start(from), to: start(to) },
-        None,
-        10,
-    )
-    .await
-    .unwrap();
+    let period = Period { from: start(from), to: start(to) };
+    let lines = quire_admin::billing::report::usage(store, Some("acme"), period, None, 10).await.unwrap();
     lines.into_iter().map(|line| (line.id, line.counted.total, line.is_final)).collect()
 }
 
@@ -118,6 +118,7 @@ async fn stored_values(dir: &Path) -> Vec<&'static [u8]> {
             all.extend(std::fs::read(dir.join(name)).unwrap_or_default());
         }
     }
+
     all.make_ascii_lowercase();
     let has = |value: &[u8]| all.windows(value.len()).any(|window| window == value);
     // PostgreSQL prints a blob in hexadecimal, where case cannot be ignored: the first letter is left out.
@@ -142,6 +143,7 @@ async fn masked_fields_are_forgotten_and_bills_and_merges_are_not_affected() {
     let store = crate::site::open(dir.path()).await;
     let site = EnrolledSite::new(&store, "acme", &[7; 16], at("2023-12-05")).await.unwrap();
     let stream = open(&site, PrivacyMask::default(), "2023-12-05").await;
+
     let typed =
         |field: &str, value: &str| Typed { field: field.into(), value: value.into(), ..Typed::default() };
     let typed = vec![typed("name", "Typed-by-hand"), typed("asset", "A-17")];
@@ -154,6 +156,7 @@ async fn masked_fields_are_forgotten_and_bills_and_merges_are_not_affected() {
     let mut conflict = reading(7, 2);
     "7-0".clone_into(&mut conflict.row.as_mut().unwrap().id);
     let entries = (0..READINGS).map(|n| reading(7, n)).chain([update(news), alert, conflict]).collect();
+
     let next = send(&stream, 1, entries, "2023-12-30").await;
     assert!(finalize_month(&store, at("2024-01-06")).await.unwrap());
     let december = usage(&store, "2023-12-01", "2024-01-01").await;
@@ -170,7 +173,7 @@ async fn masked_fields_are_forgotten_and_bills_and_merges_are_not_affected() {
         UNION ALL SELECT 'b', key, 'manual-1', '2024-01-02', 'ann', 'Set to 10.44.7.30' FROM sites";
     database::execute(dir.path(), service_notes).await;
 
-    // The server that is told of the mask stops before it forgets anything.
+    // The mask is stored, but nothing is forgotten before the next server starts.
     open(&site, ALL, "2024-01-07").await;
     let admin = AdminFixture::start(dir.path()).await;
     wait_until_forgotten(&admin).await;
@@ -193,6 +196,7 @@ async fn masked_fields_are_forgotten_and_bills_and_merges_are_not_affected() {
     let next = send(&stream, next, entries, "2024-01-07").await;
     let january = usage(&store, "2024-01-01", "2024-02-01").await;
     assert_eq!(january[0], ("d0".to_owned(), Some(760 - 228), false), "the counter's source is the same");
+
     let history = async |device| store.history("acme", device, 1_000).await.unwrap().len();
     let next = send(&stream, next, vec![update(faces("d0", &["face:0", "face:1"]))], "2024-01-07").await;
     assert_eq!((history("d0").await, history("d1").await), (231, 0));
@@ -203,7 +207,8 @@ async fn masked_fields_are_forgotten_and_bills_and_merges_are_not_affected() {
     let stream = open(&site, PrivacyMask::default(), "2024-01-08").await;
     let mut again = reading(7, 760);
     let row = again.row.as_mut().unwrap();
-    (row.device, row.face) = ("d2".to_owned(), "face:0".to_owned());
+    row.device = "d2".to_owned();
+    row.face = "face:0".to_owned();
     send(&stream, next, vec![again], "2024-01-08").await;
     let device = store.devices(&all).await.unwrap().into_iter().find(|device| device.id == "d2").unwrap();
     assert_eq!((device.address.as_str(), device.name.as_deref()), ("10.44.7.10", Some("prn-oncology")));
@@ -222,6 +227,7 @@ async fn only_the_masked_field_of_the_masking_site_is_forgotten() {
         open(&site, PrivacyMask { location, ..PrivacyMask::default() }, "2023-12-08").await;
     }
     wait_until_forgotten(&admin).await;
+
     let devices = admin.store.devices(&DeviceQuery { limit: 10, ..DeviceQuery::default() }).await.unwrap();
     assert_eq!(devices.len(), 2);
     for device in devices {

@@ -2,13 +2,13 @@
 
 use quire_admin::store::accounts::AdminRole;
 use quire_proto::upstream::{job, to_site};
+use quire_web::list::percent_encode;
 
 use crate::site::enrolled;
 use crate::site::http::ConsoleClient;
 
 fn form(text: &str) -> String {
-    let encoded: Vec<String> = text.bytes().map(|byte| format!("%{byte:02X}")).collect();
-    format!("version=0&text={}", encoded.concat())
+    format!("version=0&text={}", percent_encode(text))
 }
 
 /// The form that saves the draft of a review page.
@@ -18,7 +18,7 @@ fn save(review: &str) -> String {
 }
 
 #[apply(test_on_both)]
-async fn a_site_of_the_first_release_gets_only_complete_settings_that_it_can_read() {
+async fn site_of_the_first_release_gets_only_complete_settings_that_it_can_read() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     let token = admin.add_token("ci", AdminRole::Operator, &[]).await;
@@ -30,6 +30,7 @@ async fn a_site_of_the_first_release_gets_only_complete_settings_that_it_can_rea
     let review = client.send("POST /settings/merge?all=1", &addition).await.text;
     assert!(review.contains("Not sent. This site runs an earlier release"), "{review}");
     assert_eq!(client.send("POST /settings/merge?all=1", &save(&review)).await.status, 422);
+
     for unknown in
         ["[discovery]\ntime_zone = \"Europe/Berlin\"\n", "[[snmp]]\nversion = \"1\"\ncommunity = \"…\"\n"]
     {
@@ -43,6 +44,7 @@ async fn a_site_of_the_first_release_gets_only_complete_settings_that_it_can_rea
     let text = "[metering]\nevery = \"4 hours\"\n[[snmp]]\nversion = \"1\"\ncommunity = \"hush\"\n";
     let review = client.send("POST /sites/acme-berlin/settings", &form(text)).await.text;
     assert!(review.contains("This replaces all settings") && !review.contains("hush"), "{review}");
+
     let confirmation = save(&review);
     // The page waits for the site's answer, which this site never gives.
     let received = tokio::select! {

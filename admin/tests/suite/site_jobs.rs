@@ -20,12 +20,12 @@ use crate::site::{AdminFixture, MockSiteCluster, MockSiteLink, database, enrolle
 const SECRET: &str = "correct-horse-battery-staple";
 pub(super) const SITE_SEED: [u8; 32] = [9; 32];
 
-fn text() -> String {
+fn settings_text() -> String {
     format!("[[snmp]]\nversion = \"2c\"\ncommunity = \"{SECRET}\"\n")
 }
 
 fn settings(merge: bool, base_version: Option<u64>) -> JobKind {
-    JobKind::Settings(SettingsUpdate { text: text(), merge, force: false, base_version })
+    JobKind::Settings(SettingsUpdate { text: settings_text(), merge, force: false, base_version })
 }
 
 fn rename() -> JobKind {
@@ -52,6 +52,7 @@ pub(super) async fn connect(
         settings_options: true,
         public_key: job_cipher::public_key(&SITE_SEED).into(),
     };
+
     let mut link = cluster.link(admin.listen, 1).await;
     link.send(epoch, from_site::What::Hello(Hello { jobs: Some(jobs), check_in_ms: 60_000, ..hello })).await;
     let Some(to_site::What::Welcome(welcome)) = link.next().await else { panic!("no welcome") };
@@ -66,13 +67,14 @@ async fn assert_no_secret(dir: &std::path::Path) {
             sqlx::query_scalar(rows).fetch_all(&mut database::connect(dir).await).await.unwrap();
         assert!(!rows.is_empty() && !rows.concat().contains(SECRET), "{rows:?}");
     }
-    // In another process: closing a file would release this one's SQLite locks.
+
+    // Another process reads the files, because closing one in this process would release its SQLite locks.
     let found = std::process::Command::new("grep").args(["-rl", SECRET]).arg(dir).output().unwrap();
     assert_eq!(found.status.code(), Some(1), "{found:?}");
 }
 
 #[apply(test_on_both)]
-async fn a_site_of_the_first_release_gets_only_the_jobs_that_it_knows() {
+async fn site_of_the_first_release_gets_only_the_jobs_that_it_knows() {
     let (dir, admin, cluster) = enrolled().await;
     let unknown = [settings(true, None), settings(false, Some(3)), rename(), JobKind::Drain("n1".into())];
     // Its release is not known before it connects.
@@ -82,15 +84,18 @@ async fn a_site_of_the_first_release_gets_only_the_jobs_that_it_knows() {
     }
     let plain = add_job(&admin.store, 1, &settings(false, None), now()).await.unwrap();
     assert_no_secret(dir.path()).await;
+
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     let sent = next_job(&mut link).await;
-    assert_eq!((sent.id, sent.what), (plain, Some(job::What::SettingsToml(text()))));
+    assert_eq!((sent.id, sent.what), (plain, Some(job::What::SettingsToml(settings_text()))));
+
     for (id, kind) in waiting.iter().zip(&unknown) {
         let job = quire_admin::jobs::job(&admin.store, id).await.unwrap().unwrap();
         assert!(job.state == "failed" && job.detail.unwrap().contains("earlier release"), "{kind:?}");
         let refused = add_job(&admin.store, 1, kind, now()).await;
         assert!(matches!(&refused, Err(ActionError::Conflict(why)) if why.contains("earlier release")));
     }
+
     let status = site_status(&admin.store, 1).await.unwrap().unwrap();
     assert!(status.report.is_none() && status.why_no_report().contains("earlier release"));
     assert!(status.jobs.why_not("read").is_none() && status.jobs.why_no_merge().is_some());
@@ -101,10 +106,12 @@ async fn a_site_of_the_first_release_gets_only_the_jobs_that_it_knows() {
 async fn waiting_settings_are_encrypted_to_the_site() {
     let (dir, admin, cluster) = enrolled().await;
     let (mut link, _) = connect(&admin, &cluster, 5).await;
+
     let id = add_job(&admin.store, 1, &settings(true, Some(3)), now()).await.unwrap();
     let Some(job::What::Settings(sent)) = next_job(&mut link).await.what else { panic!("no settings") };
     let Some(settings_job::Text::Encrypted(encrypted)) = &sent.text else { panic!("{sent:?}") };
-    assert_eq!(job_cipher::decrypt(&SITE_SEED, &id, encrypted), Some(text()));
+
+    assert_eq!(job_cipher::decrypt(&SITE_SEED, &id, encrypted), Some(settings_text()));
     assert_eq!((sent.merge, sent.base_version), (true, Some(3)));
     assert_no_secret(dir.path()).await;
     admin.stop().await;
@@ -117,6 +124,7 @@ async fn settings_that_the_first_release_left_waiting_are_encrypted_at_start() {
     let insert = "INSERT INTO jobs (id, site, kind, argument, state, created_at_ms)
                   VALUES ('old', 1, 'settings', 'x = \"correct-horse-battery-staple\"', 'pending', 1)";
     database::execute(dir.path(), insert).await;
+
     let admin = AdminFixture::start(dir.path()).await;
     assert_no_secret(dir.path()).await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
@@ -125,7 +133,7 @@ async fn settings_that_the_first_release_left_waiting_are_encrypted_at_start() {
 }
 
 #[apply(test_on_both)]
-async fn a_job_is_cancelled_while_it_waits_or_ends_with_its_result() {
+async fn job_can_be_cancelled_only_while_it_waits_and_otherwise_ends_with_its_result() {
     let (dir, admin, cluster) = enrolled().await;
     let command = crate::site::open(dir.path()).await;
     let cancelled = add_job(&command, 1, &JobKind::Bundle, now()).await.unwrap();
@@ -138,6 +146,7 @@ async fn a_job_is_cancelled_while_it_waits_or_ends_with_its_result() {
     assert_eq!(next_job(&mut link).await.id, id, "the cancelled job was sent");
     assert!(matches!(cancel_job(&command, &id, now()).await, Err(ActionError::Conflict(_))));
     assert!(wait_for_job(&command, &id, Duration::from_millis(20)).await.unwrap().unwrap().is_open());
+
     let read = ReadResult { device: "d1".into(), at_ms: 1, counters: [("total".to_owned(), 7)].into() };
     let result =
         JobResult { id: id.clone(), ok: true, detail: "total 7".into(), read: Some(read), coded: None };
@@ -145,7 +154,8 @@ async fn a_job_is_cancelled_while_it_waits_or_ends_with_its_result() {
     let job = wait_for_job(&command, &id, Duration::from_secs(30)).await.unwrap().unwrap();
     assert_eq!((job.state.as_str(), job.result.unwrap().counters["total"]), ("done", 7));
 
-    let (all, text) = (JobFilter::default, |text: &str| Some(text.to_owned()));
+    let all = JobFilter::default;
+    let text = |text: &str| Some(text.to_owned());
     for (filter, offset, wanted) in [
         (all(), 0, vec![&id, &cancelled]),
         (all(), 1, vec![&cancelled]),
@@ -162,13 +172,14 @@ async fn a_job_is_cancelled_while_it_waits_or_ends_with_its_result() {
 }
 
 #[apply(test_on_both)]
-async fn a_report_is_kept_until_a_leader_of_the_first_release_connects() {
+async fn site_report_is_kept_until_a_leader_of_the_first_release_connects() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, welcome) = connect(&admin, &cluster, 5).await;
     assert!(welcome.accepts_reports && welcome.report_sha256.is_empty());
     let report = SiteReport { cluster: "acme\0".into(), cluster_version: 9, ..SiteReport::default() };
     link.send(5, from_site::What::Status(StatusUpdate { jobs: None, report: Some(report.clone()) })).await;
     assert_eq!(received(link.batch(5, 1, entries(1, 1)).await), 1);
+
     let status = site_status(&admin.store, 1).await.unwrap().unwrap();
     assert!(status.connected && status.next_check_in > status.last_contact, "{status:?}");
     assert!(

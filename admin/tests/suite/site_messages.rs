@@ -12,11 +12,12 @@ use crate::site::http::ConsoleClient;
 use crate::site::{enrolled, entries, now, received};
 
 #[apply(test_on_both)]
-async fn pages_follow_a_known_code_and_otherwise_show_the_text() {
+async fn pages_reword_messages_with_a_known_code_and_otherwise_show_their_text() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = connect(&admin, &cluster, 5).await;
     let client =
         ConsoleClient::new(&admin).with_token(&admin.add_token("ann", AdminRole::Operator, &[]).await);
+
     let bare = |code: &str| Some(CodedMessage { code: code.into(), ..CodedMessage::default() });
     for (detail, coded) in [
         ("in other words", message::node_unknown("n7<new>\0").coded),
@@ -28,6 +29,7 @@ async fn pages_follow_a_known_code_and_otherwise_show_the_text() {
         let result = JobResult { id, detail: detail.into(), coded, ..JobResult::default() };
         link.send(5, from_site::What::JobResult(result)).await;
     }
+
     // Without a code, any text of this check would match a pattern.
     let findings =
         [("in other words", message::disk_space(7, 1).coded), ("the disk is hot", bare("disk_hot"))].map(
@@ -56,6 +58,7 @@ async fn pages_follow_a_known_code_and_otherwise_show_the_text() {
         assert!(page.contains(words), "{words} is not in {page}");
     }
     assert!(!page.contains("other words") && !page.contains("<new>"), "{page}");
+
     let api = client.send("GET /api/v1/jobs", "").await.text;
     assert!(["in other words", "node_unknown", "fan_loud"].iter().all(|text| api.contains(text)), "{api}");
     admin.stop().await;

@@ -14,7 +14,7 @@ use crate::site::{database, enrolled, entries, now, received};
 const SITE: &str = "/sites/acme-berlin";
 
 /// Posts a form, and returns the page to which it leads.
-async fn press(client: &ConsoleClient, path: &str, form: &str) -> String {
+async fn post_form(client: &ConsoleClient, path: &str, form: &str) -> String {
     let reply = client.send(&format!("POST {path}"), form).await;
     assert_eq!(reply.status, 303, "{reply:?}");
     let location = reply.headers["location"].to_str().unwrap();
@@ -29,30 +29,32 @@ fn assert_has(page: &str, texts: &[&str]) {
 }
 
 #[apply(test_on_both)]
-async fn a_waiting_job_says_when_it_starts_and_can_be_cancelled() {
+async fn waiting_job_shows_when_it_starts_and_can_be_cancelled() {
     let (dir, admin, _cluster) = enrolled().await;
     let client =
         ConsoleClient::new(&admin).with_token(&admin.add_token("ann", AdminRole::Operator, &[]).await);
+
     let buttons = format!("{SITE}/jobs");
-    let page = press(&client, &buttons, "action=sweep&back=//other.example").await;
+    let page = post_form(&client, &buttons, "action=sweep&back=//other.example").await;
     assert_has(&page, &["Waiting: Sweep all networks.", "when it first connects", "Cancel job"]);
 
     let checked_in = format!("UPDATE sites SET check_in_ms = 330000, last_message_ms = {}", now().0);
     database::execute(dir.path(), checked_in.leak()).await;
-    let page = press(&client, &buttons, "action=bundle").await;
+    let page = post_form(&client, &buttons, "action=bundle").await;
     assert_has(&page, &["at its next check-in, <time", ">in 5 min<", "Turn ServiceMode on"]);
-    assert_has(&press(&client, &buttons, "action=merge&target=d1").await, &["Choose the two devices"]);
+    assert_has(&post_form(&client, &buttons, "action=merge&target=d1").await, &["Choose the two devices"]);
 
     let cancel = format!("/jobs/{}/cancel", jobs(&ListScope::new(&admin.store, None)).await.unwrap()[0].id);
-    let page = press(&client, &cancel, "back=/jobs?state=failed").await;
+    let page = post_form(&client, &cancel, "back=/jobs?state=failed").await;
     assert_has(&page, &["The job is cancelled.", "Cancelled by token ann"]);
     assert!(!page.contains("Get a support bundle"), "{page}");
-    assert_has(&press(&client, &cancel, "").await, &["cannot be cancelled any more"]);
+    assert_has(&post_form(&client, &cancel, "").await, &["cannot be cancelled any more"]);
 
     let key = admin.store.site_key("acme-berlin").await.unwrap().unwrap();
     for n in 0..100 {
         add_job(&admin.store, key, &JobKind::Read(format!("=serial-{n}")), now()).await.unwrap();
     }
+
     let older = client.send("GET /jobs?page=1", "").await.text;
     assert!(older.matches("<tr id=\"job-").count() == 2 && !older.contains("rel=\"next\""), "{older}");
     let file = client.send("GET /jobs?q=SERIAL&state=pending&format=csv", "").await.text;
@@ -61,25 +63,27 @@ async fn a_waiting_job_says_when_it_starts_and_can_be_cancelled() {
 }
 
 #[apply(test_on_both)]
-async fn the_pages_say_what_a_site_of_the_first_release_cannot_do() {
+async fn pages_explain_what_a_site_of_the_first_release_cannot_do() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     assert_eq!(received(link.batch(5, 1, entries(1, 3)).await), 3);
     let client =
         ConsoleClient::new(&admin).with_token(&admin.add_token("ann", AdminRole::Operator, &[]).await);
     let get = async |path: &str| client.send(&format!("GET {SITE}{path}"), "").await;
+
     for tab in ["", "/networks", "/duplicates", "/profiles"] {
         assert_has(&get(tab).await.text, &["runs an earlier release of Quire"]);
     }
     assert_has(&get("").await.text, &["<button>Sweep all networks<", "Sweep this network"]);
     let page = get("/devices/d1").await.text;
     assert_has(&page, &["primary\">Read now<", "<button disabled>Edit<", "does not support editing devices"]);
+
     let edit = format!("{SITE}/devices/d1/edit");
     assert_has(
-        &press(&client, &edit, "name=hall").await,
+        &post_form(&client, &edit, "name=hall").await,
         &["notice bad", "Upgrade all its collectors first."],
     );
-    assert_has(&press(&client, &edit, "name=hall+&shown_name=hall").await, &["Nothing was changed."]);
+    assert_has(&post_form(&client, &edit, "name=hall+&shown_name=hall").await, &["Nothing was changed."]);
     assert!(jobs(&ListScope::new(&admin.store, None)).await.unwrap().is_empty());
 
     assert_eq!(get("?q=d1&page=0").await.headers["location"], "/sites/acme-berlin/devices?q=d1&page=0");
@@ -89,19 +93,22 @@ async fn the_pages_say_what_a_site_of_the_first_release_cannot_do() {
 }
 
 #[apply(test_on_both)]
-async fn a_devices_history_goes_on_to_its_first_reading() {
+async fn device_history_pages_back_to_the_first_reading() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
-    // Every third one is of this device.
+    // Every third reading is of this device.
     assert_eq!(received(link.batch(5, 1, entries(1, 75)).await), 75);
     let client = ConsoleClient::new(&admin).with_token(&admin.add_token("ann", AdminRole::Viewer, &[]).await);
+
     let href = format!("{SITE}/devices/d1?tab=history&period=7d");
     let get = async |query: &str| client.send(&format!("GET {href}{query}"), "").await.text;
     let totals = |page: &str| -> Vec<u64> {
         let cells = page.split("</th>\n<td class=\"number\">").skip(1);
         cells.map(|cell| cell.split('<').next().unwrap().replace('\u{202f}', "").parse().unwrap()).collect()
     };
-    let (first, second) = (get("").await, get("&page=1").await);
+
+    let first = get("").await;
+    let second = get("&page=1").await;
     assert_has(&first, &["period=7d&#38;page=1#history\" rel=\"next\">Older readings"]);
     assert!(second.contains("Newer readings") && !second.contains("Older readings"), "{second}");
     let all: Vec<u64> = (1_001..=1_073).rev().step_by(3).collect();
@@ -111,11 +118,12 @@ async fn a_devices_history_goes_on_to_its_first_reading() {
 }
 
 #[apply(test_on_both)]
-async fn what_a_site_says_is_reworded_on_pages_and_kept_in_the_api() {
+async fn site_messages_are_reworded_on_pages_and_unchanged_in_the_api() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = connect(&admin, &cluster, 5).await;
     let client =
         ConsoleClient::new(&admin).with_token(&admin.add_token("ann", AdminRole::Operator, &[]).await);
+
     for detail in [
         "took back 1293: merged devices 0tdhqn95xjare and 27ftvr5f3amt9",
         "device 0tdhqn95xjare does not answer at 10.1.0.5: check it. Its last reading is of 2026-11-30T23:58:00Z",
@@ -130,6 +138,7 @@ async fn what_a_site_says_is_reworded_on_pages_and_kept_in_the_api() {
         };
         link.send(5, from_site::What::JobResult(result)).await;
     }
+
     let findings = [
         ("size", "1 of 1 votes: the loss of one that votes stops the cluster"),
         ("reach", "10.1.0.2:7440: connection refused"),
@@ -144,6 +153,7 @@ async fn what_a_site_says_is_reworded_on_pages_and_kept_in_the_api() {
         fix: "a `--witness` will do".into(),
         coded: None,
     });
+
     let report = SiteReport {
         nodes: vec![
             ReportedNode { alive: true, draining: true, ..ReportedNode::default() },
@@ -161,6 +171,7 @@ async fn what_a_site_says_is_reworded_on_pages_and_kept_in_the_api() {
     assert_has(&page, &["The site has one collector", "The fan is loud.<", "each is drained, offline"]);
     assert_has(&page, &["<button disabled>Resume<", "does not support draining and resuming collectors"]);
     assert_eq!(page.matches("Collector n{1} is offline").count(), 1, "{page}");
+
     // Only the diagram names the roles in the cluster.
     let page = [page.split_once("<figure").unwrap().0, page.split_once("</figure>").unwrap().1].concat();
     for raw in ["0tdhqn95xjare", "back 1293", "votes", "witness", "leader", "quire doctor", "<new>"] {

@@ -19,7 +19,7 @@ const DAY_MS: u64 = 86_400_000;
 /// A site whose printers have a black toner and a drum.
 struct PrinterFeed {
     stream: SiteStream,
-    /// The time of day 0.
+    /// The time of a reading from 0 days ago.
     today: u64,
     entries: Vec<OutboxEntry>,
     sent: u64,
@@ -32,7 +32,7 @@ impl PrinterFeed {
         PrinterFeed { stream, today: now().0 - 60_000, entries: Vec::new(), sent: 0 }
     }
 
-    /// Adds one reading a day with these levels of toner, from so many days ago on. A day has 100 pages.
+    /// Adds one reading a day with these toner levels, beginning `days_ago`. The printer prints 100 pages a day.
     fn read(&mut self, device: &str, days_ago: u64, levels: impl IntoIterator<Item = u8>) {
         let supply = |index, name: &str, kind, percent: u8| Supply {
             index,
@@ -45,6 +45,7 @@ impl PrinterFeed {
             percent: Some(percent),
             state: if percent <= 10 { SupplyState::Low } else { SupplyState::Ok },
         };
+
         for (age, level) in (0..=days_ago).rev().zip(levels) {
             let facts = Facts {
                 model: Some("LaserJet M605".to_owned()),
@@ -61,6 +62,7 @@ impl PrinterFeed {
                 ],
                 ..Reading::default()
             };
+
             let row = ReadingRow {
                 id: format!("{device}-{age}"),
                 device: device.to_owned(),
@@ -82,13 +84,21 @@ impl PrinterFeed {
     }
 }
 
-async fn start() -> (tempfile::TempDir, AdminFixture, ConsoleClient, PrinterFeed) {
+/// A server with one site, and an operator's client.
+struct SupplyWorld {
+    dir: tempfile::TempDir,
+    admin: AdminFixture,
+    client: ConsoleClient,
+    feed: PrinterFeed,
+}
+
+async fn start() -> SupplyWorld {
     let dir = tempfile::tempdir().unwrap();
     let admin = AdminFixture::start(dir.path()).await;
     let client =
         ConsoleClient::new(&admin).with_token(&admin.add_token("ann", AdminRole::Operator, &[]).await);
     let feed = PrinterFeed::new(&admin.store, "Nielsen A/S", 1).await;
-    (dir, admin, client, feed)
+    SupplyWorld { dir, admin, client, feed }
 }
 
 /// The listed supplies as `DEVICE.INDEX`, with spaces between them.
@@ -105,8 +115,8 @@ fn toners(devices: &[&str]) -> String {
 }
 
 #[apply(test_on_both)]
-async fn the_list_is_ordered_by_urgency_and_can_be_narrowed() {
-    let (dir, admin, client, mut feed) = start().await;
+async fn supply_list_is_ordered_by_urgency_and_can_be_filtered() {
+    let SupplyWorld { dir, admin, client, mut feed } = start().await;
     feed.read("slow", 14, (0..15).map(|day| 54 - day));
     feed.read("fast", 14, (0..15).map(|day| 75 - 4 * day));
     feed.read("new", 0, [4]);
@@ -125,6 +135,7 @@ async fn the_list_is_ordered_by_urgency_and_can_be_narrowed() {
     assert_eq!(json!(shown), json!(["Default", "Nielsen A/S", "CF281A", "=Büro fast", 19, 5]));
     let dates = ["empty_earliest", "empty_at", "empty_latest"].map(|key| fast[key].as_str().unwrap());
     assert!(dates[0] < dates[1] && dates[1] < dates[2], "{dates:?}");
+
     for (query, expected) in [
         ("", "new.1 fast.1 slow.1 fast.2 new.2 slow.2"),
         ("?show=due", "new.1 fast.1"),
@@ -142,9 +153,11 @@ async fn the_list_is_ordered_by_urgency_and_can_be_narrowed() {
     ] {
         assert_eq!(listed(&client, query).await, expected, "{query}");
     }
+
     for query in ["within=soon", "kind=paper", "show=x", "early=true", "format=csv", "after=-1", "x=1"] {
         client.expect(400, &format!("GET /api/v1/supplies?{query}"), "").await;
     }
+
     let page = client.send("GET /api/v1/supplies?kind=toner&limit=2", "").await;
     assert_eq!(page.headers["link"], "<?kind=toner&limit=2&after=2>; rel=\"next\"");
     let file = client.send("GET /supplies?show=due&format=csv", "").await.text;
@@ -152,17 +165,19 @@ async fn the_list_is_ordered_by_urgency_and_can_be_narrowed() {
         file.lines().count() == 3 && file.contains(",'=Büro fast,1,Black Cartridge HP CF281A,CF281A,"),
         "{file}"
     );
+
     let due = supplies_due(&admin.store, now()).await.unwrap();
     assert_eq!((due.count, due.first[1].outlook().as_str()), (2, "5 days left"));
     admin.stop().await;
 }
 
 #[apply(test_on_both)]
-async fn an_order_lasts_until_the_cartridge_is_replaced() {
-    let (_dir, admin, client, mut feed) = start().await;
+async fn supply_order_lasts_until_the_cartridge_is_replaced() {
+    let SupplyWorld { dir: _dir, admin, client, mut feed } = start().await;
     feed.read("a", 20, [9, 8]);
     feed.read("b", 20, [7]);
     feed.send(&admin.store).await;
+
     client.expect(200, "POST /api/v1/supplies/order", &toners(&["sn-A"])).await;
     let refused = client.expect(409, "POST /api/v1/supplies/order", &toners(&["b", "a"])).await;
     assert!(
@@ -178,7 +193,7 @@ async fn an_order_lasts_until_the_cartridge_is_replaced() {
         (18, &[100][..], "a.1"),
         (17, &[7, 6], "a.1"),
         (15, &[100, 100], ""),
-        // That was no replacement.
+        // The level falls back, so the cartridge was not replaced after all.
         (13, &[5, 5], "a.1"),
         (11, &[100, 90], ""),
     ] {
@@ -187,6 +202,7 @@ async fn an_order_lasts_until_the_cartridge_is_replaced() {
         assert_eq!(listed(&client, "?show=ordered").await, ordered, "{levels:?}");
         assert_eq!(listed(&client, "?show=due").await, "b.1", "{levels:?}");
     }
+
     client.expect(200, "POST /api/v1/supplies/order", &toners(&["a", "b"])).await;
     client.expect(200, "POST /api/v1/supplies/undo-order", &toners(&["b"])).await;
     assert_eq!(listed(&client, "?show=ordered").await, "a.1");
@@ -205,10 +221,11 @@ async fn an_order_lasts_until_the_cartridge_is_replaced() {
 
 #[apply(test_on_both)]
 async fn orders_and_histories_follow_a_merge_and_a_new_enrolment() {
-    let (_dir, admin, client, mut feed) = start().await;
+    let SupplyWorld { dir: _dir, admin, client, mut feed } = start().await;
     feed.read("old", 9, [59, 56, 53, 50, 47]);
     feed.read("new", 4, [44, 41, 38, 35, 32]);
     feed.send(&admin.store).await;
+
     client.expect(200, "POST /api/v1/supplies/order", &toners(&["old"])).await;
     assert_eq!(listed(&client, "?show=all&within=30d").await, "", "five days are too few");
 
@@ -228,7 +245,7 @@ async fn orders_and_histories_follow_a_merge_and_a_new_enrolment() {
 }
 
 #[apply(test_on_both)]
-async fn readings_in_any_order_give_what_a_first_computation_gives() {
+async fn forecast_from_out_of_order_readings_equals_a_fresh_computation() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path()).await;
     let mut feed = PrinterFeed::new(&store, "Nielsen A/S", 1).await;
@@ -237,10 +254,11 @@ async fn readings_in_any_order_give_what_a_first_computation_gives() {
     feed.send(&store).await;
     let at = Millis(feed.today);
     assert_eq!(supplies_due(&store, at).await.unwrap().first[0].days_left, None);
+
     feed.read("a", 8, [33, 30, 27, 24, 21, 18, 15]);
     feed.send(&store).await;
-    let followed = json!(supplies_due(&store, at).await.unwrap());
-    assert_eq!(followed["first"][0]["days_left"], 3);
+    let incremental = json!(supplies_due(&store, at).await.unwrap());
+    assert_eq!(incremental["first"][0]["days_left"], 3);
 
     database::execute(
         dir.path(),
@@ -248,18 +266,19 @@ async fn readings_in_any_order_give_what_a_first_computation_gives() {
     )
     .await;
     assert_eq!(supplies_due(&store, at).await.unwrap().count, 0);
-    // Two at once, as a server and a command.
+    // Two refreshes at once, as by a server and a command.
     let (one, other) = tokio::join!(refresh_supplies(&store, at), refresh_supplies(&store, at));
     one.and(other).unwrap();
-    assert_eq!(json!(supplies_due(&store, at).await.unwrap()), followed);
+    assert_eq!(json!(supplies_due(&store, at).await.unwrap()), incremental);
     store.close().await;
 }
 
 #[apply(test_on_both)]
-async fn a_large_fleet_is_paged_and_counted_up_to_a_limit() {
-    let (dir, admin, client, mut feed) = start().await;
+async fn supplies_of_a_large_fleet_are_paged_and_counted_up_to_a_limit() {
+    let SupplyWorld { dir, admin, client, mut feed } = start().await;
     feed.read("a", 3, [5, 100, 100, 4]);
     feed.send(&admin.store).await;
+
     database::execute(
         dir.path(),
         "WITH RECURSIVE numbers (n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM numbers WHERE n < 2100)
@@ -271,8 +290,10 @@ async fn a_large_fleet_is_paged_and_counted_up_to_a_limit() {
          SELECT site, device, slot, urgency, 0, 0 FROM supplies WHERE device <> 'a'",
     )
     .await;
+
     assert_eq!(listed(&client, "?after=2098&limit=3").await, "x2099.1 x2100.1 a.1");
     assert_eq!(listed(&client, "/cartridges?limit=2").await, "x2100.1 x2099.1");
+
     let page = client.send("GET /supplies?after=100", "").await.text;
     for text in
         ["2\u{202f}102 supplies", "\"/supplies?page=0\" rel=\"prev\"", "\"/supplies?page=2\" rel=\"next\""]

@@ -17,20 +17,21 @@ use quire_proto::store::{DeviceNews, OutboxEntry};
 
 use crate::site::{AdminFixture, MockSiteLink, database, enrolled, entry, received};
 
-/// A reading of a device that shows a face of its own: its total at a time.
+/// An entry with a device's total at a time. Each device has its own face.
 fn reading(seq: u64, device: &str, at: &str, total: u64) -> Vec<u8> {
     let mut entry = OutboxEntry::decode(&entry(seq)[..]).unwrap();
     let row = entry.row.as_mut().unwrap();
-    (row.device, row.face) = (device.to_owned(), format!("face of {device}"));
+    row.device = device.to_owned();
+    row.face = format!("face of {device}");
     row.at_ms = at.parse::<Millis>().unwrap().0;
     let counters = Counters { total: Some(total), ..Counters::default() };
     row.reading = convert::encode(&quire_proto::reading::Reading { counters, ..crate::site::reading(1) });
     entry.encode_to_vec()
 }
 
-/// That the faces of these devices are this one's.
-fn news(device: &str, of: &[&str]) -> DeviceNews {
-    let faces: Vec<String> = of.iter().map(|device| format!("face of {device}")).collect();
+/// News that `device` now has the faces of the devices in `faces_of`.
+fn news(device: &str, faces_of: &[&str]) -> DeviceNews {
+    let faces: Vec<String> = faces_of.iter().map(|device| format!("face of {device}")).collect();
     DeviceNews { device: device.to_owned(), gone: faces.is_empty(), faces, ..DeviceNews::default() }
 }
 
@@ -38,7 +39,7 @@ fn news_entry(seq: u64, news: DeviceNews) -> Vec<u8> {
     OutboxEntry { seq, news: Some(news), ..OutboxEntry::default() }.encode_to_vec()
 }
 
-/// Sends readings one after the other, each numbered by the next.
+/// Sends readings as one batch, numbered from `next`, and advances `next`.
 async fn send(link: &mut MockSiteLink, next: &mut u64, readings: &[(&str, &str, u64)]) {
     let first = *next;
     let batch = (first..).zip(readings);
@@ -48,7 +49,7 @@ async fn send(link: &mut MockSiteLink, next: &mut u64, readings: &[(&str, &str, 
     assert_eq!(received(link.batch(5, first, batch).await), *next - 1);
 }
 
-/// A Web Admin that has these readings of a site, which are numbered from 1 on, and the site's stream.
+/// Starts a Web Admin and sends it these readings, numbered from 1. Also returns the site's stream.
 async fn with_readings(readings: &[(&str, &str, u64)]) -> (tempfile::TempDir, AdminFixture, MockSiteLink) {
     let (dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
@@ -68,8 +69,8 @@ async fn usage(admin: &AdminFixture, period: Period) -> Vec<UsageLine> {
     quire_admin::billing::report::usage(&admin.store, None, period, None, 100).await.unwrap()
 }
 
-/// Who used how much, and how often its counters started over.
-async fn short(admin: &AdminFixture, period: Period) -> Vec<(String, i64, u32)> {
+/// Each device's id, its usage, and the number of its counter resets.
+async fn totals(admin: &AdminFixture, period: Period) -> Vec<(String, i64, u32)> {
     let lines = usage(admin, period).await;
     lines.into_iter().map(|line| (line.id, line.used.total.unwrap(), line.resets)).collect()
 }
@@ -79,7 +80,7 @@ fn line(id: &str, used: i64, resets: u32) -> (String, i64, u32) {
 }
 
 #[apply(test_on_both)]
-async fn a_month_is_billed_from_midnight_to_midnight() {
+async fn month_is_billed_from_midnight_to_midnight() {
     let readings = [
         ("met before", "2023-11-30T22:00:00Z", 1_000),
         ("silent", "2023-11-20T12:00:00Z", 300),
@@ -92,22 +93,25 @@ async fn a_month_is_billed_from_midnight_to_midnight() {
         ("silent", "2024-01-04T12:00:00Z", 340),
     ];
     let (_dir, admin, _link) = with_readings(&readings).await;
+
     let lines = usage(&admin, december()).await;
-    let told = lines.iter().map(|line| (line.id.as_str(), line.used.total, line.silent));
+    let figures = lines.iter().map(|line| (line.id.as_str(), line.used.total, line.silent));
     let wanted =
         [("met before", Some(590), false), ("met in it", Some(30), false), ("silent", Some(0), true)];
-    assert_eq!(told.collect::<Vec<_>>(), wanted);
+    assert_eq!(figures.collect::<Vec<_>>(), wanted);
     let ends = [&lines[0].start, &lines[0].end].map(|end| (end.at.as_str(), end.counters.total));
     let wanted = [("2023-12-01T00:00:00.000Z", Some(1_010)), ("2024-01-01T00:00:00.000Z", Some(1_600))];
     assert_eq!(ends, wanted, "what the machine showed");
     assert_eq!(lines[2].end.at, "2023-11-20T12:00:00.000Z", "when it was read last");
     assert_eq!((lines[0].site.as_str(), lines[0].serial.as_deref()), ("acme-berlin", Some("SN1")));
-    // What it printed meanwhile is billed with its next reading.
+
+    // What the silent device printed meanwhile is billed with its next reading.
     let january = period("2024-01-01T00:00:00Z", "2024-02-01T00:00:00Z");
     let wanted =
         [line("met before", 100, 0), line("met in it", 0, 0), line("met later", 0, 0), line("silent", 40, 0)];
-    assert_eq!(short(&admin, january).await, wanted);
-    // In pages, too.
+    assert_eq!(totals(&admin, january).await, wanted);
+
+    // The report can be paged.
     let first = quire_admin::billing::report::usage(&admin.store, Some("acme-berlin"), december(), None, 2)
         .await
         .unwrap();
@@ -118,7 +122,7 @@ async fn a_month_is_billed_from_midnight_to_midnight() {
 }
 
 #[apply(test_on_both)]
-async fn counters_that_start_over_are_billed_on() {
+async fn billing_continues_across_counter_resets_and_wraparound() {
     let last = u64::from(u32::MAX);
     let readings = [
         ("another board", "2023-11-30T22:00:00Z", 5_000),
@@ -132,18 +136,21 @@ async fn counters_that_start_over_are_billed_on() {
         ("starting", "2023-12-10T13:00:00Z", 70_020),
     ];
     let (_dir, admin, _link) = with_readings(&readings).await;
+
     let wanted = [line("another board", 130, 1), line("past 2^32", 150, 1), line("starting", 20, 0)];
-    assert_eq!(short(&admin, december()).await, wanted);
+    assert_eq!(totals(&admin, december()).await, wanted);
+
     let devices = admin.store.devices(&DeviceQuery { limit: 10, ..DeviceQuery::default() }).await.unwrap();
     let meter = &devices[0].meters["total"];
     assert_eq!((meter["used"].as_u64(), meter["epoch"].as_u64()), (Some(130), Some(2)));
-    let over: Vec<bool> = devices.iter().map(|device| device.counter_epochs.contains_key("total")).collect();
-    assert_eq!(over, [true, true, false]);
+    let has_restarted: Vec<bool> =
+        devices.iter().map(|device| device.counter_epochs.contains_key("total")).collect();
+    assert_eq!(has_restarted, [true, true, false]);
     admin.stop().await;
 }
 
 #[apply(test_on_both)]
-async fn a_printer_that_starts_at_the_end_of_a_month_spoils_no_bill() {
+async fn zero_reading_during_startup_at_the_end_of_a_month_does_not_affect_bills() {
     let readings = [
         ("known", "2023-11-30T22:00:00Z", 70_000),
         ("known", "2023-12-31T22:00:00Z", 70_050),
@@ -154,37 +161,42 @@ async fn a_printer_that_starts_at_the_end_of_a_month_spoils_no_bill() {
         ("new", "2024-01-01T01:00:00Z", 52_030),
     ];
     let (_dir, admin, _link) = with_readings(&readings).await;
+
     let january = period("2024-01-01T00:00:00Z", "2024-02-01T00:00:00Z");
     for (month, wanted) in [
         (december(), [(50, 0, 70_000, 70_050), (0, 0, 52_000, 52_000)]),
         (january, [(10, 0, 70_050, 70_060), (30, 0, 52_000, 52_030)]),
     ] {
         let lines = usage(&admin, month).await;
-        let told = lines.iter().map(|line| {
-            let [used, start, end] =
-                [&line.counted, &line.start.counters, &line.end.counters].map(|of| of.total.unwrap());
+        let figures = lines.iter().map(|line| {
+            let used = line.counted.total.unwrap();
+            let start = line.start.counters.total.unwrap();
+            let end = line.end.counters.total.unwrap();
             (used, line.resets, start, end)
         });
-        assert_eq!(told.collect::<Vec<_>>(), wanted);
+        assert_eq!(figures.collect::<Vec<_>>(), wanted);
     }
     admin.stop().await;
 }
 
 const DAY: u64 = 86_400_000;
 
-/// What each device used from one day to another, counted from a time.
-async fn used_in(admin: &AdminFixture, (start, from, to): (u64, u64, u64)) -> BTreeMap<String, i64> {
+/// What each device used between the days `from` and `to`, which are counted from the time `start`.
+async fn used_in(admin: &AdminFixture, start: u64, from: u64, to: u64) -> BTreeMap<String, i64> {
     let period = Period { from: Millis(start + from * DAY), to: Millis(start + to * DAY) };
     let lines = quire_admin::billing::report::usage(&admin.store, None, period, None, 1_000).await.unwrap();
     lines.into_iter().map(|line| (line.id, line.used.total.unwrap())).collect()
 }
 
 #[apply(test_on_both)]
-async fn the_months_add_up_whatever_a_clock_said() {
+async fn periods_add_up_to_the_total_despite_wrong_site_clocks() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
-    let (start, mut next) = (crate::site::now().0 - 20 * DAY, 1);
-    // Four readings of each device, a day apart, in every succession of clocks: right, 25 days ahead, 3 behind, 5 ahead.
+    let start = crate::site::now().0 - 20 * DAY;
+    let mut next = 1;
+
+    // Four readings of each device, a day apart, with every sequence of four clocks: correct, 25 days ahead, 3 days
+    // behind and 5 days ahead.
     let clocks = [16, 41, 13, 21];
     for n in 0..4 {
         let readings: Vec<(String, String)> = (0..256_usize)
@@ -197,11 +209,12 @@ async fn the_months_add_up_whatever_a_clock_said() {
             readings.iter().map(|(device, at)| (&**device, &**at, 1_000 + 100 * n)).collect();
         send(&mut link, &mut next, &readings).await;
     }
-    let whole = used_in(&admin, (start, 0, 60)).await;
+
+    let whole = used_in(&admin, start, 0, 60).await;
     assert_eq!((whole.len(), whole["d000"], whole["d001"]), (256, 300, 300));
     let mut sum = BTreeMap::new();
     for ends in [0, 15, 17, 19, 20, 21, 23, 43, 60].windows(2) {
-        for (device, used) in used_in(&admin, (start, ends[0], ends[1])).await {
+        for (device, used) in used_in(&admin, start, ends[0], ends[1]).await {
             *sum.entry(device).or_insert(0) += used;
         }
     }
@@ -209,14 +222,15 @@ async fn the_months_add_up_whatever_a_clock_said() {
     admin.stop().await;
 }
 
-/// As on a virtual machine that goes on where a snapshot was made.
+/// The clock goes back when, for example, a virtual machine resumes from a snapshot.
 #[apply(test_on_both)]
-async fn a_month_stays_as_it_was_when_the_web_admins_own_clock_goes_back() {
+async fn usage_is_unaffected_when_the_web_admins_clock_goes_back() {
     let dir = tempfile::tempdir().unwrap();
     let store = crate::site::open(dir.path()).await;
     let at = |text: &str| text.parse::<Millis>().unwrap();
     let enrolled = EnrolledSite::new(&store, "acme", &[7; 16], at("2023-11-01T00:00:00Z")).await.unwrap();
     let (stream, _) = enrolled.open((1, 5), 0, at("2023-11-01T00:00:01Z")).await.unwrap();
+
     let readings = [
         ("2023-11-30T22:00:00Z", 1_000, "2023-11-30T22:00:01Z"),
         ("2023-12-31T22:00:00Z", 1_600, "2023-12-31T22:00:01Z"),
@@ -224,15 +238,17 @@ async fn a_month_stays_as_it_was_when_the_web_admins_own_clock_goes_back() {
         ("2024-01-05T22:00:00Z", 1_650, "2023-11-20T10:00:01Z"),
         ("2024-01-11T22:00:00Z", 1_750, "2024-01-11T22:00:01Z"),
     ];
-    for (seq, (read, total, came)) in (1..).zip(readings) {
+    for (seq, (read, total, arrived)) in (1..).zip(readings) {
         let entry = Bytes::from(reading(seq, "d", read, total));
-        assert_eq!(stream.store_batch(seq, &[entry], at(came)).await.unwrap(), seq);
+        assert_eq!(stream.store_batch(seq, &[entry], at(arrived)).await.unwrap(), seq);
     }
+
     let months = [december(), period("2024-01-01T00:00:00Z", "2024-02-01T00:00:00Z")];
     for (month, used) in months.into_iter().zip([600, 150]) {
         let lines = quire_admin::billing::report::usage(&store, None, month, None, 10).await.unwrap();
         assert_eq!(lines[0].used.total, Some(used));
     }
+
     let history = store.history("acme", "d", 10).await.unwrap();
     let days: Vec<&str> = history.iter().map(|reading| &reading.at[..10]).collect();
     assert_eq!(days, ["2024-01-11", "2024-01-10", "2024-01-05", "2023-12-31", "2023-11-30"]);
@@ -240,7 +256,7 @@ async fn a_month_stays_as_it_was_when_the_web_admins_own_clock_goes_back() {
 }
 
 #[apply(test_on_both)]
-async fn the_order_in_which_late_readings_come_changes_nothing() {
+async fn usage_does_not_depend_on_the_order_of_late_readings() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     let day = |month: u64| format!("2023-{month:02}-15T12:00:00Z");
@@ -248,70 +264,79 @@ async fn the_order_in_which_late_readings_come_changes_nothing() {
         13 => "2024-01-01T00:00:00Z".to_owned(),
         month => format!("2023-{month:02}-01T00:00:00Z"),
     };
+
     let orders: [Vec<u64>; 3] =
         [(2..12).collect(), (2..12).rev().collect(), vec![7, 2, 11, 4, 9, 3, 10, 5, 8, 6]];
     let mut next = 1;
     for (n, order) in orders.iter().enumerate() {
-        let (steady, reset) = (format!("steady {n}"), format!("with a reset {n}"));
+        let steady = format!("steady {n}");
+        let reset = format!("with a reset {n}");
         // The first and the last one come in time.
         for month in [1, 12].iter().chain(order) {
             let at = day(*month);
-            let past = if *month > 6 { month * 10 } else { 50_000 + month * 100 };
-            let readings = [(steady.as_str(), at.as_str(), month * 100), (reset.as_str(), at.as_str(), past)];
+            let reset_total = if *month > 6 { month * 10 } else { 50_000 + month * 100 };
+            let readings =
+                [(steady.as_str(), at.as_str(), month * 100), (reset.as_str(), at.as_str(), reset_total)];
             send(&mut link, &mut next, &readings).await;
         }
     }
+
     let mut months = Vec::new();
     for month in 1..=12 {
-        months.push(short(&admin, period(&first_of(month), &first_of(month + 1))).await);
+        months.push(totals(&admin, period(&first_of(month), &first_of(month + 1))).await);
     }
-    let year = short(&admin, period(&first_of(1), &first_of(13))).await;
+    let year = totals(&admin, period(&first_of(1), &first_of(13))).await;
+
     for (n, (device, used, _)) in year.iter().enumerate() {
         let each: Vec<i64> = months.iter().map(|month| month[n].1).collect();
         assert_eq!(each.iter().sum::<i64>(), *used, "{device}: {each:?}");
-        let same = if device.starts_with("steady") { [&[0][..], &[100; 11]].concat() } else { vec![0; 12] };
-        assert_eq!(each, same, "{device}");
+        let wanted = if device.starts_with("steady") { [&[0][..], &[100; 11]].concat() } else { vec![0; 12] };
+        assert_eq!(each, wanted, "{device}");
     }
     assert_eq!(year.len(), 6);
     admin.stop().await;
 }
 
 #[apply(test_on_both)]
-async fn devices_that_are_joined_and_parted_are_counted_again() {
+async fn usage_is_recomputed_when_devices_are_merged_and_split() {
     let readings = [
         ("d1", "2023-12-02T12:00:00Z", 5_000),
         ("d1", "2023-12-03T12:00:00Z", 5_100),
-        // With another board it passed for another device.
+        // After its board was replaced, it was taken for another device.
         ("d2", "2023-12-04T12:00:00Z", 10),
         ("d2", "2023-12-05T12:00:00Z", 60),
     ];
     let (_dir, admin, mut link) = with_readings(&readings).await;
     let apart = [line("d1", 100, 0), line("d2", 50, 0)];
-    assert_eq!(short(&admin, december()).await, apart);
+    assert_eq!(totals(&admin, december()).await, apart);
+
     let merge = vec![news_entry(5, news("d1", &["d1", "d2"])), news_entry(6, news("d2", &[]))];
     assert_eq!(received(link.batch(5, 5, merge).await), 6);
-    assert_eq!(short(&admin, december()).await, [line("d1", 150, 1)]);
+    assert_eq!(totals(&admin, december()).await, [line("d1", 150, 1)]);
     let mut next = 7;
     send(&mut link, &mut next, &[("d1", "2023-12-06T12:00:00Z", 65)]).await;
-    assert_eq!(short(&admin, december()).await, [line("d1", 155, 1)], "and it counts on");
-    // Taken back, but for what was read since.
+    assert_eq!(totals(&admin, december()).await, [line("d1", 155, 1)], "later readings are counted");
+
+    // The merge is undone. The reading since then stays with d1.
     assert_eq!(received(link.batch(5, 8, vec![news_entry(8, news("d2", &["d2"]))]).await), 8);
-    assert_eq!(short(&admin, december()).await[1], apart[1]);
+    assert_eq!(totals(&admin, december()).await[1], apart[1]);
     admin.stop().await;
 }
 
 #[apply(test_on_both)]
-async fn who_left_the_reports_in_the_period_is_billed_for_it() {
+async fn expired_device_is_billed_up_to_the_period_in_which_it_expired() {
     let readings = [("d1", "2023-12-02T12:00:00Z", 100), ("d1", "2023-12-03T12:00:00Z", 130)];
     let (_dir, admin, mut link) = with_readings(&readings).await;
     let expired_at_ms = "2024-01-14T12:00:00Z".parse::<Millis>().unwrap().0;
     let expired = DeviceNews { expired_at_ms, ..news("d1", &["d1"]) };
     assert_eq!(received(link.batch(5, 3, vec![news_entry(3, expired)]).await), 3);
+
     let month = |from: &str, to: &str| period(&format!("{from}T00:00:00Z"), &format!("{to}T00:00:00Z"));
-    assert_eq!(short(&admin, december()).await, [line("d1", 30, 0)]);
-    assert_eq!(short(&admin, month("2024-01-01", "2024-02-01")).await, [line("d1", 0, 0)]);
-    let later = short(&admin, month("2024-02-01", "2024-03-01")).await;
-    assert!(later.is_empty(), "nobody waits for it any more: {later:?}");
+    assert_eq!(totals(&admin, december()).await, [line("d1", 30, 0)]);
+    assert_eq!(totals(&admin, month("2024-01-01", "2024-02-01")).await, [line("d1", 0, 0)]);
+    let later = totals(&admin, month("2024-02-01", "2024-03-01")).await;
+    assert!(later.is_empty(), "it is in no later period: {later:?}");
+
     let listed = async |all| {
         let query = DeviceQuery { all, limit: 10, ..DeviceQuery::default() };
         (admin.store.devices(&query).await.unwrap().len(), admin.store.count_devices(&query).await.unwrap())
@@ -321,47 +346,51 @@ async fn who_left_the_reports_in_the_period_is_billed_for_it() {
 }
 
 #[apply(test_on_both)]
-async fn a_site_that_was_enrolled_anew_is_billed_on() {
+async fn billing_continues_after_a_site_is_enrolled_again() {
     let (_dir, admin, mut cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     let mut next = 1;
     send(&mut link, &mut next, &[("d1", "2023-11-20T12:00:00Z", 100), ("d1", "2023-12-03T12:00:00Z", 130)])
         .await;
+
     assert!(revoke_site(&admin.store, "acme-berlin", crate::site::now()).await.unwrap());
     let code = admin.add_site("acme-berlin").await;
     cluster.enroll(&admin, &code).await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
-    assert_eq!(short(&admin, december()).await, [line("d1", 30, 0)], "once");
-    // One that had waited, and one that comes now.
+    assert_eq!(totals(&admin, december()).await, [line("d1", 30, 0)], "once");
+
+    // A current reading, and then a late one.
     send(&mut link, &mut next, &[("d1", "2023-12-05T12:00:00Z", 190), ("d1", "2023-12-04T12:00:00Z", 150)])
         .await;
-    assert_eq!(short(&admin, december()).await, [line("d1", 90, 0)]);
+    assert_eq!(totals(&admin, december()).await, [line("d1", 90, 0)]);
     let until = period("2023-12-01T00:00:00Z", "2023-12-05T00:00:00Z");
-    assert_eq!(short(&admin, until).await, [line("d1", 50, 0)]);
+    assert_eq!(totals(&admin, until).await, [line("d1", 50, 0)]);
     admin.stop().await;
 }
 
 #[apply(test_on_both)]
-async fn a_site_that_goes_on_under_another_name_is_billed_once_and_under_that() {
+async fn site_enrolled_again_under_another_name_is_billed_once_under_the_new_name() {
     let (_dir, admin, mut cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     let mut next = 1;
     let before = [("d1", "2023-11-20T12:00:00Z", 100), ("d1", "2023-12-03T12:00:00Z", 130)];
     send(&mut link, &mut next, &before).await;
+
     assert!(revoke_site(&admin.store, "acme-berlin", crate::site::now()).await.unwrap());
     let code = admin.add_site("acme-hamburg").await;
     cluster.enroll(&admin, &code).await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     send(&mut link, &mut next, &[("d1", "2023-12-05T12:00:00Z", 190)]).await;
+
     let lines = usage(&admin, december()).await;
-    let told: Vec<_> = lines.iter().map(|line| (line.site.as_str(), line.used.total)).collect();
-    assert_eq!(told, [("acme-hamburg", Some(90))]);
+    let billed: Vec<_> = lines.iter().map(|line| (line.site.as_str(), line.used.total)).collect();
+    assert_eq!(billed, [("acme-hamburg", Some(90))]);
     let history = admin.store.history("acme-hamburg", "d1", 10).await.unwrap();
     assert_eq!(history.len(), 3, "its page shows all of it");
     admin.stop().await;
 }
 
-/// What is said of every period between two of these moments.
+/// The usage report of every period between two of these moments.
 async fn reports(admin: &AdminFixture, moments: &[Millis]) -> Vec<String> {
     let mut reports = Vec::new();
     for (n, from) in moments.iter().enumerate() {
@@ -373,14 +402,14 @@ async fn reports(admin: &AdminFixture, moments: &[Millis]) -> Vec<String> {
     reports
 }
 
-/// When some months began.
+/// The starts of the months from October 2023 to April 2024.
 fn months() -> Vec<Millis> {
     let months = ["2023-10", "2023-11", "2023-12", "2024-01", "2024-02", "2024-03", "2024-04"];
     months.into_iter().map(|month| format!("{month}-01T00:00:00Z").parse().unwrap()).collect()
 }
 
 #[apply(test_on_both)]
-async fn a_month_is_billed_without_a_look_at_its_readings() {
+async fn month_is_billed_without_reading_the_readings_table() {
     let readings = [
         ("at midnight", "2023-11-30T22:00:00Z", 1_000),
         ("at midnight", "2023-12-01T00:00:00Z", 1_010),
@@ -392,34 +421,40 @@ async fn a_month_is_billed_without_a_look_at_its_readings() {
         ("silent since", "2023-12-20T12:00:00Z", 80),
     ];
     let (dir, admin, _link) = with_readings(&readings).await;
-    // In that in which a device was met, its first reading is looked up.
+
+    // November is left out: for the month in which a device was first seen, its first reading is looked up.
     let since_then = &months()[2..];
-    let told = reports(&admin, since_then).await;
-    assert!(told.iter().all(|report| report.contains("silent since")), "{told:?}");
+    let before = reports(&admin, since_then).await;
+    assert!(before.iter().all(|report| report.contains("silent since")), "{before:?}");
+
     database::execute(dir.path(), "DELETE FROM readings").await;
-    assert_eq!(reports(&admin, since_then).await, told);
+    assert_eq!(reports(&admin, since_then).await, before);
     admin.stop().await;
 }
 
 #[apply(test_on_both)]
-async fn a_reading_that_comes_again_is_not_the_latest() {
+async fn resent_reading_does_not_count_as_the_latest() {
     let (dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     let now = crate::site::now().0;
-    let [first, ahead, spooled] = [now - 2 * DAY, now + 10 * DAY, now - DAY].map(|at| Millis(at).rfc3339());
+    let first = Millis(now - 2 * DAY).rfc3339();
+    let ahead = Millis(now + 10 * DAY).rfc3339();
+    let spooled = Millis(now - DAY).rfc3339();
+
     send(&mut link, &mut 1, &[("d", first.as_str(), 1_000), ("d", ahead.as_str(), 1_100)]).await;
-    // The site is put back to an earlier day, and its clock is right.
+    // The site is restored to an earlier day, and its clock is now correct.
     send(&mut link, &mut 1, &[("d", first.as_str(), 1_000)]).await;
     send(&mut link, &mut 3, &[("d", spooled.as_str(), 1_150)]).await;
+
     let ends = [Millis(now - 3 * DAY), Millis(now + DAY)];
-    let kept = reports(&admin, &ends).await;
+    let cached = reports(&admin, &ends).await;
     database::execute(dir.path(), "UPDATE devices SET tally = NULL").await;
-    assert_eq!(reports(&admin, &ends).await, kept);
+    assert_eq!(reports(&admin, &ends).await, cached);
     admin.stop().await;
 }
 
-/// Six readings a day of a device that goes on, of one that is reset, and of one that passes for another since it got another
-/// board.
+/// Six readings a day of three devices: one that counts steadily, one that is reset, and one that is taken for another
+/// device after its board is replaced.
 fn thirty_days() -> Vec<(&'static str, String, u64)> {
     let start = "2023-11-20T01:00:00Z".parse::<Millis>().unwrap().0;
     let mut readings = vec![("seen once", Millis(start - DAY / 2).rfc3339(), 4_990)];
@@ -444,12 +479,15 @@ async fn reports_over_time(is_old: bool) -> Vec<Vec<String>> {
     if is_old {
         while compact(&admin.store, Millis(crate::site::now().0 + 100 * DAY)).await.unwrap() {}
     }
+
     let mut all = vec![reports(&admin, &days).await];
     send(&mut link, &mut 1, &readings).await;
-    // Of 541. Beside the last of each device and day the first two of each device, and three around the reset.
+    // Compaction keeps 102 of 541: the last of each device and day, the first two of each device, and three around the
+    // reset.
     let left = if is_old { 102 } else { readings.len() as u64 };
     assert_eq!(admin.store.count_readings(None).await.unwrap(), left);
     all.push(reports(&admin, &days).await);
+
     let mut next = readings.len() as u64 + 1;
     let late = [
         ("steady", "2023-12-02T23:00:00Z", 1_698),
@@ -458,6 +496,7 @@ async fn reports_over_time(is_old: bool) -> Vec<Vec<String>> {
     ];
     send(&mut link, &mut next, &late).await;
     all.push(reports(&admin, &days).await);
+
     let joined = [
         news("former", &["former", "since"]),
         news("since", &[]),
@@ -469,6 +508,7 @@ async fn reports_over_time(is_old: bool) -> Vec<Vec<String>> {
     all.push(reports(&admin, &days).await);
     send(&mut link, &mut 1, &readings).await;
     all.push(reports(&admin, &days).await);
+
     let parted = vec![news_entry(next + 4, news("since", &["since"]))];
     assert_eq!(received(link.batch(5, next + 4, parted).await), next + 4);
     all.push(reports(&admin, &days).await);
@@ -477,16 +517,18 @@ async fn reports_over_time(is_old: bool) -> Vec<Vec<String>> {
 }
 
 #[apply(test_on_both)]
-async fn bills_stay_as_they_were_when_old_readings_are_thinned_out() {
-    let (whole, thinned) = (reports_over_time(false).await, reports_over_time(true).await);
+async fn bills_are_unchanged_when_old_readings_are_compacted() {
+    let whole = reports_over_time(false).await;
+    let thinned = reports_over_time(true).await;
+
     for (n, (whole, thinned)) in whole.iter().flatten().zip(thinned.iter().flatten()).enumerate() {
         assert_eq!(thinned, whole, "report {n}");
     }
 }
 
 #[apply(test_on_both)]
-async fn days_that_cannot_be_thinned_out_keep_no_later_one_whole() {
-    // Every quarter of an hour; for four days by two faces in turn.
+async fn days_that_cannot_be_compacted_do_not_block_compaction_of_later_days() {
+    // A reading every quarter of an hour. For the first four days, two faces take turns.
     let start = "2023-11-20T00:05:00Z".parse::<Millis>().unwrap().0;
     let times: Vec<String> = (0..6 * 96).map(|n| Millis(start + n * DAY / 96).rfc3339()).collect();
     let face = |n: u64| if n < 4 * 96 && n.is_multiple_of(2) { "radio" } else { "cable" };
@@ -495,8 +537,9 @@ async fn days_that_cannot_be_thinned_out_keep_no_later_one_whole() {
     let next = readings.len() as u64 + 1;
     let joined = vec![news_entry(next, news("cable", &["cable", "radio"]))];
     assert_eq!(received(link.batch(5, next, joined).await), next);
+
     while compact(&admin.store, Millis(crate::site::now().0 + 100 * DAY)).await.unwrap() {}
-    // Of the fifth day the first and the last, of the sixth the last.
+    // The fifth day keeps its first and last reading, and the sixth its last.
     assert_eq!(admin.store.count_readings(None).await.unwrap(), 4 * 96 + 3);
     admin.stop().await;
 }
@@ -505,39 +548,45 @@ async fn days_that_cannot_be_thinned_out_keep_no_later_one_whole() {
 struct XorShift(u64);
 
 impl XorShift {
-    fn below(&mut self, sides: u64) -> u64 {
+    fn below(&mut self, bound: u64) -> u64 {
         self.0 ^= self.0 << 13;
         self.0 ^= self.0 >> 7;
         self.0 ^= self.0 << 17;
-        self.0 % sides
+        self.0 % bound
     }
 }
 
-/// A reading of this day, a late one, one of a clock that is ahead, or news that joins or parts devices.
-fn any_entry(dice: &mut XorShift, seq: u64, day_ms: u64) -> Vec<u8> {
-    let [device, other] = [dice.below(8), dice.below(7)].map(|n| format!("d{n}"));
-    let at_ms = match dice.below(24) {
+/// A random entry: a reading of this day, a late one, one from a clock that is ahead, or news that merges or splits
+/// devices.
+fn any_entry(rng: &mut XorShift, seq: u64, day_ms: u64) -> Vec<u8> {
+    let device = format!("d{}", rng.below(8));
+    let other = format!("d{}", rng.below(7));
+
+    let at_ms = match rng.below(24) {
         0 => return news_entry(seq, news(&other, &[&device, &other])),
         1 => return news_entry(seq, news(&device, &[&device])),
-        2 => crate::site::now().0 + dice.below(10 * DAY),
-        3..=6 => day_ms - dice.below(60 * DAY),
-        // By less than what counts as wrong.
-        _ if device == "d7" => crate::site::now().0 + dice.below(50_000),
-        _ => day_ms + dice.below(DAY),
+        2 => crate::site::now().0 + rng.below(10 * DAY),
+        3..=6 => day_ms - rng.below(60 * DAY),
+        // This clock is ahead by too little to count as wrong.
+        _ if device == "d7" => crate::site::now().0 + rng.below(50_000),
+        _ => day_ms + rng.below(DAY),
     };
-    reading(seq, &device, &Millis(at_ms).rfc3339(), 1_000 + dice.below(100) * seq)
+    reading(seq, &device, &Millis(at_ms).rfc3339(), 1_000 + rng.below(100) * seq)
 }
 
 #[apply(test_on_both)]
-async fn a_report_says_what_the_readings_say_whatever_is_kept_beside_them() {
+async fn reports_from_cached_tallies_equal_reports_from_the_readings() {
     let mut moments = months();
     moments.extend(["2023-12-17T07:00:00Z".parse().unwrap(), Millis(crate::site::now().0 + 20 * DAY)]);
     moments.sort_unstable();
     let rounds = std::env::var("QUIRE_ROUNDS").map_or(2, |rounds| rounds.parse().unwrap());
+
     for seed in 1..=rounds {
-        let (mut dice, mut next) = (XorShift(seed * 0x9e37_79b9), 1);
+        let mut rng = XorShift(seed * 0x9e37_79b9);
+        let mut next = 1;
         let (dir, admin, mut cluster) = enrolled().await;
         let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
+
         for day in 0..120 {
             if day == 70 {
                 assert!(revoke_site(&admin.store, "acme-berlin", crate::site::now()).await.unwrap());
@@ -546,24 +595,26 @@ async fn a_report_says_what_the_readings_say_whatever_is_kept_beside_them() {
                 link = cluster.welcomed(admin.listen, 1, 5).await.0;
             }
             let day_ms = months()[1].0 + day * DAY;
-            let batch = (next..next + 8).map(|seq| any_entry(&mut dice, seq, day_ms)).collect();
+            let batch = (next..next + 8).map(|seq| any_entry(&mut rng, seq, day_ms)).collect();
             next += 8;
             assert_eq!(received(link.batch(5, next - 8, batch).await), next - 1, "seed {seed}");
         }
-        let kept = reports(&admin, &moments).await;
+
+        let cached = reports(&admin, &moments).await;
         database::execute(dir.path(), "DELETE FROM month_ends; UPDATE devices SET tally = NULL").await;
-        for (kept, asked) in kept.iter().zip(reports(&admin, &moments).await) {
-            assert_eq!(*kept, asked, "seed {seed}");
+        for (cached, recomputed) in cached.iter().zip(reports(&admin, &moments).await) {
+            assert_eq!(*cached, recomputed, "seed {seed}");
         }
         admin.stop().await;
     }
 }
 
 #[apply(test_on_both)]
-async fn sheets_and_feet_are_in_the_sums_as_their_own_figures() {
+async fn sheets_and_feet_are_summed_separately_from_impressions() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     let devices = [("a", None), ("b", Some("sheets")), ("c", Some("sheets")), ("d", Some("feet"))];
+
     let mut batch = Vec::new();
     for (at, printed) in [("2023-12-02T00:00:00Z", 0), ("2023-12-20T00:00:00Z", 100)] {
         for (device, unit) in devices {
@@ -587,9 +638,11 @@ async fn sheets_and_feet_are_in_the_sums_as_their_own_figures() {
         }
     }
     assert_eq!(received(link.batch(5, 1, batch).await), 8);
+
     let sums = admin.get("/api/v1/usage/sums?from=2023-12-01").await;
     let wanted = r#""devices":4,"silent":0,"used":{"total":100,"mono":200,"large_color":10,"unclassified":-100},"by_unit":{"impressions":100,"sheets":200,"other":{"feet":100}},"mono_sheets":100"#;
     assert!(sums.contains(wanted), "{sums}");
+
     let file = admin.get("/usage.csv?month=2023-12").await;
     for end in [
         ",id,large mono,large color,start large mono,start large color,end large mono,end large color,impressions,sheets,other units,mono sheets",
@@ -600,6 +653,7 @@ async fn sheets_and_feet_are_in_the_sums_as_their_own_figures() {
     ] {
         assert!(file.lines().any(|line| line.contains(&format!("{end},"))), "no line has {end}: {file}");
     }
+
     let page = admin.get("/usage?month=2023-12").await;
     assert!(
         page.contains("<dt>Pages</dt><dd>100<") && page.contains("<dt>Monochrome</dt><dd>200 "),
@@ -609,11 +663,12 @@ async fn sheets_and_feet_are_in_the_sums_as_their_own_figures() {
 }
 
 #[apply(test_on_both)]
-async fn only_the_usage_page_of_a_large_fleet_shows_sums_that_lack_readings() {
+async fn only_the_usage_page_of_a_large_fleet_shows_stale_sums() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     let now = crate::site::now();
     let mut next = 1;
+
     let devices = Vec::from_iter((0..2_001).map(|n| format!("d{n}")));
     let first = Millis(now.0 - 1_000).rfc3339();
     for part in devices.chunks(500) {
@@ -621,6 +676,7 @@ async fn only_the_usage_page_of_a_large_fleet_shows_sums_that_lack_readings() {
             .await;
     }
     quire_admin::sim::store_sums(&admin.store, now).await.unwrap();
+
     let month = &now.rfc3339()[..7];
     assert!(!admin.get(&format!("/usage?month={month}")).await.contains("Sums as of"));
 

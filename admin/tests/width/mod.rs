@@ -11,7 +11,7 @@ use quire_test_support::{Need, skip};
 
 use crate::site::{AdminFixture, MockSiteCluster, entry, received};
 
-/// Says in its title what is wrong with the pages in its frames.
+/// A page whose script checks the layout of the pages in its frames, and lists the problems in its title.
 const MEASURE: &str = "<!doctype html><meta charset=utf-8><title></title><script>
 onload = () => {
     const wrong = [];
@@ -29,10 +29,11 @@ onload = () => {
 };
 </script>";
 
-/// A reading of a device that says much of itself.
+/// A reading of a device with long texts.
 fn wordy(seq: u64) -> Vec<u8> {
     let mut entry = OutboxEntry::decode(&entry(seq)[..]).unwrap();
-    let (words, word) = (Some("beside the copier ".repeat(6)), Some("X1234567890".repeat(6)));
+    let words = Some("beside the copier ".repeat(6));
+    let word = Some("X1234567890".repeat(6));
     let facts =
         Facts { model: words.clone(), location: words, name: word.clone(), serial: word, ..Facts::default() };
     let reading = Reading { facts: facts.into(), ..crate::site::reading(seq) };
@@ -45,13 +46,15 @@ fn title(browser: &str, page: &str) -> String {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("page.html");
     std::fs::write(&file, page).unwrap();
-    let own = format!("--user-data-dir={}", dir.path().join("browser").display());
+
+    let profile = format!("--user-data-dir={}", dir.path().join("browser").display());
     let quiet =
         ["--hide-scrollbars", "--proxy-server=http://127.0.0.1:9", "--host-resolver-rules=MAP * ~NOTFOUND"];
     let options = ["--headless", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage", "--dump-dom"];
     let mut command = Command::new("timeout");
-    command.args(["60", browser]).args(options).args(quiet).arg(own).arg(file);
+    command.args(["60", browser]).args(options).args(quiet).arg(profile).arg(file);
     let shown = command.output().unwrap();
+
     let text = String::from_utf8_lossy(&shown.stdout);
     let title = text.split_once("<title>").and_then(|(_, rest)| rest.split_once("</title>"));
     title.expect("the browser shows the page").0.to_owned()
@@ -63,6 +66,7 @@ async fn long_texts_push_no_number_out_of_sight() {
     let Some(browser) = places.into_iter().find(|place| Path::new(place).is_file()) else {
         return skip(Need::Tool, "Chromium is not installed");
     };
+
     let dir = tempfile::tempdir().unwrap();
     let admin = AdminFixture::start(dir.path()).await;
     let code = admin.add_site("Donaudampfschifffahrtsgesellschaft, southern branch").await;
@@ -70,8 +74,10 @@ async fn long_texts_push_no_number_out_of_sight() {
     cluster.enroll(&admin, &code).await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     assert_eq!(received(link.batch(5, 1, vec![entry(1), wordy(2)]).await), 2);
+
     let site = "Donaudampfschifffahrtsgesellschaft%2C%20southern%20branch";
-    let (all, one) = ("/usage?month=2023-11".to_owned(), format!("/usage?month=2023-11&site={site}"));
+    let all = "/usage?month=2023-11".to_owned();
+    let one = format!("/usage?month=2023-11&site={site}");
     let mut frames = MEASURE.to_owned();
     for path in ["/sites".to_owned(), "/devices".to_owned(), all, one, format!("/sites/{site}/devices")] {
         let answer = admin.get(&path).await;
@@ -85,6 +91,7 @@ async fn long_texts_push_no_number_out_of_sight() {
             frames.push_str(&frame);
         }
     }
+
     admin.stop().await;
     assert_eq!(title(browser, &frames), "fine");
 }

@@ -12,22 +12,24 @@ use crate::site::{AdminFixture, enrolled};
 
 const IMPORT: &str = "/api/v1/equipment/import";
 const IMPORT_BYTES: usize = 48 << 20;
-/// `Serial,Managed` and `A1,no`.
+/// Imports a CSV file with the lines `Serial,Managed` and `A1,no`.
 const SMALL_IMPORT: &str = r#"{"preview": true, "file": "U2VyaWFsLE1hbmFnZWQKQTEsbm8K"}"#;
 
 /// Sends a request's head. The server answers `100 Continue` when it begins to read the body.
-async fn announce(admin: &AdminFixture, token: &str, path: &str, bytes: usize) -> TcpStream {
-    let kind = if path.starts_with("/api/") { "application/json" } else { "multipart/form-data; boundary=b" };
+async fn send_head(admin: &AdminFixture, token: &str, path: &str, bytes: usize) -> TcpStream {
+    let content_type =
+        if path.starts_with("/api/") { "application/json" } else { "multipart/form-data; boundary=b" };
     let head = format!(
-        "POST {path} HTTP/1.1\r\nhost: 127.0.0.1\r\nauthorization: Bearer {token}\r\ncontent-type: {kind}\r\n\
+        "POST {path} HTTP/1.1\r\nhost: 127.0.0.1\r\nauthorization: Bearer {token}\r\ncontent-type: {content_type}\r\n\
          content-length: {bytes}\r\nexpect: 100-continue\r\n\r\n"
     );
+
     let mut stream = TcpStream::connect(admin.console).await.unwrap();
     stream.write_all(head.as_bytes()).await.unwrap();
     stream
 }
 
-/// The status of the first response; all of it if that is `100 Continue`.
+/// Reads the status code of the first response. A `100 Continue` is consumed completely.
 async fn first_status(stream: &mut TcpStream) -> String {
     let mut head = [0; "HTTP/1.1 100 Continue\r\n\r\n".len()];
     stream.read_exact(&mut head).await.unwrap();
@@ -39,19 +41,21 @@ fn is_silent(stream: &TcpStream) -> bool {
 }
 
 #[apply(test_on_sqlite)]
-async fn slow_bodies_hold_up_only_their_sender() {
+async fn slow_request_bodies_delay_only_their_sender() {
     let (_dir, admin, cluster) = enrolled().await;
     let _link = cluster.welcomed(admin.listen, 1, 5).await;
     let root = ConsoleClient::new(&admin).with_token(&admin.add_token("root", AdminRole::Admin, &[]).await);
     let token = admin.add_token("slow", AdminRole::Operator, &["Default"]).await;
+
     let mut slow = Vec::new();
     for path in ["/equipment/import", "/sites/acme-berlin/settings"] {
-        slow.push(announce(&admin, &token, path, 1000).await);
+        slow.push(send_head(&admin, &token, path, 1000).await);
         assert_eq!(first_status(slow.last_mut().unwrap()).await, "100");
     }
     for _ in 0..8 {
-        slow.push(announce(&admin, &token, "/sites/acme-berlin/settings", 1000).await);
+        slow.push(send_head(&admin, &token, "/sites/acme-berlin/settings", 1000).await);
     }
+
     root.expect(200, &format!("POST {IMPORT}"), SMALL_IMPORT).await;
     root.expect(
         200,
@@ -60,32 +64,37 @@ async fn slow_bodies_hold_up_only_their_sender() {
     )
     .await;
     assert!(slow.iter().all(is_silent), "a second body is read, or the first has timed out");
+
     drop(slow);
     admin.stop().await;
 }
 
 #[apply(test_on_sqlite)]
-async fn large_bodies_are_bounded_before_they_are_read() {
+async fn concurrent_large_uploads_are_limited_before_their_bodies_are_read() {
     let (_dir, admin, _) = enrolled().await;
-    let (mut open, mut tokens) = (Vec::new(), Vec::new());
+
+    let mut open = Vec::new();
+    let mut tokens = Vec::new();
     for (customers, status) in
         [(&["Default"][..], "100"), (&["Default"][..], "100"), (&["Default"][..], "429"), (&[][..], "100")]
     {
         let token = admin.add_token("uploader", AdminRole::Operator, customers).await;
-        let mut stream = announce(&admin, &token, IMPORT, IMPORT_BYTES).await;
+        let mut stream = send_head(&admin, &token, IMPORT, IMPORT_BYTES).await;
         assert_eq!(first_status(&mut stream).await, status, "upload {}", open.len());
         open.push(stream);
         tokens.push(token);
     }
-    let second = announce(&admin, &tokens[3], IMPORT, IMPORT_BYTES).await;
+
+    let second = send_head(&admin, &tokens[3], IMPORT, IMPORT_BYTES).await;
     ConsoleClient::new(&admin)
         .with_token(&tokens[2])
         .expect(200, &format!("POST {IMPORT}"), SMALL_IMPORT)
         .await;
     assert!(is_silent(&second), "one token has two uploads at once");
+
     drop((second, open));
     eventually("room for an upload", async || {
-        let mut stream = announce(&admin, &tokens[2], IMPORT, IMPORT_BYTES).await;
+        let mut stream = send_head(&admin, &tokens[2], IMPORT, IMPORT_BYTES).await;
         (first_status(&mut stream).await == "100").then_some(())
     })
     .await;

@@ -26,13 +26,13 @@ fn login_with(code: &str) -> String {
     format!("email=ann@example.com&password={PASSWORD}&code={code}")
 }
 
-/// Searches SQLite's files, or PostgreSQL's rows.
+/// Whether the secret is stored in the clear, in SQLite's files or in PostgreSQL's rows.
 async fn is_stored(dir: &Path, secret: &[u8]) -> bool {
     let stored: Vec<Vec<u8>> = if database::url_for(dir).await.is_some() {
         let secrets = sqlx::query_scalar("SELECT coalesce(totp_secret, totp_pending, '') FROM users");
         secrets.fetch_all(&mut database::connect(dir).await).await.unwrap()
     } else {
-        // Closing one of the files in this process would release the server's locks on it.
+        // Another process reads the files, because closing one in this process would release the server's locks on it.
         vec![
             std::process::Command::new("cat")
                 .current_dir(dir)
@@ -42,6 +42,7 @@ async fn is_stored(dir: &Path, secret: &[u8]) -> bool {
                 .stdout,
         ]
     };
+
     stored.iter().any(|bytes| bytes.windows(secret.len()).any(|part| part == secret))
 }
 
@@ -62,30 +63,34 @@ async fn run_command(dir: &Path, args: &[&str]) {
 }
 
 #[apply(test_on_both)]
-async fn a_clear_totp_secret_is_encrypted_at_the_start_and_survives_a_restore() {
+async fn plaintext_totp_secret_is_encrypted_at_startup_and_survives_a_restore() {
     const SECRET: &[u8] = b"a secret of 20 bytes";
     let (dir, admin, ann) = start_with_ann().await;
-    let as_released = match database::url_for(dir.path()).await {
+    let store_plaintext = match database::url_for(dir.path()).await {
         Some(_) => "UPDATE users SET totp_secret = 'a secret of 20 bytes'",
         None => "UPDATE users SET totp_secret = CAST('a secret of 20 bytes' AS BLOB)",
     };
-    database::execute(dir.path(), as_released).await;
+    database::execute(dir.path(), store_plaintext).await;
     admin.add_user("bob@example.com", AdminRole::Viewer, &[]).await;
     let show_reset =
         post_to(&ann.expect(200, "POST /api/v1/users/bob@example.com/link", "").await).replace("POST", "GET");
+
     admin.stop().await;
     assert!(is_stored(dir.path(), SECRET).await);
+
     let admin = AdminFixture::start(dir.path()).await;
     assert!(!is_stored(dir.path(), SECRET).await);
     ConsoleClient::new(&admin).expect(200, &show_reset, "").await;
     admin.stop().await;
 
     let scratch = tempfile::tempdir().unwrap();
-    let (file, restored) = (scratch.path().join("backup"), scratch.path().join("restored"));
+    let file = scratch.path().join("backup");
+    let restored = scratch.path().join("restored");
     run_command(dir.path(), &["backup", file.to_str().unwrap()]).await;
     run_command(&restored, &["restore", file.to_str().unwrap()]).await;
     let admin = AdminFixture::start(&restored).await;
     let anonymous = ConsoleClient::new(&admin);
+
     anonymous.expect(200, "POST /login", &login_with("")).await;
     anonymous.expect(303, "POST /login", &login_with(&totp_code(SECRET))).await;
     eventually("the reset link to end", async || {
@@ -96,23 +101,27 @@ async fn a_clear_totp_secret_is_encrypted_at_the_start_and_survives_a_restore() 
 }
 
 #[apply(test_on_both)]
-async fn recovery_codes_work_once_and_own_credentials_need_the_password() {
+async fn recovery_codes_work_once_and_changing_own_credentials_needs_the_password() {
     let (dir, admin, ann) = start_with_ann().await;
-    let (anonymous, password) = (ConsoleClient::new(&admin), format!("current={PASSWORD}"));
+    let anonymous = ConsoleClient::new(&admin);
+    let password = format!("current={PASSWORD}");
     let other_session = anonymous.log_in("ann@example.com").await;
-    let shown = |page: String| {
+    let textarea_lines = |page: String| {
         between(&page, "spellcheck=\"false\">", "</textarea>").lines().map(str::to_owned).collect::<Vec<_>>()
     };
+
     ann.expect(303, "POST /account/totp/begin", &password).await;
     other_session.expect(303, "GET /account/totp", "").await;
-    let key = shown(ann.send("GET /account/totp", "").await.text).remove(0);
+    let key = textarea_lines(ann.send("GET /account/totp", "").await.text).remove(0);
     let secret = data_encoding::BASE32_NOPAD.decode(key.as_bytes()).unwrap();
-    let codes = shown(ann.send("POST /account/totp", &format!("code={}", totp_code(&secret))).await.text);
+    let codes =
+        textarea_lines(ann.send("POST /account/totp", &format!("code={}", totp_code(&secret))).await.text);
     assert_eq!(codes.len(), 10);
     assert!(!is_stored(dir.path(), &secret).await);
 
     anonymous.expect(303, "POST /login", &login_with(&codes[0].to_uppercase())).await;
     anonymous.expect(403, "POST /login", &login_with(&codes[0])).await;
+
     let token = ann
         .expect(201, "POST /api/v1/tokens", r#"{"name": "own", "role": "admin", "all_customers": true}"#)
         .await;
@@ -126,22 +135,25 @@ async fn recovery_codes_work_once_and_own_credentials_need_the_password() {
             client.expect(403, &line.replace("ME", "ANN@example.com"), "").await;
         }
     }
+
     for line in ["POST /account/recovery-codes", "POST /account/totp/remove"] {
         other_session.expect(303, line, "current=guessing").await;
     }
     assert!(ann.send("GET /account", "").await.text.contains("You have 9 left."));
-    let renewed = shown(ann.send("POST /account/recovery-codes", &password).await.text);
+
+    let renewed = textarea_lines(ann.send("POST /account/recovery-codes", &password).await.text);
     anonymous.expect(403, "POST /login", &login_with(&codes[1])).await;
     anonymous.expect(303, "POST /login", &login_with(&renewed[1])).await;
     admin.stop().await;
 }
 
 #[apply(test_on_both)]
-async fn a_disabled_user_has_no_access_and_is_listed_if_a_restore_enables_the_user() {
+async fn disabled_user_has_no_access_and_is_flagged_if_a_restore_reenables_the_account() {
     let (dir, admin, ann) = start_with_ann().await;
     let anonymous = ConsoleClient::new(&admin);
     admin.add_user("bob@example.com", AdminRole::Admin, &[]).await;
     let bob = anonymous.log_in("bob@example.com").await;
+
     let disable = r#"{"disabled": true}"#;
     assert_eq!(ann.expect(200, "PATCH /api/v1/users/bob@example.com", disable).await["state"], "disabled");
     ann.expect(409, "PATCH /api/v1/users/ann@example.com", disable).await;
@@ -149,7 +161,7 @@ async fn a_disabled_user_has_no_access_and_is_listed_if_a_restore_enables_the_us
     let came_back = async || ann.expect(200, "GET /api/v1/recovery", "").await["came_back"].clone();
     assert_eq!(came_back().await, json!([]));
 
-    // The rows after a restore, once a site has brought the removals back.
+    // Simulates a restore from before the user was disabled, after a site has sent the recorded removals back.
     database::execute(dir.path(), "UPDATE users SET disabled_at_ms = NULL").await;
     assert_eq!(came_back().await[0]["kind"], "disabled user");
     ann.expect(303, "POST /recovery", "action=remove&id=bob@example.com").await;
@@ -164,12 +176,15 @@ async fn a_disabled_user_has_no_access_and_is_listed_if_a_restore_enables_the_us
 }
 
 #[apply(test_on_both)]
-async fn links_are_mailed_where_there_is_a_relay() {
-    let ((_dir, admin, ann), relay) = (start_with_ann().await, MockRelay::start().await);
-    let (anonymous, choose) =
-        (ConsoleClient::new(&admin), format!("password={PASSWORD}&repeated={PASSWORD}"));
+async fn invitation_and_reset_links_are_mailed_if_a_relay_is_set() {
+    let (_dir, admin, ann) = start_with_ann().await;
+    let relay = MockRelay::start().await;
+    let anonymous = ConsoleClient::new(&admin);
+    let password_form = format!("password={PASSWORD}&repeated={PASSWORD}");
     let invitation = |email| json!({ "email": email, "role": "viewer", "all_customers": true }).to_string();
+
     assert_eq!(ann.expect(201, "POST /api/v1/users", &invitation("bob@example.com")).await["mailed"], false);
+
     ann.expect(200, "PUT /api/v1/mail-relay", &relay.settings(RELAY_PASSWORD)).await;
     for subject in ["Your invitation to Quire", "Reset your Quire password"] {
         let link = ann.expect(200, "POST /api/v1/users/bob@example.com/link", "").await;
@@ -179,41 +194,45 @@ async fn links_are_mailed_where_there_is_a_relay() {
             mail.text().contains(subject) && mail.text().contains(link["link"].as_str().unwrap()),
             "{mail:?}"
         );
-        anonymous.expect(303, &post_to(&link), &choose).await;
+        anonymous.expect(303, &post_to(&link), &password_form).await;
     }
+
     let link = ann.expect(201, "POST /api/v1/users", &invitation("unknown@example.com")).await;
     assert!(link["mailed"] == false && link["mail_error"].is_string(), "{link}");
-    anonymous.expect(303, &post_to(&link), &choose).await;
+    anonymous.expect(303, &post_to(&link), &password_form).await;
     admin.stop().await;
 }
 
 #[apply(test_on_sqlite)]
-async fn a_user_is_told_by_mail_when_an_admin_turns_off_two_step_login() {
-    let ((dir, admin, ann), relay) = (start_with_ann().await, MockRelay::start().await);
+async fn user_gets_a_mail_when_an_admin_turns_off_two_step_login() {
+    let (dir, admin, ann) = start_with_ann().await;
+    let relay = MockRelay::start().await;
     for email in ["bob@example.com", "unknown@example.com"] {
         admin.add_user(email, AdminRole::Viewer, &[]).await;
     }
     ann.expect(200, "PUT /api/v1/mail-relay", &relay.settings(RELAY_PASSWORD)).await;
     let turn_on = async || database::execute(dir.path(), "UPDATE users SET totp_secret = x'01'").await;
-    let told = || {
+    let notices_to_bob = || {
         let mails = relay.mails.all().into_iter().filter(|mail| mail.recipients == ["bob@example.com"]);
         mails.filter(|mail| mail.text().contains("Two-step login was turned off")).count()
     };
-    let ways = [
+
+    let routes = [
         (303, "POST /users/bob@example.com/remove-totp"),
         (204, "DELETE /api/v1/users/bob@example.com/totp"),
     ];
-    for (count, (status, line)) in (1..).zip(ways) {
+    for (count, (status, line)) in (1..).zip(routes) {
         turn_on().await;
         // The second time, it is off already.
         for _ in 0..2 {
             ann.expect(status, line, "").await;
-            assert_eq!(told(), count, "{line}");
+            assert_eq!(notices_to_bob(), count, "{line}");
         }
     }
+
     turn_on().await;
     run_command(dir.path(), &["user", "reset", "bob@example.com", "--remove-totp"]).await;
-    assert_eq!(told(), 3);
+    assert_eq!(notices_to_bob(), 3);
 
     let refused = ann.send("POST /users/unknown@example.com/remove-totp", "").await;
     let root = ConsoleClient::new(&admin).with_token(&admin.add_token("root", AdminRole::Admin, &[]).await);

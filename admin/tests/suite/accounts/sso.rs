@@ -56,13 +56,16 @@ struct SsoWorld {
 impl SsoWorld {
     async fn new(settings: Value) -> Self {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (issuer, key) = (format!("http://{}", listener.local_addr().unwrap()), new_key());
+        let issuer = format!("http://{}", listener.local_addr().unwrap());
+        let key = new_key();
         let discovery = json!({
             "issuer": issuer, "authorization_endpoint": format!("{issuer}/authorize"), "token_endpoint": format!("{issuer}/token"),
             "jwks_uri": format!("{issuer}/keys"), "response_types_supported": ["code"], "subject_types_supported": ["public"],
             "id_token_signing_alg_values_supported": ["ES256"], "token_endpoint_auth_methods_supported": ["client_secret_post"],
         });
-        let [x, y] = [1..33, 33..65].map(|part| BASE64URL_NOPAD.encode(&key.public_key().as_ref()[part]));
+        let public_key = key.public_key().as_ref();
+        let x = BASE64URL_NOPAD.encode(&public_key[1..33]);
+        let y = BASE64URL_NOPAD.encode(&public_key[33..65]);
         let provider = Router::new()
             .route("/.well-known/openid-configuration", get(Json(discovery.clone())))
             .route("/other/.well-known/openid-configuration", get(Json(discovery)))
@@ -70,11 +73,14 @@ impl SsoWorld {
             .route("/keys", get(Json(json!({ "keys": [{ "kty": "EC", "crv": "P-256", "x": x, "y": y }] }))))
             .route("/token", post(exchange));
         tokio::spawn(async move { axum::serve(listener, provider).await });
+
         let dir = tempfile::tempdir().unwrap();
         let admin = AdminFixture::start(dir.path()).await;
         let anonymous = ConsoleClient::new(&admin);
         let root = anonymous.with_token(&admin.add_token("root", AdminRole::Admin, &[]).await);
         let world = SsoWorld { dir, admin, anonymous, root, issuer, key };
+
+        // Single sign-on is refused until there is an admin with a password.
         world.configure(409, &settings).await;
         world.admin.add_user("ann@example.com", AdminRole::Admin, &[]).await;
         world.configure(200, &settings).await;
@@ -89,24 +95,29 @@ impl SsoWorld {
 
     /// The request with which the browser returns from the provider.
     fn callback(&self, begun: &ConsoleReply, claims: &Value) -> String {
-        let url =
-            reqwest::Url::parse(begun.headers["refresh"].to_str().unwrap().strip_prefix("0; url=").unwrap())
-                .unwrap();
-        let (asked, seconds): (HashMap<_, _>, _) = (url.query_pairs().collect(), now().0 / 1000);
-        let usual = json!({ "iss": self.issuer, "aud": "quire", "iat": seconds, "exp": seconds + 600, "nonce": asked["nonce"] });
-        let signed = [r#"{"alg":"ES256"}"#, &merged(usual, claims)]
+        let refresh = begun.headers["refresh"].to_str().unwrap();
+        let url = reqwest::Url::parse(refresh.strip_prefix("0; url=").unwrap()).unwrap();
+        let query: HashMap<_, _> = url.query_pairs().collect();
+
+        let seconds = now().0 / 1000;
+        let standard_claims = json!({ "iss": self.issuer, "aud": "quire", "iat": seconds, "exp": seconds + 600, "nonce": query["nonce"] });
+
+        let signed = [r#"{"alg":"ES256"}"#, &merged(standard_claims, claims)]
             .map(|part| BASE64URL_NOPAD.encode(part.as_bytes()))
             .join(".");
         let signature =
             BASE64URL_NOPAD.encode(self.key.sign(&SystemRandom::new(), signed.as_bytes()).unwrap().as_ref());
-        format!("GET /login/sso/callback?state={}&code={signed}.{signature}", asked["state"])
+
+        format!("GET /login/sso/callback?state={}&code={signed}.{signature}", query["state"])
     }
 
-    /// Sends a form, and returns from the provider. Gives the new session, or the page of the refusal.
-    async fn through(
+    /// Sends a form that redirects to the provider, and returns from it with `claims`. The result is the new session,
+    /// or the page of the refusal.
+    async fn via_provider(
         &self,
         client: &ConsoleClient,
-        (line, body): (&str, &str),
+        line: &str,
+        body: &str,
         claims: Value,
     ) -> Result<ConsoleClient, String> {
         let begun = client.send(line, body).await;
@@ -119,7 +130,7 @@ impl SsoWorld {
     }
 
     async fn log_in(&self, claims: Value) -> Result<ConsoleClient, String> {
-        self.through(&self.anonymous, ("POST /login/sso", ""), claims).await
+        self.via_provider(&self.anonymous, "POST /login/sso", "", claims).await
     }
 
     async fn assert_refused(&self, claims: Value, why: &str) {
@@ -139,18 +150,21 @@ async fn name_and_role(client: &ConsoleClient) -> Value {
 }
 
 #[apply(test_on_both)]
-async fn the_role_follows_the_claim_and_the_user_the_subject() {
+async fn role_follows_the_role_claim_and_the_subject_identifies_the_user() {
     let world =
         SsoWorld::new(json!({ "role_claim": "roles", "admin_value": "Quire.Admin", "add_users": true }))
             .await;
+
     world
         .assert_refused(json!({ "sub": "1", "email": "bob@example.com", "roles": ["admin"] }), "has no role")
         .await;
+
     let claims =
         json!({ "sub": "1", "preferred_username": "bob@example.com", "roles": ["viewer", "Quire.Admin"] });
     let bob = world.log_in(claims.clone()).await.unwrap();
     assert_eq!(name_and_role(&bob).await, json!(["bob@example.com", "admin"]));
     bob.expect(409, "DELETE /api/v1/users/ann@example.com", "").await;
+
     for email in ["ann@example.com", "bob@example.com"] {
         world
             .assert_refused(
@@ -159,10 +173,13 @@ async fn the_role_follows_the_claim_and_the_user_the_subject() {
             )
             .await;
     }
+
     world.log_in(json!({ "sub": "1", "email": "ann@example.com", "roles": "operator" })).await.unwrap();
     assert_eq!(name_and_role(&bob).await, json!(["bob@example.com", "operator"]));
+
     world.assert_refused(json!({ "sub": "1" }), "has no role").await;
     bob.expect(401, "GET /api/v1/me", "").await;
+
     world.root.expect(200, "PATCH /api/v1/users/bob@example.com", r#"{"disabled": true}"#).await;
     world.assert_refused(claims, "is disabled").await;
     world.admin.stop().await;
@@ -171,8 +188,9 @@ async fn the_role_follows_the_claim_and_the_user_the_subject() {
 #[apply(test_on_both)]
 async fn without_a_role_claim_only_invited_and_connected_users_log_in() {
     let world = SsoWorld::new(json!({})).await;
-    let (anonymous, bob) =
-        (&world.anonymous, json!({ "sub": "1", "email": "Bob@example.com", "email_verified": true }));
+    let anonymous = &world.anonymous;
+    let bob = json!({ "sub": "1", "email": "Bob@example.com", "email_verified": true });
+
     world.assert_refused(bob.clone(), "not connected").await;
     world.invite("bob@example.com").await;
     world.assert_refused(json!({ "sub": "1", "email": "bob@example.com" }), "not connected").await;
@@ -180,11 +198,12 @@ async fn without_a_role_claim_only_invited_and_connected_users_log_in() {
     assert_eq!(name_and_role(&bob).await, json!(["bob@example.com", "operator"]));
 
     let link = post_to(&world.invite("cy@example.com").await).replace("POST /welcome/", "link=");
-    let taken = world.through(anonymous, ("POST /login/sso", &link), json!({ "sub": "1" })).await;
+    let taken = world.via_provider(anonymous, "POST /login/sso", &link, json!({ "sub": "1" })).await;
     assert!(taken.is_err_and(|page| page.contains("another user")));
-    let cy = world.through(anonymous, ("POST /login/sso", &link), json!({ "sub": "2" })).await.unwrap();
+    let cy = world.via_provider(anonymous, "POST /login/sso", &link, json!({ "sub": "2" })).await.unwrap();
     assert_eq!(name_and_role(&cy).await, json!(["cy@example.com", "operator"]));
     anonymous.expect(404, "POST /login/sso", &link).await;
+
     let reset = world.root.expect(200, "POST /api/v1/users/cy@example.com/link", "").await;
     anonymous.expect(303, &post_to(&reset), &format!("password={PASSWORD}&repeated={PASSWORD}")).await;
     world.assert_refused(json!({ "sub": "2" }), "not connected").await;
@@ -194,18 +213,18 @@ async fn without_a_role_claim_only_invited_and_connected_users_log_in() {
     for (email, status) in [("di@example.com", 403), ("ann@example.com", 303)] {
         let user = anonymous.log_in(email).await;
         user.expect(303, "POST /account/sso", "current=guessing").await;
-        world
-            .through(&user, ("POST /account/sso", &format!("current={PASSWORD}")), json!({ "sub": email }))
-            .await
-            .unwrap();
+        let password = format!("current={PASSWORD}");
+        world.via_provider(&user, "POST /account/sso", &password, json!({ "sub": email })).await.unwrap();
         assert_eq!(
             name_and_role(&world.log_in(json!({ "sub": email })).await.unwrap()).await,
             json!([email, "admin"])
         );
         anonymous.expect(status, "POST /login", &format!("email={email}&password={PASSWORD}")).await;
     }
+
     world.configure(200, &json!({ "role_claim": "roles", "client_secret": null })).await;
     world.assert_refused(json!({ "sub": "ann@example.com", "roles": "viewer" }), "last admin").await;
+
     world.root.expect(204, "DELETE /api/v1/sso", "").await;
     bob.expect(401, "GET /api/v1/me", "").await;
     anonymous.expect(409, "POST /login/sso", "").await;
@@ -215,10 +234,9 @@ async fn without_a_role_claim_only_invited_and_connected_users_log_in() {
 #[apply(test_on_both)]
 async fn wrong_tokens_callbacks_and_settings_are_refused() {
     let mut world = SsoWorld::new(json!({ "role_claim": "roles", "add_users": true })).await;
-    let (good, other) = (
-        json!({ "sub": "1", "email": "bob@example.com", "roles": "viewer" }),
-        format!("{}/other", world.issuer),
-    );
+    let good = json!({ "sub": "1", "email": "bob@example.com", "roles": "viewer" });
+    let other = format!("{}/other", world.issuer);
+
     for wrong in [
         json!({ "aud": "other" }),
         json!({ "iss": other }),
@@ -228,10 +246,9 @@ async fn wrong_tokens_callbacks_and_settings_are_refused() {
     ] {
         world.assert_refused(merged(good.clone(), &wrong).parse().unwrap(), "is not valid").await;
     }
-    let (begun, another) = (
-        world.anonymous.send("POST /login/sso", "to=/usage").await,
-        world.anonymous.send("POST /login/sso", "").await,
-    );
+
+    let begun = world.anonymous.send("POST /login/sso", "to=/usage").await;
+    let another = world.anonymous.send("POST /login/sso", "").await;
     let callback = world.callback(&begun, &good);
     for cookie in ["", "quire_admin_sso=AAAA", &another.cookies()] {
         let reply = world.anonymous.with("cookie", cookie).send(&callback, "").await;
@@ -241,6 +258,7 @@ async fn wrong_tokens_callbacks_and_settings_are_refused() {
         world.anonymous.with("cookie", &begun.cookies()).send(&callback, "").await.headers["location"],
         "/usage"
     );
+
     world.key = new_key();
     world.assert_refused(good.clone(), "is not valid").await;
 
@@ -255,8 +273,10 @@ async fn wrong_tokens_callbacks_and_settings_are_refused() {
         let refusal = world.configure(status, &settings).await.to_string();
         assert!(refusal.contains(why), "{refusal}");
     }
+
     world.configure(200, &json!({ "client_secret": "expired" })).await;
     world.assert_refused(good, "invalid_client: … is wrong").await;
+
     world.configure(200, &json!({})).await;
     for line in ["GET /sso", "GET /api/v1/sso", "GET /audit.csv"] {
         let text = world.root.send(line, "").await.text;
@@ -266,7 +286,7 @@ async fn wrong_tokens_callbacks_and_settings_are_refused() {
 }
 
 #[apply(test_on_both)]
-async fn the_tokens_of_auth0_keycloak_and_entra_are_understood() {
+async fn id_tokens_of_auth0_keycloak_and_entra_are_understood() {
     let world = SsoWorld::new(json!({})).await;
     let auth0 = json!({ "https://example.com/roles": ["viewer"], "updated_at": "2026-05-31T08:00:00.123Z", "address": "Berlin" });
     for (claim, claims, role) in [
@@ -288,6 +308,7 @@ async fn the_tokens_of_auth0_keycloak_and_entra_are_understood() {
         let bob = world.log_in(claims.parse().unwrap()).await.unwrap();
         assert_eq!(name_and_role(&bob).await, json!(["bob@example.com", role]), "{claim}");
     }
+
     let bob = world.log_in(json!({ "sub": "1", "groups": ["admin"] })).await.unwrap();
     for overage in [
         json!({ "sub": "1", "_claim_names": { "groups": "src1" } }),
@@ -299,8 +320,8 @@ async fn the_tokens_of_auth0_keycloak_and_entra_are_understood() {
 
     let begun = world.anonymous.send("POST /login/sso", "").await;
     let callback = world.callback(&begun, &json!({ "sub": "1", "groups": ["admin"] }));
-    let [signed, unsigned] =
-        [r#"{"alg":"ES256"}"#, r#"{"alg":"none"}"#].map(|header| BASE64URL_NOPAD.encode(header.as_bytes()));
+    let signed = BASE64URL_NOPAD.encode(br#"{"alg":"ES256"}"#);
+    let unsigned = BASE64URL_NOPAD.encode(br#"{"alg":"none"}"#);
     let bare = format!("{}.", callback.rsplit_once('.').unwrap().0);
     for line in [bare.replace(&signed, &unsigned), bare] {
         let reply = world.anonymous.with("cookie", &begun.cookies()).send(&line, "").await;
@@ -310,7 +331,7 @@ async fn the_tokens_of_auth0_keycloak_and_entra_are_understood() {
 }
 
 #[apply(test_on_both)]
-async fn a_token_is_suspended_while_its_owner_stays_away_from_the_provider() {
+async fn token_is_suspended_when_its_sso_owner_has_not_logged_in_for_30_days() {
     let world = SsoWorld::new(json!({ "role_claim": "roles", "add_users": true })).await;
     let claims = json!({ "sub": "1", "email": "bob@example.com", "roles": "admin" });
     let token_of = async |owner: &ConsoleClient| {
@@ -326,16 +347,18 @@ async fn a_token_is_suspended_while_its_owner_stays_away_from_the_provider() {
     let bobs = token_of(&world.log_in(claims.clone()).await.unwrap()).await;
     let derived = token_of(&bobs).await;
     let anns = token_of(&world.anonymous.log_in("ann@example.com").await).await;
-    // 29 days, and then 31.
-    for (earlier, status) in [
+
+    // The last login was 29 days ago, and then 31.
+    for (backdate, status) in [
         ("UPDATE users SET last_login_ms = last_login_ms - 2505600000", 200),
         ("UPDATE users SET last_login_ms = last_login_ms - 172800000", 401),
     ] {
-        database::execute(world.dir.path(), earlier).await;
+        database::execute(world.dir.path(), backdate).await;
         bobs.expect(status, "GET /api/v1/sites", "").await;
         derived.expect(status, "GET /api/v1/sites", "").await;
         anns.expect(200, "GET /api/v1/sites", "").await;
     }
+
     world.log_in(claims).await.unwrap();
     bobs.expect(200, "GET /api/v1/sites", "").await;
     world.admin.stop().await;

@@ -23,6 +23,7 @@ async fn stored_audit_entries_are_shown_without_ids_and_in_the_dealers_zone() {
     let (_world, admin, client) = start().await;
     let company = r#"{"company": "Copy", "public_address": "127.0.0.1:8443", "time_zone": "Asia/Tokyo"}"#;
     client.expect(200, "PUT /api/v1/company", company).await;
+
     for (action, stored, shown) in [
         ("meter.type", "device one on 2023-12-28: total 5", "ONE on 28 Dec 2023: total 5"),
         ("check.accept", "device two: reset", "TWO: Counter reset"),
@@ -47,6 +48,7 @@ async fn stored_audit_entries_are_shown_without_ids_and_in_the_dealers_zone() {
             stored
         );
     }
+
     client.expect(201, "POST /api/v1/billing/devices", r#"{"site": "acme", "serial": "XK-7"}"#).await;
     client
         .expect(201, "POST /api/v1/billing/meters", r#"{"site": "acme", "device": "XK-7", "total": 9}"#)
@@ -60,6 +62,7 @@ async fn stored_audit_entries_are_shown_without_ids_and_in_the_dealers_zone() {
 async fn selected_findings_are_accepted_together() {
     let (_world, admin, client) = start().await;
     assert!(client.send("GET /usage/checks", "").await.text.contains(r#"value="missing/one/acme""#));
+
     for (body, status, open) in [
         ("finding=missing/one/acme&finding=wrong", 400, ">2 open findings"),
         ("finding=missing/one/acme&finding=missing/two/acme", 303, ">0 open findings"),
@@ -72,7 +75,7 @@ async fn selected_findings_are_accepted_together() {
 }
 
 #[apply(test_on_both)]
-async fn pages_of_a_month_share_one_date_format_and_lead_to_any_other_month() {
+async fn month_pages_share_one_date_format_and_link_to_other_months() {
     let (_world, admin, client) = start().await;
     for path in ["/usage", "/usage/month-end", "/usage/statement"] {
         let page = client.send(&format!("GET {path}?month=2023-12"), "").await.text;
@@ -81,6 +84,7 @@ async fn pages_of_a_month_share_one_date_format_and_lead_to_any_other_month() {
         }
         assert_eq!(client.send(&format!("GET {path}?month=2999-01"), "").await.status, 200, "{path}");
     }
+
     let file = client.send("GET /usage/month-end?month=2023-12&format=csv", "").await.text;
     assert!(file.contains("1 to 31 December 2023"), "{file}");
     admin.stop().await;

@@ -8,13 +8,14 @@ use super::{DeliveryWorld, EPOCH, LOCATION, SERIAL};
 use crate::site::{database, now};
 
 #[apply(test_on_both)]
-async fn an_alert_goes_once_to_the_destinations_of_its_customer() {
+async fn alert_is_sent_once_to_each_destination_of_its_customer() {
     let mut world = DeliveryWorld::new().await;
     world.set_relay().await;
     world.add(&world.hook.destination("Tickets", r#""all_customers": true"#)).await;
     world.add(&world.hook.destination("Elsewhere", r#""customers": ["Other"]"#)).await;
     let desk = r#"{"name": "Desk", "mail": ["a@example.com; b@example.com"], "customers": ["acme"], "cleared": false}"#;
     world.add(desk).await;
+
     let alert = world.raise("a1").await;
     world.report_alert(alert.clone()).await;
     let opened = world.hook.requests.wait_for(1).await[0].json();
@@ -27,11 +28,13 @@ async fn an_alert_goes_once_to_the_destinations_of_its_customer() {
     ] {
         assert_eq!(opened[key], value, "{opened}");
     }
+
     let mail = world.relay.mails.wait_for(1).await.remove(0);
     assert_eq!(mail.recipients, ["a@example.com", "b@example.com"]);
     for text in ["Subject: [Quire] Open: low toner at Acme, Berlin", LOCATION, "/sites/Berlin/devices/d1"] {
         assert!(mail.text().contains(text), "{text} is not in {}", mail.text());
     }
+
     world
         .report_alert(AlertNews { open: false, cleared_at_ms: now().0, why: "replaced".to_owned(), ..alert })
         .await;
@@ -46,9 +49,10 @@ async fn an_alert_goes_once_to_the_destinations_of_its_customer() {
 }
 
 #[apply(test_on_both)]
-async fn a_failed_message_is_repeated_under_its_id_and_given_up_in_the_end() {
+async fn failed_message_is_retried_with_the_same_id_and_finally_given_up() {
     let mut world = DeliveryWorld::new().await;
     world.add(&world.hook.destination("Tickets", r#""all_customers": true"#)).await;
+
     world.hook.answer_with(503);
     world.raise("a1").await;
     let log = world.log_when("", |log| log.first().is_some_and(|line| line["attempts"] == 1)).await;
@@ -56,6 +60,7 @@ async fn a_failed_message_is_repeated_under_its_id_and_given_up_in_the_end() {
     assert!(
         log[0]["state"] == "pending" && log[0]["next_attempt_at"].as_str() > log[0]["queued_at"].as_str()
     );
+
     assert!(world.admin.get("/metrics").await.contains("\nquire_admin_destinations_failing 1"));
     let page = world.root.send("GET /notifications/log?q=toner", "").await.text;
     assert!(page.contains("The receiver answered 503") && page.contains("Send again"), "{page}");
@@ -64,6 +69,7 @@ async fn a_failed_message_is_repeated_under_its_id_and_given_up_in_the_end() {
     world.skip_waiting().await;
     world.log_when("state=failed", |log| log.len() == 1).await;
     assert!(world.admin.get("/metrics").await.contains("\nquire_admin_deliveries_given_up 1"));
+
     world.hook.answer_with(204);
     assert_eq!(world.root.expect(200, "POST /api/v1/destinations/Tickets/retry", "").await["queued"], 1);
     let log = world.log_when("state=sent", |log| log.len() == 1).await;
@@ -74,13 +80,14 @@ async fn a_failed_message_is_repeated_under_its_id_and_given_up_in_the_end() {
 }
 
 #[apply(test_on_both)]
-async fn a_digest_waits_for_its_hour_and_honours_a_later_mask() {
+async fn digest_waits_for_its_hour_and_honours_a_later_privacy_mask() {
     let mut world = DeliveryWorld::new().await;
     world.set_relay().await;
     let hour = (now().0 / 3_600_000 + 12) % 24;
     let daily = format!(r#""all_customers": true, "digest_hour": {hour}"#);
     world.add(&world.hook.destination("Tickets", &daily)).await;
     world.add(&format!(r#"{{"name": "Desk", "mail": ["a@example.com"], {daily}}}"#)).await;
+
     world.raise("a1").await;
     world.raise("a2").await;
     let log = world.log_when("", |log| log.iter().all(|line| line["next_attempt_at"].is_string())).await;
@@ -93,12 +100,14 @@ async fn a_digest_waits_for_its_hour_and_honours_a_later_mask() {
 
     let from_site::What::Hello(hello) = world.cluster.hello(1) else { unreachable!() };
     let mut link = world.cluster.link(world.admin.listen, 1).await;
-    let locations = 2;
-    link.send(EPOCH + 1, from_site::What::Hello(Hello { mask: locations, ..hello })).await;
+    let mask_locations = 2;
+    link.send(EPOCH + 1, from_site::What::Hello(Hello { mask: mask_locations, ..hello })).await;
     assert!(matches!(link.next().await, Some(to_site::What::Welcome(_))));
+
     world.skip_waiting().await;
     world.log_when("state=sent", |log| log.len() == 4).await;
-    let (requests, mails) = (world.hook.requests.all(), world.relay.mails.all());
+    let requests = world.hook.requests.all();
+    let mails = world.relay.mails.all();
     assert_eq!((requests.len(), mails.len()), (1, 1));
     assert_eq!(requests[0].json()["alerts"].as_array().unwrap().len(), 2);
     assert!(mails[0].text().contains("Daily digest of alerts: 2 opened, 0 cleared"), "{}", mails[0].text());
@@ -113,28 +122,33 @@ async fn nothing_is_sent_about_a_site_that_moved_to_another_customer() {
     let mut world = DeliveryWorld::new().await;
     let daily = format!(r#""customers": ["Acme"], "digest_hour": {}"#, (now().0 / 3_600_000 + 12) % 24);
     world.add(&world.hook.destination("Tickets", &daily)).await;
+
     world.raise("a1").await;
     world.root.expect(200, "PATCH /api/v1/sites/Berlin", r#"{"customer": "Other"}"#).await;
     world.root.expect(200, "PATCH /api/v1/destinations/Tickets", r#"{"digest": false}"#).await;
+
     world.log_when("state=failed", |log| log.len() == 1).await;
     assert!(world.hook.requests.all().is_empty());
     world.admin.stop().await;
 }
 
 #[apply(test_on_both)]
-async fn the_queue_and_the_log_are_bounded() {
+async fn delivery_queue_and_log_are_bounded() {
     let world = DeliveryWorld::new().await;
     world.add(&world.hook.destination("Tickets", r#""all_customers": true"#)).await;
     world.admin.stop().await;
+
     let fill = "INSERT INTO deliveries (destination, event, kind, at_ms, queued_at_ms, due_ms, state)
         WITH RECURSIVE n (n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM n WHERE n < 20003)
         SELECT d.id, CAST(n AS TEXT), 'open', 1, 1, 9000000000000, CASE WHEN n <= 10000 THEN 'sent' ELSE 'pending' END
         FROM n, destinations d ORDER BY n.n";
     database::execute(world.dir.path(), fill).await;
+
     let admin = crate::site::AdminFixture::start(world.dir.path()).await;
     let token = admin.add_token("again", quire_admin::store::accounts::AdminRole::Admin, &[]).await;
     let root = crate::site::http::ConsoleClient::new(&admin).with_token(&token);
     let world = DeliveryWorld { admin, root, ..world };
+
     let dropped = world.log_when("state=failed", |log| !log.is_empty()).await;
     assert_eq!(
         (dropped.len(), &dropped[0]["error"], &dropped[0]["id"]),

@@ -27,20 +27,24 @@ fn csv_in_layout() -> String {
 fn assert_workbook_in_layout(bytes: &[u8]) {
     let mut workbook = Xlsx::new(Cursor::new(bytes)).unwrap();
     assert!(workbook.worksheet_formula("Usage").unwrap().is_empty());
+
     let sheet = workbook.worksheet_range("Usage").unwrap();
     let rows: Vec<&[Data]> = sheet.rows().collect();
     assert_eq!((rows.len(), &rows[0][0]), (2, &"=No.".into()));
     assert_eq!(rows[1][..3], [SERIAL.into(), Data::Float(250.0), LOCATION.into()]);
+
     let Data::DateTime(day) = &rows[1][4] else { panic!("no date: {:?}", rows[1][4]) };
-    let (year, number, day, ..) = day.to_ymd_hms_milli();
-    assert_eq!((format!("{year}-{number:02}"), day), (month(), 1));
+    let (year, month_number, day, ..) = day.to_ymd_hms_milli();
+    assert_eq!((format!("{year}-{month_number:02}"), day), (month(), 1));
 }
 
 #[apply(test_on_both)]
-async fn a_download_has_the_columns_of_its_layout_and_no_formulas() {
+async fn usage_download_has_the_columns_of_its_layout_and_no_formulas() {
     let mut world = DeliveryWorld::new().await;
     world.read(1250).await;
-    let (root, export) = (&world.root, format!("GET /api/v1/usage/export?month={}", month()));
+    let root = &world.root;
+    let export = format!("GET /api/v1/usage/export?month={}", month());
+
     root.expect(201, "POST /api/v1/layouts", LAYOUT).await;
     root.expect(409, "POST /api/v1/layouts", LAYOUT).await;
     let unknown =
@@ -49,6 +53,7 @@ async fn a_download_has_the_columns_of_its_layout_and_no_formulas() {
         unknown["error"].as_str().unwrap().starts_with("column 1: `price` is not one of site,"),
         "{unknown}"
     );
+
     assert_eq!(root.send(&format!("{export}&layout=books"), "").await.text, csv_in_layout());
     assert!(
         root.send(&format!("{export}&layout=books&delimiter=tab"), "")
@@ -56,12 +61,14 @@ async fn a_download_has_the_columns_of_its_layout_and_no_formulas() {
             .text
             .starts_with("'=No.\tPages\t")
     );
+
     let workbook = root.open(&format!("{export}&layout=books&format=xlsx&customer=Acme"), "").await;
     assert_eq!(
         workbook.headers()["content-disposition"],
         format!("attachment; filename=\"usage-acme-{}.xlsx\"", month())
     );
     assert_workbook_in_layout(&workbook.bytes().await.unwrap());
+
     let standard = root.send(&export, "").await.text;
     assert!(
         standard.starts_with("site,serial,vendor,model,name,location,asset,total,mono,color,"),
@@ -71,6 +78,7 @@ async fn a_download_has_the_columns_of_its_layout_and_no_formulas() {
         standard.contains(&format!("\nBerlin,{SERIAL},,LaserJet; M605,,'{LOCATION},,250,")),
         "{standard}"
     );
+
     for wrong in ["format=pdf", "delimiter=x", "costumer=Acme"] {
         root.expect(400, &format!("{export}&{wrong}"), "").await;
     }
@@ -84,12 +92,14 @@ async fn a_download_has_the_columns_of_its_layout_and_no_formulas() {
         acme.send("POST /exports/new-layout", &format!("{form}&more=true")).await.text.contains("Column 6")
     );
     acme.expect(303, "POST /exports/new-layout", &form).await;
+
     let download =
         format!("GET /exports/usage?month={}&customer=&managed=&layout=Own&format=csv&delimiter=", month());
     assert_eq!(
         acme.with("accept", "text/html").open(&download, "").await.bytes().await.unwrap(),
         format!("\u{feff}Pages|serial\n250|{SERIAL}\n")
     );
+
     let for_all =
         world.hook.destination("Books", r#""all_customers": true, "sends": "bills", "layout": "Own""#);
     root.expect(400, "POST /api/v1/destinations", &for_all).await;
@@ -97,7 +107,7 @@ async fn a_download_has_the_columns_of_its_layout_and_no_formulas() {
 }
 
 #[apply(test_on_both)]
-async fn a_period_is_delivered_once_when_it_becomes_final() {
+async fn period_is_delivered_once_when_it_becomes_final() {
     let mut world = DeliveryWorld::new().await;
     world.read(1250).await;
     world.set_relay().await;
@@ -109,11 +119,13 @@ async fn a_period_is_delivered_once_when_it_becomes_final() {
     world.add(&format!(r#"{{"name": "Clerk", "mail": ["c@example.com"], "customers": ["Acme"], "format": "xlsx", {bills}}}"#)).await;
     world.root.expect(409, "DELETE /api/v1/layouts/Books", "").await;
     assert!(world.log_when("", |_| true).await.is_empty());
+
     for _ in 0..4 {
         finalize_month(&world.admin.store, Millis(now().0 + 45 * 86_400_000)).await.unwrap();
     }
     let log = world.log_when("", |log| log.iter().all(|line| line["state"] == "sent")).await;
-    let (requests, mails) = (world.hook.requests.all(), world.relay.mails.all());
+    let requests = world.hook.requests.all();
+    let mails = world.relay.mails.all();
     assert_eq!((log.len(), requests.len(), mails.len()), (2, 1, 1), "{log:?}");
     assert_eq!(String::from_utf8_lossy(requests[0].verified()), csv_in_layout());
     assert_eq!((requests[0].header("quire-event"), requests[0].header("quire-customer")), ("bill", "Acme"));
@@ -132,9 +144,9 @@ async fn a_period_is_delivered_once_when_it_becomes_final() {
     world.admin.stop().await;
 }
 
-/// Each world stands for one restore of the same backup.
+/// Each pass of the loop simulates one restore of the same backup.
 #[apply(test_on_both)]
-async fn a_bill_keeps_its_id_only_with_the_same_figures() {
+async fn resent_bill_keeps_its_message_id_only_if_its_figures_are_the_same() {
     let mut ids = Vec::new();
     for total in [1250, 1250, 1300] {
         let mut world = DeliveryWorld::new().await;
@@ -143,9 +155,11 @@ async fn a_bill_keeps_its_id_only_with_the_same_figures() {
         world
             .add(r#"{"name": "Clerk", "mail": ["c@example.com"], "all_customers": true, "sends": "bills"}"#)
             .await;
+
         let restored =
             "UPDATE destinations SET id = 'same'; UPDATE recovery SET noticed_at_ms = 9000000000000";
         database::execute(world.dir.path(), restored).await;
+
         for _ in 0..2 {
             finalize_month(&world.admin.store, Millis(now().0 + 45 * 86_400_000)).await.unwrap();
         }
@@ -154,5 +168,6 @@ async fn a_bill_keeps_its_id_only_with_the_same_figures() {
         ids.push(mail.lines().find(|line| line.starts_with("Message-ID:")).unwrap().to_owned());
         world.admin.stop().await;
     }
+
     assert!(ids[0] == ids[1] && ids[1] != ids[2], "{ids:?}");
 }

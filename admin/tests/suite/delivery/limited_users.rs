@@ -1,4 +1,4 @@
-//! What users of only some customers can send through the dealer's relay, and into the dealer's systems.
+//! Limits on what users of only some customers can send through the dealer's relay and into the dealer's systems.
 
 use quire_admin::billing::bills::finalize_month;
 use quire_admin::store::accounts::AdminRole;
@@ -13,21 +13,22 @@ const PACKING_MAIL: &str = r#"{"supplies": [{"site": "Berlin", "device": "d1", "
 
 /// The JSON of a destination of Acme with this many recipients.
 fn mailbox(name: &str, recipients: usize, sends: &str) -> String {
-    let mail: Vec<String> = (0..recipients).map(|at| format!("desk{at}@example.com")).collect();
+    let mail: Vec<String> = (0..recipients).map(|n| format!("desk{n}@example.com")).collect();
     json!({"name": name, "mail": mail, "customers": ["Acme"], "sends": sends}).to_string()
 }
 
 #[apply(test_on_both)]
-async fn all_mail_that_a_customers_users_ask_for_shares_one_quota() {
+async fn all_mail_requested_by_a_customers_users_shares_one_quota() {
     let world = DeliveryWorld::new().await;
     world.set_relay().await;
     refresh_supplies(&world.admin.store, now()).await.unwrap();
-    world.add_machine("Berlin", "FIRST-001", 20, [700, 300]).await;
+    world.add_machine("Berlin", "FIRST-001", 20, 700, 300).await;
     finalize_month(&world.admin.store, now()).await.unwrap();
     world.root.expect(201, "POST /api/v1/sites", r#"{"site": "Rome", "customer": "Acme"}"#).await;
     world.add(&mailbox("Desk", 16, "meters")).await;
-    let (admin, operator) =
-        (world.client(AdminRole::Admin, "Acme").await, world.client(AdminRole::Operator, "Acme").await);
+    let admin = world.client(AdminRole::Admin, "Acme").await;
+    let operator = world.client(AdminRole::Operator, "Acme").await;
+
     for _ in 0..3 {
         admin.expect(200, "POST /api/v1/destinations/Desk/test", "").await;
     }
@@ -51,19 +52,21 @@ async fn all_mail_that_a_customers_users_ask_for_shares_one_quota() {
     let invitation = r#"{"email": "cy@example.com", "role": "viewer", "customers": ["Other"]}"#;
     let other = world.client(AdminRole::Admin, "Other").await;
     assert_eq!(other.expect(201, "POST /api/v1/users", invitation).await["mailed"], true);
+
     database::execute(world.dir.path(), "UPDATE mail_counts SET day = day - 1").await;
     operator.expect(200, PACKING_LIST, PACKING_MAIL).await;
     world.admin.stop().await;
 }
 
 #[apply(test_on_both)]
-async fn a_customers_own_destination_waits_for_the_next_day_and_the_dealers_does_not() {
+async fn exhausted_mail_quota_delays_the_customers_destination_but_not_the_dealers() {
     let mut world = DeliveryWorld::new().await;
     world.set_relay().await;
     let admin = world.client(AdminRole::Admin, "Acme").await;
     admin.expect(201, "POST /api/v1/destinations", &mailbox("Own", 2, "alerts")).await;
     assert_eq!(admin.expect(200, "POST /api/v1/destinations/Own/test", "").await["state"], "sent");
     world.add(&mailbox("Service", 1, "alerts")).await;
+
     database::execute(world.dir.path(), "UPDATE mail_counts SET mails = 499 WHERE quota = 'automatic'").await;
     world.raise("supply/1").await;
     let log = world.log_when("", |log| log.len() == 3 && log.iter().all(|line| line["attempts"] == 1)).await;
@@ -78,10 +81,11 @@ async fn a_customers_own_destination_waits_for_the_next_day_and_the_dealers_does
 }
 
 #[apply(test_on_both)]
-async fn a_mailed_link_has_the_servers_own_host() {
+async fn mailed_link_ignores_the_forwarded_host() {
     let world = DeliveryWorld::new().await;
     world.set_relay().await;
     world.admin.add_site("Rome").await;
+
     let proxied = world.root.with("x-forwarded-host", "other.example");
     for (line, body) in [
         ("POST /api/v1/users", r#"{"email": "bob@example.com", "role": "viewer", "all_customers": true}"#),
@@ -96,10 +100,10 @@ async fn a_mailed_link_has_the_servers_own_host() {
 }
 
 #[apply(test_on_both)]
-async fn a_customers_users_do_not_decide_what_the_dealers_destinations_get() {
+async fn customers_users_cannot_change_what_the_dealers_destinations_get() {
     let world = DeliveryWorld::new().await;
-    let (admin, operator) =
-        (world.client(AdminRole::Admin, "Acme").await, world.client(AdminRole::Operator, "Acme").await);
+    let admin = world.client(AdminRole::Admin, "Acme").await;
+    let operator = world.client(AdminRole::Operator, "Acme").await;
     for name in ["ERP", "Own"] {
         let layout = json!({"name": name, "customer": "Acme", "columns": [{"column": "serial"}]});
         operator.expect(201, "POST /api/v1/layouts", &layout.to_string()).await;
@@ -111,7 +115,9 @@ async fn a_customers_users_do_not_decide_what_the_dealers_destinations_get() {
         .await;
     world.add(&world.hook.destination("Hook", r#""sends": "bills", "customers": ["Acme"]"#)).await;
     admin.expect(201, "POST /api/v1/destinations", &mailbox("Books", 1, "bills")).await;
-    let (own, columns) = (r#"{"layout": "Own"}"#, r#"{"columns": [{"column": "model"}]}"#);
+
+    let own = r#"{"layout": "Own"}"#;
+    let columns = r#"{"columns": [{"column": "model"}]}"#;
     for (client, status, line, body) in [
         (&operator, 403, "PATCH /api/v1/layouts/ERP", columns),
         (&admin, 403, "PATCH /api/v1/destinations/Hook", own),

@@ -1,4 +1,4 @@
-//! Meter requests, from the mail to the typed meter, and the ways in which a link ends.
+//! Meter requests, from the mail to the typed meter, and what invalidates their links.
 
 use std::path::Path;
 
@@ -14,11 +14,12 @@ use crate::site::{AdminFixture, database, now};
 const REQUEST: &str = "POST /api/v1/meter-requests";
 
 /// A world in which two machines lack a meter, and their ids.
-async fn two_unread() -> (DeliveryWorld, [String; 2]) {
+async fn world_with_two_unread_machines() -> (DeliveryWorld, [String; 2]) {
     let world = DeliveryWorld::new().await;
-    let first = world.add_machine("Berlin", "FIRST-001", 20, [700, 300]).await;
-    let second = world.add_machine("Berlin", "SECOND-02", 20, [70, 30]).await;
+    let first = world.add_machine("Berlin", "FIRST-001", 20, 700, 300).await;
+    let second = world.add_machine("Berlin", "SECOND-02", 20, 70, 30).await;
     finalize_month(&world.admin.store, now()).await.unwrap();
+
     world.root.expect(409, REQUEST, "{}").await;
     world.set_relay().await;
     assert_eq!(world.root.expect(200, REQUEST, "{}").await["sites_without_contact"], json!(["Berlin"]));
@@ -26,22 +27,22 @@ async fn two_unread() -> (DeliveryWorld, [String; 2]) {
     (world, [first, second])
 }
 
-/// The text of the mail with this number, and the path of its link.
+/// Waits for the mail with this number, counted from 1. Returns its text and the path of its link.
 async fn mail(world: &DeliveryWorld, number: usize) -> (String, String) {
     let text = world.relay.mails.wait_for(number).await[number - 1].text();
     let path = text[text.find("/meters/").unwrap()..].lines().next().unwrap().to_owned();
     (text, path)
 }
 
-async fn newest_when(world: &DeliveryWorld, is_reached: impl Fn(&Value) -> bool) {
-    let look =
+async fn wait_for_newest_request(world: &DeliveryWorld, is_reached: impl Fn(&Value) -> bool) {
+    let poll =
         async || is_reached(&world.root.expect(200, "GET /api/v1/meter-requests", "").await[0]).then_some(());
-    eventually("the state of the request", look).await;
+    eventually("the state of the request", poll).await;
 }
 
 #[apply(test_on_both)]
-async fn a_contact_types_in_missing_meters_without_a_login_and_is_reminded() {
-    let (world, [first, second]) = two_unread().await;
+async fn contact_enters_missing_meters_without_a_login_and_is_reminded() {
+    let (world, [first, second]) = world_with_two_unread_machines().await;
     assert_eq!(
         world.root.expect(200, REQUEST, "{}").await,
         json!({"requests": 1, "machines": 2, "sites_without_contact": []})
@@ -52,7 +53,9 @@ async fn a_contact_types_in_missing_meters_without_a_login_and_is_reminded() {
         text.contains("To: ida@example.com") && text.contains("FIRST-001") && !text.contains(SERIAL),
         "{text}"
     );
-    let (contact, post) = (ConsoleClient::new(&world.admin), format!("POST {path}"));
+
+    let contact = ConsoleClient::new(&world.admin);
+    let post = format!("POST {path}");
     for (status, counts) in [
         (400, "total=many"),
         (400, "total=1100"),
@@ -61,6 +64,7 @@ async fn a_contact_types_in_missing_meters_without_a_login_and_is_reminded() {
     ] {
         contact.expect(status, &post, &format!("device={first}&{counts}")).await;
     }
+
     // Neither a second answer nor a machine that was not asked for is stored.
     for device in [&first, "d1"] {
         contact.expect(303, &post, &format!("device={device}&mono=900&color=310&confirm=true")).await;
@@ -71,19 +75,21 @@ async fn a_contact_types_in_missing_meters_without_a_login_and_is_reminded() {
         (3, &json!(1110), &json!("ida@example.com (meter request)"))
     );
 
-    newest_when(&world, |request| request["state"] == "sent" && request["waiting"] == 1).await;
+    wait_for_newest_request(&world, |request| request["state"] == "sent" && request["waiting"] == 1).await;
     database::execute(world.dir.path(), "UPDATE meter_requests SET due_ms = due_ms - 3 * 86400000").await;
-    let (reminder, same) = mail(&world, 2).await;
+    let (reminder, reminder_path) = mail(&world, 2).await;
     assert!(
-        same == path
+        reminder_path == path
             && reminder.contains("Reminder")
             && reminder.contains("SECOND-02")
             && !reminder.contains("FIRST"),
         "{reminder}"
     );
+
     contact.expect(303, &post, &format!("device={second}&mono=90000&color=30&confirm=true")).await;
-    newest_when(&world, |request| request["state"] == "complete").await;
+    wait_for_newest_request(&world, |request| request["state"] == "complete").await;
     assert!(contact.send(&format!("GET {path}"), "").await.text.contains("Thank you"));
+
     for listing in ["GET /api/v1/audit", "GET /api/v1/meter-requests", "GET /usage/requests"] {
         assert!(!world.root.send(listing, "").await.text.contains(&path["/meters/".len()..]), "{listing}");
     }
@@ -95,21 +101,23 @@ async fn a_contact_types_in_missing_meters_without_a_login_and_is_reminded() {
 }
 
 #[apply(test_on_sqlite)]
-async fn the_form_names_the_recipients_before_it_sends() {
-    let (world, _) = two_unread().await;
+async fn meter_request_form_previews_the_recipients_before_sending() {
+    let (world, _) = world_with_two_unread_machines().await;
     assert!(world.root.send("GET /usage/requests", "").await.text.contains(r#"name="preview""#));
+
     let page = world.root.send("POST /usage/requests", "preview=true&site=&email=").await.text;
     for text in ["Send 1 mail", "2 machines", "ida@example.com"] {
         assert!(page.contains(text) && !page.contains(r#"name="preview""#), "{text} in {page}");
     }
     assert_eq!(world.root.expect(200, "GET /api/v1/meter-requests", "").await, json!([]));
+
     world.root.expect(303, "POST /usage/requests", "site=&email=").await;
     assert!(mail(&world, 1).await.0.contains("To: ida@example.com"));
     world.admin.stop().await;
 }
 
 #[apply(test_on_both)]
-async fn mails_and_forms_have_the_dealers_name_and_the_site_name_that_the_customer_knows() {
+async fn mails_and_forms_show_the_dealers_name_and_the_customers_own_site_name() {
     let world = DeliveryWorld::new().await;
     world.set_relay().await;
     let mut company =
@@ -123,10 +131,11 @@ async fn mails_and_forms_have_the_dealers_name_and_the_site_name_that_the_custom
         world.root.expect(200, "PUT /api/v1/company", &without_key).await["reply_to"],
         "service@example.com"
     );
+
     let added =
         world.root.expect(201, "POST /api/v1/sites", r#"{"site": "Berlin", "customer": "Other"}"#).await;
     assert_eq!(added["site"], "Berlin (Other)");
-    world.add_machine("Berlin (Other)", "FIRST-001", 20, [700, 300]).await;
+    world.add_machine("Berlin (Other)", "FIRST-001", 20, 700, 300).await;
     finalize_month(&world.admin.store, now()).await.unwrap();
 
     let to = r#"{"mail": "it@example.com"}"#;
@@ -147,27 +156,27 @@ async fn mails_and_forms_have_the_dealers_name_and_the_site_name_that_the_custom
 }
 
 #[apply(test_on_both)]
-async fn a_link_ends_with_its_time_its_withdrawal_its_author_and_its_customer() {
-    let (world, [first, _]) = two_unread().await;
+async fn meter_link_ends_on_expiry_withdrawal_removal_of_its_author_or_a_site_move() {
+    let (world, [first, _]) = world_with_two_unread_machines().await;
     world.admin.add_user("clerk@example.com", AdminRole::Operator, &["Acme"]).await;
     let contact = ConsoleClient::new(&world.admin);
-    let clerk = contact.log_in("clerk@example.com").await;
-    for (number, author) in (1..).zip([&clerk, &clerk, &clerk, &world.root]) {
+    let operator = contact.log_in("clerk@example.com").await;
+
+    for (number, author) in (1..).zip([&operator, &operator, &operator, &world.root]) {
         assert_eq!(author.expect(200, REQUEST, r#"{"site": "Berlin"}"#).await["requests"], 1, "{number}");
         let (_, path) = mail(&world, number).await;
         contact.expect(200, &format!("GET {path}"), "").await;
+
         match number {
             1 => {
-                database::execute(
-                    world.dir.path(),
-                    "UPDATE meter_requests SET expires_at_ms = expires_at_ms - 14 * 86400000",
-                )
-                .await
+                let expire = "UPDATE meter_requests SET expires_at_ms = expires_at_ms - 14 * 86400000";
+                database::execute(world.dir.path(), expire).await;
             }
-            2 => drop(clerk.expect(204, "DELETE /api/v1/sites/Berlin/meter-requests", "").await),
+            2 => drop(operator.expect(204, "DELETE /api/v1/sites/Berlin/meter-requests", "").await),
             3 => drop(world.root.expect(204, "DELETE /api/v1/users/clerk@example.com", "").await),
             _ => drop(world.root.expect(200, "PATCH /api/v1/sites/Berlin", r#"{"customer": "Other"}"#).await),
         }
+
         contact.expect(404, &format!("GET {path}"), "").await;
         contact.expect(404, &format!("POST {path}"), &format!("device={first}&mono=800&color=310")).await;
     }
@@ -175,8 +184,8 @@ async fn a_link_ends_with_its_time_its_withdrawal_its_author_and_its_customer() 
 }
 
 #[apply(test_on_both)]
-async fn the_link_of_a_revoked_site_stays_ended_when_the_site_is_added_again() {
-    let (world, _) = two_unread().await;
+async fn meter_link_of_a_revoked_site_stays_invalid_when_the_site_is_added_again() {
+    let (world, _) = world_with_two_unread_machines().await;
     world.root.expect(200, REQUEST, r#"{"site": "Berlin"}"#).await;
     let (_, path) = mail(&world, 1).await;
     let contact = ConsoleClient::new(&world.admin);
@@ -190,18 +199,23 @@ async fn the_link_of_a_revoked_site_stays_ended_when_the_site_is_added_again() {
 }
 
 #[apply(test_on_both)]
-async fn the_schedule_asks_once_in_a_period_and_a_refused_mail_is_shown() {
-    let (world, _) = two_unread().await;
+async fn schedule_requests_meters_once_a_period_and_a_refused_mail_is_shown() {
+    let (world, _) = world_with_two_unread_machines().await;
     // The period ends within two days, whatever day it is.
     let soon = "UPDATE customers SET ends_ms = (SELECT max(typed_at_ms) FROM typed_meters) + 2 * 86400000";
     database::execute(world.dir.path(), soon).await;
+
     for status in [204, 409] {
         world.root.expect(200, "PUT /api/v1/meter-requests/schedule", r#"{"days_before_end": 3}"#).await;
         mail(&world, 1).await;
         world.root.expect(status, "DELETE /api/v1/sites/Berlin/meter-requests", "").await;
     }
+
     world.root.expect(200, REQUEST, r#"{"site": "Berlin", "email": "unknown@example.com"}"#).await;
-    newest_when(&world, |request| request["error"].as_str().is_some_and(|why| why.contains("refused"))).await;
+    wait_for_newest_request(&world, |request| {
+        request["error"].as_str().is_some_and(|why| why.contains("refused"))
+    })
+    .await;
     world.admin.stop().await;
 }
 
@@ -229,9 +243,11 @@ fn link_request(text: &str, prefix: &str) -> String {
 }
 
 #[apply(test_on_both)]
-async fn every_kind_of_link_ends_with_a_restore() {
-    let (world, _) = two_unread().await;
-    let (root, scratch) = (&world.root, tempfile::tempdir().unwrap());
+async fn restore_invalidates_every_kind_of_link() {
+    let (world, _) = world_with_two_unread_machines().await;
+    let root = &world.root;
+    let scratch = tempfile::tempdir().unwrap();
+
     root.expect(200, REQUEST, "{}").await;
     let mut links = vec![format!("GET {}", mail(&world, 1).await.1)];
     let invitation = r#"{"email": "ann@example.com", "role": "admin", "all_customers": true}"#;
@@ -244,15 +260,18 @@ async fn every_kind_of_link_ends_with_a_restore() {
     world.admin.add_site("Rome").await;
     links
         .push(link_request(&root.send("POST /api/v1/sites/Rome/install-link", "{}").await.text, "/install/"));
+
     for link in &links {
         ConsoleClient::new(&world.admin).expect(200, link, "").await;
     }
     world.admin.stop().await;
 
-    let (file, restored) = (scratch.path().join("file"), scratch.path().join("restored"));
+    let file = scratch.path().join("file");
+    let restored = scratch.path().join("restored");
     run_on(world.dir.path(), &["backup", file.to_str().unwrap()]).await;
     run_on(&restored, &["restore", file.to_str().unwrap()]).await;
     let later = link_request(&run_on(&restored, &["user", "reset", "bob@example.com"]).await, "/welcome/");
+
     let admin = AdminFixture::start(&restored).await;
     for link in &links {
         ConsoleClient::new(&admin).expect(404, link, "").await;
@@ -262,13 +281,16 @@ async fn every_kind_of_link_ends_with_a_restore() {
 }
 
 #[apply(test_on_both)]
-async fn of_simultaneous_answers_only_one_is_stored() {
-    let (world, [first, _]) = two_unread().await;
+async fn only_one_of_several_simultaneous_answers_is_stored() {
+    let (world, [first, _]) = world_with_two_unread_machines().await;
     world.root.expect(200, REQUEST, "{}").await;
-    let (contact, post) = (ConsoleClient::new(&world.admin), format!("POST {}", mail(&world, 1).await.1));
+    let contact = ConsoleClient::new(&world.admin);
+    let post = format!("POST {}", mail(&world, 1).await.1);
+
     let answers: Vec<String> =
         (801..809).map(|mono| format!("device={first}&mono={mono}&color=310")).collect();
     futures::future::join_all(answers.iter().map(|answer| contact.expect(303, &post, answer))).await;
+
     let audit = world.root.expect(200, "GET /api/v1/audit", "").await;
     let stored =
         audit.as_array().unwrap().iter().filter(|line| line["by"] == "ida@example.com (meter request)");

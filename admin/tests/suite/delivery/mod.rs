@@ -52,11 +52,14 @@ impl DeliveryWorld {
         for customer in ["Acme", "Other"] {
             admin.store.add_customer(customer, now()).await.unwrap();
         }
+
         let site = root.expect(201, "POST /api/v1/sites", r#"{"site": "Berlin", "customer": "Acme"}"#).await;
         let mut cluster = MockSiteCluster::new(7, 1);
         cluster.enroll(&admin, site["code"].as_str().unwrap()).await;
         let (link, _) = cluster.welcomed(admin.listen, 1, EPOCH).await;
-        let (hook, relay) = (WebhookReceiver::start().await, MockRelay::start().await);
+
+        let hook = WebhookReceiver::start().await;
+        let relay = MockRelay::start().await;
         let mut world = DeliveryWorld { dir, admin, root, hook, relay, cluster, link, seq: 0 };
         world.read(1000).await;
         world
@@ -82,9 +85,11 @@ impl DeliveryWorld {
         };
         let counters = Counters { total: Some(total), ..Counters::default() };
         let reading = convert::encode(&Reading { facts: facts.into(), counters, others, ..reading(1) });
-        let read = OutboxEntry::decode(&entry(self.seq + 1)[..]).unwrap();
-        let row = read.row.map(|row| ReadingRow { device: "d1".to_owned(), at_ms: now().0, reading, ..row });
-        self.report(OutboxEntry { row, ..read }).await;
+
+        let template = OutboxEntry::decode(&entry(self.seq + 1)[..]).unwrap();
+        let row =
+            template.row.map(|row| ReadingRow { device: "d1".to_owned(), at_ms: now().0, reading, ..row });
+        self.report(OutboxEntry { row, ..template }).await;
     }
 
     /// Opens an alert of the printer.
@@ -130,10 +135,11 @@ impl DeliveryWorld {
         .await
     }
 
-    /// Adds a machine that no site reports, with a meter of some days ago, and returns its id.
-    async fn add_machine(&self, site: &str, serial: &str, days_ago: u64, [mono, color]: [u64; 2]) -> String {
+    /// Adds a manual device with a typed meter from some days ago, and returns its id.
+    async fn add_machine(&self, site: &str, serial: &str, days_ago: u64, mono: u64, color: u64) -> String {
         let device = serde_json::json!({"site": site, "serial": serial}).to_string();
         let added = self.root.expect(201, "POST /api/v1/billing/devices", &device).await;
+
         let meter = serde_json::json!({"site": site, "device": serial, "date": day(days_ago), "mono": mono, "color": color});
         self.root.expect(201, "POST /api/v1/billing/meters", &meter.to_string()).await;
         added["device"].as_str().unwrap().to_owned()
@@ -146,7 +152,7 @@ impl DeliveryWorld {
         self.admin.store.set_customer_details("Acme", serde_json::from_str(details).unwrap()).await.unwrap();
     }
 
-    /// Ends all pauses, as the passing of time would.
+    /// Makes all pending deliveries due now, as if their delays had passed.
     async fn skip_waiting(&self) {
         let statements = "UPDATE deliveries SET due_ms = queued_at_ms WHERE state = 'pending';
                           UPDATE destinations SET not_before_ms = 0";

@@ -14,21 +14,22 @@ fn toners(devices: &[&str]) -> Value {
 }
 
 #[apply(test_on_both)]
-async fn a_packing_list_counts_parts_by_the_numbers_of_their_model() {
+async fn packing_list_counts_parts_by_the_part_numbers_of_their_model() {
     let mut world = DeliveryWorld::new().await;
     for seq in [2, 3] {
-        let read = OutboxEntry::decode(&entry(seq)[..]).unwrap();
-        let row = read.row.map(|row| ReadingRow {
+        let template = OutboxEntry::decode(&entry(seq)[..]).unwrap();
+        let row = template.row.map(|row| ReadingRow {
             device: format!("d{seq}"),
             at_ms: now().0,
             reading: convert::encode(&reading(seq)),
             ..row
         });
-        world.report(OutboxEntry { row, ..read }).await;
+        world.report(OutboxEntry { row, ..template }).await;
     }
     refresh_supplies(&world.admin.store, now()).await.unwrap();
     world.set_details().await;
     world.set_relay().await;
+
     let root = &world.root;
     let part = |model: &str, number: &str| {
         json!({"model": model, "index": 1, "kind": "toner", "color": "black", "part_number": number})
@@ -70,17 +71,19 @@ async fn a_packing_list_counts_parts_by_the_numbers_of_their_model() {
 }
 
 #[apply(test_on_both)]
-async fn the_alert_of_an_ordered_toner_says_so() {
+async fn alert_of_an_ordered_toner_is_marked_as_ordered() {
     let mut world = DeliveryWorld::new().await;
     refresh_supplies(&world.admin.store, now()).await.unwrap();
     world.add(&world.hook.destination("Desk", r#""all_customers": true"#)).await;
     let toner = json!({"supplies": toners(&["d1"])}).to_string();
     world.root.expect(200, "POST /api/v1/supplies/order", &toner).await;
+
     world.raise("supply/1").await;
     assert!(world.hook.requests.wait_for(1).await[0].json()["ordered_at"].is_string());
     world.raise("supply/11").await;
     let marked = async || world.root.send("GET /alerts", "").await.text.matches(">Ordered<").count();
     assert_eq!(marked().await, 1);
+
     world.root.expect(200, "POST /api/v1/supplies/undo-order", &toner).await;
     assert_eq!(marked().await, 0);
     world.admin.stop().await;

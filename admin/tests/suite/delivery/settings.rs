@@ -8,25 +8,29 @@ use crate::site::database;
 use crate::site::receivers::{RELAY_PASSWORD, WEBHOOK_SECRET, WEBHOOK_TOKEN};
 
 #[apply(test_on_both)]
-async fn a_test_says_what_is_wrong_and_no_secret_is_shown_or_stored_in_clear() {
+async fn destination_test_reports_the_error_and_no_secret_is_shown_or_stored_in_clear() {
     let world = DeliveryWorld::new().await;
     let root = &world.root;
+
     let form = "name=Desk&kind=mail&sends=alerts&url=&secret=&format=xlsx&digest_hour=&customer=Acme&mail=";
     let refused = root.send("POST /notifications/new", &format!("{form}desk.example.com")).await;
     assert!(refused.status == 400 && refused.text.contains(r#"value="desk.example.com""#), "{refused:?}");
     root.expect(303, "POST /notifications/new", &format!("{form}unknown@example.com")).await;
     root.expect(409, "POST /api/v1/destinations/Desk/test", "").await;
+
     let test =
         async |name: &str| root.expect(200, &format!("POST /api/v1/destinations/{name}/test"), "").await;
     root.expect(200, "PUT /api/v1/mail-relay", &world.relay.settings("mistyped")).await;
     assert!(test("Desk").await["error"].as_str().unwrap().contains("wrong login"));
     world.set_relay().await;
+
     let relay =
         format!("host=127.0.0.1&security=none&from=q@example.com&user=quire&port={}", world.relay.port);
     root.expect(303, "POST /notifications/relay", &relay).await;
     let moved = root.send("POST /notifications/relay", &relay.replace("127.0.0.1", "localhost")).await;
     assert!(moved.status == 400 && moved.text.contains("Enter the password"), "{moved:?}");
     assert!(test("Desk").await["error"].as_str().unwrap().contains("no such mailbox"));
+
     root.expect(303, "POST /notifications/destinations/Desk", &format!("{form}desk@example.com")).await;
     assert_eq!(test("Desk").await["state"], "sent");
     assert!(world.relay.mails.all()[0].text().contains("Subject: [Quire] Test message"));
@@ -42,6 +46,7 @@ async fn a_test_says_what_is_wrong_and_no_secret_is_shown_or_stored_in_clear() {
         "name=Hook&kind=webhook&all_customers=true&url=&secret=",
     )
     .await;
+
     world.hook.answer_with(307);
     assert!(test("Hook").await["error"].as_str().unwrap().contains("redirects are not followed"));
     let requests = world.hook.requests.all();
@@ -56,8 +61,9 @@ async fn a_test_says_what_is_wrong_and_no_secret_is_shown_or_stored_in_clear() {
     assert!(
         ["relay.set", "destination.add", "destination.change", "destination.test"]
             .iter()
-            .all(|it| shown.contains(it))
+            .all(|action| shown.contains(action))
     );
+
     for file in ["admin.db", "admin.db-wal"] {
         shown += &String::from_utf8_lossy(&std::fs::read(world.dir.path().join(file)).unwrap_or_default());
     }
@@ -68,10 +74,11 @@ async fn a_test_says_what_is_wrong_and_no_secret_is_shown_or_stored_in_clear() {
 }
 
 #[apply(test_on_both)]
-async fn a_customers_admin_cannot_reach_the_servers_network() {
+async fn customers_admin_cannot_reach_the_servers_internal_network() {
     let world = DeliveryWorld::new().await;
     world.set_relay().await;
     let acme = world.client(AdminRole::Admin, "Acme").await;
+
     let own = world.hook.destination("Hook", r#""customers": ["Acme"]"#);
     let refused = acme.expect(400, "POST /api/v1/destinations", &own).await;
     assert!(refused["error"].as_str().unwrap().contains("internal address"), "{refused}");
@@ -85,6 +92,7 @@ async fn a_customers_admin_cannot_reach_the_servers_network() {
         .await;
     acme.expect(403, "PATCH /api/v1/destinations/Hook", r#"{"all_customers": true}"#).await;
     assert_eq!(acme.expect(200, "POST /api/v1/destinations/Hook/test", "").await["state"], "sent");
+
     // The address is checked again when a message is sent.
     database::execute(world.dir.path(), "UPDATE destinations SET allow_internal = 0").await;
     assert_eq!(acme.expect(200, "POST /api/v1/destinations/Hook/test", "").await["state"], "failed");

@@ -12,11 +12,12 @@ use crate::site::http::ConsoleClient;
 use crate::site::{database, now};
 
 #[apply(test_on_both)]
-async fn a_statement_reaches_only_those_who_still_want_it_and_may_see_it() {
+async fn statement_is_mailed_only_to_users_who_still_want_it_and_may_see_it() {
     let mut world = DeliveryWorld::new().await;
     world.read(1250).await;
     world.set_relay().await;
     database::execute(world.dir.path(), "UPDATE console SET company = 'Copy Corner'").await;
+
     for name in ["stays", "stops", "moves", "leaves"] {
         let email = format!("{name}@example.com");
         world.admin.add_user(&email, AdminRole::Viewer, &["Acme"]).await;
@@ -28,12 +29,14 @@ async fn a_statement_reaches_only_those_who_still_want_it_and_may_see_it() {
     }
     world.root.expect(200, "PATCH /api/v1/users/moves@example.com", r#"{"customers": ["Other"]}"#).await;
     world.root.expect(204, "DELETE /api/v1/users/leaves@example.com", "").await;
+
     let books = r#""name": "Books", "mail": ["books@example.com"], "sends": "statements""#;
     world
         .root
         .expect(400, "POST /api/v1/destinations", &format!(r#"{{{books}, "all_customers": true}}"#))
         .await;
     world.add(&format!(r#"{{{books}, "customers": ["Acme"]}}"#)).await;
+
     for _ in 0..4 {
         finalize_month(&world.admin.store, Millis(now().0 + 45 * 86_400_000)).await.unwrap();
     }
@@ -44,6 +47,7 @@ async fn a_statement_reaches_only_those_who_still_want_it_and_may_see_it() {
         mails.iter().flat_map(|mail| &mail.recipients).collect::<Vec<_>>(),
         ["books@example.com", "stays@example.com"]
     );
+
     let text = mails[1].text();
     assert!(
         text.contains("Subject: [Copy Corner] Statement for Acme, 1 ") && text.contains("Berlin: 250 pages"),
@@ -56,11 +60,12 @@ async fn a_statement_reaches_only_those_who_still_want_it_and_may_see_it() {
 }
 
 #[apply(test_on_both)]
-async fn a_customers_first_page_has_each_machines_place_and_meter_and_the_pages_of_a_year() {
+async fn customers_machine_list_shows_location_meter_and_yearly_pages() {
     let mut world = DeliveryWorld::new().await;
     world.read(1250).await;
     world.root.expect(201, "POST /api/v1/sites", r#"{"site": "Berlin", "customer": "Other"}"#).await;
-    world.add_machine("Berlin (Other)", "CELLAR-01", 2, [600, 43]).await;
+    world.add_machine("Berlin (Other)", "CELLAR-01", 2, 600, 43).await;
+
     let mut pages = Vec::new();
     for customer in ["Acme", "Other"] {
         let email = format!("{}@example.com", customer.to_lowercase());
@@ -71,6 +76,7 @@ async fn a_customers_first_page_has_each_machines_place_and_meter_and_the_pages_
         let statement = viewer.send(&format!("GET /usage/statement?month={month}"), "").await.text;
         assert!(!statement.contains("Berlin (Other)"), "{statement}");
     }
+
     let meter = format!("Meter {}<", quire_web::grouped(&1250));
     for text in ["Berlin, =Board room", meter.as_str(), "class=\"levels\"", "last twelve months", ": 250"] {
         assert!(pages[0].contains(text), "{text} in {}", pages[0]);

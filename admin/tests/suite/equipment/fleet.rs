@@ -1,21 +1,22 @@
-//! Tests of the import of customers, sites and machines, of their details, and of what both imports say about a file.
+//! Tests the import of customers, sites and machines, their details, and the problems that both imports report in a
+//! file.
 
 use quire_admin::store::accounts::AdminRole;
 use rust_xlsxwriter::{Format, Workbook};
 use serde_json::{Value, json};
 
-use super::{dealer, records};
+use super::{records, start_dealer};
 use crate::site::AdminFixture;
 use crate::site::http::ConsoleClient;
 
-const BOTH: [&str; 2] = ["equipment/import", "import"];
+const IMPORT_ROUTES: [&str; 2] = ["equipment/import", "import"];
 
 async fn client(admin: &AdminFixture, role: AdminRole, customers: &[&str]) -> ConsoleClient {
     ConsoleClient::new(admin)
         .with_token(&admin.add_token(&format!("{role}{}", customers.len()), role, customers).await)
 }
 
-async fn send(client: &ConsoleClient, route: &str, file: impl AsRef<[u8]>, mut options: Value) -> Value {
+async fn send_file(client: &ConsoleClient, route: &str, file: impl AsRef<[u8]>, mut options: Value) -> Value {
     options["file"] = data_encoding::BASE64.encode(file.as_ref()).into();
     client.expect(200, &format!("POST /api/v1/{route}"), &options.to_string()).await
 }
@@ -29,12 +30,15 @@ fn assert_refused(result: &Value, wanted: &[(u64, &str)]) {
         .iter()
         .filter_map(|row| Some((row["row"].as_u64()?, row["problem"].as_str()?)))
         .collect();
-    let fits = refused.iter().zip(wanted).all(|(row, wanted)| row.0 == wanted.0 && row.1.contains(wanted.1));
-    assert!(fits && refused.len() == wanted.len(), "{refused:#?}");
+    let matches = refused
+        .iter()
+        .zip(wanted)
+        .all(|((row, problem), (wanted_row, words))| row == wanted_row && problem.contains(words));
+    assert!(matches && refused.len() == wanted.len(), "{refused:#?}");
 }
 
 #[apply(test_on_both)]
-async fn both_imports_name_what_they_leave_out_and_read_merged_cells_and_second_tables() {
+async fn both_imports_read_merged_cells_and_second_tables_and_report_what_they_skip() {
     let mut workbook = Workbook::new();
     let sheet = workbook.add_worksheet().set_name("Fleet").unwrap();
     sheet
@@ -49,11 +53,12 @@ async fn both_imports_name_what_they_leave_out_and_read_merged_cells_and_second_
     workbook.add_worksheet().set_name("Prices").unwrap().write(0, 0, "Toner").unwrap();
     workbook.add_worksheet().set_name("Old").unwrap().set_hidden(true);
     let file = workbook.save_to_buffer().unwrap();
-    for route in BOTH {
+
+    for route in IMPORT_ROUTES {
         let dir = tempfile::tempdir().unwrap();
-        let (admin, _) = dealer(dir.path()).await;
+        let (admin, _) = start_dealer(dir.path()).await;
         let result =
-            send(&client(&admin, AdminRole::Admin, &["Default"]).await, route, &file, json!({})).await;
+            send_file(&client(&admin, AdminRole::Admin, &["Default"]).await, route, &file, json!({})).await;
         assert_refused(&result, &[(8, "further table"), (9, "further table")]);
         assert_eq!(records(&admin.store).await, ["a false ", "b true 1", "d false "], "{route}");
         for named in ["`Unter Vertrag`", "`Manged`", "column E", "`Prices`", "`Old`"] {
@@ -66,9 +71,10 @@ async fn both_imports_name_what_they_leave_out_and_read_merged_cells_and_second_
 #[apply(test_on_both)]
 async fn both_imports_refuse_damaged_ids_an_id_given_twice_and_a_site_that_disagrees() {
     let dir = tempfile::tempdir().unwrap();
-    let (admin, _) = dealer(dir.path()).await;
+    let (admin, _) = start_dealer(dir.path()).await;
     let ours = client(&admin, AdminRole::Admin, &["Default"]).await;
     ours.expect(200, "PATCH /api/v1/sites/A%2FS/devices/b/equipment", r#"{"equipment_id": "EQ-9"}"#).await;
+
     let cases: [(&str, &[(u64, &str)]); 5] = [
         ("CNB-100;#NV\nR4P2;01. Mrz", &[(2, "the error #NV"), (3, "the date 01. Mrz")]),
         ("CNB-100;EQ-1\nR4P2;eq-1", &[(2, "twice, also in row 3"), (3, "twice, also in row 2")]),
@@ -77,12 +83,9 @@ async fn both_imports_refuse_damaged_ids_an_id_given_twice_and_a_site_that_disag
         ("CNB-100;EQ-9\n004711;#1042\nR4P2;MAR-01;a/s", &[]),
     ];
     for (rows, wanted) in cases {
-        for route in BOTH {
-            assert_refused(
-                &send(&ours, route, format!("Serial;Equipment ID;Site\n{rows}"), json!({"preview": true}))
-                    .await,
-                wanted,
-            );
+        for route in IMPORT_ROUTES {
+            let file = format!("Serial;Equipment ID;Site\n{rows}");
+            assert_refused(&send_file(&ours, route, file, json!({"preview": true})).await, wanted);
         }
     }
     admin.stop().await;
@@ -93,6 +96,7 @@ async fn both_imports_read_ordinary_cells_and_refuse_an_exponent_that_may_have_l
     let dir = tempfile::tempdir().unwrap();
     let admin = AdminFixture::start(dir.path()).await;
     let root = client(&admin, AdminRole::Admin, &[]).await;
+
     let rows = [
         ["Customer", "Account Number", "Site", "Serial", "Equipment ID", "Meter Date", "Total"],
         ["Acme", "10042.0", "Head\r\noffice", "7700101.0", "501.0", "45260", "4.8210E+04"],
@@ -103,19 +107,22 @@ async fn both_imports_read_ordinary_cells_and_refuse_an_exponent_that_may_have_l
     let csv = rows.map(|row| format!("\"{}\"\r\n", row.join("\",\""))).concat().into_bytes();
     let mut workbook = Workbook::new();
     workbook.add_worksheet().write_row_matrix(0, 0, rows).unwrap().write(1, 5, 45_260.5).unwrap();
-    // The workbook says the same, so it changes nothing.
+
+    // The workbook has the same content, so it changes nothing.
     for (file, changed) in [(csv, 3), (workbook.save_to_buffer().unwrap(), 0)] {
-        let result = send(&root, "import", &file, json!({})).await;
+        let result = send_file(&root, "import", &file, json!({})).await;
         assert_refused(&result, &[(5, "4.821E+04 may have lost digits")]);
         assert_eq!(result["changed"], changed, "{result}");
         assert!(
             result["notes"].to_string().contains("day first, because of `30/11/2023` in row 4"),
             "{result}"
         );
-        let result = send(&root, "equipment/import", &file, json!({})).await;
+
+        let result = send_file(&root, "equipment/import", &file, json!({})).await;
         assert_refused(&result, &[(5, "no device has this serial number")]);
         assert_eq!(result["unchanged"], 3, "{result}");
     }
+
     let report = root.expect(200, "GET /api/v1/import/report", "").await;
     let keys = ["site", "serial", "imported_date", "imported_total"];
     let lines: Vec<_> = report.as_array().unwrap().iter().map(|line| keys.map(|key| &line[key])).collect();
@@ -127,8 +134,12 @@ async fn both_imports_read_ordinary_cells_and_refuse_an_exponent_that_may_have_l
             ["Head office", "CNB73", "2023-11-30", 1000]
         ])
     );
-    let mut ids: Vec<_> =
-        records(&admin.store).await.iter().map(|it| it.rsplit(' ').next().unwrap().to_owned()).collect();
+
+    let mut ids: Vec<_> = records(&admin.store)
+        .await
+        .iter()
+        .map(|record| record.rsplit(' ').next().unwrap().to_owned())
+        .collect();
     ids.retain(|id| !id.is_empty());
     ids.sort();
     assert_eq!(ids, ["501", "502"]);
@@ -137,7 +148,7 @@ async fn both_imports_read_ordinary_cells_and_refuse_an_exponent_that_may_have_l
 }
 
 #[apply(test_on_both)]
-async fn a_fleet_is_imported_before_any_site_is_enrolled_and_again_without_a_change() {
+async fn fleet_is_imported_before_any_site_is_enrolled_and_a_second_import_changes_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let admin = AdminFixture::start(dir.path()).await;
     let root = client(&admin, AdminRole::Admin, &[]).await;
@@ -147,7 +158,8 @@ async fn a_fleet_is_imported_before_any_site_is_enrolled_and_again_without_a_cha
                 Bolt,B-2,HQ,CNB73,E3,USB,,,\n\
                 Acme,A-7,Depot,CNB74,,,,,\nCargo,,,CNB75,,,,500,\nCargo,,,CNB76,,,2999-01-01,5,\n\
                 Acme,,HQ,CNB77,,,,,\nBolt,,HQ,CNB77,,,,,\nPrinted on Monday\n";
-    let preview = send(&root, "import", file, json!({"preview": true})).await;
+
+    let preview = send_file(&root, "import", file, json!({"preview": true})).await;
     let wanted = [
         (3, "date order"),
         (5, "account number of `Acme`"),
@@ -159,14 +171,10 @@ async fn a_fleet_is_imported_before_any_site_is_enrolled_and_again_without_a_cha
     ];
     assert_refused(&preview, &wanted);
     assert_eq!(admin.store.customers().await.unwrap().len(), 1);
+
     for counts in [[2, 2, 3, 2, 3, 0], [0, 0, 0, 0, 0, 3]] {
-        let result = send(
-            &root,
-            "import",
-            file,
-            json!({"columns": {"mail TO": "email"}, "date_order": "month-first"}),
-        )
-        .await;
+        let options = json!({"columns": {"mail TO": "email"}, "date_order": "month-first"});
+        let result = send_file(&root, "import", file, options).await;
         assert_refused(&result, &wanted[1..]);
         assert_eq!(
             ["customers", "sites", "machines", "meters", "changed", "unchanged"]
@@ -174,6 +182,7 @@ async fn a_fleet_is_imported_before_any_site_is_enrolled_and_again_without_a_cha
             counts
         );
     }
+
     let report = root.expect(200, "GET /api/v1/import/report", "").await;
     assert_eq!(
         json!([report[0]["imported_total"], report[1]["imported_date"], report[2]["site"]]),
@@ -190,16 +199,16 @@ async fn a_fleet_is_imported_before_any_site_is_enrolled_and_again_without_a_cha
     );
     assert_eq!(root.expect(200, "GET /api/v1/sites/HQ", "").await["problems"], Value::Null);
 
-    let doubtful = send(&root, "import", "Customer;Account No\nAcme.;10 042", json!({"preview": true})).await
-        ["notes"]
-        .to_string();
+    let result =
+        send_file(&root, "import", "Customer;Account No\nAcme.;10 042", json!({"preview": true})).await;
+    let doubtful = result["notes"].to_string();
     assert!(
         doubtful.contains("nearly the same name") && doubtful.contains("`10 042` in row 2"),
         "{doubtful}"
     );
 
     let bolt = client(&admin, AdminRole::Admin, &["Bolt"]).await;
-    let result = send(
+    let result = send_file(
         &bolt,
         "import",
         "Customer,Serial,Managed\nAcme,CNB71,no\nNew,CNB80,no\n,CNB72,no\nBolt,CNB73,no",
@@ -215,37 +224,41 @@ async fn a_fleet_is_imported_before_any_site_is_enrolled_and_again_without_a_cha
 }
 
 #[apply(test_on_sqlite)]
-async fn missing_opening_meters_are_the_first_note() {
+async fn first_import_note_is_about_missing_opening_meters() {
     let dir = tempfile::tempdir().unwrap();
     let admin = AdminFixture::start(dir.path()).await;
     let root = client(&admin, AdminRole::Admin, &[]).await;
+
     for (heading, wanted) in
         [("Clicks", "no opening meters: for 1 machine,"), ("Total", "for 1 machine, there is no meter")]
     {
         let file = format!("Fleet\nCustomer;Serial;IP;Room;{heading}\nAcme;CNB71;USB;12;");
-        let result = send(&root, "import", file, json!({"preview": true})).await;
+        let result = send_file(&root, "import", file, json!({"preview": true})).await;
         assert!(result["notes"][0].as_str().unwrap().starts_with(wanted), "{result}");
     }
     admin.stop().await;
 }
 
 #[apply(test_on_sqlite)]
-async fn a_contact_that_cannot_be_used_is_left_out_and_its_machine_is_imported() {
+async fn invalid_contact_is_left_out_but_its_machine_is_imported() {
     let dir = tempfile::tempdir().unwrap();
     let admin = AdminFixture::start(dir.path()).await;
     let root = client(&admin, AdminRole::Admin, &[]).await;
-    let crowd: Vec<String> = (0..21).map(|n| format!("Acme;Depot;CNB8{n};;p{n}@example.com;")).collect();
+    let many_contacts: Vec<String> =
+        (0..21).map(|n| format!("Acme;Depot;CNB8{n};;p{n}@example.com;")).collect();
     let file = format!(
         "Customer;Site;Serial;Contact;Email;Phone\nAcme;HQ;CNB71;Ann;ann@example.com, it@example.com;\n\
          Acme;HQ;CNB72;Bob;keine;keine\nAcme;HQ;CNB73;;#NV;\n{}",
-        crowd.join("\n")
+        many_contacts.join("\n")
     );
+
     for changed in [24, 0] {
-        let result = send(&root, "import", &file, json!({})).await;
+        let result = send_file(&root, "import", &file, json!({})).await;
         assert_refused(&result, &[]);
         assert_eq!(result["changed"], changed, "{result}");
         assert!(result["notes"].to_string().contains("is left out: row 3, row 4, row 25"), "{result}");
     }
+
     assert_eq!(
         root.expect(200, "GET /api/v1/sites/HQ/details", "").await["contacts"],
         json!([{"name": "Ann", "email": "ann@example.com"}, {"email": "it@example.com"}, {"name": "Bob"}])
@@ -254,12 +267,14 @@ async fn a_contact_that_cannot_be_used_is_left_out_and_its_machine_is_imported()
 }
 
 #[apply(test_on_both)]
-async fn a_sites_name_is_unique_within_its_customer_and_its_details_stay_with_it() {
+async fn site_name_is_unique_within_its_customer_and_details_stay_with_the_site() {
     let dir = tempfile::tempdir().unwrap();
-    let (admin, operator) = dealer(dir.path()).await;
-    let (root, viewer) =
-        (client(&admin, AdminRole::Admin, &[]).await, client(&admin, AdminRole::Viewer, &[]).await);
-    let (add, site) = (r#"{"site": "South", "customer": "Other"}"#, "/api/v1/sites/South%20(Other)");
+    let (admin, operator) = start_dealer(dir.path()).await;
+    let root = client(&admin, AdminRole::Admin, &[]).await;
+    let viewer = client(&admin, AdminRole::Viewer, &[]).await;
+
+    let add = r#"{"site": "South", "customer": "Other"}"#;
+    let site = "/api/v1/sites/South%20(Other)";
     assert_eq!(root.expect(201, "POST /api/v1/sites", add).await["site"], "South (Other)");
     root.expect(409, "POST /api/v1/sites", add).await;
     root.expect(409, "PATCH /api/v1/sites/theirs", r#"{"site": "south"}"#).await;

@@ -11,15 +11,21 @@ use crate::site::{database, now};
 fn low_printer(model: &str, percent: u8) -> Reading {
     let mut reading = printer("HP", model, "Black");
     let supply = &mut reading.supplies[0];
-    (supply.level, supply.percent, supply.state) =
-        (Some(u64::from(percent) * 10), Some(percent), SupplyState::Low);
+    supply.level = Some(u64::from(percent) * 10);
+    supply.percent = Some(percent);
+    supply.state = SupplyState::Low;
     reading
 }
 
 fn raise(device: &str, rule: &str, subject: &str, what: &str) -> OutboxEntry {
-    let open = alert(subject, true);
-    let [device, rule, subject, what] = [device, rule, subject, what].map(str::to_owned);
-    OutboxEntry { alert: Some(AlertNews { device, rule, subject, what, ..open }), ..OutboxEntry::default() }
+    let news = AlertNews {
+        device: device.to_owned(),
+        rule: rule.to_owned(),
+        subject: subject.to_owned(),
+        what: what.to_owned(),
+        ..alert(subject, true)
+    };
+    OutboxEntry { alert: Some(news), ..OutboxEntry::default() }
 }
 
 fn low_toner(device: &str) -> OutboxEntry {
@@ -40,7 +46,7 @@ fn without_tags(html: &str) -> String {
 fn link(page: &str, text: &str) -> String {
     let found = page.split("<a href=\"").skip(1).find_map(|rest| {
         let (tag, content) = rest.split_once("</a>")?.0.split_once('>')?;
-        tag.split('"').next().filter(|_| without_tags(content) == text)
+        if without_tags(content) == text { tag.split('"').next() } else { None }
     });
     found.unwrap_or_else(|| panic!("no link {text:?} in {page}")).replace("&#38;", "&")
 }
@@ -50,7 +56,7 @@ fn rows(page: &str) -> usize {
 }
 
 #[apply(test_on_both)]
-async fn each_figure_is_the_length_of_its_list() {
+async fn each_count_equals_the_length_of_the_list_it_links_to() {
     let mut fleet = TwoSites::new().await;
     // Both are new, silent and low on toner, but one is not managed.
     for id in ["billed", "spare"] {
@@ -58,7 +64,7 @@ async fn each_figure_is_the_length_of_its_list() {
     }
     let unmanage = "INSERT INTO equipment (site, device, managed, search) VALUES (1, 'spare', 0, '')";
     database::execute(fleet.dir.path(), unmanage).await;
-    let mut former = ReportingSite::new(&fleet.admin, &fleet.root, ["Former", "Rome"], 3).await;
+    let mut former = ReportingSite::new(&fleet.admin, &fleet.root, "Former", "Rome", 3).await;
     former.send(vec![read("left", 5, true, &low_printer("left", 4)), low_toner("left")]).await;
     fleet.root.expect(200, "POST /api/v1/sites/Rome/revoke", "").await;
     fleet.admin.add_site("Not yet connected").await;
@@ -84,6 +90,7 @@ async fn each_figure_is_the_length_of_its_list() {
         let href = link(&fleet.page(path).await, text);
         assert_eq!(rows(&fleet.page(&href).await), count, "{text} on {path} leads to {href}");
     }
+
     // Which meters are missing depends on the day of the month.
     fleet.oslo.send(vec![read("unread", 70, true, &printer("HP", "M404", "Black"))]).await;
     let missing = rows(&fleet.page("/usage/checks?kind=missing").await);
@@ -101,17 +108,19 @@ async fn each_figure_is_the_length_of_its_list() {
     ] {
         assert_eq!(rows(&fleet.page(path).await), count, "{path}");
     }
+
     // The page's download has the page's rows. Without a filter, a download has all.
     assert_shows(&fleet.page("/alerts").await, &["/alerts?managed=yes&#38;format=csv"]);
     assert_eq!(fleet.page("/alerts?format=csv").await.lines().count(), 3);
-    // Selecting all pages leaves the alerts that the list does not show.
+
+    // Selecting all pages does not affect the alerts that the list's filter hides.
     fleet.root.send("POST /alerts", &format!("action=acknowledge&all={}", now().rfc3339())).await;
     assert_shows(&fleet.page("/alerts?managed=all").await, &["To do (1)", "Acknowledged (1)"]);
     fleet.admin.stop().await;
 }
 
 #[apply(test_on_both)]
-async fn an_alert_shows_the_present_level_and_plain_words() {
+async fn alert_shows_the_current_supply_level_and_plain_words() {
     let mut fleet = TwoSites::new().await;
     let entries = vec![
         read("m404", 2, true, &low_printer("m404", 9)),
@@ -123,6 +132,7 @@ async fn an_alert_shows_the_present_level_and_plain_words() {
     ];
     fleet.berlin.send(entries).await;
     refresh_supplies(&fleet.admin.store, now()).await.unwrap();
+
     let shown = without_tags(&fleet.page("/alerts").await);
     assert!(shown.contains("3 %") && !shown.contains("9 %"), "{shown}");
     assert_shows(

@@ -16,7 +16,7 @@ use crate::suite::site_jobs::connect;
 const SITE: &str = "/sites/acme-berlin";
 
 /// A connected site and an operator.
-struct Desk {
+struct PreviewWorld {
     dir: tempfile::TempDir,
     admin: AdminFixture,
     link: MockSiteLink,
@@ -26,13 +26,13 @@ struct Desk {
     decisions: Vec<ReportedDecision>,
 }
 
-impl Desk {
+impl PreviewWorld {
     async fn new() -> Self {
         let (dir, admin, cluster) = enrolled().await;
         let (link, _) = connect(&admin, &cluster, 5).await;
         let token = admin.add_token("ann", AdminRole::Operator, &[]).await;
         let client = ConsoleClient::new(&admin).with_token(&token);
-        Desk { dir, admin, link, client, seq: 0, start_ms: now().0, decisions: Vec::new() }
+        PreviewWorld { dir, admin, link, client, seq: 0, start_ms: now().0, decisions: Vec::new() }
     }
 
     async fn send(&mut self, entry: OutboxEntry) {
@@ -47,10 +47,16 @@ impl Desk {
             let facts = Facts { serial: Some(format!("SN-{}", &face[..1])), ..Facts::default() };
             let counters = Counters { total: Some(total), ..Counters::default() };
             let reading = convert::encode(&Reading { facts: facts.into(), counters, ..Reading::default() });
-            let read = OutboxEntry::decode(&entry(self.seq + 1)[..]).unwrap();
-            let (device, face, at_ms) = (device.to_owned(), face.to_owned(), self.start_ms + self.seq);
-            let row = read.row.map(|row| ReadingRow { device, face, at_ms, reading, ..row });
-            self.send(OutboxEntry { row, ..read }).await;
+
+            let template = OutboxEntry::decode(&entry(self.seq + 1)[..]).unwrap();
+            let row = template.row.map(|row| ReadingRow {
+                device: device.to_owned(),
+                face: face.to_owned(),
+                at_ms: self.start_ms + self.seq,
+                reading,
+                ..row
+            });
+            self.send(OutboxEntry { row, ..template }).await;
         }
     }
 
@@ -88,6 +94,7 @@ impl Desk {
         let page =
             self.client.send(&format!("POST {SITE}/{action}"), &format!("action={action}&{fields}")).await;
         assert!(page.status == 200 && page.text.contains(&format!("action=\"{SITE}/jobs\"")), "{page:?}");
+
         assert_eq!(self.billed().await, before);
         assert_eq!(self.client.expect(200, "GET /api/v1/jobs", "").await, serde_json::json!([]));
         page.text
@@ -102,100 +109,108 @@ impl Desk {
 }
 
 #[apply(test_on_both)]
-async fn a_split_and_its_undo_show_their_effect_first() {
-    let mut desk = Desk::new().await;
-    desk.read("a", "a1", [1_000, 1_100]).await;
-    desk.read("a", "b1", [1_500, 1_520]).await;
-    let page = desk.client.send(&format!("GET {SITE}/devices/a/identity"), "").await.text;
+async fn previews_of_a_split_and_its_undo_match_their_effect_on_the_bill() {
+    let mut world = PreviewWorld::new().await;
+    world.read("a", "a1", [1_000, 1_100]).await;
+    world.read("a", "b1", [1_500, 1_520]).await;
+
+    let page = world.client.send(&format!("GET {SITE}/devices/a/identity"), "").await.text;
     assert_eq!(page.matches(&format!("action=\"{SITE}/split\"")).count(), 2, "{page}");
     for face in ["a1", "b1"] {
-        assert_eq!(desk.effect("split", &format!("target=a&detail={face}")).await, [520, 120]);
+        assert_eq!(world.effect("split", &format!("target=a&detail={face}")).await, [520, 120]);
     }
-    desk.client.expect(303, &format!("POST {SITE}/split"), "target=a&detail=unknown").await;
+    world.client.expect(303, &format!("POST {SITE}/split"), "target=a&detail=unknown").await;
 
-    desk.decide(7, "split `b1` from device a", &["b"]);
-    desk.assign("b", &["b1"]).await;
-    assert_eq!(desk.billed().await, 120);
-    let page = desk.client.send(&format!("GET {SITE}/duplicates"), "").await.text;
+    world.decide(7, "split `b1` from device a", &["b"]);
+    world.assign("b", &["b1"]).await;
+    assert_eq!(world.billed().await, 120);
+    let page = world.client.send(&format!("GET {SITE}/duplicates"), "").await.text;
     assert!(page.contains(&format!("action=\"{SITE}/undo\"")), "{page}");
-    assert_eq!(desk.effect("undo", "target=7").await, [120, 520]);
-    desk.client.expect(303, &format!("POST {SITE}/undo"), "target=8").await;
-    desk.assign("a", &["a1", "b1"]).await;
-    assert_eq!(desk.billed().await, 520);
-    desk.admin.stop().await;
+    assert_eq!(world.effect("undo", "target=7").await, [120, 520]);
+    world.client.expect(303, &format!("POST {SITE}/undo"), "target=8").await;
+
+    world.assign("a", &["a1", "b1"]).await;
+    assert_eq!(world.billed().await, 520);
+    world.admin.stop().await;
 }
 
 #[apply(test_on_both)]
-async fn the_undo_of_a_merge_shows_the_bill_with_the_former_devices_and_their_contracts() {
-    let mut desk = Desk::new().await;
-    desk.read("a", "a1", [1_000, 1_100]).await;
-    desk.read("b", "b1", [1_300, 1_320]).await;
-    desk.read("b", "b2", [1_320, 1_323]).await;
-    desk.read("c", "c1", [1_600, 1_604]).await;
+async fn preview_of_undoing_a_merge_bills_the_former_devices_with_their_contracts() {
+    let mut world = PreviewWorld::new().await;
+    world.read("a", "a1", [1_000, 1_100]).await;
+    world.read("b", "b1", [1_300, 1_320]).await;
+    world.read("b", "b2", [1_320, 1_323]).await;
+    world.read("c", "c1", [1_600, 1_604]).await;
     for (device, managed) in [("a", true), ("c", false)] {
         let edit = EquipmentEdit { managed: Some(managed), equipment_id: Some(format!("EQ-{device}")) };
-        set_equipment(&desk.admin.store, &[("acme-berlin".to_owned(), device.to_owned())], &edit)
+        set_equipment(&world.admin.store, &[("acme-berlin".to_owned(), device.to_owned())], &edit)
             .await
             .unwrap();
     }
-    desk.decide(7, "merged devices b and a", &["a"]);
-    desk.assign("a", &["a1", "b1", "b2"]).await;
-    desk.decide(8, "merged devices a and c", &["a"]);
-    desk.decide(9, "settled `shared/serial:A` as it stands", &["a"]);
-    desk.assign("a", &["a1", "b1", "b2", "c1"]).await;
-    assert!(desk.preview("undo", "target=9").await.contains("billed as before"));
-    assert!(desk.preview("undo", "target=7").await.contains("cannot be shown: a later decision"));
-    assert_eq!(desk.effect("undo", "target=8").await, [604, 323]);
-    assert_eq!(desk.effect("split", "target=a&detail=c1").await, [604, 323]);
-    desk.decisions.truncate(1);
-    desk.assign("c", &["c1"]).await;
-    assert_eq!(desk.billed().await, 323);
+
+    world.decide(7, "merged devices b and a", &["a"]);
+    world.assign("a", &["a1", "b1", "b2"]).await;
+    world.decide(8, "merged devices a and c", &["a"]);
+    world.decide(9, "settled `shared/serial:A` as it stands", &["a"]);
+    world.assign("a", &["a1", "b1", "b2", "c1"]).await;
+
+    assert!(world.preview("undo", "target=9").await.contains("billed as before"));
+    assert!(world.preview("undo", "target=7").await.contains("cannot be shown: a later decision"));
+    assert_eq!(world.effect("undo", "target=8").await, [604, 323]);
+    assert_eq!(world.effect("split", "target=a&detail=c1").await, [604, 323]);
+
+    world.decisions.truncate(1);
+    world.assign("c", &["c1"]).await;
+    assert_eq!(world.billed().await, 323);
 
     // The second printer got a new network card after the merge.
-    desk.read("a", "b3", [1_330, 1_340]).await;
-    assert_eq!(desk.effect("undo", "target=7").await, [340, 140]);
-    desk.assign("b", &["b1", "b2", "b3"]).await;
-    assert_eq!(desk.billed().await, 140);
-    desk.admin.stop().await;
+    world.read("a", "b3", [1_330, 1_340]).await;
+    assert_eq!(world.effect("undo", "target=7").await, [340, 140]);
+    world.assign("b", &["b1", "b2", "b3"]).await;
+    assert_eq!(world.billed().await, 140);
+    world.admin.stop().await;
 }
 
 #[apply(test_on_sqlite)]
-async fn a_merge_from_before_the_upgrade_is_previewed_if_it_joined_two_faces() {
-    let mut desk = Desk::new().await;
-    desk.read("a", "a1", [1_000, 1_100]).await;
-    desk.read("b", "b1", [1_300, 1_320]).await;
-    desk.read("c", "c1", [1_600, 1_604]).await;
+async fn undo_of_a_merge_from_before_the_upgrade_is_previewed_only_if_it_joined_two_faces() {
+    let mut world = PreviewWorld::new().await;
+    world.read("a", "a1", [1_000, 1_100]).await;
+    world.read("b", "b1", [1_300, 1_320]).await;
+    world.read("c", "c1", [1_600, 1_604]).await;
+
     for (id, other, faces) in [(7, "b", ["a1", "b1"]), (8, "c", ["a1", "c1"])] {
-        desk.decide(id, &format!("merged devices a and {other}"), &["a"]);
-        desk.assign("a", &faces).await;
-        database::execute(desk.dir.path(), "UPDATE reading_origins SET former_devices = NULL").await;
+        world.decide(id, &format!("merged devices a and {other}"), &["a"]);
+        world.assign("a", &faces).await;
+        database::execute(world.dir.path(), "UPDATE reading_origins SET former_devices = NULL").await;
         match id {
-            7 => assert_eq!(desk.effect("undo", "target=7").await, [324, 124]),
-            _ => assert!(desk.preview("undo", "target=8").await.contains("cannot be shown")),
+            7 => assert_eq!(world.effect("undo", "target=7").await, [324, 124]),
+            _ => assert!(world.preview("undo", "target=8").await.contains("cannot be shown")),
         }
     }
-    desk.admin.stop().await;
+    world.admin.stop().await;
 }
 
 #[apply(test_on_sqlite)]
-async fn a_preview_names_its_devices_and_warns_against_merging_different_printers() {
-    let mut desk = Desk::new().await;
-    desk.read("a", "a1", [100, 110]).await;
-    desk.read("b", "b1", [130, 132]).await;
-    desk.read("c", "a2", [111, 112]).await;
-    let page = desk.preview("merge", "target=a&target=b").await;
+async fn preview_names_its_devices_and_warns_against_merging_different_printers() {
+    let mut world = PreviewWorld::new().await;
+    world.read("a", "a1", [100, 110]).await;
+    world.read("b", "b1", [130, 132]).await;
+    world.read("c", "a2", [111, 112]).await;
+
+    let page = world.preview("merge", "target=a&target=b").await;
     for text in
         ["Serial number SN-a", "Serial number SN-b", "total meter 132", "They differ in: serial number."]
     {
         assert!(page.contains(text), "{text} in {page}");
     }
-    assert!(!desk.preview("merge", "target=a&target=c").await.contains("different printers"));
+    assert!(!world.preview("merge", "target=a&target=c").await.contains("different printers"));
 
-    desk.read("b", "d1", [150, 152]).await;
-    let page = desk.preview("split", "target=b&detail=d1").await;
+    world.read("b", "d1", [150, 152]).await;
+    let page = world.preview("split", "target=b&detail=d1").await;
     assert!(page.contains("split off</b><span class=\"quiet\">Serial number SN-d"), "{page}");
+
     let marking = "preview=true&managed=false&device=acme-berlin/a";
-    let page = desk.client.send("POST /equipment/managed", marking).await.text;
+    let page = world.client.send("POST /equipment/managed", marking).await.text;
     assert!(page.contains("SN-a, acme-berlin"), "{page}");
-    desk.admin.stop().await;
+    world.admin.stop().await;
 }

@@ -1,4 +1,4 @@
-//! Tests of a link after a restore, and of the causes that make a site red.
+//! Tests of a link after a restore, and of the faults that mark a site red.
 
 use prost::Message as _;
 use quire_admin::billing::bills::finalize_month;
@@ -36,7 +36,7 @@ async fn can_finalize(admin: &AdminFixture) -> bool {
     finalize_month(&admin.store, Millis(now().0 + 40 * 86_400_000)).await.unwrap()
 }
 
-/// A stream of a site that has confirmations through 8, and entry 9 in its outbox.
+/// Opens the stream of a site that has acknowledgements through 8, and entry 9 in its outbox.
 async fn resume(admin: &AdminFixture, cluster: &MockSiteCluster) -> (MockSiteLink, Option<Replay>) {
     let mut link = cluster.link(admin.listen, 1).await;
     let from_site::What::Hello(hello) = cluster.hello(1) else { unreachable!() };
@@ -53,7 +53,7 @@ async fn is_page_stored(link: &mut MockSiteLink, entries: Vec<Vec<u8>>, last: bo
 }
 
 #[apply(test_on_both)]
-async fn an_interrupted_replay_continues_and_billing_waits_for_the_outbox() {
+async fn interrupted_replay_continues_and_billing_waits_for_the_outbox() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, EPOCH).await;
     received(link.batch(EPOCH, 1, entries(1, 3)).await);
@@ -62,6 +62,7 @@ async fn an_interrupted_replay_continues_and_billing_waits_for_the_outbox() {
     let (mut link, replay) = resume(&admin, &cluster).await;
     assert_eq!(replay, Some(Replay { after: 3, from_ms: 0 }));
     assert!(is_page_stored(&mut link, entries(4, 5), false).await);
+
     let (mut link, replay) = resume(&admin, &cluster).await;
     assert_eq!(replay, Some(Replay { after: 3, from_ms: 1_700_000_005_000 }));
     assert!(is_page_stored(&mut link, vec![entry(5), recent(8)], true).await);
@@ -75,15 +76,18 @@ async fn an_interrupted_replay_continues_and_billing_waits_for_the_outbox() {
 }
 
 #[apply(test_on_both)]
-async fn a_restore_holds_billing_until_an_admin_of_all_customers_releases_it() {
+async fn restore_holds_billing_until_an_admin_of_all_customers_releases_it() {
     let (dir, admin, cluster) = enrolled().await;
     received(cluster.welcomed(admin.listen, 1, EPOCH).await.0.batch(EPOCH, 1, vec![recent(1)]).await);
     admin.stop().await;
+
     let marker = dir.path().join("restored");
     std::fs::write(&marker, "1700000000000").unwrap();
     let admin = AdminFixture::start(dir.path()).await;
     eventually("the marker to go", async || (!marker.exists()).then_some(())).await;
-    let (root, limited) = (client(&admin, &[]).await, client(&admin, &["Default"]).await);
+
+    let root = client(&admin, &[]).await;
+    let limited = client(&admin, &["Default"]).await;
     let state = root.expect(200, "GET /api/v1/recovery", "").await;
     assert!(
         state["backup_at"].as_str().unwrap().starts_with("2023-11-14")
@@ -91,6 +95,7 @@ async fn a_restore_holds_billing_until_an_admin_of_all_customers_releases_it() {
     );
     assert!(limited.expect(200, "GET /api/v1/recovery", "").await["noticed_at"].is_null());
     limited.expect(403, "POST /recovery", "action=release").await;
+
     assert!(!can_finalize(&admin).await);
     root.expect(303, "POST /recovery", "action=release").await;
     assert!(can_finalize(&admin).await);
@@ -98,9 +103,10 @@ async fn a_restore_holds_billing_until_an_admin_of_all_customers_releases_it() {
 }
 
 #[apply(test_on_both)]
-async fn a_site_of_an_earlier_release_continues_without_the_lost_readings() {
+async fn site_of_an_earlier_release_continues_without_the_lost_readings() {
     let (_dir, admin, cluster) = enrolled().await;
     received(cluster.welcomed(admin.listen, 1, EPOCH).await.0.batch(EPOCH, 1, entries(1, 3)).await);
+
     // Such a site closes the stream if the welcome's mark is below its own. It accepts a mark of 0.
     let mut link = eventually("a welcome without a mark", async || {
         let (link, through) = cluster.welcomed(admin.listen, 1, EPOCH).await;
@@ -109,6 +115,7 @@ async fn a_site_of_an_earlier_release_continues_without_the_lost_readings() {
     .await;
     assert_eq!(received(link.batch(EPOCH, 20, entries(20, 21)).await), 21);
     assert!(site(&admin).await.catching_up);
+
     link.check_in(EPOCH).await;
     received(link.batch(EPOCH, 22, entries(22, 28)).await);
     assert!(!site(&admin).await.catching_up);
@@ -117,7 +124,7 @@ async fn a_site_of_an_earlier_release_continues_without_the_lost_readings() {
 }
 
 #[apply(test_on_both)]
-async fn a_refused_or_stuck_site_is_red_and_its_attempts_are_no_contact() {
+async fn refused_or_stuck_site_shows_a_fault_and_its_attempts_do_not_count_as_contact() {
     let (dir, admin, cluster) = enrolled().await;
     database::execute(dir.path(), "UPDATE sites SET last_message_ms = 1000").await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, EPOCH).await;
@@ -133,6 +140,7 @@ async fn a_refused_or_stuck_site_is_red_and_its_attempts_are_no_contact() {
     eventually("a stuck site", async || site(&admin).await.fault.filter(|fault| *fault == SiteFault::Stuck))
         .await;
     assert!(admin.get("/sites/acme-berlin").await.contains(&format!("port {}", admin.listen.port())));
+
     received(link.batch(EPOCH, 1, entries(1, 1)).await);
     assert_eq!(site(&admin).await.fault, None);
     admin.stop().await;

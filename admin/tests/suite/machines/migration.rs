@@ -15,13 +15,15 @@ use crate::site::{database, open};
 use crate::suite::bills::at;
 
 /// The last schema with a row for each enrolment.
-const BEFORE: i64 = 23;
+const OLD_SCHEMA: i64 = 23;
 
-/// The cluster `A` was enrolled as `north` twice, and then replaced by `B`. `C` went on from `old` as `new`. `west` was revoked, and
-/// waits for a cluster again. December is final, and January is open.
+/// The SQL that fills the old schema. The cluster `A` was enrolled as `north` twice, and then replaced by `B`. `C` was
+/// enrolled as `old`, and then as `new`. `west` was revoked, and waits for a cluster again. December is final, and
+/// January is open.
 fn rows(blob: impl Fn(&[u8]) -> String) -> String {
     let ms = |day: &str| at(day).0;
-    let (december, january) = (ms("2023-12-01"), ms("2024-01-01"));
+    let december = ms("2023-12-01");
+    let january = ms("2024-01-01");
     let tally = |day: &str, value: u64| {
         let stands = vec![Stand { used: value - 1_000, value, epoch: 1, ..Stand::default() }];
         blob(&Tally { at_ms: ms(day), stands }.encode_to_vec())
@@ -32,7 +34,9 @@ fn rows(blob: impl Fn(&[u8]) -> String) -> String {
             ..Reading::default()
         }))
     };
-    let (empty, mut sql) = (blob(&[]), Vec::new());
+    let empty = blob(&[]);
+
+    let mut sql = Vec::new();
     for (key, (name, cluster, enrolled, revoked, began)) in (1..).zip([
         ("north", "A", "2023-12-05", "2024-01-06", december),
         ("north", "A", "2024-01-06", "2024-01-10", december),
@@ -50,6 +54,7 @@ fn rows(blob: impl Fn(&[u8]) -> String) -> String {
         ));
     }
     sql.push(format!("INSERT INTO sites (id, name, folded, created_at_ms, code_sha256, code_expires_ms) VALUES ('id7', 'west', 'west', 7, {empty}, 0)"));
+
     for (n, (site, device, serial, day, total)) in [
         (1, "a", "SN1", "2023-12-30", 1_100),
         (2, "a", "SN1", "2024-01-08", 1_300),
@@ -61,7 +66,9 @@ fn rows(blob: impl Fn(&[u8]) -> String) -> String {
     .into_iter()
     .enumerate()
     {
-        let (at_ms, reading, tally) = (ms(day), reading(total), tally(day, total));
+        let at_ms = ms(day);
+        let reading = reading(total);
+        let tally = tally(day, total);
         sql.push(format!(
             "INSERT INTO devices (site, id, zone, unit, address, node, serial, search, first_seen_ms, metered_at_ms, tally, reading, meters)
              VALUES ({site}, '{device}', '', '', '', 1, '{serial}', 'x', {at_ms}, {at_ms}, {tally}, {reading}, {empty});
@@ -69,7 +76,9 @@ fn rows(blob: impl Fn(&[u8]) -> String) -> String {
              SELECT cluster_id, 'r{n}', key, 1, '{device}', '', '', {at_ms}, 1, 1, 0, {reading}, {at_ms}, {tally} FROM sites WHERE key = {site}"
         ));
     }
-    let (start, end) = (tally("2023-12-06", 1_000), tally("2023-12-30", 1_100));
+
+    let start = tally("2023-12-06", 1_000);
+    let end = tally("2023-12-30", 1_100);
     for (billed_at, site, device, serial) in [(1, 2, "a", "SN1"), (4, 5, "c", "SN2"), (6, 6, "d", "SN3")] {
         sql.push(format!(
             "INSERT INTO bills (until_ms, from_ms, site, device, serial, start_tally, end_tally, managed)
@@ -90,18 +99,20 @@ async fn old_database(more: &[&str]) -> tempfile::TempDir {
     let folder = if is_postgres { "migrations/postgres" } else { "migrations/sqlite" };
     let migrator =
         Migrator::new(std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join(folder)).await.unwrap();
+
     let blob = |bytes: &[u8]| {
         format!("{}{}'", if is_postgres { "BYTEA '\\x" } else { "x'" }, data_encoding::HEXLOWER.encode(bytes))
     };
     let insert = sqlx::raw_sql(AssertSqlSafe(more.iter().fold(rows(blob), |sql, more| sql + ";\n" + more)));
+
     if is_postgres {
         let mut db = database::connect(dir.path()).await;
-        migrator.run_to(BEFORE, &mut db).await.unwrap();
+        migrator.run_to(OLD_SCHEMA, &mut db).await.unwrap();
         insert.execute(&mut db).await.unwrap();
     } else {
         let file = SqliteConnectOptions::new().filename(dir.path().join("admin.db")).create_if_missing(true);
         let mut db = SqliteConnection::connect_with(&file).await.unwrap();
-        migrator.run_to(BEFORE, &mut db).await.unwrap();
+        migrator.run_to(OLD_SCHEMA, &mut db).await.unwrap();
         insert.execute(&mut db).await.unwrap();
         db.close().await.unwrap();
     }
@@ -109,13 +120,15 @@ async fn old_database(more: &[&str]) -> tempfile::TempDir {
 }
 
 #[apply(test_on_both)]
-async fn the_enrolments_of_a_site_become_one_site_with_all_its_bills_readings_and_ids() {
+async fn migration_joins_a_sites_enrolments_and_keeps_their_bills_readings_and_ids() {
     let dir = old_database(&[]).await;
-    let (store, now) = (open(dir.path()).await, at("2024-02-05"));
+    let store = open(dir.path()).await;
+    let now = at("2024-02-05");
+
     let sites = store.enrolments(None, now).await.unwrap();
     let sites: Vec<String> = sites
         .iter()
-        .map(|it| format!("{} {} {} {} {}", it.id, it.name, it.state, it.devices, it.readings))
+        .map(|site| format!("{} {} {} {} {}", site.id, site.name, site.state, site.devices, site.readings))
         .collect();
     assert_eq!(
         sites,
@@ -129,10 +142,12 @@ async fn the_enrolments_of_a_site_become_one_site_with_all_its_bills_readings_an
             "id6 west revoked 0 0",
         ]
     );
+
     let devices =
         store.devices(&DeviceQuery { limit: 10, all: true, ..DeviceQuery::default() }).await.unwrap();
-    assert_eq!(devices.iter().map(|it| it.id.as_str()).collect::<Vec<_>>(), ["b", "c", "d"]);
+    assert_eq!(devices.iter().map(|device| device.id.as_str()).collect::<Vec<_>>(), ["b", "c", "d"]);
     assert_eq!(store.history("new", "c", 10).await.unwrap().len(), 2);
+
     assert!(finalize_month(&store, now).await.unwrap());
     for (month, wanted) in [
         ("2023-12", &["north a 100 EQ-a", "old c 100 EQ-c", "west d 100 EQ-d"][..]),
@@ -142,43 +157,46 @@ async fn the_enrolments_of_a_site_become_one_site_with_all_its_bills_readings_an
             .await
             .unwrap();
         let lines = report.page(None, 10).await.unwrap().into_iter();
-        let lines = lines.map(|it| {
+        let lines = lines.map(|line| {
             format!(
                 "{} {} {} {}",
-                it.site,
-                it.id,
-                it.used.total.unwrap(),
-                it.equipment_id.unwrap_or_default()
+                line.site,
+                line.id,
+                line.used.total.unwrap(),
+                line.equipment_id.unwrap_or_default()
             )
         });
         assert_eq!(
             (lines.collect::<Vec<_>>(), report.is_final()),
-            (wanted.iter().map(|it| (*it).to_owned()).collect(), true)
+            (wanted.iter().map(|line| (*line).to_owned()).collect(), true)
         );
     }
     store.close().await;
 }
 
 #[apply(test_on_both)]
-async fn enrolments_that_were_billed_apart_keep_their_bills() {
-    let mark = "INSERT INTO billed (site, device, tally) SELECT 1, device, tally FROM billed WHERE site = 2";
+async fn enrolments_that_were_billed_separately_keep_their_bills() {
+    let billed =
+        "INSERT INTO billed (site, device, tally) SELECT 1, device, tally FROM billed WHERE site = 2";
     let sources = "INSERT INTO machine_sources (site, device, own_machine, machine, family, serial_chars)
          SELECT key, 'a', id, id, id, 3 FROM sites WHERE key IN (1, 2)";
-    let line = "INSERT INTO bills (until_ms, from_ms, site, device, serial, start_tally, end_tally, managed)
+    let bill = "INSERT INTO bills (until_ms, from_ms, site, device, serial, start_tally, end_tally, managed)
          SELECT until_ms, from_ms, 2, device, serial, start_tally, end_tally, managed FROM bills WHERE site = 1";
+
     // Each gives two enrolments of `north` a row that one site can have only once.
-    for (collision, devices) in [(mark, "a c d"), (sources, "a c d"), (line, "a a c d")] {
+    for (collision, devices) in [(billed, "a c d"), (sources, "a c d"), (bill, "a a c d")] {
         let dir = old_database(&[collision]).await;
         let store = open(dir.path()).await;
+
         let query = UsageQuery::new(UsagePeriod::Billed(at("2024-01-01")));
         let report = usage_report(&store, &query, at("2024-02-05")).await.unwrap();
         let lines = report.page(None, 10).await.unwrap();
         assert_eq!(
-            lines.iter().map(|it| it.id.as_str()).collect::<Vec<_>>().join(" "),
+            lines.iter().map(|line| line.id.as_str()).collect::<Vec<_>>().join(" "),
             devices,
             "{collision}"
         );
-        assert!(lines.iter().all(|it| it.used.total == Some(100)), "{collision}: {lines:?}");
+        assert!(lines.iter().all(|line| line.used.total == Some(100)), "{collision}: {lines:?}");
         drop(report);
         store.close().await;
     }

@@ -18,8 +18,8 @@ async fn serve(world: &BillingFixture) -> (AdminFixture, ConsoleClient) {
     (admin, ann)
 }
 
-/// Returns the note's id.
-async fn add(client: &ConsoleClient, page: &str, text: &str) -> String {
+/// Adds a note and returns its id.
+async fn add_note(client: &ConsoleClient, page: &str, text: &str) -> String {
     let note =
         client.expect(201, &format!("POST /api/v1{page}/notes"), &json!({"text": text}).to_string()).await;
     note["id"].as_str().unwrap().to_owned()
@@ -31,10 +31,12 @@ async fn texts(client: &ConsoleClient, page: &str) -> String {
 }
 
 #[apply(test_on_both)]
-async fn a_note_is_added_shown_and_removed_and_a_refusal_keeps_its_text() {
+async fn note_is_added_shown_and_removed_and_a_refused_form_keeps_its_text() {
     let world = BillingFixture::with_machine().await;
     let (admin, ann) = serve(&world).await;
-    let (form, long) = (format!("POST {PAGE}/notes"), "ü".repeat(2001));
+    let form = format!("POST {PAGE}/notes");
+
+    let long = "ü".repeat(2001);
     for (date, text, why) in [
         ("2199-01-01", "New fuser", "is in the future"),
         ("2023-02-30", "New fuser", "notice bad"),
@@ -45,10 +47,12 @@ async fn a_note_is_added_shown_and_removed_and_a_refusal_keeps_its_text() {
         assert!(reply.status == 400 && reply.text.contains(why), "{reply:?}");
         assert!(reply.text.contains(&format!("{text}</textarea>")), "{reply:?}");
     }
-    let today = add(&ann, PAGE, "Cleaned").await;
+
+    let today = add_note(&ann, PAGE, "Cleaned").await;
     let reply = ann.send(&form, "date=2023-12-08&text=%3Cb%3EFuser%0D%0Aand%00roller").await;
     assert_eq!(reply.headers["location"], format!("{PAGE}/notes"));
     assert_eq!(texts(&ann, PAGE).await, "Cleaned, <b>Fuser\nand roller");
+
     for _ in 0..2 {
         ann.expect(303, &format!("{form}/remove"), &format!("note={today}")).await;
     }
@@ -56,6 +60,7 @@ async fn a_note_is_added_shown_and_removed_and_a_refusal_keeps_its_text() {
     for text in ["&#60;b&#62;Fuser", "8 Dec 2023, ann@example.com", "Notes (1)"] {
         assert!(overview.contains(text), "{text} in {overview}");
     }
+
     let audit = ann.send("GET /api/v1/audit", "").await.text;
     let entries =
         ["machine.note", "machine.remove-note", "D: note of 8 Dec 2023 by ann@example.com", "Fuser"];
@@ -68,41 +73,49 @@ async fn notes_follow_a_move_for_staff_who_see_both_customers() {
     let mut world = BillingFixture::with_machine().await;
     let mut paris = world.enrol("paris", "Bolt", "2023-12-06").await;
     world.read_at(&mut paris, &[("2023-12-20", 1_300), ("2023-12-25", 1_340), ("2023-12-30", 1_350)]).await;
-    let ((admin, ann), moved) = (serve(&world).await, "/sites/paris/devices/d");
+    let (admin, ann) = serve(&world).await;
     let of_bolt =
         async |role| ConsoleClient::new(&admin).with_token(&admin.add_token("bolt", role, &["Bolt"]).await);
-    let (staff, viewer) = (of_bolt(AdminRole::Operator).await, of_bolt(AdminRole::Viewer).await);
-    let earlier = format!("DELETE /api/v1{moved}/notes/{}", add(&ann, PAGE, "Packed").await);
-    add(&staff, moved, "Set up").await;
-    staff.expect(404, &earlier, "").await;
+    let staff = of_bolt(AdminRole::Operator).await;
+    let viewer = of_bolt(AdminRole::Viewer).await;
+
+    let moved = "/sites/paris/devices/d";
+    let delete_earlier = format!("DELETE /api/v1{moved}/notes/{}", add_note(&ann, PAGE, "Packed").await);
+    add_note(&staff, moved, "Set up").await;
+    staff.expect(404, &delete_earlier, "").await;
     viewer.expect(403, &format!("GET {moved}/notes"), "").await;
     for (client, seen) in [(&ann, "Set up, Packed"), (&staff, "Set up"), (&viewer, "")] {
         assert_eq!(texts(client, moved).await, seen);
     }
-    ann.expect(204, &earlier, "").await;
+
+    ann.expect(204, &delete_earlier, "").await;
     assert_eq!(texts(&ann, PAGE).await, "Set up");
     admin.stop().await;
 }
 
 #[apply(test_on_both)]
-async fn notes_outlast_a_new_enrolment_a_new_collector_and_the_adoption_of_a_manual_device() {
+async fn notes_survive_a_new_enrolment_a_new_collector_and_the_adoption_of_a_manual_device() {
     let mut world = BillingFixture::with_machine().await;
     assert!(world.end_month("2024-01-05").await);
-    let ((admin, ann), manual) = (serve(&world).await, "/sites/acme/devices/M");
+    let (admin, ann) = serve(&world).await;
+    let manual = "/sites/acme/devices/M";
     ann.expect(303, "POST /usage/devices", "site=acme&serial=M").await;
-    add(&ann, PAGE, "Fuser").await;
-    add(&ann, manual, "Drum").await;
+    add_note(&ann, PAGE, "Fuser").await;
+    add_note(&ann, manual, "Drum").await;
     let check = async || assert_eq!([texts(&ann, PAGE).await, texts(&ann, manual).await], ["Fuser", "Drum"]);
 
     assert!(revoke_site(&world.store, "acme", at("2024-01-07")).await.unwrap());
     world.stream = enroll(&world.store, at("2024-01-08")).await;
     check().await;
+
     assert!(revoke_site(&world.store, "acme", at("2024-01-10")).await.unwrap());
-    (world.stream, world.next) = world.enrol("acme", "Default", "2024-01-10").await;
+    let new_collector = world.enrol("acme", "Default", "2024-01-10").await;
+    world.switch_to(new_collector);
     for tab in ["notes", "meters", "machine"] {
         let page = ann.send(&format!("GET {PAGE}/{tab}"), "").await.text;
         assert!(page.contains("Notes (1)") && page.contains("No longer read here"), "{page}");
     }
+
     world.read_all(&[("2024-01-15", 1_300), ("2024-01-20", 1_700)]).await;
     check().await;
     world.read_total("2024-01-21", "m", 40).await;
@@ -112,7 +125,7 @@ async fn notes_outlast_a_new_enrolment_a_new_collector_and_the_adoption_of_a_man
 }
 
 #[apply(test_on_both)]
-async fn every_tab_names_the_customer_and_the_errors_and_its_button_leads_back() {
+async fn every_machine_tab_shows_the_customer_and_errors_and_its_button_returns_to_it() {
     let mut world = BillingFixture::with_machine().await;
     let reading = Reading {
         facts: Facts { serial: Some("SN-77".to_owned()), ..Facts::default() }.into(),
@@ -121,8 +134,9 @@ async fn every_tab_names_the_customer_and_the_errors_and_its_button_leads_back()
         display: Some("SC542".to_owned()),
         ..crate::site::reading(1)
     };
-    world.deliver_one("2023-12-11", ("d", "d"), ("2023-12-11", false), &reading).await;
+    world.send_reading("2023-12-11", "d", &reading).await;
     let (admin, ann) = serve(&world).await;
+
     for tab in ["", "?tab=supplies", "?tab=history", "?tab=activity", "/notes", "/meters", "/machine"] {
         let reply =
             ann.send("POST /sites/acme/jobs", &format!("action=read&target=d&back={PAGE}{tab}")).await;
@@ -142,6 +156,7 @@ async fn every_tab_names_the_customer_and_the_errors_and_its_button_leads_back()
         }
         assert!(tabs.contains(&format!(r#"href="{PAGE}{tab}" aria-current"#)), "{tabs}");
     }
+
     let added = ann.send("POST /usage/devices", "site=acme&serial=M").await;
     let meters = added.headers["location"].to_str().unwrap();
     assert_eq!(

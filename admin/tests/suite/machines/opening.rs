@@ -9,7 +9,7 @@ use crate::suite::bills::{BillingFixture, at};
 
 impl BillingFixture {
     /// Imports the machine `SN41` of the default customer.
-    async fn import(&self, now: &str, site: &str, (date, total): (&str, u64)) -> FleetImport {
+    async fn import(&self, now: &str, site: &str, date: &str, total: u64) -> FleetImport {
         let file = format!(
             "Customer,Site,Serial,Equipment ID,Meter Date,Total\nDefault,{site},SN41,EQ-1,{date},{total}\n"
         );
@@ -21,21 +21,19 @@ impl BillingFixture {
         let lines = self.lines("Default", month).await;
         lines
             .iter()
-            .map(|it| (it.start.counters.total.unwrap(), it.used.total.unwrap()))
-            .filter(|it| it.1 != 0)
+            .map(|line| (line.start.counters.total.unwrap(), line.used.total.unwrap()))
+            .filter(|(_, pages)| *pages != 0)
             .collect()
     }
 
     async fn findings(&self) -> String {
-        format!(
-            "{:?}",
-            compare_import(&self.store).await.unwrap().iter().map(|line| line.state).collect::<Vec<_>>()
-        )
+        let lines = compare_import(&self.store).await.unwrap();
+        format!("{:?}", lines.iter().map(|line| line.state).collect::<Vec<_>>())
     }
 }
 
 #[apply(test_on_both)]
-async fn the_first_bill_starts_at_the_imported_meter_wherever_that_lies_among_the_readings() {
+async fn first_bill_starts_at_the_imported_meter_wherever_it_lies_among_the_readings() {
     let readings =
         [("2023-11-25", 9_800), ("2023-12-06", 10_000), ("2023-12-10", 10_100), ("2023-12-20", 10_500)];
     // Before all readings, before billing began, between two, and lower or higher than the readings around its day.
@@ -48,6 +46,7 @@ async fn the_first_bill_starts_at_the_imported_meter_wherever_that_lies_among_th
         ("2023-12-08", 10_300),
         ("2023-12-20", 10_550),
     ];
+
     let rows: Vec<String> =
         meters.iter().zip(0..).map(|((day, total), n)| format!("acme,SN4{n},{day},{total}")).collect();
     let file = format!("Site,Serial,Meter Date,Total\n{}", rows.join("\n"));
@@ -59,6 +58,7 @@ async fn the_first_bill_starts_at_the_imported_meter_wherever_that_lies_among_th
             world.read_total(day, &format!("sn4{n}"), total).await;
         }
     };
+
     for is_imported_first in [true, false] {
         let mut world = BillingFixture::new().await;
         if is_imported_first {
@@ -68,10 +68,12 @@ async fn the_first_bill_starts_at_the_imported_meter_wherever_that_lies_among_th
             read(&mut world, day, total).await;
         }
         assert_eq!(import(&world, "2023-12-21").await.meters, if is_imported_first { 0 } else { 7 });
+
         read(&mut world, "2023-12-30", 10_600).await;
         assert!(world.end_month("2024-01-05").await);
         assert_eq!(import(&world, "2024-01-06").await.unchanged, 7);
         read(&mut world, "2024-01-20", 10_900).await;
+
         assert_eq!(
             world.billed("2023-12").await,
             meters.map(|(_, total): (_, u64)| (total, 10_600 - total.cast_signed()))
@@ -81,13 +83,14 @@ async fn the_first_bill_starts_at_the_imported_meter_wherever_that_lies_among_th
 }
 
 #[apply(test_on_both)]
-async fn a_period_that_the_old_tool_billed_has_no_pages() {
+async fn period_that_the_previous_tool_billed_has_no_pages() {
     let mut world = BillingFixture::new().await;
     world.read_total("2023-12-06", "sn41", 1_000).await;
     world.read_total("2023-12-30", "sn41", 1_400).await;
-    world.import("2024-01-02", "acme", ("2024-01-01 08:00:00", 1_440)).await;
-    world.type_total("2024-01-02", ("sn41", "2024-01-01"), 1_450).await.unwrap();
+    world.import("2024-01-02", "acme", "2024-01-01 08:00:00", 1_440).await;
+    world.type_total("2024-01-02", "sn41", "2024-01-01", 1_450).await.unwrap();
     world.read_total("2024-01-03", "sn41", 1_500).await;
+
     for _ in 0..2 {
         assert_eq!(
             (world.billed("2023-12").await, world.billed("2024-01").await),
@@ -98,23 +101,28 @@ async fn a_period_that_the_old_tool_billed_has_no_pages() {
 }
 
 #[apply(test_on_both)]
-async fn a_later_meter_replaces_the_opening_one_only_until_pages_are_billed() {
+async fn later_imported_meter_replaces_the_opening_one_only_until_pages_are_billed() {
     for later in [None, Some(("2023-12-31", 1_200))] {
         let mut world = BillingFixture::new().await;
-        world.import("2023-12-06", "annex", ("2023-12-01", 1_000)).await;
+        world.import("2023-12-06", "annex", "2023-12-01", 1_000).await;
         assert_eq!(world.findings().await, "[Waiting]");
         assert!(world.end_month("2024-01-05").await);
-        let meter = later.unwrap_or(("2023-12-01", 1_000));
-        assert_eq!(world.import("2024-01-06", "annex", meter).await.not_used, 0);
-        assert_eq!(world.import("2024-01-06", "annex", ("2023-11-01", 900)).await.not_used, 1);
-        (world.stream, world.next) = world.enrol("annex", "Default", "2024-01-10").await;
+
+        let (date, total) = later.unwrap_or(("2023-12-01", 1_000));
+        assert_eq!(world.import("2024-01-06", "annex", date, total).await.not_used, 0);
+        assert_eq!(world.import("2024-01-06", "annex", "2023-11-01", 900).await.not_used, 1);
+
+        let annex = world.enrol("annex", "Default", "2024-01-10").await;
+        world.switch_to(annex);
         assert_eq!(world.findings().await, "[NotFound]");
+
         // The device spells its serial number with a hyphen.
         world.read_total("2024-01-20", "sn-41", 1_500).await;
         assert!(world.end_month("2024-02-05").await);
-        assert_eq!(world.billed("2024-01").await, [(meter.1, 1_500 - meter.1 as i64)]);
+        assert_eq!(world.billed("2024-01").await, [(total, 1_500 - total as i64)]);
         assert_eq!(world.findings().await, "[Found]");
-        let refused = world.import("2024-02-10", "annex", ("2024-02-08", 1_700)).await;
+
+        let refused = world.import("2024-02-10", "annex", "2024-02-08", 1_700).await;
         assert!(refused.rows[0].problem.as_ref().unwrap().contains("has begun to bill"), "{refused:?}");
         world.read_total("2024-02-20", "sn-41", 1_900).await;
         assert_eq!(world.billed("2024-02").await, [(1_500, 400)]);
@@ -122,16 +130,19 @@ async fn a_later_meter_replaces_the_opening_one_only_until_pages_are_billed() {
 }
 
 #[apply(test_on_both)]
-async fn the_same_file_bills_nothing_again_after_the_collector_was_replaced() {
-    let (mut world, meter) = (BillingFixture::new().await, ("2023-11-30", 1_000));
-    world.import("2023-12-06", "acme", meter).await;
+async fn reimporting_a_file_after_the_collector_was_replaced_bills_nothing_twice() {
+    let mut world = BillingFixture::new().await;
+    world.import("2023-12-06", "acme", "2023-11-30", 1_000).await;
     world.read_total("2023-12-20", "sn41", 1_300).await;
     assert!(world.end_month("2024-01-05").await);
+
     assert!(revoke_site(&world.store, "acme", at("2024-01-10")).await.unwrap());
-    (world.stream, world.next) = world.enrol("acme", "Default", "2024-01-10").await;
-    assert_eq!(world.import("2024-01-11", "acme", meter).await.unchanged, 1);
+    let new_collector = world.enrol("acme", "Default", "2024-01-10").await;
+    world.switch_to(new_collector);
+    assert_eq!(world.import("2024-01-11", "acme", "2023-11-30", 1_000).await.unchanged, 1);
     world.read_total("2024-01-20", "sn41", 1_700).await;
-    assert_eq!(world.import("2024-01-21", "acme", meter).await.unchanged, 1);
+    assert_eq!(world.import("2024-01-21", "acme", "2023-11-30", 1_000).await.unchanged, 1);
+
     assert_eq!(
         [world.billed("2023-12").await, world.billed("2024-01").await],
         [[(1_000, 300)], [(1_300, 400)]]
@@ -139,17 +150,18 @@ async fn the_same_file_bills_nothing_again_after_the_collector_was_replaced() {
 }
 
 #[apply(test_on_both)]
-async fn the_report_shows_a_machine_at_another_site_and_one_whose_counter_was_reset() {
+async fn import_report_shows_a_machine_at_another_site_and_one_whose_counter_was_reset() {
     for (site, total, pages, findings) in
         [("annex", 1_000, 400, "[OtherSite]"), ("acme", 90_000, 100, "[MeterDiffers, NotImported]")]
     {
         let mut world = BillingFixture::new().await;
-        world.import("2023-12-06", site, ("2023-11-30", total)).await;
+        world.import("2023-12-06", site, "2023-11-30", total).await;
         for (day, device, total) in
             [("2023-12-10", "sn41", 1_300), ("2023-12-20", "sn41", 1_400), ("2023-12-20", "own", 5)]
         {
             world.read_total(day, device, total).await;
         }
+
         assert_eq!(
             (world.billed("2023-12").await, world.findings().await.as_str()),
             (vec![(total, pages)], findings)

@@ -31,21 +31,25 @@ async fn amounts(client: &ConsoleClient, query: &str) -> String {
 }
 
 #[apply(test_on_both)]
-async fn a_final_bill_keeps_its_prices_and_a_seller_pays_its_late_pages_without_a_fee() {
+async fn final_bill_keeps_its_prices_and_a_seller_pays_for_late_pages_without_a_fee() {
     let mut world = BillingFixture::with_machine().await;
     let admin = world.serve().await;
-    let [root, seller, buyer] =
-        [client(&admin, &[]).await, client(&admin, &["Default"]).await, client(&admin, &["Bolt"]).await];
+    let root = client(&admin, &[]).await;
+    let seller = client(&admin, &["Default"]).await;
+    let buyer = client(&admin, &["Bolt"]).await;
+
     for path in ["usage?month=2023-12", "billing/month-end?month=2023-12", "layout-columns"] {
         let shown = root.send(&format!("GET /api/v1/{path}"), "").await.text;
         assert!(!shown.contains("amount"), "{shown}");
     }
+
     // The machine was first read on 6 December, and reports only a total.
     save_plan(&root, "31").await;
     let line = root.expect(200, "GET /api/v1/billing/month-end?month=2023-12", "").await;
     assert_eq!(json!([line[0]["amount"], line[0]["unpriced_pages"]]), json!(["26.00", 100]));
     let page = root.send("GET /usage/statement?month=2023-12", "").await.text;
     assert!(page.contains("100 unclassified: only a total is reported"), "{page}");
+
     let as_mono = ScheduleChange { unclassified_as_mono: Some(true), ..ScheduleChange::default() };
     set_billing_schedule(&world.store, "Default", &as_mono, at("2023-12-11")).await.unwrap();
     let centre = r#"{"customer": "Default", "machine": "D", "cost_centre": "Sales"}"#;
@@ -56,6 +60,7 @@ async fn a_final_bill_keeps_its_prices_and_a_seller_pays_its_late_pages_without_
     change_site_on(&world.store, "acme", None, Some("Bolt"), date).await.unwrap();
     assert_eq!(amounts(&seller, "month=2023-12").await, "27.00");
     while world.end_month("2024-01-05").await {}
+
     save_plan(&root, "99").await;
     world.read_all(&[("2023-12-31", 1_800), ("2024-01-30", 2_700)]).await;
     for _ in 0..2 {
@@ -75,37 +80,38 @@ async fn a_final_bill_keeps_its_prices_and_a_seller_pays_its_late_pages_without_
 }
 
 #[apply(test_on_both)]
-async fn a_machine_that_moves_between_a_customers_sites_has_one_base_fee() {
+async fn machine_that_moves_between_a_customers_sites_has_one_base_fee() {
     let mut world = BillingFixture::with_machine().await;
     let mut annex = world.enrol("annex", "Default", "2023-12-06").await;
     world.read_at(&mut annex, &[("2023-12-20", 1_300), ("2023-12-30", 1_600)]).await;
     let admin = world.serve().await;
     let root = client(&admin, &[]).await;
     save_plan(&root, "31").await;
+
     for _ in 0..2 {
         assert_eq!(amounts(&root, "month=2023-12&by=customer").await, "26.00");
-        let [one, other] = [
-            amounts(&root, "month=2023-12&site=acme").await,
-            amounts(&root, "month=2023-12&site=annex").await,
-        ];
-        assert_eq!(amounts(&root, "month=2023-12").await, format!("{one} {other}"));
+        let acme = amounts(&root, "month=2023-12&site=acme").await;
+        let annex = amounts(&root, "month=2023-12&site=annex").await;
+        assert_eq!(amounts(&root, "month=2023-12").await, format!("{acme} {annex}"));
         while world.end_month("2024-01-05").await {}
     }
     admin.stop().await;
 }
 
 #[apply(test_on_both)]
-async fn a_merged_machine_keeps_the_plan_and_the_cost_centre_of_its_duplicate() {
+async fn merged_machine_keeps_the_plan_and_the_cost_centre_of_its_duplicate() {
     let mut world = BillingFixture::with_machine().await;
     world.read_total("2023-12-11", "e", 1_110).await;
     let admin = world.serve().await;
     let root = client(&admin, &[]).await;
     assert_eq!(amounts(&root, "month=2023-12").await, "");
+
     let terms = json!({"currency": "EUR", "base_fee": "31"});
     let plan = json!({"customer": "Default", "machine": "E", "first_day": "2023-12-01", "terms": terms});
     root.expect(201, "POST /api/v1/billing/prices", &plan.to_string()).await;
     let centre = r#"{"customer": "Default", "machine": "E", "cost_centre": "Sales"}"#;
     root.expect(204, "POST /api/v1/billing/cost-centres", centre).await;
+
     world.send_news("2023-12-12", "d", &["d", "e"]).await;
     let sums = root.expect(200, "GET /api/v1/billing/amounts?month=2023-12&by=cost-centre", "").await;
     assert_eq!(json!([sums[0]["cost_centre"], sums[0]["amount"]]), json!(["Sales", "26.00"]));
@@ -113,11 +119,12 @@ async fn a_merged_machine_keeps_the_plan_and_the_cost_centre_of_its_duplicate() 
 }
 
 #[apply(test_on_both)]
-async fn only_a_final_bill_is_marked_as_done_and_the_mark_can_be_taken_back() {
+async fn only_a_final_bill_can_be_marked_as_done_and_the_mark_can_be_undone() {
     let mut world = BillingFixture::with_machine().await;
     let admin = world.serve().await;
     let root = client(&admin, &[]).await;
     root.expect(409, "POST /api/v1/billing/month-end", r#"{"month": "2023-12"}"#).await;
+
     while world.end_month("2024-01-05").await {}
     for (undo, state) in [(false, "done"), (true, "final")] {
         let mark = json!({"month": "2023-12", "customer": "Default", "undo": undo});
@@ -131,11 +138,12 @@ async fn only_a_final_bill_is_marked_as_done_and_the_mark_can_be_taken_back() {
 }
 
 #[apply(test_on_both)]
-async fn a_machine_has_the_customers_plan_after_the_last_day_of_its_own() {
+async fn machine_falls_back_to_the_customers_plan_after_its_own_ends() {
     let mut world = BillingFixture::with_machine().await;
     let admin = world.serve().await;
     let root = client(&admin, &[]).await;
     save_plan(&root, "31").await;
+
     for (status, machine, last_day) in
         [(400, None, "2023-12-15"), (400, Some("D"), "2023-11-30"), (201, Some("D"), "2023-12-15")]
     {
@@ -144,8 +152,10 @@ async fn a_machine_has_the_customers_plan_after_the_last_day_of_its_own() {
         root.expect(status, "POST /api/v1/billing/prices", &plan.to_string()).await;
     }
     assert_eq!(root.expect(200, "GET /api/v1/billing/prices", "").await[1]["last_day"], "2023-12-15");
+
     // From 6 December, ten days at 10.00 and sixteen at 1.00.
     assert_eq!(amounts(&root, "month=2023-12").await, "116.00");
+
     let form = "customer=Default&currency=EUR&base_fee=1.000";
     let page = root.send("POST /usage/prices/plan", form).await.text;
     assert!(page.contains("type 1000 or 1.00"), "{page}");
@@ -173,7 +183,7 @@ async fn save_own_plan(client: &ConsoleClient, machine: &str, base_fee: &str, co
 }
 
 #[apply(test_on_both)]
-async fn a_report_keeps_its_snapshot_while_its_bill_becomes_final() {
+async fn report_keeps_its_snapshot_while_its_bill_becomes_final() {
     let mut world = BillingFixture::with_machine().await;
     let query = UsageQuery::new(UsagePeriod::Month("2023-12".parse().unwrap()));
     let report = usage_report(&world.store, &query, at("2024-01-05")).await.unwrap();
@@ -202,7 +212,7 @@ async fn late_pages_use_the_allowance_of_their_own_period() {
 }
 
 #[apply(test_on_both)]
-async fn an_expired_machine_keeps_its_base_fee_until_it_is_removed() {
+async fn expired_machine_keeps_its_base_fee_until_it_is_removed() {
     let mut world = BillingFixture::with_machine().await;
     let admin = world.serve().await;
     let root = client(&admin, &[]).await;
@@ -222,7 +232,7 @@ async fn an_expired_machine_keeps_its_base_fee_until_it_is_removed() {
 }
 
 #[apply(test_on_both)]
-async fn a_first_bill_has_the_days_since_the_imported_meter_in_any_time_zone() {
+async fn first_bill_charges_the_days_since_the_imported_meter_in_any_time_zone() {
     let mut world = BillingFixture::new().await;
     let file = "Customer,Site,Serial Number,Meter Date,Total\nDefault,hall,SN100200,2023-10-31,5000\n";
     import_file(&world.store, file.as_bytes(), at("2023-12-08")).await.unwrap();
@@ -240,7 +250,7 @@ async fn a_first_bill_has_the_days_since_the_imported_meter_in_any_time_zone() {
 }
 
 #[apply(test_on_both)]
-async fn an_undone_merge_leaves_each_machine_its_own_plan() {
+async fn undone_merge_leaves_each_machine_its_own_plan() {
     for (kept, gone) in [("d", "e"), ("e", "d")] {
         let mut world = BillingFixture::with_machine().await;
         world.read_total("2023-12-06T09:00", "e", 50_000).await;
@@ -261,7 +271,7 @@ async fn an_undone_merge_leaves_each_machine_its_own_plan() {
 }
 
 #[apply(test_on_both)]
-async fn a_loan_machine_has_the_plan_of_each_machine_that_it_replaces() {
+async fn loan_machine_takes_the_plan_of_each_machine_that_it_replaces() {
     let mut world = BillingFixture::with_machine().await;
     world.read_total("2023-12-06T09:00", "e", 50_000).await;
     let admin = world.serve().await;
@@ -288,7 +298,7 @@ async fn a_loan_machine_has_the_plan_of_each_machine_that_it_replaces() {
 }
 
 #[apply(test_on_both)]
-async fn a_credit_in_money_is_previewed_billed_and_exported() {
+async fn money_credit_is_previewed_billed_and_exported() {
     let mut world = BillingFixture::with_machine().await;
     let admin = world.serve().await;
     let root = client(&admin, &[]).await;
@@ -318,7 +328,7 @@ async fn a_credit_in_money_is_previewed_billed_and_exported() {
 }
 
 #[apply(test_on_both)]
-async fn a_plan_without_a_first_day_leaves_an_open_month_that_has_ended_alone() {
+async fn plan_without_a_first_day_does_not_reprice_an_open_month_that_has_ended() {
     let mut world = BillingFixture::with_machine().await;
     let admin = world.serve().await;
     let root = client(&admin, &[]).await;
@@ -332,7 +342,7 @@ async fn a_plan_without_a_first_day_leaves_an_open_month_that_has_ended_alone() 
 }
 
 #[apply(test_on_both)]
-async fn the_form_of_cost_centres_saves_all_changed_rows_or_shows_them_again() {
+async fn cost_centre_form_saves_all_changed_rows_or_shows_them_again() {
     let mut world = BillingFixture::with_machine().await;
     world.read_total("2023-12-06", "e", 50_000).await;
     let admin = world.serve().await;

@@ -1,4 +1,4 @@
-//! Install links: their page, their shell command, and all that ends one.
+//! Install links: their page, their shell command, and what invalidates them.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
@@ -7,7 +7,7 @@ use quire_admin::releases::add_release;
 use quire_admin::store::accounts::AdminRole;
 use quire_proto::enrollment::EnrollmentString;
 
-use super::{dealer, publisher, release_for, spare};
+use super::{publisher, release_for, spare, start_with_release};
 use crate::site::http::ConsoleClient;
 use crate::site::receivers::{MockRelay, RELAY_PASSWORD};
 use crate::site::{MockSiteCluster, database, now};
@@ -22,12 +22,14 @@ fn between<'t>(text: &'t str, start: &str, end: &str) -> &'t str {
     text.split_once(start).unwrap_or_else(|| panic!("no {start} in {text}")).1.split_once(end).unwrap().0
 }
 
-/// Runs the page's command, with scripts in place of the programs that change the machine. Returns their calls and input.
+/// Runs the page's command, with scripts in place of the programs that change the machine. Returns whether it
+/// succeeded, and the scripts' calls and input.
 async fn run_command(page: &str, dir: &Path) -> (bool, String) {
     let escaped = between(page, "id=\"debian\"", "</textarea>").split_once('>').unwrap().1.to_owned();
-    let command = ['"', '\'', '>', '&']
-        .iter()
-        .fold(escaped, |text, it| text.replace(&format!("&#{};", u32::from(*it)), &it.to_string()));
+    let command = ['"', '\'', '>', '&'].iter().fold(escaped, |text, character| {
+        text.replace(&format!("&#{};", u32::from(*character)), &character.to_string())
+    });
+
     let log = r#"echo "${0##*/} $*"; cat; [ "$1" != install ] || cat "$3""#;
     for (name, script) in [
         ("id", "echo 1000"),
@@ -39,6 +41,7 @@ async fn run_command(page: &str, dir: &Path) -> (bool, String) {
         std::fs::write(dir.join(name), format!("#!/bin/sh\n{script}\n")).unwrap();
         std::fs::set_permissions(dir.join(name), std::fs::Permissions::from_mode(0o755)).unwrap();
     }
+
     let mut shell = tokio::process::Command::new("/bin/sh");
     shell
         .args(["-c", &command])
@@ -50,14 +53,17 @@ async fn run_command(page: &str, dir: &Path) -> (bool, String) {
 }
 
 #[apply(test_on_both)]
-async fn a_mailed_link_installs_one_site_and_never_replaces_it() {
-    let (dir, admin, root) = dealer().await;
-    let (visitor, relay) = (ConsoleClient::new(&admin), MockRelay::start().await);
+async fn mailed_link_installs_one_site_and_cannot_replace_it() {
+    let (dir, admin, root) = start_with_release().await;
+    let visitor = ConsoleClient::new(&admin);
+    let relay = MockRelay::start().await;
     admin.add_site("Berlin").await;
-    let (request, mail) =
-        ("POST /api/v1/sites/Berlin/install-link", r#"{"days": 30, "mail": "it@example.com"}"#);
+
+    let request = "POST /api/v1/sites/Berlin/install-link";
+    let mail = r#"{"days": 30, "mail": "it@example.com"}"#;
     root.expect(400, request, r#"{"days": 31}"#).await;
     assert!(root.expect(201, request, mail).await["mail_error"].as_str().unwrap().contains("relay"));
+
     root.expect(200, "PUT /api/v1/mail-relay", &relay.settings(RELAY_PASSWORD)).await;
     let code = create(&root, "Berlin", mail).await;
     assert!(relay.mails.wait_for(1).await[0].text().contains(&format!("/install/{code}")));
@@ -66,20 +72,20 @@ async fn a_mailed_link_installs_one_site_and_never_replaces_it() {
     let open = format!("GET /install/{code}");
     let page = visitor.send(&open, "").await.text;
     assert_eq!(visitor.send(&open, "").await.text, page);
-    let (is_ok, calls) = run_command(&page, dir.path()).await;
+    let (succeeded, calls) = run_command(&page, dir.path()).await;
     let steps = format!(
         "./quire.deb\npackage 0.4.0\nquire-updater enable --key {} --key {}\nquire init ",
         publisher().public(),
         spare()
     );
-    assert!(is_ok && calls.contains(&steps), "{calls}");
+    assert!(succeeded && calls.contains(&steps), "{calls}");
     let connect: EnrollmentString = between(&calls, "quire enroll --connect @-\n", "\n").parse().unwrap();
     assert_eq!(connect.upstream, format!("https://{}", admin.listen));
 
     let package = dir.path().join("releases").join(between(&page, "SHA-256</dt><dd><code>", "<"));
     std::fs::write(package, "damaged 0.4.0\n").unwrap();
-    let (is_ok, calls) = run_command(&page, dir.path()).await;
-    assert!(!is_ok && calls.contains("FAILED") && !calls.contains("apt-get"), "{calls}");
+    let (succeeded, calls) = run_command(&page, dir.path()).await;
+    assert!(!succeeded && calls.contains("FAILED") && !calls.contains("apt-get"), "{calls}");
 
     let mut cluster = MockSiteCluster::new(1, 1);
     cluster.enroll_at(admin.listen, &connect.pin_text(), &connect.code).await.unwrap();
@@ -95,10 +101,11 @@ async fn a_mailed_link_installs_one_site_and_never_replaces_it() {
 
 /// An MSI that is installed already succeeds, and ignores its properties.
 #[apply(test_on_sqlite)]
-async fn the_powershell_command_enrols_after_the_installer() {
-    let (_dir, admin, root) = dealer().await;
+async fn powershell_command_enrols_after_running_the_installer() {
+    let (_dir, admin, root) = start_with_release().await;
     add_release(&admin.store, release_for("x86_64-windows", "0.4.0", b"exe").path(), now()).await.unwrap();
     admin.add_site("Berlin").await;
+
     let open = format!("GET /install/{}", create(&root, "Berlin", "{}").await);
     let page = root.send(&open, "").await.text;
     let steps = between(between(&page, "id=\"windows\"", "</textarea>"), "msiexec", "Quire is installed and");
@@ -109,12 +116,13 @@ async fn the_powershell_command_enrols_after_the_installer() {
 }
 
 #[apply(test_on_both)]
-async fn page_download_and_code_end_together() {
-    let (dir, admin, root) = dealer().await;
+async fn install_page_download_and_code_become_invalid_together() {
+    let (dir, admin, root) = start_with_release().await;
     let visitor = ConsoleClient::new(&admin);
     admin.add_user("boss@example.com", AdminRole::Admin, &[]).await;
     admin.add_user("clerk@example.com", AdminRole::Admin, &[]).await;
     let clerk = visitor.log_in("clerk@example.com").await;
+
     for (site, request, body) in [
         ("a", "DELETE /api/v1/sites/a/install-link", ""),
         ("b", "POST /api/v1/sites/b/revoke", ""),
@@ -130,16 +138,15 @@ async fn page_download_and_code_end_together() {
             between(&visitor.send(&open, "").await.text, "/download/", ".deb")
         );
         visitor.expect(200, &download, "").await;
-        match request {
-            "" => {
-                database::execute(
-                    dir.path(),
-                    "UPDATE sites SET code_expires_ms = code_expires_ms - 14 * 86400000 WHERE name = 'd'",
-                )
-                .await
-            }
-            _ => assert!(root.send(request, body).await.status < 300, "{request}"),
+
+        if request.is_empty() {
+            let expire =
+                "UPDATE sites SET code_expires_ms = code_expires_ms - 14 * 86400000 WHERE name = 'd'";
+            database::execute(dir.path(), expire).await;
+        } else {
+            assert!(root.send(request, body).await.status < 300, "{request}");
         }
+
         assert_eq!(
             (visitor.send(&open, "").await.status, visitor.send(&download, "").await.status),
             (404, 404),
@@ -152,9 +159,10 @@ async fn page_download_and_code_end_together() {
 }
 
 #[apply(test_on_both)]
-async fn the_sites_that_are_not_connected_get_their_links_in_one_step() {
-    let (_dir, admin, root) = dealer().await;
-    let (visitor, relay) = (ConsoleClient::new(&admin), MockRelay::start().await);
+async fn unconnected_sites_are_mailed_their_install_links_in_one_step() {
+    let (_dir, admin, root) = start_with_release().await;
+    let visitor = ConsoleClient::new(&admin);
+    let relay = MockRelay::start().await;
     MockSiteCluster::new(1, 1).enroll(&admin, &admin.add_site("Berlin").await).await;
     admin.add_site("Paris").await;
     for (site, email) in
@@ -165,6 +173,7 @@ async fn the_sites_that_are_not_connected_get_their_links_in_one_step() {
         admin.store.set_site_details(site, serde_json::from_value(details).unwrap(), now()).await.unwrap();
     }
     root.expect(200, "PUT /api/v1/mail-relay", &relay.settings(RELAY_PASSWORD)).await;
+
     let page = root.send("GET /install-links", "").await.text;
     assert!(page.contains("Paris") && !page.contains("/sites/Berlin"), "{page}");
     assert_eq!(page.matches(" checked>").count(), 3, "{page}");
@@ -180,6 +189,7 @@ async fn the_sites_that_are_not_connected_get_their_links_in_one_step() {
         let open = format!("GET /install/{}", between(&mail.text(), "/install/", "\n"));
         assert!(visitor.send(&open, "").await.text.contains(&format!("Install Quire at {site}")));
     }
+
     // Only the site whose mail was refused is still ticked.
     let page = root.send("GET /install-links", "").await.text;
     assert!(page.matches(" checked>").count() == 1 && page.contains("Select Lyon\" checked>"), "{page}");

@@ -56,7 +56,7 @@ async fn root_client(admin: &AdminFixture) -> ConsoleClient {
 }
 
 /// A Web Admin with release 0.4.0 and the customer Other.
-async fn dealer() -> (TempDir, AdminFixture, ConsoleClient) {
+async fn start_with_release() -> (TempDir, AdminFixture, ConsoleClient) {
     let dir = tempfile::tempdir().unwrap();
     let admin = AdminFixture::start(dir.path()).await;
     add_release(&admin.store, release_directory("0.4.0", b"program").path(), now()).await.unwrap();
@@ -66,15 +66,14 @@ async fn dealer() -> (TempDir, AdminFixture, ConsoleClient) {
 }
 
 #[apply(test_on_both)]
-async fn a_release_is_checked_stored_and_served_in_bounded_chunks() {
+async fn release_is_checked_stored_and_served_in_bounded_chunks() {
     let (dir, admin, cluster) = enrolled().await;
     let program: Vec<u8> = (0..100_000_u32).flat_map(u32::to_le_bytes).collect();
-    let (good, other, damaged) = (
-        release_directory("0.4.0", &program),
-        release_directory("0.4.0", b"a"),
-        release_directory("0.5.0", b"a"),
-    );
+    let good = release_directory("0.4.0", &program);
+    let other = release_directory("0.4.0", b"a");
+    let damaged = release_directory("0.5.0", b"a");
     std::fs::write(damaged.path().join("quire"), "b").unwrap();
+
     add_release(&admin.store, good.path(), now()).await.unwrap();
     for (release, at, why) in [
         (&other, now(), "other files"),
@@ -86,7 +85,7 @@ async fn a_release_is_checked_stored_and_served_in_bounded_chunks() {
     }
 
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
-    let mut ask = async |version: &str, offset: u64| {
+    let mut request_chunk = async |version: &str, offset: u64| {
         let request = ReleaseRequest {
             version: version.to_owned(),
             platform: PLATFORM.to_owned(),
@@ -98,17 +97,21 @@ async fn a_release_is_checked_stored_and_served_in_bounded_chunks() {
         assert_eq!(chunk.offset, offset);
         chunk
     };
-    assert!([ask("0.4.0", 0).await.data, ask("0.4.0", 256 << 10).await.data].concat() == program);
-    assert!(ask("0.4.0", u64::MAX).await.error.contains("beyond"));
-    assert!(ask("0.5.0", 0).await.error.contains("does not have"));
 
-    // As after a restore.
+    assert!(
+        [request_chunk("0.4.0", 0).await.data, request_chunk("0.4.0", 256 << 10).await.data].concat()
+            == program
+    );
+    assert!(request_chunk("0.4.0", u64::MAX).await.error.contains("beyond"));
+    assert!(request_chunk("0.5.0", 0).await.error.contains("does not have"));
+
+    // The files are missing, as after a restore.
     std::fs::remove_dir_all(dir.path().join("releases")).unwrap();
     let root = root_client(&admin).await;
     assert_eq!(root.expect(200, "GET /api/v1/releases", "").await[0]["state"], "files-missing");
     root.expect(400, "POST /api/v1/rollout", r#"{"version": "0.4.0"}"#).await;
-    assert!(ask("0.4.0", 0).await.error.contains("again"));
+    assert!(request_chunk("0.4.0", 0).await.error.contains("again"));
     add_release(&admin.store, good.path(), now()).await.unwrap();
-    assert_eq!(ask("0.4.0", 399_999).await.data.len(), 1);
+    assert_eq!(request_chunk("0.4.0", 399_999).await.data.len(), 1);
     admin.stop().await;
 }

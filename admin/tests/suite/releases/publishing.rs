@@ -13,6 +13,7 @@ async fn shell(dir: &Path, line: &str, code: i32) -> (String, String) {
         .env_clear()
         .envs(crate::site::test_clock());
     shell.env("ADMIN", env!("CARGO_BIN_EXE_quire-admin")).env("PATH", "/usr/bin:/bin");
+
     let output = shell.output().await.unwrap();
     assert_eq!(output.status.code(), Some(code), "{line}: {output:?}");
     (String::from_utf8(output.stdout).unwrap(), String::from_utf8(output.stderr).unwrap())
@@ -37,6 +38,7 @@ async fn packages_are_signed_without_a_data_directory() {
     let dir = root.path();
     let key = keygen(dir, "key").await;
     assert_eq!(shell(dir, "stat -c %a key key.spare", 0).await.0, "600\n600\n");
+
     let package = r"umask 022; mkdir -p deb/DEBIAN deb/usr/bin; echo linux >deb/usr/bin/quire
         printf 'Package: quire\nVersion: 1.0.0~rc1\nArchitecture: amd64\nMaintainer: a\nDescription: a\n' >deb/DEBIAN/control
         dpkg-deb --root-owner-group --build deb out; touch out/quire-admin_1.0.0~rc1_amd64.deb";
@@ -48,9 +50,10 @@ async fn packages_are_signed_without_a_data_directory() {
         (format!("{package}; echo a >out/quire-0.9.0-x64.msi; {sign}"), "its own directory"),
         (format!("mv out/*.msi out/quire-1.0.0-rc1-x64.msi; {sign}"), "quire.exe"),
     ] {
-        let said = shell(dir, &line, 1).await.1;
-        assert!(said.contains(why), "{line}: {said}");
+        let stderr = shell(dir, &line, 1).await.1;
+        assert!(stderr.contains(why), "{line}: {stderr}");
     }
+
     shell(dir, &format!("echo windows >out/quire.exe; {sign}"), 0).await;
     let releases = read_directory(&dir.join("out")).unwrap();
     assert_eq!(releases.len(), 2);
@@ -66,13 +69,14 @@ async fn packages_are_signed_without_a_data_directory() {
 }
 
 #[tokio::test]
-async fn a_key_is_known_if_an_earlier_release_or_a_statement_names_it() {
+async fn release_add_warns_unless_an_earlier_release_or_a_statement_names_the_key() {
     let root = tempfile::tempdir().unwrap();
     let dir = root.path();
     let first = keygen(dir, "first").await;
     keygen(dir, "second --replaces first").await;
     let third = keygen(dir, "third --replaces second.spare").await;
     keygen(dir, "stranger").await;
+
     for (version, key, is_unknown) in [
         ("1.0.0", "first", true),
         ("1.1.0", "first", false),
@@ -83,6 +87,7 @@ async fn a_key_is_known_if_an_earlier_release_or_a_statement_names_it() {
     ] {
         assert_eq!(warns(dir, version, key).await, is_unknown, "{key}");
     }
+
     let manifest = read_directory(&dir.join("1.3.0")).unwrap().remove(0).manifest;
     assert_eq!(manifest.keys_after(&[first]), [third, manifest.spare.unwrap()]);
 }

@@ -17,9 +17,9 @@ pub(super) struct RouteProbe {
     pub(super) line: &'static str,
     /// JSON if it begins with a brace, otherwise a form.
     pub(super) body: &'static str,
-    /// What stands for `{id}` in the path.
+    /// The value for `{id}` in the path.
     pub(super) id: &'static str,
-    /// True if an unknown name is left out of a list, and causes no 404.
+    /// Whether an unknown name only filters a list, and so causes no 404.
     pub(super) is_filter: bool,
 }
 

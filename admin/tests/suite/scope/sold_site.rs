@@ -51,7 +51,7 @@ const MESSAGES_SQL: &str = "
         UNION ALL
         SELECT d.id, 'after', 'open', m.site, 'lasting', m.until_ms + 1, m.entered_ms, 1 FROM destinations d, site_moves m";
 
-/// Addresses, and a text from before the sale that each has.
+/// Paths, each with a text from before the sale that its response contains.
 const PAST: &[(&str, &str)] = &[
     ("/api/v1/readings", "710001"),
     ("/api/v1/readings?site=plant&device=kept", "720002"),
@@ -87,7 +87,7 @@ const PAST: &[(&str, &str)] = &[
     ("/api/v1/audit", "of Seller"),
 ];
 
-/// Addresses that do not exist for the buyer.
+/// Paths that do not exist for the buyer.
 const GONE: &[&str] = &[
     "/api/v1/jobs/earlier",
     "/api/v1/bundles/seller-bundle",
@@ -109,6 +109,7 @@ async fn report_history(link: &mut MockSiteLink, sold: Millis) {
     let report = Some(SiteReport { decisions, ..SiteReport::default() });
     let jobs = Some(JobSupport { kinds: vec!["sweep".to_owned()], ..JobSupport::default() });
     link.send(EPOCH, from_site::What::Status(StatusUpdate { jobs, report })).await;
+
     let first_seen_ms = sold.0 - DAY_MS / 24;
     for (seq, device, owner, at_ms, total) in [
         (1, "seller-gone", "former", first_seen_ms, 5),
@@ -116,14 +117,19 @@ async fn report_history(link: &mut MockSiteLink, sold: Millis) {
         (3, "kept", "seller", sold.0, 720_002),
         (4, "kept", "buyer", sold.0 + 1, 730_003),
     ] {
-        let (serial, location) = (Some(device.to_owned()), Some(format!("{owner}-room")));
-        let facts = Facts { serial, location, ..Facts::default() };
+        let facts = Facts {
+            serial: Some(device.to_owned()),
+            location: Some(format!("{owner}-room")),
+            ..Facts::default()
+        };
         let counters = Counters { total: Some(total), ..Counters::default() };
         let reading = convert::encode(&Reading { facts: facts.into(), counters, ..reading(1) });
-        let read = OutboxEntry::decode(&entry(seq)[..]).unwrap();
-        let (device, face) = (device.to_owned(), format!("{owner}-face"));
-        let row = read.row.map(|row| ReadingRow { device, face, at_ms, reading, ..row });
-        let entries = vec![OutboxEntry { row, first_seen_ms, ..read }.encode_to_vec()];
+
+        let template = OutboxEntry::decode(&entry(seq)[..]).unwrap();
+        let face = format!("{owner}-face");
+        let row =
+            template.row.map(|row| ReadingRow { device: device.to_owned(), face, at_ms, reading, ..row });
+        let entries = vec![OutboxEntry { row, first_seen_ms, ..template }.encode_to_vec()];
         assert_eq!(received(link.batch(EPOCH, seq, entries).await), seq);
     }
 }
@@ -133,7 +139,7 @@ async fn get(client: &ConsoleClient, path: &str) -> Value {
 }
 
 #[apply(test_on_both)]
-async fn the_buyer_of_a_site_sees_nothing_from_before_the_sale() {
+async fn buyer_of_a_site_sees_nothing_from_before_the_sale() {
     let dir = tempfile::tempdir().unwrap();
     let admin = AdminFixture::start(dir.path()).await;
     for customer in ["Seller", "Buyer"] {
@@ -152,6 +158,7 @@ async fn the_buyer_of_a_site_sees_nothing_from_before_the_sale() {
     let sold = Millis(now().0 / DAY_MS * DAY_MS);
     report_history(&mut link, sold).await;
     refresh_supplies(&admin.store, now()).await.unwrap();
+
     let day = sold.rfc3339()[..10].to_owned();
     root.expect(200, "PATCH /api/v1/sites/plant", &json!({"customer": "Buyer", "from": day}).to_string())
         .await;
@@ -170,20 +177,23 @@ async fn the_buyer_of_a_site_sees_nothing_from_before_the_sale() {
             assert!(sees_past || !reply.text.to_lowercase().contains("seller"), "{path}: {reply:?}");
         }
     }
+
     for path in GONE {
         for (client, status) in [(&root, 200), (&both, 200), (&buyer, 404)] {
             client.expect(status, &format!("GET {path}"), "").await;
         }
     }
+
     for (client, first_seen) in [(&both, Millis(sold.0 - DAY_MS / 24)), (&buyer, sold)] {
         let devices = get(client, "/api/v1/devices?sort=first_seen").await;
         assert_eq!(devices[0]["first_seen"], first_seen.rfc3339());
     }
-    the_present_stays_visible(&buyer).await;
-    the_buyer_works_on_what_is_open(&buyer, &root).await;
-    only_later_messages_go_to_the_buyer(dir.path(), &buyer, &root).await;
 
-    // Before a sale that lies ahead, the buyer's users already follow their own jobs.
+    assert_current_data_is_visible(&buyer).await;
+    assert_buyer_can_act_on_open_items(&buyer, &root).await;
+    assert_buyer_gets_only_later_messages(dir.path(), &buyer, &root).await;
+
+    // While the sale's date is still ahead, the buyer's users already see their own jobs.
     database::execute(dir.path(), "UPDATE site_moves SET until_ms = until_ms + 864000000").await;
     buyer.expect(202, "POST /api/v1/jobs", r#"{"site": "plant", "kind": "sweep"}"#).await;
     assert_eq!(get(&buyer, "/api/v1/jobs").await.as_array().unwrap().len(), 1);
@@ -191,13 +201,14 @@ async fn the_buyer_of_a_site_sees_nothing_from_before_the_sale() {
     admin.stop().await;
 }
 
-async fn the_present_stays_visible(buyer: &ConsoleClient) {
+async fn assert_current_data_is_visible(buyer: &ConsoleClient) {
     let device = get(buyer, "/api/v1/sites/plant/devices/kept").await;
     assert_eq!(json!([device["location"], device["counters"]["total"]]), json!(["buyer-room", 730_003]));
     for path in ["readings", "devices?all=true", "alerts", "supplies?show=ordered", "supplies/cartridges"] {
         let lines = get(buyer, &format!("/api/v1/{path}")).await;
         assert_eq!(lines.as_array().unwrap().len(), 1, "{path}: {lines}");
     }
+
     let history = get(buyer, "/api/v1/sites/plant/devices/kept/history").await;
     assert_eq!(history["supplies"][0]["levels"].as_array().unwrap().len(), 1, "{history}");
     let days = history["days"].as_array().unwrap();
@@ -206,6 +217,7 @@ async fn the_present_stays_visible(buyer: &ConsoleClient) {
         get(buyer, "/api/v1/sites/plant/report").await["report"]["decisions"][0]["by"],
         "buyer-merger"
     );
+
     for path in [
         "/",
         "/sites/plant",
@@ -219,8 +231,9 @@ async fn the_present_stays_visible(buyer: &ConsoleClient) {
     }
 }
 
-async fn the_buyer_works_on_what_is_open(buyer: &ConsoleClient, root: &ConsoleClient) {
+async fn assert_buyer_can_act_on_open_items(buyer: &ConsoleClient, root: &ConsoleClient) {
     assert_eq!(get(buyer, "/api/v1/alerts").await[0]["work"], "todo");
+
     let acknowledge =
         |id: &str| json!({"ids": [id], "action": "acknowledge", "note": "Ours now"}).to_string();
     buyer.expect(404, "POST /api/v1/alerts/actions", &acknowledge("ended")).await;
@@ -230,28 +243,32 @@ async fn the_buyer_works_on_what_is_open(buyer: &ConsoleClient, root: &ConsoleCl
         assert_eq!(alerts[0]["handled_by"], "buyer@example.com", "{alerts}");
         assert_eq!(alerts[0]["notes"].as_array().unwrap().len(), notes, "{alerts}");
     }
+
     let order = r#"{"supplies": [{"site": "plant", "device": "kept", "index": 1}]}"#;
     let refusal = buyer.expect(409, "POST /api/v1/supplies/order", order).await;
     assert!(refusal["error"].as_str().unwrap().ends_with("was already ordered"), "{refusal}");
 }
 
-async fn only_later_messages_go_to_the_buyer(
+async fn assert_buyer_gets_only_later_messages(
     dir: &std::path::Path,
     buyer: &ConsoleClient,
     root: &ConsoleClient,
 ) {
-    let (of_buyer, of_both) = (WebhookReceiver::start().await, WebhookReceiver::start().await);
+    let of_buyer = WebhookReceiver::start().await;
+    let of_both = WebhookReceiver::start().await;
     for destination in [
         of_buyer.destination("Tickets", r#""customers": ["Buyer"]"#),
         of_both.destination("Group", r#""customers": ["Buyer", "Seller"]"#),
     ] {
         root.expect(201, "POST /api/v1/destinations", &destination).await;
     }
+
     database::execute(dir, MESSAGES_SQL).await;
     eventually("an empty queue", async || {
         get(root, "/api/v1/deliveries?state=pending").await.as_array().unwrap().is_empty().then_some(())
     })
     .await;
+
     let sent = of_buyer.requests.all();
     assert_eq!((sent.len(), of_both.requests.all().len()), (1, 2));
     assert_eq!(sent[0].json()["alert"], "lasting");

@@ -8,7 +8,7 @@ use quire_admin::store::accounts::AdminRole;
 use super::probes::PROBES;
 use super::world::ScopeWorld;
 
-/// In the singular.
+/// Cluster terms, in the singular.
 const JARGON: &str =
     "cluster epoch face follower leader learner node outbox quorum raft segment vote voter witness";
 const PROGRAMS: [&str; 5] = ["quire", "quire-admin", "sudo", "systemctl", "docker"];
@@ -21,12 +21,13 @@ fn visible_text(page: &str) -> String {
     pieces.filter(|(tag, _)| !tag.starts_with("textarea")).map(|(_, text)| text).collect::<Vec<_>>().join(" ")
 }
 
-fn is_unfit(word: &str, ids: &[&str]) -> bool {
+fn is_forbidden(word: &str, ids: &[&str]) -> bool {
     let word = word.trim_matches(|c: char| !c.is_alphanumeric() && !"-`".contains(c));
     let lower = word.to_lowercase();
     let is_jargon = |jargon| {
         lower.strip_prefix(jargon).is_some_and(|end| ["", "s", "es", "&#39;s", "'s", "’s"].contains(&end))
     };
+
     JARGON.split(' ').any(is_jargon)
         || PROGRAMS.contains(&word)
         || word.starts_with("--")
@@ -35,27 +36,28 @@ fn is_unfit(word: &str, ids: &[&str]) -> bool {
         || ids.contains(&word)
 }
 
-/// Each unfit word of a page with its neighbours.
+/// Each forbidden word of a page, with its neighbours.
 fn findings(page: &str, ids: &[&str]) -> Vec<String> {
     let text = visible_text(page).replace(FORMAT_EXAMPLE, "");
     let words: Vec<&str> = text.split_whitespace().collect();
-    let unfit = (0..words.len()).filter(|n| is_unfit(words[*n], ids));
-    unfit.map(|n| words[n.saturating_sub(4)..words.len().min(n + 4)].join(" ")).collect()
+    let forbidden = (0..words.len()).filter(|n| is_forbidden(words[*n], ids));
+    forbidden.map(|n| words[n.saturating_sub(4)..words.len().min(n + 4)].join(" ")).collect()
 }
 
 #[test]
-fn the_rules_find_unfit_words_in_visible_text_only() {
+fn wording_rules_find_forbidden_words_in_visible_text_only() {
     for text in
         ["1 of 1 votes", "Leader:", "(--json)", "Run <code>quire status</code>", "on 2026-11-30.", "Id d7"]
     {
         assert_eq!(findings(&format!("<p>{text}</p>"), &["d7"]).len(), 1, "{text}");
     }
-    let fit = r#"<a href="/node/d7" title="2026-11-30">Quire read the interface on 30 Nov 2026</a>"#;
-    assert_eq!(findings(fit, &["d7"]), [""; 0]);
+
+    let allowed = r#"<a href="/node/d7" title="2026-11-30">Quire read the interface on 30 Nov 2026</a>"#;
+    assert_eq!(findings(allowed, &["d7"]), [""; 0]);
 }
 
 #[apply(test_on_both)]
-async fn the_dealers_pages_have_no_jargon_commands_ids_or_iso_dates() {
+async fn dealers_pages_have_no_jargon_commands_ids_or_iso_dates() {
     let world = ScopeWorld::new().await;
     world.admin.add_user("owner@example.com", AdminRole::Admin, &[]).await;
     let client = world.anonymous.log_in("owner@example.com").await;
@@ -65,20 +67,24 @@ async fn the_dealers_pages_have_no_jargon_commands_ids_or_iso_dates() {
 
     let mut pages = Vec::new();
     // The page of a search repeats its words, which may be an id.
-    for probe in
-        PROBES.iter().filter(|probe| probe.reads() && !probe.is_filter && probe.access != RouteAccess::Public)
+    for probe in PROBES
+        .iter()
+        .filter(|probe| probe.is_get() && !probe.is_filter && probe.access != RouteAccess::Public)
     {
         pages.push((probe.line.to_owned(), probe.send(&client, &world.ours).await.text));
     }
-    let (mut paths, mut found) = (BTreeSet::new(), BTreeSet::new());
+
+    let mut paths = BTreeSet::new();
+    let mut found = BTreeSet::new();
     while let Some((line, page)) = pages.pop() {
         if !page.starts_with("<!doctype") {
             continue;
         }
+
         let route = line.split('?').next().unwrap();
         found.extend(findings(&page, &ids).into_iter().map(|words| format!("{route}: {words}")));
         for link in page.split("href=\"/").skip(1).filter_map(|rest| rest.split('"').next()) {
-            // Each path is followed with one query, because months and sort orders have no end.
+            // Each path is followed with only one query, because the links to months and sort orders never end.
             if paths.insert(link.split('?').next().unwrap().to_owned()) {
                 let line = format!("GET /{}", link.replace("&amp;", "&").replace("&#38;", "&"));
                 let page = client.send(&line, "").await.text;
@@ -86,6 +92,7 @@ async fn the_dealers_pages_have_no_jargon_commands_ids_or_iso_dates() {
             }
         }
     }
+
     assert!(paths.len() > 50 && paths.contains("sites/ours-site/devices/ours-device/notes"), "{paths:?}");
     assert!(found.is_empty(), "{found:#?}");
     world.admin.stop().await;

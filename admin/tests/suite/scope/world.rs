@@ -31,7 +31,7 @@ pub(super) struct ScopeWorld {
     pub(super) root_token: String,
     pub(super) ours: ProbeNames,
     pub(super) theirs: ProbeNames,
-    /// Of our site, and of theirs.
+    /// The link of our site, and then that of theirs.
     pub(super) links: Vec<MockSiteLink>,
 }
 
@@ -53,13 +53,16 @@ impl ScopeWorld {
         for customer in ["Ours", "Zebra"] {
             world.admin.store.add_customer(customer, now()).await.unwrap();
         }
-        // Our site's name was one of theirs before, and listings by name include revoked sites.
+
+        // The other customer once had a site with our site's name, and listings by name include revoked sites.
         world.add_site("Zebra", "ours-site", 1).await;
         world.root().expect(200, "POST /api/v1/sites/ours-site/revoke", "").await;
         world.links.clear();
+
         world.ours = world.populate("Ours", 2).await;
         world.theirs = world.populate("Zebra", 3).await;
         world.admin.add_user("zebra-and-ours@example.com", AdminRole::Viewer, &["Ours", "Zebra"]).await;
+
         refresh_supplies(&world.admin.store, now()).await.unwrap();
         let later = Millis(now().0 + 45 * 86_400_000);
         for _ in 0..4 {
@@ -74,22 +77,24 @@ impl ScopeWorld {
 
     /// Enrols a site with a device, an alert and a bundle, and returns the bundle's id.
     async fn add_site(&mut self, customer: &str, site: &str, cluster_id: u8) -> String {
-        let (admin, word) = (&self.admin, customer.to_lowercase());
+        let admin = &self.admin;
+        let word = customer.to_lowercase();
         let body = format!(r#"{{"site": "{site}", "customer": "{customer}"}}"#);
         let added = self.root().expect(201, "POST /api/v1/sites", &body).await;
         let mut cluster = MockSiteCluster::new(cluster_id, 1);
         cluster.enroll(admin, added["code"].as_str().unwrap()).await;
         let (mut link, _) = cluster.welcomed(admin.listen, 1, EPOCH).await;
+
         let key = admin.store.site_key(site).await.unwrap().unwrap();
         let bundle = add_job(&admin.store, key, &JobKind::Bundle, now()).await.unwrap();
         assert!(matches!(link.next().await, Some(to_site::What::Job(_))));
-        let (data, sha256) =
-            (word.clone().into_bytes().into(), digest(&SHA256, word.as_bytes()).as_ref().to_vec().into());
-        link.send(
-            EPOCH,
-            from_site::What::Bundle(BundlePart { job: bundle.clone(), offset: 0, data, sha256 }),
-        )
-        .await;
+        let part = BundlePart {
+            job: bundle.clone(),
+            offset: 0,
+            data: word.clone().into_bytes().into(),
+            sha256: digest(&SHA256, word.as_bytes()).as_ref().to_vec().into(),
+        };
+        link.send(EPOCH, from_site::What::Bundle(part)).await;
 
         let mut read = OutboxEntry::decode(&entry(1)[..]).unwrap();
         let facts = Facts {
@@ -98,8 +103,9 @@ impl ScopeWorld {
             ..Facts::default()
         };
         let row = read.row.as_mut().unwrap();
-        (row.device, row.reading) =
-            (format!("{word}-device"), convert::encode(&Reading { facts: facts.into(), ..reading(1) }));
+        row.device = format!("{word}-device");
+        row.reading = convert::encode(&Reading { facts: facts.into(), ..reading(1) });
+
         let alert = AlertNews {
             id: format!("{word}-alert"),
             rule: word.clone(),
@@ -108,6 +114,7 @@ impl ScopeWorld {
             ..AlertNews::default()
         };
         let raised = OutboxEntry { seq: 2, alert: Some(alert), ..OutboxEntry::default() };
+
         // A month becomes final only if something was read in it.
         let row =
             read.row.clone().map(|row| ReadingRow { id: format!("{}0", row.id), at_ms: now().0, ..row });
@@ -120,17 +127,21 @@ impl ScopeWorld {
 
     async fn populate(&mut self, customer: &str, cluster_id: u8) -> ProbeNames {
         let word = customer.to_lowercase();
-        let (site, email) = (format!("{word}-site"), format!("{word}@example.com"));
+        let site = format!("{word}-site");
+        let email = format!("{word}@example.com");
         let bundle = self.add_site(customer, &site, cluster_id).await;
+
         // A job of a site that never connects stays as it is, and can be cancelled.
         let body = format!(r#"{{"site": "{word}-new", "customer": "{customer}"}}"#);
         self.root().expect(201, "POST /api/v1/sites", &body).await;
         let key = self.admin.store.site_key(&format!("{word}-new")).await.unwrap().unwrap();
         let job = add_job(&self.admin.store, key, &JobKind::Read(format!("{word}-1")), now()).await.unwrap();
+
         self.admin.add_user(&email, AdminRole::Admin, &[customer]).await;
         self.anonymous.log_in(&email).await;
         let sessions = self.root().expect(200, &format!("GET /api/v1/users/{email}/sessions"), "").await;
         let token = self.admin.add_token(&word, AdminRole::Viewer, &[customer]).await;
+
         let body =
             format!(r#"{{"name": "{word}", "customer": "{customer}", "columns": [{{"column": "site"}}]}}"#);
         let layout = self.root().expect(201, "POST /api/v1/layouts", &body).await;
@@ -141,6 +152,7 @@ impl ScopeWorld {
         let destination = self.root().expect(201, "POST /api/v1/destinations", &body).await;
         let notes = format!("POST /api/v1/sites/{site}/devices/{word}-device/notes");
         let note = self.root().expect(201, &notes, &format!(r#"{{"text": "New {word} fuser"}}"#)).await;
+
         vec![
             ("{note}", note["id"].as_str().unwrap().to_owned()),
             ("{layout}", layout["id"].as_str().unwrap().to_owned()),
