@@ -48,22 +48,31 @@ fn run_seeds(options: &Options) -> Result<()> {
     let seeds = options.from..options.from.saturating_add(options.seeds);
     let jobs = options.jobs.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from));
     let reports = run_all(seeds.map(|seed| (seed, options.minutes)), jobs, options.trace, print_report);
+
     let mut out = std::io::stdout();
-    for (what, many) in total_counts(&reports) {
-        writeln!(out, "{many:>12} {what}").context("print")?;
+    for (event, count) in total_counts(&reports) {
+        writeln!(out, "{count:>12} {event}").context("print")?;
     }
-    let took = began.elapsed().as_secs_f64();
-    writeln!(out, "{} seeds of {} simulated minutes in {took:.0} s", options.seeds, options.minutes)
+    let seconds = began.elapsed().as_secs_f64();
+    writeln!(out, "{} seeds of {} simulated minutes in {seconds:.0} s", options.seeds, options.minutes)
         .context("print")?;
-    let again = |report: &SimReport| {
-        let (seed, wrong) = (report.seed, report.failure()?);
+
+    let describe_failure = |report: &SimReport| {
+        let failure = report.failure()?;
+        let seed = report.seed;
         let minutes = options.minutes;
         Some(format!(
-            "seed {seed}: {wrong}\n  again: quire-sim --from {seed} --seeds 1 --minutes {minutes} --trace"
+            "seed {seed}: {failure}\n  again: quire-sim --from {seed} --seeds 1 --minutes {minutes} --trace"
         ))
     };
-    let bad: Vec<String> = reports.iter().filter_map(again).collect();
-    ensure!(bad.is_empty(), "{} of {} seeds failed:\n{}", bad.len(), options.seeds, bad.join("\n"));
+    let failures: Vec<String> = reports.iter().filter_map(describe_failure).collect();
+    ensure!(
+        failures.is_empty(),
+        "{} of {} seeds failed:\n{}",
+        failures.len(),
+        options.seeds,
+        failures.join("\n")
+    );
     Ok(())
 }
 
@@ -72,6 +81,6 @@ fn print_report(report: &SimReport) {
     report.lines.iter().for_each(|line| print_stderr(line));
     print_stderr(&match report.failure() {
         None => format!("seed {}: fine, trace {:016x}", report.seed, report.trace),
-        Some(wrong) => format!("seed {}: {wrong}", report.seed),
+        Some(failure) => format!("seed {}: {failure}", report.seed),
     });
 }

@@ -8,18 +8,19 @@
 //! - openraft, with the node's own timing.
 //! - Everything that the coordinator decides: `state::apply`, planner, scheduler, sweep coverage, claim,
 //!   outbox and its window, membership, fast elections and log retention.
-//! - From the node: admission (`cluster::admission`), the change feed, the handover of units, the reading
-//!   of outbox entries, and the health task (`cluster::health`).
+//! - From the node: the leader task (`leader::task`), the health task (`cluster::health`), admission
+//!   (`cluster::admission`), the change feed, the handover of units, and the reading of outbox entries.
 //!
 //! Simulated, because the real parts need sockets or RocksDB:
 //!
-//! - The node's tasks around that core, in [`node`]. Each module there names the one that it mirrors.
+//! - The node's other tasks, and the I/O of the real ones, in [`node`]. Each module there names the one that it
+//!   mirrors.
 //! - The network ([`net`]), which loses and delays messages and cuts links in one direction or both.
 //! - The disks ([`disk`]), which lose what was not synced.
 //! - The Web Admin, whose database is replaced by its rules (`node::upstream`).
 //!
-//! [`faults`] injects the faults, and [`checks`] sees every process and verifies the invariants. RocksDB,
-//! TLS, gRPC and the node's own tasks are covered by `tests/tests/e2e/cluster.rs` and `recovery.rs` instead.
+//! [`faults`] injects the faults, and [`checks`] sees every process and verifies the invariants. RocksDB, TLS, gRPC
+//! and the real versions of the simulated tasks are covered by `tests/tests/e2e/cluster.rs` and `recovery.rs` instead.
 
 pub mod checks;
 mod cli;
@@ -50,15 +51,14 @@ fn main() -> std::process::ExitCode {
 /// The result of one run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SimReport {
-    /// Which.
     pub seed: u64,
-    /// Of everything that happened.
+    /// The hash of everything that happened.
     pub trace: u64,
-    /// How often what happened.
+    /// How often each event occurred.
     pub counts: BTreeMap<&'static str, u64>,
-    /// What did not hold, first.
+    /// The first violated invariant.
     pub violation: Option<String>,
-    /// The trace, where it was wanted.
+    /// The readable log; empty unless it was requested.
     pub lines: Vec<String>,
     /// Seconds of random faults.
     pub seconds: u64,
@@ -74,7 +74,7 @@ impl SimReport {
     /// Why the run counts as not run, if it does: too little traffic or too few faults.
     fn too_little_activity(&self) -> Option<String> {
         let minutes = self.seconds / 60;
-        let least = [
+        let minimums = [
             ("faults", minutes),
             ("entries applied", 100 * minutes),
             ("readings upstream", 5 * minutes),
@@ -82,9 +82,10 @@ impl SimReport {
             ("ownership checked", minutes / 2),
             ("runs that ended whole", 1),
         ];
-        let counted = |what: &str| self.counts.get(what).copied().unwrap_or(0);
-        let low = least.iter().find(|(what, least)| counted(what) < *least);
-        low.map(|(what, least)| format!("only {} {what}, {least} are the least", counted(what)))
+
+        let count_of = |event: &str| self.counts.get(event).copied().unwrap_or(0);
+        let (event, minimum) = minimums.into_iter().find(|(event, minimum)| count_of(event) < *minimum)?;
+        Some(format!("only {} {event}, {minimum} are the least", count_of(event)))
     }
 }
 
@@ -95,35 +96,40 @@ pub fn run_scenario<T: Send + 'static, F: Future<Output = T> + Send + 'static>(
 ) -> T {
     let world = SimWorld::new(Checks::default(), RunParams::new(seed, 0));
     let running = scenario(world.clone());
+
     runtime::block_on(seed, async move {
-        let seen = running.await;
+        let result = running.await;
         world.close();
-        seen
+        result
     })
 }
 
-/// Runs seeds, each with so many minutes of faults, and so many at a time; `end` hears of each as it ends.
+/// Runs pairs of a seed and its minutes of faults on `jobs` threads, and calls `on_report` as each run ends.
 pub fn run_all(
     seeds: impl Iterator<Item = (u64, u64)> + Send,
     jobs: usize,
-    told: bool,
-    end: impl Fn(&SimReport) + Sync,
+    keep_log: bool,
+    on_report: impl Fn(&SimReport) + Sync,
 ) -> Vec<SimReport> {
-    let (seeds, reports) = (Mutex::new(seeds), Mutex::new(Vec::new()));
+    let seeds = Mutex::new(seeds);
+    let reports = Mutex::new(Vec::new());
+
     std::thread::scope(|scope| {
         for _ in 0..jobs.max(1) {
             scope.spawn(|| {
                 loop {
-                    // In a `while let` the lock would last as long as the run.
+                    // A `while let` would hold the lock during the whole run.
                     let next = runtime::lock(&seeds).next();
                     let Some((seed, minutes)) = next else { return };
-                    let report = run(seed, minutes * 60, told);
-                    end(&report);
+
+                    let report = run(seed, minutes * 60, keep_log);
+                    on_report(&report);
                     runtime::lock(&reports).push(report);
                 }
             });
         }
     });
+
     reports.into_inner().unwrap_or_default()
 }
 
@@ -131,23 +137,25 @@ pub fn run_all(
 #[must_use]
 pub fn total_counts(reports: &[SimReport]) -> BTreeMap<&'static str, u64> {
     let mut total = BTreeMap::new();
-    for (what, many) in reports.iter().flat_map(|report| &report.counts) {
-        *total.entry(*what).or_default() += many;
+    for (event, count) in reports.iter().flat_map(|report| &report.counts) {
+        *total.entry(*event).or_default() += count;
     }
     total
 }
 
-/// Runs a seed for so many seconds of faults; with `told`, its trace can be read.
+/// Runs a seed with `seconds` of faults. With `keep_log`, the report includes the readable log.
 #[must_use]
-pub fn run(seed: u64, seconds: u64, told: bool) -> SimReport {
-    let checks = if told { Checks::with_log() } else { Checks::default() };
+pub fn run(seed: u64, seconds: u64, keep_log: bool) -> SimReport {
+    let checks = if keep_log { Checks::with_log() } else { Checks::default() };
     let world = SimWorld::new(checks.clone(), RunParams::new(seed, seconds));
-    let whole = world.clone();
+
+    let task_world = world.clone();
     runtime::block_on(seed, async move {
-        scenario::run(whole.clone()).await;
-        whole.close();
+        scenario::run(task_world.clone()).await;
+        task_world.close();
     });
     drop(world);
+
     SimReport {
         seed,
         trace: checks.trace_hash(),

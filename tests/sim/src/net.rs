@@ -25,7 +25,7 @@ use super::node::state_machine::SnapshotTables;
 use super::runtime::{SimProcess, chance, lock, pick, sleep_ms, spawn_in};
 use super::watch;
 
-/// What a leader's message says besides Raft's content, as in `AppendRequest`.
+/// The timing fields of a leader's message, as in `AppendRequest`.
 #[derive(Clone, Copy, Debug)]
 pub struct LeaderTiming {
     /// The heartbeat interval.
@@ -36,12 +36,12 @@ pub struct LeaderTiming {
     pub commit_delay_ms: u64,
 }
 
-/// What a reply says besides Raft's content, as in `AppendReply`.
+/// The timing fields of a follower's reply, as in `AppendReply`.
 #[derive(Clone, Copy, Debug)]
 pub struct FollowerTiming {
-    /// The 99th percentile of its synced writes.
+    /// The 99th percentile of the latency of the follower's synced writes.
     pub fsync_us: u64,
-    /// Its latest synced write.
+    /// The latency of its latest synced write.
     pub latest_write_us: u64,
     /// Its wall-clock time.
     pub at_ms: u64,
@@ -52,42 +52,41 @@ pub struct FollowerTiming {
 /// The machine that the Web Admin runs on.
 pub const ADMIN_MACHINE: usize = 1_000;
 
-/// After so long without an answer a connection is closed (`rpc::client::endpoint` of the node).
+/// A connection that is silent for this long is closed, as in the node's `rpc::client::connect::endpoint`.
 const KEEP_ALIVE_MS: u64 = 6_000;
 
 /// An RPC request to a node.
 pub enum SimRequest {
-    /// Raft's entries, and the leader's beat.
     Append(openraft::raft::AppendEntriesRequest<Types>, LeaderTiming),
-    /// A vote.
     Vote(openraft::raft::VoteRequest<Types>),
-    /// Whether a vote would be given.
     PreVote(openraft::raft::VoteRequest<Types>),
-    /// A snapshot, whole.
+    /// A whole snapshot in one message.
     Snapshot(SimVote, SimSnapshotMeta, SnapshotTables),
-    /// To lead.
+    /// A leadership transfer.
     Transfer(openraft::raft::TransferLeaderRequest<Types>),
-    /// A command for the log.
+    /// An encoded command for the log.
     Propose(Bytes),
-    /// An introduction, from which process; and its stream, by which each end learns that the other has closed it.
+    /// An introduction, with the calling process and its liveness stream. The channel tells each end when the other
+    /// has closed the stream.
     Attend(AttendRequest, Arc<SimProcess>, tokio::sync::oneshot::Sender<()>),
-    /// A padded probe.
+    /// A health probe, padded to a large size.
     Probe(Option<HealthReport>),
-    /// For the observations after this number.
+    /// Asks for the spooled observations after this sequence number.
     PullResults(u64),
-    /// To test the way to the Web Admin.
+    /// Asks the node to test its route to the Web Admin.
     TestWebAdmin,
 }
 
 impl SimRequest {
-    /// The payload of the request or its reply, whichever is larger.
+    /// The payload size of the request or its reply, whichever is larger.
     fn payload_bytes(&self) -> usize {
-        let of_entry = |entry: &SimEntry| match &entry.payload {
+        let entry_bytes = |entry: &SimEntry| match &entry.payload {
             openraft::EntryPayload::Normal(proposal) => proposal.0.len(),
             _ => 0,
         };
+
         match self {
-            SimRequest::Append(rpc, _) => rpc.entries.iter().map(of_entry).sum(),
+            SimRequest::Append(rpc, _) => rpc.entries.iter().map(entry_bytes).sum(),
             SimRequest::Propose(command) => command.len(),
             SimRequest::Snapshot(..) | SimRequest::Probe(_) | SimRequest::PullResults(_) => usize::MAX,
             _ => 0,
@@ -97,45 +96,40 @@ impl SimRequest {
 
 /// A node's reply to an RPC.
 pub enum SimReply {
-    /// To entries, how long its own writes take, and what its clock says.
     Append(openraft::raft::AppendResult<Types>, FollowerTiming),
-    /// To an asked vote.
     Vote(openraft::raft::VoteResponse<Types>, FollowerTiming),
-    /// To a snapshot.
     Snapshot(SimVote),
-    /// To a transfer or a message that has no other answer.
+    /// Success, with nothing to return.
     Done,
-    /// What became of a command.
+    /// The outcome of a proposed command.
     Outcome(Outcome),
-    /// Somebody else leads, or nobody.
+    /// This node does not lead. Holds the leader's id, if it is known.
     Elsewhere(Option<u64>),
-    /// To an introduction.
     Attend(AttendReply),
-    /// To a probe.
     Probe(Option<HealthReport>),
-    /// A command with observations.
+    /// An encoded `Record` command with the pulled observations.
     Results(Bytes),
-    /// It does not want this.
+    /// The request was refused, for this reason.
     Refused(String),
 }
 
-/// Why there is no answer.
+/// Why a call got no reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NoReply {
-    /// Nobody listens there, and the machine says so.
+    /// The machine refused the connection, because no process listens.
     Refused,
-    /// The connection broke: it may have been obeyed or not.
+    /// The connection broke. The request may or may not have been executed.
     Lost,
 }
 
 /// Sender and receiver of an RPC.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SimEnvelope {
-    /// The speaker.
+    /// The sender's node id.
     pub from: u64,
-    /// The listener.
+    /// The receiver's node id.
     pub to: u64,
-    /// Of the listener's data directory, as the speaker knows it.
+    /// The receiver's incarnation, as the sender knows it.
     pub incarnation: u64,
     /// The machine that relays the call.
     pub via: Option<usize>,
@@ -152,66 +146,65 @@ struct Host {
 #[derive(Default)]
 struct State {
     hosts: BTreeMap<usize, Host>,
-    /// Machines without power: they refuse nothing.
-    dark: BTreeSet<usize>,
-    /// Directions that are down.
+    /// Machines without power. Calls to them time out instead of being refused.
+    powered_off: BTreeSet<usize>,
+    /// Directed links that are down, as `(from, to)`.
     cut: BTreeSet<(usize, usize)>,
     /// Machines whose links lose every message above this size.
     max_bytes: BTreeMap<usize, usize>,
     /// Machines that can call, but not be called.
     closed: BTreeSet<usize>,
-    /// Of a thousand calls, those that are lost or late.
-    loss: u64,
-    /// One way, milliseconds.
-    slow: u64,
+    /// How many of a thousand calls are lost or late.
+    loss_per_mille: u64,
+    /// The delay that is added to every message.
+    extra_delay_ms: u64,
 }
 
 /// The network; clones share it.
 #[derive(Clone)]
 pub struct SimNetwork {
     state: Arc<Mutex<State>>,
-    /// Counts changes, for those who wait for one.
+    /// Counts changes, to wake the tasks that wait for one.
     changed: Arc<watch::Sender<u64>>,
     checks: Checks,
 }
 
 impl SimNetwork {
-    /// Nobody is there yet.
     #[must_use]
     pub fn new(checks: Checks) -> SimNetwork {
         SimNetwork { state: Arc::default(), changed: Arc::new(watch::channel(0)), checks }
     }
 
-    fn change(&self, how: impl FnOnce(&mut State)) {
-        how(&mut lock(&self.state));
+    fn change(&self, apply: impl FnOnce(&mut State)) {
+        apply(&mut lock(&self.state));
         self.changed.modify(|count| {
             *count += 1;
             true
         });
     }
 
-    /// A process listens on a machine.
+    /// Routes the calls to a machine to this process and its handler.
     pub fn listen(&self, machine: usize, process: Arc<SimProcess>, handler: Handler) {
         self.change(|state| {
-            state.dark.remove(&machine);
+            state.powered_off.remove(&machine);
             state.hosts.insert(machine, Host { process, handler });
         });
     }
 
-    /// Records that a machine's process is gone; with `dark`, the machine has lost power too.
-    pub fn remove_host(&self, machine: usize, dark: bool) {
+    /// Records that a machine's process is gone; with `powered_off`, the machine has lost power too.
+    pub fn remove_host(&self, machine: usize, powered_off: bool) {
         self.change(|state| {
             state.hosts.remove(&machine);
-            if dark {
-                state.dark.insert(machine);
+            if powered_off {
+                state.powered_off.insert(machine);
             }
         });
     }
 
-    /// Cuts or mends one direction.
-    pub fn cut(&self, from: usize, to: usize, cut: bool) {
+    /// Cuts or restores one direction of a link.
+    pub fn cut(&self, from: usize, to: usize, is_cut: bool) {
         self.change(|state| {
-            if cut {
+            if is_cut {
                 state.cut.insert((from, to));
             } else {
                 state.cut.remove(&(from, to));
@@ -222,16 +215,21 @@ impl SimNetwork {
     /// Makes the links between a machine and the other nodes lose messages above a size.
     pub fn limit_size(&self, machine: usize, max_bytes: Option<usize>) {
         self.change(|state| {
-            state.max_bytes.remove(&machine);
-            state.max_bytes.extend(max_bytes.map(|bytes| (machine, bytes)));
+            match max_bytes {
+                Some(bytes) => state.max_bytes.insert(machine, bytes),
+                None => state.max_bytes.remove(&machine),
+            };
         });
     }
 
     /// Closes or opens a machine's port for the calls of others.
     pub fn close_port(&self, machine: usize, is_closed: bool) {
         self.change(|state| {
-            state.closed.remove(&machine);
-            state.closed.extend(is_closed.then_some(machine));
+            if is_closed {
+                state.closed.insert(machine);
+            } else {
+                state.closed.remove(&machine);
+            }
         });
     }
 
@@ -243,11 +241,11 @@ impl SimNetwork {
     }
 
     /// Whether the relay runs, and has working connections to both ends.
-    fn relays(&self, [from, via, to]: [usize; 3], bytes: usize) -> bool {
-        self.host(via).is_some_and(|(process, _)| !process.is_paused())
-            && [(from, via), (via, to)]
-                .iter()
-                .all(|&(a, b)| self.accepts(a, b, bytes) && self.is_reachable(b, a))
+    fn can_relay(&self, from: usize, via: usize, to: usize, bytes: usize) -> bool {
+        let relay_runs = self.host(via).is_some_and(|(process, _)| !process.is_paused());
+        let hop_works =
+            |caller, callee| self.accepts(caller, callee, bytes) && self.is_reachable(callee, caller);
+        relay_runs && hop_works(from, via) && hop_works(via, to)
     }
 
     /// Removes all cuts, loss and delay.
@@ -256,24 +254,31 @@ impl SimNetwork {
             state.cut.clear();
             state.max_bytes.clear();
             state.closed.clear();
-            (state.loss, state.slow) = (0, 0);
+            state.loss_per_mille = 0;
+            state.extra_delay_ms = 0;
         });
     }
 
-    /// Of a thousand calls so many are lost or late from now on.
-    pub fn set_loss(&self, parts: u64) {
-        lock(&self.state).loss = parts;
+    /// Sets how many of a thousand calls are lost or late.
+    pub fn set_loss(&self, per_mille: u64) {
+        lock(&self.state).loss_per_mille = per_mille;
     }
 
-    /// Every message takes so many milliseconds longer.
-    pub fn set_slow(&self, slow: u64) {
-        lock(&self.state).slow = slow;
+    /// Sets the delay that is added to every message.
+    pub fn set_extra_delay(&self, extra_delay_ms: u64) {
+        lock(&self.state).extra_delay_ms = extra_delay_ms;
     }
 
     /// Whether messages get through in this direction.
     #[must_use]
     pub fn is_reachable(&self, from: usize, to: usize) -> bool {
         !lock(&self.state).cut.contains(&(from, to))
+    }
+
+    /// Whether messages get through in both directions.
+    #[must_use]
+    pub fn are_connected(&self, one: usize, other: usize) -> bool {
+        self.is_reachable(one, other) && self.is_reachable(other, one)
     }
 
     /// Whether the network has no cuts, loss or delay.
@@ -286,16 +291,18 @@ impl SimNetwork {
     #[must_use]
     pub fn is_lossless(&self) -> bool {
         let state = lock(&self.state);
-        state.loss == 0 && state.slow == 0 && state.max_bytes.is_empty() && state.closed.is_empty()
+        state.loss_per_mille == 0
+            && state.extra_delay_ms == 0
+            && state.max_bytes.is_empty()
+            && state.closed.is_empty()
     }
 
-    /// Whether a machine has lost power.
     #[must_use]
     pub fn is_powered_off(&self, machine: usize) -> bool {
-        lock(&self.state).dark.contains(&machine)
+        lock(&self.state).powered_off.contains(&machine)
     }
 
-    /// Follows changes of the network.
+    /// Subscribes to changes of the network.
     #[must_use]
     pub fn changes(&self) -> watch::Receiver<u64> {
         self.changed.follow()
@@ -308,31 +315,29 @@ impl SimNetwork {
 
     /// Sleeps for the latency of one message.
     pub async fn one_way_delay(&self) {
-        let slow = lock(&self.state).slow;
-        // A LAN: below a millisecond mostly, which the clock cannot show, and sometimes a few.
-        let by = if chance(300) { pick(1..4) } else { 0 };
-        if by + slow > 0 {
-            sleep_ms(by + slow).await;
+        let extra_delay_ms = lock(&self.state).extra_delay_ms;
+        // On a LAN the latency is mostly below a millisecond, which counts as none here, and sometimes a few.
+        let lan_delay_ms = if chance(300) { pick(1..4) } else { 0 };
+        if lan_delay_ms + extra_delay_ms > 0 {
+            sleep_ms(lan_delay_ms + extra_delay_ms).await;
         }
     }
 
-    /// Calls a machine. Whoever waits for it may give up; the call goes on.
-    ///
-    /// # Errors
-    /// When there is no answer.
+    /// Calls a machine. The call continues even if the caller stops waiting for it.
     pub async fn call(
         &self,
         from: usize,
         to: usize,
         envelope: SimEnvelope,
-        ask: SimRequest,
+        request: SimRequest,
     ) -> Result<SimReply, NoReply> {
-        let (answer, reply) = tokio::sync::oneshot::channel();
+        let (reply_sender, reply) = tokio::sync::oneshot::channel();
         let net = self.clone();
         spawn_in(None, async move {
-            let outcome = net.deliver(from, to, envelope, ask).await;
-            let _ = answer.send(outcome);
+            let outcome = net.deliver(from, to, envelope, request).await;
+            let _ = reply_sender.send(outcome);
         });
+
         reply.await.unwrap_or(Err(NoReply::Lost))
     }
 
@@ -341,47 +346,56 @@ impl SimNetwork {
         from: usize,
         to: usize,
         envelope: SimEnvelope,
-        ask: SimRequest,
+        request: SimRequest,
     ) -> Result<SimReply, NoReply> {
         self.one_way_delay().await;
-        let loss = lock(&self.state).loss;
-        if chance(loss) {
+
+        let loss_per_mille = lock(&self.state).loss_per_mille;
+        if chance(loss_per_mille) {
             self.checks.count("messages lost");
             if chance(500) {
                 sleep_ms(pick(1..200)).await;
                 return Err(NoReply::Lost);
             }
-            // Sent again by TCP, after a while.
+            // TCP retransmits the message after a while.
             sleep_ms(pick(200..4_000)).await;
         }
-        let bytes = ask.payload_bytes();
-        let relays = || envelope.via.map(|via| self.relays([from, via, to], bytes));
-        if !relays().unwrap_or_else(|| self.accepts(from, to, bytes)) || self.is_powered_off(to) {
+
+        let bytes = request.payload_bytes();
+        let has_path = match envelope.via {
+            Some(via) => self.can_relay(from, via, to, bytes),
+            None => self.accepts(from, to, bytes),
+        };
+        if !has_path || self.is_powered_off(to) {
             self.checks.count("messages into a hole");
             sleep_ms(KEEP_ALIVE_MS).await;
             return Err(NoReply::Lost);
         }
+
         let Some((process, handler)) = self.host(to) else {
             self.one_way_delay().await;
-            return Err(if envelope.via.is_none() && self.is_reachable(to, from) {
-                NoReply::Refused
-            } else {
-                NoReply::Lost
-            });
+            let refusal_arrives = envelope.via.is_none() && self.is_reachable(to, from);
+            return Err(if refusal_arrives { NoReply::Refused } else { NoReply::Lost });
         };
+
         self.checks.trace(&(from, to, process.serial));
         let (done, mut reply) = tokio::sync::oneshot::channel();
         spawn_in(Some(Arc::clone(&process)), async move {
-            let _ = done.send(handler(envelope, ask).await);
+            let _ = done.send(handler(envelope, request).await);
         });
         let reply = tokio::select! {
             biased;
             reply = &mut reply => reply.ok(),
             () = process.await_exit() => reply.try_recv().ok(),
         };
+
         self.one_way_delay().await;
-        let lost = chance(loss / 2);
-        if !relays().unwrap_or_else(|| self.is_reachable(to, from)) || lost {
+        let lost = chance(loss_per_mille / 2);
+        let has_return_path = match envelope.via {
+            Some(via) => self.can_relay(from, via, to, bytes),
+            None => self.is_reachable(to, from),
+        };
+        if !has_return_path || lost {
             self.checks.count("answers lost");
             sleep_ms(if lost { pick(1..200) } else { KEEP_ALIVE_MS }).await;
             return Err(NoReply::Lost);
@@ -394,19 +408,21 @@ impl SimNetwork {
     pub async fn await_disconnect(&self, here: usize, there: usize, process: &Arc<SimProcess>) {
         let mut changes = self.changes();
         loop {
-            let open = self.is_reachable(here, there) && self.is_reachable(there, here);
-            let stands = process.is_paused();
-            if process.is_dead() && open && !self.is_powered_off(there) {
+            let is_connected = self.are_connected(here, there);
+            // The peer's machine closes the connections of a dead process at once.
+            if process.is_dead() && is_connected && !self.is_powered_off(there) {
                 return;
             }
-            if !open || stands || process.is_dead() {
+
+            let is_silent = || !self.are_connected(here, there) || process.is_paused() || process.is_dead();
+            if is_silent() {
                 sleep_ms(KEEP_ALIVE_MS).await;
-                let open = self.is_reachable(here, there) && self.is_reachable(there, here);
-                if !open || process.is_paused() || process.is_dead() {
+                if is_silent() {
                     return;
                 }
                 continue;
             }
+
             tokio::select! {
                 biased;
                 () = process.await_exit() => {}

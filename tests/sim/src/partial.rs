@@ -1,7 +1,7 @@
 //! Faults that let heartbeats pass, and the check of the fail-over rule while one lasts.
 //!
-//! The rule: if a majority can talk, some node can read a printer, and some voter can reach the Web Admin, that printer's
-//! readings arrive. Otherwise the leader says what is overdue.
+//! The rule: if a majority can talk, some node can read a printer, and some voter can reach the Web Admin, then that
+//! printer's readings arrive. Otherwise the leader reports what is overdue.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -21,13 +21,12 @@ use crate::world::SimWorld;
 
 /// Only readings made this long after the fault began count.
 const REACTION_MS: u64 = 20_000;
-/// For a hand-over of units, the reads at the lowest rate, and the upload.
+/// The time allowed for a handover of units, the reads at the lowest rate, and the upload.
 const DELIVERY_MS: u64 = 60_000;
-/// Pauses of 30 and 60 s allow three hand-overs in this time.
+/// How long the link flaps. With pauses of 30 and 60 s between them, three handovers fit into this time.
 const FLAPPING_MS: u64 = 120_000;
 const MAX_HANDOVERS_WHILE_FLAPPING: usize = 3;
 
-/// The kinds of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PartialFault {
     /// The leader's links lose all but the smallest messages.
@@ -45,7 +44,6 @@ pub enum PartialFault {
 }
 
 impl PartialFault {
-    /// Every kind.
     pub const ALL: [PartialFault; 6] = [
         Self::LargeLostAtLeader,
         Self::LargeLostAtFollower,
@@ -55,7 +53,7 @@ impl PartialFault {
         Self::UnusableSettings,
     ];
 
-    /// The event that counts a check of the rule under this fault.
+    /// The event that is counted when the rule has held under this fault.
     #[must_use]
     pub fn event(self) -> &'static str {
         match self {
@@ -69,7 +67,7 @@ impl PartialFault {
     }
 }
 
-/// A fault and its machines.
+/// A fault, and the machines that it affects. Its `Debug` output is part of the log.
 #[derive(Clone, Copy, Debug)]
 pub struct InjectedFault {
     kind: PartialFault,
@@ -79,9 +77,9 @@ pub struct InjectedFault {
 }
 
 impl InjectedFault {
-    /// A fault at the leader or the other machine, as its kind says.
-    pub fn new(kind: PartialFault, leader: usize, other: usize, dice: &mut SmallRng) -> InjectedFault {
-        InjectedFault { kind, leader, other, max_bytes: dice.random_range(50..300) }
+    /// A fault at the leader or at the other machine, depending on its kind.
+    pub fn new(kind: PartialFault, leader: usize, other: usize, rng: &mut SmallRng) -> InjectedFault {
+        InjectedFault { kind, leader, other, max_bytes: rng.random_range(50..300) }
     }
 
     /// Begins or ends the fault.
@@ -90,6 +88,7 @@ impl InjectedFault {
             world.net.cut(self.leader, to, is_on);
             world.net.cut(to, self.leader, is_on);
         };
+
         world.mark_disturbed();
         match self.kind {
             PartialFault::LargeLostAtLeader => {
@@ -123,72 +122,81 @@ impl InjectedFault {
 /// The units with printers that some node other than `without` may own.
 fn readable_units(leader: &SimNode, without: Option<u64>) -> BTreeSet<String> {
     let (_, settings) = leader.settings();
-    let nodes = members(&leader.setup.disk).iter().map(|it| NodeView::of(it, true, Millis(0))).collect();
+    let nodes =
+        members(&leader.setup.disk).iter().map(|member| NodeView::of(member, true, Millis(0))).collect();
+
     leader.setup.disk.inspect(|image| {
         let view =
             PlanView::read(&image.tables, &settings, nodes, Millis(wall_clock_ms())).unwrap_or_default();
-        let units = view
-            .nodes
-            .iter()
-            .filter(|node| Some(node.id.0) != without)
-            .flat_map(|node| view.trial_units(node.id));
+        let candidates = view.nodes.iter().filter(|node| Some(node.id.0) != without);
+        let units = candidates.flat_map(|node| view.trial_units(node.id));
         let rows = units.filter_map(|unit| rows::unit(&image.tables, unit).ok()?);
-        // One printer of a unit may be excluded.
+        // Requires two printers, because one printer of a unit may be excluded.
         rows.filter(|row| row.devices > 1).map(|row| row.unit).collect()
     })
 }
 
 /// Checks the rule on a healthy cluster, under the fault that the seed selects.
-pub async fn check_rule(world: &SimWorld, dice: &mut SmallRng) {
+pub async fn check_rule(world: &SimWorld, rng: &mut SmallRng) {
     let Some(first) = leader(world).filter(|node| node.raft_status().voters.len() >= 3) else { return };
-    let Some(&kind) = PartialFault::ALL.get(world.plan.seed as usize % (PartialFault::ALL.len() + 1)) else {
-        return check_damping(world, dice).await;
+    let Some(&kind) = PartialFault::ALL.get(world.params.seed as usize % (PartialFault::ALL.len() + 1))
+    else {
+        return check_damping(world, rng).await;
     };
+
     let others: Vec<usize> =
         world.in_use().into_iter().filter(|machine| *machine != first.setup.machine).collect();
-    let fault =
-        InjectedFault::new(kind, first.setup.machine, others[dice.random_range(0..others.len())], dice);
+    let other = others[rng.random_range(0..others.len())];
+    let fault = InjectedFault::new(kind, first.setup.machine, other, rng);
+
+    // Units that only the disabled node can read may stay unread, provided that the leader reports overdue work.
     let disabled = fault.disabled_machine().and_then(|machine| world.setup_of(machine)).map(|setup| setup.me);
-    let (all, required) = (readable_units(&first, None), readable_units(&first, disabled));
+    let all_units = readable_units(&first, None);
+    let still_readable = readable_units(&first, disabled);
     let since_ms = wall_clock_ms() + REACTION_MS;
     let missing = || {
         let is_reported = leader(world).is_some_and(|node| node.meta().overdue.is_some());
-        if is_reported { &required } else { &all }
-            .iter()
-            .find(|unit| !world.admin.has_reading_since(unit, since_ms))
+        let required = if is_reported { &still_readable } else { &all_units };
+        required.iter().find(|unit| !world.admin.has_reading_since(unit, since_ms))
     };
-    // An earlier hand-over may have begun a pause.
+
+    // An earlier leadership handover may have started a pause, during which no other happens.
     let pause_ms = if kind == PartialFault::LeaderWithoutWebAdmin { MAX_HANDOVER_PAUSE_MS } else { 0 };
     let limit_ms = REACTION_MS + 2 * first.settings().1.metering.every_ms + DELIVERY_MS + pause_ms;
+
     world.checks.log(|| format!("{fault:?} until readings arrive"));
     fault.set(world, true);
     eventually(limit_ms, || missing().is_none().then_some(())).await;
     match missing() {
-        Some(unit) => world.checks.violated(format!("no reading of {unit} arrives under {fault:?}")),
+        Some(unit) => world.checks.report_violation(format!("no reading of {unit} arrives under {fault:?}")),
         None => world.checks.count(kind.event()),
     }
     fault.set(world, false);
 }
 
-/// Cuts each new leader from the Web Admin, and counts the hand-overs.
-async fn check_damping(world: &SimWorld, dice: &mut SmallRng) {
+/// Cuts each new leader from the Web Admin, and checks that leadership does not change too often.
+async fn check_damping(world: &SimWorld, rng: &mut SmallRng) {
     let mut faults: Vec<InjectedFault> = Vec::new();
-    let end_last =
+    let end_last_fault =
         |faults: &[InjectedFault]| faults.last().into_iter().for_each(|fault| fault.set(world, false));
+
     for _ in 0..FLAPPING_MS / 1_000 {
         if let Some(machine) = leader(world).map(|node| node.setup.machine)
             && faults.last().is_none_or(|fault| fault.leader != machine)
         {
-            end_last(&faults);
-            let fault = InjectedFault::new(PartialFault::LeaderWithoutWebAdmin, machine, machine, dice);
+            end_last_fault(&faults);
+            let fault = InjectedFault::new(PartialFault::LeaderWithoutWebAdmin, machine, machine, rng);
             fault.set(world, true);
             faults.push(fault);
         }
         sleep_ms(1_000).await;
     }
-    end_last(&faults);
+
+    end_last_fault(&faults);
     world.checks.count("damping checked");
     if faults.len() > MAX_HANDOVERS_WHILE_FLAPPING + 1 {
-        world.checks.violated(format!("{} leaders in {FLAPPING_MS} ms of a flapping link", faults.len()));
+        world
+            .checks
+            .report_violation(format!("{} leaders in {FLAPPING_MS} ms of a flapping link", faults.len()));
     }
 }

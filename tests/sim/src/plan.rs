@@ -5,21 +5,22 @@ use quire_coordinator::raft::log_retention::RETAINED_BYTES;
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-/// Segments that there are; settings name some of them. A /28 is a unit of 14 addresses, of which three are printers.
+/// The number of segments that settings can choose from. Each is a /28: one unit of 14 addresses, three of them
+/// printers.
 const SEGMENTS: u64 = 10;
-/// Zones that machines stand in.
+/// The zones that the machines are in.
 pub const ZONES: [&str; 2] = ["hq", "branch"];
 
 /// The parameters of one run.
 #[derive(Clone, Debug)]
 pub struct RunParams {
-    /// Draws it, and everything that happens.
+    /// Determines these parameters and everything that happens in the run.
     pub seed: u64,
-    /// For how long things break, seconds of the world; mending follows.
+    /// How long faults are injected, in simulated seconds. All of them are healed afterwards.
     pub seconds: u64,
     /// Machines at the beginning.
     pub machines: usize,
-    /// Entries between two snapshots, and behind the last.
+    /// The entries between two snapshots, and also those that the log keeps behind the last snapshot.
     pub snapshot_entries: u64,
     /// Upper bound of the usual pause between two faults, in seconds.
     pub max_fault_gap: u64,
@@ -28,29 +29,28 @@ pub struct RunParams {
 }
 
 impl RunParams {
-    /// The run of a seed.
     #[must_use]
     pub fn new(seed: u64, seconds: u64) -> RunParams {
-        let mut dice = SmallRng::seed_from_u64(seed ^ 0x51_0a_71_e5);
+        let mut rng = SmallRng::seed_from_u64(seed ^ 0x51_0a_71_e5);
         RunParams {
             seed,
             seconds,
-            machines: dice.random_range(3..=5),
-            // Small ones, so that followers that were away need snapshots.
-            snapshot_entries: [40, 150, 2_000][dice.random_range(0..3)],
-            max_fault_gap: dice.random_range(6..30),
-            kept_bytes: [8 << 10, 64 << 10, RETAINED_BYTES][dice.random_range(0..3)],
+            machines: rng.random_range(3..=5),
+            // Mostly small, so that followers that were away need snapshots.
+            snapshot_entries: [40, 150, 2_000][rng.random_range(0..3)],
+            max_fault_gap: rng.random_range(6..30),
+            kept_bytes: [8 << 10, 64 << 10, RETAINED_BYTES][rng.random_range(0..3)],
         }
     }
 }
 
-/// Settings that an operator may apply.
+/// Random settings for the operator to apply, as TOML.
 #[must_use]
-pub fn settings(dice: &mut SmallRng) -> String {
+pub fn settings(rng: &mut SmallRng) -> String {
     let mut segments = Vec::new();
     for n in 1..=SEGMENTS {
-        if dice.random_range(0..10) < 7 {
-            // A segment has always the same zone: two zones of one prefix would be two networks.
+        if rng.random_range(0..10) < 7 {
+            // A segment always has the same zone, because one prefix in two zones would be two networks.
             let zone = match n % 4 {
                 0 => ", zone = \"hq\"",
                 1 => ", zone = \"branch\"",
@@ -59,20 +59,23 @@ pub fn settings(dice: &mut SmallRng) -> String {
             segments.push(format!("{{ prefix = \"10.{n}.0.0/28\"{zone} }}"));
         }
     }
-    let exclude = dice.random_range(1..=SEGMENTS);
+
+    let excluded_segment = rng.random_range(1..=SEGMENTS);
+    let excluded_printer = [3, 7, 11][rng.random_range(0..3)];
+    let rate = rng.random_range(20..200);
+    let read_interval = rng.random_range(20..90);
+
     format!(
-        "[discovery]\nsegments = [{}]\nexclude = [\"10.{exclude}.0.{}\"]\nrate = {}\n\n[metering]\nevery = \"{}s\"\n\n\
+        "[discovery]\nsegments = [{}]\nexclude = [\"10.{excluded_segment}.0.{excluded_printer}\"]\nrate = {rate}\n\n\
+         [metering]\nevery = \"{read_interval}s\"\n\n\
          [[snmp]]\nversion = \"2c\"\ncommunity = \"public\"\n\n{}{}\n[upstream]\nmode = \"service\"\n",
         segments.join(", "),
-        [3, 7, 11][dice.random_range(0..3)],
-        dice.random_range(20..200),
-        dice.random_range(20..90),
-        user(0),
-        user(1),
+        user_section(0),
+        user_section(1),
     )
 }
 
-fn user(number: u32) -> String {
+fn user_section(number: u32) -> String {
     format!(
         "[[snmp]]\nversion = \"3\"\nuser = \"user{number}\"\nauth = \"sha256\"\nauth_pass = \"correct horse\"\n\
          priv = \"aes\"\npriv_pass = \"battery staple\"\npermission = \"granted by the simulation\"\n\n"
@@ -85,10 +88,10 @@ mod tests {
     use quire_coordinator::settings::Settings;
 
     #[test]
-    fn what_operators_apply_is_understood() {
+    fn random_settings_always_parse() {
         for seed in 0..50 {
             let text = settings(&mut SmallRng::seed_from_u64(seed));
-            Settings::parse(&text).unwrap_or_else(|bad| panic!("{bad}\n{text}"));
+            Settings::parse(&text).unwrap_or_else(|error| panic!("{error}\n{text}"));
         }
     }
 }

@@ -28,93 +28,108 @@ use rand::{RngExt as _, SeedableRng as _};
 use super::watch;
 
 thread_local! {
-    static WORLD: RefCell<Option<Executor>> = const { RefCell::new(None) };
+    static EXECUTOR: RefCell<Option<Executor>> = const { RefCell::new(None) };
+    /// The process whose task is being polled.
     static CURRENT: RefCell<Option<Arc<SimProcess>>> = const { RefCell::new(None) };
 }
 
 struct Executor {
     now: Duration,
-    dice: SmallRng,
+    rng: SmallRng,
     ready: VecDeque<Arc<Task>>,
-    /// By when, then by who asked first.
-    timers: BTreeMap<(Duration, u64), Waker>,
-    asked: u64,
+    timers: BTreeMap<TimerKey, Waker>,
+    timers_created: u64,
 }
 
-fn world<T>(act: impl FnOnce(&mut Executor) -> T) -> Option<T> {
-    WORLD.try_with(|world| world.borrow_mut().as_mut().map(act)).ok().flatten()
+/// Orders timers by their due time, then by their creation.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct TimerKey {
+    due: Duration,
+    number: u64,
 }
 
-/// Runs a future in a world of its own, which begins with it: chance with `seed`, time at zero. All other tasks end with
-/// it.
+impl Executor {
+    /// Advances the time to the earliest timer, and returns its waker.
+    fn advance_to_next_timer(&mut self) -> Option<Waker> {
+        let (timer, waker) = self.timers.pop_first()?;
+        self.now = self.now.max(timer.due);
+        Some(waker)
+    }
+}
+
+/// Calls `act` with this thread's executor. Returns `None` outside a run.
+fn with_executor<T>(act: impl FnOnce(&mut Executor) -> T) -> Option<T> {
+    EXECUTOR.try_with(|executor| executor.borrow_mut().as_mut().map(act)).ok().flatten()
+}
+
+/// Runs a future on a new executor, with random numbers from `seed` and the time at zero. All other tasks end when
+/// the future does.
 ///
 /// # Panics
-/// When nothing is left that could ever finish it.
+/// If the future is pending, but no task is ready and no timer is set.
 pub fn block_on<T: Send + 'static>(seed: u64, future: impl Future<Output = T> + Send + 'static) -> T {
-    let origin = Executor {
+    let new_executor = Executor {
         now: Duration::ZERO,
-        dice: SmallRng::seed_from_u64(seed),
+        rng: SmallRng::seed_from_u64(seed),
         ready: VecDeque::new(),
         timers: BTreeMap::new(),
-        asked: 0,
+        timers_created: 0,
     };
-    WORLD.with(|world| *world.borrow_mut() = Some(origin));
+    EXECUTOR.with(|executor| *executor.borrow_mut() = Some(new_executor));
+
     let result = Arc::new(Mutex::new(None));
-    let out = Arc::clone(&result);
+    let result_slot = Arc::clone(&result);
     drop(spawn_in(None, async move {
         let value = future.await;
-        *lock(&out) = Some(value);
+        *lock(&result_slot) = Some(value);
     }));
+
     loop {
-        if let Some(task) = world(|world| world.ready.pop_front()).flatten() {
+        if let Some(task) = with_executor(|executor| executor.ready.pop_front()).flatten() {
             task.run();
         } else if let Some(value) = lock(&result).take() {
-            // Tasks hold each other: taken out of the world first, so that what their ends wake finds none.
-            drop(WORLD.with(|world| world.borrow_mut().take()));
+            // Dropping a task can wake others. The executor is removed first, so that those wakes do nothing.
+            drop(EXECUTOR.with(|executor| executor.borrow_mut().take()));
             return value;
         } else {
-            let next = world(|world| {
-                let first = world.timers.pop_first()?;
-                world.now = world.now.max(first.0.0);
-                Some(first.1)
-            });
-            next.flatten().expect("something that waits for the time").wake();
+            let waker = with_executor(Executor::advance_to_next_timer).flatten();
+            waker.expect("something that waits for the time").wake();
         }
     }
 }
 
-/// The world's time since the beginning.
+/// The simulated time since the start of the run.
 #[must_use]
 pub fn elapsed() -> Duration {
-    world(|world| world.now).unwrap_or_default()
+    with_executor(|executor| executor.now).unwrap_or_default()
 }
 
-/// A new generator seeded from the world's, so that one component's draws do not shift another's.
+/// A new generator seeded from the executor's, so that one component's draws do not shift another's.
 #[must_use]
 pub fn fork_rng() -> SmallRng {
-    SmallRng::seed_from_u64(world(|world| world.dice.random()).unwrap_or_default())
+    SmallRng::seed_from_u64(with_executor(|executor| executor.rng.random()).unwrap_or_default())
 }
 
-/// A number from `range`, from the world's dice.
+/// Draws a number from `range` with the executor's generator.
 pub fn pick(range: std::ops::Range<u64>) -> u64 {
-    world(|world| world.dice.random_range(range.clone())).unwrap_or(range.start)
+    with_executor(|executor| executor.rng.random_range(range.clone())).unwrap_or(range.start)
 }
 
-/// True in `parts` of a thousand cases.
-pub fn chance(parts: u64) -> bool {
-    parts > 0 && pick(0..1000) < parts
+/// Returns true in `per_mille` of a thousand cases.
+pub fn chance(per_mille: u64) -> bool {
+    per_mille > 0 && pick(0..1000) < per_mille
 }
 
-/// What never poisons: a panic ends the whole run.
-pub fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
-    of.lock().unwrap_or_else(PoisonError::into_inner)
+/// Locks a mutex and ignores poisoning, because a panic ends the whole run anyway.
+pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// A process of a simulated machine.
 pub struct SimProcess {
-    /// Counts all processes of a run.
+    /// A number that is unique among the processes of a run.
     pub serial: u64,
-    /// The unit of its Raft's clock, milliseconds, as the node's `pace` has it.
+    /// The heartbeat interval, which scales Raft's clock as in the node's `cluster::raft::scaled_clock`.
     beat_ms: AtomicU64,
     state: Mutex<State>,
     ended: watch::Sender<bool>,
@@ -123,14 +138,21 @@ pub struct SimProcess {
 #[derive(Default)]
 struct State {
     dead: bool,
-    /// Since when it stands still, by the world's clock, and whether its own clocks do, too.
-    still: Option<(Duration, bool)>,
-    /// How long its clocks have stood still.
-    behind: Duration,
-    /// What its calendar is ahead of the world's, milliseconds.
+    pause: Option<Pause>,
+    /// The total time for which its clocks were stopped in earlier pauses.
+    stopped_for: Duration,
+    /// How far its wall clock is ahead of the world's.
     ahead_ms: i64,
+    /// The tasks that were woken during the pause.
     waiting: Vec<Arc<Task>>,
     tasks: Vec<Arc<Task>>,
+}
+
+#[derive(Clone, Copy)]
+struct Pause {
+    /// By the world's clock.
+    since: Duration,
+    stops_clocks: bool,
 }
 
 impl fmt::Debug for SimProcess {
@@ -140,7 +162,7 @@ impl fmt::Debug for SimProcess {
 }
 
 impl SimProcess {
-    /// A process that has no tasks yet; its calendar is `ahead_ms` ahead.
+    /// A process without tasks, whose wall clock is `ahead_ms` ahead of the world's.
     #[must_use]
     pub fn new(serial: u64, ahead_ms: i64) -> Arc<SimProcess> {
         let state = Mutex::new(State { ahead_ms, ..State::default() });
@@ -148,22 +170,23 @@ impl SimProcess {
         Arc::new(SimProcess { serial, beat_ms, state, ended: watch::channel(false) })
     }
 
-    /// Stops polling its tasks until [`SimProcess::resume`]; with `clocks`, its clocks stop too.
-    pub fn pause(&self, clocks: bool) {
-        lock(&self.state).still.get_or_insert((elapsed(), clocks));
+    /// Stops polling its tasks until [`SimProcess::resume`].
+    pub fn pause(&self, stops_clocks: bool) {
+        lock(&self.state).pause.get_or_insert(Pause { since: elapsed(), stops_clocks });
     }
 
-    /// Runs again.
+    /// Ends a pause, and queues the tasks that were woken during it.
     pub fn resume(&self) {
         let waiting = {
             let mut state = lock(&self.state);
-            if let Some((since, clocks)) = state.still.take()
-                && clocks
+            if let Some(pause) = state.pause.take()
+                && pause.stops_clocks
             {
-                state.behind += elapsed().saturating_sub(since);
+                state.stopped_for += elapsed().saturating_sub(pause.since);
             }
             std::mem::take(&mut state.waiting)
         };
+
         for task in waiting {
             task.queued.store(false, Ordering::Relaxed);
             task.wake();
@@ -175,23 +198,24 @@ impl SimProcess {
         lock(&self.state).ahead_ms = ahead_ms;
     }
 
-    /// The heartbeat of its Raft, milliseconds.
+    /// The heartbeat interval of its Raft.
     pub fn beat_ms(&self) -> u64 {
         self.beat_ms.load(Ordering::Relaxed)
     }
 
-    /// Another heartbeat.
+    /// Sets the heartbeat interval, within its limits.
     pub fn set_beat(&self, beat_ms: u64) {
         self.beat_ms.store(clamp_beat_ms(beat_ms), Ordering::Relaxed);
     }
 
-    /// No task of it runs again.
+    /// Aborts all its tasks.
     pub fn kill(&self) {
         let (tasks, waiting) = {
             let mut state = lock(&self.state);
             state.dead = true;
             (std::mem::take(&mut state.tasks), std::mem::take(&mut state.waiting))
         };
+
         drop(waiting);
         tasks.iter().for_each(|task| task.abort());
         self.ended.modify(|ended| !std::mem::replace(ended, true));
@@ -202,9 +226,8 @@ impl SimProcess {
         lock(&self.state).dead
     }
 
-    /// Whether it is paused.
     pub fn is_paused(&self) -> bool {
-        lock(&self.state).still.is_some()
+        lock(&self.state).pause.is_some()
     }
 
     /// Returns once it is dead.
@@ -213,18 +236,25 @@ impl SimProcess {
         while !*ended.current() && ended.next().await {}
     }
 
+    /// Its monotonic clock.
     fn now(&self) -> Duration {
         let state = lock(&self.state);
-        let frozen = state.still.filter(|(_, clocks)| *clocks).map(|(since, _)| since);
-        frozen.unwrap_or_else(elapsed).saturating_sub(state.behind)
+        let world_time = match state.pause {
+            Some(pause) if pause.stops_clocks => pause.since,
+            _ => elapsed(),
+        };
+        world_time.saturating_sub(state.stopped_for)
     }
 
+    /// Registers a task, so that it ends with the process.
     fn adopt(&self, task: &Arc<Task>) {
         let mut state = lock(&self.state);
         if state.dead {
             drop(state);
             return task.abort();
         }
+
+        // Prunes the finished tasks now and then.
         if state.tasks.len() % 256 == 255 {
             state.tasks.retain(|task| lock(&task.future).is_some() || task.running.load(Ordering::Relaxed));
         }
@@ -232,7 +262,7 @@ impl SimProcess {
     }
 }
 
-/// The process that runs just now.
+/// The process of the running task, if it has one.
 #[must_use]
 pub fn current() -> Option<Arc<SimProcess>> {
     CURRENT.with(|current| current.borrow().clone())
@@ -241,8 +271,8 @@ pub fn current() -> Option<Arc<SimProcess>> {
 /// The calling process's wall clock, in milliseconds since 1970.
 #[must_use]
 pub fn wall_clock_ms() -> u64 {
-    let ahead = current().map_or(0, |process| lock(&process.state).ahead_ms);
-    (EPOCH_MS + u64::try_from(elapsed().as_millis()).unwrap_or(0)).saturating_add_signed(ahead)
+    let ahead_ms = current().map_or(0, |process| lock(&process.state).ahead_ms);
+    (EPOCH_MS + u64::try_from(elapsed().as_millis()).unwrap_or(0)).saturating_add_signed(ahead_ms)
 }
 
 /// When every run begins: Sunday, 22 November 2026, 12:00 UTC, so that no run sees the slot of Monday 02:00.
@@ -260,11 +290,11 @@ pub fn monotonic_ms() -> Millis {
     Millis(u64::try_from(monotonic().as_millis()).unwrap_or(0))
 }
 
-type Work = Pin<Box<dyn Future<Output = ()> + Send>>;
+type BoxedFuture = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 struct Task {
     process: Option<Arc<SimProcess>>,
-    future: Mutex<Option<Work>>,
+    future: Mutex<Option<BoxedFuture>>,
     queued: AtomicBool,
     running: AtomicBool,
     aborted: AtomicBool,
@@ -273,8 +303,8 @@ struct Task {
 impl Wake for Task {
     fn wake(self: Arc<Self>) {
         if !self.queued.swap(true, Ordering::Relaxed) {
-            // A world that has ended runs nobody.
-            let _ = world(|world| world.ready.push_back(self));
+            // Does nothing after the run has ended.
+            let _ = with_executor(|executor| executor.ready.push_back(self));
         }
     }
 }
@@ -284,25 +314,27 @@ impl Task {
         self.queued.store(false, Ordering::Relaxed);
         if let Some(process) = &self.process {
             let mut state = lock(&process.state);
-            if state.still.is_some() && !state.dead {
-                // Queued there: further wakes add nothing.
+            if state.pause.is_some() && !state.dead {
+                // The task counts as queued while it waits, so further wakes do not add it again.
                 self.queued.store(true, Ordering::Relaxed);
                 state.waiting.push(Arc::clone(&self));
                 return;
             }
         }
+
         let Some(mut future) = lock(&self.future).take() else { return };
         let waker = Waker::from(Arc::clone(&self));
-        let before = CURRENT.with(|current| current.replace(self.process.clone()));
+        let previous_process = CURRENT.with(|current| current.replace(self.process.clone()));
         self.running.store(true, Ordering::Relaxed);
         let polled = future.as_mut().poll(&mut Context::from_waker(&waker));
         self.running.store(false, Ordering::Relaxed);
+
         if polled.is_pending() && !self.aborted.load(Ordering::Relaxed) {
             *lock(&self.future) = Some(future);
         } else {
             drop(future);
         }
-        CURRENT.with(|current| *current.borrow_mut() = before);
+        CURRENT.with(|current| *current.borrow_mut() = previous_process);
     }
 
     fn abort(&self) {
@@ -312,7 +344,7 @@ impl Task {
     }
 }
 
-/// The outcome of a task, for whoever waits.
+/// Awaits the result of a task, or aborts the task.
 pub struct JoinHandle<T> {
     task: Arc<Task>,
     outcome: tokio::sync::oneshot::Receiver<T>,
@@ -329,12 +361,12 @@ impl fmt::Display for Aborted {
 }
 
 impl<T> JoinHandle<T> {
-    /// Ends the task where it stands.
+    /// Drops the task at its current await point.
     pub fn abort(&self) {
         self.task.abort();
     }
 
-    /// Whether the task has ended, for every task but itself.
+    /// Whether the task has ended. A task that asks about itself always gets true.
     pub fn is_finished(&self) -> bool {
         lock(&self.task.future).is_none()
     }
@@ -348,14 +380,14 @@ impl<T> Future for JoinHandle<T> {
     }
 }
 
-/// Runs a task of a process, or of the world.
+/// Spawns a task in a process, or outside all processes.
 pub fn spawn_in<F>(process: Option<Arc<SimProcess>>, future: F) -> JoinHandle<F::Output>
 where
     F: Future + Send + 'static,
     F::Output: Send + 'static,
 {
     let (done, outcome) = tokio::sync::oneshot::channel();
-    let future: Work = Box::pin(async move {
+    let future: BoxedFuture = Box::pin(async move {
         let _ = done.send(future.await);
     });
     let task = Arc::new(Task {
@@ -365,6 +397,7 @@ where
         running: AtomicBool::new(false),
         aborted: AtomicBool::new(false),
     });
+
     if let Some(process) = process {
         process.adopt(&task);
     }
@@ -372,7 +405,7 @@ where
     JoinHandle { task, outcome }
 }
 
-/// Runs a task of the process that asks.
+/// Spawns a task in the calling process.
 pub fn spawn<F>(future: F) -> JoinHandle<F::Output>
 where
     F: Future + Send + 'static,
@@ -382,17 +415,17 @@ where
 }
 
 /// Scales a Raft timeout by the calling process's heartbeat interval.
-pub fn scale_to_heartbeat(by: Duration) -> Duration {
-    scale(by, beat_ms(), DEFAULT_BEAT_MS)
+pub fn scale_to_heartbeat(duration: Duration) -> Duration {
+    scale(duration, beat_ms(), DEFAULT_BEAT_MS)
 }
 
-/// The heartbeat in force in the process that asks, milliseconds.
+/// The heartbeat interval of the calling process.
 pub fn beat_ms() -> u64 {
     current().map_or(DEFAULT_BEAT_MS, |process| process.beat_ms())
 }
 
-fn scale(by: Duration, times: u64, of: u64) -> Duration {
-    let nanos = by.as_nanos().saturating_mul(u128::from(times)) / u128::from(of);
+fn scale(duration: Duration, numerator: u64, denominator: u64) -> Duration {
+    let nanos = duration.as_nanos().saturating_mul(u128::from(numerator)) / u128::from(denominator);
     Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
 }
 
@@ -403,58 +436,64 @@ pub struct SimInstant(pub Duration);
 
 impl Add<Duration> for SimInstant {
     type Output = SimInstant;
-    fn add(self, by: Duration) -> SimInstant {
-        SimInstant(self.0.saturating_add(scale_to_heartbeat(by)))
+    fn add(self, duration: Duration) -> SimInstant {
+        SimInstant(self.0.saturating_add(scale_to_heartbeat(duration)))
     }
 }
+
 impl AddAssign<Duration> for SimInstant {
-    fn add_assign(&mut self, by: Duration) {
-        *self = *self + by;
+    fn add_assign(&mut self, duration: Duration) {
+        *self = *self + duration;
     }
 }
+
 impl Sub<Duration> for SimInstant {
     type Output = SimInstant;
-    fn sub(self, by: Duration) -> SimInstant {
-        SimInstant(self.0.saturating_sub(scale_to_heartbeat(by)))
+    fn sub(self, duration: Duration) -> SimInstant {
+        SimInstant(self.0.saturating_sub(scale_to_heartbeat(duration)))
     }
 }
+
 impl SubAssign<Duration> for SimInstant {
-    fn sub_assign(&mut self, by: Duration) {
-        *self = *self - by;
+    fn sub_assign(&mut self, duration: Duration) {
+        *self = *self - duration;
     }
 }
+
 impl Sub<SimInstant> for SimInstant {
     type Output = Duration;
     fn sub(self, earlier: SimInstant) -> Duration {
         scale(self.0.saturating_sub(earlier.0), DEFAULT_BEAT_MS, beat_ms())
     }
 }
+
 impl SimInstant {
-    /// How long ago by the process's clock.
+    /// The time since this instant, not scaled by the heartbeat interval.
     #[must_use]
     pub fn ago(self) -> Duration {
         SimInstant::now().0.saturating_sub(self.0)
     }
 }
+
 impl Instant for SimInstant {
     fn now() -> SimInstant {
-        // Clocks of processes begin at a while after zero, so that subtracting does not saturate.
+        // Starts one day after zero, so that subtracting a duration does not saturate.
         SimInstant(monotonic() + Duration::from_secs(86_400))
     }
 
-    fn checked_add(&self, by: Duration) -> Option<SimInstant> {
-        self.0.checked_add(scale_to_heartbeat(by)).map(SimInstant)
+    fn checked_add(&self, duration: Duration) -> Option<SimInstant> {
+        self.0.checked_add(scale_to_heartbeat(duration)).map(SimInstant)
     }
 
-    fn checked_sub(&self, by: Duration) -> Option<SimInstant> {
-        self.0.checked_sub(scale_to_heartbeat(by)).map(SimInstant)
+    fn checked_sub(&self, duration: Duration) -> Option<SimInstant> {
+        self.0.checked_sub(scale_to_heartbeat(duration)).map(SimInstant)
     }
 }
 
-/// Sleeps by the clock of the process that asked: while that stands still, the end moves away.
+/// A sleep on the calling process's clock. It is prolonged while that clock is stopped.
 pub struct Sleep {
     until: SimInstant,
-    timer: Option<(Duration, u64)>,
+    timer: Option<TimerKey>,
 }
 
 impl Sleep {
@@ -462,17 +501,17 @@ impl Sleep {
         Sleep { until, timer: None }
     }
 
-    fn forget(&mut self) {
+    fn cancel_timer(&mut self) {
         if let Some(timer) = self.timer.take() {
-            // A waker that is dropped may end a task, which may have timers: not inside.
-            drop(world(|world| world.timers.remove(&timer)));
+            // Dropping the waker may drop a task and its timers, so that must happen outside `with_executor`.
+            drop(with_executor(|executor| executor.timers.remove(&timer)));
         }
     }
 }
 
 impl Drop for Sleep {
     fn drop(&mut self) {
-        self.forget();
+        self.cancel_timer();
     }
 }
 
@@ -480,35 +519,35 @@ impl Future for Sleep {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
-        self.forget();
+        self.cancel_timer();
         let now = SimInstant::now();
         if now >= self.until {
             return Poll::Ready(());
         }
-        let (left, waker) = (self.until.0.saturating_sub(now.0), context.waker().clone());
-        self.timer = world(|world| {
-            world.asked += 1;
-            let timer = (world.now + left, world.asked);
-            world.timers.insert(timer, waker);
+
+        let remaining = self.until.0.saturating_sub(now.0);
+        let waker = context.waker().clone();
+        self.timer = with_executor(|executor| {
+            executor.timers_created += 1;
+            let timer = TimerKey { due: executor.now + remaining, number: executor.timers_created };
+            executor.timers.insert(timer, waker);
             timer
         });
         Poll::Pending
     }
 }
 
-/// Sleeps.
 #[must_use]
-pub fn sleep(by: Duration) -> Sleep {
-    Sleep::until(SimInstant(SimInstant::now().0.saturating_add(by)))
+pub fn sleep(duration: Duration) -> Sleep {
+    Sleep::until(SimInstant(SimInstant::now().0.saturating_add(duration)))
 }
 
-/// Sleeps so many milliseconds.
 #[must_use]
-pub fn sleep_ms(by: u64) -> Sleep {
-    sleep(Duration::from_millis(by))
+pub fn sleep_ms(ms: u64) -> Sleep {
+    sleep(Duration::from_millis(ms))
 }
 
-/// The time was up.
+/// The error of a timeout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Elapsed;
 
@@ -518,7 +557,7 @@ impl fmt::Display for Elapsed {
     }
 }
 
-/// A future with an end.
+/// A future with a deadline.
 pub struct Timeout<F> {
     pub(super) sleep: Sleep,
     pub(super) inner: Pin<Box<F>>,
@@ -535,7 +574,7 @@ impl<F: Future> Future for Timeout<F> {
     }
 }
 
-/// Waits for `inner`, but not longer than `by`.
-pub fn timeout<F: Future>(by: Duration, inner: F) -> Timeout<F> {
-    Timeout { sleep: sleep(by), inner: Box::pin(inner) }
+/// Waits for `inner`, but not longer than `limit`.
+pub fn timeout<F: Future>(limit: Duration, inner: F) -> Timeout<F> {
+    Timeout { sleep: sleep(limit), inner: Box::pin(inner) }
 }

@@ -8,14 +8,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::async_runtime::watch::WatchReceiver as _;
-use quire_coordinator::planner;
+use quire_coordinator::planner::{self, UnitSpec};
 use quire_coordinator::settings::Settings;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableReadExt as _};
 use quire_node::sim::AdmissionState;
 use quire_proto::store::command::Kind;
 use quire_proto::store::outcome::Result as Answer;
-use quire_proto::store::{AuditRow, CreateToken, Enroll, Join, PutSettings, UnitRow};
+use quire_proto::store::{AuditRow, CreateToken, Enroll, Join, Member, PutSettings, ReachRow, UnitRow};
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
@@ -39,44 +39,57 @@ const SETTLE_TIMEOUT: Duration = Duration::from_millis(faults::VOTER_REPLACED_MS
 /// 45 s, and the upload two more.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(50);
 const CONVERGE_TIMEOUT: Duration = SETTLE_TIMEOUT.saturating_add(DELIVERY_TIMEOUT);
-/// Entries of a quiet cluster in the two minutes for which a log waits for a follower that is gone, and of the busy minute before.
+/// Extra entries that a log may hold at the end: those of a quiet cluster in the two minutes for which the log is
+/// retained for a lost follower, and those of the busy minute before.
 const LOG_SLACK: u64 = 1_500;
 /// Timeout of an operator's command.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Runs it all; ends early at the first violation.
+/// Runs the whole scenario, or until the first violation.
 pub async fn run(world: SimWorld) {
-    let mut dice = SmallRng::seed_from_u64(world.plan.seed);
+    let mut rng = SmallRng::seed_from_u64(world.params.seed);
     spawn_in(None, monitor_ownership(world.clone()));
+
     if !bootstrap_cluster(&world).await {
-        return world.checks.violated("the first node does not come up".to_owned());
+        return world.checks.report_violation("the first node does not come up".to_owned());
     }
-    while world.in_use().len() < world.plan.machines && world.checks.violation().is_none() {
+
+    while world.in_use().len() < world.params.machines && world.checks.violation().is_none() {
         join(&world).await;
     }
-    apply_settings(&world, plan::settings(&mut dice)).await;
+    apply_settings(&world, plan::settings(&mut rng)).await;
     sleep_ms(20_000).await;
-    let end = elapsed() + Duration::from_secs(world.plan.seconds);
-    // A short run may draw only operators' actions.
-    let lacks_faults = || world.checks.counts().get("faults").copied().unwrap_or(0) < world.plan.seconds / 60;
-    while (elapsed() < end || lacks_faults()) && world.checks.violation().is_none() {
-        faults::inject_next(&world, &mut dice).await;
-        let pause = match dice.random_range(0..10) {
-            // Now and then long enough for everything to settle.
-            0..2 => dice.random_range(30_000..60_000),
-            2..5 => dice.random_range(100..2_000),
-            _ => dice.random_range(500..world.plan.max_fault_gap * 1_000),
-        };
-        sleep_ms(pause).await;
-    }
-    heal(&world, &mut dice).await;
+
+    inject_faults(&world, &mut rng).await;
+    heal_and_check(&world, &mut rng).await;
 }
 
-/// Starts the first node and enrols the cluster; true on success.
+/// Injects faults with random pauses for the planned time, and until there has been one per minute.
+async fn inject_faults(world: &SimWorld, rng: &mut SmallRng) {
+    let end = elapsed() + Duration::from_secs(world.params.seconds);
+    // A short run may draw only operator actions, which are not faults.
+    let lacks_faults =
+        || world.checks.counts().get("faults").copied().unwrap_or(0) < world.params.seconds / 60;
+
+    while (elapsed() < end || lacks_faults()) && world.checks.violation().is_none() {
+        faults::inject_next(world, rng).await;
+
+        let pause_ms = match rng.random_range(0..10) {
+            // Now and then long enough for everything to settle.
+            0..2 => rng.random_range(30_000..60_000),
+            2..5 => rng.random_range(100..2_000),
+            _ => rng.random_range(500..world.params.max_fault_gap * 1_000),
+        };
+        sleep_ms(pause_ms).await;
+    }
+}
+
+/// Starts the first node and enrols the cluster with the Web Admin. Returns whether that succeeded.
 pub async fn bootstrap_cluster(world: &SimWorld) -> bool {
     world.install(new_setup(world, 1, world.next_machine(), true));
     world.start(1);
     let Some(first) = eventually(60_000, || leader(world)).await else { return false };
+
     let enroll = Enroll {
         url: "https://admin:443".to_owned(),
         site: "simulated".to_owned(),
@@ -87,42 +100,46 @@ pub async fn bootstrap_cluster(world: &SimWorld) -> bool {
     command(&first, Kind::Enroll(enroll)).await.is_some()
 }
 
-fn new_setup(world: &SimWorld, me: u64, machine: usize, founds: bool) -> NodeSetup {
+fn new_setup(world: &SimWorld, me: u64, machine: usize, bootstraps: bool) -> NodeSetup {
     NodeSetup {
         me,
         machine,
         name: format!("n{machine}"),
         zone: ZONES[machine % ZONES.len()].to_owned(),
-        incarnation: world.plan.seed.rotate_left(7) ^ machine as u64,
+        incarnation: world.params.seed.rotate_left(7) ^ machine as u64,
         disk: SimDisk::new(DiskImage::default()),
-        bootstraps: founds,
-        just_joined: !founds,
+        bootstraps,
+        just_joined: !bootstraps,
         genuine: true,
     }
 }
 
-/// Runs a command of an operator on a node, as its console would.
+/// Proposes an operator's command on a node, as its console would. Returns `None` if that fails.
 pub async fn command(node: &Arc<SimNode>, kind: Kind) -> Option<Answer> {
-    let here = Arc::clone(node);
+    let proposer = Arc::clone(node);
     let task =
-        async move { here.propose(kind, COMMAND_TIMEOUT).await.ok().and_then(|outcome| outcome.result) };
+        async move { proposer.propose(kind, COMMAND_TIMEOUT).await.ok().and_then(|outcome| outcome.result) };
     spawn_in(Some(Arc::clone(&node.process)), task).await.ok().flatten()
 }
 
 /// A random healthy node, for an operator's command.
-pub fn random_node(world: &SimWorld, dice: &mut SmallRng) -> Option<Arc<SimNode>> {
+pub fn random_node(world: &SimWorld, rng: &mut SmallRng) -> Option<Arc<SimNode>> {
     let nodes = world.healthy();
-    (!nodes.is_empty()).then(|| Arc::clone(&nodes[dice.random_range(0..nodes.len())]))
+    if nodes.is_empty() {
+        return None;
+    }
+    Some(Arc::clone(&nodes[rng.random_range(0..nodes.len())]))
 }
 
-/// A new machine joins; true when it did.
+/// Adds a new machine to the cluster, and returns whether it has joined.
 pub async fn join(world: &SimWorld) -> bool {
-    let Some(seed) = leader(world).or_else(|| world.healthy().first().cloned()) else {
+    let Some(contact) = leader_or_healthy_node(world) else {
         sleep_ms(1_000).await;
         return false;
     };
+
     let machine = world.next_machine();
-    let born = new_setup(world, 0, machine, false);
+    let setup = new_setup(world, 0, machine, false);
     let token = format!("token-{machine}");
     let create = CreateToken {
         id: token.clone(),
@@ -130,21 +147,22 @@ pub async fn join(world: &SimWorld) -> bool {
         by: "operator".to_owned(),
         ..CreateToken::default()
     };
-    if command(&seed, Kind::CreateToken(create)).await.is_none() {
+    if command(&contact, Kind::CreateToken(create)).await.is_none() {
         return false;
     }
-    let ask = Join { token_id: token, token_secret_sha256: Bytes::new(), member: Some(member(&born)) };
-    // Asked again, as the command line does; an answer that was lost is found in the members table.
+
+    let request = Join { token_id: token, token_secret_sha256: Bytes::new(), member: Some(member(&setup)) };
+    // Retries, as the command line does. If a reply is lost, the members table has the new node's id.
     for _ in 0..5 {
-        let answer = command(&seed, Kind::Join(ask.clone())).await;
-        let made = members(&seed.setup.disk).into_iter().find(|member| member.name == born.name);
+        let answer = command(&contact, Kind::Join(request.clone())).await;
+        let row = members(&contact.setup.disk).into_iter().find(|member| member.name == setup.name);
         let node = match answer {
             Some(Answer::Node(node)) => Some(node),
-            _ => made.map(|member| member.id),
+            _ => row.map(|member| member.id),
         };
         if let Some(me) = node {
             world.checks.count("joins");
-            world.install(NodeSetup { me, ..born });
+            world.install(NodeSetup { me, ..setup });
             world.start(machine);
             return true;
         }
@@ -152,36 +170,40 @@ pub async fn join(world: &SimWorld) -> bool {
     false
 }
 
-/// An operator applies settings.
+/// Applies settings as an operator would.
 pub async fn apply_settings(world: &SimWorld, toml: String) {
-    if let Some(node) = leader(world).or_else(|| world.healthy().first().cloned()) {
-        let known = Settings::parse(&toml).unwrap_or_default();
-        let put = PutSettings {
-            toml,
-            by: "operator".to_owned(),
-            hide: Vec::new(),
-            expire_after_ms: 42 * 86_400_000,
-            sweep_again: false,
-            key_generation: 1,
-            exclude: known.discovery.exclude.iter().map(ToString::to_string).collect(),
-            credentials: Vec::new(),
-            asks_like: 0,
-            waits: Vec::new(),
-            ..PutSettings::default()
-        };
-        let _ = command(&node, Kind::PutSettings(put)).await;
-    }
+    let Some(node) = leader_or_healthy_node(world) else { return };
+
+    let parsed = Settings::parse(&toml).unwrap_or_default();
+    let put = PutSettings {
+        toml,
+        by: "operator".to_owned(),
+        hide: Vec::new(),
+        expire_after_ms: 42 * 86_400_000,
+        sweep_again: false,
+        key_generation: 1,
+        exclude: parsed.discovery.exclude.iter().map(ToString::to_string).collect(),
+        credentials: Vec::new(),
+        asks_like: 0,
+        waits: Vec::new(),
+        ..PutSettings::default()
+    };
+    let _ = command(&node, Kind::PutSettings(put)).await;
 }
 
-/// The process that holds the claim.
+/// The healthy process that leads and holds the claim.
 pub fn leader(world: &SimWorld) -> Option<Arc<SimNode>> {
-    world.healthy().into_iter().find(|node| node.held.borrow().is_some() && node.raft_status().leads)
+    world.healthy().into_iter().find(|node| node.held_claim.borrow().is_some() && node.raft_status().leads)
 }
 
-/// What `look` finds within so long.
-pub async fn eventually<T>(within_ms: u64, mut look: impl FnMut() -> Option<T>) -> Option<T> {
+pub fn leader_or_healthy_node(world: &SimWorld) -> Option<Arc<SimNode>> {
+    leader(world).or_else(|| world.healthy().first().cloned())
+}
+
+/// Polls `find` until it returns a value, for at most `within_ms`.
+pub async fn eventually<T>(within_ms: u64, mut find: impl FnMut() -> Option<T>) -> Option<T> {
     for _ in 0..within_ms / 200 {
-        if let Some(found) = look() {
+        if let Some(found) = find() {
             return Some(found);
         }
         sleep_ms(200).await;
@@ -189,12 +211,13 @@ pub async fn eventually<T>(within_ms: u64, mut look: impl FnMut() -> Option<T>) 
     None
 }
 
-/// Checks unit ownership once a second. A damped hand-over may come late, so a problem must show twice in a row.
+/// Checks unit ownership once a second. A damped handover may come late, so a problem must show twice in a row.
 async fn monitor_ownership(world: SimWorld) {
     let mut last_problem = None;
     loop {
         sleep_ms(1_000).await;
         let problem_before = last_problem.take();
+
         if world.time_undisturbed() < OWNERSHIP_DEADLINE
             || world.is_quiet()
             || world.has_degraded_machine()
@@ -202,146 +225,168 @@ async fn monitor_ownership(world: SimWorld) {
         {
             continue;
         }
-        if let Some(whole) = majority(&world) {
-            last_problem = ownership_problem(&world, &whole);
-            world.checks.owned_within_a_bound(problem_before.and(last_problem.clone()), OWNERSHIP_DEADLINE);
-            if whole.len() < world.in_use().len() {
+
+        if let Some(group) = connected_majority(&world) {
+            last_problem = ownership_problem(&world, &group);
+            world.checks.check_ownership(problem_before.and(last_problem.clone()), OWNERSHIP_DEADLINE);
+            if group.len() < world.in_use().len() {
                 world.checks.count("ownership checked without a node");
             }
         }
     }
 }
 
-/// Healthy processes that all reach each other, if they have a majority of the voters; of several such, the leader's.
-fn majority(world: &SimWorld) -> Option<Vec<Arc<SimNode>>> {
-    let healthy: Vec<Arc<SimNode>> = world.healthy();
-    let mut open: Vec<Arc<SimNode>> =
-        healthy.into_iter().filter(|node| *node.admission.borrow() == AdmissionState::Open).collect();
-    open.sort_by_key(|node| node.held.borrow().is_none());
-    let both = |one: &SimNode, other: &SimNode| {
-        let (one, other) = (one.setup.machine, other.setup.machine);
-        world.net.is_reachable(one, other) && world.net.is_reachable(other, one)
-    };
-    let newest = open.iter().min_by_key(|node| Reverse(node.applied()))?;
+/// A group of healthy processes that all reach each other and include a majority of the voters. If there are
+/// several, the leader's is preferred.
+fn connected_majority(world: &SimWorld) -> Option<Vec<Arc<SimNode>>> {
+    let mut admitted: Vec<Arc<SimNode>> =
+        world.healthy().into_iter().filter(|node| *node.admission.borrow() == AdmissionState::Open).collect();
+    admitted.sort_by_key(|node| node.held_claim.borrow().is_none());
+
+    // The node that has applied the most entries decides who counts as a voter.
+    let newest = admitted.iter().min_by_key(|node| Reverse(node.applied()))?;
     let voters: BTreeSet<u64> =
         newest.raft.metrics().borrow_watched().membership_config.membership().voter_ids().collect();
-    for centre in &open {
-        let around: Vec<Arc<SimNode>> =
-            open.iter().filter(|other| both(centre.as_ref(), other.as_ref())).cloned().collect();
-        let clique = around.iter().all(|one| around.iter().all(|other| both(one, other)));
-        let votes = around.iter().filter(|node| voters.contains(&node.setup.me)).count();
-        if clique && votes * 2 > voters.len() && around.iter().any(|node| node.setup.me == newest.setup.me) {
-            return Some(around);
+
+    let connected =
+        |one: &SimNode, other: &SimNode| world.net.are_connected(one.setup.machine, other.setup.machine);
+    for centre in &admitted {
+        let group: Vec<Arc<SimNode>> =
+            admitted.iter().filter(|other| connected(centre.as_ref(), other.as_ref())).cloned().collect();
+        let is_clique = group.iter().all(|one| group.iter().all(|other| connected(one, other)));
+        let votes = group.iter().filter(|node| voters.contains(&node.setup.me)).count();
+        let includes_newest = group.iter().any(|node| node.setup.me == newest.setup.me);
+        if is_clique && votes * 2 > voters.len() && includes_newest {
+            return Some(group);
         }
     }
     None
 }
 
-/// What is wrong with the claim or with unit ownership among these healthy, connected processes, if anything.
-fn ownership_problem(world: &SimWorld, whole: &[Arc<SimNode>]) -> Option<String> {
-    let names = || whole.iter().map(|node| node.setup.me).collect::<Vec<_>>();
-    // A relay can keep a leader outside of them in office.
-    let others = world.healthy();
-    let Some(leader) = whole.iter().chain(&others).find(|node| node.held.borrow().is_some()) else {
-        return Some(format!("none of {:?} holds the claim", names()));
+/// What is wrong with the claim or with unit ownership in a group of healthy, connected processes, if anything.
+fn ownership_problem(world: &SimWorld, group: &[Arc<SimNode>]) -> Option<String> {
+    let ids = || group.iter().map(|node| node.setup.me).collect::<Vec<_>>();
+    // Through a relay, a node outside the group can remain the leader.
+    let healthy = world.healthy();
+    let Some(leader) = group.iter().chain(&healthy).find(|node| node.held_claim.borrow().is_some()) else {
+        return Some(format!("none of {:?} holds the claim", ids()));
     };
+
     let (index, settings) = leader.settings();
     if index == 0 {
         return None;
     }
-    let (units, rows, reaches) = leader.setup.disk.inspect(|image| {
-        let units: Vec<UnitRow> = rows::units(&image.tables).unwrap_or_default();
-        (
-            units,
-            rows::members(&image.tables).unwrap_or_default(),
-            rows::reaches(&image.tables).unwrap_or_default(),
-        )
-    });
+
+    let disk = &leader.setup.disk;
+    let units: Vec<UnitRow> = disk.inspect(|image| rows::units(&image.tables)).unwrap_or_default();
+    let member_rows = members(disk);
+    let reaches = disk.inspect(|image| rows::reaches(&image.tables)).unwrap_or_default();
+
     for (unit, spec) in planner::units(&settings) {
         let Some(row) = units.iter().find(|row| row.unit == unit.as_str()) else {
             return Some(format!("unit {unit} is in nobody's plan"));
         };
-        let able = |node: &&Arc<SimNode>| {
-            let member = rows.iter().find(|member| member.id == node.setup.me);
-            let stays = member.is_some_and(|member| !member.draining && !member.witness);
-            let near = spec.zone == quire_proto::id::ANY_ZONE || spec.zone == node.setup.zone;
-            let cut = reaches.iter().any(|row| {
-                let reach = row.reach.as_ref();
-                row.node == node.setup.me
-                    && reach
-                        .is_some_and(|reach| reach.segment == spec.segment.to_string() && !reach.reachable)
-            });
-            stays && near && !cut
-        };
-        // A node that runs and is in touch, also through a relay, may own it, even with a slow disk or a wrong calendar.
-        let in_touch = |node: &&Arc<SimNode>| {
-            let (here, there) = (leader.setup.machine, node.setup.machine);
-            !node.process.is_paused()
-                && world.nodes().iter().filter(|relay| !relay.process.is_paused()).any(|relay| {
-                    let via = relay.setup.machine;
-                    [(here, via), (via, here), (via, there), (there, via)]
-                        .iter()
-                        .all(|&(from, to)| world.net.is_reachable(from, to))
-                })
-        };
-        let owner = world.nodes().iter().filter(able).filter(in_touch).any(|node| node.setup.me == row.node);
-        if !owner && whole.iter().any(|node| able(&node)) {
-            return Some(format!("unit {unit} is node {}'s, which is not among {:?}", row.node, names()));
+
+        // A node that the leader reaches may own the unit, even with a slow disk or a wrong wall clock.
+        let has_owner = world.nodes().iter().any(|node| {
+            node.setup.me == row.node
+                && may_own(node, &spec, &member_rows, &reaches)
+                && is_in_contact(world, leader, node)
+        });
+        if !has_owner && group.iter().any(|node| may_own(node, &spec, &member_rows, &reaches)) {
+            return Some(format!("unit {unit} is node {}'s, which is not among {:?}", row.node, ids()));
         }
     }
     None
 }
 
-/// Mends everything and waits until nothing is left to do.
-async fn heal(world: &SimWorld, dice: &mut SmallRng) {
+/// Whether a node takes work, is in the unit's zone, and has not reported the unit's segment as unreachable.
+fn may_own(node: &SimNode, spec: &UnitSpec, member_rows: &[Member], reaches: &[ReachRow]) -> bool {
+    let member = member_rows.iter().find(|member| member.id == node.setup.me);
+    let takes_work = member.is_some_and(|member| !member.draining && !member.witness);
+    let is_in_zone = spec.zone == quire_proto::id::ANY_ZONE || spec.zone == node.setup.zone;
+    let is_unreachable = reaches
+        .iter()
+        .filter(|row| row.node == node.setup.me)
+        .filter_map(|row| row.reach.as_ref())
+        .any(|reach| reach.segment == spec.segment.to_string() && !reach.reachable);
+
+    takes_work && is_in_zone && !is_unreachable
+}
+
+/// Whether a node runs and is connected to the leader, directly or through a relay.
+fn is_in_contact(world: &SimWorld, leader: &SimNode, node: &SimNode) -> bool {
+    if node.process.is_paused() {
+        return false;
+    }
+
+    // The relay may be one of the two ends, which covers a direct connection.
+    world.nodes().iter().filter(|relay| !relay.process.is_paused()).any(|relay| {
+        let via = relay.setup.machine;
+        world.net.are_connected(leader.setup.machine, via) && world.net.are_connected(via, node.setup.machine)
+    })
+}
+
+/// Heals all faults, and checks that the cluster converges, both before and after one lasting partial fault.
+async fn heal_and_check(world: &SimWorld, rng: &mut SmallRng) {
     if world.checks.violation().is_some() {
         return;
     }
+
     world.checks.log(|| "everything is mended".to_owned());
     faults::heal_all(world).await;
-    if eventually(faults::VOTER_REPLACED_MS, || pending_work(world, false).is_none().then_some(()))
-        .await
-        .is_none()
-    {
-        return world
-            .checks
-            .violated(format!("not whole after everything was mended: {:?}", pending_work(world, false)));
+    let converged = || pending_work(world, false).is_none().then_some(());
+    if eventually(faults::VOTER_REPLACED_MS, converged).await.is_none() {
+        let pending = pending_work(world, false);
+        return world.checks.report_violation(format!("not whole after everything was mended: {pending:?}"));
     }
-    partial::check_rule(world, dice).await;
-    let mut why = String::new();
-    let until = elapsed() + CONVERGE_TIMEOUT;
+
+    partial::check_rule(world, rng).await;
+    drain_and_check(world).await;
+}
+
+/// Waits for the cluster to converge, stops new work, waits for all queues to empty, and runs the final checks.
+async fn drain_and_check(world: &SimWorld) {
+    let deadline = elapsed() + CONVERGE_TIMEOUT;
+    let mut last_reason = String::new();
     let mut quiet_at = None;
-    while elapsed() < until && world.checks.violation().is_none() {
+
+    while elapsed() < deadline && world.checks.violation().is_none() {
         sleep_ms(500).await;
         match pending_work(world, quiet_at.is_some()) {
-            Some(reason) => why = reason,
+            Some(reason) => last_reason = reason,
             None if quiet_at.is_none() => {
                 quiet_at = Some(elapsed());
                 world.set_quiet();
-                why = "traffic ends".to_owned();
+                last_reason = "traffic ends".to_owned();
             }
-            None if quiet_at.is_some_and(|at| elapsed() - at > DELIVERY_TIMEOUT) => return finish(world),
+            None if quiet_at.is_some_and(|at| elapsed() - at > DELIVERY_TIMEOUT) => {
+                return check_final_state(world);
+            }
             None => {}
         }
     }
+
     if world.checks.violation().is_none() {
-        world.checks.violated(format!(
-            "not whole {} s after everything was mended: {why}",
+        world.checks.report_violation(format!(
+            "not whole {} s after everything was mended: {last_reason}",
             CONVERGE_TIMEOUT.as_secs()
         ));
     }
 }
 
-/// Why the cluster has not converged yet; with `empty`, all queues must be drained too.
-fn pending_work(world: &SimWorld, empty: bool) -> Option<String> {
+/// Why the cluster has not converged yet, if it has not. With `needs_empty_queues`, the spools and the outbox must be
+/// empty too.
+fn pending_work(world: &SimWorld, needs_empty_queues: bool) -> Option<String> {
     let nodes = world.nodes();
     let machines = world.in_use();
     if nodes.len() < machines.len() {
         return Some(format!("{} of {} machines run", nodes.len(), machines.len()));
     }
+
     let Some(leader) = leader(world) else { return Some("nobody leads".to_owned()) };
-    if let Some(shut) = nodes.iter().find(|node| *node.admission.borrow() != AdmissionState::Open) {
-        return Some(format!("node {} does not take part", shut.setup.me));
+    if let Some(unadmitted) = nodes.iter().find(|node| *node.admission.borrow() != AdmissionState::Open) {
+        return Some(format!("node {} does not take part", unadmitted.setup.me));
     }
     if let Some(problem) = ownership_problem(world, &nodes) {
         return Some(problem);
@@ -349,71 +394,85 @@ fn pending_work(world: &SimWorld, empty: bool) -> Option<String> {
     if leader.link.borrow().state != "connected" {
         return Some("the leader has no link".to_owned());
     }
-    let standing = leader.raft_status();
-    let living: BTreeSet<u64> = nodes.iter().map(|node| node.setup.me).collect();
-    if let Some(dead) = standing.voters.iter().find(|id| !living.contains(id)) {
+
+    if let Some(problem) = voter_problem(&leader, &nodes) {
+        return Some(problem);
+    }
+    if needs_empty_queues && let Some(backlog) = backlog(&leader, &nodes) {
+        return Some(backlog);
+    }
+
+    let lagging = nodes.iter().find(|node| node.applied() + 100 < leader.applied());
+    lagging.map(|node| format!("node {} is at {} of {}", node.setup.me, node.applied(), leader.applied()))
+}
+
+/// Describes a voter that is gone, or a shortage of voters that no drained node explains.
+fn voter_problem(leader: &SimNode, nodes: &[Arc<SimNode>]) -> Option<String> {
+    let status = leader.raft_status();
+    let alive: BTreeSet<u64> = nodes.iter().map(|node| node.setup.me).collect();
+    if let Some(dead) = status.voters.iter().find(|id| !alive.contains(id)) {
         return Some(format!("node {dead} votes and is gone"));
     }
-    let voters = standing.voters.len();
-    let enough = match nodes.len() {
+
+    let voters = status.voters.len();
+    let wanted_voters = match nodes.len() {
         0..3 => 1,
         3..5 => 3,
         _ => 5,
     };
-    if voters < enough.min(nodes.len()) && drained(&leader) == 0 {
+    let any_draining = members(&leader.setup.disk).iter().any(|member| member.draining);
+    if voters < wanted_voters.min(nodes.len()) && !any_draining {
         return Some(format!("{voters} of {} nodes vote", nodes.len()));
     }
-    let meta = leader.setup.disk.inspect(|image| rows::meta(&image.tables)).unwrap_or_default();
-    if empty {
-        let waits = nodes.iter().find(|node| node.spool.waiting() > 0);
-        if let Some(node) = waits {
-            return Some(format!(
-                "node {} has {} observations in its spool",
-                node.setup.me,
-                node.spool.waiting()
-            ));
-        }
-        let pending = rows::outbox_pending(&meta);
-        if pending > 0 {
-            return Some(format!("{pending} entries wait in the outbox"));
-        }
+    None
+}
+
+/// Describes a spool or an outbox that is not empty.
+fn backlog(leader: &SimNode, nodes: &[Arc<SimNode>]) -> Option<String> {
+    if let Some(node) = nodes.iter().find(|node| node.spool.waiting() > 0) {
+        return Some(format!(
+            "node {} has {} observations in its spool",
+            node.setup.me,
+            node.spool.waiting()
+        ));
     }
-    let late = nodes.iter().find(|node| node.applied() + 100 < leader.applied());
-    late.map(|node| format!("node {} is at {} of {}", node.setup.me, node.applied(), leader.applied()))
+
+    let pending = rows::outbox_pending(&leader.meta());
+    (pending > 0).then(|| format!("{pending} entries wait in the outbox"))
 }
 
-fn drained(leader: &SimNode) -> usize {
-    members(&leader.setup.disk).iter().filter(|member| member.draining).count()
-}
-
-/// What must hold at the very end.
-fn finish(world: &SimWorld) {
+fn check_final_state(world: &SimWorld) {
     world.checks.count("runs that ended whole");
-    world.checks.none_lost_on_the_way();
-    jobs_done_once(world);
-    logs_are_short(world);
+    world.checks.check_no_reading_lost();
+    check_jobs_done_once(world);
+    check_logs_are_short(world);
 }
 
-/// No log is kept for nobody: it holds what is kept behind the last snapshot, and what came since.
-fn logs_are_short(world: &SimWorld) {
+/// No log is retained without need: each holds the entries that are kept behind the last snapshot, and those since.
+fn check_logs_are_short(world: &SimWorld) {
     for node in world.nodes() {
         let entries = node.setup.disk.inspect(|image| image.log.len()) as u64;
-        if entries > 2 * world.plan.snapshot_entries + LOG_SLACK {
-            world.checks.violated(format!("node {} keeps {entries} entries of the log", node.setup.me));
+        if entries > 2 * world.params.snapshot_entries + LOG_SLACK {
+            world
+                .checks
+                .report_violation(format!("node {} keeps {entries} entries of the log", node.setup.me));
         }
     }
 }
 
-/// What the Web Admin wants done is done once, if the site said so, and at most once if it did not.
-fn jobs_done_once(world: &SimWorld) {
+/// A job takes effect exactly once if the site reported success, and at most once otherwise.
+fn check_jobs_done_once(world: &SimWorld) {
     let Some(leader) = leader(world) else { return };
     let audit: Vec<AuditRow> =
         leader.setup.disk.inspect(|image| image.tables.all(Table::Audit, &[])).unwrap_or_default();
-    for (job, said) in world.admin.jobs() {
+
+    for (job, reported) in world.admin.jobs() {
         let by = format!("job {job}");
         let times = audit.iter().filter(|row| row.by == by).count();
-        if times > 1 || (said == Some(true) && times != 1) {
-            world.checks.violated(format!("job {job} was done {times} times, and the site says {said:?}"));
+        if times > 1 || (reported == Some(true) && times != 1) {
+            world.checks.report_violation(format!(
+                "job {job} was done {times} times, and the site says {reported:?}"
+            ));
         }
     }
 }

@@ -14,13 +14,13 @@ use crate::{SimReport, run, run_all, run_scenario, total_counts};
 /// events of any other seed.
 const SEEDS: [(u64, u64); 5] = [(2, 5), (5, 5), (6, 5), (14, 3), (23, 3)];
 
-/// Seeds that once failed, with their minutes of faults and what they found. A seed is kept even if a later
+/// Seeds that once failed, with their minutes of faults and the bug that they found. A seed is kept even if a later
 /// change gives it another course.
 const REGRESSION_SEEDS: &[(u64, u64, &str)] = &[
     (
         101,
         4,
-        "a leader's own directory was not known to be older: nobody remembered what it had acknowledged itself",
+        "a leader's rolled-back directory was not recognised: no peer remembered what the leader had acknowledged",
     ),
     (214, 4, "the same"),
     (
@@ -29,13 +29,13 @@ const REGRESSION_SEEDS: &[(u64, u64, &str)] = &[
         "entries that had waited for a slow disk set a follower's heartbeat back, and it began an election",
     ),
     (7, 10, "a leader that was asked to hand over to itself took no more writes"),
-    (2069, 10, "a rightful node was shut out by what was said of its predecessor before a partition"),
+    (2069, 10, "a genuine node was refused because of a reply about its predecessor from before a partition"),
     (
         7043,
         7,
-        "of the simulation: a process that had stood still never saw that others had closed its streams",
+        "in the simulation: a process that had been paused never saw that its peers had closed its streams",
     ),
-    (10027, 4, "of the simulation: a node that had no tables yet counted as one that sends"),
+    (10027, 4, "in the simulation: a node that had no tables yet counted as a sender"),
 ];
 
 /// Events that must occur at least once over all seeds.
@@ -86,33 +86,43 @@ const REQUIRED_EVENTS: &[&str] = &[
 fn run_and_check(seeds: impl Iterator<Item = (u64, u64)>) -> Vec<SimReport> {
     let minutes: BTreeMap<u64, u64> = seeds.collect();
     let reports = run_all(minutes.clone().into_iter(), 2, false, |_| {});
-    let wrong = |report: &SimReport| {
-        let (seed, wrong) = (report.seed, report.failure()?);
+
+    let describe_failure = |report: &SimReport| {
+        let failure = report.failure()?;
+        let seed = report.seed;
         let replay = format!("--seeds 1 --from {seed} --minutes {} --trace", minutes[&seed]);
-        Some(format!("seed {seed}: {wrong}; `make sim SIM=\"{replay}\"`"))
+        Some(format!("seed {seed}: {failure}; `make sim SIM=\"{replay}\"`"))
     };
-    let wrong: Vec<String> = reports.iter().filter_map(wrong).collect();
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    let failures: Vec<String> = reports.iter().filter_map(describe_failure).collect();
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
     reports
 }
 
 #[test]
-fn the_same_seed_is_the_same_run() {
-    let (one, other) = (run(4, 30, false), run(4, 30, false));
-    assert_eq!(one, other);
-    assert_ne!(one.trace, run(5, 30, false).trace, "the trace tells runs apart");
+fn same_seed_gives_the_same_trace_and_another_seed_does_not() {
+    let first = run(4, 30, false);
+    let second = run(4, 30, false);
+
+    assert_eq!(first, second);
+    assert_ne!(first.trace, run(5, 30, false).trace, "the trace tells runs apart");
 }
 
 #[test]
-fn slow_disks_cause_no_elections_and_quick_ones_a_quick_replacement() {
+fn adaptive_heartbeat_avoids_elections_on_slow_disks_and_fails_over_within_a_second_on_fast_ones() {
     for seed in 1..=3 {
-        let seen = run_scenario(seed, heartbeat::run);
-        assert!((MIN_BEAT_MS + 1..=MAX_BEAT_MS).contains(&seen.slow_ms), "seed {seed}: {seen:?}");
-        assert_eq!((seen.elections, seen.disruptions), (0, 0), "seed {seed}: {seen:?}");
-        assert_eq!(seen.quick_ms, MIN_BEAT_MS, "seed {seed}: {seen:?}");
-        assert!((1..1_000).contains(&seen.replaced.as_millis()), "seed {seed}: {seen:?}");
-        let by_timeouts = (seen.without_quorum_ms, seen.after_outage_ms, seen.distant_elections);
-        assert_eq!(by_timeouts, (MAX_BEAT_MS, MIN_BEAT_MS, 0), "seed {seed}: {seen:?}");
+        let report = run_scenario(seed, heartbeat::run);
+
+        assert!(
+            (MIN_BEAT_MS + 1..=MAX_BEAT_MS).contains(&report.slow_disk_beat_ms),
+            "seed {seed}: {report:?}"
+        );
+        assert_eq!((report.slow_disk_elections, report.rejoin_elections), (0, 0), "seed {seed}: {report:?}");
+        assert_eq!(report.fast_disk_beat_ms, MIN_BEAT_MS, "seed {seed}: {report:?}");
+        assert!((1..1_000).contains(&report.failover_time.as_millis()), "seed {seed}: {report:?}");
+
+        let under_network_faults =
+            (report.outage_beat_ms, report.after_outage_beat_ms, report.distant_elections);
+        assert_eq!(under_network_faults, (MAX_BEAT_MS, MIN_BEAT_MS, 0), "seed {seed}: {report:?}");
     }
 }
 
@@ -129,12 +139,13 @@ fn fixed_and_regression_seeds_keep_the_invariants_under_every_kind_of_fault() {
     let regressions = REGRESSION_SEEDS.iter().map(|(seed, minutes, _)| (*seed, *minutes));
     let reports = run_and_check(regressions.chain(SEEDS));
     assert_eq!(reports.len(), SEEDS.len() + REGRESSION_SEEDS.len());
+
     let counts = total_counts(&reports);
     let missing: Vec<&str> = REQUIRED_EVENTS
         .iter()
         .copied()
         .chain(PartialFault::ALL.map(PartialFault::event))
-        .filter(|fault| !counts.contains_key(fault))
+        .filter(|event| !counts.contains_key(event))
         .collect();
     assert!(missing.is_empty(), "never happened: {missing:?} in {counts:?}");
 }

@@ -37,17 +37,17 @@ impl<T> Shared<T> {
         self.value.write().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn update_and_wake(&self, how: impl FnOnce(&mut State)) {
+    fn update_and_wake(&self, update: impl FnOnce(&mut State)) {
         let waiting = {
             let mut state = lock(&self.state);
-            how(&mut state);
+            update(&mut state);
             std::mem::take(&mut state.waiting)
         };
         waiting.into_iter().for_each(Waker::wake);
     }
 }
 
-/// The value as it is.
+/// A read guard for the value.
 pub struct Ref<'a, T>(RwLockReadGuard<'a, T>);
 
 impl<T> Deref for Ref<'_, T> {
@@ -57,7 +57,7 @@ impl<T> Deref for Ref<'_, T> {
     }
 }
 
-/// Changes the value.
+/// The sending half, which changes the value.
 pub struct Sender<T>(Arc<Shared<T>>);
 
 impl<T> Clone for Sender<T> {
@@ -69,20 +69,21 @@ impl<T> Clone for Sender<T> {
 
 impl<T> Drop for Sender<T> {
     fn drop(&mut self) {
-        let last = {
+        let is_last = {
             let mut state = lock(&self.0.state);
             state.senders -= 1;
             state.senders == 0
         };
-        if last {
+        if is_last {
             self.0.update_and_wake(|_| ());
         }
     }
 }
 
-/// Sees changes.
+/// The receiving half, which waits for changes.
 pub struct Receiver<T> {
     shared: Arc<Shared<T>>,
+    /// The version of the value that this receiver saw last.
     seen: u64,
 }
 
@@ -92,14 +93,14 @@ impl<T> Clone for Receiver<T> {
     }
 }
 
-/// A value and who may change it.
+/// Creates a channel with an initial value. [`Sender::follow`] creates its receivers.
 pub fn channel<T>(value: T) -> Sender<T> {
     let state = Mutex::new(State { version: 0, senders: 1, waiting: Vec::new() });
     Sender(Arc::new(Shared { value: RwLock::new(value), state }))
 }
 
 impl<T> Sender<T> {
-    /// Changes the value where `modify` says that it did.
+    /// Calls `modify` on the value, and wakes the receivers if it returns true.
     pub fn modify(&self, modify: impl FnOnce(&mut T) -> bool) -> bool {
         let changed = modify(&mut self.0.write());
         if changed {
@@ -108,14 +109,14 @@ impl<T> Sender<T> {
         changed
     }
 
-    /// Who sees changes from now on.
+    /// Creates a receiver that sees the changes from now on.
     pub fn follow(&self) -> Receiver<T> {
         Receiver { shared: Arc::clone(&self.0), seen: lock(&self.0.state).version }
     }
 }
 
 impl<T> Receiver<T> {
-    /// Waits for a change; false when there will be none.
+    /// Waits for a change. Returns false if all senders are gone.
     pub async fn next(&mut self) -> bool {
         let Receiver { shared, seen } = self;
         poll_fn(|context| {
@@ -127,6 +128,7 @@ impl<T> Receiver<T> {
             if state.senders == 0 {
                 return Poll::Ready(false);
             }
+
             if !state.waiting.iter().any(|waker| waker.will_wake(context.waker())) {
                 state.waiting.push(context.waker().clone());
             }
@@ -135,7 +137,6 @@ impl<T> Receiver<T> {
         .await
     }
 
-    /// The current value.
     pub fn current(&self) -> Ref<'_, T> {
         self.shared.read()
     }
@@ -155,11 +156,13 @@ impl watch::Watch for SimWatch {
 
 impl<T: OptionalSend + openraft::OptionalSync> watch::WatchSender<SimWatch, T> for Sender<T> {
     fn send(&self, value: T) -> Result<(), SendError<T>> {
+        // Fails if only senders refer to the channel.
         if Arc::strong_count(&self.0) <= lock(&self.0.state).senders {
             return Err(SendError(value));
         }
-        self.modify(|before| {
-            *before = value;
+
+        self.modify(|current| {
+            *current = value;
             true
         });
         Ok(())

@@ -2,6 +2,7 @@
 //! printers.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -20,13 +21,9 @@ use super::runtime::{SimProcess, elapsed, fork_rng, lock, pick, sleep_ms, spawn_
 /// The whole environment; clones share it.
 #[derive(Clone)]
 pub struct SimWorld {
-    /// What sees everything.
     pub checks: Checks,
-    /// The network.
     pub net: SimNetwork,
-    /// What the run is made of.
-    pub plan: Arc<RunParams>,
-    /// The Web Admin.
+    pub params: Arc<RunParams>,
     pub admin: SimAdmin,
     inner: Arc<Mutex<Inner>>,
 }
@@ -34,10 +31,11 @@ pub struct SimWorld {
 #[derive(Default)]
 struct Inner {
     machines: BTreeMap<usize, Host>,
+    /// The serial number of the last process.
     serial: u64,
-    /// When anything was broken or mended last.
-    disturbed: Duration,
-    /// No new readings and sweeps: the run is being closed.
+    /// When a fault last began or was healed.
+    disturbed_at: Duration,
+    /// The run is about to end, so nodes start no more reads or sweeps.
     quiet: bool,
 }
 
@@ -47,63 +45,62 @@ struct Host {
     node: Option<Arc<SimNode>>,
     clock_offset_ms: i64,
     /// Out of use: removed, or refused by the others for good.
-    over: bool,
-    broken_disk: bool,
-    /// There is or was a copy of it.
-    doubted: bool,
+    retired: bool,
+    has_disk_fault: bool,
+    /// There is or was a copy of this machine.
+    was_cloned: bool,
 }
 
 impl SimWorld {
-    /// An empty world.
     #[must_use]
-    pub fn new(checks: Checks, plan: RunParams) -> SimWorld {
+    pub fn new(checks: Checks, params: RunParams) -> SimWorld {
         let net = SimNetwork::new(checks.clone());
         SimWorld {
             admin: SimAdmin::new(checks.clone()),
             checks,
             net,
-            plan: Arc::new(plan),
+            params: Arc::new(params),
             inner: Arc::default(),
         }
     }
 
     /// Records that a fault began or was healed just now.
     pub fn mark_disturbed(&self) {
-        lock(&self.inner).disturbed = elapsed();
+        lock(&self.inner).disturbed_at = elapsed();
     }
 
     /// Time since a fault last began or was healed.
     #[must_use]
     pub fn time_undisturbed(&self) -> Duration {
-        elapsed().saturating_sub(lock(&self.inner).disturbed)
+        elapsed().saturating_sub(lock(&self.inner).disturbed_at)
     }
 
-    /// No more traffic.
+    /// Stops the nodes from starting reads and sweeps.
     pub fn set_quiet(&self) {
         lock(&self.inner).quiet = true;
     }
 
-    /// Whether the run is being closed.
+    /// Whether [`SimWorld::set_quiet`] was called.
     #[must_use]
     pub fn is_quiet(&self) -> bool {
         lock(&self.inner).quiet
     }
 
-    /// A machine with a data directory, switched off.
-    pub fn install(&self, birth: NodeSetup) {
-        let machine = Host {
-            setup: birth.clone(),
+    /// Adds a machine with a data directory, but does not start it.
+    pub fn install(&self, setup: NodeSetup) {
+        let host = Host {
+            setup: setup.clone(),
             process: None,
             node: None,
             clock_offset_ms: 0,
-            over: false,
-            broken_disk: false,
-            doubted: false,
+            retired: false,
+            has_disk_fault: false,
+            was_cloned: false,
         };
-        lock(&self.inner).machines.insert(birth.machine, machine);
+        lock(&self.inner).machines.insert(setup.machine, host);
     }
 
-    /// A number that no machine has.
+    /// An unused machine number.
     #[must_use]
     pub fn next_machine(&self) -> usize {
         lock(&self.inner).machines.keys().next_back().map_or(1, |last| last + 1)
@@ -112,50 +109,58 @@ impl SimWorld {
     /// Starts the process of a machine, unless one runs or it is out of use.
     pub fn start(&self, machine: usize) {
         self.mark_disturbed();
-        let started = {
-            let mut inner = lock(&self.inner);
-            inner.serial += 1;
-            let serial = inner.serial;
-            let Some(here) = inner.machines.get_mut(&machine).filter(|m| m.process.is_none() && !m.over)
-            else {
-                return;
-            };
-            let process = SimProcess::new(serial, here.clock_offset_ms);
-            here.process = Some(Arc::clone(&process));
-            (here.setup.clone(), process)
-        };
-        let (birth, process) = started;
+        let Some((setup, process)) = self.create_process(machine) else { return };
+
         self.checks.count("processes started");
-        self.checks.log(|| format!("machine {machine} starts node {}", birth.me));
-        let world = self.clone();
-        spawn_in(Some(Arc::clone(&process)), async move {
-            match SimNode::start(world.clone(), birth.clone(), process).await {
-                Ok(node) => {
-                    if let Some(here) = lock(&world.inner).machines.get_mut(&machine) {
-                        here.node = Some(Arc::clone(&node));
-                        here.setup.bootstraps = false;
-                        here.setup.just_joined = false;
-                    }
-                    let known =
-                        birth.bootstraps || birth.just_joined || liveness::await_admission(&node).await;
-                    if birth.bootstraps {
-                        let _ = node.propose(node.bootstrap(), Duration::from_secs(30)).await;
-                    }
-                    if known {
-                        node.spawn_tasks();
-                    }
-                }
-                Err(why) => {
-                    world.checks.log(|| format!("machine {machine} cannot start: {why}"));
-                    world.stop(machine, false);
-                    world.start_later(machine);
-                }
-            }
-        });
+        self.checks.log(|| format!("machine {machine} starts node {}", setup.me));
+        spawn_in(Some(Arc::clone(&process)), self.clone().start_node(setup, process));
     }
 
-    /// What supervises processes starts another.
-    pub fn start_later(&self, machine: usize) {
+    fn create_process(&self, machine: usize) -> Option<(NodeSetup, Arc<SimProcess>)> {
+        let mut inner = lock(&self.inner);
+        inner.serial += 1;
+        let serial = inner.serial;
+
+        let host = inner.machines.get_mut(&machine)?;
+        if host.process.is_some() || host.retired {
+            return None;
+        }
+
+        let process = SimProcess::new(serial, host.clock_offset_ms);
+        host.process = Some(Arc::clone(&process));
+        Some((host.setup.clone(), process))
+    }
+
+    /// The first task of a process: starts the node, and spawns its other tasks unless the peers refuse it.
+    async fn start_node(self, setup: NodeSetup, process: Arc<SimProcess>) {
+        let machine = setup.machine;
+        let node = match SimNode::start(self.clone(), setup.clone(), process).await {
+            Ok(node) => node,
+            Err(error) => {
+                self.checks.log(|| format!("machine {machine} cannot start: {error}"));
+                self.stop(machine, false);
+                self.start_later(machine);
+                return;
+            }
+        };
+
+        if let Some(host) = lock(&self.inner).machines.get_mut(&machine) {
+            host.node = Some(Arc::clone(&node));
+            host.setup.bootstraps = false;
+            host.setup.just_joined = false;
+        }
+
+        let may_work = setup.bootstraps || setup.just_joined || liveness::await_admission(&node).await;
+        if setup.bootstraps {
+            let _ = node.propose(node.bootstrap_command(), Duration::from_secs(30)).await;
+        }
+        if may_work {
+            node.spawn_tasks();
+        }
+    }
+
+    /// Starts a machine's process after a random delay, as a supervisor would.
+    fn start_later(&self, machine: usize) {
         let world = self.clone();
         spawn_in(None, async move {
             sleep_ms(pick(1_000..5_000)).await;
@@ -163,61 +168,74 @@ impl SimWorld {
         });
     }
 
-    /// A process ends by itself: for good when others know why, else to be started again.
-    pub fn ended(&self, node: &SimNode, why: Option<String>) {
-        let machine = node.setup.machine;
-        if let Some(why) = why {
-            self.checks.log(|| format!("machine {machine} is shut out: {why}"));
-            self.checks.count("processes shut out");
-            let removed = why.contains("was removed");
-            let doubted = lock(&self.inner).machines.get(&machine).is_some_and(|here| here.doubted);
-            if node.setup.genuine && !removed && !doubted {
-                self.checks
-                    .violated(format!("machine {machine} has the newest directory and is shut out: {why}"));
-            }
-            if let Some(here) = lock(&self.inner).machines.get_mut(&machine) {
-                here.over = true;
-            }
-        } else {
-            self.start_later(machine);
-        }
+    /// Ends a process that has failed, and schedules its restart.
+    pub fn restart_after_failure(&self, machine: usize) {
+        self.start_later(machine);
         self.stop(machine, false);
     }
 
-    /// Ends the process of a machine; with `power`, so that what was not synced may be lost.
-    pub fn stop(&self, machine: usize, power: bool) {
+    /// Retires a machine whose peers have refused it. That is a violation if its data directory is genuine and was
+    /// neither removed from the cluster nor cloned.
+    pub fn shut_out(&self, node: &SimNode, reason: &str) {
+        let machine = node.setup.machine;
+        self.checks.log(|| format!("machine {machine} is shut out: {reason}"));
+        self.checks.count("processes shut out");
+
+        let was_removed = reason.contains("was removed");
+        let was_cloned = lock(&self.inner).machines.get(&machine).is_some_and(|host| host.was_cloned);
+        if node.setup.genuine && !was_removed && !was_cloned {
+            self.checks.report_violation(format!(
+                "machine {machine} has the newest directory and is shut out: {reason}"
+            ));
+        }
+
+        self.retire(machine);
+    }
+
+    /// Kills the process of a machine. With `loses_power`, unsynced writes may be lost.
+    pub fn stop(&self, machine: usize, loses_power: bool) {
         self.mark_disturbed();
         let (process, node, disk) = {
             let mut inner = lock(&self.inner);
-            let Some(here) = inner.machines.get_mut(&machine) else { return };
-            (here.process.take(), here.node.take(), here.setup.disk.clone())
+            let Some(host) = inner.machines.get_mut(&machine) else { return };
+            (host.process.take(), host.node.take(), host.setup.disk.clone())
         };
         let Some(process) = process else { return };
+
         process.kill();
-        self.net.remove_host(machine, power);
+        self.net.remove_host(machine, loses_power);
         drop(node);
-        if power {
+
+        if loses_power {
             let lost = disk.lose_power(|pending| fork_rng().random_range(0..=pending));
             self.checks.count_many("batches lost with power", lost as u64);
         } else {
-            disk.outlive_process();
+            disk.sync_after_process_exit();
         }
     }
 
-    /// A machine is out of use for good.
+    /// Takes a machine out of use for good.
     pub fn retire(&self, machine: usize) {
-        if let Some(here) = lock(&self.inner).machines.get_mut(&machine) {
-            here.over = true;
+        if let Some(host) = lock(&self.inner).machines.get_mut(&machine) {
+            host.retired = true;
         }
         self.stop(machine, false);
     }
 
-    /// The process stands still, or goes on.
-    pub fn freeze(&self, machine: usize, still: bool, clocks: bool) {
+    /// Pauses the process of a machine.
+    pub fn freeze(&self, machine: usize, stops_clocks: bool) {
         self.mark_disturbed();
-        let process = lock(&self.inner).machines.get(&machine).and_then(|here| here.process.clone());
-        if let Some(process) = process {
-            if still { process.pause(clocks) } else { process.resume() }
+        if let Some(process) = self.process_on(machine) {
+            process.pause(stops_clocks);
+        }
+        self.net.notify_changed();
+    }
+
+    /// Resumes the process of a machine, if it is paused.
+    pub fn unfreeze(&self, machine: usize) {
+        self.mark_disturbed();
+        if let Some(process) = self.process_on(machine) {
+            process.resume();
         }
         self.net.notify_changed();
     }
@@ -225,69 +243,76 @@ impl SimWorld {
     /// Makes a machine's wall clock jump.
     pub fn set_clock_offset(&self, machine: usize, ahead_ms: i64) {
         self.mark_disturbed();
-        if let Some(here) = lock(&self.inner).machines.get_mut(&machine) {
-            here.clock_offset_ms = ahead_ms;
-            here.process.iter().for_each(|process| process.set_clock_offset(ahead_ms));
+        if let Some(host) = lock(&self.inner).machines.get_mut(&machine) {
+            host.clock_offset_ms = ahead_ms;
+            host.process.iter().for_each(|process| process.set_clock_offset(ahead_ms));
         }
     }
 
-    /// The disk of a machine is full, slow, or well again.
-    pub fn set_disk(&self, machine: usize, full: bool, slow: Option<(u64, u64)>) {
+    /// Makes a machine's disk full, slow, or healthy again. `sync_ms` is the latency of a slow disk.
+    pub fn set_disk(&self, machine: usize, full: bool, sync_ms: Option<Range<u64>>) {
         self.mark_disturbed();
-        if let Some(here) = lock(&self.inner).machines.get_mut(&machine) {
-            here.setup.disk.set_full(full);
-            here.setup.disk.set_slow(slow);
-            here.broken_disk = full || slow.is_some();
+        if let Some(host) = lock(&self.inner).machines.get_mut(&machine) {
+            host.has_disk_fault = full || sync_ms.is_some();
+            host.setup.disk.set_full(full);
+            host.setup.disk.set_slow(sync_ms);
+        }
+    }
+
+    /// Makes the disks of all machines in use slow, or healthy again with `None`.
+    pub fn set_all_disks(&self, sync_ms: Option<Range<u64>>) {
+        for machine in self.in_use() {
+            self.set_disk(machine, false, sync_ms.clone());
         }
     }
 
     /// A copy of what a machine's disk holds.
     #[must_use]
     pub fn image(&self, machine: usize) -> Option<DiskImage> {
-        lock(&self.inner).machines.get(&machine).map(|here| here.setup.disk.inspect(DiskImage::clone))
+        lock(&self.inner).machines.get(&machine).map(|host| host.setup.disk.inspect(DiskImage::clone))
     }
 
-    /// Puts an older copy in place of what a machine's disk holds: its process must be down.
+    /// Replaces a machine's disk with an older copy. The machine's process must be stopped.
     pub fn roll_back(&self, machine: usize, image: DiskImage) {
-        if let Some(here) = lock(&self.inner).machines.get_mut(&machine) {
-            here.setup.disk = SimDisk::new(image);
-            here.setup.genuine = false;
+        if let Some(host) = lock(&self.inner).machines.get_mut(&machine) {
+            host.setup.disk = SimDisk::new(image);
+            host.setup.genuine = false;
         }
     }
 
     /// Records that a machine has a clone, so that its own process may be refused in the clone's place.
     pub fn mark_cloned(&self, machine: usize) {
         let mut inner = lock(&self.inner);
-        if let Some(here) = inner.machines.get_mut(&machine) {
-            here.doubted = true;
+        if let Some(host) = inner.machines.get_mut(&machine) {
+            host.was_cloned = true;
         }
     }
 
-    /// What a machine was installed with.
+    /// The setup with which a machine's next process would start.
     #[must_use]
     pub fn setup_of(&self, machine: usize) -> Option<NodeSetup> {
-        lock(&self.inner).machines.get(&machine).map(|here| here.setup.clone())
+        lock(&self.inner).machines.get(&machine).map(|host| host.setup.clone())
     }
 
     /// Machines in use, running or not.
     #[must_use]
     pub fn in_use(&self) -> Vec<usize> {
         let inner = lock(&self.inner);
-        inner.machines.iter().filter(|(_, here)| !here.over).map(|(machine, _)| *machine).collect()
+        inner.machines.iter().filter(|(_, host)| !host.retired).map(|(machine, _)| *machine).collect()
     }
 
-    /// Processes that run and take part.
+    /// The nodes of all running processes, including paused ones.
     #[must_use]
     pub fn nodes(&self) -> Vec<Arc<SimNode>> {
-        lock(&self.inner).machines.values().filter_map(|here| here.node.clone()).collect()
+        lock(&self.inner).machines.values().filter_map(|host| host.node.clone()).collect()
     }
 
     /// Like [`SimWorld::nodes`], but only the processes without any fault.
     #[must_use]
     pub fn healthy(&self) -> Vec<Arc<SimNode>> {
         let inner = lock(&self.inner);
-        let well = inner.machines.values().filter(|here| !here.broken_disk && here.clock_offset_ms == 0);
-        let nodes = well.filter_map(|here| here.node.clone());
+        let hosts = inner.machines.values().filter(|host| !host.has_disk_fault && host.clock_offset_ms == 0);
+        let nodes = hosts.filter_map(|host| host.node.clone());
         nodes.filter(|node| !node.process.is_paused() && !node.process.is_dead()).collect()
     }
 
@@ -297,24 +322,23 @@ impl SimWorld {
         lock(&self.inner)
             .machines
             .values()
-            .any(|here| !here.over && (here.broken_disk || here.clock_offset_ms != 0))
+            .any(|host| !host.retired && (host.has_disk_fault || host.clock_offset_ms != 0))
     }
 
     /// The machine that a process runs on.
     #[must_use]
     pub fn machine_of(&self, process: &Arc<SimProcess>) -> usize {
         let inner = lock(&self.inner);
-        let runs = |here: &Host| here.process.as_ref().is_some_and(|other| Arc::ptr_eq(other, process));
-        inner.machines.iter().find(|(_, here)| runs(here)).map_or(0, |(machine, _)| *machine)
+        let runs = |host: &Host| host.process.as_ref().is_some_and(|other| Arc::ptr_eq(other, process));
+        inner.machines.iter().find(|(_, host)| runs(host)).map_or(0, |(machine, _)| *machine)
     }
 
-    /// The process of a machine.
     #[must_use]
     pub fn process_on(&self, machine: usize) -> Option<Arc<SimProcess>> {
-        lock(&self.inner).machines.get(&machine).and_then(|here| here.process.clone())
+        lock(&self.inner).machines.get(&machine).and_then(|host| host.process.clone())
     }
 
-    /// Ends everything, so that nothing holds anything.
+    /// Stops all processes and drops the machines, which breaks the reference cycles.
     pub fn close(&self) {
         let machines: BTreeSet<usize> = lock(&self.inner).machines.keys().copied().collect();
         machines.iter().for_each(|machine| self.stop(*machine, false));
@@ -325,13 +349,12 @@ impl SimWorld {
 /// A simulated printer. Its identity is fixed, and its page count grows with time.
 #[derive(Clone, Debug)]
 pub struct SimPrinter {
-    /// Its serial number.
     pub serial: String,
-    /// The number of the only user that it lets in; `None`: it answers to the community.
+    /// The number of the only SNMPv3 user that it accepts; `None` if it answers to the community.
     pub user: Option<u32>,
 }
 
-/// The printer at an address, if one is there: on three of every sixteen addresses.
+/// The printer at an address, if any. Three of every sixteen addresses have one.
 #[must_use]
 pub fn printer(address: std::net::IpAddr) -> Option<SimPrinter> {
     let std::net::IpAddr::V4(ip) = address else { return None };
@@ -344,7 +367,7 @@ pub fn printer(address: std::net::IpAddr) -> Option<SimPrinter> {
     Some(SimPrinter { serial: format!("SIM{net:03}{host:03}"), user })
 }
 
-/// What a printer says now.
+/// A printer's reading at the current time.
 #[must_use]
 pub fn reading(printer: &SimPrinter) -> Reading {
     let via = if printer.user.is_some() { Via::SnmpV3 } else { Via::SnmpV2c };

@@ -5,80 +5,108 @@
 
 use super::measure::measure;
 use super::peers::{self, Exporter};
-use super::reads::{dense, quire};
-use super::{BenchRow, RUN_TIMEOUT, discover, goal, number, with_commas};
+use super::reads::{dense, measure_reads};
+use super::{BenchRow, RUN_TIMEOUT, discover, goal_at_most, number, with_commas};
 use crate::lab::{DirectLab, ResponderProcess};
 use anyhow::{Result, ensure};
+use serde_json::Value;
 
 /// Devices that are read; each has 8 supplies.
 const DEVICES: u32 = 64;
-/// Repeated reads: as many as one read plan serves, thorough ones included, plus the full read that follows.
+/// The number of repeated reads: as many as one read plan serves, thorough ones included, plus the full read that
+/// follows.
 const READ_PLAN_CYCLE: u32 = 25;
+const CONDITIONS: &str = "a device of 8 supplies, UDP payload both ways";
 
-/// The bytes and packets per device that `read` causes.
-fn measure_traffic(
-    far: &ResponderProcess,
-    devices: u32,
-    read: impl FnOnce() -> Result<()>,
-) -> Result<(f64, f64)> {
-    let before = far.stats()?;
-    read()?;
-    let after = far.stats()?;
-    let bytes = (after.bytes_in + after.bytes_out) - (before.bytes_in + before.bytes_out);
-    let packets = (after.packets_in + after.packets_out) - (before.packets_in + before.packets_out);
-    Ok((bytes as f64 / f64::from(devices), packets as f64 / f64::from(devices)))
+/// The traffic per device, in both directions.
+#[derive(Clone, Copy)]
+struct Traffic {
+    bytes: f64,
+    packets: f64,
 }
 
-fn format_traffic((raw_bytes, packets): (f64, f64)) -> String {
-    format!("{} bytes in {packets:.1} packets", with_commas(raw_bytes))
+impl Traffic {
+    /// The traffic that the responder counts while `read` runs.
+    fn measure(
+        responder: &ResponderProcess,
+        devices: u32,
+        read: impl FnOnce() -> Result<()>,
+    ) -> Result<Traffic> {
+        let before = responder.stats()?;
+        read()?;
+        let after = responder.stats()?;
+
+        let bytes = (after.bytes_in + after.bytes_out) - (before.bytes_in + before.bytes_out);
+        let packets = (after.packets_in + after.packets_out) - (before.packets_in + before.packets_out);
+        Ok(Traffic { bytes: bytes as f64 / f64::from(devices), packets: packets as f64 / f64::from(devices) })
+    }
+
+    /// The traffic per read in one phase of a report of `quire-reader`.
+    fn from_report(report: &Value, phase: &str) -> Result<Traffic> {
+        let counters = &report[phase];
+        let packets = number(counters, "packets_sent")? + number(counters, "packets_received")?;
+        let reads = number(counters, "reads")?;
+        ensure!(reads > 0.0 && number(counters, "failed")? == 0.0, "not all was read: {report}");
+
+        Ok(Traffic { bytes: number(counters, "bytes")? / reads, packets: packets / reads })
+    }
+
+    fn row(self, what: &str, who: &str) -> BenchRow {
+        let value = format!("{} bytes in {:.1} packets", with_commas(self.bytes), self.packets);
+        BenchRow::new(what, who, value, CONDITIONS)
+    }
 }
 
-/// Bytes of the first and of a repeated read, of a pass of `discover`, and of peers.
-///
-/// # Errors
-/// When Quire fails, or a peer that is there.
+/// The bytes of a first and of a repeated read, of a run of `quire discover`, and of the peers.
 pub fn rows(lab: &DirectLab) -> Result<Vec<BenchRow>> {
-    let far = lab.start_responder(dense(DEVICES, 8))?;
-    let on = "a device of 8 supplies, UDP payload both ways";
-    let report = quire(lab, &far, DEVICES, READ_PLAN_CYCLE)?;
-    let of = |phase: &str| {
-        let packets = number(&report[phase], "packets_sent")? + number(&report[phase], "packets_received")?;
-        let reads = number(&report[phase], "reads")?;
-        ensure!(reads > 0.0 && number(&report[phase], "failed")? == 0.0, "not all was read: {report}");
-        Ok((number(&report[phase], "bytes")? / reads, packets / reads))
-    };
-    let (first, again) = (of("first")?, of("repeat")?);
-    let mut rows = vec![
-        BenchRow::new("bytes, first read", "quire", format_traffic(first), on)
-            .against(goal(first.0, false, 800.0, " bytes")),
-        BenchRow::new("bytes, repeated read", "quire", format_traffic(again), on)
-            .against(goal(again.0, false, 400.0, " bytes")),
-    ];
-    let (from, last) = (far.spec.address(0), far.spec.address(DEVICES - 1));
-    let target = format!("{from}-{}", last.octets()[3]);
-    let pass = measure_traffic(&far, DEVICES, || {
-        discover(lab, &far, &target, &["--rate", "0", "--v2c", "--no-http", "--no-ipp"]).map(drop)
+    let responder = lab.start_responder(dense(DEVICES, 8))?;
+    let report = measure_reads(lab, &responder, DEVICES, READ_PLAN_CYCLE)?;
+    let first = Traffic::from_report(&report, "first")?;
+    let repeated = Traffic::from_report(&report, "repeat")?;
+
+    Ok(vec![
+        first.row("bytes, first read", "quire").against(goal_at_most(first.bytes, 800.0, " bytes")),
+        repeated.row("bytes, repeated read", "quire").against(goal_at_most(repeated.bytes, 400.0, " bytes")),
+        discover_row(lab, &responder)?,
+        bulk_walk_row(lab, &responder, first)?,
+        exporter_row(lab, &responder, repeated)?,
+    ])
+}
+
+fn discover_row(lab: &DirectLab, responder: &ResponderProcess) -> Result<BenchRow> {
+    let last = responder.spec.address(DEVICES - 1);
+    let target = format!("{}-{}", responder.spec.address(0), last.octets()[3]);
+
+    let traffic = Traffic::measure(responder, DEVICES, || {
+        discover(lab, responder, &target, &["--rate", "0", "--v2c", "--no-http", "--no-ipp"]).map(drop)
     })?;
-    rows.push(BenchRow::new("bytes, found and read", "quire discover", format_traffic(pass), on));
-    rows.push(match peers::find("snmpbulkwalk") {
-        None => BenchRow::absent("bytes, first read", "snmpbulkwalk", "not installed"),
-        Some(program) => {
-            let peer = format!("{from}:{}", far.spec.port);
-            let args = ["-v2c", "-c", "public", "-On", "-Oq", &peer, "1.3.6.1.2.1.43"];
-            let line = lab.near_command(&program, &args);
-            let walk = measure_traffic(&far, 1, || measure(&line, RUN_TIMEOUT).map(drop))?;
-            BenchRow::new("bytes, first read", "snmpbulkwalk of the Printer-MIB", format_traffic(walk), on)
-                .against(format!("{:.2} times the bytes", first.0 / walk.0))
-        }
-    });
-    rows.push(match Exporter::start(lab, &far.stats()?.usual.brought)? {
-        None => BenchRow::absent("bytes, repeated read", "prometheus-snmp-exporter", "not installed"),
-        Some(exporter) => {
-            let scrape =
-                measure_traffic(&far, DEVICES, || exporter.read(lab, &far, DEVICES, "printer").map(drop))?;
-            BenchRow::new("bytes, repeated read", "prometheus-snmp-exporter", format_traffic(scrape), on)
-                .against(format!("{:.2} times the bytes", again.0 / scrape.0))
-        }
-    });
-    Ok(rows)
+    Ok(traffic.row("bytes, found and read", "quire discover"))
+}
+
+/// A walk of one device's Printer-MIB, compared with Quire's first read.
+fn bulk_walk_row(lab: &DirectLab, responder: &ResponderProcess, ours: Traffic) -> Result<BenchRow> {
+    let Some(program) = peers::find("snmpbulkwalk") else {
+        return Ok(BenchRow::absent("bytes, first read", "snmpbulkwalk", "not installed"));
+    };
+
+    let agent = format!("{}:{}", responder.spec.address(0), responder.spec.port);
+    let args = ["-v2c", "-c", "public", "-On", "-Oq", &agent, "1.3.6.1.2.1.43"];
+    let command = lab.near_command(&program, &args);
+    let theirs = Traffic::measure(responder, 1, || measure(&command, RUN_TIMEOUT).map(drop))?;
+
+    let row = theirs.row("bytes, first read", "snmpbulkwalk of the Printer-MIB");
+    Ok(row.against(format!("{:.2} times the bytes", ours.bytes / theirs.bytes)))
+}
+
+/// A scrape of every device, compared with Quire's repeated read.
+fn exporter_row(lab: &DirectLab, responder: &ResponderProcess, ours: Traffic) -> Result<BenchRow> {
+    let Some(exporter) = Exporter::start(lab, &responder.stats()?.usual.brought)? else {
+        return Ok(BenchRow::absent("bytes, repeated read", "prometheus-snmp-exporter", "not installed"));
+    };
+
+    let theirs =
+        Traffic::measure(responder, DEVICES, || exporter.read(lab, responder, DEVICES, "printer").map(drop))?;
+
+    let row = theirs.row("bytes, repeated read", "prometheus-snmp-exporter");
+    Ok(row.against(format!("{:.2} times the bytes", ours.bytes / theirs.bytes)))
 }

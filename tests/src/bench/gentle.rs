@@ -3,7 +3,7 @@
 //!
 //! The simulated devices do the counting. `tests/tests/e2e/politeness.rs` asserts the same limits.
 
-use super::{BenchRow, discover};
+use super::{BenchRow, discover, met_or_missed};
 use crate::cluster::TestCluster;
 use crate::lab::DirectLab;
 use crate::process::wait;
@@ -13,12 +13,12 @@ use std::time::Duration;
 
 /// Packets a second that a zone may get by default.
 pub const CEILING: u64 = 500;
-/// Packets that may run ahead of the even pace, by each node (`node/snmp/src/rate/pacing.rs`: 4 ms).
+/// The packets that each node may send ahead of its even rate (4 ms in `node/snmp/src/rate/pacing.rs`).
 pub const BURST: u64 = 4;
-/// Answers come this late, so that a second question would be seen.
+/// The delay of responses in milliseconds. It is long, so that a concurrent request to a device would be noticed.
 const DELAY: u64 = 150;
 
-/// Devices, evenly among silent addresses, that count every packet.
+/// A network with devices spread evenly among silent addresses, which counts every packet.
 #[must_use]
 pub fn counting_spec(addresses: u32, devices: u32) -> ResponderSpec {
     ResponderSpec {
@@ -31,34 +31,29 @@ pub fn counting_spec(addresses: u32, devices: u32) -> ResponderSpec {
 
 /// Runs `quire discover` at its default rate; returns the responder's statistics and the number of devices
 /// found.
-///
-/// # Errors
-/// When it fails.
 pub fn run_discover(lab: &DirectLab) -> Result<(ResponderStats, u64)> {
-    let far = lab.start_responder(counting_spec(512, 128))?;
+    let responder = lab.start_responder(counting_spec(512, 128))?;
     let target = format!("{}/23", lab.first_address());
-    // Pages and IPP are TCP, which the responder does not have.
-    let (_, summary) = discover(lab, &far, &target, &["--no-http", "--no-ipp"])?;
-    Ok((far.stats()?, summary["devices"].as_u64().context("no devices in the summary")?))
+    // The responder has no TCP, so it serves neither web pages nor IPP.
+    let (_, summary) = discover(lab, &responder, &target, &["--no-http", "--no-ipp"])?;
+    Ok((responder.stats()?, summary["devices"].as_u64().context("no devices in the summary")?))
 }
 
-/// A cluster of three nodes in one zone with default settings, from an empty list to `rounds` readings of each
-/// device; what the network saw.
-///
-/// # Errors
-/// When the cluster does not find all devices.
+/// Runs three nodes in one zone with default settings, until they have `rounds` readings per device. Returns the
+/// responder's statistics and the number of devices.
 pub fn cluster(rounds: usize) -> Result<(ResponderStats, u32)> {
     let lab = DirectLab::loopback()?;
     // Four units, so that every node sweeps.
-    let far = lab.start_responder(counting_spec(1024, 256))?;
+    let responder = lab.start_responder(counting_spec(1024, 256))?;
     let cluster = TestCluster::start(&["n1", "n2", "n3"])?;
     cluster.apply(&format!(
         "[discovery]\nsegments = [\"{}/22\"]\nport = {}\n\n[metering]\nevery = \"10s\"\n\n[[snmp]]\nversion = \"2c\"\n\
          community = \"public\"\n\n[http]\nports = []\nchromium = false\n",
         lab.first_address(),
-        far.spec.port
+        responder.spec.port
     ))?;
-    let devices = far.spec.devices;
+
+    let devices = responder.spec.devices;
     wait("every device to be read", Duration::from_secs(240), || {
         let status = cluster.status()?;
         ensure!(status.devices == u64::from(devices), "{} of {devices} devices", status.devices);
@@ -68,50 +63,40 @@ pub fn cluster(rounds: usize) -> Result<(ResponderStats, u32)> {
         ensure!(busy == 3, "only {busy} nodes have units");
         Ok(())
     })?;
-    let seen = far.stats()?;
+
+    let stats = responder.stats()?;
     cluster.finish()?;
-    Ok((seen, devices))
+    Ok((stats, devices))
 }
 
-fn format_stats(seen: &ResponderStats) -> String {
-    let seconds = seen.millis as f64 / 1000.0;
+fn format_stats(stats: &ResponderStats) -> String {
+    let seconds = stats.millis as f64 / 1000.0;
     format!(
         "{} packets in the busiest second, {} in flight a device, {} SETs ({} packets in {seconds:.1} s, {} repeated, {} \
          crowded)",
-        seen.second_max, seen.in_flight_max, seen.sets, seen.packets_in, seen.repeated, seen.crowded
+        stats.second_max, stats.in_flight_max, stats.sets, stats.packets_in, stats.repeated, stats.crowded
     )
 }
 
-fn verdict(seen: &ResponderStats, nodes: u64) -> String {
-    let met = seen.second_max <= CEILING + nodes * BURST && seen.in_flight_max <= 1 && seen.sets == 0;
-    let word = if met { "met" } else { "MISSED" };
-    format!("goal at most {CEILING} a second (and {BURST} ahead of the pace a node), 1 in flight: {word}")
+fn verdict(stats: &ResponderStats, nodes: u64) -> String {
+    let is_met = stats.second_max <= CEILING + nodes * BURST && stats.in_flight_max <= 1 && stats.sets == 0;
+    format!(
+        "goal at most {CEILING} a second (and {BURST} ahead of the pace a node), 1 in flight: {}",
+        met_or_missed(is_met)
+    )
 }
 
-/// What was seen, alone and in a cluster.
-///
-/// # Errors
-/// When Quire fails.
+/// One row for `quire discover`, and one for a cluster.
 pub fn rows(lab: &DirectLab) -> Result<Vec<BenchRow>> {
-    let (seen, _) = run_discover(lab)?;
-    let mut rows = vec![
-        BenchRow::new(
-            "gentleness, defaults",
-            "quire discover",
-            format_stats(&seen),
-            "a /23 with 128 devices, answers after 150 ms",
-        )
-        .against(verdict(&seen, 1)),
-    ];
-    let (seen, _) = cluster(2)?;
-    rows.push(
-        BenchRow::new(
-            "gentleness, defaults",
-            "three nodes, one zone",
-            format_stats(&seen),
-            "a /22 with 256 devices, sweep and reads",
-        )
-        .against(verdict(&seen, 3)),
-    );
-    Ok(rows)
+    let (of_discover, _) = run_discover(lab)?;
+    let (of_cluster, _) = cluster(2)?;
+
+    let row = |who: &str, stats: &ResponderStats, nodes: u64, conditions: &str| {
+        BenchRow::new("gentleness, defaults", who, format_stats(stats), conditions)
+            .against(verdict(stats, nodes))
+    };
+    Ok(vec![
+        row("quire discover", &of_discover, 1, "a /23 with 128 devices, answers after 150 ms"),
+        row("three nodes, one zone", &of_cluster, 3, "a /22 with 256 devices, sweep and reads"),
+    ])
 }

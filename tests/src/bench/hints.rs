@@ -1,4 +1,4 @@
-//! How soon a site follows changes of its network, and what reading routers costs.
+//! Hints benchmark: how soon a site follows changes of its network, and what reading the routers' tables costs.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
@@ -12,22 +12,19 @@ use quire_proto::address::Mac;
 use quire_proto::id::Millis;
 use quire_proto::store::FoundBy;
 
-use super::{BenchRow, goal, with_commas};
+use super::{BenchRow, goal_at_most, with_commas};
 use crate::changing::ChangingSite;
 
 const DAY_MS: u64 = 86_400_000;
 const HOSTS: u32 = 200_000;
 const ROUTERS: u32 = 200;
-/// Hosts that get another address in each round of reads, a fifth of all in a day.
+/// The hosts that get another address in each round of router reads. That makes a fifth of all hosts in a day.
 const MOVES_PER_ROUND: u32 = HOSTS / 5 / (DAY_MS / ROUTER_INTERVAL_MS) as u32;
 /// The default rate of 500 packets a second.
 const PACKET_INTERVAL: Duration = Duration::from_millis(2);
 const STEP_MS: usize = 500;
 
-/// Measures the real site, and simulates the day.
-///
-/// # Errors
-/// When the site does not follow a change.
+/// Simulates a day of router reads, and measures a real site. Fails if the site does not follow a change.
 pub fn rows() -> Result<Vec<BenchRow>> {
     let mut rows = vec![simulated_day()?];
     let Some(mut site) = ChangingSite::start()? else {
@@ -38,7 +35,7 @@ pub fn rows() -> Result<Vec<BenchRow>> {
     let mut add = |what: &str, took: Duration, target_s: f64| {
         let seconds = took.as_secs_f64();
         let row = BenchRow::new(what, "quire", format!("{seconds:.1} s"), "three nodes, net-snmp agents");
-        rows.push(row.against(goal(seconds, false, target_s, " s")));
+        rows.push(row.against(goal_at_most(seconds, target_s, " s")));
     };
     add("a trap, until the Web Admin has the printer", site.announce_by_trap()?, 5.0);
     add("the start of wsdd, until the same", site.announce_by_wsd()?, 5.0);
@@ -51,25 +48,27 @@ pub fn rows() -> Result<Vec<BenchRow>> {
     Ok(rows)
 }
 
-/// The first day of `routers` in a /8, against one sweep. Every host is silent, which costs most.
+/// The packets of the first day with the `routers` setting in a /8, compared with one sweep. Every host is silent,
+/// which is the most expensive case.
 fn simulated_day() -> Result<BenchRow> {
     let credentials = [Arc::new(Credential::v2c("public")?), Arc::new(Credential::v1("public")?)];
     let options = SnmpOptions::default();
     let per_probe = u64::from(Sweep::packets_when_silent(&credentials, &options));
-    let sweep = u64::from(Sweep::packets_in_silent_network(&credentials, &options, false)) << 24;
+    let sweep_packets = u64::from(Sweep::packets_in_silent_network(&credentials, &options, false)) << 24;
 
     let rounds = DAY_MS / ROUTER_INTERVAL_MS;
     let requests = rounds * u64::from(ROUTERS * (HOSTS / ROUTERS / u32::from(ROWS_PER_REQUEST) + 1));
     let packets = requests + probes_in_a_day()? * per_probe;
 
-    let share = packets as f64 / sweep as f64;
+    let share = packets as f64 / sweep_packets as f64;
     let value = format!("{} packets, {share:.2} of a sweep", with_commas(packets as f64));
-    let on = "virtual time; 200,000 silent hosts behind 200 routers, all new, and a fifth of them move";
-    Ok(BenchRow::new("the first day of `routers` in a /8", "quire", value, on)
-        .against(goal(share, false, 0.2, "")))
+    let conditions =
+        "virtual time; 200,000 silent hosts behind 200 routers, all new, and a fifth of them move";
+    Ok(BenchRow::new("the first day of `routers` in a /8", "quire", value, conditions)
+        .against(goal_at_most(share, 0.2, "")))
 }
 
-/// Runs the real memory of pairs and the real queue, and counts the probes that they release.
+/// Runs the real [`SeenPairs`] and [`HintQueue`] for a day, and counts the probes that they release.
 fn probes_in_a_day() -> Result<u64> {
     let mut addresses: Vec<u32> = (0..HOSTS).collect();
     let mut seen = SeenPairs::default();
@@ -86,7 +85,9 @@ fn probes_in_a_day() -> Result<u64> {
             }
             for (host, address) in (0..).zip(&addresses) {
                 let hint = neighbour(host, *address)?;
-                waiting.extend(seen.insert(hint.ip, hint.mac, now).then_some(hint));
+                if seen.insert(hint.ip, hint.mac, now) {
+                    waiting.push(hint);
+                }
             }
         }
 

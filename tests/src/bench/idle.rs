@@ -1,10 +1,10 @@
-//! What the nodes of an idle site cost a day, in traffic and in writes to disk.
+//! Idle benchmark: the daily traffic and disk writes of each node of an idle site.
 
 use std::time::Duration;
 
 use anyhow::Result;
 
-use super::BenchRow;
+use super::{BenchRow, met_or_missed};
 use crate::accidents::trials::idle_costs;
 
 /// Each role with its target for traffic, in MB a day.
@@ -23,10 +23,7 @@ pub struct IdleBenchSizes {
     idle_cost_seconds: u64,
 }
 
-/// Measures each size.
-///
-/// # Errors
-/// When a site does not come up.
+/// The rows for each size of site.
 pub fn rows(sizes: &IdleBenchSizes) -> Result<Vec<BenchRow>> {
     let mut rows = Vec::new();
     for &nodes in &sizes.idle_nodes {
@@ -34,18 +31,23 @@ pub fn rows(sizes: &IdleBenchSizes) -> Result<Vec<BenchRow>> {
             return Ok(vec![BenchRow::absent("idle traffic", "quire", "needs root")]);
         };
 
-        let on = format!("{nodes} nodes, {} s", sizes.idle_cost_seconds);
+        let conditions = format!("{nodes} nodes, {} s", sizes.idle_cost_seconds);
         for ((role, target_mb), cost) in ROLES.into_iter().zip(costs) {
-            rows.push(row(&format!("idle traffic: {role}"), cost.traffic, target_mb, &on));
-            rows.push(row(&format!("idle disk writes: {role}"), cost.disk, Some(DISK_TARGET_MB), &on));
+            rows.push(row(&format!("idle traffic: {role}"), cost.traffic, target_mb, &conditions));
+            rows.push(row(
+                &format!("idle disk writes: {role}"),
+                cost.disk,
+                Some(DISK_TARGET_MB),
+                &conditions,
+            ));
         }
     }
     Ok(rows)
 }
 
-fn row(what: &str, bytes: u64, target_mb: Option<u64>, on: &str) -> BenchRow {
+fn row(what: &str, bytes: u64, target_mb: Option<u64>, conditions: &str) -> BenchRow {
     let mb = bytes.div_ceil(1_000_000);
-    let verdict = |target| format!("within {target} MB: {}", if mb <= target { "met" } else { "MISSED" });
-    BenchRow::new(what, "quire", format!("{mb} MB a day"), on)
+    let verdict = |target: u64| format!("within {target} MB: {}", met_or_missed(mb <= target));
+    BenchRow::new(what, "quire", format!("{mb} MB a day"), conditions)
         .against(target_mb.map(verdict).unwrap_or_default())
 }

@@ -39,31 +39,36 @@ pub const RUN_TIMEOUT: Duration = Duration::from_secs(300);
 pub struct BenchRow {
     /// What is measured.
     pub what: String,
-    /// Which program.
+    /// The program that is measured.
     pub who: String,
-    /// What came out.
+    /// The result, with its unit.
     pub value: String,
-    /// How Quire compares, and what it is meant to reach.
+    /// How Quire compares, and whether it has met its goal.
     pub ratio: String,
-    /// What it was measured on.
-    pub on: String,
+    /// The conditions of the measurement.
+    pub conditions: String,
 }
 
 impl BenchRow {
     /// A row without a comparison.
     #[must_use]
-    pub fn new(what: &str, who: &str, value: String, on: &str) -> BenchRow {
-        let [what, who, on] = [what, who, on].map(str::to_owned);
-        BenchRow { what, who, value, ratio: String::new(), on }
+    pub fn new(what: &str, who: &str, value: String, conditions: &str) -> BenchRow {
+        BenchRow {
+            what: what.to_owned(),
+            who: who.to_owned(),
+            value,
+            ratio: String::new(),
+            conditions: conditions.to_owned(),
+        }
     }
 
-    /// The row of a peer that is not there.
+    /// The row of a measurement that could not run, such as that of a peer that is not installed.
     #[must_use]
-    pub fn absent(what: &str, who: &str, why: &str) -> BenchRow {
-        BenchRow::new(what, who, why.to_owned(), "")
+    pub fn absent(what: &str, who: &str, reason: &str) -> BenchRow {
+        BenchRow::new(what, who, reason.to_owned(), "")
     }
 
-    /// With a comparison.
+    /// Adds the comparison with a peer or a goal.
     #[must_use]
     pub fn against(mut self, ratio: String) -> BenchRow {
         self.ratio = ratio;
@@ -72,15 +77,13 @@ impl BenchRow {
 }
 
 /// Prints all rows as one table.
-///
-/// # Errors
-/// When stdout is closed.
 pub fn print_table(rows: &[BenchRow]) -> Result<()> {
     let mut table = Table::new();
     table.load_style(presets::NOTHING).set_header(["what", "who", "value", "quire beside it", "measured on"]);
     for row in rows {
-        table.add_row([&row.what, &row.who, &row.value, &row.ratio, &row.on]);
+        table.add_row([&row.what, &row.who, &row.value, &row.ratio, &row.conditions]);
     }
+
     let mut out = std::io::stdout();
     for line in table.lines() {
         writeln!(out, "{}", line.trim_end()).context("print")?;
@@ -88,45 +91,42 @@ pub fn print_table(rows: &[BenchRow]) -> Result<()> {
     out.flush().context("print")
 }
 
-/// `quire discover` at the near end: what it took, and its summary.
-///
-/// # Errors
-/// When it fails, or writes no summary.
+/// Runs `quire discover` at the lab's near end, and returns its cost and its JSON summary.
 pub fn discover(
     lab: &DirectLab,
-    far: &ResponderProcess,
+    responder: &ResponderProcess,
     target: &str,
-    more: &[&str],
+    extra_args: &[&str],
 ) -> Result<(ProcessCost, Value)> {
-    let file = lab.scratch("summary.json");
-    let (port, summary) = (far.spec.port.to_string(), file.display().to_string());
-    let plain = ["discover", target, "--port", &port, "--format", "json", "--summary", &summary];
-    let line = lab.near_command(&Programs::find()?.path("quire"), &[&plain, more].concat());
-    let cost = measure(&line, RUN_TIMEOUT)?;
-    let text = std::fs::read(&file).context("read the summary")?;
-    Ok((cost, serde_json::from_slice(&text).context("read the summary")?))
+    let summary_file = lab.scratch("summary.json");
+    let summary_arg = summary_file.display().to_string();
+    let port = responder.spec.port.to_string();
+    let args = ["discover", target, "--port", &port, "--format", "json", "--summary", &summary_arg];
+    let command = lab.near_command(&Programs::find()?.path("quire"), &[&args, extra_args].concat());
+
+    let cost = measure(&command, RUN_TIMEOUT)?;
+    let summary = std::fs::read(&summary_file).context("read the summary")?;
+    Ok((cost, serde_json::from_slice(&summary).context("read the summary")?))
 }
 
-/// A number of a JSON object.
-///
-/// # Errors
-/// When it is not there.
-pub fn number(of: &Value, key: &str) -> Result<f64> {
-    of[key].as_f64().with_context(|| format!("there is no number {key}: {of}"))
+/// The number under `key` in a JSON object.
+pub fn number(object: &Value, key: &str) -> Result<f64> {
+    object[key].as_f64().with_context(|| format!("there is no number {key}: {object}"))
 }
 
-/// The middle one.
+/// The median, or NaN if there are no values. Of two middle values, it takes the higher.
 #[must_use]
 pub fn median(mut values: Vec<f64>) -> f64 {
     values.sort_by(f64::total_cmp);
     values.get(values.len() / 2).copied().unwrap_or(f64::NAN)
 }
 
-/// 12345.6 as `12,346`.
+/// Rounds a number and groups its digits: 12345.6 becomes `12,346`.
 #[must_use]
 pub fn with_commas(value: f64) -> String {
     let digits = format!("{value:.0}");
     let mut out = String::new();
+
     for (n, digit) in digits.chars().enumerate() {
         if n > 0 && (digits.len() - n).is_multiple_of(3) && !out.ends_with('-') {
             out.push(',');
@@ -136,12 +136,20 @@ pub fn with_commas(value: f64) -> String {
     out
 }
 
-/// A goal of "at least" or "at most", and whether it was met.
+/// Says whether a value has met a goal of at least `bound`.
 #[must_use]
-pub fn goal(value: f64, least: bool, bound: f64, unit: &str) -> String {
-    let met = if least { value >= bound } else { value <= bound };
-    let word = if least { "at least" } else { "at most" };
-    format!("goal {word} {bound}{unit}: {}", if met { "met" } else { "MISSED" })
+pub fn goal_at_least(value: f64, bound: f64, unit: &str) -> String {
+    format!("goal at least {bound}{unit}: {}", met_or_missed(value >= bound))
+}
+
+/// Says whether a value has met a goal of at most `bound`.
+#[must_use]
+pub fn goal_at_most(value: f64, bound: f64, unit: &str) -> String {
+    format!("goal at most {bound}{unit}: {}", met_or_missed(value <= bound))
+}
+
+fn met_or_missed(is_met: bool) -> &'static str {
+    if is_met { "met" } else { "MISSED" }
 }
 
 /// The network, processor, load and build on which the numbers were measured.
@@ -152,6 +160,7 @@ pub fn describe_machine(lab: &DirectLab, load_before: &str) -> String {
     let cores = std::thread::available_parallelism().map_or(0, usize::from);
     let build = if crate::process::is_debug_build() { ", DEBUG BUILD: not comparable" } else { "" };
     let place = if lab.uses_namespaces() { "in network namespaces" } else { "on loopback" };
+
     format!(
         "{place}, {cores} cores of {}, load {load_before} before and {} after (this run itself included){build}; delay and \
          loss are made by the responder, seeded, loss each way",
@@ -180,9 +189,9 @@ mod tests {
     }
 
     #[test]
-    fn a_goal_says_whether_it_was_met() {
-        assert_eq!(goal(3.1, true, 3.0, " times"), "goal at least 3 times: met");
-        assert_eq!(goal(0.9, false, 0.75, " times"), "goal at most 0.75 times: MISSED");
-        assert!(goal(f64::NAN, true, 1.0, "").ends_with("MISSED"), "what was not measured is not met");
+    fn goal_is_met_only_by_a_measured_value_within_its_bound() {
+        assert_eq!(goal_at_least(3.1, 3.0, " times"), "goal at least 3 times: met");
+        assert_eq!(goal_at_most(0.9, 0.75, " times"), "goal at most 0.75 times: MISSED");
+        assert!(goal_at_least(f64::NAN, 1.0, "").ends_with("MISSED"), "NaN meets no goal");
     }
 }

@@ -15,19 +15,20 @@ use quire_proto::store::{Command, Observation, UnitRow};
 use super::Checks;
 use crate::node::raft::SimEntry;
 
-/// The rows, as they were before an entry, of the units for which that entry reports sweeps under former
-/// grants and nothing under the current one.
+/// The units for which an entry reports sweeps under former grants and nothing under the current one, with their rows
+/// from before that entry.
 #[derive(Default)]
 pub struct StaleSweeps(BTreeMap<String, UnitRow>);
 
-fn row(tables: &Overlay<'_>, unit: &str) -> Option<UnitRow> {
+fn unit_row(tables: &Overlay<'_>, unit: &str) -> Option<UnitRow> {
     tables.row(Table::Units, unit.as_bytes()).ok().flatten()
 }
 
 impl StaleSweeps {
-    /// Before an entry is applied. Only whoever does that first looks: all others must come to the same tables.
+    /// Finds the stale sweeps of an entry that is about to be applied. Only the first node to apply the entry is
+    /// checked, because all others must arrive at the same tables.
     #[must_use]
-    pub fn of(tables: &Overlay<'_>, entry: &SimEntry, checks: &Checks) -> StaleSweeps {
+    pub fn find(tables: &Overlay<'_>, entry: &SimEntry, checks: &Checks) -> StaleSweeps {
         let command = match &entry.payload {
             EntryPayload::Normal(proposal) if entry.log_id.index > checks.highest_applied() => {
                 Command::decode(proposal.0.clone()).ok()
@@ -37,26 +38,32 @@ impl StaleSweeps {
         let Some(Kind::Record(record)) = command.and_then(|command| command.kind) else {
             return StaleSweeps::default();
         };
-        let (mut former, mut present) = (BTreeMap::new(), Vec::new());
-        for told in record.observations.into_iter().filter_map(|stored| Observation::decode(stored).ok()) {
-            let Some(row) = row(tables, &told.unit) else { continue };
-            if (row.node, row.epoch) == (record.node, told.epoch) {
-                present.push(told.unit);
-            } else if matches!(told.what, Some(What::Sweep(_))) {
-                former.insert(told.unit, row);
+
+        let mut stale = BTreeMap::new();
+        let mut current = Vec::new();
+        for observation in
+            record.observations.into_iter().filter_map(|stored| Observation::decode(stored).ok())
+        {
+            let Some(row) = unit_row(tables, &observation.unit) else { continue };
+            if row.node == record.node && row.epoch == observation.epoch {
+                current.push(observation.unit);
+            } else if matches!(observation.what, Some(What::Sweep(_))) {
+                stale.insert(observation.unit, row);
             }
         }
-        former.retain(|unit, _| !present.contains(unit));
-        StaleSweeps(former)
+
+        stale.retain(|unit, _| !current.contains(unit));
+        StaleSweeps(stale)
     }
 
     /// Checks, after the entry was applied, that the sweep state of these units is unchanged.
     pub fn check_unchanged(self, tables: &Overlay<'_>, checks: &Checks) {
         for (unit, before) in self.0 {
             checks.count("sweeps of former owners");
-            let after = row(tables, &unit).map(|row| (row.sweep, row.swept_at_ms));
+
+            let after = unit_row(tables, &unit).map(|row| (row.sweep, row.swept_at_ms));
             if after != Some((before.sweep, before.swept_at_ms)) {
-                checks.violated(format!(
+                checks.report_violation(format!(
                     "a sweep of unit {unit} counts, though it is node {}'s by now",
                     before.node
                 ));

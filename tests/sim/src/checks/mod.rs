@@ -1,11 +1,11 @@
 //! Safety and liveness invariants of the simulation, checked throughout a run.
 //!
-//! [`Checks`] keeps a ledger of everything that every process does, which no process of a real cluster could
-//! see. It only observes and decides nothing for them. Each invariant is one function, and the first
-//! violation ends the run.
+//! [`Checks`] keeps a ledger of everything that every process does, which no process of a real cluster could see. It
+//! only observes, and never influences a process. Each invariant is one `check_` function, and the first violation
+//! ends the run.
 //!
-//! The submodule `fence` checks that sweeps under an old epoch have no effect. `heartbeat` checks that Raft's
-//! timing follows the speed of the disks.
+//! The submodule `fence` checks that sweeps under an old epoch have no effect. `heartbeat` and `slow_storage` are
+//! fixed scenarios, which check that Raft's timing follows the speed of the disks.
 
 pub mod fence;
 pub mod heartbeat;
@@ -23,77 +23,111 @@ use quire_node::sim::Handover;
 use quire_proto::id::{NodeId, reading_id};
 use quire_proto::store::command::Kind;
 use quire_proto::store::observation::What;
-use quire_proto::store::outcome::Result as Said;
+use quire_proto::store::outcome::Result as Answer;
 use quire_proto::store::{Command, Grant, Observation, Plan, Record};
 
 use super::node::raft::{SimEntry, SimOutcome, digest, entry_digest};
 use super::runtime::{elapsed, lock};
 
-/// The cluster's name to machines, in every run.
+/// The cluster's id in every run.
 pub const CLUSTER_ID: &[u8; 16] = b"simulated-quire!";
 
-/// Everything that was seen; clones share it.
+/// The packets that a node may send in a second beyond its share. The three packets of a read go out together,
+/// before the pause that accounts for them. The pause after the previous read may also have ended early, because
+/// the share has grown.
+const BURST: f64 = 6.0;
+/// How long a reported share counts. A process reports its share twice a second.
+const SHARE_TTL: Duration = Duration::from_secs(1);
+/// How long the shares may add up to more than the zone's rate. A node gives up a reassigned share within
+/// five seconds, and that may happen to two nodes in a row.
+const MAX_OVERSHARE_TIME: Duration = Duration::from_secs(10);
+
+/// The observer of a run. Clones share one ledger.
 #[derive(Clone, Default)]
 pub struct Checks(Arc<Mutex<Ledger>>);
 
 #[derive(Default)]
 struct Ledger {
     violations: Vec<String>,
+    /// How often each event occurred.
     counts: BTreeMap<&'static str, u64>,
     trace: std::collections::hash_map::DefaultHasher,
+    /// The readable log, if one is kept.
     lines: Option<Vec<String>>,
-    /// Committed entries by index.
+    /// The digest of each committed entry, by log index.
     entries: BTreeMap<u64, u64>,
-    /// What they command.
+    /// The encoded command of each committed entry that has one, by log index.
     commands: BTreeMap<u64, Bytes>,
-    /// The state that each index comes to.
-    states: BTreeMap<u64, u64>,
+    /// The digest of the tables after an entry, by log index.
+    table_digests: BTreeMap<u64, u64>,
     /// Committed grants by unit and epoch.
     grants: BTreeMap<(String, u64), GrantRecord>,
-    /// Sweeps that run, by a number of their own.
+    /// Running sweeps, by the number in their [`SweepGuard`].
     sweeps: BTreeMap<u64, RunningSweep>,
-    recorded: BTreeMap<u64, u64>,
-    /// Committed observations by node and number.
+    /// The sequence number of each node's last committed observation.
+    recorded_through: BTreeMap<u64, u64>,
+    /// The digest of each committed observation, by node and sequence number.
     observations: BTreeMap<(u64, u64), u64>,
-    /// Committed readings by id, and how the Web Admin numbers them once it has them.
+    /// Committed readings by id, with their outbox number once the Web Admin has stored them.
     readings: BTreeMap<String, Option<u64>>,
-    /// Committed claims: whose each epoch is.
+    /// The node of each committed claim, by epoch.
     claims: BTreeMap<u64, u64>,
-    /// SNMPv3 users tried: by address, the sweep's start, settings and user.
-    trials: BTreeMap<(String, u64, u64, u32), u64>,
+    /// The node that made each attempt with an SNMPv3 user.
+    user_attempts: BTreeMap<UserAttempt, u64>,
     zones: BTreeMap<String, ZoneRate>,
+}
+
+/// An attempt with one SNMPv3 user at one address in one sweep.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct UserAttempt {
+    address: String,
+    sweep_started_at_ms: u64,
+    settings_index: u64,
+    user: u32,
 }
 
 /// How the nodes of a zone share its packet rate.
 #[derive(Default)]
 struct ZoneRate {
-    /// The part of each node, and when it said so.
-    parts: BTreeMap<u64, (Duration, f64)>,
-    /// Since when they are more than the whole.
-    over: Option<Duration>,
-    now: SecondCounts,
+    /// The latest report of each node.
+    shares: BTreeMap<u64, ShareReport>,
+    /// Since when the shares add up to more than 1.
+    overshared_since: Option<Duration>,
+    second: SecondCounts,
 }
 
-/// What the nodes of a zone sent in the present second.
+struct ShareReport {
+    at: Duration,
+    /// The node's fraction of the zone's rate.
+    share: f64,
+}
+
+/// What the nodes of a zone sent in the current second.
 #[derive(Default)]
 struct SecondCounts {
+    /// Seconds since the start of the run.
     number: u64,
     senders: BTreeSet<u64>,
     packets: u32,
-    /// The highest rate that one of them knew, and what all parts came to at the most.
-    rate: u32,
-    parts: f64,
+    /// The highest rate in the settings of any sender.
+    max_rate: u32,
+    max_share_sum: f64,
 }
 
 impl ZoneRate {
-    /// Records a node's share of the rate; returns the sum of all shares.
-    fn report_share(&mut self, node: u64, part: f64) -> f64 {
+    /// Records a node's share of the rate, and returns the sum of all shares.
+    fn report_share(&mut self, node: u64, share: f64) -> f64 {
         let now = elapsed();
-        self.parts.insert(node, (now, part));
-        // Who says nothing has ended or stands still, and sends nothing.
-        self.parts.retain(|_, (at, _)| now.saturating_sub(*at) < SHARE_TTL);
-        let sum: f64 = self.parts.values().map(|(_, part)| part).sum();
-        self.over = (sum > 1.0 + 1e-9).then(|| self.over.unwrap_or(now));
+        self.shares.insert(node, ShareReport { at: now, share });
+        // A node that no longer reports is dead or paused, so it sends nothing.
+        self.shares.retain(|_, report| now.saturating_sub(report.at) < SHARE_TTL);
+
+        let sum: f64 = self.shares.values().map(|report| report.share).sum();
+        if sum > 1.0 + 1e-9 {
+            self.overshared_since.get_or_insert(now);
+        } else {
+            self.overshared_since = None;
+        }
         sum
     }
 }
@@ -113,11 +147,14 @@ struct RunningSweep {
 }
 
 /// Marks a sweep as running until it is dropped.
-pub struct SweepGuard(Checks, u64);
+pub struct SweepGuard {
+    checks: Checks,
+    number: u64,
+}
 
 impl Drop for SweepGuard {
     fn drop(&mut self) {
-        lock(&self.0.0).sweeps.remove(&self.1);
+        lock(&self.checks.0).sweeps.remove(&self.number);
     }
 }
 
@@ -130,40 +167,37 @@ impl Checks {
         checks
     }
 
-    /// Notes that something that must hold does not.
-    pub fn violated(&self, what: String) {
+    /// Records that an invariant is violated.
+    pub fn report_violation(&self, message: String) {
         let mut ledger = lock(&self.0);
-        let line = format!("{:.3} s: {what}", elapsed().as_secs_f64());
+        let line = format!("{:.3} s: {message}", elapsed().as_secs_f64());
         ledger.violations.push(line);
     }
 
-    /// The first violation.
+    /// The first violation, if any.
     #[must_use]
     pub fn violation(&self) -> Option<String> {
         lock(&self.0).violations.first().cloned()
     }
 
-    /// Counts something that happened.
-    pub fn count(&self, what: &'static str) {
-        self.count_many(what, 1);
+    pub fn count(&self, event: &'static str) {
+        self.count_many(event, 1);
     }
 
-    /// Counts several at once.
-    pub fn count_many(&self, what: &'static str, many: u64) {
-        *lock(&self.0).counts.entry(what).or_default() += many;
+    pub fn count_many(&self, event: &'static str, times: u64) {
+        *lock(&self.0).counts.entry(event).or_default() += times;
     }
 
-    /// All counts.
     #[must_use]
     pub fn counts(&self) -> BTreeMap<&'static str, u64> {
         lock(&self.0).counts.clone()
     }
 
-    /// Adds to the trace, by which two runs are told apart.
-    pub fn trace(&self, of: &impl Hash) {
+    /// Adds a value and the current time to the trace hash, which distinguishes runs.
+    pub fn trace(&self, value: &impl Hash) {
         let mut ledger = lock(&self.0);
         elapsed().hash(&mut ledger.trace);
-        of.hash(&mut ledger.trace);
+        value.hash(&mut ledger.trace);
     }
 
     /// Appends a line to the readable log, if one is kept.
@@ -174,13 +208,12 @@ impl Checks {
         }
     }
 
-    /// The lines so far.
+    /// The readable log so far.
     #[must_use]
     pub fn lines(&self) -> Vec<String> {
         lock(&self.0).lines.clone().unwrap_or_default()
     }
 
-    /// The trace's hash.
     #[must_use]
     pub fn trace_hash(&self) -> u64 {
         lock(&self.0).trace.finish()
@@ -192,70 +225,78 @@ impl Checks {
         lock(&self.0).entries.keys().next_back().copied().unwrap_or(0)
     }
 
-    fn require(&self, holds: bool, what: impl FnOnce() -> String) {
+    fn require(&self, holds: bool, message: impl FnOnce() -> String) {
         if !holds {
-            self.violated(what());
+            self.report_violation(message());
         }
     }
 }
 
 impl Checks {
-    /// A node applied entries, which brought its tables to `state`.
-    pub fn applied(&self, node: u64, entries: &[SimEntry], answers: &[SimOutcome], state: u64) {
-        let frontier = self.highest_applied();
-        for (entry, answer) in entries.iter().zip(answers) {
-            self.committed_entries_never_change(node, entry);
+    /// Checks the entries that a node has applied, and the digest of its tables afterwards.
+    pub fn on_applied(&self, node: u64, entries: &[SimEntry], outcomes: &[SimOutcome], table_digest: u64) {
+        let highest_before = self.highest_applied();
+        for (entry, outcome) in entries.iter().zip(outcomes) {
+            self.check_entry_unchanged(node, entry);
+
             let index = entry.log_id.index;
-            if index > frontier
+            if index > highest_before
                 && let EntryPayload::Normal(proposal) = &entry.payload
             {
                 lock(&self.0).commands.insert(index, proposal.0.clone());
-                self.on_committed(index, &proposal.0, answer);
+                self.on_committed(index, &proposal.0, outcome);
             }
         }
+
         if let Some(last) = entries.last() {
-            self.trace(&(node, last.log_id.index, state));
-            self.identical_state_at_identical_index(node, last.log_id.index, state);
+            self.trace(&(node, last.log_id.index, table_digest));
+            self.check_same_tables(node, last.log_id.index, table_digest);
         }
         self.count_many("entries applied", entries.len() as u64);
     }
 
-    /// A node took a snapshot in.
-    pub fn installed(&self, node: u64, index: u64, state: u64) {
+    /// Checks the tables of a node that has installed a snapshot.
+    pub fn on_snapshot_installed(&self, node: u64, index: u64, table_digest: u64) {
         self.count("snapshots installed");
-        self.trace(&(node, index, state, "snapshot"));
+        self.trace(&(node, index, table_digest, "snapshot"));
         self.log(|| format!("node {node} installs a snapshot of {index}"));
-        self.identical_state_at_identical_index(node, index, state);
+        self.check_same_tables(node, index, table_digest);
     }
 
-    /// Whatever was applied at an index by one node is applied there by all, for ever.
-    fn committed_entries_never_change(&self, node: u64, entry: &SimEntry) {
-        let (index, said) = (entry.log_id.index, entry_digest(entry));
-        let before = *lock(&self.0).entries.entry(index).or_insert(said);
-        self.require(before == said, || {
+    /// Committed entries never change: all nodes apply the same entry at an index.
+    fn check_entry_unchanged(&self, node: u64, entry: &SimEntry) {
+        let index = entry.log_id.index;
+        let applied = entry_digest(entry);
+        let before = *lock(&self.0).entries.entry(index).or_insert(applied);
+
+        self.require(before == applied, || {
             format!("node {node} applies another entry at {index} than was applied there")
         });
     }
 
-    /// Tables are a function of the log alone: who has applied the same entries has the same rows, however the entries
-    /// were cut into batches, and whether they came as entries or as a snapshot, before or after a crash.
-    fn identical_state_at_identical_index(&self, node: u64, index: u64, state: u64) {
-        let before = *lock(&self.0).states.entry(index).or_insert(state);
+    /// The tables depend on the log alone: nodes that have applied the same entries have the same rows. This holds
+    /// however the entries were batched, whether they came as entries or as a snapshot, and across crashes.
+    fn check_same_tables(&self, node: u64, index: u64, table_digest: u64) {
+        let before = *lock(&self.0).table_digests.entry(index).or_insert(table_digest);
+
         self.count("states compared");
-        self.require(before == state, || format!("node {node} has other tables at {index} than others had"));
+        self.require(before == table_digest, || {
+            format!("node {node} has other tables at {index} than others had")
+        });
     }
 
     /// Handles the first application of a command on any node, which proves that it is committed.
-    fn on_committed(&self, index: u64, command: &Bytes, answer: &SimOutcome) {
+    fn on_committed(&self, index: u64, command: &Bytes, outcome: &SimOutcome) {
         let Ok(command) = Command::decode(command.clone()) else { return };
-        let refused = matches!(answer.0.result, Some(Said::Rejected(_)));
+        let refused = matches!(outcome.0.result, Some(Answer::Rejected(_)));
         self.count(if refused { "commands refused" } else { "commands done" });
+
         match command.kind {
-            Some(Kind::Plan(plan)) if !refused => self.planned(index, &plan),
-            Some(Kind::Record(record)) => self.recorded(&record),
+            Some(Kind::Plan(plan)) if !refused => self.on_plan(index, &plan),
+            Some(Kind::Record(record)) => self.on_record(&record),
             Some(Kind::Claim(claim)) => {
-                if let Some(Said::Epoch(epoch)) = answer.0.result {
-                    self.claimed(epoch, claim.node);
+                if let Some(Answer::Epoch(epoch)) = outcome.0.result {
+                    self.check_claim(epoch, claim.node);
                 }
             }
             Some(Kind::PutSettings(_)) => self.count("settings"),
@@ -264,32 +305,37 @@ impl Checks {
         }
     }
 
-    /// The epochs of claims never fall, and each is one node's.
-    fn claimed(&self, epoch: u64, node: u64) {
+    /// The epochs of claims only rise, and each belongs to one node.
+    fn check_claim(&self, epoch: u64, node: u64) {
         let before = lock(&self.0).claims.last_key_value().map(|(epoch, node)| (*epoch, *node));
-        if before != Some((epoch, node)) {
-            self.count("claims");
-            self.require(before.is_none_or(|(last, _)| last < epoch), || {
-                format!("node {node} claims {epoch} after {before:?}")
-            });
-            lock(&self.0).claims.insert(epoch, node);
+        if before == Some((epoch, node)) {
+            return;
         }
+
+        self.count("claims");
+        self.require(before.is_none_or(|(last, _)| last < epoch), || {
+            format!("node {node} claims {epoch} after {before:?}")
+        });
+        lock(&self.0).claims.insert(epoch, node);
     }
 
-    fn planned(&self, index: u64, plan: &Plan) {
+    fn on_plan(&self, index: u64, plan: &Plan) {
         self.count("plans");
         for grant in &plan.grants {
             self.count("grants");
             self.log(|| format!("{index}: unit {} goes to node {}", grant.unit, grant.node));
-            self.one_owner_of_a_grant(grant, index);
+
+            self.check_single_owner(grant, index);
         }
     }
 
     /// A unit has one owner under one epoch: no plan gives it to two nodes.
-    fn one_owner_of_a_grant(&self, grant: &Grant, epoch: u64) {
-        let (unit, node) = (&grant.unit, grant.node);
+    fn check_single_owner(&self, grant: &Grant, epoch: u64) {
+        let unit = &grant.unit;
+        let node = grant.node;
         let granted = GrantRecord { node, hand_over: grant.hand_over, at: elapsed() };
         let before = lock(&self.0).grants.entry((unit.clone(), epoch)).or_insert(granted).node;
+
         self.require(before == node, || {
             format!("unit {unit} has two owners under {epoch}: {before} and {node}")
         });
@@ -298,43 +344,52 @@ impl Checks {
     /// Records that a node starts to sweep a unit.
     #[must_use]
     pub fn begin_sweep(&self, unit: &str, epoch: u64, node: u64) -> SweepGuard {
-        self.one_at_work_in_a_planned_move(unit, epoch, node);
+        self.check_former_sweep_ended(unit, epoch, node);
+
         let mut ledger = lock(&self.0);
         let number = ledger.sweeps.keys().next_back().map_or(0, |last| last + 1);
         ledger.sweeps.insert(number, RunningSweep { unit: unit.to_owned(), epoch, node, since: elapsed() });
         drop(ledger);
-        SweepGuard(self.clone(), number)
+        SweepGuard { checks: self.clone(), number }
     }
 
-    /// Who gets a unit from a node that lives begins once that one's sweep has ended, or was waited for long enough. What
-    /// the former owner began after the grant does not count: it had yet to hear of the move.
-    fn one_at_work_in_a_planned_move(&self, unit: &str, epoch: u64, node: u64) {
+    /// A node that gets a unit from a live owner starts only after that owner's sweep has ended, or after the handover
+    /// timeout. A sweep that the former owner began after the grant does not count, because that node had not yet
+    /// learned of the move.
+    fn check_former_sweep_ended(&self, unit: &str, epoch: u64, node: u64) {
         let ledger = lock(&self.0);
         let key = |epoch| (unit.to_owned(), epoch);
         let Some(granted) = ledger.grants.get(&key(epoch)).copied() else { return };
         if !granted.hand_over || elapsed() >= granted.at + Handover::TIMEOUT {
             return;
         }
-        let former = ledger.grants.range(key(0)..key(epoch)).next_back().map(|((_, former), _)| *former);
-        let old = |swept: &&RunningSweep| Some(swept.epoch) == former && swept.since < granted.at;
-        let mut others = ledger.sweeps.values().filter(|swept| swept.unit == unit && swept.node != node);
-        let other = others.find(old).map(|swept| swept.node);
+
+        let former_epoch =
+            ledger.grants.range(key(0)..key(epoch)).next_back().map(|((_, former), _)| *former);
+        let predates_move =
+            |sweep: &&RunningSweep| Some(sweep.epoch) == former_epoch && sweep.since < granted.at;
+        let mut others = ledger.sweeps.values().filter(|sweep| sweep.unit == unit && sweep.node != node);
+        let other = others.find(predates_move).map(|sweep| sweep.node);
         drop(ledger);
+
         self.count("units swept right after a planned move");
         self.require(other.is_none(), || {
             format!("node {node} sweeps unit {unit} under {epoch}, and node {other:?} has not let go of it")
         });
     }
 
-    fn recorded(&self, record: &Record) {
+    /// Adds the new observations of a committed record to the ledger.
+    fn on_record(&self, record: &Record) {
         for stored in &record.observations {
             let Ok(observation) = Observation::decode(stored.clone()) else { continue };
             let mut ledger = lock(&self.0);
-            let through = ledger.recorded.entry(record.node).or_default();
+            let through = ledger.recorded_through.entry(record.node).or_default();
             if observation.seq <= *through {
                 continue;
             }
+
             *through = observation.seq;
+
             ledger.observations.insert((record.node, observation.seq), digest(stored));
             if let Some(lines) = &mut ledger.lines {
                 lines.push(format!(
@@ -344,6 +399,7 @@ impl Checks {
                     observation.seq
                 ));
             }
+
             if matches!(observation.what, Some(What::Reading(_))) && !observation.facts_only {
                 let id = reading_id(CLUSTER_ID, NodeId(record.node), observation.seq, observation.at_ms);
                 ledger.readings.insert(id, None);
@@ -352,11 +408,13 @@ impl Checks {
         }
     }
 
-    /// What a node forgets of its spool is committed, and as it was spooled: a number is never used for two
-    /// observations of which one would be taken for the other's repetition.
-    pub fn forgotten_is_committed(&self, node: u64, seq: u64, stored: &Bytes) {
+    /// An observation that a node removes from its spool is committed, with the same content. So no sequence number is
+    /// used twice, which would make the second observation look like a duplicate of the first.
+    pub fn check_trimmed_is_committed(&self, node: u64, seq: u64, stored: &Bytes) {
         self.log(|| format!("node {node} forgets {seq}"));
+
         let committed = lock(&self.0).observations.get(&(node, seq)).copied();
+
         self.require(committed == Some(digest(stored)), || match committed {
             None => format!("node {node} forgets observation {seq}, which is not committed"),
             Some(_) => format!(
@@ -365,210 +423,252 @@ impl Checks {
         });
     }
 
-    /// An answer that a proposer was given stands: the entry that it names holds the proposer's command.
-    pub fn acknowledged(&self, index: u64, command: &[u8]) {
+    /// An acknowledged proposal is in the log: the entry at `index` holds the proposer's command.
+    pub fn check_acknowledged(&self, index: u64, command: &[u8]) {
         self.count("proposals acknowledged");
-        let fine = lock(&self.0).commands.get(&index).is_some_and(|kept| kept.starts_with(command));
-        self.require(fine, || {
+
+        // The leader appends its timestamp to the command.
+        let is_logged = lock(&self.0).commands.get(&index).is_some_and(|logged| logged.starts_with(command));
+        self.require(is_logged, || {
             format!("a command was acknowledged as entry {index}, which holds another, or none")
         });
+
         self.trace(&(index, command.len()));
     }
 }
 
 impl Checks {
-    /// One writer upstream: whoever comes to the Web Admin names a claim that is committed, and its own. That accepts none below
-    /// the highest, so all that it accepts at a time is one node's.
-    pub fn writer_has_the_claim(&self, epoch: u64, node: u64) {
+    /// There is one writer upstream: a node that connects to the Web Admin presents its own committed claim. The Web
+    /// Admin refuses every claim below the highest, so it accepts data from one node at a time.
+    pub fn check_writer_has_claim(&self, epoch: u64, node: u64) {
         let holder = lock(&self.0).claims.get(&epoch).copied();
         self.require(holder == Some(node), || {
             format!("node {node} comes with claim {epoch}, which is {holder:?}'s")
         });
     }
 
-    /// A slow follower survives the purging of the log: while that waits for it, the same leader need not send it a snapshot `again`.
-    pub fn one_snapshot_is_enough(&self, node: u64, again: bool) {
+    /// A slow follower survives log purging: while the leader retains the log for it, that leader sends it no second
+    /// snapshot.
+    pub fn check_snapshot_not_repeated(&self, node: u64, is_repeated: bool) {
         self.log(|| format!("node {node} is sent a snapshot"));
-        self.require(!again, || {
+        self.require(!is_repeated, || {
             format!("node {node} needs another snapshot, though the log was to wait for it")
         });
     }
 
-    /// What arrives upstream is committed here and arrives once.
-    pub fn stored_once_upstream(&self, id: &str, seq: u64) {
-        let known = lock(&self.0).readings.get_mut(id).map(|number| number.replace(seq));
+    /// A reading that the Web Admin stores is committed in the cluster, and is stored only once.
+    pub fn check_stored_once(&self, id: &str, seq: u64) {
+        let stored_as = lock(&self.0).readings.get_mut(id).map(|number| number.replace(seq));
         self.count("readings upstream");
-        match known {
-            None => self.violated(format!("the Web Admin has reading {id}, which is not committed")),
+
+        match stored_as {
+            None => self.report_violation(format!("the Web Admin has reading {id}, which is not committed")),
             Some(Some(before)) => {
-                self.violated(format!("the Web Admin has reading {id} twice: as {before} and as {seq}"));
+                self.report_violation(format!(
+                    "the Web Admin has reading {id} twice: as {before} and as {seq}"
+                ));
             }
             Some(None) => {}
         }
     }
 
-    /// Every committed reading is upstream. At the end of a run, when the outbox is empty.
-    pub fn none_lost_on_the_way(&self) {
+    /// Every committed reading has reached the Web Admin. Checked at the end of a run, when the outbox is empty.
+    pub fn check_no_reading_lost(&self) {
         let lost: Vec<String> = lock(&self.0)
             .readings
             .iter()
             .filter(|(_, seq)| seq.is_none())
             .map(|(id, _)| id.clone())
             .collect();
+
         self.require(lost.is_empty(), || {
             format!("{} committed readings are not upstream, the first is {}", lost.len(), lost[0])
         });
     }
 
-    /// A user is tried at a device at most once in a sweep, whoever owns the unit: devices lock users.
-    pub fn one_trial_a_sweep(&self, address: &str, sweep: (u64, u64), user: u32, node: u64) {
+    /// An SNMPv3 user is tried at most once per device and sweep, even if the unit moves, because devices lock
+    /// users out.
+    pub fn check_user_tried_once(
+        &self,
+        address: &str,
+        sweep_started_at_ms: u64,
+        settings_index: u64,
+        user: u32,
+        node: u64,
+    ) {
         self.count("trials");
+        let sweep = (sweep_started_at_ms, settings_index);
         self.log(|| format!("node {node} tries user {user} at {address} in the sweep {sweep:?}"));
-        let trial = (address.to_owned(), sweep.0, sweep.1, user);
-        let before = lock(&self.0).trials.insert(trial, node);
+
+        let attempt = UserAttempt { address: address.to_owned(), sweep_started_at_ms, settings_index, user };
+        let before = lock(&self.0).user_attempts.insert(attempt, node);
         self.require(before.is_none(), || {
             format!(
-                "node {node} tries user {user} at {address} again in the sweep of {}: node {before:?} did",
-                sweep.0
+                "node {node} tries user {user} at {address} again in the sweep of {sweep_started_at_ms}: \
+                 node {before:?} did"
             )
         });
     }
 
-    /// No packet goes to an address that has been excluded by the sender's own tables for a second.
-    pub fn no_packet_to_the_excluded(&self, node: u64, address: &str, excluded: bool) {
+    /// No packet goes to an address that the sender's own settings have excluded for more than a second.
+    pub fn check_not_excluded(&self, node: u64, address: &str, excluded: bool) {
         self.require(!excluded, || format!("node {node} sends to {address}, which is excluded"));
     }
 
-    /// The nodes of a zone together send no more in a second than its rate, a burst for each of them aside. Where their parts
-    /// are more than the whole, which [`Checks::one_rate_a_zone`] bears for a few seconds, it is as much more.
-    pub fn budget_kept(&self, name: &str, (node, part): (u64, f64), packets: u32, rate: u32) {
+    /// In one second, the nodes of a zone send at most its rate plus one burst each. While their shares add up to
+    /// more than 1, which [`Checks::check_rate_shares`] allows for a few seconds, the limit grows in proportion.
+    pub fn check_packet_rate(&self, zone_name: &str, node: u64, share: f64, packets: u32, rate: u32) {
         let number = elapsed().as_secs();
         let mut ledger = lock(&self.0);
         *ledger.counts.entry("packets").or_default() += u64::from(packets);
-        let zone = ledger.zones.entry(name.to_owned()).or_default();
-        let parts = zone.report_share(node, part);
-        if zone.now.number != number {
-            zone.now = SecondCounts { number, ..SecondCounts::default() };
+
+        let zone = ledger.zones.entry(zone_name.to_owned()).or_default();
+        let share_sum = zone.report_share(node, share);
+        if zone.second.number != number {
+            zone.second = SecondCounts { number, ..SecondCounts::default() };
         }
-        let now = &mut zone.now;
-        now.senders.insert(node);
-        now.packets += packets;
-        (now.rate, now.parts) = (now.rate.max(rate), now.parts.max(parts));
-        let most = f64::from(now.rate) * now.parts.max(1.0) + BURST * now.senders.len() as f64;
-        let sent = now.packets;
+
+        let second = &mut zone.second;
+        second.senders.insert(node);
+        second.packets += packets;
+        second.max_rate = second.max_rate.max(rate);
+        second.max_share_sum = second.max_share_sum.max(share_sum);
+
+        let bursts = BURST * second.senders.len() as f64;
+        let limit = f64::from(second.max_rate) * second.max_share_sum.max(1.0) + bursts;
+        let sent = second.packets;
         drop(ledger);
-        self.require(f64::from(sent) <= most, || {
-            format!("the nodes of zone {name} send {sent} packets in a second, and {most:.0} are the most")
+
+        self.require(f64::from(sent) <= limit, || {
+            format!(
+                "the nodes of zone {zone_name} send {sent} packets in a second, and {limit:.0} are the most"
+            )
         });
     }
 
-    /// The parts that nodes have of their zone's rate are no more than the whole, whoever is cut off from whom. For a few
-    /// seconds they may be: a machine that stood still has to find out that others have its part.
-    pub fn one_rate_a_zone(&self, name: &str, node: u64, part: f64) {
+    /// The shares of a zone's nodes add up to at most 1, under any partition. They may exceed it for a few seconds,
+    /// because a node that was paused must first learn that its share was reassigned.
+    pub fn check_rate_shares(&self, zone_name: &str, node: u64, share: f64) {
         let mut ledger = lock(&self.0);
-        let zone = ledger.zones.entry(name.to_owned()).or_default();
-        let sum = zone.report_share(node, part);
-        let over = zone.over.map_or(Duration::ZERO, |since| elapsed().saturating_sub(since));
+        let zone = ledger.zones.entry(zone_name.to_owned()).or_default();
+        let sum = zone.report_share(node, share);
+        let overshared_for =
+            zone.overshared_since.map_or(Duration::ZERO, |since| elapsed().saturating_sub(since));
         drop(ledger);
-        self.require(over < MAX_OVERSHARE_TIME, || {
-            format!("the nodes of zone {name} share {sum:.2} times its rate for {} s", over.as_secs())
+
+        self.require(overshared_for < MAX_OVERSHARE_TIME, || {
+            format!(
+                "the nodes of zone {zone_name} share {sum:.2} times its rate for {} s",
+                overshared_for.as_secs()
+            )
         });
     }
 
-    /// A lost voter has given way to a living member by the time that somebody removes it, if enough of them could vote.
-    pub fn lost_voter_replaced(&self, node: u64, votes: bool) {
+    /// A voter that has long been lost no longer votes when the operator removes it, provided that enough live members
+    /// can vote.
+    pub fn check_lost_voter_replaced(&self, node: u64, still_votes: bool) {
         self.count("lost voters replaced");
-        self.require(!votes, || format!("node {node} is lost for long and votes, though another could"));
+        self.require(!still_votes, || {
+            format!("node {node} is lost for long and votes, though another could")
+        });
     }
 
-    /// Within a bound of quorum every unit has a living owner, and a leader holds the claim. `bound` says how long the
-    /// cluster had been whole.
-    pub fn owned_within_a_bound(&self, problem: Option<String>, bound: Duration) {
+    /// Once a quorum has been healthy for `bound`, every unit has a live owner and a leader holds the claim. `problem`
+    /// describes what is missing, if anything.
+    pub fn check_ownership(&self, problem: Option<String>, bound: Duration) {
         self.count("ownership checked");
         if let Some(problem) = problem {
-            self.violated(format!("after {} s of quorum: {problem}", bound.as_secs()));
+            self.report_violation(format!("after {} s of quorum: {problem}", bound.as_secs()));
         }
     }
 }
-
-/// What a node may send in a second beyond its part: the three packets of a read go out together and are paid for by the
-/// pause behind them, and that of the read before may have ended early because the part has grown.
-const BURST: f64 = 6.0;
-/// How long a reported share counts. A process reports its share twice a second.
-const SHARE_TTL: Duration = Duration::from_secs(1);
-/// How long the shares may add up to more than the zone's rate. A node gives up a reassigned share within
-/// five seconds, and that may happen to two nodes in a row.
-const MAX_OVERSHARE_TIME: Duration = Duration::from_secs(10);
 
 #[cfg(test)]
 mod tests {
     use super::super::runtime::{block_on, sleep_ms};
     use super::*;
 
-    /// A unit moves from node 1, which sweeps it, to node 2; what is said against that.
-    fn moved(lets_go: bool) -> Option<String> {
+    /// Moves a unit from node 1, which sweeps it, to node 2, and returns the violation, if any.
+    fn move_unit(former_owner_stops: bool) -> Option<String> {
         let checks = Checks::default();
-        let seen = checks.clone();
+        let observer = checks.clone();
+
         block_on(1, async move {
             let grant = |node, hand_over| Grant { unit: "u".into(), node, hand_over, ..Grant::default() };
-            seen.one_owner_of_a_grant(&grant(1, false), 5);
-            let former = seen.begin_sweep("u", 5, 1);
+            observer.check_single_owner(&grant(1, false), 5);
+            let former = observer.begin_sweep("u", 5, 1);
+
             sleep_ms(100).await;
-            seen.one_owner_of_a_grant(&grant(2, true), 9);
+            observer.check_single_owner(&grant(2, true), 9);
             sleep_ms(100).await;
-            let _former = Some(former).filter(|_| !lets_go);
-            drop(seen.begin_sweep("u", 9, 2));
+            let _still_running = if former_owner_stops {
+                drop(former);
+                None
+            } else {
+                Some(former)
+            };
+            drop(observer.begin_sweep("u", 9, 2));
         });
+
         checks.violation()
     }
 
     #[test]
-    fn a_new_owner_that_does_not_wait_for_the_former_is_seen() {
-        assert_eq!(moved(true), None);
-        assert!(moved(false).is_some_and(|what| what.contains("has not let go of it")));
+    fn sweep_before_the_former_owner_has_stopped_is_a_violation() {
+        assert_eq!(move_unit(true), None);
+        assert!(move_unit(false).is_some_and(|violation| violation.contains("has not let go of it")));
     }
 
-    /// Two nodes have these parts of a zone for so long; what is said against that.
-    fn shared(parts: [f64; 2], seconds: u64) -> Option<String> {
+    /// Lets two nodes report these shares of a zone for `seconds`, and returns the violation, if any.
+    fn share_rate(shares: [f64; 2], seconds: u64) -> Option<String> {
         let checks = Checks::default();
-        let seen = checks.clone();
+        let observer = checks.clone();
+
         block_on(1, async move {
             for _ in 0..2 * seconds {
-                seen.one_rate_a_zone("hq", 1, parts[0]);
-                seen.one_rate_a_zone("hq", 2, parts[1]);
+                observer.check_rate_shares("hq", 1, shares[0]);
+                observer.check_rate_shares("hq", 2, shares[1]);
                 sleep_ms(500).await;
             }
         });
+
         checks.violation()
     }
 
     #[test]
-    fn a_zone_that_gets_more_than_its_rate_is_seen() {
-        assert_eq!(shared([0.9, 0.1], 60), None);
-        assert_eq!(shared([0.9, 0.5], 8), None, "one of them may have stood still");
-        assert!(shared([0.9, 0.5], 20).is_some_and(|what| what.contains("1.40 times its rate")));
+    fn shares_above_the_zone_rate_for_over_ten_seconds_are_a_violation() {
+        assert_eq!(share_rate([0.9, 0.1], 60), None);
+        assert_eq!(share_rate([0.9, 0.5], 8), None, "one node may have been paused");
+        assert!(
+            share_rate([0.9, 0.5], 20).is_some_and(|violation| violation.contains("1.40 times its rate"))
+        );
     }
 
-    /// Two nodes of a zone of 100 packets a second have these parts and send so many each; what is said against that.
-    fn sent(parts: [f64; 2], packets: u32) -> Option<String> {
+    /// Lets two nodes with these shares each send `packets` a second in a zone whose rate is 100. Returns the
+    /// violation, if any.
+    fn send_packets(shares: [f64; 2], packets: u32) -> Option<String> {
         let checks = Checks::default();
-        let seen = checks.clone();
+        let observer = checks.clone();
+
         block_on(1, async move {
             for _ in 0..3 {
                 for _ in 0..packets {
-                    seen.budget_kept("hq", (1, parts[0]), 1, 100);
-                    seen.budget_kept("hq", (2, parts[1]), 1, 100);
+                    observer.check_packet_rate("hq", 1, shares[0], 1, 100);
+                    observer.check_packet_rate("hq", 2, shares[1], 1, 100);
                 }
                 sleep_ms(1_000).await;
             }
         });
+
         checks.violation()
     }
 
     #[test]
-    fn two_nodes_that_together_send_more_than_their_zone_may_are_seen() {
-        assert_eq!(sent([0.5, 0.5], 50), None);
-        assert!(sent([0.5, 0.5], 80).is_some_and(|what| what.contains("and 112 are the most")));
-        assert_eq!(sent([0.9, 0.9], 80), None, "one of them may have stood still");
+    fn two_nodes_that_together_exceed_the_zone_rate_are_a_violation() {
+        assert_eq!(send_packets([0.5, 0.5], 50), None);
+        assert!(
+            send_packets([0.5, 0.5], 80).is_some_and(|violation| violation.contains("and 112 are the most"))
+        );
+        assert_eq!(send_packets([0.9, 0.9], 80), None, "one node may have been paused");
     }
 }

@@ -1,7 +1,7 @@
-//! Scenario for shared storage that becomes slow at once.
+//! Scenario for shared storage, where all disks become slow at the same time.
 //!
-//! Readings must keep arriving under the same leader, claim and plan. A leader that dies meanwhile must be replaced, and the
-//! heartbeat must return once the disks are quick.
+//! Readings must keep arriving under the same leader, claim and plan. A leader that dies meanwhile must be replaced,
+//! and the heartbeat must speed up again once the disks are fast.
 
 use quire_coordinator::raft::timing::MAX_VOTE_BEAT_MS;
 use rand::SeedableRng as _;
@@ -12,25 +12,23 @@ use crate::runtime::sleep_ms;
 use crate::scenario::{apply_settings, bootstrap_cluster, eventually, join, leader};
 use crate::world::SimWorld;
 
-/// Runs the scenario with so many nodes, whose disks take `sync_ms`.
-///
-/// # Errors
-/// What did not hold.
+/// Runs the scenario on a cluster of `nodes` whose disks take `sync_ms` per sync. Returns the first expectation that
+/// failed.
 pub async fn run(world: SimWorld, nodes: usize, sync_ms: u64) -> Result<(), String> {
     bootstrap_cluster(&world).await;
     while world.in_use().len() < nodes {
         join(&world).await;
     }
-    apply_settings(&world, plan::settings(&mut SmallRng::seed_from_u64(world.plan.seed))).await;
+    apply_settings(&world, plan::settings(&mut SmallRng::seed_from_u64(world.params.seed))).await;
     sleep_ms(120_000).await;
 
     let first = leader(&world).ok_or("no leader")?;
     let state = || (first.raft_status().term, first.meta().claim_epoch, first.meta().plan_epoch);
     let before = state();
-    let mut claim = first.held.subscribe();
+    let mut claim = first.held_claim.subscribe();
     claim.mark_unchanged();
 
-    set_disks(&world, Some((sync_ms, sync_ms + 50)));
+    world.set_all_disks(Some(sync_ms..sync_ms + 50));
     await_readings(&world).await?;
     if state() != before || claim.has_changed().unwrap_or(true) {
         return Err(format!("term, claim and plan were {before:?}, and are {:?} or have lapsed", state()));
@@ -38,21 +36,15 @@ pub async fn run(world: SimWorld, nodes: usize, sync_ms: u64) -> Result<(), Stri
 
     if nodes > 1 {
         world.stop(first.setup.machine, false);
-        let successor = || world.nodes().into_iter().find(|node| node.held.borrow().is_some());
+        let successor = || world.nodes().into_iter().find(|node| node.held_claim.borrow().is_some());
         eventually(20 * sync_ms, successor).await.ok_or("no successor")?;
         await_readings(&world).await?;
     }
 
-    set_disks(&world, None);
-    let is_quick = || leader(&world).filter(|node| node.process.beat_ms() <= MAX_VOTE_BEAT_MS);
-    eventually(60_000, is_quick).await.ok_or("the heartbeat stays slow")?;
+    world.set_all_disks(None);
+    let leader_with_fast_beat = || leader(&world).filter(|node| node.process.beat_ms() <= MAX_VOTE_BEAT_MS);
+    eventually(60_000, leader_with_fast_beat).await.ok_or("the heartbeat stays slow")?;
     world.checks.violation().map_or(Ok(()), Err)
-}
-
-fn set_disks(world: &SimWorld, sync_ms: Option<(u64, u64)>) {
-    for machine in world.in_use() {
-        world.set_disk(machine, false, sync_ms);
-    }
 }
 
 /// Lets three minutes pass, in the last two of which readings must reach the Web Admin.

@@ -1,7 +1,8 @@
 //! Simulated collector; mirrors the node's `collector`.
 //!
 //! It follows the tables through the real change feed, runs the sweeps and reads that the real scheduler says
-//! are due for the node's own units, and spools the observations. The printers come from `world`.
+//! are due for the node's own units, and commits their spooled observations. The sweeps and reads themselves are in
+//! `collector_tasks`, and the printers come from `world`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -9,62 +10,54 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use ipnet::IpNet;
 use quire_coordinator::health::rate::{DemandMeter, WHOLE_RATE};
-use quire_coordinator::network::ip_set::unit_hosts;
-use quire_coordinator::planner::rate_share;
-use quire_coordinator::schedule::coverage::{self, Coverage};
 use quire_coordinator::schedule::scheduler::{OwnedDevice, OwnedUnit, Scheduler, Task, TaskLimits};
 use quire_coordinator::settings::Settings;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableReadExt as _};
 use quire_node::cluster::ChangeSet;
 use quire_node::sim::Handover;
-use quire_proto::convert;
 use quire_proto::id::{DeviceId, Epoch, Millis, UnitId};
 use quire_proto::store::command::Kind;
-use quire_proto::store::observation::What;
 use quire_proto::store::outcome::Result as Answer;
-use quire_proto::store::{
-    DeviceRow, Observation, Reach, Record, Releases, ReportReach, Silence, SweepMark, Trial, Tried, UnitRow,
-};
+use quire_proto::store::{DeviceRow, Reach, Record, Releases, ReportReach, UnitRow};
 use tokio::sync::mpsc;
 
+use super::collector_tasks::{Sweep, TaskContext, is_excluded};
 use super::raft::digest;
-use super::{NodeSetup, SimNode, instant, members};
-use crate::checks::SweepGuard;
+use super::{SimNode, instant, members};
 use crate::runtime::{
-    JoinHandle, chance, lock, monotonic, monotonic_ms, pick, sleep, sleep_ms, spawn, timeout, wall_clock_ms,
+    JoinHandle, lock, monotonic, monotonic_ms, sleep, sleep_ms, spawn, timeout, wall_clock_ms,
 };
-use crate::world::{printer, reading};
 
 const FOLLOW_INTERVAL_MS: u64 = 200;
-const IDLE_MS: u64 = 500;
-const BATCH: usize = 500;
+pub(super) const IDLE_MS: u64 = 500;
+const MAX_RECORD_OBSERVATIONS: usize = 500;
+/// How long to wait for more observations after the first, so that they share a record.
 const GATHER_MS: u64 = 50;
-const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
-const PAUSE_MS: u64 = 500;
-/// Users of the settings.
-const USERS: u32 = 2;
+pub(super) const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
+const SPOOL_POLL_MS: u64 = 500;
 
-/// Commits what the spool holds, oldest first.
-pub async fn report(node: Arc<SimNode>) {
+/// Commits the spooled observations, oldest first.
+pub async fn commit_spool(node: Arc<SimNode>) {
     loop {
         loop {
-            let observations = node.spool.page(BATCH);
+            let observations = node.spool.page(MAX_RECORD_OBSERVATIONS);
             if observations.is_empty() {
                 break;
             }
+
             let record = Record { node: node.setup.me, observations };
             match node.propose(Kind::Record(record), PROPOSE_TIMEOUT).await.map(|outcome| outcome.result) {
                 Ok(Some(Answer::RecordedThrough(through))) => {
                     node.spool.trim(through, node.setup.genuine.then_some(&node.checks));
                 }
-                Ok(other) => node.checks.violated(format!("a record has the answer {other:?}")),
+                Ok(other) => node.checks.report_violation(format!("a record has the answer {other:?}")),
                 Err(_) => break,
             }
         }
-        if timeout(Duration::from_millis(PAUSE_MS), node.news.notified()).await.is_ok() {
+
+        if timeout(Duration::from_millis(SPOOL_POLL_MS), node.spool_appended.notified()).await.is_ok() {
             sleep_ms(GATHER_MS).await;
         }
     }
@@ -72,29 +65,35 @@ pub async fn report(node: Arc<SimNode>) {
 
 /// Reports this node's distance to each segment.
 pub async fn report_reach(node: Arc<SimNode>) {
-    let mut reported = 0;
+    let mut reported_index = 0;
     loop {
         let (index, settings) = node.settings();
-        if index != reported && index > 0 {
-            let reaches = settings.discovery.segments.iter().map(|segment| {
-                let far = digest(&(node.setup.machine, segment.prefix.to_string())) % 8;
-                Reach {
-                    segment: segment.prefix.to_string(),
-                    hops: (far < 6).then_some((far % 3) as u32),
-                    reachable: far != 7,
-                    measured_at_ms: wall_clock_ms(),
-                    silent: far == 5,
-                    // Long ago: that devices are silent to some counts only after hours.
-                    turned_ms: 0,
-                    ..Reach::default()
-                }
-            });
-            let report = ReportReach { node: node.setup.me, reaches: reaches.collect() };
+        if index != reported_index && index > 0 {
+            let segments = settings.discovery.segments.iter();
+            let reaches =
+                segments.map(|segment| reach(node.setup.machine, &segment.prefix.to_string())).collect();
+            let report = ReportReach { node: node.setup.me, reaches };
             if node.propose(Kind::ReportReach(report), PROPOSE_TIMEOUT).await.is_ok() {
-                reported = index;
+                reported_index = index;
             }
         }
+
         sleep_ms(5_000).await;
+    }
+}
+
+/// The path from a machine to a segment. A hash of the two selects one of eight cases.
+fn reach(machine: usize, segment: &str) -> Reach {
+    let case = digest(&(machine, segment)) % 8;
+    Reach {
+        segment: segment.to_owned(),
+        hops: (case < 6).then_some((case % 3) as u32),
+        reachable: case != 7,
+        measured_at_ms: wall_clock_ms(),
+        silent: case == 5,
+        // Long ago, because the silence of devices towards some nodes counts only after hours.
+        turned_ms: 0,
+        ..Reach::default()
     }
 }
 
@@ -102,141 +101,211 @@ struct RunningTask {
     handle: JoinHandle<()>,
     task: Task,
     unit: Option<UnitId>,
+    /// The epoch of a sweep's grant; 0 for a read.
     epoch: u64,
+    /// The address of the printer that is read; `None` for a sweep.
     address: Option<IpAddr>,
+}
+
+/// What a task sends to the collector when it ends.
+struct TaskResult {
+    number: u64,
+    succeeded: bool,
 }
 
 struct Collector {
     node: Arc<SimNode>,
-    roster: Scheduler,
+    scheduler: Scheduler,
+    /// The units that this node may work on.
     units: BTreeMap<UnitId, UnitRow>,
     handover: Handover,
-    saying: Option<JoinHandle<()>>,
+    /// The task that proposes the latest releases.
+    release_proposal: Option<JoinHandle<()>>,
     settings: Arc<Settings>,
     settings_index: u64,
+    /// By task number.
     running: BTreeMap<u64, RunningTask>,
-    number: u64,
-    done: mpsc::Sender<(u64, bool)>,
+    last_task_number: u64,
+    result_sender: mpsc::Sender<TaskResult>,
 }
 
-/// What a sweep or read task needs.
-#[derive(Clone)]
-struct TaskContext {
-    node: Arc<SimNode>,
-    settings: Arc<Settings>,
-    settings_index: u64,
-}
-
-/// Collects while the process runs.
+/// Runs the collector until the process ends.
 pub async fn run(node: Arc<SimNode>) {
-    let settings = Arc::new(Settings::default());
-    let limits = TaskLimits { sweeps: 4, reads: 16 };
-    let roster = Scheduler::new(settings.discovery.schedule.clone(), settings.metering.every_ms, limits);
-    // As many as tasks may run at a time.
-    let (done, mut ended) = mpsc::channel(64);
+    // Has room for the results of all tasks that may run at once.
+    let (result_sender, mut results) = mpsc::channel(64);
     let mut changes = node.feed.subscribe();
-    let mut collector = Collector {
-        node,
-        roster,
-        units: BTreeMap::new(),
-        handover: Handover::default(),
-        saying: None,
-        settings,
-        settings_index: 0,
-        running: BTreeMap::new(),
-        number: 0,
-        done,
-    };
-    let (mut looked, mut meter) = (monotonic(), DemandMeter::default());
+    let mut collector = Collector::new(node, result_sender);
+    let mut followed_at = monotonic();
+    let mut meter = DemandMeter::default();
     collector.follow(&changes.take());
+
     loop {
         let overdue = collector.handover.overdue(instant(monotonic()));
         if overdue.iter().any(|id| !collector.units.contains_key(id)) {
             collector.follow(&changes.take());
         }
         collector.release_units();
-        let NodeSetup { me, zone, .. } = &collector.node.setup;
-        let part = collector.node.rate_share();
-        // Without settings it sends nothing, as while its first snapshot is on the way.
-        if collector.settings_index > 0 {
-            collector.node.checks.one_rate_a_zone(zone, *me, part);
-        }
+
+        let share = collector.node.rate_share();
+        collector.check_share(share);
         collector.start_due();
-        let packets = collector.node.packets_sent.load(Ordering::Relaxed);
-        let demand = meter.measure(packets, part, collector.settings.discovery.rate, monotonic_ms());
-        let sweeps = collector.running.values().any(|running| matches!(running.task, Task::Sweep { .. }));
-        lock(&collector.node.health).set_rate_demand(if sweeps { WHOLE_RATE } else { demand });
-        let now = wall_clock_ms();
-        let due = collector.roster.poll_timeout().map(|at| at.0.saturating_sub(now));
-        let pause = due.filter(|_| !collector.is_idle()).unwrap_or(IDLE_MS).clamp(5, IDLE_MS);
+        collector.publish_demand(&mut meter, share);
+
+        let pause_ms = collector.pause_ms();
         tokio::select! {
             biased;
-            Some((number, fine)) = ended.recv() => collector.end(number, fine),
+            Some(result) = results.recv() => collector.finish_task(result),
             () = async {
                 changes.changed().await;
-                sleep((looked + Duration::from_millis(FOLLOW_INTERVAL_MS)).saturating_sub(monotonic())).await;
+                let next_follow = followed_at + Duration::from_millis(FOLLOW_INTERVAL_MS);
+                sleep(next_follow.saturating_sub(monotonic())).await;
             } => {
-                looked = monotonic();
+                followed_at = monotonic();
                 collector.follow(&changes.take());
             }
-            () = sleep_ms(pause) => {}
+            () = sleep_ms(pause_ms) => {}
         }
     }
 }
 
 impl Collector {
-    fn follow(&mut self, seen: &ChangeSet) {
+    fn new(node: Arc<SimNode>, result_sender: mpsc::Sender<TaskResult>) -> Collector {
+        let settings = Arc::new(Settings::default());
+        let limits = TaskLimits { sweeps: 4, reads: 16 };
+        let scheduler =
+            Scheduler::new(settings.discovery.schedule.clone(), settings.metering.every_ms, limits);
+
+        Collector {
+            node,
+            scheduler,
+            units: BTreeMap::new(),
+            handover: Handover::default(),
+            release_proposal: None,
+            settings,
+            settings_index: 0,
+            running: BTreeMap::new(),
+            last_task_number: 0,
+            result_sender,
+        }
+    }
+
+    /// Reports this node's share of the rate to the checks. A node without settings sends nothing, so its share
+    /// does not count. That is the case until its first snapshot arrives, for example.
+    fn check_share(&self, share: f64) {
+        if self.settings_index > 0 {
+            self.node.checks.check_rate_shares(&self.node.setup.zone, self.node.setup.me, share);
+        }
+    }
+
+    /// Tells the health task how much of the zone's rate this node needs. A sweep needs all of it.
+    fn publish_demand(&self, meter: &mut DemandMeter, share: f64) {
+        let packets = self.node.packets_sent.load(Ordering::Relaxed);
+        let demand = meter.measure(packets, share, self.settings.discovery.rate, monotonic_ms());
+        let is_sweeping = self.running.values().any(|running| matches!(running.task, Task::Sweep { .. }));
+        lock(&self.node.health).set_rate_demand(if is_sweeping { WHOLE_RATE } else { demand });
+    }
+
+    /// How long to sleep before looking for due tasks again.
+    fn pause_ms(&self) -> u64 {
+        match self.scheduler.poll_timeout() {
+            Some(due_at) if !self.is_idle() => due_at.0.saturating_sub(wall_clock_ms()).clamp(5, IDLE_MS),
+            _ => IDLE_MS,
+        }
+    }
+
+    /// Updates the scheduler from the changed tables.
+    fn follow(&mut self, changes: &ChangeSet) {
         self.node.update_rate_share();
-        let (changed, moved) = (self.follow_settings(), self.follow_units(seen));
-        if changed || moved {
+        let settings_changed = self.follow_settings();
+        let units_changed = self.follow_units(changes);
+        if settings_changed || units_changed {
             return self.follow_all_devices();
         }
+
         let disk = self.node.setup.disk.clone();
-        for (_, key) in seen.rows.iter().filter(|(table, _)| *table == Table::Devices) {
-            match disk.inspect(|image| image.tables.row::<DeviceRow>(Table::Devices, key)).unwrap_or_default()
-            {
+        for (_, key) in changes.rows.iter().filter(|(table, _)| *table == Table::Devices) {
+            let row = disk.inspect(|image| image.tables.row::<DeviceRow>(Table::Devices, key));
+            match row.unwrap_or_default() {
                 Some(row) => self.follow_device(&row),
-                None => self.roster.remove_device(&DeviceId::from(String::from_utf8_lossy(key).into_owned())),
+                None => {
+                    self.scheduler.remove_device(&DeviceId::from(String::from_utf8_lossy(key).into_owned()))
+                }
             }
         }
     }
 
-    /// True when they have changed.
+    /// Applies the settings in force, and returns whether they have changed.
     fn follow_settings(&mut self) -> bool {
         let (index, settings) = self.node.settings();
         if index == self.settings_index {
             return false;
         }
-        self.roster.set_settings(settings.discovery.schedule.clone(), settings.metering.every_ms);
-        (self.settings, self.settings_index) = (settings, index);
+
+        self.scheduler.set_settings(settings.discovery.schedule.clone(), settings.metering.every_ms);
+        self.settings = settings;
+        self.settings_index = index;
+
         let exclude = self.settings.discovery.exclude.clone();
         lock(&self.node.exclude).clone_from(&exclude);
-        self.stop(|running| {
+        self.stop_tasks(|running| {
             matches!(running.task, Task::Sweep { .. })
                 || running.address.is_some_and(|ip| exclude.iter().any(|prefix| prefix.contains(&ip)))
         });
         true
     }
 
-    /// True when this node has other units than before.
-    fn follow_units(&mut self, seen: &ChangeSet) -> bool {
+    /// Updates this node's units, and returns whether the set of them may have changed.
+    fn follow_units(&mut self, changes: &ChangeSet) -> bool {
         let before: Vec<UnitId> = self.units.keys().cloned().collect();
-        let (me, now) = (self.node.setup.me, instant(monotonic()));
-        let disk = self.node.setup.disk.clone();
-        if seen.everything {
-            self.units.clear();
-            self.handover.clear_outgoing();
-            for row in disk.inspect(|image| rows::units(&image.tables)).unwrap_or_default() {
-                let id = row.unit.parse().ok();
-                if let Some(id) = id.filter(|id| self.handover.is_ours(me, id, &row, now)) {
-                    self.units.insert(id, row);
-                }
+        if changes.everything {
+            self.reload_all_units();
+        }
+        self.reload_changed_units(changes);
+
+        let owned: Vec<OwnedUnit> = self.units.iter().map(|(id, row)| OwnedUnit::of(id, row)).collect();
+        self.scheduler.set_units(&owned);
+        let changed = changes.everything || !self.units.keys().eq(&before);
+        if changed {
+            self.scheduler.forget_foreign();
+        }
+
+        // A sweep ends with the grant under which it began.
+        let epochs: BTreeMap<UnitId, u64> =
+            self.units.iter().map(|(id, row)| (id.clone(), row.epoch)).collect();
+        self.stop_tasks(|running| match &running.task {
+            Task::Sweep { unit, .. } => epochs.get(unit) != Some(&running.epoch),
+            Task::Read { .. } => false,
+        });
+        changed
+    }
+
+    fn reload_all_units(&mut self) {
+        self.units.clear();
+        self.handover.clear_outgoing();
+
+        let me = self.node.setup.me;
+        let now = instant(monotonic());
+        let unit_rows = self.node.setup.disk.inspect(|image| rows::units(&image.tables)).unwrap_or_default();
+        for row in unit_rows {
+            if let Ok(id) = row.unit.parse::<UnitId>()
+                && self.handover.is_ours(me, &id, &row, now)
+            {
+                self.units.insert(id, row);
             }
         }
-        let touched = seen.rows.iter().filter(|(table, _)| *table == Table::Units);
-        let named = touched.filter_map(|(_, key)| String::from_utf8_lossy(key).parse::<UnitId>().ok());
-        for id in named.chain(self.handover.overdue(now)) {
-            let row = disk.inspect(|image| rows::unit(&image.tables, &id)).unwrap_or_default();
+    }
+
+    /// Reloads the units whose rows have changed, and those whose handover is overdue.
+    fn reload_changed_units(&mut self, changes: &ChangeSet) {
+        let me = self.node.setup.me;
+        let now = instant(monotonic());
+        let changed_rows = changes.rows.iter().filter(|(table, _)| *table == Table::Units);
+        let changed_ids =
+            changed_rows.filter_map(|(_, key)| String::from_utf8_lossy(key).parse::<UnitId>().ok());
+
+        for id in changed_ids.chain(self.handover.overdue(now)) {
+            let row =
+                self.node.setup.disk.inspect(|image| rows::unit(&image.tables, &id)).unwrap_or_default();
             if row.is_none() {
                 self.handover.forget(&id);
             }
@@ -245,19 +314,6 @@ impl Collector {
                 None => drop(self.units.remove(&id)),
             }
         }
-        let own: Vec<OwnedUnit> = self.units.iter().map(|(id, row)| OwnedUnit::of(id, row)).collect();
-        self.roster.set_units(&own);
-        let moved = seen.everything || !self.units.keys().eq(&before);
-        if moved {
-            self.roster.forget_foreign();
-        }
-        let epochs: BTreeMap<UnitId, u64> =
-            self.units.iter().map(|(id, row)| (id.clone(), row.epoch)).collect();
-        self.stop(|running| match &running.task {
-            Task::Sweep { unit, .. } => epochs.get(unit) != Some(&running.epoch),
-            Task::Read { .. } => false,
-        });
-        moved
     }
 
     fn follow_all_devices(&mut self) {
@@ -272,26 +328,34 @@ impl Collector {
                 });
             }
         });
-        let there: BTreeSet<String> = devices.iter().map(|row| row.id.clone()).collect();
+
+        let ids: BTreeSet<String> = devices.iter().map(|row| row.id.clone()).collect();
         devices.iter().for_each(|row| self.follow_device(row));
-        self.roster.retain_devices(|id| there.contains(id.as_str()));
+        self.scheduler.retain_devices(|id| ids.contains(id.as_str()));
     }
 
     fn follow_device(&mut self, row: &DeviceRow) {
         let unit = row.unit.parse::<UnitId>().ok().filter(|unit| self.units.contains_key(unit));
-        match unit.filter(|_| !excluded(&self.settings, &row.address)) {
-            Some(unit) => self.roster.set_device(&OwnedDevice::of(row, unit), Millis(wall_clock_ms())),
-            None => self.roster.remove_device(&DeviceId::from(row.id.clone())),
+        match unit {
+            Some(unit) if !is_excluded(&self.settings, &row.address) => {
+                self.scheduler.set_device(&OwnedDevice::of(row, unit), Millis(wall_clock_ms()));
+            }
+            _ => self.scheduler.remove_device(&DeviceId::from(row.id.clone())),
         }
     }
 
-    fn stop(&mut self, which: impl Fn(&RunningTask) -> bool) {
-        let numbers: Vec<u64> =
-            self.running.iter().filter(|(_, running)| which(running)).map(|(number, _)| *number).collect();
+    fn stop_tasks(&mut self, must_stop: impl Fn(&RunningTask) -> bool) {
+        let numbers: Vec<u64> = self
+            .running
+            .iter()
+            .filter(|(_, running)| must_stop(running))
+            .map(|(number, _)| *number)
+            .collect();
+
         for number in numbers {
             if let Some(running) = self.running.remove(&number) {
                 running.handle.abort();
-                self.roster.handle_stopped(&running.task);
+                self.scheduler.handle_stopped(&running.task);
             }
         }
     }
@@ -299,24 +363,27 @@ impl Collector {
     /// Releases the units that moved to another node, and commits the release.
     fn release_units(&mut self) {
         let running = &self.running;
-        let runs = |id: &UnitId| running.values().any(|running| running.unit.as_ref() == Some(id));
-        let releases = self.handover.releases(runs, instant(monotonic()));
-        if releases.is_empty() || self.saying.as_ref().is_some_and(|saying| !saying.is_finished()) {
+        let has_tasks = |id: &UnitId| running.values().any(|running| running.unit.as_ref() == Some(id));
+        let releases = self.handover.releases(has_tasks, instant(monotonic()));
+        let is_proposing = self.release_proposal.as_ref().is_some_and(|task| !task.is_finished());
+        if releases.is_empty() || is_proposing {
             return;
         }
+
         let node = Arc::clone(&self.node);
-        self.saying = Some(spawn(async move {
+        self.release_proposal = Some(spawn(async move {
             if node.propose(Kind::Release(Releases { releases }), PROPOSE_TIMEOUT).await.is_ok() {
                 node.checks.count("units let go of");
             }
         }));
     }
 
-    fn end(&mut self, number: u64, fine: bool) {
-        let Some(running) = self.running.remove(&number) else { return };
-        match fine {
-            true => self.roster.handle_done(&running.task, Millis(wall_clock_ms())),
-            false => self.roster.handle_failed(&running.task, Millis(wall_clock_ms())),
+    fn finish_task(&mut self, result: TaskResult) {
+        let Some(running) = self.running.remove(&result.number) else { return };
+        if result.succeeded {
+            self.scheduler.handle_done(&running.task, Millis(wall_clock_ms()));
+        } else {
+            self.scheduler.handle_failed(&running.task, Millis(wall_clock_ms()));
         }
     }
 
@@ -325,257 +392,96 @@ impl Collector {
     }
 
     fn start_due(&mut self) {
-        self.roster.set_sweeping(self.node.raft_status().quorum);
+        self.scheduler.set_sweeping(self.node.raft_status().quorum);
         if self.is_idle() {
             return;
         }
-        while let Some(task) = self.roster.poll(Millis(wall_clock_ms())) {
-            let tools = TaskContext {
-                node: Arc::clone(&self.node),
-                settings: Arc::clone(&self.settings),
-                settings_index: self.settings_index,
-            };
-            self.number += 1;
-            let (number, done) = (self.number, self.done.clone());
-            let (mut epoch, mut address) = (0, None);
-            let of: Option<UnitId>;
-            let handle = match &task {
-                Task::Sweep { unit, epoch: under, started_at } => {
+
+        while let Some(task) = self.scheduler.poll(Millis(wall_clock_ms())) {
+            self.last_task_number += 1;
+            let number = self.last_task_number;
+
+            let running = match &task {
+                Task::Sweep { unit, epoch, started_at } => {
                     let Some(row) = self.units.get(unit).cloned() else {
-                        self.roster.handle_failed(&task, Millis(wall_clock_ms()));
+                        self.scheduler.handle_failed(&task, Millis(wall_clock_ms()));
                         continue;
                     };
-                    epoch = under.0;
-                    of = Some(unit.clone());
-                    self.node.checks.count("sweeps begun");
-                    let sweep = Sweep::new(tools, row, *under, *started_at);
-                    spawn(async move {
-                        let fine = sweep.run().await;
-                        let _ = done.send((number, fine)).await;
-                    })
+
+                    let unit = Some(unit.clone());
+                    let epoch = *epoch;
+                    let handle = self.spawn_sweep(number, row, epoch, *started_at);
+                    RunningTask { handle, task, unit, epoch: epoch.0, address: None }
                 }
                 Task::Read { device } => {
-                    let row = self.node.setup.disk.inspect(|image| rows::device(&image.tables, device));
-                    let Some(row) =
-                        row.unwrap_or_default().filter(|row| !excluded(&self.settings, &row.address))
-                    else {
-                        self.roster.handle_done(&task, Millis(wall_clock_ms()));
+                    let Some(row) = self.readable_device(device) else {
+                        self.scheduler.handle_done(&task, Millis(wall_clock_ms()));
                         continue;
                     };
-                    of = row.unit.parse().ok();
-                    let under =
-                        Epoch(of.as_ref().and_then(|unit| self.units.get(unit)).map_or(0, |unit| unit.epoch));
-                    address = row.address.parse().ok().map(|at: SocketAddr| at.ip());
-                    spawn(async move {
-                        tools.read_known(&row, under).await;
-                        let _ = done.send((number, true)).await;
-                    })
+
+                    let unit = row.unit.parse::<UnitId>().ok();
+                    let address = row.address.parse::<SocketAddr>().ok().map(|address| address.ip());
+                    let handle = self.spawn_read(number, row, unit.as_ref());
+                    RunningTask { handle, task, unit, epoch: 0, address }
                 }
             };
-            self.running.insert(number, RunningTask { handle, task, unit: of, epoch, address });
-        }
-    }
-}
-
-fn excluded(settings: &Settings, address: &str) -> bool {
-    let Ok(at) = address.parse::<SocketAddr>() else { return true };
-    settings.discovery.exclude.iter().any(|prefix| prefix.contains(&at.ip()))
-}
-
-impl TaskContext {
-    /// Waits for its turn and sends; false where the address is excluded by now.
-    async fn send(&self, at: SocketAddr, packets: u32) -> bool {
-        self.node.await_send_slot(packets).await;
-        // The engine refuses at the moment of sending, whatever was begun.
-        if lock(&self.node.exclude).iter().any(|prefix| prefix.contains(&at.ip())) {
-            return false;
-        }
-        let (_, known) = self.node.settings();
-        let old = self.node.settings_age() > Duration::from_secs(1);
-        let forbidden = old && excluded(&known, &at.to_string());
-        self.node.checks.no_packet_to_the_excluded(self.node.setup.me, &at.to_string(), forbidden);
-        let NodeSetup { me, zone, genuine: rightful, .. } = &self.node.setup;
-        // A copy of a machine has a part that is the other's, until it is shut out.
-        if *rightful {
-            self.node.checks.budget_kept(zone, (*me, self.node.rate_share()), packets, known.discovery.rate);
-        }
-        sleep_ms(pick(2..30)).await;
-        true
-    }
-
-    fn observation(&self, unit: &str, epoch: Epoch, at: Option<SocketAddr>, what: What) -> Observation {
-        Observation {
-            unit: unit.to_owned(),
-            epoch: epoch.0,
-            address: at.map(|at| at.to_string()).unwrap_or_default(),
-            at_ms: wall_clock_ms(),
-            what: Some(what),
-            ..Observation::default()
+            self.running.insert(number, running);
         }
     }
 
-    fn report(&self, observation: Observation) {
-        match self.node.spool.append(observation) {
-            true => self.node.news.notify_one(),
-            false => self.node.checks.count("observations lost to a full disk"),
+    /// The row of a device, unless it is gone or its address is excluded.
+    fn readable_device(&self, id: &DeviceId) -> Option<DeviceRow> {
+        let row = self.node.setup.disk.inspect(|image| rows::device(&image.tables, id));
+        row.unwrap_or_default().filter(|row| !is_excluded(&self.settings, &row.address))
+    }
+
+    fn task_context(&self) -> TaskContext {
+        TaskContext {
+            node: Arc::clone(&self.node),
+            settings: Arc::clone(&self.settings),
+            settings_index: self.settings_index,
         }
     }
 
-    /// Reads a printer; false when it stays silent.
-    async fn read(&self, unit: &str, epoch: Epoch, at: SocketAddr, credential: u32) -> bool {
-        let Some(found) = printer(at.ip()) else { return false };
-        if !self.send(at, 3).await || chance(20) {
-            return false;
-        }
-        let what = What::Reading(convert::encode(&reading(&found)));
-        let observation = self.observation(unit, epoch, Some(at), what);
-        self.report(Observation { credential, ..observation });
-        self.node.checks.count("readings made");
-        true
+    fn spawn_sweep(&self, number: u64, row: UnitRow, epoch: Epoch, started_at: Millis) -> JoinHandle<()> {
+        self.node.checks.count("sweeps begun");
+        let sweep = Sweep::new(self.task_context(), row, epoch, started_at);
+        let result_sender = self.result_sender.clone();
+
+        spawn(async move {
+            let succeeded = sweep.run().await;
+            let _ = result_sender.send(TaskResult { number, succeeded }).await;
+        })
     }
 
-    async fn read_known(&self, row: &DeviceRow, epoch: Epoch) {
-        let Ok(at) = row.address.parse::<SocketAddr>() else { return };
-        if !self.read(&row.unit, epoch, at, row.credential).await {
-            let silence = What::Silence(Silence { device: row.id.clone() });
-            self.report(self.observation(&row.unit, epoch, Some(at), silence));
-        }
-    }
-}
+    fn spawn_read(&self, number: u64, device: DeviceRow, unit: Option<&UnitId>) -> JoinHandle<()> {
+        let epoch = Epoch(unit.and_then(|id| self.units.get(id)).map_or(0, |row| row.epoch));
+        let context = self.task_context();
+        let result_sender = self.result_sender.clone();
 
-struct Sweep {
-    tools: TaskContext,
-    row: UnitRow,
-    prefix: IpNet,
-    epoch: Epoch,
-    coverage: Coverage,
-    mark: SweepMark,
-    /// Known to the checks while it lasts.
-    _sweeping: SweepGuard,
-}
-
-impl Sweep {
-    fn new(tools: TaskContext, row: UnitRow, epoch: Epoch, started_at: Millis) -> Sweep {
-        let prefix = row.prefix.parse().unwrap_or_default();
-        let before = row.sweep.clone().unwrap_or_default();
-        let coverage = Coverage::resume(prefix, &before, started_at.0, tools.settings_index);
-        let mark = SweepMark {
-            started_at_ms: started_at.0,
-            settings_index: tools.settings_index,
-            ..SweepMark::default()
-        };
-        let _sweeping = tools.node.checks.begin_sweep(&row.unit, epoch.0, tools.node.setup.me);
-        let (me, unit) = (tools.node.setup.me, &row.unit);
-        tools.node.checks.log(|| {
-            format!(
-                "node {me} sweeps {unit} as of {}; asked at {}, {before:?}",
-                started_at.0, row.asked_at_ms
-            )
-        });
-        Sweep { tools, row, prefix, epoch, coverage, mark, _sweeping }
-    }
-
-    fn report_progress(&mut self) {
-        self.mark.covered = self.coverage.take_mark().into();
-        let what = What::Sweep(self.mark.clone());
-        self.tools.report(self.tools.observation(&self.row.unit, self.epoch, None, what));
-    }
-
-    async fn run(mut self) -> bool {
-        let port = self.tools.settings.discovery.port;
-        let hosts: Vec<SocketAddr> =
-            unit_hosts(self.prefix, &self.row.segment).map(|ip| SocketAddr::new(ip, port)).collect();
-        self.mark.total = hosts.len() as u32;
-        self.report_progress();
-        for (n, host) in hosts.iter().enumerate() {
-            if self.coverage.is_covered(host.ip()) || excluded(&self.tools.settings, &host.to_string()) {
-                continue;
-            }
-            if !self.visit(*host).await {
-                return false;
-            }
-            self.coverage.cover(host.ip());
-            // More often than the node does, so that short runs see many marks.
-            if n % 4 == 3 {
-                self.report_progress();
-            }
-        }
-        self.mark.finished = true;
-        self.report_progress();
-        self.tools.node.checks.count("sweeps finished");
-        true
-    }
-
-    /// False when the sweep cannot go on.
-    async fn visit(&mut self, host: SocketAddr) -> bool {
-        if !self.tools.send(host, 1).await {
-            return true;
-        }
-        let Some(found) = printer(host.ip()) else { return true };
-        let Some(user) = found.user else {
-            self.tools.read(&self.row.unit, self.epoch, host, 1).await;
-            return true;
-        };
-        let Some(place) = self.coverage.offset_of(host.ip()) else { return true };
-        let (started, under) = (self.mark.started_at_ms, self.tools.settings_index);
-        let mut number = coverage::users_tried(&self.row, started, under, place);
-        while number < USERS {
-            let trial = Trial {
-                node: self.tools.node.setup.me,
-                unit: self.row.unit.clone(),
-                epoch: self.epoch.0,
-                started_at_ms: started,
-                settings_index: under,
-                tried: vec![Tried { address: place, users: number + 1 }],
-            };
-            if self.tools.node.propose(Kind::Trial(trial), PROPOSE_TIMEOUT).await.is_err() {
-                return false;
-            }
-            let node = self.tools.node.setup.me;
-            self.tools.node.checks.one_trial_a_sweep(&host.to_string(), (started, under), number, node);
-            if !self.tools.send(host, 1).await {
-                return true;
-            }
-            if number == user {
-                self.tools.read(&self.row.unit, self.epoch, host, user + 2).await;
-                return true;
-            }
-            number += 1;
-        }
-        true
+        spawn(async move {
+            context.read_known(&device, epoch).await;
+            let _ = result_sender.send(TaskResult { number, succeeded: true }).await;
+        })
     }
 }
 
 impl SimNode {
     fn update_rate_share(&self) {
-        let (who, times) =
-            ((self.setup.me, self.setup.zone.as_str()), (monotonic_ms(), Millis(wall_clock_ms())));
-        let meta = self.setup.disk.inspect(|image| rows::meta(&image.tables)).unwrap_or_default();
-        lock(&self.share).handle_tables(&members(&self.setup.disk), &meta, who, times);
+        let me = self.setup.me;
+        let zone = self.setup.zone.as_str();
+        let now = monotonic_ms();
+        let wall_now = Millis(wall_clock_ms());
+        let meta = self.meta();
+        lock(&self.share).handle_tables(&members(&self.setup.disk), &meta, (me, zone), (now, wall_now));
     }
 
     /// This node's share of the zone's packet rate.
-    fn rate_share(&self) -> f64 {
+    pub(super) fn rate_share(&self) -> f64 {
         let mut share = lock(&self.share);
         if let Some(at) = lock(&self.health).steady_at() {
             share.handle_steady(at);
         }
         share.fraction(monotonic_ms())
-    }
-
-    /// Waits until this node's share of the rate allows it to send `packets`.
-    async fn await_send_slot(&self, packets: u32) {
-        let mut last = self.last_turn.lock().await;
-        loop {
-            let interval = rate_share::packet_interval(self.settings().1.discovery.rate, self.rate_share());
-            let wait = (last.0 + interval * last.1).saturating_sub(monotonic());
-            if wait.is_zero() {
-                *last = (monotonic(), packets);
-                self.packets_sent.fetch_add(packets.into(), Ordering::Relaxed);
-                return;
-            }
-            // The part may be another one meanwhile.
-            sleep(wait.min(Duration::from_millis(IDLE_MS))).await;
-        }
     }
 }

@@ -17,83 +17,85 @@ use crate::runtime::{lock, monotonic, sleep_ms};
 
 /// The compaction state of one process; clones share it.
 #[derive(Clone)]
-pub struct SimCompaction(Arc<Mutex<CompactionState>>, Checks);
+pub struct SimCompaction {
+    state: Arc<Mutex<CompactionState>>,
+    checks: Checks,
+}
 
 struct CompactionState {
     retention: LogRetention,
-    shelf: SnapshotTransfers<Snapshot>,
-    /// Under which vote each follower got its last snapshot.
-    got: BTreeMap<u64, SimVote>,
+    transfers: SnapshotTransfers<Snapshot>,
+    /// The leader's vote under which each follower got its last snapshot.
+    delivered_under: BTreeMap<u64, SimVote>,
 }
 
-/// The last entry in a snapshot, which also tells it from others.
-pub fn last_of(snapshot: &Snapshot) -> u64 {
+/// The index of the last entry in a snapshot, which also identifies the snapshot.
+pub fn last_index(snapshot: &Snapshot) -> u64 {
     snapshot.meta.last_log_id.map_or(0, |last| last.index)
 }
 
 impl SimCompaction {
-    /// Nothing was appended yet.
     #[must_use]
-    pub fn new(plan: &RunParams, checks: Checks) -> SimCompaction {
-        let retention = LogRetention::new(plan.snapshot_entries, plan.kept_bytes);
-        SimCompaction(
-            Arc::new(Mutex::new(CompactionState {
-                retention,
-                shelf: SnapshotTransfers::default(),
-                got: BTreeMap::new(),
-            })),
-            checks,
-        )
+    pub fn new(params: &RunParams, checks: Checks) -> SimCompaction {
+        let state = CompactionState {
+            retention: LogRetention::new(params.snapshot_entries, params.kept_bytes),
+            transfers: SnapshotTransfers::default(),
+            delivered_under: BTreeMap::new(),
+        };
+        SimCompaction { state: Arc::new(Mutex::new(state)), checks }
     }
 
-    fn with<T>(&self, act: impl FnOnce(&mut CompactionState, Millis) -> T) -> T {
-        let (mut kept, now) = (lock(&self.0), Millis(monotonic().as_millis() as u64));
-        kept.shelf.handle_timeout(now);
-        act(&mut kept, now)
+    /// Expires the transfers that have timed out, then calls `act` with the state and the time.
+    fn with_state<T>(&self, act: impl FnOnce(&mut CompactionState, Millis) -> T) -> T {
+        let mut state = lock(&self.state);
+        let now = Millis(monotonic().as_millis() as u64);
+        state.transfers.handle_timeout(now);
+        act(&mut state, now)
     }
 
-    /// Entries through `index` were appended.
-    pub fn appended(&self, index: u64, bytes: u64) {
-        self.with(|kept, _| kept.retention.appended(index, bytes));
+    /// Records the size of the entry at `index`.
+    pub fn record_append(&self, index: u64, bytes: u64) {
+        self.with_state(|state, _| state.retention.appended(index, bytes));
     }
 
-    /// The snapshot whose sending is not done, else a `new` one.
-    pub fn take(&self, new: impl FnOnce() -> Snapshot) -> Snapshot {
-        self.with(|kept, now| {
-            kept.shelf.held().cloned().unwrap_or_else(|| {
-                let snapshot = new();
-                kept.shelf.hold(snapshot.clone(), last_of(&snapshot), now);
+    /// Returns the snapshot that is still being sent, or else builds one and holds it for sending.
+    pub fn held_or_build(&self, build: impl FnOnce() -> Snapshot) -> Snapshot {
+        self.with_state(|state, now| {
+            state.transfers.held().cloned().unwrap_or_else(|| {
+                let snapshot = build();
+                state.transfers.hold(snapshot.clone(), last_index(&snapshot), now);
                 snapshot
             })
         })
     }
 
-    /// The snapshot through `last` is about to be sent to `node`.
-    pub fn sends(&self, node: u64, vote: SimVote, last: u64) {
-        let again = self.with(|kept, now| {
-            kept.shelf.add_reader(node, |held| last_of(held) == last);
-            kept.shelf.handle_progress(|held| last_of(held) == last, now);
-            kept.shelf.waits_for(node) && kept.got.get(&node) == Some(&vote)
+    /// Records that the snapshot through `last` is about to be sent to `node`.
+    pub fn begin_transfer(&self, node: u64, vote: SimVote, last: u64) {
+        let is_repeated = self.with_state(|state, now| {
+            state.transfers.add_reader(node, |held| last_index(held) == last);
+            state.transfers.handle_progress(|held| last_index(held) == last, now);
+            state.transfers.waits_for(node) && state.delivered_under.get(&node) == Some(&vote)
         });
-        self.1.one_snapshot_is_enough(node, again);
+        self.checks.check_snapshot_not_repeated(node, is_repeated);
     }
 
-    /// It has arrived.
-    pub fn arrived(&self, node: u64, vote: SimVote, last: u64) {
-        self.with(|kept, now| {
-            kept.got.insert(node, vote);
-            kept.shelf.handle_delivered(node, |held| last_of(held) == last, last, now);
+    /// Records that the snapshot through `last` has arrived at `node`.
+    pub fn finish_transfer(&self, node: u64, vote: SimVote, last: u64) {
+        self.with_state(|state, now| {
+            state.delivered_under.insert(node, vote);
+            state.transfers.handle_delivered(node, |held| last_index(held) == last, last, now);
         });
     }
 
-    /// `node` has the log through entry `last`, of which so much was `committed` when that was sent.
-    pub fn acknowledged(&self, node: u64, last: u64, committed: u64) {
-        self.with(|kept, now| kept.shelf.handle_ack(node, last, committed, now));
+    /// Records that `node` has the log through `last`. `committed` is the commit index of the request that it
+    /// acknowledged.
+    pub fn record_ack(&self, node: u64, last: u64, committed: u64) {
+        self.with_state(|state, now| state.transfers.handle_ack(node, last, committed, now));
     }
 
-    /// This process has taken in a snapshot through `last`.
-    pub fn installed(&self, last: u64) {
-        self.with(|kept, _| kept.shelf.abandon_before(last));
+    /// Records that this process has installed a snapshot through `last`.
+    pub fn record_install(&self, last: u64) {
+        self.with_state(|state, _| state.transfers.abandon_before(last));
     }
 
     /// Purges the log until the process ends.
@@ -105,19 +107,21 @@ impl SimCompaction {
                 changed = snapshots.changed() => if changed.is_err() { return },
                 () = sleep_ms(RETENTION_POLL_MS) => {}
             }
-            let covered = snapshots.get().map_or(0, |last| last.index);
-            let (trim, needed) = self
-                .with(|kept, _| (kept.retention.poll(&mut kept.shelf, covered), kept.shelf.needed_after()));
+
+            let snapshot_index = snapshots.get().map_or(0, |last| last.index);
+            let (trim, needed_after) = self.with_state(|state, _| {
+                let trim = state.retention.poll(&mut state.transfers, snapshot_index);
+                (trim, state.transfers.needed_after())
+            });
+
             if trim.snapshot {
-                self.1.count("logs too large");
+                self.checks.count("logs too large");
                 let _ = raft.trigger().snapshot().await;
             }
             if let Some(through) = trim.through {
-                self.1.count(if Some(through) == needed {
-                    "logs kept for a snapshot"
-                } else {
-                    "logs purged"
-                });
+                let event =
+                    if Some(through) == needed_after { "logs kept for a snapshot" } else { "logs purged" };
+                self.checks.count(event);
                 let _ = raft.trigger().purge_log(through).await;
             }
         }

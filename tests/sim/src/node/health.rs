@@ -26,34 +26,47 @@ impl SimNode {
         (*self.admission.borrow() == AdmissionState::Open).then(|| self.health().own_report(self.now()))
     }
 
-    fn take_report(&self, from: u64, report: Option<HealthReport>) {
+    fn store_report(&self, from: u64, report: Option<HealthReport>) {
         if let Some(report) = report {
             self.health().handle_report(NodeId(from), report, self.now());
         }
     }
 
+    /// Records that a peer's process is gone, and returns whether that is new.
+    pub(super) fn insert_gone(&self, node: u64) -> bool {
+        self.gone.send_if_modified(|gone| {
+            let is_new = !gone.contains_key(&node);
+            if is_new {
+                gone.insert(node, monotonic());
+            }
+            is_new
+        })
+    }
+
+    /// Records that a peer no longer counts as gone, and returns whether it did.
+    pub(super) fn remove_gone(&self, node: u64) -> bool {
+        self.gone.send_if_modified(|gone| gone.remove(&node).is_some())
+    }
+
     pub(super) fn answer_probe(&self, from: u64, report: Option<HealthReport>) -> SimReply {
-        self.take_report(from, report);
+        self.store_report(from, report);
         SimReply::Probe(self.report_if_admitted())
     }
 
+    /// Drops the observations up to `through`, which are committed, and returns the next ones as a command.
     pub(super) fn next_results(&self, through: u64) -> SimReply {
         self.spool.trim(through, self.setup.genuine.then_some(&self.checks));
         let observations = self.spool.page(MAX_PULLED_OBSERVATIONS);
         if observations.is_empty() {
             return SimReply::Done;
         }
-        SimReply::Results(propose::encode(
-            Kind::Record(Record { node: self.setup.me, observations }),
-            "",
-            wall_clock_ms(),
-        ))
+
+        let record = Record { node: self.setup.me, observations };
+        SimReply::Results(propose::encode(Kind::Record(record), "", wall_clock_ms()))
     }
 
     pub(super) async fn reaches_web_admin(&self) -> bool {
-        let machine = self.setup.machine;
-        let reaches =
-            self.net.is_reachable(machine, ADMIN_MACHINE) && self.net.is_reachable(ADMIN_MACHINE, machine);
+        let reaches = self.net.are_connected(self.setup.machine, ADMIN_MACHINE);
         sleep_ms(if reaches { 20 } else { CONNECT_TIMEOUT_MS }).await;
         reaches
     }
@@ -73,25 +86,23 @@ impl HealthHost for SimNode {
     }
 
     fn view(&self) -> HealthView {
-        let (status, heard) = (self.raft_status(), self.heard_ago());
-        let is_there = |id: &u64| {
-            heard.get(id).is_some_and(|ago| *ago < successor_max_silence())
+        let status = self.raft_status();
+        let heard_ago = self.heard_ago();
+        let is_responsive = |id: &u64| {
+            heard_ago.get(id).is_some_and(|ago| *ago < successor_max_silence())
                 && !self.gone.borrow().contains_key(id)
         };
+        let lags = self.lag().into_iter().filter(|(id, _)| is_responsive(id));
+
         HealthView {
             me: NodeId(self.setup.me),
             leader: self.leader().filter(|_| status.quorum).map(NodeId),
             term: status.term,
-            has_claim: self.held.borrow().is_some(),
+            has_claim: self.held_claim.borrow().is_some(),
             voters: self.settled_voters(),
             members: members(&self.setup.disk),
             meta: self.meta(),
-            lags: self
-                .lag()
-                .into_iter()
-                .filter(|(id, _)| is_there(id))
-                .map(|(id, lag)| (NodeId(id), lag))
-                .collect(),
+            lags: lags.map(|(id, lag)| (NodeId(id), lag)).collect(),
             beat_ms: beat_ms(),
             commit_delay_ms: self.timing.commit_delay_ms(),
             spool_head: self.setup.disk.inspect(|image| image.spool.keys().next().copied()),
@@ -101,12 +112,10 @@ impl HealthHost for SimNode {
 
     async fn probe(&self, route: ProbeRoute) -> bool {
         let request = SimRequest::Probe(self.report_if_admitted());
-        let Ok(SimReply::Probe(report)) =
-            self.rpc_client().call_via(route.peer.0, route.via, None, request).await
-        else {
-            return false;
-        };
-        self.take_report(route.peer.0, report);
+        let reply = self.rpc_client().call_via(route.peer.0, route.via, None, request).await;
+        let Ok(SimReply::Probe(report)) = reply else { return false };
+
+        self.store_report(route.peer.0, report);
         true
     }
 
@@ -119,23 +128,20 @@ impl HealthHost for SimNode {
     }
 
     async fn test_web_admin(&self, node: NodeId) -> RouteVerdict {
-        let works = match node.0 == self.setup.me {
-            true => self.reaches_web_admin().await,
-            false => matches!(
-                self.rpc_client().call(node.0, None, SimRequest::TestWebAdmin).await,
-                Ok(SimReply::Done)
-            ),
+        let works = if node.0 == self.setup.me {
+            self.reaches_web_admin().await
+        } else {
+            let reply = self.rpc_client().call(node.0, None, SimRequest::TestWebAdmin).await;
+            matches!(reply, Ok(SimReply::Done))
         };
         if works { RouteVerdict::Works } else { RouteVerdict::Fails }
     }
 
     async fn pull_results(&self, node: NodeId) -> Option<()> {
         let through = self.setup.disk.inspect(|image| rows::recorded_through(&image.tables, node)).ok()?;
-        let Ok(SimReply::Results(command)) =
-            self.rpc_client().call(node.0, None, SimRequest::PullResults(through)).await
-        else {
-            return None;
-        };
+        let reply = self.rpc_client().call(node.0, None, SimRequest::PullResults(through)).await;
+        let Ok(SimReply::Results(command)) = reply else { return None };
+
         self.checks.count("results pulled");
         matches!(self.handle_forwarded(&command).await, SimReply::Outcome(_)).then_some(())
     }
@@ -155,10 +161,7 @@ impl HealthHost for SimNode {
     }
 
     fn set_gone(&self, NodeId(node): NodeId, is_gone: bool) -> bool {
-        self.gone.send_if_modified(|gone| match is_gone {
-            true => !gone.contains_key(&node) && gone.insert(node, monotonic()).is_none(),
-            false => gone.remove(&node).is_some(),
-        })
+        if is_gone { self.insert_gone(node) } else { self.remove_gone(node) }
     }
 
     fn log_resignation(&self) {

@@ -19,10 +19,10 @@ use super::propose::SimProposeError;
 use super::{SimNode, peer_of};
 use crate::runtime::{monotonic, wall_clock_ms};
 
-/// Does the leader's duties while this process leads.
+/// Runs the node's leader task, which works while this process leads.
 pub async fn lead(node: Arc<SimNode>) {
-    if let Err(error) = run_leader(&*node, &node.held, node.link.subscribe()).await {
-        node.checks.violated(format!("the leader task of node {} failed: {error:#}", node.setup.me));
+    if let Err(error) = run_leader(&*node, &node.held_claim, node.link.subscribe()).await {
+        node.checks.report_violation(format!("the leader task of node {} failed: {error:#}", node.setup.me));
     }
 }
 
@@ -33,8 +33,8 @@ fn node_ids(ids: BTreeSet<u64>) -> BTreeSet<NodeId> {
 impl LeaderHost for SimNode {
     type Tables = MemoryTables;
 
-    fn read<T>(&self, look: impl FnOnce(&MemoryTables) -> T) -> T {
-        self.setup.disk.inspect(|image| look(&image.tables))
+    fn read<T>(&self, read: impl FnOnce(&MemoryTables) -> T) -> T {
+        self.setup.disk.inspect(|image| read(&image.tables))
     }
 
     fn me(&self) -> NodeId {
@@ -55,12 +55,12 @@ impl LeaderHost for SimNode {
             voters: node_ids(status.voters),
             learners: node_ids(status.learners),
             changing: status.changing,
-            joint_target: status.halfway.map(node_ids),
+            joint_target: status.joint_target.map(node_ids),
             ..RaftStatus::default()
         }
     }
 
-    /// The task's ticks notice each change.
+    /// Never returns. The task notices each change at its next tick instead.
     async fn status_changed(&self, _seen: &RaftStatus) {
         std::future::pending().await
     }
@@ -92,7 +92,7 @@ impl LeaderHost for SimNode {
         members.iter().map(|member| (NodeId(member.id), contact(member.id))).collect()
     }
 
-    /// The simulated Web Admin tells no time.
+    /// The simulated Web Admin does not report its time.
     fn web_admin_clock_off_ms(&self) -> i64 {
         0
     }
@@ -105,7 +105,7 @@ impl LeaderHost for SimNode {
         self.propose_local("", command, COMMIT_TIMEOUT).await.map_err(|error| match error {
             SimProposeError::NoQuorum => ProposeError::NoQuorum,
             SimProposeError::Unknown => ProposeError::Timeout,
-            SimProposeError::Rejected(why) => ProposeError::Rejected(why.into()),
+            SimProposeError::Rejected(reason) => ProposeError::Rejected(reason.into()),
         })
     }
 

@@ -12,10 +12,9 @@ use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::raft::TransferLeaderRequest;
 use quire_coordinator::raft::fast_election::{Campaign, CampaignAction};
-use quire_coordinator::store::rows;
 use quire_node::sim::{AdmissionState, reply_counts};
-use quire_proto::cluster::AttendRequest;
 use quire_proto::cluster::attend_reply::Verdict;
+use quire_proto::cluster::{AttendReply, AttendRequest};
 use quire_proto::id::NodeId;
 
 use super::raft::SimVote;
@@ -29,18 +28,19 @@ const MAX_RETRY_MS: u64 = 500;
 const POLL_MS: u64 = 200;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What `presence` and `observe` of the node do on one process.
+/// Keeps the streams open, updates the admission, and starts fast elections, until the process ends.
 pub async fn run(node: Arc<SimNode>) {
     let mut streams: BTreeMap<u64, JoinHandle<()>> = BTreeMap::new();
     let mut campaign: Option<(SimVote, JoinHandle<()>)> = None;
     let mut gone = node.gone.subscribe();
-    for look in 0_u64.. {
+    for round in 0_u64.. {
         update_admission(&node);
         update_streams(&node, &mut streams);
-        campaign_where_due(&node, &mut campaign);
-        if look % 5 == 0 {
+        campaign_if_due(&node, &mut campaign);
+        if round % 5 == 0 {
             record_acks(&node);
         }
+
         tokio::select! {
             biased;
             _ = gone.changed() => {}
@@ -49,18 +49,20 @@ pub async fn run(node: Arc<SimNode>) {
     }
 }
 
-/// Waits until the peers have admitted this process, as the node does at startup; false if they refuse it.
+/// Waits for the peers to admit this process, as the node does at startup. Returns false if they refuse it, and true
+/// if they admit it or the wait times out. The timeout is longer once a peer reports a duplicate.
 pub async fn await_admission(node: &Arc<SimNode>) -> bool {
-    let until = monotonic() + Duration::from_secs(3);
-    let doubtful = until + Duration::from_secs(30);
+    let deadline = monotonic() + Duration::from_secs(3);
+    let duplicate_deadline = deadline + Duration::from_secs(30);
     loop {
         match &*node.admission.borrow() {
             AdmissionState::Open => return true,
             AdmissionState::Shut(_) => return false,
             AdmissionState::Waiting => {}
         }
-        let doubted = lock(&node.answers).has_duplicate_report();
-        if monotonic() >= doubtful || (monotonic() >= until && !doubted) {
+
+        let may_be_duplicate = lock(&node.admission_replies).has_duplicate_report();
+        if monotonic() >= duplicate_deadline || (monotonic() >= deadline && !may_be_duplicate) {
             return true;
         }
         sleep_ms(50).await;
@@ -71,207 +73,227 @@ fn update_admission(node: &Arc<SimNode>) {
     if matches!(*node.admission.borrow(), AdmissionState::Shut(_)) {
         return;
     }
-    let (me, now) = (node.setup.me, instant(monotonic()));
-    let conclusion = lock(&node.answers).decide(me, &node.voters, &node.others, instant(node.at), now);
-    let changed = node.admission.send_if_modified(|before| {
-        let change = *before != conclusion && conclusion != AdmissionState::Waiting;
-        if change {
-            *before = conclusion.clone();
+
+    let now = instant(monotonic());
+    let decision = lock(&node.admission_replies).decide(
+        node.setup.me,
+        &node.voters_at_start,
+        &node.peers_at_start,
+        instant(node.started_at),
+        now,
+    );
+
+    let changed = node.admission.send_if_modified(|state| {
+        let changes = *state != decision && decision != AdmissionState::Waiting;
+        if changes {
+            *state = decision.clone();
         }
-        change
+        changes
     });
     if changed {
-        node.raft.runtime_config().elect(conclusion == AdmissionState::Open);
-        if let AdmissionState::Shut(why) = conclusion {
-            node.world.ended(node, Some(why));
+        node.raft.runtime_config().elect(decision == AdmissionState::Open);
+        if let AdmissionState::Shut(reason) = decision {
+            node.world.shut_out(node, &reason);
         }
     }
 }
 
 /// Stores how far each peer has acknowledged the log.
 fn record_acks(node: &SimNode) {
-    let meta = node.setup.disk.inspect(|image| rows::meta(&image.tables)).unwrap_or_default();
-    let mut acked: BTreeMap<u64, u64> = meta.heard.iter().map(|heard| (heard.node, heard.acked)).collect();
-    for (id, known) in node.acked() {
-        let entry = acked.entry(id).or_default();
-        *entry = (*entry).max(known);
+    let meta = node.meta();
+    let mut acks: BTreeMap<u64, u64> = meta.heard.iter().map(|heard| (heard.node, heard.acked)).collect();
+    for (id, acked) in node.acked() {
+        let highest = acks.entry(id).or_default();
+        *highest = (*highest).max(acked);
     }
-    let news: Vec<_> = node.setup.disk.inspect(|image| {
-        let newer = acked.into_iter().filter(|(id, _)| *id != node.setup.me).filter_map(|(id, acked)| {
+    acks.remove(&node.setup.me);
+
+    let mut updates = Vec::new();
+    node.setup.disk.inspect(|image| {
+        for (id, acked) in acks {
             let mut seen = image.seen.get(&id).cloned().unwrap_or_default();
-            (seen.acked < acked).then(|| {
-                seen.acked = acked;
+            if seen.acked < acked {
                 let term = image.log.get(&acked).map_or(0, |entry| entry.log_id.leader_id.term);
+                seen.acked = acked;
                 seen.term = seen.term.max(term);
-                (id, seen)
-            })
-        });
-        newer.collect()
+                updates.push((id, seen));
+            }
+        }
     });
-    if !news.is_empty() {
-        let _ = node.setup.disk.write(|batch| news.into_iter().for_each(|(id, seen)| batch.seen(id, seen)));
+
+    if !updates.is_empty() {
+        let _ = node
+            .setup
+            .disk
+            .write(|batch| updates.into_iter().for_each(|(id, seen)| batch.set_seen(id, seen)));
     }
 }
 
-fn wanted(node: &SimNode) -> BTreeSet<u64> {
+/// The peers to which this process needs a liveness stream.
+fn wanted_peers(node: &SimNode) -> BTreeSet<u64> {
     let (mut wanted, leads) = {
         let metrics = node.raft.metrics();
         let metrics = metrics.borrow_watched();
         let voters: BTreeSet<u64> = metrics.membership_config.membership().voter_ids().collect();
         (voters, metrics.state == ServerState::Leader)
     };
+
     if leads {
         wanted.extend(members(&node.setup.disk).iter().map(|member| member.id));
     }
     if *node.admission.borrow() == AdmissionState::Waiting {
-        wanted.extend(&node.others);
-        wanted.extend(lock(&node.present).keys());
+        wanted.extend(&node.peers_at_start);
+        wanted.extend(lock(&node.connected_peers).keys());
     }
+
     wanted.remove(&node.setup.me);
     wanted
 }
 
 fn update_streams(node: &Arc<SimNode>, streams: &mut BTreeMap<u64, JoinHandle<()>>) {
-    let wanted = wanted(node);
+    let wanted = wanted_peers(node);
     streams.retain(|other, task| {
         let keep = wanted.contains(other);
         if !keep {
             task.abort();
-            mark_present(node, *other);
+            node.remove_gone(*other);
         }
         keep
     });
+
     for other in wanted {
         streams.entry(other).or_insert_with(|| spawn(attend(Arc::clone(node), other)));
     }
 }
 
 /// Term and index of the end of a node's log.
-fn last(node: &SimNode) -> (u64, u64) {
-    node.setup.disk.inspect(|image| image.last().map_or((0, 0), |id| (id.leader_id.term, id.index)))
+fn end_of_log(node: &SimNode) -> (u64, u64) {
+    node.setup.disk.inspect(|image| image.last_log_id().map_or((0, 0), |id| (id.leader_id.term, id.index)))
 }
 
+fn introduction(node: &SimNode) -> AttendRequest {
+    let (term, last) = end_of_log(node);
+    AttendRequest { session: node.session.clone(), boot: node.boot, last, term, ..AttendRequest::default() }
+}
+
+/// Keeps a liveness stream open to `other`, and reconnects with backoff.
 async fn attend(node: Arc<SimNode>, other: u64) {
-    let mut pause = MIN_RETRY_MS;
+    let mut retry_ms = MIN_RETRY_MS;
     loop {
-        let (term, end) = last(&node);
-        let asks = AttendRequest {
-            session: node.session.clone(),
-            boot: node.boot,
-            last: end,
-            term,
-            ..AttendRequest::default()
-        };
-        let links = node.rpc_client();
-        let caller = lock(&node.present).get(&other).map(|caller| caller.peer.clone());
-        let known = node.known_peer(other).or(caller);
-        let peer = links.peer(other, known.clone());
+        let client = node.rpc_client();
+        let connected = lock(&node.connected_peers).get(&other).map(|connected| connected.peer.clone());
+        let known = node.known_peer(other).or(connected);
+        let peer = client.peer(other, known.clone());
+
         let (stream, closed) = tokio::sync::oneshot::channel();
-        let ask = SimRequest::Attend(asks, Arc::clone(&node.process), stream);
-        match call_with_timeout(CONNECT_TIMEOUT, links.call(other, known, ask)).await {
+        let request = SimRequest::Attend(introduction(&node), Arc::clone(&node.process), stream);
+        match call_with_timeout(CONNECT_TIMEOUT, client.call(other, known, request)).await {
             Ok(SimReply::Attend(reply)) => {
-                let verdict = reply.verdict();
-                let seen =
-                    node.setup.disk.inspect(|image| image.seen.get(&other).cloned()).unwrap_or_default();
-                let counts = reply_counts(&reply, last(&node), &seen);
-                if counts {
-                    node.checks.log(|| {
-                        format!(
-                            "machine {}, node {}: node {other} says {verdict:?}",
-                            node.setup.machine, node.setup.me
-                        )
-                    });
-                    lock(&node.answers).handle_voters(&reply.voters);
-                    lock(&node.answers).handle(other, verdict, instant(monotonic()));
-                    update_admission(&node);
-                }
-                if counts && verdict == Verdict::Welcome {
-                    pause = MIN_RETRY_MS;
-                    mark_present(&node, other);
-                    // In touch until the connection breaks.
-                    let there = peer.as_ref().and_then(|peer| node.world.process_on(peer.machine));
-                    if let (Some(there), Some(peer)) = (there, peer) {
+                let is_welcome = handle_attend_reply(&node, other, &reply);
+                if is_welcome {
+                    retry_ms = MIN_RETRY_MS;
+                    node.remove_gone(other);
+
+                    // The stream stays open until the connection breaks.
+                    if let Some(peer) = peer
+                        && let Some(process) = node.world.process_on(peer.machine)
+                    {
                         tokio::select! {
                             biased;
-                            () = node.net.await_disconnect(node.setup.machine, peer.machine, &there) => {}
-                            // While this process stood still.
+                            () = node.net.await_disconnect(node.setup.machine, peer.machine, &process) => {}
+                            // The peer closed the stream while this process was paused.
                             Ok(()) = closed => {}
                         }
                     }
                 }
             }
             Err(NoReply::Refused) => mark_gone(&node, other),
-            Ok(_) | Err(NoReply::Lost) => lock(&node.answers).handle_silence(other, instant(monotonic())),
+            Ok(_) | Err(NoReply::Lost) => {
+                lock(&node.admission_replies).handle_silence(other, instant(monotonic()));
+            }
         }
-        sleep_ms(pause).await;
-        pause = (pause * 2).min(MAX_RETRY_MS);
+
+        sleep_ms(retry_ms).await;
+        retry_ms = (retry_ms * 2).min(MAX_RETRY_MS);
     }
 }
 
-fn mark_gone(node: &Arc<SimNode>, other: u64) {
-    lock(&node.answers).handle_unreachable(other);
-    update_admission(node);
-    node.gone.send_if_modified(|gone| {
-        let new = !gone.contains_key(&other);
-        if new {
-            gone.insert(other, monotonic());
-        }
-        new
+/// Updates the admission from a peer's reply to an introduction, unless the reply does not count. Returns whether
+/// it is a welcome that counts.
+fn handle_attend_reply(node: &Arc<SimNode>, other: u64, reply: &AttendReply) -> bool {
+    let seen = node.setup.disk.inspect(|image| image.seen.get(&other).cloned()).unwrap_or_default();
+    if !reply_counts(reply, end_of_log(node), &seen) {
+        return false;
+    }
+
+    let verdict = reply.verdict();
+    node.checks.log(|| {
+        format!("machine {}, node {}: node {other} says {verdict:?}", node.setup.machine, node.setup.me)
     });
+    lock(&node.admission_replies).handle_voters(&reply.voters);
+    lock(&node.admission_replies).handle(other, verdict, instant(monotonic()));
+    update_admission(node);
+
+    verdict == Verdict::Welcome
 }
 
-fn mark_present(node: &SimNode, other: u64) {
-    node.gone.send_if_modified(|gone| gone.remove(&other).is_some());
+fn mark_gone(node: &Arc<SimNode>, other: u64) {
+    lock(&node.admission_replies).handle_unreachable(other);
+    update_admission(node);
+    node.insert_gone(other);
 }
 
-fn vote(node: &SimNode) -> SimVote {
+fn current_vote(node: &SimNode) -> SimVote {
     node.raft.metrics().borrow_watched().vote
 }
 
-fn campaign_where_due(node: &Arc<SimNode>, campaign: &mut Option<(SimVote, JoinHandle<()>)>) {
+/// Starts a fast election if the leader's process is gone. `campaign` holds the last one, with the vote that it
+/// was to replace.
+fn campaign_if_due(node: &Arc<SimNode>, campaign: &mut Option<(SimVote, JoinHandle<()>)>) {
     let (leader, voters, vote) = {
         let metrics = node.raft.metrics();
         let metrics = metrics.borrow_watched();
         let voters: BTreeSet<u64> = metrics.membership_config.membership().voter_ids().collect();
         (metrics.current_leader, voters, metrics.vote)
     };
+
     let due = Campaign::due(node.setup.me, leader, &voters, &node.gone.borrow());
     let Some((leader, due)) = due else { return };
     if *node.admission.borrow() != AdmissionState::Open {
         return;
     }
-    if campaign.as_ref().is_some_and(|(against, task)| *against == vote && !task.is_finished()) {
+    if campaign.as_ref().is_some_and(|(old_vote, task)| *old_vote == vote && !task.is_finished()) {
         return;
     }
+
     node.checks.count("campaigns");
-    let task = spawn(ask_for_votes(Arc::clone(node), (vote, leader), due));
-    if let Some((_, before)) = campaign.replace((vote, task)) {
-        before.abort();
+    let task = spawn(ask_for_votes(Arc::clone(node), vote, leader, due));
+    if let Some((_, previous)) = campaign.replace((vote, task)) {
+        previous.abort();
     }
 }
 
-async fn ask_for_votes(
-    node: Arc<SimNode>,
-    (against, leader): (SimVote, u64),
-    mut campaign: Campaign<Duration>,
-) {
+async fn ask_for_votes(node: Arc<SimNode>, old_vote: SimVote, leader: u64, mut campaign: Campaign<Duration>) {
     let drop_lease = async || {
-        let release = TransferLeaderRequest::new(against, NodeId::UNASSIGNED.0, None);
+        let release = TransferLeaderRequest::new(old_vote, NodeId::UNASSIGNED.0, None);
         node.raft.handle_transfer_leader(release).await.is_ok()
     };
     if !drop_lease().await {
         return;
     }
+
     loop {
         sleep_ms(campaign.next_turns() * turn_ms() + 10 + pick(0..10)).await;
-        let now = vote(&node);
-        let lost = node.gone.borrow().contains_key(&leader) && (now == against || !now.committed);
-        let goes_on = match campaign.handle_turn(lost, node.last_leader_contact().map(|(at, _)| at)) {
+
+        let vote = current_vote(&node);
+        let is_leaderless = node.gone.borrow().contains_key(&leader) && (vote == old_vote || !vote.committed);
+        let heard_at = node.last_leader_contact().map(|contact| contact.at);
+        let continues = match campaign.handle_turn(is_leaderless, heard_at) {
             CampaignAction::RequestVotes => node.raft.trigger().elect(true).await.is_ok(),
             CampaignAction::Skip => drop_lease().await,
             CampaignAction::End => false,
         };
-        if !goes_on {
+        if !continues {
             return;
         }
     }

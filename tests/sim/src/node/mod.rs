@@ -8,6 +8,7 @@
 //! mirrors.
 
 pub mod collector;
+mod collector_tasks;
 pub mod compaction;
 mod health;
 pub mod leader;
@@ -29,7 +30,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures::FutureExt as _;
 use openraft::async_runtime::watch::WatchReceiver as _;
-use openraft::raft::AppendError;
+use openraft::raft::{AppendEntriesRequest, AppendError};
 use quire_coordinator::health::NodeHealth;
 use quire_coordinator::planner::rate_share::RateShare;
 use quire_coordinator::raft::divergence;
@@ -48,9 +49,9 @@ use tokio::sync::{Notify, oneshot, watch};
 
 use super::checks::{CLUSTER_ID, Checks};
 use super::disk::SimDisk;
-use super::net::{FollowerTiming, SimEnvelope, SimNetwork, SimReply, SimRequest};
+use super::net::{FollowerTiming, LeaderTiming, SimEnvelope, SimNetwork, SimReply, SimRequest};
 use super::node::compaction::SimCompaction;
-use super::node::raft::{SimPeer, SimRaft};
+use super::node::raft::{SimPeer, SimRaft, Types};
 use super::node::spool::SimSpool;
 use super::node::state_machine::{SimLogStore, SimStateMachine};
 use super::node::timing::SimTiming;
@@ -58,10 +59,10 @@ use super::node::transport::SimRpcClient;
 use super::runtime::{SimProcess, lock, monotonic, monotonic_ms, spawn, spawn_in};
 use super::world::SimWorld;
 
-/// `std`'s instants have no constructor; differences from this one are all that counts.
+/// An `Instant` cannot be built from a number, so all of them are offsets from this one.
 static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
 
-/// A moment of the process's steady clock, for code that wants `std`'s.
+/// Converts a time on the process's monotonic clock for code that takes an `Instant`.
 pub fn instant(at: Duration) -> Instant {
     *ORIGIN + at
 }
@@ -69,19 +70,16 @@ pub fn instant(at: Duration) -> Instant {
 /// What a simulated process is started with.
 #[derive(Clone)]
 pub struct NodeSetup {
-    /// Its node's id.
+    /// The node id.
     pub me: u64,
-    /// The machine that it runs on.
     pub machine: usize,
-    /// Its label.
     pub name: String,
-    /// Its zone.
     pub zone: String,
-    /// Of its data directory.
+    /// The identity of the data directory.
     pub incarnation: u64,
-    /// Its data directory.
+    /// The data directory.
     pub disk: SimDisk,
-    /// It creates the cluster.
+    /// This node creates the cluster.
     pub bootstraps: bool,
     /// It has just joined, so no peer can know a newer state of it.
     pub just_joined: bool,
@@ -91,71 +89,81 @@ pub struct NodeSetup {
 
 /// A running process, shared by its tasks.
 pub struct SimNode {
-    /// What it was started with.
     pub setup: NodeSetup,
-    /// Its tasks.
     pub process: Arc<SimProcess>,
-    /// The world around it.
     pub world: SimWorld,
-    /// What sees everything.
     pub checks: Checks,
-    /// The network.
     pub net: SimNetwork,
-    /// Real Raft.
     pub raft: SimRaft,
-    /// Tells of changes of the tables.
+    /// Publishes changes of the tables.
     pub feed: ChangeFeed,
-    /// Its own observations.
     pub spool: SimSpool,
-    /// Something new is in the spool.
-    pub news: Notify,
-    /// This process among those of its directory.
+    /// Notified when an observation is added to the spool.
+    pub spool_appended: Notify,
+    /// Distinguishes this process from others that use the same data directory.
     pub session: Bytes,
-    /// How often the directory was started.
+    /// How often a process was started on this data directory.
     pub boot: u64,
-    /// The claim in force.
-    pub held: watch::Sender<Option<Epoch>>,
-    /// The link to the Web Admin.
+    /// The epoch of the claim, while this process holds it.
+    pub held_claim: watch::Sender<Option<Epoch>>,
+    /// The state of the link to the Web Admin.
     pub link: watch::Sender<Link>,
-    /// Whose process is known to be gone, and since when.
+    /// The peers whose process is known to be gone, and since when.
     pub gone: watch::Sender<BTreeMap<u64, Duration>>,
-    /// Whether it may take part.
+    /// Whether this process may take part in Raft.
     pub admission: watch::Sender<AdmissionState>,
-    /// What others said of it.
-    pub answers: Mutex<AdmissionReplies>,
-    /// Who voted when it started.
-    pub voters: BTreeSet<u64>,
-    /// All others that it knew when it started.
-    pub others: BTreeSet<u64>,
-    /// When it started.
-    pub at: Duration,
-    /// Processes in touch.
-    pub present: Mutex<BTreeMap<u64, ConnectedPeer>>,
-    /// Its part of the zone's packets a second.
+    /// The peers' replies to this process's introductions.
+    pub admission_replies: Mutex<AdmissionReplies>,
+    pub voters_at_start: BTreeSet<u64>,
+    /// All other nodes that this process knew when it started.
+    pub peers_at_start: BTreeSet<u64>,
+    pub started_at: Duration,
+    pub connected_peers: Mutex<BTreeMap<u64, ConnectedPeer>>,
+    /// This node's share of the zone's packet rate.
     pub share: Mutex<RateShare>,
-    /// The packets that it has sent to printers.
+    /// The number of packets sent to printers.
     pub packets_sent: AtomicU64,
-    /// What it knows of its own and its peers' results.
+    /// What this node knows about its own and its peers' results.
     pub health: Arc<Mutex<NodeHealth>>,
-    /// It cannot apply the settings, and starts no work.
+    /// Set while the node cannot apply the settings. It then starts no work.
     pub has_unusable_settings: AtomicBool,
-    /// When its last packets went out, and how many; whoever has this is the next to send.
-    pub last_turn: tokio::sync::Mutex<(Duration, u32)>,
-    last_word: Mutex<Option<(Duration, u64)>>,
-    /// What it measured.
+    /// The task that holds this lock is the next to send packets.
+    last_send: tokio::sync::Mutex<LastSend>,
+    leader_contact: Mutex<Option<SimLeaderContact>>,
     pub timing: SimTiming,
-    /// What its log holds, and for whom.
-    pub volume: SimCompaction,
-    /// What may not be contacted, as the collector told it last.
+    pub compaction: SimCompaction,
+    /// The prefixes that get no packets, as the collector last set them.
     pub exclude: Mutex<Vec<ipnet::IpNet>>,
-    settings: Mutex<(u64, Arc<Settings>, Duration)>,
+    settings: Mutex<CachedSettings>,
+}
+
+/// The last packets that a node sent to a printer.
+#[derive(Default)]
+struct LastSend {
+    at: Duration,
+    packets: u32,
+}
+
+/// The last message from a leader.
+#[derive(Clone, Copy)]
+pub struct SimLeaderContact {
+    pub leader: u64,
+    pub at: Duration,
+}
+
+/// The parsed form of the settings in the tables.
+#[derive(Default)]
+struct CachedSettings {
+    /// Their log index; 0 for the defaults.
+    index: u64,
+    settings: Arc<Settings>,
+    parsed_at: Duration,
 }
 
 /// A peer process with a liveness stream open to this one.
 pub struct ConnectedPeer {
     session: Bytes,
     streams: usize,
-    /// Where it is.
     pub peer: SimPeer,
 }
 
@@ -163,79 +171,77 @@ pub struct ConnectedPeer {
 pub type SimStartError = String;
 
 impl SimNode {
-    /// Starts a process; its tasks run until it is killed.
-    ///
-    /// # Errors
-    /// When the disk is full, or the log cannot be opened.
+    /// Starts a process, whose tasks run until it is killed. Fails if the disk is full or the log cannot be opened.
     pub async fn start(
         world: SimWorld,
-        birth: NodeSetup,
+        setup: NodeSetup,
         process: Arc<SimProcess>,
     ) -> Result<Arc<SimNode>, SimStartError> {
-        let (checks, net) = (world.checks.clone(), world.net.clone());
-        spawn(birth.disk.clone().sync_loop());
-        let boot = birth.disk.inspect(|image| image.boot) + 1;
-        birth.disk.write_synced(|batch| batch.boot(boot)).map_err(|full| full.to_string())?;
-        let open = birth.bootstraps || birth.just_joined;
-        let mut config = raft_config("simulated", world.plan.snapshot_entries, world.plan.snapshot_entries);
-        config.enable_elect = open;
+        let checks = world.checks.clone();
+        let net = world.net.clone();
+        spawn(setup.disk.clone().sync_loop());
+        let boot = setup.disk.inspect(|image| image.boot) + 1;
+        setup.disk.write_synced(|batch| batch.set_boot(boot)).map_err(|error| error.to_string())?;
+
+        let is_admitted = setup.bootstraps || setup.just_joined;
+        let mut config =
+            raft_config("simulated", world.params.snapshot_entries, world.params.snapshot_entries);
+        config.enable_elect = is_admitted;
+
         let feed = ChangeFeed::new();
-        let volume = SimCompaction::new(&world.plan, checks.clone());
-        let machine = SimStateMachine::new(
-            birth.disk.clone(),
+        let compaction = SimCompaction::new(&world.params, checks.clone());
+        let state_machine = SimStateMachine::new(
+            setup.disk.clone(),
             feed.clone(),
-            volume.clone(),
-            (checks.clone(), birth.me),
+            compaction.clone(),
+            checks.clone(),
+            setup.me,
         );
         let timing = SimTiming::default();
-        let log = SimLogStore(birth.disk.clone(), timing.clone(), volume.clone());
+        let log =
+            SimLogStore { disk: setup.disk.clone(), timing: timing.clone(), compaction: compaction.clone() };
         let health = Arc::default();
-        let links = SimRpcClient {
+        let client = SimRpcClient {
             health: Arc::clone(&health),
-            machine: birth.machine,
-            me: birth.me,
+            machine: setup.machine,
+            me: setup.me,
             net: net.clone(),
-            disk: birth.disk.clone(),
+            disk: setup.disk.clone(),
             timing: timing.clone(),
-            volume: volume.clone(),
+            compaction: compaction.clone(),
         };
-        let raft = SimRaft::new(birth.me, Arc::new(config), links, log, machine).await;
+
+        let raft = SimRaft::new(setup.me, Arc::new(config), client, log, state_machine).await;
         let raft = raft.map_err(|fatal| fatal.to_string())?;
-        if birth.bootstraps {
-            let peer = SimPeer { machine: birth.machine, incarnation: birth.incarnation };
-            raft.initialize(BTreeMap::from([(birth.me, peer)])).await.map_err(|error| error.to_string())?;
-        }
-        let voters = raft.with_raft_state(|state| state.membership_state.effective().voter_ids().collect());
-        let voters: BTreeSet<u64> = voters.await.map_err(|fatal| fatal.to_string())?;
-        let mut others: BTreeSet<u64> = members(&birth.disk).iter().map(|member| member.id).collect();
-        others.extend(&voters);
-        others.remove(&birth.me);
-        let gate = if open { AdmissionState::Open } else { AdmissionState::Waiting };
+        let voters_at_start = initialize_voters(&raft, &setup).await?;
+        let peers_at_start = known_peers(&setup, &voters_at_start);
+
+        let admission = if is_admitted { AdmissionState::Open } else { AdmissionState::Waiting };
         let node = Arc::new(SimNode {
-            spool: SimSpool::open(&birth.disk, birth.me),
+            spool: SimSpool::open(&setup.disk, setup.me),
             session: Bytes::copy_from_slice(&process.serial.to_be_bytes()),
             boot,
-            news: Notify::new(),
-            held: watch::Sender::new(None),
+            spool_appended: Notify::new(),
+            held_claim: watch::Sender::new(None),
             link: watch::Sender::new(Link::default()),
             gone: watch::Sender::new(BTreeMap::new()),
-            admission: watch::Sender::new(gate),
-            answers: Mutex::default(),
-            voters,
-            others,
-            at: monotonic(),
-            present: Mutex::default(),
+            admission: watch::Sender::new(admission),
+            admission_replies: Mutex::default(),
+            voters_at_start,
+            peers_at_start,
+            started_at: monotonic(),
+            connected_peers: Mutex::default(),
             share: Mutex::default(),
             packets_sent: AtomicU64::new(0),
             health,
             has_unusable_settings: AtomicBool::new(false),
-            last_turn: tokio::sync::Mutex::default(),
-            last_word: Mutex::default(),
+            last_send: tokio::sync::Mutex::default(),
+            leader_contact: Mutex::default(),
             timing,
-            volume,
+            compaction,
             exclude: Mutex::default(),
-            settings: Mutex::new((0, Arc::new(Settings::default()), Duration::ZERO)),
-            setup: birth,
+            settings: Mutex::default(),
+            setup,
             process,
             world,
             checks,
@@ -243,10 +249,11 @@ impl SimNode {
             raft,
             feed,
         });
+
         node.serve();
         spawn(liveness::run(Arc::clone(&node)));
         spawn(timing::tune_heartbeat(Arc::clone(&node)));
-        spawn(node.volume.clone().purge_loop(node.raft.clone()));
+        spawn(node.compaction.clone().purge_loop(node.raft.clone()));
         spawn(Arc::clone(&node).end_with_raft());
         Ok(node)
     }
@@ -256,22 +263,23 @@ impl SimNode {
         spawn(leader::lead(Arc::clone(self)));
         let node = Arc::clone(self);
         spawn(async move { run_health(&*node).await });
-        spawn(upstream::link(Arc::clone(self)));
-        spawn(collector::report(Arc::clone(self)));
+        spawn(upstream::run(Arc::clone(self)));
+        spawn(collector::commit_spool(Arc::clone(self)));
         spawn(collector::run(Arc::clone(self)));
         spawn(collector::report_reach(Arc::clone(self)));
     }
 
-    /// A process whose Raft has stopped (its disk failed) ends, and whoever supervises it starts another.
+    /// Ends the process when its Raft stops, which happens after a disk error. The supervisor then restarts it.
     async fn end_with_raft(self: Arc<Self>) {
         let mut metrics = self.raft.metrics();
         loop {
-            let failed = metrics.borrow_watched().running_state.as_ref().err().map(ToString::to_string);
-            if let Some(why) = failed {
+            let failure = metrics.borrow_watched().running_state.as_ref().err().map(ToString::to_string);
+            if let Some(error) = failure {
                 self.checks.count("processes whose Raft failed");
-                self.checks.log(|| format!("machine {}: Raft failed: {why}", self.setup.machine));
-                return self.world.ended(&self, None);
+                self.checks.log(|| format!("machine {}: Raft failed: {error}", self.setup.machine));
+                return self.world.restart_after_failure(self.setup.machine);
             }
+
             if metrics.changed().await.is_err() {
                 return;
             }
@@ -280,73 +288,53 @@ impl SimNode {
 
     fn serve(self: &Arc<Self>) {
         let weak = Arc::downgrade(self);
-        let handler = Arc::new(move |envelope, ask| {
+        let handler = Arc::new(move |envelope, request| {
             let node = weak.upgrade();
             async move {
                 match node {
-                    Some(node) => node.answer(envelope, ask).await,
+                    Some(node) => node.handle_request(envelope, request).await,
                     None => SimReply::Refused("this process has ended".to_owned()),
                 }
             }
             .boxed()
         });
+
         self.net.listen(self.setup.machine, Arc::clone(&self.process), handler);
     }
 
-    /// As the node's `server`: who may speak, and then what Raft says.
-    async fn answer(self: Arc<Self>, envelope: SimEnvelope, ask: SimRequest) -> SimReply {
+    /// Mirrors the node's `cluster::rpc::server`: checks that the sender may make the request, then executes it.
+    async fn handle_request(self: Arc<Self>, envelope: SimEnvelope, request: SimRequest) -> SimReply {
         if envelope.to != self.setup.me || envelope.incarnation != self.setup.incarnation {
             return SimReply::Refused("another node is meant".to_owned());
         }
-        if let SimRequest::Attend(asks, caller, stream) = ask {
-            return SimReply::Attend(self.handle_attend(envelope.from, &asks, (caller, stream)));
+        if let SimRequest::Attend(introduction, caller, stream) = request {
+            return SimReply::Attend(self.handle_attend(envelope.from, &introduction, caller, stream));
         }
         if self.is_removed(envelope.from) {
             return SimReply::Refused("not a member any more".to_owned());
         }
-        if let SimRequest::Probe(report) = ask {
+        if let SimRequest::Probe(report) = request {
             return self.answer_probe(envelope.from, report);
         }
         if *self.admission.borrow() != AdmissionState::Open {
             return SimReply::Refused("this process is not yet known to other members".to_owned());
         }
-        let beat_before_ms = self.process.beat_ms();
-        let broken = |fatal: String| SimReply::Refused(fatal);
+
         let vote_reply = |reply| SimReply::Vote(reply, self.timing.own());
-        match ask {
-            SimRequest::Append(rpc, told) => match self.raft.append_entries(rpc).await {
-                Ok(reply) => {
-                    let mut is_settled = false;
-                    if !matches!(reply, Err(AppendError::HigherVote(_))) {
-                        *lock(&self.last_word) = Some((monotonic(), envelope.from));
-                        self.process.set_beat(followed_beat_ms(
-                            told.beat_ms,
-                            beat_before_ms,
-                            self.process.beat_ms(),
-                        ));
-                        self.timing.record_commit_delay(told.commit_delay_ms);
-                        is_settled = lock(&self.health).handle_leader_message(told.pause_ms, monotonic_ms());
-                    }
-                    SimReply::Append(reply, FollowerTiming { is_settled, ..self.timing.own() })
-                }
-                Err(fatal) => broken(fatal.to_string()),
-            },
-            SimRequest::Vote(rpc) => {
-                self.raft.vote(rpc).await.map_or_else(|fatal| broken(fatal.to_string()), vote_reply)
-            }
-            SimRequest::PreVote(rpc) => {
-                self.raft.pre_vote(rpc).await.map_or_else(|fatal| broken(fatal.to_string()), vote_reply)
-            }
+        match request {
+            SimRequest::Append(rpc, timing) => self.handle_append(envelope.from, rpc, timing).await,
+            SimRequest::Vote(rpc) => self.raft.vote(rpc).await.map_or_else(refusal, vote_reply),
+            SimRequest::PreVote(rpc) => self.raft.pre_vote(rpc).await.map_or_else(refusal, vote_reply),
             SimRequest::Snapshot(vote, meta, copy) => {
                 self.check_history(meta.last_log_id.map_or(0, |last| last.index), &copy.tables);
                 let snapshot = openraft::Snapshot { meta, snapshot: copy };
                 let reply = self.raft.install_full_snapshot(vote, snapshot).await;
-                reply.map_or_else(|fatal| broken(fatal.to_string()), |reply| SimReply::Snapshot(reply.vote))
+                reply.map_or_else(refusal, |reply| SimReply::Snapshot(reply.vote))
             }
             SimRequest::Transfer(rpc) => match self.raft.handle_transfer_leader(rpc).await {
                 Ok(Ok(())) => SimReply::Done,
-                Ok(Err(refused)) => SimReply::Refused(refused.to_string()),
-                Err(fatal) => broken(fatal.to_string()),
+                Ok(Err(error)) => refusal(error),
+                Err(fatal) => refusal(fatal),
             },
             SimRequest::Propose(command) => self.handle_forwarded(&command).await,
             SimRequest::PullResults(through) => self.next_results(through),
@@ -356,14 +344,41 @@ impl SimNode {
         }
     }
 
-    /// Nobody who is admitted here has left the one history, so the node's `past` may refuse nobody.
-    fn check_history(&self, last: u64, theirs: &MemoryTables) {
-        let apart = self.setup.disk.inspect(|image| {
+    /// Passes entries or a heartbeat to Raft, and adopts the sender's timing unless its vote is outdated.
+    async fn handle_append(
+        &self,
+        leader: u64,
+        rpc: AppendEntriesRequest<Types>,
+        timing: LeaderTiming,
+    ) -> SimReply {
+        let beat_before_ms = self.process.beat_ms();
+        let reply = match self.raft.append_entries(rpc).await {
+            Ok(reply) => reply,
+            Err(fatal) => return refusal(fatal),
+        };
+
+        let mut is_settled = false;
+        if !matches!(reply, Err(AppendError::HigherVote(_))) {
+            *lock(&self.leader_contact) = Some(SimLeaderContact { leader, at: monotonic() });
+            self.process.set_beat(followed_beat_ms(timing.beat_ms, beat_before_ms, self.process.beat_ms()));
+            self.timing.record_commit_delay(timing.commit_delay_ms);
+            is_settled = lock(&self.health).handle_leader_message(timing.pause_ms, monotonic_ms());
+        }
+
+        SimReply::Append(reply, FollowerTiming { is_settled, ..self.timing.own() })
+    }
+
+    /// Checks that a snapshot continues this node's history. All admitted nodes of a run share one history, so the
+    /// node's divergence check must never refuse a snapshot.
+    fn check_history(&self, snapshot_index: u64, snapshot_tables: &MemoryTables) {
+        let has_diverged = self.setup.disk.inspect(|image| {
             let applied = image.applied.map_or(0, |id| id.index);
-            last > applied && divergence::have_diverged(&image.tables, applied, theirs).unwrap_or(true)
+            snapshot_index > applied
+                && divergence::have_diverged(&image.tables, applied, snapshot_tables).unwrap_or(true)
         });
-        if apart {
-            self.checks.violated(format!("node {} takes a snapshot for another history", self.setup.me));
+        if has_diverged {
+            self.checks
+                .report_violation(format!("node {} takes a snapshot for another history", self.setup.me));
         }
     }
 
@@ -381,67 +396,92 @@ impl SimNode {
     fn handle_attend(
         self: &Arc<Self>,
         node: u64,
-        asks: &AttendRequest,
-        (caller, mut stream): (Arc<SimProcess>, oneshot::Sender<()>),
+        introduction: &AttendRequest,
+        caller: Arc<SimProcess>,
+        stream: oneshot::Sender<()>,
     ) -> AttendReply {
         if self.is_removed(node) {
             return AttendReply { verdict: Verdict::Removed.into(), ..AttendReply::default() };
         }
-        let mut present = lock(&self.present);
+
+        let mut connected_peers = lock(&self.connected_peers);
         let seen = self.setup.disk.inspect(|image| image.seen.get(&node).cloned()).unwrap_or_default();
-        match check_introduction(present.get(&node).map(|caller| &caller.session), &seen, asks) {
-            Err(refusal) => {
+        let connected_session = connected_peers.get(&node).map(|connected| &connected.session);
+        match check_introduction(connected_session, &seen, introduction) {
+            Err(reply) => {
                 self.checks.count("introductions refused");
-                return *refusal;
+                return *reply;
             }
-            // A full disk forgets; the process is welcome all the same, as it would be were nothing to be noted.
+            // The write fails on a full disk. The caller is admitted anyway, as if there were nothing to store.
             Ok(Some(seen)) if should_remember(self.setup.me, node, &self.raft_status().voters) => {
-                drop(self.setup.disk.write(|batch| batch.seen(node, seen)));
+                drop(self.setup.disk.write(|batch| batch.set_seen(node, seen)));
             }
             Ok(_) => {}
         }
-        let (here, there) = (Arc::clone(self), self.world.machine_of(&caller));
-        let incarnation = self.world.setup_of(there).map_or(0, |birth| birth.incarnation);
-        let (session, peer) = (asks.session.clone(), SimPeer { machine: there, incarnation });
-        present.entry(node).or_insert(ConnectedPeer { session, streams: 0, peer }).streams += 1;
-        drop(present);
+
+        let caller_machine = self.world.machine_of(&caller);
+        let incarnation = self.world.setup_of(caller_machine).map_or(0, |setup| setup.incarnation);
+        let session = introduction.session.clone();
+        let peer = SimPeer { machine: caller_machine, incarnation };
+        connected_peers.entry(node).or_insert(ConnectedPeer { session, streams: 0, peer }).streams += 1;
+        drop(connected_peers);
+
+        self.spawn_stream_watcher(node, caller, caller_machine, stream);
+        self.welcome()
+    }
+
+    /// Spawns a task that waits for a peer's liveness stream to end, and then removes it from `connected_peers`.
+    fn spawn_stream_watcher(
+        self: &Arc<Self>,
+        node: u64,
+        caller: Arc<SimProcess>,
+        caller_machine: usize,
+        mut stream: oneshot::Sender<()>,
+    ) {
+        let this = Arc::clone(self);
         spawn_in(Some(Arc::clone(&self.process)), async move {
-            let hung_up = async {
+            let closed_by_caller = async {
                 stream.closed().await;
-                !caller.is_dead() && here.net.is_reachable(there, here.setup.machine)
+                !caller.is_dead() && this.net.is_reachable(caller_machine, this.setup.machine)
             };
             tokio::select! {
                 biased;
-                () = here.net.await_disconnect(here.setup.machine, there, &caller) => {}
-                true = hung_up => {}
+                () = this.net.await_disconnect(this.setup.machine, caller_machine, &caller) => {}
+                true = closed_by_caller => {}
             }
             let _ = stream.send(());
-            let mut present = lock(&here.present);
-            if let Some(ConnectedPeer { streams, .. }) = present.get_mut(&node) {
+
+            let mut connected_peers = lock(&this.connected_peers);
+            if let Some(ConnectedPeer { streams, .. }) = connected_peers.get_mut(&node) {
                 *streams = streams.saturating_sub(1);
                 if *streams == 0 {
-                    present.remove(&node);
+                    connected_peers.remove(&node);
                 }
             }
         });
-        let last = self.setup.disk.inspect(|image| image.last());
+    }
+
+    /// The reply to an accepted introduction. Only a leader with a quorum lists the voters.
+    fn welcome(&self) -> AttendReply {
+        let last = self.setup.disk.inspect(|image| image.last_log_id());
         let last =
             last.map(|id| LogId { term: id.leader_id.term, node: id.leader_id.node_id, index: id.index });
-        let standing = self.raft_status();
-        let voters = standing.voters.into_iter().filter(|_| standing.leads && standing.quorum).collect();
+
+        let status = self.raft_status();
+        let voters =
+            if status.leads && status.quorum { status.voters.into_iter().collect() } else { Vec::new() };
         AttendReply { last: Some(last.unwrap_or_default()), voters, ..AttendReply::default() }
     }
 
-    /// When a leader was last heard from, and its id.
-    pub fn last_leader_contact(&self) -> Option<(Duration, u64)> {
-        *lock(&self.last_word)
+    pub fn last_leader_contact(&self) -> Option<SimLeaderContact> {
+        *lock(&self.leader_contact)
     }
 
     /// The last leader that was heard, and its silence beyond the pause that it announced.
     pub fn silence_of_leader(&self) -> Option<(u64, Duration)> {
-        let (at, leader) = self.last_leader_contact()?;
+        let contact = self.last_leader_contact()?;
         let pause = Duration::from_millis(lock(&self.health).announced_pause_ms());
-        Some((leader, monotonic().saturating_sub(at + pause)))
+        Some((contact.leader, monotonic().saturating_sub(contact.at + pause)))
     }
 
     /// The settings in force here, with their log index.
@@ -450,30 +490,33 @@ impl SimNode {
             let meta = rows::meta(&image.tables).unwrap_or_default();
             (meta.settings_index, meta.settings_toml)
         });
-        let mut known = lock(&self.settings);
-        if known.0 != index {
+
+        let mut cached = lock(&self.settings);
+        if cached.index != index {
             match Settings::parse(&toml) {
-                Ok(settings) => *known = (index, Arc::new(settings), monotonic()),
-                Err(bad) => {
-                    self.checks.violated(format!("settings that nobody can read are in force: {bad}"))
+                Ok(settings) => {
+                    *cached = CachedSettings { index, settings: Arc::new(settings), parsed_at: monotonic() };
                 }
+                Err(error) => self
+                    .checks
+                    .report_violation(format!("settings that nobody can read are in force: {error}")),
             }
         }
-        (known.0, Arc::clone(&known.1))
+        (cached.index, Arc::clone(&cached.settings))
     }
 
-    /// How long they have been in force here.
+    /// How long the settings have been in force here.
     pub fn settings_age(&self) -> Duration {
-        monotonic().saturating_sub(lock(&self.settings).2)
+        monotonic().saturating_sub(lock(&self.settings).parsed_at)
     }
 
-    /// How far the tables are here.
+    /// The index of the last applied entry.
     pub fn applied(&self) -> u64 {
         self.setup.disk.inspect(|image| image.applied.map_or(0, |id| id.index))
     }
 
-    /// What the first node commits first.
-    pub fn bootstrap(&self) -> Kind {
+    /// The first command of a new cluster.
+    pub fn bootstrap_command(&self) -> Kind {
         Kind::Bootstrap(Bootstrap {
             cluster_name: "simulated".to_owned(),
             cluster_id: Bytes::from_static(CLUSTER_ID),
@@ -483,16 +526,40 @@ impl SimNode {
     }
 }
 
-/// The row of a node, as it asks to be let in.
-pub fn member(birth: &NodeSetup) -> Member {
+/// Returns the voters that Raft knows. A node that creates the cluster first makes itself the only one.
+async fn initialize_voters(raft: &SimRaft, setup: &NodeSetup) -> Result<BTreeSet<u64>, SimStartError> {
+    if setup.bootstraps {
+        let peer = SimPeer { machine: setup.machine, incarnation: setup.incarnation };
+        raft.initialize(BTreeMap::from([(setup.me, peer)])).await.map_err(|error| error.to_string())?;
+    }
+
+    let voters = raft
+        .with_raft_state(|state| state.membership_state.effective().voter_ids().collect::<BTreeSet<u64>>());
+    voters.await.map_err(|fatal| fatal.to_string())
+}
+
+/// All other nodes that are in the members table or among the voters.
+fn known_peers(setup: &NodeSetup, voters: &BTreeSet<u64>) -> BTreeSet<u64> {
+    let mut peers: BTreeSet<u64> = members(&setup.disk).iter().map(|member| member.id).collect();
+    peers.extend(voters);
+    peers.remove(&setup.me);
+    peers
+}
+
+fn refusal(error: impl ToString) -> SimReply {
+    SimReply::Refused(error.to_string())
+}
+
+/// The member row with which a node asks to join.
+pub fn member(setup: &NodeSetup) -> Member {
     Member {
-        name: birth.name.clone(),
-        zone: birth.zone.clone(),
-        address: format!("machine-{}:7440", birth.machine),
+        name: setup.name.clone(),
+        zone: setup.zone.clone(),
+        address: format!("machine-{}:7440", setup.machine),
         version: "simulated".to_owned(),
         // An operator's action upgrades the first nodes.
-        cluster_version: quire_proto::CLUSTER_VERSION - u32::from(birth.bootstraps),
-        incarnation: Bytes::copy_from_slice(&birth.incarnation.to_be_bytes()),
+        cluster_version: quire_proto::CLUSTER_VERSION - u32::from(setup.bootstraps),
+        incarnation: Bytes::copy_from_slice(&setup.incarnation.to_be_bytes()),
         upstream_csr_der: Bytes::from_static(b"request"),
         ..Member::default()
     }
@@ -503,7 +570,7 @@ pub fn members(disk: &SimDisk) -> Vec<Member> {
     disk.inspect(|image| rows::members(&image.tables)).unwrap_or_default()
 }
 
-/// What a member's row says of where it is.
+/// The machine and incarnation in a member's row.
 pub fn peer_of(member: &Member) -> Option<SimPeer> {
     let machine = member.address.strip_prefix("machine-")?.split(':').next()?.parse().ok()?;
     let incarnation = u64::from_be_bytes(member.incarnation.as_ref().try_into().ok()?);

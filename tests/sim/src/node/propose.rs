@@ -20,23 +20,26 @@ use super::{SimNode, members};
 use crate::net::{NoReply, SimReply, SimRequest};
 use crate::runtime::{sleep_ms, wall_clock_ms};
 
-/// Between tries while nobody leads.
-const PAUSE_MS: u64 = 50;
+/// The pause between two attempts while no node leads.
+const RETRY_MS: u64 = 50;
 
 /// Why a proposal has no outcome.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SimProposeError {
-    /// Nobody leads here.
+    /// This node does not lead.
     NoQuorum,
-    /// It may still be applied.
+    /// The command may still be applied.
     Unknown,
-    /// Refused by the rules.
+    /// The state machine rejected it.
     Rejected(String),
 }
 
+/// The result of one attempt to propose a command.
 enum Attempt {
     Done(Outcome),
+    /// The target does not lead. Holds the leader's id, if it is known.
     Elsewhere(Option<u64>),
+    /// The command may or may not be applied.
     Unknown,
 }
 
@@ -54,22 +57,17 @@ fn stamp_leader_time(command: &Bytes, led_at_ms: u64) -> Bytes {
 }
 
 impl SimNode {
-    /// Forwards a command to the current leader and waits for its outcome.
-    ///
-    /// # Errors
-    /// When `limit` expires without an outcome, or the state machine rejects the command.
+    /// Forwards a command to the current leader and waits for its outcome. Fails if `limit` expires first, or if the
+    /// state machine rejects the command.
     pub async fn propose(self: &Arc<Self>, kind: Kind, limit: Duration) -> Result<Outcome, SimProposeError> {
         let command = encode(kind, "", wall_clock_ms());
-        match self.timing.with_commit_timeout(limit, self.until_done(&command)).await {
-            Some(outcome) => self.accepted(outcome, &command),
+        match self.timing.with_commit_timeout(limit, self.retry_until_applied(&command)).await {
+            Some(outcome) => self.check_outcome(outcome, &command),
             None => Err(SimProposeError::Unknown),
         }
     }
 
     /// Proposes once, and only if this node leads.
-    ///
-    /// # Errors
-    /// As [`SimNode::propose`].
     pub async fn propose_local(
         &self,
         job: &str,
@@ -78,66 +76,69 @@ impl SimNode {
     ) -> Result<Outcome, SimProposeError> {
         let command = encode(kind, job, self.timing.cluster_time_ms(self.setup.me));
         match self.timing.with_commit_timeout(limit, self.try_local(&command)).await {
-            Some(Attempt::Done(outcome)) => self.accepted(outcome, &command),
+            Some(Attempt::Done(outcome)) => self.check_outcome(outcome, &command),
             Some(Attempt::Elsewhere(_)) => Err(SimProposeError::NoQuorum),
             Some(Attempt::Unknown) | None => Err(SimProposeError::Unknown),
         }
     }
 
-    fn accepted(&self, outcome: Outcome, command: &Bytes) -> Result<Outcome, SimProposeError> {
-        self.checks.acknowledged(outcome.index, command);
+    fn check_outcome(&self, outcome: Outcome, command: &Bytes) -> Result<Outcome, SimProposeError> {
+        self.checks.check_acknowledged(outcome.index, command);
         match outcome.result {
             Some(outcome::Result::Rejected(why)) => Err(SimProposeError::Rejected(why)),
             _ => Ok(outcome),
         }
     }
 
-    async fn until_done(self: &Arc<Self>, command: &Bytes) -> Outcome {
-        let mut told = None;
+    async fn retry_until_applied(self: &Arc<Self>, command: &Bytes) -> Outcome {
+        let mut leader_hint = None;
         for round in 0_usize.. {
             if *self.admission.borrow() != AdmissionState::Open {
-                sleep_ms(PAUSE_MS).await;
+                sleep_ms(RETRY_MS).await;
                 continue;
             }
-            let target = told.take().or_else(|| self.leader()).or_else(|| self.fallback_peer(round));
-            let tried = match target {
+
+            let target = leader_hint.take().or_else(|| self.leader()).or_else(|| self.fallback_peer(round));
+            let attempt = match target {
                 Some(node) if node == self.setup.me => self.try_local(command).await,
                 Some(node) => self.try_remote(node, command).await,
                 None => Attempt::Elsewhere(None),
             };
-            match tried {
+
+            match attempt {
                 Attempt::Done(outcome) => return outcome,
                 Attempt::Elsewhere(leader) => {
-                    let news = leader.is_some() && leader != target;
-                    told = leader;
-                    if !news {
-                        sleep_ms(PAUSE_MS).await;
+                    let has_new_leader = leader.is_some() && leader != target;
+                    leader_hint = leader;
+                    if !has_new_leader {
+                        sleep_ms(RETRY_MS).await;
                     }
                 }
-                Attempt::Unknown => sleep_ms(PAUSE_MS).await,
+                Attempt::Unknown => sleep_ms(RETRY_MS).await,
             }
         }
         std::future::pending().await
     }
 
-    /// Who leads, as far as this node knows.
+    /// The leader, as far as this node knows.
     #[must_use]
     pub fn leader(&self) -> Option<u64> {
         self.raft.metrics().borrow_watched().current_leader
     }
 
+    /// The peer to try while no leader is known. Each round takes the next.
     fn fallback_peer(&self, round: usize) -> Option<u64> {
-        let others: Vec<u64> = members(&self.setup.disk).iter().map(|member| member.id).collect();
-        let others: Vec<u64> = others.into_iter().filter(|id| *id != self.setup.me).collect();
+        let ids = members(&self.setup.disk).into_iter().map(|member| member.id);
+        let others: Vec<u64> = ids.filter(|id| *id != self.setup.me).collect();
         others.get(round.checked_rem(others.len())?).copied()
     }
 
+    fn stamped_proposal(&self, command: &Bytes) -> SimProposal {
+        SimProposal(stamp_leader_time(command, self.timing.cluster_time_ms(self.setup.me)))
+    }
+
     async fn try_local(&self, command: &Bytes) -> Attempt {
-        match self
-            .raft
-            .client_write(SimProposal(stamp_leader_time(command, self.timing.cluster_time_ms(self.setup.me))))
-            .await
-        {
+        match self.raft.client_write(self.stamped_proposal(command)).await {
             Ok(written) => Attempt::Done(written.data.0),
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(to))) => {
                 Attempt::Elsewhere(to.leader_id.filter(|leader| *leader != self.setup.me))
@@ -150,16 +151,12 @@ impl SimNode {
 
     /// Handles a command that a peer forwarded: writes it if this node leads.
     pub async fn handle_forwarded(&self, command: &Bytes) -> SimReply {
-        match self
-            .raft
-            .client_write(SimProposal(stamp_leader_time(command, self.timing.cluster_time_ms(self.setup.me))))
-            .await
-        {
+        match self.raft.client_write(self.stamped_proposal(command)).await {
             Ok(written) => SimReply::Outcome(written.data.0),
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(to))) => {
                 SimReply::Elsewhere(to.leader_id.filter(|leader| *leader != self.setup.me))
             }
-            Err(RaftError::APIError(unknown)) => SimReply::Refused(unknown.to_string()),
+            Err(RaftError::APIError(error)) => SimReply::Refused(error.to_string()),
             Err(RaftError::Fatal(fatal)) => SimReply::Refused(fatal.to_string()),
         }
     }
@@ -167,27 +164,27 @@ impl SimNode {
     /// The client with which this node calls its peers.
     #[must_use]
     pub fn rpc_client(&self) -> SimRpcClient {
-        let birth = &self.setup;
+        let setup = &self.setup;
         SimRpcClient {
-            machine: birth.machine,
-            me: birth.me,
+            machine: setup.machine,
+            me: setup.me,
             net: self.net.clone(),
-            disk: birth.disk.clone(),
+            disk: setup.disk.clone(),
             timing: self.timing.clone(),
-            volume: self.volume.clone(),
+            compaction: self.compaction.clone(),
             health: Arc::clone(&self.health),
         }
     }
 
-    /// What Raft's membership says of a node.
+    /// A node's entry in Raft's membership.
     #[must_use]
     pub fn known_peer(&self, node: u64) -> Option<SimPeer> {
         self.raft.metrics().borrow_watched().membership_config.membership().get_node(&node).cloned()
     }
 
     async fn try_remote(&self, node: u64, command: &Bytes) -> Attempt {
-        match self.rpc_client().call(node, self.known_peer(node), SimRequest::Propose(command.clone())).await
-        {
+        let request = SimRequest::Propose(command.clone());
+        match self.rpc_client().call(node, self.known_peer(node), request).await {
             Ok(SimReply::Outcome(outcome)) => Attempt::Done(outcome),
             Ok(SimReply::Elsewhere(leader)) => Attempt::Elsewhere(leader),
             Err(NoReply::Refused) => Attempt::Elsewhere(None),

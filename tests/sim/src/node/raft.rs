@@ -19,7 +19,7 @@ use crate::runtime::{
 };
 
 openraft::declare_raft_types!(
-    /// The node's instance of openraft's types, on the simulation's runtime.
+    /// The node's openraft types, on the simulation's runtime.
     pub Types:
         D = SimProposal,
         R = SimOutcome,
@@ -29,13 +29,10 @@ openraft::declare_raft_types!(
 
 /// One node's Raft.
 pub type SimRaft = openraft::Raft<Types, SimStateMachine>;
-/// A log id.
 pub type SimLogId = openraft::type_config::alias::LogIdOf<Types>;
-/// A vote.
 pub type SimVote = openraft::type_config::alias::VoteOf<Types>;
-/// An entry of the log.
 pub type SimEntry = openraft::type_config::alias::EntryOf<Types>;
-/// A membership with the entry that made it.
+/// A membership, with the id of the entry that set it.
 pub type SimMembership = openraft::type_config::alias::StoredMembershipOf<Types>;
 /// What a snapshot covers.
 pub type SimSnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<Types>;
@@ -60,23 +57,23 @@ impl fmt::Display for SimProposal {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct SimOutcome(pub store::Outcome);
 
-/// A node's entry in Raft's membership.
+/// A node's entry in Raft's membership. Its `Debug` output is part of [`entry_digest`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SimPeer {
     /// The machine that it runs on.
     pub machine: usize,
-    /// Of its data directory.
+    /// The identity of its data directory.
     pub incarnation: u64,
 }
 
 /// A hash that is the same in every run.
-pub fn digest(of: &impl Hash) -> u64 {
+pub fn digest(value: &impl Hash) -> u64 {
     let mut hasher = DefaultHasher::new();
-    of.hash(&mut hasher);
+    value.hash(&mut hasher);
     hasher.finish()
 }
 
-/// What an entry says, for comparison.
+/// A hash of an entry's id and payload, to compare it between nodes.
 pub fn entry_digest(entry: &SimEntry) -> u64 {
     let id = (entry.log_id.leader_id.term, entry.log_id.leader_id.node_id, entry.log_id.index);
     match &entry.payload {
@@ -145,7 +142,7 @@ impl AsyncRuntime for SimRuntime {
     where
         F: Future<Output = T>,
     {
-        // For openraft's own tests alone, which have no world.
+        // Only openraft's own tests call this, and they have no simulated world.
         futures::executor::block_on(future)
     }
 }

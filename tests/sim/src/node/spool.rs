@@ -14,7 +14,7 @@ use crate::checks::Checks;
 use crate::disk::SimDisk;
 use crate::runtime::lock;
 
-/// Numbers reserved by one synced write: few, so that runs use many reservations.
+/// How many sequence numbers one synced write reserves. Small, so that a run makes many reservations.
 const RESERVE: u64 = 20;
 
 /// The spool of one process.
@@ -25,12 +25,14 @@ pub struct SimSpool {
 }
 
 struct State {
+    /// The sequence number of the next observation.
     next: u64,
+    /// The numbers below this one are reserved.
     reserved: u64,
 }
 
 impl SimSpool {
-    /// Numbering goes on above everything used or committed before.
+    /// Opens the spool. Numbering continues above every number that was reserved or committed before.
     #[must_use]
     pub fn open(disk: &SimDisk, me: u64) -> SimSpool {
         let (reserved, committed) = disk.inspect(|image| {
@@ -40,7 +42,7 @@ impl SimSpool {
         SimSpool { disk: disk.clone(), me, state: Mutex::new(State { next, reserved: 0 }) }
     }
 
-    /// Keeps an observation; false when the disk is full, and it is lost.
+    /// Stores an observation. Returns false if it is lost because the disk is full.
     pub fn append(&self, observation: Observation) -> bool {
         let mut state = lock(&self.state);
         let seq = state.next;
@@ -51,33 +53,37 @@ impl SimSpool {
             }
             state.reserved = reserved;
         }
+
         let stored = Bytes::from(Observation { seq, ..observation }.encode_to_vec());
-        let written = self.disk.write(|batch| batch.spool(seq, Some(stored)));
-        if written.is_ok() {
-            state.next += 1;
+        if self.disk.write(|batch| batch.write_spool(seq, Some(stored))).is_err() {
+            return false;
         }
-        written.is_ok()
+
+        state.next += 1;
+        true
     }
 
-    /// The oldest, encoded.
+    /// The oldest observations, encoded.
     #[must_use]
     pub fn page(&self, limit: usize) -> Vec<Bytes> {
         self.disk.inspect(|image| image.spool.values().take(limit).cloned().collect())
     }
 
-    /// Forgets everything through a number; with `checks`, all of it must be committed.
+    /// Removes the observations up to `through`. With `checks`, verifies that they are committed.
     pub fn trim(&self, through: u64, checks: Option<&Checks>) {
         let through = through.min(lock(&self.state).next - 1);
-        let gone: Vec<(u64, Bytes)> = self.disk.inspect(|image| {
+        let removed: Vec<(u64, Bytes)> = self.disk.inspect(|image| {
             image.spool.range(..=through).map(|(seq, stored)| (*seq, stored.clone())).collect()
         });
+
         if let Some(checks) = checks {
-            gone.iter().for_each(|(seq, stored)| checks.forgotten_is_committed(self.me, *seq, stored));
+            removed.iter().for_each(|(seq, stored)| checks.check_trimmed_is_committed(self.me, *seq, stored));
         }
-        let _ = self.disk.write(|batch| gone.iter().for_each(|(seq, _)| batch.spool(*seq, None)));
+
+        let _ = self.disk.write(|batch| removed.iter().for_each(|(seq, _)| batch.write_spool(*seq, None)));
     }
 
-    /// How many wait.
+    /// The number of spooled observations.
     #[must_use]
     pub fn waiting(&self) -> usize {
         self.disk.inspect(|image| image.spool.len())

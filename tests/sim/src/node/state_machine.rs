@@ -29,7 +29,11 @@ use crate::runtime::{chance, pick, sleep_ms};
 const MAX_APPLY_BATCH: usize = 64;
 
 /// Raft's log storage.
-pub struct SimLogStore(pub SimDisk, pub SimTiming, pub SimCompaction);
+pub struct SimLogStore {
+    pub disk: SimDisk,
+    pub timing: SimTiming,
+    pub compaction: SimCompaction,
+}
 
 /// Reads the log.
 #[derive(Clone)]
@@ -61,26 +65,28 @@ impl RaftLogStorage<Types> for SimLogStore {
     type LogReader = SimLogReader;
 
     async fn get_log_state(&mut self) -> Result<LogState<Types>, io::Error> {
-        Ok(self.0.inspect(|image| LogState { last_purged_log_id: image.purged, last_log_id: image.last() }))
+        Ok(self
+            .disk
+            .inspect(|image| LogState { last_purged_log_id: image.purged, last_log_id: image.last_log_id() }))
     }
 
     async fn get_log_reader(&mut self) -> SimLogReader {
-        SimLogReader(self.0.clone())
+        SimLogReader(self.disk.clone())
     }
 
     async fn save_vote(&mut self, vote: &SimVote) -> Result<(), io::Error> {
         let vote = *vote;
-        let number = self.0.write(|batch| batch.vote(vote))?;
+        let number = self.disk.write(|batch| batch.set_vote(vote))?;
+
         let (done, synced) = tokio::sync::oneshot::channel();
-        let timing = self.1.clone();
-        let begun = timing.write_begun();
-        self.0.when_synced(
-            number,
-            Box::new(move |result| {
-                timing.synced(begun);
-                let _ = done.send(result);
-            }),
-        );
+        let timing = self.timing.clone();
+        let begun = timing.record_write_begun();
+        let on_synced = move |result| {
+            timing.record_fsync(begun);
+            let _ = done.send(result);
+        };
+        self.disk.when_synced(number, Box::new(on_synced));
+
         synced.await.map_err(io::Error::other)?
     }
 
@@ -90,116 +96,125 @@ impl RaftLogStorage<Types> for SimLogStore {
         I::IntoIter: OptionalSend,
     {
         let entries: Vec<SimEntry> = entries.into_iter().collect();
-        let timing = self.1.clone();
-        let begun = timing.write_begun();
+        let timing = self.timing.clone();
+        let begun = timing.record_write_begun();
         random_disk_delay().await;
+
         for entry in &entries {
-            let command =
+            let bytes =
                 if let EntryPayload::Normal(proposal) = &entry.payload { proposal.0.len() } else { 0 };
-            self.2.appended(entry.log_id.index, command as u64);
+            self.compaction.record_append(entry.log_id.index, bytes as u64);
         }
-        match self.0.write(|batch| entries.into_iter().for_each(|entry| batch.append(entry))) {
+
+        match self.disk.write(|batch| entries.into_iter().for_each(|entry| batch.append(entry))) {
             Ok(number) => {
-                let flushed = move |result| {
-                    timing.synced(begun);
+                let on_synced = move |result| {
+                    timing.record_fsync(begun);
                     callback.io_completed(result);
                 };
-                self.0.when_synced(number, Box::new(flushed));
+                self.disk.when_synced(number, Box::new(on_synced));
                 Ok(())
             }
-            Err(full) => {
-                callback.io_completed(Err(io::Error::new(full.kind(), full.to_string())));
-                Err(full)
+            Err(error) => {
+                callback.io_completed(Err(io::Error::new(error.kind(), error.to_string())));
+                Err(error)
             }
         }
     }
 
     async fn truncate_after(&mut self, last: Option<SimLogId>) -> Result<(), io::Error> {
         let from = last.map_or(0, |id| id.index + 1);
-        self.0.write(|batch| batch.remove(from..)).map(|_| ())
+        self.disk.write(|batch| batch.remove_entries(from..))?;
+        Ok(())
     }
 
     async fn purge(&mut self, upto: SimLogId) -> Result<(), io::Error> {
-        self.0
-            .write(|batch| {
-                batch.purged(upto);
-                batch.remove(..=upto.index);
-            })
-            .map(|_| ())
+        self.disk.write(|batch| {
+            batch.set_purged(upto);
+            batch.remove_entries(..=upto.index);
+        })?;
+        Ok(())
     }
 }
 
 /// The payload of a snapshot: all tables.
 #[derive(Clone)]
 pub struct SnapshotTables {
-    /// The tables.
     pub tables: Arc<MemoryTables>,
-    /// Of their contents.
+    /// The digest of their contents.
     pub digest: u64,
 }
 
-/// The same with what it covers.
+/// The tables, with the metadata that says which entries they cover.
 pub type Snapshot = openraft::type_config::alias::SnapshotOf<Types, SnapshotTables>;
 
 /// The state machine of one process.
 pub struct SimStateMachine {
     disk: SimDisk,
     feed: ChangeFeed,
-    volume: SimCompaction,
+    compaction: SimCompaction,
     checks: Checks,
-    /// For the checks: which node this is.
+    /// This node's id, for the checks.
     node: u64,
-    wanted: bool,
+    /// Whether this process has built or installed a snapshot. Until then it tells Raft that it has none.
+    has_snapshot: bool,
 }
 
 impl SimStateMachine {
-    /// On a disk; tells `feed` what changes and `checks` what it does.
     #[must_use]
     pub fn new(
         disk: SimDisk,
         feed: ChangeFeed,
-        volume: SimCompaction,
-        (checks, node): (Checks, u64),
+        compaction: SimCompaction,
+        checks: Checks,
+        node: u64,
     ) -> SimStateMachine {
-        SimStateMachine { disk, feed, volume, checks, node, wanted: false }
+        SimStateMachine { disk, feed, compaction, checks, node, has_snapshot: false }
     }
 
-    /// As the node's `state_machine::write_batch`: applies entries in order and commits them with the marks they reach.
+    /// Applies entries in order, and writes the changed rows in one batch with the last entry's id and the
+    /// membership. Mirrors the node's `state_machine::write_batch`.
     fn commit(&self, entries: &[SimEntry]) -> io::Result<Vec<SimOutcome>> {
-        let (tables, applied, mut membership) = self.disk.inspect(|image| {
-            // The overlay borrows its base for longer than the lock is held, so the entries are applied under it.
+        let (writes, outcomes) = self.disk.inspect(|image| {
+            // The overlay borrows the tables, so the entries are applied while the disk is locked.
             let mut overlay = Overlay::new(&image.tables);
-            let watched = |entry: &SimEntry| {
-                let former = StaleSweeps::of(&overlay, entry, &self.checks);
-                let answer = apply_entry(&mut overlay, entry);
-                former.check_unchanged(&overlay, &self.checks);
-                answer
+            let apply_and_check = |entry: &SimEntry| {
+                let stale_sweeps = StaleSweeps::find(&overlay, entry, &self.checks);
+                let outcome = apply_entry(&mut overlay, entry);
+                stale_sweeps.check_unchanged(&overlay, &self.checks);
+                outcome
             };
-            let applied = entries.iter().map(watched).collect::<io::Result<Vec<_>>>();
+
+            let outcomes = entries.iter().map(apply_and_check).collect::<io::Result<Vec<_>>>();
             let writes: Vec<(Table, Bytes, Option<Bytes>)> = overlay.into_writes().collect();
-            (writes, applied, image.membership.clone())
+            (writes, outcomes)
         });
-        let answers = applied?;
+        let outcomes = outcomes?;
+
+        let mut membership = self.disk.inspect(|image| image.membership.clone());
         for entry in entries {
             if let EntryPayload::Membership(change) = &entry.payload {
                 membership = SimMembership::new(Some(entry.log_id), change.clone());
             }
         }
-        let touched = tables.iter().filter(|(table, ..)| ChangeFeed::is_tracked(*table));
-        let touched = touched.map(|(table, key, _)| (*table, key.clone())).collect();
-        let changes_reach = tables.iter().any(|(table, ..)| *table == Table::Reach);
+
+        let tracked_writes = writes.iter().filter(|(table, ..)| ChangeFeed::is_tracked(*table));
+        let changed_rows = tracked_writes.map(|(table, key, _)| (*table, key.clone())).collect();
+        let changes_reach = writes.iter().any(|(table, ..)| *table == Table::Reach);
         let last = entries.last().map(|entry| entry.log_id);
         self.disk.write(|batch| {
-            batch.rows(tables.into_iter());
-            batch.marks(last, membership);
+            batch.write_rows(writes.into_iter());
+            batch.set_applied(last, membership);
         })?;
+
         if changes_reach {
             self.feed.bump_reach_version();
         }
-        self.feed.publish(touched);
+        self.feed.publish(changed_rows);
+
         let digest = self.disk.inspect(|image| image.digest);
-        self.checks.applied(self.node, entries, &answers, digest);
-        Ok(answers)
+        self.checks.on_applied(self.node, entries, &outcomes, digest);
+        Ok(outcomes)
     }
 }
 
@@ -226,21 +241,24 @@ impl RaftStateMachine<Types> for SimStateMachine {
     where
         Strm: Stream<Item = Result<EntryResponder<Types>, io::Error>> + Unpin + OptionalSend,
     {
-        // Of any size, so that nodes cut the same entries differently and must come to the same state.
-        let mut chunks = entries
-            .ready_chunks(usize::try_from(pick(1..MAX_APPLY_BATCH as u64 + 1)).unwrap_or(MAX_APPLY_BATCH));
+        // A random size, so that nodes batch the same entries differently and must still reach the same state.
+        let batch_size = usize::try_from(pick(1..MAX_APPLY_BATCH as u64 + 1)).unwrap_or(MAX_APPLY_BATCH);
+        let mut chunks = entries.ready_chunks(batch_size);
+
         while let Some(chunk) = chunks.next().await {
-            let (mut entries, mut responders) = (Vec::new(), Vec::new());
+            let mut entries = Vec::new();
+            let mut responders = Vec::new();
             for item in chunk {
                 let (entry, responder) = item?;
                 entries.push(entry);
                 responders.push(responder);
             }
+
             random_disk_delay().await;
-            let answers = self.commit(&entries)?;
-            for (responder, answer) in responders.into_iter().zip(answers) {
+            let outcomes = self.commit(&entries)?;
+            for (responder, outcome) in responders.into_iter().zip(outcomes) {
                 if let Some(responder) = responder {
-                    responder.send(answer);
+                    responder.send(outcome);
                 }
             }
         }
@@ -252,7 +270,7 @@ impl RaftStateMachine<Types> for SimStateMachine {
     }
 
     async fn get_snapshot_builder(&mut self) -> SimSnapshotBuilder {
-        self.wanted = true;
+        self.has_snapshot = true;
         SimSnapshotBuilder { disk: self.disk.clone() }
     }
 
@@ -263,28 +281,28 @@ impl RaftStateMachine<Types> for SimStateMachine {
     ) -> Result<(), io::Error> {
         sleep_ms(pick(1..50)).await;
         self.disk.write_synced(|batch| {
-            batch.tables(copy.tables.as_ref().clone(), copy.digest);
-            batch.marks(meta.last_log_id, meta.last_membership.clone());
+            batch.replace_tables(copy.tables.as_ref().clone(), copy.digest);
+            batch.set_applied(meta.last_log_id, meta.last_membership.clone());
         })?;
-        self.wanted = true;
-        self.volume.installed(meta.last_log_id.map_or(0, |id| id.index));
+
+        self.has_snapshot = true;
+        let last_index = meta.last_log_id.map_or(0, |id| id.index);
+        self.compaction.record_install(last_index);
         self.feed.publish_reset();
-        self.checks.installed(self.node, meta.last_log_id.map_or(0, |id| id.index), copy.digest);
+        self.checks.on_snapshot_installed(self.node, last_index, copy.digest);
         Ok(())
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, io::Error> {
-        Ok(self.wanted.then(|| self.volume.take(|| snapshot(&self.disk))))
+        Ok(self.has_snapshot.then(|| self.compaction.held_or_build(|| snapshot_of(&self.disk))))
     }
 }
 
-fn snapshot(disk: &SimDisk) -> Snapshot {
+fn snapshot_of(disk: &SimDisk) -> Snapshot {
     disk.inspect(|image| {
         let meta = SimSnapshotMeta { last_log_id: image.applied, last_membership: image.membership.clone() };
-        Snapshot {
-            meta,
-            snapshot: SnapshotTables { tables: Arc::new(image.tables.clone()), digest: image.digest },
-        }
+        let snapshot = SnapshotTables { tables: Arc::new(image.tables.clone()), digest: image.digest };
+        Snapshot { meta, snapshot }
     })
 }
 
@@ -297,6 +315,6 @@ impl RaftSnapshotBuilder<Types> for SimSnapshotBuilder {
     type SnapshotData = SnapshotTables;
 
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
-        Ok(snapshot(&self.disk))
+        Ok(snapshot_of(&self.disk))
     }
 }

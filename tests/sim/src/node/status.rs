@@ -13,23 +13,20 @@ use super::SimNode;
 use super::timing::silence_timeout;
 use crate::runtime::monotonic;
 
-/// Raft's view of this process and its peers; mirrors the node's `cluster::raft::status`.
+/// Raft's view of this process and its peers.
 #[derive(Clone, Debug)]
 pub struct SimRaftStatus {
-    /// Leads, as far as it knows.
+    /// This process leads, as far as it knows.
     pub leads: bool,
-    /// Raft's term.
     pub term: u64,
-    /// A majority acknowledged it lately, or the leader spoke lately.
+    /// A majority has recently acknowledged this leader, or this follower has recently heard from the leader.
     pub quorum: bool,
-    /// Who votes.
     pub voters: BTreeSet<u64>,
-    /// Who does not.
     pub learners: BTreeSet<u64>,
-    /// A change is under way.
+    /// A membership change is under way.
     pub changing: bool,
-    /// The voters that a change leads to of which the first half alone is committed.
-    pub halfway: Option<BTreeSet<u64>>,
+    /// The new voters, while the joint configuration is committed and the final one is not yet proposed.
+    pub joint_target: Option<BTreeSet<u64>>,
 }
 
 impl SimNode {
@@ -41,48 +38,50 @@ impl SimNode {
         let membership = metrics.membership_config.membership();
         let voters: BTreeSet<u64> = membership.voter_ids().collect();
         let leads = metrics.state == ServerState::Leader;
-        let alone = voters.len() == 1 && voters.contains(&self.setup.me);
-        let acknowledged = metrics.last_quorum_acked.as_ref().is_some_and(|at| at.ago() < silence_timeout());
-        let heard = self.silence_of_leader().is_some_and(|(_, silent)| silent < silence_timeout());
+
+        let is_sole_voter = voters.len() == 1 && voters.contains(&self.setup.me);
+        let has_recent_ack =
+            metrics.last_quorum_acked.as_ref().is_some_and(|at| at.ago() < silence_timeout());
+        let has_heard_leader = self.silence_of_leader().is_some_and(|(_, silent)| silent < silence_timeout());
         let quorum = match metrics.state {
-            ServerState::Leader => alone || acknowledged,
-            ServerState::Follower | ServerState::Learner => metrics.current_leader.is_some() && heard,
+            ServerState::Leader => is_sole_voter || has_recent_ack,
+            ServerState::Follower | ServerState::Learner => {
+                metrics.current_leader.is_some() && has_heard_leader
+            }
             ServerState::Candidate | ServerState::Shutdown => false,
         };
-        let joint = membership.get_joint_config();
-        let agreed = metrics.membership_config == metrics.committed_membership_config;
-        let changing = joint.len() > 1 || !agreed;
-        let halfway = joint.last().filter(|_| joint.len() > 1 && agreed).cloned();
+
+        let configs = membership.get_joint_config();
+        let is_committed = metrics.membership_config == metrics.committed_membership_config;
+        let changing = configs.len() > 1 || !is_committed;
+        let joint_target = if configs.len() > 1 && is_committed { configs.last().cloned() } else { None };
+
         let learners = membership.non_write_voter_ids().collect();
-        SimRaftStatus { leads, term: metrics.current_term, quorum, voters, learners, changing, halfway }
+        SimRaftStatus { leads, term: metrics.current_term, quorum, voters, learners, changing, joint_target }
     }
 
+    /// The committed voters; during a joint configuration, the old ones.
     pub(super) fn settled_voters(&self) -> BTreeSet<NodeId> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
-        metrics
-            .committed_membership_config
-            .membership()
-            .get_joint_config()
-            .iter()
-            .take(1)
-            .flatten()
-            .copied()
-            .map(NodeId)
-            .collect()
+        let configs = metrics.committed_membership_config.membership().get_joint_config();
+        configs.iter().take(1).flatten().copied().map(NodeId).collect()
     }
 
+    /// On the leader, how long ago each peer last acknowledged a message, or sent one as the former leader.
     pub(super) fn heard_ago(&self) -> BTreeMap<u64, Duration> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
-        let Some(beats) = &metrics.heartbeat else { return BTreeMap::new() };
-        let spoke = self.last_leader_contact();
-        let peers = beats.iter().filter(|(id, _)| **id != self.setup.me);
+        let Some(heartbeats) = &metrics.heartbeat else { return BTreeMap::new() };
+
+        let leader_contact = self.last_leader_contact();
+        let peers = heartbeats.iter().filter(|(id, _)| **id != self.setup.me);
         peers
-            .filter_map(|(id, at)| {
-                let acknowledged = at.as_ref().map(|at| at.ago());
-                let spoke = spoke.filter(|(_, by)| by == id).map(|(at, _)| monotonic().saturating_sub(at));
-                Some((*id, acknowledged.into_iter().chain(spoke).min()?))
+            .filter_map(|(id, acked_at)| {
+                let acked_ago = acked_at.as_ref().map(|at| at.ago());
+                let contact = leader_contact.filter(|contact| contact.leader == *id);
+                let led_ago = contact.map(|contact| monotonic().saturating_sub(contact.at));
+                Some((*id, acked_ago.into_iter().chain(led_ago).min()?))
             })
             .collect()
     }
@@ -93,20 +92,26 @@ impl SimNode {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let Some(replication) = &metrics.replication else { return BTreeMap::new() };
+
         let committed = metrics.last_applied.map_or(0, |id| id.index);
-        replication.iter().map(|(id, at)| (*id, at.map_or(0, |id| id.index).min(committed))).collect()
+        replication
+            .iter()
+            .map(|(id, matched)| (*id, matched.map_or(0, |id| id.index).min(committed)))
+            .collect()
     }
 
+    /// On the leader, the number of entries that each peer lacks.
     pub(super) fn lag(&self) -> BTreeMap<u64, u64> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let Some(replication) = &metrics.replication else { return BTreeMap::new() };
+
         let last = metrics.last_log_index.unwrap_or(0);
         let peers = replication.iter().filter(|(id, _)| **id != self.setup.me);
-        peers.map(|(id, at)| (*id, last.saturating_sub(at.map_or(0, |id| id.index)))).collect()
+        peers.map(|(id, matched)| (*id, last.saturating_sub(matched.map_or(0, |id| id.index)))).collect()
     }
 
-    /// Its meta row.
+    /// The meta row of this node's tables.
     pub fn meta(&self) -> Meta {
         self.setup.disk.inspect(|image| rows::meta(&image.tables)).unwrap_or_default()
     }

@@ -20,7 +20,7 @@ const TUNE_INTERVAL_MS: u64 = 1_000;
 /// The measurements of one process; clones share them.
 #[derive(Clone, Default)]
 pub struct SimTiming {
-    measures: Arc<Mutex<LatencyTracker>>,
+    latency: Arc<Mutex<LatencyTracker>>,
     clocks: Arc<Mutex<PeerClocks>>,
 }
 
@@ -29,7 +29,7 @@ pub fn silence_timeout() -> Duration {
     Duration::from_millis(max_silence_ms(beat_ms()))
 }
 
-/// One candidate's turn, milliseconds.
+/// The length of one candidate's turn in a fast election.
 pub fn turn_ms() -> u64 {
     timing::turn_ms(beat_ms())
 }
@@ -42,66 +42,66 @@ pub fn successor_max_silence() -> Duration {
 impl SimTiming {
     /// How long a peer may acknowledge nothing before it counts as dead.
     pub fn absence_timeout(&self, peer: u64) -> Duration {
-        Duration::from_millis(lock(&self.measures).peer_timeout_ms(NodeId(peer), beat_ms(), monotonic_ms()))
+        Duration::from_millis(lock(&self.latency).peer_timeout_ms(NodeId(peer), beat_ms(), monotonic_ms()))
     }
 
-    /// A write, begun then, is on disk.
-    pub fn synced(&self, begun: Duration) {
-        lock(&self.measures).handle_fsync(monotonic().saturating_sub(begun), monotonic_ms());
+    /// Records that a write which began at `begun` is durable.
+    pub fn record_fsync(&self, begun: Duration) {
+        lock(&self.latency).handle_fsync(monotonic().saturating_sub(begun), monotonic_ms());
     }
 
-    /// A synced write begins now; returns that time.
-    pub fn write_begun(&self) -> Duration {
-        lock(&self.measures).disks.handle_write_begun(monotonic_ms());
+    /// Records that a synced write begins, and returns the time.
+    pub fn record_write_begun(&self) -> Duration {
+        lock(&self.latency).disks.handle_write_begun(monotonic_ms());
         monotonic()
     }
 
-    /// A peer answered what was asked then.
-    pub fn answered(&self, peer: u64, asked: Duration, told: FollowerTiming) {
-        let took = monotonic().saturating_sub(asked);
-        let mut measures = lock(&self.measures);
-        measures.handle_answer(NodeId(peer), took, monotonic_ms());
-        measures.handle_report(NodeId(peer), told.fsync_us);
-        measures.disks.handle_report(NodeId(peer), told.latest_write_us, monotonic_ms());
-        lock(&self.clocks).handle_member(NodeId(peer), told.at_ms, took, monotonic_ms());
+    /// Records a peer's reply to a request that was sent at `sent_at`.
+    pub fn record_reply(&self, peer: u64, sent_at: Duration, reported: FollowerTiming) {
+        let round_trip = monotonic().saturating_sub(sent_at);
+        let mut latency = lock(&self.latency);
+        latency.handle_answer(NodeId(peer), round_trip, monotonic_ms());
+        latency.handle_report(NodeId(peer), reported.fsync_us);
+        latency.disks.handle_report(NodeId(peer), reported.latest_write_us, monotonic_ms());
+        lock(&self.clocks).handle_member(NodeId(peer), reported.at_ms, round_trip, monotonic_ms());
     }
 
     /// Records the leader's commit delay.
     pub fn record_commit_delay(&self, delay_ms: u64) {
-        lock(&self.measures).disks.handle_commit_delay(delay_ms, monotonic_ms());
+        lock(&self.latency).disks.handle_commit_delay(delay_ms, monotonic_ms());
     }
 
     /// The time that slow disks add to a commit.
     pub fn commit_delay_ms(&self) -> u64 {
-        lock(&self.measures).disks.commit_delay_ms(monotonic_ms())
+        lock(&self.latency).disks.commit_delay_ms(monotonic_ms())
     }
 
     /// The time that a peer's disk adds to its acknowledgement of entries.
     pub fn append_delay(&self, peer: u64) -> Duration {
-        Duration::from_millis(lock(&self.measures).disks.peer_delay_ms(NodeId(peer), monotonic_ms()))
+        Duration::from_millis(lock(&self.latency).disks.peer_delay_ms(NodeId(peer), monotonic_ms()))
     }
 
     /// Runs work with a timeout that grows by the commit delay.
     pub async fn with_commit_timeout<T>(&self, limit: Duration, work: impl Future<Output = T>) -> Option<T> {
         let began = monotonic();
-        let left =
+        let remaining =
             || (began + limit + Duration::from_millis(self.commit_delay_ms())).saturating_sub(monotonic());
 
         let mut work = std::pin::pin!(work);
-        while !left().is_zero() {
-            if let Ok(result) = timeout(left(), &mut work).await {
+        while !remaining().is_zero() {
+            if let Ok(result) = timeout(remaining(), &mut work).await {
                 return Some(result);
             }
         }
         None
     }
 
-    /// Raft gave up a request to a peer after so long.
-    pub fn timed_out(&self, peer: u64, waited: Duration) {
-        lock(&self.measures).handle_timeout(NodeId(peer), waited, monotonic_ms());
+    /// Records that Raft gave up on a request to a peer.
+    pub fn record_timeout(&self, peer: u64, waited: Duration) {
+        lock(&self.latency).handle_timeout(NodeId(peer), waited, monotonic_ms());
     }
 
-    /// Whose clocks are wrong of those that `me` leads, and how far they are ahead, milliseconds.
+    /// The nodes with a wrong clock as seen by the leader `me`, and how many milliseconds each is ahead.
     pub fn wrong_clocks(&self, me: u64) -> BTreeMap<NodeId, i64> {
         lock(&self.clocks).skewed_nodes(NodeId(me), Millis(wall_clock_ms()), monotonic_ms())
     }
@@ -113,15 +113,15 @@ impl SimTiming {
 
     /// Adapts the heartbeat interval to these future voters, and returns whether it fits them.
     pub fn prepare_for_voters(&self, added: Vec<NodeId>) -> bool {
-        lock(&self.measures).prepare_for_voters(added, beat_ms(), monotonic_ms())
+        lock(&self.latency).prepare_for_voters(added, beat_ms(), monotonic_ms())
     }
 
-    /// What this process tells of its disk and its clock.
+    /// The disk latency and wall-clock time that this process reports to the leader.
     pub fn own(&self) -> FollowerTiming {
-        let mut measures = lock(&self.measures);
+        let mut latency = lock(&self.latency);
         FollowerTiming {
-            fsync_us: measures.own(monotonic_ms()).fsync_us,
-            latest_write_us: measures.disks.own_us(monotonic_ms()),
+            fsync_us: latency.own(monotonic_ms()).fsync_us,
+            latest_write_us: latency.disks.own_us(monotonic_ms()),
             at_ms: wall_clock_ms(),
             is_settled: false,
         }
@@ -130,14 +130,14 @@ impl SimTiming {
 
 /// Adapts the heartbeat interval of a process until it ends.
 pub async fn tune_heartbeat(node: Arc<SimNode>) {
-    let mut pacemaker = HeartbeatTuner::new(beat_ms());
+    let mut tuner = HeartbeatTuner::new(beat_ms());
     loop {
         sleep_ms(TUNE_INTERVAL_MS).await;
         let before = beat_ms();
         let view = node.status().tuning_view(node.me(), before);
-        pacemaker.adjust(&mut lock(&node.timing.measures), &view, monotonic_ms());
+        tuner.adjust(&mut lock(&node.timing.latency), &view, monotonic_ms());
 
-        let beat = pacemaker.beat_ms();
+        let beat = tuner.beat_ms();
         node.process.set_beat(beat);
         match beat.cmp(&before) {
             std::cmp::Ordering::Less => node.checks.count("paces quickened"),

@@ -18,7 +18,7 @@ use quire_coordinator::health::{HeartbeatContent, NodeHealth};
 use quire_coordinator::store::rows;
 use quire_proto::id::NodeId;
 
-use super::compaction::{SimCompaction, last_of};
+use super::compaction::{SimCompaction, last_index};
 use super::peer_of;
 use super::raft::{SimPeer, SimVote, Types};
 use super::state_machine::SnapshotTables;
@@ -32,7 +32,7 @@ use crate::runtime::{
 /// Timeout for a batch of entries, which waits for the peer's disk. The same as in the node.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The longest that a snapshot is on its way.
+/// The longest random delay of a snapshot transfer.
 const SLOW_SNAPSHOT_MS: u64 = 8_000;
 
 type RpcResult<T> = Result<T, RPCError<Types>>;
@@ -40,65 +40,61 @@ type RpcResult<T> = Result<T, RPCError<Types>>;
 /// Creates connections to peers.
 #[derive(Clone)]
 pub struct SimRpcClient {
-    /// From where.
+    /// The calling machine.
     pub machine: usize,
-    /// By whom.
+    /// The calling node.
     pub me: u64,
-    /// Over what.
     pub net: SimNetwork,
-    /// Where members' addresses stand.
+    /// Holds the members table, with the peers' addresses.
     pub disk: SimDisk,
-    /// What learns how long answers take.
+    /// Records the latency of replies.
     pub timing: SimTiming,
-    /// What learns who needs which part of the log.
-    pub volume: SimCompaction,
-    /// Its paths, and whether it has resigned.
+    /// Records which part of the log each follower still needs.
+    pub compaction: SimCompaction,
+    /// Knows the path to each peer, and whether this node has resigned.
     pub health: Arc<Mutex<NodeHealth>>,
 }
 
 impl SimRpcClient {
-    /// Where a node is: by the members table, else by what Raft knows.
+    /// A node's address from the members table, or else `known`, the one from Raft's membership.
     #[must_use]
     pub fn peer(&self, node: u64, known: Option<SimPeer>) -> Option<SimPeer> {
         let row = self.disk.inspect(|image| rows::member(&image.tables, NodeId(node)).ok().flatten());
         row.as_ref().and_then(peer_of).or(known)
     }
 
-    /// Sends a request to a node.
-    ///
-    /// # Errors
-    /// When there is no reply.
+    /// Sends a request to a node, through a relay if the health task has chosen one.
     pub async fn call(
         &self,
         node: u64,
         known: Option<SimPeer>,
-        ask: SimRequest,
+        request: SimRequest,
     ) -> Result<SimReply, NoReply> {
-        // The model of a liveness stream has no relay.
-        let via = lock(&self.health)
-            .paths
-            .relay_to(NodeId(node))
-            .filter(|_| !matches!(ask, SimRequest::Attend(..)));
-        self.call_via(node, via, known, ask).await
+        // Simulated liveness streams are never relayed.
+        let via = if matches!(request, SimRequest::Attend(..)) {
+            None
+        } else {
+            lock(&self.health).paths.relay_to(NodeId(node))
+        };
+        self.call_via(node, via, known, request).await
     }
 
-    /// Sends a request on a given path.
-    ///
-    /// # Errors
-    /// When there is no reply.
+    /// Sends a request through the relay `via`, or directly.
     pub async fn call_via(
         &self,
         node: u64,
         via: Option<NodeId>,
         known: Option<SimPeer>,
-        ask: SimRequest,
+        request: SimRequest,
     ) -> Result<SimReply, NoReply> {
-        let via = via
-            .map(|relay| self.peer(relay.0, None).map(|relay| relay.machine).ok_or(NoReply::Lost))
-            .transpose()?;
+        let via = match via {
+            Some(relay) => Some(self.peer(relay.0, None).ok_or(NoReply::Lost)?.machine),
+            None => None,
+        };
         let Some(peer) = self.peer(node, known) else { return Err(NoReply::Refused) };
+
         let envelope = SimEnvelope { from: self.me, to: node, incarnation: peer.incarnation, via };
-        self.net.call(self.machine, peer.machine, envelope, ask).await
+        self.net.call(self.machine, peer.machine, envelope, request).await
     }
 }
 
@@ -106,17 +102,17 @@ impl RaftNetworkFactory<Types> for SimRpcClient {
     type Network = SimConnection;
 
     async fn new_client(&mut self, target: u64, peer: &SimPeer) -> SimConnection {
-        SimConnection { links: self.clone(), target, peer: peer.clone(), is_for_heartbeats: false }
+        SimConnection { client: self.clone(), target, peer: peer.clone(), is_for_heartbeats: false }
     }
 
     async fn new_heartbeat_client(&mut self, target: u64, peer: &SimPeer) -> SimConnection {
-        SimConnection { links: self.clone(), target, peer: peer.clone(), is_for_heartbeats: true }
+        SimConnection { client: self.clone(), target, peer: peer.clone(), is_for_heartbeats: true }
     }
 }
 
 /// The connection to one peer.
 pub struct SimConnection {
-    links: SimRpcClient,
+    client: SimRpcClient,
     target: u64,
     peer: SimPeer,
     is_for_heartbeats: bool,
@@ -124,8 +120,8 @@ pub struct SimConnection {
 
 fn unexpected_reply(reply: &SimReply) -> RPCError<Types> {
     match reply {
-        // Somebody who does not want us: wait before asking again.
-        SimReply::Refused(why) => RPCError::Unreachable(Unreachable::from_string(why.clone())),
+        // `Unreachable` makes Raft wait before it retries.
+        SimReply::Refused(reason) => RPCError::Unreachable(Unreachable::from_string(reason.clone())),
         _ => RPCError::Network(NetworkError::from_string("an answer to another question")),
     }
 }
@@ -137,43 +133,49 @@ impl SimConnection {
         &self,
         action: RPCTypes,
         limit: Duration,
-        ask: SimRequest,
+        request: SimRequest,
         measured: bool,
     ) -> RpcResult<SimReply> {
-        if lock(&self.links.health).has_resigned(monotonic_ms()) {
+        if lock(&self.client.health).has_resigned(monotonic_ms()) {
             return Err(RPCError::Unreachable(Unreachable::from_string("resigned")));
         }
-        let (links, target, peer, asked) = (self.links.clone(), self.target, self.peer.clone(), monotonic());
-        let asking = async move {
-            let mut call = std::pin::pin!(links.call(target, Some(peer), ask));
+
+        let client = self.client.clone();
+        let target = self.target;
+        let peer = self.peer.clone();
+        let sent_at = monotonic();
+        let exchange = async move {
+            let mut call = std::pin::pin!(client.call(target, Some(peer), request));
             let reply = match timeout(limit, &mut call).await {
                 Ok(reply) => reply,
                 Err(_) => {
                     if measured {
-                        links.timing.timed_out(target, limit);
+                        client.timing.record_timeout(target, limit);
                     }
                     call.await
                 }
             };
-            match &reply {
-                Ok(SimReply::Append(_, told) | SimReply::Vote(_, told)) if measured => {
-                    links.timing.answered(target, asked, *told)
-                }
-                Ok(_) | Err(_) => {}
+
+            if measured && let Ok(SimReply::Append(_, reported) | SimReply::Vote(_, reported)) = &reply {
+                client.timing.record_reply(target, sent_at, *reported);
             }
             reply
         };
-        let asking: BoxFuture<'static, Result<SimReply, NoReply>> = match measured {
-            true => spawn(asking).map(|reply| reply.unwrap_or(Err(NoReply::Lost))).boxed(),
-            false => asking.boxed(),
+
+        // A measured call runs in its own task, so that it outlives the timeout below.
+        let exchange: BoxFuture<'static, Result<SimReply, NoReply>> = if measured {
+            spawn(exchange).map(|reply| reply.unwrap_or(Err(NoReply::Lost))).boxed()
+        } else {
+            exchange.boxed()
         };
-        match timeout(limit, asking).await {
+
+        match timeout(limit, exchange).await {
             Ok(Ok(reply)) => Ok(reply),
             Ok(Err(NoReply::Refused)) => Err(RPCError::Unreachable(Unreachable::from_string("refused"))),
             Ok(Err(NoReply::Lost)) => Err(RPCError::Unreachable(Unreachable::from_string("lost"))),
             Err(_) => Err(RPCError::Timeout(Timeout {
                 action,
-                id: self.links.me,
+                id: self.client.me,
                 target: self.target,
                 timeout: limit,
             })),
@@ -189,33 +191,35 @@ impl RaftNetworkV2<Types> for SimConnection {
         rpc: AppendEntriesRequest<Types>,
         option: RPCOption,
     ) -> RpcResult<AppendResult<Types>> {
-        let heartbeat = rpc.entries.is_empty();
-        let last = rpc.entries.last().map(|entry| entry.log_id).or(rpc.prev_log_id);
-        let [last, committed] = [last, rpc.leader_commit].map(|id| id.map_or(0, |id| id.index));
+        let is_heartbeat = rpc.entries.is_empty();
+        let last_id = rpc.entries.last().map(|entry| entry.log_id).or(rpc.prev_log_id);
+        let last = last_id.map_or(0, |id| id.index);
+        let committed = rpc.leader_commit.map_or(0, |id| id.index);
 
         let peer = NodeId(self.target);
         let sent_at = monotonic_ms();
-        let pause_ms = lock(&self.links.health).heartbeat_pause_ms(peer);
+        let pause_ms = lock(&self.client.health).heartbeat_pause_ms(peer);
         let content = HeartbeatContent { term: rpc.vote.leader_id.term, committed, pause_ms };
-        if self.is_for_heartbeats && lock(&self.links.health).may_skip_heartbeat(peer, content, sent_at) {
+        if self.is_for_heartbeats && lock(&self.client.health).may_skip_heartbeat(peer, content, sent_at) {
             return Ok(Ok(rpc.prev_log_id));
         }
 
-        let timing = &self.links.timing;
-        let timeout = match heartbeat {
-            true => scale_to_heartbeat(option.hard_ttl()),
-            false => APPEND_TIMEOUT + timing.append_delay(self.target),
+        let timing = &self.client.timing;
+        let limit = if is_heartbeat {
+            scale_to_heartbeat(option.hard_ttl())
+        } else {
+            APPEND_TIMEOUT + timing.append_delay(self.target)
         };
-        let told = LeaderTiming { beat_ms: beat_ms(), pause_ms, commit_delay_ms: timing.commit_delay_ms() };
-        match self
-            .timed_call(RPCTypes::AppendEntries, timeout, SimRequest::Append(rpc, told), heartbeat)
-            .await?
-        {
-            SimReply::Append(reply, told) => {
+        let leader_timing =
+            LeaderTiming { beat_ms: beat_ms(), pause_ms, commit_delay_ms: timing.commit_delay_ms() };
+        let request = SimRequest::Append(rpc, leader_timing);
+
+        match self.timed_call(RPCTypes::AppendEntries, limit, request, is_heartbeat).await? {
+            SimReply::Append(reply, reported) => {
                 if reply.is_ok() {
-                    self.links.volume.acknowledged(self.target, last, committed);
+                    self.client.compaction.record_ack(self.target, last, committed);
                     let content = HeartbeatContent { committed: committed.min(last), ..content };
-                    lock(&self.links.health).handle_accepted(peer, content, sent_at, told.is_settled);
+                    lock(&self.client.health).handle_accepted(peer, content, sent_at, reported.is_settled);
                 }
                 Ok(reply)
             }
@@ -224,10 +228,8 @@ impl RaftNetworkV2<Types> for SimConnection {
     }
 
     async fn vote(&mut self, rpc: VoteRequest<Types>, option: RPCOption) -> RpcResult<VoteResponse<Types>> {
-        match self
-            .timed_call(RPCTypes::Vote, scale_to_heartbeat(option.soft_ttl()), SimRequest::Vote(rpc), true)
-            .await?
-        {
+        let limit = scale_to_heartbeat(option.soft_ttl());
+        match self.timed_call(RPCTypes::Vote, limit, SimRequest::Vote(rpc), true).await? {
             SimReply::Vote(reply, _) => Ok(reply),
             other => Err(unexpected_reply(&other)),
         }
@@ -238,10 +240,8 @@ impl RaftNetworkV2<Types> for SimConnection {
         rpc: VoteRequest<Types>,
         option: RPCOption,
     ) -> RpcResult<VoteResponse<Types>> {
-        match self
-            .timed_call(RPCTypes::Vote, scale_to_heartbeat(option.soft_ttl()), SimRequest::PreVote(rpc), true)
-            .await?
-        {
+        let limit = scale_to_heartbeat(option.soft_ttl());
+        match self.timed_call(RPCTypes::Vote, limit, SimRequest::PreVote(rpc), true).await? {
             SimReply::Vote(reply, _) => Ok(reply),
             other => Err(unexpected_reply(&other)),
         }
@@ -254,25 +254,27 @@ impl RaftNetworkV2<Types> for SimConnection {
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
-        let last = last_of(&snapshot);
-        self.links.volume.sends(self.target, vote, last);
+        let last = last_index(&snapshot);
+        self.client.compaction.begin_transfer(self.target, vote, last);
+
         let call = async {
-            // Now and then for so long that the log has gone on by more than is kept.
+            // Some transfers take so long that the log grows by more than it normally retains.
             if chance(300) {
                 sleep_ms(pick(0..SLOW_SNAPSHOT_MS)).await;
             }
-            let ask = SimRequest::Snapshot(vote, snapshot.meta, snapshot.snapshot);
-            self.links.call(self.target, Some(self.peer.clone()), ask).await
+            let request = SimRequest::Snapshot(vote, snapshot.meta, snapshot.snapshot);
+            self.client.call(self.target, Some(self.peer.clone()), request).await
         };
         let reply = tokio::select! {
             biased;
             closed = cancel => return Err(StreamingError::Closed(closed)),
             reply = call => reply,
         };
+
         match reply {
-            Ok(SimReply::Snapshot(theirs)) => {
-                self.links.volume.arrived(self.target, vote, last);
-                Ok(SnapshotResponse::new(theirs))
+            Ok(SimReply::Snapshot(follower_vote)) => {
+                self.client.compaction.finish_transfer(self.target, vote, last);
+                Ok(SnapshotResponse::new(follower_vote))
             }
             Ok(other) => Err(unexpected_reply(&other).into()),
             Err(_) => Err(StreamingError::Unreachable(Unreachable::from_string("lost"))),
@@ -284,15 +286,8 @@ impl RaftNetworkV2<Types> for SimConnection {
         rpc: TransferLeaderRequest<Types>,
         option: RPCOption,
     ) -> RpcResult<TransferLeaderResponse<Types>> {
-        match self
-            .timed_call(
-                RPCTypes::TransferLeader,
-                scale_to_heartbeat(option.soft_ttl()),
-                SimRequest::Transfer(rpc),
-                false,
-            )
-            .await?
-        {
+        let limit = scale_to_heartbeat(option.soft_ttl());
+        match self.timed_call(RPCTypes::TransferLeader, limit, SimRequest::Transfer(rpc), false).await? {
             SimReply::Done => Ok(Ok(())),
             other => Err(unexpected_reply(&other)),
         }

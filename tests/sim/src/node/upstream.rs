@@ -10,13 +10,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use prost::Message as _;
 use quire_coordinator::schedule::backoff::Backoff;
-use quire_coordinator::store::rows;
 use quire_coordinator::upstream::window::SendWindow;
 use quire_node::sim::outbox_batch;
 use quire_proto::id::Epoch;
 use quire_proto::store::ask::What as AskWhat;
 use quire_proto::store::command::Kind;
-use quire_proto::store::{Ack, Ask, Link, Meta, OutboxEntry, PutUpstreamIdentities, UpstreamIdentity};
+use quire_proto::store::{Ack, Ask, Link, OutboxEntry, PutUpstreamIdentities, UpstreamIdentity};
 use tokio::sync::{mpsc, watch};
 
 use super::raft::digest;
@@ -41,7 +40,7 @@ enum SiteMessage {
         first: u64,
         entries: Vec<Bytes>,
     },
-    /// All is well; is there something to do?
+    /// Asks for a job.
     CheckIn,
     Done {
         job: String,
@@ -51,7 +50,9 @@ enum SiteMessage {
 
 /// What the Web Admin answers.
 enum AdminMessage {
+    /// The link is admitted. Holds the last outbox number that is stored, or 0.
     Welcome(u64),
+    /// A batch is stored, up to this outbox number.
     Received(u64),
     Job(String),
     Nothing,
@@ -67,25 +68,29 @@ pub struct SimAdmin {
 
 #[derive(Default)]
 struct State {
+    /// The highest claim that was admitted.
     epoch: u64,
+    /// The node that holds it.
     node: u64,
+    /// The high-water mark: the last outbox number that is stored.
     through: Option<u64>,
+    /// The number of the only connection that may write.
     connection: u64,
+    /// The outbox number of each stored reading, by id.
     stored: BTreeMap<String, u64>,
-    /// The time of the last reading that came of each unit.
+    /// The time of the last reading that arrived from each unit.
     read_at_ms: BTreeMap<String, u64>,
-    /// Open and closed jobs: whether the site said that it did them.
+    /// All jobs, with their success once the site has reported it.
     jobs: BTreeMap<String, Option<bool>>,
 }
 
 impl SimAdmin {
-    /// It knows of no cluster.
     #[must_use]
     pub fn new(checks: Checks) -> SimAdmin {
         SimAdmin { state: Arc::default(), checks }
     }
 
-    /// Whether the last reading that came of a unit was made at or after this time.
+    /// Whether the last reading that arrived from a unit was made at or after this time.
     #[must_use]
     pub fn has_reading_since(&self, unit: &str, at_ms: u64) -> bool {
         lock(&self.state).read_at_ms.get(unit).is_some_and(|read| *read >= at_ms)
@@ -96,41 +101,47 @@ impl SimAdmin {
         lock(&self.state).jobs.insert(job, None);
     }
 
-    /// Jobs, and whether the site said that it did them.
+    /// All jobs, with their success once the site has reported it.
     #[must_use]
     pub fn jobs(&self) -> BTreeMap<String, Option<bool>> {
         lock(&self.state).jobs.clone()
     }
 
-    /// As `intake::admit`.
+    /// Mirrors `intake::admission::admit`. Returns the new connection's number and the high-water mark, or `None` if
+    /// the claim is outdated.
     fn admit(&self, node: u64, base: u64, epoch: u64) -> Option<(u64, u64)> {
-        self.checks.writer_has_the_claim(epoch, node);
+        self.checks.check_writer_has_claim(epoch, node);
         let mut state = lock(&self.state);
         if epoch < state.epoch || (epoch == state.epoch && state.node != node) || epoch == 0 {
             self.checks.count("links refused");
             return None;
         }
-        (state.epoch, state.node) = (epoch, node);
+
+        state.epoch = epoch;
+        state.node = node;
         state.through = state.through.map(|through| through.max(base.saturating_sub(1)));
         state.connection += 1;
         self.checks.count("links accepted");
         Some((state.connection, state.through.unwrap_or(0)))
     }
 
-    /// As `intake::take`: what is new, by its id, is stored together with the mark that it reaches.
-    fn take(&self, connection: u64, epoch: u64, first: u64, batch: &[Bytes]) -> Option<u64> {
+    /// Mirrors `intake::batch::store_batch`: stores the readings whose id is new, and advances the high-water mark
+    /// with them. Returns the outbox number to acknowledge.
+    fn store_batch(&self, connection: u64, epoch: u64, first: u64, batch: &[Bytes]) -> Option<u64> {
         let mut state = lock(&self.state);
         if state.connection != connection || state.epoch != epoch {
             self.checks.count("batches of replaced links refused");
             return None;
         }
+
         let expected = state.through.map_or(first, |through| through + 1);
         if first > expected {
-            self.checks.violated(format!("a batch begins at {first}, and {expected} was expected"));
+            self.checks.report_violation(format!("a batch begins at {first}, and {expected} was expected"));
             return None;
         }
-        let mark = state.through.unwrap_or(0);
-        let mut through = mark;
+
+        let high_water_mark = state.through.unwrap_or(0);
+        let mut through = high_water_mark;
         for bytes in batch {
             let Ok(entry) = OutboxEntry::decode(bytes.clone()) else { return None };
             through = entry.seq.max(entry.superseded_through);
@@ -139,35 +150,37 @@ impl SimAdmin {
                     self.checks.count("entries sent again");
                     continue;
                 }
-                self.checks.stored_once_upstream(&row.id, entry.seq);
+                self.checks.check_stored_once(&row.id, entry.seq);
                 state.stored.insert(row.id.clone(), entry.seq);
                 state.read_at_ms.insert(row.unit.clone(), row.at_ms);
             }
         }
+
         if !batch.is_empty() {
-            state.through = Some(through.max(mark));
+            state.through = Some(through.max(high_water_mark));
         }
         Some(through)
     }
 
-    /// One stream's messages, in their order.
+    /// Handles the next message of a stream. `connection` is the stream's number, which a `Hello` sets.
     fn handle(&self, connection: &mut u64, epoch: u64, message: SiteMessage) -> AdminMessage {
         match message {
             SiteMessage::Hello { node, base } => match self.admit(node, base, epoch) {
-                Some((own, through)) => {
-                    *connection = own;
+                Some((number, through)) => {
+                    *connection = number;
                     AdminMessage::Welcome(through)
                 }
                 None => AdminMessage::Refused,
             },
             SiteMessage::Batch { first, entries } => self
-                .take(*connection, epoch, first, &entries)
+                .store_batch(*connection, epoch, first, &entries)
                 .map_or(AdminMessage::Refused, AdminMessage::Received),
             SiteMessage::CheckIn => {
                 let state = lock(&self.state);
                 if state.connection != *connection {
                     return AdminMessage::Refused;
                 }
+
                 let open = state.jobs.iter().find(|(_, done)| done.is_none());
                 open.map_or(AdminMessage::Nothing, |(job, _)| AdminMessage::Job(job.clone()))
             }
@@ -176,6 +189,7 @@ impl SimAdmin {
                 if state.connection != *connection {
                     return AdminMessage::Refused;
                 }
+
                 state.jobs.insert(job, Some(ok));
                 AdminMessage::Nothing
             }
@@ -189,46 +203,50 @@ async fn relay_stream(
     machine: usize,
     admin: SimAdmin,
     epoch: u64,
-    mut up: mpsc::Receiver<SiteMessage>,
-    down: mpsc::Sender<AdminMessage>,
+    mut from_site: mpsc::Receiver<SiteMessage>,
+    to_site: mpsc::Sender<AdminMessage>,
 ) {
     let mut connection = 0;
-    while let Some(message) = up.recv().await {
+    while let Some(message) = from_site.recv().await {
         net.one_way_delay().await;
         if !net.is_reachable(machine, ADMIN_MACHINE) {
             return sleep_ms(KEEP_ALIVE_TIMEOUT_MS).await;
         }
-        let answer = admin.handle(&mut connection, epoch, message);
+
+        let reply = admin.handle(&mut connection, epoch, message);
         admin.checks.trace(&(machine, epoch, connection));
+
         net.one_way_delay().await;
         if !net.is_reachable(ADMIN_MACHINE, machine) {
             admin.checks.count("answers of the Web Admin lost");
             return sleep_ms(KEEP_ALIVE_TIMEOUT_MS).await;
         }
-        let refused = matches!(answer, AdminMessage::Refused);
-        if down.send(answer).await.is_err() || refused {
+
+        let refused = matches!(reply, AdminMessage::Refused);
+        if to_site.send(reply).await.is_err() || refused {
             return;
         }
     }
 }
 
-/// Holds the link while this process holds the claim.
-pub async fn link(node: Arc<SimNode>) {
-    let mut held = node.held.subscribe();
+/// Keeps a link to the Web Admin while this process holds the claim.
+pub async fn run(node: Arc<SimNode>) {
+    let mut held_claim = node.held_claim.subscribe();
     let mut backoff = Backoff::new(250, 30_000);
     loop {
-        let epoch = *held.borrow_and_update();
+        let epoch = *held_claim.borrow_and_update();
         let pause = tokio::select! {
             biased;
-            changed = held.changed() => match changed {
+            changed = held_claim.changed() => match changed {
                 Ok(()) => continue,
                 Err(_) => return,
             },
-            pause = hold(&node, epoch, &mut backoff) => pause,
+            pause = run_link(&node, epoch, &mut backoff) => pause,
         };
+
         tokio::select! {
             biased;
-            changed = held.changed() => if changed.is_err() { return },
+            changed = held_claim.changed() => if changed.is_err() { return },
             () = sleep(pause) => {}
         }
     }
@@ -242,111 +260,123 @@ fn set_link_state(link: &watch::Sender<Link>, state: &str) {
     });
 }
 
-fn meta(node: &SimNode) -> Meta {
-    node.setup.disk.inspect(|image| rows::meta(&image.tables)).unwrap_or_default()
-}
-
-async fn hold(node: &Arc<SimNode>, epoch: Option<Epoch>, backoff: &mut Backoff) -> Duration {
+/// Runs one link until it ends, and returns the pause before the next. Without a claim it never returns.
+async fn run_link(node: &Arc<SimNode>, epoch: Option<Epoch>, backoff: &mut Backoff) -> Duration {
     let Some(epoch) = epoch else { return std::future::pending().await };
-    let own = members(&node.setup.disk).into_iter().find(|member| member.id == node.setup.me);
-    let certified = own.is_some_and(|member| !member.upstream_certificate_der.is_empty());
-    if meta(node).upstream.is_none() || !certified {
+    let own_row = members(&node.setup.disk).into_iter().find(|member| member.id == node.setup.me);
+    let has_certificate = own_row.is_some_and(|member| !member.upstream_certificate_der.is_empty());
+    if node.meta().upstream.is_none() || !has_certificate {
         return Duration::from_secs(1);
     }
+
     set_link_state(&node.link, "connecting");
-    let (up, outward) = mpsc::channel(16);
-    let (answers, down) = mpsc::channel(16);
-    let (net, machine, admin) = (node.net.clone(), node.setup.machine, node.world.admin.clone());
-    spawn_in(None, relay_stream(net, machine, admin, epoch.0, outward, answers));
-    let mut session = Session { node, epoch, up, down, window: SendWindow::new(1) };
+    let (to_admin, from_site) = mpsc::channel(16);
+    let (to_site, from_admin) = mpsc::channel(16);
+    let net = node.net.clone();
+    let admin = node.world.admin.clone();
+    spawn_in(None, relay_stream(net, node.setup.machine, admin, epoch.0, from_site, to_site));
+
+    let mut session = Session { node, epoch, to_admin, from_admin, window: SendWindow::new(1) };
     session.run().await;
+
     set_link_state(&node.link, "connecting");
-    let draw = digest(&(epoch.0, monotonic())) as f64 / u64::MAX as f64;
+    let jitter = digest(&(epoch.0, monotonic())) as f64 / u64::MAX as f64;
     backoff.reset();
-    Duration::from_millis(backoff.next_ms(draw))
+    Duration::from_millis(backoff.next_ms(jitter))
 }
 
 struct Session<'a> {
     node: &'a Arc<SimNode>,
     epoch: Epoch,
-    up: mpsc::Sender<SiteMessage>,
-    down: mpsc::Receiver<AdminMessage>,
+    to_admin: mpsc::Sender<SiteMessage>,
+    from_admin: mpsc::Receiver<AdminMessage>,
     window: SendWindow,
 }
 
 impl Session<'_> {
-    /// Until the link ends, however.
+    /// Sends the outbox and runs jobs. Returns `None` when the link ends.
     async fn run(&mut self) -> Option<()> {
-        let hello = SiteMessage::Hello { node: self.node.setup.me, base: meta(self.node).outbox_base };
-        self.up.send(hello).await.ok()?;
-        let Ok(Some(AdminMessage::Welcome(through))) = timeout(WELCOME_TIMEOUT, self.down.recv()).await
-        else {
-            return None;
-        };
-        let meta = meta(self.node);
-        self.window = SendWindow::new(meta.outbox_acked + 1);
-        self.window.handle_appended(meta.outbox_next.saturating_sub(1));
-        let through = if through == 0 { meta.outbox_acked } else { through };
-        if let Err(bad) = self.window.handle_welcome(through) {
-            self.node.checks.count("servers that cannot be right");
-            self.node.checks.log(|| format!("node {}: {bad}", self.node.setup.me));
-            return None;
-        }
+        self.handshake().await?;
         set_link_state(&self.node.link, "connected");
-        let mut checked_in = monotonic();
+
+        let mut checked_in_at = monotonic();
         loop {
             self.commit_ack().await;
             self.send_batches().await?;
-            match timeout(POLL_INTERVAL, self.down.recv()).await {
+
+            match timeout(POLL_INTERVAL, self.from_admin.recv()).await {
                 Ok(None | Some(AdminMessage::Refused)) => return None,
                 Ok(Some(AdminMessage::Received(through))) => self.window.handle_received(through).ok()?,
                 Ok(Some(AdminMessage::Job(job))) => {
-                    let ok = self.work(&job).await;
-                    self.up.send(SiteMessage::Done { job, ok }).await.ok()?;
+                    let ok = self.run_job(&job).await;
+                    self.to_admin.send(SiteMessage::Done { job, ok }).await.ok()?;
                 }
                 Ok(Some(AdminMessage::Welcome(_) | AdminMessage::Nothing)) => {}
                 Err(_) if self.window.is_stalled(monotonic_ms()) => return None,
                 Err(_) => {}
             }
-            if monotonic().saturating_sub(checked_in) >= Duration::from_secs(1) {
-                checked_in = monotonic();
-                self.up.send(SiteMessage::CheckIn).await.ok()?;
-                self.sign().await;
+
+            if monotonic().saturating_sub(checked_in_at) >= Duration::from_secs(1) {
+                checked_in_at = monotonic();
+                self.to_admin.send(SiteMessage::CheckIn).await.ok()?;
+                self.issue_certificates().await;
             }
         }
+    }
+
+    /// Says hello, and positions the send window by the Web Admin's welcome.
+    async fn handshake(&mut self) -> Option<()> {
+        let hello = SiteMessage::Hello { node: self.node.setup.me, base: self.node.meta().outbox_base };
+        self.to_admin.send(hello).await.ok()?;
+        let reply = timeout(WELCOME_TIMEOUT, self.from_admin.recv()).await;
+        let Ok(Some(AdminMessage::Welcome(through))) = reply else { return None };
+
+        let meta = self.node.meta();
+        self.window = SendWindow::new(meta.outbox_acked + 1);
+        self.window.handle_appended(meta.outbox_next.saturating_sub(1));
+
+        let through = if through == 0 { meta.outbox_acked } else { through };
+        if let Err(error) = self.window.handle_welcome(through) {
+            self.node.checks.count("servers that cannot be right");
+            self.node.checks.log(|| format!("node {}: {error}", self.node.setup.me));
+            return None;
+        }
+        Some(())
     }
 
     async fn commit_ack(&mut self) {
         let Some(through) = self.window.take_ack() else { return };
         let command = Kind::Ack(Ack { claim: self.epoch.0, through, sent_bytes: 0 });
         if self.node.propose_local("", command, PROPOSE_TIMEOUT).await.is_err() {
-            self.window.handle_ack_failed(meta(self.node).outbox_acked);
+            self.window.handle_ack_failed(self.node.meta().outbox_acked);
         }
     }
 
     async fn send_batches(&mut self) -> Option<()> {
-        self.window.handle_appended(meta(self.node).outbox_next.saturating_sub(1));
-        while let Some(want) = self.window.next_batch() {
-            let found = self.node.setup.disk.inspect(|image| outbox_batch(&image.tables, want));
-            let (entries, through) = found.ok()?;
-            self.up.send(SiteMessage::Batch { first: want.from, entries }).await.ok()?;
+        self.window.handle_appended(self.node.meta().outbox_next.saturating_sub(1));
+        while let Some(wanted) = self.window.next_batch() {
+            let batch = self.node.setup.disk.inspect(|image| outbox_batch(&image.tables, wanted));
+            let (entries, through) = batch.ok()?;
+            self.to_admin.send(SiteMessage::Batch { first: wanted.from, entries }).await.ok()?;
             self.window.handle_sent(through, monotonic_ms());
         }
         Some(())
     }
 
-    /// A job is done once, however often it is proposed.
-    async fn work(&self, job: &str) -> bool {
+    /// Proposes a job's command, and returns whether that succeeded. The command carries the job's id, so it takes
+    /// effect once, however often it is proposed.
+    async fn run_job(&self, job: &str) -> bool {
         let what = Some(AskWhat::SweepSegment(String::new()));
         let command = Kind::Ask(Ask { by: format!("job {job}"), what });
         self.node.propose_local(job, command, PROPOSE_TIMEOUT).await.is_ok()
     }
 
-    /// Members without a certificate get one.
-    async fn sign(&self) {
-        let without = members(&self.node.setup.disk);
-        let without = without.into_iter().filter(|member| member.upstream_certificate_der.is_empty());
-        let identities: Vec<UpstreamIdentity> = without.map(|member| identity(member.id)).collect();
+    /// Commits a certificate for each member that has none.
+    async fn issue_certificates(&self) {
+        let all = members(&self.node.setup.disk);
+        let uncertified = all.into_iter().filter(|member| member.upstream_certificate_der.is_empty());
+        let identities: Vec<UpstreamIdentity> = uncertified.map(|member| identity(member.id)).collect();
+
         if !identities.is_empty() {
             let command = Kind::PutUpstreamIdentities(PutUpstreamIdentities { identities });
             let _ = self.node.propose_local("", command, PROPOSE_TIMEOUT).await;

@@ -16,7 +16,7 @@ use crate::snmprec_agent::SnmprecAgent;
 const SITE: &str = "read-now";
 const PRINTER: [u8; 4] = [127, 88, 1, 5];
 const FIRST_TOTAL: u32 = 481_000;
-/// Pause before each click, in which the work of the last one ends.
+/// The pause before each click, in which the work of the previous one ends.
 const PAUSE: Duration = Duration::from_millis(500);
 
 fn start_printer(address: SocketAddr, total: u32) -> Result<SnmprecAgent> {
@@ -29,11 +29,12 @@ fn start_printer(address: SocketAddr, total: u32) -> Result<SnmprecAgent> {
     SnmprecAgent::start(address, "public", &objects)
 }
 
-/// The seconds of each click.
+/// Returns the seconds that each click took.
 pub(super) async fn measure(admin: &AdminProcess, clicks: u32) -> Result<Vec<f64>> {
     let host = IpAddr::from(PRINTER);
     let address = SocketAddr::new(host, free_udp_port(host)?);
     let mut printer = start_printer(address, FIRST_TOTAL)?;
+
     let cluster = TestCluster::start(&["n1"])?;
     admin.enroll(&cluster, SITE).await?;
     cluster.apply(&format!(
@@ -42,23 +43,26 @@ pub(super) async fn measure(admin: &AdminProcess, clicks: u32) -> Result<Vec<f64
          [upstream]\nmode = \"service\"\n",
         address.port()
     ))?;
-    let device = tokio::time::timeout(TRANSITION_TIMEOUT, first_device(admin)).await;
+    let device = tokio::time::timeout(TRANSITION_TIMEOUT, await_first_device(admin)).await;
     let device = device.context("wait for the printer at the Web Admin")??;
+
     let mut seconds = Vec::new();
     for total in (1..=clicks).map(|click| FIRST_TOTAL + 17 * click) {
         drop(printer);
         printer = start_printer(address, total)?;
         tokio::time::sleep(PAUSE).await;
+
         let clicked = tokio::time::timeout(COMMAND_TIMEOUT, click(admin, &device, total)).await;
         seconds.push(clicked.with_context(|| format!("wait for a page with the total {total}"))??);
     }
+
     let deltas = admin.metric("quire_admin_delta_batches_total").await?;
     ensure!(deltas >= f64::from(clicks), "the node sent only {deltas} of {clicks} readings as differences");
     cluster.finish()?;
     Ok(seconds)
 }
 
-async fn first_device(admin: &AdminProcess) -> Result<String> {
+async fn await_first_device(admin: &AdminProcess) -> Result<String> {
     loop {
         let listed: Value = admin.get("/api/v1/devices").await?.json().await?;
         if let Some(id) = listed[0]["id"].as_str() {
@@ -68,19 +72,19 @@ async fn first_device(admin: &AdminProcess) -> Result<String> {
     }
 }
 
-/// Does what a browser does: posts the button's form, loads the page that it is sent to, and loads that again at
-/// each live event until it has the total.
+/// Acts like a browser: posts the button's form, follows the redirect, and reloads that page at each live event until
+/// it shows the total. Returns the seconds that this took.
 async fn click(admin: &AdminProcess, device: &str, total: u32) -> Result<f64> {
-    let (page, total) = (
-        format!("/sites/{SITE}/devices/{device}"),
-        format!(">{}<", with_commas(total.into()).replace(',', "\u{202f}")),
-    );
+    let page = format!("/sites/{SITE}/devices/{device}");
+    // The page groups digits with a narrow no-break space.
+    let total = format!(">{}<", with_commas(total.into()).replace(',', "\u{202f}"));
     ensure!(!admin.get(&page).await?.text().await?.contains(&total), "the page has {total} before the click");
     let mut events = admin.get("/events").await?;
+
     let began = Instant::now();
     let form = format!("action=read&target={device}&back={page}");
-    let answer = admin.submit(&format!("/sites/{SITE}/jobs"), form).await?;
-    let page = answer.headers().get(LOCATION).context("no redirect")?.to_str()?;
+    let response = admin.submit(&format!("/sites/{SITE}/jobs"), form).await?;
+    let page = response.headers().get(LOCATION).context("no redirect")?.to_str()?;
     while !admin.get(page).await?.text().await?.contains(&total) {
         events.chunk().await?.context("the live events ended")?;
     }

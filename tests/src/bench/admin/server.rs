@@ -19,6 +19,13 @@ use crate::process::{ChildProcess, free_tcp_port, http_get, run, wait};
 const USER: &str = "bench@example.com";
 const PASSWORD: &str = "correct-horse-battery";
 
+/// A client that uses no proxy and follows no redirects.
+fn http_client() -> Result<reqwest::Client> {
+    let _ = rustls::crypto::ring::default_provider().install_default();
+    let builder = reqwest::Client::builder().no_proxy().redirect(reqwest::redirect::Policy::none());
+    Ok(builder.tls_certs_only([]).read_timeout(COMMAND_TIMEOUT).build()?)
+}
+
 /// A running Web Admin.
 pub(super) struct AdminProcess {
     process: ChildProcess,
@@ -33,47 +40,51 @@ pub(super) struct AdminProcess {
 }
 
 impl AdminProcess {
-    /// Starts it on SQLite, or on a new database of this server.
+    /// Starts the Web Admin on a new database of the PostgreSQL server, or else on SQLite.
     pub(super) async fn start(postgres: Option<&Postgres>) -> Result<AdminProcess> {
         Ok(AdminProcess::start_on(postgres, async |_, _| Ok(())).await?.0)
     }
 
-    /// The same, after `fill` was called with the data directory and the URL of the server's database.
+    /// Like [`Self::start`], but first calls `fill` with the data directory and, for PostgreSQL, the database's URL.
     pub(super) async fn start_on<T>(
         postgres: Option<&Postgres>,
         fill: impl AsyncFnOnce(&Path, Option<&str>) -> Result<T>,
     ) -> Result<(AdminProcess, T)> {
         let dir = tempfile::Builder::new().prefix("quire-").tempdir().context("make a directory")?;
-        let (data, program) = (dir.path().join("admin"), Programs::find()?.path("quire-admin"));
-        let mut common = vec!["--data-dir".to_owned(), data.display().to_string()];
-        if let Some(postgres) = postgres {
-            common.extend(["--database".to_owned(), postgres.url(&data.display().to_string())]);
-        }
+        let data = dir.path().join("admin");
+        let program = Programs::find()?.path("quire-admin");
+        let postgres_url = postgres.map(|postgres| postgres.url(&data.display().to_string()));
         DirBuilder::new().mode(0o700).create(&data).context("make the data directory")?;
-        let filled = fill(&data, postgres.and(common.last()).map(String::as_str)).await?;
-        let line = |args: &[&str]| -> Vec<String> {
-            common.iter().cloned().chain(args.iter().map(|arg| (*arg).to_owned())).collect()
+        let filled = fill(&data, postgres_url.as_deref()).await?;
+
+        let mut common_args = vec!["--data-dir".to_owned(), data.display().to_string()];
+        if let Some(url) = &postgres_url {
+            common_args.extend(["--database".to_owned(), url.clone()]);
+        }
+        let with_common_args = |args: &[&str]| -> Vec<String> {
+            common_args.iter().cloned().chain(args.iter().map(|arg| (*arg).to_owned())).collect()
         };
+
         let host = crate::cluster::unique_loopback();
         let listen = SocketAddr::new(host, free_tcp_port(host)?);
         let console = SocketAddr::new(host, free_tcp_port(host)?);
-        let serve = line(&["serve", "--listen", &listen.to_string(), "--console", &console.to_string()]);
+        let serve =
+            with_common_args(&["serve", "--listen", &listen.to_string(), "--console", &console.to_string()]);
         let mut process = ChildProcess::start("admin", &program, &serve, &dir.path().join("admin.log"))?;
         wait("the Web Admin to answer", TRANSITION_TIMEOUT, || {
             process.ensure_running()?;
             ensure!(http_get(console, "/readyz")?.0 == 200, "it is not ready");
             Ok(())
         })?;
+
         let password = dir.path().join("password");
         std::fs::write(&password, PASSWORD).context("write the password")?;
         let add = ["user", "add", USER, "--role", "admin", "--password", &format!("@{}", password.display())];
-        run(&program, &line(&add), COMMAND_TIMEOUT)?.ok()?;
+        run(&program, &with_common_args(&add), COMMAND_TIMEOUT)?.ok()?;
 
-        let _ = rustls::crypto::ring::default_provider().install_default();
-        let client = reqwest::Client::builder().no_proxy().redirect(reqwest::redirect::Policy::none());
-        let client = client.tls_certs_only([]).read_timeout(COMMAND_TIMEOUT).build()?;
-        let file = format!("sqlite://{}", data.join("admin.db").display());
-        let database = postgres.and(common.last()).cloned().unwrap_or(file);
+        let client = http_client()?;
+        let database =
+            postgres_url.unwrap_or_else(|| format!("sqlite://{}", data.join("admin.db").display()));
         let mut admin = AdminProcess {
             process,
             listen,
@@ -84,11 +95,17 @@ impl AdminProcess {
             cookies: String::new(),
             _dir: dir,
         };
-        let login = admin.submit("/login", format!("email={USER}&password={PASSWORD}")).await?;
-        let cookies = login.headers().get_all(SET_COOKIE).iter();
-        let cookies = cookies.filter_map(|line| line.to_str().ok()?.split(';').next());
-        admin.cookies = cookies.collect::<Vec<_>>().join("; ");
+        admin.cookies = admin.log_in().await?;
         Ok((admin, filled))
+    }
+
+    /// Logs in, and returns the value for the `Cookie` header.
+    async fn log_in(&self) -> Result<String> {
+        let response = self.submit("/login", format!("email={USER}&password={PASSWORD}")).await?;
+        let headers = response.headers().get_all(SET_COOKIE).iter();
+        let cookies: Vec<&str> =
+            headers.filter_map(|header| header.to_str().ok()?.split(';').next()).collect();
+        Ok(cookies.join("; "))
     }
 
     pub(super) fn id(&self) -> u32 {
@@ -112,7 +129,7 @@ impl AdminProcess {
         Ok(response)
     }
 
-    /// Posts a form, whose answer must be a redirect.
+    /// Posts a form. The response must be a redirect.
     pub(super) async fn submit(&self, path: &str, form: String) -> Result<Response> {
         let post =
             self.request(Method::POST, path).header("content-type", "application/x-www-form-urlencoded");
@@ -121,13 +138,13 @@ impl AdminProcess {
         Ok(response)
     }
 
-    /// Adds a site, and returns the API's answer with its `code` and `connect` string.
+    /// Adds a site, and returns the API's response with its `code` and `connect` string.
     pub(super) async fn add_site(&self, name: &str) -> Result<Value> {
         let post = self.request(Method::POST, "/api/v1/sites").json(&json!({ "site": name }));
         Ok(post.send().await?.error_for_status()?.json().await?)
     }
 
-    /// A new code for a site, in the form of [`Self::add_site`].
+    /// Creates a new enrolment code for a site. The response is like that of [`Self::add_site`].
     pub(super) async fn renew_code(&self, name: &str) -> Result<Value> {
         let post = self.request(Method::POST, &format!("/api/v1/sites/{name}/code"));
         Ok(post.send().await?.error_for_status()?.json().await?)
@@ -135,12 +152,11 @@ impl AdminProcess {
 
     /// Enrols a cluster as a new site.
     pub(super) async fn enroll(&self, cluster: &TestCluster, site: &str) -> Result<()> {
-        let connect = cluster.scratch("connect");
-        std::fs::write(
-            &connect,
-            self.add_site(site).await?["connect"].as_str().context("no connect string")?,
-        )?;
-        cluster.quire_any(&["enroll", "--connect", &format!("@{}", connect.display())])?.ok().map(drop)
+        let added = self.add_site(site).await?;
+        let connect_file = cluster.scratch("connect");
+        std::fs::write(&connect_file, added["connect"].as_str().context("no connect string")?)?;
+
+        cluster.quire_any(&["enroll", "--connect", &format!("@{}", connect_file.display())])?.ok().map(drop)
     }
 
     /// The disk space of the readings and what they refer to, with all indexes.

@@ -8,7 +8,7 @@ use sqlx::{Connection as _, Executor as _, PgConnection};
 
 use super::server::AdminProcess;
 use super::site::{BatchForm, HourlyFleet, SimulatedSite};
-use crate::bench::{BenchRow, goal, median};
+use crate::bench::{BenchRow, goal_at_most, median};
 
 const DEVICES: u32 = 100;
 const LOG_ALL_SQL: &str = "DO $$ BEGIN EXECUTE format('ALTER DATABASE %I SET log_statement = %L', current_database(), 'all'); END $$";
@@ -19,13 +19,14 @@ pub(super) async fn row(postgres: &Postgres) -> Result<BenchRow> {
         Ok(())
     })
     .await?;
+
     let mut fleet = HourlyFleet::new(0, DEVICES, 2);
     let mut site = SimulatedSite::start(&admin, &fleet, admin.listen).await?;
     site.deliver(fleet.next_hour(DEVICES as usize, BatchForm::Whole)?).await?;
 
     let before = postgres.log()?.len();
     site.deliver(fleet.next_hour(1, BatchForm::Delta)?).await?;
-    let counts = statements_of_intake(&postgres.log()?[before..]);
+    let counts = count_intake_statements(&postgres.log()?[before..]);
     admin.finish()?;
     ensure!(
         counts.len() == DEVICES as usize,
@@ -40,11 +41,11 @@ pub(super) async fn row(postgres: &Postgres) -> Result<BenchRow> {
         format!("{count:.0}"),
         "its transaction, with BEGIN and COMMIT",
     );
-    Ok(row.against(goal(count, false, 8.0, "")))
+    Ok(row.against(goal_at_most(count, 8.0, "")))
 }
 
 /// The number of statements of each transaction that stores readings.
-fn statements_of_intake(log: &str) -> Vec<f64> {
+fn count_intake_statements(log: &str) -> Vec<f64> {
     let mut open: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     let mut counts = Vec::new();
 
@@ -56,7 +57,7 @@ fn statements_of_intake(log: &str) -> Vec<f64> {
         }
         statements.push(statement);
 
-        if statement.ends_with(": COMMIT") && statements.iter().any(|it| it.contains("INTO readings")) {
+        if statement.ends_with(": COMMIT") && statements.iter().any(|sql| sql.contains("INTO readings")) {
             counts.push(statements.len() as f64);
         }
     }

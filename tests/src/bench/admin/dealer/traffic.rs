@@ -17,13 +17,14 @@ use crate::bench::{BenchRow, median};
 use crate::history::HistoryPrinter;
 
 const OPEN_PAGES: [&str; 3] = ["/", "/alerts", "/devices"];
-/// Every site of 200 devices reports in this time, and so has outdated sums.
+/// A site of 200 devices sends a reading within this time, so afterwards the sums of all sites are outdated.
 const WARM_UP: Duration = Duration::from_secs(30);
 
 /// The seconds from sending each reading until it was confirmed.
 type Delays = Arc<Mutex<Vec<f64>>>;
 
-/// Runs `measure` under that load, and adds rows about the load itself. The first site, which the others are copies of, stays silent.
+/// Runs `measure` under this load, and adds rows about the load itself. The first site, of which the others are
+/// copies, sends nothing.
 pub(super) async fn measure_under_load(
     admin: &AdminProcess,
     sites: u32,
@@ -41,7 +42,7 @@ pub(super) async fn measure_under_load(
     let delays = Delays::default();
     let mut reporting = JoinSet::new();
     for (site, fleet) in connected {
-        reporting.spawn(report(site, fleet, Arc::clone(&delays)));
+        reporting.spawn(send_readings(site, fleet, Arc::clone(&delays)));
     }
 
     let measured = async {
@@ -57,7 +58,11 @@ pub(super) async fn measure_under_load(
     }
 }
 
-async fn report(mut site: SimulatedSite, mut fleet: HourlyFleet, delays: Delays) -> Result<Infallible> {
+async fn send_readings(
+    mut site: SimulatedSite,
+    mut fleet: HourlyFleet,
+    delays: Delays,
+) -> Result<Infallible> {
     let first = tokio::time::Instant::now() + fleet.slot().mul_f64(rand::random());
     let mut slots = tokio::time::interval_at(first, fleet.slot());
 
@@ -70,7 +75,7 @@ async fn report(mut site: SimulatedSite, mut fleet: HourlyFleet, delays: Delays)
     }
 }
 
-/// Loads a page again at each live event, as a browser does.
+/// Reloads a page at each live event, as a browser does.
 async fn keep_open(admin: &AdminProcess, path: &str) -> Result<Infallible> {
     let mut events = admin.get(&format!("/events?of={path}")).await?;
 
@@ -80,17 +85,18 @@ async fn keep_open(admin: &AdminProcess, path: &str) -> Result<Infallible> {
     }
 }
 
-/// Watches the load alone for a while.
+/// Measures the load by itself, before the pages are timed.
 async fn load_rows(admin: &AdminProcess, delays: &Delays) -> Result<Vec<BenchRow>> {
-    let take = || std::mem::take(&mut *delays.lock().unwrap_or_else(PoisonError::into_inner));
-    take();
+    let take_delays = || std::mem::take(&mut *delays.lock().unwrap_or_else(PoisonError::into_inner));
+    take_delays();
     let cpu_before = cpu_of(admin.id())?;
     tokio::time::sleep(WARM_UP).await;
     let load = (cpu_of(admin.id())? - cpu_before) / WARM_UP.as_secs_f64();
 
-    let delays = take();
+    let delays = take_delays();
     let rate = delays.len() as f64 / WARM_UP.as_secs_f64();
     let longest = delays.iter().copied().fold(0.0, f64::max);
+
     let confirmed =
         format!("{:.0} ms, at most {:.0} ms; {rate:.0} a second", median(delays) * 1e3, longest * 1e3);
     Ok(vec![
