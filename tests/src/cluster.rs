@@ -1,14 +1,14 @@
 //! Test harness for a cluster of real processes.
 //!
-//! It acts by the command line, and reads listings from the control socket and the HTTP API. Every wait
-//! polls; there are no fixed sleeps. Each cluster has its own loopback address, so parallel tests share no port.
+//! It controls the nodes through the command line, and reads listings from the control socket and the HTTP API. Every
+//! wait polls; there are no fixed sleeps. Each cluster has its own loopback address, so parallel tests share no port.
 //! Dropping a cluster leaves no process behind.
 //!
 //! API: [`TestCluster::start`] (nodes that have formed a cluster), [`TestCluster::start_admin`],
 //! [`TestCluster::enroll`], [`TestCluster::apply`], [`TestCluster::status`], [`TestCluster::list`],
 //! [`TestCluster::admin_list`], [`TestCluster::kill`], [`TestCluster::restart`], [`TestCluster::finish`].
 
-use crate::lab::{in_netns, netns_command};
+use crate::netns::{in_netns, netns_command};
 use crate::process::{
     ChildProcess, CommandOutput, free_tcp_port, http_get, interrupted, print_stderr, run, wait,
 };
@@ -31,7 +31,7 @@ pub const TRANSITION_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for a node to exit after SIGTERM.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Commands that print one path of the control socket as it is. [`TestCluster::list`] asks for that path instead.
+/// Commands that only print one path of the control socket. [`TestCluster::list`] requests that path directly.
 pub const NODE_LISTINGS: &[(&[&str], &str)] = &[
     (&["alerts"], "/api/v1/alerts"),
     (&["audit"], "/api/v1/audit"),
@@ -49,7 +49,8 @@ pub const NODE_LISTINGS: &[(&[&str], &str)] = &[
     (&["status"], "/api/v1/status"),
     (&["units"], "/api/v1/units"),
 ];
-/// Commands of `quire-admin` that print the API's listing of the same name. [`TestCluster::admin_list`] asks the API instead.
+/// Commands of `quire-admin` that print the API's listing of the same name. [`TestCluster::admin_list`] requests it
+/// directly.
 pub const ADMIN_LISTINGS: &[&str] = &["alerts", "bundles", "devices", "jobs", "links", "readings"];
 
 /// Where the programs under test are.
@@ -59,12 +60,13 @@ pub struct Programs {
 }
 
 impl Programs {
-    /// `QUIRE_BIN_DIR`, else the directory of the running program, or that above it for a test
-    /// (`target/debug/deps/…`).
+    /// Uses `QUIRE_BIN_DIR` if it is set. Otherwise looks for `quire` beside the running program and in the
+    /// directories above it, because tests run from `target/debug/deps/`.
     pub fn find() -> Result<Programs> {
         if let Some(dir) = std::env::var_os("QUIRE_BIN_DIR") {
             return Ok(Programs { dir: dir.into() });
         }
+
         let this = std::env::current_exe().context("find this program")?;
         let dir = this.ancestors().skip(1).find(|dir| dir.join("quire").is_file());
         let dir = dir.context("find `quire` beside this program: run `cargo build --bins` first")?;
@@ -77,7 +79,6 @@ impl Programs {
         Programs { dir }
     }
 
-    /// A program by name.
     #[must_use]
     pub fn path(&self, name: &str) -> PathBuf {
         self.dir.join(name)
@@ -92,13 +93,12 @@ impl Programs {
 /// One node: its directory, its addresses and, while it runs, its process.
 #[derive(Debug)]
 pub struct TestNode {
-    /// Name.
     pub name: String,
-    /// Data directory.
+    /// The data directory.
     pub data: PathBuf,
-    /// Where the others reach it.
+    /// The address for other nodes.
     pub listen: SocketAddr,
-    /// Where people reach it.
+    /// The address of the web console.
     pub console: SocketAddr,
     process: Option<ChildProcess>,
 }
@@ -114,11 +114,11 @@ impl TestNode {
 /// The Web Admin.
 #[derive(Debug)]
 pub struct TestAdmin {
-    /// Data directory.
+    /// The data directory.
     pub data: PathBuf,
-    /// Where sites connect.
+    /// The address for sites.
     pub listen: SocketAddr,
-    /// Where people reach it.
+    /// The address of the web console.
     pub console: SocketAddr,
     process: ChildProcess,
     is_killed: bool,
@@ -132,40 +132,47 @@ pub struct TestCluster {
     programs: Programs,
     nodes: Vec<TestNode>,
     admin: Option<TestAdmin>,
-    announced: Vec<String>,
+    /// Parts of the ERROR lines that the test expects.
+    expected_errors: Vec<String>,
+    /// The ERROR lines of the processes that have ended.
     errors: Vec<String>,
     finished: bool,
     ports: Ports,
-    /// Nodes that find no other program of this machine.
-    deprived: Vec<String>,
-    places: BTreeMap<String, ProgramPlacement>,
+    /// Nodes that start with an empty directory as their `PATH`.
+    without_path: Vec<String>,
+    placements: BTreeMap<String, ProgramPlacement>,
     other_programs: BTreeMap<String, Programs>,
+}
+
+/// How a process ended when the cluster was stopped.
+#[derive(Debug)]
+pub struct StoppedProcess {
+    pub status: ExitStatus,
+    pub log_tail: String,
 }
 
 /// Address, namespace and environment of a program that does not run on the cluster's own address.
 #[derive(Debug, Clone)]
 pub struct ProgramPlacement {
-    /// Its address.
     pub host: IpAddr,
-    /// Its network namespace; none: that of the test.
+    /// `None` for the test's own network namespace.
     pub namespace: Option<String>,
-    /// Environment variables.
     pub environment: Vec<(String, PathBuf)>,
 }
 
-/// Which ports nodes and Web Admin get.
+/// How the ports of the nodes and the Web Admin are chosen.
 #[derive(Debug, Clone, Copy)]
 pub enum Ports {
-    /// Any that are free.
+    /// Any free ports.
     Free,
-    /// From this one on: the Web Admin's console, the nodes' consoles, then, 10 higher, the Web Admin and
-    /// the nodes themselves in the same order.
+    /// Consecutive console ports from this one on, first the Web Admin's and then the nodes'. Each program's listen
+    /// port is 10 above its console port.
     From(u16),
 }
 
 impl Ports {
-    /// (listen, console) of the n-th program; the Web Admin is the 0th.
-    fn of(self, host: IpAddr, n: u16) -> Result<(SocketAddr, SocketAddr)> {
+    /// The listen and console addresses of the n-th program. The Web Admin is number 0.
+    fn addresses(self, host: IpAddr, n: u16) -> Result<(SocketAddr, SocketAddr)> {
         let (listen, console) = match self {
             Ports::Free => (free_tcp_port(host)?, free_tcp_port(host)?),
             Ports::From(first) => (first + 10 + n, first + n),
@@ -183,13 +190,14 @@ impl TestCluster {
         Ok(cluster)
     }
 
-    /// The same in a place that was made before.
+    /// Like [`TestCluster::start`], for a cluster from [`TestCluster::empty`].
     pub fn form(&mut self, names: &[&str]) -> Result<()> {
         let (first, others) = names.split_first().context("name at least one node")?;
         self.init(first)?;
         for name in others {
             self.join(name)?;
         }
+
         self.await_voters(match names.len() {
             5.. => 5,
             3.. => 3,
@@ -198,7 +206,7 @@ impl TestCluster {
         self.await_all_alive()
     }
 
-    /// A place for a cluster on `host`, with no process yet.
+    /// A cluster on `host` with a temporary directory and no process yet.
     pub fn empty(host: IpAddr, ports: Ports) -> Result<TestCluster> {
         let dir = tempfile::Builder::new().prefix("quire-").tempdir().context("make a directory")?;
         let programs = Programs::find()?;
@@ -208,12 +216,12 @@ impl TestCluster {
             programs,
             nodes: Vec::new(),
             admin: None,
-            announced: Vec::new(),
+            expected_errors: Vec::new(),
             errors: Vec::new(),
             finished: false,
             ports,
-            deprived: Vec::new(),
-            places: BTreeMap::new(),
+            without_path: Vec::new(),
+            placements: BTreeMap::new(),
             other_programs: BTreeMap::new(),
         })
     }
@@ -221,12 +229,12 @@ impl TestCluster {
     /// Gives this node an empty `PATH` directory from its next start on, so that it finds no `setpriv` and
     /// cannot run Chromium.
     pub fn clear_path(&mut self, name: &str) {
-        self.deprived.push(name.to_owned());
+        self.without_path.push(name.to_owned());
     }
 
     /// Sets where this node, or `admin`, runs from its next start on.
-    pub fn set_placement(&mut self, name: &str, place: ProgramPlacement) {
-        self.places.insert(name.to_owned(), place);
+    pub fn set_placement(&mut self, name: &str, placement: ProgramPlacement) {
+        self.placements.insert(name.to_owned(), placement);
     }
 
     /// Sets the programs that run and query this node, or `admin`, from its next start on.
@@ -239,17 +247,17 @@ impl TestCluster {
     }
 
     fn host_of(&self, name: &str) -> IpAddr {
-        self.places.get(name).map_or(self.host, |place| place.host)
+        self.placements.get(name).map_or(self.host, |placement| placement.host)
     }
 
     fn namespace_of(&self, name: &str) -> Option<&str> {
-        self.places.get(name)?.namespace.as_deref()
+        self.placements.get(name)?.namespace.as_deref()
     }
 
     /// Starts the first node of a new cluster and waits until it leads.
     pub fn init(&mut self, name: &str) -> Result<()> {
         self.add(name)?;
-        self.spawn(name, &["--init", "demo"])?;
+        self.spawn_new(name, &["--init", "demo"])?;
         wait("the first node to lead", TRANSITION_TIMEOUT, || {
             self.ensure_running(name)?;
             let status = self.status_of(name)?;
@@ -263,40 +271,44 @@ impl TestCluster {
         self.join_with(name, &[])
     }
 
-    /// The same with `more` options.
-    pub fn join_with(&mut self, name: &str, more: &[&str]) -> Result<()> {
-        self.start_join(name, &self.token()?, more)?;
+    /// Like [`TestCluster::join`], with further options.
+    pub fn join_with(&mut self, name: &str, options: &[&str]) -> Result<()> {
+        self.start_join(name, &self.token()?, options)?;
         self.await_quorum(name)
     }
 
     /// Starts a node that joins through the first one, and does not wait for it.
-    pub fn start_join(&mut self, name: &str, token: &str, more: &[&str]) -> Result<()> {
-        let door = self.nodes.first().context("join: no first node")?.listen.to_string();
+    pub fn start_join(&mut self, name: &str, token: &str, options: &[&str]) -> Result<()> {
+        let first_node = self.nodes.first().context("join: no first node")?.listen.to_string();
         let file = self.dir.path().join(format!("{name}.token"));
         std::fs::write(&file, token).context("write a token")?;
+
         self.add(name)?;
         let token = format!("@{}", file.display());
-        self.spawn(name, &[&["--join", &door, "--token", &token], more].concat())
+        self.spawn_new(name, &[&["--join", &first_node, "--token", &token], options].concat())
     }
 
-    /// Starts a new node into its set-up page, and returns the link that it prints.
+    /// Starts a new node in set-up mode, and returns the link that it prints.
     pub fn start_setup(&mut self, name: &str) -> Result<String> {
         self.add(name)?;
-        self.spawn(name, &["--setup"])?;
+        self.spawn_new(name, &["--setup"])?;
         wait("the set-up link", TRANSITION_TIMEOUT, || {
             self.ensure_running(name)?;
             let log = self.running(name)?.log();
-            Ok(log.lines().find(|line| line.contains("/setup?code=")).context("none is printed")?.to_owned())
+            let link = log.lines().find(|line| line.contains("/setup?code=")).context("none is printed")?;
+            Ok(link.to_owned())
         })
     }
 
-    /// Makes a node from a backup, with `more` options, and starts it.
-    pub fn restore(&mut self, name: &str, backup: &str, more: &[&str]) -> Result<()> {
+    /// Restores a new node from a backup, with further options, and starts it.
+    pub fn restore(&mut self, name: &str, backup: &str, options: &[&str]) -> Result<()> {
         self.add(name)?;
         let node = self.node(name)?;
-        let (data, listen) = (node.data.display().to_string(), node.listen.to_string());
-        let plain = ["--data-dir", &data, "restore", backup, "--name", name, "--listen", &listen];
-        self.programs.quire(&[&plain, more].concat())?.ok()?;
+        let data = node.data.display().to_string();
+        let listen = node.listen.to_string();
+        let args = ["--data-dir", &data, "restore", backup, "--name", name, "--listen", &listen];
+        self.programs.quire(&[&args, options].concat())?.ok()?;
+
         let console = self.node(name)?.console.to_string();
         self.spawn_with(name, &["--console", &console])?;
         self.await_quorum(name)
@@ -313,8 +325,8 @@ impl TestCluster {
 
     /// A fresh join token.
     pub fn token(&self) -> Result<String> {
-        let said = self.quire_any(&["token", "create"])?.ok()?;
-        Ok(said.lines().last().context("`token create` printed nothing")?.trim().to_owned())
+        let output = self.quire_any(&["token", "create"])?.ok()?;
+        Ok(output.lines().last().context("`token create` printed nothing")?.trim().to_owned())
     }
 
     /// Waits until every running node has a quorum, knows a leader and sees every node alive.
@@ -334,7 +346,8 @@ impl TestCluster {
         })
     }
 
-    /// Waits until so many nodes vote, not counting a witness. Until then, the cluster does not survive the loss of its first node.
+    /// Waits until `count` nodes vote, not counting a witness. Until then, the cluster does not survive the loss of
+    /// its first node.
     pub fn await_voters(&self, count: usize) -> Result<()> {
         wait(&format!("{count} voters"), TRANSITION_TIMEOUT, || {
             let members = self.status()?.members;
@@ -343,41 +356,46 @@ impl TestCluster {
         })
     }
 
+    /// Assigns a new node its directory and ports, without starting it.
     pub(crate) fn add(&mut self, name: &str) -> Result<()> {
         let data = self.dir.path().join(name);
-        let (listen, console) = self.ports.of(self.host_of(name), self.nodes.len() as u16 + 1)?;
+        let (listen, console) = self.ports.addresses(self.host_of(name), self.nodes.len() as u16 + 1)?;
         self.nodes.push(TestNode { name: name.to_owned(), data, listen, console, process: None });
         Ok(())
     }
 
-    fn spawn(&mut self, name: &str, first_start: &[&str]) -> Result<()> {
+    /// Starts a node for the first time, with its name, its addresses and these options.
+    fn spawn_new(&mut self, name: &str, options: &[&str]) -> Result<()> {
         let node = self.node(name)?;
-        let (listen, console) = (node.listen.to_string(), node.console.to_string());
-        let told = ["--name", name, "--listen", &listen, "--console", &console];
-        match first_start.is_empty() {
-            true => self.spawn_with(name, &[]),
-            false => self.spawn_with(name, &[&told, first_start].concat()),
-        }
+        let listen = node.listen.to_string();
+        let console = node.console.to_string();
+        let identity = ["--name", name, "--listen", &listen, "--console", &console];
+        self.spawn_with(name, &[&identity, options].concat())
     }
 
+    /// Starts a node with its data directory and only these options.
     pub(crate) fn spawn_with(&mut self, name: &str, options: &[&str]) -> Result<()> {
-        let log = self.log_of(name);
-        let program = self.programs_of(name).path("quire");
-        let nowhere = self.dir.path().join("no-programs");
-        let bare = self.deprived.iter().any(|deprived| deprived == name);
-        let mut environment = if bare { vec![("PATH", nowhere.as_path())] } else { Vec::new() };
-        let own = self.places.get(name).map(|place| place.environment.clone()).unwrap_or_default();
-        environment.extend(own.iter().map(|(name, value)| (name.as_str(), value.as_path())));
+        let empty_path = self.dir.path().join("no-programs");
+        let mut environment = Vec::new();
+        if self.without_path.iter().any(|node| node == name) {
+            environment.push(("PATH", empty_path.as_path()));
+        }
+        if let Some(placement) = self.placements.get(name) {
+            environment
+                .extend(placement.environment.iter().map(|(key, value)| (key.as_str(), value.as_path())));
+        }
+
         let data = self.node(name)?.data.display().to_string();
         let args = [&["node", "--data-dir", &data], options].concat();
-        let line = netns_command(self.namespace_of(name), &program, &args);
-        let process = ChildProcess::start_with(name, &line.program, &line.args, &log, &environment)?;
-        let node = self.nodes.iter_mut().find(|node| node.name == name).context("no such node")?;
-        node.process = Some(process);
+        let command = netns_command(self.namespace_of(name), &self.programs_of(name).path("quire"), &args);
+        let log = self.log_of(name);
+        let process = ChildProcess::start_with(name, &command.program, &command.args, &log, &environment)?;
+
+        self.node_mut(name)?.process = Some(process);
         Ok(())
     }
 
-    /// Where a node's log goes, over all its starts.
+    /// The file to which a node logs, across all its starts.
     #[must_use]
     pub fn log_of(&self, name: &str) -> PathBuf {
         self.dir.path().join(format!("{name}.log"))
@@ -389,7 +407,6 @@ impl TestCluster {
         self.dir.path().join(name)
     }
 
-    /// Where the programs are.
     #[must_use]
     pub fn programs(&self) -> &Programs {
         &self.programs
@@ -401,9 +418,12 @@ impl TestCluster {
         &self.nodes
     }
 
-    /// A node by name.
     pub fn node(&self, name: &str) -> Result<&TestNode> {
         self.nodes.iter().find(|node| node.name == name).with_context(|| format!("no node {name}"))
+    }
+
+    fn node_mut(&mut self, name: &str) -> Result<&mut TestNode> {
+        self.nodes.iter_mut().find(|node| node.name == name).context("no such node")
     }
 
     /// The Web Admin, once started.
@@ -427,31 +447,30 @@ impl TestCluster {
         self.quire(self.first_running()?, args)
     }
 
-    /// What a command prints as JSON on the first running node: `["devices"]`, `["units"]`, `["readings"]`.
-    pub fn list(&self, what: &[&str]) -> Result<Vec<Value>> {
-        self.list_of(self.first_running()?, what)
+    /// The JSON rows that a command, such as `["devices"]`, prints on the first running node.
+    pub fn list(&self, command: &[&str]) -> Result<Vec<Value>> {
+        self.list_of(self.first_running()?, command)
     }
 
-    /// What a command prints as JSON on one node. One of [`NODE_LISTINGS`] starts no process.
-    pub fn list_of(&self, name: &str, what: &[&str]) -> Result<Vec<Value>> {
-        match NODE_LISTINGS.iter().find(|(command, _)| *command == what) {
+    /// The JSON rows that a command prints on one node. For one of [`NODE_LISTINGS`], no process is started.
+    pub fn list_of(&self, name: &str, command: &[&str]) -> Result<Vec<Value>> {
+        match NODE_LISTINGS.iter().find(|(listing, _)| *listing == command) {
             Some((_, path)) => query_control_socket(&self.node(name)?.data, path, COMMAND_TIMEOUT),
-            None => self.quire(name, &[what, &["--format", "json"]].concat())?.json(),
+            None => self.quire(name, &[command, &["--format", "json"]].concat())?.json(),
         }
     }
 
-    /// One node's status.
     pub fn status_of(&self, name: &str) -> Result<ParsedStatus> {
         let row = self.list_of(name, &["status"])?.pop().context("the status is empty")?;
         serde_json::from_value(row).context("read the status")
     }
 
-    /// The status by the first running node.
+    /// The first running node's status.
     pub fn status(&self) -> Result<ParsedStatus> {
         self.status_of(self.first_running()?)
     }
 
-    /// The status by the first node that answers, for when a process may have been killed from outside.
+    /// The status of the first node that answers, for when a process may have been killed from outside.
     pub fn first_status(&self) -> Result<ParsedStatus> {
         let running = self.nodes.iter().filter(|node| node.process.is_some());
         running.map(|node| self.status_of(&node.name)).find(Result::is_ok).context("no node answers")?
@@ -464,18 +483,23 @@ impl TestCluster {
         self.quire_any(&["settings", "apply", &file.display().to_string()])?.ok()
     }
 
-    /// Starts the Web Admin, anew where it ran before, and waits for its console.
+    /// Starts the Web Admin, on the same addresses if it ran before, and waits for its console.
     pub fn start_admin(&mut self) -> Result<()> {
         let data = self.dir.path().join("admin");
         let (listen, console) = match &self.admin {
             Some(before) => (before.listen, before.console),
-            None => self.ports.of(self.host_of("admin"), 0)?,
+            None => self.ports.addresses(self.host_of("admin"), 0)?,
         };
-        let (path, on, people) = (data.display().to_string(), listen.to_string(), console.to_string());
-        let args = ["serve", "--data-dir", &path, "--listen", &on, "--console", &people];
-        let line =
-            netns_command(self.namespace_of("admin"), &self.programs_of("admin").path("quire-admin"), &args);
-        let mut process = ChildProcess::start("admin", &line.program, &line.args, &self.log_of("admin"))?;
+
+        let data_arg = data.display().to_string();
+        let listen_arg = listen.to_string();
+        let console_arg = console.to_string();
+        let args = ["serve", "--data-dir", &data_arg, "--listen", &listen_arg, "--console", &console_arg];
+        let program = self.programs_of("admin").path("quire-admin");
+        let command = netns_command(self.namespace_of("admin"), &program, &args);
+        let mut process =
+            ChildProcess::start("admin", &command.program, &command.args, &self.log_of("admin"))?;
+
         wait("the Web Admin to answer", TRANSITION_TIMEOUT, || {
             process.ensure_running()?;
             let (status, _) = in_netns(self.namespace_of("admin"), || http_get(console, "/readyz"))??;
@@ -486,7 +510,7 @@ impl TestCluster {
         Ok(())
     }
 
-    /// `kill -9` for the Web Admin.
+    /// Kills the Web Admin with SIGKILL.
     pub fn kill_admin(&mut self) -> Result<()> {
         let admin = self.admin.as_mut().context("no Web Admin runs")?;
         admin.process.kill();
@@ -505,21 +529,21 @@ impl TestCluster {
         )
     }
 
-    /// A listing of the Web Admin as JSON: `devices`, `readings`, `links`. One of [`ADMIN_LISTINGS`] starts no process, unless the
-    /// Web Admin was killed, is placed elsewhere or is of another release.
-    pub fn admin_list(&self, what: &str) -> Result<Vec<Value>> {
-        let is_plain = !self.places.contains_key("admin") && !self.other_programs.contains_key("admin");
+    /// The JSON rows of a listing of the Web Admin, such as `devices`. For one of [`ADMIN_LISTINGS`], no process is
+    /// started, unless the Web Admin was killed, is placed elsewhere or is of another release.
+    pub fn admin_list(&self, listing: &str) -> Result<Vec<Value>> {
+        let is_default = !self.placements.contains_key("admin") && !self.other_programs.contains_key("admin");
         match &self.admin {
-            Some(admin) if is_plain && !admin.is_killed && ADMIN_LISTINGS.contains(&what) => {
-                query_admin(admin.console, what, COMMAND_TIMEOUT)
+            Some(admin) if is_default && !admin.is_killed && ADMIN_LISTINGS.contains(&listing) => {
+                query_admin(admin.console, listing, COMMAND_TIMEOUT)
             }
-            _ => self.quire_admin(&[what, "--format", "json"])?.json(),
+            _ => self.quire_admin(&[listing, "--format", "json"])?.json(),
         }
     }
 
-    /// Has a site do something by a job of the Web Admin; gives the job once the site has said how it ended.
-    pub fn job(&self, site: &str, what: &[&str]) -> Result<Value> {
-        let id = self.quire_admin(&[&["job", site], what].concat())?.ok()?.trim().to_owned();
+    /// Sends a site a job from the Web Admin, and returns the job's row once the site has reported its outcome.
+    pub fn job(&self, site: &str, args: &[&str]) -> Result<Value> {
+        let id = self.quire_admin(&[&["job", site], args].concat())?.ok()?.trim().to_owned();
         wait("the job to be closed", TRANSITION_TIMEOUT, || {
             let mut jobs = self.admin_list("jobs")?.into_iter();
             let job = jobs.find(|job| job["id"] == id.as_str()).context("it is not listed")?;
@@ -533,22 +557,25 @@ impl TestCluster {
         self.enroll_by(&["site", "add", site])
     }
 
-    /// The same with the code that this command of `quire-admin` prints.
+    /// Like [`TestCluster::enroll`], with the code that this command of `quire-admin` prints.
     pub fn enroll_by(&self, command: &[&str]) -> Result<()> {
         let admin = self.admin.as_ref().context("no Web Admin runs")?;
-        let said = self.quire_admin(command)?.ok()?;
+        let output = self.quire_admin(command)?.ok()?;
         let field = |name: &str| {
-            let line = said.lines().find_map(|line| line.trim().strip_prefix(name)).map(str::trim);
-            line.with_context(|| format!("{command:?} printed no `{name}`: {said}"))
+            let line = output.lines().find_map(|line| line.trim().strip_prefix(name)).map(str::trim);
+            line.with_context(|| format!("{command:?} printed no `{name}`: {output}"))
         };
-        let code = self.scratch("enrolment.code");
-        std::fs::write(&code, field("code:")?).context("write the code")?;
-        let (url, code) = (format!("https://{}", admin.listen), format!("@{}", code.display()));
+
+        let code_file = self.scratch("enrolment.code");
+        std::fs::write(&code_file, field("code:")?).context("write the code")?;
+        let url = format!("https://{}", admin.listen);
+        let code = format!("@{}", code_file.display());
         self.quire_any(&["enroll", "--upstream", &url, "--code", &code, "--pin", field("pin:")?])?.ok()?;
+
         self.await_upstream().map(drop)
     }
 
-    /// Waits until some node holds the upstream link; gives the status that says so.
+    /// Waits until some node holds the upstream link, and returns the status that says so.
     pub fn await_upstream(&self) -> Result<ParsedStatus> {
         wait("the upstream link", TRANSITION_TIMEOUT, || {
             let status = self.status()?;
@@ -557,11 +584,13 @@ impl TestCluster {
         })
     }
 
-    /// Whoever leads by the first running node's word.
+    /// Waits until the first running node has a quorum and names a leader that runs, and returns that name.
     pub fn leader(&self) -> Result<String> {
         wait("a leader", TRANSITION_TIMEOUT, || {
             let status = self.status()?;
-            let leader = status.leader.filter(|_| status.quorum).context("nobody leads")?;
+            ensure!(status.quorum, "nobody leads");
+            let leader = status.leader.context("nobody leads")?;
+
             let runs = self.nodes.iter().any(|node| node.name == leader && node.process.is_some());
             ensure!(runs, "{leader} does not run");
             Ok(leader)
@@ -569,22 +598,21 @@ impl TestCluster {
     }
 
     fn running(&mut self, name: &str) -> Result<&mut ChildProcess> {
-        let node = self.nodes.iter_mut().find(|node| node.name == name).context("no such node")?;
-        node.process.as_mut().with_context(|| format!("{name} does not run"))
+        self.node_mut(name)?.process.as_mut().with_context(|| format!("{name} does not run"))
     }
 
-    /// Ends the process of a node; what its log says of errors is kept.
-    fn end<T>(&mut self, name: &str, how: impl FnOnce(&mut ChildProcess) -> T) -> Result<T> {
-        let node = self.nodes.iter_mut().find(|node| node.name == name).context("no such node")?;
-        let mut process = node.process.take().with_context(|| format!("{name} does not run"))?;
-        let ended = how(&mut process);
+    /// Takes a node's process, ends it with `end`, and keeps the ERROR lines of its log.
+    fn end_process<T>(&mut self, name: &str, end: impl FnOnce(&mut ChildProcess) -> T) -> Result<T> {
+        let mut process =
+            self.node_mut(name)?.process.take().with_context(|| format!("{name} does not run"))?;
+        let result = end(&mut process);
         self.errors.extend(process.errors());
-        Ok(ended)
+        Ok(result)
     }
 
-    /// `kill -9`.
+    /// Kills a node with SIGKILL.
     pub fn kill(&mut self, name: &str) -> Result<()> {
-        self.end(name, ChildProcess::kill)
+        self.end_process(name, ChildProcess::kill)
     }
 
     /// Sends a signal to a running node.
@@ -594,23 +622,23 @@ impl TestCluster {
         Ok(())
     }
 
-    /// Ends a node politely.
+    /// Stops a node with SIGTERM.
     pub fn stop(&mut self, name: &str) -> Result<()> {
-        self.end(name, |process| process.terminate(SHUTDOWN_TIMEOUT))?.map(drop)
+        self.end_process(name, |process| process.terminate(SHUTDOWN_TIMEOUT))?.map(drop)
     }
 
-    /// Waits until a node exits by itself; returns its exit status and its log.
+    /// Waits until a node exits by itself, and returns its exit code and its log.
     pub fn await_exit(&mut self, name: &str) -> Result<(Option<i32>, String)> {
         let process = self.running(name)?;
-        let ended = wait(&format!("{name} to end"), TRANSITION_TIMEOUT, || {
+        let status = wait(&format!("{name} to end"), TRANSITION_TIMEOUT, || {
             process.exit_status().context("it still runs")
         })?;
-        Ok((ended.code(), self.end(name, |process| process.log())?))
+        Ok((status.code(), self.end_process(name, |process| process.log())?))
     }
 
     /// Starts a node again, with nothing but its data directory.
     pub fn restart(&mut self, name: &str) -> Result<()> {
-        self.spawn(name, &[])
+        self.spawn_with(name, &[])
     }
 
     /// Fails if a started node has exited.
@@ -618,47 +646,55 @@ impl TestCluster {
         self.running(name)?.ensure_running()
     }
 
-    /// Process ids of everything that runs.
+    /// The ids of all started processes.
     #[must_use]
     pub fn process_ids(&self) -> Vec<u32> {
+        self.processes().map(ChildProcess::id).collect()
+    }
+
+    fn processes(&self) -> impl Iterator<Item = &ChildProcess> {
         let nodes = self.nodes.iter().filter_map(|node| node.process.as_ref());
-        nodes.chain(self.admin.as_ref().map(|admin| &admin.process)).map(ChildProcess::id).collect()
+        nodes.chain(self.admin.as_ref().map(|admin| &admin.process))
     }
 
     /// Allows log lines of level ERROR that contain `text`.
     pub fn expect_error(&mut self, text: &str) {
-        self.announced.push(text.to_owned());
+        self.expected_errors.push(text.to_owned());
     }
 
-    /// Ends everything politely and fails on any ERROR line that was not announced.
+    /// Stops everything. Fails if a process exits with an error, or has logged an ERROR line that was not expected.
     pub fn finish(mut self) -> Result<()> {
-        let ended = self.stop_all();
+        let stopped = self.stop_all();
         self.finished = false;
-        for (tail, status) in ended? {
-            ensure!(status.success(), "it ended with {status}\n{tail}");
+        for StoppedProcess { status, log_tail } in stopped? {
+            ensure!(status.success(), "it ended with {status}\n{log_tail}");
         }
+
         let mut errors = std::mem::take(&mut self.errors);
-        errors.retain(|line| !self.announced.iter().any(|known| line.contains(known)));
+        errors.retain(|line| !self.expected_errors.iter().any(|expected| line.contains(expected)));
         ensure!(errors.is_empty(), "ERROR lines that nobody announced:\n{}", errors.join("\n"));
+
         self.finished = true;
         Ok(())
     }
 
-    /// Ends everything politely, whatever state it is in; gives the last lines of each process and how it ended.
-    pub fn stop_all(&mut self) -> Result<Vec<(String, ExitStatus)>> {
+    /// Stops all processes with SIGTERM, whatever state they are in.
+    pub fn stop_all(&mut self) -> Result<Vec<StoppedProcess>> {
         let nodes: Vec<ChildProcess> = self.nodes.iter_mut().filter_map(|node| node.process.take()).collect();
         let admin = self.admin.take().map(|admin| admin.process);
-        // All at once: the last one would otherwise wait for a quorum that is gone. The Web Admin after
-        // them, so that no node loses its link before it is asked to end.
+
+        // All nodes are signalled at once, or the last one would wait for a quorum that is gone. The Web Admin
+        // follows them, so that no node loses its link before it is signalled.
         nodes.iter().for_each(|process| process.signal(Signal::SIGTERM));
-        let mut ends = Vec::new();
+        let mut stopped = Vec::new();
         for mut process in nodes.into_iter().chain(admin) {
-            let ended = process.terminate(SHUTDOWN_TIMEOUT);
+            let status = process.terminate(SHUTDOWN_TIMEOUT);
             self.errors.extend(process.errors());
-            ends.push((process.tail(), ended?));
+            stopped.push(StoppedProcess { status: status?, log_tail: process.tail() });
         }
+
         self.finished = true;
-        Ok(ends)
+        Ok(stopped)
     }
 }
 
@@ -668,9 +704,9 @@ impl Drop for TestCluster {
         if self.finished || interrupted() {
             return;
         }
+
         print_stderr(&format!("status at the end: {:?}", self.status()));
-        let processes = self.nodes.iter().filter_map(|node| node.process.as_ref());
-        for process in processes.chain(self.admin.as_ref().map(|admin| &admin.process)) {
+        for process in self.processes() {
             print_stderr(&format!("{}{}", process.tail(), process.errors().join("\n")));
         }
     }

@@ -6,15 +6,14 @@ use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+const FILLER_FILE: &str = "somebody-else";
+
 /// A small file system, unmounted on drop.
 #[derive(Debug)]
 pub struct SmallDisk(PathBuf);
 
 impl SmallDisk {
-    /// `None` where none can be mounted.
-    ///
-    /// # Errors
-    /// When there is no room for a directory.
+    /// Creates the directory `at` and mounts a tmpfs there. Returns `None` if the host does not allow that.
     pub fn mount(at: &Path, megabytes: u64) -> Result<Option<SmallDisk>> {
         std::fs::create_dir(at).context("make a place for a disk")?;
         let mounted = Command::new("mount")
@@ -25,31 +24,26 @@ impl SmallDisk {
         Ok(mounted.status.success().then(|| SmallDisk(at.to_owned())))
     }
 
-    /// Leaves so many MB; 0: nothing at all. Takes more where there is more again.
-    ///
-    /// # Errors
-    /// When it cannot be looked at or written.
-    pub fn fill(&self, left: u64) -> Result<()> {
-        let stat =
+    /// Fills the disk until `keep_free_mb` are left. A further call also fills space that was freed in between.
+    pub fn fill(&self, keep_free_mb: u64) -> Result<()> {
+        let df =
             Command::new("df").args(["--output=avail", "-B1M"]).arg(&self.0).output().context("run df")?;
-        let free =
-            String::from_utf8_lossy(&stat.stdout).lines().nth(1).unwrap_or_default().trim().parse::<u64>()?;
-        let some = vec![1_u8; usize::try_from(free.saturating_sub(left))? << 20];
-        let path = self.0.join("somebody-else");
+        let output = String::from_utf8_lossy(&df.stdout);
+        let free_mb: u64 = output.lines().nth(1).unwrap_or_default().trim().parse()?;
+
+        let filler = vec![1_u8; usize::try_from(free_mb.saturating_sub(keep_free_mb))? << 20];
+        let path = self.0.join(FILLER_FILE);
         let mut file = OpenOptions::new().create(true).append(true).open(path).context("fill the disk")?;
-        match file.write_all(&some) {
-            // `df` rounds up.
-            Err(error) if error.kind() != ErrorKind::StorageFull => Err(error).context("fill the disk"),
-            _ => Ok(()),
+        match file.write_all(&filler) {
+            // `df` rounds up, so the filler may not quite fit.
+            Err(error) if error.kind() == ErrorKind::StorageFull => Ok(()),
+            result => result.context("fill the disk"),
         }
     }
 
-    /// Takes away what filled it.
-    ///
-    /// # Errors
-    /// When nothing did.
+    /// Frees the space that [`SmallDisk::fill`] took. Fails if the disk was not filled.
     pub fn clear(&self) -> Result<()> {
-        std::fs::remove_file(self.0.join("somebody-else")).context("make room")
+        std::fs::remove_file(self.0.join(FILLER_FILE)).context("make room")
     }
 }
 

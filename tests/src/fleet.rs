@@ -10,7 +10,8 @@ use crate::ber::BerRequest;
 use crate::mib::MibTable;
 use crate::models::{OTHERS, PRINTERS};
 use crate::printer::{
-    Behaviour, CommonDeviceConfig, DeviceReply, FleetDevice, GroundTruth, PacketClass, SupplyLevels,
+    Behaviour, CommonDeviceConfig, DeviceReply, FleetDevice, GroundTruth, PacketClass, PrinterTables,
+    SupplyLevels,
 };
 use crate::process::raise_file_limit;
 use anyhow::{Context, Result, bail};
@@ -27,11 +28,12 @@ use std::time::{Duration, Instant};
 
 /// How often the thread checks whether to stop.
 const STOP_POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// Delayed responses: of 1,024 devices 10 each. More are dropped, as by a device whose queue is full.
+/// Limit of the delay queue: 10 responses for each of 1,024 devices. Further ones are dropped, as by a device whose
+/// queue is full.
 const MAX_DELAYED_RESPONSES: usize = 10_240;
-/// Packets taken from one socket before the others get their turn.
+/// Packets received from one socket before the next socket gets its turn.
 const BURST: usize = 8;
-/// Peers remembered by name for one device; a polite cluster needs one or two.
+/// Peer addresses recorded for one device. A well-behaved cluster uses one or two.
 const MAX_RECORDED_PEERS: usize = 16;
 
 /// What a fleet is made of.
@@ -111,7 +113,7 @@ impl Default for FleetSpec {
 }
 
 impl FleetFaults {
-    /// The behaviour of the n-th printer drawn.
+    /// The behaviour of the n-th printer. Each fault goes to as many consecutive printers as its count says.
     fn behaviour(&self, n: usize) -> Behaviour {
         let plain = Behaviour::default();
         let table: [(usize, Behaviour); 6] = [
@@ -122,74 +124,75 @@ impl FleetFaults {
             (self.lossy, Behaviour { loss_percent: 20, ..plain.clone() }),
             (self.slow, Behaviour { latency: Duration::from_millis(400), ..plain.clone() }),
         ];
-        let mut before = 0;
+
+        let mut assigned = 0;
         for (count, behaviour) in table {
-            if n < before + count {
+            if n < assigned + count {
                 return behaviour;
             }
-            before += count;
+            assigned += count;
         }
         plain
     }
 }
 
 impl FleetSpec {
-    /// Makes the devices, in order of address, without binding anything.
+    /// Creates the devices, in order of address, without binding any socket.
     pub fn devices(&self) -> Result<Vec<FleetDevice>> {
-        let tables: Vec<_> = PRINTERS
-            .iter()
-            .map(|model| {
-                (Arc::new(MibTable::printer(model, false)), Arc::new(MibTable::printer(model, true)))
-            })
-            .collect();
+        let printer_tables: Vec<_> = PRINTERS.iter().map(PrinterTables::new).collect();
         let other_tables: Vec<_> = OTHERS.iter().map(|model| Arc::new(MibTable::other(model))).collect();
-        let manner = CommonDeviceConfig { community: &self.community, seed: self.seed };
-        let mut draw: Vec<(bool, usize)> = (0..self.printers).map(|n| (true, n)).collect();
-        draw.extend((0..self.others).map(|n| (false, n)));
-        draw.shuffle(&mut StdRng::seed_from_u64(self.seed));
-        let addresses = self.addresses()?;
-        Ok(draw
-            .into_iter()
-            .zip(addresses)
-            .map(|((printer, n), address)| {
-                if printer {
-                    let chosen = n.checked_rem(self.models.len()).map(|at| self.models[at]);
-                    let kind = chosen.unwrap_or(n) % PRINTERS.len();
-                    let behaviour = self.faults.behaviour(n);
-                    FleetDevice::printer(address, &PRINTERS[kind], &tables[kind], behaviour, &manner)
-                } else {
-                    let kind = n % OTHERS.len();
-                    FleetDevice::other(
-                        address,
-                        &OTHERS[kind],
-                        &other_tables[kind],
-                        Behaviour::default(),
-                        &manner,
-                    )
-                }
-            })
-            .collect())
+        let config = CommonDeviceConfig { community: &self.community, seed: self.seed };
+
+        // Devices are numbered printers first, and the seed spreads them over the addresses.
+        let mut numbers: Vec<usize> = (0..self.printers + self.others).collect();
+        numbers.shuffle(&mut StdRng::seed_from_u64(self.seed));
+
+        let mut devices = Vec::with_capacity(numbers.len());
+        for (n, address) in numbers.into_iter().zip(self.addresses()?) {
+            devices.push(if n < self.printers {
+                let model = self.printer_model(n);
+                let behaviour = self.faults.behaviour(n);
+                FleetDevice::printer(address, &PRINTERS[model], &printer_tables[model], behaviour, &config)
+            } else {
+                let model = (n - self.printers) % OTHERS.len();
+                FleetDevice::other(
+                    address,
+                    &OTHERS[model],
+                    &other_tables[model],
+                    Behaviour::default(),
+                    &config,
+                )
+            });
+        }
+        Ok(devices)
     }
 
-    /// One address a device: `per_net` of each /24, never its first or last address.
+    /// The index in [`PRINTERS`] of the n-th printer's model.
+    fn printer_model(&self, n: usize) -> usize {
+        let index = if self.models.is_empty() { n } else { self.models[n % self.models.len()] };
+        index % PRINTERS.len()
+    }
+
+    /// One address for each device: `per_net` from each /24, never its first or last one.
     fn addresses(&self) -> Result<Vec<Ipv4Addr>> {
-        let [_, _, _, first] = self.base.octets();
-        let local = |address: &Ipv4Addr| address.is_loopback() || self.any_address;
-        if !local(&self.base) {
+        let is_allowed = |address: &Ipv4Addr| address.is_loopback() || self.any_address;
+        if !is_allowed(&self.base) {
             bail!(
                 "the base address {} is not in 127.0.0.0/8: simulated devices stay on this machine",
                 self.base
             );
         }
-        let start = u32::from(first).clamp(1, 254);
-        let per_net = u32::from(self.per_net).clamp(1, 255 - start);
-        let net = u32::from(self.base) & !0xFF;
+
+        let first_host = u32::from(self.base.octets()[3]).clamp(1, 254);
+        let per_net = u32::from(self.per_net).clamp(1, 255 - first_host);
+        let first_net = u32::from(self.base) & !0xFF;
         let count = u32::try_from(self.printers + self.others).context("count the devices")?;
-        let all: Vec<Ipv4Addr> =
-            (0..count).map(|n| Ipv4Addr::from(net + (n / per_net) * 256 + start + n % per_net)).collect();
-        match all.last() {
-            Some(last) if !local(last) => bail!("{count} devices do not fit behind {}", self.base),
-            _ => Ok(all),
+        let address_of = |n: u32| Ipv4Addr::from(first_net + (n / per_net) * 256 + first_host + n % per_net);
+        let addresses: Vec<Ipv4Addr> = (0..count).map(address_of).collect();
+
+        match addresses.last() {
+            Some(last) if !is_allowed(last) => bail!("{count} devices do not fit behind {}", self.base),
+            _ => Ok(addresses),
         }
     }
 }
@@ -197,20 +200,20 @@ impl FleetSpec {
 /// The traffic that one device received.
 #[derive(Debug, Clone, Default)]
 pub struct DeviceTraffic {
-    /// Packets that came in.
+    /// Packets received.
     pub received: u64,
-    /// Of them, SET requests: must stay 0.
+    /// SET requests among them. Must stay 0.
     pub sets: u64,
-    /// Who asked, the first 16.
+    /// The first 16 distinct senders.
     pub peers: Vec<SocketAddr>,
-    /// When the last packet came, in milliseconds since the start.
+    /// When the last packet arrived, in milliseconds since the fleet's start.
     pub last_ms: u64,
 }
 
 impl DeviceTraffic {
-    fn record(&mut self, heard: PacketClass, peer: SocketAddr, now: Duration) {
+    fn record(&mut self, class: PacketClass, peer: SocketAddr, now: Duration) {
         self.received += 1;
-        self.sets += u64::from(heard == PacketClass::Set);
+        self.sets += u64::from(class == PacketClass::Set);
         self.last_ms = now.as_millis() as u64;
         if self.peers.len() < MAX_RECORDED_PEERS && !self.peers.contains(&peer) {
             self.peers.push(peer);
@@ -218,7 +221,7 @@ impl DeviceTraffic {
     }
 }
 
-/// A running fleet; dropping it stops it.
+/// A running fleet, stopped on drop.
 #[derive(Debug)]
 pub struct Fleet {
     stop: Arc<AtomicBool>,
@@ -229,29 +232,31 @@ pub struct Fleet {
 }
 
 impl Fleet {
-    /// Binds every address and begins to answer. Fails without a trace when one is taken.
+    /// Binds every address and starts to answer. If an address is in use, it fails and releases the others.
     pub fn start(spec: &FleetSpec) -> Result<Fleet> {
         let devices = spec.devices()?;
         raise_file_limit(devices.len() as u64 + 1024);
         let truth: Vec<GroundTruth> = devices.iter().map(|device| device.truth().clone()).collect();
         let levels = devices.iter().map(|device| (device.truth().address, device.levels())).collect();
-        let bound = |device: FleetDevice| {
+
+        let bind = |device: FleetDevice| {
             let address = SocketAddrV4::new(device.truth().address, spec.port);
             let socket = UdpSocket::bind(address).with_context(|| format!("listen on {address}"))?;
             socket.set_nonblocking(true).context("make a socket non-blocking")?;
             Ok(Endpoint { socket, device })
         };
-        let endpoints = devices.into_iter().map(bound).collect::<Result<Vec<_>>>()?;
+        let endpoints = devices.into_iter().map(bind).collect::<Result<Vec<_>>>()?;
+
         let counts = Arc::new(Mutex::new(vec![DeviceTraffic::default(); endpoints.len()]));
         let stop = Arc::new(AtomicBool::new(false));
         let mut worker = Worker::new(endpoints, Arc::clone(&counts))?;
-        let told = Arc::clone(&stop);
+        let worker_stop = Arc::clone(&stop);
         let thread = std::thread::Builder::new().name("fleet".to_owned());
-        let worker = Some(thread.spawn(move || worker.serve(&told)).context("start a worker")?);
+        let worker = Some(thread.spawn(move || worker.serve(&worker_stop)).context("start a worker")?);
         Ok(Fleet { stop, worker, counts, truth, levels })
     }
 
-    /// What it simulates, in order of address.
+    /// The simulated devices, in order of address.
     #[must_use]
     pub fn truth(&self) -> &[GroundTruth] {
         &self.truth
@@ -262,14 +267,14 @@ impl Fleet {
         self.truth.iter().filter(|truth| truth.printer && !truth.silent)
     }
 
-    /// From now on so much is left of a device's `n`-th supply, in percent.
+    /// Sets the level of a device's `n`-th supply.
     pub fn set_level(&self, address: Ipv4Addr, n: usize, percent: u8) -> Result<()> {
         let levels = self.levels.get(&address).with_context(|| format!("no device at {address}"))?;
         levels.get(n).context("no such supply")?.store(percent, Ordering::Relaxed);
         Ok(())
     }
 
-    /// What each device has seen so far, in the order of [`Fleet::truth`].
+    /// Each device's traffic so far, in the order of [`Fleet::truth`].
     #[must_use]
     pub fn counts(&self) -> Vec<DeviceTraffic> {
         self.counts.lock().unwrap_or_else(PoisonError::into_inner).clone()
@@ -291,9 +296,9 @@ struct Endpoint {
     device: FleetDevice,
 }
 
-/// A response that waits for its device's latency; ordered so that the heap gives the earliest.
+/// A response that waits out its device's latency. The heap yields the earliest one first.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Delayed {
+struct DelayedResponse {
     due: std::cmp::Reverse<Duration>,
     endpoint: usize,
     peer: SocketAddr,
@@ -305,7 +310,7 @@ struct Worker {
     counts: Arc<Mutex<Vec<DeviceTraffic>>>,
     epoll: Epoll,
     started: Instant,
-    delayed: BinaryHeap<Delayed>,
+    delayed: BinaryHeap<DelayedResponse>,
 }
 
 impl Worker {
@@ -323,19 +328,12 @@ impl Worker {
         let mut events = vec![EpollEvent::empty(); 1024];
         let mut scratch = Scratch::default();
         while !stop.load(Ordering::Relaxed) {
-            let now = self.started.elapsed();
-            let wait = self
-                .delayed
-                .peek()
-                .map_or(STOP_POLL_INTERVAL, |next| next.due.0.saturating_sub(now))
-                .min(STOP_POLL_INTERVAL);
-            // Round up, else the last millisecond before a due response is spent spinning.
-            let wait = u16::try_from(wait.as_micros().div_ceil(1000)).unwrap_or(u16::MAX);
-            let ready = match self.epoll.wait(&mut events, EpollTimeout::from(wait)) {
+            let ready = match self.epoll.wait(&mut events, self.poll_timeout()) {
                 Ok(ready) => ready,
                 Err(nix::errno::Errno::EINTR) => 0,
                 Err(_) => return,
             };
+
             let now = self.started.elapsed();
             let counts = Arc::clone(&self.counts);
             let mut counts = counts.lock().unwrap_or_else(PoisonError::into_inner);
@@ -349,21 +347,33 @@ impl Worker {
         }
     }
 
+    /// The time until the next delayed response is due, or until the next check of the stop flag.
+    fn poll_timeout(&self) -> EpollTimeout {
+        let now = self.started.elapsed();
+        let until_due = self.delayed.peek().map_or(STOP_POLL_INTERVAL, |next| next.due.0.saturating_sub(now));
+
+        // Round up, or the last millisecond before a response is due would be spent spinning.
+        let millis = until_due.min(STOP_POLL_INTERVAL).as_micros().div_ceil(1000);
+        EpollTimeout::from(u16::try_from(millis).unwrap_or(u16::MAX))
+    }
+
+    /// Receives and answers up to `burst` packets for the n-th device.
     fn receive(
         &mut self,
         n: usize,
         burst: usize,
         now: Duration,
         scratch: &mut Scratch,
-        count: &mut DeviceTraffic,
+        traffic: &mut DeviceTraffic,
     ) {
         let endpoint = &mut self.endpoints[n];
         for _ in 0..burst {
             let Ok((length, peer)) = endpoint.socket.recv_from(&mut scratch.input) else { return };
             let packet = &scratch.input[..length];
-            let (heard, reply) =
+            let (class, reply) =
                 endpoint.device.answer(packet, now, &mut scratch.request, &mut scratch.output);
-            count.record(heard, peer, now);
+            traffic.record(class, peer, now);
+
             match reply {
                 DeviceReply::Silence => {}
                 DeviceReply::After(Duration::ZERO) => {
@@ -371,7 +381,12 @@ impl Worker {
                 }
                 DeviceReply::After(latency) if self.delayed.len() < MAX_DELAYED_RESPONSES => {
                     let due = std::cmp::Reverse(now + latency);
-                    self.delayed.push(Delayed { due, endpoint: n, peer, packet: scratch.output.clone() });
+                    self.delayed.push(DelayedResponse {
+                        due,
+                        endpoint: n,
+                        peer,
+                        packet: scratch.output.clone(),
+                    });
                 }
                 DeviceReply::After(_) => {}
             }
@@ -386,6 +401,7 @@ impl Worker {
     }
 }
 
+/// Buffers that are reused for every packet.
 struct Scratch {
     input: Vec<u8>,
     output: Vec<u8>,
@@ -405,26 +421,27 @@ mod tests {
     use std::collections::HashSet;
 
     #[test]
-    fn addresses_avoid_the_ends_of_a_net_and_serials_and_macs_are_unique() {
+    fn devices_avoid_network_and_broadcast_addresses_and_have_unique_serials_and_macs() {
         let spec = FleetSpec { printers: 900, others: 100, per_net: 100, ..FleetSpec::default() };
         let devices = spec.devices().unwrap();
         let truth: Vec<&GroundTruth> = devices.iter().map(FleetDevice::truth).collect();
-        assert!(truth.iter().all(|t| !matches!(t.address.octets()[3], 0 | 255)));
+
+        assert!(truth.iter().all(|device| !matches!(device.address.octets()[3], 0 | 255)));
         let unique = |keys: Vec<String>| keys.iter().collect::<HashSet<_>>().len() == keys.len();
-        assert!(unique(truth.iter().map(|t| t.mac.clone()).collect()));
-        assert!(unique(truth.iter().filter_map(|t| t.serial.clone()).collect()));
-        assert_eq!(truth.iter().filter(|t| t.printer).count(), 900);
+        assert!(unique(truth.iter().map(|device| device.mac.clone()).collect()));
+        assert!(unique(truth.iter().filter_map(|device| device.serial.clone()).collect()));
+        assert_eq!(truth.iter().filter(|device| device.printer).count(), 900);
     }
 
     #[test]
-    fn an_address_off_this_machine_is_refused() {
+    fn non_loopback_base_is_refused_without_any_address() {
         let spec = FleetSpec { base: Ipv4Addr::new(10, 0, 0, 1), ..FleetSpec::default() };
         assert!(spec.devices().unwrap_err().to_string().contains("127.0.0.0/8"));
         assert!(FleetSpec { any_address: true, ..spec }.devices().is_ok());
     }
 
     #[test]
-    fn devices_answer_over_udp_and_count_who_asked() {
+    fn devices_answer_over_udp_count_their_traffic_and_hold_their_ports() {
         let spec = FleetSpec {
             base: Ipv4Addr::new(127, 91, 0, 1),
             port: 21_161,
@@ -434,6 +451,7 @@ mod tests {
             ..FleetSpec::default()
         };
         let fleet = Fleet::start(&spec).unwrap();
+
         let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
         socket.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
         let packet =
@@ -441,13 +459,15 @@ mod tests {
         for truth in fleet.truth() {
             socket.send_to(&packet, (truth.address, spec.port)).unwrap();
         }
-        let mut heard = HashSet::new();
+
+        let mut responders = HashSet::new();
         let mut buffer = [0; 2000];
-        while heard.len() < 4 {
+        while responders.len() < 4 {
             let (length, from) = socket.recv_from(&mut buffer).unwrap();
-            assert_eq!(ber::read_response(&buffer[..length]).unwrap().0, 0);
-            heard.insert(from);
+            assert_eq!(ber::read_response(&buffer[..length]).unwrap().error_status, 0);
+            responders.insert(from);
         }
+
         let counts = fleet.counts();
         assert!(counts.iter().all(|count| count.received == 1 && count.peers.len() == 1), "{counts:?}");
         assert!(Fleet::start(&spec).unwrap_err().to_string().contains("127.91.0.1:21161"));

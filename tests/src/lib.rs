@@ -20,6 +20,7 @@ pub mod history;
 pub mod lab;
 pub mod mib;
 pub mod models;
+pub mod netns;
 pub mod printer;
 pub mod probe_order;
 pub mod process;

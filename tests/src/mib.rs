@@ -9,15 +9,12 @@ use crate::models::{LevelKind, NonPrinterModel, PrinterModel, SupplyModel, Vendo
 /// The value of an object, or how the device computes it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MibCell {
-    /// INTEGER.
     Int(i64),
-    /// OCTET STRING.
     Octets(Vec<u8>),
     /// OCTET STRING in which `{serial}` and `{mac}` are replaced.
     Template(String),
-    /// OBJECT IDENTIFIER, content octets.
+    /// OBJECT IDENTIFIER, as BER content octets.
     Oid(Vec<u8>),
-    /// Gauge32.
     Gauge(u32),
     /// sysUpTime.
     UpTime,
@@ -27,13 +24,13 @@ pub enum MibCell {
     Color,
     /// Monochrome pages, Counter32.
     Mono,
-    /// Octets through an interface, Counter32.
+    /// Bytes through an interface, Counter32.
     Traffic32,
-    /// Octets through an interface, Counter64.
+    /// Bytes through an interface, Counter64.
     Traffic64,
-    /// What is left of the n-th supply, of `max`.
+    /// The level of the n-th supply, and that supply's maximum capacity.
     Level(usize, i64),
-    /// What is left of the n-th supply, in percent.
+    /// The level of the n-th supply, in percent.
     Percent(usize),
     /// MAC address of the n-th interface.
     Mac(u32),
@@ -41,35 +38,32 @@ pub enum MibCell {
     Name,
     /// sysLocation.
     Location,
-    /// Serial number.
     Serial,
 }
 
 /// One object instance.
 #[derive(Debug)]
 pub struct MibRow {
-    /// Its name.
     pub arcs: Box<[u32]>,
-    /// Its name as content octets, encoded once.
+    /// The OID as BER content octets, encoded once.
     pub name: Box<[u8]>,
-    /// Its value.
     pub cell: MibCell,
 }
 
-/// Object instances in the order of their names.
+/// Object instances, sorted by OID.
 #[derive(Debug)]
 pub struct MibTable {
     rows: Vec<MibRow>,
 }
 
 impl MibTable {
-    /// The instance of exactly this name.
+    /// The instance with exactly this OID.
     #[must_use]
     pub fn get(&self, name: &[u32]) -> Option<&MibRow> {
         self.rows.binary_search_by(|row| (*row.arcs).cmp(name)).ok().map(|at| &self.rows[at])
     }
 
-    /// Where the first instance behind `name` stands.
+    /// The index of the first instance after `name`.
     #[must_use]
     pub fn after(&self, name: &[u32]) -> usize {
         self.rows.partition_point(|row| &*row.arcs <= name)
@@ -88,55 +82,55 @@ impl MibTable {
         self.row(self.after(object)).is_some_and(|row| row.arcs.starts_with(object))
     }
 
-    /// How many instances there are.
     #[must_use]
     pub fn len(&self) -> usize {
         self.rows.len()
     }
 
-    /// Whether nothing is served.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.rows.is_empty()
     }
 
-    /// The table of a printer; `low` adds what it says about a first supply that is nearly empty.
+    /// The table of a printer. With `is_low`, its status and alerts say that the first supply is nearly empty.
     #[must_use]
-    pub fn printer(model: &PrinterModel, low: bool) -> MibTable {
-        let mut build = TableBuilder::default();
-        build.system(model.object_id, model.descr);
-        build.interfaces(1);
-        build.host_resources(model, low);
-        build.general(model);
-        build.marker(model);
+    pub fn printer(model: &PrinterModel, is_low: bool) -> MibTable {
+        let mut builder = TableBuilder::default();
+        builder.system(model.object_id, model.descr);
+        builder.interfaces(1);
+
+        builder.host_resources(model, is_low);
+        builder.general(model);
+        builder.marker(model);
         for (n, supply) in model.supplies.iter().enumerate() {
-            build.supply(n, supply);
+            builder.supply(n, supply);
         }
-        build.console(model);
-        if low {
-            build.alert();
+        builder.console(model);
+        if is_low {
+            builder.alert();
         }
-        for (name, own) in model.own {
-            build.put(name, own_cell(own));
+
+        for (name, value) in model.vendor_objects {
+            builder.put(name, vendor_cell(value));
         }
-        build.finish()
+        builder.finish()
     }
 
-    /// The table of something else.
+    /// The table of a device that is not a printer.
     #[must_use]
     pub fn other(model: &NonPrinterModel) -> MibTable {
-        let mut build = TableBuilder::default();
-        build.system(model.object_id, model.descr);
-        build.interfaces(model.ports);
-        if model.host {
-            build.host();
+        let mut builder = TableBuilder::default();
+        builder.system(model.object_id, model.descr);
+        builder.interfaces(model.ports);
+        if model.has_host_resources {
+            builder.host();
         }
-        build.finish()
+        builder.finish()
     }
 }
 
-fn own_cell(own: &VendorValue) -> MibCell {
-    match *own {
+fn vendor_cell(value: &VendorValue) -> MibCell {
+    match *value {
         VendorValue::Text(text) => text_cell(text),
         VendorValue::Int(n) => MibCell::Int(n),
         VendorValue::Total => MibCell::Total,
@@ -160,7 +154,12 @@ fn octets(text: &str) -> MibCell {
     MibCell::Octets(text.as_bytes().to_vec())
 }
 
-fn parse(name: &str) -> Vec<u32> {
+/// An OBJECT IDENTIFIER value from dotted text.
+fn oid_cell(oid: &str) -> MibCell {
+    MibCell::Oid(ber::encode_oid(&parse_oid(oid)))
+}
+
+fn parse_oid(name: &str) -> Vec<u32> {
     name.split('.').filter_map(|arc| arc.parse().ok()).collect()
 }
 
@@ -171,11 +170,11 @@ struct TableBuilder {
 
 impl TableBuilder {
     fn put(&mut self, name: &str, cell: MibCell) {
-        let arcs = parse(name);
+        let arcs = parse_oid(name);
         self.rows.push(MibRow { name: ber::encode_oid(&arcs).into(), arcs: arcs.into(), cell });
     }
 
-    /// A column of a MIB-2 table: `1.3.6.1.2.1.` + `column` + `.` + `index`.
+    /// Adds the instance `1.3.6.1.2.1.COLUMN.INDEX` of a MIB-2 object.
     fn mib2(&mut self, column: &str, index: &str, cell: MibCell) {
         self.put(&format!("1.3.6.1.2.1.{column}.{index}"), cell);
     }
@@ -188,7 +187,7 @@ impl TableBuilder {
 
     fn system(&mut self, object_id: &str, descr: &str) {
         self.mib2("1.1", "0", text_cell(descr));
-        self.mib2("1.2", "0", MibCell::Oid(ber::encode_oid(&parse(object_id))));
+        self.mib2("1.2", "0", oid_cell(object_id));
         self.mib2("1.3", "0", MibCell::UpTime);
         self.mib2("1.4", "0", octets(""));
         self.mib2("1.5", "0", MibCell::Name);
@@ -196,12 +195,13 @@ impl TableBuilder {
         self.mib2("1.7", "0", MibCell::Int(72));
     }
 
-    /// ifTable and ifXTable; a loopback row stands behind the ports, as on real devices.
+    /// ifTable and ifXTable. A loopback row follows the ports, as on real devices.
     fn interfaces(&mut self, ports: u32) {
         self.mib2("2.1", "0", MibCell::Int(i64::from(ports) + 1));
         for port in 1..=ports + 1 {
             let index = port.to_string();
             let loopback = port > ports;
+
             self.mib2("2.2.1.1", &index, MibCell::Int(port.into()));
             self.mib2("2.2.1.2", &index, octets(if loopback { "lo0" } else { "Ethernet" }));
             self.mib2("2.2.1.3", &index, MibCell::Int(if loopback { 24 } else { 6 }));
@@ -216,22 +216,24 @@ impl TableBuilder {
     }
 
     /// hrDeviceTable and hrPrinterTable of a printer (RFC 2790).
-    fn host_resources(&mut self, model: &PrinterModel, low: bool) {
+    fn host_resources(&mut self, model: &PrinterModel, is_low: bool) {
         self.mib2("25.3.2.1.1", "1", MibCell::Int(1));
-        self.mib2("25.3.2.1.2", "1", MibCell::Oid(ber::encode_oid(&parse("1.3.6.1.2.1.25.3.1.5"))));
-        self.mib2("25.3.2.1.3", "1", text_cell(model.device));
+        self.mib2("25.3.2.1.2", "1", oid_cell("1.3.6.1.2.1.25.3.1.5"));
+        self.mib2("25.3.2.1.3", "1", text_cell(model.device_descr));
         self.mib2("25.3.2.1.4", "1", MibCell::Oid(ber::encode_oid(&[0, 0])));
-        self.mib2("25.3.2.1.5", "1", MibCell::Int(if low { 3 } else { 2 }));
+        self.mib2("25.3.2.1.5", "1", MibCell::Int(if is_low { 3 } else { 2 }));
         self.mib2("25.3.2.1.6", "1", MibCell::Int(0));
+
         self.mib2("25.3.5.1.1", "1", MibCell::Int(3));
         // hrPrinterDetectedErrorState: bit 2 is lowToner.
-        self.mib2("25.3.5.1.2", "1", MibCell::Octets(vec![if low { 0x20 } else { 0 }, 0]));
+        self.mib2("25.3.5.1.2", "1", MibCell::Octets(vec![if is_low { 0x20 } else { 0 }, 0]));
     }
 
-    /// Processor, network and disk: a host that is no printer.
+    /// The Host Resources of a computer: a processor, a network interface and a disk, but no printer.
     fn host(&mut self) {
         self.mib2("25.1.1", "0", MibCell::UpTime);
         self.mib2("25.1.6", "0", MibCell::Gauge(211));
+
         for (index, kind, descr) in [
             (196_608, 3, "GenuineIntel: Xeon"),
             (262_145, 4, "network interface eth0"),
@@ -239,27 +241,25 @@ impl TableBuilder {
         ] {
             let index = index.to_string();
             self.mib2("25.3.2.1.1", &index, MibCell::Int(index.parse().unwrap_or_default()));
-            self.mib2(
-                "25.3.2.1.2",
-                &index,
-                MibCell::Oid(ber::encode_oid(&parse(&format!("1.3.6.1.2.1.25.3.1.{kind}")))),
-            );
+            self.mib2("25.3.2.1.2", &index, oid_cell(&format!("1.3.6.1.2.1.25.3.1.{kind}")));
             self.mib2("25.3.2.1.3", &index, octets(descr));
             self.mib2("25.3.2.1.5", &index, MibCell::Int(2));
         }
     }
 
-    /// prtGeneralTable, one cover, one input tray (RFC 3805).
+    /// prtGeneralTable, one cover and two input trays (RFC 3805).
     fn general(&mut self, model: &PrinterModel) {
         self.mib2("43.5.1.1.1", "1", MibCell::Int(7));
         self.mib2("43.5.1.1.2", "1", MibCell::Int(1));
         if model.rfc3805 {
-            self.mib2("43.5.1.1.16", "1", octets(model.device.split(" {").next().unwrap_or_default()));
+            self.mib2("43.5.1.1.16", "1", octets(model.device_descr.split(" {").next().unwrap_or_default()));
             self.mib2("43.5.1.1.17", "1", MibCell::Serial);
         }
+
         self.mib2("43.6.1.1.2", "1.1", octets("Front Cover"));
         self.mib2("43.6.1.1.3", "1.1", MibCell::Int(4));
         self.mib2("43.7.1.1.4", "1.1", MibCell::Int(106));
+
         for (tray, level, name) in [("1.1", -3, "Tray 1"), ("1.2", 250, "Tray 2")] {
             self.mib2("43.8.2.1.2", tray, MibCell::Int(3));
             self.mib2("43.8.2.1.8", tray, MibCell::Int(8));
@@ -271,6 +271,7 @@ impl TableBuilder {
         }
     }
 
+    /// prtMarkerTable, with the page counters.
     fn marker(&mut self, model: &PrinterModel) {
         self.mib2("43.10.2.1.2", "1.1", MibCell::Int(if model.vendor == "Epson" { 12 } else { 4 }));
         self.mib2("43.10.2.1.3", "1.1", MibCell::Int(7));
@@ -284,21 +285,24 @@ impl TableBuilder {
     fn supply(&mut self, n: usize, supply: &SupplyModel) {
         let index = format!("1.{}", n + 1);
         let colorant = if supply.color.is_empty() { 0 } else { n as i64 + 1 };
-        let receptacle = matches!(supply.kind, 4 | 8 | 14 | 24);
+        let is_receptacle = matches!(supply.kind, 4 | 8 | 14 | 24);
+
         self.mib2("43.11.1.1.2", &index, MibCell::Int(1));
         self.mib2("43.11.1.1.3", &index, MibCell::Int(colorant));
-        self.mib2("43.11.1.1.4", &index, MibCell::Int(if receptacle { 4 } else { 3 }));
+        self.mib2("43.11.1.1.4", &index, MibCell::Int(if is_receptacle { 4 } else { 3 }));
         self.mib2("43.11.1.1.5", &index, MibCell::Int(supply.kind.into()));
         self.mib2("43.11.1.1.6", &index, octets(supply.name));
         self.mib2("43.11.1.1.7", &index, MibCell::Int(supply.unit.into()));
         self.mib2("43.11.1.1.8", &index, MibCell::Int(supply.max));
-        let level = match supply.gauge {
+
+        let level = match supply.level_kind {
             LevelKind::Measured => MibCell::Level(n, supply.max),
             LevelKind::Some => MibCell::Int(-3),
             LevelKind::Unknown => MibCell::Int(-2),
             LevelKind::Unlimited => MibCell::Int(-1),
         };
         self.mib2("43.11.1.1.9", &index, level);
+
         if colorant != 0 {
             self.mib2("43.12.1.1.2", &index, MibCell::Int(1));
             self.mib2("43.12.1.1.3", &index, MibCell::Int(3));

@@ -28,8 +28,8 @@ pub struct SupplyModel {
     pub unit: u8,
     /// prtMarkerSuppliesMaxCapacity.
     pub max: i64,
-    /// How the level is told.
-    pub gauge: LevelKind,
+    /// How the level is reported.
+    pub level_kind: LevelKind,
     /// prtMarkerColorantValue; empty where the row has no colorant.
     pub color: &'static str,
 }
@@ -37,9 +37,8 @@ pub struct SupplyModel {
 /// The value of an enterprise object.
 #[derive(Debug, Clone, Copy)]
 pub enum VendorValue {
-    /// Text, in which `{serial}`, `{model}` and `{mac}` are replaced.
+    /// Text, in which `{serial}` and `{mac}` are replaced.
     Text(&'static str),
-    /// An INTEGER.
     Int(i64),
     /// The device's total, as Counter32.
     Total,
@@ -54,71 +53,71 @@ pub enum VendorValue {
 /// A printer model.
 #[derive(Debug)]
 pub struct PrinterModel {
-    /// Maker, as a person says it.
+    /// The maker's name in everyday spelling.
     pub vendor: &'static str,
     /// Model without the maker's name.
     pub model: &'static str,
     /// sysObjectID.
     pub object_id: &'static str,
-    /// sysDescr; `{serial}` and `{model}` are replaced.
+    /// sysDescr, in which `{serial}` is replaced.
     pub descr: &'static str,
     /// hrDeviceDescr.
-    pub device: &'static str,
+    pub device_descr: &'static str,
     /// Whether prtGeneralPrinterName and prtGeneralSerialNumber exist (RFC 3805, not RFC 1759).
     pub rfc3805: bool,
-    /// Pattern of serials: `#` a digit, `@` a letter.
+    /// Pattern of serial numbers: `#` is a digit, `@` a letter.
     pub serial: &'static str,
-    /// First octets of the MAC address.
+    /// The first three bytes of the MAC address.
     pub oui: [u8; 3],
-    /// Colour device.
+    /// Whether it prints in colour.
     pub color: bool,
     /// prtConsoleDisplayBufferText when idle.
     pub display: &'static str,
     /// prtMarkerSuppliesTable.
     pub supplies: &'static [SupplyModel],
-    /// Enterprise objects.
-    pub own: &'static [(&'static str, VendorValue)],
+    /// Enterprise objects, by OID.
+    pub vendor_objects: &'static [(&'static str, VendorValue)],
 }
 
 /// The model of an SNMP device that is not a printer.
 #[derive(Debug)]
 pub struct NonPrinterModel {
-    /// Maker.
     pub vendor: &'static str,
-    /// What it is.
     pub model: &'static str,
     /// sysObjectID.
     pub object_id: &'static str,
     /// sysDescr.
     pub descr: &'static str,
-    /// First octets of the MAC address.
+    /// The first three bytes of the MAC address.
     pub oui: [u8; 3],
     /// Rows of ifTable.
     pub ports: u32,
-    /// Whether it has Host-Resources with processors, disks and network rows, but no printer.
-    pub host: bool,
+    /// Whether it has Host Resources rows for a processor, a disk and a network interface.
+    pub has_host_resources: bool,
 }
 
 const fn supply(name: &'static str, kind: u8, unit: u8, max: i64, color: &'static str) -> SupplyModel {
-    SupplyModel { name, kind, unit, max, gauge: LevelKind::Measured, color }
+    SupplyModel { name, kind, unit, max, level_kind: LevelKind::Measured, color }
 }
 
-const fn some(name: &'static str, kind: u8, color: &'static str) -> SupplyModel {
-    SupplyModel { name, kind, unit: 19, max: -2, gauge: LevelKind::Some, color }
+/// A colorant's supply that reports only "some remains".
+const fn coarse(name: &'static str, kind: u8, color: &'static str) -> SupplyModel {
+    SupplyModel { name, kind, unit: 19, max: -2, level_kind: LevelKind::Some, color }
 }
 
-const fn vague(name: &'static str, kind: u8, gauge: LevelKind) -> SupplyModel {
-    SupplyModel { name, kind, unit: 19, max: -2, gauge, color: "" }
+/// A supply without a colorant that reports no number.
+const fn unmeasured(name: &'static str, kind: u8, level_kind: LevelKind) -> SupplyModel {
+    SupplyModel { name, kind, unit: 19, max: -2, level_kind, color: "" }
 }
 
-/// The printers; a fleet takes them in turn.
+/// The printer models. A fleet cycles through them.
 pub const PRINTERS: &[PrinterModel] = &[
     PrinterModel {
         vendor: "HP",
         model: "LaserJet M605",
         object_id: "1.3.6.1.4.1.11.2.3.9.1",
         descr: "HP ETHERNET MULTI-ENVIRONMENT,ROM none,JETDIRECT,JD153,EEPROM JSI24090012,CIDATE 08/17/2017",
-        device: "HP LaserJet M605",
+        device_descr: "HP LaserJet M605",
         rfc3805: true,
         serial: "CNB@######",
         oui: [0x3C, 0x52, 0x82],
@@ -128,7 +127,7 @@ pub const PRINTERS: &[PrinterModel] = &[
             supply("Black Cartridge HP CF281X", 3, 7, 25_000, "black"),
             supply("Maintenance Kit HP 110V-F2G76A", 15, 19, 100, ""),
         ],
-        own: &[
+        vendor_objects: &[
             (
                 "1.3.6.1.4.1.11.2.3.9.1.1.7.0",
                 VendorValue::Text(
@@ -146,7 +145,7 @@ pub const PRINTERS: &[PrinterModel] = &[
         model: "Color LaserJet MFP M577",
         object_id: "1.3.6.1.4.1.11.2.3.9.1",
         descr: "HP ETHERNET MULTI-ENVIRONMENT,SN:{serial},FN:3V00D67,SVCID:27059,PID:HP Color LaserJet MFP M577",
-        device: "HP Color LaserJet MFP M577",
+        device_descr: "HP Color LaserJet MFP M577",
         rfc3805: true,
         serial: "JPBC@#####",
         oui: [0x9C, 0x7B, 0xEF],
@@ -157,9 +156,9 @@ pub const PRINTERS: &[PrinterModel] = &[
             supply("Cyan Cartridge HP CF361X", 3, 7, 9_500, "cyan"),
             supply("Magenta Cartridge HP CF363X", 3, 7, 9_500, "magenta"),
             supply("Yellow Cartridge HP CF362X", 3, 7, 9_500, "yellow"),
-            vague("Toner Collection Unit HP B5L37A", 4, LevelKind::Some),
+            unmeasured("Toner Collection Unit HP B5L37A", 4, LevelKind::Some),
         ],
-        own: &[
+        vendor_objects: &[
             ("1.3.6.1.4.1.11.2.3.9.4.2.1.1.3.3.0", VendorValue::Text("{serial}")),
             ("1.3.6.1.4.1.11.2.3.9.4.2.1.4.1.2.5.0", VendorValue::Total),
             ("1.3.6.1.4.1.11.2.3.9.4.2.1.4.1.2.6.0", VendorValue::Mono),
@@ -171,14 +170,14 @@ pub const PRINTERS: &[PrinterModel] = &[
         model: "HL-L5200DW series",
         object_id: "1.3.6.1.4.1.2435.2.3.9.1",
         descr: "Brother NC-8900h, Firmware Ver.1.27  (18.09.05),MID 8C5-D1D",
-        device: "Brother HL-L5200DW series",
+        device_descr: "Brother HL-L5200DW series",
         rfc3805: true,
         serial: "E####@#J######",
         oui: [0x00, 0x80, 0x77],
         color: false,
         display: "Sleep",
-        supplies: &[some("Black Toner Cartridge", 21, "black"), supply("Drum Unit", 9, 7, 30_000, "")],
-        own: &[
+        supplies: &[coarse("Black Toner Cartridge", 21, "black"), supply("Drum Unit", 9, 7, 30_000, "")],
+        vendor_objects: &[
             (
                 "1.3.6.1.4.1.2435.2.3.9.1.1.7.0",
                 VendorValue::Text(
@@ -194,7 +193,7 @@ pub const PRINTERS: &[PrinterModel] = &[
         model: "iR-ADV C5535",
         object_id: "1.3.6.1.4.1.1602.4.7",
         descr: "Canon iR-ADV C5535 /P",
-        device: "Canon iR-ADV C5535",
+        device_descr: "Canon iR-ADV C5535",
         rfc3805: true,
         serial: "XLL#####",
         oui: [0x60, 0x12, 0x8B],
@@ -205,9 +204,9 @@ pub const PRINTERS: &[PrinterModel] = &[
             supply("Canon GPR-55 Cyan Toner", 3, 19, 100, "cyan"),
             supply("Canon GPR-55 Magenta Toner", 3, 19, 100, "magenta"),
             supply("Canon GPR-55 Yellow Toner", 3, 19, 100, "yellow"),
-            vague("Waste Toner", 4, LevelKind::Some),
+            unmeasured("Waste Toner", 4, LevelKind::Some),
         ],
-        own: &[
+        vendor_objects: &[
             ("1.3.6.1.4.1.1602.1.1.1.1.0", VendorValue::Text("iR-ADV C5535")),
             ("1.3.6.1.4.1.1602.1.1.1.4.0", VendorValue::Text("63.21")),
             ("1.3.6.1.4.1.1602.1.2.1.8.1.3.1.1", VendorValue::Text("{serial}")),
@@ -218,20 +217,20 @@ pub const PRINTERS: &[PrinterModel] = &[
         model: "MP C3004",
         object_id: "1.3.6.1.4.1.367.1.1",
         descr: "RICOH MP C3004 1.19 / RICOH Network Printer C model / RICOH Network Scanner C model",
-        device: "RICOH MP C3004",
+        device_descr: "RICOH MP C3004",
         rfc3805: true,
         serial: "C73#@######",
         oui: [0x00, 0x26, 0x73],
         color: true,
         display: "Ready",
         supplies: &[
-            some("Black Toner", 3, "black"),
-            some("Cyan Toner", 3, "cyan"),
-            some("Magenta Toner", 3, "magenta"),
-            some("Yellow Toner", 3, "yellow"),
-            vague("Waste Toner", 4, LevelKind::Unlimited),
+            coarse("Black Toner", 3, "black"),
+            coarse("Cyan Toner", 3, "cyan"),
+            coarse("Magenta Toner", 3, "magenta"),
+            coarse("Yellow Toner", 3, "yellow"),
+            unmeasured("Waste Toner", 4, LevelKind::Unlimited),
         ],
-        own: &[
+        vendor_objects: &[
             ("1.3.6.1.4.1.367.3.2.1.1.1.1.0", VendorValue::Text("MP C3004")),
             ("1.3.6.1.4.1.367.3.2.1.1.1.2.0", VendorValue::Text("1.19")),
             ("1.3.6.1.4.1.367.3.2.1.2.1.4.0", VendorValue::Text("{serial}")),
@@ -251,7 +250,7 @@ pub const PRINTERS: &[PrinterModel] = &[
         model: "TASKalfa 3253ci",
         object_id: "1.3.6.1.4.1.1347.41",
         descr: "KYOCERA Document Solutions Printing System",
-        device: "TASKalfa 3253ci",
+        device_descr: "TASKalfa 3253ci",
         rfc3805: true,
         serial: "R4B######",
         oui: [0x00, 0x17, 0xC8],
@@ -262,9 +261,9 @@ pub const PRINTERS: &[PrinterModel] = &[
             supply("TK-8335M", 21, 7, 15_000, "magenta"),
             supply("TK-8335Y", 21, 7, 15_000, "yellow"),
             supply("TK-8335K", 21, 7, 25_000, "black"),
-            vague("Waste Toner Box", 4, LevelKind::Some),
+            unmeasured("Waste Toner Box", 4, LevelKind::Some),
         ],
-        own: &[
+        vendor_objects: &[
             ("1.3.6.1.4.1.1347.43.5.1.1.1.1", VendorValue::Text("TASKalfa 3253ci")),
             ("1.3.6.1.4.1.1347.43.5.1.1.28.1", VendorValue::Text("{serial}")),
             ("1.3.6.1.4.1.1347.43.10.1.1.12.1.1", VendorValue::Total),
@@ -275,7 +274,7 @@ pub const PRINTERS: &[PrinterModel] = &[
         model: "ECOSYS P3145dn",
         object_id: "1.3.6.1.4.1.1347.41",
         descr: "KYOCERA Document Solutions Printing System",
-        device: "ECOSYS P3145dn",
+        device_descr: "ECOSYS P3145dn",
         rfc3805: true,
         serial: "R4P#######",
         oui: [0x00, 0x17, 0xC8],
@@ -283,9 +282,9 @@ pub const PRINTERS: &[PrinterModel] = &[
         display: "Sleeping...",
         supplies: &[
             supply("TK-3160", 21, 7, 12_500, "black"),
-            vague("Waste Toner Box", 4, LevelKind::Unknown),
+            unmeasured("Waste Toner Box", 4, LevelKind::Unknown),
         ],
-        own: &[
+        vendor_objects: &[
             ("1.3.6.1.4.1.1347.43.5.1.1.1.1", VendorValue::Text("ECOSYS P3145dn")),
             ("1.3.6.1.4.1.1347.43.5.1.1.28.1", VendorValue::Text("{serial}")),
             ("1.3.6.1.4.1.1347.43.10.1.1.12.1.1", VendorValue::Total),
@@ -296,7 +295,7 @@ pub const PRINTERS: &[PrinterModel] = &[
         model: "bizhub C308",
         object_id: "1.3.6.1.4.1.18334.1.1.1.2.1.117.2.2",
         descr: "KONICA MINOLTA bizhub C308",
-        device: "KONICA MINOLTA bizhub C308",
+        device_descr: "KONICA MINOLTA bizhub C308",
         rfc3805: true,
         serial: "A7PY02#######",
         oui: [0x00, 0x20, 0x6B],
@@ -308,11 +307,11 @@ pub const PRINTERS: &[PrinterModel] = &[
             supply("Toner (Cyan)", 3, 19, 100, "cyan"),
             supply("Toner (Black)", 3, 19, 100, "black"),
             supply("Drum Cartridge (Black)", 9, 19, 100, ""),
-            vague("Waste Toner Box", 4, LevelKind::Some),
+            unmeasured("Waste Toner Box", 4, LevelKind::Some),
             supply("Fusing Unit", 15, 19, 100, ""),
             supply("Image Transfer Belt Unit", 20, 19, 100, ""),
         ],
-        own: &[
+        vendor_objects: &[
             ("1.3.6.1.4.1.18334.1.1.1.1.6.2.1.0", VendorValue::Text("bizhub C308")),
             ("1.3.6.1.4.1.18334.1.1.1.5.7.2.1.1.0", VendorValue::Total),
         ],
@@ -322,7 +321,7 @@ pub const PRINTERS: &[PrinterModel] = &[
         model: "MX-3070N",
         object_id: "1.3.6.1.4.1.2385.3.1.112.1.2",
         descr: "SHARP MX-3070N",
-        device: "SHARP MX-3070N",
+        device_descr: "SHARP MX-3070N",
         rfc3805: true,
         serial: "75######00",
         oui: [0x24, 0x26, 0x42],
@@ -333,9 +332,9 @@ pub const PRINTERS: &[PrinterModel] = &[
             supply("Cyan Toner", 3, 19, 100, "cyan"),
             supply("Magenta Toner", 3, 19, 100, "magenta"),
             supply("Yellow Toner", 3, 19, 100, "yellow"),
-            vague("Toner Collection Container", 4, LevelKind::Some),
+            unmeasured("Toner Collection Container", 4, LevelKind::Some),
         ],
-        own: &[
+        vendor_objects: &[
             ("1.3.6.1.4.1.2385.1.1.19.2.1.3.5.4.61", VendorValue::Mono),
             ("1.3.6.1.4.1.2385.1.1.19.2.1.3.5.4.63", VendorValue::Color),
         ],
@@ -345,7 +344,7 @@ pub const PRINTERS: &[PrinterModel] = &[
         model: "VersaLink C405",
         object_id: "1.3.6.1.4.1.253.8.62.1.35.2.3.1.1",
         descr: "Xerox VersaLink C405; System 68.45.31, Controller 1.67.9, IOT 4.10.0",
-        device: "Xerox VersaLink C405; System 68.45.31",
+        device_descr: "Xerox VersaLink C405; System 68.45.31",
         rfc3805: true,
         serial: "4YT######",
         oui: [0x9C, 0x93, 0x4E],
@@ -356,9 +355,9 @@ pub const PRINTERS: &[PrinterModel] = &[
             supply("Cyan Toner Cartridge, PN 106R03514", 21, 7, 4_800, "cyan"),
             supply("Magenta Toner Cartridge, PN 106R03515", 21, 7, 4_800, "magenta"),
             supply("Yellow Toner Cartridge, PN 106R03513", 21, 7, 4_800, "yellow"),
-            vague("Waste Cartridge, PN 108R01416", 4, LevelKind::Some),
+            unmeasured("Waste Cartridge, PN 108R01416", 4, LevelKind::Some),
         ],
-        own: &[
+        vendor_objects: &[
             (
                 "1.3.6.1.4.1.253.8.51.1.2.1.20.1",
                 VendorValue::Text(
@@ -378,7 +377,7 @@ pub const PRINTERS: &[PrinterModel] = &[
         model: "MX522adhe",
         object_id: "1.3.6.1.4.1.641.2.71107178",
         descr: "Lexmark MX522adhe version MXTGM.052.024 kernel 4.11.12-yocto-standard All-N-1",
-        device: "Lexmark MX522adhe {serial} MXTGM.052.024",
+        device_descr: "Lexmark MX522adhe {serial} MXTGM.052.024",
         rfc3805: true,
         serial: "7017########@",
         oui: [0x78, 0x8C, 0x77],
@@ -389,14 +388,14 @@ pub const PRINTERS: &[PrinterModel] = &[
             supply("Imaging Unit", 9, 7, 60_000, ""),
             supply("Maintenance Kit", 15, 7, 200_000, ""),
         ],
-        own: &[("1.3.6.1.4.1.641.2.1.2.1.2.1", VendorValue::Text("MX522adhe"))],
+        vendor_objects: &[("1.3.6.1.4.1.641.2.1.2.1.2.1", VendorValue::Text("MX522adhe"))],
     },
     PrinterModel {
         vendor: "Epson",
         model: "WF-C5790 Series",
         object_id: "1.3.6.1.4.1.1248.1.1.2.1.3.5.69.69.80.83.50",
         descr: "EPSON Built-in 11b/g/n & 10/100 Print Server",
-        device: "EPSON WF-C5790 Series",
+        device_descr: "EPSON WF-C5790 Series",
         rfc3805: true,
         serial: "X3BC######",
         oui: [0x38, 0x1A, 0x52],
@@ -409,7 +408,7 @@ pub const PRINTERS: &[PrinterModel] = &[
             supply("Yellow Ink", 5, 19, 100, "yellow"),
             supply("Maintenance Box", 8, 19, 100, ""),
         ],
-        own: &[
+        vendor_objects: &[
             ("1.3.6.1.4.1.1248.1.2.2.1.1.1.2.1", VendorValue::Text("WF-C5790 Series")),
             ("1.3.6.1.4.1.1248.1.2.2.1.1.1.5.1", VendorValue::Text("{serial}")),
             ("1.3.6.1.4.1.1248.1.2.2.27.1.1.3.1.1", VendorValue::Mono),
@@ -421,7 +420,7 @@ pub const PRINTERS: &[PrinterModel] = &[
         model: "C650",
         object_id: "1.3.6.1.4.1.2001.1.1.1.1",
         descr: "OKI OkiLAN 9850g Rev.01.10 10/100/1000BASE Ethernet PrintServer: Attached to C650 Rev.02.10 : Copyright (c) 2020 Oki Data Corporation",
-        device: "C650",
+        device_descr: "C650",
         rfc3805: true,
         serial: "AK######",
         oui: [0x00, 0x80, 0x87],
@@ -435,7 +434,7 @@ pub const PRINTERS: &[PrinterModel] = &[
             supply("Black Image Drum", 9, 19, 100, ""),
             supply("Belt Unit", 20, 19, 100, ""),
         ],
-        own: &[
+        vendor_objects: &[
             ("1.3.6.1.4.1.2001.1.1.1.1.11.1.10.25.0", VendorValue::Text("C650")),
             ("1.3.6.1.4.1.2001.1.1.1.1.11.1.10.45.0", VendorValue::Text("{serial}")),
         ],
@@ -445,14 +444,14 @@ pub const PRINTERS: &[PrinterModel] = &[
         model: "M4020 Series",
         object_id: "1.3.6.1.4.1.236.11.5.1",
         descr: "Samsung M4020 Series; V4.00.02.28 MAY-18-2015;Engine V1.00.13;NIC V4.01.29;S/N {serial}",
-        device: "Samsung M4020 Series",
+        device_descr: "Samsung M4020 Series",
         rfc3805: true,
         serial: "ZDFFB8K@#####@",
         oui: [0x30, 0xCD, 0xA7],
         color: false,
         display: "Sleeping...",
         supplies: &[supply("Black Toner S/N:CRUM-15042812345", 3, 7, 15_000, "black")],
-        own: &[
+        vendor_objects: &[
             ("1.3.6.1.4.1.236.11.5.1.1.1.1.0", VendorValue::Text("Samsung M4020 Series")),
             ("1.3.6.1.4.1.236.11.5.1.1.1.2.0", VendorValue::Text("V4.00.02.28")),
             ("1.3.6.1.4.1.236.11.5.1.1.1.4.0", VendorValue::Text("{serial}")),
@@ -463,7 +462,7 @@ pub const PRINTERS: &[PrinterModel] = &[
         model: "LaserJet 4250",
         object_id: "1.3.6.1.4.1.11.2.3.9.1",
         descr: "HP ETHERNET MULTI-ENVIRONMENT,ROM V.29.20,JETDIRECT,JD117,EEPROM V.29.29,CIDATE 08/09/2005",
-        device: "hp LaserJet 4250",
+        device_descr: "hp LaserJet 4250",
         rfc3805: false,
         serial: "CNGXF#####",
         oui: [0x00, 0x17, 0x08],
@@ -471,9 +470,9 @@ pub const PRINTERS: &[PrinterModel] = &[
         display: "Ready",
         supplies: &[
             supply("Black Print Cartridge HP Q5942X", 3, 7, 20_000, "black"),
-            vague("Fuser Kit", 15, LevelKind::Unknown),
+            unmeasured("Fuser Kit", 15, LevelKind::Unknown),
         ],
-        own: &[
+        vendor_objects: &[
             (
                 "1.3.6.1.4.1.11.2.3.9.1.1.7.0",
                 VendorValue::Text(
@@ -492,11 +491,19 @@ const fn other(
     object_id: &'static str,
     descr: &'static str,
 ) -> NonPrinterModel {
-    NonPrinterModel { vendor, model, object_id, descr, oui: [0x00, 0x1B, 0x21], ports: 1, host: false }
+    NonPrinterModel {
+        vendor,
+        model,
+        object_id,
+        descr,
+        oui: [0x00, 0x1B, 0x21],
+        ports: 1,
+        has_host_resources: false,
+    }
 }
 
-/// Everything that must not be taken for a printer; HP's switch and Epson's projector share an
-/// enterprise number with printers.
+/// Devices that must not be mistaken for printers. HP's switch and Epson's projector share an enterprise number with
+/// printers.
 pub const OTHERS: &[NonPrinterModel] = &[
     NonPrinterModel {
         oui: [0x00, 0x1A, 0xA1],
@@ -519,7 +526,7 @@ pub const OTHERS: &[NonPrinterModel] = &[
         )
     },
     NonPrinterModel {
-        host: true,
+        has_host_resources: true,
         ..other(
             "Linux",
             "server",
@@ -528,7 +535,7 @@ pub const OTHERS: &[NonPrinterModel] = &[
         )
     },
     NonPrinterModel {
-        host: true,
+        has_host_resources: true,
         ..other(
             "Microsoft",
             "Windows Server",
@@ -544,7 +551,7 @@ pub const OTHERS: &[NonPrinterModel] = &[
     ),
     NonPrinterModel {
         oui: [0x00, 0x11, 0x32],
-        host: true,
+        has_host_resources: true,
         ..other("Synology", "DS920+", "1.3.6.1.4.1.8072.3.2.10", "Linux nas3 4.4.302+ #72806 SMP x86_64")
     },
     NonPrinterModel {
@@ -566,7 +573,7 @@ pub const OTHERS: &[NonPrinterModel] = &[
         ..other("Ubiquiti", "U6-Pro", "1.3.6.1.4.1.41112", "UAP-U6-Pro 6.6.55.15189")
     },
     NonPrinterModel {
-        host: true,
+        has_host_resources: true,
         ..other(
             "VMware",
             "ESXi",

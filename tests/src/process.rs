@@ -25,10 +25,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Ports for servers under test. They lie below the ephemeral range, from which any other socket could take a port before its
 /// server has started, or while it restarts.
 const TEST_PORTS: std::ops::Range<u16> = 24_000..32_000;
-/// Last lines of a log that a failure shows.
+/// How many of a log's last lines a failure shows.
 const LOG_TAIL_LINES: usize = 40;
 
-/// Set when a person wants everything to end: [`wait`] and [`run`] give up at once.
+/// Set when the user interrupts the program. [`wait`] and [`run`] then fail at once.
 static INTERRUPTED: AtomicBool = AtomicBool::new(false);
 
 /// Makes every wait of this process end with an error from now on.
@@ -60,7 +60,7 @@ pub struct ChildProcess {
     name: String,
     child: Child,
     log: PathBuf,
-    ended: Option<ExitStatus>,
+    exit_status: Option<ExitStatus>,
 }
 
 impl ChildProcess {
@@ -74,7 +74,7 @@ impl ChildProcess {
         ChildProcess::start_with(name, program, args, log, &[])
     }
 
-    /// The same with environment variables.
+    /// Like [`ChildProcess::start`], with environment variables.
     pub fn start_with<S: AsRef<OsStr>>(
         name: &str,
         program: &Path,
@@ -84,15 +84,16 @@ impl ChildProcess {
     ) -> Result<ChildProcess> {
         let output = OpenOptions::new().create(true).append(true).open(log);
         let output = output.with_context(|| format!("open the log {}", log.display()))?;
+
         let mut command = child_command(program);
         command.args(args).envs(environment.iter().copied());
         command.stdin(Stdio::null()).stdout(output.try_clone().context("share the log")?).stderr(output);
+
         let child = command.process_group(0).spawn();
         let child = child.with_context(|| format!("start {} ({})", name, program.display()))?;
-        Ok(ChildProcess { name: name.to_owned(), child, log: log.to_owned(), ended: None })
+        Ok(ChildProcess { name: name.to_owned(), child, log: log.to_owned(), exit_status: None })
     }
 
-    /// Its process id.
     #[must_use]
     pub fn id(&self) -> u32 {
         self.child.id()
@@ -100,10 +101,10 @@ impl ChildProcess {
 
     /// Its exit status, once it has ended.
     pub fn exit_status(&mut self) -> Option<ExitStatus> {
-        if self.ended.is_none() {
-            self.ended = self.child.try_wait().ok().flatten();
+        if self.exit_status.is_none() {
+            self.exit_status = self.child.try_wait().ok().flatten();
         }
-        self.ended
+        self.exit_status
     }
 
     /// Fails if the process has exited, with an error that also ends any [`wait`].
@@ -116,20 +117,21 @@ impl ChildProcess {
         }
     }
 
-    /// Ends it at once, as a power cut would (SIGKILL), and waits until it is gone.
+    /// Kills it with SIGKILL, like a power cut, and waits until it is gone.
     pub fn kill(&mut self) {
         if self.exit_status().is_none() {
             // The whole group: a program may have started others.
             self.signal(Signal::SIGKILL);
-            self.ended = self.child.wait().ok();
+            self.exit_status = self.child.wait().ok();
         }
     }
 
-    /// Asks it to end (SIGTERM); an error when it has not within `timeout`, after which it is killed.
+    /// Sends SIGTERM and waits for the exit. After `timeout`, kills the process and fails.
     pub fn terminate(&mut self, timeout: Duration) -> Result<ExitStatus> {
         if self.exit_status().is_none() {
             self.signal(Signal::SIGTERM);
         }
+
         let deadline = Instant::now() + timeout;
         loop {
             if let Some(status) = self.exit_status() {
@@ -156,7 +158,7 @@ impl ChildProcess {
         std::fs::read(&self.log).map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).unwrap_or_default()
     }
 
-    /// The log's last lines, for a message.
+    /// The log's last lines, for an error message.
     #[must_use]
     pub fn tail(&self) -> String {
         let log = self.log();
@@ -165,7 +167,7 @@ impl ChildProcess {
         format!("--- {} ({} lines, the last {})\n{}\n", self.name, lines.len(), tail.len(), tail.join("\n"))
     }
 
-    /// Lines of level ERROR, and panics: each means that a human must look.
+    /// The log's ERROR lines and panics. Each of them needs a human's attention.
     #[must_use]
     pub fn errors(&self) -> Vec<String> {
         self.log()
@@ -187,9 +189,10 @@ impl Drop for ChildProcess {
 }
 
 fn is_error(line: &str) -> bool {
-    let level =
-        line.split_whitespace().take(3).any(|word| word == "ERROR") || line.contains("\"level\":\"ERROR\"");
-    level || (line.starts_with("thread '") && line.contains("panicked at"))
+    let is_text_error = line.split_whitespace().take(3).any(|word| word == "ERROR");
+    let is_json_error = line.contains("\"level\":\"ERROR\"");
+    let is_panic = line.starts_with("thread '") && line.contains("panicked at");
+    is_text_error || is_json_error || is_panic
 }
 
 /// Turns a program's result into its exit code, and prints an error as one line on stderr.
@@ -221,6 +224,7 @@ pub fn child_command(program: &Path) -> Command {
     } else {
         Command::new(program)
     };
+
     for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("QUIRE_")) {
         command.env_remove(name);
     }
@@ -235,14 +239,12 @@ pub struct CommandOutput {
     pub command: String,
     /// Exit status; -1 when a signal ended it.
     pub code: i32,
-    /// stdout.
     pub stdout: String,
-    /// stderr.
     pub stderr: String,
 }
 
 impl CommandOutput {
-    /// Its stdout; an error that shows everything unless it exited with 0.
+    /// Returns stdout if the command exited with 0. Otherwise the error has the command line and all output.
     pub fn ok(self) -> Result<String> {
         if self.code != 0 {
             bail!("{} exited with {}\n{}{}", self.command, self.code, self.stdout, self.stderr);
@@ -250,7 +252,7 @@ impl CommandOutput {
         Ok(self.stdout)
     }
 
-    /// stdout as one JSON value a line.
+    /// Parses each line of stdout as JSON. Fails unless the command exited with 0.
     pub fn json(self) -> Result<Vec<serde_json::Value>> {
         let command = self.command.clone();
         let parse =
@@ -259,29 +261,32 @@ impl CommandOutput {
     }
 }
 
-/// Runs a program to its end, which must come within `timeout`. Its output goes through files, so that
-/// much of it cannot block the program.
+/// Runs a program, which must exit within `timeout`. Its output goes to files, because a full pipe would block it.
 pub fn run<S: AsRef<OsStr>>(program: &Path, args: &[S], timeout: Duration) -> Result<CommandOutput> {
     run_watched(program, args, timeout, POLL_INTERVAL, |_| {})
 }
 
-/// The same with a look at the process, by its id, at least `every` so often.
+/// Like [`run`], and calls `watch` with the process id at least once per `interval`.
 pub fn run_watched<S: AsRef<OsStr>>(
     program: &Path,
     args: &[S],
     timeout: Duration,
-    every: Duration,
-    mut look: impl FnMut(u32),
+    interval: Duration,
+    mut watch: impl FnMut(u32),
 ) -> Result<CommandOutput> {
     let words: Vec<_> = args.iter().map(|arg| arg.as_ref().to_string_lossy().into_owned()).collect();
     let name = program.file_name().unwrap_or_default().to_string_lossy().into_owned();
-    let line = format!("{name} {}", words.join(" "));
-    let (stdout, stderr) = (tempfile::tempfile()?, tempfile::tempfile()?);
+    let command_line = format!("{name} {}", words.join(" "));
+
+    let stdout = tempfile::tempfile()?;
+    let stderr = tempfile::tempfile()?;
     let mut command = child_command(program);
     command.args(args).stdin(Stdio::null()).process_group(0);
     command.stdout(stdout.try_clone()?).stderr(stderr.try_clone()?);
-    let child = command.spawn().with_context(|| format!("start {line}"))?;
-    let mut process = ChildProcess { name: line.clone(), child, log: PathBuf::new(), ended: None };
+    let child = command.spawn().with_context(|| format!("start {command_line}"))?;
+    let mut process =
+        ChildProcess { name: command_line.clone(), child, log: PathBuf::new(), exit_status: None };
+
     let deadline = Instant::now() + timeout;
     let mut pause = Duration::from_millis(2);
     let status = loop {
@@ -293,17 +298,23 @@ pub fn run_watched<S: AsRef<OsStr>>(
         }
         if Instant::now() > deadline {
             process.kill();
-            bail!("{line} did not end within {timeout:?}\n{}{}", text(stdout)?, text(stderr)?);
+            bail!(
+                "{command_line} did not end within {timeout:?}\n{}{}",
+                read_from_start(stdout)?,
+                read_from_start(stderr)?
+            );
         }
-        look(process.id());
+
+        watch(process.id());
         std::thread::sleep(pause);
-        pause = (pause * 2).min(every);
+        pause = (pause * 2).min(interval);
     };
+
     Ok(CommandOutput {
-        command: line,
+        command: command_line,
         code: status.code().unwrap_or(-1),
-        stdout: text(stdout)?,
-        stderr: text(stderr)?,
+        stdout: read_from_start(stdout)?,
+        stderr: read_from_start(stderr)?,
     })
 }
 
@@ -319,19 +330,19 @@ pub fn faketime() -> Option<PathBuf> {
     found
 }
 
-/// The machine's own time, from which libfaketime's offsets count, also while this process runs at another date.
+/// The host's real time, even if this process runs with a faked clock. libfaketime's offsets count from it.
 pub fn real_unix_seconds() -> Result<i64> {
     let date = run(Path::new("/usr/bin/env"), &["-u", "LD_PRELOAD", "date", "+%s"], Duration::from_secs(30))?;
     Ok(date.ok()?.trim().parse()?)
 }
 
-/// Copies a directory with all that belongs to it, as `cp -a` does.
+/// Copies a directory recursively with its metadata, using `cp -a`.
 pub fn copy(from: &Path, to: &Path) -> Result<()> {
     let args = [OsStr::new("-a"), OsStr::new("--"), from.as_os_str(), to.as_os_str()];
     run(Path::new("/bin/cp"), &args, Duration::from_secs(30))?.ok().map(drop)
 }
 
-fn text(mut file: File) -> Result<String> {
+fn read_from_start(mut file: File) -> Result<String> {
     use std::io::Seek;
     file.rewind()?;
     let mut bytes = Vec::new();
@@ -339,12 +350,12 @@ fn text(mut file: File) -> Result<String> {
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
-/// Polls `look` until it succeeds, fails with [`UnexpectedExit`] or times out. The error includes the last
+/// Polls `check` until it succeeds, fails with [`UnexpectedExit`] or times out. The error includes the last
 /// failure.
-pub fn wait<T>(what: &str, timeout: Duration, mut look: impl FnMut() -> Result<T>) -> Result<T> {
+pub fn wait<T>(what: &str, timeout: Duration, mut check: impl FnMut() -> Result<T>) -> Result<T> {
     let deadline = Instant::now() + timeout;
     loop {
-        match look() {
+        match check() {
             Ok(found) => return Ok(found),
             Err(_) if interrupted() => bail!("interrupted"),
             Err(reason) if reason.is::<UnexpectedExit>() => {
@@ -376,26 +387,34 @@ fn reserve_port(is_free: impl Fn(u16) -> bool) -> Option<u16> {
     (first..TEST_PORTS.end).chain(TEST_PORTS.start..first).find(|port| {
         let name = unix::SocketAddr::from_abstract_name(format!("quire-test-port-{port}"));
         let lock = name.and_then(|name| unix::UnixDatagram::bind_addr(&name));
-        lock.ok().filter(|_| is_free(*port)).map(std::mem::forget).is_some()
+        let Ok(lock) = lock else { return false };
+        if !is_free(*port) {
+            return false;
+        }
+
+        std::mem::forget(lock);
+        true
     })
 }
 
-/// The status and body of a GET over plain HTTP/1.1, as a probe would ask.
+/// The status and body of a GET over plain HTTP/1.1.
 pub fn http_get(address: SocketAddr, path: &str) -> Result<(u16, String)> {
     let mut stream = TcpStream::connect_timeout(&address, Duration::from_secs(2))
         .with_context(|| format!("connect to {address}"))?;
     stream.set_read_timeout(Some(Duration::from_secs(30)))?;
     write!(stream, "GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n")?;
-    let mut answer = Vec::new();
-    stream.read_to_end(&mut answer).with_context(|| format!("read from {address}"))?;
-    let answer = String::from_utf8_lossy(&answer);
-    let status = answer.split(' ').nth(1).and_then(|word| word.parse().ok());
-    let body = answer.split_once("\r\n\r\n").map_or("", |(_, body)| body);
-    Ok((status.with_context(|| format!("{address} does not speak HTTP: {answer:.80}"))?, body.to_owned()))
+
+    let mut response = Vec::new();
+    stream.read_to_end(&mut response).with_context(|| format!("read from {address}"))?;
+    let response = String::from_utf8_lossy(&response);
+
+    let status = response.split(' ').nth(1).and_then(|word| word.parse().ok());
+    let body = response.split_once("\r\n\r\n").map_or("", |(_, body)| body);
+    Ok((status.with_context(|| format!("{address} does not speak HTTP: {response:.80}"))?, body.to_owned()))
 }
 
-/// Lets this process have so many files open, as far as the machine allows: whoever has many sockets needs more than the
-/// usual 1,024.
+/// Raises the limit of open files to `wanted`, or as far as the host allows. The usual 1,024 is too low for a process
+/// with many sockets.
 pub fn raise_file_limit(wanted: u64) {
     if let Ok((soft, hard)) = getrlimit(Resource::RLIMIT_NOFILE)
         && soft < wanted
@@ -422,7 +441,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn errors_are_lines_of_that_level_and_panics() {
+    fn only_error_level_lines_and_panics_count_as_errors() {
         assert!(is_error("2026-11-22T11:00:00.0Z ERROR quire::leader: cannot write"));
         assert!(is_error(r#"{"timestamp":"…","level":"ERROR","fields":{}}"#));
         assert!(is_error("thread 'main' panicked at src/main.rs:1:1:"));
@@ -430,25 +449,26 @@ mod tests {
     }
 
     #[test]
-    fn a_reserved_port_is_not_given_out_again() {
+    fn reserved_port_is_not_given_out_again() {
         let port = free_tcp_port([127, 0, 0, 1].into()).unwrap();
         assert!(TEST_PORTS.contains(&port));
         assert_eq!(reserve_port(|other| other == port), None);
     }
 
     #[test]
-    fn a_dropped_process_is_gone() {
+    fn dropping_a_child_process_kills_it() {
         let dir = tempfile::tempdir().unwrap();
         let process =
             ChildProcess::start("sleep", Path::new("/bin/sleep"), &["60"], &dir.path().join("log")).unwrap();
         let id = process.id();
         assert!(process_exists(id));
+
         drop(process);
         assert!(!process_exists(id));
     }
 
     #[test]
-    fn a_command_gives_status_and_both_outputs() {
+    fn run_returns_exit_code_stdout_and_stderr() {
         let args = ["-c", "echo out; echo err >&2; exit 3"];
         let output = run(Path::new("/bin/sh"), &args, Duration::from_secs(20)).unwrap();
         assert_eq!((output.code, output.stdout.as_str(), output.stderr.as_str()), (3, "out\n", "err\n"));
@@ -456,7 +476,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_that_hangs_is_ended() {
+    fn run_fails_when_the_command_exceeds_its_timeout() {
         let error = run(Path::new("/bin/sleep"), &["60"], Duration::from_millis(50)).unwrap_err();
         assert!(error.to_string().contains("did not end"));
     }

@@ -5,9 +5,9 @@
 //! loopback. Replies are sent from the queried address (IP_PKTINFO). Addresses without a device are silent
 //! and cause no ICMP error: a socket filter drops their packets in the kernel.
 //!
-//! Loss (seeded, in each direction), delay and a limit on each device's responses a second are applied here,
-//! not by `tc netem`. Many kernels lack netem, its queue of 1,000 packets drops more than configured, and a
-//! seed makes a run repeatable.
+//! Loss (seeded, in each direction), delay and a limit on each device's response rate are applied here, not by `tc
+//! netem`. Many kernels lack netem, its queue of 1,000 packets drops more than configured, and a seed makes a run
+//! repeatable.
 //!
 //! With [`ResponderSpec::record`] there is no filter, and every packet is counted at the kernel's arrival
 //! time. That is the evidence for the rate limit tests.
@@ -15,9 +15,8 @@
 //! API: [`ResponderSpec`], [`NetworkResponder::bind`], [`NetworkResponder::serve`], [`ResponderStats`].
 
 use crate::ber::{self, BerRequest, pdu};
-use crate::mib::MibTable;
 use crate::models::{LevelKind, PRINTERS, PrinterModel, SupplyModel, VendorValue};
-use crate::printer::{Behaviour, CommonDeviceConfig, DeviceReply, FleetDevice, PacketClass};
+use crate::printer::{Behaviour, CommonDeviceConfig, DeviceReply, FleetDevice, PacketClass, PrinterTables};
 use crate::probe_order::{ProbeCounts, ProbeOrder};
 use anyhow::{Context, Result, ensure};
 use nix::libc;
@@ -36,74 +35,74 @@ use std::collections::hash_map::DefaultHasher;
 use std::collections::{BTreeSet, BinaryHeap, HashMap, VecDeque};
 use std::hash::{Hash, Hasher};
 use std::io::{IoSlice, IoSliceMut};
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddrV4};
 use std::os::fd::{AsFd, AsRawFd};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// Datagrams a system call.
+/// Datagrams received per system call.
 const BATCH: usize = 128;
 /// Size of the receive buffer for one request.
 const MAX_REQUEST_BYTES: usize = 2_048;
-/// Answers that may wait: 100,000 devices with one each. More are dropped, as by a network that is full.
+/// Limit of the response queue, enough for 100,000 devices with one response each. Further responses are dropped, as
+/// by a congested network.
 const MAX_QUEUED_RESPONSES: usize = 200_000;
 /// How often the thread checks whether to stop.
 const STOP_POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// What is asked of the kernel for receiving: a sweep of a /16 in one burst.
-const RECEIVE_BUFFER: usize = 64 << 20;
-/// Where the first device stands behind the first address, when not every address has one.
-const FIRST_DEVICE: u32 = 17;
+/// Size of the socket's buffers, enough for a sweep of a /16 in one burst.
+const SOCKET_BUFFER_BYTES: usize = 64 << 20;
+/// The first device's offset from the first address, when not every address has a device.
+const FIRST_DEVICE_OFFSET: u32 = 17;
 
 /// The addresses, devices and impairments of a responder.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct ResponderSpec {
-    /// UDP port of all.
+    /// The UDP port of all devices.
     pub port: u16,
     /// First address of the network.
     pub first: Ipv4Addr,
     /// Addresses of the network, with or without a device.
     pub addresses: u32,
-    /// Of so many addresses one has a device; a power of two.
+    /// One address in this many has a device. A power of two.
     pub every: u32,
-    /// Most devices.
+    /// The maximum number of devices.
     pub devices: u32,
-    /// Milliseconds from question to answer.
+    /// Milliseconds from request to response.
     pub delay: u64,
-    /// Of 1,000 packets so many are lost, each way.
+    /// Packets lost per 1,000, in each direction.
     pub loss: u32,
-    /// Answers a second of one device; 0 is no bound.
+    /// Responses per second of one device; 0 means no limit.
     pub answers: u32,
-    /// All devices are of one kind with so many supplies, at most 21; 0: the printers of all makers.
+    /// All devices are of one model with this many supplies, at most 21. With 0, they cycle through [`PRINTERS`].
     pub supplies: usize,
-    /// Count every packet, those to silent addresses, too.
+    /// Whether to count every packet, including those to addresses without a device.
     pub record: bool,
-    /// Decides losses, serials, counters and levels.
+    /// Seeds packet loss, serials, counters and levels.
     pub seed: u64,
 }
 
 impl ResponderSpec {
-    /// How far behind the first address the first device stands.
-    fn start(&self) -> u32 {
-        if self.every == 1 { 1 } else { FIRST_DEVICE % self.every }
+    fn first_device_offset(&self) -> u32 {
+        if self.every == 1 { 1 } else { FIRST_DEVICE_OFFSET % self.every }
     }
 
-    /// Where the n-th device answers.
+    /// The address of the n-th device.
     #[must_use]
     pub fn address(&self, n: u32) -> Ipv4Addr {
-        Ipv4Addr::from(u32::from(self.first) + self.start() + n * self.every)
+        Ipv4Addr::from(u32::from(self.first) + self.first_device_offset() + n * self.every)
     }
 
-    /// Which device answers there.
-    fn device(&self, address: Ipv4Addr) -> Option<u32> {
-        let behind = u32::from(address).checked_sub(u32::from(self.first))?.checked_sub(self.start())?;
-        let n = behind / self.every;
-        (behind.is_multiple_of(self.every) && n < self.devices && behind < self.addresses).then_some(n)
+    /// The index of the device at `address`, if there is one.
+    fn device_at(&self, address: Ipv4Addr) -> Option<u32> {
+        let offset = u32::from(address).checked_sub(u32::from(self.address(0)))?;
+        let n = offset / self.every;
+        (offset.is_multiple_of(self.every) && n < self.devices && offset < self.addresses).then_some(n)
     }
 
     fn contains(&self, address: Ipv4Addr) -> bool {
-        let behind = u32::from(address).checked_sub(u32::from(self.first));
-        behind.is_some_and(|behind| behind < self.addresses)
+        let offset = u32::from(address).checked_sub(u32::from(self.first));
+        offset.is_some_and(|offset| offset < self.addresses)
     }
 }
 
@@ -112,28 +111,28 @@ impl ResponderSpec {
 pub struct ResponderStats {
     /// Datagrams received; without [`ResponderSpec::record`], only those to devices.
     pub packets_in: u64,
-    /// Their octets, UDP payload.
+    /// UDP payload bytes received.
     pub bytes_in: u64,
-    /// Datagrams that went out.
+    /// Datagrams sent.
     pub packets_out: u64,
-    /// Their octets, UDP payload.
+    /// UDP payload bytes sent.
     pub bytes_out: u64,
-    /// Datagrams that were lost, both ways together.
+    /// Datagrams lost, in both directions together.
     pub lost: u64,
-    /// Datagrams to devices that were no request they take.
+    /// Datagrams to devices that were undecodable, or had another version or community.
     pub foreign: u64,
-    /// SNMPv3 messages, to which these devices are silent.
+    /// SNMPv3 messages, which these devices ignore.
     pub engines: u64,
     /// SET requests: must stay 0.
     pub sets: u64,
-    /// Devices that were asked.
+    /// Devices that received a request.
     pub devices: u64,
-    /// Most different questions at once that one device had yet to answer. The same question under another request-id is
-    /// a repetition and no other one.
+    /// The most distinct requests that were unanswered at one device at once. Requests that differ only in their
+    /// request-id count as one.
     pub in_flight_max: u64,
-    /// Questions that came while the device had yet to answer another.
+    /// Requests that arrived while the device had a different one unanswered.
     pub crowded: u64,
-    /// Questions that came again while the device had yet to answer them.
+    /// Retransmissions that arrived while the original request was still unanswered.
     pub repeated: u64,
     /// The most datagrams in any second (with [`ResponderSpec::record`]).
     pub second_max: u64,
@@ -141,111 +140,108 @@ pub struct ResponderStats {
     pub millis: u64,
     /// The order and number of probes (with [`ResponderSpec::record`]).
     pub probes: ProbeCounts,
-    /// The question that came most often, and what it brought.
+    /// The most frequent request.
     pub usual: FrequentRequest,
 }
 
 /// A frequent request, and the objects that its response contained.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FrequentRequest {
-    /// How often it came.
+    /// How often it arrived.
     pub times: u64,
     /// Whether it was a GETBULK; else a GET or GETNEXT.
     pub bulk: bool,
     /// non-repeaters and max-repetitions of a GETBULK.
     pub repeats: (i64, i64),
-    /// The names that it asked with.
+    /// The OIDs in the request.
     pub names: Vec<String>,
-    /// The names of its answer.
+    /// The OIDs in the response.
     pub brought: Vec<String>,
 }
 
-/// Most supplies of the one kind.
-const SUPPLIES_MAX: usize = 21;
+const MAX_SUPPLIES: usize = 21;
 
-/// One kind with four toners and four drums, and beyond these what a large machine wears out, in the objects of a maker
-/// that builds such.
-fn of_one_kind(supplies: usize) -> PrinterModel {
-    const fn of(name: &'static str, kind: u8, color: &'static str) -> SupplyModel {
-        SupplyModel { name, kind, unit: 19, max: 100, gauge: LevelKind::Measured, color }
+/// An OKI model with this many supplies: four toners, four drums, and then the other wear parts of a large machine.
+fn model_with_supplies(supplies: usize) -> PrinterModel {
+    const fn supply(name: &'static str, kind: u8, color: &'static str) -> SupplyModel {
+        SupplyModel { name, kind, unit: 19, max: 100, level_kind: LevelKind::Measured, color }
     }
-    static ALL: [SupplyModel; SUPPLIES_MAX] = [
-        of("Black Toner Cartridge", 21, "black"),
-        of("Cyan Toner Cartridge", 21, "cyan"),
-        of("Magenta Toner Cartridge", 21, "magenta"),
-        of("Yellow Toner Cartridge", 21, "yellow"),
-        of("Black Image Drum", 9, ""),
-        of("Cyan Image Drum", 9, ""),
-        of("Magenta Image Drum", 9, ""),
-        of("Yellow Image Drum", 9, ""),
-        of("Black Developer", 10, ""),
-        of("Cyan Developer", 10, ""),
-        of("Magenta Developer", 10, ""),
-        of("Yellow Developer", 10, ""),
-        of("Waste Toner Box", 4, ""),
-        of("Fuser Unit", 15, ""),
-        of("Transfer Belt", 20, ""),
-        of("Transfer Roller", 20, ""),
-        of("Tray 1 Roller", 1, ""),
-        of("Tray 2 Roller", 1, ""),
-        of("Tray 3 Roller", 1, ""),
-        of("Document Feeder Roller", 1, ""),
-        of("Staple Cartridge", 32, ""),
+    static ALL: [SupplyModel; MAX_SUPPLIES] = [
+        supply("Black Toner Cartridge", 21, "black"),
+        supply("Cyan Toner Cartridge", 21, "cyan"),
+        supply("Magenta Toner Cartridge", 21, "magenta"),
+        supply("Yellow Toner Cartridge", 21, "yellow"),
+        supply("Black Image Drum", 9, ""),
+        supply("Cyan Image Drum", 9, ""),
+        supply("Magenta Image Drum", 9, ""),
+        supply("Yellow Image Drum", 9, ""),
+        supply("Black Developer", 10, ""),
+        supply("Cyan Developer", 10, ""),
+        supply("Magenta Developer", 10, ""),
+        supply("Yellow Developer", 10, ""),
+        supply("Waste Toner Box", 4, ""),
+        supply("Fuser Unit", 15, ""),
+        supply("Transfer Belt", 20, ""),
+        supply("Transfer Roller", 20, ""),
+        supply("Tray 1 Roller", 1, ""),
+        supply("Tray 2 Roller", 1, ""),
+        supply("Tray 3 Roller", 1, ""),
+        supply("Document Feeder Roller", 1, ""),
+        supply("Staple Cartridge", 32, ""),
     ];
+
     PrinterModel {
         vendor: "OKI",
         model: "C844",
         object_id: "1.3.6.1.4.1.2001.1.1.1.1",
         descr: "OKI OkiLAN 8450e Rev.02.10 : Attached to C844 Rev.03.12",
-        device: "C844",
+        device_descr: "C844",
         rfc3805: true,
         serial: "AK########",
         oui: [0x00, 0x80, 0x87],
         color: true,
         display: "Online",
         supplies: &ALL[..supplies.min(ALL.len())],
-        own: &[("1.3.6.1.4.1.2001.1.1.1.1.11.1.10.45.0", VendorValue::Text("{serial}"))],
+        vendor_objects: &[("1.3.6.1.4.1.2001.1.1.1.1.11.1.10.45.0", VendorValue::Text("{serial}"))],
     }
 }
 
-/// The models' tables, and the devices that were asked so far.
+/// The models' tables, and the devices. A device is created on its first request.
 struct Devices {
     spec: ResponderSpec,
-    /// The one kind that all are of; else those of [`PRINTERS`] in turn.
-    one: Option<PrinterModel>,
-    tables: Vec<(Arc<MibTable>, Arc<MibTable>)>,
+    /// The model of all devices. With `None`, they cycle through [`PRINTERS`].
+    single_model: Option<PrinterModel>,
+    tables: Vec<PrinterTables>,
     slots: HashMap<u32, Slot>,
 }
 
 struct Slot {
     device: FleetDevice,
-    /// The questions that wait for their answers, digested, as often as they came.
-    waiting: Vec<u64>,
-    /// When it may answer again.
+    /// The digests of the unanswered requests, one for each arrival.
+    unanswered: Vec<u64>,
+    /// When the rate limit allows the next response.
     free_at: Duration,
 }
 
 impl Devices {
     fn new(spec: &ResponderSpec) -> Devices {
-        let tables = |model: &PrinterModel| {
-            (Arc::new(MibTable::printer(model, false)), Arc::new(MibTable::printer(model, true)))
+        let single_model = (spec.supplies > 0).then(|| model_with_supplies(spec.supplies));
+        let tables = match &single_model {
+            Some(model) => vec![PrinterTables::new(model)],
+            None => PRINTERS.iter().map(PrinterTables::new).collect(),
         };
-        let one = (spec.supplies > 0).then(|| of_one_kind(spec.supplies));
-        let tables = match &one {
-            Some(kind) => vec![tables(kind)],
-            None => PRINTERS.iter().map(tables).collect(),
-        };
-        Devices { spec: spec.clone(), one, tables, slots: HashMap::new() }
+        Devices { spec: spec.clone(), single_model, tables, slots: HashMap::new() }
     }
 
     fn get(&mut self, n: u32) -> &mut Slot {
-        let Devices { spec, one, tables, slots } = self;
+        let Devices { spec, single_model, tables, slots } = self;
         slots.entry(n).or_insert_with(|| {
-            let at = n as usize % tables.len();
-            let (kind, tables) = (one.as_ref().unwrap_or(&PRINTERS[at]), &tables[at]);
-            let manner = CommonDeviceConfig { community: "public", seed: spec.seed };
-            let device = FleetDevice::printer(spec.address(n), kind, tables, Behaviour::default(), &manner);
-            Slot { device, waiting: Vec::new(), free_at: Duration::ZERO }
+            let index = n as usize % tables.len();
+            let model = single_model.as_ref().unwrap_or(&PRINTERS[index]);
+            let config = CommonDeviceConfig { community: "public", seed: spec.seed };
+            let device =
+                FleetDevice::printer(spec.address(n), model, &tables[index], Behaviour::default(), &config);
+            Slot { device, unanswered: Vec::new(), free_at: Duration::ZERO }
         })
     }
 }
@@ -254,15 +250,16 @@ impl Devices {
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct QueuedResponse {
     due: Duration,
-    number: u64,
+    /// Keeps responses with the same due time in order.
+    sequence: u64,
     device: u32,
-    question: u64,
-    to: (Ipv4Addr, u16),
+    request_digest: u64,
+    to: SocketAddrV4,
     packet: Vec<u8>,
-    lost: bool,
+    is_lost: bool,
 }
 
-/// Packets of the last second, by the kernel's time of arrival.
+/// The arrival times of the last second's packets, by the kernel's timestamps.
 #[derive(Default)]
 struct SlidingSecond {
     first: Option<Duration>,
@@ -270,14 +267,15 @@ struct SlidingSecond {
 }
 
 impl SlidingSecond {
-    fn take(&mut self, at: Duration, seen: &mut ResponderStats) {
+    fn record(&mut self, at: Duration, stats: &mut ResponderStats) {
         let first = *self.first.get_or_insert(at);
         while self.recent.front().is_some_and(|old| at.saturating_sub(*old) >= Duration::from_secs(1)) {
             self.recent.pop_front();
         }
         self.recent.push_back(at);
-        seen.second_max = seen.second_max.max(self.recent.len() as u64);
-        seen.millis = seen.millis.max(at.saturating_sub(first).as_millis() as u64);
+
+        stats.second_max = stats.second_max.max(self.recent.len() as u64);
+        stats.millis = stats.millis.max(at.saturating_sub(first).as_millis() as u64);
     }
 }
 
@@ -286,51 +284,52 @@ pub struct NetworkResponder {
     socket: Socket,
     spec: ResponderSpec,
     devices: Devices,
-    seen: Arc<Mutex<ResponderStats>>,
-    seconds: SlidingSecond,
-    order: ProbeOrder,
-    waiting: BinaryHeap<Reverse<QueuedResponse>>,
-    chance: StdRng,
-    numbers: u64,
+    stats: Arc<Mutex<ResponderStats>>,
+    last_second: SlidingSecond,
+    probe_order: ProbeOrder,
+    queue: BinaryHeap<Reverse<QueuedResponse>>,
+    rng: StdRng,
+    last_sequence: u64,
     request: BerRequest,
-    tally: RequestCounts,
+    request_counts: RequestCounts,
     started: Instant,
 }
 
 impl NetworkResponder {
-    /// Takes the port on all addresses.
-    ///
-    /// # Errors
-    /// When the port is taken, or the numbers make no sense.
+    /// Binds the port on all addresses of the current namespace.
     pub fn bind(spec: &ResponderSpec) -> Result<NetworkResponder> {
         ensure!(spec.every.is_power_of_two(), "one device in {} addresses: not a power of two", spec.every);
-        ensure!(spec.supplies <= SUPPLIES_MAX, "{} supplies: at most {SUPPLIES_MAX}", spec.supplies);
+        ensure!(spec.supplies <= MAX_SUPPLIES, "{} supplies: at most {MAX_SUPPLIES}", spec.supplies);
+
         let socket = Socket::new(Domain::IPV4, Type::DGRAM, Some(Protocol::UDP)).context("make a socket")?;
-        if setsockopt(&socket, sockopt::RcvBufForce, &RECEIVE_BUFFER).is_err() {
-            let _ = socket.set_recv_buffer_size(RECEIVE_BUFFER);
+        if setsockopt(&socket, sockopt::RcvBufForce, &SOCKET_BUFFER_BYTES).is_err() {
+            let _ = socket.set_recv_buffer_size(SOCKET_BUFFER_BYTES);
         }
-        let _ = socket.set_send_buffer_size(RECEIVE_BUFFER);
+        let _ = socket.set_send_buffer_size(SOCKET_BUFFER_BYTES);
+
         setsockopt(&socket, sockopt::Ipv4PacketInfo, &true).context("ask for destinations")?;
         if spec.record {
             setsockopt(&socket, sockopt::ReceiveTimestampns, &true).context("ask for arrival times")?;
         } else {
-            socket.attach_filter(&filter(spec)).context("attach the filter")?;
+            socket.attach_filter(&device_filter(spec)).context("attach the filter")?;
         }
+
         socket.set_nonblocking(true).context("make the socket non-blocking")?;
         let address = std::net::SocketAddr::from((Ipv4Addr::UNSPECIFIED, spec.port));
         socket.bind(&address.into()).with_context(|| format!("listen on port {}", spec.port))?;
+
         Ok(NetworkResponder {
             socket,
             spec: spec.clone(),
             devices: Devices::new(spec),
-            seen: Arc::default(),
-            seconds: SlidingSecond::default(),
-            order: ProbeOrder::default(),
-            waiting: BinaryHeap::new(),
-            chance: StdRng::seed_from_u64(spec.seed),
-            numbers: 0,
+            stats: Arc::default(),
+            last_second: SlidingSecond::default(),
+            probe_order: ProbeOrder::default(),
+            queue: BinaryHeap::new(),
+            rng: StdRng::seed_from_u64(spec.seed),
+            last_sequence: 0,
             request: BerRequest::default(),
-            tally: RequestCounts::default(),
+            request_counts: RequestCounts::default(),
             started: Instant::now(),
         })
     }
@@ -338,33 +337,33 @@ impl NetworkResponder {
     /// Its statistics, which can be read while it serves.
     #[must_use]
     pub fn stats(&self) -> Arc<Mutex<ResponderStats>> {
-        Arc::clone(&self.seen)
+        Arc::clone(&self.stats)
     }
 
-    /// Answers until `stop` is set.
-    ///
-    /// # Errors
-    /// When the socket fails.
+    /// Answers requests until `stop` is set.
     pub fn serve(mut self, stop: &AtomicBool) -> Result<()> {
         let epoll = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC).context("make an epoll")?;
         epoll
             .add(self.socket.as_fd(), EpollEvent::new(EpollFlags::EPOLLIN, 0))
             .context("watch the socket")?;
-        let space = nix::cmsg_space!(libc::in_pktinfo, TimeSpec);
-        let mut headers = MultiHeaders::<SockaddrIn>::preallocate(BATCH, Some(space));
+
+        let control_buffer = nix::cmsg_space!(libc::in_pktinfo, TimeSpec);
+        let mut headers = MultiHeaders::<SockaddrIn>::preallocate(BATCH, Some(control_buffer));
         let mut buffers = vec![[0u8; MAX_REQUEST_BYTES]; BATCH];
         let mut events = [EpollEvent::empty()];
+
         while !stop.load(Ordering::Relaxed) {
-            let more = self.receive(&mut headers, &mut buffers)?;
+            let may_have_more = self.receive(&mut headers, &mut buffers)?;
             self.send_due();
-            if more {
+            if may_have_more {
                 continue;
             }
+
             let now = self.started.elapsed();
-            let next = self.waiting.peek().map_or(STOP_POLL_INTERVAL, |next| next.0.due.saturating_sub(now));
-            let wait =
-                u16::try_from(next.min(STOP_POLL_INTERVAL).as_micros().div_ceil(1000)).unwrap_or(u16::MAX);
-            match epoll.wait(&mut events, EpollTimeout::from(wait)) {
+            let until_due =
+                self.queue.peek().map_or(STOP_POLL_INTERVAL, |next| next.0.due.saturating_sub(now));
+            let timeout_ms = until_due.min(STOP_POLL_INTERVAL).as_micros().div_ceil(1000);
+            match epoll.wait(&mut events, EpollTimeout::from(u16::try_from(timeout_ms).unwrap_or(u16::MAX))) {
                 Ok(_) | Err(nix::errno::Errno::EINTR) => {}
                 Err(error) => return Err(error).context("wait for packets"),
             }
@@ -372,7 +371,7 @@ impl NetworkResponder {
         Ok(())
     }
 
-    /// Takes a batch; whether there may be more.
+    /// Receives and handles one batch of datagrams. Returns whether more may be waiting.
     fn receive(
         &mut self,
         headers: &mut MultiHeaders<SockaddrIn>,
@@ -384,131 +383,159 @@ impl NetworkResponder {
         let messages = match recvmmsg(fd, headers, slices.iter_mut(), MsgFlags::MSG_DONTWAIT, None) {
             Ok(messages) => messages,
             Err(nix::errno::Errno::EAGAIN | nix::errno::Errno::EINTR) => return Ok(false),
-            // An ICMP error that an earlier answer brought: whoever asked has gone.
+            // The ICMP error for an earlier response whose client has gone.
             Err(nix::errno::Errno::ECONNREFUSED) => return Ok(true),
             Err(error) => return Err(error).context("receive"),
         };
-        let seen = Arc::clone(&self.seen);
-        let mut seen = seen.lock().unwrap_or_else(PoisonError::into_inner);
+
+        let stats = Arc::clone(&self.stats);
+        let mut stats = stats.lock().unwrap_or_else(PoisonError::into_inner);
         let now = self.started.elapsed();
         let mut count = 0;
         for message in messages {
             count += 1;
-            let (mut asked, mut at) = (None, None);
+            let mut destination = None;
+            let mut arrived_at = None;
             for control in message.cmsgs().into_iter().flatten() {
                 match control {
                     ControlMessageOwned::Ipv4PacketInfo(info) => {
-                        asked = Some(Ipv4Addr::from(u32::from_be(info.ipi_addr.s_addr)));
+                        destination = Some(Ipv4Addr::from(u32::from_be(info.ipi_addr.s_addr)));
                     }
-                    ControlMessageOwned::ScmTimestampns(time) => at = Some(Duration::from(time)),
+                    ControlMessageOwned::ScmTimestampns(time) => arrived_at = Some(Duration::from(time)),
                     _ => {}
                 }
             }
-            let Some((asked, from)) = asked.zip(message.address) else { continue };
-            let packet = message.iovs().next().unwrap_or_default();
-            if self.spec.contains(asked) {
-                self.handle_packet(packet, asked, (from.ip(), from.port()), now, at, &mut seen);
+
+            let Some(destination) = destination else { continue };
+            let Some(source) = message.address else { continue };
+            if self.spec.contains(destination) {
+                let packet = message.iovs().next().unwrap_or_default();
+                let source = SocketAddrV4::new(source.ip(), source.port());
+                if let Some(device) = self.admit_packet(packet, destination, arrived_at, &mut stats) {
+                    self.queue_response(device, packet, source, now, &mut stats);
+                }
             }
         }
         Ok(count == BATCH)
     }
 
-    fn handle_packet(
+    /// Counts a received packet. Returns the index of the device that gets it, unless the address has no device or
+    /// the packet is lost or is SNMPv3.
+    fn admit_packet(
         &mut self,
         packet: &[u8],
-        asked: Ipv4Addr,
-        from: (Ipv4Addr, u16),
-        now: Duration,
-        at: Option<Duration>,
-        seen: &mut ResponderStats,
-    ) {
-        seen.packets_in += 1;
-        seen.bytes_in += packet.len() as u64;
-        if let Some(at) = at {
-            self.seconds.take(at, seen);
-            let offset = u32::from(asked) - u32::from(self.spec.first);
-            self.order.record(offset, self.spec.device(asked).is_some(), packet, &mut seen.probes);
+        destination: Ipv4Addr,
+        arrived_at: Option<Duration>,
+        stats: &mut ResponderStats,
+    ) -> Option<u32> {
+        let device = self.spec.device_at(destination);
+        stats.packets_in += 1;
+        stats.bytes_in += packet.len() as u64;
+        if let Some(at) = arrived_at {
+            self.last_second.record(at, stats);
+            let offset = u32::from(destination) - u32::from(self.spec.first);
+            self.probe_order.record(offset, device.is_some(), packet, &mut stats.probes);
         }
-        let Some(n) = self.spec.device(asked) else { return };
+
+        let device = device?;
         if self.is_lost() {
-            seen.lost += 1;
-            return;
+            stats.lost += 1;
+            return None;
         }
         if ber::is_v3(packet) {
-            seen.engines += 1;
-            return;
+            stats.engines += 1;
+            return None;
         }
-        let lost = self.is_lost();
-        seen.devices += u64::from(!self.devices.slots.contains_key(&n));
-        let spec = &self.spec;
-        let slot = self.devices.get(n);
-        let mut answer = Vec::new();
-        let (heard, reply) = slot.device.answer(packet, now, &mut self.request, &mut answer);
-        match heard {
+        Some(device)
+    }
+
+    /// Passes a packet to a device, and queues its response, if any, for the time at which it is due.
+    fn queue_response(
+        &mut self,
+        device: u32,
+        packet: &[u8],
+        to: SocketAddrV4,
+        now: Duration,
+        stats: &mut ResponderStats,
+    ) {
+        let is_lost = self.is_lost();
+        stats.devices += u64::from(!self.devices.slots.contains_key(&device));
+        let slot = self.devices.get(device);
+
+        let mut response = Vec::new();
+        let (class, reply) = slot.device.answer(packet, now, &mut self.request, &mut response);
+        match class {
             PacketClass::Request => {}
-            PacketClass::Foreign => seen.foreign += 1,
-            PacketClass::Set => seen.sets += 1,
+            PacketClass::Foreign => stats.foreign += 1,
+            PacketClass::Set => stats.sets += 1,
         }
         if reply == DeviceReply::Silence {
             return;
         }
-        let question = digest(&self.request);
-        self.tally.take(question, &self.request, &answer, seen);
-        let due = now.max(slot.free_at) + Duration::from_millis(spec.delay);
-        if let Some(gap) = Duration::from_secs(1).checked_div(spec.answers) {
-            slot.free_at = now.max(slot.free_at) + gap;
+
+        let request_digest = digest(&self.request);
+        self.request_counts.record(request_digest, &self.request, &response, stats);
+
+        let start = now.max(slot.free_at);
+        let due = start + Duration::from_millis(self.spec.delay);
+        if let Some(gap) = Duration::from_secs(1).checked_div(self.spec.answers) {
+            slot.free_at = start + gap;
         }
         if due > now {
-            count_waiting(slot, question, seen);
+            count_unanswered(slot, request_digest, stats);
         }
-        if self.waiting.len() < MAX_QUEUED_RESPONSES {
-            self.numbers += 1;
-            let number = self.numbers;
-            let answer = QueuedResponse { due, number, device: n, question, to: from, packet: answer, lost };
-            self.waiting.push(Reverse(answer));
+
+        if self.queue.len() < MAX_QUEUED_RESPONSES {
+            self.last_sequence += 1;
+            let sequence = self.last_sequence;
+            let queued =
+                QueuedResponse { due, sequence, device, request_digest, to, packet: response, is_lost };
+            self.queue.push(Reverse(queued));
         }
     }
 
     fn is_lost(&mut self) -> bool {
-        self.spec.loss > 0 && self.chance.random_range(0..1000) < self.spec.loss
+        self.spec.loss > 0 && self.rng.random_range(0..1000) < self.spec.loss
     }
 
     fn send_due(&mut self) {
         let now = self.started.elapsed();
-        let seen = Arc::clone(&self.seen);
-        let mut seen = seen.lock().unwrap_or_else(PoisonError::into_inner);
-        while self.waiting.peek().is_some_and(|next| next.0.due <= now) {
-            let Some(Reverse(answer)) = self.waiting.pop() else { return };
-            let slot = self.devices.get(answer.device);
-            if let Some(at) = slot.waiting.iter().position(|question| *question == answer.question) {
-                slot.waiting.swap_remove(at);
+        let stats = Arc::clone(&self.stats);
+        let mut stats = stats.lock().unwrap_or_else(PoisonError::into_inner);
+
+        while self.queue.peek().is_some_and(|next| next.0.due <= now) {
+            let Some(Reverse(response)) = self.queue.pop() else { return };
+            let slot = self.devices.get(response.device);
+            if let Some(index) = slot.unanswered.iter().position(|other| *other == response.request_digest) {
+                slot.unanswered.swap_remove(index);
             }
-            if answer.lost {
-                seen.lost += 1;
-            } else if self.send(&answer) {
-                seen.packets_out += 1;
-                seen.bytes_out += answer.packet.len() as u64;
+
+            if response.is_lost {
+                stats.lost += 1;
+            } else if self.send(&response) {
+                stats.packets_out += 1;
+                stats.bytes_out += response.packet.len() as u64;
             }
         }
     }
 
-    /// Sends from the address that was asked.
-    fn send(&self, answer: &QueuedResponse) -> bool {
-        let from = u32::from(self.spec.address(answer.device)).to_be();
+    /// Sends a response from its device's address. Returns whether the kernel took it.
+    fn send(&self, response: &QueuedResponse) -> bool {
+        let from = u32::from(self.spec.address(response.device)).to_be();
         let info = libc::in_pktinfo {
             ipi_ifindex: 0,
             ipi_spec_dst: libc::in_addr { s_addr: from },
             ipi_addr: libc::in_addr { s_addr: 0 },
         };
-        let [a, b, c, d] = answer.to.0.octets();
-        let to = SockaddrIn::new(a, b, c, d, answer.to.1);
+        let to = SockaddrIn::from(response.to);
         let control = [ControlMessage::Ipv4PacketInfo(&info)];
-        let slices = [IoSlice::new(&answer.packet)];
+        let slices = [IoSlice::new(&response.packet)];
+
         let mut tries = 0;
         loop {
             match sendmsg(self.socket.as_raw_fd(), &slices, &control, MsgFlags::empty(), Some(&to)) {
                 Ok(_) => return true,
-                // ICMP errors that earlier answers brought, one a call.
+                // Each call reports one pending ICMP error for an earlier response.
                 Err(nix::errno::Errno::ECONNREFUSED) if tries < 8 => tries += 1,
                 Err(_) => return false,
             }
@@ -516,18 +543,20 @@ impl NetworkResponder {
     }
 }
 
-fn count_waiting(slot: &mut Slot, question: u64, seen: &mut ResponderStats) {
-    if slot.waiting.contains(&question) {
-        seen.repeated += 1;
+/// Adds a request to the device's unanswered ones, and counts whether it repeats or overlaps them.
+fn count_unanswered(slot: &mut Slot, digest: u64, stats: &mut ResponderStats) {
+    if slot.unanswered.contains(&digest) {
+        stats.repeated += 1;
     } else {
-        seen.crowded += u64::from(!slot.waiting.is_empty());
+        stats.crowded += u64::from(!slot.unanswered.is_empty());
     }
-    slot.waiting.push(question);
-    let different: BTreeSet<&u64> = slot.waiting.iter().collect();
-    seen.in_flight_max = seen.in_flight_max.max(different.len() as u64);
+
+    slot.unanswered.push(digest);
+    let distinct: BTreeSet<&u64> = slot.unanswered.iter().collect();
+    stats.in_flight_max = stats.in_flight_max.max(distinct.len() as u64);
 }
 
-/// What a request asks, whatever its request-id, digested.
+/// A hash of a request without its request-id.
 fn digest(request: &BerRequest) -> u64 {
     let mut hasher = DefaultHasher::new();
     let BerRequest { kind, non_repeaters, max_repetitions, raw_varbinds, .. } = request;
@@ -548,23 +577,25 @@ struct RequestCounts {
 const MAX_COUNTED_REQUESTS: usize = 4_096;
 
 impl RequestCounts {
-    fn take(&mut self, question: u64, request: &BerRequest, answer: &[u8], seen: &mut ResponderStats) {
-        if self.times.len() >= MAX_COUNTED_REQUESTS && !self.times.contains_key(&question) {
+    fn record(&mut self, digest: u64, request: &BerRequest, response: &[u8], stats: &mut ResponderStats) {
+        if self.times.len() >= MAX_COUNTED_REQUESTS && !self.times.contains_key(&digest) {
             return;
         }
-        let times = self.times.entry(question).or_default();
+
+        let times = self.times.entry(digest).or_default();
         *times += 1;
-        if self.usual == question {
-            seen.usual.times = *times;
-        } else if *times > seen.usual.times {
-            self.usual = question;
-            let brought = ber::read_response(answer).map(|(_, _, varbinds)| varbinds).unwrap_or_default();
-            seen.usual = FrequentRequest {
+
+        if self.usual == digest {
+            stats.usual.times = *times;
+        } else if *times > stats.usual.times {
+            self.usual = digest;
+            let varbinds = ber::read_response(response).map(|decoded| decoded.varbinds).unwrap_or_default();
+            stats.usual = FrequentRequest {
                 times: *times,
                 bulk: request.kind == pdu::GETBULK,
                 repeats: (request.non_repeaters, request.max_repetitions),
                 names: (0..request.len()).map(|n| dotted(request.name(n))).collect(),
-                brought: brought.iter().map(|(name, _, _)| dotted(name)).collect(),
+                brought: varbinds.iter().map(|varbind| dotted(&varbind.name)).collect(),
             };
         }
     }
@@ -574,9 +605,9 @@ fn dotted(arcs: &[u32]) -> String {
     arcs.iter().map(u32::to_string).collect::<Vec<_>>().join(".")
 }
 
-/// Lets through what goes to a device: classic BPF over the destination address of the IP header.
-fn filter(spec: &ResponderSpec) -> Vec<SockFilter> {
-    // linux/filter.h: SKF_NET_OFF is where the network header begins; 16 octets on stands the destination.
+/// A classic BPF program that passes only packets whose IP destination has a device.
+fn device_filter(spec: &ResponderSpec) -> Vec<SockFilter> {
+    // SKF_NET_OFF (linux/filter.h) addresses the IP header, in which the destination is at byte 16.
     const DESTINATION: u32 = (-0x10_0000_i32 + 16) as u32;
     const LOAD: u16 = (libc::BPF_LD | libc::BPF_W | libc::BPF_ABS) as u16;
     const SUBTRACT: u16 = (libc::BPF_ALU | libc::BPF_SUB | libc::BPF_K) as u16;
@@ -584,12 +615,14 @@ fn filter(spec: &ResponderSpec) -> Vec<SockFilter> {
     const AT_LEAST: u16 = (libc::BPF_JMP | libc::BPF_JGE | libc::BPF_K) as u16;
     const EQUAL: u16 = (libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K) as u16;
     const RETURN: u16 = (libc::BPF_RET | libc::BPF_K) as u16;
-    // Addresses before the first device wrap around and are too large.
-    let upto = spec.devices.saturating_mul(spec.every).min(spec.addresses - spec.start().min(spec.addresses));
+
+    // The offsets of addresses before the first device wrap around, and so exceed `span`.
+    let start = spec.first_device_offset();
+    let span = spec.devices.saturating_mul(spec.every).min(spec.addresses.saturating_sub(start));
     vec![
         SockFilter::new(LOAD, 0, 0, DESTINATION),
-        SockFilter::new(SUBTRACT, 0, 0, u32::from(spec.first) + spec.start()),
-        SockFilter::new(AT_LEAST, 3, 0, upto),
+        SockFilter::new(SUBTRACT, 0, 0, u32::from(spec.first) + start),
+        SockFilter::new(AT_LEAST, 3, 0, span),
         SockFilter::new(AND, 0, 0, spec.every - 1),
         SockFilter::new(EQUAL, 0, 1, 0),
         SockFilter::new(RETURN, 0, 0, u32::MAX),

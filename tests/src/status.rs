@@ -13,34 +13,31 @@ use std::time::Duration;
 
 /// Default timeout for a node's response.
 const QUERY_TIMEOUT: Duration = Duration::from_millis(500);
-/// Pages of one listing of the Web Admin, at most.
+/// The most pages that are fetched of one Web Admin listing.
 const MAX_PAGES: usize = 1_000;
 
-/// `status --format json`, as far as tests need it.
+/// The fields of `status --format json` that tests need.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
 pub struct ParsedStatus {
     /// The cluster's name.
     pub cluster: String,
-    /// Who answers.
+    /// The name of the node that answered.
     pub node: String,
-    /// Its role.
+    /// That node's Raft role.
     pub role: String,
-    /// Who leads, where known.
+    /// The leader's name, if known.
     pub leader: Option<String>,
-    /// Raft term.
     pub term: u64,
-    /// Index of the last entry in the tables.
+    /// The index of the last applied log entry.
     pub applied: u64,
     /// Whether the answering node has quorum.
     pub quorum: bool,
-    /// Every node.
     pub members: Vec<ParsedMember>,
     /// Units of the plan.
     pub units: u64,
-    /// Units that nobody owns.
+    /// Units without an owner.
     pub unassigned: u64,
-    /// Devices known.
     pub devices: u64,
     /// The link to the Web Admin.
     pub upstream: ParsedUpstream,
@@ -50,13 +47,11 @@ pub struct ParsedStatus {
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
 pub struct ParsedMember {
-    /// Its name.
     pub name: String,
-    /// Its number in the cluster.
     pub id: u64,
     /// voter, learner or witness.
     pub role: String,
-    /// Whether the others hear it.
+    /// Whether the other nodes receive its heartbeats.
     pub alive: bool,
     /// Units it owns.
     pub units: u64,
@@ -74,9 +69,9 @@ pub struct ParsedUpstream {
     pub holder: Option<String>,
     /// Epoch of its claim.
     pub epoch: u64,
-    /// Outbox number that the Web Admin has.
+    /// The highest outbox sequence number that the Web Admin has acknowledged.
     pub acked: u64,
-    /// Entries that wait.
+    /// Outbox entries that are not acknowledged yet.
     pub pending: u64,
 }
 
@@ -92,16 +87,13 @@ pub fn normalize_model(model: &str, vendor: &str) -> String {
 ///
 /// # Errors
 /// When the node does not respond within half a second, or not with JSON.
-pub fn query_node(data: &Path, what: &str) -> Result<Vec<Value>> {
-    query_node_with_timeout(data, what, QUERY_TIMEOUT)
+pub fn query_node(data: &Path, listing: &str) -> Result<Vec<Value>> {
+    query_node_with_timeout(data, listing, QUERY_TIMEOUT)
 }
 
 /// Like [`query_node`], for a slow listing, such as a thousand readings from an unoptimised build.
-///
-/// # Errors
-/// When the node does not respond in time, or not with JSON.
-pub fn query_node_with_timeout(data: &Path, what: &str, timeout: Duration) -> Result<Vec<Value>> {
-    query_control_socket(data, &format!("/api/v1/{what}"), timeout)
+pub fn query_node_with_timeout(data: &Path, listing: &str, timeout: Duration) -> Result<Vec<Value>> {
+    query_control_socket(data, &format!("/api/v1/{listing}"), timeout)
 }
 
 /// Like [`query_node_with_timeout`], for any path of the control socket.
@@ -113,32 +105,38 @@ pub(crate) fn query_control_socket(data: &Path, path: &str, timeout: Duration) -
 }
 
 /// Fetches all pages of a listing from a Web Admin whose console is on a loopback address, where reading needs no login.
-pub(crate) fn query_admin(console: SocketAddr, what: &str, timeout: Duration) -> Result<Vec<Value>> {
-    let (mut all, mut query) = (Vec::new(), String::new());
+pub(crate) fn query_admin(console: SocketAddr, listing: &str, timeout: Duration) -> Result<Vec<Value>> {
+    let mut all_rows = Vec::new();
+    let mut query = String::new();
     for _ in 0..MAX_PAGES {
         let stream = TcpStream::connect_timeout(&console, timeout).context("connect to the Web Admin")?;
         stream.set_read_timeout(Some(timeout))?;
-        let (head, rows) = get_rows(stream, &format!("/api/v1/{what}{query}"))?;
+        let (head, rows) = get_rows(stream, &format!("/api/v1/{listing}{query}"))?;
+        if rows.is_empty() {
+            return Ok(all_rows);
+        }
+        all_rows.extend(rows);
+
         let link = head.lines().find(|line| line.starts_with("link: ") && line.contains("rel=\"next\""));
-        let next = link.and_then(|line| line.split(['<', '>']).nth(1)).filter(|_| !rows.is_empty());
-        all.extend(rows);
-        let Some(next) = next else { return Ok(all) };
+        let Some(next) = link.and_then(|line| line.split(['<', '>']).nth(1)) else { return Ok(all_rows) };
         next.clone_into(&mut query);
     }
-    bail!("{what} has more than {MAX_PAGES} pages")
+    bail!("{listing} has more than {MAX_PAGES} pages")
 }
 
-/// The head of a GET's response, and its rows: the items of a JSON array, or one JSON object a line.
+/// Sends a GET, and returns the response's head and its rows: the items of a JSON array, or one JSON object per line.
 fn get_rows(mut stream: impl Read + Write, path: &str) -> Result<(String, Vec<Value>)> {
-    // The Web Admin takes HTTP/1.0 for a proxy's request, which needs a token.
+    // Not HTTP/1.0: the Web Admin treats that as a request from a proxy, which needs a token.
     let headers = "Host: localhost\r\nAccept: application/x-ndjson, application/json\r\nConnection: close";
     stream.write_all(format!("GET {path} HTTP/1.1\r\n{headers}\r\n\r\n").as_bytes())?;
-    let mut answer = Vec::new();
-    stream.read_to_end(&mut answer).context("read the answer")?;
-    let (head, body) = split_text(&answer, b"\r\n\r\n").context("no HTTP")?;
+
+    let mut response = Vec::new();
+    stream.read_to_end(&mut response).context("read the answer")?;
+    let (head, body) = split_text(&response, b"\r\n\r\n").context("no HTTP")?;
     let body = if head.contains("transfer-encoding: chunked") { join_chunks(body)? } else { body.to_vec() };
     let body = String::from_utf8(body)?;
     ensure!(head.split(' ').nth(1) == Some("200"), "{path}: {head}\n{body}");
+
     let mut rows = Vec::new();
     for value in serde_json::Deserializer::from_str(&body).into_iter() {
         match value.with_context(|| format!("{path} is {body:?}"))? {

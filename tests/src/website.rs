@@ -16,21 +16,22 @@ use std::time::Duration;
 /// How long an idle connection stays open.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A server that runs.
+/// A running server.
 #[derive(Debug)]
 pub struct Website {
     address: SocketAddr,
     shared: Arc<Shared>,
-    accepting: Option<JoinHandle<()>>,
+    acceptor: Option<JoinHandle<()>>,
 }
 
 #[derive(Debug)]
 struct Shared {
+    /// The path and the HTML of each page.
     pages: Vec<(String, String)>,
     stop: AtomicBool,
-    asked: AtomicUsize,
-    now: AtomicUsize,
-    most: AtomicUsize,
+    page_requests: AtomicUsize,
+    in_progress: AtomicUsize,
+    max_concurrent: AtomicUsize,
 }
 
 impl Website {
@@ -38,29 +39,30 @@ impl Website {
     pub fn start(host: Ipv4Addr, pages: &[(&str, &str)]) -> Result<Website> {
         let port = free_tcp_port(IpAddr::V4(host))?;
         let listener = TcpListener::bind((host, port)).context("listen for HTTP")?;
+
         let pages = pages.iter().map(|(path, text)| ((*path).to_owned(), (*text).to_owned())).collect();
         let shared = Arc::new(Shared {
             pages,
             stop: AtomicBool::new(false),
-            asked: AtomicUsize::new(0),
-            now: AtomicUsize::new(0),
-            most: AtomicUsize::new(0),
+            page_requests: AtomicUsize::new(0),
+            in_progress: AtomicUsize::new(0),
+            max_concurrent: AtomicUsize::new(0),
         });
-        let serving = Arc::clone(&shared);
-        let accepting = std::thread::spawn(move || {
+
+        let acceptor_shared = Arc::clone(&shared);
+        let acceptor = std::thread::spawn(move || {
             for stream in listener.incoming().filter_map(Result::ok) {
-                if serving.stop.load(Ordering::SeqCst) {
+                if acceptor_shared.stop.load(Ordering::SeqCst) {
                     return;
                 }
-                let shared = Arc::clone(&serving);
-                // Ends with its connection, or after a while of silence.
+                let shared = Arc::clone(&acceptor_shared);
+                // The thread ends when the client closes the connection, or after [`IDLE_TIMEOUT`].
                 drop(std::thread::spawn(move || drop(shared.serve_connection(stream))));
             }
         });
-        Ok(Website { address: (host, port).into(), shared, accepting: Some(accepting) })
+        Ok(Website { address: (host, port).into(), shared, acceptor: Some(acceptor) })
     }
 
-    /// Where it listens.
     #[must_use]
     pub fn port(&self) -> u16 {
         self.address.port()
@@ -69,13 +71,13 @@ impl Website {
     /// Requests for its pages so far; other paths are not counted.
     #[must_use]
     pub fn page_requests(&self) -> usize {
-        self.shared.asked.load(Ordering::SeqCst)
+        self.shared.page_requests.load(Ordering::SeqCst)
     }
 
     /// The highest number of concurrent requests.
     #[must_use]
     pub fn max_concurrent(&self) -> usize {
-        self.shared.most.load(Ordering::SeqCst)
+        self.shared.max_concurrent.load(Ordering::SeqCst)
     }
 }
 
@@ -84,27 +86,37 @@ impl Shared {
         stream.set_read_timeout(Some(IDLE_TIMEOUT))?;
         let mut writer = stream.try_clone()?;
         let mut reader = BufReader::new(stream);
+
         loop {
-            let mut first = String::new();
-            if reader.read_line(&mut first)? == 0 {
+            let mut request_line = String::new();
+            if reader.read_line(&mut request_line)? == 0 {
                 return Ok(());
             }
-            let now = self.now.fetch_add(1, Ordering::SeqCst) + 1;
-            self.most.fetch_max(now, Ordering::SeqCst);
-            let answered = self.answer(&first, &mut reader, &mut writer);
-            self.now.fetch_sub(1, Ordering::SeqCst);
-            answered?;
+
+            let in_progress = self.in_progress.fetch_add(1, Ordering::SeqCst) + 1;
+            self.max_concurrent.fetch_max(in_progress, Ordering::SeqCst);
+            let result = self.answer(&request_line, &mut reader, &mut writer);
+            self.in_progress.fetch_sub(1, Ordering::SeqCst);
+            result?;
         }
     }
 
-    fn answer(&self, first: &str, reader: &mut impl BufRead, writer: &mut impl Write) -> std::io::Result<()> {
+    fn answer(
+        &self,
+        request_line: &str,
+        reader: &mut impl BufRead,
+        writer: &mut impl Write,
+    ) -> std::io::Result<()> {
+        // Skip the headers.
         let mut line = String::new();
         while reader.read_line(&mut line)? > 0 && !line.trim().is_empty() {
             line.clear();
         }
-        let path = first.split_whitespace().nth(1).unwrap_or_default();
+
+        let path = request_line.split_whitespace().nth(1).unwrap_or_default();
         let page = self.pages.iter().find(|(known, _)| known == path).map(|(_, text)| text.as_str());
-        self.asked.fetch_add(usize::from(page.is_some()), Ordering::SeqCst);
+        self.page_requests.fetch_add(usize::from(page.is_some()), Ordering::SeqCst);
+
         let status = if page.is_some() { "200 OK" } else { "404 Not Found" };
         let text = page.unwrap_or_default();
         let length = text.len();
@@ -121,8 +133,8 @@ impl Drop for Website {
         self.shared.stop.store(true, Ordering::SeqCst);
         // Wakes the accepting thread.
         drop(TcpStream::connect(self.address));
-        if let Some(accepting) = self.accepting.take() {
-            drop(accepting.join());
+        if let Some(acceptor) = self.acceptor.take() {
+            drop(acceptor.join());
         }
     }
 }

@@ -22,7 +22,6 @@ const START_TIMEOUT: Duration = Duration::from_secs(300);
 #[derive(Debug)]
 pub struct Snmpd {
     process: ChildProcess,
-    /// Where it answers.
     pub address: SocketAddr,
     _dir: tempfile::TempDir,
 }
@@ -30,14 +29,14 @@ pub struct Snmpd {
 impl Snmpd {
     /// Community of the read-only view.
     pub const COMMUNITY: &str = "public";
-    /// A user with SHA-256 and AES-128 who must use both.
+    /// An SNMPv3 user who must use both SHA-256 and AES-128.
     pub const USER: &str = "meter";
     /// Its authentication password.
     pub const AUTH: &str = "authpass123";
     /// Its privacy password.
     pub const PRIV: &str = "privpass123";
 
-    /// Settings with its user and this authentication password.
+    /// The `[[snmp]]` section of a node's settings for [`Snmpd::USER`], with `auth` as the authentication password.
     #[must_use]
     pub fn user(auth: &str) -> String {
         format!(
@@ -48,13 +47,12 @@ impl Snmpd {
         )
     }
 
-    /// Where the program is, if installed.
     #[must_use]
     pub fn program() -> Option<PathBuf> {
         ["/usr/sbin/snmpd", "/usr/local/sbin/snmpd"].iter().map(PathBuf::from).find(|path| path.is_file())
     }
 
-    /// Starts it on a loopback address, as whatever user we are, with all its files in a fresh directory.
+    /// Starts it on a loopback address as the current user, with all its files in a temporary directory.
     pub fn start(host: Ipv4Addr) -> Result<Snmpd> {
         Snmpd::start_with(SocketAddr::new(host.into(), free_udp_port(host.into())?), "")
     }
@@ -70,10 +68,12 @@ impl Snmpd {
         Snmpd::start_with(address, &objects)
     }
 
-    /// With `printer`, its lines of the configuration, the user sees nothing of this machine.
+    /// Starts it with the extra configuration lines `printer`. Unless these are empty, they must define the view
+    /// `printer`, to which the SNMPv3 user is then limited, so that it sees nothing of this host.
     pub fn start_with(address: SocketAddr, printer: &str) -> Result<Snmpd> {
         let program = Snmpd::program().context("snmpd is not installed")?;
         let dir = tempfile::Builder::new().prefix("quire-snmpd-").tempdir()?;
+
         let view = if printer.is_empty() { "" } else { " -V printer" };
         let config = dir.path().join("snmpd.conf");
         let text = format!(
@@ -85,41 +85,46 @@ impl Snmpd {
             privacy = Snmpd::PRIV
         );
         std::fs::write(&config, text).context("write snmpd.conf")?;
-        let (config, pid) = (config.display().to_string(), dir.path().join("pid").display().to_string());
+
+        let config = config.display().to_string();
+        let pid = dir.path().join("pid").display().to_string();
         let args = ["-f", "-C", "-c", &config, "-p", &pid, "-Lo", "-r", "-I", "-smux,-sctpTable"];
-        let persistent = [("SNMP_PERSISTENT_DIR", dir.path())];
+        let environment = [("SNMP_PERSISTENT_DIR", dir.path())];
         let process =
-            ChildProcess::start_with("snmpd", &program, &args, &dir.path().join("log"), &persistent)?;
+            ChildProcess::start_with("snmpd", &program, &args, &dir.path().join("log"), &environment)?;
         let mut snmpd = Snmpd { process, address, _dir: dir };
+
         wait("snmpd to answer", START_TIMEOUT, || {
             snmpd.process.ensure_running()?;
-            answers(address)
+            ensure_answers(address)
         })?;
         Ok(snmpd)
     }
 
-    /// usmStatsWrongDigests.0 (RFC 3414): messages that it refused for their authentication password.
+    /// usmStatsWrongDigests.0 (RFC 3414): the messages that it rejected for a wrong authentication password.
     pub fn wrong_digests(&self) -> Result<u64> {
         let socket = UdpSocket::bind("127.0.0.1:0")?;
         socket.set_read_timeout(Some(Duration::from_secs(10)))?;
         let name: &[u32] = &[1, 3, 6, 1, 6, 3, 15, 1, 1, 5, 0];
-        let question = ber::write_request(ber::V2C, Snmpd::COMMUNITY, pdu::GET, 1, (0, 0), &[name]);
-        socket.send_to(&question, self.address)?;
+        let request = ber::write_request(ber::V2C, Snmpd::COMMUNITY, pdu::GET, 1, (0, 0), &[name]);
+        socket.send_to(&request, self.address)?;
+
         let mut buffer = [0; 2048];
         let (length, _) = socket.recv_from(&mut buffer).context("snmpd is silent")?;
-        let (_, _, varbinds) = ber::read_response(&buffer[..length]).context("snmpd answers nonsense")?;
-        let (_, tag, content) = varbinds.first().context("snmpd answers nothing")?;
-        ensure!(*tag == ber::tag::COUNTER32, "snmpd has no such counter: tag {tag:#x}");
-        Ok(content.iter().fold(0, |number, octet| number << 8 | u64::from(*octet)))
+        let response = ber::read_response(&buffer[..length]).context("snmpd answers nonsense")?;
+        let varbind = response.varbinds.first().context("snmpd answers nothing")?;
+        ensure!(varbind.tag == ber::tag::COUNTER32, "snmpd has no such counter: tag {:#x}", varbind.tag);
+        Ok(varbind.content.iter().fold(0, |number, byte| number << 8 | u64::from(*byte)))
     }
 }
 
-/// Whether something answers a v1 GETNEXT with community `public` there.
-fn answers(address: SocketAddr) -> Result<()> {
+/// Fails unless `address` answers an SNMPv1 GETNEXT with the community `public`.
+fn ensure_answers(address: SocketAddr) -> Result<()> {
     let socket = UdpSocket::bind("127.0.0.1:0")?;
     socket.set_read_timeout(Some(Duration::from_millis(500)))?;
-    let question = ber::write_request(ber::V1, "public", pdu::GETNEXT, 1, (0, 0), &[&[1, 3, 6, 1]]);
-    socket.send_to(&question, address)?;
+    let request = ber::write_request(ber::V1, "public", pdu::GETNEXT, 1, (0, 0), &[&[1, 3, 6, 1]]);
+    socket.send_to(&request, address)?;
+
     let mut buffer = [0; 2048];
     let (length, _) = socket.recv_from(&mut buffer).with_context(|| format!("{address} is silent"))?;
     ensure!(ber::read_response(&buffer[..length]).is_some(), "{address} answers nonsense");
@@ -137,26 +142,24 @@ pub struct Recordings {
 /// A recording and the address that serves it.
 #[derive(Debug, Clone)]
 pub struct ServedRecording {
-    /// File name.
+    /// The recording's file name.
     pub file: String,
-    /// Where it answers.
     pub address: Ipv4Addr,
-    /// Whether it is a printer's.
+    /// Whether the recorded device is a printer.
     pub printer: bool,
 }
 
 /// A running snmpsim, with one recording on each address.
 #[derive(Debug)]
 pub struct Snmpsim {
-    /// UDP port of all.
+    /// The UDP port at all addresses.
     pub port: u16,
-    /// What is served where.
     pub served: Vec<ServedRecording>,
     _process: ChildProcess,
     _dir: tempfile::TempDir,
 }
 
-/// What snmpsim is told once, before its engines.
+/// The snmpsim options that precede those of its engines.
 fn general_options(dir: &Path) -> Vec<String> {
     let mut args = vec![format!("--cache-dir={}", dir.join("cache").display())];
     if nix::unistd::geteuid().is_root() {
@@ -167,12 +170,34 @@ fn general_options(dir: &Path) -> Vec<String> {
     args
 }
 
+/// The snmpsim options for an SNMPv3 user with the passwords of [`Snmpd::USER`].
+fn user_options(user: &str, auth_protocol: &str, priv_protocol: &str) -> [String; 5] {
+    [
+        format!("--v3-user={user}"),
+        format!("--v3-auth-key={}", Snmpd::AUTH),
+        format!("--v3-auth-proto={auth_protocol}"),
+        format!("--v3-priv-key={}", Snmpd::PRIV),
+        format!("--v3-priv-proto={priv_protocol}"),
+    ]
+}
+
+/// Starts snmpsim with its log in `dir`, and waits until it answers at `address`.
+fn start_snmpsim(program: &Path, args: &[String], dir: &Path, address: SocketAddr) -> Result<ChildProcess> {
+    let mut process = ChildProcess::start("snmpsim", program, args, &dir.join("log"))?;
+    wait("snmpsim to answer", START_TIMEOUT, || {
+        process.ensure_running()?;
+        ensure_answers(address)
+    })?;
+    Ok(process)
+}
+
 impl Snmpsim {
-    /// One server that is no printer, for users who must use SHA-1 and AES-256, with the passwords of [`Snmpd::USER`].
-    /// They are named after the way in which their keys are extended. In the context `MFP` there is a printer, `CTX10001`.
+    /// Serves one device that is not a printer, with the printer `CTX10001` in its context `MFP`. Its users must use
+    /// SHA-1 and AES-256, with the passwords of [`Snmpd::USER`]. They are named after their key extension methods.
     pub fn with_users(host: Ipv4Addr) -> Result<Snmpsim> {
         let responder = Recordings::snmpsim_program().context("snmpsim is not installed")?;
         let dir = tempfile::Builder::new().prefix("quire-snmpsim-").tempdir()?;
+
         let data = dir.path().join("data");
         std::fs::create_dir(&data).context("make a directory")?;
         let server = "1.3.6.1.2.1.1.1.0|4|Linux\n1.3.6.1.2.1.1.2.0|6|1.3.6.1.4.1.8072.3.2.10\n";
@@ -182,29 +207,23 @@ impl Snmpsim {
         let printer = "1.3.6.1.2.1.1.1.0|4|A printer\n1.3.6.1.2.1.43.5.1.1.17.1|4|CTX10001\n\
                        1.3.6.1.2.1.43.10.2.1.4.1.1|65|4711\n";
         std::fs::write(data.join("MFP.snmprec"), printer).context("write a recording")?;
+
         let address = SocketAddr::new(host.into(), free_udp_port(host.into())?);
         let mut args = general_options(dir.path());
         args.push("--v3-engine-id=auto".to_owned());
         for (user, protocol) in [("blumenthal", "AES256BLMT"), ("reeder", "AES256")] {
-            args.push(format!("--v3-user={user}"));
-            args.push(format!("--v3-auth-key={}", Snmpd::AUTH));
-            args.push("--v3-auth-proto=SHA".to_owned());
-            args.push(format!("--v3-priv-key={}", Snmpd::PRIV));
-            args.push(format!("--v3-priv-proto={protocol}"));
+            args.extend(user_options(user, "SHA", protocol));
         }
         args.push(format!("--data-dir={}", data.display()));
         args.push(format!("--agent-udpv4-endpoint={address}"));
-        let mut process = ChildProcess::start("snmpsim", &responder, &args, &dir.path().join("log"))?;
-        wait("snmpsim to answer", START_TIMEOUT, || {
-            process.ensure_running()?;
-            answers(address)
-        })?;
+
+        let process = start_snmpsim(&responder, &args, dir.path(), address)?;
         Ok(Snmpsim { port: address.port(), served: Vec::new(), _process: process, _dir: dir })
     }
 }
 
 impl Recordings {
-    /// The recordings of real devices. Skips the test where there are none.
+    /// The recordings of real devices. Skips the test if there are none.
     ///
     /// # Panics
     /// When their `expected.json` cannot be read.
@@ -215,7 +234,8 @@ impl Recordings {
         Some(Recordings { expected: serde_json::from_slice(&expected).expect("parse expected.json"), dir })
     }
 
-    /// The responder in its Python environment, made by `tests/python-setup.sh`. Skips the test where there is none.
+    /// The path of snmpsim's responder in the Python environment that `tests/python-setup.sh` creates. Skips the test
+    /// if it is missing.
     #[must_use]
     pub fn snmpsim_program() -> Option<PathBuf> {
         let program = "bin/snmpsim-command-responder";
@@ -228,7 +248,7 @@ impl Recordings {
         found
     }
 
-    /// The files that answer in other SNMP contexts of a device, with their contexts: `DEVICE@CONTEXT.snmprec`.
+    /// The context names and files of a device's other SNMP contexts, which are recorded as `DEVICE@CONTEXT.snmprec`.
     pub fn contexts<'a>(&'a self, device: &'a str) -> impl Iterator<Item = (&'a str, &'a String)> {
         let device = device.trim_end_matches(".snmprec");
         self.expected.keys().filter_map(move |file| {
@@ -237,38 +257,33 @@ impl Recordings {
         })
     }
 
-    /// Serves every printer's recording and every other one, each on its own address from `base` on, with
-    /// community `public`, and waits until the last answers. Those with several contexts know the user of [`Snmpd`], too.
+    /// Serves every recording with the community `public`, each on its own address from `base` on, and waits until the
+    /// last one answers. Devices with several contexts also accept [`Snmpd::USER`].
     pub fn serve(&self, base: Ipv4Addr) -> Result<Snmpsim> {
         let responder = Recordings::snmpsim_program().context("snmpsim is not installed")?;
         let dir = tempfile::Builder::new().prefix("quire-snmpsim-").tempdir()?;
         let port = free_udp_port(IpAddr::V4(base))?;
-        let mut args = general_options(dir.path());
         let served = self.assign_addresses(base)?;
+
+        let mut args = general_options(dir.path());
         for (n, device) in served.iter().enumerate() {
             let data = dir.path().join(n.to_string());
-            self.copy(device, &data)?;
+            self.copy_files(device, &data)?;
             args.push("--v3-engine-id=auto".to_owned());
             if self.contexts(&device.file).next().is_some() {
-                args.push(format!("--v3-user={}", Snmpd::USER));
-                args.push(format!("--v3-auth-key={}", Snmpd::AUTH));
-                args.push("--v3-auth-proto=SHA256".to_owned());
-                args.push(format!("--v3-priv-key={}", Snmpd::PRIV));
-                args.push("--v3-priv-proto=AES".to_owned());
+                args.extend(user_options(Snmpd::USER, "SHA256", "AES"));
             }
             args.push(format!("--data-dir={}", data.display()));
             args.push(format!("--agent-udpv4-endpoint={}:{port}", device.address));
         }
-        let mut process = ChildProcess::start("snmpsim", &responder, &args, &dir.path().join("log"))?;
+
         let last = served.last().context("there are no recordings")?.address;
-        wait("snmpsim to answer", START_TIMEOUT, || {
-            process.ensure_running()?;
-            answers(SocketAddr::new(last.into(), port))
-        })?;
+        let process = start_snmpsim(&responder, &args, dir.path(), SocketAddr::new(last.into(), port))?;
         Ok(Snmpsim { port, served, _process: process, _dir: dir })
     }
 
-    /// Printers by `expected.json`, then what is no printer. Context halves (`…@…`) have no address of their own.
+    /// Gives consecutive addresses to the printers in `expected.json`, and then to the other devices. The file of a
+    /// context (`…@…`) gets no address of its own.
     fn assign_addresses(&self, base: Ipv4Addr) -> Result<Vec<ServedRecording>> {
         let mut files: Vec<(String, bool)> = self.expected.keys().map(|file| (file.clone(), true)).collect();
         let others = std::fs::read_dir(self.dir.join("not-printers")).context("list not-printers")?;
@@ -277,23 +292,21 @@ impl Recordings {
         }
         files.retain(|(file, _)| file.ends_with(".snmprec") && !file.contains('@'));
         files.sort_by_key(|(file, printer)| (!printer, file.clone()));
-        let first = u32::from(base);
-        let at = |n: usize| Ipv4Addr::from(first + n as u32);
         ensure!(files.len() < 250, "{} recordings do not fit into one /24", files.len());
-        Ok(files
-            .into_iter()
-            .enumerate()
-            .map(|(n, (file, printer))| ServedRecording { file, address: at(n), printer })
-            .collect())
+
+        let addresses = (u32::from(base)..).map(Ipv4Addr::from);
+        let served = files.into_iter().zip(addresses);
+        Ok(served.map(|((file, printer), address)| ServedRecording { file, address, printer }).collect())
     }
 
-    /// `public.snmprec` answers the community, `self.snmprec` SNMPv3 without a context name, and others in the context
-    /// that they are named after.
-    fn copy(&self, device: &ServedRecording, data: &Path) -> Result<()> {
+    /// Copies a device's recordings to `data`, under the names by which snmpsim selects them: `public.snmprec` for the
+    /// community, `self.snmprec` for SNMPv3 without a context name, and `CONTEXT.snmprec` for each other context.
+    fn copy_files(&self, device: &ServedRecording, data: &Path) -> Result<()> {
         let folder = self.dir.join(if device.printer { "recordings" } else { "not-printers" });
         std::fs::create_dir(data).context("make a directory")?;
-        let own = [("public", &device.file), ("self", &device.file)];
-        for (name, file) in own.into_iter().chain(self.contexts(&device.file)) {
+
+        let defaults = [("public", &device.file), ("self", &device.file)];
+        for (name, file) in defaults.into_iter().chain(self.contexts(&device.file)) {
             let source = folder.join(file);
             std::fs::copy(&source, data.join(format!("{name}.snmprec")))
                 .with_context(|| format!("copy {}", source.display()))?;
@@ -307,13 +320,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn snmpd_answers_and_ends_with_its_handle() {
+    fn snmpd_starts_and_is_killed_on_drop() {
         if Snmpd::program().is_none() {
             return skip(Need::Tool, "snmpd is not installed");
         }
+
         let snmpd = Snmpd::start(Ipv4Addr::new(127, 26, 0, 1)).unwrap();
         let id = snmpd.process.id();
         assert!(crate::process::process_exists(id));
+
         drop(snmpd);
         assert!(!crate::process::process_exists(id));
     }

@@ -28,38 +28,37 @@ const SETTLE_TIME: Duration = Duration::from_secs(5);
 /// How much later than the others a node may receive new settings.
 const SETTINGS_DELAY: Duration = Duration::from_secs(1);
 
-/// All of them.
-///
-/// # Errors
-/// What does not hold.
+/// Checks every invariant, and returns how many observations of each kind were checked.
 pub fn all(history: &History) -> Result<BTreeMap<&'static str, u64>> {
     let mut counts = BTreeMap::new();
-    counts.insert("claims", one_holder_of_a_claim(history)?);
-    counts.insert("grants", one_owner_of_a_unit_under_an_epoch(history)?);
+    counts.insert("claims", each_claim_has_one_holder(history)?);
+    counts.insert("grants", each_grant_has_one_owner(history)?);
     counts.insert("looks at nodes", tables_never_go_back(history)?);
-    counts.insert("links accepted", epochs_upstream_never_fall(history)?);
+
+    counts.insert("links accepted", link_epochs_never_decrease(history)?);
     counts.insert("readings upstream", each_reading_is_upstream_once(history)?);
-    numbers_only_rise_upstream(history)?;
+    readings_arrive_in_sequence(history)?;
     counts.insert("readings that nodes showed", no_reading_is_lost(history)?);
-    nothing_upstream_was_never_committed(history)?;
-    counts.insert("tables compared", identical_tables_at_identical_index(&history.left)?);
-    counts.insert("packets to devices", no_excluded_address_is_asked(history)?);
-    the_rate_is_kept(history)?;
-    counts.insert("answers of devices", one_question_at_a_time(history)?);
-    devices_are_treated_politely(history)?;
+    upstream_readings_were_committed(history)?;
+    counts.insert("tables compared", identical_tables_at_identical_index(&history.databases)?);
+
+    counts.insert("packets to devices", no_excluded_address_is_probed(history)?);
+    packet_rate_is_respected(history)?;
+    counts.insert("answers of devices", one_request_at_a_time(history)?);
+    devices_receive_only_read_requests(history)?;
     Ok(counts)
 }
 
-/// A claim has one holder: nobody plans or sends under another's epoch.
-pub fn one_holder_of_a_claim(history: &History) -> Result<u64> {
+/// All nodes name the same holder for a claim, so no node plans or sends under another node's epoch.
+pub fn each_claim_has_one_holder(history: &History) -> Result<u64> {
     let mut holders: BTreeMap<u64, &str> = BTreeMap::new();
     for event in &history.events {
-        let HistoryEventKind::Status { claim, holder, .. } = &event.what else { continue };
+        let HistoryEventKind::Status { claim, holder, .. } = &event.kind else { continue };
         if *claim > 0 {
             let first = *holders.entry(*claim).or_insert(holder);
             ensure!(
                 first == holder,
-                "claim {claim} is {first}'s, and {holder}'s by the word of {}",
+                "claim {claim} is held by {first}, but by {holder} according to {}",
                 event.node
             );
         }
@@ -67,67 +66,72 @@ pub fn one_holder_of_a_claim(history: &History) -> Result<u64> {
     Ok(holders.len() as u64)
 }
 
-/// Two grants of one unit never share their fencing number.
-pub fn one_owner_of_a_unit_under_an_epoch(history: &History) -> Result<u64> {
+/// Two grants of one unit never share an epoch.
+pub fn each_grant_has_one_owner(history: &History) -> Result<u64> {
     let mut owners: BTreeMap<(&str, u64), &str> = BTreeMap::new();
     for event in &history.events {
-        let HistoryEventKind::Unit { unit, owner, epoch } = &event.what else { continue };
+        let HistoryEventKind::Unit { unit, owner, epoch } = &event.kind else { continue };
         let first = *owners.entry((unit, *epoch)).or_insert(owner);
         ensure!(
             first == owner,
-            "unit {unit} is {first}'s under epoch {epoch}, and {owner}'s by the word of {}",
+            "unit {unit} is owned by {first} under epoch {epoch}, but by {owner} according to {}",
             event.node
         );
     }
     Ok(owners.len() as u64)
 }
 
-/// What a node once had in its tables it has for ever, over its own death, too: neither the entry that it has come to
-/// nor the epoch of any unit falls.
+/// A node never loses what it has applied, even in a crash: neither its applied index nor the epoch of any unit
+/// decreases.
 pub fn tables_never_go_back(history: &History) -> Result<u64> {
-    let mut looks = 0;
-    let mut reached: BTreeMap<&str, u64> = BTreeMap::new();
+    let mut observations = 0;
+    let mut applied_indexes: BTreeMap<&str, u64> = BTreeMap::new();
     let mut epochs: BTreeMap<(&str, &str), u64> = BTreeMap::new();
+
     for event in &history.events {
-        let (now, before) = match &event.what {
-            HistoryEventKind::Status { applied, .. } => (*applied, reached.entry(&event.node).or_default()),
+        let (now, before) = match &event.kind {
+            HistoryEventKind::Status { applied, .. } => {
+                (*applied, applied_indexes.entry(&event.node).or_default())
+            }
             HistoryEventKind::Unit { unit, epoch, .. } => {
                 (*epoch, epochs.entry((&event.node, unit)).or_default())
             }
-            HistoryEventKind::Reading { .. }
-            | HistoryEventKind::Started
-            | HistoryEventKind::Happened { .. } => continue,
+            HistoryEventKind::Reading { .. } | HistoryEventKind::Started | HistoryEventKind::Fault { .. } => {
+                continue;
+            }
         };
-        looks += 1;
-        ensure!(now >= *before, "{} goes back from {before} to {now}: {:?}", event.node, event.what);
+
+        observations += 1;
+        ensure!(now >= *before, "{} goes back from {before} to {now}: {:?}", event.node, event.kind);
         *before = now;
     }
-    Ok(looks)
+    Ok(observations)
 }
 
-/// The Web Admin accepts no stream under a lower epoch than before, and one epoch is one node's.
-pub fn epochs_upstream_never_fall(history: &History) -> Result<u64> {
+/// The Web Admin never accepts a link under a lower epoch than before, nor from two nodes under one epoch.
+pub fn link_epochs_never_decrease(history: &History) -> Result<u64> {
     for pair in history.links.windows(2) {
         let [before, now] = pair else { continue };
-        let fine = now.epoch > before.epoch || (now.epoch == before.epoch && now.node == before.node);
-        ensure!(fine, "the Web Admin accepts {now:?} after {before:?}");
+        let is_valid = now.epoch > before.epoch || (now.epoch == before.epoch && now.node == before.node);
+        ensure!(is_valid, "the Web Admin accepts {now:?} after {before:?}");
     }
     Ok(history.links.len() as u64)
 }
 
-/// No reading is upstream twice, neither under its id nor under another number.
+/// No reading is stored upstream twice, neither under its id nor under another sequence number.
 pub fn each_reading_is_upstream_once(history: &History) -> Result<u64> {
     let mut ids = BTreeSet::new();
     for stored in &history.upstream {
         ensure!(!stored.id.is_empty(), "a reading without an id is upstream");
         ensure!(ids.insert(&stored.id), "reading {} is upstream twice", stored.id);
     }
-    ensure!(history.repeated.is_empty(), "{:?}", history.repeated);
+
+    ensure!(history.duplicate_log_lines.is_empty(), "{:?}", history.duplicate_log_lines);
     Ok(ids.len() as u64)
 }
 
-/// Readings arrive in the order of their numbers, whoever sent them.
-pub fn numbers_only_rise_upstream(history: &History) -> Result<()> {
+/// Readings arrive in the order of their sequence numbers, whichever node sent them.
+pub fn readings_arrive_in_sequence(history: &History) -> Result<()> {
     for pair in history.upstream.windows(2) {
         let [before, now] = pair else { continue };
         ensure!(now.seq > before.seq, "reading {now:?} arrived after {before:?}");
@@ -135,12 +139,13 @@ pub fn numbers_only_rise_upstream(history: &History) -> Result<()> {
     Ok(())
 }
 
-/// What any node ever showed as recorded is upstream in the end.
+/// Every reading that a node ever listed is upstream in the end.
 pub fn no_reading_is_lost(history: &History) -> Result<u64> {
     let upstream: BTreeSet<&str> = history.upstream.iter().map(|stored| stored.id.as_str()).collect();
+
     let mut shown = 0;
     for event in &history.events {
-        let HistoryEventKind::Reading { id } = &event.what else { continue };
+        let HistoryEventKind::Reading { id } = &event.kind else { continue };
         shown += 1;
         ensure!(
             upstream.contains(id.as_str()),
@@ -152,51 +157,53 @@ pub fn no_reading_is_lost(history: &History) -> Result<u64> {
     Ok(shown)
 }
 
-/// What arrives upstream is in the tables, or was: a reading that only its maker knew never gets there.
-pub fn nothing_upstream_was_never_committed(history: &History) -> Result<()> {
-    let shown = history.events.iter().filter_map(|event| match &event.what {
+/// Every reading upstream is or was in a node's tables: a reading that only its collector knew never gets there.
+pub fn upstream_readings_were_committed(history: &History) -> Result<()> {
+    let shown = history.events.iter().filter_map(|event| match &event.kind {
         HistoryEventKind::Reading { id } => Some(id.as_str()),
         HistoryEventKind::Status { .. }
         | HistoryEventKind::Unit { .. }
         | HistoryEventKind::Started
-        | HistoryEventKind::Happened { .. } => None,
+        | HistoryEventKind::Fault { .. } => None,
     });
     let mut known: BTreeSet<String> = shown.map(str::to_owned).collect();
-    for (_, left) in &history.left {
-        // A reading's key is 8 octets of time and its id.
-        let keys = left.tables.range(Table::Readings, &[], usize::MAX)?.into_iter();
-        known.extend(keys.filter_map(|(key, _)| Some(String::from_utf8_lossy(key.get(8..)?).into_owned())));
+    for (_, database) in &history.databases {
+        // A reading's key is an 8-byte time, followed by its id.
+        let rows = database.tables.range(Table::Readings, &[], usize::MAX)?.into_iter();
+        known.extend(rows.filter_map(|(key, _)| Some(String::from_utf8_lossy(key.get(8..)?).into_owned())));
     }
+
     for stored in &history.upstream {
         ensure!(known.contains(&stored.id), "no node ever showed {stored:?}, which is upstream");
     }
     Ok(())
 }
 
-/// Tables are a function of the log alone: whatever a node left, at its death or at the end, becomes what the others
-/// have when the entries that it lacks are applied to it. So is every entry that two of them hold.
-pub fn identical_tables_at_identical_index(left: &[(String, StoppedNodeDump)]) -> Result<u64> {
+/// The tables are a function of the log alone. All captured databases agree on the log entries that they have
+/// applied, and have identical tables once the entries that they lack are applied too.
+pub fn identical_tables_at_identical_index(databases: &[(String, StoppedNodeDump)]) -> Result<u64> {
+    let end = databases.iter().map(|(_, database)| database.applied).max().unwrap_or(0);
     let mut log = BTreeMap::new();
-    let end = left.iter().map(|(_, left)| left.applied).max().unwrap_or(0);
-    for (node, left) in left {
-        // Behind what it has applied a log may hold what was never committed.
-        for (index, command) in left.log.range(..=left.applied) {
+    for (node, database) in databases {
+        // Entries after the applied index may never have been committed.
+        for (index, command) in database.log.range(..=database.applied) {
             let first = log.entry(*index).or_insert(command);
             ensure!(*first == command, "{node} has another entry at {index} than others");
         }
     }
-    let mut compared: Option<(&str, MemoryTables)> = None;
+
+    let mut reference: Option<(&str, MemoryTables)> = None;
     let mut count = 0;
-    for (node, left) in left {
-        let Some(tables) = replay_to(left, end, &log)? else { continue };
+    for (node, database) in databases {
+        let Some(tables) = replay_to(database, end, &log)? else { continue };
         count += 1;
-        match &compared {
-            None => compared = Some((node, tables)),
-            Some((other, before)) => {
+        match &reference {
+            None => reference = Some((node, tables)),
+            Some((other, expected)) => {
                 ensure!(
-                    *before == tables,
-                    "{node}, of {}, has other tables at {end} than {other}",
-                    left.applied
+                    *expected == tables,
+                    "{node}, replayed from {}, has other tables at {end} than {other}",
+                    database.applied
                 );
             }
         }
@@ -206,16 +213,17 @@ pub fn identical_tables_at_identical_index(left: &[(String, StoppedNodeDump)]) -
 
 /// The tables after applying the entries up to `end`; `None` if the log no longer has them.
 fn replay_to(
-    left: &StoppedNodeDump,
+    database: &StoppedNodeDump,
     end: u64,
     log: &BTreeMap<u64, &Option<bytes::Bytes>>,
 ) -> Result<Option<MemoryTables>> {
-    let mut tables = left.tables.clone();
-    for index in left.applied + 1..=end {
+    let mut tables = database.tables.clone();
+    for index in database.applied + 1..=end {
         let Some(command) = log.get(&index) else { return Ok(None) };
         let Some(command) = command else { continue };
-        // As the node does (`cluster/raft/state_machine.rs`): what nobody can decode changes nothing.
+        // The node, too, skips an entry that it cannot decode (`cluster/raft/state_machine.rs`).
         let Ok(command) = Command::decode(command.clone()) else { continue };
+
         let mut overlay = Overlay::new(&tables);
         state::apply(&mut overlay, index, &command)?;
         let writes: Vec<_> = overlay.into_writes().collect();
@@ -225,103 +233,115 @@ fn replay_to(
 }
 
 /// No packet goes to an excluded address once the settings that exclude it are in force.
-pub fn no_excluded_address_is_asked(history: &History) -> Result<u64> {
-    let Some((from, excluded)) = &history.excluded else { bail!("nothing was excluded") };
-    let excluded: BTreeSet<_> = excluded.iter().collect();
-    for asked in history.asked.iter().filter(|asked| asked.at >= *from + SETTINGS_DELAY) {
-        ensure!(!excluded.contains(&asked.to), "{asked:?}, which is excluded");
+pub fn no_excluded_address_is_probed(history: &History) -> Result<u64> {
+    let Some(exclusion) = &history.excluded else { bail!("nothing was excluded") };
+    let excluded: BTreeSet<_> = exclusion.addresses.iter().collect();
+    let in_force_at = exclusion.since + SETTINGS_DELAY;
+
+    for request in history.requests.iter().filter(|request| request.at >= in_force_at) {
+        ensure!(!excluded.contains(&request.to), "{request:?}, which is excluded");
     }
-    Ok(history.asked.len() as u64)
+    Ok(history.requests.len() as u64)
 }
 
 /// The highest packet count in any second, and the end of that second.
 fn busiest_second(mut times: Vec<Duration>) -> (u64, Duration) {
     times.sort();
-    let (mut first, mut most) = (0, (0, Duration::ZERO));
-    for (n, at) in times.iter().enumerate() {
+
+    let mut first = 0;
+    let mut busiest = (0, Duration::ZERO);
+    for (last, at) in times.iter().enumerate() {
         while *at - times[first] >= Duration::from_secs(1) {
             first += 1;
         }
-        most = most.max(((n - first + 1) as u64, *at));
+        busiest = busiest.max(((last - first + 1) as u64, *at));
     }
-    most
+    busiest
 }
 
-/// No node alone ever asks at more than the zone's rate, and all together do not either while nothing is broken. Otherwise
-/// one node's part may count twice for a moment (`coordinator/src/planner/topology.rs`).
-pub fn the_rate_is_kept(history: &History) -> Result<()> {
+/// No single node ever exceeds the zone's packet rate, and without a fault neither do all nodes together. During
+/// a fault, one node's share may briefly count twice (`coordinator/src/planner/topology.rs`).
+pub fn packet_rate_is_respected(history: &History) -> Result<()> {
     let rate = history.rate;
-    let ports: BTreeSet<usize> = history.asked.iter().map(|asked| asked.port).collect();
-    let ahead = BURST_PACKETS * ports.len() as u64;
+    let requests = &history.requests;
+    let ports: BTreeSet<usize> = requests.iter().map(|request| request.port).collect();
+
     for port in &ports {
-        let of = history.asked.iter().filter(|asked| asked.port == *port).map(|asked| asked.at).collect();
-        let (most, at) = busiest_second(of);
+        let from_port = requests.iter().filter(|request| request.port == *port);
+        let (peak, at) = busiest_second(from_port.map(|request| request.at).collect());
         ensure!(
-            most <= rate + BURST_PACKETS,
-            "port {port} asks {most} times in the second before {at:?}; {rate} is all"
+            peak <= rate + BURST_PACKETS,
+            "port {port} sent {peak} requests in the second before {at:?}; the limit is {rate}"
         );
     }
-    let (most, at) = busiest_second(history.asked.iter().map(|asked| asked.at).collect());
-    let part = rate / ports.len().max(1) as u64;
+
+    let bursts = BURST_PACKETS * ports.len() as u64;
+    let share = rate / ports.len().max(1) as u64;
+    let (peak, at) = busiest_second(requests.iter().map(|request| request.at).collect());
     ensure!(
-        most <= rate + part + ahead,
-        "{most} questions in the second before {at:?}, which is more than {rate} and one node's {part}"
+        peak <= rate + share + bursts,
+        "{peak} requests in the second before {at:?}, which is more than {rate} and one node's {share}"
     );
-    let calm = fault_free_periods(history);
-    let inside = |at: &Duration| calm.iter().any(|(from, upto)| from <= at && at <= upto);
-    let (most, at) = busiest_second(history.asked.iter().map(|asked| asked.at).filter(inside).collect());
+
+    let periods = fault_free_periods(history);
+    let is_fault_free = |at: &Duration| periods.iter().any(|(start, end)| start <= at && at <= end);
+    let (peak, at) =
+        busiest_second(requests.iter().map(|request| request.at).filter(is_fault_free).collect());
     ensure!(
-        most <= rate + ahead,
-        "{most} questions in the second before {at:?}, with nothing broken; {rate} is all"
+        peak <= rate + bursts,
+        "{peak} requests in the second before {at:?}, with nothing broken; the limit is {rate}"
     );
     Ok(())
 }
 
-/// The periods without a current or recent fault.
+/// The start and end of each period without a current or recent fault.
 fn fault_free_periods(history: &History) -> Vec<(Duration, Duration)> {
-    let (mut broken, mut since, mut calm) = (0i64, Some(Duration::ZERO), Vec::new());
+    let mut periods = Vec::new();
+    let mut active_faults = 0i64;
+    let mut period_start = Some(Duration::ZERO);
     for event in &history.events {
-        let HistoryEventKind::Happened { lasts, .. } = &event.what else { continue };
-        broken += if *lasts { 1 } else { -1 };
-        if let Some(from) = since.take() {
-            calm.push((from, event.at));
+        let HistoryEventKind::Fault { is_active, .. } = &event.kind else { continue };
+        active_faults += if *is_active { 1 } else { -1 };
+        if let Some(start) = period_start.take() {
+            periods.push((start, event.at));
         }
-        since = (broken == 0).then_some(event.at + SETTLE_TIME);
+        period_start = (active_faults == 0).then_some(event.at + SETTLE_TIME);
     }
-    calm.extend(since.map(|from| (from, Duration::MAX)));
-    calm.retain(|(from, upto)| from < upto);
-    calm
+
+    periods.extend(period_start.map(|start| (start, Duration::MAX)));
+    periods.retain(|(start, end)| start < end);
+    periods
 }
 
-/// A node asks a device one question at a time: the next one follows its answer, or comes when that is overdue. By the
-/// times at the senders' own cables, because what lies between may hold frames up.
-pub fn one_question_at_a_time(history: &History) -> Result<u64> {
-    let asked = history.asked.iter().map(|asked| (asked.at, asked, false));
-    let mut all: Vec<_> = asked.chain(history.answered.iter().map(|asked| (asked.at, asked, true))).collect();
-    all.sort_by_key(|(at, _, _)| *at);
-    let mut open: BTreeMap<(usize, Ipv4Addr), Duration> = BTreeMap::new();
-    for (at, asked, answer) in all {
-        let before = match answer {
-            true => open.remove(&(asked.port, asked.to)).and(None),
-            false => open.insert((asked.port, asked.to), at),
-        };
-        let waited = before.map(|before| at - before);
-        ensure!(
-            waited.is_none_or(|waited| waited >= MIN_RETRANSMIT_DELAY),
-            "{asked:?}, {waited:?} after a question without answer"
-        );
+/// A node sends a device its next request only after the response to the last one, or after a timeout. The times
+/// are taken at the node's own switch port, because the switch may delay frames.
+pub fn one_request_at_a_time(history: &History) -> Result<u64> {
+    let requests = history.requests.iter().map(|packet| (packet, false));
+    let responses = history.responses.iter().map(|packet| (packet, true));
+    let mut packets: Vec<_> = requests.chain(responses).collect();
+    packets.sort_by_key(|(packet, _)| packet.at);
+
+    let mut unanswered: BTreeMap<(usize, Ipv4Addr), Duration> = BTreeMap::new();
+    for (packet, is_response) in packets {
+        let key = (packet.port, packet.to);
+        if is_response {
+            unanswered.remove(&key);
+        } else if let Some(sent_at) = unanswered.insert(key, packet.at) {
+            let waited = packet.at - sent_at;
+            ensure!(waited >= MIN_RETRANSMIT_DELAY, "{packet:?}, {waited:?} after an unanswered request");
+        }
     }
-    Ok(history.answered.len() as u64)
+    Ok(history.responses.len() as u64)
 }
 
-/// Devices hear nothing but questions, and never one to change anything.
-pub fn devices_are_treated_politely(history: &History) -> Result<()> {
-    let seen = &history.devices;
-    ensure!(seen.sets == 0, "{} SET requests", seen.sets);
+/// Devices receive nothing but SNMP requests, and never a SET.
+pub fn devices_receive_only_read_requests(history: &History) -> Result<()> {
+    let stats = &history.devices;
+    ensure!(stats.sets == 0, "{} SET requests", stats.sets);
     ensure!(
-        seen.foreign == 0,
-        "{} packets were neither questions to these devices nor to an SNMPv3 engine",
-        seen.foreign
+        stats.foreign == 0,
+        "{} packets were neither requests to these devices nor to an SNMPv3 engine",
+        stats.foreign
     );
     Ok(())
 }

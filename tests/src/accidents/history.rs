@@ -28,98 +28,91 @@ pub(super) const READINGS_TIMEOUT: Duration = Duration::from_secs(5);
 const READINGS_POLL_INTERVAL: Duration = Duration::from_secs(2);
 const READINGS_BACKOFF_FACTOR: u32 = 20;
 
-/// What was observed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum HistoryEventKind {
-    /// A node said how far it is.
+    /// A node reported its status.
     Status {
-        /// Index of the last entry in its tables.
+        /// The index of the last applied log entry.
         applied: u64,
-        /// Epoch of the claim in its tables.
+        /// The epoch of the claim in the node's tables.
         claim: u64,
-        /// Whose claim that is.
+        /// The node that holds the claim.
         holder: String,
     },
-    /// A node's tables say who has a unit; told when it is another than that node said before.
+    /// A node reported a unit for the first time, or with a new owner or epoch.
     Unit {
-        /// The unit.
         unit: String,
-        /// Its owner; empty for none.
+        /// Empty if the unit has no owner.
         owner: String,
-        /// Epoch of the grant.
+        /// The epoch of the grant.
         epoch: u64,
     },
-    /// A reading is in a node's tables for the first time.
-    Reading {
-        /// Its id.
-        id: String,
-    },
+    /// A node listed a reading for the first time.
+    Reading { id: String },
     /// A process was started.
     Started,
-    /// Something broke, or was put right.
-    Happened {
-        /// What.
-        what: String,
-        /// Whether it still lasts.
-        lasts: bool,
-    },
+    /// A fault was injected (`is_active`) or repaired.
+    Fault { description: String, is_active: bool },
 }
 
 /// One observation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HistoryEvent {
-    /// Since the beginning.
+    /// Time since the start of the run.
     pub at: Duration,
-    /// Of which node; empty where that is not the matter.
+    /// Empty if the event is not about one node.
     pub node: String,
-    /// What.
-    pub what: HistoryEventKind,
+    pub kind: HistoryEventKind,
 }
 
 /// A reading as the Web Admin lists it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UpstreamReading {
-    /// Its id.
     pub id: String,
-    /// Its number in the outbox.
+    /// Its sequence number in the outbox.
     pub seq: u64,
-    /// Whose.
     pub device: String,
-    /// When it was made, since 1970.
+    /// When it was taken, since the Unix epoch.
     pub at: Duration,
 }
 
-/// A stream that the Web Admin accepted, according to its log.
+/// A link that the Web Admin accepted, according to its log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AcceptedLink {
-    /// Whose.
     pub node: u64,
-    /// Under which claim.
+    /// The epoch of the node's claim.
     pub epoch: u64,
 }
 
-/// All of a run.
+/// Addresses that the settings exclude from probing.
+#[derive(Debug, Clone)]
+pub struct ExcludedAddresses {
+    /// When the settings were applied, since the start of the run.
+    pub since: Duration,
+    pub addresses: Vec<Ipv4Addr>,
+}
+
+/// Everything that was recorded in a run.
 #[derive(Debug, Clone, Default)]
 pub struct History {
-    /// What was seen of the nodes, and what happened to them.
+    /// The nodes' reports and the injected faults.
     pub events: Vec<HistoryEvent>,
-    /// The Web Admin's readings in the order of their arrival.
+    /// The Web Admin's readings, in order of arrival.
     pub upstream: Vec<UpstreamReading>,
-    /// The streams that it accepted, in order.
+    /// The links that the Web Admin accepted, in order.
     pub links: Vec<AcceptedLink>,
-    /// Lines of its log about readings that it had under another number.
-    pub repeated: Vec<String>,
-    /// What went to devices.
-    pub asked: Vec<CapturedPacket>,
-    /// What devices answered.
-    pub answered: Vec<CapturedPacket>,
-    /// What the devices saw.
+    /// The Web Admin's log lines about readings that it already had under another sequence number.
+    pub duplicate_log_lines: Vec<String>,
+    /// Packets from nodes to devices.
+    pub requests: Vec<CapturedPacket>,
+    /// Packets from devices to nodes.
+    pub responses: Vec<CapturedPacket>,
+    /// The simulated devices' own counts.
     pub devices: ResponderStats,
-    /// What each node's database held at the end, and at each of its deaths.
-    pub left: Vec<(String, StoppedNodeDump)>,
-    /// What must not be asked, from when on.
-    pub excluded: Option<(Duration, Vec<Ipv4Addr>)>,
-    /// Packets a second that the settings allow.
+    /// The nodes' names and databases, captured after each kill and at the end.
+    pub databases: Vec<(String, StoppedNodeDump)>,
+    pub excluded: Option<ExcludedAddresses>,
+    /// Packets per second that the settings allow.
     pub rate: u64,
 }
 
@@ -129,22 +122,22 @@ struct Shared {
     stop: AtomicBool,
 }
 
-/// Watches all nodes.
+/// Polls every node from a thread of its own.
 #[derive(Debug)]
 pub struct Recorder {
-    began: Instant,
+    started_at: Instant,
     shared: Arc<Shared>,
     watchers: Vec<JoinHandle<()>>,
 }
 
 impl Recorder {
-    /// Looks at the nodes in these data directories from now on.
+    /// Starts polling `nodes`, given by name and data directory. Event times count from `started_at`.
     #[must_use]
-    pub fn start(began: Instant, nodes: &[(String, PathBuf)]) -> Recorder {
+    pub fn start(started_at: Instant, nodes: &[(String, PathBuf)]) -> Recorder {
         let shared = Arc::new(Shared::default());
         let watch = |(name, data): &(String, PathBuf)| {
             let watcher = Watcher {
-                began,
+                started_at,
                 shared: Arc::clone(&shared),
                 node: name.clone(),
                 data: data.clone(),
@@ -153,14 +146,15 @@ impl Recorder {
             };
             std::thread::spawn(move || watcher.run())
         };
+
         let watchers = nodes.iter().map(watch).collect();
-        Recorder { began, shared, watchers }
+        Recorder { started_at, shared, watchers }
     }
 
-    /// Adds what the test itself did.
-    pub fn note(&self, node: &str, what: HistoryEventKind) {
-        let at = self.began.elapsed();
-        self.shared.add(HistoryEvent { at, node: node.to_owned(), what });
+    /// Records an action of the test itself.
+    pub fn note(&self, node: &str, kind: HistoryEventKind) {
+        let at = self.started_at.elapsed();
+        self.shared.add(HistoryEvent { at, node: node.to_owned(), kind });
     }
 
     /// All events so far.
@@ -176,7 +170,7 @@ impl Recorder {
         }
     }
 
-    /// Looks no more; gives what was seen.
+    /// Stops polling and returns all events.
     #[must_use]
     pub fn end(mut self) -> Vec<HistoryEvent> {
         self.stop();
@@ -197,34 +191,37 @@ impl Shared {
 }
 
 struct Watcher {
-    began: Instant,
+    started_at: Instant,
     shared: Arc<Shared>,
     node: String,
     data: PathBuf,
-    /// What the node said of each unit last.
+    /// The owner and epoch that the node last reported for each unit.
     units: BTreeMap<String, (String, u64)>,
     readings: BTreeSet<String>,
 }
 
 impl Watcher {
     fn run(mut self) {
-        let mut again = Instant::now();
-        // A node that is dead, frozen or starting says nothing; that is no news.
+        let mut readings_due = Instant::now();
+        // Errors are ignored: a node that is dead, frozen or starting does not answer.
         while !self.shared.stop.load(Ordering::Relaxed) {
             let _ = self.poll_status();
-            let before = Instant::now();
-            if before >= again {
+
+            let poll_start = Instant::now();
+            if poll_start >= readings_due {
                 let _ = self.poll_readings();
-                again =
-                    Instant::now() + READINGS_POLL_INTERVAL.max(before.elapsed() * READINGS_BACKOFF_FACTOR);
+                let interval = READINGS_POLL_INTERVAL.max(poll_start.elapsed() * READINGS_BACKOFF_FACTOR);
+                readings_due = Instant::now() + interval;
             }
+
             std::thread::sleep(POLL_INTERVAL);
         }
+
         let _ = self.poll_readings();
     }
 
-    fn add(&self, what: HistoryEventKind) {
-        self.shared.add(HistoryEvent { at: self.began.elapsed(), node: self.node.clone(), what });
+    fn add(&self, kind: HistoryEventKind) {
+        self.shared.add(HistoryEvent { at: self.started_at.elapsed(), node: self.node.clone(), kind });
     }
 
     fn poll_status(&mut self) -> Result<()> {
@@ -236,12 +233,15 @@ impl Watcher {
                 holder: text(upstream, "holder"),
             });
         }
+
         for row in query_node(&self.data, "units")? {
-            let (unit, owner) = (text(&row, "unit"), text(&row, "node"));
-            let told = (owner.clone(), row["epoch"].as_u64().unwrap_or(0));
-            if self.units.get(&unit) != Some(&told) {
-                let epoch = told.1;
-                self.units.insert(unit.clone(), told);
+            let unit = text(&row, "unit");
+            let owner = text(&row, "node");
+            let epoch = row["epoch"].as_u64().unwrap_or(0);
+
+            let grant = (owner.clone(), epoch);
+            if self.units.get(&unit) != Some(&grant) {
+                self.units.insert(unit.clone(), grant);
                 self.add(HistoryEventKind::Unit { unit, owner, epoch });
             }
         }
@@ -263,7 +263,7 @@ fn text(row: &Value, key: &str) -> String {
     row[key].as_str().unwrap_or_default().to_owned()
 }
 
-/// Extracts the accepted streams, and the lines about duplicate readings, from the Web Admin's log.
+/// Extracts the accepted links, and the lines about duplicate readings, from the Web Admin's log.
 #[must_use]
 pub fn parse_admin_log(log: &str) -> (Vec<AcceptedLink>, Vec<String>) {
     let number = |line: &str, name: &str| {
@@ -276,14 +276,15 @@ pub fn parse_admin_log(log: &str) -> (Vec<AcceptedLink>, Vec<String>) {
             Some(AcceptedLink { node: number(line, "node=")?, epoch: number(line, "epoch=")? })
         })
         .collect();
-    let known = log.lines().filter(|line| line.contains("came again") || line.contains("kept aside"));
-    (links, known.map(str::to_owned).collect())
+
+    let duplicates = log.lines().filter(|line| line.contains("came again") || line.contains("kept aside"));
+    (links, duplicates.map(str::to_owned).collect())
 }
 
 /// The Web Admin's readings, from its listing.
 #[must_use]
 pub fn parse_readings(rows: &[Value]) -> Vec<UpstreamReading> {
-    let stored = |row: &Value| UpstreamReading {
+    let parse_row = |row: &Value| UpstreamReading {
         id: text(row, "id"),
         seq: row["seq"].as_u64().unwrap_or(0),
         device: text(row, "device"),
@@ -291,16 +292,13 @@ pub fn parse_readings(rows: &[Value]) -> Vec<UpstreamReading> {
             Duration::from_millis(u64::try_from(at.as_millisecond()).unwrap_or(0))
         }),
     };
-    rows.iter().map(stored).collect()
+    rows.iter().map(parse_row).collect()
 }
 
-/// Writes the events to a file, a line each, for whoever looks for the cause of a violation.
-///
-/// # Errors
-/// When it cannot be written.
+/// Writes the events to a file, one per line, for debugging a violation.
 pub fn write(events: &[HistoryEvent], file: &Path) -> Result<()> {
     let line =
-        |event: &HistoryEvent| format!("{:9.3} {:4} {:?}\n", event.at.as_secs_f64(), event.node, event.what);
+        |event: &HistoryEvent| format!("{:9.3} {:4} {:?}\n", event.at.as_secs_f64(), event.node, event.kind);
     Ok(std::fs::write(file, events.iter().map(line).collect::<String>())?)
 }
 
@@ -311,15 +309,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_web_admins_log_tells_of_its_streams() {
+    fn admin_log_yields_accepted_links_and_duplicate_readings() {
         let log = format!(
             "2026-11-22T21:00:00Z  INFO quire_admin::link: link opened site=\"a\" node=17 epoch=88 through=3 mode=\"service\"\n\
              2026-11-22T21:00:01Z  INFO quire_admin::link: something else node=1 epoch=1\n\
              2026-11-22T21:00:02Z  INFO quire_admin::link: {LOG_DUPLICATES} site=\"a\" duplicates=1\n\
              2026-11-22T21:00:03Z  WARN quire_admin::link: {LOG_CONFLICTS} site=\"a\" conflicts=1\n"
         );
-        let (links, repeated) = parse_admin_log(&log);
+
+        let (links, duplicates) = parse_admin_log(&log);
         assert_eq!(links, [AcceptedLink { node: 17, epoch: 88 }]);
-        assert_eq!(repeated.len(), 2);
+        assert_eq!(duplicates.len(), 2);
     }
 }

@@ -7,46 +7,45 @@ use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};
 use std::time::Duration;
 
-/// Whom it hits; who that is is decided when it happens.
+/// The node that an accident hits. It is resolved when the accident begins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Victim {
-    /// Whoever leads then.
     Leader,
-    /// The n-th of those who do not.
+    /// The n-th running node that is not the leader.
     Other(usize),
-    /// The n-th node, whatever it does.
+    /// The n-th node, whatever its role.
     Node(usize),
 }
 
-/// What happens.
+/// A fault that can be injected and repaired.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Accident {
-    /// SIGKILL; then it is started again.
+    /// SIGKILL, then a restart.
     Killed,
     /// SIGKILL for all nodes at once.
     AllKilled,
-    /// SIGSTOP, as a machine that is suspended; then SIGCONT.
+    /// SIGSTOP, then SIGCONT, like a suspended machine.
     Frozen,
-    /// No frames between it and the other nodes; Web Admin and devices still hear it.
+    /// No frames pass between the victim and the other nodes. The Web Admin and the devices stay reachable.
     CutFromNodes(CutDirection),
-    /// No frames at all.
+    /// No frames pass between the victim and any other host.
     CutFromAll(CutDirection),
-    /// Its cable is pulled out.
+    /// The victim's cable is pulled out.
     Unplugged,
     /// Loss and delay on every cable.
-    Weather(Impairment),
-    /// The calendar of its machine is so many seconds off; time that passes, passes as before.
+    LossAndDelay(Impairment),
+    /// The victim's wall clock is off by this many seconds. Its monotonic clock is unaffected.
     Clock(i64),
-    /// Somebody fills its disk up to so many MB.
+    /// The victim's disk is filled until this many MB are free.
     DiskFull(u64),
     /// SIGKILL for the Web Admin.
     AdminKilled,
-    /// The Web Admin hears nobody, and nobody hears it.
+    /// No frames pass to or from the Web Admin.
     AdminCut,
 }
 
 impl Accident {
-    /// Its name in the counts: one for each kind that must happen.
+    /// Its name in the report's counts. Each kind must occur in a run.
     #[must_use]
     pub fn kind(self) -> &'static str {
         match self {
@@ -58,7 +57,7 @@ impl Accident {
             Accident::CutFromAll(CutDirection::Both) => "cut from all",
             Accident::CutFromAll(_) => "cut from all, one way",
             Accident::Unplugged => "unplugged",
-            Accident::Weather(_) => "loss and delay",
+            Accident::LossAndDelay(_) => "loss and delay",
             Accident::Clock(_) => "clock jumped",
             Accident::DiskFull(_) => "disk full",
             Accident::AdminKilled => "Web Admin killed",
@@ -70,58 +69,60 @@ impl Accident {
 /// One accident of a round.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PlannedAccident {
-    /// From the round's beginning.
+    /// The start time, since the start of the round.
     pub at: Duration,
-    /// How long it lasts.
-    pub lasts: Duration,
-    /// Whom it hits.
+    pub duration: Duration,
     pub victim: Victim,
-    /// What happens.
-    pub what: Accident,
+    pub accident: Accident,
 }
 
-/// Of how many accidents one begins while the one before still lasts.
+/// One accident in this many begins before the previous one has ended.
 const OVERLAP_ONE_IN: u32 = 4;
 
 /// The accidents of one round for a cluster of `nodes`, ordered by start time.
 #[must_use]
 pub fn plan_round(seed: u64, round: u64, nodes: usize) -> Vec<PlannedAccident> {
-    let mut chance = StdRng::seed_from_u64(seed.wrapping_mul(1_000_003).wrapping_add(round));
-    let mut deck = all_accidents(&mut chance, nodes);
-    deck.shuffle(&mut chance);
-    let (mut planned, mut free) = (Vec::new(), Duration::ZERO);
-    for (what, victim) in deck {
-        let lasts = Duration::from_millis(chance.random_range(match what {
+    let mut rng = StdRng::seed_from_u64(seed.wrapping_mul(1_000_003).wrapping_add(round));
+    let mut accidents = all_accidents(&mut rng, nodes);
+    accidents.shuffle(&mut rng);
+
+    let mut planned = Vec::new();
+    let mut last_end = Duration::ZERO;
+    for (accident, victim) in accidents {
+        let duration = Duration::from_millis(rng.random_range(match accident {
             Accident::Killed | Accident::AllKilled | Accident::AdminKilled => 500..3_000,
-            // Longer than it takes until others do its work.
+            // Long enough for other nodes to take over the victim's work.
             Accident::DiskFull(_) | Accident::Clock(_) => 4_000..6_000,
             _ => 2_000..4_500,
         }));
-        let pause = Duration::from_millis(chance.random_range(300..1_500));
-        let overlaps = chance.random_range(0..OVERLAP_ONE_IN) == 0;
-        let at = if overlaps { free.saturating_sub(lasts / 2) } else { free + pause };
-        planned.push(PlannedAccident { at, lasts, victim, what });
-        free = free.max(at + lasts);
+        let pause = Duration::from_millis(rng.random_range(300..1_500));
+        let overlaps = rng.random_range(0..OVERLAP_ONE_IN) == 0;
+
+        let at = if overlaps { last_end.saturating_sub(duration / 2) } else { last_end + pause };
+        planned.push(PlannedAccident { at, duration, victim, accident });
+        last_end = last_end.max(at + duration);
     }
+
     planned.sort_by_key(|planned| planned.at);
     planned
 }
 
-fn all_accidents(chance: &mut StdRng, nodes: usize) -> Vec<(Accident, Victim)> {
-    let other = Victim::Other(chance.random_range(0..nodes.saturating_sub(1).max(1)));
-    let any = Victim::Node(chance.random_range(0..nodes));
-    let one_way = |chance: &mut StdRng| {
-        if chance.random_range(0..2) == 0 { CutDirection::In } else { CutDirection::Out }
+fn all_accidents(rng: &mut StdRng, nodes: usize) -> Vec<(Accident, Victim)> {
+    let other = Victim::Other(rng.random_range(0..nodes.saturating_sub(1).max(1)));
+    let any = Victim::Node(rng.random_range(0..nodes));
+    let one_way = |rng: &mut StdRng| {
+        if rng.random_range(0..2) == 0 { CutDirection::In } else { CutDirection::Out }
     };
-    let jump = chance.random_range(90..7_200) * if chance.random_range(0..2) == 0 { 1 } else { -1 };
-    let weather = Impairment {
+    let jump = rng.random_range(90..7_200) * if rng.random_range(0..2) == 0 { 1 } else { -1 };
+    let impairment = Impairment {
         cut: false,
-        loss: chance.random_range(20..100),
-        delay: Duration::from_millis(chance.random_range(5..60)),
-        jitter: Duration::from_millis(chance.random_range(1..40)),
+        loss: rng.random_range(20..100),
+        delay: Duration::from_millis(rng.random_range(5..60)),
+        jitter: Duration::from_millis(rng.random_range(1..40)),
         max_packet_bytes: None,
     };
-    let leader_or = |chance: &mut StdRng| if chance.random_range(0..2) == 0 { Victim::Leader } else { any };
+    let leader_or_any = |rng: &mut StdRng| if rng.random_range(0..2) == 0 { Victim::Leader } else { any };
+
     vec![
         (Accident::Killed, Victim::Leader),
         (Accident::Killed, other),
@@ -129,12 +130,12 @@ fn all_accidents(chance: &mut StdRng, nodes: usize) -> Vec<(Accident, Victim)> {
         (Accident::Frozen, Victim::Leader),
         (Accident::Frozen, other),
         (Accident::CutFromNodes(CutDirection::Both), Victim::Leader),
-        (Accident::CutFromNodes(one_way(chance)), leader_or(chance)),
-        (Accident::CutFromAll(CutDirection::Both), leader_or(chance)),
-        (Accident::CutFromAll(one_way(chance)), Victim::Leader),
-        (Accident::Unplugged, leader_or(chance)),
-        (Accident::Weather(weather), any),
-        (Accident::Clock(jump), leader_or(chance)),
+        (Accident::CutFromNodes(one_way(rng)), leader_or_any(rng)),
+        (Accident::CutFromAll(CutDirection::Both), leader_or_any(rng)),
+        (Accident::CutFromAll(one_way(rng)), Victim::Leader),
+        (Accident::Unplugged, leader_or_any(rng)),
+        (Accident::LossAndDelay(impairment), any),
+        (Accident::Clock(jump), leader_or_any(rng)),
         // The last node has the small disk.
         (Accident::DiskFull(20), Victim::Node(nodes.saturating_sub(1))),
         (Accident::AdminKilled, any),
@@ -142,11 +143,11 @@ fn all_accidents(chance: &mut StdRng, nodes: usize) -> Vec<(Accident, Victim)> {
     ]
 }
 
-/// The kinds that every round has; clocks and disks where this machine can.
+/// The kinds that every round plans. Clock and disk accidents run only where the host supports them.
 #[must_use]
 pub fn kinds() -> Vec<&'static str> {
-    let mut chance = StdRng::seed_from_u64(1);
-    all_accidents(&mut chance, 3).into_iter().map(|(what, _)| what.kind()).collect()
+    let mut rng = StdRng::seed_from_u64(1);
+    all_accidents(&mut rng, 3).into_iter().map(|(accident, _)| accident.kind()).collect()
 }
 
 #[cfg(test)]
@@ -155,14 +156,16 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[test]
-    fn a_seed_deals_the_same_again_and_every_kind() {
+    fn round_is_reproducible_has_every_kind_and_ends_within_two_minutes() {
         for seed in 0..50 {
             let round = plan_round(seed, 1, 3);
             assert_eq!(round, plan_round(seed, 1, 3));
             assert_ne!(round, plan_round(seed, 2, 3));
-            let dealt: BTreeSet<_> = round.iter().map(|planned| planned.what.kind()).collect();
-            assert_eq!(dealt, kinds().into_iter().collect());
-            let end = round.iter().map(|planned| planned.at + planned.lasts).max();
+
+            let planned_kinds: BTreeSet<_> = round.iter().map(|planned| planned.accident.kind()).collect();
+            assert_eq!(planned_kinds, kinds().into_iter().collect());
+
+            let end = round.iter().map(|planned| planned.at + planned.duration).max();
             assert!(end.is_some_and(|end| end < Duration::from_secs(120)), "{end:?}");
         }
     }

@@ -7,7 +7,7 @@
 //! The invariants are asserted here. Durations are measured only for the benchmark.
 
 use super::checks;
-use super::history::{History, HistoryEvent, HistoryEventKind, Recorder};
+use super::history::{ExcludedAddresses, History, HistoryEvent, HistoryEventKind, Recorder};
 use super::site::{AccidentSite, RATE};
 use crate::cluster::TRANSITION_TIMEOUT;
 use crate::process::wait;
@@ -23,103 +23,128 @@ const READ_INTERVAL: Duration = Duration::from_secs(10);
 pub struct UpgradeReport {
     /// Readings that reached the Web Admin.
     pub readings: u64,
-    /// Longest time in which a unit was nobody's who ran, by any node's word; and that of each stop.
+    /// For each stop of a node, the time until all its units had a running owner again.
     pub unowned: Vec<Duration>,
-    /// By how much each reading came later than its device's last one and the period.
+    /// For each reading, how much more than the read interval had passed since its device's previous one.
     pub late: Vec<Duration>,
-    /// From the signal to the end of each process.
+    /// For each stop of a node, the time from the signal to the exit of its process.
     pub stopping: Vec<Duration>,
     /// What the checks counted.
     pub counts: BTreeMap<&'static str, u64>,
 }
 
-/// Upgrades all nodes of a working cluster in turn, `rounds` times, and checks what was seen. `None`, with one line,
-/// where network namespaces cannot be had.
-///
-/// # Errors
-/// What did not hold.
+/// Upgrades all nodes of a working cluster in turn, `rounds` times, and checks the recorded history. Without
+/// network namespaces, skips the test and returns `None`.
 pub fn run(nodes: usize, rounds: usize) -> Result<Option<UpgradeReport>> {
     let Some(mut site) = AccidentSite::start(nodes, 1)? else { return Ok(None) };
-    let began = site.wires.switch()?.started_at();
-    let excluded = site.exclude()?;
-    let mut history =
-        History { rate: u64::from(RATE), excluded: Some((began.elapsed(), excluded)), ..History::default() };
+    let started_at = site.wires.switch().started_at();
+    let addresses = site.exclude_some_addresses()?;
+    let excluded = Some(ExcludedAddresses { since: started_at.elapsed(), addresses });
+    let mut history = History { rate: u64::from(RATE), excluded, ..History::default() };
     site.converge()?;
-    let recorder = Recorder::start(began, &site.directories()?);
-    let mut upgrade = UpgradeReport::default();
+
+    let recorder = Recorder::start(started_at, &site.directories()?);
     let mut stops = Vec::new();
     for _ in 0..rounds {
         for name in site.nodes.clone() {
-            recorder.note("", HistoryEventKind::Happened { what: format!("upgrade of {name}"), lasts: true });
-            let stop = Instant::now();
-            site.cluster.stop(&name)?;
-            upgrade.stopping.push(stop.elapsed());
-            let stopped = began.elapsed();
-            stops.push((name.clone(), stopped));
-            // Started again at once, it would have its units back before anybody missed it.
-            wait(&format!("the units of {name} to be with others"), TRANSITION_TIMEOUT, || {
-                unowned(&recorder.events(), &name, stopped).map(drop)
-            })?;
-            site.cluster.restart(&name)?;
-            recorder.note(&name, HistoryEventKind::Started);
-            site.cluster.await_all_alive().with_context(|| format!("after the upgrade of {name}"))?;
-            recorder
-                .note("", HistoryEventKind::Happened { what: format!("upgrade of {name}"), lasts: false });
+            stops.push(upgrade_node(&mut site, &recorder, name)?);
         }
     }
     site.converge()?;
+
     history.events = recorder.end();
     super::collect_final_state(&mut site, &mut history)?;
-    upgrade.counts = checks::all(&history)?;
-    upgrade.readings = history.upstream.len() as u64;
-    let moved = |(name, at): &(String, Duration)| unowned(&history.events, name, *at);
-    upgrade.unowned = stops.iter().map(moved).collect::<Result<_>>()?;
-    upgrade.late = late(&history);
+    let counts = checks::all(&history)?;
+
+    let unowned = stops.iter().map(|stop| time_unowned(&history.events, &stop.node, stop.exited_at));
+    let report = UpgradeReport {
+        readings: history.upstream.len() as u64,
+        unowned: unowned.collect::<Result<_>>()?,
+        late: reading_delays(&history),
+        stopping: stops.iter().map(|stop| stop.took).collect(),
+        counts,
+    };
     site.cluster.finish()?;
-    Ok(Some(upgrade))
+    Ok(Some(report))
 }
 
-/// From the end of a node's process until any node's tables gave its last unit to another; nothing where all had been given
-/// away before.
+/// One stop of a node for its upgrade.
+struct NodeStop {
+    node: String,
+    /// From the signal to the exit of the process.
+    took: Duration,
+    /// Since the start of the run.
+    exited_at: Duration,
+}
+
+/// Stops a node, waits until other nodes own its units, and starts it again.
+fn upgrade_node(site: &mut AccidentSite, recorder: &Recorder, name: String) -> Result<NodeStop> {
+    let fault = |is_active| HistoryEventKind::Fault { description: format!("upgrade of {name}"), is_active };
+    recorder.note("", fault(true));
+
+    let signalled = Instant::now();
+    site.cluster.stop(&name)?;
+    let took = signalled.elapsed();
+    let exited_at = site.wires.switch().started_at().elapsed();
+
+    // A node that restarted at once would have its units back before the cluster noticed its absence.
+    wait(&format!("the units of {name} to be with others"), TRANSITION_TIMEOUT, || {
+        time_unowned(&recorder.events(), &name, exited_at).map(drop)
+    })?;
+
+    site.cluster.restart(&name)?;
+    recorder.note(&name, HistoryEventKind::Started);
+    site.cluster.await_all_alive().with_context(|| format!("after the upgrade of {name}"))?;
+    recorder.note("", fault(false));
+    Ok(NodeStop { node: name, took, exited_at })
+}
+
+/// The time from the exit of the node `stopped` until some node reported a new owner for the last of its units.
+/// Zero if all units had moved before the exit.
 ///
 /// # Errors
-/// While one is still with it, or with nobody.
-fn unowned(events: &[HistoryEvent], stopped: &str, at: Duration) -> Result<Duration> {
-    let started = |event: &HistoryEvent| {
-        event.node == stopped && event.what == HistoryEventKind::Started && event.at > at
+/// While a unit still belongs to the stopped node, or has no owner.
+fn time_unowned(events: &[HistoryEvent], stopped: &str, exited_at: Duration) -> Result<Duration> {
+    let is_restart = |event: &HistoryEvent| {
+        event.node == stopped && event.kind == HistoryEventKind::Started && event.at > exited_at
     };
-    let is_idle = |owner: &str| owner == stopped || owner.is_empty();
-    let mut owners: BTreeMap<&str, (&str, u64)> = BTreeMap::new();
-    let mut last = at;
-    for event in events.iter().take_while(|event| !started(event)) {
-        let HistoryEventKind::Unit { unit, owner, epoch } = &event.what else { continue };
-        let known = owners.entry(unit).or_insert((owner, *epoch));
-        if *epoch > known.1 {
-            if is_idle(known.0) {
-                last = last.max(event.at);
+    let is_absent = |owner: &str| owner == stopped || owner.is_empty();
+
+    // The owner and epoch of each unit's latest grant.
+    let mut grants: BTreeMap<&str, (&str, u64)> = BTreeMap::new();
+    let mut last_takeover = exited_at;
+    for event in events.iter().take_while(|event| !is_restart(event)) {
+        let HistoryEventKind::Unit { unit, owner, epoch } = &event.kind else { continue };
+        let grant = grants.entry(unit).or_insert((owner, *epoch));
+        let (known_owner, known_epoch) = *grant;
+        if *epoch > known_epoch {
+            if is_absent(known_owner) {
+                last_takeover = last_takeover.max(event.at);
             }
-            *known = (owner, *epoch);
+            *grant = (owner, *epoch);
         }
     }
-    ensure!(!owners.is_empty(), "no unit was seen");
-    let left: Vec<_> = owners.iter().filter(|(_, (owner, _))| is_idle(owner)).collect();
-    ensure!(left.is_empty(), "nobody works on {left:?}");
-    Ok(last - at)
+
+    ensure!(!grants.is_empty(), "no unit was seen");
+    let unowned: Vec<_> = grants.iter().filter(|(_, (owner, _))| is_absent(owner)).collect();
+    ensure!(unowned.is_empty(), "nobody works on {unowned:?}");
+    Ok(last_takeover - exited_at)
 }
 
-/// Of each device's readings in the order of their time: how much more than the period lies between two of them.
-fn late(history: &History) -> Vec<Duration> {
-    let mut times: BTreeMap<&str, Vec<Duration>> = BTreeMap::new();
-    for stored in &history.upstream {
-        times.entry(&stored.device).or_default().push(stored.at);
+/// By how much the gap between two consecutive readings of a device exceeds [`READ_INTERVAL`], for all gaps, sorted.
+fn reading_delays(history: &History) -> Vec<Duration> {
+    let mut times_by_device: BTreeMap<&str, Vec<Duration>> = BTreeMap::new();
+    for reading in &history.upstream {
+        times_by_device.entry(&reading.device).or_default().push(reading.at);
     }
-    let mut late = Vec::new();
-    for times in times.values_mut() {
+
+    let mut delays = Vec::new();
+    for times in times_by_device.values_mut() {
         times.sort();
-        late.extend(times.windows(2).map(|pair| (pair[1] - pair[0]).saturating_sub(READ_INTERVAL)));
+        delays.extend(times.windows(2).map(|pair| (pair[1] - pair[0]).saturating_sub(READ_INTERVAL)));
     }
-    late.sort();
-    late
+    delays.sort();
+    delays
 }
 
 #[cfg(test)]
@@ -128,20 +153,21 @@ mod tests {
     use crate::accidents::history::UpstreamReading;
 
     #[test]
-    fn a_unit_is_unowned_until_another_node_has_it() {
+    fn unit_counts_as_unowned_from_the_exit_until_another_node_has_it() {
         let unit = |at: u64, owner: &str, epoch| HistoryEvent {
             at: Duration::from_millis(at),
             node: "n3".to_owned(),
-            what: HistoryEventKind::Unit { unit: "u".to_owned(), owner: owner.to_owned(), epoch },
+            kind: HistoryEventKind::Unit { unit: "u".to_owned(), owner: owner.to_owned(), epoch },
         };
         let gap = |events: &[HistoryEvent]| {
-            unowned(events, "n1", Duration::from_secs(1)).ok().map(|gap| gap.as_millis())
+            time_unowned(events, "n1", Duration::from_secs(1)).ok().map(|gap| gap.as_millis())
         };
         let started = HistoryEvent {
             at: Duration::from_secs(3),
             node: "n1".to_owned(),
-            what: HistoryEventKind::Started,
+            kind: HistoryEventKind::Started,
         };
+
         assert_eq!(
             gap(&[unit(10, "n1", 1), unit(1_400, "n2", 2), started.clone(), unit(4_000, "n1", 3)]),
             Some(400)
@@ -149,11 +175,11 @@ mod tests {
         assert_eq!(gap(&[unit(10, "n1", 1), unit(900, "n2", 2)]), Some(0), "it had been given away before");
         assert_eq!(gap(&[unit(10, "n1", 1), unit(1_100, "", 2), unit(2_000, "n2", 3)]), Some(1_000));
         assert_eq!(gap(&[unit(10, "n1", 1), started, unit(60_000, "n2", 2)]), None, "nobody took it over");
-        assert!(unowned(&[], "n1", Duration::ZERO).is_err());
+        assert!(time_unowned(&[], "n1", Duration::ZERO).is_err());
     }
 
     #[test]
-    fn late_is_what_exceeds_the_period() {
+    fn reading_delay_is_the_gap_beyond_the_read_interval() {
         let stored = |seq: u64, at| UpstreamReading {
             id: seq.to_string(),
             seq,
@@ -162,6 +188,7 @@ mod tests {
         };
         let upstream = vec![stored(1, 100), stored(3, 123), stored(2, 110)];
         let history = History { upstream, ..History::default() };
-        assert_eq!(late(&history), [Duration::ZERO, Duration::from_secs(3)]);
+
+        assert_eq!(reading_delays(&history), [Duration::ZERO, Duration::from_secs(3)]);
     }
 }

@@ -8,123 +8,95 @@
 //! devices  ...5 --+    answers for 10.76.0.0/15, too
 //! ```
 //!
+//! An "end" is a namespace at the end of a cable: a node, the Web Admin or the devices.
+//!
 //! API: [`SwitchedNetwork::start`], [`SwitchedNetwork::placement`], [`SwitchedNetwork::cut`],
 //! [`SwitchedNetwork::impair_all`], [`SwitchedNetwork::plug`].
 
 use super::switch::{Impairment, Switch};
 use crate::cluster::{Ports, ProgramPlacement};
-use crate::lab::ip;
-use crate::process::print_stderr;
+use crate::netns::{NamespaceSet, VethEnd, ip};
 use anyhow::{Context, Result};
 use quire_test_support::{Need, skip};
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// Name of the namespace that the devices are in.
+/// The end with the simulated devices.
 pub const DEVICES: &str = "devices";
-/// Name of the Web Admin's.
+/// The end with the Web Admin.
 pub const ADMIN: &str = "admin";
-/// Ports of all programs: each has an address of its own.
+/// The switch's namespace. Its interface towards an end has the name of that end.
+const SWITCH: &str = "switch";
+/// Fixed ports for all programs. They cannot collide, because each program has an address of its own.
 pub const PORTS: Ports = Ports::From(7_480);
 
-/// The direction in which frames are blocked.
+/// The direction in which frames are blocked, as seen from the end that is cut off.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CutDirection {
-    /// Neither to it nor from it.
     Both,
-    /// Nothing arrives there.
     In,
-    /// Nothing comes from there.
     Out,
 }
 
-/// The namespaces, named after this process, and the switch between them.
+/// The ends and the switch between them.
 #[derive(Debug)]
 pub struct SwitchedNetwork {
-    prefix: String,
-    made: Vec<String>,
+    /// Declared first, so that it stops before its namespace is removed.
+    switch: Switch,
+    namespaces: NamespaceSet,
+    /// The ends' names, in the order of their switch ports.
     ends: Vec<String>,
-    switch: Option<Switch>,
 }
 
 impl SwitchedNetwork {
-    /// One end for each of `nodes`, one for the Web Admin and one for the devices. Skips the test where
-    /// namespaces cannot be had.
-    ///
-    /// # Errors
-    /// When a later step fails.
+    /// Creates one end for each of `nodes`, one for the Web Admin and one for the devices. Without network
+    /// namespaces, skips the test and returns `None`.
     pub fn start(nodes: &[&str], seed: u64) -> Result<Option<SwitchedNetwork>> {
         static NEXT: AtomicU32 = AtomicU32::new(0);
-        let skipped = |why: &str| {
-            skip(Need::Root, why);
-            Ok(None)
+        let label = format!("{}x", NEXT.fetch_add(1, Ordering::Relaxed));
+        let mut namespaces = match NamespaceSet::create(&label, SWITCH) {
+            Ok(namespaces) => namespaces,
+            Err(error) => {
+                skip(Need::Root, &format!("{error:#}"));
+                return Ok(None);
+            }
         };
-        if !nix::unistd::geteuid().is_root() {
-            return skipped("not root");
+
+        let ends: Vec<String> = nodes.iter().copied().chain([ADMIN, DEVICES]).map(str::to_owned).collect();
+        for (port, end) in ends.iter().enumerate() {
+            namespaces.add(end)?;
+            connect_to_switch(&namespaces, end, port)?;
         }
-        let prefix = format!("quire-{}-{}x-", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
-        let ends = nodes.iter().copied().chain([ADMIN, DEVICES]).map(str::to_owned).collect();
-        let mut wires = SwitchedNetwork { prefix, made: Vec::new(), ends, switch: None };
-        if let Err(error) = wires.make("switch") {
-            return skipped(&format!("{error:#}"));
-        }
-        wires.wire(seed)?;
-        Ok(Some(wires))
+
+        let switch = Switch::start(&namespaces.full_name(SWITCH), &ends, seed)?;
+        let network = SwitchedNetwork { switch, namespaces, ends };
+        network.route_nodes_to_devices(nodes)?;
+        Ok(Some(network))
     }
 
-    fn make(&mut self, name: &str) -> Result<()> {
-        let name = format!("{}{name}", self.prefix);
-        ip(&format!("netns add {name}"))?;
-        self.made.push(name);
-        Ok(())
-    }
+    /// Makes the devices' end answer for 10.76.0.0/15, and gives each node a route there.
+    fn route_nodes_to_devices(&self, nodes: &[&str]) -> Result<()> {
+        self.namespaces.ip(DEVICES, "route add local 10.76.0.0/15 dev lo")?;
+        self.add_static_neighbour(DEVICES, ADMIN)?;
 
-    fn wire(&mut self, seed: u64) -> Result<()> {
-        let middle = self.namespace("switch");
-        for end in self.ends.clone() {
-            self.make(&end)?;
-            let (name, host) = (self.namespace(&end), self.host(&end)?);
-            let card = self.mac_address(&end)?;
-            ip(&format!(
-                "link add lan0 address {card} netns {name} type veth peer name {end} netns {middle}"
-            ))?;
-            // A frame longer than the cable's would not fit through the switch.
-            ip(&format!("-n {name} link set lan0 gso_max_segs 1"))?;
-            ip(&format!("-n {name} link set lo up"))?;
-            ip(&format!("-n {name} addr add {host}/24 dev lan0"))?;
-            ip(&format!("-n {name} link set lan0 up"))?;
-            ip(&format!("-n {middle} link set {end} up"))?;
-            match end.as_str() {
-                DEVICES => ip(&format!("-n {name} route add local 10.76.0.0/15 dev lo"))?,
-                ADMIN => continue,
-                _ => ip(&format!("-n {name} route add 10.76.0.0/15 via {}", self.host(DEVICES)?))?,
-            };
-            self.add_static_neighbours(&name, &end)?;
-        }
-        self.switch = Some(Switch::start(&middle, &self.ends, seed)?);
-        Ok(())
-    }
-
-    /// Adds permanent ARP entries between nodes and devices. A kernel that has to resolve an address queues
-    /// the packets, and after a cut it would send in one burst what the senders gave up long ago.
-    fn add_static_neighbours(&self, name: &str, end: &str) -> Result<()> {
-        let others = self.ends.iter().filter(|other| (*other == DEVICES) != (end == DEVICES));
-        for other in others {
-            let (host, card) = (self.host(other)?, self.mac_address(other)?);
-            ip(&format!("-n {name} neigh add {host} lladdr {card} dev lan0 nud permanent"))?;
+        let gateway = self.host(DEVICES)?;
+        for node in nodes {
+            self.namespaces.ip(node, &format!("route add 10.76.0.0/15 via {gateway}"))?;
+            self.add_static_neighbour(node, DEVICES)?;
+            self.add_static_neighbour(DEVICES, node)?;
         }
         Ok(())
     }
 
-    /// The hardware address of an end.
-    fn mac_address(&self, end: &str) -> Result<String> {
-        Ok(format!("02:51:00:00:00:{:02x}", self.port(end)? + 1))
+    /// Gives `end` a permanent ARP entry for `neighbour`. A kernel that has to resolve an address queues the
+    /// packets, and after a cut it would send in one burst what the senders gave up on long ago.
+    fn add_static_neighbour(&self, end: &str, neighbour: &str) -> Result<()> {
+        let host = self.host(neighbour)?;
+        let mac = mac_address_at(self.port(neighbour)?);
+        self.namespaces.ip(end, &format!("neigh add {host} lladdr {mac} dev lan0 nud permanent")).map(drop)
     }
 
     /// The address and namespace for a program at an end.
-    ///
-    /// # Errors
-    /// When there is no such end.
     pub fn placement(&self, end: &str) -> Result<ProgramPlacement> {
         Ok(ProgramPlacement {
             host: self.host(end)?,
@@ -133,140 +105,119 @@ impl SwitchedNetwork {
         })
     }
 
-    /// The namespace of an end.
+    /// The full name of an end's namespace.
     #[must_use]
     pub fn namespace(&self, end: &str) -> String {
-        format!("{}{end}", self.prefix)
+        self.namespaces.full_name(end)
     }
 
-    /// The number of an end's port.
-    ///
-    /// # Errors
-    /// When there is no such end.
+    /// The number of an end's switch port.
     pub fn port(&self, end: &str) -> Result<usize> {
         self.ends.iter().position(|other| other == end).with_context(|| format!("no end is called {end}"))
     }
 
-    /// The address of an end.
-    ///
-    /// # Errors
-    /// When there is no such end.
+    /// The IP address of an end.
     pub fn host(&self, end: &str) -> Result<IpAddr> {
-        let last = u8::try_from(self.port(end)? + 1).context("too many ends")?;
-        Ok(Ipv4Addr::new(10, 79, 0, last).into())
+        ip_address_at(self.port(end)?)
     }
 
-    /// What joins them.
-    ///
-    /// # Errors
-    /// Never, once started.
-    pub fn switch(&self) -> Result<&Switch> {
-        self.switch.as_ref().context("there is no switch")
+    #[must_use]
+    pub fn switch(&self) -> &Switch {
+        &self.switch
     }
 
-    /// An error once the switch has ended.
-    ///
-    /// # Errors
-    /// Why it has.
+    /// Fails with the cause if the switch has stopped.
     pub fn ensure_running(&mut self) -> Result<()> {
-        self.switch.as_mut().context("there is no switch")?.ensure_running()
+        self.switch.ensure_running()
     }
 
-    fn change(&self, from: &str, to: &str, change: impl FnOnce(&mut Impairment)) -> Result<()> {
-        let (from, to) = (self.port(from)?, self.port(to)?);
-        self.switch.as_ref().context("there is no switch")?.set(from, to, change);
+    fn impair_one_way(&self, from: &str, to: &str, change: impl FnOnce(&mut Impairment)) -> Result<()> {
+        self.switch.set(self.port(from)?, self.port(to)?, change);
         Ok(())
     }
 
-    /// Cuts `end` off from `others`, or takes the cut away.
-    ///
-    /// # Errors
-    /// When there is no such end.
-    pub fn cut(&self, end: &str, others: &[String], way: CutDirection, cut: bool) -> Result<()> {
+    /// Cuts `end` off from `others`, or removes that cut.
+    pub fn cut(&self, end: &str, others: &[String], direction: CutDirection, is_cut: bool) -> Result<()> {
         for other in others.iter().filter(|other| *other != end) {
-            if way != CutDirection::Out {
-                self.change(other, end, |fate| fate.cut = cut)?;
+            if direction != CutDirection::Out {
+                self.impair_one_way(other, end, |link| link.cut = is_cut)?;
             }
-            if way != CutDirection::In {
-                self.change(end, other, |fate| fate.cut = cut)?;
+            if direction != CutDirection::In {
+                self.impair_one_way(end, other, |link| link.cut = is_cut)?;
             }
         }
         Ok(())
     }
 
     /// Changes both directions between `end` and each of `others`.
-    ///
-    /// # Errors
-    /// When there is no such end.
     pub fn impair(&self, end: &str, others: &[String], change: impl Fn(&mut Impairment)) -> Result<()> {
-        others
-            .iter()
-            .try_for_each(|other| self.change(end, other, &change).and(self.change(other, end, &change)))
+        for other in others {
+            self.impair_one_way(end, other, &change)?;
+            self.impair_one_way(other, end, &change)?;
+        }
+        Ok(())
     }
 
     /// Runs `nft` with these commands at an end.
-    ///
-    /// # Errors
-    /// When it fails.
     pub fn nft(&self, end: &str, commands: &str) -> Result<()> {
         ip(&format!("netns exec {} nft {commands}", self.namespace(end))).map(drop)
     }
 
-    /// Drops the packets to a TCP port of an end, or stops that. Its own connections keep working.
-    ///
-    /// # Errors
-    /// When `nft` fails.
+    /// Drops the packets to a TCP port of an end, or stops doing so. The end's outgoing connections keep working.
     pub fn close_port(&self, end: &str, port: u16, is_closed: bool) -> Result<()> {
+        if !is_closed {
+            return self.nft(end, "delete table ip closed");
+        }
+
         let chain =
             format!("{{ chain input {{ type filter hook input priority 0 ; tcp dport {port} drop ; }} ; }}");
-        self.nft(
-            end,
-            &if is_closed {
-                format!("add table ip closed {chain}")
-            } else {
-                "delete table ip closed".to_owned()
-            },
-        )
+        self.nft(end, &format!("add table ip closed {chain}"))
     }
 
-    /// Sets the loss and delay between all ends; cuts are unchanged.
-    ///
-    /// # Errors
-    /// When there is no switch.
-    pub fn impair_all(&self, weather: Impairment) -> Result<()> {
+    /// Sets the loss and delay between all ends. Cuts and packet size limits stay as they are.
+    pub fn impair_all(&self, impairment: Impairment) -> Result<()> {
         for from in &self.ends {
             for to in &self.ends {
-                self.change(from, to, |fate| {
-                    *fate = Impairment { cut: fate.cut, max_packet_bytes: fate.max_packet_bytes, ..weather }
+                self.impair_one_way(from, to, |link| {
+                    *link =
+                        Impairment { cut: link.cut, max_packet_bytes: link.max_packet_bytes, ..impairment }
                 })?;
             }
         }
         Ok(())
     }
 
-    /// Puts an end's cable in, or pulls it out: its interface has no carrier.
-    ///
-    /// # Errors
-    /// When `ip` fails.
+    /// Plugs an end's cable in, or pulls it out so that its interface has no carrier.
     pub fn plug(&self, end: &str, plugged: bool) -> Result<()> {
         let state = if plugged { "up" } else { "down" };
-        ip(&format!("-n {} link set {end} {state}", self.namespace("switch"))).map(drop)
+        self.namespaces.ip(SWITCH, &format!("link set {end} {state}")).map(drop)
     }
 
-    /// All ends.
     #[must_use]
     pub fn ends(&self) -> &[String] {
         &self.ends
     }
 }
 
-impl Drop for SwitchedNetwork {
-    fn drop(&mut self) {
-        self.switch = None;
-        for name in &self.made {
-            if let Err(error) = ip(&format!("netns del {name}")) {
-                print_stderr(&format!("{error:#}"));
-            }
-        }
-    }
+fn connect_to_switch(namespaces: &NamespaceSet, end: &str, port: usize) -> Result<()> {
+    let address = format!("{}/24", ip_address_at(port)?);
+    let mac = mac_address_at(port);
+    namespaces.link(
+        VethEnd { namespace: end, interface: "lan0", address: Some(&address), mac: Some(&mac) },
+        VethEnd { namespace: SWITCH, interface: end, address: None, mac: None },
+    )?;
+
+    // Segmentation offload makes frames longer than the MTU, which the switch could not forward.
+    namespaces.ip(end, "link set lan0 gso_max_segs 1").map(drop)
+}
+
+/// The IP address of the end at a switch port.
+fn ip_address_at(port: usize) -> Result<IpAddr> {
+    let last = u8::try_from(port + 1).context("too many ends")?;
+    Ok(Ipv4Addr::new(10, 79, 0, last).into())
+}
+
+/// The MAC address of the end at a switch port.
+fn mac_address_at(port: usize) -> String {
+    format!("02:51:00:00:00:{:02x}", port + 1)
 }

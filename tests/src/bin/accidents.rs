@@ -30,16 +30,17 @@ struct Arguments {
 }
 
 fn main() -> ExitCode {
-    exit_code_of("quire-accidents", accidents(&Arguments::parse()))
+    exit_code_of("quire-accidents", run_selected(&Arguments::parse()))
 }
 
-fn accidents(arguments: &Arguments) -> Result<()> {
+fn run_selected(arguments: &Arguments) -> Result<()> {
     if arguments.trial.is_empty() {
         run_rounds(arguments)?;
     }
-    for name in trials::names()
-        .filter(|name| arguments.trial.is_empty() || arguments.trial.iter().any(|it| it == name))
-    {
+
+    let is_selected =
+        |name: &&str| arguments.trial.is_empty() || arguments.trial.iter().any(|trial| trial == name);
+    for name in trials::names().filter(is_selected) {
         let result = trials::run(name)?.map_or("skipped".to_owned(), |took| format!("held after {took:.1?}"));
         writeln!(std::io::stdout(), "{name}: {result}").context("print")?;
     }
@@ -50,12 +51,14 @@ fn run_rounds(arguments: &Arguments) -> Result<()> {
     let Arguments { seed, minutes, nodes, .. } = *arguments;
     let options = AccidentOptions { seed, lasts: Duration::from_secs(minutes * 60), nodes: nodes.into() };
     let Some(report) = run(&options)? else { bail!("network namespaces are needed: run it as root") };
+
     let mut out = std::io::stdout();
-    for (what, many) in &report.counts {
-        writeln!(out, "{many:>12} {what}").context("print")?;
+    for (name, count) in &report.counts {
+        writeln!(out, "{count:>12} {name}").context("print")?;
     }
+
     match report.too_little_activity() {
         None => writeln!(out, "seed {seed}: everything held").context("print"),
-        Some(idle) => bail!("seed {seed}: {idle}"),
+        Some(too_rare) => bail!("seed {seed}: {too_rare}"),
     }
 }

@@ -90,22 +90,25 @@ fn main() -> ExitCode {
 fn run(options: &Options) -> Result<()> {
     let load_before = load_average();
     let lab = DirectLab::start()?;
+
     let mut rows: Vec<BenchRow> = Vec::new();
     let mut failed = Vec::new();
     for part in Part::value_variants() {
         if !options.part.is_empty() && !options.part.contains(part) {
             continue;
         }
+
         print_stderr(&format!("measuring: {part:?}"));
-        // One part that fails must not take the others' numbers with it.
+        // If one part fails, the others are still measured and printed.
         match measure(*part, options, &lab) {
-            Ok(more) => rows.extend(more),
+            Ok(part_rows) => rows.extend(part_rows),
             Err(error) => {
                 print_stderr(&format!("{part:?} failed: {error:#}"));
                 failed.push(format!("{part:?}"));
             }
         }
     }
+
     print_table(&rows)?;
     writeln!(std::io::stdout(), "\n{}", describe_machine(&lab, &load_before)).context("print")?;
     anyhow::ensure!(failed.is_empty(), "not measured: {}", failed.join(", "));

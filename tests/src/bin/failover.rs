@@ -21,7 +21,6 @@ use std::net::Ipv4Addr;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// The cluster.
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
 /// Interval between two polls of the survivors.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -72,23 +71,29 @@ struct Options {
 /// Seconds from the fault to each step.
 #[derive(Debug, Clone, Copy, Default)]
 struct StepTimes {
+    /// A survivor leads.
     leader: f64,
+    /// Its claim is committed.
     claim: f64,
+    /// The Web Admin has accepted its link.
     link: f64,
+    /// All units have an owner, and none belongs to the lost node.
     owned: f64,
-    /// Units of others that had another owner by then.
+    /// Not a time: how many of the survivors' units had changed their owner by then.
     moved: usize,
 }
 
 impl StepTimes {
-    fn all(self) -> f64 {
+    fn last_step(self) -> f64 {
         self.leader.max(self.claim).max(self.link).max(self.owned)
     }
 }
 
-/// Starts the burners and the writers, whose files are in `dir`; they end when they are dropped.
-fn load(options: &Options, dir: &Path) -> Result<Vec<ChildProcess>> {
-    let (log, nice) = (dir.join("load.log"), options.nice.to_string());
+/// Starts the processes that burn CPU and write to files in `dir`. They are killed on drop.
+fn start_load(options: &Options, dir: &Path) -> Result<Vec<ChildProcess>> {
+    let log = dir.join("load.log");
+    let nice = options.nice.to_string();
+
     let burn = ["-n", &nice, "/bin/sh", "-c", "while :; do :; done"];
     let burners = (0..options.burners)
         .map(|_| ChildProcess::start("a burner", Path::new("/usr/bin/nice"), &burn, &log));
@@ -103,22 +108,28 @@ fn load(options: &Options, dir: &Path) -> Result<Vec<ChildProcess>> {
 fn main() -> Result<()> {
     let options = Options::parse();
     if options.how == FaultKind::Upgrade {
-        return upgraded(&options);
+        return measure_upgrade(&options);
     }
-    let base = Ipv4Addr::new(127, 70, 0, 0);
-    // The cables outlive the cluster.
-    let wires = match options.how {
-        FaultKind::Partition => Some(
-            SwitchedNetwork::start(&NODES, 1)?.context("partitions need network namespaces: run as root")?,
-        ),
-        FaultKind::Kill
-        | FaultKind::Silence
-        | FaultKind::Term
-        | FaultKind::Other
-        | FaultKind::Upgrade
-        | FaultKind::Nothing => None,
+
+    // Declared before the cluster, so that it is dropped after it.
+    let wires = if options.how == FaultKind::Partition {
+        Some(SwitchedNetwork::start(&NODES, 1)?.context("partitions need network namespaces: run as root")?)
+    } else {
+        None
     };
-    let mut cluster = match &wires {
+    let mut cluster = start_site(wires.as_ref())?;
+    let _load = start_load(&options, &cluster.scratch(""))?;
+
+    if options.how == FaultKind::Nothing {
+        count_elections(&mut cluster, &options)
+    } else {
+        measure_faults(&mut cluster, wires.as_ref(), &options)
+    }
+}
+
+/// Starts the nodes and the Web Admin, on the switched network if there is one, and waits until all nodes own units.
+fn start_site(wires: Option<&SwitchedNetwork>) -> Result<TestCluster> {
+    let mut cluster = match wires {
         None => TestCluster::start(&NODES)?,
         Some(wires) => {
             let mut cluster = TestCluster::empty(unique_loopback(), PORTS)?;
@@ -131,118 +142,167 @@ fn main() -> Result<()> {
     };
     cluster.start_admin()?;
     cluster.enroll("failover")?;
-    // Nobody answers there: the units matter, not the devices.
-    cluster.apply(&settings(&["127.70.0.0/20"], free_udp_port(base.into())?, 200))?;
+
+    // This network has no devices. Only its units matter.
+    let port = free_udp_port(Ipv4Addr::new(127, 70, 0, 0).into())?;
+    cluster.apply(&settings(&["127.70.0.0/20"], port, 200))?;
     await_settled(&cluster)?;
-    let _load = load(&options, &cluster.scratch(""))?;
+    Ok(cluster)
+}
+
+/// Prints how many elections happen without any fault.
+fn count_elections(cluster: &mut TestCluster, options: &Options) -> Result<()> {
+    let term_before = cluster.status()?.term;
+    std::thread::sleep(Duration::from_secs(options.seconds));
+    let elections = cluster.status()?.term - term_before;
+
+    writeln!(
+        std::io::stdout(),
+        "{elections} elections in {} s\n{}",
+        options.seconds,
+        describe_host(options)
+    )?;
+    cluster.stop_all().map(drop)
+}
+
+/// Injects the fault `--runs` times, and prints the times of each run and their percentiles.
+fn measure_faults(
+    cluster: &mut TestCluster,
+    wires: Option<&SwitchedNetwork>,
+    options: &Options,
+) -> Result<()> {
     let mut out = std::io::stdout();
-    if options.how == FaultKind::Nothing {
-        let before = cluster.status()?.term;
-        std::thread::sleep(Duration::from_secs(options.seconds));
-        let elections = cluster.status()?.term - before;
-        writeln!(out, "{elections} elections in {} s\n{}", options.seconds, machine(&options))?;
-        cluster.stop_all()?;
-        return Ok(());
-    }
-    let mut times = Vec::new();
+    let mut runs = Vec::new();
     for run in 0..options.runs {
-        let took = once(&mut cluster, wires.as_ref(), options.how).with_context(|| format!("run {run}"))?;
-        let StepTimes { leader, claim, link, owned, moved: _ } = took;
+        let times = measure_fault(cluster, wires, options.how).with_context(|| format!("run {run}"))?;
+        let StepTimes { leader, claim, link, owned, moved: _ } = times;
         writeln!(out, "{run}: leader {leader:.3} claim {claim:.3} link {link:.3} owned {owned:.3}")?;
-        times.push(took);
-        await_settled(&cluster)?;
+        runs.push(times);
+        await_settled(cluster)?;
     }
     cluster.stop_all()?;
+
     writeln!(out, "{:28} {:>7} {:>7} {:>7} {:>7}", "seconds from the fault", "min", "p50", "p99", "max")?;
     let rows: [Row; 5] = [
         ("a survivor leads", |times| times.leader),
         ("its claim is committed", |times| times.claim),
         ("its link is accepted", |times| times.link),
         ("no unit is the lost node's", |times| times.owned),
-        ("everything", |times| times.all()),
+        ("everything", |times| times.last_step()),
     ];
-    for (what, of) in rows {
-        show(&mut out, what, times.iter().map(of).collect())?;
+    for (label, step) in rows {
+        print_percentiles(&mut out, label, runs.iter().map(step).collect())?;
     }
-    let moved: usize = times.iter().map(|times| times.moved).sum();
+
+    let moved: usize = runs.iter().map(|times| times.moved).sum();
     writeln!(out, "{moved} units of others moved")?;
-    writeln!(out, "{} runs, {:?}, {}", options.runs, options.how, machine(&options))?;
+    writeln!(out, "{} runs, {:?}, {}", options.runs, options.how, describe_host(options))?;
     Ok(())
 }
 
-/// Prints the gaps of an upgrade.
-fn upgraded(options: &Options) -> Result<()> {
+/// Runs rolling upgrades, and prints the delays that they cause.
+fn measure_upgrade(options: &Options) -> Result<()> {
     let Some(upgrade) = upgrade::run(NODES.len(), options.runs)? else {
         bail!("network namespaces are needed")
     };
+
     let mut out = std::io::stdout();
     writeln!(out, "{:28} {:>7} {:>7} {:>7} {:>7}", "seconds", "min", "p50", "p99", "max")?;
-    for (what, times) in [
+    for (label, times) in [
         ("from SIGTERM to the end", upgrade.stopping),
         ("units without an owner", upgrade.unowned),
         ("a reading is late", upgrade.late),
     ] {
-        show(&mut out, what, times.iter().map(Duration::as_secs_f64).collect())?;
+        print_percentiles(&mut out, label, times.iter().map(Duration::as_secs_f64).collect())?;
     }
-    let (readings, stops) = (upgrade.readings, options.runs * NODES.len());
-    writeln!(out, "{readings} readings, none lost, none twice; {stops} restarts, {}", machine(options))?;
+
+    let readings = upgrade.readings;
+    let restarts = options.runs * NODES.len();
+    writeln!(
+        out,
+        "{readings} readings, none lost, none twice; {restarts} restarts, {}",
+        describe_host(options)
+    )?;
     Ok(())
 }
 
-fn show(out: &mut impl Write, what: &str, mut some: Vec<f64>) -> Result<()> {
-    some.sort_by(f64::total_cmp);
-    let at = |part: f64| some.get(((some.len() as f64 * part) as usize).min(some.len().saturating_sub(1)));
-    let [min, half, most, max] = [0.0, 0.5, 0.99, 1.0].map(|part| at(part).copied().unwrap_or(f64::NAN));
-    writeln!(out, "{what:28} {min:7.3} {half:7.3} {most:7.3} {max:7.3}").context("print")
+fn print_percentiles(out: &mut impl Write, label: &str, mut values: Vec<f64>) -> Result<()> {
+    values.sort_by(f64::total_cmp);
+    let quantile = |fraction: f64| {
+        let index = ((values.len() as f64 * fraction) as usize).min(values.len().saturating_sub(1));
+        values.get(index).copied().unwrap_or(f64::NAN)
+    };
+
+    let [min, p50, p99, max] = [0.0, 0.5, 0.99, 1.0].map(quantile);
+    writeln!(out, "{label:28} {min:7.3} {p50:7.3} {p99:7.3} {max:7.3}").context("print")
 }
 
-/// A heading, and what stands under it.
+/// The label of a table row, and the step that it shows.
 type Row = (&'static str, fn(&StepTimes) -> f64);
 
-/// Waits until all three nodes live, own units and name the same leader, and the link stands.
+/// Waits until all three nodes are alive, own units and name the same leader, and the link is up.
 fn await_settled(cluster: &TestCluster) -> Result<()> {
     cluster.await_all_alive()?;
     cluster.await_upstream()?;
+
     wait("every node to own units", TRANSITION_TIMEOUT, || {
         let status = cluster.status()?;
-        let busy = status.members.iter().filter(|member| member.units > 0).count();
-        ensure!(status.units >= 16 && status.unassigned == 0 && busy == 3, "{status:?}");
-        // Who was silent for a moment may not have heard yet that another one leads.
+        let owners = status.members.iter().filter(|member| member.units > 0).count();
+        ensure!(status.units >= 16 && status.unassigned == 0 && owners == 3, "{status:?}");
+
+        // A node that was just frozen or cut off may not know the new leader yet.
         for node in cluster.nodes() {
             let other = cluster.status_of(&node.name)?;
-            let same = |status: &ParsedStatus| (status.term, status.leader.clone(), status.upstream.epoch);
-            ensure!(same(&other) == same(&status), "{} says {other:?}", node.name);
+            let leadership =
+                |status: &ParsedStatus| (status.term, status.leader.clone(), status.upstream.epoch);
+            ensure!(leadership(&other) == leadership(&status), "{} says {other:?}", node.name);
         }
         Ok(())
     })
 }
 
-/// One fault, measured; afterwards the node is back.
-fn once(cluster: &mut TestCluster, wires: Option<&SwitchedNetwork>, how: FaultKind) -> Result<StepTimes> {
+/// Injects one fault, measures the recovery, and brings the node back.
+fn measure_fault(
+    cluster: &mut TestCluster,
+    wires: Option<&SwitchedNetwork>,
+    how: FaultKind,
+) -> Result<StepTimes> {
     let before = cluster.await_upstream()?;
     let leader = cluster.leader()?;
     let lost = match how {
-        FaultKind::Other => cluster.nodes().iter().map(|node| node.name.clone()).find(|name| *name != leader),
-        _ => Some(leader),
+        FaultKind::Other => {
+            let follower = cluster.nodes().iter().find(|node| node.name != leader);
+            follower.context("no other node")?.name.clone()
+        }
+        _ => leader,
     };
-    let lost = lost.context("no other node")?;
-    let cut = |cut: bool| match wires {
-        Some(wires) => wires.cut(&lost, wires.ends(), CutDirection::Both, cut),
+    let cut = |is_cut: bool| match wires {
+        Some(wires) => wires.cut(&lost, wires.ends(), CutDirection::Both, is_cut),
         None => bail!("there is no cable to cut"),
     };
-    let owners = owners(cluster.node(&lost)?)?;
-    let log = cluster.log_of("admin");
-    let read = std::fs::metadata(&log).context("look at the Web Admin's log")?.len();
-    let fault = Instant::now();
+
+    let owners_before = unit_owners(cluster.node(&lost)?)?;
+    let admin_log = cluster.log_of("admin");
+    let log_offset = std::fs::metadata(&admin_log).context("look at the Web Admin's log")?.len();
+    let fault_at = Instant::now();
     match how {
         FaultKind::Silence => cluster.signal(&lost, Signal::SIGSTOP)?,
         FaultKind::Partition => cut(true)?,
         FaultKind::Term => cluster.signal(&lost, Signal::SIGTERM)?,
         _ => cluster.kill(&lost)?,
     }
-    let (epoch, moves) = (before.upstream.epoch, how != FaultKind::Other);
-    let watch = RecoveryWatch { lost: &lost, epoch, log: &log, read, moves, fault, owners };
-    let took = watch.await_recovery(cluster);
+
+    let watch = RecoveryWatch {
+        lost: &lost,
+        was_leader: how != FaultKind::Other,
+        fault_at,
+        epoch_before: before.upstream.epoch,
+        owners_before,
+        admin_log: &admin_log,
+        log_offset,
+    };
+    let times = watch.await_recovery(cluster);
+
     match how {
         FaultKind::Silence => cluster.signal(&lost, Signal::SIGCONT)?,
         FaultKind::Partition => cut(false)?,
@@ -252,48 +312,55 @@ fn once(cluster: &mut TestCluster, wires: Option<&SwitchedNetwork>, how: FaultKi
         }
         _ => cluster.restart(&lost)?,
     }
-    took
+    times
 }
 
+/// The state at the time of a fault, against which the recovery is detected.
 struct RecoveryWatch<'a> {
     lost: &'a str,
-    epoch: u64,
-    log: &'a Path,
-    read: u64,
-    /// Whether the leadership has to move.
-    moves: bool,
-    fault: Instant,
-    /// Of the units, before.
-    owners: BTreeMap<String, String>,
+    was_leader: bool,
+    fault_at: Instant,
+    epoch_before: u64,
+    /// The owner of each unit.
+    owners_before: BTreeMap<String, String>,
+    admin_log: &'a Path,
+    /// The length of `admin_log` before the fault.
+    log_offset: u64,
 }
 
 impl RecoveryWatch<'_> {
     fn await_recovery(&self, cluster: &TestCluster) -> Result<StepTimes> {
         let survivors: Vec<&TestNode> =
             cluster.nodes().iter().filter(|node| node.name != self.lost).collect();
-        let (mut leader, mut claim, mut link, mut owned) = (None, None, None, None);
+
+        // If a follower is lost, the leader, its claim and its link stay, so those steps take no time.
+        let initial = if self.was_leader { None } else { Some(0.0) };
+        let mut leader = initial;
+        let mut claim = initial;
+        let mut link = initial;
+        let mut owned = None;
         let mut moved = 0;
-        if !self.moves {
-            (leader, claim, link) = (Some(0.0), Some(0.0), Some(0.0));
-        }
-        while self.fault.elapsed() < TRANSITION_TIMEOUT {
+
+        while self.fault_at.elapsed() < TRANSITION_TIMEOUT {
             for node in &survivors {
                 let Ok(status) = status_of(node) else { continue };
-                let now = self.fault.elapsed().as_secs_f64();
+                let now = self.fault_at.elapsed().as_secs_f64();
                 if leader.is_none() && status.role == "leader" && status.quorum {
                     leader = Some(now);
                 }
-                if claim.is_none() && status.upstream.epoch > self.epoch {
+                if claim.is_none() && status.upstream.epoch > self.epoch_before {
                     claim = Some(now);
                 }
-                let left = status.members.iter().any(|member| member.name == self.lost && member.units > 0);
-                if owned.is_none() && !left && status.unassigned == 0 && status.units > 0 {
+                let lost_has_units =
+                    status.members.iter().any(|member| member.name == self.lost && member.units > 0);
+                if owned.is_none() && !lost_has_units && status.unassigned == 0 && status.units > 0 {
                     owned = Some(now);
-                    moved = self.moved(node)?;
+                    moved = self.count_moved_units(node)?;
                 }
             }
-            if link.is_none() && self.opened()? {
-                link = Some(self.fault.elapsed().as_secs_f64());
+
+            if link.is_none() && self.has_new_link()? {
+                link = Some(self.fault_at.elapsed().as_secs_f64());
             }
             if let (Some(leader), Some(claim), Some(link), Some(owned)) = (leader, claim, link, owned) {
                 return Ok(StepTimes { leader, claim, link, owned, moved });
@@ -303,24 +370,25 @@ impl RecoveryWatch<'_> {
         bail!("after {TRANSITION_TIMEOUT:?}: leader {leader:?} claim {claim:?} link {link:?} owned {owned:?}")
     }
 
-    /// How many units have another owner than before, though theirs was not lost.
-    fn moved(&self, node: &TestNode) -> Result<usize> {
-        let now = owners(node)?;
-        let others = self.owners.iter().filter(|(_, owner)| *owner != self.lost);
-        Ok(others.filter(|(unit, owner)| now.get(*unit) != Some(owner)).count())
+    /// How many of the survivors' units have changed their owner, according to `node`.
+    fn count_moved_units(&self, node: &TestNode) -> Result<usize> {
+        let owners = unit_owners(node)?;
+        let of_survivors = self.owners_before.iter().filter(|(_, owner)| *owner != self.lost);
+        Ok(of_survivors.filter(|(unit, owner)| owners.get(*unit) != Some(owner)).count())
     }
 
-    /// Whether the Web Admin says that it opened a link of a later epoch.
-    fn opened(&self) -> Result<bool> {
-        let mut file = std::fs::File::open(self.log).context("open the Web Admin's log")?;
-        file.seek(SeekFrom::Start(self.read))?;
+    /// Whether the Web Admin has logged a link under a later epoch.
+    fn has_new_link(&self) -> Result<bool> {
+        let mut file = std::fs::File::open(self.admin_log).context("open the Web Admin's log")?;
+        file.seek(SeekFrom::Start(self.log_offset))?;
         let mut text = String::new();
         file.read_to_string(&mut text)?;
+
         let epochs = text.lines().filter(|line| line.contains("link opened")).filter_map(|line| {
             let rest = line.split_once("epoch=")?.1;
             rest.split(' ').next()?.parse::<u64>().ok()
         });
-        Ok(epochs.max() > Some(self.epoch))
+        Ok(epochs.max() > Some(self.epoch_before))
     }
 }
 
@@ -329,13 +397,13 @@ fn status_of(node: &TestNode) -> Result<ParsedStatus> {
     serde_json::from_value(row).context("read the status")
 }
 
-/// Who has which unit by a node's word.
-fn owners(node: &TestNode) -> Result<BTreeMap<String, String>> {
+/// The owner of each unit, according to `node`.
+fn unit_owners(node: &TestNode) -> Result<BTreeMap<String, String>> {
     let text = |row: &serde_json::Value, key: &str| row[key].as_str().unwrap_or_default().to_owned();
     Ok(query_node(&node.data, "units")?.iter().map(|row| (text(row, "unit"), text(row, "node"))).collect())
 }
 
-fn machine(options: &Options) -> String {
+fn describe_host(options: &Options) -> String {
     let cores = std::thread::available_parallelism().map_or(0, usize::from);
     let build = if quire_tests::process::is_debug_build() { ", DEBUG BUILD" } else { "" };
     format!(

@@ -25,10 +25,12 @@ async fn main() -> ExitCode {
 async fn run(spec: &FleetSpec) -> Result<()> {
     let mut term = signal(SignalKind::terminate()).context("wait for SIGTERM")?;
     let fleet = Fleet::start(spec)?;
+
     let ready =
         format!("ready: {} devices listen on port {} from {}\n", fleet.truth().len(), spec.port, spec.base);
     let mut stdout = std::io::stdout();
     stdout.write_all(ready.as_bytes()).and_then(|()| stdout.flush()).context("say that it is ready")?;
+
     tokio::select! {
         _ = term.recv() => Ok(()),
         interrupted = tokio::signal::ctrl_c() => interrupted.context("wait for SIGINT"),

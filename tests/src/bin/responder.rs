@@ -34,29 +34,32 @@ async fn run(options: Options) -> Result<()> {
     let mut term = signal(SignalKind::terminate()).context("wait for SIGTERM")?;
     let spec: ResponderSpec = serde_json::from_str(&options.spec).context("read what it is made of")?;
     let responder = NetworkResponder::bind(&spec)?;
-    let seen = responder.stats();
+
+    let stats = responder.stats();
     let stop = Arc::new(AtomicBool::new(false));
-    let told = Arc::clone(&stop);
-    let mut served = tokio::task::spawn_blocking(move || responder.serve(&told));
+    let thread_stop = Arc::clone(&stop);
+    let mut served = tokio::task::spawn_blocking(move || responder.serve(&thread_stop));
     let mut stdout = std::io::stdout();
     stdout.write_all(b"ready\n").and_then(|()| stdout.flush()).context("say that it is ready")?;
+
     loop {
         tokio::select! {
             ended = &mut served => return ended.context("serve")?,
-            _ = usr1.recv() => write(&seen, &options.seen)?,
+            _ = usr1.recv() => write_stats(&stats, &options.seen)?,
             _ = term.recv() => break,
             interrupted = tokio::signal::ctrl_c() => { interrupted.context("wait for SIGINT")?; break }
         }
     }
+
     stop.store(true, Ordering::Relaxed);
     served.await.context("serve")?
 }
 
-/// Written beside and renamed, so that a reader never sees half a file.
-fn write(seen: &Mutex<ResponderStats>, file: &Path) -> Result<()> {
-    let seen = seen.lock().unwrap_or_else(PoisonError::into_inner).clone();
-    let beside = file.with_extension("new");
-    let text = serde_json::to_vec(&seen).context("write down what was seen")?;
-    std::fs::write(&beside, text).with_context(|| format!("write {}", beside.display()))?;
-    std::fs::rename(&beside, file).with_context(|| format!("write {}", file.display()))
+/// Replaces `file` atomically, so that a reader never sees half of it.
+fn write_stats(stats: &Mutex<ResponderStats>, file: &Path) -> Result<()> {
+    let stats = stats.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    let temporary = file.with_extension("new");
+    let text = serde_json::to_vec(&stats).context("write down what was seen")?;
+    std::fs::write(&temporary, text).with_context(|| format!("write {}", temporary.display()))?;
+    std::fs::rename(&temporary, file).with_context(|| format!("write {}", file.display()))
 }

@@ -54,7 +54,7 @@ const FLAGS: &[&str] = &[
 pub(super) struct DevTools {
     connection: Connection<CdpJsonEventMessage>,
     session: Option<String>,
-    /// Navigations that have ended, also in an error or a download.
+    /// The number of navigations that have ended, including those that ended in an error or a download.
     pub(super) loads: u64,
     runtime: Runtime,
     process: ChildProcess,
@@ -69,35 +69,47 @@ impl DevTools {
         let home = [("HOME", directory), ("TMPDIR", directory)];
         let mut process =
             ChildProcess::start_with("chromium", program, &args, &directory.join("log"), &home)?;
+
         let url = wait("Chromium's DevTools port", TIMEOUT, || {
             process.ensure_running()?;
             let text = std::fs::read_to_string(profile.join("DevToolsActivePort"))?;
             let (port, path) = text.split_once('\n').context("the file is incomplete")?;
             Ok(format!("ws://127.0.0.1:{port}{}", path.trim()))
         })?;
+
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let connection = runtime.block_on(Connection::connect(url)).context("connect to Chromium")?;
         let mut tools = DevTools { connection, session: None, loads: 0, runtime, process };
+
         let downloads = json!({ "behavior": "allow", "downloadPath": directory.join("downloads") });
         tools.call("Browser.setDownloadBehavior", downloads)?;
+        tools.attach_to_first_page()?;
+        Ok(tools)
+    }
+
+    /// Directs all further commands to the page that Chromium opens at its start.
+    fn attach_to_first_page(&mut self) -> Result<()> {
         let page = wait("Chromium's first page", TIMEOUT, || {
-            let targets = tools.call("Target.getTargets", json!({}))?;
+            let targets = self.call("Target.getTargets", json!({}))?;
             let page =
                 targets["targetInfos"].as_array().into_iter().flatten().find(|info| info["type"] == "page");
             Ok(page.context("there is none")?["targetId"].clone())
         })?;
-        let attached = tools.call("Target.attachToTarget", json!({ "targetId": page, "flatten": true }))?;
-        tools.session = attached["sessionId"].as_str().map(str::to_owned);
-        tools.call("Page.enable", json!({}))?;
-        tools.call("Emulation.setFocusEmulationEnabled", json!({ "enabled": true }))?;
-        Ok(tools)
+        let attached = self.call("Target.attachToTarget", json!({ "targetId": page, "flatten": true }))?;
+        self.session = attached["sessionId"].as_str().map(str::to_owned);
+
+        self.call("Page.enable", json!({}))?;
+        self.call("Emulation.setFocusEmulationEnabled", json!({ "enabled": true }))?;
+        Ok(())
     }
 
     /// Sends a command and waits for its result.
     pub(super) fn call(&mut self, method: &'static str, params: Value) -> Result<Value> {
         let id =
             self.connection.submit_command(method.into(), self.session.clone().map(Into::into), params)?;
-        let (connection, loads) = (&mut self.connection, &mut self.loads);
+
+        let connection = &mut self.connection;
+        let loads = &mut self.loads;
         let answer = async {
             while let Some(message) = connection.next().await {
                 match message {
@@ -112,6 +124,7 @@ impl DevTools {
             }
             bail!("{method}: Chromium closed the connection")
         };
+
         let answer = self.runtime.block_on(async { tokio::time::timeout(TIMEOUT, answer).await });
         answer.with_context(|| format!("{method}: Chromium does not answer"))?
     }
@@ -120,11 +133,10 @@ impl DevTools {
     pub(super) fn evaluate(&mut self, expression: &str, by_value: bool) -> Result<Value> {
         let params = json!({ "expression": expression, "returnByValue": by_value, "awaitPromise": true, "userGesture": true });
         let mut answer = self.call("Runtime.evaluate", params)?;
+
         if let Some(exception) = answer.pointer("/exceptionDetails/exception") {
-            bail!(
-                "{}",
-                exception["description"].as_str().or(exception["value"].as_str()).unwrap_or("exception")
-            );
+            let description = exception["description"].as_str().or(exception["value"].as_str());
+            bail!("{}", description.unwrap_or("exception"));
         }
         Ok(answer["result"].take())
     }
@@ -133,7 +145,9 @@ impl DevTools {
 impl Drop for DevTools {
     fn drop(&mut self) {
         // Chromium leads a process group of its own, with its helper processes.
-        if let (None, Ok(id)) = (self.process.exit_status(), i32::try_from(self.process.id())) {
+        if self.process.exit_status().is_none()
+            && let Ok(id) = i32::try_from(self.process.id())
+        {
             let _ = killpg(Pid::from_raw(id), Signal::SIGKILL);
         }
     }

@@ -40,7 +40,8 @@ pub struct TestBrowser {
     directory: TempDir,
 }
 
-/// The whole page, or the smallest row, list item, fieldset, form or section that has a text and the wanted element.
+/// The whole page, or the smallest row, list item, fieldset, form or section that contains both `text` and the wanted
+/// element.
 #[derive(Clone, Copy)]
 pub struct PageScope<'a> {
     browser: &'a TestBrowser,
@@ -54,6 +55,7 @@ impl TestBrowser {
             skip(Need::Tool, "Chromium is not installed");
             return None;
         };
+
         let directory = TempDir::new().expect("create Chromium's directory");
         let tools = DevTools::launch(program, directory.path()).expect("start Chromium");
         let browser = TestBrowser { tools: RefCell::new(tools), timeout: TIMEOUT, directory };
@@ -61,7 +63,7 @@ impl TestBrowser {
         Some(browser)
     }
 
-    /// Replaces the 30 s that each call waits.
+    /// Sets how long each call waits. The default is 30 s.
     pub fn set_timeout(&mut self, timeout: Duration) {
         self.timeout = timeout;
     }
@@ -149,7 +151,7 @@ impl TestBrowser {
         });
     }
 
-    /// Waits for a download that a click began, and returns its name and content.
+    /// Waits for a download that a click has started, and returns its name and content.
     #[track_caller]
     pub fn download(&self) -> (String, Vec<u8>) {
         self.retry("receive a download", |_| {
@@ -157,6 +159,7 @@ impl TestBrowser {
             let file = files.next().context("there is none")?;
             let name = file.file_name().to_string_lossy().into_owned();
             ensure!(!name.ends_with(".crdownload") && !name.starts_with('.'), "it is incomplete");
+
             let content = std::fs::read(file.path())?;
             ensure!(!content.is_empty(), "it is still empty");
             std::fs::remove_file(file.path())?;
@@ -181,6 +184,7 @@ impl TestBrowser {
             "/" => (key, 191, key),
             _ => panic!("the harness does not know the key {key}"),
         };
+
         self.page().run("watch", &[]);
         let loads = self.tools.borrow().loads;
         for (kind, text) in [("keyDown", text), ("keyUp", "")] {
@@ -196,13 +200,12 @@ impl TestBrowser {
         into_text(&self.eval("document.documentElement.outerHTML"))
     }
 
-    /// The page's URL.
     #[track_caller]
     pub fn url(&self) -> String {
         into_text(&self.eval("location.href"))
     }
 
-    /// Evaluates JavaScript, again and again while it throws.
+    /// Evaluates JavaScript, and retries while it throws.
     #[track_caller]
     pub fn eval(&self, script: &str) -> Value {
         self.retry(&format!("evaluate {script}"), |tools| Ok(tools.evaluate(script, true)?["value"].take()))
@@ -224,6 +227,7 @@ impl TestBrowser {
             self.resize(width, WINDOW_HEIGHT);
             let found = self.page().run("faults", &[json!(width)]);
             faults.extend(found.as_array().into_iter().flatten().map(|fault| format!("{device}: {fault}")));
+
             if let Some(directory) = &directory {
                 for (scheme, suffix) in [("dark", "-dark"), ("light", "")] {
                     let media = json!({ "features": [{ "name": "prefers-color-scheme", "value": scheme }] });
@@ -234,6 +238,7 @@ impl TestBrowser {
                 }
             }
         }
+
         assert!(faults.is_empty(), "{name} at {}:\n{}", self.url(), faults.join("\n"));
     }
 
@@ -245,12 +250,14 @@ impl TestBrowser {
                 tools.call("Emulation.setEmulatedMedia", json!({ "media": media }))
             });
         };
+
         emulate("print");
         self.resize(PAPER_WIDTH, WINDOW_HEIGHT);
         let text = self.text();
         if let Some(directory) = std::env::var_os("QUIRE_SCREENSHOTS").map(PathBuf::from) {
             self.screenshot(PAPER_WIDTH, &directory.join(format!("{name}-print.png")));
         }
+
         emulate("");
         self.resize(DESKTOP_WIDTH, WINDOW_HEIGHT);
         text
@@ -289,6 +296,7 @@ impl TestBrowser {
         });
     }
 
+    /// Calls `attempt` until it succeeds. After the timeout, panics with the page's URL and text.
     #[track_caller]
     fn retry<T>(&self, what: &str, mut attempt: impl FnMut(&mut DevTools) -> Result<T>) -> T {
         let tools = &mut *self.tools.borrow_mut();
@@ -302,6 +310,7 @@ impl TestBrowser {
             }
             interval = (interval * 3 / 2).min(MAX_POLL_INTERVAL);
         };
+
         let page = tools.evaluate("`${location.href}\n${document.body.innerText.slice(0, 4000)}`", true);
         panic!("cannot {what}: {error:#}\n{}", into_text(&page.unwrap_or_default()["value"]));
     }
@@ -326,16 +335,19 @@ impl PageScope<'_> {
         self.act("click", &[json!(text)]);
     }
 
-    /// Runs an action, and waits for the page that it loads: a filter applies as soon as it is chosen.
+    /// Runs an action, and waits for the next page if it loads one. Even filling a field can: a filter applies as soon
+    /// as it is chosen.
     #[track_caller]
     fn act(self, action: &str, arguments: &[Value]) {
-        let (script, mut loads) = (self.script(action, arguments), 0);
+        let script = self.script(action, arguments);
+        let mut loads = 0;
         let is_leaving = self.browser.retry(&format!("{action} {}", arguments[0]), |tools| {
-            // Receives the events of earlier navigations, so that they are not taken for this one's.
+            // Drains the events of earlier navigations, so that they are not mistaken for this one's.
             tools.evaluate("0", true)?;
             loads = tools.loads;
             Ok(tools.evaluate(&script, true)?["value"] == true)
         });
+
         if is_leaving {
             self.browser.wait_for_navigation(loads);
         }
@@ -348,7 +360,6 @@ impl PageScope<'_> {
         self.click(&format!("Yes, {}", label.to_lowercase()));
     }
 
-    /// The value of a field.
     #[track_caller]
     pub fn value(self, label: &str) -> String {
         into_text(&self.run("value", &[json!(label)]))
@@ -374,11 +385,11 @@ impl PageScope<'_> {
 
     #[track_caller]
     fn wait_until_shown(self, text: &str, is_shown: bool) {
-        let squeeze = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
+        let collapse_spaces = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
         let script = self.script("text", &[]);
         self.browser.retry(&format!("see {text:?} {}", if is_shown { "appear" } else { "go" }), |tools| {
             let shown = into_text(&tools.evaluate(&script, true)?["value"]);
-            ensure!(squeeze(&shown).contains(&squeeze(text)) == is_shown, "it did not");
+            ensure!(collapse_spaces(&shown).contains(&collapse_spaces(text)) == is_shown, "it did not");
             Ok(())
         });
     }

@@ -1,4 +1,4 @@
-//! Forged and repeated traps, and what the site sends because of them.
+//! Forged and repeated traps, and the packets that the site sends in response.
 
 use std::net::{Ipv4Addr, UdpSocket};
 use std::time::Duration;
@@ -7,27 +7,28 @@ use anyhow::{Context, Result, ensure};
 use quire_node::snmp::sample_notifications;
 
 use super::{ChangingSite, EXCLUDED, NODES};
-use crate::lab::in_netns;
+use crate::netns::in_netns;
 use crate::process::wait;
 use crate::routed::LAB_TIMEOUT;
 
 /// Each round has one trap for each of four kinds of address.
 const ROUNDS: u32 = 2_000;
-/// What the first router counts: packets to the repeated printer, to the excluded address, and to all that is not searched.
+/// The destinations for which the first router counts packets: the printer that the traps keep naming, the excluded
+/// address, and the networks that are not searched.
 const COUNTED: [&str; 3] = ["10.77.1.20", EXCLUDED, "{ 10.77.3.0/24, 10.78.0.0/16 }"];
 
-/// What a flood of traps has caused.
+/// The effects of a flood of traps.
 #[derive(Debug, Clone, Copy)]
 pub struct FloodEffects {
-    /// Traps that named each kind of address.
+    /// The number of traps for each kind of address.
     pub traps: u32,
-    /// Packets to the printer that they named again and again.
+    /// Packets to the printer that the traps kept naming.
     pub to_printer: u64,
     /// Packets to an excluded address.
     pub to_excluded: u64,
     /// Packets to networks that are not searched.
     pub to_outside: u64,
-    /// Networks that are proposed.
+    /// Networks that the site proposes to search because of a trap.
     pub proposals: usize,
 }
 
@@ -40,16 +41,19 @@ impl ChangingSite {
             self.nft(&format!("add rule ip lab counts ip daddr {destination} counter"))?;
         }
 
-        self.send_trap(("h3", "10.77.3.2"), NODES[0], &[])?;
+        self.send_trap("h3", "10.77.3.2", NODES[0], &[])?;
         wait("the proposal", LAB_TIMEOUT, || {
             let segments = self.cluster.list(&["segments"])?;
-            ensure!(segments.iter().any(|it| it.to_string().contains("10.77.3.0/24")), "{segments:?}");
+            ensure!(
+                segments.iter().any(|segment| segment.to_string().contains("10.77.3.0/24")),
+                "{segments:?}"
+            );
             Ok(())
         })?;
 
         self.add_printer("FLOOD0001", "h1", "10.77.1.22")?;
         in_netns(Some(&self.lab.name_of("h1")), send_forged_traps)??;
-        self.send_trap(("h1", "10.77.1.22"), NODES[0], &["-Ci", "-r", "20"])?;
+        self.send_trap("h1", "10.77.1.22", NODES[0], &["-Ci", "-r", "20"])?;
         self.await_device("FLOOD0001", "trap")?;
 
         let listing = self.nft("list chain ip lab counts")?;
@@ -58,7 +62,7 @@ impl ChangingSite {
         let [to_printer, to_excluded, to_outside] = counts[..] else { anyhow::bail!("{listing}") };
 
         let segments = self.cluster.list(&["segments"])?;
-        let proposals = segments.iter().filter(|it| it.to_string().contains("trap")).count();
+        let proposals = segments.iter().filter(|segment| segment.to_string().contains("trap")).count();
         Ok(FloodEffects { traps: ROUNDS, to_printer, to_excluded, to_outside, proposals })
     }
 
@@ -70,7 +74,7 @@ impl ChangingSite {
 /// Sends SNMPv1 traps that name other hosts as their agents.
 fn send_forged_traps() -> Result<()> {
     let sample = sample_notifications().remove(0);
-    let agent_at =
+    let agent_offset =
         sample.windows(4).position(|bytes| bytes == [10, 1, 2, 3]).context("the sample has no agent")?;
     let socket = UdpSocket::bind("10.77.1.2:0")?;
 
@@ -78,7 +82,7 @@ fn send_forged_traps() -> Result<()> {
         let outside = Ipv4Addr::new(10, 78, round as u8, 1 + (round >> 8) as u8);
         for agent in [COUNTED[0].parse()?, EXCLUDED.parse()?, outside, Ipv4Addr::BROADCAST] {
             let mut trap = sample.clone();
-            trap[agent_at..agent_at + 4].copy_from_slice(&agent.octets());
+            trap[agent_offset..agent_offset + 4].copy_from_slice(&agent.octets());
             socket.send_to(&trap, (NODES[0], 162))?;
         }
         std::thread::sleep(Duration::from_millis(1));

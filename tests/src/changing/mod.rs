@@ -1,7 +1,8 @@
-//! Three real nodes and a Web Admin in a [`RoutedLab`] whose printers come, move and change.
+//! Three real nodes and a Web Admin in a [`RoutedLab`] in which printers appear, move and change.
 //!
-//! The printers are net-snmp agents, and they are announced by `snmptrap`, Avahi and `wsdd`. Reads are an hour apart and the first
-//! sweep is over, so only hints can show a change. Each step fails unless the site follows it, and returns the time that took.
+//! The printers are net-snmp agents, and they are announced by `snmptrap`, Avahi and `wsdd`. Reads are an hour apart
+//! and the first sweep is over, so only hints can reveal a change. Each step fails unless the site notices the change,
+//! and returns how long that took.
 
 mod flood;
 mod steps;
@@ -15,7 +16,7 @@ use quire_test_support::{Need, skip};
 use serde_json::Value;
 
 use crate::cluster::{ProgramPlacement, TestCluster};
-use crate::lab::netns_command;
+use crate::netns::netns_command;
 use crate::process::{ChildProcess, wait};
 use crate::routed::{LAB_TIMEOUT, RoutedLab};
 use crate::world::Snmpd;
@@ -23,7 +24,7 @@ use crate::world::Snmpd;
 const NODES: [&str; 3] = ["10.77.0.1", "10.77.0.3", "10.77.0.4"];
 const TOOLS: [&str; 4] = ["/usr/bin/snmptrap", "/usr/sbin/avahi-daemon", "/usr/sbin/wsdd", "/usr/sbin/nft"];
 
-/// The printer that the first sweep finds, in `h2`.
+/// The serial number of the printer in `h2` that the first sweep finds.
 const KNOWN: &str = "KNOWN0001";
 const EXCLUDED: &str = "10.77.1.66";
 
@@ -51,6 +52,7 @@ impl ChangingSite {
             skip(Need::Tool, &format!("{missing} is not installed"));
             return Ok(None);
         }
+
         let Some(lab) = RoutedLab::start("hints")? else { return Ok(None) };
         for address in &NODES[1..] {
             lab.ip("n", &format!("addr add {address}/24 dev lan0"))?;
@@ -60,8 +62,8 @@ impl ChangingSite {
 
         let mut cluster = lab.cluster(&NODES.map(|address| ("n", address)))?;
         let namespace = Some(lab.name_of("n"));
-        let place = ProgramPlacement { host: NODES[0].parse()?, namespace, environment: Vec::new() };
-        cluster.set_placement("admin", place);
+        let placement = ProgramPlacement { host: NODES[0].parse()?, namespace, environment: Vec::new() };
+        cluster.set_placement("admin", placement);
         cluster.start_admin()?;
         cluster.enroll("plant")?;
 
@@ -95,22 +97,22 @@ impl ChangingSite {
     fn await_sweep(&self) -> Result<()> {
         wait("the end of the sweep", LAB_TIMEOUT, || {
             let units = self.cluster.list(&["units"])?;
-            let open = units.iter().filter(|unit| unit["state"] != "swept").count();
-            ensure!(open == 0, "{units:?}");
+            let unswept = units.iter().filter(|unit| unit["state"] != "swept").count();
+            ensure!(unswept == 0, "{units:?}");
             Ok(())
         })
     }
 
-    /// Starts a program in a namespace, in place of an earlier one of that name.
+    /// Starts a program in a namespace, replacing any earlier one of that name.
     fn spawn(&mut self, name: &str, namespace: &str, program: &str, args: &[&str]) -> Result<()> {
         self.programs.remove(name);
         let state = self.lab.path(&format!("{name}.state"));
         std::fs::create_dir_all(&state)?;
 
-        let line = netns_command(Some(&self.lab.name_of(namespace)), Path::new(program), args);
+        let command = netns_command(Some(&self.lab.name_of(namespace)), Path::new(program), args);
         let log = self.lab.path(&format!("{name}.log"));
         let environment = [("SNMP_PERSISTENT_DIR", state.as_path())];
-        let process = ChildProcess::start_with(name, &line.program, &line.args, &log, &environment)?;
+        let process = ChildProcess::start_with(name, &command.program, &command.args, &log, &environment)?;
         self.programs.insert(name.to_owned(), process);
         Ok(())
     }
@@ -122,7 +124,9 @@ impl ChangingSite {
         let pid = self.lab.path(&format!("{name}.pid"));
 
         let program = Snmpd::program().context("snmpd is not installed")?.display().to_string();
-        let (file_text, pid_text) = (file.display().to_string(), pid.display().to_string());
+        let file_text = file.display().to_string();
+        let pid_text = pid.display().to_string();
+
         self.programs.remove(name);
         let _ = std::fs::remove_file(&pid);
         self.spawn(name, namespace, &program, &["-f", "-C", "-c", &file_text, "-p", &pid_text, "-Lo", "-r"])?;
@@ -134,10 +138,11 @@ impl ChangingSite {
         const ERROR_STATE: &str = ".1.3.6.1.2.1.25.3.5.1.2";
         let errors = self.lab.path(&format!("{serial}.errors"));
         std::fs::write(&errors, "00\n")?;
+
         let script = self.lab.path(&format!("{serial}.sh"));
         let answer = format!("printf '{ERROR_STATE}.1\\noctet\\n'; cat {}", errors.display());
-        let asked = format!("'-g {ERROR_STATE}.1' | '-n {ERROR_STATE}' | '-n {ERROR_STATE}.0'");
-        std::fs::write(&script, format!("case \"$1 $2\" in {asked}) {answer} ;; esac\n"))?;
+        let requests = format!("'-g {ERROR_STATE}.1' | '-n {ERROR_STATE}' | '-n {ERROR_STATE}.0'");
+        std::fs::write(&script, format!("case \"$1 $2\" in {requests}) {answer} ;; esac\n"))?;
 
         let community = "rocommunity public default -V printer\nrocommunity6 public default -V printer\n";
         let config = format!(
@@ -157,22 +162,23 @@ impl ChangingSite {
         self.start_snmpd(serial, setup.namespace, &config)
     }
 
-    /// Gives a host one more address, with a printer at it.
+    /// Adds an address to a namespace, and starts a printer at it.
     fn add_printer(&mut self, serial: &str, namespace: &str, address: &str) -> Result<()> {
         self.lab.ip(namespace, &format!("addr add {address}/24 dev lan0"))?;
         let listen = format!("udp:{address}:161");
         self.start_printer(serial, AgentSetup { namespace, listen: &listen, has_community: true })
     }
 
-    /// Sends a cold start from an address, as a trap or with `-Ci` as an inform, which must be answered.
-    fn send_trap(&self, (namespace, from): (&str, &str), to: &str, options: &[&str]) -> Result<()> {
+    /// Sends coldStart from the address `from` in a namespace. With the option `-Ci` it is an inform, which must be
+    /// acknowledged.
+    fn send_trap(&self, namespace: &str, from: &str, to: &str, options: &[&str]) -> Result<()> {
         let sender = format!("--clientaddr={from}");
         let start = ["snmptrap", "-v2c", "-c", "public", "-m", "", &sender];
         let command = [&start[..], options, &[to, "0", "1.3.6.1.6.3.1.1.5.1"]].concat();
         self.lab.exec(namespace, &command)?.ok().map(drop)
     }
 
-    /// The one device with a serial number.
+    /// The device with this serial number, which must be listed exactly once.
     fn device(&self, serial: &str) -> Result<Value> {
         let mut devices = self.cluster.list(&["devices"])?;
         devices.retain(|device| device["serial"] == serial);
@@ -180,20 +186,20 @@ impl ChangingSite {
         Ok(devices.remove(0))
     }
 
-    /// Waits until the site lists a printer, found in this way, and the Web Admin has it too.
+    /// Waits until the site lists a printer with the source `found_by`, and the Web Admin has it too.
     fn await_device(&self, serial: &str, found_by: &str) -> Result<Duration> {
         self.await_device_within(serial, found_by, LAB_TIMEOUT)
     }
 
     fn await_device_within(&self, serial: &str, found_by: &str, timeout: Duration) -> Result<Duration> {
-        let began = Instant::now();
+        let start = Instant::now();
         let device = wait(&format!("the site to list {serial}"), timeout, || self.device(serial))?;
         ensure!(device["found_by"] == found_by, "{device}");
 
         wait(&format!("the Web Admin to list {serial}"), LAB_TIMEOUT, || {
             let devices = self.cluster.admin_list("devices")?;
-            ensure!(devices.iter().any(|it| it["serial"] == serial), "{devices:?}");
-            Ok(began.elapsed())
+            ensure!(devices.iter().any(|listed| listed["serial"] == serial), "{devices:?}");
+            Ok(start.elapsed())
         })
     }
 }

@@ -1,4 +1,4 @@
-//! The changes of the network, each with the check that the site follows it.
+//! Changes to the network, each with a check that the site notices it.
 
 use std::time::{Duration, Instant};
 
@@ -19,7 +19,7 @@ impl ChangingSite {
     /// A new printer behind a router sends a trap.
     pub fn announce_by_trap(&mut self) -> Result<Duration> {
         self.add_printer("TRAP00001", "h1", "10.77.1.20")?;
-        self.send_trap(("h1", "10.77.1.20"), NODES[1], &[])?;
+        self.send_trap("h1", "10.77.1.20", NODES[1], &[])?;
         self.await_device("TRAP00001", "trap")
     }
 
@@ -35,18 +35,18 @@ impl ChangingSite {
         self.await_device("WSD000001", "wsd")
     }
 
-    /// Avahi announces two printers: one with both kinds of address, and one in the IPv6 /64 alone.
+    /// Avahi announces two printers: one with an IPv4 and an IPv6 address, and one with an IPv6 address only.
     pub fn announce_by_mdns(&mut self) -> Result<Duration> {
         for address in ["10.77.0.21/24", "fd77::21/64 nodad", "fd77::9:22/64 nodad"] {
             self.lab.ip("h0", &format!("addr add {address} dev lan0"))?;
         }
-        let both = AgentSetup {
+        let dual_stack = AgentSetup {
             namespace: "h0",
             listen: "udp:10.77.0.21:161,udp6:[fd77::21]:161",
             has_community: true,
         };
-        self.start_printer("MDNS00001", both)?;
-        self.start_printer("MDNS00006", AgentSetup { listen: "udp6:[fd77::9:22]:161", ..both })?;
+        self.start_printer("MDNS00001", dual_stack)?;
+        self.start_printer("MDNS00006", AgentSetup { listen: "udp6:[fd77::9:22]:161", ..dual_stack })?;
 
         let services = self.lab.path("services");
         std::fs::create_dir(&services)?;
@@ -63,6 +63,7 @@ impl ChangingSite {
             config.display()
         );
         self.spawn("avahi", "h0", "/usr/bin/unshare", &["--mount", "sh", "-c", &script])?;
+
         let took = self.await_device("MDNS00001", "mdns")?;
         self.await_device("MDNS00006", "mdns")?;
         Ok(took)
@@ -75,7 +76,7 @@ impl ChangingSite {
         let devices = self.lab.exec("n", &command)?.json()?;
 
         let mut serials: Vec<String> =
-            devices.iter().filter_map(|it| Some(it["serial"].as_str()?.to_owned())).collect();
+            devices.iter().filter_map(|device| Some(device["serial"].as_str()?.to_owned())).collect();
         serials.sort();
         Ok(serials)
     }
@@ -84,17 +85,17 @@ impl ChangingSite {
     pub fn serials(&self) -> Result<Vec<String>> {
         let devices = self.cluster.list(&["devices"])?;
         let mut serials: Vec<String> =
-            devices.iter().map(|it| it["serial"].as_str().unwrap_or_default().to_owned()).collect();
+            devices.iter().map(|device| device["serial"].as_str().unwrap_or_default().to_owned()).collect();
         serials.sort();
         Ok(serials)
     }
 
     /// The known printer has a paper jam, and sends no trap.
     pub fn jam(&self) -> Result<Duration> {
-        let began = Instant::now();
+        let start = Instant::now();
         std::fs::write(self.lab.path(&format!("{KNOWN}.errors")), "04\n")?;
         self.await_known("the jam", |device| device["conditions"].to_string().contains("jam"))?;
-        Ok(began.elapsed())
+        Ok(start.elapsed())
     }
 
     /// The known printer gets another address in its range. The time includes the status request and the read that fail.
@@ -106,13 +107,13 @@ impl ChangingSite {
             AgentSetup { namespace: "h2", listen: "udp:10.77.2.50:161", has_community: true },
         )?;
 
-        let began = Instant::now();
+        let start = Instant::now();
         self.await_known("the new address", |device| {
             device["address"] == "10.77.2.50"
                 && device["status"] != "offline"
                 && device["found_by"] == "range"
         })?;
-        Ok(began.elapsed())
+        Ok(start.elapsed())
     }
 
     /// The known printer no longer answers SNMPv2c.
@@ -135,7 +136,7 @@ impl ChangingSite {
         self.cluster.kill(&owner)?;
 
         let survivor = NODES[usize::from(owner == "n1")];
-        self.send_trap(("h1", "10.77.1.21"), survivor, &["-Ci"])?;
+        self.send_trap("h1", "10.77.1.21", survivor, &["-Ci"])?;
         self.await_device("TRAP00002", "trap")
     }
 
@@ -147,24 +148,26 @@ impl ChangingSite {
         self.await_device("QUIET0001", "router")
     }
 
-    /// Another such printer comes just after the router was read, which is the worst case.
+    /// Another such printer appears just after the router was read, which is the worst case.
     pub fn add_behind_router(&mut self) -> Result<Duration> {
         std::thread::sleep(FIRST_ROUND);
         self.add_quiet_printer("QUIET0002", "10.77.1.31")?;
         self.await_device_within("QUIET0002", "router", ROUTER_TIMEOUT)
     }
 
+    /// Adds a printer that announces nothing, but sends the gateway one packet, so that it is in the gateway's tables.
     fn add_quiet_printer(&mut self, serial: &str, address: &str) -> Result<()> {
         self.add_printer(serial, "h1", address)?;
         let sender = format!("--clientaddr={address}");
-        let ask = ["snmpget", "-v2c", "-c", "public", "-m", "", &sender, "10.77.1.1", "1.3.6.1.2.1.1.3.0"];
-        self.lab.exec("h1", &ask)?.ok().map(drop)
+        let command =
+            ["snmpget", "-v2c", "-c", "public", "-m", "", &sender, "10.77.1.1", "1.3.6.1.2.1.1.3.0"];
+        self.lab.exec("h1", &command)?.ok().map(drop)
     }
 
-    fn await_known(&self, what: &str, has_followed: impl Fn(&Value) -> bool) -> Result<()> {
+    fn await_known(&self, what: &str, shows_change: impl Fn(&Value) -> bool) -> Result<()> {
         wait(what, LAB_TIMEOUT, || {
             let device = self.device(KNOWN)?;
-            ensure!(has_followed(&device), "{device}");
+            ensure!(shows_change(&device), "{device}");
             Ok(())
         })
     }

@@ -7,6 +7,7 @@ use quire_admin::billing::bills::finalize_month;
 use quire_admin::sim::{self, EnrolledSite};
 use quire_admin::store::AdminStore;
 use quire_admin::supplies::refresh_supplies;
+use quire_proto::id::Millis;
 
 use super::{HistoryPrinter, HistorySite, days_before, import_contracts, now, past_printers};
 
@@ -24,6 +25,38 @@ struct PastSite {
     absent_days: u32,
     /// One for each printer.
     locations: &'static [&'static str],
+}
+
+impl PastSite {
+    /// Takes one of `available` for each location, and moves it to the network 10.20.`network`.0/24.
+    fn with_printers(
+        &self,
+        available: impl Iterator<Item = HistoryPrinter>,
+        network: u8,
+        enrolled_at: Millis,
+        now: Millis,
+    ) -> HistorySite {
+        let last_seen = days_before(now, self.absent_days);
+        let mut printers = Vec::new();
+        for ((host, location), mut printer) in (11..).zip(self.locations).zip(available) {
+            printer.address = SocketAddr::from(([10, 20, network, host], 161));
+            printer.latest.facts.location = Some((*location).to_owned());
+            printer.seen = match *location {
+                SILENT_AT => (printer.seen.0, days_before(now, SILENT_DAYS)),
+                NEW_AT => (days_before(now, NEW_DAYS), now),
+                _ => (printer.seen.0, last_seen),
+            };
+            printers.push(printer);
+        }
+
+        HistorySite {
+            customer: self.customer.to_owned(),
+            name: self.name.to_owned(),
+            printers,
+            connected: (enrolled_at, last_seen),
+            is_continued: false,
+        }
+    }
 }
 
 const PAST_SITES: [PastSite; 3] = [
@@ -46,67 +79,54 @@ const PAST_SITES: [PastSite; 3] = [
         locations: &["Sample intake", "Reports", "Library", "Office 12"],
     },
 ];
-/// The location of the printer that stopped answering, and how many days ago.
+/// The location of the printer that stopped answering [`SILENT_DAYS`] ago.
 const SILENT_AT: &str = "Archive";
 const SILENT_DAYS: u32 = 9;
-/// The location of the printer that was found last, and how many days ago.
+/// The location of the printer that was first found [`NEW_DAYS`] ago.
 const NEW_AT: &str = "Ward 3";
 const NEW_DAYS: u32 = 3;
 
-/// Fills an empty Web Admin with `days` of history, and makes the bills final that are due. Returns [`DEMO_SITE`],
-/// whose printers are `printers`. The other printers run from `spare` on for a moment.
-///
-/// # Errors
-/// When a printer cannot be read, or the store fails.
+/// Fills an empty Web Admin with `days` of history, and finalizes the bills that are due. Returns [`DEMO_SITE`], whose
+/// printers are `printers`. The other sites' printers run briefly at the addresses from `spare_base` on.
 pub async fn load_demo(
     store: &AdminStore,
     printers: Vec<HistoryPrinter>,
     is_continued: bool,
-    spare: Ipv4Addr,
+    spare_base: Ipv4Addr,
     days: u32,
 ) -> Result<EnrolledSite> {
     let count = PAST_SITES.iter().map(|site| site.locations.len()).sum();
-    let mut others = past_printers(spare, count, days).await?.into_iter();
-    let (began, now) = (days_before(now(), days + SILENT_DAYS), now());
+    let mut others = past_printers(spare_base, count, days).await?.into_iter();
+    let enrolled_at = days_before(now(), days + SILENT_DAYS);
+    let now = now();
+
     sim::rename_default_customer(store, CUSTOMERS[0]).await?;
-    store.add_customer(CUSTOMERS[1], began).await?;
+    store.add_customer(CUSTOMERS[1], enrolled_at).await?;
     for (customer, prices) in CUSTOMERS.into_iter().zip(PRICES) {
-        sim::add_price_plan(store, customer, days_before(began, 31), prices).await?;
+        sim::add_price_plan(store, customer, days_before(enrolled_at, 31), prices).await?;
     }
 
-    let (customer, name) = (CUSTOMERS[0].to_owned(), DEMO_SITE.to_owned());
-    let mut sites = vec![HistorySite { customer, name, printers, connected: (began, now), is_continued }];
+    let mut sites = vec![HistorySite {
+        customer: CUSTOMERS[0].to_owned(),
+        name: DEMO_SITE.to_owned(),
+        printers,
+        connected: (enrolled_at, now),
+        is_continued,
+    }];
     for (network, site) in (1..).zip(&PAST_SITES) {
-        let last_seen = days_before(now, site.absent_days);
-        let mut printers = Vec::new();
-        for ((host, location), mut printer) in (11..).zip(site.locations).zip(&mut others) {
-            printer.address = SocketAddr::from(([10, 20, network, host], 161));
-            printer.latest.facts.location = Some((*location).to_owned());
-            printer.seen = match *location {
-                SILENT_AT => (printer.seen.0, days_before(now, SILENT_DAYS)),
-                NEW_AT => (days_before(now, NEW_DAYS), now),
-                _ => (printer.seen.0, last_seen),
-            };
-            printers.push(printer);
-        }
-        let (customer, name) = (site.customer.to_owned(), site.name.to_owned());
-        sites.push(HistorySite {
-            customer,
-            name,
-            printers,
-            connected: (began, last_seen),
-            is_continued: false,
-        });
+        sites.push(site.with_printers(&mut others, network, enrolled_at, now));
     }
 
     let head_office = sites[0].load(store).await?;
     for site in &sites[1..] {
         site.load(store).await?;
     }
+
     let known = sites.iter().flat_map(|site| &site.printers);
     let known: Vec<_> =
         known.filter(|printer| printer.latest.facts.location.as_deref() != Some(NEW_AT)).collect();
     import_contracts(store, &known).await?;
+
     while finalize_month(store, now).await? {}
     refresh_supplies(store, now).await?;
     Ok(head_office)

@@ -39,21 +39,20 @@ pub fn now() -> Millis {
     Millis(u64::try_from(jiff::Timestamp::now().as_millisecond()).unwrap_or(0))
 }
 
-/// The time so many days before another.
+/// The time `days` before `time`.
 #[must_use]
 pub fn days_before(time: Millis, days: u32) -> Millis {
     Millis(time.0.saturating_sub(u64::from(days) * printer::DAY_MS))
 }
 
 /// Reads every printer of a fleet as a node does, and gives each a history of `days`.
-///
-/// # Errors
-/// When a printer does not answer.
 pub async fn read_fleet(fleet: &Fleet, spec: &FleetSpec, days: u32) -> Result<Vec<HistoryPrinter>> {
     let options = SnmpOptions { rate: 0, find_engines: false, ..SnmpOptions::default() };
     let snmp = Snmp::bind(options).await.context("open the SNMP sockets")?;
     let community = Arc::new(Credential::v2c(&spec.community).context("make a credential")?);
-    let (profiles, no_pages) = (ProfileRegistry::built_in(), WebReadOptions::default());
+    let profiles = ProfileRegistry::built_in();
+    let no_pages = WebReadOptions::default();
+
     let read = async |address: SocketAddr| {
         let mut outcome = quire_node::device::read(
             &snmp,
@@ -66,22 +65,24 @@ pub async fn read_fleet(fleet: &Fleet, spec: &FleetSpec, days: u32) -> Result<Ve
         .await;
         apply_profiles(&profiles, &snmp, address, &community, &no_pages, &mut outcome).await;
         let latest = *outcome.reading.with_context(|| format!("the printer at {address} does not answer"))?;
-        let (id, at) = (DeviceId::from_evidence(&address.ip().to_string()).to_string(), now());
-        let (zone, seen) = (ANY_ZONE.to_owned(), (days_before(at, days), at));
-        anyhow::Ok(HistoryPrinter { id, zone, address, latest, seen, level_step: 1 })
+
+        let id = DeviceId::from_evidence(&address.ip().to_string()).to_string();
+        let read_at = now();
+        let seen = (days_before(read_at, days), read_at);
+        anyhow::Ok(HistoryPrinter { id, zone: ANY_ZONE.to_owned(), address, latest, seen, level_step: 1 })
     };
+
     let addresses = fleet.printers().map(|printer| SocketAddr::from((printer.address, spec.port)));
     futures::stream::iter(addresses).map(read).buffered(CONCURRENT_READS).try_collect().await
 }
 
-/// Printers that exist only as a history. They run from `base` on, for one reading each. Some report levels in steps.
-///
-/// # Errors
-/// When an address is in use, or a printer does not answer.
+/// Creates printers that exist only as a history. They are started at the addresses from `base` on, just long enough
+/// for one reading each. Some report their levels in steps.
 pub async fn past_printers(base: Ipv4Addr, printers: usize, days: u32) -> Result<Vec<HistoryPrinter>> {
     let port = free_udp_port(base.into())?;
     let spec = FleetSpec { base, port, printers, others: 0, models: DEALER_MODELS, ..FleetSpec::default() };
     let mut printers = read_fleet(&Fleet::start(&spec)?, &spec, days).await?;
+
     for (printer, step) in printers.iter_mut().zip([1, 10, 1, 1, 25].into_iter().cycle()) {
         printer.level_step = step;
     }
@@ -89,9 +90,6 @@ pub async fn past_printers(base: Ipv4Addr, printers: usize, days: u32) -> Result
 }
 
 /// Imports a spreadsheet that gives these printers equipment IDs, except for a few that are not managed.
-///
-/// # Errors
-/// When the store fails, or does not have one of them.
 pub async fn import_contracts(store: &AdminStore, printers: &[&HistoryPrinter]) -> Result<()> {
     let mut sheet = "Serial number,Managed,Equipment ID\n".to_owned();
     for (n, serial) in (1..).zip(printers.iter().filter_map(|printer| printer.latest.facts.serial.as_ref())) {
@@ -100,8 +98,9 @@ pub async fn import_contracts(store: &AdminStore, printers: &[&HistoryPrinter]) 
             _ => writeln!(sheet, "{serial},yes,EQ-{}", 1_000 + n)?,
         }
     }
-    let result =
-        import_equipment(store, read_equipment(sheet.as_bytes()).map_err(|why| anyhow!(why))?, true).await?;
+
+    let equipment = read_equipment(sheet.as_bytes()).map_err(|why| anyhow!(why))?;
+    let result = import_equipment(store, equipment, true).await?;
     anyhow::ensure!(result.not_used == 0, "the import left rows out: {:?}", result.rows);
     Ok(())
 }

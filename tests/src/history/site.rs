@@ -21,17 +21,15 @@ const EPOCH: u64 = 1;
 /// A batch is stored at the time of its last entry, and spans at most this long.
 const BATCH_SPAN_MS: u64 = 10 * DAY_MS;
 const MAX_BATCH_ENTRIES: usize = 2_000;
-/// When the built-in rule calls a printer silent.
+/// The time after which the built-in alert rule calls a printer silent.
 const SILENT_AFTER_MS: u64 = 3 * DAY_MS;
 
 /// A site whose history is simulated.
 #[derive(Clone, Debug)]
 pub struct HistorySite {
-    /// A customer that exists.
+    /// The name of an existing customer.
     pub customer: String,
-    /// The site's name.
     pub name: String,
-    /// Its printers.
     pub printers: Vec<HistoryPrinter>,
     /// When it was enrolled, and when it last checked in. It is overdue a day later.
     pub connected: (Millis, Millis),
@@ -41,79 +39,76 @@ pub struct HistorySite {
 
 impl HistorySite {
     /// Enrols the site, and stores its readings and alerts in the order of their times.
-    ///
-    /// # Errors
-    /// When the name is in use, or the store refuses an entry.
     pub async fn load(&self, store: &AdminStore) -> Result<EnrolledSite> {
         let (enrolled_at, last_seen) = self.connected;
         let cluster_id: [u8; 16] = rand::random();
         let site =
             EnrolledSite::of_customer(store, Some(&self.customer), &self.name, &cluster_id, enrolled_at)
                 .await?;
-        let hello = Hello {
-            node: NODE,
-            node_name: "n1".to_owned(),
-            mode: "normal".to_owned(),
-            version: env!("CARGO_PKG_VERSION").to_owned(),
-            check_in_ms: DAY_MS,
-            jobs: Some(JobSupport {
-                kinds: JOB_KINDS.map(str::to_owned).to_vec(),
-                settings_options: true,
-                ..JobSupport::default()
-            }),
-            ..Hello::default()
-        };
-        let (stream, _) = site.open_with(&hello, EPOCH, enrolled_at).await?;
+        let (stream, _) = site.open_with(&hello(), EPOCH, enrolled_at).await?;
 
-        let mut entries: Vec<_> = self.printers.iter().flat_map(|printer| self.entries_of(printer)).collect();
-        entries.sort_by_key(|(at_ms, _)| *at_ms);
-        for (seq, (at_ms, entry)) in (1..).zip(&mut entries) {
-            entry.seq = seq;
-            if let Some(row) = &mut entry.row {
-                row.id = reading_id(&cluster_id, NodeId(NODE), seq, *at_ms);
-            }
-        }
+        let entries = self.outbox(&cluster_id);
         let spans = entries.chunk_by(|one, next| one.0 / BATCH_SPAN_MS == next.0 / BATCH_SPAN_MS);
         for batch in spans.flat_map(|span| span.chunks(MAX_BATCH_ENTRIES)) {
             let encoded: Vec<Bytes> = batch.iter().map(|(_, entry)| entry.encode_to_vec().into()).collect();
             stream.store_batch(batch[0].1.seq, &encoded, Millis(batch[batch.len() - 1].0)).await?;
         }
+
         let devices = self.printers.len() as u64;
-        let last =
+        let check_in =
             CheckIn { at_ms: last_seen.0, members: 1, alive: 1, devices, units: 1, ..CheckIn::default() };
-        stream.close(&last).await?;
+        stream.close(&check_in).await?;
         Ok(site)
+    }
+
+    /// The entries of all printers with their times, sorted by time and numbered.
+    fn outbox(&self, cluster_id: &[u8; 16]) -> Vec<(u64, OutboxEntry)> {
+        let mut entries: Vec<_> = self.printers.iter().flat_map(|printer| self.entries_of(printer)).collect();
+        entries.sort_by_key(|(at_ms, _)| *at_ms);
+
+        for (seq, (at_ms, entry)) in (1..).zip(&mut entries) {
+            entry.seq = seq;
+            if let Some(row) = &mut entry.row {
+                row.id = reading_id(cluster_id, NodeId(NODE), seq, *at_ms);
+            }
+        }
+        entries
     }
 
     /// A printer's readings, its alerts for low toner, and what the site reports when it falls silent.
     fn entries_of(&self, printer: &HistoryPrinter) -> Vec<(u64, OutboxEntry)> {
         let readings = printer.readings();
-        let shared = ReadingRow { node: NODE, epoch: EPOCH, ..printer.row() };
+        let template = ReadingRow { node: NODE, epoch: EPOCH, ..printer.row() };
         let mut entries = Vec::new();
         for (at_ms, reading) in &readings {
-            let row = ReadingRow { at_ms: *at_ms, reading: convert::encode(reading), ..shared.clone() };
-            let (zone, first_seen_ms) = (printer.zone.clone(), readings[0].0);
-            entries.push((
-                *at_ms,
-                OutboxEntry { row: Some(row), zone, first_seen_ms, ..OutboxEntry::default() },
-            ));
+            let row = ReadingRow { at_ms: *at_ms, reading: convert::encode(reading), ..template.clone() };
+            let entry = OutboxEntry {
+                row: Some(row),
+                zone: printer.zone.clone(),
+                first_seen_ms: readings[0].0,
+                ..OutboxEntry::default()
+            };
+            entries.push((*at_ms, entry));
         }
+
         let mut alerts = toner_alerts(printer, &readings);
-        let last_read_ms = printer.seen.1.0;
-        if last_read_ms + SILENT_AFTER_MS < self.connected.1.0 {
-            let (device, status) = (printer.id.clone(), "offline".to_owned());
+        let (_, Millis(last_read_ms)) = printer.seen;
+        let (_, Millis(last_check_in_ms)) = self.connected;
+        let silent_at_ms = last_read_ms + SILENT_AFTER_MS;
+        if silent_at_ms < last_check_in_ms {
             let news = DeviceNews {
-                device,
-                faces: vec![shared.face],
-                status,
-                address: shared.address,
+                device: printer.id.clone(),
+                faces: vec![template.face],
+                status: "offline".to_owned(),
+                address: template.address,
                 ..DeviceNews::default()
             };
             entries
                 .push((last_read_ms + HOUR_MS, OutboxEntry { news: Some(news), ..OutboxEntry::default() }));
-            let what = format!("{}: silent for 3d", label(printer));
-            alerts.push(raised(printer, "printer silent", "", what, last_read_ms + SILENT_AFTER_MS));
+            let message = format!("{}: silent for 3d", label(printer));
+            alerts.push(open_alert(printer, "printer silent", "", message, silent_at_ms));
         }
+
         for alert in alerts.into_iter().filter(|alert| !(alert.open && self.is_continued)) {
             let at_ms = alert.raised_at_ms.max(alert.cleared_at_ms);
             entries.push((at_ms, OutboxEntry { alert: Some(alert), ..OutboxEntry::default() }));
@@ -122,12 +117,30 @@ impl HistorySite {
     }
 }
 
+/// The greeting of a single-node site that checks in daily and supports every kind of job.
+fn hello() -> Hello {
+    Hello {
+        node: NODE,
+        node_name: "n1".to_owned(),
+        mode: "normal".to_owned(),
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        check_in_ms: DAY_MS,
+        jobs: Some(JobSupport {
+            kinds: JOB_KINDS.map(str::to_owned).to_vec(),
+            settings_options: true,
+            ..JobSupport::default()
+        }),
+        ..Hello::default()
+    }
+}
+
 /// How a site names a device in an alert.
 fn label(printer: &HistoryPrinter) -> String {
     format!("{} at {}", printer.latest.facts.model.as_deref().unwrap_or_default(), printer.address.ip())
 }
 
-fn raised(printer: &HistoryPrinter, rule: &str, part: &str, what: String, at_ms: u64) -> AlertNews {
+/// A newly raised alert. `part` is empty for the device itself, or a path such as `/supply/1`.
+fn open_alert(printer: &HistoryPrinter, rule: &str, part: &str, what: String, at_ms: u64) -> AlertNews {
     let subject = format!("device/{}{part}", printer.id);
     AlertNews {
         id: format!("{}-{at_ms:x}{}", printer.id, part.replace('/', "-")),
@@ -144,20 +157,24 @@ fn raised(printer: &HistoryPrinter, rule: &str, part: &str, what: String, at_ms:
 
 /// One alert for each time that a toner was low, cleared by its replacement.
 fn toner_alerts(printer: &HistoryPrinter, readings: &[(u64, Reading)]) -> Vec<AlertNews> {
-    let (mut open, mut cleared) = (BTreeMap::new(), Vec::new());
+    let mut open = BTreeMap::new();
+    let mut cleared = Vec::new();
     for (at_ms, reading) in readings {
         for toner in reading.supplies.iter().filter(|supply| is_toner(supply)) {
-            let what = || {
-                let (kind, state) = (toner.kind.word(), toner.state.word());
+            let message = || {
+                let kind = toner.kind.word();
+                let state = toner.state.word();
                 let left = toner.percent.map(|percent| format!(", {percent} % left")).unwrap_or_default();
                 format!("{} of {}: {kind}, {state}{left}", toner.name, label(printer))
             };
+
             if toner.state == SupplyState::Low {
-                let alert =
-                    || raised(printer, "low toner", &format!("/supply/{}", toner.index), what(), *at_ms);
+                let alert = || {
+                    open_alert(printer, "low toner", &format!("/supply/{}", toner.index), message(), *at_ms)
+                };
                 open.entry(toner.index).or_insert_with(alert);
             } else if let Some(alert) = open.remove(&toner.index) {
-                cleared.push(AlertNews { open: false, cleared_at_ms: *at_ms, why: what(), ..alert });
+                cleared.push(AlertNews { open: false, cleared_at_ms: *at_ms, why: message(), ..alert });
             }
         }
     }

@@ -1,4 +1,4 @@
-//! Test support shared by all crates: skipping, device recordings and PostgreSQL databases.
+//! Test support shared by all crates: skipping, device recordings, memory caps and PostgreSQL databases.
 
 pub mod memory;
 mod postgres;
@@ -9,13 +9,15 @@ use std::path::{Path, PathBuf};
 pub use postgres::Postgres;
 pub use skip::{Need, skip};
 
-/// The folder of device recordings: `QUIRE_DEVICES`, else `../shared/devices` beside the workspace. Skips the test where it is missing.
+/// The folder of device recordings: `QUIRE_DEVICES`, or else `../shared/devices` beside the workspace. Skips the test
+/// if it is missing.
 pub fn recordings() -> Option<PathBuf> {
     let beside = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared/devices");
     let folder = std::env::var_os("QUIRE_DEVICES").map_or(beside, PathBuf::from);
     if folder.join("expected.json").is_file() {
         return Some(folder);
     }
+
     skip(Need::Recordings, &format!("no recordings in {}; set QUIRE_DEVICES", folder.display()));
     None
 }

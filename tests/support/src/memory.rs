@@ -14,7 +14,7 @@ pub struct MemoryCap {
     growth_mb: u64,
 }
 
-/// Room for memory that is reserved and never touched.
+/// Allowance for memory that is reserved but never touched.
 const RESERVE_MB: u64 = 256;
 
 impl MemoryCap {
@@ -27,6 +27,7 @@ impl MemoryCap {
         let limited =
             Command::new("prlimit").arg(format!("--pid={pid}")).arg(format!("--data={bytes}:")).status();
         assert!(limited.expect("run prlimit").success(), "prlimit failed");
+
         // Resets the peak. Where the kernel lacks this, the earlier peak is the baseline.
         drop(std::fs::write(format!("/proc/{pid}/clear_refs"), "5"));
         MemoryCap { pid, resident_mb: status_mb(pid, "VmHWM:"), growth_mb }

@@ -14,21 +14,19 @@ use crate::{Need, skip};
 
 const SCRIPT: &str = include_str!("../postgres.sh");
 
-/// One test's access to a server. Its databases end with it.
+/// One test's access to a server. Its databases are dropped with it.
 #[derive(Debug)]
 pub struct Postgres {
     dir: PathBuf,
-    /// By their names on the server.
+    /// The scripts that keep the databases alive, by each database's name on the server.
     databases: Mutex<HashMap<String, RunningScript>>,
     /// `None` for the shared server.
     _server: Option<RunningScript>,
 }
 
 impl Postgres {
-    /// Uses the shared server or starts one. Skips the test where PostgreSQL is not installed.
-    ///
-    /// # Errors
-    /// When it is installed and does not start.
+    /// Uses the shared server, or starts a private one. If PostgreSQL is not installed, skips the test and returns
+    /// `None`.
     pub fn start() -> io::Result<Option<Postgres>> {
         match std::env::var_os("QUIRE_TEST_POSTGRES") {
             Some(dir) => Ok(Some(Postgres { dir: dir.into(), databases: Mutex::default(), _server: None })),
@@ -37,9 +35,6 @@ impl Postgres {
     }
 
     /// Starts a private server whose commits wait for the disk, as in production.
-    ///
-    /// # Errors
-    /// As [`Postgres::start`].
     pub fn start_durable() -> io::Result<Option<Postgres>> {
         Postgres::start_private("on")
     }
@@ -67,7 +62,8 @@ impl Postgres {
     pub fn url_of_copy(&self, database: &str, template: &str) -> String {
         let dir = self.dir.display().to_string();
         let mut databases = self.databases.lock().unwrap_or_else(PoisonError::into_inner);
-        // Each map hashes with random keys of its own.
+
+        // Each `HashMap` has its own random hash keys, so no other test gets this name.
         let name = format!("test_{:x}", databases.hasher().hash_one(database));
         databases.entry(name.clone()).or_insert_with(|| {
             let created = RunningScript::start(&["database", &dir, &name, template]);
@@ -76,15 +72,12 @@ impl Postgres {
         self.shared_url(&name)
     }
 
-    /// The URL of the database that has this name on the server, and so is the same for all tests.
+    /// The URL of a database by its real name on the server, which is the same for all tests.
     pub fn shared_url(&self, name: &str) -> String {
         format!("postgres://quire@{}/{name}", self.dir.display().to_string().replace('/', "%2F"))
     }
 
     /// The server's log so far.
-    ///
-    /// # Errors
-    /// When it cannot be read.
     pub fn log(&self) -> io::Result<String> {
         std::fs::read_to_string(self.dir.join("log"))
     }
@@ -104,7 +97,7 @@ struct RunningScript {
 }
 
 impl RunningScript {
-    /// `None` where PostgreSQL is not installed.
+    /// Returns `None` if PostgreSQL is not installed.
     fn start(args: &[&str]) -> io::Result<Option<RunningScript>> {
         // The script outlives the test by a moment, so it must not hold the test's own output open.
         let (output, writer) = io::pipe()?;
@@ -115,6 +108,7 @@ impl RunningScript {
             .stdout(writer.try_clone()?)
             .stderr(writer)
             .spawn()?;
+
         let mut log = Vec::new();
         for line in BufReader::new(output).lines() {
             let line = line?;
@@ -133,15 +127,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn two_tests_get_two_databases_for_one_name() {
-        let (Some(one), Some(other)) = (Postgres::start().unwrap(), Postgres::start().unwrap()) else {
-            return;
-        };
+    fn same_database_name_is_separate_between_tests_and_stable_within_one() {
+        let Some(one) = Postgres::start().unwrap() else { return };
+        let Some(other) = Postgres::start().unwrap() else { return };
         let creates_table = |postgres: &Postgres, name: &str| {
             let mut psql = Command::new(postgres.psql());
             psql.args(["--no-psqlrc", "-c", "CREATE TABLE t ()", &postgres.url(name)]);
             psql.output().unwrap().status.success()
         };
+
         assert!(creates_table(&one, "a") && creates_table(&other, "a") && creates_table(&one, "b"));
         assert!(!creates_table(&one, "a"), "the same name gave another database");
     }

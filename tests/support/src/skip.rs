@@ -40,7 +40,7 @@ impl Need {
     }
 }
 
-/// Reports the running test as skipped. The caller then returns, or goes on without the part that has the need.
+/// Reports the running test as skipped. The caller then returns, or leaves out the part that has this need.
 ///
 /// # Panics
 /// Under `QUIRE_REQUIRE_ALL=1`, unless the comma-separated list in `QUIRE_MAY_SKIP` names the need.
@@ -51,6 +51,7 @@ pub fn skip(need: Need, reason: &str) {
         is_allowed(need, &variable("QUIRE_REQUIRE_ALL"), &variable("QUIRE_MAY_SKIP")),
         "QUIRE_REQUIRE_ALL=1 forbids skipping this test ({reason})"
     );
+
     let line = format!("{}\t{reason}\n", test_name());
     // Unlike `eprintln!`, this is not captured by `cargo test`.
     let _ = write!(std::io::stderr(), "SKIPPED {line}");
@@ -66,7 +67,7 @@ fn is_allowed(need: Need, require_all: &str, may_skip: &str) -> bool {
         || may_skip.split(',').any(|name| name.trim() == need.name())
 }
 
-/// The test program and the test, whose name the runner gives to its thread.
+/// The names of the test program and of the running test. The runner names each thread after its test.
 fn test_name() -> String {
     let path = std::env::current_exe().unwrap_or_default();
     let file = path.file_name().unwrap_or_default().to_string_lossy();

@@ -1,5 +1,5 @@
-//! Trials of the fail-over rule with real processes. Each builds a site, makes one fault last, and requires that readings of all
-//! printers reach the Web Admin meanwhile, or that an alert says why not.
+//! Trials of the fail-over rule with real processes. Each builds a site and injects one lasting fault. Readings of all
+//! printers must reach the Web Admin during the fault, or an alert must say why they do not.
 //!
 //! `make accidents` runs all of them, `make bench` times [`TIMED`], and `make test` runs some. With `QUIRE_TRIAL_STEADY=1`,
 //! each fault waits until the cluster is steady.
@@ -61,10 +61,7 @@ pub fn names() -> impl Iterator<Item = &'static str> {
     TIMED.iter().chain(&OTHERS).map(|(name, _)| *name)
 }
 
-/// Runs a trial. `None`: it was skipped, because this machine lacks something.
-///
-/// # Errors
-/// What did not hold.
+/// Runs a trial. Returns `None` if it was skipped because this host lacks something that it needs.
 pub fn run(name: &str) -> Result<Option<Duration>> {
     let (_, trial) =
         TIMED.iter().chain(&OTHERS).find(|(known, _)| *known == name).context("no such trial")?;

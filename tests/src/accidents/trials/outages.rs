@@ -1,4 +1,4 @@
-//! Trials in which the whole site suffers: from slow shared storage, or from the loss of its quorum.
+//! Trials with a fault of the whole site: slow shared storage, or the loss of the quorum.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -13,10 +13,11 @@ use crate::process::run;
 
 const SLOW_DISK_SOURCE: &str = include_str!("../../../support/slow_disk.c");
 
-/// A working site, and the file whose number slows all its disks by so many milliseconds.
+/// Returns a working site, and the file that holds the delay of all its disks in milliseconds.
 fn with_slow_disks(nodes: usize) -> Result<(TrialSite, PathBuf)> {
     let mut site = TrialSite::wire(nodes)?;
-    let [source, library, delay] = ["slow.c", "slow.so", "slow.ms"].map(|name| site.cluster.scratch(name));
+    let [source, library, delay_file] =
+        ["slow.c", "slow.so", "slow.ms"].map(|name| site.cluster.scratch(name));
     std::fs::write(&source, SLOW_DISK_SOURCE)?;
     let [input, output] = [&source, &library].map(|path| path.display().to_string());
     run(Path::new("cc"), &["-shared", "-fPIC", "-o", &output, &input], COMMAND_TIMEOUT)?.ok()?;
@@ -24,7 +25,7 @@ fn with_slow_disks(nodes: usize) -> Result<(TrialSite, PathBuf)> {
     // The tests' own clock may be a preloaded library too.
     let preload = format!("{output} {}", std::env::var("LD_PRELOAD").unwrap_or_default());
     let environment =
-        vec![("LD_PRELOAD".to_owned(), preload.into()), ("SLOW_DISK_FILE".to_owned(), delay.clone())];
+        vec![("LD_PRELOAD".to_owned(), preload.into()), ("SLOW_DISK_FILE".to_owned(), delay_file.clone())];
     for name in &site.nodes {
         let placement = ProgramPlacement { environment: environment.clone(), ..site.wires.placement(name)? };
         site.cluster.set_placement(name, placement);
@@ -32,15 +33,16 @@ fn with_slow_disks(nodes: usize) -> Result<(TrialSite, PathBuf)> {
 
     site.form(&vec![&[][..]; nodes - 1], nodes)?;
     site.start_work(false)?;
-    Ok((site, delay))
+    Ok((site, delay_file))
 }
 
-/// Every fsync takes `sync_ms`. Readings must arrive in the same term, and with `kills_leader` under its successor too.
+/// Every fsync takes `sync_ms`. Readings must arrive without an election. With `kills_leader`, they must also arrive
+/// after the leader is killed.
 pub(super) fn slow_storage(nodes: usize, sync_ms: u64, kills_leader: bool) -> Result<Duration> {
-    let (mut site, delay) = with_slow_disks(nodes)?;
+    let (mut site, delay_file) = with_slow_disks(nodes)?;
     let term = site.cluster.status()?.term;
 
-    std::fs::write(&delay, sync_ms.to_string())?;
+    std::fs::write(&delay_file, sync_ms.to_string())?;
     let took = site.await_readings()?;
     ensure!(site.cluster.status()?.term == term, "there was an election");
 
@@ -49,7 +51,7 @@ pub(super) fn slow_storage(nodes: usize, sync_ms: u64, kills_leader: bool) -> Re
         site.await_readings()?;
     }
 
-    std::fs::remove_file(&delay)?;
+    std::fs::remove_file(&delay_file)?;
     site.finish(if kills_leader { "n2" } else { "n1" }).map(|()| took)
 }
 
@@ -61,10 +63,8 @@ pub(super) fn quorum_lost() -> Result<Duration> {
     let lost_at = Timestamp::now();
 
     poll("n3 to stand in", || {
-        ensure!(
-            std::fs::read_to_string(site.cluster.log_of("n3"))?.contains("also reads the printers"),
-            "it does not"
-        );
+        let log = std::fs::read_to_string(site.cluster.log_of("n3"))?;
+        ensure!(log.contains("also reads the printers"), "it does not");
         Ok(())
     })?;
     // A node without a quorum shows no new readings, so there is nothing to poll for one read interval.

@@ -30,7 +30,7 @@ const SPEC: ResponderSpec = ResponderSpec {
 };
 const RATE: u32 = 2_000;
 const TIMEOUT: Duration = Duration::from_secs(150);
-/// Each poll lists something on a busy machine.
+/// Extra pause after a failed poll, because each poll runs a listing on a machine that is already busy.
 const POLL_PAUSE: Duration = Duration::from_millis(400);
 
 /// The error of a trial that this machine cannot run. The skip is recorded already.
@@ -50,8 +50,8 @@ pub(super) struct TrialSite {
     pub(super) nodes: Vec<String>,
 }
 
-pub(super) fn poll<T>(what: &str, mut look: impl FnMut() -> Result<T>) -> Result<T> {
-    wait(what, TIMEOUT, || look().inspect_err(|_| std::thread::sleep(POLL_PAUSE)))
+pub(super) fn poll<T>(what: &str, mut check: impl FnMut() -> Result<T>) -> Result<T> {
+    wait(what, TIMEOUT, || check().inspect_err(|_| std::thread::sleep(POLL_PAUSE)))
 }
 
 pub(super) fn text<'v>(row: &'v Value, key: &str) -> &'v str {
@@ -59,21 +59,23 @@ pub(super) fn text<'v>(row: &'v Value, key: &str) -> &'v str {
 }
 
 impl TrialSite {
-    /// The network and the printers. No node runs yet.
+    /// Creates the network for `count` nodes and starts the printers. No node runs yet.
     pub(super) fn wire(count: usize) -> Result<TrialSite> {
         let nodes: Vec<String> = (1..=count).map(|n| format!("n{n}")).collect();
-        let wires =
-            SwitchedNetwork::start(&Vec::from_iter(nodes.iter().map(String::as_str)), 1)?.context(Skipped)?;
+        let names: Vec<&str> = nodes.iter().map(String::as_str).collect();
+        let wires = SwitchedNetwork::start(&names, 1)?.context(Skipped)?;
+
         let mut cluster = TestCluster::empty(unique_loopback(), PORTS)?;
         for name in wires.ends() {
             cluster.set_placement(name, wires.placement(name)?);
         }
+
         let _printers =
             ResponderProcess::start(Some(&wires.namespace(DEVICES)), SPEC, &cluster.scratch(""), DEVICES)?;
         Ok(TrialSite { cluster, _printers, wires, nodes })
     }
 
-    /// Three voters at work. With `has_branch`, `n3` alone can read the last range.
+    /// A working site of three voters. With `has_branch`, only `n3` can read the last range.
     pub(super) fn of_three(has_branch: bool) -> Result<TrialSite> {
         let mut site = TrialSite::wire(3)?;
         site.form(&[&[], if has_branch { &["--zone", "branch"] } else { &[] }], 3)?;
@@ -81,25 +83,30 @@ impl TrialSite {
         Ok(site)
     }
 
-    /// Starts `n1`, and joins the next nodes with these flags.
+    /// Starts `n1`, joins one further node for each entry of `flags`, and waits for this many voters.
     pub(super) fn form(&mut self, flags: &[&[&str]], voters: usize) -> Result<()> {
         self.cluster.init("n1")?;
         for (name, flags) in self.nodes[1..].iter().zip(flags) {
             self.cluster.join_with(name, flags)?;
         }
+
         self.cluster.await_voters(voters)?;
         self.cluster.await_all_alive()
     }
 
-    /// Enrols, and waits until the Web Admin has all printers. With `has_branch`, the last range is in the zone `branch`.
+    /// Enrols the site, applies the settings, and waits until the Web Admin has readings of all printers. With
+    /// `has_branch`, the last range is in the zone `branch`.
     pub(super) fn start_work(&mut self, has_branch: bool) -> Result<()> {
         self.cluster.start_admin()?;
         self.cluster.enroll("trial")?;
-        let (last, since) = (format!("{:?}", RANGES[2]), Timestamp::now());
+
+        let since = Timestamp::now();
+        let last = format!("{:?}", RANGES[2]);
         let zoned =
             if has_branch { format!("{{ prefix = {last}, zone = \"branch\" }}") } else { last.clone() };
         self.cluster.apply(&settings(&RANGES, SPEC.port, RATE).replace(&last, &zoned))?;
         self.await_printers_read(since)?;
+
         // A busy machine may have caused an election.
         poll("n1 to lead", || {
             if self.cluster.leader()? != "n1" {
@@ -119,20 +126,16 @@ impl TrialSite {
         self.wires.cut(one, &[other.to_owned()], CutDirection::Both, is_cut)
     }
 
-    /// The addresses of the printers of which the Web Admin has a later reading.
+    /// The addresses of the printers whose latest reading at the Web Admin is from the hour after `since`.
     fn read_since(&self, since: Timestamp) -> Result<Vec<String>> {
         let is_later = |device: &&Value| {
             text(device, "metered_at")
                 .parse()
                 .is_ok_and(|at: Timestamp| (since..since + Duration::from_secs(3_600)).contains(&at))
         };
-        Ok(self
-            .cluster
-            .admin_list("devices")?
-            .iter()
-            .filter(is_later)
-            .map(|device| text(device, "address").to_owned())
-            .collect())
+
+        let devices = self.cluster.admin_list("devices")?;
+        Ok(devices.iter().filter(is_later).map(|device| text(device, "address").to_owned()).collect())
     }
 
     fn await_printers_read(&self, since: Timestamp) -> Result<()> {
@@ -143,16 +146,18 @@ impl TrialSite {
         })
     }
 
-    /// The time until the Web Admin has a new reading of each range. Then all printers must follow.
+    /// Waits for new readings of all printers at the Web Admin. Returns the time until it had one of each range.
     pub(super) fn await_readings(&self) -> Result<Duration> {
-        let (began, since) = (Instant::now(), Timestamp::now());
+        let start = Instant::now();
+        let since = Timestamp::now();
         poll("new readings of all ranges at the Web Admin", || {
             let read = self.read_since(since)?;
             let ranges: BTreeSet<_> = read.iter().map(|address| address.split('.').nth(2)).collect();
             ensure!(ranges.len() == RANGES.len(), "{} of {} printers came", read.len(), SPEC.devices);
             Ok(())
         })?;
-        let took = began.elapsed();
+        let took = start.elapsed();
+
         self.await_printers_read(Timestamp::now())?;
         Ok(took)
     }
@@ -167,48 +172,43 @@ impl TrialSite {
     }
 
     pub(super) fn voters(&self) -> Result<Vec<String>> {
-        Ok(self
-            .cluster
-            .status()?
-            .members
-            .into_iter()
-            .filter(|it| it.role == "voter")
-            .map(|it| it.name)
-            .collect())
+        let members = self.cluster.status()?.members;
+        Ok(members.into_iter().filter(|member| member.role == "voter").map(|member| member.name).collect())
     }
 
     /// Waits until `doctor` on a node has a finding of this state with these words. `|` separates alternatives.
     pub(super) fn await_finding(&self, node: &str, state: &str, words: &str) -> Result<()> {
+        let is_wanted = |finding: Value| {
+            finding["state"] == state
+                && words.split('|').any(|phrase| text(&finding, "what").contains(phrase))
+        };
+
         poll(&format!("doctor to say `{words}`"), || {
-            let said = self.cluster.quire(node, &["doctor", "--format", "json"])?;
+            let output = self.cluster.quire(node, &["doctor", "--format", "json"])?;
             let mut findings =
-                said.stdout.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
-            ensure!(
-                findings.any(|it| it["state"] == state
-                    && words.split('|').any(|words| text(&it, "what").contains(words))),
-                "{}",
-                said.stdout
-            );
-            ensure!(state != "problem" || said.code == 1, "it exits with {}", said.code);
+                output.stdout.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
+            ensure!(findings.any(is_wanted), "{}", output.stdout);
+            ensure!(state != "problem" || output.code == 1, "it exits with {}", output.code);
             Ok(())
         })
     }
 
     /// Requires that the Web Admin has each reading of this node's tables once, and stops everything.
     pub(super) fn finish(self, node: &str) -> Result<()> {
-        let here = self.cluster.list_of(node, &["readings"])?;
+        let local = self.cluster.list_of(node, &["readings"])?;
         poll("each reading to be at the Web Admin once", || {
-            let there = self.cluster.admin_list("readings")?;
-            let ids: BTreeSet<&str> = there.iter().map(|row| text(row, "id")).collect();
-            let missing = here.iter().filter(|row| !ids.contains(text(row, "id"))).count();
+            let upstream = self.cluster.admin_list("readings")?;
+            let ids: BTreeSet<&str> = upstream.iter().map(|row| text(row, "id")).collect();
+            let missing = local.iter().filter(|row| !ids.contains(text(row, "id"))).count();
             ensure!(
-                missing == 0 && ids.len() == there.len(),
+                missing == 0 && ids.len() == upstream.len(),
                 "{missing} are missing; {} rows have {} ids",
-                there.len(),
+                upstream.len(),
                 ids.len()
             );
             Ok(())
         })?;
+
         self.cluster.finish()
     }
 }

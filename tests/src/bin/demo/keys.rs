@@ -14,10 +14,10 @@ use quire_tests::cluster::TestCluster;
 pub(crate) const HELP: &str =
     "keys       k kills and f freezes the leader, or the node chosen with 1, 2 or 3; r revives all; q ends";
 
-/// The keys that are pressed. While it lives, a terminal sends each one at once.
+/// A reader of key presses. While it exists, the terminal sends each key without waiting for Enter.
 pub(crate) struct Keyboard {
     keys: Receiver<u8>,
-    /// The terminal's former modes.
+    /// The terminal's modes to restore on drop.
     modes: Option<Termios>,
 }
 
@@ -31,10 +31,10 @@ impl Keyboard {
         }
 
         let modes = tcgetattr(&stdin).ok();
-        if let Some(mut at_once) = modes.clone() {
-            at_once.local_flags.remove(LocalFlags::ICANON | LocalFlags::ECHO);
+        if let Some(mut unbuffered) = modes.clone() {
+            unbuffered.local_flags.remove(LocalFlags::ICANON | LocalFlags::ECHO);
             // If this fails, a key counts after Enter.
-            let _ = tcsetattr(&stdin, SetArg::TCSANOW, &at_once);
+            let _ = tcsetattr(&stdin, SetArg::TCSANOW, &unbuffered);
         }
 
         std::thread::spawn(move || {
@@ -84,7 +84,7 @@ impl NodeFaults {
         key: u8,
         leader: Option<&str>,
     ) -> Result<Option<String>> {
-        let done = match key.to_ascii_lowercase() {
+        let message = match key.to_ascii_lowercase() {
             b'1'..=b'3' => {
                 let name = self.chosen.insert(format!("n{}", char::from(key)));
                 format!("{name} is chosen: k kills it, f freezes it")
@@ -104,21 +104,22 @@ impl NodeFaults {
             b'r' => self.revive(cluster)?,
             _ => return Ok(None),
         };
-        Ok(Some(done))
+        Ok(Some(message))
     }
 
     fn target(&mut self, leader: Option<&str>) -> Result<String> {
-        self.chosen.take().or(leader.map(str::to_owned)).context("no node leads: choose one with 1, 2 or 3")
+        let name = self.chosen.take().or(leader.map(str::to_owned));
+        name.context("no node leads: choose one with 1, 2 or 3")
     }
 
-    /// Lets the frozen nodes go on.
+    /// Resumes the frozen nodes, and returns their names.
     pub(crate) fn thaw(&mut self, cluster: &TestCluster) -> Result<Vec<String>> {
         let frozen = Vec::from_iter(std::mem::take(&mut self.frozen));
         frozen.iter().try_for_each(|name| cluster.signal(name, Signal::SIGCONT))?;
         Ok(frozen)
     }
 
-    /// Also starts a node that was killed from outside.
+    /// Resumes frozen nodes and restarts dead ones, including any that were killed from outside the demo.
     fn revive(&mut self, cluster: &mut TestCluster) -> Result<String> {
         let mut revived = self.thaw(cluster)?;
 
@@ -128,6 +129,7 @@ impl NodeFaults {
                 revived.push(name);
             }
         }
+
         Ok(if revived.is_empty() {
             "all nodes run".to_owned()
         } else {

@@ -29,15 +29,15 @@ use std::time::{Duration, Instant};
 use tokio::signal::unix::{SignalKind, signal};
 
 /// Interval between two polls of the cluster.
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Interval between two progress lines where no bar can be drawn.
 const PROGRESS_LINE_INTERVAL: Duration = Duration::from_secs(5);
 const HOST: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
-const NAMES: [&str; 3] = ["n1", "n2", "n3"];
+const NODE_NAMES: [&str; 3] = ["n1", "n2", "n3"];
 const DEPARTMENTS: [&str; 6] = ["Sales", "Accounts", "Engineering", "Dispatch", "Reception", "Training"];
 const BUILDINGS: [&str; 3] = ["Main building", "Annex", "Depot"];
 const USER: &str = "demo@example.com";
-/// Further printers are new to the Web Admin, which bounds the time until the demo is ready.
+/// Limits the time until the demo is ready. Further printers have no history and are new to the Web Admin.
 const MAX_PRINTERS_WITH_HISTORY: usize = 200;
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(300);
 
@@ -73,13 +73,15 @@ struct Options {
 
 fn main() -> ExitCode {
     let options = Options::parse();
-    // A thread of its own for the work: the children die with the thread that started them, and this one
-    // only listens for signals.
+
+    // The demo runs on its own thread, and the child processes die with that thread. The main thread only listens for
+    // signals.
     let work = std::thread::Builder::new().name("demo".to_owned()).spawn(move || demo(&options));
     let result = work.context("start").and_then(|work| {
         listen_for_signals(|| work.is_finished())?;
         work.join().unwrap_or_else(|_| bail!("the demo broke"))
     });
+
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(_) if interrupted() => ExitCode::SUCCESS,
@@ -90,8 +92,8 @@ fn main() -> ExitCode {
     }
 }
 
-/// Returns once `done`. The first signal asks everything to end; a second ends this process, and the kernel
-/// the children with it.
+/// Returns once `done` is true. The first signal starts an orderly shutdown. A second one ends this process, and the
+/// kernel then kills its children.
 fn listen_for_signals(done: impl Fn() -> bool) -> Result<()> {
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_all().build().context("start a runtime")?;
@@ -99,6 +101,7 @@ fn listen_for_signals(done: impl Fn() -> bool) -> Result<()> {
         let mut interrupts = signal(SignalKind::interrupt()).context("wait for Ctrl-C")?;
         let mut terminates = signal(SignalKind::terminate()).context("wait for SIGTERM")?;
         let mut hangups = signal(SignalKind::hangup()).context("wait for SIGHUP")?;
+
         while !done() {
             let signalled = tokio::select! {
                 _ = interrupts.recv() => true,
@@ -106,6 +109,7 @@ fn listen_for_signals(done: impl Fn() -> bool) -> Result<()> {
                 _ = hangups.recv() => true,
                 () = tokio::time::sleep(Duration::from_millis(50)) => false,
             };
+
             if signalled && interrupted() {
                 bail!("ended in a hurry");
             }
@@ -121,7 +125,8 @@ fn listen_for_signals(done: impl Fn() -> bool) -> Result<()> {
 fn demo(options: &Options) -> Result<()> {
     let started = Instant::now();
     Programs::find()?;
-    refuse_taken_ports(options.first_port)?;
+    ensure_ports_free(options.first_port)?;
+
     let spec = FleetSpec {
         base: options.base,
         port: options.port,
@@ -132,18 +137,18 @@ fn demo(options: &Options) -> Result<()> {
         ..FleetSpec::default()
     };
     let fleet = Fleet::start(&spec).context("start the simulated devices (is another demo running?)")?;
-    let first = Ports::From(options.first_port);
-    let mut cluster = TestCluster::empty(HOST, first)?;
+    let mut cluster = TestCluster::empty(HOST, Ports::From(options.first_port))?;
     print_line(&format!(
         "devices    {} printers, {} others from {} on, UDP port {}",
         spec.printers, spec.others, spec.base, spec.port
     ))?;
+
     let result = run(&mut cluster, &fleet, &spec, options, started);
-    // Whatever happened, everything ends politely first.
-    match (result, interrupted()) {
-        (Ok(()), _) | (Err(_), true) => cluster.stop_all().map(drop),
-        (Err(error), false) => Err(error),
+    // Ctrl-C makes every wait fail, but it is a normal end, after which all programs are stopped cleanly.
+    if !interrupted() {
+        result?;
     }
+    cluster.stop_all().map(drop)
 }
 
 fn run(
@@ -154,36 +159,55 @@ fn run(
     started: Instant,
 ) -> Result<()> {
     let runtime = tokio::runtime::Runtime::new().context("start a runtime")?;
-    // Before any node reads them, so that no counter of the history is above a node's first.
+    // Read before any node does, so that no counter in the history is above the nodes' first reading.
     let mut printers = runtime.block_on(read_fleet(fleet, spec, options.days))?;
     printers.truncate(MAX_PRINTERS_WITH_HISTORY);
+
     if !options.history_only {
-        cluster.form(&NAMES)?;
+        cluster.form(&NODE_NAMES)?;
         let networks = format!("segments = [{}]", named_networks(fleet).join(", "));
         cluster.apply(&settings(&[], spec.port, 2000).replace("segments = []", &networks))?;
-        take_device_ids(cluster, &mut printers)?;
+        adopt_device_ids(cluster, &mut printers)?;
     }
+
+    runtime.block_on(start_admin_with_history(cluster, printers, options))?;
+    let password_file = add_user(cluster)?;
+
+    print_consoles(cluster, &password_file)?;
+    print_line(&format!("ready after {:.1} s; Ctrl-C ends it", started.elapsed().as_secs_f64()))?;
+    watch(cluster, fleet.printers().count() as u64, options.seconds)
+}
+
+/// Fills the Web Admin's database with simulated history, starts the Web Admin, and enrols the cluster if there is one.
+async fn start_admin_with_history(
+    cluster: &mut TestCluster,
+    printers: Vec<HistoryPrinter>,
+    options: &Options,
+) -> Result<()> {
     print_line(&format!("history    simulating {} days of two customers", options.days))?;
-    let (loading, data) = (Instant::now(), cluster.scratch("admin"));
+    let start = Instant::now();
+    let data = cluster.scratch("admin");
     DirBuilder::new().mode(0o700).create(&data).context("make the Web Admin's directory")?;
-    let [_, second, third, fourth] = spec.base.octets();
-    let spare = Ipv4Addr::new(127, second ^ 64, third, fourth);
-    runtime.block_on(async {
-        let store = AdminStore::open(&data, None).await?;
-        let load = load_demo(&store, printers, !options.history_only, spare, options.days);
-        let site = tokio::select! {
-            site = load => site.context("simulate the history")?,
-            () = until_interrupted() => bail!("interrupted"),
-        };
-        print_line(&format!("history    stored in {:.1} s", loading.elapsed().as_secs_f64()))?;
-        cluster.start_admin()?;
-        if !options.history_only {
-            site.hand_over(|| cluster.enroll_by(&["site", "code", DEMO_SITE])).await?;
-        }
-        store.close().await;
-        Ok(())
-    })?;
-    let password = add_user(cluster)?;
+    let store = AdminStore::open(&data, None).await?;
+
+    let [_, second, third, fourth] = options.base.octets();
+    let spare_base = Ipv4Addr::new(127, second ^ 64, third, fourth);
+    let load = load_demo(&store, printers, !options.history_only, spare_base, options.days);
+    let site = tokio::select! {
+        site = load => site.context("simulate the history")?,
+        () = until_interrupted() => bail!("interrupted"),
+    };
+    print_line(&format!("history    stored in {:.1} s", start.elapsed().as_secs_f64()))?;
+
+    cluster.start_admin()?;
+    if !options.history_only {
+        site.hand_over(|| cluster.enroll_by(&["site", "code", DEMO_SITE])).await?;
+    }
+    store.close().await;
+    Ok(())
+}
+
+fn print_consoles(cluster: &TestCluster, password_file: &str) -> Result<()> {
     for node in cluster.nodes() {
         print_line(&format!(
             "node {}    console http://{}  pid {}  data {}",
@@ -193,24 +217,24 @@ fn run(
             node.data.display()
         ))?;
     }
+
     if let Some(admin) = cluster.admin() {
         print_line(&format!("Web Admin  console http://{}  data {}", admin.console, admin.data.display()))?;
         print_line(&format!(
-            "           to change something, log in as {USER} with the password in {password}"
+            "           to change something, log in as {USER} with the password in {password_file}"
         ))?;
     }
-    print_line(&format!("ready after {:.1} s; Ctrl-C ends it", started.elapsed().as_secs_f64()))?;
-    watch(cluster, fleet.printers().count() as u64, options.seconds)
+    Ok(())
 }
 
 async fn until_interrupted() {
     while !interrupted() {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Waits until the cluster has found these printers, and gives them the cluster's ids.
-fn take_device_ids(cluster: &TestCluster, printers: &mut [HistoryPrinter]) -> Result<()> {
+fn adopt_device_ids(cluster: &TestCluster, printers: &mut [HistoryPrinter]) -> Result<()> {
     wait("the cluster to find the printers", DISCOVERY_TIMEOUT, || {
         let devices = cluster.list(&["devices"])?;
         for printer in printers.iter_mut() {
@@ -228,6 +252,7 @@ fn take_device_ids(cluster: &TestCluster, printers: &mut [HistoryPrinter]) -> Re
 fn add_user(cluster: &TestCluster) -> Result<String> {
     let file = cluster.scratch("admin").join("demo-password");
     std::fs::write(&file, format!("{:016x}\n", rand::random::<u64>())).context("write the password")?;
+
     let file = file.display().to_string();
     cluster
         .quire_admin(&["user", "add", USER, "--role", "admin", "--password", &format!("@{file}")])?
@@ -251,7 +276,7 @@ fn named_networks(fleet: &Fleet) -> Vec<String> {
     networks.into_iter().enumerate().map(item).collect()
 }
 
-fn refuse_taken_ports(first: u16) -> Result<()> {
+fn ensure_ports_free(first: u16) -> Result<()> {
     for port in (first..first + 4).chain(first + 10..first + 14) {
         if let Err(error) = TcpListener::bind((HOST, port)) {
             bail!(
@@ -262,14 +287,15 @@ fn refuse_taken_ports(first: u16) -> Result<()> {
     Ok(())
 }
 
-/// Shows devices as they are found and acts on keys, until told to end.
+/// Shows the progress of discovery and acts on keys, until `q`, a signal or the time limit ends the demo.
 fn watch(cluster: &mut TestCluster, expected: u64, seconds: Option<u64>) -> Result<()> {
-    let began = Instant::now();
-    let terminal = std::io::stderr().is_terminal();
-    let bar = if terminal { ProgressBar::new(expected) } else { ProgressBar::hidden() };
+    let start = Instant::now();
+    let is_terminal = std::io::stderr().is_terminal();
+    let bar = if is_terminal { ProgressBar::new(expected) } else { ProgressBar::hidden() };
     let style = ProgressStyle::with_template("{bar:40} {pos}/{len} devices  {elapsed}  {msg}");
     bar.set_style(style.context("draw a bar")?);
-    let mut said = (u64::MAX, Instant::now());
+
+    let mut last_progress_line: Option<ProgressLine> = None;
     let mut last_leader: Option<String> = None;
     let keyboard = Keyboard::open();
     let mut faults = NodeFaults::default();
@@ -277,8 +303,8 @@ fn watch(cluster: &mut TestCluster, expected: u64, seconds: Option<u64>) -> Resu
         bar.suspend(|| print_line(keys::HELP))?;
     }
 
-    while !interrupted() && seconds.is_none_or(|limit| began.elapsed() < Duration::from_secs(limit)) {
-        // A node that is killed by hand, to see what happens, is no reason to end.
+    while !interrupted() && seconds.is_none_or(|limit| start.elapsed() < Duration::from_secs(limit)) {
+        // The demo goes on if a node was killed by hand, so any node that answers will do.
         let mut running = cluster
             .nodes()
             .iter()
@@ -290,6 +316,7 @@ fn watch(cluster: &mut TestCluster, expected: u64, seconds: Option<u64>) -> Resu
                 bar.suspend(|| print_line(&line))?;
                 last_leader.clone_from(&status.leader);
             }
+
             let upstream = &status.upstream;
             let message = format!(
                 "{leader} leads, {} address ranges, upstream {} ({} sent)",
@@ -297,26 +324,25 @@ fn watch(cluster: &mut TestCluster, expected: u64, seconds: Option<u64>) -> Resu
             );
             bar.set_position(status.devices.min(expected));
             bar.set_message(message.clone());
-            if !terminal
-                && said.0 != status.devices
-                && (said.0 == u64::MAX
-                    || said.1.elapsed() > PROGRESS_LINE_INTERVAL
-                    || status.devices == expected)
-            {
+
+            let is_due =
+                last_progress_line.as_ref().is_none_or(|last| last.is_outdated(status.devices, expected));
+            if !is_terminal && is_due {
                 print_line(&format!("{} of {expected} devices; {message}", status.devices))?;
-                said = (status.devices, Instant::now());
+                last_progress_line =
+                    Some(ProgressLine { devices: status.devices, printed_at: Instant::now() });
             }
         }
 
-        let Some(key) = keyboard.next(LOOK) else { continue };
+        let Some(key) = keyboard.next(POLL_INTERVAL) else { continue };
         if key == b'q' {
             break;
         }
-        let done = faults
+        let outcome = faults
             .press(cluster, key, last_leader.as_deref())
             .unwrap_or_else(|error| Some(format!("{error:#}")));
-        if let Some(done) = done {
-            bar.suspend(|| print_line(&format!("key {}      {done}", char::from(key))))?;
+        if let Some(outcome) = outcome {
+            bar.suspend(|| print_line(&format!("key {}      {outcome}", char::from(key))))?;
         }
     }
 
@@ -324,7 +350,20 @@ fn watch(cluster: &mut TestCluster, expected: u64, seconds: Option<u64>) -> Resu
     faults.thaw(cluster).map(drop)
 }
 
-/// How to cause a fail-over, or that one has happened.
+/// A line of progress, printed where no bar can be drawn.
+struct ProgressLine {
+    devices: u64,
+    printed_at: Instant,
+}
+
+impl ProgressLine {
+    /// Whether the next line is due: the count has changed, and this line is old or all devices are found.
+    fn is_outdated(&self, devices: u64, expected: u64) -> bool {
+        devices != self.devices && (self.printed_at.elapsed() > PROGRESS_LINE_INTERVAL || devices == expected)
+    }
+}
+
+/// The line that reports a fail-over, or for the first leader, explains how to cause one.
 fn leader_line(cluster: &TestCluster, leader: &str, former: Option<&str>) -> Result<String> {
     if let Some(former) = former {
         return Ok(format!("fail-over  {leader} has taken over from {former}"));
