@@ -17,7 +17,7 @@ fn real_processes_survive_one_round_of_every_accident() {
 }
 
 #[test]
-fn an_upgrade_node_by_node_under_load_loses_no_reading() {
+fn rolling_upgrade_under_load_loses_no_reading() {
     let Some(upgrade) = upgrade::run(3, 1).unwrap() else { return };
     let shown = upgrade.counts.get("readings that nodes showed").copied().unwrap_or(0);
     assert!(upgrade.readings > 300 && shown > 300, "not run: {upgrade:?}");

@@ -20,25 +20,31 @@ const SWEEP_TIMEOUT: Duration = Duration::from_secs(120);
 /// The requests that a webhook received: idempotency key and body.
 type WebhookCalls = Arc<Mutex<Vec<(String, Value)>>>;
 
-/// Listens on loopback, and says yes to everything.
-fn receiver() -> Result<(SocketAddr, WebhookCalls)> {
+/// Listens on loopback, records each request and answers it with 204.
+fn start_webhook_receiver() -> Result<(SocketAddr, WebhookCalls)> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).context("listen for webhooks")?;
-    let (at, heard) = (listener.local_addr()?, WebhookCalls::default());
-    let keep = Arc::clone(&heard);
+    let address = listener.local_addr()?;
+    let calls = WebhookCalls::default();
+
+    let recorded = Arc::clone(&calls);
     std::thread::spawn(move || {
         for stream in listener.incoming().flatten() {
-            if let Ok(request) = take(&stream) {
-                keep.lock().unwrap_or_else(PoisonError::into_inner).push(request);
+            if let Ok(request) = read_request(&stream) {
+                recorded.lock().unwrap_or_else(PoisonError::into_inner).push(request);
                 let _ = (&stream).write_all(b"HTTP/1.1 204 No Content\r\nconnection: close\r\n\r\n");
             }
         }
     });
-    Ok((at, heard))
+    Ok((address, calls))
 }
 
-fn take(stream: &TcpStream) -> Result<(String, Value)> {
+/// Returns the idempotency key and the body.
+fn read_request(stream: &TcpStream) -> Result<(String, Value)> {
     stream.set_read_timeout(Some(Duration::from_secs(10)))?;
-    let (mut reader, mut key, mut length) = (BufReader::new(stream), String::new(), 0);
+    let mut reader = BufReader::new(stream);
+
+    let mut key = String::new();
+    let mut length = 0;
     loop {
         let mut line = String::new();
         ensure!(reader.read_line(&mut line)? > 0, "the request broke off");
@@ -50,14 +56,15 @@ fn take(stream: &TcpStream) -> Result<(String, Value)> {
             None => {}
         }
     }
+
     let mut body = vec![0; length];
     reader.read_exact(&mut body)?;
     Ok((key, serde_json::from_slice(&body)?))
 }
 
-fn heard(all: &WebhookCalls, state: &str) -> Vec<(String, Value)> {
-    let all = all.lock().unwrap_or_else(PoisonError::into_inner);
-    all.iter().filter(|(_, body)| body["state"] == state).cloned().collect()
+fn calls_in_state(calls: &WebhookCalls, state: &str) -> Vec<(String, Value)> {
+    let calls = calls.lock().unwrap_or_else(PoisonError::into_inner);
+    calls.iter().filter(|(_, body)| body["state"] == state).cloned().collect()
 }
 
 #[test]
@@ -66,21 +73,23 @@ fn an_alert_is_raised_and_cleared_once_although_the_leader_dies() -> Result<()> 
     let port = free_udp_port(base.into())?;
     let fleet = Fleet::start(&FleetSpec { base, port, printers: 1, others: 0, ..FleetSpec::default() })?;
     fleet.set_level(base, 0, 30)?;
-    let (hook, all) = receiver()?;
+    let (hook, calls) = start_webhook_receiver()?;
     let mut cluster = TestCluster::start(&["n1", "n2", "n3"])?;
     cluster.start_admin()?;
     cluster.enroll("demo site")?;
+
     let rule = |when: &str| {
         format!(
             "{}\n[alerts]\nbuiltin = false\n[[alert]]\nname = \"low toner\"\nwhen = '{when}'\nnotify = [\"upstream\", \"webhook:http://{hook}/T0ken\"]\n",
             settings(&["127.28.0.0/28"], port, 500)
         )
     };
-    mistakes_are_named(&cluster, &rule("supply.precent < 15"))?;
+    check_bad_rule_is_named(&cluster, &rule("supply.precent < 15"))?;
     let changes = cluster.apply(&rule("supply.kind == \"toner\" && supply.percent < 15"))?;
     ensure!(changes.contains("alert added: low toner"), "{changes}");
     let shown = cluster.quire_any(&["settings", "show"])?.ok()?;
     ensure!(!shown.contains("T0ken") && shown.contains(&format!("webhook:http://{hook}/…")), "{shown}");
+
     wait("the printer to be read", SWEEP_TIMEOUT, || {
         ensure!(
             cluster.list(&["readings"])?.iter().any(|row| row["supplies"][0]["percent"] == 30),
@@ -92,11 +101,11 @@ fn an_alert_is_raised_and_cleared_once_although_the_leader_dies() -> Result<()> 
 
     fleet.set_level(base, 0, 9)?;
     let raised = wait("the alert, and the webhook to have taken it", TRANSITION_TIMEOUT, || {
-        await_notified(&cluster, "open")
+        notified_alert(&cluster, "open")
     })?;
     let id = raised["id"].as_str().context("an alert without id")?.to_owned();
     ensure!(raised["what"].as_str().is_some_and(|what| what.contains("9 % left")), "{raised}");
-    wait("the Web Admin to have it", TRANSITION_TIMEOUT, || upstream(&cluster, &id, "open"))?;
+    wait("the Web Admin to have it", TRANSITION_TIMEOUT, || ensure_admin_has_alert(&cluster, &id, "open"))?;
     let metrics = http_get(cluster.node("n1")?.console, "/metrics")?.1;
     ensure!(metrics.lines().any(|line| line == "quire_alerts_open 1"), "{metrics}");
 
@@ -104,33 +113,36 @@ fn an_alert_is_raised_and_cleared_once_although_the_leader_dies() -> Result<()> 
     cluster.kill(&leader)?;
     fleet.set_level(base, 0, 100)?;
     let cleared = wait("the alert to clear under another leader", SWEEP_TIMEOUT, || {
-        await_notified(&cluster, "cleared")
+        notified_alert(&cluster, "cleared")
     })?;
     ensure!(cleared["id"] == id.as_str() && cleared["raises"] == 1, "{cleared}");
-    wait("the Web Admin to know", TRANSITION_TIMEOUT, || upstream(&cluster, &id, "cleared"))?;
+    wait("the Web Admin to know", TRANSITION_TIMEOUT, || ensure_admin_has_alert(&cluster, &id, "cleared"))?;
 
-    let (open, gone) = (heard(&all, "open"), heard(&all, "cleared"));
-    ensure!(open.len() == 1, "what was taken and committed is not sent by the next leader: {open:?}");
-    let keys: BTreeSet<&String> = open.iter().chain(&gone).map(|(key, _)| key).collect();
-    ensure!(keys.len() == 2 && open[0].1["alert"] == id.as_str(), "{open:?} {gone:?}");
+    let open_calls = calls_in_state(&calls, "open");
+    let cleared_calls = calls_in_state(&calls, "cleared");
+    ensure!(open_calls.len() == 1, "the next leader repeated a committed notification: {open_calls:?}");
+    let keys: BTreeSet<&String> = open_calls.iter().chain(&cleared_calls).map(|(key, _)| key).collect();
+    ensure!(keys.len() == 2 && open_calls[0].1["alert"] == id.as_str(), "{open_calls:?} {cleared_calls:?}");
+
     cluster.restart(&leader)?;
     cluster.await_all_alive()?;
     ensure!(fleet.counts().iter().all(|count| count.sets == 0), "a device was sent a SET");
     cluster.finish()
 }
 
-fn mistakes_are_named(cluster: &TestCluster, text: &str) -> Result<()> {
+fn check_bad_rule_is_named(cluster: &TestCluster, text: &str) -> Result<()> {
     let file = cluster.scratch("wrong.toml");
     std::fs::write(&file, text)?;
     let refused = cluster.quire_any(&["settings", "validate", &file.display().to_string()])?;
+
     let wanted = "alert[1].when: rule `low toner`, character 1: there is no field `supply.precent`: there are supply.index";
     ensure!(refused.code == 1 && refused.stderr.contains(wanted), "{}", refused.stderr);
     ensure!(!refused.stderr.contains("T0ken"), "{}", refused.stderr);
     Ok(())
 }
 
-/// Returns the only alert once it is in this state and its webhook has been notified.
-fn await_notified(cluster: &TestCluster, state: &str) -> Result<Value> {
+/// Returns the only alert. Fails unless it is in this state and its webhook has been notified.
+fn notified_alert(cluster: &TestCluster, state: &str) -> Result<Value> {
     let mut alerts = cluster.list(&["alerts"])?;
     ensure!(alerts.len() == 1 && alerts[0]["state"] == state, "{alerts:?}");
     let alert = alerts.remove(0);
@@ -139,7 +151,7 @@ fn await_notified(cluster: &TestCluster, state: &str) -> Result<Value> {
     Ok(alert)
 }
 
-fn upstream(cluster: &TestCluster, id: &str, state: &str) -> Result<()> {
+fn ensure_admin_has_alert(cluster: &TestCluster, id: &str, state: &str) -> Result<()> {
     let alerts = cluster.admin_list("alerts")?;
     ensure!(alerts.len() == 1 && alerts[0]["id"] == id && alerts[0]["state"] == state, "{alerts:?}");
     ensure!(alerts[0]["name"] == "low toner" && alerts[0]["site"] == "demo site", "{alerts:?}");

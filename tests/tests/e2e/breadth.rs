@@ -9,7 +9,7 @@ use quire_tests::process::wait;
 use quire_tests::responder::ResponderSpec;
 
 /// A /22 with four printers in its first /24.
-fn network(lab: &DirectLab) -> Result<ResponderProcess> {
+fn start_network(lab: &DirectLab) -> Result<ResponderProcess> {
     lab.start_responder(ResponderSpec { record: true, devices: 4, ..sparse(1_024, 20, 0) })
 }
 
@@ -20,8 +20,8 @@ const SILENT_PACKETS: u64 = 251 * 6 + 767 * 3;
 #[test]
 fn discover_probes_every_address_first_and_counts_printers_as_it_goes() -> Result<()> {
     let lab = DirectLab::loopback()?;
-    let far = network(&lab)?;
-    let target = format!("{}/22:{}", lab.first_address(), far.spec.port);
+    let responder = start_network(&lab)?;
+    let target = format!("{}/22:{}", lab.first_address(), responder.spec.port);
     let args = [
         "discover",
         &target,
@@ -34,15 +34,19 @@ fn discover_probes_every_address_first_and_counts_printers_as_it_goes() -> Resul
         "--format",
         "json",
     ];
+
     let plan = Programs::find()?.quire(&[&args[..], &["--explain"]].concat())?.json()?.remove(0);
-    let said = Programs::find()?.quire(&[&args[..], &["--progress"]].concat())?;
-    ensure!(running_counts(&said.stderr).contains(&4), "{said:?}");
-    ensure!(said.json()?.len() == 4);
-    let seen = far.stats()?.probes;
+    let output = Programs::find()?.quire(&[&args[..], &["--progress"]].concat())?;
+
+    ensure!(running_counts(&output.stderr).contains(&4), "{output:?}");
+    ensure!(output.json()?.len() == 4);
+
+    let seen = responder.stats()?.probes;
     ensure!(
         (seen.addresses, seen.early_repeats, seen.silent_packets) == (ADDRESSES, 0, SILENT_PACKETS),
         "{seen:?}"
     );
+
     ensure!(
         plan["packets_per_silent_address"] == 6 && plan["packets_per_address_of_silent_network"] == 3,
         "{plan}"
@@ -51,14 +55,15 @@ fn discover_probes_every_address_first_and_counts_printers_as_it_goes() -> Resul
     Ok(())
 }
 
-/// In a silent unit, only the first pass asks by SNMPv2c.
+/// In a unit where nothing answers, only the first pass probes with SNMPv2c.
 #[test]
-fn a_cluster_probes_every_address_first_and_a_new_owner_goes_on_with_the_second_pass() -> Result<()> {
+fn cluster_probes_every_address_first_and_a_new_owner_resumes_at_the_second_pass() -> Result<()> {
     let lab = DirectLab::loopback()?;
-    let far = network(&lab)?;
+    let responder = start_network(&lab)?;
     let mut cluster = TestCluster::start(&["n1", "n2", "n3"])?;
     let segment = format!("{}/22", lab.first_address());
-    cluster.apply(&settings(&segment, far.spec.port, 900))?;
+    cluster.apply(&settings(&segment, responder.spec.port, 900))?;
+
     let units = wait("all first passes", TRANSITION_TIMEOUT, || {
         let units = cluster.list(&["units"])?;
         ensure!(
@@ -67,16 +72,18 @@ fn a_cluster_probes_every_address_first_and_a_new_owner_goes_on_with_the_second_
         );
         Ok(units)
     })?;
-    let before = far.stats()?.probes;
+    let before = responder.stats()?.probes;
     ensure!((before.addresses, before.early_repeats) == (ADDRESSES, 0), "{before:?}");
     ensure!(cluster.status()?.devices == 4, "the printers are listed after the first pass");
+
     cluster.kill(units[3]["node"].as_str().context("no owner")?)?;
     wait("the sweep to end", 2 * TRANSITION_TIMEOUT, || {
         let units = cluster.list(&["units"])?;
         ensure!(units.iter().all(|unit| unit["state"] == "swept"), "{units:?}");
         Ok(())
     })?;
-    let seen = far.stats()?.probes;
+
+    let seen = responder.stats()?.probes;
     ensure!(seen.silent_packets >= SILENT_PACKETS, "{seen:?}");
     ensure!(seen.v2c_by_network[3] == 255, "the first pass was repeated: {seen:?}");
     cluster.finish()

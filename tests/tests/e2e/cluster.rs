@@ -16,7 +16,7 @@ use std::time::Duration;
 const SWEEP_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[test]
-fn three_nodes_lose_their_leader_and_no_reading() -> Result<()> {
+fn killing_the_leader_during_a_sweep_loses_no_reading() -> Result<()> {
     let base = Ipv4Addr::new(127, 20, 0, 1);
     let port = free_udp_port(base.into())?;
     let fleet = Fleet::start(&FleetSpec {
@@ -32,24 +32,24 @@ fn three_nodes_lose_their_leader_and_no_reading() -> Result<()> {
     cluster.enroll("demo site")?;
     cluster.apply(&settings(&["127.20.0.0/21"], port, 500))?;
 
-    everything_is_found_once(&cluster, &fleet)?;
-    every_unit_has_an_owner(&cluster, 3)?;
-    let before = upstream_has_every_reading_once(&cluster)?;
+    await_each_printer_found_once(&cluster, &fleet)?;
+    await_every_unit_owned(&cluster, 3)?;
+    let before = await_each_reading_upstream_once(&cluster)?;
 
     let dead = kill_the_leader_in_a_sweep(&mut cluster, &fleet)?;
     let leader = cluster.leader()?;
     ensure!(leader != dead, "the dead node {dead} still leads");
-    every_unit_has_an_owner(&cluster, 2)?;
+    await_every_unit_owned(&cluster, 2)?;
     wait("the link to move", TRANSITION_TIMEOUT, || {
         let upstream = cluster.await_upstream()?.upstream;
         ensure!(upstream.holder.as_deref().is_some_and(|holder| holder != dead), "it is {upstream:?}");
         Ok(())
     })?;
 
-    every_device_is_read_again(&cluster, &before)?;
-    upstream_has_every_reading_once(&cluster)?;
-    everything_is_found_once(&cluster, &fleet)?;
-    the_web_admin_knows_each_device(&cluster, &fleet)?;
+    await_new_reading_of_each_device(&cluster, &before)?;
+    await_each_reading_upstream_once(&cluster)?;
+    await_each_printer_found_once(&cluster, &fleet)?;
+    await_each_device_upstream(&cluster, &fleet)?;
 
     cluster.restart(&dead)?;
     cluster.await_all_alive()?;
@@ -61,7 +61,7 @@ fn text<'a>(row: &'a Value, key: &str) -> Option<&'a str> {
     row.get(key).and_then(Value::as_str)
 }
 
-fn ids(rows: &[Value]) -> Result<BTreeSet<String>> {
+fn unique_ids(rows: &[Value]) -> Result<BTreeSet<String>> {
     let mut ids = BTreeSet::new();
     for row in rows {
         let id = text(row, "id").with_context(|| format!("no id in {row}"))?;
@@ -70,16 +70,18 @@ fn ids(rows: &[Value]) -> Result<BTreeSet<String>> {
     Ok(ids)
 }
 
-/// Every printer by its serial, once, with its MAC and a total that is not behind the truth; nothing else.
-fn everything_is_found_once(cluster: &TestCluster, fleet: &Fleet) -> Result<()> {
+/// Waits until the devices are exactly the fleet's printers, each with its serial, its MAC and at least its true
+/// total.
+fn await_each_printer_found_once(cluster: &TestCluster, fleet: &Fleet) -> Result<()> {
     wait("every printer", SWEEP_TIMEOUT, || {
         let devices = cluster.list(&["devices"])?;
-        ids(&devices)?;
+        unique_ids(&devices)?;
         let mut by_serial: BTreeMap<&str, &Value> = BTreeMap::new();
         for device in &devices {
             let serial = text(device, "serial").with_context(|| format!("no serial in {device}"))?;
             ensure!(by_serial.insert(serial, device).is_none(), "{serial} is there twice");
         }
+
         for printer in fleet.printers() {
             let serial = printer.serial.as_deref().context("a printer without a serial")?;
             let device = by_serial.remove(serial).with_context(|| format!("{printer:?} was not found"))?;
@@ -91,17 +93,18 @@ fn everything_is_found_once(cluster: &TestCluster, fleet: &Fleet) -> Result<()> 
     })
 }
 
-/// No unit is unassigned, and `owners` nodes, all alive, own some.
-fn every_unit_has_an_owner(cluster: &TestCluster, owners: usize) -> Result<ParsedStatus> {
+/// Waits until no unit is unassigned and exactly `owners` nodes, all alive, own units.
+fn await_every_unit_owned(cluster: &TestCluster, owners: usize) -> Result<ParsedStatus> {
     wait("every unit to have an owner", TRANSITION_TIMEOUT, || {
         let status = cluster.status()?;
         ensure!(status.units >= 8 && status.unassigned == 0, "{status:?}");
-        let own: Vec<_> = status.members.iter().filter(|member| member.units > 0).collect();
-        ensure!(own.len() == owners && own.iter().all(|member| member.alive), "{status:?}");
-        ensure!(own.iter().map(|member| member.units).sum::<u64>() == status.units, "{status:?}");
+        let owning: Vec<_> = status.members.iter().filter(|member| member.units > 0).collect();
+        ensure!(owning.len() == owners && owning.iter().all(|member| member.alive), "{status:?}");
+        ensure!(owning.iter().map(|member| member.units).sum::<u64>() == status.units, "{status:?}");
+
         let units = cluster.list(&["units"])?;
         ensure!(units.len() as u64 == status.units, "{} rows of {}", units.len(), status.units);
-        let names: BTreeSet<_> = own.iter().map(|member| member.name.as_str()).collect();
+        let names: BTreeSet<_> = owning.iter().map(|member| member.name.as_str()).collect();
         match units.iter().find(|unit| !text(unit, "node").is_some_and(|node| names.contains(node))) {
             Some(unit) => bail!("{unit} is owned by none of {names:?}"),
             None => Ok(status),
@@ -109,20 +112,23 @@ fn every_unit_has_an_owner(cluster: &TestCluster, owners: usize) -> Result<Parse
     })
 }
 
-/// Everything that the site has now arrives upstream, and nothing there is double or unknown to the site.
-fn upstream_has_every_reading_once(cluster: &TestCluster) -> Result<BTreeMap<String, usize>> {
+/// Waits until the Web Admin has all of the site's current readings, with no duplicate and none that the site lacks.
+/// Returns the number of readings by device.
+fn await_each_reading_upstream_once(cluster: &TestCluster) -> Result<BTreeMap<String, usize>> {
     let readings = cluster.list(&["readings"])?;
-    let here = ids(&readings)?;
-    ensure!(!here.is_empty(), "there is no reading");
+    let on_site = unique_ids(&readings)?;
+    ensure!(!on_site.is_empty(), "there is no reading");
+
     wait("the Web Admin to have every reading", TRANSITION_TIMEOUT, || {
-        let there = ids(&cluster.admin_list("readings")?)?;
-        let missing: Vec<_> = here.difference(&there).take(3).collect();
+        let upstream = unique_ids(&cluster.admin_list("readings")?)?;
+        let missing: Vec<_> = on_site.difference(&upstream).take(3).collect();
         ensure!(missing.is_empty(), "{missing:?} are missing");
-        let known = ids(&cluster.list(&["readings"])?)?;
-        let unknown: Vec<_> = there.difference(&known).take(3).collect();
+        let known = unique_ids(&cluster.list(&["readings"])?)?;
+        let unknown: Vec<_> = upstream.difference(&known).take(3).collect();
         ensure!(unknown.is_empty(), "{unknown:?} are unknown to the site");
         Ok(())
     })?;
+
     let mut count = BTreeMap::new();
     for reading in &readings {
         *count.entry(text(reading, "device").context("a reading of no device")?.to_owned()).or_default() += 1;
@@ -130,26 +136,28 @@ fn upstream_has_every_reading_once(cluster: &TestCluster) -> Result<BTreeMap<Str
     Ok(count)
 }
 
-/// The sweep takes 4 s at the least, so the leader dies while addresses are still being asked. What is no printer
-/// is only ever asked by a sweep, so a packet there shows that it has begun.
+/// The sweep takes at least 4 s, so the leader dies while addresses are still being probed. Only a sweep probes
+/// devices that are not printers, so a packet to one of them shows that the sweep has begun.
 fn kill_the_leader_in_a_sweep(cluster: &mut TestCluster, fleet: &Fleet) -> Result<String> {
     let leader = cluster.leader()?;
-    let heard = || {
+    let packets_to_non_printers = || {
         let rows = fleet.truth().iter().zip(fleet.counts());
         rows.filter(|(truth, _)| !truth.printer).map(|(_, count)| count.received).sum::<u64>()
     };
-    let before = heard();
+
+    let before = packets_to_non_printers();
     cluster.quire_any(&["sweep"])?.ok()?;
     wait("the sweep to begin", TRANSITION_TIMEOUT, || {
-        ensure!(heard() > before, "no packet so far");
+        ensure!(packets_to_non_printers() > before, "no packet so far");
         Ok(())
     })?;
+
     cluster.kill(&leader)?;
     Ok(leader)
 }
 
-/// Meters come every 10 s: each device gets at least one more reading than it had before.
-fn every_device_is_read_again(cluster: &TestCluster, before: &BTreeMap<String, usize>) -> Result<()> {
+/// Waits until each device has more readings than `before`. Meters are read every 10 s.
+fn await_new_reading_of_each_device(cluster: &TestCluster, before: &BTreeMap<String, usize>) -> Result<()> {
     wait("another reading of every device", SWEEP_TIMEOUT, || {
         let mut count: BTreeMap<String, usize> = BTreeMap::new();
         for reading in cluster.list(&["readings"])? {
@@ -157,18 +165,19 @@ fn every_device_is_read_again(cluster: &TestCluster, before: &BTreeMap<String, u
                 .entry(text(&reading, "device").context("a reading of no device")?.to_owned())
                 .or_default() += 1;
         }
+
         let behind = before.iter().find(|(device, had)| count.get(*device).is_none_or(|has| has <= had));
         ensure!(behind.is_none(), "{behind:?} has no new reading");
         Ok(())
     })
 }
 
-fn the_web_admin_knows_each_device(cluster: &TestCluster, fleet: &Fleet) -> Result<()> {
+fn await_each_device_upstream(cluster: &TestCluster, fleet: &Fleet) -> Result<()> {
     wait("the Web Admin to know each device", TRANSITION_TIMEOUT, || {
         let devices = cluster.admin_list("devices")?;
-        let there: BTreeSet<_> = devices.iter().filter_map(|device| text(device, "serial")).collect();
+        let upstream: BTreeSet<_> = devices.iter().filter_map(|device| text(device, "serial")).collect();
         let truth: BTreeSet<_> = fleet.printers().filter_map(|printer| printer.serial.as_deref()).collect();
-        ensure!(there == truth && devices.len() == truth.len(), "{} of {}", there.len(), truth.len());
+        ensure!(upstream == truth && devices.len() == truth.len(), "{} of {}", upstream.len(), truth.len());
         Ok(())
     })
 }

@@ -8,7 +8,7 @@ const ROOTS: [&str; 2] = ["RegisterRequest", "FromSite"];
 /// `bytes` fields that hold an encoded message.
 const ENCODED: [(&str, &str); 2] = [("Batch.entries", "OutboxEntry"), ("ReadingRow.reading", "Reading")];
 /// Words that would contradict "What is never collected" in the name of a field.
-const NEVER: [&str; 9] =
+const FORBIDDEN_WORDS: [&str; 9] =
     ["document", "title", "user", "contact", "email", "password", "community", "secret", "credential"];
 
 fn read(path: &str) -> String {
@@ -17,11 +17,12 @@ fn read(path: &str) -> String {
 
 /// The type and name of every field, by message.
 fn messages() -> BTreeMap<String, Vec<(String, String)>> {
-    let mut messages: BTreeMap<String, Vec<(String, String)>> = BTreeMap::new();
     let files =
         ["reading", "store", "upstream", "report"].map(|name| read(&format!("proto/schema/{name}.proto")));
     let code = files.iter().flat_map(|file| file.lines()).map(|line| line.split("//").next().unwrap());
     let code = code.collect::<Vec<_>>().join(" ");
+
+    let mut messages: BTreeMap<String, Vec<(String, String)>> = BTreeMap::new();
     let mut message = String::new();
     for statement in code.split([';', '{', '}']) {
         let words: Vec<&str> =
@@ -39,7 +40,9 @@ fn messages() -> BTreeMap<String, Vec<(String, String)>> {
 }
 
 fn sendable_fields() -> BTreeSet<String> {
-    let (messages, mut fields) = (messages(), BTreeSet::new());
+    let messages = messages();
+
+    let mut fields = BTreeSet::new();
     let mut pending = ROOTS.to_vec();
     while let Some(message) = pending.pop() {
         for (kind, name) in messages.get(message).into_iter().flatten() {
@@ -57,6 +60,7 @@ fn sendable_fields() -> BTreeSet<String> {
 fn documented_fields() -> BTreeSet<String> {
     let page = read("docs/compliance.md");
     let (_, tables) = page.split_once("\n## Every field").unwrap();
+
     let mut fields = BTreeSet::new();
     for row in tables.lines().filter(|line| line.starts_with("| `")) {
         let cells: Vec<&str> = row.split('|').map(str::trim).collect();
@@ -69,17 +73,21 @@ fn documented_fields() -> BTreeSet<String> {
 
 #[test]
 fn the_compliance_page_lists_every_field_that_a_site_can_send() {
-    let (sendable, documented) = (sendable_fields(), documented_fields());
+    let sendable = sendable_fields();
+    let documented = documented_fields();
+
     let missing: Vec<_> = sendable.difference(&documented).collect();
     assert!(
         missing.is_empty(),
         "add these to docs/compliance.md, and mask them if they need it: {missing:?}"
     );
+
     let obsolete: Vec<_> = documented.difference(&sendable).collect();
     assert!(obsolete.is_empty(), "docs/compliance.md lists fields that are not sent: {obsolete:?}");
+
     for field in sendable {
         assert!(
-            !NEVER.iter().any(|word| field.to_lowercase().contains(word)),
+            !FORBIDDEN_WORDS.iter().any(|word| field.to_lowercase().contains(word)),
             "{field} is promised never to be sent"
         );
     }

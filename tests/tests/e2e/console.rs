@@ -18,6 +18,7 @@ use quire_tests::fleet::{Fleet, FleetSpec};
 use quire_tests::lab::{in_netns, ip};
 use quire_tests::process::{ChildProcess, free_udp_port, wait};
 use quire_tests::world::Snmpd;
+use quire_web::list::percent_encode;
 
 /// An HTTP client that keeps the cookie of its login.
 struct Client {
@@ -48,7 +49,7 @@ impl Client {
         Ok(Client { console: cluster.node(node)?.console, cookie: String::new() })
     }
 
-    /// Logs in by a link of `quire login-link`.
+    /// Logs in with a link from `quire login-link`.
     fn log_in(cluster: &TestCluster, options: &[&str]) -> Result<Client> {
         let link = cluster.quire("n1", &[&["login-link"], options].concat())?.ok()?;
         let mut client = Client::new(cluster, "n1")?;
@@ -57,11 +58,9 @@ impl Client {
     }
 
     fn keep_login(&mut self, reply: &Reply) -> Result<()> {
-        let cookie = reply.head.lines().find_map(|line| line.strip_prefix("set-cookie: "));
-        cookie
-            .and_then(|line| line.split(';').next())
-            .with_context(|| format!("{reply:?}"))?
-            .clone_into(&mut self.cookie);
+        let header = reply.head.lines().find_map(|line| line.strip_prefix("set-cookie: "));
+        let cookie = header.and_then(|line| line.split(';').next()).with_context(|| format!("{reply:?}"))?;
+        cookie.clone_into(&mut self.cookie);
         Ok(())
     }
 
@@ -74,9 +73,8 @@ impl Client {
     }
 
     fn post_from(&self, origin: &str, path: &str, fields: &[(&str, &str)]) -> Result<Reply> {
-        let encode = |text: &str| text.bytes().map(|byte| format!("%{byte:02X}")).collect::<String>();
         let body: Vec<String> =
-            fields.iter().map(|(name, value)| format!("{name}={}", encode(value))).collect();
+            fields.iter().map(|(name, value)| format!("{name}={}", percent_encode(value))).collect();
         let headers = format!("Origin: {origin}\r\nContent-Type: application/x-www-form-urlencoded\r\n");
         self.send(&format!("POST {path}"), &headers, &body.join("&"))
     }
@@ -84,12 +82,14 @@ impl Client {
     fn send(&self, request: &str, headers: &str, body: &str) -> Result<Reply> {
         let mut stream = TcpStream::connect_timeout(&self.console, Duration::from_secs(5))?;
         stream.set_read_timeout(Some(TRANSITION_TIMEOUT))?;
+
         let Client { console, cookie } = self;
         let length = body.len();
         let head = format!(
             "Host: {console}\r\nCookie: {cookie}\r\nConnection: close\r\nContent-Length: {length}\r\n"
         );
         stream.write_all(format!("{request} HTTP/1.1\r\n{head}{headers}\r\n{body}").as_bytes())?;
+
         let mut reply = String::new();
         stream.read_to_string(&mut reply)?;
         let (head, body) = reply.split_once("\r\n\r\n").context("no HTTP reply")?;
@@ -110,12 +110,14 @@ fn the_setup_link_works_once_and_stays_out_of_the_log() -> Result<()> {
     ensure!(refused.code == 1 && refused.stderr.contains("--setup"), "{refused:?}");
 
     let link = cluster.start_setup("n1")?;
-    let (code, data) = (code_of(&link), cluster.node("n1")?.data.clone());
+    let code = code_of(&link);
+    let data = cluster.node("n1")?.data.clone();
     let file = data.join("setup-link");
     ensure!(
         std::fs::read_to_string(&file)?.trim() == link
             && file.metadata()?.permissions().mode() & 0o777 == 0o600
     );
+
     ensure!(cluster.quire("n1", &["login-link"])?.ok()?.trim() == link);
     ensure!(cluster.quire("n1", &["status"])?.stderr.contains("not set up yet"));
     let second = cluster.quire("n1", &["node", "--setup"])?;
@@ -126,6 +128,7 @@ fn the_setup_link_works_once_and_stays_out_of_the_log() -> Result<()> {
     client.get("/livez")?.expect(200, "ok")?;
     client.get("/setup?code=wrong")?.expect(403, "not set up yet")?;
     client.post("/setup", &[("cluster", "hq")])?.expect(403, "not set up yet")?;
+
     let create = [("code", code), ("cluster", "hq"), ("name", "n1"), ("person", "Ann")];
     client.post_from("http://other.example", "/setup", &create)?.expect(403, "another site")?;
     client
@@ -134,20 +137,23 @@ fn the_setup_link_works_once_and_stays_out_of_the_log() -> Result<()> {
     client
         .post("/setup", &[("code", code), ("mode", "join"), ("line", "hello")])?
         .expect(400, "no join token")?;
+
     client.keep_login(&client.post("/setup", &create)?.expect(303, "")?)?;
     wait("the console", TRANSITION_TIMEOUT, || client.get("/start")?.expect(200, "Get started"))?;
 
     let stranger = Client::new(&cluster, "n1")?;
     let reused = stranger.post("/setup", &create)?.expect(403, "set up already")?;
     ensure!(!reused.head.contains("set-cookie") && !file.exists(), "{reused:?}");
+
     let bundle = cluster.scratch("bundle.tar.zst");
     cluster.quire("n1", &["bundle", &bundle.display().to_string()])?.ok()?;
     let bundled = String::from_utf8_lossy(&zstd::decode_all(std::fs::File::open(bundle)?)?).into_owned();
     ensure!(bundled.contains("waiting to be set up") && !bundled.contains(code));
 
-    // A service passes the option at every start, here by its variable.
+    // A system service passes `--setup` at every start. Here it comes from the environment variable.
     cluster.stop("n1")?;
-    let (host, environment) = (client.console.ip(), vec![("QUIRE_SETUP".to_owned(), "1".into())]);
+    let host = client.console.ip();
+    let environment = vec![("QUIRE_SETUP".to_owned(), "1".into())];
     cluster.set_placement("n1", ProgramPlacement { host, namespace: None, environment });
     cluster.restart("n1")?;
     wait("the session after a restart", TRANSITION_TIMEOUT, || client.get("/access")?.expect(200, "Ann"))?;
@@ -157,22 +163,26 @@ fn the_setup_link_works_once_and_stays_out_of_the_log() -> Result<()> {
 #[test]
 fn a_config_file_starts_the_setup_and_a_signal_ends_it() -> Result<()> {
     let host = unique_loopback();
-    let place = TestCluster::empty(host, Ports::Free)?;
-    let (config, data) = (place.scratch("node.toml"), place.scratch("data"));
+    let cluster = TestCluster::empty(host, Ports::Free)?;
+    let config = cluster.scratch("node.toml");
+    let data = cluster.scratch("data");
     std::fs::write(&config, format!("setup = true\nconsole = \"{host}:0\"\n"))?;
+
     let args = [Path::new("node"), Path::new("--data-dir"), &data, Path::new("--config"), &config];
     let mut node =
-        ChildProcess::start("node", &place.programs().path("quire"), &args, &place.scratch("log"))?;
+        ChildProcess::start("node", &cluster.programs().path("quire"), &args, &cluster.scratch("log"))?;
     wait("the link", TRANSITION_TIMEOUT, || node.log().find("/setup?code=").context("it is not printed"))?;
+
     ensure!(node.terminate(TRANSITION_TIMEOUT)?.success() && !data.join("setup-link").exists());
-    place.finish()
+    cluster.finish()
 }
 
 #[test]
-fn acting_needs_an_operator_and_a_login_link_works_once() -> Result<()> {
+fn console_actions_need_an_operator_and_a_login_link_works_once() -> Result<()> {
     let cluster = TestCluster::start(&["n1"])?;
     let mut local = Client::new(&cluster, "n1")?;
     let viewer = Client::log_in(&cluster, &["--role", "viewer"])?;
+
     for client in [&local, &viewer] {
         ensure!(!client.get("/")?.expect(200, "No networks yet")?.body.contains("Drain"));
         client.post("/nodes/drain", &[("node", "n1")])?.expect(403, "operator")?;
@@ -184,7 +194,8 @@ fn acting_needs_an_operator_and_a_login_link_works_once() -> Result<()> {
     local.get("/no/such/page")?.expect(404, "Page not found")?;
 
     let link = cluster.quire("n1", &["login-link", "--user", "Bo"])?.ok()?;
-    let (path, code) = (format!("/login/link?code={}", code_of(&link)), [("code", code_of(&link))]);
+    let path = format!("/login/link?code={}", code_of(&link));
+    let code = [("code", code_of(&link))];
     // Opening the link, as a mail program's preview does, does not use it up.
     local.get(&path)?.expect(200, "as Bo")?;
     local.post_from("http://other.example", "/login/link", &code)?.expect(403, "another site")?;
@@ -197,6 +208,7 @@ fn acting_needs_an_operator_and_a_login_link_works_once() -> Result<()> {
         .post_from("http://other.example", "/nodes/drain", &[("node", "n1")])?
         .expect(403, "another site")?;
     ensure!(cluster.list(&["members"])?[0]["draining"] == false);
+
     operator.post("/nodes/drain", &[("node", "n1")])?.expect(303, "")?;
     let audit = cluster.list(&["audit"])?;
     ensure!(cluster.list(&["members"])?[0]["draining"] == true);
@@ -204,6 +216,7 @@ fn acting_needs_an_operator_and_a_login_link_works_once() -> Result<()> {
 
     operator.post("/logout", &[])?.expect(303, "")?;
     operator.get("/access")?.expect(403, "Log in as an operator")?;
+
     viewer.get("/api/v1/status")?.expect(200, "demo")?;
     cluster.quire("n1", &["login-link", "--log-out-all"])?.ok()?;
     viewer.get("/api/v1/status")?.expect(401, "token")?;
@@ -221,11 +234,13 @@ fn a_credential_test_obeys_exclusions_and_tries_a_password_once() -> Result<()> 
     let port = free_udp_port(base.into())?;
     let fleet = Fleet::start(&FleetSpec { base, port, printers: 2, others: 0, ..FleetSpec::default() })?;
     let [excluded, unsearched] = [0, 1].map(|n| fleet.truth()[n].address.to_string());
+
     let cluster = TestCluster::start(&["n1"])?;
     cluster.apply(
         &settings(&[], port, 500).replace("local =", &format!("exclude = [\"{excluded}\"]\nlocal =")),
     )?;
     let operator = Client::log_in(&cluster, &[])?;
+
     let test = |address: &str, credential: &str| {
         operator.post(
             "/credential-test",
@@ -240,19 +255,20 @@ fn a_credential_test_obeys_exclusions_and_tries_a_password_once() -> Result<()> 
     test(&unsearched, "1")?.expect(200, "The credential works")?;
 
     let address = snmpd.address.to_string();
-    let user = |password| {
-        let who = [("address", address.as_str()), ("credential", "3"), ("user", Snmpd::USER)];
+    let test_v3_password = |password| {
+        let target = [("address", address.as_str()), ("credential", "3"), ("user", Snmpd::USER)];
         let keys = [
             ("auth", "sha256"),
             ("auth_password", password),
             ("privacy", "aes"),
             ("priv_password", Snmpd::PRIV),
         ];
-        operator.post("/credential-test", &[&who[..], &keys].concat())
+        operator.post("/credential-test", &[&target[..], &keys].concat())
     };
-    let refused = user("not the password")?.expect(200, "wrong authentication password")?;
+
+    let refused = test_v3_password("not the password")?.expect(200, "wrong authentication password")?;
     ensure!(snmpd.wrong_digests()? == 1 && !refused.body.contains(Snmpd::PRIV));
-    user(Snmpd::AUTH)?.expect(200, "The credential works")?;
+    test_v3_password(Snmpd::AUTH)?.expect(200, "The credential works")?;
     ensure!(!std::fs::read_to_string(cluster.log_of("n1"))?.contains(Snmpd::AUTH));
     cluster.finish()
 }
@@ -267,13 +283,14 @@ impl Drop for Lan {
 }
 
 #[test]
-fn the_nodes_own_network_can_be_picked() -> Result<()> {
+fn start_page_offers_and_saves_the_nodes_own_network() -> Result<()> {
     let name = format!("quire-{}-console", std::process::id());
     if ip(&format!("netns add {name}")).is_err() {
         skip(Need::Root, "network namespaces cannot be made");
         return Ok(());
     }
     let lan = Lan(name.clone());
+
     for step in [
         "link set lo up",
         "link add eth0 type veth peer name eth1",
@@ -283,10 +300,12 @@ fn the_nodes_own_network_can_be_picked() -> Result<()> {
     ] {
         ip(&format!("-n {name} {step}"))?;
     }
+
     let host = unique_loopback();
     let mut cluster = TestCluster::empty(host, Ports::Free)?;
     cluster.set_placement("n1", ProgramPlacement { host, namespace: Some(name), environment: Vec::new() });
     cluster.init("n1")?;
+
     in_netns(Some(&lan.0), || -> Result<()> {
         let operator = wait("a login", TRANSITION_TIMEOUT, || Client::log_in(&cluster, &[]))?;
         wait("the link", TRANSITION_TIMEOUT, || {
@@ -294,6 +313,7 @@ fn the_nodes_own_network_can_be_picked() -> Result<()> {
         })?;
         operator.post("/start", &[("own", "10.91.0.0/29")])?.expect(303, "").map(drop)
     })??;
+
     let shown = cluster.quire("n1", &["settings", "show"])?.ok()?;
     ensure!(shown.contains("10.91.0.0/29"), "{shown}");
     cluster.finish()

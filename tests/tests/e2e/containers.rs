@@ -3,8 +3,8 @@
 //! The packages are built and checked, and the images are built from them. Three nodes on two routed networks form a
 //! cluster and enrol. Devices reach the Web Admin, and then the leader's container is killed.
 //!
-//! The containers are skipped where no Docker engine answers. It must leave nothing behind but the base image, must
-//! never pull from an image registry, and must never use a network with a route out.
+//! The containers are skipped where no Docker engine answers. The test must leave nothing behind but the base image,
+//! must never pull from an image registry, and must never use a network with a route out.
 
 use anyhow::{Context, Result, bail, ensure};
 use quire_test_support::{Need, skip};
@@ -17,15 +17,16 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::time::Duration;
 
-/// One at a time on a machine (see [`Stack::up`]), so one name is enough; what an ended run left is found by it.
+/// Only one stack runs on a machine at a time (see [`Stack::up`]). With a fixed name, a run finds the leftovers of an
+/// aborted one.
 const PROJECT: &str = "quire-containers-test";
-/// The runtime image. That of compose is built from it.
+/// The runtime image, from which the compose image is built.
 const IMAGE: &str = "quire-containers-test";
-/// Not the network of `docker-compose.yml` itself, which may be up beside the tests.
+/// Differs from the default in `docker-compose.yml`, whose stack may be running beside the tests.
 const NET: &str = "10.214";
-/// Nodes' services, named as the nodes are.
+/// The nodes' service names, which are also their node names.
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
-/// What `deploy/image.sh` and `docker-compose.yml` ask for.
+/// The variables that `deploy/image.sh` and `docker-compose.yml` read.
 const ENVIRONMENT: [(&str, &str); 7] = [
     ("QUIRE_NAME", IMAGE),
     ("QUIRE_IMAGE", "quire-containers-test-compose"),
@@ -36,7 +37,7 @@ const ENVIRONMENT: [(&str, &str); 7] = [
     ("QUIRE_PORT_N3", "127.0.0.1:"),
     ("QUIRE_PORT_ADMIN", "127.0.0.1:"),
 ];
-/// `start.sh` gives each of the two printers' containers this many.
+/// `start.sh` gives each of the two printer containers half of these.
 const PRINTERS: usize = 60;
 
 const FORM_TIMEOUT: Duration = Duration::from_secs(90);
@@ -48,10 +49,11 @@ const FAILOVER_TIMEOUT: Duration = Duration::from_secs(60);
 fn the_packages_run_in_containers_and_survive_the_leaders_loss() -> Result<()> {
     // One test does both, because packaging unoptimised programs is slow.
     let Some(packages) = crate::packages::build_and_check()? else { return Ok(()) };
-    let Some(compose) = compose() else {
+    let Some(compose) = find_compose() else {
         skip(Need::Docker, "no Docker engine with compose answers");
         return Ok(());
     };
+
     let stack = Stack::up(compose, packages.path())?;
     let outcome = scenario(&stack);
     if outcome.is_err() {
@@ -93,7 +95,7 @@ fn scenario(stack: &Stack) -> Result<()> {
     Ok(())
 }
 
-/// The leader that a status names, where it also has a quorum.
+/// Returns the leader that a status names. Fails without a quorum.
 fn leader_of(status: &Value) -> Result<String> {
     ensure!(status["quorum"] == true, "no quorum: {status}");
     Ok(status["leader"].as_str().context("read the leader")?.to_owned())
@@ -103,11 +105,11 @@ fn workspace() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
 
-/// How compose is called, where a Docker engine answers.
-fn compose() -> Option<&'static [&'static str]> {
-    const WAYS: [&[&str]; 2] = [&["docker", "compose"], &["docker-compose"]];
+/// Returns the command that runs compose, if a Docker engine answers.
+fn find_compose() -> Option<&'static [&'static str]> {
+    const COMMANDS: [&[&str]; 2] = [&["docker", "compose"], &["docker-compose"]];
     run(20, &["docker", "info"]).ok()?;
-    WAYS.into_iter().find(|way| run(20, &[*way, &["version"]].concat()).is_ok())
+    COMMANDS.into_iter().find(|command| run(20, &[*command, &["version"]].concat()).is_ok())
 }
 
 fn build_images(packages: &Path) -> Result<()> {
@@ -115,12 +117,12 @@ fn build_images(packages: &Path) -> Result<()> {
     run(600, &["deploy/image.sh", &packages.to_string_lossy(), "compose", &fleet.to_string_lossy()]).map(drop)
 }
 
-/// The composed containers; dropped, they are gone with their networks, volumes and image.
+/// The containers of the compose file. Dropping it removes them with their networks, volumes and image.
 struct Stack {
     compose: &'static [&'static str],
     /// Container ids by service: asking compose takes half a second each time.
     containers: BTreeMap<&'static str, String>,
-    /// Held locked, because one engine has room for one such stack.
+    /// Stays locked, because an engine has room for only one such stack.
     _lock: File,
 }
 
@@ -130,9 +132,11 @@ impl Stack {
             File::create(std::env::temp_dir().join("quire-containers-test.lock")).context("open the lock")?;
         lock.lock().context("wait for another run of this test")?;
         let mut stack = Self { compose, containers: BTreeMap::new(), _lock: lock };
+
         stack.down();
         build_images(packages)?;
         stack.compose(60, &["up", "-d"])?;
+
         for service in NODES.into_iter().chain(["admin"]) {
             let id = stack.compose(20, &["ps", "-q", service])?.trim().to_owned();
             stack.containers.insert(service, id);
@@ -162,21 +166,21 @@ impl Stack {
         Ok(id)
     }
 
-    /// What `program` prints inside a service's container, as the user that the service runs as.
-    fn inside(&self, service: &str, program: &str, line: &[&str]) -> Result<String> {
+    /// Runs `program` in a service's container as the service's user, and returns its stdout.
+    fn exec(&self, service: &str, program: &str, line: &[&str]) -> Result<String> {
         let container = self.container(service)?;
         let head = ["exec", "-u", "quire", container, program, "--data-dir", "/var/lib/quire"];
         self.engine(&[&head, line].concat())
     }
 
     fn status(&self, node: &str) -> Result<Value> {
-        let text = self.inside(node, "quire", &["status", "--format", "json"])?;
+        let text = self.exec(node, "quire", &["status", "--format", "json"])?;
         serde_json::from_str(&text).with_context(|| format!("parse the status {text:?}"))
     }
 
-    /// The devices that the Web Admin knows, by their ids.
+    /// The ids of the devices that the Web Admin knows.
     fn upstream_devices(&self) -> Result<BTreeSet<String>> {
-        let text = self.inside("admin", "quire-admin", &["devices", "--format", "json"])?;
+        let text = self.exec("admin", "quire-admin", &["devices", "--format", "json"])?;
         text.lines()
             .map(|line| {
                 let device: Value =
@@ -197,7 +201,7 @@ impl Drop for Stack {
     }
 }
 
-/// Runs a command for at most `seconds` (then it is ended, and five seconds later killed) and returns its stdout.
+/// Runs a command and returns its stdout. After `seconds` the command is terminated, and five seconds later killed.
 fn run(seconds: u32, line: &[&str]) -> Result<String> {
     let Output { status, stdout, stderr } = Command::new("timeout")
         .args(["-k", "5", &seconds.to_string()])

@@ -17,8 +17,8 @@ const HOST: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 const HISTORY_DAYS: u32 = 40;
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// A first port with all 14 free a moment ago, in a range of the test's own. Above 32767 the kernel gives ports
-/// to others.
+/// Finds 14 consecutive ports that are free right now, in a range that depends on `net`, and returns the first. The
+/// kernel assigns ports above 32767 to other sockets.
 fn first_port(net: u8) -> Result<u16> {
     let from = 10_000 + u16::from(net) * 200 + (std::process::id() % 100) as u16 * 20;
     let free = |port: u16| TcpListener::bind((HOST, port)).is_ok();
@@ -26,24 +26,25 @@ fn first_port(net: u8) -> Result<u16> {
     found.context("no free ports")
 }
 
-/// A small demo, with the third octets of its devices' addresses to itself.
+/// The arguments of a small demo. `net` is the third byte of its first device's address, which keeps the tests apart.
 fn arguments(net: u8, days: u32) -> Result<Vec<String>> {
     let base = Ipv4Addr::new(127, 28, net, 1);
-    let (port, first) = (free_udp_port(base.into())?, first_port(net)?);
+    let port = free_udp_port(base.into())?;
+    let first = first_port(net)?;
     let line =
         format!("--base {base} --port {port} --first-port {first} --printers 20 --others 5 --days {days}");
     Ok(line.split(' ').map(str::to_owned).collect())
 }
 
-/// The directory that it made, by what it printed.
-fn directory(said: &str) -> Result<PathBuf> {
+/// Finds the demo's directory in its output.
+fn directory(output: &str) -> Result<PathBuf> {
     let data =
-        said.lines().find_map(|line| line.split_once(" data ")).context("no data directory was printed")?;
+        output.lines().find_map(|line| line.split_once(" data ")).context("no data directory was printed")?;
     Ok(Path::new(data.1).parent().context("a directory without a parent")?.to_owned())
 }
 
-/// Command lines of running processes that name `dir`.
-fn users_of(dir: &Path) -> Vec<String> {
+/// The command lines of the running processes that mention `dir`.
+fn processes_using(dir: &Path) -> Vec<String> {
     let name = dir.display().to_string();
     let processes = std::fs::read_dir("/proc").into_iter().flatten().flatten();
     processes
@@ -54,7 +55,7 @@ fn users_of(dir: &Path) -> Vec<String> {
 }
 
 /// Starts a demo and waits until it has found every printer.
-fn found_everything(log: &Path, arguments: &[String]) -> Result<ChildProcess> {
+fn start_demo(log: &Path, arguments: &[String]) -> Result<ChildProcess> {
     let mut demo = ChildProcess::start("demo", &Programs::find()?.path("quire-demo"), arguments, log)?;
     wait("the demo to find its printers", TIMEOUT, || {
         demo.ensure_running()?;
@@ -65,35 +66,42 @@ fn found_everything(log: &Path, arguments: &[String]) -> Result<ChildProcess> {
 }
 
 #[test]
-fn a_demo_ends_without_a_trace_and_starts_again() -> Result<()> {
+fn demo_leaves_nothing_behind_after_a_signal_and_can_start_again() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let arguments = arguments(0, 0)?;
     for (n, signal) in [Signal::SIGINT, Signal::SIGTERM].into_iter().enumerate() {
-        let mut demo = found_everything(&dir.path().join(n.to_string()), &arguments)?;
-        let place = directory(&demo.log())?;
-        ensure!(users_of(&place).len() >= 4, "three nodes and a Web Admin: {:?}", users_of(&place));
+        let mut demo = start_demo(&dir.path().join(n.to_string()), &arguments)?;
+        let demo_dir = directory(&demo.log())?;
+        ensure!(
+            processes_using(&demo_dir).len() >= 4,
+            "three nodes and a Web Admin: {:?}",
+            processes_using(&demo_dir)
+        );
+
         let log = demo.log();
         let line = log.lines().find(|line| line.starts_with("node n2")).context("n2 was not printed")?;
         let pid =
             line.split_whitespace().skip_while(|word| *word != "pid").nth(1).context("no process id")?;
         ensure!(std::fs::read_to_string(format!("/proc/{pid}/cmdline"))?.contains("--name\0n2"), "{line}");
         ensure!(log.contains("then kill the leader n"), "{log}");
+
         demo.signal(signal);
         let status = wait("the demo to end", TIMEOUT, || demo.exit_status().context("it runs"))?;
         ensure!(status.success(), "{signal} gave {status}\n{}", demo.tail());
-        ensure!(!place.exists(), "{} is still there", place.display());
-        ensure!(users_of(&place).is_empty(), "left behind: {:?}", users_of(&place));
+        ensure!(!demo_dir.exists(), "{} is still there", demo_dir.display());
+        ensure!(processes_using(&demo_dir).is_empty(), "left behind: {:?}", processes_using(&demo_dir));
     }
     Ok(())
 }
 
-/// Checks that the running printers continue their simulated history, and what a user finds of it.
-fn check_history(place: &Path) -> Result<()> {
-    let data = place.join("admin").display().to_string();
+/// Checks that the running printers continue their simulated history, and that the listings show it.
+fn check_history(demo_dir: &Path) -> Result<()> {
+    let data = demo_dir.join("admin").display().to_string();
     let admin = |args: &[&str]| {
         let line = [&["--data-dir", &data], args, &["--format", "json"]].concat();
         run(&Programs::find()?.path("quire-admin"), &line, TIMEOUT)
     };
+
     let ready_at = now().rfc3339();
     let devices = wait("a reading of each running printer", TIMEOUT, || {
         let devices = admin(&["devices", "--site", DEMO_SITE])?.json()?;
@@ -101,6 +109,7 @@ fn check_history(place: &Path) -> Result<()> {
         ensure!(devices.len() == 20 && devices.iter().all(is_live), "{devices:?}");
         Ok(devices)
     })?;
+
     let since = &days_before(now(), HISTORY_DAYS + 1).rfc3339()[..10];
     let until = (jiff::Timestamp::now() + jiff::SignedDuration::from_hours(1)).to_string();
     let usage = admin(&["usage", "--site", DEMO_SITE, "--from", since, "--to", &until])?.json()?;
@@ -108,6 +117,7 @@ fn check_history(place: &Path) -> Result<()> {
     let is_unclassified =
         |line: &&Value| line["used"]["unclassified"].as_i64().is_some_and(|pages| pages != 0);
     ensure!(usage.iter().filter(is_unclassified).count() == 2, "all but two have mono and colour: {usage:?}");
+
     for line in &usage {
         let [start, end] = ["start", "end"].map(|key| line[key]["counters"]["total"].as_u64());
         let used = line["used"]["total"].as_u64();
@@ -116,11 +126,13 @@ fn check_history(place: &Path) -> Result<()> {
             "a reset or jump: {line}"
         );
     }
+
     let month = &days_before(now(), 36).rfc3339()[..7];
     let bill = admin(&["usage", "--site", DEMO_SITE, "--month", month])?;
     ensure!(bill.stderr.contains("final") && !bill.stderr.contains("not final"), "{bill:?}");
     ensure!(bill.clone().json()?.iter().any(|line| line["equipment_id"].is_string()), "{bill:?}");
     ensure!(bill.stdout.contains("EUR"), "no price: {bill:?}");
+
     let customers = admin(&["customer", "list"])?.json()?;
     let is_marked = |customer: &Value| customer["customer"].to_string().contains("(simulated)");
     ensure!(customers.len() == 2 && customers.iter().all(is_marked), "{customers:?}");
@@ -130,28 +142,30 @@ fn check_history(place: &Path) -> Result<()> {
 }
 
 #[test]
-fn a_demo_continues_its_history_and_takes_its_processes_with_it_when_killed() -> Result<()> {
+fn demo_continues_its_history_and_its_processes_end_when_it_is_killed() -> Result<()> {
     let dir = tempfile::tempdir()?;
-    let demo = found_everything(&dir.path().join("log"), &arguments(16, HISTORY_DAYS)?)?;
-    let place = directory(&demo.log())?;
-    check_history(&place)?;
+    let demo = start_demo(&dir.path().join("log"), &arguments(16, HISTORY_DAYS)?)?;
+    let demo_dir = directory(&demo.log())?;
+    check_history(&demo_dir)?;
+
     demo.signal(Signal::SIGKILL);
     wait("its processes to end", TIMEOUT, || {
-        ensure!(users_of(&place).is_empty(), "{:?} run", users_of(&place));
+        ensure!(processes_using(&demo_dir).is_empty(), "{:?} run", processes_using(&demo_dir));
         Ok(())
     })?;
     // Nothing can clean up after a process that was killed.
-    std::fs::remove_dir_all(&place).context("remove its directory")
+    std::fs::remove_dir_all(&demo_dir).context("remove its directory")
 }
 
 #[test]
-fn a_taken_port_is_named() -> Result<()> {
+fn demo_error_names_a_port_that_is_in_use() -> Result<()> {
     let mut arguments = arguments(32, 0)?;
     let at = arguments.iter().position(|arg| arg == "--first-port").context("no first port")? + 1;
     let first: u16 = arguments[at].parse()?;
     let taken = TcpListener::bind((HOST, first + 12))?;
     let port = taken.local_addr()?.port();
     arguments.extend(["--for".to_owned(), "5".to_owned()]);
+
     let output = run(&Programs::find()?.path("quire-demo"), &arguments, TIMEOUT)?;
     ensure!(output.code == 1 && output.stderr.contains(&port.to_string()), "{output:?}");
     ensure!(output.stderr.trim().lines().count() == 1, "{output:?}");

@@ -18,16 +18,18 @@ use std::time::Duration;
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[test]
-fn where_nobody_answers_it_says_what_to_check() {
+fn discover_suggests_what_to_check_when_nothing_answers() {
     let port = free_udp_port(Ipv4Addr::new(127, 63, 0, 1).into()).unwrap().to_string();
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("summary.json").display().to_string();
     let once = ["--timeout", "100ms", "--retries", "0", "--summary", &file];
     let args = [&["discover", "127.63.0.1/30", "--port", &port][..], &once].concat();
-    let said = Programs::find().unwrap().quire(&args).unwrap();
-    assert_eq!(said.code, 0, "{said:?}");
+
+    let output = Programs::find().unwrap().quire(&args).unwrap();
+
+    assert_eq!(output.code, 0, "{output:?}");
     for text in ["127.63.0.1/30 is searched as 127.63.0.0/30", "2 addresses were asked", "--community"] {
-        assert!(said.stderr.contains(text), "no `{text}` in {said:?}");
+        assert!(output.stderr.contains(text), "no `{text}` in {output:?}");
     }
     let summary: Value = serde_json::from_slice(&std::fs::read(&file).unwrap()).unwrap();
     assert!(summary["responders"] == 0 && summary["addresses"] == 2, "{summary}");
@@ -37,36 +39,44 @@ fn one_printer(base: Ipv4Addr, port: u16) -> Result<Fleet> {
     Fleet::start(&FleetSpec { base, port, printers: 1, others: 0, ..FleetSpec::default() })
 }
 
-/// By the time the second printer is asked the first has answered, and most of the network is still to be asked.
+/// When the second printer is probed, the first has answered and most of the network is still to be probed.
 #[test]
-fn an_interrupted_search_tells_what_it_has_found() -> Result<()> {
-    let (first, second) = (Ipv4Addr::new(127, 64, 0, 1), Ipv4Addr::new(127, 64, 0, 60));
+fn interrupted_discover_prints_what_it_has_found() -> Result<()> {
+    let first = Ipv4Addr::new(127, 64, 0, 1);
+    let second = Ipv4Addr::new(127, 64, 0, 60);
     let port = free_udp_port(first.into())?;
-    let (_answers, asked) = (one_printer(first, port)?, one_printer(second, port)?);
+    let _first_printer = one_printer(first, port)?;
+    let second_printer = one_printer(second, port)?;
     let dir = tempfile::tempdir()?;
-    let (log, summary) = (dir.path().join("log"), dir.path().join("summary.json"));
-    let (port, file) = (port.to_string(), summary.display().to_string());
+    let log = dir.path().join("log");
+    let summary = dir.path().join("summary.json");
+
+    let port = port.to_string();
+    let file = summary.display().to_string();
     let network = ["discover", "127.64.0.0/20", "--port", &port, "--rate", "50", "--no-read"];
     let args = [&network[..], &["--format", "json", "--summary", &file]].concat();
     let mut search = ChildProcess::start("discover", &Programs::find()?.path("quire"), &args, &log)?;
     wait("the second printer to be asked", TIMEOUT, || {
         search.ensure_running()?;
-        ensure!(asked.counts().iter().any(|count| count.received > 0), "it was not");
+        ensure!(second_printer.counts().iter().any(|count| count.received > 0), "it was not");
         Ok(())
     })?;
+
     search.signal(Signal::SIGINT);
     let ended = wait("the search to end", TIMEOUT, || search.exit_status().context("it goes on"))?;
-    let said = search.log();
-    ensure!(ended.code() == Some(130) && said.contains("interrupted"), "{ended}: {said}");
-    ensure!(said.contains(&format!("\"address\":\"{first}\"")), "{said}");
+
+    let printed = search.log();
+    ensure!(ended.code() == Some(130) && printed.contains("interrupted"), "{ended}: {printed}");
+    ensure!(printed.contains(&format!("\"address\":\"{first}\"")), "{printed}");
     let summary: Value = serde_json::from_slice(&std::fs::read(summary).context("read the summary")?)?;
-    let (devices, addresses) = (summary["devices"].as_u64(), summary["addresses"].as_u64());
+    let devices = summary["devices"].as_u64();
+    let addresses = summary["addresses"].as_u64();
     ensure!(devices >= Some(1) && addresses < Some(4_094), "{summary}");
     Ok(())
 }
 
 #[test]
-fn a_summary_is_written_whatever_becomes_of_the_listing() -> Result<()> {
+fn summary_path_is_checked_first_and_the_summary_is_written_even_if_stdout_fails() -> Result<()> {
     let base = Ipv4Addr::new(127, 65, 0, 1);
     let port = free_udp_port(base.into())?;
     let fleet = one_printer(base, port)?;
@@ -77,9 +87,10 @@ fn a_summary_is_written_whatever_becomes_of_the_listing() -> Result<()> {
         command.args(["discover", &format!("{base}:{port}"), "--format", "json", "--summary"]).arg(summary);
         command.stdout(stdout).output().context("run quire")
     };
-    let nowhere = search(Path::new("/nonexistent/summary"), Stdio::null())?;
-    let said = String::from_utf8_lossy(&nowhere.stderr);
-    ensure!(nowhere.status.code() == Some(1) && said.contains("/nonexistent/summary"), "{nowhere:?}");
+
+    let bad_path = search(Path::new("/nonexistent/summary"), Stdio::null())?;
+    let stderr = String::from_utf8_lossy(&bad_path.stderr);
+    ensure!(bad_path.status.code() == Some(1) && stderr.contains("/nonexistent/summary"), "{bad_path:?}");
     ensure!(fleet.counts().iter().all(|count| count.received == 0), "it searched before it looked");
 
     let (reader, writer) = std::io::pipe()?;
@@ -102,9 +113,11 @@ fn discover_finds_every_printer_and_nothing_else() -> Result<()> {
     let faults = FleetFaults { silent: 2, v1_only: 3, bulk_broken: 3, slow: 3, ..FleetFaults::default() };
     let fleet =
         Fleet::start(&FleetSpec { base, port, printers: 45, others: 15, faults, ..FleetSpec::default() })?;
+
     let dir = tempfile::tempdir()?;
     let summary = dir.path().join("summary.json");
-    let (port, file) = (port.to_string(), summary.display().to_string());
+    let port = port.to_string();
+    let file = summary.display().to_string();
     let args = [
         "discover",
         "127.21.0.0/24",
@@ -126,39 +139,44 @@ fn discover_finds_every_printer_and_nothing_else() -> Result<()> {
     }
     for printer in fleet.printers() {
         let device = by_address.remove(printer.address.to_string().as_str());
-        agrees(printer, device.with_context(|| format!("{printer:?} was not found"))?)?;
+        ensure_matches_truth(printer, device.with_context(|| format!("{printer:?} was not found"))?)?;
     }
     ensure!(by_address.is_empty(), "these are no printers: {by_address:?}");
 
     let summary: Value = serde_json::from_slice(&std::fs::read(summary).context("read the summary")?)?;
     ensure!(summary["devices"] == 43, "{summary}");
     ensure!(summary["responders"] == 58, "{summary}");
-    let heard: u64 = fleet.counts().iter().map(|count| count.received).sum();
-    ensure!(summary["packets_sent"].as_u64() >= Some(heard), "{heard} packets were heard, {summary}");
+    let received: u64 = fleet.counts().iter().map(|count| count.received).sum();
+    ensure!(summary["packets_sent"].as_u64() >= Some(received), "{received} packets were heard, {summary}");
     ensure!(fleet.counts().iter().all(|count| count.sets == 0), "a device was sent a SET");
     Ok(())
 }
 
-fn agrees(printer: &GroundTruth, device: &Value) -> Result<()> {
-    let same = |key: &str, expected: &str| {
+fn ensure_matches_truth(printer: &GroundTruth, device: &Value) -> Result<()> {
+    let ensure_field = |key: &str, expected: &str| {
         let got = device[key].as_str();
         ensure!(got == Some(expected), "{}: {key} is {got:?}, not {expected:?}", printer.address);
         Ok(())
     };
-    same("vendor", &printer.vendor)?;
-    same("mac", &printer.mac)?;
-    same("serial", printer.serial.as_deref().unwrap_or_default())?;
+
+    ensure_field("vendor", &printer.vendor)?;
+    ensure_field("mac", &printer.mac)?;
+    ensure_field("serial", printer.serial.as_deref().unwrap_or_default())?;
+
     let model = device["model"].as_str().unwrap_or_default();
     ensure!(
         normalize_model(model, &printer.vendor) == normalize_model(&printer.model, &printer.vendor),
         "{printer:?} is a {model:?}"
     );
+
     let total = device["counters"]["total"].as_u64();
     ensure!(total >= printer.total && total.is_some(), "{printer:?} has a total of {total:?}");
     let supplies = device["supplies"].as_array().map_or(0, Vec::len);
     ensure!(supplies == printer.supplies, "{printer:?} has {supplies} supplies: {device}");
-    let low = device["supplies"].as_array().into_iter().flatten().any(|supply| supply["state"] == "low");
-    let conditions = device["conditions"].as_array().is_some_and(|list| list.contains(&"low-toner".into()));
-    ensure!(conditions == printer.low, "{printer:?} says {} {low}", device["conditions"]);
+    let has_low_supply =
+        device["supplies"].as_array().into_iter().flatten().any(|supply| supply["state"] == "low");
+    let reports_low_toner =
+        device["conditions"].as_array().is_some_and(|list| list.contains(&"low-toner".into()));
+    ensure!(reports_low_toner == printer.low, "{printer:?} says {} {has_low_supply}", device["conditions"]);
     Ok(())
 }

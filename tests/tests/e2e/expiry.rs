@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-/// How long a device may be silent here: the shortest that settings take. Read every 10 s, so a few reads may be late.
+/// The shortest expiry that the settings allow. Devices are read every 10 s, so a few reads may be late.
 const EXPIRE_AFTER: &str = "60s";
 
 /// Timeout for a sweep, and for a device to expire, on a busy machine.
@@ -22,16 +22,17 @@ fn ids(rows: &[Value]) -> BTreeSet<String> {
     rows.iter().filter_map(|row| row["id"].as_str()).map(str::to_owned).collect()
 }
 
-/// Waits until site and Web Admin list these devices; gives what they list where none are named.
-fn both_list(cluster: &TestCluster, what: &str, count: usize) -> Result<BTreeSet<String>> {
+/// Waits until site and Web Admin list the same `count` devices, and returns their ids.
+fn await_same_devices(cluster: &TestCluster, what: &str, count: usize) -> Result<BTreeSet<String>> {
     wait(what, TIMEOUT, || {
-        let (site, upstream) = (ids(&cluster.list(&["devices"])?), ids(&cluster.admin_list("devices")?));
+        let site = ids(&cluster.list(&["devices"])?);
+        let upstream = ids(&cluster.admin_list("devices")?);
         ensure!(site == upstream && site.len() == count, "{site:?} on site, {upstream:?} upstream");
         Ok(site)
     })
 }
 
-fn happened(cluster: &TestCluster, kind: &str) -> Result<BTreeSet<String>> {
+fn devices_with_event(cluster: &TestCluster, kind: &str) -> Result<BTreeSet<String>> {
     let events = cluster.list(&["events"])?;
     let of_kind = events.iter().filter(|event| event["kind"] == kind);
     Ok(of_kind.filter_map(|event| event["device"].as_str()).map(str::to_owned).collect())
@@ -46,21 +47,25 @@ fn silent_devices_leave_the_reports_and_come_back() -> Result<()> {
     let mut cluster = TestCluster::start(&["n1", "n2"])?;
     cluster.start_admin()?;
     cluster.enroll("demo site")?;
-    let often = format!("every = \"10s\"\nexpire_after = \"{EXPIRE_AFTER}\"");
-    cluster.apply(&settings(&["127.48.0.0/29"], port, 500).replace("every = \"10s\"", &often))?;
-    let before = both_list(&cluster, "both printers on site and upstream", 2)?;
+
+    let metering = format!("every = \"10s\"\nexpire_after = \"{EXPIRE_AFTER}\"");
+    cluster.apply(&settings(&["127.48.0.0/29"], port, 500).replace("every = \"10s\"", &metering))?;
+    let before = await_same_devices(&cluster, "both printers on site and upstream", 2)?;
 
     drop(fleet);
-    both_list(&cluster, "silent printers to leave the reports", 0)?;
-    ensure!(happened(&cluster, "expired")?.is_superset(&before), "no event says that they left");
+    await_same_devices(&cluster, "silent printers to leave the reports", 0)?;
+    ensure!(devices_with_event(&cluster, "expired")?.is_superset(&before), "no event says that they left");
     let all = ids(&cluster.list(&["devices", "--all"])?);
     ensure!(all == before, "{all:?} with those that left, not {before:?}");
     let kept = cluster.list(&["readings"])?;
     ensure!(!kept.is_empty(), "their readings are history, and kept");
 
     let _fleet = Fleet::start(&spec)?;
-    let after = both_list(&cluster, "the printers to come back", 2)?;
+    let after = await_same_devices(&cluster, "the printers to come back", 2)?;
     ensure!(after == before, "they came back as others: {after:?}, not {before:?}");
-    ensure!(happened(&cluster, "came-back")?.is_superset(&before), "no event says that they came back");
+    ensure!(
+        devices_with_event(&cluster, "came-back")?.is_superset(&before),
+        "no event says that they came back"
+    );
     cluster.finish()
 }

@@ -23,7 +23,8 @@ const fn host(number: u8) -> Ipv4Addr {
     Ipv4Addr::new(127, 146, 0, number)
 }
 
-/// An HP without supplies, so its pages are asked for. Its serial number is `PHC700000` and its number.
+/// Starts an HP that reports no supplies over SNMP, so the node requests its web pages. Its serial number is
+/// `PHC700000` followed by `number`.
 fn start_printer(number: u8, port: u16, firmware: &str) -> Result<Snmpd> {
     let objects = format!(
         "sysDescr HP ETHERNET MULTI-ENVIRONMENT\nsysObjectID .1.3.6.1.4.1.11.2.3.9.1\n\
@@ -39,11 +40,14 @@ fn start_printer(number: u8, port: u16, firmware: &str) -> Result<Snmpd> {
 
 /// Serves one version of TLS, with a certificate that is valid until `year` begins.
 fn serve_tls(cluster: &TestCluster, at: SocketAddr, version: &str, year: i32) -> Result<ChildProcess> {
-    let (key, mut params) = (rcgen::KeyPair::generate()?, rcgen::CertificateParams::default());
+    let key = rcgen::KeyPair::generate()?;
+    let mut params = rcgen::CertificateParams::default();
     params.not_after = rcgen::date_time_ymd(year, 1, 1);
     let file = cluster.scratch(&format!("{}.pem", at.ip()));
     std::fs::write(&file, params.self_signed(&key)?.pem() + key.serialize_pem().as_str())?;
-    let (accept, file) = (at.to_string(), file.display().to_string());
+
+    let accept = at.to_string();
+    let file = file.display().to_string();
     let ciphers = "DEFAULT:@SECLEVEL=0";
     let args =
         ["s_server", "-accept", &accept, "-cert", &file, "-www", "-quiet", version, "-cipher", ciphers];
@@ -87,11 +91,13 @@ fn check_pages(browser: Option<&TestBrowser>, console: SocketAddr, name: &str) -
     let (status, file) = http_get(console, "/exposure?format=csv&q=expired")?;
     ensure!(status == 200 && file.contains("finding,detail,remedy"), "{file}");
     ensure!(file.contains("expired on 2020-01-01") && !file.contains("snmp-public"), "{file}");
+
     let Some(browser) = browser else { return Ok(()) };
     browser.goto(&format!("http://{console}/devices"));
     browser.click("Exposure");
     browser.wait_for_text("Web pages without TLS");
     browser.inspect(name);
+
     let printed = browser.printout(name);
     for wanted in ["Expired certificate", "Install a new certificate", "PHC7000002", "The report covers"] {
         ensure!(printed.contains(wanted), "{wanted} is not in {printed}");
@@ -101,21 +107,24 @@ fn check_pages(browser: Option<&TestBrowser>, console: SocketAddr, name: &str) -
 }
 
 #[test]
-fn findings_open_and_close_and_leave_the_site_only_by_consent() -> Result<()> {
+fn exposure_findings_open_and_close_and_reach_the_web_admin_only_with_consent() -> Result<()> {
     if Snmpd::program().is_none() || !Path::new(OPENSSL).is_file() {
         skip(Need::Tool, "snmpd or openssl is not installed");
         return Ok(());
     }
-    let (port, tls_port) = (free_udp_port(host(1).into())?, free_tcp_port(host(2).into())?);
+    let port = free_udp_port(host(1).into())?;
+    let tls_port = free_tcp_port(host(2).into())?;
     let _printers =
         [start_printer(1, port, "FW2")?, start_printer(2, port, "FW2")?, start_printer(3, port, "FW1")?];
+
     let mut cluster = TestCluster::start(&["n1", "n2"])?;
     let plain = Website::start(host(1), &[])?;
     let mut expired = serve_tls(&cluster, (host(2), tls_port).into(), "-tls1_2", 2020)?;
     let _old = serve_tls(&cluster, (host(3), tls_port).into(), "-tls1", 2120)?;
+
     let ports = format!("[http]\nports = [{}, {tls_port}]\n", plain.port());
-    let first = settings(&["127.146.0.0/29"], port, 500).replace("[http]\n", &ports);
-    cluster.apply(&first)?;
+    let initial_settings = settings(&["127.146.0.0/29"], port, 500).replace("[http]\n", &ports);
+    cluster.apply(&initial_settings)?;
     let all = [
         "1 no-tls",
         "1 snmp-public",
@@ -128,6 +137,7 @@ fn findings_open_and_close_and_leave_the_site_only_by_consent() -> Result<()> {
         "3 snmp-public",
         "3 snmp-v1-v2c",
     ];
+
     await_findings(|| cluster.list_of("n2", &["exposure"]), &all)?;
     await_findings(|| cluster.list_of("n1", &["exposure"]), &all)?;
     await_events(&cluster, "exposure-opened", all.len())?;
@@ -136,6 +146,7 @@ fn findings_open_and_close_and_leave_the_site_only_by_consent() -> Result<()> {
         sorted.find("PHC7000003") < sorted.find("PHC7000001") && sorted.contains("PHC7000003"),
         "{sorted}"
     );
+
     let browser = TestBrowser::start();
     check_pages(browser.as_ref(), cluster.node("n1")?.console, "exposure-node")?;
 
@@ -151,9 +162,10 @@ fn findings_open_and_close_and_leave_the_site_only_by_consent() -> Result<()> {
     let sent = || cluster.admin_list("exposure");
     ensure!(sent()?.is_empty());
 
-    let hidden = first.replace("[discovery]\n", "[discovery]\nhide = [\"127.146.0.3\"]\n");
+    let hidden = initial_settings.replace("[discovery]\n", "[discovery]\nhide = [\"127.146.0.3\"]\n");
     let privacy = "[privacy]\nmask = [\"address\", \"location\"]\n";
     cluster.apply(&format!("{hidden}{privacy}send_exposure = true\n"))?;
+
     await_findings(sent, &all[..6])?;
     wait("the Web Admin to forget the masked values", TIMEOUT, || {
         let lines = sent()?;

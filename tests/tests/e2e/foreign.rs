@@ -12,12 +12,14 @@ use quire_tests::world::{Recordings, Snmpd, Snmpsim};
 use serde_json::Value;
 use std::net::{Ipv4Addr, SocketAddr};
 
-/// Runs `quire discover` on a peer; gives what it printed and its summary.
+/// Runs `quire discover` on one agent, and returns its output and its summary.
 fn discover(peer: SocketAddr, credentials: &[&str]) -> Result<(CommandOutput, Value)> {
     let dir = tempfile::tempdir()?;
     let file = dir.path().join("summary.json");
-    let (target, port) = (peer.ip().to_string(), peer.port().to_string());
+    let target = peer.ip().to_string();
+    let port = peer.port().to_string();
     let summary = file.display().to_string();
+
     let plain = ["discover", &target, "--port", &port, "--format", "json", "--summary", &summary];
     let output = Programs::find()?.quire(&[&plain, credentials].concat())?;
     let summary = serde_json::from_slice(&std::fs::read(&file).context("read the summary")?)?;
@@ -48,8 +50,9 @@ fn start(host: Ipv4Addr) -> Result<Option<Snmpd>> {
 }
 
 #[test]
-fn a_server_is_a_responder_and_no_device() {
+fn server_counts_as_a_responder_but_not_as_a_device() {
     let Some(snmpd) = start(Ipv4Addr::new(127, 22, 0, 1)).unwrap() else { return };
+
     let right = v3(Snmpd::USER, Snmpd::AUTH, Snmpd::PRIV);
     for credentials in [&["--v2c"][..], &["--v1"], &right] {
         let (output, summary) = discover(snmpd.address, credentials).unwrap();
@@ -67,14 +70,16 @@ fn refused_credentials_are_named_once_without_the_password() {
         (v3(Snmpd::USER, Snmpd::AUTH, "wrong-password"), "wrong privacy password"),
         (v3("nobody", Snmpd::AUTH, Snmpd::PRIV), "unknown user"),
     ];
+
     for (credentials, reason) in refused {
         // A community that the daemon ignores, so that nothing but the user can succeed.
         let all = [&credentials[..], &["--community", "not-this"]].concat();
         let (output, summary) = discover(snmpd.address, &all).unwrap();
+
         assert_eq!(summary["responders"], 1, "{summary}");
-        assert!(!output.stderr.contains("no answer:"), "who refuses has answered:\n{}", output.stderr);
+        assert!(!output.stderr.contains("no answer:"), "a refusal is an answer:\n{}", output.stderr);
         let line = format!("{}: user {}: {reason}", snmpd.address.ip(), credentials[1]);
-        let times = output.stderr.lines().filter(|said| said.contains(&line)).count();
+        let times = output.stderr.lines().filter(|printed| printed.contains(&line)).count();
         assert_eq!(times, 1, "expected {line:?} once in\n{}", output.stderr);
         assert!(!output.stderr.contains("wrong-password"), "a secret was printed:\n{}", output.stderr);
         assert_eq!(output.stdout, "");
@@ -82,25 +87,29 @@ fn refused_credentials_are_named_once_without_the_password() {
 }
 
 #[test]
-fn a_user_who_is_told_nothing_learns_why() {
+fn v3_user_without_privacy_is_told_why_access_is_denied() {
     let host = Ipv4Addr::new(127, 22, 0, 4);
     let Some(snmpd) = start(host).unwrap() else { return };
+
     let without_privacy = &v3(Snmpd::USER, Snmpd::AUTH, Snmpd::PRIV)[..6];
     let (output, summary) = discover(snmpd.address, without_privacy).unwrap();
+
     let line = format!("{host}: user {}: access denied, ask with privacy", Snmpd::USER);
     assert!(output.stderr.contains(&line), "expected {line:?} in\n{}", output.stderr);
     assert_eq!(summary["responders"], 1, "{summary}");
 }
 
-/// The one extends keys as net-snmp does, the other as many devices do.
+/// `blumenthal` extends keys as net-snmp does, `reeder` as many devices do.
 #[test]
-fn users_with_extended_keys_are_let_in() {
+fn extended_privacy_keys_work_only_with_the_matching_extension() {
     if Recordings::snmpsim_program().is_none() {
         return;
     }
+
     let host = Ipv4Addr::new(127, 22, 0, 3);
     let simulation = Snmpsim::with_users(host).unwrap();
     let peer = SocketAddr::new(host.into(), simulation.port);
+
     for (user, other) in [("blumenthal", "reeder"), ("reeder", "blumenthal")] {
         let extended = |extension| {
             let auth = ["--v3-user", user, "--v3-auth", "sha", "--v3-auth-pass", Snmpd::AUTH];
@@ -109,6 +118,7 @@ fn users_with_extended_keys_are_let_in() {
         };
         let (output, summary) = extended(user);
         assert_eq!(summary["responders"], 1, "{user}: {summary} {output:?}");
+
         let (output, _) = extended(other);
         let refused = format!("user {user}: wrong privacy password, or another priv_extension than {other}");
         assert!(output.stderr.contains(&refused), "expected {refused:?} in\n{}", output.stderr);
@@ -116,10 +126,11 @@ fn users_with_extended_keys_are_let_in() {
 }
 
 #[test]
-fn a_printer_is_read_in_the_context_that_is_named() {
+fn printer_is_read_in_the_given_v3_context() {
     if Recordings::snmpsim_program().is_none() {
         return;
     }
+
     let host = Ipv4Addr::new(127, 22, 0, 33);
     let simulation = Snmpsim::with_users(host).unwrap();
     let auth = ["--v3-user", "blumenthal", "--v3-auth", "sha", "--v3-auth-pass", Snmpd::AUTH];
@@ -133,19 +144,24 @@ fn a_printer_is_read_in_the_context_that_is_named() {
         "--no-http",
         "--no-ipp",
     ];
+
     let (output, _) =
         discover(SocketAddr::new(host.into(), simulation.port), &[&auth[..], &more].concat()).unwrap();
     let device: Value = serde_json::from_str(&output.ok().unwrap()).unwrap();
     assert_eq!((&device["serial"], &device["counters"]["total"]), (&"CTX10001".into(), &4711.into()));
 }
 
-/// As a router is: one engine at many addresses, which all count towards locking the user.
+/// A router is such a device: one SNMP engine at many addresses, where every failed attempt counts towards a lockout.
 #[test]
-fn a_device_with_many_addresses_hears_a_wrong_password_once() {
+fn device_with_many_addresses_gets_a_wrong_password_only_once() {
     let Some(snmpd) = start(Ipv4Addr::UNSPECIFIED).unwrap() else { return };
-    let (port, user) = (snmpd.address.port().to_string(), v3(Snmpd::USER, "wrong-password", Snmpd::PRIV));
+    let port = snmpd.address.port().to_string();
+    let user = v3(Snmpd::USER, "wrong-password", Snmpd::PRIV);
+
     let args = [&["discover", "127.22.9.0/28", "--port", &port][..], &user].concat();
     let output = Programs::find().unwrap().quire(&args).unwrap();
-    let told = output.stderr.lines().filter(|said| said.contains("wrong authentication password")).count();
-    assert_eq!((told, snmpd.wrong_digests().unwrap()), (14, 1), "{}", output.stderr);
+
+    let reported =
+        output.stderr.lines().filter(|line| line.contains("wrong authentication password")).count();
+    assert_eq!((reported, snmpd.wrong_digests().unwrap()), (14, 1), "{}", output.stderr);
 }

@@ -5,7 +5,7 @@ use quire_tests::changing::ChangingSite;
 use quire_tests::process::print_stderr;
 
 #[test]
-fn a_site_follows_its_network_between_sweeps() -> Result<()> {
+fn site_finds_announced_and_moved_printers_between_sweeps() -> Result<()> {
     let Some(mut site) = ChangingSite::start()? else { return Ok(()) };
 
     site.announce_by_trap()?;

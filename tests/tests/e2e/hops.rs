@@ -13,64 +13,71 @@ use quire_tests::world::Snmpd;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Where the first node sits.
+/// The namespace and address of the first node.
 const N1: (&str, &str) = ("n", "10.77.100.2");
-const ALL: [RouterAgent<'static>; 3] = [RouterAgent::Snmpd; 3];
+const ALL_SNMPD: [RouterAgent<'static>; 3] = [RouterAgent::Snmpd; 3];
 const R3_SILENT: [RouterAgent<'static>; 3] = [RouterAgent::Snmpd, RouterAgent::Snmpd, RouterAgent::Silent];
 
 #[test]
 fn printers_are_found_as_far_as_hops_and_no_further() -> Result<()> {
     let Some(mut lab) = RoutedLab::start("a")? else { return Ok(()) };
-    lab.serve(ALL)?;
-    for most in [0, 2, 3] {
-        let (found, said, summary) = lab.discover(&["--hops", &most.to_string()])?;
-        ensure!(found == printers(most), "--hops {most}: {found:?}\n{said}");
-        ensure!(!said.contains("does not report its routing tables"), "{said}");
-        print_stderr(&format!("--hops {most}: {} packets sent, {summary}", summary["packets_sent"]));
+    lab.serve(ALL_SNMPD)?;
+
+    for max_hops in [0, 2, 3] {
+        let (found, printed, summary) = lab.discover(&["--hops", &max_hops.to_string()])?;
+        ensure!(found == printers(max_hops), "--hops {max_hops}: {found:?}\n{printed}");
+        ensure!(!printed.contains("does not report its routing tables"), "{printed}");
+        print_stderr(&format!("--hops {max_hops}: {} packets sent, {summary}", summary["packets_sent"]));
     }
+
     // An excluded router is not asked, so nothing behind it is known.
-    let (found, said, _) = lab.discover(&["--hops", "3", "--exclude", "10.77.101.0/30"])?;
-    ensure!(found == printers(1), "{found:?}\n{said}");
+    let (found, printed, _) = lab.discover(&["--hops", "3", "--exclude", "10.77.101.0/30"])?;
+    ensure!(found == printers(1), "{found:?}\n{printed}");
+
     let quire = Programs::find()?.path("quire").display().to_string();
     let output = lab.exec("n", &[quire.as_str(), "discover", "--hops", "2", "--explain"])?;
-    let said = output.ok()?;
-    ensure!(said.contains("10.77.100.1") && said.contains("nothing was sent"), "{said}");
+    let printed = output.ok()?;
+    ensure!(printed.contains("10.77.100.1") && printed.contains("nothing was sent"), "{printed}");
     Ok(())
 }
 
 #[test]
-fn behind_a_silent_router_the_distance_is_measured() -> Result<()> {
+fn distance_behind_a_silent_router_is_measured_by_probes() -> Result<()> {
     let Some(mut lab) = RoutedLab::start("b")? else { return Ok(()) };
-    // A segment that nobody has: what is sent there goes in circles between r2 and r3, and the search ends.
+
+    // A network that does not exist: packets for it loop between r2 and r3, and the search must still end.
     lab.ip("r2", "route add 10.77.8.0/24 via 10.77.102.2")?;
     lab.serve(R3_SILENT)?;
     // Each search uses up the routers' allowance of ICMP messages, which the next one needs at once for measuring.
     for router in ["r1", "r2", "r3"] {
         lab.sysctl(router, "net.ipv4.icmp_ratelimit=0")?;
     }
-    let (found, said, _) = lab.discover(&["--hops", "5"])?;
-    ensure!(said.contains("10.77.102.2 does not report its routing tables"), "silent: {said}");
-    ensure!(found == printers(3), "silent: {found:?}\n{said}");
-    ensure!(said.contains("segment 10.77.8.0/24: 3 hops or more"), "circles: {said}");
-    // Answers take a shorter way home than the datagrams came, and a reply's time to live would say "0 hops".
+
+    let (found, printed, _) = lab.discover(&["--hops", "5"])?;
+    ensure!(printed.contains("10.77.102.2 does not report its routing tables"), "silent: {printed}");
+    ensure!(found == printers(3), "silent: {found:?}\n{printed}");
+    ensure!(printed.contains("segment 10.77.8.0/24: 3 hops or more"), "circles: {printed}");
+
+    // Asymmetric routing: replies take a shorter path than the requests, so a reply's TTL would suggest 0 hops.
     lab.link(("n", "side0", "10.77.103.1/30"), ("r3", "side0", "10.77.103.2/30"))?;
     for filter in ["all", "side0", "up0"] {
         lab.sysctl("n", &format!("net.ipv4.conf.{filter}.rp_filter=0"))?;
     }
     lab.ip("r3", "route replace default via 10.77.103.1")?;
-    let (found, said, _) = lab.discover(&["--hops", "5"])?;
-    ensure!(found == printers(3), "asymmetric: {found:?}\n{said}");
+    let (found, printed, _) = lab.discover(&["--hops", "5"])?;
+    ensure!(found == printers(3), "asymmetric: {found:?}\n{printed}");
+
     lab.ip("r3", "route replace default via 10.77.102.1")?;
-    translated(&lab)
+    check_source_nat(&lab)
 }
 
-/// A router that puts its own address into answers from behind it: where they come from is not known, so nothing is
-/// believed.
-fn translated(lab: &RoutedLab) -> Result<()> {
-    // The measured addresses answer themselves here, else r3 would say in its own name that they are not there.
+/// r2 rewrites the source address of replies from behind it. Their origin is then unknown, so they are not trusted.
+fn check_source_nat(lab: &RoutedLab) -> Result<()> {
+    // The probed addresses must answer themselves. Otherwise r3 would report them as unreachable from its own address.
     for host in [127, 128] {
         lab.ip("h3", &format!("addr add 10.77.3.{host}/24 dev lan0"))?;
     }
+
     let rule = "add rule ip lab post oifname down0 ip saddr 10.77.3.0/24 ip saddr set 10.77.101.2";
     for command in
         ["add table ip lab", "add chain ip lab post { type filter hook postrouting priority 0 ; }", rule]
@@ -86,13 +93,14 @@ fn translated(lab: &RoutedLab) -> Result<()> {
             return Ok(());
         }
     }
-    let (found, said, _) = lab.discover(&["--hops", "5"])?;
-    ensure!(found == printers(2), "translated: {found:?}\n{said}");
-    ensure!(said.contains("segment 10.77.3.0/24: 3 hops or more"), "translated: {said}");
+
+    let (found, printed, _) = lab.discover(&["--hops", "5"])?;
+    ensure!(found == printers(2), "translated: {found:?}\n{printed}");
+    ensure!(printed.contains("segment 10.77.3.0/24: 3 hops or more"), "translated: {printed}");
     Ok(())
 }
 
-/// r1 knows r2 by LLDP alone, beside a switch; r2 knows r3 by CDP alone. Neither has a route.
+/// r1 knows r2 only by LLDP, which also lists a switch. r2 knows r3 only by CDP. Neither reports a route.
 const BY_LLDP: &str = "\
 1.0.8802.1.1.2.1.4.1.1.12.0.1.1|4x|2800
 1.0.8802.1.1.2.1.4.1.1.12.0.2.2|4x|2000
@@ -116,21 +124,23 @@ const BY_CDP: &str = "\
 ";
 
 #[test]
-fn routers_that_lldp_and_cdp_name_are_asked() -> Result<()> {
+fn routers_known_only_by_lldp_or_cdp_are_queried() -> Result<()> {
     if Recordings::snmpsim_program().is_none() {
         return Ok(());
     }
     let Some(mut lab) = RoutedLab::start("l")? else { return Ok(()) };
     lab.serve([RouterAgent::Recorded(BY_LLDP), RouterAgent::Recorded(BY_CDP), RouterAgent::Snmpd])?;
-    let (found, said, _) = lab.discover(&["--hops", "3"])?;
-    ensure!(found == printers(3), "{found:?}\n{said}");
-    ensure!(!said.contains("10.77.1.2 does not report"), "a switch was asked: {said}");
-    let (found, said, _) = lab.discover(&["--hops", "1"])?;
-    ensure!(found == printers(1), "{found:?}\n{said}");
+
+    let (found, printed, _) = lab.discover(&["--hops", "3"])?;
+    ensure!(found == printers(3), "{found:?}\n{printed}");
+    ensure!(!printed.contains("10.77.1.2 does not report"), "a switch was asked: {printed}");
+
+    let (found, printed, _) = lab.discover(&["--hops", "1"])?;
+    ensure!(found == printers(1), "{found:?}\n{printed}");
     Ok(())
 }
 
-/// A printer with little to say, for IPv6.
+/// A minimal printer for the IPv6 test.
 const PRINTER: &str = "\
 1.3.6.1.2.1.1.1.0|4|HP ETHERNET MULTI-ENVIRONMENT,ROM none,JETDIRECT,JD149,EEPROM JSI24090012
 1.3.6.1.2.1.1.2.0|6|1.3.6.1.4.1.11.2.3.9.1
@@ -142,44 +152,49 @@ const PRINTER: &str = "\
 ";
 
 #[test]
-fn addresses_of_ipv6_are_asked_where_a_router_has_spoken_with_them() -> Result<()> {
+fn ipv6_addresses_in_a_routers_neighbour_table_are_probed() -> Result<()> {
     if Recordings::snmpsim_program().is_none() {
         return Ok(());
     }
     let Some(mut lab) = RoutedLab::start("6")? else { return Ok(()) };
-    let six = [
+
+    let ipv6_addresses = [
         ("n", "up0", "fd00:77:100::2/64"),
         ("r1", "down0", "fd00:77:100::1/64"),
         ("r1", "lan0", "fd00:77:1::1/64"),
         ("h1", "lan0", "fd00:77:1::10/64"),
     ];
-    for (namespace, interface, address) in six {
+    for (namespace, interface, address) in ipv6_addresses {
         lab.ip(namespace, &format!("addr add {address} dev {interface} nodad"))?;
     }
     lab.sysctl("r1", "net.ipv6.conf.all.forwarding=1")?;
     lab.ip("n", "-6 route add default via fd00:77:100::1")?;
     lab.ip("h1", "-6 route add default via fd00:77:1::1")?;
     lab.simulate("h1", "fd00:77:1::10", PRINTER)?;
-    lab.serve(ALL)?;
-    // Asking it by its address makes the router learn it.
+
+    lab.serve(ALL_SNMPD)?;
+    // A request to the printer puts it into the router's neighbour table.
     wait("the IPv6 printer to answer", LAB_TIMEOUT, || lab.answers("fd00:77:1::10"))?;
     let named = lab.discover_rows(&["fd00:77:1::10"])?;
     ensure!(named.len() == 1 && named[0]["serial"] == "CNSIX00001", "{named:?}");
-    let (found, said, _) = lab.discover(&["--hops", "1"])?;
+
+    let (found, printed, _) = lab.discover(&["--hops", "1"])?;
     let mut expected = printers(1);
     expected.insert("fd00:77:1::10".to_owned(), 1);
-    ensure!(found == expected, "{found:?}\n{said}");
-    ensure!(said.contains("fd00:77:1::/64: 1 hops, via 10.77.100.1: not swept: IPv6"), "{said}");
+    ensure!(found == expected, "{found:?}\n{printed}");
+    ensure!(printed.contains("fd00:77:1::/64: 1 hops, via 10.77.100.1: not swept: IPv6"), "{printed}");
+
     let (found, _, _) = lab.discover(&["--hops", "1", "--exclude", "fd00:77:1::/64"])?;
     ensure!(found == printers(1), "an excluded address was asked: {found:?}");
 
-    // The same by a cluster: the prefix is one unit, and the known address in it is read.
+    // The same with a cluster: the prefix is one unit, and the known address in it is read.
     let cluster = lab.cluster(&[N1])?;
     cluster.apply(&settings("hops = 1\nsegments = [\"fd00:77:1::10\"]"))?;
-    wait("the IPv6 printer in the cluster", LAB_TIMEOUT, || has_devices(&cluster, &expected))?;
+    wait("the IPv6 printer in the cluster", LAB_TIMEOUT, || ensure_devices(&cluster, &expected))?;
     let units = prefixes(&cluster.list(&["units"])?);
     ensure!(units.contains("fd00:77:1::10/128"), "{units:?}");
-    // The router itself may be asked; excluded, it would tell nobody whom it has spoken with.
+
+    // The router is not excluded, because its neighbour table would not be read otherwise.
     cluster.apply(&settings("hops = 1\nexclude = [\"10.77.0.0/24\", \"10.77.1.0/24\"]"))?;
     wait("the whole prefix as a unit", LAB_TIMEOUT, || {
         let units = cluster.list(&["units"])?;
@@ -194,8 +209,8 @@ fn settings(discovery: &str) -> String {
     format!("[discovery]\n{discovery}\nrate = 2000\n\n[metering]\nevery = \"10s\"\n\n[http]\nports = []\n")
 }
 
-/// Waits until the cluster's devices are exactly these.
-fn has_devices(cluster: &TestCluster, expected: &BTreeMap<String, u64>) -> Result<()> {
+/// Fails unless the cluster's devices have exactly these addresses and hop counts.
+fn ensure_devices(cluster: &TestCluster, expected: &BTreeMap<String, u64>) -> Result<()> {
     let devices = cluster.list(&["devices"])?;
     let found: BTreeMap<String, u64> = devices
         .iter()
@@ -209,17 +224,17 @@ fn prefixes(rows: &[Value]) -> BTreeSet<String> {
     rows.iter().filter_map(|row| row["segment"].as_str().map(ToOwned::to_owned)).collect()
 }
 
-/// State by prefix.
-fn states(cluster: &TestCluster) -> Result<BTreeMap<String, String>> {
+/// The state of each discovered network, by prefix.
+fn segment_states(cluster: &TestCluster) -> Result<BTreeMap<String, String>> {
     let rows = cluster.list(&["segments"])?;
     let state = |row: &Value| Some((row["segment"].as_str()?.to_owned(), row["state"].as_str()?.to_owned()));
     Ok(rows.iter().filter_map(state).collect())
 }
 
 #[test]
-fn a_cluster_follows_routers_and_its_operator() -> Result<()> {
+fn cluster_finds_networks_through_routers_and_obeys_accept_and_refuse() -> Result<()> {
     let Some(mut lab) = RoutedLab::start("c")? else { return Ok(()) };
-    // What nobody wants: a public segment behind r1, containers on r1 and on the node itself.
+    // Networks that must not be swept: a public one behind r1, and container bridges on r1 and on the node itself.
     for (namespace, interface, address) in
         [("r1", "wan0", "8.8.8.1/24"), ("r1", "docker0", "172.17.0.1/16"), ("n", "br-lab", "172.18.0.1/16")]
     {
@@ -228,13 +243,15 @@ fn a_cluster_follows_routers_and_its_operator() -> Result<()> {
         lab.ip(namespace, &format!("link set {interface} up"))?;
         lab.ip(namespace, &format!("link set p-{interface} up"))?;
     }
-    lab.serve(ALL)?;
+    lab.serve(ALL_SNMPD)?;
     let mut cluster = lab.cluster(&[N1])?;
-    let said = cluster.apply(&settings("hops = 2"))?;
-    let notes: Vec<&str> = said.lines().filter(|line| line.starts_with("note")).collect();
-    ensure!(notes.len() == 1 && notes[0].contains("the nodes' own links"), "{said}");
-    wait("the printers two routers away", LAB_TIMEOUT, || has_devices(&cluster, &printers(2)))?;
-    let found = states(&cluster)?;
+
+    let printed = cluster.apply(&settings("hops = 2"))?;
+    let notes: Vec<&str> = printed.lines().filter(|line| line.starts_with("note")).collect();
+    ensure!(notes.len() == 1 && notes[0].contains("the nodes' own links"), "{printed}");
+    wait("the printers two routers away", LAB_TIMEOUT, || ensure_devices(&cluster, &printers(2)))?;
+
+    let found = segment_states(&cluster)?;
     for (prefix, state) in [
         ("10.77.0.0/24", Some("automatic")),
         ("10.77.2.0/24", Some("automatic")),
@@ -245,94 +262,105 @@ fn a_cluster_follows_routers_and_its_operator() -> Result<()> {
     ] {
         ensure!(found.get(prefix).map(String::as_str) == state, "{prefix}: {found:?}");
     }
+
     let rows = cluster.list(&["segments"])?;
     let far = rows.iter().find(|row| row["segment"] == "10.77.2.0/24").context("no 10.77.2.0/24")?;
     ensure!(far["hops"] == 2 && far["node"] == "n1", "{far}");
     ensure!(far["via"] == serde_json::json!(["10.77.100.1", "10.77.101.2"]), "{far}");
     ensure!(!prefixes(&cluster.list(&["units"])?).contains("8.8.8.0/24"), "a public prefix is swept");
 
-    decisions(&cluster)?;
+    check_decisions_on_site(&cluster)?;
     let namespace = Some(lab.name_of(N1.0));
     cluster
         .set_placement("admin", ProgramPlacement { host: N1.1.parse()?, namespace, environment: Vec::new() });
     cluster.start_admin()?;
-    decisions_by_job(&cluster)?;
-    reach_follows(&cluster)?;
+    check_decisions_by_job(&cluster)?;
+    check_reachability_follows_settings(&cluster)?;
     cluster.finish()
 }
 
-/// Refused is never searched; taken back it is; `ask` asks.
-fn decisions(cluster: &TestCluster) -> Result<()> {
-    let said = cluster.quire_any(&["segments", "refuse", "10.77.2.0/24"])?.ok()?;
-    ensure!(said.contains("refused network 10.77.2.0/24"), "{said}");
-    let searched = |prefix: &'static str, wanted: bool| {
+/// A refused network is not searched until the refusal is reset. With `accept = "ask"`, networks are only proposed.
+fn check_decisions_on_site(cluster: &TestCluster) -> Result<()> {
+    let printed = cluster.quire_any(&["segments", "refuse", "10.77.2.0/24"])?.ok()?;
+    ensure!(printed.contains("refused network 10.77.2.0/24"), "{printed}");
+    let await_searched = |prefix: &'static str, wanted: bool| {
         wait(&format!("{prefix} to be searched: {wanted}"), LAB_TIMEOUT, || {
             let units = prefixes(&cluster.list(&["units"])?);
             ensure!(units.contains(prefix) == wanted, "{units:?}");
             Ok(())
         })
     };
-    searched("10.77.2.0/24", false)?;
-    ensure!(states(cluster)?["10.77.2.0/24"] == "refused");
+
+    await_searched("10.77.2.0/24", false)?;
+    ensure!(segment_states(cluster)?["10.77.2.0/24"] == "refused");
     let audit = cluster.list(&["audit"])?;
     ensure!(
         audit.iter().any(|row| row["what"].as_str().is_some_and(|w| w.contains("refused network"))),
         "{audit:?}"
     );
-    let said = cluster.apply(&settings("hops = 2\nsegments = [\"10.77.2.0/24\"]"))?;
-    ensure!(said.contains("10.77.2.0/24 is not searched"), "{said}");
+
+    let printed = cluster.apply(&settings("hops = 2\nsegments = [\"10.77.2.0/24\"]"))?;
+    ensure!(printed.contains("10.77.2.0/24 is not searched"), "{printed}");
     cluster.quire_any(&["segments", "reset", "10.77.2.0/24"])?.ok()?;
-    searched("10.77.2.0/24", true)?;
-    ensure!(cluster.quire_any(&["segments", "accept", "10.99.0.0/24"])?.ok().is_err(), "nobody found that");
+    await_searched("10.77.2.0/24", true)?;
+    ensure!(
+        cluster.quire_any(&["segments", "accept", "10.99.0.0/24"])?.ok().is_err(),
+        "a network that no node found was accepted"
+    );
+
     cluster.apply(&settings("hops = 3\naccept = \"ask\""))?;
-    searched("10.77.1.0/24", false)?;
+    await_searched("10.77.1.0/24", false)?;
     wait("the last segment to be proposed", LAB_TIMEOUT, || {
-        let found = states(cluster)?;
+        let found = segment_states(cluster)?;
         ensure!(found.get("10.77.3.0/24").map(String::as_str) == Some("proposed"), "{found:?}");
         ensure!(found.values().all(|state| state == "proposed"), "{found:?}");
         Ok(())
     })?;
+
     cluster.quire_any(&["segments", "accept", "10.77.3.0/24"])?.ok()?;
-    searched("10.77.3.0/24", true)
+    await_searched("10.77.3.0/24", true)
 }
 
-/// The Web Admin sees the networks that wait, and decides on them.
-fn decisions_by_job(cluster: &TestCluster) -> Result<()> {
+/// The Web Admin sees the proposed networks, and decides on them.
+fn check_decisions_by_job(cluster: &TestCluster) -> Result<()> {
     cluster.enroll("acme")?;
     for (decision, state) in [("refuse", "refused"), ("reset", "proposed"), ("accept", "accepted")] {
         cluster.quire_admin(&["job", "acme", "segment", decision, "10.77.1.0/24", "--wait"])?.ok()?;
-        ensure!(states(cluster)?["10.77.1.0/24"] == state);
+        ensure!(segment_states(cluster)?["10.77.1.0/24"] == state);
         let status: Value = serde_json::from_str(&cluster.quire_admin(&["report", "acme"])?.ok()?)?;
         let mut networks = status["report"]["networks"].as_array().into_iter().flatten();
         ensure!(networks.any(|it| it["network"] == "10.77.1.0/24" && it["state"] == state), "{status}");
     }
+
     let job = cluster.job("acme", &["segment", "accept", "10.99.0.0/24"])?;
     ensure!(job["state"] == "failed" && job["detail"].to_string().contains("no node found"), "{job}");
     Ok(())
 }
 
-/// Reach rows come with a segment and go with it.
-fn reach_follows(cluster: &TestCluster) -> Result<()> {
-    let reported = |prefix: &'static str, wanted: bool| {
-        wait(&format!("the way to {prefix} to be reported: {wanted}"), LAB_TIMEOUT, || {
-            let ways = prefixes(&cluster.list(&["reachability"])?);
-            ensure!(ways.contains(prefix) == wanted, "{ways:?}");
+/// A network's reachability rows appear when it is added, and disappear when it is removed.
+fn check_reachability_follows_settings(cluster: &TestCluster) -> Result<()> {
+    let await_reported = |prefix: &'static str, wanted: bool| {
+        wait(&format!("the route to {prefix} to be reported: {wanted}"), LAB_TIMEOUT, || {
+            let listed = prefixes(&cluster.list(&["reachability"])?);
+            ensure!(listed.contains(prefix) == wanted, "{listed:?}");
             Ok(())
         })
     };
+
     cluster.apply(&settings("segments = [\"10.77.200.0/24\"]"))?;
-    reported("10.77.200.0/24", true)?;
+    await_reported("10.77.200.0/24", true)?;
     cluster.apply(&settings("segments = [\"10.77.201.0/24\"]"))?;
-    reported("10.77.201.0/24", true)?;
-    reported("10.77.200.0/24", false)
+    await_reported("10.77.201.0/24", true)?;
+    await_reported("10.77.200.0/24", false)
 }
 
 #[test]
-fn nodes_share_the_routers_and_the_nearest_has_the_unit() -> Result<()> {
+fn each_discovered_unit_is_assigned_to_the_nearest_node() -> Result<()> {
     let Some(mut lab) = RoutedLab::start("s")? else { return Ok(()) };
-    lab.serve(ALL)?;
+    lab.serve(ALL_SNMPD)?;
     let cluster = lab.cluster(&[N1, ("h2", "10.77.2.2")])?;
     cluster.apply(&settings("hops = 2"))?;
+
     wait("all segments with the nearest node", LAB_TIMEOUT, || {
         let units = cluster.list(&["units"])?;
         let owner = |prefix: &str| {
@@ -349,6 +377,7 @@ fn nodes_share_the_routers_and_the_nearest_has_the_unit() -> Result<()> {
         }
         Ok(())
     })?;
+
     let all: BTreeSet<String> = printers(3).into_keys().collect();
     wait("every printer", LAB_TIMEOUT, || {
         let devices = cluster.list_of("n2", &["devices"])?;
@@ -360,15 +389,16 @@ fn nodes_share_the_routers_and_the_nearest_has_the_unit() -> Result<()> {
     cluster.finish()
 }
 
-/// Routers lock users as devices do.
+/// Routers lock out users after failed attempts, as printers do.
 #[test]
-fn a_wrong_password_is_tried_once_a_pass_at_a_router_and_the_right_one_opens_it() -> Result<()> {
+fn router_gets_a_wrong_password_once_per_node_and_is_read_with_the_right_one() -> Result<()> {
     let Some(mut lab) = RoutedLab::start("v")? else { return Ok(()) };
     lab.serve([RouterAgent::Guarded; 3])?;
     let cluster = lab.cluster(&[N1, ("h2", "10.77.2.2")])?;
     let community = "[[snmp]]\nversion = \"2c\"\ncommunity = \"public\"\n";
     let keys = [Snmpd::user("not the password"), Snmpd::user(Snmpd::AUTH)].concat();
     cluster.apply(&format!("{}{community}{keys}", settings("hops = 2")))?;
+
     let known = printers(2);
     wait("the printers two routers away", LAB_TIMEOUT, || {
         let devices = cluster.list_of("n2", &["devices"])?;
@@ -377,19 +407,22 @@ fn a_wrong_password_is_tried_once_a_pass_at_a_router_and_the_right_one_opens_it(
         ensure!(known.keys().all(|address| found.contains(address.as_str())), "{found:?}");
         Ok(())
     })?;
+
     for router in ["10.77.100.1", "10.77.101.2"] {
         wait("the routers to be asked", LAB_TIMEOUT, || {
-            ensure!(lab.wrong_digests(router)? > 0, "nobody was tried at {router}");
+            ensure!(lab.wrong_digests(router)? > 0, "the wrong password was not tried at {router}");
             Ok(())
         })?;
         let wrong = lab.wrong_digests(router)?;
-        // Once by each of the two nodes at the most, at whichever of its addresses: both may come at the same moment.
+        // Each of the two nodes may try once, at any of the router's addresses, because both may probe at the same
+        // moment.
         ensure!(wrong <= 2, "{router} met {wrong} wrong passwords in one round");
     }
     cluster.finish()
 }
 
-/// Node and hops of the units `10.77.N.0/24`, by N; of those that are not asked for, anything.
+/// Waits until the unit `10.77.N.0/24` has this owner and hop count, for each `(N, node, hops)`. Other units are
+/// ignored.
 fn await_owners(cluster: &TestCluster, wanted: &[(u8, &str, Option<u64>)]) -> Result<()> {
     wait(&format!("units to be with {wanted:?}"), LAB_TIMEOUT, || {
         let units = cluster.list(&["units"])?;
@@ -403,19 +436,25 @@ fn await_owners(cluster: &TestCluster, wanted: &[(u8, &str, Option<u64>)]) -> Re
 }
 
 #[test]
-fn nodes_inside_a_wide_segment_have_their_own_links_unless_the_operator_says_otherwise() -> Result<()> {
+fn node_owns_the_unit_of_its_own_link_unless_a_placement_forbids_it() -> Result<()> {
     let Some(mut lab) = RoutedLab::start("w")? else { return Ok(()) };
     lab.serve([RouterAgent::Silent; 3])?;
     let cluster = lab.cluster(&[N1, ("h2", "10.77.2.2"), ("r3", "10.77.102.2")])?;
+
     let wide = settings("segments = [\"10.77.0.0/22\"]");
     cluster.apply(&wide)?;
     await_owners(&cluster, &[(0, "n1", Some(0)), (2, "n2", Some(0)), (3, "n3", Some(0))])?;
-    let place = "[[placement]]\nsegment = \"10.77.2.0/24\"\npin = \"n1\"\nforbid = [\"n2\"]\n";
-    cluster.apply(&format!("{wide}{place}"))?;
+
+    let placement = "[[placement]]\nsegment = \"10.77.2.0/24\"\npin = \"n1\"\nforbid = [\"n2\"]\n";
+    cluster.apply(&format!("{wide}{placement}"))?;
     await_owners(&cluster, &[(0, "n1", Some(0)), (2, "n1", None), (3, "n3", Some(0))])?;
-    let said = cluster.quire_any(&["plan", "--explain", "10.77.2.10"])?.ok()?;
+
+    let printed = cluster.quire_any(&["plan", "--explain", "10.77.2.10"])?.ok()?;
     for (node, verdict) in [("n1", "pinned"), ("n2", "forbidden"), ("n3", "inside the segment")] {
-        ensure!(said.lines().any(|line| line.contains(node) && line.contains(verdict)), "{node}: {said}");
+        ensure!(
+            printed.lines().any(|line| line.contains(node) && line.contains(verdict)),
+            "{node}: {printed}"
+        );
     }
     cluster.finish()
 }
@@ -427,6 +466,7 @@ fn the_same_prefix_in_two_zones_is_two_networks() -> Result<()> {
         lab.ip(node, "addr add 192.168.7.1/24 dev lan0")?;
         lab.printers(host, "192.168.7", seed)?;
     }
+
     let mut cluster = lab.cluster_in(&["a", "b"], &[N1, ("r2", "10.77.101.2")])?;
     let zoned = |zone: &str| format!("{{ prefix = \"192.168.7.0/24\", zone = \"{zone}\" }}");
     cluster.apply(&settings(&format!(
@@ -434,21 +474,24 @@ fn the_same_prefix_in_two_zones_is_two_networks() -> Result<()> {
         zoned("a"),
         zoned("b")
     )))?;
+
     wait("the printers of both", LAB_TIMEOUT, || {
         let devices = cluster.list(&["devices"])?;
-        let of =
+        let distinct =
             |key: &str| devices.iter().map(|device| device[key].to_string()).collect::<BTreeSet<_>>().len();
         let read_by = |node: &str| devices.iter().filter(|device| device["node"] == node).count();
         ensure!(
-            [devices.len(), of("serial"), of("address")] == [2 * PRINTERS, 2 * PRINTERS, PRINTERS],
+            [devices.len(), distinct("serial"), distinct("address")]
+                == [2 * PRINTERS, 2 * PRINTERS, PRINTERS],
             "{devices:?}"
         );
         ensure!([read_by("n1"), read_by("n2")] == [PRINTERS; 2], "{devices:?}");
         Ok(())
     })?;
-    // Its addresses are the other node's, too, and not its printers.
+
+    // n1 reaches the same addresses, but other printers answer there, so it must not take over the unit.
     cluster.kill("n2")?;
-    wait("the unit of zone b to be nobody's", LAB_TIMEOUT, || {
+    wait("the unit of zone b to have no owner", LAB_TIMEOUT, || {
         let units = cluster.list(&["units"])?;
         let owners: Vec<Option<&str>> = units.iter().map(|unit| unit["node"].as_str()).collect();
         ensure!(owners == [Some("n1"), None], "{units:?}");

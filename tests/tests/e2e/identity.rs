@@ -9,27 +9,32 @@ use quire_tests::cluster::{COMMAND_TIMEOUT, TRANSITION_TIMEOUT, TestCluster};
 use quire_tests::process::{CommandOutput, copy, run, wait};
 use std::path::{Path, PathBuf};
 
-/// Three voters, the third one's data directory, and where a copy of it may go.
-fn three() -> Result<(TestCluster, PathBuf, PathBuf)> {
-    let cluster = TestCluster::start(&["n1", "n2", "n3"])?;
-    let (data, copied) = (cluster.node("n3")?.data.clone(), cluster.scratch("copy"));
-    Ok((cluster, data, copied))
+const STALE_DIRECTORY: &str = "data directory is older than acknowledged";
+
+fn start_three_voters() -> Result<TestCluster> {
+    TestCluster::start(&["n1", "n2", "n3"])
 }
 
-/// A node's directory is `old` again: it is refused, and the others go on. Nor does it start while they are gone.
-fn refused_when_put_back(
+fn data_dir(cluster: &TestCluster, name: &str) -> Result<PathBuf> {
+    Ok(cluster.node(name)?.data.clone())
+}
+
+/// Replaces a node's directory `data` with the copy `old`. The node must be refused while the others keep working,
+/// and also after they are killed.
+fn check_rollback_is_refused(
     mut cluster: TestCluster,
-    (data, old): (&Path, &Path),
+    data: &Path,
+    old: &Path,
     others: [&str; 2],
 ) -> Result<()> {
-    const WHY: &str = "data directory is older than acknowledged";
     replace(data, old)?;
-    refused(&node(&cluster, data, &[])?, WHY)?;
+    ensure_refused(&run_node(&cluster, data, &[])?, STALE_DIRECTORY)?;
     await_progress(&cluster)?;
+
     for other in others {
         cluster.kill(other)?;
     }
-    refused(&node(&cluster, data, &[])?, WHY)?;
+    ensure_refused(&run_node(&cluster, data, &[])?, STALE_DIRECTORY)?;
     cluster.finish()
 }
 
@@ -38,15 +43,15 @@ fn replace(data: &Path, by: &Path) -> Result<()> {
     copy(by, data)
 }
 
-/// Runs a node on a directory; it should end by itself.
-fn node(cluster: &TestCluster, data: &Path, more: &[&str]) -> Result<CommandOutput> {
+/// Runs a node on a directory until it exits by itself.
+fn run_node(cluster: &TestCluster, data: &Path, more: &[&str]) -> Result<CommandOutput> {
     let data = data.display().to_string();
     run(&cluster.programs().path("quire"), &[&["node", "--data-dir", &data], more].concat(), COMMAND_TIMEOUT)
 }
 
-fn refused(output: &CommandOutput, why: &str) -> Result<()> {
+fn ensure_refused(output: &CommandOutput, reason: &str) -> Result<()> {
     ensure!(output.code == 1, "exit status {}: {}", output.code, output.stderr);
-    ensure!(output.stderr.contains(why), "it says: {}", output.stderr);
+    ensure!(output.stderr.contains(reason), "it says: {}", output.stderr);
     Ok(())
 }
 
@@ -61,71 +66,92 @@ fn await_progress(cluster: &TestCluster) -> Result<()> {
 }
 
 #[test]
-fn a_directory_put_back_from_before_its_last_start_is_refused() -> Result<()> {
-    let (mut cluster, data, old) = three()?;
+fn data_directory_copied_before_the_last_start_is_refused() -> Result<()> {
+    let mut cluster = start_three_voters()?;
+    let data = data_dir(&cluster, "n3")?;
+    let old = cluster.scratch("copy");
+
     cluster.stop("n3")?;
     copy(&data, &old)?;
+
     cluster.restart("n3")?;
     cluster.await_all_alive()?;
     cluster.stop("n3")?;
-    refused_when_put_back(cluster, (&data, &old), ["n1", "n2"])
+
+    check_rollback_is_refused(cluster, &data, &old, ["n1", "n2"])
 }
 
 #[test]
-fn a_machine_set_back_to_a_snapshot_of_its_disk_is_refused() -> Result<()> {
-    let (mut cluster, data, old) = three()?;
-    // What a snapshot of a running machine's disk holds.
+fn disk_snapshot_of_a_running_node_is_refused() -> Result<()> {
+    let mut cluster = start_three_voters()?;
+    let data = data_dir(&cluster, "n3")?;
+    let old = cluster.scratch("copy");
+
+    // Copying the directory of a paused process is like taking a snapshot of a running machine's disk.
     cluster.signal("n3", Signal::SIGSTOP)?;
     copy(&data, &old)?;
     cluster.signal("n3", Signal::SIGCONT)?;
+
     cluster.await_all_alive()?;
     await_progress(&cluster)?;
     await_progress(&cluster)?;
     cluster.kill("n3")?;
-    refused_when_put_back(cluster, (&data, &old), ["n1", "n2"])
+
+    check_rollback_is_refused(cluster, &data, &old, ["n1", "n2"])
 }
 
-/// RocksDB opens with what was written before the damage; what the node promised after it is forgotten.
+/// RocksDB opens with the records before the damage, so the node forgets what it acknowledged after them.
 #[test]
 fn a_write_ahead_log_that_is_damaged_in_its_middle_is_refused() -> Result<()> {
-    let (mut cluster, data, _) = three()?;
+    let mut cluster = start_three_voters()?;
+    let data = data_dir(&cluster, "n3")?;
     let files = std::fs::read_dir(data.join("db"))?.filter_map(|entry| Some(entry.ok()?.path()));
     let logs = files.filter(|path| path.extension().is_some_and(|kind| kind == "log"));
     let log = logs.max().context("no write-ahead log")?;
-    // Within the next record, also where zeros fill up the block before it.
+    // This offset lies within the next record, even if zeros pad the block before it.
     let at = usize::try_from(log.metadata()?.len())? + 7;
+
     await_progress(&cluster)?;
     await_progress(&cluster)?;
     cluster.kill("n3")?;
-    // The others note what it had acknowledged.
+    // Let the others record what n3 had acknowledged.
     await_progress(&cluster)?;
+
     let mut bytes = std::fs::read(&log)?;
     *bytes.get_mut(at).context("nothing was written since")? ^= 1;
     std::fs::write(&log, bytes)?;
-    refused(&node(&cluster, &data, &[])?, "data directory is older than acknowledged")?;
+
+    ensure_refused(&run_node(&cluster, &data, &[])?, STALE_DIRECTORY)?;
     await_progress(&cluster)?;
     cluster.finish()
 }
 
 #[test]
-fn a_copy_beside_the_original_is_refused() -> Result<()> {
-    let (mut cluster, data, copied) = three()?;
-    // A learner is not in touch with the original, and welcomes the copy.
+fn clone_of_a_running_node_is_refused() -> Result<()> {
+    let mut cluster = start_three_voters()?;
+    let data = data_dir(&cluster, "n3")?;
+    let copied = cluster.scratch("copy");
+
+    // A learner has no connection to the original, so it accepts the clone.
     cluster.join("n4")?;
     cluster.await_all_alive()?;
+
     cluster.stop("n3")?;
     copy(&data, &copied)?;
     cluster.restart("n3")?;
     cluster.await_all_alive()?;
+
     let host = cluster.node("n3")?.listen.ip();
-    let (listen, console) = (format!("{host}:0"), format!("{host}:0"));
-    // Once with the original's count of starts, once with a higher one.
+    let listen = format!("{host}:0");
+    let console = format!("{host}:0");
+    // The clone starts once with the original's start count, and once with a higher one.
     for _ in 0..2 {
-        let ended = node(&cluster, &copied, &["--listen", &listen, "--console", &console])?;
-        refused(&ended, "duplicate node id")?;
+        let ended = run_node(&cluster, &copied, &["--listen", &listen, "--console", &console])?;
+        ensure_refused(&ended, "duplicate node id")?;
     }
     cluster.await_all_alive()?;
-    // The original's next start has the copy's last number.
+
+    // The original's next start has the same count as the clone's last one.
     cluster.stop("n3")?;
     cluster.restart("n3")?;
     cluster.await_all_alive()?;
@@ -133,27 +159,32 @@ fn a_copy_beside_the_original_is_refused() -> Result<()> {
     cluster.finish()
 }
 
-/// Two of three lead by themselves, and their log would take the place of what the third one knows.
+/// The two nodes that were rolled back form a quorum, and their log would overwrite what the third one has.
 #[test]
-fn who_knows_better_than_most_that_were_put_back_and_went_on_is_refused() -> Result<()> {
-    const WHY: &str = "most other nodes were put back to an earlier day";
+fn node_refuses_to_rejoin_a_majority_that_was_rolled_back() -> Result<()> {
+    const REASON: &str = "most other nodes were put back to an earlier day";
     const MAJORITY: [&str; 2] = ["n1", "n2"];
-    let (mut cluster, third, _) = three()?;
+
+    let mut cluster = start_three_voters()?;
+    let third = data_dir(&cluster, "n3")?;
     let old = |cluster: &TestCluster, name: &str| cluster.scratch(&format!("{name}-old"));
-    // What snapshots of two running machines hold that are made together.
+
+    // This is like taking snapshots of two running machines at the same moment.
     MAJORITY.iter().try_for_each(|name| cluster.signal(name, Signal::SIGSTOP))?;
     MAJORITY.iter().try_for_each(|name| copy(&cluster.node(name)?.data, &old(&cluster, name)))?;
     MAJORITY.iter().try_for_each(|name| cluster.signal(name, Signal::SIGCONT))?;
     cluster.await_all_alive()?;
     await_progress(&cluster)?;
     let before = cluster.status()?;
+
     cluster.kill("n3")?;
     for name in MAJORITY {
         cluster.kill(name)?;
         replace(&cluster.node(name)?.data, &old(&cluster, name))?;
     }
     MAJORITY.iter().try_for_each(|name| cluster.restart(name))?;
-    // Had they done less than was lost, the third one would refuse them.
+
+    // The two must commit more than they lost. Otherwise the third node would refuse them.
     cluster.leader()?;
     for _ in 0..50 {
         cluster.token()?;
@@ -165,28 +196,33 @@ fn who_knows_better_than_most_that_were_put_back_and_went_on_is_refused() -> Res
         ensure!(now.term > before.term && now.applied > before.applied + 20, "{now:?}");
         Ok(())
     })?;
+
     cluster.restart("n3")?;
     let (code, log) = cluster.await_exit("n3")?;
-    ensure!(code == Some(1) && log.contains(WHY), "{code:?}: {log}");
-    refused(&node(&cluster, &third, &[])?, WHY)?;
+    ensure!(code == Some(1) && log.contains(REASON), "{code:?}: {log}");
+    ensure_refused(&run_node(&cluster, &third, &[])?, REASON)?;
     await_progress(&cluster)?;
     cluster.finish()
 }
 
-/// Alone it leads at once, and would write over what the other one has.
+/// The only voter leads at once, and would overwrite the other node's log.
 #[test]
-fn the_only_voter_put_back_ends_when_another_comes_that_knows_more() -> Result<()> {
+fn only_voter_exits_after_a_rollback_when_a_node_with_a_longer_log_returns() -> Result<()> {
     let mut cluster = TestCluster::start(&["n1", "n2"])?;
-    let (data, old) = (cluster.node("n1")?.data.clone(), cluster.scratch("copy"));
+    let data = data_dir(&cluster, "n1")?;
+    let old = cluster.scratch("copy");
+
     cluster.signal("n1", Signal::SIGSTOP)?;
     copy(&data, &old)?;
     cluster.signal("n1", Signal::SIGCONT)?;
     cluster.await_all_alive()?;
-    // More than it writes by itself until the other one is back.
+
+    // Commit more entries than n1 will write by itself before n2 is back.
     for _ in 0..50 {
         cluster.token()?;
     }
     await_progress(&cluster)?;
+
     cluster.stop("n2")?;
     cluster.kill("n1")?;
     replace(&data, &old)?;
@@ -195,27 +231,32 @@ fn the_only_voter_put_back_ends_when_another_comes_that_knows_more() -> Result<(
         ensure!(cluster.status_of("n1")?.quorum);
         Ok(())
     })?;
+
     cluster.restart("n2")?;
     let (code, log) = cluster.await_exit("n1")?;
-    ensure!(code == Some(1) && log.contains("data directory is older than acknowledged"), "{code:?}: {log}");
-    // It does not vote, and waits for somebody who does.
+    ensure!(code == Some(1) && log.contains(STALE_DIRECTORY), "{code:?}: {log}");
+    // n2 is not a voter, and would keep waiting for one.
     cluster.kill("n2")?;
     cluster.finish()
 }
 
-/// It would lead alone, and tell those who joined since that they were removed.
+/// The node would lead alone, and tell the nodes that joined since that they were removed.
 #[test]
-fn the_first_node_put_back_to_when_it_was_alone_is_refused() -> Result<()> {
+fn first_node_rolled_back_to_before_others_joined_is_refused() -> Result<()> {
     let mut cluster = TestCluster::start(&["n1"])?;
-    let (data, old) = (cluster.node("n1")?.data.clone(), cluster.scratch("copy"));
+    let data = data_dir(&cluster, "n1")?;
+    let old = cluster.scratch("copy");
+
     cluster.stop("n1")?;
     copy(&data, &old)?;
     cluster.restart("n1")?;
     cluster.await_all_alive()?;
+
     cluster.join("n2")?;
     cluster.join("n3")?;
     cluster.await_voters(3)?;
+
     cluster.kill("n1")?;
     await_progress(&cluster)?;
-    refused_when_put_back(cluster, (&data, &old), ["n2", "n3"])
+    check_rollback_is_refused(cluster, &data, &old, ["n2", "n3"])
 }

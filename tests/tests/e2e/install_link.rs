@@ -1,4 +1,5 @@
-//! A clerk sends an install link and works a roll-out in Chromium, and a real node connects by the link's page.
+//! An operator creates an install link and runs a roll-out in Chromium, and a real node connects using the link's
+//! page.
 
 use std::net::Ipv4Addr;
 
@@ -13,13 +14,15 @@ const SITE: &str = "O'Brien & Sons A/S";
 const PASSWORD: &str = "correct horse battery";
 const VERSION: &str = "9.0.0";
 
-/// Gives the Web Admin a release for both systems, whose files hold their own names.
+/// Adds a release for Linux and Windows to the Web Admin. Each of its files contains its own name.
 pub(crate) fn add_release(cluster: &TestCluster) -> Result<()> {
-    let (dir, key) = (cluster.scratch("release"), PublisherKeyPair::from_seed(&[3; 32])?);
+    let dir = cluster.scratch("release");
+    let key = PublisherKeyPair::from_seed(&[3; 32])?;
     std::fs::create_dir(&dir)?;
     let file = |name: &str| {
         std::fs::write(dir.join(name), name).and_then(|()| ReleaseFile::describe(name, name.as_bytes()))
     };
+
     for (platform, installer) in
         [("x86_64-linux", "quire_9.0.0_amd64.deb"), ("x86_64-windows", "quire-9.0.0-x64.msi")]
     {
@@ -36,6 +39,7 @@ pub(crate) fn add_release(cluster: &TestCluster) -> Result<()> {
         };
         write_manifest(&dir, &key.sign(&manifest)?)?;
     }
+
     cluster.quire_admin(&["release", "add", &dir.to_string_lossy()])?.ok().map(drop)
 }
 
@@ -48,6 +52,7 @@ fn a_site_connects_by_its_link_gets_its_networks_and_is_listed_in_a_roll_out() -
     let mut cluster = TestCluster::start(&["n1"])?;
     cluster.start_admin()?;
     add_release(&cluster)?;
+
     let file = |name: &str, text: &str| {
         std::fs::write(cluster.scratch(name), text).map(|()| cluster.scratch(name).display().to_string())
     };
@@ -55,14 +60,17 @@ fn a_site_connects_by_its_link_gets_its_networks_and_is_listed_in_a_roll_out() -
     cluster
         .quire_admin(&["user", "add", "ann@example.com", "--role", "admin", "--password", &password])?
         .ok()?;
+
     let console = format!("http://{}", cluster.admin().context("no Web Admin")?.console);
     browser.goto(&format!("{console}/add-site"));
     browser.fill("Email", "ann@example.com");
     browser.fill("Password", PASSWORD);
     browser.click("Log in");
+
     browser.fill("Site name", SITE);
     browser.click("Add site");
     browser.inspect("install-offer");
+
     browser.click("Get an install link");
     browser.click("Create install link");
     browser.inspect("install-link");
@@ -84,13 +92,16 @@ fn a_site_connects_by_its_link_gets_its_networks_and_is_listed_in_a_roll_out() -
     browser.inspect("updates-start");
     browser.click("Start roll-out");
     browser.wait_for_text("Collector n1 does not allow updates");
+
     browser.click("Pause");
     browser.inspect("updates-paused");
     assert!(cluster.quire_admin(&["release", "remove", VERSION])?.ok().is_err());
+
     browser.click("Resume");
     browser.wait_for_text("Done");
     cluster.quire_admin(&["rollout", "cancel"])?.ok()?;
     browser.wait_for_text("Cancelled");
+
     cluster.quire_admin(&["release", "remove", VERSION])?.ok()?;
     browser.wait_for_text("No releases yet");
     cluster.finish()

@@ -14,10 +14,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-/// Carries datagrams from `::1` to a device over IPv4 and its answers back, one at a time; ends with its handle.
+/// Forwards datagrams from `::1` to a device over IPv4, and its answers back, one at a time. It stops when dropped.
 struct Relay {
     address: SocketAddr,
-    carried: Arc<AtomicU64>,
+    forwarded: Arc<AtomicU64>,
     stop: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
@@ -29,28 +29,31 @@ impl Relay {
             skip(Need::Ipv6, "::1 cannot be bound");
             return Ok(None);
         };
-        let behind = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).context("bind a socket")?;
-        for socket in [&socket, &behind] {
+        let device_socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).context("bind a socket")?;
+        for socket in [&socket, &device_socket] {
             socket.set_read_timeout(Some(Duration::from_millis(200))).context("set a timeout")?;
         }
         let address = socket.local_addr().context("ask for the address")?;
-        let (carried, stop) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
-        let (count, stopped) = (Arc::clone(&carried), Arc::clone(&stop));
+
+        let forwarded = Arc::new(AtomicU64::new(0));
+        let stop = Arc::new(AtomicBool::new(false));
+        let count = Arc::clone(&forwarded);
+        let stopped = Arc::clone(&stop);
         let thread = std::thread::spawn(move || {
             let mut buffer = [0; 65_535];
             while !stopped.load(Ordering::Relaxed) {
                 let Ok((length, from)) = socket.recv_from(&mut buffer) else { continue };
                 count.fetch_add(1, Ordering::Relaxed);
-                if behind.send_to(&buffer[..length], device).is_err() {
+                if device_socket.send_to(&buffer[..length], device).is_err() {
                     continue;
                 }
-                // A device that stays silent was asked with credentials that it does not know.
-                if let Ok((length, _)) = behind.recv_from(&mut buffer) {
+                // The device does not answer a request with credentials that it does not know.
+                if let Ok((length, _)) = device_socket.recv_from(&mut buffer) {
                     let _ = socket.send_to(&buffer[..length], from);
                 }
             }
         });
-        Ok(Some(Relay { address, carried, stop, thread: Some(thread) }))
+        Ok(Some(Relay { address, forwarded, stop, thread: Some(thread) }))
     }
 }
 
@@ -70,8 +73,10 @@ fn a_printer_on_an_ipv6_address_is_found_read_and_excluded() -> Result<()> {
     let fleet = Fleet::start(&FleetSpec { base, port, printers: 1, others: 0, ..FleetSpec::default() })?;
     let Some(relay) = Relay::start(SocketAddr::new(base.into(), port))? else { return Ok(()) };
     let serial = fleet.printers().next().and_then(|printer| printer.serial.clone()).context("no serial")?;
-    let (own, port) = (port, relay.address.port().to_string());
+    let ipv4_port = port;
+    let port = relay.address.port().to_string();
     let programs = Programs::find()?;
+
     for target in
         [format!("[::1]:{port}"), "::1".to_owned(), "::1/128".to_owned(), format!("[::1/128]:{port}")]
     {
@@ -80,15 +85,18 @@ fn a_printer_on_an_ipv6_address_is_found_read_and_excluded() -> Result<()> {
         let [device] = &found[..] else { anyhow::bail!("{target}: {found:?}") };
         ensure!(device["address"] == "::1" && device["serial"] == serial.as_str(), "{target}: {device}");
     }
-    let (six, four) = (format!("[::1]:{port}"), format!("{base}:{own}"));
+
+    let ipv6 = format!("[::1]:{port}");
+    let ipv4 = format!("{base}:{ipv4_port}");
     let found =
-        programs.quire(&["discover", &six, &four, "--format", "json", "--no-http", "--no-ipp"])?.json()?;
+        programs.quire(&["discover", &ipv6, &ipv4, "--format", "json", "--no-http", "--no-ipp"])?.json()?;
     let [device] = &found[..] else { anyhow::bail!("one printer at two addresses: {found:?}") };
     ensure!(device["addresses"] == serde_json::json!([base.to_string(), "::1"]), "{device}");
-    let before = relay.carried.load(Ordering::Relaxed);
+
+    let before = relay.forwarded.load(Ordering::Relaxed);
     let args = ["discover", "::1", "--port", &port, "--exclude", "::1/128", "--format", "json"];
     ensure!(programs.quire(&args)?.json()?.is_empty(), "an excluded address was found");
-    ensure!(relay.carried.load(Ordering::Relaxed) == before, "an excluded address was asked");
+    ensure!(relay.forwarded.load(Ordering::Relaxed) == before, "an excluded address was asked");
 
     let cluster = TestCluster::start(&["n1"])?;
     let settings = format!("[discovery]\nsegments = [\"::1\"]\nport = {port}\n[http]\nports = []\n");
@@ -105,20 +113,23 @@ fn a_printer_on_an_ipv6_address_is_found_read_and_excluded() -> Result<()> {
 }
 
 #[test]
-fn the_whole_internet_is_explained_at_once() {
+fn explain_counts_the_addresses_of_the_whole_ipv4_space() {
     let args =
         ["discover", "0.0.0.0/0", "10.0.0.0/8", "--exclude", "10.0.0.0/8", "--explain", "--format", "json"];
-    let said = Programs::find().unwrap().quire(&args).unwrap().json().unwrap();
-    // Beside what was excluded: groups have addresses, and devices do not have theirs.
-    assert_eq!(said[0]["addresses"], (1u64 << 32) - 2 - (1 << 24) - (1 << 28));
-    assert_eq!(said[0]["excluded"], (1 << 24) + (1 << 28));
+    let explained = Programs::find().unwrap().quire(&args).unwrap().json().unwrap();
+
+    // Multicast addresses (2^28) are excluded too, because no device has one.
+    assert_eq!(explained[0]["addresses"], (1u64 << 32) - 2 - (1 << 24) - (1 << 28));
+    assert_eq!(explained[0]["excluded"], (1 << 24) + (1 << 28));
 }
 
 #[test]
-fn silence_is_counted_before_it_is_met() {
+fn explain_bounds_the_packets_and_seconds_of_a_silent_range() {
     let args = "discover 127.3.0.1-20 --exclude 127.3.0.11-20 --v2c --retries 1 --timeout 3s --explain --format json";
-    let said = Programs::find().unwrap().quire(&args.split(' ').collect::<Vec<_>>()).unwrap().json().unwrap();
-    assert_eq!(said[0]["packets_at_most"], 20, "ten addresses, two transmissions each");
-    let seconds = said[0]["seconds_at_most"].as_f64().unwrap();
+    let explained =
+        Programs::find().unwrap().quire(&args.split(' ').collect::<Vec<_>>()).unwrap().json().unwrap();
+
+    assert_eq!(explained[0]["packets_at_most"], 20, "ten addresses, two transmissions each");
+    let seconds = explained[0]["seconds_at_most"].as_f64().unwrap();
     assert!((6.0..6.1).contains(&seconds), "two timeouts, and 20 packets at 500 a second: {seconds}");
 }

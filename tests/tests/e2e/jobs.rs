@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 const SITE: &str = "acme";
 /// Every secret in these tests begins with this.
 const SECRET: &str = "hush-hush";
-const KINDS: &str = r#"["sweep", "read", "settings", "script", "bundle", "service-mode", "segment", "device", "identity", "node"]"#;
+const ALL_JOB_KINDS: &str = r#"["sweep", "read", "settings", "script", "bundle", "service-mode", "segment", "device", "identity", "node"]"#;
 
 /// A site with printers in 127.77.NET.0/28, of which the one at .7 is hidden.
 struct Site {
@@ -72,24 +72,26 @@ impl Site {
         Ok(status["report"].clone())
     }
 
-    fn file(&self, text: &str) -> Result<String> {
+    /// Writes the file for a job, and returns its path.
+    fn write_file(&self, text: &str) -> Result<String> {
         let path = self.cluster.scratch("job.toml");
         std::fs::write(&path, text)?;
         Ok(path.display().to_string())
     }
 
     /// Creates a job, and returns its id.
-    fn create(&self, args: &[&str]) -> Result<String> {
+    fn create_job(&self, args: &[&str]) -> Result<String> {
         Ok(self.cluster.quire_admin(&[&["job", SITE], args].concat())?.ok()?.trim().to_owned())
     }
 
-    fn done(&self, args: &[&str]) -> Result<String> {
-        self.create(&[args, &["--wait"]].concat())
+    /// Runs a job that must succeed, and returns its output.
+    fn run_job(&self, args: &[&str]) -> Result<String> {
+        self.create_job(&[args, &["--wait"]].concat())
     }
 
-    fn fails(&self, args: &[&str], why: &str) -> Result<()> {
+    fn ensure_job_fails(&self, args: &[&str], reason: &str) -> Result<()> {
         let output = self.cluster.quire_admin(&[&["job", SITE, "--wait"], args].concat())?;
-        ensure!(output.code == 1 && output.stderr.contains(why), "{args:?}: {output:?}");
+        ensure!(output.code == 1 && output.stderr.contains(reason), "{args:?}: {output:?}");
         Ok(())
     }
 
@@ -97,9 +99,11 @@ impl Site {
         self.cluster.admin_list("jobs")?.into_iter().find(|job| job["id"] == id).context("no such job")
     }
 
-    fn ended(&self, id: &str) -> Result<Value> {
+    fn await_end(&self, id: &str) -> Result<Value> {
         wait("the job to end", TRANSITION_TIMEOUT, || {
-            Some(self.job(id)?).filter(|job| job["closed_at"].is_string()).context("it is open")
+            let job = self.job(id)?;
+            ensure!(job["closed_at"].is_string(), "it is open");
+            Ok(job)
         })
     }
 
@@ -115,6 +119,7 @@ impl Site {
     fn http(&self, token: &str, request: &str, body: &Value) -> Result<(u16, Vec<u8>)> {
         let address = self.cluster.admin().context("no Web Admin")?.console;
         let body = if body.is_null() { String::new() } else { body.to_string() };
+
         let mut stream = TcpStream::connect(address)?;
         stream.set_read_timeout(Some(COMMAND_TIMEOUT))?;
         write!(
@@ -123,6 +128,7 @@ impl Site {
              Content-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}",
             body.len()
         )?;
+
         let mut answer = Vec::new();
         stream.read_to_end(&mut answer)?;
         let head = answer.windows(4).position(|end| end == b"\r\n\r\n").context("no HTTP response")?;
@@ -146,53 +152,56 @@ impl Site {
 }
 
 #[test]
-fn jobs_change_a_site_within_what_it_allows_and_its_report_shows_it() -> Result<()> {
+fn jobs_change_only_what_the_site_allows_and_its_report_shows_the_result() -> Result<()> {
     let site = Site::start(&["n1"], 61)?;
     let printers = [(6, "SERIAL0006"), (7, "HIDDEN0007"), (8, "TWINS00089"), (9, "TWINS00089")];
     let _printers: Vec<_> =
         printers.iter().map(|(host, serial)| site.printer(*host, serial, 1_000)).collect::<Result<_>>()?;
     let first = site.printer(5, "SERIAL0005", 50_000)?;
     site.connect(4)?;
+
     drop(first);
     let _first = site.printer(5, "SERIAL0005", 50_123)?;
-    ensure!(site.done(&["read", "SERIAL0005"])?.contains("total 50123"));
+    ensure!(site.run_job(&["read", "SERIAL0005"])?.contains("total 50123"));
     ensure!(site.device("SERIAL0005")?["counters"]["total"] == 50_123, "the meters came after the result");
-    identity_and_devices(&site)?;
-    hidden_devices(&site)?;
-    settings(&site)?;
-    api(&site)?;
-    deny(&site)?;
+
+    check_device_and_identity_jobs(&site)?;
+    check_hidden_devices(&site)?;
+    check_settings_jobs(&site)?;
+    check_jobs_api(&site)?;
+    check_denied_jobs(&site)?;
+
     site.ensure_no_secret_at_admin()?;
     site.cluster.finish()
 }
 
-fn identity_and_devices(site: &Site) -> Result<()> {
-    site.done(&["device", "SERIAL0005", "location=Room 7", "asset=A-1"])?;
+fn check_device_and_identity_jobs(site: &Site) -> Result<()> {
+    site.run_job(&["device", "SERIAL0005", "location=Room 7", "asset=A-1"])?;
     let device = site.device("SERIAL0005")?;
     ensure!(device["location"] == "Room 7" && device["asset"] == "A-1", "{device}");
 
     let count = || site.cluster.admin_list("devices").map(|devices| devices.len());
     let latest_decision = || site.report().map(|report| report["decisions"][0]["id"].to_string());
-    site.done(&["merge", "SERIAL0005", "SERIAL0006"])?;
+    site.run_job(&["merge", "SERIAL0005", "SERIAL0006"])?;
     ensure!(count()? == 3);
     ensure!(site.report()?["decisions"][0]["coded"]["code"] == "devices_merged");
-    let undone = site.ended(&site.create(&["undo", &latest_decision()?])?)?;
+    let undone = site.await_end(&site.create_job(&["undo", &latest_decision()?])?)?;
     ensure!(undone["state"] == "done" && undone["coded"]["code"] == "merge_undone", "{undone}");
     ensure!(count()? == 4 && site.report()?["decisions"] == json!([]));
 
     let case = site.report()?["duplicates"][0].clone();
     ensure!(case["what_coded"]["code"] == "serial_shared", "{case}");
-    site.done(&["keep-apart", case["id"].as_str().context("no duplicate to review")?])?;
+    site.run_job(&["keep-apart", case["id"].as_str().context("no duplicate to review")?])?;
     ensure!(site.report()?["duplicates"] == json!([]) && site.cluster.list(&["review"])?.is_empty());
 
-    site.done(&["merge", "127.77.61.8", "127.77.61.9"])?;
+    site.run_job(&["merge", "127.77.61.8", "127.77.61.9"])?;
     ensure!(count()? == 3);
-    site.done(&["split", "TWINS00089", "00:17:c8:65:e3:09"])?;
+    site.run_job(&["split", "TWINS00089", "00:17:c8:65:e3:09"])?;
     ensure!(count()? == 4);
     Ok(())
 }
 
-fn hidden_devices(site: &Site) -> Result<()> {
+fn check_hidden_devices(site: &Site) -> Result<()> {
     let hidden = "HIDDEN0007";
     for job in [
         &["read", hidden][..],
@@ -200,12 +209,13 @@ fn hidden_devices(site: &Site) -> Result<()> {
         &["merge", "SERIAL0005", hidden],
         &["split", hidden, hidden],
     ] {
-        site.fails(job, "no device")?;
+        site.ensure_job_fails(job, "no device")?;
     }
+
     site.cluster.quire_any(&["merge", hidden, "SERIAL0006"])?.ok()?;
     let decision = site.cluster.list(&["decisions"])?.pop().context("no decision")?["id"].clone();
-    site.fails(&["undo", &decision.to_string()], "no decision")?;
-    site.done(&["sweep"])?;
+    site.ensure_job_fails(&["undo", &decision.to_string()], "no decision")?;
+    site.run_job(&["sweep"])?;
     let report = site.report()?;
     let decisions = report["decisions"].as_array().context("no decisions")?;
     ensure!(decisions.iter().all(|listed| listed["id"] != decision), "{report}");
@@ -219,47 +229,56 @@ fn hidden_devices(site: &Site) -> Result<()> {
     ensure!(report["nodes"][0]["leader"] == true && report["networks"][0]["network"] == "127.77.61.0/28");
     ensure!(!report.to_string().contains("127.77.61.7"), "{report}");
     ensure!(!report["doctor"].to_string().contains("is not connected"), "{report}");
+
     let findings = report["doctor"]["findings"].as_array().context("no findings")?;
-    ensure!(!findings.is_empty() && findings.iter().all(|it| it["coded"]["code"].is_string()), "{report}");
+    ensure!(
+        !findings.is_empty() && findings.iter().all(|finding| finding["coded"]["code"].is_string()),
+        "{report}"
+    );
     Ok(())
 }
 
-fn settings(site: &Site) -> Result<()> {
-    site.fails(&["settings", &site.file("# nothing\n")?], "empty")?;
+fn check_settings_jobs(site: &Site) -> Result<()> {
+    site.ensure_job_fails(&["settings", &site.write_file("# nothing\n")?], "empty")?;
     let shown = site.cluster.quire_admin(&["settings", SITE])?.ok()?;
     let version = site.report()?["settings"]["version"].to_string();
     ensure!(shown.contains("every = \"1h\"") && !shown.contains(SECRET), "{shown}");
 
-    // The reported text can be edited and sent back. Its masked values keep what they stand for.
-    let edited = site.file(&shown.replace("\"1h\"", "\"2h\""))?;
-    site.done(&["settings", &edited, "--base-version", &version])?;
-    site.fails(&["settings", &edited, "--base-version", &version], "changed meanwhile")?;
-    site.done(&["settings", &site.file("[upstream]\ncheck_in = \"7m\"\n")?, "--merge"])?;
+    // The reported text can be edited and sent back. Masked secrets in it keep their real values.
+    let edited = site.write_file(&shown.replace("\"1h\"", "\"2h\""))?;
+    site.run_job(&["settings", &edited, "--base-version", &version])?;
+    site.ensure_job_fails(&["settings", &edited, "--base-version", &version], "changed meanwhile")?;
+
+    site.run_job(&["settings", &site.write_file("[upstream]\ncheck_in = \"7m\"\n")?, "--merge"])?;
     let on_site = site.cluster.quire_any(&["settings", "show"])?.ok()?;
     ensure!(["\"2h\"", "\"7m\"", "127.77.61.7"].iter().all(|text| on_site.contains(text)), "{on_site}");
     ensure!(site.cluster.quire_admin(&["settings", SITE])?.ok()?.contains("\"7m\""));
-    site.done(&["read", "SERIAL0006"]).map(drop)
+    site.run_job(&["read", "SERIAL0006"]).map(drop)
 }
 
-fn api(site: &Site) -> Result<()> {
+fn check_jobs_api(site: &Site) -> Result<()> {
     let token = |role: &str| {
         let created = site.cluster.quire_admin(&["api-token", "create", "--role", role, "--name", role])?;
         created.ok().map(|token| token.trim().to_owned())
     };
-    let (viewer, operator, none) = (token("viewer")?, token("operator")?, Value::Null);
+    let viewer = token("viewer")?;
+    let operator = token("operator")?;
+    let no_body = Value::Null;
     let run = |request: Value| {
         let created = site.api(&operator, "POST /api/v1/jobs", &request, 202)?;
         let id = created["id"].as_str().context("no id")?;
-        site.api(&viewer, &format!("GET /api/v1/jobs/{id}?wait=25"), &none, 200)
+        site.api(&viewer, &format!("GET /api/v1/jobs/{id}?wait=25"), &no_body, 200)
     };
+
     let read = json!({"site": SITE, "kind": "read", "argument": "SERIAL0005"});
     site.api(&viewer, "POST /api/v1/jobs", &read, 403)?;
     let job = run(read)?;
     ensure!(job["state"] == "done" && job["result"]["counters"]["total"] == 50_123, "{job}");
     let by = job["by"].as_str().context("nobody created it")?;
     ensure!(by.contains("operator") && site.audit()?.contains(&format!("web admin ({by})")), "{job}");
-    site.api(&operator, &format!("POST /api/v1/jobs/{}/cancel", job["id"].as_str().unwrap()), &none, 409)?;
-    site.api(&viewer, "GET /api/v1/jobs/none", &none, 404)?;
+    site.api(&operator, &format!("POST /api/v1/jobs/{}/cancel", job["id"].as_str().unwrap()), &no_body, 409)?;
+
+    site.api(&viewer, "GET /api/v1/jobs/none", &no_body, 404)?;
     for (request, status) in [
         (json!({"site": "nobody", "kind": "sweep"}), 404),
         (json!({"site": SITE, "kind": "read"}), 400),
@@ -269,19 +288,21 @@ fn api(site: &Site) -> Result<()> {
         ensure!(site.api(&operator, "POST /api/v1/jobs", &request, status)?["error"].is_string());
     }
 
-    let status = site.api(&viewer, "GET /api/v1/sites/acme/report", &none, 200)?;
+    let status = site.api(&viewer, "GET /api/v1/sites/acme/report", &no_body, 200)?;
     ensure!(status["connected"] == true && status["mode"] == "service", "{status}");
+
     let bundle = run(json!({"site": SITE, "kind": "bundle"}))?;
     let download = format!("GET /api/v1/bundles/{}", bundle["id"].as_str().unwrap());
-    site.api(&viewer, &download, &none, 403)?;
-    let (status, file) = site.http(&operator, &download, &none)?;
+    site.api(&viewer, &download, &no_body, 403)?;
+    let (status, file) = site.http(&operator, &download, &no_body)?;
     ensure!(status == 200 && !zstd::decode_all(file.as_slice())?.is_empty());
     Ok(())
 }
 
-fn deny(site: &Site) -> Result<()> {
-    site.cluster.apply(&format!("{}[remote]\ndeny = {KINDS}\n", site.settings()))?;
-    let file = site.file("[metering]\nevery = \"3h\"\n")?;
+fn check_denied_jobs(site: &Site) -> Result<()> {
+    site.cluster.apply(&format!("{}[remote]\ndeny = {ALL_JOB_KINDS}\n", site.settings()))?;
+    let file = site.write_file("[metering]\nevery = \"3h\"\n")?;
+
     for (kind, job) in [
         ("sweep", &["sweep"][..]),
         ("read", &["read", "SERIAL0005"]),
@@ -295,10 +316,11 @@ fn deny(site: &Site) -> Result<()> {
         ("device", &["device", "SERIAL0005", "name=x"]),
         ("identity", &["merge", "SERIAL0005", "SERIAL0006"]),
     ] {
-        let why = format!("the site denies `{kind}` jobs");
-        site.fails(job, &why)?;
-        ensure!(site.audit()?.contains(&format!("refused a job: {why}")), "{kind} is not in the audit");
+        let reason = format!("the site denies `{kind}` jobs");
+        site.ensure_job_fails(job, &reason)?;
+        ensure!(site.audit()?.contains(&format!("refused a job: {reason}")), "{kind} is not in the audit");
     }
+
     ensure!(!site.cluster.quire_any(&["settings", "show"])?.ok()?.contains("3h"));
     Ok(())
 }
@@ -306,38 +328,44 @@ fn deny(site: &Site) -> Result<()> {
 #[test]
 fn jobs_survive_a_key_rotation_and_the_death_of_the_leader() -> Result<()> {
     let mut site = Site::start(&["n1", "n2", "n3"], 63)?;
-    let (_printer, dead) = (site.printer(5, "SERIAL0005", 50_000)?, site.printer(6, "SERIAL0006", 1)?);
+    let _printer = site.printer(5, "SERIAL0005", 50_000)?;
+    let dead = site.printer(6, "SERIAL0006", 1)?;
     site.connect(2)?;
 
     site.cluster.kill_admin()?;
     let addition = format!("[[snmp]]\nversion = \"1\"\ncommunity = \"{SECRET}-4\"\n");
-    let waiting = site.create(&["settings", &site.file(&addition)?, "--merge"])?;
-    let cancelled = site.create(&["service-mode", "off"])?;
-    site.create(&["cancel", &cancelled])?;
+    let waiting = site.create_job(&["settings", &site.write_file(&addition)?, "--merge"])?;
+    let cancelled = site.create_job(&["service-mode", "off"])?;
+    site.create_job(&["cancel", &cancelled])?;
     site.ensure_no_secret_at_admin()?;
+
     site.cluster.quire_any(&["rotate", "key"])?.ok()?;
     drop(dead);
-    let silent = site.create(&["read", "SERIAL0006"])?;
-    let next = site.create(&["device", "SERIAL0005", "name=hall"])?;
+    let silent = site.create_job(&["read", "SERIAL0006"])?;
+    let next = site.create_job(&["device", "SERIAL0005", "name=hall"])?;
+
     site.cluster.start_admin()?;
-    let next = site.ended(&next)?;
-    let job = site.ended(&waiting)?;
+    let next = site.await_end(&next)?;
+    let job = site.await_end(&waiting)?;
     ensure!(job["state"] == "done", "{job}");
     let job = site.job(&cancelled)?;
     ensure!(job["state"] == "failed" && job["sent_at"].is_null(), "{job}");
 
     let leader = site.cluster.leader()?;
     site.cluster.signal(&leader, Signal::SIGSTOP)?;
-    let read = site.create(&["read", "SERIAL0005"])?;
-    let settings = site.create(&["settings", &site.file("[metering]\nevery = \"2h\"\n")?, "--merge"])?;
+    let read = site.create_job(&["read", "SERIAL0005"])?;
+    let settings =
+        site.create_job(&["settings", &site.write_file("[metering]\nevery = \"2h\"\n")?, "--merge"])?;
     site.cluster.kill(&leader)?;
-    let job = site.ended(&read)?;
+
+    let job = site.await_end(&read)?;
     ensure!(job["state"] == "done" && job["result"]["counters"]["total"] == 50_000, "{job}");
-    let job = site.ended(&settings)?;
+    let job = site.await_end(&settings)?;
     ensure!(job["state"] == "done", "{job}");
-    let job = site.ended(&silent)?;
+    let job = site.await_end(&silent)?;
     ensure!(job["state"] == "failed" && job["detail"].to_string().contains("does not answer"), "{job}");
     ensure!(next["closed_at"].as_str() < job["closed_at"].as_str(), "a silent printer held up {next}");
+
     wait("the new leader's report", TRANSITION_TIMEOUT, || {
         let nodes = site.report()?["nodes"].clone();
         let old = nodes.as_array().into_iter().flatten().find(|node| node["name"] == leader.as_str());
@@ -358,22 +386,27 @@ fn nodes_are_drained_and_resumed_while_another_can_take_their_work() -> Result<(
         let nodes = report["nodes"].as_array().into_iter().flatten().filter(|node| node["draining"] == true);
         Ok(nodes.filter_map(|node| node["name"].as_str().map(str::to_owned)).collect())
     };
-    site.fails(&["drain", "n9"], "the site has no node `n9`")?;
-    site.fails(&["drain", " "], "name the node")?;
 
-    // None waits for the one before, and the first drains the leader.
-    let jobs =
-        [site.create(&["drain", "n1"])?, site.create(&["drain", "n2"])?, site.create(&["drain", "n3"])?];
+    site.ensure_job_fails(&["drain", "n9"], "the site has no node `n9`")?;
+    site.ensure_job_fails(&["drain", " "], "name the node")?;
+
+    // The jobs are created without waiting for each other, and the first one drains the leader.
+    let jobs = [
+        site.create_job(&["drain", "n1"])?,
+        site.create_job(&["drain", "n2"])?,
+        site.create_job(&["drain", "n3"])?,
+    ];
     for (id, state) in jobs.iter().zip(["done", "done", "failed"]) {
-        ensure!(site.ended(id)?["state"] == state, "{}", site.job(id)?);
+        ensure!(site.await_end(id)?["state"] == state, "{}", site.job(id)?);
     }
-    site.fails(&["drain", "n3"], "no other node is working")?;
+    site.ensure_job_fails(&["drain", "n3"], "no other node is working")?;
     ensure!(drained()? == ["n1", "n2"]);
+
     wait("n3 to have the network", TRANSITION_TIMEOUT, || {
         ensure!(site.cluster.list(&["units"])?[0]["node"] == "n3");
         Ok(())
     })?;
-    ensure!(site.done(&["read", "SERIAL0005"])?.contains("total 70"));
+    ensure!(site.run_job(&["read", "SERIAL0005"])?.contains("total 70"));
 
     let token =
         site.cluster.quire_admin(&["api-token", "create", "--role", "operator", "--name", "desk"])?.ok()?;
@@ -381,11 +414,12 @@ fn nodes_are_drained_and_resumed_while_another_can_take_their_work() -> Result<(
     site.api(token.trim(), "POST /api/v1/jobs", &request, 400)?;
     request["action"] = json!("resume");
     let job = site.api(token.trim(), "POST /api/v1/jobs", &request, 202)?;
-    ensure!(site.ended(job["id"].as_str().context("no id")?)?["state"] == "done" && drained()? == ["n2"]);
+    ensure!(site.await_end(job["id"].as_str().context("no id")?)?["state"] == "done" && drained()? == ["n2"]);
 
     let placement = "[[placement]]\nsegment = \"127.77.64.0/28\"\nforbid = [\"n1\"]\n";
     site.cluster.apply(&format!("{}{placement}", site.settings()))?;
-    site.fails(&["drain", "n3"], "can take over all its networks")?;
+    site.ensure_job_fails(&["drain", "n3"], "can take over all its networks")?;
+
     let audit = site.audit()?;
     for line in ["drained node `n2`", "resumed node `n1`", "web admin (token desk"] {
         ensure!(audit.contains(line), "{line} is not in {audit}");

@@ -26,11 +26,13 @@ fn a_joining_node_waits_for_its_member_logs_why_and_can_be_stopped() -> Result<(
     let mut cluster = TestCluster::start(&["n1"])?;
     let token = cluster.token()?;
     cluster.stop("n1")?;
+
     let reason = format!("waiting to join: no member answers at {}", cluster.node("n1")?.listen);
     for name in ["n2", "n3"] {
         cluster.start_join(name, &token, &[])?;
         await_log(&mut cluster, name, &reason)?;
     }
+
     cluster.signal("n3", Signal::SIGTERM)?;
     let (code, log) = cluster.await_exit("n3")?;
     ensure!(code == Some(0), "{code:?}: {log}");
@@ -49,16 +51,23 @@ fn a_joining_node_waits_for_its_own_addresses() -> Result<()> {
         return Ok(());
     }
     ip("link set lo up")?;
+
     let cluster = TestCluster::start(&["n1"])?;
-    let (token, data) = (cluster.scratch("token"), cluster.scratch("n2"));
+    let token = cluster.scratch("token");
+    let data = cluster.scratch("n2");
     std::fs::write(&token, cluster.token()?)?;
-    let (token, data, member) = (token.display(), data.display(), cluster.node("n1")?.listen);
+
+    let token = token.display();
+    let data = data.display();
+    let member = cluster.node("n1")?.listen;
+
     let line = format!(
         "node --data-dir {data} --name n2 --console 10.79.2.1:7480 --listen 10.79.2.2:7440 --join {member} --token @{token}"
     );
     let words: Vec<&str> = line.split(' ').collect();
     let mut node =
         ChildProcess::start("n2", &cluster.programs().path("quire"), &words, &cluster.log_of("n2"))?;
+
     for address in ["10.79.2.1", "10.79.2.2"] {
         wait(&format!("n2 to wait for {address}"), TRANSITION_TIMEOUT, || {
             node.ensure_running()?;
@@ -69,6 +78,7 @@ fn a_joining_node_waits_for_its_own_addresses() -> Result<()> {
         })?;
         ip(&format!("addr add {address}/32 dev lo"))?;
     }
+
     wait("n2 to join", TRANSITION_TIMEOUT, || {
         node.ensure_running()?;
         ensure!(cluster.list(&["members"])?.len() == 2);

@@ -6,11 +6,11 @@ use nix::sys::signal::Signal;
 use quire_tests::cluster::{TRANSITION_TIMEOUT, TestCluster};
 use quire_tests::process::wait;
 
-fn another_leads(cluster: &TestCluster, not: &str) -> Result<String> {
+fn await_other_leader(cluster: &TestCluster, previous: &str) -> Result<String> {
     wait("another leader", TRANSITION_TIMEOUT, || {
         let status = cluster.status()?;
         let leader = status.leader.clone().unwrap_or_default();
-        ensure!(status.quorum && !leader.is_empty() && leader != not, "{status:?}");
+        ensure!(status.quorum && !leader.is_empty() && leader != previous, "{status:?}");
         Ok(leader)
     })
 }
@@ -20,77 +20,85 @@ fn a_leader_hands_over_before_it_is_drained_or_stopped() -> Result<()> {
     let mut cluster = TestCluster::start(&["n1", "n2", "n3"])?;
     let drained = cluster.leader()?;
     cluster.quire_any(&["drain", &drained])?.ok()?;
-    let second = another_leads(&cluster, &drained)?;
+    let second = await_other_leader(&cluster, &drained)?;
     cluster.quire_any(&["resume", &drained])?.ok()?;
 
     cluster.stop(&second)?;
     let log = std::fs::read_to_string(cluster.log_of(&second))?;
-    ensure!(log.contains("hand the leadership over"), "{second} went without a word:\n{log}");
-    another_leads(&cluster, &second)?;
+    ensure!(log.contains("hand the leadership over"), "{second} stopped without a handover:\n{log}");
+    await_other_leader(&cluster, &second)?;
     cluster.restart(&second)?;
     cluster.await_all_alive()?;
     cluster.finish()
 }
 
-/// Counted as alive, it would seem to make a majority with the new leader.
+/// If the new leader counted the host as alive, the two would seem to be a majority, and `remove` would be allowed.
 #[test]
-fn a_new_leader_does_not_count_on_a_host_that_was_off_before() -> Result<()> {
+fn new_leader_does_not_count_an_unreachable_host_as_alive() -> Result<()> {
     const NODES: [&str; 3] = ["n1", "n2", "n3"];
     let cluster = TestCluster::start(&NODES)?;
     let old = cluster.leader()?;
     let others: Vec<&str> = NODES.into_iter().filter(|name| *name != old).collect();
-    let (new, off) = (others[0], others[1]);
-    // A process that is killed is known to be gone; a host is only silent.
+    let new = others[0];
+    let off = others[1];
+
+    // A killed process is known to be gone, while a host that is off is only silent. SIGSTOP imitates that.
     cluster.signal(off, Signal::SIGSTOP)?;
     wait("it to be missed", TRANSITION_TIMEOUT, || {
         let status = cluster.status_of(new)?;
         ensure!(status.members.iter().any(|member| member.name == off && !member.alive), "{status:?}");
         Ok(())
     })?;
+
     cluster.quire(&old, &["drain", &old])?.ok()?;
     let applied = wait("the other one to lead", TRANSITION_TIMEOUT, || {
         let status = cluster.status_of(new)?;
         ensure!(status.quorum && status.role == "leader", "{status:?}");
         Ok(status.applied)
     })?;
+
     wait("it to renew its claim", TRANSITION_TIMEOUT, || {
         let removed = cluster.quire(new, &["remove", &old])?;
         assert_eq!(removed.code, 1, "{removed:?}");
         ensure!(cluster.status_of(new)?.applied > applied + 1);
         Ok(())
     })?;
+
     cluster.signal(off, Signal::SIGCONT)?;
     cluster.await_all_alive()?;
     cluster.finish()
 }
 
-/// A node that was removed while it ran ends, and so does every later start of it; the others go on.
+/// A node that is removed while it runs exits, and so does every later start of it. The others keep working.
 #[test]
 fn a_removed_node_stops_by_itself() -> Result<()> {
     let mut cluster = TestCluster::start(&["n1", "n2", "n3", "n4"])?;
     cluster.await_all_alive()?;
     let leader = cluster.leader()?;
     let removed = ["n2", "n3", "n4"].into_iter().find(|name| *name != leader).unwrap_or("n2");
+
     cluster.quire(&leader, &["remove", removed])?.ok()?;
-    let why = "this node was removed from the cluster";
+    let reason = "this node was removed from the cluster";
     let (code, log) = cluster.await_exit(removed)?;
-    ensure!(code == Some(1) && log.contains(why), "{removed} ended with {code:?}:\n{log}");
-    cluster.expect_error(why);
+    ensure!(code == Some(1) && log.contains(reason), "{removed} ended with {code:?}:\n{log}");
+    cluster.expect_error(reason);
 
     let data = cluster.node(removed)?.data.display().to_string();
     let again = cluster.programs().quire(&["node", "--data-dir", &data])?;
-    ensure!(again.code == 1 && again.stderr.contains(why), "a later start says: {}", again.stderr);
+    ensure!(again.code == 1 && again.stderr.contains(reason), "a later start says: {}", again.stderr);
     ensure!(
         !log.contains("task failed") && !again.stderr.contains("task failed"),
         "no task of ours failed:\n{log}"
     );
-    // Whoever looks at what it left is not sent to start it.
+
+    // Commands on the leftover data directory must not advise starting the node.
     for command in ["status", "doctor"] {
-        let said = cluster.quire(removed, &[command])?;
-        let all = format!("{}{}", said.stdout, said.stderr);
-        ensure!(said.code == 1 && all.contains("removed from the cluster"), "{command}: {all}");
-        ensure!(all.contains("join anew") && !all.contains("start it"), "{command}: {all}");
+        let output = cluster.quire(removed, &[command])?;
+        let printed = format!("{}{}", output.stdout, output.stderr);
+        ensure!(output.code == 1 && printed.contains("removed from the cluster"), "{command}: {printed}");
+        ensure!(printed.contains("join anew") && !printed.contains("start it"), "{command}: {printed}");
     }
+
     let status = cluster.status_of(&leader)?;
     ensure!(status.quorum && status.members.len() == 3, "{status:?}");
     cluster.finish()
@@ -101,7 +109,7 @@ fn two_nodes_keep_their_quorum_when_the_voter_is_stopped() -> Result<()> {
     let mut cluster = TestCluster::start(&["n1", "n2"])?;
     for (stopped, other) in [("n1", "n2"), ("n2", "n1")] {
         cluster.stop(stopped)?;
-        ensure!(another_leads(&cluster, stopped)? == other);
+        ensure!(await_other_leader(&cluster, stopped)? == other);
         // Only a leader with a quorum commits a token.
         cluster.token()?;
 
@@ -111,12 +119,14 @@ fn two_nodes_keep_their_quorum_when_the_voter_is_stopped() -> Result<()> {
     cluster.finish()
 }
 
-/// A cluster moves to another machine: the second node gets the vote and the lead, and the first one may go.
+/// This is how a cluster moves to another machine: the second node becomes voter and leader, and the first can be
+/// removed.
 #[test]
-fn the_only_voter_gives_its_vote_away_when_it_is_drained() -> Result<()> {
+fn draining_the_only_voter_moves_its_vote_to_the_other_node() -> Result<()> {
     let mut cluster = TestCluster::start(&["n1", "n2"])?;
     let refused = cluster.quire("n2", &["remove", "n1"])?;
     ensure!(refused.code == 1 && refused.stderr.contains("`quire drain n1` gives its vote"), "{refused:?}");
+
     cluster.quire("n2", &["drain", "n1"])?.ok()?;
     wait("n2 to vote and lead", TRANSITION_TIMEOUT, || {
         let status = cluster.status_of("n2")?;
@@ -125,11 +135,12 @@ fn the_only_voter_gives_its_vote_away_when_it_is_drained() -> Result<()> {
         ensure!(voters == ["n2"] && status.leader.as_deref() == Some("n2") && status.quorum, "{status:?}");
         Ok(())
     })?;
+
     cluster.quire("n2", &["remove", "n1"])?.ok()?;
-    let why = "this node was removed from the cluster";
+    let reason = "this node was removed from the cluster";
     let (code, log) = cluster.await_exit("n1")?;
-    ensure!(code == Some(1) && log.contains(why), "n1 ended with {code:?}:\n{log}");
-    cluster.expect_error(why);
+    ensure!(code == Some(1) && log.contains(reason), "n1 ended with {code:?}:\n{log}");
+    cluster.expect_error(reason);
     let status = cluster.status_of("n2")?;
     ensure!(status.quorum && status.members.len() == 1, "{status:?}");
     cluster.finish()

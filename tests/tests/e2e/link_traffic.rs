@@ -17,7 +17,7 @@ fn printer(address: SocketAddr, total: u64) -> Result<SnmprecAgent> {
     SnmprecAgent::start(address, "public", &objects)
 }
 
-/// Delta batches that the Web Admin restored, and those that it asked for whole.
+/// The number of delta batches that the Web Admin restored, and the number that it asked to have resent in full.
 fn delta_batches(cluster: &TestCluster) -> Result<[u64; 2]> {
     let (_, text) = http_get(cluster.admin().context("no Web Admin")?.console, "/metrics")?;
     let value = |name: &str| text.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok());
@@ -26,12 +26,13 @@ fn delta_batches(cluster: &TestCluster) -> Result<[u64; 2]> {
 }
 
 #[test]
-fn masked_readings_are_sent_as_differences_and_whole_where_the_web_admin_has_no_base() -> Result<()> {
+fn masked_readings_are_sent_as_deltas_and_in_full_when_the_web_admin_lacks_the_base() -> Result<()> {
     let host = IpAddr::from([127, 88, 2, 5]);
     let address = SocketAddr::new(host, free_udp_port(host)?);
     let first = printer(address, 1_000)?;
     let mut cluster = TestCluster::start(&["n1"])?;
     cluster.start_admin()?;
+
     let hourly = settings(&["127.88.2.5/32"], address.port(), 1_000).replace("10s", "1h");
     cluster.apply(&format!(
         "{hourly}ports = []\n[upstream]\nmode = \"service\"\n[privacy]\nmask = [\"location\", \"address\"]\n"
@@ -41,23 +42,28 @@ fn masked_readings_are_sent_as_differences_and_whole_where_the_web_admin_has_no_
         cluster.admin_list("readings")?.pop().context("none is stored")
     })?;
     drop(first);
-    // The job's result follows its reading, so the reading is stored when the command ends. Returns whether a
-    // delta batch was restored meanwhile, and whether one was asked for whole.
+
+    // The site sends the reading before the job's result, so the reading is stored when the command ends. Returns
+    // whether a delta batch was restored meanwhile, and whether one had to be resent in full.
     let read = |site: &str, total: u64| -> Result<[bool; 2]> {
-        let (_printer, before) = (printer(address, total)?, delta_batches(&cluster)?);
+        let _printer = printer(address, total)?;
+        let before = delta_batches(&cluster)?;
+
         cluster.quire_admin(&["job", site, "read", "CNB7K2041X", "--wait"])?.ok()?;
         let readings = cluster.admin_list("readings")?;
         let count =
             readings.iter().filter(|row| row["site"] == site && row["counters"]["total"] == total).count();
         ensure!(count == 1, "{readings:?}");
+
         let after = delta_batches(&cluster)?;
         Ok([after[0] > before[0], after[1] > before[1]])
     };
+
     assert_eq!(read("acme", 1_010)?, [true, false]);
     let devices = serde_json::Value::from(cluster.admin_list("devices")?).to_string();
     ensure!(!devices.contains("Room 12") && !devices.contains("127.88.2.5"), "{devices}");
 
-    // At another customer it is a new site, which has no readings yet.
+    // Enrolled under another customer, it is a new site, which has no readings yet.
     cluster.quire_admin(&["site", "revoke", "acme"])?.ok()?;
     cluster.quire_admin(&["customer", "add", "Bolt"])?.ok()?;
     let added = cluster.quire_admin(&["site", "add", "acme-new", "--customer", "Bolt"])?.ok()?;

@@ -10,15 +10,15 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use quire_test_support::{Need, skip};
 use quire_tests::cluster::Programs;
-use quire_tests::process::{ChildProcess, free_tcp_port, run, wait};
+use quire_tests::process::{ChildProcess, CommandOutput, free_tcp_port, run, wait};
 use serde_json::Value;
 use tempfile::TempDir;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn program(name: &str) -> Option<PathBuf> {
-    let places = ["/usr/sbin", "/usr/bin", "/sbin", "/bin"].map(Path::new);
-    places.iter().map(|place| place.join(name)).find(|path| path.exists())
+    let directories = ["/usr/sbin", "/usr/bin", "/sbin", "/bin"].map(Path::new);
+    directories.iter().map(|directory| directory.join(name)).find(|path| path.exists())
 }
 
 fn is_root() -> bool {
@@ -33,39 +33,45 @@ struct Cupsd {
 
 impl Cupsd {
     fn start() -> Result<Option<Cupsd>> {
-        let (Some(program), Some(_)) = (program("cupsd"), program("lpadmin")) else { return Ok(None) };
+        let Some(cupsd) = program("cupsd") else { return Ok(None) };
+        if program("lpadmin").is_none() {
+            return Ok(None);
+        }
+
         let folder = tempfile::tempdir()?;
-        let at = |name: &str| folder.path().join(name).display().to_string();
+        let path = |name: &str| folder.path().join(name).display().to_string();
         for name in ["root/ppd", "spool/tmp", "cache", "state", "bin/backend", "data"] {
             std::fs::create_dir_all(folder.path().join(name)).context("make CUPS' folders")?;
         }
-        // CUPS takes device URIs only of schemes that it has a program for; these never run.
+        // CUPS accepts a device URI only if it has a backend for the scheme. These backends never run.
         for scheme in ["usb", "socket"] {
             let link = folder.path().join("bin/backend").join(scheme);
             std::os::unix::fs::symlink("/bin/true", link).context("make a backend")?;
         }
+
         let user = if is_root() { "" } else { "User nobody\n" };
         let files = format!(
             "ServerRoot {}\nRequestRoot {}\nTempDir {}\nCacheDir {}\nStateDir {}\nServerBin {}\nDataDir {}\n\
              AccessLog stderr\nErrorLog stderr\nPageLog stderr\n{user}",
-            at("root"),
-            at("spool"),
-            at("spool/tmp"),
-            at("cache"),
-            at("state"),
-            at("bin"),
-            at("data"),
+            path("root"),
+            path("spool"),
+            path("spool/tmp"),
+            path("cache"),
+            path("state"),
+            path("bin"),
+            path("data"),
         );
         let settings = format!(
             "Listen {}\nBrowsing Off\nDefaultAuthType None\nWebInterface No\n\
              <Location />\nOrder allow,deny\nAllow all\n</Location>\n\
              <Policy default>\n<Limit All>\nOrder allow,deny\nAllow all\n</Limit>\n</Policy>\n",
-            at("cups.sock")
+            path("cups.sock")
         );
         std::fs::write(folder.path().join("files.conf"), files)?;
         std::fs::write(folder.path().join("cupsd.conf"), settings)?;
-        let args = ["-f", "-c", &at("cupsd.conf"), "-s", &at("files.conf")];
-        let process = ChildProcess::start("cupsd", &program, &args, &folder.path().join("cupsd.log"))?;
+
+        let args = ["-f", "-c", &path("cupsd.conf"), "-s", &path("files.conf")];
+        let process = ChildProcess::start("cupsd", &cupsd, &args, &folder.path().join("cupsd.log"))?;
         let cups = Cupsd { _process: process, folder };
         wait("cupsd to listen", TIMEOUT, || {
             Ok(std::os::unix::net::UnixStream::connect(cups.socket()).map(drop)?)
@@ -89,7 +95,8 @@ impl Cupsd {
 /// USB printer.
 const BIND_BUS_SCRIPT: &str = r#"mount --bind "$1" /sys/bus; shift; exec "$@""#;
 
-fn plugged_in(folder: &Path) -> Result<PathBuf> {
+/// Creates a replacement for `/sys/bus` with one USB printer, and returns its path.
+fn fake_usb_bus(folder: &Path) -> Result<PathBuf> {
     let bus = folder.join("bus");
     let files = [
         ("1-2:1.0/bInterfaceClass", "07"),
@@ -105,9 +112,10 @@ fn plugged_in(folder: &Path) -> Result<PathBuf> {
     Ok(bus)
 }
 
-/// A printer on a cable becomes a device of its node, with what its queue says; queues of printers elsewhere do not.
+/// A USB printer becomes a device of its node, with the data of its CUPS queue. The queues of an unplugged printer and
+/// of a network printer do not.
 #[test]
-fn a_nodes_own_printers_are_its_devices() {
+fn attached_usb_printer_becomes_a_device_of_its_node() {
     if !is_root() {
         return skip(Need::Root, "not root");
     }
@@ -117,21 +125,24 @@ fn a_nodes_own_printers_are_its_devices() {
     let Some(cups) = Cupsd::start().unwrap() else {
         return skip(Need::Tool, "CUPS is not installed");
     };
-    of_a_node(&cups).unwrap();
+
+    check_attached_printer(&cups).unwrap();
 }
 
-fn of_a_node(cups: &Cupsd) -> Result<()> {
+fn check_attached_printer(cups: &Cupsd) -> Result<()> {
     cups.add("front", "usb://HP/LaserJet%20P2015%20Series?serial=00CNCJP12345")?;
     cups.add("gone", "usb://Brother/QL-700?serial=000A1Z234567")?;
     cups.add("far", "socket://192.0.2.1")?;
+
     let programs = Programs::find()?;
     let dir = tempfile::tempdir()?;
     let data = dir.path().join("n1").display().to_string();
     let listen = format!("127.0.0.1:{}", free_tcp_port("127.0.0.1".parse()?)?);
     let console = format!("127.0.0.1:{}", free_tcp_port("127.0.0.1".parse()?)?);
-    let (unshare, bus) = (program("unshare").context("no unshare")?, plugged_in(dir.path())?);
-    let (bus, quire) = (bus.display().to_string(), programs.path("quire").display().to_string());
-    let seeing = ["-m", "--", "sh", "-c", BIND_BUS_SCRIPT, "sh", &bus, &quire];
+    let unshare = program("unshare").context("no unshare")?;
+    let bus = fake_usb_bus(dir.path())?.display().to_string();
+    let quire = programs.path("quire").display().to_string();
+    let with_fake_bus = ["-m", "--", "sh", "-c", BIND_BUS_SCRIPT, "sh", &bus, &quire];
     let args = [
         "node",
         "--data-dir",
@@ -154,16 +165,18 @@ fn of_a_node(cups: &Cupsd) -> Result<()> {
     let _node = ChildProcess::start_with(
         "n1",
         &unshare,
-        &[&seeing[..], &args].concat(),
+        &[&with_fake_bus[..], &args].concat(),
         &log,
         &[("CUPS_SERVER", socket.as_path())],
     )?;
+
     let quire = |args: &[&str]| programs.quire(&[&["--data-dir", data.as_str()], args].concat());
     let file = dir.path().join("settings.toml");
     std::fs::write(&file, "[discovery]\nsegments = []\n[metering]\nevery = \"10s\"\n")?;
     wait("the node to take settings", TIMEOUT, || {
         quire(&["settings", "apply", &file.display().to_string()])?.ok().map(drop)
     })?;
+
     let mut devices = Vec::new();
     wait("the local printer", TIMEOUT, || {
         devices = quire(&["devices", "--format", "json"])?.json()?;
@@ -179,40 +192,60 @@ fn of_a_node(cups: &Cupsd) -> Result<()> {
     for (key, value) in wanted.as_object().context("an object")? {
         ensure!(device[key] == *value, "{key}: {} in {device}", device[key]);
     }
-    // Once, with no cluster: the same printer.
-    let environment = [("CUPS_SERVER", socket.as_path())];
-    let log = dir.path().join("discover.log");
-    let args = [&seeing[..], &["discover", "--local", "--format", "json"]].concat();
-    let mut once = ChildProcess::start_with("discover", &unshare, &args, &log, &environment)?;
-    let ended = wait("the pass to end", TIMEOUT, || once.exit_status().context("it still runs"))?;
-    ensure!(ended.success(), "{}", once.log());
-    let said: Value = serde_json::from_str(once.log().trim()).context("not one device")?;
-    for (key, value) in
-        wanted.as_object().context("an object")?.iter().filter(|(key, _)| *key != "node" && *key != "zone")
-    {
-        ensure!(said[key] == *value, "{key}: {} in {said}", said[key]);
-    }
-    // Read on request, long before its period is over.
-    std::fs::write(&file, "[discovery]\nsegments = []\n[metering]\nevery = \"28d\"\n")?;
-    quire(&["settings", "apply", &file.display().to_string()])?.ok()?;
-    let id = device["id"].as_str().context("no id")?;
-    let metered = |devices: &[Value]| devices.first().map(|device| device["metered_at"].clone());
-    let before = metered(&quire(&["devices", "--format", "json"])?.json()?);
-    quire(&["read", id])?.ok()?;
-    wait("the local printer to be read again", TIMEOUT, || {
-        let now = metered(&quire(&["devices", "--format", "json"])?.json()?);
-        ensure!(now != before, "it was read at {now:?}");
-        Ok(())
-    })?;
-    // Off: nothing more is read of it.
+
+    check_discover_local(cups, dir.path(), &with_fake_bus, &wanted)?;
+    check_read_on_request(quire, &file, device["id"].as_str().context("no id")?)?;
+
+    // Reading local printers can be switched off.
     std::fs::write(&file, "[discovery]\nsegments = []\nlocal = false\n[metering]\nevery = \"28d\"\n")?;
     let changed = quire(&["settings", "apply", &file.display().to_string()])?.ok()?;
     ensure!(changed.contains("discovery.local: true -> false"), "{changed}");
     Ok(())
 }
 
-/// In a network namespace of its own: a bus and a name service, which `ippeveprinter` insists on, the printer, passes
-/// of `quire discover`, and a node. It prints what each finds. Whatever was started ends with the script.
+/// `quire discover --local` finds the same printer without a cluster. `with_fake_bus` are the arguments with which
+/// `unshare` runs `quire`.
+fn check_discover_local(cups: &Cupsd, dir: &Path, with_fake_bus: &[&str], wanted: &Value) -> Result<()> {
+    let unshare = program("unshare").context("no unshare")?;
+    let socket = cups.socket();
+    let environment = [("CUPS_SERVER", socket.as_path())];
+    let log = dir.join("discover.log");
+    let args = [with_fake_bus, &["discover", "--local", "--format", "json"]].concat();
+
+    let mut discover = ChildProcess::start_with("discover", &unshare, &args, &log, &environment)?;
+    let ended = wait("the pass to end", TIMEOUT, || discover.exit_status().context("it still runs"))?;
+    ensure!(ended.success(), "{}", discover.log());
+
+    let device: Value = serde_json::from_str(discover.log().trim()).context("not one device")?;
+    for (key, value) in
+        wanted.as_object().context("an object")?.iter().filter(|(key, _)| *key != "node" && *key != "zone")
+    {
+        ensure!(device[key] == *value, "{key}: {} in {device}", device[key]);
+    }
+    Ok(())
+}
+
+/// `quire read` reads the device `id` at once, although its next reading is due only in 28 days.
+fn check_read_on_request(
+    quire: impl Fn(&[&str]) -> Result<CommandOutput>,
+    settings_file: &Path,
+    id: &str,
+) -> Result<()> {
+    std::fs::write(settings_file, "[discovery]\nsegments = []\n[metering]\nevery = \"28d\"\n")?;
+    quire(&["settings", "apply", &settings_file.display().to_string()])?.ok()?;
+    let metered = |devices: &[Value]| devices.first().map(|device| device["metered_at"].clone());
+    let before = metered(&quire(&["devices", "--format", "json"])?.json()?);
+
+    quire(&["read", id])?.ok()?;
+    wait("the local printer to be read again", TIMEOUT, || {
+        let now = metered(&quire(&["devices", "--format", "json"])?.json()?);
+        ensure!(now != before, "it was read at {now:?}");
+        Ok(())
+    })
+}
+
+/// Runs in its own network namespace. It starts D-Bus and Avahi, which `ippeveprinter` requires, and the printer. Then
+/// it runs `quire discover` several times and a node, and prints what each finds. All processes end with the script.
 const IPP_PRINTER_SCRIPT: &str = r#"
 set -eu
 cd "$1"
@@ -253,26 +286,40 @@ fn ippeveprinter_is_read_over_ipp() {
     if !missing.is_empty() {
         return skip(Need::Tool, &format!("not installed: {}", missing.join(", ")));
     }
-    over_ipp().unwrap();
+
+    check_discovery_over_ipp().unwrap();
 }
 
-fn over_ipp() -> Result<()> {
+fn check_discovery_over_ipp() -> Result<()> {
     let dir = tempfile::tempdir()?;
-    let at = dir.path().display().to_string();
+    let dir_path = dir.path().display().to_string();
     let bus = format!(
         "<!DOCTYPE busconfig PUBLIC \"-//freedesktop//DTD D-Bus Bus Configuration 1.0//EN\" \
          \"http://www.freedesktop.org/standards/dbus/1.0/busconfig.dtd\">\n<busconfig><type>system</type>\
-         <listen>unix:path={at}/bus</listen><auth>EXTERNAL</auth><policy context=\"default\">\
+         <listen>unix:path={dir_path}/bus</listen><auth>EXTERNAL</auth><policy context=\"default\">\
          <allow send_destination=\"*\" eavesdrop=\"true\"/><allow eavesdrop=\"true\"/><allow own=\"*\"/><allow user=\"*\"/></policy></busconfig>\n"
     );
     std::fs::write(dir.path().join("bus.conf"), bus)?;
     let avahi = "[server]\nuse-ipv4=yes\nuse-ipv6=yes\nallow-interfaces=lo\nenable-dbus=yes\n";
     std::fs::write(dir.path().join("avahi.conf"), avahi)?;
+
     let quire = Programs::find()?.path("quire").display().to_string();
     let unshare = program("unshare").context("no unshare")?;
-    let args =
-        ["-n", "--kill-child", "--fork", "-p", "--", "bash", "-c", IPP_PRINTER_SCRIPT, "eve", &at, &quire];
+    let args = [
+        "-n",
+        "--kill-child",
+        "--fork",
+        "-p",
+        "--",
+        "bash",
+        "-c",
+        IPP_PRINTER_SCRIPT,
+        "eve",
+        &dir_path,
+        &quire,
+    ];
     let passes: Vec<Value> = run(&unshare, &args, 3 * TIMEOUT)?.json()?;
+
     let found: Vec<_> = passes.iter().map(|pass| pass[1].as_array().map(Vec::len)).collect();
     ensure!(found == [0, 1, 1, 0, 0, 1].map(Some), "{passes:?}");
     passes.iter().filter_map(|pass| pass[1].get(0)).try_for_each(check_ippeveprinter)
@@ -281,7 +328,7 @@ fn over_ipp() -> Result<()> {
 fn check_ippeveprinter(device: &Value) -> Result<()> {
     ensure!(device["model"] == "PWG Test Color Laser" && device["status"] == "idle", "{device}");
     ensure!(device["via"] == serde_json::json!(["ipp"]), "{device}");
-    ensure!(device["counters"].is_null(), "it counts nothing, and nothing is said: {device}");
+    ensure!(device["counters"].is_null(), "a printer without counters has some: {device}");
     let supplies = device["supplies"].as_array().context("no supplies")?;
     let level =
         |color: &str| supplies.iter().find(|row| row["color"] == color).map(|row| row["percent"].clone());

@@ -25,27 +25,32 @@ fn promtool_accepts_the_rules_and_the_dashboard_queries() -> Result<()> {
         skip(Need::Tool, "promtool is not installed");
         return Ok(());
     }
+
     let tests = std::fs::read_to_string(file("quire-rules-test.yml"))?;
     for line in std::fs::read_to_string(file("quire-rules.yml"))?.lines() {
         let name = line.trim().strip_prefix("- alert: ");
         ensure!(name.is_none_or(|name| tests.contains(name)), "no test of {name:?}");
     }
+
     let check = |verb: &str, path: &Path| {
         run(promtool, &[verb, "rules", &path.to_string_lossy()], TRANSITION_TIMEOUT)?.ok()
     };
     check("test", &file("quire-rules-test.yml"))?;
 
-    // As recording rules, which promtool parses. JSON is YAML.
+    // Wrap the dashboards' queries in recording rules, which promtool can parse. JSON is valid YAML.
     let mut panels = Vec::new();
     for name in ["quire-dashboard.json", "quire-fleet-dashboard.json"] {
         let dashboard: Value = serde_json::from_slice(&std::fs::read(file(name))?)?;
         panels.extend(dashboard["panels"].as_array().context("no panels")?.clone());
     }
     let targets = panels.iter().filter_map(|panel| panel["targets"].as_array()).flatten();
-    let rules: Vec<Value> = (targets.filter_map(|target| target["expr"].as_str()).enumerate())
+    let expressions = targets.filter_map(|target| target["expr"].as_str());
+    let rules: Vec<Value> = expressions
+        .enumerate()
         .map(|(n, expr)| json!({"record": format!("q{n}"), "expr": expr.replace("$__rate_interval", "5m")}))
         .collect();
     ensure!(rules.len() >= 10, "{} queries", rules.len());
+
     let queries = tempfile::NamedTempFile::new()?;
     std::fs::write(&queries, json!({"groups": [{"name": "dashboard", "rules": rules}]}).to_string())?;
     check("check", queries.path()).map(drop)
@@ -56,6 +61,7 @@ fn every_metric_of_the_rules_and_the_dashboard_is_served() -> Result<()> {
     let mut cluster = TestCluster::start(&["n1"])?;
     cluster.start_admin()?;
     let admin = cluster.admin().context("no Web Admin")?.console;
+
     let served = wait("the leader's metrics", TRANSITION_TIMEOUT, || {
         let text =
             [http_get(cluster.node("n1")?.console, "/metrics")?.1, http_get(admin, "/metrics")?.1].concat();
@@ -64,6 +70,7 @@ fn every_metric_of_the_rules_and_the_dashboard_is_served() -> Result<()> {
         }
         Ok(text.lines().filter(|line| !line.starts_with('#')).collect::<Vec<_>>().join("\n"))
     })?;
+
     let served = metric_names(&served);
     for name in ["quire-rules.yml", "quire-dashboard.json"] {
         let text = std::fs::read_to_string(file(name))?;

@@ -23,10 +23,16 @@ fn the_web_admin_documents_every_api_route() {
     let mut routes = quire_admin::console::route_list();
     routes.retain(|route| route.path.starts_with("/api/"));
     assert!(routes.iter().any(|route| route.path == "/api/v1/jobs"));
+
     for route in routes {
         let operation = &document["paths"][&route.path][route.method.as_str().to_lowercase()];
         assert!(operation.is_object(), "add {} {} with `RouteTable::api`", route.method, route.path);
-        if operation["parameters"].as_array().into_iter().flatten().any(|it| it["name"] == "customer") {
+        if operation["parameters"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .any(|parameter| parameter["name"] == "customer")
+        {
             assert!(operation["responses"]["404"].is_object(), "{} refuses an unknown customer", route.path);
         }
     }
@@ -40,11 +46,13 @@ fn both_documents_are_valid_and_responses_conform_to_them() -> Result<()> {
         skip(Need::Tool, "schemathesis is not installed");
         return Ok(());
     }
+
     // Generated jobs can name any address. This thread and all that it starts have no route out.
     if let Err(error) = unshare(CloneFlags::CLONE_NEWNET) {
         skip(Need::Root, &format!("no network namespace: {error}"));
         return Ok(());
     }
+
     // Both ends of this link are in the namespace. The node finds its network, and proposes it.
     ip("link add lan0 type veth peer name lan1")?;
     ip("addr add 10.79.1.1/28 dev lan0")?;
@@ -52,10 +60,12 @@ fn both_documents_are_valid_and_responses_conform_to_them() -> Result<()> {
         ip(&format!("link set {link} up"))?;
     }
 
-    let (base, port) = (Ipv4Addr::new(127, 79, 0, 1), 1161);
+    let base = Ipv4Addr::new(127, 79, 0, 1);
+    let port = 1161;
     let fleet =
         Fleet::start(&FleetSpec { base, port, printers: PRINTERS, others: 0, ..FleetSpec::default() })?;
     fleet.set_level(base, 0, 3)?;
+
     let mut cluster = TestCluster::start(&["n1"])?;
     cluster.start_admin()?;
     let rule = "[[alert]]\nname = \"low toner\"\nwhen = 'supply.percent < 15'\n\
@@ -64,6 +74,7 @@ fn both_documents_are_valid_and_responses_conform_to_them() -> Result<()> {
     cluster.apply(&(settings(&["127.79.0.0/28"], port, 1000).replace("[discovery]", exploring) + rule))?;
     cluster.enroll(SITE)?;
     crate::install_link::add_release(&cluster)?;
+
     wait("the devices and an alert at the Web Admin", TRANSITION_TIMEOUT, || {
         ensure!(cluster.admin_list("devices")?.len() == PRINTERS, "devices are missing");
         ensure!(!cluster.admin_list("alerts")?.is_empty(), "no alert");
@@ -72,12 +83,14 @@ fn both_documents_are_valid_and_responses_conform_to_them() -> Result<()> {
 
     let node_token = cluster.quire_any(&["api-token", "create", "--role", "viewer"])?.ok()?;
     let admin_token = cluster.quire_admin(&["api-token", "create", "--role", "admin"])?.ok()?;
-    let (node, admin) = (cluster.node("n1")?.console, cluster.admin().context("no Web Admin")?.console);
+    let node = cluster.node("n1")?.console;
+    let admin = cluster.admin().context("no Web Admin")?.console;
     let servers = json!({
         "site": SITE,
         "node": { "url": format!("http://{node}"), "token": node_token.trim() },
         "admin": { "url": format!("http://{admin}"), "token": admin_token.trim() },
     });
+
     let file = cluster.scratch("servers.json");
     std::fs::write(&file, servers.to_string())?;
     print_stderr(&run(&python, &[tests.join("openapi/check.py"), file], CHECK_TIMEOUT)?.ok()?);

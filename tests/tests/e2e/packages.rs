@@ -1,4 +1,4 @@
-//! The packaging, with the programs of this build, and the commands that set up an installed node.
+//! Tests of the packaging, with the programs of this build, and of the commands that set up an installed node.
 //!
 //! `containers` makes and installs the packages, as part of `make dist-test`.
 
@@ -20,48 +20,54 @@ pub(crate) fn build_and_check() -> Result<Option<TempDir>> {
         skip(Need::Tool, "cargo-deb or lintian is not installed");
         return Ok(None);
     }
+
     let scripts = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/dist");
-    let (programs, out) = (Programs::find()?.path(""), tempfile::tempdir()?);
+    let programs = Programs::find()?.path("");
+    let out = tempfile::tempdir()?;
     run(&scripts.join("dist.sh"), &[Path::new("--fast"), &programs, out.path()], PACKAGING_TIMEOUT)?.ok()?;
     let checked = run(&scripts.join("check.sh"), &[out.path()], PACKAGING_TIMEOUT)?;
     ensure!(checked.code == 0, "{}{}", checked.stdout, checked.stderr);
     Ok(Some(out))
 }
 
-fn fails(output: CommandOutput, code: i32, text: &str) -> Result<()> {
+fn ensure_fails(output: CommandOutput, code: i32, text: &str) -> Result<()> {
     ensure!(output.code == code && output.stderr.contains(text), "no `{text}`: {output:?}");
     Ok(())
 }
 
 #[test]
-fn a_waiting_node_is_set_up_by_one_line() -> Result<()> {
+fn waiting_node_is_set_up_by_init_or_by_the_printed_join_line() -> Result<()> {
     let mut cluster = TestCluster::empty(unique_loopback(), Ports::Free)?;
     cluster.start_setup("n1")?;
     cluster.start_setup("n2")?;
+
     let created = cluster.quire("n1", &["init", "Acme Berlin"])?.ok()?;
     ensure!(created == "n1 is a member of the cluster Acme Berlin\n", "{created}");
-    fails(cluster.quire("n1", &["init", "again"])?, 1, "member of a cluster already")?;
+    ensure_fails(cluster.quire("n1", &["init", "again"])?, 1, "member of a cluster already")?;
 
     let bare = cluster.quire("n1", &["token", "create"])?;
     ensure!(bare.stdout.starts_with("quire1.") && bare.stdout.lines().count() == 1, "{bare:?}");
     ensure!(bare.stderr.contains("quire join") && !bare.stderr.contains(bare.stdout.trim()), "{bare:?}");
 
     let unexpanded = ["restore", "backup", "--data-dir", r"%ProgramData%\Quire\data"];
-    fails(
+    ensure_fails(
         run(&cluster.programs().path("quire"), &unexpanded, COMMAND_TIMEOUT)?,
         2,
         r"$env:ProgramData\Quire\data",
     )?;
 
-    // The line as it is printed. `sudo quire` stands for this build's program on the second node's directory.
+    // Run the line as it is printed, with `sudo quire` replaced by this build's program on the second node's
+    // directory.
     let line = cluster.quire("n1", &["token", "create", "--line"])?.ok()?;
-    let (program, data) = (cluster.programs().path("quire"), cluster.node("n2")?.data.clone());
+    let program = cluster.programs().path("quire");
+    let data = cluster.node("n2")?.data.clone();
     let quire = format!("'{}' --data-dir '{}'", program.display(), data.display());
     let shell =
         |line: &str| run(Path::new("/bin/sh"), &["-c", &line.replace("sudo quire", &quire)], COMMAND_TIMEOUT);
-    fails(shell(&line.replace("echo", ":"))?, 2, "the token is missing")?;
-    fails(shell(&line.replace("quire1.", "quire1.A"))?, 1, "cut off or mistyped")?;
-    fails(shell(&format!("{} --name n1", line.trim()))?, 1, "--name")?;
+
+    ensure_fails(shell(&line.replace("echo", ":"))?, 2, "the token is missing")?;
+    ensure_fails(shell(&line.replace("quire1.", "quire1.A"))?, 1, "cut off or mistyped")?;
+    ensure_fails(shell(&format!("{} --name n1", line.trim()))?, 1, "--name")?;
     shell(&line)?.ok()?;
     ensure!(cluster.list(&["members"])?.len() == 2);
     ensure!(!data.join("setup-link").exists() && !data.join("setup.sock").exists());
@@ -69,16 +75,19 @@ fn a_waiting_node_is_set_up_by_one_line() -> Result<()> {
 }
 
 #[test]
-fn root_has_only_the_owners_rights_in_a_service_directory() -> Result<()> {
+fn command_run_as_root_accesses_a_data_directory_with_its_owners_rights() -> Result<()> {
     use std::fs;
     use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown, symlink};
 
     const SERVICE: u32 = 931;
+
     if !nix::unistd::geteuid().is_root() {
         skip(Need::Root, "not root");
         return Ok(());
     }
-    let (programs, top) = (Programs::find()?, tempfile::tempdir()?);
+
+    let programs = Programs::find()?;
+    let top = tempfile::tempdir()?;
     let path = |name: &str| top.path().join(name);
     fs::set_permissions(top.path(), fs::Permissions::from_mode(0o755))?;
     for (name, owner) in [("node", SERVICE), ("admin", SERVICE), ("restored", SERVICE), ("private", 0)] {
@@ -99,7 +108,7 @@ fn root_has_only_the_owners_rights_in_a_service_directory() -> Result<()> {
     ensure!(shown.code == 1 && !shown.stdout.contains("only for root"), "{shown:?}");
     start("quire", "--data-dir ~/node bundle ~/private/bundle")?.ok()?;
 
-    // The files that root names are opened as root, and those of the directory belong to the service.
+    // Files named on the command line are opened as root, while those in the data directory belong to the service.
     let admin = |line: &str| start("quire-admin", &format!("--data-dir ~/admin {line}"));
     admin("site add Berlin")?.ok()?;
     admin("backup ~/private/backup --passphrase @~/private/secret")?.ok()?;
@@ -109,13 +118,16 @@ fn root_has_only_the_owners_rights_in_a_service_directory() -> Result<()> {
         let entry = entry?;
         ensure!(entry.metadata()?.uid() == SERVICE, "{entry:?}");
     }
+
     symlink(path("private"), path("admin/backups"))?;
-    fails(admin("backup ~/admin/backups/planted")?, 1, "Permission denied")?;
+    ensure_fails(admin("backup ~/admin/backups/planted")?, 1, "Permission denied")?;
+
     symlink(path("private/secret"), path("admin/server-settings.env"))?;
-    fails(admin("backup ~/private/second")?, 1, "Permission denied")?;
+    ensure_fails(admin("backup ~/private/second")?, 1, "Permission denied")?;
+
     symlink(path("private/planted"), path("admin/link"))?;
     fs::rename(path("admin/link"), path("admin/setup.lock"))?;
-    fails(admin("site add Paris")?, 1, "Permission denied")?;
+    ensure_fails(admin("site add Paris")?, 1, "Permission denied")?;
     ensure!(!path("private/planted").exists());
     Ok(())
 }

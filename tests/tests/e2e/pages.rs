@@ -21,7 +21,7 @@ const TIMEOUT: Duration = Duration::from_secs(240);
 const PAGE: &str = "<!doctype html><p id=scans></p>\
     <script>document.getElementById('scans').textContent = 'Scans ' + (1200 + 34);</script>";
 
-/// Goes on without the page: one that fails three times would be taken back.
+/// Catches a failure to get the page, because a profile that fails three times would be withdrawn.
 const PROFILE: &str = r##"//! name: shown-elsewhere
 //! version: 1
 //! match: object-id 1.3.6.1
@@ -35,13 +35,13 @@ if shown != () {
 "##;
 
 #[test]
-fn a_page_is_shown_by_the_node_that_has_a_browser() {
-    let places = ["/usr/lib/chromium/chromium", "/usr/bin/chromium", "/usr/bin/google-chrome-stable"];
-    let there =
-        places.iter().any(|path| Path::new(path).is_file()) && Path::new("/usr/bin/setpriv").is_file();
-    if !there {
+fn page_is_rendered_by_another_node_if_the_owner_has_no_browser() {
+    let paths = ["/usr/lib/chromium/chromium", "/usr/bin/chromium", "/usr/bin/google-chrome-stable"];
+    let has_chromium = paths.iter().any(|path| Path::new(path).is_file());
+    if !has_chromium || !Path::new("/usr/bin/setpriv").is_file() {
         return skip(Need::Tool, "Chromium or setpriv is not installed");
     }
+
     scenario().unwrap();
 }
 
@@ -57,6 +57,7 @@ fn scenario() -> Result<()> {
     let fleet = Fleet::start(&FleetSpec { base, port, printers: 1, others: 0, ..FleetSpec::default() })?;
     let device = fleet.printers().next().context("no printer")?.address;
     let site = Website::start(device, &[("/status", PAGE)])?;
+
     let mut cluster = TestCluster::empty(unique_loopback(), Ports::Free)?;
     cluster.clear_path("n1");
     cluster.init("n1")?;
@@ -66,23 +67,30 @@ fn scenario() -> Result<()> {
     let web = format!("[http]\nports = [{}]\nchromium = true\n", site.port());
     cluster.apply(&settings(&["127.50.0.0/30"], port, 500).replace("[http]\nchromium = false\n", &web))?;
 
-    // Alone it reads the device without the page.
+    // While n1 is alone, it reads the device without the page.
     wait("the device", TIMEOUT, || {
         let devices = cluster.list(&["devices"])?;
         ensure!(devices.len() == 1 && devices[0]["metered_at"].is_string(), "{devices:?}");
         Ok(())
     })?;
-    ensure!(cluster.list(&["devices"])?[0]["counters"]["scans"] != 1234, "who showed it?");
-    ensure!(site.page_requests() == 0, "nobody can show the page, and it was asked for");
+    ensure!(
+        cluster.list(&["devices"])?[0]["counters"]["scans"] != 1234,
+        "the page was rendered without a browser"
+    );
+    ensure!(site.page_requests() == 0, "the page was requested although no node can render it");
 
     cluster.join("n2")?;
     wait("n2 to say that it has Chromium", TRANSITION_TIMEOUT, || {
-        let said = capabilities(&cluster)?;
-        let has =
-            |name: &str| said.iter().any(|(node, had)| node == name && had.to_string().contains("chromium"));
-        ensure!(has("n2") && !has("n1"), "{said:?}");
+        let members = capabilities(&cluster)?;
+        let has = |name: &str| {
+            members
+                .iter()
+                .any(|(node, capabilities)| node == name && capabilities.to_string().contains("chromium"))
+        };
+        ensure!(has("n2") && !has("n1"), "{members:?}");
         Ok(())
     })?;
+
     wait("the page's counter", TIMEOUT, || {
         let devices = cluster.list(&["devices"])?;
         ensure!(devices.len() == 1 && devices[0]["counters"]["scans"] == 1234, "{devices:?}");
@@ -90,8 +98,8 @@ fn scenario() -> Result<()> {
     })?;
     let read = &cluster.list(&["devices"])?[0];
     ensure!(read["node"] == "n1", "the reading is its owner's: {read}");
-    let from = read["sources"]["counters.scans"].as_str().unwrap_or_default();
-    ensure!(from.ends_with("/status#scans") && from.contains(&device.to_string()), "{read}");
+    let source = read["sources"]["counters.scans"].as_str().unwrap_or_default();
+    ensure!(source.ends_with("/status#scans") && source.contains(&device.to_string()), "{read}");
     ensure!(site.max_concurrent() == 1, "{} sessions at the same time", site.max_concurrent());
     cluster.finish()
 }

@@ -34,12 +34,12 @@ fn a_branch_that_is_cut_from_the_leader_works_through_a_relay() -> Result<()> {
 }
 
 #[test]
-fn alerts_say_what_is_stuck() -> Result<()> {
+fn alerts_report_an_overdue_upload_and_a_stalled_node() -> Result<()> {
     trials::run("alerts").map(drop)
 }
 
 #[test]
-fn the_operator_chooses_voters() -> Result<()> {
+fn operator_can_choose_which_nodes_vote() -> Result<()> {
     trials::run("vote-option").map(drop)
 }
 

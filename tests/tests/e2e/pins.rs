@@ -26,14 +26,14 @@ log("" + status);
 "#;
 
 #[test]
-fn a_pinned_certificate_outlives_its_node() {
+fn certificate_pin_survives_a_node_restart_and_only_the_operator_resets_it() {
     if !Path::new(OPENSSL).is_file() {
         return skip(Need::Tool, "openssl is not installed");
     }
     scenario().unwrap();
 }
 
-/// A key and a certificate below `name`, and the certificate's fingerprint as Quire writes it.
+/// The files of a key and a certificate, and the certificate's fingerprint as Quire writes it.
 struct Identity {
     key: PathBuf,
     certificate: PathBuf,
@@ -42,22 +42,26 @@ struct Identity {
 
 impl Identity {
     fn make(cluster: &TestCluster, name: &str) -> Result<Identity> {
-        let (key, certificate) =
-            (cluster.scratch(&format!("{name}.key")), cluster.scratch(&format!("{name}.crt")));
-        let (into, out) = (key.display().to_string(), certificate.display().to_string());
+        let key = cluster.scratch(&format!("{name}.key"));
+        let certificate = cluster.scratch(&format!("{name}.crt"));
+        let key_arg = key.display().to_string();
+        let certificate_arg = certificate.display().to_string();
+
         let new = ["req", "-x509", "-newkey", "rsa:2048", "-nodes", "-days", "30", "-subj", "/CN=printer"];
-        run(Path::new(OPENSSL), &[&new[..], &["-keyout", &into, "-out", &out]].concat(), COMMAND_TIMEOUT)?
-            .ok()?;
-        let args = ["x509", "-in", &out, "-noout", "-fingerprint", "-sha256"];
-        let said = run(Path::new(OPENSSL), &args, COMMAND_TIMEOUT)?.ok()?;
-        let (_, digits) = said.trim().split_once('=').context("no fingerprint")?;
+        let args = [&new[..], &["-keyout", &key_arg, "-out", &certificate_arg]].concat();
+        run(Path::new(OPENSSL), &args, COMMAND_TIMEOUT)?.ok()?;
+
+        let args = ["x509", "-in", &certificate_arg, "-noout", "-fingerprint", "-sha256"];
+        let printed = run(Path::new(OPENSSL), &args, COMMAND_TIMEOUT)?.ok()?;
+        let (_, digits) = printed.trim().split_once('=').context("no fingerprint")?;
         let fingerprint = format!("sha256:{}", digits.replace(':', "").to_lowercase());
         Ok(Identity { key, certificate, fingerprint })
     }
 
-    fn serve(&self, cluster: &TestCluster, at: &str) -> Result<ChildProcess> {
-        let (key, certificate) = (self.key.display().to_string(), self.certificate.display().to_string());
-        let args = ["s_server", "-accept", at, "-key", &key, "-cert", &certificate, "-www", "-quiet"];
+    fn serve(&self, cluster: &TestCluster, address: &str) -> Result<ChildProcess> {
+        let key = self.key.display().to_string();
+        let certificate = self.certificate.display().to_string();
+        let args = ["s_server", "-accept", address, "-key", &key, "-cert", &certificate, "-www", "-quiet"];
         ChildProcess::start("openssl", Path::new(OPENSSL), &args, &cluster.scratch("openssl.log"))
     }
 }
@@ -84,9 +88,11 @@ fn scenario() -> Result<()> {
     let device = fleet.printers().next().context("no printer")?.address;
     let web = free_tcp_port(IpAddr::V4(device))?;
     let mut cluster = TestCluster::start(&["n1"])?;
-    let (first, second) = (Identity::make(&cluster, "first")?, Identity::make(&cluster, "second")?);
-    let at = format!("{device}:{web}");
-    let mut server = first.serve(&cluster, &at)?;
+    let first = Identity::make(&cluster, "first")?;
+    let second = Identity::make(&cluster, "second")?;
+    let address = format!("{device}:{web}");
+    let mut server = first.serve(&cluster, &address)?;
+
     let file = cluster.scratch("profile.rhai");
     std::fs::write(&file, PROFILE).context("write the profile")?;
     cluster.quire_any(&["script", "put", file.to_str().context("a path")?, "--now"])?.ok()?;
@@ -94,11 +100,12 @@ fn scenario() -> Result<()> {
     cluster.apply(&settings(&["127.52.0.0/30"], port, 500).replace("[http]\n", &ports))?;
     await_pin(&cluster, &first)?;
 
-    // Another certificate, and a node that has just started: the first one is what counts.
+    // The server gets another certificate and the node restarts. The first certificate stays pinned.
     server.kill();
-    let _server = second.serve(&cluster, &at)?;
+    let _server = second.serve(&cluster, &address)?;
     cluster.kill("n1")?;
     cluster.restart("n1")?;
+
     let log = cluster.log_of("n1");
     wait("the node to meet the other certificate", TIMEOUT, || {
         let text = std::fs::read_to_string(&log).context("read the log")?;
@@ -108,7 +115,7 @@ fn scenario() -> Result<()> {
     let kept = pinned(&cluster)?;
     ensure!(kept == first.fingerprint, "{kept} is pinned, not {}", first.fingerprint);
 
-    // On the operator's word the next one counts.
+    // After the operator resets the pin, the next certificate is pinned.
     let devices = cluster.list(&["devices"])?;
     let id = devices[0]["id"].as_str().context("no id")?;
     cluster.quire_any(&["device", "set", id, "certificate="])?.ok()?;

@@ -17,12 +17,14 @@ use std::time::{Duration, Instant};
 fn check_limits(seen: &ResponderStats, nodes: u64) -> Result<()> {
     ensure!(seen.sets == 0, "a device was sent a SET: {seen:?}");
     ensure!(seen.in_flight_max == 1 && seen.crowded == 0, "a device was asked twice at once: {seen:?}");
-    // Over the whole time there is nothing that a busy machine could shift.
+
+    // The total over the whole run cannot be distorted by a busy machine.
     let budget = CEILING * seen.millis / 1000 + nodes * BURST;
     ensure!(seen.packets_in <= budget, "{} packets, {budget} are allowed: {seen:?}", seen.packets_in);
-    // In the worst second the kernel may hand over what it queued before: a fiftieth.
-    let second = CEILING + CEILING / 50 + nodes * BURST;
-    ensure!(seen.second_max <= second, "{} packets in one second: {seen:?}", seen.second_max);
+
+    // In the worst second, the kernel may also deliver packets that it queued before. Allow 2 % for that.
+    let per_second = CEILING + CEILING / 50 + nodes * BURST;
+    ensure!(seen.second_max <= per_second, "{} packets in one second: {seen:?}", seen.second_max);
     Ok(())
 }
 
@@ -33,23 +35,26 @@ fn discover_keeps_to_its_rate_and_asks_a_device_one_thing_at_a_time() -> Result<
     check_limits(&seen, 1)
 }
 
-/// Each packet would be counted: those of the same search are, afterwards, and no more than it says to have sent.
+/// The real search at the end shows that the responder counts packets, and no more than `discover` reports as sent.
 #[test]
-fn discover_explains_itself_without_a_packet() -> Result<()> {
+fn discover_explain_sends_no_packet() -> Result<()> {
     let lab = DirectLab::start()?;
-    let far = lab.start_responder(gentle::counting_spec(64, 4))?;
-    let (target, port) = (format!("{}/26", lab.first_address()), far.spec.port.to_string());
+    let responder = lab.start_responder(gentle::counting_spec(64, 4))?;
+    let target = format!("{}/26", lab.first_address());
+    let port = responder.spec.port.to_string();
+
     let args = ["discover", &target, "--port", &port, "--v2c", "--retries", "0", "--explain"];
     let line = lab.near_command(&Programs::find()?.path("quire"), &args);
-    let said = run(&line.program, &line.args, COMMAND_TIMEOUT)?.ok()?;
-    ensure!(said.contains("62 addresses") && said.contains("nothing was sent"), "{said}");
-    ensure!(said.contains("on TCP 80, 443, 8080\n"), "{said}");
-    let seen = far.stats()?;
-    ensure!(seen.packets_in == 0, "it sends all the same: {seen:?}");
+    let printed = run(&line.program, &line.args, COMMAND_TIMEOUT)?.ok()?;
+    ensure!(printed.contains("62 addresses") && printed.contains("nothing was sent"), "{printed}");
+    ensure!(printed.contains("on TCP 80, 443, 8080\n"), "{printed}");
+    let seen = responder.stats()?;
+    ensure!(seen.packets_in == 0, "packets were sent: {seen:?}");
 
     let quick = ["--v2c", "--retries", "0", "--timeout", "500ms", "--no-read"];
-    let (_, summary) = discover(&lab, &far, &target, &quick)?;
-    let (seen, sent) = (far.stats()?, number(&summary, "packets_sent")?);
+    let (_, summary) = discover(&lab, &responder, &target, &quick)?;
+    let seen = responder.stats()?;
+    let sent = number(&summary, "packets_sent")?;
     ensure!(seen.devices == 4 && seen.packets_in as f64 <= sent, "{seen:?}, {sent} were sent");
     Ok(())
 }
@@ -61,10 +66,11 @@ fn three_nodes_of_a_zone_share_one_rate() -> Result<()> {
     check_limits(&seen, 3)
 }
 
-/// While it was off its devices were excluded: it learns that first.
+/// The node must learn of the exclusion before it reads its former devices.
 #[test]
-fn a_node_that_was_off_asks_nobody_who_was_excluded_meanwhile() -> Result<()> {
+fn restarted_node_does_not_probe_devices_that_were_excluded_meanwhile() -> Result<()> {
     const PRINTERS: usize = 12;
+
     let base = Ipv4Addr::new(127, 36, 0, 1);
     let port = free_udp_port(base.into())?;
     let fleet =
@@ -77,19 +83,21 @@ fn a_node_that_was_off_asks_nobody_who_was_excluded_meanwhile() -> Result<()> {
         let owner = status.members.iter().find(|member| usize::try_from(member.devices) == Ok(PRINTERS));
         owner.map(|member| member.name.clone()).with_context(|| format!("{status:?}"))
     })?;
+
     cluster.kill(&owner)?;
     cluster.apply(&allowed.replace("[discovery]", "[discovery]\nexclude = [\"127.36.0.0/28\"]"))?;
-    let left = Instant::now();
-    let heard = || fleet.counts().iter().map(|count| count.received).sum::<u64>();
-    let mut before = heard();
+    let excluded_at = Instant::now();
+    let received_packets = || fleet.counts().iter().map(|count| count.received).sum::<u64>();
+    let mut before = received_packets();
     wait("the others to leave them alone", TRANSITION_TIMEOUT, || {
-        let now = heard();
+        let now = received_packets();
         ensure!(std::mem::replace(&mut before, now) == now, "they are still asked");
-        ensure!(left.elapsed() > Duration::from_secs(11), "no read would be due yet");
+        ensure!(excluded_at.elapsed() > Duration::from_secs(11), "no read would be due yet");
         Ok(())
     })?;
+
     cluster.restart(&owner)?;
     cluster.await_all_alive()?;
-    ensure!(heard() == before, "{} packets to excluded devices", heard() - before);
+    ensure!(received_packets() == before, "{} packets to excluded devices", received_packets() - before);
     cluster.finish()
 }

@@ -1,4 +1,4 @@
-//! A clerk enters a price plan in Chromium, reads the statement, and closes the month.
+//! An operator enters a price plan in Chromium, reads the statement, and closes the month.
 //!
 //! The Web Admin runs in this process, so that the test can supply the times at which periods become final.
 
@@ -44,19 +44,22 @@ fn options(dir: &Path) -> ServerOptions {
 }
 
 /// Acme's machines have their meters of 30 November and 31 December 2023, and November is final.
-async fn fill(store: &AdminStore) -> Result<()> {
+async fn fill_store(store: &AdminStore) -> Result<()> {
     let began = at("2023-11-20");
     store.add_customer("Acme", began).await?;
     let details = r#"{"account_number": "K-100", "address": "1 Main Street\nBerlin"}"#;
     store.set_customer_details("Acme", serde_json::from_str(details)?).await?;
     let rights = AccountRights { role: AdminRole::Operator, customers: None };
     store.add_user("clerk@example.com", &rights, Some(PASSWORD), began).await?;
+
     for (cluster, (site, serial, mono, color)) in (1_u8..).zip(MACHINES) {
         EnrolledSite::of_customer(store, Some("Acme"), site, &[cluster; 16], began).await?;
-        let (site, device, model) =
-            (site.to_owned(), serial.to_owned(), Some("Example Laser 4000".to_owned()));
+        let site = site.to_owned();
+        let device = serial.to_owned();
+        let model = Some("Example Laser 4000".to_owned());
         let new = NewManualDevice { site: site.clone(), serial: device.clone(), model, equipment_id: None };
         add_manual_device(store, &new, began).await?;
+
         for (day, mono, color) in [("2023-11-30", 0, 0), ("2023-12-31", mono, color)] {
             let meter = NewTypedMeter {
                 site: site.clone(),
@@ -69,29 +72,60 @@ async fn fill(store: &AdminStore) -> Result<()> {
             type_meter(store, &meter, at(day)).await?;
         }
     }
+
     ensure!(finalize_month(store, at("2023-12-06")).await?, "November is not final");
     Ok(())
 }
 
 #[test]
-fn a_clerk_enters_a_shared_allowance_gets_the_right_statement_and_closes_the_month() -> Result<()> {
+fn price_plan_with_a_shared_allowance_gives_the_right_statement_and_the_month_closes() -> Result<()> {
     let Some(browser) = TestBrowser::start() else { return Ok(()) };
-    let (runtime, dir, stop) =
-        (tokio::runtime::Runtime::new()?, tempfile::tempdir()?, CancellationToken::new());
+    let runtime = tokio::runtime::Runtime::new()?;
+    let dir = tempfile::tempdir()?;
+    let stop = CancellationToken::new();
     let server = runtime.block_on(Server::start(&options(dir.path()), stop.clone()))?;
-    let (console, store) = (format!("http://{}", server.console()), server.store().clone());
+    let console = format!("http://{}", server.console());
+    let store = server.store().clone();
     let serving = runtime.spawn(server.wait());
-    runtime.block_on(Box::pin(fill(&store)))?;
+    runtime.block_on(Box::pin(fill_store(&store)))?;
     let month_end = format!("{console}/usage/month-end?month=2023-12");
 
     browser.goto(&format!("{console}/login"));
     browser.fill("Email", "clerk@example.com");
     browser.fill("Password", PASSWORD);
     browser.click("Log in");
+
     browser.goto(&month_end);
     browser.within("Acme").wait_for_text("Not final");
     ensure!(!browser.text().contains("Amount"), "an amount is shown without a price");
 
+    enter_price_plan(&browser);
+    assign_cost_centre(&browser);
+
+    ensure!(runtime.block_on(Box::pin(finalize_month(&store, at("2024-01-06"))))?, "December is not final");
+    browser.goto(&month_end);
+    browser.within("Acme").wait_for_text("65.00 EUR");
+    browser.inspect("priced-month-end");
+    check_statement(&browser)?;
+
+    browser.goto(&month_end);
+    browser.click("Amounts");
+    browser.within("Works").wait_for_text("24.00 EUR");
+    browser.fill("Sum by", "Cost centre");
+    browser.within("Sales").wait_for_text("41.00 EUR");
+    browser.inspect("amounts");
+
+    browser.goto(&month_end);
+    browser.click("Mark all final bills as done");
+    browser.wait_for_text("December 2023 is done");
+    browser.inspect("month-end-done");
+
+    drop(browser);
+    stop.cancel();
+    runtime.block_on(serving)?
+}
+
+fn enter_price_plan(browser: &TestBrowser) {
     for step in ["Periods", "Prices", "Add a price plan"] {
         browser.click(step);
     }
@@ -109,26 +143,29 @@ fn a_clerk_enters_a_shared_allowance_gets_the_right_statement_and_closes_the_mon
     browser.fill("Base fee and included pages", "For all machines together");
     browser.click("Show the effect");
     browser.wait_for_text("each but the last with its number of pages");
+
     browser.fill("Price of a further monochrome page", "500 at 0.05; 0.02");
     browser.click("Show the effect");
     browser.wait_for_text("41.00 EUR");
     browser.inspect("price-plan");
+
     browser.click("Confirm");
     browser.wait_for_text("All machines together");
     browser.inspect("prices");
+}
 
+fn assign_cost_centre(browser: &TestBrowser) {
     browser.click("Cost centres");
     browser.within("PR1000111").fill("Cost centre of", "Sales");
     browser.click("Save");
     browser.wait_for_text("Saved 1 cost centre");
     browser.inspect("cost-centres");
+}
 
-    ensure!(runtime.block_on(Box::pin(finalize_month(&store, at("2024-01-06"))))?, "December is not final");
-    browser.goto(&month_end);
-    browser.within("Acme").wait_for_text("65.00 EUR");
-    browser.inspect("priced-month-end");
+fn check_statement(browser: &TestBrowser) -> Result<()> {
     browser.within("Acme").click("Statement");
     browser.inspect("priced-statement");
+
     let printed = browser.printout("priced-statement").split_whitespace().collect::<Vec<_>>().join(" ");
     for text in [
         "As of",
@@ -145,20 +182,5 @@ fn a_clerk_enters_a_shared_allowance_gets_the_right_statement_and_closes_the_mon
     ] {
         ensure!(printed.contains(text), "{text} is not in {printed}");
     }
-
-    browser.goto(&month_end);
-    browser.click("Amounts");
-    browser.within("Works").wait_for_text("24.00 EUR");
-    browser.fill("Sum by", "Cost centre");
-    browser.within("Sales").wait_for_text("41.00 EUR");
-    browser.inspect("amounts");
-
-    browser.goto(&month_end);
-    browser.click("Mark all final bills as done");
-    browser.wait_for_text("December 2023 is done");
-    browser.inspect("month-end-done");
-
-    drop(browser);
-    stop.cancel();
-    runtime.block_on(serving)?
+    Ok(())
 }

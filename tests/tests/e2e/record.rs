@@ -1,4 +1,5 @@
-//! Tests of `quire record`: what it writes of a made-up device, what it asks for, and what `script test` reads from it.
+//! Tests of `quire record`: what it writes for a made-up device, what it requests, and what `script test` reads from
+//! the recording.
 
 use std::net::{Ipv4Addr, SocketAddr};
 
@@ -68,22 +69,25 @@ fn agent(host: Ipv4Addr, lines: &str) -> Result<SnmprecAgent> {
 
 #[test]
 fn a_recording_has_the_counters_and_supplies_and_nothing_private() -> Result<()> {
-    let (programs, dir) = (Programs::find()?, tempfile::tempdir()?);
+    let programs = Programs::find()?;
+    let dir = tempfile::tempdir()?;
     let device = agent(Ipv4Addr::new(127, 71, 0, 1), DEVICE)?;
     let target = device.address.to_string();
     let access = [target.as_str(), "--community", COMMUNITY];
+
     let live = programs
         .quire(&[&["discover", "--no-http", "--no-ipp", "--format", "json"], &access[..]].concat())?
         .json()?;
     ensure!(live.len() == 1 && live[0]["counters"]["color"] == 26064, "{live:?}");
+
     for version in ["--v2c", "--v1"] {
         let text = programs.quire(&[&["record", version], &access[..]].concat())?.ok()?;
         for private in PRIVATE.split_whitespace() {
             let hex: String = private.bytes().map(|byte| format!("{byte:02x}")).collect();
-            let found =
-                [private.to_lowercase(), hex].iter().any(|spelled| text.to_lowercase().contains(spelled));
+            let found = [private.to_lowercase(), hex].iter().any(|form| text.to_lowercase().contains(form));
             ensure!(!found, "{private} is in\n{text}");
         }
+
         for kept in [
             "1347.42.2.1.1.1.2.1.1|4|A3\n",
             "4.20.1.1.192.0.2.2|64|192.0.2.2\n",
@@ -91,10 +95,13 @@ fn a_recording_has_the_counters_and_supplies_and_nothing_private() -> Result<()>
         ] {
             ensure!(text.contains(kept), "no {kept} in\n{text}");
         }
-        let (profile, recording) = (dir.path().join("mine.rhai"), dir.path().join("device.snmprec"));
+
+        let profile = dir.path().join("mine.rhai");
+        let recording = dir.path().join("device.snmprec");
         std::fs::write(&profile, PROFILE)?;
         std::fs::write(&recording, &text)?;
-        let (profile, recording) = (profile.display().to_string(), recording.display().to_string());
+        let profile = profile.display().to_string();
+        let recording = recording.display().to_string();
         let tested = programs
             .quire(&["script", "test", &profile, "--recording", &recording, "--format", "json"])?
             .json()?;
@@ -107,7 +114,8 @@ fn a_recording_has_the_counters_and_supplies_and_nothing_private() -> Result<()>
             tested[0]
         );
     }
-    let closed = [
+
+    let private_subtrees = [
         "1.3.6.1.4.1.1347.47",
         "1.3.6.1.4.1.1347.40.26",
         "1.3.6.1.4.1.2699.1.1",
@@ -115,19 +123,20 @@ fn a_recording_has_the_counters_and_supplies_and_nothing_private() -> Result<()>
         "1.3.6.1.2.1.4.22",
     ];
     let mut asked = device.requested();
-    asked.retain(|oid| closed.iter().any(|root| oid.starts_with(root)));
+    asked.retain(|oid| private_subtrees.iter().any(|root| oid.starts_with(root)));
     ensure!(asked.is_empty(), "it asked for {asked:?}");
     Ok(())
 }
 
 #[test]
-fn the_walk_ends_at_its_bound_and_says_so() -> Result<()> {
+fn recording_stops_at_its_limit_and_reports_it() -> Result<()> {
     let row = |n: u32| format!("\n1.3.6.1.4.1.99998.{}.1.1.2.{n}|2|7", n % 8);
     let device = agent(
         Ipv4Addr::new(127, 71, 0, 2),
         &format!("{DEVICE}{}", (0..24_000).map(row).collect::<String>()),
     )?;
-    let said = Programs::find()?.quire(&[
+
+    let output = Programs::find()?.quire(&[
         "record",
         &device.address.to_string(),
         "--community",
@@ -135,36 +144,44 @@ fn the_walk_ends_at_its_bound_and_says_so() -> Result<()> {
         "--rate",
         "0",
     ])?;
-    let lines = said.stdout.lines().count();
-    ensure!(said.code == 0 && said.stderr.contains("reached its limit"), "{}", said.stderr);
-    ensure!((19_000..21_000).contains(&lines) && said.stdout.contains("|2|76064\n"), "{lines} lines");
+
+    let lines = output.stdout.lines().count();
+    ensure!(output.code == 0 && output.stderr.contains("reached its limit"), "{}", output.stderr);
+    ensure!((19_000..21_000).contains(&lines) && output.stdout.contains("|2|76064\n"), "{lines} lines");
     Ok(())
 }
 
 #[test]
-fn what_cannot_be_recorded_prints_nothing_and_says_why() -> Result<()> {
+fn record_of_a_silent_device_or_a_range_prints_only_an_error() -> Result<()> {
     let silent = format!("127.71.0.3:{}", free_udp_port(Ipv4Addr::new(127, 71, 0, 3).into())?);
-    for (target, code, why) in [(silent.as_str(), 1, "--community"), ("127.71.0.0/30", 2, "one device")] {
-        let said = Programs::find()?.quire(&["record", target, "--timeout", "100ms", "--retries", "0"])?;
-        ensure!(said.code == code && said.stdout.is_empty() && said.stderr.contains(why), "{said:?}");
+    for (target, code, reason) in [(silent.as_str(), 1, "--community"), ("127.71.0.0/30", 2, "one device")] {
+        let output = Programs::find()?.quire(&["record", target, "--timeout", "100ms", "--retries", "0"])?;
+        ensure!(
+            output.code == code && output.stdout.is_empty() && output.stderr.contains(reason),
+            "{output:?}"
+        );
     }
     Ok(())
 }
 
 #[test]
-fn an_snmpv3_user_records_and_a_wrong_password_is_sent_once() -> Result<()> {
+fn record_works_with_snmpv3_and_sends_a_wrong_password_only_once() -> Result<()> {
     if Snmpd::program().is_none() {
         skip(Need::Tool, "snmpd is not installed");
         return Ok(());
     }
+
     let snmpd = Snmpd::start(Ipv4Addr::new(127, 71, 0, 4))?;
     let record = |password: &str| {
-        let (target, user, privacy) = (snmpd.address, Snmpd::USER, Snmpd::PRIV);
+        let target = snmpd.address;
+        let user = Snmpd::USER;
+        let privacy = Snmpd::PRIV;
         let line = format!(
             "record {target} --v3-user {user} --v3-auth sha256 --v3-auth-pass {password} --v3-priv aes --v3-priv-pass {privacy}"
         );
         Programs::find()?.quire(&line.split(' ').collect::<Vec<_>>())
     };
+
     let right = record(Snmpd::AUTH)?;
     ensure!(right.code == 0 && right.stderr.contains("for a printer"), "{}", right.stderr);
     ensure!(
@@ -172,6 +189,7 @@ fn an_snmpv3_user_records_and_a_wrong_password_is_sent_once() -> Result<()> {
         "{}",
         right.stdout
     );
+
     let wrong = record("wrong-password")?;
     ensure!(wrong.code == 1 && wrong.stdout.is_empty() && wrong.stderr.contains("user meter"), "{wrong:?}");
     ensure!(snmpd.wrong_digests()? == 1, "{} wrong digests", snmpd.wrong_digests()?);

@@ -23,42 +23,65 @@ const KNOWN_DIFFERENCES: &[(&str, &str, &str)] = &[];
 
 #[test]
 fn recorded_printers_are_read_as_expected() {
-    let (Some(recordings), Some(_)) = (Recordings::find(), Recordings::snmpsim_program()) else { return };
-    let differences = scenario(&recordings).unwrap();
-    let known = |row: &(String, String, String)| {
-        KNOWN_DIFFERENCES.iter().any(|(file, field, _)| row.0 == *file && row.1 == *field)
-    };
+    let Some(recordings) = Recordings::find() else { return };
+    if Recordings::snmpsim_program().is_none() {
+        return;
+    }
+    let differences = find_differences(&recordings).unwrap();
+
     let new: Vec<String> = differences
         .iter()
-        .filter(|row| !known(row))
-        .map(|(file, field, how)| format!("{file}: {field}: {how}"))
+        .filter(|found| !KNOWN_DIFFERENCES.iter().any(|(file, field, _)| found.concerns(file, field)))
+        .map(|found| format!("{}: {}: {}", found.file, found.field, found.how))
         .collect();
-    let gone = |(file, field, _): &&(&str, &str, &str)| {
-        !differences.iter().any(|row| row.0 == *file && row.1 == *field)
-    };
-    let gone: Vec<_> = KNOWN_DIFFERENCES.iter().filter(gone).collect();
     assert!(new.is_empty(), "{} differences:\n{}", new.len(), new.join("\n"));
+
+    let gone: Vec<_> = KNOWN_DIFFERENCES
+        .iter()
+        .filter(|(file, field, _)| !differences.iter().any(|found| found.concerns(file, field)))
+        .collect();
     assert!(gone.is_empty(), "no longer different, take them off the list: {gone:?}");
 }
 
-type Difference = (String, String, String);
+/// A field that was not read from a recording as expected.
+struct Difference {
+    file: String,
+    field: String,
+    how: String,
+}
 
-fn scenario(recordings: &Recordings) -> Result<Vec<Difference>> {
+impl Difference {
+    fn new(file: &str, field: &str, how: String) -> Self {
+        Difference { file: file.to_owned(), field: field.to_owned(), how }
+    }
+
+    fn concerns(&self, file: &str, field: &str) -> bool {
+        self.file == file && self.field == field
+    }
+}
+
+fn find_differences(recordings: &Recordings) -> Result<Vec<Difference>> {
     let base = Ipv4Addr::new(127, 23, 0, 1);
     let simulation = recordings.serve(base)?;
     let last = simulation.served.last().context("nothing is served")?.address;
-    let (targets, port) = (format!("{base}-{last}"), simulation.port.to_string());
+    let targets = format!("{base}-{last}");
+    let port = simulation.port.to_string();
+
     // One snmpsim process answers for all devices, so a request waits behind those of all others. Loopback loses nothing, and a
     // retransmission would only lengthen that queue.
-    let patience = ["--timeout", "60s", "--retries", "0"];
-    let args = [&["discover", &targets, "--port", &port, "--rate", "200", "--format", "json"][..], &patience]
-        .concat();
+    let no_retries = ["--timeout", "60s", "--retries", "0"];
+    let args =
+        [&["discover", &targets, "--port", &port, "--rate", "200", "--format", "json"][..], &no_retries]
+            .concat();
     let found = run(&Programs::find()?.path("quire"), &args, TIMEOUT)?.json()?;
-    let glanced =
+
+    let found_without_read =
         run(&Programs::find()?.path("quire"), &[&args[..], &["--no-read"]].concat(), TIMEOUT)?.json()?;
-    let missed = |device: &&Value| !glanced.iter().any(|other| other["address"] == device["address"]);
+    let missed =
+        |device: &&Value| !found_without_read.iter().any(|other| other["address"] == device["address"]);
     let missed: Vec<&Value> = found.iter().filter(missed).collect();
     ensure!(missed.is_empty(), "not found without being read: {missed:?}");
+
     let by_address: BTreeMap<String, &Value> = found
         .iter()
         .map(|device| (device["address"].as_str().unwrap_or_default().to_owned(), device))
@@ -67,7 +90,7 @@ fn scenario(recordings: &Recordings) -> Result<Vec<Difference>> {
     for served in &simulation.served {
         let device = by_address.get(&served.address.to_string()).copied();
         let mut differ =
-            |field: &str, how: String| differences.push((served.file.clone(), field.to_owned(), how));
+            |field: &str, how: String| differences.push(Difference::new(&served.file, field, how));
         match (device, recordings.expected.get(&served.file)) {
             (Some(device), Some(expected)) if served.printer => compare(expected, device, &mut differ),
             (None, _) if served.printer => differ("found", "was not found".to_owned()),
@@ -75,14 +98,16 @@ fn scenario(recordings: &Recordings) -> Result<Vec<Difference>> {
             (None, _) => {}
         }
     }
+
     print_stderr(&summary(&simulation.served, &differences));
-    differences.extend(behind_contexts(recordings, &simulation)?);
+    differences.extend(find_differences_in_contexts(recordings, &simulation)?);
     Ok(differences)
 }
 
-/// What an SNMPv3 user finds of devices that keep their printer in another context.
-fn behind_contexts(recordings: &Recordings, simulation: &Snmpsim) -> Result<Vec<Difference>> {
-    let (port, mut differences) = (simulation.port.to_string(), Vec::new());
+/// Reads the devices that keep their printer MIB in another SNMPv3 context.
+fn find_differences_in_contexts(recordings: &Recordings, simulation: &Snmpsim) -> Result<Vec<Difference>> {
+    let port = simulation.port.to_string();
+    let mut differences = Vec::new();
     for served in &simulation.served {
         for (_, file) in recordings.contexts(&served.file) {
             let address = served.address.to_string();
@@ -91,7 +116,8 @@ fn behind_contexts(recordings: &Recordings, simulation: &Snmpsim) -> Result<Vec<
             let privacy = ["--v3-priv", "aes", "--v3-priv-pass", Snmpd::PRIV];
             let args = [&target[..], &user, &privacy].concat();
             let found = run(&Programs::find()?.path("quire"), &args, TIMEOUT)?.json()?;
-            let mut differ = |field: &str, how| differences.push((file.clone(), field.to_owned(), how));
+
+            let mut differ = |field: &str, how: String| differences.push(Difference::new(file, field, how));
             match found.first() {
                 Some(device) => compare(&recordings.expected[file], device, &mut differ),
                 None => differ("found", "was not found".to_owned()),
@@ -102,27 +128,27 @@ fn behind_contexts(recordings: &Recordings, simulation: &Snmpsim) -> Result<Vec<
 }
 
 fn summary(served: &[ServedRecording], differences: &[Difference]) -> String {
-    let whole = served.iter().filter(|s| !differences.iter().any(|(file, ..)| *file == s.file)).count();
-    format!("recordings: {whole} of {} as expected, {} differences", served.len(), differences.len())
+    let differs = |recording: &ServedRecording| differences.iter().any(|found| found.file == recording.file);
+    let as_expected = served.iter().filter(|recording| !differs(recording)).count();
+    format!("recordings: {as_expected} of {} as expected, {} differences", served.len(), differences.len())
 }
 
-/// Compares what `expected.json` knows; what it leaves out, the recording cannot answer.
+/// Compares the fields that `expected.json` has. It leaves out those that the recording cannot answer.
 fn compare(expected: &Value, device: &Value, differ: &mut impl FnMut(&str, String)) {
     let scrubbed: Vec<&str> =
         expected["scrubbed"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
     let wanted = |key: &str| expected[key].as_str().filter(|_| !scrubbed.contains(&key));
+
     if let Some(model) = wanted("model") {
         let models = [Some(model), wanted("model_derived"), wanted("model_peer")];
         let got = device["model"].as_str().unwrap_or_default();
         let vendor = expected["vendor"].as_str().unwrap_or_default();
-        if !models
-            .iter()
-            .flatten()
-            .any(|model| normalize_model(model, vendor) == normalize_model(got, vendor))
-        {
+        let matches = |model: &&str| normalize_model(model, vendor) == normalize_model(got, vendor);
+        if !models.iter().flatten().any(matches) {
             differ("model", format!("{got:?}, not {model:?}"));
         }
     }
+
     if let Some(serial) = wanted("serial") {
         let serials = [
             Some(serial),
@@ -135,12 +161,14 @@ fn compare(expected: &Value, device: &Value, differ: &mut impl FnMut(&str, Strin
             differ("serial", format!("{got:?}, not {serial:?}"));
         }
     }
+
     if let Some(mac) = wanted("mac") {
         let got = device["mac"].as_str();
         if got.map(str::to_lowercase) != Some(mac.to_lowercase()) {
             differ("mac", format!("{got:?}, not {mac:?}"));
         }
     }
+
     let totals: Vec<u64> = ["total_pages", "vendor_total"]
         .iter()
         .filter_map(|key| expected[*key].as_u64())
@@ -150,6 +178,7 @@ fn compare(expected: &Value, device: &Value, differ: &mut impl FnMut(&str, Strin
     if !totals.is_empty() && !got.is_some_and(|got| totals.contains(&got)) {
         differ("total", format!("{got:?}, not one of {totals:?}"));
     }
+
     compare_supplies(expected, device, differ);
 }
 
@@ -163,8 +192,9 @@ fn compare_supplies(expected: &Value, device: &Value, differ: &mut impl FnMut(&s
             differ("supplies", format!("{name:?} is missing"));
             continue;
         };
-        // Taken out, because some devices have two rows of one name.
+        // Remove the row, because some devices have two rows with the same name.
         let row = got.remove(at);
+
         let state = match supply["level"].as_i64() {
             Some(-3) => Some("some"),
             Some(-2) => Some("unknown"),
@@ -175,6 +205,7 @@ fn compare_supplies(expected: &Value, device: &Value, differ: &mut impl FnMut(&s
         if let Some(state) = state.filter(|state| row["state"] != *state && row["percent"].is_null()) {
             differ("supplies", format!("{name:?} is {}, not {state}", row["state"]));
         }
+
         if let Some(percent) = supply["percent"].as_i64()
             && row["percent"].as_i64().is_none_or(|got| (got - percent).abs() > 1)
         {

@@ -17,21 +17,22 @@ use std::net::Ipv4Addr;
 
 const PRINTERS: usize = 12;
 
-/// Reads of every printer that are waited for without a quorum; the last may still be under way when it is back.
+/// The number of reads of each printer to wait for without a quorum. The last may still be running when the quorum
+/// returns.
 const READS: usize = 3;
 
-/// Packets to a device that are this many milliseconds apart belong to two reads. A device is read every 10
-/// s.
+/// Packets to a device that are this many milliseconds apart belong to different reads. Reads are 10 s apart.
 const READ_GAP_MS: u64 = 5_000;
 
-fn fleet(third: u8) -> Result<(Fleet, String)> {
-    fleet_of(third, FleetSpec { printers: PRINTERS, others: 0, ..FleetSpec::default() })
+/// Starts printers in `127.21.THIRD_BYTE.0/24`, and returns them with the settings that search this network.
+fn start_fleet(third_byte: u8) -> Result<(Fleet, String)> {
+    start_fleet_of(third_byte, FleetSpec { printers: PRINTERS, others: 0, ..FleetSpec::default() })
 }
 
-fn fleet_of(third: u8, spec: FleetSpec) -> Result<(Fleet, String)> {
-    let base = Ipv4Addr::new(127, 21, third, 1);
+fn start_fleet_of(third_byte: u8, spec: FleetSpec) -> Result<(Fleet, String)> {
+    let base = Ipv4Addr::new(127, 21, third_byte, 1);
     let port = free_udp_port(base.into())?;
-    let segment = format!("127.21.{third}.0/24");
+    let segment = format!("127.21.{third_byte}.0/24");
     Ok((Fleet::start(&FleetSpec { base, port, per_net: 20, ..spec })?, settings(&[&segment], port, 1000)))
 }
 
@@ -42,8 +43,12 @@ fn ids(rows: &[Value]) -> Result<BTreeSet<String>> {
     Ok(ids)
 }
 
-/// What the Web Admin has once it has more than `before`, each once.
-fn upstream_goes_on(cluster: &TestCluster, before: &BTreeSet<String>) -> Result<BTreeSet<String>> {
+/// Waits until the Web Admin has all readings of `before` and at least [`PRINTERS`] more, each once. Returns their
+/// ids.
+fn await_more_readings_upstream(
+    cluster: &TestCluster,
+    before: &BTreeSet<String>,
+) -> Result<BTreeSet<String>> {
     wait("readings at the Web Admin", TRANSITION_TIMEOUT, || {
         let now = ids(&cluster.admin_list("readings")?)?;
         ensure!(now.is_superset(before), "some of {} readings are gone", before.len());
@@ -52,13 +57,13 @@ fn upstream_goes_on(cluster: &TestCluster, before: &BTreeSet<String>) -> Result<
     })
 }
 
-fn one_device_each(cluster: &TestCluster) -> Result<()> {
+fn ensure_one_device_per_printer(cluster: &TestCluster) -> Result<()> {
     let devices = cluster.list(&["devices"])?;
     ensure!(devices.len() == PRINTERS, "{} devices", devices.len());
     Ok(())
 }
 
-fn loses_its_quorum(cluster: &TestCluster, name: &str) -> Result<()> {
+fn await_quorum_lost(cluster: &TestCluster, name: &str) -> Result<()> {
     wait(&format!("{name} to be without a quorum"), TRANSITION_TIMEOUT, || {
         ensure!(!cluster.status_of(name)?.quorum, "it has one");
         Ok(())
@@ -66,47 +71,51 @@ fn loses_its_quorum(cluster: &TestCluster, name: &str) -> Result<()> {
 }
 
 #[test]
-fn one_node_of_three_goes_on_alone() -> Result<()> {
-    let (_fleet, settings) = fleet(1)?;
+fn recover_lets_the_survivor_of_three_nodes_continue_alone() -> Result<()> {
+    let (_fleet, settings) = start_fleet(1)?;
     let mut cluster = TestCluster::start(&["n1", "n2", "n3"])?;
     cluster.start_admin()?;
     cluster.enroll("site")?;
     cluster.apply(&settings)?;
-    let before = upstream_goes_on(&cluster, &BTreeSet::new())?;
+    let before = await_more_readings_upstream(&cluster, &BTreeSet::new())?;
     let epoch = cluster.await_upstream()?.upstream.epoch;
-    let told = cluster.quire("n1", &["recover", "--i-have-lost-quorum"])?;
-    ensure!(told.code == 1 && told.stderr.contains("has quorum"), "{}", told.stderr);
-    ensure!(cluster.quire("n1", &["recover"])?.code == 2, "it asks for no word");
-    // One that is stopped asks the others.
+
+    let refused = cluster.quire("n1", &["recover", "--i-have-lost-quorum"])?;
+    ensure!(refused.code == 1 && refused.stderr.contains("has quorum"), "{}", refused.stderr);
+    ensure!(cluster.quire("n1", &["recover"])?.code == 2, "it runs without its confirmation flag");
+
+    // On a stopped node, `recover` asks the other members whether they have a quorum.
     cluster.stop("n3")?;
-    let told = cluster.quire("n3", &["recover", "--i-have-lost-quorum"])?;
-    ensure!(told.code == 1 && told.stderr.contains("a quorum without this node"), "{}", told.stderr);
+    let refused = cluster.quire("n3", &["recover", "--i-have-lost-quorum"])?;
+    ensure!(refused.code == 1 && refused.stderr.contains("a quorum without this node"), "{}", refused.stderr);
     cluster.restart("n3")?;
     cluster.await_all_alive()?;
 
     cluster.kill("n2")?;
     cluster.kill("n3")?;
-    loses_its_quorum(&cluster, "n1")?;
-    let said = cluster.quire("n1", &["recover", "--i-have-lost-quorum"])?.ok()?;
-    ensure!(said.contains("only member"), "it says: {said}");
+    await_quorum_lost(&cluster, "n1")?;
+    let output = cluster.quire("n1", &["recover", "--i-have-lost-quorum"])?.ok()?;
+    ensure!(output.contains("only member"), "it says: {output}");
+
     let status = cluster.status_of("n1")?;
     ensure!(status.quorum && status.members.len() == 1, "{status:?}");
-    one_device_each(&cluster)?;
-    let after = upstream_goes_on(&cluster, &before)?;
+    ensure_one_device_per_printer(&cluster)?;
+    let after = await_more_readings_upstream(&cluster, &before)?;
     let upstream = cluster.await_upstream()?.upstream;
     ensure!(upstream.epoch > epoch, "{upstream:?} after {epoch:?}");
 
-    // Those of before are told, and a new one joins.
-    let why = "this node was removed from the cluster";
-    cluster.expect_error(why);
+    // A former member learns that it was removed, and a new node can join.
+    let reason = "this node was removed from the cluster";
+    cluster.expect_error(reason);
     cluster.restart("n2")?;
     let (code, log) = cluster.await_exit("n2")?;
-    ensure!(code == Some(1) && log.contains(why), "n2 ended with {code:?}:\n{log}");
-    cluster.join("n4")?;
-    upstream_goes_on(&cluster, &after)?;
-    one_device_each(&cluster)?;
+    ensure!(code == Some(1) && log.contains(reason), "n2 ended with {code:?}:\n{log}");
 
-    // The same with the node stopped.
+    cluster.join("n4")?;
+    await_more_readings_upstream(&cluster, &after)?;
+    ensure_one_device_per_printer(&cluster)?;
+
+    // `recover` also works while the node is stopped.
     cluster.kill("n4")?;
     cluster.kill("n1")?;
     cluster.quire("n1", &["recover", "--i-have-lost-quorum"])?.ok()?;
@@ -116,22 +125,24 @@ fn one_node_of_three_goes_on_alone() -> Result<()> {
         ensure!(status.quorum && status.members.len() == 1, "{status:?}");
         Ok(())
     })?;
-    one_device_each(&cluster)?;
+    ensure_one_device_per_printer(&cluster)?;
     cluster.finish()
 }
 
-/// Nobody is there who could tell the node that its directory is old.
+/// There is no other node that could tell it that its directory is old.
 #[test]
-fn a_lone_node_that_is_put_back_to_a_snapshot_goes_on_and_loses_no_reading() -> Result<()> {
-    let (_fleet, settings) = fleet(3)?;
+fn single_node_rolled_back_to_a_snapshot_continues_and_loses_no_reading() -> Result<()> {
+    let (_fleet, settings) = start_fleet(3)?;
     let mut cluster = TestCluster::start(&["n1"])?;
     cluster.start_admin()?;
     cluster.enroll("site")?;
     cluster.apply(&settings)?;
-    let before = upstream_goes_on(&cluster, &BTreeSet::new())?;
-    wait("every device", TRANSITION_TIMEOUT, || one_device_each(&cluster))?;
-    devices_upstream(&cluster, PRINTERS, 0)?;
-    let (data, snapshot) = (cluster.node("n1")?.data.clone(), cluster.scratch("snapshot"));
+    let before = await_more_readings_upstream(&cluster, &BTreeSet::new())?;
+    wait("every device", TRANSITION_TIMEOUT, || ensure_one_device_per_printer(&cluster))?;
+    await_devices_upstream(&cluster, PRINTERS, 0)?;
+
+    let data = cluster.node("n1")?.data.clone();
+    let snapshot = cluster.scratch("snapshot");
     cluster.signal("n1", Signal::SIGSTOP)?;
     copy(&data, &snapshot)?;
     cluster.signal("n1", Signal::SIGCONT)?;
@@ -140,100 +151,150 @@ fn a_lone_node_that_is_put_back_to_a_snapshot_goes_on_and_loses_no_reading() -> 
     let rule = "[[alert]]\nname = \"devices\"\nwhen = 'cluster.devices > 0'\nnotify = [\"upstream\"]\n";
     cluster.apply(&format!("{settings}\n{rule}"))?;
     wait("the alert at the Web Admin", TRANSITION_TIMEOUT, || {
-        alert_upstream(&cluster, "open", &Value::Null)
+        ensure_alert_upstream(&cluster, "open", &Value::Null)
     })?;
 
-    // Nor is what was typed and merged.
+    // Nor are this override and this merge.
     let devices = cluster.list(&["devices"])?;
     let [one, other, third] = [0, 1, 2].map(|n| devices[n]["id"].as_str().unwrap_or_default());
     cluster.quire_any(&["device", "set", third, "asset=A-4711"])?.ok()?;
     cluster.quire_any(&["merge", one, other])?.ok()?;
-    devices_upstream(&cluster, PRINTERS - 1, 1)?;
+    await_devices_upstream(&cluster, PRINTERS - 1, 1)?;
 
-    // A start makes a claim, of which the snapshot knows nothing either.
-    let before = upstream_goes_on(&cluster, &before)?;
+    // Each start makes a new claim, which is not in the snapshot either.
+    let before = await_more_readings_upstream(&cluster, &before)?;
     cluster.kill("n1")?;
     cluster.restart("n1")?;
-    let before = upstream_goes_on(&cluster, &before)?;
+    let before = await_more_readings_upstream(&cluster, &before)?;
+
     cluster.kill("n1")?;
     std::fs::remove_dir_all(&data).context("remove the later state")?;
     copy(&snapshot, &data)?;
     cluster.restart("n1")?;
 
-    upstream_goes_on(&cluster, &before)?;
-    let made = ids(&cluster.list(&["readings"])?)?;
+    await_more_readings_upstream(&cluster, &before)?;
+    let on_site = ids(&cluster.list(&["readings"])?)?;
     wait("all that it has read to be at the Web Admin", TRANSITION_TIMEOUT, || {
-        let there = ids(&cluster.admin_list("readings")?)?;
-        let lost: Vec<_> = made.difference(&there).collect();
-        ensure!(lost.is_empty(), "{} of {} readings are not there: {lost:?}", lost.len(), made.len());
+        let upstream = ids(&cluster.admin_list("readings")?)?;
+        let lost: Vec<_> = on_site.difference(&upstream).collect();
+        ensure!(lost.is_empty(), "{} of {} readings are not there: {lost:?}", lost.len(), on_site.len());
         Ok(())
     })?;
-    let why = Value::from("no longer known to the site");
-    wait("the lost alert to end", TRANSITION_TIMEOUT, || alert_upstream(&cluster, "cleared", &why))?;
-    one_device_each(&cluster)?;
-    devices_upstream(&cluster, PRINTERS, 0)?;
+
+    let reason = Value::from("no longer known to the site");
+    wait("the lost alert to end", TRANSITION_TIMEOUT, || {
+        ensure_alert_upstream(&cluster, "cleared", &reason)
+    })?;
+    ensure_one_device_per_printer(&cluster)?;
+    await_devices_upstream(&cluster, PRINTERS, 0)?;
     cluster.finish()
 }
 
-/// Waits until the Web Admin lists so many devices, and for so many of them what was typed.
-fn devices_upstream(cluster: &TestCluster, count: usize, typed: usize) -> Result<()> {
+/// Waits until the Web Admin lists `count` devices, of which `typed` have the test's asset number.
+fn await_devices_upstream(cluster: &TestCluster, count: usize, typed: usize) -> Result<()> {
     wait("the Web Admin to list the site's devices", TRANSITION_TIMEOUT, || {
         let devices = cluster.admin_list("devices")?;
-        let named = devices.iter().filter(|row| row["asset"] == "A-4711").count();
-        ensure!((devices.len(), named) == (count, typed), "{} devices, {named} of them typed", devices.len());
+        let with_asset = devices.iter().filter(|row| row["asset"] == "A-4711").count();
+        ensure!(
+            (devices.len(), with_asset) == (count, typed),
+            "{} devices, {with_asset} of them typed",
+            devices.len()
+        );
         Ok(())
     })
 }
 
 /// The Web Admin has one alert of the test's rule, in this state and for this reason.
-fn alert_upstream(cluster: &TestCluster, state: &str, why: &Value) -> Result<()> {
+fn ensure_alert_upstream(cluster: &TestCluster, state: &str, reason: &Value) -> Result<()> {
     let mut alerts = cluster.admin_list("alerts")?;
     alerts.retain(|alert| alert["name"] == "devices");
-    ensure!(alerts.len() == 1 && alerts[0]["state"] == state && alerts[0]["why"] == *why, "{alerts:?}");
+    ensure!(alerts.len() == 1 && alerts[0]["state"] == state && alerts[0]["why"] == *reason, "{alerts:?}");
     Ok(())
 }
 
-/// Packets to what is no printer, which only sweeps ask.
-fn swept(fleet: &Fleet) -> u64 {
+/// The number of packets to devices that are not printers, which only sweeps probe.
+fn sweep_packets(fleet: &Fleet) -> u64 {
     let rows = fleet.truth().iter().zip(fleet.counts());
     rows.filter(|(truth, _)| !truth.printer).map(|(_, count)| count.received).sum()
 }
 
-/// When each printer was asked last.
-fn asked(fleet: &Fleet) -> Vec<u64> {
+/// The time of the last request to each printer that answers.
+fn last_request_times(fleet: &Fleet) -> Vec<u64> {
     let rows = fleet.truth().iter().zip(fleet.counts());
     rows.filter(|(truth, _)| truth.printer && !truth.silent).map(|(_, count)| count.last_ms).collect()
 }
 
-fn sweep_begins(fleet: &Fleet, before: u64) -> Result<()> {
+fn await_sweep(fleet: &Fleet, before: u64) -> Result<()> {
     wait("the sweep to begin", TRANSITION_TIMEOUT, || {
-        ensure!(swept(fleet) > before, "no packet so far");
+        ensure!(sweep_packets(fleet) > before, "no packet so far");
         Ok(())
     })
 }
 
-/// As listings write it.
+/// The current time in the format of the listings.
 fn now() -> String {
     format!("{:.3}", jiff::Timestamp::now())
 }
 
 #[test]
-fn a_node_without_a_quorum_reads_on_begins_no_sweep_and_hands_everything_in_later() -> Result<()> {
+fn node_without_a_quorum_keeps_reading_starts_no_sweep_and_commits_its_readings_later() -> Result<()> {
     // The printer that never answers keeps a sweep busy for 10 s.
     let faults = FleetFaults { silent: 1, ..FleetFaults::default() };
     let (fleet, settings) =
-        fleet_of(3, FleetSpec { printers: PRINTERS + 1, others: 1, faults, ..FleetSpec::default() })?;
+        start_fleet_of(3, FleetSpec { printers: PRINTERS + 1, others: 1, faults, ..FleetSpec::default() })?;
     let mut cluster = TestCluster::start(&["n1", "n2", "n3"])?;
     cluster.start_admin()?;
     cluster.enroll("site")?;
     cluster.apply(&settings)?;
-    upstream_goes_on(&cluster, &BTreeSet::new())?;
+    await_more_readings_upstream(&cluster, &BTreeSet::new())?;
+
     let unit = wait("the first sweep to end", TRANSITION_TIMEOUT, || {
         cluster.list(&["units"])?.pop().filter(|unit| unit["state"] == "swept").context("it has not")
     })?;
     let owner = unit["node"].as_str().context("the unit has no owner")?;
 
-    // During a second pass another sweep is asked for: it is due as soon as that ends, which is without a quorum.
+    queue_a_sweep_behind_a_running_one(&cluster, &fleet, owner)?;
+
+    let others = ["n1", "n2", "n3"].into_iter().filter(|name| *name != owner);
+    others.clone().try_for_each(|name| cluster.kill(name))?;
+    await_quorum_lost(&cluster, owner)?;
+
+    let from = now();
+    let quiet = sweep_packets(&fleet);
+    for _ in 0..READS {
+        let before = last_request_times(&fleet);
+        wait("every printer to be read", TRANSITION_TIMEOUT, || {
+            let late = last_request_times(&fleet)
+                .iter()
+                .zip(&before)
+                .filter(|(now, then)| **now < **then + READ_GAP_MS)
+                .count();
+            ensure!(late == 0, "{late} were not");
+            Ok(())
+        })?;
+    }
+
+    let until = now();
+    ensure!(sweep_packets(&fleet) == quiet, "{owner} sweeps without a quorum");
+
+    others.clone().try_for_each(|name| cluster.restart(name))?;
+    cluster.await_all_alive()?;
+
+    let kept = wait("the readings of that time", TRANSITION_TIMEOUT, || {
+        let mut readings = cluster.list(&["readings"])?;
+        let period = from.as_str()..until.as_str();
+        readings
+            .retain(|row| row["node"] == owner && row["at"].as_str().is_some_and(|at| period.contains(&at)));
+        ensure_each_read_stored_once(&readings)
+    })?;
+    await_more_readings_upstream(&cluster, &kept)?;
+    await_sweep(&fleet, quiet)?;
+    cluster.finish()
+}
+
+/// Requests a sweep during the second pass of another. It is due when that one ends, by which time the test has
+/// removed the quorum. Returns when `owner` has applied the request.
+fn queue_a_sweep_behind_a_running_one(cluster: &TestCluster, fleet: &Fleet, owner: &str) -> Result<()> {
     let probes_of_silent = || -> u64 {
         let rows = fleet.truth().iter().zip(fleet.counts());
         rows.filter(|(truth, _)| truth.silent).map(|(_, count)| count.received).sum()
@@ -244,46 +305,18 @@ fn a_node_without_a_quorum_reads_on_begins_no_sweep_and_hands_everything_in_late
         ensure!(probes_of_silent() >= before + 2, "the silent printer has had no second probe");
         Ok(())
     })?;
+
     cluster.quire_any(&["sweep"])?.ok()?;
     let index = cluster.status_of(&cluster.leader()?)?.applied;
-    wait("the owner to hear of it", TRANSITION_TIMEOUT, || {
+    wait("the owner to apply the request", TRANSITION_TIMEOUT, || {
         let applied = cluster.status_of(owner)?.applied;
         ensure!(applied >= index, "it is at {applied} of {index}");
         Ok(())
-    })?;
-    let others = ["n1", "n2", "n3"].into_iter().filter(|name| *name != owner);
-    others.clone().try_for_each(|name| cluster.kill(name))?;
-    loses_its_quorum(&cluster, owner)?;
-
-    let (from, quiet) = (now(), swept(&fleet));
-    for _ in 0..READS {
-        let before = asked(&fleet);
-        wait("every printer to be read", TRANSITION_TIMEOUT, || {
-            let late =
-                asked(&fleet).iter().zip(&before).filter(|(now, then)| **now < **then + READ_GAP_MS).count();
-            ensure!(late == 0, "{late} were not");
-            Ok(())
-        })?;
-    }
-    let until = now();
-    ensure!(swept(&fleet) == quiet, "{owner} sweeps without a quorum");
-
-    others.clone().try_for_each(|name| cluster.restart(name))?;
-    cluster.await_all_alive()?;
-    let kept = wait("the readings of that time", TRANSITION_TIMEOUT, || {
-        let mut readings = cluster.list(&["readings"])?;
-        let then = from.as_str()..until.as_str();
-        readings
-            .retain(|row| row["node"] == owner && row["at"].as_str().is_some_and(|at| then.contains(&at)));
-        each_once(&readings)
-    })?;
-    upstream_goes_on(&cluster, &kept)?;
-    sweep_begins(&fleet, quiet)?;
-    cluster.finish()
+    })
 }
 
-/// Every printer has a reading of each of its reads but the last, and none twice.
-fn each_once(readings: &[Value]) -> Result<BTreeSet<String>> {
+/// Fails unless every printer has a reading for each of its reads except the last, and none twice. Returns their ids.
+fn ensure_each_read_stored_once(readings: &[Value]) -> Result<BTreeSet<String>> {
     let mut moments: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for row in readings {
         let (device, at) =
@@ -296,25 +329,26 @@ fn each_once(readings: &[Value]) -> Result<BTreeSet<String>> {
 }
 
 #[test]
-fn a_cluster_comes_back_from_a_backup() -> Result<()> {
-    let (_fleet, settings) = fleet(2)?;
+fn cluster_restored_from_a_backup_keeps_its_key_settings_and_devices() -> Result<()> {
+    let (_fleet, settings) = start_fleet(2)?;
     let mut cluster = TestCluster::start(&["n1"])?;
     cluster.start_admin()?;
     cluster.enroll("first life")?;
     cluster.apply(&settings)?;
-    let before = upstream_goes_on(&cluster, &BTreeSet::new())?;
+    let before = await_more_readings_upstream(&cluster, &BTreeSet::new())?;
 
     let secret = cluster.scratch("passphrase");
     std::fs::write(&secret, "correct horse\n").context("write a passphrase")?;
     let passphrase = format!("@{}", secret.display());
     let file = cluster.scratch("quire.backup").display().to_string();
     cluster.quire("n1", &["backup", &file, "--passphrase", &passphrase])?.ok()?;
-    let before = upstream_goes_on(&cluster, &before)?;
+    let before = await_more_readings_upstream(&cluster, &before)?;
     let key = std::fs::read(cluster.node("n1")?.data.join("cluster.key")).context("read the cluster key")?;
     cluster.kill("n1")?;
 
-    refusals(&cluster, &file, &passphrase)?;
+    check_restore_refusals(&cluster, &file, &passphrase)?;
     cluster.restore("r1", &file, &["--passphrase", &passphrase])?;
+
     let restored = std::fs::read(cluster.node("r1")?.data.join("cluster.key")).context("read its key")?;
     ensure!(key == restored, "another cluster key");
     wait("the cluster of before", TRANSITION_TIMEOUT, || {
@@ -325,49 +359,59 @@ fn a_cluster_comes_back_from_a_backup() -> Result<()> {
     ensure!(cluster.quire("r1", &["settings", "show"])?.ok()?.contains("127.21.2.0/24"), "other settings");
     let devices = cluster.quire("r1", &["devices", "--format", "json"])?.json()?;
     ensure!(devices.len() == PRINTERS, "{} devices", devices.len());
-    // The Web Admin knows the cluster, and what it has of it.
+
+    // The Web Admin recognizes the cluster, and knows which of its readings it has.
     cluster.quire_admin(&["site", "revoke", "first life"])?.ok()?;
     cluster.enroll("second life")?;
-    upstream_goes_on(&cluster, &before)?;
-    another_web_admin(&mut cluster)?;
+    await_more_readings_upstream(&cluster, &before)?;
+    check_enrolling_at_a_new_web_admin(&mut cluster)?;
     cluster.finish()
 }
 
-/// The Web Admin is gone with its disk, so nobody can revoke the site there: the next one takes it all the same.
-fn another_web_admin(cluster: &mut TestCluster) -> Result<()> {
+/// The Web Admin is lost with its disk, so the site cannot be revoked there. A new Web Admin must still enrol it.
+fn check_enrolling_at_a_new_web_admin(cluster: &mut TestCluster) -> Result<()> {
     cluster.kill_admin()?;
     let data = &cluster.admin().context("no Web Admin")?.data;
     std::fs::remove_dir_all(data).context("lose its disk")?;
     cluster.start_admin()?;
+
     wait("the link to be missed", TRANSITION_TIMEOUT, || {
         let link = cluster.status()?.upstream;
         ensure!(link.state == "connecting", "it is {link:?}");
         Ok(())
     })?;
     cluster.enroll("third life")?;
-    upstream_goes_on(cluster, &BTreeSet::new()).map(drop)
+    await_more_readings_upstream(cluster, &BTreeSet::new()).map(drop)
 }
 
-/// What nothing can be restored from, or into.
-fn refusals(cluster: &TestCluster, file: &str, passphrase: &str) -> Result<()> {
-    let place = cluster.scratch("nowhere").display().to_string();
-    let refused = |data: &str, more: &[&str], why: &str| -> Result<()> {
+/// `restore` refuses a missing or wrong passphrase, a truncated or foreign file, and a directory that holds a node.
+fn check_restore_refusals(cluster: &TestCluster, file: &str, passphrase: &str) -> Result<()> {
+    let target_dir = cluster.scratch("nowhere").display().to_string();
+    let refused = |data: &str, more: &[&str], reason: &str| -> Result<()> {
         let plain = ["--data-dir", data, "restore"];
-        let said = cluster.programs().quire(&[&plain, more].concat())?;
-        ensure!(said.code == 1 && said.stderr.contains(why), "{more:?}: {} {}", said.code, said.stderr);
+        let output = cluster.programs().quire(&[&plain, more].concat())?;
+        ensure!(
+            output.code == 1 && output.stderr.contains(reason),
+            "{more:?}: {} {}",
+            output.code,
+            output.stderr
+        );
         Ok(())
     };
+
     let other = cluster.scratch("other");
     std::fs::write(&other, "incorrect horse").context("write a passphrase")?;
     let other = format!("@{}", other.display());
-    refused(&place, &[file], "it is protected")?;
-    refused(&place, &[file, "--passphrase", &other], "is not the one it was written with")?;
+    refused(&target_dir, &[file], "it is protected")?;
+    refused(&target_dir, &[file, "--passphrase", &other], "is not the one it was written with")?;
+
     let whole = std::fs::read(file).context("read the backup")?;
     let cut = cluster.scratch("cut").display().to_string();
     std::fs::write(&cut, &whole[..whole.len() - 40]).context("cut the backup short")?;
-    refused(&place, &[&cut, "--passphrase", passphrase, "--listen", "127.0.0.1:0"], "cut: ")?;
+    refused(&target_dir, &[&cut, "--passphrase", passphrase, "--listen", "127.0.0.1:0"], "cut: ")?;
     std::fs::write(&cut, "no backup at all").context("write another file")?;
-    refused(&place, &[&cut], "not a backup that this version")?;
+    refused(&target_dir, &[&cut], "not a backup that this version")?;
+
     let occupied = cluster.node("n1")?.data.display().to_string();
     refused(&occupied, &[file, "--passphrase", passphrase], "holds a node already")
 }

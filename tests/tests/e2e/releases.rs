@@ -1,4 +1,5 @@
-//! Data that the releases stored (`tests/fixtures`), opened by this build: data directories, backups, SQLite and PostgreSQL.
+//! Tests that this build opens the data that earlier releases stored (`tests/fixtures`): data directories, backups,
+//! SQLite and PostgreSQL.
 //!
 //! The programs run in a network namespace, because the data names fixed ports. They see the date on which the fixture was made,
 //! so that retention removes nothing. A listing may gain keys, but must keep every row and value.
@@ -20,11 +21,13 @@ use serde_json::{Value, json};
 #[derive(Clone, Copy)]
 struct Release {
     folder: &'static str,
-    /// Shortly after the last entry of the data directories, of the folder `postgres`, and of the folder `portal`.
+    /// Shortly after the last entry in the data directories.
     time: &'static str,
+    /// The same for the folder `postgres`.
     postgres_time: &'static str,
+    /// The same for the folder `portal`.
     portal_time: &'static str,
-    /// The period of its listing of usage.
+    /// The first and last day of its usage listing.
     period: [&'static str; 2],
 }
 
@@ -95,7 +98,7 @@ const ADMIN_LISTINGS: &[Listing] = &[
 ];
 
 #[test]
-fn the_data_directories_of_three_nodes_open_whole() -> Result<()> {
+fn node_data_directories_of_earlier_releases_open_without_loss() -> Result<()> {
     for_each_release(|site| {
         let _nodes =
             NODES.iter().map(|name| site.start("quire", name, &["node"])).collect::<Result<Vec<_>>>()?;
@@ -108,12 +111,13 @@ fn the_data_directories_of_three_nodes_open_whole() -> Result<()> {
 }
 
 #[test]
-fn backups_restore_whole() -> Result<()> {
+fn node_backups_of_earlier_releases_restore_without_loss() -> Result<()> {
     for_each_release(|site| {
         let passphrase = format!("@{}", site.fixture("passphrase"));
         for (name, options) in [("backup", &[][..]), ("backup-sealed", &["--passphrase", &passphrase])] {
             let restore = ["restore", &site.fixture(name), "--name", "r1", "--listen", "127.0.0.1:7449"];
             site.run("quire", name, &[&restore, options].concat())?.ok()?;
+
             let _node = site.start("quire", name, &["node", "--console", "127.0.0.1:7489"])?;
             site.await_quorum(name)?;
             site.compare_node(name)?;
@@ -123,19 +127,22 @@ fn backups_restore_whole() -> Result<()> {
 }
 
 #[test]
-fn the_settings_of_the_release_can_be_rolled_back_to() -> Result<()> {
+fn settings_can_be_rolled_back_to_a_version_stored_by_an_earlier_release() -> Result<()> {
     for_each_release(|site| {
         let quire = |args: &[&str]| site.run("quire", "r1", args)?.ok();
         quire(&["restore", &site.fixture("backup"), "--name", "r1", "--listen", "127.0.0.1:7449"])?;
         let _node = site.start("quire", "r1", &["node", "--console", "127.0.0.1:7489"])?;
         site.await_quorum("r1")?;
+
         let before = site.rows("quire", "r1", &["settings", "history"])?;
         ensure!(before.len() == 1 && before[0]["by"] == "operator", "{before:?}");
+
         let file = site.lab.scratch("other.toml").display().to_string();
         fs::write(&file, "[remote]\n")?;
         wait("the cluster to be upgraded", TRANSITION_TIMEOUT, || quire(&["settings", "apply", &file]))?;
         quire(&["rotate", "key"])?;
         ensure!(site.rows("quire", "r1", &["settings", "history"])?[0] == before[0]);
+
         quire(&["settings", "rollback", &before[0]["version"].to_string()])?;
         let verdict = quire(&["settings", "validate", &site.fixture("settings.toml")])?;
         ensure!(verdict.contains("would change nothing"), "{verdict}");
@@ -144,7 +151,7 @@ fn the_settings_of_the_release_can_be_rolled_back_to() -> Result<()> {
 }
 
 #[test]
-fn the_web_admins_sqlite_database_opens_whole() -> Result<()> {
+fn sqlite_databases_of_earlier_releases_open_without_loss() -> Result<()> {
     for_each_release(|site| {
         let _server = site.start_admin("admin")?;
         site.compare_admin("admin", "listings")
@@ -152,7 +159,7 @@ fn the_web_admins_sqlite_database_opens_whole() -> Result<()> {
 }
 
 #[test]
-fn the_web_admins_postgres_database_opens_whole() -> Result<()> {
+fn postgres_databases_of_earlier_releases_open_without_loss() -> Result<()> {
     for_each_release(|site| {
         let Some(_database) = site.load_postgres("on-postgres")? else { return Ok(()) };
         let _server = site.start_admin("on-postgres")?;
@@ -161,7 +168,7 @@ fn the_web_admins_postgres_database_opens_whole() -> Result<()> {
 }
 
 #[test]
-fn the_web_admins_encrypted_backup_restores_whole_into_both_databases() -> Result<()> {
+fn encrypted_admin_backups_of_earlier_releases_restore_into_both_databases() -> Result<()> {
     for release in RELEASES_WITH_BACKUPS {
         restore_into_both_databases(
             release,
@@ -189,7 +196,9 @@ fn restore_into_both_databases(
     let file = site.fixture(backup);
     let passphrase = format!("--passphrase=@{}", site.fixture("passphrase"));
     let mut command = vec!["restore", &file];
-    command.extend(backup.ends_with("sealed").then_some(passphrase.as_str()));
+    if backup.ends_with("sealed") {
+        command.push(passphrase.as_str());
+    }
     let restore = |site: &FixtureSite, data: &str| {
         site.run("quire-admin", data, &command)?.ok()?;
         check(site, data).with_context(|| format!("{data}, with the fixture {}", release.folder))
@@ -201,7 +210,7 @@ fn restore_into_both_databases(
 }
 
 #[test]
-fn a_listing_may_gain_keys_but_keeps_its_values() {
+fn contains_allows_new_keys_but_no_changed_or_missing_values() {
     let old = json!({"counters": {"total": 5}, "supplies": [{"level": 1}]});
     assert!(contains(&json!({"counters": {"total": 5, "mono": 5}, "supplies": [{"level": 1}]}), &old));
     assert!(!contains(&json!({"counters": {"total": 6}, "supplies": [{"level": 1}]}), &old));
@@ -235,6 +244,7 @@ fn compare_rows(listing: &Listing, file: &str, rows: &[Value]) -> Result<()> {
     for row in rows {
         by_id.entry(id(row)).or_default().push(row);
     }
+
     let text = fs::read_to_string(file)?;
     ensure!(!text.is_empty(), "{file} is empty");
     for line in text.lines() {
@@ -244,8 +254,9 @@ fn compare_rows(listing: &Listing, file: &str, rows: &[Value]) -> Result<()> {
         let found = by_id.remove(&id(&old)).unwrap_or_default();
         ensure!(matches!(found[..], [new] if contains(new, &old)), "{file}:\nwas {old}\nis {}", json!(found));
     }
-    // The built-in rules raise alerts after the upgrade, and starting and restoring add audit rows. Findings of the
-    // exposure report open. Nothing else is new.
+
+    // Only these rows may be new: alerts that the built-in rules raise after the upgrade, findings of the exposure
+    // report, and audit rows from starting and restoring.
     let is_builtin = |rule: &Value| BUILTIN_RULES.iter().any(|name| rule == name);
     by_id.retain(|_, rows| !rows.iter().all(|row| is_builtin(&row["name"]) || is_builtin(&row["field"])));
     by_id.retain(|_, rows| !rows.iter().all(|row| row["kind"] == "exposure-opened"));
@@ -269,6 +280,7 @@ impl FixtureSite {
             skip(Need::Root, "no network namespaces");
             return Ok(None);
         }
+
         let environment = BTreeMap::from([
             ("LD_PRELOAD", library.display().to_string()),
             ("FAKETIME_DONT_FAKE_MONOTONIC", "1".to_owned()),
@@ -304,6 +316,7 @@ impl FixtureSite {
         for file in ["ca.pem", "dump.sql"] {
             fs::copy(self.fixture(&format!("postgres/{file}")), to.join(file))?;
         }
+
         self.set_time(self.release.postgres_time)?;
         self.load_dump(data)
     }
@@ -371,10 +384,12 @@ impl FixtureSite {
             compare_rows(listing, &file, &self.rows("quire", node, listing.command)?)
                 .with_context(|| format!("on {node}"))?;
         }
+
         let old: Value =
             toml::from_str(&fs::read_to_string(self.fixture("listings/quire_settings_show.toml"))?)?;
         let new: Value = toml::from_str(&self.run("quire", node, &["settings", "show"])?.ok()?)?;
         ensure!(contains(&new, &old), "the settings on {node}:\nwere {old}\nare {new}");
+
         // `show` masks the secrets; `validate` compares them with those of the file.
         let verdict =
             self.run("quire", node, &["settings", "validate", &self.fixture("settings.toml")])?.ok()?;

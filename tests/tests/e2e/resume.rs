@@ -1,4 +1,5 @@
-//! Sites resume with nothing done on site: after the Web Admin was restored or has moved, and after a node was copied.
+//! Tests that sites resume without any action on site: after the Web Admin was restored or has moved, and after a node
+//! was copied.
 
 use std::collections::BTreeSet;
 use std::io::{Read as _, Write as _};
@@ -14,7 +15,7 @@ use quire_tests::fleet::{Fleet, FleetSpec};
 use quire_tests::process::{ChildProcess, copy, faketime, free_tcp_port, free_udp_port, http_get, run, wait};
 use serde_json::{Value, json};
 
-/// Several of a site's longest pauses between attempts.
+/// Allows for several of a site's longest delays between retries.
 const TIMEOUT: Duration = Duration::from_secs(180);
 const PASSWORD: &str = "correct horse battery";
 
@@ -54,6 +55,7 @@ impl Dealer {
             printer: base.to_string(),
             _fleet: Fleet::start(&FleetSpec { base, port, printers: 1, others: 0, ..FleetSpec::default() })?,
         };
+
         dealer.serve(&[])?;
         dealer.token = dealer.command(&["api-token", "create", "--role", "admin"])?.trim().to_owned();
         dealer.enrol(&dealer.berlin, "POST /sites", json!({"site": "Berlin"}))?;
@@ -78,14 +80,12 @@ impl Dealer {
     }
 
     fn serve(&mut self, environment: &[(&str, &Path)]) -> Result<()> {
-        let args = self.arguments(&[
-            "serve",
-            "--listen",
-            &self.listen.to_string(),
-            "--console",
-            &self.console.to_string(),
-        ]);
-        let (program, log) = (self.berlin.programs().path("quire-admin"), self.berlin.log_of("admin"));
+        let listen = self.listen.to_string();
+        let console = self.console.to_string();
+        let args = self.arguments(&["serve", "--listen", &listen, "--console", &console]);
+        let program = self.berlin.programs().path("quire-admin");
+        let log = self.berlin.log_of("admin");
+
         let server =
             self.server.insert(ChildProcess::start_with("admin", &program, &args, &log, environment)?);
         wait("the Web Admin to answer", TIMEOUT, || {
@@ -98,12 +98,8 @@ impl Dealer {
     fn back_up(&self) -> Result<()> {
         if let Some(postgres) = &self.postgres {
             let dump = self.berlin.scratch("dump.sql").display().to_string();
-            run(
-                &postgres.psql().with_file_name("pg_dump"),
-                &["-f", &dump, &postgres.url(self.data)],
-                TIMEOUT,
-            )?
-            .ok()?;
+            let pg_dump = postgres.psql().with_file_name("pg_dump");
+            run(&pg_dump, &["-f", &dump, &postgres.url(self.data)], TIMEOUT)?.ok()?;
             run(&postgres.psql(), &["--no-psqlrc", "-f", &dump, &postgres.url("backup")], TIMEOUT)?.ok()?;
         }
         copy(&self.berlin.scratch(self.data), &self.berlin.scratch("backup"))
@@ -122,6 +118,7 @@ impl Dealer {
             self.token,
             body.len()
         )?;
+
         let mut answer = String::new();
         stream.read_to_string(&mut answer)?;
         let (head, body) = answer.split_once("\r\n\r\n").context("no HTTP")?;
@@ -150,11 +147,13 @@ impl Dealer {
     /// Reads the printer, and waits until the Web Admin has confirmed every reading that the site holds.
     fn read(&self, site: &TestCluster) -> Result<()> {
         wait("a reading", TIMEOUT, || site.quire_any(&["read", &self.printer, "--wait"])?.ok())?;
+
         let ids = |rows: &[Value]| rows.iter().map(|row| row["id"].to_string()).collect::<BTreeSet<_>>();
-        let held = ids(&site.list(&["readings"])?);
+        let on_site = ids(&site.list(&["readings"])?);
         self.await_api("/readings", "all readings of the site", |all| {
-            ids(all.as_array().unwrap()).is_superset(&held)
+            ids(all.as_array().unwrap()).is_superset(&on_site)
         })?;
+
         wait("the confirmation", TIMEOUT, || {
             let link = &site.list(&["status"])?[0]["upstream"];
             ensure!(link["pending"] == 0, "{link}");
@@ -162,7 +161,7 @@ impl Dealer {
         })
     }
 
-    fn page(&self, path: &str, texts: &[&str]) -> Result<()> {
+    fn ensure_page_has(&self, path: &str, texts: &[&str]) -> Result<()> {
         let (_, page) = http_get(self.console, path)?;
         ensure!(texts.iter().all(|text| page.contains(text)), "{path} lacks one of {texts:?}: {page}");
         Ok(())
@@ -170,20 +169,16 @@ impl Dealer {
 
     /// An admin's browser. The pages are tested on SQLite, and the API on PostgreSQL.
     fn browser(&self) -> Result<Option<TestBrowser>> {
-        let Some(browser) = self.postgres.is_none().then(TestBrowser::start).flatten() else {
+        if self.postgres.is_some() {
             return Ok(None);
-        };
+        }
+        let Some(browser) = TestBrowser::start() else { return Ok(None) };
+
         let file = self.berlin.scratch("password");
         std::fs::write(&file, PASSWORD)?;
-        self.command(&[
-            "user",
-            "add",
-            "ann@example.com",
-            "--role",
-            "admin",
-            "--password",
-            &format!("@{}", file.display()),
-        ])?;
+        let password = format!("@{}", file.display());
+        self.command(&["user", "add", "ann@example.com", "--role", "admin", "--password", &password])?;
+
         browser.goto(&format!("http://{}/login", self.console));
         browser.fill("Email", "ann@example.com");
         browser.fill("Password", PASSWORD);
@@ -202,22 +197,25 @@ fn await_refusal(site: &TestCluster, word: &str) -> Result<()> {
 
 #[test]
 fn sites_resume_after_a_restore_on_sqlite() -> Result<()> {
-    restore(Dealer::start(None, 1)?)
+    check_restore(Dealer::start(None, 1)?)
 }
 
 #[test]
 fn sites_resume_after_a_restore_on_postgres() -> Result<()> {
-    Postgres::start()?.map_or(Ok(()), |postgres| restore(Dealer::start(Some(postgres), 2)?))
+    let Some(postgres) = Postgres::start()? else { return Ok(()) };
+    check_restore(Dealer::start(Some(postgres), 2)?)
 }
 
-fn restore(mut dealer: Dealer) -> Result<()> {
+fn check_restore(mut dealer: Dealer) -> Result<()> {
     dealer.berlin.apply(&dealer.settings)?;
     dealer.read(&dealer.berlin)?;
+
     dealer
         .api("POST /users", json!({"email": "left@example.com", "role": "viewer", "all_customers": true}))?;
     let token =
         dealer.api("POST /tokens", json!({"name": "leaked", "role": "viewer", "all_customers": true}))?;
     dealer.api("POST /sites", json!({"site": "Closed"}))?;
+
     dealer.kill()?;
     dealer.back_up()?;
     dealer.serve(&[])?;
@@ -228,11 +226,13 @@ fn restore(mut dealer: Dealer) -> Result<()> {
     dealer.api(&format!("DELETE /tokens/{}", token["id"].as_str().unwrap()), Value::Null)?;
     dealer.api("POST /sites/Closed/revoke", Value::Null)?;
     dealer.api("POST /customers", json!({"customer": "Nielsen"}))?;
+
     let oslo = TestCluster::start(&["n1"])?;
     oslo.apply(&format!("{}[privacy]\nmask = [\"address\"]\n", dealer.settings))?;
     dealer.enrol(&oslo, "POST /sites", json!({"site": "Oslo", "customer": "Nielsen"}))?;
     dealer.berlin.quire_any(&["device", "set", &dealer.printer, "asset=A-4711"])?.ok()?;
     [&oslo, &oslo, &dealer.berlin].into_iter().try_for_each(|site| dealer.read(site))?;
+
     ensure!(dealer.api("GET /recovery", Value::Null)?["noticed_at"].is_null(), "a restart is no restore");
 
     dealer.kill()?;
@@ -244,23 +244,27 @@ fn restore(mut dealer: Dealer) -> Result<()> {
             && state["catching_up"] == json!([])
     })?;
     ensure!(state["billing_held"] == true, "{state}");
+
     await_refusal(&oslo, "unknown:")?;
-    decide(&dealer, &state)?;
+    resolve_recovery(&dealer, &state)?;
+
     [&dealer.berlin, &oslo].into_iter().try_for_each(|site| dealer.read(site))?;
     dealer.await_api("/devices?site=Berlin", "what was typed", |devices| devices[0]["asset"] == "A-4711")?;
     let masked = dealer.api("GET /readings?customer=Nielsen", Value::Null)?;
     ensure!(masked[1].is_object() && !masked.to_string().contains(&dealer.printer), "{masked}");
+
     dealer.await_api("/recovery", "billing to go on", |state| state["billing_held"] == false)?;
     let state = dealer.api("POST /recovery", json!({"action": "finish"}))?;
     ensure!(state["noticed_at"].is_null() && state["came_back"] == json!([]), "{state}");
     ensure!(dealer.api("GET /sites/Closed", Value::Null)?["state"] == "revoked");
-    dealer.page("/", &["2 of 2 sites reporting"])?;
+    dealer.ensure_page_has("/", &["2 of 2 sites reporting"])?;
+
     dealer.kill()?;
     oslo.finish().and(dealer.berlin.finish())
 }
 
 /// Accepts the unknown site, keeps the token, and removes the user and the site again.
-fn decide(dealer: &Dealer, state: &Value) -> Result<()> {
+fn resolve_recovery(dealer: &Dealer, state: &Value) -> Result<()> {
     let Some(browser) = dealer.browser()? else {
         dealer.api("POST /recovery", json!({"action": "accept", "id": state["unknown_sites"][0]["id"]}))?;
         for (n, action) in ["remove", "keep", "remove"].into_iter().enumerate() {
@@ -268,6 +272,7 @@ fn decide(dealer: &Dealer, state: &Value) -> Result<()> {
         }
         return Ok(());
     };
+
     browser.inspect("home-restored");
     browser.within("left@example.com").click("Remove again");
     browser.wait_for_text("Removed left@example.com again.");
@@ -279,18 +284,21 @@ fn decide(dealer: &Dealer, state: &Value) -> Result<()> {
 }
 
 #[test]
-fn a_site_outlasts_a_move_a_copy_and_its_certificate_on_sqlite() -> Result<()> {
-    outlast(Dealer::start(None, 3)?)
+fn site_resumes_after_a_new_admin_address_a_cloned_node_and_an_expired_certificate_on_sqlite() -> Result<()> {
+    check_move_copy_and_expiry(Dealer::start(None, 3)?)
 }
 
 #[test]
-fn a_site_outlasts_a_move_a_copy_and_its_certificate_on_postgres() -> Result<()> {
-    Postgres::start()?.map_or(Ok(()), |postgres| outlast(Dealer::start(Some(postgres), 4)?))
+fn site_resumes_after_a_new_admin_address_a_cloned_node_and_an_expired_certificate_on_postgres() -> Result<()>
+{
+    let Some(postgres) = Postgres::start()? else { return Ok(()) };
+    check_move_copy_and_expiry(Dealer::start(Some(postgres), 4)?)
 }
 
-fn outlast(mut dealer: Dealer) -> Result<()> {
+fn check_move_copy_and_expiry(mut dealer: Dealer) -> Result<()> {
     dealer.await_api("/sites/Berlin", "a red site", |site| site["fault"] == "no-networks")?;
-    dealer.page("/", &["0 of 1 site reporting", "bad\">no networks"])?;
+    dealer.ensure_page_has("/", &["0 of 1 site reporting", "bad\">no networks"])?;
+
     follow_a_move(&mut dealer)?;
     survive_a_copy(&mut dealer)?;
     return_after_years(&mut dealer)?;
@@ -300,10 +308,11 @@ fn outlast(mut dealer: Dealer) -> Result<()> {
 
 fn follow_a_move(dealer: &mut Dealer) -> Result<()> {
     // At first a Web Admin with another CA has the new address.
-    let mut stranger = TestCluster::empty(unique_loopback(), quire_tests::cluster::Ports::Free)?;
-    stranger.start_admin()?;
-    let new = stranger.admin().unwrap().listen;
+    let mut other_admin = TestCluster::empty(unique_loopback(), quire_tests::cluster::Ports::Free)?;
+    other_admin.start_admin()?;
+    let new = other_admin.admin().unwrap().listen;
     let [old_url, new_url] = [dealer.listen, new].map(|address| format!("https://{address}"));
+
     if let Some(browser) = dealer.browser()? {
         browser.click("Berlin");
         browser.inspect("site-without-networks");
@@ -319,15 +328,18 @@ fn follow_a_move(dealer: &mut Dealer) -> Result<()> {
     dealer.await_api("/sites/Berlin", "the site to keep the old address", |site| {
         site["web_admin_address"] == *old_url && site["next_web_admin_address"] == *new_url
     })?;
+
     dealer.berlin.apply(&format!("{}[remote]\ndeny = [\"settings\"]\n", dealer.settings))?;
     let denied = dealer.command(&["job", "Berlin", "address", &old_url, "--wait"]);
     ensure!(format!("{denied:?}").contains("the site denies"), "{denied:?}");
     dealer.read(&dealer.berlin)?;
-    stranger.finish()?;
+
+    other_admin.finish()?;
     dealer.kill()?;
     dealer.listen = new;
     dealer.serve(&[])?;
     dealer.read(&dealer.berlin)?;
+
     dealer.await_api("/sites/Berlin", "a green site at the new address", |site| {
         site["web_admin_address"] == *new_url
             && site["next_web_admin_address"].is_null()
@@ -337,13 +349,15 @@ fn follow_a_move(dealer: &mut Dealer) -> Result<()> {
 }
 
 fn survive_a_copy(dealer: &mut Dealer) -> Result<()> {
-    let (data, clone) = (dealer.berlin.node("n1")?.data.clone(), dealer.berlin.scratch("clone"));
+    let data = dealer.berlin.node("n1")?.data.clone();
+    let clone = dealer.berlin.scratch("clone");
     dealer.berlin.kill("n1")?;
     copy(&data, &clone)?;
     dealer.berlin.restart("n1")?;
     wait("newer settings", TIMEOUT, || dealer.berlin.apply(&dealer.settings))?;
     dealer.await_api("/sites/Berlin/settings", "their report", |settings| settings["version"] == 2)?;
-    // The clone must have the lower claim.
+
+    // Another restart raises the original's claim, so that the clone's is lower.
     dealer.berlin.kill("n1")?;
     dealer.berlin.restart("n1")?;
     dealer.read(&dealer.berlin)?;
@@ -352,7 +366,8 @@ fn survive_a_copy(dealer: &mut Dealer) -> Result<()> {
         "a restart is no copy"
     );
 
-    let (listen, console) = (free_address()?.to_string(), free_address()?.to_string());
+    let listen = free_address()?.to_string();
+    let console = free_address()?.to_string();
     let directory = clone.display().to_string();
     let args = [
         "node",
@@ -367,10 +382,12 @@ fn survive_a_copy(dealer: &mut Dealer) -> Result<()> {
     ];
     let program = dealer.berlin.programs().path("quire");
     let mut process = ChildProcess::start("clone", &program, &args, &dealer.berlin.log_of("clone"))?;
-    // Each raises its claim once, by 2^24, and then the clone gives way.
+
+    // Each copy raises its claim once, by 2^24, and then the clone yields.
     dealer.await_api("/sites/Berlin", "both copies to raise their claims", |site| {
         site["epoch"].as_u64() > Some(2 << 24) && site["copies_seen_at"].is_string()
     })?;
+
     dealer.berlin.kill("n1")?;
     dealer.await_api("/sites/Berlin", "the survivor to resume", |site| {
         site["epoch"].as_u64() < Some(2 << 24)
@@ -378,9 +395,10 @@ fn survive_a_copy(dealer: &mut Dealer) -> Result<()> {
             && site["settings_lost_at"].is_string()
     })?;
     dealer.command(&["job", "Berlin", "read", &dealer.printer, "--wait"])?;
-    dealer.page("/", &["two copies seen", "lost settings"])?;
-    dealer.page("/sites/Berlin", &["Two copies of the collector", "went back to a snapshot"])?;
+    dealer.ensure_page_has("/", &["two copies seen", "lost settings"])?;
+    dealer.ensure_page_has("/sites/Berlin", &["Two copies of the collector", "went back to a snapshot"])?;
     ensure!(dealer.api("GET /recovery", Value::Null)?["noticed_at"].is_null(), "a copied site is no restore");
+
     process.kill();
     dealer.api("DELETE /sites/Berlin/notices", Value::Null)?;
     ensure!(dealer.api("GET /sites/Berlin", Value::Null)?["copies_seen_at"].is_null());
@@ -394,23 +412,29 @@ fn return_after_years(dealer: &mut Dealer) -> Result<()> {
         ("FAKETIME", Path::new("+6y")),
         ("FAKETIME_DONT_FAKE_MONOTONIC", Path::new("1")),
     ];
+
     dealer.token =
         dealer.command(&["api-token", "create", "--role", "admin", "--ttl", "never"])?.trim().to_owned();
     dealer.kill()?;
     dealer.serve(&later)?;
+
     let environment = later.map(|(name, value)| (name.to_owned(), value.to_owned())).to_vec();
     let host = dealer.berlin.node("n1")?.listen.ip();
     dealer.berlin.set_placement("n1", ProgramPlacement { host, namespace: None, environment });
     dealer.berlin.restart("n1")?;
+
     await_refusal(&dealer.berlin, "expired:")?;
     let doctor = dealer.berlin.quire("n1", &["doctor"])?.stdout;
     ensure!(doctor.contains("site code"), "{doctor}");
     let address = format!("host {}, port {}", dealer.listen.ip(), dealer.listen.port());
-    dealer.page("/sites/Berlin", &["bad\">certificate expired", "new connection string", &address])?;
+    dealer.ensure_page_has(
+        "/sites/Berlin",
+        &["bad\">certificate expired", "new connection string", &address],
+    )?;
+
     dealer.enrol(&dealer.berlin, "POST /sites/Berlin/code", Value::Null)?;
-    dealer
-        .await_api("/sites/Berlin", "the fault to end", |site| {
-            site["connected"] == true && site["fault"].is_null()
-        })
-        .map(drop)
+    dealer.await_api("/sites/Berlin", "the fault to end", |site| {
+        site["connected"] == true && site["fault"].is_null()
+    })?;
+    Ok(())
 }

@@ -1,4 +1,5 @@
-//! The update of a site by a real Web Admin. The test takes the updater's part in its file protocol.
+//! Test of a site's update by a real Web Admin. The test plays the updater, through the files that node and updater
+//! exchange.
 
 use std::fs;
 use std::net::{IpAddr, SocketAddr};
@@ -45,20 +46,25 @@ impl Site {
             let environment = vec![("QUIRE_UPDATER_DIR".to_owned(), directory)];
             cluster.set_placement(name, ProgramPlacement { host, namespace: None, environment });
         }
+
         cluster.init("n1")?;
         cluster.join("n2")?;
         cluster.join_with("witness", &["--witness"])?;
         cluster.await_voters(2)?;
         cluster.start_admin()?;
         let address = IpAddr::from([127, 77, 134, 5]);
-        let (printer, release) = (SocketAddr::new(address, free_udp_port(address)?), publish(&cluster)?);
+        let printer = SocketAddr::new(address, free_udp_port(address)?);
+        let release = publish(&cluster)?;
         Ok(Site { cluster, printer, release, check_in_hours: 0 })
     }
 
-    /// Each change of the interval causes one check-in.
+    /// Applies the settings with `more` added, and with a new check-in interval. Each change of the interval causes
+    /// one check-in.
     fn check_in(&mut self, more: &str) -> Result<()> {
         self.check_in_hours += 1;
-        let (address, port, hours) = (self.printer.ip(), self.printer.port(), self.check_in_hours);
+        let address = self.printer.ip();
+        let port = self.printer.port();
+        let hours = self.check_in_hours;
         self.cluster.apply(&format!(
             "[discovery]\nsegments = [\"{address}\"]\nport = {port}\nlocal = false\n[http]\nports = []\n\
              [upstream]\nmode = \"normal\"\ncheck_in = \"{hours}h\"\n{more}\n"
@@ -69,6 +75,7 @@ impl Site {
     fn roll_out(&mut self, settings: &str) -> Result<()> {
         let jobs = self.cluster.admin_list("jobs")?.len();
         self.cluster.quire_admin(&["rollout", "start", &self.release.version.to_string()])?.ok()?;
+
         wait("the site's answer", TRANSITION_TIMEOUT, || {
             self.check_in(settings)?;
             let now = self.cluster.admin_list("jobs")?;
@@ -77,11 +84,11 @@ impl Site {
         })
     }
 
-    fn await_stop(&self, why: &str) -> Result<()> {
+    fn await_stop(&self, reason: &str) -> Result<()> {
         wait("the roll-out's stop", TRANSITION_TIMEOUT, || {
             let status =
                 self.cluster.quire_admin(&["rollout", "status", "--format", "json"])?.json()?.remove(0);
-            ensure!(status["state"] == "stopped" && status.to_string().contains(why), "{status}");
+            ensure!(status["state"] == "stopped" && status.to_string().contains(reason), "{status}");
             Ok(())
         })
     }
@@ -106,8 +113,8 @@ impl Site {
     }
 
     fn trust(&self, node: &str, seed: u8) -> Result<()> {
-        let (key, data_dir) =
-            (PublisherKeyPair::from_seed(&[seed; 32])?.public(), &self.cluster.node(node)?.data);
+        let key = PublisherKeyPair::from_seed(&[seed; 32])?.public();
+        let data_dir = &self.cluster.node(node)?.data;
         let policy = json!({"keys": [key], "data_dir": data_dir, "trial_seconds": 900, "settle_seconds": 60});
         self.write_as_updater(node, "policy.json", &policy)
     }
@@ -120,6 +127,7 @@ impl Site {
             NODES.into_iter().all(|other| other == node || request(other).is_err()),
             "two nodes install at once"
         );
+
         self.release.program.verify(fs::File::open(self.node_file(node, "update/program")?)?)?;
         Ok(id)
     }
@@ -142,10 +150,13 @@ impl Site {
     }
 }
 
-/// Adds a release with a small file, and puts a program with its version into `next`.
+/// Adds a release with a small file to the Web Admin, and puts a `quire` that reports the release's version into
+/// `next`.
 fn publish(cluster: &TestCluster) -> Result<ReleaseManifest> {
-    let (version, directory) = (format!("9{}", &CURRENT[1..]), cluster.scratch("next"));
+    let version = format!("9{}", &CURRENT[1..]);
+    let directory = cluster.scratch("next");
     fs::create_dir(&directory)?;
+
     let program = directory.join("quire");
     fs::copy(cluster.programs().path("quire"), &program)?;
     let patch = format!("s/{}/{version}/g", CURRENT.replace('.', "\\."));
@@ -167,21 +178,28 @@ fn publish(cluster: &TestCluster) -> Result<ReleaseManifest> {
         installer: None,
     };
     write_manifest(&directory, &key.sign(&manifest)?)?;
+
     cluster.quire_admin(&["release", "add", &directory.to_string_lossy()])?.ok()?;
     Ok(manifest)
 }
 
-/// The Web Admin's copy is damaged where the site has already read it, so a second download of that part would fail.
+/// Damages the Web Admin's copy in a part that the site has already downloaded, so downloading that part again would
+/// fail.
 fn change_the_leader_during_the_download(site: &mut Site) -> Result<()> {
     let file = format!("releases/{}", site.release.program.sha256);
     site.roll_out(SLOW)?;
+
     let partial = site.node_file("witness", &file)?;
     let stored = wait("a part on a follower", TRANSITION_TIMEOUT, || {
-        Some(fs::metadata(&partial)?.len()).filter(|length| *length > 0).context("empty")
+        let length = fs::metadata(&partial)?.len();
+        ensure!(length > 0, "empty");
+        Ok(length)
     })?;
     ensure!(stored < site.release.program.length, "the download has no rate limit");
+
     let served = site.cluster.admin().context("no Web Admin")?.data.join(&file);
     fs::File::options().write(true).open(served)?.write_all_at(b"x", 0)?;
+
     let leader = site.cluster.leader()?;
     site.cluster.kill(&leader)?;
     fs::remove_file(site.node_file(&leader, &file)?)?;
@@ -189,12 +207,13 @@ fn change_the_leader_during_the_download(site: &mut Site) -> Result<()> {
         ensure!(![leader.as_str(), "witness"].contains(&site.cluster.leader()?.as_str()));
         Ok(())
     })?;
+
     site.cluster.restart(&leader)?;
     site.cluster.await_all_alive()?;
     site.check_in(FAST)
 }
 
-/// The follower that collects, the witness and the leader.
+/// The order of the update: the follower that reads printers, the witness, and the leader.
 fn expected_order(site: &Site) -> Result<[&'static str; 3]> {
     Ok(if site.cluster.leader()? == "n1" { ["n2", "witness", "n1"] } else { ["n1", "witness", "n2"] })
 }
@@ -207,31 +226,36 @@ fn a_site_refuses_a_foreign_release_rolls_a_bad_one_back_and_updates_its_leader_
     wait("the printer", TRANSITION_TIMEOUT, || site.cluster.list(&["devices"])?.pop().context("none"))?;
     site.cluster.enroll(SITE)?;
     site.await_report("enabled", &json!(false))?;
+
     for node in NODES {
         site.trust(node, if node == "witness" { 2 } else { 1 })?;
     }
     site.await_report("enabled", &json!(true))?;
+
     site.roll_out(FAST)?;
     site.await_stop("node `witness` did not install")?;
 
     site.trust("witness", 1)?;
     site.roll_out(FAST)?;
     let [follower, ..] = expected_order(&site)?;
-    let (id, why) = (site.await_request(follower)?, "it has not read a device");
+    let id = site.await_request(follower)?;
+    let reason = "it has not read a device";
     drop(printer);
-    site.try_release(follower, &id, Some(why))?;
+    site.try_release(follower, &id, Some(reason))?;
     site.replace_program(
         follower,
         Programs::find()?,
-        &json!({"id": id, "phase": "rolled_back", "reason": why}),
+        &json!({"id": id, "phase": "rolled_back", "reason": reason}),
     )?;
-    site.await_stop(why)?;
+
+    site.await_stop(reason)?;
     let status = site.cluster.quire("witness", &["status"])?.ok()?;
-    ensure!(status.contains(&format!("back: {why}")), "{status}");
+    ensure!(status.contains(&format!("back: {reason}")), "{status}");
 
     let _printer = SnmprecAgent::start(site.printer, "public", PRINTER)?;
     site.cluster.quire_any(&["read", "SERIAL0005"])?.ok()?;
     change_the_leader_during_the_download(&mut site)?;
+
     for node in expected_order(&site)? {
         let id = site.await_request(node)?;
         // An outage of the Web Admin is not the release's fault.
@@ -245,6 +269,7 @@ fn a_site_refuses_a_foreign_release_rolls_a_bad_one_back_and_updates_its_leader_
         }
         site.write_as_updater(node, "status.json", &json!({"id": id, "phase": "installed"}))?;
     }
+
     site.await_report("state", &json!("updated"))?;
     site.check_in("[remote]\ndeny = [\"update\"]")?;
     site.await_report("enabled", &json!(false))?;

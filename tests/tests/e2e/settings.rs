@@ -1,5 +1,5 @@
-//! End-to-end tests of changing the settings: slips, merging, the history, working hours, and what the Web Admin's
-//! settings can and cannot do. What is sent to devices is checked at the receiving sockets.
+//! End-to-end tests of changing the settings: operator mistakes, merging, the history, working hours, and what the Web
+//! Admin's settings can and cannot do. What is sent to devices is checked at the receiving sockets.
 
 use std::io::{Read as _, Write as _};
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
@@ -20,30 +20,30 @@ fn community(secret: &str) -> String {
     format!("[[snmp]]\nversion = \"2c\"\ncommunity = \"{secret}\"\n")
 }
 
-fn file(cluster: &TestCluster, text: &str) -> Result<String> {
+fn write_change_file(cluster: &TestCluster, text: &str) -> Result<String> {
     let path = cluster.scratch("change.toml");
     std::fs::write(&path, text)?;
     Ok(path.display().to_string())
 }
 
-fn settings(cluster: &TestCluster, verb: &str, text: &str, flags: &[&str]) -> Result<CommandOutput> {
-    cluster.quire_any(&[&["settings", verb, &file(cluster, text)?], flags].concat())
+fn run_settings(cluster: &TestCluster, verb: &str, text: &str, flags: &[&str]) -> Result<CommandOutput> {
+    cluster.quire_any(&[&["settings", verb, &write_change_file(cluster, text)?], flags].concat())
 }
 
-fn shown(cluster: &TestCluster) -> Result<String> {
+fn show_settings(cluster: &TestCluster) -> Result<String> {
     cluster.quire_any(&["settings", "show"])?.ok()
 }
 
 /// Checks that the settings in force, secrets included, are those of `text`.
 fn ensure_in_force(cluster: &TestCluster, text: &str) -> Result<()> {
-    let verdict = settings(cluster, "validate", text, &[])?.ok()?;
+    let verdict = run_settings(cluster, "validate", text, &[])?.ok()?;
     ensure!(verdict.contains("would change nothing"), "{verdict}");
     Ok(())
 }
 
 /// Runs a settings job, and returns it as text once it has ended in `state`.
 fn job(cluster: &TestCluster, text: &str, flags: &[&str], state: &str) -> Result<String> {
-    let job = cluster.job("acme", &[&["settings", &file(cluster, text)?], flags].concat())?;
+    let job = cluster.job("acme", &[&["settings", &write_change_file(cluster, text)?], flags].concat())?;
     ensure!(job["state"] == state, "{job}");
     Ok(job.to_string())
 }
@@ -83,9 +83,10 @@ impl Eavesdropper {
     }
 
     /// The site's community comes first in the settings, so a sweep would send it before the dealer's.
-    fn ensure_only_the_dealers(&mut self, what: &str) -> Result<()> {
+    fn ensure_only_dealer_secret(&mut self, what: &str) -> Result<()> {
         wait(what, TRANSITION_TIMEOUT, || {
-            self.has_seen(DEALER_SECRET).then_some(()).context("no probe yet")
+            ensure!(self.has_seen(DEALER_SECRET), "no probe yet");
+            Ok(())
         })?;
         ensure!(!self.has_seen(SITE_SECRET), "{what} received the site's community");
         self.received.clear();
@@ -94,10 +95,12 @@ impl Eavesdropper {
 }
 
 #[test]
-fn no_slip_loses_the_settings() -> Result<()> {
+fn settings_survive_an_empty_file_mangled_masks_and_a_restore() -> Result<()> {
     let mut cluster = TestCluster::start(&["n1"])?;
-    let (agent, receiver) = (UdpSocket::bind("127.93.0.1:0")?, TcpListener::bind("127.93.0.1:0")?);
-    let (port, hook) = (agent.local_addr()?.port(), receiver.local_addr()?);
+    let agent = UdpSocket::bind("127.93.0.1:0")?;
+    let receiver = TcpListener::bind("127.93.0.1:0")?;
+    let port = agent.local_addr()?.port();
+    let hook = receiver.local_addr()?;
     let network = &format!(
         "[discovery]\nsegments = [\"127.93.0.1\"] # head office\nlocal = false\nport = {port}\n"
     )[..];
@@ -107,32 +110,36 @@ fn no_slip_loses_the_settings() -> Result<()> {
     let rule = rule.as_str();
     let first = [network, &community("first"), &community("second")].concat();
     cluster.apply(&first)?;
+
     for (verb, empty) in [("apply", ""), ("apply", " \n# later\n"), ("validate", "\u{feff}\r\n")] {
-        let refused = settings(&cluster, verb, empty, &[])?;
+        let refused = run_settings(&cluster, verb, empty, &[])?;
         ensure!(refused.code == 1 && refused.stderr.contains("--force"), "{refused:?}");
     }
-    let warned = settings(&cluster, "validate", rule, &[])?.stderr;
+    let warned = run_settings(&cluster, "validate", rule, &[])?.stderr;
     ensure!(
         warned.contains("removes all segments") && warned.contains("removes all SNMP credentials"),
         "{warned}"
     );
 
-    ensure!(settings(&cluster, "apply", rule, &["--merge"])?.ok()?.trim() == "alert added: low");
-    ensure!(settings(&cluster, "apply", rule, &["--merge"])?.ok()?.trim() == "no change");
-    let text = shown(&cluster)?;
+    ensure!(run_settings(&cluster, "apply", rule, &["--merge"])?.ok()?.trim() == "alert added: low");
+    ensure!(run_settings(&cluster, "apply", rule, &["--merge"])?.ok()?.trim() == "no change");
+
+    let text = show_settings(&cluster)?;
     ensure!(text.contains("# head office") && !text.contains("second") && !text.contains("token"), "{text}");
     for mask in ["...", "â€¦", "ÔÇª", "ΓÇª"] {
         ensure_in_force(&cluster, &text.replace('…', mask))?;
     }
+
     let (before, rest) = text.split_once("[[snmp]]").context("an entry")?;
     cluster.apply(&format!("{before}{}", &rest[rest.find("[[snmp]]").context("a second entry")?..]))?;
     ensure_in_force(&cluster, &[network, &community("second"), rule].concat())?;
 
-    let emptied = settings(&cluster, "apply", "", &["--force"])?;
+    let emptied = run_settings(&cluster, "apply", "", &["--force"])?;
     ensure!(
         emptied.code == 0 && emptied.stderr.contains("warning: this removes all segments"),
         "{emptied:?}"
     );
+
     let history = cluster.list(&["settings", "history"])?;
     ensure!(history.iter().map(|row| row["version"].as_u64()).eq((1..=4).map(Some)), "{history:?}");
     ensure!(
@@ -154,10 +161,11 @@ fn no_slip_loses_the_settings() -> Result<()> {
 }
 
 #[test]
-fn a_node_of_the_earlier_release_is_sent_no_merge_and_no_empty_file() -> Result<()> {
+fn cli_sends_no_merge_or_empty_file_to_a_node_of_an_earlier_release() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let node = UnixListener::bind(dir.path().join("control.sock"))?;
     let (requests, received) = std::sync::mpsc::channel();
+
     std::thread::spawn(move || {
         for mut stream in node.incoming().take(2).flatten() {
             let mut request = [0; 4096];
@@ -166,7 +174,9 @@ fn a_node_of_the_earlier_release_is_sent_no_merge_and_no_empty_file() -> Result<
             let _ = stream.write_all(b"HTTP/1.1 404 Not Found\r\ncontent-length: 0\r\n\r\n");
         }
     });
-    let (data_dir, file) = (dir.path().display().to_string(), dir.path().join("change.toml"));
+
+    let data_dir = dir.path().display().to_string();
+    let file = dir.path().join("change.toml");
     for (text, flags) in [("[discovery]\nrate = 5\n", &["--merge"][..]), ("", &[])] {
         std::fs::write(&file, text)?;
         let args = ["--data-dir", &data_dir, "settings", "apply", &file.display().to_string()];
@@ -179,7 +189,7 @@ fn a_node_of_the_earlier_release_is_sent_no_merge_and_no_empty_file() -> Result<
 }
 
 #[test]
-fn the_sites_credentials_reach_no_address_that_the_web_admin_chose() -> Result<()> {
+fn site_credentials_are_not_sent_to_addresses_added_by_the_web_admin() -> Result<()> {
     let port = free_udp_port([127, 94, 0, 1].into())?;
     let other_port = free_udp_port([127, 94, 0, 1].into())?;
     let _own = one_printer([127, 94, 0, 1].into(), port, SITE_SECRET, 1)?;
@@ -191,6 +201,7 @@ fn the_sites_credentials_reach_no_address_that_the_web_admin_chose() -> Result<(
     let mut cluster = TestCluster::start(&["n1"])?;
     cluster.start_admin()?;
     cluster.enroll("acme")?;
+
     cluster.apply(&format!(
         "[discovery]\nsegments = [\"127.94.0.0/30\"]\nexclude = [\"127.94.0.2\"]\nlocal = false\nport = {port}\n\
          [http]\nports = []\nchromium = false\n{}",
@@ -205,36 +216,39 @@ fn the_sites_credentials_reach_no_address_that_the_web_admin_chose() -> Result<(
         result.contains("not offered in 127.94.1.0/30") && result.contains("quire settings adopt"),
         "{result}"
     );
-    in_added.ensure_only_the_dealers("an added network")?;
+    in_added.ensure_only_dealer_secret("an added network")?;
     await_devices(&cluster, 2)?;
     cluster.quire_any(&["read", own, "--wait"])?.ok()?;
 
-    let lifted = shown(&cluster)?.replace("\"127.94.0.2\"", "");
+    let lifted = show_settings(&cluster)?.replace("\"127.94.0.2\"", "");
     let kept = job(&cluster, &lifted, &[], "done")?;
     ensure!(kept.contains("exclude keeps 127.94.0.2"), "a new site has not allowed it: {kept}");
-    settings(&cluster, "apply", "[remote]\nmay_lift = [\"exclude\"]\n", &["--merge"])?.ok()?;
+    run_settings(&cluster, "apply", "[remote]\nmay_lift = [\"exclude\"]\n", &["--merge"])?.ok()?;
     job(&cluster, &lifted, &[], "done")?;
-    in_excluded.ensure_only_the_dealers("a lifted exclusion")?;
+    in_excluded.ensure_only_dealer_secret("a lifted exclusion")?;
+
     job(&cluster, &format!("[discovery]\nport = {other_port}\n"), &["--merge"], "done")?;
-    at_other_port.ensure_only_the_dealers("another port")?;
+    at_other_port.ensure_only_dealer_secret("another port")?;
+
     ensure!(!in_added.has_seen(SITE_SECRET));
     in_added.received.clear();
     cluster.quire_any(&["settings", "rollback", "2"])?.ok()?;
-    in_added.ensure_only_the_dealers("an added network after a rollback")?;
+    in_added.ensure_only_dealer_secret("an added network after a rollback")?;
 
     ensure!(cluster.quire_any(&["doctor"])?.stdout.contains("quire settings adopt"));
     ensure!(cluster.quire_any(&["settings", "adopt"])?.ok()?.contains("127.94.1.0/30"));
     await_devices(&cluster, 3)?;
 
-    settings(&cluster, "apply", "[remote]\ndeny = [\"script\"]\n", &["--merge"])?.ok()?;
+    run_settings(&cluster, "apply", "[remote]\ndeny = [\"script\"]\n", &["--merge"])?.ok()?;
     let refused = job(&cluster, "[remote]\ndeny = []\n", &[], "failed")?;
     ensure!(refused.contains("only the site can change [remote]"), "{refused}");
+
     let result = job(&cluster, "[discovery]\nlocal = false\n", &[], "done")?;
     ensure!(
         result.contains("exclude keeps 127.94.0.2") && result.contains("removes all segments"),
         "{result}"
     );
-    let text = shown(&cluster)?;
+    let text = show_settings(&cluster)?;
     ensure!(text.contains("deny = [\"script\"]") && text.contains("127.94.0.2"), "{text}");
     ensure!(!in_excluded.has_seen(SITE_SECRET) && !at_other_port.has_seen(SITE_SECRET));
     cluster.finish()
@@ -258,17 +272,19 @@ fn demand_login(listener: TcpListener) -> Arc<Mutex<String>> {
 }
 
 #[test]
-fn the_sites_web_login_reaches_a_network_of_the_web_admin_only_once_it_is_adopted() -> Result<()> {
+fn site_web_login_is_sent_to_a_network_added_by_the_web_admin_only_after_adoption() -> Result<()> {
     let address = Ipv4Addr::new(127, 95, 1, 1);
-    let (port, listener) = (free_udp_port(address.into())?, TcpListener::bind((address, 0))?);
+    let port = free_udp_port(address.into())?;
+    let listener = TcpListener::bind((address, 0))?;
     let web_port = listener.local_addr()?.port();
     let requests = demand_login(listener);
-    // A printer without counters, so that its pages are asked for them.
+    // The printer has no counters over SNMP, so the node requests its web pages.
     let objects = "1.3.6.1.2.1.1.1.0|4|HP ETHERNET MULTI-ENVIRONMENT\n1.3.6.1.2.1.1.2.0|6|1.3.6.1.4.1.11.2.3.9.1\n\
         1.3.6.1.2.1.25.3.2.1.2.1|6|1.3.6.1.2.1.25.3.1.5\n1.3.6.1.2.1.25.3.2.1.3.1|4|HP LaserJet M404\n\
         1.3.6.1.2.1.43.5.1.1.17.1|4|PHB1234567";
     let _printer =
         quire_tests::snmprec_agent::SnmprecAgent::start((address, port).into(), "public", objects)?;
+
     let mut cluster = TestCluster::start(&["n1"])?;
     cluster.start_admin()?;
     cluster.enroll("acme")?;
@@ -276,15 +292,18 @@ fn the_sites_web_login_reaches_a_network_of_the_web_admin_only_once_it_is_adopte
         "[discovery]\nlocal = false\nport = {port}\n[http]\nports = [{web_port}]\nchromium = false\n\
          [[http_login]]\nsegment = \"127.95.0.0/16\"\nuser = \"viewer\"\npassword = \"{SITE_SECRET}\"\n"
     ))?;
+
     job(&cluster, "[discovery]\nsegments = [\"127.95.1.1\"]\n", &["--merge"], "done")?;
     await_devices(&cluster, 1)?;
     cluster.quire_any(&["read", "PHB1234567", "--wait"])?.ok()?;
     let before = requests.lock().unwrap().clone();
     ensure!(before.contains("get /") && !before.contains("authorization:"), "{before}");
+
     cluster.quire_any(&["settings", "adopt"])?.ok()?;
     wait("the login", TRANSITION_TIMEOUT, || {
         cluster.quire_any(&["read", "PHB1234567", "--wait"])?.ok()?;
-        requests.lock().unwrap().contains("authorization:").then_some(()).context("not offered")
+        ensure!(requests.lock().unwrap().contains("authorization:"), "not offered");
+        Ok(())
     })?;
     cluster.finish()
 }
@@ -295,11 +314,12 @@ fn outside_working_hours_a_printer_is_read_only_on_request_and_is_not_silent() -
     let port = free_udp_port(base.into())?;
     let printer = one_printer(base, port, "public", 1)?;
     let cluster = TestCluster::start(&["n1"])?;
-    // The hours are those of this moment in UTC, which is twelve hours away from the site's.
+
+    // The working hours surround the present in UTC. The site's time zone is twelve hours away, so it is outside them.
     let hour = jiff::Timestamp::now().as_second() / 3_600;
     let hours = format!("daily {:02}:00-{:02}:00", (hour - 2) % 24, (hour + 3) % 24);
-    let rule = |name: &str, when: &str, held: &str| {
-        format!("[[alert]]\nname = \"{name}\"\nwhen = '{when}'\nfor = \"{held}\"\nnotify = []\n")
+    let rule = |name: &str, when: &str, duration: &str| {
+        format!("[[alert]]\nname = \"{name}\"\nwhen = '{when}'\nfor = \"{duration}\"\nnotify = []\n")
     };
     cluster.apply(&format!(
         "[discovery]\nsegments = [\"{base}\"]\nlocal = false\nport = {port}\ntime_zone = \"Etc/GMT-12\"\n\
@@ -308,19 +328,23 @@ fn outside_working_hours_a_printer_is_read_only_on_request_and_is_not_silent() -
         rule("silent", "device.silent_for > 1s", "0s"),
         rule("more than a period has passed", "counters.total >= 0", "13s"),
     ))?;
+
     let id = await_devices(&cluster, 1)?[0]["id"].as_str().context("an id")?.to_owned();
     let received = printer.counts()[0].received;
     let alerts = wait("more than a period", TRANSITION_TIMEOUT, || {
-        Some(cluster.list(&["alerts"])?).filter(|alerts| !alerts.is_empty()).context("no alert yet")
+        let alerts = cluster.list(&["alerts"])?;
+        ensure!(!alerts.is_empty(), "no alert yet");
+        Ok(alerts)
     })?;
     ensure!(alerts.len() == 1 && alerts[0]["rule"] != "silent", "{alerts:?}");
     ensure!(printer.counts()[0].received == received, "the printer was contacted");
     cluster.quire_any(&["read", &id, "--wait"])?.ok()?;
 
     let readings = cluster.list(&["readings"])?.len();
-    settings(&cluster, "apply", "[discovery]\ntime_zone = \"UTC\"\n", &["--merge"])?.ok()?;
+    run_settings(&cluster, "apply", "[discovery]\ntime_zone = \"UTC\"\n", &["--merge"])?.ok()?;
     wait("a scheduled read", TRANSITION_TIMEOUT, || {
-        (cluster.list(&["readings"])?.len() > readings).then_some(()).context("none yet")
+        ensure!(cluster.list(&["readings"])?.len() > readings, "none yet");
+        Ok(())
     })?;
     cluster.finish()
 }

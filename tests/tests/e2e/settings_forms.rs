@@ -29,29 +29,31 @@ fn scenario(browser: &TestBrowser) -> Result<()> {
     cluster.init("n1")?;
     let retired = "# Ask Ann first.\n\n[[snmp]]\nversion = \"2c\"\ncommunity = \"hush-old\"\n";
     cluster.apply(&format!("{retired}\n{}", settings(&[], port, 500)))?;
-    on_site(browser, &cluster)?;
-    foreign_forms_are_refused(browser, &cluster)?;
+
+    edit_on_site(browser, &cluster)?;
+    check_foreign_forms_are_refused(browser, &cluster)?;
+
     cluster.start_admin()?;
     cluster.enroll(SITE)?;
-    at_the_web_admin(browser, &cluster)?;
-    several_sites(browser, &cluster)?;
-    by_the_api(browser, &cluster)?;
-    forms_work_over_plain_http(browser, &cluster)?;
+    edit_at_the_web_admin(browser, &cluster)?;
+    edit_several_sites(browser, &cluster)?;
+    edit_through_the_api(browser, &cluster)?;
+    check_forms_over_plain_http(browser, &cluster)?;
     cluster.finish()
 }
 
-fn shown(cluster: &TestCluster) -> Result<String> {
+fn show_settings(cluster: &TestCluster) -> Result<String> {
     cluster.quire_any(&["settings", "show"])?.ok()
 }
 
-fn version(cluster: &TestCluster) -> Result<u64> {
+fn latest_version(cluster: &TestCluster) -> Result<u64> {
     let history = cluster.list(&["settings", "history"])?;
     history.iter().filter_map(|row| row["version"].as_u64()).max().context("the history is empty")
 }
 
 /// Waits until the Web Admin's page shows the site's present settings.
 fn wait_for_report(browser: &TestBrowser, cluster: &TestCluster) -> Result<()> {
-    browser.wait_for_text(&format!("Version {}", version(cluster)?));
+    browser.wait_for_text(&format!("Version {}", latest_version(cluster)?));
     Ok(())
 }
 
@@ -61,16 +63,23 @@ fn merge_on_site(cluster: &TestCluster, text: &str) -> Result<()> {
     cluster.quire_any(&["settings", "apply", &file.display().to_string(), "--merge"])?.ok().map(drop)
 }
 
-fn on_site(browser: &TestBrowser, cluster: &TestCluster) -> Result<()> {
+fn edit_on_site(browser: &TestBrowser, cluster: &TestCluster) -> Result<()> {
     let console = format!("http://{}", cluster.node("n1")?.console);
     let token = cluster.quire_any(&["api-token", "create", "--role", "operator"])?.ok()?;
     browser.goto(&format!("{console}/login"));
     browser.fill("Token", token.trim());
     browser.click("Log in");
+
     browser.click("Settings");
     browser.click("Review changes");
     browser.wait_for_text("Nothing was changed.");
 
+    let saved = edit_the_form(browser, cluster)?;
+    edit_the_text_and_restore(browser, cluster, &saved)
+}
+
+/// Returns the settings as `quire settings show` prints them after the change.
+fn edit_the_form(browser: &TestBrowser, cluster: &TestCluster) -> Result<String> {
     // The printer is found only if the second of the two masked communities is the one that is kept.
     browser.click("Remove credential 1");
     browser.click("Add a network");
@@ -86,10 +95,12 @@ fn on_site(browser: &TestBrowser, cluster: &TestCluster) -> Result<()> {
     browser.fill("Webhooks", "http://127.0.0.1:9/hush-hook");
     browser.fill("Time zone", "Europe/Berlin");
     browser.fill("Read every", "2 hours");
+
     browser.press("Enter");
     browser.wait_for_text("Network 1: “127.173.0.0/44” is not a prefix");
     ensure!(browser.value("User") == "<meter>" && !browser.html().contains("hush"), "{}", browser.text());
     browser.inspect("node-settings-error");
+
     browser.fill("Network", "127.173.0.0/30");
     browser.click("Review changes");
     browser.wait_for_text("Adds the network 127.173.0.0/30");
@@ -99,11 +110,12 @@ fn on_site(browser: &TestBrowser, cluster: &TestCluster) -> Result<()> {
         !browser.text().contains("auth_pass") && browser.html().contains("auth_pass"),
         "the TOML is folded"
     );
-    ensure!(!browser.html().contains("hush") && !shown(cluster)?.contains("127.173"));
+    ensure!(!browser.html().contains("hush") && !show_settings(cluster)?.contains("127.173"));
     browser.inspect("node-settings-review");
+
     browser.click("Save settings");
     browser.wait_for_text("Settings saved.");
-    let saved = shown(cluster)?;
+    let saved = show_settings(cluster)?;
     for wanted in ["# Ask Ann first.", "every = \"2h\"", "user = \"<meter>\"", "Europe/Berlin", "Low toner"] {
         ensure!(saved.contains(wanted), "{wanted} is not in {saved}");
     }
@@ -111,34 +123,40 @@ fn on_site(browser: &TestBrowser, cluster: &TestCluster) -> Result<()> {
         ensure!(cluster.list(&["devices"])?.len() == 1);
         Ok(())
     })?;
+    Ok(saved)
+}
 
+/// Changes the settings as TOML, and then restores the version before, whose text is `saved`.
+fn edit_the_text_and_restore(browser: &TestBrowser, cluster: &TestCluster, saved: &str) -> Result<()> {
     browser.click("Text (TOML)");
     ensure!(!browser.text().contains("Settings saved."), "a notice is shown once");
     browser.fill("Settings as TOML", &browser.value("Settings as TOML").replace("\"2h\"", "\"3h\""));
     browser.inspect("node-settings-text");
     browser.click("Review changes");
     browser.click("Save settings");
-    ensure!(shown(cluster)?.contains("every = \"3h\""));
+    ensure!(show_settings(cluster)?.contains("every = \"3h\""));
+
     browser.click("History");
     browser.wait_for_text("Read every: 2 hours → 3 hours.");
     browser.inspect("node-settings-history");
-    browser.click(&format!("Version {}", version(cluster)? - 1));
+    browser.click(&format!("Version {}", latest_version(cluster)? - 1));
     browser.within("What restoring it would change").wait_for_text("Read every: 3 hours → 2 hours");
     browser.inspect("node-settings-version");
     browser.confirm("Restore this version");
     browser.wait_for_text("are restored");
-    ensure!(shown(cluster)? == saved);
+    ensure!(show_settings(cluster)? == saved);
     Ok(())
 }
 
-/// A page on another port of the same host is the same site, so the browser sends the login's cookie with its form.
-fn foreign_forms_are_refused(browser: &TestBrowser, cluster: &TestCluster) -> Result<()> {
+/// A page on another port of the same host counts as same-site, so the browser sends the session cookie with its form.
+fn check_foreign_forms_are_refused(browser: &TestBrowser, cluster: &TestCluster) -> Result<()> {
     let console = cluster.node("n1")?.console;
     let form = |path: &str| {
         format!("<form method=post action=http://{console}{path}><button>{path}</button></form>")
     };
     let page = format!("<!doctype html>{}{}", form("/settings"), form("/login"));
     let foreign = Website::start(console.ip().to_string().parse()?, &[("/", &page)])?;
+
     for path in ["/settings", "/login"] {
         browser.goto(&format!("http://{}:{}/", console.ip(), foreign.port()));
         browser.click(path);
@@ -147,7 +165,7 @@ fn foreign_forms_are_refused(browser: &TestBrowser, cluster: &TestCluster) -> Re
     Ok(())
 }
 
-fn at_the_web_admin(browser: &TestBrowser, cluster: &TestCluster) -> Result<()> {
+fn edit_at_the_web_admin(browser: &TestBrowser, cluster: &TestCluster) -> Result<()> {
     let console = format!("http://{}", cluster.admin().context("no Web Admin")?.console);
     let file = cluster.scratch("password");
     std::fs::write(&file, PASSWORD)?;
@@ -155,22 +173,25 @@ fn at_the_web_admin(browser: &TestBrowser, cluster: &TestCluster) -> Result<()> 
     cluster
         .quire_admin(&["user", "add", "ann@example.com", "--role", "operator", "--password", &password])?
         .ok()?;
+
     browser.goto(&format!("{console}/login"));
     browser.fill("Email", "ann@example.com");
     browser.fill("Password", PASSWORD);
     browser.click("Log in");
+
     browser.goto(&format!("{console}{SITE_PATH}"));
     browser.wait_for_text("Only the site can change this.");
     ensure!(browser.value("Read every") == "2h" && !browser.html().contains("hush"));
     browser.inspect("admin-settings");
 
-    // Live refresh shows the site's change, and leaves the input and the focus alone.
+    // The live refresh shows the site's change, and keeps the typed value and the focus.
     browser.fill("Read every", "5h");
     merge_on_site(cluster, "[discovery]\nrate = 321\n")?;
     wait_for_report(browser, cluster)?;
     ensure!(
         browser.value("Read every") == "5h" && browser.eval("document.activeElement.id") == "metering.every"
     );
+
     browser.click("Review changes");
     browser.within("Changed meanwhile").wait_for_text("Packets a second: 500 → 321");
     browser.within("Your change, not saved").wait_for_text("Read every: 2 hours → 5 hours");
@@ -182,9 +203,10 @@ fn at_the_web_admin(browser: &TestBrowser, cluster: &TestCluster) -> Result<()> 
     browser.click("Review changes");
     browser.wait_for_text("Credentials that were entered on site are not used");
     browser.inspect("admin-settings-review");
+
     browser.click("Send to site");
     browser.within("Latest changes").wait_for_text("Done");
-    let saved = shown(cluster)?;
+    let saved = show_settings(cluster)?;
     ensure!(
         ["# Ask Ann first.", "every = \"5h\"", "rate = 321", "127.173.1.0/30"]
             .iter()
@@ -192,7 +214,7 @@ fn at_the_web_admin(browser: &TestBrowser, cluster: &TestCluster) -> Result<()> 
         "{saved}"
     );
 
-    // The site's refusal keeps the text in the editor.
+    // When the site refuses the change, the text stays in the editor.
     wait_for_report(browser, cluster)?;
     browser.click("Text (TOML)");
     let masking = format!("{}\n[privacy]\nmask = [\"mac\"]\n", browser.value("Settings as TOML"));
@@ -200,7 +222,7 @@ fn at_the_web_admin(browser: &TestBrowser, cluster: &TestCluster) -> Result<()> 
     browser.click("Review changes");
     browser.click("Send to site");
     browser.wait_for_text("only the site can change [privacy]");
-    ensure!(shown(cluster)? == saved);
+    ensure!(show_settings(cluster)? == saved);
 
     browser.goto(&format!("http://{}/settings", cluster.node("n1")?.console));
     browser.inspect("node-settings-adopt");
@@ -211,12 +233,13 @@ fn at_the_web_admin(browser: &TestBrowser, cluster: &TestCluster) -> Result<()> 
     Ok(())
 }
 
-fn several_sites(browser: &TestBrowser, cluster: &TestCluster) -> Result<()> {
+fn edit_several_sites(browser: &TestBrowser, cluster: &TestCluster) -> Result<()> {
     cluster.quire_admin(&["site", "add", "Waiting"])?.ok()?;
     browser.click("Change several sites");
     browser.click("Waiting");
     browser.wait_for_text("This site has not connected yet.");
     browser.inspect("admin-settings-unknown");
+
     browser.click("Change several sites");
     browser.click("Change the chosen sites");
     browser.wait_for_text("Choose at least one site.");
@@ -225,6 +248,7 @@ fn several_sites(browser: &TestBrowser, cluster: &TestCluster) -> Result<()> {
     browser.click("Change the chosen sites");
     browser.click("Add “Paper jam”");
     browser.inspect("admin-settings-merge");
+
     browser.click("Review changes");
     browser.within("At each site").wait_for_text("Adds the alert rule “Paper jam”");
     browser.inspect("admin-settings-merge-review");
@@ -232,33 +256,36 @@ fn several_sites(browser: &TestBrowser, cluster: &TestCluster) -> Result<()> {
     browser.wait_for_text("The change was sent to 2 sites.");
     browser.within("Latest changes").wait_for_text("Paper jam");
     browser.inspect("admin-settings-sites");
-    let saved = shown(cluster)?;
+    let saved = show_settings(cluster)?;
     ensure!(saved.contains("Paper jam") && saved.contains("Low toner"), "{saved}");
     Ok(())
 }
 
-fn by_the_api(browser: &TestBrowser, cluster: &TestCluster) -> Result<()> {
+fn edit_through_the_api(browser: &TestBrowser, cluster: &TestCluster) -> Result<()> {
     let post = |path: &str, body: Value| {
         let request = json!({"method": "POST", "headers": {"content-type": "application/json"}, "body": body.to_string()});
         let answer = browser
             .eval(&format!("fetch('/api/v1{path}', {request}).then(async r => [r.status, await r.json()])"));
         (answer[0].as_u64().unwrap_or_default(), answer[1].clone())
     };
-    let base = version(cluster)?;
+    let base = latest_version(cluster)?;
     let current = wait("the report of the merge", TRANSITION_TIMEOUT, || {
         let current: Value = serde_json::from_slice(&browser.fetch(&format!("/api/v1{SITE_PATH}")).1)?;
         ensure!(current["version"] == base, "{current}");
         Ok(current)
     })?;
+
     let toml = current["toml"].as_str().context("no text")?.replace("\"5h\"", "\"6h\"");
     ensure!(!toml.contains("hush") && browser.fetch("/api/v1/sites/Waiting/settings").0 == 409);
     let (_, preview) = post("/settings/preview", json!({"sites": [SITE], "toml": toml}));
     let diff = preview["results"][0]["diff"].as_str().unwrap_or_default();
     ensure!(diff.contains("-every = \"5h\"\n+every = \"6h\"\n"), "{preview}");
+
     ensure!(post(SITE_PATH, json!({"toml": toml, "base_version": base - 1})).0 == 409);
     ensure!(post(SITE_PATH, json!({"toml": "[metering]\nevery = \"never\"", "merge": true})).0 == 400);
     let (status, job) = post(SITE_PATH, json!({"toml": toml, "base_version": base}));
     ensure!(status == 202 && job["kind"] == "settings", "{job}");
+
     browser.goto(&format!("http://{}{SITE_PATH}", cluster.admin().context("no Web Admin")?.console));
     browser.wait_for_text(&format!("Version {}", base + 1));
     ensure!(browser.value("Read every") == "6h");
@@ -275,13 +302,15 @@ fn by_the_api(browser: &TestBrowser, cluster: &TestCluster) -> Result<()> {
 }
 
 /// Browsers send no `Sec-Fetch-Site` to a name other than `localhost` without TLS, so `Origin` decides.
-fn forms_work_over_plain_http(browser: &TestBrowser, cluster: &TestCluster) -> Result<()> {
+fn check_forms_over_plain_http(browser: &TestBrowser, cluster: &TestCluster) -> Result<()> {
     let host = Ipv4Addr::LOCALHOST;
     let port = free_tcp_port(host.into())?;
-    let (data, console) = (cluster.scratch("plain").display().to_string(), format!("{host}:{port}"));
+    let data = cluster.scratch("plain").display().to_string();
+    let console = format!("{host}:{port}");
     let args = ["serve", "--data-dir", &data, "--listen", "127.0.0.1:0", "--console", &console, "--login"];
     let program = cluster.programs().path("quire-admin");
     let _server = ChildProcess::start("plain", &program, &args, &cluster.log_of("plain"))?;
+
     browser.goto(&format!("http://quire.test:{port}/login"));
     ensure!(browser.eval("isSecureContext") == false);
     let logout = format!(
@@ -290,6 +319,7 @@ fn forms_work_over_plain_http(browser: &TestBrowser, cluster: &TestCluster) -> R
     browser.eval(&format!("document.querySelector('main').innerHTML = {}", json!(logout)));
     browser.click("Go");
     browser.wait_for_text("Log in");
+
     let foreign = Website::start(host, &[("/", &logout)])?;
     browser.goto(&format!("http://quire.test:{}/", foreign.port()));
     browser.click("Go");

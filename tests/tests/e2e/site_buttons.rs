@@ -16,16 +16,16 @@ const SITE: &str = "Nielsen A/S";
 const PASSWORD: &str = "correct horse battery";
 const MODEL: &str = "Example Laser 4000";
 const CONFIGURED: &str = "127.91.0.0/28";
-/// The nodes' own link, which they find.
+/// The network of the nodes' own link, which they discover.
 const FOUND: &str = "10.91.0.0/29";
 const PROFILE: &str =
     "//! name: example-laser\n//! version: 7\n//! match: object-id 1.3.6.1.4.1.32473\nlet unused = 1;\n";
 
-/// A printer's agent. `card` is the last byte of its MAC address.
-fn printer(port: u16, (host, card): (u8, u8), serial: &str, pages: u32) -> Result<SnmprecAgent> {
+/// Starts a printer's agent at `127.91.0.HOST`. `mac_byte` is the last byte of its MAC address.
+fn printer(port: u16, host: u8, mac_byte: u8, serial: &str, pages: u32) -> Result<SnmprecAgent> {
     let recording = format!(
         "1.3.6.1.2.1.1.1.0|4|{MODEL}\n1.3.6.1.2.1.1.2.0|6|1.3.6.1.4.1.32473.1\n1.3.6.1.2.1.1.5.0|4|printer-{host}\n\
-         1.3.6.1.2.1.2.2.1.3.1|2|6\n1.3.6.1.2.1.2.2.1.6.1|4x|0050aa3191{card:02x}\n\
+         1.3.6.1.2.1.2.2.1.3.1|2|6\n1.3.6.1.2.1.2.2.1.6.1|4x|0050aa3191{mac_byte:02x}\n\
          1.3.6.1.2.1.25.3.2.1.2.1|6|1.3.6.1.2.1.25.3.1.5\n1.3.6.1.2.1.25.3.2.1.3.1|4|{MODEL}\n\
          1.3.6.1.2.1.43.5.1.1.17.1|4|{serial}\n\
          1.3.6.1.2.1.43.10.2.1.3.1.1|2|7\n1.3.6.1.2.1.43.10.2.1.4.1.1|65|{pages}\n"
@@ -39,6 +39,7 @@ fn isolate() -> Result<bool> {
         skip(Need::Root, &format!("no network namespace, so no network is found: {error}"));
         return Ok(false);
     }
+
     for command in [
         "link set lo up",
         "link add lan0 type veth peer name lan1",
@@ -63,10 +64,12 @@ fn settings(port: u16, is_isolated: bool) -> String {
 }
 
 fn log_in(browser: &TestBrowser, cluster: &TestCluster, role: &str) -> Result<()> {
-    let (email, file) = (format!("{role}@example.com"), cluster.scratch("password"));
+    let email = format!("{role}@example.com");
+    let file = cluster.scratch("password");
     std::fs::write(&file, PASSWORD)?;
     let password = format!("@{}", file.display());
     cluster.quire_admin(&["user", "add", &email, "--role", role, "--password", &password])?.ok()?;
+
     browser.clear_cookies();
     browser.goto(&format!("http://{}/login", cluster.admin().context("no Web Admin")?.console));
     browser.fill("Email", &email);
@@ -91,19 +94,22 @@ fn expect_devices(browser: &TestBrowser, count: usize) {
 }
 
 #[test]
-fn an_operator_runs_a_site_with_buttons() -> Result<()> {
+fn operator_can_do_every_site_action_from_the_web_admins_pages() -> Result<()> {
     let is_isolated = isolate()?;
     let Some(mut browser) = TestBrowser::start() else { return Ok(()) };
     browser.set_timeout(quire_tests::cluster::TRANSITION_TIMEOUT);
+
     let port = free_udp_port(Ipv4Addr::new(127, 91, 0, 5).into())?;
-    let first = printer(port, (5, 1), "KX7730291", 812)?;
-    let dead = printer(port, (6, 2), "KX5518842", 30)?;
-    // One MAC address with two serial numbers is a case to review.
-    let _twins = [printer(port, (7, 3), "KX9046117", 40)?, printer(port, (8, 3), "KX2860435", 50)?];
+    let first = printer(port, 5, 1, "KX7730291", 812)?;
+    let dead = printer(port, 6, 2, "KX5518842", 30)?;
+    // One MAC address with two serial numbers needs the operator's review.
+    let _twins = [printer(port, 7, 3, "KX9046117", 40)?, printer(port, 8, 3, "KX2860435", 50)?];
+
     let mut cluster = TestCluster::start(&["n1", "n2", "n3"])?;
     cluster.start_admin()?;
     cluster.apply(&settings(port, is_isolated))?;
     cluster.enroll(SITE)?;
+
     log_in(&browser, &cluster, "operator")?;
     browser.click("Administration");
     browser.click("Jobs");
@@ -116,9 +122,10 @@ fn an_operator_runs_a_site_with_buttons() -> Result<()> {
     browser.wait_for_text(" passed");
 
     drop((first, dead));
-    let first = printer(port, (5, 1), "KX7730291", 900)?;
+    let first = printer(port, 5, 1, "KX7730291", 900)?;
     read_and_edit(&browser);
     correct_identities(&browser);
+
     // The printer is silent for several timeouts, during which the other actions run.
     open_device(&browser, "KX5518842");
     browser.click("Read now");
@@ -127,16 +134,18 @@ fn an_operator_runs_a_site_with_buttons() -> Result<()> {
     if is_isolated {
         decide_on_a_found_network(&browser);
     }
-    let _new = printer(port, (9, 4), "KX1200554", 60)?;
+
+    let _new = printer(port, 9, 4, "KX1200554", 60)?;
     sweep(&browser);
     upload_a_profile(&browser, &cluster)?;
+
     browser.goto(&silent);
     browser.wait_for_text("Failed: Read Example Laser 4000 (KX5518842).");
     browser.wait_for_text("does not answer");
     browser.inspect("admin-device-silent");
 
     drop(first);
-    let _first = printer(port, (5, 1), "KX7730291", 950)?;
+    let _first = printer(port, 5, 1, "KX7730291", 950)?;
     let dead = cluster.leader()?;
     read_while_the_leader_dies(&browser, &mut cluster)?;
     fetch_a_bundle(&browser, &cluster, &dead)?;
@@ -151,12 +160,14 @@ fn read_and_edit(browser: &TestBrowser) {
     browser.click("Devices");
     browser.inspect("admin-devices");
     open_device(browser, "KX7730291");
-    // By keyboard alone.
-    let focused = || browser.eval("document.activeElement.textContent");
-    assert!(
-        (0..30).any(|_| (browser.press("Tab"), focused()).1 == "Read now"),
-        "Tab does not reach the button"
-    );
+
+    // Reach the button with the keyboard alone.
+    let is_focused = (0..30).any(|_| {
+        browser.press("Tab");
+        browser.eval("document.activeElement.textContent") == "Read now"
+    });
+    assert!(is_focused, "Tab does not reach the button");
+
     browser.press("Enter");
     browser.wait_for_text("Done: Read Example Laser 4000 (KX7730291). Total 900");
     browser.within("Meters").wait_for_text("900");
@@ -167,6 +178,7 @@ fn read_and_edit(browser: &TestBrowser) {
     browser.click("Save");
     browser.wait_for_text("The location is too long. Shorten it to 127 characters.");
     browser.inspect("admin-device-edit");
+
     browser.fill("Name", "Front desk");
     browser.fill("Location", "Room <7> & hall");
     browser.click("Save");
@@ -175,6 +187,7 @@ fn read_and_edit(browser: &TestBrowser) {
         browser.within("Last answered").wait_for_text(value);
     }
     browser.inspect("admin-device");
+
     browser.click("Edit");
     browser.fill("Name", "");
     browser.click("Save");
@@ -186,11 +199,13 @@ fn correct_identities(browser: &TestBrowser) {
     browser.click("Review duplicates");
     browser.click("Keep as it is");
     browser.wait_for_text("Nothing to review");
+
     browser.click("Undo");
     browser.click("Confirm");
     browser.wait_for_text("Done: Undo a decision");
     browser.wait_for_text("The devices are listed for review again.");
     assert_plain_words(browser);
+
     browser.click("Merge");
     browser.click("Confirm");
     browser.wait_for_text("Done: Merge devices");
@@ -201,6 +216,7 @@ fn correct_identities(browser: &TestBrowser) {
     browser.click(MODEL);
     browser.click("Merge or split");
     browser.inspect("admin-device-identity");
+
     browser.within("Serial KX2860435, MAC").click("Split off");
     browser.wait_for_text("Effect on the open bills");
     browser.inspect("admin-split-preview");
@@ -219,6 +235,7 @@ fn correct_identities(browser: &TestBrowser) {
     browser.wait_for_text("Done: Merge devices");
     browser.inspect("admin-duplicates");
     expect_devices(browser, 3);
+
     browser.click("Duplicates");
     // The newest decision comes first.
     browser.click("Undo");
@@ -256,6 +273,7 @@ fn upload_a_profile(browser: &TestBrowser, cluster: &TestCluster) -> Result<()> 
     let file = cluster.scratch("example.rhai");
     browser.click("Profiles");
     browser.wait_for_text("No profiles uploaded.");
+
     for (content, answer) in [
         ("PK\x03\x04\0\0\0".to_owned(), "This file is not a profile"),
         (format!("{PROFILE}let = 1;"), "Failed: Upload a profile."),
@@ -266,11 +284,13 @@ fn upload_a_profile(browser: &TestBrowser, cluster: &TestCluster) -> Result<()> 
         browser.within("Profile file").click("Upload");
         browser.wait_for_text(answer);
     }
+
     browser.within("Version 7").wait_for_text("On trial");
     let devices = cluster.list(&["devices"])?;
-    let reader = devices[0]["node"].as_str().context("no node")?;
-    browser.within("Version 7").wait_for_text(&format!("On collector {reader} only"));
+    let owner = devices[0]["node"].as_str().context("no node")?;
+    browser.within("Version 7").wait_for_text(&format!("On collector {owner} only"));
     browser.inspect("admin-profiles");
+
     browser.click("Stop the trial");
     browser.within("Version 7").wait_for_text("Stopped by");
     browser.confirm("Remove");
@@ -284,6 +304,7 @@ fn fetch_a_bundle(browser: &TestBrowser, cluster: &TestCluster, dead: &str) -> R
     browser.click("Download the bundle");
     let (name, bundle) = browser.download();
     assert!(name.starts_with("quire-nielsen-as-20") && name.ends_with(".tar.zst"), "{name}");
+
     std::fs::write(cluster.scratch(&name), bundle)?;
     let (files, _) = crate::bundle::unpack(&cluster.scratch(&name))?;
     assert_eq!(files.keys().filter(|name| name.starts_with("logs/")).count(), 1, "the follower's");
@@ -295,12 +316,14 @@ fn read_while_the_leader_dies(browser: &TestBrowser, cluster: &mut TestCluster) 
     open_device(browser, "KX7730291");
     let leader = cluster.leader()?;
     cluster.signal(&leader, Signal::SIGSTOP)?;
+
     browser.click("Read now");
     browser.eval("window.isSamePage = true");
     cluster.kill(&leader)?;
     browser.wait_for_text("Done: Read Example Laser 4000 (KX7730291). Total 950");
     browser.within("Meters").wait_for_text("950");
     assert_eq!(browser.eval("window.isSamePage"), true, "the page was loaded again");
+
     open_site(browser);
     browser.within(&format!("{leader} {}", cluster.node(&leader)?.listen)).wait_for_text("Offline");
     browser.wait_for_text(&format!("Collector {leader} is offline"));
@@ -310,7 +333,7 @@ fn read_while_the_leader_dies(browser: &TestBrowser, cluster: &mut TestCluster) 
 
 #[track_caller]
 fn assert_plain_words(browser: &TestBrowser) {
-    // Only the diagram names the roles in the cluster.
+    // Only the topology diagram may use cluster terms.
     let script =
         "document.body.innerText.replace(document.getElementById('topology')?.innerText.trim() ?? '', '')";
     let text = browser.eval(script).to_string().to_lowercase();
@@ -321,18 +344,20 @@ fn assert_plain_words(browser: &TestBrowser) {
     }
 }
 
-/// One of the three nodes is dead by now.
+/// At this point, one of the three nodes is dead.
 fn drain_and_resume(browser: &TestBrowser, cluster: &TestCluster) -> Result<()> {
     let leader = cluster.leader()?;
     let members = cluster.list(&["members"])?;
     let other = members.iter().find(|member| member["alive"] == true && member["name"] != leader);
     let other = other.and_then(|member| member["name"].as_str()).context("no second node")?;
     let row = |name: &str| cluster.node(name).map(|node| format!("{name} {}", node.listen));
+
     browser.within(&row(&leader)?).click("Drain");
     browser.wait_for_text(&format!("Done: Drain collector {leader}."));
     browser.within(&row(other)?).click("Drain");
     browser.wait_for_text(&format!("Failed: Drain collector {other}. No other collector is working"));
     browser.inspect("admin-site-drained");
+
     browser.click("Resume");
     browser.wait_for_text(&format!("Done: Resume collector {leader}."));
     browser.within(&row(&leader)?).wait_for_text("Online");
@@ -343,6 +368,7 @@ fn switch_service_mode(browser: &TestBrowser) {
     browser.click("Turn ServiceMode off");
     browser.wait_for_text("Next check-in");
     browser.wait_for_text("checked in");
+
     browser.click("Turn ServiceMode on");
     browser.wait_for_text("Turn ServiceMode on.");
     browser.inspect("admin-site-normal");
@@ -357,14 +383,17 @@ fn list_jobs(browser: &TestBrowser) {
     browser.wait_for_text("operator@example.com");
     browser.inspect("admin-jobs");
     assert_plain_words(browser);
+
     browser.fill("State", "Failed");
     browser.fill("Search jobs", "NOT answer");
     browser.click("Search");
     browser.wait_for_text("does not answer");
     assert!(!browser.text().contains("Total 950"));
+
     browser.click("Download as CSV");
     let file = String::from_utf8(browser.download().1).unwrap();
     assert!(file.lines().count() == 2 && file.contains(SITE) && file.contains(",failed,"), "{file}");
+
     for page in ["Billing", "Alerts"] {
         browser.click(page);
         browser.inspect(&format!("admin-{}", page.to_lowercase()));

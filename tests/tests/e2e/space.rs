@@ -13,32 +13,34 @@ use quire_tests::fleet::{Fleet, FleetSpec};
 use quire_tests::process::{ChildProcess, free_tcp_port, free_udp_port, http_get, wait};
 use serde_json::Value;
 
-fn row(cluster: &TestCluster, name: &str) -> Result<Value> {
+fn member_row(cluster: &TestCluster, name: &str) -> Result<Value> {
     let rows = cluster.list_of("n1", &["members"])?;
     rows.into_iter().find(|row| row["name"] == name).context("no such member")
 }
 
 #[test]
-fn a_node_whose_disk_fills_up_steps_back_and_comes_back() -> Result<()> {
+fn node_gives_up_its_work_while_its_disk_is_full_and_resumes_afterwards() -> Result<()> {
     let mut cluster = TestCluster::empty(unique_loopback(), Ports::Free)?;
     cluster.init("n1")?;
     let Some(disk) = SmallDisk::mount(&cluster.scratch("n2"), 200)? else {
         skip(Need::Root, "no file system can be mounted here");
         return cluster.finish();
     };
+
     cluster.join("n2")?;
     cluster.join("n3")?;
     cluster.await_all_alive()?;
     let port = free_udp_port(unique_loopback())?;
     cluster.apply(&settings(&["127.88.0.0/21"], port, 5_000))?;
     wait("n2 to have work", TRANSITION_TIMEOUT, || {
-        let n2 = row(&cluster, "n2")?;
+        let n2 = member_row(&cluster, "n2")?;
         ensure!(
             n2["units"].as_u64() > Some(0) && n2["role"] == "voter" && n2.get("trouble").is_none(),
             "{n2}"
         );
         Ok(())
     })?;
+
     cluster.quire_any(&["transfer-leader", "n2"])?.ok()?;
     wait("n2 to lead", TRANSITION_TIMEOUT, || {
         let leader = cluster.leader()?;
@@ -49,19 +51,22 @@ fn a_node_whose_disk_fills_up_steps_back_and_comes_back() -> Result<()> {
     cluster.expect_error("MB are left on the disk");
     disk.fill(20)?;
     wait("n2 to step back", TRANSITION_TIMEOUT, || {
-        let (n2, leader) = (row(&cluster, "n2")?, cluster.leader()?);
+        let n2 = member_row(&cluster, "n2")?;
+        let leader = cluster.leader()?;
         let stepped_back = n2["trouble"] == "the disk is nearly full" && n2["units"] == 0;
         ensure!(stepped_back && n2["alive"] == true && leader != "n2", "{leader} leads, {n2}");
         let (code, text) = http_get(cluster.node("n2")?.console, "/readyz")?;
         ensure!(code == 503 && text.contains("disk"), "{code} {text}");
         Ok(())
     })?;
+
     disk.clear()?;
     wait("n2 to be back", TRANSITION_TIMEOUT, || {
-        let n2 = row(&cluster, "n2")?;
+        let n2 = member_row(&cluster, "n2")?;
         ensure!(n2.get("trouble").is_none() && n2["units"].as_u64() > Some(0), "{n2}");
         Ok(())
     })?;
+
     cluster.stop("n2")?;
     drop(disk);
     cluster.finish()
@@ -70,24 +75,29 @@ fn a_node_whose_disk_fills_up_steps_back_and_comes_back() -> Result<()> {
 /// Uses up all disk space until the node reports it or exits. The space preallocated for its log may last for
 /// a long time.
 fn exhaust_disk(cluster: &mut TestCluster, disk: &SmallDisk) -> Result<()> {
-    let said = |cluster: &TestCluster| {
+    let count_warnings = |cluster: &TestCluster| {
         let log = std::fs::read_to_string(cluster.log_of("n1"))?;
         Ok::<_, anyhow::Error>(log.matches("MB are left on the disk").count())
     };
-    let before = said(cluster)?;
+
+    let before = count_warnings(cluster)?;
     wait("n1 to find no room", TRANSITION_TIMEOUT, || {
         disk.fill(0)?;
-        ensure!(cluster.ensure_running("n1").is_err() || said(cluster)? > before, "it said nothing");
+        ensure!(
+            cluster.ensure_running("n1").is_err() || count_warnings(cluster)? > before,
+            "it said nothing"
+        );
         Ok(())
     })
 }
 
-/// What the node had set aside is used up, too.
-fn full_from_the_start(cluster: &mut TestCluster, disk: &SmallDisk) -> Result<()> {
+/// Starts the node on a full disk, and without the reserve file that it had set aside. It must exit with the reason.
+fn check_start_on_a_full_disk(cluster: &mut TestCluster, disk: &SmallDisk) -> Result<()> {
     let reserve = cluster.node("n1")?.data.join("reserve");
     if reserve.exists() {
         std::fs::remove_file(reserve).context("use up the reserve")?;
     }
+
     disk.fill(0)?;
     cluster.restart("n1")?;
     let (code, log) = cluster.await_exit("n1")?;
@@ -96,13 +106,14 @@ fn full_from_the_start(cluster: &mut TestCluster, disk: &SmallDisk) -> Result<()
         code == Some(1) && last.contains("is full") && last.contains("until 96 MB are"),
         "{code:?}: {last}"
     );
+
     let doctor = cluster.quire("n1", &["doctor", "--format", "json"])?.stdout;
     ensure!(doctor.contains("until 96 MB are") && doctor.contains("none can start there"), "{doctor}");
     Ok(())
 }
 
 #[test]
-fn a_lone_node_on_a_full_disk_is_back_once_there_is_room() -> Result<()> {
+fn single_node_on_a_full_disk_resumes_once_there_is_space() -> Result<()> {
     let mut cluster = TestCluster::empty(unique_loopback(), Ports::Free)?;
     let Some(disk) = SmallDisk::mount(&cluster.scratch("n1"), 200)? else {
         skip(Need::Root, "no file system can be mounted here");
@@ -110,22 +121,25 @@ fn a_lone_node_on_a_full_disk_is_back_once_there_is_room() -> Result<()> {
     };
     cluster.init("n1")?;
     let before = cluster.status()?.applied;
-    // The node's own word, and Raft's for a log that cannot be written.
+
+    // The node's own error, and openraft's when the log cannot be written.
     ["MB are left on the disk", "openraft"].into_iter().for_each(|known| cluster.expect_error(known));
     exhaust_disk(&mut cluster, &disk)?;
     cluster.kill("n1")?;
     cluster.restart("n1")?;
     exhaust_disk(&mut cluster, &disk)?;
     cluster.kill("n1")?;
-    full_from_the_start(&mut cluster, &disk)?;
+
+    check_start_on_a_full_disk(&mut cluster, &disk)?;
     disk.clear()?;
     disk.fill(3)?;
     cluster.restart("n1")?;
-    // It may have to make room itself.
+    // The node may have to free space itself.
     wait("n1 to start with hardly any room", TRANSITION_TIMEOUT, || cluster.status_of("n1").map(drop))?;
+
     disk.clear()?;
     wait("n1 to be back", TRANSITION_TIMEOUT, || {
-        // Whatever supervises it starts it again.
+        // Restart the node if it has exited, as a service manager would.
         if cluster.ensure_running("n1").is_err() {
             cluster.await_exit("n1")?;
             cluster.restart("n1")?;
@@ -134,6 +148,7 @@ fn a_lone_node_on_a_full_disk_is_back_once_there_is_room() -> Result<()> {
         ensure!(status.quorum && status.applied > before, "{status:?}");
         Ok(())
     })?;
+
     cluster.stop("n1")?;
     drop(disk);
     cluster.finish()
@@ -141,21 +156,26 @@ fn a_lone_node_on_a_full_disk_is_back_once_there_is_room() -> Result<()> {
 
 #[test]
 fn the_web_admin_warns_of_a_full_disk_and_stores_readings_as_soon_as_there_is_space() -> Result<()> {
-    let (base, port) = (Ipv4Addr::new(127, 88, 64, 1), free_udp_port(unique_loopback())?);
+    let base = Ipv4Addr::new(127, 88, 64, 1);
+    let port = free_udp_port(unique_loopback())?;
     let _fleet = Fleet::start(&FleetSpec { base, port, printers: 2, others: 0, ..FleetSpec::default() })?;
     let mut cluster = TestCluster::start(&["n1"])?;
     let Some(disk) = SmallDisk::mount(&cluster.scratch("admin"), 100)? else {
         skip(Need::Root, "no file system can be mounted here");
         return cluster.finish();
     };
+
     cluster.start_admin()?;
     cluster.enroll("Berlin")?;
     cluster.await_upstream()?;
     let console = cluster.admin().context("no Web Admin")?.console;
+
     let warnings = || -> Result<[bool; 2]> {
-        let (page, metrics) = (http_get(console, "/")?.1, http_get(console, "/metrics")?.1);
+        let page = http_get(console, "/")?.1;
+        let metrics = http_get(console, "/metrics")?.1;
         Ok([page.contains("disk is nearly full"), metrics.contains("\nquire_admin_disk_low 1")])
     };
+
     disk.fill(2)?;
     let warned = warnings()?;
     let refused = cluster.quire_admin(&["backup", &cluster.scratch("admin/file").to_string_lossy()])?;
@@ -168,14 +188,17 @@ fn the_web_admin_warns_of_a_full_disk_and_stores_readings_as_soon_as_there_is_sp
         Ok(())
     })?;
     let elsewhere = cluster.quire_admin(&["backup", &cluster.scratch("file").to_string_lossy()])?;
+
     disk.clear()?;
     wait("the readings", TRANSITION_TIMEOUT, || {
         ensure!(cluster.admin_list("devices")?.len() == 2, "devices are missing");
         Ok(())
     })?;
+
     ensure!((warned, warnings()?) == ([true; 2], [false; 2]), "{warned:?}");
     ensure!(refused.code == 1 && refused.stderr.contains("nearly full"), "{refused:?}");
     elsewhere.ok()?;
+
     cluster.stop_all()?;
     drop(disk);
     cluster.finish()
@@ -189,10 +212,13 @@ fn a_web_admin_is_not_ready_while_its_disk_is_full() -> Result<()> {
         skip(Need::Root, "no file system can be mounted here");
         return Ok(());
     };
+
     let console = SocketAddr::from((Ipv4Addr::LOCALHOST, free_tcp_port(Ipv4Addr::LOCALHOST.into())?));
     let line = format!("serve --data-dir {} --listen 127.0.0.1:0 --console {console}", data.display());
-    let (program, args) = (Programs::find()?.path("quire-admin"), line.split(' ').collect::<Vec<_>>());
+    let program = Programs::find()?.path("quire-admin");
+    let args: Vec<_> = line.split(' ').collect();
     let _admin = ChildProcess::start("admin", &program, &args, &dir.path().join("admin.log"))?;
+
     let await_answer = |status: u16, text: &str| {
         wait(text, TRANSITION_TIMEOUT, || {
             let answer = http_get(console, "/readyz")?;
@@ -200,6 +226,7 @@ fn a_web_admin_is_not_ready_while_its_disk_is_full() -> Result<()> {
             Ok(())
         })
     };
+
     await_answer(200, "ok")?;
     disk.fill(0)?;
     await_answer(503, "the disk is full")?;

@@ -17,18 +17,20 @@ const CAUSE: &str = "user meter: wrong authentication password";
 const FIX: &str = "Correct the user's authentication password";
 
 #[test]
-fn a_wrong_password_is_named_and_corrected() -> Result<()> {
+fn both_consoles_report_a_wrong_snmpv3_password_until_it_is_corrected() -> Result<()> {
     if Snmpd::program().is_none() {
         skip(Need::Tool, "snmpd is not installed");
         return Ok(());
     }
     let Some(mut browser) = TestBrowser::start() else { return Ok(()) };
     browser.set_timeout(TRANSITION_TIMEOUT);
+
     let port = free_udp_port(Ipv4Addr::new(127, 174, 0, 3).into())?;
     let printer = |host: u8| {
         Snmpd::start_printer(SocketAddr::from(([127, 174, 0, host], port)), &format!("KX773029{host}"))
     };
     let printers = [printer(3)?, printer(4)?, printer(7)?];
+
     let mut cluster = TestCluster::start(&["n1", "n2"])?;
     cluster.start_admin()?;
     cluster.enroll(SITE)?;
@@ -38,7 +40,7 @@ fn a_wrong_password_is_named_and_corrected() -> Result<()> {
     ))?;
 
     enter_a_wrong_password(&browser, &cluster)?;
-    read_the_cause_by_commands(&cluster)?;
+    read_the_cause_on_the_command_line(&cluster)?;
     read_the_cause_at_the_web_admin(&browser, &cluster)?;
     for printer in &printers {
         ensure!(printer.wrong_digests()? == 1, "the login was repeated");
@@ -49,10 +51,12 @@ fn a_wrong_password_is_named_and_corrected() -> Result<()> {
     browser.click("Review changes");
     browser.click("Send to site");
     browser.click("Overview");
+
     browser.click("Networks");
     browser.wait_for_text("2 printers, 8 without an answer");
     browser.wait_for_no_text("Login rejected");
     browser.inspect("admin-networks-corrected");
+
     browser.click("Devices");
     browser.wait_for_text("KX7730294");
     wait("the alerts to clear", TRANSITION_TIMEOUT, || {
@@ -72,6 +76,7 @@ fn enter_a_wrong_password(browser: &TestBrowser, cluster: &TestCluster) -> Resul
     browser.goto(&format!("http://{}/login", cluster.node("n1")?.console));
     browser.fill("Token", token.trim());
     browser.click("Log in");
+
     browser.click("Settings");
     browser.click("Add a network");
     browser.fill("Network", "127.174.0.1-10");
@@ -87,8 +92,10 @@ fn enter_a_wrong_password(browser: &TestBrowser, cluster: &TestCluster) -> Resul
     ] {
         browser.within("Credential 1").fill(label, value);
     }
+
     browser.click("Review changes");
     browser.click("Save settings");
+
     browser.click("Cluster");
     browser.click("Networks");
     for text in
@@ -100,7 +107,7 @@ fn enter_a_wrong_password(browser: &TestBrowser, cluster: &TestCluster) -> Resul
     Ok(())
 }
 
-fn read_the_cause_by_commands(cluster: &TestCluster) -> Result<()> {
+fn read_the_cause_on_the_command_line(cluster: &TestCluster) -> Result<()> {
     wait("the second node and the alerts", TRANSITION_TIMEOUT, || {
         let networks = cluster.list_of("n2", &["networks"])?;
         ensure!(
@@ -110,6 +117,7 @@ fn read_the_cause_by_commands(cluster: &TestCluster) -> Result<()> {
         ensure!(open_alerts(&cluster.list(&["alerts"])?).len() == 2, "one is for the hidden address");
         Ok(())
     })?;
+
     let doctor = cluster.quire("n2", &["doctor", "--format", "json"])?;
     let finding = doctor.stdout.lines().find(|line| line.contains(CAUSE)).context("no finding")?;
     ensure!(doctor.code == 1 && finding.contains("127.174.0.7") && finding.contains(FIX), "{doctor:?}");
@@ -129,13 +137,16 @@ fn read_the_cause_at_the_web_admin(browser: &TestBrowser, cluster: &TestCluster)
     cluster
         .quire_admin(&["user", "add", "ann@example.com", "--role", "operator", "--password", &password])?
         .ok()?;
+
     browser.goto(&format!("http://{}/login", cluster.admin().context("no Web Admin")?.console));
     browser.fill("Email", "ann@example.com");
     browser.fill("Password", PASSWORD);
     browser.click("Log in");
+
     browser.click("Alerts");
     browser.wait_for_text(&format!("{NETWORK}: {CAUSE}"));
     browser.inspect("admin-alerts-rejected");
+
     browser.click("Sites");
     browser.click(SITE);
     for text in [

@@ -12,18 +12,20 @@ const NODES: [&str; 3] = ["n1", "n2", "n3"];
 const NETWORKS: [&str; 3] = ["127.113.0.0/24", "127.113.1.0/24", "127.113.2.0/24"];
 
 #[test]
-fn both_consoles_draw_a_fail_over() -> Result<()> {
+fn cluster_diagram_follows_a_failover_and_a_lost_quorum_on_both_consoles() -> Result<()> {
     let Some(at_node) = TestBrowser::start() else { return Ok(()) };
     let at_admin = TestBrowser::start().context("no second browser")?;
+
     let base = Ipv4Addr::new(127, 113, 0, 1);
     let port = free_udp_port(base.into())?;
     let _fleet = Fleet::start(&FleetSpec { base, port, printers: 6, others: 0, ..FleetSpec::default() })?;
     let mut cluster = TestCluster::start(&NODES)?;
     cluster.start_admin()?;
-    // Slow, so that the screenshots show a sweep.
-    let open = format!("{}ports = []\n[upstream]\nmode = \"service\"\n", settings(&NETWORKS, port, 30));
-    cluster.apply(&open)?;
+    // The low rate keeps a sweep running, so that the screenshots show one.
+    let unmasked = format!("{}ports = []\n[upstream]\nmode = \"service\"\n", settings(&NETWORKS, port, 30));
+    cluster.apply(&unmasked)?;
     cluster.enroll("Berlin")?;
+
     let first = cluster.leader()?;
     let watcher = NODES.into_iter().find(|name| *name != first).context("no follower")?;
     let third = NODES.into_iter().find(|name| *name != first && *name != watcher).context("no third node")?;
@@ -44,7 +46,7 @@ fn both_consoles_draw_a_fail_over() -> Result<()> {
         browser.inspect(&format!("topology-{name}-fail-over"));
     }
 
-    cluster.apply(&format!("{open}[privacy]\nmask = [\"address\"]\n"))?;
+    cluster.apply(&format!("{unmasked}[privacy]\nmask = [\"address\"]\n"))?;
     wait("masked networks at the Web Admin", TRANSITION_TIMEOUT, || {
         let networks = texts(&at_admin, ".work span");
         ensure!(!networks.is_empty() && !networks.concat().contains("127.113."), "{networks:?}");
@@ -77,12 +79,14 @@ fn await_part(browser: &TestBrowser, selector: &str, text: &str) -> Result<()> {
     })
 }
 
-/// Waits for the present leader with its uplink, so many working and broken links, and every network on a running node.
+/// Waits until the diagram shows the current leader with its uplink, every network on a running node, and
+/// `link_counts` working and broken links.
 fn await_diagram(browser: &TestBrowser, cluster: &TestCluster, link_counts: [usize; 2]) -> Result<()> {
     wait("the diagram", TRANSITION_TIMEOUT, || {
         let leaders = texts(browser, ".leads h3");
         ensure!(leaders == [cluster.leader()?], "the leaders are {leaders:?}");
         ensure!(texts(browser, ".uplink.level .works").len() == 1, "the uplink is down");
+
         let links = [".mesh.level .works", ".mesh.level .broken"].map(|lines| texts(browser, lines));
         ensure!(links.each_ref().map(Vec::len) == link_counts, "{links:?}");
         let mut networks = texts(browser, ".member:not(.down) .work span");

@@ -1,4 +1,5 @@
-//! Tests of input as people save and type it, of alert rules in their spellings, and of `quire read --wait`.
+//! Tests of input in the forms in which people save and type it, of the spellings of alert rules, and of `quire read
+//! --wait`.
 
 use anyhow::{Context, Result, ensure};
 use quire_tests::cluster::{COMMAND_TIMEOUT, Programs, TRANSITION_TIMEOUT, TestCluster, unique_loopback};
@@ -21,7 +22,7 @@ fn printer(total: u64) -> String {
     )
 }
 
-/// A text as Windows PowerShell saves it.
+/// Encodes a text as Windows PowerShell saves it.
 fn utf16(text: &str) -> Vec<u8> {
     format!("\u{feff}{}", text.replace('\n', "\r\n")).encode_utf16().flat_map(u16::to_le_bytes).collect()
 }
@@ -33,8 +34,9 @@ fn save(dir: &Path, name: &str, bytes: impl AsRef<[u8]>) -> Result<String> {
 }
 
 #[test]
-fn targets_and_exclusions_are_read_as_they_are_typed() -> Result<()> {
-    let (programs, dir) = (Programs::find()?, tempfile::tempdir()?);
+fn discover_accepts_common_notations_of_targets_and_exclusions() -> Result<()> {
+    let programs = Programs::find()?;
+    let dir = tempfile::tempdir()?;
     let list = save(
         dir.path(),
         "list",
@@ -42,13 +44,11 @@ fn targets_and_exclusions_are_read_as_they_are_typed() -> Result<()> {
     )?;
     let explain = |words: &str| {
         let words = words.replace("FILE", &list);
-        programs.quire(
-            &["discover", "--explain", "--format=json"]
-                .into_iter()
-                .chain(words.split(' '))
-                .collect::<Vec<_>>(),
-        )
+        let mut args = vec!["discover", "--explain", "--format=json"];
+        args.extend(words.split(' '));
+        programs.quire(&args)
     };
+
     for (words, addresses, excluded) in [
         ("127.1.0.0/16 --exclude 127.1.9.0 255.255.255.0", 65_278, 256),
         ("--exclude=127.1.9.0 0.0.0.255 127.1.*.*", 65_278, 256),
@@ -61,6 +61,7 @@ fn targets_and_exclusions_are_read_as_they_are_typed() -> Result<()> {
         let plan = &explain(words)?.json()?[0];
         ensure!(plan["addresses"] == addresses && plan["excluded"] == excluded, "{words}: {plan}");
     }
+
     for (words, fix) in [
         ("127.1.0.0/16 --exclude 127.1.9.1 127.1.9.2", "repeat --exclude"),
         ("127.1.0.0/16 --exclude 127.1.9.0 --exclude 255.255.255.0", "is a netmask"),
@@ -70,6 +71,7 @@ fn targets_and_exclusions_are_read_as_they_are_typed() -> Result<()> {
         let output = explain(words)?;
         ensure!(output.code == 2 && output.stderr.contains(fix), "{output:?}");
     }
+
     let mut piped = child_command(&programs.path("quire"));
     let piped = piped
         .args(["discover", "-", "--explain", "--format=json"])
@@ -81,11 +83,13 @@ fn targets_and_exclusions_are_read_as_they_are_typed() -> Result<()> {
 
 #[test]
 fn recordings_and_profiles_are_read_in_every_encoding() -> Result<()> {
-    let (programs, dir) = (Programs::find()?, tempfile::tempdir()?);
+    let programs = Programs::find()?;
+    let dir = tempfile::tempdir()?;
     let profile =
         save(dir.path(), "p.rhai", utf16("//! name: plain\n//! version: 1\n//! match: object-id E.99999\n"))?;
     let text = printer(900).replace("=2*21", "Küche");
     let latin1: Vec<u8> = text.chars().map(|c| u8::try_from(c).unwrap()).collect();
+
     for file in [
         utf16(&text),
         latin1,
@@ -105,39 +109,10 @@ fn recordings_and_profiles_are_read_in_every_encoding() -> Result<()> {
 #[test]
 fn a_requested_read_prints_the_reading_or_fails_for_a_silent_device() -> Result<()> {
     let agent = SnmprecAgent::start(SocketAddr::new(unique_loopback(), 0), "public", &printer(900))?;
-    let (address, cluster, dir) = (agent.address, TestCluster::start(&["n1", "n2"])?, tempfile::tempdir()?);
-    let ip = address.ip();
-    let rules = [
-        "supply.color == \"Black\"",
-        "device.vendor == \"Hewlett-Packard\" && device.serial == \"vnb3k12345\"",
-        "device.address == \"127.*\" && device.silent_for < 2 days",
-        "device.address != \"127.0.0.0/8\"",
-    ];
-    let rule =
-        |(n, when): (usize, &&str)| format!("[[alert]]\nname = \"r{n}\"\nwhen = '{when}'\nnotify = []\n");
-    let settings = format!(
-        "[discovery]\nsegments = [\"{ip} 255.255.255.255\"]\nlocal = false\nport = {}\n[metering]\nevery = \"1 day\"\n\
-         [http]\nports = []\nchromium = false\n[[snmp]]\nversion = 2\ncommunity = \"public\"\n\
-         [alerts]\nbuiltin = \"no\"\n{}",
-        address.port(),
-        rules.iter().enumerate().map(rule).collect::<String>()
-    );
-    cluster.quire_any(&["settings", "apply", &save(dir.path(), "s.toml", utf16(&settings))?])?.ok()?;
-    wait("the rules that match to open", TRANSITION_TIMEOUT, || {
-        let mut open: Vec<String> =
-            cluster.list(&["alerts"])?.iter().map(|row| row["name"].to_string()).collect();
-        open.sort();
-        ensure!(open == ["\"r0\"", "\"r1\"", "\"r2\""], "{open:?}");
-        Ok(())
-    })?;
-    // Nodes of the last release read only these spellings.
-    let stored = cluster.quire_any(&["settings", "show"])?.ok()?;
-    for canonical in [&format!("\"{ip}/32\""), "every = \"1d\"", "version = \"2c\"", "silent_for < 2d"] {
-        ensure!(stored.contains(canonical), "{canonical} is not in {stored}");
-    }
-    let mistyped = save(dir.path(), "s.toml", settings.replace("Black", "blak"))?;
-    let refused = cluster.quire_any(&["settings", "apply", &mistyped])?;
-    ensure!(refused.code == 1 && refused.stderr.contains("is never \"blak\""), "{refused:?}");
+    let address = agent.address;
+    let cluster = TestCluster::start(&["n1", "n2"])?;
+    let dir = tempfile::tempdir()?;
+    apply_loosely_typed_settings(&cluster, address, dir.path())?;
 
     let read = |node: &str, format: &str| {
         let data = cluster.node(node)?.data.display().to_string();
@@ -154,9 +129,12 @@ fn a_requested_read_prints_the_reading_or_fails_for_a_silent_device() -> Result<
         let device = &read(node, "json")?.json()?[0];
         ensure!(device["counters"]["total"] == total && device["location"] == "=2*21", "{node}: {device}");
     }
-    let (csv, table) = (read("n1", "csv")?.ok()?, read("n2", "table")?.ok()?);
+
+    let csv = read("n1", "csv")?.ok()?;
+    let table = read("n2", "table")?.ok()?;
     ensure!(csv.contains(",'=2*21,") && csv.contains(",902,"), "{csv}");
     ensure!(table.contains("902") && table.contains("Black Toner"), "{table}");
+
     drop(agent);
     let silent = read("n2", "json")?;
     ensure!(
@@ -166,9 +144,53 @@ fn a_requested_read_prints_the_reading_or_fails_for_a_silent_device() -> Result<
     cluster.finish()
 }
 
+/// Applies settings in lenient spellings for the printer at `address`. Checks that their alert rules match, and that
+/// they are stored in canonical form.
+fn apply_loosely_typed_settings(cluster: &TestCluster, address: SocketAddr, dir: &Path) -> Result<()> {
+    let ip = address.ip();
+    let rules = [
+        "supply.color == \"Black\"",
+        "device.vendor == \"Hewlett-Packard\" && device.serial == \"vnb3k12345\"",
+        "device.address == \"127.*\" && device.silent_for < 2 days",
+        "device.address != \"127.0.0.0/8\"",
+    ];
+    let alerts: String = rules
+        .iter()
+        .enumerate()
+        .map(|(n, when)| format!("[[alert]]\nname = \"r{n}\"\nwhen = '{when}'\nnotify = []\n"))
+        .collect();
+    let settings = format!(
+        "[discovery]\nsegments = [\"{ip} 255.255.255.255\"]\nlocal = false\nport = {}\n[metering]\nevery = \"1 day\"\n\
+         [http]\nports = []\nchromium = false\n[[snmp]]\nversion = 2\ncommunity = \"public\"\n\
+         [alerts]\nbuiltin = \"no\"\n{alerts}",
+        address.port()
+    );
+
+    cluster.quire_any(&["settings", "apply", &save(dir, "s.toml", utf16(&settings))?])?.ok()?;
+    wait("the rules that match to open", TRANSITION_TIMEOUT, || {
+        let mut open: Vec<String> =
+            cluster.list(&["alerts"])?.iter().map(|row| row["name"].to_string()).collect();
+        open.sort();
+        ensure!(open == ["\"r0\"", "\"r1\"", "\"r2\""], "{open:?}");
+        Ok(())
+    })?;
+
+    // Nodes of the last release read only these spellings.
+    let stored = cluster.quire_any(&["settings", "show"])?.ok()?;
+    for canonical in [&format!("\"{ip}/32\""), "every = \"1d\"", "version = \"2c\"", "silent_for < 2d"] {
+        ensure!(stored.contains(canonical), "{canonical} is not in {stored}");
+    }
+
+    let mistyped = save(dir, "s.toml", settings.replace("Black", "blak"))?;
+    let refused = cluster.quire_any(&["settings", "apply", &mistyped])?;
+    ensure!(refused.code == 1 && refused.stderr.contains("is never \"blak\""), "{refused:?}");
+    Ok(())
+}
+
 #[test]
-fn a_secret_is_the_same_however_its_file_was_saved() -> Result<()> {
-    let (cluster, dir) = (TestCluster::start(&["n1"])?, tempfile::tempdir()?);
+fn secret_from_a_file_is_the_same_in_every_encoding() -> Result<()> {
+    let cluster = TestCluster::start(&["n1"])?;
+    let dir = tempfile::tempdir()?;
     let agent = SnmprecAgent::start(SocketAddr::new(unique_loopback(), 0), "two words", &printer(900))?;
     let target = agent.address.to_string();
     let discover = |file: &[u8]| {
@@ -176,41 +198,48 @@ fn a_secret_is_the_same_however_its_file_was_saved() -> Result<()> {
         let quiet = ["--v2c", "--no-http", "--no-ipp", "--format=json"];
         cluster.programs().quire(&[&["discover", &target, "--community", &community][..], &quiet].concat())
     };
+
     for file in [&utf16("two words\n")[..], "\u{feff}two words \r\n".as_bytes()] {
         ensure!(discover(file)?.json()?.len() == 1, "{file:?}");
     }
+
     let refused = discover(b"public\ntwo words\n")?;
     ensure!(
         refused.code == 2 && refused.stderr.contains("two lines") && !refused.stderr.contains("words"),
         "{refused:?}"
     );
 
-    // The passphrase that release 0.1.0 made of a file with a byte order mark.
+    // Release 0.1.0 kept a file's byte order mark in the passphrase. Such a backup must open without the mark.
     let mut socket = UnixStream::connect(cluster.node("n1")?.data.join("control.sock"))?;
     let body = json!({ "passphrase": "\u{feff}two words" }).to_string();
     let head = "POST /control/backup HTTP/1.0\r\nContent-Type: application/json";
     write!(socket, "{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len())?;
+
     let mut response = Vec::new();
     socket.set_read_timeout(Some(Duration::from_secs(120)))?;
     socket.read_to_end(&mut response)?;
-    let body = response.windows(4).position(|bytes| bytes == b"\r\n\r\n").context("no response")? + 4;
-    let backup = save(dir.path(), "backup", &response[body..])?;
-    let (data, listen) =
-        (dir.path().join("restored").display().to_string(), format!("{}:0", unique_loopback()));
+    let body_start = response.windows(4).position(|bytes| bytes == b"\r\n\r\n").context("no response")? + 4;
+    let backup = save(dir.path(), "backup", &response[body_start..])?;
+
+    let data = dir.path().join("restored").display().to_string();
+    let listen = format!("{}:0", unique_loopback());
     let args = ["--data-dir", &data, "restore", &backup, "--listen", &listen, "--passphrase", "two words"];
     run(&cluster.programs().path("quire"), &args, Duration::from_secs(120))?.ok()?;
     cluster.finish()
 }
 
 #[test]
-fn site_names_and_months_are_read_as_they_are_typed() -> Result<()> {
-    let (programs, dir) = (Programs::find()?, tempfile::tempdir()?);
+fn admin_commands_accept_variant_spellings_of_site_names_and_dates() -> Result<()> {
+    let programs = Programs::find()?;
+    let dir = tempfile::tempdir()?;
     let data = dir.path().join("admin").display().to_string();
     let admin = |args: &[&str]| {
         run(&programs.path("quire-admin"), &[&["--data-dir", &data], args].concat(), COMMAND_TIMEOUT)
     };
+
     admin(&["site", "add", "A\u{30a}berg A/S"])?.ok()?;
     ensure!(admin(&["site", "add", "Åberg A/S"])?.code == 1, "one name was added twice");
+
     let month = admin(&["usage", "--month", "2025-11"])?;
     ensure!(month.stderr.contains("from 2025-11-01T00:00:00.000Z to 2025-12-01T00:00"), "{month:?}");
     let usage = admin(&["usage", "--site", "åberg a/s", "--from", "2025-11", "--to", "15.12.2025"])?;
@@ -218,6 +247,7 @@ fn site_names_and_months_are_read_as_they_are_typed() -> Result<()> {
         usage.code == 0 && usage.stderr.contains("from 2025-11-01T00:00:00.000Z to 2025-12-15T"),
         "{usage:?}"
     );
+
     let settings = save(dir.path(), "s.toml", utf16("[metering]\nevery = \"2h\"\n"))?;
     admin(&["job", "Åberg A/S", "settings", &settings])?.ok()?;
     ensure!(admin(&["jobs", "--site", "A\u{30a}berg A/S", "--format=json"])?.json()?.len() == 1);

@@ -1,7 +1,8 @@
 //! A rolling upgrade from the real programs of a release to this build.
 //!
 //! `make upgrade-test` builds the programs of each release and runs these tests. `QUIRE_OLD_PROGRAMS` names their directory.
-//! Releases 0.1.0 and 0.2.0 both report "0.1.0", so the version of the cluster that they form tells which one it is.
+//! Releases 0.1.0 and 0.2.0 both report "0.1.0", so the test tells them apart by the version of the cluster that they
+//! form.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -18,13 +19,19 @@ use serde_json::Value;
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
 const SITE: &str = "site";
 const PRINTERS: usize = 6;
-/// Settings that release 0.1.0 cannot parse: the section of each, and its line.
-const NEW_KEYS: [(&str, &str); 4] = [
-    ("[discovery]\n", "without_snmp = true\n"),
-    ("[discovery]\n", "time_zone = \"Europe/Berlin\"\n"),
-    ("[privacy]\n", "mask = [\"location\"]\n"),
-    ("[remote]\n", "deny = [\"sweep\"]\n"),
+/// Settings that release 0.1.0 cannot parse.
+const NEW_KEYS: [NewKey; 4] = [
+    NewKey { section: "[discovery]\n", line: "without_snmp = true\n" },
+    NewKey { section: "[discovery]\n", line: "time_zone = \"Europe/Berlin\"\n" },
+    NewKey { section: "[privacy]\n", line: "mask = [\"location\"]\n" },
+    NewKey { section: "[remote]\n", line: "deny = [\"sweep\"]\n" },
 ];
+
+#[derive(Clone, Copy, Debug)]
+struct NewKey {
+    section: &'static str,
+    line: &'static str,
+}
 
 fn old_programs() -> Result<Programs> {
     Ok(Programs::in_dir(std::env::var_os("QUIRE_OLD_PROGRAMS").context("run `make upgrade-test`")?.into()))
@@ -37,6 +44,7 @@ fn a_cluster_and_its_web_admin_are_upgraded_one_program_at_a_time() -> Result<()
     let port = free_udp_port(base.into())?;
     let spec = FleetSpec { base, port, printers: PRINTERS, others: 0, per_net: 2, ..FleetSpec::default() };
     let fleet = Fleet::start(&spec)?;
+
     let mut cluster = TestCluster::empty(unique_loopback(), Ports::Free)?;
     for name in NODES.into_iter().chain(["admin"]) {
         cluster.set_programs(name, old_programs()?);
@@ -44,11 +52,13 @@ fn a_cluster_and_its_web_admin_are_upgraded_one_program_at_a_time() -> Result<()
     cluster.form(&NODES)?;
     cluster.start_admin()?;
     cluster.enroll(SITE)?;
+
     let settings = settings(&["127.91.0.0/28", "127.91.1.0/28", "127.91.2.0/28"], port, 500);
     cluster.apply(&settings)?;
     let serial = fleet.printers().find_map(|printer| printer.serial.clone()).context("no serial")?;
     let mut site = UpgradedSite { cluster, settings, serial, rate: 500, readings: BTreeSet::new() };
     site.check("all programs are old")?;
+
     let old_version = site.cluster_version()?;
     let old_release = match old_version {
         ..VERSION_9 => "0.1.0",
@@ -75,6 +85,7 @@ fn a_cluster_and_its_web_admin_are_upgraded_one_program_at_a_time() -> Result<()
         ensure!(old["version"] == old_release, "{old}");
         site.check(&format!("{name} is new"))?;
     }
+
     site.cluster.quire(&leader, &["transfer-leader", followers[0]])?.ok()?;
     site.check_new_features_are_refused(followers[0])?;
     site.check("a new node leads an old one")?;
@@ -83,7 +94,8 @@ fn a_cluster_and_its_web_admin_are_upgraded_one_program_at_a_time() -> Result<()
 
     site.upgrade(&leader)?;
     wait("the cluster version of this build", TRANSITION_TIMEOUT, || {
-        (site.cluster_version()? == CLUSTER_VERSION).then_some(()).context("not yet")
+        ensure!(site.cluster_version()? == CLUSTER_VERSION, "not yet");
+        Ok(())
     })?;
     site.check("all programs are new")?;
     site.await_release_at_admin(env!("CARGO_PKG_VERSION"))?;
@@ -98,10 +110,12 @@ fn a_new_node_enrols_at_an_old_web_admin_by_its_host_name() -> Result<()> {
     cluster.set_programs("admin", old_programs()?);
     cluster.init("n1")?;
     cluster.start_admin()?;
+
     let printed = cluster.quire_admin(&["site", "add", SITE])?.ok()?;
     let pin = printed.lines().find_map(|line| line.strip_prefix("pin: ")).context("no pin")?;
     let url = format!("https://localhost:{}", cluster.admin().context("no Web Admin")?.listen.port());
     cluster.quire_any(&["enroll", "--upstream", &url, "--code", &printed, "--pin", pin])?.ok()?;
+
     let job = cluster.job(SITE, &["bundle"])?;
     ensure!(job["state"] == "done", "{job}");
     cluster.finish()
@@ -110,9 +124,9 @@ fn a_new_node_enrols_at_an_old_web_admin_by_its_host_name() -> Result<()> {
 struct UpgradedSite {
     cluster: TestCluster,
     settings: String,
-    /// Of one printer.
+    /// The serial number of one printer.
     serial: String,
-    /// The packet rate in force. Each settings job raises it by one.
+    /// The current packet rate. Each settings job raises it by one.
     rate: u32,
     /// The ids of all readings seen at earlier steps.
     readings: BTreeSet<String>,
@@ -141,19 +155,20 @@ impl UpgradedSite {
         let now = wait("a new reading of every printer", TRANSITION_TIMEOUT, || {
             let now = devices_by_reading(&self.cluster.list(&["readings"])?)?;
             let read: BTreeSet<_> =
-                now.iter().filter(|(id, _)| !before.contains_key(*id)).map(|new| new.1).collect();
+                now.iter().filter(|(id, _)| !before.contains_key(*id)).map(|(_, device)| device).collect();
             ensure!(read.len() == PRINTERS, "{} were read", read.len());
             Ok(now)
         })?;
         self.readings.extend(now.into_keys());
+
         wait("all readings everywhere", TRANSITION_TIMEOUT, || {
             let upstream = devices_by_reading(&self.cluster.admin_list("readings")?)?;
             ensure!(self.readings.iter().all(|id| upstream.contains_key(id)), "the Web Admin lacks readings");
             for name in NODES {
-                let here = devices_by_reading(
+                let on_node = devices_by_reading(
                     &self.cluster.quire(name, &["readings", "--format", "json"])?.json()?,
                 )?;
-                ensure!(upstream.keys().all(|id| here.contains_key(id)), "{name} lacks readings");
+                ensure!(upstream.keys().all(|id| on_node.contains_key(id)), "{name} lacks readings");
             }
             ensure!(self.cluster.admin_list("devices")?.len() == PRINTERS, "a device is missing or doubled");
             Ok(())
@@ -164,6 +179,7 @@ impl UpgradedSite {
         let rate = format!("rate = {}", self.rate + 1);
         self.settings = self.settings.replace(&format!("rate = {}", self.rate), &rate);
         self.rate += 1;
+
         let file = self.write(&self.settings)?;
         for job in [&["settings", &file][..], &["read", &self.serial], &["sweep"]] {
             let job = self.cluster.job(SITE, job)?;
@@ -172,33 +188,39 @@ impl UpgradedSite {
         NODES.into_iter().try_for_each(|name| self.await_settings(name, &rate))
     }
 
-    /// Beside a node of release 0.1.0. This build has no setting or job that release 0.2.0 lacks.
+    /// New settings are refused while a node of release 0.1.0 is a member. This build has no setting or job that
+    /// release 0.2.0 lacks.
     fn check_new_features_are_refused(&self, new_node: &str) -> Result<()> {
         if self.cluster_version()? >= VERSION_9 {
             return Ok(());
         }
+
         let is_refusal = |output: &CommandOutput| output.code == 1 && output.stderr.contains("upgrade");
         for key in NEW_KEYS {
             let file = self.write(&with_key(&self.settings, key))?;
             let output = self.cluster.quire(new_node, &["settings", "apply", &file])?;
             ensure!(is_refusal(&output), "{key:?}: {output:?}");
         }
+
         let job =
             self.cluster.job(SITE, &["settings", &self.write(&with_key(&self.settings, NEW_KEYS[0]))?])?;
         ensure!(job["state"] == "failed", "{job}");
+
         let output = self.cluster.quire(new_node, &["proxy", "set", "http://127.0.0.1:9", "--force"])?;
         ensure!(is_refusal(&output), "{output:?}");
         Ok(())
     }
 
     fn check_new_features_work(&self) -> Result<()> {
-        self.cluster
-            .apply(&NEW_KEYS.into_iter().fold(self.settings.clone(), |text, key| with_key(&text, key)))?;
+        let settings = NEW_KEYS.into_iter().fold(self.settings.clone(), |text, key| with_key(&text, key));
+        self.cluster.apply(&settings)?;
         NODES.into_iter().try_for_each(|name| self.await_settings(name, "Europe/Berlin"))?;
+
         let denied = self.cluster.quire_admin(&["job", SITE, "sweep", "--wait"])?;
         ensure!(denied.code == 1 && format!("{denied:?}").contains("deny"), "{denied:?}");
         let shown = self.cluster.quire_admin(&["settings", SITE])?.ok()?;
         ensure!(shown.contains("127.91.0.0/28"), "{shown}");
+
         self.cluster.quire_any(&["proxy", "set", "http://127.0.0.1:9", "--force"])?.ok()?;
         self.cluster.quire_any(&["proxy", "remove"])?.ok()?;
         self.cluster.quire_admin(&["job", SITE, "read", &self.serial, "--wait"])?.ok().map(drop)
@@ -231,10 +253,12 @@ impl UpgradedSite {
     }
 }
 
-fn with_key(settings: &str, (section, line): (&str, &str)) -> String {
-    match settings.contains(section) {
-        true => settings.replace(section, &format!("{section}{line}")),
-        false => format!("{settings}\n{section}{line}"),
+fn with_key(settings: &str, key: NewKey) -> String {
+    let NewKey { section, line } = key;
+    if settings.contains(section) {
+        settings.replace(section, &format!("{section}{line}"))
+    } else {
+        format!("{settings}\n{section}{line}")
     }
 }
 

@@ -29,7 +29,7 @@ const PAGES: &[(&str, &str)] = &[
 const OBJECTS: &str = "1.3.6.1.2.1.1.1.0|4|HP ETHERNET MULTI-ENVIRONMENT\n1.3.6.1.2.1.1.2.0|6|1.3.6.1.4.1.11.2.3.9.1\n\
     1.3.6.1.2.1.25.3.2.1.3.1|4|HP LaserJet M404dn\n1.3.6.1.2.1.43.5.1.1.17.1|4|PHC1234567\n1.3.6.1.2.1.43.10.2.1.4.1.1|65|710";
 
-/// A port that only notes whether anybody connected.
+/// A listener that must never be contacted.
 struct Untouched(TcpListener);
 
 impl Untouched {
@@ -46,16 +46,18 @@ impl Untouched {
 }
 
 #[test]
-fn discover_asks_silent_addresses_but_no_excluded_one_and_none_with_explain() -> Result<()> {
+fn discover_without_snmp_reads_web_pages_but_respects_exclusions_and_explain() -> Result<()> {
     let host = |n| Ipv4Addr::new(127, 72, 0, n);
     let site = Website::start(host(1), PAGES)?;
     let excluded = Untouched::at(host(2), site.port())?;
-    let (snmp, web) = (free_udp_port(host(1).into())?, site.port());
+    let snmp = free_udp_port(host(1).into())?;
+    let web = site.port();
     let discover = |more: &str| {
         let line =
             format!("discover 127.72.0.0/29 --port {snmp} --timeout 100ms --retries 0 --without-snmp {more}");
         Programs::find()?.quire(&line.split(' ').collect::<Vec<_>>())
     };
+
     let plan = &discover(&format!("--http-port {web} --explain --format json"))?.json()?[0];
     ensure!(plan["without_snmp_ports"] == json!([631, 443, web]), "{plan}");
     ensure!(plan["packets_at_most"].as_u64() > Some(6 * 3 * 3), "TCP is counted: {plan}");
@@ -68,11 +70,12 @@ fn discover_asks_silent_addresses_but_no_excluded_one_and_none_with_explain() ->
     let [device] = found.as_slice() else { anyhow::bail!("not one device: {found:?}") };
     ensure!(device["serial"] == "PHC1234567" && device["counters"]["total"] == 700, "{device}");
     ensure!(device["via"] == json!(["http"]), "{device}");
-    ensure!(discover("--no-http --no-ipp")?.code == 2, "nothing is left to ask by");
+
+    ensure!(discover("--no-http --no-ipp")?.code == 2, "it runs without any protocol");
     excluded.check()
 }
 
-fn only_device(cluster: &TestCluster, what: &str, is_right: impl Fn(&Value) -> bool) -> Result<Value> {
+fn await_only_device(cluster: &TestCluster, what: &str, is_right: impl Fn(&Value) -> bool) -> Result<Value> {
     wait(what, TIMEOUT, || {
         let mut devices = cluster.list(&["devices"])?;
         ensure!(devices.len() == 1 && is_right(&devices[0]), "{devices:?}");
@@ -87,6 +90,7 @@ fn a_cluster_finds_a_printer_without_snmp_and_keeps_reading_it() -> Result<()> {
     let excluded = Untouched::at(host(2), site.port())?;
     let port = free_udp_port(host(1).into())?;
     let mut cluster = TestCluster::start(&["n1"])?;
+
     let off = settings(&["127.73.0.0/29"], port, 500)
         .replace("[http]\n", &format!("[http]\nports = [{}]\n", site.port()))
         .replace("local = false", "local = false\nexclude = [\"127.73.0.2\"]");
@@ -98,21 +102,25 @@ fn a_cluster_finds_a_printer_without_snmp_and_keeps_reading_it() -> Result<()> {
     })?;
     ensure!(site.page_requests() == 0 && cluster.list(&["devices"])?.is_empty(), "it is off by default");
 
-    let said = cluster.apply(&off.replace("local = false", "local = false\nwithout_snmp = true"))?;
-    ensure!(said.contains("discovery.without_snmp: false -> true") && said.contains("swept again"), "{said}");
-    let first = only_device(&cluster, "the printer", |device| device["counters"]["total"] == 700)?;
+    let changes = cluster.apply(&off.replace("local = false", "local = false\nwithout_snmp = true"))?;
+    ensure!(
+        changes.contains("discovery.without_snmp: false -> true") && changes.contains("swept again"),
+        "{changes}"
+    );
+    let first = await_only_device(&cluster, "the printer", |device| device["counters"]["total"] == 700)?;
     ensure!(first["via"] == json!(["http"]) && first["address"] == "127.73.0.1", "{first}");
 
-    // A node that has just started knows from the tables alone how to read it.
+    // After a restart, the node knows only from the tables how to read the printer.
     cluster.kill("n1")?;
     cluster.restart("n1")?;
-    let before = only_device(&cluster, "the node", |_| true)?["metered_at"].clone();
-    let again = only_device(&cluster, "another reading", |device| device["metered_at"] != before)?;
+    let before = await_only_device(&cluster, "the node", |_| true)?["metered_at"].clone();
+    let again = await_only_device(&cluster, "another reading", |device| device["metered_at"] != before)?;
     ensure!(again["id"] == first["id"] && again["status"] != "offline", "{again}");
 
     let _agent = SnmprecAgent::start(SocketAddr::from((host(1), port)), "public", OBJECTS)?;
     cluster.quire_any(&["sweep"])?.ok()?;
-    let by_snmp = only_device(&cluster, "a reading by SNMP", |device| device["counters"]["total"] == 710)?;
+    let by_snmp =
+        await_only_device(&cluster, "a reading by SNMP", |device| device["counters"]["total"] == 710)?;
     ensure!(by_snmp["id"] == first["id"], "{by_snmp} was {first}");
     let via = by_snmp["via"].as_array().context("no via")?;
     ensure!(via.contains(&json!("snmpv2c")), "{by_snmp}");

@@ -12,21 +12,23 @@ use std::net::Ipv4Addr;
 const PRINTERS: usize = 8;
 
 #[test]
-fn a_witness_votes_and_asks_no_device() -> Result<()> {
+fn witness_votes_but_sends_nothing_to_devices() -> Result<()> {
     let mut cluster = TestCluster::start(&["n1", "n2"])?;
     cluster.join_with("w", &["--witness"])?;
     cluster.await_all_alive()?;
     wait("three voters", TRANSITION_TIMEOUT, || {
-        let (status, role) = (cluster.status()?, cluster.status_of("w")?.role);
+        let status = cluster.status()?;
+        let role = cluster.status_of("w")?.role;
         let voters = status.members.iter().filter(|member| member.role == "voter").count();
         ensure!(voters == 2 && role != "learner", "w is a {role}: {status:?}");
         Ok(())
     })?;
+
     let (lost, kept) = if cluster.leader()? == "n2" { ("n2", "n1") } else { ("n1", "n2") };
     cluster.kill(lost)?;
     cluster.leader()?;
 
-    // These devices have never heard of the lost node, so whoever asks them is one of the two that are left.
+    // The devices start after the node was lost, so every packet to them comes from one of the two remaining nodes.
     let base = Ipv4Addr::new(127, 68, 0, 1);
     let port = free_udp_port(base.into())?;
     let spec = FleetSpec { base, port, printers: PRINTERS, others: 0, per_net: 2, ..FleetSpec::default() };
@@ -39,11 +41,12 @@ fn a_witness_votes_and_asks_no_device() -> Result<()> {
         ensure!(owners.map(|member| member.name.as_str()).eq([kept]), "{status:?}");
         Ok(())
     })?;
-    // A node asks everybody from one socket.
+
+    // A node sends all its requests from one socket, so each source port is one node.
     let counts = fleet.counts();
-    let askers: BTreeSet<u16> =
+    let source_ports: BTreeSet<u16> =
         counts.iter().flat_map(|count| &count.peers).map(|peer| peer.port()).collect();
-    ensure!(askers.len() == 1, "{kept} is not the only one that asks: {counts:?}");
+    ensure!(source_ports.len() == 1, "{kept} is not the only one that asks: {counts:?}");
 
     cluster.restart(lost)?;
     cluster.await_all_alive()?;

@@ -28,7 +28,8 @@ if [ -d webapp/config.json ]; then mv webapp/config.json config; mv config/confi
 /// Returns the provider and its issuer URL.
 fn start_provider(directory: &Path, callback: &str) -> Result<(ChildProcess, String)> {
     let address = SocketAddr::from((HOST, free_tcp_port(HOST.into())?));
-    let place = directory.display().to_string();
+    let directory_text = directory.display().to_string();
+
     std::fs::create_dir(directory)?;
     for (name, text) in
         [("provider.conf", include_str!("glewlwyd.conf")), ("provider.sql", include_str!("glewlwyd.sql"))]
@@ -36,11 +37,14 @@ fn start_provider(directory: &Path, callback: &str) -> Result<(ChildProcess, Str
         let text = text.replace("HOST", &HOST.to_string()).replace("PORT", &address.port().to_string());
         std::fs::write(
             directory.join(name),
-            text.replace("SECRET", SECRET).replace("CALLBACK", callback).replace("DIRECTORY", &place),
+            text.replace("SECRET", SECRET)
+                .replace("CALLBACK", callback)
+                .replace("DIRECTORY", &directory_text),
         )?;
     }
-    run(Path::new("/bin/sh"), &["-ec", PREPARE, &place], TRANSITION_TIMEOUT)?.ok()?;
-    let args = ["-c", &format!("{place}/provider.conf")];
+    run(Path::new("/bin/sh"), &["-ec", PREPARE, &directory_text], TRANSITION_TIMEOUT)?.ok()?;
+
+    let args = ["-c", &format!("{directory_text}/provider.conf")];
     let mut provider = ChildProcess::start("glewlwyd", Path::new(PROGRAM), &args, &directory.join("log"))?;
     wait("the provider to answer", TRANSITION_TIMEOUT, || {
         provider.ensure_running()?;
@@ -55,13 +59,16 @@ fn a_user_logs_in_through_the_provider() -> Result<()> {
         skip(Need::Tool, "glewlwyd is not installed");
         return Ok(());
     }
+
     let Some(browser) = TestBrowser::start() else { return Ok(()) };
     let dealer = Dealer::new(None)?;
     dealer.add_admin()?;
     let server = dealer.serve("admin.log")?;
+
     browser.goto(&dealer.url("/users"));
     log_in(&browser, ADMIN);
     browser.click("Single sign-on");
+
     let (mut provider, issuer) =
         start_provider(&dealer.cluster.scratch("provider"), &browser.value("Redirect URI"))?;
     for (label, text) in [
@@ -94,7 +101,7 @@ fn a_user_logs_in_through_the_provider() -> Result<()> {
     browser.wait_for_text(&format!("{EMPLOYEE}, operator for all customers"));
     browser.inspect("admin-sso-account");
 
-    // A link on another site, as in a mail, needs no new login.
+    // Following a link from another site, as in an email, needs no new login.
     browser.goto(&login_page);
     browser.eval(&format!("location.href = '{}'", dealer.url("/account")));
     browser.wait_for_text("You log in with your company account");
@@ -125,6 +132,7 @@ fn a_user_logs_in_through_the_provider() -> Result<()> {
         shown[0]["provider"] == json!({ "issuer": issuer, "client_id": "quire", "add_users": false }),
         "{shown:?}"
     );
+
     log_in(&browser, ADMIN);
     browser.inspect("admin-sso-connect");
     browser.fill("Your Quire password", PASSWORD);

@@ -1,4 +1,4 @@
-//! One admin's way through the console in Chromium, from an empty data directory on.
+//! Follows one admin through the console in Chromium, starting from an empty data directory.
 //!
 //! No command runs on a node after its start, until the last step compares the command line's listings.
 
@@ -15,11 +15,11 @@ const COMMUNITY: &str = "s3cret \"ro\"";
 /// In numeric order, which is not their order as text.
 const NETWORKS: [&str; 2] = ["127.90.2.0/28", "127.90.10.0/28"];
 
-/// A printer's agent, with the last byte of its MAC address.
-fn printer(address: [u8; 4], port: u16, serial: &str, card: u8) -> Result<SnmprecAgent> {
+/// Starts a printer's agent. `mac_byte` is the last byte of its MAC address.
+fn printer(address: [u8; 4], port: u16, serial: &str, mac_byte: u8) -> Result<SnmprecAgent> {
     let recording = format!(
         "1.3.6.1.2.1.1.1.0|4|Example Laser 4000\n1.3.6.1.2.1.1.2.0|6|1.3.6.1.4.1.32473.1\n\
-         1.3.6.1.2.1.2.2.1.3.1|2|6\n1.3.6.1.2.1.2.2.1.6.1|4x|0050aa3177{card:02x}\n\
+         1.3.6.1.2.1.2.2.1.3.1|2|6\n1.3.6.1.2.1.2.2.1.6.1|4x|0050aa3177{mac_byte:02x}\n\
          1.3.6.1.2.1.25.3.2.1.2.1|6|1.3.6.1.2.1.25.3.1.5\n1.3.6.1.2.1.25.3.2.1.3.1|4|Example Laser 4000\n\
          1.3.6.1.2.1.43.5.1.1.17.1|4|{serial}\n\
          1.3.6.1.2.1.43.10.2.1.3.1.1|2|7\n1.3.6.1.2.1.43.10.2.1.4.1.1|65|812\n"
@@ -34,13 +34,15 @@ fn a_site_is_set_up_and_run_from_a_browser() -> Result<()> {
     let _printers = [
         printer([127, 90, 2, 9], port, "KX7730291", 1)?,
         printer([127, 90, 2, 10], port, "KX5518842", 2)?,
-        // One card with two serial numbers is a case to review.
+        // One MAC address with two serial numbers needs the operator's review.
         printer([127, 90, 10, 1], port, "KX9046117", 3)?,
         printer([127, 90, 10, 2], port, "KX2860435", 3)?,
     ];
+
     let mut cluster = TestCluster::empty(unique_loopback(), Ports::Free)?;
     cluster.start_admin()?;
     browser.goto(&cluster.start_setup("n1")?);
+
     find_printers(&browser, port);
     connect_to_the_web_admin(&browser, &cluster)?;
     test_a_credential(&browser);
@@ -62,9 +64,11 @@ fn find_printers(browser: &TestBrowser, port: u16) {
     browser.click("Create the cluster");
     browser.wait_for_text("Get started");
     browser.inspect("start-empty");
+
     browser.fill("Other networks", "127.90.10.0/33");
     browser.click("Search for printers");
     browser.wait_for_text("Other networks:");
+
     browser.fill("Other networks", "127.90.10.0 255.255.255.240\n127.90.2.0/28");
     browser.fill("SNMP community", COMMUNITY);
     browser.click("More options");
@@ -77,17 +81,20 @@ fn find_printers(browser: &TestBrowser, port: u16) {
 
 fn connect_to_the_web_admin(browser: &TestBrowser, cluster: &TestCluster) -> Result<()> {
     let added = cluster.quire_admin(&["site", "add", "Berlin"])?.ok()?;
-    let string =
+    let connection =
         added.lines().find_map(|line| line.strip_prefix("connect:")).context("no connection string")?;
-    browser.fill("Connection string", &string[..string.len() - 9]);
+
+    browser.fill("Connection string", &connection[..connection.len() - 9]);
     browser.click("Connect");
     browser.wait_for_text("Not connected to a Web Admin");
     browser.inspect("web-admin-error");
-    browser.fill("Connection string", string);
+
+    browser.fill("Connection string", connection);
     browser.click("Connect");
     browser.wait_for_text("This site is registered as Berlin");
     browser.within("State").wait_for_text("Connected");
     browser.inspect("web-admin");
+
     wait("the printers at the Web Admin", TRANSITION_TIMEOUT, || {
         let devices = cluster.admin_list("devices")?;
         ensure!(devices.len() == 4, "{devices:?}");
@@ -101,6 +108,7 @@ fn test_a_credential(browser: &TestBrowser) {
     browser.within(NETWORKS[0]).click("Sweep now");
     browser.wait_for_text(&format!("The sweep of {} has started", NETWORKS[0]));
     browser.inspect("networks");
+
     for (page, name) in [("Sweep details", "units"), ("Reachability", "reachability")] {
         browser.click(page);
         browser.wait_for_text(NETWORKS[1]);
@@ -108,6 +116,7 @@ fn test_a_credential(browser: &TestBrowser) {
         assert!(!browser.text().contains("any:"));
         browser.inspect(name);
     }
+
     browser.click("Test a credential");
     browser.fill("Device address", "127.90.2.9");
     browser.fill("Credential", "saved-1");
@@ -126,6 +135,7 @@ fn edit_and_read_a_device(browser: &TestBrowser) {
     open_device(browser, "KX7730291");
     browser.click("Read now");
     browser.wait_for_text("The device was read just now. Its total is 812.");
+
     browser.click("Edit");
     browser.fill("Location", "Room <7> & hall");
     browser.inspect("device-edit");
@@ -139,16 +149,19 @@ fn review_duplicates(browser: &TestBrowser) {
         browser.click("Devices");
         browser.wait_for_text(&format!("{count} devices"));
     };
+
     expect_devices(4);
     let table = browser.eval("document.querySelector('table').innerText");
     assert_in_order(table.as_str().unwrap_or_default(), &["127.90.2.9", "127.90.2.10", "127.90.10."]);
     browser.inspect("devices");
+
     browser.click("Duplicates: 1 to review");
     browser.inspect("duplicates");
     browser.click("Keep as it is");
     browser.wait_for_text("Nothing to review");
     browser.click("Undo");
     browser.wait_for_text("The decision is undone");
+
     browser.check("KX9046117", true);
     browser.check("KX2860435", true);
     browser.click("Merge selected");
@@ -168,6 +181,7 @@ fn review_duplicates(browser: &TestBrowser) {
     browser.click("Merge");
     browser.wait_for_text("The devices are merged");
     expect_devices(3);
+
     browser.click("Duplicates");
     browser.inspect("decisions");
     // The newest decision comes first.
@@ -182,6 +196,7 @@ fn change_the_settings(browser: &TestBrowser) {
     browser.wait_for_text("Read every: 1 hour → 2 hours");
     assert!(!browser.html().contains("s3cret"));
     browser.click("Save settings");
+
     browser.click("Settings");
     assert_eq!(browser.value("Read every"), "2h");
 }
@@ -191,6 +206,7 @@ fn get_support(browser: &TestBrowser) -> Result<()> {
     browser.wait_for_text("checks passed");
     browser.inspect("support");
     browser.click("Download the bundle");
+
     let (name, bundle) = browser.download();
     let bundle = String::from_utf8_lossy(&zstd::decode_all(&bundle[..])?).into_owned();
     ensure!(name.starts_with("quire-acme-berlin-20") && name.ends_with(".tar.zst"), "{name}");
@@ -200,7 +216,7 @@ fn get_support(browser: &TestBrowser) -> Result<()> {
 
 fn add_and_remove_a_node(browser: &TestBrowser, cluster: &mut TestCluster) -> Result<()> {
     browser.click("Cluster");
-    let first = browser.url();
+    let first_node_url = browser.url();
     browser.click("Add a node");
     browser.click("Create a join line");
     let line = browser.value("Join line");
@@ -214,23 +230,26 @@ fn add_and_remove_a_node(browser: &TestBrowser, cluster: &mut TestCluster) -> Re
     browser.click("Join the cluster");
     browser.wait_for_text("The line is cut off");
     browser.inspect("setup-join");
+
     browser.fill("Join line", &line);
     browser.fill("Node name", "n1");
     browser.click("Join the cluster");
     browser.wait_for_text("The cluster has a node of this name already");
     assert!(!browser.html().contains(&token[token.len() - 30..]));
+
     browser.fill("Join line", &line);
     browser.fill("Node name", "n2");
     browser.click("Join the cluster");
     browser.wait_for_text("Nodes online 2 of 2");
     browser.wait_for_text("Add a node");
 
-    browser.goto(&first);
+    browser.goto(&first_node_url);
     browser.within("n2").click("Drain");
     browser.wait_for_text("Node n2 is drained");
     browser.inspect("cluster");
     browser.within("n2").click("Resume");
     browser.wait_for_text("Node n2 gets work again");
+
     browser.within("n2").confirm("Remove");
     browser.wait_for_text("Node n2 is removed");
     browser.wait_for_text("Nodes online 1 of 1");
@@ -243,6 +262,7 @@ fn log_in_again(browser: &TestBrowser) {
     browser.click("Create a token");
     let token = browser.value("New token");
     browser.inspect("access");
+
     browser.click("Log out");
     browser.click("Settings");
     browser.wait_for_text("Log in as an operator");
@@ -251,6 +271,7 @@ fn log_in_again(browser: &TestBrowser) {
     browser.fill("Token", &token);
     browser.click("Log in");
     browser.wait_for_text("Add a node");
+
     browser.goto(&format!("{}nothing", browser.url()));
     browser.wait_for_text("Page not found");
     browser.inspect("not-found");
@@ -259,6 +280,7 @@ fn log_in_again(browser: &TestBrowser) {
 fn revoke_the_open_pages_token(browser: &TestBrowser, cluster: &TestCluster) -> Result<()> {
     browser.goto(&browser.url().replace("nothing", "access"));
     browser.wait_for_text("Create a token");
+
     for token in cluster.list(&["api-token", "list"])? {
         cluster.quire("n1", &["api-token", "revoke", token["id"].as_str().unwrap_or_default()])?.ok()?;
     }
@@ -271,6 +293,7 @@ fn check_listings(cluster: &TestCluster) -> Result<()> {
         let by = entry["by"].as_str().unwrap_or_default();
         ensure!(by != "operator" && (!by.starts_with("console") || by == "console, Ann"), "{entry}");
     }
+
     let csv = |listing| cluster.quire("n1", &[listing, "--format", "csv"])?.ok();
     assert_in_order(&csv("audit")?, &["console, Ann", "Room <7>", "drained node", "removed node"]);
     assert_in_order(&csv("devices")?, &["127.90.2.9", "127.90.2.10", "127.90.10."]);

@@ -11,7 +11,7 @@ use quire_tests::cluster::{Ports, TRANSITION_TIMEOUT, TestCluster, unique_loopba
 use quire_tests::fleet::{Fleet, FleetSpec};
 use quire_tests::process::{free_udp_port, http_get, wait};
 
-/// An IPAM's export that lacks the third network.
+/// An export from an IP address management tool. It lacks the third network.
 const EXPORT: &str = "Prefix,Status,Site,Description\n\
     127.91.0.0/16,Container,,All offices\n\
     127.91.0.0/28,Active,Berlin,\"Sales, \"\"first\"\" floor\"\n\
@@ -86,6 +86,7 @@ fn find_the_missing_printer(browser: &TestBrowser, cluster: &TestCluster) -> Res
     search(browser, MISSING);
     browser.wait_for_text("It is in no network that is searched.");
     browser.inspect("why-not-searched");
+
     browser.click("Add its network");
     browser.fill("Other networks", &browser.value("Other networks").replace("/24", "/28"));
     browser.click("Search for printers");
@@ -105,6 +106,7 @@ fn find_the_missing_printer(browser: &TestBrowser, cluster: &TestCluster) -> Res
         answer["searched"] == true && answer["node"] == "n1" && answer["outcome"] == "silent",
         "{answer}"
     );
+
     cluster.quire("n1", &["sweep", "127.91.0.9"])?.ok()?;
     ensure!(
         cluster.quire("n1", &["sweep", "127.91.7.9"])?.code != 0,
@@ -160,6 +162,7 @@ fn scrape_the_devices(cluster: &TestCluster) -> Result<()> {
         skip(Need::Tool, "promtool is not installed");
         return Ok(());
     }
+
     let file = cluster.scratch("devices.prom");
     std::fs::write(&file, text)?;
     let checked =
@@ -174,11 +177,13 @@ fn ask_the_web_admin(browser: &TestBrowser, cluster: &mut TestCluster) -> Result
         std::fs::write(&file, text)?;
         cluster.quire("n1", &["settings", "apply", "--merge", &file.display().to_string()])?.ok()
     };
+
     change(cluster, "[discovery]\nhide = [\"127.91.0.2\"]\n")?;
     cluster.start_admin()?;
     cluster.enroll("plant")?;
+
     let admin = cluster.admin().context("no Web Admin")?.console;
-    let expect = |path: &str, wanted: &str| {
+    let await_page_text = |path: &str, wanted: &str| {
         wait(wanted, TRANSITION_TIMEOUT, || {
             let (_, page) = http_get(admin, path)?;
             ensure!(page.contains(wanted), "{page}");
@@ -186,15 +191,15 @@ fn ask_the_web_admin(browser: &TestBrowser, cluster: &mut TestCluster) -> Result
         })
     };
 
-    expect("/search?q=127.91.0.1", "A printer answered, and it is listed.")?;
-    expect("/devices?q=127.91.7.9", "It is in no network that is searched.")?;
-    expect("/sites/plant/devices?q=127.91.0.2", "Nothing answered.")?;
-    expect("/sites/plant/devices?location=Hamburg", "3 devices")?;
-    expect("/sites/plant", "n1 took the lead")?;
+    await_page_text("/search?q=127.91.0.1", "A printer answered, and it is listed.")?;
+    await_page_text("/devices?q=127.91.7.9", "It is in no network that is searched.")?;
+    await_page_text("/sites/plant/devices?q=127.91.0.2", "Nothing answered.")?;
+    await_page_text("/sites/plant/devices?location=Hamburg", "3 devices")?;
+    await_page_text("/sites/plant", "n1 took the lead")?;
     work_at_the_web_admin(browser, cluster)?;
 
     change(cluster, "[privacy]\nmask = [\"address\", \"location\"]\n")?;
-    expect("/sites/plant/devices?q=127.91.0.1", "This site keeps its addresses private.")?;
+    await_page_text("/sites/plant/devices?q=127.91.0.1", "This site keeps its addresses private.")?;
     wait("the names to be masked", TRANSITION_TIMEOUT, || {
         let report = cluster.quire_admin(&["report", "plant"])?.ok()?;
         ensure!(["127.91.", "Hamburg", "Stores"].iter().all(|text| !report.contains(text)), "{report}");
@@ -208,6 +213,7 @@ fn work_at_the_web_admin(browser: &TestBrowser, cluster: &TestCluster) -> Result
     std::fs::write(&password, PASSWORD)?;
     let password = format!("@{}", password.display());
     cluster.quire_admin(&["user", "add", USER, "--role", "operator", "--password", &password])?.ok()?;
+
     browser.goto(&format!("http://{admin}/login"));
     browser.fill("Email", USER);
     browser.fill("Password", PASSWORD);

@@ -22,7 +22,8 @@ const SEGMENT: &str = "127.27.9.0/30";
 fn serve(
     cluster: &TestCluster,
     program: &Path,
-    (host, port): (Ipv4Addr, u16),
+    host: Ipv4Addr,
+    port: u16,
     total: u64,
 ) -> Result<ChildProcess> {
     let model = format!("KONICA MINOLTA AccurioPress C7100{}", if host == ENGINE { "" } else { " IC-609" });
@@ -37,6 +38,7 @@ fn serve(
     let dir = cluster.scratch(&format!("agent-{total}"));
     std::fs::create_dir_all(dir.join("data"))?;
     std::fs::write(dir.join("data/public.snmprec"), recording)?;
+
     let mut args = vec![format!("--cache-dir={}", dir.join("cache").display())];
     if nix::unistd::geteuid().is_root() {
         args.extend(["--process-user=root".to_owned(), "--process-group=root".to_owned()]);
@@ -44,6 +46,7 @@ fn serve(
     args.push(format!("--data-dir={}", dir.join("data").display()));
     args.push(format!("--agent-udpv4-endpoint={host}:{port}"));
     let mut process = ChildProcess::start("snmpsim", program, &args, &dir.join("log"))?;
+
     wait("snmpsim to answer", SWEEP_TIMEOUT, || {
         process.ensure_running()?;
         ensure!(discover(cluster, &host.to_string(), port)?.len() == 1, "{host} is silent");
@@ -61,11 +64,14 @@ fn discover(cluster: &TestCluster, target: &str, port: u16) -> Result<Vec<Value>
 fn await_billed(cluster: &TestCluster, host: Ipv4Addr, total: u64, used: u64) -> Result<Value> {
     wait("one device on site and upstream", SWEEP_TIMEOUT, || {
         for devices in [cluster.list(&["devices"])?, cluster.admin_list("devices")?] {
-            let is_it = |it: &Value| it["address"] == host.to_string() && it["counters"]["total"] == total;
-            ensure!(devices.len() == 1 && is_it(&devices[0]), "{devices:?}");
+            let matches = |device: &Value| {
+                device["address"] == host.to_string() && device["counters"]["total"] == total
+            };
+            ensure!(devices.len() == 1 && matches(&devices[0]), "{devices:?}");
         }
         Ok(())
     })?;
+
     let details = cluster.list(&["device", "show", &host.to_string()])?.remove(0);
     ensure!(details["meters"]["total"]["used"] == used, "{details}");
     let period = ["--from", "2020-01-01", "--to", "2100-01-01"];
@@ -75,17 +81,18 @@ fn await_billed(cluster: &TestCluster, host: Ipv4Addr, total: u64, used: u64) ->
 }
 
 #[test]
-fn a_press_and_its_controller_are_one_device_that_the_engine_bills() -> Result<()> {
+fn press_and_controller_are_one_device_billed_by_the_engines_meter() -> Result<()> {
     let Some(program) = Recordings::snmpsim_program() else { return Ok(()) };
     let port = free_udp_port(ENGINE.into())?;
     let mut cluster = TestCluster::start(&["n1"])?;
     cluster.start_admin()?;
     cluster.enroll("print shop")?;
-    let controller = serve(&cluster, &program, (CONTROLLER, port), 50_000)?;
+
+    let controller = serve(&cluster, &program, CONTROLLER, port, 50_000)?;
     cluster.apply(&settings(&[SEGMENT], port, 500))?;
     let id = await_billed(&cluster, CONTROLLER, 50_000, 0)?["id"].clone();
 
-    let engine = serve(&cluster, &program, (ENGINE, port), 50_700)?;
+    let engine = serve(&cluster, &program, ENGINE, port, 50_700)?;
     let found = discover(&cluster, SEGMENT, port)?;
     ensure!(found.len() == 1 && found[0]["counters"]["total"] == 50_700, "{found:?}");
     ensure!(found[0]["addresses"] == json!([CONTROLLER, ENGINE]), "{found:?}");
@@ -94,13 +101,14 @@ fn a_press_and_its_controller_are_one_device_that_the_engine_bills() -> Result<(
 
     // While the engine is silent, the press makes 100 prints and 10 copies.
     drop((controller, engine));
-    let _controller = serve(&cluster, &program, (CONTROLLER, port), 50_100)?;
+    let _controller = serve(&cluster, &program, CONTROLLER, port, 50_100)?;
     let controller_seen = || -> Result<Value> {
         let details = cluster.list(&["device", "show", &ENGINE.to_string()])?.remove(0);
         let mut faces = details["evidence"].as_array().into_iter().flatten();
         let face = faces.find(|face| face.to_string().contains("00:50:aa:00:00:01"));
         Ok(face.map(|face| face["last_seen"].clone()).unwrap_or_default())
     };
+
     let before = controller_seen()?;
     cluster.quire_any(&["sweep"])?.ok()?;
     wait("the sweep to read the controller", SWEEP_TIMEOUT, || {
@@ -109,7 +117,7 @@ fn a_press_and_its_controller_are_one_device_that_the_engine_bills() -> Result<(
     })?;
     await_billed(&cluster, ENGINE, 50_700, 0)?;
 
-    let _engine = serve(&cluster, &program, (ENGINE, port), 50_810)?;
+    let _engine = serve(&cluster, &program, ENGINE, port, 50_810)?;
     cluster.quire_any(&["sweep"])?.ok()?;
     ensure!(await_billed(&cluster, ENGINE, 50_810, 110)?["id"] == id, "the press has another id");
     cluster.finish()

@@ -14,13 +14,14 @@ fn large_settings_take_bounded_memory() -> Result<()> {
     let mut cluster = TestCluster::start(&["n1"])?;
     cluster.start_admin()?;
     cluster.enroll("acme")?;
-    // The site's report precedes a job's result.
+    // Wait for the site's report, which it sends before a job's result.
     cluster.job("acme", &["service-mode", "on"])?;
     let node = TokenClient::new(cluster.node("n1")?.console, cluster.quire_any(CREATE_TOKEN)?)?;
     let admin = TokenClient::new(
         cluster.admin().context("no Web Admin")?.console,
         cluster.quire_admin(CREATE_TOKEN)?,
     )?;
+
     let caps: Vec<_> =
         cluster.process_ids().into_iter().map(|pid| MemoryCap::set(pid, MAX_GROWTH_MB)).collect();
     let lines = |line: &str| (0..8_000).map(|n| line.replace('N', &n.to_string())).collect::<String>();
@@ -41,6 +42,7 @@ fn large_settings_take_bounded_memory() -> Result<()> {
             );
         }
     }
+
     for (toml, wanted, words) in [
         (nested.clone(), 400, "50000 at the most"),
         (lines("kN=1\n"), 400, "and 7900 more problems"),
@@ -51,6 +53,7 @@ fn large_settings_take_bounded_memory() -> Result<()> {
         let (status, text) = admin.post("/api/v1/settings/preview", &body)?;
         ensure!(status == wanted && text.contains(words), "{toml:.30}: {status} {text:.300}");
     }
+
     for cap in caps {
         cap.check();
     }

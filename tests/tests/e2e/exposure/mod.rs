@@ -15,7 +15,7 @@ use quire_tests::process::CommandOutput;
 
 const CREATE_TOKEN: &[&str] = &["api-token", "create", "--role", "admin"];
 
-/// A script with a token, which claims to forward for [`TokenClient::CLAIMED_ADDRESS`].
+/// An HTTP client with an API token. It claims to be a proxy that forwards for [`TokenClient::CLAIMED_ADDRESS`].
 struct TokenClient {
     console: SocketAddr,
     token: String,
@@ -29,16 +29,18 @@ impl TokenClient {
         Ok(TokenClient { console, token: created.ok()?.trim().to_owned() })
     }
 
-    /// The status and the text of the answer. A body that begins with a brace is JSON, any other is a form.
+    /// Returns the response's status and text. A body that begins with a brace is sent as JSON, any other as a form.
     fn post(&self, path: &str, body: &str) -> Result<(u16, String)> {
         let _ = rustls::crypto::ring::default_provider().install_default();
         let client = reqwest::Client::builder().no_proxy().redirect(reqwest::redirect::Policy::none());
-        let kind =
+
+        let content_type =
             if body.starts_with('{') { "application/json" } else { "application/x-www-form-urlencoded" };
         let request = client.tls_certs_only([]).build()?.post(format!("http://{}{path}", self.console));
         let request = request.bearer_auth(&self.token).header("x-forwarded-for", Self::CLAIMED_ADDRESS);
+
         tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
-            let response = request.header("content-type", kind).body(body.to_owned()).send().await?;
+            let response = request.header("content-type", content_type).body(body.to_owned()).send().await?;
             Ok((response.status().as_u16(), response.text().await?))
         })
     }

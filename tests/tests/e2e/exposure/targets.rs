@@ -1,4 +1,4 @@
-//! A node's webhooks and mail: what those of the Web Admin get, OAuth, Slack and Teams.
+//! Tests of a node's webhooks and mail: what the targets added by the Web Admin receive, and OAuth, Slack and Teams.
 
 use std::net::SocketAddr;
 
@@ -12,7 +12,7 @@ use tokio::runtime::Runtime;
 use super::receivers::{CLIENT_SECRET, MockRelay, MockTokenEndpoint, WebhookReceiver};
 
 /// A site that masks locations and addresses, with the printers SHOWN0005 and HIDDEN006 in 127.77.`network`.0.
-fn site(network: u8) -> Result<(TestCluster, Vec<SnmprecAgent>)> {
+fn start_site(network: u8) -> Result<(TestCluster, Vec<SnmprecAgent>)> {
     let port = free_udp_port([127, 77, network, 5].into())?;
     let printer = |(host, serial): (u8, &str)| {
         let location = data_encoding::HEXLOWER.encode("Pay\u{202e}roll;=1".as_bytes());
@@ -24,10 +24,12 @@ fn site(network: u8) -> Result<(TestCluster, Vec<SnmprecAgent>)> {
         SnmprecAgent::start(SocketAddr::from(([127, 77, network, host], port)), "public", &objects)
     };
     let printers = [(5, "SHOWN0005"), (6, "HIDDEN006")].into_iter().map(printer).collect::<Result<_>>()?;
+
     let cluster = TestCluster::start(&["n1"])?;
     let text = settings(&[&format!("127.77.{network}.0/29")], port, 1000)
         + "ports = []\n[privacy]\nmask = ['location', 'address']\n";
     cluster.apply(&text.replace("local =", &format!("hide = ['127.77.{network}.6']\nlocal =")))?;
+
     wait("both printers", TRANSITION_TIMEOUT, || {
         ensure!(cluster.list(&["devices"])?.len() == 2);
         Ok(())
@@ -49,20 +51,20 @@ fn oauth_relay(relay: &MockRelay, provider: &MockTokenEndpoint) -> String {
     )
 }
 
-fn file(cluster: &TestCluster, text: &str) -> Result<String> {
+fn write_settings_file(cluster: &TestCluster, text: &str) -> Result<String> {
     std::fs::write(cluster.scratch("addition.toml"), text)?;
     Ok(cluster.scratch("addition.toml").display().to_string())
 }
 
 fn merge_on_site(cluster: &TestCluster, text: &str) -> Result<String> {
-    cluster.quire_any(&["settings", "apply", "--merge", &file(cluster, text)?])?.ok()
+    cluster.quire_any(&["settings", "apply", "--merge", &write_settings_file(cluster, text)?])?.ok()
 }
 
 fn merge_by_job(cluster: &TestCluster, text: &str) -> Result<Value> {
-    cluster.job("acme", &["settings", "--merge", &file(cluster, text)?])
+    cluster.job("acme", &["settings", "--merge", &write_settings_file(cluster, text)?])
 }
 
-/// Waits until the node's alerts have these words so many times.
+/// Waits until `words` occurs exactly `count` times in the node's list of alerts.
 fn await_listed(cluster: &TestCluster, words: &str, count: usize) -> Result<()> {
     wait(words, TRANSITION_TIMEOUT, || {
         let alerts = Value::from(cluster.list(&["alerts"])?).to_string();
@@ -71,27 +73,31 @@ fn await_listed(cluster: &TestCluster, words: &str, count: usize) -> Result<()> 
     })
 }
 
-/// All bodies, once there are `count`.
+/// Waits for `count` requests, and returns their bodies as one string.
 fn bodies(runtime: &Runtime, hook: &WebhookReceiver, count: usize) -> String {
     runtime
         .block_on(hook.requests.wait_for(count))
         .iter()
-        .map(|it| String::from_utf8_lossy(&it.body))
+        .map(|request| String::from_utf8_lossy(&request.body))
         .collect()
 }
 
 #[test]
-fn targets_of_the_web_admin_get_masked_text_and_no_private_address() -> Result<()> {
-    let (runtime, (mut cluster, _printers)) = (Runtime::new()?, site(61)?);
+fn alert_targets_added_by_the_web_admin_get_masked_text_and_need_consent_for_private_addresses() -> Result<()>
+{
+    let runtime = Runtime::new()?;
+    let (mut cluster, _printers) = start_site(61)?;
     let [own, dealer] = [(); 2].map(|()| runtime.block_on(WebhookReceiver::start()));
-    let (relay, provider) =
-        (runtime.block_on(MockRelay::start()), runtime.block_on(MockTokenEndpoint::start()));
+    let relay = runtime.block_on(MockRelay::start());
+    let provider = runtime.block_on(MockTokenEndpoint::start());
     cluster.start_admin()?;
     cluster.enroll("acme")?;
+
     merge_on_site(
         &cluster,
         &rule("own", &[format!("webhook:{}", own.url), "mailto:it@example.com".to_owned()]),
     )?;
+
     let by_name = dealer.url.replace("http://127.0.0.1", "https://localhost");
     let job = merge_by_job(
         &cluster,
@@ -106,8 +112,10 @@ fn targets_of_the_web_admin_get_masked_text_and_no_private_address() -> Result<(
     let allow = "[remote]\nprivate_targets = true\n";
     ensure!(merge_by_job(&cluster, allow)?["state"] != "done");
     merge_on_site(&cluster, allow)?;
+
     let mail = runtime.block_on(relay.mails.wait_for(1))[0].text();
-    let (full, masked) = (bodies(&runtime, &own, 2), bodies(&runtime, &dealer, 1));
+    let full = bodies(&runtime, &own, 2);
+    let masked = bodies(&runtime, &dealer, 1);
     ensure!(masked.contains("SHOWN0005") && mail.contains("SHOWN0005"), "{masked} {mail}");
     for private in ["Payroll", "127.77.61.", "HIDDEN006"] {
         ensure!(
@@ -119,19 +127,23 @@ fn targets_of_the_web_admin_get_masked_text_and_no_private_address() -> Result<(
 }
 
 #[test]
-fn a_node_sends_by_oauth_and_to_chats_and_heeds_their_answers() -> Result<()> {
-    let (runtime, (mut cluster, _printers)) = (Runtime::new()?, site(62)?);
+fn node_sends_oauth_mail_and_chat_messages_and_does_not_retry_at_once_after_410_or_429() -> Result<()> {
+    let runtime = Runtime::new()?;
+    let (mut cluster, _printers) = start_site(62)?;
     let devices = Value::from(cluster.list(&["devices"])?).to_string();
     ensure!(devices.contains("Payroll;=1"), "{devices}");
+
     let [slack, teams, busy, gone] = [(); 4].map(|()| runtime.block_on(WebhookReceiver::start()));
-    let (relay, provider) =
-        (runtime.block_on(MockRelay::start()), runtime.block_on(MockTokenEndpoint::start()));
+    let relay = runtime.block_on(MockRelay::start());
+    let provider = runtime.block_on(MockTokenEndpoint::start());
     busy.answer_with(429);
     gone.answer_with(410);
+
     let hooks = [(&slack, "#slack"), (&teams, "#teams"), (&busy, ""), (&gone, "")];
     let mut targets = hooks.map(|(hook, payload)| format!("webhook:{}{payload}", hook.url)).to_vec();
     targets.push("mailto:it@example.com".to_owned());
     merge_on_site(&cluster, &[rule("<all>", &targets), oauth_relay(&relay, &provider)].concat())?;
+
     ensure!(bodies(&runtime, &slack, 2).starts_with(r#"{"text":"[Quire demo] open: &lt;all&gt;\n"#));
     let card = bodies(&runtime, &teams, 1);
     ensure!(card.contains(r#""type":"AdaptiveCard""#) && card.contains(r#""state":"open""#), "{card}");

@@ -1,11 +1,11 @@
-//! The billing clerk checks the open period, types in a missing meter, and exports the bill.
+//! A billing operator checks the open period, types in a missing meter, and exports the bill.
 
 use anyhow::{Context as _, Result, ensure};
 
 use super::{CUSTOMER, Office, SITE};
 
 const READ: &str = "BL1000451";
-/// A printer without a network, which the clerk knows from the contract.
+/// A printer without a network connection, which the dealer knows only from the contract.
 const OFFLINE: &str = "BL2000777";
 const RESET: &str = "BL3000902";
 
@@ -17,6 +17,7 @@ pub(super) fn morning(office: &mut Office) -> Result<()> {
         printers[n].set(pages, 80)?;
         office.read(serial)?;
     }
+
     let command = |args: &[&str]| office.cluster.quire_admin(&[&["billing"], args].concat())?.ok();
     command(&["add-device", SITE, OFFLINE, "--model", "Example Copier 20", "--equipment-id", "EQ-0042"])?;
     let opening =
@@ -41,6 +42,7 @@ pub(super) fn morning(office: &mut Office) -> Result<()> {
     browser.inspect("admin-billing-checks");
     browser.within(RESET).click("Accept");
     browser.within(RESET).wait_for_text("Accepted by billing@example.com");
+
     for (tab, text) in
         [("Typed meters", OFFLINE), ("Manual devices", "Example Copier 20"), ("Periods", CUSTOMER)]
     {
@@ -48,6 +50,7 @@ pub(super) fn morning(office: &mut Office) -> Result<()> {
         browser.wait_for_text(text);
         browser.inspect(&format!("admin-billing-{}", tab.to_lowercase().replace(' ', "-")));
     }
+
     browser.click("Change");
     browser.inspect("admin-billing-period");
     browser.click("Show the effect");
@@ -65,8 +68,8 @@ pub(super) fn morning(office: &mut Office) -> Result<()> {
     )?;
     ensure!(typed == ["1250", "1000", "250", "0", "true", "EQ-0042", CUSTOMER], "{typed:?}");
 
-    let (console, month) =
-        (office.cluster.admin().context("no Web Admin")?.console, jiff::Timestamp::now().strftime("%Y-%m"));
+    let console = office.cluster.admin().context("no Web Admin")?.console;
+    let month = jiff::Timestamp::now().strftime("%Y-%m");
     browser.goto(&format!("http://{console}/usage?month={month}&q={READ}"));
     browser.wait_for_text("1 to 1 of 1 device");
     let read = export(office, READ, &["total", "start total", "end total", "typed"])?;
@@ -80,6 +83,7 @@ fn export(office: &Office, serial: &str, columns: &[&str]) -> Result<Vec<String>
     office.browser.fill("File type", "CSV");
     office.browser.fill("Delimiter of CSV", "Tab");
     office.browser.click("Download");
+
     let file = String::from_utf8(office.browser.download().1)?;
     let rows: Vec<Vec<&str>> = file.lines().map(|line| line.split('\t').collect()).collect();
     let row = rows

@@ -1,7 +1,9 @@
-//! What leaves the dealer: a meter feed, a packing list, a meter request, and the pages of a customer's viewer.
+//! The dealer's output to others: a meter feed, a packing list, a meter request, and the pages that a customer's
+//! viewer sees.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpListener;
+use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
 use quire_tests::browser::TestBrowser;
@@ -18,6 +20,7 @@ pub(crate) fn get_feed(browser: &TestBrowser) -> Result<String> {
     browser.click("Billing");
     browser.click("Month end");
     browser.click("Export");
+
     browser.click("Add one with meter codes");
     browser.fill("Layout name", "Meter import");
     browser.fill("Column 8", "constant");
@@ -25,6 +28,7 @@ pub(crate) fn get_feed(browser: &TestBrowser) -> Result<String> {
     browser.fill("Date pattern", "DD.MM.YYYY");
     browser.inspect("feed-layout");
     browser.click("Save layout");
+
     browser.fill("Columns", "Meter import");
     browser.click("Meters as CSV");
     Ok(String::from_utf8(browser.download().1)?)
@@ -48,11 +52,13 @@ fn receive_mail(listener: &TcpListener) -> Result<String> {
     listener.set_nonblocking(true)?;
     let mut stream = wait("a mail", TRANSITION_TIMEOUT, || Ok(listener.accept()?.0))?;
     stream.set_read_timeout(Some(TRANSITION_TIMEOUT))?;
+
     let mut lines = BufReader::new(stream.try_clone()?).lines().map_while(Result::ok);
     stream.write_all(b"220 relay\r\n")?;
     while lines.next().context("no DATA")? != "DATA" {
         stream.write_all(b"250 ok\r\n")?;
     }
+
     stream.write_all(b"354 go on\r\n")?;
     let mail: Vec<String> = lines.by_ref().take_while(|line| line != ".").collect();
     stream.write_all(b"250 taken\r\n")?;
@@ -61,39 +67,32 @@ fn receive_mail(listener: &TcpListener) -> Result<String> {
 
 /// Asks for the meters of a manual device, and returns the link in the mail.
 fn request_meters(office: &Office, console: &str) -> Result<String> {
-    let (browser, relay) = (&office.browser, TcpListener::bind("127.0.0.1:0")?);
+    let browser = &office.browser;
+    let relay = TcpListener::bind("127.0.0.1:0")?;
     let port = relay.local_addr()?.port().to_string();
-    office
-        .cluster
-        .quire_admin(&[
-            "mail-relay",
-            "set",
-            "127.0.0.1",
-            "--port",
-            &port,
-            "--security",
-            "none",
-            "--from",
-            "q@example.com",
-        ])?
-        .ok()?;
+    let set_relay = ["mail-relay", "set", "127.0.0.1", "--port", &port, "--security", "none"];
+    office.cluster.quire_admin(&[&set_relay[..], &["--from", "q@example.com"]].concat())?.ok()?;
+
     browser.goto(&format!("{console}/usage/devices"));
     browser.click("Add a device");
     browser.fill("Site", SITE);
     browser.fill("Serial number", UNREAD);
     browser.click("Add device");
+
     browser.click("Billing");
     wait("the missing meter", TRANSITION_TIMEOUT, || {
         browser.click("Checks");
         ensure!(browser.text().contains(UNREAD), "it is not listed");
         Ok(())
     })?;
+
     browser.within(UNREAD).click("Ask the contact");
     browser.fill("Send to", "contact@example.com");
     browser.click("Send requests");
     browser.wait_for_text("contact@example.com");
     browser.inspect("meter-requests-preview");
     browser.click("Send 1 mail");
+
     let mail = receive_mail(&relay)?;
     browser.inspect("meter-requests");
     Ok(mail.lines().find(|line| line.contains("/meters/")).context("no link")?.to_owned())
@@ -101,11 +100,14 @@ fn request_meters(office: &Office, console: &str) -> Result<String> {
 
 pub(super) fn morning(office: &mut Office) -> Result<()> {
     office.log_in("owner@example.com", "admin")?;
-    let (browser, serial) = (&office.browser, "KX7730555");
+    let browser = &office.browser;
+    let serial = "KX7730555";
     let _printer = office.add_printer(9, serial, 4_321, 3)?;
     let console = format!("http://{}", office.cluster.admin().context("no Web Admin")?.console);
+
     let feed = get_feed(browser)?;
     ensure!(feed.lines().any(|row| row.contains(serial) && row.ends_with(",4321,QUIRE")), "{feed}");
+
     browser.click("Send on a schedule");
     browser.fill("Name", "Nightly meters");
     browser.fill("Sent by", "Folder on the server (only meters)");
@@ -126,12 +128,11 @@ pub(super) fn morning(office: &mut Office) -> Result<()> {
     browser.within(serial).wait_for_text("Ordered");
 
     browser.goto(&format!("{console}/company/logo"));
-    browser.upload(
-        "Image",
-        &std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/images/device.png").canonicalize()?,
-    );
+    let logo = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/images/device.png").canonicalize()?;
+    browser.upload("Image", &logo);
     browser.click("Save logo");
     browser.wait_for_text("Saved the logo.");
+
     let link = request_meters(office, &console)?;
     browser.clear_cookies();
     browser.goto(&link);
@@ -141,20 +142,9 @@ pub(super) fn morning(office: &mut Office) -> Result<()> {
     browser.wait_for_text("Saved the meters of");
 
     let password = format!("@{}", office.cluster.scratch("password").display());
-    office
-        .cluster
-        .quire_admin(&[
-            "user",
-            "add",
-            "reader@example.com",
-            "--role",
-            "viewer",
-            "--customer",
-            CUSTOMER,
-            "--password",
-            &password,
-        ])?
-        .ok()?;
+    let add_viewer = ["user", "add", "reader@example.com", "--role", "viewer", "--customer", CUSTOMER];
+    office.cluster.quire_admin(&[&add_viewer[..], &["--password", &password]].concat())?.ok()?;
+
     browser.goto(&format!("{console}/login"));
     browser.fill("Email", "reader@example.com");
     browser.fill("Password", PASSWORD);
@@ -163,6 +153,7 @@ pub(super) fn morning(office: &mut Office) -> Result<()> {
     browser.wait_for_text("Pages in the last twelve months");
     browser.inspect("customer-machines");
     ensure!(browser.eval("document.querySelector('.top .logo').naturalWidth > 0") == true);
+
     browser.click("Statements");
     browser.click("Get statements by mail");
     browser.wait_for_text("Each statement is sent to reader@example.com");

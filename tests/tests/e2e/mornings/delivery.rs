@@ -38,6 +38,7 @@ pub(super) fn morning(office: &mut Office) -> Result<()> {
     browser.click("Save mail relay");
     browser.wait_for_text("Enter the client secret");
     browser.inspect("mail-relay-oauth");
+
     browser.click("Add a destination");
     browser.fill("Name", "Ticket system");
     browser.fill("Sent by", "Webhook");
@@ -46,6 +47,7 @@ pub(super) fn morning(office: &mut Office) -> Result<()> {
     browser.check(CUSTOMER, true);
     browser.inspect("new-destination");
     browser.click("Save destination");
+
     browser.click("Test");
     browser.wait_for_text("The test failed: the receiver answered 403 Forbidden.");
     browser.inspect("destinations");
@@ -54,6 +56,7 @@ pub(super) fn morning(office: &mut Office) -> Result<()> {
     browser.click("Send a test");
     browser.wait_for_text("The test message to Ticket system was accepted.");
     receiver.join().ok().context("the receiver panicked")??;
+
     browser.click("Delivery log");
     browser.wait_for_text("Failed");
     browser.inspect("delivery-log");
@@ -70,6 +73,7 @@ pub(super) fn morning(office: &mut Office) -> Result<()> {
     browser.inspect("layout");
     browser.click("Save layout");
     browser.wait_for_text("Saved the layout Accounting.");
+
     browser.eval("document.getElementById('month').value = new Date().toISOString().slice(0, 7)");
     browser.fill("File type", "CSV");
     browser.inspect("export");
@@ -80,6 +84,7 @@ pub(super) fn morning(office: &mut Office) -> Result<()> {
         file.starts_with("\u{feff}Machine;customer;") && file.contains(&format!("\n{serial};{CUSTOMER};")),
         "{file}"
     );
+
     browser.click("Saved layouts");
     browser.inspect("layouts");
     Ok(())

@@ -1,4 +1,4 @@
-//! From Home by a search to a device's page.
+//! An operator searches from Home and opens a device's page.
 
 use anyhow::{Result, ensure};
 
@@ -8,6 +8,7 @@ pub(super) fn morning(office: &mut Office) -> Result<()> {
     let mut printer = office.add_printer(12, "KX4400912", 4_000, 60)?;
     printer.set(4_250, 55)?;
     office.read("KX4400912")?;
+
     office.log_in("fleet@example.com", "operator")?;
     let browser = &office.browser;
     browser.wait_for_text("New devices");
@@ -18,10 +19,12 @@ pub(super) fn morning(office: &mut Office) -> Result<()> {
     browser.fill("Search everything", "4400912");
     browser.press("Enter");
     browser.wait_for_text("KX4400912");
+
     browser.click("Devices");
     browser.fill("Search devices", "tk-4000k nielsen 4400912");
     browser.press("Enter");
     browser.wait_for_text("1 device");
+
     browser.click(MODEL);
     browser.click("History");
     browser.click("7 days");

@@ -1,4 +1,4 @@
-//! A contracts clerk imports a spreadsheet, and corrects devices by hand. All devices end up managed again.
+//! An operator imports a spreadsheet of contracts, and corrects devices by hand. All devices end up managed again.
 
 use anyhow::{Context as _, Result, ensure};
 
@@ -7,14 +7,16 @@ use super::Office;
 pub(super) fn morning(office: &mut Office) -> Result<()> {
     let serials: Vec<&str> =
         office.fleet.printers().filter_map(|printer| printer.serial.as_deref()).collect();
-    let (first, second) = (serials[0], serials[1]);
+    let first = serials[0];
+    let second = serials[1];
     let text = format!(
         "\u{feff}Contracts 2026\r\n\r\nSerial No.\tManaged\tEquipment ID\r\n{first}\tNo\tEQ-1001\r\n\
          {second}\tYes\tEQ-1002\r\n1.23E+11\tYes\tEQ-1003\r\n"
     );
     let file = office.cluster.scratch("contracts.txt");
     std::fs::write(&file, text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<u8>>())?;
-    let record = |serial: &str| {
+
+    let managed_and_equipment_id = |serial: &str| {
         let lines = office.cluster.quire_admin(&["equipment", "list", "--format", "json"])?.json()?;
         let line = lines.into_iter().find(|line| line["serial"] == serial).context("it is not listed")?;
         anyhow::Ok((line["managed"] == true, line["equipment_id"].as_str().unwrap_or_default().to_owned()))
@@ -30,11 +32,12 @@ pub(super) fn morning(office: &mut Office) -> Result<()> {
     browser.wait_for_text("2 devices would change");
     browser.wait_for_text("turned the serial number into the number 1.23E+11");
     browser.inspect("equipment-preview");
-    ensure!(record(first)? == (true, String::new()), "the preview changed a device");
+    ensure!(managed_and_equipment_id(first)? == (true, String::new()), "the preview changed a device");
+
     browser.click("Change 2 devices");
     browser.wait_for_text("Changed 2 devices");
     browser.inspect("equipment-imported");
-    ensure!(record(first)? == (false, "EQ-1001".to_owned()));
+    ensure!(managed_and_equipment_id(first)? == (false, "EQ-1001".to_owned()));
 
     browser.click("Show the devices");
     let listed = browser.html().matches("name=\"device\"").count();
@@ -46,11 +49,13 @@ pub(super) fn morning(office: &mut Office) -> Result<()> {
     browser.check("Select all", true);
     browser.check("Select all", false);
     browser.wait_for_no_text("Mark as managed");
+
     browser.check(first, true);
     browser.click("Mark as managed");
     browser.click("Confirm");
     browser.wait_for_text("Marked 1 device as managed");
     browser.inspect("equipment-marked");
+
     let lines =
         office.cluster.quire_admin(&["equipment", "set", super::SITE, second, "--managed", "no"])?.ok()?;
     let id = lines.split_whitespace().find(|word| word.len() == 13 && *word != second).context("no id")?;
@@ -59,12 +64,14 @@ pub(super) fn morning(office: &mut Office) -> Result<()> {
     for button in ["Contract", "Managed from", "Show the effect", "Confirm"] {
         browser.click(button);
     }
+
     browser.fill("Equipment ID", "EQ-2002");
     browser.within("Contract").click("Save");
     browser.wait_for_text("The device is managed and has the equipment ID EQ-2002");
     browser.inspect("equipment-device");
     ensure!(
-        [record(first)?, record(second)?] == [(true, "EQ-1001".to_owned()), (true, "EQ-2002".to_owned())]
+        [managed_and_equipment_id(first)?, managed_and_equipment_id(second)?]
+            == [(true, "EQ-1001".to_owned()), (true, "EQ-2002".to_owned())]
     );
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! The billing clerk records a move, a swap and a credit, and then looks at the month end and a statement.
+//! An admin records a move, a swap and a credit, and then looks at the month end and a statement.
 
 use anyhow::{Context as _, Result, ensure};
 
@@ -13,6 +13,7 @@ pub(super) fn morning(office: &mut Office) -> Result<()> {
     office.cluster.quire_admin(&["customer", "add", "Bolt"])?.ok()?;
     office.cluster.quire_admin(&["site", "add", "Bolt Paris", "--customer", "Bolt"])?.ok()?;
     office.log_in("machines@example.com", "admin")?;
+
     let record = |serial: &str, button: &str, fields: &[(&str, &str)], effect: &str| {
         browser.click("Billing");
         browser.click("Machines");
@@ -25,6 +26,7 @@ pub(super) fn morning(office: &mut Office) -> Result<()> {
         browser.click("Confirm");
         browser.wait_for_text("The open bills include the change");
     };
+
     record(MOVED, "Moved", &[("New site", "Bolt Paris (Bolt)"), ("Total meter", "30 250")], "+250");
     browser.wait_for_text("now billed at Bolt Paris");
     browser.inspect("admin-machine");
@@ -40,14 +42,15 @@ pub(super) fn morning(office: &mut Office) -> Result<()> {
     browser.wait_for_text(&format!("Replaced by {NEW}"));
     record(NEW, "Credit or charge", &[("Monochrome pages", "40"), ("Reason", "Test pages")], "−40");
 
-    let (console, month) =
-        (office.cluster.admin().context("no Web Admin")?.console, jiff::Timestamp::now().strftime("%Y-%m"));
+    let console = office.cluster.admin().context("no Web Admin")?.console;
+    let month = jiff::Timestamp::now().strftime("%Y-%m");
     browser.goto(&format!("http://{console}/usage/month-end?month={month}"));
     browser.within(CUSTOMER).wait_for_text("Not final");
     browser.inspect("admin-month-end");
     browser.within(CUSTOMER).click("Statement");
     browser.wait_for_text("Test pages");
     browser.inspect("admin-statement");
+
     browser.click("Download as CSV");
     let file = String::from_utf8(browser.download().1)?;
     for (serial, pages) in [(MOVED, 250), ("MV3000333", 60), (NEW, -40)] {

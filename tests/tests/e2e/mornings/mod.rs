@@ -1,4 +1,4 @@
-//! The morning's work of a dealer's staff in Chromium, on the data of a real node and its simulated printers.
+//! A morning's work of a dealer's staff in Chromium, with the data of a real node and its simulated printers.
 //!
 //! The parts share one cluster and one browser, and each begins at Home. `QUIRE_MORNING=NAME` runs one part.
 
@@ -46,12 +46,12 @@ const PARTS: &[(&str, MorningPart)] = &[
 struct Office {
     browser: TestBrowser,
     cluster: TestCluster,
-    /// Printers of real models, from 127.97.0.1 on.
+    /// Simulated printers of real models, from 127.97.0.1 upwards.
     fleet: Fleet,
     port: u16,
 }
 
-/// A printer with one toner, whose counter and level a part sets. It is silent once it is dropped.
+/// A printer with one toner, whose counter and level the test sets. It stops answering when it is dropped.
 struct DeskPrinter {
     address: SocketAddr,
     serial: String,
@@ -60,8 +60,9 @@ struct DeskPrinter {
 
 impl DeskPrinter {
     fn set(&mut self, pages: u32, toner_percent: u8) -> Result<()> {
-        let (serial, card) = (&self.serial, self.address.ip().to_string());
-        let host: u8 = card.rsplit('.').next().unwrap().parse()?;
+        let serial = &self.serial;
+        let ip = self.address.ip().to_string();
+        let host: u8 = ip.rsplit('.').next().unwrap().parse()?;
         let recording = format!(
             "1.3.6.1.2.1.1.1.0|4|{MODEL}\n1.3.6.1.2.1.1.2.0|6|1.3.6.1.4.1.32473.1\n1.3.6.1.2.1.1.5.0|4|desk-{host}\n\
              1.3.6.1.2.1.1.6.0|4|Room {host}\n1.3.6.1.2.1.2.2.1.3.1|2|6\n1.3.6.1.2.1.2.2.1.6.1|4x|0050aa3197{host:02x}\n\
@@ -72,6 +73,7 @@ impl DeskPrinter {
              1.3.6.1.2.1.43.11.1.1.6.1.1|4|Black Toner TK-4000K\n1.3.6.1.2.1.43.11.1.1.7.1.1|2|19\n\
              1.3.6.1.2.1.43.11.1.1.8.1.1|2|100\n1.3.6.1.2.1.43.11.1.1.9.1.1|2|{toner_percent}\n"
         );
+
         self.agent = None;
         self.agent = Some(SnmprecAgent::start(self.address, "public", &recording)?);
         Ok(())
@@ -84,6 +86,7 @@ impl Office {
         let port = free_udp_port(base.into())?;
         let spec = FleetSpec { base, port, printers: FLEET_PRINTERS, others: 0, ..FleetSpec::default() };
         let fleet = Fleet::start(&spec)?;
+
         let mut cluster = TestCluster::start(&["n1"])?;
         cluster.start_admin()?;
         cluster.apply(&format!(
@@ -91,12 +94,14 @@ impl Office {
              [metering]\nevery = \"1h\"\n[[snmp]]\nversion = \"2c\"\ncommunity = \"public\"\n\
              [http]\nports = []\nchromium = false\n[upstream]\ncheck_in = \"10s\"\n"
         ))?;
+
         cluster.quire_admin(&["customer", "rename", "Default", CUSTOMER])?.ok()?;
         // Checks cover only the first open period, and last month is open until the 5th. Another billing day puts today's
         // readings into that period, which is still named after this month.
         if jiff::Timestamp::now().in_tz("UTC")?.day() <= 5 {
             cluster.quire_admin(&["billing", "set", CUSTOMER, "--day", "20"])?.ok()?;
         }
+
         cluster.enroll(SITE)?;
         let office = Office { browser, cluster, fleet, port };
         office.cluster.job(SITE, &["service-mode", "on"])?;
@@ -112,6 +117,7 @@ impl Office {
         std::fs::write(&file, PASSWORD)?;
         let password = format!("@{}", file.display());
         self.cluster.quire_admin(&["user", "add", email, "--role", role, "--password", &password])?.ok()?;
+
         self.browser.clear_cookies();
         let console = self.cluster.admin().context("no Web Admin")?.console;
         self.browser.goto(&format!("http://{console}/login"));
@@ -146,12 +152,13 @@ impl Office {
 }
 
 #[test]
-fn a_dealers_staff_finish_their_mornings_work() -> Result<()> {
+fn dealer_staff_can_do_their_daily_tasks_in_the_web_admin() -> Result<()> {
     let Some(mut browser) = TestBrowser::start() else { return Ok(()) };
     browser.set_timeout(TRANSITION_TIMEOUT);
     let only = std::env::var("QUIRE_MORNING").ok();
     let parts: Vec<_> = PARTS.iter().filter(|part| only.as_ref().is_none_or(|only| only == part.0)).collect();
     ensure!(!parts.is_empty(), "QUIRE_MORNING names no part");
+
     let mut office = Office::open(browser)?;
     for (name, morning) in parts {
         morning(&mut office).with_context(|| format!("the part `{name}`"))?;

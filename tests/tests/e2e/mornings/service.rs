@@ -1,4 +1,4 @@
-//! The service dispatcher works off a built-in alert, and makes, changes and removes a rule.
+//! A service dispatcher handles a built-in alert, and creates, changes and removes a rule.
 
 use anyhow::{Context as _, Result, ensure};
 
@@ -15,11 +15,13 @@ pub(super) fn morning(office: &mut Office) -> Result<()> {
     browser.click("Alerts");
     browser.wait_for_text(SERIAL);
     browser.inspect("alerts-to-do");
+
     browser.fill("Search alerts", "room 8 toner");
     browser.within("Download as CSV").click("Search");
     for shown in ["To do (1)", "Black Toner TK-4000K", "6 %", CUSTOMER, MODEL, "Room 8"] {
         browser.wait_for_text(shown);
     }
+
     browser.check(&format!("Select low toner {SERIAL}"), true);
     browser.fill("Note", "Ann brings one at noon");
     browser.click("Acknowledge");
@@ -34,6 +36,7 @@ pub(super) fn morning(office: &mut Office) -> Result<()> {
         office.read(SERIAL)?;
         browser.wait_for_text(counts);
     }
+
     let listed = office.cluster.quire_admin(&["alerts", "--search", SERIAL, "--format", "json"])?.json()?;
     let id = listed[0]["id"].as_str().context("no alert")?;
     office.cluster.quire_admin(&["alerts", "snooze", id, "--for", "3 days"])?.ok()?;
@@ -47,6 +50,7 @@ pub(super) fn morning(office: &mut Office) -> Result<()> {
 fn edit_a_rule(office: &Office) -> Result<()> {
     let browser = &office.browser;
     let settings = || office.cluster.quire_any(&["settings", "show"])?.ok();
+
     browser.click("Rules");
     browser.click("Add a rule");
     browser.fill("Rule name", RULE);
@@ -58,6 +62,7 @@ fn edit_a_rule(office: &Office) -> Result<()> {
     browser.wait_for_text(SERIAL);
     ensure!(!settings()?.contains(RULE) && !browser.text().contains("Total pages"));
     browser.inspect("alert-rule-preview");
+
     browser.click("Save rule");
     browser.wait_for_text("Added the alert rule “Order early”");
     browser.wait_for_text("Toner or ink has less than 35 % left");
@@ -71,6 +76,7 @@ fn edit_a_rule(office: &Office) -> Result<()> {
     browser.fill("Less left than (%)", "25");
     browser.click("Save rule");
     browser.wait_for_text("less than 25 % left");
+
     browser.click(RULE);
     browser.confirm("Remove rule");
     browser.wait_for_text("Removed the alert rule “Order early”");

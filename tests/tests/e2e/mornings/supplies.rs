@@ -1,4 +1,4 @@
-//! The supplies clerk orders a toner, and sees what the cartridge gave once it is replaced.
+//! An operator orders a toner, and sees the cartridge's page yield once it is replaced.
 
 use anyhow::Result;
 
@@ -11,6 +11,7 @@ pub(super) fn morning(office: &mut Office) -> Result<()> {
     let browser = &office.browser;
     let mut printer = office.add_printer(7, SERIAL, 1_000, 4)?;
     let mut read = |pages, percent| printer.set(pages, percent).and_then(|()| office.read(SERIAL));
+
     office.log_in("supplies@example.com", "operator")?;
     browser.wait_for_text(PART);
     browser.click("Supplies");
@@ -19,6 +20,7 @@ pub(super) fn morning(office: &mut Office) -> Result<()> {
     for text in [CUSTOMER, MODEL, "Room 7", PART, "4 %", "Too little history"] {
         browser.within(SERIAL).wait_for_text(text);
     }
+
     browser.within(SERIAL).check("Select", true);
     browser.click("Mark selected as ordered");
     browser.wait_for_text("Marked 1 supply as ordered");
@@ -43,7 +45,7 @@ pub(super) fn morning(office: &mut Office) -> Result<()> {
     read(1_150, 99)?;
     browser.wait_for_text("No open orders");
 
-    // The next cartridge is seen from start to end, and is replaced early.
+    // The next cartridge is observed from full to its replacement, which comes early.
     for (pages, percent) in [(4_000, 45), (4_200, 42), (4_300, 40), (4_340, 100), (4_350, 100)] {
         read(pages, percent)?;
     }

@@ -1,4 +1,4 @@
-//! A cluster that uses host names while the first name server is silent, and while all are. And a Web Admin
+//! Tests of a cluster that uses host names while the first name server is silent and while all are, and of a Web Admin
 //! whose name has several addresses.
 //!
 //! The test's thread has its own network, mount and host name, which the programs inherit.
@@ -30,17 +30,17 @@ when = 'cluster.upstream == "connected"'
 notify = ["mailto:it@corp.test", "webhook:https://hook.corp.test:2443/"]
 "#;
 
-/// Addresses by the first label of a name; other names have [`HOST`].
+/// Addresses by the first label of a name. Other names resolve to [`HOST`].
 type Zone = Arc<Mutex<BTreeMap<String, Ipv4Addr>>>;
 
 #[test]
 fn fail_over_and_restart_do_not_depend_on_dns() -> Result<()> {
     // On its own thread, because the runner may use this one for other tests.
-    std::thread::spawn(run_in_namespaces).join().unwrap()
+    std::thread::spawn(run_with_failing_dns).join().unwrap()
 }
 
 #[test]
-fn the_link_moves_past_a_frozen_server_and_one_without_the_database() -> Result<()> {
+fn link_skips_a_frozen_server_and_one_without_the_database() -> Result<()> {
     std::thread::spawn(try_three_servers).join().unwrap()
 }
 
@@ -48,6 +48,7 @@ fn try_three_servers() -> Result<()> {
     if !enter_namespaces()? {
         return Ok(());
     }
+
     let mut cluster = TestCluster::empty(HOST.into(), Ports::From(7000))?;
     let hosts = cluster.scratch("hosts");
     fs::write(&hosts, format!("{HOST} admin.corp.test\n"))?;
@@ -110,10 +111,11 @@ fn start_admin_without_database(cluster: &TestCluster, listen: &str) -> Result<C
     Ok(server)
 }
 
-fn run_in_namespaces() -> Result<()> {
+fn run_with_failing_dns() -> Result<()> {
     if !enter_namespaces()? {
         return Ok(());
     }
+
     nix::unistd::sethostname("collector")?;
     let mut cluster = TestCluster::empty(HOST.into(), Ports::From(7000))?;
     let resolv_conf = cluster.scratch("resolv.conf");
@@ -123,9 +125,11 @@ fn run_in_namespaces() -> Result<()> {
     };
     use_servers(&[GOOD_SERVER])?;
     mount(&["--bind", &resolv_conf.display().to_string(), "/etc/resolv.conf"])?;
+
     let _silent = UdpSocket::bind((SILENT_SERVER, 53))?;
     let zone = start_name_server()?;
-    let (mail, hook) = (record_first_message(2525, "220 relay\r\n")?, record_first_message(2443, "")?);
+    let mail = record_first_message(2525, "220 relay\r\n")?;
+    let hook = record_first_message(2443, "")?;
 
     for (name, port) in [("n1", 7011), ("n2", 7012), ("n3", 7013)] {
         let environment = vec![("QUIRE_ADVERTISE".to_owned(), format!("{name}.corp.test:{port}").into())];
@@ -145,6 +149,7 @@ fn run_in_namespaces() -> Result<()> {
         .quire_any(&["enroll", "--connect", &connect, "--upstream", "https://admin.corp.test:7010"])?
         .ok()?;
     cluster.await_upstream()?;
+
     let findings = dns_findings(&cluster)?;
     ensure!(findings.contains("DNS is slow") && findings.contains("n2.corp.test"), "{findings}");
     await_text(&mail, "EHLO collector.office.test\r\n")?;
@@ -156,24 +161,8 @@ fn run_in_namespaces() -> Result<()> {
         })?;
     }
 
-    // The Web Admin moves to another address.
     use_servers(&[GOOD_SERVER])?;
-    cluster.kill_admin()?;
-    zone.lock().unwrap().insert("admin".to_owned(), MOVED_HOST);
-    let (data, listen) = (cluster.scratch("admin").display().to_string(), format!("{MOVED_HOST}:7010"));
-    let (program, log) = (cluster.programs().path("quire-admin"), cluster.scratch("moved.log"));
-    let _moved =
-        ChildProcess::start("moved", &program, &["serve", "--data-dir", &data, "--listen", &listen], &log)?;
-    let job = cluster.job("site", &["sweep"])?;
-    ensure!(job["closed_at"].is_string(), "the site reaches the new address: {job}");
-    for node in cluster.nodes() {
-        wait("every node to know the new address", TRANSITION_TIMEOUT, || {
-            // `doctor` looks the names up now. A follower would do so within a minute.
-            cluster.quire(&node.name, &["doctor"])?;
-            ensure!(fs::read_to_string(node.data.join("dns-cache.json"))?.contains(&MOVED_HOST.to_string()));
-            Ok(())
-        })?;
-    }
+    let _moved = move_the_web_admin(&mut cluster, &zone)?;
 
     // No lookup succeeds from here on, so all that follows uses the cache.
     use_servers(&[SILENT_SERVER])?;
@@ -185,6 +174,30 @@ fn run_in_namespaces() -> Result<()> {
     cluster.kill(&second)?;
     await_link_of_another(&cluster, &second)?;
     cluster.stop_all().map(drop)
+}
+
+/// Restarts the Web Admin at [`MOVED_HOST`], and waits until every node has cached the new address.
+fn move_the_web_admin(cluster: &mut TestCluster, zone: &Zone) -> Result<ChildProcess> {
+    cluster.kill_admin()?;
+    zone.lock().unwrap().insert("admin".to_owned(), MOVED_HOST);
+    let data = cluster.scratch("admin").display().to_string();
+    let listen = format!("{MOVED_HOST}:7010");
+    let program = cluster.programs().path("quire-admin");
+    let log = cluster.scratch("moved.log");
+    let moved =
+        ChildProcess::start("moved", &program, &["serve", "--data-dir", &data, "--listen", &listen], &log)?;
+
+    let job = cluster.job("site", &["sweep"])?;
+    ensure!(job["closed_at"].is_string(), "the site reaches the new address: {job}");
+    for node in cluster.nodes() {
+        wait("every node to know the new address", TRANSITION_TIMEOUT, || {
+            // `doctor` looks the names up now. A follower would do so within a minute.
+            cluster.quire(&node.name, &["doctor"])?;
+            ensure!(fs::read_to_string(node.data.join("dns-cache.json"))?.contains(&MOVED_HOST.to_string()));
+            Ok(())
+        })?;
+    }
+    Ok(moved)
 }
 
 fn dns_findings(cluster: &TestCluster) -> Result<String> {
@@ -206,7 +219,9 @@ fn await_link_of_another(cluster: &TestCluster, dead: &str) -> Result<String> {
 
 /// Answers queries for A records from the zone, and all others with no record.
 fn start_name_server() -> Result<Zone> {
-    let (socket, zone) = (UdpSocket::bind((GOOD_SERVER, 53))?, Zone::default());
+    let socket = UdpSocket::bind((GOOD_SERVER, 53))?;
+    let zone = Zone::default();
+
     let shared = Arc::clone(&zone);
     std::thread::spawn(move || {
         let mut query = [0; 512];
@@ -214,6 +229,7 @@ fn start_name_server() -> Result<Zone> {
             let name_end = 12 + query[12..].iter().position(|byte| *byte == 0).unwrap();
             let label = String::from_utf8_lossy(&query[13..13 + usize::from(query[12])]).into_owned();
             let is_a = query[name_end + 2] == 1;
+
             let mut reply = query[..name_end + 5].to_vec();
             reply[2..12].copy_from_slice(&[0x81, 0x80, 0, 1, 0, u8::from(is_a), 0, 0, 0, 0]);
             if is_a {
@@ -230,6 +246,7 @@ fn start_name_server() -> Result<Zone> {
 fn record_first_message(port: u16, greeting: &'static str) -> Result<Arc<Mutex<String>>> {
     let (listener, heard) = (TcpListener::bind((HOST, port))?, Arc::<Mutex<String>>::default());
     let shared = Arc::clone(&heard);
+
     std::thread::spawn(move || {
         for mut stream in listener.incoming().flatten() {
             let mut message = [0; 4096];

@@ -29,9 +29,10 @@ fn tool(path: &str) -> Option<PathBuf> {
 /// Adds a site, and returns `@FILE` with its connection string as a mail would quote and wrap it.
 fn connect_file(cluster: &TestCluster, site: &str) -> Result<String> {
     let printed = cluster.quire_admin(&["site", "add", site])?.ok()?;
-    let string =
+    let connection =
         printed.lines().find_map(|line| line.strip_prefix("connect: ")).context("no `connect:` line")?;
-    let (first, second) = string.split_at(60);
+
+    let (first, second) = connection.split_at(60);
     let file = cluster.scratch(&format!("{site}.txt"));
     std::fs::write(&file, format!("Paste this:\r\n> {first}\r\n> {second}\r\nRegards\r\n"))?;
     Ok(format!("@{}", file.display()))

@@ -25,15 +25,18 @@ struct Tinyproxy {
 }
 
 impl Tinyproxy {
-    /// Starts one that requires a login and allows CONNECT only to the Web Admin's port.
+    /// Starts a proxy that requires a login and allows CONNECT only to the Web Admin's port.
     fn start(program: &Path, cluster: &TestCluster) -> Result<Tinyproxy> {
         let admin = cluster.admin().context("no Web Admin runs")?.listen;
-        let (host, port, allowed) = (admin.ip(), free_tcp_port(admin.ip())?, admin.port());
+        let host = admin.ip();
+        let port = free_tcp_port(host)?;
+        let allowed = admin.port();
         let config = cluster.scratch("tinyproxy.conf");
         fs::write(
             &config,
             format!("Listen {host}\nPort {port}\nConnectPort {allowed}\nBasicAuth ann {PASSWORD}\n"),
         )?;
+
         let args = ["-d", "-c", &config.display().to_string()];
         let mut process =
             ChildProcess::start("tinyproxy", program, &args, &cluster.scratch("tinyproxy.log"))?;
@@ -70,12 +73,12 @@ impl Tinyproxy {
 }
 
 fn assert_fails(output: &CommandOutput, words: &[&str]) {
-    let fits = words.iter().all(|word| output.stderr.contains(word));
-    assert!(output.code == 1 && fits && !output.stderr.contains("s3cret"), "{words:?} in {output:?}");
+    let has_words = words.iter().all(|word| output.stderr.contains(word));
+    assert!(output.code == 1 && has_words && !output.stderr.contains("s3cret"), "{words:?} in {output:?}");
 }
 
 #[test]
-fn the_cluster_keeps_its_proxy_and_hides_the_password() -> Result<()> {
+fn stored_proxy_survives_a_failover_and_its_password_stays_hidden() -> Result<()> {
     let Some(program) = tool(TINYPROXY) else { return Ok(()) };
     let mut cluster = TestCluster::start(&["n1", "n2", "n3"])?;
     cluster.apply(BASE_SETTINGS)?;
@@ -84,6 +87,7 @@ fn the_cluster_keeps_its_proxy_and_hides_the_password() -> Result<()> {
     let (interceptor, hellos) = start_interceptor()?;
     let connect = connect_file(&cluster, "site")?;
     let enroll = |more: &[&str]| cluster.quire_any(&[&["enroll", "--connect", &connect], more].concat());
+
     let plain = format!("http://{}", proxy.address);
     assert_fails(&enroll(&["--proxy", &plain])?, &["407", "authentication is required"]);
     assert_fails(
@@ -92,6 +96,7 @@ fn the_cluster_keeps_its_proxy_and_hides_the_password() -> Result<()> {
     );
     let forbidden = ["--proxy", &proxy.url(PASSWORD), "--upstream", "https://127.0.0.1:1"];
     assert_fails(&enroll(&forbidden)?, &["403", "forbids CONNECT to 127.0.0.1:1"]);
+
     let intercepted = enroll(&["--proxy", &interceptor, "--upstream", "https://admin.dealer.invalid"])?;
     assert_fails(&intercepted, &["intercepts TLS", "Corp Inspection CA"]);
     let hello = hellos.lock().unwrap().clone();
@@ -130,10 +135,12 @@ fn the_cluster_keeps_its_proxy_and_hides_the_password() -> Result<()> {
             Ok(())
         })?;
     }
+
     proxy
         .expect_link(&mut cluster, |cluster| cluster.quire_any(&["proxy", "set", &secret])?.ok().map(drop))?;
-    let places = [cluster.scratch("n1"), cluster.scratch("n2"), cluster.log_of("n1"), cluster.log_of("n2")];
-    let search = ["-rl".into(), "--devices=skip".into(), "s3cret".into()].into_iter().chain(places);
+
+    let paths = [cluster.scratch("n1"), cluster.scratch("n2"), cluster.log_of("n1"), cluster.log_of("n2")];
+    let search = ["-rl".into(), "--devices=skip".into(), "s3cret".into()].into_iter().chain(paths);
     let found = run(Path::new("grep"), &search.collect::<Vec<_>>(), COMMAND_TIMEOUT)?;
     ensure!(found.code != 0 && found.stdout.is_empty(), "the password is in {found:?}");
 
@@ -144,7 +151,7 @@ fn the_cluster_keeps_its_proxy_and_hides_the_password() -> Result<()> {
 }
 
 #[test]
-fn https_proxy_is_used_where_it_works_and_no_proxy_allows() -> Result<()> {
+fn https_proxy_variable_is_used_unless_it_fails_or_no_proxy_exempts_the_host() -> Result<()> {
     let Some(program) = tool(TINYPROXY) else { return Ok(()) };
     let host = unique_loopback();
     let mut cluster = TestCluster::empty(host, Ports::Free)?;
@@ -152,15 +159,19 @@ fn https_proxy_is_used_where_it_works_and_no_proxy_allows() -> Result<()> {
     cluster.start_admin()?;
     cluster.enroll("site")?;
     let proxy = Tinyproxy::start(&program, &cluster)?;
+
     let restart_with = |cluster: &mut TestCluster, variables: &[(&str, &str)]| {
         let environment = variables.iter().map(|&(name, value)| (name.to_owned(), value.into())).collect();
         cluster.set_placement("n1", ProgramPlacement { host, namespace: None, environment });
         cluster.kill("n1").and_then(|()| cluster.restart("n1"))
     };
+
     let url = proxy.url(ENCODED_PASSWORD);
     let used = [("HTTPS_PROXY", ""), ("https_proxy", url.as_str()), ("NO_PROXY", "other.example")];
     proxy.expect_link(&mut cluster, |cluster| restart_with(cluster, &used))?;
-    let (tunnels, wrong) = (proxy.tunnels(), proxy.url("s3cret-wrong"));
+
+    let tunnels = proxy.tunnels();
+    let wrong = proxy.url("s3cret-wrong");
     for direct in
         [[("HTTPS_PROXY", url.as_str()), ("NO_PROXY", "127.0.0.0/8")], [("HTTPS_PROXY", &wrong), used[2]]]
     {
@@ -168,6 +179,7 @@ fn https_proxy_is_used_where_it_works_and_no_proxy_allows() -> Result<()> {
         cluster.job("site", &["sweep"])?;
         ensure!(proxy.tunnels() == tunnels, "{direct:?}: {}", proxy.process.tail());
     }
+
     let log = fs::read_to_string(cluster.log_of("n1"))?;
     ensure!(log.matches("HTTPS_PROXY is unusable").count() == 1 && !log.contains("s3cret"), "{log}");
     cluster.finish()
@@ -180,15 +192,17 @@ fn webhooks_use_the_stored_proxy_unless_it_refuses() -> Result<()> {
     cluster.start_admin()?;
     let proxy = Tinyproxy::start(&program, &cluster)?;
     cluster.quire_any(&["proxy", "set", &proxy.url(ENCODED_PASSWORD), "--force"])?.ok()?;
+
     // The proxy admits the Web Admin's port. The site is not enrolled, so only a webhook can use the proxy.
     let port = cluster.admin().context("no Web Admin runs")?.listen.port();
-    let (allowed, refused) =
-        (TcpListener::bind((unique_loopback(), port))?, TcpListener::bind((unique_loopback(), 0))?);
+    let allowed = TcpListener::bind((unique_loopback(), port))?;
+    let refused = TcpListener::bind((unique_loopback(), 0))?;
     let targets =
         format!("'webhook:https://{}/', 'webhook:https://{}/'", allowed.local_addr()?, refused.local_addr()?);
     cluster.apply(&format!(
         "{BASE_SETTINGS}\n[[alert]]\nname = 'any'\nwhen = 'cluster.devices == 0'\nnotify = [{targets}]\n"
     ))?;
+
     for receiver in [allowed, refused] {
         receiver.set_nonblocking(true)?;
         wait("a TLS handshake", TRANSITION_TIMEOUT, || {
@@ -198,6 +212,7 @@ fn webhooks_use_the_stored_proxy_unless_it_refuses() -> Result<()> {
             Ok(())
         })?;
     }
+
     ensure!(proxy.tunnels() >= 2, "probe and request: {}", proxy.process.tail());
     ensure!(!fs::read_to_string(cluster.log_of("n1"))?.contains("s3cret"));
     cluster.finish()
@@ -206,21 +221,26 @@ fn webhooks_use_the_stored_proxy_unless_it_refuses() -> Result<()> {
 /// Starts a proxy that answers every CONNECT with a certificate of its own CA. Returns its URL, and the TLS
 /// client hellos that it receives.
 fn start_interceptor() -> Result<(String, Arc<Mutex<String>>)> {
-    let (ca, key) = (ClusterCa::generate("Corp Inspection CA")?, TlsKeyPair::generate()?);
+    let ca = ClusterCa::generate("Corp Inspection CA")?;
+    let key = TlsKeyPair::generate()?;
     let name = "admin.dealer.invalid";
     let names = CertNames { common_name: name.into(), dns: name.into(), uri: format!("https://{name}") };
     let leaf = ca.sign(&key.signing_request(name)?, &names, "2100-01-01T00:00:00Z".parse().unwrap())?;
     let identity = TlsIdentity::new(&[&leaf, ca.certificate()], &key)?;
     let acceptor = Acceptor::new(identity, TrustStore::new(&[ca.certificate()])?);
+
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
-    let (url, hellos) = (format!("http://{}", listener.local_addr()?), Arc::<Mutex<String>>::default());
-    let (runtime, shared) =
-        (tokio::runtime::Builder::new_current_thread().enable_all().build()?, Arc::clone(&hellos));
+    let url = format!("http://{}", listener.local_addr()?);
+    let hellos = Arc::<Mutex<String>>::default();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let shared = Arc::clone(&hellos);
+
     std::thread::spawn(move || {
         for stream in listener.incoming().flatten() {
             let intercept = async {
                 stream.set_nonblocking(true)?;
-                let (mut stream, mut buffer) = (tokio::net::TcpStream::from_std(stream)?, [0; 4096]);
+                let mut stream = tokio::net::TcpStream::from_std(stream)?;
+                let mut buffer = [0; 4096];
                 ensure!(stream.read(&mut buffer).await? > 0 && buffer.starts_with(b"CONNECT "));
                 stream.write_all(b"HTTP/1.1 200 Connection established\r\n\r\n").await?;
                 let length = stream.peek(&mut buffer).await?;

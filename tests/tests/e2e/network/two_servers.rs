@@ -17,7 +17,7 @@ use serde_json::Value;
 
 use super::{enter_namespaces, mount};
 
-/// The resolver puts the first one first, because it shares a longer prefix with the source address 127.0.0.1.
+/// The resolver lists the first address first, because it shares a longer prefix with the source address 127.0.0.1.
 const SERVERS: [Ipv4Addr; 2] = [Ipv4Addr::new(127, 0, 0, 2), Ipv4Addr::new(127, 0, 0, 20)];
 const PRINTER: Ipv4Addr = Ipv4Addr::new(127, 0, 1, 1);
 /// PostgreSQL ends the transaction of a frozen server after a minute.
@@ -34,6 +34,7 @@ fn freeze_one_server(postgres: &Postgres) -> Result<()> {
     if !enter_namespaces()? {
         return Ok(());
     }
+
     let mut cluster = TestCluster::empty(Ipv4Addr::new(127, 0, 0, 10).into(), Ports::From(7000))?;
     let hosts = cluster.scratch("hosts");
     fs::write(&hosts, SERVERS.map(|server| format!("{server} admin.corp.test\n")).concat())?;
@@ -66,16 +67,16 @@ fn freeze_one_server(postgres: &Postgres) -> Result<()> {
     };
     let await_all_stored = || {
         wait("each reading to be stored once", TAKEOVER_TIMEOUT, || {
-            let held = cluster.list(&["readings"])?;
+            let on_site = cluster.list(&["readings"])?;
             let stored = admin(&["readings", "--format", "json"])?.json()?;
             ensure!(
-                ids(&stored) == ids(&held) && stored.len() == held.len(),
+                ids(&stored) == ids(&on_site) && stored.len() == on_site.len(),
                 "{} of {}",
                 stored.len(),
-                held.len()
+                on_site.len()
             );
             ensure!(cluster.list(&["status"])?[0]["upstream"]["pending"] == 0, "not all are confirmed");
-            Ok(held.len())
+            Ok(on_site.len())
         })
     };
     read()?;
@@ -104,7 +105,7 @@ fn freeze_one_server(postgres: &Postgres) -> Result<()> {
     ensure!(await_all_stored()? >= before + 2);
     ensure!(has_stored(1)?, "the site reports to the second server");
 
-    // What the first server still has of its batch changes nothing.
+    // The rest of the first server's batch, which it processes when it resumes, changes nothing.
     first.signal(Signal::SIGCONT);
     await_ready(0)?;
     read()?;

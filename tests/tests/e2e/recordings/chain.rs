@@ -1,5 +1,5 @@
-//! Every recording through the whole chain: a node reads it, and a Web Admin lists it, reads it again on request, shows its
-//! page and exports it. Each step must give the values of `quire discover`.
+//! Passes every recording through the whole chain: a node reads it, and a Web Admin lists it, reads it again on
+//! request, shows its page and exports it. Each step must give the same values as `quire discover`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -20,7 +20,7 @@ use super::TIMEOUT;
 const SITE: &str = "recordings";
 const FIRST_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 57, 0, 1);
 /// Keys of `discover` that describe the scan, not the device.
-const KEYS_OF_THE_SCAN: [&str; 6] = ["id", "addresses", "hops", "first_seen", "last_seen", "metered_at"];
+const SCAN_KEYS: [&str; 6] = ["id", "addresses", "hops", "first_seen", "last_seen", "metered_at"];
 
 /// The cells of one line of an export, by their headers.
 type Line = BTreeMap<String, String>;
@@ -31,48 +31,15 @@ fn every_recording_is_listed_read_again_shown_and_exported_at_the_web_admin() ->
     let mut cluster = TestCluster::start(&["n1"])?;
     cluster.start_admin()?;
     cluster.enroll(SITE)?;
+
     let fleet = RecordedFleet::serve(&folder)?;
     let discovered = fleet.discover(&cluster, &fleet.addresses())?;
     ensure!(discovered.len() > 1, "`discover` lists {discovered:?}");
     let admin = AdminClient::new(&cluster)?;
 
     cluster.apply(&fleet.settings())?;
-    let data = &cluster.node("n1")?.data;
-    let listed = wait("the node and the Web Admin to list the devices of `discover`", TIMEOUT, || {
-        let on_site = query_node_with_timeout(data, "devices", COMMAND_TIMEOUT)?;
-        let (got, wanted) = (fleet.group(&on_site), fleet.group(&discovered));
-        let (lacks, adds) = (&wanted - &got, &got - &wanted);
-        ensure!(
-            on_site.len() == discovered.len() && got == wanted,
-            "the node lacks {lacks:#?} and adds {adds:#?}"
-        );
-        let listed = admin.devices()?;
-        let latest = |devices: &[Value]| -> BTreeSet<[String; 3]> {
-            devices
-                .iter()
-                .map(|device| ["id", "address", "metered_at"].map(|key| text(&device[key])))
-                .collect()
-        };
-        let differing = &latest(&listed) ^ &latest(&on_site);
-        ensure!(differing.is_empty(), "the Web Admin and the node differ in {differing:#?}");
-        Ok(listed)
-    })?;
-    let mut expected = BTreeMap::new();
-    for device in &listed {
-        let is_there = |found: &&Value| {
-            found["addresses"].as_array().is_some_and(|all| all.contains(&device["address"]))
-        };
-        let mut found = discovered.iter().find(is_there).context("a device at another address")?.clone();
-        // Of several recordings that are one device, the node may have read another one last.
-        if found["address"] != device["address"] {
-            let addresses = found["addresses"].take();
-            found =
-                fleet.discover(&cluster, &[text(&device["address"])])?.pop().context("not found again")?;
-            found["addresses"] = addresses;
-        }
-        expected.insert(text(&device["id"]), found);
-    }
-    let expected = ExpectedDevices { fleet: &fleet, by_id: expected };
+    let listed = await_listed(&cluster, &admin, &fleet, &discovered)?;
+    let expected = ExpectedDevices::new(&cluster, &fleet, &discovered, &listed)?;
     expected.check("the list", &by_id(listed.clone()), differences_in_list)?;
 
     admin.read_now(&expected)?;
@@ -89,6 +56,7 @@ fn every_recording_is_listed_read_again_shown_and_exported_at_the_web_admin() ->
 
     let devices = csv_lines(&admin.get("/devices?format=csv")?)?;
     expected.check("the CSV of devices", &devices, |found, line| differences_in_line(found, line, ""))?;
+
     let day =
         |days: i64| (jiff::Timestamp::now() + jiff::SignedDuration::from_hours(24 * days)).strftime("%F");
     let export = format!("/api/v1/usage/export?from={}&to={}", day(-2), day(2));
@@ -97,8 +65,39 @@ fn every_recording_is_listed_read_again_shown_and_exported_at_the_web_admin() ->
     for (what, lines) in [("the CSV of usage", csv), ("the workbook of usage", xlsx)] {
         expected.check(what, &lines, |found, line| differences_in_line(found, line, "end "))?;
     }
+
     print_stderr(&format!("{} recordings, {} devices", fleet.agents.len(), listed.len()));
     cluster.finish()
+}
+
+/// Waits until the node and the Web Admin list the devices that `discover` found, and returns the Web Admin's list.
+fn await_listed(
+    cluster: &TestCluster,
+    admin: &AdminClient,
+    fleet: &RecordedFleet,
+    discovered: &[Value],
+) -> Result<Vec<Value>> {
+    let data = &cluster.node("n1")?.data;
+    let latest = |devices: &[Value]| -> BTreeSet<[String; 3]> {
+        devices.iter().map(|device| ["id", "address", "metered_at"].map(|key| text(&device[key]))).collect()
+    };
+
+    wait("the node and the Web Admin to list the devices of `discover`", TIMEOUT, || {
+        let on_site = query_node_with_timeout(data, "devices", COMMAND_TIMEOUT)?;
+        let got = fleet.group(&on_site);
+        let wanted = fleet.group(discovered);
+        let lacks = &wanted - &got;
+        let adds = &got - &wanted;
+        ensure!(
+            on_site.len() == discovered.len() && got == wanted,
+            "the node lacks {lacks:#?} and adds {adds:#?}"
+        );
+
+        let listed = admin.devices()?;
+        let differing = &latest(&listed) ^ &latest(&on_site);
+        ensure!(differing.is_empty(), "the Web Admin and the node differ in {differing:#?}");
+        Ok(listed)
+    })
 }
 
 /// Every `.snmprec` file below a folder, each on its own address.
@@ -110,7 +109,9 @@ struct RecordedFleet {
 
 impl RecordedFleet {
     fn serve(folder: &Path) -> Result<RecordedFleet> {
-        let (port, mut agents) = (free_udp_port(FIRST_ADDRESS.into())?, BTreeMap::new());
+        let port = free_udp_port(FIRST_ADDRESS.into())?;
+
+        let mut agents = BTreeMap::new();
         for (address, file) in (u32::from(FIRST_ADDRESS)..).map(Ipv4Addr::from).zip(recordings_in(folder, 2)?)
         {
             let lines = fs::read_to_string(&file)?;
@@ -138,7 +139,8 @@ impl RecordedFleet {
     }
 
     fn discover(&self, cluster: &TestCluster, addresses: &[String]) -> Result<Vec<Value>> {
-        let (addresses, port) = (addresses.join(" "), self.port);
+        let addresses = addresses.join(" ");
+        let port = self.port;
         let line = format!(
             "discover {addresses} --port {port} --rate 2000 --timeout 5s --no-http --no-ipp --format json"
         );
@@ -151,7 +153,7 @@ impl RecordedFleet {
         addresses.filter_map(|address| Some(self.agents.get(address.as_str()?)?.0.as_path())).collect()
     }
 
-    /// Which recordings a listing takes for one device.
+    /// For each device of a listing, the recordings that belong to it.
     fn group(&self, devices: &[Value]) -> BTreeSet<BTreeSet<&Path>> {
         devices.iter().map(|device| self.files(device)).collect()
     }
@@ -163,30 +165,57 @@ fn recordings_in(folder: &Path, depth: u8) -> Result<BTreeSet<PathBuf>> {
         let path = entry?.path();
         if path.is_dir() && depth > 0 {
             files.extend(recordings_in(&path, depth - 1)?);
-        } else if path.extension().is_some_and(|end| end == "snmprec") {
+        } else if path.extension().is_some_and(|extension| extension == "snmprec") {
             files.insert(path);
         }
     }
     Ok(files)
 }
 
-/// A recording's line, with an IpAddress or an OID in the form that [`SnmprecAgent`] reads.
+/// Rewrites an IpAddress or an OID in a recording's line to the form that [`SnmprecAgent`] reads.
 fn plain_line(line: &str) -> String {
-    let address =
-        line.split_once("|64x|").and_then(|(oid, hex)| Some((oid, u32::from_str_radix(hex, 16).ok()?)));
-    address.map_or_else(
-        || line.replace("|6|.", "|6|"),
-        |(oid, address)| format!("{oid}|64|{}", Ipv4Addr::from(address)),
-    )
+    if let Some((oid, hex)) = line.split_once("|64x|")
+        && let Ok(address) = u32::from_str_radix(hex, 16)
+    {
+        return format!("{oid}|64|{}", Ipv4Addr::from(address));
+    }
+    line.replace("|6|.", "|6|")
 }
 
-/// What `discover` gives for each device of the Web Admin.
+/// The output of `discover` for each device of the Web Admin.
 struct ExpectedDevices<'f> {
     fleet: &'f RecordedFleet,
     by_id: BTreeMap<String, Value>,
 }
 
-impl ExpectedDevices<'_> {
+impl<'f> ExpectedDevices<'f> {
+    /// Pairs each device that the Web Admin has `listed` with the one that was `discovered` at its address.
+    fn new(
+        cluster: &TestCluster,
+        fleet: &'f RecordedFleet,
+        discovered: &[Value],
+        listed: &[Value],
+    ) -> Result<Self> {
+        let mut by_id = BTreeMap::new();
+        for device in listed {
+            let has_address = |found: &&Value| {
+                found["addresses"].as_array().is_some_and(|all| all.contains(&device["address"]))
+            };
+            let mut found =
+                discovered.iter().find(has_address).context("a device at another address")?.clone();
+
+            // If several recordings are one device, the node may have read another of them last.
+            if found["address"] != device["address"] {
+                let addresses = found["addresses"].take();
+                found =
+                    fleet.discover(cluster, &[text(&device["address"])])?.pop().context("not found again")?;
+                found["addresses"] = addresses;
+            }
+            by_id.insert(text(&device["id"]), found);
+        }
+        Ok(ExpectedDevices { fleet, by_id })
+    }
+
     /// Fails with the differences of all devices in one output of the Web Admin.
     fn check<T>(
         &self,
@@ -194,13 +223,16 @@ impl ExpectedDevices<'_> {
         got: &BTreeMap<String, T>,
         compare: impl Fn(&Value, &T) -> Vec<String>,
     ) -> Result<()> {
-        let mut faults = Vec::new();
+        let mut failures = Vec::new();
         for (id, found) in &self.by_id {
             let differences =
                 got.get(id).map_or_else(|| vec!["is missing".to_owned()], |got| compare(found, got));
-            faults.extend(differences.iter().map(|fault| format!("{:?}: {fault}", self.fleet.files(found))));
+            failures.extend(
+                differences.iter().map(|difference| format!("{:?}: {difference}", self.fleet.files(found))),
+            );
         }
-        ensure!(faults.is_empty(), "{what}:\n{}", faults.join("\n"));
+
+        ensure!(failures.is_empty(), "{what}:\n{}", failures.join("\n"));
         ensure!(got.len() == self.by_id.len(), "{what} has {} devices, not {}", got.len(), self.by_id.len());
         Ok(())
     }
@@ -208,26 +240,32 @@ impl ExpectedDevices<'_> {
 
 fn differences_in_list(found: &Value, listed: &Value) -> Vec<String> {
     let values = found.as_object().into_iter().flatten();
-    let values =
-        values.filter(|(key, value)| !KEYS_OF_THE_SCAN.contains(&key.as_str()) && listed[key] != **value);
+    let values = values.filter(|(key, value)| !SCAN_KEYS.contains(&key.as_str()) && listed[key] != **value);
     values.map(|(key, value)| format!("{key} is {}, not {value}", listed[key])).collect()
 }
 
 fn missing_on_page(found: &Value, page: &[u8]) -> Vec<String> {
-    // Tags, blanks, separators of digits and escaped characters do not count.
+    // Ignore tags, spaces, digit separators and escaped characters.
     let plain = |text: &str| text.chars().filter(|c| c.is_alphanumeric()).collect::<String>();
     let page = String::from_utf8_lossy(page);
     let pieces = page.split('<').filter_map(|piece| Some(piece.split_once('>')?.1));
     let pieces = pieces.flat_map(|piece| piece.split("&#").enumerate());
+    // Each piece but the first begins with the rest of a character reference, up to its semicolon.
     let shown: String = pieces
-        .map(|(n, piece)| plain(if n == 0 { piece } else { piece.split_once(';').map_or("", |it| it.1) }))
+        .map(|(n, piece)| if n == 0 { piece } else { piece.split_once(';').map_or("", |(_, rest)| rest) })
+        .map(plain)
         .collect();
+
     let facts = ["address", "model", "serial", "mac", "name", "location", "firmware", "display"]
         .map(|key| &found[key]);
     let counters = found["counters"].as_object().into_iter().flat_map(|counters| counters.values());
-    let supplies =
-        found["supplies"].as_array().into_iter().flatten().flat_map(|it| [&it["name"], &it["percent"]]);
+    let supplies = found["supplies"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .flat_map(|supply| [&supply["name"], &supply["percent"]]);
     let values = facts.into_iter().chain(counters).chain(supplies);
+
     values
         .filter(|value| !shown.contains(&plain(&text(value))))
         .map(|value| format!("lacks {value}"))
@@ -252,18 +290,21 @@ fn differences_in_line(found: &Value, line: &Line, prefix: &str) -> Vec<String> 
     ];
     let counters =
         counters.map(|key| (format!("{prefix}{}", key.replace('_', " ")), &found["counters"][key]));
+
     let differs = |(column, value): (String, &Value)| {
         // CSV has an apostrophe before a text that a spreadsheet would evaluate.
-        let (cell, wanted) = (line.get(&column), text(value));
+        let cell = line.get(&column);
+        let wanted = text(value);
         let is_same = cell.is_some_and(|cell| *cell == wanted || *cell == format!("'{wanted}"));
         (!is_same).then(|| format!("{column} is {cell:?}, not {value}"))
     };
-    // The usage of several recordings that are one device has counters of each, in the order in which the node read them.
+
+    // If several recordings are one device, its usage mixes their counters, in the order in which the node read them.
     let is_mixed = !prefix.is_empty() && !found["addresses"][1].is_null();
     facts.into_iter().chain(counters.into_iter().filter(|_| !is_mixed)).filter_map(differs).collect()
 }
 
-/// A string or a number as a cell has it.
+/// A string or a number as the text of a cell.
 fn text(value: &Value) -> String {
     match value {
         Value::Null => String::new(),
@@ -308,16 +349,12 @@ struct AdminClient {
 impl AdminClient {
     fn new(cluster: &TestCluster) -> Result<AdminClient> {
         let _ = rustls::crypto::ring::default_provider().install_default();
-        Ok(AdminClient {
-            runtime: tokio::runtime::Builder::new_current_thread().enable_all().build()?,
-            client: reqwest::Client::builder().no_proxy().tls_certs_only([]).timeout(TIMEOUT).build()?,
-            console: cluster.admin().context("no Web Admin")?.console,
-            token: cluster
-                .quire_admin(&["api-token", "create", "--role", "operator"])?
-                .ok()?
-                .trim()
-                .to_owned(),
-        })
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let client = reqwest::Client::builder().no_proxy().tls_certs_only([]).timeout(TIMEOUT).build()?;
+
+        let console = cluster.admin().context("no Web Admin")?.console;
+        let token = cluster.quire_admin(&["api-token", "create", "--role", "operator"])?.ok()?;
+        Ok(AdminClient { runtime, client, console, token: token.trim().to_owned() })
     }
 
     fn request(&self, method: Method, path: &str) -> RequestBuilder {
@@ -327,7 +364,8 @@ impl AdminClient {
     fn send(&self, request: RequestBuilder) -> Result<Vec<u8>> {
         self.runtime.block_on(async {
             let response = request.send().await?;
-            let (url, status) = (response.url().clone(), response.status());
+            let url = response.url().clone();
+            let status = response.status();
             let body = response.bytes().await?;
             ensure!(status.is_success(), "{url}: {status}: {}", String::from_utf8_lossy(&body));
             Ok(body.to_vec())
@@ -346,9 +384,9 @@ impl AdminClient {
     fn read_now(&self, expected: &ExpectedDevices<'_>) -> Result<()> {
         let ids: Vec<&String> = expected.by_id.keys().collect();
         let mut ended = BTreeMap::new();
-        for some in ids.chunks(20) {
+        for chunk in ids.chunks(20) {
             let mut jobs = Vec::new();
-            for id in some {
+            for id in chunk {
                 let job = json!({"site": SITE, "kind": "read", "argument": id});
                 let job: Value = serde_json::from_slice(
                     &self.send(self.request(Method::POST, "/api/v1/jobs").json(&job))?,
@@ -360,8 +398,9 @@ impl AdminClient {
                 ended.insert(id.clone(), job);
             }
         }
+
         expected.check("Read now", &ended, |_, job| {
-            (job["state"] != "done").then(|| job.to_string()).into_iter().collect()
+            if job["state"] == "done" { Vec::new() } else { vec![job.to_string()] }
         })
     }
 }

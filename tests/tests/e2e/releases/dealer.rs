@@ -1,6 +1,7 @@
-//! What a dealer's staff entered at a Web Admin from release 0.2.0 on: customers, users, bills, prices, typed meters, orders and layouts.
+//! Tests of the data that a dealer's staff entered at a Web Admin from release 0.2.0 on: customers, users, bills,
+//! prices, typed meters, orders and layouts.
 //!
-//! An `expected.json` has the rows that the release gave for each question: a command, a path of the API, or a login.
+//! An `expected.json` has the rows that the release returned for each query: a command, a path of the API, or a login.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -47,7 +48,7 @@ struct Facts {
 }
 
 #[test]
-fn a_dealers_data_in_sqlite_opens_whole() -> Result<()> {
+fn dealer_data_of_earlier_releases_opens_in_sqlite_without_loss() -> Result<()> {
     for release in [V9, V10, V11] {
         let Some(mut site) = FixtureSite::unpack(release)? else { return Ok(()) };
         site.set_time(release.portal_time)?;
@@ -58,7 +59,7 @@ fn a_dealers_data_in_sqlite_opens_whole() -> Result<()> {
 }
 
 #[test]
-fn a_dealers_backup_restores_whole_into_both_databases() -> Result<()> {
+fn dealer_backups_of_earlier_releases_restore_into_both_databases() -> Result<()> {
     for release in RELEASES_WITH_BACKUPS {
         restore_into_both_databases(release, release.portal_time, "portal/backup", |site, data| {
             compare_rows(site, data, "portal/expected.json", true)
@@ -68,7 +69,7 @@ fn a_dealers_backup_restores_whole_into_both_databases() -> Result<()> {
 }
 
 #[test]
-fn a_dealers_data_in_postgres_opens_whole() -> Result<()> {
+fn dealer_data_of_earlier_releases_opens_in_postgres_without_loss() -> Result<()> {
     for release in [V10, V11] {
         let Some(mut site) = FixtureSite::unpack(release)? else { return Ok(()) };
         site.set_time(release.portal_time)?;
@@ -81,7 +82,7 @@ fn a_dealers_data_in_postgres_opens_whole() -> Result<()> {
 }
 
 #[test]
-fn a_dealers_data_in_postgres_of_v9_opens_whole() -> Result<()> {
+fn dealer_data_of_v9_opens_in_postgres_without_loss() -> Result<()> {
     let Some(mut site) = FixtureSite::unpack(V9)? else { return Ok(()) };
     let Some(_database) = site.load_postgres("on-postgres")? else { return Ok(()) };
     compare(&site, "on-postgres", "postgres/expected.json")
@@ -95,39 +96,43 @@ fn compare(site: &FixtureSite, data: &str, file: &str) -> Result<()> {
 fn compare_rows(site: &FixtureSite, data: &str, file: &str, is_restored: bool) -> Result<()> {
     let Expected { facts, mut rows } = serde_json::from_str(&fs::read_to_string(site.fixture(file))?)?;
     let server = site.start_admin(data)?;
-    // The rest of this test's thread runs where it reaches the server.
+    // Move this test's thread into the server's network namespace.
     setns(File::open(format!("/proc/{}/ns/net", server.id()))?, CloneFlags::CLONE_NEWNET)?;
-    // Last, because a login is stored.
+
+    // The login comes last, because it changes stored data.
     let login = rows.remove_entry("login").context("the fixture has no login")?;
-    for (question, old_rows) in rows.into_iter().chain([login]) {
-        let mut new_rows = ask(site, data, &facts, &question).with_context(|| question.clone())?;
-        ensure!(!old_rows.is_empty(), "{file} has no rows for {question}");
+    for (query, old_rows) in rows.into_iter().chain([login]) {
+        let mut new_rows = run_query(site, data, &facts, &query).with_context(|| query.clone())?;
+        ensure!(!old_rows.is_empty(), "{file} has no rows for {query}");
+
         for mut old in old_rows {
             old.as_object_mut()
                 .context("a row is an object")?
                 .retain(|key, _| !LIVE_KEYS.contains(&key.as_str()));
-            // A restore ends the codes that were not used by the time of the backup.
+            // A restore invalidates the enrolment codes that were unused at the time of the backup.
             if is_restored && old["state"] == "waiting" {
                 old.as_object_mut().context("a row is an object")?.remove("code_expires_at");
             }
-            let at = new_rows.iter().position(|new| contains(new, &old));
-            new_rows.remove(at.with_context(|| {
-                format!("{question}: no row like {old} in {:.2000}", json!(new_rows).to_string())
-            })?);
+
+            let index = new_rows.iter().position(|new| contains(new, &old)).with_context(|| {
+                format!("{query}: no row like {old} in {:.2000}", json!(new_rows).to_string())
+            })?;
+            new_rows.remove(index);
         }
     }
     Ok(())
 }
 
-fn ask(site: &FixtureSite, data: &str, facts: &Facts, question: &str) -> Result<Vec<Value>> {
+fn run_query(site: &FixtureSite, data: &str, facts: &Facts, query: &str) -> Result<Vec<Value>> {
     let get = |path: &str| -> Result<Value> {
         let answer = http(&format!("GET {path}"), &format!("Authorization: Bearer {}", facts.token), "")?;
         let (head, body) = answer.split_once("\r\n\r\n").context("no HTTP response")?;
         ensure!(head.contains(" 200 OK"), "{answer}");
         Ok(serde_json::from_str(body)?)
     };
-    let words: Vec<&str> = question.split(' ').collect();
-    Ok(match question {
+
+    let words: Vec<&str> = query.split(' ').collect();
+    Ok(match query {
         "login" => {
             let answer = http("POST /login", "Content-Type: application/x-www-form-urlencoded", LOGIN)?;
             vec![json!({"accepted": answer.contains(" 303 See Other") && answer.contains("set-cookie")})]
@@ -148,11 +153,13 @@ fn ask(site: &FixtureSite, data: &str, facts: &Facts, question: &str) -> Result<
 }
 
 fn http(request: &str, header: &str, body: &str) -> Result<String> {
-    let (mut stream, mut answer) = (TcpStream::connect(ADMIN_CONSOLE)?, String::new());
+    let mut stream = TcpStream::connect(ADMIN_CONSOLE)?;
     stream.set_read_timeout(Some(COMMAND_TIMEOUT))?;
     let head =
         format!("Host: {ADMIN_CONSOLE}\r\nConnection: close\r\nContent-Length: {}\r\n{header}", body.len());
     stream.write_all(format!("{request} HTTP/1.0\r\n{head}\r\n\r\n{body}").as_bytes())?;
+
+    let mut answer = String::new();
     stream.read_to_string(&mut answer)?;
     Ok(answer)
 }
@@ -162,10 +169,13 @@ fn routes(document: &Value) -> Vec<Value> {
     let mut routes = Vec::new();
     for (path, methods) in document["paths"].as_object().into_iter().flatten() {
         for (method, operation) in methods.as_object().into_iter().flatten() {
-            let names =
-                operation["parameters"].as_array().into_iter().flatten().filter_map(|it| it["name"].as_str());
-            let ends = names.map(|name| format!(" ?{name}")).chain([String::new()]);
-            routes.extend(ends.map(|end| json!({"route": format!("{method} {path}{end}")})));
+            let names = operation["parameters"]
+                .as_array()
+                .into_iter()
+                .flatten()
+                .filter_map(|parameter| parameter["name"].as_str());
+            let suffixes = names.map(|name| format!(" ?{name}")).chain([String::new()]);
+            routes.extend(suffixes.map(|suffix| json!({"route": format!("{method} {path}{suffix}")})));
         }
     }
     routes

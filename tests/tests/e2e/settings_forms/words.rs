@@ -1,4 +1,5 @@
-//! The review in words and the generated reference, checked against the settings' parser.
+//! Tests of the plain-language review of a settings change, and of the generated reference, against the settings'
+//! parser.
 //!
 //! With `QUIRE_WRITE_DOCS=1` the test of `docs/settings.md` rewrites the file.
 
@@ -15,7 +16,7 @@ fn review(old: &str, new: &str, mode: EditorMode) -> Vec<String> {
 }
 
 #[test]
-fn a_review_names_labels_and_values() {
+fn review_describes_each_change_with_the_forms_labels_and_values() {
     let cases: [(&str, &str, &[&str]); 10] = [
         (
             "discovery.segments = ['10.2.0.0/16', { prefix = '10.3.0.0/16', zone = 'hq' }]",
@@ -60,32 +61,36 @@ fn a_review_names_labels_and_values() {
         ("", "snmp = []", &["Stops trying the community “public”"]),
         ("", "[[snmp]\ncommunity = hush", &[]),
     ];
+
     for (old, new, wanted) in cases {
         assert_eq!(review(old, new, EditorMode::Remote), wanted, "{new}");
     }
 }
 
 #[test]
-fn a_merge_claims_no_old_value_and_lists_a_default() {
+fn review_of_a_merge_shows_no_old_values_and_includes_default_values() {
     let lines = review("", "metering.every = '1h'\nhttp.ports = [81]", EditorMode::Merge);
     assert_eq!(lines, ["Read every: 1 hour", "Adds 81 to “Web ports”"]);
 }
 
 #[test]
-fn a_long_list_hides_no_other_section() {
+fn review_truncates_a_long_list_and_still_shows_other_sections() {
     let networks: Vec<String> = (0..20_000).map(|n| format!("10.{}.{}.0/24", n / 256, n % 256)).collect();
     let old = format!("discovery.segments = {:?}", &networks[..10_000]);
     let new = format!("discovery.segments = {networks:?}\nmetering.every = '2h'");
+
     let lines = review(&old, &new, EditorMode::Site);
     assert_eq!(lines[50..], ["And 9950 more, shown in the text below.", "Read every: 1 hour → 2 hours"]);
 }
 
 #[test]
-fn the_summary_of_a_node_is_shown_in_the_words_of_the_form() {
+fn node_change_summary_is_translated_to_the_forms_wording() {
     let new = "discovery = { segments = ['10.1.0.0/16'], hops = 0 }\nprivacy.mask = ['name', 'mac']\n\
         metering.hours = 'Mon 07:00-19:00; Sat 08:00-12:00'\nsnmp = [{ version = '1', community = 'hush' }]";
-    let (old, new) = (Settings::default(), Settings::parse(new).unwrap());
+    let old = Settings::default();
+    let new = Settings::parse(new).unwrap();
     let summary = [old.changes(&new), old.notes(&new, "normal")].concat().join("; ");
+
     let wanted = [
         "Added the network 10.1.0.0/16.",
         "Router hops to search: None → 0.",
@@ -99,11 +104,12 @@ fn the_summary_of_a_node_is_shown_in_the_words_of_the_form() {
 }
 
 #[test]
-fn the_reference_is_current() {
+fn settings_reference_in_the_docs_is_up_to_date() {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/settings.md");
     if std::env::var_os("QUIRE_WRITE_DOCS").is_some() {
         std::fs::write(path, reference()).unwrap();
     }
+
     let is_current = std::fs::read_to_string(path).unwrap() == reference();
     assert!(is_current, "docs/settings.md is behind the code: run this test with QUIRE_WRITE_DOCS=1");
 }
@@ -126,15 +132,19 @@ fn the_reference_has_every_key_and_default_of_the_parser() {
             }
             _ => known_keys(&table),
         };
+
         for key in keys {
             let (_, entry) =
                 section.split_once(&format!("- `{key}`")).unwrap_or_else(|| panic!("{table} {key}"));
             let default = entry.strip_prefix(" (`").and_then(|rest| rest.split('`').next());
-            if let Some(default) = default.filter(|_| !table.starts_with("[[")) {
+            if let Some(default) = default
+                && !table.starts_with("[[")
+            {
                 let with_default = Settings::parse(&format!("{table}\n{key} = {default}")).unwrap();
                 assert_eq!(with_default, Settings::parse(&table).unwrap(), "{table} {key}");
             }
         }
     }
+
     assert!(JOB_KINDS.iter().all(|kind| page.contains(&format!("`\"{kind}\"` ("))));
 }
