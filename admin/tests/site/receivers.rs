@@ -7,10 +7,10 @@ use std::time::Duration;
 use axum::body::Bytes;
 use axum::http::{HeaderMap, StatusCode};
 use data_encoding::BASE64;
+use quire_test_support::smtp::{SmtpMail, SmtpMock};
 use ring::hmac;
 use serde_json::Value;
-use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 use tokio::sync::RwLock;
 
 pub const WEBHOOK_SECRET: &str = "signing-secret-of-the-test";
@@ -116,26 +116,11 @@ impl WebhookReceiver {
     }
 }
 
-#[derive(Clone, Debug, Default)]
-pub struct ReceivedMail {
-    pub recipients: Vec<String>,
-    /// Headers and body as they were sent.
-    pub data: String,
-}
-
-impl ReceivedMail {
-    /// With folded headers and the soft line breaks of quoted-printable joined.
-    pub fn text(&self) -> String {
-        let (head, body) = self.data.split_once("\n\n").unwrap();
-        format!("{}\n\n{}", head.replace("\n ", " "), body.replace("=\n", "").replace("=3D", "="))
-    }
-
-    /// The content of a binary attachment.
-    pub fn attachment(&self) -> Vec<u8> {
-        let (_, part) = self.data.split_once("Content-Disposition: attachment").unwrap();
-        let encoded = part.split_once("\n\n").unwrap().1.split("--").next().unwrap();
-        BASE64.decode(encoded.replace('\n', "").as_bytes()).unwrap()
-    }
+/// The content of a mail's binary attachment.
+pub fn attachment(mail: &SmtpMail) -> Vec<u8> {
+    let (_, part) = mail.data.split_once("Content-Disposition: attachment").unwrap();
+    let encoded = part.split_once("\n\n").unwrap().1.split("--").next().unwrap();
+    BASE64.decode(encoded.replace('\n', "").as_bytes()).unwrap()
 }
 
 /// Grants [`ACCESS_TOKEN`] to the client `app` with [`CLIENT_SECRET`]. Its refusal repeats the wrong secret.
@@ -178,21 +163,27 @@ impl MockTokenEndpoint {
 /// Demands a login with [`RELAY_PASSWORD`] or [`ACCESS_TOKEN`], and refuses the recipient `unknown@example.com`.
 pub struct MockRelay {
     pub port: u16,
-    pub mails: Inbox<ReceivedMail>,
+    smtp: SmtpMock,
 }
 
 impl MockRelay {
-    pub async fn start() -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let relay = MockRelay { port: listener.local_addr().unwrap().port(), mails: Inbox(Arc::default()) };
-        let mails = relay.mails.clone();
+    pub fn start() -> Self {
+        let password = BASE64.encode(format!("\0quire\0{RELAY_PASSWORD}").as_bytes());
+        let bearer = format!("user=quire@example.com\x01auth=Bearer {ACCESS_TOKEN}\x01\x01");
+        let bearer = BASE64.encode(bearer.as_bytes());
+        let logins = vec![format!("AUTH PLAIN {password}"), format!("AUTH XOAUTH2 {bearer}")];
 
-        tokio::spawn(async move {
-            while let Ok((stream, _)) = listener.accept().await {
-                tokio::spawn(smtp_session(stream, mails.clone()));
-            }
-        });
-        relay
+        let smtp = SmtpMock::with_logins("127.0.0.1:0", logins).unwrap();
+        MockRelay { port: smtp.port, smtp }
+    }
+
+    pub fn mails(&self) -> Vec<SmtpMail> {
+        self.smtp.mails()
+    }
+
+    /// All mails, once there are at least `count`.
+    pub async fn wait_for_mails(&self, count: usize) -> Vec<SmtpMail> {
+        eventually("a mail", async || Some(self.mails()).filter(|mails| mails.len() >= count)).await
     }
 
     /// The JSON that sets it as the relay.
@@ -203,41 +194,4 @@ impl MockRelay {
             self.port
         )
     }
-}
-
-async fn smtp_session(stream: TcpStream, mails: Inbox<ReceivedMail>) -> std::io::Result<()> {
-    let (read, mut write) = stream.into_split();
-    let (mut lines, mut mail) = (BufReader::new(read).lines(), ReceivedMail::default());
-    let login = format!("AUTH PLAIN {}", BASE64.encode(format!("\0quire\0{RELAY_PASSWORD}").as_bytes()));
-    let bearer = format!("user=quire@example.com\x01auth=Bearer {ACCESS_TOKEN}\x01\x01");
-    let oauth_login = format!("AUTH XOAUTH2 {}", BASE64.encode(bearer.as_bytes()));
-    let mut logged_in = false;
-
-    write.write_all(b"220 relay\r\n").await?;
-    while let Some(line) = lines.next_line().await? {
-        logged_in |= line == login || line == oauth_login;
-        let answer = match line.split(' ').next().unwrap_or_default() {
-            "EHLO" => "250-relay\r\n250 AUTH PLAIN XOAUTH2",
-            "QUIT" => "221 bye",
-            _ if !logged_in => "535 wrong login",
-            "AUTH" => "235 welcome",
-            "RCPT" if line.contains("<unknown@") => "550 no such mailbox",
-            "RCPT" => {
-                mail.recipients.push(line.split(['<', '>']).nth(1).unwrap().to_owned());
-                "250 ok"
-            }
-            "DATA" => {
-                write.write_all(b"354 go on\r\n").await?;
-                while let Some(line) = lines.next_line().await?.filter(|line| line != ".") {
-                    mail.data.extend([line.as_str(), "\n"]);
-                }
-                mails.0.lock().unwrap().push(std::mem::take(&mut mail));
-                "250 taken"
-            }
-            _ => "250 ok",
-        };
-        write.write_all(format!("{answer}\r\n").as_bytes()).await?;
-    }
-
-    Ok(())
 }

@@ -108,7 +108,7 @@ pub(super) fn mail_paragraph(row: &AlertRow) -> String {
 mod tests {
     use super::*;
     use quire_coordinator::settings::Secret;
-    use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+    use quire_test_support::smtp::SmtpMock;
     use tokio::net::TcpListener;
 
     fn relay(port: u16, tls: MailTls) -> MailSettings {
@@ -136,43 +136,14 @@ mod tests {
         }
     }
 
-    /// A mock relay that accepts one mail and returns the lines that it received.
-    async fn accept_one_mail(listener: TcpListener, ehlo_reply: &'static str) -> Vec<String> {
-        let (stream, _) = listener.accept().await.unwrap();
-        let (read, mut write) = stream.into_split();
-        let mut lines = BufReader::new(read).lines();
-        let mut received = Vec::new();
-        let mut in_data = false;
-
-        write.write_all(b"220 relay\r\n").await.unwrap();
-        while let Ok(Some(line)) = lines.next_line().await {
-            let answer = match line.split(' ').next().unwrap_or_default() {
-                "." if in_data => "250 taken",
-                _ if in_data => "",
-                "EHLO" => ehlo_reply,
-                "AUTH" => "235 welcome",
-                "DATA" => "354 go on",
-                "QUIT" => "221 bye",
-                _ => "250 ok",
-            };
-            in_data = (in_data || line == "DATA") && line != ".";
-            received.push(line);
-            if !answer.is_empty() && write.write_all(format!("{answer}\r\n").as_bytes()).await.is_err() {
-                break;
-            }
-        }
-        received
-    }
-
     #[tokio::test]
     async fn mail_reaches_the_relay_and_its_subject_cannot_inject_headers() {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let port = listener.local_addr().unwrap().port();
-        let received = tokio::spawn(accept_one_mail(listener, "250-relay\r\n250 AUTH PLAIN"));
+        let smtp = SmtpMock::start("127.0.0.1:0").unwrap();
 
-        send(&route(), &relay(port, MailTls::Plain), test_mail()).await.unwrap();
+        send(&route(), &relay(smtp.port, MailTls::Plain), test_mail()).await.unwrap();
 
-        let received = received.await.unwrap();
+        let mut received = smtp.commands();
+        received.extend(smtp.mails()[0].data.lines().map(str::to_owned));
         let has = |start: &str| received.iter().any(|line| line.starts_with(start));
         for start in [
             "MAIL FROM:<quire@example.org>",
@@ -221,14 +192,12 @@ mod tests {
     #[tokio::test]
     async fn relay_without_starttls_gets_no_login_or_mail() {
         drop(rustls::crypto::ring::default_provider().install_default());
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let port = listener.local_addr().unwrap().port();
-        let received = tokio::spawn(accept_one_mail(listener, "250-relay\r\n250 AUTH PLAIN"));
+        let smtp = SmtpMock::start("127.0.0.1:0").unwrap();
 
-        let why = send(&route(), &relay(port, MailTls::StartTls), test_mail()).await.unwrap_err();
+        let why = send(&route(), &relay(smtp.port, MailTls::StartTls), test_mail()).await.unwrap_err();
 
         assert!(!why.contains("hush"), "{why}");
-        let received = received.await.unwrap();
+        let received = smtp.commands();
         assert!(
             !received.iter().any(|line| line.starts_with("AUTH") || line.starts_with("MAIL")),
             "{received:?}"

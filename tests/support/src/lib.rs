@@ -1,8 +1,9 @@
-//! Test support shared by all crates: skipping, device recordings, memory caps and PostgreSQL databases.
+//! Test support shared by all crates: skipping, device recordings, memory caps, PostgreSQL databases and a mail relay.
 
 pub mod memory;
 mod postgres;
 mod skip;
+pub mod smtp;
 
 use std::path::{Path, PathBuf};
 

@@ -178,7 +178,7 @@ async fn disabled_user_has_no_access_and_is_flagged_if_a_restore_reenables_the_a
 #[apply(test_on_both)]
 async fn invitation_and_reset_links_are_mailed_if_a_relay_is_set() {
     let (_dir, admin, ann) = start_with_ann().await;
-    let relay = MockRelay::start().await;
+    let relay = MockRelay::start();
     let anonymous = ConsoleClient::new(&admin);
     let password_form = format!("password={PASSWORD}&repeated={PASSWORD}");
     let invitation = |email| json!({ "email": email, "role": "viewer", "all_customers": true }).to_string();
@@ -188,7 +188,7 @@ async fn invitation_and_reset_links_are_mailed_if_a_relay_is_set() {
     ann.expect(200, "PUT /api/v1/mail-relay", &relay.settings(RELAY_PASSWORD)).await;
     for subject in ["Your invitation to Quire", "Reset your Quire password"] {
         let link = ann.expect(200, "POST /api/v1/users/bob@example.com/link", "").await;
-        let mail = relay.mails.all().pop().unwrap();
+        let mail = relay.mails().pop().unwrap();
         assert_eq!((&link["mailed"], &mail.recipients), (&json!(true), &vec!["bob@example.com".to_owned()]));
         assert!(
             mail.text().contains(subject) && mail.text().contains(link["link"].as_str().unwrap()),
@@ -206,14 +206,14 @@ async fn invitation_and_reset_links_are_mailed_if_a_relay_is_set() {
 #[apply(test_on_sqlite)]
 async fn user_gets_a_mail_when_an_admin_turns_off_two_step_login() {
     let (dir, admin, ann) = start_with_ann().await;
-    let relay = MockRelay::start().await;
+    let relay = MockRelay::start();
     for email in ["bob@example.com", "unknown@example.com"] {
         admin.add_user(email, AdminRole::Viewer, &[]).await;
     }
     ann.expect(200, "PUT /api/v1/mail-relay", &relay.settings(RELAY_PASSWORD)).await;
     let turn_on = async || database::execute(dir.path(), "UPDATE users SET totp_secret = x'01'").await;
     let notices_to_bob = || {
-        let mails = relay.mails.all().into_iter().filter(|mail| mail.recipients == ["bob@example.com"]);
+        let mails = relay.mails().into_iter().filter(|mail| mail.recipients == ["bob@example.com"]);
         mails.filter(|mail| mail.text().contains("Two-step login was turned off")).count()
     };
 

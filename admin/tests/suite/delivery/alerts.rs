@@ -29,7 +29,7 @@ async fn alert_is_sent_once_to_each_destination_of_its_customer() {
         assert_eq!(opened[key], value, "{opened}");
     }
 
-    let mail = world.relay.mails.wait_for(1).await.remove(0);
+    let mail = world.relay.wait_for_mails(1).await.remove(0);
     assert_eq!(mail.recipients, ["a@example.com", "b@example.com"]);
     for text in ["Subject: [Quire] Open: low toner at Acme, Berlin", LOCATION, "/sites/Berlin/devices/d1"] {
         assert!(mail.text().contains(text), "{text} is not in {}", mail.text());
@@ -41,7 +41,7 @@ async fn alert_is_sent_once_to_each_destination_of_its_customer() {
     let log =
         world.log_when("", |log| log.len() >= 3 && log.iter().all(|line| line["state"] == "sent")).await;
     let requests = world.hook.requests.all();
-    assert_eq!((log.len(), requests.len(), world.relay.mails.all().len()), (3, 2, 1), "{log:?}");
+    assert_eq!((log.len(), requests.len(), world.relay.mails().len()), (3, 2, 1), "{log:?}");
     let cleared = requests[1].json();
     assert_eq!((&cleared["state"], &cleared["why"]), (&json!("cleared"), &json!("replaced")));
     assert_ne!(cleared["id"], opened["id"]);
@@ -96,7 +96,7 @@ async fn digest_waits_for_its_hour_and_honours_a_later_privacy_mask() {
         log.len() == 4 && log.iter().all(|line| line["next_attempt_at"].as_str().unwrap().contains(&at)),
         "{log:?}"
     );
-    assert!(world.hook.requests.all().is_empty() && world.relay.mails.all().is_empty());
+    assert!(world.hook.requests.all().is_empty() && world.relay.mails().is_empty());
 
     let from_site::What::Hello(hello) = world.cluster.hello(1) else { unreachable!() };
     let mut link = world.cluster.link(world.admin.listen, 1).await;
@@ -107,7 +107,7 @@ async fn digest_waits_for_its_hour_and_honours_a_later_privacy_mask() {
     world.skip_waiting().await;
     world.log_when("state=sent", |log| log.len() == 4).await;
     let requests = world.hook.requests.all();
-    let mails = world.relay.mails.all();
+    let mails = world.relay.mails();
     assert_eq!((requests.len(), mails.len()), (1, 1));
     assert_eq!(requests[0].json()["alerts"].as_array().unwrap().len(), 2);
     assert!(mails[0].text().contains("Daily digest of alerts: 2 opened, 0 cleared"), "{}", mails[0].text());

@@ -8,6 +8,7 @@ use quire_admin::store::accounts::AdminRole;
 use quire_proto::id::Millis;
 
 use super::{DeliveryWorld, LOCATION, SERIAL};
+use crate::site::receivers::attachment;
 use crate::site::{database, now};
 
 const LAYOUT: &str = r#"{"name": "Books", "delimiter": "semicolon", "columns": [{"column": "Serial", "header": "=No."},
@@ -125,13 +126,13 @@ async fn period_is_delivered_once_when_it_becomes_final() {
     }
     let log = world.log_when("", |log| log.iter().all(|line| line["state"] == "sent")).await;
     let requests = world.hook.requests.all();
-    let mails = world.relay.mails.all();
+    let mails = world.relay.mails();
     assert_eq!((log.len(), requests.len(), mails.len()), (2, 1, 1), "{log:?}");
     assert_eq!(String::from_utf8_lossy(requests[0].verified()), csv_in_layout());
     assert_eq!((requests[0].header("quire-event"), requests[0].header("quire-customer")), ("bill", "Acme"));
     assert!(requests[0].header("quire-period-from").starts_with(&format!("{}-01T00:00:00", month())));
     assert!(mails[0].text().contains("Subject: [Quire] Final usage of Acme, 1 "), "{}", mails[0].text());
-    assert_workbook_in_layout(&mails[0].attachment());
+    assert_workbook_in_layout(&attachment(&mails[0]));
 
     // The bill of a period that ends on another day of the month does not repeat these lines.
     let other_day = "INSERT INTO deliveries (destination, event, kind, customer, from_ms, at_ms, queued_at_ms, due_ms)
@@ -163,7 +164,7 @@ async fn resent_bill_keeps_its_message_id_only_if_its_figures_are_the_same() {
         for _ in 0..2 {
             finalize_month(&world.admin.store, Millis(now().0 + 45 * 86_400_000)).await.unwrap();
         }
-        let mail = world.relay.mails.wait_for(1).await[0].text();
+        let mail = world.relay.wait_for_mails(1).await[0].text();
         assert!(mail.contains("was restored"), "{mail}");
         ids.push(mail.lines().find(|line| line.starts_with("Message-ID:")).unwrap().to_owned());
         world.admin.stop().await;

@@ -9,6 +9,7 @@ use quire_admin::store::accounts::AdminRole;
 use serde_json::json;
 
 use super::{DeliveryWorld, SERIAL, day};
+use crate::site::receivers::attachment;
 use crate::site::{database, now};
 
 const LAYOUT: &str = r#"{"name": "ERP", "delimiter": "semicolon", "date_pattern": "YYYYMMDD", "decimals": 2, "decimal_mark": "comma",
@@ -210,7 +211,7 @@ async fn missed_feed_times_give_one_feed_by_mail_by_webhook_and_in_a_folder() {
         ("meters", rows_by_meter(true).as_bytes())
     );
     assert_eq!(contents(&feeds.join("erp")), [rows_by_meter(true)]);
-    let mail = world.relay.mails.all()[0].text();
+    let mail = world.relay.mails()[0].text();
     assert!(mail.contains("meters of 1 machine.") && mail.contains("Left out: 1 machine"), "{mail}");
 
     world.root.expect(204, "POST /api/v1/destinations/Disk/send", "").await;
@@ -251,9 +252,9 @@ async fn opening_rows_of_a_feed_too_large_to_mail_come_with_the_next_feed() {
         world.set_details().await;
     }
 
-    let mails = world.relay.mails.all();
+    let mails = world.relay.mails();
     assert!(mails[0].text().contains("too large for a mail"), "{}", mails[0].text());
-    let file = String::from_utf8(mails[1].attachment()).unwrap();
+    let file = String::from_utf8(attachment(&mails[1])).unwrap();
     assert!(file.contains("K-100,opening"), "{file}");
     world.admin.stop().await;
 }

@@ -45,7 +45,7 @@ async fn all_mail_requested_by_a_customers_users_shares_one_quota() {
         let reply = admin.send(line, body).await;
         assert!(reply.text.contains("50 mails a day"), "{line}: {reply:?}");
     }
-    let mails = world.relay.mails.wait_for(5).await;
+    let mails = world.relay.wait_for_mails(5).await;
     assert!(mails.len() == 5 && mails.iter().all(|mail| !mail.data.contains("Buy now")), "{mails:?}");
 
     world.root.expect(200, PACKING_LIST, PACKING_MAIL).await;
@@ -92,7 +92,7 @@ async fn mailed_link_ignores_the_forwarded_host() {
         ("POST /api/v1/sites/Rome/install-link", r#"{"mail": "it@example.com"}"#),
     ] {
         proxied.expect(201, line, body).await;
-        let text = world.relay.mails.all().pop().unwrap().text();
+        let text = world.relay.mails().pop().unwrap().text();
         let own = format!("http://{}/", world.admin.console);
         assert!(text.contains(&own) && !text.contains("other.example"), "{text}");
     }

@@ -29,7 +29,7 @@ async fn world_with_two_unread_machines() -> (DeliveryWorld, [String; 2]) {
 
 /// Waits for the mail with this number, counted from 1. Returns its text and the path of its link.
 async fn mail(world: &DeliveryWorld, number: usize) -> (String, String) {
-    let text = world.relay.mails.wait_for(number).await[number - 1].text();
+    let text = world.relay.wait_for_mails(number).await[number - 1].text();
     let path = text[text.find("/meters/").unwrap()..].lines().next().unwrap().to_owned();
     (text, path)
 }
@@ -141,7 +141,7 @@ async fn mails_and_forms_show_the_dealers_name_and_the_customers_own_site_name()
     let to = r#"{"mail": "it@example.com"}"#;
     world.root.expect(201, "POST /api/v1/sites/Berlin%20(Other)/install-link", to).await;
     world.root.expect(200, REQUEST, r#"{"site": "Berlin (Other)", "email": "it@example.com"}"#).await;
-    let mails = world.relay.mails.wait_for(2).await;
+    let mails = world.relay.wait_for_mails(2).await;
     for (mail, prefix) in mails.iter().zip(["/install/", "/meters/"]) {
         let text = mail.text();
         assert!(text.lines().any(|line| line.starts_with("From:") && line.contains("Copy Corner")), "{text}");

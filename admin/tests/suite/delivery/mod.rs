@@ -59,7 +59,7 @@ impl DeliveryWorld {
         let (link, _) = cluster.welcomed(admin.listen, 1, EPOCH).await;
 
         let hook = WebhookReceiver::start().await;
-        let relay = MockRelay::start().await;
+        let relay = MockRelay::start();
         let mut world = DeliveryWorld { dir, admin, root, hook, relay, cluster, link, seq: 0 };
         world.read(1000).await;
         world

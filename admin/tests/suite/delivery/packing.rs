@@ -51,7 +51,7 @@ async fn packing_list_counts_parts_by_the_part_numbers_of_their_model() {
         .map(|item| json!([item["part_number"], item["quantity"]]))
         .collect();
     assert_eq!((list.as_array().unwrap().len(), items), (1, json!([[null, 1], ["CF281X", 2]])));
-    let mail = world.relay.mails.all()[0].text();
+    let mail = world.relay.mails()[0].text();
     assert!(
         ["1 Main Street", "Contact: Gate, 555", "2 x CF281X"].iter().all(|text| mail.contains(text)),
         "{mail}"

@@ -168,9 +168,9 @@ async fn mail_waits_while_other_servers_use_the_relay_but_webhooks_do_not() {
         world.raise(id).await;
         world.hook.requests.wait_for(count).await;
     }
-    assert!(world.relay.mails.all().is_empty());
+    assert!(world.relay.mails().is_empty());
 
     database::execute(world.dir.path(), "UPDATE destinations SET lease_until_ms = 0 WHERE name = 'A'").await;
-    world.relay.mails.wait_for(2).await;
+    world.relay.wait_for_mails(2).await;
     world.admin.stop().await;
 }

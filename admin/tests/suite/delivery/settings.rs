@@ -33,7 +33,7 @@ async fn destination_test_reports_the_error_and_no_secret_is_shown_or_stored_in_
 
     root.expect(303, "POST /notifications/destinations/Desk", &format!("{form}desk@example.com")).await;
     assert_eq!(test("Desk").await["state"], "sent");
-    assert!(world.relay.mails.all()[0].text().contains("Subject: [Quire] Test message"));
+    assert!(world.relay.mails()[0].text().contains("Subject: [Quire] Test message"));
 
     let hook =
         format!("name=Hook&kind=webhook&sends=alerts&all_customers=true&url={}&secret=", world.hook.url);

@@ -9,6 +9,7 @@ use quire_proto::id::Millis;
 
 use super::DeliveryWorld;
 use crate::site::http::ConsoleClient;
+use crate::site::receivers::attachment;
 use crate::site::{database, now};
 
 #[apply(test_on_both)]
@@ -41,7 +42,7 @@ async fn statement_is_mailed_only_to_users_who_still_want_it_and_may_see_it() {
         finalize_month(&world.admin.store, Millis(now().0 + 45 * 86_400_000)).await.unwrap();
     }
     assert_eq!(world.log_when("", |log| log.iter().all(|line| line["state"] != "pending")).await.len(), 2);
-    let mut mails = world.relay.mails.all();
+    let mut mails = world.relay.mails();
     mails.sort_by_key(|mail| mail.recipients.clone());
     assert_eq!(
         mails.iter().flat_map(|mail| &mail.recipients).collect::<Vec<_>>(),
@@ -54,7 +55,7 @@ async fn statement_is_mailed_only_to_users_who_still_want_it_and_may_see_it() {
         "{text}"
     );
     let sheet =
-        Xlsx::new(Cursor::new(mails[1].attachment())).unwrap().worksheet_range_at(0).unwrap().unwrap();
+        Xlsx::new(Cursor::new(attachment(&mails[1]))).unwrap().worksheet_range_at(0).unwrap().unwrap();
     assert_eq!(sheet[1][7..10], [1000.0, 1250.0, 250.0].map(Data::Float));
     world.admin.stop().await;
 }

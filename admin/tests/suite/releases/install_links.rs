@@ -56,7 +56,7 @@ async fn run_command(page: &str, dir: &Path) -> (bool, String) {
 async fn mailed_link_installs_one_site_and_cannot_replace_it() {
     let (dir, admin, root) = start_with_release().await;
     let visitor = ConsoleClient::new(&admin);
-    let relay = MockRelay::start().await;
+    let relay = MockRelay::start();
     admin.add_site("Berlin").await;
 
     let request = "POST /api/v1/sites/Berlin/install-link";
@@ -66,7 +66,7 @@ async fn mailed_link_installs_one_site_and_cannot_replace_it() {
 
     root.expect(200, "PUT /api/v1/mail-relay", &relay.settings(RELAY_PASSWORD)).await;
     let code = create(&root, "Berlin", mail).await;
-    assert!(relay.mails.wait_for(1).await[0].text().contains(&format!("/install/{code}")));
+    assert!(relay.wait_for_mails(1).await[0].text().contains(&format!("/install/{code}")));
     assert!(!root.send("GET /api/v1/audit", "").await.text.contains(&code));
 
     let open = format!("GET /install/{code}");
@@ -162,7 +162,7 @@ async fn install_page_download_and_code_become_invalid_together() {
 async fn unconnected_sites_are_mailed_their_install_links_in_one_step() {
     let (_dir, admin, root) = start_with_release().await;
     let visitor = ConsoleClient::new(&admin);
-    let relay = MockRelay::start().await;
+    let relay = MockRelay::start();
     MockSiteCluster::new(1, 1).enroll(&admin, &admin.add_site("Berlin").await).await;
     admin.add_site("Paris").await;
     for (site, email) in
@@ -180,7 +180,7 @@ async fn unconnected_sites_are_mailed_their_install_links_in_one_step() {
 
     root.expect(303, "POST /install-links", "site=Berlin&site=Lyon&site=Oslo&site=Paris&site=Rome&site=Rome")
         .await;
-    let mails = relay.mails.wait_for(2).await;
+    let mails = relay.wait_for_mails(2).await;
     assert_eq!(
         mails.iter().flat_map(|mail| &mail.recipients).collect::<Vec<_>>(),
         ["oslo@example.com", "rome@example.com"]

@@ -88,7 +88,7 @@ fn alert_targets_added_by_the_web_admin_get_masked_text_and_need_consent_for_pri
     let runtime = Runtime::new()?;
     let (mut cluster, _printers) = start_site(61)?;
     let [own, dealer] = [(); 2].map(|()| runtime.block_on(WebhookReceiver::start()));
-    let relay = runtime.block_on(MockRelay::start());
+    let relay = MockRelay::start();
     let provider = runtime.block_on(MockTokenEndpoint::start());
     cluster.start_admin()?;
     cluster.enroll("acme")?;
@@ -113,7 +113,7 @@ fn alert_targets_added_by_the_web_admin_get_masked_text_and_need_consent_for_pri
     ensure!(merge_by_job(&cluster, allow)?["state"] != "done");
     merge_on_site(&cluster, allow)?;
 
-    let mail = runtime.block_on(relay.mails.wait_for(1))[0].text();
+    let mail = runtime.block_on(relay.wait_for_mails(1))[0].text();
     let full = bodies(&runtime, &own, 2);
     let masked = bodies(&runtime, &dealer, 1);
     ensure!(masked.contains("SHOWN0005") && mail.contains("SHOWN0005"), "{masked} {mail}");
@@ -134,7 +134,7 @@ fn node_sends_oauth_mail_and_chat_messages_and_does_not_retry_at_once_after_410_
     ensure!(devices.contains("Payroll;=1"), "{devices}");
 
     let [slack, teams, busy, gone] = [(); 4].map(|()| runtime.block_on(WebhookReceiver::start()));
-    let relay = runtime.block_on(MockRelay::start());
+    let relay = MockRelay::start();
     let provider = runtime.block_on(MockTokenEndpoint::start());
     busy.answer_with(429);
     gone.answer_with(410);
@@ -147,7 +147,7 @@ fn node_sends_oauth_mail_and_chat_messages_and_does_not_retry_at_once_after_410_
     ensure!(bodies(&runtime, &slack, 2).starts_with(r#"{"text":"[Quire demo] open: &lt;all&gt;\n"#));
     let card = bodies(&runtime, &teams, 1);
     ensure!(card.contains(r#""type":"AdaptiveCard""#) && card.contains(r#""state":"open""#), "{card}");
-    ensure!(runtime.block_on(relay.mails.wait_for(1))[0].text().contains("Payroll"));
+    ensure!(runtime.block_on(relay.wait_for_mails(1))[0].text().contains("Payroll"));
     await_listed(&cluster, "410 Gone", 2)?;
     await_listed(&cluster, "429 Too", 1)?;
 

@@ -1,11 +1,10 @@
 //! The dealer's output to others: a meter feed, a packing list, a meter request, and the pages that a customer's
 //! viewer sees.
 
-use std::io::{BufRead as _, BufReader, Write as _};
-use std::net::TcpListener;
 use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
+use quire_test_support::smtp::SmtpMock;
 use quire_tests::browser::TestBrowser;
 use quire_tests::cluster::TRANSITION_TIMEOUT;
 use quire_tests::process::wait;
@@ -47,29 +46,11 @@ pub(crate) fn get_packing_list(browser: &TestBrowser, serial: &str) -> String {
     browser.text()
 }
 
-/// Accepts one mail, and returns it with its soft line breaks joined.
-fn receive_mail(listener: &TcpListener) -> Result<String> {
-    listener.set_nonblocking(true)?;
-    let mut stream = wait("a mail", TRANSITION_TIMEOUT, || Ok(listener.accept()?.0))?;
-    stream.set_read_timeout(Some(TRANSITION_TIMEOUT))?;
-
-    let mut lines = BufReader::new(stream.try_clone()?).lines().map_while(Result::ok);
-    stream.write_all(b"220 relay\r\n")?;
-    while lines.next().context("no DATA")? != "DATA" {
-        stream.write_all(b"250 ok\r\n")?;
-    }
-
-    stream.write_all(b"354 go on\r\n")?;
-    let mail: Vec<String> = lines.by_ref().take_while(|line| line != ".").collect();
-    stream.write_all(b"250 taken\r\n")?;
-    Ok(mail.join("\n").replace("=\n", ""))
-}
-
 /// Asks for the meters of a manual device, and returns the link in the mail.
 fn request_meters(office: &Office, console: &str) -> Result<String> {
     let browser = &office.browser;
-    let relay = TcpListener::bind("127.0.0.1:0")?;
-    let port = relay.local_addr()?.port().to_string();
+    let relay = SmtpMock::start("127.0.0.1:0")?;
+    let port = relay.port.to_string();
     let set_relay = ["mail-relay", "set", "127.0.0.1", "--port", &port, "--security", "none"];
     office.cluster.quire_admin(&[&set_relay[..], &["--from", "q@example.com"]].concat())?.ok()?;
 
@@ -93,7 +74,7 @@ fn request_meters(office: &Office, console: &str) -> Result<String> {
     browser.inspect("meter-requests-preview");
     browser.click("Send 1 mail");
 
-    let mail = receive_mail(&relay)?;
+    let mail = wait("a mail", TRANSITION_TIMEOUT, || relay.mails().pop().context("none has arrived"))?.text();
     browser.inspect("meter-requests");
     Ok(mail.lines().find(|line| line.contains("/meters/")).context("no link")?.to_owned())
 }

@@ -5,11 +5,12 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io::{Read as _, Write as _};
+use std::io::Read as _;
 use std::net::{IpAddr, Ipv4Addr, TcpListener, TcpStream, UdpSocket};
 use std::sync::{Arc, Mutex};
 
 use anyhow::{Context, Result, ensure};
+use quire_test_support::smtp::SmtpMock;
 use quire_tests::cluster::{Ports, ProgramPlacement, TRANSITION_TIMEOUT, TestCluster};
 use quire_tests::process::{ChildProcess, wait};
 
@@ -128,8 +129,8 @@ fn run_with_failing_dns() -> Result<()> {
 
     let _silent = UdpSocket::bind((SILENT_SERVER, 53))?;
     let zone = start_name_server()?;
-    let mail = record_first_message(2525, "220 relay\r\n")?;
-    let hook = record_first_message(2443, "")?;
+    let mail = SmtpMock::start((HOST, 2525))?;
+    let hook = record_first_message(2443)?;
 
     for (name, port) in [("n1", 7011), ("n2", 7012), ("n3", 7013)] {
         let environment = vec![("QUIRE_ADVERTISE".to_owned(), format!("{name}.corp.test:{port}").into())];
@@ -152,8 +153,8 @@ fn run_with_failing_dns() -> Result<()> {
 
     let findings = dns_findings(&cluster)?;
     ensure!(findings.contains("DNS is slow") && findings.contains("n2.corp.test"), "{findings}");
-    await_text(&mail, "EHLO collector.office.test\r\n")?;
-    await_text(&hook, "hook.corp.test")?;
+    await_text(|| mail.commands().join("\n") + "\n", "EHLO collector.office.test\n")?;
+    await_text(|| hook.lock().unwrap().clone(), "hook.corp.test")?;
     for node in cluster.nodes() {
         wait("every node to look up the Web Admin", TRANSITION_TIMEOUT, || {
             ensure!(fs::read_to_string(node.data.join("dns-cache.json"))?.contains("admin.corp.test"));
@@ -242,24 +243,25 @@ fn start_name_server() -> Result<Zone> {
     Ok(zone)
 }
 
-/// Greets each client, records what it sends first, and closes the connection.
-fn record_first_message(port: u16, greeting: &'static str) -> Result<Arc<Mutex<String>>> {
-    let (listener, heard) = (TcpListener::bind((HOST, port))?, Arc::<Mutex<String>>::default());
+/// Records what each client sends first, and closes the connection.
+fn record_first_message(port: u16) -> Result<Arc<Mutex<String>>> {
+    let listener = TcpListener::bind((HOST, port))?;
+    let heard = Arc::<Mutex<String>>::default();
     let shared = Arc::clone(&heard);
 
     std::thread::spawn(move || {
         for mut stream in listener.incoming().flatten() {
             let mut message = [0; 4096];
-            let length = stream.write_all(greeting.as_bytes()).and_then(|()| stream.read(&mut message));
+            let length = stream.read(&mut message);
             shared.lock().unwrap().push_str(&String::from_utf8_lossy(&message[..length.unwrap_or(0)]));
         }
     });
     Ok(heard)
 }
 
-fn await_text(heard: &Mutex<String>, text: &str) -> Result<()> {
+fn await_text(received: impl Fn() -> String, text: &str) -> Result<()> {
     wait(text, TRANSITION_TIMEOUT, || {
-        let heard = heard.lock().unwrap();
+        let heard = received();
         ensure!(heard.contains(text), "received {heard:?}");
         Ok(())
     })
