@@ -68,7 +68,7 @@ impl CredentialScope {
         let reach = if found.is_empty() {
             ReachMap::new()
         } else {
-            crate::network::topology::with_found(rows::reach_map(tables)?.0, &found)
+            crate::network::topology::with_found_distances(rows::reach_map(tables)?.0, &found)
         };
         let zones = segments::zones(&rows::members(tables)?);
         let selection = segments::select(&found, &chosen, &reach, &zones);

@@ -38,7 +38,7 @@ pub fn describe_stall(stall: Stall) -> &'static str {
 
 /// Why a member does no work: the problem that it reports itself, or else the stall that the leader sees. Empty if it
 /// works.
-pub fn trouble_of<'m>(member: &'m Member, meta: &Meta) -> &'m str {
+pub fn member_problem<'m>(member: &'m Member, meta: &Meta) -> &'m str {
     match rows::node_liveness(meta, member.id) {
         Some(heard) if member.trouble.is_empty() => describe_stall(heard.stall()),
         _ => &member.trouble,

@@ -35,7 +35,7 @@ use quire_proto::store::{Member, Meta};
 
 use damping::Stopwatch;
 pub use leadership::{HandoverPlan, HandoverReason, MAX_HANDOVER_PAUSE_MS, RouteVerdict};
-pub use members::{describe_stall, trouble_of};
+pub use members::{describe_stall, member_problem};
 pub use outage::NO_LEADER_ALERT_AFTER_MS;
 pub use paths::{PathChange, PeerPaths, ProbeRoute, probe_timeout_ms};
 pub use steady::HeartbeatContent;

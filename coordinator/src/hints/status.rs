@@ -18,14 +18,14 @@ pub struct StatusDigest {
 
 /// The status requests of one node. It polls its devices round-robin, evenly spread over the interval.
 #[derive(Clone, Debug, Default)]
-pub struct StatusRota {
+pub struct StatusPoller {
     hashes: BTreeMap<DeviceId, u64>,
     /// The device that had the last turn.
     pub cursor: Option<DeviceId>,
     next_us: u64,
 }
 
-impl StatusRota {
+impl StatusPoller {
     /// Whether the next device is due, if all `devices` are polled once in `every_ms`. If so, advances the schedule.
     pub fn take_turn(&mut self, every_ms: u64, devices: usize, now: Millis) -> bool {
         let now_us = now.0 * 1_000;

@@ -8,7 +8,7 @@ use quire_proto::id::{DeviceId, Millis, NodeId, UnitId};
 use quire_proto::store::{Member, Meta, ReportHeard, UnitRow};
 
 use super::lost::{LostPrinters, SoughtMacs, host_name};
-use super::status::{StatusDigest, StatusRota};
+use super::status::{StatusDigest, StatusPoller};
 use super::*;
 use crate::discovery::segments::{self, SegmentState};
 use crate::settings::Settings;
@@ -199,7 +199,7 @@ fn a_lost_printer_is_recognised_by_its_mac_and_a_plausible_name() {
 
 #[test]
 fn status_requests_are_spread_and_only_a_change_causes_a_read() {
-    let mut rota = StatusRota::default();
+    let mut rota = StatusPoller::default();
     let turns = (0..120_000)
         .step_by(500)
         .map(|now| (0..).take_while(|_| rota.take_turn(120_000, 30_000, Millis(now))).count());

@@ -118,7 +118,7 @@ impl fmt::Display for Distance {
 
 /// Fills the gaps in the reported paths with the distances at which nodes discovered segments. A new segment is then
 /// assigned to the nearest node at once, instead of moving there later.
-pub(crate) fn with_found(mut map: ReachMap, found: &[store::SegmentRow]) -> ReachMap {
+pub(crate) fn with_found_distances(mut map: ReachMap, found: &[store::SegmentRow]) -> ReachMap {
     for row in found {
         let Ok(segment) = row.prefix.parse() else { continue };
         for path in &row.ways {

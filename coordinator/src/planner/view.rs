@@ -7,7 +7,7 @@ use quire_proto::store::{Grant, Member, Plan, UnitRow};
 use super::unit_probes::UnitAccessMap;
 use super::{CurrentUnit, NodeView, PlanChange, PlanView, ResolvedPlacement, units_with_found};
 use crate::discovery::segments;
-use crate::network::topology::with_found;
+use crate::network::topology::with_found_distances;
 use crate::settings::{self, Settings};
 use crate::store::rows;
 use crate::store::tables::{TableError, TableRead};
@@ -22,7 +22,7 @@ impl PlanView {
     ) -> Result<PlanView, TableError> {
         let segments = rows::segments(tables)?;
         let (reach, links) = rows::reach_map(tables)?;
-        let reach = with_found(reach, &segments);
+        let reach = with_found_distances(reach, &segments);
         let members = rows::members(tables)?;
         let found = segments::select(&segments, &settings.discovery, &reach, &segments::zones(&members));
         let units = rows::units(tables)?;
@@ -151,7 +151,7 @@ mod tests {
         let route = SegmentReach { hops: Some(4), reachable: true, ..SegmentReach::default() };
         let measured = ReachMap::from([("10.2.0.0/24".parse().unwrap(), [(NodeId(1), route)].into())]);
 
-        let map = with_found(measured, &found);
+        let map = with_found_distances(measured, &found);
 
         assert_eq!(map[&"10.2.0.0/24".parse().unwrap()][&NodeId(1)].hops, Some(4));
         assert_eq!(map[&"10.3.0.0/24".parse().unwrap()][&NodeId(2)].hops, Some(3));

@@ -63,7 +63,7 @@ fn read_context<'a>(
         let mut engine_id = None;
         loop {
             // `while let` would keep space for the request in the future until the response arrives.
-            let Some(request) = read.poll_question() else { return finish(read, engine_id) };
+            let Some(request) = read.poll_any_request() else { return finish(read, engine_id) };
             let answer = snmp.request(peer, credential, request, retry_policy).await;
             let rejection = answer.as_ref().err().and_then(usm_rejection);
             engine_id = handle_answer(&mut read, answer).or(engine_id);

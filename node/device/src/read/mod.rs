@@ -224,7 +224,7 @@ impl DeviceRead {
     }
 
     /// Like [`DeviceRead::poll_request`], but returns the plan's already encoded request if there is one.
-    pub fn poll_question(&mut self) -> Option<AnyRequest> {
+    pub fn poll_any_request(&mut self) -> Option<AnyRequest> {
         let prepared = if let Phase::Prepared(answered) = self.phase {
             self.plan.occasional_request(answered, GET_WIDTH)
         } else if matches!(self.phase, Phase::Frequent) {

@@ -166,7 +166,7 @@ fn read_both(
     let mut undecoded = 0;
     let mut requests = 0;
     while let Some(request) = general.poll_request() {
-        let question = fast.poll_question().expect("the general path sends more requests");
+        let question = fast.poll_any_request().expect("the general path sends more requests");
         let answer = corruptions.get(requests).unwrap_or(&Corruption::No).apply(responder.answer(&request));
         requests += 1;
 
@@ -194,7 +194,7 @@ fn read_both(
         general.handle(answer);
     }
 
-    assert!(fast.poll_question().is_none(), "the fast path sends more requests");
+    assert!(fast.poll_any_request().is_none(), "the fast path sends more requests");
     ([general.finish(), fast.finish()], undecoded)
 }
 

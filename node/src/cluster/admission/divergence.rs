@@ -167,7 +167,7 @@ impl RaftService {
     /// Withdraws this process from Raft for good, which ends it.
     fn fence_self(&self, why: &str) {
         self.raft.runtime_config().elect(false);
-        self.admission.send_replace(AdmissionState::Shut(why.to_owned()));
+        self.admission.send_replace(AdmissionState::Refused(why.to_owned()));
     }
 }
 

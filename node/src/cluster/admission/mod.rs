@@ -62,7 +62,7 @@ pub enum AdmissionState {
     /// The process is admitted.
     Open,
     /// The process is refused for good, for this reason.
-    Shut(String),
+    Refused(String),
 }
 
 /// The replies of other members to this process's introduction.
@@ -157,7 +157,7 @@ impl AdmissionReplies {
         now: Instant,
     ) -> AdmissionState {
         if self.is_removed {
-            return AdmissionState::Shut(REMOVED_MESSAGE.to_owned());
+            return AdmissionState::Refused(REMOVED_MESSAGE.to_owned());
         }
 
         let has_timed_out = now.saturating_duration_since(since) >= REPLY_TIMEOUT;
@@ -167,7 +167,7 @@ impl AdmissionReplies {
             (is_rolled_back && has_timed_out) || report.duration >= DUPLICATE_GRACE
         };
         if self.duplicate_reports.values().any(proves_clone) {
-            return AdmissionState::Shut(DUPLICATE_MESSAGE.to_owned());
+            return AdmissionState::Refused(DUPLICATE_MESSAGE.to_owned());
         }
 
         let expects_replies =
@@ -176,7 +176,7 @@ impl AdmissionReplies {
             return AdmissionState::Waiting;
         }
         if is_rolled_back {
-            return AdmissionState::Shut(ROLLED_BACK_MESSAGE.to_owned());
+            return AdmissionState::Refused(ROLLED_BACK_MESSAGE.to_owned());
         }
 
         let is_confirmed = self.voters.iter().chain([voters]).any(|voters| self.enough_welcomes(me, voters));
@@ -232,7 +232,7 @@ mod tests {
 
         replies.handle(3, Verdict::Older, start);
         assert!(
-            matches!(state_after(&replies, 10), AdmissionState::Shut(why) if why.contains("older than acknowledged"))
+            matches!(state_after(&replies, 10), AdmissionState::Refused(why) if why.contains("older than acknowledged"))
         );
     }
 
@@ -246,7 +246,7 @@ mod tests {
 
         let admission = replies.decide(1, &three_voters(), &BTreeSet::from([2, 3]), start, start);
         assert!(
-            matches!(admission, AdmissionState::Shut(why) if why.contains("was removed from the cluster"))
+            matches!(admission, AdmissionState::Refused(why) if why.contains("was removed from the cluster"))
         );
     }
 
@@ -299,7 +299,7 @@ mod tests {
         assert_eq!(state_after(&replies, 15), AdmissionState::Waiting);
         replies.handle(2, Verdict::Duplicate, start + REFUSAL_RETRY_INTERVAL * 16);
         assert!(
-            matches!(state_after(&replies, 8), AdmissionState::Shut(why) if why.contains("duplicate node id"))
+            matches!(state_after(&replies, 8), AdmissionState::Refused(why) if why.contains("duplicate node id"))
         );
 
         replies.handle(2, Verdict::Welcome, start);
@@ -309,7 +309,7 @@ mod tests {
         replies.handle(3, Verdict::Older, start);
         assert_eq!(state_after(&replies, 0), AdmissionState::Waiting, "its predecessor may be stopping");
         assert!(
-            matches!(state_after(&replies, 1), AdmissionState::Shut(why) if why.contains("duplicate node id"))
+            matches!(state_after(&replies, 1), AdmissionState::Refused(why) if why.contains("duplicate node id"))
         );
     }
 

@@ -233,7 +233,7 @@ impl HealthHost for NodeHost<'_> {
         Some((leader, silence.as_millis().try_into().ok()?))
     }
 
-    fn set_gone(&self, node: NodeId, is_gone: bool) -> bool {
+    fn set_down(&self, node: NodeId, is_gone: bool) -> bool {
         self.cluster.inner.down_nodes.send_if_modified(|down| {
             if !is_gone {
                 return down.remove(&node).is_some();

@@ -50,7 +50,7 @@ pub trait HealthHost: Sync {
     fn leader_silence(&self) -> Option<(NodeId, u64)>;
     /// Marks a node as down or up, and returns whether that is a change. Marking the leader as down starts a fast
     /// election.
-    fn set_gone(&self, node: NodeId, is_gone: bool) -> bool;
+    fn set_down(&self, node: NodeId, is_gone: bool) -> bool;
 }
 
 /// Work of which only one instance runs at a time.
@@ -83,14 +83,14 @@ async fn watch_leader(host: &impl HealthHost) {
             && host.view().leader == Some(leader)
             && timeout(host, limit_ms, host.probe(route)).await.is_none();
 
-        if is_frozen && !has_sent_message() && host.set_gone(leader, true) {
+        if is_frozen && !has_sent_message() && host.set_down(leader, true) {
             let next_message = async {
                 while !has_sent_message() {
                     host.sleep_ms(host.beat_ms() / 2).await;
                 }
             };
             timeout(host, SUSPECT_FOR_BEATS * host.beat_ms(), next_message).await;
-            host.set_gone(leader, false);
+            host.set_down(leader, false);
         }
 
         host.sleep_ms(limit_ms).await;

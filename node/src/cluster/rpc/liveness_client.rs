@@ -136,7 +136,7 @@ impl StartupState {
             let decided = admission.wait_for(|state| *state != AdmissionState::Waiting);
             if let Ok(Ok(state)) = tokio::time::timeout(timeout, decided).await {
                 return match &*state {
-                    AdmissionState::Shut(why) => Err(why.clone()),
+                    AdmissionState::Refused(why) => Err(why.clone()),
                     AdmissionState::Waiting | AdmissionState::Open => Ok(()),
                 };
             }
@@ -178,7 +178,7 @@ impl StartupState {
     pub(crate) async fn wait_fenced(&self) -> String {
         let mut admission = self.admission.subscribe();
         loop {
-            if let AdmissionState::Shut(why) = &*admission.borrow_and_update() {
+            if let AdmissionState::Refused(why) = &*admission.borrow_and_update() {
                 return why.clone();
             }
             if admission.changed().await.is_err() {
@@ -238,7 +238,7 @@ impl LivenessClient {
 
         let changed = admission.send_if_modified(|current| {
             // An admitted process never goes back to waiting, and a refusal is final.
-            let is_final = matches!(current, AdmissionState::Shut(_));
+            let is_final = matches!(current, AdmissionState::Refused(_));
             if is_final || conclusion == AdmissionState::Waiting || conclusion == *current {
                 return false;
             }

@@ -206,7 +206,7 @@ impl RaftService {
         self.authorize(request, envelope)?;
         match *self.admission.borrow() {
             AdmissionState::Open => Ok(()),
-            AdmissionState::Waiting | AdmissionState::Shut(_) => {
+            AdmissionState::Waiting | AdmissionState::Refused(_) => {
                 Err(Status::unavailable("this process is not yet known to other members"))
             }
         }

@@ -106,7 +106,7 @@ async fn lagging_member_does_not_refuse_a_repeated_join() {
 
     // The second node takes no more entries, but still forwards joins.
     let admission = &two.inner.startup.admission;
-    admission.send_replace(AdmissionState::Shut(String::new()));
+    admission.send_replace(AdmissionState::Refused(String::new()));
     let proposer = Proposer { admission: None, ..two.inner.proposer.clone() };
     let join_service = JoinService::new(proposer, two.keys(), RaftTuning::default().certificate_life);
     let send_join = async || {

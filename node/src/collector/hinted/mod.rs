@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use quire_coordinator::hints::lost::LostPrinters;
-use quire_coordinator::hints::status::{StatusDigest, StatusRota};
+use quire_coordinator::hints::status::{StatusDigest, StatusPoller};
 use quire_coordinator::hints::{Hint, HintOutcome};
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::TableError;
@@ -35,7 +35,7 @@ pub(super) struct HintedWork {
     lost: LostPrinters,
     running_range_passes: usize,
     running_name_lookups: usize,
-    status: StatusRota,
+    status: StatusPoller,
     running_status_requests: usize,
 }
 

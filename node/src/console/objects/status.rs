@@ -307,7 +307,7 @@ fn member_object(
         version: member.release().to_owned(),
         draining: member.draining,
         capabilities: member.capabilities.clone(),
-        trouble: non_empty(health::trouble_of(member, meta)),
+        trouble: non_empty(health::member_problem(member, meta)),
         vote: (member.vote != 0).then(|| member.vote().as_str_name().to_lowercase()),
         fsync_p99_ms: milliseconds(measured.fsync_us),
         rtt_p99_ms: milliseconds(measured.rtt_us),

@@ -78,7 +78,7 @@ fn build_diagram(cluster: &Cluster, status: &StatusObject) -> Result<TopologyDia
         leader: status.leader.as_ref() == Some(&member.name),
         alive: cluster.is_alive(&meta, NodeId(member.id)),
         draining: member.draining,
-        trouble: health::trouble_of(member, &meta).to_owned(),
+        trouble: health::member_problem(member, &meta).to_owned(),
         ..ReportedNode::default()
     };
 

@@ -211,7 +211,7 @@ fn nodes(cluster: &Cluster, meta: &Meta, members: &[Member]) -> Vec<ReportedNode
         alive: cluster.is_alive(meta, NodeId(member.id)),
         draining: member.draining,
         version: member.release().to_owned(),
-        trouble: hidden.redact(health::trouble_of(member, meta)),
+        trouble: hidden.redact(health::member_problem(member, meta)),
     };
     members.iter().map(node).collect()
 }

@@ -160,7 +160,7 @@ impl HealthHost for SimNode {
         self.silence_of_leader().map(|(leader, silent)| (NodeId(leader), silent.as_millis() as u64))
     }
 
-    fn set_gone(&self, NodeId(node): NodeId, is_gone: bool) -> bool {
+    fn set_down(&self, NodeId(node): NodeId, is_gone: bool) -> bool {
         if is_gone { self.insert_gone(node) } else { self.remove_gone(node) }
     }
 

@@ -57,7 +57,7 @@ pub async fn await_admission(node: &Arc<SimNode>) -> bool {
     loop {
         match &*node.admission.borrow() {
             AdmissionState::Open => return true,
-            AdmissionState::Shut(_) => return false,
+            AdmissionState::Refused(_) => return false,
             AdmissionState::Waiting => {}
         }
 
@@ -70,7 +70,7 @@ pub async fn await_admission(node: &Arc<SimNode>) -> bool {
 }
 
 fn update_admission(node: &Arc<SimNode>) {
-    if matches!(*node.admission.borrow(), AdmissionState::Shut(_)) {
+    if matches!(*node.admission.borrow(), AdmissionState::Refused(_)) {
         return;
     }
 
@@ -92,7 +92,7 @@ fn update_admission(node: &Arc<SimNode>) {
     });
     if changed {
         node.raft.runtime_config().elect(decision == AdmissionState::Open);
-        if let AdmissionState::Shut(reason) = decision {
+        if let AdmissionState::Refused(reason) = decision {
             node.world.shut_out(node, &reason);
         }
     }
