@@ -266,8 +266,15 @@ pub async fn get_bundle(store: &AdminStore, id: &str, to: &Path, force: bool) ->
     Ok(bundle.octets)
 }
 
-/// Opens a bundle for a download, which is audited. Returns the file, its name and its size.
-pub(crate) async fn open_bundle(store: &AdminStore, id: &str) -> Result<(File, String, u64), ActionError> {
+pub(crate) struct BundleDownload {
+    pub(crate) file: File,
+    /// The file name that the client is offered.
+    pub(crate) name: String,
+    pub(crate) bytes: u64,
+}
+
+/// Opens a bundle for a download, which is audited.
+pub(crate) async fn open_bundle(store: &AdminStore, id: &str) -> Result<BundleDownload, ActionError> {
     let sql =
         store.scoped("SELECT b.id, b.site, s.name, b.received_at_ms FROM bundles b JOIN sites s ON s.key = b.site WHERE b.id = $1");
     let row: Option<(String, i64, String, i64)> =
@@ -284,7 +291,8 @@ pub(crate) async fn open_bundle(store: &AdminStore, id: &str) -> Result<(File, S
     })?;
 
     store.audit_site(site, "bundle.download", &id).await?;
-    Ok((file, quire_web::bundle_download_name(&site_name, Millis(uint(received_at_ms))), bytes))
+    let name = quire_web::bundle_download_name(&site_name, Millis(uint(received_at_ms)));
+    Ok(BundleDownload { file, name, bytes })
 }
 
 /// Removes the partial files that interrupted transfers left.

@@ -11,10 +11,8 @@
 //! API: [`DirectLab::start`], [`DirectLab::near_command`], [`DirectLab::start_responder`],
 //! [`DirectLab::first_address`].
 
-pub use crate::netns::{CommandLine, in_netns, ip};
-
 use crate::cluster::Programs;
-use crate::netns::{NamespaceSet, VethEnd, netns_command};
+use crate::netns::{CommandLine, NamespaceSet, VethEnd, in_netns, netns_command};
 use crate::process::{ChildProcess, free_udp_port, print_stderr, wait};
 use crate::responder::{ResponderSpec, ResponderStats};
 use anyhow::{Context, Result, ensure};

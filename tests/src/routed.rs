@@ -51,6 +51,16 @@ pub enum RouterAgent<'r> {
     Silent,
 }
 
+/// The result of [`RoutedLab::discover`].
+#[derive(Debug)]
+pub struct DiscoverOutcome {
+    /// The hop count of each address found.
+    pub found: BTreeMap<String, u64>,
+    /// The command's stderr.
+    pub printed: String,
+    pub summary: Value,
+}
+
 /// The namespaces and the programs that run in them. All are removed on drop.
 #[derive(Debug)]
 pub struct RoutedLab {
@@ -95,26 +105,38 @@ impl RoutedLab {
         self.namespaces.ip(namespace, args).map(drop)
     }
 
-    /// Links two namespaces. Each end is given as namespace, interface name, and address with prefix length.
-    pub fn link(&self, left: (&str, &str, &str), right: (&str, &str, &str)) -> Result<()> {
-        self.namespaces.link(
-            VethEnd::with_address(left.0, left.1, left.2),
-            VethEnd::with_address(right.0, right.1, right.2),
-        )
+    /// Links two namespaces.
+    pub fn link(&self, left: VethEnd<'_>, right: VethEnd<'_>) -> Result<()> {
+        self.namespaces.link(left, right)
     }
 
     fn wire(&self) -> Result<()> {
-        self.link(("n", "lan0", "10.77.0.1/24"), ("h0", "lan0", "10.77.0.2/24"))?;
-        self.link(("n", "up0", "10.77.100.2/30"), ("r1", "down0", "10.77.100.1/30"))?;
-        self.link(("r1", "up0", "10.77.101.1/30"), ("r2", "down0", "10.77.101.2/30"))?;
-        self.link(("r2", "up0", "10.77.102.1/30"), ("r3", "down0", "10.77.102.2/30"))?;
+        self.link(
+            VethEnd::with_address("n", "lan0", "10.77.0.1/24"),
+            VethEnd::with_address("h0", "lan0", "10.77.0.2/24"),
+        )?;
+        self.link(
+            VethEnd::with_address("n", "up0", "10.77.100.2/30"),
+            VethEnd::with_address("r1", "down0", "10.77.100.1/30"),
+        )?;
+        self.link(
+            VethEnd::with_address("r1", "up0", "10.77.101.1/30"),
+            VethEnd::with_address("r2", "down0", "10.77.101.2/30"),
+        )?;
+        self.link(
+            VethEnd::with_address("r2", "up0", "10.77.102.1/30"),
+            VethEnd::with_address("r3", "down0", "10.77.102.2/30"),
+        )?;
 
         for n in 1..=3 {
             let router = format!("r{n}");
             let host = format!("h{n}");
             let router_address = format!("10.77.{n}.1/24");
             let host_address = format!("10.77.{n}.2/24");
-            self.link((&router, "lan0", &router_address), (&host, "lan0", &host_address))?;
+            self.link(
+                VethEnd::with_address(&router, "lan0", &router_address),
+                VethEnd::with_address(&host, "lan0", &host_address),
+            )?;
             self.ip(&host, &format!("route add default via 10.77.{n}.1"))?;
             self.sysctl(&router, "net.ipv4.ip_forward=1")?;
         }
@@ -253,22 +275,21 @@ impl RoutedLab {
         Ok(())
     }
 
-    /// Runs `quire discover` in the namespace `n`. Returns the hop count of each address found, the command's stderr,
-    /// and its summary.
-    pub fn discover(&self, args: &[&str]) -> Result<(BTreeMap<String, u64>, String, Value)> {
+    /// Runs `quire discover` in the namespace `n`.
+    pub fn discover(&self, args: &[&str]) -> Result<DiscoverOutcome> {
         let quire = Programs::find()?.path("quire").display().to_string();
         let file = self.path("summary.json").display().to_string();
         let fixed = ["--format", "json", "--timeout", "500ms", "--retries", "1", "--rate", "2000"];
         let command = [&[quire.as_str(), "discover"][..], args, &fixed, &["--summary", &file]].concat();
         let output = self.exec("n", &command)?;
 
-        let stderr = output.stderr.clone();
+        let printed = output.stderr.clone();
         let found = output.json()?.into_iter().map(|device| {
             let hops = device["hops"].as_u64().with_context(|| format!("no hops in {device}"))?;
             Ok((device["address"].as_str().unwrap_or_default().to_owned(), hops))
         });
         let summary = serde_json::from_slice(&std::fs::read(&file).context("read the summary")?)?;
-        Ok((found.collect::<Result<_>>()?, stderr, summary))
+        Ok(DiscoverOutcome { found: found.collect::<Result<_>>()?, printed, summary })
     }
 
     /// Runs `quire discover` in the namespace `n` and returns its rows, for targets without a hop count.

@@ -267,7 +267,7 @@ impl JsonRow {
 
     /// The CSS classes of a supply's bar, from its colorant and the state that the device reports. The level does not
     /// matter: 14 % may be plenty.
-    pub fn paint(&self) -> String {
+    pub fn bar_classes(&self) -> String {
         let color = self.text("color");
         let ink =
             ["black", "cyan", "magenta", "yellow"].into_iter().find(|ink| *ink == color).unwrap_or("plain");
@@ -284,7 +284,7 @@ impl JsonRow {
     }
 
     /// The empty part of a supply's bar, in per cent.
-    pub fn room(&self) -> u64 {
+    pub fn empty_percent(&self) -> u64 {
         100_u64.saturating_sub(self.value("percent").and_then(Value::as_u64).unwrap_or(0))
     }
 
@@ -359,12 +359,12 @@ mod tests {
     #[test]
     fn supply_bar_colour_follows_the_reported_state() {
         let supply = |percent: u8, state: &str| {
-            JsonRow(json!({"color": "cyan", "percent": percent, "state": state})).paint()
+            JsonRow(json!({"color": "cyan", "percent": percent, "state": state})).bar_classes()
         };
         assert_eq!(supply(14, "ok"), "cyan good");
         assert_eq!(supply(14, "low"), "cyan warn");
         assert_eq!(supply(0, "empty"), "cyan bad");
-        assert_eq!(JsonRow(json!({"color": "photo gray"})).paint(), "plain off");
+        assert_eq!(JsonRow(json!({"color": "photo gray"})).bar_classes(), "plain off");
     }
 
     #[test]

@@ -36,7 +36,8 @@ const MAX_PER_PASS: i64 = 1_000;
 pub(crate) async fn handle_report(
     tx: &mut Transaction<'_, Any>,
     site: i64,
-    (alert, seen_raises): (&AlertNews, i64),
+    alert: &AlertNews,
+    seen_raises: i64,
     now: Millis,
 ) -> Result<(), AdminStoreError> {
     let raises = i64::from(alert.raises.max(1));
@@ -116,11 +117,11 @@ pub(super) async fn announce(
         (true, OPENING_SENT) => return Ok(()),
         (true, _) => {
             let at_ms = if raises > 1 { now_ms } else { raised_at_ms };
-            queue_alert(tx, site, (id, raises), true, at_ms).await?;
+            queue_alert(tx, site, id, raises, true, at_ms).await?;
             (OPENING_SENT, if raises >= FLAPPING_RAISES { now_ms + FLAPPING_PAUSE_MS } else { 0 })
         }
         (false, OPENING_SENT) => {
-            queue_alert(tx, site, (id, raises), false, cleared_at_ms).await?;
+            queue_alert(tx, site, id, raises, false, cleared_at_ms).await?;
             (NOTHING_OUTSTANDING, 0)
         }
         (false, _) => (NOTHING_OUTSTANDING, 0),

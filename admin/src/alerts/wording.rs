@@ -124,7 +124,7 @@ impl AlertLine {
     }
 
     /// The CSS class and the text that show the alert's state.
-    pub(crate) fn standing(&self, zone: &TimeZone) -> (&'static str, String) {
+    pub(crate) fn state_label(&self, zone: &TimeZone) -> (&'static str, String) {
         let by = self.handled_by.as_deref().unwrap_or_default();
         let date = |at: &String| local_time(at, zone);
         match (&self.cleared_at, &self.snoozed_until, &self.acknowledged_at) {

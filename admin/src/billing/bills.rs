@@ -351,7 +351,7 @@ async fn insert_lines(
     let into = "bills (until_ms, from_ms, site, device, serial, vendor, model, name, location, asset, equipment_id, start_tally, end_tally,
         adjusted, managed, start_typed, end_typed, billing_meters, part, late_customer, unclassified_before)";
 
-    insert_all(db, (into, ""), rows, |insert, LedgerRow { labels, part, entry, .. }| {
+    insert_all(db, into, "", rows, |insert, LedgerRow { labels, part, entry, .. }| {
         let mut insert = insert.bind(until_ms).bind(from_ms).bind(site).bind(&labels.id);
         let DeviceLabels { serial, vendor, model, name, location, asset, equipment_id, .. } = labels;
         for text in [serial, vendor, model, name, location, asset, equipment_id] {

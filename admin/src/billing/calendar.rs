@@ -216,7 +216,7 @@ impl SitePeriod {
     }
 
     /// Describes the period's days, and whether it is final or when it will be.
-    pub(crate) fn standing(&self, now: Millis) -> String {
+    pub(crate) fn status_text(&self, now: Millis) -> String {
         let finality = match self.final_at {
             _ if self.is_final => "final".to_owned(),
             None => "not final: these days are not a billing period".to_owned(),

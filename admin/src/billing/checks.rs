@@ -309,7 +309,8 @@ async fn load_acceptances(
 /// [`ActionError::NotFound`] for an unknown site or customer.
 pub async fn billing_checks(
     store: &AdminStore,
-    (site, customer): (Option<String>, Option<String>),
+    site: Option<String>,
+    customer: Option<String>,
     now: Millis,
 ) -> Result<Vec<CheckLine>, ActionError> {
     let query = UsageQuery { site, customer, ..UsageQuery::new(UsagePeriod::Open) };

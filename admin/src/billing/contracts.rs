@@ -74,7 +74,8 @@ pub(crate) async fn require_contract(db: &mut AnyConnection, customer: i64) -> R
 pub(crate) async fn record_move(
     store: &AdminStore,
     tx: &mut Transaction<'_, Any>,
-    (site, to): (&SiteBilling, i64),
+    site: &SiteBilling,
+    to: i64,
     from: Option<&str>,
     now: Millis,
 ) -> Result<(), ActionError> {

@@ -192,11 +192,9 @@ pub(crate) async fn put_imported_devices(
     tx: &mut Transaction<'_, Any>,
     devices: &[(&EquipmentLine, Option<&str>)],
 ) -> Result<(), sqlx::Error> {
-    let into = (
-        "manual_devices (site, id, serial, folded, model)",
-        "ON CONFLICT (site, id) DO UPDATE SET model = excluded.model",
-    );
-    insert_all(tx, into, devices, |insert, (line, model)| {
+    let into = "manual_devices (site, id, serial, folded, model)";
+    let on_conflict = "ON CONFLICT (site, id) DO UPDATE SET model = excluded.model";
+    insert_all(tx, into, on_conflict, devices, |insert, (line, model)| {
         let serial = line.serial.as_deref().unwrap_or_default();
         insert.bind(line.site_key).bind(&line.device).bind(serial).bind(fold_case(serial)).bind(*model)
     })

@@ -52,9 +52,9 @@ async fn adopt(
         return Ok(false);
     }
 
-    hand_over(tx, site, (manual, reported)).await?;
+    hand_over(tx, site, manual, reported).await?;
     marks::adopt(tx, site, manual, reported).await?;
-    equipment::follow_readings(tx, site, (manual, None), (reported, None)).await?;
+    equipment::follow_readings(tx, site, manual, None, reported, None).await?;
     Ok(true)
 }
 
@@ -63,7 +63,8 @@ async fn adopt(
 pub(crate) async fn hand_over(
     tx: &mut Transaction<'_, Any>,
     site: i64,
-    (from, to): (&str, &str),
+    from: &str,
+    to: &str,
 ) -> Result<(), sqlx::Error> {
     let remains = sqlx::query("SELECT 1 FROM devices WHERE site = $1 AND id = $2").bind(site).bind(from);
     if remains.fetch_optional(&mut **tx).await?.is_some() {

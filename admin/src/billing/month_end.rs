@@ -140,7 +140,7 @@ pub async fn month_end(
     let mut lines = customer_lines(&report, &sums);
     add_previous_totals(store, &mut lines, month, filter, now).await?;
 
-    for check in billing_checks(store, (filter.site.clone(), filter.customer.clone()), now).await? {
+    for check in billing_checks(store, filter.site.clone(), filter.customer.clone(), now).await? {
         let is_open = check.accepted_by.is_none() && check.month == month.short();
         lines.entry(check.customer).and_modify(|line| line.open_checks += u64::from(is_open));
     }

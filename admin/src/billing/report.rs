@@ -387,9 +387,9 @@ impl UsageReport {
     }
 
     /// Describes the days of its periods, and whether they are final. `None` without sites.
-    pub(crate) fn standing(&self, now: Millis) -> Option<String> {
+    pub(crate) fn status_text(&self, now: Millis) -> Option<String> {
         let texts: BTreeSet<String> =
-            self.billed_sites().map(|site_period| site_period.standing(now)).collect();
+            self.billed_sites().map(|site_period| site_period.status_text(now)).collect();
         let sites = self.billed_sites().count();
         let done = self.billed_sites().filter(|site_period| site_period.is_final).count();
 

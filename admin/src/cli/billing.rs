@@ -115,8 +115,7 @@ pub(super) async fn run(mut store: AdminStore, options: &BillingOptions) -> anyh
         BillingCommand::Set { customer, change } => set_schedule(&store, customer, change, now).await?,
         BillingCommand::Checks(list) => {
             let ListFilter { site, customer, .. } = list.filter.clone();
-            let lines =
-                billing_checks(&store, (site, customer), now).await.map_err(with_hint("site list"))?;
+            let lines = billing_checks(&store, site, customer, now).await.map_err(with_hint("site list"))?;
             return print(list.format, CHECK_COLUMNS, &list.scope(&store).await?.keep(lines).await?);
         }
         BillingCommand::Accept(acceptance) => {

@@ -128,13 +128,12 @@ pub(super) async fn list_exposure(store: &AdminStore, list: &List) -> anyhow::Re
 
 pub(super) async fn list_history(mut store: AdminStore, options: &HistoryOptions) -> anyhow::Result<()> {
     store.override_zone(options.zone.time_zone.clone());
-    let device = (options.site.as_str(), options.device.as_str());
     let days = period_days(Some(&options.period))?;
 
     if let Some(site) = store.site_key(&options.site).await? {
         refresh_supplies_of(&store, Some(site)).await?;
     }
-    let history = device_history_by_name(&store, device, days, clock::now()).await?;
+    let history = device_history_by_name(&store, &options.site, &options.device, days, clock::now()).await?;
     if let Some(why) = &history.why_silent {
         print_line(io::stderr(), why);
     }

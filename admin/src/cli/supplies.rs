@@ -5,11 +5,12 @@
 use std::io;
 
 use clap::{Args, Subcommand};
+use quire_web::listing::columns_for;
 
 use crate::cli::{List, buffered_stdout};
 use crate::clock;
 use crate::list::ListPage;
-use crate::list::columns::{self, CARTRIDGES, SUPPLIES};
+use crate::list::columns::{CARTRIDGES, SUPPLIES};
 use crate::list::writer::{ListingWriter, print_line};
 use crate::store::{AdminStore, ListScope};
 use crate::supplies::{
@@ -64,7 +65,7 @@ struct NamedSupplies {
 
 pub(super) async fn run(store: &AdminStore, args: &SuppliesArgs) -> anyhow::Result<()> {
     let new_writer =
-        |columns, format| ListingWriter::new(format, columns::for_format(columns, format), buffered_stdout());
+        |columns, format| ListingWriter::new(format, columns_for(columns, format), buffered_stdout());
 
     match &args.command {
         Some(SuppliesCommand::Order(named)) => change(store, OrderAction::Order, named).await,

@@ -4,6 +4,7 @@ use std::io;
 
 use clap::error::ErrorKind;
 use clap::{Args, CommandFactory as _};
+use quire_web::listing::columns_for;
 
 use crate::billing::prices::book::PriceBook;
 use crate::billing::report::{UsagePeriod, UsageQuery, UsageReport, UsageSubset, usage_report};
@@ -12,7 +13,7 @@ use crate::cli::export::{UsageOutput, UsageOutputOptions};
 use crate::cli::{Cli, Zone, buffered_stdout, print};
 use crate::clock;
 use crate::list::ListFilter;
-use crate::list::columns::{self, SUMS, USAGE};
+use crate::list::columns::{SUMS, USAGE};
 use crate::list::writer::{ListingFormat, ListingWriter, print_line};
 use crate::model::ActionError;
 use crate::model::period::{Month, Period, PeriodBound};
@@ -119,7 +120,7 @@ async fn print_lines(report: &UsageReport, format: ListingFormat) -> anyhow::Res
     let prices =
         if format == ListingFormat::Json { PriceBook::load(report).await? } else { PriceBook::default() };
 
-    let mut writer = ListingWriter::new(format, columns::for_format(USAGE, format), buffered_stdout())?;
+    let mut writer = ListingWriter::new(format, columns_for(USAGE, format), buffered_stdout())?;
     let mut sums = UsageTotals::default();
     let print_and_sum = |line| {
         sums.add(&line);

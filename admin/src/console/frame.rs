@@ -59,6 +59,13 @@ const OTHER_PAGES: &[(&str, &str)] = &[
     ("/exports", "/usage"),
 ];
 
+/// A link in a page's sub-navigation.
+pub(crate) struct TabLink {
+    pub(crate) href: String,
+    pub(crate) label: String,
+    pub(crate) is_current: bool,
+}
+
 /// What `console.html` shows around a page, and which buttons a page offers.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct PageFrame {

@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use utoipa::{IntoParams, ToSchema};
 
-use crate::bundles::open_bundle;
+use crate::bundles::{BundleDownload, open_bundle};
 use crate::clock;
 use crate::console::error::AdminApiError;
 use crate::console::{AdminCaller, RouteAccess, RouteTable};
@@ -330,7 +330,7 @@ async fn list_device_parts(
     )
 )]
 async fn download_bundle(caller: AdminCaller, Path(id): Path<String>) -> Result<Response, AdminApiError> {
-    let (file, name, bytes) = open_bundle(&caller.store, &id).await?;
+    let BundleDownload { file, name, bytes } = open_bundle(&caller.store, &id).await?;
 
     // The reader waits while the queue is full, and ends when the client leaves.
     let (sender, receiver) = mpsc::channel(2);

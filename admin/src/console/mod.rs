@@ -45,7 +45,7 @@ pub(crate) use self::access::{AdminCaller, AdminConsoleState};
 pub use self::acme::AcmeOptions;
 pub(crate) use self::acme::AcmeRenewal;
 pub(crate) use self::error::{PageError, sentence};
-pub(crate) use self::frame::PageFrame;
+pub(crate) use self::frame::{PageFrame, TabLink};
 pub use self::https::{ConsoleOptions, ConsoleTlsFiles};
 pub(crate) use self::metrics::recorder;
 pub(crate) use self::server::start;

@@ -34,7 +34,8 @@ type Insert = Query<'static, Any, AnyArguments>;
 /// Inserts rows in batches. `into` is a table with its column list, and `bind` binds the values of one row.
 pub(crate) async fn insert_all<T: Sync>(
     db: &mut AnyConnection,
-    (into, on_conflict): (&str, &str),
+    into: &str,
+    on_conflict: &str,
     rows: &[T],
     bind: impl Fn(Insert, &T) -> Insert,
 ) -> Result<(), sqlx::Error> {

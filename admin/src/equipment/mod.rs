@@ -297,7 +297,7 @@ async fn edit_machines(
              ON CONFLICT (site, device) DO UPDATE SET equipment_id = excluded.equipment_id, search = excluded.search",
         );
         share.bind(site).bind(&line.device).bind(id).bind(fold_case(id)).execute(&mut **tx).await?;
-        mark_copied(tx, (site, &line.device), CopiedRecord::EquipmentId, false).await?;
+        mark_copied(tx, site, &line.device, CopiedRecord::EquipmentId, false).await?;
     }
     Ok(())
 }
@@ -309,12 +309,10 @@ async fn upsert(
     edits: &[&(&EquipmentLine, EquipmentEdit)],
 ) -> Result<(), sqlx::Error> {
     let flags: Vec<_> = edits.iter().filter_map(|(line, edit)| Some((&line.device, edit.managed?))).collect();
-    let into = (
-        "equipment (site, device, managed, flagged_ms)",
-        "ON CONFLICT (site, device) DO UPDATE SET managed = excluded.managed, flagged_ms = excluded.flagged_ms",
-    );
+    let into = "equipment (site, device, managed, flagged_ms)";
+    let on_conflict = "ON CONFLICT (site, device) DO UPDATE SET managed = excluded.managed, flagged_ms = excluded.flagged_ms";
     let now_ms = clock::now().0.cast_signed();
-    insert_all(tx, into, &flags, |insert, (device, managed)| {
+    insert_all(tx, into, on_conflict, &flags, |insert, (device, managed)| {
         insert.bind(site).bind(*device).bind(i64::from(*managed)).bind(now_ms)
     })
     .await?;
@@ -327,11 +325,9 @@ async fn upsert(
 
 /// Sets equipment IDs, given as `(site key, device id, equipment ID)`. An empty equipment ID removes the stored one.
 pub(crate) async fn put_ids(db: &mut AnyConnection, ids: &[(i64, &str, &str)]) -> Result<(), sqlx::Error> {
-    let into = (
-        "equipment (site, device, equipment_id, search)",
-        "ON CONFLICT (site, device) DO UPDATE SET equipment_id = excluded.equipment_id, search = excluded.search",
-    );
-    insert_all(db, into, ids, |insert, &(site, device, id)| {
+    let into = "equipment (site, device, equipment_id, search)";
+    let on_conflict = "ON CONFLICT (site, device) DO UPDATE SET equipment_id = excluded.equipment_id, search = excluded.search";
+    insert_all(db, into, on_conflict, ids, |insert, &(site, device, id)| {
         insert.bind(site).bind(device).bind(Some(id).filter(|id| !id.is_empty())).bind(fold_case(id))
     })
     .await
@@ -428,8 +424,10 @@ impl MergedContract {
 pub(crate) async fn follow_readings(
     tx: &mut Transaction<'_, Any>,
     site: i64,
-    (from, from_seen): (&str, Option<i64>),
-    (to, to_seen): (&str, Option<i64>),
+    from: &str,
+    from_seen: Option<i64>,
+    to: &str,
+    to_seen: Option<i64>,
 ) -> Result<(), sqlx::Error> {
     let from_row = sqlx::query("SELECT 1 FROM devices WHERE site = $1 AND id = $2").bind(site).bind(from);
     let is_split = from_row.fetch_optional(&mut **tx).await?.is_some();

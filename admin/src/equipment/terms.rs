@@ -100,7 +100,7 @@ pub(crate) async fn put_term(
 
     let later = sqlx::query("DELETE FROM contract_terms WHERE site = $1 AND device = $2 AND from_ms >= $3");
     later.bind(site).bind(device).bind(from_ms).execute(&mut *db).await?;
-    mark_copied(db, (site, device), CopiedRecord::Contract, false).await?;
+    mark_copied(db, site, device, CopiedRecord::Contract, false).await?;
     mark_stale(db, site, device, from_ms).await?;
 
     let insert = sqlx::query(

@@ -176,7 +176,8 @@ fn supply_levels(supply: &Supply, samples: &[DeviceSample], replaced: Vec<String
 /// The history of a site's device, which is named by its id or its serial number.
 pub(crate) async fn device_history_by_name(
     store: &AdminStore,
-    (site, name): (&str, &str),
+    site: &str,
+    name: &str,
     days: i32,
     now: Millis,
 ) -> Result<DeviceHistory, ActionError> {

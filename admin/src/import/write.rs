@@ -115,11 +115,9 @@ async fn write_machines(
     write_edits(store, tx, &edits, "equipment.import").await?;
     put_openings(store, tx, &meters, now).await?;
 
-    let into = (
-        "imported_machines (site, serial_key, serial, address)",
-        "ON CONFLICT (site, serial_key) DO UPDATE SET address = coalesce(excluded.address, imported_machines.address)",
-    );
-    insert_all(tx, into, machines, |insert, machine| {
+    let into = "imported_machines (site, serial_key, serial, address)";
+    let on_conflict = "ON CONFLICT (site, serial_key) DO UPDATE SET address = coalesce(excluded.address, imported_machines.address)";
+    insert_all(tx, into, on_conflict, machines, |insert, machine| {
         insert
             .bind(site)
             .bind(serial_key(&machine.serial))

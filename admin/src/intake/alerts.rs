@@ -77,7 +77,7 @@ pub(crate) async fn put(
     .fetch_one(&mut **tx)
     .await?;
 
-    Ok(announce::handle_report(tx, site, (alert, seen_raises), now).await?)
+    Ok(announce::handle_report(tx, site, alert, seen_raises, now).await?)
 }
 
 async fn open_ids(tx: &mut Transaction<'_, Any>, site: i64) -> Result<BTreeSet<String>, sqlx::Error> {

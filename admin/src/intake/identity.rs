@@ -181,8 +181,8 @@ pub(super) async fn reassign_faces(
     for (other, other_seen) in others.iter().zip(&first_seen) {
         let listed_before = listed_count(tx, site, other).await?;
         rebuild_device(tx, site, other).await?;
-        equipment::follow_readings(tx, site, (other, *other_seen), (device, device_seen)).await?;
-        supplies::move_orders(tx, site, (other, device)).await?;
+        equipment::follow_readings(tx, site, other, *other_seen, device, device_seen).await?;
+        supplies::move_orders(tx, site, other, device).await?;
         listed_change += listed_count(tx, site, other).await? - listed_before;
 
         sqlx::query(
@@ -198,7 +198,7 @@ pub(super) async fn reassign_faces(
 
     rebuild_device(tx, site, device).await?;
     for other in others {
-        merges::hand_over(tx, site, (other, device)).await?;
+        merges::hand_over(tx, site, other, device).await?;
     }
     marks::redistribute(tx, site, &all, billed).await?;
 

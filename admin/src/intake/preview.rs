@@ -110,7 +110,8 @@ pub(crate) async fn preview_merge(
 pub(crate) async fn preview_split(
     store: &AdminStore,
     site: &str,
-    (device, chosen): (&str, &[&str]),
+    device: &str,
+    chosen: &[&str],
     now: Millis,
 ) -> Result<DecisionEffect, ActionError> {
     let device = metered_device(store, site, device).await?;
@@ -144,7 +145,8 @@ pub(crate) async fn preview_split(
 pub(crate) async fn preview_undo(
     store: &AdminStore,
     site: &str,
-    (decision, decisions): (&ReportedDecision, &[ReportedDecision]),
+    decision: &ReportedDecision,
+    decisions: &[ReportedDecision],
     now: Millis,
 ) -> Result<DecisionEffect, ActionError> {
     let code = |reported: &ReportedDecision| {

@@ -102,7 +102,7 @@ async fn resolve_id_clash(
     // The stored time may be earlier than the reported one, because it is capped at the time of arrival.
     let same_reading = at_ms <= int(row.at_ms)?
         && ((face == row.face && reading == row.reading)
-            || faces::match_remasked(tx, site, (&face, &reading), row).await?);
+            || faces::match_remasked(tx, site, &face, &reading, row).await?);
     // The face may have moved to another device since.
     if (same_device || !row.face.is_empty()) && same_reading {
         return Ok((Inserted::Duplicate, same_device));

@@ -39,7 +39,7 @@ pub(super) async fn refuse_site(
         let claimed =
             SiteTicket { cluster_name: name.clone(), name, customer: None, enrolled_at_ms: int(now.0)? };
         let ticket = notes::open_ticket(authority, id, &resume.ticket).unwrap_or(claimed);
-        unknown::record(store, (id, &hello.cluster_id), &ticket, now).await?;
+        unknown::record(store, id, &hello.cluster_id, &ticket, now).await?;
     }
 
     Ok(Status::permission_denied(UNKNOWN_SITE_MESSAGE))

@@ -1,7 +1,7 @@
 //! Columns of the Web Admin's listings: each heading, and the path of its value in a line's JSON.
 
 use quire_web::columns::{Column, Columns};
-pub(crate) use quire_web::listing::columns_for as for_format;
+use quire_web::listing::columns_for;
 
 use crate::list::writer::ListingFormat;
 
@@ -74,7 +74,7 @@ pub(crate) const MANUAL_DEVICE_COLUMNS: &[Column] = &[
 /// The columns of a listing that nodes also have, preceded by a column for the site.
 pub(crate) fn with_site(columns: Columns, format: ListingFormat) -> Vec<Column> {
     let site: &[Column] = &[("SITE", "site")];
-    [site, for_format(columns, format)].concat()
+    [site, columns_for(columns, format)].concat()
 }
 
 /// The columns of the device list. CSV ends with the fields that only the Web Admin has.

@@ -76,7 +76,7 @@ pub struct DeviceLine {
     /// Whether its site, and not the device itself, gives the status as unknown.
     #[serde(skip)]
     pub(crate) is_unpolled: bool,
-    /// Of its site: with the id, where the next page starts.
+    /// The key of its site. Together with the id, it is the cursor for the next page.
     #[serde(skip)]
     pub key: i64,
 }
@@ -103,7 +103,7 @@ pub struct ReadingLine {
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub late: bool,
     pub site: String,
-    /// Where it stands in the table: the next page starts behind it.
+    /// The row's key, which is the cursor for the next page.
     #[serde(skip)]
     pub key: i64,
 }

@@ -117,7 +117,7 @@ pub struct SiteLine {
     pub web_admin_address: Option<String>,
     /// The address to which it moves once that works.
     pub next_web_admin_address: Option<String>,
-    /// It stays when the site is enrolled again.
+    /// The site's database key, which stays the same when the site is enrolled again.
     #[serde(skip)]
     pub(crate) key: i64,
     /// The name in lower case.

@@ -75,7 +75,8 @@ pub(crate) async fn apply_anchors(
 pub(crate) async fn match_remasked(
     tx: &mut Transaction<'_, Any>,
     site: i64,
-    (face, reading): (&str, &[u8]),
+    face: &str,
+    reading: &[u8],
     again: &ReadingRow,
 ) -> Result<bool, sqlx::Error> {
     let measurements = |stored: &[u8]| {

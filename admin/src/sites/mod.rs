@@ -277,7 +277,7 @@ pub async fn change_site_on(
             .first()
             .filter(|moved| moved.customer_key == from.key)
             .ok_or_else(|| ActionError::no_site(name))?;
-        record_move(store, tx, (moved, to.key), date.from, now).await?;
+        record_move(store, tx, moved, to.key, date.from, now).await?;
     }
     if new_name != site.name || is_move {
         new_name = rename(tx, &site, &to, &new_name).await?;

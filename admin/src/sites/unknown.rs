@@ -78,7 +78,8 @@ pub(crate) async fn forget_if_revoked(store: &AdminStore, id: &str) -> Result<bo
 /// Adds a site to the list of unknown sites. Each row needs a certificate of its own, which bounds their number.
 pub(crate) async fn record(
     store: &AdminStore,
-    (id, cluster_id): (&str, &[u8]),
+    id: &str,
+    cluster_id: &[u8],
     ticket: &SiteTicket,
     now: Millis,
 ) -> Result<(), AdminStoreError> {

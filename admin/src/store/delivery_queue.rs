@@ -48,7 +48,8 @@ pub(crate) async fn count_delivery_failures(store: &AdminStore) -> Result<(i64, 
 pub(crate) async fn queue_alert(
     tx: &mut Transaction<'_, Any>,
     site: i64,
-    (alert, raises): (&str, i64),
+    alert: &str,
+    raises: i64,
     open: bool,
     at_ms: i64,
 ) -> Result<(), sqlx::Error> {

@@ -17,12 +17,11 @@ pub(crate) struct SourceRegistration {
 /// Adds sources, or updates those whose serial number changed. A source that is alone in its family is not stale,
 /// because it has nothing to derive.
 pub(crate) async fn register(db: &mut AnyConnection, rows: &[SourceRegistration]) -> Result<(), sqlx::Error> {
-    let into = (
-        "machine_sources (site, device, own_machine, machine, family, serial_chars)",
+    let into = "machine_sources (site, device, own_machine, machine, family, serial_chars)";
+    let on_conflict =
         "ON CONFLICT (site, device) DO UPDATE SET serial_chars = excluded.serial_chars, stale_ms = 0,
-             family = CASE WHEN machine_sources.placed_ms > 0 THEN machine_sources.family ELSE excluded.family END",
-    );
-    insert_all(db, into, rows, |insert, row| {
+             family = CASE WHEN machine_sources.placed_ms > 0 THEN machine_sources.family ELSE excluded.family END";
+    insert_all(db, into, on_conflict, rows, |insert, row| {
         let insert = insert.bind(row.site).bind(&row.device).bind(&row.machine).bind(&row.machine);
         insert.bind(&row.family).bind(row.serial_chars)
     })
@@ -50,7 +49,8 @@ pub(crate) async fn limit_family(
 pub(crate) async fn link(
     db: &mut AnyConnection,
     key: i64,
-    (machine, role): (&str, i64),
+    machine: &str,
+    role: i64,
     placed_ms: i64,
 ) -> Result<(), sqlx::Error> {
     let update = sqlx::query(
@@ -82,7 +82,8 @@ pub(crate) enum CopiedRecord {
 /// Stores whether a device's record is a copy. The device loses a copy if it turns out to be another machine.
 pub(crate) async fn mark_copied(
     db: &mut AnyConnection,
-    (site, device): (i64, &str),
+    site: i64,
+    device: &str,
     record: CopiedRecord,
     is_copied: bool,
 ) -> Result<(), sqlx::Error> {
@@ -101,7 +102,8 @@ pub(crate) async fn mark_copied(
 pub(crate) async fn hand_over(
     db: &mut AnyConnection,
     site: i64,
-    (gone, kept): (&str, &str),
+    gone: &str,
+    kept: &str,
 ) -> Result<(), sqlx::Error> {
     let rename = sqlx::query("UPDATE machine_sources SET device = $3 WHERE site = $1 AND device = $2");
     rename.bind(site).bind(gone).bind(kept).execute(&mut *db).await?;

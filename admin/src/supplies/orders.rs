@@ -176,7 +176,8 @@ pub(crate) async fn change_orders(
 pub(crate) async fn move_orders(
     tx: &mut Transaction<'_, Any>,
     site: i64,
-    (from, to): (&str, &str),
+    from: &str,
+    to: &str,
 ) -> Result<(), sqlx::Error> {
     let gone = "site = $1 AND device = $2 AND NOT EXISTS (SELECT 1 FROM devices WHERE site = $1 AND id = $2)";
     let copy = format!(

@@ -154,7 +154,7 @@ async fn typed_meter_can_be_corrected_until_it_is_final_and_no_page_is_billed_tw
 
     // The typed meter was too high.
     world.read_total("2024-01-20", "d", 48_800).await;
-    let found = billing_checks(&world.store, (None, None), at("2024-01-21")).await.unwrap();
+    let found = billing_checks(&world.store, None, None, at("2024-01-21")).await.unwrap();
     assert!(matches!(&found[..], [one] if one.what.contains("below the typed")), "{found:?}");
 
     assert!(world.end_month("2024-02-05").await);
@@ -267,7 +267,7 @@ async fn billing_checks_list_anomalies_until_they_are_fixed_or_accepted() {
     add_manual_device(&world.store, &twin, now).await.unwrap();
 
     let open = async || -> Vec<String> {
-        let found = billing_checks(&world.store, (None, None), now).await.unwrap().into_iter();
+        let found = billing_checks(&world.store, None, None, now).await.unwrap().into_iter();
         found
             .filter(|finding| finding.accepted_by.is_none())
             .map(|finding| format!("{:?} {}", finding.kind, finding.serial.unwrap()))

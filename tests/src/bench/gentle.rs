@@ -41,7 +41,7 @@ pub fn run_discover(lab: &DirectLab) -> Result<(ResponderStats, u64)> {
 
 /// Runs three nodes in one zone with default settings, until they have `rounds` readings per device. Returns the
 /// responder's statistics and the number of devices.
-pub fn cluster(rounds: usize) -> Result<(ResponderStats, u32)> {
+pub fn run_cluster(rounds: usize) -> Result<(ResponderStats, u32)> {
     let lab = DirectLab::loopback()?;
     // Four units, so that every node sweeps.
     let responder = lab.start_responder(counting_spec(1024, 256))?;
@@ -89,7 +89,7 @@ fn verdict(stats: &ResponderStats, nodes: u64) -> String {
 /// One row for `quire discover`, and one for a cluster.
 pub fn rows(lab: &DirectLab) -> Result<Vec<BenchRow>> {
     let (of_discover, _) = run_discover(lab)?;
-    let (of_cluster, _) = cluster(2)?;
+    let (of_cluster, _) = run_cluster(2)?;
 
     let row = |who: &str, stats: &ResponderStats, nodes: u64, conditions: &str| {
         BenchRow::new("gentleness, defaults", who, format_stats(stats), conditions)

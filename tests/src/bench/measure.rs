@@ -1,6 +1,6 @@
 //! Resource measurement of a program: wall time, CPU time including its children, and peak memory.
 
-use crate::lab::CommandLine;
+use crate::netns::CommandLine;
 use crate::process::run_watched;
 use anyhow::{Context, Result};
 use nix::sys::resource::{UsageWho, getrusage};

@@ -41,10 +41,13 @@ impl PastSite {
         for ((host, location), mut printer) in (11..).zip(self.locations).zip(available) {
             printer.address = SocketAddr::from(([10, 20, network, host], 161));
             printer.latest.facts.location = Some((*location).to_owned());
-            printer.seen = match *location {
-                SILENT_AT => (printer.seen.0, days_before(now, SILENT_DAYS)),
-                NEW_AT => (days_before(now, NEW_DAYS), now),
-                _ => (printer.seen.0, last_seen),
+            if *location == NEW_AT {
+                printer.first_read_at = days_before(now, NEW_DAYS);
+            }
+            printer.last_read_at = match *location {
+                SILENT_AT => days_before(now, SILENT_DAYS),
+                NEW_AT => now,
+                _ => last_seen,
             };
             printers.push(printer);
         }
@@ -53,7 +56,8 @@ impl PastSite {
             customer: self.customer.to_owned(),
             name: self.name.to_owned(),
             printers,
-            connected: (enrolled_at, last_seen),
+            enrolled_at,
+            last_check_in_at: last_seen,
             is_continued: false,
         }
     }
@@ -110,7 +114,8 @@ pub async fn load_demo(
         customer: CUSTOMERS[0].to_owned(),
         name: DEMO_SITE.to_owned(),
         printers,
-        connected: (enrolled_at, now),
+        enrolled_at,
+        last_check_in_at: now,
         is_continued,
     }];
     for (network, site) in (1..).zip(&PAST_SITES) {

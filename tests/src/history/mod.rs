@@ -68,8 +68,15 @@ pub async fn read_fleet(fleet: &Fleet, spec: &FleetSpec, days: u32) -> Result<Ve
 
         let id = DeviceId::from_evidence(&address.ip().to_string()).to_string();
         let read_at = now();
-        let seen = (days_before(read_at, days), read_at);
-        anyhow::Ok(HistoryPrinter { id, zone: ANY_ZONE.to_owned(), address, latest, seen, level_step: 1 })
+        anyhow::Ok(HistoryPrinter {
+            id,
+            zone: ANY_ZONE.to_owned(),
+            address,
+            latest,
+            first_read_at: days_before(read_at, days),
+            last_read_at: read_at,
+            level_step: 1,
+        })
     };
 
     let addresses = fleet.printers().map(|printer| SocketAddr::from((printer.address, spec.port)));

@@ -36,8 +36,8 @@ pub struct HistoryPrinter {
     pub zone: String,
     pub address: SocketAddr,
     pub latest: Reading,
-    /// The times of its first and its last reading.
-    pub seen: (Millis, Millis),
+    pub first_read_at: Millis,
+    pub last_read_at: Millis,
     /// It reports levels in steps of this many percent.
     pub level_step: u8,
 }
@@ -78,7 +78,8 @@ impl HistoryPrinter {
 
     /// The times of its readings, latest first.
     fn times(&self) -> Vec<u64> {
-        let (Millis(first), Millis(last)) = self.seen;
+        let Millis(first) = self.first_read_at;
+        let Millis(last) = self.last_read_at;
         let daily = (first / DAY_MS..=last / DAY_MS).rev().map(|day| day * DAY_MS + READ_AT_MS);
         [last].into_iter().chain(daily.filter(|at| (first..last).contains(at))).collect()
     }

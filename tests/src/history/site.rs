@@ -31,8 +31,9 @@ pub struct HistorySite {
     pub customer: String,
     pub name: String,
     pub printers: Vec<HistoryPrinter>,
-    /// When it was enrolled, and when it last checked in. It is overdue a day later.
-    pub connected: (Millis, Millis),
+    pub enrolled_at: Millis,
+    /// The site is overdue a day later.
+    pub last_check_in_at: Millis,
     /// True if a real cluster takes over, which raises the alerts that are still open.
     pub is_continued: bool,
 }
@@ -40,12 +41,11 @@ pub struct HistorySite {
 impl HistorySite {
     /// Enrols the site, and stores its readings and alerts in the order of their times.
     pub async fn load(&self, store: &AdminStore) -> Result<EnrolledSite> {
-        let (enrolled_at, last_seen) = self.connected;
         let cluster_id: [u8; 16] = rand::random();
         let site =
-            EnrolledSite::of_customer(store, Some(&self.customer), &self.name, &cluster_id, enrolled_at)
+            EnrolledSite::of_customer(store, Some(&self.customer), &self.name, &cluster_id, self.enrolled_at)
                 .await?;
-        let (stream, _) = site.open_with(&hello(), EPOCH, enrolled_at).await?;
+        let (stream, _) = site.open_with(&hello(), EPOCH, self.enrolled_at).await?;
 
         let entries = self.outbox(&cluster_id);
         let spans = entries.chunk_by(|one, next| one.0 / BATCH_SPAN_MS == next.0 / BATCH_SPAN_MS);
@@ -55,8 +55,14 @@ impl HistorySite {
         }
 
         let devices = self.printers.len() as u64;
-        let check_in =
-            CheckIn { at_ms: last_seen.0, members: 1, alive: 1, devices, units: 1, ..CheckIn::default() };
+        let check_in = CheckIn {
+            at_ms: self.last_check_in_at.0,
+            members: 1,
+            alive: 1,
+            devices,
+            units: 1,
+            ..CheckIn::default()
+        };
         stream.close(&check_in).await?;
         Ok(site)
     }
@@ -92,8 +98,8 @@ impl HistorySite {
         }
 
         let mut alerts = toner_alerts(printer, &readings);
-        let (_, Millis(last_read_ms)) = printer.seen;
-        let (_, Millis(last_check_in_ms)) = self.connected;
+        let Millis(last_read_ms) = printer.last_read_at;
+        let Millis(last_check_in_ms) = self.last_check_in_at;
         let silent_at_ms = last_read_ms + SILENT_AFTER_MS;
         if silent_at_ms < last_check_in_ms {
             let news = DeviceNews {

@@ -15,7 +15,7 @@ use quire_tests::cluster::{
     Ports, ProgramPlacement, TRANSITION_TIMEOUT, TestCluster, settings, unique_loopback,
 };
 use quire_tests::fleet::{Fleet, FleetSpec};
-use quire_tests::lab::{in_netns, ip};
+use quire_tests::netns::{in_netns, ip};
 use quire_tests::process::{ChildProcess, free_udp_port, wait};
 use quire_tests::world::Snmpd;
 use quire_web::list::percent_encode;

@@ -6,8 +6,9 @@
 use anyhow::{Context, Result, ensure};
 use quire_test_support::{Need, skip};
 use quire_tests::cluster::{ProgramPlacement, Programs, TestCluster};
+use quire_tests::netns::VethEnd;
 use quire_tests::process::{print_stderr, wait};
-use quire_tests::routed::{LAB_TIMEOUT, PRINTERS, RoutedLab, RouterAgent, printers};
+use quire_tests::routed::{DiscoverOutcome, LAB_TIMEOUT, PRINTERS, RoutedLab, RouterAgent, printers};
 use quire_tests::world::Recordings;
 use quire_tests::world::Snmpd;
 use serde_json::Value;
@@ -24,14 +25,15 @@ fn printers_are_found_as_far_as_hops_and_no_further() -> Result<()> {
     lab.serve(ALL_SNMPD)?;
 
     for max_hops in [0, 2, 3] {
-        let (found, printed, summary) = lab.discover(&["--hops", &max_hops.to_string()])?;
+        let DiscoverOutcome { found, printed, summary } = lab.discover(&["--hops", &max_hops.to_string()])?;
         ensure!(found == printers(max_hops), "--hops {max_hops}: {found:?}\n{printed}");
         ensure!(!printed.contains("does not report its routing tables"), "{printed}");
         print_stderr(&format!("--hops {max_hops}: {} packets sent, {summary}", summary["packets_sent"]));
     }
 
     // An excluded router is not asked, so nothing behind it is known.
-    let (found, printed, _) = lab.discover(&["--hops", "3", "--exclude", "10.77.101.0/30"])?;
+    let DiscoverOutcome { found, printed, .. } =
+        lab.discover(&["--hops", "3", "--exclude", "10.77.101.0/30"])?;
     ensure!(found == printers(1), "{found:?}\n{printed}");
 
     let quire = Programs::find()?.path("quire").display().to_string();
@@ -53,18 +55,21 @@ fn distance_behind_a_silent_router_is_measured_by_probes() -> Result<()> {
         lab.sysctl(router, "net.ipv4.icmp_ratelimit=0")?;
     }
 
-    let (found, printed, _) = lab.discover(&["--hops", "5"])?;
+    let DiscoverOutcome { found, printed, .. } = lab.discover(&["--hops", "5"])?;
     ensure!(printed.contains("10.77.102.2 does not report its routing tables"), "silent: {printed}");
     ensure!(found == printers(3), "silent: {found:?}\n{printed}");
     ensure!(printed.contains("segment 10.77.8.0/24: 3 hops or more"), "circles: {printed}");
 
     // Asymmetric routing: replies take a shorter path than the requests, so a reply's TTL would suggest 0 hops.
-    lab.link(("n", "side0", "10.77.103.1/30"), ("r3", "side0", "10.77.103.2/30"))?;
+    lab.link(
+        VethEnd::with_address("n", "side0", "10.77.103.1/30"),
+        VethEnd::with_address("r3", "side0", "10.77.103.2/30"),
+    )?;
     for filter in ["all", "side0", "up0"] {
         lab.sysctl("n", &format!("net.ipv4.conf.{filter}.rp_filter=0"))?;
     }
     lab.ip("r3", "route replace default via 10.77.103.1")?;
-    let (found, printed, _) = lab.discover(&["--hops", "5"])?;
+    let DiscoverOutcome { found, printed, .. } = lab.discover(&["--hops", "5"])?;
     ensure!(found == printers(3), "asymmetric: {found:?}\n{printed}");
 
     lab.ip("r3", "route replace default via 10.77.102.1")?;
@@ -94,7 +99,7 @@ fn check_source_nat(lab: &RoutedLab) -> Result<()> {
         }
     }
 
-    let (found, printed, _) = lab.discover(&["--hops", "5"])?;
+    let DiscoverOutcome { found, printed, .. } = lab.discover(&["--hops", "5"])?;
     ensure!(found == printers(2), "translated: {found:?}\n{printed}");
     ensure!(printed.contains("segment 10.77.3.0/24: 3 hops or more"), "translated: {printed}");
     Ok(())
@@ -131,11 +136,11 @@ fn routers_known_only_by_lldp_or_cdp_are_queried() -> Result<()> {
     let Some(mut lab) = RoutedLab::start("l")? else { return Ok(()) };
     lab.serve([RouterAgent::Recorded(BY_LLDP), RouterAgent::Recorded(BY_CDP), RouterAgent::Snmpd])?;
 
-    let (found, printed, _) = lab.discover(&["--hops", "3"])?;
+    let DiscoverOutcome { found, printed, .. } = lab.discover(&["--hops", "3"])?;
     ensure!(found == printers(3), "{found:?}\n{printed}");
     ensure!(!printed.contains("10.77.1.2 does not report"), "a switch was asked: {printed}");
 
-    let (found, printed, _) = lab.discover(&["--hops", "1"])?;
+    let DiscoverOutcome { found, printed, .. } = lab.discover(&["--hops", "1"])?;
     ensure!(found == printers(1), "{found:?}\n{printed}");
     Ok(())
 }
@@ -178,13 +183,13 @@ fn ipv6_addresses_in_a_routers_neighbour_table_are_probed() -> Result<()> {
     let named = lab.discover_rows(&["fd00:77:1::10"])?;
     ensure!(named.len() == 1 && named[0]["serial"] == "CNSIX00001", "{named:?}");
 
-    let (found, printed, _) = lab.discover(&["--hops", "1"])?;
+    let DiscoverOutcome { found, printed, .. } = lab.discover(&["--hops", "1"])?;
     let mut expected = printers(1);
     expected.insert("fd00:77:1::10".to_owned(), 1);
     ensure!(found == expected, "{found:?}\n{printed}");
     ensure!(printed.contains("fd00:77:1::/64: 1 hops, via 10.77.100.1: not swept: IPv6"), "{printed}");
 
-    let (found, _, _) = lab.discover(&["--hops", "1", "--exclude", "fd00:77:1::/64"])?;
+    let DiscoverOutcome { found, .. } = lab.discover(&["--hops", "1", "--exclude", "fd00:77:1::/64"])?;
     ensure!(found == printers(1), "an excluded address was asked: {found:?}");
 
     // The same with a cluster: the prefix is one unit, and the known address in it is read.

@@ -7,7 +7,7 @@ use nix::sched::{CloneFlags, unshare};
 use nix::sys::signal::Signal;
 use quire_test_support::{Need, skip};
 use quire_tests::cluster::{TRANSITION_TIMEOUT, TestCluster};
-use quire_tests::lab::ip;
+use quire_tests::netns::ip;
 use quire_tests::process::{ChildProcess, wait};
 
 /// Longer than the time after which `quire join` gives up.

@@ -9,7 +9,7 @@ use nix::sched::{CloneFlags, unshare};
 use quire_test_support::{Need, skip};
 use quire_tests::cluster::{TRANSITION_TIMEOUT, TestCluster, settings};
 use quire_tests::fleet::{Fleet, FleetSpec};
-use quire_tests::lab::ip;
+use quire_tests::netns::ip;
 use quire_tests::process::{print_stderr, run, wait};
 use serde_json::json;
 

@@ -61,7 +61,7 @@ fn discover_explain_sends_no_packet() -> Result<()> {
 
 #[test]
 fn three_nodes_of_a_zone_share_one_rate() -> Result<()> {
-    let (seen, devices) = gentle::cluster(2)?;
+    let (seen, devices) = gentle::run_cluster(2)?;
     ensure!(seen.devices == u64::from(devices), "{seen:?}");
     check_limits(&seen, 3)
 }

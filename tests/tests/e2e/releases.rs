@@ -13,7 +13,8 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 use quire_test_support::{Need, Postgres, skip};
 use quire_tests::cluster::{COMMAND_TIMEOUT, Programs, TRANSITION_TIMEOUT};
-use quire_tests::lab::{CommandLine, DirectLab};
+use quire_tests::lab::DirectLab;
+use quire_tests::netns::CommandLine;
 use quire_tests::process::{ChildProcess, CommandOutput, faketime, real_unix_seconds, run, wait};
 use serde_json::{Value, json};
 

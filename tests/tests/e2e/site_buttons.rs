@@ -8,7 +8,7 @@ use nix::sys::signal::Signal;
 use quire_test_support::{Need, skip};
 use quire_tests::browser::TestBrowser;
 use quire_tests::cluster::TestCluster;
-use quire_tests::lab::ip;
+use quire_tests::netns::ip;
 use quire_tests::process::free_udp_port;
 use quire_tests::snmprec_agent::SnmprecAgent;
 

@@ -77,12 +77,11 @@ pub(crate) async fn add(
         update.last_total = line.end.counters.total.map_or(0, signed);
     }
 
-    let into = (
-        "meter_accounts (source, customer, opening_ms, opening_total, opening_mono, opening_color, total, mono, color, last_total)",
+    let into = "meter_accounts (source, customer, opening_ms, opening_total, opening_mono, opening_color, total, mono, color, last_total)";
+    let on_conflict =
         "ON CONFLICT (source, customer) DO UPDATE SET total = meter_accounts.total + excluded.total,
-             mono = meter_accounts.mono + excluded.mono, color = meter_accounts.color + excluded.color, last_total = excluded.last_total",
-    );
-    insert_all(db, into, &Vec::from_iter(updates), |insert, ((source, customer), update)| {
+             mono = meter_accounts.mono + excluded.mono, color = meter_accounts.color + excluded.color, last_total = excluded.last_total";
+    insert_all(db, into, on_conflict, &Vec::from_iter(updates), |insert, ((source, customer), update)| {
         let numbers = [update.opening_ms]
             .into_iter()
             .chain(update.opening)

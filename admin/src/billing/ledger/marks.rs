@@ -31,11 +31,9 @@ pub(crate) async fn advance(
         rows.iter().map(|row| (row.labels.id.as_str(), row)).collect();
     let last_rows = Vec::from_iter(last_rows.into_values());
 
-    let into = (
-        "billed (site, device, tally, through_ms, typed)",
-        "ON CONFLICT (site, device) DO UPDATE SET tally = excluded.tally, through_ms = excluded.through_ms, typed = excluded.typed",
-    );
-    insert_all(tx, into, &last_rows, |insert, LedgerRow { labels, entry, open, .. }| {
+    let into = "billed (site, device, tally, through_ms, typed)";
+    let on_conflict = "ON CONFLICT (site, device) DO UPDATE SET tally = excluded.tally, through_ms = excluded.through_ms, typed = excluded.typed";
+    insert_all(tx, into, on_conflict, &last_rows, |insert, LedgerRow { labels, entry, open, .. }| {
         // A device that was read again only after the period is billed up to its last meter, not up to the period's end.
         let through_ms = match open.and_then(|open| open.read_ms) {
             Some(read_ms) if read_ms > until_ms => entry.end.tally.at_ms.cast_signed().min(until_ms),

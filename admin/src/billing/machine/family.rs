@@ -141,7 +141,7 @@ pub(super) async fn derive(
     for (row, source) in rows.iter().zip(&sources) {
         let latest_ms = source.meters.last().map_or(1, |last| last.tally.at_ms);
         let placed_ms = row.metered_at_ms.unwrap_or(int(latest_ms)?).max(1);
-        machine_sources::link(tx, row.key, (source.machine(), source.role() as i64), placed_ms).await?;
+        machine_sources::link(tx, row.key, source.machine(), source.role() as i64, placed_ms).await?;
     }
     Ok(())
 }
@@ -325,8 +325,8 @@ async fn follow_machine(
     for (from_ms, state) in terms {
         put_term(db, row.site, &row.device, NewTerm { from_ms, state, note: "" }).await?;
     }
-    mark_copied(db, (row.site, &row.device), CopiedRecord::EquipmentId, copied_id).await?;
-    mark_copied(db, (row.site, &row.device), CopiedRecord::Contract, copied_terms).await?;
+    mark_copied(db, row.site, &row.device, CopiedRecord::EquipmentId, copied_id).await?;
+    mark_copied(db, row.site, &row.device, CopiedRecord::Contract, copied_terms).await?;
     Ok(())
 }
 

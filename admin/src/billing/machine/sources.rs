@@ -97,7 +97,7 @@ pub(crate) async fn join_sources(
         sqlx::query("DELETE FROM placements WHERE source = $1").bind(*dropped).execute(&mut *db).await?;
         machine_sources::delete(db, *dropped).await?;
     }
-    machine_sources::hand_over(db, site, (gone, kept)).await
+    machine_sources::hand_over(db, site, gone, kept).await
 }
 
 /// Undoes [`join_sources`] when the device `returned` gets its readings back from the device `holder`. Each is its own
@@ -121,7 +121,7 @@ pub(crate) async fn separate_sources(
 
     // If the source that survived the merge was that of the returned device, it goes back.
     if held.is_some_and(|(site_id, machine)| machine == own_machine(&site_id, returned)) {
-        machine_sources::hand_over(db, site, (holder, returned)).await?;
+        machine_sources::hand_over(db, site, holder, returned).await?;
     }
     Ok(())
 }

@@ -323,7 +323,7 @@ pub(crate) async fn store_final(
         let rows: Vec<(LineToPrice, LinePrice)> = lines.into_iter().zip(prices).collect();
 
         let into = "bill_prices (until_ms, site, device, part, customer, late_customer, price)";
-        insert_all(db, (into, ""), &rows, |insert, (line, price)| {
+        insert_all(db, into, "", &rows, |insert, (line, price)| {
             let insert = insert.bind(line.period.to.0.cast_signed()).bind(line.site).bind(&line.device);
             let insert = insert.bind(line.part).bind(line.customer);
             insert

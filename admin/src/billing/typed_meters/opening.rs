@@ -49,16 +49,15 @@ pub(crate) async fn put_openings(
     meters: &[(OpeningMeter, &EquipmentLine)],
     now: Millis,
 ) -> Result<(), AdminStoreError> {
-    let into = (
-        "typed_meters (site, device, day, at_ms, total, mono, color, typed_by, typed_at_ms, is_claim, restarted, opening)",
+    let into = "typed_meters (site, device, day, at_ms, total, mono, color, typed_by, typed_at_ms, is_claim, restarted, opening)";
+    let on_conflict =
         "ON CONFLICT (site, device, day) DO UPDATE SET total = excluded.total, mono = excluded.mono, color = excluded.color, opening = 1,
-             next_payer = 0, is_claim = excluded.is_claim",
-    );
+             next_payer = 0, is_claim = excluded.is_claim";
     let by = format!("import by {}", strip_nul(store.actor()));
     let now_ms = int(now.0)?;
     let is_claim = !store.is_unrestricted();
 
-    let insert = insert_all(tx, into, meters, |insert, (meter, line)| {
+    let insert = insert_all(tx, into, on_conflict, meters, |insert, (meter, line)| {
         let insert =
             insert.bind(line.site_key).bind(&line.device).bind(meter.day.to_string()).bind(meter.at_ms);
         let insert = insert.bind(meter.total).bind(meter.mono).bind(meter.color);

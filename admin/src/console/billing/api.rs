@@ -80,7 +80,7 @@ async fn change_billing_period(
     responses((status = 200, description = "Findings, accepted ones last", body = [CheckLine])))]
 async fn list_billing_checks(caller: AdminCaller, list: ListRequest) -> ListResult {
     let ListFilter { site, customer, .. } = list.filter.clone();
-    let checks = billing_checks(&caller.store, (site, customer), clock::now()).await?;
+    let checks = billing_checks(&caller.store, site, customer, clock::now()).await?;
     list.respond_from(&list.scope.keep(checks).await?)
 }
 

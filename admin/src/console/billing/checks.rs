@@ -77,7 +77,7 @@ async fn show(caller: AdminCaller, list: ListRequest) -> FormResult {
     let now = clock::now();
     let ListFilter { site, customer, .. } = list.filter.clone();
 
-    let mut lines = billing_checks(store, (site, customer), now).await?;
+    let mut lines = billing_checks(store, site, customer, now).await?;
     let count_open =
         |kind| lines.iter().filter(|line| line.kind == kind && line.accepted_by.is_none()).count() as u64;
     let open = CheckKind::ALL.map(|kind| (kind, count_open(kind))).into();

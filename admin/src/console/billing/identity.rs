@@ -124,7 +124,7 @@ async fn split(caller: AdminCaller, Path(name): Path<String>, input: ChangeInput
     let site = find_site(&caller, &name).await?;
     let faces: Vec<&str> = input.all("detail").collect();
     let effect = match input.text("target") {
-        Some(device) => Box::pin(preview_split(&caller.store, &name, (device, &faces), clock::now())).await,
+        Some(device) => Box::pin(preview_split(&caller.store, &name, device, &faces, clock::now())).await,
         None => Err(ActionError::Invalid("choose the device to split".to_owned())),
     };
 
@@ -164,7 +164,7 @@ async fn undo(caller: AdminCaller, Path(name): Path<String>, input: ChangeInput)
 
     // Which readings move back depends on all of the device's faces.
     let store = caller.store.with_past();
-    let effect = Box::pin(preview_undo(&store, &name, (decision, &decisions), clock::now())).await;
+    let effect = Box::pin(preview_undo(&store, &name, decision, &decisions, clock::now())).await;
 
     let ids: Vec<&str> = decision.devices.iter().map(String::as_str).collect();
     let form = form_of(title, about, &device_rows(&caller, &name, &ids).await?);

@@ -36,7 +36,7 @@ use crate::billing::usage::UsageLine;
 use crate::clock;
 use crate::console::change_form::ChangeField;
 use crate::console::list::{ListAddress, ListRequest};
-use crate::console::{PageFrame, RouteTable};
+use crate::console::{PageFrame, RouteTable, TabLink};
 use crate::database::AdminStoreError;
 use crate::list::ListFilter;
 use crate::model::ActionError;
@@ -69,18 +69,12 @@ const TABS: [Tab; 9] = [
     Tab { path: "/usage/requests", label: "Meter requests", kept_filters: &["customer"] },
 ];
 
-pub(crate) struct BillingTabLink {
-    pub(crate) href: String,
-    pub(crate) label: &'static str,
-    pub(crate) is_current: bool,
-}
-
 /// The links of the sub-navigation that the caller may see.
-pub(crate) fn tabs(frame: &PageFrame, address: &ListAddress) -> Vec<BillingTabLink> {
+pub(crate) fn tabs(frame: &PageFrame, address: &ListAddress) -> Vec<TabLink> {
     let visible = if frame.can_operate { TABS.len() } else { TABS.len() - 1 };
-    let link = |tab: &Tab| BillingTabLink {
+    let link = |tab: &Tab| TabLink {
         href: address.at(tab.path).only(tab.kept_filters),
-        label: tab.label,
+        label: tab.label.to_owned(),
         is_current: tab.path == frame.path,
     };
     TABS.iter().take(visible).map(link).collect()

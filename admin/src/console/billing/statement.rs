@@ -207,7 +207,7 @@ impl StatementContent {
         let prices = PriceBook::load(report).await?;
         Ok(StatementContent {
             lines: load_lines(report, &prices, list.cursor(parse_cursor)?, PAGE_ROWS + 1).await?,
-            status: report.standing(now),
+            status: report.status_text(now),
             sum: report.sums().await?.pop(),
             amounts: prices.sums(report, AmountGroup::Customer).await?,
             final_day: final_day(report).await?,

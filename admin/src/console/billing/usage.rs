@@ -228,7 +228,7 @@ fn site_rows(
 ) -> Vec<SiteUsageOnPage> {
     let periods = report.into_iter().flat_map(|report| &report.sites);
     let statuses: BTreeMap<&str, String> =
-        periods.map(|period| (period.site.folded.as_str(), period.standing(now))).collect();
+        periods.map(|period| (period.site.folded.as_str(), period.status_text(now))).collect();
 
     let row = |(folded, sum): (&String, &SiteUsage)| SiteUsageOnPage {
         row: JsonRow::of(sum),
@@ -314,7 +314,7 @@ async fn show(caller: AdminCaller, mut list: ListRequest) -> FormResult {
         zone: shown_zone.clone(),
         customers: customer_choices(store).await?,
         begun: report.is_some(),
-        status: report.as_ref().and_then(|report| report.standing(now)).unwrap_or(default_status),
+        status: report.as_ref().and_then(|report| report.status_text(now)).unwrap_or(default_status),
         absent,
         sites: site_rows(&sums, report.as_ref(), &address, now),
         offset,

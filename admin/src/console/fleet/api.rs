@@ -69,5 +69,5 @@ async fn get_device_history(
     Query(params): Query<HistoryParams>,
 ) -> Result<Json<DeviceHistory>, AdminApiError> {
     let days = period_days(params.period.as_deref())?;
-    Ok(Json(device_history_by_name(&caller.store, (&site, &device), days, clock::now()).await?))
+    Ok(Json(device_history_by_name(&caller.store, &site, &device, days, clock::now()).await?))
 }

@@ -116,7 +116,8 @@ impl DeviceList {
     /// The list of all sites in scope, or of `site` with its mask and its networks.
     pub(crate) async fn load(
         caller: &AdminCaller,
-        site: Option<(&SiteLine, PrivacyMask)>,
+        site: Option<&SiteLine>,
+        mask: PrivacyMask,
         networks: &SiteNetworks,
         mut list: ListRequest,
     ) -> Result<DeviceList, PageError> {
@@ -127,7 +128,6 @@ impl DeviceList {
         }
 
         let store = &caller.store;
-        let (site, mask) = site.unzip();
         let (filter, query) = prepare_query(&mut list, site, networks)?;
         let ListPage { limit, offset } = list.address.page();
         let mut query = DeviceQuery { limit, offset, ..query };
@@ -161,7 +161,7 @@ impl DeviceList {
             filter,
             shows_sites: site.is_none(),
             is_past: site.is_some_and(|site| !site.is_alive()),
-            mask: mask.unwrap_or_default(),
+            mask,
             choices,
             devices: lines.into_iter().map(listed).collect(),
             page: ListPage { limit, offset: query.offset },
@@ -317,6 +317,6 @@ pub(super) async fn show(caller: AdminCaller, list: ListRequest) -> FormResult {
 
     render(&AllDevicesPage {
         frame: caller.frame(),
-        list: DeviceList::load(&caller, None, &networks, list).await?,
+        list: DeviceList::load(&caller, None, PrivacyMask::default(), &networks, list).await?,
     })
 }

@@ -14,7 +14,7 @@ use crate::clock;
 use crate::console::list::{CsvDownload, ListRequest, TableColumn, TableView};
 use crate::console::pages::{FormResult, refuse_at, render};
 use crate::console::upload::{ImportPermit, LISTED_ROWS, MAX_IMPORT_BYTES, UploadForm};
-use crate::console::{AdminCaller, PageFrame, RouteAccess, RouteTable, sentence};
+use crate::console::{AdminCaller, PageFrame, RouteAccess, RouteTable, TabLink, sentence};
 use crate::import::report::{ImportComparison, ImportFinding, REPORT_COLUMNS, compare_import};
 use crate::import::{FleetImport, FleetImportRow, ROW_COLUMNS, import_fleet, read_fleet};
 use crate::model::ActionError;
@@ -156,18 +156,11 @@ async fn submit(
     render(&ImportPage { rows, headings: std::mem::take(&mut result.columns), result: Some(result), ..page })
 }
 
-/// The link to the machines with one result.
-struct ReportTab {
-    href: String,
-    label: String,
-    is_current: bool,
-}
-
 #[derive(Template)]
 #[template(path = "import/report.html")]
 struct ReportPage {
     frame: PageFrame,
-    tabs: Vec<ReportTab>,
+    tabs: Vec<TabLink>,
     table: TableView<ImportComparison>,
 }
 
@@ -180,7 +173,7 @@ async fn report(caller: AdminCaller, list: ListRequest) -> FormResult {
         let label =
             format!("{} ({})", state.map_or("All", |state| state.look().0), quire_web::grouped(&count));
         let href = list.address.href(&[("state", state.as_ref().map(word_of).unwrap_or_default().as_str())]);
-        (count > 0).then_some(ReportTab { href, label, is_current: state == chosen })
+        (count > 0).then_some(TabLink { href, label, is_current: state == chosen })
     };
     let tabs = [None]
         .into_iter()

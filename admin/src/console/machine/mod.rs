@@ -15,7 +15,7 @@ use crate::billing::typed_meters::MeteredDevice;
 use crate::console::job_view::FollowedJob;
 use crate::console::pages::find_device;
 use crate::console::site::SiteHeader;
-use crate::console::{AdminCaller, PageError, PageFrame};
+use crate::console::{AdminCaller, PageError, PageFrame, TabLink};
 use crate::fleet::silence::why_silent;
 use crate::model::DeviceLine;
 use crate::model::href::device_href;
@@ -129,8 +129,7 @@ impl MachineHeader {
             || !matches!(self.tab, MachineTab::Notes | MachineTab::Meters | MachineTab::Contract)
     }
 
-    /// Address and label of each tab, and whether it is the current one.
-    pub(super) fn tabs(&self, frame: &PageFrame) -> Vec<(String, String, bool)> {
+    pub(super) fn tabs(&self, frame: &PageFrame) -> Vec<TabLink> {
         use MachineTab::{Activity, Contract, History, Meters, Notes, Overview, Supplies};
         let all: &[MachineTab] = match self.is_reported {
             true => &[Overview, Supplies, History, Activity, Notes, Meters, Contract],
@@ -142,7 +141,13 @@ impl MachineHeader {
         };
 
         let visible = all.iter().filter(|tab| **tab != Notes || frame.brand.is_none());
-        visible.map(|tab| (tab.href(&self.head.site.name, &self.id), label(*tab), *tab == self.tab)).collect()
+        visible
+            .map(|tab| TabLink {
+                href: tab.href(&self.head.site.name, &self.id),
+                label: label(*tab),
+                is_current: *tab == self.tab,
+            })
+            .collect()
     }
 
     /// The reasons why buttons of the header are disabled.

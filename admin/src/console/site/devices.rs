@@ -29,6 +29,6 @@ pub(super) async fn show(
         return list::download(request, Some(&head.site), &networks).await;
     }
 
-    let list = DeviceList::load(&caller, Some((&head.site, head.privacy.mask)), &networks, request).await?;
+    let list = DeviceList::load(&caller, Some(&head.site), head.privacy.mask, &networks, request).await?;
     render(&DevicesPage { frame: caller.frame(), head, list })
 }

@@ -33,7 +33,7 @@ use crate::clock;
 use crate::console::job_view::{self, FollowedJob, JobView};
 use crate::console::pages::find_site;
 use crate::console::site::networks::SiteNetworks;
-use crate::console::{AdminCaller, PageError, PageFrame, RouteAccess, RouteTable, sentence};
+use crate::console::{AdminCaller, PageError, PageFrame, RouteAccess, RouteTable, TabLink, sentence};
 use crate::import::networks::{ProposedNetwork, proposed_networks};
 use crate::jobs::{SiteStatus, site_status};
 use crate::model::SiteLine;
@@ -73,11 +73,15 @@ pub(super) fn routes() -> RouteTable {
         .merge(advice::routes())
 }
 
-/// The URL and the label of each tab of a site, and whether its path is `here`.
-pub(crate) fn tabs(site: &SiteLine, frame: &PageFrame, here: &str) -> Vec<(String, &'static str, bool)> {
+/// The tabs of a site. The current one has the path `here`.
+pub(crate) fn tabs(site: &SiteLine, frame: &PageFrame, here: &str) -> Vec<TabLink> {
     TABS.iter()
         .filter(|(.., for_admins)| frame.is_admin || !for_admins)
-        .map(|(path, label, _)| (format!("{}{path}", site_href(&site.name)), *label, *path == here))
+        .map(|(path, label, _)| TabLink {
+            href: format!("{}{path}", site_href(&site.name)),
+            label: (*label).to_owned(),
+            is_current: *path == here,
+        })
         .collect()
 }
 

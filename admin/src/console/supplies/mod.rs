@@ -15,7 +15,7 @@ use quire_web::{Notice, grouped};
 use crate::clock;
 use crate::console::list::{CsvDownload, ListAddress, ListPager, ListRequest, TableColumn, TableHead};
 use crate::console::supplies::cells::PageClock;
-use crate::console::{AdminCaller, PageError, PageFrame, RouteAccess, RouteTable, sentence};
+use crate::console::{AdminCaller, PageError, PageFrame, RouteAccess, RouteTable, TabLink, sentence};
 use crate::list::ListPage;
 use crate::list::columns::{CARTRIDGES, SUPPLIES};
 use crate::model::ActionError;
@@ -94,8 +94,8 @@ impl SuppliesPage {
         self.address.without(filters.collect::<Vec<_>>())
     }
 
-    /// The URL and the label of each list, and whether it is the current one. The URLs keep the filters.
-    fn tabs(&self) -> Vec<(String, String, bool)> {
+    /// One tab for each list. The URLs keep the filters.
+    fn tabs(&self) -> Vec<TabLink> {
         let href = |path, show: &str, early| {
             self.address.at(path).href(&[
                 ("sort", ""),
@@ -105,12 +105,18 @@ impl SuppliesPage {
                 ("early", early),
             ])
         };
-        let supplies = |stage, label: &str| {
-            (href(SUPPLIES_PATH, &word_of(&stage), ""), label.to_owned(), self.is_stage(stage))
+        let supplies = |stage, label: &str| TabLink {
+            href: href(SUPPLIES_PATH, &word_of(&stage), ""),
+            label: label.to_owned(),
+            is_current: self.is_stage(stage),
         };
         let cartridges = |early, label: &str| {
-            let is_here = self.lists_cartridges() && self.filter.early == early;
-            (href(CARTRIDGES_PATH, "", if early { "true" } else { "" }), label.to_owned(), is_here)
+            let is_current = self.lists_cartridges() && self.filter.early == early;
+            TabLink {
+                href: href(CARTRIDGES_PATH, "", if early { "true" } else { "" }),
+                label: label.to_owned(),
+                is_current,
+            }
         };
 
         let due = self

@@ -108,7 +108,7 @@ async fn move_step(
 
     let into =
         "readings (key, at_ms, received_at_ms, seq, id_number, origin, site, series, reading, tally, id)";
-    insert_all(tx, (into, ""), &rows, |insert, (row, keys)| {
+    insert_all(tx, into, "", &rows, |insert, (row, keys)| {
         let id = SplitReadingId::new(&row.cluster_id, &row.id);
         let numbers =
             [row.key, row.at_ms, row.received_at_ms, row.seq, id.number, keys.origin, row.site, keys.series];

@@ -39,7 +39,7 @@ impl BillingFixture {
 
     /// The kinds of the open checks, without missing meters.
     async fn open_checks(&self, now: &str) -> Vec<CheckKind> {
-        let lines = billing_checks(&self.store, (None, None), at(now)).await.unwrap();
+        let lines = billing_checks(&self.store, None, None, at(now)).await.unwrap();
         lines
             .into_iter()
             .filter(|line| line.accepted_by.is_none() && line.kind != CheckKind::Missing)

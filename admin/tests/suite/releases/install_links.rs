@@ -121,7 +121,7 @@ async fn install_page_download_and_code_become_invalid_together() {
     let visitor = ConsoleClient::new(&admin);
     admin.add_user("boss@example.com", AdminRole::Admin, &[]).await;
     admin.add_user("clerk@example.com", AdminRole::Admin, &[]).await;
-    let clerk = visitor.log_in("clerk@example.com").await;
+    let creator = visitor.log_in("clerk@example.com").await;
 
     for (site, request, body) in [
         ("a", "DELETE /api/v1/sites/a/install-link", ""),
@@ -131,7 +131,7 @@ async fn install_page_download_and_code_become_invalid_together() {
         ("e", "PATCH /api/v1/users/clerk@example.com", r#"{"role": "operator"}"#),
     ] {
         admin.add_site(site).await;
-        let code = create(&clerk, site, "{}").await;
+        let code = create(&creator, site, "{}").await;
         let open = format!("GET /install/{code}");
         let download = format!(
             "GET /download/{}.deb",

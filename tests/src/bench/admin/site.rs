@@ -115,7 +115,7 @@ impl HourlyFleet {
             OutboxEntry {
                 row: Some(row),
                 zone: printer.zone.clone(),
-                first_seen_ms: printer.seen.0.0,
+                first_seen_ms: printer.first_read_at.0,
                 ..OutboxEntry::default()
             }
         };

@@ -11,7 +11,7 @@ use anyhow::{Context, Result};
 use nix::sched::{CloneFlags, unshare};
 use quire_test_support::{Need, skip};
 use quire_tests::cluster::{COMMAND_TIMEOUT, TestCluster};
-use quire_tests::lab::ip;
+use quire_tests::netns::ip;
 use quire_tests::process::run;
 
 /// Keeps `doctor` from starting Chromium and asking CUPS.

@@ -79,7 +79,8 @@ pub(super) async fn fill(data: &Path, url: Option<&str>, sizes: DealerBenchSizes
         customer: customer_of(ORIGINAL),
         name: format!("site-{ORIGINAL}"),
         printers,
-        connected: (began, now),
+        enrolled_at: began,
+        last_check_in_at: now,
         is_continued: false,
     };
     original.load(&store).await?;
