@@ -29,8 +29,8 @@ pub(crate) struct NodeOptions {
     pub login: bool,
     /// Create a cluster with this name.
     pub init: Option<String>,
-    /// Join a cluster: the address of a member, and a token.
-    pub join: Option<(String, Zeroizing<String>)>,
+    /// Join an existing cluster.
+    pub join: Option<JoinOptions>,
     /// Serve the set-up page if the data directory holds no node.
     pub setup: bool,
     /// Vote and keep the log, collect nothing.
@@ -39,6 +39,13 @@ pub(crate) struct NodeOptions {
     pub vote: Option<VoteOption>,
     /// First make this node the only member of its cluster.
     pub recover: bool,
+}
+
+/// The values of `--join` and `--token`.
+pub(crate) struct JoinOptions {
+    /// The address of a member.
+    pub seed: String,
+    pub token: Zeroizing<String>,
 }
 
 impl NodeOptions {

@@ -382,7 +382,7 @@ async fn open_cluster(options: NodeOptions) -> anyhow::Result<Cluster> {
     let start = options.start_options();
     let opened = match (options.init, options.join) {
         (Some(name), _) => Cluster::init(start, &name).await,
-        (None, Some((seed, token))) => Cluster::join(start, &seed, &token).await,
+        (None, Some(join)) => Cluster::join(start, &join.seed, &join.token).await,
         (None, None) => match refusal::permanent_reason(&data_dir) {
             Some(why) => return Err(OpenError::Fenced(why).into()),
             None => Cluster::open(start).await,

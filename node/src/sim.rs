@@ -5,9 +5,9 @@
 //! to the data directory that a stopped node left behind.
 
 pub use crate::cluster::sim::{
-    AdmissionReplies, AdmissionState, ChangeFeed, HealthHost, StoppedNodeDump, check_introduction,
-    dump_stopped_node, followed_beat_ms, raft_config, reply_counts, run_health, should_remember,
-    store_uncommitted_key,
+    AdmissionReplies, AdmissionState, ChangeFeed, HealthHost, LogPosition, StoppedNodeDump,
+    check_introduction, dump_stopped_node, followed_beat_ms, raft_config, reply_counts, run_health,
+    should_remember, store_uncommitted_key,
 };
 pub use crate::collector::Handover;
 pub use crate::leader::task::{COMMIT_TIMEOUT, LeaderHost, MemberContact, run_leader};

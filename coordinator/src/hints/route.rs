@@ -37,8 +37,10 @@ pub fn is_unicast(ip: IpAddr) -> bool {
 /// The destination of a hint that a node of zone `here` has learned. `zones` are those of all members.
 pub fn destination(
     tables: &impl TableRead,
-    (meta, discovery): (&Meta, &DiscoverySettings),
-    (here, zones): (&str, &BTreeSet<String>),
+    meta: &Meta,
+    discovery: &DiscoverySettings,
+    here: &str,
+    zones: &BTreeSet<String>,
     ip: IpAddr,
 ) -> Result<HintDestination, TableError> {
     if !is_unicast(ip) || discovery.exclude.iter().any(|prefix| prefix.contains(&ip)) {

@@ -117,7 +117,7 @@ fn only_searched_addresses_have_an_owner() {
     let settings = Settings::parse("[discovery]\nexclude = ['10.0.0.9']").unwrap();
     let zones = BTreeSet::from(["hq".to_owned(), "lyon".to_owned()]);
     let route = |ip: &str| {
-        destination(&tables, (&Meta::default(), &settings.discovery), ("hq", &zones), ip.parse().unwrap())
+        destination(&tables, &Meta::default(), &settings.discovery, "hq", &zones, ip.parse().unwrap())
             .unwrap()
     };
 

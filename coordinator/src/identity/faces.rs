@@ -77,7 +77,8 @@ pub(crate) fn match_device(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,
     ids: &mut IdAllocator,
-    (node, location): (u64, &ReadingLocation<'_>),
+    node: u64,
+    location: &ReadingLocation<'_>,
     parsed: &ParsedObservation,
 ) -> Result<Option<DeviceMatch>, TableError> {
     if let Some(device) = fast_path::match_unchanged(tables, location, parsed)? {
@@ -582,8 +583,10 @@ pub(crate) fn strip_identity(row: &DeviceRow) -> DeviceRow {
 /// newest, it is ignored if the face already has a later one.
 pub(crate) fn update_latest(
     tables: &mut Overlay<'_>,
-    (face, reading): (&str, &Reading),
-    (mut latest, is_newest): (DeviceRow, bool),
+    face: &str,
+    reading: &Reading,
+    mut latest: DeviceRow,
+    is_newest: bool,
     cluster_version: u32,
 ) -> Result<(), TableError> {
     let Some(mut row) = tables.row::<FaceRow>(Table::Faces, face.as_bytes())? else { return Ok(()) };

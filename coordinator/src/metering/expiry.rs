@@ -254,8 +254,7 @@ fn scan_devices(tables: &mut Overlay<'_>, meta: &mut Meta, ids: &mut IdAllocator
 
         rebase_mark(tables, meta, &mut device)?;
 
-        let unread_reason =
-            unit_index::unread_reason_with_lengths(tables, (&exclude, &unit_lengths), &device)?;
+        let unread_reason = unit_index::unread_reason_with_lengths(tables, &exclude, &unit_lengths, &device)?;
         let is_unpolled = match unread_reason {
             Some(UnreadReason::Excluded) => true,
             Some(UnreadReason::Unsearched) => has_plan_settled || device.unasked,

@@ -36,7 +36,7 @@ pub(crate) use counters::metered_samples;
 pub use counters::{COUNTER_COUNT, fields, fields_mut};
 pub(crate) use thinning::advance_and_detect_turn;
 pub use thinning::is_redundant;
-pub(crate) use usual_source::finish_replaced_sources;
+pub(crate) use usual_source::{OutrankedValue, finish_replaced_sources};
 pub use usual_source::{defer_lower_counters, omit_substitute_counters};
 pub(crate) use wraps::apply_wraps;
 
@@ -143,7 +143,11 @@ pub(crate) fn advance_at_version(
 ) -> Vec<EventRow> {
     let samples = metered_samples(meters, samples_of(reading), cluster_version);
     if cluster_version >= VERSION_10 {
-        let outranked = reading.others.iter().map(|other| (&*other.field, &*other.source, other.value));
+        let outranked = reading.others.iter().map(|other| OutrankedValue {
+            path: &other.field,
+            source: &other.source,
+            value: other.value,
+        });
         finish_replaced_sources(meters, &samples, outranked, at_ms);
     }
 

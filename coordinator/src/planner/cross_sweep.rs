@@ -53,7 +53,8 @@ pub fn next_cross_sweep(
     tables: &impl TableRead,
     settings: &Settings,
     me: NodeId,
-    (last, now): (&CrossSweepTurn, Millis),
+    last: &CrossSweepTurn,
+    now: Millis,
 ) -> Result<Option<CrossSweepTurn>, TableError> {
     let members = rows::members(tables)?;
     let Some(member) = members.iter().find(|member| member.id == me.0) else { return Ok(None) };
@@ -149,7 +150,7 @@ fn has_known_devices(
     let Ok(segment) = segment.parse() else { return Ok(false) };
 
     let mut has_devices = false;
-    known_devices(tables, (zone, segment), discovery, |_, _| {
+    known_devices(tables, zone, segment, discovery, |_, _| {
         has_devices = true;
         false
     })?;
@@ -160,7 +161,8 @@ fn has_known_devices(
 /// that have not expired, and whose address is still searched. `visit` returns false to stop.
 pub fn known_devices(
     tables: &impl TableRead,
-    (zone, segment): (&str, IpNet),
+    zone: &str,
+    segment: IpNet,
     discovery: &DiscoverySettings,
     mut visit: impl FnMut(SocketAddr, DeviceRow) -> bool,
 ) -> Result<(), TableError> {
@@ -257,7 +259,7 @@ mod tests {
     ) -> Vec<String> {
         let mut last = CrossSweepTurn { at: Millis(from), unit: String::new() };
         let mut units = Vec::new();
-        while let Some(turn) = next_cross_sweep(tables, settings, NodeId(me), (&last, Millis(to))).unwrap() {
+        while let Some(turn) = next_cross_sweep(tables, settings, NodeId(me), &last, Millis(to)).unwrap() {
             assert!(turn > last);
             units.push(turn.unit.clone());
             last = turn;

@@ -107,8 +107,10 @@ impl RateShare {
         &mut self,
         members: &[Member],
         meta: &Meta,
-        (me, zone): (u64, &str),
-        (now, wall_now): (Millis, Millis),
+        me: u64,
+        zone: &str,
+        now: Millis,
+        wall_now: Millis,
     ) {
         let previous_renewal = self.renewed_at_ms.replace(meta.claim_renewed_at_ms);
         if previous_renewal != self.renewed_at_ms {
@@ -286,7 +288,7 @@ mod tests {
         let fraction = |per, me, heard| {
             let mut share = RateShare::default();
             share.set_rate_per(per);
-            share.handle_tables(&members, &renewed(1, 1..=heard), (me, "hq"), (Millis(1), Millis(1)));
+            share.handle_tables(&members, &renewed(1, 1..=heard), me, "hq", Millis(1), Millis(1));
             share.fraction(Millis(2))
         };
 
@@ -338,7 +340,7 @@ mod tests {
     /// The share of node 1 of two at the wall-clock time `now`, after it has applied `meta`.
     fn share_at(share: &mut RateShare, meta: &Meta, now: u64) -> f64 {
         // Its monotonic clock started with the process.
-        share.handle_tables(&[member(1), member(2)], meta, (1, "hq"), (Millis(now % DAY), Millis(now)));
+        share.handle_tables(&[member(1), member(2)], meta, 1, "hq", Millis(now % DAY), Millis(now));
         share.fraction(Millis(now % DAY))
     }
 
@@ -382,7 +384,7 @@ mod tests {
                 ..Heard::default()
             });
             let meta = Meta { heard: heard.collect(), stopped: stopped.to_vec(), ..renewed(now.0, 0..0) };
-            share.handle_tables(&members, &meta, (1, "hq"), (now, now));
+            share.handle_tables(&members, &meta, 1, "hq", now, now);
             share.fraction(now)
         };
 
@@ -441,7 +443,7 @@ mod tests {
             }
 
             let Commit { members, meta, .. } = &log[self.applied];
-            self.share.handle_tables(members, meta, (self.id, "hq"), (Millis(now), Millis(now)));
+            self.share.handle_tables(members, meta, self.id, "hq", Millis(now), Millis(now));
             self.share.fraction(Millis(now))
         }
     }
@@ -554,8 +556,10 @@ mod tests {
                 share.handle_tables(
                     &[member(1), member(2)],
                     &meta,
-                    (1, &member(1).zone),
-                    (Millis(step), Millis(step)),
+                    1,
+                    &member(1).zone,
+                    Millis(step),
+                    Millis(step),
                 );
                 share.fraction(Millis(step))
             })

@@ -57,14 +57,15 @@ pub fn unread_reason(
     exclude: &[IpNet],
     device: &DeviceRow,
 ) -> Result<Option<UnreadReason>, TableError> {
-    unread_reason_with_lengths(tables, (exclude, &[]), device)
+    unread_reason_with_lengths(tables, exclude, &[], device)
 }
 
 /// Like [`unread_reason`], but tries only the prefix `lengths` that [`record_prefix_len`] collected. An empty
 /// list means all lengths.
 pub(crate) fn unread_reason_with_lengths(
     tables: &(impl TableRead + ?Sized),
-    (exclude, lengths): (&[IpNet], &[u32]),
+    exclude: &[IpNet],
+    lengths: &[u32],
     device: &DeviceRow,
 ) -> Result<Option<UnreadReason>, TableError> {
     let Some(socket) = address::socket(&device.address) else { return Ok(None) };
@@ -248,7 +249,7 @@ mod tests {
         {
             let device = device(zone, host, Via::SnmpV2c);
             assert_eq!(
-                unread_reason_with_lengths(&tables, (&exclude, &lengths), &device).unwrap(),
+                unread_reason_with_lengths(&tables, &exclude, &lengths, &device).unwrap(),
                 reason(zone, host)
             );
         }

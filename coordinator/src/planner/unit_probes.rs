@@ -220,8 +220,7 @@ pub struct ProbeContext<'a, T> {
     pub settings: &'a Settings,
     /// This node.
     pub me: NodeId,
-    /// The wall-clock time.
-    pub today: Millis,
+    pub wall_now: Millis,
     /// Whether a device is read by SNMP. Other devices say nothing about SNMP access.
     pub uses_snmp: fn(&DeviceRow) -> bool,
 }
@@ -236,7 +235,7 @@ impl UnitProber {
         let mut round = ProbeRound::default();
         let members = rows::members(context.tables)?;
         let is_active = rows::meta(context.tables)?.cluster_version >= VERSION_11
-            && context.settings.metering.hours.contains(context.today);
+            && context.settings.metering.hours.contains(context.wall_now);
         if !is_active || members.len() <= 1 {
             return Ok(round);
         }
@@ -351,7 +350,8 @@ impl<T: TableRead> ProbeContext<'_, T> {
         if plan_view.is_none() {
             let (reach, links) = rows::reach_map(self.tables)?;
             let placements = placements(self.settings, members);
-            *plan_view = Some(PlanView { reach, links, placements, now: self.today, ..PlanView::default() });
+            *plan_view =
+                Some(PlanView { reach, links, placements, now: self.wall_now, ..PlanView::default() });
         }
 
         let spec = UnitSpec { zone: unit.zone.clone(), prefix, segment };
@@ -366,7 +366,7 @@ impl<T: TableRead> ProbeContext<'_, T> {
         mut visit: impl FnMut(SocketAddr, DeviceRow) -> bool,
     ) -> Result<(), TableError> {
         let Ok(prefix) = unit.prefix.parse() else { return Ok(()) };
-        known_devices(self.tables, (&me.zone, prefix), &self.settings.discovery, |at, row| {
+        known_devices(self.tables, &me.zone, prefix, &self.settings.discovery, |at, row| {
             !(self.uses_snmp)(&row) || visit(at, row)
         })
     }
@@ -378,7 +378,7 @@ impl<T: TableRead> ProbeContext<'_, T> {
         self.each_device(me, unit, |_, device| {
             has_devices = true;
             // The owner reports no miss of a device that only a cross-sweep has found.
-            all_missed &= device.misses > 0 || is_found_by_cross_sweep(unit, &device, self.today);
+            all_missed &= device.misses > 0 || is_found_by_cross_sweep(unit, &device, self.wall_now);
             all_missed
         })?;
         Ok(has_devices && all_missed)

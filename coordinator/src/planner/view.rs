@@ -78,17 +78,24 @@ pub fn to_command(claim: Epoch, changes: &[PlanChange]) -> Plan {
     plan
 }
 
-/// The number of units in the current plan, whose epoch is `plan`. `cached` holds the epoch and the result of the last
-/// call: only a new plan changes the count, and a large site has 65,000 units to read.
+/// The last result of [`count_units`], and the epoch of the plan that it counted.
+#[derive(Debug, Default)]
+pub struct UnitCountCache {
+    plan: Epoch,
+    count: u64,
+}
+
+/// The number of units in the current plan, whose epoch is `plan`. The result is cached, because only a new plan
+/// changes the count, and a large site has 65,000 units to read.
 pub fn count_units(
     tables: &(impl TableRead + ?Sized),
     plan: Epoch,
-    cached: &mut (Epoch, u64),
+    cache: &mut UnitCountCache,
 ) -> Result<u64, TableError> {
-    if cached.0 != plan {
-        *cached = (plan, rows::units(tables)?.len() as u64);
+    if cache.plan != plan {
+        *cache = UnitCountCache { plan, count: rows::units(tables)?.len() as u64 };
     }
-    Ok(cached.1)
+    Ok(cache.count)
 }
 
 fn current_unit(row: UnitRow) -> Option<(UnitId, CurrentUnit)> {
@@ -136,10 +143,10 @@ mod tests {
     #[test]
     fn units_are_counted_once_for_each_plan() {
         let mut tables = MemoryTables::default();
-        let mut cached = (Epoch(0), 0);
+        let mut cache = UnitCountCache::default();
         let mut count = |plan, unit: &str| {
             tables.change(|tables| tables.put(Table::Units, unit.as_bytes(), &UnitRow::default()));
-            count_units(&tables, Epoch(plan), &mut cached).unwrap()
+            count_units(&tables, Epoch(plan), &mut cache).unwrap()
         };
 
         assert_eq!([count(5, "a"), count(5, "b"), count(6, "c")], [1, 1, 3]);

@@ -453,7 +453,7 @@ pub fn list_versions(row: &ScriptRow) -> Vec<ListedVersion> {
     let entry = |state: &'static str, node, version: ScriptVersion| ListedVersion {
         state,
         node,
-        tally: total_runs(&version.counts),
+        counts: total_runs(&version.counts),
         why: None,
         coded: None,
         error: last_error(&version.counts),
@@ -468,12 +468,12 @@ pub fn list_versions(row: &ScriptRow) -> Vec<ListedVersion> {
     if let Some(refused) = &row.refused {
         let ScriptVerdict { version, sha256, why, at_ms, runs, failures, error, coded } = refused.clone();
         let version = ScriptVersion { version, sha256, put_at_ms: at_ms, ..ScriptVersion::default() };
-        let tally = RunCounts { runs, failures };
+        let counts = RunCounts { runs, failures };
         listed.push(ListedVersion {
             state: "taken-back",
             node: None,
             version,
-            tally,
+            counts,
             why: Some(why),
             coded,
             error,
@@ -492,7 +492,7 @@ pub struct ListedVersion {
     /// Has no source if it was taken back.
     pub version: ScriptVersion,
     /// Its runs on all nodes.
-    pub tally: RunCounts,
+    pub counts: RunCounts,
     /// Why it was taken back.
     pub why: Option<String>,
     /// The code of `why`.

@@ -22,23 +22,24 @@ pub struct Liveness {
 }
 
 impl Liveness {
-    /// Records whether each member is alive, in Raft's `term`, at monotonic time `ticks` and wall-clock time
-    /// `now`.
+    /// Records whether each member is alive, in Raft's `term`, at monotonic time `now` and wall-clock time
+    /// `wall_now`.
     pub fn observe(
         &mut self,
         members: impl IntoIterator<Item = (NodeId, bool)>,
-        (term, ticks): (u64, Millis),
+        term: u64,
         now: Millis,
+        wall_now: Millis,
     ) {
-        let last = self.last_observed.replace((term, ticks));
-        let is_continuous = last.is_some_and(|(last_term, last_ticks)| {
-            last_term == term && ticks.0.saturating_sub(last_ticks.0) <= MAX_GAP_MS
+        let last = self.last_observed.replace((term, now));
+        let is_continuous = last.is_some_and(|(last_term, last_at)| {
+            last_term == term && now.0.saturating_sub(last_at.0) <= MAX_GAP_MS
         });
 
         let since = |id, is_alive| match self.members.get(&id) {
             // The time is never in the future, even if the wall clock was ahead when it was recorded.
-            Some((was_alive, since)) if is_continuous && *was_alive == is_alive => now.min(*since),
-            _ => now,
+            Some((was_alive, since)) if is_continuous && *was_alive == is_alive => wall_now.min(*since),
+            _ => wall_now,
         };
         self.members =
             members.into_iter().map(|(id, is_alive)| (id, (is_alive, since(id, is_alive)))).collect();
@@ -58,7 +59,7 @@ mod tests {
     fn silent_since(observations: &[(u64, u64)]) -> u64 {
         let mut liveness = Liveness::default();
         for (term, at) in observations {
-            liveness.observe([(NodeId(2), false)], (*term, Millis(*at)), Millis(*at));
+            liveness.observe([(NodeId(2), false)], *term, Millis(*at), Millis(*at));
         }
         liveness.status(NodeId(2)).1.0
     }
@@ -74,7 +75,7 @@ mod tests {
     fn start_time_in_the_future_is_reset_when_the_clock_is_corrected() {
         let mut liveness = Liveness::default();
         for (is_alive, now) in [(true, 0), (false, 86_400_000), (false, 500), (false, 501)] {
-            liveness.observe([(NodeId(2), is_alive)], (1, Millis(0)), Millis(now));
+            liveness.observe([(NodeId(2), is_alive)], 1, Millis(0), Millis(now));
         }
         assert_eq!(liveness.status(NodeId(2)), (false, Millis(500)), "from when the clock was set right");
     }

@@ -60,7 +60,7 @@ pub struct MemberView {
 
 impl MemberView {
     /// A member as the voter selection sees it. `since` is when `alive` last changed.
-    pub fn of(member: &Member, (alive, since): (bool, Millis), caught_up: bool) -> MemberView {
+    pub fn of(member: &Member, alive: bool, since: Millis, caught_up: bool) -> MemberView {
         MemberView {
             id: NodeId(member.id),
             zone: member.zone.clone(),

@@ -198,7 +198,8 @@ const MAX_REPORTED_REFUSALS: usize = 256;
 /// also do.
 pub(crate) fn record_refusal(
     tables: &mut Overlay<'_>,
-    (node, ids): (NodeId, &mut IdAllocator),
+    node: NodeId,
+    ids: &mut IdAllocator,
     observation: &Observation,
     refusal: &Refusal,
 ) -> Result<(), TableError> {

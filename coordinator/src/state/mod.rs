@@ -132,7 +132,7 @@ fn dispatch(tables: &mut Overlay<'_>, index: u64, command: &Command) -> Result<O
         Some(Kind::ReportScripts(report)) => profile::report(tables, index, led_at_ms, report)?,
         Some(Kind::ReportExploration(report)) => segments::apply_report(tables, index, led_at_ms, report)?,
         Some(Kind::DecideSegment(decide)) => {
-            return segments::apply_decision(tables, index, (at_ms, led_at_ms), decide);
+            return segments::apply_decision(tables, index, at_ms, led_at_ms, decide);
         }
         Some(Kind::ForgetReaches(forget)) => forget_reaches(tables, forget)?,
         Some(Kind::Recover(recover)) => recover::apply(tables, index, at_ms, recover)?,

@@ -194,7 +194,7 @@ fn apply_observation(
             if is_granted && refusal.in_read && meta.cluster_version >= VERSION_11 {
                 sweep_result::record_rejection(tables, observation, &refusal.reason)?;
             }
-            crate::schedule::coverage::record_refusal(tables, (node, ids), observation, refusal)
+            crate::schedule::coverage::record_refusal(tables, node, ids, observation, refusal)
         }
         Some(What::Silence(_) | What::Sweep(_)) | None => Ok(()),
     }
@@ -208,8 +208,7 @@ fn record_reading(
     reading: &IncomingReading<'_>,
 ) -> Result<(), TableError> {
     let observation = reading.observation();
-    let matched =
-        faces::match_device(tables, meta, ids, (reading.node.0, &reading.location), reading.parsed)?;
+    let matched = faces::match_device(tables, meta, ids, reading.node.0, &reading.location, reading.parsed)?;
     let Some(DeviceMatch { mut device, face, enables_fast_path }) = matched else { return Ok(()) };
     let is_new = device.metered_at_ms == 0;
     if observation.facts_only {
@@ -368,7 +367,7 @@ fn update_face_row(
     } else {
         device_row_from_reading(reading, order.at_ms)
     };
-    faces::update_latest(tables, (face, &identity.reading), (latest, order.is_newest), meta.cluster_version)
+    faces::update_latest(tables, face, &identity.reading, latest, order.is_newest, meta.cluster_version)
 }
 
 /// Records a reading from the agent of a press that is not billed. Only the agent's face keeps the reading.
@@ -402,7 +401,7 @@ fn switch_agent(
     let observation = reading.observation();
 
     let total_before = device.meters.iter().find(|meter| meter.field == "total").map(|meter| meter.value);
-    agents::switch(tables, device, (face, choice), (&identity.reading, observation.at_ms))?;
+    agents::switch(tables, device, face, choice, &identity.reading, observation.at_ms)?;
 
     if device.meters.iter().any(|meter| meters::usage(meter) > 0) {
         let agent = if choice == AgentChoice::ToEngine { "print engine" } else { "print controller" };
@@ -599,7 +598,11 @@ fn update_meters_and_supplies(
     );
 
     if meta.cluster_version >= VERSION_10 {
-        let outranked = view.others.iter().map(|other| (&*other.field, &*other.from, other.value));
+        let outranked = view.others.iter().map(|other| meters::OutrankedValue {
+            path: &other.field,
+            source: &other.from,
+            value: other.value,
+        });
         meters::finish_replaced_sources(&mut device.meters, &samples, outranked, at_ms);
     }
 

@@ -20,7 +20,7 @@ use super::targets::parse_one;
 use super::time::parse_past_time;
 use crate::clock;
 use crate::cluster::VoteOption;
-use crate::config::NodeOptions;
+use crate::config::{JoinOptions, NodeOptions};
 use crate::telemetry::LogFormat;
 
 /// A usage error that clap cannot detect. The exit status is 2.
@@ -583,7 +583,7 @@ pub(crate) fn node_options(data_dir: Option<PathBuf>, node: NodeArgs) -> anyhow:
         login: node.login || file.login == Some(true),
         setup: node.setup || file.setup == Some(true),
         init: node.init,
-        join: node.join.zip(node.token.map(SecretText::into_inner)),
+        join: node.join.zip(node.token).map(|(seed, token)| JoinOptions { seed, token: token.into_inner() }),
         witness: node.witness,
         vote: node.vote.or(file.vote),
         recover: node.recover,

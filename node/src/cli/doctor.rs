@@ -156,7 +156,7 @@ async fn bundle_from_data_dir(data_dir: &Path, options: BundleOptions, out: File
         others.map(|member| (member.name, Err("not asked: this node is stopped".to_owned()))).collect();
 
     let input = BundleInput {
-        wanted: options,
+        options,
         node,
         other_logs,
         doctor,

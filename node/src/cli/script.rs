@@ -125,21 +125,22 @@ async fn test(
     let (after, milliseconds) = run_timed(&recorded, with_profile).await?;
 
     let reading = after.reading.clone().ok_or_else(|| anyhow!("{} is not a printer", recording.display()))?;
-    let Some((_, outcome, cost, log)) = after.runs.iter().find(|(name, ..)| *name == profile.name) else {
+    let Some(run) = after.runs.iter().find(|run| run.name == profile.name) else {
         bail!("`{}` does not match this device: check its `match` lines", profile.name);
     };
 
     let changes = diff_readings(before.reading.as_ref(), &reading);
-    let mut cost = json!(cost);
+    let mut cost = json!(run.cost);
     cost["milliseconds"] = json!(milliseconds);
     let report = json!({
         "script": profile.name, "version": profile.version, "sha256": HEXLOWER.encode(&profile.sha256),
-        "ok": outcome.is_ok(), "error": outcome.as_ref().err().map(ToString::to_string),
-        "reading": device_json(&DeviceListingInfo::default(), &reading), "changes": changes, "cost": cost, "log": log,
+        "ok": run.result.is_ok(), "error": run.result.as_ref().err().map(ToString::to_string),
+        "reading": device_json(&DeviceListingInfo::default(), &reading), "changes": changes, "cost": cost,
+        "log": run.log,
     });
     output::object(format, &report, &format_report(&report))?;
 
-    match outcome {
+    match &run.result {
         Ok(()) => Ok(()),
         Err(why) => Err(anyhow!("the profile failed: {why}; its changes to the reading are discarded")),
     }

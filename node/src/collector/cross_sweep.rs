@@ -115,7 +115,7 @@ impl Collector {
         let tables = self.cluster.view();
         let me = self.cluster.me().id;
         let next =
-            planner::next_cross_sweep(&tables, &self.context.settings, me, (&self.cross_sweeps.last, now))?;
+            planner::next_cross_sweep(&tables, &self.context.settings, me, &self.cross_sweeps.last, now)?;
         let Some(turn) = next else { return Ok(None) };
         let Some(row) = tables.row::<UnitRow>(Table::Units, turn.unit.as_bytes())? else { return Ok(None) };
 

@@ -97,7 +97,7 @@ fn last_read_devices(
 
     let mut newest_first = BTreeSet::new();
     let mut was_read_by_me = false;
-    planner::known_devices(tables, (zone, prefix), discovery, |peer, row| {
+    planner::known_devices(tables, zone, prefix, discovery, |peer, row| {
         was_read_by_me |= row.node == me && row.metered_at_ms > since_ms;
         // The silence of a device without SNMP says nothing about a firewall.
         if !was_read_without_snmp(&row) {

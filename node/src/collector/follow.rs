@@ -72,7 +72,7 @@ impl Collector {
         let wall_time = clock::now();
         let members = rows::members(&tables)?;
         self.rate_share.set_rate_per(self.context.settings.discovery.rate_per);
-        self.rate_share.handle_tables(&members, &meta, (me.id.0, me.zone.as_str()), (now, wall_time));
+        self.rate_share.handle_tables(&members, &meta, me.id.0, me.zone.as_str(), now, wall_time);
         let peers: BTreeSet<u64> = members
             .iter()
             .filter(|member| member.zone == me.zone && member.id != me.id.0)

@@ -45,10 +45,16 @@ pub(super) async fn discover(
             continue;
         }
 
-        let endpoint = (agent.peer, index);
         let profiles = context.scripts.profiles();
-        let result =
-            device::read_additional(&context.snmp, endpoint, credential, RetryPolicy::Normal, profiles).await;
+        let result = device::read_additional(
+            &context.snmp,
+            agent.peer,
+            index,
+            credential,
+            RetryPolicy::Normal,
+            profiles,
+        )
+        .await;
         if let Ok(Some(reading)) = result {
             report(context, agent, index, credential, What::Reading(convert::encode(&reading)));
         }
@@ -85,11 +91,16 @@ pub(super) async fn read(
     index: u32,
     credential: &Arc<Credential>,
 ) -> Result<TaskOutcome, RequestMiss> {
-    let endpoint = (agent.peer, index);
     let profiles = context.scripts.profiles();
-    let mut reading =
-        device::read_additional(&context.snmp, endpoint, credential, RetryPolicy::WakeSleeping, profiles)
-            .await?;
+    let mut reading = device::read_additional(
+        &context.snmp,
+        agent.peer,
+        index,
+        credential,
+        RetryPolicy::WakeSleeping,
+        profiles,
+    )
+    .await?;
 
     let last_serial = &super::read::last_facts(device).serial;
     let has_other_serial = reading.as_ref().is_some_and(|reading| reading.facts.serial != *last_serial);

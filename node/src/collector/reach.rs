@@ -242,7 +242,7 @@ impl ReachMonitor {
         let zone = &self.cluster.me().zone;
 
         let mut devices = Vec::new();
-        planner::known_devices(&self.cluster.view(), (zone, segment), discovery, |peer, _| {
+        planner::known_devices(&self.cluster.view(), zone, segment, discovery, |peer, _| {
             if devices.len() < ADDRESSES_PER_SEGMENT {
                 devices.push(peer);
             }

@@ -70,8 +70,10 @@ impl UserAttempt {
             return Err(UsmRejection::NoAnswer(IGNORED_IN_READS.to_owned()));
         }
 
-        let agent = (self.peer, &self.engine_id);
-        context.lockout_guard.try_user(&context.snmp, round, agent, (self.user_index, &self.user)).await
+        context
+            .lockout_guard
+            .try_user(&context.snmp, round, self.peer, &self.engine_id, self.user_index, &self.user)
+            .await
     }
 
     /// Records why the user was rejected, unless an earlier reason is more informative.

@@ -54,7 +54,7 @@ pub(crate) struct BundleOptions {
 
 /// The data that a bundle is made from, gathered before the first byte is written.
 pub(crate) struct BundleInput {
-    pub(crate) wanted: BundleOptions,
+    pub(crate) options: BundleOptions,
     /// The node's name.
     pub(crate) node: String,
     pub(crate) doctor: Vec<DoctorFinding>,
@@ -81,9 +81,9 @@ pub(crate) fn write(input: &BundleInput, out: impl io::Write) -> io::Result<()> 
         Some(keys) => crate::cluster::settings_secrets(keys, &meta.settings_toml),
         None => Vec::new(),
     };
-    let hide: &[String] = if input.wanted.upstream { &meta.hide } else { &[] };
+    let hide: &[String] = if input.options.upstream { &meta.hide } else { &[] };
     let mut scrubber = Scrubber::new(&secrets, &meta.settings_toml, hide);
-    if input.wanted.upstream
+    if input.options.upstream
         && let Some(view) = &input.view
     {
         scrubber.privacy = SiteMasker::load(view, &meta).map_err(io::Error::other)?;
@@ -102,7 +102,7 @@ pub(crate) fn stream(state: &Arc<ConsoleState>, options: BundleOptions) -> mpsc:
 
         state.update_metrics();
         let input = BundleInput {
-            wanted: options,
+            options,
             node: state.cluster.me().name.clone(),
             doctor,
             view: Some(state.cluster.view()),

@@ -166,10 +166,12 @@ pub(super) async fn explore(
             let credentials = options.credentials.clone();
             let peer = SocketAddr::new(router, options.port);
             reads.spawn(async move {
-                let guard = (&lockout_guard, UsmRound::default());
+                let round = UsmRound::default();
                 // Without a cluster, no other node can have tried the users.
                 let permission = std::future::ready(UsmPermission::Granted);
-                (router, device::read_router(&snmp, peer, &credentials, guard, permission).await)
+                let outcome =
+                    device::read_router(&snmp, peer, &credentials, &lockout_guard, round, permission).await;
+                (router, outcome)
             });
         }
 

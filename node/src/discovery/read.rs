@@ -119,9 +119,15 @@ impl ResponderRead {
     /// Reads a further printer behind the responder. If that fails, the printer is listed with an empty reading.
     async fn read_additional(&self, index: u32) -> Option<ScannedPrinter> {
         let read = || {
-            let endpoint = (self.peer, index);
             let profiles = self.scripts.profiles();
-            device::read_additional(&self.snmp, endpoint, &self.credential, RetryPolicy::Normal, profiles)
+            device::read_additional(
+                &self.snmp,
+                self.peer,
+                index,
+                &self.credential,
+                RetryPolicy::Normal,
+                profiles,
+            )
         };
         let result = match read().await {
             Err(RequestMiss::Silent) => read().await,

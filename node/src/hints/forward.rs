@@ -44,7 +44,7 @@ pub(super) fn destinations(
     let zones: BTreeSet<String> = rows::members(&tables)?.into_iter().map(|member| member.zone).collect();
 
     addresses
-        .map(|ip| hints::destination(&tables, (&meta, &settings.discovery), (&cluster.me().zone, &zones), ip))
+        .map(|ip| hints::destination(&tables, &meta, &settings.discovery, &cluster.me().zone, &zones, ip))
         .collect()
 }
 

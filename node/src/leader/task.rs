@@ -238,7 +238,7 @@ impl<H: LeaderHost> Leader<'_, H> {
     fn update_liveness(&mut self, members: &[Member]) -> anyhow::Result<()> {
         let alive = self.alive(&self.host.contacts(members), &self.host.read(rows::meta)?);
         let states = members.iter().map(|member| NodeId(member.id)).map(|id| (id, alive.contains(&id)));
-        self.liveness.observe(states, (self.term.unwrap_or(0), self.host.now()), self.host.wall_time());
+        self.liveness.observe(states, self.term.unwrap_or(0), self.host.now(), self.host.wall_time());
         Ok(())
     }
 
@@ -270,7 +270,8 @@ impl<H: LeaderHost> Leader<'_, H> {
         let caught_up = self.caught_up(members);
         let member_view = |member: &Member| {
             let id = NodeId(member.id);
-            MemberView::of(member, self.liveness.status(id), caught_up.contains(&id))
+            let (alive, since) = self.liveness.status(id);
+            MemberView::of(member, alive, since, caught_up.contains(&id))
         };
         let mut view = MembershipView {
             leader: self.host.me(),

@@ -146,8 +146,8 @@ struct ActiveSession {
     /// The time of the welcome or of the last activity, from which [`LINGER`] counts.
     quiet_since: Instant,
     last_check_in: Option<SentCheckIn>,
-    /// A plan's epoch and its number of units, cached for check-ins.
-    unit_count_cache: (Epoch, u64),
+    /// The plan's number of units, cached for check-ins.
+    unit_count_cache: planner::UnitCountCache,
     last_sign_request: Option<SentSignRequest>,
     jobs: JobRunner,
     reporter: SiteReporter,
@@ -304,7 +304,7 @@ impl UpstreamSession {
             received_through: meta.outbox_acked,
             quiet_since: clock::monotonic(),
             last_check_in: None,
-            unit_count_cache: (Epoch(0), 0),
+            unit_count_cache: planner::UnitCountCache::default(),
             last_sign_request: None,
             open_alerts_digest: welcome.open_alerts,
         };

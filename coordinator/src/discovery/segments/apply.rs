@@ -77,7 +77,8 @@ fn forget_stale(tables: &mut Overlay<'_>, member: &Member, before_ms: u64) -> Re
 pub(crate) fn apply_decision(
     tables: &mut Overlay<'_>,
     index: u64,
-    (at_ms, led_at_ms): (u64, u64),
+    at_ms: u64,
+    led_at_ms: u64,
     decide: &DecideSegment,
 ) -> Result<Outcome, TableError> {
     let Ok(prefix) = decide.prefix.parse::<IpNet>() else {

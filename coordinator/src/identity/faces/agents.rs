@@ -46,8 +46,10 @@ fn choose_after(row: &DeviceRow, next: AgentSighting<'_>, next_total: Option<u64
 pub(crate) fn switch(
     tables: &Overlay<'_>,
     device: &mut DeviceRow,
-    (face, choice): (&str, AgentChoice),
-    (reading, at_ms): (&Reading, u64),
+    face: &str,
+    choice: AgentChoice,
+    reading: &Reading,
+    at_ms: u64,
 ) -> Result<(), TableError> {
     let face: FaceRow = tables.row(Table::Faces, face.as_bytes())?.unwrap_or_default();
 

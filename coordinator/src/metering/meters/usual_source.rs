@@ -79,12 +79,18 @@ pub fn defer_lower_counters(reading: &mut Reading, meters: &[Meter], read_ms: u6
     }
 }
 
+/// One of a reading's `others`: a counter's value from a source that the reading does not use.
+pub(crate) struct OutrankedValue<'r> {
+    pub(crate) path: &'r str,
+    pub(crate) source: &'r str,
+    pub(crate) value: u64,
+}
+
 /// Counts the last pages of each source that this reading replaces, so that the change of source loses none.
-/// `outranked` has the path, the source and the value of each of the reading's `others`.
 pub(crate) fn finish_replaced_sources<'r>(
     meters: &mut [Meter],
     samples: &CounterSamples<'_>,
-    outranked: impl Iterator<Item = (&'r str, &'r str, u64)>,
+    outranked: impl Iterator<Item = OutrankedValue<'r>>,
     at_ms: u64,
 ) {
     // If the unit changes too, the pages would be booked in the new unit.
@@ -95,7 +101,7 @@ pub(crate) fn finish_replaced_sources<'r>(
         return;
     }
 
-    for (path, source, value) in outranked {
+    for OutrankedValue { path, source, value } in outranked {
         for meter in meters.iter_mut().filter(|meter| meter.source == stable_source(source)) {
             let Some(sample) = samples.iter().flatten().find(|sample| sample.field == meter.field) else {
                 continue;

@@ -142,7 +142,7 @@ impl ProbedSite {
             tables: &self.tables,
             settings: &self.settings,
             me,
-            today: self.now,
+            wall_now: self.now,
             uses_snmp: |_| true,
         };
         let round = self.probers[node as usize - 1].next_round(&context, self.now).unwrap();

@@ -173,7 +173,7 @@ fn impaired_voter_of_three_is_replaced_only_if_a_learner_exists() {
     let full = Member { id: 2, trouble: "the disk is nearly full".into(), ..Member::default() };
     for (members, change) in [(3, None), (4, set_voters(&[1, 3, 4]))] {
         let mut view = view(members, &[1, 2, 3]);
-        view.members[1] = MemberView::of(&full, (true, Millis(0)), true);
+        view.members[1] = MemberView::of(&full, true, Millis(0), true);
         assert_eq!(next_change(&view), change);
     }
 }

@@ -117,8 +117,9 @@ impl TestSite {
 
     fn add_found_segment(&mut self, prefix: &str, hops: u32) {
         let found = Some(FoundSegment { prefix: prefix.into(), hops, ..FoundSegment::default() });
-        let ways = vec![SegmentWay { node: 1, found }];
-        let row = SegmentRow { zone: "hq".into(), prefix: prefix.into(), ways, ..SegmentRow::default() };
+        let paths = vec![SegmentWay { node: 1, found }];
+        let row =
+            SegmentRow { zone: "hq".into(), prefix: prefix.into(), ways: paths, ..SegmentRow::default() };
         self.tables.change(|tables| tables.put(Table::Segments, &rows::segment_key("hq", prefix), &row));
     }
 
@@ -129,7 +130,7 @@ impl TestSite {
             from_web_admin: origin == WebAdmin,
             ..DecideSegment::default()
         };
-        self.tables.change(|tables| apply_decision(tables, 1, (0, 0), &decide)).unwrap();
+        self.tables.change(|tables| apply_decision(tables, 1, 0, 0, &decide)).unwrap();
     }
 }
 

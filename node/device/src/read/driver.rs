@@ -208,7 +208,8 @@ fn finish(read: DeviceRead, engine_id: Option<Vec<u8>>) -> ReadOutcome {
 /// if it is no longer there.
 pub async fn read_additional(
     snmp: &Snmp,
-    (peer, index): (SocketAddr, u32),
+    peer: SocketAddr,
+    index: u32,
     credential: &Arc<Credential>,
     retry_policy: RetryPolicy,
     profiles: ProfileSet,
@@ -307,10 +308,11 @@ pub async fn read_router(
     snmp: &Snmp,
     peer: SocketAddr,
     credentials: &[Arc<Credential>],
-    guard: (&LockoutGuard, UsmRound),
+    guard: &LockoutGuard,
+    round: UsmRound,
     permission: impl Future<Output = UsmPermission>,
 ) -> RouterOutcome {
-    match find_router_credential(snmp, peer, credentials, guard, permission).await {
+    match find_router_credential(snmp, peer, credentials, guard, round, permission).await {
         Ok(credential) => read_router_with(snmp, peer, &credential).await,
         Err(outcome) => *outcome,
     }
@@ -322,7 +324,8 @@ pub async fn find_router_credential(
     snmp: &Snmp,
     peer: SocketAddr,
     credentials: &[Arc<Credential>],
-    (guard, round): (&LockoutGuard, UsmRound),
+    guard: &LockoutGuard,
+    round: UsmRound,
     permission: impl Future<Output = UsmPermission>,
 ) -> Result<Arc<Credential>, Box<RouterOutcome>> {
     let probe = RouterProbe::collect(snmp.sweep(Sweep {

@@ -21,7 +21,8 @@ const DOWN: i64 = 5;
 /// Requests the status of the printer with this hrDeviceIndex. Index 0 means the agent's first printer.
 pub async fn read_status(
     snmp: &Snmp,
-    (peer, index): (SocketAddr, u32),
+    peer: SocketAddr,
+    index: u32,
     credential: &Arc<Credential>,
 ) -> Result<StatusDigest, SnmpError> {
     let predecessor = |column: &[u32]| oids::oid(&[column, &[index.saturating_sub(1)]].concat());

@@ -158,8 +158,10 @@ impl LockoutGuard {
         &self,
         snmp: &Snmp,
         round: UsmRound,
-        (peer, engine_id): (SocketAddr, &Bytes),
-        (number, user): (u32, &Arc<Credential>),
+        peer: SocketAddr,
+        engine_id: &Bytes,
+        number: u32,
+        user: &Arc<Credential>,
     ) -> Result<SnmpAnswer, UsmRejection> {
         let send_probe = || snmp.request(peer, user, SnmpRequest::Get(probe_oids()), RetryPolicy::Normal);
         let check_access = |answer: SnmpAnswer| {
@@ -236,7 +238,7 @@ impl LockoutGuard {
     ) -> UsmLoginOutcome {
         let mut refused = Vec::new();
         for (number, user) in (0..).zip(users) {
-            match self.try_user(snmp, round, (peer, engine_id), (number, user)).await {
+            match self.try_user(snmp, round, peer, engine_id, number, user).await {
                 Ok(answer) => return UsmLoginOutcome { accepted: Some((user.clone(), answer)), refused },
                 Err(reason) => refused.push((user.user().unwrap_or_default().to_owned(), reason)),
             }

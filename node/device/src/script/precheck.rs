@@ -102,7 +102,7 @@ fn run_on_recordings(
         // `None` if the profile did not run on this recording.
         let result_with = |profiles: &[Arc<Profile>]| {
             let report = dry_run(&recording, profiles, ScriptLimits::default(), stop);
-            report.runs.into_iter().find(|(name, ..)| *name == profile.name).map(|(_, result, ..)| result)
+            report.runs.into_iter().find(|run| run.name == profile.name).map(|run| run.result)
         };
         let Some(new_result) = result_with(&with_new_version) else { continue };
         tried += 1;

@@ -203,8 +203,15 @@ fn parse_snmpwalk_line(line: &str) -> Option<(&str, &str, String)> {
     Some((oid, tag, text.trim_matches(['(', ')']).to_owned()))
 }
 
-/// One profile's name, result, cost and log lines.
-pub type DryRunEntry = (String, Result<(), ScriptFailure>, ScriptCost, Vec<String>);
+/// One profile's run on a recording.
+#[derive(Clone, Debug)]
+pub struct DryRunEntry {
+    /// The profile's name.
+    pub name: String,
+    pub result: Result<(), ScriptFailure>,
+    pub cost: ScriptCost,
+    pub log: Vec<String>,
+}
 
 /// The result of running profiles on a recording.
 #[derive(Clone, Debug)]
@@ -239,7 +246,7 @@ pub fn dry_run(
     let mut run = |profile: &Profile, before: &Reading, prior: PriorAnswers| {
         let run = sandbox::run(profile, before, prior, Box::new(recording.clone()), limits, stop);
         let result = run.result.as_ref().map(drop).map_err(Clone::clone);
-        runs.push((profile.name.clone(), result, run.cost, run.log));
+        runs.push(DryRunEntry { name: profile.name.clone(), result, cost: run.cost, log: run.log });
         run.result.ok()
     };
 

@@ -60,7 +60,7 @@ fn brother_binary_blocks_give_counters_and_supplies() {
     let supplies: Vec<_> = reading.supplies.iter().map(|s| (s.index, &*s.name, s.percent, s.kind)).collect();
     let expected = [(1, "Black Toner", Some(80), SupplyKind::Toner), (2, "Drum", Some(95), SupplyKind::Drum)];
     assert_eq!(supplies, expected);
-    assert_eq!((report.runs.len(), report.runs[0].2.requests), (1, 1));
+    assert_eq!((report.runs.len(), report.runs[0].cost.requests), (1, 1));
 }
 
 /// Reads a printer with the built-in profiles. `enterprise_oid` is its sysObjectID below 1.3.6.1.4.1, and `objects`
@@ -293,7 +293,7 @@ fn failed_profile_does_not_affect_the_next_one() {
     let good = profile("good", 2, "get(`1.3.6.1.2.1.1.1.0`); meter(`copies`, 5, `1.3.6.1.2.1.1.1.0`);");
 
     let report = dry_run_printer(&[bad, good]);
-    assert!(matches!(report.runs[0].1, Err(ScriptFailure::Script(_))));
+    assert!(matches!(report.runs[0].result, Err(ScriptFailure::Script(_))));
     let counters = report.reading.unwrap().counters;
     assert_eq!((counters.total, counters.copies), (Some(900), Some(5)));
 }
@@ -314,13 +314,13 @@ fn rendered_page_is_counted_and_its_path_validated() {
     let body = "let page = page(`/counter.html`); if page.status != 200 || page.text != `1 234` { throw page.text; } \
         html(page.html).select(`#total`)[0].text; meter(`total`, 1234, `/counter.html`);";
     let report = dry_run_printer(&[profile("shown", 0, body)]);
-    assert_eq!((report.runs[0].1.clone(), report.runs[0].2.requests), (Ok(()), 1));
+    assert_eq!((report.runs[0].result.clone(), report.runs[0].cost.requests), (Ok(()), 1));
     assert_eq!(report.reading.unwrap().sources["counters.total"], "http://device/counter.html");
 
     for path in ["http://10.0.0.9/", "//10.0.0.9/", "/../x", "file:///etc/passwd", "javascript:1", "/x y"] {
         let report = dry_run_printer(&[profile("away", 0, &format!("page(`{path}`);"))]);
         assert!(
-            matches!(&report.runs[0].1, Err(ScriptFailure::Script(text)) if text.contains("no path")),
+            matches!(&report.runs[0].result, Err(ScriptFailure::Script(text)) if text.contains("no path")),
             "{path}"
         );
     }
@@ -477,7 +477,7 @@ fn operators_profile_overrides_the_values_of_every_built_in_one() {
             let report = dry_run(&recording_for(shipped, MINE), &profiles, ScriptLimits::default(), &stop);
 
             let context = format!("{} by {method}: {:?}", shipped.name, report.runs);
-            assert!(report.runs.iter().all(|(_, result, ..)| result.is_ok()), "{context}");
+            assert!(report.runs.iter().all(|run| run.result.is_ok()), "{context}");
             let reading = report.reading.unwrap_or_else(|| panic!("{context}"));
 
             let texts = [
@@ -529,7 +529,7 @@ condition(`no-paper`, `1.3.6.1.4.1.99998.2.1.0`);
     let counters = (reading.counters.total, reading.counters.unit.as_deref());
     assert_eq!(counters, (Some(4711), Some("labels")));
     assert_eq!(reading.conditions.iter().map(|c| c.word()).collect::<Vec<_>>(), ["no-paper"]);
-    assert_eq!((report.read_requests, report.runs[0].2.requests), (3, 0), "asked with the rest");
+    assert_eq!((report.read_requests, report.runs[0].cost.requests), (3, 0), "asked with the rest");
 }
 
 #[test]
@@ -540,7 +540,7 @@ fn forget_removes_values_with_their_sources() {
     assert!(!reading.sources.contains_key("serial") && !reading.sources.contains_key("counters.total"));
 
     let bad = dry_run_printer(&[profile("bad", 0, "forget(`pages`);")]);
-    assert!(matches!(bad.runs[0].1, Err(ScriptFailure::Script(_))));
+    assert!(matches!(bad.runs[0].result, Err(ScriptFailure::Script(_))));
 }
 
 #[test]

@@ -21,7 +21,7 @@ use rocksdb::WriteBatch;
 use tokio::sync::broadcast;
 
 use crate::cluster::raft::wire;
-use crate::cluster::raft::{RaftPeer, entry_at};
+use crate::cluster::raft::{LogPosition, RaftPeer, entry_at};
 use crate::cluster::storage::db::{META, NodeDb, NodeDbError, key};
 
 /// Shared by the RPC server, which checks introductions, and the liveness client, which records
@@ -69,13 +69,6 @@ impl Drop for AdmittedStreamGuard {
 
 fn key_of(node: u64) -> Vec<u8> {
     [key::SEEN, node.to_be_bytes().as_slice()].concat()
-}
-
-/// The term and index of a log entry. The term is 0 if it is unknown.
-#[derive(Clone, Copy)]
-struct LogPosition {
-    term: u64,
-    index: u64,
 }
 
 /// Whether a log that ends with `last` lacks the committed entry `acked`. By Raft's rule a log with that entry
@@ -130,12 +123,11 @@ pub fn should_remember(me: u64, node: u64, voters: &BTreeSet<u64>) -> bool {
 /// and `seen` the record of the replying node. A refusal can be outdated, because an admitted process's log
 /// keeps growing, and so does the peers' record of it. A welcome is worthless from a node that has less than
 /// it once acknowledged, because that node was itself rolled back.
-pub fn reply_counts(reply: &AttendReply, last: (u64, u64), seen: &Seen) -> bool {
+pub fn reply_counts(reply: &AttendReply, last: LogPosition, seen: &Seen) -> bool {
     match reply.verdict() {
         Verdict::Older => {
-            let (term, index) = last;
             let acked = LogPosition { term: reply.term, index: reply.acked };
-            lacks_acked_entry(LogPosition { term, index }, acked)
+            lacks_acked_entry(last, acked)
         }
         Verdict::Welcome => {
             let Some(theirs) = reply.last else { return true };
@@ -249,6 +241,10 @@ mod tests {
     use crate::cluster::raft::index_key;
     use crate::cluster::storage::db::LOG;
 
+    fn log_end(term: u64, index: u64) -> LogPosition {
+        LogPosition { term, index }
+    }
+
     fn introduction(session: u8, boot: u64, last: u64) -> AttendRequest {
         AttendRequest { session: vec![session; 16].into(), boot, last, ..AttendRequest::default() }
     }
@@ -302,13 +298,16 @@ mod tests {
             ..AttendReply::default()
         };
 
-        assert!(reply_counts(&reply(Verdict::Older, 180, None), (1, 179), &seen));
-        assert!(!reply_counts(&reply(Verdict::Older, 180, None), (1, 180), &seen), "it grew since it asked");
-
-        assert!(reply_counts(&reply(Verdict::Welcome, 0, Some(100)), (0, 0), &seen));
-        assert!(!reply_counts(&reply(Verdict::Welcome, 0, Some(99)), (0, 0), &seen));
+        assert!(reply_counts(&reply(Verdict::Older, 180, None), log_end(1, 179), &seen));
         assert!(
-            reply_counts(&reply(Verdict::Welcome, 0, None), (0, 0), &seen),
+            !reply_counts(&reply(Verdict::Older, 180, None), log_end(1, 180), &seen),
+            "it grew since it asked"
+        );
+
+        assert!(reply_counts(&reply(Verdict::Welcome, 0, Some(100)), log_end(0, 0), &seen));
+        assert!(!reply_counts(&reply(Verdict::Welcome, 0, Some(99)), log_end(0, 0), &seen));
+        assert!(
+            reply_counts(&reply(Verdict::Welcome, 0, None), log_end(0, 0), &seen),
             "a repeated welcome, sent because a member moved"
         );
     }
@@ -333,13 +332,18 @@ mod tests {
             |term, last| check_introduction(None, &seen, &AttendRequest { term, ..introduction(1, 1, last) });
         let refusal = check(2, 200).unwrap_err();
         assert_eq!((refusal.verdict(), refusal.acked, refusal.term), (Verdict::Older, 100, 3));
-        assert!(reply_counts(&refusal, (2, 200), &seen) && !reply_counts(&refusal, (3, 100), &seen));
+        assert!(
+            reply_counts(&refusal, log_end(2, 200), &seen) && !reply_counts(&refusal, log_end(3, 100), &seen)
+        );
 
         for (term, last) in [(3, 100), (4, 101), (0, 100)] {
             assert!(check(term, last).is_ok(), "{term}, {last}");
         }
 
         let welcome = |term| AttendReply { last: Some(LogId { term, ..id }), ..AttendReply::default() };
-        assert!(reply_counts(&welcome(3), (0, 0), &seen) && !reply_counts(&welcome(2), (0, 0), &seen));
+        assert!(
+            reply_counts(&welcome(3), log_end(0, 0), &seen)
+                && !reply_counts(&welcome(2), log_end(0, 0), &seen)
+        );
     }
 }

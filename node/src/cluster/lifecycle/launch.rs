@@ -115,9 +115,15 @@ impl RaftEngine {
             tuning.cluster_version,
         )
         .map_err(OpenError::during("open the tables"))?;
-        let storage = (store.clone(), outgoing_snapshot.clone());
-        let net =
-            RpcClient::new(me.id.0, me.cluster_id.clone(), connector, storage, introduction, timing.clone());
+        let net = RpcClient::new(
+            me.id.0,
+            me.cluster_id.clone(),
+            connector,
+            store.clone(),
+            outgoing_snapshot.clone(),
+            introduction,
+            timing.clone(),
+        );
 
         let mut config = tuning.config(&me.cluster_name);
         config.enable_elect = may_elect;

@@ -43,7 +43,8 @@ pub(crate) struct NewNodeIdentity {
 impl NewNodeIdentity {
     /// Generates the keys and the incarnation.
     pub(crate) fn new(
-        (name, zone): (String, String),
+        name: String,
+        zone: String,
         witness: bool,
         vote: Option<VoteOption>,
     ) -> Result<Self, OpenError> {
@@ -68,10 +69,10 @@ impl NewNodeIdentity {
     pub(crate) fn metadata(
         &self,
         id: u64,
-        cluster: (&[u8], &str),
+        cluster_id: &[u8],
+        cluster_name: &str,
         addresses: &NodeAddresses,
     ) -> NodeMetadata {
-        let (cluster_id, cluster_name) = cluster;
         NodeMetadata {
             format: 0,
             id,

@@ -102,9 +102,15 @@ async fn check_stopped_node(
     let (tls_identity, trust) = identity.tls()?;
     let connector = Connector::new(Some(tls_identity), trust);
     let timing = RaftTiming::open(store).map_err(OpenError::during(WHAT))?;
-    let storage = (store.clone(), OutgoingSnapshot::default());
-    let net =
-        RpcClient::new(me.id.0, me.cluster_id.clone(), connector, storage, Introduction::default(), timing);
+    let net = RpcClient::new(
+        me.id.0,
+        me.cluster_id.clone(),
+        connector,
+        store.clone(),
+        OutgoingSnapshot::default(),
+        Introduction::default(),
+        timing,
+    );
 
     let members = rows::members(&view).map_err(OpenError::during(WHAT))?;
     // A half-recovered node can no longer help the others to a quorum.

@@ -104,12 +104,12 @@ pub(crate) async fn init(
         return Err(OpenError::Address("--init needs a name of 1 to 100 printable characters".into()));
     }
 
-    let labels = name_and_zone(&start)?;
+    let (name, zone) = name_and_zone(&start)?;
     let directory = DataDir::lock(&start.data_dir, true)?;
     directory.prepare_for_new_node()?;
     let addresses = NodeAddresses::bind(start.listen, start.advertise).await?;
 
-    let new_node = NewNodeIdentity::new(labels, start.witness, start.vote)?;
+    let new_node = NewNodeIdentity::new(name, zone, start.witness, start.vote)?;
     let (mut identity, bootstrap) = generate_cluster(cluster_name, new_node, &addresses, &tuning)?;
 
     let store = open_database(&directory.db(), &identity.metadata, true).await?;
@@ -166,7 +166,7 @@ fn generate_cluster(
         }),
     };
     let identity = NodeIdentity {
-        metadata: new_node.metadata(1, (&cluster_id, cluster_name), addresses),
+        metadata: new_node.metadata(1, &cluster_id, cluster_name, addresses),
         keys,
         node_key: new_node.node_key,
         upstream_key: new_node.upstream_key,
@@ -184,7 +184,7 @@ pub(crate) async fn join(
     tuning: RaftTuning,
 ) -> Result<RunningNode, OpenError> {
     let token = JoinToken::parse(token)?;
-    let labels = name_and_zone(&start)?;
+    let (name, zone) = name_and_zone(&start)?;
     let directory = DataDir::lock(&start.data_dir, true)?;
     directory.prepare_for_new_node()?;
 
@@ -196,7 +196,7 @@ pub(crate) async fn join(
         }
     };
 
-    let new_node = NewNodeIdentity::new(labels, start.witness, start.vote)?;
+    let new_node = NewNodeIdentity::new(name, zone, start.witness, start.vote)?;
     let request = JoinRequest {
         token_id: token.id.clone(),
         token_secret: Bytes::copy_from_slice(&token.secret),
@@ -218,7 +218,7 @@ pub(crate) async fn join(
     let keys = ClusterKeys::from_bytes(&reply.cluster_key)
         .ok_or_else(|| OpenError::Refused("the answer to the join brings no cluster key".into()))?;
     let mut identity = NodeIdentity {
-        metadata: new_node.metadata(reply.node, (&reply.cluster_id, &reply.cluster_name), &addresses),
+        metadata: new_node.metadata(reply.node, &reply.cluster_id, &reply.cluster_name, &addresses),
         keys,
         node_key: new_node.node_key,
         upstream_key: new_node.upstream_key,

@@ -214,9 +214,17 @@ pub(crate) fn stored_vote(store: &NodeDb) -> io::Result<Option<Vote>> {
     stored.map(|stored| Ok(wire::to_vote(&wire::decode("the vote", &stored)?))).transpose()
 }
 
+/// The term and index of a log entry. The term is 0 if it is unknown.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct LogPosition {
+    pub term: u64,
+    pub index: u64,
+}
+
 /// Term and index of [`last_entry`]; both are 0 for an empty log.
-pub(crate) fn end_of_log(store: &NodeDb) -> io::Result<(u64, u64)> {
-    Ok(last_entry(store)?.map_or((0, 0), |id| (id.leader_id.term, id.index)))
+pub(crate) fn end_of_log(store: &NodeDb) -> io::Result<LogPosition> {
+    let last = last_entry(store)?;
+    Ok(last.map(|id| LogPosition { term: id.leader_id.term, index: id.index }).unwrap_or_default())
 }
 
 /// The log entry at `index`; `None` if it does not exist yet, or was purged.

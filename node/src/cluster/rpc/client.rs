@@ -116,7 +116,8 @@ impl RpcClient {
         me: u64,
         cluster_id: Bytes,
         connector: Connector,
-        (store, outgoing_snapshot): (NodeDb, OutgoingSnapshot),
+        store: NodeDb,
+        outgoing_snapshot: OutgoingSnapshot,
         introduction: Introduction,
         timing: RaftTiming,
     ) -> Self {
@@ -283,13 +284,13 @@ impl RpcClient {
         let channel = channel_over(stream).await?;
 
         let introduction = &self.0.introduction;
-        let (term, last) = end_of_log(&self.0.store)?;
+        let log_end = end_of_log(&self.0.store)?;
         let request = proto::AttendRequest {
             envelope: Some(self.envelope(target, &peer.incarnation)),
             session: introduction.session.clone(),
             boot: introduction.boot,
-            last,
-            term,
+            last: log_end.index,
+            term: log_end.term,
             address: introduction.address.clone(),
             incarnation: introduction.incarnation.clone(),
         };

@@ -244,19 +244,19 @@ pub(crate) async fn restore(
     tuning: &RaftTuning,
 ) -> Result<String, OpenError> {
     let unusable = |reason: io::Error| OpenError::Backup(file.to_owned(), reason);
-    let labels = name_and_zone(&start)?;
+    let (name, zone) = name_and_zone(&start)?;
     let backup = BackupReader::open(file).map_err(unusable)?;
     let keys = backup.keys(passphrases).map_err(unusable)?;
 
     let directory = DataDir::lock(&start.data_dir, true)?;
     directory.prepare_for_new_node()?;
     let addresses = NodeAddresses::bind(start.listen, start.advertise).await?;
-    let new_node = NewNodeIdentity::new(labels, start.witness, start.vote)?;
+    let new_node = NewNodeIdentity::new(name, zone, start.witness, start.vote)?;
 
     let base = recover::next_base(backup.head.numbered);
     let cluster_id = backup.head.cluster_id.clone();
     let cluster_name = backup.head.cluster_name.clone();
-    let metadata = new_node.metadata(base, (&cluster_id, &cluster_name), &addresses);
+    let metadata = new_node.metadata(base, &cluster_id, &cluster_name, &addresses);
     let store = open_database(&directory.db(), &metadata, true).await?;
 
     let csr = new_node.csr(&new_node.node_key)?;

@@ -133,6 +133,15 @@ fn family_options(name: &'static str, cache: &Cache) -> Options {
     options
 }
 
+/// The disk space of the active tables.
+#[derive(Debug)]
+pub(crate) struct TableSizes {
+    /// Bytes in all of their files.
+    pub(crate) total_bytes: u64,
+    /// Bytes in the files that hold only readings.
+    pub(crate) reading_bytes: u64,
+}
+
 /// A handle on the open database; clones share it.
 #[derive(Clone)]
 pub(crate) struct NodeDb {
@@ -238,8 +247,7 @@ impl NodeDb {
         self.db.flush_wal(true).map_err(|reason| NodeDbError::new("sync the write-ahead log", reason))
     }
 
-    /// Bytes in the files of the active tables, and in those among them that hold only readings.
-    pub(crate) fn table_sizes(&self) -> Result<(u64, u64), NodeDbError> {
+    pub(crate) fn table_sizes(&self) -> Result<TableSizes, NodeDbError> {
         let family = STATE[self.active_family()?];
         let files = self.db.live_files().map_err(|reason| NodeDbError::new("measure the tables", reason))?;
 
@@ -254,7 +262,7 @@ impl NodeDb {
             }
         }
 
-        Ok((tables, readings))
+        Ok(TableSizes { total_bytes: tables, reading_bytes: readings })
     }
 
     /// Frees the disk space of a table's deleted rows now, without waiting for RocksDB's own compaction. It writes the

@@ -20,7 +20,7 @@ use quire_platform::files;
 use quire_proto::store::{MakeRoom, Member, UpdateMember, command, outcome};
 use tokio::sync::watch;
 
-use super::db::NodeDb;
+use super::db::{NodeDb, TableSizes};
 use crate::clock;
 use crate::cluster::OpenError;
 use crate::cluster::raft::propose::{ProposeError, Proposer};
@@ -168,7 +168,7 @@ enum ShortageRemedy {
 impl DiskShortage {
     fn measure(dir: &Path, store: &NodeDb, me: u64, is_leader: bool) -> io::Result<DiskShortage> {
         let usage = DiskUsage::of(dir)?;
-        let (table_bytes, reading_bytes) = store.table_sizes()?;
+        let TableSizes { total_bytes: table_bytes, reading_bytes } = store.table_sizes()?;
         let view = store.view()?;
         let meta = rows::meta(&view).map_err(io::Error::other)?;
         let members = rows::members(&view).map_err(io::Error::other)?;
@@ -534,8 +534,11 @@ mod tests {
         let full = size_after(&|batch, key| batch.put_cf(family, &key, &key));
         let left = size_after(&|batch, key| batch.delete_cf(family, key));
 
-        assert!(full.0 > 10_000 && left.0 < full.0 / 10, "{full:?} bytes became {left:?}");
-        assert_eq!(full.0, full.1, "all of them are readings");
+        assert!(
+            full.total_bytes > 10_000 && left.total_bytes < full.total_bytes / 10,
+            "{full:?} became {left:?}"
+        );
+        assert_eq!(full.total_bytes, full.reading_bytes, "all of them are readings");
     }
 
     #[test]

@@ -243,13 +243,12 @@ async fn probe_with_an_expired_certificate_reports_the_expiry() {
     let identity = TlsIdentity::new(&[&leaf, authority.certificate()], &key).unwrap();
     let connector = Connector::new(Some(identity), one.inner.node_keys.trust());
 
-    let snapshots =
-        (one.proposer().store.clone(), crate::cluster::raft::snapshot::OutgoingSnapshot::default());
     let net = crate::cluster::rpc::client::RpcClient::new(
         1,
         one.me().cluster_id.clone(),
         connector,
-        snapshots,
+        one.proposer().store.clone(),
+        crate::cluster::raft::snapshot::OutgoingSnapshot::default(),
         crate::cluster::rpc::client::Introduction::default(),
         one.timing().clone(),
     );

@@ -50,11 +50,16 @@ impl RouterLogin {
 
     /// Finds the credential, and commits it if it is an SNMPv3 user.
     pub(in crate::collector) async fn find_credential(&self) -> Result<Arc<Credential>, Box<RouterOutcome>> {
-        let guard = (&self.lockout_guard, self.round);
         let permission = self.request_attempt();
-        let found =
-            device::find_router_credential(&self.snmp, self.peer, &self.credentials, guard, permission)
-                .await?;
+        let found = device::find_router_credential(
+            &self.snmp,
+            self.peer,
+            &self.credentials,
+            &self.lockout_guard,
+            self.round,
+            permission,
+        )
+        .await?;
 
         let may_commit =
             rows::meta(&self.cluster.view()).is_ok_and(|meta| meta.cluster_version >= VERSION_12);

@@ -39,10 +39,10 @@ pub(in crate::collector) async fn probe_silent_units(cluster: Cluster, snmp: Snm
 
         let round = {
             let tables = cluster.view();
-            let today = clock::now();
+            let wall_now = clock::now();
             let uses_snmp = |device: &_| !was_read_without_snmp(device);
             prober.next_round(
-                &ProbeContext { tables: &tables, settings: &settings, me, today, uses_snmp },
+                &ProbeContext { tables: &tables, settings: &settings, me, wall_now, uses_snmp },
                 now,
             )?
         };

@@ -56,7 +56,7 @@ impl Collector {
 
         self.hinted.running_status_requests += 1;
         self.hinted.tasks.spawn(async move {
-            let answer = device::read_status(&context.snmp, (peer, index), &credential).await;
+            let answer = device::read_status(&context.snmp, peer, index, &credential).await;
             if let Some(why) = answer.as_ref().err().and_then(device::usm_rejection) {
                 context.access.record_miss(peer, &credential, why, clock::monotonic());
             }

@@ -40,8 +40,8 @@ async fn node_that_the_leader_does_not_hear_sends_at_a_tenth_of_the_rate() {
 
     let zone = fixture.cluster.me().zone.clone();
     let members = [1, 2].map(|id| Member { id, zone: zone.clone(), ..Member::default() });
-    let times = (clock::monotonic_millis(), clock::now());
-    collector.rate_share.handle_tables(&members, &Meta::default(), (1, &zone), times);
+    let now = clock::monotonic_millis();
+    collector.rate_share.handle_tables(&members, &Meta::default(), 1, &zone, now, clock::now());
     // The collector's loop calls this even when no log entry is applied.
     collector.update_rate_limit();
 

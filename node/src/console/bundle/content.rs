@@ -41,7 +41,7 @@ pub(super) fn write<W: Write>(
         BundleWriter { input, scrubber, archive: BundleArchive::new(out, now.0)?, left_out: Vec::new() };
 
     bundle.add_json("version.json", "program, kernel and machine", describe_system())?;
-    let findings = input.doctor.iter().cloned().map(|finding| match input.wanted.with_devices {
+    let findings = input.doctor.iter().cloned().map(|finding| match input.options.with_devices {
         true => finding,
         false => DoctorFinding { addresses: String::new(), ..finding },
     });
@@ -64,7 +64,7 @@ pub(super) fn write<W: Write>(
 
     let manifest = json!({
         "bundle": 1, "made_at": now.rfc3339(), "node": input.node, "cluster": meta.cluster_name,
-        "version": env!("CARGO_PKG_VERSION"), "with_devices": input.wanted.with_devices,
+        "version": env!("CARGO_PKG_VERSION"), "with_devices": input.options.with_devices,
         "left_out": bundle.left_out,
     });
     bundle.archive.finish(manifest)
@@ -174,7 +174,7 @@ impl<W: Write> BundleWriter<'_, W> {
 
     fn add_tables(&mut self, view: &DbView, meta: &Meta) -> io::Result<()> {
         let names = objects::node_names(view).map_err(io::Error::other)?;
-        let renderer = RowRenderer { view, names, scrubber: self.scrubber, options: self.input.wanted };
+        let renderer = RowRenderer { view, names, scrubber: self.scrubber, options: self.input.options };
 
         let members = rows::members(view).map_err(io::Error::other)?;
         self.add_jsonl("members.jsonl", "the nodes", members.iter().map(render_member))?;
@@ -210,7 +210,7 @@ impl<W: Write> BundleWriter<'_, W> {
         let lines = rows.iter().flat_map(|row| {
             profile::list_versions(row).into_iter().map(|listed| {
                 json!({ "name": row.name, "version": listed.version.version, "state": listed.state,
-                    "runs": listed.tally.runs, "failures": listed.tally.failures, "why": listed.why,
+                    "runs": listed.counts.runs, "failures": listed.counts.failures, "why": listed.why,
                     "sha256": data_encoding::HEXLOWER.encode(&listed.version.sha256) })
             })
         });

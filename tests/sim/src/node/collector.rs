@@ -473,7 +473,7 @@ impl SimNode {
         let now = monotonic_ms();
         let wall_now = Millis(wall_clock_ms());
         let meta = self.meta();
-        lock(&self.share).handle_tables(&members(&self.setup.disk), &meta, (me, zone), (now, wall_now));
+        lock(&self.share).handle_tables(&members(&self.setup.disk), &meta, me, zone, now, wall_now);
     }
 
     /// This node's share of the zone's packet rate.

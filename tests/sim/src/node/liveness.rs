@@ -12,7 +12,7 @@ use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::raft::TransferLeaderRequest;
 use quire_coordinator::raft::fast_election::{Campaign, CampaignAction};
-use quire_node::sim::{AdmissionState, reply_counts};
+use quire_node::sim::{AdmissionState, LogPosition, reply_counts};
 use quire_proto::cluster::attend_reply::Verdict;
 use quire_proto::cluster::{AttendReply, AttendRequest};
 use quire_proto::id::NodeId;
@@ -166,13 +166,15 @@ fn update_streams(node: &Arc<SimNode>, streams: &mut BTreeMap<u64, JoinHandle<()
     }
 }
 
-/// Term and index of the end of a node's log.
-fn end_of_log(node: &SimNode) -> (u64, u64) {
-    node.setup.disk.inspect(|image| image.last_log_id().map_or((0, 0), |id| (id.leader_id.term, id.index)))
+fn end_of_log(node: &SimNode) -> LogPosition {
+    node.setup.disk.inspect(|image| {
+        let last = image.last_log_id();
+        last.map(|id| LogPosition { term: id.leader_id.term, index: id.index }).unwrap_or_default()
+    })
 }
 
 fn introduction(node: &SimNode) -> AttendRequest {
-    let (term, last) = end_of_log(node);
+    let LogPosition { term, index: last } = end_of_log(node);
     AttendRequest { session: node.session.clone(), boot: node.boot, last, term, ..AttendRequest::default() }
 }
 

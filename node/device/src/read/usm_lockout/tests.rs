@@ -103,8 +103,7 @@ async fn timeout_and_unknown_user_do_not_carry_over_to_other_addresses() {
         (V3TestAgent::reporting(&meter), None),
     ] {
         let (addresses, _serving) = serve(&Arc::new(Mutex::new(device)), 1).await;
-        let at = (addresses[0], &id);
-        let result = guard.try_user(&snmp, UsmRound::default(), at, (0, &meter)).await;
+        let result = guard.try_user(&snmp, UsmRound::default(), addresses[0], &id, 0, &meter).await;
         assert_eq!(result.err().map(|refused| refused.to_string()).as_deref(), expected);
     }
 }

@@ -365,7 +365,7 @@ fn dry_run_runs_page_readers_on_recorded_pages() {
     let recording = Recording::default().with_pages(BTreeMap::from([(HP_USAGE.to_owned(), hp_mono_usage())]));
     let report =
         dry_run(&recording, ProfileRegistry::shipped(), ScriptLimits::default(), &CancellationToken::new());
-    assert!(report.runs.iter().all(|(_, result, ..)| result.is_ok()), "{:?}", report.runs);
+    assert!(report.runs.iter().all(|run| run.result.is_ok()), "{:?}", report.runs);
     assert_eq!(report.reading.unwrap().counters.total, Some(1234));
 }
 

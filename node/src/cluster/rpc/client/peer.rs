@@ -148,7 +148,7 @@ impl PeerClient {
         let mut client = self.client();
         let store = self.net.0.store.clone();
         // If the size is unknown, 0 is sent. The peer still checks its disk space before each batch.
-        let (bytes, _) = run_blocking(move || Ok(store.table_sizes()?)).await.unwrap_or_default();
+        let bytes = run_blocking(move || Ok(store.table_sizes()?.total_bytes)).await.unwrap_or_default();
 
         let request = proto::StagedRequest { envelope: self.envelope(), id: id.to_owned(), octets: bytes };
         match tokio::time::timeout(APPEND_TIMEOUT, client.staged(request)).await {
