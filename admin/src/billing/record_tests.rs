@@ -1,11 +1,11 @@
 //! What happens to each record about a device, a source or a machine in a merge, a move and a sale. A new table with
-//! such records must be declared here.
+//! such records must be declared here. ARCHITECTURE.md defines the three terms.
 
 use crate::store::AdminStore;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Rule {
-    /// It goes to the device or the machine that follows, or is copied there.
+    /// It is moved or copied to the device or machine that takes over.
     Follows,
     /// It keeps its key, and is found through the machine or its links.
     LookedUp,

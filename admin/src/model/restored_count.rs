@@ -1,6 +1,10 @@
-//! Detection of a count that a technician enters into a new main board after it was read near zero.
+//! Detection of a page count that a technician restores after replacing a printer's main board.
 //!
-//! After a reset, a tally keeps the old value of each counter in an extra `Stand` without usage.
+//! For example, the total reads 80,000, then 12 on the new board, and then 80,012 once the old count is entered. The
+//! last step must not be billed as printed pages.
+//!
+//! A `Tally` is a device's usage as of one reading, with one `Stand` (value and usage) for each counter. After a reset it
+//! also keeps each counter's old value, in an extra `Stand` without usage. A `Meter` is the running state of one counter.
 
 use quire_coordinator::metering::meters::{self, COUNTER_COUNT};
 use quire_proto::reading::Reading;
@@ -9,8 +13,8 @@ use quire_proto::store::{Meter, Stand, Tally};
 use crate::model::period::DAY_MS;
 use crate::model::tally::{TOTAL, stand_of};
 
-/// `Stand::counter` of the old total. The other counters follow it.
-const FIRST_OLD: u32 = 50;
+/// `Stand::counter` of the old total, well above the numbers of real counters. The other old values follow it.
+const OLD_TOTAL: u32 = 50;
 /// How long after a reset the old count is expected back.
 const RESTORE_WINDOW_MS: u64 = 90 * DAY_MS;
 /// A step up to this size, plus [`PAGES_PER_DAY`] for each day since the last reading, counts as printed pages.
@@ -24,10 +28,10 @@ fn is_well_below(value: u64, old: u64) -> bool {
 
 /// If a reading is back at about the count from before a reset, continues the meters there without counting the step
 /// as usage. Pages clearly beyond the old count plus the new board's own were printed since, and do count.
-pub(super) fn skip_restored(all: &mut [Meter], last: &Tally, reading: &Reading, at_ms: u64) {
-    let Some(old) = stand_of(last, FIRST_OLD) else { return };
+pub(super) fn skip_restored(device_meters: &mut [Meter], previous: &Tally, reading: &Reading, at_ms: u64) {
+    let Some(old) = stand_of(previous, OLD_TOTAL) else { return };
     let Some(total) = reading.counters.total else { return };
-    let Some(meter) = all.iter().find(|meter| meter.field == "total").map(meters::confirmed_state) else {
+    let Some(meter) = device_meters.iter().find(|meter| meter.field == "total").map(meters::confirmed_state) else {
         return;
     };
 
@@ -42,13 +46,13 @@ pub(super) fn skip_restored(all: &mut [Meter], last: &Tally, reading: &Reading, 
 
     // The technician may have rounded the count.
     let has_printed = beyond_old > (old.value / 100).clamp(100, MIN_STEP);
-    for (counter, (field, value)) in (FIRST_OLD..).zip(meters::fields(&reading.counters)) {
-        let Some(meter) = all.iter_mut().find(|meter| meter.field == field) else { continue };
+    for (counter, (field, value)) in (OLD_TOTAL..).zip(meters::fields(&reading.counters)) {
+        let Some(meter) = device_meters.iter_mut().find(|meter| meter.field == field) else { continue };
         let Some(value) = value else { continue };
 
         let confirmed = meters::confirmed_state(meter).clone();
         let since_reset = confirmed.value.saturating_sub(confirmed.start);
-        let start = match stand_of(last, counter) {
+        let start = match stand_of(previous, counter) {
             Some(old) if has_printed => old.value.saturating_add(since_reset).min(value),
             _ => value,
         };
@@ -68,21 +72,21 @@ pub(super) fn skip_restored(all: &mut [Meter], last: &Tally, reading: &Reading, 
 }
 
 /// Adds to a new tally the values from before a recent reset.
-pub(super) fn remember_old_count(tally: &mut Tally, last: &Tally, all: &[Meter]) {
+pub(super) fn remember_old_count(tally: &mut Tally, previous: &Tally, device_meters: &[Meter]) {
     let Some(total) = stand_of(tally, TOTAL) else { return };
-    let Some(last_total) = stand_of(last, TOTAL) else { return };
+    let Some(last_total) = stand_of(previous, TOTAL) else { return };
 
-    // The old values are those that `last` remembers or, right after a reset, its own.
+    // The old values are those that `previous` remembers or, right after a reset, its own.
     let is_reset = total.epoch > last_total.epoch
         && is_well_below(total.value, last_total.value)
         && total.unit == last_total.unit;
-    let first_counter = match stand_of(last, FIRST_OLD) {
-        Some(old) if is_well_below(total.value, old.value) => FIRST_OLD,
-        _ if is_reset => 0,
+    let first_counter = match stand_of(previous, OLD_TOTAL) {
+        Some(old) if is_well_below(total.value, old.value) => OLD_TOTAL,
+        _ if is_reset => TOTAL,
         _ => return,
     };
 
-    let is_recent = all.iter().any(|meter| {
+    let is_recent = device_meters.iter().any(|meter| {
         meter.field == "total" && tally.at_ms.saturating_sub(meter.since_ms) <= RESTORE_WINDOW_MS
     });
     if !is_recent {
@@ -90,8 +94,8 @@ pub(super) fn remember_old_count(tally: &mut Tally, last: &Tally, all: &[Meter])
     }
 
     let old_stand = |position: u32| {
-        let value = stand_of(last, first_counter + position)?.value;
-        Some(Stand { counter: FIRST_OLD + position, value, ..Stand::default() })
+        let value = stand_of(previous, first_counter + position)?.value;
+        Some(Stand { counter: OLD_TOTAL + position, value, ..Stand::default() })
     };
     tally.stands.extend((0..).take(COUNTER_COUNT).filter_map(old_stand));
 }

@@ -1,6 +1,10 @@
 //! The record of a restore of the database, and the hold that it puts on billing.
 //!
 //! A site is awaited from the moment that a restore is noticed until it has delivered all that it held.
+//!
+//! The table `recovery` has one row. `number` counts the restores, and a site's `caught_up` is the number of the last one
+//! that it has caught up with. `released`: an admin lets bills become final without the awaited sites. `closed`: an admin
+//! has also reviewed the restore.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -42,6 +46,8 @@ pub(crate) async fn notice_restore(
     sign: RestoreSign,
     now: Millis,
 ) -> Result<(), AdminStoreError> {
+    // The condition under which the sign means a further restore; `one = 1` always holds. Lost entries do if the site had
+    // already caught up with the recorded restore, or enrolled after a closed one.
     let (is_new_sql, detail) = match sign {
         RestoreSign::Command(_) => ("one = 1".to_owned(), "from a backup"),
         RestoreSign::CopiedFile => ("one = 1".to_owned(), "the data directory is a copy"),

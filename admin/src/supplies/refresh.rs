@@ -197,6 +197,7 @@ async fn store_steps(store: &AdminStore, steps: Vec<RefreshStep>) -> Result<Vec<
             "UPDATE supply_progress SET through_key = $1, version = version + 1, intake_revision = $4 WHERE site = $2 AND version = $3",
         );
         let advance = advance.bind(through_key).bind(stale.site).bind(stale.version);
+        // -1 equals no revision of the site, so a site with work left stays stale.
         let advance = advance.bind(if is_complete { stale.intake_revision } else { -1 });
         let is_current = advance.execute(&mut *tx).await?.rows_affected() > 0;
         if !is_current || !is_complete {
@@ -218,7 +219,7 @@ async fn store_steps(store: &AdminStore, steps: Vec<RefreshStep>) -> Result<Vec<
     Ok(unfinished)
 }
 
-/// Initialises a site: queues all its devices, and puts its cursor after its latest reading.
+/// Initialises a site: queues all its devices, and puts its cursor after the latest reading of any site.
 async fn queue_all_devices(store: &AdminStore, site: i64) -> Result<(), AdminStoreError> {
     let mut tx = store.begin().await?;
     // Locking the site's row blocks intake, and with it any merge.

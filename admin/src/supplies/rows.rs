@@ -40,6 +40,7 @@ type Statement<'q> = Query<'q, Any, AnyArguments>;
 /// A supply with what its history shows.
 pub(super) struct ComputedSupply {
     supply: Supply,
+    /// Whether its level rises with use, as in a waste box.
     fills: bool,
     forecast: Option<SupplyForecast>,
     cartridges: Vec<UsedCartridge>,
@@ -88,7 +89,7 @@ pub(super) struct ComputedDevice {
     pub(super) read_at_ms: u64,
     /// `None` keeps the stored rows, because the latest reading lacks the supplies that earlier ones had.
     pub(super) supplies: Option<Vec<ComputedSupply>>,
-    /// Stored cartridges from this time on are replaced.
+    /// The stored rows of cartridges from this time on are overwritten.
     pub(super) changed_from_ms: u64,
     /// The hash of the stored rows. `None` if the rows must be written anyway.
     pub(super) stored_hash: Option<i64>,
@@ -183,6 +184,7 @@ async fn store_supplies(
     site: i64,
     devices: &[&ComputedDevice],
 ) -> Result<(), sqlx::Error> {
+    // Deletes the slots that a device no longer has. Each device binds its id and its current slots, such as " 1 2 5 ".
     let delete_others = |rows| {
         let slots: String =
             (1..=rows).map(|row| format!(" WHEN ${} THEN ${}", 2 * row, 2 * row + 1)).collect();
@@ -263,7 +265,8 @@ async fn store_cartridges(
     })
     .await?;
 
-    // Deletes fulfilled orders, which would otherwise reopen when their replacement leaves the history.
+    // An order counts as fulfilled while the history shows a later cartridge change. The history is bounded, so the order
+    // is deleted before it would look open again.
     let fulfilled = "DELETE FROM supply_orders WHERE site = $1 AND EXISTS (
         SELECT 1 FROM supplies p WHERE p.site = $1 AND p.device = supply_orders.device AND p.slot = supply_orders.slot
             AND p.replaced_at_ms > supply_orders.read_at_ms AND p.read_at_ms - p.replaced_at_ms > $2)";

@@ -1,6 +1,8 @@
 //! The listeners that learn hints from the network, and the delivery of all hints to the owners of their addresses.
 //!
-//! `quire_coordinator::hints` has the rules. The collector acts on hints, and reads the routers.
+//! A hint is a request to probe one address soon, such as the sender of a trap. The owner is the node that has the
+//! address's range. `quire_coordinator::hints` has the rules.
+//! The collector acts on hints, and reads the routers.
 //!
 //! Invariant: no port is open unless the settings name its source.
 
@@ -73,6 +75,7 @@ async fn supervise<C: Clone + PartialEq, F: Future<Output = io::Result<Infallibl
                 if config_from(&settings_of(cluster)) != config {
                     break;
                 }
+                // The listener has run for a whole interval, so an earlier failure is over.
                 cluster.health().set_hint_problem(name, None);
             }
         };
