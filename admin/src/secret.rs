@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn grouped_code_is_recovered_from_upper_case_and_spaces() {
+    fn one_time_code_is_recovered_when_typed_in_upper_case_with_spaces() {
         let word = random_word(24).unwrap();
         assert_eq!(word.len(), 24);
         assert_eq!(ungrouped(&format!(" {} ", grouped(&word).to_uppercase())), word);

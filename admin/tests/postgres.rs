@@ -26,7 +26,7 @@ async fn second_server(first: &tempfile::TempDir) -> (tempfile::TempDir, AdminFi
 
 /// While one server stores a leader's batch, a new leader connects to the other server.
 #[apply(test_on_postgres)]
-async fn two_servers_store_each_reading_once() {
+async fn two_servers_on_one_database_store_each_reading_once() {
     let (dir, first, cluster) = enrolled().await;
     let (_second_dir, second) = second_server(&dir).await;
     let (mut link, mut through) = cluster.welcomed(first.listen, 1, 5).await;
@@ -64,7 +64,7 @@ async fn two_servers_store_each_reading_once() {
 }
 
 #[apply(test_on_postgres)]
-async fn two_servers_send_each_alert_once() {
+async fn two_servers_on_one_database_send_each_alert_once() {
     const DESTINATIONS: usize = 4;
     const ALERTS: usize = 15;
     let mut world = suite::delivery::DeliveryWorld::new().await;
@@ -220,7 +220,7 @@ async fn wait_until_n_blocked(dir: &tempfile::TempDir, statement: &str, count: i
 }
 
 #[apply(test_on_postgres)]
-async fn slow_page_query_does_not_block_uploads() {
+async fn slow_listing_query_does_not_block_reading_uploads() {
     let (dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     assert_eq!(received(link.batch(5, 1, entries(1, 10)).await), 10);
@@ -269,7 +269,7 @@ async fn locked_rows_of_one_site_do_not_block_another_sites_hello() {
 }
 
 #[apply(test_on_postgres)]
-async fn hello_is_answered_while_more_batches_wait_than_there_are_writers() {
+async fn site_handshake_is_answered_while_batches_wait_for_all_database_writers() {
     let (dir, admin, cluster) = enrolled().await;
     let mut busy = Vec::new();
     for n in 10..20 {
@@ -392,7 +392,7 @@ async fn server_with_another_certificate_authority_refuses_to_start() {
 }
 
 #[apply(test_on_postgres)]
-async fn link_of_a_killed_server_is_not_listed() {
+async fn site_connection_held_by_a_killed_server_is_not_listed_as_connected() {
     let (dir, admin, cluster) = enrolled().await;
     let (_link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     assert_eq!(admin.store.links(None).await.unwrap().len(), 1);
@@ -428,7 +428,7 @@ async fn site_resumes_after_all_database_connections_broke() {
 }
 
 #[apply(test_on_postgres)]
-async fn start_without_the_database_option_is_refused() {
+async fn server_that_used_postgres_refuses_to_start_without_the_database_option() {
     let (dir, admin, _) = enrolled().await;
     admin.stop().await;
 

@@ -473,7 +473,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn wait_for_failure_returns_when_raft_fails_or_its_status_channel_closes() {
+    async fn node_failure_wait_returns_when_raft_fails_or_its_status_channel_closes() {
         let (sender, status) = watch::channel(RaftStatus::default());
         let waiting = wait_for_failure(status);
         tokio::pin!(waiting);
@@ -487,7 +487,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn exit_error_names_the_raft_failure_instead_of_the_task_that_it_ended() {
+    async fn node_exit_error_names_the_raft_failure_instead_of_the_task_that_it_ended() {
         async fn stop_error(status: &watch::Receiver<RaftStatus>) -> String {
             let first = Ok(("leader", Err(anyhow!("channel closed"))));
             let ended = Tasks::default().stop(Some(first), &CancellationToken::new(), status).await;

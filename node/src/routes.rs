@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn container_bridges_are_host_internal() {
+    fn container_bridge_interfaces_count_as_internal_to_the_host() {
         let internal = |name: &str, host_internal| {
             is_host_internal(&HostInterface { index: 1, name: name.into(), host_internal })
         };
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn loopback_is_a_link_but_never_explored() {
+    fn loopback_is_listed_as_a_local_network_but_left_out_of_router_exploration() {
         let loopback: IpNet = "127.0.0.0/8".parse().unwrap();
         assert!(links().contains(&loopback), "{:?}", links());
         assert!(!own_view().attached.contains(&loopback));

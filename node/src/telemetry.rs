@@ -162,7 +162,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ring_keeps_only_the_latest_lines_and_counts_errors() {
+    fn log_ring_buffer_keeps_only_the_latest_lines_and_counts_errors() {
         let ring: &'static LogRing = Box::leak(Box::new(LogRing(Mutex::new(EMPTY_LOG))));
         let subscriber = tracing_subscriber::registry()
             .with(Lines::new().with_ansi(false).with_writer(MakeRingWriter(ring)));
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn long_lines_are_truncated_and_the_byte_limit_evicts_old_ones() {
+    fn log_ring_buffer_truncates_long_lines_and_evicts_old_ones_at_its_byte_limit() {
         let mut buffer = EMPTY_LOG;
         for _ in 0..1_000 {
             buffer.add(&"x".repeat(3 * MAX_LINE_CHARS), false);

@@ -164,7 +164,7 @@ mod tests {
     use crate::snmp::SnmpOptions;
 
     #[test]
-    fn probed_ports_have_no_duplicates_and_no_printing_ports() {
+    fn web_probe_port_list_has_no_duplicates_and_no_raw_or_lpd_printing_ports() {
         let ports = |ipp| {
             probed_ports(&WebReadOptions { ports: vec![80, 443, 9100, 515], ipp, ..Default::default() })
         };
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn half_rate_probe_waits_twice_the_snmp_interval_per_packet() {
+    async fn half_rate_web_probe_waits_twice_the_snmp_interval_per_packet() {
         let snmp = Snmp::bind(SnmpOptions::default()).await.unwrap();
         let hour = Duration::from_secs(3_600);
         snmp.set_interval(hour);

@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn every_target_form_parses_and_invalid_ones_are_refused() {
+    fn every_scan_target_form_parses_and_invalid_ones_are_refused() {
         let count = |text: &str| text.parse::<ScanTarget>().unwrap().count();
         assert_eq!(count("127.2.0.0/24"), 254);
         assert_eq!(count("127.2.0.0/24:1161"), 254);
@@ -340,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn has_hosts_refuses_multicast_broadcast_and_unspecified() {
+    fn multicast_broadcast_and_unspecified_addresses_count_as_having_no_hosts() {
         for (net, what) in [
             ("224.0.0.0/28", "groups"),
             ("255.255.255.255/32", "broadcast"),
@@ -358,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn exclusions_take_every_form_but_a_port() {
+    fn scan_exclusion_parses_from_an_address_range_or_prefix_but_not_with_a_port() {
         let nets = |text: &str| {
             let Exclusion(nets) = text.parse().unwrap();
             nets.iter().map(ToString::to_string).collect::<Vec<_>>()
@@ -373,7 +373,7 @@ mod tests {
     }
 
     #[test]
-    fn macs_that_identify_nothing_are_refused() {
+    fn all_zero_broadcast_and_malformed_mac_addresses_are_refused() {
         assert_eq!("00-20-6B-4A-F3-25".parse::<Mac>().unwrap().to_string(), "00:20:6b:4a:f3:25");
         assert!(Mac::new(&[0; 6]).is_none());
         assert!(Mac::new(&[0xff; 6]).is_none());
@@ -383,13 +383,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn parsing_never_panics(text in "\\PC{0,40}") {
+        fn parsing_arbitrary_text_as_a_scan_target_or_mac_never_panics(text in "\\PC{0,40}") {
             let _ = text.parse::<ScanTarget>();
             let _ = text.parse::<Mac>();
         }
 
         #[test]
-        fn target_count_equals_the_number_of_its_hosts(a in any::<u32>(), len in 20u8..=32) {
+        fn scan_target_address_count_equals_the_number_of_hosts_it_yields(a in any::<u32>(), len in 20u8..=32) {
             let net = ipnet::Ipv4Net::new(Ipv4Addr::from(a), len).unwrap();
             let target = ScanTarget::Prefix(IpNet::V4(net.trunc()), None);
             prop_assert_eq!(target.count(), target.hosts().count() as u64);

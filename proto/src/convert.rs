@@ -255,7 +255,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn reading_and_facts_round_trip(reading in reading()) {
+        fn reading_and_device_facts_round_trip_through_protobuf(reading in reading()) {
             let facts = decode_facts(&encode_facts(&reading.facts)).unwrap();
             prop_assert_eq!(&facts, &*reading.facts);
             prop_assert_eq!(&facts_of(&encode(&reading)).unwrap(), &facts);
@@ -263,7 +263,7 @@ mod tests {
         }
 
         #[test]
-        fn decoding_arbitrary_bytes_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
+        fn decoding_arbitrary_bytes_as_a_reading_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
             let _ = decode(&bytes);
         }
     }

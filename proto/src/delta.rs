@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn changed_counters_are_sent_as_steps() {
+    fn delta_encoding_sends_changed_counters_as_differences_from_the_base_reading() {
         let base = row(1, 0, Some(120), "Ready");
         let next = row(1, 2, Some(150), "Ready");
         let sent = batch([next.clone()]);
@@ -287,14 +287,14 @@ mod tests {
     }
 
     #[test]
-    fn oversized_reading_is_not_used_as_a_base() {
+    fn oversized_reading_is_not_used_as_a_base_for_delta_encoding() {
         let text = "x".repeat(MAX_BASE_BYTES);
         assert_eq!(encode(&batch([row(1, 1, None, &text), row(1, 2, None, &text)]), |_| None), None);
     }
 
     proptest! {
         #[test]
-        fn any_batch_is_restored_exactly(
+        fn delta_encoded_reading_batch_decodes_to_the_original(
             changes in prop::collection::vec((0..3u8, 0..900u64, any::<Option<u64>>(), ".{0,9}", any::<bool>()), 0..20),
         ) {
             let base = row(1, 0, Some(5), "Ready");
@@ -308,7 +308,7 @@ mod tests {
         }
 
         #[test]
-        fn a_made_up_delta_is_refused(numbers in prop::array::uniform4(prop_oneof![0..80u64, any::<u64>()])) {
+        fn forged_delta_encoded_reading_batch_fails_to_decode(numbers in prop::array::uniform4(prop_oneof![0..80u64, any::<u64>()])) {
             let [skipped, id_shared, patch_at, patch_removes] = numbers;
             let device = "d1".to_owned();
             let entry = DeltaEntry { device, skipped, id_shared, patch_at, patch_removes, ..Default::default() };

@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_or_changed_string_is_refused() {
+    fn truncated_or_altered_enrollment_string_is_refused() {
         let word = example("admin.example").to_string();
         for end in PREFIX.len()..word.len() {
             assert_eq!(word[..end].parse::<EnrollmentString>(), Err(EnrollmentStringError::Damaged));

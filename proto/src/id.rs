@@ -260,7 +260,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn minted_ids_differ_and_are_stable() {
+    fn generated_device_ids_are_deterministic_and_differ_for_different_inputs() {
         let a = DeviceId::mint(7, 1043, 0, 0);
         assert_eq!(a.as_str(), "048jfgw63a4d6");
         assert_ne!(a, DeviceId::mint(7, 1043, 1, 0));
@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn unit_id_needs_a_zone_and_a_prefix() {
+    fn address_range_id_parses_only_with_a_zone_and_a_prefix() {
         let unit: UnitId = "hq:10.1.4.0/24".parse().unwrap();
         assert_eq!(unit.zone(), "hq");
         assert_eq!(unit.prefix(), "10.1.4.0/24".parse().ok());
@@ -292,13 +292,13 @@ mod tests {
     }
 
     #[test]
-    fn times_print_in_utc() {
+    fn timestamp_prints_as_rfc_3339_in_utc_and_parses_back() {
         assert_eq!(Millis(1_700_000_000_123).rfc3339(), "2023-11-14T22:13:20.123Z");
         assert_eq!("2023-11-14T22:13:20.123Z".parse::<Millis>().unwrap(), Millis(1_700_000_000_123));
     }
 
     #[test]
-    fn has_lasted_counts_a_start_in_the_far_future_as_passed() {
+    fn timeout_counts_as_elapsed_if_its_start_is_far_in_the_future() {
         let now = Millis(1_000);
         for (began, expected) in
             [(0, true), (900, true), (901, false), (1_100, false), (1_101, true), (u64::MAX, true)]

@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_ciphertext_opens_only_with_its_key_and_its_job() {
+    fn encrypted_job_settings_decrypt_only_with_the_right_key_and_job_id() {
         let sealed = encrypt(&public_key(&[1; 32]), "job", "community = 'x'").unwrap();
         assert_eq!(decrypt(&[1; 32], "job", &sealed).as_deref(), Some("community = 'x'"));
         assert_eq!(decrypt(&[2; 32], "job", &sealed), None);

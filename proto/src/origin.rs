@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn common_sources_are_stored_in_few_bytes() {
+    fn common_sources_of_reading_values_are_encoded_in_few_bytes() {
         use prost::Message as _;
         for (field, from, bytes) in [
             ("counters.total", "1.3.6.1.2.1.43.10.2.1.4.1.1", 12),
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_keep_their_numbers() {
+    fn reading_field_names_keep_their_numeric_codes_in_encoded_value_sources() {
         let numbers =
             ["vendor", "conditions", "counters.total", "counters.large"].map(|name| encode(name, "").known);
         assert_eq!(numbers, [1, 11, 12, 20]);
@@ -162,7 +162,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_field_and_source_round_trip(
+        fn any_reading_field_name_and_value_source_decode_to_the_original(
             field in "(supplies\\.[+0]?[0-9]{1,12}\\.level|[a-z.]{0,12}|counters\\.total)",
             from in "([0-9.+]{0,30}|(1\\.3\\.6\\.1\\.[24]\\.1\\.[0-9.]{0,9}\\+?){0,3}|.{0,20})",
         ) {
@@ -170,7 +170,7 @@ mod tests {
         }
 
         #[test]
-        fn decoding_an_arbitrary_source_never_panics(known in any::<u32>(), bytes in proptest::collection::vec(any::<u8>(), 0..20)) {
+        fn decoding_an_arbitrary_source_of_a_reading_value_never_panics(known in any::<u32>(), bytes in proptest::collection::vec(any::<u8>(), 0..20)) {
             let source = Source { known, oids: bytes.into(), ..Source::default() };
             let _ = (field(&source), text(&source));
         }

@@ -393,7 +393,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn percentages_round_to_nearest() {
+    fn supply_level_percentage_is_rounded_to_nearest_and_capped_at_100() {
         assert_eq!(percent(870, 1000), Some(87));
         assert_eq!(percent(1, 3), Some(33));
         assert_eq!(percent(2, 3), Some(67));
@@ -403,14 +403,14 @@ mod tests {
     }
 
     #[test]
-    fn condition_keywords_round_trip() {
+    fn every_printer_condition_parses_back_from_its_keyword() {
         for condition in Condition::ALL {
             assert_eq!(Condition::from_word(condition.word()), Some(*condition));
         }
     }
 
     #[test]
-    fn unknown_counters_are_left_out_of_json() {
+    fn unknown_page_counters_are_left_out_of_a_readings_json() {
         let counters = Counters { total: Some(0), ..Counters::default() };
         assert_eq!(serde_json::to_string(&counters).unwrap(), r#"{"total":0}"#);
     }

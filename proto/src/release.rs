@@ -44,7 +44,7 @@ mod tests {
     use crate::upstream::{JobSupport, ReportedNode};
 
     #[test]
-    fn member_release_is_derived_from_its_cluster_version() {
+    fn software_release_of_a_cluster_member_is_derived_from_its_cluster_version() {
         for (version, cluster_version, release) in
             [("0.1.0", 8, "0.1.0"), ("0.1.0", 9, "0.2.0"), ("0.3.0", 10, "0.3.0")]
         {
@@ -54,14 +54,14 @@ mod tests {
     }
 
     #[test]
-    fn hello_release_is_derived_from_its_job_support() {
+    fn software_release_in_a_hello_message_is_derived_from_its_job_support() {
         let first = Hello { version: "0.1.0".to_owned(), ..Hello::default() };
         assert_eq!(first.release(), "0.1.0");
         assert_eq!(Hello { jobs: Some(JobSupport::default()), ..first }.release(), "0.2.0");
     }
 
     #[test]
-    fn report_shows_the_later_release_only_for_nodes_known_to_be_upgraded() {
+    fn site_report_shows_the_later_release_only_for_nodes_known_to_be_upgraded() {
         let node = |version: &str, leader| ReportedNode {
             version: version.to_owned(),
             leader,

@@ -145,7 +145,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn changing_a_shared_value_does_not_affect_its_clones() {
+    fn changing_a_copy_on_write_shared_value_does_not_affect_its_clones() {
         let first: Sources = [("serial".to_owned(), "1.3".to_owned())].into_iter().collect();
         let mut second = first.clone();
         second.insert("model".to_owned(), "1.4".to_owned());

@@ -30,7 +30,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sanitize_gives_one_line_of_bounded_length() {
+    fn sanitized_untrusted_text_is_one_line_of_bounded_length() {
         assert_eq!(sanitize("gone:\n\u{1b}[31mrevoked"), "gone:  [31mrevoked");
         assert_eq!(sanitize(&"ä".repeat(4 << 20)).chars().count(), MAX_CHARS);
     }

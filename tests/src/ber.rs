@@ -390,7 +390,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn request_captured_from_net_snmp_is_decoded() {
+    fn simulator_ber_codec_decodes_a_request_captured_from_net_snmp() {
         // snmpget -v2c -c public … 1.3.6.1.2.1.1.1.0, captured
         let packet = [
             0x30, 0x29, 0x02, 0x01, 0x01, 0x04, 0x06, b'p', b'u', b'b', b'l', b'i', b'c', 0xA0, 0x1C, 0x02,
@@ -407,7 +407,7 @@ mod tests {
     }
 
     #[test]
-    fn integers_are_encoded_in_their_shortest_form() {
+    fn ber_integers_are_encoded_in_their_shortest_form() {
         for (value, expected) in [(0, vec![2, 1, 0]), (-3, vec![2, 1, 0xFD]), (128, vec![2, 2, 0, 128])] {
             let mut out = Vec::new();
             push_integer(&mut out, tag::INTEGER, value);
@@ -421,7 +421,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn encoded_request_decodes_to_the_same_fields(id in any::<i32>(), arcs in prop::collection::vec(any::<u32>(), 0..60), community in "[a-z]{0,200}") {
+        fn ber_encoded_snmp_request_decodes_to_the_same_fields(id in any::<i32>(), arcs in prop::collection::vec(any::<u32>(), 0..60), community in "[a-z]{0,200}") {
             let name: Vec<u32> = [1, 3].into_iter().chain(arcs).collect();
             let packet = write_request(V2C, &community, pdu::GETBULK, id.into(), (0, 10), &[&name, &[1, 3]]);
 
@@ -436,7 +436,7 @@ mod tests {
         }
 
         #[test]
-        fn decoders_do_not_panic_on_arbitrary_bytes(packet in prop::collection::vec(any::<u8>(), 0..300)) {
+        fn simulator_ber_decoders_do_not_panic_on_arbitrary_bytes(packet in prop::collection::vec(any::<u8>(), 0..300)) {
             let mut request = BerRequest::default();
             let _ = request.read(&packet);
             let _ = read_response(&packet);

@@ -421,7 +421,7 @@ mod tests {
     use std::collections::HashSet;
 
     #[test]
-    fn devices_avoid_network_and_broadcast_addresses_and_have_unique_serials_and_macs() {
+    fn simulated_devices_get_valid_host_addresses_and_unique_serials_and_macs() {
         let spec = FleetSpec { printers: 900, others: 100, per_net: 100, ..FleetSpec::default() };
         let devices = spec.devices().unwrap();
         let truth: Vec<&GroundTruth> = devices.iter().map(FleetDevice::truth).collect();
@@ -434,14 +434,14 @@ mod tests {
     }
 
     #[test]
-    fn non_loopback_base_is_refused_without_any_address() {
+    fn simulated_fleet_refuses_a_non_loopback_base_address_unless_explicitly_allowed() {
         let spec = FleetSpec { base: Ipv4Addr::new(10, 0, 0, 1), ..FleetSpec::default() };
         assert!(spec.devices().unwrap_err().to_string().contains("127.0.0.0/8"));
         assert!(FleetSpec { any_address: true, ..spec }.devices().is_ok());
     }
 
     #[test]
-    fn devices_answer_over_udp_count_their_traffic_and_hold_their_ports() {
+    fn simulated_devices_answer_over_udp_count_their_traffic_and_hold_their_ports() {
         let spec = FleetSpec {
             base: Ipv4Addr::new(127, 91, 0, 1),
             port: 21_161,

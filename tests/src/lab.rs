@@ -186,7 +186,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn dropping_a_lab_removes_its_namespace() {
+    fn dropping_a_test_network_removes_its_network_namespace() {
         let lab = DirectLab::start().unwrap();
         let Some(near) = lab.namespace(NEAR) else {
             return quire_test_support::skip(quire_test_support::Need::Root, "no network namespaces");

@@ -441,7 +441,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_error_level_lines_and_panics_count_as_errors() {
+    fn process_log_check_counts_only_error_level_lines_and_panics_as_errors() {
         assert!(is_error("2026-11-22T11:00:00.0Z ERROR quire::leader: cannot write"));
         assert!(is_error(r#"{"timestamp":"…","level":"ERROR","fields":{}}"#));
         assert!(is_error("thread 'main' panicked at src/main.rs:1:1:"));
@@ -449,7 +449,7 @@ mod tests {
     }
 
     #[test]
-    fn reserved_port_is_not_given_out_again() {
+    fn port_reserved_for_a_test_is_not_given_out_again() {
         let port = free_tcp_port([127, 0, 0, 1].into()).unwrap();
         assert!(TEST_PORTS.contains(&port));
         assert_eq!(reserve_port(|other| other == port), None);
@@ -468,7 +468,7 @@ mod tests {
     }
 
     #[test]
-    fn run_returns_exit_code_stdout_and_stderr() {
+    fn command_runner_returns_exit_code_stdout_and_stderr() {
         let args = ["-c", "echo out; echo err >&2; exit 3"];
         let output = run(Path::new("/bin/sh"), &args, Duration::from_secs(20)).unwrap();
         assert_eq!((output.code, output.stdout.as_str(), output.stderr.as_str()), (3, "out\n", "err\n"));
@@ -476,7 +476,7 @@ mod tests {
     }
 
     #[test]
-    fn run_fails_when_the_command_exceeds_its_timeout() {
+    fn command_runner_fails_when_the_command_exceeds_its_timeout() {
         let error = run(Path::new("/bin/sleep"), &["60"], Duration::from_millis(50)).unwrap_err();
         assert!(error.to_string().contains("did not end"));
     }

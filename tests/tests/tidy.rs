@@ -293,7 +293,7 @@ fn billing_files_import_only_from_lower_layers() {
 }
 
 #[test]
-fn layer_rule_reports_an_upward_import() {
+fn import_layer_check_reports_an_import_from_a_higher_layer() {
     let src = tempfile::tempdir().unwrap();
     fs::create_dir(src.path().join("store")).unwrap();
     let text = "use crate::model::SiteLine;\nuse crate::console::PageError;\nuse super::super::billing;\n";
@@ -331,7 +331,7 @@ fn web_admin_types_have_methods_only_in_their_own_module() {
 }
 
 #[test]
-fn only_the_console_has_handlers_and_only_the_intake_adds_readings() {
+fn web_admin_has_http_handlers_only_in_console_and_inserts_readings_only_in_intake() {
     let src = workspace().join("admin/src");
     let mut violations = Vec::new();
 
@@ -408,7 +408,7 @@ fn each_billing_table_is_written_by_one_module() {
 }
 
 #[test]
-fn no_file_is_too_long() {
+fn no_source_file_exceeds_the_line_limit() {
     let length = |file: &Path| product_lines(file).iter().filter(|(_, line)| !line.is_empty()).count();
     let lengths = all_sources().into_iter().map(|file| (length(&file), file));
     let long: Vec<_> = lengths.filter(|(lines, _)| *lines > MAX_LINES).collect();
@@ -416,7 +416,7 @@ fn no_file_is_too_long() {
 }
 
 #[test]
-fn no_folder_has_too_many_files() {
+fn no_source_folder_exceeds_the_file_count_limit() {
     let mut counts: BTreeMap<PathBuf, usize> = BTreeMap::new();
     for file in all_sources().iter().filter(|file| !is_test_file(file)) {
         *counts.entry(file.parent().unwrap().to_owned()).or_default() += 1;
@@ -426,7 +426,7 @@ fn no_folder_has_too_many_files() {
 }
 
 #[test]
-fn every_file_has_a_header() {
+fn every_source_file_has_a_header_comment() {
     let mut files = all_sources();
     files.retain(|file| !fs::read_to_string(file).unwrap().starts_with("//!"));
     assert!(files.is_empty(), "no `//!` header: {files:#?}");
@@ -595,7 +595,7 @@ fn every_link_in_the_docs_resolves() {
 }
 
 #[test]
-fn link_rule_reports_a_missing_file_or_heading() {
+fn docs_link_check_reports_a_missing_file_or_heading() {
     let root = tempfile::tempdir().unwrap();
     fs::create_dir(root.path().join("docs")).unwrap();
     let readme = "# A node's `[http_login]`\n## Twice\n## Twice\n```\n# Comment\n[code](none.md)\n```\n";

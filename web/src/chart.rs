@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn line_runs_from_the_oldest_reading_to_the_latest() {
+    fn counter_chart_line_runs_from_the_oldest_reading_to_the_latest() {
         let reading = |minute: u8, total: Option<u64>| {
             JsonRow(json!({"at": format!("2026-01-01T00:{minute:02}:00.000Z"), "counters": {"total": total}}))
         };
@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn month_labels_are_a_third_of_the_plot_apart() {
+    fn bar_chart_month_labels_are_at_least_a_third_of_the_plot_apart() {
         let column =
             |_| ChartColumn { label: "Nov 2026".to_owned(), title: String::new(), parts: Vec::new() };
         for months in 2..=25 {
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn bars_are_stacked_on_an_axis_of_round_numbers() {
+    fn chart_bars_are_stacked_on_an_axis_of_round_numbers() {
         let column = |day: u64| ChartColumn {
             label: day.to_string(),
             title: String::new(),

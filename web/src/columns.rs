@@ -106,14 +106,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn unit_heading_becomes_address_range_only_in_the_first_column() {
+    fn table_heading_unit_is_shown_as_address_range_only_in_the_first_column() {
         let headings = |columns: &[Column]| table_headings(columns).collect::<Vec<_>>();
         assert_eq!(headings(&[("UNIT", "unit"), ("SEGMENT", "segment")]), ["ADDRESS RANGE", "NETWORK"]);
         assert_eq!(headings(&[("LEVEL", "level"), ("UNIT", "unit")]), ["LEVEL", "UNIT"]);
     }
 
     #[test]
-    fn csv_columns_start_with_the_table_columns_and_have_every_counter() {
+    fn csv_export_starts_with_the_table_columns_and_has_every_page_counter() {
         let counters = [
             "total",
             "mono",

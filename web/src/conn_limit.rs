@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn new_connection_evicts_the_oldest_at_the_limit() {
+    async fn new_unauthenticated_connection_evicts_the_oldest_at_the_connection_limit() {
         let (listener, address) = listen(2).await;
         let router = Router::new().route("/", get(|| async { "here" }));
         tokio::spawn(async move { axum::serve(listener, router).await });
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn dropping_the_listener_keeps_its_connections_open() {
+    async fn dropping_the_connection_limiting_listener_keeps_its_connections_open() {
         let (mut listener, address) = listen(1).await;
         let mut client = TcpStream::connect(address).await.unwrap();
         let (mut accepted, _) = listener.accept().await;

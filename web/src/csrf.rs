@@ -66,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn sec_fetch_site_takes_precedence_over_origin() {
+    fn csrf_check_prefers_sec_fetch_site_to_the_origin_header() {
         for (site, cross) in
             [("same-origin", false), ("none", false), ("same-site", true), ("cross-site", true)]
         {
@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn over_plain_http_the_origin_must_name_the_host() {
+    fn csrf_check_over_plain_http_requires_the_origin_to_match_the_host() {
         let host = ("host", "10.1.0.7:7480");
         assert!(!refused(&[host, ("origin", "http://10.1.0.7:7480")]));
         for foreign in ["http://other.example", "null", "", "http://10.1.0.7", "http://10.1.0.7:7481"] {
@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn origin_may_match_the_host_or_the_forwarded_host() {
+    fn csrf_check_accepts_an_origin_matching_the_host_or_the_forwarded_host() {
         let origin = ("origin", "https://quire.example");
         assert!(!refused(&[origin, ("host", "Quire.Example:443")]));
         assert!(!refused(&[
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn request_without_browser_headers_is_allowed() {
+    fn csrf_check_allows_a_request_without_browser_headers() {
         assert!(!refused(&[("host", "10.1.0.7:7480"), ("cookie", "quire_token=a.b")]));
     }
 }

@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn times_are_converted_to_the_zone_and_plain_dates_are_not() {
+    fn displayed_timestamps_are_converted_to_the_time_zone_and_plain_dates_are_not() {
         assert_eq!(
             [AT, "2026-11-30", "never"].map(|at| day(at, &berlin())),
             ["1 Dec 2026", "30 Nov 2026", ""]
@@ -108,13 +108,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn exact_times_name_the_zone_of_the_page_or_else_utc() {
+    async fn exact_timestamps_name_the_pages_time_zone_or_else_utc() {
         assert_eq!(with_page_zone(berlin(), async { exact(AT) }).await, "1 Dec 2026, 00:58 CET");
         assert_eq!([AT, "never"].map(exact), ["30 Nov 2026, 23:58 UTC", "never"]);
     }
 
     #[test]
-    fn day_range_does_not_repeat_a_shared_month_or_year() {
+    fn formatted_date_range_does_not_repeat_a_shared_month_or_year() {
         assert_eq!(
             [date(2027, 2, 1), date(2027, 1, 15), date(2026, 11, 15)]
                 .map(|first| days(first, date(2027, 2, 14))),

@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn capacity_and_limit_drop_the_oldest_values() {
+    fn expiring_store_drops_the_oldest_values_beyond_its_capacity_or_a_limit() {
         let store = ExpiringStore::new(3, Duration::MAX);
         let keys = [1, 2, 3, 4].map(|value| store.insert(value).unwrap());
         assert_eq!(keys.each_ref().map(|key| store.get(key)), [None, Some(2), Some(3), Some(4)]);
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn value_can_be_taken_only_once_and_expires() {
+    fn expiring_store_value_can_be_taken_only_once_and_expires() {
         let store = ExpiringStore::new(3, Duration::MAX);
         let key = store.insert(1).unwrap();
         assert_eq!([false, true, true].map(|allowed| store.take(&key, |_| allowed)), [None, Some(1), None]);

@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn proxy_is_detected_by_its_headers_or_http_1_0() {
+    fn reverse_proxy_is_detected_by_its_headers_or_http_1_0() {
         assert!(!is_proxied(false, ["host", "accept", "cookie"]));
         assert!(is_proxied(true, ["host"]));
         for added in ["forwarded", "via", "x-real-ip", "x-forwarded-for", "x-forwarded-host"] {

@@ -184,7 +184,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_show_their_largest_units() {
+    fn formatted_durations_show_only_their_largest_time_units() {
         for (seconds, expected) in [
             (0, "0 s"),
             (59, "59 s"),
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn ages_are_rounded_down_to_one_unit() {
+    fn displayed_ages_are_rounded_down_to_a_single_time_unit() {
         let now = Millis(1_700_000_000_000);
         let age = |seconds: u64| ago(&Millis(now.0 - seconds * 1000).rfc3339(), &now);
         let cases = [

@@ -203,13 +203,13 @@ mod tests {
     use crate::list::cell_at;
 
     #[test]
-    fn csv_error_keeps_the_broken_pipe_kind() {
+    fn csv_write_error_converts_to_an_io_error_that_is_still_broken_pipe() {
         let error = csv::Error::from(io::Error::from(io::ErrorKind::BrokenPipe));
         assert_eq!(into_io_error(error).kind(), io::ErrorKind::BrokenPipe);
     }
 
     #[test]
-    fn later_table_blocks_keep_the_column_widths_and_have_no_header() {
+    fn streamed_terminal_table_keeps_its_column_widths_and_prints_one_header() {
         const COLUMNS: &[Column] = &[("NAME", "name"), ("TOTAL", "total")];
         let style =
             ListingStyle { csv_cell: cell_at, table_cell: cell_at, block_rows: Some(1), fit_terminal: false };

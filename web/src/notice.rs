@@ -121,12 +121,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn frame_template_has_the_notice_slot() {
+    fn page_frame_template_has_the_placeholder_for_flash_messages() {
         assert!(include_str!("../templates/frame.html").contains(SLOT));
     }
 
     #[test]
-    fn redirect_stores_the_notice_under_its_cookie_and_escapes_it() {
+    fn redirect_stores_its_flash_message_under_a_cookie_and_escapes_the_html() {
         let response = Notice::error("<b>No</b>").redirect("/devices");
         assert_eq!(response.headers()[header::LOCATION], "/devices");
 

@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn flag_variables_accept_the_usual_words_for_yes_and_no() {
+    fn boolean_environment_variables_accept_the_usual_words_for_yes_and_no() {
         let parse = |texts: [&str; 4]| texts.map(yes_or_no);
         assert_eq!(parse(["1", "yes", "True", "on"]), [Some(true); 4]);
         assert_eq!(parse(["0", "NO", "false", "off"]), [Some(false); 4]);

@@ -92,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn command_groups_are_indented_under_the_commands_heading() {
+    fn cli_help_indents_command_groups_under_the_commands_heading() {
         let program = Command::new("p").subcommands([Command::new("a"), Command::new("b")]);
         let help = with_command_groups(program, &[("First", "a")]).render_help().to_string();
 

@@ -305,7 +305,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn second_total_is_disputed_only_if_nothing_confirms_either() {
+    fn alternative_page_total_is_shown_as_disputed_only_if_neither_total_is_confirmed() {
         let other = |value: u64, why: &str| json!({"field": "counters.total", "value": value, "why": why});
         let others = [other(7, LIFE_COUNT_STANDS), other(0, LIFE_COUNT_STANDS), other(8, "as on the panel")];
         let disputed = JsonRow(json!({"others": others})).disputed_totals();
@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn missing_values_are_left_out() {
+    fn device_view_leaves_out_missing_counters_and_fields() {
         let device = JsonRow(json!({"counters": {"total": 12345, "unit": "sheets"}, "mac": null,
             "sources": {"counters.total": "1.3.6"}, "via": ["snmpv2c", "http"]}));
 
@@ -327,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn meter_shows_its_usage_and_number_of_resets() {
+    fn device_view_shows_a_meters_pages_since_first_seen_and_number_of_resets() {
         let used = |meter: Value| {
             let device = JsonRow(json!({"counters": {"total": 70}, "meters": {"total": meter}}));
             device.meters().remove(0).used

@@ -206,7 +206,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn accents_may_be_left_out_or_written_as_two_letters() {
+    fn search_matches_accented_letters_typed_plain_or_as_two_letters() {
         for (text, term) in [
             ("söhne", "sohne"),
             ("söhne", "soehne"),
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn words_match_in_any_order_and_conditions_only_as_a_whole() {
+    fn device_search_matches_words_in_any_order_and_conditions_only_as_a_whole() {
         let printer = |state: &str| {
             let mut text = DeviceSearchText::default();
             for value in ["HP", "HP LaserJet M605", "3c:52:82:4c:00:01", "low-paper"] {

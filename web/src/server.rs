@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn client_that_stops_sending_is_disconnected() {
+    async fn http_server_disconnects_a_client_that_stops_sending() {
         let second_head = format!("{GET}GET / HT");
         let cases = [
             ("", ""),
@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn slow_upload_is_answered_with_408() {
+    async fn http_server_answers_a_slow_upload_with_408() {
         let (read, mut write) = send(echo(), POST).await.into_split();
         tokio::spawn(async move {
             while write.write_all(b"x").await.is_ok() {
@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn response_is_dropped_when_the_client_stops_reading() {
+    async fn http_server_drops_a_response_when_the_client_stops_reading() {
         let released = CancellationToken::new();
         let held = released.clone();
         let endless = move || async move {
@@ -294,7 +294,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn connection_after_the_stop_is_left_for_the_next_server() {
+    async fn stopped_http_server_leaves_a_new_connection_for_the_next_server() {
         let socket = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         socket.set_nonblocking(true).unwrap();
         let listener = TcpListener::from_std(socket.try_clone().unwrap()).unwrap();
@@ -312,7 +312,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn slow_handler_is_not_timed_out() {
+    async fn http_server_does_not_time_out_a_slow_handler() {
         let slow = || async {
             sleep(TIMEOUT * 3).await;
             "done"

@@ -44,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn total_limit_refuses_new_streams_until_one_ends() {
+    fn event_stream_limit_refuses_new_streams_until_one_ends() {
         let limit = EventStreamLimit::default();
         let mut open: Vec<_> =
             (0..MAX_EVENT_STREAMS).map(|viewer| limit.admit(&viewer.to_string()).unwrap()).collect();

@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn worst_outcome_with_a_fix_gives_the_networks_state() {
+    fn network_state_shows_the_worst_fixable_outcome_of_its_last_scan() {
         let outcome = |outcome: &str, count, fix: &str| ReportedOutcome {
             outcome: outcome.into(),
             count,

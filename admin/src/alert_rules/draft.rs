@@ -245,7 +245,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn condition_round_trips_through_a_draft_and_is_described() {
+    fn alert_rule_condition_round_trips_through_its_form_and_has_a_description() {
         for (when, description) in [
             (&*format!("{TONER_OR_INK} && supply.percent < 20"), "Toner or ink has less than 20 % left"),
             (r#"supply.kind == "drum" && supply.state == "empty""#, "Drum must be replaced"),
@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn parse_error_names_the_invalid_field() {
+    fn alert_rule_parse_error_names_the_invalid_field() {
         let draft = AlertRuleDraft::from_condition("low", "supply.percent < 5", None);
         let some = |text: &str| Some(text.to_owned());
 

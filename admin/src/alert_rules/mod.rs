@@ -333,7 +333,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_built_in_rule_is_described() {
+    fn every_built_in_alert_rule_has_a_description() {
         assert_eq!(BUILTIN_DESCRIPTIONS.map(|rule| rule.0)[..BUILTIN_RULE_NAMES.len()], BUILTIN_RULE_NAMES);
     }
 }

@@ -587,7 +587,7 @@ mod tests {
     }
 
     #[test]
-    fn a_period_is_named_by_the_month_of_its_last_day() {
+    fn billing_period_is_named_by_the_month_of_its_last_day() {
         for (day, months, month, wanted) in [
             (1, 1, "2026-12", "1 to 31 December 2026"),
             (15, 1, "2027-01", "15 December 2026 to 14 January 2027"),

@@ -194,7 +194,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn billing_meters_add_large_pages_and_classify_the_rest() {
+    fn billing_options_count_large_pages_twice_and_unclassified_pages_as_mono() {
         let color = Counters {
             total: Some(100),
             mono: Some(60),

@@ -597,7 +597,7 @@ mod tests {
     use crate::sites::add_site;
 
     #[tokio::test]
-    async fn devices_query_looks_up_tallies_by_index_and_scans_no_readings() {
+    async fn usage_report_query_looks_up_page_counts_by_index_and_scans_no_readings() {
         let dir = tempfile::tempdir().unwrap();
         let store = AdminStore::open(dir.path(), None).await.unwrap();
 
@@ -616,7 +616,7 @@ mod tests {
 
     /// So a device's usage is billed once, even if the device is merged with another one meanwhile.
     #[tokio::test(flavor = "multi_thread")]
-    async fn report_keeps_its_lines_when_devices_are_deleted_meanwhile() {
+    async fn usage_report_keeps_its_lines_when_devices_are_deleted_while_it_is_read() {
         let dir = tempfile::tempdir().unwrap();
         let store = AdminStore::open(dir.path(), None).await.unwrap();
         add_site(&store, "acme", Millis(1)).await.unwrap();

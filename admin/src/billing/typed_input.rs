@@ -135,7 +135,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn counts_are_parsed_with_any_thousands_separator_and_never_as_fractions() {
+    fn typed_meter_is_parsed_with_any_thousands_separator_and_never_as_a_fraction() {
         for text in ["48210", " 48 210 ", "48,210", "48.210", "48'210", "48\u{202f}210", "0048210"] {
             assert_eq!(parse_count(text), Ok(48_210), "{text}");
         }
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn missing_counter_is_derived_from_the_other_two() {
+    fn omitted_total_mono_or_color_meter_is_derived_from_the_other_two() {
         let color = [Some(100), Some(60), Some(30)];
         let black = [Some(100), Some(100), None];
         let all = [Some(150), Some(90), Some(50)];
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn implausible_counts_are_reported_as_typos() {
+    fn implausible_typed_meters_are_reported_as_typos() {
         let around = TypedNeighbours {
             previous: [Some(48_000), Some(40_000), Some(8_000)],
             next: [None, None, Some(9_000)],

@@ -227,7 +227,7 @@ async fn every_metric_has_a_help_text() {
 }
 
 #[tokio::test]
-async fn closed_console_needs_a_valid_token_except_for_probes_and_login() {
+async fn protected_console_needs_a_valid_token_except_for_health_probes_and_login() {
     let (_dir, store, router) = console(false).await;
     let token = viewer_token(&store).await;
 

@@ -139,7 +139,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn readings_are_not_moved_on_a_disk_without_space() {
+    async fn readings_table_migration_is_refused_without_enough_disk_space() {
         let mut connection = crate::database::connect_in_memory().await.unwrap();
         let fill = "CREATE TABLE readings AS WITH RECURSIVE n (n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM n WHERE n < 50000) SELECT n FROM n";
         connection.execute(fill).await.unwrap();

@@ -270,7 +270,7 @@ mod tests {
     use crate::store::AdminStore;
 
     #[tokio::test]
-    async fn site_streams_do_not_wait_for_the_console_read_pool() {
+    async fn site_connections_do_not_wait_for_the_consoles_database_read_pool() {
         let dir = tempfile::tempdir().unwrap();
         let store = AdminStore::open(dir.path(), None).await.unwrap();
         let mut reports = Vec::new();
@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn data_directory_name_may_contain_url_characters() {
+    async fn sqlite_database_opens_in_a_directory_whose_name_has_url_characters() {
         let top = tempfile::tempdir().unwrap();
         let dir = top.path().join("50%25 of? #ü");
         std::fs::create_dir(&dir).unwrap();

@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn remote_hosts_default_to_verify_full() {
+    fn remote_postgres_hosts_default_to_sslmode_verify_full() {
         for local in [
             "postgres://localhost/q",
             "postgres://[::1]/q",
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn url_without_a_host_uses_the_host_of_the_environment() {
+    fn postgres_url_without_a_host_uses_pghostaddr_or_pghost() {
         let host_of = |url: &str, environment: &[(&str, &str)]| {
             let variable =
                 |name: &str| environment.iter().find(|pair| pair.0 == name).map(|pair| pair.1.to_owned());
@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn url_errors_and_debug_output_hide_the_password() {
+    fn database_url_errors_and_debug_output_hide_the_password() {
         let error_of = |url: &str| url.parse::<DatabaseUrl>().unwrap().options().unwrap_err().to_string();
         for (url, expected) in [
             ("postgres://u:hunter2@db:port/q", "not a URL"),
@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn each_of_several_hosts_gets_its_own_port() {
+    fn each_host_of_a_multi_host_postgres_url_gets_its_own_port() {
         let hosts = |url: &str| {
             let url = url.parse::<DatabaseUrl>().unwrap().options().unwrap().database_url;
             let name = |host_url: &Url| {
@@ -331,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn unsupported_security_setting_is_refused_with_a_remedy() {
+    fn unsupported_postgres_security_setting_is_refused_with_a_remedy() {
         let check = |query: &str, variable: &str| {
             let url = Url::parse(&format!("postgres://db/q?{query}")).unwrap();
             check_parameters(&url, |name| (name == variable).then(|| "require".to_owned()))

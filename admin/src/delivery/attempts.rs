@@ -318,7 +318,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn next_digest_follows_local_time_across_a_clock_change() {
+    fn next_alert_digest_follows_local_time_across_a_clock_change() {
         let berlin = TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").unwrap();
         let ms = |at: &str| at.parse::<jiff::Timestamp>().unwrap().as_millisecond();
         for (now, hour, next) in [
@@ -333,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn backoff_doubles_up_to_its_limit() {
+    fn delivery_retry_backoff_doubles_up_to_30_minutes() {
         assert_eq!([1, 2, 3, 9, i64::MAX].map(backoff_ms), [10_000, 20_000, 40_000, 1_800_000, 1_800_000]);
     }
 }

@@ -71,7 +71,7 @@ mod tests {
 
     /// Nothing is resolved or contacted here.
     #[test]
-    fn internal_addresses_are_recognised_in_every_notation() {
+    fn webhook_url_check_recognises_internal_addresses_in_every_notation() {
         for host in [
             "localhost",
             "127.0.0.1",
@@ -103,13 +103,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_name_that_resolves_to_an_internal_address_is_refused() {
+    async fn webhook_host_that_resolves_to_an_internal_address_is_refused() {
         let error = public_addresses(&Url::parse("https://localhost/").unwrap()).await.unwrap_err();
         assert!(error.contains("does not resolve to a public address"), "{error}");
     }
 
     #[test]
-    fn signing_secret_is_read_as_text_or_base64() {
+    fn webhook_signing_secret_is_read_as_text_or_base64() {
         assert_eq!(
             signing_key("whsec_MDEyMzQ1Njc4OWFiY2RlZg==").unwrap(),
             signing_key("0123456789abcdef").unwrap()

@@ -215,7 +215,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn file_name_is_reduced_to_header_safe_ascii() {
+    fn usage_export_file_name_is_reduced_to_header_safe_ascii() {
         assert_eq!(file_name(None, "2026-12", ExportFormat::Csv), "usage-2026-12.csv");
         let name = file_name(Some("Müller & \"Söhne\"/東京"), "2026-12", ExportFormat::Xlsx);
         assert_eq!(name, "usage-muller-sohne-2026-12.xlsx");

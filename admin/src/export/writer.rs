@@ -282,7 +282,7 @@ mod tests {
     use crate::export::columns::LayoutColumn;
 
     #[test]
-    fn workbook_has_local_dates_and_continues_on_further_sheets() {
+    fn xlsx_export_has_local_dates_and_overflows_onto_further_sheets() {
         let style = ExportStyle {
             format: ExportFormat::Xlsx,
             columns: ["total", "first day", "last day", "end", "name"].map(LayoutColumn::named).into(),

@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn email_cell_yields_only_unambiguous_addresses() {
+    fn imported_email_cell_yields_only_unambiguous_addresses() {
         for (cell, wanted, is_complete) in [
             ("a@x.example; b@x.example;", "a@x.example b@x.example", true),
             ("a@x.example / b@x.example", "a@x.example b@x.example", true),

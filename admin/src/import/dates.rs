@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn serial_date_counts_from_the_epoch_of_its_workbook() {
+    fn imported_excel_serial_date_counts_from_the_epoch_of_its_workbook() {
         let noon = "2026-11-30T12:00";
         assert_eq!(
             times(&["46356", "46356.0", "4.6356E+04", "46356,75", "20261130"], None, false),
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn day_month_order_is_inferred_from_the_column_unless_chosen() {
+    fn imported_dates_day_month_order_is_inferred_from_the_column_unless_chosen() {
         for (cells, wanted) in [
             (&["03/11/2026", "30/11/2026"][..], "2026-11-03T12:00"),
             (&["03/11/2026 2:30 PM", "11/30/2026"], "2026-03-11T14:30"),
@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn short_year_is_read_last_if_the_column_has_a_long_year_or_the_date_is_recent_and_dotted() {
+    fn imported_date_ends_in_a_two_digit_year_if_its_column_or_recent_dotted_form_says_so() {
         for (cells, wanted) in [
             (&["30.11.26", "30.11.2026"][..], "2026-11-30T12:00"),
             (&["03.11.24", "04.11.2026"], "2024-11-03T12:00"),
@@ -306,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn date_with_a_month_name_may_have_a_short_year() {
+    fn imported_date_with_a_month_name_may_have_a_two_digit_year() {
         let cells = ["31-May-26", "31-MAY-26", "31MAY2026", "May 31, 26", "31. Mai 26", "31/mag/2026"];
         assert_eq!(times(&cells, None, false), ["2026-05-31T12:00"; 6]);
         assert_eq!(times(&["3 March 26 2:30 PM"], Some(MonthFirst), false), ["2026-03-03T14:30"]);

@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn thinning_keeps_the_readings_that_a_recount_needs() {
+    fn thinning_of_old_readings_keeps_those_needed_to_recompute_usage() {
         for (totals, expected_totals) in [
             (vec![5_000, 5_010, 5_020, 5_030, 5_040], vec![5_000, 5_010, 5_040]),
             // The controller board was replaced.
@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn thinning_queries_do_not_scan_the_readings() {
+    async fn queries_that_thin_old_readings_do_not_scan_the_readings_table() {
         let dir = tempfile::tempdir().unwrap();
         let store = AdminStore::open(dir.path(), None).await.unwrap();
 

@@ -370,7 +370,7 @@ mod tests {
     use crate::store::AdminStore;
 
     #[tokio::test]
-    async fn news_sets_or_clears_a_devices_address() {
+    async fn device_update_from_a_site_sets_or_clears_the_devices_address() {
         let dir = tempfile::tempdir().unwrap();
         let store = AdminStore::open(dir.path(), None).await.unwrap();
         add_site(&store, "acme", quire_proto::id::Millis(1)).await.unwrap();
@@ -400,7 +400,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn split_after_a_merge_removes_the_redirect() {
+    async fn device_split_after_a_merge_removes_the_redirect_to_the_surviving_device() {
         let dir = tempfile::tempdir().unwrap();
         let store = AdminStore::open(dir.path(), None).await.unwrap();
         add_site(&store, "acme", Millis(1)).await.unwrap();
@@ -424,7 +424,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn face_queries_use_indexes() {
+    async fn queries_that_reassign_readings_between_devices_use_indexes() {
         let dir = tempfile::tempdir().unwrap();
         let store = AdminStore::open(dir.path(), None).await.unwrap();
 

@@ -164,7 +164,7 @@ mod tests {
     use crate::store::tallies::NEIGHBOURS_SQL;
 
     #[tokio::test]
-    async fn tallies_are_looked_up_by_device_and_time() {
+    async fn usage_recount_queries_look_up_readings_by_the_device_and_time_index() {
         let dir = tempfile::tempdir().unwrap();
         let store = AdminStore::open(dir.path(), None).await.unwrap();
 

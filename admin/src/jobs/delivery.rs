@@ -222,7 +222,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_long_result_is_cut_after_a_whole_word() {
+    fn overlong_job_result_is_truncated_after_a_whole_word() {
         let mistakes = vec!["line 7: [[alert]] when: höchstens so viel"; 100].join("\n");
         assert_eq!(truncate_detail(&mistakes), mistakes);
 

@@ -358,7 +358,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn settings_check_accepts_masked_values_but_reports_mistakes() {
+    fn site_settings_check_accepts_masked_values_but_reports_invalid_ones() {
         let text = "[discovery]\nsegments = [\"10.1.0.0/24\"]\nhide = [\"masked:0123456789ab\"]\n\
                     [[snmp]]\nversion = \"2c\"\ncommunity = \"…\"\n";
         assert!(check_settings(text).is_ok());

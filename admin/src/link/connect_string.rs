@@ -111,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn public_address_is_a_host_with_an_optional_port() {
+    fn public_address_setting_accepts_only_a_host_with_an_optional_port() {
         for (text, url) in [
             ("admin.example", "https://admin.example:443"),
             ("https://admin.example:8443/", "https://admin.example:8443"),

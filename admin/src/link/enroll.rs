@@ -220,7 +220,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn five_wrong_codes_block_a_peer_for_the_rest_of_the_minute() {
+    fn five_wrong_enrolment_codes_block_a_peer_for_the_rest_of_the_minute() {
         let limiter = WrongCodeLimiter::default();
         let peer = Some(IpAddr::from([192, 0, 2, 7]));
         let now = Millis(600_000);
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn number_of_tracked_peers_is_bounded() {
+    fn enrolment_rate_limiter_tracks_a_bounded_number_of_peers() {
         let limiter = WrongCodeLimiter::default();
         for n in 0..3 * MAX_TRACKED_PEERS {
             limiter.record_failure(Some(IpAddr::from((n as u32).to_be_bytes())), Millis(0));

@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn unauthenticated_connections_do_not_evict_a_site() {
+    async fn unauthenticated_connections_do_not_evict_a_sites_connection() {
         let dir = tempfile::tempdir().unwrap();
         let authority = AdminCa::open(dir.path(), clock::now()).unwrap();
         // The server's certificate must be accepted however long ago the server was started.

@@ -647,7 +647,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn duplicates_are_logged_as_info_and_conflicts_as_a_warning() {
+    fn duplicate_readings_are_logged_as_info_and_conflicting_ones_as_a_warning() {
         let log_of = |receipt: BatchReceipt| {
             let file = tempfile::NamedTempFile::new().unwrap();
             let log = tracing_subscriber::fmt().with_ansi(false).with_writer(file.reopen().unwrap()).finish();

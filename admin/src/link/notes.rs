@@ -124,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ticket_is_encrypted_tamper_proof_and_bound_to_its_site() {
+    fn site_recovery_ticket_is_encrypted_tamper_proof_and_bound_to_its_site() {
         let dir = tempfile::tempdir().unwrap();
         let authority = AdminCa::open(dir.path(), crate::clock::now()).unwrap();
         let mut note =

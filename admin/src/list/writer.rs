@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn json_csv_and_table_all_show_a_lines_values() {
+    fn listing_shows_a_rows_values_in_json_csv_and_table_format() {
         assert!(printed(ListingFormat::Json).contains(r#""total":7"#));
 
         let csv = printed(ListingFormat::Csv);
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn table_cells_have_no_escape_sequences_or_line_breaks() {
+    fn listing_table_cells_have_no_escape_sequences_or_line_breaks() {
         assert!(!printed(ListingFormat::Table).contains('\u{1b}'));
         assert_eq!(
             sanitize_cell("line 3: no such key\nline 7: not a prefix\n"),

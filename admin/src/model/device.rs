@@ -179,7 +179,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sort_key_orders_addresses_numerically_with_ipv4_first() {
+    fn device_sort_key_orders_ip_addresses_numerically_with_ipv4_first() {
         let parsed =
             ["10.1.10.2:161", "10.1.10.100:161", "10.1.9.3", "[fd00::1]:161", ""].map(host_and_sort_key);
         let hosts = parsed.each_ref().map(|(host, _)| host.as_str());

@@ -214,7 +214,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn legacy_patterns_are_frozen() {
+    fn legacy_message_patterns_match_their_pinned_checksum() {
         let lines: Vec<_> =
             PATTERNS.iter().map(|(check, pattern, _)| format!("{check}|{pattern}\n")).collect();
 
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn each_pattern_is_reachable_and_captures_the_arguments_of_its_dealer_text() {
+    fn each_legacy_message_pattern_is_reachable_and_captures_its_texts_arguments() {
         for (check, pattern, code) in PATTERNS {
             let coded = code_of(check, pattern, None).unwrap();
             assert_eq!(coded.code, *code, "an earlier pattern hides {pattern}");

@@ -130,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn readings_that_differ_in_values_share_their_base() {
+    fn packed_readings_that_differ_in_counter_and_display_share_their_static_part() {
         let packed = |total, display: &str| {
             let mut reading =
                 quire_proto::reading::Reading { display: Some(display.to_owned()), ..Default::default() };
@@ -148,7 +148,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn unpack_restores_any_packed_bytes(bytes in prop::collection::vec(prop::sample::select(&[0_u8, 1, 2, 4, 8, 10, 18, 26, 40, 50, 128, 242][..]), 0..40)) {
+        fn packed_reading_unpacks_to_the_original_bytes_for_any_input(bytes in prop::collection::vec(prop::sample::select(&[0_u8, 1, 2, 4, 8, 10, 18, 26, 40, 50, 128, 242][..]), 0..40)) {
             let PackedReading { values, base } = pack(&bytes);
             prop_assert_eq!(unpack([values, base].concat()), bytes);
         }

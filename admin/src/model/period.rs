@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn period_lasts_a_month_unless_both_bounds_are_given() {
+    fn usage_period_lasts_a_month_unless_both_bounds_are_given() {
         let november = ("2026-10-31T23:00:00.000Z".to_owned(), "2026-11-30T23:00:00.000Z".to_owned());
         assert_eq!(period(None, None), Ok(november.clone()));
         assert_eq!(period(Some("2026-11-01"), None), Ok(november.clone()));
@@ -277,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn empty_future_and_unparsable_periods_are_refused() {
+    fn empty_future_and_unparsable_usage_periods_are_refused() {
         assert!(period(Some("2026-12-01"), Some("2026-12-01")).unwrap_err().contains("must be later"));
         assert!(period(Some("2026-12-19"), None).unwrap_err().contains("has not begun"));
         assert!(period(Some("2026-12-18"), None).is_ok(), "it is still running");
@@ -304,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn month_is_final_when_the_fifth_day_of_the_next_begins() {
+    fn billing_month_is_final_when_the_fifth_day_of_the_next_begins() {
         let month: Month = "2026-12".parse().unwrap();
         let period = month.period(&berlin());
         assert_eq!(period.final_at(&berlin()).rfc3339(), "2027-01-04T23:00:00.000Z");

@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn id_is_stored_as_text_unless_its_parts_restore_it() {
+    fn reading_id_is_stored_as_text_unless_prefix_number_and_time_reproduce_it() {
         let id = SplitReadingId::new(b"cluster", "0a0b0c0d-3-41-18c");
         assert_eq!((id.prefix, id.number - id.offset), ("0a0b0c0d-3-", 41));
         assert_eq!([id.text_at(0x18c), id.text_at(0x18b)], [None, Some("0a0b0c0d-3-41-18c")]);

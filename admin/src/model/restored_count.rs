@@ -31,7 +31,8 @@ fn is_well_below(value: u64, old: u64) -> bool {
 pub(super) fn skip_restored(device_meters: &mut [Meter], previous: &Tally, reading: &Reading, at_ms: u64) {
     let Some(old) = stand_of(previous, OLD_TOTAL) else { return };
     let Some(total) = reading.counters.total else { return };
-    let Some(meter) = device_meters.iter().find(|meter| meter.field == "total").map(meters::confirmed_state) else {
+    let Some(meter) = device_meters.iter().find(|meter| meter.field == "total").map(meters::confirmed_state)
+    else {
         return;
     };
 

@@ -20,7 +20,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_suffix_of_lexmarks_firmware_is_dropped() {
+    fn serial_number_loses_only_the_suffix_that_lexmark_firmware_adds() {
         assert_eq!(as_labelled("74636C66047RT-130-0"), "74636C66047RT");
         assert_eq!(as_labelled("7XQ1R92-132-13"), "7XQ1R92");
         assert_eq!(as_labelled("CN12345678-1-2"), "CN12345678-1-2");

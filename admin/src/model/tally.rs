@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn usage_is_kept_across_wraps_and_resets() {
+    fn page_usage_is_kept_across_counter_wraps_and_resets() {
         assert_eq!(report(&[1_000, 1_100, 1_250]), (Some(250), Some(1_250), 0));
         assert_eq!(report(&[(1 << 32) - 100, 50]), (Some(150), Some(50), 1), "past 2^32");
         assert_eq!(report(&[5_000, 5_100, 40, 70]), (Some(130), Some(70), 1), "another board");
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn unconfirmed_value_is_not_taken_as_the_lifetime_total() {
+    fn unconfirmed_counter_jump_is_not_taken_as_the_lifetime_total() {
         assert_eq!(report(&[5_000, 5_100, 0, 0]), (Some(100), Some(5_100), 0), "it may be starting");
         assert_eq!(report(&[5_000, 5_100, 3_000_000]), (Some(100), Some(5_100), 0));
 
@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn late_reading_is_interpolated_between_its_neighbours() {
+    fn usage_at_a_late_reading_is_interpolated_between_the_neighbouring_readings() {
         let ends = tallies(&[5_000, 5_100]);
         let late =
             |total, before: &Tally, after: &Tally| interpolate(before, &reading(total, None), HOUR, after);
@@ -326,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn late_reading_is_placed_on_the_right_side_of_a_wrap() {
+    fn late_reading_is_placed_on_the_correct_side_of_a_counter_wrap() {
         let ends = tallies(&[(1 << 32) - 100, 100]);
         let late =
             [(1 << 32) - 50, 20].map(|total| interpolate(&ends[0], &reading(total, None), HOUR, &ends[1]));
@@ -336,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn late_reading_without_a_counter_loses_none_of_its_usage() {
+    fn late_reading_that_lacks_the_color_counter_loses_no_color_usage() {
         let mut meters = Vec::new();
         let before = advance(&mut meters, &Tally::default(), &reading(100, Some(10)), HOUR);
         let after = advance(&mut meters, &before, &reading(200, Some(30)), 3 * HOUR);
@@ -347,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn billed_usage_is_shared_out_without_loss() {
+    fn billed_page_counts_are_divided_among_devices_without_loss() {
         let tally = |used: [u64; 2]| {
             let stand = |(counter, used)| Stand { counter, used, ..Stand::default() };
             Tally { at_ms: HOUR, stands: (0..).zip(used).map(stand).collect() }
@@ -371,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn restoring_the_old_count_after_a_reset_is_not_usage() {
+    fn counter_restored_to_its_old_value_after_a_reset_is_not_counted_as_usage() {
         for (totals, pages) in [
             (&[51_000, 5, 10, 51_000, 51_700][..], 705),
             (&[51_000, 5, 10, 0, 50_900, 51_600], 705),

@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn period_in_which_sheets_become_impressions_has_both_units() {
+    fn usage_has_both_units_if_a_counter_changes_from_sheets_to_impressions() {
         let all =
             tallies(&[(500, SHEETS), (540, SHEETS), (600, SHEETS), (9_000, ""), (9_150, ""), (9_200, "")]);
 
@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn first_release_tallies_keep_their_billed_totals() {
+    fn page_counts_stored_by_the_first_release_keep_their_billed_totals() {
         let stored = |used, unit: &str| {
             let stands = vec![Stand { used, unit: unit.to_owned(), ..Stand::default() }];
             tally::decode(&Tally { at_ms: 1, stands }.encode_to_vec())
@@ -314,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn late_tally_divides_each_unit_between_its_neighbours() {
+    fn late_reading_splits_sheet_and_impression_usage_between_adjacent_intervals() {
         let all = tallies(&[(500, SHEETS), (600, SHEETS), (9_000, ""), (9_150, "")]);
         let mut late = Tally { at_ms: 2, stands: vec![Stand { used: 120, ..Stand::default() }] };
 

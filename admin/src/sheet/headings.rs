@@ -393,7 +393,7 @@ mod tests {
     use crate::model::choice::parse_managed;
 
     #[test]
-    fn usual_spellings_of_headings_are_recognised() {
+    fn usual_spellings_of_import_column_headings_are_recognised() {
         for (column, headings) in [
             (
                 Some(SheetColumn::Serial),
@@ -411,7 +411,7 @@ mod tests {
     }
 
     #[test]
-    fn no_spelling_names_two_columns() {
+    fn no_heading_spelling_maps_to_two_import_columns() {
         for (word, meaning) in spellings() {
             assert_eq!(MEANINGS[&word].column, meaning.column, "{word}");
         }

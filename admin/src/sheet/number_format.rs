@@ -159,7 +159,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn identifier_formats_are_applied_and_quantity_formats_are_not() {
+    fn excel_number_formats_for_identifiers_are_applied_and_those_for_quantities_are_not() {
         let phone = r"[<=9999999]###\-####;\(###\)\ ###\-####";
         for (code, number, shown) in [
             (r#""EQ-"0000"#, 42.0, "EQ-0042"),

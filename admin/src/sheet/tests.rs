@@ -20,7 +20,7 @@ fn summary(file: &[u8]) -> Vec<String> {
 }
 
 #[test]
-fn every_delimiter_and_encoding_gives_the_same_rows() {
+fn csv_import_reads_the_same_rows_with_every_delimiter_and_encoding() {
     let template = "Fleet list, May; draft\n\nModel~SERIAL NO.~Managed?~Equipment\u{a0}ID\n\
                     \"M605\nduplex\"~ CNB1\u{a0}~Yes~Büro-1\n~~~\n\nx~=\"007\"~~'-A\nModel~SERIAL NO.\n";
     let wanted = ["4 CNB1|Yes|Büro-1", "7 007||-A"];
@@ -46,7 +46,7 @@ fn columns(header: &str) -> String {
 }
 
 #[test]
-fn headings_are_recognised_in_six_languages() {
+fn import_column_headings_are_recognised_in_six_languages() {
     for header in [
         "Customer;Cust. #;Site;Serial No.;Meter date;Total;Total (black);Total (colour)",
         "Kunde;Kd.-Nr.;Standort;Serien-Nr.;Ablesedatum;Zähler gesamt;Zähler S/W;Zähler Farbe",
@@ -71,7 +71,7 @@ fn headings_are_recognised_in_six_languages() {
 }
 
 #[test]
-fn totals_units_and_ruled_lines_are_skipped_with_a_note() {
+fn import_skips_rows_of_totals_units_or_dashes_with_a_note() {
     let file = "Customer;Account No;Serial;Total\n;-;;pages\nAcme;7;A1;500\nAcme Total;;;500\nTotal;8;4711;20\n\
                 Total Office;9;;\nBolt;;;30\n---;---;---;---\nSumme:;24;;1.050\n```\n";
     let file = read_fleet(file.as_bytes(), &BTreeMap::new()).unwrap();
@@ -86,7 +86,7 @@ fn totals_units_and_ruled_lines_are_skipped_with_a_note() {
 }
 
 #[test]
-fn unusable_file_is_refused_with_an_explanation() {
+fn unusable_import_file_is_refused_with_an_explanation() {
     for (file, wanted) in [
         (&b""[..], "no header was found"),
         (b"Serial;Asset\nA;1\n", "row 1 has the heading `Serial`, but nothing to import"),
@@ -107,7 +107,7 @@ fn unusable_file_is_refused_with_an_explanation() {
 }
 
 #[test]
-fn only_visible_workbook_sheets_with_a_header_are_read() {
+fn import_reads_only_visible_workbook_sheets_with_a_header() {
     let mut workbook = Workbook::new();
     workbook.add_worksheet().write(0, 0, "Cover").unwrap().write(1_048_575, 16_383, "far").unwrap();
     let hidden = workbook.add_worksheet().set_hidden(true);
@@ -131,7 +131,7 @@ fn only_visible_workbook_sheets_with_a_header_are_read() {
 }
 
 #[test]
-fn number_format_applies_to_identifiers_but_not_to_meters() {
+fn import_applies_a_cells_number_format_to_identifiers_but_not_to_meters() {
     let mut workbook = Workbook::new();
     let format = |code: &str| Format::new().set_num_format(code);
     let sheet = workbook.add_worksheet();

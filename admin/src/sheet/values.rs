@@ -189,7 +189,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whole_number_is_restored_only_if_no_digit_is_lost() {
+    fn integer_reformatted_by_a_spreadsheet_is_restored_only_if_no_digit_is_lost() {
         for (text, digits) in [
             ("10042.0", "10042"),
             ("10042,000", "10042"),
@@ -212,14 +212,14 @@ mod tests {
     }
 
     #[test]
-    fn identifier_stored_with_decimals_keeps_them() {
+    fn imported_identifier_keeps_its_decimals_only_if_already_stored_with_them() {
         let cell = unformatted(SheetColumn::EquipmentId, "12.0");
         assert_eq!(check_identifier("ID", &cell, Some("12.0")), Ok("12.0"));
         assert_eq!(check_identifier("ID", &cell, Some("13")), Ok("12"));
     }
 
     #[test]
-    fn only_names_lose_their_line_breaks() {
+    fn import_removes_line_breaks_only_from_name_cells() {
         assert_eq!(unformatted(SheetColumn::Site, "Head office \r\n\tNorth"), "Head office North");
         for column in [SheetColumn::Address, SheetColumn::Notes, SheetColumn::Serial] {
             assert_eq!(unformatted(column, "A1\nB2"), "A1\nB2");

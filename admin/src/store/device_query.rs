@@ -320,7 +320,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn each_list_uses_its_index_and_reads_only_its_own_page_of_wide_rows() {
+    async fn device_list_queries_use_their_index_and_load_full_rows_only_for_one_page() {
         let dir = tempfile::tempdir().unwrap();
         let store = AdminStore::open(dir.path(), None).await.unwrap();
         let all = DeviceQuery { order: DeviceOrder::Model, ..DeviceQuery::default() };

@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn page_of_one_site_uses_the_site_index_without_sorting() {
+    async fn readings_query_for_one_site_uses_the_site_index_without_sorting() {
         let steps = query_plan(|scope| {
             ReadingFilter::default().select(scope, Some(1), 0, 9, ListPage::ALL).unwrap().0
         })
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn device_history_uses_the_device_index() {
+    async fn device_history_query_uses_the_device_index() {
         let steps = query_plan(|_| format!("{READINGS_SQL} {HISTORY_FILTER_SQL}")).await;
 
         assert!(steps.iter().any(|step| step.contains("readings_by_device (series=?)")), "{steps:?}");
@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn device_and_since_filters_use_indexes() {
+    async fn readings_query_filtered_by_device_or_start_time_uses_an_index() {
         let device = Some("d".to_owned());
         let since = Some("2026-12-01".to_owned());
 

@@ -156,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn uptime_restarts_when_the_wall_clock_jumps() {
+    fn server_uptime_restarts_from_zero_when_the_wall_clock_jumps() {
         let since = Instant::now();
         let hour = Duration::from_secs(3_600);
         let mut uptime = ServerUptime { since, last_monotonic: since, last_wall: Millis(0) };

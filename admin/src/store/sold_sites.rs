@@ -258,7 +258,7 @@ mod tests {
     use crate::store::audit::AuditActor;
 
     #[tokio::test]
-    async fn only_a_restricted_caller_gets_shadows_and_only_for_tables_in_the_statement() {
+    async fn sql_is_rewritten_to_hide_a_sold_sites_past_only_for_restricted_callers() {
         let dir = tempfile::tempdir().unwrap();
         let store = AdminStore::open(dir.path(), None).await.unwrap();
         let limited = store.restricted(CustomerScope::one(1), AuditActor::command_line());

@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn thinning_keeps_the_readings_around_a_replacement() {
+    fn supply_history_thinning_keeps_the_samples_around_a_cartridge_replacement() {
         let history = hourly(150 * 24, |hour| if hour < 100 { 15 } else { 100 });
         assert_eq!(SupplyHistory::decode(&history.encode()).as_ref(), Some(&history));
 
@@ -189,13 +189,13 @@ mod tests {
     }
 
     #[test]
-    fn thinning_does_not_turn_a_lasting_fall_into_a_dip() {
+    fn supply_history_thinning_keeps_three_samples_of_a_lasting_level_drop() {
         let samples = hourly(3 * 24, |hour| if (30..40).contains(&hour) { 8 } else { 100 }).samples(7, false);
         assert_eq!(samples.iter().filter(|sample| sample.percent == Some(8)).count(), 3);
     }
 
     #[test]
-    fn flapping_level_fills_the_history_but_every_day_is_kept() {
+    fn flapping_supply_level_fills_the_history_but_every_day_keeps_a_sample() {
         let samples = hourly(40 * 24, |hour| if hour % 2 == 0 { 0 } else { 60 }).samples(7, false);
         assert_eq!(samples.len(), MAX_ROWS);
         assert!((0..40).all(|day| samples.iter().any(|sample| sample.at_ms / DAY_MS == day)));

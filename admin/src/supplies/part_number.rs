@@ -44,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn part_number_is_distinguished_from_serial_numbers_and_models() {
+    fn supply_part_number_is_distinguished_from_serial_numbers_and_models() {
         for (name, part) in [
             ("Black Cartridge HP CF400X", Some("CF400X")),
             ("TK-8527C", Some("TK-8527C")),

@@ -369,7 +369,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn refresh_queries_use_an_index_instead_of_scanning_readings() {
+    async fn supply_refresh_queries_use_an_index_instead_of_scanning_readings() {
         let dir = tempfile::tempdir().unwrap();
         let store = AdminStore::open(dir.path(), None).await.unwrap();
 

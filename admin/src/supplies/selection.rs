@@ -509,7 +509,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_long_list_is_read_and_counted_by_its_indexes() {
+    async fn long_supply_list_is_read_and_counted_through_indexes() {
         let dir = tempfile::tempdir().unwrap();
         let store = AdminStore::open(dir.path(), None).await.unwrap();
         let query = SupplyQuery { view: SupplyStage::Due, ..SupplyQuery::new(ListPage::ALL) };

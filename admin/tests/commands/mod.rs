@@ -49,7 +49,7 @@ async fn commands_refuse_the_sqlite_file_while_the_server_uses_postgresql() {
 }
 
 #[apply(test_on_sqlite)]
-async fn usage_is_exported_in_a_layout_and_webhooks_use_the_proxy() {
+async fn cli_exports_usage_in_a_custom_layout_and_webhooks_use_the_http_proxy() {
     let world = DeliveryWorld::new().await;
     world.admin.stop().await;
     let dir = world.dir.path();

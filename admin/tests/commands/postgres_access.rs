@@ -69,7 +69,7 @@ async fn start_tls_server(
 }
 
 #[apply(test_on_postgres)]
-async fn x509_v1_certificate_is_accepted_unless_the_host_name_is_verified() {
+async fn postgres_x509_v1_certificate_is_accepted_unless_the_host_name_is_verified() {
     let dir = tempfile::tempdir().unwrap();
     let openssl = |line: &str| {
         std::process::Command::new("openssl").args(line.split(' ')).current_dir(&dir).output().unwrap()
@@ -106,7 +106,7 @@ async fn x509_v1_certificate_is_accepted_unless_the_host_name_is_verified() {
 }
 
 #[apply(test_on_postgres)]
-async fn first_host_that_answers_and_has_the_session_attrs_is_used() {
+async fn first_postgres_host_that_answers_and_matches_target_session_attrs_is_used() {
     let dir = tempfile::tempdir().unwrap();
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let hosts = format!("@{},", silent.local_addr().unwrap());

@@ -33,7 +33,7 @@ fn between<'p>(page: &'p str, start: &str, end: &str) -> &'p str {
 }
 
 #[apply(test_on_both)]
-async fn links_tokens_and_sessions_expire_or_are_revoked_and_the_last_admin_stays() {
+async fn invitations_tokens_and_sessions_expire_or_are_revoked_and_the_last_admin_stays() {
     let dir = tempfile::tempdir().unwrap();
     let admin = AdminFixture::start(dir.path()).await;
     let anonymous = ConsoleClient::new(&admin);

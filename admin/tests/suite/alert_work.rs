@@ -177,7 +177,7 @@ async fn alerts_are_searched_sorted_paged_acknowledged_and_snoozed() {
 }
 
 #[apply(test_on_both)]
-async fn only_recent_alert_changes_are_queued_and_each_only_once() {
+async fn only_recent_alert_changes_are_queued_for_notification_and_each_only_once() {
     let (dir, admin, cluster) = enrolled().await;
     let dir = dir.path();
     let client = operator(&admin).await;
@@ -217,7 +217,7 @@ async fn only_recent_alert_changes_are_queued_and_each_only_once() {
 }
 
 #[apply(test_on_both)]
-async fn backlog_alert_is_sent_only_if_it_is_still_open() {
+async fn alert_that_arrives_hours_late_is_sent_only_if_it_is_still_open() {
     let (dir, admin, cluster) = enrolled().await;
     add_paused_destination(dir.path()).await;
     database::execute(dir.path(), "UPDATE sites SET enrolled_at_ms = 1").await;

@@ -188,7 +188,7 @@ async fn backup_during_uploads_is_consistent_and_the_site_resumes_after_the_rest
 }
 
 #[apply(test_on_both)]
-async fn code_used_after_the_backup_enrols_no_second_cluster_after_the_restore() {
+async fn enrolment_code_used_after_a_backup_enrols_no_second_cluster_after_the_restore() {
     let scratch = scratch();
     let old = Installation::new(scratch.path(), "old").await;
     let admin = AdminFixture::start(&old.dir).await;

@@ -295,7 +295,7 @@ async fn billing_checks_list_anomalies_until_they_are_fixed_or_accepted() {
 }
 
 #[apply(test_on_both)]
-async fn usage_adds_up_and_is_paged_in_the_page_and_the_api() {
+async fn usage_figures_add_up_and_are_paginated_in_the_console_and_the_api() {
     let mut world = BillingFixture::new().await;
     for (device, total, mono, color) in [("more", 150, 110, 20), ("less", 110, 115, 10)] {
         world.read_counters("2023-12-06", device, Some(100), Some(90), Some(10)).await;

@@ -165,7 +165,7 @@ fn line(id: &str, used: i64, is_final: bool) -> (String, i64, bool) {
 }
 
 #[apply(test_on_both)]
-async fn final_month_never_changes_and_late_readings_are_billed_in_the_next() {
+async fn final_months_bill_never_changes_and_late_readings_are_billed_in_the_next() {
     let mut world = BillingFixture::new().await;
     world.read("2023-12-20T13:00", &[("d", "2023-12-02", 1_000), ("d", "2023-12-20", 1_500)]).await;
     assert!(!world.end_month("2024-01-04T23:59").await);
@@ -197,7 +197,7 @@ async fn final_month_never_changes_and_late_readings_are_billed_in_the_next() {
 }
 
 #[apply(test_on_both)]
-async fn spooled_readings_are_no_reset_when_the_sites_clock_is_ahead() {
+async fn spooled_readings_are_not_taken_as_a_counter_reset_when_the_sites_clock_is_ahead() {
     let mut world = BillingFixture::new().await;
     world.read("2023-12-10T10:00", &[("d", "2023-12-10T10:05", 10_000)]).await;
     world.read("2023-12-20T10:00", &[("d", "2023-12-20T10:05", 10_600)]).await;
@@ -212,7 +212,7 @@ async fn spooled_readings_are_no_reset_when_the_sites_clock_is_ahead() {
 }
 
 #[apply(test_on_both)]
-async fn spooled_readings_with_a_guessed_time_are_no_reset_when_a_merge_recounts_the_device() {
+async fn spooled_readings_with_a_guessed_time_cause_no_counter_reset_in_a_device_merge() {
     let mut world = BillingFixture::new().await;
     let read = [("radio", "2023-12-09", 10_000), ("d", "2023-12-10", 10_000), ("d", "2023-12-19", 12_950)];
     world.read("2023-12-20T01:00", &[&read[..], &[("d", "2023-12-20", 13_000)]].concat()).await;
@@ -248,7 +248,7 @@ async fn late_readings_of_an_expired_device_are_billed_once() {
 }
 
 #[apply(test_on_both)]
-async fn months_are_finalized_one_by_one_after_a_long_downtime() {
+async fn billing_months_are_finalized_one_by_one_after_a_long_downtime() {
     let mut world = BillingFixture::new().await;
     world.read("2023-12-20T13:00", &[("d", "2023-12-02", 1_000), ("d", "2023-12-20", 1_500)]).await;
     assert!(world.end_month("2024-03-10").await);
@@ -332,7 +332,7 @@ async fn pages_billed_for_a_print_controller_are_set_off_after_the_merge() {
 }
 
 #[apply(test_on_both)]
-async fn mono_is_summed_in_the_unit_in_which_it_was_counted() {
+async fn mono_usage_is_summed_in_sheets_or_impressions_as_it_was_counted() {
     let mut world = BillingFixture::new().await;
     // The third one comes late. From the fourth on, the vendor's total in impressions is read.
     for (read, total, unit) in [
@@ -364,7 +364,7 @@ async fn mono_is_summed_in_the_unit_in_which_it_was_counted() {
 }
 
 #[apply(test_on_both)]
-async fn usage_from_before_the_first_bill_is_not_set_off() {
+async fn device_merge_credits_no_duplicate_usage_from_before_the_first_bill() {
     let mut world = BillingFixture::new().await;
     // The bills of the site begin with December.
     for (day, total) in [("2023-11-10", 1_000), ("2023-11-29", 3_000), ("2023-12-04", 3_500)] {

@@ -74,7 +74,7 @@ async fn state(admin: &AdminFixture, id: &str) -> (String, String) {
 }
 
 #[apply(test_on_both)]
-async fn bundle_is_stored_once_despite_a_leader_change_and_repeated_parts() {
+async fn support_bundle_is_stored_once_despite_a_leader_change_and_repeated_parts() {
     let BundleWorld { dir, admin, cluster, mut link } = start_with_link().await;
     let id = request_bundle(&admin, &mut link).await;
     link.send(EPOCH, part(&id, 0, b"of a leader that dies", b"")).await;
@@ -116,7 +116,7 @@ async fn bundle_is_stored_once_despite_a_leader_change_and_repeated_parts() {
 }
 
 #[apply(test_on_both)]
-async fn invalid_bundle_fails_its_job_and_leaves_no_file() {
+async fn invalid_support_bundle_fails_its_job_and_leaves_no_file() {
     let BundleWorld { dir, admin, mut link, .. } = start_with_link().await;
     let wrong_hash = request_bundle(&admin, &mut link).await;
     link.send(EPOCH, part(&wrong_hash, 0, b"x", digest(&SHA256, b"y").as_ref())).await;

@@ -59,7 +59,7 @@ fn line(id: &str, total: u64, readings: usize) -> (String, Option<u64>, usize) {
 }
 
 #[apply(test_on_both)]
-async fn latest_device_news_wins_when_entries_are_resent_in_other_batches() {
+async fn latest_device_update_wins_when_entries_are_resent_in_other_batches() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     let expired = |seq, room: &str| {
@@ -114,7 +114,7 @@ async fn device_has_the_status_that_the_site_reports_until_its_next_reading() {
 }
 
 #[apply(test_on_both)]
-async fn readings_follow_merges_and_splits_and_are_stored_once() {
+async fn readings_follow_device_merges_and_splits_and_are_stored_once() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     assert_eq!(received(link.batch(5, 1, (1..=6).map(reading_entry).collect()).await), 6);
@@ -148,7 +148,7 @@ async fn readings_follow_merges_and_splits_and_are_stored_once() {
 }
 
 #[apply(test_on_both)]
-async fn merge_includes_readings_from_before_the_site_was_enrolled_again() {
+async fn device_merge_includes_readings_from_before_the_site_was_enrolled_again() {
     let (_dir, admin, mut cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     let typed = Typed { field: "location".to_owned(), value: "Room 7".to_owned(), ..Typed::default() };
@@ -278,7 +278,7 @@ async fn devices_are_found_by_their_displayed_values_and_sorted_by_address() {
 
 /// A face is as long as the values that the device reports, which can exceed the size limit of an index entry.
 #[apply(test_on_both)]
-async fn long_faces_with_a_common_prefix_stay_distinct() {
+async fn long_device_identity_keys_with_a_common_prefix_stay_distinct() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     // Bytes that do not compress.
@@ -295,7 +295,7 @@ async fn long_faces_with_a_common_prefix_stay_distinct() {
 }
 
 #[apply(test_on_both)]
-async fn typed_values_survive_later_readings_and_the_devices_expiry_and_return() {
+async fn user_entered_device_fields_survive_later_readings_and_expiry_and_return() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     assert_eq!(received(link.batch(5, 1, (1..=3).map(reading_entry).collect()).await), 3);
@@ -330,7 +330,7 @@ async fn typed_values_survive_later_readings_and_the_devices_expiry_and_return()
 }
 
 #[apply(test_on_both)]
-async fn value_typed_before_a_devices_first_reading_is_kept() {
+async fn device_field_entered_before_the_first_reading_is_kept() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     let typed = Typed { field: "location".to_owned(), value: "Room 7".to_owned(), ..Typed::default() };
@@ -367,7 +367,7 @@ async fn reading_dated_in_the_future_does_not_block_later_readings() {
 }
 
 #[apply(test_on_both)]
-async fn malformed_device_news_is_refused_and_not_stored() {
+async fn malformed_device_update_is_refused_and_not_stored() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     let long = DeviceNews { device: "x".repeat(5_000), ..news(1, "d1", &["f1"]) };

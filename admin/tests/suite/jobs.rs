@@ -56,7 +56,7 @@ async fn jobs_reach_the_site_and_are_closed_by_it() {
 
 /// There are more jobs than the server sends at once. After the first stream breaks, the next one gets them all.
 #[apply(test_on_both)]
-async fn each_new_stream_gets_all_open_jobs_even_beyond_a_hundred() {
+async fn each_new_site_connection_gets_all_open_jobs_even_beyond_a_hundred() {
     let (_dir, admin, cluster) = enrolled().await;
     let kind = quire_admin::jobs::JobKind::ServiceMode(true);
     for _ in 0..130 {

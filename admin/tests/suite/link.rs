@@ -27,7 +27,7 @@ async fn cluster_enrolled_with_a_code_can_upload_as_its_site() {
 }
 
 #[apply(test_on_both)]
-async fn wrong_codes_are_refused_and_rate_limited() {
+async fn wrong_enrolment_codes_are_refused_and_rate_limited() {
     let dir = tempfile::tempdir().unwrap();
     let admin = AdminFixture::start(dir.path()).await;
     let code = admin.add_site("acme").await;
@@ -48,7 +48,7 @@ async fn wrong_codes_are_refused_and_rate_limited() {
 }
 
 #[apply(test_on_both)]
-async fn code_works_once_but_the_same_request_can_be_retried() {
+async fn enrolment_code_works_once_but_the_same_request_can_be_retried() {
     let dir = tempfile::tempdir().unwrap();
     let admin = AdminFixture::start(dir.path()).await;
     let code = admin.add_site("acme").await;
@@ -79,7 +79,7 @@ async fn cluster_cannot_enrol_as_a_second_site() {
 }
 
 #[apply(test_on_both)]
-async fn certificate_requests_are_checked_before_the_code_is_spent() {
+async fn certificate_requests_are_checked_before_the_enrolment_code_is_spent() {
     let dir = tempfile::tempdir().unwrap();
     let admin = AdminFixture::start(dir.path()).await;
     let code = admin.add_site("acme").await;
@@ -101,7 +101,7 @@ async fn certificate_requests_are_checked_before_the_code_is_spent() {
 }
 
 #[apply(test_on_both)]
-async fn client_rejects_a_server_that_does_not_match_the_pin() {
+async fn site_rejects_a_web_admin_that_does_not_match_the_certificate_pin() {
     let dir = tempfile::tempdir().unwrap();
     let admin = AdminFixture::start(dir.path()).await;
 
@@ -112,7 +112,7 @@ async fn client_rejects_a_server_that_does_not_match_the_pin() {
 }
 
 #[apply(test_on_both)]
-async fn stream_without_a_client_certificate_is_refused() {
+async fn site_stream_without_a_client_certificate_is_refused() {
     let (_dir, admin, _) = enrolled().await;
     let channel = anonymous(admin.listen, &admin.pin).await.unwrap();
     assert_eq!(MockSiteLink::open(channel).await.err().unwrap().code(), Code::Unauthenticated);
@@ -120,7 +120,7 @@ async fn stream_without_a_client_certificate_is_refused() {
 }
 
 #[apply(test_on_both)]
-async fn stream_must_begin_with_a_hello_that_matches_its_certificate() {
+async fn site_stream_must_begin_with_a_hello_that_matches_its_certificate() {
     let (_dir, admin, cluster) = enrolled().await;
     let mut link = cluster.link(admin.listen, 1).await;
     link.send(5, cluster.hello(2)).await;
@@ -137,7 +137,7 @@ async fn stream_must_begin_with_a_hello_that_matches_its_certificate() {
 }
 
 #[apply(test_on_both)]
-async fn lower_epochs_are_refused() {
+async fn site_stream_with_a_stale_leader_epoch_is_refused() {
     let (_dir, admin, cluster) = enrolled().await;
     let (link, _) = cluster.welcomed(admin.listen, 1, 9).await;
     drop(link);
@@ -157,7 +157,7 @@ async fn lower_epochs_are_refused() {
 }
 
 #[apply(test_on_both)]
-async fn newer_epoch_ends_the_older_stream() {
+async fn site_stream_with_a_newer_leader_epoch_ends_the_older_stream() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut older, _) = cluster.welcomed(admin.listen, 1, 5).await;
     assert_eq!(received(older.batch(5, 1, entries(1, 3)).await), 3);
@@ -174,7 +174,7 @@ async fn newer_epoch_ends_the_older_stream() {
 }
 
 #[apply(test_on_both)]
-async fn batch_with_another_epoch_than_its_stream_is_refused() {
+async fn reading_batch_with_another_leader_epoch_than_its_stream_is_refused() {
     let (_dir, admin, cluster) = enrolled().await;
     for wrong in [4, 6] {
         let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
@@ -185,7 +185,7 @@ async fn batch_with_another_epoch_than_its_stream_is_refused() {
 }
 
 #[apply(test_on_both)]
-async fn resent_entries_are_stored_once() {
+async fn readings_resent_by_a_site_are_stored_once() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     assert_eq!(received(link.batch(5, 1, entries(1, 10)).await), 10);
@@ -265,7 +265,7 @@ async fn nul_in_a_devices_values_does_not_block_the_batch() {
 }
 
 #[apply(test_on_both)]
-async fn sequence_gaps_are_refused_and_store_nothing() {
+async fn reading_batch_with_a_sequence_gap_is_refused_and_stores_nothing() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     assert_eq!(received(link.batch(5, 1, entries(1, 10)).await), 10);
@@ -301,7 +301,7 @@ async fn reading_with_a_duplicate_id_is_recorded_as_a_conflict_and_acknowledged(
 }
 
 #[apply(test_on_both)]
-async fn acknowledged_position_and_epoch_survive_a_server_restart() {
+async fn sites_acknowledged_sequence_number_and_leader_epoch_survive_a_server_restart() {
     let (dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     assert_eq!(received(link.batch(5, 1, entries(1, 10)).await), 10);
@@ -343,7 +343,7 @@ async fn site_revoked_by_another_process_is_disconnected_at_once() {
 }
 
 #[apply(test_on_both)]
-async fn link_signs_certificates_for_nodes_that_joined_later() {
+async fn web_admin_signs_certificates_for_nodes_that_joined_after_enrolment() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
 
@@ -360,7 +360,7 @@ async fn link_signs_certificates_for_nodes_that_joined_later() {
 }
 
 #[apply(test_on_both)]
-async fn malformed_messages_end_only_their_own_stream() {
+async fn malformed_messages_from_a_site_end_only_that_sites_stream() {
     let (_dir, admin, cluster) = enrolled().await;
     let code = admin.add_site("other").await;
     let mut other = MockSiteCluster::new(9, 1);
@@ -440,7 +440,7 @@ async fn second_server_on_the_same_data_directory_is_refused() {
 }
 
 #[apply(test_on_both)]
-async fn recovered_cluster_continues_from_its_new_base_and_the_old_cluster_is_refused() {
+async fn recovered_cluster_uploads_from_a_new_sequence_base_and_the_old_one_is_refused() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut before, _) = cluster.welcomed(admin.listen, 2, 5).await;
     assert_eq!(received(before.batch(5, 1, entries(1, 10)).await), 10);
@@ -469,7 +469,7 @@ async fn recovered_cluster_continues_from_its_new_base_and_the_old_cluster_is_re
 }
 
 #[apply(test_on_both)]
-async fn superseded_sequence_numbers_are_skipped() {
+async fn reading_batch_may_skip_sequence_numbers_that_it_marks_as_superseded() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     let gap = |seq, superseded_through| {
@@ -642,7 +642,7 @@ async fn removed_node_is_refused_until_reenrolment_and_the_others_continue() {
 }
 
 #[apply(test_on_both)]
-async fn reenrolment_resets_an_epoch_that_no_node_can_exceed() {
+async fn reenrolment_resets_a_leader_epoch_that_no_node_can_exceed() {
     let (_dir, admin, mut cluster) = enrolled().await;
     let highest = i64::MAX as u64;
     let (hostile, _) = cluster.welcomed(admin.listen, 2, highest).await;

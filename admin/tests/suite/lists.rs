@@ -137,7 +137,7 @@ async fn devices_of_a_cluster_are_listed_only_for_its_current_customer() {
 }
 
 #[apply(test_on_both)]
-async fn every_list_takes_both_filters_and_refuses_wrong_ones() {
+async fn every_list_accepts_the_managed_and_customer_filters_and_refuses_invalid_ones() {
     let dir = tempfile::tempdir().unwrap();
     let ListWorld { admin, client, streams: _streams } = start_world(dir.path()).await;
     let document = quire_admin::console::openapi();

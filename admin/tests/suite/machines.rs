@@ -155,7 +155,7 @@ async fn pages_billed_at_a_second_site_are_credited_when_the_first_site_uploads_
 }
 
 #[apply(test_on_both)]
-async fn upgrade_bills_nothing_for_moves_in_final_periods() {
+async fn upgrade_bills_nothing_for_machine_moves_in_final_billing_periods() {
     let mut world = BillingFixture::with_machine().await;
     let mut annex = world.enrol("annex", "Default", "2023-12-06").await;
     world.read_at(&mut annex, &[("2023-12-20", 1_300), ("2023-12-30", 1_600)]).await;
@@ -169,7 +169,7 @@ async fn upgrade_bills_nothing_for_moves_in_final_periods() {
 }
 
 #[apply(test_on_both)]
-async fn move_and_swap_divide_the_pages_at_their_meters() {
+async fn machine_move_and_swap_divide_the_billed_pages_at_the_entered_meters() {
     let mut world = BillingFixture::with_machine().await;
     world.set_managed("d", true).await;
     let mut paris = world.enrol("paris", "Bolt", "2023-12-06").await;
@@ -214,7 +214,7 @@ async fn move_and_swap_divide_the_pages_at_their_meters() {
 }
 
 #[apply(test_on_both)]
-async fn move_recorded_late_must_be_dated_before_the_new_sites_readings() {
+async fn machine_move_recorded_late_must_be_dated_before_the_new_sites_readings() {
     let mut world = BillingFixture::with_machine().await;
     let mut annex = world.enrol("annex", "Default", "2023-12-06").await;
     world.read_at(&mut annex, &[("2023-12-20", 1_300), ("2023-12-30", 1_600)]).await;
@@ -243,7 +243,7 @@ async fn preview_of_a_contract_end_lists_each_bill_once() {
 }
 
 #[apply(test_on_both)]
-async fn dated_changes_divide_a_period_and_a_contract_end_archives_its_customer() {
+async fn dated_contract_changes_divide_a_bill_and_a_contract_end_archives_its_customer() {
     let mut world = BillingFixture::with_machine().await;
     world.read_all(&[("2023-12-15", 1_300), ("2023-12-25", 1_700), ("2024-01-02", 1_705)]).await;
 
@@ -312,7 +312,7 @@ async fn typed_meter_restart_neither_bills_the_jump_nor_loses_pages() {
 }
 
 #[apply(test_on_both)]
-async fn merge_keeps_the_serial_number_and_credits_no_unmanaged_pages() {
+async fn device_merge_keeps_the_serial_number_and_credits_no_unmanaged_pages() {
     let mut world = BillingFixture::with_machine().await;
     for (day, total) in [("2023-12-07", 1_020), ("2023-12-11", 1_100), ("2024-01-03", 1_400)] {
         let reading = Reading {

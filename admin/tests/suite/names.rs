@@ -25,7 +25,7 @@ async fn site_names_are_case_insensitive() {
 }
 
 #[apply(test_on_both)]
-async fn revoked_site_is_marked_and_links_to_its_successor() {
+async fn revoked_site_is_shown_as_revoked_and_links_to_its_successor() {
     let (_dir, admin, mut cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     assert_eq!(received(link.batch(5, 1, entries(1, 3)).await), 3);

@@ -138,7 +138,7 @@ async fn wait_until_forgotten(admin: &AdminFixture) {
 }
 
 #[apply(test_on_both)]
-async fn masked_fields_are_forgotten_and_bills_and_merges_are_not_affected() {
+async fn privacy_mask_erases_stored_fields_without_changing_bills_or_device_merges() {
     let dir = tempfile::tempdir().unwrap();
     let store = crate::site::open(dir.path()).await;
     let site = EnrolledSite::new(&store, "acme", &[7; 16], at("2023-12-05")).await.unwrap();
@@ -217,7 +217,7 @@ async fn masked_fields_are_forgotten_and_bills_and_merges_are_not_affected() {
 }
 
 #[apply(test_on_both)]
-async fn only_the_masked_field_of_the_masking_site_is_forgotten() {
+async fn privacy_mask_erases_only_the_masked_field_and_only_for_its_own_site() {
     let dir = tempfile::tempdir().unwrap();
     let admin = AdminFixture::start(dir.path()).await;
     for (name, id, location) in [("other", 8, false), ("acme", 7, true)] {

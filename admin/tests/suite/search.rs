@@ -6,7 +6,7 @@ use crate::site::http::ConsoleClient;
 use crate::site::{database, enrolled, entries, now, received};
 
 #[apply(test_on_both)]
-async fn names_are_found_with_and_without_their_accents() {
+async fn console_search_finds_names_with_and_without_their_accents() {
     let (dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     assert_eq!(received(link.batch(5, 1, entries(1, 1)).await), 1);

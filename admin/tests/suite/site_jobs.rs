@@ -103,7 +103,7 @@ async fn site_of_the_first_release_gets_only_the_jobs_that_it_knows() {
 }
 
 #[apply(test_on_both)]
-async fn waiting_settings_are_encrypted_to_the_site() {
+async fn queued_settings_job_is_encrypted_with_the_sites_key() {
     let (dir, admin, cluster) = enrolled().await;
     let (mut link, _) = connect(&admin, &cluster, 5).await;
 
@@ -118,7 +118,7 @@ async fn waiting_settings_are_encrypted_to_the_site() {
 }
 
 #[apply(test_on_both)]
-async fn settings_that_the_first_release_left_waiting_are_encrypted_at_start() {
+async fn plaintext_settings_jobs_of_the_first_release_are_encrypted_at_server_start() {
     let (dir, admin, cluster) = enrolled().await;
     admin.stop().await;
     let insert = "INSERT INTO jobs (id, site, kind, argument, state, created_at_ms)
@@ -133,7 +133,7 @@ async fn settings_that_the_first_release_left_waiting_are_encrypted_at_start() {
 }
 
 #[apply(test_on_both)]
-async fn job_can_be_cancelled_only_while_it_waits_and_otherwise_ends_with_its_result() {
+async fn site_job_can_be_cancelled_only_while_queued_and_otherwise_ends_with_its_result() {
     let (dir, admin, cluster) = enrolled().await;
     let command = crate::site::open(dir.path()).await;
     let cancelled = add_job(&command, 1, &JobKind::Bundle, now()).await.unwrap();

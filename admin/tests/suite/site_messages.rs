@@ -12,7 +12,7 @@ use crate::site::http::ConsoleClient;
 use crate::site::{enrolled, entries, now, received};
 
 #[apply(test_on_both)]
-async fn pages_reword_messages_with_a_known_code_and_otherwise_show_their_text() {
+async fn pages_reword_site_messages_with_a_known_code_and_show_others_verbatim() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = connect(&admin, &cluster, 5).await;
     let client =

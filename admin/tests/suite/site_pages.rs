@@ -29,7 +29,7 @@ fn assert_has(page: &str, texts: &[&str]) {
 }
 
 #[apply(test_on_both)]
-async fn waiting_job_shows_when_it_starts_and_can_be_cancelled() {
+async fn queued_site_job_shows_when_it_will_start_and_can_be_cancelled() {
     let (dir, admin, _cluster) = enrolled().await;
     let client =
         ConsoleClient::new(&admin).with_token(&admin.add_token("ann", AdminRole::Operator, &[]).await);
@@ -93,7 +93,7 @@ async fn pages_explain_what_a_site_of_the_first_release_cannot_do() {
 }
 
 #[apply(test_on_both)]
-async fn device_history_pages_back_to_the_first_reading() {
+async fn device_history_can_be_paged_back_to_the_first_reading() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     // Every third reading is of this device.

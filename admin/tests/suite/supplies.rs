@@ -220,7 +220,7 @@ async fn supply_order_lasts_until_the_cartridge_is_replaced() {
 }
 
 #[apply(test_on_both)]
-async fn orders_and_histories_follow_a_merge_and_a_new_enrolment() {
+async fn supply_orders_and_history_survive_a_device_merge_and_a_site_re_enrolment() {
     let SupplyWorld { dir: _dir, admin, client, mut feed } = start().await;
     feed.read("old", 9, [59, 56, 53, 50, 47]);
     feed.read("new", 4, [44, 41, 38, 35, 32]);
@@ -245,7 +245,7 @@ async fn orders_and_histories_follow_a_merge_and_a_new_enrolment() {
 }
 
 #[apply(test_on_both)]
-async fn forecast_from_out_of_order_readings_equals_a_fresh_computation() {
+async fn supply_forecast_from_out_of_order_readings_equals_a_fresh_computation() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path()).await;
     let mut feed = PrinterFeed::new(&store, "Nielsen A/S", 1).await;

@@ -189,7 +189,7 @@ async fn used_in(admin: &AdminFixture, start: u64, from: u64, to: u64) -> BTreeM
 }
 
 #[apply(test_on_both)]
-async fn periods_add_up_to_the_total_despite_wrong_site_clocks() {
+async fn usage_per_period_adds_up_to_the_total_despite_wrong_site_clocks() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     let start = crate::site::now().0 - 20 * DAY;
@@ -433,7 +433,7 @@ async fn month_is_billed_without_reading_the_readings_table() {
 }
 
 #[apply(test_on_both)]
-async fn resent_reading_does_not_count_as_the_latest() {
+async fn resent_reading_does_not_count_as_the_latest_in_usage_reports() {
     let (dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     let now = crate::site::now().0;
@@ -527,7 +527,7 @@ async fn bills_are_unchanged_when_old_readings_are_compacted() {
 }
 
 #[apply(test_on_both)]
-async fn days_that_cannot_be_compacted_do_not_block_compaction_of_later_days() {
+async fn days_whose_readings_cannot_be_compacted_do_not_block_compaction_of_later_days() {
     // A reading every quarter of an hour. For the first four days, two faces take turns.
     let start = "2023-11-20T00:05:00Z".parse::<Millis>().unwrap().0;
     let times: Vec<String> = (0..6 * 96).map(|n| Millis(start + n * DAY / 96).rfc3339()).collect();
@@ -610,7 +610,7 @@ async fn reports_from_cached_tallies_equal_reports_from_the_readings() {
 }
 
 #[apply(test_on_both)]
-async fn sheets_and_feet_are_summed_separately_from_impressions() {
+async fn usage_in_sheets_and_feet_is_summed_separately_from_impressions() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     let devices = [("a", None), ("b", Some("sheets")), ("c", Some("sheets")), ("d", Some("feet"))];
@@ -663,7 +663,7 @@ async fn sheets_and_feet_are_summed_separately_from_impressions() {
 }
 
 #[apply(test_on_both)]
-async fn only_the_usage_page_of_a_large_fleet_shows_stale_sums() {
+async fn large_fleet_shows_stale_usage_sums_on_the_usage_page_but_nowhere_else() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     let now = crate::site::now();

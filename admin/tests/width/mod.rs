@@ -61,7 +61,7 @@ fn title(browser: &str, page: &str) -> String {
 }
 
 #[apply(test_on_sqlite)]
-async fn long_texts_push_no_number_out_of_sight() {
+async fn long_texts_push_no_number_out_of_view_on_console_pages() {
     let places = ["/usr/lib/chromium/chromium", "/usr/bin/chromium", "/usr/bin/google-chrome-stable"];
     let Some(browser) = places.into_iter().find(|place| Path::new(place).is_file()) else {
         return skip(Need::Tool, "Chromium is not installed");

@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn builtin_rules_are_on_by_default_from_their_cluster_version() {
+    fn builtin_alert_rules_are_on_by_default_from_their_cluster_version() {
         assert_eq!(names("", VERSION_11 - 1).last().unwrap(), NODE_DOWN);
         assert!(!names("", VERSION_12).contains(&CANNOT_PRINT.to_owned()));
 
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn site_rule_replaces_the_builtin_rule_with_the_same_name_and_scope() {
+    fn site_alert_rule_replaces_the_builtin_rule_with_the_same_name_and_scope() {
         let own = "[[alert]]\nname = \"Low Toner\"\nwhen = 'supply.percent < 20'\nnotify = []\n\
                    [[alert]]\nname = \"node down\"\nwhen = '!node.alive'\nnotify = []";
         let all = names(own, VERSION_9);
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn printer_silent_needs_three_days_and_two_read_intervals() {
+    fn printer_silent_alert_fires_only_after_three_days_and_two_read_intervals() {
         let is_silent = |every_ms, silent_ms| {
             let rules = builtin_rules(every_ms, &WorkingHours::default());
             let rule = rules.into_iter().find(|rule| rule.name == PRINTER_SILENT).unwrap();
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn printer_silent_counts_working_days_when_hours_are_set() {
+    fn printer_silent_alert_counts_working_days_when_working_hours_are_set() {
         let text = "[metering]\nevery = \"1h\"\nhours = \"Mon-Fri 08:00-12:00; Mon-Sat 13:00-17:00\"";
         let rules = rules_in_force(&Settings::parse(text).unwrap(), VERSION_9);
         let rule = rules.iter().find(|rule| rule.name == PRINTER_SILENT).unwrap();

@@ -539,7 +539,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn for_timer_survives_new_settings_only_if_its_rule_is_unchanged() {
+    fn alert_debounce_timer_survives_new_settings_only_if_its_rule_is_unchanged() {
         const HOUR: u64 = 3_600_000;
         let rules = |percent: u8| {
             let when = format!("when = 'supply.percent < {percent}'\nfor = \"1h\"");

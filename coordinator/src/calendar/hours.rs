@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn weekend_with_a_clock_change_counts_as_no_working_time() {
+    fn working_hours_exclude_a_whole_weekend_with_a_daylight_saving_change() {
         let hours = berlin("Mon-Fri 07:00-19:00");
 
         // Summer time ends on Sunday, 25 October 2026.
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn periods_may_overlap_and_pass_midnight() {
+    fn working_hours_may_overlap_and_pass_midnight() {
         let hours = berlin("Fri 22:00-06:00; Sat 05:00-12:00");
         assert!(hours.contains(at("2026-12-05T02:00:00Z")) && !hours.contains(at("2026-12-04T02:00:00Z")));
         assert_eq!(hours.working_ms(7 * DAY_MS, at("2026-12-08T00:00:00Z")), 14 * HOUR_MS);
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn malformed_hours_are_refused() {
+    fn malformed_working_hours_are_refused() {
         for text in ["", "Mon-Fri", "Mon 07:00", "Mon 07:00-07:00", "Mon 07:00-25:00", "Xyz 07:00-08:00"] {
             assert!(WorkingHours::parse(text, &SiteTimeZone::default()).is_err(), "{text}");
         }

@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn default_schedule_has_two_slots_a_week() {
+    fn default_sweep_schedule_runs_on_monday_and_thursday_at_2_am() {
         let twice = Schedule::parse("Mon,Thu 02:00").unwrap();
         assert_eq!(twice, Schedule::default());
 
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn daily_and_periodic_schedules_give_the_expected_slots() {
+    fn daily_sweep_schedule_runs_at_its_time_and_periodic_one_at_interval_multiples() {
         let daily = Schedule::parse("daily 23:30").unwrap();
         assert_eq!(daily.last_slot(at("2026-11-22T11:00:00Z")), Some(at("2026-11-21T23:30:00Z")));
 
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn daylight_saving_neither_skips_nor_repeats_a_slot() {
+    fn daylight_saving_neither_skips_nor_repeats_a_scheduled_sweep() {
         let mut daily = Schedule::parse("daily 02:30").unwrap();
         daily.set_time_zone(SiteTimeZone::parse("europe/berlin").unwrap());
         for slots in [
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn malformed_schedules_are_refused() {
+    fn malformed_sweep_schedules_are_refused() {
         for bad in
             ["", "Mon", "Mon 2", "Mon 24:00", "Mon 02:60", "Mun 02:00", "every 6", "every 1s", "every 0h"]
         {
@@ -220,7 +220,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn slots_surround_every_moment(text in schedules(), now in 8 * DAY_MS..4_000_000_000_000) {
+        fn any_moment_lies_between_the_last_and_next_scheduled_sweep_times(text in schedules(), now in 8 * DAY_MS..4_000_000_000_000) {
             let schedule = Schedule::parse(&text).unwrap();
             let now = Millis(now);
 
@@ -234,7 +234,7 @@ mod tests {
         }
 
         #[test]
-        fn parsing_never_panics(text in "\\PC{0,20}", now in any::<u64>()) {
+        fn sweep_schedule_parsing_never_panics(text in "\\PC{0,20}", now in any::<u64>()) {
             let schedule = Schedule::parse(&text).unwrap_or_default();
             let _ = (schedule.last_slot(Millis(now)), schedule.next_slot(Millis(now)));
         }

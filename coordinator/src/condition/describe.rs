@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_are_described_in_words_instead_of_field_names() {
+    fn alert_text_describes_values_in_words_instead_of_field_names() {
         let cases = [
             ("supply.percent", FieldValue::Number(14), "14 % left"),
             ("supply.percent", FieldValue::Unknown, "percent not known"),

@@ -267,7 +267,7 @@ mod tests {
     use crate::settings::Settings;
 
     #[test]
-    fn texts_match_in_any_common_spelling() {
+    fn alert_condition_strings_match_in_any_common_spelling() {
         for (condition, value, wanted) in [
             ("supply.color == 'Black'", "black", true),
             ("supply.color == 'Light-Grey'", "light gray", true),
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn rule_that_can_never_match_is_refused_only_in_new_settings() {
+    fn alert_rule_that_can_never_match_is_refused_only_in_new_settings() {
         for (when, wanted) in [
             ("supply.color == \"blak\"", "`supply.color` is never \"blak\": it is one of black, "),
             ("supply.color contains \"blak\"", "`supply.color` is never \"blak\""),
@@ -312,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn conditions_are_normalized_to_the_spelling_that_every_release_parses() {
+    fn alert_conditions_are_normalized_to_the_spelling_that_every_release_parses() {
         for (typed, wanted) in [
             (
                 "status == 'Idle' || 'Door Open' in conditions",

@@ -29,7 +29,7 @@ fn holds(text: &str) -> Option<bool> {
 
 /// Stored alert rows hold this hash. If it changed, an upgrade would close and reopen their alerts.
 #[test]
-fn condition_hash_is_stable_across_releases() {
+fn alert_condition_hash_is_stable_across_releases() {
     assert_eq!(AlertCondition::parse("supply.percent < 25").unwrap().hash(), 0x7c0e_479c_623d_5b74);
 
     let released = fnv1a(*br#"Compare(Device(Vendor), Equal, Text("hp"))"#);
@@ -37,7 +37,7 @@ fn condition_hash_is_stable_across_releases() {
 }
 
 #[test]
-fn low_toner_condition_holds_and_describes_its_values() {
+fn low_toner_alert_condition_is_true_at_4_percent_and_describes_the_level() {
     let condition = AlertCondition::parse(r#"supply.kind == "toner" && supply.percent < 15"#).unwrap();
 
     assert_eq!((condition.scope(), condition.depends_on_time()), (RuleScope::Supply, false));
@@ -46,7 +46,7 @@ fn low_toner_condition_holds_and_describes_its_values() {
 }
 
 #[test]
-fn operators_evaluate_as_written() {
+fn alert_condition_operators_evaluate_with_their_usual_meaning() {
     for (text, wanted) in [
         ("supply.percent < 4", Some(false)),
         ("supply.percent <= 4", Some(true)),
@@ -74,7 +74,7 @@ fn operators_evaluate_as_written() {
 }
 
 #[test]
-fn unknown_values_follow_three_valued_logic() {
+fn alert_conditions_on_unknown_values_follow_three_valued_logic() {
     for (text, wanted) in [
         ("device.model == 'M605'", None),
         ("device.model != 'M605'", None),
@@ -94,7 +94,7 @@ fn unknown_values_follow_three_valued_logic() {
 }
 
 #[test]
-fn parse_errors_give_the_position_and_the_fix() {
+fn alert_condition_parse_errors_give_the_position_and_the_fix() {
     for (text, wanted) in [
         ("", "character 1: ends too early: expected a field"),
         (
@@ -156,13 +156,13 @@ fn parse_errors_give_the_position_and_the_fix() {
 }
 
 #[test]
-fn long_or_chain_does_not_hit_the_nesting_limit() {
+fn long_or_chain_in_an_alert_condition_does_not_hit_the_nesting_limit() {
     let text = ["supply.percent<9"; 52].join("||");
     assert_eq!(holds(&text), Some(true));
 }
 
 #[test]
-fn only_word_fields_have_allowed_words() {
+fn only_keyword_fields_of_alert_conditions_have_a_list_of_allowed_values() {
     for field in Field::ALL {
         assert_eq!(
             field.allowed_words().is_some(),
@@ -177,7 +177,7 @@ fn only_word_fields_have_allowed_words() {
 proptest! {
     /// Parsing and evaluation never panic.
     #[test]
-    fn any_text_parses_or_fails_with_a_position_in_the_text(text in "[a-z.!<>=&|() \"'0-9µ]{0,60}|\\PC{0,60}") {
+    fn alert_condition_parser_accepts_any_text_or_reports_a_position_within_it(text in "[a-z.!<>=&|() \"'0-9µ]{0,60}|\\PC{0,60}") {
         match AlertCondition::parse(&text) {
             Ok(condition) => drop(condition.holds(&cartridge)),
             Err(error) => prop_assert!((1..=text.chars().count() + 1).contains(&error.at), "{}", error),
@@ -186,7 +186,7 @@ proptest! {
 
     /// More known values never turn true into false, or false into true.
     #[test]
-    fn more_known_values_never_change_a_definite_result(known in proptest::collection::vec(any::<bool>(), 4), which in 0usize..6) {
+    fn more_known_values_never_change_an_alert_conditions_definite_result(known in proptest::collection::vec(any::<bool>(), 4), which in 0usize..6) {
         let texts = [
             "supply.percent < 15 && supply.kind == 'toner'",
             "supply.percent < 15 || supply.level > 3",
@@ -222,7 +222,7 @@ proptest! {
 }
 
 #[test]
-fn large_mono_and_color_fields_need_cluster_version_9() {
+fn alert_conditions_on_large_mono_and_color_counters_need_cluster_version_9() {
     let unknown =
         |text: &str, version| AlertCondition::parse(text).unwrap().field_unknown_at(version).map(Field::name);
 

@@ -223,7 +223,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_silent_unit_takes_a_few_bytes() {
+    fn sweep_result_of_a_silent_subnet_encodes_to_seven_bytes() {
         let prefix: IpNet = "10.0.0.0/24".parse().unwrap();
         let mut outcomes = UnitOutcomes::default();
         prefix.hosts().for_each(|ip| outcomes.set(ip, AddressOutcome::Silent, ""));
@@ -233,7 +233,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn outcomes_survive_their_stored_form(
+        fn per_address_sweep_results_round_trip_through_their_stored_form(
             prefix in prop::sample::select(vec!["10.0.0.0/24", "255.255.255.0/24", "fd00::/64"]),
             found in prop::collection::vec((0u64..256, 0i32..6, "[ab]?"), 0..300),
         ) {

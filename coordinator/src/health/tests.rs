@@ -83,7 +83,7 @@ impl LeaderFixture {
 }
 
 #[test]
-fn links_come_from_recent_reports_and_stay_the_same_while_nothing_changes() {
+fn node_connectivity_comes_from_recent_health_reports_and_is_stable_without_change() {
     let mut leader = LeaderFixture::new();
     let links =
         |leader: &LeaderFixture| leader.health.links(&leader.view.members, &leader.view.meta, leader.now);
@@ -114,7 +114,7 @@ fn links_come_from_recent_reports_and_stay_the_same_while_nothing_changes() {
 }
 
 #[test]
-fn leader_without_a_claim_resigns_later_if_it_hears_no_majority() {
+fn leader_without_a_lease_resigns_later_if_it_hears_no_majority() {
     for (lost, seconds_before) in [(4, 3), (3, 7)] {
         let mut leader = LeaderFixture::new();
         leader.view.has_claim = false;
@@ -130,7 +130,7 @@ fn leader_without_a_claim_resigns_later_if_it_hears_no_majority() {
 }
 
 #[test]
-fn sole_voter_never_resigns() {
+fn leader_that_is_the_sole_voter_never_resigns() {
     let mut leader = LeaderFixture::new();
     leader.view.has_claim = false;
     leader.view.voters = [NodeId(1)].into();
@@ -142,7 +142,7 @@ fn sole_voter_never_resigns() {
 }
 
 #[test]
-fn new_sole_voter_waits_before_handing_over_to_a_preferred_node() {
+fn new_sole_voter_waits_before_transferring_leadership_to_a_preferred_node() {
     let mut leader = LeaderFixture::new();
     leader.view.voters = [NodeId(1)].into();
     leader.view.members[2].set_vote(VotePreference::Prefer);
@@ -152,7 +152,7 @@ fn new_sole_voter_waits_before_handing_over_to_a_preferred_node() {
 }
 
 #[test]
-fn each_leader_defect_yields_its_handover_reason_and_candidates() {
+fn each_leader_defect_triggers_a_leadership_transfer_with_its_reason_and_candidates() {
     let due = |change: fn(&mut HealthView)| {
         let mut leader = LeaderFixture::new();
         change(&mut leader.view);
@@ -195,7 +195,7 @@ fn each_leader_defect_yields_its_handover_reason_and_candidates() {
 }
 
 #[test]
-fn successor_is_chosen_by_its_route_to_the_web_admin() {
+fn leadership_transfer_prefers_a_successor_that_reaches_the_web_admin() {
     for (own, second, third, if_link_down, if_unfit) in [
         (Fails, Fails, Works, Some(3), Some(3)),
         (Works, Fails, Works, None, Some(3)),
@@ -218,7 +218,7 @@ fn successor_is_chosen_by_its_route_to_the_web_admin() {
 }
 
 #[test]
-fn unreachable_leader_pulls_results_and_hands_over_once_the_handover_pause_ends() {
+fn unreachable_leader_pulls_results_and_transfers_leadership_after_the_cooldown() {
     let mut leader = LeaderFixture::new();
     (2..=4).for_each(|node| {
         *leader.report_of(node) =
@@ -235,7 +235,7 @@ fn unreachable_leader_pulls_results_and_hands_over_once_the_handover_pause_ends(
 }
 
 #[test]
-fn relay_is_kept_while_the_direct_path_flaps() {
+fn peer_stays_reached_through_a_relay_node_while_the_direct_path_flaps() {
     let mut leader = LeaderFixture::new();
 
     for _ in 0..5 {
@@ -250,7 +250,7 @@ fn relay_is_kept_while_the_direct_path_flaps() {
 }
 
 #[test]
-fn relay_is_kept_after_one_failed_probe_unless_the_peer_restarted() {
+fn peer_stays_relayed_after_one_failed_direct_probe_unless_it_restarted() {
     for (uptime_ms, relay) in [(3_600_000, Some(NodeId(3))), (500, None)] {
         let mut leader = LeaderFixture::new();
         leader.run(4);
@@ -271,7 +271,7 @@ fn relay_is_kept_after_one_failed_probe_unless_the_peer_restarted() {
 }
 
 #[test]
-fn stalls_are_detected_and_a_repeated_stall_lengthens_the_hold_down() {
+fn leader_detects_stalled_nodes_and_holds_one_down_longer_if_it_stalls_again() {
     let mut leader = LeaderFixture::new();
 
     for is_held_after_30_s in [false, true] {
@@ -293,7 +293,7 @@ fn stalls_are_detected_and_a_repeated_stall_lengthens_the_hold_down() {
 }
 
 #[test]
-fn printer_with_neither_reading_nor_miss_is_overdue() {
+fn printer_with_neither_a_reading_nor_a_failed_poll_is_reported_overdue() {
     const HOUR: u64 = 3_600_000;
     let leader = LeaderFixture::new();
     let mut tables = MemoryTables::default();
@@ -339,7 +339,7 @@ fn printer_with_neither_reading_nor_miss_is_overdue() {
 }
 
 #[test]
-fn range_without_an_owner_is_overdue_before_any_printer_is_known_there() {
+fn configured_range_without_an_owner_is_reported_overdue_even_without_printers() {
     let settings = Settings::parse("discovery.segments = [\"10.1.0.0/24\"]").unwrap();
     let overdue = |configured_owner: u64, discovered_owner: u64| {
         let leader = LeaderFixture::new();
@@ -364,7 +364,7 @@ fn range_without_an_owner_is_overdue_before_any_printer_is_known_there() {
 }
 
 #[test]
-fn uploads_are_overdue_if_the_link_connects_and_nothing_is_acknowledged() {
+fn uploads_are_overdue_if_the_upstream_link_is_up_and_nothing_is_acknowledged() {
     for (state, is_overdue) in [("connected", true), ("connecting", false)] {
         let leader = LeaderFixture::new();
         let mut tables = MemoryTables::default();
@@ -386,7 +386,7 @@ fn uploads_are_overdue_if_the_link_connects_and_nothing_is_acknowledged() {
 }
 
 #[test]
-fn single_points_of_failure_take_relays_into_account() {
+fn single_point_of_failure_analysis_counts_relayed_paths_as_redundancy() {
     let weak_points = |links: &[(u64, u64)], uploaders: &[u64]| {
         let links = links.iter().map(|&(one, other)| (NodeId(one), NodeId(other))).collect();
         let uploaders = uploaders.iter().copied().map(NodeId).collect();
@@ -418,7 +418,7 @@ fn shares_for(nodes: &[(f64, bool)]) -> Vec<f64> {
 }
 
 #[test]
-fn packet_rate_goes_to_nodes_with_work() {
+fn packet_rate_budget_is_shared_among_nodes_by_their_demand() {
     let percent = |nodes: &[(f64, bool)]| {
         Vec::from_iter(shares_for(nodes).iter().map(|share| (share * 100.0).round() as u32))
     };
@@ -434,7 +434,7 @@ fn packet_rate_goes_to_nodes_with_work() {
 
 proptest! {
     #[test]
-    fn shares_add_up_to_the_rate(nodes in prop::collection::vec((0.0..=1.0, any::<bool>()), 1..20)) {
+    fn demand_based_packet_rate_shares_are_positive_and_add_up_to_the_whole_rate(nodes in prop::collection::vec((0.0..=1.0, any::<bool>()), 1..20)) {
         let shares = shares_for(&nodes);
         prop_assert!((shares.iter().sum::<f64>() - 1.0).abs() < 1e-9 && shares.iter().all(|share| *share > 0.0));
     }

@@ -46,7 +46,7 @@ fn run(for_ms: u64, outcome: HintOutcome, mut hints: impl FnMut(u64) -> Vec<Hint
 }
 
 #[test]
-fn repeated_traps_back_off_to_one_read_in_five_minutes() {
+fn repeated_snmp_traps_back_off_to_one_device_read_in_five_minutes() {
     let reads = run(HOUR_MS, HintOutcome::Printer, |_| vec![Hint::new(ip(1), FoundBy::Trap)]);
 
     let times: Vec<u64> = reads.iter().map(|(at, _)| at / 1_000).collect();
@@ -55,7 +55,7 @@ fn repeated_traps_back_off_to_one_read_in_five_minutes() {
 }
 
 #[test]
-fn a_flood_of_forged_senders_is_paced_and_delays_no_other_lane() {
+fn flood_of_forged_snmp_traps_is_rate_limited_and_delays_no_dns_discovery_hint() {
     let released = run(60_000, HintOutcome::NoPrinter, |now| {
         let forged = (0..100).map(|number| Hint::new(ip(1_000 + now as u32 + number), FoundBy::Trap));
         forged.chain((now == 30_000).then(|| Hint::new(ip(1), FoundBy::DnsName))).collect()
@@ -66,7 +66,7 @@ fn a_flood_of_forged_senders_is_paced_and_delays_no_other_lane() {
 }
 
 #[test]
-fn silent_address_is_retried_and_a_repeated_router_entry_is_ignored() {
+fn discovery_hints_retry_a_silent_address_and_ignore_a_repeated_router_entry() {
     let times = |hints: &dyn Fn(u64) -> Option<Hint>| -> Vec<u64> {
         let released = run(HOUR_MS, HintOutcome::Silent, |now| Vec::from_iter(hints(now)));
         released.iter().map(|(at, _)| at / 1_000).collect()
@@ -79,7 +79,7 @@ fn silent_address_is_retried_and_a_repeated_router_entry_is_ignored() {
 }
 
 #[test]
-fn hints_go_to_the_successor_of_an_owner_that_died() {
+fn discovery_hints_are_resent_to_the_successor_of_a_dead_range_owner() {
     let mut outbox = HintOutbox::default();
     let hint = Hint::new(ip(1), FoundBy::Trap);
     outbox.push(hint, true, Millis(0));
@@ -97,7 +97,7 @@ fn hints_go_to_the_successor_of_an_owner_that_died() {
 }
 
 #[test]
-fn only_searched_addresses_have_an_owner() {
+fn discovery_hint_is_routed_to_a_node_only_if_its_address_is_in_a_searched_range() {
     let mut tables = MemoryTables::default();
     tables.change(|tables| {
         for (unit, node) in [
@@ -131,7 +131,7 @@ fn only_searched_addresses_have_an_owner() {
 }
 
 #[test]
-fn heard_networks_are_only_proposed_and_at_most_64_per_zone() {
+fn networks_from_discovery_hints_are_only_proposed_and_at_most_64_per_zone() {
     let mut tables = MemoryTables::default();
     tables.change(|tables| {
         tables.put(
@@ -158,7 +158,7 @@ fn heard_networks_are_only_proposed_and_at_most_64_per_zone() {
 }
 
 #[test]
-fn printers_that_are_off_for_a_night_share_three_passes() {
+fn printers_that_are_off_for_a_night_share_three_searches_of_their_subnet() {
     let unit: UnitId = "any:10.0.0.0/24".parse().unwrap();
     let mut lost = LostPrinters::default();
     let mut passes = Vec::new();
@@ -175,7 +175,7 @@ fn printers_that_are_off_for_a_night_share_three_passes() {
 }
 
 #[test]
-fn a_printer_that_is_found_early_needs_no_pass() {
+fn lost_printer_that_is_found_again_early_causes_no_search_of_its_subnet() {
     let device = DeviceId::from("a".to_owned());
     let mut lost = LostPrinters::default();
     lost.handle_miss(&device, &"any:10.0.0.0/24".parse().unwrap(), Millis(0));
@@ -198,7 +198,7 @@ fn a_lost_printer_is_recognised_by_its_mac_and_a_plausible_name() {
 }
 
 #[test]
-fn status_requests_are_spread_and_only_a_change_causes_a_read() {
+fn printer_status_polls_are_spread_out_and_only_a_change_causes_a_full_read() {
     let mut rota = StatusPoller::default();
     let turns = (0..120_000)
         .step_by(500)

@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn controller_is_recognised_by_name_and_yields_the_model_of_its_press() {
+    fn print_controller_is_recognised_by_name_and_yields_the_model_of_its_press() {
         for (model, descr, wanted) in [
             ("KONICA MINOLTA AccurioPrint C4065 IC-607", "", "konicaminoltaaccurioprintc4065"),
             ("bizhub PRESS C1070 IC602A", "", "bizhubpressc1070"),
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn ordinary_printers_are_not_taken_for_controllers() {
+    fn ordinary_printers_are_not_taken_for_external_print_controllers() {
         for (model, descr) in [
             ("KONICA MINOLTA AccurioPrint C4065", "KONICA MINOLTA AccurioPrint C4065"),
             ("WF-C5790 Series", "EPSON Built-in 11b/g/n & 10/100 Print Server"),

@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn three_devices_displaced_since_the_last_sweep_cause_at_most_one_early_sweep_a_day() {
+    fn three_devices_displaced_from_their_ips_cause_at_most_one_early_sweep_a_day() {
         let swept = |day: u64| {
             let sweep = SweepMark { started_at_ms: day * DAY_MS, finished: true, ..SweepMark::default() };
             UnitRow { sweep: Some(sweep), ..UnitRow::default() }

@@ -92,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn right_and_wrong_forms_lead_to_each_other() {
+    fn correct_and_misdecoded_forms_of_an_epson_serial_map_to_each_other() {
         let related = |serial: &str| related_keys(Some(VENDOR), &format!("{PREFIX}{serial}")).join(" ");
 
         assert_eq!(related("VZRP326264"), "serial:VZRP3262D serial:565A52503332363264");

@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn faces_that_differ_only_in_engine_id_share_their_other_parts() {
+    fn identity_keys_that_differ_only_in_snmp_engine_id_are_equal_without_it() {
         let face = |serial: &str, engine: u8| {
             let engine_id = Some(vec![0x80, 0, 0, 9, 4, b'p', b'r', b'n', b't', engine]);
             let facts = Facts { engine_id, ..facts("HP", serial, "00:20:6b:00:01:07") };
@@ -315,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn strongest_shared_evidence_decides_whether_readings_may_be_of_one_device() {
+    fn readings_are_matched_to_one_device_by_serial_then_mac_then_model() {
         let seen = |serial: &str, mac: &str, model: &str| {
             let facts = Facts { model: Some(model.to_owned()), ..facts("HP", serial, mac) };
             DeviceEvidence::new(&facts, "hq", "10.0.0.1:161")
@@ -355,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn shared_macs_are_no_evidence_and_local_ones_count_per_zone() {
+    fn well_known_shared_macs_identify_no_device_and_local_macs_only_within_a_zone() {
         let mac = |mac: &str, zone: &str| DeviceEvidence::new(&facts("", "", mac), zone, "10.0.0.1:161").mac;
 
         for shared in ["00:00:5e:00:01:07", "00:00:0c:07:ac:01", "00:40:8c:12:34:56", "ff:ff:ff:ff:ff:ff"] {
@@ -371,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn printers_behind_one_print_server_get_different_faces() {
+    fn printers_behind_one_print_server_get_different_identity_keys() {
         let facts = facts("HP", "", "00:20:6b:00:01:07");
         let [first, second, third] = ["", "#2", "#3"]
             .map(|index| DeviceEvidence::new(&facts, "hq", &format!("10.0.0.1:161{index}")).face());
@@ -380,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn engine_ids_made_of_addresses_or_fillers_are_no_evidence() {
+    fn snmp_engine_ids_made_of_addresses_or_filler_bytes_identify_no_device() {
         assert_eq!(unique_engine_id(&[0x80, 0, 0, 9, 1, 10, 0, 0, 5]), None, "IPv4");
         assert_eq!(unique_engine_id(&[0x80, 0, 0, 9, 5, 0, 0, 0, 0]), None, "zeros");
         assert_eq!(unique_engine_id(&[0x80, 0, 0, 9, 3, 0, 0, 0x5e, 0, 1, 7]), None, "a card that moves");
@@ -390,7 +390,7 @@ mod tests {
     }
 
     #[test]
-    fn models_agree_if_one_normalised_name_contains_the_other() {
+    fn printer_models_match_if_one_normalised_name_contains_the_other() {
         let agree = |one: &str, other: &str| models_agree(&normalize_model(one), &normalize_model(other));
         assert!(agree("HP LaserJet M605", "LaserJet-M605") && agree("", "X"));
         assert!(!agree("LaserJet M605", "LaserJet M606"));

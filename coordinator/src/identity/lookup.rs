@@ -369,7 +369,7 @@ mod tests {
     }
 
     #[test]
-    fn devices_are_matched_by_id_address_serial_or_retired_id() {
+    fn device_lookup_matches_by_id_address_serial_or_retired_id() {
         let tables = tables();
 
         for (text, wanted) in [
@@ -417,7 +417,7 @@ mod tests {
     }
 
     #[test]
-    fn unreadable_device_is_refused_with_the_reason() {
+    fn request_to_read_an_unreadable_device_is_refused_with_the_reason() {
         let mut tables = tables();
         tables.change(|tables| {
             let addresses = vec!["10.0.0.5:161".into()];
@@ -449,7 +449,7 @@ mod tests {
     }
 
     #[test]
-    fn device_without_a_working_snmpv3_user_is_refused_until_a_sweep() {
+    fn read_of_a_device_without_a_working_snmpv3_user_is_refused_until_a_sweep() {
         let user = "[[snmp]]\nversion = \"3\"\nuser = \"meter\"\nauth = \"sha256\"\nauth_pass = \"password a\"\n\
                     permission = \"p\"\n";
         let users = Settings::parse(user).unwrap();
@@ -483,7 +483,7 @@ mod tests {
     }
 
     #[test]
-    fn sweep_targets_are_named_by_segment_unit_prefix_or_range() {
+    fn sweep_targets_can_be_given_as_a_segment_a_prefix_or_an_address_range() {
         let unit = |zone: &str, prefix: &str, segment: &str| UnitRow {
             unit: format!("{zone}:{prefix}"),
             prefix: prefix.into(),

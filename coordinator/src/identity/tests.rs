@@ -25,7 +25,7 @@ fn devices_of(faces: &[Face]) -> Vec<Vec<usize>> {
 const HOUR: u64 = 3_600_000;
 
 #[test]
-fn a_swapped_board_is_the_same_device() {
+fn printer_with_a_swapped_board_keeps_its_device_identity() {
     let faces = [
         face("S", "A", "", (0, 5 * HOUR), Some((100, 200))),
         face("S", "B", "", (7 * HOUR, 9 * HOUR), Some((3, 9))),
@@ -34,7 +34,7 @@ fn a_swapped_board_is_the_same_device() {
 }
 
 #[test]
-fn wired_and_wireless_are_one_device() {
+fn wired_and_wireless_interfaces_of_a_printer_resolve_to_one_device() {
     let faces = [
         face("S", "A", "", (0, 9 * HOUR), Some((100, 200))),
         face("S", "B", "", (HOUR, 8 * HOUR), Some((110, 190))),
@@ -87,7 +87,7 @@ fn machines_with_one_serial_stay_separate_when_their_counters_cross() {
 }
 
 #[test]
-fn two_cards_without_counters_are_one_device_with_a_review_case() {
+fn two_macs_with_one_serial_and_no_counters_are_one_device_flagged_for_review() {
     let faces = [face("S", "A", "", (0, HOUR), None), face("S", "B", "", (0, HOUR), None)];
     let resolution = resolve(&faces, &[]);
     assert_eq!((resolution.devices.len(), resolution.doubts[0].id.as_str()), (1, "cards/serial:S"));
@@ -110,7 +110,7 @@ fn the_same_serial_of_two_makers_is_two_devices() {
 }
 
 #[test]
-fn one_serial_on_one_card_is_one_device_whatever_its_maker_is_called() {
+fn same_serial_and_mac_are_one_device_even_under_different_vendor_names() {
     let mut faces = [face("S", "A", "", (0, 1), None), face("S", "A", "", (0, 1), None)];
     faces[0].vendor = Some("kyocera".to_owned());
     faces[1].vendor = Some("utax".to_owned());
@@ -129,7 +129,7 @@ fn another_model_under_one_serial_is_another_device_unless_it_was_renamed() {
 }
 
 #[test]
-fn serial_and_its_long_suffix_on_one_card_are_one_device() {
+fn serial_and_its_long_suffix_with_the_same_mac_are_one_device() {
     let count = |one: &str, other: &str| {
         let faces = [face(one, "A", "", (0, 1), None), face(other, "A", "", (0, 1), None)];
         resolve(&faces, &[]).devices.len()
@@ -139,7 +139,7 @@ fn serial_and_its_long_suffix_on_one_card_are_one_device() {
 }
 
 #[test]
-fn face_without_a_serial_joins_its_card_unless_the_card_had_several_serials() {
+fn identity_without_a_serial_is_merged_by_mac_unless_the_mac_had_several_serials() {
     let mut faces = vec![face("S", "A", "", (0, 1), None), face("", "A", "", (0, 1), None)];
     assert_eq!(devices_of(&faces), [vec![0, 1]]);
 
@@ -153,7 +153,7 @@ fn face_without_a_serial_joins_its_card_unless_the_card_had_several_serials() {
 }
 
 #[test]
-fn engine_id_links_only_faces_without_a_serial() {
+fn snmp_engine_id_merges_only_device_identities_without_a_serial() {
     let mut faces = vec![face("S", "A", "E", (0, 1), None), face("", "", "E", (0, 1), None)];
     assert_eq!(devices_of(&faces), [vec![0, 1]]);
 
@@ -165,7 +165,7 @@ fn engine_id_links_only_faces_without_a_serial() {
 }
 
 #[test]
-fn engine_id_alone_is_one_device_unless_at_two_addresses_at_once() {
+fn same_snmp_engine_id_alone_means_one_device_unless_at_two_addresses_at_once() {
     let at = |host: u8, seen| {
         let address = format!("address:hq/10.0.0.{host}:161");
         Face { key: address.clone(), address_key: address, ..face("", "", "E", seen, Some((12, 12))) }
@@ -177,7 +177,7 @@ fn engine_id_alone_is_one_device_unless_at_two_addresses_at_once() {
 }
 
 #[test]
-fn two_serials_are_never_bridged_by_a_face_between_them() {
+fn devices_with_different_serials_are_never_merged_through_a_third_identity() {
     let faces = [
         face("S", "A", "E", (0, 1), None),
         face("", "B", "E", (0, 1), None),
@@ -187,14 +187,14 @@ fn two_serials_are_never_bridged_by_a_face_between_them() {
 }
 
 #[test]
-fn common_keys_link_nothing() {
+fn serial_known_to_be_shared_by_many_printers_merges_no_devices() {
     let mut faces = [face("S", "", "", (0, 1), None), face("S", "A", "", (0, 1), None)];
     faces.iter_mut().for_each(|face| face.common = vec!["serial:S".to_owned()]);
     assert_eq!(devices_of(&faces).len(), 2);
 }
 
 #[test]
-fn decisions_apply_oldest_first() {
+fn manual_device_merges_and_splits_apply_oldest_first() {
     let faces = [face("S", "A", "", (0, 1), None), face("T", "B", "", (0, 1), None)];
     let merge = IdentityDecision::Same(faces[0].key.clone(), faces[1].key.clone());
     let split = IdentityDecision::Apart(faces[0].key.clone(), vec!["mac:B".to_owned()]);

@@ -87,7 +87,7 @@ mod tests {
     use crate::metering::meters::{advance, usage};
 
     #[test]
-    fn jump_of_a_used_board_is_not_billed_when_a_later_reading_lacks_the_total() {
+    fn counter_jump_from_a_board_swap_is_not_billed_if_a_later_reading_lacks_the_total() {
         let before = (1..=20).map(|day| (24 * day, Some(500_000 + 300 * day), 100_000 + 100 * day));
         // After the repair it is off for a week, and its first reading while booting has no total.
         let since = [

@@ -117,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_site_finds_the_replacement_that_the_whole_history_shows() {
+    fn incremental_supply_replacement_detection_agrees_with_the_full_level_history() {
         for (levels, expected) in [
             (&[12, 8, 100, 99][..], 3),
             (&[12, 8, 100], 0),
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn dip_confirmed_by_extra_reads_is_no_replacement_if_it_ends_soon() {
+    fn supply_level_dip_confirmed_by_extra_reads_is_no_replacement_if_it_ends_soon() {
         for (back_s, is_replaced) in [(7_200, false), (10_800, false), (14_400, true)] {
             let mut parts = Vec::new();
             for (at_s, level) in [(1, 100), (3_600, 8), (3_621, 8), (3_642, 8), (back_s, 100), (18_000, 100)]

@@ -181,13 +181,13 @@ mod tests {
     }
 
     #[test]
-    fn a_level_that_goes_up_and_stays_is_a_replacement() {
+    fn supply_level_that_rises_and_stays_up_is_a_cartridge_replacement() {
         assert_eq!(follow_levels(&[12, 8, 100, 99]), [3], "when it was first seen");
         assert_eq!(follow_levels(&[12, 8, 100]), [0; 0], "one reading is no proof");
     }
 
     #[test]
-    fn flapping_level_is_no_replacement() {
+    fn flapping_supply_level_is_no_cartridge_replacement() {
         assert_eq!(follow_levels(&[80, 0, 80, 79, 0, 79]), [0; 0], "a booting device");
         assert_eq!(follow_levels(&[10, 100, 10, 100, 10]), [0; 0]);
         assert_eq!(follow_levels(&[40, 48, 41, 50, 42, 58, 43]), [0; 0], "a gauge that jitters");
@@ -199,13 +199,13 @@ mod tests {
     }
 
     #[test]
-    fn replacement_is_found_after_a_level_that_falls_far_with_every_reading() {
+    fn cartridge_replacement_is_detected_after_a_level_that_falls_far_every_reading() {
         assert_eq!(follow_levels(&[90, 65, 40, 15, 100, 100]), [5]);
         assert_eq!(follow_levels(&[80, 0, 40, 80, 80]), [0; 0], "a fall that is reversed is not confirmed");
     }
 
     #[test]
-    fn another_serial_is_a_replacement_at_once() {
+    fn new_cartridge_serial_number_counts_as_a_replacement_at_once() {
         let mut parts = Vec::new();
         advance(&mut parts, &[toner("Toner S/N:CRUM-1203", Some(60), SupplyState::Ok)], 1);
 
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn change_from_empty_to_ok_is_a_replacement_without_levels() {
+    fn supply_without_a_level_counts_as_replaced_when_it_goes_from_empty_to_ok() {
         let mut parts = Vec::new();
         let mut replaced_at = Vec::new();
         let states =

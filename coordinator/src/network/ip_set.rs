@@ -216,7 +216,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn subtraction_leaves_the_fewest_prefixes() {
+    fn ip_set_subtraction_leaves_the_fewest_prefixes() {
         let net = |text: &str| text.parse::<IpNet>().unwrap();
         let taken = IpSet::of(&[net("10.1.0.0/26"), net("10.1.0.64/26"), net("10.1.0.255/32")]);
         let left = |prefix: &str| {
@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn huge_targets_are_counted_without_enumerating_them() {
+    fn huge_scan_targets_are_counted_without_enumerating_their_addresses() {
         let targets = ["0.0.0.0/0".parse().unwrap(), "10.0.0.5".parse().unwrap()];
         let exclude = ["10.0.0.0/8".parse().unwrap(), "fd00::/8".parse().unwrap()];
         assert_eq!(count_targets(&targets, 161, &exclude), ((1 << 32) - 2, 1 << 24));
@@ -246,14 +246,14 @@ mod tests {
     }
 
     #[test]
-    fn live_addresses_come_first_and_none_is_lost() {
+    fn sweep_order_puts_known_live_addresses_first_and_drops_none() {
         let ip = |n: u8| IpAddr::from([10, 0, 0, n]);
         let live = [ip(3), ip(9), ip(77)].into();
         assert_eq!(live_first((1..5).map(ip).collect(), &live), [ip(3), ip(1), ip(2), ip(4)]);
     }
 
     #[test]
-    fn unit_hosts_omit_only_the_segments_network_and_broadcast_addresses() {
+    fn hosts_of_a_sweep_range_omit_only_the_segments_network_and_broadcast_addresses() {
         let hosts = |unit: &str, segment: &str| {
             let unit: IpNet = unit.parse().unwrap();
             let all: Vec<IpAddr> = unit_hosts(unit, segment).collect();

@@ -136,7 +136,7 @@ mod tests {
     use crate::store::rows;
 
     #[test]
-    fn links_inside_a_segment_affect_only_the_units_that_they_overlap() {
+    fn nodes_own_subnets_in_a_segment_make_only_the_ranges_they_overlap_reachable() {
         let net = |text: &str| text.parse::<IpNet>().unwrap();
         let own = ["10.1.4.0/23", "10.1.9.64/26", "10.1.4.0/23", "10.1.200.7/32", "10.2.0.0/24"].map(net);
 
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn own_links_are_zero_hops_away() {
+    fn segment_within_a_nodes_directly_attached_subnet_is_zero_hops_away() {
         let own = ["10.1.0.0/16".parse().unwrap(), "fd00::/64".parse().unwrap()];
         assert_eq!(hops_from_links(&own, "10.1.4.0/24".parse().unwrap()), Some(0));
         assert_eq!(hops_from_links(&own, "10.1.0.0/16".parse().unwrap()), Some(0));
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn silence_counts_when_its_change_is_old_or_far_in_the_future() {
+    fn segment_counts_as_silent_to_a_node_once_the_report_is_old_or_far_in_the_future() {
         let now = Millis(1_000_000_000_000);
         let silent = |changed_ms| {
             SegmentReach { silent: true, silent_changed_at: Millis(changed_ms), ..SegmentReach::default() }

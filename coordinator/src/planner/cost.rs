@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn daily_cost_is_the_measured_time_of_reads_and_sweeps() {
+    fn daily_cost_of_an_address_range_is_the_measured_time_of_its_reads_and_sweeps() {
         let unit: UnitId = "any:10.1.0.0/24".parse().unwrap();
         let mut costs = CostTracker::default();
 
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn unswept_unit_uses_the_estimate_for_its_sweeps() {
+    fn daily_cost_of_an_unswept_address_range_uses_an_estimated_sweep_time() {
         let unit: UnitId = "any:10.1.0.0/24".parse().unwrap();
         let mut costs = CostTracker::default();
         (0..MIN_READS).for_each(|_| costs.record_read(&unit, 100));

@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn only_possible_owners_cross_sweep_and_only_segments_without_known_devices() {
+    fn non_owner_sweeps_a_range_only_if_it_could_own_it_and_no_device_is_known_there() {
         let settings =
             Settings::parse("[[placement]]\nsegment = \"10.4.0.0/16\"\nforbid = [\"n2\"]").unwrap();
         let answered = SweepMark { finished: true, responders: 1, ..SweepMark::default() };
@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn new_owner_sweeps_an_empty_unit_within_a_day() {
+    fn new_owner_sweeps_an_address_range_without_responders_within_a_day() {
         // The next slot is more than a week away.
         let schedule = Schedule::parse("every 28d").unwrap();
         let is_due = |unit: &UnitRow, after_ms: u64| {
@@ -347,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn unit_gets_at_most_two_cross_sweeps_a_week_for_any_number_of_nodes() {
+    fn range_gets_at_most_two_sweeps_a_week_by_non_owners_for_any_number_of_nodes() {
         let count_cross_sweeps = |nodes: usize| {
             let now = |day: u64| Millis(GRANTED + day * DAY);
             let turns = |node: u64| -> BTreeSet<CrossSweepTurn> {
@@ -367,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn device_counts_as_found_by_cross_sweep_until_its_unit_had_time_to_move() {
+    fn device_counts_as_found_by_a_non_owners_sweep_until_its_range_had_time_to_move() {
         let found = DeviceRow { node: 2, metered_at_ms: GRANTED, ..DeviceRow::default() };
         let after = |hours: u64| Millis(GRANTED + hours * HOUR);
 

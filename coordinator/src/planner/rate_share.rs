@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn rate_per_node_keeps_a_unit_within_the_rate() {
+    fn per_node_packet_rate_keeps_the_traffic_to_one_range_within_the_rate() {
         let members: Vec<_> = (1..=3).map(member).collect();
         let fraction = |per, me, heard| {
             let mut share = RateShare::default();
@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn unheard_node_keeps_a_reserve_and_a_removed_node_none() {
+    fn silent_node_keeps_a_reserve_of_the_packet_rate_and_a_removed_node_none() {
         let mut members: Vec<_> = (1..=3).map(member).collect();
         let meta = renewed(1, 1..=2);
 
@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn packet_interval_also_enforces_less_than_one_packet_a_second() {
+    fn packet_interval_supports_rates_below_one_packet_a_second() {
         assert_eq!(packet_interval(500, 1.0), Duration::from_millis(2));
         assert_eq!(packet_interval(1, 0.25), Duration::from_secs(4));
         assert_eq!((packet_interval(0, 0.25), packet_interval(1, 0.0)), (Duration::ZERO, Duration::MAX));
@@ -345,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn share_grows_without_delay_on_the_first_settings_and_after_a_quick_restart() {
+    fn packet_rate_share_grows_at_once_on_the_first_settings_and_after_a_quick_restart() {
         let both = |at| renewed(at, 1..=2);
         let mut first = RateShare::default();
         assert_eq!(share_at(&mut first, &Meta { settings_index: 0, ..renewed(DAY, 2..=2) }, DAY), 0.1);
@@ -393,13 +393,13 @@ mod tests {
     }
 
     #[test]
-    fn share_of_a_node_that_announced_its_stop_moves_within_a_second() {
+    fn packet_rate_share_of_a_node_that_announced_its_stop_moves_within_a_second() {
         assert_eq!(time_to_take_over(&[3]), 600);
         assert_eq!(time_to_take_over(&[]), 200 + GROW_DELAY_MS, "it may only be cut off");
     }
 
     #[test]
-    fn steady_heartbeats_keep_the_share_between_renewals() {
+    fn steady_heartbeats_keep_a_nodes_packet_rate_share_between_lease_renewals() {
         let mut share = RateShare::default();
         assert_eq!(share_at(&mut share, &renewed(DAY, 1..=2), DAY), 0.5);
         share.handle_steady(Millis(4_000));
@@ -502,7 +502,7 @@ mod tests {
         /// Under any partition, and while nodes join and restart and leaders change, the shares never add up to more
         /// than the rate. Once all nodes hear each other again, they add up to all of it.
         #[test]
-        fn shares_never_exceed_the_rate(
+        fn packet_rate_shares_never_add_up_to_more_than_the_rate_under_any_partition(
             nodes in 2u64..6,
             phases in prop::collection::vec(
                 (any::<u8>(), 0usize..12, prop::bool::weighted(0.3), 0u64..10, 15u64..25),
@@ -534,7 +534,7 @@ mod tests {
     }
 
     #[test]
-    fn higher_weight_takes_effect_once_the_other_nodes_have_acknowledged_it() {
+    fn nodes_packet_rate_share_grows_only_once_the_others_acknowledge_its_new_weight() {
         let shares = |other_keeps_up: bool| {
             let mut share = RateShare::default();
             [1, 2, 3, 4].map(|step| {

@@ -55,7 +55,7 @@ mod tests {
     use crate::settings::Settings;
 
     #[test]
-    fn survivors_share_the_units_of_lost_owners_that_they_may_read() {
+    fn nodes_without_a_quorum_share_the_ranges_of_lost_owners_that_they_may_read() {
         let text = "[discovery]\nsegments = ['10.0.0.0/18', { prefix = '10.1.0.0/24', zone = 'branch' }]";
         let wanted = units(&Settings::parse(text).unwrap());
         let node = |id| {

@@ -90,7 +90,7 @@ fn set_alive(view: &mut PlanView, index: usize, alive: bool) {
 }
 
 #[test]
-fn nodes_inside_a_wide_segment_own_their_links_and_share_the_rest() {
+fn nodes_inside_a_wide_segment_own_their_attached_subnets_and_share_the_rest() {
     let mut view = view(12, 3);
     let wide = net("10.0.0.0/8");
     let route = |hops, reachable| SegmentReach { hops, reachable, ..SegmentReach::default() };
@@ -123,7 +123,7 @@ fn nodes_inside_a_wide_segment_own_their_links_and_share_the_rest() {
 }
 
 #[test]
-fn last_resort_node_gets_a_unit_only_if_pinned_or_no_other_node_gets_answers() {
+fn last_resort_node_gets_a_range_only_if_pinned_or_no_other_node_gets_answers() {
     let mut view = view(1, 2);
     let wide = net("10.0.0.0/8");
     let outside = SegmentReach { hops: Some(2), reachable: true, ..SegmentReach::default() };
@@ -148,7 +148,7 @@ fn last_resort_node_gets_a_unit_only_if_pinned_or_no_other_node_gets_answers() {
 }
 
 #[test]
-fn first_plan_spreads_units_evenly() {
+fn planner_initially_spreads_address_ranges_evenly_over_the_nodes() {
     let mut view = view(64, 3);
     assert_eq!(settle(&mut view), 64);
     assert_eq!(owned(&view), [22, 21, 21]);
@@ -156,7 +156,7 @@ fn first_plan_spreads_units_evenly() {
 }
 
 #[test]
-fn node_death_moves_only_its_units_and_at_once() {
+fn planner_reassigns_a_dead_nodes_ranges_at_once_and_moves_no_others() {
     let mut view = view(60, 3);
     settle(&mut view);
     let before = view.current.clone();
@@ -171,7 +171,7 @@ fn node_death_moves_only_its_units_and_at_once() {
 }
 
 #[test]
-fn returning_node_gets_its_share_after_a_delay_with_minimal_moves() {
+fn returning_node_gets_its_share_of_ranges_after_a_delay_with_minimal_moves() {
     let mut view = view(61, 3);
     settle(&mut view);
     view.nodes[1].alive = false;
@@ -189,7 +189,7 @@ fn returning_node_gets_its_share_after_a_delay_with_minimal_moves() {
 }
 
 #[test]
-fn node_that_is_behind_takes_no_units_from_others() {
+fn lagging_node_takes_no_address_ranges_from_other_nodes() {
     let mut view = view(20, 2);
     settle_and_wait(&mut view);
     view.current.values_mut().for_each(|row| row.owner = N1);
@@ -203,7 +203,7 @@ fn node_that_is_behind_takes_no_units_from_others() {
 }
 
 #[test]
-fn stalled_node_keeps_only_the_units_that_no_other_can_take() {
+fn stalled_node_keeps_only_the_address_ranges_that_no_other_node_can_take() {
     let mut view = view(4, 2);
     view.nodes[1].zone = "branch".into();
     view.wanted.extend(wanted("branch", 1));
@@ -217,7 +217,7 @@ fn stalled_node_keeps_only_the_units_that_no_other_can_take() {
 }
 
 #[test]
-fn grant_time_in_the_distant_future_does_not_block_rebalancing() {
+fn range_assignment_dated_in_the_distant_future_does_not_block_rebalancing() {
     let mut view = view(20, 2);
     settle(&mut view);
     let mut moves_with_clock_ahead = |ahead_ms: u64| {
@@ -235,7 +235,7 @@ fn grant_time_in_the_distant_future_does_not_block_rebalancing() {
 }
 
 #[test]
-fn small_imbalance_moves_nothing_but_an_idle_node_gets_units() {
+fn planner_tolerates_a_small_imbalance_but_gives_ranges_to_an_idle_node() {
     let mut view = view(20, 2);
     settle_and_wait(&mut view);
 
@@ -251,7 +251,7 @@ fn small_imbalance_moves_nothing_but_an_idle_node_gets_units() {
 }
 
 #[test]
-fn balance_is_by_cost_not_by_unit_count() {
+fn planner_balances_nodes_by_the_cost_of_their_ranges_not_by_their_number() {
     let mut view = view(10, 2);
     let heavy = view.wanted.keys().next().unwrap().clone();
     let row = CurrentUnit {
@@ -267,7 +267,7 @@ fn balance_is_by_cost_not_by_unit_count() {
 }
 
 #[test]
-fn node_with_few_but_costly_units_gives_some_away() {
+fn node_with_few_but_costly_address_ranges_gives_some_away() {
     let mut view = view(6, 2);
     settle_and_wait(&mut view);
     assert_eq!(owned(&view), [3, 3]);
@@ -279,7 +279,7 @@ fn node_with_few_but_costly_units_gives_some_away() {
 }
 
 #[test]
-fn drained_dead_unable_and_witness_nodes_own_nothing() {
+fn draining_dead_non_collecting_and_witness_nodes_own_no_address_ranges() {
     let mut view = view(8, 5);
     settle(&mut view);
 
@@ -297,7 +297,7 @@ fn drained_dead_unable_and_witness_nodes_own_nothing() {
 }
 
 #[test]
-fn units_go_only_to_nodes_of_their_zone() {
+fn address_ranges_are_assigned_only_to_nodes_of_their_zone() {
     let mut view = view(0, 2);
     view.nodes[1].zone = "plant".into();
     view.wanted = wanted("plant", 4);
@@ -314,7 +314,7 @@ fn units_go_only_to_nodes_of_their_zone() {
 }
 
 #[test]
-fn units_go_to_the_fewest_hops_and_never_to_a_node_without_a_route() {
+fn ranges_go_to_the_node_with_the_fewest_hops_and_never_to_one_without_a_route() {
     let mut view = view(6, 3);
     let route = |hops, reachable| SegmentReach { hops, reachable, ..SegmentReach::default() };
 
@@ -339,7 +339,7 @@ fn units_go_to_the_fewest_hops_and_never_to_a_node_without_a_route() {
 }
 
 #[test]
-fn firewalled_node_loses_its_units_to_a_node_that_gets_answers() {
+fn firewalled_node_loses_its_address_ranges_to_a_node_that_gets_answers() {
     let mut view = view(8, 2);
     settle(&mut view);
     // For each node: whether the segment is silent to it, and when that last changed.
@@ -381,7 +381,7 @@ fn firewalled_node_loses_its_units_to_a_node_that_gets_answers() {
 }
 
 #[test]
-fn units_that_are_no_longer_wanted_are_dropped() {
+fn planner_drops_address_ranges_that_are_no_longer_to_be_searched() {
     let mut view = view(4, 1);
     settle(&mut view);
 
@@ -393,7 +393,7 @@ fn units_that_are_no_longer_wanted_are_dropped() {
 }
 
 #[test]
-fn explanation_gives_a_verdict_for_every_node() {
+fn range_ownership_explanation_says_why_each_node_was_or_was_not_chosen() {
     let mut view = view(2, 3);
     view.reach.insert(
         net("10.0.0.0/8"),
@@ -422,7 +422,7 @@ fn explanation_gives_a_verdict_for_every_node() {
 }
 
 #[test]
-fn explanation_picks_the_longest_prefix_in_each_zone() {
+fn range_ownership_explanation_picks_the_longest_matching_prefix_in_each_zone() {
     let mut view = view(0, 1);
     for (zone, prefix) in
         [("a", "fd00::/64"), ("a", "fd00::7/128"), ("b", "fd00::/64"), ("b", "fd00:0:0:1::/64")]
@@ -439,7 +439,7 @@ fn explanation_picks_the_longest_prefix_in_each_zone() {
 }
 
 #[test]
-fn placements_override_hops_and_balance() {
+fn pin_and_forbid_rules_override_hops_and_balance_in_range_assignment() {
     let mut view = view(4, 3);
     let placement = |segment: &str, pin, forbid: &[u64]| ResolvedPlacement {
         segment: net(segment),
@@ -527,7 +527,7 @@ prop_compose! {
 
 proptest! {
     #[test]
-    fn applied_plan_leaves_nothing_to_plan(mut view in views()) {
+    fn range_planner_proposes_no_more_changes_once_its_plan_is_applied(mut view in views()) {
         apply_and_check(&mut view)?;
         prop_assert_eq!(plan(&view), vec![]);
 
@@ -541,7 +541,7 @@ proptest! {
     }
 
     #[test]
-    fn every_unit_gets_a_valid_owner_from_any_starting_rows(mut view in views()) {
+    fn planner_gives_every_range_a_valid_owner_from_any_starting_assignment(mut view in views()) {
         apply_and_check(&mut view)?;
 
         let has_possible_owner = |spec: &UnitSpec| view.nodes.iter().any(|n| n.is_eligible() && rank(&view, n, spec).is_some());
@@ -556,7 +556,7 @@ proptest! {
     }
 
     #[test]
-    fn node_death_in_a_settled_cluster_moves_no_other_units(mut view in views(), dead in 0usize..5) {
+    fn node_death_in_a_settled_cluster_moves_no_ranges_of_other_nodes(mut view in views(), dead in 0usize..5) {
         for _ in 0..4 {
             view.now.0 += REBALANCE_AFTER_MS;
             apply_and_check(&mut view)?;
@@ -586,7 +586,7 @@ fn apply_and_check(view: &mut PlanView) -> Result<(), TestCaseError> {
 /// `QUIRE_LARGE_PLAN=1 cargo test --release -p quire-coordinator planner::tests::large -- --nocapture`.
 #[test]
 #[allow(clippy::print_stdout, clippy::disallowed_methods)]
-fn large_plan_is_even_and_a_node_death_moves_few_units() {
+fn planner_spreads_thousands_of_ranges_evenly_and_a_node_death_moves_few() {
     let (nodes, segments) =
         if std::env::var_os("QUIRE_LARGE_PLAN").is_some() { (100, 100_000) } else { (20, 2_000) };
     let mut view = PlanView { now: NOW, ..PlanView::default() };
@@ -625,7 +625,7 @@ fn large_plan_is_even_and_a_node_death_moves_few_units() {
 }
 
 #[test]
-fn node_on_trial_gets_a_unit_that_it_may_own() {
+fn node_trying_out_an_update_is_given_an_address_range_that_it_may_own() {
     let mut view = view(1, 3);
     view.nodes[2].witness = true;
     let first = plan(&view);

@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn device_whose_unit_is_gone_is_read_only_if_an_owned_unit_contains_it() {
+    fn device_whose_range_is_gone_is_read_only_if_another_owned_range_contains_it() {
         let mut tables = MemoryTables::default();
         tables.change(|tables| {
             for (id, zone) in [(1, "hq"), (2, "plant")] {
@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn device_in_a_refused_part_of_an_uncut_ipv6_unit_is_unsearched() {
+    fn device_in_a_refused_part_of_an_unsplit_ipv6_range_is_reported_as_unsearched() {
         let mut tables = MemoryTables::default();
         let units = ["hq:fd00::/64", "any:fd00::/64"];
         tables.change(|tables| {
@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn unit_at_returns_the_longest_matching_prefix() {
+    fn range_lookup_by_address_returns_the_longest_matching_prefix() {
         let units: Vec<UnitId> =
             ["any:10.0.0.0/24", "hq:10.0.1.64/26", "any:fd00::/64", "any:fd00::7/128", "any:10.0.2.9/32"]
                 .map(|unit| unit.parse().unwrap())

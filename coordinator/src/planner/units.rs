@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn segment_is_cut_into_units_of_at_most_256_addresses() {
+    fn segment_is_split_into_sweep_ranges_of_at_most_256_addresses() {
         let cut = names(&[segment("any", "10.1.0.0/22")], &[]);
         assert_eq!(cut, ["any:10.1.0.0/24", "any:10.1.1.0/24", "any:10.1.2.0/24", "any:10.1.3.0/24"]);
         assert_eq!(names(&[segment("hq", "10.1.0.64/26")], &[]), ["hq:10.1.0.64/26"]);
@@ -162,14 +162,14 @@ mod tests {
     }
 
     #[test]
-    fn unit_count_is_capped_and_small_segments_come_first() {
+    fn number_of_sweep_ranges_is_capped_and_small_segments_come_first() {
         let all = units_of(&[segment("any", "0.0.0.0/0"), segment("any", "192.168.0.0/24")], &[]);
         assert_eq!(all.len(), MAX_UNITS);
         assert!(all.contains_key(&UnitId::new("any", net("192.168.0.0/24"))), "the small one comes first");
     }
 
     #[test]
-    fn overlapping_segments_are_covered_once_per_zone() {
+    fn overlapping_segments_are_covered_by_sweep_ranges_once_per_zone() {
         let nested = names(&[segment("any", "10.1.0.0/24"), segment("any", "10.1.0.128/25")], &[]);
         assert_eq!(nested, ["any:10.1.0.0/25", "any:10.1.0.128/25"]);
 
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn units_cover_every_host_of_their_segments_once() {
+    fn sweep_ranges_cover_every_host_of_their_segments_once() {
         use crate::network::ip_set::unit_hosts;
         use quire_proto::address::ScanTarget;
 
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn only_fully_excluded_units_are_dropped() {
+    fn sweep_range_is_dropped_only_if_all_its_addresses_are_excluded() {
         let segments = [segment("any", "10.1.0.0/23")];
         assert_eq!(names(&segments, &["10.1.0.0/16"]), Vec::<String>::new());
         assert_eq!(names(&segments, &["10.1.0.0/25", "10.1.0.128/25"]), ["any:10.1.1.0/24"]);
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn found_segments_get_only_what_configured_segments_leave() {
+    fn discovered_segments_add_sweep_ranges_only_outside_configured_segments() {
         let text = "[discovery]\nsegments = [\"10.1.0.0/24\", { prefix = \"10.2.0.0/24\", zone = \"b\" }]\n\
                     exclude = [\"10.6.0.0/24\"]";
         let settings = Settings::parse(text).unwrap();
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn refused_prefix_is_in_no_unit_even_if_configured() {
+    fn refused_prefix_is_in_no_sweep_range_even_if_configured() {
         let zoned = |prefix, zone| format!("{{ prefix = \"{prefix}\", zone = \"{zone}\" }}");
         let refused = zoned("10.2.0.0/24", "hq");
         let elsewhere = zoned("10.3.0.0/24", "hq");
@@ -277,7 +277,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_address_is_covered_once(
+        fn every_wanted_address_is_in_exactly_one_sweep_range_of_its_zone(
             wanted in proptest::collection::vec((prefixes(), 0usize..3), 0..8),
             exclude in proptest::collection::vec(prefixes(), 0..3),
             samples in proptest::collection::vec(0u32..65_536, 32),

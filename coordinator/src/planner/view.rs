@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn units_are_counted_once_for_each_plan() {
+    fn address_range_count_is_cached_until_the_plan_changes() {
         let mut tables = MemoryTables::default();
         let mut cache = UnitCountCache::default();
         let mut count = |plan, unit: &str| {
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn measured_hops_take_precedence_over_hops_from_discovery() {
+    fn planner_prefers_measured_hop_counts_to_those_from_router_discovery() {
         let found = [found("10.2.0.0/24", 1, 2), found("10.3.0.0/24", 2, 3)];
         let route = SegmentReach { hops: Some(4), reachable: true, ..SegmentReach::default() };
         let measured = ReachMap::from([("10.2.0.0/24".parse().unwrap(), [(NodeId(1), route)].into())]);
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn placement_leaves_out_nodes_that_are_not_members() {
+    fn range_pin_and_forbid_rules_ignore_nodes_that_are_not_cluster_members() {
         let text = "[[placement]]\nsegment = \"10.1.0.0/16\"\npin = \"n1\"\nforbid = [\"n2\", \"gone\"]";
         let settings = Settings::parse(text).unwrap();
         let member = |id: u64, name: &str| Member { id, name: name.into(), ..Member::default() };

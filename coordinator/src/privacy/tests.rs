@@ -27,7 +27,7 @@ fn facts() -> Facts {
 }
 
 #[test]
-fn a_mask_removes_the_uuid() {
+fn privacy_mask_removes_the_device_uuid_from_readings() {
     let uuid = Some("e3248000-80ce-11db-8000-001ba9123456".to_owned());
     assert_eq!(masked(ALL, Facts { uuid, ..facts() }).1.facts.uuid, None);
 }
@@ -52,14 +52,14 @@ fn masked(mask: PrivacyMask, facts: Facts) -> (ReadingRow, Reading) {
 }
 
 #[test]
-fn mask_round_trips_through_its_stored_bits() {
+fn privacy_mask_round_trips_through_its_stored_bits() {
     assert_eq!(PrivacyMask::from_bits(1 | 4).words(), ["name", "address"]);
     assert_eq!(PrivacyMask::from_bits(2 | 8).words(), ["location", "mac"]);
     assert!((0..16).all(|bits| PrivacyMask::from_bits(bits).bits() == bits));
 }
 
 #[test]
-fn masked_values_are_redacted_in_their_usual_spellings() {
+fn privacy_masked_values_are_redacted_from_text_in_their_usual_spellings() {
     let mut values = MaskedValues::new(ALL);
     values.add_facts(&facts());
     values.add_address("10.1.2.3:161");
@@ -79,7 +79,7 @@ fn masked_values_are_redacted_in_their_usual_spellings() {
 }
 
 #[test]
-fn a_masked_reading_keeps_what_billing_needs() {
+fn privacy_masked_reading_keeps_what_billing_needs() {
     let (row, reading) = masked(ALL, facts());
 
     assert_eq!((row.unit.as_str(), row.address.as_str()), ("hq:…", ""));
@@ -102,7 +102,7 @@ fn a_mac_address_is_masked_in_the_name_and_the_serial_number() {
 }
 
 #[test]
-fn print_controller_is_still_recognised_after_masking() {
+fn print_controller_is_still_recognised_after_privacy_masking() {
     let name = Some("Fiery-Studio".to_owned());
     let sys_descr = Some("Fiery-Studio E200".to_owned());
 
@@ -113,7 +113,7 @@ fn print_controller_is_still_recognised_after_masking() {
 }
 
 #[test]
-fn alert_text_is_cut_at_a_location_that_the_device_no_longer_has() {
+fn privacy_mask_cuts_alert_text_at_a_location_that_the_device_no_longer_has() {
     let what = "Toner of M404 at 10.1.2.3: 9 % left, location Room 7, east, total 12".to_owned();
     let mut alert = AlertNews { subject: "unit/any:10.1.2.0/24".to_owned(), what, ..AlertNews::default() };
 
@@ -123,7 +123,7 @@ fn alert_text_is_cut_at_a_location_that_the_device_no_longer_has() {
 }
 
 #[test]
-fn tokens_in_masked_settings_resolve_to_the_original_values() {
+fn placeholders_in_privacy_masked_settings_resolve_to_the_original_values() {
     let text =
         "[discovery]\nsegments = [\"10.1.0.0/16\"]\n[[alert]]\nwhen = 'device.location == \"Ward 3\"'\n";
     let mut values = MaskedValues::new(ALL);

@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn verdict_follows_run_counts_and_trial_age() {
+    fn profile_canary_waits_is_kept_or_is_rolled_back_by_its_run_counts_and_age() {
         let perfect = counts(1000, 0);
 
         assert_eq!(evaluate_trial(counts(9, 0), perfect, MIN_TRIAL_MS), RolloutVerdict::Wait, "too few runs");
@@ -125,7 +125,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn version_that_fails_more_is_never_kept(
+        fn profile_version_that_fails_more_than_its_predecessor_is_never_kept(
             runs in 0u64..10_000, failed in 0u64..10_000, before_runs in 0u64..10_000, before_failed in 0u64..10_000,
             age in 0u64..2 * MAX_TRIAL_MS,
         ) {
@@ -142,7 +142,7 @@ mod tests {
         }
 
         #[test]
-        fn run_counts_of_any_size_do_not_overflow(a: u64, b: u64, c: u64, d: u64, age: u64) {
+        fn profile_canary_evaluation_does_not_overflow_on_any_run_counts(a: u64, b: u64, c: u64, d: u64, age: u64) {
             evaluate_trial(counts(a, b), counts(c, d), age);
             evaluate_active(counts(a, b), counts(c, d));
         }

@@ -86,7 +86,7 @@ fn script(name: &str, version: &str) -> PutScript {
 }
 
 #[test]
-fn version_is_tried_on_one_node_and_then_activated_on_all() {
+fn new_profile_version_is_tried_on_one_node_and_then_activated_on_all() {
     let mut cluster = ProfileFixture::new();
     assert_eq!(cluster.put("1", true), "put profile `a` version 1");
     assert_eq!(cluster.put("2", false), "put profile `a` version 2 over 1, on trial on node `n1`");
@@ -108,7 +108,7 @@ fn version_is_tried_on_one_node_and_then_activated_on_all() {
 }
 
 #[test]
-fn trial_runs_on_the_node_with_matching_devices_and_waits_for_a_run() {
+fn profile_trial_runs_on_the_node_with_matching_devices_and_waits_for_a_run() {
     let mut cluster = ProfileFixture::new();
     let mut meta = rows::meta(&cluster.tables).unwrap();
     meta.cluster_version = VERSION_11;
@@ -142,7 +142,7 @@ fn trial_runs_on_the_node_with_matching_devices_and_waits_for_a_run() {
 }
 
 #[test]
-fn message_codes_are_stored_only_from_cluster_version_11() {
+fn profile_trial_message_codes_are_stored_only_from_cluster_version_11() {
     for cluster_version in [VERSION_11 - 1, VERSION_11] {
         let mut cluster = ProfileFixture::new();
         let meta = Meta { cluster_version, ..rows::meta(&cluster.tables).unwrap() };
@@ -163,7 +163,7 @@ fn message_codes_are_stored_only_from_cluster_version_11() {
 }
 
 #[test]
-fn stopping_a_trial_keeps_the_active_version() {
+fn stopping_a_profile_trial_keeps_the_active_version() {
     let mut cluster = ProfileFixture::new();
     cluster.put("1", true);
     cluster.put("2", false);
@@ -178,7 +178,7 @@ fn stopping_a_trial_keeps_the_active_version() {
 }
 
 #[test]
-fn version_that_fails_its_trial_is_rolled_back() {
+fn profile_version_that_fails_its_trial_is_rolled_back() {
     let mut cluster = ProfileFixture::new();
     cluster.put("1", true);
     cluster.report(2, 1, "1", 100, 1);
@@ -198,7 +198,7 @@ fn version_that_fails_its_trial_is_rolled_back() {
 }
 
 #[test]
-fn active_version_that_fails_is_rolled_back_on_all_nodes() {
+fn active_profile_version_that_fails_is_rolled_back_on_all_nodes() {
     let mut cluster = ProfileFixture::new();
     cluster.put("1", true);
     cluster.report(1, 1, "1", 50, 0);
@@ -212,7 +212,7 @@ fn active_version_that_fails_is_rolled_back_on_all_nodes() {
 }
 
 #[test]
-fn rolling_back_the_first_version_leaves_no_version() {
+fn rolling_back_a_profiles_first_version_leaves_no_version_running() {
     let mut cluster = ProfileFixture::new();
     cluster.put("1", false);
     assert_eq!(cluster.running(), ["1", "", ""]);
@@ -223,7 +223,7 @@ fn rolling_back_the_first_version_leaves_no_version() {
 }
 
 #[test]
-fn trial_moves_off_lost_or_draining_nodes_and_passes_without_devices() {
+fn profile_trial_moves_off_lost_or_draining_nodes_and_passes_without_devices() {
     let mut cluster = ProfileFixture::new();
     cluster.claim(&[1, 2, 3]);
     cluster.put("1", false);
@@ -245,7 +245,7 @@ fn trial_moves_off_lost_or_draining_nodes_and_passes_without_devices() {
 }
 
 #[test]
-fn trial_moves_to_the_node_that_has_devices() {
+fn profile_trial_moves_to_the_node_that_has_devices() {
     let mut cluster = ProfileFixture::new();
     cluster.claim(&[1, 2, 3]);
     cluster.put("1", false);
@@ -278,7 +278,7 @@ fn removing_a_profile_also_removes_its_trial() {
 }
 
 #[test]
-fn put_refuses_invalid_oversized_or_too_many_profiles() {
+fn storing_invalid_oversized_or_too_many_profiles_is_refused() {
     let mut cluster = ProfileFixture::new();
     let long = PutScript { source: "x".repeat(MAX_SOURCE_BYTES + 1), ..script("a", "1") };
     let no_hash = PutScript { sha256: Vec::new().into(), ..script("a", "1") };
@@ -319,7 +319,7 @@ proptest! {
     /// At most one node runs another version than the others, a rolled-back version runs nowhere until it is put
     /// again, and the count of trials is right.
     #[test]
-    fn rollout_invariants_hold_for_any_sequence_of_steps(steps in prop::collection::vec(step(), 1..60)) {
+    fn profile_rollout_never_has_two_canary_nodes_or_runs_a_rolled_back_version(steps in prop::collection::vec(step(), 1..60)) {
         let mut cluster = ProfileFixture::new();
         let mut serial = 0;
         for step in steps {

@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn leader_holds_no_claim_until_one_is_committed() {
+    fn leader_holds_no_lease_until_one_is_committed() {
         let mut claim = leader();
         assert_eq!(claim.held(Millis(1_000)), None);
 
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn lease_counts_from_when_the_renewal_was_sent() {
+    fn leader_lease_counts_from_when_the_renewal_was_sent() {
         let mut claim = leader();
         let first = claim.poll(Millis(1_000)).unwrap();
         claim.handle_committed(first, Epoch(88));
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn unanswered_claim_lapses_and_returns_with_a_late_commit() {
+    fn leader_lease_lapses_on_an_unanswered_renewal_and_returns_with_a_late_commit() {
         let mut claim = leader();
         let first = claim.poll(Millis(1_000)).unwrap();
         claim.handle_committed(first, Epoch(88));
@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn renewal_that_raises_the_epoch_is_held_under_the_new_epoch() {
+    fn leader_lease_is_held_under_the_new_epoch_when_a_renewal_raises_it() {
         let mut claim = leader();
         let first = claim.poll(Millis(1_000)).unwrap();
         claim.handle_committed(first, Epoch(88));
@@ -294,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn claim_ends_with_a_refused_renewal_or_a_lost_leadership() {
+    fn leader_lease_ends_with_a_refused_renewal_or_a_lost_leadership() {
         let mut claim = leader();
         let first = claim.poll(Millis(1_000)).unwrap();
         claim.handle_committed(first, Epoch(88));
@@ -341,7 +341,7 @@ mod tests {
         /// For any order of events: a held claim was committed in the current term, by a proposal that was sent less
         /// than a lease ago.
         #[test]
-        fn held_claim_always_has_a_fresh_committed_renewal(steps in steps()) {
+        fn held_leader_lease_always_has_a_fresh_committed_renewal(steps in steps()) {
             let mut claim = ClaimLease::new();
             let mut now = Millis(0);
             let mut term = None;
@@ -380,7 +380,7 @@ mod tests {
 
         /// A leader whose proposals are answered holds its claim without a gap.
         #[test]
-        fn answers_within_a_second_keep_the_claim(delays in prop::collection::vec(0u64..900, 1..50)) {
+        fn leader_lease_has_no_gap_if_renewals_commit_within_a_second(delays in prop::collection::vec(0u64..900, 1..50)) {
             let mut claim = leader();
             let mut now = Millis(1_000);
             for (n, delay) in delays.iter().enumerate() {
@@ -402,7 +402,7 @@ mod tests {
     }
 
     #[test]
-    fn slow_disks_lengthen_the_lease() {
+    fn slow_disks_lengthen_the_leader_lease() {
         let mut lease = holder();
         lease.set_commit_delay(4_400);
 
@@ -410,7 +410,7 @@ mod tests {
     }
 
     #[test]
-    fn skipped_renewals_extend_the_lease_until_one_must_be_committed() {
+    fn skipped_renewals_extend_the_leader_lease_until_one_must_be_committed() {
         let mut lease = holder();
         let renewed_at = (1..100).map(|step| Millis(step * 200)).find(|now| {
             lease.skip_renewal(*now);

@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn median_clock_counts_as_right_and_the_leader_breaks_ties() {
+    fn clock_skew_is_measured_against_the_median_clock_and_the_leader_breaks_ties() {
         assert!(skews(&[]).is_empty() && skews(&[9_000, -9_000]).is_empty());
         assert_eq!(skews(&[HOUR]), [(2, HOUR)]);
         assert_eq!(skews(&[0, -HOUR]), [(3, -HOUR)]);
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn stale_slow_and_missing_time_reports_are_ignored() {
+    fn clock_skew_detection_ignores_stale_slow_and_missing_time_reports() {
         let mut clocks = PeerClocks::default();
         let slow = Duration::from_millis(SKEW_TOLERANCE_MS);
 
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn web_admin_time_stays_valid_when_the_local_clock_is_set() {
+    fn clock_offset_from_the_web_admin_is_updated_when_the_local_clock_is_set() {
         let mut clocks = PeerClocks::default();
         assert_eq!(clocks.web_admin_off_ms(NOON, NOW), 0);
 

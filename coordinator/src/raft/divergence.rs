@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn rolled_back_history_counts_as_diverged_but_a_longer_one_does_not() {
+    fn rolled_back_raft_history_counts_as_diverged_but_a_longer_one_does_not() {
         let old = claimed(&MemoryTables::default(), 2, 1_000, 0);
         let ours = claimed(&claimed(&old, 5, 2_000, 0), 7, 3_000, 5);
         let ahead = claimed(&ours, 20, 9_000, 0);
@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn dropping_old_claims_does_not_make_a_lagging_node_look_diverged() {
+    fn pruning_old_leader_leases_does_not_make_a_lagging_node_look_diverged() {
         let mut tables = MemoryTables::default();
         let mut lagging = Vec::new();
         for index in 1..=MAX_CLAIMS as u64 + 50 {

@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn only_surviving_voters_campaign_and_they_take_turns() {
+    fn only_surviving_voters_campaign_in_a_fast_election_and_one_after_another() {
         let first = |me| due(me, &[1, 2, 3, 4, 5]).map(|mut campaign| campaign.next_turns());
         assert_eq!([2, 3, 5].map(first), [Some(0), Some(1), Some(2)]);
         assert_eq!((first(1), first(6)), (None, None), "the leader itself, and a learner");
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn candidate_retries_without_end_with_a_capped_backoff() {
+    fn fast_election_candidate_retries_indefinitely_with_a_capped_backoff() {
         let mut second = due(3, &[1, 2, 3]).unwrap();
         assert_eq!((0..8).map(|_| second.next_turns()).collect::<Vec<_>>(), [1, 2, 4, 8, 16, 32, 32, 32]);
 
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn new_message_from_the_leader_skips_one_turn() {
+    fn fast_election_candidate_skips_one_attempt_after_a_new_message_from_the_leader() {
         let mut campaign = due(2, &[1, 2, 3]).unwrap();
         assert_eq!(campaign.handle_turn(true, Some(100)), CampaignAction::RequestVotes, "nothing since");
         assert_eq!(campaign.handle_turn(true, Some(101)), CampaignAction::Skip);

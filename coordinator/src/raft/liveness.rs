@@ -65,14 +65,14 @@ mod tests {
     }
 
     #[test]
-    fn durations_survive_short_gaps_but_not_long_ones_or_a_new_term() {
+    fn node_silence_timer_survives_short_observation_gaps_but_not_long_or_a_new_term() {
         assert_eq!(silent_since(&[(1, 100), (1, 4_000), (1, 9_000), (1, 15_000)]), 100);
         assert_eq!(silent_since(&[(1, 100), (1, 15_000)]), 15_000, "it may have been back");
         assert_eq!(silent_since(&[(1, 100), (3, 4_000)]), 4_000, "another led meanwhile");
     }
 
     #[test]
-    fn start_time_in_the_future_is_reset_when_the_clock_is_corrected() {
+    fn node_silence_timer_started_in_the_future_is_reset_when_the_clock_is_corrected() {
         let mut liveness = Liveness::default();
         for (is_alive, now) in [(true, 0), (false, 86_400_000), (false, 500), (false, 501)] {
             liveness.observe([(NodeId(2), is_alive)], 1, Millis(0), Millis(now));

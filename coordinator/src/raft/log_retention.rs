@@ -267,7 +267,7 @@ mod tests {
     const NOW: Millis = Millis(7);
 
     #[test]
-    fn older_half_is_purged_when_the_log_holds_twice_the_retained_bytes() {
+    fn older_half_of_the_raft_log_is_purged_at_twice_the_retained_bytes() {
         let mut log = LogRetention::new(u64::MAX, RETAINED_BYTES);
         (1..=200).for_each(|index| log.appended(index, ENTRY));
         assert_eq!(log.take_excess(None), None, "the first mark comes after the first entry");
@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_after_a_snapshot_in_transfer_are_kept_up_to_a_higher_limit() {
+    fn raft_log_entries_after_a_snapshot_in_transfer_are_kept_up_to_a_higher_limit() {
         let mut log = LogRetention::new(u64::MAX, RETAINED_BYTES);
         (1..=500).for_each(|index| log.appended(index, ENTRY));
         assert!(log.take_excess(Some(50)).unwrap() <= 50);
@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn log_is_kept_for_a_follower_that_catches_up_until_it_times_out() {
+    fn raft_log_is_kept_for_a_catching_up_follower_until_it_times_out() {
         let mut log = LogRetention::new(10, RETAINED_BYTES);
         let mut transfers = SnapshotTransfers::default();
 

@@ -127,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn commit_waits_for_this_node_and_the_quickest_majority() {
+    fn quorum_write_latency_is_that_of_this_nodes_disk_and_the_quickest_majority() {
         let voters = BTreeSet::from([1, 2, 3].map(NodeId));
         let mut disks = DiskLatency::default();
         disks.handle_report(NodeId(2), 2_000, Millis(0));
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn write_in_progress_counts_up_to_the_limit() {
+    fn unfinished_disk_write_counts_towards_write_latency_up_to_a_limit() {
         let voters = BTreeSet::from([NodeId(1)]);
         let mut disks = DiskLatency::default();
         disks.handle_write_begun(Millis(0));
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn commit_delay_outlasts_a_quick_write_and_then_expires() {
+    fn slow_disk_commit_delay_outlasts_a_quick_write_and_then_expires() {
         let mut disks = DiskLatency::default();
         disks.handle_commit_delay(4_400, Millis(0));
         disks.handle_commit_delay(0, Millis(1_000));

@@ -512,7 +512,7 @@ mod tests {
     }
 
     #[test]
-    fn beat_is_minimal_on_a_healthy_lan_and_grows_with_latency_up_to_its_limits() {
+    fn heartbeat_interval_is_minimal_on_a_lan_and_grows_with_latency_up_to_its_limits() {
         let always = |us| RttPercentiles { p90_us: us, p99_us: us };
         assert_eq!(beat_ms(8_000, always(2_000)), MIN_BEAT_MS);
         assert!(max_silence_ms(MIN_BEAT_MS) < 2_000 && max_silence_ms(MAX_VOTE_BEAT_MS) < 2_500);
@@ -530,7 +530,7 @@ mod tests {
     }
 
     #[test]
-    fn p99_ignores_one_slow_sample_in_a_hundred_and_old_samples_expire() {
+    fn latency_p99_ignores_one_slow_sample_in_a_hundred_and_old_samples_expire() {
         let mut latencies = LatencyHistogram::default();
         for n in 0..200 {
             latencies.record(if n % 100 == 0 { ms(900) } else { ms(3) }, Millis(n));
@@ -545,7 +545,7 @@ mod tests {
     }
 
     #[test]
-    fn target_beat_follows_the_slowest_voter_and_ignores_unmeasured_peers() {
+    fn heartbeat_interval_follows_the_slowest_voter_and_ignores_unmeasured_peers() {
         let mut tracker = LatencyTracker::default();
         let now = Millis(1);
         assert_eq!(tracker.target_beat_ms([NodeId(2)], now), None);
@@ -578,7 +578,7 @@ mod tests {
 
     /// A paused host answers its pending requests late, and measures its own writes as slow when it resumes.
     #[test]
-    fn host_pauses_lengthen_the_beat_only_up_to_the_vote_limit() {
+    fn host_pauses_lengthen_the_heartbeat_interval_only_up_to_the_election_limit() {
         let mut tracker = LatencyTracker::default();
         let now = Millis(1);
         for n in 0..100 {
@@ -598,7 +598,7 @@ mod tests {
     }
 
     #[test]
-    fn beat_doubles_per_step_and_shrinks_only_after_a_delay() {
+    fn heartbeat_interval_doubles_per_step_and_shrinks_only_after_a_delay() {
         let mut tuner = HeartbeatTuner::new(0);
         for expected in [2 * MIN_BEAT_MS, 4 * MIN_BEAT_MS, MAX_BEAT_MS] {
             tuner.handle_target(Some(MAX_BEAT_MS), Millis(0));
@@ -622,7 +622,7 @@ mod tests {
     }
 
     #[test]
-    fn new_leader_soon_shortens_a_beat_inherited_from_an_outage() {
+    fn new_leader_soon_shortens_a_heartbeat_interval_inherited_from_an_outage() {
         let mut tuner = HeartbeatTuner::new(MIN_BEAT_MS);
         tuner.handle_leader(MAX_BEAT_MS);
 
@@ -633,7 +633,7 @@ mod tests {
     }
 
     #[test]
-    fn distant_peer_gets_a_longer_timeout() {
+    fn high_latency_raft_peer_gets_a_longer_timeout() {
         let mut tracker = LatencyTracker::default();
         for (peer, ms) in [(2, 1), (3, 300)] {
             (0..MIN_SAMPLES)
@@ -647,7 +647,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn beat_grows_with_latency_and_fits_replies_and_votes(fsync in 0u64..5_000_000, usual in 0u64..5_000_000, more in 0u64..1_000_000) {
+        fn heartbeat_interval_grows_with_latency_and_leaves_time_for_replies_and_votes(fsync in 0u64..5_000_000, usual in 0u64..5_000_000, more in 0u64..1_000_000) {
             let rtt = RttPercentiles { p90_us: usual, p99_us: usual + more };
             let beat = beat_ms(fsync, rtt);
             prop_assert!((MIN_BEAT_MS..=MAX_BEAT_MS).contains(&beat));
@@ -664,7 +664,7 @@ mod tests {
         }
 
         #[test]
-        fn percentile_rounds_a_sample_up_by_at_most_a_quarter(us in 64u64..50_000_000) {
+        fn latency_histogram_rounds_a_sample_up_by_at_most_a_quarter(us in 64u64..50_000_000) {
             let mut latencies = LatencyHistogram::default();
             (0..MIN_SAMPLES).for_each(|_| latencies.record(Duration::from_micros(us), Millis(0)));
             let p99 = latencies.percentile_us(99, Millis(0)).unwrap();
@@ -674,7 +674,7 @@ mod tests {
         /// Under any measurements, no step more than doubles or halves the beat, and the beat stays within its bounds.
         /// A constant target is reached, and the beat then stays as it is.
         #[test]
-        fn beat_stays_bounded_and_settles_on_a_constant_target(targets in prop::collection::vec((prop::option::of(40u64..2_000), any::<bool>()), 1..60), end in MIN_BEAT_MS..=MAX_BEAT_MS) {
+        fn heartbeat_interval_stays_bounded_and_settles_on_a_constant_target(targets in prop::collection::vec((prop::option::of(40u64..2_000), any::<bool>()), 1..60), end in MIN_BEAT_MS..=MAX_BEAT_MS) {
             let mut tuner = HeartbeatTuner::new(0);
             let mut now = 0;
             for (wanted, leads) in targets {
@@ -700,7 +700,7 @@ mod tests {
     }
 
     #[test]
-    fn beat_must_fit_a_future_voter_and_follows_a_link_that_slows_down() {
+    fn heartbeat_interval_must_fit_a_future_voter_and_follows_a_link_that_slows_down() {
         let mut tracker = LatencyTracker::default();
         let peer = NodeId(2);
         let now = Millis(0);
@@ -737,7 +737,7 @@ mod tests {
     }
 
     #[test]
-    fn timeouts_lengthen_the_beat_only_without_a_majority_and_not_for_long() {
+    fn timeouts_lengthen_the_heartbeat_interval_only_briefly_and_without_a_majority() {
         let me = NodeId(1);
         let two = NodeId(2);
         let three = NodeId(3);

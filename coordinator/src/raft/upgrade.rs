@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn next_version_is_the_lowest_that_all_members_know() {
+    fn cluster_version_advances_to_the_highest_that_all_members_support() {
         assert_eq!(
             next_version(
                 &meta_at(MIN_CLUSTER_VERSION),
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn version_check_refuses_an_old_program_or_cluster_with_advice() {
+    fn cluster_version_check_refuses_a_too_old_program_or_cluster_with_advice() {
         assert!(
             check(&meta_at(MIN_CLUSTER_VERSION + 1), MIN_CLUSTER_VERSION + 1).is_ok()
                 && check(&meta_at(MIN_CLUSTER_VERSION + 1), MIN_CLUSTER_VERSION + 2).is_ok()

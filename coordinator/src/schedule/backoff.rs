@@ -45,7 +45,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn delays_double_until_the_longest() {
+    fn backoff_delays_double_up_to_the_maximum() {
         let mut backoff = Backoff::new(100, 1_000);
         let delays: Vec<u64> = (0..6).map(|_| backoff.next_ms(1.0)).collect();
         assert_eq!(delays, [100, 200, 400, 800, 1_000, 1_000]);
@@ -57,7 +57,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn delays_stay_within_bounds(first in 0u64.., longest in 0u64.., jitter in -1.0f64..2.0, failures in 0usize..100) {
+        fn jittered_backoff_delays_stay_between_half_the_first_delay_and_the_maximum(first in 0u64.., longest in 0u64.., jitter in -1.0f64..2.0, failures in 0usize..100) {
             let mut backoff = Backoff::new(first, longest);
             let bound = longest.max(first).max(1);
             for _ in 0..failures {

@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn mark_is_resumed_only_for_the_same_sweep_and_settings() {
+    fn sweep_checkpoint_is_resumed_only_for_the_same_sweep_and_settings() {
         let prefix: IpNet = "10.0.0.0/24".parse().unwrap();
         let ip: IpAddr = "10.0.0.255".parse().unwrap();
         let mut coverage = Coverage::new(prefix);
@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn sweeps_of_a_silent_unit_alternate_and_a_pass_is_resumed_under_the_same_settings() {
+    fn sweeps_of_a_silent_range_alternate_and_a_pass_resumes_under_the_same_settings() {
         let latest = |finished, passes| SweepMark {
             started_at_ms: 7,
             settings_index: 3,
@@ -336,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn settings_that_query_devices_the_same_way_keep_the_sweeps_settings_index() {
+    fn settings_change_that_queries_devices_the_same_way_keeps_sweeps_resumable() {
         let mut tables = MemoryTables::default();
 
         let mut put = |index, asks_like| {

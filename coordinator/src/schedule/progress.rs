@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn is_due_agrees_with_the_scheduler() {
+    fn sweep_progress_display_and_scheduler_agree_on_which_ranges_are_due() {
         let daily = Schedule::parse("daily 02:00").unwrap();
         let never = unit(1, None);
         let begun = unit(2, Some((9_000_000, 64, false)));
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn two_pass_time_left_is_that_of_the_node_with_the_most_work() {
+    fn time_left_of_a_two_pass_sweep_is_that_of_the_node_with_the_most_work() {
         let begun = |node, done, second_begun| {
             // It has waited for an hour, which says nothing of the time left.
             let mut row = UnitRow { node, ..unit(1, Some((NOW.0 - 3_600_000, done, false))) };
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn single_pass_time_left_follows_the_pace_of_running_sweeps() {
+    fn time_left_of_a_single_pass_sweep_follows_the_pace_of_running_sweeps() {
         let range = Settings::parse("[discovery]\nsegments = [\"10.0.9.0-90\"]").unwrap().discovery;
         let summary = |due: &[&UnitRow]| summarize(due.iter().copied(), &range);
 

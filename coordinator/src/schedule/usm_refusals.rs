@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn refusal_applies_only_to_its_zone_engine_user_round_and_settings() {
+    fn snmpv3_refusal_applies_only_to_its_zone_engine_user_round_and_settings() {
         let mut tables = MemoryTables::default();
         let is_refused =
             |tables: &MemoryTables, sought: EngineRefusal| refusal_reason(tables, &sought).unwrap().is_some();
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn future_round_is_clamped_and_a_refusal_under_old_settings_is_rejected() {
+    fn snmpv3_refusal_is_clamped_if_future_dated_and_rejected_under_old_settings() {
         let mut tables = MemoryTables::default();
         report(&mut tables, &EngineRefusal { round_ms: u64::MAX, ..refusal() });
         assert!(refusal_reason(&tables, &refusal()).unwrap().is_some());
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn old_refusals_are_pruned_as_new_ones_arrive() {
+    fn old_snmpv3_refusals_are_pruned_as_new_ones_arrive() {
         let mut tables = MemoryTables::default();
         let mut refused_by = |engine: u64, round_ms| {
             let engine = Bytes::from(engine.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_be_bytes().to_vec());

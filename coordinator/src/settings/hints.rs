@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn hints_are_off_by_default_and_need_cluster_version_12() {
+    fn discovery_hints_are_off_by_default_and_need_cluster_version_12() {
         let text = "[discovery]\nhints = ['Traps', 'mdns']\ntrap_port = 1162\n";
         let hints = Settings::parse(text).unwrap().discovery.hints;
 
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn ipv6_subnet_is_accepted_only_with_hints() {
+    fn ipv6_subnet_is_accepted_only_with_discovery_hints_enabled() {
         let network = "[discovery]\nsegments = ['2001:db8:1:2::/64']\n";
 
         assert!(problem(network, VERSION_12).contains("or turn on `hints`"));

@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn import_adds_and_renames_networks_and_is_idempotent() {
+    fn network_import_adds_and_renames_networks_and_is_idempotent() {
         let (first, merged) = import(STORED, VERSION_12);
         assert!(matches!(
             &first.networks[..],
@@ -277,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn network_names_are_left_out_before_cluster_version_12() {
+    fn network_import_leaves_out_names_before_cluster_version_12() {
         let (import, merged) = import("", VERSION_12 - 1);
 
         assert_eq!(import.warnings.len(), 1);

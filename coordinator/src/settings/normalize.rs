@@ -226,7 +226,7 @@ mod tests {
     use crate::settings::Settings;
 
     #[test]
-    fn typed_spellings_become_canonical_and_the_rest_is_kept() {
+    fn settings_normalization_makes_spellings_canonical_and_keeps_the_other_text() {
         let typed = "\u{feff}[discovery] # ours\r\nsegments = [\"10.1.0.0 255.255.255.0\", \"10.1.1.*, 10.1.2.1 – 50\", \
             { prefix = \"10.2.x.x\", zone = \"hq\" }]\nexclude = \"\"\"\n10.1.0.5\n10.1.0.6\"\"\" # two\nrate = \"900\"\n\
             schedule = \"Mon, Thu 2:00\"\n[metering]\nevery = \"1 hour\"\nexpire_after = '90d'\n\

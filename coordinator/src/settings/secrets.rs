@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn sealing_hides_every_secret_and_keeps_the_rest() {
+    fn sealing_settings_hides_every_secret_and_keeps_the_other_text() {
         let sealed = seal_secrets(TEXT, &mut seal).unwrap();
 
         assert!(sealed.contains("# ours") && sealed.contains("# old") && sealed.contains("sha256"));

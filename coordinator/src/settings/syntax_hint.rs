@@ -54,7 +54,7 @@ mod tests {
     use crate::settings::Settings;
 
     #[test]
-    fn syntax_errors_name_their_cause_and_no_secret() {
+    fn toml_syntax_errors_in_settings_name_their_cause_and_reveal_no_secret() {
         for (line, wanted) in [
             ("segments = [10.1.0.0/24]", "prefix or address in quotes"),
             ("segments = [“10.1.0.0/24”]", "typographic"),

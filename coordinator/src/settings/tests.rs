@@ -46,7 +46,7 @@ fn refusal(text: &str) -> String {
 }
 
 #[test]
-fn full_example_parses_to_the_expected_values() {
+fn full_settings_example_parses_to_its_discovery_metering_and_snmp_values() {
     let settings = Settings::parse(EXAMPLE).unwrap();
 
     let discovery = &settings.discovery;
@@ -75,7 +75,7 @@ fn full_example_parses_to_the_expected_values() {
 }
 
 #[test]
-fn empty_text_gives_the_defaults() {
+fn empty_settings_text_parses_to_the_defaults() {
     let settings = Settings::parse("").unwrap();
 
     assert_eq!(settings, Settings::default());
@@ -93,7 +93,7 @@ fn assert_all_refused(cases: &[(&str, &str)]) {
 }
 
 #[test]
-fn each_mistake_is_reported_with_its_line_key_and_fix() {
+fn each_settings_mistake_is_reported_with_its_line_key_and_fix() {
     assert_all_refused(&[
         ("[discovery]\nsegment = []", "line 2: discovery.segment: is unknown here: use segments, hops"),
         ("[discover]\n", "line 1: discover: is unknown here: use [discovery]"),
@@ -184,7 +184,7 @@ fn each_mistake_is_reported_with_its_line_key_and_fix() {
 }
 
 #[test]
-fn range_errors_quote_the_range_and_not_its_prefixes() {
+fn address_range_errors_in_settings_quote_the_range_and_not_its_prefixes() {
     assert_all_refused(&[
         (
             "[discovery]\nsegments = [\n\"10.1.0.5-90\",\n\"10.1.0.5-10.1.0.90\"]",
@@ -286,7 +286,7 @@ fn each_of_many_covered_segments_is_reported_with_the_line_that_covers_it() {
 }
 
 #[test]
-fn incomplete_or_invalid_v3_entries_are_refused() {
+fn incomplete_or_invalid_snmpv3_credentials_are_refused_in_settings() {
     let v3 = |more: &str| format!("[[snmp]]\nversion = \"3\"\nuser = \"m\"\npermission = \"p\"\n{more}");
     assert!(Settings::parse(&v3("")).is_ok(), "noAuthNoPriv is a level of RFC 3414");
 
@@ -337,14 +337,14 @@ fn incomplete_or_invalid_v3_entries_are_refused() {
 }
 
 #[test]
-fn large_prefixes_are_accepted_when_confirmed() {
+fn large_network_prefix_is_accepted_in_settings_with_confirm_large() {
     let text =
         "[discovery]\nsegments = [{ prefix = \"10.0.0.0/8\", confirm_large = true }, \"10.16.0.0/12\"]";
     assert_eq!(Settings::parse(text).unwrap().discovery.segments.len(), 2);
 }
 
 #[test]
-fn segments_with_more_than_the_maximum_units_are_refused() {
+fn settings_with_more_than_the_maximum_number_of_address_ranges_are_refused() {
     let text = |more: &str| {
         format!(
             "[discovery]\nsegments = [{{ prefix = \"8.0.0.0/6\", zone = \"hq\", confirm_large = true }}{more}]"
@@ -357,7 +357,7 @@ fn segments_with_more_than_the_maximum_units_are_refused() {
 }
 
 #[test]
-fn ranges_become_the_fewest_prefixes_and_keep_their_name() {
+fn address_ranges_in_settings_become_the_fewest_prefixes_and_keep_their_name() {
     let discovery = |text: &str| Settings::parse(&format!("[discovery]\n{text}")).unwrap().discovery;
     let texts = |nets: &[IpNet]| nets.iter().map(ToString::to_string).collect::<Vec<_>>();
 
@@ -396,7 +396,7 @@ fn ranges_become_the_fewest_prefixes_and_keep_their_name() {
 }
 
 #[test]
-fn changes_are_listed_in_words() {
+fn settings_diff_lists_each_change_in_words() {
     let old = Settings::parse(EXAMPLE).unwrap();
     assert!(old.changes(&old).is_empty());
 
@@ -418,7 +418,7 @@ fn changes_are_listed_in_words() {
 }
 
 #[test]
-fn default_credentials_are_not_listed_as_added_or_removed() {
+fn settings_diff_does_not_list_default_credentials_as_added_or_removed() {
     let named = Settings::parse("[[snmp]]\nversion = \"2c\"\ncommunity = \"secret\"\n").unwrap();
     assert_eq!(Settings::default().changes(&named), ["snmp[1] added: v2c community"]);
     assert_eq!(named.changes(&Settings::default()), ["snmp[1] removed: v2c community"]);
@@ -475,7 +475,7 @@ proptest! {
 }
 
 #[test]
-fn accept_policy_is_private_ask_or_all() {
+fn discovery_accept_setting_takes_private_ask_or_all_and_defaults_to_private() {
     let accept =
         |text: &str| Settings::parse(&format!("[discovery]\nhops = 1\n{text}")).unwrap().discovery.accept;
 
@@ -530,7 +530,7 @@ fn resweep_is_needed_only_when_new_settings_can_find_more_devices() {
 }
 
 #[test]
-fn placement_errors_name_the_key_and_the_reason() {
+fn placement_rule_errors_in_settings_name_the_key_and_the_reason() {
     for (text, key, reason) in [
         ("pin = \"n1\"", "placement[1].segment", "is missing"),
         ("segment = \"10.1.0.0/16\"", "placement[1]", "says nothing"),
@@ -549,7 +549,7 @@ fn placement_errors_name_the_key_and_the_reason() {
 }
 
 #[test]
-fn version_9_keys_and_fields_are_refused_at_cluster_version_8() {
+fn version_9_settings_keys_and_alert_fields_are_refused_at_cluster_version_8() {
     let rule = "[[alert]]\nname = \"a3\"\nwhen = 'counters.large_color > 5'\nnotify = []\n";
     for (text, wanted) in [
         ("[discovery]\nwithout_snmp = true\n", "line 2: discovery.without_snmp: the cluster is at version 8"),
@@ -571,7 +571,7 @@ fn version_9_keys_and_fields_are_refused_at_cluster_version_8() {
 }
 
 #[test]
-fn turning_on_without_snmp_starts_a_sweep() {
+fn enabling_discovery_without_snmp_requires_a_new_sweep() {
     let off = Settings::default();
     let on = Settings::parse("[discovery]\nwithout_snmp = true\n").unwrap();
 

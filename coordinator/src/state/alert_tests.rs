@@ -325,7 +325,7 @@ fn alert_clears_when_its_supply_device_or_rule_is_gone() {
 }
 
 #[test]
-fn rules_raise_and_clear_alerts_for_nodes_units_and_the_cluster() {
+fn rules_raise_and_clear_alerts_for_nodes_address_ranges_and_the_cluster() {
     let mut state = StateFixture::new();
     let rules = rules(
         "[[alert]]\nname = \"node down\"\nwhen = '!node.alive'\nnotify = []\n\
@@ -468,7 +468,7 @@ fn flapping_alert_is_one_episode_whose_notifications_back_off() {
 }
 
 #[test]
-fn notification_is_due_until_the_target_has_the_latest_state() {
+fn alert_notification_is_due_until_the_target_has_the_latest_state() {
     let mut state = StateFixture::new();
     let rules = low_toner();
 
@@ -501,7 +501,7 @@ fn notification_is_due_until_the_target_has_the_latest_state() {
 }
 
 #[test]
-fn failing_target_keeps_the_time_of_the_first_attempt() {
+fn failing_alert_delivery_keeps_the_time_of_the_first_attempt() {
     let mut state = StateFixture::new();
     let rules = low_toner();
     state.record(1, &[read(1, 5, &[Some(3)])]);
@@ -517,7 +517,7 @@ fn failing_target_keeps_the_time_of_the_first_attempt() {
 }
 
 #[test]
-fn deliveries_stay_bounded_as_targets_change_and_keep_the_latest() {
+fn alert_delivery_records_stay_bounded_as_targets_change_and_keep_the_latest() {
     let mut state = StateFixture::new();
     let raise = |raised, targets: &[String]| AlertChange {
         rule: "r".into(),

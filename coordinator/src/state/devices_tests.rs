@@ -225,7 +225,7 @@ proptest! {
     }
 
     #[test]
-    fn replayed_observations_change_nothing(sightings in history(), again in 0usize..14) {
+    fn replayed_observations_change_neither_device_identities_nor_the_outbox(sightings in history(), again in 0usize..14) {
         let mut state = state_after(&sightings);
         let before = identity_state(&state);
         let outbox = state.outbox();
@@ -252,7 +252,7 @@ fn events(state: &StateFixture) -> Vec<EventRow> {
 }
 
 #[test]
-fn merge_and_undo_send_the_devices_faces_to_the_web_admin() {
+fn device_merge_and_undo_send_the_devices_identities_to_the_web_admin() {
     let mut state = state_after(&[at(1, Some(1), Some(1), 5, 7), at(2, Some(2), Some(2), 6, 9)]);
     let [one, other] = &state.devices()[..] else { panic!("two devices") };
     let one = one.clone();
@@ -304,7 +304,7 @@ fn renew(state: &mut StateFixture) {
 }
 
 #[test]
-fn merge_leaves_one_pending_update_for_each_of_its_devices() {
+fn device_merge_leaves_one_pending_web_admin_update_for_each_device() {
     let sightings = [at(1, Some(1), Some(1), 5, 7), at(2, Some(2), Some(2), 6, 9)];
     let mut state = excluding(&sightings, "10.0.0.0/24");
     assert_eq!(pending_statuses(&state).len(), 2);
@@ -319,7 +319,7 @@ fn merge_leaves_one_pending_update_for_each_of_its_devices() {
 }
 
 #[test]
-fn split_of_an_excluded_face_updates_the_status_of_both_devices() {
+fn splitting_off_an_excluded_network_card_updates_the_status_of_both_devices() {
     // The device's second network card is at the excluded address.
     let sighting = |hour, mac, host| TestSighting { total: None, ..at(hour, Some(1), Some(mac), host, 0) };
     let sightings = [sighting(1, 1, 5), sighting(2, 2, 6), sighting(3, 1, 5), sighting(4, 2, 6)];
@@ -385,7 +385,7 @@ fn is_quoted(state: &StateFixture, what: &str) -> bool {
 }
 
 #[test]
-fn settled_review_case_leaves_the_list_until_the_decision_is_undone() {
+fn settled_identity_review_case_leaves_the_list_until_the_decision_is_undone() {
     let sighting = |hour, mac, host| TestSighting { total: None, ..at(hour, Some(1), Some(mac), host, 0) };
     let mut state = state_after(&[sighting(1, 1, 5), sighting(2, 2, 6), sighting(3, 1, 5)]);
     let case = state.tables.all::<ReviewRow>(Table::Review, &[]).unwrap().remove(0);

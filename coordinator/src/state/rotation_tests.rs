@@ -98,7 +98,7 @@ fn next_step(state: &StateFixture, held: &[u64], alive: &[u64], now: u64) -> Opt
 }
 
 #[test]
-fn new_key_takes_effect_when_every_live_member_has_it() {
+fn new_cluster_key_takes_effect_when_every_live_member_has_it() {
     let mut state = three_members();
     assert_eq!(next_step(&state, &[1], &[1, 2, 3], 0), None);
 
@@ -132,7 +132,7 @@ fn new_key_takes_effect_when_every_live_member_has_it() {
 }
 
 #[test]
-fn new_key_does_not_take_effect_until_a_majority_of_voters_has_it() {
+fn new_cluster_key_does_not_take_effect_until_a_majority_of_voters_has_it() {
     let mut state = three_members();
     state.apply_ok(rotate(What::ClusterKey));
     state.apply_ok(begin_key(&state, 2));
@@ -141,7 +141,7 @@ fn new_key_does_not_take_effect_until_a_majority_of_voters_has_it() {
 }
 
 #[test]
-fn new_key_that_no_live_member_has_is_replaced_by_the_next_generation() {
+fn new_cluster_key_that_no_live_member_has_is_replaced_by_the_next_generation() {
     let mut state = three_members();
     state.apply_ok(rotate(What::ClusterKey));
     state.apply_ok(begin_key(&state, 2));
@@ -293,7 +293,7 @@ fn key_rotation_finishes_before_ca_rotation_and_reseals_the_new_ca() {
 }
 
 #[test]
-fn rotation_commands_are_rejected_under_a_claim_not_in_force() {
+fn key_and_ca_rotation_commands_are_rejected_under_a_wrong_leader_epoch() {
     let mut state = three_members();
     state.claim += 1;
     let all =
@@ -328,7 +328,7 @@ proptest! {
     /// In any order of events: the tables are never sealed with a key that fewer than a majority reported having, no
     /// generation is used twice, and all members present a certificate of the CA in force.
     #[test]
-    fn rotation_never_seals_with_a_key_that_members_lack_in_any_order_of_events(
+    fn key_rotation_never_seals_with_a_key_that_members_lack_in_any_order_of_events(
         events in prop::collection::vec((0_u8..8, 1_u64..4, 1_u64..5), 1..60)
     ) {
         let mut state = three_members();

@@ -170,7 +170,7 @@ const MAC_A: &str = "00:20:6b:00:00:0a";
 const MAC_B: &str = "00:20:6b:00:00:0b";
 
 #[test]
-fn cost_report_counts_only_from_a_member_under_the_grant_in_force() {
+fn range_cost_report_is_stored_only_from_a_member_with_the_current_ownership_epoch() {
     let mut state = StateFixture::new();
     let epoch = state.unit().epoch;
     let report = |node, unit: &str, epoch, cost| {
@@ -202,7 +202,7 @@ fn settings_with_sweep_again_request_a_sweep() {
 }
 
 #[test]
-fn planned_move_waits_until_the_former_owner_releases_the_unit() {
+fn address_range_handover_waits_until_the_former_owner_releases_the_range() {
     let mut state = StateFixture::new();
     let first = state.hand_over(2);
     assert_eq!(state.owners(), (2, 1));
@@ -224,7 +224,7 @@ fn planned_move_waits_until_the_former_owner_releases_the_unit() {
 }
 
 #[test]
-fn reading_of_a_locally_attached_printer_needs_no_grant_and_is_never_late() {
+fn reading_of_a_locally_attached_printer_needs_no_range_ownership_and_is_never_late() {
     let mut state = StateFixture::new();
     let unit = "hq:10.0.0.11/32".to_owned();
     let local = Observation { local: true, epoch: 0, unit, ..observed(1, "10.0.0.11", "S1", MAC_A, 5) };
@@ -251,7 +251,7 @@ fn one_reading_creates_its_device_history_row_and_outbox_entry() {
 }
 
 #[test]
-fn record_sent_twice_counts_once() {
+fn observation_batch_sent_twice_is_stored_once() {
     let mut state = StateFixture::new();
     let both = [observed(1, "10.0.0.5", "CNB1", MAC_A, 7), observed(2, "10.0.0.6", "CNB2", MAC_B, 9)];
 
@@ -316,7 +316,7 @@ fn anonymous_device_at_a_vacated_address_is_a_new_device() {
 }
 
 #[test]
-fn unit_that_is_dropped_and_granted_again_counts_its_devices() {
+fn address_range_that_is_dropped_and_assigned_again_keeps_its_device_count() {
     let mut state = StateFixture::new();
     state.record(1, &[observed(1, "10.0.0.5", "CNB1", MAC_A, 7), observed(2, "10.0.0.6", "CNB2", MAC_B, 9)]);
 
@@ -335,7 +335,7 @@ fn junk_serials_do_not_merge_devices() {
 }
 
 #[test]
-fn old_grant_keeps_its_readings_as_late_but_loses_its_sweep_progress() {
+fn former_range_owners_readings_are_stored_as_late_and_its_sweep_progress_ignored() {
     let mut state = StateFixture::new();
     let epoch = state.grant(2);
     let mark = SweepMark { finished: true, done: 254, total: 254, ..SweepMark::default() };
@@ -403,7 +403,7 @@ fn readings_from_hidden_addresses_never_enter_the_outbox() {
 }
 
 #[test]
-fn plans_and_acknowledgements_need_the_claim_in_force() {
+fn range_assignments_and_outbox_acks_need_the_current_leader_epoch() {
     let mut state = StateFixture::new();
     let old_claim = state.claim;
     state.record(1, &[observed(1, "10.0.0.5", "CNB1", MAC_A, 7), observed(2, "10.0.0.6", "CNB2", MAC_B, 7)]);
@@ -457,7 +457,7 @@ fn outbox_before_enrolment_is_bounded_and_contiguous() {
 }
 
 #[test]
-fn unit_hops_are_the_latest_that_its_owner_measured() {
+fn address_range_hop_count_is_the_latest_that_its_owner_measured() {
     let mut state = StateFixture::new();
     let row = |state: &StateFixture| {
         rows::units(&state.tables).unwrap().into_iter().find(|u| u.unit == UNIT).unwrap()
@@ -481,7 +481,7 @@ fn unit_hops_are_the_latest_that_its_owner_measured() {
 }
 
 #[test]
-fn device_read_before_its_route_was_measured_gets_the_units_hops() {
+fn device_read_before_its_route_was_measured_gets_its_address_ranges_hop_count() {
     let mut state = StateFixture::new();
     let unmeasured = |seq, address| Observation { hops: None, ..observed(seq, address, address, "", 7) };
     state.record(1, &[unmeasured(1, "10.0.0.5")]);
@@ -535,7 +535,7 @@ fn join_needs_a_known_unused_unexpired_token_and_a_free_name() {
 }
 
 #[test]
-fn recovery_leaves_one_member_and_renumbers_the_outbox() {
+fn cluster_recovery_leaves_one_member_and_renumbers_the_outbox() {
     let mut state = StateFixture::new();
     state.record(1, &[observed(1, "10.0.0.5", "CNB1", MAC_A, 7), observed(2, "10.0.0.6", "CNB2", MAC_B, 9)]);
     state.apply_ok(Kind::Ack(Ack { claim: state.claim, through: 1, sent_bytes: 0 }));
@@ -566,7 +566,7 @@ fn recovery_leaves_one_member_and_renumbers_the_outbox() {
 }
 
 #[test]
-fn request_for_an_unknown_network_or_device_is_rejected_with_its_name() {
+fn sweep_or_read_request_for_an_unknown_network_or_device_is_rejected_with_its_name() {
     let mut state = StateFixture::new();
     let ask = |what| Kind::Ask(Ask { by: "op".into(), what: Some(what) });
 
@@ -602,7 +602,7 @@ proptest! {
     /// After any readings: outbox numbers are contiguous, no two devices have one address, every evidence key points
     /// to a device that lists it, and the address index matches the devices.
     #[test]
-    fn tables_stay_consistent_after_any_sequence_of_readings(steps in proptest::collection::vec(step(), 0..40)) {
+    fn device_tables_and_outbox_stay_consistent_after_any_sequence_of_readings(steps in proptest::collection::vec(step(), 0..40)) {
         let mut state = StateFixture::new();
         let mut seqs = [0u64; 3];
         for (node, serial, host, with_mac) in steps {
@@ -642,7 +642,7 @@ proptest! {
 }
 
 #[test]
-fn forget_reaches_deletes_the_named_networks_and_needs_the_claim_in_force() {
+fn forgetting_reachability_deletes_the_named_networks_and_needs_the_leader_epoch() {
     let mut state = StateFixture::new();
     let reach = |segment: &str| Reach { segment: segment.into(), reachable: true, ..Reach::default() };
     let reaches = vec![reach("10.1.0.0/24"), reach("10.2.0.0/24")];

@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn has_total_needs_a_total_above_zero() {
+    fn encoded_reading_has_a_total_only_if_its_total_counter_is_above_zero() {
         let mut reading = quire_proto::reading::Reading::default();
         reading.counters.mono = Some(7);
         assert!(!has_total(&quire_proto::convert::encode(&reading)));

@@ -485,7 +485,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn overlay_range_reads_equal_those_after_its_commit(
+        fn table_overlay_range_reads_are_the_same_before_and_after_its_commit(
             base in writes(), over in writes(), from in any::<u8>(), to in any::<Option<u8>>(), limit in 1usize..20,
         ) {
             let batch = |writes: &[(u8, Option<u8>)]| {

@@ -124,7 +124,7 @@ impl Site {
 }
 
 #[test]
-fn followers_install_one_at_a_time_and_the_current_leader_last() {
+fn update_is_installed_on_followers_one_at_a_time_and_on_the_leader_last() {
     let mut site = Site::ready(3);
 
     site.report(1, Step::Downloading).unwrap();
@@ -146,7 +146,7 @@ fn followers_install_one_at_a_time_and_the_current_leader_last() {
 }
 
 #[test]
-fn cluster_version_rises_only_after_the_trial() {
+fn cluster_version_rises_only_after_the_updates_trial_period() {
     let mut site = Site::ready(1);
     let upgrade = || Kind::Upgrade(Upgrade { version: VERSION_10 + 1 });
 
@@ -164,7 +164,7 @@ fn cluster_version_rises_only_after_the_trial() {
 }
 
 #[test]
-fn roll_back_ends_the_update_until_a_new_job_starts_it() {
+fn node_rollback_ends_the_software_update_until_a_new_job_starts_it() {
     let mut site = Site::ready(3);
     site.install(2);
     site.report(2, Step::RolledBack).unwrap();
@@ -181,7 +181,7 @@ fn roll_back_ends_the_update_until_a_new_job_starts_it() {
 }
 
 #[test]
-fn rolled_back_node_takes_over_from_an_updated_leader_without_a_link() {
+fn rolled_back_node_takes_over_from_an_updated_leader_without_an_upstream_link() {
     let mut site = Site::ready(2);
     site.update(2);
     site.install(1);
@@ -196,7 +196,7 @@ fn rolled_back_node_takes_over_from_an_updated_leader_without_a_link() {
 }
 
 #[test]
-fn cancellation_stops_a_node_that_has_not_begun_but_keeps_a_trial() {
+fn cancelling_an_update_stops_a_node_that_has_not_begun_but_not_one_on_trial() {
     let mut site = Site::ready(2);
     site.give_turn(2).unwrap();
     site.commit(What::Cancel(true)).unwrap();
@@ -213,7 +213,7 @@ fn cancellation_stops_a_node_that_has_not_begun_but_keeps_a_trial() {
 }
 
 #[test]
-fn turn_waits_for_the_window_the_quorum_and_the_link() {
+fn node_update_waits_for_the_maintenance_window_quorum_and_upstream_link() {
     let mut site = Site::ready(3);
     let waits_for = |site: &Site, what: &str| matches!(site.decide(), Wait(why) if why.contains(what));
 
@@ -250,7 +250,7 @@ fn offline_node_that_the_quorum_can_spare_is_updated_later() {
 }
 
 #[test]
-fn node_lost_on_trial_fails_the_update_until_it_is_removed() {
+fn node_lost_during_its_update_trial_fails_the_update_until_it_is_removed() {
     let mut site = Site::ready(3);
     site.install(2);
     site.now.0 += order::TURN_TIMEOUT_MS + 1;
@@ -261,7 +261,7 @@ fn node_lost_on_trial_fails_the_update_until_it_is_removed() {
 }
 
 #[test]
-fn update_needs_the_sites_consent_and_a_file_for_every_node() {
+fn software_update_needs_the_sites_consent_and_a_release_file_for_every_node() {
     let mut site = Site::ready(1);
     assert!(site.view().status().unwrap().enabled);
     assert!(site.start("2.0.0", "windows").unwrap_err().contains("no file for linux"));
@@ -283,7 +283,7 @@ fn update_settings_are_refused_before_cluster_version_10() {
 }
 
 #[test]
-fn trial_demands_only_what_worked_before_the_install() {
+fn post_update_health_check_demands_only_what_worked_before_the_install() {
     let witness = HealthBaseline::default();
     let collector = HealthBaseline { reaches_web_admin: true, devices: vec!["d".into()] };
     let mut evidence = TrialEvidence::default();
@@ -302,7 +302,7 @@ fn trial_demands_only_what_worked_before_the_install() {
 }
 
 #[test]
-fn web_admin_outage_does_not_fail_a_trial() {
+fn web_admin_outage_does_not_fail_the_post_update_health_check() {
     let baseline = HealthBaseline { reaches_web_admin: true, devices: vec!["d1".into()] };
     let outage = TrialEvidence { has_rejoined: true, is_web_admin_down: true, ..TrialEvidence::default() };
 
@@ -311,7 +311,7 @@ fn web_admin_outage_does_not_fail_a_trial() {
 }
 
 #[test]
-fn node_that_dies_on_trial_blocks_the_cluster_version_but_no_later_update() {
+fn node_that_dies_mid_update_blocks_the_cluster_version_but_no_later_update() {
     let mut site = Site::ready(5);
     let attempt = site.view().row.attempt;
     site.commit(What::Turn(UpdateTurn { attempt, node: 2, ..UpdateTurn::default() })).unwrap();

@@ -424,7 +424,7 @@ mod tests {
     }
 
     #[test]
-    fn month_long_outage_leaves_one_entry_per_device_and_day() {
+    fn outbox_keeps_one_entry_per_device_and_day_in_a_month_long_outage() {
         let mut tables = MemoryTables::default();
         let mut meta = Meta { upstream: Some(Enroll::default()), ..Meta::default() };
 
@@ -449,7 +449,7 @@ mod tests {
 
     /// The remaining node may have no certificate for the Web Admin, which still needs the pending readings.
     #[test]
-    fn recovery_that_ends_the_enrolment_drops_no_pending_entry() {
+    fn cluster_recovery_that_ends_the_enrolment_drops_no_pending_outbox_entry() {
         let mut tables = MemoryTables::default();
         let mut meta = Meta { upstream: Some(Enroll::default()), ..Meta::default() };
 
@@ -471,7 +471,7 @@ mod tests {
     }
 
     #[test]
-    fn compaction_keeps_the_days_last_reading_that_has_a_total() {
+    fn outbox_compaction_keeps_the_days_last_reading_that_has_a_total() {
         let with_total = |total| {
             let mut reading = quire_proto::reading::Reading::default();
             reading.counters.total = total;

@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn new_leader_resends_entries_whose_ack_was_not_committed() {
+    fn new_leader_resends_outbox_entries_whose_ack_was_not_committed() {
         let mut window = window(11, 30, 25);
         assert_eq!(
             (window.next_batch(), window.take_ack()),
@@ -234,7 +234,7 @@ mod tests {
 
     /// The server has 1,000 entries, half of them from days that this cluster has lost.
     #[test]
-    fn entries_after_a_rollback_are_sent_although_the_server_has_their_numbers() {
+    fn outbox_entries_after_a_rollback_are_sent_although_the_server_has_their_numbers() {
         let mut early = window(501, 500, 1_000);
         assert_eq!((early.next_batch(), early.take_ack()), (None, None));
         early.handle_appended(501);
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn at_most_four_batches_wait_for_receipts() {
+    fn upstream_send_window_allows_at_most_four_unacknowledged_batches() {
         let mut window = window(1, 10_000, 0);
         for _ in 0..MAX_IN_FLIGHT {
             let fetch = window.next_batch().unwrap();
@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn impossible_welcome_or_receipt_is_an_error() {
+    fn upstream_send_window_rejects_an_out_of_range_or_premature_acknowledgement() {
         let mut fresh = SendWindow::new(11);
         fresh.handle_appended(20);
         assert_eq!(fresh.handle_received(10), Err(WindowError::NoWelcome));
@@ -288,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn link_is_stalled_when_a_receipt_is_overdue() {
+    fn upstream_link_is_stalled_when_an_acknowledgement_is_overdue() {
         let mut window = window(1, 10, 0);
         assert_eq!(window.poll_timeout(), None);
 
@@ -304,7 +304,7 @@ mod tests {
         /// Leaders change, streams break and acks get lost. The server, which ignores duplicates, gets each entry in
         /// order, and nothing is acked that it does not have.
         #[test]
-        fn entries_arrive_in_order_and_are_acked_only_once_stored(steps in prop::collection::vec((0..6, 1u64..700), 0..120)) {
+        fn outbox_entries_reach_the_web_admin_in_order_and_are_acked_only_once_stored(steps in prop::collection::vec((0..6, 1u64..700), 0..120)) {
             let mut appended = 0u64;
             let mut acked = 0u64;
             let mut stored = BTreeSet::new();

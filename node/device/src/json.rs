@@ -84,7 +84,7 @@ mod tests {
     use quire_proto::reading::{Counters, Facts, Via};
 
     #[test]
-    fn unknown_keys_are_left_out() {
+    fn device_json_omits_keys_whose_value_is_unknown() {
         let reading = Reading {
             facts: Facts { serial: Some("S1".into()), ..Facts::default() }.into(),
             counters: Counters { total: Some(7), ..Counters::default() },
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_in_the_documented_order() {
+    fn device_json_keys_are_in_the_documented_order() {
         let listing = DeviceListingInfo {
             id: Some("d1"),
             zone: Some("hq"),

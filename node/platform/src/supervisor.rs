@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_hands_over_before_each_sleep_and_starts_once_after_it() {
+    fn windows_service_node_hands_over_before_each_suspend_and_starts_once_on_resume() {
         let Service { system, reports, thread } = supervise();
         assert_eq!(reports.recv_timeout(STOP_TIMEOUT), Ok("started"));
 
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn a_suspended_service_stops_without_starting_the_node() {
+    fn suspended_windows_service_stops_without_restarting_the_node() {
         let Service { system, reports, thread } = supervise();
         assert_eq!(reports.recv_timeout(STOP_TIMEOUT), Ok("started"));
 
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn a_panic_of_the_node_fails_the_service() {
+    fn node_panic_makes_the_windows_service_report_failure() {
         let (supervisor, _system) =
             NodeSupervisor::new(Arc::new(|| panic!("on purpose")), watch::Sender::new(false));
         assert!(!supervisor.run(|| ()).unwrap());

@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn size_is_bounded_and_recently_used_entries_stay() {
+    fn bounded_map_stays_within_its_capacity_and_keeps_recently_used_entries() {
         let mut map = BoundedMap::<u32, u32, 1000>::default();
         *map.get_or_default(0) = 5;
 

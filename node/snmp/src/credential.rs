@@ -269,7 +269,7 @@ mod tests {
     };
 
     #[test]
-    fn jetdirect_credential_keeps_the_user_and_is_created_once() {
+    fn jetdirect_context_credential_keeps_the_snmpv3_user_and_is_created_once() {
         let config =
             UsmConfig { user: "meter", auth: Some((AuthProtocol::Md5, "password")), ..UsmConfig::default() };
         let user = Credential::v3(config).unwrap();
@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn short_passwords_are_refused() {
+    fn snmpv3_passwords_shorter_than_eight_characters_are_refused() {
         let with_passwords = |auth, privacy| {
             Credential::v3(UsmConfig {
                 auth: Some((AuthProtocol::Md5, auth)),
@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_users_and_communities_are_refused() {
+    fn invalid_snmp_users_and_communities_are_refused() {
         assert_eq!(Credential::v3(UsmConfig { user: "", ..GOOD }).unwrap_err(), BadCredential::UserName);
         assert_eq!(
             Credential::v3(UsmConfig { auth: None, ..GOOD }).unwrap_err(),
@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn access_denied_hint_names_the_security_level_to_try() {
+    fn snmpv3_access_denied_hint_names_the_security_level_to_try() {
         let denied = |config: UsmConfig<'_>, error_status| {
             let response = SnmpResponse { error_status, ..SnmpResponse::default() };
             let rtt = Duration::ZERO;
@@ -331,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn debug_output_shows_no_secret() {
+    fn snmp_credential_debug_output_shows_no_password_or_community() {
         let shown =
             format!("{:?} {:?}", Credential::v3(GOOD).unwrap(), Credential::v2c("topsecret").unwrap());
         assert!(shown.contains("meter") && shown.contains("Sha256"), "{shown}");

@@ -467,14 +467,14 @@ mod tests {
 
     /// Every pending request waits in the command queue and then in a slot of the engine, so their sizes matter.
     #[test]
-    fn queued_request_stays_small() {
+    fn queued_snmp_command_and_exchange_need_at_most_64_bytes_each() {
         let command = size_of::<Command>();
         let exchange = size_of::<Exchange>();
         assert!(command <= 56 && exchange <= 64, "{command} and {exchange} bytes");
     }
 
     #[test]
-    fn ticket_is_not_awaited_once_its_receiver_is_dropped() {
+    fn snmp_request_is_no_longer_awaited_once_its_reply_receiver_is_dropped() {
         let mut replies = Replies::default();
         let (reply, receiver) = oneshot::channel();
         let ticket = replies.add(reply);
@@ -485,7 +485,7 @@ mod tests {
     }
 
     #[test]
-    fn drain_mark_stays_put_after_a_pause_until_the_buffer_is_empty() {
+    fn socket_drained_timestamp_does_not_advance_after_a_pause_until_the_buffer_is_empty() {
         let began = Instant::now();
         let mut mark = DrainMark::new(began);
         let resumed = began + Duration::from_secs(60);
@@ -503,7 +503,7 @@ mod tests {
     }
 
     #[test]
-    fn drain_mark_advances_under_a_flood() {
+    fn socket_drained_timestamp_advances_under_a_flood_that_never_empties_the_buffer() {
         let began = Instant::now();
         let mut mark = DrainMark::new(began);
 

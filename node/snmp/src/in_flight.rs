@@ -254,7 +254,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn request_ids_cannot_be_predicted_from_the_seed() {
+    fn snmp_request_ids_cannot_be_predicted_from_the_rng_seed() {
         let draw_ids = || {
             let mut table = InFlightTable::default();
             let mut rng = SplitMix64::new(1);

@@ -212,7 +212,7 @@ async fn v3_users_of_every_protocol_are_accepted_by_snmpd() {
 }
 
 #[tokio::test]
-async fn each_kind_of_v3_refusal_has_its_own_error() {
+async fn each_kind_of_snmpv3_refusal_by_snmpd_gives_its_own_error() {
     use {AuthProtocol as A, PrivProtocol as P};
     let Some(snmpd) = Snmpd::start().await else { return };
     let right = Some((A::Sha256, "sha-password"));
@@ -279,7 +279,7 @@ fn closed_port() -> u16 {
 }
 
 #[tokio::test]
-async fn closed_port_is_reported_as_unreachable() {
+async fn snmp_request_to_a_closed_port_is_reported_as_unreachable() {
     let port = closed_port();
     let snmp = Snmp::bind(long_timeout()).await.unwrap();
     let public = Arc::new(Credential::v2c("public").unwrap());
@@ -311,7 +311,7 @@ async fn closed_port_is_reported_as_unreachable() {
 }
 
 #[tokio::test]
-async fn unsendable_request_times_out_and_is_not_unreachable() {
+async fn unsendable_snmp_request_fails_with_timeout_not_unreachable() {
     let snmp = Snmp::bind(SnmpOptions { retries: 0, ..short_timeout() }).await.unwrap();
     let public = Arc::new(Credential::v2c("public").unwrap());
     // The kernel sends nothing to port 0.
@@ -325,7 +325,7 @@ async fn unsendable_request_times_out_and_is_not_unreachable() {
 
 /// The send thread sends nearly all packets, and takes only full batches. No further batch follows its last one.
 #[tokio::test]
-async fn send_thread_errors_are_counted_without_another_full_batch() {
+async fn snmp_send_thread_errors_reach_the_statistics_without_another_full_batch() {
     let snmp = Snmp::bind(short_timeout()).await.unwrap();
     let peers = (0..640u16).map(|n| SocketAddr::from(([127, 6, (n >> 8) as u8, n as u8], 0)));
     let credentials = vec![Arc::new(Credential::v2c("public").unwrap())];
@@ -340,7 +340,7 @@ async fn send_thread_errors_are_counted_without_another_full_batch() {
 }
 
 #[tokio::test]
-async fn engine_stops_when_its_last_handle_is_dropped() {
+async fn snmp_engine_stops_when_its_last_handle_is_dropped() {
     let snmp = Snmp::bind(short_timeout()).await.unwrap();
     let other = snmp.clone();
     let address = SocketAddr::from(([127, 0, 0, 1], closed_port()));
@@ -359,7 +359,7 @@ async fn engine_stops_when_its_last_handle_is_dropped() {
 
 /// The kernel overwrites the length of the control buffer on each read, so later datagrams must get their TTL too.
 #[tokio::test]
-async fn every_received_datagram_has_its_ttl() {
+async fn snmp_socket_reports_the_ttl_of_every_received_datagram() {
     let mut sockets = crate::socket::Sockets::open(1 << 16).unwrap();
     let (v4, v6) = sockets.duplicate().unwrap();
     for (host, socket) in [("127.0.0.1", Some(v4)), ("::1", v6)] {
@@ -398,7 +398,7 @@ fn responder() -> (u16, std::thread::JoinHandle<()>) {
 }
 
 #[tokio::test]
-async fn burst_of_requests_and_the_requests_after_it_are_all_answered() {
+async fn burst_of_snmp_requests_and_the_requests_after_it_are_all_answered() {
     let (port, thread) = responder();
     let options = SnmpOptions { retries: 14, timeout: Duration::from_secs(1), ..short_timeout() };
     let snmp = Snmp::bind(options).await.unwrap();
@@ -420,7 +420,7 @@ async fn burst_of_requests_and_the_requests_after_it_are_all_answered() {
 
 /// Requests beyond the engine's window fail at once with `Busy`, and none of the others is lost.
 #[tokio::test]
-async fn requests_beyond_the_window_fail_with_busy() {
+async fn snmp_requests_beyond_the_in_flight_limit_fail_with_busy() {
     let (port, thread) = responder();
     let options =
         SnmpOptions { window: 100, retries: 14, timeout: Duration::from_secs(1), ..short_timeout() };

@@ -171,7 +171,7 @@ mod tests {
 
     /// Otherwise each request in one of the contexts would cost two more exchanges.
     #[test]
-    fn contexts_of_one_user_share_the_cached_keys() {
+    fn contexts_of_one_snmpv3_user_share_the_cached_localized_keys() {
         let user = |password| {
             let auth = Some((AuthProtocol::Md5, password));
             Credential::v3(UsmConfig { user: "meter", auth, ..UsmConfig::default() }).unwrap()
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn engine_time_advances_between_messages() {
+    fn estimated_snmpv3_engine_time_advances_between_messages() {
         let mut engine = AuthoritativeEngine::new(b"engine");
         assert_eq!(engine.boots_and_time(5 * SECOND), BootsAndTime { boots: 0, time: 0 });
         assert!(engine.update_clock(3, 1000, 10 * SECOND));
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_outside_the_time_window_are_refused() {
+    fn snmpv3_messages_outside_the_time_window_are_refused() {
         let mut engine = AuthoritativeEngine::new(b"engine");
         assert!(engine.update_clock(3, 1000, 0));
         assert!(engine.update_clock(3, 900, 0), "100 seconds late is late, not outside");
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn estimate_follows_a_device_with_a_slow_clock() {
+    fn snmpv3_engine_time_estimate_follows_a_device_with_a_slow_clock() {
         let mut engine = AuthoritativeEngine::new(b"engine");
         assert!(engine.update_clock(3, 1000, 0));
 
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn resynchronise_accepts_a_lower_boot_count() {
+    fn snmpv3_time_resynchronisation_accepts_a_lower_engine_boot_count() {
         let mut engine = AuthoritativeEngine::new(b"engine");
         assert!(engine.update_clock(300, 1000, 0));
         engine.resynchronise(1, 20, 0);
@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn boot_count_of_zero_is_valid() {
+    fn snmpv3_engine_boot_count_of_zero_is_accepted() {
         let mut engine = AuthoritativeEngine::new(b"engine");
         assert!(engine.update_clock(0, 7, 0));
         assert!(engine.synchronised());
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn engine_time_rolls_over_into_boots() {
+    fn snmpv3_engine_time_overflow_increments_the_boot_count() {
         let mut engine = AuthoritativeEngine::new(b"engine");
         assert!(engine.update_clock(3, MAX_ENGINE_COUNTER - 1, 0));
         assert_eq!(engine.boots_and_time(SECOND).boots, 4);

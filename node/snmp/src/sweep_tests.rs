@@ -43,7 +43,7 @@ fn lossy_sim(seed: u64) -> SnmpSim {
 }
 
 #[test]
-fn every_address_is_reported_finished_once_and_after_its_result() {
+fn sweep_reports_every_address_finished_once_and_after_its_result() {
     for seed in 1..20 {
         let mut sim = lossy_sim(seed);
         let sweep = sim.core.sweep(sweep_of(100, vec![public(), user()]));
@@ -114,7 +114,7 @@ fn sweep_reports_the_source_of_an_answer_from_another_address() {
 }
 
 #[test]
-fn exclusion_stops_probes_and_requests_that_are_under_way() {
+fn excluding_addresses_stops_their_snmp_probes_and_requests_in_flight() {
     let mut sim = lossy_sim(3);
     let sweep = sim.core.sweep(sweep_of(100, vec![public(), user()]));
     let request = SnmpRequest::Get(vec!["1.3.6.1.2.1.1.1.0".parse().unwrap()]).into();

@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn bursts_in_different_ticks_reuse_the_entry_pool() {
+    fn timer_wheel_reuses_its_entry_pool_for_bursts_in_different_ticks() {
         let mut wheel = TimerWheel::new();
         let mut due = Vec::new();
         for round in 0..20 {
@@ -161,7 +161,7 @@ mod tests {
     proptest! {
         /// Every timer fires once, never before its deadline, and at most a tick and one step of time after it.
         #[test]
-        fn every_timer_fires_once_and_on_time(deadlines in prop::collection::vec(0u64..8_000_000, 1..200), step in 1u64..100_000) {
+        fn timer_wheel_fires_every_timer_once_and_on_time(deadlines in prop::collection::vec(0u64..8_000_000, 1..200), step in 1u64..100_000) {
             let mut wheel = TimerWheel::new();
             for (slot, at) in deadlines.iter().enumerate() {
                 wheel.set(*at, SlotRef { slot: slot as u32, id: 0 });

@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn mail_reaches_the_relay_and_its_subject_cannot_inject_headers() {
+    async fn alert_mail_reaches_the_smtp_relay_and_its_subject_cannot_inject_headers() {
         let smtp = SmtpMock::start("127.0.0.1:0").unwrap();
 
         send(&route(), &relay(smtp.port, MailTls::Plain), test_mail()).await.unwrap();
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn fourth_concurrent_mail_waits_for_a_connection() {
+    async fn fourth_concurrent_alert_mail_waits_for_a_free_smtp_connection() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let route = route();
         let relay = relay(listener.local_addr().unwrap().port(), MailTls::Plain);
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn silent_relay_times_out() {
+    async fn alert_mail_to_a_silent_smtp_relay_times_out() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
 
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn relay_without_starttls_gets_no_login_or_mail() {
+    async fn smtp_relay_without_starttls_gets_no_login_or_mail() {
         drop(rustls::crypto::ring::default_provider().install_default());
         let smtp = SmtpMock::start("127.0.0.1:0").unwrap();
 
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn relay_with_an_untrusted_certificate_gets_no_mail() {
+    async fn smtp_relay_with_an_untrusted_certificate_gets_no_mail() {
         let (at, received) = crate::alerts::tests::untrusted_tls_server().await;
         let why = send(&route(), &relay(at.port(), MailTls::Implicit), test_mail()).await.unwrap_err();
         assert!(why.to_lowercase().contains("certificate") && !why.contains("hush"), "{why}");

@@ -519,7 +519,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn first_failure_is_recorded_once_and_the_notification_stays_pending() {
+    fn first_alert_delivery_failure_is_recorded_once_and_the_notification_stays_pending() {
         let new = AlertDelivery { target: "mailto:it@x".into(), ..AlertDelivery::default() };
         let deliveries = vec![new];
         let mut row = AlertRow { serial: 7, changed_at_ms: 5, open: true, deliveries, ..AlertRow::default() };
@@ -540,7 +540,7 @@ mod tests {
     }
 
     #[test]
-    fn give_up_time_counts_from_the_first_try_or_the_last_change() {
+    fn alert_delivery_give_up_time_counts_from_the_first_try_or_the_last_alert_change() {
         const NOW: u64 = 9 * GIVE_UP_MS;
         let mut row = AlertRow { serial: 7, changed_at_ms: 5, open: true, ..AlertRow::default() };
         assert_eq!(failing_since(&row, "mailto:it@x", NOW), NOW, "it was not tried before");
@@ -558,7 +558,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn settings_change_clears_the_backoff_of_a_failing_target() {
+    async fn settings_change_clears_the_retry_backoff_of_a_failing_alert_recipient() {
         drop(rustls::crypto::ring::default_provider().install_default());
         let dir = tempfile::TempDir::new().unwrap();
         let cluster = crate::cluster::tests::init(&dir, "n1").await;

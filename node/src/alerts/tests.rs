@@ -105,7 +105,7 @@ async fn no_leader_alert_is_sent_after_five_minutes_and_cleared_once_across_a_re
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn refused_notification_is_retried_under_the_same_id_and_an_accepted_one_is_not_repeated() {
+async fn refused_alert_webhook_is_retried_with_the_same_id_and_an_accepted_one_is_not() {
     drop(rustls::crypto::ring::default_provider().install_default());
     let dir = tempfile::TempDir::new().unwrap();
     let cluster = init(&dir, "n1").await;

@@ -186,7 +186,7 @@ mod tests {
     use std::sync::Mutex;
 
     #[tokio::test]
-    async fn post_sends_the_idempotency_key_and_succeeds_only_on_2xx() {
+    async fn webhook_post_sends_the_idempotency_key_and_succeeds_only_on_2xx() {
         drop(rustls::crypto::ring::default_provider().install_default());
         let received: Arc<Mutex<Vec<(String, String)>>> = Arc::default();
         let log = Arc::clone(&received);
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn teams_card_contains_every_alert_that_it_counts() {
+    fn teams_webhook_card_contains_exactly_the_alerts_reported_as_included() {
         let row = |number: u32| AlertRow { what: format!("tray {number} is empty"), ..AlertRow::default() };
         let rows: Vec<AlertRow> = (0..100).map(row).collect();
 

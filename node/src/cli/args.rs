@@ -596,7 +596,7 @@ mod tests {
     use clap::CommandFactory as _;
 
     #[test]
-    fn clap_definition_is_consistent() {
+    fn cli_argument_definitions_pass_the_clap_consistency_checks() {
         quire_web::with_environment(Arguments::command()).debug_assert();
     }
 }

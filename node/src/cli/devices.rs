@@ -222,7 +222,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn device_fields_and_counters_are_printed_one_per_line() {
+    fn device_show_prints_fields_and_counters_one_per_line() {
         let device = json!({"id": "a", "serial": "X 1", "counters": {"total": 7}, "sources": {"counters.total": "1.3.6"},
             "supplies": [{"name": "Black"}]});
         let shown = format_fields(&device);
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn assignment_splits_at_the_first_equals_sign_and_may_be_empty() {
+    fn device_set_argument_splits_at_the_first_equals_sign_and_allows_an_empty_value() {
         assert_eq!(
             parse_assignment("location=Room 7 = left").unwrap(),
             ("location".to_owned(), "Room 7 = left".to_owned())

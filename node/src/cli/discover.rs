@@ -420,7 +420,7 @@ mod tests {
     }
 
     #[test]
-    fn v3_user_alone_disables_v1_and_v2c() {
+    fn discover_with_only_a_v3_user_flag_disables_snmp_v1_and_v2c() {
         let versions = |flags: &str| {
             let credentials = credentials(&parse_args(flags).snmp).unwrap();
             credentials.iter().map(|credential| credential.version()).collect::<Vec<_>>()
@@ -438,7 +438,7 @@ mod tests {
     }
 
     #[test]
-    fn empty_result_distinguishes_silence_no_route_and_invalid_answers() {
+    fn empty_discovery_message_distinguishes_silence_no_route_and_invalid_answers() {
         let silent = DiscoverSummary { addresses: 1, packets_sent: 3, ..DiscoverSummary::default() };
         assert!(explain_empty_result(&silent).contains("--community"));
 
@@ -452,7 +452,7 @@ mod tests {
     }
 
     #[test]
-    fn non_host_addresses_are_excluded_or_refused() {
+    fn discover_excludes_or_refuses_broadcast_multicast_and_unspecified_addresses() {
         let count = |flags: &str| {
             let explained = discovery::explain(&options(parse_args(flags)).unwrap());
             (explained.addresses, explained.excluded)

@@ -170,7 +170,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn broken_pipe_is_distinguished_from_other_errors() {
+    fn cli_output_distinguishes_a_broken_pipe_from_other_errors() {
         let io_error = |kind: io::ErrorKind| anyhow::Error::from(io::Error::from(kind));
         assert!(is_broken_pipe(&io_error(io::ErrorKind::BrokenPipe)));
         assert!(!is_broken_pipe(&io_error(io::ErrorKind::StorageFull)));
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn object_is_flattened_to_paths_and_values() {
+    fn cli_output_flattens_a_json_object_to_dotted_paths_and_values() {
         let value = json!({"a": {"b": 1, "c": null}, "list": [{"d": "x\ty"}, true]});
 
         let mut fields = Vec::new();
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn cell_follows_its_path_and_is_empty_for_a_missing_value() {
+    fn cli_table_cell_shows_the_value_at_its_json_path_or_is_empty_if_missing() {
         let row = json!({"counters": {"total": 7}, "via": ["snmpv2c", "http"], "name": "a\u{1b}[2J"});
         assert_eq!(cell(&row, "counters.total"), "7");
         assert_eq!(cell(&row, "counters.mono"), "");

@@ -594,7 +594,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn socket_error_distinguishes_forbidden_stopped_damaged_and_starting() {
+    fn control_socket_error_distinguishes_forbidden_stopped_damaged_and_starting_nodes() {
         let dir = tempfile::tempdir().unwrap();
         let forbidden =
             check_socket(dir.path(), Err(io::ErrorKind::PermissionDenied.into())).unwrap_err().to_string();
@@ -614,7 +614,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn hung_node_times_out_and_client_errors_give_advice() {
+    async fn cli_request_to_a_hung_node_times_out_and_control_socket_errors_give_advice() {
         drop(rustls::crypto::ring::default_provider().install_default());
         let dir = tempfile::tempdir().unwrap();
         let listener = std::os::unix::net::UnixListener::bind(dir.path().join(CONTROL_SOCKET)).unwrap();
@@ -637,7 +637,7 @@ mod tests {
     }
 
     #[test]
-    fn counter_columns_include_the_unit() {
+    fn cli_device_and_reading_tables_show_the_counter_unit_of_measure() {
         let counters = Counters { total: Some(12_700), unit: Some("feet".into()), ..Counters::default() };
         let row = json!({"counters": counters});
 
@@ -649,7 +649,7 @@ mod tests {
     }
 
     #[test]
-    fn owner_description_has_a_date_only_for_a_granted_unit() {
+    fn range_owner_description_has_a_date_only_if_the_range_is_granted_to_a_node() {
         let mut unit = json!({"address": "10.1.0.7", "unit": "a:10.1.0.0/24", "node": null, "epoch": null, "candidates": []});
         let describe_owner = |unit: &Value| describe_owner(&serde_json::from_value(unit.clone()).unwrap());
         assert_eq!(

@@ -112,7 +112,7 @@ mod tests {
     use crate::console::messages::PendingRotation;
 
     #[test]
-    fn summary_shows_the_secret_in_force_and_the_progress_of_its_rotation() {
+    fn key_rotation_summary_shows_the_current_key_and_the_rotation_progress() {
         let key = |generation, at_ms, changing| RotatedSecret {
             generation: Some(generation),
             sha256: None,

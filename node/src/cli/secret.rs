@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn secret_may_start_with_a_dash_or_come_from_a_file_and_errors_hide_it() {
+    fn secret_cli_option_may_start_with_a_dash_or_come_from_a_file_and_errors_hide_it() {
         assert_eq!(community("-abc").as_deref(), Ok("-abc"));
         let error = community("@home secret").unwrap_err();
         assert!(error.contains("--community") && error.contains("must be in a file"), "{error}");

@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn conflicting_properties_give_an_error_that_hides_the_token() {
+    fn conflicting_installer_properties_give_an_error_that_hides_the_join_token() {
         for (cluster, join, token, named) in [
             ("a", "n1:7440", "secret", "only one"),
             ("", "n1:7440", "", "needs TOKEN"),

@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn upstream_line_shows_the_refusal_reason_and_who_set_the_mode() {
+    fn status_upstream_line_shows_the_refusal_reason_and_who_set_the_mode() {
         let refused = UpstreamObject {
             state: "refused".into(),
             detail: Some("revoked".into()),
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn summary_has_a_clocks_line_only_if_a_clock_is_wrong() {
+    fn status_summary_has_a_clocks_line_only_if_a_node_clock_is_wrong() {
         assert!(!summary(&StatusObject::default()).contains("clocks"));
 
         let wrong_clocks = Some(vec!["the clock of n2 is 2 d behind".to_owned()]);
@@ -127,21 +127,21 @@ mod tests {
     }
 
     #[test]
-    fn sweeps_line_distinguishes_no_ranges_from_none_due() {
+    fn status_sweeps_line_distinguishes_no_address_ranges_from_no_sweep_due() {
         let text = |units| summary(&StatusObject { units, ..StatusObject::default() });
         assert!(text(0).contains("\nsweeps    nothing is searched yet"));
         assert!(text(1).contains("\nsweeps    none due\n"));
     }
 
     #[test]
-    fn expired_devices_are_counted_separately() {
+    fn status_summary_counts_expired_devices_separately() {
         let text =
             |expired| format_devices(&StatusObject { devices: 32, expired, ..StatusObject::default() });
         assert_eq!([text(0), text(8)], ["32 devices", "32 devices and 8 expired"]);
     }
 
     #[test]
-    fn sweeps_line_shows_the_time_left_or_why_it_is_unknown() {
+    fn status_sweeps_line_shows_the_time_left_or_why_it_is_unknown() {
         let due = |seconds_left| SweepsObject { units: 1, addresses: 254, done: 7, seconds_left };
         let left = format_sweeps(&due(Some(13_450)), true);
         assert_eq!(left, "1 address range, 7 of 254 addresses done, about 3 h 44 min left");

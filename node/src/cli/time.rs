@@ -20,7 +20,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn past_time_parses_dates_and_durations() {
+    fn cli_time_option_parses_dates_and_durations_ago_and_rejects_other_text() {
         let now: Millis = "2026-12-18T08:30:00Z".parse().unwrap();
         for (text, expected) in [
             ("2026-12-18T09:00:00+01:00", "2026-12-18T08:00:00.000Z"),

@@ -112,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn activity_names_a_limited_number_of_networks_and_omits_hidden_ones() {
+    fn member_activity_report_lists_a_limited_number_of_networks_and_omits_hidden_ones() {
         let unit = |(node, network, range): (u64, u8, u8)| UnitRow {
             unit: format!("any:10.{network}.{range}.0/24"),
             prefix: format!("10.{network}.{range}.0/24"),

@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn target_names_distinguish_webhooks_without_revealing_their_secrets() {
+    fn alert_target_names_distinguish_webhooks_without_revealing_their_secrets() {
         let rule = |name: &str, path: &str| {
             format!(
                 "[[alert]]\nname = \"{name}\"\nwhen = 'supply.percent < 15'\n\

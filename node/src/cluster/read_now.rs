@@ -142,7 +142,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_new_reading_or_a_new_miss_ends_the_wait() {
+    fn wait_for_a_requested_device_read_ends_only_on_a_new_reading_or_failed_read() {
         let row = |metered_at_ms, misses| DeviceRow {
             asked_at_ms: 500_000,
             metered_at_ms,

@@ -228,7 +228,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sealed_secret_opens_only_with_the_same_key_and_kind() {
+    fn sealed_settings_secret_opens_only_with_the_same_cluster_key_and_secret_kind() {
         let keys = ClusterKeys::generate().unwrap();
         let sealed = seal(&keys, 1, "snmp[1].community", "hidden").unwrap();
 

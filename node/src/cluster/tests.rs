@@ -159,7 +159,7 @@ async fn single_node_keeps_its_state_and_leads_after_a_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn init_refuses_a_used_directory_and_open_an_empty_one() {
+async fn cluster_init_refuses_a_used_data_dir_and_node_start_refuses_an_empty_one() {
     let dir = TempDir::new().unwrap();
     let cluster = init(&dir, "n1").await;
     let running = Cluster::init(start_options(dir.path(), "n1"), "other").await;
@@ -174,7 +174,7 @@ async fn init_refuses_a_used_directory_and_open_an_empty_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn open_names_a_damaged_or_foreign_file() {
+async fn node_start_fails_and_names_a_damaged_or_foreign_file_in_the_data_dir() {
     let dir = TempDir::new().unwrap();
     init(&dir, "n1").await.shutdown().await;
     init(&dir, "n2").await.shutdown().await;
@@ -212,7 +212,7 @@ async fn open_names_a_damaged_or_foreign_file() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn open_survives_a_truncated_wal_but_reports_a_missing_manifest() {
+async fn node_start_survives_a_truncated_wal_but_reports_a_missing_rocksdb_manifest() {
     let dir = TempDir::new().unwrap();
     let cluster = init(&dir, "n1").await;
     for n in 0..50 {
@@ -239,7 +239,7 @@ async fn open_survives_a_truncated_wal_but_reports_a_missing_manifest() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn damaged_block_stops_the_node_and_later_starts_name_its_file() {
+async fn damaged_database_block_stops_the_node_and_later_starts_name_its_file() {
     const ROW: &[u8] = b"what stands in the damaged block";
     let dir = TempDir::new().unwrap();
     init(&dir, "n1").await.shutdown().await;
@@ -288,7 +288,7 @@ async fn damaged_block_stops_the_node_and_later_starts_name_its_file() {
 }
 
 #[tokio::test]
-async fn init_refuses_an_undialable_address_or_an_invalid_name() {
+async fn cluster_init_refuses_an_undialable_address_or_an_invalid_node_name() {
     let dir = TempDir::new().unwrap();
     let any =
         StartOptions { listen: Some(SocketAddr::from(([0, 0, 0, 0], 0))), ..start_options(dir.path(), "n1") };

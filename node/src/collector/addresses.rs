@@ -113,7 +113,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn address_map_behaves_like_a_map_of_whole_addresses(
+        fn compact_address_map_behaves_like_a_map_of_whole_socket_addresses(
             steps in prop::collection::vec((0usize..8, prop::option::of(any::<u8>())), 0..60),
         ) {
             let peers = peers();

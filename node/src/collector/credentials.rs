@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn v3_user_keeps_its_context_name() {
+    fn snmpv3_credential_keeps_the_context_name_from_the_settings() {
         let text = "[[snmp]]\nversion = \"3\"\nuser = \"meter\"\ncontext = \"MFP\"\npermission = \"ours\"\n";
         let credentials = from_settings(&Settings::parse(text).unwrap());
 
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn credentials_are_cached_until_the_settings_change() {
+    fn snmp_credentials_are_cached_until_the_settings_change() {
         let settings = |community: &str| {
             let text = format!("[[snmp]]\nversion = \"2c\"\ncommunity = \"{community}\"\n");
             Arc::new(Settings::parse(&text).unwrap())
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn privacy_key_extension_follows_the_settings() {
+    fn snmpv3_privacy_key_extension_is_blumenthal_unless_the_settings_say_reeder() {
         let extension = |more: &str| {
             let text = format!(
                 "[[snmp]]\nversion = \"3\"\nuser = \"meter\"\npermission = \"p\"\nauth = \"sha\"\n\

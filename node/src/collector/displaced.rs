@@ -210,7 +210,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn new_candidate_addresses_are_queried_first_then_all_in_turn() {
+    fn search_for_a_displaced_device_queries_new_addresses_first_then_all_in_turn() {
         let mut devices = DisplacedDevices::new();
         let id = DeviceId::from("one".to_owned());
         devices.insert(id.clone());
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn each_pass_returns_every_displaced_device_in_bounded_batches() {
+    fn displaced_device_search_returns_every_device_in_bounded_batches_on_each_pass() {
         let mut devices = DisplacedDevices::new();
         let count = 2 * BATCH_SIZE + 1;
         let ids: Vec<DeviceId> = (0..count).map(|n| DeviceId::from(format!("{n:09}"))).collect();

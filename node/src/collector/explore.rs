@@ -562,7 +562,7 @@ mod tests {
     }
 
     #[test]
-    fn router_is_due_if_its_query_time_is_before_the_round_or_in_the_future() {
+    fn router_query_is_due_if_the_last_was_before_this_exploration_or_in_the_future() {
         for (asked_at_ms, due) in [(899_999_999, true), (900_000_000, false), (9_000_000_000, true)] {
             let address = "10.0.0.1".to_owned();
             let row = RouterRow { address, asked_at_ms, answered_at_ms: asked_at_ms, ..RouterRow::default() };
@@ -573,7 +573,7 @@ mod tests {
     }
 
     #[test]
-    fn new_segment_is_not_reported_when_the_table_is_full() {
+    fn newly_explored_segment_is_not_reported_when_the_segment_table_is_full() {
         let reported = |stored: usize| {
             let prefix = |n: usize| format!("10.{}.{}.0/24", n / 256, n % 256);
             let row = |n| SegmentRow { prefix: prefix(n), ..SegmentRow::default() };
@@ -595,7 +595,7 @@ mod tests {
     }
 
     #[test]
-    fn request_from_the_future_starts_no_round_before_its_time() {
+    fn future_dated_request_starts_no_router_exploration_before_its_time() {
         let schedule = Schedule::parse("every 1h").unwrap();
         let slot = 1_795_345_200_000;
         let round = |asked_at_ms, now| round_start(&schedule, asked_at_ms, Millis(now)).0;

@@ -175,7 +175,7 @@ mod tests {
     const NOW: u64 = 100 * FIREWALL_PROBE_INTERVAL_MS;
 
     #[test]
-    fn last_read_devices_are_probed_in_segments_with_an_own_unit_or_a_silent_path() {
+    fn firewall_probe_targets_last_read_devices_in_own_or_silent_segments() {
         let discovery = Settings::default().discovery;
         let mut tables = MemoryTables::default();
         let device = |host: u8, port: u16, hours: u64, expired_at_ms: u64| DeviceRow {
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn agents_that_need_credentials_are_probed_where_no_device_is_known() {
+    fn firewall_probe_targets_agents_that_need_credentials_where_no_device_is_known() {
         let discovery = Settings::default().discovery;
         let mut tables = MemoryTables::default();
         let prefix = "10.9.1.0/24".to_owned();
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_segment_is_silent_when_none_of_its_devices_answers() {
+    async fn firewall_probe_reports_a_segment_as_silent_when_none_of_its_devices_answers() {
         let auth = Some((AuthProtocol::Sha256, "password"));
         let user =
             Arc::new(Credential::v3(UsmConfig { user: "meter", auth, ..UsmConfig::default() }).unwrap());

@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn incoming_unit_is_ours_once_its_former_owner_releases_it() {
+    fn address_range_is_taken_over_once_its_former_owner_releases_it() {
         let mut handover = Handover::default();
         let now = Instant::now();
 
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn incoming_unit_is_ours_after_the_timeout_without_a_release() {
+    fn address_range_is_taken_over_after_the_handover_timeout_without_a_release() {
         let mut handover = Handover::default();
         let now = Instant::now();
         assert!(!handover.is_ours(ME, &unit(), &row(ME, 2, 7), now));
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn outgoing_unit_is_released_after_a_quiet_period_without_tasks() {
+    fn outgoing_address_range_is_released_after_a_quiet_period_without_tasks() {
         let mut handover = Handover::default();
         let now = Instant::now();
         assert!(!handover.is_ours(ME, &unit(), &row(4, ME, 7), now));
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn outgoing_unit_that_is_granted_back_is_ours_at_once() {
+    fn address_range_granted_back_during_its_handover_is_owned_again_at_once() {
         let mut handover = Handover::default();
         let now = Instant::now();
         assert!(!handover.is_ours(ME, &unit(), &row(4, ME, 7), now));

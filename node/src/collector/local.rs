@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn synthetic_address_is_the_nodes_ip_with_a_stable_port_for_each_printer() {
+    fn local_printer_gets_the_nodes_ip_and_a_stable_port_of_its_own_as_address() {
         let (unit, at) = synthetic_address(&me("hq", "10.0.0.11:7440"), "serial:A");
         assert_eq!((unit.as_str(), at.ip().to_string()), ("hq:10.0.0.11/32", "10.0.0.11".to_owned()));
 
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn printers_without_serial_numbers_get_different_addresses_on_different_nodes() {
+    fn local_printers_without_serials_get_different_addresses_on_different_nodes() {
         let at =
             |id, key| synthetic_address(&LocalNode { id: NodeId(id), ..me("hq", "vm.example:7440") }, key).1;
 
@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn usb_printer_is_on_the_network_only_while_the_same_device_is_read_there() {
+    fn usb_printer_counts_as_networked_only_while_the_same_device_is_read_by_network() {
         assert!(is_on_network_after("HP", |_, _| {}));
         assert!(!is_on_network_after("Kyocera", |_, _| {}), "another maker's number");
         assert!(!is_on_network_after("HP", |_, key| key.common = true));
@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn scan_skips_a_printer_that_is_read_over_the_network() {
+    async fn usb_scan_skips_a_printer_that_is_read_over_the_network() {
         let dir = tempfile::TempDir::new().unwrap();
         let listen = Some(SocketAddr::from(([127, 0, 0, 1], 0)));
         let data_dir = dir.path().join("n1");

@@ -270,7 +270,7 @@ fn is_swept(row: &UnitRow) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn sweep_resumes_from_the_committed_mark() {
+async fn sweep_resumes_from_its_committed_progress_and_skips_covered_addresses() {
     let net = SilentNetwork::new([127, 77, 0]);
     let mut fixture = Fixture::new("127.77.0.0/28", &settings("127.77.0.0/28", net.port, "")).await;
 
@@ -330,7 +330,7 @@ async fn exclusion_added_during_a_sweep_is_honoured() {
 
 /// 127.77.11.4/30 is one of the prefixes that the range consists of.
 #[tokio::test(flavor = "multi_thread")]
-async fn sweep_of_a_range_probes_the_first_and_last_address_of_a_unit() {
+async fn sweep_of_a_configured_range_probes_the_first_and_last_address_of_a_subnet_in_it() {
     let net = SilentNetwork::new([127, 77, 11]);
     let mut fixture = Fixture::new("127.77.11.4/30", &settings("127.77.11.3-8", net.port, "")).await;
     let reporter = fixture.start_reporter();
@@ -343,7 +343,7 @@ async fn sweep_of_a_range_probes_the_first_and_last_address_of_a_unit() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn new_exclusion_aborts_renders_for_peers() {
+async fn new_address_exclusion_aborts_web_page_renders_running_for_other_nodes() {
     let net = SilentNetwork::new([127, 77, 5]);
     let mut fixture = Fixture::new("127.77.5.0/28", &settings("127.77.5.0/28", net.port, "")).await;
     let reporter = fixture.start_reporter();
@@ -370,7 +370,7 @@ async fn new_exclusion_aborts_renders_for_peers() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn sweep_stops_when_its_unit_moves_and_resumes_under_the_new_grant() {
+async fn sweep_stops_when_its_address_range_is_reassigned_and_resumes_when_granted_back() {
     let net = SilentNetwork::new([127, 77, 2]);
     let slow = settings("127.77.2.0/28", net.port, "rate = 10");
     let mut fixture = Fixture::new("127.77.2.0/28", &slow).await;
@@ -398,7 +398,7 @@ async fn sweep_stops_when_its_unit_moves_and_resumes_under_the_new_grant() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn planned_move_waits_for_the_former_owners_release() {
+async fn sweep_of_a_handed_over_address_range_waits_for_the_former_owners_release() {
     let net = SilentNetwork::new([127, 77, 3]);
     let slow = settings("127.77.3.0/28", net.port, "rate = 10");
     let mut fixture = Fixture::new("127.77.3.0/28", &slow).await;
@@ -429,7 +429,7 @@ async fn planned_move_waits_for_the_former_owners_release() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn read_sends_an_unproven_users_password_only_once() {
+async fn device_read_sends_an_unproven_snmpv3_users_password_only_once() {
     let right = UsmConfig {
         user: "meter",
         auth: Some((AuthProtocol::Sha256, "right password")),
@@ -479,7 +479,7 @@ async fn read_sends_an_unproven_users_password_only_once() {
 
 /// A router has many addresses, and each login that it refuses counts towards locking the user.
 #[tokio::test(flavor = "multi_thread")]
-async fn user_is_tried_once_at_an_engine_with_many_addresses() {
+async fn snmpv3_user_is_tried_once_at_an_engine_with_many_addresses() {
     const USER: &str = "stranger";
     let other = UsmConfig {
         user: USER,
@@ -610,13 +610,13 @@ async fn read_without_block(total: u64, is_lost: bool) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn reading_without_its_usual_source_omits_the_substitute_total() {
+async fn reading_omits_a_fallback_page_total_when_the_usual_counter_source_is_missing() {
     assert!(read_without_block(300, true).await.contains("failed in this read"));
     assert!(read_without_block(1_000, false).await.contains("lower than before"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn time_waiting_for_silent_devices_is_not_counted_as_cost() {
+async fn time_waiting_for_silent_devices_is_not_counted_in_an_address_ranges_cost() {
     let mut fixture = Fixture::new("127.77.6.0/28", &settings("127.77.6.0/28", 161, "")).await;
     let reporter = fixture.start_reporter();
     let mut collector = fixture.new_collector(reporter).await;
@@ -660,7 +660,7 @@ async fn collector_fails_when_its_snmp_engine_has_ended() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn sweep_without_answers_in_a_unit_with_recent_devices_ends_as_silent() {
+async fn unanswered_sweep_of_an_address_range_with_recent_devices_ends_as_silent() {
     let net = SilentNetwork::new([127, 77, 10]);
     let mut fixture = Fixture::new("127.77.10.0/28", &settings("127.77.10.0/28", net.port, "")).await;
     spool_known_device(&fixture, &format!("127.77.10.1:{}", net.port), "", None).await;

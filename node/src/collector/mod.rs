@@ -697,7 +697,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn excluded_and_empty_addresses_may_not_be_contacted() {
+    fn collector_may_not_contact_excluded_or_empty_addresses() {
         let exclude = ["10.1.0.5/32".parse().unwrap(), "10.1.9.0/24".parse().unwrap()];
 
         assert!(may_contact("10.1.0.6:161", &exclude));
@@ -707,7 +707,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn panic_fails_only_its_own_task() {
+    async fn panic_in_a_collector_task_fails_only_that_task() {
         assert_eq!(catch_panic("a device", async { TaskOutcome::Done }).await, Some(TaskOutcome::Done));
         assert_eq!(catch_panic::<TaskOutcome>("a device", async { panic!("a hostile answer") }).await, None);
     }

@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn segment_gets_the_median_of_its_networks_or_the_stats_of_the_enclosing_one() {
+    fn segment_rtt_and_loss_are_the_median_of_its_subnets_or_the_enclosing_subnets() {
         let stats = network_stats(&[
             ("10.0.255.0/24", 1, 1, None),
             ("10.1.0.0/24", 5, 0, None),
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn hop_count_is_that_of_the_furthest_device() {
+    fn segment_hop_count_is_that_of_its_furthest_device() {
         let stats = network_stats(&[
             ("10.1.0.0/24", 5, 0, Some(1)),
             ("10.1.1.0/24", 5, 0, Some(2)),
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn time_and_loss_are_reported_only_when_doubled_or_halved() {
+    fn segment_rtt_and_packet_loss_are_reported_only_when_doubled_or_halved() {
         for (ms, loss) in [(10, 100), (19, 190), (6, 51), (12, 60)] {
             assert_eq!(report_of(2, true, ms, loss), None, "{ms} ms, loss {loss}");
         }
@@ -217,14 +217,14 @@ mod tests {
     }
 
     #[test]
-    fn changed_time_is_reported_only_when_due_or_with_another_change() {
+    fn changed_segment_rtt_is_reported_only_when_due_or_with_another_path_change() {
         assert_eq!(report_of(2, false, 80, 100), None);
         assert_eq!(report_of(3, false, 80, 100), Some((Some(80_000), Some(100))));
         assert_eq!(report_of(3, false, 11, 100), Some((Some(10_000), Some(100))));
     }
 
     #[test]
-    fn time_and_loss_are_kept_without_new_stats_and_cleared_when_unreachable() {
+    fn segment_rtt_and_loss_are_kept_without_new_stats_and_cleared_when_unreachable() {
         let reported = ReportedPaths::from([(SEGMENT.to_owned(), path(2, Some((10_000, 100))))]);
         let no_stats = async { NetworkPathStats::default() };
         assert!(

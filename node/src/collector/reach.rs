@@ -556,7 +556,7 @@ mod tests {
     }
 
     #[test]
-    fn reported_distance_stays_until_a_measurement_or_a_router_gives_another() {
+    fn segment_hop_count_stays_until_a_measurement_or_a_router_gives_another() {
         let far: IpNet = "10.2.0.0/24".parse().unwrap();
         let reported = ReportedPaths::from([(far.to_string(), Reach { hops: Some(3), ..Reach::default() })]);
         let hops = |from_routers: Option<u32>, measured: &[Option<u32>]| {
@@ -574,7 +574,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn hop_count_comes_from_snmp_answers_when_datagrams_give_none() {
+    async fn hop_count_comes_from_snmp_answers_when_traceroute_gives_none() {
         let device = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let at = device.local_addr().unwrap();
         let answering = async {
@@ -614,7 +614,7 @@ mod tests {
     }
 
     #[test]
-    fn start_of_a_segments_silence_survives_other_changes_and_a_restart() {
+    fn time_a_segment_fell_silent_is_kept_across_other_path_changes_and_a_restart() {
         let path = |hops, measured_at_ms| Reach { hops, measured_at_ms, ..Reach::default() };
         let silence_of = |path: &Reach| (path.silent, path.turned_ms);
         let silent_segments = BTreeSet::from([String::new()]);
@@ -631,7 +631,7 @@ mod tests {
     }
 
     #[test]
-    fn every_segment_is_measured_even_when_the_first_are_due_again() {
+    fn hop_count_of_every_segment_is_measured_even_when_the_first_are_due_again() {
         /// Long enough that the first segment is due again well before the last is measured.
         const EACH: Duration = Duration::from_secs(10);
         let net = |n: u32| IpNet::new(Ipv4Addr::from(0x0a00_0000 + (n << 8)).into(), 24).unwrap();
@@ -648,7 +648,7 @@ mod tests {
     }
 
     #[test]
-    fn device_is_probed_once_an_hour_even_for_several_segments() {
+    fn hop_count_probe_goes_to_a_device_once_an_hour_even_for_several_segments() {
         let at = |host: u8| SocketAddr::from(([10, 2, 0, host], 161));
         let mut recent = RecentProbes::new();
         let start = clock::monotonic();
@@ -663,7 +663,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn segments_of_other_zones_are_not_targets() {
+    async fn reachability_monitor_skips_segments_of_other_zones() {
         let dir = tempfile::TempDir::new().unwrap();
         let cluster = crate::cluster::tests::init(&dir, "n1").await;
         let text = r#"[discovery]
@@ -680,7 +680,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn stopping_the_monitor_cancels_its_measurement() {
+    async fn stopping_the_reachability_monitor_cancels_its_hop_count_measurement() {
         let dir = tempfile::TempDir::new().unwrap();
         let cluster = crate::cluster::tests::init(&dir, "n1").await;
         let snmp = Snmp::bind(SnmpOptions::default()).await.unwrap();
@@ -696,7 +696,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn stats_do_not_count_as_reported_when_their_commit_fails() {
+    async fn rtt_and_loss_stats_do_not_count_as_reported_when_their_commit_fails() {
         let dir = tempfile::TempDir::new().unwrap();
         let cluster = crate::cluster::tests::init(&dir, "n1").await;
         let text = "[discovery]\nsegments = [\"10.2.0.0/24\"]\n";

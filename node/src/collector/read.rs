@@ -556,7 +556,7 @@ mod tests {
     use crate::snmp::{AuthProtocol, PrivProtocol, SnmpOptions, UsmConfig};
 
     #[tokio::test]
-    async fn verify_user_wakes_a_sleeping_device_and_detects_a_refused_user() {
+    async fn snmpv3_user_check_wakes_a_sleeping_device_and_detects_a_refused_user() {
         let user = |privacy| {
             let auth = Some((AuthProtocol::Sha256, "right password"));
             let credential =
@@ -594,7 +594,7 @@ mod tests {
     }
 
     #[test]
-    fn backoff_of_an_ignored_user_doubles_up_to_a_limit_and_never_becomes_a_refusal() {
+    fn backoff_of_an_ignored_snmpv3_user_doubles_to_a_limit_and_never_becomes_a_refusal() {
         let user = |name| Arc::new(Credential::v3(UsmConfig { user: name, ..UsmConfig::default() }).unwrap());
         let cache = AccessCache::default();
         let peer = SocketAddr::from(([10, 0, 0, 5], 161));
@@ -671,7 +671,7 @@ mod tests {
     }
 
     #[test]
-    fn cache_limits_its_plans_but_keeps_every_credential() {
+    fn device_access_cache_limits_its_read_plans_but_keeps_every_credential() {
         let cache = AccessCache::default();
         let credential = Arc::new(Credential::v2c("a").unwrap());
         let peer = |n: u32| SocketAddr::from((std::net::Ipv4Addr::from(0x0a00_0000 + n), 161));
@@ -696,7 +696,7 @@ mod tests {
     }
 
     #[test]
-    fn read_falls_back_to_other_communities_but_never_to_an_unproven_user() {
+    fn device_read_falls_back_to_other_communities_but_never_to_an_unproven_snmpv3_user() {
         let v1 = Credential::v1("a").unwrap();
         let v2c = Credential::v2c("b").unwrap();
         let all = [Arc::new(v1), Arc::new(v2c)];
@@ -716,7 +716,7 @@ mod tests {
     }
 
     #[test]
-    fn credential_that_worked_last_is_tried_first() {
+    fn snmp_credential_that_worked_last_is_tried_first() {
         let all = ["a", "b", "c"].map(|community| Arc::new(Credential::v2c(community).unwrap()));
         let order = |last_working: Option<usize>| {
             let index_of =

@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn render_error_is_busy_only_if_a_peer_was_busy() {
+    fn remote_page_render_fails_as_busy_only_if_a_peer_was_busy() {
         assert_eq!(refusal_error(&[]), None);
         assert_eq!(
             refusal_error(&[Code::Unavailable, Code::DeadlineExceeded]),

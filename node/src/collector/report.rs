@@ -226,7 +226,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn batch_holds_what_fits_and_at_least_one_observation() {
+    fn observation_batch_is_filled_to_its_byte_limit_and_holds_at_least_one() {
         let page = |sizes: &[usize]| sizes.iter().map(|size| Bytes::from(vec![0; *size])).collect::<Vec<_>>();
         let one_entry = |page| BatchSizer::FULL.take_batch(page);
 
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn batch_size_adapts_to_link_speed_but_not_to_a_constant_delay() {
+    fn observation_batch_size_adapts_to_link_speed_but_not_to_a_constant_delay() {
         let mut sizer = BatchSizer::FULL;
         sizer.record_commit(900, COMMIT_TIMEOUT - SLOW_COMMIT);
         let mut send = |bytes_per_second: usize| {

@@ -667,7 +667,7 @@ mod tests {
     use quire_proto::store::SegmentRow;
 
     #[test]
-    fn unit_without_a_zone_leaves_out_segments_refused_in_any_zone() {
+    fn sweep_of_a_range_without_a_zone_leaves_out_segments_refused_in_any_zone() {
         let mut tables = MemoryTables::default();
         tables.change(|tables| {
             for (prefix, decision) in

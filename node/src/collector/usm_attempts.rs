@@ -354,7 +354,7 @@ mod tests {
     use crate::snmp::UsmConfig;
 
     #[test]
-    fn attempt_reports_the_most_informative_rejection() {
+    fn snmpv3_login_attempt_reports_the_most_informative_rejection() {
         let user = |name| Arc::new(Credential::v3(UsmConfig { user: name, ..UsmConfig::default() }).unwrap());
         let peer = SocketAddr::from(([10, 0, 0, 5], 161));
         let engine_id = Bytes::new();
@@ -376,7 +376,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_one_of_two_addresses_with_the_same_offset_is_queued() {
+    async fn snmpv3_login_is_queued_for_only_one_of_two_addresses_with_the_same_sweep_offset() {
         let coverage = Coverage::new("fd00::/64".parse().unwrap());
         let [one, other]: [SocketAddr; 2] =
             ["[fd00::1:0:0]:161", "[fd00::100:193]:161"].map(|at| at.parse().unwrap());

@@ -521,7 +521,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn withheld_login_is_sent_once_the_pinned_certificate_is_cleared() {
+    async fn withheld_web_login_is_sent_once_the_pinned_certificate_is_cleared() {
         let page = "<ProductUsageDyn><PrinterSubunit><TotalImpressions>7</TotalImpressions></PrinterSubunit></ProductUsageDyn>";
         let router = axum::Router::new().fallback(move |headers: header::HeaderMap| async move {
             match headers.contains_key(header::AUTHORIZATION) {
@@ -558,7 +558,7 @@ mod tests {
     }
 
     #[test]
-    fn pin_and_refused_login_found_by_a_script_apply_to_later_visits() {
+    fn certificate_pin_and_login_refusal_found_by_a_script_apply_to_later_web_visits() {
         let settings = settings(
             "[discovery]\nexclude = [\"10.1.0.5\"]\n[[http_login]]\nsegment = \"10.1.0.0/16\"\n\
              user = \"viewer\"\npassword = \"top secret\"\n",
@@ -597,7 +597,7 @@ mod tests {
     }
 
     #[test]
-    fn tls_problem_is_cleared_by_a_read_without_it() {
+    fn devices_tls_problem_is_cleared_by_a_web_read_without_that_problem() {
         let web = WebVisits::new(Browser::off(), "hq");
         let ip = "10.1.2.3".parse().unwrap();
         let findings =
@@ -611,7 +611,7 @@ mod tests {
     }
 
     #[test]
-    fn login_refused_under_old_settings_does_not_block_the_new_login() {
+    fn web_login_refused_under_old_settings_does_not_block_the_new_login() {
         let settings = settings(
             "[[http_login]]\nsegment = \"10.1.0.0/16\"\nuser = \"viewer\"\npassword = \"top secret\"\n",
         );
@@ -629,7 +629,7 @@ mod tests {
     }
 
     #[test]
-    fn retain_drops_the_web_state_of_other_addresses() {
+    fn web_visit_cache_pruning_keeps_only_the_state_of_the_given_addresses() {
         let web = WebVisits::new(Browser::off(), "hq");
         let stays: IpAddr = "10.1.2.3".parse().unwrap();
         let left: IpAddr = "10.1.3.3".parse().unwrap();
@@ -647,7 +647,7 @@ mod tests {
     }
 
     #[test]
-    fn each_unexpected_certificate_is_logged_once_up_to_a_limit() {
+    fn each_unexpected_device_certificate_is_logged_once_up_to_a_limit() {
         let web = WebVisits::new(Browser::off(), "hq");
         let ip = "10.1.2.3".parse().unwrap();
         let mut pin = CertPin::from_stored(&[1; 32]);
@@ -664,7 +664,7 @@ mod tests {
     }
 
     #[test]
-    fn cached_identity_holds_no_counters() {
+    fn device_identity_cached_from_web_pages_holds_no_counters() {
         let mut reading = Reading { via: vec![Via::SnmpV2c, Via::Http], ..Reading::default() };
         reading.facts.serial = Some("S1".into());
         reading.counters.total = Some(7);
@@ -695,7 +695,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn read_without_a_visit_gets_the_cached_identity_but_no_cached_counter() {
+    async fn device_read_without_a_web_visit_gets_the_cached_identity_but_no_cached_counter() {
         let page = "<ProductUsageDyn><PrinterSubunit><TotalImpressions>7</TotalImpressions></PrinterSubunit></ProductUsageDyn>";
         let config = "<ProductConfigDyn><ProductInformation><SerialNumber>CND8F5PF0F</SerialNumber></ProductInformation></ProductConfigDyn>";
         let router = axum::Router::new()
@@ -735,7 +735,7 @@ mod tests {
     }
 
     #[test]
-    fn backoff_is_a_day_at_once_only_for_pages_that_never_gave_data() {
+    fn web_visit_backoff_jumps_to_a_day_only_for_pages_that_never_gave_data() {
         let now = Millis(1_000);
         let wait = |state: &mut DeviceWebState, has_no_data| {
             state.update_backoff(now, false, has_no_data);
@@ -757,7 +757,7 @@ mod tests {
 
     /// A web server that is busy once costs only the counters of that read.
     #[tokio::test]
-    async fn failed_visit_is_retried_by_the_next_read() {
+    async fn failed_visit_to_a_devices_web_pages_is_retried_by_the_next_read() {
         let busy = Arc::new(std::sync::atomic::AtomicBool::new(true));
         let state = Arc::clone(&busy);
         let router = axum::Router::new().fallback(move || async move {
@@ -799,7 +799,7 @@ mod tests {
 
     /// A scheduled read and a sweep may read a device at the same time.
     #[tokio::test]
-    async fn login_refused_in_a_concurrent_read_stays_refused_after_a_visit() {
+    async fn web_login_refused_in_a_concurrent_read_stays_refused_after_a_web_visit() {
         let web = Arc::new(WebVisits::new(Browser::off(), "hq"));
         let ip = IpAddr::from([127, 0, 0, 1]);
         let other = web.clone();
@@ -821,7 +821,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn no_visit_is_made_without_web_ports() {
+    async fn device_web_pages_are_not_visited_if_no_http_ports_are_configured() {
         let settings = settings("[http]\nports = []\n");
         let web = WebVisits::new(Browser::off(), "hq");
         let mut pin = CertPin::default();

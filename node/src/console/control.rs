@@ -239,7 +239,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sweep_progress_does_not_count_unassigned_units_as_due() {
+    fn sweep_progress_does_not_count_unassigned_address_ranges_as_due() {
         let unit = |node, started_at_ms| UnitRow {
             node,
             asked_at_ms: 5,

@@ -292,7 +292,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn summaries_follow_moves_merges_and_renamed_networks() {
+    fn cached_device_summaries_reflect_address_changes_merges_and_renamed_networks() {
         let settings = |name: &str| {
             let text =
                 format!("[discovery]\nsegments = [{{ prefix = \"10.1.0.0/24\", name = \"{name}\" }}]\n");

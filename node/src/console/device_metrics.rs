@@ -212,7 +212,7 @@ mod tests {
     use crate::console::device_index::tests::summary;
 
     #[test]
-    fn labels_are_escaped_and_unknown_values_have_no_sample() {
+    fn device_metrics_escape_labels_and_have_no_sample_for_unknown_values() {
         let facts = Facts { serial: Some("CNB1234567".into()), ..Facts::default() };
         let counters = Counters { total: Some(7), ..Counters::default() };
         let reading = Reading { facts: facts.into(), counters, ..Reading::default() };

@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn events_are_streamed_in_chunks_and_a_merged_device_has_the_history_of_both() {
+    async fn device_events_are_streamed_in_chunks_and_a_merged_device_has_both_histories() {
         let dir = tempfile::TempDir::new().unwrap();
         let cluster = init(&dir, "n1").await;
         let at_ms = crate::clock::now().0;

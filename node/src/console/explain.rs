@@ -134,7 +134,7 @@ mod tests {
     const NET: &str = "10.1.0.0/24";
 
     #[test]
-    fn every_zone_that_has_an_address_is_explained() {
+    fn range_ownership_explanation_covers_every_zone_that_contains_the_address() {
         let member = |id: u64, zone: &str| {
             let row = Member { id, name: format!("n{id}"), zone: zone.into(), ..Member::default() };
             (Table::Members, rows::number_key(id).to_vec(), row.encode_to_vec())

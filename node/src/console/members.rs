@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn votes_count_as_moving_only_with_a_quorum_and_a_node_to_take_them() {
+    fn voter_change_counts_as_pending_only_with_a_quorum_and_a_node_to_take_the_vote() {
         let moves = |voters: &[u64], changing, live_members: &[(u64, bool)]| {
             let voters = voters.iter().copied().map(NodeId).collect();
             let status = RaftStatus { quorum: true, voters, changing, ..RaftStatus::default() };
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn removal_is_allowed_only_if_a_live_majority_remains() {
+    fn node_removal_is_allowed_only_if_a_live_majority_remains() {
         let ids = |ids: &[u64]| ids.iter().copied().map(NodeId).collect::<BTreeSet<_>>();
         let three = ids(&[1, 2, 3]);
 

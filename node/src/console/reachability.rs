@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn every_node_but_a_witness_has_a_column_and_a_dead_node_shows_as_down() {
+    fn reachability_matrix_has_a_column_per_non_witness_node_and_shows_dead_ones_down() {
         let all = ["10.1.0.0/24 0|", "10.2.0.0/24 yes|12", "10.3.0.0/24 no|", "192.168.0.0/24 |no"];
         assert_eq!(read_page("", "", 4), (all.map(str::to_owned).to_vec(), None));
 
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn rtt_and_loss_are_shown_only_if_known_and_loss_only_from_one_percent() {
+    fn reachability_matrix_shows_known_rtt_and_shows_loss_only_from_one_percent() {
         let text =
             |rtt_us, loss_per_mille| rtt_and_loss(&Reach { rtt_us, loss_per_mille, ..Reach::default() });
         assert_eq!(text(Some(11_400), Some(25)), "12 ms, 2 % lost");
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn paging_and_search_cover_the_segments_of_all_nodes() {
+    fn reachability_matrix_paging_and_search_cover_the_segments_of_all_nodes() {
         let mut lines = Vec::new();
         let mut from = String::new();
         loop {

@@ -182,7 +182,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn explanation_names_the_decision_or_verdict_that_takes_effect() {
+    fn segment_state_explanation_names_the_decision_or_rule_that_takes_effect() {
         let row = SegmentRow { decided_by: "operator".into(), ..SegmentRow::default() };
         let explain = |state, verdict, at_least| {
             let prefix = "10.1.0.0/24".parse().unwrap();

@@ -82,7 +82,7 @@ async fn send(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn api_needs_a_token_and_rejects_unknown_parameters_and_paths() {
+async fn console_api_needs_a_token_and_rejects_unknown_parameters_and_paths() {
     let dir = TempDir::new().unwrap();
     let state = console_state(&dir, true).await;
     let bearer = format!("Bearer {}", create_token(&state, "viewer").await);
@@ -168,7 +168,7 @@ async fn reachability_listing_is_streamed_in_chunks() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn pages_need_a_login_except_on_loopback_and_forms_check_role_and_origin() {
+async fn console_pages_need_a_login_except_on_loopback_and_forms_check_role_and_origin() {
     let dir = TempDir::new().unwrap();
     let state = console_state(&dir, true).await;
     let viewer = create_token(&state, "viewer").await;
@@ -326,7 +326,7 @@ async fn device_page_is_found_by_serial_number_and_pages_through_all_readings() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn event_streams_per_viewer_are_limited() {
+async fn console_refuses_event_streams_beyond_the_limit_per_viewer() {
     let dir = TempDir::new().unwrap();
     let state = console_state(&dir, true).await;
     let router = router(Arc::clone(&state));
@@ -359,7 +359,7 @@ fn all_paths(router: &Router) -> std::collections::BTreeSet<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_form_refuses_other_sites_and_needs_an_operator() {
+async fn every_console_form_refuses_cross_site_requests_and_needs_the_operator_role() {
     const WITHOUT_LOGIN: [&str; 4] = ["/login", "/login/link", "/logout", "/setup"];
     let dir = TempDir::new().unwrap();
     let state = console_state(&dir, true).await;

@@ -177,7 +177,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_address_gets_the_reason_that_applies_to_it() {
+    fn why_not_listed_lookup_gives_each_address_the_reason_that_applies_to_it() {
         let text = "[discovery]\nsegments = [{ prefix = \"10.1.0.0/23\", name = \"Shop\" }]\nexclude = [\"10.1.0.9\"]\n";
         let settings = Settings::parse(text).unwrap();
         let mut tables = MemoryTables::default();

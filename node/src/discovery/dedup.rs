@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn a_printer_at_several_addresses_is_one_device_with_all_of_them() {
+    fn discover_lists_a_printer_at_several_addresses_once_with_all_its_addresses() {
         let wire = |ip: &str, at: u64| sighting(ip, "M605", "CNB1234567", CARD, at);
         let all = vec![
             wire("fd00::7", 1_002),
@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn complete_reading_is_preferred_to_a_partial_one() {
+    fn discover_prefers_a_printers_complete_reading_to_a_partial_one() {
         let partial = |ip: &str| AddressSighting {
             is_partial: true,
             ..sighting(ip, "M605", "CNB1234567", CARD, 1_000)
@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn a_press_and_its_controller_are_one_device_with_the_counters_of_the_engine() {
+    fn discover_lists_a_press_and_its_controller_as_one_device_with_the_press_counters() {
         let both = [("10.0.0.1", "10.0.0.2"), ("10.0.0.2", "10.0.0.1")];
         for (model, total) in [("AccurioPrint C4065 IC-607", 328_967), ("Fiery PRO80 80C-KM", 90_000)] {
             for ((engine, controller), [card, other]) in both.into_iter().zip([[CARD, RADIO], ["", ""]]) {
@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn the_controller_of_another_press_with_the_same_serial_stays_apart() {
+    fn discover_keeps_a_press_apart_from_a_foreign_controller_with_the_same_serial() {
         for (model, total) in [("AccurioPress C3080 IC-605", 5_000), ("AccurioPrint C4065 IC-607", 800_000)] {
             let engine = sighting("10.0.0.1", "AccurioPrint C4065", "ACC2011047356", CARD, 329_280);
             let all = vec![engine, sighting("10.0.0.2", model, "ACC2011047356", RADIO, total)];
@@ -304,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn devices_that_share_only_a_serial_mac_or_engine_id_stay_apart() {
+    fn discover_does_not_merge_devices_that_share_only_a_serial_mac_or_engine_id() {
         let a = "10.0.0.1";
         let b = "10.0.0.2";
 

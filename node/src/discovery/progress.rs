@@ -87,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn total_work_is_extrapolated_from_the_probed_addresses() {
+    fn discover_progress_extrapolates_the_total_work_from_the_probed_addresses() {
         let mut progress = DiscoverProgress { printers: 3, ..DiscoverProgress::new(1_000) };
 
         progress.set_sweep(SweepWork { probed: 250, packets_begun: 250, packets_left: 500 });

@@ -54,7 +54,7 @@ fn options(targets: Vec<ScanTarget>) -> DiscoverOptions {
 }
 
 #[test]
-fn estimate_with_hops_counts_this_hosts_own_links() {
+fn discover_estimate_with_hops_includes_this_hosts_own_subnets() {
     let nets = |nets: &[&str]| nets.iter().map(|net| net.parse().unwrap()).collect::<BTreeSet<IpNet>>();
     let own = || RouterView {
         attached: nets(&["10.1.0.0/24", "10.60.0.0/24", "8.8.8.0/24"]),
@@ -78,7 +78,7 @@ fn estimate_with_hops_counts_this_hosts_own_links() {
 }
 
 #[tokio::test]
-async fn interrupted_read_is_retried_once_and_then_marked_incomplete() {
+async fn discover_retries_an_interrupted_read_once_and_then_marks_it_incomplete() {
     let mut targets = Vec::new();
     let mut answering = JoinSet::new();
     for (serial, silences) in [("CNB1001", 1), ("CNB1002", usize::MAX)] {
@@ -110,7 +110,7 @@ async fn interrupted_read_is_retried_once_and_then_marked_incomplete() {
 }
 
 #[tokio::test]
-async fn each_printer_behind_a_print_server_is_listed() {
+async fn discover_lists_each_printer_behind_a_print_server() {
     let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let at = socket.local_addr().unwrap();
     let server = MemoryResponder::print_server(77);
@@ -149,7 +149,7 @@ async fn each_printer_behind_a_print_server_is_listed() {
 }
 
 #[tokio::test]
-async fn packets_that_the_kernel_refuses_do_not_count_as_sent() {
+async fn discover_does_not_count_packets_that_the_kernel_refuses_as_sent() {
     let (sender, _events) = mpsc::channel(1_000);
     // The kernel sends nothing to port 0.
     let nowhere = ScanTarget::Host([127, 0, 0, 1].into(), Some(0));
@@ -176,7 +176,7 @@ fn address_scanned_on_several_ports_is_a_multi_port_host() {
 }
 
 #[tokio::test]
-async fn printer_that_falls_silent_in_its_script_is_listed_without_meters() {
+async fn discover_lists_a_printer_that_falls_silent_in_its_script_without_counters() {
     const BLOCK: &str = "1.3.6.1.4.1.2435.2.3.9.4.2.1.5.5.10.0";
     let printer = MemoryResponder::parse(&format!(
         "1.3.6.1.2.1.1.2.0|6|1.3.6.1.4.1.2435.2.3.9.1\n1.3.6.1.2.1.43.5.1.1.17.1|4|E1234567\n\

@@ -154,7 +154,7 @@ mod tests {
     use crate::doctor::FindingState;
 
     #[test]
-    fn expiring_expired_future_and_invalid_certificates_are_problems() {
+    fn doctor_reports_expiring_expired_future_and_invalid_certificates_as_problems() {
         let mut params = rcgen::CertificateParams::default();
         params.not_before = rcgen::date_time_ymd(2020, 1, 1);
         params.not_after = rcgen::date_time_ymd(2120, 1, 1);
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn pending_rotation_names_the_members_it_waits_for() {
+    fn doctor_names_the_members_that_a_pending_ca_rotation_waits_for() {
         use quire_proto::store::{CaChange, KeyChange};
         assert!(check_rotations(&RotationRow::default(), &[], |_| true).is_empty());
 

@@ -40,7 +40,7 @@ mod tests {
     const HOUR: i64 = 3_600_000;
 
     #[test]
-    fn only_wrong_clocks_are_reported() {
+    fn doctor_reports_clock_skew_only_for_members_or_a_web_admin_whose_clock_is_off() {
         let members = [1, 2].map(|id| Member { id, name: format!("n{id}"), ..Member::default() });
         let heard = |node, clock_off_ms| Heard { node, clock_off_ms, ..Heard::default() };
         let mut meta = Meta { heard: vec![heard(1, 0), heard(2, -49 * HOUR)], ..Meta::default() };

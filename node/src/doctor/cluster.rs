@@ -506,7 +506,7 @@ mod tests {
     }
 
     #[test]
-    fn slow_disk_that_delays_failover_is_reported() {
+    fn doctor_reports_a_slow_disk_that_delays_failover() {
         let disk = |fsync_us| NodeLatency { fsync_us, rtt_us: 0 };
         let state = |beat, fsync| check_timing(beat, disk(fsync)).state;
 
@@ -525,7 +525,7 @@ mod tests {
     }
 
     #[test]
-    fn unreachable_member_gets_a_fix_that_matches_the_error() {
+    fn doctor_suggests_a_fix_that_matches_the_error_of_an_unreachable_member() {
         let far = member(2, "hq");
         let check =
             |kind, text: &str| check_probe(&(far.clone(), Err(io::Error::new(kind, text.to_owned()))), false);
@@ -549,7 +549,7 @@ mod tests {
     }
 
     #[test]
-    fn clock_skew_tolerance_grows_with_the_probe_time() {
+    fn doctor_clock_skew_tolerance_grows_with_the_member_probes_duration() {
         let state_for = |took, ahead_ms| {
             let took = Duration::from_millis(took);
             worst(&check_probe(
@@ -575,7 +575,7 @@ mod tests {
     }
 
     #[test]
-    fn clock_so_wrong_that_certificates_expire_is_a_problem() {
+    fn doctor_reports_a_clock_so_wrong_that_certificates_expire_as_a_problem() {
         let wrong = probe_result(2, MemberProbe { ahead_ms: -200 * 86_400_000, ..probe_with_quorum(None) });
         let found = check_probe(&wrong, false);
         assert_eq!((found[1].check, found[1].state), ("clock", FindingState::Problem));
@@ -587,7 +587,7 @@ mod tests {
     }
 
     #[test]
-    fn quorum_advice_suggests_recover_only_as_a_last_resort() {
+    fn doctor_suggests_forced_recovery_for_a_lost_quorum_only_as_a_last_resort() {
         let members = [member(1, "a"), member(2, "a"), member(3, "a")];
         let advice = |address, members: &[Member], quorums: [Option<bool>; 2]| {
             let [one, two] = quorums.map(probe_with_quorum);
@@ -608,7 +608,7 @@ mod tests {
     }
 
     #[test]
-    fn differing_versions_are_listed_with_their_nodes() {
+    fn doctor_lists_differing_program_versions_with_their_nodes() {
         let mut members = [member(1, "a"), member(2, "a"), member(3, "b")];
         assert_eq!(check_versions(&members.each_ref())[0].state, FindingState::Ok);
 
@@ -623,7 +623,7 @@ mod tests {
     }
 
     #[test]
-    fn lost_quorum_single_zone_and_unhealthy_members_are_reported() {
+    fn doctor_reports_lost_quorum_a_single_zone_and_unhealthy_members() {
         let members = [member(1, "a"), member(2, "a"), member(3, "a")];
         let voters: BTreeSet<NodeId> = [1, 2, 3].map(NodeId).into();
         let good = RaftStatus { leader: Some(NodeId(2)), quorum: true, voters, ..RaftStatus::default() };
@@ -658,7 +658,7 @@ mod tests {
     }
 
     #[test]
-    fn upstream_link_and_spool_states_get_matching_findings() {
+    fn doctor_gives_each_upstream_link_and_spool_state_its_severity_and_fix() {
         let check = |state: &str, mode: &str, detail: &str| {
             let link =
                 Link { state: state.into(), mode: mode.into(), detail: detail.into(), ..Link::default() };

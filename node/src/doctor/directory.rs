@@ -125,7 +125,7 @@ mod tests {
     use crate::doctor::FindingState;
 
     #[test]
-    fn little_space_is_a_problem_and_less_than_the_database_size_is_a_note() {
+    fn doctor_rates_low_disk_space_a_problem_and_less_than_the_database_size_a_note() {
         let evaluate = |free: u64, inodes, database: u64| {
             evaluate_space(free << 20, 1_000 << 20, inodes, database << 20)
         };
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn loose_permissions_and_missing_secret_files_are_reported() {
+    fn doctor_reports_loose_data_dir_permissions_and_missing_secret_files() {
         let dir = tempfile::TempDir::new().unwrap();
         let set = |path: &Path, mode| fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
 

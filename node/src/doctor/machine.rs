@@ -187,7 +187,7 @@ mod tests {
     use crate::doctor::FindingState;
 
     #[test]
-    fn udp_buffer_too_small_for_the_rate_is_a_problem() {
+    fn doctor_reports_a_udp_buffer_too_small_for_the_packet_rate_as_a_problem() {
         // Debian's net.core.rmem_max, doubled as the kernel does.
         let debian = 2 * 212_992;
         let wanted = 8 << 20;
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn broken_browser_is_a_problem_and_a_missing_one_a_note() {
+    fn doctor_reports_a_broken_browser_as_a_problem_and_a_missing_one_as_a_note() {
         let broken = BrowserError::Broken("No usable sandbox!".to_owned());
         assert_eq!(evaluate_chromium(Err(broken)).state, FindingState::Problem);
         assert_eq!(evaluate_chromium(Err(BrowserError::Missing)).state, FindingState::Note);
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn logged_error_is_a_problem_for_an_hour_and_then_a_note() {
+    fn doctor_reports_a_logged_error_as_a_problem_for_an_hour_and_then_as_a_note() {
         let at = |now: &str| {
             let last = "2026-12-22T10:00:00.123456Z ERROR quire_node: 20 MB are left".to_owned();
             evaluate_log(1, Some(last), now.parse().unwrap())
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn clock_link_and_console_checks_give_the_expected_states() {
+    fn doctor_flags_a_clock_at_1970_and_a_console_listening_on_all_addresses() {
         assert_eq!(check_clock(Millis(0)).state, FindingState::Problem);
         assert_eq!(check_clock(clock::now()).state, FindingState::Ok);
         assert!(!check_links().is_empty());

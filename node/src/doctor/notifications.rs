@@ -109,7 +109,7 @@ mod tests {
     use crate::doctor::FindingState;
 
     #[test]
-    fn overdue_notifications_are_a_problem_only_for_targets_in_the_settings() {
+    fn doctor_reports_overdue_alert_notifications_only_for_targets_in_the_settings() {
         let relay = "[mail]\nrelay = \"smtps://mail.example.org\"\nfrom = \"quire@example.org\"";
         let rule = |notify: &str, mail: &str| {
             let text = format!(

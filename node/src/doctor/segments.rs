@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn unreachable_networks_and_unassigned_units_are_reported() {
+    fn doctor_reports_unreachable_networks_and_unassigned_address_ranges() {
         let unit = |segment: &str, zone: &str, node| UnitRow {
             segment: segment.into(),
             zone: zone.into(),
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn undecided_network_is_a_note_only_with_accept_ask() {
+    fn doctor_notes_an_undecided_network_only_if_the_accept_setting_is_ask() {
         let row = |prefix: &str, decision: &str| SegmentRow {
             prefix: prefix.into(),
             decision: decision.into(),

@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn suspicious_settings_are_reported_without_their_secrets() {
+    fn doctor_reports_suspicious_settings_without_their_secrets() {
         let good = findings(
             "[discovery]\nsegments = [\"10.1.0.0/16\"]\n[[http_login]]\nsegment = \"10.1.2.0/24\"\nuser = \"u\"\npassword = \"hidden-1\"\n",
         );

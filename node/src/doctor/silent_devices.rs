@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn finished_sweep_without_printers_is_a_note_with_advice() {
+    fn doctor_notes_a_finished_sweep_without_printers_and_gives_advice() {
         let after = |finished, responders| {
             let sweep = Some(SweepMark { total: 254, finished, responders, ..SweepMark::default() });
             let mut tables = MemoryTables::default();
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn devices_that_fall_silent_together_are_a_problem() {
+    fn doctor_reports_devices_that_fall_silent_together_as_a_problem() {
         let one = findings(&[(1, 32, 32), (2, 40, 3)]);
         assert_eq!(
             (one.len(), one[0].state, one[0].about.as_str()),

@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn checking_a_stopped_node_leaves_its_directory_unchanged() {
+    async fn doctor_leaves_a_stopped_nodes_data_dir_unchanged() {
         let dir = tempfile::TempDir::new().unwrap();
         let path = dir.path().join("n1");
         let cluster = init(&dir, "n1").await;
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn damaged_files_and_a_missing_directory_are_reported() {
+    async fn doctor_reports_a_stopped_nodes_damaged_files_and_missing_data_dir() {
         let dir = tempfile::TempDir::new().unwrap();
         let path = dir.path().join("n1");
         init(&dir, "n1").await.shutdown().await;
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn clock_behind_the_last_commit_and_a_taken_port_are_problems() {
+    fn doctor_reports_a_clock_behind_the_last_commit_and_a_taken_port_as_problems() {
         assert_eq!(check_last_heard(Millis(200_000), Millis(100_000)).state, FindingState::Problem);
         assert_eq!(check_last_heard(Millis(200_000), Millis(190_000)).state, FindingState::Ok);
 

@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn rejected_login_is_a_problem_and_a_silent_configured_network_a_note() {
+    fn doctor_rates_a_rejected_snmp_login_a_problem_and_a_silent_network_a_note() {
         let discovery = Settings::parse("[discovery]\nsegments = [\"10.0.1.0/24\"]").unwrap().discovery;
         let silent = |third| unit(third, AddressOutcome::Silent, "");
         let units = [silent(1), silent(2), unit(3, AddressOutcome::Rejected, "user meter: unknown user")];

@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn devices_with_the_same_web_problem_give_one_finding() {
+    fn doctor_groups_devices_with_the_same_web_tls_problem_into_one_finding() {
         let mut tables = MemoryTables::default();
         tables.change(|tables| {
             let old = (0..7).map(|_| ("Switch TLS 1.2 on.", 0));

@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_printer_service_with_a_nonzero_ttl_is_an_announcement() {
+    fn mdns_message_is_an_announcement_only_for_a_printer_service_with_a_nonzero_ttl() {
         let reflector = IpAddr::from([10, 9, 9, 9]);
         let addresses = |datagram: Vec<u8>| parse(&datagram, reflector).map(|parsed| parsed.addresses);
 

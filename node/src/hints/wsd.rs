@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hello_yields_its_usable_addresses_and_whether_it_may_be_a_printer() {
+    fn ws_discovery_hello_yields_usable_addresses_and_whether_it_may_be_a_printer() {
         let sender: IpAddr = "fe80::1".parse().unwrap();
         let hello = |types: &str| {
             let addresses =

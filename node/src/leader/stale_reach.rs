@@ -46,7 +46,7 @@ mod tests {
     }
 
     #[test]
-    fn segment_that_is_neither_configured_nor_found_is_stale() {
+    fn reachability_row_is_stale_if_its_segment_is_neither_configured_nor_discovered() {
         let settings = Settings::parse("[discovery]\nsegments = [\"10.1.0.0/24\"]").unwrap();
         let rows = [row(1, "10.1.0.0/24", None), row(1, "10.2.0.0/24", None), row(2, "10.9.0.0/24", None)];
         let found = [SegmentRow { prefix: "10.2.0.0/24".to_owned(), ..SegmentRow::default() }];

@@ -256,7 +256,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn demoted_addresses_are_tried_last_in_the_order_of_their_failure() {
+    fn dns_cache_puts_failed_addresses_last_in_the_order_of_their_failure() {
         let [one, two, three] = [1, 2, 3].map(|host| IpAddr::from([127, 0, 0, host]));
         let mut state = NameState { addresses: vec![one, two, three], ..NameState::default() };
 

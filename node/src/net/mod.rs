@@ -119,7 +119,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn connect_first_skips_a_silent_address() {
+    async fn tcp_connect_skips_a_silent_address_and_uses_the_next() {
         let socket = TcpSocket::new_v4().unwrap();
         socket.bind(SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
         // Its backlog has room for one connection. The kernel ignores further ones.

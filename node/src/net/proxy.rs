@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn no_proxy_matches_wildcards_domains_ports_and_prefixes() {
+    fn no_proxy_variable_matches_wildcards_domains_ports_and_prefixes() {
         for list in ["*", "example.org", "a, .EXAMPLE.org", "*.example.org", "admin.example.org:8443"] {
             assert!(is_exempt("https://admin.example.org:8443", list), "{list}");
         }
@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn check_reply_distinguishes_ntlm_only_wrong_password_and_non_http() {
+    fn proxy_connect_error_distinguishes_ntlm_only_wrong_password_and_non_http_replies() {
         let proxy = HttpProxy::parse("ann:secret@proxy:8080").unwrap();
         let ntlm = "http/1.1 407 no\r\nproxy-authenticate: ntlm\r\n";
         assert!(proxy.check_reply(ntlm, "a:443").unwrap_err().contains("NTLM"));

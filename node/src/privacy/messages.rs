@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn mask_report_puts_the_same_token_in_a_message_text_and_its_coded_arguments() {
+    fn privacy_mask_puts_the_same_token_in_a_report_message_and_its_coded_arguments() {
         let mut tables = MemoryTables::default();
         let meta = Meta { mask: u32::MAX, ..Meta::default() };
         tables.change(|tables| tables.put(Table::Meta, b"meta", &meta));

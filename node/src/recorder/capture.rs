@@ -314,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn the_cursor_jumps_over_job_tables() {
+    fn recorder_snmp_walk_skips_print_job_tables() {
         let mut cursor = WalkCursor::new(&Oid::new(ENTERPRISES));
         assert!(cursor.advance(&oid("1.3.6.1.4.1.1347.46.10.1.1.5.3")));
         assert!(!cursor.advance(&oid("1.3.6.1.4.1.1347.47.6.1.1.4.1")));
@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn cursor_moves_on_when_an_agent_repeats_an_oid() {
+    fn recorder_snmp_walk_moves_on_when_an_agent_repeats_an_oid() {
         let root = Oid::new(ENTERPRISES);
         let same = oid("1.3.6.1.4.1.9999.1.4294967295.0");
         let mut cursor = WalkCursor::new(&root);
@@ -332,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn cursor_leaves_an_endless_table_at_the_branch_limit() {
+    fn recorder_snmp_walk_leaves_an_endless_table_column_at_the_branch_limit() {
         let mut cursor = WalkCursor::new(&Oid::new(ENTERPRISES));
         let column = oid("1.3.6.1.4.1.9999.1.2.1.5");
 

@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn an_identifier_has_one_pseudonym_in_every_spelling() {
+    fn anonymizer_gives_a_serial_or_mac_the_same_pseudonym_in_every_spelling() {
         let mut identifiers = Identifiers::default();
         identifiers.add_serial(b"X7F4008528");
         identifiers.mac([0x50, 0x57, 0x9c, 0x5c, 0x69, 0x8e]);
@@ -315,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_are_replaced_by_their_form_but_versions_and_masks_are_kept() {
+    fn anonymizer_replaces_ip_mac_and_mail_addresses_but_keeps_versions_and_netmasks() {
         let mut identifiers = Identifiers::default();
 
         for (text, wanted) in [

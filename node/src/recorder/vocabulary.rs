@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_printing_terms_with_a_few_short_numbers_count_as_labels() {
+    fn anonymizer_treats_only_printing_terms_with_a_few_short_numbers_as_harmless() {
         let vocabulary = Vocabulary::new();
 
         for label in

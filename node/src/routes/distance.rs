@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn candidates_are_hosts_in_the_middle() {
+    fn traceroute_targets_are_two_non_excluded_hosts_in_the_middle_of_the_subnet() {
         let of = |net: &str, exclude: &[IpNet]| candidates(net.parse().unwrap(), exclude);
         let at = |n: u8| Ipv4Addr::new(10, 0, 0, n);
 
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn loopback_is_zero_hops_away_and_a_stopped_measurement_sends_nothing() {
+    fn traceroute_finds_loopback_zero_hops_away_and_sends_nothing_once_stopped() {
         let here = [Ipv4Addr::new(127, 0, 0, 1)];
         let sent = std::cell::Cell::new(0);
         let count = || {
@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn next_datagram_waits_for_the_rate_limit() {
+    fn traceroute_waits_for_the_rate_limit_before_its_next_datagram() {
         let here = Ipv4Addr::new(127, 9, 9, 9);
         // Receives the first datagram and does not reply. If the port is in use, its owner does the same.
         let _silent = std::net::UdpSocket::bind((here, 33_435));

@@ -37,7 +37,7 @@ async fn handshake(acceptor: Acceptor, connector: Connector, name: &str) -> Resu
 }
 
 #[tokio::test]
-async fn peers_of_one_ca_authenticate_each_other_and_check_the_server_name() {
+async fn tls_peers_of_one_ca_authenticate_each_other_and_check_the_server_name() {
     let authority = ClusterCa::generate("site").unwrap();
     let one = test_peer(&authority, 1);
     let two = test_peer(&authority, 2);
@@ -118,7 +118,7 @@ async fn pinned_connector_refuses_a_leaf_that_the_pinned_ca_did_not_sign() {
 }
 
 #[tokio::test]
-async fn replaced_identity_is_presented_on_the_next_connection() {
+async fn replaced_tls_certificate_is_presented_on_the_next_connection() {
     let old = ClusterCa::generate("a").unwrap();
     let new = ClusterCa::generate("b").unwrap();
     let one = test_peer(&old, 1);
@@ -136,7 +136,7 @@ async fn replaced_identity_is_presented_on_the_next_connection() {
 }
 
 #[tokio::test]
-async fn ignoring_expiry_accepts_an_expired_certificate_but_not_another_ca() {
+async fn tls_connector_ignoring_expiry_accepts_an_expired_certificate_but_not_another_ca() {
     let authority = ClusterCa::generate("a").unwrap();
     let key = TlsKeyPair::generate().unwrap();
     let names =
@@ -171,7 +171,7 @@ fn trust_store_verifies_a_leaf_from_1970_until_it_expires() {
 }
 
 #[test]
-fn identity_refuses_a_key_that_does_not_match_its_certificate() {
+fn tls_identity_refuses_a_key_that_does_not_match_its_certificate() {
     let authority = ClusterCa::generate("a").unwrap();
     let key = TlsKeyPair::generate().unwrap();
     let names = CertNames { common_name: "x".into(), dns: "x.quire".into(), uri: "quire://00/node/1".into() };

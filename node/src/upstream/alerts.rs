@@ -36,7 +36,7 @@ mod tests {
     use quire_coordinator::store::tables::MemoryTables;
 
     #[test]
-    fn open_alerts_are_listed_only_if_the_welcome_has_a_different_digest() {
+    fn open_alerts_are_sent_to_the_web_admin_only_if_its_alert_digest_differs() {
         let list_for =
             |remote_digest: &[u8]| open_alerts_if_different(&MemoryTables::default(), remote_digest).unwrap();
         assert_eq!(list_for(&[]), None, "an older Web Admin would refuse the message");

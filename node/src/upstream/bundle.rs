@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn bundle_is_sent_once_in_ordered_bounded_parts_and_ends_with_its_hash() {
+    async fn support_bundle_is_sent_once_in_ordered_bounded_parts_and_ends_with_its_hash() {
         let whole: Vec<u8> = (0..MAX_PART_BYTES + 5_000).map(|n| (n % 251) as u8).collect();
         let pieces =
             whole.chunks(MAX_PART_BYTES + 1_000).map(|piece| Ok(Bytes::copy_from_slice(piece))).collect();
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn build_error_fails_the_bundle_job() {
+    async fn error_while_building_a_support_bundle_fails_its_upload_job() {
         let mut uploader = uploader(vec![Ok(Bytes::from_static(b"x")), Err(io::Error::other("disk"))]);
         uploader.add("j1".into()).unwrap();
 
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn full_queue_refuses_a_new_job_but_accepts_a_queued_one() {
+    fn full_support_bundle_queue_refuses_a_new_job_but_accepts_an_already_queued_one() {
         let mut uploader = uploader(Vec::new());
         for n in 0..MAX_QUEUED_BUNDLES {
             uploader.add(n.to_string()).unwrap();

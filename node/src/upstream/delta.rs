@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn held_message_is_released_only_after_the_delta_batch_is_answered() {
+    fn held_upstream_message_is_released_only_after_the_delta_batch_is_answered() {
         let batch = Batch { first_seq: 8, entries: Vec::new() };
         let waiting = || {
             let mut sender = DeltaSender { unanswered: Some(batch.clone()), ..DeltaSender::new(true) };

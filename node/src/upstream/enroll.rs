@@ -196,7 +196,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn switch_to_another_web_admin_needs_replace_only_while_connected() {
+    fn switch_to_another_web_admin_needs_the_replace_flag_only_while_connected() {
         let meta_in_state = |state: &str| Meta {
             upstream: Some(Enroll { pin_sha256: vec![1; 32].into(), ..Enroll::default() }),
             link: Some(Link { state: state.to_owned(), ..Link::default() }),
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn await_reply_times_out_and_sanitizes_a_refusal() {
+    async fn enrollment_times_out_on_a_silent_web_admin_and_sanitizes_its_refusal_text() {
         let mute = std::future::pending::<Result<Response<()>, Status>>();
         let why = await_reply(mute, Duration::ZERO).await.unwrap_err().to_string();
         assert!(why.contains("has not answered"), "{why}");
@@ -238,14 +238,14 @@ mod tests {
     }
 
     #[test]
-    fn code_is_extracted_from_bare_text_or_site_add_output() {
+    fn enrollment_code_is_extracted_from_bare_text_or_site_add_output() {
         for text in ["abcd-efgh", "abcd-efgh\n", "code: abcd-efgh\npin: sha256:00\n"] {
             assert_eq!(extract_code(text), "abcd-efgh");
         }
     }
 
     #[test]
-    fn pin_must_be_sha256_with_64_hex_digits() {
+    fn web_admin_ca_pin_must_be_sha256_with_64_hex_digits() {
         assert_eq!(parse_pin(&format!("sha256:{}", "0f".repeat(32))).unwrap(), [0x0f; 32]);
         for bad in ["", "0f0f", "sha256:", "sha256:zz", "md5:0f", &format!("sha256:{}", "0f".repeat(31))] {
             assert!(parse_pin(bad).is_err(), "{bad}");

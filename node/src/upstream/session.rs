@@ -669,7 +669,7 @@ mod tests {
     use quire_coordinator::store::tables::{MemoryTables, Table};
 
     #[test]
-    fn certificate_is_needed_if_missing_or_in_the_last_third_of_its_lifetime() {
+    fn new_upstream_certificate_is_needed_if_missing_or_in_the_last_third_of_its_life() {
         let authority = tls::ClusterCa::generate("web admin").unwrap();
         let names =
             tls::CertNames { common_name: "n".into(), dns: "n.quire".into(), uri: "quire://n".into() };
@@ -685,7 +685,7 @@ mod tests {
     }
 
     #[test]
-    fn outbox_batch_marks_each_gap_as_superseded() {
+    fn outbox_batch_marks_each_gap_in_sequence_numbers_as_superseded() {
         let mut tables = MemoryTables::default();
         let put = |seq: u64| {
             let entry = OutboxEntry { seq, zone: "hq".into(), ..OutboxEntry::default() };

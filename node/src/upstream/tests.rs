@@ -121,7 +121,7 @@ async fn start_enrolled_node(dir: &TempDir) -> (UpstreamContext, Epoch, mpsc::Re
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_auth_errors_count_as_refusal_and_the_link_state_stays_during_the_next_attempt() {
+async fn upstream_link_is_refused_only_on_auth_errors_and_keeps_its_state_during_a_retry() {
     let dir = TempDir::new().unwrap();
     let (context, epoch, mut streams) = start_enrolled_node(&dir).await;
     let link = watch::Sender::new(Link::default());
@@ -153,7 +153,7 @@ async fn only_auth_errors_count_as_refusal_and_the_link_state_stays_during_the_n
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn long_refusal_reason_is_truncated() {
+async fn long_refusal_reason_from_the_web_admin_is_truncated_in_the_link_state() {
     let dir = TempDir::new().unwrap();
     let (context, epoch, mut streams) = start_enrolled_node(&dir).await;
     let link = watch::Sender::new(Link::default());
@@ -175,7 +175,7 @@ async fn long_refusal_reason_is_truncated() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn link_state_reports_a_leader_without_a_certificate() {
+async fn upstream_link_state_reports_a_leader_without_a_certificate() {
     let dir = TempDir::new().unwrap();
     let (context, epoch, _streams) = start_enrolled_node(&dir).await;
     // The stored enrolment lists no certificates, so committing it again leaves the leader without one.
@@ -194,7 +194,7 @@ async fn link_state_reports_a_leader_without_a_certificate() {
 
 /// A Web Admin with a full disk behaves like this.
 #[tokio::test(flavor = "multi_thread")]
-async fn backoff_grows_while_the_web_admin_stores_nothing() {
+async fn upstream_reconnect_backoff_grows_while_the_web_admin_stores_nothing() {
     let dir = TempDir::new().unwrap();
     let (context, epoch, mut streams) = start_enrolled_node(&dir).await;
     propose(&context.cluster, reading(1)).await;
@@ -242,7 +242,7 @@ fn reading_of(seq: u64, serial: &str, counters: Counters) -> Kind {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn normal_mode_check_in_ends_although_new_readings_keep_arriving() {
+async fn web_admin_check_in_in_normal_mode_ends_although_new_readings_keep_arriving() {
     let dir = TempDir::new().unwrap();
     let (context, epoch, mut streams) = start_enrolled_node(&dir).await;
     let normal = SetUpstreamMode { mode: "normal".into(), by: "test".into() };
@@ -302,7 +302,7 @@ async fn link_state_reports_a_web_admin_that_is_ahead_of_the_outbox() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn check_in_succeeds_with_unreadable_settings_of_a_later_version() {
+async fn web_admin_check_in_succeeds_with_unreadable_settings_of_a_later_version() {
     let dir = TempDir::new().unwrap();
     let (context, epoch, mut streams) = start_enrolled_node(&dir).await;
     let normal = SetUpstreamMode { mode: "normal".into(), by: "test".into() };
@@ -329,7 +329,7 @@ async fn check_in_succeeds_with_unreadable_settings_of_a_later_version() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn join_or_removal_of_a_member_ends_the_wait_for_the_next_check_in() {
+async fn join_or_removal_of_a_member_ends_the_wait_for_the_next_web_admin_check_in() {
     let dir = TempDir::new().unwrap();
     let cluster = init(&dir, "n1").await;
     let propose_during_wait = async |command: Kind| {
@@ -370,7 +370,7 @@ async fn join_or_removal_of_a_member_ends_the_wait_for_the_next_check_in() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn differing_open_alerts_are_listed_after_the_pending_outbox_entries() {
+async fn open_alerts_that_differ_at_the_web_admin_are_sent_after_pending_outbox_entries() {
     let dir = TempDir::new().unwrap();
     let (context, epoch, mut streams) = start_enrolled_node(&dir).await;
     let normal = SetUpstreamMode { mode: "normal".into(), by: "test".into() };
@@ -423,7 +423,7 @@ async fn differing_open_alerts_are_listed_after_the_pending_outbox_entries() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn jobs_accept_a_plain_device_address_and_a_prefix_without_zone() {
+async fn web_admin_jobs_accept_a_plain_device_address_and_a_prefix_without_zone() {
     let dir = TempDir::new().unwrap();
     let (context, epoch, mut streams) = start_enrolled_node(&dir).await;
     propose(&context.cluster, reading(1)).await;
@@ -519,7 +519,7 @@ async fn read_job(settings: &str, serial: &str, counters: Counters) -> JobResult
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn read_job_returns_the_counters_and_their_unit() {
+async fn web_admin_read_job_returns_the_device_counters_and_their_counting_unit() {
     let unit = Some("sheets".to_owned());
     let counters = Counters { total: Some(900), scans: Some(7), unit, ..Counters::default() };
     let result = read_job("", "CNB1234567", counters).await;
@@ -545,7 +545,7 @@ async fn read_job_fails_and_names_another_printer_that_answers_at_the_address() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn session_keeps_handling_messages_while_the_web_admin_reads_nothing() {
+async fn upstream_session_keeps_handling_messages_while_the_web_admin_reads_nothing() {
     let dir = TempDir::new().unwrap();
     let (context, epoch, mut streams) = start_enrolled_node(&dir).await;
     let endless: BundleBuilder = Arc::new(|| {

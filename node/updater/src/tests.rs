@@ -177,7 +177,7 @@ impl Machine {
 }
 
 #[test]
-fn kill_at_any_moment_does_not_change_the_result() {
+fn updater_killed_at_any_moment_still_completes_the_install_or_rollback() {
     for (program, phase, result, moments, steps) in
         [(NEW, InstallPhase::Installed, NEW, 4, 7), (CRASHING, InstallPhase::RolledBack, OLD, 8, 25)]
     {
@@ -198,7 +198,7 @@ fn kill_at_any_moment_does_not_change_the_result() {
 }
 
 #[test]
-fn node_that_starts_late_after_a_boot_keeps_its_release() {
+fn update_is_kept_if_the_node_starts_late_after_a_reboot_during_the_trial() {
     let machine = Machine::with_request(NEW);
     machine.run(3);
 
@@ -210,7 +210,7 @@ fn node_that_starts_late_after_a_boot_keeps_its_release() {
 }
 
 #[test]
-fn slow_shutdown_does_not_roll_a_release_back() {
+fn slow_machine_shutdown_does_not_roll_an_update_back() {
     for steps_before in [1, 3] {
         let machine = Machine::with_request(NEW);
         let mut installer =
@@ -228,7 +228,7 @@ fn slow_shutdown_does_not_roll_a_release_back() {
 }
 
 #[test]
-fn node_that_never_starts_after_a_boot_is_rolled_back() {
+fn update_is_rolled_back_if_the_node_never_starts_after_a_reboot() {
     let machine = Machine::with_request(NEW);
     machine.run(3);
     machine.set_running(None);
@@ -259,7 +259,7 @@ fn release_that_crashes_after_each_healthy_report_fails_its_trial() {
 }
 
 #[test]
-fn unsuitable_releases_are_refused_without_a_restart() {
+fn updater_refuses_unsuitable_releases_without_restarting_the_node() {
     let good = || manifest(NEW);
     for (signer, manifest, reason) in [
         (2, good(), "signature is wrong"),
@@ -279,7 +279,7 @@ fn unsuitable_releases_are_refused_without_a_restart() {
 }
 
 #[test]
-fn key_is_replaced_only_by_a_statement_of_a_trusted_key() {
+fn release_signing_key_is_replaced_only_by_a_statement_signed_with_a_trusted_key() {
     let key = |seed| publisher(seed).public();
     let statement = |signer, new| KeyReplacement::new(&publisher(signer), vec![key(signer)], vec![key(new)]);
     for (replacements, is_replaced) in [
@@ -303,7 +303,7 @@ fn key_is_replaced_only_by_a_statement_of_a_trusted_key() {
 }
 
 #[test]
-fn links_and_pipes_in_the_nodes_directory_are_not_opened() {
+fn updater_does_not_open_symlinks_or_fifos_in_the_nodes_data_dir() {
     let machine_after = |script: &str| {
         let machine = Machine::with_request(NEW);
         let ran =
@@ -323,7 +323,7 @@ fn links_and_pipes_in_the_nodes_directory_are_not_opened() {
 }
 
 #[test]
-fn unwritable_journal_blocks_a_new_update_but_not_a_roll_back() {
+fn unwritable_updater_journal_blocks_a_new_update_but_not_a_rollback() {
     let machine = Machine::with_request(NEW);
     machine.block_journal();
     assert_eq!((machine.run(100), machine.moments.get()), (None, 0));

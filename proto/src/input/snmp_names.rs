@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn algorithms_and_versions_are_accepted_in_common_spellings() {
+    fn snmp_versions_and_v3_algorithms_are_accepted_in_common_spellings() {
         for text in ["SHA-256", "sha 256", "SHA2-256", "HMAC-SHA-256", "usmHMAC192SHA256AuthProtocol"] {
             assert_eq!(parse_auth_protocol(text), Ok(AuthProtocol::Sha256), "{text}");
         }
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn other_algorithms_are_not_mistaken_for_known_ones() {
+    fn unsupported_snmp_versions_and_v3_algorithms_are_refused() {
         assert!(["SHA-2", "SHA3-256", "none"].iter().all(|text| parse_auth_protocol(text).is_err()));
         assert!(["3DES", "AES-256-C", "aes512"].iter().all(|text| parse_priv_protocol(text).is_err()));
         assert!(["4", "v1/v2c", "2u"].iter().all(|text| parse_snmp_version(text).is_err()));

@@ -186,7 +186,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_encoding_and_line_end_gives_the_same_text() {
+    fn text_file_decodes_to_the_same_text_in_every_encoding_and_line_ending() {
         let expected = "a = \"Büro – 2\"\n\nb = 1\n";
         for end in ["\n", "\r\n", "\r", "\r\r\n"] {
             let text = expected.replace('\n', end);
@@ -208,14 +208,14 @@ mod tests {
     }
 
     #[test]
-    fn binary_files_are_refused() {
+    fn text_file_decoder_refuses_binary_files() {
         assert_eq!(decode_text(b"PK\nabcdef\0\0ghijkl"), Err(BadText::Binary(2)));
         assert_eq!(decode_text(b"\xff\xfea\0b"), Err(BadText::Encoding));
         assert_eq!(decode_text(&[0; 64]), Err(BadText::Binary(1)));
     }
 
     #[test]
-    fn a_secret_is_one_trimmed_line() {
+    fn secret_file_is_trimmed_and_refused_if_it_has_several_lines() {
         for file in ["\u{feff}two words\r\n", "\n two words\u{a0}\t\n\n", "two words"] {
             assert_eq!(decode_secret(file.as_bytes()).as_deref(), Ok("two words"), "{file:?}");
         }
@@ -223,13 +223,13 @@ mod tests {
     }
 
     #[test]
-    fn names_are_equal_in_both_normal_forms() {
+    fn names_compare_equal_in_composed_and_decomposed_unicode() {
         assert_eq!(normalize_name(" A\u{30a}rhus\u{a0}A/S\u{200b}"), "Århus A/S");
         assert!(same_name("MU\u{308}LLER", "müller") && !same_name("Muller", "Müller"));
     }
 
     #[test]
-    fn formula_after_a_separator_in_a_cell_is_escaped() {
+    fn formula_after_a_separator_in_a_csv_cell_is_escaped() {
         for (cell, guarded) in [
             ("a;=1+1;b", "a;'=1+1;b"),
             ("a, @x\t+y\n-z", "a,' @x\t'+y\n'-z"),
@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn formulas_are_escaped_and_numbers_are_not() {
+    fn csv_cell_escapes_spreadsheet_formulas_but_not_numbers() {
         for cell in ["=1+1", "+49 30 1", "-1+1", "@SUM(A1)", "\tx", "\rx", " =1", "-", "+5"] {
             assert_eq!(csv_text(cell), format!("'{cell}"));
         }

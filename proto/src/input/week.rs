@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn times_are_accepted_in_12_and_24_hour_form() {
+    fn times_of_day_are_accepted_in_12_and_24_hour_form() {
         for (text, minutes) in
             [("2:00", 120), ("02:00:00", 120), ("2am", 120), ("2:30 P.M.", 870), ("12am", 0), ("12 pm", 720)]
         {

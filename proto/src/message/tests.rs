@@ -9,7 +9,7 @@ fn placeholders(template: &str) -> impl Iterator<Item = &str> {
 }
 
 #[test]
-fn catalogue_codes_are_unique() {
+fn message_catalogue_codes_are_unique() {
     let mut codes = BTreeSet::new();
     for entry in entries() {
         assert!(codes.insert(entry.code), "{}", entry.code);
@@ -17,7 +17,7 @@ fn catalogue_codes_are_unique() {
 }
 
 #[test]
-fn placeholders_match_arguments() {
+fn message_catalogue_placeholders_match_the_declared_arguments() {
     for Entry { code, dealer, site, arguments } in entries() {
         assert_eq!(placeholders(site).collect::<Vec<_>>(), *arguments, "{code}");
         for placeholder in dealer.templates().into_iter().flat_map(placeholders) {
@@ -37,7 +37,7 @@ fn words(text: &str) -> Vec<String> {
 }
 
 #[test]
-fn catalogue_texts_use_the_agreed_terms_and_no_cluster_jargon_for_dealers() {
+fn message_catalogue_uses_the_agreed_terms_and_no_cluster_jargon_for_dealers() {
     use FindingRemedy::{Customer, Dealer, Optional};
     for Entry { code, dealer, site, .. } in entries() {
         let mut texts = dealer.templates();
@@ -59,12 +59,12 @@ fn catalogue_texts_use_the_agreed_terms_and_no_cluster_jargon_for_dealers() {
 }
 
 #[test]
-fn an_argument_is_not_read_as_a_template() {
+fn placeholder_inside_a_message_argument_is_not_expanded() {
     assert_eq!(profile_put("{version}", 2).text, "put profile `{version}` version 2");
 }
 
 #[test]
-fn arguments_reveal_no_more_than_the_masked_text() {
+fn redacted_message_arguments_reveal_no_more_than_the_redacted_text() {
     let SiteMessage { mut text, mut coded } = network_accepted("10.1.0.0/24", "north");
     redact(&mut text, coded.as_mut(), &|text| text.replace("10.1.0.0", "X").replace("zone north", "Y"));
     assert_eq!(text, "accepted network X/24 in Y");

@@ -328,7 +328,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn power_loss_drops_the_newest_unsynced_batches_and_restores_the_digest() {
+    fn simulated_disk_loses_the_newest_unsynced_batches_on_power_loss() {
         let disk = SimDisk::new(DiskImage::default());
         let row = |n: u8| (Table::Units, Bytes::from(vec![n]), Some(Bytes::from(vec![n, n])));
         disk.write_synced(|batch| batch.write_rows([row(1)].into_iter())).unwrap();

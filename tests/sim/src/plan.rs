@@ -88,7 +88,7 @@ mod tests {
     use quire_coordinator::settings::Settings;
 
     #[test]
-    fn random_settings_always_parse() {
+    fn random_settings_generated_by_the_simulation_always_parse() {
         for seed in 0..50 {
             let text = settings(&mut SmallRng::seed_from_u64(seed));
             Settings::parse(&text).unwrap_or_else(|error| panic!("{error}\n{text}"));

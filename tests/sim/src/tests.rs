@@ -99,7 +99,7 @@ fn run_and_check(seeds: impl Iterator<Item = (u64, u64)>) -> Vec<SimReport> {
 }
 
 #[test]
-fn same_seed_gives_the_same_trace_and_another_seed_does_not() {
+fn simulation_trace_is_equal_for_the_same_seed_and_differs_for_another() {
     let first = run(4, 30, false);
     let second = run(4, 30, false);
 
@@ -127,7 +127,7 @@ fn adaptive_heartbeat_avoids_elections_on_slow_disks_and_fails_over_within_a_sec
 }
 
 #[test]
-fn slow_storage_only_delays_readings_and_elections() {
+fn simulated_slow_storage_only_delays_readings_and_elections() {
     for (seed, nodes, sync_ms) in [(1, 3, 1_300), (2, 3, 2_200), (3, 3, 5_000), (4, 1, 5_000)] {
         let report = run_scenario(seed, |world| slow_storage::run(world, nodes, sync_ms));
         assert_eq!(report, Ok(()), "{nodes} nodes, {sync_ms} ms a sync");
@@ -135,7 +135,7 @@ fn slow_storage_only_delays_readings_and_elections() {
 }
 
 #[test]
-fn fixed_and_regression_seeds_keep_the_invariants_under_every_kind_of_fault() {
+fn cluster_simulation_keeps_its_invariants_under_all_faults_for_fixed_seeds() {
     let regressions = REGRESSION_SEEDS.iter().map(|(seed, minutes, _)| (*seed, *minutes));
     let reports = run_and_check(regressions.chain(SEEDS));
     assert_eq!(reports.len(), SEEDS.len() + REGRESSION_SEEDS.len());

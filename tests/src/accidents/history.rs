@@ -309,7 +309,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn admin_log_yields_accepted_links_and_duplicate_readings() {
+    fn web_admin_log_parser_extracts_accepted_links_and_duplicate_readings() {
         let log = format!(
             "2026-11-22T21:00:00Z  INFO quire_admin::link: link opened site=\"a\" node=17 epoch=88 through=3 mode=\"service\"\n\
              2026-11-22T21:00:01Z  INFO quire_admin::link: something else node=1 epoch=1\n\

@@ -156,7 +156,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[test]
-    fn round_is_reproducible_has_every_kind_and_ends_within_two_minutes() {
+    fn fault_schedule_is_reproducible_has_every_fault_kind_and_ends_in_two_minutes() {
         for seed in 0..50 {
             let round = plan_round(seed, 1, 3);
             assert_eq!(round, plan_round(seed, 1, 3));

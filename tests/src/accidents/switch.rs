@@ -484,7 +484,7 @@ mod tests {
     }
 
     #[test]
-    fn snmp_requests_and_responses_are_recognised_by_their_port() {
+    fn test_switch_recognises_snmp_requests_and_responses_by_their_port() {
         assert_eq!(request_target(&frame()), Some(Ipv4Addr::new(10, 76, 0, 17)));
 
         let mut other = frame();
@@ -504,7 +504,7 @@ mod tests {
     }
 
     #[test]
-    fn filled_checksum_verifies_and_an_absent_one_stays_absent() {
+    fn test_switch_fills_in_a_valid_udp_checksum_and_leaves_an_absent_one_absent() {
         let mut filled = frame();
         fill_checksum(&mut filled);
         assert_ne!(filled[40..42], [0xAB, 0xCD]);

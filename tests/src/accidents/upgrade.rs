@@ -153,7 +153,7 @@ mod tests {
     use crate::accidents::history::UpstreamReading;
 
     #[test]
-    fn unit_counts_as_unowned_from_the_exit_until_another_node_has_it() {
+    fn address_range_counts_as_unowned_from_its_owners_exit_until_it_is_reassigned() {
         let unit = |at: u64, owner: &str, epoch| HistoryEvent {
             at: Duration::from_millis(at),
             node: "n3".to_owned(),
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn reading_delay_is_the_gap_beyond_the_read_interval() {
+    fn upgrade_test_measures_reading_delay_as_the_gap_beyond_the_read_interval() {
         let stored = |seq: u64, at| UpstreamReading {
             id: seq.to_string(),
             seq,

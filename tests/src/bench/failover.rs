@@ -189,7 +189,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn failover_output_is_parsed_into_rows_and_only_the_total_is_judged() {
+    fn failover_benchmark_output_is_parsed_and_only_the_total_time_has_a_goal() {
         let output = "0: leader 0.1\nseconds from the fault min p50 p99 max\na survivor leads   0.301   0.402   0.503   0.604\n\
                     everything 0.301 0.402 1.503 1.604\n";
         let row = |step, goal| super::row(output, "killed", step, "here", goal_for_step(step, goal));

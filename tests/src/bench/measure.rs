@@ -92,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn busy_program_is_measured_with_its_output_cpu_time_and_memory() {
+    fn benchmark_measurement_captures_a_programs_output_cpu_time_and_peak_memory() {
         let script = "n=0; while [ $n -lt 200000 ]; do n=$((n+1)); done; echo done";
         let command =
             CommandLine { program: "/bin/sh".into(), args: vec!["-c".to_owned(), script.to_owned()] };

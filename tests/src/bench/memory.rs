@@ -168,7 +168,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn memory_goal_is_judged_once_all_devices_are_known_even_before_the_node_rests() {
+    fn memory_benchmark_judges_its_goal_only_once_all_devices_are_known() {
         let size = |resident| MemorySize { resident, program: 30.0 };
         let verdict =
             |count, state, resident| row(count, 100_000, state, size(40.0), size(resident), "").ratio;
@@ -179,13 +179,13 @@ mod tests {
     }
 
     #[test]
-    fn malloc_settings_are_read_from_the_service_file() {
+    fn memory_benchmark_reads_malloc_settings_from_the_service_file() {
         let names: Vec<String> = malloc_environment().into_iter().map(|(name, _)| name).collect();
         assert_eq!(names, ["MALLOC_ARENA_MAX", "MALLOC_MMAP_THRESHOLD_"]);
     }
 
     #[test]
-    fn segments_are_the_largest_prefixes_that_hold_the_wanted_hosts() {
+    fn memory_benchmark_covers_the_wanted_hosts_with_the_largest_prefixes() {
         let first = Ipv4Addr::new(127, 64, 0, 0);
         assert_eq!(segments(first, 254), ["127.64.0.0/24"]);
         assert_eq!(segments(first, 1_000), ["127.64.0.0/22"]);

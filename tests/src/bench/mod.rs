@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn goal_is_met_only_by_a_measured_value_within_its_bound() {
+    fn benchmark_goal_is_met_only_by_a_measured_value_within_its_bound() {
         assert_eq!(goal_at_least(3.1, 3.0, " times"), "goal at least 3 times: met");
         assert_eq!(goal_at_most(0.9, 0.75, " times"), "goal at most 0.75 times: MISSED");
         assert!(goal_at_least(f64::NAN, 1.0, "").ends_with("MISSED"), "NaN meets no goal");

@@ -420,7 +420,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn small_scale_run_gives_all_rows_and_moves_the_dead_nodes_units() {
+    fn small_scale_benchmark_reports_all_results_and_reassigns_a_dead_nodes_ranges() {
         let rows = rows(ScaleSize { nodes: 20, segments: 400, devices: 2_000 }).unwrap();
 
         assert_eq!(rows.len(), 9);

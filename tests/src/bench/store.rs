@@ -453,7 +453,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn small_store_run_gives_all_rows_including_the_snapshot() {
+    fn small_storage_benchmark_reports_all_results_including_the_snapshot_transfer() {
         let rows = rows(3_000, 1_000).unwrap();
 
         assert_eq!(rows.len(), 8);

@@ -46,7 +46,7 @@ fn walk(device: &mut FleetDevice, version: u8, kind: u8) -> Vec<ber::BerVarbind>
 }
 
 #[test]
-fn walks_of_every_printer_model_are_sorted_and_complete() {
+fn snmp_walk_of_every_simulated_printer_model_is_sorted_and_complete() {
     for model in PRINTERS {
         let mut device = device(model, Behaviour::default());
         let rows = walk(&mut device, ber::V2C, pdu::GETBULK);
@@ -61,7 +61,7 @@ fn walks_of_every_printer_model_are_sorted_and_complete() {
 }
 
 #[test]
-fn non_printers_have_no_printer_mib() {
+fn simulated_non_printers_have_no_printer_mib() {
     for model in OTHERS {
         let table = Arc::new(MibTable::other(model));
         let mut other = FleetDevice::other(ADDRESS, model, &table, Behaviour::default(), &CONFIG);
@@ -71,7 +71,7 @@ fn non_printers_have_no_printer_mib() {
 }
 
 #[test]
-fn missing_oid_gives_an_exception_in_v2c_and_no_such_name_in_v1() {
+fn simulated_agent_answers_a_missing_oid_with_a_v2c_exception_or_v1_no_such_name() {
     let mut device = device(&PRINTERS[0], Behaviour::default());
 
     let no_instance = get(&mut device, ber::V2C, &[1, 3, 6, 1, 2, 1, 1, 1, 5]).unwrap();
@@ -85,7 +85,7 @@ fn missing_oid_gives_an_exception_in_v2c_and_no_such_name_in_v1() {
 }
 
 #[test]
-fn wrong_community_gets_no_response_and_counts_as_foreign() {
+fn simulated_agent_ignores_a_wrong_community_and_counts_the_packet_as_foreign() {
     let mut device = device(&PRINTERS[0], Behaviour::default());
     let packet = ber::write_request(ber::V2C, "private", pdu::GET, 1, (0, 0), &[SYS_DESCR]);
     assert_eq!(ask(&mut device, &packet, Duration::ZERO), None);
@@ -96,7 +96,7 @@ fn wrong_community_gets_no_response_and_counts_as_foreign() {
 }
 
 #[test]
-fn oversized_response_is_too_big_for_get_and_truncated_for_getbulk() {
+fn simulated_agent_answers_an_oversized_get_with_too_big_and_truncates_getbulk() {
     let mut device = device(&PRINTERS[0], Behaviour { max_message_bytes: 100, ..Behaviour::default() });
 
     let names = [SYS_DESCR; 4];
@@ -111,7 +111,7 @@ fn oversized_response_is_too_big_for_get_and_truncated_for_getbulk() {
 }
 
 #[test]
-fn page_counter_grows_and_a_set_is_classed_as_such() {
+fn simulated_printer_counts_pages_over_time_and_recognises_snmp_set_requests() {
     let mut device = device(&PRINTERS[0], Behaviour::default());
     let name = [1, 3, 6, 1, 2, 1, 43, 10, 2, 1, 4, 1, 1];
     let packet = ber::write_request(ber::V2C, "public", pdu::GET, 1, (0, 0), &[&name]);
@@ -125,7 +125,7 @@ fn page_counter_grows_and_a_set_is_classed_as_such() {
 }
 
 #[test]
-fn v1_only_broken_bulk_and_sleeping_devices_drop_requests() {
+fn simulated_v1_only_broken_getbulk_and_sleeping_devices_drop_requests() {
     let mut v1_only = device(&PRINTERS[0], Behaviour { v1_only: true, ..Behaviour::default() });
     assert!(get(&mut v1_only, ber::V2C, SYS_DESCR).is_none());
     assert!(get(&mut v1_only, V1, SYS_DESCR).is_some());
@@ -146,7 +146,7 @@ fn v1_only_broken_bulk_and_sleeping_devices_drop_requests() {
 }
 
 #[test]
-fn same_seed_gives_the_same_device() {
+fn same_seed_gives_the_same_simulated_device() {
     let one = device(&PRINTERS[3], Behaviour::default());
     let two = device(&PRINTERS[3], Behaviour::default());
     assert_eq!(one.truth(), two.truth());

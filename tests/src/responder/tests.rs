@@ -65,7 +65,7 @@ fn response_sources(socket: &UdpSocket, count: usize) -> Vec<Ipv4Addr> {
 }
 
 #[test]
-fn devices_answer_from_their_own_address_and_other_addresses_are_silent() {
+fn simulated_network_answers_from_each_devices_address_and_is_silent_elsewhere() {
     for record in [false, true] {
         let stats = with_responder(ResponderSpec { record, ..spec() }, |spec, socket, _| {
             // The last devices come last, so that their answers end the wait for all.
@@ -86,7 +86,7 @@ fn devices_answer_from_their_own_address_and_other_addresses_are_silent() {
 }
 
 #[test]
-fn overlapping_requests_and_retransmissions_are_counted_separately() {
+fn simulated_network_counts_overlapping_requests_and_retransmissions_separately() {
     let mut devices = Devices::new(&spec());
     let mut stats = ResponderStats::default();
     for (device, request_digest) in [(0, 1), (0, 1), (0, 2), (1, 3)] {
@@ -103,7 +103,7 @@ fn decoded_request(kind: u8, id: i64, names: &[&[u32]]) -> BerRequest {
 }
 
 #[test]
-fn most_frequent_request_is_found_regardless_of_request_ids() {
+fn simulated_network_finds_the_most_frequent_request_regardless_of_request_ids() {
     let mut counts = RequestCounts::default();
     let mut stats = ResponderStats::default();
     let other: &[u32] = &[1, 3, 6, 1, 2, 1, 43];
@@ -128,7 +128,7 @@ fn most_frequent_request_is_found_regardless_of_request_ids() {
 }
 
 #[test]
-fn busiest_second_is_measured_with_a_sliding_window() {
+fn simulated_network_measures_the_peak_packet_rate_with_a_sliding_window() {
     let mut seconds = SlidingSecond::default();
     let mut stats = ResponderStats::default();
     for millis in [0, 100, 900, 950, 1_050, 1_899, 2_900] {
@@ -139,7 +139,7 @@ fn busiest_second_is_measured_with_a_sliding_window() {
 }
 
 #[test]
-fn half_the_packets_are_lost_each_way_and_the_seed_repeats_the_losses() {
+fn simulated_packet_loss_drops_half_each_way_and_repeats_with_the_same_seed() {
     let run = || {
         with_responder(
             ResponderSpec { loss: 500, every: 1, devices: 1000, ..spec() },
@@ -163,7 +163,7 @@ fn half_the_packets_are_lost_each_way_and_the_seed_repeats_the_losses() {
 }
 
 #[test]
-fn model_has_the_requested_number_of_supplies() {
+fn simulated_printer_model_has_the_requested_number_of_supplies() {
     let model = model_with_supplies(8);
     let table = MibTable::printer(&model, false);
     let level = |row: u32| table.get(&[1, 3, 6, 1, 2, 1, 43, 11, 1, 1, 9, 1, row]).is_some();

@@ -127,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn same_database_name_is_separate_between_tests_and_stable_within_one() {
+    fn test_postgres_database_is_separate_between_tests_and_stable_within_one() {
         let Some(one) = Postgres::start().unwrap() else { return };
         let Some(other) = Postgres::start().unwrap() else { return };
         let creates_table = |postgres: &Postgres, name: &str| {

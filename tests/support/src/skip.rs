@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn require_all_allows_only_the_listed_skips() {
+    fn skipping_a_test_in_require_all_mode_is_allowed_only_for_listed_prerequisites() {
         assert!(is_allowed(Need::Docker, "", ""));
         assert!(is_allowed(Need::Docker, "0", ""));
         assert!(!is_allowed(Need::Docker, "1", ""));

@@ -306,7 +306,7 @@ fn describe_run(run: &[&LedgerReading]) -> String {
 }
 
 #[test]
-fn expected_range_is_exact_except_around_a_counter_reset() {
+fn billing_oracle_expects_exact_page_counts_except_around_a_counter_reset() {
     let mut ledger = Ledger::default();
     for (n, (at_ms, printed)) in [(10, 100), (20, 130), (30, 150), (40, 190)].into_iter().enumerate() {
         let reported = counter_values(&Counters { total: Some(7_000 + printed), ..Counters::default() });

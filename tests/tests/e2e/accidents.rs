@@ -9,7 +9,7 @@ use quire_tests::process::print_stderr;
 use std::time::Duration;
 
 #[test]
-fn real_processes_survive_one_round_of_every_accident() {
+fn cluster_of_real_processes_survives_one_round_of_every_injected_fault() {
     let options = AccidentOptions { seed: 1, lasts: Duration::ZERO, nodes: 3 };
     let Some(report) = run(&options).unwrap() else { return };
     print_stderr(&format!("{:?}", report.counts));

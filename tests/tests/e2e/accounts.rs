@@ -21,7 +21,7 @@ const CUSTOMER: &str = "Nielsen A/S";
 const SITE: &str = "Århus <1>";
 
 #[test]
-fn people_log_in_and_see_only_their_customers() -> Result<()> {
+fn web_admin_users_log_in_and_see_only_their_customers() -> Result<()> {
     let Some(browser) = TestBrowser::start() else { return Ok(()) };
     let mut dealer = Dealer::new(None)?;
     dealer.cluster.init("n1")?;
@@ -38,7 +38,7 @@ fn people_log_in_and_see_only_their_customers() -> Result<()> {
 
 /// `admin/tests/suite/` runs the other account queries on both databases.
 #[test]
-fn the_first_admin_is_created_on_postgres() -> Result<()> {
+fn first_web_admin_account_is_created_on_postgres() -> Result<()> {
     let Some(browser) = TestBrowser::start() else { return Ok(()) };
     let Some(postgres) = Postgres::start()? else { return Ok(()) };
     let dealer = Dealer::new(Some(postgres.url("admin")))?;

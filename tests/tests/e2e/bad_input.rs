@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 #[test]
-fn wrong_usage_exits_with_2_and_help_with_0() {
+fn cli_exits_with_2_on_wrong_usage_and_with_0_on_help() {
     let programs = Programs::find().unwrap();
     let run = |program: &str, args: &[&str]| run(&programs.path(program), args, COMMAND_TIMEOUT).unwrap();
     let wrong: [(&str, &[&str]); 17] = [
@@ -109,7 +109,7 @@ fn boolean_environment_variable_accepts_common_forms_of_yes_and_no() {
 
 /// Exit code 1 instead of 2 shows that the variable was accepted, and the command then failed on its data directory.
 #[test]
-fn both_programs_accept_boolean_variables_and_ignore_empty_ones() {
+fn node_and_web_admin_accept_boolean_environment_variables_and_ignore_empty_ones() {
     let programs = Programs::find().unwrap();
     let dir = tempfile::tempdir().unwrap();
     let empty = dir.path().to_owned();
@@ -129,7 +129,7 @@ fn both_programs_accept_boolean_variables_and_ignore_empty_ones() {
 }
 
 #[test]
-fn error_names_a_data_directory_without_a_node() {
+fn status_command_fails_and_names_the_data_directory_if_it_holds_no_node() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().display().to_string();
     let output = Programs::find().unwrap().quire(&["--data-dir", &path, "status"]).unwrap();
@@ -201,7 +201,7 @@ fn join_with(cluster: &TestCluster, data: &Path, token: &str, console: SocketAdd
 
 /// This happens on the day that the first site is enrolled, because `usage` defaults to the previous month.
 #[test]
-fn usage_explains_a_month_without_devices() -> Result<()> {
+fn usage_command_explains_that_no_device_had_been_read_in_the_month() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let programs = Programs::find()?;
     let data = dir.path().join("admin").display().to_string();

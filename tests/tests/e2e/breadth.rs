@@ -57,7 +57,7 @@ fn discover_probes_every_address_first_and_counts_printers_as_it_goes() -> Resul
 
 /// In a unit where nothing answers, only the first pass probes with SNMPv2c.
 #[test]
-fn cluster_probes_every_address_first_and_a_new_owner_resumes_at_the_second_pass() -> Result<()> {
+fn cluster_scan_probes_all_addresses_first_and_a_new_owner_resumes_at_pass_two() -> Result<()> {
     let lab = DirectLab::loopback()?;
     let responder = start_network(&lab)?;
     let mut cluster = TestCluster::start(&["n1", "n2", "n3"])?;

@@ -22,7 +22,7 @@ fn ensure_says(output: CommandOutput, wanted: &[&str]) -> Result<String> {
 }
 
 #[test]
-fn commands_say_what_happened_and_what_to_do() -> Result<()> {
+fn cli_messages_say_what_happened_and_what_to_do_next() -> Result<()> {
     let base = Ipv4Addr::new(127, 62, 0, 1);
     let port = free_udp_port(base.into())?;
     let _fleet = Fleet::start(&FleetSpec { base, port, printers: 3, others: 0, ..FleetSpec::default() })?;

@@ -103,7 +103,7 @@ fn code_of(link: &str) -> &str {
 }
 
 #[test]
-fn the_setup_link_works_once_and_stays_out_of_the_log() -> Result<()> {
+fn node_console_setup_link_works_once_and_stays_out_of_the_log() -> Result<()> {
     let mut cluster = TestCluster::empty(unique_loopback(), Ports::Free)?;
     let empty = cluster.scratch("empty").display().to_string();
     let refused = cluster.programs().quire(&["node", "--data-dir", &empty])?;
@@ -161,7 +161,7 @@ fn the_setup_link_works_once_and_stays_out_of_the_log() -> Result<()> {
 }
 
 #[test]
-fn a_config_file_starts_the_setup_and_a_signal_ends_it() -> Result<()> {
+fn node_setup_mode_starts_from_a_config_file_and_ends_on_a_signal() -> Result<()> {
     let host = unique_loopback();
     let cluster = TestCluster::empty(host, Ports::Free)?;
     let config = cluster.scratch("node.toml");
@@ -283,7 +283,7 @@ impl Drop for Lan {
 }
 
 #[test]
-fn start_page_offers_and_saves_the_nodes_own_network() -> Result<()> {
+fn console_start_page_offers_and_saves_the_nodes_own_network() -> Result<()> {
     let name = format!("quire-{}-console", std::process::id());
     if ip(&format!("netns add {name}")).is_err() {
         skip(Need::Root, "network namespaces cannot be made");

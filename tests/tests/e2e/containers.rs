@@ -46,7 +46,7 @@ const FAILOVER_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[test]
 #[ignore = "packaging takes minutes: run `make dist-test`"]
-fn the_packages_run_in_containers_and_survive_the_leaders_loss() -> Result<()> {
+fn packaged_cluster_runs_in_containers_and_survives_the_loss_of_its_leader() -> Result<()> {
     // One test does both, because packaging unoptimised programs is slow.
     let Some(packages) = crate::packages::build_and_check()? else { return Ok(()) };
     let Some(compose) = find_compose() else {

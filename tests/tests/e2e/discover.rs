@@ -76,7 +76,7 @@ fn interrupted_discover_prints_what_it_has_found() -> Result<()> {
 }
 
 #[test]
-fn summary_path_is_checked_first_and_the_summary_is_written_even_if_stdout_fails() -> Result<()> {
+fn discover_checks_its_summary_path_first_and_writes_it_even_if_stdout_fails() -> Result<()> {
     let base = Ipv4Addr::new(127, 65, 0, 1);
     let port = free_udp_port(base.into())?;
     let fleet = one_printer(base, port)?;

@@ -39,7 +39,7 @@ fn devices_with_event(cluster: &TestCluster, kind: &str) -> Result<BTreeSet<Stri
 }
 
 #[test]
-fn silent_devices_leave_the_reports_and_come_back() -> Result<()> {
+fn silent_devices_expire_from_reports_and_return_when_they_answer_again() -> Result<()> {
     let base = Ipv4Addr::new(127, 48, 0, 1);
     let port = free_udp_port(base.into())?;
     let spec = FleetSpec { base, port, printers: 2, others: 0, ..FleetSpec::default() };

@@ -50,7 +50,7 @@ fn start(host: Ipv4Addr) -> Result<Option<Snmpd>> {
 }
 
 #[test]
-fn server_counts_as_a_responder_but_not_as_a_device() {
+fn non_printer_snmp_agent_counts_as_a_responder_but_not_as_a_device() {
     let Some(snmpd) = start(Ipv4Addr::new(127, 22, 0, 1)).unwrap() else { return };
 
     let right = v3(Snmpd::USER, Snmpd::AUTH, Snmpd::PRIV);
@@ -63,7 +63,7 @@ fn server_counts_as_a_responder_but_not_as_a_device() {
 }
 
 #[test]
-fn refused_credentials_are_named_once_without_the_password() {
+fn refused_snmp_credentials_are_reported_once_without_the_password() {
     let Some(snmpd) = start(Ipv4Addr::new(127, 22, 0, 2)).unwrap() else { return };
     let refused = [
         (v3(Snmpd::USER, "wrong-password", Snmpd::PRIV), "wrong authentication password"),
@@ -101,7 +101,7 @@ fn v3_user_without_privacy_is_told_why_access_is_denied() {
 
 /// `blumenthal` extends keys as net-snmp does, `reeder` as many devices do.
 #[test]
-fn extended_privacy_keys_work_only_with_the_matching_extension() {
+fn snmpv3_aes256_works_only_with_the_agents_key_extension_method() {
     if Recordings::snmpsim_program().is_none() {
         return;
     }

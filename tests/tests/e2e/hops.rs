@@ -20,7 +20,7 @@ const ALL_SNMPD: [RouterAgent<'static>; 3] = [RouterAgent::Snmpd; 3];
 const R3_SILENT: [RouterAgent<'static>; 3] = [RouterAgent::Snmpd, RouterAgent::Snmpd, RouterAgent::Silent];
 
 #[test]
-fn printers_are_found_as_far_as_hops_and_no_further() -> Result<()> {
+fn discovery_finds_printers_up_to_the_hop_limit_and_no_further() -> Result<()> {
     let Some(mut lab) = RoutedLab::start("a")? else { return Ok(()) };
     lab.serve(ALL_SNMPD)?;
 
@@ -44,7 +44,7 @@ fn printers_are_found_as_far_as_hops_and_no_further() -> Result<()> {
 }
 
 #[test]
-fn distance_behind_a_silent_router_is_measured_by_probes() -> Result<()> {
+fn hop_count_behind_a_router_without_snmp_is_measured_by_probes() -> Result<()> {
     let Some(mut lab) = RoutedLab::start("b")? else { return Ok(()) };
 
     // A network that does not exist: packets for it loop between r2 and r3, and the search must still end.
@@ -360,7 +360,7 @@ fn check_reachability_follows_settings(cluster: &TestCluster) -> Result<()> {
 }
 
 #[test]
-fn each_discovered_unit_is_assigned_to_the_nearest_node() -> Result<()> {
+fn each_discovered_address_range_is_assigned_to_the_nearest_node() -> Result<()> {
     let Some(mut lab) = RoutedLab::start("s")? else { return Ok(()) };
     lab.serve(ALL_SNMPD)?;
     let cluster = lab.cluster(&[N1, ("h2", "10.77.2.2")])?;
@@ -441,7 +441,7 @@ fn await_owners(cluster: &TestCluster, wanted: &[(u8, &str, Option<u64>)]) -> Re
 }
 
 #[test]
-fn node_owns_the_unit_of_its_own_link_unless_a_placement_forbids_it() -> Result<()> {
+fn node_owns_the_range_of_its_own_subnet_unless_a_placement_rule_forbids_it() -> Result<()> {
     let Some(mut lab) = RoutedLab::start("w")? else { return Ok(()) };
     lab.serve([RouterAgent::Silent; 3])?;
     let cluster = lab.cluster(&[N1, ("h2", "10.77.2.2"), ("r3", "10.77.102.2")])?;

@@ -66,7 +66,7 @@ fn await_progress(cluster: &TestCluster) -> Result<()> {
 }
 
 #[test]
-fn data_directory_copied_before_the_last_start_is_refused() -> Result<()> {
+fn node_refuses_a_data_directory_copied_before_its_last_start() -> Result<()> {
     let mut cluster = start_three_voters()?;
     let data = data_dir(&cluster, "n3")?;
     let old = cluster.scratch("copy");
@@ -82,7 +82,7 @@ fn data_directory_copied_before_the_last_start_is_refused() -> Result<()> {
 }
 
 #[test]
-fn disk_snapshot_of_a_running_node_is_refused() -> Result<()> {
+fn node_restored_from_a_disk_snapshot_taken_while_running_is_refused() -> Result<()> {
     let mut cluster = start_three_voters()?;
     let data = data_dir(&cluster, "n3")?;
     let old = cluster.scratch("copy");

@@ -44,7 +44,7 @@ pub(crate) fn add_release(cluster: &TestCluster) -> Result<()> {
 }
 
 #[test]
-fn a_site_connects_by_its_link_gets_its_networks_and_is_listed_in_a_roll_out() -> Result<()> {
+fn site_connects_by_its_install_link_gets_its_networks_and_is_listed_in_a_roll_out() -> Result<()> {
     let Some(browser) = TestBrowser::start() else { return Ok(()) };
     let base = Ipv4Addr::new(127, 134, 0, 1);
     let port = free_udp_port(base.into())?;

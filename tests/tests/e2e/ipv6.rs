@@ -113,7 +113,7 @@ fn a_printer_on_an_ipv6_address_is_found_read_and_excluded() -> Result<()> {
 }
 
 #[test]
-fn explain_counts_the_addresses_of_the_whole_ipv4_space() {
+fn discover_explain_counts_the_addresses_of_the_whole_ipv4_space() {
     let args =
         ["discover", "0.0.0.0/0", "10.0.0.0/8", "--exclude", "10.0.0.0/8", "--explain", "--format", "json"];
     let explained = Programs::find().unwrap().quire(&args).unwrap().json().unwrap();
@@ -124,7 +124,7 @@ fn explain_counts_the_addresses_of_the_whole_ipv4_space() {
 }
 
 #[test]
-fn explain_bounds_the_packets_and_seconds_of_a_silent_range() {
+fn discover_explain_gives_the_maximum_packets_and_seconds_for_a_silent_range() {
     let args = "discover 127.3.0.1-20 --exclude 127.3.0.11-20 --v2c --retries 1 --timeout 3s --explain --format json";
     let explained =
         Programs::find().unwrap().quire(&args.split(' ').collect::<Vec<_>>()).unwrap().json().unwrap();

@@ -152,7 +152,7 @@ impl Site {
 }
 
 #[test]
-fn jobs_change_only_what_the_site_allows_and_its_report_shows_the_result() -> Result<()> {
+fn web_admin_jobs_change_only_what_the_site_allows_and_show_in_the_site_report() -> Result<()> {
     let site = Site::start(&["n1"], 61)?;
     let printers = [(6, "SERIAL0006"), (7, "HIDDEN0007"), (8, "TWINS00089"), (9, "TWINS00089")];
     let _printers: Vec<_> =
@@ -326,7 +326,7 @@ fn check_denied_jobs(site: &Site) -> Result<()> {
 }
 
 #[test]
-fn jobs_survive_a_key_rotation_and_the_death_of_the_leader() -> Result<()> {
+fn web_admin_jobs_survive_a_key_rotation_and_the_death_of_the_leader() -> Result<()> {
     let mut site = Site::start(&["n1", "n2", "n3"], 63)?;
     let _printer = site.printer(5, "SERIAL0005", 50_000)?;
     let dead = site.printer(6, "SERIAL0006", 1)?;
@@ -377,7 +377,7 @@ fn jobs_survive_a_key_rotation_and_the_death_of_the_leader() -> Result<()> {
 }
 
 #[test]
-fn nodes_are_drained_and_resumed_while_another_can_take_their_work() -> Result<()> {
+fn web_admin_jobs_drain_and_resume_nodes_only_while_another_can_take_their_work() -> Result<()> {
     let site = Site::start(&["n1", "n2", "n3"], 64)?;
     let _printer = site.printer(5, "SERIAL0005", 70)?;
     site.connect(1)?;

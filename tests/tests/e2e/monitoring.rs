@@ -57,7 +57,7 @@ fn promtool_accepts_the_rules_and_the_dashboard_queries() -> Result<()> {
 }
 
 #[test]
-fn every_metric_of_the_rules_and_the_dashboard_is_served() -> Result<()> {
+fn every_metric_in_the_prometheus_rules_and_grafana_dashboard_is_served() -> Result<()> {
     let mut cluster = TestCluster::start(&["n1"])?;
     cluster.start_admin()?;
     let admin = cluster.admin().context("no Web Admin")?.console;

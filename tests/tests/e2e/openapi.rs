@@ -18,7 +18,7 @@ const PRINTERS: usize = 4;
 const CHECK_TIMEOUT: Duration = Duration::from_secs(600);
 
 #[test]
-fn the_web_admin_documents_every_api_route() {
+fn web_admin_openapi_document_lists_every_api_route() {
     let document = quire_admin::console::openapi();
     let mut routes = quire_admin::console::route_list();
     routes.retain(|route| route.path.starts_with("/api/"));
@@ -39,7 +39,7 @@ fn the_web_admin_documents_every_api_route() {
 }
 
 #[test]
-fn both_documents_are_valid_and_responses_conform_to_them() -> Result<()> {
+fn node_and_web_admin_openapi_documents_are_valid_and_responses_conform() -> Result<()> {
     let tests = Path::new(env!("CARGO_MANIFEST_DIR"));
     let python = tests.join("../target/openapi-venv/bin/python");
     if !python.is_file() {

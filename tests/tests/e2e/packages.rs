@@ -36,7 +36,7 @@ fn ensure_fails(output: CommandOutput, code: i32, text: &str) -> Result<()> {
 }
 
 #[test]
-fn waiting_node_is_set_up_by_init_or_by_the_printed_join_line() -> Result<()> {
+fn unconfigured_node_is_set_up_by_init_or_by_the_printed_join_command() -> Result<()> {
     let mut cluster = TestCluster::empty(unique_loopback(), Ports::Free)?;
     cluster.start_setup("n1")?;
     cluster.start_setup("n2")?;

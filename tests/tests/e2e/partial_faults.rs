@@ -14,7 +14,7 @@ fn a_leader_that_cannot_commit_is_replaced() -> Result<()> {
 }
 
 #[test]
-fn a_follower_that_gets_only_heartbeats_loses_its_ranges() -> Result<()> {
+fn follower_that_gets_only_heartbeats_loses_its_address_ranges() -> Result<()> {
     trials::run("follower-mtu-700").map(drop)
 }
 
@@ -29,7 +29,7 @@ fn a_leader_whose_port_is_closed_hands_over() -> Result<()> {
 }
 
 #[test]
-fn a_branch_that_is_cut_from_the_leader_works_through_a_relay() -> Result<()> {
+fn branch_office_cut_off_from_the_leader_works_through_a_relay_node() -> Result<()> {
     trials::run("branch-cut-from-leader").map(drop)
 }
 

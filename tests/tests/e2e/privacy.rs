@@ -332,7 +332,7 @@ fn await_unmasked_values(cluster: &TestCluster) -> Result<()> {
 }
 
 #[test]
-fn an_entry_that_was_queued_before_the_mask_is_masked_when_it_is_sent() {
+fn outbox_entry_queued_before_the_privacy_mask_is_masked_when_sent() {
     let address = "127.77.41.5:161".to_owned();
     let faces = vec!["mac:00:17:c8:65:e2:05".to_owned()];
     let news = DeviceNews { device: "d".to_owned(), address, faces, ..DeviceNews::default() };

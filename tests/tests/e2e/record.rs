@@ -68,7 +68,7 @@ fn agent(host: Ipv4Addr, lines: &str) -> Result<SnmprecAgent> {
 }
 
 #[test]
-fn a_recording_has_the_counters_and_supplies_and_nothing_private() -> Result<()> {
+fn snmp_recording_has_the_counters_and_supplies_and_nothing_private() -> Result<()> {
     let programs = Programs::find()?;
     let dir = tempfile::tempdir()?;
     let device = agent(Ipv4Addr::new(127, 71, 0, 1), DEVICE)?;
@@ -129,7 +129,7 @@ fn a_recording_has_the_counters_and_supplies_and_nothing_private() -> Result<()>
 }
 
 #[test]
-fn recording_stops_at_its_limit_and_reports_it() -> Result<()> {
+fn record_command_stops_at_its_limit_and_reports_it() -> Result<()> {
     let row = |n: u32| format!("\n1.3.6.1.4.1.99998.{}.1.1.2.{n}|2|7", n % 8);
     let device = agent(
         Ipv4Addr::new(127, 71, 0, 2),
@@ -152,7 +152,7 @@ fn recording_stops_at_its_limit_and_reports_it() -> Result<()> {
 }
 
 #[test]
-fn record_of_a_silent_device_or_a_range_prints_only_an_error() -> Result<()> {
+fn record_command_prints_only_an_error_for_a_silent_device_or_an_address_range() -> Result<()> {
     let silent = format!("127.71.0.3:{}", free_udp_port(Ipv4Addr::new(127, 71, 0, 3).into())?);
     for (target, code, reason) in [(silent.as_str(), 1, "--community"), ("127.71.0.0/30", 2, "one device")] {
         let output = Programs::find()?.quire(&["record", target, "--timeout", "100ms", "--retries", "0"])?;
@@ -165,7 +165,7 @@ fn record_of_a_silent_device_or_a_range_prints_only_an_error() -> Result<()> {
 }
 
 #[test]
-fn record_works_with_snmpv3_and_sends_a_wrong_password_only_once() -> Result<()> {
+fn record_command_works_with_snmpv3_and_sends_a_wrong_password_only_once() -> Result<()> {
     if Snmpd::program().is_none() {
         skip(Need::Tool, "snmpd is not installed");
         return Ok(());

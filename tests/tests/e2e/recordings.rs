@@ -22,7 +22,7 @@ const TIMEOUT: Duration = Duration::from_secs(300);
 const KNOWN_DIFFERENCES: &[(&str, &str, &str)] = &[];
 
 #[test]
-fn recorded_printers_are_read_as_expected() {
+fn real_printer_recordings_yield_the_reference_values_except_known_differences() {
     let Some(recordings) = Recordings::find() else { return };
     if Recordings::snmpsim_program().is_none() {
         return;

@@ -211,7 +211,7 @@ fn restore_into_both_databases(
 }
 
 #[test]
-fn contains_allows_new_keys_but_no_changed_or_missing_values() {
+fn json_containment_check_allows_new_keys_but_no_changed_or_missing_values() {
     let old = json!({"counters": {"total": 5}, "supplies": [{"level": 1}]});
     assert!(contains(&json!({"counters": {"total": 5, "mono": 5}, "supplies": [{"level": 1}]}), &old));
     assert!(!contains(&json!({"counters": {"total": 6}, "supplies": [{"level": 1}]}), &old));

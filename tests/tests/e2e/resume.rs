@@ -196,12 +196,12 @@ fn await_refusal(site: &TestCluster, word: &str) -> Result<()> {
 }
 
 #[test]
-fn sites_resume_after_a_restore_on_sqlite() -> Result<()> {
+fn sites_resume_reporting_after_a_web_admin_restore_on_sqlite() -> Result<()> {
     check_restore(Dealer::start(None, 1)?)
 }
 
 #[test]
-fn sites_resume_after_a_restore_on_postgres() -> Result<()> {
+fn sites_resume_reporting_after_a_web_admin_restore_on_postgres() -> Result<()> {
     let Some(postgres) = Postgres::start()? else { return Ok(()) };
     check_restore(Dealer::start(Some(postgres), 2)?)
 }

@@ -133,7 +133,7 @@ fn key_and_ca_rotations_complete_although_the_leader_is_killed() -> Result<()> {
 }
 
 #[test]
-fn a_leader_that_died_before_committing_its_key_reads_printers_after_its_return() -> Result<()> {
+fn leader_that_died_mid_key_rotation_reads_printers_after_its_return() -> Result<()> {
     let (_fleet, settings) = start_fleet(3)?;
     let mut cluster = TestCluster::start(&NODES)?;
     await_settled(&cluster, &NODES)?;
@@ -180,7 +180,7 @@ fn check_joins_after_ca_rotation(cluster: &mut TestCluster, old_token: &str) -> 
 }
 
 #[test]
-fn after_a_rotation_an_offline_node_rejoins_and_a_removed_node_is_locked_out() -> Result<()> {
+fn after_a_key_rotation_an_offline_node_rejoins_and_a_removed_one_is_locked_out() -> Result<()> {
     let (_fleet, settings) = start_fleet(2)?;
     let mut cluster = TestCluster::start(&["n1", "n2", "n3", "n4"])?;
     cluster.apply(&settings)?;

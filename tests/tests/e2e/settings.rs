@@ -95,7 +95,7 @@ impl Eavesdropper {
 }
 
 #[test]
-fn settings_survive_an_empty_file_mangled_masks_and_a_restore() -> Result<()> {
+fn settings_survive_an_empty_file_mangled_secret_placeholders_and_a_restore() -> Result<()> {
     let mut cluster = TestCluster::start(&["n1"])?;
     let agent = UdpSocket::bind("127.93.0.1:0")?;
     let receiver = TcpListener::bind("127.93.0.1:0")?;
@@ -161,7 +161,7 @@ fn settings_survive_an_empty_file_mangled_masks_and_a_restore() -> Result<()> {
 }
 
 #[test]
-fn cli_sends_no_merge_or_empty_file_to_a_node_of_an_earlier_release() -> Result<()> {
+fn cli_sends_no_settings_merge_or_empty_file_to_a_node_of_an_earlier_release() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let node = UnixListener::bind(dir.path().join("control.sock"))?;
     let (requests, received) = std::sync::mpsc::channel();

@@ -82,7 +82,7 @@ fn discover_accepts_common_notations_of_targets_and_exclusions() -> Result<()> {
 }
 
 #[test]
-fn recordings_and_profiles_are_read_in_every_encoding() -> Result<()> {
+fn snmp_recordings_and_profile_scripts_are_read_in_every_text_encoding() -> Result<()> {
     let programs = Programs::find()?;
     let dir = tempfile::tempdir()?;
     let profile =

@@ -19,7 +19,7 @@ const SWEEP_TIMEOUT: Duration = Duration::from_secs(180);
 const ROUNDS: u64 = 2;
 
 #[test]
-fn wrong_password_is_tried_once_per_sweep_even_if_the_owner_dies() {
+fn wrong_snmpv3_password_is_tried_once_per_scan_even_if_the_scanning_node_dies() {
     if Snmpd::program().is_none() {
         skip(Need::Tool, "snmpd is not installed");
         return;
@@ -35,7 +35,7 @@ fn settings(snmpd: &Snmpd, users: &str) -> String {
 
 /// snmpd requires privacy for its user, and returns no data without it.
 #[test]
-fn user_without_required_privacy_raises_a_needs_credentials_event() -> Result<()> {
+fn snmpv3_user_without_required_privacy_raises_a_needs_credentials_event() -> Result<()> {
     if Snmpd::program().is_none() {
         skip(Need::Tool, "snmpd is not installed");
         return Ok(());

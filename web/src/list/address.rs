@@ -188,7 +188,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn links_keep_the_filters_and_reset_the_page() {
+    fn list_sort_and_csv_links_keep_the_filters_and_reset_the_page_number() {
         let address =
             ListAddress::of(&Uri::from_static("/alerts?site=Acme+%26+S%C3%B6hne&q=&sort=rule&page=2"))
                 .unwrap();

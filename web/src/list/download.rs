@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn amounts_are_written_with_their_units() {
+    fn csv_download_writes_amounts_with_their_units_of_measure() {
         assert_eq!(cell(&serde_json::json!({"feet": 900, "hours": 12})), "900 feet, 12 hours");
     }
 }

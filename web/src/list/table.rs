@@ -186,7 +186,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn list_is_searched_then_sorted_then_paged() {
+    fn in_memory_list_is_searched_then_sorted_then_paged() {
         let view = |page: u32| {
             let uri = format!("/list?q=+%C3%A4RZ&sort=n&desc=true&page={page}").parse().unwrap();
             let rows = (0..300).map(|n| json!({"name": if n % 2 == 0 { "Ärzte" } else { "other" }, "n": n}));
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_within_a_text_sort_by_value() {
+    fn list_sorting_orders_numbers_within_text_by_value() {
         assert!(["", "10.1.9.0", "10.1.10.0", "floor 2", "Floor 10"].map(SortKey::text).is_sorted());
     }
 }

@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn field_that_an_error_names_or_quotes_is_marked_and_focused() {
+    fn form_field_that_an_error_names_or_quotes_is_highlighted_and_focused() {
         let page = marked("The SNMP port must be from 1 to 65535.");
         assert_eq!(marked_id(&page), Some("b"));
         assert!(page.contains("<details open>") && page.matches("autofocus").count() == 1, "{page}");
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn error_about_no_field_marks_nothing() {
+    fn form_error_that_names_no_field_highlights_no_field() {
         assert_eq!(marked_id(&marked("There is no quorum.")), None);
     }
 }

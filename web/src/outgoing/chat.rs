@@ -114,7 +114,7 @@ mod tests {
 
     /// Nothing is resolved or contacted here.
     #[test]
-    fn payload_is_chosen_by_the_urls_fragment_or_host() {
+    fn webhook_payload_format_is_chosen_by_the_urls_fragment_or_host() {
         for (url, payload) in [
             ("https://hooks.slack.com/services/T/B/x", Slack),
             ("https://hooks.slack.com/triggers/T/x", Json),
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn chat_text_is_escaped_and_cut_to_fit() {
+    fn chat_webhook_text_is_escaped_and_truncated_to_fit() {
         let body = Slack.chat_body("A & B", "<!channel>\u{202e}", None).unwrap();
         assert_eq!(body["text"], "A &amp; B\n&lt;!channel&gt;");
 

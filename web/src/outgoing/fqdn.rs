@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn name_is_qualified_from_hosts_then_resolv_conf_then_the_fallback() {
+    fn host_name_is_qualified_from_etc_hosts_then_resolv_conf_then_the_fallback() {
         let hosts = "127.0.0.1 localhost\n# 10.0.0.1 q1.old.example\n127.0.1.1 q1.hosts.example q1\n";
         let resolv = "nameserver 10.0.0.53\nsearch . corp.example other.example\n";
 

@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn retry_after_is_seconds_or_a_date_within_bounds() {
+    fn webhook_retry_after_header_is_parsed_as_seconds_or_a_date_and_clamped() {
         for (text, seconds) in [
             ("120", Some(120)),
             ("0", Some(1)),

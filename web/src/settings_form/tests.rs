@@ -111,7 +111,7 @@ fn changed_lines(draft: &SettingsDraft) -> String {
 }
 
 #[test]
-fn unchanged_form_changes_nothing() {
+fn submitting_an_unchanged_settings_form_changes_nothing() {
     let inline = "snmp = [{ version = '1', community = '…' }]\r\nmetering.every = '5m'\r\n[[discovery.segments]]\r\nprefix = '10.0.0.0/8'";
     for (current, mode) in [
         (STORED, EditorMode::Site),
@@ -136,7 +136,7 @@ fn unchanged_form_changes_nothing() {
 }
 
 #[test]
-fn only_changed_keys_are_written() {
+fn settings_form_writes_only_the_changed_keys() {
     let changes = [
         ("discovery.rate", "200"),
         ("discovery.exclude", "10.1.0.5\r\n10.1.9.0 255.255.255.0, 10.2.0.1"),
@@ -160,7 +160,7 @@ fn only_changed_keys_are_written() {
 }
 
 #[test]
-fn edited_rows_keep_their_comments() {
+fn rows_edited_in_the_settings_form_keep_their_toml_comments() {
     let changes = [
         ("discovery.segments.rows", "1 3 n1"),
         ("discovery.segments.1.zone", "hq"),
@@ -173,7 +173,7 @@ fn edited_rows_keep_their_comments() {
 }
 
 #[test]
-fn kept_secret_refers_to_its_stored_place_after_a_row_is_removed() {
+fn settings_form_keeps_the_right_stored_secret_after_a_row_is_removed() {
     let removed = page(edit(EDITOR, &[("remove", "snmp.1")]));
     let edited = draft(EDITOR.submit(fields(&removed, &[("alert.1.webhook", "https://hooks.example/…2")])));
 
@@ -189,7 +189,7 @@ fn kept_secret_refers_to_its_stored_place_after_a_row_is_removed() {
 }
 
 #[test]
-fn keys_that_no_longer_apply_are_removed() {
+fn settings_form_removes_keys_that_no_longer_apply() {
     let changes = [
         ("snmp.3.version", "1"),
         ("snmp.3.community", "new one"),
@@ -214,7 +214,7 @@ fn keys_that_no_longer_apply_are_removed() {
 }
 
 #[test]
-fn typed_secrets_survive_every_step_and_appear_in_no_page() {
+fn secrets_typed_in_the_settings_form_survive_every_step_and_appear_in_no_page() {
     let editor = SettingsEditor { owner: "secrets", ..EDITOR };
     let typed = [
         ("snmp.1.community", "hu\"sh 1"),
@@ -254,7 +254,7 @@ fn typed_secrets_survive_every_step_and_appear_in_no_page() {
 }
 
 #[test]
-fn secrets_in_invalid_toml_are_masked_in_the_page_and_kept_in_the_draft() {
+fn settings_editor_masks_secrets_in_invalid_toml_and_keeps_them_in_the_draft() {
     let editor = SettingsEditor { owner: "text", ..EDITOR };
     let shown = editor.show(&EditorQuery { view: "text".to_owned() });
     for line in [
@@ -279,7 +279,7 @@ fn secrets_in_invalid_toml_are_masked_in_the_page_and_kept_in_the_draft() {
 }
 
 #[test]
-fn concurrent_change_shows_a_conflict_with_both_diffs() {
+fn concurrent_settings_change_shows_a_conflict_with_both_diffs() {
     let current = STORED.replace("1_000", "50");
     let later = SettingsEditor { current: &current, version: 8, owner: "conflict", ..EDITOR };
     let editor = SettingsEditor { owner: "conflict", ..EDITOR };
@@ -296,7 +296,7 @@ fn concurrent_change_shows_a_conflict_with_both_diffs() {
 }
 
 #[test]
-fn remote_and_privacy_sections_can_only_be_changed_on_site() {
+fn remote_and_privacy_settings_can_only_be_changed_on_site() {
     let changes = [("remote.deny", "script"), ("remote.deny", "bundle"), ("privacy.mask", "mac")];
     assert_eq!(
         changed_lines(&draft(edit(EDITOR, &changes))),
@@ -320,7 +320,7 @@ fn first_snmp_credential_warns_that_it_replaces_the_default_community() {
 }
 
 #[test]
-fn merge_draft_has_only_the_filled_in_fields() {
+fn settings_form_in_merge_mode_drafts_only_the_filled_in_fields() {
     let editor = SettingsEditor { current: "", mode: EditorMode::Merge, ..EDITOR };
     let edited = draft(edit(editor, &[("metering.every", "1h"), ("discovery.without_snmp", "false")]));
     assert_eq!(edited.text(), "[discovery]\nwithout_snmp = false\n\n[metering]\nevery = \"1h\"\n");

@@ -61,7 +61,7 @@ fn names(zones: &[Vec<NodeCard>]) -> Vec<Vec<&str>> {
 }
 
 #[test]
-fn link_works_only_if_both_ends_report_that_it_does() {
+fn cluster_diagram_shows_a_link_as_working_only_if_both_nodes_report_so() {
     for (out, back, expected) in [
         (Works, Works, Works),
         (Works, Unknown, Unknown),
@@ -87,7 +87,7 @@ fn link_works_only_if_both_ends_report_that_it_does() {
 }
 
 #[test]
-fn fail_over_moves_the_uplink_but_no_card() {
+fn cluster_diagram_moves_the_uplink_but_no_node_card_after_a_failover() {
     let mut site = Site::of(3);
     site.nodes[1].zone = "lab".into();
     let before = site.diagram();
@@ -108,7 +108,7 @@ fn fail_over_moves_the_uplink_but_no_card() {
 }
 
 #[test]
-fn cards_show_role_state_and_work() {
+fn cluster_diagram_cards_show_each_nodes_role_state_and_work() {
     let mut site = Site::of(6);
     site.nodes[1].draining = true;
     site.nodes[2].alive = false;
@@ -135,7 +135,7 @@ fn cards_show_role_state_and_work() {
 }
 
 #[test]
-fn stale_report_shows_nothing_as_healthy() {
+fn cluster_diagram_of_a_stale_report_shows_nothing_as_healthy() {
     let site = Site::of(8);
     let stale = TopologyFacts { is_stale: true, uplink: Some(UplinkCondition::Down), ..site.facts() };
     let current = site.diagram().to_string();
@@ -148,21 +148,21 @@ fn stale_report_shows_nothing_as_healthy() {
 }
 
 #[test]
-fn check_in_report_is_labelled_as_of_the_last_check_in() {
+fn cluster_diagram_of_a_check_in_report_is_labelled_as_of_the_last_check_in() {
     let site = Site::of(1);
     let facts = TopologyFacts { uplink: Some(UplinkCondition::CheckedIn), ..site.facts() };
     assert!(TopologyDiagram::new(facts).to_string().contains("As of the last check-in."));
 }
 
 #[test]
-fn site_of_an_earlier_release_shows_unknown_links_and_no_work() {
+fn cluster_diagram_of_an_earlier_release_shows_unknown_links_and_no_work() {
     let diagram = Site { activity: Vec::new(), ..Site::of(3) }.diagram();
     assert_eq!(diagram.legend, BTreeSet::from([Unknown]));
     assert!(diagram.remark.is_some() && !diagram.to_string().contains("address range"));
 }
 
 #[test]
-fn large_cluster_has_lines_between_voters_and_lists_other_faults() {
+fn large_cluster_diagram_draws_links_between_voters_and_lists_other_faults() {
     let mut site = Site::of(30);
     for to in 10..20 {
         site.set_probe(29, to, Broken);
@@ -175,7 +175,7 @@ fn large_cluster_has_lines_between_voters_and_lists_other_faults() {
 }
 
 #[test]
-fn lines_end_at_their_cards_and_do_not_overlap() {
+fn cluster_diagram_lines_end_at_their_node_cards_and_do_not_overlap() {
     for count in 1..=6 {
         let wires = Site::of(count).diagram().mesh.wires;
         assert_eq!(wires.len() as u32, count * (count - 1) / 2);
@@ -191,7 +191,7 @@ fn lines_end_at_their_cards_and_do_not_overlap() {
 }
 
 #[test]
-fn inconsistent_report_is_truncated_and_escaped() {
+fn cluster_diagram_truncates_and_escapes_an_inconsistent_site_report() {
     let mut site = Site::of(120);
     site.nodes[0].name = "<b>\u{202e}".into();
     site.set_probe(0, u32::MAX, Broken);

@@ -145,7 +145,7 @@ proptest! {
 }
 
 #[test]
-fn two_sites_that_read_at_once_are_billed_once_unless_their_meters_differ() {
+fn machine_read_by_two_sites_at_once_is_billed_once_unless_the_meters_differ() {
     for (other, rate, pages) in
         [(1, 10, [990, 0, 0]), (2, 10, [990, 0, 0]), (1, 3, [1_284, 0, 0]), (2, 3, [990, 294, 0])]
     {
@@ -162,7 +162,7 @@ fn two_sites_that_read_at_once_are_billed_once_unless_their_meters_differ() {
 }
 
 #[test]
-fn source_that_keeps_counting_after_the_machine_returned_is_a_separate_machine() {
+fn device_still_counting_after_its_machine_moved_back_is_billed_as_another_machine() {
     let mut reads = vec![(0, 1, 50_000), (2, 100, 50_100), (2, 200, 50_400), (0, 300, 52_000)];
     assert_eq!(billed(&placed(&reads, false), &ContractTerms::default()), ([0, 300, 0], 1_700));
 

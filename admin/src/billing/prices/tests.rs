@@ -47,7 +47,7 @@ fn amounts(prices: &[LinePrice]) -> String {
 }
 
 #[test]
-fn amount_is_parsed_exactly_or_refused() {
+fn money_amount_is_parsed_exactly_or_refused() {
     for (typed, written) in
         [("35", "35.00"), ("0,008", "0.008"), (" 0.000001", "0.000001"), ("-1,5", "-1.50")]
     {
@@ -106,7 +106,7 @@ fn an_amount_has_the_decimals_of_its_currency() {
 }
 
 #[test]
-fn further_pages_are_priced_in_steps_after_a_prorated_allowance() {
+fn overage_pages_are_priced_in_tiers_after_a_prorated_allowance() {
     for (base_fee, billing_day, line, wanted) in [
         ("0", 1, line("a", 1, 30, 2_000), "35.00"),
         ("30", 1, line("a", 16, 15, 600), "20.00"),
@@ -144,7 +144,7 @@ fn closing_bill_and_next_bill_share_one_base_fee_and_allowance() {
 }
 
 #[test]
-fn pages_before_the_first_plan_have_no_price() {
+fn pages_printed_before_the_first_price_plan_have_no_price() {
     let mut plans = plans(terms("30", false));
     plans.general = [(date(2026, 11, 16), terms("30", false))].into();
 
@@ -157,7 +157,7 @@ fn pages_before_the_first_plan_have_no_price() {
 
 proptest! {
     #[test]
-    fn late_pages_cost_what_they_would_have_added_to_their_bill(
+    fn late_reported_pages_cost_what_they_would_have_added_to_their_original_bill(
         shared: bool,
         in_time in prop::array::uniform2(0..2_000_i64),
         late in 0..2_000_i64,
@@ -176,7 +176,7 @@ proptest! {
     /// However pages are spread over the machines of a shared plan, they cost the same as when they are counted page
     /// by page.
     #[test]
-    fn shared_plan_amounts_add_up_to_the_page_by_page_price(
+    fn machine_charges_under_a_shared_price_plan_add_up_to_the_page_by_page_price(
         base_fee in 0..500_000_000_i64,
         included in 0..3_000_u32,
         steps in prop::collection::vec((1..1_500_u32, 0..200_000_i64), 1..4),

@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn secret_is_taken_from_the_bearer_header_before_the_cookie() {
+    fn console_credential_is_taken_from_the_bearer_header_before_the_cookie() {
         let secret = |lines: &[(&'static str, &str)]| presented_secret(&headers(lines));
         let cookies = [("cookie", "a=b"), ("cookie", "name=Jörg; quire_admin=qa_1_2")];
 

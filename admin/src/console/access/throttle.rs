@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn guessing_blocks_neither_other_users_nor_a_known_browser() {
+    fn password_guessing_locks_out_neither_other_users_nor_a_known_browser() {
         let throttle = LoginThrottle::default();
         let by_address = [1, 2, 3, 4, 5, 6].map(|host| count_admitted(&throttle, "ann@x", from(host)));
         assert_eq!(by_address, [5, 5, 5, 5, 5, 0]);
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn successful_logins_are_not_limited() {
+    fn successful_logins_are_not_rate_limited() {
         let throttle = LoginThrottle::default();
         for _ in 0..100 {
             assert_eq!(throttle.attempt("ann@x", from(1), Millis(0)), Ok(()));
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn flood_of_account_names_is_slowed_and_evicts_no_blocked_account() {
+    fn login_flood_with_many_account_names_is_slowed_and_evicts_no_blocked_account() {
         let throttle = LoginThrottle::default();
         assert_eq!(count_admitted(&throttle, "ann@x", from(1)), 5);
 

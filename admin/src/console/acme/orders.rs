@@ -141,13 +141,13 @@ mod tests {
     }
 
     #[test]
-    fn failing_orders_slow_down_to_one_a_day() {
+    fn failing_acme_certificate_orders_back_off_to_one_a_day() {
         assert_eq!(failing_orders(3, false), [0, 2, 12, 72, 432, 1872, 3312]);
         assert_eq!(failing_orders(1, true)[..5], [0, 1, 2, 62, 122]);
     }
 
     #[tokio::test]
-    async fn only_one_server_can_begin_an_order() {
+    async fn only_one_server_can_begin_an_acme_certificate_order() {
         let dir = tempfile::tempdir().unwrap();
         let store = AdminStore::open(dir.path(), None).await.unwrap();
 

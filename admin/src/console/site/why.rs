@@ -222,7 +222,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn address_outcome_follows_from_the_report_and_the_known_device() {
+    fn reason_why_a_printer_is_not_listed_follows_from_site_report_and_known_device() {
         let outcome = |outcome: &str, addresses: &[&str], unlisted| ReportedOutcome {
             outcome: outcome.into(),
             addresses: addresses.iter().map(|&text| text.into()).collect(),

@@ -188,7 +188,7 @@ mod tests {
 
     /// The first SHA-1 vector of RFC 6238, appendix B, cut to six digits.
     #[test]
-    fn code_is_valid_for_its_step_and_the_adjacent_ones() {
+    fn totp_code_is_valid_for_its_time_step_and_the_adjacent_ones() {
         let step = |code, seconds: u64| {
             matching_step(b"12345678901234567890".to_vec(), code, Millis(seconds * 1000))
         };

@@ -384,7 +384,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn email_address_needs_two_parts_and_url_safe_characters() {
+    fn user_email_address_needs_two_parts_and_url_safe_characters() {
         for valid in ["ann@example.com", "o'hara+quire@localhost", "jörg@müller.example"] {
             assert!(check_email(valid).is_ok(), "{valid}");
         }

@@ -40,7 +40,7 @@ fn replacement_days(levels: &[u8]) -> Vec<u64> {
 }
 
 #[test]
-fn too_little_history_or_use_gives_no_forecast() {
+fn too_little_history_or_use_gives_no_supply_forecast() {
     for levels in [&[][..], &[50], &[50, 40, 30, 20], &[50; 30], &[50, 50, 50, 50, 40, 40, 40, 40]] {
         assert_eq!(empty_on(&daily(levels)), None, "{levels:?}");
     }
@@ -50,7 +50,7 @@ fn too_little_history_or_use_gives_no_forecast() {
 }
 
 #[test]
-fn forecast_skips_weekends_if_the_device_is_idle_then() {
+fn supply_forecast_skips_weekends_if_the_device_is_idle_then() {
     // Day 0 is a Monday, and the last reading is on a Saturday morning with four working days left.
     let worked = |day: u64| day / 7 * 5 + (day % 7).min(5);
     for has_counter in [true, false] {
@@ -65,7 +65,7 @@ fn forecast_skips_weekends_if_the_device_is_idle_then() {
 }
 
 #[test]
-fn forecast_from_a_stepped_gauge_is_right_however_it_rounds() {
+fn supply_forecast_from_coarse_level_steps_is_accurate_however_they_are_rounded() {
     for step in [10.0, 25.0] {
         for round in [f64::ceil, f64::round, f64::floor] {
             // Replaced on day 10, and empty on day 90.
@@ -78,13 +78,13 @@ fn forecast_from_a_stepped_gauge_is_right_however_it_rounds() {
 }
 
 #[test]
-fn new_cartridge_is_forecast_from_its_predecessor() {
+fn new_cartridges_empty_date_is_forecast_from_its_predecessor() {
     let levels: Vec<u8> = (0..20).map(|day| 43 - 2 * day).chain([100, 98]).collect();
     assert_near(empty_on(&daily(&levels)), 70.0, 1.0);
 }
 
 #[test]
-fn false_readings_do_not_move_the_forecast() {
+fn spurious_level_readings_do_not_move_the_supply_forecast() {
     let mut levels: Vec<u8> = (0..30).map(|day| 99 - 2 * day).collect();
     for (day, level) in [(5, 0), (12, 0), (13, 0), (22, 100), (23, 100), (29, 0)] {
         levels[day] = level;
@@ -93,7 +93,7 @@ fn false_readings_do_not_move_the_forecast() {
 }
 
 #[test]
-fn only_a_lasting_rise_counts_as_a_replacement() {
+fn only_a_lasting_rise_in_supply_level_counts_as_a_cartridge_replacement() {
     for (levels, replaced) in [
         (&[12, 8, 100, 99][..], &[2][..]),
         (&[12, 8, 100], &[]),
@@ -137,7 +137,7 @@ fn waste_box_is_forecast_whether_its_level_counts_up_or_down() {
 }
 
 #[test]
-fn a_device_without_levels_is_forecast_by_its_earlier_cartridges() {
+fn supply_without_levels_is_forecast_from_the_devices_earlier_cartridges() {
     // Each cartridge lasts 30 days, and is low for the last 5.
     let states = |days: usize| -> Vec<LevelSample> {
         let state = |(day, sample): (usize, LevelSample)| LevelSample {
@@ -154,7 +154,7 @@ fn a_device_without_levels_is_forecast_by_its_earlier_cartridges() {
 }
 
 #[test]
-fn unchanged_level_postpones_the_forecast() {
+fn unchanged_supply_level_postpones_the_forecast_empty_date() {
     let mut samples = daily(&(0..20).map(|day| 51 - 2 * day).chain([13; 30]).collect::<Vec<u8>>());
     samples.iter_mut().for_each(|sample| sample.pages = None);
 

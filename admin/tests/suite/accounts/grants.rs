@@ -102,7 +102,7 @@ async fn tokens_links_and_connection_strings_stop_working_when_their_creator_los
 }
 
 #[apply(test_on_both)]
-async fn grants_survive_unrelated_changes_but_expire_with_the_token_that_made_them() {
+async fn issued_credentials_survive_unrelated_changes_but_expire_with_the_issuing_token() {
     let (dir, admin, mut cluster) = enrolled().await;
     let root = log_in_root(&admin).await;
     let anonymous = ConsoleClient::new(&admin);

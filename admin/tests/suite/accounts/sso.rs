@@ -150,7 +150,7 @@ async fn name_and_role(client: &ConsoleClient) -> Value {
 }
 
 #[apply(test_on_both)]
-async fn role_follows_the_role_claim_and_the_subject_identifies_the_user() {
+async fn sso_role_follows_the_role_claim_and_the_subject_claim_identifies_the_user() {
     let world =
         SsoWorld::new(json!({ "role_claim": "roles", "admin_value": "Quire.Admin", "add_users": true }))
             .await;
@@ -186,7 +186,7 @@ async fn role_follows_the_role_claim_and_the_subject_identifies_the_user() {
 }
 
 #[apply(test_on_both)]
-async fn without_a_role_claim_only_invited_and_connected_users_log_in() {
+async fn sso_without_a_role_claim_admits_only_invited_and_linked_users() {
     let world = SsoWorld::new(json!({})).await;
     let anonymous = &world.anonymous;
     let bob = json!({ "sub": "1", "email": "Bob@example.com", "email_verified": true });
@@ -232,7 +232,7 @@ async fn without_a_role_claim_only_invited_and_connected_users_log_in() {
 }
 
 #[apply(test_on_both)]
-async fn wrong_tokens_callbacks_and_settings_are_refused() {
+async fn invalid_sso_id_tokens_callbacks_and_settings_are_refused() {
     let mut world = SsoWorld::new(json!({ "role_claim": "roles", "add_users": true })).await;
     let good = json!({ "sub": "1", "email": "bob@example.com", "roles": "viewer" });
     let other = format!("{}/other", world.issuer);

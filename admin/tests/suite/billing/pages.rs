@@ -59,7 +59,7 @@ async fn stored_audit_entries_are_shown_without_ids_and_in_the_dealers_zone() {
 }
 
 #[apply(test_on_both)]
-async fn selected_findings_are_accepted_together() {
+async fn selected_billing_check_findings_are_accepted_together() {
     let (_world, admin, client) = start().await;
     assert!(client.send("GET /usage/checks", "").await.text.contains(r#"value="missing/one/acme""#));
 
@@ -75,7 +75,7 @@ async fn selected_findings_are_accepted_together() {
 }
 
 #[apply(test_on_both)]
-async fn month_pages_share_one_date_format_and_link_to_other_months() {
+async fn monthly_billing_pages_share_one_date_format_and_link_to_other_months() {
     let (_world, admin, client) = start().await;
     for path in ["/usage", "/usage/month-end", "/usage/statement"] {
         let page = client.send(&format!("GET {path}?month=2023-12"), "").await.text;

@@ -49,7 +49,7 @@ async fn alert_is_sent_once_to_each_destination_of_its_customer() {
 }
 
 #[apply(test_on_both)]
-async fn failed_message_is_retried_with_the_same_id_and_finally_given_up() {
+async fn failed_webhook_is_retried_with_the_same_id_and_finally_given_up() {
     let mut world = DeliveryWorld::new().await;
     world.add(&world.hook.destination("Tickets", r#""all_customers": true"#)).await;
 
@@ -80,7 +80,7 @@ async fn failed_message_is_retried_with_the_same_id_and_finally_given_up() {
 }
 
 #[apply(test_on_both)]
-async fn digest_waits_for_its_hour_and_honours_a_later_privacy_mask() {
+async fn alert_digest_waits_for_its_hour_and_honours_a_later_privacy_mask() {
     let mut world = DeliveryWorld::new().await;
     world.set_relay().await;
     let hour = (now().0 / 3_600_000 + 12) % 24;
@@ -118,7 +118,7 @@ async fn digest_waits_for_its_hour_and_honours_a_later_privacy_mask() {
 }
 
 #[apply(test_on_both)]
-async fn nothing_is_sent_about_a_site_that_moved_to_another_customer() {
+async fn queued_alert_is_not_sent_after_its_site_moved_to_another_customer() {
     let mut world = DeliveryWorld::new().await;
     let daily = format!(r#""customers": ["Acme"], "digest_hour": {}"#, (now().0 / 3_600_000 + 12) % 24);
     world.add(&world.hook.destination("Tickets", &daily)).await;
@@ -133,7 +133,7 @@ async fn nothing_is_sent_about_a_site_that_moved_to_another_customer() {
 }
 
 #[apply(test_on_both)]
-async fn delivery_queue_and_log_are_bounded() {
+async fn notification_queue_and_delivery_log_are_bounded() {
     let world = DeliveryWorld::new().await;
     world.add(&world.hook.destination("Tickets", r#""all_customers": true"#)).await;
     world.admin.stop().await;

@@ -108,7 +108,7 @@ async fn usage_download_has_the_columns_of_its_layout_and_no_formulas() {
 }
 
 #[apply(test_on_both)]
-async fn period_is_delivered_once_when_it_becomes_final() {
+async fn usage_export_is_delivered_once_when_its_billing_period_becomes_final() {
     let mut world = DeliveryWorld::new().await;
     world.read(1250).await;
     world.set_relay().await;

@@ -77,7 +77,7 @@ async fn export_links_and_files_keep_the_chosen_customer() {
 }
 
 #[apply(test_on_both)]
-async fn feed_lists_each_machine_with_its_lifetime_meters_and_their_date() {
+async fn meter_feed_lists_each_machine_with_its_lifetime_meters_and_their_date() {
     let world = fleet().await;
     let feed = async |query: &str| world.root.send(&format!("GET /api/v1/meter-feed?{query}"), "").await;
 
@@ -156,7 +156,7 @@ async fn extra_counter_is_on_the_device_page_and_exported_as_a_column_or_meter_c
 }
 
 #[apply(test_on_both)]
-async fn removed_machine_has_a_closing_row_regardless_of_the_age_limit() {
+async fn meter_feed_has_a_closing_row_for_a_removed_machine_regardless_of_the_age_limit() {
     let world = fleet().await;
     finalize_month(&world.admin.store, now()).await.unwrap();
 
@@ -168,7 +168,7 @@ async fn removed_machine_has_a_closing_row_regardless_of_the_age_limit() {
 }
 
 #[apply(test_on_both)]
-async fn new_layout_includes_unclassified_pages_and_invalid_layouts_are_refused() {
+async fn new_export_layout_includes_unclassified_pages_and_invalid_layouts_are_refused() {
     let world = fleet().await;
     assert!(
         world.root.send("GET /exports/new-layout", "").await.text.contains(" selected>billing unclassified<")
@@ -191,7 +191,7 @@ async fn new_layout_includes_unclassified_pages_and_invalid_layouts_are_refused(
 }
 
 #[apply(test_on_both)]
-async fn missed_feed_times_give_one_feed_by_mail_by_webhook_and_in_a_folder() {
+async fn meter_feed_is_sent_once_by_mail_webhook_and_folder_after_missed_scheduled_times() {
     let world = fleet().await;
     let feeds = world.dir.path().join("feeds");
     std::fs::create_dir(&feeds).unwrap();
@@ -232,7 +232,7 @@ async fn missed_feed_times_give_one_feed_by_mail_by_webhook_and_in_a_folder() {
 }
 
 #[apply(test_on_sqlite)]
-async fn opening_rows_of_a_feed_too_large_to_mail_come_with_the_next_feed() {
+async fn opening_rows_of_a_meter_feed_too_large_to_mail_come_with_the_next_feed() {
     let world = fleet().await;
     world.set_relay().await;
     let mut columns = vec![json!({"column": "account number"}); 99];
@@ -260,7 +260,7 @@ async fn opening_rows_of_a_feed_too_large_to_mail_come_with_the_next_feed() {
 }
 
 #[apply(test_on_both)]
-async fn feed_that_was_due_before_a_restore_waits_for_the_admin() {
+async fn meter_feed_that_was_due_before_a_restore_waits_for_the_admin() {
     let world = fleet().await;
     // 31 January 2096.
     let restored = "UPDATE recovery SET released = 0, closed = 0, noticed_at_ms = 3978849600000";
@@ -277,7 +277,7 @@ async fn feed_that_was_due_before_a_restore_waits_for_the_admin() {
 }
 
 #[apply(test_on_both)]
-async fn folder_destination_cannot_leave_the_feed_directory() {
+async fn folder_destination_cannot_write_outside_the_meter_feed_directory() {
     let world = DeliveryWorld::new().await;
     let feeds = world.dir.path().join("feeds");
     let outside = world.dir.path().join("outside");

@@ -81,7 +81,7 @@ async fn exhausted_mail_quota_delays_the_customers_destination_but_not_the_deale
 }
 
 #[apply(test_on_both)]
-async fn mailed_link_ignores_the_forwarded_host() {
+async fn mailed_invitation_and_install_links_ignore_the_x_forwarded_host_header() {
     let world = DeliveryWorld::new().await;
     world.set_relay().await;
     world.admin.add_site("Rome").await;

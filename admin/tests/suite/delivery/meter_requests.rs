@@ -243,7 +243,7 @@ fn link_request(text: &str, prefix: &str) -> String {
 }
 
 #[apply(test_on_both)]
-async fn restore_invalidates_every_kind_of_link() {
+async fn backup_restore_invalidates_meter_request_invitation_reset_and_install_links() {
     let (world, _) = world_with_two_unread_machines().await;
     let root = &world.root;
     let scratch = tempfile::tempdir().unwrap();
@@ -281,7 +281,7 @@ async fn restore_invalidates_every_kind_of_link() {
 }
 
 #[apply(test_on_both)]
-async fn only_one_of_several_simultaneous_answers_is_stored() {
+async fn only_one_of_several_simultaneous_answers_to_a_meter_request_is_stored() {
     let (world, [first, _]) = world_with_two_unread_machines().await;
     world.root.expect(200, REQUEST, "{}").await;
     let contact = ConsoleClient::new(&world.admin);

@@ -8,7 +8,7 @@ use crate::site::database;
 use crate::site::receivers::{RELAY_PASSWORD, WEBHOOK_SECRET, WEBHOOK_TOKEN};
 
 #[apply(test_on_both)]
-async fn destination_test_reports_the_error_and_no_secret_is_shown_or_stored_in_clear() {
+async fn notification_test_reports_its_error_and_no_secret_is_shown_or_stored_in_clear() {
     let world = DeliveryWorld::new().await;
     let root = &world.root;
 

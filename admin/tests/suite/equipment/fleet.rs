@@ -38,7 +38,7 @@ fn assert_refused(result: &Value, wanted: &[(u64, &str)]) {
 }
 
 #[apply(test_on_both)]
-async fn both_imports_read_merged_cells_and_second_tables_and_report_what_they_skip() {
+async fn fleet_and_equipment_imports_read_merged_cells_and_second_tables_and_report_skips() {
     let mut workbook = Workbook::new();
     let sheet = workbook.add_worksheet().set_name("Fleet").unwrap();
     sheet
@@ -69,7 +69,7 @@ async fn both_imports_read_merged_cells_and_second_tables_and_report_what_they_s
 }
 
 #[apply(test_on_both)]
-async fn both_imports_refuse_damaged_ids_an_id_given_twice_and_a_site_that_disagrees() {
+async fn fleet_and_equipment_imports_refuse_damaged_or_duplicate_ids_and_a_wrong_site() {
     let dir = tempfile::tempdir().unwrap();
     let (admin, _) = start_dealer(dir.path()).await;
     let ours = client(&admin, AdminRole::Admin, &["Default"]).await;
@@ -92,7 +92,7 @@ async fn both_imports_refuse_damaged_ids_an_id_given_twice_and_a_site_that_disag
 }
 
 #[apply(test_on_sqlite)]
-async fn both_imports_read_ordinary_cells_and_refuse_an_exponent_that_may_have_lost_digits() {
+async fn fleet_and_equipment_imports_read_ordinary_cells_but_refuse_a_lossy_exponent() {
     let dir = tempfile::tempdir().unwrap();
     let admin = AdminFixture::start(dir.path()).await;
     let root = client(&admin, AdminRole::Admin, &[]).await;
@@ -224,7 +224,7 @@ async fn fleet_is_imported_before_any_site_is_enrolled_and_a_second_import_chang
 }
 
 #[apply(test_on_sqlite)]
-async fn first_import_note_is_about_missing_opening_meters() {
+async fn import_preview_lists_missing_opening_meters_as_its_first_note() {
     let dir = tempfile::tempdir().unwrap();
     let admin = AdminFixture::start(dir.path()).await;
     let root = client(&admin, AdminRole::Admin, &[]).await;

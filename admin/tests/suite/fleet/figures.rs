@@ -56,7 +56,7 @@ fn rows(page: &str) -> usize {
 }
 
 #[apply(test_on_both)]
-async fn each_count_equals_the_length_of_the_list_it_links_to() {
+async fn each_count_on_the_home_and_sites_pages_equals_the_length_of_its_linked_list() {
     let mut fleet = TwoSites::new().await;
     // Both are new, silent and low on toner, but one is not managed.
     for id in ["billed", "spare"] {

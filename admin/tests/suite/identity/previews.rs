@@ -109,7 +109,7 @@ impl PreviewWorld {
 }
 
 #[apply(test_on_both)]
-async fn previews_of_a_split_and_its_undo_match_their_effect_on_the_bill() {
+async fn previews_of_a_device_split_and_its_undo_match_their_effect_on_the_bill() {
     let mut world = PreviewWorld::new().await;
     world.read("a", "a1", [1_000, 1_100]).await;
     world.read("a", "b1", [1_500, 1_520]).await;
@@ -172,7 +172,7 @@ async fn preview_of_undoing_a_merge_bills_the_former_devices_with_their_contract
 }
 
 #[apply(test_on_sqlite)]
-async fn undo_of_a_merge_from_before_the_upgrade_is_previewed_only_if_it_joined_two_faces() {
+async fn undo_of_a_pre_upgrade_device_merge_is_previewed_only_if_it_joined_two_identities() {
     let mut world = PreviewWorld::new().await;
     world.read("a", "a1", [1_000, 1_100]).await;
     world.read("b", "b1", [1_300, 1_320]).await;
@@ -191,7 +191,7 @@ async fn undo_of_a_merge_from_before_the_upgrade_is_previewed_only_if_it_joined_
 }
 
 #[apply(test_on_sqlite)]
-async fn preview_names_its_devices_and_warns_against_merging_different_printers() {
+async fn device_change_preview_names_its_devices_and_warns_of_merging_different_printers() {
     let mut world = PreviewWorld::new().await;
     world.read("a", "a1", [100, 110]).await;
     world.read("b", "b1", [130, 132]).await;

@@ -53,7 +53,7 @@ async fn is_page_stored(link: &mut MockSiteLink, entries: Vec<Vec<u8>>, last: bo
 }
 
 #[apply(test_on_both)]
-async fn interrupted_replay_continues_and_billing_waits_for_the_outbox() {
+async fn interrupted_replay_of_lost_readings_resumes_and_billing_waits_for_the_backlog() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, EPOCH).await;
     received(link.batch(EPOCH, 1, entries(1, 3)).await);
@@ -103,7 +103,7 @@ async fn restore_holds_billing_until_an_admin_of_all_customers_releases_it() {
 }
 
 #[apply(test_on_both)]
-async fn site_of_an_earlier_release_continues_without_the_lost_readings() {
+async fn site_of_an_earlier_release_resumes_uploads_without_readings_lost_in_a_restore() {
     let (_dir, admin, cluster) = enrolled().await;
     received(cluster.welcomed(admin.listen, 1, EPOCH).await.0.batch(EPOCH, 1, entries(1, 3)).await);
 

@@ -454,7 +454,7 @@ async fn statement_explains_resets_and_credits_and_does_not_change_once_final() 
 }
 
 #[apply(test_on_both)]
-async fn cached_sums_are_used_until_their_site_changes() {
+async fn cached_usage_sums_are_used_until_their_sites_data_changes() {
     let mut world = BillingFixture::with_machine().await;
     let total = async |world: &BillingFixture| {
         world.managed("2023-12").await.sums().await.unwrap()[0].used.total.unwrap()
@@ -493,7 +493,7 @@ async fn cached_sums_are_used_until_their_site_changes() {
 }
 
 #[apply(test_on_both)]
-async fn merge_keeps_the_billing_meters_of_the_duplicate() {
+async fn device_merge_keeps_the_duplicates_option_to_bill_unclassified_pages_as_mono() {
     let mut world = BillingFixture::with_machine().await;
     let reading =
         Reading { counters: Counters { total: Some(1_100), ..Counters::default() }, ..Reading::default() };

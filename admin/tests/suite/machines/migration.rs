@@ -175,7 +175,7 @@ async fn migration_joins_a_sites_enrolments_and_keeps_their_bills_readings_and_i
 }
 
 #[apply(test_on_both)]
-async fn enrolments_that_were_billed_separately_keep_their_bills() {
+async fn migration_keeps_the_bills_of_site_enrolments_that_were_billed_separately() {
     let billed =
         "INSERT INTO billed (site, device, tally) SELECT 1, device, tally FROM billed WHERE site = 2";
     let sources = "INSERT INTO machine_sources (site, device, own_machine, machine, family, serial_chars)

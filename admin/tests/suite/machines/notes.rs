@@ -31,7 +31,7 @@ async fn texts(client: &ConsoleClient, page: &str) -> String {
 }
 
 #[apply(test_on_both)]
-async fn note_is_added_shown_and_removed_and_a_refused_form_keeps_its_text() {
+async fn service_note_is_added_shown_and_removed_and_a_refused_form_keeps_its_text() {
     let world = BillingFixture::with_machine().await;
     let (admin, ann) = serve(&world).await;
     let form = format!("POST {PAGE}/notes");
@@ -69,7 +69,7 @@ async fn note_is_added_shown_and_removed_and_a_refused_form_keeps_its_text() {
 }
 
 #[apply(test_on_both)]
-async fn notes_follow_a_move_for_staff_who_see_both_customers() {
+async fn service_notes_follow_a_machine_move_for_staff_who_see_both_customers() {
     let mut world = BillingFixture::with_machine().await;
     let mut paris = world.enrol("paris", "Bolt", "2023-12-06").await;
     world.read_at(&mut paris, &[("2023-12-20", 1_300), ("2023-12-25", 1_340), ("2023-12-30", 1_350)]).await;
@@ -94,7 +94,7 @@ async fn notes_follow_a_move_for_staff_who_see_both_customers() {
 }
 
 #[apply(test_on_both)]
-async fn notes_survive_a_new_enrolment_a_new_collector_and_the_adoption_of_a_manual_device() {
+async fn service_notes_survive_reenrolment_a_new_collector_and_manual_device_adoption() {
     let mut world = BillingFixture::with_machine().await;
     assert!(world.end_month("2024-01-05").await);
     let (admin, ann) = serve(&world).await;

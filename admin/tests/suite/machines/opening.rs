@@ -83,7 +83,7 @@ async fn first_bill_starts_at_the_imported_meter_wherever_it_lies_among_the_read
 }
 
 #[apply(test_on_both)]
-async fn period_that_the_previous_tool_billed_has_no_pages() {
+async fn period_before_the_imported_opening_meter_bills_no_pages() {
     let mut world = BillingFixture::new().await;
     world.read_total("2023-12-06", "sn41", 1_000).await;
     world.read_total("2023-12-30", "sn41", 1_400).await;

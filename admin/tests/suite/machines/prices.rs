@@ -183,7 +183,7 @@ async fn save_own_plan(client: &ConsoleClient, machine: &str, base_fee: &str, co
 }
 
 #[apply(test_on_both)]
-async fn report_keeps_its_snapshot_while_its_bill_becomes_final() {
+async fn usage_report_keeps_its_snapshot_while_its_bill_becomes_final() {
     let mut world = BillingFixture::with_machine().await;
     let query = UsageQuery::new(UsagePeriod::Month("2023-12".parse().unwrap()));
     let report = usage_report(&world.store, &query, at("2024-01-05")).await.unwrap();
@@ -195,7 +195,7 @@ async fn report_keeps_its_snapshot_while_its_bill_becomes_final() {
 }
 
 #[apply(test_on_both)]
-async fn late_pages_use_the_allowance_of_their_own_period() {
+async fn late_reported_pages_use_the_allowance_of_their_own_billing_period() {
     let mut world = BillingFixture::with_machine().await;
     let admin = world.serve().await;
     let root = client(&admin, &[]).await;
@@ -328,7 +328,7 @@ async fn money_credit_is_previewed_billed_and_exported() {
 }
 
 #[apply(test_on_both)]
-async fn plan_without_a_first_day_does_not_reprice_an_open_month_that_has_ended() {
+async fn price_plan_without_a_start_date_does_not_reprice_an_open_month_that_has_ended() {
     let mut world = BillingFixture::with_machine().await;
     let admin = world.serve().await;
     let root = client(&admin, &[]).await;

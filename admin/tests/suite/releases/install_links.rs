@@ -53,7 +53,7 @@ async fn run_command(page: &str, dir: &Path) -> (bool, String) {
 }
 
 #[apply(test_on_both)]
-async fn mailed_link_installs_one_site_and_cannot_replace_it() {
+async fn mailed_install_link_enrols_one_site_and_cannot_replace_it() {
     let (dir, admin, root) = start_with_release().await;
     let visitor = ConsoleClient::new(&admin);
     let relay = MockRelay::start();
@@ -101,7 +101,7 @@ async fn mailed_link_installs_one_site_and_cannot_replace_it() {
 
 /// An MSI that is installed already succeeds, and ignores its properties.
 #[apply(test_on_sqlite)]
-async fn powershell_command_enrols_after_running_the_installer() {
+async fn powershell_install_command_enrols_the_site_after_running_the_installer() {
     let (_dir, admin, root) = start_with_release().await;
     add_release(&admin.store, release_for("x86_64-windows", "0.4.0", b"exe").path(), now()).await.unwrap();
     admin.add_site("Berlin").await;
@@ -116,7 +116,7 @@ async fn powershell_command_enrols_after_running_the_installer() {
 }
 
 #[apply(test_on_both)]
-async fn install_page_download_and_code_become_invalid_together() {
+async fn install_links_page_download_and_enrolment_code_become_invalid_together() {
     let (dir, admin, root) = start_with_release().await;
     let visitor = ConsoleClient::new(&admin);
     admin.add_user("boss@example.com", AdminRole::Admin, &[]).await;

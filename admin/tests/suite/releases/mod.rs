@@ -66,7 +66,7 @@ async fn start_with_release() -> (TempDir, AdminFixture, ConsoleClient) {
 }
 
 #[apply(test_on_both)]
-async fn release_is_checked_stored_and_served_in_bounded_chunks() {
+async fn software_release_is_verified_stored_and_served_in_bounded_chunks() {
     let (dir, admin, cluster) = enrolled().await;
     let program: Vec<u8> = (0..100_000_u32).flat_map(u32::to_le_bytes).collect();
     let good = release_directory("0.4.0", &program);

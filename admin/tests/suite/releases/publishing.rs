@@ -33,7 +33,7 @@ async fn warns(dir: &Path, version: &str, key: &str) -> bool {
 }
 
 #[tokio::test]
-async fn packages_are_signed_without_a_data_directory() {
+async fn release_packages_can_be_signed_without_a_data_directory() {
     let root = tempfile::tempdir().unwrap();
     let dir = root.path();
     let key = keygen(dir, "key").await;
@@ -69,7 +69,7 @@ async fn packages_are_signed_without_a_data_directory() {
 }
 
 #[tokio::test]
-async fn release_add_warns_unless_an_earlier_release_or_a_statement_names_the_key() {
+async fn release_add_warns_of_a_signing_key_that_no_earlier_release_or_statement_names() {
     let root = tempfile::tempdir().unwrap();
     let dir = root.path();
     let first = keygen(dir, "first").await;

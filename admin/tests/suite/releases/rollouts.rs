@@ -215,7 +215,7 @@ impl RolloutWorld {
 }
 
 #[apply(test_on_both)]
-async fn waves_follow_the_canary_and_a_rollback_stops_them() {
+async fn rollout_waves_follow_the_canary_site_and_stop_on_a_rollback() {
     let world = RolloutWorld::new().await;
     let admin = &world.admin;
     let root = &world.root;
@@ -358,7 +358,7 @@ async fn stopped_rollout_raises_a_dealer_alert_until_an_admin_decides() {
 }
 
 #[apply(test_on_both)]
-async fn recovery_that_holds_billing_raises_a_dealer_alert() {
+async fn database_restore_that_holds_billing_raises_a_dealer_alert() {
     let rule = "billing on hold";
     let gauge = "quire_admin_billing_held";
     let world = RolloutWorld::new().await;
@@ -376,7 +376,7 @@ async fn recovery_that_holds_billing_raises_a_dealer_alert() {
 }
 
 #[apply(test_on_both)]
-async fn sites_that_cannot_update_are_skipped_with_a_reason_and_update_later() {
+async fn rollout_skips_sites_that_cannot_update_with_a_reason_and_updates_them_later() {
     let world = RolloutWorld::new().await;
     let _old = world.old_site("a").await;
     let _denying = world.site_with("b", |site| site.denied.push("update".to_owned())).await;

@@ -59,7 +59,7 @@ fn assert_no_leak(probe: &RouteProbe, reply: &ConsoleReply, theirs: &ProbeNames)
 }
 
 #[test]
-fn every_route_has_a_probe_with_its_access() {
+fn every_console_route_has_an_access_test_with_its_required_access_level() {
     let routes: BTreeSet<String> = route_list()
         .into_iter()
         .map(|route| format!("{:?} {} {}", route.access, route.method, route.path))
@@ -78,7 +78,7 @@ fn every_route_has_a_probe_with_its_access() {
 }
 
 #[apply(test_on_both)]
-async fn no_route_shows_or_changes_another_customers_data() {
+async fn no_console_route_shows_or_changes_another_customers_data() {
     let world = ScopeWorld::new().await;
     let ours = world.anonymous.log_in("ours@example.com").await;
     let missing: ProbeNames =
@@ -203,7 +203,7 @@ async fn assert_events_are_scoped(world: &ScopeWorld) {
 }
 
 #[apply(test_on_both)]
-async fn every_route_requires_its_role_and_refuses_cross_site_posts() {
+async fn every_console_route_requires_its_role_and_refuses_cross_site_posts() {
     let world = ScopeWorld::new().await;
     let admin = &world.admin;
     let anonymous = &world.anonymous;

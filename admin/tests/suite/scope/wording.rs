@@ -45,7 +45,7 @@ fn findings(page: &str, ids: &[&str]) -> Vec<String> {
 }
 
 #[test]
-fn wording_rules_find_forbidden_words_in_visible_text_only() {
+fn jargon_check_finds_forbidden_words_only_in_a_pages_visible_text() {
     for text in
         ["1 of 1 votes", "Leader:", "(--json)", "Run <code>quire status</code>", "on 2026-11-30.", "Id d7"]
     {

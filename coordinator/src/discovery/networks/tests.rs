@@ -41,7 +41,7 @@ fn prefixes(texts: &[&str]) -> Vec<IpNet> {
 }
 
 #[test]
-fn a_range_is_one_network_with_the_sum_of_its_units() {
+fn configured_address_range_is_summarized_as_one_network_across_its_prefixes() {
     use AddressOutcome::{Incomplete, OtherDevice, Printer, Rejected};
     let (discovery, units) =
         swept(&[(1, Printer), (3, Rejected), (4, Rejected), (5, OtherDevice), (9, Incomplete)]);
@@ -70,7 +70,7 @@ fn a_range_is_one_network_with_the_sum_of_its_units() {
 }
 
 #[test]
-fn silence_has_a_remedy_only_if_the_whole_network_was_swept_and_is_silent() {
+fn network_summary_suggests_a_fix_only_if_the_whole_network_was_swept_and_silent() {
     let (discovery, mut units) = swept(&[]);
     let fix = |units: &[UnitRow]| {
         searched(units, &discovery, &[])[0].outcomes(&[], AddressScope::All).remove(0).fix
@@ -83,7 +83,7 @@ fn silence_has_a_remedy_only_if_the_whole_network_was_swept_and_is_silent() {
 }
 
 #[test]
-fn hidden_addresses_look_silent_and_excluded_ones_are_left_out() {
+fn network_summary_shows_hidden_addresses_as_silent_and_omits_excluded_ones() {
     let (discovery, units) = swept(&[(3, AddressOutcome::Rejected), (5, AddressOutcome::Printer)]);
     let hide = prefixes(&["10.0.0.3/32", "10.0.0.5/32"]);
     let network = &searched(&units, &discovery, &[])[0];
@@ -111,7 +111,7 @@ fn hidden_addresses_look_silent_and_excluded_ones_are_left_out() {
 }
 
 #[test]
-fn web_admin_sees_neither_silent_nor_hidden_ipv6_hosts() {
+fn network_summary_for_the_web_admin_omits_silent_and_hidden_ipv6_hosts() {
     let mut outcomes = UnitOutcomes::default();
     for (ip, outcome) in [
         ("fd00::1", AddressOutcome::Silent),
@@ -130,7 +130,7 @@ fn web_admin_sees_neither_silent_nor_hidden_ipv6_hosts() {
 }
 
 #[test]
-fn addresses_beyond_the_listed_ranges_are_only_counted() {
+fn network_summary_only_counts_addresses_beyond_its_limit_of_listed_ranges() {
     let mut addresses = OutcomeAddresses::default();
     (0..100).for_each(|n| addresses.add([10, 0, 0, 2 * n].into(), 1));
 

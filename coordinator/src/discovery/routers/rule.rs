@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn verdict_depends_on_address_class_size_and_accept_policy() {
+    fn discovered_subnet_is_auto_accepted_by_address_class_size_and_accept_policy() {
         use AcceptPolicy::{All, Ask, Private};
         for (prefix, own_link, accept, expected) in [
             ("10.1.0.0/16", false, Private, SegmentVerdict::Accepted),

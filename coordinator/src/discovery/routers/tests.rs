@@ -82,7 +82,7 @@ fn distances(map: &NetworkMap) -> BTreeMap<String, (u32, SegmentVerdict)> {
 }
 
 #[test]
-fn distances_grow_along_a_chain_up_to_the_hop_limit() {
+fn router_discovery_counts_hops_along_a_router_chain_up_to_the_hop_limit() {
     let (own, routers) = chain();
 
     let (map, asked) = explore(hops(2), &own, &routers, true);
@@ -123,7 +123,7 @@ fn segment_behind_a_silent_router_is_accepted_once_its_distance_is_measured() {
 }
 
 #[test]
-fn routers_known_by_lldp_and_cdp_are_asked() {
+fn router_discovery_queries_routers_learned_from_lldp_and_cdp() {
     let own = router(&["10.0.0.2/24"], &[("0.0.0.0/0", "10.0.0.1")]);
     let mut r1 = router(&["10.0.0.1/24", "10.0.12.1/30"], &[]);
     r1.adjacent = ["10.0.12.2", "203.0.113.9", "10.0.0.1"].map(ip).into();
@@ -138,7 +138,7 @@ fn routers_known_by_lldp_and_cdp_are_asked() {
 }
 
 #[test]
-fn links_of_a_host_that_does_not_forward_are_ignored() {
+fn router_discovery_ignores_the_subnets_of_a_host_that_does_not_forward() {
     let (own, mut routers) = chain();
     routers[0].forwarding = Some(false);
 
@@ -147,7 +147,7 @@ fn links_of_a_host_that_does_not_forward_are_ignored() {
 }
 
 #[test]
-fn routers_outside_the_private_ranges_are_queried_only_if_named() {
+fn routers_outside_private_ranges_are_queried_only_in_configured_networks() {
     let own = router(
         &["10.0.0.2/24"],
         &[
@@ -185,7 +185,7 @@ fn routers_outside_the_private_ranges_are_queried_only_if_named() {
 }
 
 #[test]
-fn gateway_of_an_own_public_link_is_queried_only_if_named_or_all_are_accepted() {
+fn gateway_of_a_nodes_public_subnet_is_queried_only_if_configured_or_accept_is_all() {
     let own = router(&["8.8.8.2/24"], &[("0.0.0.0/0", "8.8.8.1")]);
     assert!(explore(hops(1), &own, &[], true).1.is_empty());
 
@@ -196,7 +196,7 @@ fn gateway_of_an_own_public_link_is_queried_only_if_named_or_all_are_accepted() 
 }
 
 #[test]
-fn ipv6_prefixes_are_not_swept_but_neighbours_are_known() {
+fn router_discovery_accepts_no_ipv6_prefix_for_sweeps_but_records_neighbours() {
     let own = router(&["10.0.0.2/24"], &[("0.0.0.0/0", "10.0.0.1")]);
     let mut r1 = router(&["10.0.0.1/24", "10.1.0.1/24", "fd00:1::1/64"], &[]);
     r1.neighbours = ["fd00:1::7", "fe80::7", "10.1.0.9", "10.66.0.9", "fd00:1::66"].map(ip).into();
@@ -208,7 +208,7 @@ fn ipv6_prefixes_are_not_swept_but_neighbours_are_known() {
 }
 
 #[test]
-fn limits_hold_against_a_router_that_reports_thousands_of_networks() {
+fn router_discovery_stays_within_its_limits_when_a_router_reports_6000_networks() {
     let own = router(&["10.0.0.2/24"], &[("0.0.0.0/0", "10.0.0.1")]);
     let nth_network = |n: u32| Ipv4Addr::from(0x0a40_0000 + (n << 8));
     let liar = RouterView {
@@ -285,7 +285,7 @@ impl Network {
 
 proptest! {
     #[test]
-    fn distances_are_shortest_and_every_exploration_ends(
+    fn router_discovery_finds_the_shortest_hop_counts_and_always_terminates(
         network in network(), max_hops in 0u32..6, at_once: bool, excluded in 0u8..12,
     ) {
         let views = network.views();

@@ -127,7 +127,7 @@ fn rejected(answer: Answer) -> String {
 }
 
 #[test]
-fn operator_decisions_override_the_settings() {
+fn operator_decisions_on_discovered_subnets_override_the_discovery_settings() {
     use SegmentState::{Automatic, Proposed};
     let mut world = World::new();
     world.report(2, &[found("10.1.0.0/24", 1), found("8.8.0.0/24", 1), found("10.9.0.0/24", 3)]);
@@ -182,7 +182,7 @@ fn operator_decisions_override_the_settings() {
 }
 
 #[test]
-fn verdict_names_the_reason_that_takes_precedence() {
+fn discovered_subnet_is_accepted_or_not_with_the_highest_precedence_reason() {
     use SegmentState::{Accepted, Automatic, Proposed, Refused};
     let mut world = World::new();
     world.report(2, &[found("10.1.0.0/24", 1), found("10.2.0.0/16", 1), found("10.2.3.0/24", 3)]);
@@ -252,7 +252,7 @@ fn settings_that_leave_out_a_found_network_cause_a_warning() {
 }
 
 #[test]
-fn invalid_decisions_and_those_on_unknown_segments_are_rejected() {
+fn accepting_or_refusing_a_subnet_fails_if_it_is_unknown_or_the_request_invalid() {
     let mut world = World::new();
     world.report(2, &[found("10.0.0.0/8", 1)]);
 
@@ -297,7 +297,7 @@ fn segment_behind_a_silent_router_is_searched_once_its_own_zone_has_measured_it(
 }
 
 #[test]
-fn undecided_segment_is_deleted_with_its_last_path() {
+fn undecided_discovered_subnet_is_deleted_when_no_node_has_a_path_to_it() {
     let mut world = World::new();
     world.report(2, &[found("10.1.0.0/24", 1), found("10.2.0.0/24", 1), found("10.3.0.0/24", 1)]);
     world.report(1, &[found("10.2.0.0/24", 2)]);
@@ -328,7 +328,7 @@ fn undecided_segment_is_deleted_with_its_last_path() {
 }
 
 #[test]
-fn each_zone_stores_at_most_max_routers() {
+fn stored_discovered_routers_are_capped_per_zone() {
     let mut world = World::new();
     let router = |n: u32| RouterReport {
         address: std::net::Ipv4Addr::from(0x0a00_0000 + n).to_string(),
@@ -368,7 +368,7 @@ impl TableRead for CountingTables<'_> {
 }
 
 #[test]
-fn report_stops_at_max_segments_and_counts_the_stored_ones_once() {
+fn router_discovery_report_stops_at_the_subnet_limit_and_counts_stored_rows_once() {
     let mut world = World::new();
     let segment = |n: usize| found(&format!("10.{}.{}.0/24", n / 256, n % 256), 1);
     let segments: Vec<FoundSegment> = (0..MAX_SEGMENTS + 9).map(segment).collect();
@@ -386,7 +386,7 @@ fn report_stops_at_max_segments_and_counts_the_stored_ones_once() {
 }
 
 #[test]
-fn router_view_survives_storage_and_a_query_without_an_answer() {
+fn stored_router_data_round_trips_and_survives_an_unanswered_query() {
     let view = RouterView {
         forwarding: Some(true),
         addresses: ["10.0.0.1", "fd00::1"].map(|ip| ip.parse().unwrap()).into(),
@@ -457,7 +457,7 @@ fn snmpv3_users_are_tried_at_a_router_once_per_zone_and_round() {
 }
 
 #[test]
-fn router_rows_use_the_leaders_clock_and_a_future_round_blocks_no_trial() {
+fn router_rows_use_the_leaders_clock_and_a_future_time_blocks_no_snmpv3_attempt() {
     let mut world = World::new();
     let now = 1_000 * rows::DAY_MS;
     let mut tries = |led_at_ms, round_ms| {

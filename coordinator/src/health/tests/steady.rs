@@ -25,7 +25,7 @@ fn count_probes(leader: &mut LeaderFixture, seconds: u64) -> u64 {
 }
 
 #[test]
-fn steady_leader_probes_rarely_and_keeps_reports_fresh() {
+fn leader_in_steady_state_probes_peers_rarely_and_keeps_health_reports_fresh() {
     let mut leader = steady_leader();
 
     assert_eq!(count_probes(&mut leader, 240), 2 * 8 + 2);
@@ -34,7 +34,7 @@ fn steady_leader_probes_rarely_and_keeps_reports_fresh() {
 }
 
 #[test]
-fn any_suspicion_ends_the_steady_state_and_probes_every_path() {
+fn leader_leaves_the_steady_state_and_probes_every_peer_on_any_sign_of_a_fault() {
     let faults: [fn(&mut LeaderFixture); 5] = [
         |leader| leader.health.handle_accepted(NodeId(4), HEARTBEAT, leader.now, false),
         |leader| leader.view.lags.retain(|node, _| node.0 != 2),
@@ -67,7 +67,7 @@ fn heartbeat_is_skipped_only_within_a_pause_that_the_peer_accepted() {
 }
 
 #[test]
-fn node_stands_in_after_one_read_interval_without_a_quorum() {
+fn node_stands_in_for_lost_range_owners_after_one_read_interval_without_a_quorum() {
     let mut node = LeaderFixture::new();
     node.view.leader = None;
     node.report_of(2).is_standing_in = true;

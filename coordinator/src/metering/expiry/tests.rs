@@ -160,7 +160,7 @@ fn ready() -> ExpiryFixture {
 }
 
 #[test]
-fn idle_device_expires_and_comes_back_with_its_id() {
+fn long_unread_device_expires_and_comes_back_with_the_same_id() {
     let mut world = ready();
     let id = world.device().id;
 
@@ -183,7 +183,7 @@ fn idle_device_expires_and_comes_back_with_its_id() {
 }
 
 #[test]
-fn outages_of_quorum_owner_or_route_do_not_count_towards_expiry() {
+fn outages_of_quorum_owner_or_route_do_not_count_towards_device_expiry() {
     let mut world = ready();
     // No quorum for a year.
     world.renew(world.claim, 365 * 24 * 3_600_000, true);
@@ -208,7 +208,7 @@ fn outages_of_quorum_owner_or_route_do_not_count_towards_expiry() {
 }
 
 #[test]
-fn devices_of_a_lost_node_do_not_age_after_a_recovery() {
+fn devices_of_a_lost_node_do_not_expire_after_a_cluster_recovery() {
     let mut world = ready();
     let keep = Some(Member { id: 9, name: "n9".into(), ..Member::default() });
     world.apply(Kind::Recover(Recover {
@@ -290,7 +290,7 @@ impl TableRead for CountingTables<'_> {
 }
 
 #[test]
-fn rows_read_for_a_reach_report_or_a_lost_node_do_not_grow_with_other_units() {
+fn expiry_cost_of_a_reachability_report_or_lost_node_does_not_grow_with_ranges() {
     let mut world = ready();
     let segment = "10.0.0.0/24".to_owned();
     let measured = Reach { segment, hops: Some(2), reachable: true, ..Reach::default() };
@@ -337,7 +337,7 @@ proptest! {
     /// Through outages of every kind, the device is expired exactly when it could have been read for longer than the
     /// limit and was not.
     #[test]
-    fn idle_time_counts_only_while_the_device_could_be_read(steps in proptest::collection::vec(step(), 0..120)) {
+    fn time_counts_towards_device_expiry_only_while_the_device_could_be_read(steps in proptest::collection::vec(step(), 0..120)) {
         let mut world = ready();
         let mut heard = true;
         let mut reach = true;
@@ -376,7 +376,7 @@ proptest! {
 }
 
 #[test]
-fn silent_device_keeps_ageing_after_its_unit_is_split() {
+fn silent_device_still_expires_after_its_address_range_is_split() {
     const HALF: &str = "hq:10.0.0.0/25";
     let mut world = ready();
     world.grant_unit(1, "10.0.0.0/25");
@@ -451,7 +451,7 @@ fn outbox_holds_one_offline_status_however_often_the_device_comes_and_goes() {
 }
 
 #[test]
-fn offline_status_is_not_queued_before_the_first_enrolment() {
+fn offline_device_status_is_not_queued_for_upload_before_the_first_enrolment() {
     let mut world = ready();
     (0..3).for_each(|_| world.miss(UNIT));
     world.renew(world.claim, 1_000, true);
@@ -480,7 +480,7 @@ fn excluded_device_has_the_status_unknown_until_it_is_read() {
 }
 
 #[test]
-fn device_without_a_unit_becomes_unknown_once_the_plan_has_settled() {
+fn status_of_a_device_in_no_assigned_range_becomes_unknown_after_a_grace_period() {
     const HALF: &str = "hq:10.0.0.0/25";
     let idle =
         |world: &ExpiryFixture| rows::status(&world.device(), Some(Status::Idle)) == Some(Status::Idle);

@@ -41,7 +41,7 @@ fn kept(tables: &MemoryTables) -> Vec<ReadingRow> {
 
 /// The readings without a total arrive in order, and one arrives after its day was compacted.
 #[test]
-fn a_day_keeps_its_total_when_its_last_reading_has_none() {
+fn history_compaction_keeps_a_days_page_total_when_its_last_reading_has_none() {
     let mut tables = MemoryTables::default();
     let mut meta = Meta::default();
     let mut add = |hour: u64, has_total: bool, now: u64| {
@@ -60,7 +60,7 @@ fn a_day_keeps_its_total_when_its_last_reading_has_none() {
 }
 
 #[test]
-fn day_keeps_a_total_of_0_only_if_it_has_no_other() {
+fn history_compaction_keeps_a_page_total_of_0_only_if_the_day_has_no_other() {
     let days = |totals: [u64; 4]| {
         let mut tables = MemoryTables::default();
         let mut meta = Meta::default();
@@ -78,7 +78,7 @@ fn day_keeps_a_total_of_0_only_if_it_has_no_other() {
 }
 
 #[test]
-fn a_days_total_outlives_any_number_of_readings_without_one() {
+fn history_compaction_keeps_a_days_page_total_among_many_readings_without_one() {
     let mut tables = MemoryTables::default();
     let mut meta = Meta::default();
     for n in 0..2_000 {
@@ -116,7 +116,7 @@ fn hourly_readings_older_than_two_days_are_compacted_to_one_a_day() {
 }
 
 #[test]
-fn reassignment_moves_the_daily_readings_however_many_newer_ones_there_are() {
+fn reassigning_readings_to_another_device_moves_daily_ones_despite_many_newer_ones() {
     let tables = MemoryTables::default();
     let mut overlay = Overlay::new(&tables);
     let mut meta = Meta::default();
@@ -198,7 +198,7 @@ proptest! {
     /// In whatever order and however late readings arrive: the last one of each device and day is kept, the index
     /// agrees with the table, and a compacted day has one reading per device.
     #[test]
-    fn last_reading_of_a_day_is_never_lost(
+    fn history_compaction_never_loses_a_devices_last_reading_of_a_day(
         steps in proptest::collection::vec((0u8..3, 0u64..240, 0u64..120), 1..150),
         detail_rows in 1u64..40,
     ) {
@@ -239,7 +239,7 @@ proptest! {
     /// The same for a known device, whose readings name those that they supersede. Some have no total, and some are
     /// late.
     #[test]
-    fn compacted_day_keeps_its_best_reading_when_readings_supersede_each_other(
+    fn history_compaction_keeps_a_days_best_reading_when_readings_supersede_each_other(
         steps in proptest::collection::vec((0u64..60, 0u64..120, 0u8..4), 1..150),
         detail_rows in 1u64..40,
     ) {

@@ -35,21 +35,21 @@ fn follow_totals(totals: &[u64]) -> (Meter, Vec<String>) {
 }
 
 #[test]
-fn a_counter_that_goes_down_starts_an_epoch() {
+fn page_counter_that_goes_down_is_recorded_as_a_reset_and_usage_continues() {
     let (meter, kinds) = follow_totals(&[1_000, 1_100, 40, 50]);
     assert_eq!((meter.epoch, usage(&meter), meter.value), (2, 110, 50));
     assert_eq!(kinds, ["counter-reset"]);
 }
 
 #[test]
-fn reset_is_reverted_when_the_old_count_returns() {
+fn counter_reset_is_reverted_when_the_old_count_returns() {
     let (meter, kinds) = follow_totals(&[1_000, 0, 1_020, 1_030]);
     assert_eq!((meter.epoch, usage(&meter)), (1, 30));
     assert_eq!(kinds, ["counter-reset", "counter-back"]);
 }
 
 #[test]
-fn total_that_reads_0_for_a_while_is_not_billed_again_when_it_returns() {
+fn page_total_that_reads_0_for_a_while_is_not_billed_again_when_it_returns() {
     let (meter, kinds) = follow_totals(&[500_000, 0, 0, 500_020, 500_030]);
     assert_eq!((meter.epoch, usage(&meter), meter.value), (1, 30, 500_030));
     assert_eq!(kinds, ["counter-reset", "counter-back"]);
@@ -62,7 +62,7 @@ fn total_that_reads_0_for_a_while_is_not_billed_again_when_it_returns() {
 }
 
 #[test]
-fn decrease_is_a_wrap_only_from_just_below_2_to_the_32() {
+fn counter_decrease_is_a_32_bit_wraparound_only_from_just_below_2_to_the_32() {
     let (meter, kinds) = follow_totals(&[(1 << 32) - 100, 50]);
     assert_eq!((meter.epoch, meter.wraps, usage(&meter)), (1, 1, 150));
     assert_eq!(kinds, ["counter-wrap"]);
@@ -76,7 +76,7 @@ fn decrease_is_a_wrap_only_from_just_below_2_to_the_32() {
 }
 
 #[test]
-fn total_of_0_from_a_booting_printer_is_no_wrap() {
+fn page_total_of_0_from_a_booting_printer_is_not_a_counter_wraparound() {
     let before = (1 << 32) - 5_000;
     let (meter, kinds) = follow_totals(&[before, 0, before + 10, before + 20]);
     assert_eq!((meter.wraps, usage(&meter)), (0, 20), "5,000 pages that nobody printed");
@@ -112,7 +112,7 @@ fn first_colour_pages_count_even_after_a_reading_of_all_zeros() {
 }
 
 #[test]
-fn press_is_still_billed_after_a_new_source_or_days_of_zeros() {
+fn production_press_is_still_billed_after_a_new_counter_source_or_days_of_zeros() {
     let used_by = |totals: &[(u64, &str)]| {
         let mut meters = Vec::new();
         for (day, (total, source)) in (1..).zip(totals) {
@@ -131,7 +131,7 @@ fn press_is_still_billed_after_a_new_source_or_days_of_zeros() {
 }
 
 #[test]
-fn jump_is_not_usage_and_causes_an_event_once_confirmed() {
+fn counter_jump_is_not_billed_and_causes_an_event_once_confirmed() {
     let (meter, kinds) = follow_totals(&[1_000, 3_000_000_000]);
     assert_eq!((usage(&meter), meter.value, kinds.len()), (0, 3_000_000_000, 0), "not yet");
 
@@ -158,7 +158,7 @@ fn jump_is_not_usage_and_causes_an_event_once_confirmed() {
 }
 
 #[test]
-fn jump_is_not_usage_even_long_after_a_reset_or_a_change_of_source() {
+fn counter_jump_is_not_billed_even_long_after_a_reset_or_a_change_of_source() {
     let since = (1..100).map(|n| 10 * n);
     let totals: Vec<u64> = [20_000, 0].into_iter().chain(since).chain([3_000_000, 3_000_010]).collect();
     let (meter, kinds) = follow_totals(&totals);
@@ -172,7 +172,7 @@ fn jump_is_not_usage_even_long_after_a_reset_or_a_change_of_source() {
 }
 
 #[test]
-fn board_with_a_higher_total_adds_no_usage_on_any_counter() {
+fn swapped_board_with_a_higher_page_total_adds_no_usage_on_any_counter() {
     let board =
         [[11_600, 500, 70], [2_011_601, 40_500, 75], [2_011_611, 40_505, 75], [2_011_621, 40_507, 76]];
     let (meters, events) = follow_all(&board);
@@ -192,7 +192,7 @@ fn board_with_a_higher_total_adds_no_usage_on_any_counter() {
 }
 
 #[test]
-fn board_with_a_lower_total_begins_an_epoch_on_every_counter() {
+fn swapped_board_with_a_lower_page_total_gives_every_counter_a_new_baseline() {
     let board = [[60_000, 10_000, 70], [40_000, 25_000, 75], [40_010, 25_003, 75], [40_020, 25_005, 76]];
     let (meters, events) = follow_all(&board);
     assert_eq!(meters.iter().map(usage).collect::<Vec<_>>(), [20, 5, 1]);
@@ -218,7 +218,7 @@ fn board_with_a_lower_total_begins_an_epoch_on_every_counter() {
 }
 
 #[test]
-fn board_that_first_reports_only_its_total_adds_no_colour_usage() {
+fn swapped_board_that_first_reports_only_its_page_total_adds_no_colour_usage() {
     let color_used = |since: &[(u64, Option<u64>)]| {
         let mut meters = Vec::new();
         for (hour, (total, color)) in (1..).zip([(60_000, Some(10_000)); 30].iter().chain(since)) {
@@ -244,7 +244,7 @@ fn board_that_first_reports_only_its_total_adds_no_colour_usage() {
 }
 
 #[test]
-fn other_counters_count_again_after_the_total_has_read_0_for_a_week() {
+fn colour_counter_is_billed_again_after_the_page_total_has_read_0_for_a_week() {
     let since = (1..200).map(|n| [0, 10_000 + n, 70]);
     let readings: Vec<[u64; 3]> = [[60_000, 10_000, 70]].into_iter().chain(since).collect();
 
@@ -253,7 +253,7 @@ fn other_counters_count_again_after_the_total_has_read_0_for_a_week() {
 }
 
 #[test]
-fn board_with_a_similar_total_is_detected_by_mono_and_colour() {
+fn board_swap_with_a_similar_page_total_is_detected_by_mono_and_colour_counters() {
     let used_by = |since: [[u64; 3]; 2]| {
         let known = [[60_000, 50_000, 10_000], [60_010, 50_008, 10_002]];
         let mut meters = Vec::new();
@@ -294,7 +294,7 @@ fn billed_by_day(pages: &[u64]) -> u64 {
 }
 
 #[test]
-fn jump_of_an_idle_press_is_billed_once_its_later_rate_proves_it() {
+fn counter_jump_of_an_idle_press_is_billed_once_its_later_print_rate_proves_it() {
     let idle = [0; 7];
     assert_eq!(billed_by_day(&[&idle[..], &[50_000; 10]].concat()), 500_000);
 
@@ -306,7 +306,7 @@ fn jump_of_an_idle_press_is_billed_once_its_later_rate_proves_it() {
 }
 
 #[test]
-fn colour_may_rise_as_much_as_the_total_whatever_its_own_rate() {
+fn colour_counter_rise_up_to_that_of_the_total_is_billed_whatever_its_past_rate() {
     let mono = (0..30).map(|hour| [1_000_000 + hour * 3_000, 500, 70]);
     let readings: Vec<[u64; 3]> = mono.chain([[1_099_000, 12_500, 70]]).collect();
     assert_eq!(used_of(&readings), [99_000, 12_000, 0]);
@@ -335,7 +335,7 @@ fn billed(a_day: u64, days: u64, more: u64, away: u64) -> u64 {
 }
 
 #[test]
-fn rise_after_a_gap_in_readings_is_billed_only_if_the_devices_rate_allows_it() {
+fn counter_rise_after_a_reading_gap_is_billed_only_if_the_print_rate_allows_it() {
     for (a_day, away) in [(30, 2), (30, 3 * 24), (2_000, 2), (50_000, 1)] {
         assert_eq!(billed(a_day, 20, 100_000, away), 0, "a used board after {away} h at {a_day} a day");
     }
@@ -354,7 +354,7 @@ fn rise_after_a_gap_in_readings_is_billed_only_if_the_devices_rate_allows_it() {
 }
 
 #[test]
-fn large_rise_of_the_total_is_not_billed_if_another_counter_fell() {
+fn large_rise_of_the_page_total_is_not_billed_if_another_counter_fell() {
     let used_by = |color| {
         let mut meters = Vec::new();
         for (total, color, hour) in
@@ -371,7 +371,7 @@ fn large_rise_of_the_total_is_not_billed_if_another_counter_fell() {
 }
 
 #[test]
-fn jump_limit_depends_on_the_unit() {
+fn largest_billable_counter_rise_depends_on_the_unit_of_measure() {
     let used = |unit: Option<&'static str>, more: u64| {
         let totals = [(1_000, "a", unit), (1_000 + more, "a", unit), (1_001 + more, "a", unit)];
         follow_sources(&totals)[2].1
@@ -404,7 +404,7 @@ fn follow_sources(totals: &[(u64, &str, Option<&str>)]) -> Vec<(u32, u64, usize)
 }
 
 #[test]
-fn returning_source_continues_from_its_own_last_value() {
+fn counter_source_that_returns_is_metered_from_its_own_last_value() {
     let after = |totals: &[(u64, &str, Option<&str>)]| *follow_sources(totals).last().unwrap();
 
     let higher = [(5_000, "a", None), (5_005, "b", None), (5_010, "a", None)];
@@ -428,7 +428,7 @@ fn returning_source_continues_from_its_own_last_value() {
 }
 
 #[test]
-fn every_decrease_causes_an_event_also_after_a_jump_or_a_change_of_source() {
+fn every_counter_decrease_causes_an_event_even_after_a_jump_or_a_change_of_source() {
     let events = |totals: &[(u64, &'static str)]| -> Vec<usize> {
         let totals: Vec<_> = totals.iter().map(|(total, source)| (*total, *source, None)).collect();
         follow_sources(&totals).into_iter().map(|(.., events)| events).collect()
@@ -440,7 +440,7 @@ fn every_decrease_causes_an_event_also_after_a_jump_or_a_change_of_source() {
 }
 
 #[test]
-fn total_that_reads_0_after_a_change_of_source_is_not_billed_again() {
+fn page_total_that_reads_0_after_a_change_of_source_is_not_billed_again() {
     let after = |totals: &[(u64, &'static str)]| {
         let totals: Vec<_> = totals.iter().map(|(total, source)| (*total, *source, None)).collect();
         *follow_sources(&totals).last().unwrap()
@@ -494,7 +494,7 @@ fn used_of(readings: &[[u64; 3]]) -> Vec<u64> {
 }
 
 #[test]
-fn reset_stays_when_a_job_carries_small_counters_past_their_old_values() {
+fn counter_reset_stands_when_a_print_job_takes_small_counters_past_their_old_values() {
     let slowly = [[2_000, 500, 70], [0, 0, 0], [10, 5, 1], [20, 10, 2], [700, 550, 74]];
     assert_eq!(used_of(&slowly), [700, 550, 74]);
 
@@ -507,7 +507,7 @@ fn reset_stays_when_a_job_carries_small_counters_past_their_old_values() {
 }
 
 #[test]
-fn difference_between_sources_or_units_is_not_usage() {
+fn counter_difference_from_a_change_of_source_or_unit_of_measure_is_not_billed() {
     let mut meters = Vec::new();
     let mut read = |total, source: &str, unit: Option<&str>, at| {
         let counters = Counters { total: Some(total), unit: unit.map(str::to_owned), ..Counters::default() };
@@ -525,7 +525,7 @@ fn difference_between_sources_or_units_is_not_usage() {
 }
 
 #[test]
-fn web_page_is_the_same_source_at_a_new_address() {
+fn printer_web_page_is_the_same_counter_source_at_a_new_address() {
     assert_eq!(
         stable_source("http://10.0.0.5/usage.html#x"),
         stable_source("https://10.0.0.9:8443/usage.html#x")
@@ -533,7 +533,7 @@ fn web_page_is_the_same_source_at_a_new_address() {
 }
 
 #[test]
-fn field_paths_match_the_fields() {
+fn counter_field_path_constants_match_the_counter_field_names() {
     let named = fields(&Counters::default()).map(|(field, _)| format!("counters.{field}"));
     assert_eq!(named, FIELD_PATHS);
 }
@@ -542,7 +542,7 @@ proptest! {
     /// Whichever sources report in turn, and however wrong some values are, usage never decreases, and every lower
     /// value causes an event.
     #[test]
-    fn usage_never_decreases_and_every_lower_value_causes_an_event(
+    fn metered_usage_never_decreases_and_every_counter_decrease_causes_an_event(
         readings in proptest::collection::vec((prop_oneof![0u64..100, 5_000u64..5_100, 2_000_000u64..2_000_100], 0u8..3), 1..40),
     ) {
         let sources = ["a", "b", "c"];
@@ -579,7 +579,7 @@ proptest! {
     }
 
     #[test]
-    fn pages_on_used_boards_are_never_total_or_colour_usage(
+    fn pages_already_on_a_swapped_in_board_are_never_billed_as_total_or_colour(
         steps in proptest::collection::vec((0u64..40, 0u64..40, 0u8..10, 0u64..4), 1..25),
     ) {
         let mut total: u64 = 90_000_000;
@@ -611,7 +611,7 @@ proptest! {
 
     /// Apart from wraps, usage never exceeds the sum of the counter's increases.
     #[test]
-    fn usage_of_arbitrary_totals_is_bounded_by_their_increases_and_wraps(totals in proptest::collection::vec(0u64..1 << 34, 1..30)) {
+    fn metered_usage_is_bounded_by_the_counters_increases_and_wraparounds(totals in proptest::collection::vec(0u64..1 << 34, 1..30)) {
         let (meter, _) = follow_totals(&totals);
         let up: u64 = totals.windows(2).map(|pair| pair[1].saturating_sub(pair[0])).sum();
         let wraps = u64::from(meter.wraps);
@@ -620,7 +620,7 @@ proptest! {
     }
 
     #[test]
-    fn fast_path_gives_the_same_result_as_the_general_path(
+    fn metering_fast_path_gives_the_same_meters_and_events_as_the_general_path(
         steps in proptest::collection::vec((0u64..4, 0u64..4, 0u8..8, 1u64..40), 1..12),
     ) {
         let mut fast = Vec::new();

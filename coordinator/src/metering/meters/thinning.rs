@@ -74,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn reading_is_redundant_only_if_its_counter_rose_normally() {
+    fn thinning_treats_a_reading_as_redundant_only_if_its_counter_rose_normally() {
         for (totals, expected) in [
             ([10, 20, 30, 40], true),
             ([10, 10, 10, 10], true),
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn reading_is_kept_if_the_next_one_lacks_its_counter_or_source() {
+    fn thinning_keeps_a_reading_if_the_next_one_lacks_its_counter_or_source() {
         let [first, before, after] = [10, 20, 40].map(|total| reading(total, Some(5), "a"));
         let silent = reading(40, None, "a");
         let same = reading(30, Some(5), "a");

@@ -199,7 +199,7 @@ fn ranges_leave_a_firewalled_node_in_one_read_cycle_and_return_once_it_gets_answ
 }
 
 #[test]
-fn switching_printers_off_and_on_moves_no_range() {
+fn switching_printers_off_and_on_moves_no_range_to_another_node() {
     let mut site = ProbedSite::new("");
     for _ in 0..2 {
         site.hosts_on.clear();
@@ -221,7 +221,7 @@ fn switching_printers_off_and_on_moves_no_range() {
 }
 
 #[test]
-fn switching_printers_off_moves_no_range_while_a_node_is_blocked() {
+fn switching_printers_off_moves_no_range_while_a_node_is_firewalled() {
     let mut site = ProbedSite::new("");
     site.firewalled.insert((1, 0));
     site.run(2);
@@ -266,7 +266,7 @@ fn range_moves_back_at_once_if_the_firewall_blocks_the_new_owner_instead() {
 }
 
 #[test]
-fn probe_targets_rotate_until_they_reach_the_only_printer_that_is_on() {
+fn firewall_probes_rotate_targets_until_they_reach_the_only_printer_that_is_on() {
     let mut site = ProbedSite::new("");
     site.hosts_on = [HOSTS].into();
     site.firewall(1);
@@ -276,7 +276,7 @@ fn probe_targets_rotate_until_they_reach_the_only_printer_that_is_on() {
 }
 
 #[test]
-fn probes_skip_excluded_addresses_and_forbidden_nodes_and_need_version_11() {
+fn firewall_probes_skip_excluded_addresses_and_forbidden_nodes_and_need_version_11() {
     let mut site = ProbedSite::new(
         "discovery.exclude = [\"10.0.0.1/32\"]\n[[placement]]\nsegment = \"10.0.0.0/16\"\nforbid = [\"n3\"]",
     );

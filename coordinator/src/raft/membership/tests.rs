@@ -48,7 +48,7 @@ fn mark_dead(view: &mut MembershipView, id: usize, for_ms: u64) {
 }
 
 #[test]
-fn voters_grow_from_one_to_three_to_five() {
+fn raft_voters_grow_from_one_to_three_to_five_as_nodes_join() {
     assert_eq!(next_change(&view(1, &[1])), None);
     assert_eq!(next_change(&view(2, &[1])), None, "the second stays a learner");
 
@@ -63,7 +63,7 @@ fn voters_grow_from_one_to_three_to_five() {
 }
 
 #[test]
-fn promotion_waits_for_a_caught_up_stable_learner_and_no_pending_change() {
+fn raft_learner_is_promoted_only_if_caught_up_stable_and_no_change_is_pending() {
     let mut cluster = view(3, &[1]);
     cluster.members[2].caught_up = false;
     assert_eq!(next_change(&cluster), None);
@@ -188,7 +188,7 @@ fn impaired_voter_of_five_is_replaced_only_if_a_learner_exists() {
 }
 
 #[test]
-fn interrupted_joint_change_is_completed() {
+fn interrupted_joint_consensus_membership_change_is_completed() {
     let mut view = view(2, &[1, 2]);
     view.changing = true;
     assert_eq!(next_change(&view), None, "it may be under way");
@@ -262,7 +262,7 @@ fn apply(view: &mut MembershipView, change: MembershipChange) {
 
 proptest! {
     #[test]
-    fn membership_changes_are_safe_and_terminate(mut view in views()) {
+    fn raft_membership_changes_keep_a_live_quorum_and_terminate(mut view in views()) {
         let members: BTreeMap<NodeId, MemberView> = view.members.iter().map(|m| (m.id, m.clone())).collect();
         for step in 0.. {
             prop_assert!(step < 12, "no end: {:?}", view);
@@ -320,7 +320,7 @@ fn voters_are_chosen_so_that_they_reach_each_other() {
 }
 
 #[test]
-fn vote_preferences_decide_which_nodes_vote() {
+fn nodes_set_to_prefer_become_voters_and_those_set_to_never_only_as_a_last_resort() {
     let mut site = headquarters_and_branches();
     site.members[..3].iter_mut().for_each(|member| member.vote = VotePreference::Prefer);
     assert_eq!(next_change(&site), set_voters(&[1, 2, 3, 4, 5]));
@@ -333,7 +333,7 @@ fn vote_preferences_decide_which_nodes_vote() {
 }
 
 #[test]
-fn next_leader_gets_a_vote_even_if_it_is_draining() {
+fn designated_next_leader_becomes_a_voter_even_if_it_is_draining() {
     let mut site = view(4, &[1, 2, 3]);
     site.members[3].draining = true;
     site.next_leader = Some(NodeId(4));

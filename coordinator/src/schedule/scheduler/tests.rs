@@ -56,7 +56,7 @@ fn sweep_of(task: Option<Task>) -> (UnitId, Millis) {
 }
 
 #[test]
-fn new_units_are_swept_at_once_one_at_a_time_and_then_by_the_schedule() {
+fn new_ranges_are_swept_at_once_one_at_a_time_and_then_by_the_schedule() {
     let mut scheduler = new_scheduler(1);
     scheduler.set_units(&[owned_unit(1, 0), owned_unit(2, 0)]);
 
@@ -77,7 +77,7 @@ fn new_units_are_swept_at_once_one_at_a_time_and_then_by_the_schedule() {
 }
 
 #[test]
-fn devices_that_missed_under_a_firewalled_owner_are_read_at_once() {
+fn devices_unreachable_for_a_firewalled_owner_are_read_at_once_by_the_new_owner() {
     for is_answering in [false, true] {
         let mut scheduler = new_scheduler(1);
         scheduler.set_units(&[OwnedUnit { is_answering, ..swept(0) }]);
@@ -93,7 +93,7 @@ fn after_first_pass(n: u8) -> OwnedUnit {
 }
 
 #[test]
-fn first_passes_go_before_second_passes_and_populated_units_before_others() {
+fn first_sweep_passes_go_before_second_ones_and_populated_ranges_before_others() {
     let mut scheduler = new_scheduler(1);
     scheduler.set_units(&[
         owned_unit(1, 0),
@@ -121,7 +121,7 @@ fn first_passes_go_before_second_passes_and_populated_units_before_others() {
 }
 
 #[test]
-fn second_pass_waits_for_the_mark_of_the_first_even_if_a_clock_is_ahead() {
+fn second_sweep_pass_waits_for_the_checkpoint_of_the_first_even_if_a_clock_is_ahead() {
     let retry_at = Millis(NOW.0 + SWEEP_RETRY_AFTER_MS);
     for asked_at in [Millis(0), NOW, Millis(NOW.0 + 9 * HOUR)] {
         let mut scheduler = new_scheduler(1);
@@ -142,7 +142,7 @@ fn second_pass_waits_for_the_mark_of_the_first_even_if_a_clock_is_ahead() {
 }
 
 #[test]
-fn new_owner_runs_the_second_pass_once_other_nodes_have_finished_their_first() {
+fn new_owner_runs_the_second_sweep_pass_once_other_nodes_have_finished_their_first() {
     use quire_proto::store::{PassMark, SweepMark};
     let foreign = |first_done| {
         let passes = Some(PassMark { first_done, ..PassMark::default() });
@@ -163,7 +163,7 @@ fn new_owner_runs_the_second_pass_once_other_nodes_have_finished_their_first() {
 }
 
 #[test]
-fn requested_sweeps_go_first_then_unfinished_ones_then_new_units() {
+fn requested_sweeps_go_first_then_unfinished_ones_then_new_ranges() {
     let mut begun = owned_unit(2, 0);
     begun.sweep = Some(LatestSweep { started_at: Millis(NOW.0 - 9_000), finished: false });
     let mut asked = swept(3);
@@ -182,7 +182,7 @@ fn requested_sweeps_go_first_then_unfinished_ones_then_new_units() {
 }
 
 #[test]
-fn request_with_a_future_timestamp_is_served_once() {
+fn sweep_or_read_request_with_a_future_timestamp_is_served_once() {
     let mut scheduler = new_scheduler(1);
     let ahead = Millis(NOW.0 + HOUR);
     scheduler.set_units(&[OwnedUnit { asked_at: ahead, ..swept(0) }]);
@@ -222,7 +222,7 @@ fn request_with_a_future_timestamp_is_served_once() {
 }
 
 #[test]
-fn request_from_a_clock_slightly_ahead_sets_the_start_time_of_its_sweep() {
+fn sweep_requested_by_a_clock_slightly_ahead_takes_the_requests_time_as_its_start() {
     let mut scheduler = new_scheduler(1);
     let asked_at = Millis(NOW.0 + 700);
     scheduler.set_units(&[OwnedUnit { asked_at, ..owned_unit(0, NOW.0 - HOUR) }]);
@@ -241,7 +241,7 @@ fn request_from_a_clock_slightly_ahead_sets_the_start_time_of_its_sweep() {
 }
 
 #[test]
-fn reads_that_keep_failing_after_a_miss_back_off() {
+fn device_reads_that_keep_failing_after_a_missed_poll_back_off_up_to_an_hour() {
     let mut scheduler = new_scheduler(1);
     scheduler.set_sweeping(false);
     scheduler.set_units(&[swept(0)]);
@@ -259,7 +259,7 @@ fn reads_that_keep_failing_after_a_miss_back_off() {
 }
 
 #[test]
-fn sweeps_wait_while_forbidden_and_after_a_failure() {
+fn scheduler_starts_no_sweep_while_sweeping_is_disabled_or_right_after_a_failure() {
     let mut scheduler = new_scheduler(1);
     scheduler.set_units(&[owned_unit(1, 0)]);
 
@@ -275,7 +275,7 @@ fn sweeps_wait_while_forbidden_and_after_a_failure() {
 }
 
 #[test]
-fn silent_sweep_is_repeated_a_limited_number_of_times() {
+fn sweep_that_gets_no_answers_is_repeated_a_limited_number_of_times() {
     let mut scheduler = new_scheduler(1);
     scheduler.set_units(&[owned_unit(1, 0)]);
 
@@ -300,7 +300,7 @@ fn silent_sweep_is_repeated_a_limited_number_of_times() {
 }
 
 #[test]
-fn repeated_sweep_early_calls_cause_one_sweep() {
+fn repeated_requests_for_an_early_sweep_cause_one_sweep() {
     let mut scheduler = new_scheduler(1);
     scheduler.set_units(&[swept(1)]);
     assert_eq!(scheduler.poll(NOW), None);
@@ -333,7 +333,7 @@ fn sweeps_run_concurrently_up_to_their_limit() {
 }
 
 #[test]
-fn stopped_sweep_is_due_again_at_once_if_the_unit_is_still_owned() {
+fn stopped_sweep_is_due_again_at_once_if_the_node_still_owns_the_range() {
     let mut scheduler = new_scheduler(1);
     scheduler.set_units(&[owned_unit(1, 0)]);
     let task = scheduler.poll(NOW).unwrap();
@@ -352,7 +352,7 @@ fn stopped_sweep_is_due_again_at_once_if_the_unit_is_still_owned() {
 }
 
 #[test]
-fn devices_of_units_no_longer_owned_are_forgotten() {
+fn scheduler_forgets_the_devices_of_ranges_that_the_node_no_longer_owns() {
     let mut scheduler = new_scheduler(1);
     scheduler.set_units(&[swept(0), swept(1)]);
     scheduler.set_device(&device(1, 0), NOW);
@@ -365,7 +365,7 @@ fn devices_of_units_no_longer_owned_are_forgotten() {
 }
 
 #[test]
-fn sweep_under_an_old_grant_is_ignored() {
+fn sweep_finished_under_an_old_ownership_epoch_leaves_the_range_due() {
     let mut scheduler = new_scheduler(1);
     scheduler.set_units(&[owned_unit(1, 0)]);
     let task = scheduler.poll(NOW).unwrap();
@@ -382,7 +382,7 @@ fn sweep_under_an_old_grant_is_ignored() {
 }
 
 #[test]
-fn reads_are_spread_over_the_period() {
+fn device_reads_are_spread_evenly_over_the_read_interval() {
     let mut scheduler = new_scheduler(1_000);
     scheduler.set_units(&[swept(0)]);
     // Everything was read in one minute, as a first sweep does.
@@ -402,7 +402,7 @@ fn reads_are_spread_over_the_period() {
 }
 
 #[test]
-fn work_with_future_timestamps_waits_no_longer_than_its_next_turn() {
+fn reads_and_sweeps_last_done_at_a_future_time_still_run_at_their_next_regular_time() {
     let mut scheduler = new_scheduler(1_000);
     let ahead = NOW.0 + 60 * 24 * HOUR;
     scheduler.set_units(&[owned_unit(0, ahead), owned_unit(1, NOW.0)]);
@@ -428,7 +428,7 @@ fn work_with_future_timestamps_waits_no_longer_than_its_next_turn() {
 }
 
 #[test]
-fn requests_after_the_clock_was_set_back_are_served() {
+fn sweep_and_read_requests_are_served_after_the_clock_was_set_back() {
     let mut scheduler = new_scheduler(1);
     let ahead = Millis(NOW.0 + HOUR);
     scheduler.set_units(&[owned_unit(0, NOW.0 - HOUR), owned_unit(1, 0)]);
@@ -485,7 +485,7 @@ fn finished_sweep_with_a_future_start_time_does_not_delay_the_next() {
 }
 
 #[test]
-fn finished_sweep_with_a_future_start_time_is_not_resumed_while_the_row_lags() {
+fn finished_sweep_with_a_future_start_is_not_resumed_while_stored_state_lags() {
     let mut scheduler = new_scheduler(1);
     let sweep = Some(LatestSweep { started_at: Millis(NOW.0 + 24 * HOUR), finished: false });
     scheduler.set_units(&[OwnedUnit { sweep, ..owned_unit(0, 0) }]);
@@ -502,7 +502,7 @@ fn finished_sweep_with_a_future_start_time_is_not_resumed_while_the_row_lags() {
 }
 
 #[test]
-fn take_over_reads_the_most_overdue_devices_first_and_defers_silent_ones() {
+fn new_range_owner_reads_the_most_overdue_devices_first_and_defers_silent_ones() {
     let mut scheduler = new_scheduler(1);
     let rows = [device(1, NOW.0 - 3 * HOUR), device(2, NOW.0 - 9 * HOUR), device(3, NOW.0 - 6 * HOUR)];
     rows.iter().for_each(|row| scheduler.set_device(row, NOW));
@@ -523,7 +523,7 @@ fn take_over_reads_the_most_overdue_devices_first_and_defers_silent_ones() {
 }
 
 #[test]
-fn silent_devices_back_off_but_are_tried_once_a_period() {
+fn reads_of_silent_devices_back_off_but_happen_once_per_read_interval() {
     let mut scheduler = new_scheduler(1);
     scheduler.set_units(&[swept(0)]);
     let mut row = device(1, NOW.0 - 2 * HOUR);
@@ -545,7 +545,7 @@ fn silent_devices_back_off_but_are_tried_once_a_period() {
 }
 
 #[test]
-fn removed_devices_are_forgotten_even_while_read() {
+fn scheduler_forgets_a_removed_device_even_during_its_read() {
     let mut scheduler = new_scheduler(2);
     scheduler.set_units(&[swept(0)]);
     (1..=2).for_each(|n| scheduler.set_device(&device(n, 0), NOW));
@@ -593,7 +593,7 @@ proptest! {
     /// For any order of events: the limits hold, no task runs twice at once, all tasks are this node's, and
     /// `poll_timeout` agrees with `poll`.
     #[test]
-    fn tasks_are_unique_within_limits_and_for_owned_units(steps in steps()) {
+    fn scheduler_runs_no_task_twice_at_once_beyond_its_limits_or_for_unowned_ranges(steps in steps()) {
         let mut scheduler = new_scheduler(3);
         let mut now = NOW;
         let mut running: Vec<Task> = Vec::new();
@@ -656,7 +656,7 @@ proptest! {
     }
 
     #[test]
-    fn next_turn_comes_within_one_period_at_the_devices_phase(at in 0u64..1 << 45, every in 1u64..1 << 32, hash in any::<u64>()) {
+    fn next_read_time_is_within_one_interval_and_at_the_devices_phase_offset(at in 0u64..1 << 45, every in 1u64..1 << 32, hash in any::<u64>()) {
         let phase = hash % every;
         let next = next_turn(at, phase, every);
         prop_assert!(next.0 > at);

@@ -164,7 +164,7 @@ fn masked_communities_are_restored_by_marker_or_reference_and_never_guessed() {
 }
 
 #[test]
-fn masked_passwords_are_matched_by_user_and_never_change_their_key() {
+fn masked_password_is_restored_only_for_the_same_user_and_setting() {
     let user = |name: &str, pass: &str| {
         format!(
             "[[snmp]]\nversion = \"3\"\nuser = \"{name}\"\nauth = \"sha\"\nauth_pass = \"{pass}\"\npermission = \"p\"\n"
@@ -204,7 +204,7 @@ fn masked_webhooks_are_matched_by_rule_and_never_move_to_another_host() {
 }
 
 #[test]
-fn merging_adds_replaces_keeps_comments_and_is_idempotent() {
+fn settings_merge_adds_and_replaces_entries_keeps_comments_and_is_idempotent() {
     let before = format!(
         "# ours\n[discovery]\nsegments = [\n    \"10.1.0.0/24\", # office\n]\nrate = 100 # slow\n\n{}\n# first\n{}\n{LOGIN}",
         community("a"),
@@ -243,7 +243,7 @@ fn merging_adds_replaces_keeps_comments_and_is_idempotent() {
 }
 
 #[test]
-fn merging_keeps_the_default_community_and_reads_inline_tables() {
+fn settings_merge_keeps_the_default_community_and_reads_inline_tables() {
     let mut site = TestSite::new("# inline\ndiscovery = { segments = [\"10.1.0.0/24\"] }\nalert = []\n");
 
     site.merge(Site, &format!("[discovery]\nrate = 5 # low\n{}{}", community("a"), rule("r", "upstream")))
@@ -254,7 +254,7 @@ fn merging_keeps_the_default_community_and_reads_inline_tables() {
 }
 
 #[test]
-fn history_is_bounded_and_a_stale_change_is_refused() {
+fn settings_history_keeps_50_versions_and_a_stale_change_is_refused() {
     let mut site = TestSite::new(NETWORK);
     for rate in 1..=60 {
         site.merge(Site, &format!("discovery.rate = {rate}")).unwrap();
@@ -270,7 +270,7 @@ fn history_is_bounded_and_a_stale_change_is_refused() {
 }
 
 #[test]
-fn web_admin_cannot_add_a_condition_on_a_masked_field() {
+fn web_admin_cannot_add_an_alert_rule_on_a_privacy_masked_field() {
     let rule = |name, field| {
         format!("[[alert]]\nname = '{name}'\nwhen = 'device.{field} == \"{name}\"'\nnotify = ['upstream']\n")
     };
@@ -281,7 +281,7 @@ fn web_admin_cannot_add_a_condition_on_a_masked_field() {
 }
 
 #[test]
-fn web_admin_cannot_change_site_sections_or_lift_protected_lists() {
+fn web_admin_cannot_change_site_only_settings_or_remove_exclusions() {
     let sections = "[remote]\ndeny = [\"script\"]\n[privacy]\nmask = [\"mac\"]\n";
     let mut site = TestSite::new(&format!("{NETWORK}hide = [\"10.1.9.0/24\"]\n{sections}"));
 
@@ -321,7 +321,7 @@ fn web_admin_cannot_change_site_sections_or_lift_protected_lists() {
 }
 
 #[test]
-fn new_keys_and_mixed_authors_need_cluster_version_9() {
+fn remote_and_privacy_keys_and_mixed_settings_authors_need_cluster_version_9() {
     for text in ["[remote]", "[privacy]", "discovery.time_zone = \"UTC\"", "metering.hours = \"always\""] {
         assert!(
             Settings::parse_new_at(text, 8).unwrap_err().to_string().contains("upgrade every node"),
@@ -383,7 +383,7 @@ fn site_credentials_are_withheld_from_a_network_that_the_web_admin_moves_to_anot
 }
 
 #[test]
-fn credential_scope_of_found_networks_follows_the_sites_own_hops_and_decisions() {
+fn site_credentials_reach_found_networks_only_by_the_sites_own_hops_and_decisions() {
     let mut site = TestSite::new(&["discovery.hops = 1\n", &community("site")].concat());
     for (prefix, hops) in [("10.1.0.0/24", 1), ("10.2.0.0/24", 2), ("10.3.0.0/24", 1), ("198.51.100.0/24", 1)]
     {
@@ -431,7 +431,7 @@ fn web_admin_cannot_move_site_passwords_to_another_relay_or_segment() {
 }
 
 #[test]
-fn omitting_the_denials_and_the_mask_gives_warnings() {
+fn settings_that_drop_all_remote_denials_and_privacy_masks_give_warnings() {
     let limits = "[remote]\ndeny = [\"script\"]\n[privacy]\nmask = [\"name\"]\n";
     let mut site = TestSite::new(&format!("{NETWORK}{limits}"));
 
@@ -464,7 +464,7 @@ fn restrictions(settings: &Settings) -> Vec<(bool, bool)> {
 }
 
 #[test]
-fn target_added_by_the_web_admin_stays_restricted_until_the_site_names_it() {
+fn alert_target_added_by_the_web_admin_stays_restricted_until_the_site_names_it() {
     let mut site = TestSite::new(&rule("a", "mailto:it@site"));
 
     site.merge(WebAdmin, &(rule("bb", "mailto:op@dealer") + &rule("ccc", "mailto:it@site"))).unwrap();
@@ -487,7 +487,7 @@ fn target_added_by_the_web_admin_stays_restricted_until_the_site_names_it() {
 }
 
 #[test]
-fn target_origins_at_version_9_are_recovered_from_the_history() {
+fn authors_of_version_9_alert_targets_are_recovered_from_the_settings_history() {
     let mut text = String::new();
     let mut settings = Settings::default();
 

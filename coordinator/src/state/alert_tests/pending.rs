@@ -33,7 +33,7 @@ impl StateFixture {
 }
 
 #[test]
-fn long_for_timer_continues_across_leader_changes() {
+fn pending_alert_timer_continues_across_leader_changes() {
     let mut state = StateFixture::new();
     let rules = low_for(3, 15);
     state.record(1, &[read(1, 5, &[Some(3)])]);
@@ -59,7 +59,7 @@ fn long_for_timer_continues_across_leader_changes() {
 }
 
 #[test]
-fn long_for_timer_restarts_if_the_condition_lapses_or_changes() {
+fn pending_alert_timer_restarts_if_the_condition_lapses_or_changes() {
     let mut state = StateFixture::new();
     let rules = low_for(3, 15);
 
@@ -91,7 +91,7 @@ fn long_for_timer_restarts_if_the_condition_lapses_or_changes() {
 }
 
 #[test]
-fn long_for_timer_restarts_when_its_rule_is_removed_and_added_again() {
+fn pending_alert_timer_restarts_when_its_rule_is_removed_and_added_again() {
     let mut state = StateFixture::new();
     let rules = low_for(3, 15);
     let put = |state: &mut StateFixture, rules: &[AlertRule]| {

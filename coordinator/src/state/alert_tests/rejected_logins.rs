@@ -50,7 +50,7 @@ impl StateFixture {
 }
 
 #[test]
-fn marks_of_one_sweep_accumulate_and_the_next_finished_sweep_replaces_them() {
+fn address_outcomes_accumulate_over_a_sweep_and_the_next_finished_one_replaces_them() {
     let mut state = StateFixture::new();
     state.record(1, &[mark(1, 7, false, &[(5, AddressOutcome::Rejected)])]);
     assert!(state.last_sweep().is_empty() && state.open_alerts().is_empty(), "it has not ended");
@@ -74,7 +74,7 @@ fn marks_of_one_sweep_accumulate_and_the_next_finished_sweep_replaces_them() {
 }
 
 #[test]
-fn reads_correct_the_result_of_the_last_sweep() {
+fn later_device_reads_correct_the_sweep_result_and_the_rejected_login_alert() {
     let mut state = StateFixture::new();
     state.record(1, &[mark(1, 7, true, &[(5, AddressOutcome::Printer), (6, AddressOutcome::Incomplete)])]);
 

@@ -200,7 +200,7 @@ fn press_usage_starts_at_zero_and_follows_the_engine_whichever_agent_is_found_fi
 }
 
 #[test]
-fn engine_and_controller_become_one_device_billed_by_the_engine_in_any_order() {
+fn print_engine_and_controller_become_one_device_billed_by_the_engine_in_any_order() {
     for (engine, controller) in pairs() {
         for order in orders(&[(controller, 0), (controller, 5), (controller, 9), (engine, 0)]) {
             let mut site = site(&order);
@@ -211,7 +211,7 @@ fn engine_and_controller_become_one_device_billed_by_the_engine_in_any_order() {
 }
 
 #[test]
-fn controller_is_billed_until_the_engine_is_found() {
+fn press_is_billed_by_its_controllers_counters_until_the_engine_is_found() {
     let mut site = site(&[(CONTROLLER, 0), (CONTROLLER, 10)]);
     site.assert_billed(CONTROLLER, 1_000);
 
@@ -225,13 +225,13 @@ fn controller_is_billed_until_the_engine_is_found() {
 }
 
 #[test]
-fn late_first_reading_of_the_engine_counts_no_page_twice() {
+fn late_first_reading_of_a_print_engine_counts_no_page_twice() {
     let site = site(&[(CONTROLLER, 0), (CONTROLLER, 4), (CONTROLLER, 10), (ENGINE, 5), (ENGINE, 11)]);
     site.assert_billed(ENGINE, 400 + 660);
 }
 
 #[test]
-fn controller_is_not_billed_while_the_engine_is_silent() {
+fn press_is_not_billed_by_its_controllers_counters_while_the_engine_is_silent() {
     let mut site = site(&[(ENGINE, 0), (ENGINE, 1)]);
     for day in 1..30 {
         site.read(CONTROLLER, day * DAY);
@@ -244,7 +244,7 @@ fn controller_is_not_billed_while_the_engine_is_silent() {
 }
 
 #[test]
-fn controller_is_billed_for_a_lost_engine_and_no_pages_are_lost_if_it_returns() {
+fn press_is_billed_by_its_controller_while_the_engine_is_lost_and_loses_no_pages() {
     let at_its_address = TestAgent { host: ENGINE.host, ..CONTROLLER };
     for (controller, hour) in [(CONTROLLER, 36 * DAY), (at_its_address, 2)] {
         let mut site = site(&[(ENGINE, 0), (CONTROLLER, 0), (ENGINE, 1), (controller, hour)]);
@@ -260,7 +260,7 @@ fn controller_is_billed_for_a_lost_engine_and_no_pages_are_lost_if_it_returns() 
 }
 
 #[test]
-fn controller_is_billed_if_the_engine_reports_no_total() {
+fn press_is_billed_by_its_controllers_counters_if_the_engine_reports_no_total() {
     let engine = TestAgent { start: 0, per_hour: 0, ..ENGINE };
     for order in orders(&[(engine, 0), (CONTROLLER, 0)]) {
         let mut site = site(&order);
@@ -270,7 +270,7 @@ fn controller_is_billed_if_the_engine_reports_no_total() {
 }
 
 #[test]
-fn devices_that_only_share_a_serial_with_an_engine_stay_separate() {
+fn devices_that_only_share_a_serial_with_a_print_engine_stay_separate() {
     let twin = TestAgent { model: ENGINE.model, ..CONTROLLER };
     let longer_name = TestAgent { model: "AccurioPrint C4065P", start: 5_000, ..CONTROLLER };
     let other_press = TestAgent { model: "AccurioPress C3080 IC-605", ..CONTROLLER };
@@ -304,7 +304,7 @@ fn two_presses_with_one_serial_each_keep_their_controller() {
 }
 
 #[test]
-fn engine_and_controller_kept_apart_by_version_8_merge_at_the_next_reading() {
+fn print_engine_and_controller_kept_apart_by_version_8_merge_after_the_upgrade() {
     for (engine, controller) in [(ENGINE, CONTROLLER), (ENGINE, FIERY)] {
         for (found, next) in
             orders(&[engine, controller]).iter().flat_map(|it| [(it, engine), (it, controller)])
@@ -334,7 +334,7 @@ fn engine_and_controller_kept_apart_by_version_8_merge_at_the_next_reading() {
 }
 
 #[test]
-fn controller_pages_from_before_the_engine_was_found_survive_the_merge() {
+fn print_controller_pages_from_before_the_engine_was_found_survive_the_merge() {
     let mut site = AgentSite::at_version(8);
     site.read_all(&[(FIERY, 0), (FIERY, 4), (ENGINE, 5), (FIERY, 6), (ENGINE, 7)]);
 
@@ -345,7 +345,7 @@ fn controller_pages_from_before_the_engine_was_found_survive_the_merge() {
 }
 
 #[test]
-fn operator_can_split_a_controller_off_and_undo_that() {
+fn operator_can_split_a_print_controller_from_its_engine_and_undo_that() {
     let mut site = site(&[(ENGINE, 0), (CONTROLLER, 0), (ENGINE, 1), (CONTROLLER, 1)]);
 
     let split = Split { device: site.only_device().id, evidence: vec!["00:50:aa:31:c7:02".into()] };
@@ -360,7 +360,7 @@ fn operator_can_split_a_controller_off_and_undo_that() {
 }
 
 #[test]
-fn web_problem_is_stored_from_version_9_until_a_reading_has_none() {
+fn device_web_page_error_is_stored_from_version_9_until_a_reading_has_none() {
     for (version, stored) in [(8, ""), (9, "TLS 1.0")] {
         let mut state = AgentSite::at_version(version).state;
         let read = |hour| observation(hour, &at(hour, Some(1), Some(1), 5, 7));

@@ -51,7 +51,7 @@ fn announced_faces(state: &StateFixture) -> BTreeMap<String, Vec<String>> {
 }
 
 #[test]
-fn rollback_announces_each_devices_faces_once() {
+fn cluster_rollback_resends_each_devices_identities_to_the_web_admin_once() {
     let mut state = state_after(&[at(1, Some(1), Some(1), 5, 7), at(2, Some(2), Some(2), 6, 9)]);
     state.apply_ok(Kind::Enroll(Enroll::default()));
     acknowledge(&mut state);
@@ -90,7 +90,7 @@ fn rollback_announces_each_devices_faces_once() {
 }
 
 #[test]
-fn recovery_announces_each_devices_faces() {
+fn cluster_recovery_resends_each_devices_identities_to_the_web_admin() {
     for certificate in ["", "signed"] {
         let mut state = state_after(&[at(1, Some(1), Some(1), 5, 7)]);
         state.apply_ok(Kind::Enroll(Enroll::default()));

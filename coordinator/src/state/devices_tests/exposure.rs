@@ -94,7 +94,7 @@ fn printer_is_idle_after_90_days_of_readings_without_a_page() {
 }
 
 #[test]
-fn firmware_finding_needs_a_majority_among_the_included_devices() {
+fn firmware_exposure_finding_needs_a_majority_among_the_included_devices() {
     let mut site = ExposedSite::new();
     let mut add = |host: u8, firmware: &str| {
         site.read(0, host, 100, |read, _| read.facts.firmware = Some(firmware.to_owned()));
@@ -109,7 +109,7 @@ fn firmware_finding_needs_a_majority_among_the_included_devices() {
 }
 
 #[test]
-fn web_port_finding_stays_until_a_read_shows_otherwise() {
+fn web_port_exposure_finding_stays_until_a_read_shows_otherwise() {
     let mut site = ExposedSite::new();
     let plain = WebPort { port: 80, plain: true, ..WebPort::default() };
     let secure = WebPort { port: 443, valid_until_ms: Some(2 * DAY_MS), ..WebPort::default() };
@@ -133,7 +133,7 @@ fn web_port_finding_stays_until_a_read_shows_otherwise() {
 }
 
 #[test]
-fn community_finding_is_closed_only_by_a_conclusive_check() {
+fn snmp_community_exposure_finding_is_closed_only_by_a_conclusive_check() {
     let mut site = ExposedSite::new();
     site.read(0, 1, 100, |read, seen| {
         read.via = vec![Via::SnmpV2c];

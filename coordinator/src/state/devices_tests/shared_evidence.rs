@@ -45,7 +45,7 @@ fn each_used(pages: [u64; 3]) -> Vec<(String, u64)> {
 }
 
 #[test]
-fn different_models_with_shared_evidence_are_separate_devices_in_any_order() {
+fn different_models_sharing_a_serial_or_mac_are_separate_devices_in_any_order() {
     for fleet in fleets() {
         for order in [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]] {
             let mut site = AgentSite::at_version(VERSION_10);
@@ -59,7 +59,7 @@ fn different_models_with_shared_evidence_are_separate_devices_in_any_order() {
 }
 
 #[test]
-fn models_found_hours_apart_are_separated_when_the_first_answers_again() {
+fn different_models_sharing_a_serial_or_mac_are_split_when_the_first_answers_again() {
     for [one, two, three] in fleets() {
         let mut site = AgentSite::at_version(VERSION_10);
         site.read_all(&[(one, 0), (two, 2), (three, 4)]);
@@ -104,7 +104,7 @@ fn two_model_names_with_one_serial_and_one_counter_are_one_device() {
 }
 
 #[test]
-fn models_merged_by_version_9_are_separated_after_the_upgrade() {
+fn different_models_merged_as_one_device_by_version_9_are_split_after_the_upgrade() {
     let [fleet, ..] = fleets();
     let mut site = AgentSite::at_version(VERSION_9);
     site.read_all(&fleet.map(|printer| (printer, 0)));

@@ -32,7 +32,7 @@ fn submit_from_nodes(readings: &[(u64, u64, u64)]) -> (u64, Vec<u64>) {
 }
 
 #[test]
-fn owners_spooled_readings_after_a_stand_ins_cause_no_counter_reset() {
+fn spooled_readings_arriving_after_another_nodes_newer_ones_cause_no_counter_reset() {
     let readings = [
         (1, 0, 9_000),
         (3, 900, 9_300),

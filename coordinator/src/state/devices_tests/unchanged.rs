@@ -63,7 +63,7 @@ proptest! {
     /// that it supersedes, and outbox entries refer to the history. `reference` has the first two undone after each
     /// step.
     #[test]
-    fn fast_path_gives_the_same_state_as_writing_every_row(
+    fn device_identity_fast_path_gives_the_same_state_as_writing_every_row(
         steps in proptest::collection::vec((0u8..3, 0u8..20, 1u64..300, 0u64..50), 1..25),
     ) {
         let mut state = StateFixture::new();

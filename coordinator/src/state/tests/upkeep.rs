@@ -471,7 +471,7 @@ impl TableRead for CountingTables<'_> {
 }
 
 #[test]
-fn reach_report_scans_devices_only_when_the_hops_first_become_known() {
+fn reachability_report_scans_devices_only_when_the_hop_count_first_becomes_known() {
     let mut state = StateFixture::new();
     for (hops, queries) in [(2, 1), (3, 0)] {
         let segment = "10.0.0.0/24".to_owned();
@@ -488,7 +488,7 @@ fn reach_report_scans_devices_only_when_the_hops_first_become_known() {
 }
 
 #[test]
-fn unit_hops_follow_the_latest_reach_report_rather_than_the_plan() {
+fn address_range_hop_count_follows_the_latest_reachability_report_not_the_plan() {
     let mut state = StateFixture::new();
     let report = |segment: &str, hops| {
         let reach = Reach { segment: segment.into(), hops: Some(hops), reachable: true, ..Reach::default() };
@@ -534,19 +534,19 @@ fn devices_in_lists_the_devices_of_a_prefix_in_address_order() {
 }
 
 #[test]
-fn unknown_command_is_rejected() {
+fn state_machine_rejects_an_unknown_command() {
     let answer = StateFixture::new().apply_command(&Command::default());
     assert!(matches!(&answer, Answer::Rejected(why) if why.contains("does not know")), "{answer:?}");
 }
 
 #[test]
-fn make_room_frees_nothing_in_an_empty_history() {
+fn make_room_command_frees_nothing_in_an_empty_reading_history() {
     let mut state = StateFixture::new();
     assert_eq!(state.apply(Kind::MakeRoom(MakeRoom {})), Answer::Done(false));
 }
 
 #[test]
-fn engine_refusal_is_stored_with_its_reason() {
+fn snmpv3_engines_refusal_of_a_user_is_stored_with_its_reason() {
     let mut state = StateFixture::new();
     let refusal = EngineRefusal { reason: "wrong privacy password".into(), ..EngineRefusal::default() };
     state.apply_ok(Kind::EngineRefusal(refusal.clone()));
@@ -585,7 +585,7 @@ fn snmpv3_user_is_tried_once_per_address_and_sweep_across_owners() {
 }
 
 #[test]
-fn rolled_back_cluster_raises_its_claim_above_the_one_the_web_admin_knows() {
+fn rolled_back_cluster_raises_its_leader_epoch_above_the_one_the_web_admin_knows() {
     let mut state = StateFixture::new();
     let claim_refused_for = |renews, epoch| {
         let link = Some(Link { state: "refused".into(), epoch, ..Link::default() });
@@ -618,7 +618,7 @@ fn rolled_back_cluster_raises_its_claim_above_the_one_the_web_admin_knows() {
 }
 
 #[test]
-fn two_clones_of_a_cluster_stop_outbidding_each_other() {
+fn two_clones_of_a_cluster_stop_raising_their_leader_epochs_against_each_other() {
     let mut copies = [StateFixture::new(), StateFixture::new()];
     let mut accepted = copies[0].claim + 1;
     let mut raised = Vec::new();

@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn model_is_taken_only_from_a_model_specific_driver() {
+    fn windows_printer_model_is_taken_only_from_a_model_specific_driver() {
         for (driver, model) in [
             ("HP LaserJet Pro M402-M403 n-dne PCL 6", Some("HP LaserJet Pro M402-M403 n-dne")),
             ("Brother HL-L2350DW series", Some("Brother HL-L2350DW series")),
@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn queues_on_one_port_are_one_printer() {
+    fn windows_print_queues_on_one_port_are_one_printer() {
         let queues = [
             ("USB001", "Generic / Text Only"),
             ("USB001", "HP LaserJet P2015 PS"),

@@ -414,7 +414,7 @@ mod tests {
     }
 
     #[test]
-    fn alerts_add_to_the_error_bits_without_duplicates() {
+    fn printer_alert_rows_add_conditions_to_the_error_bits_without_duplicates() {
         assert_eq!(conditions(&[]), ["low-toner"]);
         assert_eq!(conditions(&[(7, 4, 11, 1, 1104)]), ["low-toner"]);
         assert_eq!(
@@ -432,14 +432,14 @@ mod tests {
     }
 
     #[test]
-    fn empty_tray_means_no_paper_only_if_critical() {
+    fn empty_tray_alert_means_no_paper_only_if_critical() {
         assert_eq!(conditions(&[(1, 4, 8, 2, 808)]), ["low-toner", "input-tray-empty"]);
         assert_eq!(conditions(&[(1, 3, 8, 2, 808)]), ["no-paper", "low-toner", "input-tray-empty"]);
         assert_eq!(conditions(&[(1, 5, 8, 2, 12)]), ["low-paper", "low-toner"]);
     }
 
     #[test]
-    fn generic_code_is_interpreted_by_group_and_group_index() {
+    fn generic_printer_alert_code_maps_to_a_condition_by_group_and_group_index() {
         assert_eq!(conditions(&[(1, 5, 8, 1, 9)]), ["low-toner", "input-tray-missing"]);
         assert_eq!(conditions(&[(1, 5, 9, 1, 15)]), ["low-toner", "output-full"]);
         assert_eq!(conditions(&[(1, 5, 11, 1, 13)]), ["low-toner", "no-toner"]);
@@ -453,20 +453,20 @@ mod tests {
     }
 
     #[test]
-    fn failure_requests_service_only_if_critical() {
+    fn printer_failure_alert_gives_service_requested_only_if_critical() {
         assert_eq!(conditions(&[(1, 3, 10, 1, 1004)]), ["low-toner", "service-requested"]);
         assert_eq!(conditions(&[(1, 4, 10, 1, 1004)]), ["low-toner"]);
     }
 
     #[test]
-    fn a_cover_that_was_closed_again_is_not_open() {
+    fn printer_cover_that_was_closed_again_is_not_reported_open() {
         assert_eq!(conditions(&[(1, 4, 6, 1, 3), (2, 4, 6, 1, 4)]), ["low-toner"]);
         assert_eq!(conditions(&[(1, 4, 6, 1, 3), (2, 4, 6, 2, 4)]), ["low-toner", "door-open"]);
         assert_eq!(conditions(&[(1, 4, 6, 1, 4), (2, 4, 6, 1, 3)]), ["low-toner", "door-open"]);
     }
 
     #[test]
-    fn a_single_event_is_no_condition() {
+    fn printer_alert_for_a_one_time_event_gives_no_condition() {
         // A jam, an open cover, going offline, a missing cartridge.
         for (group, code, word) in
             [(13, 8, "jammed"), (6, 3, "door-open"), (5, 22, "offline"), (11, 1115, "marker-supply-missing")]
@@ -487,7 +487,7 @@ mod tests {
     }
 
     #[test]
-    fn a_warning_about_a_supply_ends_with_its_refill() {
+    fn printer_alert_about_a_supply_ends_with_its_refill() {
         let mut plan = None;
         for (level, expected) in [(3, 2), (100, 1), (99, 1)] {
             let levels =
@@ -506,7 +506,7 @@ mod tests {
     }
 
     #[test]
-    fn long_table_yields_its_newest_rows_in_few_requests() {
+    fn long_printer_alert_table_yields_its_newest_rows_in_few_requests() {
         for (count, step) in [(4, 1), (17, 1), (30, 1000), (33, 1), (199, 3), (251, 1), (3000, 1)] {
             // An old state, events with an unknown code, a cover that was closed again, and a new jam.
             let mut rows: Vec<Row> = (1..=count).map(|n| (n * step, 4, 5, 1, 23)).collect();
@@ -544,13 +544,13 @@ mod tests {
     }
 
     #[test]
-    fn oldest_rows_beyond_the_limit_are_dropped() {
+    fn oldest_printer_alert_rows_beyond_the_limit_are_dropped() {
         let rows = (1..100).map(|n| if n < 50 { (n, 3, 13, 1, 8) } else { (n, 5, 9, 1, 903) });
         assert_eq!(conditions(&rows.collect::<Vec<_>>()), ["low-toner", "output-full"]);
     }
 
     #[test]
-    fn every_code_that_gives_a_condition_is_a_known_code() {
+    fn every_printer_alert_code_that_gives_a_condition_is_a_known_code() {
         for (code, group) in (0..2000).flat_map(|code| (5..14).map(move |group| (code, group))) {
             let row = super::AlertRow {
                 oid: Default::default(),
@@ -579,7 +579,7 @@ mod tests {
     }
 
     #[test]
-    fn a_supply_that_an_alert_names_is_low() {
+    fn supply_named_by_a_printer_alert_is_reported_low() {
         assert_eq!(states([-3, -3, -3], &[(7, 4, 11, 1, 12)]), ["low", "some", "some"]);
         assert_eq!(states([-3, -3, -3], &[(7, 5, 11, 2, 1107), (8, 5, 11, 3, 10)]), ["some", "low", "low"]);
         assert_eq!(states([-3, -3, -3], &[(7, 4, 11, 3, 1104)]), ["some"; 3], "a drum has no toner");

@@ -422,7 +422,7 @@ mod tests {
     }
 
     #[test]
-    fn network_cards_name_no_model() {
+    fn sys_descr_of_a_network_card_yields_a_brand_but_no_model() {
         for descr in [
             "HP ETHERNET MULTI-ENVIRONMENT,ROM none,JETDIRECT,JD128",
             "Brother NC-8700w, Firmware Ver.Y  ,MID 84E-822",

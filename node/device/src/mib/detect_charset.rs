@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn western_texts_are_detected() {
+    fn charset_detection_decodes_western_texts_as_windows_1252() {
         let texts = "Hall – 2nd, Joe’s|Joe’s|Büro|Unità|Bibliothèque|Salle des élèves|élève|1er étage|Größe|Køkken|\
                      Recepção|Dirección|2º andar|Planta 1ª|Océ|Straße 5|Pääkonttori|Våning 2|„Büro“ Süd|L’été|\
                      “Sales”|20 m²|Cœur|Acme® Laser|BÜRO|Prêt|Salle n° 3|Økonomi|Kopieën|5 € a page|Città|Año|\
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn japanese_texts_are_detected() {
+    fn charset_detection_decodes_japanese_texts_as_shift_jis() {
         let texts = "総務部|東京|受付|本社 3F|2階 会議室|ブラックトナー|Acme 複合機 C3520|営業部|経理|印刷できます|\
                      職員室|事務所|大阪支店|コピー機|1F 倉庫";
         assert_eq!(failed_round_trips(SHIFT_JIS, texts), []);
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn other_character_sets_are_left_out_and_never_garbled() {
+    fn charset_detection_omits_texts_in_unsupported_charsets_rather_than_garbling_them() {
         for (encoding, texts) in [
             (encoding_rs::WINDOWS_1251, "Бухгалтерия|Склад|Цех 2|каб. 12|Готов|2 этаж|ИТ"),
             (encoding_rs::KOI8_R, "Бухгалтерия|Склад"),

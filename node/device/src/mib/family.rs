@@ -514,7 +514,7 @@ mod tests {
     }
 
     #[test]
-    fn first_complete_alternative_gives_the_count() {
+    fn profile_counter_comes_from_the_first_alternative_whose_oids_all_answer() {
         let family = family(&[("mono", "E.9.1.1 + E.9.1.2 | E.9.1.3 + E.9.1.4?"), ("total-unit", "labels")]);
         let read = |values: &[(&str, u32)]| family.read(&answers_of(values));
 
@@ -530,7 +530,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_are_selected_by_type_and_unit() {
+    fn vendor_counter_table_rows_are_selected_by_type_and_counting_unit() {
         let family = family(&[
             ("table", "types E.9.2 values E.9.4 units E.9.3 4"),
             ("types mono", "3"),
@@ -561,7 +561,7 @@ mod tests {
     }
 
     #[test]
-    fn types_line_refers_to_the_table_declared_last() {
+    fn profile_header_types_line_refers_to_the_table_declared_last() {
         let lines = [
             ("table", "types E.9.1 values E.9.2"),
             ("types prints", "1"),
@@ -579,7 +579,7 @@ mod tests {
     }
 
     #[test]
-    fn table_at_the_row_limit_is_not_summed() {
+    fn vendor_counter_table_at_the_row_limit_is_not_summed() {
         let family = family(&[("table", "types E.9.1 values E.9.2"), ("sum total", "all")]);
         let total = |rows: u16| {
             let cells: Vec<String> = (1..=rows).map(|row| format!("1.3.6.1.4.1.9.2.{row}")).collect();
@@ -594,7 +594,7 @@ mod tests {
     }
 
     #[test]
-    fn a_guarded_table_is_walked_only_where_it_is_needed() {
+    fn vendor_counter_table_is_walked_only_when_its_if_and_unless_conditions_allow() {
         let family = family(&[("table", "types E.9.1 values E.9.2 if E.9.7.0 unless E.9.8.0")]);
         let needed = ("1.3.6.1.4.1.9.7.0", 1);
         let better = ("1.3.6.1.4.1.9.8.0", 1);
@@ -605,7 +605,7 @@ mod tests {
     }
 
     #[test]
-    fn malformed_header_lines_are_errors() {
+    fn malformed_profile_header_lines_are_errors() {
         let mut family = FamilyObjects::default();
         assert_eq!(family.parse_line("colour", "red"), Ok(false));
         for (key, value) in [

@@ -104,7 +104,7 @@ mod tests {
     const RUSSIAN_PANEL: &str = "1.3.6.1.2.1.43.16.5.1.2.1.1|4x|b3dee2ded2\n";
 
     #[test]
-    fn descriptions_and_the_panel_follow_their_own_localizations() {
+    fn supply_names_and_panel_text_are_each_decoded_in_their_own_charset() {
         let mut responder = printer(4, 2, &format!("{POLISH_DRUM}{RUSSIAN_PANEL}"));
         for (quirk, via) in [(ResponderQuirk::Good, Via::SnmpV2c), (ResponderQuirk::V1, Via::SnmpV1)] {
             responder.quirk = quirk;
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn a_planned_read_follows_a_change_of_language() {
+    fn read_with_a_cached_plan_decodes_panel_text_after_a_change_of_language() {
         let status_line = |status: u8| format!("1.3.6.1.2.1.25.3.5.1.1.1|2|{status}\n");
         let mut plan = None;
         for (console, status, panel, expected) in

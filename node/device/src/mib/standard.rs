@@ -541,7 +541,7 @@ mod tests {
     use crate::responder::MemoryResponder;
 
     #[test]
-    fn name_and_location_are_in_the_devices_charset() {
+    fn device_name_and_location_are_decoded_in_the_devices_charset() {
         let read = |charset: &str| {
             let text = format!(
                 "1.3.6.1.2.1.1.5.0|4x|8ef39574\n1.3.6.1.2.1.1.6.0|4x|938c8b9e\n\
@@ -556,7 +556,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_read_in_whichever_charset_is_declared() {
+    fn device_and_supply_names_are_decoded_in_the_declared_charset() {
         // EUC-JP, ISO-2022-JP, UTF-16BE, UTF-16LE.
         for (charset, name) in
             [(18, "bcf5c9d5"), (39, "1b24423c7549551b2842"), (1013, "53d74ed8"), (1014, "d753d84e")]
@@ -619,7 +619,7 @@ mod tests {
     }
 
     #[test]
-    fn error_bits_are_numbered_from_the_most_significant() {
+    fn printer_error_state_bits_map_to_conditions_from_the_most_significant_bit() {
         assert_eq!(conditions(&[0x80]), [Condition::LowPaper]);
         assert_eq!(conditions(&[0x01, 0x80]), [Condition::ServiceRequested, Condition::InputTrayMissing]);
         assert!(conditions(&[]).is_empty());
@@ -627,7 +627,7 @@ mod tests {
     }
 
     #[test]
-    fn status_combines_printer_and_device_status() {
+    fn reading_status_is_derived_from_hr_printer_status_and_hr_device_status() {
         assert_eq!(status(Some(3), Some(2)), Some(Status::Idle));
         assert_eq!(status(Some(4), Some(3)), Some(Status::Printing));
         assert_eq!(status(Some(1), Some(5)), Some(Status::Stopped));

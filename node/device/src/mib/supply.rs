@@ -366,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn sentinels_are_states_and_never_levels() {
+    fn negative_supply_level_codes_become_states_and_never_levels() {
         for (level, state) in [
             (-1, SupplyState::Unlimited),
             (-2, SupplyState::Unknown),
@@ -381,7 +381,7 @@ mod tests {
     }
 
     #[test]
-    fn percent_needs_a_capacity_or_the_unit_percent() {
+    fn supply_percentage_needs_a_capacity_or_a_level_given_in_percent() {
         assert_eq!(row(4800, 15000, 7).percent, Some(32));
         assert_eq!(row(55, -2, 19).percent, Some(55));
         assert_eq!(row(55, -2, 7).percent, None);
@@ -390,7 +390,7 @@ mod tests {
     }
 
     #[test]
-    fn a_level_far_above_the_capacity_is_unknown() {
+    fn supply_level_far_above_the_capacity_is_unknown() {
         let oid = oids::oid(oids::SUPPLY_LEVEL).child(&[1, 1]);
         for (level, max, unit) in [(143_065, 100, 19), (255, 100, 19), (255, -2, 19), (9001, 6000, 7)] {
             let supply = row(level, max, unit);
@@ -406,7 +406,7 @@ mod tests {
     }
 
     #[test]
-    fn matte_toner_and_ink_are_toner_and_ink() {
+    fn matte_toner_and_ink_supply_types_are_classified_as_toner_and_ink() {
         let kinds = [34, 35, 36, 37].map(|code| kind(Some(code), Some(3), None, "X-1"));
         assert_eq!(kinds, [SupplyKind::Other, SupplyKind::Toner, SupplyKind::Ink, SupplyKind::Other]);
     }
@@ -424,7 +424,7 @@ mod tests {
     }
 
     #[test]
-    fn sentinels_sent_as_unsigned_values_are_recognized() {
+    fn negative_supply_level_codes_sent_as_unsigned_values_are_recognized() {
         let mut answers = SnmpAnswers::default();
         let cells = [(oids::SUPPLY_LEVEL, u32::MAX - 2), (oids::SUPPLY_MAX, u32::MAX - 1)];
         for (root, n) in cells {
@@ -436,7 +436,7 @@ mod tests {
     }
 
     #[test]
-    fn colour_is_taken_from_a_name_only_if_unambiguous() {
+    fn supply_colour_is_taken_from_its_name_only_if_unambiguous() {
         assert_eq!(color_word("Matte Black Ink Tank"), Some("black"));
         assert_eq!(color_word("Cartuccia toner giallo, Phaser"), Some("yellow"));
         assert_eq!(color_word("Light Cyan Ink"), Some("light cyan"));
@@ -459,7 +459,7 @@ mod tests {
     }
 
     #[test]
-    fn kind_comes_from_the_name_if_the_type_is_unknown() {
+    fn supply_kind_comes_from_its_name_if_the_type_is_unknown() {
         assert_eq!(kind(None, None, None, "Waste Toner Box"), SupplyKind::WasteToner);
         assert_eq!(kind(Some(1), None, None, "Belt Unit"), SupplyKind::Transfer);
         assert_eq!(kind(Some(3), Some(3), None, "TK-8527C"), SupplyKind::Toner);

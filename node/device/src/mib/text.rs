@@ -304,7 +304,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn padding_and_control_characters_are_trimmed() {
+    fn device_text_is_trimmed_of_padding_and_control_characters() {
         assert_eq!(clean(b"Black Cartridge HP CF360A\0\0", None).unwrap(), "Black Cartridge HP CF360A");
         assert_eq!(clean(b"\x01\x15VNCRC48198", None).unwrap(), "VNCRC48198");
         assert_eq!(clean(b"\xfd\xe820140704", None).unwrap(), "20140704");
@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn overlong_text_is_truncated() {
+    fn overlong_device_text_is_truncated() {
         assert_eq!(clean("x".repeat(60_000).as_bytes(), None).unwrap().len(), MAX_TEXT_BYTES);
         let cut = clean(format!("x{}", "ü".repeat(30_000)).as_bytes(), None).unwrap();
         assert!(cut.len() < MAX_TEXT_BYTES && cut.chars().skip(1).all(|c| c == 'ü'), "{cut}");
@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn text_is_decoded_in_the_declared_charset_if_plausible() {
+    fn device_text_is_decoded_in_the_declared_charset_if_plausible() {
         assert_eq!(clean("UŚPIENIA".as_bytes(), Some(5)).unwrap(), "UŚPIENIA");
         assert_eq!(clean(b"U\xa6PIENIA", Some(5)).unwrap(), "UŚPIENIA");
         assert_eq!(clean(b"kopie\xebn", Some(2004)).unwrap(), "kopieën");
@@ -380,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn labels_are_in_latin_1_unless_they_look_better_in_the_declared_charset() {
+    fn device_labels_are_decoded_as_latin_1_unless_the_declared_charset_fits_better() {
         let labels: [(&[u8], i64, &str); 18] = [
             (b"Biblioth\xe8que", 18, "Bibliothèque"),
             (b"Biblioth\xe8que", 1013, "Bibliothèque"),
@@ -428,7 +428,7 @@ mod tests {
     }
 
     #[test]
-    fn device_id_value_is_found_by_any_of_its_keys() {
+    fn ieee_1284_device_id_value_is_found_by_any_of_its_keys() {
         let id = "MANUFACTURER:Zebra;COMMAND SET:ZPL;MODEL:ZTC TLP 2824 Plus;CLASS:PRINTER;";
         assert_eq!(device_id(id, &["MDL", "MODEL"]), Some("ZTC TLP 2824 Plus"));
         assert_eq!(device_id(id, &["SN"]), None);

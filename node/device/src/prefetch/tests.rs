@@ -74,7 +74,7 @@ fn trained_on(device: &MemoryResponder) -> ProfileRegistry {
 }
 
 #[test]
-fn later_devices_of_a_model_take_fewer_requests_and_bytes() {
+fn prefetch_reads_later_devices_of_a_model_in_fewer_requests_and_bytes() {
     let device = printer(4, MONO);
     let registry = ProfileRegistry::built_in();
     let probe = device.answer(&SnmpRequest::Get(probe_oids())).varbinds;
@@ -88,7 +88,7 @@ fn later_devices_of_a_model_take_fewer_requests_and_bytes() {
 }
 
 #[test]
-fn device_that_differs_from_the_hint_gives_its_own_reading() {
+fn device_that_differs_from_its_models_prefetch_hint_gives_its_own_reading() {
     let alert = "1.3.6.1.2.1.43.18.1.1.2.1.9|2|3\n1.3.6.1.2.1.43.18.1.1.7.1.9|2|8\n";
     let both = format!("{MONO}{FAXES}");
     let variants =
@@ -104,7 +104,7 @@ fn device_that_differs_from_the_hint_gives_its_own_reading() {
 }
 
 #[test]
-fn objects_that_only_get_returns_are_still_read() {
+fn prefetch_still_reads_oids_that_only_an_snmp_get_returns() {
     let walked = printer(1, "");
     let registry = ProfileRegistry::built_in();
     let both = format!("{MONO}{FAXES}");
@@ -120,7 +120,7 @@ fn objects_that_only_get_returns_are_still_read() {
 }
 
 #[test]
-fn a_private_subtree_that_getbulk_skips_is_still_read() {
+fn prefetch_still_reads_a_private_subtree_that_getbulk_skips() {
     let walked = printer_without_firmware(4, "");
     let whole = printer(4, MONO);
     let registry = ProfileRegistry::built_in();
@@ -134,7 +134,7 @@ fn a_private_subtree_that_getbulk_skips_is_still_read() {
 }
 
 #[test]
-fn a_model_that_ignores_or_refuses_the_hinted_request_is_read_without_it() {
+fn model_that_ignores_or_refuses_the_prefetch_request_is_read_without_it() {
     let device = printer(4, MONO);
     let (expected, usual) = read_without_hint(&device);
     let registry = trained_on(&device);
@@ -160,7 +160,7 @@ fn a_model_that_ignores_or_refuses_the_hinted_request_is_read_without_it() {
 }
 
 #[test]
-fn hint_never_changes_the_reading_of_a_full_or_halved_recording() {
+fn prefetch_hint_never_changes_the_reading_of_a_full_or_halved_snmp_recording() {
     let Some(folder) = quire_test_support::recordings() else { return };
     let mut usual = 0;
     let mut hinted = 0;

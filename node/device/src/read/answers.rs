@@ -352,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn totals_are_never_negative() {
+    fn snmp_value_parsed_as_a_page_total_rejects_negative_codes_and_non_numbers() {
         assert_eq!(total(&SnmpValue::Integer(-2)), None);
         assert_eq!(total(&SnmpValue::Counter32(u32::MAX - 3)), Some(4_294_967_292));
         assert_eq!(total(&SnmpValue::Counter32(u32::MAX - 1)), None, "-2 without a sign");
@@ -375,7 +375,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_end_with_their_subtree() {
+    fn snmp_answer_store_lists_only_the_rows_under_the_given_oid() {
         let oids =
             ["1.3.6.1", "1.3.6.1.5", "1.3.6.1.6.1", "1.3.6.2"].map(|name| name.parse::<Oid>().unwrap());
         let answers = answers_of(&oids);
@@ -384,14 +384,14 @@ mod tests {
     }
 
     #[test]
-    fn longest_oids_are_stored_intact() {
+    fn snmp_answer_store_keeps_oids_of_maximum_length_intact() {
         let oids = [MAX_ARCS - 1, MAX_ARCS].map(|arcs| Oid::new(&vec![u32::MAX; arcs]));
         let answers = answers_of(&oids);
         assert_eq!([0, 1].map(|position| answers.oid_at(position)), oids);
     }
 
     #[test]
-    fn a_table_has_every_row_that_any_column_has() {
+    fn snmp_table_built_from_columns_has_every_row_that_any_column_has() {
         let oids = ["1.2.1", "1.2.3", "1.4.1", "1.4.2", "1.5.3"].map(|name| name.parse::<Oid>().unwrap());
         let answers = answers_of(&oids);
 
@@ -407,7 +407,7 @@ mod tests {
 
     /// 50,000 reads may wait at a time (docs/benchmarks.md).
     #[test]
-    fn stored_value_takes_at_most_22_bytes() {
+    fn snmp_answer_store_takes_at_most_22_bytes_per_value() {
         let cell = |row| Oid::new(&[1, 3, 6, 1, 2, 1, 43, 11, 1, 1, 9, 1, row]);
         let mut answers = answers_of(&(1..=100).map(cell).collect::<Vec<Oid>>());
         answers.shrink_to_fit();
@@ -439,7 +439,7 @@ mod tests {
     proptest! {
         /// Compares the store with a plain map of OIDs to values.
         #[test]
-        fn stored_values_are_found_in_order_and_unchanged(
+        fn snmp_answer_store_returns_values_unchanged_and_in_oid_order(
             varbinds in prop::collection::vec((prop::collection::vec(arc(), 1..5), value()), 0..40),
             root in prop::collection::vec(arc(), 0..3),
         ) {

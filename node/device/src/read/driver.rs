@@ -467,7 +467,7 @@ mod tests {
     }
 
     #[test]
-    fn timeout_in_the_printer_context_makes_the_read_incomplete() {
+    fn timeout_in_the_jetdirect_printer_context_makes_the_read_incomplete() {
         let card = MemoryResponder::parse(CARD).read(Via::SnmpV3, None).0;
         let mut lost = DeviceRead::new(Via::SnmpV3, None);
         while lost.poll_request().is_some() {
@@ -511,7 +511,7 @@ mod tests {
     /// 50,000 reads may wait at a time (docs/benchmarks.md). A task adds 104 bytes of tokio's and about 70 of its own,
     /// and is rounded up to a multiple of 128. With this limit, that makes 384.
     #[tokio::test]
-    async fn read_future_takes_at_most_208_bytes() {
+    async fn async_device_read_future_takes_at_most_208_bytes() {
         let snmp = Snmp::bind(SnmpOptions::default()).await.unwrap();
         let community = Arc::new(Credential::v2c("public").unwrap());
         let peer = SocketAddr::from(([127, 0, 0, 1], 161));

@@ -8,7 +8,7 @@ use crate::responder::MemoryResponder;
 use crate::tests::faults::PRINTER;
 
 #[test]
-fn devices_of_one_kind_share_the_interned_parts_of_their_plans() {
+fn devices_of_one_kind_share_the_interned_parts_of_their_read_plans() {
     let learnt = |serial: &str, total: u32, level: u32| {
         let text = format!(
             "1.3.6.1.2.1.1.1.0|4|Test Printer\n\
@@ -52,7 +52,7 @@ fn recording_without(prefix: &str) -> String {
 }
 
 #[test]
-fn value_omitted_in_one_read_is_back_in_the_next() {
+fn read_plan_recovers_a_value_that_the_device_omitted_in_the_previous_read() {
     let whole = MemoryResponder::parse(PRINTER);
     let (first, _) = whole.read(Via::SnmpV2c, None);
     let unknown = MemoryResponder::parse(&PRINTER.replace("|65|1000", "|2|-2"));
@@ -82,7 +82,7 @@ fn fallback_serial_number_is_used_for_one_read_only() {
 }
 
 #[test]
-fn profile_value_omitted_in_one_read_is_back_in_the_next() {
+fn read_plan_recovers_a_profile_value_omitted_in_the_previous_read() {
     let partial = "1.3.6.1.2.1.1.1.0|4|Brother NC-8700w, Firmware Ver.1.02\n\
                 1.3.6.1.2.1.1.2.0|6|1.3.6.1.4.1.2435.2.3.9.1\n\
                 1.3.6.1.2.1.43.5.1.1.17.1|4|E78098M9N123456\n\
@@ -117,7 +117,7 @@ fn full_reads_of_a_device_without_a_total_back_off_exponentially() {
 }
 
 #[test]
-fn printer_with_a_total_of_0_is_read_by_its_plan() {
+fn printer_with_a_total_of_0_is_read_by_its_cached_read_plan() {
     let new = MemoryResponder::parse(&PRINTER.replace("|65|1000", "|65|0"));
     let (first, _) = new.read(Via::SnmpV2c, None);
     assert_eq!(first.reading.as_ref().unwrap().counters.total, Some(0));
@@ -130,7 +130,7 @@ fn printer_with_a_total_of_0_is_read_by_its_plan() {
 }
 
 #[test]
-fn missing_instance_does_not_disable_getbulk() {
+fn missing_oid_does_not_disable_getbulk_in_the_read_plan() {
     let (first, _) = MemoryResponder::parse(PRINTER).read(Via::SnmpV2c, None);
     let less = printer_without("1.3.6.1.2.1.43.11.");
 
@@ -140,7 +140,7 @@ fn missing_instance_does_not_disable_getbulk() {
 }
 
 #[test]
-fn forced_read_is_full_and_does_not_extend_a_plan_that_lacks_a_value() {
+fn invalidated_read_plan_forces_a_full_read_and_still_recovers_a_missing_value() {
     let whole = MemoryResponder::parse(PRINTER);
     let partial = printer_without(TOTAL);
     let (first, _) = whole.read(Via::SnmpV2c, None);

@@ -175,7 +175,7 @@ fn hundreds_of_networks_are_read_and_truncation_is_reported() {
 }
 
 #[test]
-fn router_that_never_answers_gives_no_view() {
+fn reading_a_router_that_never_answers_gives_no_result() {
     let mut read = RouterRead::new(true);
     let mut request_count = 0;
     while read.poll_request().is_some() {
@@ -273,7 +273,7 @@ fn oid_in_a_router_table() -> impl Strategy<Value = Oid> {
 
 proptest! {
     #[test]
-    fn read_of_arbitrary_responses_ends_without_a_panic(
+    fn router_read_of_arbitrary_snmp_responses_ends_without_a_panic(
         answers in prop::collection::vec(
             (prop::collection::vec((oid_in_a_router_table(), value()), 0..12), 0u32..6, 0u32..20), 1..40),
         bulk: bool,
@@ -298,7 +298,7 @@ proptest! {
     }
 
     #[test]
-    fn endless_table_ends_at_the_request_limit(step in 1u32..1000) {
+    fn router_read_of_an_endless_table_ends_at_the_request_limit(step in 1u32..1000) {
         let mut read = RouterRead::new(true);
         let mut request_count = 0u32;
         while let Some(request) = read.poll_request() {

@@ -92,7 +92,7 @@ fn error_message(body: &str) -> String {
 }
 
 #[test]
-fn endless_loops_exhaust_the_operations_budget() {
+fn endless_script_loops_exhaust_the_operations_budget() {
     for body in [
         "loop { }",
         "while true { }",
@@ -104,7 +104,7 @@ fn endless_loops_exhaust_the_operations_budget() {
 }
 
 #[test]
-fn exhausted_budget_error_names_the_line() {
+fn script_error_for_an_exhausted_budget_names_the_line() {
     for body in ["loop { let y = x; }", "let i = 0; loop { i += 1; get(`1.3.6.1.4.1.1.${i}`); }"] {
         let message = run(&format!("let x = 1;\n{body}")).run.result.unwrap_err().to_string();
         assert!(message.ends_with("is used up in line 5"), "{body}: {message}");
@@ -117,7 +117,7 @@ fn script_cannot_catch_the_operations_limit() {
 }
 
 #[test]
-fn endless_recursion_exhausts_the_depth_budget() {
+fn endless_script_recursion_exhausts_the_depth_budget() {
     assert_eq!(exhausted_budget("fn f(n) { f(n + 1) } f(0);"), ScriptBudget::Depth);
     assert_eq!(exhausted_budget("fn f(n) { g(n) } fn g(n) { 1 + f(n) } f(0);"), ScriptBudget::Depth);
     let closure = "let f = |me, n| me.call(me, n + 1); f.call(f, 0);";
@@ -125,7 +125,7 @@ fn endless_recursion_exhausts_the_depth_budget() {
 }
 
 #[test]
-fn deeply_nested_expressions_are_refused() {
+fn deeply_nested_script_expressions_are_refused() {
     let deep = format!("let x = {}1{};", "(1+".repeat(5_000), ")".repeat(5_000));
     assert!(error_message(&deep).contains("complexity"), "{}", error_message(&deep));
 
@@ -137,7 +137,7 @@ fn deeply_nested_expressions_are_refused() {
 }
 
 #[test]
-fn growing_collections_exhaust_the_memory_budget() {
+fn growing_collections_in_a_script_exhaust_the_memory_budget() {
     assert_eq!(exhausted_budget("let a = []; loop { a.push(1); }"), ScriptBudget::Memory);
     assert_eq!(exhausted_budget("let a = [1]; loop { a += a; }"), ScriptBudget::Memory);
 
@@ -160,7 +160,7 @@ fn growing_collections_exhaust_the_memory_budget() {
 }
 
 #[test]
-fn endlessly_nested_values_exhaust_the_memory_budget() {
+fn endlessly_nested_values_in_a_script_exhaust_the_memory_budget() {
     for body in [
         "let a = []; loop { a = [a]; }",
         "let m = #{}; loop { m = #{ m: m }; }",
@@ -172,7 +172,7 @@ fn endlessly_nested_values_exhaust_the_memory_budget() {
 }
 
 #[test]
-fn growing_strings_exhaust_the_memory_budget() {
+fn growing_strings_in_a_script_exhaust_the_memory_budget() {
     assert_eq!(exhausted_budget("let s = \"x\"; loop { s += s; }"), ScriptBudget::Memory);
     assert_eq!(exhausted_budget("let s = \"x\"; loop { s = `${s}${s}`; }"), ScriptBudget::Memory);
     assert_eq!(exhausted_budget("let s = \"x\"; s.pad(1000000000, 'x');"), ScriptBudget::Memory);
@@ -186,7 +186,7 @@ fn growing_strings_exhaust_the_memory_budget() {
 }
 
 #[test]
-fn eval_import_and_export_are_refused() {
+fn script_sandbox_refuses_eval_import_and_export() {
     for body in ["eval(\"1\");", "let f = Fn(\"eval\"); f.call(\"1\");", "import \"os\" as os;", "export x;"]
     {
         let text = error_message(body);
@@ -198,7 +198,7 @@ fn eval_import_and_export_are_refused() {
 }
 
 #[test]
-fn file_process_and_socket_functions_do_not_exist() {
+fn script_sandbox_has_no_file_process_or_socket_functions() {
     for name in [
         "open_file",
         "open",
@@ -225,7 +225,7 @@ fn file_process_and_socket_functions_do_not_exist() {
 }
 
 #[test]
-fn sleep_and_clock_functions_are_refused() {
+fn script_sandbox_refuses_sleep_and_clock_functions() {
     for body in [
         "sleep(100);",
         "sleep(0.5);",
@@ -238,13 +238,13 @@ fn sleep_and_clock_functions_are_refused() {
 }
 
 #[test]
-fn print_and_debug_are_refused() {
+fn script_sandbox_refuses_print_and_debug() {
     assert!(error_message("print(\"x\");").contains("print"));
     assert!(error_message("debug(\"x\");").contains("debug"));
 }
 
 #[test]
-fn http_get_refuses_paths_that_could_name_another_host() {
+fn script_http_get_refuses_paths_that_could_name_another_host() {
     for path in [
         "http://10.0.0.9/",
         "https://10.0.0.9/x",
@@ -278,7 +278,7 @@ fn http_get_refuses_paths_that_could_name_another_host() {
 }
 
 #[test]
-fn valid_web_path_never_changes_host_port_or_scheme() {
+fn valid_script_http_path_never_changes_host_port_or_scheme() {
     let base = reqwest::Url::parse("http://127.0.0.1:8080/").unwrap();
     proptest!(|(text in "[/\\\\.@:a-z0-9%?#&=\\-]{0,24}")| {
         if let Some(path) = WebPath::new(&text) {
@@ -289,7 +289,7 @@ fn valid_web_path_never_changes_host_port_or_scheme() {
 }
 
 #[test]
-fn requests_count_against_the_budget_unless_cached() {
+fn script_requests_count_against_the_budget_unless_cached() {
     let endless_gets = "let i = 0; loop { i += 1; try { get(`1.3.6.1.4.1.1.${i}`); } catch { } }";
     let outcome = run(endless_gets);
     assert_eq!(exhausted_budget_of(&outcome), ScriptBudget::Requests);
@@ -301,7 +301,7 @@ fn requests_count_against_the_budget_unless_cached() {
 }
 
 #[test]
-fn fetched_and_parsed_bytes_count_against_the_budget() {
+fn bytes_that_a_script_fetches_and_parses_count_against_its_budget() {
     let stop = CancellationToken::new();
     let two_pages = attempt("http_get(\"/a\"); http_get(\"/b\");", 40 << 10, &stop);
     assert_eq!(exhausted_budget_of(&two_pages), ScriptBudget::Bytes);
@@ -325,7 +325,7 @@ fn cancelled_script_ends_as_timed_out_and_sends_nothing() {
 }
 
 #[test]
-fn setters_refuse_sentinels_and_invalid_values() {
+fn script_functions_that_set_reading_values_refuse_negative_and_invalid_ones() {
     for (body, expected) in [
         ("meter(\"total\", -2, \"1.3.6.1.4.1.1.1\");", "is no count"),
         (
@@ -352,7 +352,7 @@ fn setters_refuse_sentinels_and_invalid_values() {
 }
 
 #[test]
-fn value_with_a_source_that_was_not_queried_is_refused() {
+fn script_value_citing_a_source_that_was_not_queried_is_refused() {
     for source in ["", "1.3.6.1.4.1.1.9", "somewhere", "/page", "1.3.6.1.4.1.1.1+1.3.6.1.4.1.1.9"] {
         let text = error_message(&format!("get(\"1.3.6.1.4.1.1.1\"); meter(\"total\", 1, \"{source}\");"));
         assert!(text.contains("source"), "{source}: {text}");
@@ -377,7 +377,7 @@ fn script_cannot_modify_the_reading_constant() {
 }
 
 #[test]
-fn log_is_capped_and_stripped_of_control_characters() {
+fn script_log_is_capped_and_stripped_of_control_characters() {
     let outcome = run("for i in 0..1000 { log(\"\\u001b[2J\" + i); }");
     assert_eq!(outcome.run.log.len(), 50);
     assert!(outcome.run.log.iter().all(|line| !line.contains('\u{1b}')));

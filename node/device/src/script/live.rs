@@ -418,7 +418,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn waiting_for_a_browser_pauses_the_clock_and_releases_the_slot() {
+    async fn script_waiting_for_a_browser_pauses_its_timeout_and_frees_its_concurrency_permit() {
         let (browser_sender, mut browser_wait) = watch::channel(BrowserWait::Waiting);
         let (_awaits_snmp, mut snmp_wait) = watch::channel(false);
         let slots = Arc::new(Semaphore::new(1));
@@ -438,7 +438,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn waiting_for_snmp_pauses_the_clock_and_keeps_the_slot() {
+    async fn script_waiting_for_snmp_pauses_its_timeout_and_keeps_its_concurrency_permit() {
         let (_browser_sender, mut browser_wait) = watch::channel(BrowserWait::NotWaiting);
         let (awaits_snmp, mut snmp_wait) = watch::channel(true);
         let mut slot = Arc::new(Semaphore::new(1)).try_acquire_owned().ok();

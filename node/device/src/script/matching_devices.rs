@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_kind_of_match_rule_counts_devices_for_their_units_owner() {
+    fn every_kind_of_profile_match_rule_finds_the_nodes_that_read_matching_devices() {
         let mut tables = MemoryTables::default();
         tables.change(|tables| {
             for (node, vendor, model, enterprise) in

@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn html_is_read_by_css_selectors() {
+    fn css_selector_returns_the_text_of_matching_html_elements() {
         let page =
             Html::new("<table><tr><td class=n>Total <b>pages</b><td class=v>1 234</table><td class=v>5");
         assert_eq!(texts(page.select("td.n").unwrap()), ["Total pages"]);
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn deeply_nested_documents_do_not_overflow_the_stack() {
+    fn deeply_nested_html_xml_and_json_do_not_overflow_the_stack() {
         let deep = "<div>".repeat(20_000);
         assert_eq!(Html::new(&deep).select("p").unwrap().len(), 0);
         assert!(Xml::parse(&"<a>".repeat(20_000)).is_err());

@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn version_that_newly_fails_on_a_recording_is_refused() {
+    async fn profile_version_that_newly_fails_on_a_device_recording_is_refused() {
         let folder = tempfile::tempdir().unwrap();
         std::fs::write(folder.path().join("one.snmprec"), PRINTER).unwrap();
         std::fs::write(folder.path().join("other.snmprec"), "1.3.6.1.2.1.1.2.0|6|1.3.6.1.4.1.9.1\n").unwrap();
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn version_is_accepted_untried_without_recordings() {
+    async fn profile_version_is_accepted_untested_if_there_are_no_device_recordings() {
         let accepted =
             precheck_profile(&ProfileRegistry::built_in(), &[], source(1, ""), "me", true).await.unwrap();
         assert_eq!((accepted.0.now, accepted.1), (true, 0));

@@ -164,7 +164,7 @@ fn brother_function_counters_are_identified_by_type_not_by_row() {
 }
 
 #[test]
-fn lexmark_counts_sides_not_sheets() {
+fn lexmark_profile_counts_printed_sides_not_sheets() {
     let lexmark = |objects: &str| {
         let descr = "Lexmark MX522adhe version MXTGM.052.024 kernel 4.11.12-yocto-standard All-N-1";
         let counters = read_with_built_in(descr, "641.2.71107178", objects).counters;
@@ -266,7 +266,7 @@ fn brother_cartridge_that_is_not_fitted_is_not_reported_empty() {
 }
 
 #[test]
-fn a_level_far_above_the_capacity_is_unknown() {
+fn supply_level_far_above_the_capacity_is_reported_as_unknown() {
     let add = |level: u32| {
         format!(
             "supply(#{{ name: `Fuser`, kind: `fuser`, level: {level}, max: 100, source: `1.3.6.1.2.1.1.1.0` }});"
@@ -279,7 +279,7 @@ fn a_level_far_above_the_capacity_is_unknown() {
 }
 
 #[test]
-fn profile_with_the_highest_priority_wins() {
+fn highest_priority_profile_sets_the_final_counter_value() {
     let low = profile("low", 1, "get(`1.3.6.1.2.1.1.1.0`); meter(`total`, 1, `1.3.6.1.2.1.1.1.0`);");
     let high =
         profile("high", 2, "meter(`total`, reading.counters.total + 1, reading.sources[`counters.total`]);");
@@ -299,7 +299,7 @@ fn failed_profile_does_not_affect_the_next_one() {
 }
 
 #[test]
-fn meter_from_a_page_has_the_url_as_its_source() {
+fn counter_read_from_a_web_page_has_the_url_as_its_source() {
     let body = "let page = http_get(`/counter.html`); let cell = html(page.body).select(`#total`)[0].text; \
         cell.replace(` `, ``); meter(`total`, parse_int(cell), `/counter.html#total`);";
     let reading = dry_run_printer(&[profile("web", 0, body)]).reading.unwrap();
@@ -309,7 +309,7 @@ fn meter_from_a_page_has_the_url_as_its_source() {
 }
 
 #[test]
-fn rendered_page_is_counted_and_its_path_validated() {
+fn profile_script_page_call_counts_the_render_and_rejects_invalid_paths() {
     // A recording does not run the page's JavaScript.
     let body = "let page = page(`/counter.html`); if page.status != 200 || page.text != `1 234` { throw page.text; } \
         html(page.html).select(`#total`)[0].text; meter(`total`, 1234, `/counter.html`);";
@@ -327,7 +327,7 @@ fn rendered_page_is_counted_and_its_path_validated() {
 }
 
 #[test]
-fn walks_give_rows_and_several_columns_at_once() {
+fn profile_script_snmp_walk_returns_rows_and_accepts_several_columns() {
     let body = "walk([`1.3.6.1.2.1.25.3.2.1.2`, `1.3.6.1.2.1.25.3.2.1.3`]); \
         for row in walk(`1.3.6.1.2.1.25.3.2.1.3`) { fact(`model`, row.value + `/` + row.index, row.oid); }";
     let reading = dry_run_printer(&[profile("walk", 0, body)]).reading.unwrap();
@@ -335,7 +335,7 @@ fn walks_give_rows_and_several_columns_at_once() {
 }
 
 #[test]
-fn sentinel_supply_levels_become_states() {
+fn negative_supply_levels_map_to_unlimited_unknown_and_some_remaining() {
     for (level, state) in [(-1, SupplyState::Unlimited), (-2, SupplyState::Unknown), (-3, SupplyState::Some)]
     {
         let body = format!(
@@ -421,7 +421,7 @@ fn snmpwalk_output_parses_like_the_same_snmprec() {
 }
 
 #[test]
-fn override_replaces_the_built_in_profile_until_it_is_removed() {
+fn custom_profile_replaces_the_built_in_of_the_same_name_until_it_is_removed() {
     let registry = ProfileRegistry::built_in();
     let source = "//! name: brother\n//! version: 99\n//! match: family brother\n";
     registry.set_overrides(vec![Profile::parse(source).unwrap()]);
@@ -501,7 +501,7 @@ fn operators_profile_overrides_the_values_of_every_built_in_one() {
 
 /// The vendor is unknown to the program, and the device has no Printer MIB.
 #[test]
-fn new_printer_family_needs_only_a_profile() {
+fn unknown_printer_family_is_read_with_only_a_custom_profile() {
     let source = "\
 //! name: acme
 //! version: 1
@@ -533,7 +533,7 @@ condition(`no-paper`, `1.3.6.1.4.1.99998.2.1.0`);
 }
 
 #[test]
-fn forget_removes_values_with_their_sources() {
+fn profile_script_forget_removes_values_and_their_sources_from_the_reading() {
     let body = "forget(`counters.total`); forget(`serial`); for s in reading.supplies { forget(`supplies.${s.index}`); }";
     let reading = dry_run_printer(&[profile("forget", 0, body)]).reading.unwrap();
     assert_eq!((reading.counters.total, &reading.facts.serial), (None, &None));
@@ -563,7 +563,7 @@ fn every_file_in_the_profiles_folder_is_built_in() {
 
 /// The OIDs that a script requested in the first read are part of the second read's regular requests.
 #[test]
-fn second_read_sends_no_extra_request_for_a_script() {
+fn repeated_device_read_sends_no_extra_snmp_request_for_a_profile_script() {
     let text = format!("{PRINTER}\n1.3.6.1.2.1.43.11.1.1.6.1.1|4|Black Toner\n");
     let responder = MemoryResponder::parse(&text);
 
@@ -574,7 +574,7 @@ fn second_read_sends_no_extra_request_for_a_script() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_read_whose_profile_failed_is_marked() {
+async fn device_read_whose_script_throws_keeps_its_reading_and_sets_profile_failed() {
     let public = Arc::new(Credential::v2c("public").unwrap());
     let snmp = Snmp::bind(SnmpOptions::default()).await.unwrap();
     for (body, failed) in [("throw `no`;", true), ("log(`fine`);", false)] {
@@ -591,7 +591,7 @@ async fn a_read_whose_profile_failed_is_marked() {
 
 /// A starved CPU makes any script run out of time.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_read_whose_script_runs_out_of_time_is_incomplete() {
+async fn device_read_whose_profile_script_runs_out_of_time_is_incomplete() {
     let public = Arc::new(Credential::v2c("public").unwrap());
     let snmp = Snmp::bind(SnmpOptions::default()).await.unwrap();
     let limits = ScriptLimits { seconds: 0, operations: u64::MAX, ..ScriptLimits::default() };
@@ -624,7 +624,7 @@ fn count_timeouts(body: &str, no_bulk: bool, ignores: fn(&quire_snmp::SnmpReques
 }
 
 #[test]
-fn ignored_requests_cost_a_script_a_bounded_number_of_timeouts() {
+fn ignored_snmp_requests_cost_a_profile_script_a_bounded_number_of_timeouts() {
     use quire_snmp::SnmpRequest::{Get, GetBulk};
     let walk = "walk(`1.3.6.1.2.1.43.10`);";
     assert_eq!(count_timeouts(walk, true, |request| matches!(request, GetBulk { .. })), 1);
@@ -639,7 +639,7 @@ fn ignored_requests_cost_a_script_a_bounded_number_of_timeouts() {
 }
 
 #[test]
-fn silent_device_ends_a_script_but_one_lost_packet_does_not() {
+fn silent_device_aborts_a_profile_script_but_one_lost_packet_does_not() {
     let block = "`1.3.6.1.4.1.2435.2.3.9.4.2.1.5.5.10.0`";
     for query in [format!("get({block})"), format!("octets({block})"), "walk(`1.3.6.1.4.1.2435`)".to_owned()]
     {

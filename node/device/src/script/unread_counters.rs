@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn counters_of_finds_the_counters_that_a_script_may_change() {
+    fn profile_source_analysis_lists_the_counters_that_the_script_may_change() {
         let of = |code: &str| {
             let source = format!("//! name: mine\n//! version: 1\n//! match: family hp\n{code}");
             counters_of(&Profile::parse(&source).unwrap()).collect::<Vec<_>>()
@@ -67,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn unread_counters_are_omitted_unless_they_have_a_meter() {
+    fn counters_of_a_skipped_profile_are_omitted_unless_they_already_have_a_meter() {
         let mut standard = Reading::default();
         for (name, source) in [("total", "1.3.6.1"), ("mono", "1.3.6.1"), ("scans", "1.3.6.2")] {
             *counter_mut(&mut standard.counters, name).unwrap() = Some(9);

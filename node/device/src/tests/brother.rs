@@ -35,7 +35,7 @@ fn levels(reading: &Reading) -> Vec<(SupplyKind, Option<u8>)> {
 }
 
 #[test]
-fn maintenance_block_completes_the_standard_supplies_table() {
+fn brother_maintenance_block_fills_gaps_in_the_standard_supplies_table() {
     let rows = [
         ("Cyan Toner Cartridge", 3, -2, -3),
         ("Black Toner Cartridge", 3, 100, 100),
@@ -54,7 +54,7 @@ fn maintenance_block_completes_the_standard_supplies_table() {
 }
 
 #[test]
-fn inkjet_block_gives_inks_and_a_waste_box() {
+fn brother_inkjet_maintenance_block_yields_ink_and_waste_box_levels() {
     let block = records(&[(0x6f, 9800), (0x81, 98), (0x82, 35), (0x41, 9000), (0x85, 75)]);
     let reading = brother("MFC-J5110DW", &[("Black Ink Cartridge", 6, -2, -3)], &block);
     assert_eq!(levels(&reading), [(Ink, Some(98)), (Ink, Some(35)), (WasteToner, Some(75))]);
@@ -65,7 +65,7 @@ fn inkjet_block_gives_inks_and_a_waste_box() {
 }
 
 #[test]
-fn status_record_marks_supplies_as_low_or_empty() {
+fn brother_status_record_marks_supplies_as_low_or_empty() {
     let rows = [("Black Toner Cartridge", 3, -2, -3), ("Drum Unit", 9, -2, -3)];
     let states = |block: &str| {
         brother("HL-5350DN", &rows, block).supplies.iter().map(|supply| supply.state).collect::<Vec<_>>()
@@ -76,7 +76,7 @@ fn status_record_marks_supplies_as_low_or_empty() {
 }
 
 #[test]
-fn laser_with_only_black_toner_counts_all_pages_as_mono() {
+fn brother_laser_with_only_black_toner_counts_all_pages_as_mono() {
     let mono = |model: &str, parts: &[(u8, u32)]| brother(model, &[], &records(parts)).counters.mono;
     assert_eq!(mono("HL-L2340DW", &[(0x6f, 7500)]), Some(1000));
     assert_eq!(mono("DCP-9020CDW", &[(0x6f, 7500), (0x32, 1)]), None);

@@ -114,7 +114,7 @@ fn check_repeated_reads(name: &str, device: &MemoryResponder, via: Via) {
 }
 
 #[test]
-fn outage_on_a_made_up_device_gives_a_correct_or_incomplete_reading() {
+fn snmp_outage_on_a_synthetic_device_gives_a_correct_or_incomplete_reading() {
     for (name, text) in made_up_devices() {
         let mut device = MemoryResponder::parse(&text);
         check_repeated_reads(name, &device, Via::SnmpV2c);
@@ -131,7 +131,7 @@ fn outage_on_a_recorded_device_gives_a_correct_or_incomplete_reading() {
 }
 
 #[test]
-fn interrupted_read_does_not_corrupt_the_model_hint() {
+fn interrupted_snmp_read_does_not_corrupt_later_reads_through_the_model_hint() {
     for (name, text) in made_up_devices() {
         let device = MemoryResponder::parse(&text);
         let (clean, requests) = read_with_outage(&device, Via::SnmpV2c, &ReadPlan::default(), 0, 0);
@@ -151,7 +151,7 @@ fn interrupted_read_does_not_corrupt_the_model_hint() {
 }
 
 #[test]
-fn lost_script_request_never_falls_back_to_the_standard_total() {
+fn lost_profile_script_request_never_falls_back_to_the_standard_mib_page_total() {
     let device = MemoryResponder::parse(&brother());
     let plan = ReadPlan::default();
     let (_, requests) = read_with_outage(&device, Via::SnmpV2c, &plan, 0, 0);
@@ -197,7 +197,7 @@ fn read_ignoring(text: &str, via: Via, object: &str, hangs: bool) -> Vec<Reading
 }
 
 #[test]
-fn a_device_that_ignores_one_object_is_read_without_it() {
+fn device_that_ignores_one_oid_still_gives_its_other_counters() {
     // Probed objects are skipped: a device that ignores the probe is never discovered.
     let probed = probe_oids();
     for (name, text) in made_up_devices().into_iter().take(3) {
@@ -230,14 +230,14 @@ fn a_device_that_ignores_one_object_is_read_without_it() {
 }
 
 #[test]
-fn script_gets_the_other_objects_of_a_request_with_an_ignored_one() {
+fn profile_script_gets_the_remaining_oids_when_the_agent_ignores_one() {
     for reading in read_ignoring(&brother(), Via::SnmpV2c, BROTHER_SUPPLIES, false) {
         assert_eq!((reading.counters.total, reading.supplies.len()), (Some(986), 1));
     }
 }
 
 #[test]
-fn object_ignored_once_is_requested_again_by_the_next_read() {
+fn oid_that_the_agent_ignored_once_is_requested_again_by_the_next_read() {
     let device = MemoryResponder::parse(&brother());
     let block = BROTHER_COUNTERS.parse().unwrap();
     let is_lost = move |_: &SnmpRequest, response: &SnmpResponse| {
@@ -278,7 +278,7 @@ fn agent_that_stalls_on_its_alert_table_is_read_without_alerts() {
 }
 
 #[test]
-fn plain_timeouts_do_not_make_later_attempts_skip_anything() {
+fn plain_snmp_timeouts_do_not_make_read_retries_skip_alerts_or_profiles() {
     let device = MemoryResponder::parse(&brother());
     let plan = ReadPlan::default();
     let mut history = InterruptionHistory::default();

@@ -200,7 +200,7 @@ fn read_both(
 
 proptest! {
     #[test]
-    fn fast_and_general_paths_give_the_same_requests_reading_and_plan(
+    fn fast_and_general_device_read_paths_give_the_same_requests_reading_and_plan(
         states in (0usize..7).prop_flat_map(|supplies| prop::collection::vec(state(supplies), 1..9)),
         is_steady in any::<bool>(),
         with_script_oid in any::<bool>(),

@@ -86,7 +86,7 @@ fn device_of_an_unknown_vendor_is_read_from_the_standard_mibs() {
 }
 
 #[test]
-fn first_read_gives_up_after_two_timeouts_or_one_refusal() {
+fn first_snmp_read_of_a_device_gives_up_after_two_timeouts_or_one_refusal() {
     let (finished, requests) =
         read_losing(&MemoryResponder::parse(PRINTER), None, |_| Some(RequestMiss::Silent));
     assert!(finished.reading.is_none() && !finished.complete);
@@ -99,7 +99,7 @@ fn first_read_gives_up_after_two_timeouts_or_one_refusal() {
 }
 
 #[test]
-fn timeout_during_a_read_keeps_the_values_already_received() {
+fn timeout_during_a_device_read_keeps_the_values_already_received() {
     let responder = MemoryResponder::parse(PRINTER);
     let (finished, _) = read_losing(&responder, None, |n| (n >= 1).then_some(RequestMiss::Silent));
     let reading = finished.reading.unwrap();
@@ -114,7 +114,7 @@ fn timeout_during_a_read_keeps_the_values_already_received() {
 }
 
 #[test]
-fn planned_read_of_a_silent_device_sends_one_request_and_gives_no_reading() {
+fn repeated_read_of_a_silent_device_sends_one_request_and_gives_no_reading() {
     let responder = MemoryResponder::parse(PRINTER);
     let plan = responder.read(Via::SnmpV2c, None).0.plan;
 
@@ -128,7 +128,7 @@ fn planned_read_of_a_silent_device_sends_one_request_and_gives_no_reading() {
 }
 
 #[test]
-fn planned_read_returns_changed_values() {
+fn device_read_with_a_cached_plan_returns_changed_counters_and_supplies() {
     let plan = MemoryResponder::parse(PRINTER).read(Via::SnmpV2c, None).0.plan;
     let later = PRINTER.replace("|65|1000", "|65|1007").replace("1.9.1.1|2|40", "1.9.1.1|2|39");
     let (finished, cost) = MemoryResponder::parse(&later).read(Via::SnmpV2c, Some(plan.clone()));
@@ -152,7 +152,7 @@ fn planned_read_returns_changed_values() {
 
 /// A source for `conditions` lets an earlier alert end. If the device lacks the object, its conditions are unknown.
 #[test]
-fn empty_conditions_have_a_source_only_if_the_device_reports_them() {
+fn empty_error_conditions_have_a_source_oid_only_if_the_device_reports_error_state() {
     let healthy = MemoryResponder::parse(&PRINTER.replace("|4x|40", "|4x|00"));
     let unreporting = PRINTER.lines().filter(|line| !line.starts_with("1.3.6.1.2.1.25.3.5.1.2."));
     let unreporting =
@@ -171,7 +171,7 @@ fn empty_conditions_have_a_source_only_if_the_device_reports_them() {
 }
 
 #[test]
-fn stopped_device_has_its_device_status_read_every_time() {
+fn repeated_read_reports_a_printer_going_down_and_recovering() {
     let plan = MemoryResponder::parse(PRINTER).read(Via::SnmpV2c, None).0.plan;
     let stopped =
         PRINTER.replace("25.3.2.1.5.1|2|2", "25.3.2.1.5.1|2|5").replace("3.5.1.1.1|2|3", "3.5.1.1.1|2|1");
@@ -211,7 +211,7 @@ pub(super) fn eight_supplies() -> String {
 /// The target for a repeated read is 400 bytes of UDP payload, in both directions together. The limit for the first
 /// read is what that read currently takes.
 #[test]
-fn reads_of_eight_supplies_stay_within_their_byte_limits() {
+fn snmp_reads_of_a_printer_with_eight_supplies_stay_within_their_byte_budgets() {
     let text = eight_supplies();
     let responder = MemoryResponder::parse(&text);
     let probe: Vec<VarBind> = crate::probe_oids().iter().map(|oid| responder.get(oid)).collect();
@@ -236,7 +236,7 @@ pub(super) fn with_alerts(printer: &str, rows: &[(u32, u32, u32, u32)]) -> Strin
 }
 
 #[test]
-fn repeated_read_detects_alert_changes_with_its_single_packet() {
+fn repeated_device_read_detects_alert_table_changes_with_its_single_packet() {
     let rows = [(4, 8, 2, 808), (9, 6, 1, 3)];
     let text = with_alerts(&eight_supplies(), &rows);
     let responder = MemoryResponder::parse(&text);
@@ -287,7 +287,7 @@ pub(super) fn asks_alerts(request: &SnmpRequest) -> bool {
 }
 
 #[test]
-fn alert_timeout_keeps_the_alert_and_the_next_read_sees_it_end() {
+fn alert_table_timeout_keeps_the_known_alert_and_the_next_read_sees_it_end() {
     let responder = MemoryResponder::parse(&with_alerts(PRINTER, &[(1, 11, 2, 1109)]));
     let first = responder.read(Via::SnmpV1, None).0;
 
@@ -342,7 +342,7 @@ fn device_that_ignores_alert_requests_still_gives_its_counters() {
 /// A print server has two printers behind one address, told apart by hrDeviceIndex. Values that the first one lacks
 /// must not be taken from the second.
 #[test]
-fn printers_behind_one_responder_are_never_mixed() {
+fn values_of_two_printers_behind_one_snmp_agent_are_never_mixed() {
     let both = format!("{PRINTER}{SECOND}1.3.6.1.2.1.43.18.1.1.7.2.1|2|8\n");
     assert_eq!(full_read(&both), full_read(PRINTER));
 
@@ -388,7 +388,7 @@ fn malformed_getbulk_response_makes_the_read_fall_back_to_get() {
 }
 
 #[test]
-fn another_device_at_the_address_is_read_in_full() {
+fn replacement_device_at_a_known_address_is_read_in_full() {
     let plan = MemoryResponder::parse(PRINTER).read(Via::SnmpV2c, None).0.plan;
     let cartridge = PRINTER.replace("Black Toner", "Cyan Toner").replace("1.9.1.1|2|40", "1.9.1.1|2|99");
     for other in [PRINTER.replace("SER12345", "SER99999"), cartridge] {
@@ -404,7 +404,7 @@ fn another_device_at_the_address_is_read_in_full() {
 }
 
 #[test]
-fn quirky_agents_give_the_same_full_reading() {
+fn non_conforming_snmp_agents_give_the_same_reading_as_a_conforming_one() {
     for text in [PRINTER.to_owned(), eight_supplies()] {
         let mut responder = MemoryResponder::parse(&text);
         // noSuchName, genErr and noAccess.
@@ -433,7 +433,7 @@ fn quirky_agents_give_the_same_full_reading() {
 }
 
 #[test]
-fn dropped_getbulk_is_retried_only_when_the_plan_expires() {
+fn getbulk_that_an_agent_drops_is_retried_only_when_the_read_plan_expires() {
     let responder = MemoryResponder::parse(PRINTER);
     let mut plan = None;
     let mut dropped = Vec::new();
@@ -457,7 +457,7 @@ fn dropped_getbulk_is_retried_only_when_the_plan_expires() {
 }
 
 #[test]
-fn values_of_unexpected_types_are_converted_or_left_out() {
+fn snmp_values_of_unexpected_types_are_converted_or_left_out_of_the_reading() {
     // A counter as text, a level as Gauge32, a serial number as an integer, a status as text.
     let text = PRINTER
         .replace("|65|1000", "|4|1000")
@@ -470,7 +470,7 @@ fn values_of_unexpected_types_are_converted_or_left_out() {
 }
 
 #[test]
-fn wrapped_or_reset_counter_is_reported_as_it_is() {
+fn wrapped_or_reset_page_counter_is_reported_uncorrected_in_the_reading() {
     let full = PRINTER.replace("|65|1000", "|65|4294967290");
     let plan = MemoryResponder::parse(&full).read(Via::SnmpV2c, None).0.plan;
     let (finished, cost) =
@@ -479,7 +479,7 @@ fn wrapped_or_reset_counter_is_reported_as_it_is() {
 }
 
 #[test]
-fn values_from_the_probe_are_not_requested_again() {
+fn device_read_does_not_request_oids_already_fetched_by_the_discovery_probe() {
     let responder = MemoryResponder::parse(PRINTER);
     let probe: Vec<VarBind> = crate::probe_oids().iter().map(|oid| responder.get(oid)).collect();
     let (bare, bare_cost) = responder.read(Via::SnmpV2c, None);
@@ -489,7 +489,7 @@ fn values_from_the_probe_are_not_requested_again() {
 }
 
 #[test]
-fn plan_expires_and_is_relearnt_once_in_thirty_reads() {
+fn cached_read_plan_expires_and_is_relearnt_once_in_thirty_device_reads() {
     let responder = MemoryResponder::parse(PRINTER);
     let (mut finished, _) = responder.read(Via::SnmpV2c, None);
 
@@ -537,7 +537,7 @@ fn read_gives_up_on_an_agent_whose_oids_do_not_increase() {
 }
 
 #[test]
-fn endless_table_is_cut_off_at_the_request_limit() {
+fn endless_snmp_table_walk_is_cut_off_at_the_request_limit() {
     let mut read = DeviceRead::new(Via::SnmpV2c, None);
     let mut requests = 0;
     while let Some(request) = read.poll_request() {
@@ -596,7 +596,7 @@ fn any_answer() -> impl Strategy<Value = Result<SnmpResponse, RequestMiss>> {
 
 proptest! {
     #[test]
-    fn planned_read_equals_a_full_read_whatever_changed(
+    fn device_read_with_a_cached_plan_equals_a_full_read_whatever_changed(
         total in 1u32..5000,
         level in -4i64..120,
         status in 1u8..6,
@@ -626,7 +626,7 @@ proptest! {
     }
 
     #[test]
-    fn hostile_answers_neither_panic_nor_loop(
+    fn device_read_neither_panics_nor_loops_on_arbitrary_snmp_responses(
         answers in prop::collection::vec(any_answer(), 1..40),
         echo in any::<bool>(),
         via in prop::sample::select(vec![Via::SnmpV1, Via::SnmpV2c, Via::SnmpV3]),

@@ -74,7 +74,7 @@ fn mismatches(recording: &Path, case: &Json) -> Vec<String> {
 }
 
 #[test]
-fn devices_from_bug_reports_give_their_expected_values() {
+fn snmp_recordings_from_bug_reports_yield_the_readings_in_their_case_files() {
     let Some(folder) = quire_test_support::recordings() else { return };
 
     let mut cases = 0;

@@ -253,7 +253,7 @@ fn print_score(name: &str, score: &Score, packets: usize, bytes: usize) {
 }
 
 #[test]
-fn recorded_printers_give_their_expected_values() {
+fn printer_snmp_recordings_yield_readings_with_no_wrong_or_invented_field() {
     let Some(folder) = quire_test_support::recordings() else { return };
     let expected: Json =
         serde_json::from_slice(&std::fs::read(folder.join("expected.json")).unwrap()).unwrap();
@@ -301,7 +301,7 @@ fn recorded_non_printers_are_not_taken_for_printers() {
 }
 
 #[test]
-fn repeated_read_of_a_recording_is_short_and_gives_the_same_reading() {
+fn repeated_read_of_a_recorded_printer_gives_the_same_reading_within_four_packets() {
     let Some(folder) = quire_test_support::recordings() else { return };
     for path in files(&folder.join("recordings")) {
         let responder = MemoryResponder::load(&path);
@@ -318,7 +318,7 @@ fn repeated_read_of_a_recording_is_short_and_gives_the_same_reading() {
 }
 
 #[test]
-fn recordings_give_the_same_reading_through_quirky_agents() {
+fn recorded_printers_give_the_same_reading_through_non_conforming_snmp_agents() {
     let Some(folder) = quire_test_support::recordings() else { return };
     for path in files(&folder.join("recordings")) {
         let mut responder = MemoryResponder::load(&path);
@@ -341,7 +341,7 @@ fn recordings_give_the_same_reading_through_quirky_agents() {
 }
 
 #[test]
-fn classification_by_sys_descr_is_accurate_and_has_no_false_positives() {
+fn printer_detection_by_sys_descr_is_97_percent_right_with_no_false_positives() {
     let Some(folder) = quire_test_support::recordings() else { return };
     let mut rows = csv::Reader::from_path(folder.join("fingerprints.csv")).unwrap();
 
@@ -383,7 +383,7 @@ const PARTS: [&str; 12] = [
 ];
 
 #[test]
-fn missing_subtree_never_causes_a_wrong_value() {
+fn missing_mib_subtree_never_causes_a_wrong_value_in_a_reading() {
     let Some(folder) = quire_test_support::recordings() else { return };
     let expected: Json =
         serde_json::from_slice(&std::fs::read(folder.join("expected.json")).unwrap()).unwrap();

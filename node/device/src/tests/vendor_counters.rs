@@ -67,7 +67,7 @@ fn functions(counters: &Counters) -> [Option<u64>; 5] {
 }
 
 #[test]
-fn canon_is_read_by_the_names_of_its_counters() {
+fn canon_counters_are_identified_by_their_names() {
     let canon = |rows: &[(&str, &str, i64)]| {
         read("1602.4.7", &named("1602.1.11.2.1.1.2", "1602.1.11.2.1.1.3", rows)).counters
     };
@@ -154,14 +154,14 @@ fn samsung_counter_table_is_read_on_samsung_hp_xerox_and_dell() {
 }
 
 #[test]
-fn samsung_counter_table_is_read_without_its_first_row() {
+fn samsung_counter_table_without_its_first_row_still_yields_counters() {
     let rows = numbers("236.11.5.11.53.11.2.1", &[("2.1.7", 2), ("7.1.7", 41)]);
     let objects = format!("1.3.6.1.2.1.1.1.0|4|HP Laser MFP 137; V3.82; Engine V1.00.11; NIC 31.03\n{rows}");
     assert_eq!(read("11.2.3.9.1", &objects).counters.copies, Some(41));
 }
 
 #[test]
-fn sharp_is_read_by_name_where_its_rows_have_other_numbers() {
+fn sharp_counters_are_identified_by_name_when_their_row_numbers_differ() {
     let rows = [
         ("2.4.60", "Prints", 700),
         ("3.4.61", "Black & White Total Count", 600),
@@ -204,7 +204,7 @@ fn kyocera_large_pages_are_summed_from_the_a3_and_ledger_rows() {
 }
 
 #[test]
-fn ricoh_counts_large_pages_and_adds_up_its_functions() {
+fn ricoh_profile_reads_large_pages_and_sums_the_per_function_counters() {
     let ricoh = |rows: &[[i64; 2]]| read("367.1.1", &table("367.3.2.1.2.19.5.1", [2, 9], rows)).counters;
     let counters = ricoh(&[[201, 100], [203, 50], [301, 5], [401, 500], [402, 15], [403, 230], [701, 66]]);
     assert_eq!((colors(&counters), counters.duplex), ([605, 295].map(Some), Some(66)));
@@ -222,7 +222,7 @@ fn ricoh_counts_large_pages_and_adds_up_its_functions() {
 }
 
 #[test]
-fn large_pages_by_colour_are_read_on_the_remaining_makes() {
+fn vendor_mibs_yield_large_page_counters_split_into_mono_and_colour() {
     let sides = [[68, 600, 200], [67, 15, 10], [67, 3, 0], [14, 2, 0]];
     let hp =
         [("1.1.1.27.0", 12), ("1.1.3.27.0", 3), ("1.1.1.11.0", 2), ("1.1.1.26.0", 600), ("3.1.3.27.0", 5)];
@@ -248,7 +248,7 @@ fn large_pages_by_colour_are_read_on_the_remaining_makes() {
 }
 
 #[test]
-fn a_total_in_impressions_outranks_one_in_sheets() {
+fn page_total_in_impressions_is_preferred_to_one_in_sheets() {
     let sides = [[2, 5, 900], [2, 4, 1500]];
     let by_color = "1.3.6.1.4.1.2435.2.3.9.4.2.1.5.5.10.0|4x|010104000003e8020104000001f4ff\n";
     for (make, objects) in [
@@ -403,7 +403,7 @@ fn epson_tables_reveal_whether_a3_counts_once_or_twice() {
 }
 
 #[test]
-fn serial_suffix_is_removed_only_if_the_description_confirms_it() {
+fn serial_number_suffix_is_removed_only_if_the_device_description_confirms_it() {
     let serial = |descr: &str| {
         let objects = format!(
             "1.3.6.1.2.1.25.3.2.1.2.1|6|1.3.6.1.2.1.25.3.1.5\n1.3.6.1.2.1.25.3.2.1.3.1|4|{descr}\n\

@@ -120,7 +120,7 @@ async fn hp() -> FaultyServer {
 }
 
 #[tokio::test]
-async fn ipp_counter_does_not_replace_a_missed_page() {
+async fn ipp_counter_does_not_replace_the_counter_of_an_unanswered_web_page() {
     let server = hp().await;
 
     let with_snmp = async || server.fill_gaps("HP").await;
@@ -135,7 +135,7 @@ async fn ipp_counter_does_not_replace_a_missed_page() {
 }
 
 #[tokio::test]
-async fn server_that_ignores_one_page_is_read_without_it() {
+async fn device_web_server_that_ignores_one_page_still_gives_the_other_values() {
     let server = hp().await;
     for (ignored, total, serial) in [(CONFIG, 7, None), (USAGE, 9, Some("CND8F5PF0F"))] {
         server.set(WebFault { ignored: Some(ignored), is_busy: true, ..WebFault::default() });
@@ -145,7 +145,7 @@ async fn server_that_ignores_one_page_is_read_without_it() {
 }
 
 #[tokio::test]
-async fn outage_of_a_captured_server_gives_the_same_or_an_incomplete_reading() {
+async fn device_web_server_outage_gives_the_same_or_an_incomplete_reading() {
     let Some(devices) = quire_test_support::recordings() else { return };
     for folder in std::fs::read_dir(devices.join("web")).unwrap().map(|entry| entry.unwrap().path()) {
         let Ok(meta) = std::fs::read(folder.join("meta.json")) else { continue };
@@ -162,7 +162,7 @@ async fn outage_of_a_captured_server_gives_the_same_or_an_incomplete_reading() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn missed_page_makes_a_profile_read_incomplete_even_if_the_script_catches_the_error() {
+async fn unanswered_web_page_makes_a_read_incomplete_even_if_the_script_catches_the_error() {
     let server = FaultyServer::start([("/total".to_owned(), b"986".to_vec())].into()).await;
     let source = "//! name: mine\n//! version: 1\n//! match: object-id E.99999\n\
         try { http_get(`/start`); meter(`total`, count(http_get(`/total`).body), `/total`); } catch {}";
@@ -214,7 +214,7 @@ async fn ipp_counter_is_used_only_if_the_web_port_fails_twice() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn two_timed_out_visits_with_the_same_values_are_complete() {
+async fn web_read_that_times_out_twice_with_the_same_values_counts_as_complete() {
     let server = hp().await;
     let limits = ScriptLimits { seconds: 0, operations: u64::MAX, ..ScriptLimits::default() };
     let scripts = ProfileRegistry::new(None, limits);

@@ -70,7 +70,7 @@ mod tests {
 
     /// Each paragraph repeats the 300 open elements. With 5,000 of each, there would be 25 million.
     #[test]
-    fn unclosed_formatting_that_exceeds_the_node_limit_parses_as_empty() {
+    fn html_whose_unclosed_tags_exceed_the_dom_node_limit_parses_as_empty() {
         let page = |paragraphs: usize| {
             let open: String = (0..300).map(|n| format!("<b id={n}>")).collect();
             format!("<p>{open}{}", "<p>x".repeat(paragraphs))
@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn page_above_the_size_limit_is_not_parsed() {
+    fn html_or_xml_above_the_size_limit_is_not_parsed() {
         let page = |length: usize| format!("<a>{}</a>", "x".repeat(length - "<a></a>".len()));
         assert!(node_count(&html(&page(MAX_PAGE_BYTES))) > 4 && xml(&page(MAX_PAGE_BYTES)).is_ok());
         assert_eq!(node_count(&html(&page(MAX_PAGE_BYTES + 1))), node_count(&Html::new_document()));
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn parsing_tag_by_tag_equals_parsing_the_whole_page() {
+    fn parsing_html_tag_by_tag_equals_parsing_the_whole_page() {
         let page = "\u{feff}<!DOCTYPE html><title>a > b</title><!-- <p> --><script>if (1 > 0) { '<p>' }</script>\
                     <table><tr><td>1<b>2</td>3</table><p>x &gt; y<p class='a>b'>z<br/>ü";
         assert_eq!(html(page), Html::parse_document(page));

@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn snmp_values_take_precedence_and_gaps_are_filled() {
+    fn merged_reading_prefers_snmp_values_and_fills_gaps_from_web_and_ipp() {
         let mut standard = reading(Via::SnmpV2c, None, Some(7));
         standard.sources.remove("serial");
 
@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn missing_supply_level_is_filled_and_a_known_one_is_kept() {
+    fn merge_fills_a_missing_supply_level_from_the_web_and_keeps_a_known_one() {
         let mut standard = reading(Via::SnmpV2c, Some("S"), Some(7));
         standard.supplies =
             vec![toner("black", None, SupplyState::Some), toner("cyan", Some(5), SupplyState::Low)];
@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn source_of_empty_conditions_is_taken_from_ipp_only_if_snmp_has_none() {
+    fn merge_takes_the_source_of_empty_conditions_from_ipp_only_if_snmp_has_none() {
         let mut ipp = reading(Via::Ipp, None, None);
         ipp.sources.insert("conditions".to_owned(), "ipp".to_owned());
         let merged_source = |source: &str| {
@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn identity_only_drops_counters_supplies_and_display() {
+    fn identity_only_reading_drops_counters_supplies_and_display_text() {
         let mut incomplete = reading(Via::SnmpV2c, Some("S1"), Some(7));
         incomplete.supplies = vec![toner("black", Some(40), SupplyState::Ok)];
         incomplete.display = Some("Ready".into());
@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn reading_with_another_serial_is_not_merged() {
+    fn web_reading_with_another_serial_is_not_merged_into_the_snmp_reading() {
         let standard = || reading(Via::SnmpV2c, Some("CND8F5PF0F"), None);
         let page = |serial: &str| reading(Via::Http, Some(serial), Some(9));
 
@@ -325,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn every_counter_is_filled_with_its_source() {
+    fn merge_fills_every_missing_counter_from_the_web_and_records_its_source() {
         let mut web = reading(Via::Http, None, None);
         for name in COUNTERS {
             *counter_mut(&mut web.counters, name).unwrap() = Some(3);
@@ -341,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn total_keeps_its_unit_and_takes_no_parts_in_another_unit() {
+    fn merged_total_in_sheets_keeps_its_unit_and_takes_no_subcounters_in_impressions() {
         let mut sheets = reading(Via::SnmpV2c, None, Some(7));
         sheets.counters.unit = Some("sheets".to_owned());
         let filled = merge(Reading::default(), sheets.clone(), Reading::default());
@@ -353,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn part_larger_than_the_total_is_not_merged() {
+    fn web_subcounter_larger_than_the_snmp_total_is_not_merged() {
         let mut web = reading(Via::Http, None, None);
         web.counters.mono = Some(8);
 

@@ -158,7 +158,7 @@ fn compare_supplies(name: &str, expected: &Value, reading: &Reading, score: &mut
 
 /// Each captured device is read twice: with an unknown brand, and with the brand that SNMP would report.
 #[tokio::test]
-async fn captured_pages_give_the_expected_values() {
+async fn captured_printer_web_pages_yield_readings_with_no_wrong_or_missing_field() {
     let Some(devices) = quire_test_support::recordings() else { return };
     let mut score = Score::default();
     let mut folders: Vec<PathBuf> =
@@ -254,7 +254,7 @@ fn compare_printer(name: &str, expected: &Value, reading: Option<&Reading>, scor
 }
 
 #[tokio::test]
-async fn captured_ipp_responses_give_the_expected_values_and_malformed_ones_do_not_panic() {
+async fn captured_ipp_responses_yield_correct_readings_and_malformed_ones_do_not_panic() {
     let Some(devices) = quire_test_support::recordings() else { return };
     let expected: Value =
         serde_json::from_slice(&std::fs::read(devices.join("ipp/expected.json")).unwrap()).unwrap();
@@ -296,7 +296,7 @@ async fn ipp_is_found_on_a_web_port_without_pages() {
 }
 
 #[tokio::test]
-async fn refused_login_is_reported_and_gives_no_data() {
+async fn refused_device_web_login_is_reported_and_gives_no_data() {
     let port =
         serve(|_| (StatusCode::UNAUTHORIZED, [(header::WWW_AUTHENTICATE, "Basic realm=x")]).into_response())
             .await;
@@ -316,7 +316,7 @@ async fn serve_always(status: StatusCode, body: &'static str) -> u16 {
 
 /// A device that is busy or offline may have data soon. One that has no such pages never will.
 #[tokio::test]
-async fn has_no_data_is_set_only_if_every_port_responds_for_every_page() {
+async fn device_is_flagged_as_without_web_data_only_if_every_port_answers_every_page() {
     let has_no_data =
         async |port| fill_gaps(Reading::default(), HOST, &options_for(port)).await.1.has_no_data;
 
@@ -337,7 +337,7 @@ async fn has_no_data_is_set_only_if_every_port_responds_for_every_page() {
 
 /// Some servers have one large page for every path that they do not know.
 #[tokio::test]
-async fn oversized_page_is_skipped_and_others_are_read() {
+async fn oversized_device_web_page_is_skipped_and_the_other_pages_are_read() {
     let usage = "<ProductUsageDyn><PrinterSubunit><TotalImpressions>7</TotalImpressions></PrinterSubunit></ProductUsageDyn>";
     let large = format!("{usage}{}", " ".repeat(MAX_PAGE_BYTES));
     let port = serve(move |request: Request| match request.uri().path() {
@@ -351,7 +351,7 @@ async fn oversized_page_is_skipped_and_others_are_read() {
 }
 
 #[tokio::test]
-async fn reading_without_gaps_causes_no_requests() {
+async fn complete_snmp_reading_causes_no_web_or_ipp_requests() {
     let mut complete = Reading::default();
     complete.facts.serial = Some("S1".into());
     complete.facts.vendor = Some("HP".into());

@@ -207,7 +207,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn network_memory_read_only_and_fuse_mounts_are_problems() {
+    fn doctor_flags_network_tmpfs_read_only_and_fuse_mounts_as_problems() {
         let mounts = "21 1 8:1 / / rw,relatime shared:1 - ext4 /dev/sda1 rw\n\
                       30 21 0:26 / /var/lib rw shared:2 - nfs4 host:/x rw\n\
                       31 21 0:27 / /run rw - tmpfs tmpfs rw\n32 21 0:28 / /ro rw - xfs /dev/sdb ro\n\
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn low_open_file_limit_is_a_problem() {
+    fn doctor_flags_a_low_open_file_limit_as_a_problem() {
         let with = |soft: &str| {
             evaluate_limits(
                 &format!("Limit  Soft Hard Units\nMax open files   {soft}    524288   files\n"),
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn browser_fix_matches_the_kernel_restriction() {
+    fn doctor_suggests_the_browser_sandbox_fix_that_fits_the_kernel_restriction() {
         let fix = |file: &str, text: &str| {
             sandbox_fix(&|asked| if asked == file { text.to_owned() } else { String::new() })
         };
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn cups_socket_without_a_listener_is_a_problem() {
+    fn doctor_flags_a_cups_socket_without_a_listener_as_a_problem() {
         let dir = tempfile::TempDir::new().unwrap();
         let socket = dir.path().join("cups.sock");
         assert!(matches!(print_system(&socket), Diagnosis::Ok(_)));

@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn only_flock_lines_with_the_same_inode_match() {
+    fn proc_locks_line_matches_only_if_it_is_a_flock_on_the_same_inode() {
         let line = "2: FLOCK  ADVISORY  WRITE 4711 fe:01:123456 0 EOF";
         assert!(is_lock_on(line, 123_456) && !is_lock_on(line, 23_456));
         assert!(is_lock_on("2: -> FLOCK  ADVISORY  WRITE 4711 fe:01:123456 0 EOF", 123_456));

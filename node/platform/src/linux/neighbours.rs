@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn only_neighbours_that_answered_with_a_mac_are_listed() {
+    fn neighbour_table_lists_only_hosts_that_answered_with_a_mac_address() {
         let mac = [0, 0x1b, 0xa9, 1, 2, 3];
         let entry = |address: &[u8], state, mac: &[u8]| {
             message(RTM_NEWNEIGH, state, &[attribute(NDA_DST, address), attribute(NDA_LLADDR, mac)])
@@ -187,7 +187,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn parsing_random_bytes_terminates(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+        fn netlink_neighbour_parser_terminates_on_random_bytes(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
             let mut found = BTreeMap::new();
             parse_page(&bytes, &mut found);
             let _ = parse_neighbour(&bytes);

@@ -222,7 +222,7 @@ mod tests {
     use snmp2::AsnReader;
 
     #[test]
-    fn lengths_are_encoded_in_shortest_form() {
+    fn ber_lengths_are_encoded_in_shortest_form() {
         for (len, expected) in [
             (0, vec![0]),
             (127, vec![127]),
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_encode_as_get_getnext_or_getbulk() {
+    fn snmp_requests_encode_as_get_getnext_or_getbulk_pdus() {
         let oids = vec![Oid::new(&[1, 3, 6, 1]); 3];
         let bulk = SnmpRequest::GetBulk { non_repeaters: 1, max_repetitions: 200, oids: oids.clone() };
 
@@ -269,7 +269,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn oids_round_trip(first in 0u32..3, second in 0u32..40, rest in prop::collection::vec(any::<u32>(), 0..126)) {
+        fn ber_encoded_oid_decodes_to_the_original(first in 0u32..3, second in 0u32..40, rest in prop::collection::vec(any::<u32>(), 0..126)) {
             let mut arcs = vec![first, second];
             arcs.extend(rest);
             let mut out = Vec::new();
@@ -281,7 +281,7 @@ mod tests {
         }
 
         #[test]
-        fn integers_round_trip(value in any::<u32>()) {
+        fn ber_encoded_integer_decodes_to_the_original(value in any::<u32>()) {
             let mut out = Vec::new();
             unsigned(&mut out, value);
             prop_assert_eq!(AsnReader::from_bytes(&out).read_asn_integer().unwrap(), i64::from(value));
@@ -289,7 +289,7 @@ mod tests {
         }
 
         #[test]
-        fn request_id_is_patched_in_place(id in MIN_REQUEST_ID..=i32::MAX as u32, count in 0usize..40) {
+        fn encoded_snmp_pdu_has_its_request_id_at_the_reported_offset(id in MIN_REQUEST_ID..=i32::MAX as u32, count in 0usize..40) {
             let pdu = EncodedPdu::new(&SnmpRequest::Get(vec![Oid::new(&[1, 3, 6, 1, 2, 1, 1, 1, 0]); count]), false);
             let mut out = vec![1, 2, 3];
             pdu.write(&mut out, id);

@@ -334,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_expected_bindings_match_a_prepared_request() {
+    fn prepared_snmp_request_matches_only_a_response_with_the_expected_varbinds() {
         let name = "1.3.6.1.2.1.1.5.0";
         let one = || SnmpValue::Integer(1);
 
@@ -368,7 +368,7 @@ mod tests {
     proptest! {
         /// Bindings that match give the same values on the fast path as in the general decoder, whatever their bytes.
         #[test]
-        fn fast_path_and_general_decoder_give_the_same_values(
+        fn fast_path_and_general_snmp_decoders_give_the_same_values(
             octets in prop::collection::vec(any::<u8>(), 0..40),
             tag in prop::sample::select(vec![2u8, 4, 5, 6, 0x40, 0x41, 0x42, 0x43, 0x44, 0x46, 0x80, 0x81, 0x82, 0x30]),
             cut in 0usize..3,

@@ -404,7 +404,7 @@ mod tests {
     }
 
     #[test]
-    fn every_auth_and_cipher_pair_round_trips() {
+    fn every_snmpv3_auth_and_cipher_pair_round_trips_and_detects_tampering() {
         use {AuthProtocol as A, KeyExtension as E, PrivProtocol as P};
         for auth in [A::Md5, A::Sha1, A::Sha224, A::Sha256, A::Sha384, A::Sha512] {
             for cipher in [P::Des, P::Aes128, P::Aes192, P::Aes256] {

@@ -65,7 +65,7 @@ fn ask(
 }
 
 #[test]
-fn probe_in_flight_needs_at_most_256_bytes() {
+fn snmp_probe_in_flight_needs_at_most_256_bytes_of_memory() {
     // The slot, its entry in the free list, its entries by id (a u32 pair) and by peer, its timer and its place in the
     // queue. The maps count at their lowest load, 7/16 after growing.
     let maps = (8 + 1 + size_of::<(SocketAddr, u32)>() + 1) * 16 / 7;
@@ -74,7 +74,7 @@ fn probe_in_flight_needs_at_most_256_bytes() {
 }
 
 #[test]
-fn rtt_is_measured_from_the_answered_transmission() {
+fn snmp_rtt_is_measured_from_the_transmission_that_was_answered() {
     let mut sim = sim_with(SimAgent::new(AgentVersion::V2c));
     // The answer to the first transmission arrives after the second was sent.
     sim.conditions.delay = (700_000, 700_000);
@@ -86,7 +86,7 @@ fn rtt_is_measured_from_the_answered_transmission() {
 }
 
 #[test]
-fn silent_peer_is_retried_and_then_times_out() {
+fn snmp_request_to_a_silent_peer_is_sent_three_times_and_then_times_out() {
     let mut sim = SnmpSim::new(options(), LOSSLESS);
     assert_eq!(ask(&mut sim, &public(), RetryPolicy::Normal).unwrap_err(), SnmpError::Timeout);
     assert_eq!(sim.sent.len(), 3);
@@ -94,7 +94,7 @@ fn silent_peer_is_retried_and_then_times_out() {
 }
 
 #[test]
-fn request_that_is_no_longer_awaited_is_not_retransmitted() {
+fn snmp_request_that_is_no_longer_awaited_is_not_retransmitted() {
     let mut sim = SnmpSim::new(options(), LOSSLESS);
     sim.core.request(9, peer(1), public(), &get(), RetryPolicy::WakeSleeping);
     sim.step(sim.now + Duration::from_millis(1));
@@ -108,7 +108,7 @@ fn request_that_is_no_longer_awaited_is_not_retransmitted() {
 }
 
 #[test]
-fn wake_sleeping_policy_waits_for_a_sleeping_device() {
+fn wake_sleeping_retry_policy_reaches_a_device_for_which_the_normal_one_times_out() {
     let asleep = || SimAgent { awake_at: Duration::from_millis(5900), ..SimAgent::new(AgentVersion::V2c) };
     let mut sim = sim_with(asleep());
     assert_eq!(ask(&mut sim, &public(), RetryPolicy::Normal).unwrap_err(), SnmpError::Timeout);
@@ -130,7 +130,7 @@ fn wake_sleeping_policy_waits_for_a_sleeping_device() {
 }
 
 #[test]
-fn icmp_no_host_is_retried_but_closed_port_and_prohibited_are_not() {
+fn snmp_is_retried_after_icmp_no_host_but_not_after_closed_port_or_prohibited() {
     for icmp in [IcmpError::NoHost, IcmpError::ClosedPort, IcmpError::Prohibited] {
         let waking = || SimAgent { awake_at: Duration::from_millis(500), ..SimAgent::new(AgentVersion::V2c) };
         let is_retried = icmp == IcmpError::NoHost;
@@ -154,7 +154,7 @@ fn icmp_no_host_is_retried_but_closed_port_and_prohibited_are_not() {
 }
 
 #[test]
-fn answer_from_another_address_of_the_device_is_accepted() {
+fn snmp_response_from_another_address_of_the_device_is_accepted() {
     let elsewhere: SocketAddr = "127.9.9.9:50000".parse().unwrap();
     for device in [
         SimAgent::new(AgentVersion::V2c),
@@ -172,13 +172,13 @@ fn answer_from_another_address_of_the_device_is_accepted() {
 }
 
 #[test]
-fn too_big_error_is_returned_as_an_answer() {
+fn snmp_too_big_status_is_returned_as_a_response_not_as_a_failure() {
     let mut sim = sim_with(SimAgent { error_status: 1, ..SimAgent::new(AgentVersion::V2c) });
     assert_eq!(ask(&mut sim, &public(), RetryPolicy::Normal).unwrap().response.error_status, 1);
 }
 
 #[test]
-fn datagrams_that_do_not_match_the_request_are_ignored_and_counted() {
+fn datagrams_that_do_not_match_the_snmp_request_are_ignored_and_counted() {
     let mut sim = SnmpSim::new(options(), LOSSLESS);
     sim.core.request(1, peer(1), public(), &get(), RetryPolicy::Normal);
     sim.step(Duration::ZERO);
@@ -212,7 +212,7 @@ fn datagrams_that_do_not_match_the_request_are_ignored_and_counted() {
 }
 
 #[test]
-fn peer_has_one_request_in_flight_and_a_bounded_queue() {
+fn snmp_peer_has_one_request_in_flight_and_a_bounded_queue() {
     let mut sim = sim_with(SimAgent::new(AgentVersion::V2c));
     for ticket in 0..40 {
         sim.core.request(ticket, peer(1), public(), &get(), RetryPolicy::Normal);
@@ -250,7 +250,7 @@ fn run_until_results(sim: &mut SnmpSim, count: usize) -> Vec<(Duration, u32)> {
 }
 
 #[test]
-fn next_request_waits_for_the_answer_to_a_needless_retransmission() {
+fn next_snmp_request_to_a_peer_waits_for_the_answer_to_a_spurious_retransmission() {
     let user = user("password", None);
     for (credential, version) in
         [(public(), AgentVersion::V2c), (user.clone(), AgentVersion::V3(SimUsmEngine::new(&user)))]
@@ -273,7 +273,7 @@ fn next_request_waits_for_the_answer_to_a_needless_retransmission() {
 }
 
 #[test]
-fn next_request_waits_for_the_refusal_of_a_retransmission() {
+fn next_snmpv3_request_to_a_peer_waits_for_the_refusal_of_a_retransmission() {
     let right = user("password", None);
     let wrong = user("another password", None);
     let mut sim = sim_with(SimAgent::new(AgentVersion::V3(SimUsmEngine::new(&right))));
@@ -292,7 +292,7 @@ fn next_request_waits_for_the_refusal_of_a_retransmission() {
 }
 
 #[test]
-fn lost_retransmission_delays_the_next_request_by_one_round_trip() {
+fn lost_snmp_retransmission_delays_the_next_request_by_one_round_trip() {
     let mut sim = sim_with(SimAgent::new(AgentVersion::V2c));
     sim.conditions.delay = (700_000, 700_000);
     (0..2).for_each(|ticket| sim.core.request(ticket, peer(1), public(), &get(), RetryPolicy::Normal));
@@ -319,7 +319,7 @@ impl PartialEq for SnmpAnswer {
 }
 
 #[test]
-fn v3_user_needs_discovery_and_sync_only_once_however_long_it_idles() {
+fn snmpv3_engine_discovery_and_time_sync_are_not_repeated_after_idling() {
     let user = user("password", Some("private password"));
     let mut sim = sim_with(SimAgent::new(AgentVersion::V3(SimUsmEngine::new(&user))));
     let answer = ask(&mut sim, &user, RetryPolicy::Normal).unwrap();
@@ -347,7 +347,7 @@ fn v3_user_needs_discovery_and_sync_only_once_however_long_it_idles() {
 }
 
 #[test]
-fn forged_engine_boots_are_ignored() {
+fn forged_snmpv3_engine_boots_are_ignored() {
     let user = user("password", None);
     let mut sim = sim_with(SimAgent::new(AgentVersion::V3(SimUsmEngine::new(&user))));
     assert!(ask(&mut sim, &user, RetryPolicy::Normal).is_ok());
@@ -394,7 +394,7 @@ fn forge(request: &[u8], authenticated: bool) -> Vec<u8> {
 }
 
 #[test]
-fn agents_with_unusual_boots_or_max_size_are_read() {
+fn snmpv3_requests_succeed_with_unusual_engine_boots_or_max_message_size() {
     let user = user("password", Some("private password"));
     for (boots, max_size) in [(0, 65_507), (1, 65_535), (1, i32::MAX as u32), (1, 484)] {
         let engine = SimUsmEngine { boots, max_size, ..SimUsmEngine::new(&user) };
@@ -404,7 +404,7 @@ fn agents_with_unusual_boots_or_max_size_are_read() {
 }
 
 #[test]
-fn agent_that_reports_its_reboot_unsigned_is_read_again() {
+fn snmpv3_request_succeeds_after_the_agent_reports_its_reboot_unauthenticated() {
     let user = user("password", Some("private password"));
     let engine = SimUsmEngine { unsigned_time_report: true, ..SimUsmEngine::new(&user) };
     let mut sim = sim_with(SimAgent::new(AgentVersion::V3(engine)));
@@ -419,7 +419,7 @@ fn agent_that_reports_its_reboot_unsigned_is_read_again() {
 }
 
 #[test]
-fn lost_packet_is_not_reported_as_a_wrong_password() {
+fn lost_snmpv3_packet_is_not_reported_as_a_wrong_password() {
     let user = user("password", Some("private password"));
     let engine = SimUsmEngine { misses: 1, ..SimUsmEngine::new(&user) };
     let mut sim = sim_with(SimAgent::new(AgentVersion::V3(engine)));
@@ -441,7 +441,7 @@ fn wrong_auth_and_privacy_passwords_give_different_errors() {
 }
 
 #[test]
-fn wrong_key_extension_is_named_in_the_error() {
+fn wrong_snmpv3_privacy_key_extension_is_named_in_the_error() {
     let user = |extension| {
         let auth = (AuthProtocol::Sha1, "password");
         let privacy = (PrivProtocol::Aes256, "private password");
@@ -477,7 +477,7 @@ fn sweep_of_silent_addresses_keeps_the_rate_limit_and_predicted_packet_count() {
 }
 
 #[test]
-fn sweep_pauses_while_its_events_are_not_read() {
+fn snmp_sweep_pauses_while_its_events_are_not_consumed() {
     let mut sim = SnmpSim::new(options(), LOSSLESS);
     for n in 0..20_000 {
         sim.devices.insert(peer(n), SimAgent::new(AgentVersion::V2c));
@@ -495,7 +495,7 @@ fn sweep_pauses_while_its_events_are_not_read() {
 }
 
 #[test]
-fn ended_sweep_frees_all_its_slots() {
+fn ended_snmp_sweep_leaves_no_probes_in_flight_or_queued() {
     let mut sim = SnmpSim::new(options(), LOSSLESS);
     let sweep = sim.core.sweep(Sweep {
         peers: Box::new((0..500).map(peer)),
@@ -545,7 +545,7 @@ proptest! {
     /// Every request has one result and every address of a sweep is finished once, whatever the network does. Without
     /// loss, with a rate limit and with delays below 0.9 s, the sweep finds every agent.
     #[test]
-    fn every_request_and_address_finishes_once_on_a_lossy_network(
+    fn every_snmp_request_and_swept_address_finishes_once_on_a_lossy_network(
         seed in 1u64..u64::MAX, lost in 0u64..300, doubled in 0u64..300, max_delay in 1_000u64..1_500_000, rate in prop::sample::select(vec![0u32, 400, 5000]),
     ) {
         let conditions = SimConditions { lost, duplicated: doubled, delay: (500, max_delay), ..LOSSLESS };
@@ -591,7 +591,7 @@ proptest! {
     /// Mutated datagrams arrive while a v2c and a v3 request are in flight: no panic, and no more results than
     /// requests.
     #[test]
-    fn mutated_datagrams_cause_no_panic_and_no_extra_results(seed in 1u64..u64::MAX, edits in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..8), cut in any::<prop::sample::Index>()) {
+    fn snmp_engine_neither_panics_nor_gives_extra_results_on_mutated_datagrams(seed in 1u64..u64::MAX, edits in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..8), cut in any::<prop::sample::Index>()) {
         let private = user("password", Some("private password"));
         let mut sim = SnmpSim::new(SnmpOptions { seed, ..options() }, LOSSLESS);
         sim.devices.insert(peer(1), SimAgent::new(AgentVersion::V3(SimUsmEngine::new(&private))));

@@ -76,7 +76,7 @@ fn ask(sim: &mut SnmpSim, credential: &Arc<Credential>) -> (Result<(), SnmpError
 }
 
 #[test]
-fn sleeping_device_is_woken_by_discovery_before_the_user_is_sent() {
+fn sleeping_device_is_woken_by_engine_discovery_before_the_snmpv3_user_is_sent() {
     let known = user(RIGHT, Some("private password"));
     let mut sim = sim_with(SimUsmEngine::new(&known));
 
@@ -98,7 +98,7 @@ fn sleeping_device_is_woken_by_discovery_before_the_user_is_sent() {
 }
 
 #[test]
-fn formerly_valid_password_is_sent_twice_to_a_device_that_ignores_it() {
+fn formerly_valid_snmpv3_password_is_sent_twice_to_a_device_that_ignores_it() {
     let before = user(RIGHT, None);
     let mut sim = sim_with(SimUsmEngine::new(&before));
     assert_eq!(ask(&mut sim, &before), (Ok(()), 2));
@@ -113,7 +113,7 @@ fn formerly_valid_password_is_sent_twice_to_a_device_that_ignores_it() {
 }
 
 #[test]
-fn password_ignored_in_a_sweep_is_sent_once_in_the_following_read() {
+fn snmpv3_password_ignored_in_a_sweep_is_sent_once_in_the_following_read() {
     let before = user(RIGHT, None);
     let mut sim = sim_with(SimUsmEngine::new(&before));
     assert_eq!(ask(&mut sim, &before), (Ok(()), 2));
@@ -131,7 +131,7 @@ fn password_ignored_in_a_sweep_is_sent_once_in_the_following_read() {
 
 /// Most devices cannot tell a wrongly encrypted request from noise, and so do not answer it.
 #[test]
-fn formerly_valid_privacy_password_is_sent_twice_and_then_once() {
+fn outdated_snmpv3_privacy_password_is_sent_twice_at_first_then_once_per_request() {
     let before = user(RIGHT, Some("private password"));
     let mut sim = sim_with(SimUsmEngine::new(&before));
     assert_eq!(ask(&mut sim, &before).0, Ok(()));
@@ -147,7 +147,7 @@ fn formerly_valid_privacy_password_is_sent_twice_and_then_once() {
 }
 
 #[test]
-fn recently_accepted_password_is_retransmitted_normally() {
+fn snmpv3_request_with_a_recently_accepted_password_is_retransmitted_normally() {
     let known = user(RIGHT, Some("private password"));
     let mut sim = sim_with(SimUsmEngine::new(&known));
     assert_eq!(ask(&mut sim, &known), (Ok(()), 2));
@@ -158,7 +158,7 @@ fn recently_accepted_password_is_retransmitted_normally() {
 }
 
 #[test]
-fn password_dropped_by_a_full_local_queue_is_not_considered_wrong() {
+fn snmpv3_packet_dropped_by_a_full_local_queue_is_not_taken_for_a_wrong_password() {
     let known = user(RIGHT, None);
     let mut sim = sim_with(SimUsmEngine::new(&known));
     begin(&mut sim, &known, RetryPolicy::Normal);
@@ -175,7 +175,7 @@ fn password_dropped_by_a_full_local_queue_is_not_considered_wrong() {
 }
 
 #[test]
-fn late_answer_that_arrives_during_discovery_is_accepted() {
+fn late_snmpv3_response_that_arrives_during_engine_discovery_is_accepted() {
     let known = user(RIGHT, Some("private password"));
     let mut sim = sim_with(SimUsmEngine::new(&known));
     assert_eq!(ask(&mut sim, &known), (Ok(()), 2));
@@ -188,7 +188,7 @@ fn late_answer_that_arrives_during_discovery_is_accepted() {
 }
 
 #[test]
-fn unverified_password_is_sent_once_even_when_waking_a_device() {
+fn unverified_snmpv3_password_is_sent_once_even_when_waking_a_device() {
     let mut sim =
         sim_with(SimUsmEngine { drops_wrong_digest: true, ..SimUsmEngine::new(&user(RIGHT, None)) });
     for _ in 0..2 {
@@ -197,7 +197,7 @@ fn unverified_password_is_sent_once_even_when_waking_a_device() {
 }
 
 #[test]
-fn known_device_that_is_silent_gives_ignored_and_one_that_reports_gives_decryption() {
+fn snmpv3_silence_gives_the_ignored_error_and_a_report_gives_the_decryption_error() {
     let private = user(RIGHT, Some("private password"));
     let mut silent = sim_with(SimUsmEngine { misses: u32::MAX, ..SimUsmEngine::new(&private) });
     assert_eq!(ask(&mut silent, &private).0, Err(SnmpError::Ignored));
@@ -248,7 +248,7 @@ fn first_sweep_finds_most_v3_devices_despite_packet_loss() {
 }
 
 #[test]
-fn wrong_password_is_sent_once_and_at_most_twice_with_packet_loss() {
+fn wrong_snmpv3_password_is_sent_once_and_at_most_twice_with_packet_loss() {
     let right = user(RIGHT, None);
     let wrong = user("wrong password", None);
 
@@ -282,7 +282,7 @@ fn wrong_password_is_sent_once_and_at_most_twice_with_packet_loss() {
 }
 
 #[test]
-fn device_that_rejects_plaintext_is_synchronised_with_encryption() {
+fn snmpv3_time_sync_is_encrypted_for_a_device_that_rejects_plaintext() {
     let right = user(RIGHT, Some(RIGHT));
     let strict = || sim_with(SimUsmEngine { rejects_plaintext: true, ..SimUsmEngine::new(&right) });
 
@@ -306,7 +306,7 @@ fn error_status(sim: &mut SnmpSim, user: &Arc<Credential>, policy: RetryPolicy) 
 }
 
 #[test]
-fn context_of_a_device_is_found_and_remembered() {
+fn snmpv3_context_name_of_a_device_is_found_and_remembered() {
     use OtherContext::{Denies, IgnoresAll, IgnoresEncrypted, Reports};
     let known = user(RIGHT, Some("private password"));
     for context in ["Jetdirect", "MFP", "mfpdirect"] {
@@ -322,7 +322,7 @@ fn context_of_a_device_is_found_and_remembered() {
 }
 
 #[test]
-fn default_context_without_objects_starts_the_search() {
+fn empty_default_snmpv3_context_starts_the_search_for_another_context() {
     let known = user(RIGHT, Some("private password"));
     let mut sim = sim_with_context(&known, "mfpdirect", OtherContext::HasNoObjects);
 
@@ -333,7 +333,7 @@ fn default_context_without_objects_starts_the_search() {
 }
 
 #[test]
-fn first_result_counts_if_no_context_answers() {
+fn snmpv3_request_returns_its_first_result_if_no_other_context_answers() {
     let known = user(RIGHT, Some("private password"));
     for (other, result) in [
         (OtherContext::Denies, Ok(16)),
@@ -347,7 +347,7 @@ fn first_result_counts_if_no_context_answers() {
 }
 
 #[test]
-fn rejected_login_is_not_tried_in_other_contexts() {
+fn rejected_snmpv3_login_is_not_tried_in_other_contexts() {
     let right = user(RIGHT, None);
     let wrong = user("wrong password", None);
 

@@ -368,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn light_loss_does_not_throttle_and_needs_two_transmissions() {
+    fn two_percent_loss_does_not_throttle_a_sweep_and_needs_two_transmissions_per_probe() {
         let mut pace = ProbeAimd::default();
         assert_eq!((pace.rate(), pace.transmissions_needed()), (0, None));
 
@@ -399,7 +399,7 @@ mod tests {
     }
 
     #[test]
-    fn more_loss_needs_more_transmissions() {
+    fn transmissions_per_sweep_probe_increase_with_packet_loss() {
         for (lost_of_1000, needed) in [(0, 2), (20, 2), (40, 3), (80, 3), (140, 4)] {
             let mut pace = ProbeAimd::default();
             for n in 0..1000 {
@@ -410,7 +410,7 @@ mod tests {
     }
 
     #[test]
-    fn loss_lowers_the_rate_and_it_recovers_in_equal_steps() {
+    fn packet_loss_lowers_the_aimd_send_rate_and_it_recovers_in_equal_steps() {
         // An engine that has just started, and one that has run for a day.
         for began in [0, 86_400 * SECOND] {
             let mut pace = ProbeAimd::default();
@@ -441,7 +441,7 @@ mod tests {
     }
 
     #[test]
-    fn rate_never_falls_below_the_minimum() {
+    fn aimd_send_rate_never_falls_below_the_minimum() {
         let mut pace = ProbeAimd::default();
         for now in (0..3000 * SECOND).step_by(10_000) {
             if pace.is_ready(now) {
@@ -453,7 +453,7 @@ mod tests {
     }
 
     #[test]
-    fn prohibited_and_full_queue_throttle_but_absent_hosts_only_in_a_storm() {
+    fn aimd_throttles_on_icmp_prohibited_or_full_queue_but_on_no_host_only_in_a_storm() {
         let rate_after = |signal: CongestionSignal| {
             let mut pace = ProbeAimd::default();
             for now in (0..SECOND).step_by(100) {
@@ -487,7 +487,7 @@ mod tests {
     }
 
     #[test]
-    fn rate_settles_near_the_capacity_of_a_bottleneck() {
+    fn aimd_send_rate_settles_near_the_capacity_of_a_bottleneck() {
         for bottleneck in [300, 2_000, 8_000] {
             let rate = drive(&mut ProbeAimd::default(), 20_000, bottleneck, 30);
             assert!(rate > bottleneck / 3 && rate < bottleneck * 2, "{rate} for {bottleneck}");

@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn limiter_allows_at_most_its_rate_plus_the_burst_in_any_second() {
+    fn packet_limiter_allows_at_most_its_rate_plus_the_burst_in_any_second() {
         let mut limiter = PacketLimiter::new(500);
         let sent: Vec<u64> = (0..3_000_000).step_by(100).filter(|now| limiter.try_acquire(*now)).collect();
 
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn limit_can_drop_below_one_packet_a_second_and_rise_again() {
+    fn rate_limit_can_drop_below_one_packet_a_second_and_rise_again() {
         let mut limiter = PacketLimiter::new(500);
         assert!(limiter.try_acquire(0));
 
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn external_packets_delay_the_next_permit() {
+    fn external_packets_charged_to_the_rate_limiter_delay_the_next_send() {
         let mut limiter = PacketLimiter::new(500);
         limiter.charge(10, 1_000_000);
         assert_eq!(limiter.ready_at(), 1_000_000 + 10 * 2_000 - 4_000);
@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn raising_the_rate_drops_the_delay_accrued_at_the_old_rate() {
+    fn raising_the_packet_rate_limit_drops_the_delay_accrued_at_the_old_rate() {
         let mut limiter = PacketLimiter::new(1);
         limiter.charge(60, 1_000_000);
         assert!(!limiter.try_acquire(2_000_000));

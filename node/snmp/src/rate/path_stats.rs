@@ -277,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn hop_count_follows_most_devices_not_most_responses() {
+    fn network_hop_count_follows_the_majority_of_devices_not_of_responses() {
         let mut paths = PathTable::default();
         (1..=5).for_each(|host| paths.on_response(ip(host), sample_with_ttl(61), 0));
         // The router in front of them answers for itself.
@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn stats_of_a_long_silent_network_expire() {
+    fn path_statistics_of_a_long_silent_network_expire() {
         let mut paths = PathTable::default();
         paths.on_response(ip(1), PathSample { lost: Some(1), ..sample_with_ttl(64) }, HOUR);
         assert_eq!(only_stats(&paths, 5 * HOUR).unwrap().loss_per_mille, 500);
@@ -306,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn loss_is_measured_from_responders_and_not_from_silent_addresses() {
+    fn packet_loss_is_measured_from_responders_and_not_from_silent_addresses() {
         let conditions = SimConditions { lost: 100, delay: (20_000, 20_000), ..SimConditions::default() };
         let mut sim =
             SnmpSim::new(SnmpOptions { rate: 0, seed: 1, retries: 8, ..SnmpOptions::default() }, conditions);

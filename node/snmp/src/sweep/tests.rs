@@ -49,7 +49,7 @@ fn packets_to(sim: &SnmpSim, n: u32) -> usize {
 }
 
 #[test]
-fn first_pass_precedes_all_retries_and_the_sweep_runs_at_its_rate_limit() {
+fn sweep_sends_its_first_pass_before_all_retries_and_runs_at_its_rate_limit() {
     let mut sim = sim_with_printers(500, 0, [5 * 256 + 9]);
     let live = vec![peer(3 * 256 + 1).ip()];
     let sweep = begin(&mut sim, 0..2_048, &SweepPasses { live, ..both_passes() });
@@ -72,7 +72,7 @@ fn first_pass_precedes_all_retries_and_the_sweep_runs_at_its_rate_limit() {
 }
 
 #[test]
-fn send_order_is_requests_then_first_passes_then_second_passes() {
+fn snmp_engine_sends_requests_then_first_sweep_passes_then_second_passes() {
     let mut sim = sim_with_printers(500, 0, [2_000]);
     let pass = |pass| SweepPasses { pass, ..SweepPasses::default() };
     let second = begin(&mut sim, 0..256, &pass(SweepPass::Second { responders: 0 }));
@@ -90,7 +90,7 @@ fn send_order_is_requests_then_first_passes_then_second_passes() {
 }
 
 #[test]
-fn at_two_percent_loss_the_first_pass_finds_95_percent_and_the_sweep_999_per_mille() {
+fn sweep_at_2_percent_loss_finds_95_percent_of_devices_in_pass_one_and_99_9_in_all() {
     for rate in [500, 0] {
         let mut sim = sim_with_printers(rate, 20, []);
         // The agents lack SNMPv1, which would give each a further chance to be found.
@@ -105,7 +105,7 @@ fn at_two_percent_loss_the_first_pass_finds_95_percent_and_the_sweep_999_per_mil
 }
 
 #[test]
-fn lone_device_of_any_kind_is_found_within_two_sweeps_under_its_best_version() {
+fn lone_device_of_any_kind_is_found_within_two_sweeps_under_its_best_snmp_version() {
     let auth = Some((AuthProtocol::Sha256, "password"));
     let user = Arc::new(Credential::v3(UsmConfig { user: "meter", auth, ..UsmConfig::default() }).unwrap());
     let kinds = || {
@@ -140,7 +140,7 @@ fn lone_device_of_any_kind_is_found_within_two_sweeps_under_its_best_version() {
 }
 
 #[test]
-fn silent_network_gets_all_retries_once_a_device_in_it_answers() {
+fn sweep_gives_a_silent_network_all_retries_once_a_device_in_it_answers() {
     let mut sim = sim_with_printers(500, 0, []);
     sim.devices.insert(peer(200), SimAgent::new(AgentVersion::V1));
 
@@ -168,7 +168,7 @@ fn unreachable_network_gets_one_packet_per_address_and_an_alternate_sweep_finds_
 }
 
 #[test]
-fn exclusion_between_the_passes_takes_effect_and_every_address_finishes_once() {
+fn address_exclusion_between_sweep_passes_applies_and_every_address_finishes_once() {
     let mut sim = sim_with_printers(500, 0, [9]);
     let sweep = begin(&mut sim, 0..1_536, &both_passes());
 
@@ -198,7 +198,7 @@ fn exclusion_between_the_passes_takes_effect_and_every_address_finishes_once() {
 
 /// A bottleneck makes populated networks look silent to the first pass.
 #[test]
-fn silence_is_not_trusted_once_loss_has_slowed_the_sweep() {
+fn sweep_slowed_by_loss_retries_silent_addresses_and_finds_nearly_all_devices() {
     for (rate, bottleneck, min_answered) in [(500, 100, 505), (20_000, 1_000, 505), (0, 5_000, 490)] {
         let mut sim = sim_with_printers(rate, 0, (0..2_048).step_by(4));
         sim.conditions.bottleneck = bottleneck;
@@ -210,6 +210,6 @@ fn silence_is_not_trusted_once_loss_has_slowed_the_sweep() {
 }
 
 #[test]
-fn waiting_network_needs_at_most_80_bytes() {
+fn sweep_state_of_a_waiting_network_needs_at_most_80_bytes() {
     assert!(size_of::<(SocketAddr, SweptNetwork)>() <= 80);
 }

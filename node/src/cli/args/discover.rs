@@ -178,7 +178,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn web_port_refuses_printing_ports_and_invalid_numbers() {
+    fn web_port_option_refuses_printing_ports_and_invalid_numbers() {
         assert_eq!((parse_web_port("80"), parse_web_port("9103")), (Ok(80), Ok(9103)));
         for port in ["515", "9100", "9101", "9102", "0", "65536", "http"] {
             assert!(parse_web_port(port).is_err(), "{port}");

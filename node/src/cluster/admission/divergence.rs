@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn log_of_another_history_diverges_but_repeated_entries_do_not() {
+    fn raft_entries_of_another_history_count_as_divergent_but_repeated_entries_do_not() {
         let dir = tempfile::TempDir::new().unwrap();
         let store = NodeDb::open(dir.path()).unwrap();
         let log =
@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn snapshot_diverges_if_it_has_a_claim_that_the_applied_log_lacks() {
+    fn raft_snapshot_is_divergent_if_it_has_a_leader_claim_that_the_applied_log_lacks() {
         let dir = tempfile::TempDir::new().unwrap();
         let store = NodeDb::open(dir.path()).unwrap();
         let store_claim = |family: usize, index: u64| {
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_of_another_history_diverges_wherever_it_ends() {
+    fn raft_snapshot_of_another_history_is_detected_as_divergent_wherever_it_ends() {
         let dir = tempfile::TempDir::new().unwrap();
         let store = NodeDb::open(dir.path()).unwrap();
         let log_id = |index| LogId { leader_id: LeaderId { term: 3, node_id: 1 }, index };

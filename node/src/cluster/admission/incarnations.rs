@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_newest_state_of_a_node_is_admitted_and_only_one_process_at_a_time() {
+    fn peer_admission_refuses_a_rolled_back_data_directory_and_a_second_process() {
         let dir = tempfile::TempDir::new().unwrap();
         let table = IncarnationTable::new(NodeDb::open(dir.path()).unwrap());
         let verdict = |request: AttendRequest| {
@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn outdated_refusal_and_welcome_from_a_rolled_back_node_do_not_count() {
+    fn peer_admission_ignores_an_outdated_refusal_and_a_welcome_from_a_rolled_back_node() {
         let seen = Seen { acked: 100, ..Seen::default() };
         let reply = |verdict: Verdict, acked, last: Option<u64>| AttendReply {
             verdict: verdict.into(),
@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn longer_log_that_ends_in_an_earlier_term_counts_as_rolled_back() {
+    fn peer_with_a_longer_raft_log_ending_in_an_earlier_term_counts_as_rolled_back() {
         let dir = tempfile::TempDir::new().unwrap();
         let store = NodeDb::open(dir.path()).unwrap();
         let id = LogId { term: 3, node: 1, index: 100 };

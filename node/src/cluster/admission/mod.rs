@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn welcome_by_a_majority_admits_the_process_unless_a_member_reports_a_rollback() {
+    fn starting_node_is_admitted_by_a_majority_unless_a_member_reports_a_rollback() {
         let start = Instant::now();
         let others = BTreeSet::from([2, 3]);
         let mut replies = AdmissionReplies::default();
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn removed_node_is_refused_despite_other_replies() {
+    fn removed_node_is_refused_admission_despite_other_members_replies() {
         let start = Instant::now();
         let mut replies = AdmissionReplies::default();
         replies.handle(2, Verdict::Welcome, start);
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn process_waits_while_the_other_voters_are_down_unless_it_is_the_sole_voter() {
+    fn node_admission_waits_while_other_voters_are_down_unless_it_is_the_sole_voter() {
         let start = Instant::now();
         let mut replies = AdmissionReplies::default();
         replies.handle_unreachable(2);
@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn duplicate_report_refuses_the_process_only_if_it_outlasts_a_predecessor() {
+    fn starting_node_is_refused_as_a_clone_only_if_the_duplicate_report_persists() {
         let start = Instant::now();
         let others = BTreeSet::from([2, 3]);
         let mut replies = AdmissionReplies::default();
@@ -314,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn duplicate_report_expires_when_its_member_stops_answering() {
+    fn duplicate_node_report_expires_when_the_reporting_member_stops_answering() {
         let start = Instant::now();
         let others = BTreeSet::from([2, 3]);
         let mut replies = AdmissionReplies::default();
@@ -337,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn time_that_a_member_was_suspended_does_not_count_toward_its_duplicate_report() {
+    fn duplicate_node_grace_period_excludes_time_the_reporting_member_was_suspended() {
         let start = Instant::now();
         let others = BTreeSet::from([2, 3]);
         let mut replies = AdmissionReplies::default();

@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_node_refused_as_a_clone_may_start_again() {
+    fn refused_node_may_start_again_only_if_it_was_refused_as_a_clone() {
         let dir = tempfile::TempDir::new().unwrap();
         assert_eq!(permanent_reason(dir.path()), None);
 
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn refusal_blocks_recovery_until_it_is_cleared() {
+    fn node_refusal_marker_blocks_forced_recovery_until_it_is_cleared() {
         let dir = tempfile::TempDir::new().unwrap();
         assert_eq!(explain(dir.path()), None);
 
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn preparing_a_directory_for_a_new_node_removes_both_markers() {
+    fn preparing_a_data_dir_for_a_new_node_removes_the_refusal_and_damage_markers() {
         let dir = tempfile::TempDir::new().unwrap();
         record(dir.path(), ROLLED_BACK_MESSAGE);
         record_damage(dir.path(), "Corruption: 000007.sst");

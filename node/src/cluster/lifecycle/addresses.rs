@@ -136,7 +136,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn address_is_replaced_only_by_one_seen_in_enough_consecutive_polls() {
+    async fn advertised_address_is_replaced_only_by_one_seen_in_enough_consecutive_polls() {
         assert_eq!(replacement_address("127.0.0.1:7440"), None, "this host has it");
 
         let mut seen = ["wlan", "wlan", "", "wlan", "wlan", "a", "", "a", "b", "b"].into_iter();

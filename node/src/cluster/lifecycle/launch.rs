@@ -502,7 +502,7 @@ mod tests {
 
     /// Otherwise a node that died of a full disk would find it still full.
     #[test]
-    fn first_cleanup_frees_the_space_of_tables_replaced_before_a_crash() {
+    fn first_database_cleanup_frees_the_space_of_tables_replaced_before_a_crash() {
         let dir = tempfile::TempDir::new().unwrap();
         let store = NodeDb::open(dir.path()).unwrap();
         let inactive = store.family(STATE[1]).unwrap();

@@ -270,7 +270,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn recovery_is_refused_only_if_the_other_members_may_still_form_a_quorum() {
+    fn forced_recovery_is_refused_only_if_the_other_members_may_still_form_a_quorum() {
         let answers =
             |quorum| Ok(MemberProbe { took: Duration::ZERO, ahead_ms: 0, version: String::new(), quorum });
         let fails = |kind: io::ErrorKind| Err(io::Error::from(kind));

@@ -250,7 +250,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn sealed_value_opens_only_intact_with_its_key_and_purpose(
+        fn value_sealed_with_the_cluster_key_opens_only_intact_with_its_key_and_purpose(
             plain in any::<Vec<u8>>(),
             flip in any::<prop::sample::Index>(),
             later in any::<bool>(),
@@ -271,12 +271,12 @@ mod tests {
     }
 
     #[test]
-    fn debug_output_hides_the_keys() {
+    fn debug_output_hides_the_cluster_keys() {
         assert_eq!(format!("{:?}", ClusterKeys::generate().unwrap()), "Keys(..)");
     }
 
     #[test]
-    fn key_generations_survive_serialization_and_old_ones_can_be_dropped() {
+    fn cluster_key_generations_survive_serialization_and_old_ones_can_be_dropped() {
         let keys = ClusterKeys::generate().unwrap();
         assert_eq!(keys.to_bytes().len(), KEY_BYTES, "the format that every release reads");
         let old = keys.seal(FIRST_GENERATION, b"x", b"p").unwrap();

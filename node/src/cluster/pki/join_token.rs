@@ -101,7 +101,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn token_text_parses_back_and_debug_output_hides_it() {
+    fn join_token_text_parses_back_and_debug_output_hides_it() {
         let token = JoinToken::generate([7; 32]).unwrap();
         let copied = JoinToken::parse(&format!("  {}\n", *token.text())).unwrap();
         assert_eq!((copied.ca_pin, &copied.id, &copied.secret), (token.ca_pin, &token.id, &token.secret));
@@ -110,7 +110,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn truncated_mistyped_or_arbitrary_token_is_rejected(at in any::<prop::sample::Index>(), text in ".{0,120}") {
+        fn truncated_mistyped_or_arbitrary_join_token_is_rejected(at in any::<prop::sample::Index>(), text in ".{0,120}") {
             let whole = JoinToken::generate([7; 32]).unwrap().text();
             let cut = at.index(whole.len());
             prop_assert!(JoinToken::parse(&whole[..cut]).is_err());

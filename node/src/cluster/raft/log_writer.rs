@@ -174,7 +174,7 @@ mod tests {
 
     /// A node's last handle may be dropped with its runtime, without a call of [`LogWriterJoiner::join`].
     #[test]
-    fn dropping_the_last_writer_releases_the_threads_database_handles() {
+    fn dropping_the_last_raft_log_writer_releases_its_threads_database_handles() {
         let dir = tempfile::TempDir::new().unwrap();
         let store = NodeDb::open(dir.path()).unwrap();
         let timing = RaftTiming::open(&store).unwrap();

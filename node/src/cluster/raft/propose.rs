@@ -341,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn refusal_after_an_unknown_outcome_leaves_the_command_possibly_in_the_log() {
+    fn proposal_may_be_in_the_raft_log_if_any_attempt_had_an_unknown_outcome() {
         let may_be_in_log = |attempts: &[ProposeAttempt]| {
             attempts.iter().fold(false, |before, attempt| attempt.may_be_in_log(before))
         };
@@ -354,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn redirects_between_two_nodes_that_name_each_other_are_limited() {
+    fn proposal_redirects_stop_at_a_limit_when_two_nodes_name_each_other_as_leader() {
         assert!(
             should_follow_redirect(Some(2), Some(3), 1)
                 && !should_follow_redirect(Some(3), Some(3), 1)
@@ -372,7 +372,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn repeat_of_a_committed_command_is_not_rejected() {
+    async fn repeated_proposal_of_a_committed_raft_command_is_not_rejected() {
         let dir = tempfile::TempDir::new().unwrap();
         let cluster = init(&dir, "n1").await;
         let token = CreateApiToken { id: "t".into(), role: "viewer".into(), ..CreateApiToken::default() };

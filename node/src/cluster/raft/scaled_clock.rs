@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn new_interval_applies_to_running_leases_from_the_next_poll_and_spawned_tasks_inherit_it() {
+    async fn new_heartbeat_interval_rescales_raft_leases_at_the_next_poll_and_in_spawned_tasks() {
         let interval = HeartbeatInterval::default();
         let unit = Duration::from_millis(100);
         interval.set(DEFAULT_BEAT_MS * 3 / 2);
@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn instant_arithmetic_with_the_maximum_duration_does_not_overflow() {
+    async fn scaled_clock_arithmetic_with_the_maximum_duration_does_not_overflow() {
         let now = ScaledInstant::now();
         assert!(now + Duration::MAX > now);
         assert!(now - Duration::MAX < now);

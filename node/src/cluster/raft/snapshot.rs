@@ -439,7 +439,7 @@ mod tests {
     }
 
     #[test]
-    fn broken_stream_resumes_after_the_last_stored_batch() {
+    fn broken_snapshot_stream_resumes_after_the_last_stored_batch() {
         let dir = TempDir::new().unwrap();
         let (from, to) = sender_and_receiver(&dir);
         let outgoing = OutgoingSnapshot::default();
@@ -547,7 +547,7 @@ mod tests {
     }
 
     #[test]
-    fn snapshot_starts_over_after_a_restart_of_sender_or_receiver() {
+    fn snapshot_transfer_starts_over_after_a_restart_of_sender_or_receiver() {
         let dir = TempDir::new().unwrap();
         let (from, to) = sender_and_receiver(&dir);
         let outgoing = OutgoingSnapshot::default();

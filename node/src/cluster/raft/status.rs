@@ -288,7 +288,7 @@ mod tests {
     use crate::cluster::raft::{Membership, StoredMembership};
 
     #[test]
-    fn new_voters_are_settled_once_the_final_configuration_is_committed() {
+    fn new_raft_voters_count_only_once_the_final_configuration_is_committed() {
         let stored = |configs: &[&[u64]]| {
             let configs = configs.iter().map(|ids| ids.iter().copied().collect()).collect();
             Arc::new(StoredMembership::new(None, Membership::new_with_defaults(configs, [1, 2, 3])))
@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn failure_reason_prefers_the_first_fatal_error_over_rafts_own() {
+    fn node_failure_reason_is_the_first_recorded_fatal_error_rather_than_rafts_own() {
         let feed = ChangeFeed::new();
         let mut metrics = RaftMetrics::<TypeConfig>::new_initial(1);
         assert_eq!(failure_reason(&metrics, &feed), None);

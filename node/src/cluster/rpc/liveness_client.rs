@@ -487,7 +487,7 @@ mod tests {
     use crate::cluster::raft::LeaderId;
 
     #[test]
-    fn starting_process_waits_for_missing_entries_but_only_briefly_without_a_quorum() {
+    fn starting_node_waits_for_missing_log_entries_but_only_briefly_without_a_quorum() {
         let id = |term, index| Some(LogId { leader_id: LeaderId { term, node_id: 1 }, index });
         let startup = StartupState {
             voters: BTreeSet::new(),

@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn self_reported_address_wins_until_the_tables_have_a_new_one() {
+    fn members_self_reported_address_overrides_the_stored_one_until_that_changes() {
         let row = |address: &str| Member { id: 2, address: address.into(), ..Member::default() };
         let overrides = AddressOverrides::default();
         let resolved = |address: &str| overrides.resolve(row(address)).address;

@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn full_queue_and_missing_renderer_give_different_status_codes() {
+    async fn remote_render_is_resource_exhausted_if_queue_full_and_unavailable_if_no_renderer() {
         let queue = PeerRenderQueue::new();
         let handle = queue.handle();
 

@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn subscriber_sees_each_change_once_and_in_order() {
+    fn change_feed_subscriber_sees_each_change_once_and_in_order() {
         let feed = ChangeFeed::with_capacity(100);
         feed.publish(keys(0..3));
         let mut changes = feed.subscribe();
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn lagging_subscriber_rescans_once_and_then_gets_rows_again() {
+    fn lagging_change_feed_subscriber_rescans_once_and_then_gets_rows_again() {
         let feed = ChangeFeed::with_capacity(4);
         let mut slow = feed.subscribe();
         let mut fast = feed.subscribe();
@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn reset_makes_even_an_up_to_date_subscriber_rescan() {
+    fn change_feed_reset_makes_even_an_up_to_date_subscriber_rescan() {
         let feed = ChangeFeed::with_capacity(4);
         let mut changes = feed.subscribe();
         let _ = changes.take();
@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn changed_stays_ready_until_take_and_then_waits_for_a_publish() {
+    async fn change_feed_wait_returns_at_once_until_changes_are_taken_and_then_blocks() {
         let feed = ChangeFeed::with_capacity(4);
         let mut changes = feed.subscribe();
         let _ = changes.take();

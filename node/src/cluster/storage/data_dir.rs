@@ -311,7 +311,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn crash_during_a_write_leaves_all_old_or_all_new_files() {
+    fn crash_during_a_data_dir_write_leaves_all_old_or_all_new_files() {
         let dir = tempfile::TempDir::new().unwrap();
         let directory = DataDir::lock(dir.path(), true).unwrap();
         let mut metadata = NodeMetadata {
@@ -367,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn lock_restricts_permissions_unless_the_directory_is_shared() {
+    fn locking_the_data_dir_restricts_its_permissions_unless_it_is_shared() {
         let dir = tempfile::TempDir::new().unwrap();
         let mode = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o7777;
         let create_dir = |name: &str, mode: u32| {

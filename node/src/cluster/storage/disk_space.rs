@@ -438,7 +438,7 @@ mod tests {
     const MIB: u64 = 1 << 20;
 
     #[test]
-    fn disk_state_changes_with_hysteresis() {
+    fn low_disk_space_state_is_entered_and_left_with_hysteresis() {
         let usage = |free| DiskUsage { free, size: 20_000 * MIB };
         assert_eq!(usage(0).low_threshold(), 512 * MIB);
         assert_eq!(usage(511 * MIB).next_state(DiskSpace::Enough), DiskSpace::Short);
@@ -449,7 +449,7 @@ mod tests {
     }
 
     #[test]
-    fn old_readings_are_deleted_only_if_no_other_node_collects_and_it_helps() {
+    fn low_disk_space_deletes_old_readings_only_if_no_other_node_collects_and_it_helps() {
         let base = DiskShortage {
             is_leader: true,
             others_can_collect: false,
@@ -494,7 +494,7 @@ mod tests {
     }
 
     #[test]
-    fn remedy_is_due_once_after_ten_unchanged_minutes() {
+    fn low_disk_space_remedy_is_due_once_after_ten_unchanged_minutes() {
         let mut timer = RemedyTimer::default();
         let start = clock::monotonic();
         let delete = Some(ShortageRemedy::DeleteOldReadings);
@@ -542,7 +542,7 @@ mod tests {
     }
 
     #[test]
-    fn reserve_is_created_repaired_and_deleted() {
+    fn disk_space_reserve_file_is_created_repaired_and_deleted() {
         let dir = tempfile::tempdir().unwrap();
         create_reserve(dir.path()).unwrap();
         assert_eq!(fs::metadata(dir.path().join(RESERVE_FILE)).unwrap().len(), RESERVE_BYTES);

@@ -127,7 +127,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn few_changed_bytes_give_a_short_patch() {
+    fn row_diff_of_a_few_changed_bytes_is_a_short_patch() {
         let old: Vec<u8> = (0..200_u32).flat_map(|n| (n * n).to_be_bytes()).collect();
 
         // Several changes are tried, because `diff` has some rows written whole.
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn misfitting_patch_and_oversized_change_give_none() {
+    fn mismatched_row_patch_is_rejected_and_a_large_row_change_gives_no_patch() {
         let old = [7; 100];
         let new = [[7; 50], [8; 50]].concat();
         let short = [7; 99];
@@ -161,7 +161,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn applying_a_diff_gives_the_new_row(
+        fn row_patch_applied_to_the_old_row_gives_the_new_row(
             old in proptest::collection::vec(0_u8..4, 0..300),
             changes in proptest::collection::vec((any::<usize>(), 0_usize..6, proptest::collection::vec(any::<u8>(), 0..6)), 0..12),
         ) {
@@ -178,7 +178,7 @@ mod tests {
         }
 
         #[test]
-        fn hostile_patches_never_panic(
+        fn applying_arbitrary_row_patches_never_panics(
             old in proptest::collection::vec(any::<u8>(), 0..9),
             patch in proptest::collection::vec(0_u8..12, 0..20),
         ) {

@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn trim_leaves_no_range_deletions_and_numbers_survive_a_restart() {
+    fn spool_trim_leaves_no_range_deletions_and_sequence_numbers_survive_a_restart() {
         let dir = tempfile::tempdir().unwrap();
         let store = NodeDb::open(dir.path()).unwrap();
         let spool = Spool::open(&store, NodeId(1), MAX_SPOOLED_OBSERVATIONS).unwrap();
@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn full_spool_drops_the_oldest() {
+    fn full_spool_drops_the_oldest_observations() {
         let dir = tempfile::tempdir().unwrap();
         let spool = Spool::open(&NodeDb::open(dir.path()).unwrap(), NodeId(1), 3).unwrap();
 

@@ -12,7 +12,7 @@ use super::*;
 use crate::tls::{Connector, TlsIdentity, TlsKeyPair};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn recover_is_refused_while_other_members_run_and_then_undrains_the_node() {
+async fn forced_recovery_is_refused_while_other_members_run_and_later_undrains_the_node() {
     let dir = TempDir::new().unwrap();
     let [one, two, three] = start_three(&dir).await;
     let drain = UpdateMember { id: three.me().id.0, draining: Some(true), ..UpdateMember::default() };
@@ -213,7 +213,7 @@ async fn returning_node_accepts_a_snapshot_of_its_history_and_stops_at_a_diverge
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn probe_uses_the_address_that_the_member_last_reported() {
+async fn member_probe_uses_the_address_that_the_member_last_reported() {
     let dir = TempDir::new().unwrap();
     let one = init(&dir, "n1").await;
     let before = UpdateMember { id: 1, address: Some("127.0.0.1:1".to_owned()), ..UpdateMember::default() };
@@ -229,7 +229,7 @@ async fn probe_uses_the_address_that_the_member_last_reported() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn probe_with_an_expired_certificate_reports_the_expiry() {
+async fn member_probe_with_an_expired_certificate_reports_the_expiry() {
     let dir = TempDir::new().unwrap();
     let one = init(&dir, "n1").await;
     wait_for_status(&one, "lead", |now| now.quorum).await;

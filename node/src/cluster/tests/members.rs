@@ -426,7 +426,7 @@ async fn only_electable_node_keeps_asking_for_votes_until_a_survivor_returns() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn hand_over_picks_an_undrained_voter_and_fails_if_none_is_left() {
+async fn leadership_handover_picks_an_undrained_voter_and_fails_if_none_is_left() {
     let dir = TempDir::new().unwrap();
     let [one, two, three] = start_three_without_timers(&dir).await;
     wait_for_status(&one, "lead", |now| now.role == RaftRole::Leader && now.quorum).await;
@@ -567,7 +567,7 @@ async fn unadmitted_node_cannot_propose_and_the_leader_reports_its_own_acked_ind
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn open_is_refused_until_an_interrupted_recovery_is_finished() {
+async fn node_start_is_refused_until_an_interrupted_forced_recovery_is_finished() {
     let dir = TempDir::new().unwrap();
     init(&dir, "n1").await.shutdown().await;
     let data_dir = dir.path().join("n1");

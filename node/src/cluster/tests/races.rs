@@ -141,7 +141,7 @@ async fn later_leaders_commit_does_not_commit_an_earlier_leaders_entries() {
 }
 
 #[tokio::test]
-async fn entries_below_a_snapshot_that_waits_for_the_disk_are_not_applied() {
+async fn follower_does_not_apply_log_entries_below_a_snapshot_that_is_still_being_stored() {
     let stores = Builder::default();
     let (_leader_dir, _, mut leader) = stores.build().await.unwrap();
     let AppendEntriesRequest { vote, entries, .. } = request(9, None);

@@ -122,7 +122,7 @@ async fn rotated_cluster_key_reaches_all_nodes_and_is_never_in_the_tables() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn uncommitted_key_is_never_used_and_the_committed_one_is_fetched() {
+async fn uncommitted_cluster_key_is_never_used_and_the_committed_one_is_fetched() {
     let dir = TempDir::new().unwrap();
     let [one, two, three] = start_three(&dir).await;
     one.put_settings(&settings_with_community("first"), "test", "", TIMEOUT).await.unwrap();

@@ -63,7 +63,7 @@ async fn openraft_storage_suite_passes() {
 
 /// An entry of a later chunk is deleted after the first chunk was read.
 #[tokio::test]
-async fn entries_stream_reads_in_chunks_and_reports_a_hole() {
+async fn raft_log_stream_reads_in_chunks_and_reports_a_missing_entry() {
     let dir = TempDir::new().unwrap();
     let store = NodeDb::open(dir.path()).unwrap();
     let family = store.family(LOG).unwrap();
@@ -89,7 +89,7 @@ async fn entries_stream_reads_in_chunks_and_reports_a_hole() {
 
 /// Covers rows in memtables and in files, overwritten, deleted singly and by range, in both state families.
 #[test]
-fn get_many_returns_the_same_rows_as_get() {
+fn batched_table_lookup_returns_the_same_rows_as_single_lookups() {
     let dir = TempDir::new().unwrap();
     let store = NodeDb::open(dir.path()).unwrap();
     let number = |n: u32| n.to_be_bytes();
@@ -131,7 +131,7 @@ fn get_many_returns_the_same_rows_as_get() {
 
 /// Without the limit, a compaction holds whole files in memory. The other compression options must stay.
 #[test]
-fn dictionary_buffer_limit_reaches_both_state_families() {
+fn rocksdb_dictionary_buffer_limit_is_set_on_both_state_column_families() {
     let dir = TempDir::new().unwrap();
     NodeDb::open(dir.path()).unwrap().limit_dictionary_buffers().unwrap();
 
@@ -191,7 +191,7 @@ async fn state_machine_records_its_fatal_error_in_the_change_feed() {
 
 /// Each entry changes the row that the previous one wrote, and a write batch holds only a few entries.
 #[tokio::test]
-async fn applied_entries_see_rows_that_are_still_being_written() {
+async fn state_machine_sees_rows_of_earlier_entries_that_are_still_being_written() {
     const PAYLOAD_BYTES: usize = 400 << 10;
     let dir = TempDir::new().unwrap();
     let store = NodeDb::open(dir.path()).unwrap();

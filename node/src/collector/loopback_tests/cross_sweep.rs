@@ -38,7 +38,7 @@ async fn cross_sweeper(fixture: &mut Fixture) -> Collector {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn cross_sweep_finds_devices_that_the_owner_misses_and_tries_no_user() {
+async fn sweep_of_another_nodes_range_finds_missed_devices_and_tries_no_snmpv3_user() {
     let mut net = SilentNetwork::new([127, 77, 13]);
     let [open, closed] = [1, 2].map(|host| net.sockets.remove(&host).unwrap());
     let text = settings(NET, net.port, "") + USER;
@@ -93,7 +93,7 @@ async fn cross_sweep_finds_devices_that_the_owner_misses_and_tries_no_user() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn cross_sweep_stops_when_the_settings_or_the_grant_change() {
+async fn sweep_of_another_nodes_range_stops_when_the_settings_or_its_owner_change() {
     let net = SilentNetwork::new([127, 77, 14]);
     // At one packet a second it takes longer than the test.
     let text = |more: &str| settings("127.77.14.0/28", net.port, &format!("rate = 1\n{more}"));
@@ -122,7 +122,7 @@ async fn cross_sweep_stops_when_the_settings_or_the_grant_change() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn cross_sweep_stops_when_a_sweep_of_an_own_unit_starts() {
+async fn sweep_of_another_nodes_range_stops_when_a_sweep_of_an_own_range_starts() {
     let net = SilentNetwork::new([127, 77, 16]);
     // At one packet a second it takes longer than the test.
     let mut fixture = Fixture::new("127.77.16.0/28", &settings("127.77.16.0/28", net.port, "rate = 1")).await;

@@ -4,7 +4,7 @@ use super::*;
 
 /// The device falls silent at its script's request, and answers again when the next read begins.
 #[tokio::test(flavor = "multi_thread")]
-async fn read_cut_short_in_its_script_is_repeated() {
+async fn device_read_interrupted_during_its_profile_script_is_repeated() {
     let printer = MemoryResponder::parse(&format!(
         "1.3.6.1.2.1.1.2.0|6|1.3.6.1.4.1.2435.2.3.9.1\n1.3.6.1.2.1.25.3.2.1.2.1|6|1.3.6.1.2.1.25.3.1.5\n\
          1.3.6.1.2.1.43.5.1.1.17.1|4|A1\n1.3.6.1.2.1.43.10.2.1.4.1.1|65|1279\n\
@@ -58,7 +58,7 @@ async fn read_cut_short_in_its_script_is_repeated() {
 
 /// The profile would take the total from a web server that is always busy.
 #[tokio::test(flavor = "multi_thread")]
-async fn profile_that_keeps_stalling_loses_only_its_counters() {
+async fn device_whose_profile_script_keeps_stalling_is_read_with_supplies_but_no_counters() {
     let printer = MemoryResponder::parse(
         "1.3.6.1.2.1.1.2.0|6|1.3.6.1.4.1.99999.1\n1.3.6.1.2.1.25.3.2.1.2.1|6|1.3.6.1.2.1.25.3.1.5\n\
          1.3.6.1.2.1.43.5.1.1.17.1|4|A1\n1.3.6.1.2.1.43.10.2.1.4.1.1|65|1279\n\

@@ -7,7 +7,7 @@ use super::*;
 
 /// A node that starts after a later release applied the settings cannot read them, and so knows no exclusions.
 #[tokio::test(flavor = "multi_thread")]
-async fn no_task_starts_until_readable_settings_are_loaded() {
+async fn collector_starts_no_task_until_readable_settings_are_loaded() {
     let text = settings("127.77.12.0/28", 10161, "");
     let mut fixture = Fixture::new("127.77.12.0/28", &text).await;
     let (readable, _) = fixture.cluster.seal_settings(&text, "test").unwrap();
@@ -31,7 +31,7 @@ async fn no_task_starts_until_readable_settings_are_loaded() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn node_that_the_leader_does_not_hear_sends_at_a_tenth_of_the_rate() {
+async fn node_that_the_leader_does_not_hear_sends_snmp_at_a_tenth_of_the_rate() {
     let mut fixture = Fixture::new("127.77.13.0/28", &settings("127.77.13.0/28", 10161, "rate = 500")).await;
     let reporter = fixture.start_reporter();
     let mut collector = fixture.new_collector(reporter).await;
@@ -53,7 +53,7 @@ async fn node_that_the_leader_does_not_hear_sends_at_a_tenth_of_the_rate() {
 /// The planner cuts new units when prefixes, zones or found segments change. A device's row names the old unit until
 /// its next reading.
 #[tokio::test(flavor = "multi_thread")]
-async fn device_is_scheduled_in_the_own_unit_that_contains_its_address_now() {
+async fn device_read_is_scheduled_in_the_owned_range_that_now_contains_its_address() {
     const AT: &str = "127.77.9.9:10161";
     let mut fixture = Fixture::new("127.77.9.0/28", &settings("127.77.9.0/28", 10161, "")).await;
     spool_known_device(&fixture, AT, "", None).await;
@@ -110,7 +110,7 @@ async fn in_small_unit() -> (Fixture, Collector) {
 
 /// Smaller IPv6 units lie inside one that is too large to sweep.
 #[tokio::test(flavor = "multi_thread")]
-async fn devices_of_a_dropped_ipv6_unit_move_to_the_enclosing_unit() {
+async fn devices_of_a_dropped_ipv6_range_are_scheduled_in_the_enclosing_range() {
     let (fixture, mut collector) = in_small_unit().await;
     fixture.grant(9, false).await;
     let claim = rows::meta(&fixture.cluster.view()).unwrap().claim_epoch;
@@ -133,7 +133,7 @@ async fn devices_of_a_dropped_ipv6_unit_move_to_the_enclosing_unit() {
 
 /// The planner never splits such a unit, so it cannot leave the refused part out.
 #[tokio::test(flavor = "multi_thread")]
-async fn device_in_a_refused_segment_inside_a_large_ipv6_unit_is_not_read() {
+async fn device_in_a_refused_segment_inside_a_large_ipv6_range_is_not_read() {
     let (fixture, mut collector) = in_small_unit().await;
     // Like most, this segment has no zone, whereas a found segment has the zone of the node that found it.
     let zone = "any".to_owned();

@@ -89,7 +89,7 @@ fn attempts_and_refusals(agent: &Mutex<V3TestAgent>) -> (u32, u32) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn password_mistyped_in_the_settings_is_sent_once_per_sweep() {
+async fn snmpv3_password_mistyped_in_the_settings_is_sent_once_per_sweep() {
     let V3Setup { mut fixture, port, agent, _answering } =
         known_v3_device([127, 77, 18], &["right password"], "right password").await;
     let reporter = fixture.start_reporter();
@@ -116,7 +116,7 @@ fn rejections(fixture: &Fixture) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn password_changed_at_the_device_is_sent_once_and_then_the_next_user_is_tried() {
+async fn outdated_snmpv3_password_is_sent_once_and_then_the_next_user_is_tried() {
     for (net, users) in [(19, vec!["old password"]), (20, vec!["old password", "new password"])] {
         let V3Setup { mut fixture, agent, _answering, .. } =
             known_v3_device([127, 77, net], &users, "new password").await;
@@ -143,7 +143,7 @@ async fn password_changed_at_the_device_is_sent_once_and_then_the_next_user_is_t
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn user_that_a_device_ignores_in_two_reads_is_not_offered_for_a_while() {
+async fn snmpv3_user_that_a_device_ignores_in_two_reads_is_not_offered_for_a_while() {
     let V3Setup { mut fixture, port, agent, _answering } =
         known_v3_device_with(V3TestAgent::new, [127, 77, 22], &["old password"], "new password").await;
     let reporter = fixture.start_reporter();
@@ -168,7 +168,7 @@ async fn user_that_a_device_ignores_in_two_reads_is_not_offered_for_a_while() {
 
 /// Otherwise the device would get the password in the sweep, and just as often as before in the reads after it.
 #[tokio::test(flavor = "multi_thread")]
-async fn user_ignored_in_a_sweep_counts_towards_the_backoff_of_reads() {
+async fn snmpv3_user_ignored_in_a_sweep_counts_towards_the_backoff_of_reads() {
     let V3Setup { mut fixture, agent, _answering, .. } =
         known_v3_device_with(V3TestAgent::new, [127, 77, 25], &["old password"], "new password").await;
     let reporter = fixture.start_reporter();
@@ -231,7 +231,7 @@ async fn read_behind_a_print_server_starts_with_the_credential_of_the_last_read_
 
 /// A device that was reinstalled has other users.
 #[tokio::test(flavor = "multi_thread")]
-async fn user_that_a_device_no_longer_knows_is_reported_after_the_second_read() {
+async fn snmpv3_user_that_a_device_no_longer_knows_is_reported_after_the_second_read() {
     let other = |_: &Arc<Credential>| {
         let auth = Some((AuthProtocol::Sha256, "right password"));
         V3TestAgent::reporting(&Arc::new(
@@ -261,7 +261,7 @@ async fn user_that_a_device_no_longer_knows_is_reported_after_the_second_read() 
 
 /// Devices that left the factory with one engine ID are not one device.
 #[tokio::test(flavor = "multi_thread")]
-async fn device_keeps_its_user_when_another_device_with_its_engine_id_refuses_it() {
+async fn device_keeps_its_snmpv3_user_when_another_device_with_its_engine_id_refuses_it() {
     let V3Setup { mut fixture, agent, _answering, .. } =
         known_v3_device([127, 77, 23], &["right password"], "right password").await;
     let reporter = fixture.start_reporter();
@@ -293,7 +293,7 @@ async fn device_keeps_its_user_when_another_device_with_its_engine_id_refuses_it
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn user_of_a_lost_device_is_sent_only_where_its_engine_id_answers() {
+async fn snmpv3_user_of_a_lost_device_is_sent_only_where_its_engine_id_answers() {
     let V3Setup { mut fixture, agent, _answering, .. } =
         known_v3_device([127, 77, 21], &["right password"], "right password").await;
     let reporter = fixture.start_reporter();

@@ -93,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sweep_skips_the_read_only_of_a_fresh_device_with_the_same_credential() {
+    fn sweep_skips_reading_a_device_only_if_recently_read_with_the_same_credential() {
         let with_credential = |credential: u32| KnownOccupant {
             is_fresh: true,
             metered_at_ms: 0,

@@ -133,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn verify_accepts_a_complete_archive_and_refuses_a_truncated_one() {
+    fn support_bundle_check_accepts_a_complete_archive_and_refuses_a_truncated_one() {
         let dir = tempfile::TempDir::new().unwrap();
         let path = dir.path().join("b.tar.zst");
         let mut archive = BundleArchive::new(File::create(&path).unwrap(), 1_700_000_000_000).unwrap();

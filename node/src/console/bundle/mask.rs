@@ -281,7 +281,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn settings_lose_secrets_and_comments_and_keep_other_values() {
+    fn support_bundle_settings_lose_secrets_and_comments_and_keep_other_values() {
         let text = "# old community: comment-secret\n[discovery]\nsegments = [\"10.1.0.0/16\"]\n\
             [[snmp]]\nversion = \"2c\"\ncommunity = \"hidden-1\" # hidden-2\n\
             [[alert]]\nname = \"low\"\nwhen = 'x < 1'\nnotify = [\"webhook:https://u:hidden-3@hooks.example/hidden-4?t=hidden-5\", \"mailto:it@example.org\"]\n\
@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn scrubber_removes_secrets_from_text_and_json_values() {
+    fn support_bundle_scrubber_removes_secrets_from_text_and_json_values() {
         let secrets =
             ["hunter22", "abc", "public", "hunter22-and-more"].map(|text| Zeroizing::new(text.to_owned()));
         let toml = "[[alert]]\nnotify = [\"webhook:https://hooks.example/T0K3N\"]\n";
@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn scrubber_removes_hidden_addresses_and_recognizes_hidden_devices() {
+    fn support_bundle_scrubber_removes_hidden_addresses_and_recognizes_hidden_devices() {
         let scrubber = Scrubber::new(&[], "", &["10.1.9.0/24".to_owned(), "fd00:9::/64".to_owned()]);
         let clean = |text: &str| scrubber.scrub_text(text);
 
@@ -332,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn device_identity_and_quoted_audit_text_are_redacted() {
+    fn support_bundle_redacts_device_identity_and_quoted_audit_text() {
         let row = json!({"id": "d1", "address": "10.0.0.1", "addresses": ["10.0.0.1"], "serial": "S1", "mac": "m",
             "name": "n", "location": "l", "asset": "a", "display": "Hello Bob", "model": "M", "sources": {"serial": "x"},
             "counters": {"total": 1}, "supplies": [{"index": 1, "name": "Black SN:1", "percent": 3}]});

@@ -209,7 +209,7 @@ mod tests {
     const NOW: Millis = Millis(1_700_000_000_000);
 
     #[test]
-    fn links_and_sessions_expire() {
+    fn console_login_links_and_sessions_expire() {
         let dir = tempfile::tempdir().unwrap();
         let logins = ConsoleSessions::with_cookie(dir.path(), "c".into());
         let code = logins.create_link("ann", TokenRole::Operator, NOW).unwrap();
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn sessions_survive_a_restart_as_hashes_until_they_are_ended() {
+    fn console_sessions_are_stored_as_hashes_and_survive_a_restart_until_ended() {
         let dir = tempfile::tempdir().unwrap();
         let open = || ConsoleSessions::with_cookie(dir.path(), "c".into());
         let secret = open().start(" ann\n", TokenRole::Viewer, NOW).unwrap();

@@ -91,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn units_sort_by_zone_and_then_numerically() {
+    fn address_ranges_sort_by_zone_and_then_numerically() {
         let sorted = [
             "any:9.0.0.0/24",
             "any:10.1.2.0/24",

@@ -417,7 +417,7 @@ mod tests {
     }
 
     #[test]
-    fn override_replaces_only_its_own_field_and_names_the_operator_as_source() {
+    fn device_field_override_replaces_only_that_field_and_names_the_operator_as_source() {
         let typed = Typed { field: "location".into(), value: "Room 7".into(), ..Typed::default() };
         let row = DeviceRow { typed: vec![typed], ..DeviceRow::default() };
         let mut reading = Reading::default();

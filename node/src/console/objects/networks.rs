@@ -133,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn finished_sweep_of_a_unit_without_hosts_has_full_coverage() {
+    fn finished_sweep_of_an_address_range_without_hosts_has_full_coverage() {
         let coverage = |finished, total, done| {
             let sweep = Some(SweepMark { finished, total, done, ..SweepMark::default() });
             let row = UnitRow { sweep, ..UnitRow::default() };
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_is_down_reaches_nothing() {
+    fn reachability_json_shows_a_network_as_unreachable_from_a_node_that_is_down() {
         for (node, alive) in [(1, true), (2, false)] {
             let row = ReachRow { node, reach: Some(Reach { reachable: true, ..Reach::default() }) };
             let route = ReachabilityObject::new(row, &NodeNames::new(), |node| node == NodeId(1)).unwrap();

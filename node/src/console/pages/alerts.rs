@@ -117,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_search_without_a_match_does_not_say_that_all_is_well() {
+    fn alerts_page_search_without_a_match_does_not_say_that_all_is_well() {
         let page = |is_filtered| {
             AlertsPage { is_filtered, open: 7, rules: 1, ..AlertsPage::default() }.render().unwrap()
         };

@@ -180,7 +180,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn page_is_affected_only_by_changes_to_the_tables_it_shows() {
+    fn live_console_page_is_refreshed_only_by_changes_to_the_tables_it_shows() {
         let changed =
             |table, key: &'static str| ChangeSet { everything: false, rows: vec![(table, key.into())] };
         let device = changed(Table::Devices, "d1");

@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn accept_and_refuse_buttons_are_shown_only_to_callers_who_may_decide() {
+    fn segment_accept_and_refuse_buttons_are_shown_only_to_callers_who_may_decide() {
         let page = |decides| {
             let segments =
                 vec![JsonRow(json!({"segment": "10.1.0.0/24", "zone": "any", "state": "proposed"}))];

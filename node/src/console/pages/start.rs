@@ -293,7 +293,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_sweepable_links_are_offered() {
+    fn add_network_form_offers_only_the_nodes_own_subnets_that_can_be_swept() {
         let links =
             ["10.1.10.0/24", "fd00::/64", "169.254.0.0/16", "10.1.2.0/23", "10.9.9.9/32", "10.1.10.0/24"];
         let offered =
@@ -304,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn first_community_is_added_after_the_default_if_that_is_in_use() {
+    fn add_network_form_keeps_the_default_community_before_the_new_one_if_it_is_in_use() {
         let community = "a\"b\\\n[http]";
         let fields = NetworkForm { community: community.to_owned().into(), ..NetworkForm::default() };
         let communities = |current: Option<&Settings>| {

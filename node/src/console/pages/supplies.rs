@@ -174,7 +174,7 @@ mod tests {
     use crate::console::device_index::tests::summary;
 
     #[test]
-    fn supply_is_listed_if_its_level_or_its_reported_state_is_low() {
+    fn low_supplies_page_lists_a_supply_if_its_level_or_its_reported_state_is_low() {
         let levels = [
             ("Black", Some(25), SupplyState::Low),
             ("Cyan", Some(4), SupplyState::Ok),

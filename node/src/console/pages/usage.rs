@@ -183,7 +183,7 @@ mod tests {
     use crate::console::device_index::tests::summary;
 
     #[test]
-    fn pages_are_summed_by_month_and_network() {
+    fn usage_page_sums_printed_pages_by_month_and_network() {
         let device = |network: &str, months: &[(u32, u64)]| {
             let months =
                 months.iter().map(|&(month, total)| MonthPages { month, total, ..MonthPages::default() });

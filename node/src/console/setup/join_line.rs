@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn join_line_is_parsed_from_wrapped_quoted_or_embedded_text() {
+    fn node_join_command_is_parsed_from_wrapped_quoted_or_embedded_text() {
         let token = format!("quire1.{}", "a-_9".repeat(23))[..JOIN_TOKEN_CHARS].to_owned();
         let (head, tail) = token.split_at(40);
         let shown = JoinLine { member: "quire1.example:7440".into(), token: token.clone().into() }.text();

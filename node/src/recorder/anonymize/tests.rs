@@ -32,13 +32,13 @@ const PRINTER: &str = "1.3.6.1.2.1.1.1.0|4|Brother NC-8300w\n1.3.6.1.2.1.1.2.0|6
                        1.3.6.1.2.1.25.3.2.1.3.1|4|Brother HL-L2340D\n1.3.6.1.2.1.43.10.2.1.4.1.1|65|900\n";
 
 #[test]
-fn device_address_that_occurs_in_a_standard_oid_leaves_it_unchanged() {
+fn anonymizer_keeps_a_standard_oid_that_happens_to_contain_the_device_address() {
     let outcome = anonymized(PRINTER, &[]);
     assert_eq!((outcome.text.as_str(), outcome.removed, outcome.warnings.len()), (PRINTER, 0, 0));
 }
 
 #[test]
-fn name_that_repeats_the_model_or_a_supply_leaves_those_unchanged() {
+fn anonymizer_keeps_model_and_supply_texts_that_the_device_name_or_location_repeats() {
     let more = "1.3.6.1.2.1.1.5.0|4|HL-L2340D\n1.3.6.1.2.1.1.6.0|4|Black\n1.3.6.1.2.1.43.11.1.1.6.1.1|4|Black Toner\n";
     let text = anonymized(&format!("{PRINTER}{more}"), &[]).text;
     for line in ["3.1|4|Brother HL-L2340D\n", "1.6.0|4|location\n", "|4|Black Toner\n"] {
@@ -47,7 +47,7 @@ fn name_that_repeats_the_model_or_a_supply_leaves_those_unchanged() {
 }
 
 #[test]
-fn serial_numbers_of_cartridges_are_replaced_wherever_they_occur() {
+fn anonymizer_replaces_cartridge_serial_numbers_wherever_they_occur() {
     let more = "1.3.6.1.2.1.43.11.1.1.6.1.1|4|Black Toner S/N:CRUM-190507A1B22\n\
                 1.3.6.1.2.1.43.11.1.1.6.1.2|4|Drum, PN 013R00662;SN77AB0080E0000123\n\
                 1.3.6.1.2.1.43.11.1.1.6.1.3|4|Fuser, PN unknown;SNunknown\n1.3.6.1.4.1.9999.1.0|4|190507A1B22\n";
@@ -59,7 +59,7 @@ fn serial_numbers_of_cartridges_are_replaced_wherever_they_occur() {
 }
 
 #[test]
-fn address_in_a_vendor_index_is_replaced_but_a_table_number_is_not() {
+fn anonymizer_replaces_an_address_in_a_vendor_oid_index_but_not_a_table_number() {
     let device =
         format!("{PRINTER}1.3.6.1.4.1.683.6.3.1.4.10.1.2.1|2|5\n1.3.6.1.4.1.9999.6.1.1.2.10.8.77.31|2|1\n");
     let text = anonymized(&device, &[]).text;
@@ -67,7 +67,7 @@ fn address_in_a_vendor_index_is_replaced_but_a_table_number_is_not() {
 }
 
 #[test]
-fn unknown_texts_are_removed_unless_their_subtree_is_kept() {
+fn anonymizer_removes_unknown_texts_unless_their_oid_subtree_is_kept() {
     let device = format!("{PRINTER}1.3.6.1.4.1.9999.1.0|4|Seiten gesamt 10.2.1.4\n");
     assert!(anonymized(&device, &[]).text.ends_with("9999.1.0|4|removed\n"));
     let kept = anonymized(&device, &["1.3.6.1.4.1.9999".parse().unwrap()]).text;
@@ -75,7 +75,7 @@ fn unknown_texts_are_removed_unless_their_subtree_is_kept() {
 }
 
 #[test]
-fn only_texts_that_the_reading_depends_on_are_restored() {
+fn anonymizer_restores_only_the_removed_texts_that_the_reading_depends_on() {
     let entry = |oid: &str, value: &str| {
         let form = |text: &[u8]| (oid.parse().unwrap(), SnmpValue::OctetString(text.to_vec().into()));
         Entry { scrubbed: form(value.as_bytes()), safe: Some(form(REMOVED)) }
@@ -92,7 +92,7 @@ fn only_texts_that_the_reading_depends_on_are_restored() {
 }
 
 #[test]
-fn recorded_printers_keep_their_values_and_lose_their_identity() {
+fn anonymized_printer_recordings_keep_counters_and_supplies_and_lose_their_identity() {
     let Some(dir) = quire_test_support::recordings() else { return };
     let mut checked = 0;
 

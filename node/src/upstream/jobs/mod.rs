@@ -552,7 +552,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn propose_error_is_a_refusal_only_if_the_outcome_is_known() {
+    fn web_admin_job_counts_as_refused_only_if_its_raft_proposal_definitely_failed() {
         let is_refusal = |error: ProposeError| matches!(JobFailure::from(error), JobFailure::Refused(_));
         assert!(is_refusal(ProposeError::Rejected("no such segment".into())));
         assert!(is_refusal(ProposeError::TooLong(5_000_000)));

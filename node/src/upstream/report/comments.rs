@@ -135,7 +135,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn stored_comments_are_restored_on_the_entries_that_remain() {
+    fn settings_edited_at_the_web_admin_regain_the_sites_comments_on_remaining_entries() {
         let stored = "# Acme\n[discovery]\nsegments = [\n    \"10.1.0.0/16\", # office\n    # far\n    \"10.2.0.0/16\", # lab\n]\n\
             # agreed\nrate = 9 # slow\n\n# old\n[[snmp]]\ncommunity = \"…\"\n\n# new\n[[snmp]]\ncommunity = \"…\" # Ann's\n# end\n";
         let edited = "[discovery]\nsegments = [\"10.2.0.0/16\", \"10.3.0.0/16\"]\nrate = 5\n\n\

@@ -420,7 +420,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn long_list_is_truncated_and_its_name_recorded() {
+    fn site_report_truncates_a_long_list_and_records_its_name() {
         let one = network("10.100.100.0/24", "warehouse");
         let mut truncated = Vec::new();
 

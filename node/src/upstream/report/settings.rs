@@ -148,12 +148,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn without_comments_drops_comments_but_keeps_a_hash_sign_in_a_string() {
+    fn reported_settings_lose_comments_but_keep_a_hash_sign_in_a_string() {
         assert_eq!(without_comments("# a\nb = 'c # d' # e\n  # f\n\na = 1 # g"), "b = 'c # d'\n\na = 1");
     }
 
     #[test]
-    fn reported_settings_withhold_secrets_and_hidden_addresses_and_restore_only_under_the_same_key() {
+    fn secrets_and_hidden_addresses_withheld_from_web_admin_restore_only_to_the_same_key() {
         let settings_toml = "# was secret-1\n[discovery]\nsegments = [\"10.1.0.0/16\", # secret-2\n \"10.9.0.0/24\"]\n\
             hide = [\"10.9.0.0/24\"]\n[[snmp]]\nversion = \"2c\"\ncommunity = \"secret-3\"\n[[alert]]\nname = \"low\"\n\
             notify = [\"webhook:https://u:secret-4@hooks.example/secret-5?t=secret-6\"]\n";

@@ -22,7 +22,7 @@ fn skipped(text: &str) -> Vec<String> {
 }
 
 #[test]
-fn every_layout_gives_the_networks_with_their_names() {
+fn network_table_in_every_export_layout_yields_its_networks_and_names() {
     for text in [
         "Prefix,Status,VLAN,Description\n10.7.0.0/16,Container,,All\n10.7.1.0/24,Active,V (7),Sales\n10.7.2.0/24,Active,,Ward 2",
         "header-networkcontainer,address*,netmask*\nheader-network,address*,netmask*,routers,comment\n\
@@ -44,7 +44,7 @@ fn every_layout_gives_the_networks_with_their_names() {
 }
 
 #[test]
-fn site_columns_ranges_and_single_column_tables_are_read() {
+fn network_table_import_accepts_site_columns_ranges_and_a_single_column() {
     let directory =
         "#TYPE Subnet\n\"Name\",\"Site\",\"Location\"\n\"10.7.1.0/24\",\"CN=Oslo,CN=Sites,DC=test\",\"Hall\"";
     assert_eq!(networks(directory), ["10.7.1.0/24||Oslo, Hall"]);
@@ -54,7 +54,7 @@ fn site_columns_ranges_and_single_column_tables_are_read() {
 }
 
 #[test]
-fn skipped_row_is_reported_and_does_not_affect_other_rows() {
+fn network_table_import_reports_skipped_rows_and_keeps_the_others() {
     let text = "Network,Mask,Name\n10.7.0.0,255.255.0.0,All\n10.7.1.0,255.255.255.0,\"Sales\n10.7.300.0,255.255.255.0,\n\n\
                 10.7.2.0,,\n10.7.1.0,24,Again\nfd00::,64,\n10.7.3.0,24,Last";
     assert_eq!(networks(text), ["10.7.1.0/24|Sales", "10.7.3.0/24|Last"]);
@@ -72,12 +72,12 @@ fn skipped_row_is_reported_and_does_not_affect_other_rows() {
 }
 
 #[test]
-fn prefix_in_another_vrf_is_not_treated_as_a_child() {
+fn network_table_import_keeps_overlapping_prefixes_of_different_vrfs() {
     assert_eq!(networks("Prefix,VRF\n10.7.0.0/22,red\n10.7.1.0/24,blue"), ["10.7.0.0/22", "10.7.1.0/24"]);
 }
 
 #[test]
-fn plain_list_is_not_reinterpreted_as_a_table() {
+fn plain_network_list_is_not_parsed_as_a_table() {
     assert_eq!(networks("10.7.0.0/16\n10.7.1.0/24"), ["10.7.0.0/16", "10.7.1.0/24"]);
     assert_eq!(networks("host\nlobby\n10.7.1.5"), ["lobby", "10.7.1.5"]);
     assert_eq!(parse_network_list("10.7.1.0/24\n10.7.300.0/24", |_| false).unwrap_err().line, 2);
@@ -90,7 +90,7 @@ fn plain_list_is_not_reinterpreted_as_a_table() {
 
 proptest! {
     #[test]
-    fn any_text_gives_only_canonical_targets(text in "(Prefix|Name|Mask|10\\.7\\.1\\.0|/24|--|é|[ ,;:|\"\t\n]){0,30}") {
+    fn network_list_parser_yields_only_canonical_targets_for_any_text(text in "(Prefix|Name|Mask|10\\.7\\.1\\.0|/24|--|é|[ ,;:|\"\t\n]){0,30}") {
         for network in parse_network_list(&text, |_| false).unwrap_or_default().networks {
             if let TargetKind::Addresses(target) = network.kind {
                 prop_assert_eq!(crate::input::canonical_target(&target), Ok(target));

@@ -16,7 +16,7 @@ fn read(text: &str) -> String {
 }
 
 #[test]
-fn every_notation_of_a_network_gives_its_prefix() {
+fn every_notation_of_a_target_network_parses_to_the_same_cidr_prefix() {
     for text in [
         "10.1.2.0/24",
         "10.1.2.0/255.255.255.0",
@@ -42,7 +42,7 @@ fn every_notation_of_a_network_gives_its_prefix() {
 }
 
 #[test]
-fn ranges_lists_urls_and_names_are_read() {
+fn scan_target_parser_accepts_ranges_lists_urls_and_host_names() {
     for (text, expected) in [
         ("10.1.*.*, 10.2.*", "10.1.0.0/16 10.2.0.0/16"),
         ("10.1.1-2.*:1161", "10.1.1.0/24:1161 10.1.2.0/24:1161"),
@@ -61,7 +61,7 @@ fn ranges_lists_urls_and_names_are_read() {
 }
 
 #[test]
-fn ambiguous_notations_are_refused_with_their_line() {
+fn ambiguous_scan_targets_are_refused_with_their_line_number() {
     for (text, expected) in [
         ("10.1.2.0\n255.255.255.0", "line 2: `255.255.255.0` is a netmask"),
         ("10.1.2.0/24 255.255.0.0", "line 1: `255.255.0.0` is a netmask"),
@@ -92,7 +92,7 @@ fn ambiguous_notations_are_refused_with_their_line() {
 }
 
 #[test]
-fn arguments_that_the_shell_split_are_recognised() {
+fn scan_target_split_across_shell_arguments_is_recognised_as_one() {
     for (before, next) in [
         ("10.1.2.0", "255.255.255.0"),
         ("10.1.2.1", "–"),
@@ -106,7 +106,7 @@ fn arguments_that_the_shell_split_are_recognised() {
 
 proptest! {
     #[test]
-    fn a_canonical_target_is_unchanged_by_a_second_pass(text in "[0-9x*./ ,:-]{0,24}|\\PC{0,24}") {
+    fn canonicalising_a_scan_target_is_idempotent(text in "[0-9x*./ ,:-]{0,24}|\\PC{0,24}") {
         for target in parse_targets(&text).unwrap_or_default() {
             if let TargetKind::Addresses(word) = target.kind && !is_mask_like(&word) {
                 prop_assert_eq!(canonical_target(&word), Ok(word));

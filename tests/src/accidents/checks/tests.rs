@@ -60,7 +60,7 @@ fn clean_history() -> History {
 type Forgery = fn(&mut History);
 
 #[test]
-fn clean_history_passes_and_each_forged_one_fails() {
+fn fault_history_checker_accepts_a_clean_history_and_rejects_each_forged_one() {
     all(&clean_history()).unwrap();
 
     let forgeries: [(&str, Forgery); 14] = [
@@ -91,7 +91,7 @@ fn clean_history_passes_and_each_forged_one_fails() {
 }
 
 #[test]
-fn next_request_is_allowed_only_after_a_response_or_a_timeout() {
+fn history_checker_allows_the_next_snmp_request_only_after_a_response_or_timeout() {
     let requests = vec![packet(0, 0), packet(10, 1), packet(100, 0)];
     let mut history = History { requests, responses: vec![packet(50, 0)], ..History::default() };
     assert_eq!(one_request_at_a_time(&history).unwrap(), 1);
@@ -104,7 +104,7 @@ fn next_request_is_allowed_only_after_a_response_or_a_timeout() {
 }
 
 #[test]
-fn nodes_together_may_exceed_the_rate_only_during_a_fault() {
+fn history_checker_allows_exceeding_the_packet_rate_only_during_a_fault() {
     let mut history = clean_history();
     history.requests.extend((0..10).map(|n| packet(n * 100 + 50, 1)));
     // The bursts of two nodes explain at most 8 extra packets.
@@ -127,7 +127,7 @@ fn database(applied: u64, log: &[(u64, &'static [u8])]) -> StoppedNodeDump {
 }
 
 #[test]
-fn tables_are_compared_only_if_the_log_can_bring_them_to_one_index() {
+fn replica_tables_are_compared_only_if_log_replay_brings_them_to_the_same_index() {
     let claim = Command {
         at_ms: 7,
         kind: Some(quire_proto::store::command::Kind::Claim(quire_proto::store::Claim {

@@ -9,7 +9,7 @@ use super::{ADMIN, Dealer, PASSWORD};
 const MAX_GROWTH_MB: u64 = 80;
 
 #[test]
-fn wrong_logins_take_bounded_memory_and_admit_a_known_browser() -> Result<()> {
+fn login_flood_takes_bounded_memory_and_a_known_browser_can_still_log_in() -> Result<()> {
     let dealer = Dealer::new(None)?;
     dealer.add_admin()?;
     let server = dealer.serve("admin.log")?;

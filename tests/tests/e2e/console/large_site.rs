@@ -25,7 +25,7 @@ const PASSWORD: &str = "a long test password";
 const MISSING: &str = "127.91.2.1";
 
 #[test]
-fn networks_are_imported_and_a_missing_printer_is_explained() -> Result<()> {
+fn console_imports_a_network_table_and_explains_why_a_printer_is_missing() -> Result<()> {
     let Some(browser) = TestBrowser::start() else { return Ok(()) };
     let base = Ipv4Addr::new(127, 91, 0, 1);
     let port = free_udp_port(base.into())?;

@@ -10,7 +10,7 @@ use super::{CREATE_TOKEN, TokenClient};
 const MAX_GROWTH_MB: u64 = 100;
 
 #[test]
-fn large_settings_take_bounded_memory() -> Result<()> {
+fn oversized_settings_take_bounded_memory_on_the_node_and_the_web_admin() -> Result<()> {
     let mut cluster = TestCluster::start(&["n1"])?;
     cluster.start_admin()?;
     cluster.enroll("acme")?;

@@ -41,7 +41,7 @@ fn fail_over_and_restart_do_not_depend_on_dns() -> Result<()> {
 }
 
 #[test]
-fn link_skips_a_frozen_server_and_one_without_the_database() -> Result<()> {
+fn upstream_link_skips_a_frozen_web_admin_server_and_one_without_its_database() -> Result<()> {
     std::thread::spawn(try_three_servers).join().unwrap()
 }
 

@@ -78,7 +78,7 @@ fn assert_fails(output: &CommandOutput, words: &[&str]) {
 }
 
 #[test]
-fn stored_proxy_survives_a_failover_and_its_password_stays_hidden() -> Result<()> {
+fn upstream_proxy_setting_survives_a_failover_and_its_password_stays_hidden() -> Result<()> {
     let Some(program) = tool(TINYPROXY) else { return Ok(()) };
     let mut cluster = TestCluster::start(&["n1", "n2", "n3"])?;
     cluster.apply(BASE_SETTINGS)?;

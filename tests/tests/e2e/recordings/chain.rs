@@ -26,7 +26,7 @@ const SCAN_KEYS: [&str; 6] = ["id", "addresses", "hops", "first_seen", "last_see
 type Line = BTreeMap<String, String>;
 
 #[test]
-fn every_recording_is_listed_read_again_shown_and_exported_at_the_web_admin() -> Result<()> {
+fn every_recorded_printer_is_listed_reread_shown_and_exported_at_the_web_admin() -> Result<()> {
     let Some(folder) = quire_test_support::recordings() else { return Ok(()) };
     let mut cluster = TestCluster::start(&["n1"])?;
     cluster.start_admin()?;

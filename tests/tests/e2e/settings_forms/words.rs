@@ -16,7 +16,7 @@ fn review(old: &str, new: &str, mode: EditorMode) -> Vec<String> {
 }
 
 #[test]
-fn review_describes_each_change_with_the_forms_labels_and_values() {
+fn settings_review_describes_each_change_with_the_forms_labels_and_values() {
     let cases: [(&str, &str, &[&str]); 10] = [
         (
             "discovery.segments = ['10.2.0.0/16', { prefix = '10.3.0.0/16', zone = 'hq' }]",
@@ -68,13 +68,13 @@ fn review_describes_each_change_with_the_forms_labels_and_values() {
 }
 
 #[test]
-fn review_of_a_merge_shows_no_old_values_and_includes_default_values() {
+fn settings_review_of_a_merge_shows_no_old_values_and_includes_default_values() {
     let lines = review("", "metering.every = '1h'\nhttp.ports = [81]", EditorMode::Merge);
     assert_eq!(lines, ["Read every: 1 hour", "Adds 81 to “Web ports”"]);
 }
 
 #[test]
-fn review_truncates_a_long_list_and_still_shows_other_sections() {
+fn settings_review_truncates_a_long_list_and_still_shows_other_sections() {
     let networks: Vec<String> = (0..20_000).map(|n| format!("10.{}.{}.0/24", n / 256, n % 256)).collect();
     let old = format!("discovery.segments = {:?}", &networks[..10_000]);
     let new = format!("discovery.segments = {networks:?}\nmetering.every = '2h'");
@@ -84,7 +84,7 @@ fn review_truncates_a_long_list_and_still_shows_other_sections() {
 }
 
 #[test]
-fn node_change_summary_is_translated_to_the_forms_wording() {
+fn nodes_summary_of_a_settings_change_is_reworded_with_the_forms_labels() {
     let new = "discovery = { segments = ['10.1.0.0/16'], hops = 0 }\nprivacy.mask = ['name', 'mac']\n\
         metering.hours = 'Mon 07:00-19:00; Sat 08:00-12:00'\nsnmp = [{ version = '1', community = 'hush' }]";
     let old = Settings::default();
@@ -122,7 +122,7 @@ fn known_keys(lines: &str) -> Vec<String> {
 }
 
 #[test]
-fn the_reference_has_every_key_and_default_of_the_parser() {
+fn settings_reference_lists_every_key_and_default_of_the_parser() {
     let page = reference();
     for table in known_keys("") {
         let section = page.split("\n## ").find(|section| section.starts_with(&table)).unwrap();

@@ -105,7 +105,7 @@ fn distances(map: &NetworkMap) -> BTreeMap<IpNet, u32> {
 
 proptest! {
     #[test]
-    fn nodes_together_find_what_each_would_find_alone(network in network(), hops in 0u32..5) {
+    fn router_discovery_shared_among_nodes_finds_what_each_would_find_alone(network in network(), hops in 0u32..5) {
         let limits = ExplorationLimits { hops, ..ExplorationLimits::default() };
         let mut known = BTreeMap::new();
         let alive: Vec<usize> = (0..NODES).collect();

@@ -19,7 +19,7 @@ fn named<const N: usize>(used: [(&str, u64); N]) -> Vec<(String, u64)> {
 }
 
 #[test]
-fn large_pages_by_colour_are_metered_from_version_9_on() {
+fn large_mono_and_colour_pages_are_metered_from_cluster_version_9_on() {
     let readings: [Samples<'_>; 2] = [
         &[("total", 900, "a"), ("large_mono", 70, "m"), ("large_color", 30, "c")],
         &[("total", 950, "a"), ("large_mono", 75, "m"), ("large_color", 32, "c")],

@@ -39,7 +39,7 @@ fn counter_whose_usual_source_failed_is_omitted_and_not_substituted() {
 }
 
 #[test]
-fn a_lower_count_of_another_source_waits_for_a_second_reading() {
+fn lower_counter_value_from_another_source_is_deferred_until_a_second_reading() {
     let whole = reading_of(&[("total", 100_050, "1.3.6"), ("mono", 3_600, "1.3.7.1+1.3.7.2")], None);
     let mut meters = Vec::new();
     follow(&mut meters, &whole.counters, &whole.sources, HOUR);
@@ -66,7 +66,7 @@ fn a_lower_count_of_another_source_waits_for_a_second_reading() {
 }
 
 #[test]
-fn a_failed_profile_does_not_hold_back_a_source_that_was_preferred_to_the_usual_one() {
+fn counter_from_a_source_preferred_to_the_usual_one_is_kept_when_a_profile_fails() {
     let mut meters = Vec::new();
     advance(&mut meters, &reading_of(&[("total", 300, "1.3.6")], Some("sheets")), HOUR);
 

@@ -50,7 +50,7 @@ fn mono_and_color(responder: MemoryResponder) -> (Option<u64>, Option<u64>) {
 }
 
 #[test]
-fn mono_is_the_total_where_the_device_shows_that_it_has_no_colour() {
+fn mono_count_equals_the_total_on_a_black_only_printer() {
     const DESCRIPTION: &str = "1.3.6.1.2.1.43.11.1.1.6.1.1";
     for (responder, evidence) in [
         (printer(&[], &format!("{PROCESS}|2|1\n{SPOT}|2|0\n")), PROCESS),
@@ -71,7 +71,7 @@ fn mono_is_the_total_where_the_device_shows_that_it_has_no_colour() {
 }
 
 #[test]
-fn the_total_is_not_split_without_evidence() {
+fn page_total_is_not_split_into_mono_and_colour_without_evidence() {
     let unnamed = [(1, 3, "T-1"), (2, 3, "T-2"), (3, 3, "T-3"), (4, 3, "T-4")];
     let cases = [
         printer(&[], ""),
@@ -108,7 +108,7 @@ fn the_total_is_not_split_without_evidence() {
 }
 
 #[test]
-fn a_colour_in_the_colorant_table_overrules_the_marker() {
+fn colour_in_the_colorant_table_overrules_a_black_only_marker_table() {
     let table = colorants(&[(1, "black"), (2, "cyan")]);
     for marker in [format!("{PROCESS}|2|1\n"), format!("{PROCESS}|2|0\n{SPOT}|2|1\n")] {
         assert_eq!(mono_and_color(printer(&[], &format!("{marker}{table}"))), (None, None));
@@ -121,7 +121,7 @@ fn a_colour_in_the_colorant_table_overrules_the_marker() {
 }
 
 #[test]
-fn read_interrupted_before_the_colorants_does_not_trust_the_marker() {
+fn read_interrupted_before_the_colorant_table_does_not_infer_a_black_only_printer() {
     let responder = printer(&[], &format!("{PROCESS}|2|1\n{}", colorants(&[(1, "black"), (2, "cyan")])));
     for via in [Via::SnmpV2c, Via::SnmpV1] {
         for answered in 1..=responder.read(via, None).1.packets {
@@ -142,7 +142,7 @@ fn read_interrupted_before_the_colorants_does_not_trust_the_marker() {
 }
 
 #[test]
-fn reported_count_is_never_replaced() {
+fn reported_mono_or_colour_count_is_never_replaced_by_a_derived_one() {
     assert_eq!(mono_and_color(printer(&BLACK, &format!("{HP}{HP_MONO}|2|990\n"))), (Some(990), None));
     assert_eq!(mono_and_color(printer(&BLACK, &format!("{HP}{HP_COLOR}|2|0\n"))), (Some(1000), Some(0)));
     let both = format!("{HP}{HP_TOTAL}|2|1000\n{HP_MONO}|2|600\n{HP_COLOR}|2|390\n");
@@ -150,7 +150,7 @@ fn reported_count_is_never_replaced() {
 }
 
 #[test]
-fn missing_part_is_derived_only_from_a_comparable_total() {
+fn missing_mono_or_colour_count_is_derived_only_from_a_comparable_total() {
     let hp = |supplies: &[(u32, u8, &str)], more: String| printer(supplies, &format!("{HP}{more}"));
 
     let reading = read(hp(&COLORS, format!("{HP_TOTAL}|2|990\n{HP_COLOR}|2|300\n")));
@@ -173,7 +173,7 @@ fn missing_part_is_derived_only_from_a_comparable_total() {
 }
 
 #[test]
-fn planned_read_derives_the_same_counts_in_one_packet() {
+fn read_with_a_cached_plan_derives_the_same_mono_count_in_one_packet() {
     let black = |n: u64| printer(&BLACK, &format!("{PROCESS}|2|1\n{LIFE_COUNT}|65|{}\n", 1000 + n));
     let color = |n: u64| {
         let total = 1000 + 3 * n;
@@ -233,7 +233,7 @@ fn reading_of(counts: &[(CounterSlot, u64, &str)]) -> Reading {
 }
 
 #[test]
-fn mono_follows_a_total_that_a_script_changes() {
+fn derived_mono_count_follows_a_total_that_a_profile_script_changes() {
     let before = read(printer(&BLACK, ""));
     let after = |script: &dyn Fn(&mut Reading)| {
         let mut reading = before.clone();
@@ -255,7 +255,7 @@ fn mono_follows_a_total_that_a_script_changes() {
 }
 
 #[test]
-fn counts_of_scripts_and_pages_are_subtracted_only_within_one_origin() {
+fn colour_count_is_derived_only_from_a_total_and_mono_count_of_the_same_source() {
     let color = |total: &str, mono: &str| {
         let mut reading = reading_of(&[(TOTAL, 100, total), (MONO, 60, mono)]);
         complete(&mut reading);
@@ -306,7 +306,7 @@ fn large_page_counts_are_derived_like_mono_and_colour() {
 
 /// prtMarkerProcessColorants gives the expected result. With it removed, the tables alone must never contradict it.
 #[test]
-fn recorded_devices_are_black_only_exactly_where_their_marker_says_so() {
+fn recorded_printers_are_black_only_exactly_where_their_marker_table_says_so() {
     let Some(folder) = quire_test_support::recordings() else { return };
 
     let mut black_only = 0;

@@ -47,7 +47,7 @@ async fn serve(engine: &Arc<Mutex<V3TestAgent>>, count: u8) -> (Vec<SocketAddr>,
 }
 
 #[tokio::test]
-async fn wrong_password_reaches_an_engine_once_per_round_across_all_its_addresses() {
+async fn wrong_snmpv3_password_reaches_an_engine_once_per_round_across_all_its_addresses() {
     let users = [user("meter", "wrong password"), user("meter", "right password")];
     let engine = Arc::new(Mutex::new(V3TestAgent::reporting(&users[1])));
     let (addresses, _serving) = serve(&engine, 5).await;
@@ -89,7 +89,7 @@ async fn wrong_password_reaches_an_engine_once_per_round_across_all_its_addresse
 
 /// This covers devices that ship with the same engine ID, and an address at which the only datagram is lost.
 #[tokio::test]
-async fn timeout_and_unknown_user_do_not_carry_over_to_other_addresses() {
+async fn snmpv3_timeout_or_unknown_user_does_not_block_the_user_at_other_addresses() {
     let meter = user("meter", "right password");
     let silent = V3TestAgent::new(&user("meter", "other password"));
     let without_user = V3TestAgent::reporting(&user("other", "right password"));
@@ -109,7 +109,7 @@ async fn timeout_and_unknown_user_do_not_carry_over_to_other_addresses() {
 }
 
 #[tokio::test]
-async fn user_without_read_access_is_rejected_and_the_next_is_tried() {
+async fn snmpv3_user_without_read_access_is_rejected_and_the_next_is_tried() {
     let auth = Some((AuthProtocol::Sha256, "right password"));
     let users = [None, Some((PrivProtocol::Aes128, "privacy password"))].map(|privacy| {
         Arc::new(Credential::v3(UsmConfig { user: "meter", auth, privacy, ..UsmConfig::default() }).unwrap())
@@ -144,7 +144,7 @@ impl RefusalExchange for FakeExchange {
 }
 
 #[tokio::test]
-async fn refusal_from_another_node_is_honoured_and_a_new_one_is_published() {
+async fn snmpv3_refusal_from_another_node_is_honoured_and_a_new_one_is_published() {
     let users =
         ["wrong password", "another wrong one", "right password"].map(|password| user("meter", password));
     let engine = Arc::new(Mutex::new(V3TestAgent::reporting(&users[2])));

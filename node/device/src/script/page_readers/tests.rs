@@ -84,7 +84,7 @@ fn hp_mono_usage() -> String {
 }
 
 #[tokio::test]
-async fn futuresmart_counts_impressions_not_equivalents() {
+async fn hp_futuresmart_usage_page_yields_impressions_not_equivalent_impressions() {
     let levels = "<p id='BlackCartridge1-Header_Level'>78%*</p><p id='MaintenanceKit-Header_Level'>--%</p>";
     assert_eq!(
         summary_of(&[(HP_USAGE, &hp_mono_usage()), (HP_SUPPLIES, levels)]).await,
@@ -97,7 +97,7 @@ async fn futuresmart_counts_impressions_not_equivalents() {
 }
 
 #[tokio::test]
-async fn futuresmart_splits_by_colour_size_and_function() {
+async fn hp_futuresmart_usage_page_yields_counters_by_colour_size_and_function() {
     let usage = hp_usage(&[
         ("ImpressionsByMediaSizeTable.Print.A4.Monochrome", "600"),
         ("ImpressionsByMediaSizeTable.Print.A4.Color", "400"),
@@ -122,7 +122,7 @@ async fn futuresmart_splits_by_colour_size_and_function() {
 }
 
 #[tokio::test]
-async fn brother_information_page_is_read_by_label() {
+async fn brother_information_page_yields_serial_counters_and_supplies_by_label() {
     let page = "<div class=contentsGroup><dl class=items><dt>Model&#32;Name<dd>FX DocuPrint M1<dt>Serial&#32;no.<dd>AB1-234567</dl>\
         <dl><dt>Page&#32;Counter<dd>900<dt>Drum&#32;Count<dd>77</dl>\
         <dl><dt>Drum&#32;Unit*<dd>6230<span class=unit>pages</span><dt>(%&#32;of&#32;Life&#32;Remaining)<dd>(63.00%)\
@@ -151,7 +151,7 @@ async fn brother_and_centreware_counters_are_read_in_other_languages() {
 }
 
 #[tokio::test]
-async fn both_generations_of_lexmark_are_read() {
+async fn old_and_new_lexmark_web_pages_both_yield_a_reading() {
     let info = "<table><tr><td><p>Page Count</p></td><td><p> =  4711 </p></td></tr>\
         <tr><td><p>Serial Number</p></td><td><p> =  7901ABC </p></td></tr></table>";
     let old = [
@@ -172,7 +172,7 @@ async fn both_generations_of_lexmark_are_read() {
 }
 
 #[tokio::test]
-async fn samsung_and_konica_counter_tables_are_read() {
+async fn samsung_and_konica_web_counter_tables_yield_page_counters() {
     let tables = "<table id=swstable_counterTotalList_contentTB><tr><td>Simplex<td>1<td>1<td>0<td>0<td>2\
         <tr><td>Totales<td>1,000<td>200<td>30<td>4<td>1,234</table>\
         <table id=swstable_counterSendList_contentTB><tr><td>Pages<td>5<td>6<td>11</table>";
@@ -235,7 +235,7 @@ fn centreware_counters() -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn centreware_is_read_in_chromium() {
+async fn centreware_pages_rendered_in_chromium_yield_serial_counters_and_supplies() {
     if !Browser::is_installed() {
         return skip(Need::Tool, "Chromium is not installed");
     }
@@ -322,7 +322,7 @@ async fn non_printer_web_server_gives_no_reading_and_no_profile_failure() {
 }
 
 #[tokio::test]
-async fn page_reader_only_fills_gaps_in_the_snmp_reading() {
+async fn web_page_reader_only_fills_gaps_in_the_snmp_reading() {
     let options = serve_pages(&[(HP_USAGE, &hp_mono_usage())]).await;
     let snmp_reading = |vendor: &str| {
         let mut reading = Reading { via: vec![Via::SnmpV2c], ..Reading::default() };
@@ -338,7 +338,7 @@ async fn page_reader_only_fills_gaps_in_the_snmp_reading() {
 }
 
 #[tokio::test]
-async fn custom_profiles_run_without_snmp() {
+async fn custom_profile_reads_the_web_pages_of_a_device_without_snmp() {
     let options = serve_pages(&[("/acme", "7"), (HP_USAGE, &hp_mono_usage())]).await;
     let set_profile = |header: &str, code: &str| {
         let source = format!("//! name: mine\n//! version: 1\n//! {header}\n{code}");
@@ -361,7 +361,7 @@ async fn custom_profiles_run_without_snmp() {
 }
 
 #[test]
-fn dry_run_runs_page_readers_on_recorded_pages() {
+fn profile_dry_run_reads_counters_from_recorded_web_pages() {
     let recording = Recording::default().with_pages(BTreeMap::from([(HP_USAGE.to_owned(), hp_mono_usage())]));
     let report =
         dry_run(&recording, ProfileRegistry::shipped(), ScriptLimits::default(), &CancellationToken::new());
@@ -380,7 +380,7 @@ impl RequestPacer for CountingPacer {
 }
 
 #[tokio::test]
-async fn every_request_waits_for_the_pacer() {
+async fn every_http_request_to_a_device_waits_for_the_rate_limiter() {
     let pacer = Arc::new(CountingPacer::default());
     let requests = Arc::new(AtomicUsize::new(0));
     let counted = Arc::clone(&requests);

@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn request_target_must_match_host_and_port_exactly() {
+    fn browser_proxy_matches_a_request_target_only_on_exact_host_and_port() {
         assert!(is_for("GET http://127.0.0.1:80/favicon.ico HTTP/1.1", "127.0.0.1:80"));
         assert!(is_for("CONNECT 127.0.0.1:443 HTTP/1.1", "127.0.0.1:443"));
 

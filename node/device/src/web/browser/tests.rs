@@ -87,7 +87,7 @@ async fn device() -> u16 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn counters_built_by_javascript_are_read() {
+async fn browser_reads_counters_that_a_device_page_builds_with_javascript() {
     let Some((browser, _dir)) = browser(MAX_MEMORY_BYTES, TEST_TIMEOUT) else { return };
     let port = device().await;
 
@@ -130,7 +130,7 @@ async fn counters_built_by_javascript_are_read() {
 
 /// The script blocks the page beyond its quiet period, so the extraction is pending when the request comes.
 #[tokio::test(flavor = "multi_thread")]
-async fn request_during_extraction_is_answered() {
+async fn browser_serves_a_late_page_request_made_during_content_extraction() {
     let Some((browser, _dir)) = browser(MAX_MEMORY_BYTES, TEST_TIMEOUT) else { return };
     let port = serve(|request: Request| match request.uri().path() {
         "/late" => "1234".into_response(),
@@ -203,7 +203,7 @@ const ATTEMPTS: &str = "
     ";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn page_reaches_no_other_host_and_writes_nothing() {
+async fn page_rendered_in_the_browser_reaches_no_other_host_and_sends_no_write_request() {
     let Some((browser, _dir)) = browser(MAX_MEMORY_BYTES, TEST_TIMEOUT) else { return };
     let (near, near_hits) = counting_listener(Ipv4Addr::LOCALHOST).await;
     let (far, far_hits) = counting_listener(Ipv4Addr::new(127, 0, 0, 2)).await;
@@ -415,7 +415,7 @@ async fn connecting_to_a_silent_or_exited_browser_fails() {
 }
 
 #[tokio::test]
-async fn oversized_message_closes_the_pipe() {
+async fn oversized_devtools_message_closes_the_browser_pipe() {
     let (node, _input, mut output) = pipes();
     let (session, mut events) = devtools::DevToolsSession::connect(node).unwrap();
 
@@ -425,7 +425,7 @@ async fn oversized_message_closes_the_pipe() {
 
 /// Needs no Chromium, because all page slots are taken.
 #[tokio::test]
-async fn queued_page_reports_waiting_until_it_is_cancelled() {
+async fn queued_browser_render_reports_waiting_until_it_is_cancelled() {
     let dir = tempfile::tempdir().unwrap();
     let browser = Browser::new(dir.path());
     let inner = browser.0.clone().unwrap();
@@ -445,7 +445,7 @@ async fn queued_page_reports_waiting_until_it_is_cancelled() {
 }
 
 #[tokio::test]
-async fn disabled_browser_fails_with_off() {
+async fn rendering_with_the_browser_disabled_fails_with_the_off_error() {
     let port = serve(|_| page("x")).await;
     assert_eq!(render_page(&Browser::off(), port, "/").await, Err(BrowserError::Off));
 }

@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn counters_in_any_language_are_read_if_they_add_up() {
+    fn epson_web_counters_in_any_language_are_read_only_if_they_add_up() {
         let parts = |counters: &Counters| (counters.total, counters.copies, counters.faxes, counters.scans);
 
         let whole = read_german_page(1089, &[38, 27, 1, 2, 74, 351, 233, 776, 0, 12]);
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn two_colour_gradient_gives_the_ink_level() {
+    fn epson_web_page_css_gradient_gives_the_ink_level() {
         let drawn = "background:linear-gradient(to top, #000000 0%, #000000 34%, #FFFFFF 34%, #FFFFFF 100%);";
         assert_eq!(parse_gradient(drawn), Some(34));
         assert_eq!(parse_gradient("background:linear-gradient(to top, #000 0%, #FFF 100%)"), None);

@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn too_deep_or_too_large_pages_parse_as_empty() {
+    fn too_deep_or_too_large_html_pages_parse_as_empty() {
         let nested = |depth: usize| format!("{}<dt>a<dd>b", "<ul>".repeat(depth));
         assert_eq!(pairs(&document(&nested(30))), [("a".to_owned(), "b".to_owned())]);
         assert!(pairs(&document(&nested(MAX_DEPTH))).is_empty());
@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn very_long_text_is_truncated() {
+    fn very_long_html_element_text_is_truncated() {
         let page = document(&format!("<title>{}", "x y ".repeat(50_000)));
         let title = first_text(&page, "title").unwrap();
         assert!(title.starts_with("x y x") && title.len() < MAX_TEXT_CHARS, "{}", title.len());

@@ -184,7 +184,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn counters_and_toner_are_read_from_javascript_assignments() {
+    fn kyocera_web_counters_and_toner_are_read_from_javascript_assignments() {
         let page = |index, text: &str| EwsPage {
             spec_index: index,
             path: format!("/{index}"),

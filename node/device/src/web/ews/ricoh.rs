@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn sections_that_add_up_to_the_total_are_read() {
+    fn ricoh_web_counter_sections_that_add_up_to_the_total_are_read() {
         let rows = [
             row("Total", 150),
             "<tr><td>Copier</td></tr>".into(),
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn scans_large_and_two_sided_pages_are_read_in_any_language() {
+    fn ricoh_web_page_yields_scan_large_and_duplex_counters_in_any_language() {
         let spanish =
             ["Total", "Impresora", "Enviar/TX Total", "Transmisión por fax", "Envío por escáner", "Dúplex"];
         let german = ["Gesamt", "Drucker", "Senden/TX Gesamt", "Faxübertragung", "Scanner senden", "Duplex"];
@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn sections_that_do_not_add_up_to_the_total_are_left_out() {
+    fn ricoh_web_counter_sections_that_do_not_add_up_to_the_total_are_left_out() {
         let rows = [row("Total", 150), "<tr><td>Copier</td></tr>".into(), row("Black", 20)];
         let counters = read_counter_page(&rows.concat()).reading.counters;
         assert_eq!((counters.total, counters.copies, counters.mono), (Some(150), None, None));

@@ -203,7 +203,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn javascript_object_that_is_not_json_is_parsed() {
+    fn syncthru_parser_reads_javascript_objects_that_are_not_valid_json() {
         let text = "{ a: 1, b: { 'c' : \"x,\n y:{\", d: '' }, e: [ [\"Bin\", 100, 0] ], f:{opt: 2} , g:7 }";
         let leaves = leaves(text);
         let value = |key: &str| leaves.iter().find(|(k, _)| k == key).map(|(_, v)| v.as_str());
@@ -216,12 +216,12 @@ mod tests {
     }
 
     #[test]
-    fn endless_nesting_gives_no_values() {
+    fn syncthru_parser_gives_no_values_for_endlessly_nested_objects() {
         assert!(leaves(&"{a:[".repeat(100_000)).is_empty());
     }
 
     #[test]
-    fn long_key_is_truncated_in_each_of_its_values() {
+    fn syncthru_parser_truncates_a_long_key_in_the_path_of_each_nested_value() {
         let leaves = leaves(&format!("{{ {}: {{ {}", "k".repeat(10_000), "a: 1, ".repeat(MAX_VALUES)));
         assert_eq!(leaves.len(), MAX_VALUES);
         assert!(

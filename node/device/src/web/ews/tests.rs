@@ -14,7 +14,7 @@ fn read(parser: &EwsParser, spec_index: usize, page: &str) -> Reading {
 }
 
 #[test]
-fn only_whole_numbers_of_plausible_size_are_parsed() {
+fn web_counter_text_parses_only_as_a_whole_number_of_plausible_size() {
     assert_eq!(number(" 1,234,567 "), Some(1_234_567));
     assert_eq!(number("1.234"), Some(1_234));
     assert_eq!(number("798"), Some(798));
@@ -26,7 +26,7 @@ fn only_whole_numbers_of_plausible_size_are_parsed() {
 }
 
 #[test]
-fn error_login_and_unrelated_pages_give_no_data() {
+fn error_login_and_unrelated_web_pages_give_no_printer_data() {
     let pages = [
         "",
         "<html><body><h1>404 Not Found</h1></body></html>",
@@ -59,7 +59,7 @@ fn xml_entity_bomb_is_refused() {
 
 /// A reading that does not fit into a log entry would never leave the node.
 #[test]
-fn oversized_page_gives_a_bounded_reading() {
+fn oversized_device_web_page_gives_a_reading_of_bounded_size() {
     let word = "x".repeat(2_000);
     let supply = format!(
         "<ConsumableInfo><ConsumableTypeEnum>fuser</ConsumableTypeEnum><ProductNumber>{word}</ProductNumber></ConsumableInfo>"
@@ -81,7 +81,7 @@ fn oversized_page_gives_a_bounded_reading() {
 }
 
 #[test]
-fn syncthru_splits_the_total_only_if_the_parts_add_up() {
+fn syncthru_mono_and_colour_counters_are_used_only_if_they_add_up_to_the_total() {
     let counters = |total: u32| {
         let page = format!(
             "{{ GXI_BILLING_TOTAL_IMP_CNT: {total}, GXI_BILLING_SIMPLEX_BW_TOTAL_CNT: 50, \
@@ -97,7 +97,7 @@ fn syncthru_splits_the_total_only_if_the_parts_add_up() {
 }
 
 #[test]
-fn colour_and_large_pages_are_read_where_a_page_has_them() {
+fn vendor_web_pages_yield_colour_and_large_page_counters_where_present() {
     let csv = "Model Name,Page Counter,Color,B&W,Copy,Color,B&W,Print,\nMFC-L1,100,30,70,9,4,5,91,\n";
     let brother = read(&brother::MAINTENANCE, 0, csv).counters;
     assert_eq!(
@@ -126,7 +126,7 @@ fn colour_and_large_pages_are_read_where_a_page_has_them() {
 }
 
 #[test]
-fn vendor_comes_from_the_model_or_else_from_the_page_family() {
+fn web_reading_vendor_comes_from_the_model_name_or_else_from_the_page_parser() {
     let vendor = |parser: &EwsParser, page: &str| {
         let mut builder = ReadingBuilder::default();
         (parser.parse)(
@@ -152,7 +152,7 @@ fn unrelated_table_gives_no_xerox_counters() {
 }
 
 #[test]
-fn every_brand_of_a_parser_is_in_the_vendor_table() {
+fn every_brand_of_a_web_page_parser_is_in_the_vendor_table() {
     for parser in PARSERS {
         for brand in parser.brands {
             assert!(VENDORS.brand.iter().any(|known| known.name == *brand), "{}: {brand}", parser.id);
@@ -163,7 +163,7 @@ fn every_brand_of_a_parser_is_in_the_vendor_table() {
 proptest! {
     /// The input is made of fragments of real pages.
     #[test]
-    fn parsers_do_not_panic_on_random_pages(parts in proptest::collection::vec(
+    fn vendor_web_page_parsers_do_not_panic_on_random_pages(parts in proptest::collection::vec(
         prop::sample::select(vec![
             "<li class='tank'>", "height='99'", "<img class='color' ", ">", "{", "}", "[", ":", "'", "\"", "opt", ",",
             "toner_black", "_pp.printertotal", "=", "('1", ");", "<tr class=staticProp>", "<td>", ":</td>", "é", "\u{0}",
@@ -192,7 +192,7 @@ fn older_kyocera_pages_give_counters_by_colour_and_function() {
 }
 
 #[test]
-fn syncthru_has_one_drum_for_all_colours() {
+fn syncthru_colour_drum_entry_yields_a_single_drum_supply() {
     let page = "{drum_black: {opt: 0, remaining: 9}, drum_color: {opt: 1, remaining: 70}}";
     let supplies = read(&samsung::SYNCTHRU, 0, page).supplies;
     assert_eq!(

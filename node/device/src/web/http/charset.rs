@@ -37,7 +37,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn charset_comes_from_the_header_the_page_or_the_bytes() {
+    fn web_page_charset_comes_from_the_http_header_the_markup_or_the_bytes() {
         assert_eq!(decode(b"Z\xfcrich", Some("text/html; charset=ISO-8859-1")), "Zürich");
         assert_eq!(decode(b"<meta charset='windows-1250'>\xb9", None), "<meta charset='windows-1250'>ą");
         assert_eq!(

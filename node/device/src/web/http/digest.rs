@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn strongest_supported_challenge_is_chosen() {
+    fn strongest_supported_http_authentication_challenge_is_chosen() {
         let both = headers(&["Basic realm=\"a, b\", Digest realm=\"c\", nonce=\"n\", stale=TRUE"]);
         let chosen = challenge(&both).unwrap();
         assert!(matches!(&chosen, AuthChallenge::Digest(digest) if digest.realm == "c") && chosen.is_stale());

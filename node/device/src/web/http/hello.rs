@@ -195,7 +195,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn truncated_server_hello_does_not_count_as_accepted(body in prop::collection::vec(any::<u8>(), 0..37), rest: Vec<u8>) {
+        fn truncated_tls_server_hello_does_not_count_as_an_accepted_handshake(body in prop::collection::vec(any::<u8>(), 0..37), rest: Vec<u8>) {
             let messages = [&[SERVER_HELLO][..], &with_length(3, &body), &rest].concat();
             prop_assert_eq!(accepted_tls(&messages), None);
         }

@@ -84,7 +84,7 @@ async fn redirect_to_another_host_port_or_scheme_is_refused() {
 }
 
 #[test]
-fn printing_ports_are_never_opened() {
+fn device_http_client_refuses_to_connect_to_printing_ports() {
     for port in PRINTING_PORTS {
         let access =
             HttpAccess { ip: "127.0.0.1".parse().unwrap(), ports: vec![port], login: None, pin: None };
@@ -93,7 +93,7 @@ fn printing_ports_are_never_opened() {
 }
 
 #[tokio::test]
-async fn page_size_and_request_count_are_limited() {
+async fn device_http_session_limits_page_size_and_request_count() {
     let port = serve(|request| match request.uri().path() {
         "/huge" => vec![b'x'; MAX_PAGE_BYTES + 1].into_response(),
         _ => "page".into_response(),
@@ -145,7 +145,7 @@ async fn serve_with_login(challenge: &'static str, is_valid: fn(&str) -> bool) -
 }
 
 #[tokio::test]
-async fn login_is_sent_when_the_server_asks_for_it() {
+async fn device_login_is_sent_in_answer_to_a_basic_or_digest_challenge() {
     let (basic, _) =
         serve_with_login("Basic realm=\"x\"", |offer| offer == "Basic dmlld2VyOnRvcCBzZWNyZXQ=").await;
     assert_eq!(new_session(&[basic]).get("/", None).await.unwrap_err(), WebError::WantsLogin);
@@ -161,7 +161,7 @@ async fn login_is_sent_when_the_server_asks_for_it() {
 }
 
 #[tokio::test]
-async fn refused_login_is_sent_only_once() {
+async fn device_web_login_is_not_sent_again_after_a_refusal() {
     let (port, offers) = serve_with_login("Basic realm=\"x\"", |_| false).await;
     let mut session = with_login(port);
 
@@ -227,7 +227,7 @@ async fn serve_tls_in_turn(first: TlsAcceptor, then: TlsAcceptor, want_login: bo
 }
 
 #[tokio::test]
-async fn self_signed_certificate_is_accepted_and_its_fingerprint_reported() {
+async fn self_signed_device_certificate_is_accepted_and_its_fingerprint_reported() {
     let (port, fingerprint) = serve_tls(false).await;
     let mut session = new_session(&[port]);
 
@@ -236,7 +236,7 @@ async fn self_signed_certificate_is_accepted_and_its_fingerprint_reported() {
 }
 
 #[tokio::test]
-async fn login_is_withheld_if_the_certificate_is_not_the_pinned_one() {
+async fn device_login_is_withheld_if_the_certificate_is_not_the_pinned_one() {
     let (port, fingerprint) = serve_tls(true).await;
     assert_eq!(with_pin(port, Some(fingerprint)).get("/", None).await.unwrap().text, "secret");
 
@@ -246,7 +246,7 @@ async fn login_is_withheld_if_the_certificate_is_not_the_pinned_one() {
 }
 
 #[tokio::test]
-async fn login_is_withheld_over_plain_http_if_a_certificate_is_pinned() {
+async fn device_login_is_withheld_over_plain_http_if_a_certificate_is_pinned() {
     let (port, offers) = serve_with_login("Basic realm=\"x\"", |_| true).await;
     let mut session = with_pin(port, Some(Fingerprint([7; 32])));
 
@@ -257,7 +257,7 @@ async fn login_is_withheld_over_plain_http_if_a_certificate_is_pinned() {
 
 /// The device asks for the login, and another server accepts the connection that would carry it.
 #[tokio::test]
-async fn login_is_not_sent_to_an_impostor_on_a_later_connection() {
+async fn device_login_is_not_sent_if_a_later_connection_has_another_certificate() {
     let (device, device_cert) = new_acceptor();
     let (impostor, impostor_cert) = new_acceptor();
 
@@ -269,7 +269,7 @@ async fn login_is_not_sent_to_an_impostor_on_a_later_connection() {
 }
 
 #[tokio::test]
-async fn closed_port_is_no_answer_and_other_protocol_is_garbled() {
+async fn http_client_reports_a_closed_port_as_no_answer_and_non_http_as_garbled() {
     let closed = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap().port();
     assert_eq!(new_session(&[closed]).get("/", None).await.unwrap_err(), WebError::NoAnswer);
 
@@ -286,7 +286,7 @@ async fn closed_port_is_no_answer_and_other_protocol_is_garbled() {
 }
 
 #[test]
-fn passwords_stay_out_of_debug_output() {
+fn device_web_password_is_hidden_in_debug_output() {
     let access = HttpAccess {
         ip: "127.0.0.1".parse().unwrap(),
         ports: vec![80],
@@ -297,7 +297,7 @@ fn passwords_stay_out_of_debug_output() {
 }
 
 #[tokio::test]
-async fn fetch_returns_any_status_and_load_does_not_follow_redirects() {
+async fn http_session_fetch_returns_any_status_and_load_does_not_follow_redirects() {
     let port = serve(|request| match request.uri().path() {
         "/there" => ([(header::SET_COOKIE, "id=7; Path=/")], "there").into_response(),
         "/away" => redirect("/there".into()),
@@ -328,7 +328,7 @@ async fn fetch_returns_any_status_and_load_does_not_follow_redirects() {
 }
 
 #[test]
-fn a_port_that_has_never_responded_is_not_asked_for_a_second_page() {
+fn web_port_that_has_never_responded_is_not_asked_for_a_second_page() {
     let access = HttpAccess { ip: [127, 0, 0, 1].into(), ports: vec![80], login: None, pin: None };
     let mut session = HttpSession::new(access, 80).unwrap();
 

@@ -23,7 +23,7 @@ fn response(status: u16, attributes: &[(u8, &str, &[u8])]) -> Vec<u8> {
 const MODEL: (u8, &str, &[u8]) = (TEXT, "printer-make-and-model", b"HP LaserJet M605");
 
 #[test]
-fn request_is_get_printer_attributes_in_ipp_1_1() {
+fn ipp_request_is_encoded_as_get_printer_attributes_version_1_1() {
     let bytes = attributes_request("ipp://127.0.0.1:631/ipp/print").unwrap();
     // Version 1.1, operation 0x000b (RFC 8011 section 5.4.15).
     assert_eq!(bytes[..4], [1, 1, 0, 0x0b]);
@@ -31,7 +31,7 @@ fn request_is_get_printer_attributes_in_ipp_1_1() {
 }
 
 #[test]
-fn state_reasons_and_marker_levels_are_parsed() {
+fn ipp_state_reasons_and_marker_levels_yield_conditions_and_supplies() {
     let bytes = response(
         0x0001,
         &[
@@ -87,7 +87,7 @@ fn counters_of(total: Option<i32>, members: &[(&str, i32)]) -> [Option<u64>; 4] 
 }
 
 #[test]
-fn impressions_are_read_with_their_colours() {
+fn ipp_impression_counts_yield_total_mono_colour_and_duplex_counters() {
     let request = attributes_request("ipp://127.0.0.1:631/ipp/print").unwrap();
     assert!(String::from_utf8_lossy(&request).contains("printer-impressions-completed-col"));
 
@@ -105,7 +105,7 @@ fn impressions_are_read_with_their_colours() {
 }
 
 #[test]
-fn total_of_a_printer_without_colour_counts_as_mono() {
+fn ipp_total_of_a_printer_without_colour_support_counts_as_mono() {
     let mono = |color_supported: &[u8]| {
         let total = (INTEGER, "printer-impressions-completed", &[0, 0, 0, 9][..]);
         let reading =
@@ -117,7 +117,7 @@ fn total_of_a_printer_without_colour_counts_as_mono() {
 }
 
 #[test]
-fn marker_levels_become_states() {
+fn ipp_marker_levels_map_to_supply_states() {
     let state = |kind: &[u8], level: i32, reason: &[u8]| {
         let attributes = [
             MODEL,
@@ -145,7 +145,7 @@ fn marker_levels_become_states() {
 }
 
 #[test]
-fn printer_supply_level_means_what_is_left() {
+fn ipp_printer_supply_level_is_read_as_the_remaining_capacity() {
     let supply = |row: &str| {
         let bytes = response(0, &[MODEL, (OCTET_STRING, "printer-supply", row.as_bytes())]);
         let supply = read(&bytes, "").unwrap().supplies[0].clone();
@@ -164,7 +164,7 @@ fn hex_encoded_epson_serial_is_decoded() {
 }
 
 #[test]
-fn empty_tray_means_no_paper_only_as_an_error() {
+fn ipp_media_empty_means_no_paper_only_at_error_severity() {
     for reason in ["media-empty", "media-empty-error", "media-needed-error"] {
         assert_eq!(condition(reason), Some(Condition::NoPaper), "{reason}");
     }
@@ -174,7 +174,7 @@ fn empty_tray_means_no_paper_only_as_an_error() {
 }
 
 #[test]
-fn vendor_comes_from_the_product_line_or_the_device_id() {
+fn ipp_vendor_comes_from_the_product_line_or_the_device_id() {
     let vendor = |attribute: &str, text: &[u8]| {
         let attributes = [(TEXT, attribute, text), (OCTET_STRING, "printer-supply", b"level=1;")];
         read(&response(0, &attributes), "").unwrap().facts.vendor.clone()
@@ -185,7 +185,7 @@ fn vendor_comes_from_the_product_line_or_the_device_id() {
 }
 
 #[test]
-fn errors_queues_and_printer_lists_give_no_reading() {
+fn ipp_errors_print_queues_and_printer_lists_give_no_reading() {
     assert!(read(&response(0x0503, &[MODEL]), "").is_none());
     assert!(read(&response(0, &[MODEL, (ENUM, "printer-type", &[0, 0, 0, 4])]), "").is_none());
 
@@ -198,7 +198,7 @@ fn errors_queues_and_printer_lists_give_no_reading() {
 }
 
 #[test]
-fn malformed_values_are_skipped_and_the_rest_is_read() {
+fn malformed_ipp_attributes_are_skipped_and_the_rest_is_read() {
     let long = vec![b'x'; 5_000];
     let bytes = response(
         0,
@@ -221,7 +221,7 @@ fn malformed_values_are_skipped_and_the_rest_is_read() {
 }
 
 #[test]
-fn marker_lists_of_different_lengths_give_no_supplies() {
+fn ipp_marker_lists_of_different_lengths_give_no_supplies() {
     let bytes = response(
         0,
         &[MODEL, (NAME, "marker-names", b"A"), (NAME, "", b"B"), (INTEGER, "marker-levels", &[0, 0, 0, 9])],
@@ -231,12 +231,12 @@ fn marker_lists_of_different_lengths_give_no_supplies() {
 
 proptest! {
     #[test]
-    fn random_bytes_do_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..400)) {
+    fn ipp_parser_does_not_panic_on_random_bytes(bytes in proptest::collection::vec(any::<u8>(), 0..400)) {
         let _reading = read(&bytes, "");
     }
 
     #[test]
-    fn corrupted_responses_do_not_panic(at in 0_usize..200, byte in any::<u8>(), cut in 0_usize..250) {
+    fn ipp_parser_does_not_panic_on_corrupted_responses(at in 0_usize..200, byte in any::<u8>(), cut in 0_usize..250) {
         let mut bytes = response(0, &[
             MODEL,
             (TEXT, "printer-device-id", b"MFG:EPSON;SN:565A52503332363264;"),
@@ -254,7 +254,7 @@ proptest! {
 }
 
 #[test]
-fn a_waste_box_that_warns_at_a_low_level_reports_the_room_left() {
+fn ipp_waste_box_with_a_low_warning_threshold_reports_the_room_left() {
     for (level, state) in [(100, SupplyState::Ok), (4, SupplyState::Low), (0, SupplyState::Empty)] {
         let attributes = [
             MODEL,
@@ -271,7 +271,7 @@ fn a_waste_box_that_warns_at_a_low_level_reports_the_room_left() {
 }
 
 #[test]
-fn a_uuid_is_kept_unless_it_is_a_placeholder() {
+fn ipp_printer_uuid_is_kept_unless_it_is_a_placeholder() {
     let uuid = |text: &str| {
         let reading = read(&response(0, &[MODEL, (URI, "printer-uuid", text.as_bytes())]), "ipp:/x").unwrap();
         crate::merge(Reading::default(), Reading::default(), reading).facts.uuid.clone()
@@ -285,7 +285,7 @@ fn a_uuid_is_kept_unless_it_is_a_placeholder() {
 }
 
 #[test]
-fn state_message_none_is_not_used_as_display_text() {
+fn ipp_state_message_none_is_not_used_as_display_text() {
     let display = |text: &str| {
         let reading =
             read(&response(0, &[MODEL, (TEXT, "printer-state-message", text.as_bytes())]), "ipp:/x").unwrap();

@@ -16,7 +16,7 @@ fn decode_response(varbinds: &[u8]) -> Result<(SnmpResponse, u32), Malformed> {
 }
 
 #[test]
-fn every_value_type_decodes() {
+fn every_snmp_value_type_decodes_to_its_value() {
     let oid = "1.3.6.1.2.1.1";
     let cases: &[(u8, &[u8], SnmpValue)] = &[
         (0x02, &[0xfd], SnmpValue::Integer(-3)),
@@ -48,7 +48,7 @@ fn every_value_type_decodes() {
 
 /// snmp2's iterator ends at the first binding that it cannot decode, so three bindings become one and no error.
 #[test]
-fn undecodable_binding_becomes_null_and_broken_framing_fails() {
+fn undecodable_snmp_varbind_becomes_null_and_broken_framing_is_an_error() {
     for (tag, contents) in
         [(0x47, &b"x"[..]), (0x01, &[1]), (0x02, &[]), (0x40, &[1, 2]), (0x30, &[]), (0x80, &[1])]
     {
@@ -70,7 +70,7 @@ fn undecodable_binding_becomes_null_and_broken_framing_fails() {
 }
 
 #[test]
-fn padding_after_a_message_is_ignored() {
+fn padding_after_an_snmp_message_is_ignored() {
     let mut message = community_message(true, b"public", &pdu(false, 0x0123_4567, 2, b""));
     message.extend_from_slice(&[0; 20]);
     let Ok(ParsedMessage::Community { v1: true, pdu, .. }) = parse(&message) else { panic!("not v1") };
@@ -108,7 +108,7 @@ fn v3_message(max_size: &[u8], boots: &[u8], time: &[u8], flags: &[u8]) -> Vec<u
 }
 
 #[test]
-fn v3_framing_accepts_legal_and_rejects_illegal_fields() {
+fn snmpv3_message_parser_accepts_legal_and_rejects_illegal_header_fields() {
     let good = v3_message(&[2, 0], &[0], &[5], &[1]);
     let Ok(ParsedMessage::V3(parsed)) = parse(&good) else { panic!("not v3") };
     assert_eq!((parsed.boots, parsed.time, parsed.authenticated, parsed.encrypted), (0, 5, true, false));
@@ -131,7 +131,7 @@ fn v3_framing_accepts_legal_and_rejects_illegal_fields() {
 proptest! {
     /// Mutates whole valid messages, so that parsing gets past the first bytes.
     #[test]
-    fn mutated_messages_never_panic(
+    fn snmp_decoder_does_not_panic_on_mutated_messages(
         which in 0usize..2,
         edits in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..12),
         cut in any::<prop::sample::Index>(),
@@ -162,7 +162,7 @@ proptest! {
     }
 
     #[test]
-    fn random_bytes_never_panic(noise in prop::collection::vec(any::<u8>(), 0..300)) {
+    fn snmp_decoder_does_not_panic_on_random_bytes(noise in prop::collection::vec(any::<u8>(), 0..300)) {
         let _ = parse(&noise);
         let _ = parse_scoped(&noise).map(|pdu| pdu.decode());
         let _ = parse_decrypted(&noise).map(|pdu| pdu.decode());

@@ -42,7 +42,7 @@ fn options(seed: u64, rate: u32) -> SnmpOptions {
 }
 
 #[test]
-fn unlimited_sweep_skips_the_third_transmission_only_at_low_loss() {
+fn sweep_without_a_rate_limit_skips_the_third_transmission_only_at_low_loss() {
     for (lost, min, max) in [(0, 2.0, 2.01), (10, 2.0, 2.05), (45, 2.9, 3.01)] {
         let conditions = SimConditions { lost, delay: (10_000, 10_000), ..SimConditions::default() };
         let mut sim = SnmpSim::new(options(7, 0), conditions);
@@ -56,7 +56,7 @@ fn unlimited_sweep_skips_the_third_transmission_only_at_low_loss() {
 }
 
 #[test]
-fn rate_limited_sweep_makes_all_transmissions() {
+fn rate_limited_sweep_probes_each_silent_address_three_times() {
     let mut sim =
         SnmpSim::new(options(7, 5000), SimConditions { delay: (10_000, 10_000), ..SimConditions::default() });
     let counts = sweep(&mut sim, 4096, 8);
@@ -78,7 +78,7 @@ fn host_unreachable_storm_causes_no_extra_transmissions() {
 /// Most printers also answer SNMPv1 and have an SNMPv3 engine, and would be reported with the method that they answer
 /// first.
 #[test]
-fn sleeping_printer_is_found_with_the_preferred_method() {
+fn sweep_finds_a_sleeping_printer_with_the_preferred_snmp_version() {
     let conditions = SimConditions { delay: (10_000, 10_000), ..SimConditions::default() };
     let mut sim = SnmpSim::new(SnmpOptions { find_engines: true, ..options(1, 500) }, conditions);
     let awake_at = Duration::from_millis(5_900);
@@ -103,7 +103,7 @@ fn sleeping_printer_is_found_with_the_preferred_method() {
 }
 
 #[test]
-fn sleeping_printers_do_not_count_as_loss() {
+fn sweep_does_not_count_sleeping_printers_as_packet_loss() {
     for pass in [SweepPass::Single, SweepPass::Both] {
         let mut sim = SnmpSim::new(
             options(1, 500),
@@ -150,7 +150,7 @@ fn sweep_slows_down_to_a_bottleneck_and_finds_most_responders() {
 
 /// So little of each burst gets through that there are never sixteen responders. Their loss must still lower the rate.
 #[test]
-fn bottleneck_is_detected_from_very_few_responders() {
+fn sweep_detects_a_bottleneck_from_very_few_responders() {
     let conditions = SimConditions { bottleneck: 304, delay: (2_000, 12_000), ..SimConditions::default() };
     let mut sim = SnmpSim::new(options(333827866822049647, 50_000), conditions);
     let counts = sweep(&mut sim, 4096, 4);
@@ -202,7 +202,7 @@ proptest! {
     /// Without a rate limit, the first burst is as large as this machine can send, and its losses are only partly made
     /// up for.
     #[test]
-    fn sweep_through_any_bottleneck_ends_in_time_and_finds_nearly_all(seed in 1u64..u64::MAX, bottleneck in 300u64..20_000, lost in 0u64..30, rate in prop::sample::select(vec![0u32, 2_000, 50_000])) {
+    fn sweep_through_any_bottleneck_ends_in_time_and_finds_nearly_all_devices(seed in 1u64..u64::MAX, bottleneck in 300u64..20_000, lost in 0u64..30, rate in prop::sample::select(vec![0u32, 2_000, 50_000])) {
         let conditions = SimConditions { lost, bottleneck, delay: (2_000, 12_000), ..SimConditions::default() };
         let mut sim = SnmpSim::new(options(seed, rate), conditions);
         let counts = sweep(&mut sim, 4096, 4);

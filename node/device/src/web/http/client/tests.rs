@@ -67,7 +67,7 @@ impl Drop for OpensslServer {
 }
 
 #[tokio::test]
-async fn server_with_a_1024_bit_key_is_read_and_fingerprinted() {
+async fn https_device_with_a_1024_bit_rsa_key_is_read_and_fingerprinted() {
     for version in [&[][..], &["-tls1_2"], &["-tls1_2", "-sigalgs", "RSA+SHA256"]] {
         let options = [&["-cipher", "DEFAULT:@SECLEVEL=0"][..], version].concat();
         let Some(server) = OpensslServer::start("rsa:1024", &options) else { return };
@@ -151,7 +151,7 @@ async fn tls_is_reported_as_old_only_if_the_server_chooses_old_tls() {
 }
 
 #[tokio::test]
-async fn port_that_closes_every_connection_reports_no_handshake() {
+async fn port_that_closes_every_connection_reports_no_tls_handshake() {
     let listener = TcpListener::bind((HOST, 0)).await.unwrap();
     let port = listener.local_addr().unwrap().port();
     tokio::spawn(async move { while listener.accept().await.is_ok() {} });
@@ -187,7 +187,7 @@ async fn closing_abruptly(response: &'static str) -> HttpSession {
 }
 
 #[tokio::test]
-async fn a_body_may_end_without_close_notify_but_not_before_its_length() {
+async fn https_body_may_end_without_close_notify_but_not_before_its_declared_length() {
     let mut session = closing_abruptly("HTTP/1.0 200 OK\r\n\r\n1234").await;
     assert_eq!(session.get("/", None).await.unwrap().text, "1234");
 
