@@ -190,14 +190,20 @@ impl SettingsInForce<'_> {
 
     /// Refuses a new condition on a masked field: whether it raises an alert would reveal the value.
     fn check_masked_conditions(&self, next: &Settings) -> Result<(), RevisionError> {
-        let masked = self.settings.privacy.words();
+        let mask = self.settings.privacy;
+        let mut masked: Vec<String> = mask.words().iter().map(|word| format!("device.{word}")).collect();
+        // The panel may show the name of a user or a document.
+        if mask.name {
+            masked.push("display".to_owned());
+        }
+
         let is_new =
             |rule: &&AlertRule| self.settings.alerts.iter().all(|old| old.condition != rule.condition);
 
         for rule in next.alerts.iter().filter(is_new) {
-            if let Some(field) = masked.iter().find(|field| rule.condition.uses(&format!("device.{field}"))) {
+            if let Some(field) = masked.iter().find(|field| rule.condition.uses(field)) {
                 return Err(RevisionError::Denied(format!(
-                    "the rule \"{}\" uses device.{field}, which the site keeps private: ask the site's administrator to set this rule",
+                    "the rule \"{}\" uses {field}, which the site keeps private: ask the site's administrator to set this rule",
                     rule.name
                 )));
             }

@@ -278,6 +278,12 @@ fn web_admin_cannot_add_an_alert_rule_on_a_privacy_masked_field() {
 
     assert!(site.merge(WebAdmin, &rule("guess", "location")).unwrap_err().contains("keeps private"));
     site.merge(WebAdmin, &rule("open", "name")).unwrap();
+
+    // The mask of names also withholds the panel's text.
+    let on_display = rule("guess", "display").replace("device.", "");
+    let mut masks_names = TestSite::new("[privacy]\nmask = ['name']\n");
+    assert!(masks_names.merge(WebAdmin, &on_display).unwrap_err().contains("uses display, which"));
+    site.merge(WebAdmin, &on_display).unwrap();
 }
 
 #[test]
