@@ -1,8 +1,8 @@
 //! The built-in alert rules, and how they combine with a site's own.
 //!
-//! They notify only the Web Admin, so an upgrade sends nothing new to a site's webhooks and mailboxes. They are
-//! in force from cluster version 9: a leader of an earlier release would clear their alerts as those of a
-//! removed rule, and the next leader would raise them again.
+//! They notify at most the Web Admin, so an upgrade sends nothing new to a site's webhooks and mailboxes. Two notify
+//! nobody, and show only at the site, as in its console. The rules are in force from cluster version 9: a leader of an
+//! earlier release would clear their alerts as those of a removed rule, and the next leader would raise them again.
 
 use quire_proto::input::same_name;
 
@@ -49,8 +49,9 @@ const OUTAGE_AFTER_MS: u64 = 60_000;
 
 /// The site's own rules, followed by the built-in ones that are in force.
 ///
-/// A site's rule replaces the built-in rule with the same name and scope. A built-in rule with the same name but
-/// another scope stays under a longer name, because a rule's name selects the targets of its alerts.
+/// A rule's scope is the kind of subject that it is evaluated for, such as each device or each supply. A site's rule
+/// replaces the built-in rule with the same name and scope. With another scope, the built-in rule stays under a longer
+/// name, because an alert's notification targets are looked up by the name of its rule.
 pub fn rules_in_force(settings: &Settings, cluster_version: u32) -> Vec<AlertRule> {
     let mut rules = settings.alerts.clone();
     if !settings.builtin_alerts || cluster_version < VERSION_9 {
@@ -71,6 +72,7 @@ pub fn rules_in_force(settings: &Settings, cluster_version: u32) -> Vec<AlertRul
         if site_rule(&rule.name).is_some_and(|own| own.condition.scope() != rule.condition.scope()) {
             rule.name += " (built-in)";
         }
+        // This looks up the longer name if the rule was just renamed.
         if site_rule(&rule.name).is_none() {
             rules.push(rule);
         }
@@ -87,10 +89,12 @@ fn builtin_rules(read_every_ms: u64, hours: &WorkingHours) -> Vec<AlertRule> {
 
     // A device that is read once a week is not silent between two reads.
     let silent_s = SILENT_AFTER_MS.max(2 * read_every_ms) / 1_000;
-    // `device.silent_for` counts only working hours, so a day is a working day.
+    // `device.silent_for` counts only working hours, so each 24 hours are scaled down to the longest working day.
     let silent_s = silent_s.saturating_mul(hours.longest_day_ms()) / DAY_MS;
 
-    // Each row has a name, a condition, and optionally the supply condition whose own alert replaces this one.
+    // Each row has a name, a condition and `covered_by`. A name with two rows has one rule for each supply, and one for
+    // the device's own status. The latter raises no alert while `covered_by` holds for one of the device's supplies,
+    // because that supply has its own alert.
     let rules = [
         (LOW_TONER, toner(low), None),
         (

@@ -319,7 +319,7 @@ fn device_merge_leaves_one_pending_web_admin_update_for_each_device() {
 }
 
 #[test]
-fn splitting_off_an_excluded_network_card_updates_the_status_of_both_devices() {
+fn device_split_reports_status_unknown_only_for_the_part_at_an_excluded_address() {
     // The device's second network card is at the excluded address.
     let sighting = |hour, mac, host| TestSighting { total: None, ..at(hour, Some(1), Some(mac), host, 0) };
     let sightings = [sighting(1, 1, 5), sighting(2, 2, 6), sighting(3, 1, 5), sighting(4, 2, 6)];

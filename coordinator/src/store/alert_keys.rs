@@ -18,7 +18,7 @@ pub fn is_alert(key: &[u8]) -> bool {
     key < PENDING
 }
 
-/// The prefixes of subject names, from the widest subject to the narrowest.
+/// The prefixes of subject names, from the widest subject to the narrowest. A unit is an address range of one node.
 const SUBJECTS: [&str; 5] = ["cluster", "node/", "unit/", NETWORKS, "device/"];
 
 /// A subject's position in the order from widest to narrowest: 0 for the whole cluster.
@@ -34,7 +34,7 @@ pub fn open_prefixes() -> [Vec<u8>; 5] {
 /// The start of every network's subject. As a subject, it stands for all networks.
 pub const NETWORKS: &str = "network/";
 
-/// The end of the subject of a network's hidden addresses.
+/// Appended to a network's subject if the alert is about addresses that the operator hides from the Web Admin.
 pub(crate) const HIDDEN_SUFFIX: &str = "/hidden";
 
 pub(crate) fn device_subject_name(id: &str) -> String {

@@ -33,11 +33,11 @@ pub struct DiskImage {
     pub digest: u64,
     /// Spooled observations by sequence number.
     pub spool: BTreeMap<u64, Bytes>,
-    /// The spool's sequence numbers below this one are reserved.
+    /// The spool may use the sequence numbers below this one. A restart continues from here, so none is used twice.
     pub reserved: u64,
     /// How often a process was started on this disk.
     pub boot: u64,
-    /// What admission remembers about each peer, by node id.
+    /// What this node remembers of each peer's processes, by node id, to detect a rolled-back or cloned data directory.
     pub seen: BTreeMap<u64, Seen>,
 }
 
@@ -192,7 +192,7 @@ struct Inner {
     written: u64,
     /// The number of the last batch that is durable.
     synced: u64,
-    /// The callbacks that wait for the next sync, with their batch numbers.
+    /// The callbacks that wait for the next sync. Their batch numbers are not read: a sync covers all earlier writes.
     waiting: Vec<(u64, SyncCallback)>,
     full: bool,
     /// The range from which the latency of each sync is drawn.

@@ -24,11 +24,14 @@ fn cli_exits_with_2_on_wrong_usage_and_with_0_on_help() {
         ("quire", &["node", "--init", "demo"]),
         ("quire", &["discover"]),
         ("quire", &["discover", "300.1.1.1"]),
+        // A multicast address.
         ("quire", &["discover", "224.0.0.1"]),
         ("quire", &["discover", "127.0.0.1", "--port", "70000"]),
         ("quire", &["discover", "127.0.0.1", "--port", "0"]),
         ("quire", &["discover", "127.0.0.1:0"]),
+        // Port 9100 would print the request.
         ("quire", &["discover", "127.0.0.1", "--http-port", "9100", "--explain"]),
+        // No `--v3-user`.
         ("quire", &["discover", "127.0.0.1", "--v3-auth=md5", "--v3-auth-pass=long enough"]),
         ("quire", &["discover", "127.0.0.1", "--timeout", "0s"]),
         ("quire", &["token", "create", "--ttl", "0s"]),
@@ -45,6 +48,7 @@ fn cli_exits_with_2_on_wrong_usage_and_with_0_on_help() {
                 "long enough",
             ],
         ),
+        // A key extension is only for AES-192 and AES-256.
         (
             "quire",
             &[
@@ -150,6 +154,7 @@ fn invalid_settings_change_nothing_and_the_error_names_the_line() -> Result<()> 
         ("[discovery]\nsegments = [\"127.25.0.0/24\"]\n\n[metering]\nevery = \"1s\"\n", "line 5"),
         ("[discovery]\nsegmnts = [\"127.25.0.0/24\"]\n", "line 2"),
         ("[discovery\n", "line 1"),
+        // An SNMPv3 user needs the key `permission`. The error must name that key, and not show the password.
         (
             "[[snmp]]\nversion = \"3\"\nuser = \"u\"\nauth = \"sha256\"\nauth_pass = \"secret-words\"\n",
             "permission",
@@ -199,7 +204,7 @@ fn join_with(cluster: &TestCluster, data: &Path, token: &str, console: SocketAdd
     run(&cluster.programs().path("quire"), &args, TRANSITION_TIMEOUT)
 }
 
-/// This happens on the day that the first site is enrolled, because `usage` defaults to the previous month.
+/// `usage` defaults to the previous month, which has no readings on the day that the first site is enrolled.
 #[test]
 fn usage_command_explains_that_no_device_had_been_read_in_the_month() -> Result<()> {
     let dir = tempfile::tempdir()?;
@@ -215,7 +220,7 @@ fn usage_command_explains_that_no_device_had_been_read_in_the_month() -> Result<
     Ok(())
 }
 
-/// Otherwise the node would use up its token and become a member that never runs.
+/// A node that joined without its console would use up its token and become a member that never runs.
 #[test]
 fn node_does_not_join_if_its_console_port_is_taken() -> Result<()> {
     let cluster = TestCluster::start(&["n1"])?;
@@ -232,6 +237,7 @@ fn node_does_not_join_if_its_console_port_is_taken() -> Result<()> {
 fn join_refuses_damaged_expired_used_and_revoked_tokens() -> Result<()> {
     let mut cluster = TestCluster::start(&["n1"])?;
     let valid = cluster.token()?;
+    // `join` writes the token that it uses to this file.
     let file = cluster.scratch("n2.token");
     cluster.join("n2")?;
     let spent = std::fs::read_to_string(file)?;

@@ -30,6 +30,7 @@ use crate::store::AdminStore;
 
 const PLANS_PATH: &str = "/usage/prices";
 
+/// Each column is a sort key, a heading and a CSS class. An empty key cannot be sorted by. The last column has buttons.
 const PLAN_COLUMNS: &[TableColumn] = &[
     ("customer", "Customer", ""),
     ("first_day", "From", ""),
@@ -71,6 +72,7 @@ const AMOUNT_CSV_COLUMNS: &[Column] = &[
     ("CURRENCY", "currency"),
     ("UNPRICED PAGES", "unpriced_pages"),
 ];
+/// The values of the parameter `by`, with their labels. The first is the default.
 const GROUPS: [(&str, &str); 2] = [("site", "Site"), ("cost-centre", "Cost centre")];
 
 pub(super) fn routes() -> RouteTable {
@@ -144,6 +146,7 @@ async fn plan_form(store: &AdminStore) -> Result<ChangeForm, PageError> {
 /// Fills the form in with a stored plan.
 fn suggest_plan(input: &mut ChangeInput, plan: &PricePlanLine) {
     input.suggest("customer", &plan.customer);
+    // If the customer no longer has the plan's machine, a machine that replaced it or was merged with it is suggested.
     let machine = plan.machine_name.as_ref().or(plan.successors.first()).or(plan.machine.as_ref());
     input.suggest("machine", machine.map_or("", String::as_str));
     input.suggest("first_day", &plan.first_day);
@@ -183,6 +186,7 @@ async fn edit_plan(caller: AdminCaller, mut input: ChangeInput) -> FormResult {
     let store = &caller.store;
     let mut form = plan_form(store).await?;
 
+    // The form was opened and not posted yet, for a new plan or a stored one.
     if input.is_new {
         let plans = price_plans(store).await?;
         if let Some(plan) = plans.iter().find(|plan| input.text("plan") == Some(plan.id.as_str())) {
@@ -230,7 +234,7 @@ impl CentresPage {
     async fn load(caller: &AdminCaller, mut list: ListRequest) -> Result<Self, PageError> {
         list.prefer_managed();
         let lines = cost_centres(&list.scope).await?;
-        // The query has already applied this filter.
+        // `cost_centres` has already applied the filter on managed devices, so the table must not apply it again.
         list.scope.managed = None;
 
         Ok(CentresPage {
@@ -300,6 +304,7 @@ pub(super) async fn amounts(
     list: &mut ListRequest,
 ) -> Result<Vec<AmountSum>, ActionError> {
     let by: AmountGroup = parse_choice("by", list.address.value("by"))?.unwrap_or_default();
+    // This also writes the report's period into the list's address, so that its further pages cover the same period.
     let report = pinned_report(store, list).await?;
     Ok(PriceBook::load(&report).await?.sums(&report, by).await?)
 }
@@ -307,6 +312,7 @@ pub(super) async fn amounts(
 async fn show_amounts(caller: AdminCaller, mut list: ListRequest) -> FormResult {
     let store = &caller.store;
     let month = list.address.parse::<UsageParams>()?.month(store)?;
+    // Any value of `by` other than "cost-centre" is replaced with "site" below.
     let by_centre = list.address.value("by") == GROUPS[1].0;
 
     // The search applies to the sums, so it is hidden from the report, which would apply it to the devices.
@@ -318,6 +324,7 @@ async fn show_amounts(caller: AdminCaller, mut list: ListRequest) -> FormResult 
         sums => sums?,
     };
     list.address.set("q", &search);
+    // The report has already applied the filter on managed devices, so the table must not apply it again.
     list.scope.managed = None;
 
     let page = AmountsPage {

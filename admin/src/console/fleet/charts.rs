@@ -11,7 +11,7 @@ use crate::console::machine::MachineTab;
 use crate::fleet::history::{DeviceHistory, HISTORY_PERIODS, LevelHistory, PagesUsed};
 use crate::model::period::local_time;
 
-/// How many events the page shows. The API and the command line list all.
+/// How many events the template shows. The API and the command line list all.
 const EVENTS_SHOWN: usize = 50;
 /// The CSS class and the label of each part of a bar.
 const PARTS: [(&str, &str); 3] = [("mono", "Mono"), ("color", "Colour"), ("unclassified", "Unclassified")];
@@ -33,7 +33,9 @@ struct LevelChart {
 
 /// A link that shows the history over another period.
 struct PeriodLink {
+    /// The value of the parameter `period`, such as "30d".
     word: &'static str,
+    /// The text of the link, such as "30 days".
     label: &'static str,
     is_chosen: bool,
 }
@@ -103,6 +105,7 @@ impl DeviceCharts {
     }
 
     fn pages(&self) -> Vec<PagesChart> {
+        // Titles read "Pages a day". `sentence` gives the capital letter, and also a full stop, which is removed.
         let unit = console::sentence(self.history.unit.as_deref().unwrap_or("pages"));
         let title = |each: &str| format!("{} a {each}", unit.trim_end_matches('.'));
         let day_format = if self.days > 180 { date::month } else { date::day_and_month };

@@ -189,7 +189,7 @@ async fn resumed_contract_bills_nothing_for_the_time_without_one() {
 }
 
 #[apply(test_on_both)]
-async fn time_without_a_contract_is_not_billed_after_a_late_reading_or_by_a_new_collector() {
+async fn pages_printed_without_a_contract_stay_unbilled_when_the_old_or_a_new_collector_reads_again() {
     for (cluster, device) in [(7, "d"), (8, "e")] {
         let mut world = BillingFixture::with_machine().await;
         let end = ContractEnd { last_day: Some("2023-12-31".to_owned()), ..ContractEnd::default() };

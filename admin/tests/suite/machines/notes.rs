@@ -1,4 +1,4 @@
-//! Tests of service notes, and of the tabs of a machine's page.
+//! Tests of service notes, and of the tabs of a machine's page. `test_on_both` runs each on SQLite and PostgreSQL.
 
 use quire_admin::sites::revoke_site;
 use quire_admin::store::accounts::AdminRole;
@@ -37,6 +37,7 @@ async fn service_note_is_added_shown_and_removed_and_a_refused_form_keeps_its_te
     let form = format!("POST {PAGE}/notes");
 
     let long = "ü".repeat(2001);
+    // `why` is a part of the error message, or "notice bad", the CSS class of any error message.
     for (date, text, why) in [
         ("2199-01-01", "New fuser", "is in the future"),
         ("2023-02-30", "New fuser", "notice bad"),
@@ -53,6 +54,7 @@ async fn service_note_is_added_shown_and_removed_and_a_refused_form_keeps_its_te
     assert_eq!(reply.headers["location"], format!("{PAGE}/notes"));
     assert_eq!(texts(&ann, PAGE).await, "Cleaned, <b>Fuser\nand roller");
 
+    // Removing the note a second time is not an error.
     for _ in 0..2 {
         ann.expect(303, &format!("{form}/remove"), &format!("note={today}")).await;
     }
@@ -62,6 +64,8 @@ async fn service_note_is_added_shown_and_removed_and_a_refused_form_keeps_its_te
     }
 
     let audit = ann.send("GET /api/v1/audit", "").await.text;
+    // The audit log has two additions and one removal. It names the machine by its serial number, D, and never contains
+    // a note's text.
     let entries =
         ["machine.note", "machine.remove-note", "D: note of 8 Dec 2023 by ann@example.com", "Fuser"];
     assert_eq!(entries.map(|text| audit.matches(text).count()), [2, 1, 1, 0]);
@@ -72,6 +76,7 @@ async fn service_note_is_added_shown_and_removed_and_a_refused_form_keeps_its_te
 async fn service_notes_follow_a_machine_move_for_staff_who_see_both_customers() {
     let mut world = BillingFixture::with_machine().await;
     let mut paris = world.enrol("paris", "Bolt", "2023-12-06").await;
+    // These readings of the same serial number move the machine to Bolt's site.
     world.read_at(&mut paris, &[("2023-12-20", 1_300), ("2023-12-25", 1_340), ("2023-12-30", 1_350)]).await;
     let (admin, ann) = serve(&world).await;
     let of_bolt =
@@ -83,6 +88,7 @@ async fn service_notes_follow_a_machine_move_for_staff_who_see_both_customers() 
     let delete_earlier = format!("DELETE /api/v1{moved}/notes/{}", add_note(&ann, PAGE, "Packed").await);
     add_note(&staff, moved, "Set up").await;
     staff.expect(404, &delete_earlier, "").await;
+    // A viewer who has only some customers sees no notes: the tab is refused, and the API lists none.
     viewer.expect(403, &format!("GET {moved}/notes"), "").await;
     for (client, seen) in [(&ann, "Set up, Packed"), (&staff, "Set up"), (&viewer, "")] {
         assert_eq!(texts(client, moved).await, seen);
@@ -104,10 +110,12 @@ async fn service_notes_survive_reenrolment_a_new_collector_and_manual_device_ado
     add_note(&ann, manual, "Drum").await;
     let check = async || assert_eq!([texts(&ann, PAGE).await, texts(&ann, manual).await], ["Fuser", "Drum"]);
 
+    // The same collector enrols again.
     assert!(revoke_site(&world.store, "acme", at("2024-01-07")).await.unwrap());
     world.stream = enroll(&world.store, at("2024-01-08")).await;
     check().await;
 
+    // A collector with another cluster id takes over the site.
     assert!(revoke_site(&world.store, "acme", at("2024-01-10")).await.unwrap());
     let new_collector = world.enrol("acme", "Default", "2024-01-10").await;
     world.switch_to(new_collector);
@@ -118,6 +126,7 @@ async fn service_notes_survive_reenrolment_a_new_collector_and_manual_device_ado
 
     world.read_all(&[("2024-01-15", 1_300), ("2024-01-20", 1_700)]).await;
     check().await;
+    // The site now reports a device with the serial number M. It replaces the manual device, so none is listed.
     world.read_total("2024-01-21", "m", 40).await;
     check().await;
     assert_eq!(ann.expect(200, "GET /api/v1/billing/devices", "").await, json!([]));
@@ -137,6 +146,7 @@ async fn every_machine_tab_shows_the_customer_and_errors_and_its_button_returns_
     world.send_reading("2023-12-11", "d", &reading).await;
     let (admin, ann) = serve(&world).await;
 
+    // Presses "Read now" on each tab. The button is in the header that all tabs share.
     for tab in ["", "?tab=supplies", "?tab=history", "?tab=activity", "/notes", "/meters", "/machine"] {
         let reply =
             ann.send("POST /sites/acme/jobs", &format!("action=read&target=d&back={PAGE}{tab}")).await;
@@ -157,6 +167,7 @@ async fn every_machine_tab_shows_the_customer_and_errors_and_its_button_returns_
         assert!(tabs.contains(&format!(r#"href="{PAGE}{tab}" aria-current"#)), "{tabs}");
     }
 
+    // A manual device opens on its meters. It has no "Read now", and none of the tabs that need readings.
     let added = ann.send("POST /usage/devices", "site=acme&serial=M").await;
     let meters = added.headers["location"].to_str().unwrap();
     assert_eq!(

@@ -1,8 +1,12 @@
-//! Device rows of a press with two agents: applies `billed_agent` to a new reading, and to a merge.
+//! Device rows of a production printer (a press) with two SNMP agents: its print engine and its print controller.
 //!
-//! The device's row has the address, reading and meters of the billed agent, so only that one is polled. A
-//! reading of the other agent updates its face and the device's address list. It enters neither the history
-//! nor the outbox. All of this begins with cluster version 9.
+//! Both count pages, but only one is billed. `billed_agent` has the rule, and this module applies it when a reading
+//! arrives and when devices merge. A face is one combination of serial number, MAC address and SNMP engine ID, so each
+//! agent has its own faces. A group is the set of faces that form one device.
+//!
+//! The device's row has the address, reading and meters of the billed agent, so only that one is polled. A reading of
+//! the other agent updates its face and the device's address list. It is neither kept in the history nor sent to the
+//! Web Admin. All of this begins with cluster version 9.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +24,8 @@ use crate::version::VERSION_9;
 
 /// What a complete reading means for the billed agent of its device.
 pub(crate) fn choose(meta: &Meta, device: &DeviceRow, parsed: &ParsedObservation) -> AgentChoice {
-    // On the fast path the facts are unchanged, so the agent is too.
+    // `face_ms` is still set only if this reading has the same facts as the last (see `fast_path`), and so the same
+    // agent.
     let is_on_fast_path = device.face_ms > 0;
     if meta.cluster_version < VERSION_9 || is_on_fast_path || device.reading.is_empty() {
         return AgentChoice::Same;
@@ -42,7 +47,7 @@ fn choose_after(row: &DeviceRow, next: AgentSighting<'_>, next_total: Option<u64
     billed_agent::choose(last, &row.meters, next, next_total)
 }
 
-/// Prepares a device's row for the first billed reading of another agent, which shows `face`.
+/// Prepares a device's row for the first billed reading of its other agent. `face` is the key of that reading's face.
 pub(crate) fn switch(
     tables: &Overlay<'_>,
     device: &mut DeviceRow,
@@ -53,8 +58,8 @@ pub(crate) fn switch(
 ) -> Result<(), TableError> {
     let face: FaceRow = tables.row(Table::Faces, face.as_bytes())?.unwrap_or_default();
 
-    // Only an engine continues from its own meters. What a controller counted while the engine was billed must not be
-    // billed again.
+    // An engine counts every page, so it continues from its own earlier meters. A controller starts anew, because what
+    // it counted while the engine was billed is already in the engine's usage.
     let own = match face.latest {
         Some(latest) if choice == AgentChoice::ToEngine => latest.meters,
         _ => Vec::new(),
@@ -81,7 +86,8 @@ pub(super) struct AgentMeters {
 }
 
 impl AgentMeters {
-    /// `None` unless the group has faces of both kinds. The arguments are those of `merged_meters::for_group`.
+    /// `None` unless the group has faces of both kinds. `id` is the device that they will form, `before` has the device
+    /// rows from before the merge by id, and `device_of_face` has each face's new device.
     pub(super) fn of(
         group: &[FaceRow],
         id: &str,
@@ -119,6 +125,7 @@ impl AgentMeters {
         let first_ms = faces_of(group, agent).map(|face| face.first_ms).min().unwrap_or(0);
         for earlier in rewind_meters(tables, id, other, first_ms.saturating_sub(1))? {
             if let Some(meter) = billed.iter_mut().find(|meter| meter.field == earlier.field) {
+                // Adds only usage, and 0 counter epochs.
                 merged_meters::add_offset(meter, 0, meters::usage(&earlier));
             }
         }
@@ -161,6 +168,7 @@ fn replaces_engine(controller: &DeviceRow, engine: &DeviceRow) -> bool {
 
     match choose_after(engine, next, reading.counters.total) {
         AgentChoice::ToController => true,
+        // These readings do not show an engine and its controller, so the later one is billed.
         AgentChoice::Same => engine.metered_at_ms < controller.metered_at_ms,
         AgentChoice::Ignore | AgentChoice::ToEngine => false,
     }
@@ -193,6 +201,8 @@ fn rewind_meters(
         let value_then = field.and_then(|(_, value)| value);
         let used_since = value_then.map_or(u64::MAX, |value| meter.value.saturating_sub(value));
 
+        // Usage is `used_before` plus the counter's rise since `start`. This sets the rise to 0, and puts all remaining
+        // usage into `used_before`.
         meter.used_before = meters::usage(meter).saturating_sub(used_since);
         meter.start = meters::unwrapped_value(meter);
     }

@@ -8,26 +8,32 @@ use crate::metering::levels::{CONFIRM_AFTER_MS, MAX_DIP_READINGS};
 #[derive(Clone, Debug)]
 pub(super) struct DeviceEntry {
     pub(super) id: DeviceId,
-    /// The unit's interned number.
+    /// The scheduler's number for the device's unit, the address range in which it was last seen.
     pub(super) unit: u32,
+    /// The number of unanswered reads since the last reading, from the replicated device row.
     pub(super) misses: u16,
-    /// The number of consecutive failed reads. The tables do not count them.
+    /// The number of consecutive reads that this node could not complete. They are not recorded as misses.
     pub(super) failures: u16,
     /// `Some` during a dip in a supply's level: the number of reads since the dip began.
     pub(super) extra_reads: Option<u8>,
+    /// The time of the last reading; 0 for never.
     pub(super) metered_at: Millis,
+    /// When a read was last requested; 0 for never.
     pub(super) asked_at: Millis,
-    /// The time of the request that the last task served, as in `UnitEntry`.
+    /// The `asked_at` that the last read served. It comes from a clock that may be ahead, so it is only compared for
+    /// equality.
     pub(super) served_request: Millis,
     /// When this node's last read ended, whatever its result.
     pub(super) attempted_at: Millis,
     /// When a hint or a status change asked for a read that has not begun yet.
     pub(super) hinted_at: Option<Millis>,
-    /// The device's key in the read queue, while it is queued.
+    /// When the next read is due. The read queue is sorted by this time.
     pub(super) due: Millis,
 }
 
 impl DeviceEntry {
+    /// When the next read is due. `phase_shift_ms` moves the device's turn within the period, so that nodes that stand
+    /// in for a lost one do not read the same device at the same time.
     pub(super) fn next_read(&self, every_ms: u64, phase_shift_ms: u64) -> Millis {
         let scheduled = self.next_scheduled_read(every_ms, phase_shift_ms);
         self.hinted_at.map_or(scheduled, |hinted_at| hinted_at.min(scheduled))
@@ -42,6 +48,8 @@ impl DeviceEntry {
             return DUE_NEW;
         }
 
+        // A silent device is retried with backoff, and a failure doubles the wait like a miss. After failures alone,
+        // the device waits for its usual turn.
         if self.misses > 0 && self.attempted_at > Millis(0) {
             let doublings = (self.misses - 1).saturating_add(self.failures).min(32);
             let backoff_ms = RETRY_AFTER_MS.saturating_mul(1 << doublings).min(every_ms);

@@ -25,17 +25,21 @@ pub(crate) fn decode(bytes: &[u8]) -> Option<String> {
     let western = WINDOWS_1252.decode_without_bom_handling(bytes).0;
     let may_be_western = is_western(&western);
     if let Some(japanese) = decode_japanese(bytes) {
-        // Common kanji and all kana begin with a byte that is a control character in Latin-1.
+        // Common kanji and all kana begin with a byte from 0x81 to 0x9F, which is rare in Western text.
         let is_word = has_wide_pair(&japanese) && bytes.iter().any(|byte| (0x81..0xa0).contains(byte));
+        // There are two signs of Japanese: the text has a Japanese word, and it does not look Western. One sign needs
+        // the unbiased detector to agree. With both, the detector is biased towards Japanese.
         let hint = (is_word && !may_be_western).then_some("jp");
         if guess(hint) == SHIFT_JIS && (is_word || !may_be_western) {
             return Some(japanese);
         }
+        // The text looks Japanese but the detector disagrees, so neither decoding is safe.
         if is_word {
             return None;
         }
     }
 
+    // With too little evidence, the French domain biases the detector towards Windows-1252.
     let has_few_bytes = bytes.iter().filter(|byte| !byte.is_ascii()).count() < MIN_BYTES_TO_GUESS;
     let guessed = guess(has_few_bytes.then_some("fr")).decode_without_bom_handling(bytes).0;
     (may_be_western && guessed == western).then(|| western.into_owned())
@@ -68,14 +72,19 @@ pub(crate) fn is_western(text: &str) -> bool {
 /// True if `c` is plausible between these two neighbours in a Western European text.
 fn fits_between(before: char, c: char, after: char) -> bool {
     let is_plain = |c: char| c.is_ascii() || c == '\u{a0}';
+    // The first arm that matches decides.
     match c {
         _ if is_plain(c) => true,
+        // Three characters outside ASCII in a row suggest another script.
         _ if !is_plain(before) && !is_plain(after) => false,
         // In Shift-JIS these bytes begin common characters.
         'ƒ' | 'ˆ' | 'Ÿ' => false,
+        // These capitals are plausible only at the start of a word.
         'Š' | 'Œ' | 'Ž' => after.is_ascii_lowercase() && !before.is_alphanumeric(),
         '²' | '³' => before == 'm',
+        // Any other letter fits, except a capital after a small letter.
         _ if c.is_alphabetic() => !(c.is_uppercase() && before.is_lowercase()),
+        // Only symbols are left. Two in a row from outside ASCII are implausible.
         _ if !is_plain(after) && !after.is_alphabetic() => false,
         _ if OUTER_SYMBOLS.contains(c) => !(before.is_alphabetic() && after.is_alphabetic()),
         _ => INNER_SYMBOLS.contains(c),

@@ -12,17 +12,20 @@ use crate::read::answers::{SnmpAnswers, octets};
 
 /// Limit on the models in the cache. Adding another empties the cache.
 const MAX_MODELS: usize = 1_024;
-/// How many hints are made for one model. The first is made from GETs, and requests each missing object. The second is
-/// made from the responses to the first, which show which missing objects one GETNEXT covers.
+/// How many hints are made for one model. The first comes from a read with GETs, which show that the model lacks an
+/// object but not what follows it. So that hint probes each such object separately. Its responses show which of them
+/// lie in the same gap of the MIB, and the second hint probes each gap once.
 const GENERATIONS: u8 = 2;
 /// After this many failed requests of a model's hint, its devices are read without it.
 const MAX_FAILURES: u8 = 3;
 
-/// The requests that fetch what a first read of one model needs after its first response.
+/// The requests that fetch ahead what the first read of a device will need. They are sent after the read's first
+/// response, which names the model.
 #[derive(Debug)]
 pub(super) struct ModelHint {
     pub(super) requests: Vec<SnmpRequest>,
-    /// The instances that a read requests with GET, and that the model has.
+    /// The instances that a read requests with GET, and that the model has. Only if the responses to `requests` contain
+    /// them all does a gap in those responses prove that an object is missing.
     pub(super) present: Vec<Oid>,
 }
 
@@ -48,8 +51,8 @@ impl ModelKey {
     }
 }
 
-/// The right to make a model's next hint, with that hint's generation. If the read fails and drops the lease, the next
-/// read gets one.
+/// The exclusive right to make a model's next hint. The number is that hint's generation, and the `Arc` is the lock: if
+/// the read fails and drops the lease, the next read gets one.
 #[derive(Debug)]
 pub(super) struct HintLease(Arc<u8>);
 
@@ -58,6 +61,7 @@ struct ModelEntry {
     hint: Option<Arc<ModelHint>>,
     generation: u8,
     failures: u8,
+    /// Alive while a read holds the [`HintLease`].
     lease: Weak<u8>,
 }
 

@@ -130,7 +130,7 @@ const SPLIT_TABLES: &str = "\
 ";
 
 #[test]
-fn ipv4_is_found_in_the_older_tables_beside_ipv6_in_the_newer() {
+fn router_read_takes_ipv4_from_the_older_mib_tables_if_the_newer_have_only_ipv6() {
     for quirk in [ResponderQuirk::Good, ResponderQuirk::V1, ResponderQuirk::NoBulk, ResponderQuirk::Small(4)]
     {
         let mut responder = MemoryResponder::parse(SPLIT_TABLES);

@@ -4,8 +4,8 @@
 //! [`read_without_snmp`]. Both use one connection at a time, try only the page families that the brand is known
 //! to have (or all, on request, if the brand is unknown), and take at most [`READ_TIMEOUT`] for one attempt.
 //!
-//! `visit` chooses the requests, and `http` is the confined client. `ews` and `ipp` parse responses, and `markup`
-//! limits HTML and XML parsing. New families of pages are profiles (`script::page_readers`).
+//! `visit` chooses the requests, and `http` is the client, which can reach only the one device. `ews` and `ipp` parse
+//! responses, and `markup` limits HTML and XML parsing. New families of pages are profiles (`script::page_readers`).
 //! `merge` combines the readings. `pages` serves profile scripts, and `browser` renders pages that need
 //! JavaScript. `request_log` decides whether a read with unanswered requests is repeated or incomplete.
 
@@ -68,8 +68,8 @@ pub struct WebReadOptions {
     pub observer: Option<Arc<dyn http::PortObserver>>,
     /// Where sessions record unanswered requests. Each read sets its own.
     pub log: Option<Arc<RequestLog>>,
-    /// If set, a profile that is stalled by the web server, the browser or its time limit just fails, and the read
-    /// still counts as complete.
+    /// A profile is stalled if the web server or the browser does not answer it, or if it runs out of time. If this is
+    /// set, such a profile just fails, and the read still counts as complete.
     pub skips_stalled_profiles: bool,
 }
 
@@ -142,7 +142,7 @@ pub struct WebFindings {
 }
 
 impl WebFindings {
-    /// Merges in the findings of another visit to the same device.
+    /// Merges in the findings of another visit to the same device. `has_no_data` is not merged: it describes one visit.
     pub fn add(&mut self, other: &WebFindings) {
         self.fingerprint = self.fingerprint.or(other.fingerprint);
         self.login_refused |= other.login_refused;
@@ -156,7 +156,8 @@ impl WebFindings {
     }
 }
 
-/// Completes `standard` from web pages and IPP if it lacks something. A visit that is cut short adds nothing.
+/// Completes the SNMP reading `standard` from web pages and IPP if it lacks something. A visit that is cut short adds
+/// nothing.
 pub async fn fill_gaps(standard: Reading, ip: IpAddr, options: &WebReadOptions) -> (Reading, WebFindings) {
     if !has_gaps(&standard) {
         return (standard, WebFindings::default());
@@ -190,24 +191,28 @@ async fn visit_with_retry(
     let (mut reading, mut findings) = visit_once(standard, ip, &options, &log).await;
     let mut verdict = log.end_attempt();
 
-    // A waking device may drop its first connection, which looks like a port without a server.
+    // A waking device may drop its first connection. The log takes that for a port without a server, and calls the
+    // attempt complete. If IPP then gave a counter that may usually come from a page, the visit is repeated too.
     let ipp_may_replace_page = findings.has_missed && has_ipp_counter(&reading);
     if verdict == AttemptVerdict::Repeat || verdict == AttemptVerdict::Complete && ipp_may_replace_page {
         let (retry_reading, mut retry_findings) =
             Box::pin(visit_once(standard, ip, &options.after(&findings), &log)).await;
         verdict = match log.end_attempt() {
+            // Both attempts found the same fields in the same places, so the device is slow and has not stopped.
             AttemptVerdict::OutOfTimeAgain if retry_reading.sources == reading.sources => {
                 AttemptVerdict::Complete
             }
             verdict => verdict,
         };
 
-        // Otherwise the first reading is kept, because it may have the device's identity.
+        // If the retry is incomplete and found nothing, the first reading is kept: it may have the device's identity.
         if retry_findings.found || verdict == AttemptVerdict::Complete {
             reading = retry_reading;
             findings.found = retry_findings.found;
         }
 
+        // Unread counters, profile failures and TLS problems count only if the retry has them too. `has_missed` is set
+        // after every retry, because the first attempt lacked a response, and a complete retry may lack it again.
         findings.unread_counters.clear();
         retry_findings.add(&WebFindings {
             has_missed: true,

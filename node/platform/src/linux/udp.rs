@@ -1,8 +1,9 @@
 //! UDP sockets that are shared by very many peers.
 //!
-//! Packets are sent with `sendmmsg`: 4.8 us of CPU a packet, against 5.5 us one by one (over loopback, where nearly all of
-//! it is kernel time). `sendmmsg` comes from rustix, because nix's reads uninitialised addresses when the sent packets are
-//! counted. ICMP errors come from the sockets' error queues (IP_RECVERR), where the kernel names the peer that they concern.
+//! Packets are sent with `sendmmsg`: 4.8 us of CPU a packet, against 5.5 us one by one (over loopback, where nearly all
+//! of it is kernel time). It comes from rustix, because the version in nix reads uninitialised addresses when the sent
+//! packets are counted. ICMP errors come from the sockets' error queues (IP_RECVERR), where the kernel names the peer
+//! that they concern.
 
 use std::cell::RefCell;
 use std::io::{self, IoSlice, IoSliceMut};
@@ -22,10 +23,11 @@ use socket2::Socket;
 use crate::{IcmpError, MAX_DATAGRAM_BYTES, RECEIVE_BATCH};
 
 thread_local! {
-    /// The headers in which `recvmmsg` returns addresses and lengths, allocated once and reused. They contain
-    /// pointers, so they cannot move between threads with the engine. Each address family has its own, because the
-    /// address length that the kernel writes is the capacity for the next call. The same holds for control messages,
-    /// of which each datagram has exactly one.
+    /// The headers in which `recvmmsg` returns addresses and lengths, allocated once and reused. They contain pointers,
+    /// so the SNMP task, which moves between threads, cannot own them.
+    ///
+    /// The kernel overwrites a header's capacities with the lengths that it used, so a header can be reused only for
+    /// the same lengths. Each address family therefore has its own, and each datagram has exactly one control message.
     static FROM_V4: RefCell<MultiHeaders<SockaddrIn>> = RefCell::new(headers());
     static FROM_V6: RefCell<MultiHeaders<SockaddrIn6>> = RefCell::new(headers());
 }
@@ -56,7 +58,8 @@ pub fn configure(socket: &Socket, is_ipv6: bool, receive_buffer: usize) -> io::R
     Ok(())
 }
 
-/// The receive buffer that an unprivileged socket gets when it asks for `wanted` bytes: twice that, at most.
+/// Asks for a receive buffer of `wanted` bytes without privileges, and returns the size granted. The kernel limits the
+/// request to `rmem_max`, and then doubles it for its own bookkeeping.
 pub fn granted_receive_buffer(socket: &Socket, wanted: usize) -> io::Result<usize> {
     let _ = socket.set_recv_buffer_size(wanted);
     socket.recv_buffer_size()
@@ -145,7 +148,8 @@ fn ttl<S>(message: &RecvMsg<'_, '_, S>) -> Option<u8> {
     })
 }
 
-/// Takes one ICMP error from the queue, with the peer that it concerns. Returns `None` if the packet may have arrived.
+/// Takes one ICMP error from the queue, with the peer that it concerns. Returns `None` for an error that does not show
+/// the peer to be unreachable, and fails with `WouldBlock` if the queue is empty.
 pub fn take_error(socket: &Socket, is_ipv6: bool) -> io::Result<Option<(SocketAddr, IcmpError)>> {
     if is_ipv6 { read_error_queue::<SockaddrIn6>(socket) } else { read_error_queue::<SockaddrIn>(socket) }
 }
@@ -168,7 +172,7 @@ fn read_error_queue<S: SockaddrLike + Copy + Into<SocketAddr>>(
     Ok(message.address.map(Into::into).zip(icmp))
 }
 
-/// Returns `None` if the packet may have arrived.
+/// Why the peer is unreachable, or `None` for any other error.
 fn classify_icmp(error: &libc::sock_extended_err) -> Option<IcmpError> {
     const DESTINATION_UNREACHABLE: u8 = 3;
     const V6_DESTINATION_UNREACHABLE: u8 = 1;

@@ -1,4 +1,4 @@
-//! The short form that adds networks and a community, alone and as the first step of "Get started".
+//! The short form that adds networks and an SNMP community. It has its own page, and is step one of "Get started".
 //!
 //! A pasted table of networks is shown in a preview first. The form only adds to the settings, or renames networks.
 //! Everything else is changed on the settings page.
@@ -48,16 +48,16 @@ struct NetworkForm {
     typed: String,
     community: Zeroizing<String>,
     port: String,
-    /// The sources of hints to turn on.
+    /// The sources of hints to turn on. A hint, such as an SNMP trap, reveals a new printer between sweeps.
     hints: Vec<String>,
     /// The comparison of `typed` with the settings, while it is shown.
     preview: Option<NetworkImport>,
-    /// The options were saved with the preview.
+    /// The community, port and hints were saved before the preview was shown (see [`save_options`]).
     has_saved_options: bool,
 }
 
 impl NetworkForm {
-    /// Whether anything but networks was entered.
+    /// Whether any option was entered: a community, a port or a source of hints.
     fn has_options(&self) -> bool {
         !self.community.is_empty() || !self.port.is_empty() || !self.hints.is_empty()
     }
@@ -87,6 +87,7 @@ struct StartPage {
     fields: NetworkForm,
     error: String,
     has_networks: bool,
+    /// Settings exist, so an empty community field means the saved credentials instead of "public".
     has_credentials: bool,
     status: JsonRow,
     devices: Vec<JsonRow>,
@@ -121,6 +122,7 @@ fn render(
     let (mut rejecting, _) = NetworkObject::list(&state.cluster, MAX_NETWORKS)?;
     rejecting.retain(|network| network.last_sweep.iter().any(|reported| reported.outcome == "rejected"));
 
+    // Only the sources of hints that are not on yet are offered.
     let sources = settings.as_ref().map(|settings| settings.discovery.hints.words()).unwrap_or_default();
     let mut hint_offers = settings_form::HINT_SOURCES.to_vec();
     hint_offers.retain(|(source, _)| !sources.contains(source));
@@ -163,7 +165,7 @@ async fn add(
     let first_value = |name| field_values(&posted, name).next().unwrap_or_default();
     let mut fields = NetworkForm {
         selected: field_values(&posted, "own").map(str::to_owned).collect(),
-        // A table may begin with an empty cell.
+        // Tabs are not trimmed, because a pasted table may begin with an empty cell.
         typed: first_value("networks").trim_matches(['\r', '\n', ' ']).to_owned(),
         community: first_value("community").trim().to_owned().into(),
         port: first_value("port").trim().to_owned(),
@@ -185,6 +187,7 @@ async fn add(
 
     let selected = fields.selected.iter().map(|prefix| quoted(prefix));
     let segments = Vec::from_iter(selected.chain(import.segment_items()));
+    // Options may be saved without a network only if the settings already have one.
     if segments.is_empty() && !(fields.has_options() && networks::has_networks(&state)) {
         return render(&state, head, &uri, fields, "Select or enter at least one network.".to_owned());
     }
@@ -235,6 +238,7 @@ async fn apply(
 
 /// Rewords why the settings were refused, without the advice that only fits a settings file.
 fn in_page_words(reason: &str) -> String {
+    // The reason reads "NETWORK holds N addresses: write { prefix = ..., confirm_large = true } if you mean it".
     if reason.contains("confirm_large")
         && let Some((size, _)) = reason.split_once(": write {")
     {

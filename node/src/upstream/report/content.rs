@@ -430,7 +430,7 @@ mod tests {
     }
 
     #[test]
-    fn long_exposure_report_is_truncated_within_a_group() {
+    fn oversized_exposure_report_is_cut_partway_through_the_device_list_of_a_finding() {
         let devices = vec!["d".repeat(20); 50_000];
         let group = quire_proto::upstream::ReportedExposureGroup { devices, ..Default::default() };
         let whole = ReportedExposure { groups: vec![group; 2], ..Default::default() };

@@ -39,7 +39,7 @@ pub struct SimLogStore {
 #[derive(Clone)]
 pub struct SimLogReader(SimDisk);
 
-/// Sleeps briefly now and then, so that tasks interleave.
+/// Sleeps briefly in 100 of 1,000 calls, so that tasks interleave.
 async fn random_disk_delay() {
     if chance(100) {
         sleep_ms(pick(0..4)).await;
@@ -179,6 +179,7 @@ impl SimStateMachine {
             // The overlay borrows the tables, so the entries are applied while the disk is locked.
             let mut overlay = Overlay::new(&image.tables);
             let apply_and_check = |entry: &SimEntry| {
+                // A sweep reported by an address range's former owner must not change that range's sweep state.
                 let stale_sweeps = StaleSweeps::find(&overlay, entry, &self.checks);
                 let outcome = apply_entry(&mut overlay, entry);
                 stale_sweeps.check_unchanged(&overlay, &self.checks);
@@ -200,6 +201,7 @@ impl SimStateMachine {
 
         let tracked_writes = writes.iter().filter(|(table, ..)| ChangeFeed::is_tracked(*table));
         let changed_rows = tracked_writes.map(|(table, key, _)| (*table, key.clone())).collect();
+        // `Reach` holds which networks each node can reach. The feed publishes a version for it instead of keys.
         let changes_reach = writes.iter().any(|(table, ..)| *table == Table::Reach);
         let last = entries.last().map(|entry| entry.log_id);
         self.disk.write(|batch| {
@@ -294,6 +296,7 @@ impl RaftStateMachine<Types> for SimStateMachine {
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, io::Error> {
+        // A snapshot that is still being sent to a follower is reused.
         Ok(self.has_snapshot.then(|| self.compaction.held_or_build(|| snapshot_of(&self.disk))))
     }
 }
