@@ -26,6 +26,7 @@ use quire_proto::{address, convert};
 
 use super::addresses::AddressMap;
 use super::multi_device::{self, AgentLocation};
+use super::report::RunningRead;
 use super::usm_attempts::{self, RemainingUsers};
 use super::{PreviousRead, TaskContext, TaskOutcome, web, without_snmp};
 use crate::clock;
@@ -367,6 +368,7 @@ impl KnownDeviceRead<'_> {
         let DeviceAccess { credential, plan, .. } = access;
         let facts = last_facts(device);
         let mut pin = web::CertPin::from_stored(&device.certificate);
+        let running = context.reporter.begin_read(peer);
         let outcome = self.read_with_retries(&credential, plan, &facts, &mut pin).await;
         let Some(reading) = outcome.reading else {
             let why = outcome.usm_rejection.unwrap_or(RequestMiss::Silent);
@@ -390,7 +392,7 @@ impl KnownDeviceRead<'_> {
             return Ok(TaskOutcome::Failed);
         }
 
-        self.report_reading(&reading, &credential, &pin);
+        self.report_reading(running, &reading, &credential, &pin);
         multi_device::discover(context, self.agent(), &credential, &additional_indices).await;
         Ok(TaskOutcome::Done)
     }
@@ -434,15 +436,23 @@ impl KnownDeviceRead<'_> {
         self.context.reporter.observation(&self.device.unit, self.epoch, self.peer, self.device.hops, what)
     }
 
-    fn report_reading(&self, reading: &Reading, credential: &Arc<Credential>, pin: &web::CertPin) {
+    fn report_reading(
+        &self,
+        running: RunningRead,
+        reading: &Reading,
+        credential: &Arc<Credential>,
+        pin: &web::CertPin,
+    ) {
         let observation = self.observation(What::Reading(convert::encode(reading)));
-        self.context.reporter.report(Observation {
+        let observation = Observation {
             credential: self.context.credential_number(credential),
             certificate: pin.newly_pinned(),
             web_problem: self.context.web_problem(self.peer.ip()),
             web_ports: self.context.web_ports(self.peer.ip()),
             ..observation
-        });
+        };
+
+        self.context.reporter.report_read(running, reading.counters.total, observation);
     }
 
     fn report_rejection(&self, rejected: &RejectedUser) {

@@ -3,6 +3,8 @@
 //! [`Reporter`] appends to the spool. [`SpoolCommitter`] proposes its content in batches, oldest first, and
 //! adapts the batch size to the time that commits take.
 
+mod overlap;
+
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,6 +18,8 @@ use quire_proto::store::{Observation, Record};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
+pub(super) use self::overlap::RunningRead;
+use self::overlap::RunningReads;
 use crate::clock;
 use crate::cluster::{Cluster, ProposeError};
 
@@ -48,6 +52,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 pub(crate) struct Reporter {
     cluster: Cluster,
     appended: Arc<Notify>,
+    running_reads: RunningReads,
 }
 
 impl Reporter {
@@ -59,7 +64,7 @@ impl Reporter {
             appended: Arc::clone(&appended),
             sizer: BatchSizer::FULL,
         };
-        (Reporter { cluster, appended }, committer)
+        (Reporter { cluster, appended, running_reads: RunningReads::default() }, committer)
     }
 
     /// An observation about one address, with the current time.
@@ -83,6 +88,16 @@ impl Reporter {
             what: Some(what),
             ..Observation::default()
         }
+    }
+
+    /// Registers a read before its first request. Pass the result to [`Self::report_read`].
+    pub(super) fn begin_read(&self, peer: SocketAddr) -> RunningRead {
+        self.running_reads.begin(peer)
+    }
+
+    /// Reports the reading of `read`, unless an overlapping read has reported a higher total.
+    pub(super) fn report_read(&self, read: RunningRead, total: Option<u64>, observation: Observation) {
+        read.finish(total, || self.report(observation));
     }
 
     /// Appends an observation to the spool on this node's disk, and wakes the committer.

@@ -43,6 +43,7 @@ pub(super) use self::hinted::HintedProbe;
 use self::occupants::{KnownOccupant, known_occupants};
 use super::multi_device::{self, AgentLocation};
 use super::read::{DeviceAccess, MAX_READ_ATTEMPTS};
+use super::report::RunningRead;
 use super::usm_attempts::{UserAttempt, UsmAttempts};
 use super::web::{CertPin, ReadOrigin};
 use super::{TaskContext, TaskOutcome, catch_panic, is_excluded};
@@ -130,6 +131,7 @@ struct SweepRead {
     pin: CertPin,
     /// The reads of this address so far, including this one.
     attempts: u32,
+    running: RunningRead,
 }
 
 impl UnitSweep {
@@ -455,6 +457,7 @@ impl UnitSweep {
         let read = async move {
             // This cannot fail, because the semaphore is never closed.
             let _permit = context.sweep_reads.acquire().await;
+            let running = context.reporter.begin_read(peer);
             let mut outcome =
                 context.read(peer, &credential, Some(plan), RetryPolicy::Normal, &mut pin).await;
 
@@ -471,7 +474,7 @@ impl UnitSweep {
                 let agent = AgentLocation { unit: unit.as_str(), epoch, hops, peer };
                 multi_device::discover(&context, agent, &credential, outcome.plan.additional_indices()).await;
             }
-            SweepStep::Read(Box::new(SweepRead { peer, credential, outcome, pin, attempts }))
+            SweepStep::Read(Box::new(SweepRead { peer, credential, outcome, pin, attempts, running }))
         };
 
         // A slow device, or a panic in its read, does not hold up the rest of the unit.
@@ -497,11 +500,12 @@ impl UnitSweep {
         let mut pin = occupant.pin;
         let context = context.clone();
         let read = async move {
+            let running = context.reporter.begin_read(peer);
             let reading = without_snmp::read(&context, peer.ip(), occupant.previous_read(), &mut pin).await;
             let Some(reading) = reading else { return SweepStep::ReadWithoutSnmp(peer, None) };
 
             let moved_from = without_snmp::moved_from(&context, peer, &reading).await;
-            let read = without_snmp::WebReading { reading, pin, moved_from };
+            let read = without_snmp::WebReading { reading, pin, moved_from, running };
             SweepStep::ReadWithoutSnmp(peer, Some(Box::new(read)))
         };
 
@@ -516,7 +520,7 @@ impl UnitSweep {
         peer: SocketAddr,
         read: without_snmp::WebReading,
     ) {
-        let without_snmp::WebReading { reading, pin, moved_from } = read;
+        let without_snmp::WebReading { reading, pin, moved_from, running } = read;
         if let Some(occupant) = self.known.get(&peer)
             && !occupant.may_be_replaced_by(&reading, recent_since_ms(context))
         {
@@ -528,13 +532,14 @@ impl UnitSweep {
         self.note_printer_without_snmp(peer);
 
         let observation = self.observation(context, peer, What::Reading(convert::encode(&reading)));
-        context.reporter.report(Observation {
+        let observation = Observation {
             certificate: pin.newly_pinned(),
             web_problem: context.web_problem(peer.ip()),
             web_ports: context.web_ports(peer.ip()),
             moved_from,
             ..observation
-        });
+        };
+        context.reporter.report_read(running, reading.counters.total, observation);
     }
 
     /// Sets the address's outcome to `Printer`. A rejected login stays the outcome, because SNMP would give more data.
@@ -604,7 +609,7 @@ impl UnitSweep {
     /// Reports a finished read. An incomplete one reports only the identity, and only where no device was
     /// known.
     fn report_read(&mut self, context: &TaskContext, read: SweepRead) {
-        let SweepRead { peer, credential, outcome, pin, .. } = read;
+        let SweepRead { peer, credential, outcome, pin, running, .. } = read;
         let Some(reading) = outcome.reading else { return };
         let number = context.credential_number(&credential);
 
@@ -613,13 +618,14 @@ impl UnitSweep {
             context.access.put(peer, DeviceAccess { credential, plan: outcome.plan, proven: true });
 
             let observation = self.observation(context, peer, What::Reading(convert::encode(&reading)));
-            return context.reporter.report(Observation {
+            let observation = Observation {
                 credential: number,
                 certificate: pin.newly_pinned(),
                 web_problem: context.web_problem(peer.ip()),
                 web_ports: context.web_ports(peer.ip()),
                 ..observation
-            });
+            };
+            return context.reporter.report_read(running, reading.counters.total, observation);
         }
 
         tracing::debug!(%peer, "reads were lost in the middle");

@@ -16,6 +16,7 @@ use quire_proto::store::{DeviceRow, Observation, Silence};
 use quire_proto::{address, convert};
 
 use super::read::last_facts;
+use super::report::RunningRead;
 use super::web::{CertPin, needs_web};
 use super::{PreviousRead, TaskContext, TaskOutcome, drop_substitute_counters, may_contact};
 use crate::web_probe;
@@ -25,6 +26,7 @@ pub(super) struct WebReading {
     pub(super) reading: Reading,
     pub(super) pin: CertPin,
     pub(super) moved_from: String,
+    pub(super) running: RunningRead,
 }
 
 /// Whether the device's last reading came from IPP and web pages alone.
@@ -109,6 +111,7 @@ pub(super) async fn read_known(
     let previous = PreviousRead { facts: &facts, meters: &device.meters, at_ms: device.metered_at_ms };
     let mut pin = CertPin::from_stored(&device.certificate);
     let observe = |what| context.reporter.observation(&device.unit, epoch, peer, device.hops, what);
+    let running = context.reporter.begin_read(peer);
     let Some(reading) = read(context, peer.ip(), previous, &mut pin).await else {
         if !may_be_elsewhere {
             context.reporter.report(observe(What::Silence(Silence { device: device.id.clone() })));
@@ -121,6 +124,8 @@ pub(super) async fn read_known(
     let web_problem = context.web_problem(peer.ip());
     let web_ports = context.web_ports(peer.ip());
     let moved_from = moved_from(context, peer, &reading).await;
-    context.reporter.report(Observation { certificate, web_problem, web_ports, moved_from, ..observation });
+    let observation = Observation { certificate, web_problem, web_ports, moved_from, ..observation };
+
+    context.reporter.report_read(running, reading.counters.total, observation);
     TaskOutcome::Done
 }
