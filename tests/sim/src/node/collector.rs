@@ -23,7 +23,7 @@ use quire_proto::store::outcome::Result as Answer;
 use quire_proto::store::{DeviceRow, Reach, Record, Releases, ReportReach, UnitRow};
 use tokio::sync::mpsc;
 
-use super::collector_tasks::{Sweep, TaskContext, is_excluded};
+use super::collector_tasks::{SimSweep, SimTaskContext, is_excluded};
 use super::raft::digest;
 use super::{SimNode, instant, members};
 use crate::runtime::{
@@ -435,8 +435,8 @@ impl Collector {
         row.unwrap_or_default().filter(|row| !is_excluded(&self.settings, &row.address))
     }
 
-    fn task_context(&self) -> TaskContext {
-        TaskContext {
+    fn task_context(&self) -> SimTaskContext {
+        SimTaskContext {
             node: Arc::clone(&self.node),
             settings: Arc::clone(&self.settings),
             settings_index: self.settings_index,
@@ -445,7 +445,7 @@ impl Collector {
 
     fn spawn_sweep(&self, number: u64, row: UnitRow, epoch: Epoch, started_at: Millis) -> JoinHandle<()> {
         self.node.checks.count("sweeps begun");
-        let sweep = Sweep::new(self.task_context(), row, epoch, started_at);
+        let sweep = SimSweep::new(self.task_context(), row, epoch, started_at);
         let result_sender = self.result_sender.clone();
 
         spawn(async move {

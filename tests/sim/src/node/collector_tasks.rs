@@ -27,7 +27,7 @@ const USERS: u32 = 2;
 
 /// What a sweep or read task needs.
 #[derive(Clone)]
-pub(super) struct TaskContext {
+pub(super) struct SimTaskContext {
     pub(super) node: Arc<SimNode>,
     pub(super) settings: Arc<Settings>,
     pub(super) settings_index: u64,
@@ -39,7 +39,7 @@ pub(super) fn is_excluded(settings: &Settings, address: &str) -> bool {
     settings.discovery.exclude.iter().any(|prefix| prefix.contains(&address.ip()))
 }
 
-impl TaskContext {
+impl SimTaskContext {
     /// Waits for the rate limit, and sends packets. Returns false if the address is excluded by then.
     async fn send(&self, address: SocketAddr, packets: u32) -> bool {
         self.node.await_send_slot(packets).await;
@@ -112,8 +112,8 @@ impl TaskContext {
 }
 
 /// One sweep of a unit.
-pub(super) struct Sweep {
-    context: TaskContext,
+pub(super) struct SimSweep {
+    context: SimTaskContext,
     row: UnitRow,
     prefix: IpNet,
     epoch: Epoch,
@@ -123,8 +123,8 @@ pub(super) struct Sweep {
     _guard: SweepGuard,
 }
 
-impl Sweep {
-    pub(super) fn new(context: TaskContext, row: UnitRow, epoch: Epoch, started_at: Millis) -> Sweep {
+impl SimSweep {
+    pub(super) fn new(context: SimTaskContext, row: UnitRow, epoch: Epoch, started_at: Millis) -> SimSweep {
         let prefix = row.prefix.parse().unwrap_or_default();
         let before = row.sweep.clone().unwrap_or_default();
         let coverage = Coverage::resume(prefix, &before, started_at.0, context.settings_index);
@@ -144,7 +144,7 @@ impl Sweep {
             )
         });
 
-        Sweep { context, row, prefix, epoch, coverage, mark, _guard }
+        SimSweep { context, row, prefix, epoch, coverage, mark, _guard }
     }
 
     fn report_progress(&mut self) {
