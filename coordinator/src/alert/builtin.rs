@@ -1,7 +1,9 @@
 //! The built-in alert rules, and how they combine with a site's own.
 //!
-//! They notify at most the Web Admin, so an upgrade sends nothing new to a site's webhooks and mailboxes. Two notify
-//! nobody, and show only at the site, as in its console. The rules are in force from cluster version 9: a leader of an
+//! They notify at most the Web Admin, so an upgrade sends nothing new to a site's webhooks and mailboxes. Two rules
+//! have no notification target, so their alerts are listed only at the site.
+//!
+//! The rules are in force from cluster version 9: a leader of an
 //! earlier release would clear their alerts as those of a removed rule, and the next leader would raise them again.
 
 use quire_proto::input::same_name;

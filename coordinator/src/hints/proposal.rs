@@ -23,7 +23,7 @@ fn network_of(ip: IpAddr) -> IpNet {
     IpNet::new(ip, if ip.is_ipv4() { 24 } else { 64 }).map_or(ip.into(), |network| network.trunc())
 }
 
-/// Whether a segment is known only from a hint: no exploration found it, and nobody decided on it.
+/// Whether a segment is known only from a hint: no router reported it, and no operator accepted or refused it.
 fn is_only_heard(row: &SegmentRow) -> bool {
     row.heard.is_some() && row.ways.is_empty() && row.decision.is_empty() && row.site_decision().is_empty()
 }

@@ -279,8 +279,8 @@ impl Cluster {
         self.proposer().propose_job(id, kind, timeout).await
     }
 
-    /// Whether a member is alive, as far as this node knows. This node always is. For the others, the leader's last
-    /// claim renewal tells, and only while there is a quorum, because nobody renews a claim without one.
+    /// Whether a member is alive, as far as this node knows. This node always is. Another member is alive if the
+    /// leader's last claim renewal lists it and there is a quorum. Without a quorum, the leader cannot renew that list.
     pub fn is_alive(&self, meta: &Meta, member: NodeId) -> bool {
         let is_in_last_renewal = || rows::node_liveness(meta, member.0).is_some();
         member == self.me().id || (self.watch_status().borrow().quorum && is_in_last_renewal())

@@ -371,7 +371,7 @@ impl TargetSegments {
     /// routers' tables, or else is measured like the others.
     fn load(cluster: &Cluster, settings: &Settings) -> anyhow::Result<TargetSegments> {
         let me = cluster.me();
-        // From here, another zone's addresses lead to a different network, which nobody asked to have searched.
+        // Zones can reuse addresses, so this node's probes of another zone's segment would reach an unconfigured network.
         let is_own_zone = |segment: &&Segment| segment.zone == ANY_ZONE || segment.zone == me.zone;
         let configured = settings.discovery.segments.iter().filter(is_own_zone);
         let mut router_hops: BTreeMap<IpNet, Option<u32>> =
