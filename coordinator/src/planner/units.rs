@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn refused_prefix_is_in_no_sweep_range_even_if_configured() {
+    fn prefix_refused_in_a_zone_is_not_swept_in_that_zone_even_if_configured() {
         let zoned = |prefix, zone| format!("{{ prefix = \"{prefix}\", zone = \"{zone}\" }}");
         let refused = zoned("10.2.0.0/24", "hq");
         let elsewhere = zoned("10.3.0.0/24", "hq");

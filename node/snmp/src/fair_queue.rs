@@ -1,5 +1,8 @@
 //! Send order: one request in flight to each peer, requests before probes, and first passes before second ones.
 //!
+//! A slot is the entry of one request or probe in the `in_flight` table. A sweep's first pass probes all addresses, and
+//! its second pass retries the silent ones. A single-pass sweep retries each address at once.
+//!
 //! Single-pass sweeps, which are mostly small, take turns. The others are served oldest first: sweeps that take turns
 //! all finish sending together, and the rate would go unused while they wait for their last answers.
 //!
@@ -108,6 +111,7 @@ impl EngineCore {
         let slot = self.table.slot(index);
         let next = SlotRef { slot: index, id: slot.next_id() };
         let is_unsent = slot.sends == 0;
+        // A transmission is voided if it went out at a rate that proved too high.
         let has_counted_send = slot.sends > slot.voided;
         let (sweep, stage) = match &slot.work {
             SlotWork::Vacant => return,
@@ -120,6 +124,8 @@ impl EngineCore {
             return;
         };
 
+        // Two kinds of retry join the first probes, so that loss is measured early: those of a fixed sample of slots
+        // and, after a rate decrease, those of probes that were sent at the new rate.
         let is_fresh = active_sweep.stages.get(stage).is_first
             && (is_unsent || retries_on_time(index) || has_counted_send && active_sweep.pace.is_throttled());
         if is_fresh {
@@ -138,6 +144,7 @@ impl EngineCore {
     /// Defers a message while its peer may still answer a duplicate of the previous one; true if it did.
     pub(crate) fn defer_if_peer_busy(&mut self, next: SlotRef, now: u64) -> bool {
         let slot = self.table.slot(next.slot);
+        // Before the first transmission, `deadline` is still that of the slot's previous message.
         let is_busy = slot.sends == 0 && slot.deadline > now;
         if is_busy {
             self.wheel.set(slot.deadline, next);

@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn hop_count_is_known_only_after_arrival_or_the_last_routers_arp_timeout() {
+    fn hop_count_is_known_only_if_the_probe_reaches_the_host_or_its_router_reports_no_host() {
         let chain = [FakeHop::Router(1), FakeHop::Router(2)];
         let arrived = HopReply::Arrived { ttl: 0 };
         assert_eq!(run(&chain, arrived), Some(2));

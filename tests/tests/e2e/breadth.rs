@@ -57,7 +57,7 @@ fn discover_probes_every_address_first_and_counts_printers_as_it_goes() -> Resul
 
 /// In a unit where nothing answers, only the first pass probes with SNMPv2c.
 #[test]
-fn cluster_scan_probes_all_addresses_first_and_a_new_owner_resumes_at_pass_two() -> Result<()> {
+fn sweep_probes_every_address_before_retrying_and_failover_does_not_repeat_that_pass() -> Result<()> {
     let lab = DirectLab::loopback()?;
     let responder = start_network(&lab)?;
     let mut cluster = TestCluster::start(&["n1", "n2", "n3"])?;

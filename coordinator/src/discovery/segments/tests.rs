@@ -368,7 +368,7 @@ impl TableRead for CountingTables<'_> {
 }
 
 #[test]
-fn router_discovery_report_stops_at_the_subnet_limit_and_counts_stored_rows_once() {
+fn subnets_from_routers_are_stored_up_to_the_limit_with_one_table_scan() {
     let mut world = World::new();
     let segment = |n: usize| found(&format!("10.{}.{}.0/24", n / 256, n % 256), 1);
     let segments: Vec<FoundSegment> = (0..MAX_SEGMENTS + 9).map(segment).collect();

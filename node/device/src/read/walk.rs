@@ -44,15 +44,16 @@ pub(crate) struct Walk {
     in_flight: usize,
     /// How many of those were non-repeaters.
     non_repeaters: usize,
-    /// Limit on the rows in one request.
+    /// Limit on the rows in one request, halved after tooBig. A request asks for this or `wanted_rows`, whichever is less.
     repetitions: u8,
     /// How many rows the caller wants in the next request.
     wanted_rows: u8,
-    /// The number of variable bindings in the last good response, which are therefore known to fit.
+    /// The number of variable bindings in the last good response. A request for one column may ask for this many rows
+    /// even if `repetitions` is lower. Halved after tooBig, because later values can be longer.
     fitting_varbinds: u8,
     /// Limit on the columns in one request.
     width: usize,
-    /// The number of columns in a request in which the device refused the first column, which is now requested alone.
+    /// Set while a refused column, moved to `columns[0]`, is retried alone: the number of columns in the refused request.
     refused_among: Option<usize>,
     bulk: bool,
 }
@@ -95,7 +96,7 @@ impl Walk {
         self.add(root, root, limit.max(2), false);
     }
 
-    /// Adds everything below `root` after `cursor`, column after column. It takes only one OID in a request.
+    /// Adds the subtree below `root`, from `cursor` on. It is walked as one column, so it adds one OID to a request.
     pub(crate) fn add_subtree(&mut self, root: &Oid, cursor: &Oid, limit: u16) {
         self.add(root, cursor, limit, true);
     }

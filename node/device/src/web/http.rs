@@ -171,7 +171,7 @@ pub struct HttpSession {
     pacer: Option<Arc<dyn RequestPacer>>,
     observer: Option<Arc<dyn PortObserver>>,
     log: Arc<RequestLog>,
-    /// Misses since the last complete response.
+    /// Misses since the last complete response. A miss is a request that an existing server did not answer in full.
     misses_in_a_row: u32,
     /// The server of the last request has responded in this read.
     is_server_known: bool,
@@ -190,6 +190,7 @@ pub struct HttpSession {
 /// Whether the login was offered already.
 enum LoginState {
     Untried,
+    /// Requests answer this challenge with the login, which the device has not refused so far.
     Accepted(AuthChallenge),
     Refused,
 }
@@ -504,6 +505,7 @@ impl HttpSession {
 
         self.misses_in_a_row = 0;
         match status {
+            // The connection works, but the read still lacks this page.
             StatusCode::SERVICE_UNAVAILABLE => self.log.record_miss(url.as_str()),
             _ => self.log.record_response(url),
         }
@@ -549,7 +551,8 @@ impl HttpSession {
         Ok(bytes)
     }
 
-    /// Sends a request, and retries once if the handshake showed that the device's key needs other TLS settings.
+    /// Sends a request, and retries once if the handshake failed on a short key (RSA below 2048 bits), which needs other
+    /// TLS settings.
     async fn execute(&mut self, request: reqwest::Request) -> Result<reqwest::Response, WebError> {
         if let Some(pacer) = &self.pacer {
             pacer.wait().await;
@@ -579,7 +582,8 @@ impl HttpSession {
 
         self.is_server_known = sent.is_ok() || self.log.knows_server(&url);
         sent.map_err(|error| {
-            // Before a server's first response, only a connection that stays open shows that it exists.
+            // Only a server that exists can miss a request: it has responded before, or it accepted the connection
+            // and then timed out.
             if error.is_timeout() && !error.is_connect() || self.is_server_known {
                 self.record_miss(&url);
             }

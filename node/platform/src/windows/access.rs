@@ -62,6 +62,8 @@ impl PrivateAccess {
     }
 
     fn build(service_rights: &str, with_user: bool) -> io::Result<PrivateAccess> {
+        // SDDL: `D:P` blocks inherited entries. Each `(A;OICI;RIGHTS;;;ACCOUNT)` allows access, also to files and folders
+        // below. `FA` is full access, `SY` the system, and `BA` the administrators.
         let mut sddl =
             format!("D:P(A;OICI;FA;;;SY)(A;OICI;FA;;;BA)(A;OICI;{service_rights};;;{SERVICE_SID})");
         if with_user && !is_service() {

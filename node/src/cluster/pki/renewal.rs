@@ -393,7 +393,7 @@ mod tests {
     }
 
     #[test]
-    fn certificate_lifetime_starts_at_the_last_leader_claim_if_the_clock_is_behind() {
+    fn certificate_lifetime_starts_at_the_last_replicated_time_if_the_clock_is_behind() {
         let ahead = clock::now().0 + 1_000 * 86_400_000;
         let meta = Meta { claim_renewed_at_ms: ahead, ..Meta::default() };
         assert_eq!(certificate_expiry(&meta, CERTIFICATE_LIFETIME).0, ahead + 90 * 86_400_000);

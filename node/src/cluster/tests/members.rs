@@ -454,7 +454,7 @@ async fn leadership_handover_picks_an_undrained_voter_and_fails_if_none_is_left(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn cluster_version_rises_once_all_members_know_it_and_then_refuses_older_programs() {
+async fn cluster_version_can_be_raised_once_all_members_support_it_and_then_bars_older_programs() {
     let knows = |cluster_version| RaftTuning { cluster_version, ..RaftTuning::default() };
     let raise = |version| command::Kind::Upgrade(quire_proto::store::Upgrade { version });
     let dir = TempDir::new().unwrap();
