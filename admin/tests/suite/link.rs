@@ -13,7 +13,7 @@ use quire_proto::upstream::{FromSite, Goodbye, SignRequest, from_site, to_site};
 use tonic::Code;
 
 use crate::site::{
-    AdminFixture, MockSiteCluster, MockSiteLink, anonymous, csr, enrolled, entries, entry, received,
+    AdminFixture, MockSiteCluster, MockSiteLink, anonymous, csr, enrolled, entries, entry, now, received,
 };
 
 #[apply(test_on_both)]
@@ -33,6 +33,7 @@ async fn wrong_enrolment_codes_are_refused_and_rate_limited() {
     let code = admin.add_site("acme").await;
     let mut cluster = MockSiteCluster::new(7, 1);
 
+    let first_minute = now().0 / 60_000;
     let mut codes = Vec::new();
     // Enough attempts to exceed the limit of five, even if they span two one-minute windows.
     for _ in 0..11 {
@@ -41,9 +42,15 @@ async fn wrong_enrolment_codes_are_refused_and_rate_limited() {
 
     assert_eq!(codes[0], Code::PermissionDenied);
     assert!(codes.contains(&Code::ResourceExhausted));
+
+    // The limit also blocks the right code, until the next minute begins.
     let with_right_code =
         cluster.try_enroll(&admin, &code).await.map_or_else(|error| error.code(), |_| Code::Ok);
-    assert_ne!(codes[0], with_right_code);
+    let is_new_minute = now().0 / 60_000 != first_minute;
+    match with_right_code {
+        Code::Ok => assert!(is_new_minute, "a blocked peer enrolled"),
+        refusal => assert_eq!(refusal, Code::ResourceExhausted),
+    }
     admin.stop().await;
 }
 
