@@ -214,6 +214,22 @@ async fn device_list_of_a_site_uses_the_stored_count_unless_it_is_searched() {
 }
 
 #[tokio::test]
+async fn unknown_session_cookie_leads_to_the_login_page_only_where_reading_needs_a_login() {
+    let browser = [("host", "127.0.0.1:8480"), ("accept", "text/html"), ("cookie", "quire_admin=earlier")];
+
+    for (is_open, status) in [(true, StatusCode::OK), (false, StatusCode::SEE_OTHER)] {
+        let (_dir, _store, router) = console(is_open).await;
+        let reply = get(&router, "/sites", &browser).await;
+        assert_eq!(reply.status, status);
+        assert!(reply.headers[header::SET_COOKIE].to_str().unwrap().starts_with("quire_admin=;"));
+
+        assert_eq!(get(&router, "/api/v1/sites", &browser).await.status, StatusCode::UNAUTHORIZED);
+        let proxied = [&browser[..], &[("via", "1.1 proxy")]].concat();
+        assert_eq!(get(&router, "/sites", &proxied).await.status, StatusCode::SEE_OTHER);
+    }
+}
+
+#[tokio::test]
 async fn every_metric_has_a_help_text() {
     let (_dir, _store, router) = console(true).await;
     assert!(recorder().is_some(), "as when the server starts");

@@ -31,7 +31,7 @@ use axum::http::request::Parts;
 use axum::http::uri::PathAndQuery;
 use axum::http::{HeaderValue, StatusCode, Version, header};
 use axum::middleware::Next;
-use axum::response::{IntoResponse as _, Redirect, Response};
+use axum::response::{AppendHeaders, IntoResponse as _, Redirect, Response};
 use quire_web::stream_limit::EventStreamLimit;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
@@ -260,8 +260,17 @@ async fn guard(
         Some(secret) => console.find_principal(secret).await,
         None => Ok(may_read.then(local_reader)),
     };
+
+    // A browser may still have the cookie of an ended session, or of another Web Admin on this host.
+    let may_ignore_cookie =
+        may_read && is_page_request(&request) && !request.headers().contains_key(header::AUTHORIZATION);
+    let mut set_cookie = None;
     let mut caller = match principal {
         Ok(Some(principal)) => console.make_caller(principal, secret, client),
+        Ok(None) if may_ignore_cookie => {
+            set_cookie = Some((header::SET_COOKIE, client.cookie(SESSION_COOKIE, "", 0)));
+            console.make_caller(local_reader(), None, client)
+        }
         Ok(None) => return unauthenticated(&request, &client, secret.is_some()),
         Err(error) => return refuse(error.into()),
     };
@@ -283,12 +292,17 @@ async fn guard(
     }
 
     request.extensions_mut().insert(caller);
-    quire_web::date::with_page_zone(console.store.zone(), next.run(request)).await
+    let response = quire_web::date::with_page_zone(console.store.zone(), next.run(request)).await;
+    (AppendHeaders(set_cookie), response).into_response()
+}
+
+fn is_page_request(request: &Request) -> bool {
+    is_browser(request.headers()) && !is_api(request.uri())
 }
 
 /// Sends a browser to the login page, and answers a script with 401.
 fn unauthenticated(request: &Request, client: &HttpClient, had_secret: bool) -> Response {
-    if is_browser(request.headers()) && !is_api(request.uri()) {
+    if is_page_request(request) {
         let requested = request.uri().path_and_query().filter(|_| request.method().is_safe());
         let to = href::percent_encode(requested.map_or("/", PathAndQuery::as_str));
         let mut response = Redirect::to(&format!("/login?to={to}")).into_response();
