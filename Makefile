@@ -1,12 +1,12 @@
 # The commands of the repository. Each target installs what it needs first (deploy/setup.sh; quick when nothing is
-# missing). `make` alone lists them. For single commands: deploy/cargo.sh instead of cargo.
+# missing). `make` alone lists them.
 
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help demo check test upgrade-test build dist dist-test update-test windows windows-test image tools bench sim accidents fuzz setup lint fmt clean containers deny
+.PHONY: help demo check test test-full storage-test upgrade-test build dist dist-test update-test windows windows-test image tools bench sim accidents fuzz setup lint fmt clean containers deny
 
-# Cargo with a compiled RocksDB: Debian's, or with --release a static one.
+# Cargo, with the settings of a release where --release is given.
 CARGO := deploy/cargo.sh
 WINDOWS_CARGO := deploy/windows/cargo.sh
 WINDOWS_EXE := target/windows/x86_64-pc-windows-gnu/release/quire.exe
@@ -18,16 +18,23 @@ help: ## list the targets
 
 demo: ## a whole cluster on this machine: printers, three nodes, a Web Admin; Ctrl-C ends it
 	@deploy/setup.sh demo
-	@deploy/build-demo.sh --bin quire-demo
+	@$(CARGO) build --locked --bin quire --bin quire-admin --bin quire-demo
 	@exec target/debug/quire-demo
 
-check: ## for every change: lint, and the tests without real clusters
+test: ## for every change: the unit tests, and the main job with real processes; reuses the demo's build
 	@deploy/setup.sh test
-	NEXTEST_PROFILE=check tests/run.sh --lint
+	@tests/run.sh --quick
 
-test: ## everything that CI runs
-	@deploy/setup.sh test
-	tests/run.sh --lint
+check: lint test ## lint, then `make test`
+
+test-full: ## everything that CI runs: also lint, PostgreSQL, the simulation and all end-to-end tests
+	@deploy/setup.sh test-full
+	@QUIRE_FULL_BUILD=1 tests/run.sh --quick
+	@tests/run.sh --rest
+
+storage-test: ## the storage and crash tests, on the RocksDB that releases ship
+	@deploy/setup.sh test-full
+	QUIRE_STATIC_ROCKSDB=1 NEXTEST_PROFILE=storage tests/run.sh
 
 upgrade-test: ## upgrade a cluster of each release node by node, with its real programs; the first run builds them
 	@deploy/setup.sh build
@@ -41,13 +48,13 @@ dist: build ## packages, tarball, SBOM, licences and SHA256SUMS in target/dist; 
 	@deploy/setup.sh dist
 	deploy/dist/dist.sh target/release target/dist
 
-dist-test: dist ## install the packages in clean containers with systemd: cluster, fail-over, upgrade, old data
+dist-test: dist storage-test ## install the packages in clean containers with systemd: cluster, fail-over, upgrade, old data
 	@deploy/setup.sh dist-test
 	deploy/dist/check.sh --release target/dist
 	$(CARGO) build --locked $(PRODUCTS) --bin quire-fleet
 	deploy/dist/test.sh target/dist target/debug
 	deploy/ansible/test.sh target/dist
-	QUIRE_REQUIRE_ALL=1 tests/run.sh --test e2e --run-ignored only -E 'test(/^containers::/)'
+	QUIRE_REQUIRE_ALL=1 tests/run.sh --test e2e --ignore-default-filter -E 'test(/^containers::/)'
 
 update-test: ## install from a link and update, with faults, in containers with systemd; PARTS="crash" for a part
 	@deploy/setup.sh dist-test
@@ -62,6 +69,7 @@ windows: ## quire.exe and its MSI in target/dist; WINDOWS_SIGN_COMMAND or WINDOW
 windows-test: windows ## quire.exe and its MSI under Wine, beside Linux nodes; PARTS="discover" for a part; as root
 	@deploy/setup.sh windows-test
 	@tests/python-setup.sh
+	$(WINDOWS_CARGO) clippy --locked -p quire-node -p quire-platform -p quire-updater -- -D warnings
 	$(CARGO) build --locked $(PRODUCTS) --bin quire-fleet
 	$(WINDOWS_CARGO) build --release --locked -p quire-node -p quire-updater -p quire-platform --example stand_in_node
 	tests/windows/run.sh $(WINDOWS_EXE) target/debug $(PARTS)
@@ -74,21 +82,21 @@ image: dist ## container images from the packages: quire and quire-compose; CHRO
 
 tools: ## also the simulated printers, benchmark and fault programs, in target/release
 	@deploy/setup.sh build
-	$(CARGO) build --release --locked --bins
+	$(CARGO) build --release --locked --workspace --bins
 
 bench: ## the benchmarks, one table; BENCH="--part sweep" for a part (docs/benchmarks.md)
 	@deploy/setup.sh bench
-	@$(CARGO) build --release --locked $(PRODUCTS) --bin quire-bench --bin quire-failover --bin quire-reader --bin quire-responder
+	@$(CARGO) build --release --locked --workspace $(PRODUCTS) --bin quire-bench --bin quire-failover --bin quire-reader --bin quire-responder
 	@exec target/release/quire-bench $(BENCH)
 
 sim: ## whole clusters under virtual time from seeds, everything breaking; SIM="--seeds 1000 --from 1"
 	@deploy/setup.sh build
-	@$(CARGO) build --release --locked --bin quire-sim
+	@$(CARGO) build --release --locked --workspace --bin quire-sim
 	@exec target/release/quire-sim $(SIM)
 
 accidents: ## real processes in network namespaces, everything breaking; ACCIDENTS="--seed 7 --minutes 60"; as root
 	@deploy/setup.sh accidents
-	@$(CARGO) build --release --locked $(PRODUCTS) --bin quire-accidents --bin quire-responder
+	@$(CARGO) build --release --locked --workspace $(PRODUCTS) --bin quire-accidents --bin quire-responder
 	@exec target/release/quire-accidents $(ACCIDENTS)
 
 fuzz: ## every decoder under libFuzzer, FUZZ_SECONDS (60) each
@@ -98,9 +106,8 @@ fuzz: ## every decoder under libFuzzer, FUZZ_SECONDS (60) each
 containers: image ## the cluster of docker-compose.yml in the foreground; Ctrl-C ends it
 	@exec deploy/compose/up.sh
 
-setup: ## install what `make test` needs
+setup: ## install what `make test` needs, and let plain `cargo` link a compiled RocksDB
 	@deploy/setup.sh test
-	@tests/python-setup.sh
 
 lint: ## formatting, shellcheck, ruff, mypy, dependency policy and clippy
 	@deploy/setup.sh lint
@@ -108,11 +115,11 @@ lint: ## formatting, shellcheck, ruff, mypy, dependency policy and clippy
 	$(CARGO) clippy --workspace --all-targets --locked -- -D warnings
 
 fmt: ## format the sources
-	$(CARGO) fmt --all
+	cargo fmt --all
 
 deny: ## licences, bans and sources of the dependencies (deny.toml)
 	@deploy/setup.sh lint
 	cargo deny --locked check licenses bans sources
 
 clean: ## remove what was built
-	$(CARGO) clean
+	cargo clean

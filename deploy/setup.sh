@@ -1,29 +1,33 @@
 #!/bin/bash
 # Installs what one of the Makefile's targets needs:
 #
-#     setup.sh build|dist|dist-test|lint|test|demo|bench|accidents|fuzz|windows|windows-test
+#     setup.sh build|dist|dist-test|lint|test|test-full|demo|bench|accidents|fuzz|windows|windows-test
 #
 # Takes well under a second when nothing is missing, and then needs neither root nor the network. It must never
 # start a system service (snmpd's package would), and never touch a package that is already there.
 #
-# Without root or sudo, `test` and `lint` go on if only their tools are missing. The checks that need those are then skipped.
+# A tool of the tests is left out if the distribution lacks it, or if there is neither root nor sudo. The checks that need it are
+# then skipped. target/unavailable-packages lists what the distribution lacks; delete it to look again.
 set -euo pipefail
+cd "$(dirname "${BASH_SOURCE[0]}")/.."
+unavailable=target/unavailable-packages
 
 # A C++ compiler, libclang and RocksDB: linking Debian's takes seconds, compiling the bundled one half an hour.
 build=(make g++ libclang-dev librocksdb-dev jq)
 # What makes the packages.
 dist=(dpkg-dev xz-utils python3 gnupg openssl jq)
-# Foreign responders, a browser and a database for the tests: net-snmp, snmpsim in its own environment, Chromium, CUPS,
-# PostgreSQL, of which the tests start a server of their own.
-test=(snmpd snmp chromium chromium-headless-shell cups-daemon cups-client cups-ipp-utils avahi-daemon wsdd postgresql nftables openssl tinyproxy-bin pgbouncer prometheus)
-# A reverse proxy, an ACME server and an OpenID provider.
-test+=(curl nginx-light pebble glewlwyd dbconfig-sqlite3 sqlite3)
+# A browser, foreign SNMP and TLS servers, and what opens the data of earlier releases at its own date.
+test=(chromium chromium-headless-shell snmpd openssl iproute2 libfaketime xz-utils curl)
+# More foreign responders, and PostgreSQL, of which the tests start a server of their own.
+full=(snmp cups-daemon cups-client cups-ipp-utils avahi-daemon wsdd postgresql pgbouncer nftables prometheus)
+# Proxies, an ACME server and an OpenID provider.
+full+=(tinyproxy-bin nginx-light pebble glewlwyd dbconfig-sqlite3 sqlite3)
 lint=(shellcheck python3-venv)
 # Network namespaces, and clocks that jump.
 accidents=(iproute2 nftables libfaketime)
 # Network namespaces, and who is measured beside Quire. A peer that this release lacks is left out: its row says so.
 bench=(iproute2 nftables snmp libsnmp-dev zmap onesixtyone masscan prometheus-snmp-exporter postgresql)
-# The cross compiler, and what makes and signs the installer. `make test` does without them.
+# The cross compiler, and what makes and signs the installer.
 windows=(g++-mingw-w64-x86-64-posix wixl msitools osslsigncode python3)
 windows_test=(wine wine64 iproute2 openssl zstd python3-venv)
 optional=()
@@ -32,15 +36,16 @@ target=${1:-build}
 case "$target" in
     build | demo) wanted=("${build[@]}") ;;
     dist) wanted=("${build[@]}" "${dist[@]}") ;;
-    dist-test) wanted=("${build[@]}" "${dist[@]}" lintian jq ansible-core) ;;
+    dist-test) wanted=("${build[@]}" "${dist[@]}" lintian ansible-core) ;;
     bench) wanted=("${build[@]}") optional=("${bench[@]}") ;;
-    lint) wanted=("${build[@]}" "${lint[@]}") ;;
-    test) wanted=("${build[@]}" "${dist[@]}" "${lint[@]}" "${test[@]}" "${accidents[@]}") ;;
+    lint) wanted=("${build[@]}") optional=("${lint[@]}") ;;
+    test) wanted=("${build[@]}") optional=("${test[@]}") ;;
+    test-full) wanted=("${build[@]}") optional=("${dist[@]}" "${lint[@]}" "${test[@]}" "${full[@]}") ;;
     accidents) wanted=("${build[@]}" "${accidents[@]}") ;;
     fuzz) wanted=("${build[@]}") ;;
     windows) wanted=("${build[@]}" "${windows[@]}") ;;
     windows-test) wanted=("${build[@]}" "${windows[@]}" "${windows_test[@]}") ;;
-    *) echo "usage: $0 build|dist|dist-test|lint|test|demo|bench|accidents|fuzz|windows|windows-test" >&2; exit 2 ;;
+    *) echo "usage: $0 build|dist|dist-test|lint|test|test-full|demo|bench|accidents|fuzz|windows|windows-test" >&2; exit 2 ;;
 esac
 
 command -v cargo >/dev/null || {
@@ -74,7 +79,7 @@ prebuilt_cargo_tool() {
 # Rust's standard library for Windows: from rustup, or else its source, which deploy/windows/cargo.sh then compiles.
 windows_std() {
     local cargo target=x86_64-pc-windows-gnu version prefix
-    cargo=$(dirname "${BASH_SOURCE[0]}")/windows/cargo.sh
+    cargo=deploy/windows/cargo.sh
     ! "$cargo" installed || return 0
     command -v x86_64-w64-mingw32-g++-posix >/dev/null || {
         echo "setup: x86_64-w64-mingw32-g++-posix is not in PATH; install MinGW-w64 with POSIX threads" >&2
@@ -105,18 +110,9 @@ not_at_boot() {
 # Asks for the password where there is a terminal.
 may_sudo() { command -v sudo >/dev/null && { sudo -n true 2>/dev/null || sudo -v; }; }
 
-# usage: can_go_on_without PACKAGE...
-can_go_on_without() {
-    local package
-    for package in "$@"; do
-        [[ $target == test || $target == lint ]] || return 1
-        [[ " ${build[*]} " != *" $package "* ]] || return 1
-    done
-}
-
 install_packages() {
     command -v dpkg-query >/dev/null || {
-        echo "setup: not a Debian machine; left out: ${wanted[*]} (a bundled RocksDB is compiled instead)" >&2
+        echo "setup: this is neither Debian nor Ubuntu; install the equivalents of: ${wanted[*]} ${optional[*]}" >&2
         return 0
     }
 
@@ -129,7 +125,7 @@ install_packages() {
     done
     absent=()
     for package in "${optional[@]}"; do
-        grep -qx -- "$package" <<<"$installed" || absent+=("$package")
+        grep -qx -- "$package" <<<"$installed" || grep -qsx -- "$package" "$unavailable" || absent+=("$package")
     done
     [ $((${#missing[@]} + ${#absent[@]})) -gt 0 ] || return 0
 
@@ -137,7 +133,7 @@ install_packages() {
     if [ "$(id -u)" != 0 ]; then
         if ! may_sudo; then
             echo "setup: neither root nor sudo; as root, run: apt-get install ${missing[*]} ${absent[*]}" >&2
-            can_go_on_without "${missing[@]}" || exit 1
+            [ ${#missing[@]} = 0 ] || exit 1
             return 0
         fi
         as_root=(sudo)
@@ -152,11 +148,15 @@ install_packages() {
     fi
 
     apt update
+    # Without a network, the update only warns. Every package would then seem to be missing from the distribution.
+    [ -n "$(apt-get indextargets 'Identifier: Packages')" ] || { echo "setup: apt has no package lists; check the network" >&2; exit 1; }
     for package in "${absent[@]}"; do
         if [[ $(LC_ALL=C apt-cache policy -- "$package") =~ Candidate:\ +[0-9] ]]; then
             missing+=("$package")
         else
-            echo "setup: this release has no package $package: left out" >&2
+            echo "setup: this distribution has no package $package, so what needs it is skipped" >&2
+            mkdir -p target
+            echo "$package" >>"$unavailable"
         fi
     done
     [ ${#missing[@]} -gt 0 ] || return 0
@@ -181,13 +181,14 @@ install_packages() {
 
 # The packages come first: the Cargo tools need a C compiler.
 install_packages
+deploy/find-rocksdb.sh
 case "$target" in
-    lint | test) prebuilt_cargo_tool deny 0.19.0 ;;
+    lint | test-full) prebuilt_cargo_tool deny 0.19.0 ;;
     fuzz) cargo_tool fuzz ;;
     windows | windows-test) windows_std ;;
 esac
 case "$target" in
-    test | dist-test) prebuilt_cargo_tool nextest 0.9.132 --no-default-features --features default-no-update ;;
+    test-full | dist-test) prebuilt_cargo_tool nextest 0.9.132 --no-default-features --features default-no-update ;;
 esac
 # It calls the system's xz and gzip, so it needs no optimised compressor of its own.
 case "$target" in

@@ -1,54 +1,43 @@
 #!/bin/bash
-# Runs the workspace's tests with nextest, and one PostgreSQL server for all of them. Arguments go to `cargo nextest run`.
+# Runs tests, and ends with their times, skips and counts.
 #
-# --lint, as the first argument, runs lint.sh first, and counts clippy's results for Linux and Windows as two more tests.
+#     run.sh --quick [ARGUMENT...]    the quick tier, with `cargo test`
+#     run.sh --rest                   what the full tier adds: lint, clippy, and the tests that are marked `#[ignore]`
+#     run.sh [ARGUMENT...]            tests of both tiers; the arguments go to `cargo nextest run`
+#
+# The last two use the full build (deploy/cargo.sh), and one PostgreSQL server for all tests.
 # QUIRE_TEST_CORES replaces the number of cores, by which more tests run at once.
 # QUIRE_TEST_TIME, such as "2027-01-01 00:10 UTC", starts the clock of the tests and of their programs at that time.
 #
-# A test that skips itself passes in nextest's summary (tests/support/src/skip.rs). The last line printed here counts it as
+# A test that skips itself passes in the runner's summary (tests/support/src/skip.rs). The last line printed here counts it as
 # skipped instead.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
-cargo nextest --version >/dev/null 2>&1 || { echo "run.sh: nextest is not installed; run \`make setup\`" >&2; exit 1; }
 # Debian leaves snmpd, nginx and others out of an ordinary user's PATH.
 PATH=$PATH:/usr/sbin:/sbin
 
 scratch=$(mktemp -d)
 trap 'rm -rf "$scratch"' EXIT
-export QUIRE_SKIP_LOG=$scratch/skipped-tests QUIRE_TEST_TEMPLATES=$scratch/templates
-mkdir "$QUIRE_TEST_TEMPLATES"
-touch "$QUIRE_SKIP_LOG" "$scratch/skipped-lints" "$scratch/clippy-results"
+export QUIRE_SKIP_LOG=$scratch/skipped-tests QUIRE_TEST_TIMES=$scratch/times
+touch "$QUIRE_SKIP_LOG" "$QUIRE_TEST_TIMES" "$scratch/skipped-lints"
 
-# usage: record_clippy NAME COMMAND...
-# Cargo repeats the warnings of a crate that is already compiled.
-record_clippy() {
-    local result=passed
-    "${@:2}" --locked --color never 2>&1 | tee "$scratch/clippy"
-    if grep -qE '^warning: .* generated [0-9]+ warning' "$scratch/clippy"; then
-        result=failed
-        grep -vE '^ +(Checking|Compiling|Executable) ' "$scratch/clippy" >>"$scratch/clippy-errors"
-    fi
-    echo "$result: $1" >>"$scratch/clippy-results"
-}
+# Beyond eight cores, memory and PostgreSQL's connections are the bound.
+cores=${QUIRE_TEST_CORES:-$(nproc)}
+cores=$((cores < 2 ? 2 : cores > 8 ? 8 : cores))
 
+# The full build compiles with clippy's driver. Cargo repeats the warnings of a crate that is already compiled.
 lint_and_compile() {
     QUIRE_SKIP_LOG=$scratch/skipped-lints tests/lint.sh
-    # cargo.sh compiles with clippy's driver, so one pass both lints and builds.
-    record_clippy clippy deploy/cargo.sh test --no-run --workspace --timings
-
-    if deploy/windows/cargo.sh installed; then
-        record_clippy "clippy for Windows" deploy/windows/cargo.sh clippy -p quire-node -p quire-platform -p quire-updater
-    else
-        # Its toolchain is optional, also under QUIRE_REQUIRE_ALL=1.
-        printf 'clippy for Windows\twindows: no toolchain for clippy\n' >>"$scratch/skipped-lints"
+    deploy/cargo.sh test --no-run --workspace --locked --timings --color never 2>&1 | tee "$scratch/clippy"
+    if grep -qE '^warning: .* generated [0-9]+ warning' "$scratch/clippy"; then
+        echo "run.sh: mend clippy's warnings above" >&2
+        exit 1
     fi
 }
 
-# Prints nextest's configuration, whose limits suit two cores, with the limits for this machine. Beyond eight cores, memory
-# and PostgreSQL's connections are the bound.
+# Prints nextest's configuration, whose limits suit two cores, with the limits for this machine.
 scaled_config() {
-    local cores=${QUIRE_TEST_CORES:-$(nproc)}
-    awk -v cores="$((cores < 2 ? 2 : cores > 8 ? 8 : cores))" '
+    awk -v cores="$cores" '
         match($0, /(test|max)-threads = [0-9]+/) {
             split(substr($0, RSTART, RLENGTH), setting, " = ")
             sub(/-threads = [0-9]+/, "-threads = " int(setting[2] * cores / 2))
@@ -74,11 +63,10 @@ print_skips() {
         BEGIN {
             remedy["recordings"] = "recordings of real devices: set QUIRE_DEVICES to their folder (CONTRIBUTING.md)"
             remedy["root"] = "root, for namespaces and mounts: run make test as root, in a VM or a privileged container"
-            remedy["tool"] = "a program named above: run make setup as root or with sudo"
+            remedy["tool"] = "a program named above: make installs it as root or with sudo, if the distribution has it"
             remedy["docker"] = "a Docker engine with compose: install and start one"
             remedy["ipv6"] = "IPv6 on loopback: sysctl net.ipv6.conf.lo.disable_ipv6=0"
             remedy["nat"] = "address translation in the kernel: modprobe nft_chain_nat"
-            remedy["windows"] = "the toolchain for Windows: run deploy/setup.sh windows"
             remedy["device-support"] = "support for a recorded device: see the case named above"
         }
         { need = $2; sub(/:.*/, "", need); if (!seen[$1 need]++) count[need]++ }
@@ -91,50 +79,86 @@ print_slowest() {
         sort -rn | awk '!seen[$2 $3]++ && ++n <= 5 { printf "%7.1f s  %s %s\n", $1, $2, $3 }' || true
 }
 
-minutes() { echo "$(($1 / 60)) min $(($1 % 60)) s"; }
-
-# The sum of the numbers before a word in nextest's summary, and of clippy's results.
-count() {
-    { grep -E '^ +Summary ' "$scratch/output"; sed 's/^/1 /' "$scratch/clippy-results"; } |
-        { grep -oE "[0-9]+ ($1)" || true; } | awk '{ sum += $1 } END { print sum + 0 }'
+# The groups of the full tier run side by side.
+print_times() {
+    tr , . <"$QUIRE_TEST_TIMES" | awk '
+        $2 ~ /^[0-9]+$/ {
+            if (!($1 in start) || $2 < start[$1]) start[$1] = $2
+            if ($2 + $3 > end[$1]) end[$1] = $2 + $3
+            cpu[$1] += $4 + $5
+        }
+        END { for (group in cpu) printf "%5d s wall %5d s CPU  %s\n", end[group] - start[group], cpu[group], group }' | sort -rn
 }
 
-if [ "${1:-}" = --lint ]; then
-    shift
-    lint_and_compile
-fi
+minutes() { echo "$(($1 / 60)) min $(($1 % 60)) s"; }
 
-clock=
-if [ -n "${QUIRE_TEST_TIME:-}" ]; then
-    clock=$(clock_environment)
-    # Only the tests get the clock: Cargo would take the sources for changed.
-    runner=CARGO_TARGET_$(rustc -vV | sed -n 's/^host: //p' | tr 'a-z-' 'A-Z_')_RUNNER
-    export "$runner=/usr/bin/env $clock"
-fi
+# The sum of the numbers before a word in the runner's summaries.
+count() {
+    { grep -E '^( +Summary|test result:) ' "$scratch/output" | grep -oE "[0-9]+ ($1)" || true; } |
+        awk '{ sum += $1 } END { print sum + 0 }'
+}
 
-# The server ends when its input closes, with this script.
-coproc POSTGRES { read -ra words <<<"$clock"; exec env "${words[@]}" tests/support/postgres.sh server off; }
-read -r state directory <&"${POSTGRES[0]}" || { echo "run.sh: PostgreSQL did not start" >&2; exit 1; }
-if [ "$state" = ready ]; then export QUIRE_TEST_POSTGRES=$directory; fi
+run_quick_tier() {
+    # Many tests wait for a disk or a timer.
+    export RUST_TEST_THREADS=${RUST_TEST_THREADS:-$((cores * 2))}
+    deploy/cargo.sh test --locked --timings --no-fail-fast --color never "$@" 2>&1 | tee "$scratch/output" |
+        grep --line-buffered -v ' ignored, full tier$'
+}
 
+run_nextest() {
+    cargo nextest --version >/dev/null 2>&1 || { echo "run.sh: nextest is not installed; run deploy/setup.sh test-full" >&2; exit 1; }
+    tests/python-setup.sh || exit
+
+    # The server ends when its input closes, with this script.
+    coproc POSTGRES { read -ra words <<<"$QUIRE_TEST_CLOCK"; exec env "${words[@]}" tests/support/postgres.sh server off; }
+    read -r state directory <&"${POSTGRES[0]}" || { echo "run.sh: PostgreSQL did not start" >&2; exit 1; }
+    if [ "$state" = ready ]; then export QUIRE_TEST_POSTGRES=$directory; fi
+
+    scaled_config >"$scratch/nextest.toml"
+    deploy/cargo.sh nextest run --config-file "$scratch/nextest.toml" --workspace --locked --color never "$@" 2>&1 |
+        tee "$scratch/output"
+}
+
+# Only the tests get the clock: Cargo would take the sources for changed.
+export QUIRE_TEST_CLOCK=
+if [ -n "${QUIRE_TEST_TIME:-}" ]; then QUIRE_TEST_CLOCK=$(clock_environment); fi
+# Cargo splits this variable at spaces, which the checkout's path may have.
+PATH=$PATH:$PWD/tests/support
+runner=CARGO_TARGET_$(rustc -vV | sed -n 's/^host: //p' | tr 'a-z-' 'A-Z_')_RUNNER
+export "$runner=timed.sh"
+
+mode=${1:-}
 status=0
-scaled_config >"$scratch/nextest.toml"
-deploy/cargo.sh nextest run --config-file "$scratch/nextest.toml" --workspace --locked --color never "$@" 2>&1 |
-    tee "$scratch/output" || status=$?
-# A build that failed has no summary.
-test_seconds=$(sed -nE 's/^ +Summary \[ *([0-9]+).*/\1/p' "$scratch/output" | tail -n 1)
-[ -n "$test_seconds" ] || exit "$status"
+[ "$mode" = --quick ] || export QUIRE_FULL_BUILD=1
+case $mode in
+    --quick) run_quick_tier "${@:2}" || status=$? ;;
+    --rest)
+        lint_and_compile
+        run_nextest --run-ignored only || status=$?
+        ;;
+    *) run_nextest --run-ignored all "$@" || status=$? ;;
+esac
+# After a failed build, no test has run.
+[ -s "$QUIRE_TEST_TIMES" ] || exit "$status"
 
-if grep -q ^failed "$scratch/clippy-results"; then
-    cat "$scratch/clippy-errors"
-    grep ^failed "$scratch/clippy-results"
-    status=1
+print_times
+if [ "$mode" = --quick ]; then
+    grep -E '^test .* FAILED$' "$scratch/output" || true
+    echo "left to \`make test-full\`: lint, the simulation, the fault trials, and $(grep -c ' ignored, full tier$' "$scratch/output")" \
+        "tests that are slow, or need PostgreSQL or further clusters"
+else
+    print_slowest
 fi
 print_skips
-print_slowest
-echo "lint and compiling: $(minutes $((SECONDS - test_seconds))); tests: $(minutes "$test_seconds")"
+
+first_start=$(awk '$2 ~ /^[0-9]+$/ && (!first || $2 < first) { first = $2 } END { print first }' "$QUIRE_TEST_TIMES")
+test_seconds=$((EPOCHSECONDS - first_start))
+echo "compiling: $(minutes $((SECONDS - test_seconds))); tests: $(minutes "$test_seconds")"
 
 skipped_tests=$(cut -f1 "$QUIRE_SKIP_LOG" | sort -u | wc -l)
 skipped=$((skipped_tests + $(wc -l <"$scratch/skipped-lints")))
-echo "$(($(count passed) - skipped_tests)) passed, $(count 'failed|exec failed|timed out') failed, $skipped skipped"
+failed=$(count 'failed|exec failed|timed out')
+# A test program that crashed has no summary.
+if [[ $status != 0 && $failed == 0 ]]; then failed=1; fi
+echo "$(($(count passed) - skipped_tests)) passed, $failed failed, $skipped skipped"
 exit "$status"

@@ -6,8 +6,8 @@
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
-# The commits of releases 0.1.0 to 0.4.0.
-releases=(3c79560 51115114 2a4f7002 bd52ea1d)
+# The commits of releases 0.1.0 to 0.5.0.
+releases=(3c79560 51115114 2a4f7002 bd52ea1d dfe1c882)
 work=$PWD/target/upgrade-test
 
 build_release() {
@@ -20,7 +20,15 @@ build_release() {
     mkdir -p "$work/source" "$old.partial"
     # With the files' times of the commit, Cargo would keep what it built from the previous release.
     git archive "$commit" | tar -x --touch -C "$work/source"
-    (cd "$work/source" && CARGO_TARGET_DIR=$work/build deploy/cargo.sh build --locked --bin quire --bin quire-admin)
+    (
+        cd "$work/source"
+        # The RocksDB that the release shipped. The first one used the system's.
+        if [ -x deploy/dist/rocksdb.sh ]; then
+            ROCKSDB_LIB_DIR=$(deploy/dist/rocksdb.sh)
+            export ROCKSDB_LIB_DIR ROCKSDB_STATIC=1
+        fi
+        CARGO_TARGET_DIR=$work/build deploy/cargo.sh build --locked --bin quire --bin quire-admin
+    )
     cp "$work/build/debug/quire" "$work/build/debug/quire-admin" "$old.partial"
     mv "$old.partial" "$old"
 }
@@ -35,10 +43,12 @@ else
     rm -rf "$work/source" "$work/build"
 fi
 
-deploy/cargo.sh build --locked --workspace --bin quire --bin quire-admin
+# The rollback must open the files of the RocksDB that releases ship.
+export QUIRE_STATIC_ROCKSDB=1
+deploy/cargo.sh build --locked --bin quire --bin quire-admin
 for old in "${folders[@]}"; do
     for program in quire quire-admin; do
         [ -x "$old/$program" ] || { echo "upgrade-test: $old/$program is missing" >&2; exit 1; }
     done
-    QUIRE_OLD_PROGRAMS=$old deploy/cargo.sh test --locked --workspace --test e2e -- --ignored --nocapture --test-threads 1 upgrade::
+    QUIRE_OLD_PROGRAMS=$old deploy/cargo.sh test --locked --test e2e -- --ignored --nocapture --test-threads 1 upgrade::
 done

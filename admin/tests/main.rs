@@ -8,12 +8,13 @@ extern crate macro_rules_attribute;
 
 /// Makes a test for each of the named databases, such as `NAME::on_sqlite`, from an async function.
 macro_rules! test_on {
-    ([$($database:ident),+] $(#[$attribute:meta])* async fn $name:ident() $body:block) => {
+    ([$($(#[$tier:meta])? $database:ident),+] $(#[$attribute:meta])* async fn $name:ident() $body:block) => {
         $(#[$attribute])*
         async fn $name() $body
 
         mod $name {
             $(#[test]
+            $(#[$tier])?
             fn $database() {
                 crate::site::database::$database(Box::pin(super::$name()));
             })+
@@ -22,7 +23,13 @@ macro_rules! test_on {
 }
 
 macro_rules! test_on_both {
-    ($($function:tt)*) => { test_on!([on_sqlite, on_postgres] $($function)*); };
+    ($($function:tt)*) => { test_on!([on_sqlite, #[ignore = "full tier"] on_postgres] $($function)*); };
+}
+
+macro_rules! slow_test_on_both {
+    ($($function:tt)*) => {
+        test_on!([#[ignore = "full tier"] on_sqlite, #[ignore = "full tier"] on_postgres] $($function)*);
+    };
 }
 
 macro_rules! test_on_sqlite {
@@ -30,7 +37,7 @@ macro_rules! test_on_sqlite {
 }
 
 macro_rules! test_on_postgres {
-    ($($function:tt)*) => { test_on!([on_postgres] $($function)*); };
+    ($($function:tt)*) => { test_on!([#[ignore = "full tier"] on_postgres] $($function)*); };
 }
 
 mod commands;

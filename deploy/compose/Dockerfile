@@ -8,10 +8,10 @@ ARG BASE=debian:12-slim
 FROM ${RUST_BASE} AS build
 WORKDIR /source
 # A layer of its own, so that a change of the sources installs nothing again.
-COPY deploy/setup.sh deploy/
+COPY deploy/setup.sh deploy/find-rocksdb.sh deploy/
 RUN deploy/setup.sh build
 COPY . .
-RUN deploy/build-demo.sh --bin quire-fleet \
+RUN cargo build --locked --bin quire --bin quire-admin --bin quire-fleet \
     && install --strip -D -t /programs target/debug/quire target/debug/quire-admin target/debug/quire-fleet \
     && rm -r target
 

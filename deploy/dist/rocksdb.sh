@@ -1,6 +1,6 @@
 #!/bin/bash
 # Prints the directory of a static librocksdb.a, for ROCKSDB_LIB_DIR. The first run compiles the sources that librocksdb-sys
-# bundles as one translation unit, which parses each header once instead of 310 times.
+# bundles as one translation unit, which parses each header only once.
 #
 # CXX and AR name another toolchain, for Linux or MinGW. The library is kept outside target/, in QUIRE_CACHE
 # (~/.cache/quire), under a hash of the compiler, the flags and the sources' versions.
@@ -19,12 +19,15 @@ zstd=$(crate zstd-sys)
 
 # The defines are those of the crate's build.rs. Without -march, the code runs on every processor of the architecture.
 # GCC 13 and later need <cstdint>, which these sources do not include.
-flags=(-std=c++17 -O2 -w -ffunction-sections -fdata-sections -include cstdint -frandom-seed=rocksdb
-    -DNDEBUG=1 -DLZ4=1 -DZSTD=1 -DROCKSDB_SUPPORT_THREAD_LOCAL)
+flags=(-std=c++20 -O2 -w -ffunction-sections -fdata-sections -include cstdint -frandom-seed=rocksdb
+    -DNDEBUG=1 -DLZ4=1 -DZSTD=1 -DHAVE_ALIGNED_NEW -DHAVE_UINT128_EXTENSION)
 mapfile -t sources < <(grep -vx util/build_version.cc "$rocksdb/rocksdb_lib_sources.txt" | grep .)
 prelude=
 case $target in
-    *-linux-*) flags+=(-fPIC -DOS_LINUX -DROCKSDB_PLATFORM_POSIX -DROCKSDB_LIB_IO_POSIX) ;;
+    *-linux | *-linux-*)
+        flags+=(-fPIC -DOS_LINUX -DROCKSDB_PLATFORM_POSIX -DROCKSDB_LIB_IO_POSIX
+            -DROCKSDB_{SCHED_GETCPU,AUXV_GETAUXVAL,FALLOCATE,RANGESYNC}_PRESENT)
+        ;;
     *-mingw32)
         flags+=("-Wa,-mbig-obj" -DDWIN32 -DOS_WIN -D_MBCS -DWIN64 -DNOMINMAX -DROCKSDB_WINDOWS_UTF8_FILENAMES
             -D_POSIX_C_SOURCE=1 -D_WIN32_WINNT=_WIN32_WINNT_VISTA)

@@ -357,7 +357,7 @@ impl TestCluster {
     }
 
     /// Assigns a new node its directory and ports, without starting it.
-    pub(crate) fn add(&mut self, name: &str) -> Result<()> {
+    pub fn add(&mut self, name: &str) -> Result<()> {
         let data = self.dir.path().join(name);
         let (listen, console) = self.ports.addresses(self.host_of(name), self.nodes.len() as u16 + 1)?;
         self.nodes.push(TestNode { name: name.to_owned(), data, listen, console, process: None });
@@ -374,7 +374,7 @@ impl TestCluster {
     }
 
     /// Starts a node with its data directory and only these options.
-    pub(crate) fn spawn_with(&mut self, name: &str, options: &[&str]) -> Result<()> {
+    pub fn spawn_with(&mut self, name: &str, options: &[&str]) -> Result<()> {
         let empty_path = self.dir.path().join("no-programs");
         let mut environment = Vec::new();
         if self.without_path.iter().any(|node| node == name) {
@@ -399,6 +399,11 @@ impl TestCluster {
     #[must_use]
     pub fn log_of(&self, name: &str) -> PathBuf {
         self.dir.path().join(format!("{name}.log"))
+    }
+
+    /// Keeps the temporary directory, with its logs, when the cluster is dropped.
+    pub fn keep_directory(&mut self) {
+        self.dir.disable_cleanup(true);
     }
 
     /// A file in the cluster's temporary directory.
@@ -577,7 +582,7 @@ impl TestCluster {
 
     /// Waits until some node holds the upstream link, and returns the status that says so.
     pub fn await_upstream(&self) -> Result<ParsedStatus> {
-        wait("the upstream link", TRANSITION_TIMEOUT, || {
+        wait("the link to the Web Admin", TRANSITION_TIMEOUT, || {
             let status = self.status()?;
             ensure!(status.upstream.state == "connected", "it is {:?}", status.upstream);
             Ok(status)
@@ -680,6 +685,7 @@ impl TestCluster {
 
     /// Stops all processes with SIGTERM, whatever state they are in.
     pub fn stop_all(&mut self) -> Result<Vec<StoppedProcess>> {
+        self.finished = true;
         let nodes: Vec<ChildProcess> = self.nodes.iter_mut().filter_map(|node| node.process.take()).collect();
         let admin = self.admin.take().map(|admin| admin.process);
 
@@ -693,7 +699,6 @@ impl TestCluster {
             stopped.push(StoppedProcess { status: status?, log_tail: process.tail() });
         }
 
-        self.finished = true;
         Ok(stopped)
     }
 }

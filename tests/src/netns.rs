@@ -115,7 +115,7 @@ pub struct CommandLine {
     pub args: Vec<String>,
 }
 
-pub(crate) fn ip_program() -> PathBuf {
+pub fn ip_program() -> PathBuf {
     let usual = Path::new("/usr/sbin/ip");
     if usual.exists() { usual.to_owned() } else { PathBuf::from("/sbin/ip") }
 }

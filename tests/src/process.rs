@@ -3,6 +3,7 @@
 //! A child writes to a log file and is killed on drop. Where `setpriv` is installed, the kernel also kills it
 //! if its parent dies in any other way.
 
+use crate::supervision::{self, WaitDeadline};
 use anyhow::{Context, Result, bail};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::signal::{Signal, kill};
@@ -91,6 +92,7 @@ impl ChildProcess {
 
         let child = command.process_group(0).spawn();
         let child = child.with_context(|| format!("start {} ({})", name, program.display()))?;
+        supervision::add_program(name, child.id(), log);
         Ok(ChildProcess { name: name.to_owned(), child, log: log.to_owned(), exit_status: None })
     }
 
@@ -287,7 +289,8 @@ pub fn run_watched<S: AsRef<OsStr>>(
     let mut process =
         ChildProcess { name: command_line.clone(), child, log: PathBuf::new(), exit_status: None };
 
-    let deadline = Instant::now() + timeout;
+    let what = format!("a command of {name} to end");
+    let mut deadline = WaitDeadline::after(timeout);
     let mut pause = Duration::from_millis(2);
     let status = loop {
         if let Some(status) = process.exit_status() {
@@ -296,7 +299,7 @@ pub fn run_watched<S: AsRef<OsStr>>(
         if interrupted() {
             bail!("interrupted");
         }
-        if Instant::now() > deadline {
+        if deadline.has_passed(&what) {
             process.kill();
             bail!(
                 "{command_line} did not end within {timeout:?}\n{}{}",
@@ -353,7 +356,7 @@ fn read_from_start(mut file: File) -> Result<String> {
 /// Polls `check` until it succeeds, fails with [`UnexpectedExit`] or times out. The error includes the last
 /// failure.
 pub fn wait<T>(what: &str, timeout: Duration, mut check: impl FnMut() -> Result<T>) -> Result<T> {
-    let deadline = Instant::now() + timeout;
+    let mut deadline = WaitDeadline::after(timeout);
     loop {
         match check() {
             Ok(found) => return Ok(found),
@@ -361,7 +364,7 @@ pub fn wait<T>(what: &str, timeout: Duration, mut check: impl FnMut() -> Result<
             Err(reason) if reason.is::<UnexpectedExit>() => {
                 return Err(reason.context(format!("waited for {what}")));
             }
-            Err(reason) if Instant::now() > deadline => {
+            Err(reason) if deadline.has_passed(what) => {
                 return Err(reason.context(format!("waited {timeout:?} for {what}")));
             }
             Err(_) => std::thread::sleep(POLL_INTERVAL),
@@ -465,6 +468,28 @@ mod tests {
 
         drop(process);
         assert!(!process_exists(id));
+    }
+
+    #[test]
+    fn supervised_wait_outlasts_its_timeout_and_fails_when_a_program_ends() {
+        let dir = tempfile::tempdir().unwrap();
+        let log = dir.path().join("log");
+        let _supervision = supervision::Supervision::begin();
+        let mut process = ChildProcess::start("sleep", Path::new("/bin/sleep"), &["600"], &log).unwrap();
+
+        let mut polls = 0;
+        let result: Result<()> = wait("nothing", Duration::ZERO, || {
+            polls += 1;
+            assert!(polls <= 3, "the wait outlasted the program");
+            if polls == 3 {
+                process.kill();
+            }
+            bail!("not yet")
+        });
+
+        assert!(result.is_err());
+        assert_eq!(polls, 3);
+        assert_eq!(supervision::ended_program(), Some(("sleep".to_owned(), log)));
     }
 
     #[test]

@@ -432,6 +432,18 @@ fn every_source_file_has_a_header_comment() {
     assert!(files.is_empty(), "no `//!` header: {files:#?}");
 }
 
+/// `make test` leaves these crates out, and the rest of `make test-full` runs only ignored tests.
+#[test]
+fn every_test_outside_the_default_members_is_in_the_full_tier() {
+    let mut files = ["tests/sim", "tests/trials"].map(|folder| sources(&workspace().join(folder))).concat();
+    files.retain(|file| {
+        let text = fs::read_to_string(file).unwrap();
+        let tests = text.matches("#[test]").count() + text.matches("#[tokio::test").count();
+        tests != text.matches("#[ignore = \"full tier\"]").count()
+    });
+    assert!(files.is_empty(), "mark each test `#[ignore = \"full tier\"]`: {files:#?}");
+}
+
 #[test]
 fn no_two_public_types_share_a_name() {
     let mut defined: BTreeMap<String, Vec<String>> = BTreeMap::new();

@@ -2,6 +2,7 @@
 
 use std::cell::Cell;
 use std::fs::{self, File};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
@@ -45,19 +46,13 @@ pub async fn url_for(data_dir: &Path) -> Option<DatabaseUrl> {
     if on_postgres { Some(url(data_dir).parse().unwrap()) } else { None }
 }
 
-/// Like [`url_for`], but a new database is a copy of a migrated one, which saves most of a short test's time. Without
-/// `tests/run.sh` there is no directory for templates, and the database is empty.
+/// Like [`url_for`], but a new database is a copy of a migrated one, which saves most of a short test's time.
 pub async fn migrated_url_for(data_dir: &Path) -> Option<DatabaseUrl> {
-    let Some(templates) = std::env::var_os("QUIRE_TEST_TEMPLATES").map(PathBuf::from) else {
-        return url_for(data_dir).await;
-    };
-
     if IS_ON_POSTGRES.get() == Some(true) {
-        make_postgres_template(&templates).await;
+        make_postgres_template().await;
         server().url_of_copy(&data_dir.display().to_string(), POSTGRES_TEMPLATE);
     } else if data_dir.is_dir() && !data_dir.join("admin.db").exists() {
-        make_sqlite_template(&templates).await;
-        fs::copy(templates.join("admin.db"), data_dir.join("admin.db")).unwrap();
+        fs::copy(sqlite_template().await, data_dir.join("admin.db")).unwrap();
     }
     url_for(data_dir).await
 }
@@ -73,21 +68,28 @@ async fn make_once(marker: &Path, make: impl Future<Output = ()>) {
     }
 }
 
-async fn make_sqlite_template(templates: &Path) {
-    let migrate = async { AdminStore::open(templates, None).await.unwrap().close().await };
-    make_once(&templates.join("sqlite"), migrate).await;
+/// The file of a migrated database. Each build of the tests has its own, because some steps of a migration are code.
+async fn sqlite_template() -> PathBuf {
+    let built_at = std::env::current_exe().unwrap().metadata().unwrap().mtime();
+    let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("admin-template-{built_at}"));
+    fs::create_dir_all(&dir).unwrap();
+
+    let migrate = async { AdminStore::open(&dir, None).await.unwrap().close().await };
+    make_once(&dir.join("migrated"), migrate).await;
+    dir.join("admin.db")
 }
 
-async fn make_postgres_template(templates: &Path) {
+async fn make_postgres_template() {
     let migrate = async {
         let mut connection = PgConnection::connect(&server().shared_url("postgres")).await.unwrap();
         let create = format!("CREATE DATABASE {POSTGRES_TEMPLATE} TEMPLATE template0");
         connection.execute(AssertSqlSafe(create)).await.unwrap();
 
         let url = server().shared_url(POSTGRES_TEMPLATE).parse().unwrap();
-        AdminStore::open(templates, Some(&url)).await.unwrap().close().await;
+        let data_dir = tempfile::tempdir().unwrap();
+        AdminStore::open(data_dir.path(), Some(&url)).await.unwrap().close().await;
     };
-    make_once(&templates.join("postgres"), migrate).await;
+    make_once(&server().dir().join(POSTGRES_TEMPLATE), migrate).await;
 }
 
 /// A connection to the PostgreSQL database of a data directory.

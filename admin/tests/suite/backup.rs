@@ -364,6 +364,10 @@ async fn setting_a_passphrase_encrypts_the_existing_daily_backups() {
 
 #[apply(test_on_both)]
 async fn failed_daily_backup_is_shown_on_the_overview_and_in_metrics() {
+    if quire_test_support::passed_in_own_process() {
+        return;
+    }
+
     let dir = scratch();
     let mut options = site::options(dir.path(), database::url_for(dir.path()).await);
     options.backups.dir = Some(dir.path().join("secret"));

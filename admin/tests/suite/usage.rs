@@ -574,7 +574,7 @@ fn any_entry(rng: &mut XorShift, seq: u64, day_ms: u64) -> Vec<u8> {
     reading(seq, &device, &Millis(at_ms).rfc3339(), 1_000 + rng.below(100) * seq)
 }
 
-#[apply(test_on_both)]
+#[apply(slow_test_on_both)]
 async fn reports_from_cached_tallies_equal_reports_from_the_readings() {
     let mut moments = months();
     moments.extend(["2023-12-17T07:00:00Z".parse().unwrap(), Millis(crate::site::now().0 + 20 * DAY)]);

@@ -32,11 +32,13 @@ fn init_logging() {
     });
 }
 
-/// A loopback address that only this process uses. On 127.0.0.1, another process could take a stopped node's port
-/// before the node restarts.
+/// A random loopback address for this test. On 127.0.0.1, another test could take a stopped node's port before the
+/// node restarts.
 fn own_host() -> [u8; 4] {
-    let [.., high, low] = std::process::id().to_be_bytes();
-    [127, 127, high, low.clamp(1, 254)]
+    thread_local! {
+        static HOST: [u8; 4] = [127, 127, rand::random(), rand::random_range(1..255)];
+    }
+    HOST.with(|host| *host)
 }
 
 fn start_options(dir: &Path, name: &str) -> StartOptions {

@@ -328,6 +328,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "full tier"]
     fn simulated_disk_loses_the_newest_unsynced_batches_on_power_loss() {
         let disk = SimDisk::new(DiskImage::default());
         let row = |n: u8| (Table::Units, Bytes::from(vec![n]), Some(Bytes::from(vec![n, n])));

@@ -88,6 +88,7 @@ mod tests {
     use quire_coordinator::settings::Settings;
 
     #[test]
+    #[ignore = "full tier"]
     fn random_settings_generated_by_the_simulation_always_parse() {
         for seed in 0..50 {
             let text = settings(&mut SmallRng::seed_from_u64(seed));

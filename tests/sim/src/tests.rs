@@ -1,4 +1,4 @@
-//! The simulation as part of `make test`.
+//! The simulation as part of `make test-full`.
 //!
 //! `make sim` runs seeds by the thousand. These tests run a few fixed seeds, and those that once failed.
 
@@ -99,6 +99,7 @@ fn run_and_check(seeds: impl Iterator<Item = (u64, u64)>) -> Vec<SimReport> {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn simulation_trace_is_equal_for_the_same_seed_and_differs_for_another() {
     let first = run(4, 30, false);
     let second = run(4, 30, false);
@@ -108,6 +109,7 @@ fn simulation_trace_is_equal_for_the_same_seed_and_differs_for_another() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn adaptive_heartbeat_avoids_elections_on_slow_disks_and_fails_over_within_a_second_on_fast_ones() {
     for seed in 1..=3 {
         let report = run_scenario(seed, heartbeat::run);
@@ -127,6 +129,7 @@ fn adaptive_heartbeat_avoids_elections_on_slow_disks_and_fails_over_within_a_sec
 }
 
 #[test]
+#[ignore = "full tier"]
 fn simulated_slow_storage_only_delays_readings_and_elections() {
     for (seed, nodes, sync_ms) in [(1, 3, 1_300), (2, 3, 2_200), (3, 3, 5_000), (4, 1, 5_000)] {
         let report = run_scenario(seed, |world| slow_storage::run(world, nodes, sync_ms));
@@ -135,6 +138,7 @@ fn simulated_slow_storage_only_delays_readings_and_elections() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn cluster_simulation_keeps_its_invariants_under_all_faults_for_fixed_seeds() {
     let regressions = REGRESSION_SEEDS.iter().map(|(seed, minutes, _)| (*seed, *minutes));
     let reports = run_and_check(regressions.chain(SEEDS));

@@ -30,6 +30,7 @@ pub use self::site::HistorySite;
 /// reports no colour counter, so its pages are unclassified.
 pub const DEALER_MODELS: &[usize] = &[1, 0, 9, 6, 8, 10, 5, 11, 14, 1, 13, 9, 0, 8, 2, 6, 3, 1, 10, 9];
 const CONCURRENT_READS: usize = 16;
+const READ_ATTEMPTS: u32 = 20;
 /// One printer in this many is not managed.
 const UNMANAGED_EVERY: usize = 12;
 
@@ -79,8 +80,18 @@ pub async fn read_fleet(fleet: &Fleet, spec: &FleetSpec, days: u32) -> Result<Ve
         })
     };
 
+    // On a busy machine, a simulated printer can miss the timeouts of a read.
+    let read_with_retries = async |address: SocketAddr| {
+        for _ in 1..READ_ATTEMPTS {
+            if let Ok(printer) = read(address).await {
+                return Ok(printer);
+            }
+        }
+        read(address).await
+    };
+
     let addresses = fleet.printers().map(|printer| SocketAddr::from((printer.address, spec.port)));
-    futures::stream::iter(addresses).map(read).buffered(CONCURRENT_READS).try_collect().await
+    futures::stream::iter(addresses).map(read_with_retries).buffered(CONCURRENT_READS).try_collect().await
 }
 
 /// Creates printers that exist only as a history. They are started at the addresses from `base` on, just long enough

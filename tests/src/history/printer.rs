@@ -62,7 +62,7 @@ fn rated_pages(supply: &Supply) -> f64 {
 
 impl HistoryPrinter {
     /// The fields that all its reading rows have in common.
-    pub(crate) fn row(&self) -> ReadingRow {
+    pub fn row(&self) -> ReadingRow {
         let address = self.address.to_string();
         let face = DeviceEvidence::new(&self.latest.facts, &self.zone, &address).face().unwrap_or_default();
         let network = ipnet::IpNet::new_assert(self.address.ip(), 24).trunc();

@@ -1,12 +1,14 @@
 //! Test support shared by all crates: skipping, device recordings, memory caps, PostgreSQL databases and a mail relay.
 
 pub mod memory;
+mod own_process;
 mod postgres;
 mod skip;
 pub mod smtp;
 
 use std::path::{Path, PathBuf};
 
+pub use own_process::passed_in_own_process;
 pub use postgres::Postgres;
 pub use skip::{Need, skip};
 

@@ -6,7 +6,7 @@
 use std::collections::HashMap;
 use std::hash::BuildHasher as _;
 use std::io::{self, BufRead as _, BufReader};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::{Mutex, PoisonError};
 
@@ -77,6 +77,11 @@ impl Postgres {
         format!("postgres://quire@{}/{name}", self.dir.display().to_string().replace('/', "%2F"))
     }
 
+    /// The server's directory, which is deleted when the server ends.
+    pub fn dir(&self) -> &Path {
+        &self.dir
+    }
+
     /// The server's log so far.
     pub fn log(&self) -> io::Result<String> {
         std::fs::read_to_string(self.dir.join("log"))
@@ -127,6 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "full tier"]
     fn test_postgres_database_is_separate_between_tests_and_stable_within_one() {
         let Some(one) = Postgres::start().unwrap() else { return };
         let Some(other) = Postgres::start().unwrap() else { return };

@@ -19,7 +19,7 @@ pub enum Need {
     Ipv6,
     /// Address translation by nftables in the kernel.
     Nat,
-    /// A program or library that `make setup` installs.
+    /// A program or library that `deploy/setup.sh` installs.
     Tool,
     /// Support for a device whose case records a known fault. This skip is always allowed.
     DeviceSupport,

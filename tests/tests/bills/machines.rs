@@ -413,6 +413,7 @@ async fn each_customer_is_billed_its_pages_on_sqlite() {
 }
 
 #[tokio::test]
+#[ignore = "full tier"]
 async fn each_customer_is_billed_its_pages_on_postgres() {
     let Some(server) = Postgres::start().unwrap() else { return };
     run_seeds(Some(&server)).await;

@@ -21,6 +21,7 @@ const CUSTOMER: &str = "Nielsen A/S";
 const SITE: &str = "Århus <1>";
 
 #[test]
+#[ignore = "full tier"]
 fn web_admin_users_log_in_and_see_only_their_customers() -> Result<()> {
     let Some(browser) = TestBrowser::start() else { return Ok(()) };
     let mut dealer = Dealer::new(None)?;
@@ -38,6 +39,7 @@ fn web_admin_users_log_in_and_see_only_their_customers() -> Result<()> {
 
 /// `admin/tests/suite/` runs the other account queries on both databases.
 #[test]
+#[ignore = "full tier"]
 fn first_web_admin_account_is_created_on_postgres() -> Result<()> {
     let Some(browser) = TestBrowser::start() else { return Ok(()) };
     let Some(postgres) = Postgres::start()? else { return Ok(()) };

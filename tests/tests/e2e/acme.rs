@@ -21,6 +21,7 @@ fn get(url: &str, ca: &str) -> Result<String> {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn web_admin_orders_keeps_and_renews_its_acme_certificate() -> Result<()> {
     if !Path::new("/usr/bin/pebble").exists() {
         skip(Need::Tool, "pebble is not installed");

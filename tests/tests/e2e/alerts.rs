@@ -68,6 +68,7 @@ fn calls_in_state(calls: &WebhookCalls, state: &str) -> Vec<(String, Value)> {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn an_alert_is_raised_and_cleared_once_although_the_leader_dies() -> Result<()> {
     let base = Ipv4Addr::new(127, 28, 0, 1);
     let port = free_udp_port(base.into())?;

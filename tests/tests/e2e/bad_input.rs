@@ -81,6 +81,7 @@ fn cli_exits_with_2_on_wrong_usage_and_with_0_on_help() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn boolean_environment_variable_accepts_common_forms_of_yes_and_no() {
     let quire = Programs::find().unwrap().path("quire");
     let explain = |value: &str, more: &[&str]| {
@@ -113,6 +114,7 @@ fn boolean_environment_variable_accepts_common_forms_of_yes_and_no() {
 
 /// Exit code 1 instead of 2 shows that the variable was accepted, and the command then failed on its data directory.
 #[test]
+#[ignore = "full tier"]
 fn node_and_web_admin_accept_boolean_environment_variables_and_ignore_empty_ones() {
     let programs = Programs::find().unwrap();
     let dir = tempfile::tempdir().unwrap();
@@ -133,6 +135,7 @@ fn node_and_web_admin_accept_boolean_environment_variables_and_ignore_empty_ones
 }
 
 #[test]
+#[ignore = "full tier"]
 fn status_command_fails_and_names_the_data_directory_if_it_holds_no_node() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().display().to_string();
@@ -142,6 +145,7 @@ fn status_command_fails_and_names_the_data_directory_if_it_holds_no_node() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn invalid_settings_change_nothing_and_the_error_names_the_line() -> Result<()> {
     let cluster = TestCluster::start(&["n1"])?;
     cluster.apply(&settings(&["127.24.0.0/24"], 1161, 400))?;
@@ -206,6 +210,7 @@ fn join_with(cluster: &TestCluster, data: &Path, token: &str, console: SocketAdd
 
 /// `usage` defaults to the previous month, which has no readings on the day that the first site is enrolled.
 #[test]
+#[ignore = "full tier"]
 fn usage_command_explains_that_no_device_had_been_read_in_the_month() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let programs = Programs::find()?;
@@ -222,6 +227,7 @@ fn usage_command_explains_that_no_device_had_been_read_in_the_month() -> Result<
 
 /// A node that joined without its console would use up its token and become a member that never runs.
 #[test]
+#[ignore = "full tier"]
 fn node_does_not_join_if_its_console_port_is_taken() -> Result<()> {
     let cluster = TestCluster::start(&["n1"])?;
     let token = cluster.token()?;
@@ -234,6 +240,7 @@ fn node_does_not_join_if_its_console_port_is_taken() -> Result<()> {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn join_refuses_damaged_expired_used_and_revoked_tokens() -> Result<()> {
     let mut cluster = TestCluster::start(&["n1"])?;
     let valid = cluster.token()?;
@@ -268,6 +275,7 @@ fn join_refuses_damaged_expired_used_and_revoked_tokens() -> Result<()> {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn existing_data_directory_refuses_a_second_init_and_another_cluster() -> Result<()> {
     let mut ours = TestCluster::start(&["n1"])?;
     let theirs = TestCluster::start(&["n1"])?;
@@ -316,6 +324,7 @@ fn certificates(dir: &Path) -> Result<Vec<PathBuf>> {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn a_damaged_certificate_is_named_and_the_node_does_not_start() -> Result<()> {
     let mut cluster = TestCluster::start(&["n1"])?;
     cluster.stop("n1")?;
@@ -365,6 +374,7 @@ fn hostile_packets() -> Vec<Vec<u8>> {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn node_and_web_admin_survive_hostile_packets() -> Result<()> {
     let mut cluster = TestCluster::start(&["n1"])?;
     cluster.start_admin()?;

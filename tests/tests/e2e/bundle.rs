@@ -369,6 +369,7 @@ fn check_bundle_of_stopped_node(mut site: Site) -> Result<()> {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn support_bundles_hold_diagnostics_but_no_secrets_and_web_admin_jobs_run() -> Result<()> {
     let site = start_site()?;
     check_bundle_made_on_site(&site)?;

@@ -22,6 +22,7 @@ fn ensure_says(output: CommandOutput, wanted: &[&str]) -> Result<String> {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn cli_messages_say_what_happened_and_what_to_do_next() -> Result<()> {
     let base = Ipv4Addr::new(127, 62, 0, 1);
     let port = free_udp_port(base.into())?;

@@ -103,6 +103,7 @@ fn code_of(link: &str) -> &str {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn node_console_setup_link_works_once_and_stays_out_of_the_log() -> Result<()> {
     let mut cluster = TestCluster::empty(unique_loopback(), Ports::Free)?;
     let empty = cluster.scratch("empty").display().to_string();
@@ -161,6 +162,7 @@ fn node_console_setup_link_works_once_and_stays_out_of_the_log() -> Result<()> {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn node_setup_mode_starts_from_a_config_file_and_ends_on_a_signal() -> Result<()> {
     let host = unique_loopback();
     let cluster = TestCluster::empty(host, Ports::Free)?;
@@ -178,6 +180,7 @@ fn node_setup_mode_starts_from_a_config_file_and_ends_on_a_signal() -> Result<()
 }
 
 #[test]
+#[ignore = "full tier"]
 fn console_actions_need_an_operator_and_a_login_link_works_once() -> Result<()> {
     let cluster = TestCluster::start(&["n1"])?;
     let mut local = Client::new(&cluster, "n1")?;
@@ -224,6 +227,7 @@ fn console_actions_need_an_operator_and_a_login_link_works_once() -> Result<()> 
 }
 
 #[test]
+#[ignore = "full tier"]
 fn a_credential_test_obeys_exclusions_and_tries_a_password_once() -> Result<()> {
     if Snmpd::program().is_none() {
         skip(Need::Tool, "snmpd is not installed");
@@ -283,6 +287,7 @@ impl Drop for Lan {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn console_start_page_offers_and_saves_the_nodes_own_network() -> Result<()> {
     let name = format!("quire-{}-console", std::process::id());
     if ip(&format!("netns add {name}")).is_err() {

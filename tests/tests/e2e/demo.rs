@@ -66,6 +66,7 @@ fn start_demo(log: &Path, arguments: &[String]) -> Result<ChildProcess> {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn demo_leaves_nothing_behind_after_a_signal_and_can_start_again() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let arguments = arguments(0, 0)?;
@@ -169,5 +170,23 @@ fn demo_error_names_a_port_that_is_in_use() -> Result<()> {
     let output = run(&Programs::find()?.path("quire-demo"), &arguments, TIMEOUT)?;
     ensure!(output.code == 1 && output.stderr.contains(&port.to_string()), "{output:?}");
     ensure!(output.stderr.trim().lines().count() == 1, "{output:?}");
+    Ok(())
+}
+
+#[test]
+#[ignore = "full tier"]
+fn demo_reports_a_program_that_ended_in_one_line_and_keeps_its_log() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    // It fails on the node's options, and says so.
+    std::os::unix::fs::symlink("/bin/cat", dir.path().join("quire"))?;
+    let mut line =
+        ["QUIRE_BIN_DIR", "TMPDIR"].map(|name| format!("{name}={}", dir.path().display())).to_vec();
+    line.push(Programs::find()?.path("quire-demo").display().to_string());
+    line.extend(arguments(48, 0)?);
+
+    let output = run(Path::new("/usr/bin/env"), &line, TIMEOUT)?;
+    let log = output.stderr.strip_prefix("demo: node n1 ended before the demo was ready; see ");
+    let log = log.with_context(|| format!("{output:?}"))?.trim_end();
+    ensure!(output.code == 1 && !std::fs::read_to_string(log)?.is_empty(), "{output:?}");
     Ok(())
 }

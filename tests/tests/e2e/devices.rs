@@ -20,6 +20,7 @@ const SWEEP_TIMEOUT: Duration = Duration::from_secs(120);
 const DEFAULT_UNIT_COST: u64 = 16 * 9;
 
 #[test]
+#[ignore = "full tier"]
 fn device_identity_overrides_merges_and_undos_show_on_site_and_at_the_web_admin() -> Result<()> {
     let base = Ipv4Addr::new(127, 27, 0, 1);
     let port = free_udp_port(base.into())?;

@@ -49,6 +49,7 @@ fn cluster_problems(findings: &[Value]) -> Vec<&Value> {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn doctor_reports_a_dead_member_a_lost_quorum_and_a_damaged_data_directory() -> Result<()> {
     let mut cluster = TestCluster::start(&["n1", "n2", "n3"])?;
     cluster.apply(&settings(&["127.26.0.0/30"], 1161, 400))?;

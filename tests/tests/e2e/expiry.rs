@@ -39,6 +39,7 @@ fn devices_with_event(cluster: &TestCluster, kind: &str) -> Result<BTreeSet<Stri
 }
 
 #[test]
+#[ignore = "full tier"]
 fn silent_devices_expire_from_reports_and_return_when_they_answer_again() -> Result<()> {
     let base = Ipv4Addr::new(127, 48, 0, 1);
     let port = free_udp_port(base.into())?;

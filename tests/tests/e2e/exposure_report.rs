@@ -107,6 +107,7 @@ fn check_pages(browser: Option<&TestBrowser>, console: SocketAddr, name: &str) -
 }
 
 #[test]
+#[ignore = "full tier"]
 fn exposure_findings_open_and_close_and_reach_the_web_admin_only_with_consent() -> Result<()> {
     if Snmpd::program().is_none() || !Path::new(OPENSSL).is_file() {
         skip(Need::Tool, "snmpd or openssl is not installed");

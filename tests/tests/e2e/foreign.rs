@@ -50,6 +50,7 @@ fn start(host: Ipv4Addr) -> Result<Option<Snmpd>> {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn non_printer_snmp_agent_counts_as_a_responder_but_not_as_a_device() {
     let Some(snmpd) = start(Ipv4Addr::new(127, 22, 0, 1)).unwrap() else { return };
 
@@ -63,6 +64,7 @@ fn non_printer_snmp_agent_counts_as_a_responder_but_not_as_a_device() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn refused_snmp_credentials_are_reported_once_without_the_password() {
     let Some(snmpd) = start(Ipv4Addr::new(127, 22, 0, 2)).unwrap() else { return };
     let refused = [
@@ -87,6 +89,7 @@ fn refused_snmp_credentials_are_reported_once_without_the_password() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn v3_user_without_privacy_is_told_why_access_is_denied() {
     let host = Ipv4Addr::new(127, 22, 0, 4);
     let Some(snmpd) = start(host).unwrap() else { return };
@@ -101,6 +104,7 @@ fn v3_user_without_privacy_is_told_why_access_is_denied() {
 
 /// `blumenthal` extends keys as net-snmp does, `reeder` as many devices do.
 #[test]
+#[ignore = "full tier"]
 fn snmpv3_aes256_works_only_with_the_agents_key_extension_method() {
     if Recordings::snmpsim_program().is_none() {
         return;
@@ -126,6 +130,7 @@ fn snmpv3_aes256_works_only_with_the_agents_key_extension_method() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn printer_is_read_in_the_given_v3_context() {
     if Recordings::snmpsim_program().is_none() {
         return;
@@ -153,6 +158,7 @@ fn printer_is_read_in_the_given_v3_context() {
 
 /// A router is such a device: one SNMP engine at many addresses, where every failed attempt counts towards a lockout.
 #[test]
+#[ignore = "full tier"]
 fn device_with_many_addresses_gets_a_wrong_password_only_once() {
     let Some(snmpd) = start(Ipv4Addr::UNSPECIFIED).unwrap() else { return };
     let port = snmpd.address.port().to_string();

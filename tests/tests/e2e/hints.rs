@@ -5,6 +5,7 @@ use quire_tests::changing::ChangingSite;
 use quire_tests::process::print_stderr;
 
 #[test]
+#[ignore = "full tier"]
 fn site_finds_announced_and_moved_printers_between_sweeps() -> Result<()> {
     let Some(mut site) = ChangingSite::start()? else { return Ok(()) };
 

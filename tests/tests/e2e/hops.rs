@@ -20,6 +20,7 @@ const ALL_SNMPD: [RouterAgent<'static>; 3] = [RouterAgent::Snmpd; 3];
 const R3_SILENT: [RouterAgent<'static>; 3] = [RouterAgent::Snmpd, RouterAgent::Snmpd, RouterAgent::Silent];
 
 #[test]
+#[ignore = "full tier"]
 fn discovery_finds_printers_up_to_the_hop_limit_and_no_further() -> Result<()> {
     let Some(mut lab) = RoutedLab::start("a")? else { return Ok(()) };
     lab.serve(ALL_SNMPD)?;
@@ -44,6 +45,7 @@ fn discovery_finds_printers_up_to_the_hop_limit_and_no_further() -> Result<()> {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn hop_count_behind_a_router_without_snmp_is_measured_by_probes() -> Result<()> {
     let Some(mut lab) = RoutedLab::start("b")? else { return Ok(()) };
 
@@ -129,6 +131,7 @@ const BY_CDP: &str = "\
 ";
 
 #[test]
+#[ignore = "full tier"]
 fn routers_known_only_by_lldp_or_cdp_are_queried() -> Result<()> {
     if Recordings::snmpsim_program().is_none() {
         return Ok(());
@@ -157,6 +160,7 @@ const PRINTER: &str = "\
 ";
 
 #[test]
+#[ignore = "full tier"]
 fn ipv6_addresses_in_a_routers_neighbour_table_are_probed() -> Result<()> {
     if Recordings::snmpsim_program().is_none() {
         return Ok(());
@@ -237,6 +241,7 @@ fn segment_states(cluster: &TestCluster) -> Result<BTreeMap<String, String>> {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn cluster_finds_networks_through_routers_and_obeys_accept_and_refuse() -> Result<()> {
     let Some(mut lab) = RoutedLab::start("c")? else { return Ok(()) };
     // Networks that must not be swept: a public one behind r1, and container bridges on r1 and on the node itself.
@@ -360,6 +365,7 @@ fn check_reachability_follows_settings(cluster: &TestCluster) -> Result<()> {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn each_discovered_address_range_is_assigned_to_the_nearest_node() -> Result<()> {
     let Some(mut lab) = RoutedLab::start("s")? else { return Ok(()) };
     lab.serve(ALL_SNMPD)?;
@@ -396,6 +402,7 @@ fn each_discovered_address_range_is_assigned_to_the_nearest_node() -> Result<()>
 
 /// Routers lock out users after failed attempts, as printers do.
 #[test]
+#[ignore = "full tier"]
 fn router_gets_a_wrong_password_once_per_node_and_is_read_with_the_right_one() -> Result<()> {
     let Some(mut lab) = RoutedLab::start("v")? else { return Ok(()) };
     lab.serve([RouterAgent::Guarded; 3])?;
@@ -441,6 +448,7 @@ fn await_owners(cluster: &TestCluster, wanted: &[(u8, &str, Option<u64>)]) -> Re
 }
 
 #[test]
+#[ignore = "full tier"]
 fn node_owns_the_range_of_its_own_subnet_unless_a_placement_rule_forbids_it() -> Result<()> {
     let Some(mut lab) = RoutedLab::start("w")? else { return Ok(()) };
     lab.serve([RouterAgent::Silent; 3])?;
@@ -465,6 +473,7 @@ fn node_owns_the_range_of_its_own_subnet_unless_a_placement_rule_forbids_it() ->
 }
 
 #[test]
+#[ignore = "full tier"]
 fn the_same_prefix_in_two_zones_is_two_networks() -> Result<()> {
     let Some(mut lab) = RoutedLab::start("z")? else { return Ok(()) };
     for (node, host, seed) in [("n", "h0", 1), ("r2", "h2", 2)] {

@@ -66,6 +66,7 @@ fn await_progress(cluster: &TestCluster) -> Result<()> {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn node_refuses_a_data_directory_copied_before_its_last_start() -> Result<()> {
     let mut cluster = start_three_voters()?;
     let data = data_dir(&cluster, "n3")?;
@@ -82,6 +83,7 @@ fn node_refuses_a_data_directory_copied_before_its_last_start() -> Result<()> {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn node_restored_from_a_disk_snapshot_taken_while_running_is_refused() -> Result<()> {
     let mut cluster = start_three_voters()?;
     let data = data_dir(&cluster, "n3")?;
@@ -102,6 +104,7 @@ fn node_restored_from_a_disk_snapshot_taken_while_running_is_refused() -> Result
 
 /// RocksDB opens with the records before the damage, so the node forgets what it acknowledged after them.
 #[test]
+#[ignore = "full tier"]
 fn a_write_ahead_log_that_is_damaged_in_its_middle_is_refused() -> Result<()> {
     let mut cluster = start_three_voters()?;
     let data = data_dir(&cluster, "n3")?;
@@ -127,6 +130,7 @@ fn a_write_ahead_log_that_is_damaged_in_its_middle_is_refused() -> Result<()> {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn clone_of_a_running_node_is_refused() -> Result<()> {
     let mut cluster = start_three_voters()?;
     let data = data_dir(&cluster, "n3")?;
@@ -161,6 +165,7 @@ fn clone_of_a_running_node_is_refused() -> Result<()> {
 
 /// The two nodes that were rolled back form a quorum, and their log would overwrite what the third one has.
 #[test]
+#[ignore = "full tier"]
 fn node_refuses_to_rejoin_a_majority_that_was_rolled_back() -> Result<()> {
     const REASON: &str = "most other nodes were put back to an earlier day";
     const MAJORITY: [&str; 2] = ["n1", "n2"];
@@ -207,6 +212,7 @@ fn node_refuses_to_rejoin_a_majority_that_was_rolled_back() -> Result<()> {
 
 /// The only voter leads at once, and would overwrite the other node's log.
 #[test]
+#[ignore = "full tier"]
 fn only_voter_exits_after_a_rollback_when_a_node_with_a_longer_log_returns() -> Result<()> {
     let mut cluster = TestCluster::start(&["n1", "n2"])?;
     let data = data_dir(&cluster, "n1")?;
@@ -242,6 +248,7 @@ fn only_voter_exits_after_a_rollback_when_a_node_with_a_longer_log_returns() -> 
 
 /// The node would lead alone, and tell the nodes that joined since that they were removed.
 #[test]
+#[ignore = "full tier"]
 fn first_node_rolled_back_to_before_others_joined_is_refused() -> Result<()> {
     let mut cluster = TestCluster::start(&["n1"])?;
     let data = data_dir(&cluster, "n1")?;

@@ -44,6 +44,7 @@ pub(crate) fn add_release(cluster: &TestCluster) -> Result<()> {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn site_connects_by_its_install_link_gets_its_networks_and_is_listed_in_a_roll_out() -> Result<()> {
     let Some(browser) = TestBrowser::start() else { return Ok(()) };
     let base = Ipv4Addr::new(127, 134, 0, 1);

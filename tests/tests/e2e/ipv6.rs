@@ -67,6 +67,7 @@ impl Drop for Relay {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn a_printer_on_an_ipv6_address_is_found_read_and_excluded() -> Result<()> {
     let base = Ipv4Addr::new(127, 28, 0, 1);
     let port = free_udp_port(base.into())?;
@@ -113,6 +114,7 @@ fn a_printer_on_an_ipv6_address_is_found_read_and_excluded() -> Result<()> {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn discover_explain_counts_the_addresses_of_the_whole_ipv4_space() {
     let args =
         ["discover", "0.0.0.0/0", "10.0.0.0/8", "--exclude", "10.0.0.0/8", "--explain", "--format", "json"];
@@ -124,6 +126,7 @@ fn discover_explain_counts_the_addresses_of_the_whole_ipv4_space() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn discover_explain_gives_the_maximum_packets_and_seconds_for_a_silent_range() {
     let args = "discover 127.3.0.1-20 --exclude 127.3.0.11-20 --v2c --retries 1 --timeout 3s --explain --format json";
     let explained =

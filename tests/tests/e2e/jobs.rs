@@ -152,6 +152,7 @@ impl Site {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn web_admin_jobs_change_only_what_the_site_allows_and_show_in_the_site_report() -> Result<()> {
     let site = Site::start(&["n1"], 61)?;
     let printers = [(6, "SERIAL0006"), (7, "HIDDEN0007"), (8, "TWINS00089"), (9, "TWINS00089")];
@@ -326,6 +327,7 @@ fn check_denied_jobs(site: &Site) -> Result<()> {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn web_admin_jobs_survive_a_key_rotation_and_the_death_of_the_leader() -> Result<()> {
     let mut site = Site::start(&["n1", "n2", "n3"], 63)?;
     let _printer = site.printer(5, "SERIAL0005", 50_000)?;
@@ -377,6 +379,7 @@ fn web_admin_jobs_survive_a_key_rotation_and_the_death_of_the_leader() -> Result
 }
 
 #[test]
+#[ignore = "full tier"]
 fn web_admin_jobs_drain_and_resume_nodes_only_while_another_can_take_their_work() -> Result<()> {
     let site = Site::start(&["n1", "n2", "n3"], 64)?;
     let _printer = site.printer(5, "SERIAL0005", 70)?;

@@ -22,6 +22,7 @@ fn await_log(cluster: &mut TestCluster, name: &str, text: &str) -> Result<()> {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn a_joining_node_waits_for_its_member_logs_why_and_can_be_stopped() -> Result<()> {
     let mut cluster = TestCluster::start(&["n1"])?;
     let token = cluster.token()?;
@@ -45,6 +46,7 @@ fn a_joining_node_waits_for_its_member_logs_why_and_can_be_stopped() -> Result<(
 }
 
 #[test]
+#[ignore = "full tier"]
 fn a_joining_node_waits_for_its_own_addresses() -> Result<()> {
     if let Err(error) = unshare(CloneFlags::CLONE_NEWNET) {
         skip(Need::Root, &format!("no network namespace: {error}"));

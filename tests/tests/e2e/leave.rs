@@ -16,6 +16,7 @@ fn await_other_leader(cluster: &TestCluster, previous: &str) -> Result<String> {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn a_leader_hands_over_before_it_is_drained_or_stopped() -> Result<()> {
     let mut cluster = TestCluster::start(&["n1", "n2", "n3"])?;
     let drained = cluster.leader()?;
@@ -34,6 +35,7 @@ fn a_leader_hands_over_before_it_is_drained_or_stopped() -> Result<()> {
 
 /// If the new leader counted the host as alive, the two would seem to be a majority, and `remove` would be allowed.
 #[test]
+#[ignore = "full tier"]
 fn new_leader_does_not_count_an_unreachable_host_as_alive() -> Result<()> {
     const NODES: [&str; 3] = ["n1", "n2", "n3"];
     let cluster = TestCluster::start(&NODES)?;
@@ -71,6 +73,7 @@ fn new_leader_does_not_count_an_unreachable_host_as_alive() -> Result<()> {
 
 /// A node that is removed while it runs exits, and so does every later start of it. The others keep working.
 #[test]
+#[ignore = "full tier"]
 fn a_removed_node_stops_by_itself() -> Result<()> {
     let mut cluster = TestCluster::start(&["n1", "n2", "n3", "n4"])?;
     cluster.await_all_alive()?;
@@ -105,6 +108,7 @@ fn a_removed_node_stops_by_itself() -> Result<()> {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn two_nodes_keep_their_quorum_when_the_voter_is_stopped() -> Result<()> {
     let mut cluster = TestCluster::start(&["n1", "n2"])?;
     for (stopped, other) in [("n1", "n2"), ("n2", "n1")] {
@@ -122,6 +126,7 @@ fn two_nodes_keep_their_quorum_when_the_voter_is_stopped() -> Result<()> {
 /// This is how a cluster moves to another machine: the second node becomes voter and leader, and the first can be
 /// removed.
 #[test]
+#[ignore = "full tier"]
 fn draining_the_only_voter_moves_its_vote_to_the_other_node() -> Result<()> {
     let mut cluster = TestCluster::start(&["n1", "n2"])?;
     let refused = cluster.quire("n2", &["remove", "n1"])?;

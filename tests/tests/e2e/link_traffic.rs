@@ -1,9 +1,8 @@
-//! Tests of delta batches between a real node and the Web Admin, and of the Web Admin's benchmark.
+//! Tests of delta batches between a real node and the Web Admin.
 
 use std::net::{IpAddr, SocketAddr};
 
 use anyhow::{Context, Result, ensure};
-use quire_tests::bench::admin::{AdminBenchSizes, rows_on};
 use quire_tests::cluster::{TRANSITION_TIMEOUT, TestCluster, settings};
 use quire_tests::process::{free_udp_port, http_get, wait};
 use quire_tests::snmprec_agent::SnmprecAgent;
@@ -26,6 +25,7 @@ fn delta_batches(cluster: &TestCluster) -> Result<[u64; 2]> {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn masked_readings_are_sent_as_deltas_and_in_full_when_the_web_admin_lacks_the_base() -> Result<()> {
     let host = IpAddr::from([127, 88, 2, 5]);
     let address = SocketAddr::new(host, free_udp_port(host)?);
@@ -73,12 +73,4 @@ fn masked_readings_are_sent_as_deltas_and_in_full_when_the_web_admin_lacks_the_b
     assert_eq!(read("acme-new", 1_020)?, [false, true]);
     assert_eq!(read("acme-new", 1_030)?, [true, false]);
     cluster.finish()
-}
-
-#[test]
-fn the_web_admin_benchmark_runs_and_an_hourly_batch_meets_its_size_goal() -> Result<()> {
-    let rows = rows_on(None, AdminBenchSizes { sites: 3, idle_seconds: 1, site_devices: 20, clicks: 1 })?;
-    let bytes = rows.iter().find(|row| row.what.contains("hourly batch")).context("no such row")?;
-    ensure!(bytes.ratio.ends_with(": met"), "{bytes:?}");
-    Ok(())
 }

@@ -115,6 +115,7 @@ fn fake_usb_bus(folder: &Path) -> Result<PathBuf> {
 /// A USB printer becomes a device of its node, with the data of its CUPS queue. The queues of an unplugged printer and
 /// of a network printer do not.
 #[test]
+#[ignore = "full tier"]
 fn attached_usb_printer_becomes_a_device_of_its_node() {
     if !is_root() {
         return skip(Need::Root, "not root");
@@ -277,6 +278,7 @@ echo "[\"node\", [$("$2" devices --format json | paste -sd,)]]"
 "#;
 
 #[test]
+#[ignore = "full tier"]
 fn ippeveprinter_is_read_over_ipp() {
     let needs = ["unshare", "ip", "dbus-daemon", "avahi-daemon", "ippeveprinter", "ipptool"];
     let missing: Vec<&str> = needs.into_iter().filter(|name| program(name).is_none()).collect();

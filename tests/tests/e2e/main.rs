@@ -2,16 +2,14 @@
 //!
 //! The tests start `quire` and `quire-admin` through the harness in `quire_tests`, against simulated devices
 //! or third-party SNMP agents. A test is skipped if it needs root, the recordings or a tool that this machine
-//! lacks.
+//! lacks. A new test belongs to the full tier: mark it `#[ignore = "full tier"]`.
 
 #![allow(clippy::unwrap_used, reason = "a test may stop at what it did not expect")]
 
-mod accidents;
 mod accounts;
 mod acme;
 mod alerts;
 mod bad_input;
-mod breadth;
 mod bundle;
 mod cluster;
 mod commands;
@@ -33,7 +31,6 @@ mod install_link;
 mod ipv6;
 mod jobs;
 mod join;
-mod large;
 mod leave;
 mod link_traffic;
 mod local;
@@ -44,9 +41,7 @@ mod newer_format;
 mod openapi;
 mod packages;
 mod pages;
-mod partial_faults;
 mod pins;
-mod politeness;
 mod prices;
 mod privacy;
 mod record;

@@ -19,6 +19,7 @@ fn metric_names(text: &str) -> BTreeSet<&str> {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn promtool_accepts_the_rules_and_the_dashboard_queries() -> Result<()> {
     let promtool = Path::new("/usr/bin/promtool");
     if !promtool.exists() {
@@ -57,6 +58,7 @@ fn promtool_accepts_the_rules_and_the_dashboard_queries() -> Result<()> {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn every_metric_in_the_prometheus_rules_and_grafana_dashboard_is_served() -> Result<()> {
     let mut cluster = TestCluster::start(&["n1"])?;
     cluster.start_admin()?;

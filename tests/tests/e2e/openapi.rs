@@ -18,6 +18,7 @@ const PRINTERS: usize = 4;
 const CHECK_TIMEOUT: Duration = Duration::from_secs(600);
 
 #[test]
+#[ignore = "full tier"]
 fn web_admin_openapi_document_lists_every_api_route() {
     let document = quire_admin::console::openapi();
     let mut routes = quire_admin::console::route_list();
@@ -39,6 +40,7 @@ fn web_admin_openapi_document_lists_every_api_route() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn node_and_web_admin_openapi_documents_are_valid_and_responses_conform() -> Result<()> {
     let tests = Path::new(env!("CARGO_MANIFEST_DIR"));
     let python = tests.join("../target/openapi-venv/bin/python");

@@ -36,6 +36,7 @@ fn ensure_fails(output: CommandOutput, code: i32, text: &str) -> Result<()> {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn unconfigured_node_is_set_up_by_init_or_by_the_printed_join_command() -> Result<()> {
     let mut cluster = TestCluster::empty(unique_loopback(), Ports::Free)?;
     cluster.start_setup("n1")?;
@@ -75,6 +76,7 @@ fn unconfigured_node_is_set_up_by_init_or_by_the_printed_join_command() -> Resul
 }
 
 #[test]
+#[ignore = "full tier"]
 fn command_run_as_root_accesses_a_data_directory_with_its_owners_rights() -> Result<()> {
     use std::fs;
     use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown, symlink};

@@ -35,6 +35,7 @@ if shown != () {
 "##;
 
 #[test]
+#[ignore = "full tier"]
 fn printer_web_page_is_rendered_by_another_node_if_the_owner_has_no_browser() {
     let paths = ["/usr/lib/chromium/chromium", "/usr/bin/chromium", "/usr/bin/google-chrome-stable"];
     let has_chromium = paths.iter().any(|path| Path::new(path).is_file());

@@ -26,6 +26,7 @@ log("" + status);
 "#;
 
 #[test]
+#[ignore = "full tier"]
 fn device_certificate_pin_survives_a_restart_and_only_the_operator_resets_it() {
     if !Path::new(OPENSSL).is_file() {
         return skip(Need::Tool, "openssl is not installed");

@@ -78,6 +78,7 @@ async fn fill_store(store: &AdminStore) -> Result<()> {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn price_plan_with_a_shared_allowance_gives_the_right_statement_and_the_month_closes() -> Result<()> {
     let Some(browser) = TestBrowser::start() else { return Ok(()) };
     let runtime = tokio::runtime::Runtime::new()?;

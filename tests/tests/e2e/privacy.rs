@@ -208,6 +208,7 @@ fn check_console(cluster: &TestCluster) -> Result<()> {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn web_admin_stores_no_masked_value_and_still_bills_every_page() -> Result<()> {
     let port = free_udp_port(Ipv4Addr::new(127, 77, 41, 5).into())?;
     let mut agents = printers(port, 0)?;
@@ -332,6 +333,7 @@ fn await_unmasked_values(cluster: &TestCluster) -> Result<()> {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn outbox_entry_queued_before_the_privacy_mask_is_masked_when_sent() {
     let address = "127.77.41.5:161".to_owned();
     let faces = vec!["mac:00:17:c8:65:e2:05".to_owned()];

@@ -22,6 +22,7 @@ const TIMEOUT: Duration = Duration::from_secs(300);
 const KNOWN_DIFFERENCES: &[(&str, &str, &str)] = &[];
 
 #[test]
+#[ignore = "full tier"]
 fn real_printer_recordings_yield_the_reference_values_except_known_differences() {
     let Some(recordings) = Recordings::find() else { return };
     if Recordings::snmpsim_program().is_none() {

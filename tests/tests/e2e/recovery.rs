@@ -71,6 +71,7 @@ fn await_quorum_lost(cluster: &TestCluster, name: &str) -> Result<()> {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn recover_lets_the_survivor_of_three_nodes_continue_alone() -> Result<()> {
     let (_fleet, settings) = start_fleet(1)?;
     let mut cluster = TestCluster::start(&["n1", "n2", "n3"])?;
@@ -131,6 +132,7 @@ fn recover_lets_the_survivor_of_three_nodes_continue_alone() -> Result<()> {
 
 /// There is no other node that could tell it that its directory is old.
 #[test]
+#[ignore = "full tier"]
 fn single_node_rolled_back_to_a_snapshot_continues_and_loses_no_reading() -> Result<()> {
     let (_fleet, settings) = start_fleet(3)?;
     let mut cluster = TestCluster::start(&["n1"])?;
@@ -237,6 +239,7 @@ fn now() -> String {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn node_without_a_quorum_keeps_reading_starts_no_sweep_and_commits_its_readings_later() -> Result<()> {
     // The printer that never answers keeps a sweep busy for 10 s.
     let faults = FleetFaults { silent: 1, ..FleetFaults::default() };
@@ -329,6 +332,7 @@ fn ensure_each_read_stored_once(readings: &[Value]) -> Result<BTreeSet<String>> 
 }
 
 #[test]
+#[ignore = "full tier"]
 fn cluster_restored_from_a_backup_keeps_its_key_settings_and_devices() -> Result<()> {
     let (_fleet, settings) = start_fleet(2)?;
     let mut cluster = TestCluster::start(&["n1"])?;

@@ -43,6 +43,7 @@ fn await_reads_in_unit(cluster: &TestCluster, unit: &str) -> Result<()> {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn devices_are_still_read_after_their_segment_is_resized_or_given_a_zone() -> Result<()> {
     let base = Ipv4Addr::new(127, 61, 0, 1);
     let port = free_udp_port(base.into())?;

@@ -55,9 +55,16 @@ const V11: Release = Release {
     portal_time: "2027-01-07T23:56:11Z",
     period: ["2026-12-28", "2026-12-30"],
 };
-const RELEASES: [Release; 4] = [V8, V9, V10, V11];
+const V12: Release = Release {
+    folder: "v12",
+    time: "2026-12-31T04:06:00Z",
+    postgres_time: "2026-12-31T04:07:00Z",
+    portal_time: "2027-01-07T04:02:23Z",
+    period: ["2026-12-30", "2027-01-01"],
+};
+const RELEASES: [Release; 5] = [V8, V9, V10, V11, V12];
 /// The releases whose Web Admin makes backups.
-const RELEASES_WITH_BACKUPS: [Release; 2] = [V10, V11];
+const RELEASES_WITH_BACKUPS: [Release; 3] = [V10, V11, V12];
 
 const ADMIN_CONSOLE: &str = "127.0.0.1:8480";
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
@@ -112,6 +119,7 @@ fn node_data_directories_of_earlier_releases_open_without_loss() -> Result<()> {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn node_backups_of_earlier_releases_restore_without_loss() -> Result<()> {
     for_each_release(|site| {
         let passphrase = format!("@{}", site.fixture("passphrase"));
@@ -128,6 +136,7 @@ fn node_backups_of_earlier_releases_restore_without_loss() -> Result<()> {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn settings_can_be_rolled_back_to_a_version_stored_by_an_earlier_release() -> Result<()> {
     for_each_release(|site| {
         let quire = |args: &[&str]| site.run("quire", "r1", args)?.ok();
@@ -160,6 +169,7 @@ fn sqlite_databases_of_earlier_releases_open_without_loss() -> Result<()> {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn postgres_databases_of_earlier_releases_open_without_loss() -> Result<()> {
     for_each_release(|site| {
         let Some(_database) = site.load_postgres("on-postgres")? else { return Ok(()) };
@@ -169,6 +179,7 @@ fn postgres_databases_of_earlier_releases_open_without_loss() -> Result<()> {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn encrypted_admin_backups_of_earlier_releases_restore_into_both_databases() -> Result<()> {
     for release in RELEASES_WITH_BACKUPS {
         restore_into_both_databases(

@@ -196,11 +196,13 @@ fn await_refusal(site: &TestCluster, word: &str) -> Result<()> {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn sites_resume_reporting_after_a_web_admin_restore_on_sqlite() -> Result<()> {
     check_restore(Dealer::start(None, 1)?)
 }
 
 #[test]
+#[ignore = "full tier"]
 fn sites_resume_reporting_after_a_web_admin_restore_on_postgres() -> Result<()> {
     let Some(postgres) = Postgres::start()? else { return Ok(()) };
     check_restore(Dealer::start(Some(postgres), 2)?)
@@ -284,11 +286,13 @@ fn resolve_recovery(dealer: &Dealer, state: &Value) -> Result<()> {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn site_resumes_after_a_new_admin_address_a_cloned_node_and_an_expired_certificate_on_sqlite() -> Result<()> {
     check_move_copy_and_expiry(Dealer::start(None, 3)?)
 }
 
 #[test]
+#[ignore = "full tier"]
 fn site_resumes_after_a_new_admin_address_a_cloned_node_and_an_expired_certificate_on_postgres() -> Result<()>
 {
     let Some(postgres) = Postgres::start()? else { return Ok(()) };

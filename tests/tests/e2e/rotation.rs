@@ -83,6 +83,7 @@ fn await_printers(cluster: &TestCluster) -> Result<()> {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn key_and_ca_rotations_complete_although_the_leader_is_killed() -> Result<()> {
     let (_fleet, settings) = start_fleet(1)?;
     let mut cluster = TestCluster::start(&NODES)?;
@@ -133,6 +134,7 @@ fn key_and_ca_rotations_complete_although_the_leader_is_killed() -> Result<()> {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn leader_that_died_mid_key_rotation_reads_printers_after_its_return() -> Result<()> {
     let (_fleet, settings) = start_fleet(3)?;
     let mut cluster = TestCluster::start(&NODES)?;
@@ -180,6 +182,7 @@ fn check_joins_after_ca_rotation(cluster: &mut TestCluster, old_token: &str) -> 
 }
 
 #[test]
+#[ignore = "full tier"]
 fn after_a_key_rotation_an_offline_node_rejoins_and_a_removed_one_is_locked_out() -> Result<()> {
     let (_fleet, settings) = start_fleet(2)?;
     let mut cluster = TestCluster::start(&["n1", "n2", "n3", "n4"])?;

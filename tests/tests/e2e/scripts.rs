@@ -61,6 +61,7 @@ fn await_versions(cluster: &TestCluster, wanted: &[(&str, &str)]) -> Result<()> 
 }
 
 #[test]
+#[ignore = "full tier"]
 fn profile_script_can_be_tested_trialled_activated_replaced_and_removed() -> Result<()> {
     let base = Ipv4Addr::new(127, 46, 0, 1);
     let port = free_udp_port(base.into())?;

@@ -219,6 +219,7 @@ fn expected_order(site: &Site) -> Result<[&'static str; 3]> {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn a_site_refuses_a_foreign_release_rolls_a_bad_one_back_and_updates_its_leader_last() -> Result<()> {
     let mut site = Site::start()?;
     let printer = SnmprecAgent::start(site.printer, "public", PRINTER)?;

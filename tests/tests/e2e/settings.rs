@@ -95,6 +95,7 @@ impl Eavesdropper {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn settings_survive_an_empty_file_mangled_secret_placeholders_and_a_restore() -> Result<()> {
     let mut cluster = TestCluster::start(&["n1"])?;
     let agent = UdpSocket::bind("127.93.0.1:0")?;
@@ -161,6 +162,7 @@ fn settings_survive_an_empty_file_mangled_secret_placeholders_and_a_restore() ->
 }
 
 #[test]
+#[ignore = "full tier"]
 fn cli_sends_no_settings_merge_or_empty_file_to_a_node_of_an_earlier_release() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let node = UnixListener::bind(dir.path().join("control.sock"))?;
@@ -189,6 +191,7 @@ fn cli_sends_no_settings_merge_or_empty_file_to_a_node_of_an_earlier_release() -
 }
 
 #[test]
+#[ignore = "full tier"]
 fn site_credentials_are_not_sent_to_addresses_added_by_the_web_admin() -> Result<()> {
     let port = free_udp_port([127, 94, 0, 1].into())?;
     let other_port = free_udp_port([127, 94, 0, 1].into())?;
@@ -272,6 +275,7 @@ fn demand_login(listener: TcpListener) -> Arc<Mutex<String>> {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn site_web_login_is_sent_to_a_network_added_by_the_web_admin_only_after_adoption() -> Result<()> {
     let address = Ipv4Addr::new(127, 95, 1, 1);
     let port = free_udp_port(address.into())?;
@@ -309,6 +313,7 @@ fn site_web_login_is_sent_to_a_network_added_by_the_web_admin_only_after_adoptio
 }
 
 #[test]
+#[ignore = "full tier"]
 fn outside_working_hours_a_printer_is_read_only_on_request_and_is_not_silent() -> Result<()> {
     let base = Ipv4Addr::new(127, 96, 0, 1);
     let port = free_udp_port(base.into())?;

@@ -16,6 +16,7 @@ const SITE_PATH: &str = "/sites/Nielsen%20A%2FS/settings";
 const PASSWORD: &str = "correct horse battery";
 
 #[test]
+#[ignore = "full tier"]
 fn settings_are_edited_in_forms_on_site_and_at_the_web_admin() {
     let Some(browser) = TestBrowser::start() else { return };
     scenario(&browser).unwrap();

@@ -94,6 +94,7 @@ fn expect_devices(browser: &TestBrowser, count: usize) {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn operator_can_do_every_site_action_from_the_web_admins_pages() -> Result<()> {
     let is_isolated = isolate()?;
     let Some(mut browser) = TestBrowser::start() else { return Ok(()) };

@@ -19,6 +19,7 @@ fn member_row(cluster: &TestCluster, name: &str) -> Result<Value> {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn node_gives_up_its_work_while_its_disk_is_full_and_resumes_afterwards() -> Result<()> {
     let mut cluster = TestCluster::empty(unique_loopback(), Ports::Free)?;
     cluster.init("n1")?;
@@ -113,6 +114,7 @@ fn check_start_on_a_full_disk(cluster: &mut TestCluster, disk: &SmallDisk) -> Re
 }
 
 #[test]
+#[ignore = "full tier"]
 fn single_node_on_a_full_disk_resumes_once_there_is_space() -> Result<()> {
     let mut cluster = TestCluster::empty(unique_loopback(), Ports::Free)?;
     let Some(disk) = SmallDisk::mount(&cluster.scratch("n1"), 200)? else {
@@ -155,6 +157,7 @@ fn single_node_on_a_full_disk_resumes_once_there_is_space() -> Result<()> {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn the_web_admin_warns_of_a_full_disk_and_stores_readings_as_soon_as_there_is_space() -> Result<()> {
     let base = Ipv4Addr::new(127, 88, 64, 1);
     let port = free_udp_port(unique_loopback())?;
@@ -205,6 +208,7 @@ fn the_web_admin_warns_of_a_full_disk_and_stores_readings_as_soon_as_there_is_sp
 }
 
 #[test]
+#[ignore = "full tier"]
 fn a_web_admin_is_not_ready_while_its_disk_is_full() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let data = dir.path().join("admin");

@@ -17,6 +17,7 @@ const CAUSE: &str = "user meter: wrong authentication password";
 const FIX: &str = "Correct the user's authentication password";
 
 #[test]
+#[ignore = "full tier"]
 fn both_consoles_report_a_wrong_snmpv3_password_until_it_is_corrected() -> Result<()> {
     if Snmpd::program().is_none() {
         skip(Need::Tool, "snmpd is not installed");

@@ -34,6 +34,7 @@ fn save(dir: &Path, name: &str, bytes: impl AsRef<[u8]>) -> Result<String> {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn discover_accepts_common_notations_of_targets_and_exclusions() -> Result<()> {
     let programs = Programs::find()?;
     let dir = tempfile::tempdir()?;
@@ -82,6 +83,7 @@ fn discover_accepts_common_notations_of_targets_and_exclusions() -> Result<()> {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn snmp_recordings_and_profile_scripts_are_read_in_every_text_encoding() -> Result<()> {
     let programs = Programs::find()?;
     let dir = tempfile::tempdir()?;
@@ -107,6 +109,7 @@ fn snmp_recordings_and_profile_scripts_are_read_in_every_text_encoding() -> Resu
 }
 
 #[test]
+#[ignore = "full tier"]
 fn a_requested_read_prints_the_reading_or_fails_for_a_silent_device() -> Result<()> {
     let agent = SnmprecAgent::start(SocketAddr::new(unique_loopback(), 0), "public", &printer(900))?;
     let address = agent.address;
@@ -188,6 +191,7 @@ fn apply_loosely_typed_settings(cluster: &TestCluster, address: SocketAddr, dir:
 }
 
 #[test]
+#[ignore = "full tier"]
 fn secret_from_a_file_is_the_same_in_every_encoding() -> Result<()> {
     let cluster = TestCluster::start(&["n1"])?;
     let dir = tempfile::tempdir()?;
@@ -229,6 +233,7 @@ fn secret_from_a_file_is_the_same_in_every_encoding() -> Result<()> {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn admin_commands_accept_variant_spellings_of_site_names_and_dates() -> Result<()> {
     let programs = Programs::find()?;
     let dir = tempfile::tempdir()?;

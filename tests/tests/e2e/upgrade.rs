@@ -9,7 +9,7 @@ use std::fs;
 use std::net::Ipv4Addr;
 
 use anyhow::{Context, Result, ensure};
-use quire_coordinator::version::{VERSION_9, VERSION_10};
+use quire_coordinator::version::{VERSION_9, VERSION_10, VERSION_12};
 use quire_proto::CLUSTER_VERSION;
 use quire_tests::cluster::{Ports, Programs, TRANSITION_TIMEOUT, TestCluster, settings, unique_loopback};
 use quire_tests::fleet::{Fleet, FleetSpec};
@@ -86,6 +86,12 @@ fn a_cluster_and_its_web_admin_are_upgraded_one_program_at_a_time() -> Result<()
         site.check(&format!("{name} is new"))?;
     }
 
+    if old_version >= VERSION_12 {
+        site.roll_back(followers[0])?;
+        site.check("a node is rolled back")?;
+        site.upgrade(followers[0])?;
+    }
+
     site.cluster.quire(&leader, &["transfer-leader", followers[0]])?.ok()?;
     site.check_new_features_are_refused(followers[0])?;
     site.check("a new node leads an old one")?;
@@ -137,6 +143,15 @@ impl UpgradedSite {
         self.cluster.stop(name)?;
         self.cluster.set_programs(name, Programs::find()?);
         self.cluster.restart(name)?;
+        self.cluster.await_all_alive()
+    }
+
+    /// Starts the old program on this build's table files, manifest and write-ahead log, as after a failed update.
+    fn roll_back(&mut self, name: &str) -> Result<()> {
+        self.cluster.kill(name)?;
+        self.cluster.set_programs(name, old_programs()?);
+        self.cluster.restart(name)?;
+        self.cluster.await_quorum(name)?;
         self.cluster.await_all_alive()
     }
 

@@ -19,6 +19,7 @@ const SWEEP_TIMEOUT: Duration = Duration::from_secs(180);
 const ROUNDS: u64 = 2;
 
 #[test]
+#[ignore = "full tier"]
 fn wrong_snmpv3_password_is_tried_once_per_scan_even_if_the_scanning_node_dies() {
     if Snmpd::program().is_none() {
         skip(Need::Tool, "snmpd is not installed");
@@ -35,6 +36,7 @@ fn settings(snmpd: &Snmpd, users: &str) -> String {
 
 /// snmpd requires privacy for its user, and returns no data without it.
 #[test]
+#[ignore = "full tier"]
 fn snmpv3_user_without_required_privacy_raises_a_needs_credentials_event() -> Result<()> {
     if Snmpd::program().is_none() {
         skip(Need::Tool, "snmpd is not installed");

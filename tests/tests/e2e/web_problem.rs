@@ -23,6 +23,7 @@ const OBJECTS: &str = "1.3.6.1.2.1.1.1.0|4|HP ETHERNET MULTI-ENVIRONMENT\n1.3.6.
     1.3.6.1.2.1.43.5.1.1.17.1|4|PHC7654321\n1.3.6.1.2.1.43.10.2.1.4.1.1|65|710";
 
 #[test]
+#[ignore = "full tier"]
 fn outdated_printer_tls_is_reported_once_in_each_view_until_it_is_fixed() -> Result<()> {
     if !Path::new(OPENSSL).is_file() {
         skip(Need::Tool, "openssl is not installed");

@@ -46,6 +46,7 @@ impl Untouched {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn discover_without_snmp_reads_web_pages_but_respects_exclusions_and_explain() -> Result<()> {
     let host = |n| Ipv4Addr::new(127, 72, 0, n);
     let site = Website::start(host(1), PAGES)?;
@@ -84,6 +85,7 @@ fn await_only_device(cluster: &TestCluster, what: &str, is_right: impl Fn(&Value
 }
 
 #[test]
+#[ignore = "full tier"]
 fn a_cluster_finds_a_printer_without_snmp_and_keeps_reading_it() -> Result<()> {
     let host = |n| Ipv4Addr::new(127, 73, 0, n);
     let site = Website::start(host(1), PAGES)?;

@@ -12,6 +12,7 @@ use std::net::Ipv4Addr;
 const PRINTERS: usize = 8;
 
 #[test]
+#[ignore = "full tier"]
 fn witness_votes_but_sends_nothing_to_devices() -> Result<()> {
     let mut cluster = TestCluster::start(&["n1", "n2"])?;
     cluster.join_with("w", &["--witness"])?;

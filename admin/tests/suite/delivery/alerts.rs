@@ -50,6 +50,10 @@ async fn alert_is_sent_once_to_each_destination_of_its_customer() {
 
 #[apply(test_on_both)]
 async fn failed_webhook_is_retried_with_the_same_id_and_finally_given_up() {
+    if quire_test_support::passed_in_own_process() {
+        return;
+    }
+
     let mut world = DeliveryWorld::new().await;
     world.add(&world.hook.destination("Tickets", r#""all_customers": true"#)).await;
 

@@ -312,6 +312,7 @@ impl Drop for Cupsd {
 }
 
 #[tokio::test]
+#[ignore = "full tier"]
 async fn real_cups_yields_only_the_queues_of_attached_printers() {
     drop(rustls::crypto::ring::default_provider().install_default());
     let Some(cups) = Cupsd::start() else { return skip(Need::Tool, "cupsd is not installed") };

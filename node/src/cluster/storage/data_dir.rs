@@ -91,7 +91,7 @@ struct Stored {
 /// A locked data directory.
 pub(crate) struct DataDir {
     path: PathBuf,
-    _lock: File,
+    lock: File,
 }
 
 fn sha256(bytes: &[u8]) -> String {
@@ -122,6 +122,13 @@ pub(crate) fn holds_node(path: &Path) -> bool {
     path.join(NODE_JSON).exists() || (path.join(DB).exists() && !path.join(UNFINISHED).exists())
 }
 
+impl Drop for DataDir {
+    fn drop(&mut self) {
+        // Closing the file is not enough: a child process that is just starting shares its lock.
+        let _ = self.lock.unlock();
+    }
+}
+
 impl DataDir {
     /// Locks `path`, creating it when `create`.
     pub(crate) fn lock(path: &Path, create: bool) -> Result<Self, OpenError> {
@@ -135,7 +142,7 @@ impl DataDir {
         restrict_permissions(path);
         let lock = files::open_private(&path.join(LOCK)).map_err(failed)?;
         match lock.try_lock() {
-            Ok(()) => Ok(DataDir { path: path.to_owned(), _lock: lock }),
+            Ok(()) => Ok(DataDir { path: path.to_owned(), lock }),
             Err(fs::TryLockError::WouldBlock) => Err(OpenError::InUse(path.to_owned())),
             Err(fs::TryLockError::Error(reason)) => Err(failed(reason)),
         }

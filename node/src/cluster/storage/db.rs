@@ -17,8 +17,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quire_coordinator::store::tables::{RawRow, RowKey, Table, TableError, TableRead};
 use rocksdb::{
-    BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB, DBCompressionType, DBPinnableSlice,
-    DBRawIterator, LogLevel, Options, ReadOptions, Snapshot, WriteBatch, WriteOptions,
+    BlockBasedOptions, Cache, ChecksumType, ColumnFamily, ColumnFamilyDescriptor, DB, DBCompressionType,
+    DBPinnableSlice, DBRawIterator, LogLevel, Options, ReadOptions, Snapshot, WriteBatch, WriteOptions,
 };
 
 use super::merge_operator;
@@ -97,14 +97,30 @@ const DICTIONARY_BUFFER: &str = "{max_dict_buffer_bytes=4194304}";
 const BLOCK_CACHE_BYTES: usize = 8 << 20;
 /// Limit for the write-ahead log. It bounds both the replay at a start and the log's disk space.
 const MAX_WAL_BYTES: u64 = 96 << 20;
+/// The newest table format that RocksDB 8.1 reads. Release 0.5.0 ships that version, and a node must be able to
+/// roll back to it.
+const TABLE_FORMAT_VERSION: i32 = 5;
+
+/// A function that the crate links and Debian 12's RocksDB lacks. It frees a `WriteBufferManager`, of which the
+/// node creates none.
+#[cfg(shared_rocksdb)]
+#[expect(unsafe_code, reason = "the linker needs this name, and nothing calls the function")]
+#[unsafe(no_mangle)]
+extern "C" fn rocksdb_write_buffer_manager_destroy(_manager: *mut std::ffi::c_void) {
+    unreachable!("the node creates no write buffer manager");
+}
 
 fn family_options(name: &'static str, cache: &Cache) -> Options {
     let mut blocks = BlockBasedOptions::default();
     blocks.set_block_cache(cache);
+    blocks.set_format_version(TABLE_FORMAT_VERSION);
+    blocks.set_checksum_type(ChecksumType::XXH3);
 
     let mut options = Options::default();
     options.set_write_buffer_size(MEMTABLE_BYTES);
     options.set_compression_type(DBCompressionType::Lz4);
+    // The default differs between RocksDB's versions. Turning it on moves all files to other levels.
+    options.set_level_compaction_dynamic_level_bytes(false);
 
     if STATE.contains(&name) {
         // The rows of one table are similar, so blocks are larger, and the bottom level, which holds most rows, gets a
@@ -404,8 +420,8 @@ impl TableRead for LiveTables<'_> {
         let family = family(db, STATE[self.active]).map_err(table_error(*table))?;
 
         // The stored keys are sorted, like `keys`, because tables sort by their numbers.
-        let stored = keys.iter().map(|(table, key)| state_key(*table, key));
-        let found = db.batched_multi_get_cf(family, stored, true);
+        let stored: Vec<_> = keys.iter().map(|(table, key)| state_key(*table, key)).collect();
+        let found = db.batched_multi_get_cf(family, &stored, true);
 
         let to_row = |((table, _), found): (&RowKey, Result<Option<DBPinnableSlice<'_>>, rocksdb::Error>)| {
             let found =

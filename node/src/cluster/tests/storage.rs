@@ -30,7 +30,7 @@ use crate::cluster::raft::state_machine::StateMachine;
 use crate::cluster::raft::wire;
 use crate::cluster::raft::{Entry, LeaderId, LogId, LogStore, Proposal, TypeConfig, index_key};
 use crate::cluster::storage::change_feed::ChangeFeed;
-use crate::cluster::storage::db::{LOG, LiveTables, NodeDb, STATE, state_key};
+use crate::cluster::storage::db::{LOG, LiveTables, META, NodeDb, SPOOL, STATE, state_key};
 
 /// Builds stores, and remembers their log writer threads so that none outlives the test.
 #[derive(Clone, Default)]
@@ -142,6 +142,29 @@ fn rocksdb_dictionary_buffer_limit_is_set_on_both_state_column_families() {
     let wanted = ["bottommost_compression_opts=", "max_dict_buffer_bytes=4194304;", "max_dict_bytes=16384;"];
     let bounded = options.lines().filter(|line| wanted.iter().all(|part| line.contains(part)));
     assert_eq!(bounded.count(), STATE.len(), "{options}");
+}
+
+#[test]
+fn table_files_of_every_column_family_have_the_format_of_release_0_5_0() {
+    const FOOTER_BYTES: usize = 53;
+    const XXH3: u8 = 4;
+
+    let dir = TempDir::new().unwrap();
+    let store = NodeDb::open(dir.path()).unwrap();
+    for name in [META, LOG, STATE[0], STATE[1], SPOOL] {
+        let family = store.family(name).unwrap();
+        store.db().put_cf(family, b"key", b"value").unwrap();
+        store.db().flush_cf(family).unwrap();
+    }
+
+    let files = store.db().live_files().unwrap();
+    assert_eq!(files.len(), 5);
+    for file in files {
+        let bytes = std::fs::read(dir.path().join(file.name.trim_start_matches('/'))).unwrap();
+        // The footer has the checksum's type, 40 bytes of offsets, the format version and a magic number.
+        let footer = &bytes[bytes.len() - FOOTER_BYTES..];
+        assert_eq!((footer[0], footer[41]), (XXH3, 5), "{}", file.column_family_name);
+    }
 }
 
 fn id(index: u64) -> LogId {

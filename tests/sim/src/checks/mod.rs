@@ -614,6 +614,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "full tier"]
     fn simulation_flags_a_range_scan_that_starts_before_the_former_owner_stopped() {
         assert_eq!(move_unit(true), None);
         assert!(move_unit(false).is_some_and(|violation| violation.contains("has not let go of it")));
@@ -636,6 +637,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "full tier"]
     fn simulation_flags_rate_shares_above_the_zone_limit_for_over_ten_seconds() {
         assert_eq!(share_rate([0.9, 0.1], 60), None);
         assert_eq!(share_rate([0.9, 0.5], 8), None, "one node may have been paused");
@@ -664,6 +666,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "full tier"]
     fn simulation_flags_two_nodes_that_together_exceed_the_zone_packet_rate() {
         assert_eq!(send_packets([0.5, 0.5], 50), None);
         assert!(

@@ -9,16 +9,17 @@
 
 mod keys;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, anyhow, bail};
 use clap::Parser;
 use indicatif::{ProgressBar, ProgressStyle};
 use keys::{Keyboard, NodeFaults};
 use quire_admin::store::AdminStore;
-use quire_tests::cluster::{Ports, Programs, TestCluster, settings};
+use quire_tests::cluster::{Ports, Programs, TRANSITION_TIMEOUT, TestCluster, settings};
 use quire_tests::fleet::{Fleet, FleetSpec};
 use quire_tests::history::demo::{DEMO_SITE, load_demo};
 use quire_tests::history::{DEALER_MODELS, HistoryPrinter, read_fleet};
 use quire_tests::process::{interrupt, interrupted, wait};
+use quire_tests::supervision::{Supervision, ended_program};
 use std::collections::BTreeSet;
 use std::fs::DirBuilder;
 use std::io::{IsTerminal, Write};
@@ -39,7 +40,6 @@ const BUILDINGS: [&str; 3] = ["Main building", "Annex", "Depot"];
 const USER: &str = "demo@example.com";
 /// Limits the time until the demo is ready. Further printers have no history and are new to the Web Admin.
 const MAX_PRINTERS_WITH_HISTORY: usize = 200;
-const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// A whole cluster on this machine: simulated printers, three nodes, a Web Admin. Ctrl-C ends it.
 #[derive(Debug, Parser)]
@@ -144,11 +144,9 @@ fn demo(options: &Options) -> Result<()> {
     ))?;
 
     let result = run(&mut cluster, &fleet, &spec, options, started);
-    // Ctrl-C makes every wait fail, but it is a normal end, after which all programs are stopped cleanly.
-    if !interrupted() {
-        result?;
-    }
-    cluster.stop_all().map(drop)
+    // A program that is slow to stop is killed. That is no failure, because its data is not used again.
+    let _ = cluster.stop_all();
+    result
 }
 
 fn run(
@@ -158,24 +156,80 @@ fn run(
     options: &Options,
     started: Instant,
 ) -> Result<()> {
+    let supervision = Supervision::begin();
+    start(cluster, fleet, spec, options).map_err(|error| summarize_failure(cluster, error))?;
+    // From here on, the user may kill nodes.
+    drop(supervision);
+
+    print_line(&format!("ready after {:.1} s; Ctrl-C ends it", started.elapsed().as_secs_f64()))?;
+    watch(cluster, fleet.printers().count() as u64, options.seconds)
+}
+
+/// Keeps the logs of a failed start, and returns one sentence that names the one to read.
+fn summarize_failure(cluster: &mut TestCluster, error: anyhow::Error) -> anyhow::Error {
+    // Ctrl-C makes every wait fail, but it is a normal end.
+    if interrupted() {
+        return error;
+    }
+
+    cluster.keep_directory();
+    if let Some((name, log)) = ended_program() {
+        let program = if name == "admin" { "the Web Admin".to_owned() } else { format!("node {name}") };
+        return anyhow!("{program} ended before the demo was ready; see {}", log.display());
+    }
+
+    let log = cluster.log_of("demo");
+    let cause = error.root_cause().to_string();
+    let cause = cause.lines().next().unwrap_or_default();
+    match std::fs::write(&log, format!("{error:?}\n")) {
+        Ok(()) => anyhow!("the start failed ({cause}); see {}", log.display()),
+        Err(_) => anyhow!("the start failed ({cause}), and {} cannot be written", log.display()),
+    }
+}
+
+/// Starts all programs. Commands to the cluster are repeated, because on a busy machine it can lose its leader.
+fn start(cluster: &mut TestCluster, fleet: &Fleet, spec: &FleetSpec, options: &Options) -> Result<()> {
     let runtime = tokio::runtime::Runtime::new().context("start a runtime")?;
     // Read before any node does, so that no counter in the history is above the nodes' first reading.
     let mut printers = runtime.block_on(read_fleet(fleet, spec, options.days))?;
     printers.truncate(MAX_PRINTERS_WITH_HISTORY);
 
     if !options.history_only {
-        cluster.form(&NODE_NAMES)?;
+        form_cluster(cluster)?;
         let networks = format!("segments = [{}]", named_networks(fleet).join(", "));
-        cluster.apply(&settings(&[], spec.port, 2000).replace("segments = []", &networks))?;
+        let settings = settings(&[], spec.port, 2000).replace("segments = []", &networks);
+        wait("the cluster to store its settings", TRANSITION_TIMEOUT, || cluster.apply(&settings))?;
         adopt_device_ids(cluster, &mut printers)?;
     }
 
     runtime.block_on(start_admin_with_history(cluster, printers, options))?;
     let password_file = add_user(cluster)?;
 
-    print_consoles(cluster, &password_file)?;
-    print_line(&format!("ready after {:.1} s; Ctrl-C ends it", started.elapsed().as_secs_f64()))?;
-    watch(cluster, fleet.printers().count() as u64, options.seconds)
+    print_consoles(cluster, &password_file)
+}
+
+fn form_cluster(cluster: &mut TestCluster) -> Result<()> {
+    let [first, others @ ..] = NODE_NAMES;
+    cluster.init(first)?;
+
+    for name in others {
+        let token = wait(&format!("a join token for {name}"), TRANSITION_TIMEOUT, || cluster.token())?;
+        cluster.start_join(name, &token, &[])?;
+        cluster.await_quorum(name)?;
+    }
+
+    cluster.await_voters(NODE_NAMES.len())?;
+    cluster.await_all_alive()
+}
+
+fn enroll(cluster: &TestCluster) -> Result<()> {
+    wait("the cluster to enrol at the Web Admin", TRANSITION_TIMEOUT, || {
+        // A command that timed out may still have taken effect.
+        if cluster.status()?.upstream.state != "disabled" {
+            return cluster.await_upstream().map(drop);
+        }
+        cluster.enroll_by(&["site", "code", DEMO_SITE])
+    })
 }
 
 /// Fills the Web Admin's database with simulated history, starts the Web Admin, and enrols the cluster if there is one.
@@ -201,7 +255,7 @@ async fn start_admin_with_history(
 
     cluster.start_admin()?;
     if !options.history_only {
-        site.hand_over(|| cluster.enroll_by(&["site", "code", DEMO_SITE])).await?;
+        site.hand_over(|| enroll(cluster)).await?;
     }
     store.close().await;
     Ok(())
@@ -235,7 +289,7 @@ async fn until_interrupted() {
 
 /// Waits until the cluster has found these printers, and gives them the cluster's ids.
 fn adopt_device_ids(cluster: &TestCluster, printers: &mut [HistoryPrinter]) -> Result<()> {
-    wait("the cluster to find the printers", DISCOVERY_TIMEOUT, || {
+    wait("the cluster to find the printers", TRANSITION_TIMEOUT, || {
         let devices = cluster.list(&["devices"])?;
         for printer in printers.iter_mut() {
             let address = printer.address.ip().to_string();

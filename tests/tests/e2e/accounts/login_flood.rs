@@ -9,6 +9,7 @@ use super::{ADMIN, Dealer, PASSWORD};
 const MAX_GROWTH_MB: u64 = 80;
 
 #[test]
+#[ignore = "full tier"]
 fn login_flood_takes_bounded_memory_and_a_known_browser_can_still_log_in() -> Result<()> {
     let dealer = Dealer::new(None)?;
     dealer.add_admin()?;

@@ -54,6 +54,7 @@ fn start_provider(directory: &Path, callback: &str) -> Result<(ChildProcess, Str
 }
 
 #[test]
+#[ignore = "full tier"]
 fn user_logs_in_to_the_web_admin_through_a_single_sign_on_provider() -> Result<()> {
     if !Path::new(PROGRAM).is_file() {
         skip(Need::Tool, "glewlwyd is not installed");

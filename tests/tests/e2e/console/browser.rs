@@ -28,6 +28,7 @@ fn printer(address: [u8; 4], port: u16, serial: &str, mac_byte: u8) -> Result<Sn
 }
 
 #[test]
+#[ignore = "full tier"]
 fn a_site_is_set_up_and_run_from_a_browser() -> Result<()> {
     let Some(browser) = TestBrowser::start() else { return Ok(()) };
     let port = free_udp_port(Ipv4Addr::new(127, 90, 2, 9).into())?;

@@ -25,6 +25,7 @@ const PASSWORD: &str = "a long test password";
 const MISSING: &str = "127.91.2.1";
 
 #[test]
+#[ignore = "full tier"]
 fn console_imports_a_network_table_and_explains_why_a_printer_is_missing() -> Result<()> {
     let Some(browser) = TestBrowser::start() else { return Ok(()) };
     let base = Ipv4Addr::new(127, 91, 0, 1);

@@ -81,6 +81,7 @@ fn await_billed(cluster: &TestCluster, host: Ipv4Addr, total: u64, used: u64) ->
 }
 
 #[test]
+#[ignore = "full tier"]
 fn press_and_controller_are_one_device_billed_by_the_engines_meter() -> Result<()> {
     let Some(program) = Recordings::snmpsim_program() else { return Ok(()) };
     let port = free_udp_port(ENGINE.into())?;

@@ -10,6 +10,7 @@ use super::{CREATE_TOKEN, TokenClient};
 const MAX_GROWTH_MB: u64 = 100;
 
 #[test]
+#[ignore = "full tier"]
 fn oversized_settings_take_bounded_memory_on_the_node_and_the_web_admin() -> Result<()> {
     let mut cluster = TestCluster::start(&["n1"])?;
     cluster.start_admin()?;

@@ -104,6 +104,7 @@ impl Proxied {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn new_node_behind_nginx_needs_a_login_and_an_existing_one_logs_a_warning() -> Result<()> {
     let Some(node) = Proxied::new("quire")? else { return Ok(()) };
 
@@ -124,6 +125,7 @@ fn new_node_behind_nginx_needs_a_login_and_an_existing_one_logs_a_warning() -> R
 }
 
 #[test]
+#[ignore = "full tier"]
 fn new_web_admin_behind_nginx_needs_a_login_and_trusts_only_named_proxies() -> Result<()> {
     let Some(admin) = Proxied::new("quire-admin")? else { return Ok(()) };
 

@@ -83,6 +83,7 @@ fn bodies(runtime: &Runtime, hook: &WebhookReceiver, count: usize) -> String {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn alert_targets_added_by_the_web_admin_get_masked_text_and_need_consent_for_private_addresses() -> Result<()>
 {
     let runtime = Runtime::new()?;
@@ -127,6 +128,7 @@ fn alert_targets_added_by_the_web_admin_get_masked_text_and_need_consent_for_pri
 }
 
 #[test]
+#[ignore = "full tier"]
 fn node_sends_oauth_mail_and_chat_messages_and_does_not_retry_at_once_after_410_or_429() -> Result<()> {
     let runtime = Runtime::new()?;
     let (mut cluster, _printers) = start_site(62)?;

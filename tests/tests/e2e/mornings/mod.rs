@@ -152,6 +152,7 @@ impl Office {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn dealer_staff_can_do_their_daily_tasks_in_the_web_admin() -> Result<()> {
     let Some(mut browser) = TestBrowser::start() else { return Ok(()) };
     browser.set_timeout(TRANSITION_TIMEOUT);

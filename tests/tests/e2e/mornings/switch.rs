@@ -92,6 +92,7 @@ fn import(browser: &TestBrowser, file: &Path) {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn a_dealer_imports_a_fleet_and_bills_from_the_imported_meter() -> Result<()> {
     let Some(mut browser) = TestBrowser::start() else { return Ok(()) };
     browser.set_timeout(TRANSITION_TIMEOUT);

@@ -35,12 +35,14 @@ notify = ["mailto:it@corp.test", "webhook:https://hook.corp.test:2443/"]
 type Zone = Arc<Mutex<BTreeMap<String, Ipv4Addr>>>;
 
 #[test]
+#[ignore = "full tier"]
 fn fail_over_and_restart_do_not_depend_on_dns() -> Result<()> {
     // On its own thread, because the runner may use this one for other tests.
     std::thread::spawn(run_with_failing_dns).join().unwrap()
 }
 
 #[test]
+#[ignore = "full tier"]
 fn upstream_link_skips_a_frozen_web_admin_server_and_one_without_its_database() -> Result<()> {
     std::thread::spawn(try_three_servers).join().unwrap()
 }

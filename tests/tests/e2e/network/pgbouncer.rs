@@ -10,6 +10,7 @@ use quire_tests::cluster::{COMMAND_TIMEOUT, Ports, TRANSITION_TIMEOUT, TestClust
 use quire_tests::process::{ChildProcess, free_tcp_port, http_get, run, wait};
 
 #[test]
+#[ignore = "full tier"]
 fn a_site_reports_to_a_web_admin_behind_pgbouncer() -> Result<()> {
     let Some(pgbouncer) = super::tool("/usr/sbin/pgbouncer") else { return Ok(()) };
     let Some(server) = Postgres::start()? else { return Ok(()) };

@@ -78,6 +78,7 @@ fn assert_fails(output: &CommandOutput, words: &[&str]) {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn upstream_proxy_setting_survives_a_failover_and_its_password_stays_hidden() -> Result<()> {
     let Some(program) = tool(TINYPROXY) else { return Ok(()) };
     let mut cluster = TestCluster::start(&["n1", "n2", "n3"])?;
@@ -151,6 +152,7 @@ fn upstream_proxy_setting_survives_a_failover_and_its_password_stays_hidden() ->
 }
 
 #[test]
+#[ignore = "full tier"]
 fn https_proxy_variable_is_used_unless_it_fails_or_no_proxy_exempts_the_host() -> Result<()> {
     let Some(program) = tool(TINYPROXY) else { return Ok(()) };
     let host = unique_loopback();
@@ -186,6 +188,7 @@ fn https_proxy_variable_is_used_unless_it_fails_or_no_proxy_exempts_the_host() -
 }
 
 #[test]
+#[ignore = "full tier"]
 fn webhooks_use_the_stored_proxy_unless_it_refuses() -> Result<()> {
     let Some(program) = tool(TINYPROXY) else { return Ok(()) };
     let mut cluster = TestCluster::start(&["n1"])?;

@@ -24,6 +24,7 @@ const PRINTER: Ipv4Addr = Ipv4Addr::new(127, 0, 1, 1);
 const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(240);
 
 #[test]
+#[ignore = "full tier"]
 fn web_admin_server_that_freezes_in_a_transaction_loses_no_reading() -> Result<()> {
     let Some(postgres) = Postgres::start()? else { return Ok(()) };
 

@@ -15,7 +15,8 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::{
-    ADMIN_CONSOLE, FixtureSite, RELEASES_WITH_BACKUPS, V9, V10, V11, contains, restore_into_both_databases,
+    ADMIN_CONSOLE, FixtureSite, RELEASES_WITH_BACKUPS, V9, V10, V11, V12, contains,
+    restore_into_both_databases,
 };
 
 const LOGIN: &str = "email=clerk%40example.com&password=the+fixture%27s+password";
@@ -49,7 +50,7 @@ struct Facts {
 
 #[test]
 fn dealer_data_of_earlier_releases_opens_in_sqlite_without_loss() -> Result<()> {
-    for release in [V9, V10, V11] {
+    for release in [V9, V10, V11, V12] {
         let Some(mut site) = FixtureSite::unpack(release)? else { return Ok(()) };
         site.set_time(release.portal_time)?;
         site.extract("portal/data.tar.xz", "portal")?;
@@ -59,6 +60,7 @@ fn dealer_data_of_earlier_releases_opens_in_sqlite_without_loss() -> Result<()> 
 }
 
 #[test]
+#[ignore = "full tier"]
 fn dealer_backups_of_earlier_releases_restore_into_both_databases() -> Result<()> {
     for release in RELEASES_WITH_BACKUPS {
         restore_into_both_databases(release, release.portal_time, "portal/backup", |site, data| {
@@ -69,19 +71,22 @@ fn dealer_backups_of_earlier_releases_restore_into_both_databases() -> Result<()
 }
 
 #[test]
+#[ignore = "full tier"]
 fn dealer_data_of_earlier_releases_opens_in_postgres_without_loss() -> Result<()> {
-    for release in [V10, V11] {
+    for release in RELEASES_WITH_BACKUPS {
         let Some(mut site) = FixtureSite::unpack(release)? else { return Ok(()) };
         site.set_time(release.portal_time)?;
         site.extract("portal/postgres.tar.xz", "on-postgres")?;
 
         let Some(_database) = site.load_dump("on-postgres")? else { return Ok(()) };
-        compare(&site, "on-postgres", "portal/expected.json").context(release.folder)?;
+        // The release made the dump from a restored backup.
+        compare_rows(&site, "on-postgres", "portal/expected.json", true).context(release.folder)?;
     }
     Ok(())
 }
 
 #[test]
+#[ignore = "full tier"]
 fn dealer_data_of_v9_opens_in_postgres_without_loss() -> Result<()> {
     let Some(mut site) = FixtureSite::unpack(V9)? else { return Ok(()) };
     let Some(_database) = site.load_postgres("on-postgres")? else { return Ok(()) };

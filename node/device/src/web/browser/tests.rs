@@ -261,6 +261,7 @@ async fn eventually(failure: &str, done: impl Fn() -> bool) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "full tier"]
 async fn endless_and_huge_pages_are_ended_and_others_go_on() {
     let Some((browser, dir)) = browser(MAX_MEMORY_BYTES, TEST_TIMEOUT) else { return };
     let port = serve(|request: Request| match request.uri().path() {

@@ -1,0 +1,72 @@
+//! Trials of the fail-over rule with real processes. Each builds a site and injects one lasting fault. Readings of all
+//! printers must reach the Web Admin during the fault, or an alert must say why they do not.
+//!
+//! `make accidents` runs all of them, `make bench` times [`TIMED`], and `make test-full` runs some. With `QUIRE_TRIAL_STEADY=1`,
+//! each fault waits until the cluster is steady.
+
+mod idle;
+mod layouts;
+mod machines;
+mod outages;
+mod paths;
+mod site;
+
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+
+pub use idle::{IdleCost, idle_costs};
+
+/// A trial returns the time from its fault until the Web Admin had a new reading of every address range. One without a fault
+/// returns the time of its last step.
+type Trial = fn() -> Result<Duration>;
+
+/// The trials of a single network fault.
+pub const TIMED: [(&str, Trial); 7] = [
+    ("leader-mtu-1400", || paths::large_packets_lost("n1", 1_400)),
+    ("follower-mtu-1400", || paths::large_packets_lost("n3", 1_400)),
+    ("leader-mtu-700", || paths::large_packets_lost("n1", 700)),
+    ("follower-mtu-700", || paths::large_packets_lost("n3", 700)),
+    ("leader-without-web-admin", paths::leader_without_web_admin),
+    ("leader-port-closed", paths::leader_port_closed),
+    ("branch-cut-from-leader", paths::branch_cut_from_leader),
+];
+
+const OTHERS: [(&str, Trial); 21] = [
+    ("slow-storage", || outages::slow_storage(3, 2_200, false)),
+    ("slowest-storage-and-leader-killed", || outages::slow_storage(3, 5_000, true)),
+    ("single-node-slow-storage", || outages::slow_storage(1, 5_000, false)),
+    ("quorum-lost", outages::quorum_lost),
+    ("leader-mtu-700-and-cut", paths::stuck_leader_loses_a_follower),
+    ("only-a-learner-reaches-web-admin", paths::only_a_learner_reaches_web_admin),
+    ("successor-reaches-web-admin", paths::successor_reaches_web_admin),
+    ("alerts", paths::alerts),
+    ("headquarters-and-branches", layouts::headquarters_and_branches),
+    ("vote-option", layouts::vote_option),
+    ("twelve-join-at-once", layouts::twelve_join_at_once),
+    ("distant-voters", layouts::distant_voters),
+    ("idle-nodes", layouts::idle_nodes),
+    ("clock-jumps", machines::clock_jumps),
+    ("single-node-clock-jumps", machines::single_node_clock_jumps),
+    ("leader-disk-full", machines::leader_disk_full),
+    ("all-addresses-changed", machines::all_addresses_changed),
+    ("route-to-printers-lost", machines::route_to_printers_lost),
+    ("snmp-firewalled", machines::snmp_firewalled),
+    ("address-changed", machines::address_changed),
+    ("recover-drained", machines::recover_drained),
+];
+
+/// The names of all trials.
+pub fn names() -> impl Iterator<Item = &'static str> {
+    TIMED.iter().chain(&OTHERS).map(|(name, _)| *name)
+}
+
+/// Runs a trial. Returns `None` if it was skipped because this host lacks something that it needs.
+pub fn run(name: &str) -> Result<Option<Duration>> {
+    let (_, trial) =
+        TIMED.iter().chain(&OTHERS).find(|(known, _)| *known == name).context("no such trial")?;
+    match trial() {
+        Err(error) if error.is::<site::Skipped>() => Ok(None),
+        result => result.map(Some).with_context(|| format!("trial {name}")),
+    }
+}
