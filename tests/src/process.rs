@@ -402,10 +402,16 @@ fn reserve_port(is_free: impl Fn(u16) -> bool) -> Option<u16> {
 
 /// The status and body of a GET over plain HTTP/1.1.
 pub fn http_get(address: SocketAddr, path: &str) -> Result<(u16, String)> {
+    http_get_with_token(address, path, None)
+}
+
+/// Like [`http_get`], with a bearer token.
+pub fn http_get_with_token(address: SocketAddr, path: &str, token: Option<&str>) -> Result<(u16, String)> {
+    let authorization = token.map(|token| format!("Authorization: Bearer {token}\r\n")).unwrap_or_default();
     let mut stream = TcpStream::connect_timeout(&address, Duration::from_secs(2))
         .with_context(|| format!("connect to {address}"))?;
     stream.set_read_timeout(Some(Duration::from_secs(30)))?;
-    write!(stream, "GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n")?;
+    write!(stream, "GET {path} HTTP/1.1\r\nHost: {address}\r\n{authorization}Connection: close\r\n\r\n")?;
 
     let mut response = Vec::new();
     stream.read_to_end(&mut response).with_context(|| format!("read from {address}"))?;

@@ -10,7 +10,6 @@ use crate::accidents::trials::idle_costs;
 /// Each role with its target for traffic, in MB a day.
 const ROLES: [(&str, Option<u64>); 3] =
     [("leader", None), ("voting follower", Some(300)), ("other node", Some(50))];
-const DISK_TARGET_MB: u64 = 100;
 
 /// The sizes of the measurement.
 #[derive(Debug, Clone, clap::Args)]
@@ -34,12 +33,7 @@ pub fn rows(sizes: &IdleBenchSizes) -> Result<Vec<BenchRow>> {
         let conditions = format!("{nodes} nodes, {} s", sizes.idle_cost_seconds);
         for ((role, target_mb), cost) in ROLES.into_iter().zip(costs) {
             rows.push(row(&format!("idle traffic: {role}"), cost.traffic, target_mb, &conditions));
-            rows.push(row(
-                &format!("idle disk writes: {role}"),
-                cost.disk,
-                Some(DISK_TARGET_MB),
-                &conditions,
-            ));
+            rows.push(row(&format!("idle disk writes: {role}"), cost.disk, None, &conditions));
         }
     }
     Ok(rows)

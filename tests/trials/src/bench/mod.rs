@@ -13,6 +13,7 @@ pub mod forecast;
 pub mod gentle;
 pub mod growth;
 pub mod hints;
+pub mod huge_site;
 pub mod idle;
 pub mod measure;
 pub mod memory;

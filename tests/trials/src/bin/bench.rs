@@ -9,7 +9,7 @@ use quire_tests::lab::DirectLab;
 use quire_tests::process::{exit_code_of, print_stderr};
 use quire_trials::bench::{
     BenchRow, admin, breadth, bytes, describe_machine, failover, first_read, forecast, gentle, growth,
-    load_average, memory, print_table, reads, scale, store, sweep,
+    huge_site, load_average, memory, print_table, reads, scale, store, sweep,
 };
 use std::io::Write;
 use std::process::ExitCode;
@@ -25,6 +25,8 @@ enum Part {
     Slash14,
     /// A /8 at ten sites of three nodes, under virtual time.
     Slash8,
+    /// Real nodes on a /8 and on 5,000 named networks, with up to 30,000 printers; takes half an hour.
+    Huge,
     /// Reads, beside net-snmp's library, snmp2 and the Prometheus exporter.
     Reads,
     /// First reads of a mixed fleet in `discover`, beside net-snmp's library.
@@ -70,6 +72,8 @@ struct Options {
     /// Devices that a node gets to know.
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(1_000..=130_000))]
     devices: u32,
+    #[command(flatten)]
+    huge: huge_site::HugeSiteSizes,
     #[command(flatten)]
     failover: failover::FailoverCounts,
     #[command(flatten)]
@@ -121,6 +125,7 @@ fn measure(part: Part, options: &Options, lab: &DirectLab) -> Result<Vec<BenchRo
         Part::Breadth => breadth::rows(lab),
         Part::Slash14 => admin::large_network::rows(),
         Part::Slash8 => breadth::simulated_slash_8().map(|row| vec![row]),
+        Part::Huge => huge_site::rows(&options.huge),
         Part::Reads => reads::rows(lab),
         Part::FirstRead => first_read::rows(lab),
         Part::Bytes => bytes::rows(lab),

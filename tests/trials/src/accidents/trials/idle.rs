@@ -39,8 +39,8 @@ pub fn idle_costs(nodes: usize, time: Duration) -> Result<Option<[IdleCost; 3]>>
     })?;
     std::thread::sleep(SETTLE_TIME);
 
-    let measure =
-        || ["n1", "n2", "n4"].into_iter().map(|name| counters(&site, name)).collect::<Result<Vec<_>>>();
+    let counters = |name| byte_counters(site.cluster.node(name)?.process_id().context("it does not run")?);
+    let measure = || ["n1", "n2", "n4"].into_iter().map(counters).collect::<Result<Vec<_>>>();
     let start = Instant::now();
     let before = measure()?;
     std::thread::sleep(time);
@@ -54,9 +54,8 @@ pub fn idle_costs(nodes: usize, time: Duration) -> Result<Option<[IdleCost; 3]>>
     site.cluster.finish().map(|()| Some(costs))
 }
 
-/// A node's byte counters since its start.
-fn counters(site: &TrialSite, name: &str) -> Result<IdleCost> {
-    let process = site.cluster.node(name)?.process_id().context("it does not run")?;
+/// A process's byte counters since its start. The traffic is that of `lan0` in its namespace.
+pub fn byte_counters(process: u32) -> Result<IdleCost> {
     let numbers = |file: &str, label: &str| -> Result<Vec<u64>> {
         let text = std::fs::read_to_string(format!("/proc/{process}/{file}"))?;
         let line = text

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 
-pub use idle::{IdleCost, idle_costs};
+pub use idle::{IdleCost, byte_counters, idle_costs};
 
 /// A trial returns the time from its fault until the Web Admin had a new reading of every address range. One without a fault
 /// returns the time of its last step.

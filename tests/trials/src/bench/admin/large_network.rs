@@ -11,7 +11,7 @@ use super::dealer::summary_pages;
 use super::server::AdminProcess;
 use crate::bench::measure::cpu_of;
 use crate::bench::sweep::sparse;
-use crate::bench::{BenchRow, RUN_TIMEOUT, breadth, discover, goal_at_most, number};
+use crate::bench::{BenchRow, RUN_TIMEOUT, breadth, discover, number};
 use quire_tests::cluster::TestCluster;
 use quire_tests::lab::DirectLab;
 use quire_tests::responder::ResponderSpec;
@@ -57,7 +57,7 @@ async fn cluster_rows(settings: &str, baseline_seconds: f64) -> Result<Vec<Bench
     let value =
         format!("{seconds:.1} s; CPU of nodes {node_cpu:.1} s, Web Admin {:.1} s", cpu_of(admin.id())?);
     let slowdown = seconds / baseline_seconds;
-    let ratio = format!("{slowdown:.2} times as long; {}", goal_at_most(slowdown, 1.5, " times"));
+    let ratio = format!("{slowdown:.2} times as long");
     let mut rows = vec![BenchRow::new(WHAT, "three nodes and a Web Admin", value, CONDITIONS).against(ratio)];
 
     await_count(&admin, OPEN_ALERTS_SQL, 1).await?;

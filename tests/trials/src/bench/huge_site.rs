@@ -1,0 +1,313 @@
+//! Huge-site benchmark: three voters, a branch node and a Web Admin search a /8 or 5,000 named networks at the default
+//! settings. Meanwhile the leader's Cluster page and metrics are fetched. At the end the leader is killed.
+//!
+//! ```text
+//! branch --- office: n1, n2, n3, Web Admin --- devices: answers for 10.0.0.0/8
+//! ```
+//!
+//! These are network namespaces without a route out. The branch has no route to the devices, so all of its traffic is
+//! the cluster's own.
+
+use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, ensure};
+use quire_tests::cluster::{Ports, ProgramPlacement, TestCluster};
+use quire_tests::lab::ResponderProcess;
+use quire_tests::netns::{NamespaceSet, VethEnd, in_netns};
+use quire_tests::process::{http_get_with_token, print_stderr, wait};
+use quire_tests::responder::ResponderSpec;
+use serde_json::Value;
+
+use super::measure::{cpu_of, memory_of};
+use super::sweep::sparse;
+use super::{BenchRow, goal_at_most, median};
+use crate::accidents::trials::byte_counters;
+
+const OFFICE: &str = "office";
+const BRANCH: &str = "branch";
+const DEVICES: &str = "devices";
+const VOTERS: [&str; 3] = ["n1", "n2", "n3"];
+const FIRST_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 0);
+const PRINTERS_PER_NETWORK: u32 = 32;
+/// The pause between two rounds of requests to the leader.
+const REQUEST_INTERVAL: Duration = Duration::from_secs(5);
+/// Time for the nodes to measure their distances, and for the leader to rebalance a /8 twice.
+const SETTLE_TIME: Duration = Duration::from_secs(150);
+/// Longer than the interval between two check-ins.
+const TIMEOUT: Duration = Duration::from_secs(600);
+
+/// The networks of a site.
+#[derive(Debug, Clone, Copy, clap::ValueEnum)]
+enum Layout {
+    Slash8,
+    Named,
+}
+
+impl Layout {
+    fn ranges(self) -> u32 {
+        match self {
+            Layout::Slash8 => 1 << 16,
+            Layout::Named => 5_000,
+        }
+    }
+
+    fn settings(self) -> String {
+        match self {
+            Layout::Slash8 => settings("{ prefix = \"10.0.0.0/8\", confirm_large = true }", ""),
+            Layout::Named => settings(&named_networks(self.ranges()), ""),
+        }
+    }
+}
+
+/// The sites to measure: each layout with each number of printers.
+#[derive(Debug, Clone, clap::Args)]
+pub struct HugeSiteSizes {
+    /// Networks of each huge site: a /8, or 5,000 named /24.
+    #[arg(long, value_delimiter = ',', default_value = "slash8,named")]
+    huge_layout: Vec<Layout>,
+    /// Printers of each huge site.
+    #[arg(long, value_delimiter = ',', default_value = "128,30000", value_parser = clap::value_parser!(u32).range(1..=100_000))]
+    huge_printers: Vec<u32>,
+    /// Seconds for which each is measured.
+    #[arg(long, default_value_t = 300, value_parser = clap::value_parser!(u64).range(1..=86_400))]
+    huge_seconds: u64,
+}
+
+/// The rows for each site. Fails if a fail-over loses or doubles a reading.
+pub fn rows(sizes: &HugeSiteSizes) -> Result<Vec<BenchRow>> {
+    let Ok(mut namespaces) = NamespaceSet::create("huge", OFFICE) else {
+        return Ok(vec![BenchRow::absent("a huge site", "quire", "needs root")]);
+    };
+    connect(&mut namespaces)?;
+
+    let mut rows = Vec::new();
+    for &layout in &sizes.huge_layout {
+        for &printers in &sizes.huge_printers {
+            let conditions = format!("{layout:?}, {printers} printers, {} s", sizes.huge_seconds);
+            let mut site = HugeSite::start(&namespaces, printers, conditions)?;
+            site.cluster.apply(&layout.settings())?;
+            site.await_owners(layout.ranges(), None)?;
+            std::thread::sleep(SETTLE_TIME);
+
+            site.measure_sweep(Duration::from_secs(sizes.huge_seconds))?;
+            site.measure_failover(layout)?;
+            site.measure_settings_change(layout)?;
+            site.cluster.finish()?;
+            rows.extend(site.rows);
+        }
+    }
+    Ok(rows)
+}
+
+fn connect(namespaces: &mut NamespaceSet) -> Result<()> {
+    for (name, network) in [(BRANCH, "192.168.78"), (DEVICES, "192.168.79")] {
+        namespaces.add(name)?;
+        namespaces.link(
+            VethEnd::with_address(OFFICE, &format!("to-{name}"), &format!("{network}.1/30")),
+            VethEnd::with_address(name, "lan0", &format!("{network}.2/30")),
+        )?;
+    }
+
+    namespaces.ip(OFFICE, "route add 10.0.0.0/8 via 192.168.79.2")?;
+    namespaces.ip(DEVICES, "route add local 10.0.0.0/8 dev lo").map(drop)
+}
+
+fn settings(segments: &str, more_discovery: &str) -> String {
+    format!(
+        "[discovery]\nlocal = false\n{more_discovery}\nsegments = [{segments}]\n[[snmp]]\nversion = \"2c\"\ncommunity = \"public\"\n"
+    )
+}
+
+fn named_networks(count: u32) -> String {
+    let item = |number: u32| {
+        let prefix = Ipv4Addr::from(u32::from(FIRST_ADDRESS) + (number << 8));
+        format!(
+            "{{ prefix = \"{prefix}/24\", name = \"Floor {number}\", location = \"Building {}\" }},\n",
+            number / 8
+        )
+    };
+    (0..count).map(item).collect()
+}
+
+struct HugeSite {
+    cluster: TestCluster,
+    _responder: ResponderProcess,
+    office: String,
+    conditions: String,
+    rows: Vec<BenchRow>,
+}
+
+impl HugeSite {
+    /// Forms the cluster, and lets it find the printers without a rate limit.
+    fn start(namespaces: &NamespaceSet, printers: u32, conditions: String) -> Result<HugeSite> {
+        let placement = |name: &str, host: u8| ProgramPlacement {
+            host: [192, 168, 78, host].into(),
+            namespace: Some(namespaces.full_name(name)),
+            environment: Vec::new(),
+        };
+        let mut cluster = TestCluster::empty(Ipv4Addr::LOCALHOST.into(), Ports::From(8400))?;
+        for name in VOTERS.into_iter().chain(["admin"]) {
+            cluster.set_placement(name, placement(OFFICE, 1));
+        }
+        cluster.set_placement(BRANCH, placement(BRANCH, 2));
+
+        let every = 256 / PRINTERS_PER_NETWORK;
+        let spec = ResponderSpec {
+            port: 161,
+            first: FIRST_ADDRESS,
+            every,
+            devices: printers,
+            ..sparse(1 << 24, 0, 0)
+        };
+        let responder = ResponderProcess::start(
+            Some(&namespaces.full_name(DEVICES)),
+            spec,
+            &cluster.scratch(""),
+            DEVICES,
+        )?;
+
+        cluster.form(&VOTERS)?;
+        cluster.join_with(BRANCH, &["--vote", "never"])?;
+        cluster.start_admin()?;
+        cluster.enroll("huge")?;
+
+        cluster.apply(&settings(&named_networks(printers.div_ceil(PRINTERS_PER_NETWORK)), "rate = 0"))?;
+        wait("all printers", TIMEOUT, || {
+            let found = cluster.status()?.devices;
+            ensure!(found == u64::from(printers), "{found} are found");
+            Ok(())
+        })?;
+        Ok(HugeSite {
+            cluster,
+            _responder: responder,
+            office: namespaces.full_name(OFFICE),
+            conditions,
+            rows: Vec::new(),
+        })
+    }
+
+    /// Also prints the row, because a run takes long.
+    fn add_row(&mut self, what: &str, value: f64, unit: &str, goal: Option<f64>) {
+        let row = BenchRow::new(what, "quire", format!("{value:.1}{unit}"), &self.conditions);
+        print_stderr(&format!("{}: {what}: {}", row.conditions, row.value));
+        self.rows.push(row.against(goal.map(|goal| goal_at_most(value, goal, unit)).unwrap_or_default()));
+    }
+
+    fn process_id(&self, name: &str) -> Result<u32> {
+        self.cluster.node(name)?.process_id().context("the node does not run")
+    }
+
+    /// Waits until the voters, without the `lost` one, own all ranges.
+    fn await_owners(&self, ranges: u32, lost: Option<&str>) -> Result<()> {
+        wait("an owner for each range", TIMEOUT, || {
+            let mut members = self.cluster.status()?.members;
+            members.retain(|member| member.name != BRANCH && Some(member.name.as_str()) != lost);
+            let owned: u64 = members.iter().map(|member| member.units).sum();
+            ensure!(owned == u64::from(ranges), "{owned} have one");
+            Ok(())
+        })
+    }
+
+    /// The milliseconds that a node's console takes for a path.
+    fn request_ms(&self, node: &str, path: &str, token: &str) -> Result<f64> {
+        let console = self.cluster.node(node)?.console;
+        let began = Instant::now();
+        let (status, _) = in_netns(Some(&self.office), || http_get_with_token(console, path, Some(token)))??;
+        ensure!(status == 200, "{path} answers {status}");
+        Ok(began.elapsed().as_secs_f64() * 1e3)
+    }
+
+    fn measure_sweep(&mut self, time: Duration) -> Result<()> {
+        let token = self.cluster.quire_any(&["api-token", "create", "--role", "viewer"])?.ok()?;
+        let token = token.lines().last().context("no token was printed")?.trim();
+        let leader = self.cluster.leader()?;
+        let leader_id = self.process_id(&leader)?;
+        let branch_id = self.process_id(BRANCH)?;
+
+        let began = Instant::now();
+        let term = self.cluster.status()?.term;
+        let cpu_before = cpu_of(leader_id)?;
+        let before = byte_counters(branch_id)?;
+
+        let mut status_ms = Vec::new();
+        let mut page_ms = Vec::new();
+        while began.elapsed() < time {
+            status_ms.push(self.request_ms(&leader, "/api/v1/status", token)?);
+            page_ms.push(self.request_ms(&leader, "/", token)?);
+            self.request_ms(&leader, "/metrics", token)?;
+            std::thread::sleep(REQUEST_INTERVAL);
+        }
+
+        let seconds = began.elapsed().as_secs_f64();
+        let cpu = cpu_of(leader_id)? - cpu_before;
+        let after = byte_counters(branch_id)?;
+        let elections = self.cluster.status()?.term - term;
+        let peak_kib = memory_of(leader_id, "VmHWM").context("read the leader's memory")?;
+        let per_day = |bytes: u64| bytes as f64 * 86_400.0 / seconds;
+
+        self.add_row("elections without a fault", elections as f64, "", Some(0.0));
+        self.add_row("the leader's CPU", 100.0 * cpu / seconds, " %", Some(10.0));
+        self.add_row("the leader's peak memory", peak_kib as f64 / 1024.0, " MB", None);
+        self.add_row("status", median(status_ms), " ms", Some(50.0));
+        self.add_row("the Cluster page", median(page_ms), " ms", Some(50.0));
+        self.add_row(
+            "the branch's disk writes a day",
+            per_day(after.disk - before.disk) / 1e9,
+            " GB",
+            Some(4.0),
+        );
+        self.add_row(
+            "the branch's traffic a day",
+            per_day(after.traffic - before.traffic) / 1e6,
+            " MB",
+            Some(300.0),
+        );
+        Ok(())
+    }
+
+    fn measure_failover(&mut self, layout: Layout) -> Result<()> {
+        let leader = self.cluster.leader()?;
+        let committed = reading_ids(&self.cluster.list_of(&leader, &["readings"])?)?;
+        let members = self.cluster.status()?.members;
+        let owned = members.iter().find(|member| member.name == leader).map_or(0, |member| member.units);
+        self.add_row("the leader's address ranges", owned as f64, "", None);
+
+        let began = Instant::now();
+        self.cluster.kill(&leader)?;
+        self.await_owners(layout.ranges(), Some(&leader))?;
+        self.add_row(
+            "leader killed, until all ranges have owners",
+            began.elapsed().as_secs_f64(),
+            " s",
+            Some(2.0),
+        );
+
+        ensure!(
+            reading_ids(&self.cluster.list(&["readings"])?)?.is_superset(&committed),
+            "the site lost readings"
+        );
+        wait("all readings at the Web Admin", TIMEOUT, || {
+            ensure!(
+                reading_ids(&self.cluster.admin_list("readings")?)?.is_superset(&committed),
+                "some are missing"
+            );
+            Ok(())
+        })
+    }
+
+    fn measure_settings_change(&mut self, layout: Layout) -> Result<()> {
+        let changed = layout.settings() + "[metering]\nevery = \"2h\"\n";
+        let began = Instant::now();
+        self.cluster.apply(&changed)?;
+        self.add_row("a change of the settings", began.elapsed().as_secs_f64(), " s", Some(1.0));
+        Ok(())
+    }
+}
+
+fn reading_ids(readings: &[Value]) -> Result<BTreeSet<String>> {
+    let ids: BTreeSet<String> = readings.iter().map(|reading| reading["id"].to_string()).collect();
+    ensure!(ids.len() == readings.len(), "a reading is listed twice");
+    Ok(ids)
+}
