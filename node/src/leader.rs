@@ -58,6 +58,14 @@ impl LeaderHost for NodeHost<'_> {
         reader(&self.cluster.view())
     }
 
+    async fn scan<T: Send + 'static>(
+        &self,
+        reader: impl FnOnce(&DbView) -> T + Send + 'static,
+    ) -> anyhow::Result<T> {
+        let tables = self.cluster.view();
+        Ok(tokio::task::spawn_blocking(move || reader(&tables)).await?)
+    }
+
     fn me(&self) -> NodeId {
         self.cluster.me().id
     }

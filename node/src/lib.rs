@@ -41,6 +41,7 @@ pub mod tls;
 mod update;
 mod upstream;
 mod web_probe;
+mod work_runtime;
 
 pub use quire_device as device;
 pub use quire_snmp as snmp;
@@ -55,6 +56,7 @@ use futures::future::OptionFuture;
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
 use quire_platform::process::{Heap, StopSignals};
 use quire_proto::store::Link;
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -69,6 +71,7 @@ use device::script::ProfileRegistry;
 use device::web::browser::Browser;
 use doctor::CheckContext;
 use snmp::Snmp;
+use work_runtime::WorkRuntime;
 
 #[global_allocator]
 static HEAP: Heap = Heap;
@@ -113,7 +116,12 @@ pub(crate) async fn run(options: NodeOptions) -> anyhow::Result<AfterStop> {
     // The data directory remembers this, so later starts need no flag.
     let witness = cluster.me().witness;
 
-    let snmp = Snmp::bind(snmp::SnmpOptions::default()).await.context("open the SNMP sockets")?;
+    let work = WorkRuntime::start().context("start the threads for this node's work")?;
+    let snmp = work
+        .handle
+        .spawn(Snmp::bind(snmp::SnmpOptions::default()))
+        .await?
+        .context("open the SNMP sockets")?;
     let stop = CancellationToken::new();
     let stop_collecting = stop.child_token();
     let recover = CancellationToken::new();
@@ -151,10 +159,12 @@ pub(crate) async fn run(options: NodeOptions) -> anyhow::Result<AfterStop> {
         chunks: update::ChunkQueue::new(),
     };
 
-    let mut tasks = Tasks::default();
-    tasks.spawn("leader", leader::run(cluster.clone(), claim_sender, link, stop.clone()));
-    tasks.spawn("health", cluster.clone().watch_health(held_claim.clone(), stop.clone()));
-    tasks.spawn(IDENTITY_TASK, exit_if_fenced(cluster.clone(), data_dir.clone(), stop.clone()));
+    let mut tasks = Tasks { running: JoinSet::new(), work: work.handle.clone() };
+    tasks.spawn_beside_raft("leader", leader::run(cluster.clone(), claim_sender, link, stop.clone()));
+    tasks.spawn_beside_raft("health", cluster.clone().watch_health(held_claim.clone(), stop.clone()));
+    tasks.spawn_beside_raft(IDENTITY_TASK, exit_if_fenced(cluster.clone(), data_dir.clone(), stop.clone()));
+    tasks.spawn_beside_raft("watchdog", watch_work(cluster.clone(), work.handle.clone(), stop.clone()));
+
     let chunks = upstream_context.chunks.clone();
     tasks.spawn("update", update::run(cluster.clone(), data_dir.clone(), chunks, stop.clone()));
     tasks.spawn("upstream", upstream::run(upstream_context, held_claim.clone(), link_sender, stop.clone()));
@@ -194,6 +204,7 @@ pub(crate) async fn run(options: NodeOptions) -> anyhow::Result<AfterStop> {
     }
     browser.close().await;
     cluster.shutdown().await;
+    work.shut_down(WORK_SHUTDOWN_TIMEOUT).await;
     result.map(|()| if recover.is_cancelled() { AfterStop::Recover } else { after_stop })
 }
 
@@ -273,6 +284,14 @@ async fn after_catch_up(
     // If `stop` ends the wait, the task still runs, and sees the cancellation itself.
     stop.run_until_cancelled(cluster.wait_caught_up()).await;
     task.await
+}
+
+/// Reports to the other nodes whether this node's work is stuck.
+async fn watch_work(cluster: Cluster, work: Handle, stop: CancellationToken) -> anyhow::Result<()> {
+    let set_stuck = |is_stuck| cluster.health().set_work_stuck(is_stuck);
+    stop.run_until_cancelled(work_runtime::run_watchdog(work, work_runtime::WATCHDOG_INTERVAL, set_stuck))
+        .await;
+    Ok(())
 }
 
 /// Name of the task whose errors get no added context, because they already say why this node may not continue.
@@ -398,19 +417,31 @@ async fn open_cluster(options: NodeOptions) -> anyhow::Result<Cluster> {
 }
 
 /// The long-lived tasks. When one ends, all are stopped.
-#[derive(Default)]
-struct Tasks(JoinSet<(&'static str, anyhow::Result<()>)>);
+struct Tasks {
+    running: JoinSet<(&'static str, anyhow::Result<()>)>,
+    work: Handle,
+}
 
 impl Tasks {
+    /// Spawns a task on the [`WorkRuntime`].
     fn spawn(&mut self, name: &'static str, task: impl Future<Output = anyhow::Result<()>> + Send + 'static) {
-        self.0.spawn(async move { (name, task.await) });
+        self.running.spawn_on(async move { (name, task.await) }, &self.work);
+    }
+
+    /// Spawns a task on the runtime that answers heartbeats. It must do nothing there that grows with the site.
+    fn spawn_beside_raft(
+        &mut self,
+        name: &'static str,
+        task: impl Future<Output = anyhow::Result<()>> + Send + 'static,
+    ) {
+        self.running.spawn(async move { (name, task.await) });
     }
 
     /// Waits for a stop signal, which gives `None`, or for the first task that ends.
     async fn wait_for_stop(&mut self, mut signals: StopSignals) -> Option<TaskExit> {
         tokio::select! {
             _ = signals.recv() => None,
-            ended = self.0.join_next() => ended,
+            ended = self.running.join_next() => ended,
         }
     }
 
@@ -422,8 +453,9 @@ impl Tasks {
         status: &watch::Receiver<RaftStatus>,
     ) -> anyhow::Result<()> {
         stop.cancel();
-        let drained =
-            tokio::time::timeout(TASK_STOP_TIMEOUT, async { while self.0.join_next().await.is_some() {} });
+        let drained = tokio::time::timeout(TASK_STOP_TIMEOUT, async {
+            while self.running.join_next().await.is_some() {}
+        });
         if drained.await.is_err() {
             tracing::warn!("some tasks did not stop in time");
         }
@@ -465,6 +497,10 @@ const VOTE_HANDOVER_TIMEOUT: std::time::Duration = std::time::Duration::from_sec
 /// Time limit for the rest of `graceful_shutdown`.
 const HANDOVER_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
 
+/// How long a stopping node waits for blocking work, such as a backup. It must not start again while that has the
+/// database open.
+const WORK_SHUTDOWN_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(60);
+
 /// How long tasks may take to stop.
 const TASK_STOP_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 
@@ -490,7 +526,8 @@ mod tests {
     async fn node_exit_error_names_the_raft_failure_instead_of_the_task_that_it_ended() {
         async fn stop_error(status: &watch::Receiver<RaftStatus>) -> String {
             let first = Ok(("leader", Err(anyhow!("channel closed"))));
-            let ended = Tasks::default().stop(Some(first), &CancellationToken::new(), status).await;
+            let tasks = Tasks { running: JoinSet::new(), work: Handle::current() };
+            let ended = tasks.stop(Some(first), &CancellationToken::new(), status).await;
             format!("{:#}", ended.unwrap_err())
         }
 

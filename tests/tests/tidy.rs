@@ -12,7 +12,7 @@ const FOLDERS: &[&str] = &["proto", "coordinator", "node", "web", "admin", "test
 
 /// Layers of `node/src`, lowest first. A module imports only from lower layers; the top layer imports from all.
 const NODE_LAYERS: &[&[&str]] = &[
-    &["clock", "tls", "telemetry"],
+    &["clock", "tls", "telemetry", "work_runtime"],
     &["net"],
     &["cluster", "routes"],
     // The re-exported crates. Consensus and routes know nothing of devices.

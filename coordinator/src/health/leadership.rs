@@ -382,10 +382,12 @@ impl NodeHealth {
     fn defect(&self, view: &HealthView, member: &Member, now: Millis) -> Option<HandoverReason> {
         let node = NodeId(member.id);
         let clock_off_ms = rows::node_liveness(&view.meta, member.id).map_or(0, |heard| heard.clock_off_ms);
-        let has_unusable_settings =
-            self.reports.fresh(node, now).is_some_and(|report| report.has_unusable_settings);
+        let cannot_work = self
+            .reports
+            .fresh(node, now)
+            .is_some_and(|report| report.has_unusable_settings || report.is_work_stuck);
 
-        if !is_fit_to_lead(member) || has_unusable_settings {
+        if !is_fit_to_lead(member) || cannot_work {
             Some(HandoverReason::Unfit)
         } else if !view.has_certificate(node) {
             Some(HandoverReason::NoCertificate)

@@ -82,7 +82,7 @@ impl MemberProgress {
             Stall::Settings
         } else if no_path_ms >= NO_PATH_AFTER_MS {
             Stall::NoPath
-        } else if results_waiting_ms >= late_after_ms {
+        } else if results_waiting_ms >= late_after_ms || report.is_some_and(|report| report.is_work_stuck) {
             Stall::Results
         } else if log_late_ms >= late_after_ms {
             Stall::Log

@@ -138,6 +138,7 @@ pub struct NodeHealth {
     /// Why hint sources fail on this node, keyed by the task that runs the source.
     hint_problems: BTreeMap<&'static str, String>,
     settings_unusable: Stopwatch,
+    is_work_stuck: bool,
     rate_demand: u32,
     /// The rate demand has changed so much that the leader should get a report at once.
     is_report_urgent: bool,
@@ -168,6 +169,12 @@ impl NodeHealth {
             self.paths.probe_soon(leader);
         }
         self.paths.due_probes(view, &self.reports, self.steady.is_steady, now)
+    }
+
+    /// Records whether the threads that collect and upload have stopped running on this node.
+    pub fn set_work_stuck(&mut self, is_stuck: bool) {
+        self.is_work_stuck = is_stuck;
+        self.is_report_urgent = true;
     }
 
     fn follow_claim(&mut self, view: &HealthView, now: Millis) {
@@ -249,6 +256,7 @@ impl NodeHealth {
     pub fn own_report(&self, now: Millis) -> HealthReport {
         HealthReport {
             results_waiting_ms: self.results_waiting.elapsed_ms(),
+            is_work_stuck: self.is_work_stuck,
             has_unusable_settings: self.settings_unusable.elapsed_ms() >= SETTINGS_GRACE_MS,
             rate_demand: self.rate_demand,
             uptime_ms: self.first_tick.map_or(0, |first| now.0.saturating_sub(first.at.0)),

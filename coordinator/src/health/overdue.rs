@@ -63,6 +63,11 @@ pub struct WorkWatch {
 }
 
 impl WorkWatch {
+    /// False if the next `scan` reads all units.
+    pub fn knows_plan(&self, meta: &Meta) -> bool {
+        self.plan_epoch == Some(meta.plan_epoch)
+    }
+
     /// Follows the plan and scans a batch of devices. Call it several times a second while this node holds the claim.
     pub fn scan(
         &mut self,

@@ -104,6 +104,7 @@ impl NodeHealth {
         has_leader
             && view.commit_delay_ms == 0
             && !view.has_unusable_settings
+            && !self.is_work_stuck
             && self.rate_demand < WHOLE_RATE
             && self.results_waiting.elapsed_ms() < SUSPECT_AFTER_MS
             && self.successor(now).is_none()

@@ -439,3 +439,17 @@ proptest! {
         prop_assert!((shares.iter().sum::<f64>() - 1.0).abs() < 1e-9 && shares.iter().all(|share| *share > 0.0));
     }
 }
+
+#[test]
+fn node_whose_work_is_stuck_loses_its_address_ranges_and_its_lead() {
+    let mut leader = LeaderFixture::new();
+    assert_eq!(leader.run(10), None);
+
+    leader.report_of(2).is_work_stuck = true;
+    assert_eq!(leader.run(10), None);
+    leader.health.set_work_stuck(true);
+    assert_eq!(leader.run(10), Some((HandoverReason::Unfit, vec![3, 4])));
+
+    let is_held_down = [1, 2, 3].map(|node| leader.health.is_held_down(NodeId(node), leader.now));
+    assert_eq!(is_held_down, [true, true, false]);
+}

@@ -64,7 +64,8 @@ impl<H: LeaderHost> Leader<'_, H> {
             }
         };
 
-        let plan = self.host.read(|tables| compute_plan(tables, &settings, nodes, &inputs, now))?;
+        let trial = inputs.trial.clone();
+        let plan = self.scan(move |tables| compute_plan(tables, &settings, nodes, trial, now)).await?;
         self.forget_reaches(claim, plan.unused_segments).await;
 
         // After a failed commit, the leader plans again at the next tick, without waiting for an input to change.
@@ -136,12 +137,12 @@ fn compute_plan(
     tables: &impl TableRead,
     settings: &Settings,
     nodes: Vec<NodeView>,
-    inputs: &PlanInputs,
+    trial: Option<(NodeId, UnitId)>,
     now: Millis,
 ) -> Result<NewPlan, TableError> {
     let view = PlanView::read(tables, settings, nodes, now)?;
     let mut changes = planner::plan(&view);
-    if let Some((node, unit)) = &inputs.trial {
+    if let Some((node, unit)) = &trial {
         view.grant_for_trial(&mut changes, *node, unit);
     }
     if view.wanted.len() >= network::MAX_UNITS && !changes.is_empty() {

@@ -16,7 +16,7 @@ use quire_coordinator::raft::timing::NodeLatency;
 use quire_coordinator::raft::upgrade;
 use quire_coordinator::settings::Settings;
 use quire_coordinator::store::rows;
-use quire_coordinator::store::tables::TableRead;
+use quire_coordinator::store::tables::{TableError, TableRead};
 use quire_coordinator::update::{may_roll_back, row as update_row};
 use quire_proto::id::{Epoch, Millis, NodeId};
 use quire_proto::store::command::Kind;
@@ -61,6 +61,13 @@ pub trait LeaderHost: HealthHost {
 
     /// Calls `reader` with the current tables. `reader` must not call the host.
     fn read<T>(&self, reader: impl FnOnce(&Self::Tables) -> T) -> T;
+    /// Like [`LeaderHost::read`], for a reader whose work grows with the site. A real node runs it on another thread.
+    fn scan<T: Send + 'static>(
+        &self,
+        reader: impl FnOnce(&Self::Tables) -> T + Send + 'static,
+    ) -> impl Future<Output = anyhow::Result<T>> + Send {
+        std::future::ready(Ok(self.read(reader)))
+    }
     fn me(&self) -> NodeId;
     fn wall_time(&self) -> Millis;
     fn status(&self) -> RaftStatus;
@@ -183,7 +190,25 @@ impl<H: LeaderHost> Leader<'_, H> {
 
         let alive = self.alive(&self.host.contacts(&members), &self.host.read(rows::meta)?);
         self.host.advance_rotation(epoch, &alive).await?;
-        self.watch_work()
+        self.watch_work().await
+    }
+
+    /// Runs [`LeaderHost::scan`], and renews the claim meanwhile.
+    pub(super) async fn scan<T: Send + 'static>(
+        &mut self,
+        reader: impl FnOnce(&H::Tables) -> Result<T, TableError> + Send + 'static,
+    ) -> anyhow::Result<T> {
+        let host = self.host;
+        let mut scanning = pin!(host.scan(reader));
+        loop {
+            if let Some(result) = host_timeout(host, TICK_MS, &mut scanning).await {
+                return Ok(result??);
+            }
+
+            self.claim.handle_leadership(host.status().leading_term(), host.now());
+            self.publish_claim();
+            self.renew_claim().await?;
+        }
     }
 
     /// Commits a command. With slow disks that takes long, so the wait also ends when this node stops leading.
@@ -223,10 +248,15 @@ impl<H: LeaderHost> Leader<'_, H> {
     }
 
     /// Scans for overdue work, and renews the claim early if the demand that it carries has changed.
-    fn watch_work(&mut self) -> anyhow::Result<()> {
+    async fn watch_work(&mut self) -> anyhow::Result<()> {
         let settings = self.host.settings_in_force().ok().flatten().unwrap_or_default();
         let now = self.host.now();
-        self.host.read(|tables| self.work.scan(tables, &settings, now))?;
+        if self.work.knows_plan(&self.host.read(rows::meta)?) {
+            self.host.read(|tables| self.work.scan(tables, &settings, now))?;
+        } else {
+            let mut work = self.work.clone();
+            self.work = self.scan(move |tables| work.scan(tables, &settings, now).map(|()| work)).await?;
+        }
 
         if self.work.has_demand_changed(&self.host.health()) {
             self.claim.renew_early();

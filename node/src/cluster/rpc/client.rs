@@ -93,6 +93,8 @@ struct Inner {
     introduction: Introduction,
     timing: RaftTiming,
     channels: Mutex<HashMap<(u64, TrafficClass), Channel>>,
+    /// Raft's runtime. It drives every connection, whichever task uses it first.
+    runtime: tokio::runtime::Handle,
     address_overrides: AddressOverrides,
     health: Mutex<NodeHealth>,
     hints: HintBoard,
@@ -130,6 +132,7 @@ impl RpcClient {
             introduction,
             timing,
             channels: Mutex::default(),
+            runtime: tokio::runtime::Handle::current(),
             address_overrides: AddressOverrides::default(),
             health: Mutex::default(),
             hints: HintBoard::default(),
@@ -167,6 +170,7 @@ impl RpcClient {
     fn channel(&self, node: u64, class: TrafficClass, fallback_address: &str) -> Channel {
         let mut channels = self.0.channels.lock().unwrap_or_else(PoisonError::into_inner);
         let channel = channels.entry((node, class)).or_insert_with(|| {
+            let _runtime = self.0.runtime.enter();
             // Weak, because the channel lives in `self`: a cycle would keep the database open forever.
             let weak = Arc::downgrade(&self.0);
             let fallback_address = fallback_address.to_owned();
