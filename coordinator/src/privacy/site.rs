@@ -12,8 +12,8 @@ use toml_edit::{DocumentMut, Formatted};
 use super::entry::add_device;
 use super::text::MaskedValues;
 use super::{KeyedHash, MASK_PLACEHOLDER, PrivacyMask, TOKEN_PREFIX};
-use crate::store::rows;
 use crate::store::tables::{Table, TableError, TableRead, TableReadExt as _};
+use crate::store::{rows, settings_text};
 
 /// Hexadecimal digits in a token.
 const TOKEN_DIGITS: usize = 8;
@@ -51,9 +51,10 @@ pub fn site_values(tables: &impl TableRead, meta: &Meta) -> Result<MaskedValues,
         }
     }
 
-    add_rule_values(&mut values, &meta.settings_toml);
+    let settings = settings_text::toml(tables)?;
+    add_rule_values(&mut values, &settings);
     // A network's name usually reveals where its printers are.
-    for label in crate::settings::written_labels(&meta.settings_toml) {
+    for label in crate::settings::written_labels(&settings) {
         values.add_field("location", &label.name);
         values.add_field("location", &label.location);
     }

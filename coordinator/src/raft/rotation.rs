@@ -32,6 +32,7 @@ use quire_proto::store::{
 
 use crate::store::outcome::{audit, refuse};
 use crate::store::rows;
+use crate::store::settings_text::{self, SealedSettings};
 use crate::store::tables::{Overlay, Table, TableError, TableRead, TableReadExt};
 
 const ROW: &[u8] = b"rotation";
@@ -280,7 +281,8 @@ pub(crate) fn reseal(
     }
 
     meta.upstream_proxy.clone_from(&reseal.upstream_proxy);
-    meta.settings_toml.clone_from(&reseal.settings_toml);
+    let origins = settings_text::read(tables, &meta)?.origins;
+    settings_text::put(tables, &mut meta, SealedSettings { toml: reseal.settings_toml.clone(), origins });
     crate::settings::history::replace_resealed(tables, &reseal.settings_history);
     meta.ca_private_key_sealed.clone_from(&reseal.ca_private_key_sealed);
     if let Some(ca) = row.ca.as_mut().filter(|ca| !ca.certificate_der.is_empty()) {

@@ -12,8 +12,8 @@ use quire_proto::store::outcome::Result as Answer;
 use quire_proto::store::{Member, Meta, Upgrade};
 
 use crate::store::outcome::{audit, refuse};
-use crate::store::rows;
 use crate::store::tables::{Overlay, TableError};
+use crate::store::{rows, settings_text};
 use crate::version::MIN_CLUSTER_VERSION;
 
 /// The latest version that all members know, if that is later than the cluster's.
@@ -61,7 +61,9 @@ pub(crate) fn apply(
 
     if upgrade.version > meta.cluster_version {
         let what = format!("cluster version {} (was {})", upgrade.version, meta.cluster_version);
+        let settings = settings_text::read(tables, &meta)?;
         meta.cluster_version = upgrade.version;
+        settings_text::put(tables, &mut meta, settings);
         rows::put_meta(tables, &meta);
         audit(tables, index, at_ms, "cluster", what);
     }

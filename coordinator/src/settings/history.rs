@@ -4,11 +4,12 @@
 //! configuration management that reapplies it does not evict earlier ones. Settings from before cluster version 9 have
 //! their log index as their number, and enter the history when they are replaced.
 //!
-//! The row of the version in force has no text: that is in `Meta`.
+//! The row of the version in force has no text: `store::settings_text` has it.
 
 use quire_proto::store::{AuditRow, Meta, PutSettings, SettingsVersion};
 
 use crate::store::rows::number_key;
+use crate::store::settings_text::{self, SealedSettings};
 use crate::store::tables::{Overlay, Table, TableError, TableRead, TableReadExt as _};
 use crate::version::VERSION_9;
 
@@ -66,19 +67,17 @@ pub fn version_in_force(tables: &impl TableRead, meta: &Meta) -> Result<Option<S
         }
     };
 
-    Ok(Some(SettingsVersion {
-        toml: meta.settings_toml.clone(),
-        origins: meta.settings_origins.clone(),
-        ..row
-    }))
+    let SealedSettings { toml, origins } = settings_text::read(tables, meta)?;
+    Ok(Some(SettingsVersion { toml, origins, ..row }))
 }
 
 /// Whether a command makes a new version of the settings.
-pub fn is_new_version(meta: &Meta, put: &PutSettings) -> bool {
-    meta.settings_index == 0 || put.toml != meta.settings_toml || put.origins != meta.settings_origins
+pub fn is_new_version(tables: &impl TableRead, meta: &Meta, put: &PutSettings) -> Result<bool, TableError> {
+    let stored = settings_text::read(tables, meta)?;
+    Ok(meta.settings_index == 0 || put.toml != stored.toml || put.origins != stored.origins)
 }
 
-/// Records a new version. `meta` must still have the settings that it replaces.
+/// Records a new version. The tables must still have the settings that it replaces.
 pub(crate) fn record(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,
@@ -99,10 +98,9 @@ pub(crate) fn record(
         meta.settings_version = in_force.version;
     }
 
-    let in_force = if is_new_version(meta, put) {
+    let in_force = if is_new_version(tables, meta, put)? {
         delete_oldest(tables, &all);
         meta.settings_version += 1;
-        meta.settings_origins.clone_from(&put.origins);
         Some(SettingsVersion {
             version: meta.settings_version,
             at_ms,

@@ -37,13 +37,13 @@ const AMBIGUOUS_WEBHOOK: &str =
     "is masked, and could mean more than one webhook at this host: write the whole address";
 
 /// The settings in force with their secrets masked. Empty only if none were applied yet.
-pub fn show(meta: &Meta) -> String {
-    if meta.settings_index > 0 && meta.settings_toml.trim().is_empty() {
+pub fn show(meta: &Meta, toml: &str) -> String {
+    if meta.settings_index > 0 && toml.trim().is_empty() {
         return "# empty settings are in force: every value is the default, and nothing is searched\n"
             .to_owned();
     }
 
-    let text = redact(&meta.settings_toml);
+    let text = redact(toml);
     let Ok(root) = DeTable::parse(&text) else { return text };
     let all = secrets(root.get_ref());
 

@@ -9,7 +9,9 @@ use crate::raft::rotation;
 use crate::settings::{assign_credential_numbers, history};
 use crate::store::outcome::{audit, refuse};
 use crate::store::rows;
+use crate::store::settings_text::{self, SealedSettings};
 use crate::store::tables::{Overlay, Table, TableError};
+use crate::version::VERSION_9;
 use crate::{alert, network};
 
 pub(crate) fn put_settings(
@@ -27,12 +29,13 @@ pub(crate) fn put_settings(
     }
 
     history::record(tables, &mut meta, at_ms, settings)?;
+    let origins = settings.origins.clone().filter(|_| meta.cluster_version >= VERSION_9);
+    settings_text::put(tables, &mut meta, SealedSettings { toml: settings.toml.clone(), origins });
 
     // If devices are queried as before, `asked_under` keeps the index of the first settings that queried them this way.
     let queries_are_unchanged = settings.asks_like > 0 && settings.asks_like == meta.settings_index;
     meta.asked_under = if queries_are_unchanged { rows::query_settings_index(&meta) } else { 0 };
     meta.settings_index = index;
-    meta.settings_toml.clone_from(&settings.toml);
     meta.hide.clone_from(&settings.hide);
     meta.expire_after_ms = settings.expire_after_ms;
     meta.exclude.clone_from(&settings.exclude);

@@ -10,6 +10,7 @@ use quire_proto::store::{BeginCa, BeginKey, FinishCa, PutSettings, Reseal, Rotat
 use super::tests::StateFixture;
 use super::*;
 use crate::raft::rotation::*;
+use crate::store::settings_text::{self, SealedSettings};
 
 const NEW_CA_SHA256: &[u8] = b"new ca";
 
@@ -17,8 +18,8 @@ const NEW_CA_SHA256: &[u8] = b"new ca";
 fn three_members() -> StateFixture {
     let mut state = StateFixture::new();
     let mut meta = rows::meta(&state.tables).unwrap();
-    meta.settings_toml = "sealed with 1".into();
     state.tables.change(|tables| {
+        settings_text::put(tables, &mut meta, SealedSettings { toml: "sealed with 1".into(), origins: None });
         rows::put_meta(tables, &meta);
         for id in [1_u64, 2, 3] {
             let member = Member { id, name: format!("n{id}"), key_generation: 1, ..Member::default() };
@@ -124,7 +125,7 @@ fn new_cluster_key_takes_effect_when_every_live_member_has_it() {
     let meta = rows::meta(&state.tables).unwrap();
     let row = row(&state.tables).unwrap();
     assert_eq!((current_generation(&row), row.key.is_none()), (2, true));
-    assert_eq!(meta.settings_toml, "sealed with 2");
+    assert_eq!(settings_text::toml(&state.tables).unwrap(), "sealed with 2");
     assert_eq!(&meta.ca_private_key_sealed[..], b"ca sealed with 2");
     assert_eq!(required_keys(&row), [(2, &Bytes::from(vec![2; 32]))], "n3 fetches it when it returns");
     let audit: Vec<quire_proto::store::AuditRow> = state.tables.all(Table::Audit, &[]).unwrap();
@@ -199,7 +200,7 @@ fn key_rotation_rejects_stale_reseals_and_settings_sealed_with_the_old_key() {
     state.apply_ok(Kind::Reseal(resealed(&state, 2)));
     assert_eq!(state.apply_rejected(put(1)), STALE_KEY_MESSAGE);
     state.apply_ok(put(2));
-    assert_eq!(rows::meta(&state.tables).unwrap().settings_toml, "sealed with 2, later");
+    assert_eq!(settings_text::toml(&state.tables).unwrap(), "sealed with 2, later");
 
     // A job that is rejected for a stale key may be retried under the same id. Once done, it is not applied again.
     let index = state.index + 1;
@@ -373,7 +374,7 @@ proptest! {
 
             let in_force = current_generation(&row(&state.tables).unwrap());
             prop_assert!(in_force >= last_generation);
-            let sealed = rows::meta(&state.tables).unwrap().settings_toml;
+            let sealed = settings_text::toml(&state.tables).unwrap();
             prop_assert_eq!(sealed, ["sealed with ", &in_force.to_string()].concat());
             last_generation = in_force;
         }

@@ -16,6 +16,7 @@ use crate::store::tables::{MemoryTables, TableRead};
 
 mod clock_jump;
 mod hide;
+mod settings_size;
 mod upkeep;
 
 /// A one-node cluster with one granted unit, to which a test applies commands.

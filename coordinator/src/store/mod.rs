@@ -20,5 +20,6 @@ pub(crate) mod projection;
 pub mod reading_index;
 pub(crate) mod retention;
 pub mod rows;
+pub mod settings_text;
 pub mod tables;
 pub mod write_layer;

@@ -174,7 +174,7 @@ impl EvaluationTask {
         }
 
         let now = clock::now();
-        let settings = self.cluster.settings_of(&meta).ok().flatten().unwrap_or_default();
+        let settings = self.cluster.settings_of(&tables, &meta).ok().flatten().unwrap_or_default();
         let evaluator = RuleEvaluator::new(&rules, &tables)?.with_settings(settings);
 
         let mut subjects = self.changed_subjects(changed);

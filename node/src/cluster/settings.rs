@@ -6,16 +6,17 @@
 
 mod change;
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, PoisonError, RwLock};
 
 use data_encoding::BASE64_NOPAD;
 use quire_coordinator::settings::{self, BadSettings, Provenance, RevisionError, Settings, history};
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::TableError;
 use quire_proto::store::{Meta, SettingsVersion};
+use tokio::runtime::{Handle, RuntimeFlavor};
 use zeroize::Zeroizing;
 
-use super::{Cluster, ClusterKeys, KeyError, ProposeError};
+use super::{Cluster, ClusterKeys, DbView, KeyError, ProposeError};
 pub use change::{SettingsChange, SettingsOutcome};
 
 /// Marks a secret that is sealed with the cluster's key.
@@ -78,28 +79,49 @@ pub enum PutSettingsError {
 
 /// The settings that were last decrypted, with the log index that wrote them.
 #[derive(Default)]
-pub(super) struct SettingsCache(Mutex<Option<(u64, Arc<Settings>)>>);
+pub(super) struct SettingsCache(RwLock<Option<(u64, Arc<Settings>)>>);
 
 impl Cluster {
     /// The settings in force; `None` before the first were applied.
     pub fn settings(&self) -> Result<Option<Arc<Settings>>, SettingsError> {
-        self.settings_of(&rows::meta(&self.view())?)
+        let tables = self.view();
+        self.settings_of(&tables, &rows::meta(&tables)?)
     }
 
-    /// Like [`Cluster::settings`], for a `meta` row that the caller has already read.
-    pub(crate) fn settings_of(&self, meta: &Meta) -> Result<Option<Arc<Settings>>, SettingsError> {
+    /// Like [`Cluster::settings`], for a view whose `meta` row the caller has already read.
+    pub(crate) fn settings_of(
+        &self,
+        tables: &DbView,
+        meta: &Meta,
+    ) -> Result<Option<Arc<Settings>>, SettingsError> {
         if meta.settings_index == 0 {
             return Ok(None);
         }
+        if let Ok(Some((index, settings))) = self.settings.0.try_read().as_deref()
+            && *index == meta.settings_index
+        {
+            return Ok(Some(Arc::clone(settings)));
+        }
 
-        let mut cached = self.settings.0.lock().unwrap_or_else(PoisonError::into_inner);
+        // Large settings take long to parse, and the caller's thread may have heartbeats to answer.
+        match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
+            Ok(RuntimeFlavor::MultiThread) => {
+                tokio::task::block_in_place(|| self.load_settings(tables, meta))
+            }
+            _ => self.load_settings(tables, meta),
+        }
+    }
+
+    /// Parses and caches the settings, unless another thread has just done so.
+    fn load_settings(&self, tables: &DbView, meta: &Meta) -> Result<Option<Arc<Settings>>, SettingsError> {
+        let mut cached = self.settings.0.write().unwrap_or_else(PoisonError::into_inner);
         if let Some((index, settings)) = &*cached
             && *index == meta.settings_index
         {
             return Ok(Some(Arc::clone(settings)));
         }
 
-        let stored = history::version_in_force(&self.view(), meta)?.unwrap_or_default();
+        let stored = history::version_in_force(tables, meta)?.unwrap_or_default();
         let settings = Arc::new(self.parse_version(meta, &stored)?);
         *cached = Some((meta.settings_index, Arc::clone(&settings)));
         Ok(Some(settings))

@@ -64,7 +64,8 @@ impl Collector {
         let tables = self.cluster.view();
         let meta = rows::meta(&tables)?;
 
-        let has_new_settings = meta.settings_index != self.settings_index && self.sync_settings(&meta);
+        let has_new_settings =
+            meta.settings_index != self.settings_index && self.sync_settings(&tables, &meta);
         self.sync_scope(&tables, &meta)?;
 
         let me = self.cluster.me();
@@ -126,8 +127,8 @@ impl Collector {
     /// Loads new settings. Those that this version cannot read, because a later one applied them, must not
     /// stop the node, or they would stop every node. The previous settings then stay in force; without any,
     /// no task starts. Returns false if the next sync should retry.
-    fn sync_settings(&mut self, meta: &Meta) -> bool {
-        let settings = self.cluster.settings_of(meta);
+    fn sync_settings(&mut self, tables: &DbView, meta: &Meta) -> bool {
+        let settings = self.cluster.settings_of(tables, meta);
         if settings.as_ref().is_err_and(SettingsError::is_transient) {
             return false;
         }

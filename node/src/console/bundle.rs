@@ -24,7 +24,7 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
-use quire_coordinator::store::rows;
+use quire_coordinator::store::{rows, settings_text};
 use quire_proto::id::NodeId;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
@@ -70,6 +70,14 @@ pub(crate) struct BundleInput {
     pub(crate) other_logs: Vec<(String, Result<Vec<String>, String>)>,
 }
 
+impl BundleInput {
+    /// The stored text of the settings; empty if the database cannot be opened.
+    fn sealed_settings(&self) -> io::Result<String> {
+        let Some(view) = &self.view else { return Ok(String::new()) };
+        settings_text::toml(view).map_err(io::Error::other)
+    }
+}
+
 /// Writes a bundle. Blocks on the disk, and on `out`.
 pub(crate) fn write(input: &BundleInput, out: impl io::Write) -> io::Result<()> {
     let meta = match &input.view {
@@ -77,12 +85,13 @@ pub(crate) fn write(input: &BundleInput, out: impl io::Write) -> io::Result<()> 
         None => quire_proto::store::Meta::default(),
     };
 
+    let settings = input.sealed_settings()?;
     let secrets = match &input.keys {
-        Some(keys) => crate::cluster::settings_secrets(keys, &meta.settings_toml),
+        Some(keys) => crate::cluster::settings_secrets(keys, &settings),
         None => Vec::new(),
     };
     let hide: &[String] = if input.options.upstream { &meta.hide } else { &[] };
-    let mut scrubber = Scrubber::new(&secrets, &meta.settings_toml, hide);
+    let mut scrubber = Scrubber::new(&secrets, &settings, hide);
     if input.options.upstream
         && let Some(view) = &input.view
     {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use axum::extract::{Path, Query, State};
 use axum::{Json, Router};
 use quire_coordinator::settings;
-use quire_coordinator::store::rows;
+use quire_coordinator::store::{rows, settings_text};
 use quire_proto::store::SettingsVersion;
 use quire_web::api::ApiTime;
 use quire_web::routing::{get, post};
@@ -44,7 +44,8 @@ impl ApplyFlags {
 }
 
 async fn show(State(state): State<Arc<ConsoleState>>) -> Result<String, ApiError> {
-    Ok(settings::show(&rows::meta(&state.cluster.view())?))
+    let tables = state.cluster.view();
+    Ok(settings::show(&rows::meta(&tables)?, &settings_text::toml(&tables)?))
 }
 
 async fn apply(

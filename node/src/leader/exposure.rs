@@ -53,6 +53,6 @@ fn evaluate(cluster: &Cluster) -> anyhow::Result<Vec<ExposureChange>> {
         return Ok(Vec::new());
     }
 
-    let settings = cluster.settings_of(&meta)?.unwrap_or_default();
+    let settings = cluster.settings_of(&tables, &meta)?.unwrap_or_default();
     Ok(exposure::changes(&tables, &settings, clock::now())?)
 }

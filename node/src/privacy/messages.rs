@@ -140,7 +140,7 @@ pub(crate) fn resolve_job(tables: &impl TableRead, job: &mut Job) -> Result<(), 
     if has_token(argument)
         && let Some(masker) = SiteMasker::load(tables, &meta)?
     {
-        *argument = site::resolve_tokens(argument, &masker.known_tokens(tables, &meta)?);
+        *argument = site::resolve_tokens(argument, &masker.known_tokens(tables)?);
     }
     Ok(())
 }
@@ -153,7 +153,7 @@ fn resolve_settings(tables: &impl TableRead, text: &mut String) -> Result<(), Ta
         && text.parse::<toml::Table>().is_ok()
         && let Some(masker) = SiteMasker::load(tables, &meta)?
     {
-        let known = masker.known_tokens(tables, &meta)?;
+        let known = masker.known_tokens(tables)?;
         *text = site::map_strings(text, &mut |text| site::resolve_tokens(text, &known));
     }
     Ok(())

@@ -16,8 +16,8 @@ use data_encoding::HEXLOWER;
 use prost::Message as _;
 use quire_coordinator::privacy::text::MaskedValues;
 use quire_coordinator::privacy::{entry, site};
-use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableError, TableRead, TableReadExt as _};
+use quire_coordinator::store::{rows, settings_text};
 use quire_proto::store::{Meta, OutboxEntry, ReviewRow};
 use ring::hmac;
 
@@ -54,7 +54,7 @@ impl SiteMasker {
         }
 
         let mut values = site::site_values(tables, meta)?;
-        for host in server_names(meta) {
+        for host in server_names(meta, &settings_text::toml(tables)?) {
             values.add_field("address", &host);
         }
         Ok(Some(SiteMasker { values, hash: Box::new(keyed_hash(meta)) }))
@@ -66,11 +66,7 @@ impl SiteMasker {
     }
 
     /// Maps tokens to the values that a job may name: those in the settings, networks and review cases.
-    fn known_tokens(
-        &self,
-        tables: &impl TableRead,
-        meta: &Meta,
-    ) -> Result<BTreeMap<String, String>, TableError> {
+    fn known_tokens(&self, tables: &impl TableRead) -> Result<BTreeMap<String, String>, TableError> {
         let mut known = BTreeMap::new();
         let mut collect_tokens = |text: &str| {
             self.values.replace(text, &mut |value| {
@@ -78,7 +74,7 @@ impl SiteMasker {
                 String::new()
             })
         };
-        site::map_strings(&meta.settings_toml, &mut collect_tokens);
+        site::map_strings(&settings_text::toml(tables)?, &mut collect_tokens);
 
         // A range is named by the first address of one segment and the last of another.
         let range_text = |segment: &str| {
@@ -101,9 +97,9 @@ impl SiteMasker {
 }
 
 /// The host names of the site's mail server, proxy and webhooks.
-fn server_names(meta: &Meta) -> Vec<String> {
+fn server_names(meta: &Meta, settings: &str) -> Vec<String> {
     let proxy = meta.upstream_proxy.as_ref().and_then(|proxy| proxy.url.split("://").nth(1));
-    let servers = meta.settings_toml.split("://").skip(1).chain(proxy);
+    let servers = settings.split("://").skip(1).chain(proxy);
     let host = |server: &str| {
         let authority = server.split(['/', '?', '"', '\'', '\n']).next()?;
         Some(authority.rsplit('@').next()?.split(':').next()?.to_owned())

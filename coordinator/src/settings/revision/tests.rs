@@ -8,8 +8,8 @@ use crate::discovery::credential_scope::{CredentialScope, credential_warnings};
 use crate::discovery::segments::apply_decision;
 use crate::settings::{NotifyTarget, check_masked, history, show};
 use crate::state::put_settings::put_settings;
-use crate::store::rows;
 use crate::store::tables::{MemoryTables, Table};
+use crate::store::{rows, settings_text};
 
 const NETWORK: &str = "[discovery]\nsegments = [\"10.1.0.0/16\"] # head office\nexclude = [\"10.1.0.5\"]\n";
 const LOGIN: &str =
@@ -52,11 +52,15 @@ impl TestSite {
         rows::meta(&self.tables).unwrap()
     }
 
+    fn text(&self) -> String {
+        settings_text::toml(&self.tables).unwrap()
+    }
+
     /// Revises and stores the settings. Returns the warnings or the error message.
     fn change(&mut self, origin: SettingsOrigin, text: &str, merge: bool) -> Result<Vec<String>, String> {
         let meta = self.meta();
         let in_force = SettingsInForce {
-            text: &meta.settings_toml,
+            text: &self.text(),
             settings: &self.settings,
             version: history::current_version(&meta),
             cluster_version: meta.cluster_version,
@@ -88,7 +92,7 @@ impl TestSite {
 
     /// Applies the output of `settings show` with one replacement.
     fn edit(&mut self, origin: SettingsOrigin, from: &str, to: &str) -> Result<Vec<String>, String> {
-        let shown = show(&self.meta());
+        let shown = show(&self.meta(), &self.text());
         assert!(shown.contains(from), "{shown}");
         self.apply(origin, &shown.replacen(from, to, 1))
     }
@@ -139,16 +143,16 @@ fn masked_communities_are_restored_by_marker_or_reference_and_never_guessed() {
     let text = ["a", "b", "c"].map(community).concat();
     let mut site = TestSite::new(&text);
 
-    site.apply(Site, &show(&site.meta())).unwrap();
-    assert_eq!((site.meta().settings_toml, site.meta().settings_version), (text, 1), "nothing changed");
-    assert_eq!(check_masked(&show(&site.meta())), Ok(()));
+    site.apply(Site, &show(&site.meta(), &site.text())).unwrap();
+    assert_eq!((site.text(), site.meta().settings_version), (text, 1), "nothing changed");
+    assert_eq!(check_masked(&show(&site.meta(), &site.text())), Ok(()));
 
-    let shown = show(&site.meta());
+    let shown = show(&site.meta(), &site.text());
     let entries: Vec<String> =
         shown.split("[[snmp]]").skip(1).map(|entry| format!("[[snmp]]{entry}")).collect();
     site.apply(Site, &[entries[2].clone(), community("d"), entries[0].clone()].concat()).unwrap();
     assert_eq!(site.communities(), ["c", "d", "a"]);
-    assert!(!site.meta().settings_toml.contains('#'));
+    assert!(!site.text().contains('#'));
 
     for ambiguous in [entries[0].clone(), community("…"), community("…").repeat(4)] {
         let refused = site.apply(Site, &ambiguous).unwrap_err();
@@ -180,7 +184,7 @@ fn masked_password_is_restored_only_for_the_same_user_and_setting() {
     }
 
     site.apply(Site, &user("bob", "…")).unwrap();
-    assert_eq!(site.meta().settings_toml, user("bob", "password b"));
+    assert_eq!(site.text(), user("bob", "password b"));
 }
 
 #[test]
@@ -189,7 +193,7 @@ fn masked_webhooks_are_matched_by_rule_and_never_move_to_another_host() {
     let mut site = TestSite::new(
         &[hook("a", "h.example/1"), hook("bb", "h.example/2"), hook("ccc", "q.example?t=3")].concat(),
     );
-    assert!(!show(&site.meta()).contains("t=3"));
+    assert!(!show(&site.meta(), &site.text()).contains("t=3"));
 
     site.edit(Site, "name = \"bb\"", "name = \"renamed\"").unwrap();
     assert_eq!(site.webhooks(), ["https://h.example/1", "https://h.example/2", "https://q.example?t=3"]);
@@ -222,7 +226,7 @@ fn settings_merge_adds_and_replaces_entries_keeps_comments_and_is_idempotent() {
 
     site.merge(Site, &addition).unwrap();
 
-    let text = site.meta().settings_toml;
+    let text = site.text();
     let settings = &site.settings;
     let head = "# ours\n[discovery]\nsegments = [\n    \"10.1.0.0/24\", # office\n    \"10.2.0.0/24\", # depot\n]\nrate = 200 # slow\n";
     assert!(text.starts_with(head) && text.contains("# first\n[[alert]]"), "{text}");
@@ -232,9 +236,9 @@ fn settings_merge_adds_and_replaces_entries_keeps_comments_and_is_idempotent() {
     assert_eq!(settings.alerts[0].notify, [NotifyTarget::Mail("it@example".into())]);
     assert_eq!(settings.http_logins[0].segment.to_string(), "10.2.0.0/24", "the narrower login comes first");
 
-    for again in [addition, show(&site.meta())] {
+    for again in [addition, show(&site.meta(), &site.text())] {
         site.merge(Site, &again).unwrap();
-        assert_eq!((&site.meta().settings_toml, site.meta().settings_version), (&text, 2));
+        assert_eq!((&site.text(), site.meta().settings_version), (&text, 2));
     }
 
     let refused =
@@ -250,7 +254,7 @@ fn settings_merge_keeps_the_default_community_and_reads_inline_tables() {
         .unwrap();
 
     assert_eq!((site.communities(), site.settings.alerts.len()), (vec!["public", "public", "a"], 1));
-    assert!(site.meta().settings_toml.contains("# inline\n[discovery]"), "{}", site.meta().settings_toml);
+    assert!(site.text().contains("# inline\n[discovery]"), "{}", site.text());
 }
 
 #[test]

@@ -171,7 +171,7 @@ impl HealthHost for NodeHost<'_> {
             beat_ms: self.beat_ms(),
             commit_delay_ms: cluster.timing().commit_delay_ms(),
             spool_head: cluster.inner.spool.head(),
-            has_unusable_settings: cluster.settings_of(&meta).is_err(),
+            has_unusable_settings: cluster.settings_of(&tables, &meta).is_err(),
             meta,
         }
     }

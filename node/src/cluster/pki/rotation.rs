@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quire_coordinator::raft::rotation::{self, RotationStep, RotationView};
-use quire_coordinator::store::rows;
+use quire_coordinator::store::{rows, settings_text};
 use quire_proto::id::{Epoch, Millis, NodeId};
 use quire_proto::store::command::Kind;
 use quire_proto::store::{BeginCa, BeginKey, FinishCa, Meta, Reseal, RotationRow};
@@ -114,7 +114,7 @@ impl Cluster {
             settings_index: meta.settings_index,
             ca_index: row.ca_index,
             next_ca_sha256: next_ca_change.map_or(Bytes::new(), |ca| ca.certificate_sha256.clone()),
-            settings_toml: reseal(&self.keys(), generation, &meta.settings_toml)?,
+            settings_toml: reseal(&self.keys(), generation, &settings_text::toml(&self.view())?)?,
             ca_private_key_sealed: reseal_ca_key(&meta.ca_private_key_sealed)?,
             next_ca_private_key_sealed: match next_ca_change {
                 Some(ca) => reseal_ca_key(&ca.private_key_sealed)?,

@@ -14,8 +14,8 @@ use quire_coordinator::raft::rotation;
 use quire_coordinator::settings::{
     self, PrivacySettings, Settings, SettingsFile, SettingsInForce, SettingsOrigin, SettingsRevision, history,
 };
-use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableReadExt as _};
+use quire_coordinator::store::{rows, settings_text};
 use quire_coordinator::version::{VERSION_9, VERSION_10};
 use quire_proto::store::{JobRow, Meta, PutSettings, SettingsVersion, command};
 use zeroize::Zeroizing;
@@ -301,12 +301,15 @@ impl Cluster {
     fn base_settings(&self) -> Result<BaseSettings, SettingsError> {
         let tables = self.view();
         let meta = rows::meta(&tables)?;
-        let (settings, is_unreadable) = match self.settings_of(&meta) {
+        let (settings, is_unreadable) = match self.settings_of(&tables, &meta) {
             Err(SettingsError::Bad(_)) => (Arc::default(), true),
             result => (result?.unwrap_or_default(), false),
         };
-        let text =
-            if is_unreadable { Zeroizing::default() } else { open_text(&self.keys(), &meta.settings_toml)? };
+        let text = if is_unreadable {
+            Zeroizing::default()
+        } else {
+            open_text(&self.keys(), &settings_text::toml(&tables)?)?
+        };
 
         let is_upgraded_site = history::is_upgraded_site(&tables, &meta)?;
         Ok(BaseSettings { tables, meta, text, settings, is_unreadable, is_upgraded_site })
@@ -325,7 +328,7 @@ impl Cluster {
         let SettingsChange { origin, merge, force, .. } = change;
         let is_site = origin == SettingsOrigin::Site;
         if base.is_unreadable
-            && (merge || (!is_site && settings::has_site_sections(&base.meta.settings_toml)))
+            && (merge || (!is_site && settings::has_site_sections(&settings_text::toml(&base.tables)?)))
         {
             let why = "the settings in force cannot be read: apply a complete file on site";
             return Err(SettingsError::Refused(why.to_owned()));
@@ -370,7 +373,7 @@ impl Cluster {
         // Seal the secrets, unless the text is unchanged.
         let key_generation = rotation::current_generation(&rotation::row(tables)?);
         let toml = if has_old && *next.text == *base.text {
-            meta.settings_toml.clone()
+            settings_text::toml(tables)?
         } else {
             seal_text(&self.keys(), key_generation, &next.text)?
         };
@@ -412,7 +415,8 @@ impl Cluster {
             origins: is_version_9.then_some(origins),
         };
 
-        let version = history::current_version(meta) + u64::from(history::is_new_version(meta, &command));
+        let version =
+            history::current_version(meta) + u64::from(history::is_new_version(tables, meta, &command)?);
         let warnings = [next.warnings, credential_warnings].concat();
         Ok((command, SettingsOutcome { changes, warnings, version }))
     }

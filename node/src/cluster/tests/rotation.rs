@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 
 use quire_coordinator::raft::rotation;
+use quire_coordinator::store::settings_text;
 use quire_proto::id::Epoch;
 use quire_proto::store::rotate::What;
 use quire_proto::store::{Claim, PutSettings, RemoveMember, Rotate, RotationRow, outcome};
@@ -91,7 +92,7 @@ async fn rotated_cluster_key_reaches_all_nodes_and_is_never_in_the_tables() {
         wait_until("the second key's entry", || key_generation_in_force(node) == 2).await;
         assert_eq!(node.keys().key(2).unwrap(), key, "each node has the key before it is in force");
         assert_eq!(community(node).as_deref(), Some("first"));
-        let sealed = meta(node).settings_toml;
+        let sealed = settings_text::toml(&node.view()).unwrap();
         assert!(super::super::settings_secrets(&one.keys(), &sealed).len() == 1 && !sealed.contains("first"));
         let contains_key = |bytes: &[u8]| bytes.windows(32).any(|window| window == key.as_slice());
         assert!(rows(node).iter().all(|(_, _, value)| !contains_key(value)), "the key is in the tables");
@@ -99,7 +100,7 @@ async fn rotated_cluster_key_reaches_all_nodes_and_is_never_in_the_tables() {
 
     // The first key no longer decrypts anything.
     let first = ClusterKeys::from_bytes(one.keys().key(1).unwrap().as_slice()).unwrap();
-    assert_eq!(super::super::settings_secrets(&first, &meta(&one).settings_toml).len(), 0);
+    assert_eq!(super::super::settings_secrets(&first, &settings_text::toml(&one.view()).unwrap()).len(), 0);
     let purpose = crate::cluster::lifecycle::join::ca_key_purpose(&meta(&one).cluster_id);
     assert_eq!(first.open(&meta(&one).ca_private_key_sealed, &purpose), Err(KeyError::Missing(2)));
 

@@ -56,7 +56,7 @@ pub(super) fn write<W: Write>(
     bundle.add_text("log.txt", "the last lines of this process' log", &(input.log.join("\n") + "\n"))?;
     bundle.add_other_logs()?;
 
-    let settings = mask::settings(&meta.settings_toml);
+    let settings = mask::settings(&input.sealed_settings()?);
     bundle.add_text("settings.toml", "the settings, without comments and secrets", &settings)?;
     if let Some(view) = &input.view {
         bundle.add_tables(view, meta)?;
@@ -187,8 +187,9 @@ impl<W: Write> BundleWriter<'_, W> {
             reach.into_iter().filter_map(|row| ReachabilityObject::new(row, &renderer.names, is_alive));
         self.add_jsonl("reachability.jsonl", "which node reaches which network", reach)?;
 
+        let sealed = self.input.sealed_settings()?;
         let keys = self.input.keys.as_ref();
-        let settings = keys.and_then(|keys| cluster::open_settings(keys, &meta.settings_toml));
+        let settings = keys.and_then(|keys| cluster::open_settings(keys, &sealed));
         let found = segments::list(view, settings.as_ref()).map_err(io::Error::other)?;
         self.add_jsonl("segments.jsonl", "networks found through interfaces and routers", found)?;
 

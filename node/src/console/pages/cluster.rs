@@ -69,7 +69,7 @@ fn build_diagram(cluster: &Cluster, status: &StatusObject) -> Result<TopologyDia
     let meta = rows::meta(&tables)?;
     let members = rows::members(&tables)?;
     let units = rows::units(&tables)?;
-    let settings = cluster.settings_of(&meta).ok().flatten().unwrap_or_default();
+    let settings = cluster.settings_of(&tables, &meta).ok().flatten().unwrap_or_default();
 
     let reported_node = |member: &Member| ReportedNode {
         name: member.name.clone(),

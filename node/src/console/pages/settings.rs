@@ -9,8 +9,8 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
 use quire_coordinator::discovery::credential_scope;
 use quire_coordinator::settings::{self, history};
-use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::TableError;
+use quire_coordinator::store::{rows, settings_text};
 use quire_coordinator::version::VERSION_9;
 use quire_proto::id::Millis;
 use quire_proto::store::{Meta, SettingsVersion};
@@ -22,7 +22,9 @@ use quire_web::settings_form::{
 use serde::Deserialize;
 
 use super::{MessagePage, Operator, PageHeader, PageResult, render_page, sentence};
-use crate::cluster::{PutSettingsError, SettingsChange, SettingsError, SettingsOrigin, SettingsOutcome};
+use crate::cluster::{
+    DbView, PutSettingsError, SettingsChange, SettingsError, SettingsOrigin, SettingsOutcome,
+};
 use crate::console::ConsoleState;
 use crate::console::control::COMMAND_TIMEOUT;
 
@@ -67,14 +69,12 @@ fn new_editor<'a>(by: &'a str, current: &'a str, version: u64) -> SettingsEditor
 
 /// Returns the settings text for the editor. If an upgraded site has no `[remote]` section, what it allows by default
 /// is appended, so that the forms show it.
-fn editable_text(state: &ConsoleState, meta: &Meta) -> Result<String, TableError> {
-    let mut text = settings::show(meta);
+fn editable_text(state: &ConsoleState, tables: &DbView, meta: &Meta) -> Result<String, TableError> {
+    let mut text = settings::show(meta, &settings_text::toml(tables)?);
 
-    let lacks_remote = matches!(state.cluster.settings_of(meta), Ok(Some(stored)) if !stored.remote.is_set);
-    if lacks_remote
-        && meta.cluster_version >= VERSION_9
-        && history::is_upgraded_site(&state.cluster.view(), meta)?
-    {
+    let lacks_remote =
+        matches!(state.cluster.settings_of(tables, meta), Ok(Some(stored)) if !stored.remote.is_set);
+    if lacks_remote && meta.cluster_version >= VERSION_9 && history::is_upgraded_site(tables, meta)? {
         text.push_str("\n[remote]\nmay_lift = [\"exclude\", \"hide\"]\n");
     }
     Ok(text)
@@ -97,7 +97,7 @@ async fn show(
     let withheld = withheld.iter().filter_map(|warning| warning.split(". ").next()).map(sentence).collect();
 
     let version = history::current_version(&meta);
-    let editor = new_editor(&caller.by, &editable_text(&state, &meta)?, version).show(&query);
+    let editor = new_editor(&caller.by, &editable_text(&state, &tables, &meta)?, version).show(&query);
     Ok(render_page(&SettingsPage { head, withheld, version, editor }))
 }
 
@@ -107,8 +107,9 @@ async fn submit(
     head: PageHeader,
     Form(fields): Form<Vec<(String, String)>>,
 ) -> PageResult {
-    let meta = rows::meta(&state.cluster.view())?;
-    let current = editable_text(&state, &meta)?;
+    let tables = state.cluster.view();
+    let meta = rows::meta(&tables)?;
+    let current = editable_text(&state, &tables, &meta)?;
     let version = history::current_version(&meta);
     let editor = new_editor(&caller.by, &current, version);
 
@@ -299,7 +300,7 @@ async fn show_version(
         action: format!("{HISTORY_PATH}/{version}"),
         current: history::current_version(&meta),
         own_diff: previous.map(|previous| diff_from(&previous.toml)),
-        rollback_diff: diff_from(&meta.settings_toml),
+        rollback_diff: diff_from(&settings_text::toml(&tables)?),
     }))
 }
 

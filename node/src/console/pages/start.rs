@@ -13,7 +13,7 @@ use axum::http::{StatusCode, Uri};
 use axum::response::IntoResponse as _;
 use ipnet::IpNet;
 use quire_coordinator::settings::{NetworkImport, Settings};
-use quire_coordinator::store::rows;
+use quire_coordinator::store::{rows, settings_text};
 use quire_proto::id::Millis;
 use quire_web::routing::get;
 use quire_web::{JsonRow, Notice, settings_form};
@@ -174,7 +174,8 @@ async fn add(
     };
 
     let meta = rows::meta(&state.cluster.view())?;
-    let import = match NetworkImport::of_text(&fields.typed, &meta.settings_toml, meta.cluster_version) {
+    let stored = settings_text::toml(&state.cluster.view())?;
+    let import = match NetworkImport::of_text(&fields.typed, &stored, meta.cluster_version) {
         Ok(import) => import,
         Err(why) => return render(&state, head, &uri, fields, format!("Other networks: {why}.")),
     };

@@ -20,8 +20,8 @@ use quire_coordinator::discovery::segments::{ACCEPTED, REFUSED};
 use quire_coordinator::identity::lookup;
 use quire_coordinator::profile::PROFILE_JOB;
 use quire_coordinator::settings::{JOB_KINDS, SettingsOrigin, UpstreamMode, redact};
-use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableError, TableReadExt as _};
+use quire_coordinator::store::{rows, settings_text};
 use quire_coordinator::update::UPDATE_JOB;
 use quire_coordinator::upstream::resume::{self, ADDRESS_JOB};
 use quire_coordinator::version::{VERSION_9, VERSION_10, VERSION_11};
@@ -87,7 +87,7 @@ fn denied_kinds(cluster: &Cluster) -> Result<Vec<String>, TableError> {
         return Ok(settings.unwrap_or_default().remote.deny.iter().map(|kind| (*kind).to_owned()).collect());
     }
 
-    let stored: toml::Table = rows::meta(&cluster.view())?.settings_toml.parse().unwrap_or_default();
+    let stored: toml::Table = settings_text::toml(&cluster.view())?.parse().unwrap_or_default();
     Ok(match stored.get("remote").and_then(|remote| remote.get("deny")) {
         None => Vec::new(),
         Some(toml::Value::Array(kinds)) if kinds.is_empty() => Vec::new(),
@@ -451,7 +451,7 @@ impl JobRunner {
 
         let text = zeroize::Zeroizing::new(restore_withheld(&self.cluster, &text)?.map_err(refusal)?);
         let text = if job.base_version.is_some() && !job.merge {
-            let stored = rows::meta(&self.cluster.view())?.settings_toml;
+            let stored = settings_text::toml(&self.cluster.view())?;
             zeroize::Zeroizing::new(keep_comments(&redact(&stored), &text))
         } else {
             text

@@ -11,8 +11,8 @@ use quire_coordinator::profile;
 use quire_coordinator::schedule::progress;
 use quire_coordinator::settings::{DiscoverySettings, history};
 use quire_coordinator::state::timeline;
-use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableError, TableRead, TableReadExt as _};
+use quire_coordinator::store::{rows, settings_text};
 use quire_proto::id::{Millis, NodeId};
 use quire_proto::message::{self, SiteMessage};
 use quire_proto::store::{DecisionRow, Member, Meta, ReviewRow, UnitRow};
@@ -65,7 +65,7 @@ pub(super) fn build(
     let sweep = progress::summarize(units.iter().filter(|unit| is_due(unit)), discovery);
 
     let mut truncated = Vec::new();
-    let (toml, _) = settings::for_report(&meta, &secret);
+    let (toml, _) = settings::for_report(&meta, &settings_text::toml(&tables)?, &secret);
     let reported_settings = if toml.len() <= MAX_SETTINGS_BYTES {
         Some(ReportedSettings { version: history::current_version(&meta), toml })
     } else {
@@ -77,7 +77,7 @@ pub(super) fn build(
     let networks = all_networks(&tables, &hidden, discovery, &members, searched)?;
 
     // The consent is read from the same view as the devices, because the site may just have withdrawn it.
-    let exposure = match cluster.settings_of(&meta).ok().flatten() {
+    let exposure = match cluster.settings_of(&tables, &meta).ok().flatten() {
         Some(current) if current.privacy.send_exposure => {
             let visible =
                 exposure::evaluate(&tables, &current, now, |device| !is_hidden_device(&meta, device))?;

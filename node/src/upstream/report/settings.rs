@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use data_encoding::HEXLOWER;
 use quire_coordinator::settings;
-use quire_coordinator::store::rows;
+use quire_coordinator::store::{rows, settings_text};
 use quire_proto::store::Meta;
 use ring::hmac;
 use toml_edit::visit_mut::{self, VisitMut};
@@ -33,9 +33,8 @@ pub(super) fn alias(secret: &hmac::Key, key: &str, value: &str) -> String {
 type Withheld = BTreeMap<(String, String), String>;
 
 /// Returns the settings text for the report, and the values that it replaces with aliases.
-pub(super) fn for_report(meta: &Meta, secret: &hmac::Key) -> (String, Withheld) {
-    let settings_toml = without_comments(&meta.settings_toml);
-    let shown = settings::show(&Meta { settings_toml, ..meta.clone() });
+pub(super) fn for_report(meta: &Meta, toml: &str, secret: &hmac::Key) -> (String, Withheld) {
+    let shown = settings::show(meta, &without_comments(toml));
 
     let hidden = HiddenAddresses::of(meta);
     let labels = settings::written_labels(&shown);
@@ -88,7 +87,9 @@ pub(in crate::upstream) fn restore_withheld(
         return Ok(Ok(text.to_owned()));
     }
 
-    let (_, withheld) = for_report(&rows::meta(&cluster.view())?, &cluster.alias_key()?);
+    let tables = cluster.view();
+    let (_, withheld) =
+        for_report(&rows::meta(&tables)?, &settings_text::toml(&tables)?, &cluster.alias_key()?);
     Ok(restore(text, &withheld))
 }
 
@@ -157,14 +158,9 @@ mod tests {
         let settings_toml = "# was secret-1\n[discovery]\nsegments = [\"10.1.0.0/16\", # secret-2\n \"10.9.0.0/24\"]\n\
             hide = [\"10.9.0.0/24\"]\n[[snmp]]\nversion = \"2c\"\ncommunity = \"secret-3\"\n[[alert]]\nname = \"low\"\n\
             notify = [\"webhook:https://u:secret-4@hooks.example/secret-5?t=secret-6\"]\n";
-        let meta = Meta {
-            settings_index: 1,
-            settings_toml: settings_toml.to_owned(),
-            hide: vec!["10.9.0.0/24".into()],
-            ..Meta::default()
-        };
+        let meta = Meta { settings_index: 1, hide: vec!["10.9.0.0/24".into()], ..Meta::default() };
 
-        let (shown, withheld) = for_report(&meta, &hmac::Key::new(hmac::HMAC_SHA256, b"key"));
+        let (shown, withheld) = for_report(&meta, settings_toml, &hmac::Key::new(hmac::HMAC_SHA256, b"key"));
         assert!(
             !shown.contains("secret-") && !shown.contains("10.9.") && shown.contains("10.1.0.0/16"),
             "{shown}"

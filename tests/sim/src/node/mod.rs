@@ -35,8 +35,8 @@ use quire_coordinator::health::NodeHealth;
 use quire_coordinator::planner::rate_share::RateShare;
 use quire_coordinator::raft::divergence;
 use quire_coordinator::settings::Settings;
-use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::MemoryTables;
+use quire_coordinator::store::{rows, settings_text};
 use quire_node::sim::{
     AdmissionReplies, AdmissionState, ChangeFeed, check_introduction, followed_beat_ms, raft_config,
     run_health, should_remember,
@@ -488,7 +488,7 @@ impl SimNode {
     pub fn settings(&self) -> (u64, Arc<Settings>) {
         let (index, toml) = self.setup.disk.inspect(|image| {
             let meta = rows::meta(&image.tables).unwrap_or_default();
-            (meta.settings_index, meta.settings_toml)
+            (meta.settings_index, settings_text::toml(&image.tables).unwrap_or_default())
         });
 
         let mut cached = lock(&self.settings);
