@@ -38,6 +38,21 @@ pub(crate) fn down_link_addresses() -> Vec<IpAddr> {
     networks(|address| !address.running).map(|net| net.addr()).collect()
 }
 
+/// This host's links and routes, to detect a change.
+#[derive(PartialEq)]
+pub(crate) struct HostRouting {
+    links: Vec<IpNet>,
+    /// The destination and the gateway of each route.
+    routes: Vec<(IpNet, IpAddr)>,
+}
+
+impl HostRouting {
+    pub(crate) fn read() -> HostRouting {
+        let routes = routes::gateway_routes().into_iter().map(|route| (route.to, route.next));
+        HostRouting { links: links(), routes: routes.collect() }
+    }
+}
+
 /// Addresses that answered ARP or ND. Empty if the kernel's table cannot be read.
 pub(crate) fn neighbours() -> BTreeSet<IpAddr> {
     neighbour_table().into_iter().map(|(ip, _)| ip).collect()

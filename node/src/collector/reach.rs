@@ -12,6 +12,8 @@
 //! Nothing is ever sent to an excluded address. The report also says where known devices do not answer this
 //! node (`firewall_probe`), and gives round-trip time and loss (`path_stats`).
 
+mod route_cache;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
@@ -40,6 +42,7 @@ use crate::clock;
 use crate::cluster::Cluster;
 use crate::routes::{self, distance};
 use crate::snmp::Snmp;
+use route_cache::RouteCache;
 
 /// How often links and routes are polled. They change rarely, and asking the kernel is cheap.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -66,6 +69,7 @@ type RecentProbes = BTreeMap<SocketAddr, Instant>;
 /// The task that reports changes in this node's paths to segments.
 pub(crate) struct ReachMonitor {
     cluster: Cluster,
+    routes: RouteCache<routes::HostRouting>,
     distances: Distances,
     /// At most one: the segment being measured.
     measuring: JoinSet<Option<(IpNet, Option<u32>)>>,
@@ -87,6 +91,7 @@ impl ReachMonitor {
     pub(crate) fn new(cluster: Cluster, snmp: Snmp) -> Self {
         ReachMonitor {
             cluster,
+            routes: RouteCache::new(),
             distances: Distances::new(),
             measuring: JoinSet::new(),
             stop_measuring: CancellationToken::new(),
@@ -144,6 +149,7 @@ impl ReachMonitor {
             if has_new_settings {
                 std::mem::take(&mut self.stop_measuring).cancel();
                 self.recent_probes.clear();
+                self.routes = RouteCache::new();
             }
 
             if settings_index > 0 && (is_due || has_new_settings) {
@@ -192,8 +198,9 @@ impl ReachMonitor {
         let segments: Vec<IpNet> = targets.router_hops.keys().copied().collect();
         let now = clock::monotonic();
         let mut due = due_segments(&segments, &self.distances, now).into_iter();
+        let look_up = |segment| is_routed(segment, &down_addresses);
         let next =
-            due.find(|segment| may_be_measured(&links, *segment) && is_routed(*segment, &down_addresses));
+            due.find(|segment| may_be_measured(&links, *segment) && self.routes.has_route(*segment, look_up));
         let Some(segment) = next else { return Ok(()) };
 
         let measurement = self.prepare_measurement(segment, &targets, &settings, now)?;
@@ -265,7 +272,9 @@ impl ReachMonitor {
 
         let targets = TargetSegments::load(&self.cluster, &settings)?;
         let down_addresses = routes::down_link_addresses();
-        let has_route = |segment| is_routed(segment, &down_addresses);
+        let look_up = |segment| is_routed(segment, &down_addresses);
+        self.routes.poll(routes::HostRouting::read(), look_up);
+        let has_route = |segment| self.routes.has_route(segment, look_up);
         let paths =
             current_paths(&targets, &routes::links(), &routes::lans(), &self.distances, &reported, has_route);
         let add_silence = |path: Reach| {
@@ -423,7 +432,7 @@ fn current_paths(
     lans: &[IpNet],
     distances: &Distances,
     reported: &ReportedPaths,
-    has_route: impl Fn(IpNet) -> bool,
+    mut has_route: impl FnMut(IpNet) -> bool,
 ) -> Vec<Reach> {
     let measured_at_ms = clock::now().0;
     let path_to = |(segment, router_hops): (&IpNet, &Option<u32>)| {
