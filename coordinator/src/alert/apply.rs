@@ -1,8 +1,8 @@
 //! Handlers of the commands that change the alerts table.
 //!
-//! The table holds at most [`MAX_ALERTS`] rows. Cleared alerts are dropped after [`CLEARED_RETENTION_MS`], or
+//! The table is full at [`MAX_ALERTS`] rows. Cleared alerts are dropped after [`CLEARED_RETENTION_MS`], or
 //! earlier when the table is nearly full, starting with those whose clearing was delivered. When the table is
-//! full, a new alert is not stored, and the outcome tells the proposer so.
+//! full, a new alert of a device or unit is only counted, and the outcome tells the proposer so.
 
 use quire_proto::id::fnv1a;
 use quire_proto::store::outcome::Result as Answer;
@@ -10,6 +10,7 @@ use quire_proto::store::{
     Alert, AlertChange, AlertDelivery, AlertRow, AlertsTold, DeviceRow, EventRow, Meta,
 };
 
+use super::subject::is_about_cluster;
 use super::{EPISODE_GAP_MS, pending, row};
 use crate::store::alert_keys::{CLEARED, NETWORKS, key};
 use crate::store::events::{self, IdAllocator};
@@ -18,6 +19,7 @@ use crate::store::retention::trusted_time_ms;
 use crate::store::rows::{self};
 use crate::store::tables::{Overlay, Table, TableError, TableRead, TableReadExt as _, key_after};
 use crate::upstream::alert_updates::{is_in_hidden_segment, queue_upstream};
+use crate::version::VERSION_13;
 
 /// Row limit of the table. At about 500 bytes a row, that is 10 MB.
 pub(crate) const MAX_ALERTS: u64 = 20_000;
@@ -54,7 +56,7 @@ pub(crate) fn apply(
         }
 
         let Some(mut row) = next_row(tables, &meta, &ids, change)? else { continue };
-        if row.open && meta.alerts >= MAX_ALERTS && row.raises == 1 {
+        if row.open && row.raises == 1 && !has_room_for(&meta, &row.subject) {
             dropped += 1;
             continue;
         }
@@ -65,6 +67,10 @@ pub(crate) fn apply(
         put(tables, &mut meta, &row);
     }
 
+    if dropped > 0 && meta.cluster_version >= VERSION_13 {
+        meta.alerts_dropped += dropped;
+        meta.alert_dropped_at_ms = at_ms;
+    }
     events::count_and_prune(tables, &mut meta, &ids)?;
     rows::put_meta(tables, &meta);
 
@@ -72,6 +78,18 @@ pub(crate) fn apply(
         0 => Answer::Done(true),
         n => Answer::Changes(format!("no room for {n} more alerts than {MAX_ALERTS}")),
     })
+}
+
+/// Printers' alerts must not hide the faults that stop their readings. The members and rules bound the cluster's own
+/// alerts.
+fn has_room_for(meta: &Meta, subject: &str) -> bool {
+    if meta.alerts < MAX_ALERTS {
+        return true;
+    }
+
+    let is_exempt =
+        is_about_cluster(subject) || (subject.starts_with(NETWORKS) && meta.alerts < 2 * MAX_ALERTS);
+    is_exempt && meta.cluster_version >= VERSION_13
 }
 
 /// The row after a change; `None` if the change has no effect or was evaluated against an outdated device row.

@@ -12,7 +12,7 @@ use quire_proto::reading::{Reading, Supply};
 use quire_proto::store::{AlertChange, AlertRow, AuditRow, DeviceRow, Member, Meta, UnitRow};
 
 use super::pending;
-use super::subject::{AlertSubject, CLUSTER, DeviceSubject, NetworkSubject, supply_index};
+use super::subject::{AlertSubject, CLUSTER, DeviceSubject, NetworkSubject, is_about_cluster, supply_index};
 use crate::condition::AlertCondition;
 use crate::condition::field::RuleScope;
 use crate::discovery::networks::{self, AddressScope};
@@ -23,7 +23,8 @@ use crate::store::rows;
 use crate::store::tables::{Table, TableError, TableRead, TableReadExt as _, key_after};
 use crate::version::VERSION_11;
 
-/// Limit on running `for` timers: about 2 MB. Further conditions wait for their next evaluation.
+/// Limit on running `for` timers: about 2 MB. Further conditions wait for their next evaluation, unless they are
+/// about the cluster or a node.
 const MAX_TIMERS: usize = 10_000;
 
 /// The leader hears a node that joins within seconds. The node's silence counts only after this time.
@@ -468,7 +469,8 @@ impl AlertDebouncer {
             return Some(AlertChange { raised: true, waits: 0, ..change });
         }
 
-        if running_until.is_some() || self.timers.len() >= MAX_TIMERS {
+        let has_room = self.timers.len() < MAX_TIMERS || is_about_cluster(&change.subject);
+        if running_until.is_some() || !has_room {
             return None;
         }
         self.timers.insert(key, ForTimer { due_at, subject: change.subject.clone() });
@@ -483,8 +485,7 @@ impl AlertDebouncer {
         let RuleResult { change, open, held_ms, .. } = result;
         self.timers.remove(&key(true, &change.subject, &change.rule));
 
-        let is_about_cluster = change.subject == CLUSTER || change.subject.starts_with("node/");
-        if is_about_cluster && self.claim_began.is_some() {
+        if is_about_cluster(&change.subject) && self.claim_began.is_some() {
             return None;
         }
 
@@ -583,5 +584,20 @@ mod tests {
             assert_eq!((raised.raised, raised.waits), (true, 0), "{now}");
             debouncer.handle_commit_failed(&[raised], Millis(now));
         }
+    }
+
+    #[test]
+    fn timer_of_a_node_alert_starts_although_printers_use_all_timers() {
+        let holds = |subject: String| {
+            let change = AlertChange { subject, ..AlertChange::default() };
+            RuleResult { change, holds: Some(true), open: false, for_ms: 60_000, held_ms: None }
+        };
+        let mut debouncer = AlertDebouncer::default();
+        for subject in (0..MAX_TIMERS).map(|n| format!("device/{n}")).chain(["node/2".to_owned()]) {
+            assert_eq!(debouncer.handle_result(holds(subject), Millis(0)), None);
+        }
+
+        let change = debouncer.handle_result(holds("node/2".to_owned()), Millis(60_000));
+        assert!(change.is_some_and(|change| change.raised));
     }
 }

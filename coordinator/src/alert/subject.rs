@@ -25,6 +25,11 @@ pub(super) struct DeviceSubject<'a> {
     pub(super) silent_ms: u64,
 }
 
+/// Whether a subject is the cluster or one of its nodes.
+pub(super) fn is_about_cluster(subject: &str) -> bool {
+    subject == CLUSTER || subject.starts_with("node/")
+}
+
 /// One part of a network: either the addresses that the Web Admin may know, or the hidden ones.
 #[derive(Clone, Debug)]
 pub(super) struct NetworkSubject<'a> {

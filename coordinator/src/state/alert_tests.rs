@@ -566,11 +566,31 @@ fn alert_delivery_records_stay_bounded_as_targets_change_and_keep_the_latest() {
 }
 
 #[test]
+fn full_alerts_table_takes_the_clusters_own_alerts_and_counts_the_dropped_from_version_13() {
+    for (cluster_version, open, dropped) in [(12, 0, 0), (13, 3, 1)] {
+        let mut state = StateFixture::new();
+        let full = Meta { cluster_version, alerts: alert::MAX_ALERTS, ..rows::meta(&state.tables).unwrap() };
+        state.tables.change(|tables| rows::put_meta(tables, &full));
+
+        let raise = |subject: &str| AlertChange {
+            rule: "r".into(),
+            subject: subject.into(),
+            raised: true,
+            ..AlertChange::default()
+        };
+        state.propose(20_000, ["unit/1", "node/2", "cluster", "network/hq:10.0.0.0/8"].map(raise).to_vec());
+
+        let meta = rows::meta(&state.tables).unwrap();
+        assert_eq!((meta.alerts_open, meta.alerts_dropped), (open, dropped));
+    }
+}
+
+#[test]
 fn full_alerts_table_drops_new_alerts_until_cleared_ones_are_pruned() {
     let mut state = StateFixture::new();
     let raise = |n: u64| AlertChange {
         rule: "r".into(),
-        subject: format!("node/{n}"),
+        subject: format!("unit/{n}"),
         raised: true,
         ..AlertChange::default()
     };

@@ -7,7 +7,7 @@ use super::ConsoleState;
 use crate::cluster::{DiskSpace, RaftRole};
 
 /// The name and help text of each metric.
-const METRICS: [(&str, &str); 24] = [
+const METRICS: [(&str, &str); 25] = [
     ("quire_quorum", "1 with quorum, else 0"),
     ("quire_leader", "1 on the leader, else 0"),
     ("quire_disk_low", "1 while this node's disk is nearly full, else 0"),
@@ -20,6 +20,7 @@ const METRICS: [(&str, &str); 24] = [
     ("quire_fsync_p99_seconds", "Duration of this node's synced writes, 99th percentile"),
     ("quire_devices", "Devices, without expired ones"),
     ("quire_alerts_open", "Open alerts"),
+    ("quire_alerts_dropped_total", "Times that an alert was not raised, because the site had too many"),
     ("quire_outbox_pending", "Entries that the Web Admin does not have yet"),
     (
         "quire_upstream_sent_bytes_total",
@@ -99,6 +100,7 @@ impl ConsoleState {
             metrics::gauge!("quire_outbox_acked").set(meta.outbox_acked as f64);
             metrics::gauge!("quire_devices").set(rows::active_device_count(&meta) as f64);
             metrics::gauge!("quire_alerts_open").set(meta.alerts_open as f64);
+            metrics::counter!("quire_alerts_dropped_total").absolute(meta.alerts_dropped);
             metrics::gauge!("quire_outbox_pending").set(rows::outbox_pending(&meta) as f64);
         }
     }

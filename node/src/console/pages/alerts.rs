@@ -68,6 +68,8 @@ struct AlertsPage {
     /// The page lists every match, instead of the first few of each rule.
     is_filtered: bool,
     open: u64,
+    /// How often the limit has dropped an alert; 0 unless it did so within the last day.
+    dropped: u64,
     rules: usize,
 }
 
@@ -100,6 +102,7 @@ fn respond(cluster: &Cluster, head: PageHeader, address: ListAddress) -> PageRes
     let meta = rows::meta(&cluster.view())?;
     let settings = cluster.settings().ok().flatten().unwrap_or_default();
     let rules = alert::rules_in_force(&settings, meta.cluster_version).len();
+    let is_drop_recent = !Millis(meta.alert_dropped_at_ms).has_lasted(rows::DAY_MS, clock::now());
 
     Ok(render_page(&AlertsPage {
         head,
@@ -108,6 +111,7 @@ fn respond(cluster: &Cluster, head: PageHeader, address: ListAddress) -> PageRes
         groups,
         is_filtered,
         open: meta.alerts_open,
+        dropped: if is_drop_recent { meta.alerts_dropped } else { 0 },
         rules,
     }))
 }
