@@ -20,22 +20,43 @@ use crate::store::tables::{Table, TableError, TableRead, TableReadExt as _};
 /// Longest-prefix match over one node's units, at about 100 bytes per unit.
 #[derive(Clone, Debug, Default)]
 pub struct UnitIndex {
-    units: BTreeMap<IpNet, UnitId>,
-    /// The prefix lengths that occur. There is nearly always just one, so an address takes one lookup.
+    /// A node can have a prefix twice: in its zone, and in no zone.
+    units: BTreeMap<IpNet, Vec<UnitId>>,
+    /// The prefix lengths that have occurred. There is nearly always just one, so an address takes one lookup.
     lengths: BTreeSet<u8>,
 }
 
 impl UnitIndex {
     pub fn of<'u>(units: impl Iterator<Item = &'u UnitId>) -> UnitIndex {
-        let units: BTreeMap<IpNet, UnitId> =
-            units.filter_map(|unit| Some((unit.prefix()?.trunc(), unit.clone()))).collect();
-        UnitIndex { lengths: units.keys().map(IpNet::prefix_len).collect(), units }
+        let mut index = UnitIndex::default();
+        units.for_each(|unit| index.insert(unit));
+        index
+    }
+
+    pub fn insert(&mut self, unit: &UnitId) {
+        let Some(prefix) = unit.prefix() else { return };
+        self.lengths.insert(prefix.prefix_len());
+        self.units.entry(prefix.trunc()).or_insert_with(|| Vec::with_capacity(1)).push(unit.clone());
+    }
+
+    pub fn remove(&mut self, unit: &UnitId) {
+        let Some(prefix) = unit.prefix() else { return };
+        let Some(units) = self.units.get_mut(&prefix.trunc()) else { return };
+
+        units.retain(|other| other != unit);
+        if units.is_empty() {
+            self.units.remove(&prefix.trunc());
+        }
     }
 
     /// The unit that contains an address.
     pub fn unit_at(&self, ip: IpAddr) -> Option<&UnitId> {
         let enclosing = |length: &u8| IpNet::new(ip, *length).ok().map(|prefix| prefix.trunc());
-        self.lengths.iter().rev().filter_map(enclosing).find_map(|prefix| self.units.get(&prefix))
+        self.lengths
+            .iter()
+            .rev()
+            .filter_map(enclosing)
+            .find_map(|prefix| self.units.get(&prefix)?.iter().max())
     }
 }
 

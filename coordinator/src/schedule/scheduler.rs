@@ -235,7 +235,7 @@ impl Scheduler {
         self.is_sweeping_allowed = allowed;
     }
 
-    /// Updates a unit that this node already owns. Use `set_units` when the set of units changes.
+    /// Updates a unit that this node already owns.
     pub fn set_unit(&mut self, row: &OwnedUnit) {
         if let Some(entry) = self.units.get_mut(&row.unit)
             && entry.row != *row
@@ -243,6 +243,27 @@ impl Scheduler {
             entry.row = row.clone();
             self.queue_sweep(&row.unit);
         }
+    }
+
+    /// Adds a unit that this node has gained. The caller then adds its devices.
+    pub fn add_unit(&mut self, row: &OwnedUnit) {
+        self.units.entry(row.unit.clone()).or_insert_with(|| UnitEntry::new(row.clone()));
+        self.queue_sweep(&row.unit);
+
+        let number = self.intern_unit(&row.unit);
+        self.owned_units.insert(number);
+    }
+
+    /// Forgets units that this node has lost, and their devices. A running sweep continues until the caller stops it.
+    pub fn remove_units(&mut self, units: &[UnitId]) {
+        for unit in units {
+            let Some(entry) = self.units.remove(unit) else { continue };
+            self.sweeps.remove(entry.lane, entry.due, unit);
+
+            let number = self.intern_unit(unit);
+            self.owned_units.remove(&number);
+        }
+        self.forget_foreign();
     }
 
     /// Sets the units that have an address in a neighbour table. Their first passes go before others.

@@ -39,8 +39,13 @@ use crate::routes;
 const NEIGHBOURS_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The units whose rows changed since the last sync.
+#[derive(Default)]
 struct UnitChanges {
-    /// Units that this node works on.
+    /// Units that this node has begun to work on.
+    gained: Vec<OwnedUnit>,
+    /// Units that it no longer works on.
+    lost: Vec<UnitId>,
+    /// Units that it keeps working on.
     updated: Vec<OwnedUnit>,
     /// Units of any node that are no longer in the plan.
     dropped: Vec<UnitId>,
@@ -213,13 +218,29 @@ impl Collector {
         changes: &ChangeSet,
         peers: &BTreeSet<u64>,
     ) -> anyhow::Result<()> {
-        let before: BTreeSet<UnitId> = self.units.keys().cloned().collect();
         let now = clock::monotonic();
         if changes.everything {
+            let before: BTreeSet<UnitId> = self.units.keys().cloned().collect();
             self.reload_units(tables, peers, now)?;
+            self.update_changed_units(tables, changes, peers, now)?;
+            self.reindex_units(&before);
+            // The caller syncs all devices.
+            return Ok(());
         }
 
-        let UnitChanges { updated, dropped } = self.update_changed_units(tables, changes, peers, now)?;
+        let UnitChanges { gained, lost, updated, dropped } =
+            self.update_changed_units(tables, changes, peers, now)?;
+        for own in &gained {
+            self.scheduler.add_unit(own);
+            self.unit_index.insert(&own.unit);
+            self.neighbours_read_at = None;
+        }
+        updated.iter().for_each(|own| self.scheduler.set_unit(own));
+        if !lost.is_empty() {
+            self.scheduler.remove_units(&lost);
+            lost.iter().for_each(|unit| self.unit_index.remove(unit));
+            self.forget_foreign_addresses();
+        }
 
         // An IPv6 unit that is too large to sweep can contain other units, and gets their devices back when they
         // are dropped. When its own row changes, the operator may have refused a part of it.
@@ -230,18 +251,8 @@ impl Collector {
             .map(|own| &own.unit)
             .filter(|id| id.prefix().is_some_and(network::is_neighbours_only));
 
-        if self.units.keys().eq(&before) && !changes.everything {
-            updated.iter().for_each(|unit| self.scheduler.set_unit(unit));
-        } else {
-            self.reindex_units(&before);
-        }
-
-        // After a full reload, the caller syncs all devices.
-        if !changes.everything {
-            let gained: Vec<UnitId> = self.units.keys().filter(|id| !before.contains(*id)).cloned().collect();
-            for unit in gained.iter().chain(dropped_ipv6).chain(updated_large) {
-                self.sync_unit_devices(tables, unit)?;
-            }
+        for unit in gained.iter().map(|own| &own.unit).chain(dropped_ipv6).chain(updated_large) {
+            self.sync_unit_devices(tables, unit)?;
         }
         Ok(())
     }
@@ -288,26 +299,28 @@ impl Collector {
         let changed =
             changed_rows.filter_map(|(_, key)| std::str::from_utf8(key).ok()?.parse::<UnitId>().ok());
 
-        let mut updated = Vec::new();
-        let mut dropped = Vec::new();
+        let mut units = UnitChanges::default();
         for id in changed.chain(overdue) {
             let row = tables.row::<UnitRow>(Table::Units, id.as_str().as_bytes())?;
             let foreign = row.as_ref().filter(|row| peers.contains(&row.node));
             self.scheduler.set_foreign_unit(&id, foreign, clock::now());
             if row.is_none() {
                 self.handover.forget(&id);
-                dropped.push(id.clone());
+                units.dropped.push(id.clone());
             }
 
             match row.filter(|row| self.handover.is_ours(me, &id, row, now)) {
                 Some(row) => {
-                    updated.push(OwnedUnit::of(&id, &row));
-                    self.units.insert(id, row);
+                    let own = OwnedUnit::of(&id, &row);
+                    match self.units.insert(id, row) {
+                        Some(_) => units.updated.push(own),
+                        None => units.gained.push(own),
+                    }
                 }
-                None => drop(self.units.remove(&id)),
+                None => units.lost.extend(self.units.remove(&id).map(|_| id)),
             }
         }
-        Ok(UnitChanges { updated, dropped })
+        Ok(units)
     }
 
     /// Gives the scheduler and the index a new set of units. If one of the units from `before` is gone, its
@@ -320,10 +333,15 @@ impl Collector {
         self.neighbours_read_at = None;
 
         if before.iter().any(|id| !self.units.contains_key(id)) {
-            self.hinted.interrupt();
-            self.context.access.retain(|peer| self.unit_index.unit_at(peer.ip()).is_some());
-            self.context.web.retain(|ip| self.unit_index.unit_at(ip).is_some());
+            self.forget_foreign_addresses();
         }
+    }
+
+    /// Removes the addresses outside this node's units from the caches, and stops following hints.
+    fn forget_foreign_addresses(&mut self) {
+        self.hinted.interrupt();
+        self.context.access.retain(|peer| self.unit_index.unit_at(peer.ip()).is_some());
+        self.context.web.retain(|ip| self.unit_index.unit_at(ip).is_some());
     }
 
     /// Before first passes start, tells the scheduler which units have an address in the neighbour table of this

@@ -712,3 +712,20 @@ fn sudden_drop_of_a_supply_level_gets_up_to_two_extra_reads() {
         assert_eq!(extra_reads, expected, "{levels:?}");
     }
 }
+
+#[test]
+fn single_units_are_added_and_removed_with_their_sweeps_and_reads() {
+    let mut scheduler = new_scheduler(8);
+    scheduler.set_units(&[owned_unit(0, 0), swept(1)]);
+    scheduler.set_device(&device(1, 0), NOW);
+
+    let gained = OwnedDevice { unit: unit(2), ..device(2, 0) };
+    scheduler.add_unit(&owned_unit(2, 0));
+    scheduler.set_device(&gained, NOW);
+    scheduler.remove_units(&[unit(0)]);
+
+    let tasks: Vec<Task> = std::iter::from_fn(|| scheduler.poll(NOW)).collect();
+    let sweep = Task::Sweep { unit: unit(2), epoch: Epoch(7), started_at: NOW };
+    assert_eq!(tasks, [sweep, Task::Read { device: gained.id }]);
+    assert_eq!(scheduler.devices(), 1);
+}
