@@ -59,7 +59,7 @@ pub use explain::{CandidateVerdict, OwnerCandidate, PlanExplanation, UnitExplana
 pub use stand_in::Survivors;
 use unit_probes::{UnitAccess, UnitAccessMap};
 pub use units::{UnitSpec, units, units_of, units_with_found};
-pub use view::{UnitCountCache, count_units, to_command};
+pub use view::to_command;
 
 /// How long a unit must have been with its owner, and a node alive without a break, before anything moves for better
 /// balance or fewer hops.

@@ -78,26 +78,6 @@ pub fn to_command(claim: Epoch, changes: &[PlanChange]) -> Plan {
     plan
 }
 
-/// The last result of [`count_units`], and the epoch of the plan that it counted.
-#[derive(Debug, Default)]
-pub struct UnitCountCache {
-    plan: Epoch,
-    count: u64,
-}
-
-/// The number of units in the current plan, whose epoch is `plan`. The result is cached, because only a new plan
-/// changes the count, and a large site has 65,000 units to read.
-pub fn count_units(
-    tables: &(impl TableRead + ?Sized),
-    plan: Epoch,
-    cache: &mut UnitCountCache,
-) -> Result<u64, TableError> {
-    if cache.plan != plan {
-        *cache = UnitCountCache { plan, count: rows::units(tables)?.len() as u64 };
-    }
-    Ok(cache.count)
-}
-
 fn current_unit(row: UnitRow) -> Option<(UnitId, CurrentUnit)> {
     let id: UnitId = row.unit.parse().ok()?;
     let segment = row.segment.parse().ok()?;
@@ -127,7 +107,6 @@ pub(super) fn placements(settings: &Settings, members: &[Member]) -> Vec<Resolve
 mod tests {
     use super::*;
     use crate::network::topology::{ReachMap, SegmentReach};
-    use crate::store::tables::{MemoryTables, Table};
     use quire_proto::store::SegmentRow;
     use quire_proto::store::{FoundSegment, SegmentWay};
 
@@ -138,18 +117,6 @@ mod tests {
             ways: vec![SegmentWay { node, found: Some(found) }],
             ..SegmentRow::default()
         }
-    }
-
-    #[test]
-    fn address_range_count_is_cached_until_the_plan_changes() {
-        let mut tables = MemoryTables::default();
-        let mut cache = UnitCountCache::default();
-        let mut count = |plan, unit: &str| {
-            tables.change(|tables| tables.put(Table::Units, unit.as_bytes(), &UnitRow::default()));
-            count_units(&tables, Epoch(plan), &mut cache).unwrap()
-        };
-
-        assert_eq!([count(5, "a"), count(5, "b"), count(6, "c")], [1, 1, 3]);
     }
 
     #[test]

@@ -14,4 +14,5 @@ pub mod coverage;
 pub mod progress;
 pub mod scheduler;
 pub mod sweep_state;
+pub mod unit_totals;
 pub mod usm_refusals;

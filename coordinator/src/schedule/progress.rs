@@ -18,13 +18,62 @@ use crate::settings::{DiscoverySettings, Segment};
 /// Waiting time after the last packets were queued: for sleeping printers, and for the last answers.
 const FINAL_WAIT_MS: u64 = 8_000;
 
-/// What one node has left to sweep.
-#[derive(Default)]
-struct NodeBacklog {
+/// Sums over the sweeps of some of one node's units.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct SweepSums {
+    pub(super) units: u64,
+    addresses: u64,
+    done: u64,
+    /// The combined pace of the running sweeps.
+    pace: u64,
+    /// The sending time and the addresses of the units that have begun. The others are expected to be like them.
+    measured_ms: u64,
+    measured_addresses: u64,
     /// The sending time left in the units that have begun.
     begun_ms: u64,
     /// The addresses of the other units.
     waiting_addresses: u64,
+}
+
+impl SweepSums {
+    /// `ranges` are the segments of the settings that are part of an address range.
+    pub(super) fn of(row: &UnitRow, ranges: &[Segment]) -> SweepSums {
+        let sweep = running_sweep(row).cloned().unwrap_or_default();
+        let addresses = if sweep.total > 0 { u64::from(sweep.total) } else { address_count(row, ranges) };
+        let done = u64::from(sweep.done).min(addresses);
+        let sums = SweepSums { units: 1, addresses, done, pace: pace(row, &sweep), ..SweepSums::default() };
+
+        match sweep.passes {
+            Some(passes) => SweepSums {
+                measured_ms: passes.work_ms.into(),
+                measured_addresses: addresses,
+                begun_ms: work_left_ms(&sweep),
+                ..sums
+            },
+            None => SweepSums { waiting_addresses: addresses - done, ..sums },
+        }
+    }
+
+    pub(super) fn plus(self, other: &SweepSums) -> SweepSums {
+        self.combine(other, u64::wrapping_add)
+    }
+
+    pub(super) fn minus(self, other: &SweepSums) -> SweepSums {
+        self.combine(other, u64::wrapping_sub)
+    }
+
+    fn combine(self, other: &SweepSums, operation: fn(u64, u64) -> u64) -> SweepSums {
+        SweepSums {
+            units: operation(self.units, other.units),
+            addresses: operation(self.addresses, other.addresses),
+            done: operation(self.done, other.done),
+            pace: operation(self.pace, other.pace),
+            measured_ms: operation(self.measured_ms, other.measured_ms),
+            measured_addresses: operation(self.measured_addresses, other.measured_addresses),
+            begun_ms: operation(self.begun_ms, other.begun_ms),
+            waiting_addresses: operation(self.waiting_addresses, other.waiting_addresses),
+        }
+    }
 }
 
 /// The combined progress of sweeps that are due or running.
@@ -50,46 +99,34 @@ pub fn summarize<'a>(
     due: impl IntoIterator<Item = &'a UnitRow>,
     discovery: &DiscoverySettings,
 ) -> SweepProgress {
-    // Collected once, because few segments are address ranges, and there may be very many units and segments.
-    let ranges: Vec<&Segment> = discovery.segments.iter().filter(|segment| segment.range.is_some()).collect();
-
-    let mut progress = SweepProgress::default();
-    let mut backlogs: BTreeMap<u64, NodeBacklog> = BTreeMap::new();
-    // The combined pace of the running sweeps.
-    let mut total_pace = 0;
-    // The sending time and the addresses of the units that have begun. The others are expected to be like them.
-    let mut measured_ms = 0u64;
-    let mut measured_addresses = 0u64;
-
+    let ranges = range_segments(discovery);
+    let mut by_node: BTreeMap<u64, SweepSums> = BTreeMap::new();
     for row in due {
-        let sweep = running_sweep(row).cloned().unwrap_or_default();
-        let total = if sweep.total > 0 { u64::from(sweep.total) } else { address_count(row, &ranges) };
-        progress.units += 1;
-        progress.addresses += total;
-        progress.done += u64::from(sweep.done).min(total);
-        total_pace += pace(row, &sweep);
-
-        let backlog = backlogs.entry(row.node).or_default();
-        match sweep.passes {
-            Some(passes) => {
-                backlog.begun_ms += work_left_ms(&sweep);
-                measured_ms += u64::from(passes.work_ms);
-                measured_addresses += total;
-            }
-            None => backlog.waiting_addresses += total.saturating_sub(sweep.done.into()),
-        }
+        let sums = by_node.entry(row.node).or_default();
+        *sums = sums.plus(&SweepSums::of(row, &ranges));
     }
+    of_nodes(&Vec::from_iter(by_node.into_values()))
+}
 
-    let left_ms = |backlog: &NodeBacklog| {
+/// Few segments are address ranges, and there may be very many units and segments, so callers collect these once.
+pub(super) fn range_segments(discovery: &DiscoverySettings) -> Vec<Segment> {
+    discovery.segments.iter().filter(|segment| segment.range.is_some()).cloned().collect()
+}
+
+/// The combined progress of nodes that sweep side by side.
+pub(super) fn of_nodes(nodes: &[SweepSums]) -> SweepProgress {
+    let all = nodes.iter().fold(SweepSums::default(), SweepSums::plus);
+    let left_ms = |node: &SweepSums| {
         let waiting_ms =
-            backlog.waiting_addresses.saturating_mul(measured_ms).checked_div(measured_addresses)?;
-        Some(backlog.begun_ms + waiting_ms)
+            node.waiting_addresses.saturating_mul(all.measured_ms).checked_div(all.measured_addresses)?;
+        Some(node.begun_ms + waiting_ms)
     };
-    progress.seconds_left = match backlogs.values().filter_map(left_ms).max() {
+
+    let seconds_left = match nodes.iter().filter_map(left_ms).max() {
         Some(longest_ms) => Some(seconds_by_work(longest_ms)),
-        None => seconds_by_pace(progress.addresses - progress.done, total_pace),
+        None => seconds_by_pace(all.addresses - all.done, all.pace),
     };
-    progress
+    SweepProgress { units: all.units, addresses: all.addresses, done: all.done, seconds_left }
 }
 
 /// The seconds until one unit's sweep is done, estimated from its last mark. `None` if that time has passed, and before the
@@ -142,7 +179,7 @@ fn pace(row: &UnitRow, sweep: &SweepMark) -> u64 {
 }
 
 /// The number of addresses that a sweep of the unit will probe.
-fn address_count(row: &UnitRow, ranges: &[&Segment]) -> u64 {
+fn address_count(row: &UnitRow, ranges: &[Segment]) -> u64 {
     let Ok(unit) = row.unit.parse::<UnitId>() else { return 0 };
     let Some(prefix) = unit.prefix() else { return 0 };
 

@@ -48,7 +48,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval between two steps of the scan for silent devices, if only the built-in rule needs it. A pass over 100,000
 /// devices then takes about an hour, while the rule's limit is three days.
 const BUILTIN_AGE_SCAN_INTERVAL: Duration = Duration::from_secs(10);
-/// Interval between two evaluations of the networks while units change. Each evaluation reads all units.
+/// Interval between two evaluations of the networks while they change. Each evaluation reads all units.
 const NETWORK_INTERVAL: Duration = Duration::from_secs(2);
 /// Pause between two evaluations, so that a busy log is evaluated in batches.
 const BATCH_PAUSE: Duration = Duration::from_millis(100);
@@ -103,8 +103,10 @@ struct EvaluationTask {
     debouncer: AlertDebouncer,
     scan: Option<FullScan>,
     age_scan: AgeScan,
-    /// When the networks are evaluated next; `None` while no unit has changed.
+    /// When the networks are evaluated next; `None` while they have not changed.
     networks_due: Option<std::time::Instant>,
+    /// The last [`Cluster::networks_version`].
+    networks_version: u64,
     warned_of_limit: bool,
 }
 
@@ -121,6 +123,7 @@ impl EvaluationTask {
             scan: None,
             age_scan: AgeScan { next_key: Vec::new(), advanced_at: clock::monotonic() },
             networks_due: None,
+            networks_version: 0,
             warned_of_limit: false,
         }
     }
@@ -156,6 +159,11 @@ impl EvaluationTask {
     /// Evaluates the changed subjects, those that are due, and the next page of a full scan if one is
     /// running.
     fn evaluate(&mut self, changed: &ChangeSet) -> anyhow::Result<Vec<AlertChange>> {
+        let version = self.cluster.networks_version()?;
+        if std::mem::replace(&mut self.networks_version, version) != version {
+            self.networks_due.get_or_insert_with(|| clock::monotonic() + NETWORK_INTERVAL);
+        }
+
         let tables = self.cluster.view();
         let meta = rows::meta(&tables)?;
         if meta.settings_index != self.settings_index || meta.cluster_version != self.cluster_version {
@@ -211,9 +219,6 @@ impl EvaluationTask {
             };
         }
 
-        if changed.rows.iter().any(|(table, _)| *table == Table::Units) {
-            self.networks_due.get_or_insert_with(|| clock::monotonic() + NETWORK_INTERVAL);
-        }
         if self.networks_due.take_if(|due| *due <= clock::monotonic()).is_some() {
             subjects.insert(NETWORKS.to_owned());
         }

@@ -1,13 +1,8 @@
 //! Each member's role, links and share of the networks, for the console and the site report.
 
-use std::collections::BTreeMap;
-
-use ipnet::IpNet;
-use quire_coordinator::discovery::networks;
-use quire_coordinator::schedule::progress;
-use quire_coordinator::settings::DiscoverySettings;
+use quire_coordinator::schedule::unit_totals::{NodeTotals, UnitTotals};
 use quire_proto::id::{Millis, NodeId};
-use quire_proto::store::{Member, Meta, UnitRow};
+use quire_proto::store::{Member, Meta};
 use quire_proto::upstream::{ReportedActivity, ReportedLinks, ReportedSweep};
 
 use super::Cluster;
@@ -31,83 +26,40 @@ impl Cluster {
         self.health().links(members, meta, clock::monotonic_millis())
     }
 
-    /// The activity of each of `members`, without the address ranges inside `hide`.
+    /// The activity of each of `members`.
     pub(crate) fn activity(
         &self,
         meta: &Meta,
         members: &[Member],
-        units: &[UnitRow],
-        discovery: &DiscoverySettings,
-        hide: &[IpNet],
+        totals: &UnitTotals,
     ) -> Vec<ReportedActivity> {
-        let mut work = work_by_node(units, discovery, hide, clock::now());
+        let now = clock::now();
+        let work = members.iter().map(|member| work_of(totals.of_node(NodeId(member.id)), now));
         let links = self.links(meta, members);
 
-        members
-            .iter()
-            .zip(links)
-            .map(|(member, links)| ReportedActivity {
-                links: Some(links),
-                ..work.remove(&member.id).unwrap_or_default()
-            })
-            .collect()
+        work.zip(links).map(|(work, links)| ReportedActivity { links: Some(links), ..work }).collect()
     }
 }
 
-/// The address ranges that one node owns.
-#[derive(Default)]
-struct OwnedRanges<'a> {
-    units: Vec<&'a UnitRow>,
-    /// For each unit, the position of its network among the searched networks.
-    network_positions: Vec<usize>,
-}
-
-fn work_by_node(
-    units: &[UnitRow],
-    discovery: &DiscoverySettings,
-    hide: &[IpNet],
-    now: Millis,
-) -> BTreeMap<u64, ReportedActivity> {
-    let is_hidden = |unit: &UnitRow| {
-        unit.prefix.parse().is_ok_and(|prefix: IpNet| hide.iter().any(|hidden| hidden.contains(&prefix)))
-    };
-    let searched = networks::searched(units, discovery, hide);
-
-    let mut ranges_by_node: BTreeMap<u64, OwnedRanges<'_>> = BTreeMap::new();
-    for (position, network) in searched.iter().enumerate() {
-        for unit in network.units.iter().copied().filter(|unit| !is_hidden(unit)) {
-            let owned = ranges_by_node.entry(unit.node).or_default();
-            owned.network_positions.push(position);
-            owned.units.push(unit);
-        }
+fn work_of(node: &NodeTotals, now: Millis) -> ReportedActivity {
+    let sweep = node.progress(now);
+    ReportedActivity {
+        links: None,
+        networks: node.network_names().take(MAX_NAMED_NETWORKS).map(str::to_owned).collect(),
+        network_count: node.network_names().len() as u64,
+        ranges: node.units,
+        sweep: (sweep.units > 0).then_some(ReportedSweep {
+            addresses: sweep.addresses,
+            done: sweep.done,
+            seconds_left: sweep.seconds_left,
+        }),
     }
-
-    let mut work = BTreeMap::new();
-    for (node, OwnedRanges { units, mut network_positions }) in ranges_by_node {
-        network_positions.dedup();
-        let named = network_positions.iter().take(MAX_NAMED_NETWORKS);
-        let due = units.iter().copied().filter(|unit| progress::is_due(unit, &discovery.schedule, now));
-        let sweep = progress::summarize(due, discovery);
-
-        let activity = ReportedActivity {
-            links: None,
-            networks: named.map(|position| searched[*position].name.clone()).collect(),
-            network_count: network_positions.len() as u64,
-            ranges: units.len() as u64,
-            sweep: (sweep.units > 0).then_some(ReportedSweep {
-                addresses: sweep.addresses,
-                done: sweep.done,
-                seconds_left: sweep.seconds_left,
-            }),
-        };
-        work.insert(node, activity);
-    }
-    work
 }
 
 #[cfg(test)]
 mod tests {
     use quire_coordinator::settings::Settings;
+    use quire_proto::store::UnitRow;
 
     use super::*;
 
@@ -125,10 +77,11 @@ mod tests {
         let discovery = Settings::default().discovery;
         let hide = ["10.1.0.0/16".parse().unwrap()];
 
-        let work = work_by_node(&units, &discovery, &hide, Millis(1_700_000_000_000));
+        let totals = UnitTotals::new(&discovery, &hide).with_units(&units);
+        let work = work_of(totals.of_node(NodeId(1)), Millis(1_700_000_000_000));
 
-        assert_eq!(work[&1].networks, ["10.2.0.0/16", "10.3.0.0/16", "10.4.0.0/16"]);
-        assert_eq!((work[&1].network_count, work[&1].ranges, work.len()), (4, 5, 1));
-        assert_eq!(work[&1].sweep.map(|sweep| sweep.addresses), Some(5 * 256));
+        assert_eq!(work.networks, ["10.2.0.0/16", "10.3.0.0/16", "10.4.0.0/16"]);
+        assert_eq!((work.network_count, work.ranges, totals.count()), (4, 5, 5));
+        assert_eq!(work.sweep.map(|sweep| sweep.addresses), Some(5 * 256));
     }
 }

@@ -50,6 +50,7 @@ mod rpc;
 mod settings;
 pub(crate) mod sim;
 mod storage;
+mod unit_totals;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -160,6 +161,7 @@ pub enum MembershipChangeError {
 pub struct Cluster {
     inner: Arc<lifecycle::launch::RunningNode>,
     settings: Arc<settings::SettingsCache>,
+    unit_totals: Arc<unit_totals::UnitTotalsCache>,
 }
 
 impl fmt::Debug for Cluster {
@@ -213,7 +215,7 @@ impl Cluster {
     }
 
     fn from_running(running: lifecycle::launch::RunningNode) -> Cluster {
-        Cluster { inner: Arc::new(running), settings: Arc::default() }
+        Cluster { inner: Arc::new(running), settings: Arc::default(), unit_totals: Arc::default() }
     }
 
     pub fn me(&self) -> &LocalNode {

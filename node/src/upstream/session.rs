@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 use anyhow::Context as _;
 use bytes::Bytes;
 use prost::Message as _;
-use quire_coordinator::planner;
+use quire_coordinator::schedule::unit_totals::UnitTotals;
 use quire_coordinator::settings::{Settings, UpstreamMode};
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::TableRead;
@@ -146,8 +146,6 @@ struct ActiveSession {
     /// The time of the welcome or of the last activity, from which [`LINGER`] counts.
     quiet_since: Instant,
     last_check_in: Option<SentCheckIn>,
-    /// The plan's number of units, cached for check-ins.
-    unit_count_cache: planner::UnitCountCache,
     last_sign_request: Option<SentSignRequest>,
     jobs: JobRunner,
     reporter: SiteReporter,
@@ -304,7 +302,6 @@ impl UpstreamSession {
             received_through: meta.outbox_acked,
             quiet_since: clock::monotonic(),
             last_check_in: None,
-            unit_count_cache: planner::UnitCountCache::default(),
             last_sign_request: None,
             open_alerts_digest: welcome.open_alerts,
         };
@@ -594,7 +591,7 @@ impl ActiveSession {
             members: count(nodes.len()),
             alive: count(meta.heard.len()),
             devices: rows::active_device_count(&meta),
-            units: planner::count_units(&tables, Epoch(meta.plan_epoch), &mut self.unit_count_cache)?,
+            units: self.session.cluster.with_unit_totals(UnitTotals::count)?,
             pending: rows::outbox_pending(&meta),
             nodes,
         };

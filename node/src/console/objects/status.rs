@@ -6,6 +6,7 @@
 use quire_coordinator::health;
 use quire_coordinator::raft::timing::{ELECTION_BEATS, NodeLatency, max_silence_ms};
 use quire_coordinator::schedule::progress;
+use quire_coordinator::schedule::unit_totals::UnitTotals;
 use quire_coordinator::settings::DiscoverySettings;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::TableError;
@@ -19,7 +20,7 @@ use utoipa::ToSchema;
 use super::update::UpdateObject;
 use super::{NodeNames, milliseconds, node_name};
 use crate::clock;
-use crate::cluster::{Cluster, RaftRole, RaftStatus};
+use crate::cluster::{Cluster, DbView, RaftRole, RaftStatus};
 use crate::doctor::wrong_clocks;
 
 /// The cluster as one node sees it.
@@ -143,29 +144,26 @@ pub(crate) struct MemberObject {
 
 impl StatusObject {
     pub(crate) fn of(cluster: &Cluster) -> Result<Self, TableError> {
+        // The view comes first, so that the totals include the plan that the status names.
         let tables = cluster.view();
+        cluster.with_unit_totals(|totals| StatusObject::new(cluster, tables, totals))?
+    }
+
+    fn new(cluster: &Cluster, tables: DbView, totals: &UnitTotals) -> Result<Self, TableError> {
         let raft = cluster.watch_status().borrow().clone();
         let meta = rows::meta(&tables)?;
         let members = rows::members(&tables)?;
         let names: NodeNames = members.iter().map(|member| (member.id, member.name.clone())).collect();
-        let units = rows::units(&tables)?;
 
         let me = cluster.me();
         let witness = members.iter().any(|member| member.id == me.id.0 && member.witness);
         // Raft names the last leader that it heard, even long after that one died.
         let leader = raft.leader.filter(|_| raft.quorum);
 
-        let unassigned = units.iter().filter(|unit| unit.node == 0).count() as u64;
-        let settings = cluster.settings().ok().flatten().unwrap_or_default();
-        let discovery = &settings.discovery;
-        let now = clock::now();
-        let due =
-            units.iter().filter(|unit| unit.node > 0 && progress::is_due(unit, &discovery.schedule, now));
-
         // Without a quorum, what the last leader reported is stale.
         let clocks = if raft.quorum { wrong_clocks(&meta, &members) } else { Vec::new() };
         let members =
-            members.iter().map(|member| member_object(cluster, member, &meta, &raft, &units)).collect();
+            members.iter().map(|member| member_object(cluster, member, &meta, &raft, totals)).collect();
         let stale_reason = stale_link_reason(raft.quorum, cluster.health().is_claim_stale());
 
         Ok(StatusObject {
@@ -180,14 +178,14 @@ impl StatusObject {
             wrong_clocks: non_empty_list(clocks),
             overdue: meta.overdue.as_ref().filter(|_| raft.quorum).map(|overdue| overdue.what.clone()),
             members,
-            units: units.len() as u64,
-            unassigned,
+            units: totals.count(),
+            unassigned: totals.of_node(NodeId::UNASSIGNED).units,
             devices: rows::active_device_count(&meta),
             expired: meta.expired,
             alerts: meta.alerts_open,
             plan_epoch: meta.plan_epoch,
             cluster_version: meta.cluster_version,
-            sweeps: SweepsObject::new(due, discovery, raft.quorum),
+            sweeps: SweepsObject::of(totals.progress(clock::now()), raft.quorum),
             upstream: upstream_object(&meta, &names, stale_reason),
             update: crate::update::status(cluster)?
                 .filter(|_| meta.upstream.is_some())
@@ -203,7 +201,10 @@ impl SweepsObject {
         discovery: &DiscoverySettings,
         quorum: bool,
     ) -> Self {
-        let progress = progress::summarize(due, discovery);
+        SweepsObject::of(progress::summarize(due, discovery), quorum)
+    }
+
+    fn of(progress: progress::SweepProgress, quorum: bool) -> Self {
         SweepsObject {
             units: progress.units,
             addresses: progress.addresses,
@@ -276,11 +277,11 @@ fn member_object(
     member: &Member,
     meta: &Meta,
     raft: &RaftStatus,
-    units: &[UnitRow],
+    totals: &UnitTotals,
 ) -> MemberObject {
     let id = NodeId(member.id);
     let heard = rows::node_liveness(meta, member.id);
-    let owned_units = units.iter().filter(|unit| unit.node == member.id);
+    let owned = totals.of_node(id);
 
     // The leader's claim carries the members' latencies. If it has none, this node's own measurements are used.
     let reported = heard.map_or_else(NodeLatency::default, |heard| NodeLatency {
@@ -300,8 +301,8 @@ fn member_object(
         zone: member.zone.clone(),
         role: cluster.role_of(member).to_owned(),
         alive: cluster.is_alive(meta, id),
-        units: owned_units.clone().count() as u64,
-        devices: owned_units.map(|unit| u64::from(unit.devices)).sum::<u64>(),
+        units: owned.units,
+        devices: owned.devices,
         // Without a quorum, what the last leader reported is stale.
         lag: heard.filter(|_| raft.quorum).map(|heard| heard.lag),
         version: member.release().to_owned(),

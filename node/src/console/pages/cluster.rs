@@ -68,8 +68,7 @@ fn build_diagram(cluster: &Cluster, status: &StatusObject) -> Result<TopologyDia
     let tables = cluster.view();
     let meta = rows::meta(&tables)?;
     let members = rows::members(&tables)?;
-    let units = rows::units(&tables)?;
-    let settings = cluster.settings_of(&tables, &meta).ok().flatten().unwrap_or_default();
+    let activity = cluster.with_unit_totals(|totals| cluster.activity(&meta, &members, totals))?;
 
     let reported_node = |member: &Member| ReportedNode {
         name: member.name.clone(),
@@ -93,7 +92,7 @@ fn build_diagram(cluster: &Cluster, status: &StatusObject) -> Result<TopologyDia
 
     Ok(TopologyDiagram::new(TopologyFacts {
         nodes: &members.iter().map(reported_node).collect::<Vec<_>>(),
-        activity: &cluster.activity(&meta, &members, &units, &settings.discovery, &[]),
+        activity: &activity,
         uplink,
         is_stale: false,
     }))

@@ -9,6 +9,7 @@ use quire_coordinator::exposure;
 use quire_coordinator::health;
 use quire_coordinator::profile;
 use quire_coordinator::schedule::progress;
+use quire_coordinator::schedule::unit_totals::UnitTotals;
 use quire_coordinator::settings::{DiscoverySettings, history};
 use quire_coordinator::state::timeline;
 use quire_coordinator::store::tables::{Table, TableError, TableRead, TableReadExt as _};
@@ -86,7 +87,8 @@ pub(super) fn build(
         _ => None,
     };
 
-    let activity = cluster.activity(&meta, &members, &units, discovery, &hidden.0);
+    let visible = UnitTotals::new(discovery, &hidden.0).with_units(&units);
+    let activity = cluster.activity(&meta, &members, &visible);
     let mut takeovers = timeline::takeovers(&tables, &hidden.0)?;
     for takeover in &mut takeovers {
         takeover.why = hidden.redact(&takeover.why);

@@ -1,0 +1,235 @@
+//! Totals of the units by node, kept up to date from the rows that change.
+//!
+//! A /8 has 65,536 units, which a status, a page or a check-in must not read. Memory: about 250 bytes a unit.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use ipnet::IpNet;
+use quire_proto::id::{Millis, NodeId};
+use quire_proto::store::UnitRow;
+
+use super::progress::{self, SweepProgress, SweepSums};
+use super::sweep_state::SweepState;
+use crate::calendar::Schedule;
+use crate::discovery::networks::network_name;
+use crate::settings::{DiscoverySettings, Segment};
+
+/// A searched network. They sort by zone and address.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Network {
+    zone: String,
+    first: Option<IpAddr>,
+    name: String,
+}
+
+/// What one unit adds to the totals.
+struct UnitShare {
+    node: NodeId,
+    devices: u32,
+    has_failures: bool,
+    network: Arc<Network>,
+    due_at: Millis,
+    sweep: SweepSums,
+}
+
+/// The totals of one node's units.
+#[derive(Debug, Default, PartialEq)]
+pub struct NodeTotals {
+    pub units: u64,
+    pub devices: u64,
+    /// The number of its units in each network.
+    networks: BTreeMap<Arc<Network>, u64>,
+    /// By the time at which they are due. Most units share theirs, a slot of the schedule.
+    sweeps: BTreeMap<Millis, SweepSums>,
+}
+
+impl NodeTotals {
+    /// The networks in which the node has a unit, ordered by zone and address.
+    pub fn network_names(&self) -> impl ExactSizeIterator<Item = &str> {
+        self.networks.keys().map(|network| network.name.as_str())
+    }
+
+    /// The progress of the sweeps that are due.
+    pub fn progress(&self, now: Millis) -> SweepProgress {
+        progress::of_nodes(&[self.due_sweeps(now)])
+    }
+
+    fn due_sweeps(&self, now: Millis) -> SweepSums {
+        self.sweeps.range(..=now).map(|(_, sums)| sums).fold(SweepSums::default(), SweepSums::plus)
+    }
+
+    fn add(&mut self, unit: &mut UnitShare) {
+        self.units += 1;
+        self.devices += u64::from(unit.devices);
+
+        // The units of a network share one copy of its name.
+        let network = self.networks.entry(Arc::clone(&unit.network));
+        unit.network = Arc::clone(network.key());
+        *network.or_default() += 1;
+
+        let sums = self.sweeps.entry(unit.due_at).or_default();
+        *sums = sums.plus(&unit.sweep);
+    }
+
+    fn subtract(&mut self, unit: &UnitShare) {
+        self.units -= 1;
+        self.devices -= u64::from(unit.devices);
+
+        match self.networks.get_mut(&unit.network) {
+            Some(count) if *count > 1 => *count -= 1,
+            _ => drop(self.networks.remove(&unit.network)),
+        }
+
+        let sums = self.sweeps.remove(&unit.due_at).unwrap_or_default();
+        if sums.units > 1 {
+            self.sweeps.insert(unit.due_at, sums.minus(&unit.sweep));
+        }
+    }
+}
+
+/// The totals under one version of the settings.
+pub struct UnitTotals {
+    schedule: Schedule,
+    ranges: Vec<Segment>,
+    hide: Vec<IpNet>,
+    /// By the key of the unit's row.
+    units: BTreeMap<Box<[u8]>, UnitShare>,
+    nodes: BTreeMap<NodeId, NodeTotals>,
+}
+
+impl UnitTotals {
+    /// Totals without any unit yet. They will leave out the units inside `hide`.
+    pub fn new(discovery: &DiscoverySettings, hide: &[IpNet]) -> UnitTotals {
+        UnitTotals {
+            schedule: discovery.schedule.clone(),
+            ranges: progress::range_segments(discovery),
+            hide: hide.to_vec(),
+            units: BTreeMap::new(),
+            nodes: BTreeMap::new(),
+        }
+    }
+
+    #[must_use]
+    pub fn with_units(mut self, rows: &[UnitRow]) -> UnitTotals {
+        for row in rows {
+            self.set(row.unit.as_bytes(), Some(row));
+        }
+        self
+    }
+
+    /// Records that a unit's row was written, or with `None` deleted. Returns whether that may have changed which
+    /// networks are searched, or what failed in them.
+    pub fn set(&mut self, key: &[u8], row: Option<&UnitRow>) -> bool {
+        let before = self.units.remove(key);
+        if let Some(before) = &before {
+            self.nodes.entry(before.node).or_default().subtract(before);
+        }
+
+        let Some(row) = row.filter(|row| !self.is_hidden(row)) else { return before.is_some() };
+        let mut unit = self.share_of(row);
+        self.nodes.entry(unit.node).or_default().add(&mut unit);
+
+        let affects_networks = unit.has_failures
+            || before.is_none_or(|before| before.has_failures || before.network != unit.network);
+        self.units.insert(key.into(), unit);
+        affects_networks
+    }
+
+    /// The number of all units.
+    pub fn count(&self) -> u64 {
+        self.units.len() as u64
+    }
+
+    /// [`NodeId::UNASSIGNED`] has the units without an owner.
+    pub fn of_node(&self, node: NodeId) -> &NodeTotals {
+        static EMPTY: NodeTotals =
+            NodeTotals { units: 0, devices: 0, networks: BTreeMap::new(), sweeps: BTreeMap::new() };
+        self.nodes.get(&node).unwrap_or(&EMPTY)
+    }
+
+    /// The progress of the due sweeps in units that have an owner.
+    pub fn progress(&self, now: Millis) -> SweepProgress {
+        let owners = self.nodes.iter().filter(|(node, _)| **node != NodeId::UNASSIGNED);
+        progress::of_nodes(&Vec::from_iter(owners.map(|(_, totals)| totals.due_sweeps(now))))
+    }
+
+    fn is_hidden(&self, row: &UnitRow) -> bool {
+        row.prefix.parse().is_ok_and(|prefix: IpNet| self.hide.iter().any(|hidden| hidden.contains(&prefix)))
+    }
+
+    fn share_of(&self, row: &UnitRow) -> UnitShare {
+        let segment: Option<IpNet> = row.segment.parse().ok();
+        let range = self.ranges.iter().find(|range| Some(range.prefix) == segment && range.zone == row.zone);
+        let range_start = range.and_then(|range| range.range).map(|(first, _)| IpAddr::V4(first));
+        let network = Network {
+            zone: row.zone.clone(),
+            first: range_start.or(segment.map(|segment| segment.network())),
+            name: range.map_or_else(|| row.segment.clone(), |range| network_name(range, &self.hide)),
+        };
+
+        UnitShare {
+            node: NodeId(row.node),
+            devices: row.devices,
+            has_failures: row.last_sweep_has_failures,
+            network: Arc::new(network),
+            due_at: SweepState::of(row).next_due(&self.schedule),
+            sweep: SweepSums::of(row, &self.ranges),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use quire_proto::store::SweepMark;
+
+    use super::*;
+    use crate::settings::Settings;
+
+    const NOW: Millis = Millis(1_795_345_200_000);
+
+    fn unit(number: u8) -> UnitRow {
+        let prefix = format!("10.{}.{number}.0/24", number / 3);
+        let segment = format!("10.{}.0.0/16", number / 3);
+        UnitRow { unit: format!("any:{prefix}"), prefix, segment, zone: "any".into(), ..UnitRow::default() }
+    }
+
+    proptest! {
+        #[test]
+        fn totals_after_any_changes_equal_those_of_the_remaining_rows(
+            changes in prop::collection::vec((0..9u8, 0..3u64, 0..256u32, 0..3u8), 0..60),
+        ) {
+            let discovery = Settings::default().discovery;
+            let mut totals = UnitTotals::new(&discovery, &[]);
+            let mut rows = BTreeMap::new();
+            for (number, node, done, kind) in changes {
+                let finished = kind == 1;
+                let mark = SweepMark { started_at_ms: NOW.0, total: 256, done, finished, ..SweepMark::default() };
+                let row = UnitRow { node, devices: done, sweep: Some(mark), marked_at_ms: NOW.0 + 500, ..unit(number) };
+                if kind == 0 { rows.remove(&number) } else { rows.insert(number, row) };
+                totals.set(unit(number).unit.as_bytes(), rows.get(&number));
+            }
+
+            let rows = Vec::from_iter(rows.into_values());
+            let fresh = UnitTotals::new(&discovery, &[]).with_units(&rows);
+            for node in (0..3).map(NodeId) {
+                prop_assert_eq!(totals.of_node(node), fresh.of_node(node));
+            }
+            let due = rows.iter().filter(|row| row.node > 0 && progress::is_due(row, &discovery.schedule, NOW));
+            prop_assert_eq!(totals.progress(NOW), progress::summarize(due, &discovery));
+            prop_assert_eq!(totals.count(), rows.len() as u64);
+        }
+    }
+
+    #[test]
+    fn only_new_dropped_and_failing_units_affect_the_networks() {
+        let mut totals = UnitTotals::new(&Settings::default().discovery, &[]);
+        let moved = UnitRow { node: 2, swept_at_ms: NOW.0, ..unit(1) };
+        let failing = UnitRow { last_sweep_has_failures: true, ..unit(1) };
+
+        let rows = [Some(unit(1)), Some(moved), Some(failing), Some(unit(1)), Some(unit(1)), None];
+        assert_eq!(rows.map(|row| totals.set(b"key", row.as_ref())), [true, false, true, true, false, true]);
+    }
+}
