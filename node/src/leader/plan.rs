@@ -18,6 +18,8 @@ const MAX_PLAN_ROWS: usize = 500;
 
 /// Interval at which lazy balancing replans although nothing has changed.
 const REPLAN_INTERVAL_MS: u64 = 5_000;
+/// A large site replans more rarely, which keeps planning below a percent of a core: a /8 every minute.
+const REPLAN_MS_PER_UNIT: u64 = 1;
 
 /// The inputs of the planner. While they stay the same, the leader does not plan again.
 #[derive(Clone, PartialEq)]
@@ -29,13 +31,14 @@ pub(super) struct PlanInputs {
     reach_version: u64,
     /// Changes with the explored routers and the found segments.
     explored_index: u64,
-    /// Counts periods of [`REPLAN_INTERVAL_MS`], because lazy balancing also depends on time.
+    /// Counts the intervals between two plans, because lazy balancing also depends on time.
     replan_period: u64,
     /// The node that tries a new release, and the unit that it needs for the trial.
     trial: Option<(NodeId, UnitId)>,
 }
 
 struct NewPlan {
+    units: u64,
     changes: Vec<PlanChange>,
     /// The segments whose reachability no longer matters.
     unused_segments: Vec<String>,
@@ -71,7 +74,9 @@ impl<H: LeaderHost> Leader<'_, H> {
         // After a failed commit, the leader plans again at the next tick, without waiting for an input to change.
         let is_committed = self.commit_changes(claim, &plan.changes).await?;
         let plan_epoch = self.host.read(rows::meta)?.plan_epoch;
-        self.planned = is_committed.then_some(PlanInputs { plan_epoch, ..inputs });
+        self.planned_units = plan.units;
+        let replan_period = self.replan_period(now);
+        self.planned = is_committed.then_some(PlanInputs { plan_epoch, replan_period, ..inputs });
         Ok(())
     }
 
@@ -87,9 +92,13 @@ impl<H: LeaderHost> Leader<'_, H> {
             members: nodes.iter().map(|node| NodeView { behind: false, ..node.clone() }).collect(),
             reach_version,
             explored_index: meta.explored_index,
-            replan_period: now.0 / REPLAN_INTERVAL_MS,
+            replan_period: self.replan_period(now),
             trial: update_turn.and_then(|turn| Some((NodeId(turn.node), turn.unit.parse().ok()?))),
         })
+    }
+
+    fn replan_period(&self, now: Millis) -> u64 {
+        now.0 / REPLAN_INTERVAL_MS.max(self.planned_units * REPLAN_MS_PER_UNIT)
     }
 
     pub(super) fn node_views(&self, members: &[Member]) -> Vec<NodeView> {
@@ -158,5 +167,5 @@ fn compute_plan(
         &rows::segments(tables)?,
         &view.wanted,
     );
-    Ok(NewPlan { changes, unused_segments })
+    Ok(NewPlan { units: view.wanted.len() as u64, changes, unused_segments })
 }

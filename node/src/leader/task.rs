@@ -109,6 +109,8 @@ pub(super) struct Leader<'h, H> {
     pub(super) link: watch::Receiver<Link>,
     /// The inputs of the plan in force. With `None`, the next tick plans again.
     pub(super) planned: Option<PlanInputs>,
+    /// The number of units in the last plan.
+    pub(super) planned_units: u64,
     /// The term in which this node leads.
     term: Option<u64>,
     leading_since: Millis,
@@ -131,6 +133,7 @@ pub async fn run_leader(
         held_claim,
         link,
         planned: None,
+        planned_units: 0,
         term: None,
         leading_since: Millis(0),
         liveness: Liveness::default(),
