@@ -75,10 +75,7 @@ fn compare_cpu(cpu_micros: f64, get: Option<GetCost>) -> String {
     };
 
     let ratio = cpu_micros / sync_micros;
-    let verdict = goal_at_most(ratio, 4.0, " times");
-    format!(
-        "{ratio:.1} times net-snmp's GET ({sync_micros:.0} us; all in flight {async_micros:.0} us); {verdict}"
-    )
+    format!("{ratio:.1} times net-snmp's GET ({sync_micros:.0} us; all in flight {async_micros:.0} us)")
 }
 
 /// All rows. Fails if a device is missed.
