@@ -62,7 +62,7 @@ print_skips() {
     awk -F '\t' '
         BEGIN {
             remedy["recordings"] = "recordings of real devices: set QUIRE_DEVICES to their folder (CONTRIBUTING.md)"
-            remedy["root"] = "root, for namespaces and mounts: run make test as root, in a VM or a privileged container"
+            remedy["root"] = "root, for namespaces and mounts: run as root, in a VM or a privileged container"
             remedy["tool"] = "a program named above: make installs it as root or with sudo, if the distribution has it"
             remedy["docker"] = "a Docker engine with compose: install and start one"
             remedy["ipv6"] = "IPv6 on loopback: sysctl net.ipv6.conf.lo.disable_ipv6=0"
@@ -87,7 +87,7 @@ print_times() {
             if ($2 + $3 > end[$1]) end[$1] = $2 + $3
             cpu[$1] += $4 + $5
         }
-        END { for (group in cpu) printf "%5d s wall %5d s CPU  %s\n", end[group] - start[group], cpu[group], group }' | sort -rn
+        END { for (group in cpu) if (cpu[group] >= 1) printf "%5d s wall %5d s CPU  %s\n", end[group] - start[group], cpu[group], group }' | sort -rn
 }
 
 minutes() { echo "$(($1 / 60)) min $(($1 % 60)) s"; }
@@ -143,13 +143,13 @@ esac
 
 print_times
 if [ "$mode" = --quick ]; then
-    grep -E '^test .* FAILED$' "$scratch/output" || true
     echo "left to \`make test-full\`: lint, the simulation, the fault trials, and $(grep -c ' ignored, full tier$' "$scratch/output")" \
         "tests that are slow, or need PostgreSQL or further clusters"
 else
     print_slowest
 fi
 print_skips
+grep -E '^test .* FAILED$' "$scratch/output" || true
 
 first_start=$(awk '$2 ~ /^[0-9]+$/ && (!first || $2 < first) { first = $2 } END { print first }' "$QUIRE_TEST_TIMES")
 test_seconds=$((EPOCHSECONDS - first_start))

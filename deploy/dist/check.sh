@@ -52,6 +52,8 @@ for name in quire quire-admin; do
     needs_at_most "$program" GLIBCXX 3.4.30
 
     if [ "$name" = quire ]; then
+        grep -q '"jemalloc"' quire-[0-9]*.cdx.json || fail "the SBOM of quire lacks jemalloc"
+        [ -z "$release" ] || grep -qaF '<jemalloc>' "$program" || fail "quire lacks jemalloc: build it with \`make build\`"
         needs_at_most "$program-updater" GLIBC 2.35
         cmp "$tree/usr/lib/systemd/system/quire-updater.service" "$root/deploy/quire-updater.service"
         for unit in quire quire-updater; do

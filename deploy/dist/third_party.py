@@ -18,6 +18,8 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
+# What deploy/cargo.sh adds to a release.
+FEATURES = "--features=quire-node/jemalloc"
 LICENSE_FILE = re.compile(r"(un)?licen[sc]e|copying|copyright|notice", re.IGNORECASE)
 PROGRAMS = {"quire-node": "quire", "quire-admin": "quire-admin"}
 
@@ -100,7 +102,7 @@ def output_of(*command: str) -> str:
 
 def read_crates(target: str) -> dict[tuple[str, str], tuple[Component, Path]]:
     """Every crate by name and version, with its directory."""
-    metadata = json.loads(output_of("cargo", "metadata", "--locked", "--format-version=1", "--filter-platform", target))
+    metadata = json.loads(output_of("cargo", "metadata", "--locked", "--format-version=1", FEATURES, "--filter-platform", target))
     locked = tomllib.loads((ROOT / "Cargo.lock").read_text())["package"]
     checksums = {(entry["name"], entry["version"]): entry.get("checksum", "") for entry in locked}
     crates = {}
@@ -159,7 +161,7 @@ def linked_components(roots: list[str]) -> list[Component]:
     rustc = dict(line.split(": ", 1) for line in output_of("rustc", "-vV").splitlines()[1:])
     target = os.environ.get("CARGO_BUILD_TARGET", rustc["host"])
     crates = read_crates(target)
-    tree = ["tree", "--locked", "--workspace", "--target", target, "--edges=normal,no-proc-macro", "--prefix=depth"]
+    tree = ["tree", "--locked", "--workspace", FEATURES, "--target", target, "--edges=normal,no-proc-macro", "--prefix=depth"]
     found: dict[str, Component] = {}
     path: list[Component] = []
     for depth, name, version in re.findall(r"^(\d+)(\S+) v(\S+)", output_of("cargo", *tree, "--color=never"), re.MULTILINE):
