@@ -19,7 +19,7 @@ use quire_tests::fleet::{Fleet, FleetSpec};
 use quire_tests::history::demo::{DEMO_SITE, load_demo};
 use quire_tests::history::{DEALER_MODELS, HistoryPrinter, read_fleet};
 use quire_tests::process::{interrupt, interrupted, wait};
-use quire_tests::supervision::{Supervision, ended_program};
+use quire_tests::supervision::{Supervision, WaitDeadline, ended_program};
 use std::collections::BTreeSet;
 use std::fs::DirBuilder;
 use std::io::{IsTerminal, Write};
@@ -249,7 +249,7 @@ async fn start_admin_with_history(
     let load = load_demo(&store, printers, !options.history_only, spare_base, options.days);
     let site = tokio::select! {
         site = load => site.context("simulate the history")?,
-        () = until_interrupted() => bail!("interrupted"),
+        () = until_wait_ends("the history to be stored") => bail!("interrupted"),
     };
     print_line(&format!("history    stored in {:.1} s", start.elapsed().as_secs_f64()))?;
 
@@ -281,8 +281,10 @@ fn print_consoles(cluster: &TestCluster, password_file: &str) -> Result<()> {
     Ok(())
 }
 
-async fn until_interrupted() {
-    while !interrupted() {
+/// Says what the demo waits for, until Ctrl-C or the end of a program.
+async fn until_wait_ends(what: &str) {
+    let mut deadline = WaitDeadline::after(TRANSITION_TIMEOUT);
+    while !interrupted() && !deadline.has_passed(what) {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
