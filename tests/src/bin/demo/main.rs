@@ -18,7 +18,7 @@ use quire_tests::cluster::{Ports, Programs, TRANSITION_TIMEOUT, TestCluster, set
 use quire_tests::fleet::{Fleet, FleetSpec};
 use quire_tests::history::demo::{DEMO_SITE, load_demo};
 use quire_tests::history::{DEALER_MODELS, HistoryPrinter, read_fleet};
-use quire_tests::process::{interrupt, interrupted, wait};
+use quire_tests::process::{interrupt, interrupted, print_stderr, wait};
 use quire_tests::supervision::{Supervision, WaitDeadline, ended_program};
 use std::collections::BTreeSet;
 use std::fs::DirBuilder;
@@ -187,7 +187,25 @@ fn summarize_failure(cluster: &mut TestCluster, error: anyhow::Error) -> anyhow:
     }
 }
 
-/// Starts all programs. Commands to the cluster are repeated, because on a busy machine it can lose its leader.
+/// Repeats a command until it succeeds, because on a busy machine the cluster can lose its leader. Prints each new
+/// reason, which shows a failure that will not pass.
+fn repeat_command<T>(what: &str, mut command: impl FnMut() -> Result<T>) -> Result<T> {
+    let mut last_reason = String::new();
+    wait(what, TRANSITION_TIMEOUT, || {
+        command().inspect_err(|error| {
+            let reason = error.to_string();
+            if reason != last_reason && !interrupted() && ended_program().is_none() {
+                print_stderr(&format!(
+                    "waiting    for {what}: {}",
+                    reason.lines().last().unwrap_or_default()
+                ));
+            }
+            last_reason = reason;
+        })
+    })
+}
+
+/// Starts all programs.
 fn start(cluster: &mut TestCluster, fleet: &Fleet, spec: &FleetSpec, options: &Options) -> Result<()> {
     let runtime = tokio::runtime::Runtime::new().context("start a runtime")?;
     // Read before any node does, so that no counter in the history is above the nodes' first reading.
@@ -198,7 +216,7 @@ fn start(cluster: &mut TestCluster, fleet: &Fleet, spec: &FleetSpec, options: &O
         form_cluster(cluster)?;
         let networks = format!("segments = [{}]", named_networks(fleet).join(", "));
         let settings = settings(&[], spec.port, 2000).replace("segments = []", &networks);
-        wait("the cluster to store its settings", TRANSITION_TIMEOUT, || cluster.apply(&settings))?;
+        repeat_command("the cluster to store its settings", || cluster.apply(&settings))?;
         adopt_device_ids(cluster, &mut printers)?;
     }
 
@@ -213,7 +231,7 @@ fn form_cluster(cluster: &mut TestCluster) -> Result<()> {
     cluster.init(first)?;
 
     for name in others {
-        let token = wait(&format!("a join token for {name}"), TRANSITION_TIMEOUT, || cluster.token())?;
+        let token = repeat_command(&format!("a join token for {name}"), || cluster.token())?;
         cluster.start_join(name, &token, &[])?;
         cluster.await_quorum(name)?;
     }
@@ -223,7 +241,7 @@ fn form_cluster(cluster: &mut TestCluster) -> Result<()> {
 }
 
 fn enroll(cluster: &TestCluster) -> Result<()> {
-    wait("the cluster to enrol at the Web Admin", TRANSITION_TIMEOUT, || {
+    repeat_command("the cluster to enrol at the Web Admin", || {
         // A command that timed out may still have taken effect.
         if cluster.status()?.upstream.state != "disabled" {
             return cluster.await_upstream().map(drop);
