@@ -2,7 +2,7 @@
 //! settings. Meanwhile the leader's Cluster page and metrics are fetched. At the end the leader is killed.
 //!
 //! ```text
-//! branch --- office: n1, n2, n3, Web Admin --- devices: answers for 10.0.0.0/8
+//! branch --- office: n1, n2, n3, Web Admin --- devices: answers for 8.0.0.0/6
 //! ```
 //!
 //! These are network namespaces without a route out. The branch has no route to the devices, so all of its traffic is
@@ -33,29 +33,34 @@ const FIRST_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 0);
 const PRINTERS_PER_NETWORK: u32 = 32;
 /// The pause between two rounds of requests to the leader.
 const REQUEST_INTERVAL: Duration = Duration::from_secs(5);
-/// Time for the nodes to measure their distances, and for the leader to rebalance a /8 twice.
-const SETTLE_TIME: Duration = Duration::from_secs(150);
 /// Longer than the interval between two check-ins.
 const TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The networks of a site.
 #[derive(Debug, Clone, Copy, clap::ValueEnum)]
 enum Layout {
+    Slash16,
     Slash8,
+    FourSlash8,
     Named,
 }
 
 impl Layout {
     fn ranges(self) -> u32 {
         match self {
+            Layout::Slash16 => 1 << 8,
             Layout::Slash8 => 1 << 16,
+            Layout::FourSlash8 => 4 << 16,
             Layout::Named => 5_000,
         }
     }
 
     fn settings(self) -> String {
+        let slash8 = |first: u8| format!("{{ prefix = \"{first}.0.0.0/8\", confirm_large = true }},");
         match self {
-            Layout::Slash8 => settings("{ prefix = \"10.0.0.0/8\", confirm_large = true }", ""),
+            Layout::Slash16 => settings("\"10.0.0.0/16\"", ""),
+            Layout::Slash8 => settings(&slash8(10), ""),
+            Layout::FourSlash8 => settings(&(8..12).map(slash8).collect::<String>(), ""),
             Layout::Named => settings(&named_networks(self.ranges()), ""),
         }
     }
@@ -64,7 +69,7 @@ impl Layout {
 /// The sites to measure: each layout with each number of printers.
 #[derive(Debug, Clone, clap::Args)]
 pub struct HugeSiteSizes {
-    /// Networks of each huge site: a /8, or 5,000 named /24.
+    /// Networks of each huge site: `named` has 5,000 /24.
     #[arg(long, value_delimiter = ',', default_value = "slash8,named")]
     huge_layout: Vec<Layout>,
     /// Printers of each huge site.
@@ -73,6 +78,9 @@ pub struct HugeSiteSizes {
     /// Seconds for which each is measured.
     #[arg(long, default_value_t = 300, value_parser = clap::value_parser!(u64).range(1..=86_400))]
     huge_seconds: u64,
+    /// Seconds before that. The hourly reads begin six minutes after the first ones.
+    #[arg(long, default_value_t = 360)]
+    huge_settle: u64,
 }
 
 /// The rows for each site. Fails if a fail-over loses or doubles a reading.
@@ -89,7 +97,7 @@ pub fn rows(sizes: &HugeSiteSizes) -> Result<Vec<BenchRow>> {
             let mut site = HugeSite::start(&namespaces, printers, conditions)?;
             site.cluster.apply(&layout.settings())?;
             site.await_owners(layout.ranges(), None)?;
-            std::thread::sleep(SETTLE_TIME);
+            std::thread::sleep(Duration::from_secs(sizes.huge_settle));
 
             site.measure_sweep(Duration::from_secs(sizes.huge_seconds))?;
             site.measure_failover(layout)?;
@@ -110,8 +118,8 @@ fn connect(namespaces: &mut NamespaceSet) -> Result<()> {
         )?;
     }
 
-    namespaces.ip(OFFICE, "route add 10.0.0.0/8 via 192.168.79.2")?;
-    namespaces.ip(DEVICES, "route add local 10.0.0.0/8 dev lo").map(drop)
+    namespaces.ip(OFFICE, "route add 8.0.0.0/6 via 192.168.79.2")?;
+    namespaces.ip(DEVICES, "route add local 8.0.0.0/6 dev lo").map(drop)
 }
 
 fn settings(segments: &str, more_discovery: &str) -> String {
@@ -219,6 +227,15 @@ impl HugeSite {
         Ok(began.elapsed().as_secs_f64() * 1e3)
     }
 
+    /// The bytes that a node has sent to the Web Admin.
+    fn uploaded_bytes(&self, node: &str, token: &str) -> Result<u64> {
+        let console = self.cluster.node(node)?.console;
+        let (_, text) =
+            in_netns(Some(&self.office), || http_get_with_token(console, "/metrics", Some(token)))??;
+        let value = text.lines().find_map(|line| line.strip_prefix("quire_upstream_sent_bytes_total "));
+        Ok(value.context("the metric is missing")?.parse()?)
+    }
+
     fn measure_sweep(&mut self, time: Duration) -> Result<()> {
         let token = self.cluster.quire_any(&["api-token", "create", "--role", "viewer"])?.ok()?;
         let token = token.lines().last().context("no token was printed")?.trim();
@@ -230,6 +247,7 @@ impl HugeSite {
         let term = self.cluster.status()?.term;
         let cpu_before = cpu_of(leader_id)?;
         let before = byte_counters(branch_id)?;
+        let uploaded_before = self.uploaded_bytes(&leader, token)?;
 
         let mut status_ms = Vec::new();
         let mut page_ms = Vec::new();
@@ -243,6 +261,7 @@ impl HugeSite {
         let seconds = began.elapsed().as_secs_f64();
         let cpu = cpu_of(leader_id)? - cpu_before;
         let after = byte_counters(branch_id)?;
+        let uploaded = self.uploaded_bytes(&leader, token)? - uploaded_before;
         let elections = self.cluster.status()?.term - term;
         let peak_kib = memory_of(leader_id, "VmHWM").context("read the leader's memory")?;
         let per_day = |bytes: u64| bytes as f64 * 86_400.0 / seconds;
@@ -264,6 +283,7 @@ impl HugeSite {
             " MB",
             Some(300.0),
         );
+        self.add_row("sent to the Web Admin a day", per_day(uploaded) / 1e6, " MB", None);
         Ok(())
     }
 
