@@ -25,6 +25,6 @@ pub const VERSION_11: u32 = 11;
 /// counters that wrap at a power of ten or two, and the identity rules for serial numbers with a suffix and shared IPP UUIDs.
 pub const VERSION_12: u32 = 12;
 
-/// Release 0.6.0. Moves the settings' text to a row of its own, exempts the cluster's alerts from the limit, and counts
-/// dropped alerts.
+/// Release 0.6.0. Moves the settings' text to a row of its own, exempts the cluster's alerts from the limit, counts
+/// dropped alerts, compresses replication, and packs daily readings.
 pub const VERSION_13: u32 = 13;

@@ -28,7 +28,9 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::clock;
-use crate::cluster::{Cluster, DbView, NodeHost, ProposeError, RaftStatus, SettingsError, while_claim_held};
+use crate::cluster::{
+    ChangeFeed, Cluster, DbView, NodeHost, ProposeError, RaftStatus, SettingsError, while_claim_held,
+};
 use task::{COMMIT_TIMEOUT, LeaderHost, MemberContact};
 
 /// Does the leader's duties while this node leads, until `stop` is cancelled. `held_claim` publishes the claim's
@@ -89,8 +91,8 @@ impl LeaderHost for NodeHost<'_> {
         self.cluster.settings()
     }
 
-    fn reach_version(&self) -> u64 {
-        self.cluster.reach_version()
+    fn feed(&self) -> &ChangeFeed {
+        self.cluster.feed()
     }
 
     fn contacts(&self, members: &[Member]) -> BTreeMap<NodeId, MemberContact> {

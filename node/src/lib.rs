@@ -152,6 +152,7 @@ pub(crate) async fn run(options: NodeOptions) -> anyhow::Result<AfterStop> {
     console::describe_metrics();
 
     let upstream_context = upstream::UpstreamContext {
+        sent_report: Arc::default(),
         cluster: cluster.clone(),
         scripts: scripts.clone(),
         bundler: bundle_builder(&console_state),
@@ -487,6 +488,7 @@ async fn graceful_shutdown(cluster: &Cluster) {
         && cluster.watch_status().borrow().quorum
         && tokio::time::Instant::now() < deadline
     {
+        spool.flush();
         tokio::time::sleep(std::time::Duration::from_millis(20)).await;
     }
 }
@@ -503,6 +505,9 @@ const WORK_SHUTDOWN_TIMEOUT: std::time::Duration = std::time::Duration::from_sec
 
 /// How long tasks may take to stop.
 const TASK_STOP_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
+
+#[cfg(test)]
+mod scale_tests;
 
 #[cfg(test)]
 mod tests {

@@ -21,6 +21,8 @@ pub mod oid;
 pub mod origin;
 pub mod reading;
 mod release;
+#[cfg(feature = "grpc")]
+pub mod report_delta;
 pub mod shared;
 pub mod text;
 pub mod usm;

@@ -19,7 +19,7 @@ const NODE_LAYERS: &[&[&str]] = &[
     &["snmp", "device"],
     &["doctor", "hints", "privacy", "update", "web_probe"],
     &["collector", "leader", "upstream", "discovery", "recorder", "console", "alerts"],
-    &["config", "cli", "fuzz", "sim", "lib", "main"],
+    &["config", "cli", "fuzz", "scale_tests", "sim", "lib", "main"],
 ];
 
 /// Layers of `admin/src`, in the same form.

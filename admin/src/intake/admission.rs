@@ -107,6 +107,7 @@ pub(crate) async fn admit(
         open_alerts,
         accepts_reports: true,
         accepts_deltas: true,
+        accepts_report_deltas: true,
         serves_releases: true,
         report_sha256,
         replay,

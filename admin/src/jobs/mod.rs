@@ -44,7 +44,7 @@ pub use self::kind::{
 };
 pub(crate) use self::signal::commit_and_signal;
 pub use self::status::{DevicePart, JobAvailability, SiteStatus, device_parts, site_status};
-pub(crate) use self::status::{job_label, put_job_support, put_status};
+pub(crate) use self::status::{job_label, put_job_support, put_report_delta, put_status};
 
 /// The bounds of the polling interval while a caller waits for a job's result.
 const MIN_WAIT_PAUSE: Duration = Duration::from_millis(10);

@@ -3,7 +3,8 @@
 use prost::Message as _;
 use quire_proto::convert;
 use quire_proto::id::Millis;
-use quire_proto::upstream::{JobSupport, SiteReport, StatusUpdate};
+use quire_proto::report_delta;
+use quire_proto::upstream::{JobSupport, ReportDelta, SiteReport, StatusUpdate};
 use serde::Serialize;
 use sqlx::{Any, AnyPool, Transaction};
 use utoipa::ToSchema;
@@ -362,6 +363,25 @@ async fn record_settings_version(
 
     let latest = sqlx::query("UPDATE site_reports SET settings_version = $2 WHERE site = $1");
     Ok(latest.bind(site).bind(int(version)?).execute(&mut **tx).await.map(drop)?)
+}
+
+/// Applies a difference to the site's stored report. Returns false if it does not fit.
+pub(crate) async fn put_report_delta(
+    store: &AdminStore,
+    holder: AdmittedLink,
+    delta: &ReportDelta,
+    now: Millis,
+) -> Result<bool, LinkError> {
+    let stored = sqlx::query_scalar("SELECT report FROM site_reports WHERE site = $1 AND report IS NOT NULL");
+    let base: Option<Vec<u8>> = stored.bind(holder.site).fetch_optional(&store.read).await?;
+
+    let encoded = base.and_then(|base| report_delta::decode(&base, delta, MAX_REPORT_BYTES));
+    let Some(report) = encoded.and_then(|encoded| SiteReport::decode(&encoded[..]).ok()) else {
+        return Ok(false);
+    };
+
+    put_status(store, holder, &StatusUpdate { jobs: None, report: Some(report) }, now).await?;
+    Ok(true)
 }
 
 /// Stores the changes that a site reports.

@@ -45,7 +45,7 @@ use crate::database::{AdminStoreError, QUICK_QUERY_TIMEOUT};
 use crate::intake::admission::MAX_CERT_REQUESTS;
 use crate::intake::batch::BatchReceipt;
 use crate::intake::{self, admit, delta_bases, reconcile_alerts, store_batch};
-use crate::jobs::{ServerJobKey, close_job, put_status, reopen_jobs, take_jobs};
+use crate::jobs::{ServerJobKey, close_job, put_report_delta, put_status, reopen_jobs, take_jobs};
 use crate::link::enroll::node_names;
 use crate::link::failures::FailedAttempt;
 use crate::model::{LinkError, LinkRefusal};
@@ -464,6 +464,10 @@ impl LinkSession {
             from_site::What::JobResult(result) => self.close_job(link, &result).await,
             from_site::What::Status(status) => {
                 Ok(put_status(&self.registry.store, link, &status, clock::now()).await?)
+            }
+            from_site::What::ReportDelta(delta) => {
+                let fits = put_report_delta(&self.registry.store, link, &delta, clock::now()).await?;
+                if fits { Ok(()) } else { self.reply(to_site::What::ResendReport(true)).await }
             }
             from_site::What::ReleaseRequest(request) => self.send_chunk(&request).await,
             from_site::What::Goodbye(_) => Err(StreamEnd::Gone("goodbye".to_owned())),

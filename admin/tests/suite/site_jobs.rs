@@ -172,6 +172,28 @@ async fn site_job_can_be_cancelled_only_while_queued_and_otherwise_ends_with_its
 }
 
 #[apply(test_on_both)]
+async fn report_delta_is_stored_if_it_fits_and_otherwise_the_report_is_requested() {
+    let (_dir, admin, cluster) = enrolled().await;
+    let (mut link, _) = connect(&admin, &cluster, 5).await;
+    let report = |cluster_version| SiteReport {
+        cluster: "north office".into(),
+        cluster_version,
+        ..SiteReport::default()
+    };
+    let [old, new] = [12, 13].map(|version| prost::Message::encode_to_vec(&report(version)));
+    let delta = from_site::What::ReportDelta(quire_proto::report_delta::encode(&old, &new).unwrap());
+
+    link.send(5, delta.clone()).await;
+    assert_eq!(link.next().await, Some(quire_proto::upstream::to_site::What::ResendReport(true)));
+
+    link.send(5, from_site::What::Status(StatusUpdate { jobs: None, report: Some(report(12)) })).await;
+    link.send(5, delta).await;
+    assert_eq!(received(link.batch(5, 1, entries(1, 1)).await), 1);
+    assert_eq!(site_status(&admin.store, 1).await.unwrap().unwrap().report, Some(report(13)));
+    admin.stop().await;
+}
+
+#[apply(test_on_both)]
 async fn site_report_is_kept_until_a_leader_of_the_first_release_connects() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, welcome) = connect(&admin, &cluster, 5).await;

@@ -2,7 +2,7 @@
 //!
 //! A node is *settled* once it has seen no fault and no change for [`SETTLE_MS`], and says so in its replies to heartbeats. The
 //! cluster is *steady* while the leader and all nodes that it hears are settled, and the leader says so in its heartbeats. Then
-//! heartbeats pause, probes are rare, and the claim is renewed less often. Readings may flow meanwhile.
+//! heartbeats pause, probes are rare, and the claim is renewed less often. Readings and long sweeps continue meanwhile.
 //!
 //! Invariant: any suspicion on any node ends the steady state with the next heartbeat, and every path is probed at once.
 //!
@@ -105,7 +105,6 @@ impl NodeHealth {
             && view.commit_delay_ms == 0
             && !view.has_unusable_settings
             && !self.is_work_stuck
-            && self.rate_demand < WHOLE_RATE
             && self.results_waiting.elapsed_ms() < SUSPECT_AFTER_MS
             && self.successor(now).is_none()
             && !self.paths.is_changing()
@@ -115,7 +114,7 @@ impl NodeHealth {
     /// A hash of everything whose change calls for fresh probes.
     fn fingerprint(&self, view: &HealthView) -> u64 {
         let mut hasher = DefaultHasher::new();
-        (view.leader, view.term, &view.voters).hash(&mut hasher);
+        (view.leader, view.term, &view.voters, self.rate_demand == WHOLE_RATE).hash(&mut hasher);
         for member in &view.members {
             (member.id, member.draining, member.vote, &member.address, &member.trouble).hash(&mut hasher);
         }

@@ -6,7 +6,8 @@
 //! dropped.
 //!
 //! Compaction moves a *mark* (`Meta.compacted_through`) through the readings, oldest first. Those after the mark are
-//! *detailed*, and those up to it are *daily*.
+//! *detailed*, and those up to it are *daily*. Once it has passed a day, that day's readings are *packed*
+//! (`store::packed_readings`). One that arrives or changes after that stays whole.
 //!
 //! A reading names the earlier one of its day that it supersedes (`link_superseded`), so compaction needs no search
 //! while readings arrive in order. Pending outbox entries refer to readings here, and get a copy when the reading is
@@ -19,18 +20,16 @@
 //! writes or drops readings. Days are UTC.
 
 use bytes::Bytes;
-use prost::Message;
 use quire_proto::store::{DeviceRow, Meta, ReadingRow, Standing};
 
+use crate::store::packed_readings::{self, decode};
 use crate::store::projection::{self, ReadingRowView};
 use crate::store::reading_index::{device_reading_key, device_readings, parse_key_suffix};
 use crate::store::retention::trusted_time_ms;
 use crate::store::rows::{self, reading_key};
-use crate::store::tables::{
-    Overlay, RawRow, Table, TableError, TableRead, TableReadExt as _, key_after, prefix_end,
-};
+use crate::store::tables::{Overlay, RawRow, Table, TableError, TableRead, key_after, prefix_end};
 use crate::upstream::outbox;
-use crate::version::VERSION_10;
+use crate::version::{VERSION_10, VERSION_13};
 
 /// The value in [`Table::DeviceReadings`] for a reading whose total is missing or 0. Others have an empty
 /// one.
@@ -45,17 +44,27 @@ pub(crate) struct HistoryLimits {
     pub(crate) detail_rows: u64,
     /// Milliseconds for which the last one of a day is kept.
     pub(crate) daily_ms: u64,
-    /// The most daily readings. Beyond that, the oldest are dropped; the Web Admin has them.
+    /// The most daily readings that are not packed. Beyond that, the oldest are dropped; the Web Admin has them.
     pub(crate) daily_rows: u64,
+    /// The same limit for packed readings, before the store compresses them.
+    pub(crate) packed_bytes: u64,
+}
+
+impl HistoryLimits {
+    fn is_daily_limit_exceeded(&self, tables: &Overlay<'_>, meta: &Meta) -> Result<bool, TableError> {
+        let packed = packed_readings::totals(tables)?;
+        Ok(packed.bytes > self.packed_bytes || meta.daily_readings > packed.readings + self.daily_rows)
+    }
 }
 
 /// At 1 KB a reading, two days of 10,000 devices that are read every hour take 480 MB, and no fleet takes more than 1
-/// GB. The daily readings take another 1 GB: 400 days of 2,500 devices, or 100 days of 10,000.
+/// GB. At up to 200 bytes a packed reading, 400 days of 30,000 devices fit.
 pub(crate) const LIMITS: HistoryLimits = HistoryLimits {
     detail_ms: 2 * rows::DAY_MS,
     detail_rows: 1_000_000,
     daily_ms: 400 * rows::DAY_MS,
     daily_rows: 1_000_000,
+    packed_bytes: 2_400_000_000,
 };
 
 /// However full the disk is, this many of the latest detailed readings stay, and as many daily ones. At 1 KB a reading
@@ -155,6 +164,7 @@ pub(crate) fn reassign_readings(
             outbox_seq: if keeps_outbox_seq { row.outbox_seq } else { 0 },
             ..row
         };
+        packed_readings::delete(tables, &key)?;
         tables.put(Table::Readings, &key, &moved);
     }
     Ok(())
@@ -176,7 +186,7 @@ fn daily_readings_before(
         let Some((key, _)) = tables.between(Table::DeviceReadings, &from, &to, 1)?.pop() else { break };
         let Some((at_ms, id)) = parse_key_suffix(&key[device.len() + 1..]) else { break };
 
-        readings.extend(tables.row::<ReadingRow>(Table::Readings, &reading_key(at_ms, id))?);
+        readings.extend(packed_readings::get(tables, &reading_key(at_ms, id))?);
         day = rows::day(at_ms);
     }
     Ok(readings)
@@ -200,10 +210,11 @@ fn compact_day(tables: &mut Overlay<'_>, meta: &mut Meta, device: &str, day: u64
 fn remove(tables: &mut Overlay<'_>, meta: &mut Meta, device: &str, key: &[u8]) -> Result<(), TableError> {
     let Some(stored) = tables.get(Table::Readings, key)? else { return Ok(()) };
     if decode::<ReadingRowView>(stored.clone())?.outbox_seq > meta.outbox_acked {
-        outbox::inline_reading(tables, &decode(stored)?)?;
+        let row = packed_readings::unpack(tables, key, stored)?;
+        outbox::inline_reading(tables, &row)?;
     }
 
-    tables.delete(Table::Readings, key);
+    packed_readings::delete(tables, key)?;
     tables.delete(Table::DeviceReadings, &to_device_key(device, key));
     meta.daily_readings = meta.daily_readings.saturating_sub(1);
     Ok(())
@@ -240,8 +251,7 @@ fn compacted_in_day(
     /// A compacted day has at most two readings: the one that was kept and the new one.
     const SCAN_LIMIT: usize = 8;
 
-    let mark_ms = mark.first_chunk::<8>().map_or(0, |at| u64::from_be_bytes(*at));
-    let from = seek_key(device, mark_ms.min(rows::day_end(day)));
+    let from = seek_key(device, time_of(mark).min(rows::day_end(day)));
     tables.between(Table::DeviceReadings, &from, &end_of_day(device, day), SCAN_LIMIT)
 }
 
@@ -281,7 +291,17 @@ pub(crate) fn compact(
     let batch_size = 2 * added + 8;
 
     advance_mark(tables, meta, now_ms.saturating_sub(limits.detail_ms), batch_size, limits.detail_rows)?;
-    drop_oldest(tables, meta, now_ms.saturating_sub(limits.daily_ms), batch_size, limits.daily_rows)
+    let compacted_days = rows::day(time_of(&meta.compacted_through));
+    if meta.cluster_version >= VERSION_13 && compacted_days > 0 {
+        packed_readings::pack_until(tables, compacted_days * rows::DAY_MS, batch_size)?;
+    }
+
+    drop_oldest(tables, meta, now_ms.saturating_sub(limits.daily_ms), batch_size, limits)
+}
+
+/// The time in a key of [`Table::Readings`]; 0 for an empty key.
+fn time_of(key: &[u8]) -> u64 {
+    key.first_chunk().map_or(0, |at| u64::from_be_bytes(*at))
 }
 
 /// Moves the compaction mark over up to `batch_size` detailed readings: those before `horizon_ms`, and the oldest ones
@@ -327,29 +347,31 @@ fn first_key_at(at_ms: u64) -> Vec<u8> {
     reading_key(at_ms, "")
 }
 
-/// Drops up to `batch_size` daily readings: those before `horizon_ms`, and the oldest ones while there are more than
-/// `max_rows`.
+/// Drops up to `batch_size` daily readings: those before `horizon_ms`, and the oldest ones while a limit is exceeded.
 fn drop_oldest(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,
     horizon_ms: u64,
     batch_size: usize,
-    max_rows: u64,
+    limits: &HistoryLimits,
 ) -> Result<(), TableError> {
     // Compaction leaves deleted rows before the ones that stay. The upper bound keeps the scan from walking over them
     // only to find nothing.
-    let has_too_many = meta.daily_readings > max_rows;
+    let has_too_many = limits.is_daily_limit_exceeded(tables, meta)?;
     let to = if has_too_many { key_after(&meta.compacted_through) } else { first_key_at(horizon_ms) };
 
+    let mut dropped_through_ms = None;
     for (key, stored) in tables.between(Table::Readings, &[], &to, batch_size)? {
         let row: ReadingRowView = decode(stored)?;
-        let must_go = row.at_ms < horizon_ms || meta.daily_readings > max_rows;
+        let must_go = row.at_ms < horizon_ms || limits.is_daily_limit_exceeded(tables, meta)?;
         if !must_go || key > meta.compacted_through {
             break;
         }
         remove(tables, meta, &row.device, &key)?;
+        dropped_through_ms = Some(row.at_ms);
     }
-    Ok(())
+
+    dropped_through_ms.map_or(Ok(()), |at_ms| packed_readings::delete_bases_before(tables, at_ms, batch_size))
 }
 
 /// A low estimate of how many readings can be dropped to free disk space.
@@ -419,10 +441,6 @@ fn is_needed(tables: &Overlay<'_>, key: &[u8], row: &ReadingRowView) -> Result<b
     let index_key = to_device_key(&row.device, key);
     let later = tables.between(Table::DeviceReadings, &seek_key(&row.device, u64::MAX), &index_key, 1)?;
     Ok(later.is_empty() || outbox::is_pending(tables, row)?)
-}
-
-fn decode<M: Message + Default>(stored: Bytes) -> Result<M, TableError> {
-    M::decode(stored).map_err(|reason| TableError::Damaged { table: Table::Readings, reason })
 }
 
 #[cfg(test)]

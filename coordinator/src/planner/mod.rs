@@ -171,6 +171,19 @@ pub struct ResolvedPlacement {
 }
 
 impl PlanView {
+    /// Whether the same rows may give another plan later, because a delay ends or a node catches up.
+    pub fn is_provisional(&self) -> bool {
+        let is_recent = |unit: &CurrentUnit| !unit.granted_at.has_lasted(REBALANCE_AFTER_MS, self.now);
+        let has_recent_silence = |routes: &ReachByNode| {
+            routes.values().any(|route| route.silent)
+                && routes.values().any(|route| route.is_silent(self.now).is_none())
+        };
+
+        self.nodes.iter().any(|node| !node.is_stable(self.now) || (node.alive && node.behind))
+            || self.current.values().any(is_recent)
+            || self.reach.values().any(has_recent_silence)
+    }
+
     /// The index of the first placement that covers a unit.
     fn placement_index(&self, spec: &UnitSpec) -> Option<usize> {
         self.placements.iter().position(|placement| {

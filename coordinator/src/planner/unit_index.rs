@@ -140,6 +140,19 @@ fn unit_of(
     Ok(None)
 }
 
+/// The units that contain an address, for a node in `zone`.
+pub fn units_around(tables: &impl TableRead, zone: &str, ip: IpAddr) -> Result<Vec<UnitRow>, TableError> {
+    let lengths = rows::meta(tables)?.unit_lengths;
+
+    let mut units = Vec::new();
+    for prefix in prefixes_around(ip, &lengths) {
+        for zone in BTreeSet::from([ANY_ZONE, zone]) {
+            units.extend(rows::unit(tables, &UnitId::new(zone, prefix))?);
+        }
+    }
+    Ok(units)
+}
+
 /// The prefixes that a unit with this address may have, longest first. `planned` are the lengths that [`record_prefix_len`]
 /// collected; empty means all.
 pub(crate) fn prefixes_around(ip: IpAddr, planned: &[u32]) -> impl Iterator<Item = IpNet> {

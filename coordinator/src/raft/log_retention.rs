@@ -6,9 +6,9 @@
 //! The caller reports appends to [`LogRetention`], and tells [`SnapshotTransfers`] which followers are being
 //! sent a snapshot and how far they are. Every few seconds it calls [`LogRetention::poll`] for what to do.
 //!
-//! One view of the tables is kept for sending at a time: for two minutes without a reader, and for an hour at most.
+//! One view of the tables is kept for sending at a time, until it has not been read for two minutes.
 //! The entries after a snapshot stay until every follower that received it has caught up or has stalled for two
-//! minutes, up to 640 MB.
+//! minutes, up to 640 MB. That limit ends the view too, and so bounds the disk space of the old rows that it pins.
 //!
 //! Invariant: only entries that a snapshot covers are purged, and the log is never kept for a follower
 //! without a bound.
@@ -20,8 +20,6 @@ use quire_proto::id::Millis;
 /// How long a view without a reader is kept, and likewise a partly received snapshot. openraft retries within a
 /// second, and a host restarts in a minute.
 pub const SNAPSHOT_IDLE_TIMEOUT_MS: u64 = 120_000;
-/// The longest time that a view is kept. It pins the disk space of rows that change: 3 GB at 1 MB a second.
-const MAX_VIEW_AGE_MS: u64 = 3_600_000;
 /// Milliseconds between two calls of [`LogRetention::poll`]. At 50 MB a second, the log grows by 100 MB
 /// meanwhile.
 pub const RETENTION_POLL_MS: u64 = 2_000;
@@ -163,7 +161,6 @@ struct HeldView<V> {
     last: u64,
     /// The followers that have started to receive the view, and have not finished.
     readers: BTreeSet<u64>,
-    taken_at: Millis,
     read_at: Millis,
 }
 
@@ -178,9 +175,7 @@ impl<V> SnapshotTransfers<V> {
     pub fn handle_timeout(&mut self, now: Millis) {
         let is_older = |since: Millis, limit_ms: u64| now.0.saturating_sub(since.0) > limit_ms;
 
-        self.held.take_if(|held| {
-            is_older(held.read_at, SNAPSHOT_IDLE_TIMEOUT_MS) || is_older(held.taken_at, MAX_VIEW_AGE_MS)
-        });
+        self.held.take_if(|held| is_older(held.read_at, SNAPSHOT_IDLE_TIMEOUT_MS));
         self.catching_up.retain(|_, progress| !is_older(progress.advanced_at, SNAPSHOT_IDLE_TIMEOUT_MS));
     }
 
@@ -191,7 +186,7 @@ impl<V> SnapshotTransfers<V> {
 
     /// Keeps a view through entry `last`, which is about to be sent.
     pub fn hold(&mut self, view: V, last: u64, now: Millis) {
-        self.held = Some(HeldView { view, last, readers: BTreeSet::new(), taken_at: now, read_at: now });
+        self.held = Some(HeldView { view, last, readers: BTreeSet::new(), read_at: now });
     }
 
     /// Registers `node` as a reader of the held view, if `is_wanted` matches that view, and returns the view.
@@ -315,5 +310,18 @@ mod tests {
 
         transfers.handle_timeout(Millis(NOW.0 + SNAPSHOT_IDLE_TIMEOUT_MS + 1));
         assert_eq!(log.poll(&mut transfers, 100).through, Some(90));
+    }
+
+    #[test]
+    fn snapshot_view_is_kept_for_ten_hours_while_its_transfer_progresses() {
+        let mut transfers = SnapshotTransfers::default();
+        transfers.hold((), 1, Millis(0));
+        for minute in 0..600 {
+            transfers.handle_timeout(Millis(minute * 60_000));
+            assert!(transfers.handle_progress(|()| true, Millis(minute * 60_000)).is_some());
+        }
+
+        transfers.handle_timeout(Millis(602 * 60_000));
+        assert!(transfers.held().is_none());
     }
 }

@@ -29,8 +29,8 @@ use crate::store::outcome::refuse;
 use crate::store::rows::{self, address_key};
 use crate::store::tables::{Overlay, Table, TableError, TableReadExt as _};
 
-/// A mark is due after this many addresses. So a /24 costs about six log entries, and a take-over repeats at most this
-/// many finished addresses, besides those in progress.
+/// A mark is due after this many addresses. So a /24 has about six, and a take-over repeats at most this many
+/// finished addresses, besides those in progress and those whose mark waits for its batch.
 pub const ADDRESSES_PER_MARK: u32 = 64;
 
 /// A prefix with more host bits than this gets no bitmap, and its sweep starts over. An ordinary unit holds

@@ -11,6 +11,7 @@
 
 pub mod backoff;
 pub mod coverage;
+pub mod pacing;
 pub mod progress;
 pub mod scheduler;
 pub mod sweep_state;

@@ -499,12 +499,29 @@ impl Scheduler {
 
         let device = self.devices[slot as usize].as_mut()?;
         device.served_request = device.asked_at;
-        device.hinted_at = None;
+        device.is_read_urgent = device.hinted_at.take().is_some() || due == DUE_REQUESTED || due == DUE_NEW;
         device.extra_reads = device.extra_reads.map(|count| count.saturating_add(1));
 
         let id = device.id.clone();
         self.running_reads.insert(id.clone());
         Some(Task::Read { device: id })
+    }
+
+    /// Whether the results of a task that has just ended may wait for a periodic batch: those of a read that only the
+    /// schedule asked for, and of a pass while others are due.
+    pub fn may_defer_results(&self, task: &Task, now: Millis) -> bool {
+        match task {
+            Task::Read { device } => {
+                let entry =
+                    self.device_slots.get(device).and_then(|slot| self.devices[*slot as usize].as_ref());
+                entry.is_some_and(|entry| !entry.is_read_urgent && entry.asked_at == entry.served_request)
+            }
+            Task::Sweep { .. } => self.next_pass().is_some_and(|due| due <= now),
+        }
+    }
+
+    fn next_pass(&self) -> Option<Millis> {
+        self.sweeps.first_due().into_iter().chain(self.sweeps.second_due()).min()
     }
 
     /// Records that a read has ended, or that a sweep is complete.
@@ -585,8 +602,7 @@ impl Scheduler {
 
     /// When `poll` may next return a task; a time in the past means now.
     pub fn poll_timeout(&self) -> Option<Millis> {
-        let next_pass = self.sweeps.first_due().into_iter().chain(self.sweeps.second_due()).min();
-        let next_sweep = if self.may_sweep() { next_pass } else { None };
+        let next_sweep = if self.may_sweep() { self.next_pass() } else { None };
 
         let next_read = match self.reads.first() {
             Some((due, _)) if self.may_read() => Some(self.read_start(*due, self.last_poll)),
@@ -683,6 +699,7 @@ impl Scheduler {
             failures: 0,
             extra_reads: None,
             hinted_at: None,
+            is_read_urgent: false,
             metered_at: Millis(0),
             asked_at: Millis(0),
             served_request: Millis(0),

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use ipnet::IpNet;
-use quire_proto::id::{Millis, NodeId};
+use quire_proto::id::{Millis, NodeId, fnv1a};
 use quire_proto::store::UnitRow;
 
 use super::progress::{self, SweepProgress, SweepSums};
@@ -28,7 +28,8 @@ struct Network {
 struct UnitShare {
     node: NodeId,
     devices: u32,
-    has_failures: bool,
+    /// A hash of the last sweep's result, if that has failures.
+    failures: Option<u64>,
     network: Arc<Network>,
     due_at: Millis,
     sweep: SweepSums,
@@ -131,8 +132,8 @@ impl UnitTotals {
         let mut unit = self.share_of(row);
         self.nodes.entry(unit.node).or_default().add(&mut unit);
 
-        let affects_networks = unit.has_failures
-            || before.is_none_or(|before| before.has_failures || before.network != unit.network);
+        let affects_networks =
+            before.is_none_or(|before| before.failures != unit.failures || before.network != unit.network);
         self.units.insert(key.into(), unit);
         affects_networks
     }
@@ -172,7 +173,9 @@ impl UnitTotals {
         UnitShare {
             node: NodeId(row.node),
             devices: row.devices,
-            has_failures: row.last_sweep_has_failures,
+            failures: row
+                .last_sweep_has_failures
+                .then(|| fnv1a(row.last_sweep.iter().flat_map(prost::Message::encode_to_vec))),
             network: Arc::new(network),
             due_at: SweepState::of(row).next_due(&self.schedule),
             sweep: SweepSums::of(row, &self.ranges),

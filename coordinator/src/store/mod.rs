@@ -6,6 +6,7 @@
 //! - `rows` and `alert_keys` have key encodings and typed accessors, and `projection` partial decoders for large rows.
 //! - `write_layer` holds the writes that are on their way to disk.
 //! - `address_index` is the index of devices by address, and `reading_index` that of readings by device.
+//! - `packed_readings` stores old readings as differences, which `patch` computes.
 //! - `events` stores device events, and `retention` supplies the time by which old rows are dropped.
 //! - `outcome` has the helpers that all command handlers share.
 //!
@@ -16,6 +17,8 @@ pub(crate) mod address_index;
 pub mod alert_keys;
 pub(crate) mod events;
 pub(crate) mod outcome;
+pub mod packed_readings;
+pub mod patch;
 pub(crate) mod projection;
 pub mod reading_index;
 pub(crate) mod retention;

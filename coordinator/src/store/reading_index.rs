@@ -2,8 +2,9 @@
 
 use quire_proto::store::ReadingRow;
 
+use crate::store::packed_readings;
 use crate::store::rows::reading_key;
-use crate::store::tables::{Table, TableError, TableRead, TableReadExt as _, prefix_end};
+use crate::store::tables::{Table, TableError, TableRead, prefix_end};
 
 /// The key of a reading in the index. A device's readings sort latest first.
 pub fn device_reading_key(device: &str, at_ms: u64, id: &str) -> Vec<u8> {
@@ -22,7 +23,7 @@ pub fn device_readings(
     let mut readings = Vec::new();
     for (key, _) in &keys {
         let Some((at_ms, id)) = parse_key_suffix(&key[prefix.len()..]) else { continue };
-        readings.extend(tables.row::<ReadingRow>(Table::Readings, &reading_key(at_ms, id))?);
+        readings.extend(packed_readings::get(tables, &reading_key(at_ms, id))?);
     }
     Ok(readings)
 }
@@ -40,7 +41,7 @@ pub fn reading_before(
     let Some((at_ms, id)) = keys.first().and_then(|(key, _)| parse_key_suffix(&key[prefix.len()..])) else {
         return Ok(None);
     };
-    tables.row(Table::Readings, &reading_key(at_ms, id))
+    packed_readings::get(tables, &reading_key(at_ms, id))
 }
 
 /// The time and id in the part of a key that follows the device id.

@@ -32,7 +32,7 @@ pub enum Table {
     Devices = 6,
     /// Address key (`address:ZONE/ADDRESS`): the id of the device that is at this address.
     Evidence = 7,
-    /// Time of the reading, then its id: `store::ReadingRow`.
+    /// Time of the reading, then its id: `store::ReadingRow`, which may be packed (see `packed_readings`).
     Readings = 8,
     /// Sequence number: `store::OutboxEntry`.
     Outbox = 9,
@@ -75,6 +75,8 @@ pub enum Table {
     Jobs = 63,
     /// Device id, a zero byte, and the key of one of its events: empty.
     DeviceEvents = 64,
+    /// Period, device id, a zero byte, and `u32::MAX` minus a number in 4 bytes: a base of `packed_readings`.
+    ReadingBases = 65,
     /// Singleton: key `rotation` holds a `store::RotationRow`.
     Rotation = 91,
     /// A state prefix (`0` open, `1` cleared, `2` pending), the subject, a zero byte and the rule: `store::AlertRow`.
@@ -87,7 +89,7 @@ pub enum Table {
 
 impl Table {
     /// Every table, for the storage engine that opens them.
-    pub const ALL: [Table; 32] = [
+    pub const ALL: [Table; 33] = [
         Table::Meta,
         Table::Members,
         Table::Tokens,
@@ -116,6 +118,7 @@ impl Table {
         Table::OutboxDays,
         Table::Jobs,
         Table::DeviceEvents,
+        Table::ReadingBases,
         Table::Rotation,
         Table::Alerts,
         Table::Engines,

@@ -18,6 +18,7 @@ use bytes::Bytes;
 use prost::Message as _;
 use quire_proto::store::{AlertNews, DeviceNews, DeviceRow, Meta, OutboxDay, OutboxEntry, ReadingRow};
 
+use crate::store::packed_readings;
 use crate::store::projection::{OutboxEntryView, ReadingRowView, has_total};
 use crate::store::rows::{self, is_hidden_address, number_key, reading_key};
 use crate::store::tables::{Overlay, Table, TableError, TableRead, TableReadExt as _, key_after};
@@ -134,8 +135,7 @@ fn resolve_reference(
         _ => return Ok(Some(entry)),
     };
 
-    let row: Option<ReadingRow> =
-        tables.row(Table::Readings, &reading_key(reference.at_ms, &reference.id))?;
+    let row = packed_readings::get(tables, &reading_key(reference.at_ms, &reference.id))?;
     Ok(row.map(|row| OutboxEntry { row: Some(strip_history_fields(row)), in_history: false, ..entry }))
 }
 

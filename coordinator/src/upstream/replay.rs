@@ -7,11 +7,11 @@
 
 use bytes::Bytes;
 use prost::Message as _;
-use quire_proto::store::{DeviceRow, OutboxEntry, ReadingRow};
+use quire_proto::store::{DeviceRow, OutboxEntry};
 use quire_proto::upstream::{HistoryPage, Replay};
 
-use crate::store::rows;
 use crate::store::tables::{Table, TableError, TableRead, TableReadExt as _, key_after};
+use crate::store::{packed_readings, rows};
 use crate::upstream::window::MAX_BATCH_BYTES;
 use crate::upstream::{outbox, resume};
 
@@ -46,8 +46,7 @@ impl HistoryReplay {
                 return Ok(HistoryPage { entries, last: false });
             }
             self.next_key = key_after(&key);
-            let row = ReadingRow::decode(row)
-                .map_err(|reason| TableError::Damaged { table: Table::Readings, reason })?;
+            let row = packed_readings::unpack(tables, &key, row)?;
 
             let seq = row.outbox_seq;
             let was_delivered = seq > after && seq <= meta.outbox_acked;
@@ -72,6 +71,7 @@ impl HistoryReplay {
 
 #[cfg(test)]
 mod tests {
+    use quire_proto::store::ReadingRow;
     use quire_proto::store::{Enroll, Meta};
 
     use super::*;

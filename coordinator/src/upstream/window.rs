@@ -178,6 +178,11 @@ impl SendWindow {
         Some(self.acked)
     }
 
+    /// Whether the next ack covers a whole batch, and so should not wait for more receipts.
+    pub fn has_full_ack(&self) -> bool {
+        self.received >= self.acked + MAX_BATCH_ENTRIES
+    }
+
     /// Call if the ack from `take_ack` was not committed, so that `take_ack` returns it again. Acks are cumulative, so
     /// it does no harm if it was committed after all.
     pub fn handle_ack_failed(&mut self, acked_so_far: u64) {

@@ -26,6 +26,8 @@ use std::time::Duration;
 
 use quire_coordinator::alert::{AlertDebouncer, RuleEvaluator, rules_in_force};
 use quire_coordinator::condition::field::RuleScope;
+use quire_coordinator::schedule::pacing;
+use quire_coordinator::schedule::unit_totals::UnitTotals;
 use quire_coordinator::settings::AlertRule;
 use quire_coordinator::store::alert_keys::NETWORKS;
 use quire_coordinator::store::rows;
@@ -48,7 +50,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval between two steps of the scan for silent devices, if only the built-in rule needs it. A pass over 100,000
 /// devices then takes about an hour, while the rule's limit is three days.
 const BUILTIN_AGE_SCAN_INTERVAL: Duration = Duration::from_secs(10);
-/// Interval between two evaluations of the networks while they change. Each evaluation reads all units.
+/// The shortest interval between two evaluations of the networks while they change. Each evaluation reads all units.
 const NETWORK_INTERVAL: Duration = Duration::from_secs(2);
 /// Pause between two evaluations, so that a busy log is evaluated in batches.
 const BATCH_PAUSE: Duration = Duration::from_millis(100);
@@ -161,7 +163,9 @@ impl EvaluationTask {
     fn evaluate(&mut self, changed: &ChangeSet) -> anyhow::Result<Vec<AlertChange>> {
         let version = self.cluster.networks_version()?;
         if std::mem::replace(&mut self.networks_version, version) != version {
-            self.networks_due.get_or_insert_with(|| clock::monotonic() + NETWORK_INTERVAL);
+            let pause = NETWORK_INTERVAL
+                .max(pacing::scan_interval(self.cluster.with_unit_totals(UnitTotals::count)?));
+            self.networks_due.get_or_insert_with(|| clock::monotonic() + pause);
         }
 
         let tables = self.cluster.view();

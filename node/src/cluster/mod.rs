@@ -88,7 +88,7 @@ pub(crate) use rpc::client::{MemberProbe, MemberProbeResult};
 pub(crate) use rpc::remote_render::PeerRenderRequest;
 pub use settings::{PutSettingsError, SettingsChange, SettingsError, SettingsOutcome};
 pub(crate) use settings::{open_settings, settings_secrets};
-pub use storage::change_feed::{ChangeSet, ChangeSubscriber, ChangedRow};
+pub use storage::change_feed::{ChangeFeed, ChangeSet, ChangeSubscriber, ChangedRow};
 pub use storage::data_dir::VoteOption;
 pub(crate) use storage::data_dir::{DataDir, LOCK, holds_node, write_file_atomically};
 pub use storage::db::DbView;
@@ -310,9 +310,8 @@ impl Cluster {
         self.inner.feed.subscribe()
     }
 
-    /// A number that changes whenever the `Reach` table may have changed. Take the view after this call.
-    pub(crate) fn reach_version(&self) -> u64 {
-        self.inner.feed.reach_version()
+    pub(crate) fn feed(&self) -> &ChangeFeed {
+        &self.inner.feed
     }
 
     /// This node's Raft status. The receiver is notified of every change.

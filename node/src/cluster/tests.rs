@@ -10,6 +10,7 @@ use quire_proto::store::{Meta, ReportReach, SetUpstreamMode};
 use tempfile::TempDir;
 
 use super::raft::RaftTuning;
+pub(crate) use super::storage::db::ROWS_READ;
 use super::*;
 
 mod isolation;

@@ -339,6 +339,9 @@ impl Collector {
 
     /// Removes the addresses outside this node's units from the caches, and stops following hints.
     fn forget_foreign_addresses(&mut self) {
+        // The new owner would repeat the reads that it does not know of.
+        self.cluster.spool().flush();
+
         self.hinted.interrupt();
         self.context.access.retain(|peer| self.unit_index.unit_at(peer.ip()).is_some());
         self.context.web.retain(|ip| self.unit_index.unit_at(ip).is_some());

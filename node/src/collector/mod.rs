@@ -57,6 +57,7 @@ use quire_coordinator::planner::cost::{CostTracker, WorkFrequency};
 use quire_coordinator::planner::rate_share::RateShare;
 use quire_coordinator::planner::unit_index::UnitIndex;
 use quire_coordinator::schedule::coverage::Coverage;
+use quire_coordinator::schedule::pacing;
 use quire_coordinator::schedule::scheduler::{Scheduler, Task, TaskLimits};
 use quire_coordinator::settings::Settings;
 use quire_coordinator::store::rows;
@@ -477,6 +478,10 @@ impl Collector {
     }
 
     fn finish_task(&mut self, task: &Task, outcome: TaskOutcome) {
+        if !self.scheduler.may_defer_results(task, clock::now()) {
+            self.cluster.spool().flush();
+        }
+
         match task {
             Task::Sweep { unit, .. } => self.finish_sweep(unit, outcome),
             Task::Read { device } => self.finish_read(device, outcome),
@@ -520,7 +525,10 @@ impl Collector {
     /// Reports the measured costs of this node's units where they differ from the plan's.
     fn report_costs(&mut self) {
         let now = clock::monotonic();
-        if now.duration_since(self.costs_reported_at) < COST_REPORT_INTERVAL {
+        let rows = self.units.len() + self.scheduler.devices();
+        if now.duration_since(self.costs_reported_at)
+            < COST_REPORT_INTERVAL.max(pacing::scan_interval(rows as u64))
+        {
             return;
         }
         self.costs_reported_at = now;
@@ -577,7 +585,7 @@ impl Collector {
         let coverage = Coverage::resume(prefix, &mark, started_at.0, self.context.settings_index);
         let is_from_start = coverage.is_empty();
         let sweep = match sweep::UnitSweep::new(&self.context, row, epoch, started_at, coverage) {
-            Ok(sweep) => sweep,
+            Ok(sweep) => sweep.with_deferred_marks(self.units.len() > MAX_CONCURRENT_SWEEPS),
             Err(fault) => {
                 tracing::error!(%unit, %fault, "the devices of a unit cannot be read");
                 return self.scheduler.handle_failed(task, clock::now());
@@ -631,7 +639,10 @@ impl Collector {
             || unit_row.is_some_and(|row| planner::is_found_by_cross_sweep(row, &device, clock::now()));
 
         let device = DeviceRow { unit: unit.to_string(), ..device };
-        let context = self.context.for_read(&device, may_be_elsewhere);
+        let mut context = self.context.for_read(&device, may_be_elsewhere);
+        if !may_be_elsewhere {
+            context.reporter = context.reporter.deferred(context.settings.metering.every_ms);
+        }
         if context.is_restricted && context.credentials.is_empty() && device.credential > 0 {
             // No credential may be sent to this address, so there is nothing to report.
             return self.scheduler.handle_done(task, clock::now());

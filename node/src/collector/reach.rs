@@ -14,7 +14,7 @@
 
 mod route_cache;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::sync::Arc;
@@ -27,6 +27,7 @@ use quire_coordinator::discovery::segments::{self, NodeZones, SegmentState};
 use quire_coordinator::network::ip_set::IpSet;
 use quire_coordinator::network::topology::{self, FIREWALL_PROBE_INTERVAL_MS, ReachMap};
 use quire_coordinator::planner;
+use quire_coordinator::schedule::pacing;
 use quire_coordinator::settings::{DiscoverySettings, Segment, Settings};
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableReadExt as _};
@@ -53,9 +54,12 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a measured distance is valid, and the time between two probes of one device: an hour.
 const PROBE_INTERVAL: Duration = Duration::from_millis(FIREWALL_PROBE_INTERVAL_MS);
 
-/// The shortest time spent on one segment, because its result is a log entry. Without answers it takes about
+/// The shortest time spent on one segment. Without answers it takes about
 /// ten seconds. So 1,000 segments take between 20 minutes and three hours.
 const MIN_MEASUREMENT_TIME: Duration = Duration::from_secs(1);
+
+/// The rows that one segment's report makes this node and the planner read.
+const ROWS_PER_SEGMENT: u64 = 12;
 
 /// Addresses of one segment that are measured.
 const ADDRESSES_PER_SEGMENT: usize = 2;
@@ -71,6 +75,11 @@ pub(crate) struct ReachMonitor {
     cluster: Cluster,
     routes: RouteCache<routes::HostRouting>,
     distances: Distances,
+    targets: Arc<TargetSegments>,
+    /// The segments that were due for a measurement at the last report.
+    due: VecDeque<IpNet>,
+    /// Until then, measurements are collected for one report. `None` if the next report must not wait.
+    next_report_at: Option<Instant>,
     /// At most one: the segment being measured.
     measuring: JoinSet<Option<(IpNet, Option<u32>)>>,
     /// Cancels the measurement when the node stops, or when the settings change and so may exclude its segment.
@@ -93,6 +102,9 @@ impl ReachMonitor {
             cluster,
             routes: RouteCache::new(),
             distances: Distances::new(),
+            targets: Arc::default(),
+            due: VecDeque::new(),
+            next_report_at: None,
             measuring: JoinSet::new(),
             stop_measuring: CancellationToken::new(),
             snmp,
@@ -117,6 +129,7 @@ impl ReachMonitor {
     async fn watch_segments(mut self, stop: CancellationToken) -> anyhow::Result<()> {
         let mut status = self.cluster.watch_status();
         let mut settings_index = 0;
+        let mut explored_index = 0;
         let mut tick = tokio::time::interval(POLL_INTERVAL);
 
         loop {
@@ -126,7 +139,10 @@ impl ReachMonitor {
                     self.stop_measuring.cancel();
                     return Ok(());
                 }
-                _ = tick.tick() => true,
+                _ = tick.tick() => {
+                    self.poll_routes();
+                    true
+                }
                 changed = status.changed() => {
                     changed?;
                     false
@@ -139,13 +155,19 @@ impl ReachMonitor {
                 }
                 Some(silent) = self.probing.join_next(), if !self.probing.is_empty() => {
                     self.silent = Some(silent.context("ask known devices")?);
+                    self.next_report_at = None;
                     true
                 }
             };
 
-            let latest_index = rows::meta(&self.cluster.view())?.settings_index;
-            let has_new_settings = latest_index != settings_index;
-            settings_index = latest_index;
+            let meta = rows::meta(&self.cluster.view())?;
+            let has_new_settings =
+                std::mem::replace(&mut settings_index, meta.settings_index) != settings_index;
+            let has_new_segments =
+                std::mem::replace(&mut explored_index, meta.explored_index) != explored_index;
+            if has_new_settings || has_new_segments {
+                self.next_report_at = None;
+            }
             if has_new_settings {
                 std::mem::take(&mut self.stop_measuring).cancel();
                 self.recent_probes.clear();
@@ -153,10 +175,20 @@ impl ReachMonitor {
             }
 
             if settings_index > 0 && (is_due || has_new_settings) {
-                self.report().await?;
+                if self.next_report_at.is_none_or(|at| at <= clock::monotonic()) {
+                    self.report().await?;
+                }
                 self.measure_next()?;
                 self.start_firewall_probe()?;
             }
+        }
+    }
+
+    /// Makes a report due if this host's links or routes have changed.
+    fn poll_routes(&mut self) {
+        let down_addresses = routes::down_link_addresses();
+        if self.routes.poll(routes::HostRouting::read(), |segment| is_routed(segment, &down_addresses)) {
+            self.next_report_at = None;
         }
     }
 
@@ -185,19 +217,18 @@ impl ReachMonitor {
 
     /// Starts to measure the next segment that is due, unless a measurement is running.
     fn measure_next(&mut self) -> anyhow::Result<()> {
-        if !self.measuring.is_empty() {
+        if !self.measuring.is_empty() || self.due.is_empty() {
             return Ok(());
         }
         let Ok(Some(settings)) = self.cluster.settings() else { return Ok(()) };
 
         let links = routes::links();
         let down_addresses = routes::down_link_addresses();
-        let targets = TargetSegments::load(&self.cluster, &settings)?;
-        self.distances.retain(|segment, _| targets.router_hops.contains_key(segment));
+        let targets = Arc::clone(&self.targets);
 
-        let segments: Vec<IpNet> = targets.router_hops.keys().copied().collect();
         let now = clock::monotonic();
-        let mut due = due_segments(&segments, &self.distances, now).into_iter();
+        let queued = std::iter::from_fn(|| self.due.pop_front());
+        let mut due = queued.filter(|segment| is_measurement_due(segment, &self.distances, now));
         let look_up = |segment| is_routed(segment, &down_addresses);
         let next =
             due.find(|segment| may_be_measured(&links, *segment) && self.routes.has_route(*segment, look_up));
@@ -258,6 +289,18 @@ impl ReachMonitor {
         Ok(devices)
     }
 
+    /// Reads the segments, and schedules their measurements and the next report.
+    fn reload_targets(&mut self, settings: &Settings) -> anyhow::Result<Arc<TargetSegments>> {
+        self.targets = Arc::new(TargetSegments::load(&self.cluster, settings)?);
+        self.distances.retain(|segment, _| self.targets.router_hops.contains_key(segment));
+
+        let now = clock::monotonic();
+        let segments: Vec<IpNet> = self.targets.router_hops.keys().copied().collect();
+        self.due = due_segments(&segments, &self.distances, now).into();
+        self.next_report_at = Some(now + pacing::scan_interval(ROWS_PER_SEGMENT * segments.len() as u64));
+        Ok(Arc::clone(&self.targets))
+    }
+
     /// Commits this node's paths where they differ from the tables.
     async fn report(&mut self) -> anyhow::Result<()> {
         // With settings that this version cannot read, the paths stay as last reported.
@@ -270,10 +313,9 @@ impl ReachMonitor {
             .map(|path| (path.segment.clone(), path))
             .collect();
 
-        let targets = TargetSegments::load(&self.cluster, &settings)?;
+        let targets = self.reload_targets(&settings)?;
         let down_addresses = routes::down_link_addresses();
         let look_up = |segment| is_routed(segment, &down_addresses);
-        self.routes.poll(routes::HostRouting::read(), look_up);
         let has_route = |segment| self.routes.has_route(segment, look_up);
         let paths =
             current_paths(&targets, &routes::links(), &routes::lans(), &self.distances, &reported, has_route);
@@ -295,7 +337,10 @@ impl ReachMonitor {
         let command = Kind::ReportReach(ReportReach { node: me, reaches });
         match self.cluster.propose(command, COMMIT_TIMEOUT).await {
             Ok(_) => self.stats_reported_at = Some(now),
-            Err(error) => tracing::debug!(%error, "ways not reported yet"),
+            Err(error) => {
+                tracing::debug!(%error, "routes not reported yet");
+                self.next_report_at = None;
+            }
         }
         Ok(())
     }
@@ -344,13 +389,13 @@ impl DistanceMeasurement {
             measure_by_datagrams(datagram_targets, snmp.clone(), stop),
             firewall_probe::probe(snmp.clone(), credentials, probe_targets)
         );
-        match measured {
-            Ok(Some(hops)) => return Some(hops),
-            Ok(None) => {}
-            Err(error) => tracing::debug!(%error, "distance not measured"),
-        }
+        let measured = measured.inspect_err(|error| tracing::debug!(%error, "distance not measured"));
 
-        NetworkPathStats::new(snmp.path_stats().await).hops_to(&devices)
+        let by_answers = match devices.is_empty() {
+            true => None,
+            false => NetworkPathStats::new(snmp.path_stats().await).hops_to(&devices),
+        };
+        measured.ok().flatten().map(|hops| hops.corrected_by(by_answers)).or(by_answers)
     }
 }
 
@@ -358,7 +403,7 @@ async fn measure_by_datagrams(
     addresses: Vec<Ipv4Addr>,
     snmp: Snmp,
     stop: CancellationToken,
-) -> io::Result<Option<u32>> {
+) -> io::Result<Option<distance::MeasuredHops>> {
     let measure =
         move || distance::measure(&addresses, || stop.is_cancelled(), || snmp.count_external_packet());
     tokio::task::spawn_blocking(measure).await?
@@ -479,12 +524,15 @@ fn with_silence(path: Reach, before: Option<&Reach>, silent_segments: Option<&BT
 /// The segments that are due for a measurement: first those never measured, then the least recently measured.
 fn due_segments(segments: &[IpNet], distances: &Distances, now: Instant) -> Vec<IpNet> {
     let measured_at = |segment: &IpNet| distances.get(segment).map(|(_, at)| *at);
-    let is_due =
-        |segment: &IpNet| measured_at(segment).is_none_or(|at| now.duration_since(at) >= PROBE_INTERVAL);
+    let is_due = |segment: &IpNet| is_measurement_due(segment, distances, now);
 
     let mut due: Vec<IpNet> = segments.iter().copied().filter(is_due).collect();
     due.sort_by_key(measured_at);
     due
+}
+
+fn is_measurement_due(segment: &IpNet, distances: &Distances, now: Instant) -> bool {
+    distances.get(segment).is_none_or(|(_, at)| now.duration_since(*at) >= PROBE_INTERVAL)
 }
 
 /// False for a segment on an own link, which is 0 hops away, and for one that contains an own link and so has no
@@ -515,209 +563,4 @@ fn is_routed(segment: IpNet, down_addresses: &[IpAddr]) -> bool {
 }
 
 #[cfg(test)]
-mod tests {
-    use quire_proto::oid::Oid;
-
-    use super::*;
-    use crate::snmp::sim::serve;
-    use crate::snmp::{SnmpOptions, SnmpRequest, SnmpResponse, SnmpValue, VarBind};
-
-    #[test]
-    fn loopback_is_zero_hops_away_and_routed_unless_its_link_is_down() {
-        let links = routes::links();
-        assert_eq!(topology::hops_from_links(&links, "127.2.0.0/16".parse().unwrap()), Some(0), "{links:?}");
-
-        let net = "127.2.0.0/16".parse().unwrap();
-        assert!(is_routed(net, &[]));
-        assert!(!is_routed(net, &["127.0.0.1".parse().unwrap()]), "over a dead link");
-    }
-
-    #[test]
-    fn segment_without_a_route_is_unreachable_whatever_was_measured() {
-        let own: IpNet = "10.1.0.0/24".parse().unwrap();
-        let far: IpNet = "10.2.0.0/24".parse().unwrap();
-        let targets =
-            TargetSegments { router_hops: [(own, None), (far, None)].into(), ..TargetSegments::default() };
-        let distances: Distances = [(far, (Some(2), clock::monotonic()))].into();
-        let reported = ReportedPaths::from([(own.to_string(), Reach { hops: Some(0), ..Reach::default() })]);
-        let paths = |links: &[IpNet], has_route: bool| -> Vec<(Option<u32>, bool)> {
-            let reaches = current_paths(&targets, links, links, &distances, &reported, |_| has_route);
-            reaches.into_iter().map(|reach| (reach.hops, reach.reachable)).collect()
-        };
-
-        assert_eq!(paths(&[own], true), [(Some(0), true), (Some(2), true)]);
-        assert_eq!(paths(&[], false), [(None, false), (Some(2), false)]);
-    }
-
-    #[test]
-    fn segment_around_an_own_link_reports_that_link_and_whether_the_rest_is_reachable() {
-        let wide: IpNet = "10.1.0.0/16".parse().unwrap();
-        let own: IpNet = "10.1.0.0/24".parse().unwrap();
-        let links: [IpNet; 2] = [own, "10.1.200.0/24".parse().unwrap()];
-        let targets = TargetSegments { router_hops: [(wide, None)].into(), ..TargetSegments::default() };
-        let reported = ReportedPaths::from([(wide.to_string(), Reach { hops: Some(3), ..Reach::default() })]);
-        let is_on_link = |to: IpNet| own.contains(&to.addr());
-
-        let path =
-            current_paths(&targets, &links, &[own], &Distances::new(), &reported, is_on_link).remove(0);
-
-        assert_eq!((path.hops, path.reachable, path.links), (None, false, vec![own.to_string()]));
-    }
-
-    #[test]
-    fn segment_hop_count_stays_until_a_measurement_or_a_router_gives_another() {
-        let far: IpNet = "10.2.0.0/24".parse().unwrap();
-        let reported = ReportedPaths::from([(far.to_string(), Reach { hops: Some(3), ..Reach::default() })]);
-        let hops = |from_routers: Option<u32>, measured: &[Option<u32>]| {
-            let targets =
-                TargetSegments { router_hops: [(far, from_routers)].into(), ..TargetSegments::default() };
-            let distances: Distances =
-                measured.iter().map(|hops| (far, (*hops, clock::monotonic()))).collect();
-            current_paths(&targets, &[], &[], &distances, &reported, |_| true)[0].hops
-        };
-
-        assert_eq!(hops(None, &[]), Some(3), "after a restart");
-        assert_eq!(hops(None, &[None]), Some(3), "nobody answers now");
-        assert_eq!(hops(None, &[Some(2)]), Some(2));
-        assert_eq!(hops(Some(1), &[Some(2)]), Some(1), "routers know it");
-    }
-
-    #[tokio::test]
-    async fn hop_count_comes_from_snmp_answers_when_traceroute_gives_none() {
-        let device = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
-        let at = device.local_addr().unwrap();
-        let answering = async {
-            let nothing = |oid: &Oid| VarBind { oid: oid.clone(), value: SnmpValue::NoSuchObject };
-            let answer = |request: &SnmpRequest| match request {
-                SnmpRequest::Get(oids) => Some(SnmpResponse {
-                    varbinds: oids.iter().map(nothing).collect(),
-                    ..SnmpResponse::default()
-                }),
-                SnmpRequest::GetNext(_) | SnmpRequest::GetBulk { .. } => None,
-            };
-            let mut datagram = [0; 2048];
-            loop {
-                let (length, from) = device.recv_from(&mut datagram).await.unwrap();
-                if let Some(answer) = serve(&datagram[..length], answer) {
-                    device.send_to(&answer, from).await.unwrap();
-                }
-            }
-        };
-
-        let snmp = Snmp::bind(SnmpOptions::default()).await.unwrap();
-        let public = Arc::new(crate::snmp::Credential::v2c("public").unwrap());
-        let measurement = DistanceMeasurement {
-            datagram_targets: Vec::new(),
-            devices: vec![at],
-            to_probe: vec![at],
-            snmp,
-            credentials: credentials::ScopedCredentials::everywhere(vec![public]),
-        };
-
-        tokio::select! {
-            hops = measurement.run(CancellationToken::new()) => {
-                assert_eq!(hops, Some(0));
-            }
-            () = answering => (),
-        }
-    }
-
-    #[test]
-    fn time_a_segment_fell_silent_is_kept_across_other_path_changes_and_a_restart() {
-        let path = |hops, measured_at_ms| Reach { hops, measured_at_ms, ..Reach::default() };
-        let silence_of = |path: &Reach| (path.silent, path.turned_ms);
-        let silent_segments = BTreeSet::from([String::new()]);
-
-        let first = with_silence(path(None, 7), None, None);
-        let silent = with_silence(path(None, 8), Some(&first), Some(&silent_segments));
-        assert_eq!((silence_of(&first), silence_of(&silent)), ((false, 7), (true, 8)));
-
-        assert_eq!(silence_of(&with_silence(path(Some(2), 9), Some(&silent), None)), (true, 8));
-        assert_eq!(
-            silence_of(&with_silence(path(Some(2), 9), Some(&silent), Some(&BTreeSet::new()))),
-            (false, 9)
-        );
-    }
-
-    #[test]
-    fn hop_count_of_every_segment_is_measured_even_when_the_first_are_due_again() {
-        /// Long enough that the first segment is due again well before the last is measured.
-        const EACH: Duration = Duration::from_secs(10);
-        let net = |n: u32| IpNet::new(Ipv4Addr::from(0x0a00_0000 + (n << 8)).into(), 24).unwrap();
-        let segments: Vec<IpNet> = (0..1_000).map(net).collect();
-
-        let mut distances = Distances::new();
-        let mut now = clock::monotonic();
-        for _ in &segments {
-            distances.insert(due_segments(&segments, &distances, now)[0], (None, now));
-            now += EACH;
-        }
-
-        assert_eq!(distances.len(), segments.len());
-    }
-
-    #[test]
-    fn hop_count_probe_goes_to_a_device_once_an_hour_even_for_several_segments() {
-        let at = |host: u8| SocketAddr::from(([10, 2, 0, host], 161));
-        let mut recent = RecentProbes::new();
-        let start = clock::monotonic();
-        let mut probed = |hosts: &[u8], minutes: u64| {
-            let devices: Vec<SocketAddr> = hosts.iter().map(|host| at(*host)).collect();
-            take_unprobed(&mut recent, &devices, start + Duration::from_secs(60 * minutes))
-        };
-
-        assert_eq!(probed(&[1, 2], 0), [at(1), at(2)]);
-        assert_eq!(probed(&[2, 3], 5), [at(3)]);
-        assert_eq!(probed(&[1, 2, 3], 60), [at(1), at(2)]);
-    }
-
-    #[tokio::test(flavor = "multi_thread")]
-    async fn reachability_monitor_skips_segments_of_other_zones() {
-        let dir = tempfile::TempDir::new().unwrap();
-        let cluster = crate::cluster::tests::init(&dir, "n1").await;
-        let text = r#"[discovery]
-            segments = ["10.1.0.0/24", { prefix = "10.2.0.0/24", zone = "hq" }, { prefix = "10.3.0.0/24", zone = "other" }]"#;
-
-        let targets = TargetSegments::load(&cluster, &Settings::parse(text).unwrap()).unwrap();
-
-        assert!(
-            targets.router_hops.keys().map(IpNet::to_string).eq(["10.1.0.0/24", "10.2.0.0/24"]),
-            "{:?}",
-            targets.router_hops
-        );
-        cluster.shutdown().await;
-    }
-
-    #[tokio::test(flavor = "multi_thread")]
-    async fn stopping_the_reachability_monitor_cancels_its_hop_count_measurement() {
-        let dir = tempfile::TempDir::new().unwrap();
-        let cluster = crate::cluster::tests::init(&dir, "n1").await;
-        let snmp = Snmp::bind(SnmpOptions::default()).await.unwrap();
-        let monitor = ReachMonitor::new(cluster.clone(), snmp);
-        let stop_measuring = monitor.stop_measuring.clone();
-        let stop = CancellationToken::new();
-
-        stop.cancel();
-        monitor.run(stop).await.unwrap();
-
-        assert!(stop_measuring.is_cancelled());
-        cluster.shutdown().await;
-    }
-
-    #[tokio::test(flavor = "multi_thread")]
-    async fn rtt_and_loss_stats_do_not_count_as_reported_when_their_commit_fails() {
-        let dir = tempfile::TempDir::new().unwrap();
-        let cluster = crate::cluster::tests::init(&dir, "n1").await;
-        let text = "[discovery]\nsegments = [\"10.2.0.0/24\"]\n";
-        let settings = Kind::PutSettings(cluster.seal_settings(text, "test").unwrap().0);
-        cluster.propose(settings, Duration::from_secs(20)).await.unwrap();
-        let snmp = Snmp::bind(SnmpOptions::default()).await.unwrap();
-        let mut monitor = ReachMonitor::new(cluster.clone(), snmp);
-
-        // Nothing is committed any more; the tables can still be read.
-        cluster.shutdown().await;
-        monitor.report().await.unwrap();
-
-        assert_eq!(monitor.stats_reported_at, None);
-    }
-}
+mod tests;

@@ -13,17 +13,16 @@ use std::net::IpAddr;
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use ipnet::IpNet;
 use quire_coordinator::network::topology;
-use quire_coordinator::planner::NodeView;
+use quire_coordinator::planner::{NodeView, unit_index};
 use quire_coordinator::settings::Placement;
 use quire_coordinator::store::rows;
-use quire_coordinator::store::tables::TableError;
+use quire_coordinator::store::tables::{Table, TableError, TableReadExt as _};
 use quire_proto::cluster::show_miss::Why;
 use quire_proto::cluster::show_reply::Result as ShowResult;
 use quire_proto::cluster::{ShowMiss, ShowReply, ShowRequest, ShownPage};
 use quire_proto::id::{ANY_ZONE, Millis, NodeId};
-use quire_proto::store::UnitRow;
+use quire_proto::store::ReachRow;
 use tonic::Code;
 
 use super::TaskContext;
@@ -113,17 +112,16 @@ fn refusal_error(refusals: &[Code]) -> Option<BrowserError> {
 fn candidate_peers(cluster: &Cluster, ip: IpAddr) -> Result<Vec<NodeId>, TableError> {
     let view = cluster.view();
     let me = cluster.me().id.0;
-    let units = rows::units(&view)?;
-    let Some(unit) = units.iter().find(|unit| unit.node == me && covers(unit, ip)) else {
+    let units = unit_index::units_around(&view, &cluster.me().zone, ip)?;
+    let Some(unit) = units.iter().find(|unit| unit.node == me) else {
         return Ok(Vec::new());
     };
 
     let meta = rows::meta(&view)?;
-    let reaches = rows::reaches(&view)?;
     let hops = |node: u64| {
-        let mut paths = reaches.iter().filter(|row| row.node == node).filter_map(|row| row.reach.as_ref());
-        let path = paths.find(|reach| reach.segment == unit.segment && !reach.silent)?;
-        let (hops, reachable) = topology::reach_of_unit(path, &unit.prefix);
+        let row: ReachRow = view.row(Table::Reach, &rows::reach_key(NodeId(node), &unit.segment)).ok()??;
+        let path = row.reach.filter(|reach| !reach.silent)?;
+        let (hops, reachable) = topology::reach_of_unit(&path, &unit.prefix);
         reachable.then_some(hops.unwrap_or(u32::MAX))
     };
 
@@ -147,10 +145,6 @@ fn candidate_peers(cluster: &Cluster, ip: IpAddr) -> Result<Vec<NodeId>, TableEr
 
     peers.sort_unstable();
     Ok(peers.into_iter().map(|(_, id)| NodeId(id)).collect())
-}
-
-fn covers(unit: &UnitRow, ip: IpAddr) -> bool {
-    unit.prefix.parse::<IpNet>().is_ok_and(|prefix| prefix.contains(&ip))
 }
 
 fn decode_reply(reply: ShowReply) -> RemoteRenderOutcome {
@@ -213,8 +207,8 @@ async fn render_for_peer(context: &TaskContext, page: &ShowRequest) -> ShowReply
     };
     let Ok(ip) = page.address.parse::<IpAddr>() else { return refused("the page has no address") };
     let Some(path) = WebPath::new(&page.path) else { return refused("the page has no address") };
-    let is_in_a_unit =
-        rows::units(&context.cluster.view()).is_ok_and(|units| units.iter().any(|unit| covers(unit, ip)));
+    let units = unit_index::units_around(&context.cluster.view(), &context.cluster.me().zone, ip);
+    let is_in_a_unit = units.is_ok_and(|units| !units.is_empty());
     if !is_in_a_unit || !Browser::is_installed() {
         return refused("the page is not shown by that node");
     }

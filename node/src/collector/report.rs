@@ -1,21 +1,21 @@
 //! Reporting of observations: each goes into the node's spool at once, and leaves it when it is committed.
 //!
 //! [`Reporter`] appends to the spool. [`SpoolCommitter`] proposes its content in batches, oldest first, and
-//! adapts the batch size to the time that commits take.
+//! adapts the batch size to the time that commits take. Scheduled readings and the marks of long sweeps are *deferred*: they
+//! wait for the next periodic batch, or for an observation that is not deferred.
 
 mod overlap;
 
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quire_coordinator::schedule::pacing;
 use quire_proto::id::Epoch;
 use quire_proto::store::command::Kind;
 use quire_proto::store::observation::What;
 use quire_proto::store::outcome::Result as Answer;
 use quire_proto::store::{Observation, Record};
-use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 pub(super) use self::overlap::RunningRead;
@@ -37,8 +37,7 @@ const MAX_BATCH_BYTES: usize = 1 << 20;
 const SLOW_COMMIT: Duration = Duration::from_millis(1_500);
 const MIN_BATCH_BYTES: usize = 32 << 10;
 
-/// The pause after a commit, in which a busy node collects hundreds of observations for the next. An idle node commits
-/// an observation at once.
+/// The pause after a commit, in which a busy node collects hundreds of observations for the next.
 const BATCH_DELAY: Duration = Duration::from_millis(50);
 
 /// Time limit for a commit, after which the batch is proposed again. A duplicate counts only once.
@@ -51,20 +50,21 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 #[derive(Clone)]
 pub(crate) struct Reporter {
     cluster: Cluster,
-    appended: Arc<Notify>,
+    /// Set if this handle defers its observations: the read interval, which bounds the delay.
+    read_every_ms: Option<u64>,
     running_reads: RunningReads,
 }
 
 impl Reporter {
     /// A reporter, and the task that commits its observations.
     pub(crate) fn new(cluster: Cluster) -> (Reporter, SpoolCommitter) {
-        let appended = Arc::new(Notify::new());
-        let committer = SpoolCommitter {
-            cluster: cluster.clone(),
-            appended: Arc::clone(&appended),
-            sizer: BatchSizer::FULL,
-        };
-        (Reporter { cluster, appended, running_reads: RunningReads::default() }, committer)
+        let committer = SpoolCommitter { cluster: cluster.clone(), sizer: BatchSizer::FULL };
+        (Reporter { cluster, read_every_ms: None, running_reads: RunningReads::default() }, committer)
+    }
+
+    /// A handle whose observations wait for the next periodic batch.
+    pub(super) fn deferred(&self, read_every_ms: u64) -> Reporter {
+        Reporter { read_every_ms: Some(read_every_ms), ..self.clone() }
     }
 
     /// An observation about one address, with the current time.
@@ -100,11 +100,12 @@ impl Reporter {
         read.finish(total, || self.report(observation));
     }
 
-    /// Appends an observation to the spool on this node's disk, and wakes the committer.
+    /// Appends an observation to the spool on this node's disk.
     pub(super) fn report(&self, observation: Observation) {
-        match self.cluster.spool().append(observation) {
-            Ok(_) => self.appended.notify_one(),
-            Err(error) => tracing::error!(%error, "an observation is lost: the spool takes nothing"),
+        let delay = self.read_every_ms.map(|every_ms| pacing::until_next_batch(every_ms, clock::now()));
+        if let Err(error) = self.cluster.spool().append_deferred(vec![observation], delay.unwrap_or_default())
+        {
+            tracing::error!(%error, "a reading is lost because it cannot be stored: check this node's disk");
         }
     }
 }
@@ -112,74 +113,54 @@ impl Reporter {
 /// Commits what the spool holds, oldest first, one batch at a time.
 pub(crate) struct SpoolCommitter {
     cluster: Cluster,
-    appended: Arc<Notify>,
     sizer: BatchSizer,
 }
 
 impl SpoolCommitter {
     /// Runs until `stop` is cancelled.
     pub(crate) async fn run(mut self, stop: CancellationToken) -> anyhow::Result<()> {
-        let mut next_batch = tokio::time::Instant::now();
-        loop {
-            let had_work = self.cluster.spool().peek(1).is_ok_and(|page| !page.is_empty());
-            tokio::select! {
-                () = stop.cancelled() => return Ok(()),
-                () = self.drain_spool() => {}
+        let spool = self.cluster.spool();
+        let commit_batches = async {
+            loop {
+                spool.wait_until_due().await;
+                let pause = self.commit_batch().await.unwrap_or_else(|error| {
+                    tracing::error!(%error, "readings stay in the spool, and their commit is retried");
+                    RETRY_INTERVAL
+                });
+                tokio::time::sleep(pause).await;
             }
-            if had_work {
-                next_batch = tokio::time::Instant::now() + BATCH_DELAY;
-            }
+        };
 
-            tokio::select! {
-                () = stop.cancelled() => return Ok(()),
-                () = self.appended.notified() => tokio::time::sleep_until(next_batch).await,
-                () = tokio::time::sleep(RETRY_INTERVAL) => {}
-            }
-        }
+        stop.run_until_cancelled(commit_batches).await;
+        Ok(())
     }
 
-    /// Commits batches until the spool is empty or a step fails.
-    async fn drain_spool(&mut self) {
+    /// Commits the oldest observations, and returns the pause before the next batch.
+    async fn commit_batch(&mut self) -> anyhow::Result<Duration> {
         let spool = self.cluster.spool();
-        loop {
-            let observations = match spool.peek(MAX_BATCH_OBSERVATIONS) {
-                Ok(page) if page.is_empty() => return,
-                Ok(page) => self.sizer.take_batch(page),
-                Err(error) => {
-                    tracing::error!(%error, "the spool cannot be read");
-                    return;
-                }
-            };
+        let observations = self.sizer.take_batch(spool.peek(MAX_BATCH_OBSERVATIONS)?);
 
-            let bytes: usize = observations.iter().map(Bytes::len).sum();
-            let started_at = clock::monotonic();
-            let record = Record { node: self.cluster.me().id.0, observations };
-            let proposed = self.cluster.propose(Kind::Record(record), COMMIT_TIMEOUT).await;
+        let bytes: usize = observations.iter().map(Bytes::len).sum();
+        let started_at = clock::monotonic();
+        let record = Record { node: self.cluster.me().id.0, observations };
+        let proposed = self.cluster.propose(Kind::Record(record), COMMIT_TIMEOUT).await;
 
-            // Without a quorum, the time says nothing about the link.
-            if !matches!(proposed, Err(ProposeError::NoQuorum)) {
-                let disk_delay = Duration::from_millis(self.cluster.timing().commit_delay_ms());
-                self.sizer.record_commit(bytes, started_at.elapsed().saturating_sub(disk_delay));
-            }
+        // Without a quorum, the time says nothing about the link.
+        if !matches!(proposed, Err(ProposeError::NoQuorum)) {
+            let disk_delay = Duration::from_millis(self.cluster.timing().commit_delay_ms());
+            self.sizer.record_commit(bytes, started_at.elapsed().saturating_sub(disk_delay));
+        }
 
-            match proposed.map(|outcome| outcome.result) {
-                Ok(Some(Answer::RecordedThrough(through))) => {
-                    if let Err(error) = spool.trim(through) {
-                        tracing::error!(%error, "the spool cannot be trimmed");
-                        return;
-                    }
-                }
-                Ok(other) => {
-                    tracing::error!(?other, "a record had an answer that is none");
-                    return;
-                }
-                // Without quorum this is the expected answer: the spool keeps everything.
-                Err(error) => {
-                    tracing::debug!(%error, "observations wait in the spool");
-                    return;
-                }
+        match proposed.map(|outcome| outcome.result) {
+            Ok(Some(Answer::RecordedThrough(through))) => spool.trim(through)?,
+            Ok(other) => anyhow::bail!("unexpected answer from the leader: {other:?}"),
+            // Without quorum this is the expected answer: the spool keeps everything.
+            Err(error) => {
+                tracing::debug!(%error, "observations wait in the spool");
+                return Ok(RETRY_INTERVAL);
             }
         }
+        Ok(if spool.is_empty() { BATCH_DELAY } else { Duration::ZERO })
     }
 }
 

@@ -73,6 +73,8 @@ pub(super) struct UnitSweep {
     /// A login has failed since the last mark, so a mark is due at once: the next owner would not repeat the login to
     /// learn the reason.
     has_unreported_login: bool,
+    /// Other marks wait for a periodic batch.
+    defers_marks: bool,
     attempts: UsmAttempts,
     subtasks: JoinSet<SweepStep>,
     /// The unit is another node's (`cross_sweep`). Only its owner reports progress and tries SNMPv3 users
@@ -184,11 +186,16 @@ impl UnitSweep {
             finished: BTreeSet::new(),
             outcomes: UnitOutcomes::default(),
             has_unreported_login: false,
+            defers_marks: false,
             attempts,
             subtasks: JoinSet::new(),
             is_cross_sweep: false,
             hinted: None,
         })
+    }
+
+    pub(super) fn with_deferred_marks(self, defers_marks: bool) -> Self {
+        UnitSweep { defers_marks, ..self }
     }
 
     /// A sweep of another node's unit, from the start.
@@ -341,7 +348,7 @@ impl UnitSweep {
                 else => return final_counts.filter(|_| self.busy.is_empty()),
             }
 
-            if std::mem::take(&mut self.has_unreported_login) || self.coverage.is_mark_due() {
+            if self.has_unreported_login || self.coverage.is_mark_due() {
                 self.report_mark(context, hosts);
             }
         }
@@ -654,13 +661,18 @@ impl UnitSweep {
         let done = hosts.iter().filter(|host| self.coverage.is_covered(host.ip())).count();
         self.set_progress(context, u32::try_from(done).unwrap_or(u32::MAX));
         self.mark.covered = self.coverage.take_mark().into();
+        let is_urgent = std::mem::take(&mut self.has_unreported_login) || !self.defers_marks;
         if self.is_cross_sweep || self.hinted.is_some() {
             return;
         }
 
         let result = self.unit.prefix().map(|prefix| self.outcomes.encode(prefix));
         let what = What::Sweep(SweepMark { result, ..self.mark.clone() });
-        context.reporter.report(context.reporter.unit_observation(self.unit.as_str(), self.epoch, what));
+        let observation = context.reporter.unit_observation(self.unit.as_str(), self.epoch, what);
+        match is_urgent {
+            true => context.reporter.report(observation),
+            false => context.reporter.deferred(context.settings.metering.every_ms).report(observation),
+        }
     }
 }
 

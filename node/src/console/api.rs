@@ -14,6 +14,7 @@ use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::any;
 use quire_coordinator::state::timeline;
+use quire_coordinator::store::packed_readings;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::Table;
 use quire_proto::id::Millis;
@@ -255,9 +256,14 @@ async fn readings(
     };
 
     let Some(device) = query.device else {
-        let listing = TableListing::new(&state.cluster, Table::Readings, &headers, |_, row, names| {
-            Some(ReadingObject::new(row, names))
-        });
+        let listing = TableListing::of_stored_rows(
+            &state.cluster,
+            Table::Readings,
+            &headers,
+            |tables, key, stored, names| {
+                Ok(Some(ReadingObject::new(packed_readings::unpack(tables, key, stored.clone())?, names)))
+            },
+        );
         return Ok(listing.starting_at(since.0.to_be_bytes().to_vec()).respond());
     };
 

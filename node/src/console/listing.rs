@@ -47,7 +47,7 @@ fn wants_ndjson(headers: &HeaderMap) -> bool {
 }
 
 /// Renders a key and its stored row as JSON text, or returns `None` to leave the row out.
-type RowToText = Box<dyn Fn(&[u8], &Bytes, &NodeNames) -> anyhow::Result<Option<String>> + Send>;
+type RowToText = Box<dyn Fn(&DbView, &[u8], &Bytes, &NodeNames) -> anyhow::Result<Option<String>> + Send>;
 
 /// A listing that is streamed from a table.
 pub(super) struct TableListing {
@@ -69,8 +69,20 @@ impl TableListing {
         headers: &HeaderMap,
         to_object: impl Fn(&[u8], M, &NodeNames) -> Option<T> + Send + 'static,
     ) -> Self {
-        let render: RowToText = Box::new(move |key, stored, names| {
-            let object = to_object(key, objects::decode(table, stored)?, names);
+        Self::of_stored_rows(cluster, table, headers, move |_, key, stored, names| {
+            Ok(to_object(key, objects::decode(table, stored)?, names))
+        })
+    }
+
+    /// Like [`TableListing::new`], for rows that `to_object` decodes itself.
+    pub(super) fn of_stored_rows<T: Serialize>(
+        cluster: &Cluster,
+        table: Table,
+        headers: &HeaderMap,
+        to_object: impl Fn(&DbView, &[u8], &Bytes, &NodeNames) -> anyhow::Result<Option<T>> + Send + 'static,
+    ) -> Self {
+        let render: RowToText = Box::new(move |view, key, stored, names| {
+            let object = to_object(view, key, stored, names)?;
             Ok(object.as_ref().map(serde_json::to_string).transpose()?)
         });
 
@@ -168,7 +180,7 @@ impl ListingCursor {
         let ndjson = self.listing.ndjson;
         let mut text = String::new();
         for (key, stored) in rows {
-            if let Some(object) = (self.listing.render)(&key, &stored, &names)? {
+            if let Some(object) = (self.listing.render)(&view, &key, &stored, &names)? {
                 if !ndjson {
                     text.push(if self.has_sent_row { ',' } else { '[' });
                 }

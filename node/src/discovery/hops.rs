@@ -243,8 +243,11 @@ async fn measure_distances(
         let permits = Arc::clone(&permits);
         let snmp = snmp.clone();
         let stop = stop.clone();
-        let measure =
-            move || distance::measure(&addresses, || stop.is_cancelled(), || snmp.count_external_packet());
+        let measure = move || {
+            let measured =
+                distance::measure(&addresses, || stop.is_cancelled(), || snmp.count_external_packet());
+            measured.map(|hops| hops.map(|hops| hops.count))
+        };
         measuring.spawn(async move {
             // This cannot fail, because the semaphore is never closed.
             let _permit = permits.acquire().await;

@@ -1,5 +1,7 @@
 //! Checks of what each network's last sweep found: rejected logins, incomplete reads, and no answer at all.
 
+use std::collections::HashSet;
+
 use ipnet::IpNet;
 use quire_coordinator::discovery::networks::{self, AddressScope};
 use quire_coordinator::settings::DiscoverySettings;
@@ -35,11 +37,8 @@ fn evaluate(units: &[UnitRow], discovery: &DiscoverySettings, hide: &[IpNet]) ->
     // If nothing answered at all, the check `devices` reports it. Silence is reported only for networks in the
     // settings, because those that nodes found are often empty.
     let has_answers = units.iter().any(|unit| unit.devices > 0 || unit.last_sweep_has_failures);
-    let is_named = |unit: &UnitRow| {
-        unit.segment
-            .parse()
-            .is_ok_and(|prefix: IpNet| discovery.segments.iter().any(|segment| segment.prefix == prefix))
-    };
+    let named: HashSet<IpNet> = discovery.segments.iter().map(|segment| segment.prefix).collect();
+    let is_named = |unit: &UnitRow| unit.segment.parse().is_ok_and(|prefix: IpNet| named.contains(&prefix));
 
     let mut found = Vec::new();
     for network in

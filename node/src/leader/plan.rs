@@ -2,6 +2,7 @@
 
 use quire_coordinator::network;
 use quire_coordinator::planner::{self, NodeView, PlanChange, PlanView};
+use quire_coordinator::schedule::pacing;
 use quire_coordinator::settings::Settings;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{TableError, TableRead};
@@ -16,14 +17,12 @@ use super::task::{Leader, LeaderHost};
 /// Rows in one plan entry: about 100 KB, so that one entry does not delay a heartbeat.
 const MAX_PLAN_ROWS: usize = 500;
 
-/// Interval at which lazy balancing replans although nothing has changed.
-const REPLAN_INTERVAL_MS: u64 = 5_000;
-/// A large site replans more rarely, which keeps planning below a percent of a core: a /8 every minute.
-const REPLAN_MS_PER_UNIT: u64 = 1;
+/// The shortest pause before a plan that can only improve the balance.
+const MIN_REPLAN_INTERVAL_MS: u64 = 5_000;
 
-/// The inputs of the planner. While they stay the same, the leader does not plan again.
-#[derive(Clone, PartialEq)]
-pub(super) struct PlanInputs {
+/// The inputs of the planner whose change causes a new plan at once.
+#[derive(Clone, Default, PartialEq)]
+struct PlanInputs {
     settings_index: u64,
     plan_epoch: u64,
     /// Without `behind`, which changes often and matters only for lazy moves.
@@ -31,14 +30,31 @@ pub(super) struct PlanInputs {
     reach_version: u64,
     /// Changes with the explored routers and the found segments.
     explored_index: u64,
-    /// Counts the intervals between two plans, because lazy balancing also depends on time.
-    replan_period: u64,
     /// The node that tries a new release, and the unit that it needs for the trial.
     trial: Option<(NodeId, UnitId)>,
 }
 
+/// What the plan in force was computed from.
+#[derive(Default)]
+pub(super) struct LastPlan {
+    inputs: PlanInputs,
+    /// Changes with the units' costs and probe results, and so all the time during a sweep.
+    units_version: u64,
+    is_provisional: bool,
+    /// Until this monotonic time, only other `inputs` cause a new plan.
+    paused_until: Millis,
+}
+
+impl LastPlan {
+    fn is_outdated(&self, inputs: &PlanInputs, units_version: u64, now: Millis) -> bool {
+        let may_improve = self.is_provisional || self.units_version != units_version;
+        self.inputs != *inputs || (may_improve && now >= self.paused_until)
+    }
+}
+
 struct NewPlan {
     units: u64,
+    is_provisional: bool,
     changes: Vec<PlanChange>,
     /// The segments whose reachability no longer matters.
     unused_segments: Vec<String>,
@@ -48,8 +64,13 @@ impl<H: LeaderHost> Leader<'_, H> {
     pub(super) async fn plan(&mut self, claim: Epoch, members: &[Member]) -> anyhow::Result<()> {
         let now = self.host.wall_time();
         let nodes = self.node_views(members);
-        let inputs = self.plan_inputs(&nodes, now)?;
-        if self.planned.as_ref() == Some(&inputs) {
+        let inputs = self.plan_inputs(&nodes)?;
+        let units_version = self.host.feed().units_version();
+        if self
+            .planned
+            .as_ref()
+            .is_some_and(|last| !last.is_outdated(&inputs, units_version, self.host.now()))
+        {
             return Ok(());
         }
 
@@ -59,10 +80,14 @@ impl<H: LeaderHost> Leader<'_, H> {
             Err(error) if error.is_transient() => return Ok(()),
             Err(error) => {
                 // A later release wrote the settings. The plan stays as it is, and this node keeps running.
-                if self.planned.as_ref().is_none_or(|before| before.settings_index != inputs.settings_index) {
+                if self
+                    .planned
+                    .as_ref()
+                    .is_none_or(|last| last.inputs.settings_index != inputs.settings_index)
+                {
                     tracing::error!(%error, "the settings cannot be read: the plan stays");
                 }
-                self.planned = Some(inputs);
+                self.planned = Some(LastPlan { inputs, units_version, ..LastPlan::default() });
                 return Ok(());
             }
         };
@@ -74,15 +99,19 @@ impl<H: LeaderHost> Leader<'_, H> {
         // After a failed commit, the leader plans again at the next tick, without waiting for an input to change.
         let is_committed = self.commit_changes(claim, &plan.changes).await?;
         let plan_epoch = self.host.read(rows::meta)?.plan_epoch;
-        self.planned_units = plan.units;
-        let replan_period = self.replan_period(now);
-        self.planned = is_committed.then_some(PlanInputs { plan_epoch, replan_period, ..inputs });
+        let pause_ms = MIN_REPLAN_INTERVAL_MS.max(pacing::scan_interval(plan.units).as_millis() as u64);
+        self.planned = is_committed.then_some(LastPlan {
+            inputs: PlanInputs { plan_epoch, ..inputs },
+            units_version,
+            is_provisional: plan.is_provisional,
+            paused_until: Millis(self.host.now().0 + pause_ms),
+        });
         Ok(())
     }
 
-    fn plan_inputs(&self, nodes: &[NodeView], now: Millis) -> Result<PlanInputs, TableError> {
+    fn plan_inputs(&self, nodes: &[NodeView]) -> Result<PlanInputs, TableError> {
         // Read before the tables, so that a change in between causes another plan.
-        let reach_version = self.host.reach_version();
+        let reach_version = self.host.feed().reach_version();
         let meta = self.host.read(rows::meta)?;
         let update_turn = self.host.read(update_row)?.turn;
 
@@ -92,13 +121,8 @@ impl<H: LeaderHost> Leader<'_, H> {
             members: nodes.iter().map(|node| NodeView { behind: false, ..node.clone() }).collect(),
             reach_version,
             explored_index: meta.explored_index,
-            replan_period: self.replan_period(now),
             trial: update_turn.and_then(|turn| Some((NodeId(turn.node), turn.unit.parse().ok()?))),
         })
-    }
-
-    fn replan_period(&self, now: Millis) -> u64 {
-        now.0 / REPLAN_INTERVAL_MS.max(self.planned_units * REPLAN_MS_PER_UNIT)
     }
 
     pub(super) fn node_views(&self, members: &[Member]) -> Vec<NodeView> {
@@ -167,5 +191,22 @@ fn compute_plan(
         &rows::segments(tables)?,
         &view.wanted,
     );
-    Ok(NewPlan { units: view.wanted.len() as u64, changes, unused_segments })
+    let is_provisional = view.is_provisional() || !unused_segments.is_empty();
+    Ok(NewPlan { units: view.wanted.len() as u64, is_provisional, changes, unused_segments })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn leader_replans_at_once_for_new_inputs_after_a_pause_for_new_costs_and_otherwise_never() {
+        let last = LastPlan { paused_until: Millis(60_000), ..LastPlan::default() };
+        let same = PlanInputs::default();
+
+        assert!(last.is_outdated(&PlanInputs { reach_version: 1, ..same.clone() }, 0, Millis(0)));
+        assert_eq!([59_999, 60_000].map(|now| last.is_outdated(&same, 1, Millis(now))), [false, true]);
+        assert!(!last.is_outdated(&same, 0, Millis(u64::MAX)));
+        assert!(LastPlan { is_provisional: true, ..last }.is_outdated(&same, 0, Millis(60_000)));
+    }
 }

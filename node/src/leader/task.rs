@@ -23,8 +23,8 @@ use quire_proto::store::command::Kind;
 use quire_proto::store::{Link, Member, Meta, Outcome, Upgrade};
 use tokio::sync::watch;
 
-use super::plan::PlanInputs;
-use crate::cluster::{HealthHost, ProposeError, RaftStatus, SettingsError, host_timeout};
+use super::plan::LastPlan;
+use crate::cluster::{ChangeFeed, HealthHost, ProposeError, RaftStatus, SettingsError, host_timeout};
 
 /// How often the leader runs its duties. A dead node is noticed at most this much later.
 const TICK_MS: u64 = 200;
@@ -75,8 +75,7 @@ pub trait LeaderHost: HealthHost {
     fn status_changed(&self, seen: &RaftStatus) -> impl Future<Output = ()> + Send;
     /// `None` until the first settings are committed.
     fn settings_in_force(&self) -> Result<Option<Arc<Settings>>, SettingsError>;
-    /// A number that changes whenever the `Reach` table may have changed.
-    fn reach_version(&self) -> u64;
+    fn feed(&self) -> &ChangeFeed;
     /// The contact state of each of these members.
     fn contacts(&self, members: &[Member]) -> BTreeMap<NodeId, MemberContact>;
     /// How far the Web Admin's clock is ahead of this node's.
@@ -102,15 +101,13 @@ pub trait LeaderHost: HealthHost {
 }
 
 /// The state of the leader's duties on one node. It is idle while another node leads.
-pub(super) struct Leader<'h, H> {
+pub(crate) struct Leader<'h, H> {
     pub(super) host: &'h H,
     pub(super) claim: ClaimLease,
     held_claim: &'h watch::Sender<Option<Epoch>>,
     pub(super) link: watch::Receiver<Link>,
-    /// The inputs of the plan in force. With `None`, the next tick plans again.
-    pub(super) planned: Option<PlanInputs>,
-    /// The number of units in the last plan.
-    pub(super) planned_units: u64,
+    /// With `None`, the next tick plans again.
+    pub(super) planned: Option<LastPlan>,
     /// The term in which this node leads.
     term: Option<u64>,
     leading_since: Millis,
@@ -127,19 +124,7 @@ pub async fn run_leader(
     held_claim: &watch::Sender<Option<Epoch>>,
     link: watch::Receiver<Link>,
 ) -> anyhow::Result<()> {
-    let mut leader = Leader {
-        host,
-        claim: ClaimLease::new(),
-        held_claim,
-        link,
-        planned: None,
-        planned_units: 0,
-        term: None,
-        leading_since: Millis(0),
-        liveness: Liveness::default(),
-        work: WorkWatch::default(),
-        renewal_index: 0,
-    };
+    let mut leader = Leader::new(host, held_claim, link);
 
     loop {
         let started = host.now();
@@ -151,8 +136,27 @@ pub async fn run_leader(
     }
 }
 
-impl<H: LeaderHost> Leader<'_, H> {
-    async fn tick(&mut self, term: Option<u64>) -> anyhow::Result<()> {
+impl<'h, H: LeaderHost> Leader<'h, H> {
+    pub(crate) fn new(
+        host: &'h H,
+        held_claim: &'h watch::Sender<Option<Epoch>>,
+        link: watch::Receiver<Link>,
+    ) -> Self {
+        Leader {
+            host,
+            claim: ClaimLease::new(),
+            held_claim,
+            link,
+            planned: None,
+            term: None,
+            leading_since: Millis(0),
+            liveness: Liveness::default(),
+            work: WorkWatch::default(),
+            renewal_index: 0,
+        }
+    }
+
+    pub(crate) async fn tick(&mut self, term: Option<u64>) -> anyhow::Result<()> {
         self.claim.handle_leadership(term, self.host.now());
         if term != self.term {
             self.term = term;

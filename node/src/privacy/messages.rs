@@ -39,7 +39,12 @@ impl OutboundMask {
             }
             // These are masked where they are built: in `outbox_batch`, `replay`, `mask_report` and the bundle's
             // writer.
-            Up::Batch(_) | Up::DeltaBatch(_) | Up::History(_) | Up::Status(_) | Up::Bundle(_) => {}
+            Up::Batch(_)
+            | Up::DeltaBatch(_)
+            | Up::History(_)
+            | Up::Status(_)
+            | Up::ReportDelta(_)
+            | Up::Bundle(_) => {}
             // These contain only bytes that came from the Web Admin.
             Up::Removals(_) | Up::ReleaseRequest(_) => {}
             Up::Hello(_) | Up::CheckIn(_) | Up::Sign(_) | Up::Goodbye(_) | Up::OpenAlerts(_) => {}

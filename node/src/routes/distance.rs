@@ -37,6 +37,22 @@ struct Hop {
     router: IpAddr,
 }
 
+/// The number of routers before an address.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct MeasuredHops {
+    pub(crate) count: u32,
+    /// The TTL before the arrival got no reply. Either the last router is silent, or that datagram arrived too, and the
+    /// host limits the rate of its ICMP messages.
+    is_upper_bound: bool,
+}
+
+impl MeasuredHops {
+    /// The count, where a lower one from another source corrects an upper bound.
+    pub(crate) fn corrected_by(self, other: Option<u32>) -> u32 {
+        other.filter(|_| self.is_upper_bound).map_or(self.count, |other| other.min(self.count))
+    }
+}
+
 /// The measurement of one address.
 #[derive(Debug, Default)]
 struct Traceroute {
@@ -51,6 +67,7 @@ struct Traceroute {
     is_done: bool,
     /// The result: the number of routers before the address, if that is known.
     hops: Option<u32>,
+    is_upper_bound: bool,
 }
 
 impl Traceroute {
@@ -80,7 +97,10 @@ impl Traceroute {
                     self.end_with(None);
                 }
             }
-            HopReply::Arrived { ttl } => self.end_with(Some(ttl - 1)),
+            HopReply::Arrived { ttl } => {
+                self.is_upper_bound = self.silent_hops > 0;
+                self.end_with(Some(ttl - 1));
+            }
             // Only the router on the address's own link can know that the host is absent, and only after its ARP
             // requests time out. A router that answers at once has no route: its neighbours send it whole unused ranges.
             HopReply::NoHost { from } => {
@@ -114,8 +134,8 @@ impl Traceroute {
         self.hops = hops;
     }
 
-    fn finish(self) -> Option<u32> {
-        self.hops
+    fn finish(self) -> Option<MeasuredHops> {
+        self.hops.map(|count| MeasuredHops { count, is_upper_bound: self.is_upper_bound })
     }
 }
 
@@ -144,7 +164,7 @@ pub(crate) fn measure(
     addresses: &[Ipv4Addr],
     is_stopped: impl Fn() -> bool,
     on_send: impl Fn() -> Duration,
-) -> io::Result<Option<u32>> {
+) -> io::Result<Option<MeasuredHops>> {
     let mut furthest = None;
     for address in addresses {
         furthest = furthest.max(measure_one(*address, &is_stopped, &on_send)?);
@@ -156,7 +176,7 @@ fn measure_one(
     to: Ipv4Addr,
     is_stopped: &impl Fn() -> bool,
     on_send: &impl Fn() -> Duration,
-) -> io::Result<Option<u32>> {
+) -> io::Result<Option<MeasuredHops>> {
     let prober = HopProber::open(to, REPLY_TIMEOUT)?;
     let mut traceroute = Traceroute::new();
     while let Some(ttl) = traceroute.poll() {
@@ -197,6 +217,20 @@ mod tests {
     }
 
     fn run(path: &[FakeHop], final_reply: HopReply) -> Option<u32> {
+        trace(path, final_reply).map(|hops| hops.count)
+    }
+
+    #[test]
+    fn hop_count_after_a_missing_reply_yields_to_a_lower_count() {
+        let arrived = HopReply::Arrived { ttl: 0 };
+        let rate_limited = trace(&[FakeHop::Router(1), FakeHop::Silent], arrived).unwrap();
+        assert_eq!([Some(1), Some(5), None].map(|other| rate_limited.corrected_by(other)), [1, 2, 2]);
+
+        let exact = trace(&[FakeHop::Silent, FakeHop::Router(2)], arrived).unwrap();
+        assert_eq!(exact.corrected_by(Some(1)), 2);
+    }
+
+    fn trace(path: &[FakeHop], final_reply: HopReply) -> Option<MeasuredHops> {
         let mut traceroute = Traceroute::new();
         while let Some(ttl) = traceroute.poll() {
             traceroute.handle(match path.get(ttl as usize - 1) {
@@ -265,7 +299,7 @@ mod tests {
         assert_eq!(measure(&here, || true, count).unwrap(), None);
         assert_eq!(sent.get(), 0);
 
-        assert_eq!(measure(&here, || false, count).unwrap(), Some(0));
+        assert_eq!(measure(&here, || false, count).unwrap().unwrap().count, 0);
         assert!(sent.get() > 0);
     }
 
@@ -305,7 +339,7 @@ mod tests {
                 sent += 1;
                 prop_assert!(sent <= MAX_PACKETS);
             }
-            prop_assert!(traceroute.finish().is_none_or(|hops| hops <= MAX_HOPS));
+            prop_assert!(traceroute.finish().is_none_or(|hops| hops.count <= MAX_HOPS));
         }
     }
 }

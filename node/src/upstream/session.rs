@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 use anyhow::Context as _;
 use bytes::Bytes;
 use prost::Message as _;
+use quire_coordinator::schedule::pacing;
 use quire_coordinator::schedule::unit_totals::UnitTotals;
 use quire_coordinator::settings::{Settings, UpstreamMode};
 use quire_coordinator::store::rows;
@@ -143,6 +144,8 @@ struct ActiveSession {
     last_seq_at_welcome: u64,
     /// The last outbox entry that the Web Admin has confirmed.
     received_through: u64,
+    /// Until then, receipts are collected for one commit.
+    next_ack_at: Instant,
     /// The time of the welcome or of the last activity, from which [`LINGER`] counts.
     quiet_since: Instant,
     last_check_in: Option<SentCheckIn>,
@@ -300,12 +303,15 @@ impl UpstreamSession {
             deltas: DeltaSender::new(welcome.accepts_deltas),
             last_seq_at_welcome: last_seq,
             received_through: meta.outbox_acked,
+            next_ack_at: clock::monotonic(),
             quiet_since: clock::monotonic(),
             last_check_in: None,
             last_sign_request: None,
             open_alerts_digest: welcome.open_alerts,
         };
-        let ended = active.run_loop(down).await?;
+        let ended = active.run_loop(down).await;
+        active.commit_ack().await;
+        let ended = ended?;
 
         let awaits_receipt = active.window.poll_timeout().is_some();
         let has_stored_nothing = active.received_through == meta.outbox_acked;
@@ -338,7 +344,9 @@ impl ActiveSession {
         loop {
             self.send_batches().await?;
             self.send_deferred_results().await?;
-            self.commit_ack().await;
+            if self.window.has_full_ack() || self.next_ack_at <= clock::monotonic() {
+                self.commit_ack().await;
+            }
             if let Some(ended) = self.end_if_due().await? {
                 return Ok(ended);
             }
@@ -381,6 +389,9 @@ impl ActiveSession {
     /// Commits what the Web Admin has confirmed, so that the next leader does not send it again.
     async fn commit_ack(&mut self) {
         let Some(through) = self.window.take_ack() else { return };
+        let read_every_ms = settings(&self.session.cluster).metering.every_ms;
+        self.next_ack_at = clock::monotonic() + pacing::until_next_batch(read_every_ms, clock::now());
+
         let sent_bytes = rows::meta(&self.session.cluster.view()).map_or(0, |meta| traffic::to_commit(&meta));
         let command = Kind::Ack(Ack { claim: self.session.epoch.0, through, sent_bytes });
 
@@ -476,6 +487,7 @@ impl ActiveSession {
                     self.send(Up::Batch(batch)).await?;
                 }
             }
+            Some(Down::ResendReport(_)) => self.reporter.handle_resend(),
             Some(Down::Signed(signed)) => self.commit_certificates(signed).await,
             Some(Down::Job(job)) => return self.handle_job(job).await,
             Some(Down::Refused(refused)) => return Ok(Some(UpstreamSessionEnd::refused(refused.reason))),
@@ -544,7 +556,7 @@ impl ActiveSession {
     async fn send_report(&mut self, after_job: bool) -> anyhow::Result<()> {
         let was_idle = self.reporter.is_idle();
         if let Some(update) = self.reporter.poll(after_job).await? {
-            self.send(Up::Status(update)).await?;
+            self.send(update).await?;
             // A check-in lingers for its first report and for the checks, but not for a whole sweep.
             if !was_idle {
                 self.quiet_since = clock::monotonic();

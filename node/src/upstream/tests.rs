@@ -115,6 +115,7 @@ async fn start_enrolled_node(dir: &TempDir) -> (UpstreamContext, Epoch, mpsc::Re
         scripts: ProfileRegistry::built_in(),
         chunks: crate::update::ChunkQueue::new(),
         bundler: Arc::new(|| mpsc::channel(1).1),
+        sent_report: Arc::default(),
         checks: FindingsCache::new(Arc::new(|| Box::pin(async { Vec::new() }))),
     };
     (context, Epoch(epoch), streams)

@@ -57,6 +57,7 @@ mod settings;
 mod settings_forms;
 mod site_buttons;
 mod space;
+mod stuck_work;
 mod sweep_results;
 mod topology;
 mod typed_input;

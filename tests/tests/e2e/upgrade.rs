@@ -127,6 +127,66 @@ fn a_new_node_enrols_at_an_old_web_admin_by_its_host_name() -> Result<()> {
     cluster.finish()
 }
 
+#[test]
+#[ignore = "needs the programs of a release: run `make upgrade-test`"]
+fn a_cluster_with_5000_named_networks_is_upgraded_node_by_node() -> Result<()> {
+    let mut cluster = TestCluster::empty(unique_loopback(), Ports::Free)?;
+    for name in NODES.into_iter().chain(["admin"]) {
+        cluster.set_programs(name, old_programs()?);
+    }
+    cluster.form(&NODES)?;
+    cluster.start_admin()?;
+    cluster.enroll(SITE)?;
+
+    let base = Ipv4Addr::new(127, 91, 0, 1);
+    let port = free_udp_port(base.into())?;
+    let _fleet = Fleet::start(&FleetSpec {
+        base,
+        port,
+        printers: PRINTERS,
+        others: 0,
+        per_net: 2,
+        ..FleetSpec::default()
+    })?;
+    let settings = settings(&["127.91.0.0/28", "127.91.1.0/28", "127.91.2.0/28"], port, 50);
+    cluster.apply(&settings)?;
+    let mut site =
+        UpgradedSite { cluster, settings, serial: String::new(), rate: 50, readings: BTreeSet::new() };
+    site.check_readings()?;
+
+    // Earlier releases have no names for networks.
+    let has_names = site.cluster_version()? >= VERSION_12;
+    let network = |number: u32| {
+        let prefix = format!("\"127.{}.{}.0/24\"", 200 + number / 256, number % 256);
+        if has_names {
+            format!("{{ prefix = {prefix}, name = \"Floor {number}\" }},\n")
+        } else {
+            prefix + ",\n"
+        }
+    };
+    let networks: String = (0..5_000).map(network).collect();
+    site.cluster.apply(&site.settings.replace("segments = [", &format!("segments = [{networks}")))?;
+    site.await_settings("n1", "127.219.135.0/24")?;
+    let before = site.cluster.quire("n1", &["settings", "show"])?.ok()?;
+
+    for name in NODES {
+        site.upgrade(name)?;
+        site.check_readings().with_context(|| format!("when {name} is new"))?;
+    }
+
+    wait("this build's version, and an owner for each range", TRANSITION_TIMEOUT, || {
+        let owned: u64 = site.cluster.status()?.members.iter().map(|member| member.units).sum();
+        ensure!(site.cluster_version()? == CLUSTER_VERSION && owned == 5_003, "{owned} have one");
+        Ok(())
+    })?;
+    site.check_readings()?;
+    for name in NODES {
+        let after = site.cluster.quire(name, &["settings", "show"])?.ok()?;
+        ensure!(after.contains(before.trim()), "{name} has other settings");
+    }
+    site.cluster.finish()
+}
+
 struct UpgradedSite {
     cluster: TestCluster,
     settings: String,

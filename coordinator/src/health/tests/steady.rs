@@ -86,3 +86,16 @@ fn node_stands_in_for_lost_range_owners_after_one_read_interval_without_a_quorum
     assert_eq!(node.health.stand_in(NodeId(1), 60_000, node.now), None);
     assert_eq!((node.health.has_working_leader(), node.health.without_leader_ms()), (true, 0));
 }
+
+#[test]
+fn start_and_end_of_a_sweep_interrupt_the_steady_state_only_briefly() {
+    let mut leader = steady_leader();
+    for demand in [rate::WHOLE_RATE, 0] {
+        leader.health.set_rate_demand(demand);
+        leader.run(1);
+        assert!(!leader.health.is_steady());
+
+        leader.run(20);
+        assert!(leader.health.is_steady());
+    }
+}

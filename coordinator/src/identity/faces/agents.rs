@@ -12,13 +12,13 @@ use std::collections::BTreeMap;
 
 use quire_proto::convert;
 use quire_proto::reading::Reading;
-use quire_proto::store::{DeviceRow, FaceRow, Meta, Meter, ReadingRow};
+use quire_proto::store::{DeviceRow, FaceRow, Meta, Meter};
 
 use crate::identity::billed_agent::{self, AgentChoice, AgentSighting};
 use crate::identity::merged_meters;
 use crate::identity::observation::ParsedObservation;
 use crate::metering::meters;
-use crate::store::tables::{Overlay, Table, TableError, TableRead as _, TableReadExt as _, prefix_end};
+use crate::store::tables::{Overlay, Table, TableError, TableReadExt as _};
 use crate::store::{reading_index, rows};
 use crate::version::VERSION_9;
 
@@ -210,19 +210,6 @@ fn rewind_meters(
 }
 
 fn last_reading_until(tables: &Overlay<'_>, id: &str, at_ms: u64) -> Result<Option<Reading>, TableError> {
-    let from = reading_index::device_reading_key(id, at_ms, "");
-    let end = prefix_end(&[id.as_bytes(), &[0]].concat());
-    let Some((index_key, _)) = tables.between(Table::DeviceReadings, &from, &end, 1)?.pop() else {
-        return Ok(None);
-    };
-
-    // An index key is the device's id, a zero byte, the inverted time, and the reading's id.
-    let Some((inverted_time, reading_id)) = index_key[id.len() + 1..].split_first_chunk::<8>() else {
-        return Ok(None);
-    };
-    let read_at_ms = u64::MAX - u64::from_be_bytes(*inverted_time);
-    let key = rows::reading_key(read_at_ms, &String::from_utf8_lossy(reading_id));
-
-    let row: Option<ReadingRow> = tables.row(Table::Readings, &key)?;
+    let row = reading_index::reading_before(tables, id, at_ms.saturating_add(1))?;
     Ok(row.and_then(|row| convert::decode(&row.reading).ok()))
 }

@@ -6,6 +6,8 @@ use super::*;
 use crate::store::tables::MemoryTables;
 use proptest::prelude::*;
 
+mod packed;
+
 const HOUR: u64 = 3_600_000;
 
 fn reading_with_a_total() -> Bytes {
@@ -36,7 +38,8 @@ fn store(tables: &mut MemoryTables, meta: &mut Meta, row: &ReadingRow, now: u64,
 }
 
 fn kept(tables: &MemoryTables) -> Vec<ReadingRow> {
-    tables.all(Table::Readings, &[]).unwrap()
+    let stored = tables.range(Table::Readings, &[], usize::MAX).unwrap();
+    stored.into_iter().map(|(key, row)| packed_readings::unpack(tables, &key, row).unwrap()).collect()
 }
 
 /// The readings without a total arrive in order, and one arrives after its day was compacted.

@@ -27,6 +27,8 @@ pub(super) struct DeviceEntry {
     pub(super) attempted_at: Millis,
     /// When a hint or a status change asked for a read that has not begun yet.
     pub(super) hinted_at: Option<Millis>,
+    /// Whether the latest read was the first, or followed a request or a hint.
+    pub(super) is_read_urgent: bool,
     /// When the next read is due. The read queue is sorted by this time.
     pub(super) due: Millis,
 }

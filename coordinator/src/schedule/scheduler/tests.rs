@@ -729,3 +729,21 @@ fn single_units_are_added_and_removed_with_their_sweeps_and_reads() {
     assert_eq!(tasks, [sweep, Task::Read { device: gained.id }]);
     assert_eq!(scheduler.devices(), 1);
 }
+
+#[test]
+fn only_scheduled_reads_wait_for_a_batch() {
+    let may_defer = |row: OwnedDevice, is_hinted: bool| {
+        let mut scheduler = new_scheduler(1);
+        scheduler.set_units(&[swept(0)]);
+        scheduler.set_device(&row, NOW);
+        assert!(!is_hinted || scheduler.read_soon(&row.id, NOW));
+
+        let task = scheduler.poll(Millis(NOW.0 + 2 * HOUR)).unwrap();
+        scheduler.may_defer_results(&task, NOW)
+    };
+
+    assert!(may_defer(device(1, NOW.0), false));
+    assert!(!may_defer(device(1, NOW.0), true));
+    assert!(!may_defer(device(1, 0), false));
+    assert!(!may_defer(OwnedDevice { asked_at: Millis(NOW.0 + 1), ..device(1, NOW.0) }, false));
+}

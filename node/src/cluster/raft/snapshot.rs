@@ -10,8 +10,8 @@
 //!
 //! A broken stream resumes, and no stored batch is sent twice. The sender keeps its view and the digest state
 //! after each batch ([`OutgoingSnapshot`]); the receiver keeps its rows ([`IncomingSnapshot`]). One digest
-//! covers the whole snapshot, however many streams it takes. The sender keeps one view at a time, for two
-//! minutes without a reader and for an hour at most.
+//! covers the whole snapshot, however many streams it takes. The sender keeps one view at a time, for as long as
+//! the transfer progresses (`log_retention`).
 //!
 //! After a digest mismatch, a restart of either side or the expiry of the view, the snapshot starts again.
 //! Rows of an abandoned snapshot are deleted.

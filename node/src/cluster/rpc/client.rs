@@ -242,7 +242,7 @@ impl RpcClient {
     ) -> Result<proto::propose_reply::Result, Status> {
         let peer = self.client_for(target, fallback, TrafficClass::Proposals)?;
         let request = proto::ProposeRequest { envelope: peer.envelope(), command };
-        let reply = peer.client().propose(request).await?.into_inner();
+        let reply = peer.client_for_size(request.command.len()).propose(request).await?.into_inner();
         reply.result.ok_or_else(|| Status::internal("an empty answer to a proposal"))
     }
 

@@ -55,6 +55,7 @@ pub(crate) async fn serve(
 
     let server = tonic::transport::Server::builder();
     let raft_server = RaftServer::new(raft_service)
+        .accept_compressed(tonic::codec::CompressionEncoding::Zstd)
         .max_decoding_message_size(MAX_MESSAGE_BYTES)
         .max_encoding_message_size(MAX_MESSAGE_BYTES);
     let raft = server

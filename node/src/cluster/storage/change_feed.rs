@@ -52,6 +52,8 @@ pub struct ChangeFeed {
     published: watch::Sender<u64>,
     /// Counts the batches that changed the `Reach` table.
     reach_version: Arc<AtomicU64>,
+    /// Counts the batches that changed the `Units` table.
+    units_version: Arc<AtomicU64>,
     /// The error that stopped the node. No more changes follow it.
     fatal_error: Arc<OnceLock<String>>,
 }
@@ -102,6 +104,7 @@ impl ChangeFeed {
             ring: Arc::new(Mutex::new(ring)),
             published: watch::Sender::new(0),
             reach_version: Arc::default(),
+            units_version: Arc::default(),
             fatal_error: Arc::default(),
         }
     }
@@ -126,8 +129,17 @@ impl ChangeFeed {
         self.reach_version.load(Ordering::Acquire)
     }
 
+    /// A number that changes whenever an entry has changed the `Units` table. Take the view after this call.
+    pub fn units_version(&self) -> u64 {
+        self.units_version.load(Ordering::Acquire)
+    }
+
     /// Publishes the keys of a batch that is visible to readers by now.
     pub fn publish(&self, changed: Vec<ChangedRow>) {
+        if changed.iter().any(|(table, _)| *table == Table::Units) {
+            self.units_version.fetch_add(1, Ordering::Release);
+        }
+
         {
             let mut ring = self.ring();
             ring.rows.extend(changed);

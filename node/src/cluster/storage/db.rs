@@ -376,6 +376,12 @@ impl DbView {
     }
 }
 
+#[cfg(test)]
+thread_local! {
+    /// The rows that this thread has read from views.
+    pub(crate) static ROWS_READ: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
+}
+
 impl TableRead for DbView {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, TableError> {
         self.snapshot
@@ -383,9 +389,13 @@ impl TableRead for DbView {
     }
 
     fn between(&self, table: Table, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<RawRow>, TableError> {
-        self.snapshot.with_dependent(|db, snapshot| {
+        let rows = self.snapshot.with_dependent(|db, snapshot| {
             between(&SnapshotSource(snapshot), db, self.active, table, from, to, limit)
-        })
+        })?;
+
+        #[cfg(test)]
+        ROWS_READ.set(ROWS_READ.get() + rows.len());
+        Ok(rows)
     }
 }
 
@@ -488,6 +498,9 @@ fn get(
     table: Table,
     key: &[u8],
 ) -> Result<Option<Bytes>, TableError> {
+    #[cfg(test)]
+    ROWS_READ.set(ROWS_READ.get() + 1);
+
     let family = family(db, STATE[active]).map_err(table_error(table))?;
     let stored = source
         .fetch(family, &state_key(table, key))

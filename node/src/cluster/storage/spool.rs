@@ -5,6 +5,7 @@
 //! and its observation lost.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use prost::Message;
@@ -12,8 +13,10 @@ use quire_coordinator::store::rows;
 use quire_proto::id::NodeId;
 use quire_proto::store::Observation;
 use rocksdb::WriteBatch;
+use tokio::sync::Notify;
 
 use super::db::{META, NodeDb, NodeDbError, SPOOL, key};
+use crate::clock;
 
 /// 1,000,000 observations of about 600 bytes are 600 MB, or four days without quorum for 10,000 devices read
 /// hourly. At the limit the oldest is dropped for the newest, because meters are lifetime totals.
@@ -22,6 +25,9 @@ pub const MAX_SPOOLED_OBSERVATIONS: u64 = 1_000_000;
 
 /// Numbers reserved by one synced write: so many that a slow disk seldom holds up an append.
 const SEQUENCE_RESERVATION: u64 = 1_000_000;
+
+/// So many deferred observations fill a log entry, and wait no longer.
+const MAX_DEFERRED: u64 = 500;
 
 /// The disk failed; the node cannot keep observations.
 #[derive(Debug, thiserror::Error)]
@@ -40,6 +46,7 @@ impl From<NodeDbError> for SpoolError {
 pub struct Spool {
     store: NodeDb,
     state: Arc<Mutex<State>>,
+    changed: Arc<Notify>,
 }
 
 impl std::fmt::Debug for Spool {
@@ -59,6 +66,8 @@ struct State {
     len: u64,
     dropped: u64,
     limit: u64,
+    /// Until then, the stored observations wait for more.
+    due_at: Instant,
 }
 
 impl Spool {
@@ -82,8 +91,16 @@ impl Spool {
 
         // If the committed number is `u64::MAX`, no number is left, and `append_all` reports that.
         let next = reserved.max(committed.saturating_add(1)).max(1);
-        let state = State { next, reserved: 0, first: first.unwrap_or(next), len, dropped: 0, limit };
-        Ok(Spool { store: store.clone(), state: Arc::new(Mutex::new(state)) })
+        let state = State {
+            next,
+            reserved: 0,
+            first: first.unwrap_or(next),
+            len,
+            dropped: 0,
+            limit,
+            due_at: clock::monotonic(),
+        };
+        Ok(Spool { store: store.clone(), state: Arc::new(Mutex::new(state)), changed: Arc::default() })
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -98,6 +115,15 @@ impl Spool {
     /// Stores observations in one write, so that a failure stores none. Returns the number of the last one, or 0 if
     /// there are none.
     pub fn append_all(&self, observations: Vec<Observation>) -> Result<u64, SpoolError> {
+        self.append_deferred(observations, Duration::ZERO)
+    }
+
+    /// Like [`Spool::append_all`], for observations whose commit may wait for up to `delay`.
+    pub(crate) fn append_deferred(
+        &self,
+        observations: Vec<Observation>,
+        delay: Duration,
+    ) -> Result<u64, SpoolError> {
         let Some(count) = u64::try_from(observations.len()).ok().filter(|count| *count > 0) else {
             return Ok(0);
         };
@@ -122,6 +148,13 @@ impl Spool {
         }
         self.store.write(batch)?;
 
+        let delay = if state.len + count < MAX_DEFERRED { delay } else { Duration::ZERO };
+        let due_at = clock::monotonic() + delay;
+        if state.len == 0 || due_at < state.due_at || delay.is_zero() {
+            state.due_at = due_at;
+            self.changed.notify_one();
+        }
+
         state.next = next;
         if state.len == 0 {
             state.first = first;
@@ -129,6 +162,23 @@ impl Spool {
         state.len += count;
         self.drop_oldest(&mut state)?;
         Ok(state.next - 1)
+    }
+
+    /// Makes the deferred observations due now.
+    pub(crate) fn flush(&self) {
+        self.state().due_at = clock::monotonic();
+        self.changed.notify_one();
+    }
+
+    /// Waits until observations are due for their commit. Only one task may call it.
+    pub(crate) async fn wait_until_due(&self) {
+        while self.head().is_none() {
+            let due_at = self.state().due_at;
+            tokio::select! {
+                () = self.changed.notified() => {}
+                () = tokio::time::sleep_until(due_at.into()), if !self.is_empty() => {}
+            }
+        }
     }
 
     fn drop_oldest(&self, state: &mut State) -> Result<(), SpoolError> {
@@ -208,11 +258,12 @@ impl Spool {
         Ok(())
     }
 
-    /// A number that changes whenever the oldest observations are trimmed. `None` while the spool is empty.
+    /// A number that changes whenever the oldest observations are trimmed. `None` while none is due.
     pub(crate) fn head(&self) -> Option<u64> {
         let state = self.state();
+        let is_due = state.len > 0 && state.due_at <= clock::monotonic();
         // Dropping the oldest at the limit is no progress.
-        (state.len > 0).then(|| state.first.saturating_sub(state.dropped))
+        is_due.then(|| state.first.saturating_sub(state.dropped))
     }
 
     /// How many observations are stored.
@@ -276,5 +327,25 @@ mod tests {
         let last = spool.append_all(vec![Observation::default(); 5]).unwrap();
         assert_eq!(numbers(&spool), [last - 2, last - 1, last]);
         assert_eq!((spool.len(), spool.dropped()), (3, 2));
+    }
+
+    #[test]
+    fn deferred_observation_is_stored_at_once_and_due_after_a_flush_an_urgent_one_or_a_full_batch() {
+        const HOUR: Duration = Duration::from_secs(3_600);
+        let dir = tempfile::TempDir::new().unwrap();
+        let spool = Spool::open(&NodeDb::open(dir.path()).unwrap(), NodeId(1), 1_000).unwrap();
+        let defer = |count| spool.append_deferred(vec![Observation::default(); count], HOUR).unwrap();
+        let causes: [&dyn Fn(); 3] =
+            [&|| spool.flush(), &|| _ = spool.append(Observation::default()), &|| _ = defer(499)];
+
+        for cause in causes {
+            let first = defer(1);
+            assert_eq!((spool.peek(9).unwrap().len(), spool.head()), (1, None));
+
+            cause();
+            let last = defer(1);
+            assert_eq!(spool.head(), Some(first));
+            spool.trim(last).unwrap();
+        }
     }
 }

@@ -24,8 +24,8 @@ impl<Host: PartialEq> RouteCache<Host> {
         RouteCache { host: None, has_route: BTreeMap::new(), next: Bound::Unbounded }
     }
 
-    /// Empties the cache if the host, or the result of a repeated lookup, has changed.
-    pub(super) fn poll(&mut self, host: Host, look_up: impl Fn(IpNet) -> bool) {
+    /// Empties the cache if the host, or the result of a repeated lookup, has changed, and then returns true.
+    pub(super) fn poll(&mut self, host: Host, look_up: impl Fn(IpNet) -> bool) -> bool {
         let rest = self.has_route.range((self.next, Bound::Unbounded));
         let sample = rest.chain(&self.has_route).take(RECHECKS_PER_POLL.min(self.has_route.len()));
 
@@ -39,6 +39,7 @@ impl<Host: PartialEq> RouteCache<Host> {
         if has_changed {
             self.has_route.clear();
         }
+        has_changed
     }
 
     pub(super) fn has_route(&mut self, segment: IpNet, look_up: impl Fn(IpNet) -> bool) -> bool {

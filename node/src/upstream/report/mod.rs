@@ -16,10 +16,16 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use prost::Message as _;
+use quire_coordinator::schedule::pacing;
+use quire_coordinator::schedule::unit_totals::UnitTotals;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::Table;
+use quire_proto::report_delta;
 use quire_proto::store::Meta;
-use quire_proto::upstream::{JobSupport, ReportedLinks, ReportedUpdate, SiteReport, StatusUpdate, Welcome};
+use quire_proto::upstream::from_site::What as Up;
+use quire_proto::upstream::{
+    JobSupport, ReportDelta, ReportedLinks, ReportedUpdate, SiteReport, StatusUpdate, Welcome,
+};
 
 use super::{UpstreamContext, jobs};
 use crate::cluster::{ChangeSubscriber, Cluster, SettingsError};
@@ -39,6 +45,9 @@ const MAX_AGE_AFTER_READINGS: Duration = Duration::from_secs(3);
 const MAX_AGE: Duration = Duration::from_secs(60);
 /// The pause after a build is at least this many times its duration, which bounds the load at a large site.
 const PAUSE_PER_BUILD: u32 = 20;
+/// A build, or a run of the checks, costs as much as this many scans of the units and devices. A large site therefore
+/// reports mere progress rarely: a /16 every second, and a /8 every few minutes.
+const SCANS_PER_BUILD: u64 = 4;
 
 /// The age at which `doctor`'s checks run again if the cluster's shape has changed.
 const CHECKS_AGE_AFTER_CHANGE: Duration = Duration::from_secs(10);
@@ -96,14 +105,14 @@ struct CheckRun {
 }
 
 impl CachedFindings {
-    fn is_stale(&self, shape: &ClusterShape, now: Instant) -> bool {
+    fn is_stale(&self, shape: &ClusterShape, routine_pause: Duration, now: Instant) -> bool {
         let Some(last_run) = &self.last_run else { return true };
 
         let is_problem = |finding: &DoctorFinding| finding.state == FindingState::Problem;
         let max_age = match &self.findings {
             _ if last_run.shape != *shape => CHECKS_AGE_AFTER_CHANGE,
-            Some(findings) if !findings.iter().any(is_problem) => CHECKS_MAX_AGE,
-            _ => CHECKS_AGE_WITH_PROBLEMS,
+            Some(findings) if !findings.iter().any(is_problem) => CHECKS_MAX_AGE.max(routine_pause),
+            _ => CHECKS_AGE_WITH_PROBLEMS.max(routine_pause),
         };
         now.duration_since(last_run.started_at) >= max_age
     }
@@ -119,10 +128,10 @@ impl FindingsCache {
     }
 
     /// The latest findings, and whether the checks are running. Starts them if the findings are stale.
-    fn poll(&self, shape: &ClusterShape) -> (Option<Arc<[DoctorFinding]>>, bool) {
+    fn poll(&self, shape: &ClusterShape, routine_pause: Duration) -> (Option<Arc<[DoctorFinding]>>, bool) {
         let mut state = self.lock();
         let now = clock::monotonic();
-        if state.is_stale(shape, now) && !state.is_running {
+        if state.is_stale(shape, routine_pause, now) && !state.is_running {
             state.last_run = Some(CheckRun { started_at: now, shape: shape.clone() });
             state.is_running = true;
 
@@ -169,6 +178,8 @@ pub(super) struct SiteReporter {
     support: JobSupport,
     /// The hash of the report that the Web Admin has.
     report_sha256: Bytes,
+    sends_deltas: bool,
+    sent_report: Arc<Mutex<Vec<u8>>>,
     /// The inputs of the last build.
     inputs: ReportInputs,
     last_build: Option<LastBuild>,
@@ -187,6 +198,8 @@ impl SiteReporter {
             is_accepted: welcome.accepts_reports,
             support,
             report_sha256: welcome.report_sha256.clone(),
+            sends_deltas: welcome.accepts_report_deltas,
+            sent_report: Arc::clone(&context.sent_report),
             inputs: ReportInputs::default(),
             last_build: None,
             max_age: Duration::ZERO,
@@ -227,7 +240,7 @@ impl SiteReporter {
     }
 
     /// Returns what has changed for the Web Admin, if anything. `after_job` builds a report regardless of the pause.
-    pub(super) async fn poll(&mut self, after_job: bool) -> anyhow::Result<Option<StatusUpdate>> {
+    pub(super) async fn poll(&mut self, after_job: bool) -> anyhow::Result<Option<Up>> {
         if !self.is_accepted {
             return Ok(None);
         }
@@ -236,16 +249,20 @@ impl SiteReporter {
         let meta = rows::meta(&self.cluster.view())?;
         let shape = ClusterShape::of(&meta);
         let topology = self.current_topology(&meta)?;
-        let (findings, is_checking) = self.checks.poll(&shape);
+        let units = self.cluster.with_unit_totals(UnitTotals::count)?;
+        let routine_pause = pacing::scan_interval(SCANS_PER_BUILD * (units + meta.devices));
+        let (findings, is_checking) = self.checks.poll(&shape, routine_pause);
         let update = crate::update::status(&self.cluster)?;
         let inputs = ReportInputs { shape, topology, update, findings };
 
-        let is_reported = |table: Table| !matches!(table, Table::Devices | Table::Alerts);
+        let is_reported = |table: Table| !matches!(table, Table::Devices | Table::Alerts | Table::Units);
         let has_new_rows = changed.everything || changed.rows.iter().any(|(table, _)| is_reported(*table));
         if has_new_rows || inputs != self.inputs {
             self.max_age = Duration::ZERO;
+        } else if changed.rows.iter().any(|(table, _)| *table == Table::Units) {
+            self.max_age = self.max_age.min(routine_pause);
         } else if !changed.rows.is_empty() {
-            self.max_age = self.max_age.min(MAX_AGE_AFTER_READINGS);
+            self.max_age = self.max_age.min(MAX_AGE_AFTER_READINGS.max(routine_pause));
         }
         self.awaits_checks = is_checking || inputs.findings != self.inputs.findings;
 
@@ -270,22 +287,41 @@ impl SiteReporter {
         let pause = (ended_at.duration_since(started_at) * PAUSE_PER_BUILD).min(MAX_AGE);
         self.last_build = Some(LastBuild { ended_at, pause });
         self.inputs = inputs;
-        self.max_age = MAX_AGE;
+        self.max_age = MAX_AGE.max(routine_pause);
         self.awaits_checks = is_checking;
         self.take_status_update(report)
+    }
+
+    /// Makes the next poll send a whole report, because the Web Admin could not apply a difference.
+    pub(super) fn handle_resend(&mut self) {
+        self.sends_deltas = false;
+        self.report_sha256 = Bytes::new();
+        self.last_build = None;
+    }
+
+    /// Counts an encoded report as sent. Returns its difference from the Web Admin's copy, if this node has that too.
+    fn replace_sent(&mut self, report: Vec<u8>) -> Option<ReportDelta> {
+        let mut sent = self.sent_report.lock().unwrap_or_else(PoisonError::into_inner);
+        let has_base = self.sends_deltas && tls::pin(&sent)[..] == self.report_sha256;
+        let delta = has_base.then(|| report_delta::encode(&sent, &report));
+
+        self.report_sha256 = Bytes::copy_from_slice(&tls::pin(&report));
+        *sent = report;
+        delta?.ok()
     }
 
     /// Returns the report and the job support, each only if it differs from the Web Admin's copy, and counts them as sent.
     fn take_status_update(
         &mut self,
         report: Result<SiteReport, SettingsError>,
-    ) -> anyhow::Result<Option<StatusUpdate>> {
+    ) -> anyhow::Result<Option<Up>> {
         let mut update = StatusUpdate::default();
+        let mut delta = None;
         match report {
             Ok(report) => {
-                let sha256 = Bytes::copy_from_slice(&tls::pin(&report.encode_to_vec()));
-                if sha256 != self.report_sha256 {
-                    self.report_sha256 = sha256;
+                let encoded = report.encode_to_vec();
+                if tls::pin(&encoded)[..] != self.report_sha256 {
+                    delta = self.replace_sent(encoded);
                     update.report = Some(report);
                 }
             }
@@ -302,6 +338,9 @@ impl SiteReporter {
             self.support = support;
         }
 
-        Ok(if update == StatusUpdate::default() { None } else { Some(update) })
+        Ok(match delta {
+            Some(delta) if update.jobs.is_none() => Some(Up::ReportDelta(delta)),
+            _ => (update != StatusUpdate::default()).then_some(Up::Status(update)),
+        })
     }
 }

@@ -70,8 +70,8 @@ impl LeaderHost for SimNode {
         Ok((index > 0).then_some(settings))
     }
 
-    fn reach_version(&self) -> u64 {
-        self.feed.reach_version()
+    fn feed(&self) -> &quire_node::sim::ChangeFeed {
+        &self.feed
     }
 
     fn contacts(&self, members: &[Member]) -> BTreeMap<NodeId, MemberContact> {

@@ -13,9 +13,12 @@ use openraft::raft::{
 use openraft::{RPCTypes, RaftNetworkV2};
 use prost::Message as _;
 use quire_coordinator::health::HeartbeatContent;
+use quire_coordinator::store::rows;
+use quire_coordinator::version::VERSION_13;
 use quire_proto::cluster as proto;
 use quire_proto::cluster::raft_client::RaftClient;
 use quire_proto::id::NodeId;
+use tonic::codec::CompressionEncoding;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
@@ -34,6 +37,8 @@ const MIN_BYTES_PER_SECOND: u64 = 32 << 10;
 /// How late a reply may be and still be measured. At 10 heartbeats a second, at most 50 wait for a silent
 /// host. A request's own timeout may be longer.
 const MEASUREMENT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Heartbeats, claims and acknowledgements are smaller, and would not shrink.
+const MIN_COMPRESSED_BYTES: usize = 512;
 
 type RpcResult<T> = Result<T, RPCError<TypeConfig>>;
 
@@ -57,6 +62,15 @@ impl PeerClient {
         RaftClient::new(self.net.channel(self.target, self.class, &self.peer.address))
             .max_decoding_message_size(MAX_MESSAGE_BYTES)
             .max_encoding_message_size(MAX_MESSAGE_BYTES)
+    }
+
+    /// A client for a request of this size. It compresses a large one, once all members accept that.
+    pub(super) fn client_for_size(&self, bytes: usize) -> RaftClient<Channel> {
+        let cluster_version = || Some(rows::meta(&self.net.0.store.view().ok()?).ok()?.cluster_version);
+        match bytes >= MIN_COMPRESSED_BYTES && cluster_version() >= Some(VERSION_13) {
+            true => self.client().send_compressed(CompressionEncoding::Zstd),
+            false => self.client(),
+        }
     }
 
     pub(crate) fn envelope(&self) -> Option<proto::Envelope> {
@@ -217,7 +231,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         };
 
         let transmission_time = Duration::from_secs(request.encoded_len() as u64 / MIN_BYTES_PER_SECOND);
-        let mut client = self.client();
+        let mut client = self.client_for_size(request.encoded_len());
         let call = async move { client.append(request).await };
         let reply = if rpc.entries.is_empty() {
             let timeout = to_real_duration(option.hard_ttl());
@@ -304,7 +318,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
 
         let (parts, stream) = tokio::sync::mpsc::channel(4);
         let feeder = tokio::spawn(stream_snapshot(head, reader, parts));
-        let mut client = self.client();
+        let mut client = self.client_for_size(usize::MAX);
         let call = client.snapshot(tokio_stream::wrappers::ReceiverStream::new(stream));
         let reply = tokio::select! {
             closed = cancel => Err(StreamingError::Closed(closed)),
