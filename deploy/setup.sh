@@ -15,7 +15,7 @@ unavailable=target/unavailable-packages
 # A C++ compiler, libclang and RocksDB: linking Debian's takes seconds, compiling the bundled one half an hour.
 build=(make g++ libclang-dev librocksdb-dev jq)
 # What makes the packages.
-dist=(dpkg-dev xz-utils python3 gnupg openssl jq)
+dist=(dpkg-dev rpm xz-utils python3 gnupg openssl jq)
 # A browser, foreign SNMP and TLS servers, and what opens the data of earlier releases at its own date.
 test=(chromium chromium-headless-shell snmpd openssl iproute2 libfaketime xz-utils curl)
 # More foreign responders, and PostgreSQL, of which the tests start a server of their own.

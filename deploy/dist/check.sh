@@ -15,13 +15,6 @@ work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 fail() { echo "check: $*" >&2; exit 1; }
 
-# needs_at_most PROGRAM PREFIX VERSION: no symbol of a newer library.
-needs_at_most() {
-    local newest
-    newest=$({ readelf --version-info "$1" | sed -n "s/.*Name: $2_\([0-9.]*\) .*/\1/p"; echo "$3"; } | sort -V | tail -n 1)
-    [ "$newest" = "$3" ] || fail "${1##*/} needs $2 $newest, and Ubuntu 22.04 has $3: build on Debian 12"
-}
-
 sha256sum --check --quiet SHA256SUMS
 mkdir "$work/tarball"
 tar -xf quire-*-linux.tar.?z -C "$work/tarball" --strip-components=1
@@ -48,13 +41,12 @@ for name in quire quire-admin; do
         and ([.dependencies[].dependsOn[]] - [.components[]."bom-ref"] == [])' "$name"-[0-9]*.cdx.json >/dev/null ||
         fail "the SBOM of $name lacks $library, or a component that another depends on"
     zgrep -q "^$library [0-9]" "$tree/usr/share/doc/$name/THIRD-PARTY-LICENSES.txt.gz" || fail "$package lacks the licence of $library"
-    needs_at_most "$program" GLIBC 2.35
-    needs_at_most "$program" GLIBCXX 3.4.30
+    rpm --dbpath "$work/rpm" --query --dump --package "$name"-[0-9]*.rpm >"$work/rpm-files"
+    grep -q "^/usr/bin/$name .* $(sha256sum <"$program" | cut -d' ' -f1) " "$work/rpm-files" || fail "the rpm of $name has another program"
 
     if [ "$name" = quire ]; then
         grep -q '"jemalloc"' quire-[0-9]*.cdx.json || fail "the SBOM of quire lacks jemalloc"
         [ -z "$release" ] || grep -qaF '<jemalloc>' "$program" || fail "quire lacks jemalloc: build it with \`make build\`"
-        needs_at_most "$program-updater" GLIBC 2.35
         cmp "$tree/usr/lib/systemd/system/quire-updater.service" "$root/deploy/quire-updater.service"
         for unit in quire quire-updater; do
             grep -qF "$unit.service" "$tree/DEBIAN/prerm" || fail "the removal of $package does not stop $unit.service"

@@ -40,11 +40,11 @@ stage_files() {
     "$program" man-pages "$share/man/man1"
     install -D -m 644 -t "$share/$name" "deploy/examples/$3"
     install -D -m 644 "deploy/dist/debian/$name.lintian-overrides" "$share/lintian/overrides/$name"
-    [ "$name" != quire ] || install -D -m 644 -t "$doc/examples" deploy/examples/settings.toml
+    [ "$name" != quire ] || install -D -m 644 -t "$doc/examples" deploy/examples/{settings.toml,cloud-init.yml}
     # The manual keeps the repository's layout, for its links.
     mkdir "$doc/manual"
     cp --parents --no-preserve=mode -t "$doc/manual" README.md ARCHITECTURE.md SECURITY.md docs/*.md docs/images/* \
-        deploy/{,ansible/}README.md deploy/monitoring/quire-{rules.yml,{,fleet-}dashboard.json}
+        deploy/{,ansible/}README.md deploy/examples/cloud-init.yml deploy/monitoring/quire-{rules.yml,{,fleet-}dashboard.json}
     # Minimal systems do not install /usr/share/doc.
     install -m 644 -t "$share/$name" deploy/monitoring/quire-{rules.yml,{,fleet-}dashboard.json}
     cp LICENSE-MIT "$doc/MIT.txt"

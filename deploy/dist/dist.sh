@@ -30,7 +30,9 @@ version=$("$programs/quire" --version | cut -d' ' -f2)
 name=quire-$version-$(uname -m)-linux
 files=$work/files tree=$work/$name
 
+deploy/dist/symbols.sh "$programs"/quire{,-admin,-updater}
 deploy/dist/deb.sh "${options[@]}" "$programs" "$files" "$tree" >/dev/null
+for package in "$files"/*.deb; do deploy/dist/rpm.sh "${options[@]}" "$package" "$files"; done
 if [ -n "${RELEASE_KEY:-}" ]; then
     deploy/dist/manifest.sh "$version" "$(uname -m)-linux" "$files" "$tree/bin/quire" "$files"/quire_*.deb
 fi
@@ -50,6 +52,6 @@ sha256sum -- * >"$work/SHA256SUMS"
 mv "$work/SHA256SUMS" .
 [ -z "${SIGNING_KEY:-}" ] || gpg --local-user "$SIGNING_KEY" --armor --detach-sign SHA256SUMS
 # An earlier version's packages would match `quire_*.deb`, too.
-rm -f "$out"/{quire_*.deb,quire-admin_*.deb,quire-*-linux.{tar.?z,bin,manifest.*},quire-*.cdx.json,SHA256SUMS.asc}
+rm -f "$out"/{quire_*.deb,quire-admin_*.deb,quire-*.rpm,quire-*-linux.{tar.?z,bin,manifest.*},quire-*.cdx.json,SHA256SUMS.asc}
 cp -- * "$out"
 stat --format "%10s  $out/%n" -- *

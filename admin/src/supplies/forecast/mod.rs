@@ -294,7 +294,8 @@ fn left_by_levels(levels: &CleanLevels, scale: &WorkScale, work_now: f64) -> Opt
     let points = if is_empty { 0.0 } else { level - zero };
 
     let slope_deviation = points * (0.05 + 0.7 / used.sqrt());
-    let deviation = gauge_deviation(current, step).hypot(slope_deviation) * per_point;
+    // `hypot` would need glibc 2.35, which RHEL 9 lacks.
+    let deviation = (gauge_deviation(current, step).powi(2) + slope_deviation.powi(2)).sqrt() * per_point;
     let hidden = if reserve.is_none() && step > 1.0 { 0.9 * step * per_point } else { 0.0 };
     Some(WorkLeft { amount: points * per_point, deviation, hidden })
 }
